@@ -105,7 +105,7 @@ func (m *Manager) collectIfFree(ctx context.Context, h *holder.Holder, t tenant)
 	}
 	defer func() { _ = held.Release(ctx) }() // or it expires
 
-	l, err := t.listFor(ctx, held)
+	l, err := t.listForNewOwner(ctx, held)
 	if err != nil {
 		return err
 	}
@@ -118,10 +118,10 @@ func (m *Manager) collectIfFree(ctx context.Context, h *holder.Holder, t tenant)
 	}
 
 	marker := t.marker(held, l.Head())
-	if err := t.mark(ctx, marker); err != nil {
+	if err := t.putMarker(ctx, marker); err != nil {
 		return err
 	}
 	l.Markers = append(l.Markers, marker)
 	garbage, _ := l.garbage(m.config.Clock.Wall(), m.config.Retention)
-	return t.delete(ctx, held, garbage)
+	return t.deleteGarbage(ctx, held, garbage)
 }

@@ -146,7 +146,7 @@ func (m *Manager) erase(ctx context.Context, key string) error {
 	if err != nil {
 		return err
 	}
-	erased, err := m.config.Store.tenant(key).erase(ctx, current.Record.ForgottenAtEpoch)
+	erased, err := m.config.Store.tenant(key).eraseForgotten(ctx, current.Record.ForgottenAtEpoch)
 	if err == nil && erased > 0 {
 		m.config.Log.Info("erased a forgotten database", "key", key, "objects", erased)
 	}

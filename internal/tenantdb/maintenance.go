@@ -76,7 +76,7 @@ func (d *Database) collectGarbage() error {
 	if !due {
 		return nil
 	}
-	if err := d.tenant.delete(d.usable, d.lease, garbage); err != nil {
+	if err := d.tenant.deleteGarbage(d.usable, d.lease, garbage); err != nil {
 		return fmt.Errorf("delete garbage: %w", err)
 	}
 	d.mu.Lock()

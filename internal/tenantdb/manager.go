@@ -155,7 +155,7 @@ func (m *Manager) restore(ctx context.Context, held *holder.Lease) (*Database, e
 	}
 	d := newDatabase(m, held)
 	err = withRelisting(func() (err error) {
-		d.objects, err = d.tenant.listFor(ctx, held)
+		d.objects, err = d.tenant.listForNewOwner(ctx, held)
 		if err != nil {
 			return err
 		}

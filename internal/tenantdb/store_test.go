@@ -141,7 +141,7 @@ func TestForgetSparesTheHigherEpochsOfAnotherCluster(t *testing.T) {
 	r.start(acme)
 	other := r.store(Location{r.dir, "notes"})
 	other.cluster = "other"
-	_, err := other.tenant(acme).erase(t.Context(), 1) // up to epoch 1, whose data epoch 2 still needs
+	_, err := other.tenant(acme).eraseForgotten(t.Context(), 1) // up to epoch 1, whose data epoch 2 still needs
 	require.ErrorIs(t, err, ErrForeign)
 	require.Equal(t, "a", r.start(acme).notes())
 }
@@ -166,7 +166,7 @@ func TestForgetErasesOpenAndIdleTenants(t *testing.T) {
 	r.start(acme).write("b").stop()
 	require.NoError(t, r.Close()) // no proxy sees the next forget
 	require.NoError(t, s.acquire(acme).Forget(t.Context()))
-	unerased, err := o.tenant.listFor(t.Context(), s.acquire(acme))
+	unerased, err := o.tenant.listForNewOwner(t.Context(), s.acquire(acme))
 	require.NoError(t, err)
 	require.Zero(t, unerased.Head())
 	r = s.replica()

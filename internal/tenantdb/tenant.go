@@ -23,6 +23,9 @@ import (
 //
 //	data/acme/7/LEVEL/3-5.ltx     the file with uploads 3 to 5 of epoch 7; LEVEL is where Litestream expects it
 //	markers/acme/8-7-5-CLUSTER    the marker by which epoch 8 says that it has had upload 5 of epoch 7
+//
+// A marker is an empty object, whose name is all that it records. A key's "forgotten floor" is the epoch at or below
+// which its data counts as erased.
 
 const (
 	dataDir    = "data"
@@ -132,9 +135,9 @@ func (t tenant) list(ctx context.Context, floor uint64) (listing, error) {
 	return l, nil
 }
 
-// listFor lists the objects for a new owner, and checks that it may continue the database. Its epoch must be above
-// all those in the store; see [catalog.Catalog.Admits].
-func (t tenant) listFor(ctx context.Context, held *holder.Lease) (listing, error) {
+// listForNewOwner lists the objects for a new owner, and checks that it may continue the database. Its epoch must
+// be above all those in the store; see [catalog.Catalog.Admits].
+func (t tenant) listForNewOwner(ctx context.Context, held *holder.Lease) (listing, error) {
 	l, err := t.list(ctx, held.ForgottenAtEpoch())
 	if err != nil {
 		return l, err
@@ -194,11 +197,11 @@ func (t tenant) marker(held *holder.Lease, v catalog.Version) catalog.Marker {
 	return catalog.Marker{Epoch: held.Epoch(), Version: v, Cluster: t.store.cluster}
 }
 
-func (t tenant) mark(ctx context.Context, m catalog.Marker) error {
+func (t tenant) putMarker(ctx context.Context, m catalog.Marker) error {
 	return t.store.putBytes(ctx, t.markerName(m), nil)
 }
 
-// upload stores a file of a copy.
+// upload stores the file f of the local copy in dir.
 func (t tenant) upload(ctx context.Context, dir local.Dir, f catalog.File) error {
 	file, err := os.Open(dir.FilePath(f))
 	if err != nil {
@@ -208,21 +211,21 @@ func (t tenant) upload(ctx context.Context, dir local.Dir, f catalog.File) error
 	return t.store.objects.Put(ctx, t.fileName(f), io.NewSectionReader(file, 0, f.Size))
 }
 
-// minMarkers is how many unneeded markers are worth a request of their own. Each move leaves one.
-const minMarkers = 16
+// minGarbageMarkers is how many unneeded markers are worth a request of their own. Each move leaves one.
+const minGarbageMarkers = 16
 
 // garbage returns the objects to delete, and whether that is worth a request.
 func (l listing) garbage(now time.Time, retention time.Duration) (garbage listing, due bool) {
 	garbage = listing{Catalog: l.Garbage(now, retention), debris: l.debris}
-	return garbage, len(garbage.Files) > 0 || len(garbage.debris) > 0 || len(garbage.Markers) >= minMarkers
+	return garbage, len(garbage.Files) > 0 || len(garbage.debris) > 0 || len(garbage.Markers) >= minGarbageMarkers
 }
 
-// delete deletes garbage. The objects that replace it must already be in the store.
+// deleteGarbage deletes garbage. The objects that replace it must already be in the store.
 //
 // It renews the lease first. If that succeeds, the key has had no later owner so far. Every later owner will
 // therefore find the replacements, and will not need the garbage. So the deletions are harmless even if they are
 // delayed until after the lease has expired.
-func (t tenant) delete(ctx context.Context, held *holder.Lease, garbage listing) error {
+func (t tenant) deleteGarbage(ctx context.Context, held *holder.Lease, garbage listing) error {
 	if err := held.Renew(ctx); err != nil {
 		return err
 	}
@@ -236,8 +239,8 @@ func (t tenant) delete(ctx context.Context, held *holder.Lease, garbage listing)
 	return t.store.objects.Delete(ctx, append(names, garbage.debris...))
 }
 
-// erase deletes every object up to a forgotten floor. It needs no lease, because no owner reads those.
-func (t tenant) erase(ctx context.Context, floor uint64) (erased int, err error) {
+// eraseForgotten deletes every object up to a forgotten floor. It needs no lease, because no owner reads those.
+func (t tenant) eraseForgotten(ctx context.Context, floor uint64) (erased int, err error) {
 	l, err := t.list(ctx, floor)
 	if err != nil {
 		return 0, err

@@ -22,7 +22,8 @@ import (
 // and an ordinary SQLite file.
 //
 // An export can choose from the tenant's "history": the versions that can still be restored, oldest first. Each is
-// represented by the last file of its chain.
+// represented by the last file of its "chain": a snapshot, and the files with the changes since. The "head" is the
+// current version.
 
 // ServiceOf returns the service in the key of a tenant's lease, or a [*lease.InvalidError] for another key.
 func ServiceOf(key string) (string, error) {
@@ -86,8 +87,8 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 	return result, local.Dir(temp).Save(ctx, req.Path)
 }
 
-// restoreAt restores the newest intact version that is not later than at, or the current one if at is zero.
-func (t tenant) restoreAt(ctx context.Context, at time.Time, dir local.Dir) (Exported, error) {
+// restoreAt restores the newest intact version that is not later than cutoff, or the current one if cutoff is zero.
+func (t tenant) restoreAt(ctx context.Context, cutoff time.Time, dir local.Dir) (Exported, error) {
 	const noFloor = 0 // only the cluster knows the forgotten floor, and an export does not contact it
 	l, err := t.list(ctx, noFloor)
 	if err != nil {
@@ -99,15 +100,15 @@ func (t tenant) restoreAt(ctx context.Context, at time.Time, dir local.Dir) (Exp
 
 	history := l.History()
 	// A missing file of the current version does not matter if an earlier version is wanted and available.
-	needsHead := at.IsZero() || len(history) == 0
+	needsHead := cutoff.IsZero() || len(history) == 0
 	if _, err := l.Chain(l.Head()); err != nil && needsHead {
 		return Exported{}, gapError{err}
 	}
-	if at.IsZero() {
+	if cutoff.IsZero() {
 		return t.restoreThrough(ctx, l.Catalog, history[len(history)-1], dir)
 	}
 
-	candidates, err := t.historyUntil(ctx, history, at)
+	candidates, err := t.historyUntil(ctx, history, cutoff)
 	if err != nil {
 		return Exported{}, err
 	}
@@ -134,28 +135,28 @@ func (t tenant) restoreThrough(
 	return result, t.restore(ctx, c, last.Version(), dir)
 }
 
-// historyUntil returns the part of a history that is not later than at. It reads the times from the files, because those
-// of a listing are rounded, and change when a store is copied.
-func (t tenant) historyUntil(ctx context.Context, history []catalog.File, at time.Time) ([]catalog.File, error) {
+// historyUntil returns the part of a history that is not later than cutoff. It reads the times from the files, because
+// those of a listing are rounded, and change when a store is copied.
+func (t tenant) historyUntil(ctx context.Context, history []catalog.File, cutoff time.Time) ([]catalog.File, error) {
 	notFoundErr := ErrCorrupt // the result if every file is unreadable
 
-	// This is a binary search. history[:earlier] is known not to be later than at. Files that are later, or
+	// This is a binary search. history[:accepted] is known not to be later than cutoff. Files that are later, or
 	// unreadable, are removed from history, until only that part remains.
-	earlier := 0
-	for earlier < len(history) {
-		middle := (earlier + len(history)) / 2
+	accepted := 0
+	for accepted < len(history) {
+		middle := (accepted + len(history)) / 2
 		captured, err := t.captureTime(ctx, history[middle])
 		switch {
 		case errors.Is(err, ErrCorrupt):
 			history = slices.Delete(history, middle, middle+1)
 		case err != nil:
 			return nil, err
-		case captured.After(at):
+		case captured.After(cutoff):
 			history = history[:middle]
 			notFoundErr = fmt.Errorf("the oldest retained version of %s is from %s",
 				t.key(), captured.UTC().Format(time.RFC3339Nano))
 		default:
-			earlier = middle + 1
+			accepted = middle + 1
 		}
 	}
 
@@ -233,14 +234,14 @@ func (s *Snapshot) Close() {
 // After [lease.ErrOutcomeUnknown], the tenant has either database, and it is safe to retry with a new lease.
 func (s *Store) Import(ctx context.Context, held *holder.Lease, snapshot *Snapshot) error {
 	t := s.tenant(held.Key())
-	if _, err := t.listFor(ctx, held); err != nil {
+	if _, err := t.listForNewOwner(ctx, held); err != nil {
 		return err
 	}
 	f := snapshot.file
 	f.Epoch = held.Epoch()
 	err := t.upload(ctx, snapshot.copy.Dir, f)
 	if err == nil {
-		err = t.mark(ctx, t.marker(held, f.Version()))
+		err = t.putMarker(ctx, t.marker(held, f.Version()))
 	}
 
 	if err == nil {

@@ -132,7 +132,7 @@ func (d *Database) markHead(ctx context.Context) error {
 	if marked {
 		return nil
 	}
-	if err := d.tenant.mark(ctx, marker); err != nil {
+	if err := d.tenant.putMarker(ctx, marker); err != nil {
 		return err
 	}
 	d.mu.Lock()

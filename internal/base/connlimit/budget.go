@@ -117,11 +117,11 @@ type queue struct {
 	account *account
 	// arrivals has the waiters in the stage [arriving], and others has the rest. Both are oldest first.
 	arrivals, others list.List
-	// place is the queue's element in budget.urgent or budget.normal. Invariant: it is nil if and only if there
+	// ringEntry is the queue's element in budget.urgent or budget.normal. Invariant: it is nil if and only if there
 	// are no waiters.
-	place *list.Element
-	// turn is the index of the candidate that chooseWaiter chose last.
-	turn int
+	ringEntry *list.Element
+	// lastCandidate is the index of the candidate that chooseWaiter chose last.
+	lastCandidate int
 }
 
 func (q *queue) listFor(s stage) *list.List {
@@ -138,8 +138,8 @@ func (q *queue) listFor(s stage) *list.List {
 func (q *queue) chooseWaiter() *list.Element {
 	candidates := [...]*list.Element{q.arrivals.Front(), q.arrivals.Back(), q.others.Front()}
 	for {
-		q.turn = (q.turn + 1) % len(candidates)
-		if next := candidates[q.turn]; next != nil {
+		q.lastCandidate = (q.lastCandidate + 1) % len(candidates)
+		if next := candidates[q.lastCandidate]; next != nil {
 			return next
 		}
 	}
@@ -163,7 +163,7 @@ type budget struct {
 	urgent, normal list.List
 	freeSlots      int
 	waiting        int         // the number of waiters in all queues
-	refill         *time.Timer // nil unless it is pending
+	refillTimer    *time.Timer // nil unless it is pending
 }
 
 // newBudget returns a budget that earns the CPU time of that many cores, and lets that many handshakes compute
@@ -212,7 +212,7 @@ func (b *budget) releaseSlot(address string, cost time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.freeSlots++
-	b.takeLocked(b.accountLocked(address), cost)
+	b.chargeLocked(b.accountLocked(address), cost)
 	b.dispatchLocked()
 }
 
@@ -227,7 +227,7 @@ func (b *budget) retakeSlot() {
 func (b *budget) refund(address string, cost time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.takeLocked(b.accountLocked(address), -cost)
+	b.chargeLocked(b.accountLocked(address), -cost)
 	b.dispatchLocked()
 }
 
@@ -255,8 +255,8 @@ func (b *budget) accountLocked(address string) *account {
 	return a
 }
 
-// takeLocked charges cost to a and to the total. A negative cost is a refund.
-func (b *budget) takeLocked(a *account, cost time.Duration) {
+// chargeLocked charges cost to a and to the total. A negative cost is a refund.
+func (b *budget) chargeLocked(a *account, cost time.Duration) {
 	now := time.Now()
 	a.take(now, cost)
 	a.quiet.take(now, cost)
@@ -279,8 +279,8 @@ func (b *budget) enqueueLocked(w *waiter) (*queue, *list.Element) {
 	if w.stage == starting {
 		q = &a.urgent
 	}
-	if q.place == nil {
-		q.place = b.ringFor(w.stage).PushBack(q)
+	if q.ringEntry == nil {
+		q.ringEntry = b.ringFor(w.stage).PushBack(q)
 	}
 	b.waiting++
 	return q, q.listFor(w.stage).PushBack(w)
@@ -292,8 +292,8 @@ func (b *budget) removeLocked(q *queue, entry *list.Element) *waiter {
 	q.listFor(w.stage).Remove(entry)
 	b.waiting--
 	if q.arrivals.Len()+q.others.Len() == 0 {
-		b.ringFor(w.stage).Remove(q.place)
-		q.place = nil
+		b.ringFor(w.stage).Remove(q.ringEntry)
+		q.ringEntry = nil
 	}
 	return w
 }
@@ -307,7 +307,7 @@ func (b *budget) dispatchLocked() {
 			return
 		}
 		w := b.removeLocked(q, q.chooseWaiter())
-		b.takeLocked(q.account, w.cost)
+		b.chargeLocked(q.account, w.cost)
 		if w.needsSlot {
 			b.freeSlots--
 		}
@@ -346,13 +346,13 @@ func chooseFromRing(ring *list.List, now time.Time, total, floor time.Duration) 
 
 // scheduleRefillLocked calls dispatchLocked again after refillInterval, when the buckets have earned more.
 func (b *budget) scheduleRefillLocked() {
-	if b.refill != nil {
+	if b.refillTimer != nil {
 		return
 	}
-	b.refill = time.AfterFunc(refillInterval, func() {
+	b.refillTimer = time.AfterFunc(refillInterval, func() {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		b.refill = nil
+		b.refillTimer = nil
 		b.dispatchLocked()
 	})
 }

@@ -26,18 +26,18 @@ type Conn struct {
 	meter   meter // charges the budget; meter.budget is nil if the port does not limit CPU time
 	trusted atomic.Bool
 
-	// open ends when the connection or its listener is closed.
-	open    context.Context
-	endOpen context.CancelFunc
-	// untrusted ends with open, or when the connection becomes trusted.
-	untrusted    context.Context
-	endUntrusted context.CancelFunc
+	// whileOpen ends when the connection or its listener is closed.
+	whileOpen context.Context
+	endOpen   context.CancelFunc
+	// whileUntrusted ends with whileOpen, or when the connection becomes trusted.
+	whileUntrusted context.Context
+	endUntrusted   context.CancelFunc
 
 	// The mutex of the pool guards these.
-	source   *source // the connections of the same IP address
-	state    state
-	place    *list.Element // in source.evictable
-	identity string        // the client's authenticated name; "" until Admit has succeeded
+	source         *source // the connections of the same IP address
+	state          state
+	evictableEntry *list.Element // in source.evictable
+	identity       string        // the client's authenticated name; "" until Admit has succeeded
 }
 
 // Of returns the Conn that conn is or wraps, or nil. A wrapper needs a NetConn method, like [tls.Conn].
@@ -147,12 +147,12 @@ func (c *Conn) ChargeRequest(cost time.Duration) bool {
 	if !c.hasBudget() {
 		return true
 	}
-	return c.meter.spend(c.open, work{cost: stepCost + min(cost, maxMeasuredCost)})
+	return c.meter.spend(c.whileOpen, work{cost: stepCost + min(cost, maxMeasuredCost)})
 }
 
 // spend waits until the budget allows w, or c becomes trusted. If it gives up, it closes c.
 func (c *Conn) spend(w work) error {
-	granted := c.meter.spend(c.untrusted, w)
+	granted := c.meter.spend(c.whileUntrusted, w)
 	if granted || c.trusted.Load() {
 		return nil
 	}

@@ -60,8 +60,8 @@ func (l *listener) Accept() (net.Conn, error) {
 
 func (l *listener) newConn(conn net.Conn, address string) *Conn {
 	c := &Conn{Conn: conn, pool: l.pool, meter: meter{budget: l.pool.budgetFor(address), address: address}}
-	c.open, c.endOpen = context.WithCancel(l.open)
-	c.untrusted, c.endUntrusted = context.WithCancel(c.open)
+	c.whileOpen, c.endOpen = context.WithCancel(l.open)
+	c.whileUntrusted, c.endUntrusted = context.WithCancel(c.whileOpen)
 	return c
 }
 

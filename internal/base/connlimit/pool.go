@@ -84,10 +84,10 @@ type Pool struct {
 	logger   Logger
 	warn     rate.Sometimes
 
-	mu         sync.Mutex
-	counts     counts               // Invariant: at most total are open.
-	sources    map[string]*source   // those with open connections
-	candidates map[*source]struct{} // those with evictable connections
+	mu               sync.Mutex
+	counts           counts               // Invariant: at most total are open.
+	sources          map[string]*source   // those with open connections
+	evictableSources map[*source]struct{} // those with evictable connections
 	// identities counts the open connections of each authenticated client, both for each address and in total.
 	identities map[identityAt]int
 }
@@ -101,12 +101,12 @@ func shareOf[T int | float64 | time.Duration](limit T) T { return limit - limit/
 
 func newPool(limits limits, logger Logger) *Pool {
 	p := &Pool{
-		limits:     limits,
-		logger:     logger,
-		warn:       rate.Sometimes{Interval: 10 * time.Second},
-		sources:    map[string]*source{},
-		candidates: map[*source]struct{}{},
-		identities: map[identityAt]int{},
+		limits:           limits,
+		logger:           logger,
+		warn:             rate.Sometimes{Interval: 10 * time.Second},
+		sources:          map[string]*source{},
+		evictableSources: map[*source]struct{}{},
+		identities:       map[identityAt]int{},
 	}
 
 	p.known, _ = lru.New[string, struct{}](maxAddresses) // fails only for a size below 1
@@ -136,9 +136,9 @@ func (p *Pool) add(c *Conn, host string) (excess *Conn) {
 	}
 	c.source = p.sources[host]
 	if p.maxUntrusted > 0 {
-		p.moveLocked(c, evictable)
+		p.setStateLocked(c, evictable)
 	} else {
-		p.moveLocked(c, protected)
+		p.setStateLocked(c, protected)
 	}
 
 	excess = p.excessLocked(c)
@@ -146,9 +146,9 @@ func (p *Pool) add(c *Conn, host string) (excess *Conn) {
 		return nil
 	}
 	if p.mayLingerLocked(excess.source) {
-		p.moveLocked(excess, lingering)
+		p.setStateLocked(excess, lingering)
 	} else {
-		p.moveLocked(excess, closed)
+		p.setStateLocked(excess, closed)
 	}
 	return excess
 }
@@ -162,10 +162,10 @@ func (p *Pool) excessLocked(newcomer *Conn) *Conn {
 	if !addressExceeded && !poolExceeded {
 		return nil
 	}
-	// An address over its own limit gives up one of its own connections. If only the pool is full, a heavy user
-	// does.
+	// An address over its own limit gives up one of its own connections. If only the pool is full, an address with
+	// many evictable connections gives up one.
 	if !addressExceeded {
-		from = p.largestLocked(from)
+		from = p.mostEvictableLocked(from)
 	}
 	if oldest := from.evictable.Front(); oldest != nil {
 		return oldest.Value.(*Conn)
@@ -173,13 +173,13 @@ func (p *Pool) excessLocked(newcomer *Conn) *Conn {
 	return newcomer
 }
 
-// largestLocked returns the source with the most evictable connections, among own and a random
-// sample of others. In a tie, it prefers another source to own.
-func (p *Pool) largestLocked(own *source) *source {
-	largest := own
+// mostEvictableLocked returns the source with the most evictable connections, among newcomerSource and a random
+// sample of others. In a tie, it prefers one of the others.
+func (p *Pool) mostEvictableLocked(newcomerSource *source) *source {
+	largest := newcomerSource
 	sampled := 0
-	for s := range p.candidates { // the order of a map is random
-		if s != own && s.evictable.Len() >= largest.evictable.Len() {
+	for s := range p.evictableSources { // the order of a map is random
+		if s != newcomerSource && s.evictable.Len() >= largest.evictable.Len() {
 			largest = s
 		}
 		sampled++
@@ -196,22 +196,22 @@ func (p *Pool) mayLingerLocked(s *source) bool {
 	return p.counts.open() <= p.total/2 && p.counts[lingering] < maxLingering && s.counts[lingering] < p.perAddress
 }
 
-// moveLocked changes the state of c, and updates the counts and lists that depend on it.
-func (p *Pool) moveLocked(c *Conn, to state) {
+// setStateLocked changes the state of c, and updates the counts and lists that depend on it.
+func (p *Pool) setStateLocked(c *Conn, to state) {
 	s := c.source
 	if c.state == evictable {
-		s.evictable.Remove(c.place)
+		s.evictable.Remove(c.evictableEntry)
 	}
 	if to == evictable {
-		c.place = s.evictable.PushBack(c)
-		p.candidates[s] = struct{}{}
+		c.evictableEntry = s.evictable.PushBack(c)
+		p.evictableSources[s] = struct{}{}
 	}
 
 	p.counts.move(c.state, to)
 	s.counts.move(c.state, to)
 	c.state = to
 	if s.evictable.Len() == 0 {
-		delete(p.candidates, s)
+		delete(p.evictableSources, s)
 	}
 	if s.counts.open() == 0 {
 		delete(p.sources, s.host)
@@ -226,7 +226,7 @@ func (p *Pool) protect(c *Conn) bool {
 	if c.state == closed || placeTaken {
 		return false
 	}
-	p.moveLocked(c, protected)
+	p.setStateLocked(c, protected)
 	return true
 }
 
@@ -236,7 +236,7 @@ func (p *Pool) remove(c *Conn) {
 	defer p.mu.Unlock()
 
 	if c.state != closed {
-		p.moveLocked(c, closed)
+		p.setStateLocked(c, closed)
 	}
 	if c.identity == "" {
 		return

@@ -70,7 +70,7 @@ func (p *Pool) unprotect(c *Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if c.state == protected {
-		p.moveLocked(c, evictable)
+		p.setStateLocked(c, evictable)
 	}
 }
 

@@ -90,7 +90,7 @@ func (s *Source) CloseRevoked(ctx context.Context, closed func(connections int))
 		case <-ticker.C:
 		}
 
-		authorities := s.latest().authorities
+		authorities := s.reloadIfChanged().authorities
 		n := 0
 		for _, tracked := range s.takeUnchecked(authorities) {
 			if tracked.chain.verify(authorities) != nil {

@@ -65,8 +65,8 @@ const checkInterval = time.Second
 
 // Source holds the last valid contents of the files. It is safe for concurrent use.
 //
-// No goroutine watches the files. Instead, each use, such as a handshake, calls latest, which reloads them if
-// their sizes or modification times have changed.
+// No goroutine watches the files. Instead, each use, such as a handshake, calls reloadIfChanged, which compares their
+// sizes and modification times.
 type Source struct {
 	files Files
 	// onReloadError is called when a reload fails.
@@ -109,8 +109,8 @@ func (s *Source) stamps() [3]stamp {
 	return stamps
 }
 
-// latest returns the current material, reloading it if the files have changed.
-func (s *Source) latest() material {
+// reloadIfChanged returns the current material, reloading it if the files have changed.
+func (s *Source) reloadIfChanged() material {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -142,9 +142,9 @@ func (s *Source) Reload() {
 // clear, so that retries do not repeat the report. Callers clear that flag when a new failure is worth
 // reporting.
 func (s *Source) readLocked() {
-	changed, err := read(s.files)
+	reloaded, err := read(s.files)
 	if err == nil {
-		s.current = changed
+		s.current = reloaded
 	} else if !s.lastReadFailed {
 		s.onReloadError(fmt.Errorf("TLS reload failed; keeping the previous certificates: %w", err))
 	}
@@ -153,7 +153,7 @@ func (s *Source) readLocked() {
 
 // Stale reports whether the files are unusable, so that their previous content is still in use.
 func (s *Source) Stale() bool {
-	s.latest()
+	s.reloadIfChanged()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.lastReadFailed
@@ -162,10 +162,10 @@ func (s *Source) Stale() bool {
 // Expires returns the earliest expiry in the chain of the local certificate, including its CA. Of
 // several chains, the one that lasts longest counts. If the bundle lacks that CA, its last CA to expire
 // counts instead.
-func (s *Source) Expires() time.Time { return s.latest().expires }
+func (s *Source) Expires() time.Time { return s.reloadIfChanged().expires }
 
 // CAExpires is like [Source.Expires], but counts only the intermediates and the CA.
-func (s *Source) CAExpires() time.Time { return s.latest().caExpires }
+func (s *Source) CAExpires() time.Time { return s.reloadIfChanged().caExpires }
 
 // Server returns a server configuration that picks up reloads. Clients must present a certificate
 // unless anonymous is non-nil and returns true.
@@ -173,7 +173,7 @@ func (s *Source) Server(anonymous func() bool, protocols ...string) *tls.Config 
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-			m := s.latest()
+			m := s.reloadIfChanged()
 			auth := tls.RequireAndVerifyClientCert
 			if anonymous != nil && anonymous() {
 				auth = tls.VerifyClientCertIfGiven
@@ -194,13 +194,13 @@ func (s *Source) Server(anonymous func() bool, protocols ...string) *tls.Config 
 }
 
 // recheckClient runs at the end of a handshake that has verified the client against the CAs in
-// used. It records the client's chain for [Source.CloseRevoked], and verifies it again if the CAs
+// handshakeCAs. It records the client's chain for [Source.CloseRevoked], and verifies it again if the CAs
 // have changed during the handshake.
-func (s *Source) recheckClient(conn net.Conn, state tls.ConnectionState, used *x509.CertPool) error {
+func (s *Source) recheckClient(conn net.Conn, state tls.ConnectionState, handshakeCAs *x509.CertPool) error {
 	presented := chain{state.PeerCertificates, x509.ExtKeyUsageClientAuth, time.Now()}
-	latest := s.latest().authorities
+	latest := s.reloadIfChanged().authorities
 	s.record(conn, presented, latest)
-	if latest != used && len(presented.certificates) > 0 {
+	if latest != handshakeCAs && len(presented.certificates) > 0 {
 		return presented.verify(latest)
 	}
 	return nil
@@ -211,7 +211,7 @@ func (s *Source) PublicServer() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-			return new(s.latest().certificate), nil
+			return new(s.reloadIfChanged().certificate), nil
 		},
 	}
 }
@@ -219,7 +219,7 @@ func (s *Source) PublicServer() *tls.Config {
 // Client returns the configuration for one client connection. The server's certificate must match
 // the dialed host.
 func (s *Source) Client() *tls.Config {
-	m := s.latest()
+	m := s.reloadIfChanged()
 	c := &tls.Config{MinVersion: tls.VersionTLS13, RootCAs: m.authorities}
 	if m.certificate.Leaf != nil {
 		c.Certificates = []tls.Certificate{m.certificate}

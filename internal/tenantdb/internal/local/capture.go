@@ -93,7 +93,7 @@ func (c *Copy) capture(ctx context.Context) error {
 type pageSource struct {
 	state         State
 	database, wal *os.File
-	frames        map[uint32]int64 // the offset of each changed page in the WAL
+	pageOffsets   map[uint32]int64 // the offset of each changed page in the WAL
 	lastHeader    frameHeader      // the header that was read last
 }
 
@@ -103,7 +103,7 @@ type frameHeader struct {
 	Salts, Checksum [2]uint32
 }
 
-// readFrames fills s.frames from the frames after the skipped ones. It first checks that the WAL has only grown
+// readFrames fills s.pageOffsets from the frames after the skipped ones. It first checks that the WAL has only grown
 // since the previous capture, whose last frame had the header lastSkipped.
 func (s *pageSource) readFrames(skipped int, lastSkipped frameHeader) error {
 	if skipped > 0 {
@@ -115,13 +115,13 @@ func (s *pageSource) readFrames(skipped int, lastSkipped frameHeader) error {
 		}
 	}
 
-	s.frames = map[uint32]int64{}
+	s.pageOffsets = map[uint32]int64{}
 	for frame := skipped; frame < s.state.WALFrames(); frame++ {
 		offset, err := s.readHeader(frame)
 		if err != nil {
 			return err
 		}
-		s.frames[s.lastHeader.Page] = offset
+		s.pageOffsets[s.lastHeader.Page] = offset
 	}
 	return nil
 }
@@ -146,7 +146,7 @@ func (s *pageSource) readHeader(frame int) (int64, error) {
 func (s *pageSource) pagesSince(before State) []uint32 {
 	// Of the pages that exist in both states, take those that have changed. Then add all pages by which the
 	// database has grown. In the first capture, that is every page, which makes it a snapshot.
-	numbers := slices.Sorted(maps.Keys(s.frames))
+	numbers := slices.Sorted(maps.Keys(s.pageOffsets))
 	lastCommonPage := min(before.pages(), s.state.pages())
 	numbers = slices.DeleteFunc(numbers, func(n uint32) bool { return n > lastCommonPage })
 	for n := before.pages() + 1; n <= s.state.pages(); n++ {
@@ -159,7 +159,7 @@ func (s *pageSource) pagesSince(before State) []uint32 {
 
 // readPage reads a page from the WAL if it has changed, and otherwise from the database file.
 func (s *pageSource) readPage(number uint32, page []byte) error {
-	if offset, changed := s.frames[number]; changed {
+	if offset, changed := s.pageOffsets[number]; changed {
 		_, err := s.wal.ReadAt(page, offset)
 		return err
 	}
