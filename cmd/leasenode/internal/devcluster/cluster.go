@@ -35,15 +35,15 @@ type cluster struct {
 	dir      *clusterDir
 	exe      string // this binary, which also runs the nodes
 	nodes    []node
-	current  map[string]*run // the latest run of each node, by id
-	ended    chan *run       // receives each run when its process has exited
+	current  map[string]*nodeRun // the latest run of each node, by id
+	exits    chan *nodeRun       // receives each run when its process has exited
 	requests chan startRequest
 	logs     logLimits
 	clock    *testClock // nil without --test-clock
 }
 
-// run is one process of a node. A restart creates a new run.
-type run struct {
+// nodeRun is one process of a node. A restart creates a new run.
+type nodeRun struct {
 	*proccluster.Process
 	node node
 	// stopping is set if the exit was requested.
@@ -58,7 +58,7 @@ type startRequest struct {
 }
 
 type startReply struct {
-	run       *run
+	run       *nodeRun
 	endpoints []string // of all nodes
 	err       error
 }
@@ -73,9 +73,9 @@ func newCluster(cfg Config, dir *clusterDir) (*cluster, error) {
 		dir:     dir,
 		exe:     exe,
 		nodes:   cfg.Plan.nodes(),
-		current: map[string]*run{},
+		current: map[string]*nodeRun{},
 		// Sends must not block. Each node can have two unread exits: those of its old and its new process.
-		ended:    make(chan *run, 2*MaxNodes),
+		exits:    make(chan *nodeRun, 2*MaxNodes),
 		requests: make(chan startRequest),
 		logs:     logLimits{bytes: maxLogBytes, interval: logInterval},
 	}
@@ -128,11 +128,11 @@ func (c *cluster) start(n node) error {
 	if err != nil {
 		return err
 	}
-	r := &run{Process: p, node: n}
+	r := &nodeRun{Process: p, node: n}
 	c.current[n.ID] = r
 	go func() {
 		<-p.Done()
-		c.ended <- r // buffered
+		c.exits <- r // buffered
 	}()
 	return nil
 }
@@ -153,11 +153,11 @@ func (c *cluster) awaitReady(ctx context.Context) (client.Status, error) {
 			return status, err // nil if the cluster is ready
 		}
 		// A node has exited. That is expected only of one that was removed from the cluster.
-		r := <-c.ended
+		r := <-c.exits
 		if r.ExitCode() != c.cfg.RemovedCode {
 			return status, fmt.Errorf("%s exited during startup: %s", r, r.ExitReason())
 		}
-		if err := c.forget(r); err != nil {
+		if err := c.dropRemovedNode(r); err != nil {
 			return status, err
 		}
 	}
@@ -209,7 +209,7 @@ func (c *cluster) watch(ctx context.Context) {
 			return
 		case <-ticker.C:
 			c.rotateLogs()
-		case r := <-c.ended:
+		case r := <-c.exits:
 			c.handleExit(ctx, r)
 		case request := <-c.requests:
 			r, err := c.handleStart(ctx, request)
@@ -219,10 +219,10 @@ func (c *cluster) watch(ctx context.Context) {
 }
 
 // handleExit forgets a removed node, and reports any other exit that was not requested.
-func (c *cluster) handleExit(ctx context.Context, r *run) {
+func (c *cluster) handleExit(ctx context.Context, r *nodeRun) {
 	switch {
 	case c.current[r.node.ID] == r && r.ExitCode() == c.cfg.RemovedCode:
-		if err := c.forget(r); err != nil {
+		if err := c.dropRemovedNode(r); err != nil {
 			c.cfg.Print("%v", err)
 		}
 	case !r.stopping:
@@ -230,15 +230,15 @@ func (c *cluster) handleExit(ctx context.Context, r *run) {
 	}
 }
 
-func (c *cluster) handleStart(ctx context.Context, request startRequest) (*run, error) {
+func (c *cluster) handleStart(ctx context.Context, request startRequest) (*nodeRun, error) {
 	if request.id == "" {
 		return c.startNew(ctx)
 	}
-	return c.replace(request.id)
+	return c.restartNode(request.id)
 }
 
-// forget drops a node that exited because it was removed from the cluster.
-func (c *cluster) forget(r *run) error {
+// dropRemovedNode drops a node that exited because it was removed from the cluster.
+func (c *cluster) dropRemovedNode(r *nodeRun) error {
 	id := r.node.ID
 	c.nodes = slices.DeleteFunc(c.nodes, func(n node) bool { return n.ID == id })
 	delete(c.current, id)
@@ -249,7 +249,7 @@ func (c *cluster) forget(r *run) error {
 
 // startNew starts an additional node, which stays pending. It changes a copy of the plan, and keeps that only if
 // the node's ports are free.
-func (c *cluster) startNew(ctx context.Context) (*run, error) {
+func (c *cluster) startNew(ctx context.Context) (*nodeRun, error) {
 	if len(c.nodes) == MaxNodes {
 		return nil, fmt.Errorf(`dev supports at most %d nodes: run "member remove" first`, MaxNodes)
 	}
@@ -281,8 +281,8 @@ func (c *cluster) startNew(ctx context.Context) (*run, error) {
 	return c.current[added.ID], nil
 }
 
-// replace stops the process of a node, if it runs, and starts a new one.
-func (c *cluster) replace(id string) (*run, error) {
+// restartNode stops the process of a node, if it runs, and starts a new one.
+func (c *cluster) restartNode(id string) (*nodeRun, error) {
 	r, ok := c.current[id]
 	switch {
 	case slices.Contains(c.cfg.Plan.removed, id):

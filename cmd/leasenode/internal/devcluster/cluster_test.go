@@ -62,7 +62,7 @@ func TestStartReportsNodeExit(t *testing.T) {
 		return node{proccluster.Node{ID: id, Log: filepath.Join(t.TempDir(), "log")}, []string{"-c", script}}
 	}
 	nodes := []node{script("n1", "exec sleep 60"), script("n2", "echo leasenode: disk full; exit 1")}
-	c := &cluster{cfg: configWith(client.Status{}), exe: "/bin/sh", nodes: nodes, current: map[string]*run{}, ended: make(chan *run, 4)}
+	c := &cluster{cfg: configWith(client.Status{}), exe: "/bin/sh", nodes: nodes, current: map[string]*nodeRun{}, exits: make(chan *nodeRun, 4)}
 	_, err := c.startAll(t.Context())
 	assert.ErrorContains(t, err, "exited during startup: exit status 1; last logged error: leasenode: disk full")
 	assert.NoError(t, c.stopAll())
@@ -83,7 +83,7 @@ func TestQuorumText(t *testing.T) {
 		cfg := configWith(client.Status{})
 		cfg.Plan.Dir = "d"
 		cfg.CommandLine = func(words ...string) string { return "leasenode " + strings.Join(words, " ") }
-		c := &cluster{cfg: cfg, exe: "/bin/sh", current: map[string]*run{}, ended: make(chan *run, 3)}
+		c := &cluster{cfg: cfg, exe: "/bin/sh", current: map[string]*nodeRun{}, exits: make(chan *nodeRun, 3)}
 		for k := range 3 {
 			n := node{proccluster.Node{ID: proccluster.NodeID(k), Log: filepath.Join(t.TempDir(), "log")}, []string{"-c", "exec sleep 60"}}
 			c.nodes = append(c.nodes, n)
@@ -124,7 +124,7 @@ func TestReadyReportsRoles(t *testing.T) {
 		Pending: []client.Member{{ID: "n3"}, {ID: "n5"}},
 	}
 	cfg := configWith(status)
-	c := &cluster{cfg: cfg, exe: "/bin/sh", current: map[string]*run{}, ended: make(chan *run, 5)}
+	c := &cluster{cfg: cfg, exe: "/bin/sh", current: map[string]*nodeRun{}, exits: make(chan *nodeRun, 5)}
 	for k := range 5 {
 		c.nodes = append(c.nodes, node{proccluster.Node{ID: proccluster.NodeID(k), Log: filepath.Join(t.TempDir(), "log")}, []string{"-c", "exec sleep 60"}})
 	}
@@ -149,7 +149,7 @@ func TestAddWaitsUntilLeaderListsNode(t *testing.T) {
 	}
 	cfg := configWith()
 	cfg.Dial = func(endpoints []string) (Client, error) { return clients[endpoints[0]], nil }
-	c := &cluster{cfg: cfg, exe: "/bin/sh", current: map[string]*run{}, ended: make(chan *run, 1)}
+	c := &cluster{cfg: cfg, exe: "/bin/sh", current: map[string]*nodeRun{}, exits: make(chan *nodeRun, 1)}
 	require.NoError(t, c.start(node{proccluster.Node{ID: "n3", APIAddr: "new", Log: filepath.Join(t.TempDir(), "log")}, []string{"-c", "exec sleep 60"}}))
 	err := c.awaitReadyNode(t.Context(), startReply{run: c.current["n3"], endpoints: []string{"follower", "leader"}})
 	assert.NoError(t, errors.Join(err, c.stopAll()))
@@ -161,7 +161,7 @@ func TestAddWaitsUntilLeaderListsNode(t *testing.T) {
 // TestLogsAreBounded checks that a growing log is rotated repeatedly.
 func TestLogsAreBounded(t *testing.T) {
 	log := filepath.Join(t.TempDir(), "log")
-	c := &cluster{cfg: configWith(client.Status{}), exe: "/bin/sh", current: map[string]*run{}, ended: make(chan *run, 1), logs: logLimits{bytes: 1000, interval: time.Millisecond}}
+	c := &cluster{cfg: configWith(client.Status{}), exe: "/bin/sh", current: map[string]*nodeRun{}, exits: make(chan *nodeRun, 1), logs: logLimits{bytes: 1000, interval: time.Millisecond}}
 	require.NoError(t, c.start(node{proccluster.Node{ID: "n1", Log: log}, []string{"-c", "while :; do echo a line of a log; sleep 0.001; done"}}))
 	ctx, cancel := context.WithCancel(t.Context())
 	watched := make(chan struct{})

@@ -125,7 +125,7 @@ func (c *cluster) leaderKnows(ctx context.Context, status client.Status, id stri
 }
 
 // checkPending fails if a pending node has the ID of a member, which means that it lost its data.
-func (c *cluster) checkPending(r *run, status client.Status) error {
+func (c *cluster) checkPending(r *nodeRun, status client.Status) error {
 	if !slices.ContainsFunc(status.Members, func(m client.Member) bool { return m.ID == r.node.ID }) {
 		return nil
 	}
@@ -134,7 +134,7 @@ func (c *cluster) checkPending(r *run, status client.Status) error {
 }
 
 // noQuorum returns the error for a node that started without a quorum.
-func (c *cluster) noQuorum(r *run, voters int, down []string) error {
+func (c *cluster) noQuorum(r *nodeRun, voters int, down []string) error {
 	words := append([]string{"dev", "restart", r.node.ID}, down...)
 	return fmt.Errorf("%s started, but only %d of %d nodes are running, no quorum; restart the others too: %s",
 		r, voters-len(down), voters, c.cfg.CommandLine(append(words, "--data-dir", c.cfg.Plan.Dir)...))

@@ -98,7 +98,7 @@ func (t *testClock) followLoop(p *proccluster.Process, toNode io.Writer, fromNod
 			t.nodes[n] = struct{}{}
 			n.reached = lease.InstantFromMillis(ms)
 		})
-		target, ok := t.next(p, n)
+		target, ok := t.awaitNextTarget(p, n)
 		if !ok {
 			return
 		}
@@ -108,8 +108,8 @@ func (t *testClock) followLoop(p *proccluster.Process, toNode io.Writer, fromNod
 	}
 }
 
-// next waits for a target that n has not reached. It returns false if the process exits first.
-func (t *testClock) next(p *proccluster.Process, n *clockedNode) (lease.Instant, bool) {
+// awaitNextTarget waits for a target that n has not reached. It returns false if the process exits first.
+func (t *testClock) awaitNextTarget(p *proccluster.Process, n *clockedNode) (lease.Instant, bool) {
 	for {
 		t.mu.Lock()
 		target, changed := t.target, t.changed
@@ -134,10 +134,10 @@ func (t *testClock) update(change func()) {
 	t.changed = make(chan struct{})
 }
 
-// advance raises the target to the time to, and returns the target. An earlier time leaves it unchanged.
-func (t *testClock) advance(to lease.Instant) (target lease.Instant, err error) {
+// advance raises the target to instant, and returns the target. An earlier time leaves it unchanged.
+func (t *testClock) advance(instant lease.Instant) (target lease.Instant, err error) {
 	t.update(func() {
-		target = max(t.target, to)
+		target = max(t.target, instant)
 		isFirst := t.target == 0 // the first call sets the cluster's current time, however late that is
 		stepTooLarge := !isFirst && target > t.target.Add(MaxAdvance)
 		if stepTooLarge || target > lastInstant {
@@ -153,13 +153,13 @@ func (t *testClock) advance(to lease.Instant) (target lease.Instant, err error) 
 // await waits until all nodes have applied the given time, so that a read at any node observes it. One node
 // suffices to show that the cluster clock has moved, so after the first, it waits at most lagTimeout for the
 // others.
-func (t *testClock) await(ctx context.Context, to lease.Instant) error {
+func (t *testClock) await(ctx context.Context, instant lease.Instant) error {
 	tooSlow := fmt.Errorf("no node has applied it within %v", advanceTimeout)
 	ctx, cancel := context.WithTimeoutCause(ctx, advanceTimeout, tooSlow)
 	defer cancel()
 	var lagExpired <-chan time.Time
 	for {
-		some, all, changed := t.reached(to)
+		some, all, changed := t.progressToward(instant)
 		if all {
 			return nil
 		}
@@ -176,15 +176,15 @@ func (t *testClock) await(ctx context.Context, to lease.Instant) error {
 	}
 }
 
-// reached reports whether some of the nodes, and whether all, have applied an instant, and returns
+// progressToward reports whether some of the nodes, and whether all, have applied an instant, and returns
 // a channel that is closed when that may have changed.
-func (t *testClock) reached(to lease.Instant) (some, all bool, changed <-chan struct{}) {
+func (t *testClock) progressToward(instant lease.Instant) (some, all bool, changed <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	all = len(t.nodes) > 0
 	for n := range t.nodes {
-		some = some || n.reached >= to
-		all = all && n.reached >= to
+		some = some || n.reached >= instant
+		all = all && n.reached >= instant
 	}
 	return some, all, t.changed
 }

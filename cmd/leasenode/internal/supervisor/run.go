@@ -25,7 +25,7 @@ import (
 //	lock:  msgFence      Only if the lease is fenced. The guard then stops the command.
 //	guard: msgEnded      All of the command's processes have exited.
 //
-// Each covers for the other. If lock hangs or dies, the guard ends the command, and vice versa.
+// If lock hangs or dies, the guard ends the command. If the guard hangs or dies, lock does.
 
 // Run runs the command while l is held, forwards signals, and returns when all of its processes
 // have exited. It returns an [*ExitError] for a nonzero exit status, and a [*StoppedError] if the
@@ -44,7 +44,7 @@ func (c Command) Run(l Lease, signals *Signals) (started bool, err error) {
 	// The command inherits the signals that were ignored when lock started, as under nohup.
 	message{kind: msgIgnore, number: int64(signals.ignored)}.send(g.toGuard)
 	err = g.run(signals)
-	return g.started, err
+	return g.mayHaveStarted, err
 }
 
 // run responds to the guard, to signals and to the fence until the command has exited.
@@ -57,10 +57,10 @@ func (g *guardProcess) run(signals *Signals) error {
 	g.relay.probe.start()
 	defer g.relay.probe.stop()
 
-	// overdue fires if the guard takes too long to end a fenced command. It is stopped until the fence sets its
+	// overdueTimer fires if the guard takes too long to end a fenced command. It is stopped until the fence sets its
 	// duration.
-	overdue := time.NewTimer(24 * time.Hour)
-	overdue.Stop()
+	overdueTimer := time.NewTimer(24 * time.Hour)
+	overdueTimer.Stop()
 	fenced := g.lease.Context().Done()
 	for {
 		// Signals are held back briefly before they are forwarded; see [relay]. Send those that are due.
@@ -69,7 +69,7 @@ func (g *guardProcess) run(signals *Signals) error {
 		case <-time.After(nextFlush):
 		case m, ok := <-g.messages:
 			// A response could start the command, so first check whether the user has asked lock to stop.
-			if !g.started {
+			if !g.mayHaveStarted {
 				sig := signals.pendingStop()
 				if sig != 0 {
 					return SignalError(sig, nil)
@@ -89,18 +89,18 @@ func (g *guardProcess) run(signals *Signals) error {
 			g.forward(signalNumber(received))
 		case received := <-signals.received:
 			sig := signalNumber(received)
-			if !g.started && signals.endsWait(sig) {
+			if !g.mayHaveStarted && signals.endsWait(sig) {
 				return SignalError(sig, nil)
 			}
 			g.forward(sig)
 		case <-fenced:
 			fenced = nil // disables this case
-			timeLeft := g.fence()
-			overdue.Reset(timeLeft)
-		case <-overdue.C:
+			timeLeft := g.sendFence()
+			overdueTimer.Reset(timeLeft)
+		case <-overdueTimer.C:
 			// The guard is unresponsive, probably stopped. Kill it, so that takeOver kills the
 			// command.
-			g.overdue = true
+			g.killedAsOverdue = true
 			_ = g.cmd.Process.Kill()
 		}
 	}
@@ -108,7 +108,7 @@ func (g *guardProcess) run(signals *Signals) error {
 
 // forward passes a signal to the command, if it has started.
 func (g *guardProcess) forward(sig syscall.Signal) {
-	if g.started {
+	if g.mayHaveStarted {
 		g.relay.add(sig, g.clock.Monotonic())
 	}
 }
@@ -127,12 +127,12 @@ type guardProcess struct {
 	messages  chan message   // read from fromGuard
 	wg        sync.WaitGroup // for the goroutine that reads them
 
-	// started means that the command may have run. It is set as soon as the guard is allowed to start the command,
+	// mayHaveStarted means that the command may have run. It is set as soon as the guard is allowed to start the command,
 	// and cleared if the guard reports that it did not.
-	started bool
-	group   int                // process group of the command, once the guard has reported it
-	fenced  *lease.FencedError // set once the command is fenced
-	overdue bool               // the guard was killed for not exiting after the fence
+	mayHaveStarted  bool
+	group           int                // process group of the command, once the guard has reported it
+	fenceErr        *lease.FencedError // set once the command is fenced
+	killedAsOverdue bool               // the guard was killed for not exiting after the fence
 }
 
 // handle processes a message from the guard. Once the command has exited, it returns true and the
@@ -145,7 +145,7 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 		remaining := g.lease.Remaining()
 		g.backstop.record(now, remaining)
 		if remaining > 0 {
-			g.started = true // this response lets the guard start the command
+			g.mayHaveStarted = true // this response lets the guard start the command
 		}
 		message{kind: msgRemaining, number: int64(remaining)}.send(g.toGuard)
 	case msgStarted:
@@ -172,13 +172,13 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 			g.command.Print("killed %s: it did not exit in time", name)
 		}
 	case msgFailed:
-		g.started = false
+		g.mayHaveStarted = false
 		return true, &ExitError{Code: int(m.number), Err: fmt.Errorf("cannot run %q: %s", name, m.text)}
 	case msgEnded: // the number is the exit code, or the negated signal that killed the command
-		g.started = g.group != 0 // without a msgStarted, the command never ran
+		g.mayHaveStarted = g.group != 0 // without a msgStarted, the command never ran
 		switch {
-		case g.fenced != nil:
-			return true, &StoppedError{name, g.fenced}
+		case g.fenceErr != nil:
+			return true, &StoppedError{name, g.fenceErr}
 		case m.number < 0:
 			return true, SignalError(syscall.Signal(-m.number), nil)
 		case m.number > 0:
@@ -189,12 +189,12 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 	return false, nil
 }
 
-// fence tells the guard that the lease is fenced, and returns how long the guard has to end the command.
+// sendFence tells the guard that the lease is fenced, and returns how long the guard has to end the command.
 //
 // Normally, the lease is still valid for the margin, so the command gets SIGTERM and time to exit. But if the
 // cluster has already ended the lease, another owner may be running. The command is then killed at once, and the
 // guard's time counts from now at the latest, instead of from the lease's deadline.
-func (g *guardProcess) fence() time.Duration {
+func (g *guardProcess) sendFence() time.Duration {
 	left := g.backstop.left(g.clock.Monotonic())
 	if g.fenceReason().Reason == lease.ReasonLost && g.lease.Ended() {
 		message{kind: msgKill}.send(g.toGuard)
@@ -206,11 +206,11 @@ func (g *guardProcess) fence() time.Duration {
 
 // reportFence prints, once, why the command is being stopped.
 func (g *guardProcess) reportFence() {
-	if g.fenced != nil {
+	if g.fenceErr != nil {
 		return
 	}
 	why := g.fenceReason()
-	g.fenced = why
+	g.fenceErr = why
 	g.command.Print("fenced from %q at epoch %d (%s): stopping %s", why.Key, why.Epoch, why.Detail(), g.command.Args[0])
 }
 
@@ -234,15 +234,15 @@ func (g *guardProcess) takeOver() error {
 	g.relay.probe.stop()
 	hadChildren := killAll(g.group)
 	started := hadChildren || g.group != 0
-	if g.overdue || g.lease.Check() != nil {
+	if g.killedAsOverdue || g.lease.Check() != nil {
 		g.reportFence()
 	}
 	name := g.command.Args[0]
-	if g.fenced != nil {
+	if g.fenceErr != nil {
 		if started {
 			g.command.Print("killed %s and any remaining processes because its guard failed", name)
 		}
-		return &StoppedError{name, g.fenced}
+		return &StoppedError{name, g.fenceErr}
 	}
 	return fmt.Errorf("the guard of %s died (%v), and %s was killed", name, g.cmd.ProcessState, name)
 }

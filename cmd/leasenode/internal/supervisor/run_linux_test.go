@@ -22,9 +22,9 @@ func TestTakeOverBeforeTheStartIsReported(t *testing.T) {
 		t.Helper()
 		var out strings.Builder
 		g := &guardProcess{
-			command: Command{Args: []string{"job"}, Print: func(format string, args ...any) { fmt.Fprintf(&printed, format, args...) }},
-			cmd:     exec.Command("sh", "-c", script+"\nkill -KILL $$"),
-			overdue: true, fenced: &lease.FencedError{},
+			command:         Command{Args: []string{"job"}, Print: func(format string, args ...any) { fmt.Fprintf(&printed, format, args...) }},
+			cmd:             exec.Command("sh", "-c", script+"\nkill -KILL $$"),
+			killedAsOverdue: true, fenceErr: &lease.FencedError{},
 		}
 		g.cmd.Stdout = &out
 		require.NoError(t, g.cmd.Start())

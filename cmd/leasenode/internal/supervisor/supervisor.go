@@ -24,8 +24,8 @@ func (g Guard) Run() error {
 		return err
 	}
 	s := &supervisor{
-		in:       in,
-		out:      out,
+		fromLock: in,
+		toLock:   out,
 		deadline: deadline{grace: g.Grace},
 		clock:    holder.NewClock(),
 		args:     g.Args,
@@ -42,7 +42,8 @@ func inherit(fd uintptr) (*os.File, error) {
 }
 
 // supervisor is the state of the guard process. It starts the command, and ensures that none of the
-// command's processes outlives the lease or the guard's parent, "leasenode lock".
+// command's processes outlives the lease or the guard's parent, "leasenode lock". In this file, "lock" always
+// means that parent process.
 //
 // Its event loop, run, records messages from lock and changes of its children, and then does whatever
 // [deadline] says is due. Only that goroutine accesses the fields.
@@ -55,28 +56,28 @@ func inherit(fd uintptr) (*os.File, error) {
 //
 // supervisor_signals.go forwards signals and shares the terminal, which has no part in fencing.
 type supervisor struct {
-	in, out   *os.File // the pipes from and to lock
-	deadline  deadline
-	clock     interface{ Monotonic() time.Duration }
-	args, env []string
+	fromLock, toLock *os.File // the pipes from and to lock
+	deadline         deadline
+	clock            interface{ Monotonic() time.Duration }
+	args, env        []string
 
 	// These fields are for sharing the terminal. Its "foreground" is the one process group that may read it.
 	terminal      terminal
 	wantsTerminal bool           // the command gets the foreground as soon as lock has it
 	reportedStop  syscall.Signal // the last signal reported as suspending the command; repeats are not reported
-	interrupted   bool           // Ctrl-C has killed the command without reaching the group of lock
+	killedByCtrlC bool           // Ctrl-C has killed the command without reaching the group of lock
 
 	probe     probe               // an idle child that shows whether a signal was sent to every process
 	forwarded [maxSignal + 1]bool // the signals that lock has received
 	shutdown  *shutdown           // nil unless the command was told to stop
 
-	group     int              // process id and group of the command; 0 before its start
-	children  chan childStatus // from waitForChildren; nil before the start, and when no child is left
-	exited    bool             // the command has exited
-	code      int              // its exit code, or the negated signal that killed it
-	groupGone bool             // the group was seen empty; its ID may be reused, so it must not be signaled
-	killed    bool             // kill has been called
-	done      bool             // all processes have exited
+	group         int              // process id and group of the command; 0 before its start
+	childStatuses chan childStatus // from waitForChildren; nil before the start, and when no child is left
+	commandExited bool             // the command has exited
+	exitCode      int              // its exit code, or the negated signal that killed it
+	groupGone     bool             // the group was seen empty; its ID may be reused, so it must not be signaled
+	killed        bool             // kill has been called
+	allExited     bool             // all processes have exited
 }
 
 // hasStarted reports whether the command was started. It may have exited since.
@@ -103,19 +104,19 @@ func (s *supervisor) run() {
 	adoptOrphans() // processes that the command leaves behind become children of the guard
 
 	messages := make(chan message)
-	go receive(s.in, messages) // ends with this process
+	go receive(s.fromLock, messages) // ends with this process
 	timer := time.NewTimer(0)
-	for !s.done {
+	for !s.allExited {
 		select {
 		case m, ok := <-messages:
 			if !ok { // lock is gone
 				messages = nil
 				s.deadline.kill()
 			}
-			s.handle(m) // ignores the zero value from a closed channel, as handleChild does
-		case c, ok := <-s.children:
+			s.handleMessage(m) // ignores the zero value from a closed channel, as handleChild does
+		case c, ok := <-s.childStatuses:
 			if !ok {
-				s.children = nil
+				s.childStatuses = nil
 			}
 			s.handleChild(c)
 		case <-timer.C:
@@ -126,8 +127,8 @@ func (s *supervisor) run() {
 	}
 }
 
-// handle handles a message from lock.
-func (s *supervisor) handle(m message) {
+// handleMessage handles a message from lock.
+func (s *supervisor) handleMessage(m message) {
 	switch m.kind {
 	case msgRemaining:
 		s.deadline.update(time.Duration(m.number))
@@ -165,24 +166,24 @@ func (s *supervisor) signal(sig syscall.Signal) {
 // handleChild records that the command has stopped or exited.
 func (s *supervisor) handleChild(c childStatus) {
 	switch {
-	case c.pid != s.group || s.exited || !s.hasStarted():
+	case c.pid != s.group || s.commandExited || !s.hasStarted():
 		// This is another child, such as an adopted orphan.
 	case c.status.Stopped():
 		s.handleStop(c.status.StopSignal())
 	case c.status.Exited():
-		s.exited = true
-		s.code = c.status.ExitStatus()
+		s.commandExited = true
+		s.exitCode = c.status.ExitStatus()
 	case c.status.Signaled():
 		sig := c.status.Signal()
-		s.exited = true
-		s.code = -int(sig)
+		s.commandExited = true
+		s.exitCode = -int(sig)
 		// A SIGINT that lock did not forward, while the command had the terminal, is taken for Ctrl-C.
-		s.interrupted = sig == syscall.SIGINT && !s.forwarded[sig] && s.terminal.foreground() == s.group
-		if s.interrupted {
+		s.killedByCtrlC = sig == syscall.SIGINT && !s.forwarded[sig] && s.terminal.foreground() == s.group
+		if s.killedByCtrlC {
 			s.shutdown = newShutdown(sig, scopeGroup)
 		}
 	}
-	if s.exited && !s.groupGone {
+	if s.commandExited && !s.groupGone {
 		s.groupGone = isGroupGone(s.group)
 	}
 }
@@ -193,7 +194,7 @@ func (s *supervisor) act() time.Duration {
 	do, delay := s.deadline.next(now)
 	switch do {
 	case doPoll:
-		message{kind: msgPoll}.send(s.out)
+		message{kind: msgPoll}.send(s.toLock)
 	case doStart:
 		s.start()
 	case doFence:
@@ -208,7 +209,7 @@ func (s *supervisor) act() time.Duration {
 	// for a running job in bash, so check in every round.
 	s.offerTerminal()
 	s.probe.poll(now)
-	if s.exited {
+	if s.commandExited {
 		s.handleOrphans(now)
 	}
 	nextCallAt := now + delay
@@ -219,7 +220,7 @@ func (s *supervisor) act() time.Duration {
 // down, they get the same signal, and may run while the lease is held. Otherwise, they are killed
 // after the grace period.
 func (s *supervisor) handleOrphans(now time.Duration) {
-	if s.children == nil && isGroupGone(s.group) {
+	if s.childStatuses == nil && isGroupGone(s.group) {
 		s.end()
 		return
 	}
@@ -239,8 +240,8 @@ func (s *supervisor) handleOrphans(now time.Duration) {
 // reportFence tells lock that the fence has cut the command's work short. That is not so if the command had
 // finished on its own. It is so if the command has exited on request, and its orphans are still shutting down.
 func (s *supervisor) reportFence() {
-	if !s.exited || s.shutdown != nil {
-		message{kind: msgFenced}.send(s.out)
+	if !s.commandExited || s.shutdown != nil {
+		message{kind: msgFenced}.send(s.toLock)
 	}
 }
 
@@ -249,14 +250,14 @@ func (s *supervisor) reportFence() {
 func (s *supervisor) kill() {
 	switch {
 	case s.killed: // an earlier call has notified lock
-	case !s.exited:
+	case !s.commandExited:
 		s.reportFence()
-		message{kind: msgKilled}.send(s.out)
+		message{kind: msgKilled}.send(s.toLock)
 	case !isGroupGone(s.group) || s.hasChildren(): // the command has exited, but has left processes behind
 		if !s.deadline.fenceSent { // otherwise act has already called reportFence
 			s.reportFence()
 		}
-		message{kind: msgLeftovers}.send(s.out)
+		message{kind: msgLeftovers}.send(s.toLock)
 	}
 	s.killed = true
 	if !s.hasStarted() { // and now it never will
@@ -275,12 +276,12 @@ func (s *supervisor) hasChildren() bool {
 
 // end reports the result to lock, and ends the event loop.
 func (s *supervisor) end() {
-	s.done = true
+	s.allExited = true
 	s.terminal.reclaim()
-	if s.interrupted {
-		message{kind: msgCtrlC}.send(s.out)
+	if s.killedByCtrlC {
+		message{kind: msgCtrlC}.send(s.toLock)
 	}
-	message{kind: msgEnded, number: int64(s.code)}.send(s.out)
+	message{kind: msgEnded, number: int64(s.exitCode)}.send(s.toLock)
 }
 
 // start starts the command.
@@ -288,18 +289,18 @@ func (s *supervisor) start() {
 	var err error
 	s.group, err = startCommand(s.args, s.env)
 	if err != nil {
-		message{kind: msgFailed, number: int64(notExecutable(s.args[0], err).Code), text: err.Error()}.send(s.out)
-		s.done = true
+		message{kind: msgFailed, number: int64(notExecutable(s.args[0], err).Code), text: err.Error()}.send(s.toLock)
+		s.allExited = true
 		return
 	}
-	message{kind: msgStarted, number: int64(s.group)}.send(s.out)
+	message{kind: msgStarted, number: int64(s.group)}.send(s.toLock)
 	s.wantsTerminal = isInteractive()
 	s.offerTerminal()
 	// A signal that reaches the probe is not forwarded, because the command is assumed to have it too. That holds
 	// only if the probe starts after the command.
 	s.probe.start()
-	s.children = make(chan childStatus)
-	go waitForChildren(s.children)
+	s.childStatuses = make(chan childStatus)
+	go waitForChildren(s.childStatuses)
 }
 
 // waitForChildren sends each change of a child to statuses, and closes it when no child is

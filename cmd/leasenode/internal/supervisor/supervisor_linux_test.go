@@ -23,7 +23,7 @@ func TestKillReportsFenceOnlyWhileDraining(t *testing.T) {
 	} {
 		r, w, err := os.Pipe()
 		require.NoError(t, err)
-		c.out, c.exited, c.children, c.terminal = w, true, make(chan childStatus), terminal{fd: -1}
+		c.toLock, c.commandExited, c.childStatuses, c.terminal = w, true, make(chan childStatus), terminal{fd: -1}
 		c.kill()
 		_ = w.Close()
 		sent, _ := io.ReadAll(r)

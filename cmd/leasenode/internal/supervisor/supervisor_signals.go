@@ -15,7 +15,7 @@ import (
 // two groups.
 //
 // These methods run in the guard's event loop. s.group is the ID of both the command's main process and its
-// process group, or 0 before the start. s.signal signals that group, and s.out is the pipe to lock.
+// process group, or 0 before the start. s.signal signals that group, and s.toLock is the pipe to lock.
 
 // deliver passes on a signal that lock has received. to says whether it was sent to lock alone, to lock's process
 // group, or to every process. It goes to the corresponding processes of the command.
@@ -41,7 +41,7 @@ func (s *supervisor) deliver(sig syscall.Signal, to scope) {
 		}
 	case to == scopeGroup:
 		s.signal(sig)
-	case s.group != 0 && !s.exited:
+	case s.group != 0 && !s.commandExited:
 		_ = syscall.Kill(s.group, sig) // only the command's main process
 	}
 }
@@ -54,11 +54,11 @@ func (s *supervisor) handleStop(sig syscall.Signal) {
 	case sig == syscall.SIGTSTP && s.forwarded[sig]:
 		// The signal came through lock, which has caught it. Now lock alone has to stop.
 		s.forwarded[sig] = false
-		message{kind: msgSuspend, number: int64(os.Getppid())}.send(s.out)
+		message{kind: msgSuspend, number: int64(os.Getppid())}.send(s.toLock)
 		return
 	case sig == syscall.SIGTSTP && inForeground:
 		// Ctrl-Z has reached only the command. Lock's whole process group has to stop.
-		message{kind: msgSuspend, number: ownGroup}.send(s.out)
+		message{kind: msgSuspend, number: ownGroup}.send(s.toLock)
 		return
 	case sig != syscall.SIGSTOP && inForeground:
 		// The command used the terminal just before it got the foreground, so it can continue.
@@ -71,7 +71,7 @@ func (s *supervisor) handleStop(sig syscall.Signal) {
 	continued := s.offerTerminal()
 	if !continued && sig != s.reportedStop {
 		s.reportedStop = sig
-		message{kind: msgStopped, number: int64(sig)}.send(s.out)
+		message{kind: msgStopped, number: int64(sig)}.send(s.toLock)
 	}
 }
 
