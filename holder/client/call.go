@@ -95,7 +95,7 @@ func newExchange[R any](c *conns, r *rpc[R], cancel context.CancelFunc) *exchang
 }
 
 // call sends r until a node serves it or ctx ends. It retries attempts that fail, and hedges those that are
-// slow: see docs/reference/write-a-client.md. It returns only after all attempts have ended. If one of them has
+// slow: see docs/internals/client-retries.md. It returns only after all attempts have ended. If one of them has
 // an unknown outcome, call stores its error in r.unknownErr.
 func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 	attemptsCtx, cancel := context.WithCancel(ctx)

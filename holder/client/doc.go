@@ -7,7 +7,7 @@
 // A Client neither renews leases nor tracks their deadlines. To own keys, pass it to
 // [github.com/leasenode/leasenode/holder.New].
 //
-// Calls retry until their context ends, so give them a deadline; docs/reference/write-a-client.md has the
+// Calls retry until their context ends, so give them a deadline; docs/internals/client-retries.md has the
 // rules. The package links no consensus or storage code.
 //
 // # Terms

@@ -17,7 +17,7 @@ interface OpenPoll {
  *
  * A poll is an acquire that the leader keeps in the key's queue for a short time. Until the leader
  * confirms that the wait is queued, a poll that overlaps another is a duplicate, or hedge, and
- * costs a token of the client's hedge budget. See "Waits" in docs/reference/write-a-client.md.
+ * costs a token of the client's hedge budget. See "Waiters" in docs/internals/client-retries.md.
  */
 export class PollBudget {
   readonly #transport: Transport;

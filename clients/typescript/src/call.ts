@@ -1,6 +1,6 @@
 // A call sends one request until a node serves it, and consists of attempts. A retry is an attempt
 // that replaces a failed one. A hedge is an extra attempt that is sent while a slow one is still
-// open. See "Retries and hedging" in docs/reference/write-a-client.md.
+// open. See docs/internals/client-retries.md.
 //
 // All calls of a client share this state, which the Transport holds:
 //
@@ -106,10 +106,10 @@ interface Attempt {
  * Call runs the attempts of one request. They have no individual timeout, and the first success
  * wins. An attempt ends in one of three ways. In the first two, the node has "served" it.
  *
- * - `#succeeded`: the call ends, and cancels its other attempts.
- * - `#rejected`: the node has sent a definite error, such as that the key is held. No further
+ * - `#onSuccess`: the call ends, and cancels its other attempts.
+ * - `#onRejection`: the node has sent a definite error, such as that the key is held. No further
  *   attempt starts, but an open one can still succeed.
- * - `#failed`: the node is unavailable, or the outcome is unknown. The attempt is retried.
+ * - `#onUnserved`: the node is unavailable, or the outcome is unknown. The attempt is retried.
  *
  * One timer calls `#retryOrHedge`, which starts a retry after a backoff, or a hedge after the hedge
  * delay. Hedges cost tokens from a budget that all calls share, so that they cannot multiply the
@@ -118,14 +118,14 @@ interface Attempt {
 class Call<T> {
   readonly #transport: Transport;
   readonly #request: Request<T>;
-  readonly #limit: Limit;
-  readonly #reportMs: number;
+  readonly #callerLimit: Limit;
+  readonly #reportIntervalMs: number;
   readonly #began = performance.now();
   readonly #finished = new AbortController();
   /** Ends with the limit, or when the call has an outcome. */
-  readonly #attempts: Limit;
+  readonly #attemptsLimit: Limit;
   /** The open attempts, each with a promise that resolves when its outcome has been handled. */
-  readonly #open = new Map<Attempt, Promise<void>>();
+  readonly #openAttempts = new Map<Attempt, Promise<void>>();
   /** When each endpoint was last tried. */
   readonly #triedAt = new Map<string, number>();
   /** The endpoints that belong to another cluster. */
@@ -142,24 +142,24 @@ class Call<T> {
   constructor(transport: Transport, request: Request<T>, limit: Limit) {
     this.#transport = transport;
     this.#request = request;
-    this.#limit = limit;
-    // With a short limit, report early enough that a warning precedes the fence of a short lease.
-    this.#reportMs = Math.min(maxReportMs, Math.max(minAttemptMs, limit.leftMs / 3));
-    this.#attempts = new Limit(Infinity, limit.signal, this.#finished.signal);
+    this.#callerLimit = limit;
+    // Report within a third of the limit, so that a slow renewal is logged before its lease ends.
+    this.#reportIntervalMs = Math.min(maxReportMs, Math.max(minAttemptMs, limit.leftMs / 3));
+    this.#attemptsLimit = new Limit(Infinity, limit.signal, this.#finished.signal);
   }
 
   async run(): Promise<T> {
-    const reports = setInterval(() => this.#reportDelay(), this.#reportMs);
-    this.#start(this.#transport.endpoints.current);
+    const reports = setInterval(() => this.#reportDelay(), this.#reportIntervalMs);
+    this.#startAttempt(this.#transport.endpoints.current);
     this.#schedule(this.#hedgeDelay);
 
     // Timers and responses drive the call from here. Wait until they, or the limit, end it.
     const never = new Promise(() => {});
-    await settled(never, this.#attempts.signal);
-    await Promise.all(this.#open.values()); // canceled attempts can make the outcome unknown
+    await settled(never, this.#attemptsLimit.signal);
+    await Promise.all(this.#openAttempts.values()); // canceling them can make the outcome unknown
     clearInterval(reports);
     clearTimeout(this.#timer);
-    this.#attempts.end();
+    this.#attemptsLimit.end();
 
     if (this.#success) {
       return this.#success.value;
@@ -167,7 +167,7 @@ class Call<T> {
     if (this.#rejection) {
       throw keepUnknown(this.#request, this.#rejection);
     }
-    throw finalError(this.#request, this.#limit, this.#bestError!);
+    throw finalError(this.#request, this.#callerLimit, this.#bestError!);
   }
 
   /**
@@ -184,7 +184,7 @@ class Call<T> {
    */
   get #hedgeDelay(): number {
     return this.#transport.hedges.delay(
-      this.#limit.leftMs,
+      this.#callerLimit.leftMs,
       this.#request.lingers ? lingerHedgeMs : undefined,
     );
   }
@@ -217,15 +217,15 @@ class Call<T> {
     // Report slow endpoints. If the timer was set for a hedge, all open attempts are overdue. A
     // retry can come sooner, so then the age of each attempt decides.
     const delay = this.#hedgeDelay;
-    for (const { node, began } of this.#open.keys()) {
+    for (const { node, began } of this.#openAttempts.keys()) {
       if (!this.#nextIsRetry || performance.now() - began >= delay) {
         this.#transport.endpoints.overdue(node);
       }
     }
 
     // A retry can be planned for when exactly minAttemptMs is left, and its timer can be late.
-    const hasTime = this.#limit.leftMs >= minAttemptMs / 2;
-    if (hasTime && this.#open.size < maxOpenAttempts) {
+    const hasTime = this.#callerLimit.leftMs >= minAttemptMs / 2;
+    if (hasTime && this.#openAttempts.size < maxOpenAttempts) {
       const node = this.#chooseEndpoint(delay);
       if (node) {
         this.#startWithinBudget(node);
@@ -236,7 +236,7 @@ class Call<T> {
 
   /** The endpoints with an open attempt on a connection that has not been replaced. */
   get #busyNodes(): string[] {
-    return [...this.#open.keys()]
+    return [...this.#openAttempts.keys()]
       .filter(({ began }) => began >= this.#transport.connections.replacedAt)
       .map(({ node }) => node);
   }
@@ -244,7 +244,7 @@ class Call<T> {
   /** Returns the endpoint that was tried least recently, or undefined if all are busy. */
   #chooseEndpoint(hedgeDelayMs: number): string | undefined {
     const { endpoints } = this.#transport;
-    const open = this.#busyNodes;
+    const busy = this.#busyNodes;
     const nodes = endpoints.byPreference.sort(
       (a, b) => (this.#triedAt.get(a) ?? neverTried) - (this.#triedAt.get(b) ?? neverTried),
     );
@@ -259,7 +259,7 @@ class Call<T> {
     // connection, which may reach another node.
     const redialMs = Math.max(endpoints.redialMs, hedgeDelayMs);
     return nodes.find(
-      (node) => !open.includes(node) || performance.now() - this.#triedAt.get(node)! >= redialMs,
+      (node) => !busy.includes(node) || performance.now() - this.#triedAt.get(node)! >= redialMs,
     );
   }
 
@@ -277,7 +277,7 @@ class Call<T> {
         return;
       }
     }
-    this.#start(node);
+    this.#startAttempt(node);
   }
 
   /**
@@ -291,27 +291,31 @@ class Call<T> {
     return this.#busyNodes.length > 0;
   }
 
-  #start(node: string): void {
+  #startAttempt(node: string): void {
     const attempt = { node, began: performance.now() };
     const fresh = this.#needsNewConnection(attempt);
     this.#nextIsRetry = false;
     this.#triedAt.set(node, attempt.began);
-    const response = this.#transport.send(node, { ...this.#request, fresh }, this.#attempts.signal);
+    const response = this.#transport.send(
+      node,
+      { ...this.#request, fresh },
+      this.#attemptsLimit.signal,
+    );
     const handled = response.then(
-      (value) => this.#succeeded(attempt, value),
+      (value) => this.#onSuccess(attempt, value),
       (error: LeaseError) => {
         if (isUnserved(error)) {
-          this.#failed(attempt, error);
+          this.#onUnserved(attempt, error);
         } else {
-          this.#rejected(attempt, error);
+          this.#onRejection(attempt, error);
         }
       },
     );
-    this.#open.set(attempt, handled);
+    this.#openAttempts.set(attempt, handled);
   }
 
-  #responded(attempt: Attempt): void {
-    this.#open.delete(attempt);
+  #markServed(attempt: Attempt): void {
+    this.#openAttempts.delete(attempt);
     this.#transport.served(attempt.node);
   }
 
@@ -320,15 +324,15 @@ class Call<T> {
     if (!this.#request.lingers) {
       this.#transport.hedges.observe(performance.now() - attempt.began);
     }
-    for (const other of this.#open.keys()) {
+    for (const other of this.#openAttempts.keys()) {
       if (other.began < attempt.began) {
         this.#transport.endpoints.overtaken(other.node, attempt.node);
       }
     }
   }
 
-  #succeeded(attempt: Attempt, value: T): void {
-    this.#responded(attempt);
+  #onSuccess(attempt: Attempt, value: T): void {
+    this.#markServed(attempt);
     this.#measure(attempt);
     if (this.#success && this.#request.mutates) {
       // This second success is discarded, but may have applied items of a batch that the first did
@@ -347,9 +351,9 @@ class Call<T> {
    * Handles a node's definite error. For a mutation, the call still waits for its open attempts,
    * because one of them may have succeeded.
    */
-  #rejected(attempt: Attempt, error: LeaseError): void {
+  #onRejection(attempt: Attempt, error: LeaseError): void {
     const overloaded = error.reason === 'EXHAUSTED';
-    this.#responded(attempt);
+    this.#markServed(attempt);
     if (!overloaded) {
       // An overloaded node rejects quickly. Measuring that would lead to more hedges.
       this.#measure(attempt);
@@ -359,7 +363,7 @@ class Call<T> {
     }
 
     const answersRead = !this.#request.mutates && !overloaded;
-    if (this.#open.size === 0 || answersRead) {
+    if (this.#openAttempts.size === 0 || answersRead) {
       this.#finish();
     } else if (isInconclusive(this.#rejection)) {
       clearTimeout(this.#timer); // only the open attempts can determine the outcome
@@ -371,9 +375,9 @@ class Call<T> {
   }
 
   /** Handles an attempt that no node has served, and plans a retry if there is time for one. */
-  #failed(attempt: Attempt, error: LeaseError): void {
+  #onUnserved(attempt: Attempt, error: LeaseError): void {
     const { endpoints, identity } = this.#transport;
-    this.#open.delete(attempt);
+    this.#openAttempts.delete(attempt);
     if (error instanceof OutcomeUnknownError) {
       this.#request.unknownError = error;
     }
@@ -391,7 +395,7 @@ class Call<T> {
 
     // Give up if every endpoint belongs to another cluster. If no retry is possible for any other
     // reason, the open attempts may still succeed.
-    const spareMs = this.#limit.leftMs - minAttemptMs;
+    const spareMs = this.#callerLimit.leftMs - minAttemptMs;
     const allInWrongCluster = endpoints.all.every(
       (node) => this.#wrongCluster.get(node)?.expected === identity.id,
     );
@@ -403,7 +407,7 @@ class Call<T> {
       const delay = backoff(this.#failures + 2 * this.#weight);
       this.#failures++;
       this.#schedule(Math.min(spareMs, delay));
-    } else if (this.#open.size === 0) {
+    } else if (this.#openAttempts.size === 0) {
       this.#finish();
     }
   }
@@ -411,8 +415,8 @@ class Call<T> {
   /** Tells the caller why the call is taking long. */
   #reportDelay(): void {
     let error = this.#bestError;
-    for (const { node, began } of this.#open.keys()) {
-      if (!error || performance.now() - began >= this.#reportMs) {
+    for (const { node, began } of this.#openAttempts.keys()) {
+      if (!error || performance.now() - began >= this.#reportIntervalMs) {
         error = noResponseError(this.#request, node, 'no response yet');
         this.#transport.warnings.failed(node, error);
       }

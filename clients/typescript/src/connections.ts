@@ -23,7 +23,7 @@ const slowResponseMs = 100;
  *
  * A firewall can drop established connections silently. So if a new connection responds while the
  * pooled ones do not, the pools are replaced. Polls and watches, the "long reads", are then ended
- * early. See "Silent connections" in docs/reference/write-a-client.md.
+ * early. See "Silent connections" in docs/internals/client-retries.md.
  */
 export class Connections {
   /** When the pools were last replaced. */

@@ -105,7 +105,7 @@ export class Grant implements Lease {
   /** The session to which a renewal has most recently tried to attach the lease. */
   #requestedSession: GrantSession | undefined;
   /** The session that is known to extend the lease. */
-  #session: GrantSession | undefined;
+  #attachedSession: GrantSession | undefined;
   /**
    * The number of the last renewal that began before the latest detachment. It resolves this race:
    *
@@ -131,13 +131,13 @@ export class Grant implements Lease {
   /** Aborted if the client finds that the cluster has lost state. */
   readonly #rolledBack: AbortSignal;
   /** Stops listening to `#rolledBack`. */
-  readonly #unsubscribe: () => void;
+  readonly #stopWatchingRollback: () => void;
   #forgottenAtEpoch: bigint;
 
   /** Wakes `watchHardDeadline` while work runs, and `waitUntilResumed` between its runs. */
   #onChange: (() => void) | undefined;
   /** Aborts `signal`. An abort cannot be undone, so a lease that resumes gets a new controller. */
-  #controller: AbortController | undefined;
+  #signalController: AbortController | undefined;
 
   /**
    * Resolves when all calls of `renew` and `forget` have ended. They run one at a time. Automatic
@@ -157,7 +157,7 @@ export class Grant implements Lease {
     this.#initialExpiry = granted.sentAt + granted.remainingMs;
     this.renewals = new Renewals(host.timing, granted.sentAt);
     this.#rolledBack = host.client.rolledBack;
-    this.#unsubscribe = onAbort(this.#rolledBack, () => this.refreshFence());
+    this.#stopWatchingRollback = onAbort(this.#rolledBack, () => this.refreshFence());
   }
 
   get forgottenAtEpoch(): bigint {
@@ -181,20 +181,20 @@ export class Grant implements Lease {
 
   get signal(): AbortSignal {
     const fence = this.refreshFence();
-    const resumed = !fence && this.#controller?.signal.aborted;
-    if (!this.#controller || resumed) {
-      this.#controller = new AbortController();
+    const resumed = !fence && this.#signalController?.signal.aborted;
+    if (!this.#signalController || resumed) {
+      this.#signalController = new AbortController();
       if (fence) {
-        this.#controller.abort(fence);
+        this.#signalController.abort(fence);
       }
     }
-    return this.#controller.signal;
+    return this.#signalController.signal;
   }
 
   async renew(options: CallOptions = {}): Promise<void> {
     checkNames(options, ['signal', 'timeoutMs']);
     this.#throwIfFinal();
-    await this.#serialize(async () => {
+    await this.#sendInTurn(async () => {
       this.#throwIfGone();
       const [error] = await renewAll(this.#host, [this], options);
       if (error) {
@@ -210,7 +210,7 @@ export class Grant implements Lease {
   async forget(options: CallOptions = {}): Promise<void> {
     checkNames(options, ['signal', 'timeoutMs']);
     this.check();
-    await this.#serialize(async () => {
+    await this.#sendInTurn(async () => {
       // The deadline may have passed while this call waited for its turn. A release in that time
       // does not prevent the call, so only the deadline is tested.
       if (this.#now() >= this.#deadline) {
@@ -271,7 +271,7 @@ export class Grant implements Lease {
   }
 
   get attached(): boolean {
-    return this.#session !== undefined;
+    return this.#attachedSession !== undefined;
   }
 
   /** The request that releases the lease. It keeps the key taken for the rest of `atLeastMs`. */
@@ -380,9 +380,9 @@ export class Grant implements Lease {
   }
 
   /** Fences the lease permanently. */
-  stop(reason: FenceReason, why: FenceCause): void {
+  stop(reason: FenceReason, fenceCause: FenceCause): void {
     this.refreshFence();
-    this.#setFinalFence(reason, why);
+    this.#setFinalFence(reason, fenceCause);
   }
 
   /** Resolves when all earlier calls have completed. */
@@ -404,7 +404,7 @@ export class Grant implements Lease {
    */
   detach(): void {
     this.#endWithoutSession = this.#end;
-    this.#session = undefined;
+    this.#attachedSession = undefined;
     this.#lastRenewalBeforeDetach = this.renewals.started;
   }
 
@@ -459,7 +459,7 @@ export class Grant implements Lease {
     this.renewals.succeeded(number, outcome.sentAt);
     // Rely on the session only if the response confirms it, and cannot predate a detachment.
     if (outcome.session === session?.id && number > this.#lastRenewalBeforeDetach) {
-      this.#session = session;
+      this.#attachedSession = session;
     }
     this.resumeIfExtended();
     return undefined;
@@ -467,12 +467,12 @@ export class Grant implements Lease {
 
   /** The earliest time at which the cluster may expire the lease. It never decreases. */
   get #end(): number {
-    return Math.max(this.#endWithoutSession, this.#session?.end ?? -Infinity);
+    return Math.max(this.#endWithoutSession, this.#attachedSession?.end ?? -Infinity);
   }
 
   /** The renewals on which the lease depends: its session's, or else its own. */
   get #effectiveRenewals(): Renewals {
-    return (this.#session ?? this).renewals;
+    return (this.#attachedSession ?? this).renewals;
   }
 
   get #deadline(): number {
@@ -502,23 +502,23 @@ export class Grant implements Lease {
   }
 
   /** Sets a final fence, unless there is one. */
-  #setFinalFence(reason: FenceReason, why: FenceCause, cause?: unknown): void {
+  #setFinalFence(reason: FenceReason, fenceCause: FenceCause, sourceError?: unknown): void {
     if (!this.#fence || isTemporary(this.#fence)) {
-      this.#unsubscribe();
+      this.#stopWatchingRollback();
       this.detach();
       this.#requestedSession?.giveUp(this);
-      this.#setFence(reason, why, cause);
+      this.#setFence(reason, fenceCause, sourceError);
       this.#host.stopped(this);
     }
   }
 
-  #setFence(reason: FenceReason, why: FenceCause, cause: unknown): void {
-    this.#fence = new FencedError(this.key, this.epoch, reason, why, cause);
+  #setFence(reason: FenceReason, fenceCause: FenceCause, sourceError: unknown): void {
+    this.#fence = new FencedError(this.key, this.epoch, reason, fenceCause, sourceError);
     if (reason === 'lease_expired_locally' || reason === 'lease_lost') {
       this.#host.client.warnings.fenced(this.#fence);
     }
     this.#onChange?.();
-    this.#controller?.abort(this.#fence);
+    this.#signalController?.abort(this.#fence);
   }
 
   /** Handles the cluster's response that the lease is lost. The key's record shows why. */
@@ -554,7 +554,7 @@ export class Grant implements Lease {
   }
 
   /** Sends a request after all earlier calls have completed. */
-  async #serialize(send: () => Promise<void>, signal: AbortSignal | undefined): Promise<void> {
+  async #sendInTurn(send: () => Promise<void>, signal: AbortSignal | undefined): Promise<void> {
     // The calls form a chain: each waits for the promise of the previous one, and leaves its own.
     const turn = this.#callsEnded;
     let endTurn!: () => void;

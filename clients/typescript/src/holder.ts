@@ -134,7 +134,7 @@ export class Holder {
   readonly #client: Client;
   readonly #options: HolderOptions;
   /** The settings and callbacks that each Grant gets from this holder. */
-  readonly #host: GrantHost;
+  readonly #grantHost: GrantHost;
   readonly #renewer: Renewer;
   readonly #releaser: Releaser;
   readonly #nesting = new Nesting();
@@ -145,7 +145,7 @@ export class Holder {
   /** Aborted by `close`, which a shutdown calls last, after it has waited for the releases. */
   readonly #cancelReleases = new AbortController();
   /** Open acquires. Each releases a grant that arrives during a shutdown. */
-  readonly #acquires = new Set<Promise<unknown>>();
+  readonly #openAcquires = new Set<Promise<unknown>>();
   #shutdown: Promise<Lease[]> | undefined;
 
   /** The default client is configured by the environment. */
@@ -184,7 +184,7 @@ export class Holder {
     this.#options = { ...options, attributes: checkAttributes(options.attributes ?? {}) };
     const timing = new Timing(ttlMs, marginMs);
     this.#releaser = new Releaser(client, timing, this.#cancelReleases.signal);
-    this.#host = {
+    this.#grantHost = {
       client,
       owner: this.owner,
       timing,
@@ -197,7 +197,7 @@ export class Holder {
         this.#releaser.add(grant);
       },
     };
-    this.#renewer = new Renewer(this.#host, (error, failed) =>
+    this.#renewer = new Renewer(this.#grantHost, (error, failed) =>
       this.#reportRenewalError(error, failed),
     );
   }
@@ -242,9 +242,9 @@ export class Holder {
       for (;;) {
         const lease = await this.#waitFor(key, wait, [LostError, RolledBackError]);
         const start = () => hold(lease, work, { stop: limit.signal, resume: reacquire });
-        // The work may call shutdown, so it starts in a microtask, after #track has registered it.
+        // The work may call shutdown, so a microtask starts it after #trackWork has registered it.
         const run = Promise.resolve().then(() => this.#nesting.run(lease, start));
-        const outcome = await this.#track(lease, run);
+        const outcome = await this.#trackWork(lease, run);
         if (!(outcome instanceof FencedError)) {
           return outcome.value;
         }
@@ -321,7 +321,7 @@ export class Holder {
    * Registers work until it ends, and keeps the process alive meanwhile. Node.js would otherwise
    * exit if the work waits only for its signal.
    */
-  #track<T>(lease: Lease, run: Promise<T>): Promise<T> {
+  #trackWork<T>(lease: Lease, run: Promise<T>): Promise<T> {
     this.#runs.set(lease, run);
     this.#renewer.keepAlive = true;
     return run.finally(() => {
@@ -341,7 +341,7 @@ export class Holder {
       this.#releaser.releaseAll(idle);
     }
     try {
-      const workEnded = Promise.allSettled([...this.#runs.values(), ...this.#acquires]);
+      const workEnded = Promise.allSettled([...this.#runs.values(), ...this.#openAcquires]);
       const released = workEnded.then(() => this.#releaser.idle());
       await settled(released, limit.signal);
 
@@ -357,12 +357,12 @@ export class Holder {
   }
 
   /**
-   * Waits for a key. After an error of a `retried` class, it waits again for the rest of the time.
+   * Waits for a key. After an error in `retriedErrors`, it waits again for the rest of the time.
    */
   async #waitFor(
     key: string,
     options: WaitForOptions,
-    retried: (typeof LostError | typeof RolledBackError)[],
+    retriedErrors: (typeof LostError | typeof RolledBackError)[],
   ): Promise<Grant> {
     const defaultWaitMs = options.atLeastMs ? 0 : Infinity;
     let waitMs = checkTimeout('waitMs', options.waitMs ?? defaultWaitMs);
@@ -375,7 +375,7 @@ export class Holder {
         try {
           return await this.#acquire(key, { ...options, waitMs });
         } catch (error) {
-          const retryable = retried.some((type) => error instanceof type);
+          const retryable = retriedErrors.some((type) => error instanceof type);
           if (!retryable || limit.leftMs === 0) {
             throw error;
           }
@@ -393,8 +393,10 @@ export class Holder {
 
   /** Acquires a key, and registers the acquire so that a shutdown waits for it. */
   #acquire(key: string, options: CallOptions & WaitForOptions): Promise<Grant> {
-    const acquire = this.#requestGrant(key, options).finally(() => this.#acquires.delete(acquire));
-    this.#acquires.add(acquire);
+    const acquire = this.#requestGrant(key, options).finally(() =>
+      this.#openAcquires.delete(acquire),
+    );
+    this.#openAcquires.add(acquire);
     return acquire;
   }
 
@@ -418,7 +420,7 @@ export class Holder {
       const request = {
         key,
         owner: this.owner,
-        ttlMs: this.#host.timing.ttlMs,
+        ttlMs: this.#grantHost.timing.ttlMs,
         atLeastMs: options.atLeastMs,
         attributes: this.#options.attributes,
       };
@@ -430,7 +432,7 @@ export class Holder {
         onAbandoned: (repeat) => this.#releaser.abandon(request, repeat),
       });
 
-      const grant = new Grant(this.#host, granted);
+      const grant = new Grant(this.#grantHost, granted);
       if (grant.held && !limit.signal.aborted) {
         grant.keepFor(options.atLeastMs ?? 0);
         this.#renewer.add(grant);

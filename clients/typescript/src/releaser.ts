@@ -2,7 +2,7 @@
 // release.
 //
 // An acquire is idempotent: repeating it with the same request ID returns the same grant. So to
-// "resolve" an acquire whose response never arrived, the releaser repeats it, which reveals the
+// clean up an acquire whose response never arrived, the releaser repeats it, which reveals the
 // epoch, and then releases that lease.
 //
 // A Limit combines a timeout and parent signals into one AbortSignal, and its `end` frees its timer
@@ -24,33 +24,33 @@ const pauseMs = 250;
  * The limit on abandoned acquires that are retried throughout an outage. The earliest are kept,
  * because those sent after the cluster became unreachable cannot have been granted.
  */
-const maxUnresolved = 1000;
+const maxOverdueAcquires = 1000;
 
 /**
  * Releaser frees the keys that a holder has given up, whether or not a caller still waits for that.
  * It has two jobs:
  *
  * - It releases leases.
- * - It resolves abandoned acquires, which may have been granted although their caller has left.
+ * - It cleans up abandoned acquires, which may have been granted although their caller has left.
  *
  * Both keep the process alive for a limited time. If an outage lasts longer, they become overdue,
- * and `#retryOverdue` continues without preventing an exit.
+ * and `#runOverdueLoop` continues without preventing an exit.
  */
 export class Releaser {
   /** Leases that are fenced permanently but may still block their keys, oldest first. */
   readonly #stopped = new Set<Grant>();
   /** The releases in progress. */
-  readonly #releases = new Map<Grant, Promise<void>>();
-  /** The abandoned acquires that are being resolved, by key. */
-  readonly #abandoned = new Map<string, Promise<unknown>>();
+  readonly #runningReleases = new Map<Grant, Promise<void>>();
+  /** The abandoned acquires that are being cleaned up, by key. */
+  readonly #acquireCleanups = new Map<string, Promise<unknown>>();
   /**
    * Leases whose release has timed out. The cluster's clock pauses in an outage, so they may not
    * have expired there.
    */
-  readonly #overdue = new Set<Grant>();
-  /** For each key, the first abandoned acquire that an outage has outlasted. */
-  readonly #unresolved = new Map<string, (options: CallOptions) => Promise<void>>();
-  #retrying = false;
+  readonly #overdueReleases = new Set<Grant>();
+  /** For each key, the `repeatAndRelease` of the first acquire whose cleanup has timed out. */
+  readonly #overdueAcquires = new Map<string, (options: CallOptions) => Promise<void>>();
+  #overdueLoopRunning = false;
 
   /** `closed` cancels the requests in progress. */
   constructor(
@@ -61,8 +61,8 @@ export class Releaser {
 
   /** The leases that the holder has given up, but that may still block their keys. */
   get stopped(): Grant[] {
-    const all = new Set([...this.#stopped, ...this.#overdue]);
-    return [...all].filter((grant) => this.#mayBlock(grant));
+    const all = new Set([...this.#stopped, ...this.#overdueReleases]);
+    return [...all].filter((grant) => this.#mayBlockKey(grant));
   }
 
   /** Remembers a lease for the shutdown. Its work may still be running. */
@@ -70,7 +70,7 @@ export class Releaser {
     this.#stopped.add(grant);
     // Drop old entries, so that the set does not grow forever.
     for (const oldest of this.#stopped) {
-      if (this.#mayBlock(oldest)) {
+      if (this.#mayBlockKey(oldest)) {
         break;
       }
       this.#stopped.delete(oldest);
@@ -79,13 +79,13 @@ export class Releaser {
 
   /** Releases a lease, unless that is in progress. */
   release(grant: Grant): Promise<void> {
-    return this.#releases.get(grant) ?? this.#start([grant]);
+    return this.#runningReleases.get(grant) ?? this.#startRelease([grant]);
   }
 
   /** Starts to release leases in batches. */
   releaseAll(grants: Grant[]): void {
-    for (const batch of batches(grants.filter((grant) => !this.#releases.has(grant)))) {
-      void this.#start(batch);
+    for (const batch of batches(grants.filter((grant) => !this.#runningReleases.has(grant)))) {
+      void this.#startRelease(batch);
     }
   }
 
@@ -97,77 +97,87 @@ export class Releaser {
     if (this.closed.aborted) {
       return;
     }
-    const resolve = async (options: CallOptions): Promise<void> => {
+    const repeatAndRelease = async (options: CallOptions): Promise<void> => {
       const { key, owner, epoch } = await repeat(options);
       await this.client.release({ key, owner, epoch, ...options });
     };
     const durationMs = Math.max(request.ttlMs, request.atLeastMs ?? 0);
-    const done = this.#retry(durationMs, resolve).catch((error: LeaseError) => {
-      const hasCapacity =
-        !this.#unresolved.has(request.key) && this.#unresolved.size < maxUnresolved;
-      if (isTransient(error) && hasCapacity) {
-        this.#unresolved.set(request.key, resolve);
-        void this.#retryOverdue();
-      }
-      const nothingToRelease = error instanceof HeldError || error instanceof LostError;
-      if (!nothingToRelease && !this.closed.aborted) {
-        this.client.warnings.notReleased(request.key, error);
-      }
-    });
+    const done = this.#retryWhileOverloaded(durationMs, repeatAndRelease).catch(
+      (error: LeaseError) => {
+        const hasCapacity =
+          !this.#overdueAcquires.has(request.key) &&
+          this.#overdueAcquires.size < maxOverdueAcquires;
+        if (isTransient(error) && hasCapacity) {
+          this.#overdueAcquires.set(request.key, repeatAndRelease);
+          void this.#runOverdueLoop();
+        }
+        const nothingToRelease = error instanceof HeldError || error instanceof LostError;
+        if (!nothingToRelease && !this.closed.aborted) {
+          this.client.warnings.notReleased(request.key, error);
+        }
+      },
+    );
 
     // A key's entry covers all its abandoned acquires, and is removed when the last has ended.
-    const all = Promise.allSettled([this.#abandoned.get(request.key), done]).then(() => {
-      if (this.#abandoned.get(request.key) === all) {
-        this.#abandoned.delete(request.key);
+    const all = Promise.allSettled([this.#acquireCleanups.get(request.key), done]).then(() => {
+      if (this.#acquireCleanups.get(request.key) === all) {
+        this.#acquireCleanups.delete(request.key);
       }
     });
-    this.#abandoned.set(request.key, all);
+    this.#acquireCleanups.set(request.key, all);
   }
 
   /** Returns a promise for the end of the abandoned acquires of `key`, if there are any. */
   abandoned(key: string): Promise<unknown> | undefined {
-    return this.#abandoned.get(key);
+    return this.#acquireCleanups.get(key);
   }
 
   /** Resolves when everything that has been started is complete. */
   idle(): Promise<unknown> {
-    return Promise.allSettled([...this.#releases.values(), ...this.#abandoned.values()]);
+    return Promise.allSettled([
+      ...this.#runningReleases.values(),
+      ...this.#acquireCleanups.values(),
+    ]);
   }
 
   /**
    * Reports whether a lease may still block its key. That can last a TTL beyond its known expiry,
    * because a renewal without a response may have extended it.
    */
-  #mayBlock(grant: Grant): boolean {
-    return !grant.gone && (this.#overdue.has(grant) || grant.expiresInMs > -this.timing.ttlMs);
+  #mayBlockKey(grant: Grant): boolean {
+    return (
+      !grant.gone && (this.#overdueReleases.has(grant) || grant.expiresInMs > -this.timing.ttlMs)
+    );
   }
 
   /** Starts to release a batch. If an outage or an overload outlasts that, it becomes overdue. */
-  #start(batch: Grant[]): Promise<void> {
+  #startRelease(batch: Grant[]): Promise<void> {
     const expiresInMs = Math.max(...batch.map((grant) => grant.expiresInMs));
-    const sending = this.#retry(expiresInMs, (options) => this.#send(batch, options));
+    const sending = this.#retryWhileOverloaded(expiresInMs, (options) =>
+      this.#sendReleases(batch, options),
+    );
     const done = sending.finally(() => {
-      batch.forEach((grant) => this.#releases.delete(grant));
+      batch.forEach((grant) => this.#runningReleases.delete(grant));
       batch.filter((grant) => grant.gone).forEach((grant) => this.#stopped.delete(grant));
     });
     done.catch((error: LeaseError) => {
       this.client.warnings.notReleased(batch[0]!.key, error);
       if (isTransient(error)) {
-        batch.forEach((grant) => this.#overdue.add(grant));
-        void this.#retryOverdue();
+        batch.forEach((grant) => this.#overdueReleases.add(grant));
+        void this.#runOverdueLoop();
       }
     });
-    batch.forEach((grant) => this.#releases.set(grant, done));
+    batch.forEach((grant) => this.#runningReleases.set(grant, done));
     return done;
   }
 
   /** Retries until the cluster responds or the holder is closed. */
-  async #retryOverdue(): Promise<void> {
-    if (this.#retrying) {
+  async #runOverdueLoop(): Promise<void> {
+    if (this.#overdueLoopRunning) {
       return;
     }
-    this.#retrying = true;
-    while (this.#overdue.size + this.#unresolved.size > 0 && !this.closed.aborted) {
+    this.#overdueLoopRunning = true;
+    while (this.#overdueReleases.size + this.#overdueAcquires.size > 0 && !this.closed.aborted) {
       await new Promise((resolve) => {
         configureTimer(setTimeout(resolve, pauseMs), { keepAlive: false });
       });
@@ -177,43 +187,45 @@ export class Releaser {
         timeoutMs: Math.ceil(roundMs - (performance.now() % roundMs)),
         signal: this.closed,
       };
-      const releases = [...batches(this.#overdue)].map((batch) => this.#resend(batch, options));
-      await Promise.all([...releases, this.#resolveAll(options)]);
+      const releases = [...batches(this.#overdueReleases)].map((batch) =>
+        this.#retryOverdueReleases(batch, options),
+      );
+      await Promise.all([...releases, this.#retryOverdueAcquires(options)]);
     }
-    this.#retrying = false;
+    this.#overdueLoopRunning = false;
   }
 
-  /** Resolves the overdue acquires in turn. A transient error leaves the rest to the next round. */
-  async #resolveAll(options: CallOptions): Promise<void> {
-    for (const [key, resolve] of this.#unresolved) {
+  /** Repeats the overdue acquires in turn. A transient error leaves the rest to the next round. */
+  async #retryOverdueAcquires(options: CallOptions): Promise<void> {
+    for (const [key, repeatAndRelease] of this.#overdueAcquires) {
       try {
-        await resolve(options);
+        await repeatAndRelease(options);
       } catch (error) {
         if (isTransient(error as LeaseError)) {
           return;
         }
       }
-      this.#unresolved.delete(key);
+      this.#overdueAcquires.delete(key);
     }
   }
 
   /** Repeats overdue releases. They stay overdue only after a transient error. */
-  async #resend(batch: Grant[], options: CallOptions): Promise<void> {
+  async #retryOverdueReleases(batch: Grant[], options: CallOptions): Promise<void> {
     try {
-      await this.#send(batch, options);
+      await this.#sendReleases(batch, options);
     } catch (error) {
       if (isTransient(error as LeaseError)) {
         return;
       }
     }
-    batch.forEach((grant) => this.#overdue.delete(grant));
+    batch.forEach((grant) => this.#overdueReleases.delete(grant));
   }
 
   /** Releases the leases after their earlier calls have ended. Throws if any is not released. */
-  async #send(batch: Grant[], options: CallOptions): Promise<void> {
+  async #sendReleases(batch: Grant[], options: CallOptions): Promise<void> {
     await settled(Promise.all(batch.map((grant) => grant.idle())), options.signal);
-    const open = batch.filter((grant) => !grant.gone);
-    const requests = open.map((grant) => grant.releaseRequest);
+    const unreleased = batch.filter((grant) => !grant.gone);
+    const requests = unreleased.map((grant) => grant.releaseRequest);
 
     let outcomes: (Result | LeaseError)[];
     if (requests.length > 1) {
@@ -224,8 +236,8 @@ export class Releaser {
       outcomes = await Promise.all(requests.map(releaseOne));
     }
 
-    outcomes.forEach((outcome, i) => open[i]!.onReleaseResult(outcome));
-    const failure = outcomes.find((_, i) => !open[i]!.gone);
+    outcomes.forEach((outcome, i) => unreleased[i]!.onReleaseResult(outcome));
+    const failure = outcomes.find((_, i) => !unreleased[i]!.gone);
     if (failure) {
       throw failure;
     }
@@ -234,11 +246,14 @@ export class Releaser {
   /**
    * Calls `send` again after overload rejections. The client retries the other transient errors.
    */
-  async #retry(expiresInMs: number, send: (options: CallOptions) => Promise<void>): Promise<void> {
+  async #retryWhileOverloaded(
+    expiresInMs: number,
+    send: (options: CallOptions) => Promise<void>,
+  ): Promise<void> {
     // Work can end after the holder was closed. Its release still gets a short time.
     const limit = this.closed.aborted
       ? new Limit(releaseGraceMs)
-      : new Limit(this.timing.release(expiresInMs), this.closed);
+      : new Limit(this.timing.releaseTimeoutMs(expiresInMs), this.closed);
     try {
       for (let failures = 0; ; failures++) {
         try {

@@ -21,26 +21,26 @@ const maxOpenBatches = 32;
  * "round", which renews the session and all standalone leases.
  *
  * One timer drives all of this, so start reading at `#tick`. For the schedule, see "Renewals" in
- * docs/reference/write-a-client.md.
+ * docs/internals/client-retries.md.
  */
 export class Renewer {
   readonly #grants = new Set<Grant>();
   /** The leases that are not known to be attached. */
   readonly #standalone = new Set<Grant>();
   /** The standalone leases whose renewal is yet to be sent. */
-  readonly #due = new Set<Grant>();
+  readonly #queued = new Set<Grant>();
   #openBatches = 0;
   #session: Session | undefined;
   /** The earliest time to open a session; Infinity while that is in progress. */
-  #mayOpenAt = -Infinity;
+  #mayOpenSessionAt = -Infinity;
   /**
    * The time of the next round. It does not depend on responses, so an outage does not synchronize
    * holders.
    */
   #nextRoundAt = Infinity;
-  #requests = new AbortController();
+  #cancelRequests = new AbortController();
   #timer: ReturnType<typeof setTimeout> | undefined;
-  #wakesAt = Infinity;
+  #nextTickAt = Infinity;
   #keepAlive = false;
 
   constructor(
@@ -65,19 +65,19 @@ export class Renewer {
     }
     this.#grants.add(grant);
     this.#standalone.add(grant);
-    this.#wake(Math.min(this.#nextRoundAt, this.#opensAt, this.#nextFor(grant)));
+    this.#scheduleTick(Math.min(this.#nextRoundAt, this.#openSessionAt, this.#nextTickFor(grant)));
   }
 
   remove(grant: Grant): void {
     this.#standalone.delete(grant);
-    this.#due.delete(grant);
+    this.#queued.delete(grant);
     const removed = this.#grants.delete(grant);
     if (removed && this.#grants.size === 0) {
       // Leave nothing running, so that the process can exit.
       clearTimeout(this.#timer);
-      this.#wakesAt = Infinity;
-      this.#requests.abort('the holder has no leases');
-      this.#requests = new AbortController();
+      this.#nextTickAt = Infinity;
+      this.#cancelRequests.abort('the holder has no leases');
+      this.#cancelRequests = new AbortController();
     }
   }
 
@@ -85,10 +85,10 @@ export class Renewer {
   update(grant: Grant): void {
     if (grant.attached) {
       this.#standalone.delete(grant);
-      this.#due.delete(grant);
+      this.#queued.delete(grant);
     }
     if (this.#grants.has(grant)) {
-      this.#wake(this.#nextFor(grant));
+      this.#scheduleTick(this.#nextTickFor(grant));
     }
   }
 
@@ -102,15 +102,15 @@ export class Renewer {
   }
 
   /** Returns when a lease next needs the timer, to be fenced or renewed. */
-  #nextFor(grant: Grant): number {
-    return Math.min(grant.fenceAt, this.#due.has(grant) ? Infinity : grant.renewalDueAt);
+  #nextTickFor(grant: Grant): number {
+    return Math.min(grant.fenceAt, this.#queued.has(grant) ? Infinity : grant.renewalDueAt);
   }
 
   /**
    * When to open a session: once the oldest lease has been held for an eighth of the interval. A
    * lock that is released sooner needs none, and there is still time before the first round.
    */
-  get #opensAt(): number {
+  get #openSessionAt(): number {
     if (this.#session || this.host.manual) {
       return Infinity;
     }
@@ -118,14 +118,14 @@ export class Renewer {
     if (!oldest) {
       return Infinity;
     }
-    return Math.max(this.#mayOpenAt, oldest.sentAt + this.host.timing.interval / 8);
+    return Math.max(this.#mayOpenSessionAt, oldest.sentAt + this.host.timing.interval / 8);
   }
 
   /** Sets the timer to `at`, unless it fires earlier. */
-  #wake(at: number): void {
-    if (this.#grants.size > 0 && at < this.#wakesAt) {
+  #scheduleTick(at: number): void {
+    if (this.#grants.size > 0 && at < this.#nextTickAt) {
       clearTimeout(this.#timer);
-      this.#wakesAt = at;
+      this.#nextTickAt = at;
       const delayMs = Math.min(maxSleepMs, Math.max(0, at - this.#now()));
       this.#timer = setTimeout(() => this.#tick(), Math.ceil(delayMs));
       configureTimer(this.#timer, { keepAlive: this.#keepAlive });
@@ -139,33 +139,33 @@ export class Renewer {
       const { members } = this.#session;
       this.#session = undefined;
       members.forEach((grant) => grant.detach());
-      this.#renewDetached(members);
+      this.#queueDetached(members);
     }
 
     // No attached lease expires before the session, so until then only the others need a check.
     const deadline = this.#session?.deadline ?? Infinity;
     const now = this.#now(); // shared by all leases, because each reading is a system call
     const sessionOverdue = now >= deadline;
-    const watched = sessionOverdue ? this.#grants : this.#standalone;
-    for (const grant of watched) {
+    const grantsToCheck = sessionOverdue ? this.#grants : this.#standalone;
+    for (const grant of grantsToCheck) {
       if (now >= grant.fenceAt) {
         grant.refreshFence();
       }
     }
 
-    this.#renew(this.#now());
+    this.#sendDueRequests(this.#now());
 
     let next = Math.min(
       this.#nextRoundAt,
-      this.#opensAt,
+      this.#openSessionAt,
       this.#activeSession?.renewals.dueAt ?? Infinity,
       sessionOverdue ? Infinity : deadline,
     );
-    for (const grant of watched) {
-      next = Math.min(next, this.#nextFor(grant));
+    for (const grant of grantsToCheck) {
+      next = Math.min(next, this.#nextTickFor(grant));
     }
-    this.#wakesAt = Infinity;
-    this.#wake(next);
+    this.#nextTickAt = Infinity;
+    this.#scheduleTick(next);
   }
 
   /** The session, if it needs renewals. One without leases is left to expire. */
@@ -174,26 +174,26 @@ export class Renewer {
   }
 
   /** Starts the requests that are due. */
-  #renew(now: number): void {
-    if (now >= this.#opensAt) {
-      void this.#open(now);
+  #sendDueRequests(now: number): void {
+    if (now >= this.#openSessionAt) {
+      void this.#openSession(now);
     }
 
     const round = now >= this.#nextRoundAt;
-    const waiting = [...this.#standalone].filter((grant) => !this.#due.has(grant));
+    const notQueued = [...this.#standalone].filter((grant) => !this.#queued.has(grant));
     if (round) {
       this.#planRound(now);
-      this.#renewSoon(waiting);
-    } else if (waiting.some(({ renewalDueAt }) => renewalDueAt <= now)) {
+      this.#queueRenewals(notQueued);
+    } else if (notQueued.some(({ renewalDueAt }) => renewalDueAt <= now)) {
       // An extra renewal shares its request with those that are due soon after it.
       const soon = Math.min(now + this.host.timing.interval / 8, this.#nextRoundAt);
-      this.#renewSoon(waiting.filter(({ renewalDueAt }) => renewalDueAt < soon));
+      this.#queueRenewals(notQueued.filter(({ renewalDueAt }) => renewalDueAt < soon));
     }
     this.#sendBatches();
 
     const session = this.#activeSession;
     if (session && (round || now >= session.renewals.dueAt)) {
-      void session.renew(this.#requests.signal);
+      void session.renew(this.#cancelRequests.signal);
     }
   }
 
@@ -201,31 +201,31 @@ export class Renewer {
    * Queues renewals for leases that have left the session. They go in key order, so that each batch
    * rewrites few pages of the cluster's database.
    */
-  #renewDetached(grants: Grant[]): void {
+  #queueDetached(grants: Grant[]): void {
     // An abort listener may have released some of them.
     const live = grants.filter((grant) => this.#grants.has(grant));
     live.sort(byKey);
-    this.#renewSoon(live);
+    this.#queueRenewals(live);
   }
 
-  #renewSoon(grants: Grant[]): void {
+  #queueRenewals(grants: Grant[]): void {
     for (const grant of grants) {
       this.#standalone.add(grant);
-      this.#due.add(grant);
+      this.#queued.add(grant);
     }
   }
 
   /** Sends the queued renewals, up to the limit on open batches. Each response sends more. */
   #sendBatches(): void {
-    for (const batch of batches(this.#due)) {
+    for (const batch of batches(this.#queued)) {
       if (this.#openBatches === maxOpenBatches) {
         return;
       }
       this.#openBatches++;
-      batch.forEach((grant) => this.#due.delete(grant));
+      batch.forEach((grant) => this.#queued.delete(grant));
       const session = this.#session?.usable ? this.#session : undefined;
       void renewAll(this.host, batch, {
-        signal: this.#requests.signal,
+        signal: this.#cancelRequests.signal,
         session,
         report: this.report,
       }).finally(() => {
@@ -236,19 +236,19 @@ export class Renewer {
   }
 
   /** Opens a session. Until that succeeds, each lease is renewed on its own. */
-  async #open(now: number): Promise<void> {
+  async #openSession(now: number): Promise<void> {
     const { client, timing, owner } = this.host;
     const changed = (detached: Grant[]): void => {
-      this.#renewDetached(detached);
+      this.#queueDetached(detached);
       this.#tick();
     };
-    this.#mayOpenAt = Infinity;
+    this.#mayOpenSessionAt = Infinity;
     try {
       const opened = await client.openSession({
         owner,
         ttlMs: timing.ttlMs,
         timeoutMs: Math.ceil(timing.window),
-        signal: this.#requests.signal,
+        signal: this.#cancelRequests.signal,
       });
       this.#session = new Session({ client, timing, report: this.report, changed }, opened);
     } catch (error) {
@@ -256,8 +256,8 @@ export class Renewer {
         client.warnings.noSession(error as LeaseError);
       }
     }
-    this.#mayOpenAt = now + timing.interval;
-    this.#wake(this.#opensAt);
+    this.#mayOpenSessionAt = now + timing.interval;
+    this.#scheduleTick(this.#openSessionAt);
   }
 }
 

@@ -1,5 +1,5 @@
 // The retry policy of calls, waits, watches and renewals. It follows the Go client: see
-// docs/reference/write-a-client.md.
+// docs/internals/client-retries.md.
 //
 // A hedge is an extra attempt that is sent while a slow one is still open. The hedge delay is how
 // long the client waits before it sends one.

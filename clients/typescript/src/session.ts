@@ -49,12 +49,12 @@ export class Session implements GrantSession {
    * The number of detachments processed. Invariant: it includes those of every result that has
    * raised `#end`.
    */
-  #processed = 0n;
+  #processedDetachments = 0n;
   /**
    * The end from a renewal whose detachments are not all processed yet. The oldest such renewal is
    * retained, so that a stream of new detachments cannot postpone it forever.
    */
-  #deferred: { detachments: bigint; end: number } | undefined;
+  #deferredExtension: { detachments: bigint; end: number } | undefined;
   #lost = false;
 
   constructor(host: SessionHost, opened: SessionResult) {
@@ -84,7 +84,7 @@ export class Session implements GrantSession {
 
   /** Whether more leases can be attached. */
   get usable(): boolean {
-    return !this.#gone && this.#host.client.clock() < this.#end;
+    return !this.#lostOrClusterChanged && this.#host.client.clock() < this.#end;
   }
 
   /**
@@ -92,15 +92,15 @@ export class Session implements GrantSession {
    * pauses in an outage, so a renewal may still succeed and resume the leases.
    */
   get over(): boolean {
-    return this.empty ? !this.usable : this.#gone;
+    return this.empty ? !this.usable : this.#lostOrClusterChanged;
   }
 
   add(grant: Grant): void {
-    this.#members.set(grant.key, [...this.#others(grant), grant]);
+    this.#members.set(grant.key, [...this.#othersWithSameKey(grant), grant]);
   }
 
   giveUp(grant: Grant): void {
-    const others = this.#others(grant);
+    const others = this.#othersWithSameKey(grant);
     if (others.length > 0) {
       this.#members.set(grant.key, others);
     } else {
@@ -126,35 +126,35 @@ export class Session implements GrantSession {
       .renewSession({
         session: this.id,
         owner: this.#owner,
-        acknowledged: this.#processed,
+        acknowledged: this.#processedDetachments,
         releases: carried.map((grant) => grant.releaseRequest),
         timeoutMs: Math.ceil(timing.window),
         signal,
-        onDelay: (error) => this.#note(number, error),
+        onDelay: (error) => this.#reportError(number, error),
       })
       .catch((error: LeaseError) => error);
 
     if (this.#showsLoss(outcome)) {
       this.#lost = true;
     }
-    if (this.#gone) {
+    if (this.#lostOrClusterChanged) {
       this.#host.changed([]);
       return;
     }
     if (outcome instanceof LeaseError) {
       this.renewals.failed(number, { end: this.#end, now: client.clock() });
       this.#host.changed([]);
-      this.#note(number, outcome);
+      this.#reportError(number, outcome);
       return;
     }
 
     carried.forEach((grant) => this.#givenUp.delete(grant));
-    const processedBefore = this.#processed;
-    const detached = this.#renewed(number, outcome);
-    const fetchNextPage = this.#deferred && this.#processed > processedBefore;
+    const processedBefore = this.#processedDetachments;
+    const detached = this.#applyRenewal(number, outcome);
+    const fetchNextPage = this.#deferredExtension && this.#processedDetachments > processedBefore;
     if (!signal.aborted && (moreReleases || fetchNextPage)) {
       void this.renew(signal);
-    } else if (this.#deferred) {
+    } else if (this.#deferredExtension) {
       // Detachments are still missing. Try again after a delay, as after a failure.
       this.renewals.failed(number, { end: this.#end, now: client.clock() });
     }
@@ -167,17 +167,17 @@ export class Session implements GrantSession {
     }
     // The cluster does not report acknowledged detachments again. If it counts more than this
     // process has seen, another process has acknowledged them, and any lease may be detached.
-    return outcome.acknowledged > this.#processed;
+    return outcome.acknowledged > this.#processedDetachments;
   }
 
   /** Whether the session is lost, or its cluster was rolled back or replaced. */
-  get #gone(): boolean {
+  get #lostOrClusterChanged(): boolean {
     const { clusterId, rolledBack } = this.#host.client;
     return this.#lost || rolledBack.aborted || clusterId !== this.#clusterId;
   }
 
   /** Returns the other members with the same key. */
-  #others(grant: Grant): Grant[] {
+  #othersWithSameKey(grant: Grant): Grant[] {
     return this.#members.get(grant.key)?.filter((other) => other !== grant) ?? [];
   }
 
@@ -196,26 +196,29 @@ export class Session implements GrantSession {
    * Processes a renewal's detachments, and only then extends the other leases. Returns the detached
    * ones. docs/spec/session.pml has a model of this.
    */
-  #renewed(number: number, result: SessionResult): Grant[] {
+  #applyRenewal(number: number, result: SessionResult): Grant[] {
     // For example, 5 detachments are processed, and the result has acknowledged = 4, detached = [a,
     // b] and detachments = 7. Its page holds numbers 5 and 6, so only b is new. Number 7 could be
     // any lease, so the new end is deferred until a later result has named it.
-    const alreadyProcessed = Number(this.#processed - result.acknowledged);
+    const alreadyProcessed = Number(this.#processedDetachments - result.acknowledged);
     const keys = result.detached.slice(alreadyProcessed);
     const detached = keys.flatMap((key) => this.#members.get(key) ?? []);
     detached.forEach((grant) => grant.detach());
-    this.#processed += BigInt(keys.length);
+    this.#processedDetachments += BigInt(keys.length);
 
-    if (this.#deferred && this.#deferred.detachments <= this.#processed) {
-      this.#extend(this.#deferred.end);
-      this.#deferred = undefined;
+    if (
+      this.#deferredExtension &&
+      this.#deferredExtension.detachments <= this.#processedDetachments
+    ) {
+      this.#extend(this.#deferredExtension.end);
+      this.#deferredExtension = undefined;
     }
 
     const end = this.#host.timing.end(result);
-    if (result.detachments <= this.#processed) {
+    if (result.detachments <= this.#processedDetachments) {
       this.#extend(end);
     } else {
-      this.#deferred ??= { detachments: result.detachments, end };
+      this.#deferredExtension ??= { detachments: result.detachments, end };
     }
     this.renewals.succeeded(number, result.sentAt);
     return detached;
@@ -231,8 +234,8 @@ export class Session implements GrantSession {
   }
 
   /** Reports the error or delay of a renewal for all attached leases. */
-  #note(number: number, error: LeaseError): void {
-    if (this.#gone) {
+  #reportError(number: number, error: LeaseError): void {
+    if (this.#lostOrClusterChanged) {
       return;
     }
     const recorded = this.renewals.note(number, error);

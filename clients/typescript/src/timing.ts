@@ -78,7 +78,7 @@ export class Timing {
   }
 
   /** How long an attempt to free a key that expires in `leftMs` keeps the process alive. */
-  release(leftMs: number): number {
+  releaseTimeoutMs(leftMs: number): number {
     return Math.ceil(Math.min(Math.max(leftMs, releaseGraceMs), maxReleaseMs));
   }
 }

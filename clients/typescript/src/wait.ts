@@ -123,14 +123,14 @@ export class Wait {
   /** The first poll with the current request ID. */
   #firstPollWithId = 1;
   /** The numbers of the open polls that are not overdue. */
-  readonly #inFlight = new Set<number>();
+  readonly #onTimePolls = new Set<number>();
 
   /** The number of failures since the key was last reported as held. */
   #failures = 0;
   /** A quota was exceeded for which waiting does not help. */
   #overQuota = false;
   /** No poll has been admitted since the latest rejection with a retry delay. */
-  #paced = false;
+  #awaitingAdmission = false;
   /** The latest response that the key is held. */
   #lastHeldError: HeldError | undefined;
   /** The latest error that was retried. */
@@ -149,12 +149,12 @@ export class Wait {
    */
   async run(): Promise<Result | undefined> {
     const { signal } = this.#options;
-    const stopListening = onAbort(signal, () => this.#settle?.reject(this.#canceled()));
+    const stopListening = onAbort(signal, () => this.#settle?.reject(this.#cancellationError()));
     try {
       return await new Promise((resolve, reject) => {
         this.#settle = { resolve, reject };
         if (signal?.aborted) {
-          reject(this.#canceled());
+          reject(this.#cancellationError());
         } else {
           this.#sendNextPoll();
         }
@@ -175,7 +175,7 @@ export class Wait {
     return this.#overQuota ? 0 : this.#options.began + this.#options.waitMs - performance.now();
   }
 
-  #schedule(ms: number): void {
+  #scheduleNextPoll(ms: number): void {
     clearTimeout(this.#timer);
     this.#timer = setTimeout(() => this.#sendNextPoll(), ms);
   }
@@ -192,7 +192,7 @@ export class Wait {
     }
     this.#budget.charge();
     if (this.#budget.denied) {
-      this.#schedule(Math.min(budgetIntervalMs, this.#leftMs));
+      this.#scheduleNextPoll(Math.min(budgetIntervalMs, this.#leftMs));
       return;
     }
 
@@ -200,7 +200,7 @@ export class Wait {
     void this.#poll(this.#newestPoll, ms);
 
     const nextMs = (ms * 3) / 4;
-    this.#schedule(this.#joiningQueue ? Math.min(secondPollMs, nextMs) : nextMs);
+    this.#scheduleNextPoll(this.#joiningQueue ? Math.min(secondPollMs, nextMs) : nextMs);
     this.#joiningQueue = false;
   }
 
@@ -223,20 +223,20 @@ export class Wait {
     // An overdue poll counts as failed, so that the next goes elsewhere. It stays open: it may
     // carry the grant.
     const overdueMs = ms + Math.max(pollHedgeMs, hedges.delay());
-    const overdue = setTimeout(() => {
+    const overdueTimer = setTimeout(() => {
       this.#budget.overdue(number);
       deliver(noResponseError(request, node, 'no response yet'));
     }, overdueMs);
 
     this.#budget.sent(number, { node, endsAt: began + ms });
-    this.#inFlight.add(number);
+    this.#onTimePolls.add(number);
     this.#newestPollNode = node;
     const sending = this.#transport.send(node, { ...request, fresh }, limit.signal);
     const outcome = await connections.longRead(limit, sending).catch((error: LeaseError) => error);
 
-    clearTimeout(overdue);
+    clearTimeout(overdueTimer);
     this.#budget.ended(number, { held: outcome instanceof HeldError });
-    const wasOverdue = !this.#inFlight.has(number);
+    const wasOverdue = !this.#onTimePolls.has(number);
     if (!wasOverdue) {
       deliver(outcome);
     } else if (!isUnserved(outcome)) {
@@ -250,7 +250,7 @@ export class Wait {
    * Handles the outcome of a poll. A slow poll can have two: that it is overdue, and its response.
    */
   #receive(outcome: Result | LeaseError, poll: Poll): void {
-    this.#inFlight.delete(poll.number);
+    this.#onTimePolls.delete(poll.number);
     const waiting = this.#running && !this.#options.signal?.aborted;
     // Polls with an earlier request ID are ignored. Any grant that they carry has already ended.
     if (waiting && poll.number >= this.#firstPollWithId) {
@@ -261,8 +261,8 @@ export class Wait {
       }
 
       const admitted = outcome instanceof HeldError || !(outcome instanceof LeaseError);
-      if (this.#paced && admitted) {
-        this.#paced = false;
+      if (this.#awaitingAdmission && admitted) {
+        this.#awaitingAdmission = false;
         this.#transport.pacer.admitted();
       }
 
@@ -340,7 +340,7 @@ export class Wait {
 
   /** Ends the wait with `error`, or with an unknown outcome if a poll may have been granted. */
   #giveUp(error: LeaseError): void {
-    if (this.#lastHeldError && this.#inFlight.size > 0) {
+    if (this.#lastHeldError && this.#onTimePolls.size > 0) {
       this.#request.unknownError ??= new OutcomeUnknownError(
         `${this.#request.operation}: another poll was still in the queue, and may have been granted`,
       );
@@ -360,36 +360,36 @@ export class Wait {
     }
 
     if (error.retryAfterMs > 0) {
-      void this.#pace(error);
+      void this.#delayForOverload(error);
     } else if (this.#failures > 0) {
       this.#joiningQueue = true;
-      this.#schedule(backoff(this.#failures - 1));
+      this.#scheduleNextPoll(backoff(this.#failures - 1));
     } else if (this.#budget.denied) {
       // A poll was held back for lack of a token. Now that this one has ended, it may need none.
-      this.#schedule(0);
+      this.#scheduleNextPoll(0);
     } else if (poll.endedEarly) {
       // Something has displaced the newest poll from the queue.
-      this.#schedule(secondPollMs);
+      this.#scheduleNextPoll(secondPollMs);
     }
   }
 
   /** Delays the next poll for as long as an overloaded cluster needs. */
-  async #pace(rejection: LeaseError): Promise<void> {
+  async #delayForOverload(rejection: LeaseError): Promise<void> {
     clearTimeout(this.#timer);
-    this.#paced = true;
-    const sent = this.#newestPoll;
+    this.#awaitingAdmission = true;
+    const newestBeforeDelay = this.#newestPoll;
     const limit = new Limit(Math.max(0, this.#leftMs), this.#cancelPolls.signal);
     await this.#transport.pacer.wait(rejection, limit.signal);
     limit.end();
     // Continue unless the wait has ended, or another poll was sent meanwhile.
-    if (this.#running && this.#newestPoll === sent) {
+    if (this.#running && this.#newestPoll === newestBeforeDelay) {
       this.#sendNextPoll();
     }
   }
 
   /** Ends the wait if its time is up and no response is expected. */
   #endIfOver(): void {
-    if (this.#inFlight.size > 0 || this.#leftMs >= minPollMs) {
+    if (this.#onTimePolls.size > 0 || this.#leftMs >= minPollMs) {
       return;
     }
     // Report that the key is held only if that is certain. Otherwise the caller must ask again.
@@ -401,11 +401,11 @@ export class Wait {
   }
 
   /** Returns the error of a canceled wait. */
-  #canceled(): LeaseError {
+  #cancellationError(): LeaseError {
     const cause: unknown = this.#options.signal?.reason;
     const text = `${this.#request.operation}: the wait was canceled`;
     const latest = this.#lastRetriedError ? `; last error: ${this.#lastRetriedError.message}` : '';
-    if (!this.#request.unknownError && this.#inFlight.size === 0) {
+    if (!this.#request.unknownError && this.#onTimePolls.size === 0) {
       return new UnavailableError(text + latest, cause);
     }
     const requestId = this.#request.body!['request_id'] as string;

@@ -46,9 +46,9 @@ type Proxy struct {
 	server    *httptest.Server
 	transport http.Transport
 
-	mu      sync.Mutex
-	random  *rand.Rand
-	current *outage // nil while the proxy is healthy
+	mu           sync.Mutex
+	random       *rand.Rand
+	activeOutage *outage // nil while the proxy is healthy
 }
 
 // outage lasts from [Proxy.Inject] to [Proxy.Heal].
@@ -77,24 +77,24 @@ func (p *Proxy) URL() string { return p.server.URL }
 func (p *Proxy) Inject(faults ...Fault) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.current = &outage{faults: faults, healed: make(chan struct{})}
+	p.activeOutage = &outage{faults: faults, healed: make(chan struct{})}
 }
 
 // Affected returns how many requests have had a fault since [Proxy.Inject], or 0 after [Proxy.Heal].
 func (p *Proxy) Affected() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.current == nil {
+	if p.activeOutage == nil {
 		return 0
 	}
-	return p.current.affected
+	return p.activeOutage.affected
 }
 
 // Heal ends the faults, and returns when the store has responded to the requests that were waiting.
 func (p *Proxy) Heal() {
 	p.mu.Lock()
-	ended := p.current
-	p.current = nil
+	ended := p.activeOutage
+	p.activeOutage = nil
 	p.mu.Unlock()
 	if ended != nil {
 		close(ended.healed)
@@ -109,25 +109,25 @@ func (p *Proxy) Close() {
 	p.transport.CloseIdleConnections()
 }
 
-// draw chooses the fault of a request. Unless that is None, it adds the request to the outage's inFlight, and
+// drawFault chooses the fault of a request. Unless that is None, it adds the request to the outage's inFlight, and
 // the caller must call Done.
-func (p *Proxy) draw(method string) (Fault, *outage) {
+func (p *Proxy) drawFault(method string) (Fault, *outage) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.current == nil {
+	if p.activeOutage == nil {
 		return None, nil
 	}
-	fault := p.current.faults[p.random.IntN(len(p.current.faults))]
+	fault := p.activeOutage.faults[p.random.IntN(len(p.activeOutage.faults))]
 	isRead := method == http.MethodGet || method == http.MethodHead
 	if fault == None || (fault == HoldWrite && isRead) {
 		return None, nil
 	}
-	p.current.affected++
-	p.current.inFlight.Add(1)
-	return fault, p.current
+	p.activeOutage.affected++
+	p.activeOutage.inFlight.Add(1)
+	return fault, p.activeOutage
 }
 
-func (p *Proxy) delay() {
+func (p *Proxy) sleepRandomly() {
 	p.mu.Lock()
 	d := time.Duration(p.random.Int64N(int64(maxDelay)))
 	p.mu.Unlock()
@@ -161,7 +161,7 @@ func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) {
 		request.Body = io.NopCloser(bytes.NewReader(body))
 	}
 
-	result := p.exchange(request)
+	result := p.forwardWithFault(request)
 	maps.Copy(w.Header(), result.header)
 	w.WriteHeader(result.status)
 	if !result.cut {
@@ -178,17 +178,17 @@ func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) {
 	panic(http.ErrAbortHandler)
 }
 
-// exchange applies a fault to a request, and returns what its client gets.
-func (p *Proxy) exchange(r *http.Request) response {
-	fault, outage := p.draw(r.Method)
+// forwardWithFault applies a fault to a request, and returns what its client gets.
+func (p *Proxy) forwardWithFault(r *http.Request) response {
+	fault, outage := p.drawFault(r.Method)
 	if fault != None {
 		defer outage.inFlight.Done()
 	}
 	switch fault {
 	case Delay:
-		p.delay()
+		p.sleepRandomly()
 		result := p.forward(r)
-		p.delay()
+		p.sleepRandomly()
 		return result
 	case Reject:
 		return response{status: http.StatusServiceUnavailable}

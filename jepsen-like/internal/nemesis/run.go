@@ -117,13 +117,13 @@ func (r *runner) faultPhase(ctx context.Context, phase Phase) error {
 		now := r.scheduleTime()
 		nextChange := phase.Heal
 		for len(upcoming) > 0 && upcoming[0].At <= now {
-			r.begin(ctx, upcoming[0])
+			r.activateStep(ctx, upcoming[0])
 			upcoming = upcoming[1:]
 		}
 		if len(upcoming) > 0 {
 			nextChange = min(nextChange, upcoming[0].At)
 		}
-		nextChange, err := r.advance(now, nextChange)
+		nextChange, err := r.applyActiveFaults(now, nextChange)
 		if err != nil {
 			return err
 		}
@@ -146,8 +146,8 @@ func (r *runner) callHoldHook() {
 	}
 }
 
-// begin adds a step to the active faults. The next call of advance injects it.
-func (r *runner) begin(ctx context.Context, step Step) {
+// activateStep adds a step to the active faults. The next call of applyActiveFaults injects it.
+func (r *runner) activateStep(ctx context.Context, step Step) {
 	nodes := slices.Clone(step.Nodes)
 	if step.Leader {
 		ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
@@ -174,9 +174,9 @@ func putFirst(nodes []int, leader int) {
 	nodes[0] = leader
 }
 
-// advance applies the faults that are active at now, and ends the others. It returns the time of
+// applyActiveFaults applies the faults that are active at now, and ends the others. It returns the time of
 // their next change, or limit if that is earlier.
-func (r *runner) advance(now, limit time.Duration) (nextChange time.Duration, err error) {
+func (r *runner) applyActiveFaults(now, limit time.Duration) (nextChange time.Duration, err error) {
 	nextChange = limit
 	var active, ended []*fault
 	for _, f := range r.active {

@@ -16,7 +16,7 @@ import (
 )
 
 // This file simulates a node's disk. The files are real, and a write to the log reaches them in two steps.
-// First, a wrapper in stores.go calls [drive.use], which admits one writer at a time and adds the disk's
+// First, a wrapper in stores.go calls [drive.writeInTurn], which admits one writer at a time and adds the disk's
 // latency. Inside that, the real log store calls [driveBackend.Write], which may hang, fail or kill the node.
 //
 // Goroutines cannot be killed, so a dead process may go on writing. To make those writes count as lost, a
@@ -36,8 +36,8 @@ type drive struct {
 	ended     bool          // the process has exited, so nothing blocks
 	fullUntil time.Time     // a failpoint keeps the disk full until then, whatever state says
 
-	// writing is held while the files of the log change, so that copyTo never sees half a write.
-	writing sync.Mutex
+	// filesMu is held while the files of the log change, so that copyTo never sees half a write.
+	filesMu sync.Mutex
 }
 
 // A healthy disk takes from minWrite to maxWrite for a write, a slow one up to
@@ -94,19 +94,20 @@ func (d *drive) hasEnded() bool {
 	return d.ended
 }
 
-// use runs write with a simulated delay before and after it, so a crash can leave an unacknowledged
+// writeInTurn runs write with a simulated delay before and after it, so a crash can leave an unacknowledged
 // write either durable or lost. Writers queue on a channel here, because waiting for the storage's
 // own mutex would stop simulated time.
-func (d *drive) use(write func() error) error {
-	return d.useWithDelay(func(delay time.Duration) error {
+func (d *drive) writeInTurn(write func() error) error {
+	return d.writeInTurnWithDelay(func(delay time.Duration) error {
 		time.Sleep(delay)
 		return write()
 	})
 }
 
-// useWithDelay is like use, but does not sleep before it calls write. It passes that delay as an argument, and
-// the callback must sleep for it. An append needs this, to let a leader send its entries before the delay begins.
-func (d *drive) useWithDelay(write func(delay time.Duration) error) error {
+// writeInTurnWithDelay is like writeInTurn, but does not sleep before it calls write. It passes that delay as an
+// argument, and the callback must sleep for it. An append needs this, to let a leader send its entries before
+// the delay begins.
+func (d *drive) writeInTurnWithDelay(write func(delay time.Duration) error) error {
 	d.turn <- struct{}{}
 	defer func() { <-d.turn }()
 	before, after := d.drawDelays()
@@ -156,9 +157,9 @@ func (d *drive) commit(write func() error) error {
 	if failing && !killAfterWrite {
 		d.killProcess()
 	}
-	d.writing.Lock()
+	d.filesMu.Lock()
 	err := write()
-	d.writing.Unlock()
+	d.filesMu.Unlock()
 	if killAfterWrite {
 		d.killProcess()
 	}
@@ -193,8 +194,8 @@ const (
 // copyTo copies the log, the identity file and the snapshots from one data directory to another. It omits the
 // state machine's file, which is never synced, and which a node rebuilds from the others.
 func (d *drive) copyTo(from, to string) error {
-	d.writing.Lock()
-	defer d.writing.Unlock()
+	d.filesMu.Lock()
+	defer d.filesMu.Unlock()
 	files, err := storage.LogFiles(from)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) { // not created yet
 		return err

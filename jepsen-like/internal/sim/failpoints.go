@@ -206,16 +206,16 @@ func (proc *process) leaderWriteDelay() time.Duration {
 	return electionTime + length/30 // length is below 3 s, so it adds up to 100 ms
 }
 
-// freeSpaceCached is how long the storage relies on its last check of the free space.
-const freeSpaceCached = 250 * time.Millisecond
+// freeSpaceCacheTime is how long the storage relies on its last check of the free space.
+const freeSpaceCacheTime = 250 * time.Millisecond
 
 // maybeFillDisk fills the disk for a while if f fires. It then sleeps until the storage's cached free space is out
 // of date, so that the caller's write finds the disk full.
 func (proc *process) maybeFillDisk(f failpoint) {
 	if length, fires := proc.tryFailpoint(f); fires {
-		length += freeSpaceCached + maxWrite // the fault must outlast the sleep and the write
+		length += freeSpaceCacheTime + maxWrite // the fault must outlast the sleep and the write
 		proc.machine.markFaulty(length)
 		proc.drive.fillFor(length)
-		_ = sleep(proc.ctx, freeSpaceCached)
+		_ = sleep(proc.ctx, freeSpaceCacheTime)
 	}
 }

@@ -54,8 +54,8 @@ type routeState struct {
 	state  faults.LinkState                 // guarded by the network's mutex
 	shared atomic.Pointer[faults.LinkState] // a copy of state, which connections read without that mutex
 	// refuses makes dials fail with ECONNREFUSED.
-	refuses bool        // guarded by the network's mutex
-	reset   *time.Timer // for the next reset, if state.ResetEvery is set
+	refuses    bool        // guarded by the network's mutex
+	resetTimer *time.Timer // for the next reset, if state.ResetEvery is set
 }
 
 // A healthy network takes from minLatency to maxLatency for each message.
@@ -81,9 +81,9 @@ func (n *network) set(r route, state faults.LinkState) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	rs := n.routeStateLocked(r)
-	if rs.reset != nil {
-		rs.reset.Stop()
-		rs.reset = nil
+	if rs.resetTimer != nil {
+		rs.resetTimer.Stop()
+		rs.resetTimer = nil
 	}
 	rs.state = state
 	rs.shared.Store(&state)
@@ -95,7 +95,7 @@ func (n *network) set(r route, state faults.LinkState) {
 			w.silenceLocked(r)
 		}
 	}
-	n.changedLocked()
+	n.notifyChangeLocked()
 }
 
 // routeStateLocked returns the state of r, and creates a healthy one at the first use.
@@ -107,8 +107,8 @@ func (n *network) routeStateLocked(r route) *routeState {
 	return n.routes[r]
 }
 
-// changedLocked wakes goroutines that wait for a route to heal.
-func (n *network) changedLocked() {
+// notifyChangeLocked wakes goroutines that wait for a route to heal.
+func (n *network) notifyChangeLocked() {
 	close(n.changed)
 	n.changed = make(chan struct{})
 	for w := range n.conns {
@@ -121,7 +121,7 @@ func (n *network) changedLocked() {
 // resetPeriodicallyLocked periodically resets the connections on r, until its state changes.
 func (n *network) resetPeriodicallyLocked(r route, every time.Duration) {
 	rs := n.routeStateLocked(r)
-	rs.reset = time.AfterFunc(every, func() {
+	rs.resetTimer = time.AfterFunc(every, func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		if rs.state.ResetEvery != every { // the fault changed while this call waited for the mutex
@@ -150,8 +150,8 @@ func (n *network) reject(a, b host) {
 	}
 }
 
-// letIn undoes reject.
-func (n *network) letIn(a, b host) {
+// stopRejecting undoes reject.
+func (n *network) stopRejecting(a, b host) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	r := route{a, b}
@@ -174,7 +174,7 @@ func (n *network) down(h host) {
 			w.dieLocked(h)
 		}
 	}
-	n.changedLocked()
+	n.notifyChangeLocked()
 }
 
 // close stops all timers and resets all connections.
@@ -183,8 +183,8 @@ func (n *network) close() {
 	defer n.mu.Unlock()
 	for _, rs := range n.routes {
 		rs.state = faults.LinkState{}
-		if rs.reset != nil {
-			rs.reset.Stop()
+		if rs.resetTimer != nil {
+			rs.resetTimer.Stop()
 		}
 	}
 	for w := range n.conns {
@@ -204,10 +204,10 @@ func (n *network) listen(h host, addr string) (net.Listener, error) {
 	return ln, nil
 }
 
-// dial connects h to addr on the host to. It blocks during a partition, and fails if there is no
+// dial connects a host to addr on target. It blocks during a partition, and fails if there is no
 // listener.
-func (n *network) dial(ctx context.Context, h, to host, addr string) (net.Conn, error) {
-	r := route{h, to}
+func (n *network) dial(ctx context.Context, from, target host, addr string) (net.Conn, error) {
+	r := route{from, target}
 	failed := func(err error) (net.Conn, error) {
 		return nil, &net.OpError{Op: "dial", Net: "sim", Addr: address(addr), Err: err}
 	}

@@ -25,7 +25,7 @@ type pipe struct {
 
 	mu    sync.Mutex
 	cond  *sync.Cond // signals any change
-	queue []packet
+	queue []pipeMessage
 	bytes int // in queue
 	// lastArrival is when the latest message arrives; none overtakes it.
 	lastArrival time.Time
@@ -40,11 +40,11 @@ type pipe struct {
 	silent     bool  // writes are dropped
 
 	readDeadline, writeDeadline deadline
-	alarm                       *time.Timer // for the next message to arrive
+	arrivalTimer                *time.Timer // for the next message to arrive
 }
 
-// packet is a message in flight.
-type packet struct {
+// pipeMessage is a message in flight.
+type pipeMessage struct {
 	data []byte
 	at   time.Time // when it arrives
 }
@@ -85,8 +85,8 @@ func (p *pipe) closeRead() {
 	p.silent = true
 	p.queue = nil
 	p.bytes = 0
-	if p.alarm != nil {
-		p.alarm.Stop()
+	if p.arrivalTimer != nil {
+		p.arrivalTimer.Stop()
 	}
 	p.readDeadline.clear()
 	p.cond.Broadcast()
@@ -158,7 +158,7 @@ func (p *pipe) putPart(b []byte) error {
 
 	at := later(time.Now().Add(latency), p.lastArrival)
 	p.lastArrival = at
-	p.queue = append(p.queue, packet{append([]byte(nil), b...), at})
+	p.queue = append(p.queue, pipeMessage{append([]byte(nil), b...), at})
 	p.bytes += len(b)
 	p.cond.Broadcast()
 	return nil
@@ -232,10 +232,10 @@ func (p *pipe) drainLocked(b []byte, now time.Time, link *faults.LinkState) int 
 
 // wakeAfterLocked wakes the reader up after d.
 func (p *pipe) wakeAfterLocked(d time.Duration) {
-	if p.alarm == nil {
-		p.alarm = time.AfterFunc(d, p.wake)
+	if p.arrivalTimer == nil {
+		p.arrivalTimer = time.AfterFunc(d, p.wake)
 	} else {
-		p.alarm.Reset(d)
+		p.arrivalTimer.Reset(d)
 	}
 }
 

@@ -85,7 +85,7 @@ func TestRejectedLinkCausesNoElection(t *testing.T) {
 			follower := (leader + 1) % n
 			s.network.reject(host(leader), host(follower))
 			s.checkNoElection(20*time.Second, term)
-			s.network.letIn(host(leader), host(follower))
+			s.network.stopRejecting(host(leader), host(follower))
 			s.checkNoElection(5*time.Second, term)
 			if _, err := s.acquire(leader, fmt.Sprint("after ", n), "o", lease.MinTTL); err != nil && !s.t.Failed() {
 				s.t.Errorf("Acquire() on the original leader: %v", err)

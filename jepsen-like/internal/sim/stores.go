@@ -62,8 +62,8 @@ type (
 		proc *process
 	}
 	// sink is a snapshot that is being written. Only its Close is delayed. The caller of Write holds a read
-	// transaction, for which another goroutine may wait on a mutex, so a sleep there could deadlock the
-	// bubble.
+	// transaction, for which another goroutine may wait on a mutex, so a sleep there would never end:
+	// simulated time does not advance while a goroutine waits for a mutex.
 	sink struct {
 		raft.SnapshotSink
 		index uint64
@@ -75,9 +75,9 @@ func (s *logs) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{lo
 
 func (s *logs) StoreLogs(entries []*raft.Log) error { return s.Append(entries, func() {}) }
 
-// Append writes entries to the log. It calls accepted when the store has accepted the entries, but before
+// Append writes entries to the log. It calls onAccepted when the store has accepted the entries, but before
 // they are durable. A leader sends them to its followers from that moment on.
-func (s *logs) Append(entries []*raft.Log, accepted func()) error {
+func (s *logs) Append(entries []*raft.Log, onAccepted func()) error {
 	if !s.proc.isDead() {
 		s.compareWithOtherLogs(entries)
 	}
@@ -91,7 +91,7 @@ func (s *logs) Append(entries []*raft.Log, accepted func()) error {
 		point = fullAtConfiguration
 	}
 	s.proc.maybeFillDisk(point)
-	return s.proc.drive.useWithDelay(func(delay time.Duration) error { return s.write(entries, accepted, delay) })
+	return s.proc.drive.writeInTurnWithDelay(func(delay time.Duration) error { return s.write(entries, onAccepted, delay) })
 }
 
 // compareWithOtherLogs records a violation if any node has written a different entry with the same index
@@ -108,7 +108,7 @@ func (s *logs) compareWithOtherLogs(entries []*raft.Log) {
 // write performs an append. The real store first runs the callback below, and then writes the files through
 // s.backend. The callback sleeps for the disk's delay, so a leader's followers can store the entries before
 // the leader does. Afterward, checkLeaderWrite verifies that the leader has not applied them in that time.
-func (s *logs) write(entries []*raft.Log, accepted func(), delay time.Duration) error {
+func (s *logs) write(entries []*raft.Log, onAccepted func(), delay time.Duration) error {
 	var leads bool
 	err := s.LogStore.Append(entries, func() {
 		var failpointDelay time.Duration
@@ -116,7 +116,7 @@ func (s *logs) write(entries []*raft.Log, accepted func(), delay time.Duration) 
 		if leads {
 			failpointDelay = s.proc.leaderWriteDelay() // 0, unless a failpoint fires
 		}
-		accepted()
+		onAccepted()
 		time.Sleep(delay + failpointDelay)
 
 		// leaderWriteDelay may have set deposing, which tells the transport to provoke an election during the
@@ -159,7 +159,7 @@ func (s *logs) DeleteRange(low, high uint64) error {
 		s.proc.maybePause(pauseSnapshot)
 		s.proc.maybeFillDisk(fullAtLogCompaction)
 	}
-	return s.proc.drive.use(func() error { return s.LogStore.DeleteRange(low, high) })
+	return s.proc.drive.writeInTurn(func() error { return s.LogStore.DeleteRange(low, high) })
 }
 
 func (s *stable) Set(key, value []byte) error {
@@ -173,7 +173,7 @@ func (s *stable) SetUint64(key []byte, value uint64) error {
 // write runs set, which stores the term or the vote, with the drive's delay and failpoints.
 func (s *stable) write(set func() error) error {
 	s.proc.maybeFillDisk(fullAtVote)
-	err := s.proc.drive.use(set)
+	err := s.proc.drive.writeInTurn(set)
 	s.proc.maybeCrash(crashAfterVote)
 	if s.proc.isDead() {
 		return nil // raft panics at an error here, which would end the whole simulation
@@ -202,7 +202,7 @@ func (s *snapshots) Create(
 func (s *sink) Close() error {
 	s.proc.maybePause(pauseSnapshot)
 	defer s.proc.maybeCrash(crashAfterSnapshot)
-	return s.proc.drive.use(func() error {
+	return s.proc.drive.writeInTurn(func() error {
 		if !s.proc.drive.hasEnded() {
 			s.proc.machine.synced.addSnapshot(s.index)
 		}

@@ -56,7 +56,7 @@ const (
 const (
 	firstShutdown  = 4
 	firstCrash     = 7
-	endings        = 10
+	endingCount    = 10
 	lateWriteEvery = 3
 )
 
@@ -69,7 +69,7 @@ func Hold(ctx context.Context, o HoldOptions) error {
 			HoldOptions:    o,
 			length:         200*time.Millisecond + time.Duration(random.IntN(2800))*time.Millisecond,
 			writeInterval:  20*time.Millisecond + time.Duration(random.IntN(150))*time.Millisecond,
-			ending:         random.IntN(endings),
+			ending:         random.IntN(endingCount),
 			willForget:     random.IntN(3) == 0,
 			lateWriteDelay: time.Duration(random.IntN(1500)) * time.Millisecond,
 		}
@@ -88,7 +88,7 @@ type tenure struct {
 	HoldOptions
 	length         time.Duration // how long to hold the lease
 	writeInterval  time.Duration // between writes
-	ending         int           // how it ends; see endings
+	ending         int           // how it ends; see the table above firstShutdown
 	willForget     bool          // it has yet to call Forget
 	renewsManually bool          // it calls Renew after each write
 	lateWriteDelay time.Duration // delay before the stale write, if any

@@ -57,7 +57,7 @@ func HoldMany(ctx context.Context, o HoldOptions, keys []string, onChecked func(
 		h.Close()
 		stop()
 		all.Wait()
-		lastSession := store.renewedAfter(time.Time{})
+		lastSession := store.sessionRenewedAfter(time.Time{})
 		renewExpiredSession(ctx, o, lastSession)
 	}
 	return errors.Join(failures...)
@@ -133,7 +133,7 @@ func (k *sessionKey) checkDetached(ctx context.Context) {
 	defer cancel()
 	since := time.Now()
 	for sleep(ctx, k.TTL/10) {
-		session := k.store.renewedAfter(since)
+		session := k.store.sessionRenewedAfter(since)
 		if session == noSession {
 			continue
 		}
@@ -163,20 +163,20 @@ type lossyStore struct {
 // errReleaseDropped is not retried, unlike [lease.ErrUnavailable].
 var errReleaseDropped = errors.New("injected failure of a release")
 
-// draw decides whether a release fails, which half of them do. keep delays one that does not: the key stays
-// taken for that long, or until the lease expires.
-func (s *lossyStore) draw() (fails bool, keep time.Duration) {
+// drawReleaseFault decides whether a release fails, which half of them do. If it succeeds, the key stays
+// taken for keepFor, or until the lease expires.
+func (s *lossyStore) drawReleaseFault() (fails bool, keepFor time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.random.IntN(2) == 0, oneOf(s.random, 0, 0, 200*time.Millisecond, lease.MaxTTL)
 }
 
 func (s *lossyStore) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
-	fails, keep := s.draw()
+	fails, keepFor := s.drawReleaseFault()
 	if fails {
 		return lease.Result{}, errReleaseDropped
 	}
-	req.Keep = max(req.Keep, keep)
+	req.Keep = max(req.Keep, keepFor)
 	return s.Store.Release(ctx, req)
 }
 
@@ -192,8 +192,8 @@ func (s *lossyStore) RenewSession(ctx context.Context, req lease.RenewSessionReq
 	return result, err
 }
 
-// renewedAfter returns the session of a successful renewal that was sent after t, or noSession.
-func (s *lossyStore) renewedAfter(t time.Time) lease.SessionID {
+// sessionRenewedAfter returns the session of a successful renewal that was sent after t, or noSession.
+func (s *lossyStore) sessionRenewedAfter(t time.Time) lease.SessionID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.sentAt.After(t) {

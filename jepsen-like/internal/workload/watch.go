@@ -141,7 +141,7 @@ type watcher struct {
 // loop runs one watch after another, until ctx is done. The watches run under untilRestart, until Finish
 // cancels that to force a restart. Later ones run under ctx.
 func (w *watcher) loop(ctx, untilRestart context.Context) {
-	w.add(history.Watched{Mark: history.WatchBegan})
+	w.recordEntry(history.Watched{Mark: history.WatchBegan})
 	current := w.random.IntN(len(w.endpoints))
 	for {
 		parent := untilRestart
@@ -161,18 +161,18 @@ func (w *watcher) loop(ctx, untilRestart context.Context) {
 
 // watchOnce runs one watch until it fails or, if the watcher switches nodes, for a random time. It then records
 // how far the watcher has come.
-func (w *watcher) watchOnce(ctx context.Context, at WatchEndpoint) {
+func (w *watcher) watchOnce(ctx context.Context, endpoint WatchEndpoint) {
 	if w.switchesNodes {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, minStay+time.Duration(w.random.Int64N(int64(maxExtraStay))))
 		defer cancel()
 	}
-	w.node = at.Node
-	w.follow(ctx, at.Watcher)
+	w.node = endpoint.Node
+	w.follow(ctx, endpoint.Watcher)
 	w.unconfirmed = nil
 	w.listing = false
 	if w.position != (lease.Position{}) {
-		w.add(history.Watched{Mark: history.WatchReached, Index: w.position.Index, At: w.clusterTime})
+		w.recordEntry(history.Watched{Mark: history.WatchReached, Index: w.position.Index, At: w.clusterTime})
 	}
 }
 
@@ -181,7 +181,7 @@ func (w *watcher) follow(ctx context.Context, store lease.Watcher) {
 	req := lease.WatchRequest{Renewals: w.renewals, After: w.position, Sync: true} // Sync: list if it cannot resume
 	for update, err := range store.Watch(ctx, req) {
 		if invalid, ok := errors.AsType[*lease.InvalidError](err); ok {
-			w.add(history.Watched{Mark: history.WatchRejected, Index: w.position.Index, Error: invalid.Error()})
+			w.recordEntry(history.Watched{Mark: history.WatchRejected, Index: w.position.Index, Error: invalid.Error()})
 		}
 		if err != nil {
 			return // loop restarts it
@@ -214,12 +214,12 @@ func (w *watcher) recordUpdate(u lease.WatchUpdate) {
 		return
 	}
 	if w.listing {
-		w.add(history.Watched{Mark: history.WatchReset, Index: u.Position.Index, At: u.Now})
+		w.recordEntry(history.Watched{Mark: history.WatchReset, Index: u.Position.Index, At: u.Now})
 		w.listing = false
 	}
 
 	for _, entry := range w.unconfirmed {
-		w.add(entry)
+		w.recordEntry(entry)
 	}
 	w.unconfirmed = nil
 	w.clusterTime = u.Now
@@ -233,8 +233,8 @@ func (w *watcher) setPosition(p lease.Position) {
 	wakeup.Signal(w.advanced)
 }
 
-// add numbers an entry, and records it.
-func (w *watcher) add(entry history.Watched) {
+// recordEntry numbers an entry, and records it.
+func (w *watcher) recordEntry(entry history.Watched) {
 	w.seq++
 	entry.Watcher = w.name
 	entry.Seq = w.seq

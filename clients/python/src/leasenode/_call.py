@@ -1,7 +1,7 @@
 """Sends a request until a node serves it.
 
 A call consists of attempts. A retry is an attempt that replaces a failed one. A hedge is an extra
-attempt that is sent while a slow one is still open. See docs/reference/write-a-client.md.
+attempt that is sent while a slow one is still open. See docs/internals/client-retries.md.
 
 A node "serves" an attempt if it returns a result or a definite error, such as that the key is held.
 All calls of a client share this state, which the Transport holds:
@@ -73,9 +73,9 @@ class Call:
         self._began = now()
         self._end = self._began + timeout
         self._next_attempt_at = self._began
-        self._open: dict[Task, Attempt] = {}
+        self._open_attempts: dict[Task, Attempt] = {}
         self._tried_at: dict[str, float] = {}  # by endpoint
-        self._foreign: set[str] = set()  # the endpoints that belong to another cluster
+        self._wrong_cluster_urls: set[str] = set()  # the endpoints that belong to another cluster
         # The weight is 1 per 125 renewals in a batch, and 0 for other requests. A large batch is
         # expensive to repeat, so it starts with a longer backoff, and its hedges cost more tokens.
         self._backoff_step = 2 * request.weight
@@ -87,42 +87,44 @@ class Call:
         """Returns the first successful response, or raises LeaseError."""
         try:
             # After a rejection, continue only while an open attempt may still succeed.
-            while now() < self._end and (self._open or not self._rejection):
+            while now() < self._end and (self._open_attempts or not self._rejection):
                 if now() >= self._next_attempt_at:
-                    self._advance()
-                finished = await completed(self._open, min(self._next_attempt_at, self._end))
+                    self._retry_or_hedge()
+                finished = await completed(
+                    self._open_attempts, min(self._next_attempt_at, self._end)
+                )
                 for task in finished:
-                    attempt = self._open.pop(task)
+                    attempt = self._open_attempts.pop(task)
                     outcome = task.result()
                     if isinstance(outcome, Response):
                         self._measure(attempt)
                         return outcome
-                    self._failed(attempt, outcome)
+                    self._handle_error(attempt, outcome)
 
             # The call has failed. An attempt that is still open may yet be applied, unless it is
             # still waiting for its authentication token.
-            if self._open and not self._request.sent:
+            if self._open_attempts and not self._request.sent:
                 raise no_auth_token_error()
-            if self._open:
+            if self._open_attempts:
                 self._request.maybe_applied = True
             raise self._request.outcome(self._rejection or self._latest_error)
         except asyncio.CancelledError:
-            if self._request.sent and self._open:
+            if self._request.sent and self._open_attempts:
                 self._request.maybe_applied = True
             raise
         finally:
-            abandon(self._open)
+            abandon(self._open_attempts)
 
-    def _advance(self) -> None:
+    def _retry_or_hedge(self) -> None:
         """Starts another attempt if one is allowed, and plans the one after it."""
-        left = self._end - now()
-        delay = self._hedge_delay(left)
+        time_left = self._end - now()
+        delay = self._hedge_delay(time_left)
         self._next_attempt_at = now() + delay
         self._report_overdue(delay)
 
-        if len(self._open) >= MAX_OPEN_ATTEMPTS:
+        if len(self._open_attempts) >= MAX_OPEN_ATTEMPTS:
             return
-        if self._tried_at and left < MIN_ATTEMPT:
+        if self._tried_at and time_left < MIN_ATTEMPT:
             return
         url = self._choose_endpoint()
         if not url:
@@ -131,19 +133,19 @@ class Call:
             paid = self._transport.hedges.spend(1 + self._request.weight)
             if not paid:
                 return
-        self._start(url)
+        self._start_attempt(url)
 
-    def _hedge_delay(self, left: float) -> float:
-        """Returns how long to wait before a hedge, in a call that has left seconds to go."""
+    def _hedge_delay(self, time_left: float) -> float:
+        """Returns how long to wait before a hedge, in a call that ends in time_left seconds."""
         delay = self._transport.hedges.delay
         if self._request.lingers:
             delay = max(MIN_LINGERING_HEDGE_DELAY, delay)
-        delay = min(delay, left / 3)  # leave most of the time for further attempts
+        delay = min(delay, time_left / 3)  # leave most of the time for further attempts
         return max(MIN_ATTEMPT, delay)
 
     def _report_overdue(self, delay: float) -> None:
         """Marks the endpoints of slow attempts as failed, so that other calls avoid them too."""
-        for attempt in self._open.values():
+        for attempt in self._open_attempts.values():
             if now() - attempt.began < delay:
                 continue
             if self._request.sent:
@@ -152,15 +154,17 @@ class Call:
                 error = no_auth_token_error()
             self._endpoints.failed(attempt.url, error)
 
-    def _busy(self) -> set[str]:
+    def _busy_urls(self) -> set[str]:
         """Returns the endpoints with an open attempt on a connection that has not been replaced."""
         replaced = self._transport.connections.replaced_at
-        return {attempt.url for attempt in self._open.values() if attempt.began >= replaced}
+        return {
+            attempt.url for attempt in self._open_attempts.values() if attempt.began >= replaced
+        }
 
     def _choose_endpoint(self) -> str | None:
         """Returns the endpoint that was tried least recently, or None if all are busy."""
         redial = self._endpoints.redial
-        busy = self._busy()
+        busy = self._busy_urls()
         # At first, silent endpoints come last. Later, one of them may be the only one that works.
         avoided = self._endpoints.silent if now() - self._began < redial else set()
 
@@ -181,35 +185,35 @@ class Call:
         # If all open attempts are at other endpoints that are silent, probably no node is working
         # on the request. The hedge then duplicates no work, so it is free.
         other_silent = self._endpoints.silent - {url}
-        return not self._busy().issubset(other_silent)
+        return not self._busy_urls().issubset(other_silent)
 
-    def _start(self, url: str) -> None:
+    def _start_attempt(self, url: str) -> None:
         # A hedge uses a new connection, in case the pooled ones are dead.
-        fresh = not self._next_is_retry and bool(self._busy())
+        fresh = not self._next_is_retry and bool(self._busy_urls())
         sending = self._transport.send(url, self._request, fresh=fresh)
         self._next_is_retry = False
         self._tried_at[url] = now()
         attempt = Attempt(url, now())
         task = asyncio.create_task(sending)
-        self._open[task] = attempt
+        self._open_attempts[task] = attempt
 
     def _measure(self, winner: Attempt) -> None:
         """Records the latency of a served attempt. The endpoints that it overtook are silent."""
         if not self._request.lingers:
             self._transport.hedges.observe(now() - winner.began)
-        for attempt in self._open.values():
+        for attempt in self._open_attempts.values():
             if attempt.began < winner.began and attempt.url != winner.url:
                 self._endpoints.silent.add(attempt.url)
 
-    def _failed(self, attempt: Attempt, error: LeaseError) -> None:
+    def _handle_error(self, attempt: Attempt, error: LeaseError) -> None:
         """Handles an attempt's error: plans a retry, or records it as the call's rejection."""
         self._latest_error = error
         if error.reason == "OUTCOME_UNKNOWN":
             self._request.maybe_applied = True
         if error.reason == "WRONG_CLUSTER":
-            self._foreign.add(attempt.url)
+            self._wrong_cluster_urls.add(attempt.url)
         else:
-            self._foreign.discard(attempt.url)
+            self._wrong_cluster_urls.discard(attempt.url)
 
         # A conclusive error, such as LEASE_HELD, also settles the outcome of earlier attempts. So
         # it replaces a rejection that does not, such as FORBIDDEN.
@@ -219,7 +223,9 @@ class Call:
             # An open attempt may have succeeded and caused the rejection. Give it time to respond.
             latency = now() - attempt.began
             self._end = min(self._end, now() + latency + self._transport.hedges.delay)
-        elif error.reason not in UNSERVED or self._foreign.issuperset(self._endpoints.order):
+        elif error.reason not in UNSERVED or self._wrong_cluster_urls.issuperset(
+            self._endpoints.order
+        ):
             self._rejection = self._rejection or error
 
         if self._rejection:

@@ -1,4 +1,4 @@
-"""The connection pool; see "Silent connections" in docs/reference/write-a-client.md.
+"""The connection pool; see "Silent connections" in docs/internals/client-retries.md.
 
 Transport.open takes a session from here for each request, and reports the response to served. A
 "fresh" request bypasses the pool, typically because an earlier request is getting no response. A

@@ -58,7 +58,7 @@ class Core:
     task, called cleanups:
 
     - A release, which continues when its caller stops waiting.
-    - The resolution of an abandoned acquire, one that may have been granted although its caller
+    - The cleanup of an abandoned acquire, one that may have been granted although its caller
       has left. The core repeats it with the same request ID, and releases the grant, if any.
 
     A shutdown or an exit waits for cleanups. If an outage outlasts a cleanup, a retry loop takes
@@ -86,8 +86,8 @@ class Core:
         # The leases whose release has timed out, and the _release_loop that retries them.
         self._overdue_releases: set[Grant] = set()
         self._release_loop_task: asyncio.Task[None] | None = None
-        # By key, the _resolve_loop of the first abandoned acquire whose resolution has timed out.
-        self._unresolved: dict[str, asyncio.Task[None]] = {}
+        # By key, the _overdue_acquire_loop of the first acquire whose cleanup has timed out.
+        self._overdue_acquires: dict[str, asyncio.Task[None]] = {}
 
     def busy(self) -> bool:
         """Reports whether any claim or cleanup is unfinished."""
@@ -131,7 +131,7 @@ class Core:
 
     async def release(self, grant: Grant) -> None:
         """Releases a lease, or raises. After a timeout, the release continues in the background."""
-        releasing = self._release([grant])
+        releasing = self._start_release([grant])
         await asyncio.wait([releasing], timeout=self._timeout)
         if not releasing.done():
             raise LeaseError(
@@ -144,7 +144,7 @@ class Core:
     async def shutdown(self, timeout: float, enclosing: set[Grant]) -> list[Record]:
         """Implements Holder.shutdown. enclosing has the leases of the blocks that called it."""
         # Retry the overdue releases once more, and note all leases that the result must cover.
-        self._release(list(self._overdue_releases))
+        self._start_release(list(self._overdue_releases))
         grants = set(self._grants)
         for releasing in self._cleanups.values():
             grants.update(releasing)
@@ -192,7 +192,7 @@ class Core:
         """Cancels acquires and retry loops, releases what it may, and tells other work to stop."""
         self.stopping = True
         self._overdue_releases.clear()
-        for task in self._unresolved.values():
+        for task in self._overdue_acquires.values():
             task.cancel()
         if self._release_loop_task:
             self._release_loop_task.cancel()
@@ -200,7 +200,7 @@ class Core:
             if claim.task:
                 claim.task.cancel()
 
-        self._release([grant for grant, claim in self._grants.items() if releasable(claim)])
+        self._start_release([grant for grant, claim in self._grants.items() if releasable(claim)])
         for grant in self._grants:
             grant.signal()
 
@@ -251,7 +251,7 @@ class Core:
 
         problem = f"{options.key!r} was granted too late to be used"
         self.runtime.warn(f"{problem}: is the ttl too short?")
-        releasing = self._release([grant])
+        releasing = self._start_release([grant])
         await asyncio.wait([releasing], timeout=RELEASE_TIMEOUT)
         raise LeaseError("LEASE_LOST", problem)
 
@@ -269,13 +269,13 @@ class Core:
         if now() < end:
             async with queue.polling(end) as admitted:
                 if admitted:
-                    with self._resolve_if_abandoned(request, options, began):
+                    with self._clean_up_if_abandoned(request, options, began):
                         return await self._poll(request, options, began)
 
         # The caller does not wait, or its time ran out behind other callers of this client.
         end = now() + self._timeout
         async with queue.trying(end):
-            with self._resolve_if_abandoned(request, options, began):
+            with self._clean_up_if_abandoned(request, options, began):
                 return await self._call_until(request, end)
 
     async def _poll(self, request: Request, options: Options, began: float) -> Response:
@@ -324,13 +324,13 @@ class Core:
                 # The renewer usually gives this warning, but has not noticed the expiry yet.
                 self.runtime.warn(str(fence))
 
-        releasing = self._release([grant])
+        releasing = self._start_release([grant])
         if not claim.delivered:
             # Other callers wait for the release, so that an unused grant does not reject them.
             self._queue(claim.options.key).defer_to(releasing)
         return releasing
 
-    def _release(self, grants: list[Grant]) -> asyncio.Task[None]:
+    def _start_release(self, grants: list[Grant]) -> asyncio.Task[None]:
         """Fences the leases, and starts a cleanup that tries to release them until they expire."""
         timeout = self._timeout
         for grant in grants:
@@ -400,10 +400,10 @@ class Core:
         if claim and not claim.scoped and not claim.task:
             self._claims.discard(claim)
 
-    # Resolving abandoned acquires.
+    # Cleaning up abandoned acquires.
 
     @contextlib.contextmanager
-    def _resolve_if_abandoned(
+    def _clean_up_if_abandoned(
         self, request: Request, options: Options, began: float
     ) -> Iterator[None]:
         """Starts a cleanup if the block ends without learning whether request was granted."""
@@ -413,11 +413,11 @@ class Core:
             rejected = isinstance(error, LeaseError) and is_conclusive(error)
             if request.maybe_applied and not rejected:
                 queue = self._queue(options.key)
-                cleanup = self._start_cleanup(self._resolve(request, options, began), [])
+                cleanup = self._start_cleanup(self._repeat_and_release(request, options, began), [])
                 queue.defer_to(cleanup)
             raise
 
-    async def _resolve(self, request: Request, options: Options, began: float) -> None:
+    async def _repeat_and_release(self, request: Request, options: Options, began: float) -> None:
         """Repeats an abandoned acquire, and releases its grant."""
         key = options.key
         timeout = max(self._timeout, options.duration)
@@ -436,14 +436,17 @@ class Core:
             except LeaseError as error:
                 # The outage has outlasted this cleanup, so a retry loop takes over.
                 has_capacity = (
-                    key not in self._unresolved and len(self._unresolved) < MAX_UNRESOLVED
+                    key not in self._overdue_acquires
+                    and len(self._overdue_acquires) < MAX_UNRESOLVED
                 )
                 if is_transient(error) and has_capacity and not self.stopping:
-                    self._unresolved[key] = asyncio.create_task(self._resolve_loop(retry, options))
+                    self._overdue_acquires[key] = asyncio.create_task(
+                        self._overdue_acquire_loop(retry, options)
+                    )
                 raise
-            await self._release([Grant(self.runtime, response, options.timing, at_least=0)])
+            await self._start_release([Grant(self.runtime, response, options.timing, at_least=0)])
 
-    async def _resolve_loop(self, retry: Request, options: Options) -> None:
+    async def _overdue_acquire_loop(self, retry: Request, options: Options) -> None:
         """Repeats an abandoned acquire until the cluster responds, and releases its grant."""
         while True:
             await asyncio.sleep(RELEASE_RETRY_DELAY)
@@ -451,9 +454,9 @@ class Core:
                 response = await self._call_until(
                     Request("acquire", retry.body), now() + self._timeout
                 )
-                self._release([Grant(self.runtime, response, options.timing, at_least=0)])
+                self._start_release([Grant(self.runtime, response, options.timing, at_least=0)])
             except LeaseError as error:
                 if is_transient(error):
                     continue
-            del self._unresolved[options.key]
+            del self._overdue_acquires[options.key]
             return

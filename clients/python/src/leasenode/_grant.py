@@ -37,7 +37,7 @@ MAX_RETRY_DELAY = 1.0
 
 @dataclass(frozen=True, kw_only=True)
 class Timing:
-    """The durations of a lease. See "Renewals" in docs/reference/write-a-client.md."""
+    """The durations of a lease. See "Renewals" in docs/internals/client-retries.md."""
 
     ttl: float
     margin: float

@@ -1,4 +1,4 @@
-"""Renews leases in the background. See "Renewals" in docs/reference/write-a-client.md.
+"""Renews leases in the background. See "Renewals" in docs/internals/client-retries.md.
 
 A Grant is the local state of a lease. A Session is a cluster object whose renewal extends all the
 leases attached to it. Both are Renewable, and have these fields for the renewer:
@@ -84,16 +84,16 @@ class Renewer:
         self._standalone: set[Grant] = set()  # not known to be attached
         # The standalone leases whose renewal is due but not sent yet. The dict is an ordered set.
         self._queued: dict[Grant, None] = {}
-        self._endings: list[Grant] = []  # leases add themselves when they end; see Grant.end
+        self._ended_grants: list[Grant] = []  # leases add themselves when they end; see Grant.end
 
         self._session: Session | None = None
-        self._open_after = -math.inf  # the earliest time to open a session; infinite while opening
+        self._may_open_session_at = -math.inf  # math.inf while a session is being opened
 
         self._task: asyncio.Task[None] | None = None  # runs _renew_loop
         self._requests: set[asyncio.Task[None]] = set()  # all open requests
-        self._batches: set[asyncio.Task[None]] = set()  # those that renew standalone leases
-        self._round_at = math.inf
-        self._wake_at = math.inf  # the time of the next scan
+        self._open_batches: set[asyncio.Task[None]] = set()  # those that renew standalone leases
+        self._next_round_at = math.inf
+        self._next_scan_at = math.inf  # the time of the next scan
         self._wake = asyncio.Event()  # starts the next scan early
         self._scanned = asyncio.Event()  # wakes the callers of resumed
 
@@ -106,7 +106,7 @@ class Renewer:
         if not self._grants:
             self._schedule_round()
         self._grants[grant] = now()
-        grant.endings = self._endings
+        grant.endings = self._ended_grants
         self._standalone.add(grant)
         if not self._task:
             self._task = asyncio.create_task(self._renew_loop())
@@ -114,8 +114,8 @@ class Renewer:
         if self._timing.manual:
             needs_scan_at = grant.deadline
         else:
-            needs_scan_at = min(self._renewal_due(grant), self._open_session_due())
-        if needs_scan_at < self._wake_at:
+            needs_scan_at = min(self._renewal_due_at(grant), self._open_session_at())
+        if needs_scan_at < self._next_scan_at:
             self._wake.set()
 
     async def resumed(self, grant: Grant) -> bool:
@@ -132,7 +132,7 @@ class Renewer:
         request = self._batch_request([grant], session_id=NO_SESSION)
         response = await Call(self._transport, request, self._timing.window).run()
         error = self._apply_result(grant, response.results[0], response.sent)
-        if error or grant.deadline < self._wake_at:
+        if error or grant.deadline < self._next_scan_at:
             self._wake.set()
         if error:
             raise request.outcome(error)
@@ -162,7 +162,7 @@ class Renewer:
         for grant in list(self._grants):
             grant.end(CLOSED, "the holder is closed")
             self.drop(grant)
-        self._endings.clear()
+        self._ended_grants.clear()
 
     def _drop_session(self) -> None:
         """Gives up the session, which makes all its leases standalone and due for a renewal."""
@@ -176,17 +176,17 @@ class Renewer:
     # The schedule.
 
     def _schedule_round(self) -> None:
-        self._round_at = now() + self._timing.interval * random.uniform(MIN_JITTER, MAX_JITTER)
+        self._next_round_at = now() + self._timing.interval * random.uniform(MIN_JITTER, MAX_JITTER)
 
-    def _renewal_due(self, item: Renewable) -> float:
+    def _renewal_due_at(self, item: Renewable) -> float:
         """Returns when to renew a lease or the session: in the next round, or sooner if needed."""
         if item.retry_at:
-            return min(self._round_at, item.retry_at)
+            return min(self._next_round_at, item.retry_at)
         # A renewal sets the deadline to its send time plus the window, so this is that send time.
         last_renewed = item.own_deadline - self._timing.window
-        return min(self._round_at, last_renewed + MAX_JITTER * self._timing.interval)
+        return min(self._next_round_at, last_renewed + MAX_JITTER * self._timing.interval)
 
-    def _open_session_due(self) -> float:
+    def _open_session_at(self) -> float:
         """Returns when to open a session.
 
         That is when the oldest lease has been held for an eighth of the interval. A lock that is
@@ -196,15 +196,15 @@ class Renewer:
         if self._session or not self._grants:
             return math.inf
         oldest_added_at = next(iter(self._grants.values()))
-        return max(self._open_after, oldest_added_at + self._timing.interval / 8)
+        return max(self._may_open_session_at, oldest_added_at + self._timing.interval / 8)
 
-    def _next_request_due(self) -> float:
-        """Returns the earliest time at which _send_due has something to do."""
-        times = [self._open_session_due(), self._round_at]
+    def _next_request_at(self) -> float:
+        """Returns the earliest time at which _send_due_requests has something to do."""
+        times = [self._open_session_at(), self._next_round_at]
         if self._session and self._session.members:
-            times.append(self._renewal_due(self._session))
-        if len(self._batches) < MAX_OPEN_BATCHES:
-            times.extend(map(self._renewal_due, self._standalone))
+            times.append(self._renewal_due_at(self._session))
+        if len(self._open_batches) < MAX_OPEN_BATCHES:
+            times.extend(map(self._renewal_due_at, self._standalone))
         return min(times)
 
     # The scan.
@@ -220,23 +220,23 @@ class Renewer:
                     self._drop_session()
                 next_fence = self._signal_fences()
                 latest_wake = now() + MAX_SLEEP
-                next_request = self._send_due()
-                self._wake_at = min(latest_wake, next_fence, next_request)
+                next_request = self._send_due_requests()
+                self._next_scan_at = min(latest_wake, next_fence, next_request)
 
                 # Every response causes a scan. With many leases, the scans could use all of the
                 # loop's time and delay the session's renewals, so rest after a slow one.
                 took = now() - began
                 if took > SLOW_SCAN:
-                    rest_until = min(began + took / MAX_SCAN_SHARE, self._wake_at)
+                    rest_until = min(began + took / MAX_SCAN_SHARE, self._next_scan_at)
                     await asyncio.sleep(rest_until - now())
 
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(self._wake_at - now()):
+                    async with asyncio.timeout(self._next_scan_at - now()):
                         await self._wake.wait()
         finally:
             self._transport.identity.on_rollback.discard(self._wake.set)
             self._task = None
-            self._open_after = -math.inf
+            self._may_open_session_at = -math.inf
             self._drop_all()
             await cancel_all(self._requests)
 
@@ -251,8 +251,8 @@ class Renewer:
     def _signal_fences(self) -> float:
         """Tells the work of fenced leases to stop. Returns the next deadline of any other lease."""
         grants, deadline = self._possibly_fenced()
-        while self._endings:
-            ended = self._endings.pop()
+        while self._ended_grants:
+            ended = self._ended_grants.pop()
             if ended in self._grants:
                 grants.add(ended)
 
@@ -293,14 +293,14 @@ class Renewer:
                 deadline = grant.own_deadline
         return grants, deadline
 
-    def _send_due(self) -> float:
+    def _send_due_requests(self) -> float:
         """Starts the requests that are due. Returns when the next one is."""
         if self._timing.manual:
             return math.inf
         at = now()
         session = self._session
-        if at >= self._open_session_due():
-            self._open_after = math.inf
+        if at >= self._open_session_at():
+            self._may_open_session_at = math.inf
             self._start_request(self._open_session(at), [], at)
 
         # The renewals of standalone leases also attach them, if there is a usable session.
@@ -311,27 +311,27 @@ class Renewer:
             for grant in itertools.chain(*due):
                 session.enroll(grant)
 
-        if session and session.members and at >= self._renewal_due(session):
+        if session and session.members and at >= self._renewal_due_at(session):
             self._start_request(self._renew_session(session, at), [session], at)
         for batch in due:
             task = self._start_request(self._renew_batch(batch, attach_to, at), batch, at)
-            self._batches.add(task)
+            self._open_batches.add(task)
 
-        if at >= self._round_at:
+        if at >= self._next_round_at:
             self._schedule_round()
-        return self._next_request_due()
+        return self._next_request_at()
 
     def _take_due_batches(self, at: float) -> list[list[Grant]]:
         """Queues the standalone leases that are due, and takes as many batches as may be sent."""
         not_queued = self._standalone.difference(self._queued)
-        waiting = [grant for grant in not_queued if at >= self._renewal_due(grant)]
+        waiting = [grant for grant in not_queued if at >= self._renewal_due_at(grant)]
         # Leases that became due together go in key order, so that each batch rewrites few pages of
         # the cluster's store.
         waiting.sort(key=lambda grant: (grant.renewal_began, grant.record.key))
         self._queued.update(dict.fromkeys(waiting))
 
-        self._batches = {task for task in self._batches if not task.done()}
-        capacity = MAX_OPEN_BATCHES - len(self._batches)
+        self._open_batches = {task for task in self._open_batches if not task.done()}
+        capacity = MAX_OPEN_BATCHES - len(self._open_batches)
         due = list(itertools.islice(batches(self._queued), capacity))
         for grant in itertools.chain(*due):
             del self._queued[grant]
@@ -373,7 +373,7 @@ class Renewer:
                 self._warn_standalone(
                     f"cannot open a session, so each lease is renewed separately: {error}"
                 )
-        self._open_after = began + self._timing.interval
+        self._may_open_session_at = began + self._timing.interval
 
     async def _renew_session(self, session: Session, began: float) -> None:
         """Renews the session, and repeats releases, so that it does not extend a released lease."""

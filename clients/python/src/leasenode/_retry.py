@@ -1,4 +1,4 @@
-"""When and where to send attempts; see docs/reference/write-a-client.md.
+"""When and where to send attempts; see docs/internals/client-retries.md.
 
 An attempt is one HTTP request to one endpoint, which is the URL of a node or a load balancer. The
 endpoint "serves" it by returning a result or a definite error. All calls of a client share one

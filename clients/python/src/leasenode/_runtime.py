@@ -60,7 +60,7 @@ class Log:
     def __init__(self) -> None:
         self.flushed = Flag()
         self._messages: collections.deque[str | None] = collections.deque()
-        self._more = Flag()
+        self._message_queued = Flag()
         self._started = False
 
     def start(self) -> None:
@@ -75,14 +75,14 @@ class Log:
                 return
             message = message[:MAX_WARNING_LENGTH]
         self._messages.append(message)
-        self._more.set()
+        self._message_queued.set()
 
-    def _deliver(self, owner: tuple[int, int]) -> None:
+    def _deliver(self, starting_process: tuple[int, int]) -> None:
         # A greenlet survives fork, but must not repeat the parent's warnings in the child.
-        while process() == owner and not self.flushed.done:
-            self._more = Flag()
+        while process() == starting_process and not self.flushed.done:
+            self._message_queued = Flag()
             if not self._messages:
-                self._more.wait(60)
+                self._message_queued.wait(60)
                 continue
             message = self._messages.popleft()
             if message:
@@ -245,9 +245,9 @@ class Runtime:
             self._stop.set()
             return
         while self._inbox:
-            self._start(self._inbox.popleft())
+            self._start_job(self._inbox.popleft())
 
-    def _start(self, job: Job[Any]) -> None:
+    def _start_job(self, job: Job[Any]) -> None:
         def ended(_: object) -> None:
             self._jobs.discard(job)
             job.set()
@@ -304,7 +304,7 @@ class Runtime:
 
             # The last jobs may be releases, so let them begin before draining.
             while self._inbox:
-                self._start(self._inbox.popleft())
+                self._start_job(self._inbox.popleft())
             await asyncio.sleep(0)
             await self.drain(release=False)
             while tasks := asyncio.all_tasks() - {asyncio.current_task()}:

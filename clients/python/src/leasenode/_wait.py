@@ -39,9 +39,9 @@ BUDGET_INTERVAL = 0.25  # how often a wait that lacks a hedge token checks again
 RETRIED = UNSERVED | {"RESTORING", "ROLLED_BACK", "EXHAUSTED"}
 
 
-def poll_request(request: Request, length: float, began: float) -> Request:
-    """Turns an acquire into a poll of the given length, for a wait that started at began."""
-    waited = min(MAX_WAITED, now() - began)
+def poll_request(request: Request, length: float, wait_began: float) -> Request:
+    """Turns an acquire into a poll of the given length, for a wait that started at wait_began."""
+    waited = min(MAX_WAITED, now() - wait_began)
     times = {"wait_ms": int(length * 1000), "waited_ms": int(waited * 1000)}
     return Request("acquire", (request.body or {}) | times)
 
@@ -59,7 +59,7 @@ class PollBudget:
     """Keeps a wait from piling up polls at a slow leader.
 
     Until the leader confirms that the wait is queued, a poll that overlaps another is a hedge, and
-    costs a token of the client's hedge budget. See "Waits" in docs/reference/write-a-client.md.
+    costs a token of the client's hedge budget. See "Waiters" in docs/internals/client-retries.md.
 
     The budget is a token bucket that limits duplicate requests (hedges) across all calls.
     """
@@ -67,9 +67,8 @@ class PollBudget:
     def __init__(self, transport: Transport) -> None:
         self._endpoints = transport.endpoints
         self._hedges = transport.hedges
-        self._last_noted_began = (
-            -math.inf
-        )  # the start of the newest poll that has ended or is overdue
+        # The start of the newest poll that has ended or is overdue.
+        self._last_noted_began = -math.inf
         self._confirmed_queued = False  # that poll reported on time that the key is held
         self._paid = False  # the latest poll took a token
         self.denied = False  # a poll is due, but had no token
@@ -114,13 +113,13 @@ class Wait:
     def __init__(self, transport: Transport, request: Request, longest_poll: float) -> None:
         self._transport = transport
         self._request = request
-        self._longest = max(MIN_POLL, min(MAX_POLL, longest_poll))
+        self._longest_poll = max(MIN_POLL, min(MAX_POLL, longest_poll))
         self._polls: dict[Task, Poll] = {}
         self._created = now()
         self._next_poll_at = self._created
         self._newest_url = ""  # of the newest poll
         self._failures = 0
-        self._starting = True  # the next poll is the first, or follows a failure
+        self._joining_queue = True  # the next poll is the first, or follows a failure
         self._budget = PollBudget(transport)
 
     async def run(self, *, began: float, end: float) -> Response | None:
@@ -134,7 +133,7 @@ class Wait:
                 left = end - now()
                 if left >= MIN_POLL:
                     if now() >= self._next_poll_at:
-                        self._start(left, began)
+                        self._start_poll(left, began)
                     wake_at = min(wake_at, self._next_poll_at, end)
                 elif not on_time:
                     return None
@@ -150,7 +149,7 @@ class Wait:
                         self._transport.hedges.observe(now() - poll.began - poll.length)
                     if isinstance(outcome, Response):
                         return outcome
-                    self._failed(poll, outcome)
+                    self._handle_no_grant(poll, outcome)
                 self._fail_overdue_polls()
         finally:
             # A poll that is still open may be granted before the leader sees it cancelled.
@@ -158,18 +157,18 @@ class Wait:
                 self._request.maybe_applied = True
             abandon(self._polls)
 
-    def _start(self, left: float, began: float) -> None:
-        """Sends a poll of at most left seconds if the budget allows it, and plans the next."""
+    def _start_poll(self, time_left: float, wait_began: float) -> None:
+        """Sends a poll of at most time_left seconds if the budget allows it, and plans the next."""
         self._budget.charge(self._polls.values())
         if self._budget.denied:
             self._next_poll_at = now() + BUDGET_INTERVAL
             return
 
-        length = min(left, self._longest, FIRST_POLL if self._starting else MAX_POLL)
+        length = min(time_left, self._longest_poll, FIRST_POLL if self._joining_queue else MAX_POLL)
         # The longest poll is at most a quarter of the TTL, so four of them approximate the TTL.
-        timeout = length + min(MAX_POLL_TIMEOUT, max(MIN_POLL_TIMEOUT, 4 * self._longest))
+        timeout = length + min(MAX_POLL_TIMEOUT, max(MIN_POLL_TIMEOUT, 4 * self._longest_poll))
         tolerance = max(MIN_OVERDUE_DELAY, self._transport.hedges.delay)
-        request = poll_request(self._request, length, began)
+        request = poll_request(self._request, length, wait_began)
         self._newest_url = self._transport.endpoints.order[0]
         task = asyncio.create_task(self._send(self._newest_url, request, timeout))
         self._polls[task] = Poll(
@@ -177,7 +176,7 @@ class Wait:
         )
 
         self._next_poll_at = now() + length * NEXT_POLL_SHARE
-        self._starting = False
+        self._joining_queue = False
         self._request.sent = True
 
     async def _send(self, url: str, request: Request, timeout: float) -> Response | LeaseError:
@@ -198,10 +197,10 @@ class Wait:
             if not poll.overdue and now() >= poll.overdue_at:
                 error = self._request.unanswered(poll.url, "no response yet")
                 self._transport.endpoints.failed(poll.url, error)
-                self._failed(poll, error)
+                self._handle_no_grant(poll, error)
                 poll.overdue = True  # it stays open, because it may carry the grant
 
-    def _failed(self, poll: Poll, error: LeaseError) -> None:
+    def _handle_no_grant(self, poll: Poll, error: LeaseError) -> None:
         """Plans the next poll after one without a grant, or raises if waiting cannot help."""
         if error.reason == "OUTCOME_UNKNOWN":
             self._request.maybe_applied = True
@@ -225,7 +224,7 @@ class Wait:
             # The newest poll went to the same endpoint, so it is probably not queued either.
             self._next_poll_at = now() + backoff(self._failures, error)
             self._failures += 1
-            self._starting = True
+            self._joining_queue = True
 
     def _warn_of_self_wait(self, error: LeaseError) -> None:
         if not isinstance(error, HeldError) or now() - self._created < SELF_WAIT_WARNING:
