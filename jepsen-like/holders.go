@@ -39,9 +39,9 @@ type holderSpec struct {
 // holderSet manages the holder processes. The fault injector pauses and resumes them by index, through the
 // methods of [faults.Target].
 type holderSet struct {
-	now  func() time.Duration
-	sink interface{ AddEvent(history.NodeEvent) }
-	take func(holder string, line workload.Line) // receives each line that a holder reports
+	now    func() time.Duration
+	sink   interface{ AddEvent(history.NodeEvent) }
+	onLine func(holder string, line workload.Line) // receives each line that a holder reports
 
 	running []*holderProcess
 }
@@ -95,17 +95,17 @@ func (set *holderSet) start(spec holderSpec) error {
 	}
 	set.running = append(set.running, hp)
 	set.recordEvent(hp, "started", "")
-	go set.follow(hp, stdout) // joined by done
+	go set.readReports(hp, stdout) // joined by done
 	return nil
 }
 
-// follow consumes a holder's output until it exits.
-func (set *holderSet) follow(hp *holderProcess, pipe io.Reader) {
+// readReports consumes a holder's output until it exits.
+func (set *holderSet) readReports(hp *holderProcess, pipe io.Reader) {
 	defer close(hp.done)
 	stdout := bufio.NewReader(pipe)
 	_, _ = stdout.Peek(1) // wait for the first output; Scan reports any error
 	close(hp.started)
-	hp.protocolErr = workload.Scan(stdout, func(line workload.Line) { set.take(hp.name, line) })
+	hp.protocolErr = workload.Scan(stdout, func(line workload.Line) { set.onLine(hp.name, line) })
 	if hp.protocolErr != nil {
 		hp.protocolErr = fmt.Errorf("%s: invalid workload output: %w", hp.name, hp.protocolErr)
 		_, _ = io.Copy(io.Discard, stdout) // so that its writes do not block
@@ -169,8 +169,8 @@ func (hp *holderProcess) hasExited() bool {
 	}
 }
 
-// started reports whether every holder has printed something or exited.
-func (set *holderSet) started() bool {
+// allStarted reports whether every holder has printed something or exited.
+func (set *holderSet) allStarted() bool {
 	for _, hp := range set.running {
 		select {
 		case <-hp.started:
@@ -186,7 +186,7 @@ func (set *holderSet) started() bool {
 func (set *holderSet) stop() error {
 	// If the run was interrupted early, a holder may not have printed its header line yet. Terminating it now
 	// would look like a protocol error, so wait for that line.
-	poll(context.Background(), stopTimeout, set.started)
+	poll(context.Background(), stopTimeout, set.allStarted)
 	for _, hp := range set.running {
 		hp.signalExit(terminateGroup)
 	}

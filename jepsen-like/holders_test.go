@@ -23,7 +23,7 @@ func TestStopKillsEveryHolderThatIgnoresSIGTERM(t *testing.T) {
 	const script = `trap '' TERM; echo leasenode-workload 1; echo "held 1 1 2 $0"; sleep 120`
 	recorder := history.NewRecorder(nil)
 	ledger := workload.NewLedger(0, recorder)
-	holders := &holderSet{now: reporter.Now, sink: recorder, take: ledger.Take}
+	holders := &holderSet{now: reporter.Now, sink: recorder, onLine: ledger.Take}
 	for _, name := range []string{"h1", "h2"} {
 		spec := holderSpec{name: name, args: []string{"sh", "-c", script, name}, log: filepath.Join(t.TempDir(), "log")}
 		require.NoError(t, holders.start(spec))

@@ -71,7 +71,7 @@ func runOnce(ctx context.Context, out io.Writer, c runConfig) (result, error) {
 		recorder:  recorder,
 		ledger:    workload.NewLedger(origin, recorder),
 	}
-	t.processes = &holderSet{now: t.now, sink: recorder, take: t.ledger.Take}
+	t.processes = &holderSet{now: t.now, sink: recorder, onLine: t.ledger.Take}
 	began := time.Now()
 	err = t.run(ctx)
 	recorder.SetInfo(t.info(began))
@@ -147,7 +147,7 @@ func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 		return errors.Join(err, t.processes.stop())
 	}
 
-	poll(ctx, startTimeout, t.processes.started) // the faults would otherwise miss a program that starts slowly
+	poll(ctx, startTimeout, t.processes.allStarted) // the faults would otherwise miss a program that starts slowly
 	var runErr error
 	if t.hasService() {
 		runErr = t.testService(ctx, sys)
@@ -202,7 +202,7 @@ func (t *chaosRun) awaitNodes(ctx context.Context) error {
 	// This is the probe that also measures recovery from faults. Its result has a negative time for a node that
 	// never served.
 	var served []history.Recovery
-	sink := &probeSink{Recorder: t.recorder, add: func(r history.Recovery) { served = append(served, r) }}
+	sink := &probeSink{Recorder: t.recorder, onResult: func(r history.Recovery) { served = append(served, r) }}
 	workload.Probe(ctx, workload.ProbeOptions{
 		Endpoints: t.nodeClients,
 		Prefix:    keyPrefix + "start/",
@@ -223,19 +223,19 @@ func (t *chaosRun) awaitNodes(ctx context.Context) error {
 	return nil
 }
 
-// probeSink records a probe's operations, but passes its results to add. At startup, there was no fault, so
+// probeSink records a probe's operations, but passes its results to onResult. At startup, there was no fault, so
 // they must not appear in the history as recoveries.
 type probeSink struct {
 	*history.Recorder
-	mu  sync.Mutex
-	add func(history.Recovery)
+	mu       sync.Mutex
+	onResult func(history.Recovery)
 }
 
-// AddRecovery passes r to s.add.
+// AddRecovery passes r to s.onResult.
 func (s *probeSink) AddRecovery(r history.Recovery) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.add(r)
+	s.onResult(r)
 }
 
 // startHolders starts the built-in holders or the user's workload.

@@ -117,11 +117,11 @@ func (t *chaosRun) testService(ctx context.Context, sys system) error {
 func (t *chaosRun) retryTakeover(ctx context.Context, kind nemesis.Kind) error {
 	for range pauseAttempts {
 		released, err := t.forceTakeover(ctx, kind)
-		missed := released && kind == nemesis.PauseOwner
+		pauseTestedNothing := released && kind == nemesis.PauseOwner
 		if err != nil {
 			return err
 		}
-		if !missed {
+		if !pauseTestedNothing {
 			return nil
 		}
 	}
@@ -143,17 +143,17 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 	}
 
 	limit := (takeoverTTLs*remaining + t.recovery).Round(time.Second)
-	replaced := poll(ctx, limit, func() bool { return t.ledger.Owner(owner.Key).Holder != owner.Holder })
+	takenOver := poll(ctx, limit, func() bool { return t.ledger.Owner(owner.Key).Holder != owner.Holder })
 	fault.Detail = fmt.Sprintf("%s, epoch %d", owner.Key, owner.Epoch)
 	err = heal()
-	poll(ctx, startTimeout, t.processes.started) // healing may have restarted the process
+	poll(ctx, startTimeout, t.processes.allStarted) // healing may have restarted the process
 	fault.Until = t.now()
 	t.recorder.AddFault(fault)
 	if err != nil {
 		return false, err
 	}
 
-	if !replaced {
+	if !takenOver {
 		return false, noTakeoverError(fmt.Sprintf(
 			"no instance took %q from %s within %v: others must keep trying to acquire it",
 			owner.Key, owner.Holder, limit))

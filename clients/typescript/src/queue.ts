@@ -20,10 +20,10 @@ const nextInQueue = 1;
 /** Semaphore admits a limited number of callers at a time, in order. */
 export class Semaphore {
   readonly #waiting = new Set<() => void>();
-  #free: number;
+  #freeSlots: number;
 
   constructor(size: number) {
-    this.#free = size;
+    this.#freeSlots = size;
   }
 
   /**
@@ -31,8 +31,8 @@ export class Semaphore {
    * ends its wait.
    */
   async enter(signal: AbortSignal): Promise<boolean> {
-    if (this.#free > 0) {
-      this.#free--;
+    if (this.#freeSlots > 0) {
+      this.#freeSlots--;
       return true;
     }
 
@@ -54,7 +54,7 @@ export class Semaphore {
       this.#waiting.delete(admit);
       admit();
     } else {
-      this.#free++;
+      this.#freeSlots++;
     }
   }
 }
@@ -89,13 +89,13 @@ export class LocalQueue {
     const waiter = new LocalWaiter(options);
     this.#waiters.add(waiter);
     try {
-      const turn = this.#turn.enter(waiter.queued.signal);
+      const turn = this.#turn.enter(waiter.turnLimit.signal);
       if (this.#latestError) {
         waiter.notify(this.#latestError, this.#waiters.size - 1);
       }
       const hasTurn = await turn;
       if (!hasTurn) {
-        throw this.#failure(waiter);
+        throw this.#errorBeforeTurn(waiter);
       }
       const granted = await acquire(waiter.canceled.signal).finally(() => this.#passTurn(waiter));
 
@@ -132,13 +132,13 @@ export class LocalQueue {
   }
 
   /** Returns the error of a wait that ended before its turn. */
-  #failure(waiter: LocalWaiter): LeaseError {
+  #errorBeforeTurn(waiter: LocalWaiter): LeaseError {
     const { signal } = waiter.canceled;
     if (signal.aborted) {
       return new UnavailableError(`${this.operation}: the wait was canceled`, signal.reason);
     }
     if (this.#latestError instanceof HeldError) {
-      return behind(this.#latestError, waiter.ahead);
+      return withLocalPosition(this.#latestError, waiter.ahead);
     }
     return new UnavailableError(
       `${this.operation}: request not sent: an earlier wait is failing: ${this.#latestError?.message}`,
@@ -156,40 +156,40 @@ class LocalWaiter {
    * Limits the wait for a turn. It ends with `canceled`, or after `waitMs`. That timer starts only
    * with the first `notify`, so that there is an error to give the caller.
    */
-  readonly queued: Limit;
+  readonly turnLimit: Limit;
   /** The number of local waits before this one. */
   ahead = 0;
   readonly #expired = new AbortController();
-  readonly #until: number;
+  readonly #deadline: number;
   readonly #onWaiting: QueueOptions['onWaiting'];
   #timer: ReturnType<typeof setTimeout> | undefined;
   /** The epoch and queue position that `onWaiting` was last told. */
-  #reported = '';
+  #lastReported = '';
 
   constructor({ waitMs, signal, onWaiting }: QueueOptions) {
     this.canceled = new Limit(Infinity, signal, this.callbackFailed.signal);
-    this.queued = new Limit(Infinity, this.canceled.signal, this.#expired.signal);
-    this.#until = performance.now() + waitMs;
+    this.turnLimit = new Limit(Infinity, this.canceled.signal, this.#expired.signal);
+    this.#deadline = performance.now() + waitMs;
     this.#onWaiting = onWaiting;
   }
 
   /** Receives the outcome of a poll, and calls `onWaiting` if the owner or position has changed. */
   notify(error: LeaseError, ahead: number): void {
     this.ahead = ahead;
-    if (this.#until !== Infinity) {
+    if (this.#deadline !== Infinity) {
       this.#timer ??= setTimeout(
         () => this.#expired.abort(),
-        Math.max(0, this.#until - performance.now()),
+        Math.max(0, this.#deadline - performance.now()),
       );
     }
     if (!this.#onWaiting || !(error instanceof HeldError) || this.canceled.signal.aborted) {
       return;
     }
     const state = `${error.record.epoch} ${error.queuePosition + ahead}`;
-    if (state !== this.#reported) {
-      this.#reported = state;
+    if (state !== this.#lastReported) {
+      this.#lastReported = state;
       try {
-        this.#onWaiting(behind(error, ahead));
+        this.#onWaiting(withLocalPosition(error, ahead));
       } catch (thrown) {
         this.callbackFailed.abort(thrown);
       }
@@ -198,12 +198,12 @@ class LocalWaiter {
 
   end(): void {
     clearTimeout(this.#timer);
-    this.queued.end();
+    this.turnLimit.end();
     this.canceled.end();
   }
 }
 
-/** Returns `held` as a waiter sees it that has `ahead` local waits before it. */
-function behind(held: HeldError, ahead: number): HeldError {
+/** Returns a copy of `held` whose queue position also counts the local waits that are ahead. */
+function withLocalPosition(held: HeldError, ahead: number): HeldError {
   return new HeldError(held.message, held.record, held.queuePosition + ahead);
 }

@@ -80,17 +80,17 @@ export class Transport {
   readonly hedges = new HedgePolicy();
   readonly pacer = new Pacer();
   readonly #onClusterError: TransportOptions['onClusterError'];
-  readonly #token: () => string | Promise<string>;
+  readonly #getToken: () => string | Promise<string>;
   readonly #discovery: Discovery | undefined;
   /** The nodes with an open probe. */
-  readonly #probed = new Set<string>();
+  readonly #probing = new Set<string>();
 
   constructor(endpoints: readonly string[], options: TransportOptions) {
     this.identity = options.identity;
     this.#onClusterError = options.onClusterError;
     this.clock = options.clock;
     this.connections = options.connections;
-    this.#token = options.token;
+    this.#getToken = options.token;
     this.endpoints = new Endpoints(endpoints);
     this.warnings = options.warnings;
     if (!options.fixedEndpoints) {
@@ -119,7 +119,7 @@ export class Transport {
   async send<T>(node: string, request: Request<T>, signal: AbortSignal): Promise<T> {
     try {
       if (this.identity.rolledBack.aborted) {
-        await this.#findSuccessor(node, signal);
+        await this.#requireSuccessor(node, signal);
       }
       const { response, sentAt, verify } = await this.#exchange(
         node,
@@ -142,11 +142,11 @@ export class Transport {
 
   /** Tests a new connection. If it responds, polls and watches that stay silent end early. */
   async probe(node: string, signal: AbortSignal): Promise<void> {
-    if (!this.#probed.has(node)) {
-      this.#probed.add(node);
+    if (!this.#probing.has(node)) {
+      this.#probing.add(node);
       const request = { ...statusRequest, fresh: true, read: () => {} };
       await this.send(node, request, signal).catch(() => {});
-      this.#probed.delete(node);
+      this.#probing.delete(node);
     }
   }
 
@@ -158,7 +158,7 @@ export class Transport {
     signal: AbortSignal,
   ): Promise<{ body: ReadableStream<Uint8Array>; verify: Accepted['verify'] }> {
     if (this.identity.rolledBack.aborted) {
-      await this.#findSuccessor(node, signal);
+      await this.#requireSuccessor(node, signal);
     }
     const request = { operation: 'watch', path, mutates: false };
     const { response, verify } = await this.#exchange(node, request, headers, signal);
@@ -173,14 +173,14 @@ export class Transport {
    * After a rollback, throws unless `node` belongs to a restored cluster. It finds out with a read,
    * which cannot repeat an epoch.
    */
-  async #findSuccessor(node: string, signal: AbortSignal): Promise<void> {
+  async #requireSuccessor(node: string, signal: AbortSignal): Promise<void> {
     await this.#exchange(node, statusRequest, {}, signal)
       .then(({ response }) => unlessAborted(response.text(), signal))
       .catch(() => {}); // only the effect on the pin matters
     const error = this.identity.rolledBack.reason as RolledBackError | undefined;
     if (error) {
       this.endpoints.failed(node);
-      throw this.#report(error, node);
+      throw this.#reportClusterError(error, node);
     }
   }
 
@@ -196,7 +196,10 @@ export class Transport {
     const fresh = request.fresh || this.endpoints.isStale(node);
     // To keep web pages out, a node can reject unknown host names. A page cannot send a Sec-
     // header, so this one exempts the request from that check.
-    const headers = await this.#headers({ ...extra, 'sec-leasenode-client': 'typescript' }, signal);
+    const headers = await this.#withAuthorization(
+      { ...extra, 'sec-leasenode-client': 'typescript' },
+      signal,
+    );
     if (signal.aborted) {
       throw new UnavailableError(
         `${request.operation}: request not sent: ${describe(signal.reason)}`,
@@ -228,7 +231,7 @@ export class Transport {
       if (!error) {
         return;
       }
-      this.#report(error, node);
+      this.#reportClusterError(error, node);
       if (error instanceof WrongClusterError && request.mutates) {
         const message = `${request.operation} at ${node}: discarded the response: ${error.message}`;
         throw new OutcomeUnknownError(message, error);
@@ -270,7 +273,7 @@ export class Transport {
   #handleWrongCluster(rejection: WrongClusterError, operation: string, node: string): LeaseError {
     const followed = this.identity.follow(rejection);
     if (!followed) {
-      return this.#report(rejection, node);
+      return this.#reportClusterError(rejection, node);
     }
     const { expected, actual } = rejection;
     return new UnavailableError(
@@ -278,19 +281,19 @@ export class Transport {
     );
   }
 
-  #report(error: WrongClusterError | RolledBackError, node: string): LeaseError {
+  #reportClusterError(error: WrongClusterError | RolledBackError, node: string): LeaseError {
     this.warnings.rejected(node, error);
     // In a microtask, an exception from the callback cannot change the attempt's outcome.
     queueMicrotask(() => this.#onClusterError(error, node));
     return error;
   }
 
-  async #headers(
+  async #withAuthorization(
     headers: Record<string, string>,
     signal: AbortSignal,
   ): Promise<Record<string, string>> {
     try {
-      const text = await unlessAborted(Promise.resolve(this.#token()), signal);
+      const text = await unlessAborted(Promise.resolve(this.#getToken()), signal);
       const token = text.trim();
       return token === '' ? headers : { ...headers, authorization: `Bearer ${token}` };
     } catch (error) {

@@ -73,7 +73,7 @@ func serviceData(s *subject, result *checkResult) string {
 		// Without a read at the end, a loss could go unnoticed.
 		readAtEnd := false
 		if len(reads) > 0 {
-			readAtEnd = countEvidence(s.run, requests, reads[len(reads)-1].Call, result)
+			readAtEnd = countTestedWrites(s.run, requests, reads[len(reads)-1].Call, result)
 		}
 		if !readAtEnd {
 			unread = append(unread, key)
@@ -137,12 +137,12 @@ func requestsByKey(run history.Run) map[string][]history.Request {
 	return byKey
 }
 
-// countEvidence adds to result.Examined the acknowledged writes of a key that were put to the test: a fault
+// countTestedWrites adds to result.Examined the acknowledged writes of a key that were put to the test: a fault
 // began after the write, and before lastRead, the call of the key's last read.
 //
 // It reports whether that read came at the end: after all acknowledged writes, and after the start of the run's
 // last fault.
-func countEvidence(run history.Run, requests []history.Request, lastRead time.Duration, result *checkResult) bool {
+func countTestedWrites(run history.Run, requests []history.Request, lastRead time.Duration, result *checkResult) bool {
 	fault := faultBefore(run, lastRead) // the last to begin before the read
 	readAtEnd := fault.From == faultBefore(run, endOfTime).From
 	for _, r := range requests {

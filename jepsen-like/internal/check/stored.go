@@ -109,36 +109,36 @@ func (h historyChecker) checkOrder() {
 		}
 	}
 	for i := 1; i < len(h.entries); i++ {
-		before, e := h.entries[i-1], h.entries[i]
+		previous, e := h.entries[i-1], h.entries[i]
 		switch {
-		case e.Index < before.Index || e.At < before.At:
-			h.report("the history is out of order: %s follows %s", entryText(e), entryText(before))
-		case before.Op == lease.OpRetire: // it removed all previous entries
+		case e.Index < previous.Index || e.At < previous.At:
+			h.report("the history is out of order: %s follows %s", entryText(e), entryText(previous))
+		case previous.Op == lease.OpRetire: // it removed all previous entries
 			// A grant comes next, unless a second retirement has removed that too.
-			if e.Epoch <= before.Epoch || (e.Op != lease.OpAcquire && e.Op != lease.OpRetire) {
+			if e.Epoch <= previous.Epoch || (e.Op != lease.OpAcquire && e.Op != lease.OpRetire) {
 				h.report("the history goes from %s to %s: a retired key must resume with a grant at a higher epoch",
-					entryText(before), entryText(e))
+					entryText(previous), entryText(e))
 			}
-		case (before.Op == lease.OpEvict || before.Op == lease.OpRelease) && e.Op == lease.OpRenew:
-			h.report("the history has %s after %s", entryText(e), entryText(before))
-		case e.Op == lease.OpAcquire && e.Epoch != before.Epoch+1:
-			h.report("the history goes from %s to %s: the epoch must increase by one", entryText(before), entryText(e))
-		case e.Op != lease.OpAcquire && (e.Epoch != before.Epoch || e.Owner != before.Owner):
-			h.report("the history has %s within a different grant, %s", entryText(e), entryText(before))
+		case (previous.Op == lease.OpEvict || previous.Op == lease.OpRelease) && e.Op == lease.OpRenew:
+			h.report("the history has %s after %s", entryText(e), entryText(previous))
+		case e.Op == lease.OpAcquire && e.Epoch != previous.Epoch+1:
+			h.report("the history goes from %s to %s: the epoch must increase by one", entryText(previous), entryText(e))
+		case e.Op != lease.OpAcquire && (e.Epoch != previous.Epoch || e.Owner != previous.Owner):
+			h.report("the history has %s within a different grant, %s", entryText(e), entryText(previous))
 		}
 	}
 }
 
 // findInvented finds entries that no operation accounts for.
 func (h historyChecker) findInvented() {
-	used := map[change]int{}
+	entriesSeen := map[change]int{}
 	for _, e := range h.entries {
 		if h.subject.grants[h.key].unrecorded && e.Op != lease.OpEvict && e.Op != lease.OpRetire {
 			continue // no operations to compare with
 		}
 		c := changeOfEntry(e)
-		used[c]++
-		if used[c] > len(h.acknowledged[c]) && !h.mayHaveCreated(e) {
+		entriesSeen[c]++
+		if entriesSeen[c] > len(h.acknowledged[c]) && !h.mayHaveCreated(e) {
 			h.report("the history has %s, which no operation accounts for", entryText(e))
 		}
 	}
@@ -208,18 +208,18 @@ func (h historyChecker) mayBeTrimmed(op history.Op, latestEpoch uint64) bool {
 	}
 
 	// Renewals have a limit of their own.
-	later := 0
+	laterRenewals := 0
 	for _, e := range h.entries {
 		if e.Op == lease.OpRenew && e.At.Millis() >= op.Now.Millis() {
-			later++
+			laterRenewals++
 		}
 	}
-	return later >= h.subject.options.RetainedRenewals
+	return laterRenewals >= h.subject.options.RetainedRenewals
 }
 
 // checkFirstEpochs checks that a key without a record starts one above the highest retired epoch.
 func (s *subject) checkFirstEpochs(result *checkResult) {
-	var base uint64                   // the highest epoch at which any key has been retired so far
+	var highestRetiredEpoch uint64    // the highest epoch at which any key has been retired so far
 	hasRecordNow := map[string]bool{} // the keys that have a record
 	grants := map[string]int{}
 	for _, e := range s.run.Stored {
@@ -230,20 +230,20 @@ func (s *subject) checkFirstEpochs(result *checkResult) {
 
 	for _, e := range s.run.Stored {
 		if e.Op == lease.OpRetire {
-			base = max(base, e.Epoch)
+			highestRetiredEpoch = max(highestRetiredEpoch, e.Epoch)
 			hasRecordNow[e.Key] = false
 			continue
 		}
 		noneTrimmed := grants[e.Key] < s.options.RetainedGrants // otherwise its first grant may be trimmed
 		createsRecord := e.Op == lease.OpAcquire && !hasRecordNow[e.Key]
-		if createsRecord && noneTrimmed && e.Epoch != base+1 {
+		if createsRecord && noneTrimmed && e.Epoch != highestRetiredEpoch+1 {
 			result.violation(Violation{
 				Key:   e.Key,
 				From:  s.run.Info.Length,
 				Until: s.run.Info.Length,
 				Text: fmt.Sprintf(
 					"a key without a record was granted epoch %d where the highest retired epoch was %d: %s",
-					e.Epoch, base, entryText(e)),
+					e.Epoch, highestRetiredEpoch, entryText(e)),
 			})
 		}
 		hasRecordNow[e.Key] = true

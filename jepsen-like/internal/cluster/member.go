@@ -13,7 +13,7 @@ import (
 )
 
 // member is one node, across restarts. Each run of it is a process (process.go). The cluster's
-// [faults.Target] methods call the methods here, from one goroutine at a time. Only watch runs in the
+// [faults.Target] methods call the methods here, from one goroutine at a time. Only watchExit runs in the
 // background.
 type member struct {
 	cluster  *Cluster
@@ -41,7 +41,7 @@ type member struct {
 
 // running returns the live process, or nil.
 func (m *member) running() *process {
-	p := m.latest()
+	p := m.latestProcess()
 	if p == nil {
 		return nil
 	}
@@ -76,10 +76,10 @@ func (m *member) start() error {
 		return err
 	}
 
-	if err := m.markStart(); err != nil {
+	if err := m.logStart(); err != nil {
 		return err
 	}
-	binary, version := m.program()
+	binary, version := m.nextBinary()
 	m.starts++
 	command := proccluster.Command{Name: m.id, Path: binary, Args: m.args, Log: m.log}
 	p, err := launch(command, m.cluster.cfg.Program, func(e faults.Event) { m.cluster.recordEvent(m, e.What, e.Detail) })
@@ -91,7 +91,7 @@ func (m *member) start() error {
 	m.last = p
 	m.mu.Unlock()
 	m.cluster.recordEvent(m, "started", version)
-	go m.watch(p)
+	go m.watchExit(p)
 
 	// Clock and disk faults outlive a restart, so send them to the new process. Only a chaosnode takes
 	// commands.
@@ -102,9 +102,9 @@ func (m *member) start() error {
 	return p.sendCommand(control.Command{Clock: &m.clock, Disk: &m.disk})
 }
 
-// program returns the binary for the next start and, if there are two, a label for it. In that case the first
+// nextBinary returns the binary for the next start and, if there are two, a label for it. In that case the first
 // node always runs the old binary, and the others alternate, beginning with the old one.
-func (m *member) program() (binary, version string) {
+func (m *member) nextBinary() (binary, version string) {
 	cfg := m.cluster.cfg
 	switch {
 	case cfg.OldBinary == "":
@@ -116,8 +116,8 @@ func (m *member) program() (binary, version string) {
 	}
 }
 
-// markStart writes a separator to the node's log.
-func (m *member) markStart() error {
+// logStart writes a separator to the node's log.
+func (m *member) logStart() error {
 	log, err := os.OpenFile(m.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return err
@@ -150,8 +150,8 @@ func (m *member) awaitExit(p *process) (running bool, err error) {
 	return false, p.kill()
 }
 
-// watch waits for p to exit, records the event, and closes p.exited.
-func (m *member) watch(p *process) {
+// watchExit waits for p to exit, records the event, and closes p.exited.
+func (m *member) watchExit(p *process) {
 	<-p.Done()
 	m.cluster.network.down(m.index)
 	killDetail := p.awaitOutput()
@@ -171,8 +171,8 @@ func (m *member) watch(p *process) {
 // exitLogLines is the number of log lines to include in an exit event.
 const exitLogLines = 3
 
-// latest returns the most recent process, or nil before the first start.
-func (m *member) latest() *process {
+// latestProcess returns the most recent process, or nil before the first start.
+func (m *member) latestProcess() *process {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.last
@@ -235,7 +235,7 @@ func (m *member) close() (err error) {
 	if p := m.running(); p != nil {
 		err = p.kill()
 	}
-	if last := m.latest(); last != nil {
+	if last := m.latestProcess(); last != nil {
 		<-last.exited
 		last.wg.Wait()
 	}

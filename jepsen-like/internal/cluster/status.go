@@ -97,7 +97,7 @@ func (c *Cluster) readyOne(ctx context.Context, m *member) error {
 		return err
 	}
 	defer client.Close()
-	p := m.latest()
+	p := m.latestProcess()
 	err = proccluster.Cluster{p.Process}.Await(ctx, func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
@@ -123,7 +123,7 @@ func (c *Cluster) initialize(ctx context.Context) error {
 	defer cancel()
 	var processes proccluster.Cluster
 	for _, m := range c.members {
-		processes = append(processes, m.latest().Process)
+		processes = append(processes, m.latestProcess().Process)
 	}
 	operator, err := client.Dial(c.Direct(), client.WithFixedEndpoints())
 	if err != nil {

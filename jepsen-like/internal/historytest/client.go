@@ -18,8 +18,8 @@ const (
 
 // client sends one operation at a time, and acts as a holder of its grants.
 //
-// It runs in simulated time, in a cycle: next chooses an operation, send delays or loses it, perform applies it
-// to the store, and receive records the response. A "local view" is an interval in which the client believes
+// It runs in simulated time, in a cycle: next chooses an operation, send delays or loses it, applyToStore
+// executes it, and receive records the response. A "local view" is an interval in which the client believes
 // that it holds the key.
 type client struct {
 	generator *generator // has the simulated time, the random source, the store and the run
@@ -43,7 +43,7 @@ func (c *client) next() {
 	case g.setup.Operators && g.percentChance(15):
 		c.sendAdminOp()
 	case g.setup.Guessing:
-		c.guess()
+		c.sendRandomOp()
 	case g.percentChance(20):
 		c.send(history.Op{Kind: history.Get})
 	case g.percentChance(8):
@@ -52,7 +52,7 @@ func (c *client) next() {
 		if c.requestID == "" {
 			c.newRequestID()
 		}
-		c.send(history.Op{Kind: history.Acquire, Owner: c.name, TTL: c.ttl(), RequestID: c.requestID})
+		c.send(history.Op{Kind: history.Acquire, Owner: c.name, TTL: c.randomTTL(), RequestID: c.requestID})
 	case g.percentChance(12):
 		c.endLocalViews(g.now)
 		c.send(history.Op{Kind: history.Release, Owner: c.name, Epoch: c.epoch})
@@ -61,7 +61,7 @@ func (c *client) next() {
 	case g.percentChance(8): // away for longer than the lease lasts
 		g.after(3*time.Second+g.upTo(time.Second), c.next)
 	default:
-		c.send(history.Op{Kind: history.Renew, Owner: c.name, Epoch: c.epoch, TTL: c.ttl()})
+		c.send(history.Op{Kind: history.Renew, Owner: c.name, Epoch: c.epoch, TTL: c.randomTTL()})
 	}
 }
 
@@ -70,8 +70,8 @@ func (c *client) newRequestID() {
 	c.requestID = fmt.Sprintf("%s/%d", c.name, c.acquires)
 }
 
-// guess sends a random operation, regardless of previous responses.
-func (c *client) guess() {
+// sendRandomOp sends a random operation, regardless of previous responses.
+func (c *client) sendRandomOp() {
 	g := c.generator
 	switch {
 	case g.percentChance(15):
@@ -80,19 +80,19 @@ func (c *client) guess() {
 		if c.requestID == "" || g.percentChance(30) {
 			c.newRequestID()
 		}
-		c.send(history.Op{Kind: history.Acquire, Owner: c.name, TTL: c.ttl(), RequestID: c.requestID})
+		c.send(history.Op{Kind: history.Acquire, Owner: c.name, TTL: c.randomTTL(), RequestID: c.requestID})
 	case g.percentChance(33):
-		c.send(history.Op{Kind: history.Release, Owner: c.name, Epoch: c.latestEpoch()})
+		c.send(history.Op{Kind: history.Release, Owner: c.name, Epoch: c.estimateEpoch()})
 	case g.percentChance(50):
-		c.send(history.Op{Kind: history.Forget, Owner: c.name, Epoch: c.latestEpoch()})
+		c.send(history.Op{Kind: history.Forget, Owner: c.name, Epoch: c.estimateEpoch()})
 	default:
-		c.send(history.Op{Kind: history.Renew, Owner: c.name, Epoch: c.latestEpoch(), TTL: c.ttl()})
+		c.send(history.Op{Kind: history.Renew, Owner: c.name, Epoch: c.estimateEpoch(), TTL: c.randomTTL()})
 	}
 }
 
-// latestEpoch returns the client's estimate of the key's epoch. A guessing client adds up to 2, to hit grants
+// estimateEpoch returns the client's estimate of the key's epoch. A guessing client adds up to 2, to hit grants
 // whose responses were lost.
-func (c *client) latestEpoch() uint64 {
+func (c *client) estimateEpoch() uint64 {
 	if c.generator.setup.Guessing {
 		return max(1, c.highestEpoch+c.generator.random.Uint64N(3))
 	}
@@ -104,13 +104,13 @@ func (c *client) sendAdminOp() {
 	kinds := []history.Kind{history.Evict, history.EvictNow, history.Retire, history.RetireWithFloor}
 	op := history.Op{Kind: kinds[c.generator.random.IntN(len(kinds))]}
 	if op.Kind.Op() == lease.OpEvict {
-		op.Epoch = c.latestEpoch()
+		op.Epoch = c.estimateEpoch()
 	}
 	c.send(op)
 }
 
-// ttl varies, so that a renewal can request less than the remaining time.
-func (c *client) ttl() time.Duration {
+// randomTTL varies, so that a renewal can request less than the remaining time.
+func (c *client) randomTTL() time.Duration {
 	return time.Second + time.Duration(c.generator.random.IntN(1500))*time.Millisecond
 }
 
@@ -127,7 +127,7 @@ func (c *client) send(op history.Op) {
 	responseDelay := g.upTo(40 * time.Millisecond)
 	if !g.percentChance(g.setup.Loss) {
 		g.after(requestDelay, func() {
-			c.perform(&op)
+			c.applyToStore(&op)
 			g.after(responseDelay, func() { c.receive(op) })
 		})
 		return
@@ -138,10 +138,10 @@ func (c *client) send(op history.Op) {
 	case 0: // request lost
 	case 1: // late
 		late := op
-		g.after(g.upTo(4*time.Second), func() { c.perform(&late) })
+		g.after(g.upTo(4*time.Second), func() { c.applyToStore(&late) })
 	default: // response lost
 		lost := op
-		g.after(requestDelay, func() { c.perform(&lost) })
+		g.after(requestDelay, func() { c.applyToStore(&lost) })
 	}
 
 	g.after(requestTimeout, func() {
@@ -154,8 +154,8 @@ func (c *client) send(op history.Op) {
 	})
 }
 
-// perform applies op to the store, and sets its outcome.
-func (c *client) perform(op *history.Op) {
+// applyToStore applies op to the store, and sets its outcome.
+func (c *client) applyToStore(op *history.Op) {
 	ctx := context.Background()
 	var result lease.Result
 	var err error

@@ -78,15 +78,15 @@ func Check(key string, ops []history.Op, o Options) Result {
 	r.evidence.mayBeRetired = slices.ContainsFunc(ops, func(op history.Op) bool { return op.Kind.Op() == lease.OpRetire })
 
 	result := Result{Key: key, Checked: len(inputs)}
-	operations := r.schedule(inputs, unacked)
-	result.Status = porcupine.CheckOperationsTimeout(r.porcupine(), operations, o.Timeout)
+	operations := r.porcupineOperations(inputs, unacked)
+	result.Status = porcupine.CheckOperationsTimeout(r.porcupineModel(), operations, o.Timeout)
 	if result.Status == porcupine.Illegal && len(bases) > 1 && slices.ContainsFunc(unacked, r.evidence.provesGranted) {
 		// That assumption may be wrong, because a rejected retry proves a grant whose response was lost, and
 		// that grant may have had a lower epoch. So search again with every starting epoch, which is slow.
 		r.evidence.firstEpoch = 1
 		r.tryAllBases = true
-		operations = r.schedule(inputs, unacked)
-		result.Status = porcupine.CheckOperationsTimeout(r.porcupine(), operations, o.Timeout)
+		operations = r.porcupineOperations(inputs, unacked)
+		result.Status = porcupine.CheckOperationsTimeout(r.porcupineModel(), operations, o.Timeout)
 	}
 
 	result.Possible = len(operations) - len(inputs) - 1 // without the end of the history
@@ -130,12 +130,12 @@ func prepare(ops []history.Op) (inputs []*input, unacked []history.Op) {
 	return inputs, unacked
 }
 
-// schedule builds porcupine's input, in which each operation has a time of call and of return.
+// porcupineOperations builds porcupine's input, in which each operation has a time of call and of return.
 //
 // Porcupine must place every operation, but an indeterminate one may have had no effect. So it gets a return at
 // the end of time, and a marker follows the last response. The model treats whatever is placed after that
 // marker as having no effect.
-func (r *rules) schedule(inputs []*input, unacked []history.Op) []porcupine.Operation {
+func (r *rules) porcupineOperations(inputs []*input, unacked []history.Op) []porcupine.Operation {
 	clients := map[string]int{}
 	clientID := func(name string) int {
 		if _, known := clients[name]; !known {
@@ -193,8 +193,8 @@ func (r *rules) startingEpochCount(op history.Op) int {
 	return 1
 }
 
-// porcupine adapts the rules to the library's interface.
-func (r *rules) porcupine() porcupine.Model {
+// porcupineModel adapts the rules to the library's interface.
+func (r *rules) porcupineModel() porcupine.Model {
 	return porcupine.Model{
 		Init: func() any { return initial() },
 		Step: func(s, in, _ any) (bool, any) {

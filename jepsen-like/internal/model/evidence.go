@@ -21,17 +21,17 @@ type evidence struct {
 	observedEpochs []uint64
 	// provenGrants has the acquires that were rejected as lost. The store says that only to the retry of an
 	// acquire that it has granted, so an earlier attempt must have succeeded.
-	provenGrants map[attempt]bool
+	provenGrants map[acquireID]bool
 
 	// Check sets these two.
 	firstEpoch   uint64 // the epoch at which the search assumes that the key started
 	mayBeRetired bool   // some operation tried to retire the key
 }
 
-// attempt identifies an acquire and its retries, by owner and request ID.
-type attempt struct{ owner, id string }
+// acquireID identifies an acquire and its retries, by owner and request ID.
+type acquireID struct{ owner, id string }
 
-func attemptOf(op history.Op) attempt { return attempt{op.Owner, op.RequestID} }
+func acquireIDOf(op history.Op) acquireID { return acquireID{op.Owner, op.RequestID} }
 
 // epochEvidence is what the responses show of one epoch. Times are milliseconds of the cluster clock.
 type epochEvidence struct {
@@ -68,7 +68,7 @@ type interval struct {
 
 // gatherEvidence collects the evidence in a key's responses.
 func gatherEvidence(inputs []*input) *evidence {
-	ev := &evidence{epochs: map[uint64]*epochEvidence{}, floors: map[uint64]bool{}, provenGrants: map[attempt]bool{}}
+	ev := &evidence{epochs: map[uint64]*epochEvidence{}, floors: map[uint64]bool{}, provenGrants: map[acquireID]bool{}}
 	for _, in := range inputs {
 		ev.addInput(in)
 	}
@@ -82,7 +82,7 @@ func gatherEvidence(inputs []*input) *evidence {
 
 // provesGranted reports whether op is an acquire that another response proves was granted.
 func (ev *evidence) provesGranted(op history.Op) bool {
-	return op.Kind == history.Acquire && ev.provenGrants[attemptOf(op)]
+	return op.Kind == history.Acquire && ev.provenGrants[acquireIDOf(op)]
 }
 
 // responseCount counts the responses with epoch.
@@ -129,7 +129,7 @@ func (ev *evidence) addInput(in *input) {
 
 	e.expiries = append(e.expiries, in.expiry)
 	if op.Outcome == history.Lost && op.Kind == history.Acquire {
-		ev.provenGrants[attemptOf(op)] = true
+		ev.provenGrants[acquireIDOf(op)] = true
 	}
 	if op.Outcome != history.OK {
 		return
@@ -181,12 +181,12 @@ func (e *epochEvidence) countUnexplained() {
 	}
 }
 
-// mayExpireFrom reports whether the search may now extend the lease of epoch to expiry, when it has placed
+// mayExtendTo reports whether the search may now extend the lease of epoch to expiry, when it has placed
 // placedLive of the responses that show this lease as live.
 //
 // The expiry of a live lease only increases. So if responses show 6000, 6000 and 7000, the lease can be
 // extended to 6400 only after two of them have been placed.
-func (ev *evidence) mayExpireFrom(epoch uint64, expiry int64, placedLive int) bool {
+func (ev *evidence) mayExtendTo(epoch uint64, expiry int64, placedLive int) bool {
 	e := ev.epochs[epoch]
 	if e == nil {
 		return true

@@ -21,7 +21,7 @@ func (r *rules) withoutLookahead() *rules {
 // explain repeats a failed search, to find the longest order that is valid. It sets r.After to the state at the
 // end of that order, and r.Stuck to the responses that the order lacks.
 func (r *Result) explain(rules *rules, operations []porcupine.Operation, timeout time.Duration) {
-	r.model = rules.porcupine()
+	r.model = rules.porcupineModel()
 	_, r.info = porcupine.CheckOperationsVerbose(r.model, operations, timeout)
 	var longest []porcupine.Operation
 	for _, partition := range r.info.PartialLinearizationsOperations() {

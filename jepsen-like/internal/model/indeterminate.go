@@ -68,7 +68,7 @@ func (r *rules) assumeRenew(s state, in *input) (state, bool) {
 	}
 	s.minExpiry = max(s.minExpiry, s.clock+in.ttl)
 	// Give up if a response with an earlier expiry has yet to be placed. It could not follow this renewal.
-	if r.lookahead && !r.evidence.mayExpireFrom(s.epoch, s.minExpiry, s.placedLive) {
+	if r.lookahead && !r.evidence.mayExtendTo(s.epoch, s.minExpiry, s.placedLive) {
 		return s, false
 	}
 	if s.pendingTTL != nonePending {

@@ -39,15 +39,15 @@ func (s *Service) Inject(ctx context.Context, kind nemesis.Kind) (err error) {
 
 	switch kind {
 	case nemesis.PauseOwner:
-		err = s.pause(ctx, victim, keys, &fault)
+		err = s.pauseUntilTakeover(ctx, victim, keys, &fault)
 	case nemesis.PartitionOwner:
-		err = s.partition(ctx, victim, keys)
+		err = s.partitionFromCluster(ctx, victim, keys)
 	case nemesis.TerminateOwner:
 		err = s.terminate(ctx, victim)
 	case nemesis.KillOwner:
 		err = s.killApplication(ctx, victim, keys, &fault)
 	case nemesis.PartitionReplicas:
-		s.isolate(ctx, victim)
+		s.isolateFromReplicas(ctx, victim)
 	case nemesis.KillReplicas:
 		fault.Targets = nil
 		err = s.restartAll(ctx, (*replica).kill)
@@ -117,8 +117,8 @@ func (s *Service) finishFault(ctx context.Context, fault history.Fault, err erro
 	return err
 }
 
-// partition disconnects the victim from the cluster until a takeover.
-func (s *Service) partition(ctx context.Context, victim *replica, keys []*key) error {
+// partitionFromCluster disconnects the victim from the cluster until a takeover.
+func (s *Service) partitionFromCluster(ctx context.Context, victim *replica, keys []*key) error {
 	heal := s.Cluster.Partition(victim.route)
 	sleep(ctx, s.leaseTTL) // its leases expire
 	err := s.readAfterTakeover(ctx, victim, keys)
@@ -138,7 +138,7 @@ func (s *Service) terminate(ctx context.Context, victim *replica) error {
 // killApplication kills the victim's application in the middle of its writes, and restarts the
 // victim after a takeover. A supervisor survives the kill, and can release the keys.
 func (s *Service) killApplication(ctx context.Context, victim *replica, keys []*key, fault *history.Fault) error {
-	s.freeze(ctx, victim, keys, fault)
+	s.suspendMidBurst(ctx, victim, keys, fault)
 	signal(victim.appProcesses, (*os.Process).Kill)
 	takeoverErr := s.awaitServed(ctx, victim)
 	stopErr := victim.stop(ctx)
@@ -175,15 +175,15 @@ func (s *Service) scale(ctx context.Context) error {
 	return errors.Join(startErr, stopErr)
 }
 
-// freeze leaves the victim's application suspended in the middle of a burst.
+// suspendMidBurst leaves the victim's application suspended in the middle of a burst.
 //
-// A fast application would complete the whole burst before a signal could reach it. So freeze suspends it
-// first, lets the writes queue up, and then runs it for a millisecond at a time, until the first writes have
+// A fast application would complete the whole burst before a signal could reach it. So it is suspended
+// first, while the writes queue up. It then runs for a millisecond at a time, until the first writes have
 // completed.
 //
-// This is recorded as the fault "slow-owner". The start of next, the fault that it prepares, is moved to its
+// This is recorded as the fault "slow-owner". The start of nextFault, the fault that it prepares, is moved to its
 // end.
-func (s *Service) freeze(ctx context.Context, victim *replica, keys []*key, next *history.Fault) {
+func (s *Service) suspendMidBurst(ctx context.Context, victim *replica, keys []*key, nextFault *history.Fault) {
 	signal(victim.appProcesses, suspend)
 	stepping, stop := context.WithCancel(ctx)
 	s.requests.Go(func() {
@@ -199,13 +199,13 @@ func (s *Service) freeze(ctx context.Context, victim *replica, keys []*key, next
 		sleep(stepping, stepPause)
 	}
 
-	s.Recorder.AddFault(history.Fault{Kind: "slow-owner", Targets: next.Targets, From: next.From, Until: s.Now()})
-	next.From = s.Now()
+	s.Recorder.AddFault(history.Fault{Kind: "slow-owner", Targets: nextFault.Targets, From: nextFault.From, Until: s.Now()})
+	nextFault.From = s.Now()
 }
 
-// pause suspends the victim until a takeover.
-func (s *Service) pause(ctx context.Context, victim *replica, keys []*key, fault *history.Fault) error {
-	s.freeze(ctx, victim, keys, fault)
+// pauseUntilTakeover suspends the victim until a takeover.
+func (s *Service) pauseUntilTakeover(ctx context.Context, victim *replica, keys []*key, fault *history.Fault) error {
+	s.suspendMidBurst(ctx, victim, keys, fault)
 	signal(victim.allProcesses, suspend)
 	err := s.readAfterTakeover(ctx, victim, keys)
 	resumeErr := s.resumeAlone(ctx, victim, fault, func() {
@@ -247,10 +247,11 @@ func (s *Service) readAfterTakeover(ctx context.Context, former *replica, keys [
 	return err
 }
 
-// isolate resets and then blocks the connections of other replicas. Clients and the cluster still reach the victim.
+// isolateFromReplicas resets and then blocks the connections of other replicas. Clients and the cluster still
+// reach the victim.
 //
 // Replicas reach each other through peerProxy, a TCP proxy whose faults are set on peerLink.
-func (s *Service) isolate(ctx context.Context, victim *replica) {
+func (s *Service) isolateFromReplicas(ctx context.Context, victim *replica) {
 	if !slices.ContainsFunc(s.all, func(r *replica) bool { return r.peerProxy.Used() }) {
 		victim.record(history.Untested,
 			"partition-replicas had no effect, because no replica has connected to {advertise}")

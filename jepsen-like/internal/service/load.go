@@ -61,9 +61,9 @@ func (s *Service) writeConcurrently(ctx context.Context, k *key, replicas []*rep
 	ctx, cancel := context.WithTimeout(ctx, s.Recovery)
 	defer cancel()
 	var writes sync.WaitGroup
-	for _, to := range replicas {
-		if to.inRotation.Load() {
-			writes.Go(func() { s.append(ctx, to, k) })
+	for _, target := range replicas {
+		if target.inRotation.Load() {
+			writes.Go(func() { s.append(ctx, target, k) })
 		}
 	}
 	writes.Wait()
@@ -92,9 +92,9 @@ func (s *Service) createLoop(ctx context.Context) {
 // readUntilServed reads a key through random replicas until one succeeds or ctx is done.
 func (s *Service) readUntilServed(ctx context.Context, k *key) {
 	for ctx.Err() == nil {
-		to := s.replicas[rand.N(len(s.replicas))]
-		if to.inRotation.Load() {
-			read := s.read(ctx, to, k)
+		target := s.replicas[rand.N(len(s.replicas))]
+		if target.inRotation.Load() {
+			read := s.read(ctx, target, k)
 			if read.Outcome == history.OK {
 				return
 			}
@@ -104,7 +104,7 @@ func (s *Service) readUntilServed(ctx context.Context, k *key) {
 }
 
 // requestLoop sends random reads and appends for one key to one replica, until the load stops.
-func (s *Service) requestLoop(to *replica, k *key, random *rand.Rand) {
+func (s *Service) requestLoop(target *replica, k *key, random *rand.Rand) {
 	pause := s.Pause
 	if k == s.keys[0] { // one key is kept busy, so that it accumulates many writes
 		pause = min(pause, busyKeyPause)
@@ -114,15 +114,15 @@ func (s *Service) requestLoop(to *replica, k *key, random *rand.Rand) {
 		if s.loadCtx.Err() != nil {
 			return
 		}
-		if !to.inRotation.Load() {
+		if !target.inRotation.Load() {
 			continue
 		}
 
 		drewRead := random.IntN(2) == 0
 		if drewRead || s.readOnly.Load() {
-			s.read(s.loadCtx, to, k)
+			s.read(s.loadCtx, target, k)
 		} else {
-			s.append(s.loadCtx, to, k)
+			s.append(s.loadCtx, target, k)
 		}
 	}
 }
@@ -144,12 +144,12 @@ func (s *Service) retryUntilServed(ctx context.Context, k *key, op operation, ex
 	// Each key begins at another replica. A key that was created later has no index, and begins at the first.
 	first := max(0, slices.Index(s.keys, k))
 	for n := first; waiting.Err() == nil; n++ {
-		to := s.replicas[n%len(s.replicas)]
-		if slices.Contains(excluded, to) {
+		target := s.replicas[n%len(s.replicas)]
+		if slices.Contains(excluded, target) {
 			continue
 		}
 		s.requests.Go(func() {
-			r := op(s.loadCtx, to, k)
+			r := op(s.loadCtx, target, k)
 			if r.Outcome == history.OK {
 				cancel() // ends the loop, with a cause other than ErrNotServed
 			} else {
@@ -181,12 +181,12 @@ func (s *Service) awaitServed(ctx context.Context, excluded ...*replica) error {
 
 // burst sends burstWrites writes per key at once. It returns when as many have finished as there are keys, so
 // that the replica is at work, and most are still in flight.
-func (s *Service) burst(ctx context.Context, to *replica, keys []*key) {
+func (s *Service) burst(ctx context.Context, target *replica, keys []*key) {
 	writes := slices.Repeat(keys, burstWrites)
 	done := make(chan struct{}, len(writes))
 	for _, k := range writes {
 		s.requests.Go(func() {
-			s.append(s.loadCtx, to, k)
+			s.append(s.loadCtx, target, k)
 			done <- struct{}{}
 		})
 	}

@@ -69,9 +69,9 @@ type Cluster struct {
 
 var _ faults.Target = (*Cluster)(nil)
 
-// logOf returns the log store of node i. Unless c.Log is set, a third of the seeds use the first of the two
+// logStoreOf returns the log store of node i. Unless c.Log is set, a third of the seeds use the first of the two
 // stores on all nodes, and another third the second. In the rest, the stores alternate from node to node.
-func (c Config) logOf(i int) storage.LogKind {
+func (c Config) logStoreOf(i int) storage.LogKind {
 	kinds := storage.LogKinds()
 	choice := c.Seed % 3
 	switch {
@@ -124,7 +124,7 @@ func NewCluster(cfg Config) (*Cluster, error) {
 				APIAddr:  apiAddr(i),
 				Cluster:  peers,
 				DataDir:  "set at each start",
-				LogStore: cfg.logOf(i),
+				LogStore: cfg.logStoreOf(i),
 			},
 		}
 		m.dir, err = os.MkdirTemp(dir, nodeName(i)+"-")
@@ -195,7 +195,7 @@ func (c *Cluster) StartAll() {
 		err := c.Init(ctx, initial...)
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.failLocked(err)
+		c.recordFailureLocked(err)
 	})
 }
 
@@ -226,8 +226,8 @@ func (c *Cluster) killAll(why string) {
 	}
 }
 
-// failLocked records an error of the simulator, for Close to return. A nil error has no effect.
-func (c *Cluster) failLocked(err error) { c.failure = errors.Join(c.failure, err) }
+// recordFailureLocked records an error of the simulator, for Close to return. A nil error has no effect.
+func (c *Cluster) recordFailureLocked(err error) { c.failure = errors.Join(c.failure, err) }
 
 // dialFrom returns a dialer for connections from h.
 func (c *Cluster) dialFrom(h host) func(ctx context.Context, addr string) (net.Conn, error) {

@@ -61,11 +61,11 @@ func (r *runner) startLoad() (stop func() error) {
 	resource := workload.NewMemoryResource(r.cluster.Now)
 	failures := make([]error, r.cluster.Holders())
 	for i := range failures {
-		all.Go(func() { failures[i] = r.hold(ctx, i, ledger, resource) })
+		all.Go(func() { failures[i] = r.runHolder(ctx, i, ledger, resource) })
 	}
 	var sessionsFailure error
 	if r.profile.has(featureSessions) {
-		all.Go(func() { sessionsFailure = r.holdMany(ctx, ledger, resource) })
+		all.Go(func() { sessionsFailure = r.runSessionHolders(ctx, ledger, resource) })
 	}
 
 	return func() error {
@@ -85,8 +85,8 @@ func (r *runner) runClients(ctx context.Context) {
 		Prefix:    "c/",
 		Endpoints: r.endpoints,
 		Now:       r.cluster.Now,
-		Pause:     restTime,
-		Rotate:    rotate,
+		Pause:     clientPause,
+		Rotate:    keyRotationInterval,
 		Omit:      r.profile.omitted,
 		Sink:      r.recorder,
 	})
@@ -107,8 +107,8 @@ func holderKey(i int) string { return fmt.Sprintf("h/k%d", i%holderKeys+1) }
 // holderSeed returns a separate seed for the random choices of holder i.
 func (r *runner) holderSeed(i int) uint64 { return r.seed + uint64(i)<<32 }
 
-// hold runs holder i, which acquires its key again and again, and writes to the resource while it has it.
-func (r *runner) hold(ctx context.Context, i int, ledger *workload.Ledger, resource workload.Resource) error {
+// runHolder runs holder i, which acquires its key again and again, and writes to the resource while it has it.
+func (r *runner) runHolder(ctx context.Context, i int, ledger *workload.Ledger, resource workload.Resource) error {
 	name := fmt.Sprintf("h%d", i+1)
 	const ttlStream = 0x74746c00 // separates these random numbers from the others of the seed
 	random := rand.New(rand.NewPCG(r.seed, ttlStream+uint64(i)))
@@ -129,9 +129,9 @@ func (r *runner) hold(ctx context.Context, i int, ledger *workload.Ledger, resou
 	}, run)
 }
 
-// holdMany tests sessions. It runs two holders that contend for several keys each, and an administrator who
+// runSessionHolders tests sessions. It runs two holders that contend for several keys each, and an administrator who
 // revokes single leases.
-func (r *runner) holdMany(ctx context.Context, ledger *workload.Ledger, resource workload.Resource) error {
+func (r *runner) runSessionHolders(ctx context.Context, ledger *workload.Ledger, resource workload.Resource) error {
 	var keys []string
 	for i := range sessionKeys {
 		keys = append(keys, fmt.Sprintf("s/k%d", i+1))

@@ -105,7 +105,7 @@ func (m *machine) wipeLocked() {
 		err = os.Mkdir(m.dir, 0o700)
 	}
 	if err != nil {
-		m.cluster.failLocked(err)
+		m.cluster.recordFailureLocked(err)
 	}
 }
 
@@ -131,7 +131,7 @@ func (m *machine) kill(proc *process, what, detail string) {
 		err = proc.drive.copyTo(proc.dir, next)
 	}
 	if err != nil {
-		c.failLocked(err)
+		c.recordFailureLocked(err)
 	}
 	m.dir = next
 	proc.drive.end()

@@ -39,9 +39,9 @@ const (
 	holderKeys  = 2                      // keys for which those holders contend
 	sessionKeys = 5                      // keys of the holders that have several at a time
 	clientKeys  = 3                      // keys on which clients perform random operations
-	restTime    = 120 * time.Millisecond // between a client's operations
-	// rotate is how often clients switch to new keys, which keeps each key's history short enough to check.
-	rotate = 10 * time.Second
+	clientPause = 120 * time.Millisecond // between a client's operations
+	// keyRotationInterval is how often clients switch to new keys, which keeps each key's history short enough to check.
+	keyRotationInterval = 10 * time.Second
 	// recoveryTimeout is the time within which nodes must serve after faults heal.
 	recoveryTimeout = 30 * time.Second
 	// digestTimeout and digestPause control the polling for digests.
@@ -200,26 +200,26 @@ func (r *runner) run(s nemesis.Schedule) error {
 
 	// The operator acts as an administrator, who makes nodes voters again after membership faults.
 	ctx, stop := context.WithCancel(context.Background())
-	var operating sync.WaitGroup
-	operating.Go(func() { c.operator.Run(ctx) })
+	var background sync.WaitGroup
+	background.Go(func() { c.operator.Run(ctx) })
 
 	// A slow seed has only delays, which must cause no outage. The canary holds leases and writes
 	// continuously, and records any failure.
 	if isSlowSeed(r.seed) {
-		operating.Go(func() { r.runCanary(ctx, s) })
+		background.Go(func() { r.runCanary(ctx, s) })
 	}
-	defer operating.Wait()
+	defer background.Wait()
 	defer stop()
 
 	stopLoad := r.startLoad()
 
-	// Inject the faults. Failpoints are enabled along with them, and r.healed disables them for each recovery
+	// Inject the faults. Failpoints are enabled along with them, and r.measureRecovery disables them for each recovery
 	// period. r.holdFaults sometimes prolongs a fault until the cluster has committed in spite of it.
 	holdRandom := newRandom(r.seed, "progress")
 	err := nemesis.Run(ctx, s, c, nemesis.Hooks{
 		Now:    c.Now,
 		Fault:  r.recorder.AddFault,
-		Healed: r.healed,
+		Healed: r.measureRecovery,
 		Hold:   func() { r.holdFaults(holdRandom) },
 		Active: func([]history.Fault) { c.injector.arm(r.profile.failpoints) },
 	})
@@ -268,9 +268,9 @@ func (r *runner) changeSettings(changes map[string]uint64) error {
 	return err
 }
 
-// healed is called when the faults of a phase have ended. It disables the failpoints, and records how soon
+// measureRecovery is called when the faults of a phase have ended. It disables the failpoints, and records how soon
 // each node serves again.
-func (r *runner) healed(ctx context.Context, healedAt time.Duration) {
+func (r *runner) measureRecovery(ctx context.Context, healedAt time.Duration) {
 	r.cluster.injector.arm(nil)
 	workload.Probe(ctx, workload.ProbeOptions{
 		Endpoints: r.endpoints,

@@ -24,9 +24,9 @@ type MemberClient interface {
 // data through no fault of the cluster. It is safe for concurrent use.
 type Operator struct {
 	client MemberClient
-	// changing is a lock that serializes membership changes: a send acquires it, and endChange releases it. It
+	// changeLock is a lock that serializes membership changes: a send acquires it, and unlockChanges releases it. It
 	// is not a mutex because, in a simulation, time cannot advance while a goroutine waits for one.
-	changing chan struct{}
+	changeLock chan struct{}
 
 	mu sync.Mutex
 	// voters has every node. The value is true if the node is known to be a voter with an intact disk.
@@ -43,7 +43,7 @@ const (
 
 // NewOperator returns the operator of a cluster in which all nodes are voters.
 func NewOperator(client MemberClient, nodes []string) *Operator {
-	o := &Operator{client: client, changing: make(chan struct{}, 1), voters: map[string]bool{}, keptOut: map[string]bool{}}
+	o := &Operator{client: client, changeLock: make(chan struct{}, 1), voters: map[string]bool{}, keptOut: map[string]bool{}}
 	for _, node := range nodes {
 		o.voters[node] = true
 	}
@@ -54,15 +54,15 @@ func NewOperator(client MemberClient, nodes []string) *Operator {
 // until the node is a voter again.
 func (o *Operator) LoseDisk(node string) bool {
 	select {
-	case o.changing <- struct{}{}:
-		defer o.endChange()
+	case o.changeLock <- struct{}{}:
+		defer o.unlockChanges()
 		return o.tryMarkNonVoter(node)
 	default: // a change is in progress
 		return false
 	}
 }
 
-func (o *Operator) endChange() { <-o.changing }
+func (o *Operator) unlockChanges() { <-o.changeLock }
 
 // tryMarkNonVoter marks node as a non-voter if all other nodes are voters, and reports whether it did.
 func (o *Operator) tryMarkNonVoter(node string) bool {
@@ -79,34 +79,34 @@ func (o *Operator) tryMarkNonVoter(node string) bool {
 
 // Demote demotes node until [Operator.Restore], if all other nodes are voters.
 func (o *Operator) Demote(ctx context.Context, node string) {
-	o.applyAction(ctx, lease.MemberDemote, node)
+	o.takeVoteAway(ctx, lease.MemberDemote, node)
 }
 
 // Remove removes node until [Operator.Restore], if all other nodes are voters.
 func (o *Operator) Remove(ctx context.Context, node string) {
-	o.applyAction(ctx, lease.MemberRemove, node)
+	o.takeVoteAway(ctx, lease.MemberRemove, node)
 }
 
-// applyAction demotes or removes node, if that is safe.
-func (o *Operator) applyAction(ctx context.Context, action lease.MemberAction, node string) {
+// takeVoteAway demotes or removes node, if that is safe.
+func (o *Operator) takeVoteAway(ctx context.Context, action lease.MemberAction, node string) {
 	// Mark the node first. Restore may be called while this waits for the lock, and nothing would ever clear a
 	// mark that was set after that.
 	o.mu.Lock()
 	o.keptOut[node] = true
 	o.mu.Unlock()
-	o.changing <- struct{}{}
-	defer o.endChange()
+	o.changeLock <- struct{}{}
+	defer o.unlockChanges()
 	safe := o.tryMarkNonVoter(node)
 	if safe {
-		o.change(ctx, action, node)
+		o.requestChange(ctx, action, node)
 	}
 }
 
 // Lead transfers leadership to node.
 func (o *Operator) Lead(ctx context.Context, node string) {
-	o.changing <- struct{}{}
-	defer o.endChange()
-	o.change(ctx, lease.MemberTransfer, node)
+	o.changeLock <- struct{}{}
+	defer o.unlockChanges()
+	o.requestChange(ctx, lease.MemberTransfer, node)
 }
 
 // Restore lets a node become a voter again.
@@ -129,8 +129,8 @@ func (o *Operator) Run(ctx context.Context) {
 
 // repair makes one attempt to add or replace each pending node, and to promote each non-voter.
 func (o *Operator) repair(ctx context.Context) {
-	o.changing <- struct{}{}
-	defer o.endChange()
+	o.changeLock <- struct{}{}
+	defer o.unlockChanges()
 	statusCtx, cancel := context.WithTimeout(ctx, operatorTimeout)
 	defer cancel()
 	status, err := o.client.Status(statusCtx)
@@ -155,11 +155,11 @@ func (o *Operator) repair(ctx context.Context) {
 		if members[p.ID] { // a member that waits to join has lost its disk
 			action = lease.MemberReplace
 		}
-		o.change(ctx, action, p.ID)
+		o.requestChange(ctx, action, p.ID)
 	}
 
 	for _, node := range o.promotable() {
-		succeeded := o.change(ctx, lease.MemberPromote, node)
+		succeeded := o.requestChange(ctx, lease.MemberPromote, node)
 		if succeeded {
 			o.confirmVoter(ctx, node)
 		}
@@ -197,8 +197,8 @@ func (o *Operator) confirmVoter(ctx context.Context, node string) {
 	}
 }
 
-// change requests a membership change, and reports whether it succeeded.
-func (o *Operator) change(ctx context.Context, action lease.MemberAction, node string) bool {
+// requestChange requests a membership change, and reports whether it succeeded.
+func (o *Operator) requestChange(ctx context.Context, action lease.MemberAction, node string) bool {
 	ctx, cancel := context.WithTimeout(ctx, operatorTimeout)
 	defer cancel()
 	return o.client.ChangeMember(ctx, lease.MemberChange{Action: action, ID: node}) == nil

@@ -126,7 +126,7 @@ class Grant(Renewable):
         # notice a gap in ownership even if the lease has resumed.
         self.expiry: FencedError | None = None
         # The reason and the explanation of a permanent fence.
-        self._ended: tuple[str, str] | None = None
+        self._final_fence: tuple[str, str] | None = None
         # The lease adds itself to this list when it ends. The renewer puts its own list here, so
         # that it need not check each of its leases.
         self.endings: list[Grant] = []
@@ -145,7 +145,7 @@ class Grant(Renewable):
 
     @property
     def released(self) -> bool:
-        return self._ended is not None and self._ended[0] == RELEASED
+        return self._final_fence is not None and self._final_fence[0] == RELEASED
 
     @property
     def deadline(self) -> float:
@@ -177,8 +177,8 @@ class Grant(Renewable):
 
     def end(self, reason: str, detail: str) -> None:
         """Fences the lease permanently."""
-        if not self._ended:
-            self._ended = reason, detail
+        if not self._final_fence:
+            self._final_fence = reason, detail
             # A signal handler that raised here would leave the lease ended, but not listed. Python
             # can run a handler around a call such as append, but not around +=.
             self.endings += [self]
@@ -202,8 +202,8 @@ class Grant(Renewable):
         """
         if self._runtime.forked:
             reason, detail = CLOSED, "it belongs to the parent process"
-        elif self._ended:
-            reason, detail = self._ended
+        elif self._final_fence:
+            reason, detail = self._final_fence
         elif self.pin.rollback:
             reason, detail = LOST, self.pin.rollback
         elif self._runtime.closed:

@@ -119,9 +119,9 @@ class EventletRelay:
         with contextlib.suppress(BlockingIOError):
             self._writer.send(b".")
 
-    def _relay(self, owner: tuple[int, int]) -> None:
+    def _relay(self, starting_process: tuple[int, int]) -> None:
         """Runs queued callbacks. A forked child inherits this greenlet, and there it ends."""
-        while process() == owner:
+        while process() == starting_process:
             with contextlib.suppress(BlockingIOError):
                 self._reader.recv(4096)
             while self._callbacks:

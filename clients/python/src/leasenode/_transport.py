@@ -145,10 +145,10 @@ class Transport:
         self.runtime.resources.push_async_callback(self.connections.close)
         self.warn_of_self_wait = Throttle(self.runtime.warn, interval=600)
         self._warn_tls = Throttle(self.runtime.warn, interval=60)
-        self._probed: set[str] = set()  # the URLs with an open probe
+        self._probing: set[str] = set()  # the URLs with an open probe
 
         self._discovery: asyncio.Task[None] | None = None
-        self._serving = ""  # the URL that served most recently
+        self._last_serving_url = ""  # the URL that served most recently
         self._failed_over = asyncio.Event()  # set when that URL changes
 
     def discover(self, url: str) -> None:
@@ -156,9 +156,9 @@ class Transport:
 
         The first call also starts the periodic refresh.
         """
-        if url == self._serving or self.fixed_endpoints:
+        if url == self._last_serving_url or self.fixed_endpoints:
             return
-        self._serving = url
+        self._last_serving_url = url
         self._failed_over.set()
         if not self._discovery:
             self._discovery = asyncio.create_task(self._discover_loop())
@@ -197,15 +197,15 @@ class Transport:
 
     async def probe(self, url: str) -> None:
         """Tests a new connection. If it responds, polls and watches that stay silent end early."""
-        if url in self._probed:
+        if url in self._probing:
             return
-        self._probed.add(url)
+        self._probing.add(url)
         try:
             with contextlib.suppress(LeaseError):
                 async with self.open(url, Request("status"), fresh=True):
                     pass
         finally:
-            self._probed.remove(url)
+            self._probing.remove(url)
 
     async def send(
         self, url: str, request: Request, *, fresh: bool = False
@@ -279,7 +279,7 @@ class Transport:
                     lambda: self.identity.verify(response.headers, pin, index_before_send),
                 )
                 if response.status != 200:
-                    raise await self._rejection(url, stream, response.status)
+                    raise await self._read_rejection(url, stream, response.status)
                 stream.verify()
                 yield stream
         except aiohttp.ClientConnectorError as error:
@@ -292,7 +292,7 @@ class Transport:
                 raise LeaseError("UNAVAILABLE", f"{request.path} at {url}: {error}") from error
             raise request.unanswered(url, f"{type(error).__name__}: {error}") from error
 
-    async def _rejection(self, url: str, stream: Stream, status: int) -> LeaseError:
+    async def _read_rejection(self, url: str, stream: Stream, status: int) -> LeaseError:
         """Returns the error in a response whose status is not 200."""
         try:
             body = await read_json(stream.content)
