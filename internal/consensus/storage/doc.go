@@ -10,7 +10,7 @@
 //   - The fail-stop is a switch that all stores share. The first failure "trips" it, which stops the node.
 //   - The watchdog ends the process if a disk operation hangs.
 //   - The reserve is free disk space that ordinary writes leave untouched. The disk counts as full below it.
-//   - "raft" is the library hashicorp/raft. Tags such as RW33 name our workarounds for its behavior, which
+//   - "raft" is the library hashicorp/raft. Tags of the form RWnn name our workarounds for its behavior, which
 //     docs/internals/raft-workarounds.md lists.
 //
 // # Guarantees

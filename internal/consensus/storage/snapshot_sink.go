@@ -10,7 +10,7 @@ import (
 )
 
 // This file writes one snapshot for the [snapshotStore]. Raft's own sink (inner) writes the files. The wrapper
-// checks for free space, verifies the result, and adds the checksum file without which a snapshot is not used.
+// checks for free space, verifies the result, and adds the checksum file without which a snapshot is not used (RW35).
 //
 // A disk failure trips the store's fail-stop, after which all writes fail.
 

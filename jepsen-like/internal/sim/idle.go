@@ -56,7 +56,7 @@ func (r *runner) retireOldest() error {
 	if len(retirable) == 0 {
 		return nil
 	}
-	slices.SortFunc(retirable, func(grant, b lease.Record) int { return cmp.Compare(grant.LeaseUntil, b.LeaseUntil) })
+	slices.SortFunc(retirable, func(a, b lease.Record) int { return cmp.Compare(a.LeaseUntil, b.LeaseUntil) })
 	eligible := min(total-total*65/100, len(retirable)) // 35% of all keys, rounded up
 	cutoff := retirable[eligible-1].LeaseUntil          // a key whose lease ends later must remain
 
