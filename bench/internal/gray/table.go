@@ -62,7 +62,21 @@ The results have these columns:
 - **Gap** is the longest time without a successful write, up to the end of the trial.
 - **Target** is the project's goal for leasenode, and **result** says whether it was met.
 
-If a row has several trials, it shows the median gap, the writes of all trials, and the worst of each other figure.`
+If a row has several trials, it shows the median gap, the writes of all trials, and the worst of each other figure.
+
+Some results include the figure that was compared with the target. For example:
+
+- **met: 0.343 (worst 0.227)** gives leasenode's gap as a fraction of etcd's, so lower is better. The first number
+  compares their median gaps: 0.398 s / 1.16 s. The second compares their worst gaps: 0.419 s / 1.85 s. It is the
+  smaller one here because etcd's gaps vary more. Both must meet the target.
+- **met: 4.00 s (healthy: 3.3 ms)** is a recovery time. The median latency was 3.3 ms before the fault, and was back
+  within twice that 4 s after the fault began.
+- **met: 333.6 ms**, for the target "owners back", is the time from the end of the stall until all owners worked again.
+
+etcd has no targets, so its result is at most a figure for comparison.
+
+**∞** means "never". In the result column, the system did not recover during the trial. As a median latency, it means
+that at least half of the writes failed, because a failed write counts as infinitely slow.`
 
 // report renders the rows. The error lists the failed trials.
 func (c *Suite) report(rows []*row) (*report.Report, error) {
