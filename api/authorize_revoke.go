@@ -20,7 +20,7 @@ import (
 // Each uses [access.Control.While], which checks a requirement now, and returns a context that is canceled when
 // the client no longer meets it. A nil authorizer belongs to a node without a policy.
 
-// whileAllowed runs call, which is an acquire that may wait, and cancels it when client no longer meets the
+// whileAllowed runs call(), which is an acquire that may wait, and cancels it when client no longer meets the
 // requirement n. Otherwise the client could be granted a key long after its permission was revoked.
 func (a *authorizer) whileAllowed(
 	ctx context.Context,
@@ -51,7 +51,7 @@ func (a *authorizer) whileAllowed(
 // Such a cause has a lease error code, which an ordinary cancellation or timeout does not.
 func isRevocation(cause error) bool { return lease.CodeOf(cause) != "" }
 
-// watch runs serve with a stream that is canceled when the client loses permission for r.
+// watch runs serve() with a stream that is canceled when the client loses permission for r.
 func (a *authorizer) watch(
 	r lease.WatchRequest,
 	stream grpc.ServerStreamingServer[leasepb.WatchResponse],
@@ -86,9 +86,8 @@ func (a *authorizer) watch(
 // token. Closing the connection immediately would also fail the calls in progress.
 const staleStreamGrace = 30 * time.Second
 
-// whileAuthenticated closes conn when the credentials of the call stream of ctx become invalid, for example
-// after a token rotation, so that the client reconnects with new ones. The caller must call release when the
-// stream ends.
+// whileAuthenticated closes conn when the credentials of the call stream of ctx become invalid, for example after a
+// token rotation, so that the client reconnects with new ones. The caller must call release() when the stream ends.
 func (a *authorizer) whileAuthenticated(ctx context.Context, conn *clientConn) (release func(), err error) {
 	if a == nil || conn == nil {
 		return func() {}, nil
@@ -112,7 +111,7 @@ func (a *authorizer) whileAuthenticated(ctx context.Context, conn *clientConn) (
 }
 
 // closeIfRevoked closes conn if ctx has ended with a loss of access. After an expired JWT, it first waits for
-// staleStreamGrace, and does nothing if the stream is released in that time.
+// staleStreamGrace, and does nothing if the stream ends in that time.
 func closeIfRevoked(ctx context.Context, conn *clientConn, released <-chan struct{}) {
 	if errors.Is(context.Cause(ctx), access.ErrStaleToken) {
 		select {

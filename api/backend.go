@@ -65,8 +65,8 @@ type Consensus interface {
 	// which are called polls. While the key is held, a poll stays in the key's wait queue for up to poll.Wait,
 	// and then fails with a [*lease.HeldError] that has its position in the queue.
 	Wait(ctx context.Context, poll lease.Poll) (lease.Result, error)
-	// ReleaseTo is Propose for a release that hands the key to the owner to. If to is not waiting,
-	// it returns a [*lease.NotWaitingError] and releases nothing.
+	// ReleaseTo is Propose for a release that hands the key to a named owner. If that owner is not waiting, it returns
+	// a [*lease.NotWaitingError] and releases nothing.
 	ReleaseTo(ctx context.Context, m lease.Mutation, to string) (lease.Result, error)
 	// Waiters returns a page of a key's wait queue, or [lease.ErrUnavailable] if this node is not
 	// the leader. It does not confirm leadership.
@@ -77,10 +77,11 @@ type Consensus interface {
 	// Reading returns the current time on the cluster clock, including the time that has passed since the last
 	// log entry. Only the leader knows that time, so other nodes report false.
 	Reading() (lease.Instant, bool)
-	// Tick writes the current Reading, taken after the call began, to the log, so that the leases that are due
-	// expire. It returns when this node has applied the entry.
+	// Tick expires the leases that are due, by appending a log entry with the current cluster time. That time is read
+	// after the call began. It returns when this node has applied the entry.
 	Tick(ctx context.Context) error
-	// IsLeader reports whether this node believes it is the leader and has opened its term.
+	// IsLeader reports whether this node believes it is the leader and has "opened its term": committed its first log
+	// entry, before which its state may be incomplete.
 	IsLeader() bool
 	// Leader returns the leader as this node knows it, possibly itself.
 	Leader() Leader
@@ -125,7 +126,7 @@ type State interface {
 	// Unacknowledged returns how many detachments remain in that list if the client acknowledges those up to
 	// the given number.
 	Unacknowledged(session lease.SessionID, acknowledged uint64) uint64
-	// NextAttached returns the first key of a session that is not less than from.
+	// NextAttached returns the session's smallest key for which key >= from.
 	NextAttached(session lease.SessionID, from string) (key string, ok bool, err error)
 	// Clock returns the cluster clock and the latest expiry of any lease so far.
 	Clock() (now, latestEnd lease.Instant)

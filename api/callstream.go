@@ -106,8 +106,8 @@ func (s *callStreamServer) Stream(stream grpc.BidiStreamingServer[leasepb.CallBa
 	return s.Server.Stream(stream)
 }
 
-// queue is called when a batch of calls has to wait, because its stream has too many calls in progress. It
-// counts the batch against the [CallBudget] until done is called. An error ends the stream.
+// queue is called when a batch of calls has to wait, because its stream has too many calls in progress. It counts the
+// batch against the [CallBudget] until done() is called. An error ends the stream.
 //
 // Streams from other nodes are exempt. A follower forwards the calls of all its clients on one stream, and one
 // client must not be able to end that.
@@ -130,9 +130,9 @@ func (s *callStreamServer) queue(ctx context.Context, bytes int) (done func(), e
 
 // handle serves one call of a stream. It is the [callstream.Handler].
 //
-// Such a call has no headers of its own, so it carries the expected cluster ID and the flow in fields. handle
-// moves them to the context, where the interceptors look for them. It clears the fields, because a client can
-// make them large, and no budget counts that memory.
+// Such a call has no headers of its own, so it carries the expected cluster ID and its flow (the client whose limits
+// apply) in fields. They are moved to the context, where the interceptors look for them. handle() then clears the
+// fields, because a client can make them large, and no budget counts that memory.
 func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (proto.Message, error) {
 	handle, ok := s.methods[call.GetMethod()]
 	if !ok {
@@ -150,7 +150,7 @@ func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (prot
 		ctx = context.WithValue(ctx, expectedClusterKey{}, string(id))
 		call.ClusterId = nil
 	}
-	// On the peer port, the caller is another node, which is trusted to say which client a call is for.
+	// On the peer port (localOnly), the caller is another node, which is trusted to say which client a call is for.
 	if s.service.mode == localOnly {
 		ctx = flow.With(ctx, string(call.GetFlow()))
 	}
@@ -164,8 +164,9 @@ func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (prot
 	return response.(proto.Message), nil
 }
 
-// decode decodes the request of call into e. It rejects large requests and waiting acquires, which would delay
-// the other calls on the stream. A rejection is stored in e.err instead of being returned: see [envelope].
+// decode decodes the request of call into e. It rejects large requests and waiting acquires, which would delay the
+// other calls on the stream. A rejection is not returned, but stored in e.err, from which the handler reports it; see
+// [envelope].
 func (s *callStreamServer) decode(call *leasepb.Call, e *envelope) error {
 	if size := len(call.GetRequest()); size > wire.MaxStreamCallBytes {
 		e.err = &lease.InvalidError{

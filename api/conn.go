@@ -25,11 +25,12 @@ type clientConn struct {
 	owner *connOwner
 	// identity is from the client certificate; "" without one.
 	identity string
-	// client is the flow of the calls on a node without a policy: identity or, if that is empty, the address.
+	// client is the name under which calls are limited on a node without an access policy: the certificate's identity
+	// or, without one, the address.
 	client string
 	// uncertified is set for an HTTPS request without a client certificate.
 	uncertified bool
-	// anonymous throttles the connection until one of its requests is authenticated. It is nil if the
+	// The [anonymousConn] throttles the connection until one of its requests is authenticated. It is nil if the
 	// connection needs no further authentication.
 	anonymous *anonymousConn
 	limiters  *admission.FlowLimiters
@@ -103,7 +104,7 @@ func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	return client, connInfo{info, client}, nil
 }
 
-// handshake calls run, which performs the TLS handshake of raw, within the limits of the port.
+// handshake calls run(), which performs the TLS handshake of raw, within the limits of the port.
 func (c connCredentials) handshake(raw net.Conn, run func() error) error {
 	err := connlimit.Of(raw).Handshake(run)
 	if err != nil {

@@ -15,16 +15,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file authenticates a call, and assigns it to a flow.
+// This file authenticates a call, and assigns it to a "flow": the client against whose limits the call counts.
 //
 // A failed authentication is called a denial. It is stored in the context, and the call still passes through
 // the interceptors, without its request, so that they count and log it like any other failure.
 
 // authenticate decides from the headers of a call whether its request may be read.
 //
-// On success, the returned context names the call's flow: the client against whose limits the call
-// counts. On failure, the context carries the error, so that interceptors can get it from
-// [denialOf].
+// On success, the returned context names the call's flow. On failure, the context carries the error, so that
+// interceptors can get it from [denialOf].
 func (n Config) authenticate(ctx context.Context) (context.Context, error) {
 	if flow.Of(ctx) != "" { // the call is on a call stream, which is already authenticated
 		return ctx, nil
@@ -45,11 +44,12 @@ func (n Config) authenticate(ctx context.Context) (context.Context, error) {
 	return flow.With(ctx, name), nil
 }
 
-// flowOf authenticates the caller and returns the name of its flow. A success also lifts the limits
-// for unauthenticated connections from conn.
+// flowOf authenticates the caller and returns the name of its flow. n.Access is nil if the node has no access policy.
+// On success, admit() lifts the limits for unauthenticated connections from conn, and identify() counts conn toward the
+// connection limit of the caller's identity.
 func (n Config) flowOf(ctx context.Context, conn *clientConn) (string, error) {
 	switch {
-	case n.Access == nil && conn.uncertified: // without a policy there are no tokens, so HTTPS needs a certificate
+	case n.Access == nil && conn.uncertified: // HTTPS without a client certificate, and no policy to accept a token
 		return "", lease.ErrUnauthenticated
 	case n.Access == nil:
 		conn.anonymous.admit()
@@ -78,8 +78,8 @@ func (n Config) authenticateStream() grpc.StreamServerInterceptor {
 	a := newAuthorizer(n)
 	return func(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 		ctx, err := n.authenticate(stream.Context())
-		// Only a node with a policy has an authorizer, and so an audit log. A health watch needs no
-		// credentials, so its denial has no effect.
+		// Write the denial to the audit log, which exists (a != nil) only with a policy. Skip a health watch, because
+		// it is served despite the denial.
 		if err != nil && a != nil && info.FullMethod != healthpb.Health_Watch_FullMethodName {
 			a.logRejection(err)
 		}

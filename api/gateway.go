@@ -122,11 +122,13 @@ func (g *Gateway) Begin(r *http.Request, response http.Header) (ctx context.Cont
 	return context.WithValue(r.Context(), gatewayCallKey{}, call), call.end
 }
 
-// unroutedMethod is the method in the metrics of an HTTP request that is denied before it is routed.
+// unroutedMethod is the method label in the metrics for a request that AdmitBody rejects, whose real method is not
+// known yet.
 const unroutedMethod = ourServices + "v1.HTTP/Unread"
 
-// AdmitBody authenticates r from its headers, and may add headers to response. reserve counts bytes
-// of the body against the [CallBudget], until release is called.
+// AdmitBody authenticates r from its headers, before any memory is spent on its body. It may add headers to response.
+// The caller then calls reserve() to count the body's bytes against the [CallBudget], and release() to give them all
+// back.
 func (g *Gateway) AdmitBody(
 	r *http.Request,
 	response http.Header,
@@ -148,8 +150,8 @@ func isRenewalPath(path string) bool {
 	return strings.HasPrefix(path, "/v1/renew") || strings.HasPrefix(path, "/v1/release") || path == "/v1/open-session"
 }
 
-// setResponseHeaders sets the headers with the cluster ID and with the leader's applied index in message.
-// message is nil if there is no response yet.
+// setResponseHeaders tells the HTTP client the cluster ID and, if the protobuf response in message has one, the
+// leader's applied log index. Begin passes nil, because there is no response yet.
 func (g *Gateway) setResponseHeaders(call *gatewayCall, message any) {
 	if id := g.leases.node.Backend().ClusterID(); id != "" {
 		call.response.Set(wire.ClusterHeader, id)
@@ -171,8 +173,8 @@ func (c *gatewayCall) context(ctx context.Context) context.Context {
 	return metadata.NewIncomingContext(ctx, c.headers)
 }
 
-// fill does what the codec does for a gRPC call: it reserves memory for request, and puts a copy of it in e. If
-// there is no memory, it sets e.err.
+// fill hands an already decoded request to a handler. Handlers receive their requests in an [envelope], which gRPC's
+// codec normally fills. Like the codec, fill() first reserves memory, and sets e.err if there is none.
 func (e *envelope) fill(request any) {
 	message := request.(proto.Message)
 	bytes := admission.CallBytes(proto.Size(message), admission.BatchSize(request))

@@ -59,7 +59,8 @@ func (g *Gateway) open(raw *peekedConn, config *tls.Config) net.Conn {
 	return conn
 }
 
-// abandonHandshake discards the input of a connection whose TLS handshake has failed with err.
+// abandonHandshake discards the input of a connection whose TLS handshake has failed with err. It reads nothing more
+// from a client that spoke plaintext, which the HTTP server will tell to use HTTPS.
 func abandonHandshake(raw *peekedConn, err error) {
 	// raw.first has the bytes that the Port has peeked at: the ClientHello. If the port's CPU limit has
 	// rejected the handshake before it began, they are still there, and the HTTP server would compute the
@@ -79,8 +80,8 @@ type gatewayConnKey struct{}
 
 // Configure prepares server, which must have its handler, for [Port.HTTP].
 //
-// TLS is terminated in open, because an [anonymousConn] must see the decrypted frames. So server sees plaintext
-// connections: it must accept unencrypted HTTP/2, and needs a wrapper that fills in Request.TLS.
+// TLS is terminated in [Gateway.open], because an [anonymousConn] must see the decrypted frames. So the HTTP server
+// sees plaintext connections: it must accept unencrypted HTTP/2, and needs a wrapper that fills in Request.TLS.
 func (g *Gateway) Configure(server *http.Server) {
 	server.Protocols = &http.Protocols{}
 	server.Protocols.SetHTTP1(true)

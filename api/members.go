@@ -18,12 +18,13 @@ type clusterCall[Request, Response any] struct {
 	// operation names the call in errors.
 	operation fmt.Stringer
 	request   Request
-	// local serves it on this node, and remote forwards it.
+	// local() serves the request on this node, and remote() is the gRPC method that forwards it.
 	local  func(ctx context.Context) (Response, error)
 	remote func(leasepb.ClusterServiceClient, context.Context, Request, ...grpc.CallOption) (Response, error)
 }
 
-// routeToLeader serves c if this node is the leader, and forwards it otherwise.
+// routeToLeader serves c if this node is the leader, and forwards it otherwise. A forwarded call gets a slightly
+// earlier deadline ([reserveReplyTime]), so that this node can still explain a timeout to the client.
 func routeToLeader[Request, Response any](
 	ctx context.Context,
 	s *clusterServer,
@@ -41,7 +42,7 @@ func routeToLeader[Request, Response any](
 	case leader.ID == "":
 		return none, fmt.Errorf("%s: %w: %w", c.operation, s.node.noLeaderReason(), lease.ErrUnavailable)
 	// There is nowhere to forward the call if it was already forwarded (localOnly), or if this node has just
-	// been elected, but has not opened its term.
+	// been elected, and cannot serve until it has committed its first entry.
 	case s.mode == localOnly || leader.ID == s.node.ID:
 		return none, fmt.Errorf("%s: node %q is not the leader: %w", c.operation, s.node.ID, lease.ErrUnavailable)
 	}

@@ -9,11 +9,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file has the handlers that change one lease. Each validates its request, and passes [route] two ways to
-// serve it: local runs if this node is the leader, and remote forwards the request otherwise.
+// This file has the handlers that change one lease. Each validates its request, and passes [route] two ways to serve
+// it: local() runs if this node is the leader, and remote() forwards the request otherwise.
 //
-// On the leader, a mutation passes through propose, proposeAll, [leaseServer.metered], which applies the
-// client's rate quota, and replicate, which hands it to Raft.
+// On the leader, propose() and proposeAll() pass a mutation to [leaseServer.metered], which applies the client's rate
+// quota. replicate() then hands it to Raft.
 
 // Acquire implements leasepb.LeaseServiceServer. The request is converted to a [lease.Poll], which is the
 // mutation together with how long it may wait if the key is held.
@@ -101,7 +101,7 @@ func (s *leaseServer) propose(ctx context.Context, m lease.Mutation) (*leasepb.R
 	return s.onlyOutcomeToProto(s.proposeAll(ctx, []lease.Mutation{m}))
 }
 
-// releaseTo proposes a release that hands the key to the waiting owner to.
+// releaseTo proposes a release that hands the key to the named waiting owner.
 func (s *leaseServer) releaseTo(ctx context.Context, m lease.Mutation, to string) (*leasepb.Result, error) {
 	handOver := func(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
 		result, err := s.node.Backend().ReleaseTo(ctx, mutations[0], to)

@@ -32,7 +32,8 @@ func newQuotaGuard(n Config, registry prometheus.Registerer) (quotaGuard, error)
 	return quotaGuard{l}, l.Register(registry)
 }
 
-// unary is the interceptor that charges a call to the rate quota of its identity.
+// unary is the interceptor that charges a call to the rate quota of its identity. For an anonymous client, flow.Of
+// returns a source address instead, which has no quota.
 func (g quotaGuard) unary(
 	ctx context.Context,
 	request any,
@@ -46,8 +47,8 @@ func (g quotaGuard) unary(
 	// Count a rejection by any quota in the metrics. FromCall decodes one that comes from the leader.
 	defer func() { g.limiter.Observe(identity, wire.FromCall(err, wire.Reads)) }()
 
-	// A client waits for a key with a series of overlapping acquires, called polls. Normally, only the first is
-	// charged.
+	// A client waits for a key with a series of overlapping acquires, called polls. Only the first is charged,
+	// unless they come too fast, because a rejection would cost the client its place in the queue.
 	if r, ok := request.(*leasepb.AcquireRequest); ok && r.GetWaitMs() > 0 {
 		done, err := g.limiter.Poll(admission.Waiter{
 			Identity:  identity,
@@ -111,7 +112,8 @@ func (s *leaseServer) metered(
 		return outcomes, err
 	}
 
-	// IsLeader is false until a new leader has opened its term. Before that, a lookup could miss a valid lease.
+	// IsLeader is false until a new leader has applied its first entry. Before that, its state may be behind, and a
+	// lookup could miss a valid lease.
 	if s.quotas.limiter.InDebt(identity) && s.node.Backend().IsLeader() {
 		return s.proposeInDebt(ctx, mutations, proposeAndCount)
 	}

@@ -12,35 +12,38 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file has the handlers of reads. Each defines a function find, which queries this node's state, and runs
-// it through [leaseServer.read]. [route] decides whether that happens here (local) or on the leader (remote).
+// This file has the handlers Get, List and History. Each wraps its query of this node's state in a closure, find(), and
+// passes that to [leaseServer.read], which provides the requested consistency. A stale read may return outdated data. A
+// linearizable read reflects every completed write, so it needs the leader.
+//
+// [route] calls a handler's local() if this node can serve the request, and otherwise forwards it with remote(). Each
+// response also tells the client who the leader is, which readLeader() looks up.
 
-// maxTicks limits how often one read writes the clock to the log. Once is enough, unless
-// further leases of a page expire meanwhile.
+// maxTicks limits the ticks for one request. A tick is a log entry that only advances the cluster clock; see
+// [leaseServer.read]. One is enough, unless another lease of the result expires while the tick commits.
 const maxTicks = 2
 
-// readResult is a snapshot of records or unexpired sessions, and the instant for their remaining times.
+// readResult has those results of a query that can expire: the records of keys, or sessions that are live at asOf. asOf
+// is the cluster time from which their remaining times count.
 type readResult struct {
 	records  []lease.Record
 	sessions []lease.Session
 	asOf     lease.Instant
 }
 
-// read calls find, which reads the local state, with the requested consistency.
+// read runs the query find() with the requested consistency. A linearizable result must not overstate a lease's
+// remaining time, nor report an expiry that a change of leader could undo.
 //
-// There are two clocks. The log's clock is the time in the last applied entry, and only it can end
-// a lease. The leader's reading also includes the time since that entry. find uses the log's clock,
-// but a linearizable result uses the reading, so that it does not overstate the remaining time.
+// That involves two values of the cluster clock. The committed time is that of the last applied log entry, say 10.0 s;
+// find() returns it in asOf. The leader's time, from Reading(), has run on since then, say to 10.4 s.
 //
-// A lease may have expired by the reading, but not by the log's clock. It must not be reported as
-// ended, because the next leader might disagree. In that case read writes the reading to the log (a
-// tick), and calls find again. After maxTicks it settles for the log's clock, which by then shows
-// an instant within this call.
+// A lease that lasts until 11.0 s is live at both times. It is reported as of the leader's time, with 0.6 s left.
 //
-// For example, the last entry is from 10.0 s, and the reading is 10.4 s. A lease that lasts until 11.0 s is
-// reported with 0.6 s left. For a lease that lasts until 10.2 s, read first commits the time 10.4 s. Otherwise
-// this leader could crash, and the next one would resume the clock at 10.0 s, and renew a lease that was
-// reported as expired.
+// A lease that lasts until 10.2 s cannot be reported as expired yet: if this leader crashed, the next would resume the
+// clock at 10.0 s, and could renew it. So Tick() first commits the time 10.4 s, and the query is repeated.
+//
+// In a long list, further leases may expire during every tick. After maxTicks, the result is therefore reported as of
+// the committed time. That is still linearizable, because the last tick happened during this request.
 func (s *leaseServer) read(
 	ctx context.Context,
 	consistency lease.Consistency,
@@ -75,7 +78,8 @@ func (s *leaseServer) read(
 	}
 }
 
-// consistentAt reports whether reading and the log's clock agree on what has expired.
+// consistentAt reports whether nothing in r expires between the committed time (r.asOf) and the leader's time
+// (reading).
 func (r readResult) consistentAt(reading lease.Instant) bool {
 	for _, record := range r.records {
 		expiredOnlyByReading := record.ExpiredAt(reading) && !record.ExpiredAt(r.asOf)
@@ -136,7 +140,7 @@ func (s *leaseServer) List(ctx context.Context, req *leasepb.ListRequest) (*leas
 		return nil, err
 	}
 
-	var view query.ListView // set by find; it says where the next page begins
+	var view query.ListView // set by find(); it says where the next page begins
 	limits := s.node.Limits.withDefaults()
 	find := func() (result readResult, err error) {
 		view, err = s.node.Backend().List(query.List{
@@ -183,7 +187,8 @@ func (s *leaseServer) History(ctx context.Context, req *leasepb.HistoryRequest) 
 		return nil, err
 	}
 
-	// Nothing in a history expires, so find gives read nothing to check, and leaves the page in view.
+	// History entries do not expire, so find() returns an empty readResult, and stores the page in this variable.
+	// s.read() is needed only to confirm the leadership for a linearizable request.
 	var view query.HistoryView
 	find := func() (result readResult, err error) {
 		view, err = s.node.Backend().History(query.History{

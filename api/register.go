@@ -20,15 +20,16 @@ import (
 // therefore wraps the generated handlers. The wrappers decode into an [envelope], which holds either
 // the request or the reason to reject it.
 //
-// A [grpc.MethodHandler] gets its request by calling the function decode that it is given. Each wrapper
-// passes on a decode of its own. For a unary call, the steps are:
+// A [grpc.MethodHandler] gets its request from a callback, decode(), which each wrapper replaces with its own. For a
+// unary call, the steps are:
 //
-//  1. The wrapper from register supplies a decode that reads from the network into an envelope.
-//  2. The wrapper from decodeEnvelope authenticates the call, and creates the envelope.
-//  3. The generated handler allocates the request and calls decode, which reserves memory and fills it.
+//  1. The wrapper from [Config.register] supplies a decode() that reads from the network into an envelope.
+//  2. The wrapper from [Config.decodeEnvelope] authenticates the call, and creates the envelope.
+//  3. The generated handler allocates the request and calls decode(), which reserves memory and fills it.
 //  4. The generated handler runs the interceptors and the method.
 //
-// Call streams and the HTTP gateway already have the request, so they supply their own decode in step 1.
+// The HTTP gateway and call streams, which carry many calls on one gRPC stream, have already read the request. They
+// replace step 1 with a decode() of their own.
 
 // register registers service with server. Its unary methods read their requests into envelopes with
 // [codec.receive], which checks the size of a request before it is buffered.
@@ -45,7 +46,7 @@ func (n Config) register(server *grpc.Server, desc *grpc.ServiceDesc, service an
 	server.RegisterService(wrapMethods(n.enveloped(desc), withReceive), service)
 }
 
-// enveloped returns a copy of desc whose handlers begin at step 2: they call decode with an *envelope.
+// enveloped returns a copy of desc whose handlers begin at step 2: they call decode() with an *envelope.
 func (n Config) enveloped(desc *grpc.ServiceDesc) *grpc.ServiceDesc {
 	return wrapMethods(desc, n.decodeEnvelope)
 }
@@ -94,15 +95,16 @@ func (n Config) decodeEnvelope(handle grpc.MethodHandler, method string) grpc.Me
 	}
 }
 
-// rejectUndecoded passes a call without a request through the interceptors, so that it is counted
-// and rejected with a reason.
+// rejectUndecoded rejects a call whose request was never decoded. It still runs the interceptors, with a nil request
+// and a handler that only returns reason, so that they count the call and convert its error.
 func rejectUndecoded(ctx context.Context, intercept grpc.UnaryServerInterceptor, method string, reason error) error {
 	reject := func(context.Context, any) (any, error) { return nil, reason }
 	_, err := intercept(ctx, nil, &grpc.UnaryServerInfo{FullMethod: method}, reject)
 	return err
 }
 
-// decodeStream is an interceptor that does for streams what [Config.decodeEnvelope] does.
+// decodeStream is an interceptor that rejects unauthenticated streams, and bounds the memory of the others: a health
+// watch by its size, a single request by a reservation, and streams with many requests by their number per connection.
 func (n Config) decodeStream(
 	service any,
 	stream grpc.ServerStream,
@@ -146,7 +148,7 @@ func statusFor(method string, err error) error {
 type decodingStream struct {
 	grpc.ServerStream
 	info *grpc.StreamServerInfo
-	// template is copied for each message, and has its limits.
+	// template is the empty envelope that each message starts from, with the size limit or memory reservation.
 	template envelope
 }
 

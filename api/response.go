@@ -12,9 +12,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file applies the response budget, which limits the memory of responses that clients have not read. See
-// [sendbudget.ResponseBudget]. Most responses are small, and are counted only once they exist (countResponses).
-// Two kinds can be large, so their calls reserve memory before they run (reserveResponse):
+// A response stays in memory until its client reads it. This file adds up such unread responses in the node's
+// [sendbudget.ResponseBudget], which closes the slowest connections when the total is too high.
+//
+// [countResponses] adds a response after it is built. That is too late for large ones: a thousand concurrent calls
+// could build 5 MiB each. So [Config.reserveResponse] makes two kinds of call wait for memory before they run:
 //
 //   - The response to a batch has a record for each request.
 //   - The response to a session's renewal has a page of detached keys. Those are the keys that have left the
@@ -23,8 +25,8 @@ import (
 // Calls from other nodes, for which [connOf] returns nil, are exempt.
 
 const (
-	// defaultResponseBudget holds 13 responses to full batches with 4 KiB of attributes in each
-	// record.
+	// defaultResponseBudget has room for 13 of the largest responses. Those take almost 5 MiB: a full batch, with 4 KiB
+	// of attributes in each record.
 	defaultResponseBudget = 64 << 20
 	// minCountedBytes is the smallest response that counts against the budget. A connection has at most 1,000
 	// calls, so smaller responses add up to less than 1 MiB.
@@ -32,28 +34,30 @@ const (
 	// maxUnreservedDetachments is the largest page of detached keys that needs no reservation, so that
 	// an ordinary renewal of a session never waits for one.
 	maxUnreservedDetachments = 64
-	// detachedKeyOverhead covers the encoding of a key, and its string header.
+	// detachedKeyOverhead is the memory of a detached key besides its text: protobuf framing and a Go string header.
 	detachedKeyOverhead = 20
 )
 
-// countResponses is an interceptor that counts a response as unread until gRPC has written it to
-// the connection.
+// countResponses is an interceptor that adds a response's size to the budget. It returns the response as a
+// [sendbudget.Message], which subtracts the size again once gRPC has written it to the connection.
 func countResponses(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	response, err := handle(ctx, req)
 	conn := connOf(ctx)
 	if err != nil || conn == nil {
 		return response, err
 	}
-	m, ok := response.(proto.Message) // false for a page of a listing, which [budgetPages] has encoded and counted
+	// Skip the results of List and History. [budgetPages] has charged them to a separate budget, and has encoded them,
+	// so they are no longer a proto.Message.
+	m, ok := response.(proto.Message)
 	if !ok || proto.Size(m) < minCountedBytes {
 		return response, nil
 	}
 	return conn.responses.Message(m)
 }
 
-// reserveResponse is an interceptor that delays a batch, or a renewal of a session with many
-// detachments, until the connection has capacity for its response. Otherwise a client that does not read
-// could pin 5 MiB for each of a thousand batches.
+// reserveResponse is an interceptor that delays a call with a large response until the budget has room for the largest
+// size that it can have. The reservation covers only the time in which the handler builds the response. Afterwards, the
+// actual size is counted, as for any response.
 func (n Config) reserveResponse(
 	ctx context.Context,
 	req any,
@@ -64,12 +68,12 @@ func (n Config) reserveResponse(
 	bytes := admission.BatchSize(req) * (maxRecordBytes + recordOverhead) // 0 unless req is a batch
 	queueCtx := ctx
 	if r, ok := req.(*leasepb.RenewSessionRequest); ok {
-		// The response has no results for the releases in r. It has a page of the keys that were detached
-		// from the session.
+		// Replace the estimate above. BatchSize() counts the releases that a session renewal can carry, but its
+		// response has no records for them, only detached keys.
 		bytes = n.detachedBytes(r)
-		// The flow that has reserved the least is served first. A client reacts to a page of detached keys by
-		// renewing them in batches, and its next session renewal would wait behind those. So it queues as a
-		// flow of its own. The NUL keeps that name apart from those of real flows.
+		// Keep the renewal from waiting behind its own client's batches, which the client sends to renew detached keys.
+		// Reserve() groups calls by "flow", normally one per client, and serves the flow with the fewest reserved bytes
+		// first. So give session renewals a separate flow. The NUL keeps its name apart from those of clients.
 		queueCtx = flow.With(ctx, flow.Of(ctx)+"\x00sessions")
 	}
 	if bytes == 0 || conn == nil {
@@ -84,9 +88,9 @@ func (n Config) reserveResponse(
 	return handle(ctx, req)
 }
 
-// detachedBytes returns how much to reserve for the page of detached keys in the response to r. This node may
-// not know the latest detachments yet, and then reserves too little. The response is still counted once it
-// exists.
+// detachedBytes returns how much to reserve for the page of detached keys in the response to r, or 0 for a small page.
+// A node that lags behind the leader may not know all those keys, and reserves too little. The response's full size is
+// still counted once it is built.
 func (n Config) detachedBytes(r *leasepb.RenewSessionRequest) int {
 	unacknowledged := n.Backend().Unacknowledged(lease.SessionID(r.GetSession()), r.GetAcknowledged())
 	keys := int(min(unacknowledged, lease.MaxDetachedKeys))

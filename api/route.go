@@ -62,9 +62,9 @@ func operationOf(m lease.Mutation) wire.OperationName {
 
 // route serves c locally if it can, and otherwise forwards it to the leader.
 //
-// If the leader changes meanwhile, route tries again, but only after UNAVAILABLE, which means that the call had
-// no effect: it is a read, or was never sent. A mutation that was sent may have been applied. If a retry of it
-// were rejected, the client would wrongly conclude that nothing has happened.
+// If the leader changes meanwhile, it tries again, but only after UNAVAILABLE, which means that the call had
+// no effect: it is a read, or was never sent. A mutation that was sent may have been applied. Its retry could be
+// rejected, for example for overload, and the client would wrongly conclude that nothing has happened.
 func route[Request, Response any](
 	ctx context.Context,
 	s *leaseServer,
@@ -96,8 +96,8 @@ func routeOnce[Request, Response any](
 		leader = s.leaders.await(ctx) // during an election, this waits for the winner
 	}
 
-	// If this node has just been elected, IsLeader is false until it has opened its term. It serves the
-	// call anyway, because waiting for that is faster than a rejection and a retry.
+	// If this node has just been elected, IsLeader is false until it has committed the first entry of its term. It
+	// takes the call anyway, because waiting for that commit is faster than a rejection and a retry.
 	if local || leader.id == s.node.ID {
 		response, err := c.local(ctx)
 		if err != nil {

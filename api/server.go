@@ -21,8 +21,11 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
-// This file assembles the two gRPC servers, and fixes the order of their interceptors. Three budgets limit the
-// memory that clients can occupy:
+// This file assembles the two gRPC servers, for clients (the API port) and for other nodes (the peer port), and fixes
+// the order of their interceptors. A "flow" is all the traffic of one client. A "call stream" is one gRPC stream that
+// carries many small calls, and a "page" is one response of a listing.
+//
+// Three budgets limit the memory that clients can occupy:
 //
 //	the call budget      requests in progress (Config.Calls)
 //	the send budget      pages and watch messages that a client has not read
@@ -165,7 +168,8 @@ func NewPeerServer(n Config, public *PublicServer) *grpc.Server {
 
 // interceptors holds the interceptor chains of a server.
 type interceptors struct {
-	// call applies to every call, including those on call streams. unary extends it for unary RPCs.
+	// A request on a call stream passes through the chain "call". An ordinary unary RPC passes through "unary", which
+	// begins with that same chain.
 	call, unary grpc.UnaryServerInterceptor
 	stream      grpc.StreamServerInterceptor
 }

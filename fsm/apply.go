@@ -15,8 +15,8 @@ import (
 
 // step is the application of one valid mutation to the current record of its key.
 //
-// Each rule modifies record, and ends in one of three ways: changed stores the record, unchanged succeeds
-// without storing it, and a rejection such as lost puts an error in the outcome.
+// Each rule modifies s.record, and ends in one of three ways: [step.changed] stores the record, [step.unchanged]
+// succeeds without storing it, and a rejection such as [step.lost] puts an error in the outcome.
 type step struct {
 	batch    *batchState
 	mutation lease.Mutation
@@ -64,7 +64,7 @@ func (s step) acquire() (lease.Outcome, error) {
 	}
 
 	if s.before == nil {
-		s.record.Epoch = s.batch.meta.baseEpoch // a retired key must not reuse an epoch
+		s.record.Epoch = s.batch.meta.baseEpoch // the key may have had a record before, whose epochs must not repeat
 	}
 	s.record.Owner = m.Owner
 	s.record.Attributes = m.Attributes
@@ -121,8 +121,8 @@ func (s step) release() (lease.Outcome, error) {
 	return s.changed(s.record.RemainingAt(now))
 }
 
-// forget raises the key's forgotten floor to the caller's epoch, which marks the state of that epoch and all
-// earlier ones as erased.
+// forget sets ForgottenAtEpoch to the caller's epoch. That tells later owners that the application's data from that
+// epoch and all earlier ones is erased.
 func (s step) forget() (lease.Outcome, error) {
 	now := s.batch.meta.now
 	if !s.unreleased() || s.record.ExpiredAt(now) {
@@ -140,8 +140,8 @@ func (s step) namesLatestGrant() bool {
 	return s.before != nil && s.record.Owner == s.mutation.Owner && s.record.Epoch == s.mutation.Epoch
 }
 
-// unreleased reports whether the mutation names the latest grant, and that grant has not been released. A
-// delayed release counts, although the key stays taken until the delay is over.
+// unreleased reports whether the mutation names the latest grant, and that grant has not been released. After a
+// delayed release it is false, although the key stays taken until the delay is over.
 func (s step) unreleased() bool { return s.namesLatestGrant() && !s.before.underwent(lease.OpRelease) }
 
 // lost returns the rejection for a caller that does not hold the lease that it names.
@@ -163,7 +163,7 @@ func (s step) unchanged(remaining time.Duration) lease.Outcome {
 }
 
 // changed adds the operation to the record's history, writes the record and returns the outcome.
-// Every change other than a renewal detaches the lease.
+// Every change other than a renewal detaches the lease from its session, which then stops extending it.
 func (s step) changed(remaining time.Duration) (lease.Outcome, error) {
 	o := s.batch.operation(s.mutation.Op, s.ordinal, s.record)
 	o.by = s.mutation.By

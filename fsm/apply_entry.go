@@ -14,8 +14,9 @@ import (
 //   - A [batchState] collects those effects while the entry's mutations are applied in order.
 //   - A [step] applies one mutation to the record of its key; see apply.go.
 //
-// The rules for sessions are in session_apply.go. All that matters here is that a session keeps a row for each
-// detachment until its holder has acknowledged it, and that later entries delete ("trim") those rows.
+// The rules for sessions are in session_apply.go. All that matters here is that a lease can leave its session, for
+// example by an eviction. The session stores a "row" for each such detachment, to tell its holder. Once the holder has
+// acknowledged the rows, later entries delete ("trim") them.
 
 // priorState is read-only access to the state before an entry. [writeBuffer] implements it.
 type priorState interface {
@@ -33,11 +34,11 @@ type priorState interface {
 	countSessions(identity string) int
 	// backlog returns the number of unacknowledged detachments in the sessions of identity.
 	backlog(identity string) int64
-	// nextUntrimmed returns the lowest session ID above after that has rows to trim, or 0 if there is none.
+	// nextUntrimmed returns the lowest session ID, above the given one, that has rows to trim, or 0 if there is none.
 	nextUntrimmed(after lease.SessionID) lease.SessionID
 }
 
-// Opened is the response to an opening entry.
+// Opened is the response to an opening entry, the first of a leader's term.
 type Opened struct {
 	// Term is the term of the entry in the log.
 	Term uint64
@@ -47,8 +48,8 @@ type Opened struct {
 
 // effects is the result of applying one entry.
 type effects struct {
-	// meta is the meta after the entry. Its sum of hashes and its counts of operations are not updated yet:
-	// [writeBuffer.applyEffects] derives them from changes.
+	// meta is the cluster-wide state, such as the clock and the settings, after the entry. Its sum of hashes and its
+	// counts of operations are not updated yet: [writeBuffer.applyEffects] derives them from changes.
 	meta meta
 	// wall is the proposer's wall time in nanoseconds; 0 if there are no changes.
 	wall uint64

@@ -17,8 +17,8 @@ import (
 )
 
 // This file writes and reads backups, for "leasenode backup". A backup is a compressed snapshot with an extra
-// header. Like a snapshot, it is a sequence of frames, each with a kind and a payload: the meta, then the rows
-// of the sessions bucket, then the records, and then the history. snapshot.go describes them.
+// header. Like a snapshot, it is a sequence of frames, each with a kind and a payload: the meta (the cluster-wide
+// state), then the rows of the sessions bucket, then the records, and then the history. snapshot.go describes them.
 
 // The permanent format of a backup: a gzip stream of
 //
@@ -92,7 +92,7 @@ type Backup struct {
 	// before it grants leases. It is the longest TTL ever granted, capped at the max-ttl-ms setting. A lease or
 	// session keeps its TTL when that setting is lowered, so the cap does not apply to unexpired ones.
 	LongestTTL time.Duration
-	// HoldOff is what remained of the hold-off, if the cluster was itself restored from a backup.
+	// HoldOff is how much longer the cluster was going to reject acquires, if it had itself just been restored.
 	HoldOff  time.Duration
 	Settings Settings
 	// Predecessors are the clusters that the backup's cluster was restored from.
@@ -104,9 +104,9 @@ type CorruptBackupError struct{ Problem string }
 
 func (e *CorruptBackupError) Error() string { return "corrupt or invalid backup: " + e.Problem }
 
-// ReadBackup reads and verifies a backup, and calls each for every record in key order. The records
-// are trustworthy only if it returns nil. It returns errors from source and each, a
-// [*CorruptBackupError], or an [*UnknownSnapshotError] for an unsupported format version.
+// ReadBackup reads and verifies a backup, and calls each() for every record in key order. The records are
+// trustworthy only if it returns nil. It returns the errors of source and each(), a [*CorruptBackupError], or an
+// [*UnknownSnapshotError] for an unsupported format version.
 func ReadBackup(source io.Reader, each func(lease.Record) error) (Backup, error) {
 	in := bufio.NewReaderSize(source, 64<<10)
 	unpacked, err := gzip.NewReader(in)
@@ -142,7 +142,7 @@ func asCorruptBackup(err error) error {
 }
 
 // backupLoader is the [loader] to which [readState] passes the verified frames of a backup. It summarizes them
-// in backup, and calls each for every record.
+// in l.backup, and passes every record to l.each.
 type backupLoader struct {
 	backup Backup
 	now    lease.Instant // the cluster clock of the backup
@@ -196,7 +196,7 @@ func (l *backupLoader) meta(m meta) error {
 	return nil
 }
 
-// put implements loader. It ignores all frames other than records, sessions and tombstones.
+// put implements loader. It ignores all frames other than records, sessions and tombstones (expired sessions).
 func (l *backupLoader) put(kind byte, key, value []byte) error {
 	switch {
 	case kind == frameRecord:

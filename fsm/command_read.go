@@ -12,7 +12,7 @@ import (
 
 // This file decodes log entries. command.go describes their format. Decoding can fail in two ways:
 //
-//   - The entry is malformed. The functions here then call r.fail, and return nil or read on. The [reader]
+//   - The entry is malformed. The functions here then call r.fail, and return no error themselves. The [reader]
 //     remembers its first failure, and [decodeAny] checks for one at the end.
 //   - The entry has something that a newer binary may have written, such as an unknown operation. They then
 //     return an [*UnknownEntryError].
@@ -47,9 +47,9 @@ func (f *FSM) PrepareEntry(entry []byte) error {
 }
 
 // decodeEntry is the inverse of the functions that encode entries. It returns an
-// [*UnknownEntryError] or a [*CorruptEntryError] for anything that they would not return. It
-// does not alias data. maxVersion is the highest supported version. The mutations reuse the array of
-// scratch, which may be nil.
+// [*UnknownEntryError] or a [*CorruptEntryError] for bytes that those could not have produced. The result shares no
+// memory with data. maxVersion is the highest supported version. The mutations reuse the array of scratch, which may be
+// nil.
 func decodeEntry(data []byte, maxVersion uint64, scratch []lease.Mutation) (entry, error) {
 	e, err := decodeAny(data, maxVersion, scratch)
 	if unknown, ok := errors.AsType[*UnknownEntryError](err); ok {
@@ -275,8 +275,8 @@ func (r *reader) settings() Settings {
 
 func (r *reader) wall() time.Time { return wallTime(r.atMost(maxWall, "wall time")) }
 
-// opening reads the entry with which a leader opens its term. After the settings comes either nothing, an epoch
-// floor above 0, or the bytes 0 and 1 for AwaitRestore.
+// opening reads the entry with which a leader opens its term. After the settings comes either nothing, an epoch floor
+// above 0, or a floor of 0 followed by AwaitRestore, which must then be true.
 func (r *reader) opening() Opening {
 	o := Opening{Wall: r.wall(), Settings: r.settings()}
 	if r.left() <= 0 {

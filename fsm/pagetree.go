@@ -28,7 +28,7 @@ import (
 //
 // The tracker takes three steps:
 //
-//  1. Before the commit, verify and verifyPath check the pages that bbolt will read: 2, 3 and 5.
+//  1. Before the commit, verify() and verifyPath() check the pages that bbolt will read: 2, 3 and 5.
 //  2. After it, addRoot records the checksums of 9, 8 and 7. It already knows 4, and marks it as kept.
 //  3. removeReplaced drops the old pages that were not kept, 2, 3 and 5, and checks them once more.
 
@@ -45,8 +45,8 @@ type pageRef struct {
 	cached   rawPage
 	children []*pageRef // nil for a leaf
 
-	// These are the IDs of the last write transactions that verified the page and that left it in place. Only
-	// the writer uses them. The other fields are immutable.
+	// verifiedInTx is the ID of the last write transaction that checked the page, and keptInTx that of the last one
+	// whose new tree reused it. Only the [pageTracker] uses them. The other fields are immutable.
 	verifiedInTx, keptInTx int
 }
 
@@ -160,9 +160,9 @@ func (t *pageTracker) verifyPath(ref *pageRef, write keyValue) error {
 
 // addRoot builds and returns the mirror of a commit, whose root page has that ID.
 //
-// To bbolt, the root is a leaf with one element for each bucket. add stops at leaves, so addRoot descends into
-// the buckets itself. The root is always a single page, because the state file has four buckets, and bbolt
-// never splits a page of up to four elements.
+// To bbolt, the root is a leaf with one element for each bucket. [pageTracker.add] stops at leaves, so addRoot descends
+// into the buckets itself. The root is always a single page, because the state file has four buckets, and bbolt never
+// splits a page of up to four elements.
 func (t *pageTracker) addRoot(id uint64) (*pageRef, error) {
 	root, err := t.add(id)
 	if err != nil {
@@ -172,13 +172,13 @@ func (t *pageTracker) addRoot(id uint64) (*pageRef, error) {
 		return root, nil
 	}
 
-	// The root is new, so add has just read it into the buffer. Reading its children will overwrite that.
+	// The root is new, so t.add() has just read it into the buffer. Reading its children will overwrite that.
 	buckets := slices.Clone(t.buffer)
 	return root, t.addChildren(root, buckets)
 }
 
-// add returns the reference to a page of the new tree. If the previous tree had that page too, add marks it as
-// kept. Otherwise it reads the page into t.buffer, records its checksum and, for a branch, adds its children.
+// add returns the reference to a page of the new tree. If the previous tree had that page too, it is only marked as
+// kept. Otherwise add() reads the page into t.buffer, records its checksum and, for a branch, adds its children.
 func (t *pageTracker) add(id uint64) (*pageRef, error) {
 	if r := t.byID[id]; r != nil {
 		r.keptInTx = t.txID

@@ -27,17 +27,17 @@ func (tx *readTx) records(start string) iter.Seq2[string, []byte] {
 // keyAfter returns the lowest string that sorts after key.
 func keyAfter(key string) string { return key + "\x00" }
 
-// read calls view with the state after all applied entries. It first flushes the write buffer, so that view can
+// read calls view() with the state after all applied entries. It first flushes the write buffer, so that view() can
 // iterate over the state file alone.
 //
-// An open transaction can delay writes, so view must not wait for clients or other nodes. If it hits a corrupt
-// page, the FSM stops, and read returns that error instead of the result of view.
+// An open transaction can delay writes, so view() must not wait for clients or other nodes. If it hits a corrupt
+// page, the FSM stops, and that error replaces the result of view().
 func (f *FSM) read(view func(tx *readTx) error) (err error) {
 	defer func() { f.stopIfCorrupt(err) }()
 
 	// changeState holds writeMu, so no entry is applied between the flush and the start of the transaction.
-	// It also stops the FSM if its function returns an error. A failure to begin is not necessarily fatal, so
-	// that error is passed out in beginErr.
+	// It also stops the FSM if its function returns an error. A failure to start the transaction is not necessarily
+	// fatal, so that error is passed out in beginErr.
 	var (
 		file     *stateFile
 		tx       readTx

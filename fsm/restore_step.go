@@ -13,7 +13,8 @@ import (
 // applies them.
 //
 // A restore from a backup goes through the log, in steps: it begins, loads the records in the
-// order of their keys, and finishes. Each step is idempotent, even across leaders.
+// order of their keys, and finishes. Each step is idempotent, even across leaders. The cluster then rejects
+// acquires during a "hold-off", in which the leases that the lost cluster granted run out.
 //
 //	step    = id ( begin | records | finish | end )
 //	begin   = 1 base longest-ttl keys hold-off setting... [predecessors]
@@ -22,7 +23,7 @@ import (
 //	end     = 4                  ends the hold-off; its id is empty
 //
 // 1 to 4 are a byte. Other numbers are uvarints, durations are in nanoseconds, and strings are preceded by their
-// length. base is the base epoch, and floor is a record's forgotten floor.
+// length. base is [RestoreBegin.BaseEpoch], and floor is [lease.Record.ForgottenAtEpoch].
 
 const (
 	stepBegin      = 1
@@ -64,7 +65,7 @@ type RestoreBegin struct {
 	Settings   Settings
 	// HoldOff is how long acquires are rejected after the last step, at most [MaxHoldOff].
 	HoldOff time.Duration
-	// Predecessors are the backup's cluster and its predecessors.
+	// Predecessors are the cluster that made the backup, and those from which that one was restored.
 	Predecessors Predecessors
 }
 

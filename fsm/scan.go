@@ -17,10 +17,10 @@ func (f *FSM) CheckIntegrity(ctx context.Context) error {
 	})
 }
 
-// scan is [FSM.read] for a view of the whole state.
+// scan calls view() in a read transaction, like [FSM.read], unless the FSM has failed.
 //
-// When the state file outgrows its address space, applying waits for all open transactions. So view
-// may wait for the local disk, but never for raft, a peer or a client.
+// When the state file outgrows its memory mapping, no entry can be applied until all open transactions have ended. So
+// view() may wait for the local disk, but never for raft, a peer or a client.
 func (f *FSM) scan(view func(tx *readTx) error) error {
 	if err := f.failure(); err != nil {
 		return err
@@ -28,9 +28,8 @@ func (f *FSM) scan(view func(tx *readTx) error) error {
 	return f.read(view)
 }
 
-// scanState passes the whole state of tx to emit, as the frames of a snapshot. A frame is a kind and a payload.
-// There is one for the meta, one for each key of the state file, and a last one with the number of frames of
-// each kind.
+// scanState passes the whole state of tx to emit(), as the frames of a snapshot. A frame is a kind and a payload. There
+// is one for the [meta], one for each key of the state file, and a last one with the number of frames of each kind.
 //
 // Each frame first goes through the [checker] that also reads snapshots. So corruption is detected, and
 // whatever is written can be read back.

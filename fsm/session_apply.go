@@ -29,8 +29,8 @@ func (b *batchState) sessionEnd(id lease.SessionID) (lease.Instant, error) {
 	return b.prior.sessionEnd(id)
 }
 
-// expireSessions turns the sessions that the clock has passed into tombstones. It does not touch
-// their leases.
+// expireSessions turns the sessions that the clock has passed into tombstones: expired sessions that are kept while
+// something still refers to them. It does not touch their leases.
 func (b *batchState) expireSessions() error {
 	for _, id := range b.prior.dueSessions(b.meta.now) {
 		before, err := b.session(id)
@@ -38,7 +38,7 @@ func (b *batchState) expireSessions() error {
 			return err
 		}
 		after := before
-		after.acknowledge(after.detachments) // the holder no longer can, and the rows must be trimmed
+		after.acknowledge(after.detachments) // for the holder: only acknowledged rows get trimmed
 		if err := b.writeSession(before, after); err != nil {
 			return err
 		}
@@ -146,7 +146,8 @@ func (b *batchState) backlogged(s session) bool {
 	return s.backlog() >= free
 }
 
-// attach attaches the lease to the session of a renewal, if the caller may use that session and its TTL.
+// attach moves the lease to the session that its renewal names. That session must be the caller's, unexpired and not
+// backlogged, and have a TTL for which the lease may be renewed.
 func (s *step) attach() error {
 	if s.mutation.Session == 0 || s.mutation.Session == s.record.Session {
 		return nil

@@ -12,8 +12,8 @@ import (
 // for each detachment that has not been deleted ("trimmed") yet. This file checks those rows whenever the whole
 // state is read, as for a snapshot.
 
-// sessionChecker checks that the sessions bucket agrees with the meta and with the records. Call row for
-// each row and record for each record, and then end.
+// sessionChecker checks that the sessions bucket agrees with the records, and with the state's counters in [meta]. Call
+// row() for each row, record() for each record, and finally end().
 //
 // It needs only constant memory, because it keeps balances instead of sets. Whatever is stored in two places
 // adds a hash to a balance in one place, and subtracts the same hash in the other. In a consistent state,
@@ -72,7 +72,7 @@ func (r row) isSession() bool {
 	return len(r.key) == rowPrefixBytes && (r.key[0] == rowLive || r.key[0] == rowTombstone)
 }
 
-// session checks the row of a session or of a tombstone, and adds it to sum.
+// session checks the row of a session or of a tombstone (an expired session), and adds it to sum.
 func (c *sessionChecker) session(m *meta, r row, sum *hashSum) error {
 	s, err := decodeSession(r)
 	if err != nil {
@@ -81,7 +81,8 @@ func (c *sessionChecker) session(m *meta, r row, sum *hashSum) error {
 
 	expired := s.expiredAt(m.now)
 	isTombstone := r.key[0] == rowTombstone
-	// An expired session is kept only while something names it, and has acknowledged all its detachments.
+	// An expired session is kept only while a lease or a detachment refers to it, and has acknowledged all its
+	// detachments.
 	invalidTombstone := expired && (!s.referenced() || s.backlog() > 0)
 	switch {
 	case s.ID == 0 || s.ID > m.lastSession:

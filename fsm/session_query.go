@@ -6,8 +6,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file has the FSM's queries about sessions. Each runs in f.lookUp, which provides a [sessionReader] for the
-// state as of the last applied entry.
+// This file has the FSM's queries about sessions. Each runs in f.lookUp, which provides a [sessionReader] for the state
+// as of the last applied entry. That stores sessions, attachments and detachments as sorted "rows", whose keys begin
+// with the row's kind (1 byte) and the session's ID. l.rows(start, n) reads from start for as long as the first n bytes
+// stay the same: with rowPrefixBytes, the rows of one kind and one session.
 //
 // A detachment is a numbered notice that a lease has left its session. It is reported to the holder until the
 // holder acknowledges its number.
@@ -15,8 +17,8 @@ import (
 // Detached returns the keys to report in the response to a session's renewal: those of its unacknowledged
 // detachments, as many as fit on a page.
 //
-// The state may have advanced since the renewal. If the row of the first such detachment has been deleted
-// meanwhile, the page is empty. Errors: [ErrClosed], [*CorruptStateError].
+// It reads the current state, which may be newer than the renewal. A page must have no gaps, so it is empty if its
+// first detachment has been deleted meanwhile. Errors: [ErrClosed], [*CorruptStateError].
 func (f *FSM) Detached(renewal lease.SessionResult) (keys []string, err error) {
 	err = f.lookUp(nil, func(l lookup) error {
 		bytes := 0

@@ -10,9 +10,8 @@ import (
 // Restore replaces the state with a snapshot and closes source. raft calls it at startup, and when the leader
 // sends a snapshot to a node that lags behind.
 //
-// It builds a new state file and
-// switches to it only after verifying the whole snapshot, so an error leaves the state unchanged.
-// Reads in progress continue to see the old state. Errors: [*CorruptSnapshotError], and
+// It builds a new state file and switches to it only after verifying the whole snapshot, so an error leaves the state
+// unchanged. Reads in progress continue to see the old state. Errors: [*CorruptSnapshotError], and
 // [*UnknownSnapshotError] for an unsupported format.
 //
 // A snapshot older than a previously restored one is verified and ignored (see [FSM.Snapshot]).
@@ -50,8 +49,9 @@ func (f *FSM) restore(source io.Reader) error {
 		return fmt.Errorf("restoring a snapshot: %w", err)
 	}
 	if m.index < f.restoredIndex {
-		// A snapshot can contain more entries than raft knows of. If the previous one was stored under index 100
-		// but reached 105, raft can now send one that ends at 103. The state is already past that.
+		// Ignore a snapshot that would move the state backward. A snapshot's content can be ahead of the index with
+		// which raft labels it. If the previous one was labeled 100 but reached 105, raft takes one that ends at 103
+		// for newer.
 		f.releaseFile(next)
 		return nil
 	}
@@ -97,7 +97,8 @@ func (b *builder) commit() error {
 	return nil
 }
 
-// meta implements loader. The meta value is kept only in memory.
+// meta implements loader. It writes nothing, because a [meta], the state's counters and settings, is kept only in
+// memory.
 func (b *builder) meta(meta) error { return nil }
 
 // put implements loader. It adds a key and its value to the next transaction. A session also goes into the

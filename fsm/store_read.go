@@ -18,7 +18,8 @@ type storeTx struct {
 	store *store
 	pin   *bbolt.Tx // is never read, but keeps bbolt from overwriting the pages of this version
 	root  *pageRef
-	// lookups has one cursor per bucket for get. Consecutive lookups in the same leaf thus read it only once.
+	// lookups has one cursor per bucket for [storeTx.get]. Consecutive lookups in the same leaf thus read it only
+	// once.
 	lookups [bucketCount]cursor
 	// err is the first [*CorruptStateError]. It ends all cursors early, so the owner of the
 	// transaction must check it before using a result.
@@ -30,7 +31,8 @@ func (s *store) begin() (*storeTx, error) {
 	if tx, err := s.tryBegin(); err == nil {
 		return tx, nil
 	}
-	// Between a commit and publish, bbolt is ahead of the mirror, and tryBegin fails. Wait for that write to end.
+	// tryBegin() fails if a write has committed to bbolt, but has not published its mirror yet. Wait for that write
+	// to end.
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
 	return s.tryBegin()
@@ -77,7 +79,7 @@ func (tx *storeTx) seek(bucket int, start []byte) *cursor {
 	return c
 }
 
-// from yields the keys from start on with their values, which are valid for one iteration.
+// from iterates over the keys >= start, with their values. Both are valid only until the next iteration.
 func (tx *storeTx) from(bucket int, start string) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, value []byte) bool) {
 		c := tx.seek(bucket, []byte(start))

@@ -67,11 +67,12 @@ func firstKeyOfPage(prefix, after string) string { return max(prefix, keyAfter(a
 // skippedSize is the size of an item that was examined, but is not put on the page.
 const skippedSize = 0
 
-// selected decodes a record, and returns it with the size of its strings. If the selection excludes the record,
-// the size is skippedSize.
+// selected decodes a record, and returns it with the size of its strings. If the selection excludes the record, the
+// size is skippedSize.
 func (tx *readTx) selected(key string, value []byte, selection lease.Selection) (lease.Record, int, error) {
 	if selection == lease.HeldOnly {
-		// Most keys may be free, so decode only the expiry first.
+		// Most keys may be free, so check the expiry first. tx.numbers() decodes only the numeric fields, while
+		// tx.readable() adds the owner and the attributes.
 		record, err := tx.numbers(key, value)
 		if err != nil {
 			return lease.Record{}, 0, err
@@ -118,8 +119,8 @@ func (p *page) count(size int) {
 	}
 }
 
-// Idle returns a page of keys that have been idle for at least q.For and have no forgotten floor.
-// Errors: [ErrClosed], [*CorruptStateError].
+// Idle returns a page of keys that have been free for at least q.For. It omits keys on which Forget was called, whose
+// records say which epochs are erased. Errors: [ErrClosed], [*CorruptStateError].
 func (f *FSM) Idle(q query.Idle) (query.IdleView, error) {
 	view := query.IdleView{Next: q.After}
 	err := f.read(func(tx *readTx) error {

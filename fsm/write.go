@@ -11,12 +11,15 @@ import (
 // session_apply.go. No request can violate them unless those rules have a bug. If one does, the state machine
 // stops instead of storing the change.
 //
-// A [change] has a record before and after one operation. before is nil for a new key, and after is nil for a
-// retired one. Accepted changes are collected in the [batchState] of the entry that is being applied. Session
-// ID 0 means no session.
+// A [change] c is the effect of one operation on a record. c.before is nil for a new key, and c.after is nil if the key
+// is "retired", which deletes its record. Accepted changes are collected in the [batchState] of the entry that is being
+// applied. Session ID 0 means no session.
+//
+// New keys start above the "base epoch", which is at least the epoch of every retired key. A "detachment" is a numbered
+// notice to a holder that a lease has left its session.
 
-// operation returns the history item for op, the mutation with that ordinal in the current entry. r is the
-// lease.
+// operation returns the history item that records op on the lease r. The ordinal is the position of op within the
+// current log entry.
 func (b *batchState) operation(op lease.Op, ordinal uint32, r lease.Record) operation {
 	at := moment{position: query.OpPosition{Index: b.meta.index, Ordinal: ordinal}, at: b.meta.now, wall: b.wall}
 	return operation{op: op, moment: at, epoch: r.Epoch, owner: r.Owner}
@@ -148,8 +151,8 @@ func (b *batchState) writeAttachment(c *change) error {
 	return nil
 }
 
-// writeSession is the only function with which the rules change a session. It rejects forbidden
-// changes with an [*InvariantError]. before is zero for a new session.
+// writeSession is the only function with which the rules change a session. It rejects forbidden changes with an
+// [*InvariantError]. For a new session, the parameter "before" is the zero value.
 func (b *batchState) writeSession(before, after session) error {
 	// Of the fields that clients see, only the expiry may change.
 	allowed := before.Session

@@ -16,10 +16,11 @@ import (
 // transaction, because a transaction costs far more than a record. Each record is written once, in
 // key order. Invariant: it contains only whole log entries.
 //
-// Each entry passes through three steps. effectsOf runs the rules, which read the state through the buffer
-// and change nothing. applyEffects stores their result in the buffer, and publish makes it visible to
-// readers. Whenever a record, a session or a detachment changes, its old hash is subtracted from the sum in
-// the meta and its new one is added: see digest.go.
+// Each entry passes through three steps. First, effectsOf() works out what the entry changes, by running the lease
+// rules of apply.go. Then applyEffects() stores those changes in the buffer, and publish() shows them to readers.
+//
+// b.meta has the state's counters, including a sum of hashes by which nodes compare their states (digest.go). Whenever
+// a record or a session changes, its old hash is subtracted from that sum, and its new one is added.
 //
 // The buffer holds three kinds of data:
 //
@@ -29,8 +30,8 @@ import (
 //   - The two indexes that make up the history of all keys: renewals, and lifecycle for all other operations.
 //     Each maps a log index to a list of references to that entry's operations.
 type writeBuffer struct {
-	// sessionReader provides two fields. file is a read transaction of the state file, which lacks the changes of
-	// this buffer. buffered has the session rows that this buffer has published.
+	// sessionReader provides b.file, a read transaction of the state file, which lacks the changes of this buffer. It
+	// also provides b.buffered, the session rows that are published but not yet committed.
 	sessionReader
 	*sessionIndex
 	// maxEntryVersion is the highest supported version of entries.
@@ -43,7 +44,7 @@ type writeBuffer struct {
 	// bytes is the approximate memory that the buffer keeps alive. That includes the log entries, because the
 	// strings of a record point into the entry that set them.
 	bytes int
-	// changedRecords and changedRows were set since the last call of publish.
+	// changedRecords and changedRows were set since the last call of publish().
 	changedRows    []row
 	changedRecords []*bufferedRecord
 	meta           meta
@@ -103,7 +104,7 @@ func (b *writeBuffer) full() bool {
 	return largest >= b.limits.BufferRecords || b.bytes >= b.limits.BufferBytes
 }
 
-// record implements [priorState].
+// record returns the current record of key, or nil. The rules read the state through it: see [priorState].
 func (b *writeBuffer) record(key string) (*stored, error) {
 	r, err := b.load(key)
 	if err != nil {

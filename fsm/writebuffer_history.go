@@ -10,19 +10,20 @@ import (
 // This file maintains the history of all keys in the [writeBuffer], which holds the changes that are not yet in
 // the state file (b.file).
 //
-// The history consists of two indexes, each in its own bucket: renewals, and lifecycle for all other operations.
+// The history consists of two indexes, each in its own bucket: [renewals], and [lifecycle] for all other operations.
 // An index has one entry for each log entry with such operations. Its key is the log index, and its value lists a
 // [reference] to each operation. New entries are added at the end, and the oldest are removed.
 
 // indexBuffer has the changes to an index of operations.
 type indexBuffer struct {
 	added, removed []keyValue
-	// oldest is at the first entry of the state file that is not removed; nil until it is needed.
+	// oldest is a cursor in the state file, at the next entry to remove. It is nil until the first removal.
 	oldest *cursor
 }
 
-// indexOperations adds the operations of an entry to the index in that bucket. If the index then exceeds the
-// setting HistoryOperations, its oldest entries are removed. The new entry stays even if it alone is too large.
+// indexOperations adds the operations of the current log entry to the index in that bucket, except detachments, which
+// have no history. If the index then exceeds the setting HistoryOperations, its oldest entries are removed. The new
+// entry stays even if it alone is too large.
 func (b *writeBuffer) indexOperations(bucket int, changes []change) error {
 	references := b.references[:0]
 	for _, c := range changes {

@@ -30,9 +30,11 @@ func (b *writeBuffer) indexAttachment(c change) {
 // deletedRow returns the change that deletes the row with that key.
 func deletedRow(key string) row { return row{key: key} }
 
-// setSession stores s. An expired session becomes a tombstone, or is removed if no record or detachment names
-// it. setSession reads the published version of s, so it must be called at most once for each session and
-// entry.
+// setSession stores s. An expired session stays as a "tombstone" row while a record or a detachment still refers to it,
+// and is removed after that.
+//
+// Call it at most once per session in a log entry. b.find() sees only the rows of earlier entries, so a second call
+// would subtract the same old hash again.
 func (b *writeBuffer) setSession(s session) error {
 	old, err := b.find(s.ID)
 	if err != nil {
@@ -75,7 +77,7 @@ func (b *writeBuffer) setSession(s session) error {
 	return nil
 }
 
-// deleteDetachments deletes the remaining rows of the detachments of s, up to number last.
+// deleteDetachments deletes the detachments with the numbers s.trimmed+1 to last. The earlier ones are gone already.
 func (b *writeBuffer) deleteDetachments(s session, last uint64) error {
 	deleted := s.trimmed
 	for r := range b.detachments(s.ID, detachmentRange{after: s.trimmed, last: last}) {

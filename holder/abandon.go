@@ -26,13 +26,13 @@ import (
 const (
 	// cleanupGrace is how long Close, or a call whose context has already ended, waits for keys to be freed.
 	cleanupGrace = time.Second
-	// finalWait is the Wait with which a cleanup repeats a waiting acquire. The canceled request may still be
-	// in the leader's queue for the key, and could be granted later. Only another waiting request replaces it
-	// there.
+	// finalWait is how long a cleanup waits in the key's queue, if the abandoned acquire was waiting there. It cannot
+	// be 0: the old request may still be queued at the leader and be granted later, and only a request that also waits
+	// replaces it.
 	finalWait = 20 * time.Millisecond
-	// maxUntimedCleanups limits the cleanups that run without a timeout, which would otherwise pile up in a
-	// long outage. The earliest ones get these places, because only acquires from the start of an outage can
-	// have been granted.
+	// maxUntimedCleanups limits the cleanups that run without a timeout, which would otherwise pile up in a long
+	// outage. Later cleanups give up after a TTL. They matter less, because an acquire that was sent when the cluster
+	// was already down was not granted.
 	maxUntimedCleanups = 1000
 )
 
@@ -138,8 +138,9 @@ func (q *acquisition) abandon(unknownErr error) {
 	q.cleanupDone = h.startCleanup(q.req.Key, unknownErr, q.cleanupTimeout(), q.undo)
 }
 
-// undo finds out whether q was granted, and releases the grant. If q then definitely holds no key, undo
-// replaces q.resolvedErr with an error that says so.
+// undo makes sure that q holds no key. It repeats the request, and releases any grant that comes back. There is nothing
+// to release if another lease has the key (CodeHeld), or if q's grant has already ended (CodeLost). In all three cases,
+// it replaces the "outcome unknown" in q.resolvedErr with a definite failure.
 func (q *acquisition) undo(ctx context.Context) {
 	h := q.holder
 	notHeldErr := fmt.Errorf("acquire %q: %w", q.req.Key, lease.ErrUnavailable)

@@ -13,7 +13,7 @@ import (
 )
 
 // This file acquires one key. Each Acquire or Await creates an [acquisition], whose run method alternates
-// between two steps: attempt calls the store, and retryAfter decides from the error whether and when to call it
+// between two steps: attempt() calls the store, and retryAfter() decides from the error whether and when to call it
 // again (acquire_retry.go).
 //
 // The calls share a request ID. The store grants a key at most once per ID, and returns the same grant to a
@@ -26,7 +26,7 @@ import (
 // Errors:
 //
 //   - [*lease.HeldError]: the key is held, possibly by this holder.
-//   - [*lease.LostError]: the grant arrived too late to be used, and was released.
+//   - [*lease.LostError]: the grant arrived after the lease's local deadline, and was released.
 //   - [lease.ErrUnavailable]: ctx ended, and the key was not granted.
 //   - [lease.ErrOutcomeUnknown]: ctx ended, and the key may have been granted. If so, the holder
 //     releases it in the background, and keeps trying until the store responds.
@@ -76,8 +76,8 @@ const (
 
 // acquire calls the store until it grants or denies the key, or ctx ends.
 //
-// The gRPC client retries and waits within a call, but [lease.Store] does not require that. So acquire also
-// retries, and resumes a wait that ends early.
+// The gRPC client retries and waits within a call, but [lease.Store] does not require that. So the holder also retries,
+// and resumes a wait that ends early.
 func (h *Holder) acquire(ctx context.Context, key string, mode acquireMode, o acquireOptions) (*Lease, error) {
 	if err := o.validate(key, mode); err != nil {
 		return nil, err
@@ -175,8 +175,8 @@ type acquisition struct {
 	failures   int       // in a row, for the backoff
 	unknownErr error     // the error of the latest call with an unknown outcome, until that is resolved
 
-	// abandon sets these. cleanupDone is closed when its background task has ended, and resolvedErr is then the
-	// final error of the acquisition.
+	// [acquisition.abandon] sets these. cleanupDone is closed when its background task has ended, and resolvedErr is
+	// then the final error of the acquisition.
 	cleanupDone <-chan struct{}
 	resolvedErr error
 }
@@ -258,7 +258,7 @@ func (q *acquisition) acceptOrRelease(ctx context.Context, g grant) (*Lease, err
 	return nil, fmt.Errorf("acquire %q: %w", l.Key(), err)
 }
 
-// errTooLate means that a lease was granted too late to be used.
+// errTooLate means that a lease was already past its local deadline when the grant arrived.
 var errTooLate = errors.New("the grant arrived too late to be used and was released")
 
 // addHeld starts to hold and renew l, which the store has granted. It fails if the holder is shutting down, or

@@ -13,15 +13,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file decides whether and when an [acquisition], one Acquire or Await, calls the store again after an
-// error.
+// This file decides whether and when an [acquisition] calls the store (the cluster) again after an error. An
+// acquisition is one Acquire, which fails if the key is held, or one Await (mode waitIfHeld), which waits for it.
 //
-// Its calls share a request ID, for which the store grants the key at most once. A call without a response may
-// have been granted, so its error is kept in q.unknownErr until a later response settles that. If ctx ends first,
-// [retry.GiveUp] reports the outcome as unknown.
+// Its calls share a request ID. The store grants the key at most once per ID, and returns that grant again to a retry.
+// So if a call times out, and may have been granted, a retry can find out. Until one does, q.unknownErr holds the
+// timeout. If ctx ends first, [retry.GiveUp] builds a final error that says "may have been granted".
+//
+// The functions below pause with [retry.Sleep] for a given time, or with [retry.Wait] for a backoff that grows with
+// q.failures. Both return false if ctx ends first. q.reportStillWaiting() tells the caller's [WithWaitObserver]
+// function, and this holder's other waiters for the key, why the wait goes on.
 
-// retryAfter handles the error of a call. It returns nil when it is time for the next call, and
-// otherwise the error that ends the acquisition.
+// retryAfter handles the error of a call. It returns nil when it is time for the next call, and otherwise the error
+// that ends the acquisition. Only Await sits out a held key or a restore. For Acquire, those errors are final.
 func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 	waits := q.mode == waitIfHeld
 	held, isHeld := errors.AsType[*lease.HeldError](err)
@@ -50,7 +54,9 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 	}
 }
 
-// retryLateGrant is retryAfter for a grant that arrived too late. A wait starts over as a new request.
+// retryLateGrant handles a grant whose response took so long that the lease was already past its deadline: for example,
+// 9 s with a TTL of 10 s and a margin of 2 s. The holder has released that lease. Acquire fails, while Await starts
+// over with a new request ID, because the old one has had its one grant.
 func (q *acquisition) retryLateGrant(ctx context.Context, err error) error {
 	if q.mode != waitIfHeld {
 		return err
@@ -63,7 +69,8 @@ func (q *acquisition) retryLateGrant(ctx context.Context, err error) error {
 	return nil
 }
 
-// retryHeld is retryAfter for a wait that has returned while the key is still held.
+// retryHeld continues an Await after the store has responded that somebody else still has the key. That response shows
+// that the store works, and that no earlier call holds the key, so it clears q.failures and q.unknownErr.
 func (q *acquisition) retryHeld(ctx context.Context, held *lease.HeldError) error {
 	q.reportStillWaiting(held)
 	again := q.waitAgain(ctx, held.Remaining)
@@ -75,7 +82,9 @@ func (q *acquisition) retryHeld(ctx context.Context, held *lease.HeldError) erro
 	return nil
 }
 
-// retryThrottled is retryAfter for an error with which the store asks for a delay.
+// retryThrottled handles a rejection that says "retry after this delay", as from an overloaded store. The pacer waits
+// for that delay and, in an overload, spaces out the retries of all acquires of this holder. Setting q.throttled makes
+// [acquisition.attempt] tell the pacer when a call gets through again, so that it speeds up.
 func (q *acquisition) retryThrottled(ctx context.Context, err error) error {
 	if errors.Is(err, lease.ErrOutcomeUnknown) {
 		q.unknownErr = err
@@ -87,7 +96,9 @@ func (q *acquisition) retryThrottled(ctx context.Context, err error) error {
 	return nil
 }
 
-// retryFailure is retryAfter for all other errors. It backs off after those that are transient.
+// retryFailure handles all other errors. It retries, after a backoff, if the call was not applied (ErrUnavailable), may
+// have been (ErrOutcomeUnknown), or has found its own grant ended (LostError). A closed holder also reports
+// ErrUnavailable, but is not retried: closing cancels ctx.
 func (q *acquisition) retryFailure(ctx context.Context, err error) error {
 	_, lost := errors.AsType[*lease.LostError](err)
 	switch {
@@ -99,7 +110,8 @@ func (q *acquisition) retryFailure(ctx context.Context, err error) error {
 	case errors.Is(err, lease.ErrOutcomeUnknown):
 		q.unknownErr = err
 	case !errors.Is(err, lease.ErrUnavailable):
-		// A retry would fail in the same way. The outcome stays unknown unless err rules out an earlier grant.
+		// The error is permanent, such as "forbidden". That does not say whether an earlier call that timed out was
+		// granted, so in such a case KeepUnknown() still reports an unknown outcome.
 		return lease.KeepUnknown(q.unknownErr, err)
 	case errors.Is(err, errClosed) && q.unknownErr == nil:
 		return err
@@ -115,22 +127,23 @@ func (q *acquisition) retryFailure(ctx context.Context, err error) error {
 	return nil
 }
 
-// waitAgain returns true when it is time to resume a wait: immediately, or after a delay if the
-// store did not wait. It returns false if ctx has ended or leaves no time for a response.
+// waitAgain returns true when Await should ask for the held key again, or false once ctx has ended. The current owner's
+// lease expires after the duration remaining.
 func (q *acquisition) waitAgain(ctx context.Context, remaining time.Duration) bool {
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < minWait {
 		<-ctx.Done() // too little time is left for another call
 	}
-	// A call that returned in less than half of its Wait did not wait. Repeating it immediately would be a busy
-	// loop.
+	// The last call asked the store to block for q.req.Wait. If it did, call again immediately. If it returned in less
+	// than half that time, doing so could be a busy loop, so pause first.
 	if ctx.Err() == nil && time.Since(q.calledAt) < q.req.Wait/2 {
 		return retry.Sleep(ctx, q.holder.pollDelay(remaining))
 	}
 	return ctx.Err() == nil
 }
 
-// pollDelay returns the delay before retrying a key that is held for at most remaining. It is at most about a
-// quarter of the TTL, since the key may be released early. The last term adds jitter even if remaining is 0.
+// pollDelay returns a randomized pause before asking again for a key that should be available after the duration
+// remaining. It is at most about a quarter of the TTL, since the key may be released early. A random part of
+// MinRetryDelay is added, so that even pollDelay(0) pauses briefly.
 func (h *Holder) pollDelay(remaining time.Duration) time.Duration {
 	return core.Spread(min(remaining, h.config.TTL/4), mathrand.Int64N) + mathrand.N(core.MinRetryDelay)
 }

@@ -13,7 +13,7 @@ import (
 // attemptObserver follows one call to the store, for the holder's counters and its log of outages.
 //
 // A store may make several attempts within a call, and report the failed ones to the request's OnAttempt
-// callback. Use onAttempt as that callback, and call finished with the call's result. An attempt is "unserved"
+// callback. Use onAttempt() as that callback, and call finished() with the call's result. An attempt is "unserved"
 // if no node responded, or the node could not process it.
 type attemptObserver struct {
 	holder *Holder
@@ -37,7 +37,8 @@ func (o *attemptObserver) onAttempt(err error) {
 // finished observes the end of the call. The caller must hold no mutex.
 func (o *attemptObserver) finished(err error) {
 	// Any call can reveal a rollback: the cluster has lost state, and may grant the same epochs again. All
-	// leases then end, and pending releases are dropped, because they could end another grant.
+	// leases then end, and pending releases are dropped, because a late release of epoch 7 could end a new lease
+	// that got epoch 7 again.
 	if lease.CodeOf(err) == lease.CodeRolledBack {
 		o.holder.step(func(c *core.Core) {
 			c.RolledBack()

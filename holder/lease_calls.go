@@ -53,8 +53,8 @@ func (l *Lease) Forget(ctx context.Context) error {
 	})
 }
 
-// call runs send, a renewal or forget, after the earlier calls on l have finished. The lease can end while the
-// call waits for its turn, so the core checks that op is allowed both before and after the wait.
+// call waits for the earlier calls on l, and then runs send(), which performs a Renew or Forget. The lease can end
+// during the wait, so the core checks that op is allowed both before and after it.
 func (l *Lease) call(ctx context.Context, op lease.Op, send func() error) (err error) {
 	var turn chan struct{}
 	l.holder.step(func(c *core.Core) {
@@ -88,12 +88,13 @@ func (l *Lease) call(ctx context.Context, op lease.Op, send func() error) (err e
 // [lease.ErrOutcomeUnknown]. You need not retry: the holder does, until the store responds or the
 // holder is closed.
 //
-// ctx limits only the wait: if it ends, the holder completes the release in the background. If it
-// has already ended, as it often has in a deferred call, Release waits for up to a second.
-// You can pass the context of the lease or of its [Work]. Release itself cancels those, so it continues for up to
-// 3 s after that cancellation.
+// ctx limits only the wait: if it ends, the holder completes the release in the background. If ctx has already ended,
+// as it often has in a deferred call, Release waits for up to a second.
 //
-// Before the minimum of [WithAtLeast] has passed, the store keeps the key taken for the rest of it.
+// l.Release(l.Context()) works too, as does the context of the lease's [Work]. Ending the lease cancels those contexts,
+// so Release ignores their cancellation for up to 3 s.
+//
+// With [WithAtLeast] of a minute, a lease that is released after 10 s keeps its key taken for another 50 s.
 func (l *Lease) Release(ctx context.Context) error {
 	ctx, cancel := l.holder.releaseContext(ctx)
 	defer cancel()
@@ -113,7 +114,8 @@ func (l *Lease) Release(ctx context.Context) error {
 	return err
 }
 
-// release is Release for as long as ctx lasts.
+// release does the work of [Lease.Release] without the background retries. It ends the lease locally (GiveUp), waits
+// for its turn, and calls the store once.
 func (l *Lease) release(ctx context.Context) error {
 	var timeout time.Duration
 	var turn chan struct{}
@@ -152,5 +154,5 @@ func (l *Lease) sendRelease(ctx context.Context) error {
 // having ended. Release it once the work has stopped, so that the next owner need not wait.
 func (l *Lease) Ended() bool {
 	view := l.view.Load()
-	return view != nil && view.Phase.Ended() // a grant that came too late has no view
+	return view != nil && view.Phase.Ended() // view is nil if the holder never began to hold this grant
 }

@@ -17,10 +17,11 @@ import (
 //
 // The "core", the state machine in package core, decides what is due and when to retry. This file only takes
 // each request from the core, sends it on a goroutine of its own, and passes the outcome back. h.step gives
-// access to the core under the holder's mutex. h.lifetime ends when the holder is closed.
+// access to the core under the holder's mutex. h.lifetime ends when the holder is closed. Each request has an
+// [attemptObserver], which reports its failed attempts to the holder's log of outages.
 
-// maxSleep bounds how long the loop relies on a timer: Go's timers stop while the machine
-// sleeps, and the holder's clock does not.
+// maxSleep is the longest that renewLoop goes without reading the holder's clock. Go's timers stop while the machine is
+// suspended, so a longer timer could fire well after a lease's deadline.
 const maxSleep = time.Second
 
 // renewLoop wakes the core at deadlines, and sends the requests that are due.
@@ -139,7 +140,7 @@ func (h *Holder) logFailure(warnings *warnLimiter, message string, err error, ab
 	if h.lifetime.Err() != nil {
 		return
 	}
-	level := slog.LevelDebug // outages are logged separately
+	level := slog.LevelDebug // if no node has served the request, the attemptObserver reports the outage
 	if !retry.Unserved(err) {
 		warn := warnings.allow(rejectionWarnInterval)
 		if warn {

@@ -78,6 +78,7 @@ func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunO
 		mode = failIfHeld
 	}
 
+	// Shutdown and Close cancel ctx too.
 	ctx, cancel := h.whileOpen(ctx)
 	defer cancel()
 	for {
@@ -94,6 +95,7 @@ func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunO
 			return fmt.Errorf("run: acquire %q: %w: %w", key, lease.ErrUnavailable, endCause(ctx))
 		}
 
+		// With WithAtLeast, the key stays taken for that long from now, even if the work returns sooner.
 		l.keepFor(r.acquireOpts.atLeast)
 		fence, err := r.runUntilLost(ctx, l, work)
 		if fence == nil {
@@ -188,9 +190,11 @@ func (r runner) runWork(ctx context.Context, l *Lease, work Work) (*lease.Fenced
 	stopWatching := r.watchHardDeadline(l)
 	defer stopWatching()
 
+	// enclose() records l in the context, so that a nested wait for the same key can be detected.
 	err := work(r.holder.enclose(ctx, l), l)
 
-	// A timer cancels leaseCtx, and may be late. Check reads the clock, and cancels it now if the deadline has passed.
+	// A timer cancels leaseCtx, and may be late. [Lease.Check] reads the clock, and cancels leaseCtx now if the
+	// deadline has passed.
 	_ = l.Check()
 	fence, fenced := errors.AsType[*lease.FencedError](context.Cause(leaseCtx))
 	if fenced && fence.Cause == lease.CauseReleased && l.Ended() {

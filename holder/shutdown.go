@@ -26,19 +26,19 @@ import (
 // errWorking means that a lease was not released because its work is still running.
 var errWorking = fmt.Errorf("its work is still running: %w", lease.ErrUnavailable)
 
-// Shutdown releases all leases in batches and closes the holder. New acquires fail. It cancels the
-// work of every [Holder.Run], and renews each of those leases until its work returns. All other
-// leases end immediately, as with [Lease.Release], so finish using them first. That includes evicted
-// leases, and those whose release has failed. If an acquire that is in flight or was canceled is
-// granted a lease, Shutdown waits until that is released too.
+// Shutdown releases all leases in batches and closes the holder. New acquires fail. It cancels the work of every
+// [Holder.Run], and renews each of those leases until its work returns. All other leases end immediately, as with
+// [Lease.Release], so finish using them first. Evicted leases are released too, as are those whose earlier release has
+// failed. If an acquire that is in flight or was canceled is granted a lease, Shutdown waits until that is released
+// too.
 //
 // Shutdown waits for work until ctx ends, and tries to release each lease until it runs out or ctx
 // ends. Unreleased leases are listed in a [*NotReleasedError], and expire. If the outcome of an
 // acquire stays unknown, the error is [lease.ErrOutcomeUnknown]. Finally, Shutdown flushes the log
 // for up to a second, even if ctx has ended.
 //
-// If ctx has already ended, Shutdown still tries for a second. If ctx is that of a [Work], Shutdown itself
-// cancels it, and continues for 3 s after that.
+// If ctx has already ended, Shutdown still tries for a second. If a [Work] function calls Shutdown with its own
+// context, Shutdown cancels that context along with the work, but continues for another 3 s.
 //
 // Further calls wait for the first and return its result, unless their own context ends. After
 // [Holder.Close], Shutdown releases nothing and returns nil.
@@ -80,7 +80,7 @@ func (h *Holder) shutdownOnce(ctx context.Context) error {
 	h.stopAccepting()
 	released, notReleased := h.releaseAsWorkReturns(ctx)
 	h.addStillHeld(ctx, notReleased)
-	pendingErr := h.pendingAcquiresError(ctx)
+	pendingErr := h.pendingAcquiresError(ctx) // not nil if an acquire may still be granted
 	h.close(ctx)
 	defer h.log.Flush()
 
@@ -140,7 +140,7 @@ func (h *Holder) stopAccepting() {
 	h.cancelOpen()
 }
 
-// giveUpIdle gives up the idle leases locally, so that they can be released. It skips those in releaseErrs, which
+// giveUpIdle fences the idle leases permanently, which must precede their release. It skips those in releaseErrs, which
 // Shutdown has already tried. It returns:
 //
 //   - idle, the leases to release;
@@ -183,6 +183,7 @@ func (h *Holder) noteReturnLocked() {
 
 // awaitReturn waits for activityReturned. It returns false if ctx ends or the holder is closed first.
 func (h *Holder) awaitReturn(ctx context.Context, activityReturned <-chan struct{}) bool {
+	// Work that calls Shutdown with a context that never ends would wait for itself forever.
 	const warning = "Shutdown is still waiting for work or requests; work that calls it must pass its own context"
 	cancelWarning := h.warnIfBlocked(warning)
 	defer cancelWarning()

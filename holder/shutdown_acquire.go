@@ -8,10 +8,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The store can grant a key when its caller can no longer use it: the caller has given up, the lease is already
-// past its deadline, or the holder is shutting down. This file releases such "late grants". It also keeps the
-// records from which Shutdown reports what it may have left at the store. h.core.Draining is true once Shutdown
-// or Close has begun.
+// The store can grant a key when its caller can no longer use it: the caller has given up, the lease is already past
+// its deadline, or the holder is shutting down. This file releases such "late grants". It also tracks the acquires and
+// releases that are unfinished, so that [Holder.Shutdown] can report which keys may still be taken. h.core.Draining()
+// is true once Shutdown or Close has begun.
 
 // startAcquiring registers an acquire and returns a function that unregisters it. Shutdown waits
 // for registered acquires, since they may still be granted.
@@ -30,8 +30,8 @@ func (h *Holder) startAcquiring() (end func()) {
 // errReleasing marks a lease that was granted during Shutdown and is being released.
 var errReleasing = fmt.Errorf("it was granted during shutdown, and its release is in flight: %w", lease.ErrUnavailable)
 
-// releaseLate releases l, which was granted too late for its caller, and reports success. It
-// retries until ctx ends.
+// releaseLate releases the late grant l, and reports success. It retries until ctx ends. If the store is still
+// unreachable then, releaseEventually() continues in the background, except during a shutdown.
 func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 	h.noteLate(l, errReleasing)
 	err := h.retryTransient(ctx, l.sendRelease)
@@ -45,7 +45,8 @@ func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 	return err == nil
 }
 
-// noteLate records, for Shutdown, why the late grant l is not released. why is nil once it is.
+// noteLate sets the error that a Shutdown in progress reports for the late grant l. A nil error means that l has been
+// released, and is not reported.
 func (h *Holder) noteLate(l *Lease, why error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -69,8 +70,8 @@ func (h *Holder) noteUnresolved() {
 func (h *Holder) pendingAcquiresError(ctx context.Context) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	// Count the acquires in flight, the background tasks that complete canceled calls, and those that have
-	// given up.
+	// Count the acquires in flight, the canceled calls whose outcome a background task is still finding out
+	// (h.cleanups), and those for which that has failed (h.unresolved).
 	pending := h.acquiring + len(h.cleanups) + h.unresolved
 
 	// Some of those are only releasing a late grant. Shutdown lists that lease separately, so do not count it twice.

@@ -23,10 +23,10 @@ const MaxSlots = 64
 // free first. With [WithReacquire], the work may continue in another slot. [WithWaitObserver]
 // reports on every slot.
 //
-// A waiting call can be granted several slots at once. Before it returns, it releases all but the first, even
-// with [WithAtLeast]. In an outage that takes up to 9 s, even if ctx has ended; then it continues
-// in the background. If the chosen slot is fenced meanwhile, it is released too, and the wait
-// restarts.
+// A waiting call can be granted several slots at once. It keeps the first, and releases the others before it returns;
+// [WithAtLeast] does not keep those taken. If the cluster is unreachable, the call waits up to 9 s for these releases,
+// even after ctx has ended, and then leaves them to the background. If the slot that it kept is fenced in that time, it
+// releases that one too, and waits for a slot again.
 func WithSlots(n int) AcquireOption { return func(o *acquireOptions) { o.slots = &n } }
 
 // Slot returns the number of the slot, from 0. It is 0 for a lease acquired without [WithSlots].
@@ -34,7 +34,7 @@ func (l *Lease) Slot() int { return l.slot }
 
 func slotKey(key string, slot int) string { return key + "/" + strconv.Itoa(slot) }
 
-// candidates returns the keys of which a call for key acquires one.
+// candidates returns the keys that a call may end up with: KEY/0 to KEY/n-1 with slots, or else key itself.
 func (o acquireOptions) candidates(key string) (keys []string) {
 	if o.slots == nil {
 		return []string{key}
@@ -49,7 +49,8 @@ func (o acquireOptions) candidates(key string) (keys []string) {
 var errSurplus = errors.New("another slot was granted first")
 
 // slotRace is one call with [WithSlots]. It has an [acquisition] for each slot, whose run method acquires that
-// slot's key. Each offers its grant to accept, and releases it if it is rejected, so the first grant wins.
+// slot's key. [slotRace.accept] keeps the first grant. It returns an error for any later one, which makes that
+// acquisition release its slot.
 //
 // An acquisition that is interrupted may not know whether it was granted. It finds out in the background, and
 // releases any grant. Its awaitUndone method waits briefly for that.
@@ -126,7 +127,8 @@ func (h *Holder) raceForSlot(ctx context.Context, key string, mode acquireMode, 
 	return r.won, nil
 }
 
-// accept holds the first usable grant, and rejects the others.
+// accept makes the holder hold and renew l. It fails if another slot has already won, if l is past its deadline, or if
+// the holder is shutting down.
 func (r *slotRace) accept(l *Lease, slot int, g grant) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -13,11 +13,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// minWait is the least time before a deadline in which a wait at the store can get a response.
+// minWait is the time that a waiting acquire needs to get a response from the store. A caller with less time left does
+// not queue.
 const minWait = 2 * retry.MinAttempt
 
-// waitQueues orders the goroutines of one holder that wait for the same key. Only the first sends requests to
-// the store, and it shares the errors that it gets with the others, through report.
+// waitQueues orders the goroutines of one holder that wait for the same key. Only the first sends requests to the
+// store, and it shares the errors that it gets with the others, through [waitQueues.report].
 //
 // Waiting here costs no place in the store's own queue: a request says how long its caller has already waited,
 // and the store orders waiters by that time. The zero value is ready to use.
@@ -33,13 +34,13 @@ type waitQueue struct {
 
 // waiter is one waiting call.
 type waiter struct {
-	observes bool // it has a wait observer, so every report wakes it, not only its turn
+	observes bool // its caller wants to hear why it waits, so each new error wakes it, not only its turn
 	wake     chan struct{}
 	ahead    int // how many waiters precede it
 }
 
-// awaitTurn waits until q, a call of Await or Run, is the first waiter for its key. The caller must call leave
-// when it has finished with the store, even after an error, to let the next waiter proceed.
+// awaitTurn waits until q, a call of Await or Run, is the first waiter for its key. The caller must call leave() when
+// it has finished with the store, even after an error, to let the next waiter proceed.
 func (q *acquisition) awaitTurn(ctx context.Context) (leave func(), err error) {
 	queues := &q.holder.waiting
 	key := q.req.Key
@@ -69,8 +70,8 @@ func (q *acquisition) awaitTurn(ctx context.Context) (leave func(), err error) {
 		first, why := queues.status(key, queue, w)
 		switch {
 		case first && (!hasWaited || !outOfTime()):
-			// The time was checked above, so only a waiter that has slept since checks again. If its turn has
-			// come too late, it sends nothing, and fails when ctx ends.
+			// The time was checked above, so only a waiter that has slept since checks again. If its turn has come with
+			// less than minWait left, it sends nothing, and fails when ctx ends.
 			return leave, nil
 		case ctx.Err() != nil:
 			return leave, retry.GiveUp(ctx, why, nil)

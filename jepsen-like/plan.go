@@ -10,8 +10,9 @@ import (
 // This file decides which faults a run injects. c.faults has the words of --faults. Each is the name of one
 // kind of fault, of a group such as "process", or "all".
 //
-// Not every fault is possible in every run: some need a service, a store or chaosnode. In general, an
-// impossible fault is an error if the user has named it, and is dropped if it only came with "all" or a group.
+// Not every fault is possible in every run: some need a user's service, some its data store (--store), and some
+// "chaosnode", a node binary into which clock and disk faults can be injected. In general, an impossible fault is an
+// error if the user has named it, and is dropped if it only came with "all" or a group.
 
 // plan sets c.schedule, c.node and c.omitted.
 func (c *runConfig) plan() error {
@@ -25,8 +26,8 @@ func (c *runConfig) plan() error {
 		}
 	}
 
-	// Drop the faults that have no target. Those that the user has named stay, so that the caller can reject
-	// them.
+	// Drop the faults of a store, a service or a key's owner if the run has none. Those that the user has named stay,
+	// so that [settings.resolve] reports them as an error.
 	kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool { return !c.store.Allows(k) })
 	if c.command == nil { // there is no service
 		kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool {

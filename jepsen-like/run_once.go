@@ -20,8 +20,8 @@ import (
 //
 //   - Start the cluster, and wait until every node serves requests.
 //   - Start the watchers, which record every change, and the holders.
-//   - Inject the faults. injectFaults, in takeover.go, first calls runClusterFaults, and then injects the owner
-//     faults.
+//   - Inject the faults. injectFaults, in takeover.go, first disturbs the cluster, and then the holder that owns a
+//     key, for example by pausing it.
 //   - Stop the holders, and record the cluster's final state.
 
 // holderKeys is how many keys the holders of a run contend for.
@@ -44,7 +44,7 @@ type chaosRun struct {
 	watchers        *workload.Watchers
 	warnings        []string // problems other than violations
 	interrupted     bool     // a signal has ended the run early
-	workloadStarted bool     // from then on, the history is worth checking
+	workloadStarted bool     // the run got past its setup, so its history is worth checking
 }
 
 // result is the outcome of a run, before checking.
@@ -52,7 +52,7 @@ type result struct {
 	run             history.Run
 	warnings        []string
 	interrupted     bool
-	workloadStarted bool // from then on, the history is worth checking
+	workloadStarted bool // the run got past its setup, so its history is worth checking
 }
 
 // runOnce runs c. An error is a harness failure, not a violation.
@@ -127,7 +127,7 @@ func (t *chaosRun) run(ctx context.Context) error {
 	return errors.Join(err, sys.close())
 }
 
-// runOn is the part of run during which the cluster is up.
+// runOn is the part of [chaosRun.run] during which the cluster is up.
 func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 	closeNodes, err := t.dialNodes(sys)
 	if err != nil {

@@ -17,7 +17,7 @@ const defaultMonitorInterval = time.Second
 //	Is this node's state correct?  If a quorum has another digest, the node stops. See divergence.go.
 //	Is this node keeping up?       If not, it reports that it is not ready. See readiness.go.
 //
-// self is the configuration of the API servers, through which the loop reaches the members.
+// A digest is a hash of a node's state. The parameter self provides the member list and the connections to the members.
 func (n *Node) monitorLoop(self api.Config, metrics *metrics) {
 	interval := cmp.Or(n.deps.MonitorInterval, defaultMonitorInterval)
 	digests := digestChecker{own: self.ID, logger: n.deps.Logger}
@@ -41,17 +41,19 @@ func (n *Node) monitorLoop(self api.Config, metrics *metrics) {
 		if r == nil { // still starting, and not serving anyway
 			continue
 		}
-		// In a "tie", the digests differ at the index tiedAt, and no quorum shows who is right. Raft then rejects
-		// this node's changes to leases at once. If the tie lasts, the node also reports that it is not ready.
+		// In a "tie", the digests differ at the log index tiedAt (0 if there is no tie), and no quorum shows who is
+		// right. This node may be the wrong one, so SetDisputed() stops it from proposing changes to leases. After
+		// tieRounds checks in a row, it also reports that it is not ready.
 		r.SetDisputed(digests.tiedAt)
 		n.disputed.Store(digests.tiedChecks >= tieRounds)
 
 		health := r.Health()
-		// health.Stalled is how long an operation, such as a log write, has made no progress. The limit is 5 s by
-		// default, plus the time that a commit normally takes.
+		// health.Stalled is how long an operation, such as a log write, has made no progress. The node is not ready
+		// once that exceeds stallRounds intervals (5 s by default), plus the time that a commit normally takes.
 		blockedAfter := stallRounds*interval + health.CommitLatency
 		n.stalls.blocked.Store(health.Stalled > blockedAfter)
 
+		// The node is also not ready if it stays behind the most advanced member. stalls.check() tracks that.
 		var highestApplied uint64
 		for _, s := range states {
 			highestApplied = max(highestApplied, s.GetAppliedIndex())

@@ -16,8 +16,9 @@ import (
 	"github.com/leasenode/leasenode/node/internal/jwtauth"
 )
 
-// This file loads the access policy, and reloads it while the node runs. reloadLoop calls poll periodically, and
-// reload at SIGHUP. If the file becomes unreadable or invalid, the previous policy stays in force.
+// This file loads the access policy, and reloads it while the node runs. reloadLoop calls [policyFile.poll]
+// periodically, and [policyFile.reload] at SIGHUP. If the file becomes unreadable or invalid, the previous policy stays
+// in force.
 //
 // A policy can list "issuers", such as Kubernetes, whose JWTs identify clients. issuers.Apply connects a policy to
 // their public keys.
@@ -69,7 +70,7 @@ type policyFile struct {
 	issuers    *jwtauth.Issuers
 	lastParsed []byte // the file's content when it was last parsed
 	lastPolled []byte // the file's content at the last poll
-	// unreadable is set if the last read failed, invalid if lastParsed was rejected.
+	// p.unreadable is set if the last read failed, and p.invalid if lastParsed was rejected.
 	unreadable, invalid atomic.Bool
 }
 
@@ -105,8 +106,8 @@ func (p *policyFile) read() (text []byte, ok bool) {
 // apply replaces the policy if text is new and valid.
 func (p *policyFile) apply(text []byte) {
 	unchanged := bytes.Equal(text, p.lastParsed)
-	// An invalid policy is tried again even if it is unchanged, because a missing key file may have
-	// appeared.
+	// An invalid policy is tried again even if it is unchanged, because its only problem may have been a missing file
+	// with an issuer's public keys.
 	if unchanged && !p.invalid.Load() {
 		return
 	}

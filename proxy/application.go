@@ -29,7 +29,7 @@ const (
 type application struct {
 	*Config
 
-	// present is canceled when the command has exited or, without a command, when the proxy has finished
+	// The context a.present is canceled when the command has exited or, without a command, when the proxy has finished
 	// with the application. Nothing is sent to the application after that.
 	present  context.Context
 	markGone context.CancelFunc // cancels present
@@ -52,8 +52,8 @@ type application struct {
 	// The "server" is the processes that listen on the application's port. The command may be only a wrapper that
 	// starts them, such as a shell script.
 	//
-	// exited is closed when both the command and the server are known to have exited. [guardedStore] waits for that
-	// before it releases the keys of a crashed application. Without a command, exited is never closed.
+	// The channel a.exited is closed when both the command and the server are known to have exited. [guardedStore]
+	// waits for that before it releases the keys of a crashed application. Without a command, it is never closed.
 	exited chan struct{}
 	// serverExited reports whether the processes that listened on the port have exited. It is nil unless
 	// [findServer] has found them among those of the command.
@@ -101,8 +101,8 @@ func (a *application) supervise(process Process) {
 	}
 }
 
-// identifyServer finds the command's processes that listen on the upstream's port, so that supervise
-// can tell later whether they have exited. Call it before an instance gets its first key.
+// identifyServer finds the command's processes that listen on the upstream's port, so that supervise() can tell later
+// whether they have exited. Call it before an instance gets its first key.
 //
 // The exit of the command alone proves nothing, because the server may run elsewhere, as with "docker
 // run". Nor does a closed port, because the server may still be saving.
@@ -158,7 +158,7 @@ func (a *application) isExposed() bool {
 
 // noteResponse records that the application has sent something, and so has not hung.
 func (a *application) noteResponse() {
-	if !a.responded.Load() { // a store would contend with every other request
+	if !a.responded.Load() { // writing the flag each time would make all requests contend for it
 		a.responded.Store(true)
 	}
 }

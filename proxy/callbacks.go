@@ -22,17 +22,19 @@ import (
 // the lease, watchKey while it holds the lease, and stopKey before it releases the lease. With --callback, the hooks
 // notify the application by a POST request, which is called a callback.
 //
-// The hooks are methods of the [instance], and have to allow for its end at any moment. That has these stages:
+// The hooks are methods of the [instance], which is one life of the application. inst.app outlasts restarts: its
+// context inst.app.present ends only when the application is gone for good. An instance can end during any hook, in
+// these stages:
 //
 //	inst.alive ends          The application has crashed, restarted or hung. inst.ended() is true from now on.
-//	inst.releasable closes   Keys that may have caused that are in "quarantine": no replica serves them for a while.
+//	inst.releasable closes   Keys suspected of causing the crash are in "quarantine": nobody serves them for a while.
 //	inst.retired closes      The instance has released its leases, or has left them to expire.
 
 const (
 	// maxCallbacks limits the concurrent start callbacks, and separately the stop callbacks.
 	maxCallbacks = 256
-	// slowCallback is how long a callback may take before a warning is logged. Callbacks have no timeout,
-	// because the application could still be using the key after one.
+	// slowCallback is how long a callback may take before a warning is logged. Callbacks have no timeout: if the proxy
+	// gave up and released the key, the application could still be using it.
 	slowCallback = time.Second
 
 	// The delay between the attempts at a stop callback doubles within this range.
@@ -125,9 +127,9 @@ func (inst *instance) stopKey(_ context.Context, l *holder.Lease, t *tenant) err
 	return nil
 }
 
-// watchKey is the replica's Work hook, whose ctx ends when the key is stopping or fenced. It fails
-// earlier if the application has forgotten the key or the database has failed. The key must then start
-// again, at a new epoch.
+// watchKey is the replica's Work hook, whose ctx ends when the key is stopping or fenced. It fails earlier if the
+// application has forgotten the key or the database has failed. The key must then start again, at a new epoch. After an
+// orderly stop (ErrStopping), it leaves the stop callback to stopKey().
 func (inst *instance) watchKey(ctx context.Context, l *holder.Lease, t *tenant) error {
 	select {
 	case <-t.unknownToApp:
@@ -167,8 +169,8 @@ func (inst *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant)
 	defer inst.starting.Delete(t)
 	err := inst.sendCallback("start", t, inst.upstream)
 	if errors.Is(err, httponce.ErrMaybeExecuted) {
-		// The connection broke, so the application may have started the key, or crashed on it. The key must be
-		// in quarantine before it is released.
+		// The connection broke, so the application may have started the key, or crashed on it. Stop the key in case it
+		// has started, and put it in quarantine before it is released, so that it does not crash the next replica too.
 		inst.callStop(t)
 		if inst.ended() {
 			<-inst.releasable // closed when [instance.retire] has imposed the quarantine
@@ -197,10 +199,10 @@ func (inst *instance) callStop(t *tenant) {
 		via := inst.upstream
 		endedBeforeAttempt := inst.ended()
 		if endedBeforeAttempt {
-			// The instance's upstream no longer connects. But an application that has only hung still has the key,
-			// so notify whichever process passes the next health check. That may be a new process, whose response
-			// proves nothing about the old one. This is safe, because [guardedStore] blocks the release until the
-			// old process is known to have exited.
+			// The application may only have hung, and still have the key, so it must be told. But inst.upstream refuses
+			// to connect once the instance has ended. Use inst.app.upstream, which reaches whichever process now
+			// listens on the port. If that is a new process, its response proves nothing about the old one. This is
+			// safe, because [guardedStore] blocks the release until the old one has exited.
 			via = inst.app.upstream
 			if !inst.app.awaitHealthy(inst.app.present) {
 				return
@@ -218,7 +220,7 @@ func (inst *instance) callStop(t *tenant) {
 		select {
 		case <-time.After(delay):
 		case <-inst.app.present.Done():
-		case <-inst.retired: // give up, provided that one attempt was made after the end of the instance
+		case <-inst.retired: // give up, but only after one attempt through inst.app.upstream
 			if endedBeforeAttempt {
 				return
 			}

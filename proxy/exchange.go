@@ -198,8 +198,8 @@ func (e *exchange) fetchResponse(r *http.Request) (*http.Response, error) {
 	return response, nil
 }
 
-// appHasForgottenKey reports whether response says that the application does not know the request's key. Status
-// 421 has that meaning only with callbacks.
+// appHasForgottenKey reports whether response says that the application does not know the request's key. Status 421 has
+// that meaning only with --callback, through which the proxy tells the application which keys it has.
 func (e *exchange) appHasForgottenKey(response *http.Response) bool {
 	return response.StatusCode == http.StatusMisdirectedRequest && e.hasKey() && e.instance.Callback != ""
 }
@@ -285,8 +285,8 @@ func (e *exchange) checkRoute(route *ondemand.Route[tenant]) error {
 	switch {
 	case route == nil:
 		return nil
-	// The application was told to stop the key at a fence. Checking the lease would not be enough, because a late
-	// renewal can make it valid again.
+	// When a lease is fenced, the application is told to stop the key. A late renewal can make the lease valid again,
+	// but the key stays stopped, so checking the lease is not enough.
 	case route.State.stopped.Load():
 		return ondemand.ErrStopping
 	default:
@@ -329,8 +329,8 @@ func (e *exchange) Close() error { return e.appBody.Close() }
 
 // finish cleans up after the exchange.
 //
-// If the response is still pending, closing it "cuts" the connection to the application, which may react by
-// saving the tenant's state, so finish records the time, from which the key gets a grace period.
+// Closing an incomplete response "cuts" the connection to the application, which may react by saving the tenant's
+// state. noteCut() records the time, so that the key is kept for [Config.GracePeriod] while it does.
 func (e *exchange) finish() {
 	e.upload.Detach()
 	if e.appBody != nil {

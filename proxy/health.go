@@ -23,7 +23,8 @@ import (
 // Both report to the [core.Core] in p.state, which decides. After --hang-timeout, an application that has been
 // silent is Hung, and one whose checks have kept returning an error status is Failed. [proxy.updateState] acts on that.
 //
-// p.current is the latest instance. It is nil until the first check has passed.
+// p.current is the latest instance: one life of the application, until it exits, restarts or hangs. It is nil until
+// the first check has passed.
 
 const (
 	// retryInterval is the time between health checks of an application that is not listening.
@@ -39,7 +40,9 @@ var errUnhealthy = errors.New("the application reports that it is unhealthy")
 
 var errHung = errors.New("the application has not responded to anything")
 
-// tickLoop enforces the timeouts of the application and of the clients, until ctx ends.
+// tickLoop enforces the timeouts of the application and of the clients, until ctx ends. It also tells the core of
+// the oldest request that a slow client blocks, because an application that waits for such a client is silent
+// without having hung.
 func (p *proxy) tickLoop(ctx context.Context) {
 	ticker := time.NewTicker(core.TickInterval)
 	defer ticker.Stop()
@@ -141,7 +144,7 @@ func (p *proxy) checkHealth(ctx context.Context) error {
 	defer cancel()
 	via := p.app.upstream
 	if inst := p.current.Load(); inst != nil && inst.alive.Err() == nil {
-		via = inst.upstream // this one ends the instance if it finds that the application has restarted
+		via = inst.upstream // unlike p.app.upstream, it ends the instance if the application has restarted
 	}
 
 	status, err := p.app.sendCheck(ctx, via)

@@ -315,6 +315,8 @@ func (p *proxy) serveInstances() {
 
 // ServeHTTP handles every request, whether it comes from a client or from another proxy.
 func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	// Track the request, and find out whether another proxy has forwarded it. Proxies sign such requests with this
+	// replica's owner name.
 	client, r := p.clients.add(w, r)
 	defer p.clients.remove(client)
 	client.identify(r, p.current.Load().replica.Holder().Owner())
@@ -326,6 +328,7 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Connection", "close") // so that the client's next request goes through its load balancer
 	}
 
+	// net/http may still read and write after the handler returns. limitRemainder() sets a deadline for that.
 	defer p.limitRemainder(client, r)
 	// An HTTP/1.0 client can take an ordinary close for the end of the response. So until the response is complete,
 	// closing its connection must send a reset.

@@ -19,7 +19,7 @@ import (
 const quarantineNotice = 100 * time.Millisecond
 
 // maxSuspects is the most keys that are quarantined together. Among more, any one key is unlikely to be at fault.
-// It covers all the keys whose start callbacks can be in progress at once.
+// It equals the limit of concurrent callbacks, so a crash while tenants are starting never has too many suspects.
 const maxSuspects = maxCallbacks
 
 var errQuarantined = errors.New("the key is in quarantine, because an application has crashed or hung on it")
@@ -127,8 +127,8 @@ func (q *quarantine) acquire(ctx context.Context, key string, suspects int) erro
 	return err
 }
 
-// suspects returns the keys that may have ended the instance: those whose start callback was in progress and, after
-// a hang, those with an unanswered request.
+// suspects returns the keys that may have crashed or hung this run of the application: those that it was starting in a
+// --callback request and, after a hang, those with an unanswered request.
 //
 // After a crash, unanswered requests do not count. Every crash interrupts the requests of innocent keys, which must
 // be served again immediately.
@@ -172,8 +172,8 @@ func (u *unanswered) remove(e *exchange) {
 	delete(u.requests, e)
 }
 
-// prune forgets the requests that were sent too early or too late to have caused a hang. It must be
-// called at every tick.
+// prune forgets the requests that were sent too early to have caused a hang (the application kept responding
+// afterwards) or too late (it was already silent). It must be called at every tick of c.
 func (u *unanswered) prune(c core.Core) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -11,8 +11,11 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
-// This file has the shutdown of the proxy. When a key can be released depends on how the proxy learns that the
-// application has finished saving it:
+// This file has the shutdown of the proxy. An [instance] is one life of the application, with its keys. The "command"
+// is the application's process if the proxy has started it, and "callbacks" (--callback) are requests that tell the
+// application to start or stop a key. To "cut" is to close a connection that is still in use, such as a WebSocket.
+//
+// When a key can be released depends on how the proxy learns that the application has finished saving it:
 //
 //   - With callbacks, the response to the stop callback says so. Without a command, the proxy can only wait for a
 //     grace period. In both cases, every key is released before the application is stopped.
@@ -20,9 +23,9 @@ import (
 //     have to be cut are then served for as long as possible, cut together just before SIGTERM, and released at
 //     the exit. [core.Core.CutsLast] is true in this case.
 
-// minCloseTime is the least time before closeServer disconnects the remaining clients. The router first keeps
-// serving for twice MaxAddressAge (1 s), until other replicas have stopped forwarding to it. Its last requests then
-// get as long again.
+// minCloseTime is the least time before closeServer() disconnects the remaining clients. Other replicas cache this
+// one's address for MaxAddressAge, so the router keeps serving for twice that time. Its last requests then get as long
+// again to finish.
 const minCloseTime = 4 * ondemand.MaxAddressAge
 
 // shutDown stops the proxy in four phases. It skips the waits that are pointless because the
@@ -65,8 +68,8 @@ func (p *proxy) shutDown(inst *instance) error {
 	return errors.Join(exitErr, fmt.Errorf("incomplete shutdown: %v", abandoned))
 }
 
-// unstoppedKeys returns an error if the application has ended while it still had keys. Like the next two methods,
-// it reads what the instance has recorded while it started and stopped its keys.
+// unstoppedKeys returns an error if the application has ended while it still had keys. It and the next two methods
+// report the ways in which a shutdown can lose work, which [instance.stopKey] keeps track of.
 func (inst *instance) unstoppedKeys() error {
 	if keys := inst.openKeys.Load(); keys > 0 && inst.ended() {
 		return fmt.Errorf("the application ended before %d keys were handed over", keys)
@@ -100,7 +103,9 @@ func (p *proxy) drain(inst *instance) {
 	}
 	p.Log.Info("handing over the keys", "keys", inst.openKeys.Load(), "drain_timeout", p.DrainTimeout)
 	if state := p.state.load(); state.CutsLast() {
-		// Keep serving the keys that cannot be released before the application exits.
+		// Unlike Drain(), HandOver() cuts nothing. It keeps serving the keys that cannot be released before the
+		// application exits: those with a long request or a stream, and those that the application may still be saving
+		// because a WebSocket has just closed.
 		_ = inst.replica.HandOver(inst.alive, func(t *tenant) bool { return state.MayBeSaving(t.cuts()) })
 	} else {
 		_ = inst.replica.Drain(inst.alive)

@@ -9,8 +9,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// guardedStore is the cluster client of an instance. It keeps a key from passing to another replica while the
-// application may still be working on it.
+// guardedStore is the cluster client of an [instance], which is one run of the application. It keeps a key from passing
+// to another replica while the application may still be working on it.
 //
 // While the instance is alive, all calls pass through. But an instance also ends if the application has only hung
 // or closed its port, and such a process can still write. So from then on, releases wait until the application is
@@ -38,8 +38,8 @@ func (g guardedStore) wait(ctx context.Context) error {
 	return fmt.Errorf("the application is not known to have exited: %w", lease.ErrUnavailable)
 }
 
-// waitFor is like wait, but only for the key of a tenant. The lease by which the replica announces its
-// membership protects no data, so it need not wait.
+// waitFor calls g.wait() if key is a tenant's. The lease by which the replica announces its membership protects no
+// data, so it need not wait.
 func (g guardedStore) waitFor(ctx context.Context, key string) error {
 	if !strings.HasPrefix(key, g.in.Service+"/") {
 		return nil

@@ -20,8 +20,8 @@ const (
 	// keepAliveTestTime is how long a server must leave an idle connection open before any is reused. It is safely
 	// above maxIdleTime (500 ms), after which the pool stops using an idle connection.
 	keepAliveTestTime = maxIdleTime * 3 / 2
-	// idleTestConns is how many idle connections a server must tolerate before any is reused. It exceeds
-	// the usual numbers of workers.
+	// idleTestConns is how many idle connections a server must tolerate before any is reused. It exceeds the usual
+	// number of workers, so a server that ties up one for each connection fails the test.
 	idleTestConns = 64
 	// The delay before the server is tested again doubles within this range, because each period of reuse
 	// may end with a failed request.
@@ -45,7 +45,7 @@ type upstream struct {
 	grpc   httponce.Transport // HTTP/2
 
 	reuses       atomic.Bool   // requests may use the pool
-	reuseStopped chan struct{} // tells reuseLoop that reuses has become false
+	reuseStopped chan struct{} // tells reuseLoop that u.reuses has become false
 }
 
 // newUpstream returns an upstream that reuses no HTTP/1 connection until reuseLoop runs.
@@ -102,7 +102,7 @@ func (u *upstream) reuseLoop(ctx context.Context, check *http.Request) {
 	}
 }
 
-// keepsAlive reports whether the server leaves a connection open after its response to check, and
+// keepsAlive reports whether the server leaves a connection open after its response to the health check, and
 // discards a body that its handler has not read.
 func (u *upstream) keepsAlive(ctx context.Context, check *http.Request) bool {
 	ctx, cancel := context.WithCancel(ctx)
@@ -130,7 +130,7 @@ func (u *upstream) keepsAlive(ctx context.Context, check *http.Request) bool {
 	return conn.statusOf(check) == status
 }
 
-// toleratesIdle reports whether the server responds to check while it has idle connections. If each of
+// toleratesIdle reports whether the server responds to the health check while it has idle connections. If each of
 // those occupies a worker, as with uWSGI's --http11-socket, reuse would starve new connections.
 func (u *upstream) toleratesIdle(ctx context.Context, check *http.Request) bool {
 	ctx, cancel := context.WithCancel(ctx)
@@ -149,7 +149,7 @@ type testConn struct {
 	reader *bufio.Reader
 }
 
-// openTest opens a connection, and sends check on it. It returns the status of the response, or testFailed
+// openTest opens a connection, and sends the health check on it. It returns the status of the response, or testFailed
 // after a failure. The connection is closed when ctx ends.
 func (u *upstream) openTest(ctx context.Context, check *http.Request) (testConn, int) {
 	dialing, cancel := context.WithTimeout(ctx, maxIdleTime)

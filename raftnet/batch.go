@@ -43,10 +43,11 @@ type item struct {
 
 	mutation *lease.Mutation // what body encodes
 
-	// The remaining fields matter only for keys with waiters; see [waitQueues.plan].
+	// The remaining fields matter only for keys with waiters; see [waitQueues.plan]. A waiter is a client that waits
+	// for a held key, and a [poll] is one of its requests.
 	to    string     // in a release: the waiting owner who is to get the key, or "" for the first in line
 	poll  *poll      // in a waiter's acquire: the poll that receives the outcome, instead of call
-	cause grantCause // in a waiter's acquire that plan has inserted: why the key may be free
+	cause grantCause // in a waiter's acquire that plan() has inserted: why the key may be free
 	wake  bool       // the item exists because the key's lease has expired, to serve the first waiter
 }
 
@@ -76,11 +77,12 @@ func newCall(ctx context.Context, bodies [][]byte) *call {
 	return c
 }
 
-// latency returns how long the call has taken, if its entry was applied at now and needed commit for that.
+// latency returns how long the call has taken. now is when its entry was applied, and commit is how long that entry
+// took to commit.
 //
 // Lingering is deliberate, and must not look like overload. So the latency of a call that lingered counts only
-// from lingerUntil. Its items may have found an entry before that time, and then the latency is just the
-// commit.
+// from lingerUntil. Its items may have found an entry before that time, and then the latency is just the duration of
+// the commit.
 func (c *call) latency(now time.Time, commit time.Duration) time.Duration {
 	total := now.Sub(c.arrived)
 	if c.lingerUntil.IsZero() {

@@ -16,14 +16,14 @@ import (
 // memberChange is one call of [Node.ChangeMember], with the configuration that was committed at its start.
 // Each action has a method, which checks that the change is safe before it passes it to raft.
 //
-// A new node first announces itself to the members, and is then "pending". add makes it a learner, which
-// receives the log but has no vote, and promote makes it a voter.
+// A new node first announces itself to the members, and is then "pending". add() makes it a learner, which receives
+// the log but has no vote, and promote() makes it a voter.
 //
 // The operator refers to a node by its name, m.ID. Raft's ID also depends on the node's "incarnation", which
 // identifies its data directory. So a member and its replacement have one name, but two raft IDs.
 //
-// Two methods of [membership] test other members: responding returns those that respond to the leader now, and
-// storing those that can also store a new entry.
+// Two methods of [membership] test other members: responding() returns those that respond to the leader now, and
+// storing() returns those that can also store a new entry.
 type memberChange struct {
 	lease.MemberChange
 	*membership
@@ -53,8 +53,8 @@ func (m *memberChange) isThisNode() bool { return string(m.target.ID) == m.cfg.I
 // returns nil once it has confirmed that the configuration in m is still current.
 //
 // The configuration is outdated if this node was deposed without noticing, or if an opposite change is still
-// uncommitted in its log. Committing a tick rules out both: that succeeds only on the leader, and commits all
-// earlier entries too.
+// uncommitted in its log. Committing a tick, an entry without mutations, rules out both: that succeeds only on the
+// leader, and commits all earlier entries too.
 func (m *memberChange) confirmAlreadyDone(ctx context.Context) error {
 	if err := m.tick(ctx); err != nil {
 		// Not wrapped: even if the outcome of the tick is unknown, this request has changed nothing.
@@ -293,7 +293,7 @@ func (m *memberChange) replace(ctx context.Context) error {
 	}
 	// The removal has changed the configuration, so newChange reads it again.
 	if err := m.newChange(m.MemberChange).addLearner(ctx, pending); err != nil {
-		// Not wrapped: err may say that nothing was changed.
+		// Not wrapped: err may be ErrUnavailable, which would tell the caller that nothing was changed.
 		return fmt.Errorf("%w: removed the old member, but failed to add its replacement: %v",
 			lease.ErrOutcomeUnknown, err)
 	}

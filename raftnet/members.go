@@ -59,7 +59,7 @@ type membership struct {
 }
 
 // run stores each committed configuration in the directory. While this node is the
-// leader, it also updates the addresses of members and the entry version.
+// leader, it also updates the addresses of members and the entry version, the format in which the log is written.
 func (ms *membership) run() {
 	storedIndex := uint64(0)
 	var version versionSince
@@ -86,8 +86,8 @@ func (ms *membership) run() {
 }
 
 // updateAddress looks for a member that has restarted at another address, and commits that address. Raft allows
-// one change at a time, so it handles only the first such member. The commit wakes run, which then calls it
-// again.
+// one change at a time, so it handles only the first such member. The commit wakes run(), which calls it again for the
+// next.
 func (ms *membership) updateAddress() {
 	before, configuration := ms.raft.Committed.Get()
 	for _, s := range configuration.Servers {
@@ -114,8 +114,8 @@ func (ms *membership) updateAddress() {
 }
 
 // changeConfiguration makes one change to the committed configuration, and waits for it.
-// change gets the index of that configuration for raft's prevIndex: raft then rejects the
-// change if another one came first.
+// change() must pass before, the log index of that configuration, to raft as prevIndex. Raft then rejects the change if
+// another one came first.
 func (ms *membership) changeConfiguration(ctx context.Context, change func(before uint64) raft.IndexFuture) error {
 	before, _ := ms.raft.Committed.Get()
 	future := change(before)
@@ -189,8 +189,8 @@ func (ms *membership) responding(ctx context.Context, ids ...raft.ServerID) []st
 }
 
 // storing appends an empty entry, and returns the names of the given members that store it. It returns as soon
-// as they are a majority of ids, or else after roundTimeout. This is a stricter test than responding: a member
-// with a full disk responds, but cannot be part of a quorum.
+// as they are a majority of ids, or else after roundTimeout. This is a stricter test than [membership.responding]: a
+// member with a full disk responds, but cannot be part of a quorum.
 func (ms *membership) storing(ctx context.Context, ids ...raft.ServerID) ([]string, error) {
 	l := ms.openedTerm()
 	if l == nil {

@@ -19,10 +19,10 @@ const inFlightEntries = 2
 
 // proposer batches queued mutations into log entries, and pipelines the entries.
 //
-// Callers add their mutations to the queue, and wait. One goroutine, run, takes a batch from the queue, lets
-// the wait queues add the acquires of waiters, stamps the entry with the cluster clock and passes it to
-// raft. Each entry in flight has a goroutine that waits for its result, and gives the callers their
-// outcomes.
+// Callers add their mutations to the queue, and wait. Each mutation becomes an [item]. One goroutine,
+// [proposer.run], takes a batch of items, adds acquires for clients that wait for a held key (see
+// [proposer.nextItems]), stamps the entry with the cluster clock and passes it to raft. Each entry in flight has a
+// goroutine that waits for its result, and gives the callers their outcomes.
 type proposer struct {
 	*replica
 	queue   *proposalQueue
@@ -40,7 +40,7 @@ type proposer struct {
 	// [Node.SetDisputed].
 	disputedIndex atomic.Uint64
 
-	// The remaining fields belong to the goroutine of run.
+	// The remaining fields belong to the goroutine of [proposer.run].
 	carryOver       []*item   // items that have left the queue, but did not fit into the latest entry
 	lastEntryNumber uint64    // numbers the entries, because their results can be handled out of order
 	lastBatchSize   int       // the number of items in the latest entry
@@ -184,7 +184,8 @@ func (p *proposer) latestEntryIsWritten() bool {
 	return !writing && !lastWriteEnded.Before(p.proposedAt)
 }
 
-// wakeAfterWrite is called after each write to raft's stores. It lets run check mayPipeline again.
+// wakeAfterWrite is called after each write to raft's stores. It wakes run(), because mayPipeline() may be true
+// now.
 func (p *proposer) wakeAfterWrite() {
 	if p.inFlight.Load() > 0 {
 		wakeup.Signal(p.entryProgressed)
@@ -241,7 +242,8 @@ func (p *proposer) proposeEntry() {
 	})
 }
 
-// recordCost updates the entry limits and the load, after an entry with these items was applied.
+// recordCost learns from an applied entry. Its write and apply times limit the items of the next entries. How full
+// it was, and how long its commit took, go into the load by which the leader admits new leases.
 func (p *proposer) recordCost(items []*item, took time.Duration) {
 	p.timings.commits.record(took)
 	cost := p.adaptEntries(len(items))
@@ -262,7 +264,9 @@ func (p *proposer) nextItems() []*item {
 			items = p.waits.plan(items)
 		}
 	} else {
-		// The items that were carried over can fill many entries, so renewals must not wait behind them.
+		// The items that were carried over can fill many entries, so renewals must not wait behind them. A
+		// session's renewal can bring releases with it, so replan() keeps the carried-over acquires of those keys
+		// from overtaking their waiters.
 		items = p.queue.prependRenewals(items, p.cfg.Tuning.BatchBytes/2)
 		items = p.waits.replan(items)
 	}
@@ -279,11 +283,10 @@ func (p *proposer) nextItems() []*item {
 	return items
 }
 
-// rejectOtherTerms fails the items whose call is valid only in another term, and returns the rest. Most calls
-// have the term 0, and are valid in any.
+// rejectOtherTerms fails the items whose call is valid only in another term, and returns the rest. Only the calls
+// that the wait queues create are bound to a term. All others have the term 0, which means any.
 //
-// run empties the queue when this node becomes a follower, but it can miss that if the node is quickly
-// reelected.
+// Such an item is still queued if this node was deposed and reelected before run() noticed and emptied the queue.
 func rejectOtherTerms(items []*item, term uint64) []*item {
 	return slices.DeleteFunc(items, func(it *item) bool {
 		stale := it.call.term != 0 && it.call.term != term

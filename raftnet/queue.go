@@ -18,8 +18,8 @@ type priority uint8
 const (
 	priorityNormal priority = iota
 	priorityRenewal
-	// priorityFirst precedes everything that is queued later. The leader uses it to release a grant that
-	// reached no client, before a retry can find that grant: see [waitQueues].
+	// priorityFirst is for releasing a grant that reached no client; see [waitQueues]. If the client's retry overtook
+	// that release, it would receive a lease that is about to end.
 	priorityFirst
 	// priorityLast follows everything else, and closes the queue. A node that stops uses it for a final tick.
 	priorityLast
@@ -30,7 +30,7 @@ const (
 	// Renewals leave 1/normalShare of an entry to other mutations. Any client can send renewals, even for
 	// leases that it does not hold, and could otherwise block all acquires.
 	normalShare = 16
-	// Flows take turns at filling an entry. A turn ends when its items have cost turnCost, and an item costs
+	// Clients take turns at filling an entry. A turn ends when its items have cost turnCost, and an item costs
 	// its size in bytes plus itemCost. So a turn has at most 16 small items, or a single one of 4 KiB.
 	turnCost = 4 << 10
 	itemCost = 256
@@ -57,8 +57,8 @@ type proposalQueue struct {
 	turns        [priorities][]*lane
 	count, bytes int
 	closed       bool
-	maxItems     int // of an entry; see [entryCost.itemLimit]
-	// maxNormal limits the items of priorityNormal among them.
+	maxItems     int // the most items in one log entry; see [entryCost.itemLimit]
+	// maxNormal limits the items of priorityNormal in one log entry.
 	maxNormal int
 	// urgentCount counts the items that do not linger. lingerUntil is the earliest deadline of the others. It is
 	// reset only when the queue is empty, so a client that replaces its request does not start a new wait.
@@ -72,8 +72,8 @@ func (c *call) isUrgent() bool { return c.lingerUntil.IsZero() }
 type laneName struct {
 	priority priority
 	flow     string
-	// session gives a flow's operations on sessions a lane of their own. Otherwise the one renewal on which all
-	// its leases depend could wait behind thousands of renewals of single leases.
+	// session is set for operations on sessions, which thus get a lane of their own. Otherwise the one renewal on which
+	// all its leases depend could wait behind thousands of renewals of single leases.
 	session bool
 }
 
@@ -240,7 +240,7 @@ func (q *proposalQueue) fillLocked(b *batch, p priority) bool {
 // full before that.
 func (q *proposalQueue) takeTurnLocked(b *batch, l *lane) (completed bool) {
 	// Items are dropped if their caller has given up. Checking a context is slow, so that is done only once for
-	// consecutive items of a call. live is the call that passed the check last.
+	// consecutive items of a call. The variable live holds the call that passed the check last.
 	var live *call
 	for len(l.items) > 0 && l.spent < turnCost {
 		it := l.items[0]

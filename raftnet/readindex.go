@@ -87,7 +87,8 @@ func (r *readIndex) run() {
 }
 
 // runBarrier performs one round. It sets a "barrier", which marks the requests that raft has sent so far, and
-// returns nil once a quorum has responded to later ones. It signals prompt to make heartbeatLoop send them.
+// returns nil once a quorum has responded to later ones. To have such requests sent, it wakes heartbeatLoop() through
+// the channel prompt.
 func (r *readIndex) runBarrier(prompt chan struct{}) error {
 	timer := time.NewTicker(barrierRecheck)
 	defer timer.Stop()
@@ -98,7 +99,7 @@ func (r *readIndex) runBarrier(prompt chan struct{}) error {
 		}
 		l := r.openedTerm()
 		switch {
-		case l == nil: // leadershipLoop opens the term and signals wake
+		case l == nil: // the term's first entry is not applied yet; leadershipLoop() sees to that, and signals r.wake
 			wakeup.Signal(r.reopenTerm)
 		case l.term != barrier.Term: // first pass or new term: only later responses count
 			barrier = r.raft.Acks.Barrier(l.term)

@@ -21,8 +21,8 @@ import (
 // leadership, and the lifetime of the goroutines. It depends on no component, and is safe for concurrent use.
 // (It is a replica of the raft log, and has nothing to do with the replicas of a user's service.)
 //
-// A leader has "opened" its term once the term's first entry is applied: see [Node.openTerm]. Only then does it
-// have the latest state and a cluster clock, and can it serve requests.
+// A leader has "opened" its term once the term's first entry is applied: see [Node.openTerm]. It can serve requests
+// only then, because it needs the latest state and a cluster clock.
 type replica struct {
 	cfg  Config
 	raft *raftcompat.Node
@@ -140,9 +140,9 @@ func (r *replica) matched(id raft.ServerID) uint64 {
 	return r.raft.Acks.Matched(id, r.raft.CurrentTerm())
 }
 
-// applyEntry passes an entry to raft, in the version that the cluster currently writes. If members
-// could not decode it, it is not proposed, and the error is [lease.ErrUnavailable]. That indicates a
-// bug, such as a missing call of supports.
+// applyEntry passes an entry to raft, in the version that the cluster currently writes. If members could not decode it,
+// it is not proposed, and the error is [lease.ErrUnavailable]. That indicates a bug, such as a missing call of
+// [replica.supports].
 func (r *replica) applyEntry(entry []byte) (raft.ApplyFuture, error) {
 	if err := r.cfg.FSM.PrepareEntry(entry); err != nil {
 		return nil, fmt.Errorf("%w: members could not decode the log entry: %w", lease.ErrUnavailable, err)
@@ -170,9 +170,9 @@ func (r *replica) applyChanges(ctx context.Context, changes map[string]uint64) (
 	}
 }
 
-// supports returns a [*lease.NotSupportedError] for the feature called what, unless the cluster's entry version
-// is at least version. The entry version never decreases, so a nil result stays valid while a mutation is
-// queued.
+// supports checks that all members can decode a feature that needs the given version of the log format, the "entry
+// version". If not, it returns a [*lease.NotSupportedError] that names the feature. The entry version never decreases,
+// so a nil result stays valid while a mutation is queued.
 func (r *replica) supports(what string, version uint64) error {
 	if version <= fsm.MinEntryVersion {
 		return nil
@@ -237,7 +237,7 @@ func (r *replica) pollUntil(ctx context.Context, interval time.Duration, conditi
 	return true
 }
 
-// repeat calls do immediately, and then at every interval until the node stops.
+// repeat calls do() immediately, and then at every interval until the node stops.
 func (r *replica) repeat(interval time.Duration, do func()) {
 	r.pollUntil(r.ctx, interval, func() bool {
 		do()

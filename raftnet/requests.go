@@ -17,8 +17,8 @@ import (
 // leader ([lease.ErrUnavailable]), it is saturated or its queue is full ([*lease.ExhaustedError]),
 // or a member does not support them ([*lease.NotSupportedError]).
 //
-// Renewals and session operations have priority. So do releases that are sent with a session's renewal.
-// The callers' flows (see [flow.With]) are served round-robin.
+// Renewals and session operations have priority. So do releases that are sent with a session's renewal. Clients, as
+// identified by [flow.With], take turns.
 //
 // When ctx is done, mutations that are not yet in an entry are dropped. Other unfinished mutations
 // get [lease.ErrOutcomeUnknown].
@@ -44,15 +44,14 @@ func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease
 	}
 
 	if len(mutations) > 0 {
-		n.classify(c, mutations)
+		n.classify(c, mutations) // gives renewals their priority
 	}
 	return n.proposer.propose(ctx, c)
 }
 
-// ReleaseTo commits a release, and grants the key to the owner named by to in the same entry,
-// ahead of the other waiters. If that owner does not wait for the key, it returns a
-// [*lease.NotWaitingError], and nothing was done. Otherwise it returns what [Node.Propose]
-// does for one mutation.
+// ReleaseTo commits a release, and grants the key in the same entry to the waiting owner whose name is the last
+// argument, ahead of the other waiters. If that owner does not wait for the key, it returns a [*lease.NotWaitingError],
+// and nothing was done. Otherwise it returns what [Node.Propose] does for one mutation.
 func (n *Node) ReleaseTo(ctx context.Context, m lease.Mutation, to string) (lease.Result, error) {
 	c := newCall(ctx, [][]byte{fsm.EncodeMutation(m)})
 	c.items[0].mutation = &m
@@ -67,11 +66,10 @@ func (n *Node) ReleaseTo(ctx context.Context, m lease.Mutation, to string) (leas
 // Tick commits an entry with the leader's clock and no mutation.
 func (n *Node) Tick(ctx context.Context) error { return n.proposer.tick(ctx) }
 
-// ConfirmLeadership verifies that this node was the leader at some point after the call began: a
-// quorum has responded, in this node's opened term, to requests sent since then. Every mutation
-// acknowledged before the call is then applied locally, so a local read is linearizable
-// (ReadIndex). It returns [lease.ErrUnavailable] if this node is not the leader or ctx is done
-// first.
+// ConfirmLeadership verifies that this node was the leader at some point after the call began: a quorum has responded,
+// in this node's term, to requests sent since then. Every mutation acknowledged before the call is then applied
+// locally, so a local read is linearizable (ReadIndex). It returns [lease.ErrUnavailable] if this node is not the
+// leader or ctx is done first.
 //
 // One round of heartbeats serves all calls that are waiting when it starts.
 func (n *Node) ConfirmLeadership(ctx context.Context) error { return n.reads.confirm(ctx) }

@@ -18,10 +18,11 @@ import (
 // ID, which form one "attempt". If a poll times out, or a newer one replaces it, it returns a
 // [*lease.HeldError] with the queue position.
 //
-// The newer of two polls is the one with the larger lp.Waited or, if that is equal, the later arrival. An older
-// poll that arrives late also waits, and takes over if the newer one finishes first.
+// Polls can arrive out of order. The newer of two is the one with the larger lp.Waited, the time that the client has
+// waited so far, or else the later arrival. An older poll that arrives late also waits, and takes over if the newer one
+// finishes first.
 //
-// When this node loses leadership or its quorum, polls that are not in an entry fail with
+// When this node loses leadership or its quorum, polls whose acquire has not yet been proposed to Raft fail with
 // [lease.ErrUnavailable]. Too many waiters, or too many polls per attempt, cause a [*lease.ExhaustedError].
 //
 // When ctx is done, the attempt leaves the queue immediately, unless it has another poll or this one was
@@ -51,7 +52,8 @@ func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Result, error) {
 // awaitPoll returns the outcome of p. It ends the poll when its time is up, when quorumLost is closed, or
 // when ctx is done.
 //
-// After pollExpired, the loop still waits for p.done, because an acquire that is in flight may yet be granted.
+// pollExpired() asks the queue to end the poll. The loop still waits for p.done after that, because the acquire may
+// already have been proposed, and may yet be granted.
 func (n *Node) awaitPoll(ctx context.Context, p *poll, quorumLost <-chan struct{}) lease.Outcome {
 	timer := time.NewTimer(waitWithin(ctx, p.maxWait))
 	defer timer.Stop()

@@ -53,7 +53,7 @@ const (
 	openCost = 2
 )
 
-// renewalLoad holds the load of each flow. It is safe for concurrent use.
+// renewalLoad holds the load of each flow, which is one client's requests. It is safe for concurrent use.
 type renewalLoad struct {
 	limit      float64 // [Limits].RenewalLoad
 	perSession float64 // what one session renewal adds to the average
@@ -61,9 +61,9 @@ type renewalLoad struct {
 	mu      sync.Mutex
 	applied time.Time // when the latest renewal was applied
 	updated time.Time // when the averages and the peaks were last aged
-	// current is the whole load. Its peaks fade quickly, with loadWindow.
+	// The current load includes attachments. Its peaks fade quickly, with loadWindow.
 	current flowLoads
-	// recurring is the part of current that will repeat. Its peaks fade slowly, with peakWindow.
+	// The recurring load omits them, because they do not repeat. Its peaks fade slowly, with peakWindow.
 	recurring flowLoads
 }
 
@@ -83,7 +83,7 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 	renewals := map[renewalGroup]int{}          // filled by countRenewals, with a count for each call and kind
 	totalCost := countRenewals(items, renewals) // of all items, counted in renewals
 	if len(renewals) == 0 {
-		return // any renewals that had to wait for this entry report the delay with their own
+		return // if this entry has delayed renewals, that shows as lateness when their entry is applied
 	}
 
 	l.mu.Lock()

@@ -20,10 +20,11 @@ const (
 	// slowLeaderPoll is the time between two checks.
 	slowLeaderPoll = 200 * time.Millisecond
 	// A voter is clearly healthier if the leader's write takes longer than diskFactor times the voter's, plus
-	// diskMargin. Networks are not compared: a leader's is busier just because it leads.
+	// diskMargin. Only disks are compared, because any leader has more network traffic than its followers.
 	diskFactor = 3
 	diskMargin = 5 * time.Millisecond
-	// A write that takes diskStall is a stall. A shorter outlier is ignored.
+	// A write that takes diskStall is a stall. One such write makes the leader count as slow; otherwise all its recent
+	// writes must be slow.
 	diskStall = 50 * time.Millisecond
 	// A transfer needs an advantage of advantageSilences times Tuning.MinSilence, during which the leader has
 	// completed at least advantageWrites writes.
@@ -31,15 +32,15 @@ const (
 	advantageWrites   = 2
 	// An advantage shrinks advantageDecay times slower than it grows, so that intermittent stalls add up.
 	advantageDecay = 10
-	// transferBackoff is the minimum time between transfers by one node. It limits flapping if
-	// leadership itself causes the slowness. After a failed transfer, it applies only to that voter.
+	// transferBackoff is the minimum time between transfers by one node. It limits flapping if leadership itself causes
+	// the slowness. A failed transfer excludes only its target for that long.
 	transferBackoff = 30 * time.Second
 )
 
 // advantage records for how long a voter has been clearly healthier than this leader.
 type advantage struct {
 	total  time.Duration
-	writes int    // the leader's write count when the advantage began
+	writes int    // how many writes the leader had completed when the advantage began
 	index  uint64 // the leader's last index when the advantage began
 }
 
@@ -70,7 +71,7 @@ func (t *leaderTransfer) slowLeaderLoop() {
 // nodes must have stored entries since it began. Otherwise their latencies could be old measurements.
 func (t *leaderTransfer) isProven(id string, a advantage) bool {
 	lasting := a.total == t.maxAdvantage() && t.monitor.writes.recent().Count() >= a.writes+advantageWrites
-	return lasting && t.matched(raft.ServerID(id)) > a.index
+	return lasting && t.matched(raft.ServerID(id)) > a.index // the voter has stored a newer entry
 }
 
 func (t *leaderTransfer) maxAdvantage() time.Duration {
@@ -82,8 +83,8 @@ func (t *leaderTransfer) healthierVoters(previous map[string]advantage) map[stri
 	if !t.IsLeader() {
 		return nil
 	}
-	// When all disks become slow, the leader notices its own first. It compares its fastest recent write,
-	// so that it does not step down for a voter that is just as slow.
+	// Judge the leader by its fastest recent write. If all disks become slow at once, the leader notices its own before
+	// the voters report theirs, and must not step down for one that is just as slow.
 	writes := t.monitor.writes.recent()
 	ownWrite := writes.Min()
 	if writing, _ := t.monitor.writes.running(); writing >= diskStall {
@@ -131,8 +132,8 @@ func (t *leaderTransfer) yieldTo(id string) bool {
 		return false
 	}
 
-	// Check again, after the wait for the semaphore. It is held during an operator's membership change, which
-	// may itself have been a transfer, even a failed one to the same voter.
+	// Check again, because an operator's membership change may have held the semaphore t.changing. That change may have
+	// moved the leadership, or have failed to move it to this voter.
 	own := t.monitor.detector.Report()
 	other := t.monitor.detector.Peers()[id]
 	if !own.IsLeader || !other.Electable || t.failures.isRecent(id) {

@@ -24,8 +24,8 @@ type snapshotter struct {
 }
 
 // run takes a snapshot when the log since the last one exceeds a limit in
-// bytes; raft then truncates the log. raft itself counts only entries (RW06), which can be 512 KiB
-// each.
+// bytes; raft then truncates the log. raft has a trigger of its own, but that counts entries, which can be 512 KiB each
+// (RW06 in docs/internals/raft-workarounds.md).
 //
 // The byte limit grows with the latest snapshot (D. Ongaro, "Consensus: Bridging Theory and
 // Practice", section 5.1.3), so that a large state is not rewritten whenever the log grows a
@@ -49,7 +49,7 @@ func (s *snapshotter) run() {
 			}
 			grown = nil // wait before the next attempt, however much the log grows
 		} else {
-			// Have grown signaled when the next snapshot is due.
+			// Ask the log to wake the select below when it has grown enough for the next snapshot.
 			s.raft.Log.NotifyAt(s.raft.SnapshotIndex(), s.scaleToSnapshot(s.cfg.Tuning.SnapshotBytes))
 		}
 
@@ -62,7 +62,8 @@ func (s *snapshotter) run() {
 	}
 }
 
-// newestIsMissing reports whether raft relies on a snapshot that the store no longer has.
+// newestIsMissing reports whether raft relies on a snapshot that the store no longer has, which shows as a size of 0.
+// Marking it as lost makes a new one due.
 func (s *snapshotter) newestIsMissing() bool {
 	size := s.cfg.Stores.SnapshotBytes
 	return size != nil && s.raft.SnapshotIndex() > 0 && size() == 0
@@ -106,7 +107,7 @@ func (s *snapshotter) trailingEntries() uint64 {
 	return usual
 }
 
-// scaleToSnapshot returns a limit in bytes, raised in proportion to the newest snapshot.
+// scaleToSnapshot returns limit, or LogRatio times the size of the newest snapshot if that is more.
 func (s *snapshotter) scaleToSnapshot(limit uint64) uint64 {
 	if s.cfg.Stores.SnapshotBytes == nil {
 		return limit

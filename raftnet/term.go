@@ -49,8 +49,8 @@ func (n *Node) leadershipLoop() {
 	}
 }
 
-// stepDown fails the waiters, and wakes the proposer and the reads so that they fail their requests too. It is
-// idempotent.
+// stepDown fails the requests that need a leader. It ends the acquires that wait for a key, and wakes the goroutines
+// for writes (n.proposer) and reads (n.reads), which then fail their own. It is idempotent.
 func (n *Node) stepDown() {
 	n.waits.close(n.notLeader())
 	if l := n.leadership.Swap(nil); l != nil {
@@ -62,9 +62,9 @@ func (n *Node) stepDown() {
 
 // openTerm commits the term's opening entry, and starts the cluster clock of the term.
 //
-// The clock continues from the time in the entry's result (base), and counts from a reading of the monotonic
-// clock (anchor). The anchor must be read after the commit. Otherwise the cluster clock could run ahead by the
-// commit latency, and leases would expire early.
+// That clock reads base + (monotonic time - anchor), where base is the cluster time of the opening entry. The anchor
+// must be read after the commit. If it were read before, the clock would start ahead of base by the commit latency, and
+// leases could expire early.
 func (n *Node) openTerm() error {
 	entry := fsm.EncodeOpening(fsm.Opening{
 		Wall:         n.cfg.Clock.Wall(),
@@ -105,8 +105,8 @@ func (n *Node) openTerm() error {
 // tickLoop commits the cluster clock every Tuning.Tick, unless another entry has done so. The next leader
 // continues from the latest time in the log, so any time that is not committed would prolong all leases.
 //
-// On a leader, the loop must read the clock at every tick, even if it commits nothing. [runningClock] takes a
-// long gap between readings for a pause of the process.
+// On a leader, the loop must call n.Reading() at every tick, even if it commits nothing. [runningClock] takes a long
+// gap between readings for a pause of the process.
 func (n *Node) tickLoop() {
 	timer := time.NewTimer(n.cfg.Tuning.Tick)
 	defer timer.Stop()

@@ -10,9 +10,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file implements [Config.TestClock], with which a test can expire leases without waiting. The leader's
-// cluster clock is then frozen at the field base of its [leadership]. Advancing it means replacing that value,
-// and committing a tick, which carries the new time to all nodes.
+// This file implements [Config.TestClock], with which a test can expire leases without waiting. The leader's cluster
+// clock is then frozen at the instant leadership.base. To advance it, the leader replaces that value and commits a
+// tick, a log entry with only the time, which carries it to all nodes.
 
 // advanceRecheck is the polling interval of [Node.AdvanceClock].
 const advanceRecheck = 5 * time.Millisecond
@@ -55,13 +55,14 @@ func (n *Node) AdvanceClock(ctx context.Context, to lease.Instant) error {
 	}
 }
 
-// clockBefore reports whether the last applied cluster time is before to.
+// clockBefore reports whether the last applied cluster time is before the given instant.
 func (n *Node) clockBefore(to lease.Instant) bool {
 	now, _ := n.cfg.FSM.Clock()
 	return now < to
 }
 
-// moveClock advances the clock of l if l is still current, and wakes the loops that depend on it.
+// moveClock advances the clock of l if l is still current. It wakes the loops that grant expired keys to waiters and
+// retire idle keys.
 func (n *Node) moveClock(l *leadership, to lease.Instant) {
 	if l.base >= to {
 		return

@@ -21,8 +21,8 @@ import (
 //
 // updateRecord and wakeDue lock qs.mu. The helpers that they call require it.
 
-// handsOver reports whether items[0] ends a lease, and items[1] grants the key to a waiter. The proposer then
-// skips updateRecord for items[0]. Otherwise the key would look free for a moment, and run would waste an entry
+// handsOver reports whether items[0] ends a lease, and items[1] grants the key to a waiter. The proposer then skips
+// updateRecord for items[0]. Otherwise the key would look free for a moment, and [waitQueues.run] would waste an entry
 // on trying the next waiter.
 func handsOver(items []*item, outcomes []lease.Outcome) bool {
 	if len(items) < 2 {
@@ -79,8 +79,8 @@ func (qs *waitQueues) refresh(q *waitQueue) {
 	}
 }
 
-// schedule sets when the first waiter is tried: at the end of the lease, unless it is being
-// tried already.
+// schedule sets when the first waiter is tried: at the end of the lease, unless that waiter is being tried already. If
+// this is now the earliest deadline, it signals qs.wake, so that [waitQueues.run] shortens its sleep.
 func (qs *waitQueues) schedule(q *waitQueue) {
 	deadline := q.record.LeaseUntil
 	if !qs.needsDeadline(q) {
@@ -174,8 +174,8 @@ func (qs *waitQueues) wakeDue() time.Duration {
 	return waitRecheck
 }
 
-// queueWake queues a placeholder item, which plan replaces with the acquire of the first waiter of q. The
-// item counts toward that waiter's flow.
+// queueWake queues a placeholder item, which [waitQueues.plan] replaces with the acquire of the first waiter of q. The
+// item counts toward the limits of that waiter's client (its flow).
 func (qs *waitQueues) queueWake(q *waitQueue) error {
 	ctx := qs.nodeCtx
 	if p := q.firstPoll(anyOwner); p != nil {

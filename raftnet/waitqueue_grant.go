@@ -2,14 +2,15 @@ package raftnet
 
 import "github.com/leasenode/leasenode/lease"
 
-// This file hands keys to their waiters. Before the proposer encodes an entry, it passes the items to plan,
-// which inserts the acquires of waiters among them. A release and the next grant thus commit together. When the
-// entry is applied, waitqueue_outcome.go delivers the results.
+// This file hands keys to their waiters. Before the proposer encodes an entry, it passes the items to plan(), which
+// inserts the acquires of waiters among them. A release and the next grant thus commit together. When the entry is
+// applied, waitqueue_outcome.go delivers the results.
 //
 // To "try" a waiter means to insert its acquire. That needs no certainty: if the key turns out to be held, the
 // state machine rejects the acquire, and the waiter keeps waiting.
 //
-// qs.keys has a queue for each key with waiters. The acquire of a waiter has it.poll set; any other is "plain".
+// qs.keys has a queue for each key with waiters. A waiter stays in it by sending one request after another, each a
+// [poll]. The [item] of a waiter's acquire points to its poll; any other acquire is "plain".
 
 // grantCause is the trigger of a waiter's acquire, as a metric label.
 type grantCause string
@@ -20,8 +21,8 @@ const (
 	causeNamed   grantCause = "named"
 )
 
-// enqueue adds c to the proposal queue, after it has noted the plain acquires in it. A call with the priority
-// of renewals has none.
+// enqueue adds c to the proposal queue, after passing its items to notePlainAcquire(). Calls with priorityRenewal skip
+// that, because they contain no acquires.
 func (qs *waitQueues) enqueue(c *call) error {
 	if c.priority == priorityRenewal {
 		return qs.proposals.add(c)
@@ -49,7 +50,7 @@ func (qs *waitQueues) takeBatch(maxBytes int) []*item {
 // notePlainAcquire handles a plain acquire that has the owner and request ID of a waiter.
 //
 // If a waiter's poll is canceled just as it is granted the key, the leader normally releases the lease, because
-// no client knows of it. But to the state machine, this acquire is a retry, which returns that same lease. So
+// no client knows of it. But the plain acquire counts as a retry, and gives the client that same lease after all. So
 // the flag w.plainAcquire forbids the release.
 func (qs *waitQueues) notePlainAcquire(it *item) {
 	m := it.mutation
@@ -66,7 +67,7 @@ func (qs *waitQueues) notePlainAcquire(it *item) {
 	}
 }
 
-// needPlan reports whether items must go through plan: there are waiters, a release names
+// needPlan reports whether items must go through plan(): there are waiters, a release names
 // the next owner, or a lease with waiters has ended.
 func (qs *waitQueues) needPlan(items []*item) bool {
 	if qs.count.Load() > 0 {
@@ -138,7 +139,7 @@ func freesKey(m *lease.Mutation) bool {
 	}
 }
 
-// planWake appends the acquire of the first waiter of q, whose lease has expired. q may be nil.
+// planWake appends the acquire of the first waiter of q, now that the lease on its key has expired. q may be nil.
 func (qs *waitQueues) planWake(planned []*item, q *waitQueue, tried map[string]bool) []*item {
 	if q == nil {
 		return planned
@@ -211,7 +212,7 @@ func (qs *waitQueues) planNamedRelease(planned []*item, release *item, q *waitQu
 // belongsTo reports whether the item is the acquire of a poll of w.
 func (it *item) belongsTo(w *waiter) bool { return it.poll != nil && it.poll.waiter == w }
 
-// replan takes the place of plan for items that were left over because the previous entry was full.
+// replan takes the place of plan() for items that were left over because the previous entry was full.
 //
 // The proposer puts new renewals ahead of those leftovers, and the renewal of a session can bring releases
 // with it. A leftover acquire would then find its key free, and overtake the waiters. So replan inserts the
@@ -220,7 +221,7 @@ func (it *item) belongsTo(w *waiter) bool { return it.poll != nil && it.poll.wai
 //	items     release by A, acquire by D
 //	planned   release by A, acquire by B, acquire by D
 //
-// Unlike plan, it adds nothing after a release that no acquire follows. Otherwise the leftovers could
+// Unlike plan(), it adds nothing after a release that no acquire follows. Otherwise the leftovers could
 // grow with every entry, and never be used up.
 func (qs *waitQueues) replan(items []*item) []*item {
 	qs.mu.Lock()
@@ -234,7 +235,7 @@ func (qs *waitQueues) replan(items []*item) []*item {
 			released[m.Key] = true
 		case m.Op == lease.OpAcquire && released[m.Key]:
 			delete(released, m.Key)
-			// An acquire overtakes nobody if plan has inserted it (it has a cause), or if it is the first
+			// An acquire overtakes nobody if plan() has inserted it (it has a cause), or if it is the first
 			// waiter's.
 			if p := qs.keys[m.Key].firstPoll(anyOwner); p != nil && it.cause == "" && !it.belongsTo(p.waiter) {
 				planned = append(planned, qs.newAcquire(p, causeRelease))

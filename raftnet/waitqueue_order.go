@@ -9,16 +9,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file maintains q.order, the line of waiters for one key. It is sorted by since, the time at which each
-// began to wait, and then by number, the order of arrival. w.queued says whether w is in the line.
+// This file maintains q.order, the line of waiters for one key. It is sorted by w.since, the time at which each
+// began to wait, and then by w.number, the order of arrival. w.queued says whether w is in the line.
 //
-// Except for waiters, the methods require that the caller holds qs.mu.
+// Except for [waitQueues.waiters], the methods require that the caller holds qs.mu.
 
 // insert places w in the queue, by the time since which it has waited. That lets waiters regain their order at
 // a new leader.
 //
-// The time comes from the client, which could lie. So w goes behind all waiters of other authenticated
-// identities. Without authentication it is trusted, since any client could evict the lease anyway.
+// The time comes from the client, which could lie. So w never overtakes a waiter of another authenticated client
+// (w.flow names the client). Without authentication the time is trusted, since any client could evict the lease anyway.
 func (qs *waitQueues) insert(w *waiter) {
 	// Look at the waiters that w would overtake, from the back. Stop directly behind one that it must not.
 	for _, other := range slices.Backward(w.queue.order) {
@@ -47,9 +47,9 @@ func (w *waiter) compare(other *waiter) int {
 // anyOwner makes firstPoll consider all waiters.
 const anyOwner = ""
 
-// firstPoll returns the newest poll of the first waiter with that owner, or nil if there is none. It skips the
-// waiters that cannot be given the key now: those between two polls, and new ones whose first acquire has not
-// been proposed yet.
+// firstPoll returns the newest poll of the first waiter with that owner, or nil if there is none. A poll is one of the
+// successive requests by which a client waits. The search skips the waiters that cannot be given the key now: those
+// between two polls, and new ones whose first acquire has not been proposed yet.
 func (q *waitQueue) firstPoll(owner string) *poll {
 	for _, w := range q.order {
 		otherOwner := owner != anyOwner && w.name.owner != owner

@@ -8,8 +8,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file handles the outcome of a waiter's acquire. Each such item belongs to one poll p, which is one
-// request of the waiter w. Both count their items without an outcome in inFlight. Three more fields matter:
+// This file handles the outcome of an acquire that the leader has proposed for a waiting client. That client, the
+// waiter w, keeps its place in line by sending a series of requests, called polls. Each proposed acquire is an [item]
+// of one poll p. p.inFlight and w.inFlight count their items that have no outcome yet. Three more fields matter:
 //
 //   - p.closing: the poll has timed out or was replaced, and only waits for the outcomes of its items.
 //   - p.completed: the poll has its response, which qs.respond gives it.
@@ -78,8 +79,8 @@ func (qs *waitQueues) deliverGrant(it *item, outcome lease.Outcome) {
 		qs.respond(p, outcome)
 		w.delivered = true
 	case outcome.Result.Changed && !w.delivered:
-		// The caller is gone, so nobody knows of the new lease. forgetIfDone releases it, unless a retry finds
-		// it first.
+		// The caller is gone, so nobody knows of the new lease. forgetIfDone releases it, unless the client's next poll
+		// claims it first.
 		w.grant = &outcome.Result.Record
 		if !p.completed {
 			qs.respond(p, lease.Outcome{Err: fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, context.Cause(p.ctx))})

@@ -10,17 +10,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file handles the polls of a waiter. A waiter is one attempt to acquire a held key. Its client sends a
-// series of requests, the polls, which overlap so that there is no gap between them. Each poll says how long
-// the client had already waited, so a larger value of waited means a newer poll.
+// This file handles the polls of a waiter. A waiter is one attempt to acquire a held key. Its client sends a series of
+// requests, the polls, which overlap so that there is no gap between them. Each poll says how long the client had
+// already waited, so a larger p.waited means a newer poll.
 //
-// A poll can get the key only through an acquire in the log. Normally [waitQueues.plan] inserts that when the
-// key becomes free, which is called "trying" the waiter. These fields of a [waiter] matter here:
+// A poll can get the key only through an acquire in the log. Normally [waitQueues.plan] inserts that when the key
+// becomes free, which is called "trying" the waiter. On its way to the log, an acquire is an [item]. It waits in the
+// proposal queue, from which it can still be withdrawn, until it is "packed" into a log entry. It is "in flight" until
+// it has an outcome. These fields of a [waiter] matter here:
 //
-//   - polls are its pending polls, the newest first.
-//   - queued says that it has a position in the line for its key.
-//   - proposed says that one of its acquires has been in an entry. Until then, plan skips it.
-//   - queue is the key's queue, with a cached record of the key. It is nil after a loss of leadership.
+//   - w.polls are its pending polls, the newest first.
+//   - w.queued says that it has a position in the line for its key.
+//   - w.proposed says that one of its acquires has been in an entry. Until then, plan() skips it.
+//   - w.queue is the key's queue, with a cached record of the key. It is nil after a loss of leadership.
 //
 // pollExpired and pollCanceled lock qs.mu. All other methods require it.
 
@@ -40,8 +42,8 @@ type poll struct {
 	body     []byte         // mutation, encoded for the log
 	maxWait  time.Duration  // how long this poll may stay open
 	waited   time.Duration  // how long the attempt had waited when the poll was sent
-	inFlight int            // items of the poll, queued or packed, without an outcome
-	// queuedItem is the item that propose queued for this poll; nil if there was none.
+	inFlight int            // how many of its acquires are in flight
+	// queuedItem is the item that [waitQueues.propose] queued for this poll; nil if there was none.
 	queuedItem *item
 	// closing means that the poll completes as soon as it has no item in flight.
 	closing   bool
@@ -63,15 +65,16 @@ func waitWithin(ctx context.Context, wait time.Duration) time.Duration {
 	return min(wait, left-reserve)
 }
 
-// maxLinger is how long an attempt's first item waits to share an entry. Without it, an owner that
-// releases a key and requeues would add a second entry to each handoff.
+// maxLinger is how long a new waiter's acquire may be delayed, so that it shares a log entry with other mutations. If
+// owners take turns at a key, each handoff would otherwise cost two entries: the release, and the acquire with which
+// the previous owner rejoins the line.
 const maxLinger = 10 * time.Millisecond
 
 // lingerDeadline returns the time until which the next item of w may wait to share an entry, or zero if it must not
 // wait.
 //
-// Only a new waiter that is behind another may wait. It is not next in line, so its acquire is not urgent: it
-// only finds out whether this attempt has been granted before.
+// Only a new waiter that is behind another may wait. It is not next in line, so its acquire is not urgent: it only
+// checks whether its request ID already has a grant, for example from a previous leader.
 func (w *waiter) lingerDeadline() time.Time {
 	first := w.queue.firstPoll(anyOwner)
 	if w.proposed || first == nil || w.compare(first.waiter) < 0 {
@@ -94,7 +97,7 @@ func (w *waiter) newestPoll() *poll {
 	return nil
 }
 
-// countNewerPolls returns the number of polls of w with a larger Waited.
+// countNewerPolls returns the number of polls of w that are newer than a poll that has waited this long.
 func (w *waiter) countNewerPolls(waited time.Duration) int {
 	at := 0
 	for at < len(w.polls) && w.polls[at].waited > waited {
@@ -103,8 +106,8 @@ func (w *waiter) countNewerPolls(waited time.Duration) int {
 	return at
 }
 
-// addPoll adds p to its waiter, and replaces the older polls: those with a smaller Waited. It also replaces
-// those with an equal Waited, so that the latest poll wins for clients that do not report it.
+// addPoll adds p to its waiter, and replaces the older polls: those with a smaller p.waited. It also replaces those
+// with an equal one, so that the latest poll wins if a client always reports 0.
 //
 // For example, if the pending polls have waited 9 s and 3 s, one that has waited 6 s replaces only the second.
 // It stays pending behind the first. If it returned immediately, a client that reuses a request ID would retry
@@ -186,8 +189,8 @@ func (qs *waitQueues) withdraw(p *poll) bool {
 // respond completes p. If that was the waiter's last poll, the waiter becomes "absent": it retains its position
 // for another p.maxWait, to give the client time for its next poll.
 func (qs *waitQueues) respond(p *poll, outcome lease.Outcome) {
-	// Once the call has returned, the proposal queue would drop its item silently, and inFlight would never
-	// return to 0.
+	// Withdraw any queued acquire now. The proposal queue would later drop it without an outcome, and the inFlight
+	// counts would never return to 0.
 	qs.withdraw(p)
 
 	p.completed = true
@@ -212,7 +215,7 @@ func (qs *waitQueues) heldOutcome(w *waiter) lease.Outcome {
 	if q == nil || q.record.Epoch == 0 {
 		return lease.Outcome{Err: fmt.Errorf("wait expired before the acquire was attempted: %w", lease.ErrUnavailable)}
 	}
-	qs.refresh(q)
+	qs.refresh(q) // a session may have extended the cached lease
 	held := &lease.HeldError{Record: q.record}
 	if now, ok := qs.clusterNow(); ok {
 		held.Remaining = q.record.RemainingAt(now)
@@ -231,7 +234,7 @@ func (qs *waitQueues) pollExpired(p *poll) {
 	case p.completed:
 	case p.inFlight == 0:
 		qs.respond(p, qs.heldOutcome(p.waiter))
-		qs.forgetIfDone(p.waiter) // p may have been all that was left of the waiter
+		qs.forgetIfDone(p.waiter) // deletes the waiter if it has no position, poll or acquire left
 	default:
 		p.closing = true
 	}

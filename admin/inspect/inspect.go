@@ -9,9 +9,9 @@ import (
 	"strconv"
 )
 
-// Dirs verifies the given data directories (see [FindDirs]) and reports problems in the result. A
-// missing or empty directory is a problem if it is named after a member. Dirs returns an error if a
-// directory is unreadable or in use, or if none has any data.
+// Dirs verifies the given data directories (see [FindDirs]) and reports problems in the result. A missing or empty
+// directory, such as data/n2, is a problem if another node lists n2 as a member. Dirs returns an error if a directory
+// is unreadable or in use, or if none has any data.
 func Dirs(ctx context.Context, dirs []string) (result Result, err error) {
 	unlock, err := lockAll(dirs)
 	if err != nil {
@@ -42,7 +42,8 @@ func Dirs(ctx context.Context, dirs []string) (result Result, err error) {
 }
 
 // examine finds the latest log entry that the nodes have in common, rebuilds the state of each node, and
-// compares their digests at that entry.
+// compares the hashes of those states at that entry. It also checks each node's identity against what its peers have
+// recorded about it.
 func examine(ctx context.Context, nodes []*dataDir) (Result, error) {
 	if !anyData(nodes) {
 		return Result{}, fmt.Errorf("no node data in %s", nodes[0].Dir)

@@ -17,16 +17,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file rebuilds the state of one node in a temporary state machine: it restores a snapshot, and applies
-// the log entries after it. It reads the list of snapshots in [dataDir].stored, which is nil if the node has no
-// log, and the entries in [dataDir].log, which is also nil if the log is corrupt. It stores the results in the
-// dataDir.
+// This file rebuilds the state of one node in a temporary state machine: it restores a snapshot, and applies the log
+// entries after it. Its inputs are two fields of the node's [dataDir]: n.stored lists the snapshots, and n.log has the
+// entries. Both are nil if the node has no log, and n.log also if the log is corrupt. Damage is not returned as an
+// error, but added to the dataDir as a [Problem].
 
 // endOfLog is an index beyond all entries.
 const endOfLog = math.MaxUint64
 
-// buildState rebuilds and verifies the state as the node would at startup, and sets n.State. If compareAt is
-// not 0, it also sets n.digest to the digest at that index, for the comparison with other nodes.
+// buildState rebuilds and verifies the state as the node would at startup, and sets n.State. If compareAt is not 0, it
+// also sets n.digest to the hash of the state at that log index, for the comparison with other nodes.
 //
 // One replay usually does both. But if compareAt is 90 and the newest snapshot is at 100, the digest needs a
 // second replay, from an older snapshot.
@@ -201,8 +201,8 @@ func isRejection(err error) bool {
 	return ok || lease.CodeOf(err) != ""
 }
 
-// stopAt ends the replay before an entry that cannot be applied, and adds a problem. It
-// returns err if that is not about the entry.
+// stopAt ends the replay before an entry that cannot be applied, and adds a problem. If err does not show that the
+// entry is corrupt or unsupported, it only returns err.
 func (r *replay) stopAt(entry *raft.Log, err error) error {
 	p := Problem{
 		Part:     PartState,
@@ -253,7 +253,7 @@ func (r *replay) finish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if stats == nil { // verify has added a problem
+	if stats == nil { // r.verify() has added a problem
 		return nil
 	}
 

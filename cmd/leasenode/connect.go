@@ -80,7 +80,8 @@ func (a *app) checkEndpoints() error {
 }
 
 // defaultTimeout is the default of --timeout. It allows for a very slow cluster: connecting with TLS and sending a
-// request takes four round trips, which is 12 s at 3 s each. Two commits of 6 s fit as well.
+// request takes four round trips, which is 12 s at 3 s each. On an open connection, it is enough for two Raft commits
+// of 6 s each.
 const defaultTimeout = 15 * time.Second
 
 // withTimeout returns a context that expires after --timeout.
@@ -104,8 +105,8 @@ func (a *app) timeoutOr(fallback time.Duration) time.Duration {
 // waitsForCluster reports whether cmd keeps retrying if no cluster is running at --endpoints. Most commands fail
 // at once, unless a flag shows that the user wants to wait.
 //
-// lock also waits, but is not listed here, because its holder does the retrying. Without such a flag, each of its
-// calls fails at once, so that lock can tell the user what is wrong.
+// "leasenode lock" waits even if this returns false. Each call then fails at once, so the user can be told what is
+// wrong, and the holder retries it.
 func waitsForCluster(cmd *cobra.Command) bool {
 	flags := cmd.Flags()
 	wait, _ := flags.GetDuration("wait") // zero if cmd has no such flag

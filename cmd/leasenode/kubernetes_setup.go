@@ -22,8 +22,8 @@ const (
 	originInit = "init"
 )
 
-// releaseSetup is the Helm chart's setup Job. It brings the cluster of a Helm release to the state that the
-// chart's values describe, which reach it as flags. Start reading at attempt. Its two main steps are in
+// releaseSetup is the Helm chart's setup Job. It brings the cluster of a Helm release to the state that the chart's
+// values describe, which reach it as flags. Start reading at [releaseSetup.attempt]. Its two main steps are in
 // kubernetes_init.go and kubernetes_restore.go.
 //
 // The Job runs at the installation and at every upgrade. If it finds empty volumes, this is either the first
@@ -82,6 +82,7 @@ other pods are voters. It retries until it succeeds, or exits with code 2 if it 
 		port, _ := lookupEnv(a.env, "KUBERNETES_SERVICE_PORT")
 		s.release.Name = args[0]
 		s.release.Server = net.JoinHostPort(host, port)
+		// converge() repeats this function until it succeeds, or returns an error from permanentf().
 		return a.converge(ctx, func(c clusterClient) (err error) {
 			// The options include the current time, from which a restore derives its epochs. That time must be later than the
 			// last grant of the old cluster, so each attempt reads it again.

@@ -82,8 +82,8 @@ Exit codes: that of COMMAND, or 128+n for signal n; 2 usage error; 3 still held 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		a.argsAccepted = true
 		r.waitsForever = !flags.Changed("wait") && r.atLeast == 0 && !r.skipIfHeld
-		// With WithAtLeast alone, a holder refuses to wait for a held key. WithWaitForNextRound leaves that to
-		// --wait.
+		// --at-least may be combined with --wait, but a holder refuses that combination unless it also gets
+		// WithWaitForNextRound.
 		r.options = []holder.AcquireOption{holder.WithAtLeast(r.atLeast), holder.WithWaitForNextRound()}
 		if flags.Changed("slots") {
 			r.options = append(r.options, holder.WithSlots(r.slots))
@@ -143,8 +143,8 @@ func (r *lockCall) margin() time.Duration { return r.ttl / 5 }
 func (r *lockCall) grace() time.Duration  { return r.margin() / 2 }
 
 // printRoutine prints a message that every run has, such as "acquired". Cron mails any output to the user, so an
-// uneventful run should be silent there. The message is therefore printed only on a terminal, or after another
-// one.
+// uneventful run should be silent there. The message is therefore printed only on a terminal, or if a wait or a problem
+// has already been reported.
 func (r *lockCall) printRoutine(format string, args ...any) {
 	if r.printed.Load() || r.onTerminal() {
 		r.printProgress(format, args...)
@@ -187,7 +187,7 @@ func (a *app) commandExit(err error) error {
 	return &exitError{code: exit.Code, err: exit.Err}
 }
 
-// result turns the error of run into one with the exit code of lock. With --quiet, a held
+// result converts the error of r.run() to one with the exit code that the help text promises. With --quiet, a held
 // key is silent on standard error.
 func (r *lockCall) result(err error) error {
 	if _, ok := errors.AsType[*supervisor.ExitError](err); ok {
@@ -230,10 +230,11 @@ func (r *lockCall) run(ctx context.Context) error {
 	return r.app.withCluster(func(c clusterClient) error { return r.runLocked(ctx, c) })
 }
 
-// runLocked acquires the key, runs the command, and releases the key.
+// runLocked acquires the key, runs the command, and releases the key. If the wait fails, abandon() releases any grant
+// that was still in flight. If the command cannot start, releaseUnused() frees the key despite --at-least.
 func (r *lockCall) runLocked(ctx context.Context, c clusterClient) error {
-	// The waiter wraps c, with a timer that tells the user if the cluster stops responding. Every acquire starts
-	// that timer, including those that the holder sends to clean up after a failed wait, so it is stopped last.
+	// The waiter wraps c, with a timer that tells the user if the cluster stops responding. Stop that timer only after
+	// h.Close(): until then, the holder's cleanup can send an acquire, which restarts it.
 	waiter := r.app.newWaitingClient(c, r.key, r.print)
 	defer waiter.outage.stop()
 	h, err := holder.New(waiter, holder.Config{
@@ -285,8 +286,8 @@ func (r *lockCall) commandFor(l *holder.Lease) supervisor.Command {
 	}
 }
 
-// enclosingLocks returns LEASENODE_LOCKS, to which each lock appends its lockID for the command that it runs. If
-// that command runs lock again, for the same key, the inner lock can thus fail instead of waiting forever.
+// enclosingLocks returns LEASENODE_LOCKS, which has the [lockID] of each "leasenode lock" that this process runs under.
+// In "lock a -- leasenode lock a -- ls", it lets the inner one fail instead of waiting forever.
 func (r *lockCall) enclosingLocks() string {
 	ids, _ := lookupEnv(r.app.process.env, envName("locks"))
 	return ids

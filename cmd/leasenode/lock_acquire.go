@@ -15,9 +15,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file has the steps of "leasenode lock" before and after it runs the user's command. lock.go calls await to
-// get the key. It then calls release if the command has run, releaseUnused if it could not start, or abandon if
-// await has failed.
+// This file has the steps of "leasenode lock" before and after it runs the user's command. lock.go calls await() to get
+// the key. It then calls release() if the command has run, releaseUnused() if it could not start, or abandon() if
+// await() has failed.
 //
 // The fields of lockCall are the flags. Two of them limit time: --wait (r.wait) is how long another owner may keep
 // the key, and --timeout (r.app.timeout) is how long the cluster may take to respond. With --slots, lock takes any
@@ -53,7 +53,7 @@ func (r *lockCall) await(ctx context.Context, h *holder.Holder, waiter *waitingC
 	const noGrace = 0
 	caught := r.untilSignal(ctx, noGrace, func(ctx context.Context) { l, err = r.queue(ctx, h, waiter) })
 	if caught == 0 {
-		return l, asNotRun(err) // adds to an unknown outcome that the command was not run
+		return l, asNotRun(err) // an "outcome unknown" error then also says that the command was not run
 	}
 	if l != nil { // the key was granted just as the signal arrived
 		r.releaseUnused(ctx, waiter, l)
@@ -73,8 +73,8 @@ func (r *lockCall) queue(ctx context.Context, h *holder.Holder, waiter *waitingC
 	defer cancel()
 
 	if r.waitsForever {
-		// The client divides a request's time among the nodes. With a deadline on this first request, one node
-		// that hangs cannot use up all of --timeout.
+		// Make the first request with a deadline, although the wait has none. The client shares the time until a
+		// deadline among the nodes, so it tries another node in time if the first one hangs.
 		l, err := h.Acquire(timeoutCtx, r.key, r.options...)
 		if r.isHeldByEnclosingLock(err) {
 			return nil, usagef("%q is held by an enclosing lock, and locks are not reentrant", r.key)
@@ -104,9 +104,9 @@ func (r *lockCall) queue(ctx context.Context, h *holder.Holder, waiter *waitingC
 	l, err := h.Acquire(timeoutCtx, r.key, r.options...)
 	held, isHeld := errors.AsType[*lease.HeldError](err)
 
-	// The wait above may have been granted the key, and lost the response. "Held" would then be misleading:
-	// --skip-if-held would skip a job that nobody runs. So the outcome stays unknown. With --slots, the error
-	// names the owner of only one of the keys, and any other could be ours.
+	// If waitInQueue() was granted the key but the response was lost, our own unused lease now blocks us. Reporting
+	// "held" would make --skip-if-held skip a job that nobody runs, so report the unknown outcome instead. With
+	// --slots, the error names the owner of only one of the keys, and any other could be ours.
 	mayBeOurs := isHeld && (held.Record.Owner == r.owner || r.slots > 0)
 	if mayBeOurs && lease.CodeOf(waitErr) == lease.CodeOutcomeUnknown {
 		return nil, waitErr

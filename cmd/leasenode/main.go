@@ -11,9 +11,8 @@
 // Scripts can rely on exit codes and on the output of -o json, including errors. Messages and
 // tables may change. See docs/reference/cli.md.
 //
-// Start reading at run in root.go. Each command has its own file, reaches the cluster through
-// connect.go, and prints through output.go and errors.go. Larger commands are implemented in
-// separate packages:
+// Start reading at run() in root.go. Each command has its own file, reaches the cluster through connect.go, and prints
+// through output.go and errors.go. Larger commands are implemented in separate packages:
 //
 //	serve  node
 //	check  admin/inspect
@@ -56,8 +55,8 @@ import (
 )
 
 func main() {
-	// lock and supervise pass signals on to the program that they run. Record signals from the start, so that they
-	// do not miss one that arrives while the command line is being parsed.
+	// The commands "lock" and "supervise" pass signals on to the program that they run. Record signals from the start,
+	// so that they do not miss one that arrives while the command line is being parsed.
 	signals, stopRecording := supervisor.NewSignals()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	// The first signal stops the command cleanly. It also restores the default action, so that

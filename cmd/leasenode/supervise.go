@@ -30,8 +30,8 @@ import (
 // replicas know of it.
 
 const (
-	// superviseMaxPause is how long this process may be paused before the command is stopped. It is practically
-	// unlimited, because the replica renews and fences its leases without the help of supervise.
+	// Package supervisor stops the command if this process is paused for superviseMaxPause. That is practically never,
+	// because the replica renews and fences its leases itself.
 	superviseMaxPause       = 10 * 365 * 24 * time.Hour
 	superviseReleaseTimeout = 3 * time.Second
 	// superviseExitTimeout is how long a replica may outlive the command, and still have its keys released.
@@ -72,7 +72,7 @@ is COMMAND, and its leases expire.`,
 			return err
 		}
 		a.queueDiagnostics(a.printDropped)
-		a.signals.Subscribe() // they are forwarded instead of canceling ctx
+		a.signals.Subscribe() // signals now go to the command, instead of canceling ctx
 		err := a.withCluster(func(c clusterClient) error {
 			s.cluster = c
 			return s.run(context.WithoutCancel(ctx), args)
@@ -93,9 +93,9 @@ type superviseCall struct {
 // isMembership reports whether key, or a prefix of keys, is that of a membership lease.
 func isMembership(key string) bool { return strings.HasPrefix(key, ondemand.MemberPrefix) }
 
-// completePrefixes sorts s.prefixes into those of memberships and those of tenants, and adds a default if a kind
-// is missing. Keys are released in this order. The membership must go first, or the other replicas could assign a
-// released tenant to the dead replica again.
+// completePrefixes puts s.prefixes in the order of release: memberships, then tenants. A kind that the user has not
+// named gets a default. The membership must go first, or the other replicas could assign a released tenant to the dead
+// replica again.
 func (s *superviseCall) completePrefixes() error {
 	var members, keys []string
 	for _, prefix := range s.prefixes {
@@ -195,7 +195,8 @@ func (s *superviseCall) check(ctx context.Context) error {
 		if _, err := s.cluster.List(ctx, lease.ListRequest{Prefix: prefix, PageSize: 1}); err != nil {
 			return err
 		}
-		// This key does not exist. With the permission, the result is LOST, which release ignores.
+		// Test the permission harmlessly, on a key that does not exist. If it is allowed, the result is "lease lost",
+		// which s.release() does not count as an error.
 		trial := lease.ReleaseRequest{Key: prefix + s.token, Owner: owner, Epoch: 1}
 		if err := s.release(ctx, []lease.ReleaseRequest{trial}); err != nil {
 			return err
@@ -241,9 +242,9 @@ func (s *superviseCall) release(ctx context.Context, batch []lease.ReleaseReques
 	for i, o := range outcomes {
 		switch r := batch[i]; {
 		case o.Err == nil && isMembership(r.Key):
-			// A live replica also releases its membership lease, and acquires it again, to publish new attributes.
-			// So the other replicas do not take a release as a sign that it is gone. The agreed sign is a grant
-			// without attributes. If this request fails, they find out later, when they cannot reach the replica.
+			// Tell the other replicas that this one is gone, by acquiring its membership lease without attributes. The
+			// release alone does not say that, because a live replica also releases the lease whenever it publishes new
+			// attributes. If this request fails, they find out later, when they cannot reach the replica.
 			_, _ = s.cluster.Acquire(ctx, lease.AcquireRequest{
 				Key:       r.Key,
 				Owner:     r.Owner,

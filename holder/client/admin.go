@@ -72,8 +72,9 @@ func (c *Client) Backup(ctx context.Context, w io.Writer) error {
 	}
 }
 
-// backupFrom writes the backup of the node at addr, and reports whether it has begun to write. It records a
-// failure of the node in failures, which takes both the original error and the one for the caller.
+// backupFrom writes the backup of the node at addr, and reports whether it has begun to write. If the node fails, it
+// passes two errors to failures.add(): the raw one, which shows whether the node itself has responded, and the one to
+// return to the user.
 func (c *Client) backupFrom(
 	ctx context.Context, addr string, w io.Writer, failures *lastError,
 ) (started bool, err error) {

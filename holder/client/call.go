@@ -62,7 +62,7 @@ type exchange[R any] struct {
 	conns   *conns
 	cancel  context.CancelFunc // ends all attempts
 	results chan attemptResult[R]
-	// takeover joins the goroutine that continues a call whose first attempt is slow.
+	// takeover is done when the hedge timer's goroutine has finished the exchange; see [call].
 	takeover sync.WaitGroup
 
 	failures int       // determines the backoff
@@ -76,8 +76,9 @@ type exchange[R any] struct {
 
 // newExchange returns the initial state of the call r.
 //
-// r.weight is 0 except for large batches, which are expensive to repeat. Each unit adds one token to what a
-// hedge takes from the client's budget for hedges, and starts the backoff as if two more attempts had failed.
+// r.weight is 0 except for large batches, which are expensive to repeat. With a weight of 3, for example, a hedge costs
+// 4 tokens of the client's hedge budget instead of 1, and the first retry backs off as if 6 attempts had already
+// failed.
 func newExchange[R any](c *conns, r *rpc[R], cancel context.CancelFunc) *exchange[R] {
 	return &exchange[R]{
 		rpc: *r,
@@ -96,7 +97,7 @@ func newExchange[R any](c *conns, r *rpc[R], cancel context.CancelFunc) *exchang
 
 // call sends r until a node serves it or ctx ends. It retries attempts that fail, and hedges those that are
 // slow: see docs/internals/client-retries.md. It returns only after all attempts have ended. If one of them has
-// an unknown outcome, call stores its error in r.unknownErr.
+// an unknown outcome, that error is stored in r.unknownErr.
 func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 	attemptsCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -135,8 +136,8 @@ func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
 	}
 }
 
-// A call proceeds in two kinds of steps: advance when its timer fires, and receive when an attempt ends.
-// Each returns the time until the next advance, or one of these.
+// [exchange.advance] runs when the call's timer fires, and [exchange.receive] when an attempt ends. Each returns the
+// duration to which to set the timer, or one of these special values.
 const (
 	callFinished time.Duration = -1 // the call has its outcome
 	keepTimer    time.Duration = -2 // the timer keeps running
@@ -170,8 +171,8 @@ func (x *exchange[R]) send(ctx context.Context, a *attempt) attemptResult[R] {
 	return attemptResult[R]{a, resp, grpcErr}
 }
 
-// hedgeDelay returns how long an attempt of this call may take before it is overdue. The policy derives that
-// from recent latencies, and the kind of call sets a minimum.
+// hedgeDelay returns how long an attempt of this call may take before it is overdue. x.policy derives that from recent
+// latencies. The minimum is higher for calls to particular nodes, such as Status, and for batches.
 func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
 	floor := minHedgeDelay
 	if !x.toLeader() {
@@ -182,8 +183,8 @@ func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
 	return x.policy.delay(ctx, max(floor, x.conns.configuredHedgeDelay))
 }
 
-// advance runs when the timer fires. It starts a retry or a hedge, if one is possible, and returns the time
-// until the next advance.
+// advance runs when the timer fires. It starts a retry or a hedge, if one is possible, and returns the timer's next
+// duration.
 func (x *exchange[R]) advance(ctx context.Context) time.Duration {
 	if x.rejection != nil {
 		// A node has rejected the call, and the attempts that are still open have had some extra time. If the
@@ -196,8 +197,8 @@ func (x *exchange[R]) advance(ctx context.Context) time.Duration {
 
 	x.delay = x.hedgeDelay(ctx)
 	x.noteOverdue(ctx)
-	// Start nothing if too many attempts are open, or if there is no time for a response. Such an attempt would
-	// only make the outcome unknown.
+	// Start nothing if too many attempts are open, or if there is no time for a response. An attempt that times out may
+	// have been applied, so it would turn a definite failure into an unknown outcome.
 	if ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt/2 || len(x.openAttempts) == maxOpenAttempts {
 		return x.delay
 	}
@@ -228,7 +229,8 @@ func (x *exchange[R]) noteOverdue(ctx context.Context) {
 	}
 }
 
-// report passes the result of an attempt to the outage log, and to onAttempt if it was not served.
+// report passes the result of an attempt to the client's log of outages and, if it was not served, to the caller's
+// x.onAttempt. A call opts out of both with x.quiet.
 func (x *exchange[R]) report(ctx context.Context, addr string, grpcErr error) {
 	if x.quiet {
 		return

@@ -44,8 +44,8 @@ func (x *exchange[R]) receive(ctx context.Context, r attemptResult[R]) time.Dura
 		return callFinished
 	}
 
-	// Any error other than these two is a rejection. An unknown outcome is remembered, because the call must
-	// then not report that nothing was applied.
+	// Convert the gRPC error to one of package lease. ErrOutcomeUnknown and ErrUnavailable mean unserved, and any other
+	// is a rejection. An unknown outcome is remembered, because the call must then not report that nothing was applied.
 	err := x.explain(x.conns, r.link.addr, r.grpcErr)
 	switch {
 	case errors.Is(err, lease.ErrOutcomeUnknown):
@@ -71,8 +71,9 @@ func (x *exchange[R]) receive(ctx context.Context, r attemptResult[R]) time.Dura
 // They still matter for a mutation: one of them may have been applied, and have caused this error. So they get
 // as much time as the rejected attempt took, plus a hedge delay.
 func (x *exchange[R]) handleRejection(ctx context.Context, r attemptResult[R], err error) time.Duration {
-	// noteServed records both the node's leader hint and the latency. An overloaded node rejects quickly, and
-	// that latency would shorten the hedge delay and add to the load. So noteResponse records only its hint.
+	// Learn from the response who the leader is. noteServed() also feeds the latency into the hedge delay, which
+	// noteResponse() does not. An overloaded node rejects quickly, so its latency would cause earlier hedges, and more
+	// load.
 	overloaded := lease.CodeOf(err) == lease.CodeExhausted
 	if !overloaded {
 		x.conns.noteServed(&x.route, r.attempt, wire.LeaderOf(r.grpcErr))
@@ -101,7 +102,7 @@ func inconclusive(rejection error) bool {
 
 // handleUnserved handles an attempt that must be retried, and returns the backoff.
 func (x *exchange[R]) handleUnserved(ctx context.Context, r attemptResult[R], err error) time.Duration {
-	// Blame the node, unless the call ended before its response was due.
+	// Steer later attempts away from this node, unless the attempt failed only because ctx ended before it was overdue.
 	if ctx.Err() == nil || r.overdue {
 		x.conns.markSuspected(r.link)
 		if x.toLeader() {

@@ -14,9 +14,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each method of Client encodes its request, describes the call in an [rpc], and passes that to mutate,
-// mutateBatch or read, which retry and hedge it; see retry.go. The last argument of mutate is the clock on
-// which to measure when the request was sent, or nil if the caller does not need that time.
+// Each method of Client encodes its request, describes the call in an [rpc], and passes that to mutate(), mutateBatch()
+// or read(), which retry and hedge it; see retry.go. The last argument of mutate() is the clock on which to measure
+// when the request was sent, or nil if the caller does not need that time.
 
 // Client is a connection to a cluster. It implements [lease.Store] and [lease.Watcher], and is safe
 // for concurrent use.
@@ -150,8 +150,9 @@ func (c *Client) acquire(ctx context.Context, a acquireCall) (lease.Result, erro
 		earlierUnknownErr := r.unknownErr
 		result, err := mutate(ctx, c, r, req.Clock)
 
-		// mutate replaces r.unknownErr if one of its attempts may have been granted without a response. If the
-		// cluster then says "lost", that attempt was granted, and the lease has ended before the caller saw it.
+		// Detect a grant that ended before the caller saw it: an attempt got no response, and its retry was answered
+		// with "lost". That attempt was either before this loop (a.unknownErr), or in mutate(), which has then replaced
+		// r.unknownErr.
 		hadUnknownOutcome := a.unknownErr != nil || !errors.Is(earlierUnknownErr, r.unknownErr)
 		missedGrant := lease.CodeOf(err) == lease.CodeLost && hadUnknownOutcome
 		if !missedGrant || !a.generatedID {

@@ -12,11 +12,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file runs one poll of a [wait], which is an Acquire that waits for its key. Each poll has a goroutine,
-// which calls connect and then runPoll, and delivers the result to the wait's event loop in wait.go.
+// This file runs one poll of a [wait], which is an Acquire that waits for its key. Each poll has a goroutine, which
+// calls [wait.connect] and then [wait.runPoll], and delivers the result to the wait's event loop in wait.go.
 //
-// A node should respond when the poll's length, its time in the key's queue, is over. For example, with a
-// length of 2 s and a hedge delay of 1 s:
+// A node should respond when the poll's length, its time in the key's queue, is over. The client allows it some extra
+// time, the hedge delay, which adapts to the observed latency. For example, with a length of 2 s and a hedge delay of 1
+// s:
 //
 //	0 s  The poll is sent.
 //	2 s  Its response is due, but none arrives.
@@ -40,7 +41,8 @@ type pollResult struct {
 	sentAt  time.Duration // on the wait's clock; a grant counts from here
 	resp    *leasepb.Result
 	grpcErr error // nil for a grant
-	// unservedErr is grpcErr as the caller should see it. It is nil if the poll was served or canceled.
+	// unservedErr is set if the poll was not "served": the node did not respond, or was unavailable. It is grpcErr as
+	// the caller should see it. A rejection such as "held", or a cancellation, leaves it nil.
 	unservedErr error
 	overdue     bool // this is the first result of a slow poll, which is still open
 	late        bool // this is the second result of a slow poll
@@ -68,7 +70,7 @@ func (w *wait) connect(ctx context.Context, r pollResult) bool {
 	r.grpcErr = wire.Unsent(errOverdue)
 	w.deliver(ctx, r)
 
-	// deliver has retired the connection, so that later polls open another. Undo that if it was only slow.
+	// w.deliver() has retired the connection, so that later polls open another. Undo that if it was only slow.
 	settled := r.conn.awaitConnected(ctx)
 	if settled && r.conn.GetState() == connectivity.Ready {
 		c.reinstate(r.conn)

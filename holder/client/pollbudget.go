@@ -4,12 +4,12 @@ import "time"
 
 // pollBudget keeps a [wait], an Acquire that waits for its key, from piling polls onto a slow cluster.
 //
-// A wait sends each poll before the previous one ends, so that it never leaves the key's queue. That is free
-// while the cluster responds on time that the key is held. Otherwise, a poll that is sent while another may
-// still get its response counts as a hedge. It then costs a token from the client's limited budget for hedges;
-// see hedge.go.
+// A poll is an acquire that the leader keeps open for a while. A wait sends each before the previous one ends, so that
+// it never leaves the key's queue. That overlap is free while the polls return "held" on time. Otherwise, an
+// overlapping poll counts as a hedge: a duplicate of a request that may still get its response. It then costs a token
+// from the client's limited budget for hedges; see hedge.go.
 //
-// The wait calls charge before it sends a poll, noteSent when it does, and noteResult with each result.
+// The wait calls charge() before it sends a poll, noteSent() when it does, and noteResult() with each result.
 // pollBudget is not safe for concurrent use.
 type pollBudget struct {
 	conns *conns

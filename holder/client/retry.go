@@ -14,8 +14,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file connects the methods of [Client] to [call], the loop that retries and hedges. A method describes
-// its request in an [rpc], and sends it with one of these:
+// This file connects the methods of [Client] to [call], the loop that retries failed attempts and "hedges" slow
+// ones, by sending another without canceling the first. A method describes its request in an [rpc], and sends it
+// with one of these:
 //
 //	mutate, mutateBatch  a change of leases, sent to the leader
 //	read                 a read, sent to the leader unless it may be stale
@@ -47,12 +48,12 @@ type rpc[R any] struct {
 	targets func() []string
 	// onAttempt is called for each attempt that was not served, or stays silent. May be nil.
 	onAttempt func(error)
-	// hedges replaces the default policy, for calls that take longer than others. May be nil.
+	// hedges replaces the default policy of when to hedge, for calls that take longer than others. May be nil.
 	hedges *hedgePolicy
 	// weight is 0 except for large batches. The higher it is, the less often the call is repeated; see
 	// newExchange.
 	weight int
-	// quiet keeps the call out of the outage log.
+	// quiet keeps the call out of the outage log, the client's warnings that the cluster is unavailable.
 	quiet bool
 	// unknownErr is the error of the latest attempt whose outcome is unknown, or nil. The call updates it.
 	unknownErr error

@@ -8,7 +8,8 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
-// This file chooses the address and the connection, or "link", for each attempt of a call.
+// This file chooses the address and the connection, or "link", for each attempt of a call. An attempt is overdue after
+// the "hedge delay". The call may then send a "hedge": a second attempt, while the first stays open.
 //
 // Each address has one current link, in c.currentLinks. A link becomes "suspected" when an attempt on it fails
 // or is overdue. If it stays suspected for a while, a call "redials": it tries a new link to the same address,
@@ -43,14 +44,14 @@ type route struct {
 	retrying     bool          // the next attempt replaces one that failed
 	delay        time.Duration // the current hedge delay
 	policy       *hedgePolicy  // has the budget of tokens that limits hedges
-	hedgeCost    float64       // the cost of a hedge
+	hedgeCost    float64       // the tokens that one hedge takes from that budget
 }
 
 func (r *route) toLeader() bool { return r.targets == nil }
 
 // beginAttempt adds an attempt to r, at the best address where it has none in flight. It returns nil without an error
-// if there is no such address, or if the attempt would be a hedge and the budget is used up. Release the link
-// after the attempt.
+// if there is no such address, or if the attempt would be a hedge and the budget is used up. Pass the attempt's link to
+// [conns.release] afterward.
 func (c *conns) beginAttempt(r *route) (*attempt, error) {
 	addrs := c.candidates(r)
 	c.mu.Lock()
@@ -230,6 +231,7 @@ func (c *conns) noteServed(r *route, a *attempt, leader wire.Leader) {
 		}
 	}
 	c.mu.Unlock()
+	// Adapt the hedge delay to this latency, and remember where the next call should start.
 	r.policy.observe(time.Since(a.began))
 	c.noteResponse(l.addr, leader)
 }

@@ -120,7 +120,7 @@ func (c *conns) checkLongConn(l *longConn) {
 	})
 }
 
-// areDead reports whether all of old stay silent while a new connection to addr responds.
+// areDead reports whether the old connections all stay silent while a new connection to addr responds.
 func (c *conns) areDead(addr string, old []*channel) bool {
 	var probes sync.WaitGroup
 	defer probes.Wait()
@@ -159,8 +159,9 @@ func (c *conns) areDead(addr string, old []*channel) bool {
 
 // replaceLocked stops using the dead connections to addr, so that later calls open new ones.
 func (c *conns) replaceLocked(addr string, dead []*channel) {
-	// Short calls in flight are not aborted, because a connection that is slowly uploading a large request
-	// receives nothing either. Marking it silent lets those calls hedge, whatever the hedge budget.
+	// Short calls in flight are not aborted, because a connection that is slowly uploading a large request receives
+	// nothing either. Instead, l.silent lets those calls send a duplicate request (a hedge), even if the client has
+	// used up its allowance of duplicates.
 	if l := c.currentLinks[addr]; l != nil && slices.Contains(dead, l.channel) {
 		l.silent = true
 		delete(c.currentLinks, addr)

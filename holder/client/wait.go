@@ -14,18 +14,19 @@ import (
 )
 
 const (
-	// secondPollAfter is when the second poll of a wait is sent. The leader responds to a poll as soon as the
-	// next replaces it, so the caller promptly learns the current owner. After a failure, a wait sends such a
-	// quick pair again, so that the caller promptly learns of the recovery.
+	// A wait begins with a "quick pair": two polls, secondPollAfter apart. A queued poll gets no response until it is
+	// granted, runs out or is replaced. The second poll replaces the first, so the caller learns who holds the key
+	// after 10 ms instead of seconds. A failure is followed by another quick pair, to show the recovery as promptly.
 	secondPollAfter = 10 * time.Millisecond
-	// firstPollWait is the length of the first poll. It leaves time for the second to be late, because the
-	// leader skips a waiter that has no poll in the queue.
+	// firstPollWait is how long the first poll of a quick pair may stay in the queue. It is much longer than
+	// secondPollAfter in case the second poll is delayed: the leader skips a waiter that has no poll in the queue.
 	firstPollWait = 250 * time.Millisecond
 	// minPoll is the shortest poll that is worth sending. With less time left, the wait is over.
 	minPoll = 5 * time.Millisecond
-	// budgetInterval is how soon a wait tries again after its [pollBudget] has denied a poll.
+	// budgetInterval is how long a poll is put off if the [pollBudget] denies it because the cluster is slow.
 	budgetInterval = 250 * time.Millisecond
-	// backoffPerWait scales the longest backoff with the number of a client's waits; see [wait.backoff].
+	// backoffPerWait keeps many waits from flooding a failing cluster with retries. For example, if a client has 400
+	// waits, each backs off for up to 400 × 5 ms = 2 s; see [wait.backoff].
 	backoffPerWait = 5 * time.Millisecond
 )
 
@@ -33,8 +34,8 @@ const (
 // keeps in the key's queue for a limited time. All have one request ID, and each is sent before the
 // previous one ends, so the caller keeps its place.
 //
-// One long request would not do, because a lease counts from the sending of the request that is granted.
-// Each poll therefore has its own reading of the clock.
+// One long request would not do. The client cannot know when the leader granted a request, so it counts the TTL from
+// when it sent it. A lease of 8 s that is granted after a minute in the queue would seem to have expired.
 //
 // For example, with a TTL of 8 s a poll lasts up to 2 s, and the next follows after three quarters of that:
 //
@@ -49,35 +50,37 @@ type wait struct {
 	acquireCall // the request (req), and whether a poll may have been granted without a response (unknownErr)
 	client      *Client
 	clock       lease.Clock // for the sending times of polls
-	began       time.Time   // backdated by the time waited in previous calls
+	began       time.Time   // when the caller began to wait, including its earlier calls (req.Waited)
 	endsAt      time.Time   // when to stop waiting
 
 	results chan pollResult
 	polls   sync.WaitGroup
 	budget  pollBudget // limits the polls while the cluster is slow
 
-	// Polls are numbered from 1. The request ID changes only if a grant was missed; see handleFailure.
+	// Polls are numbered from 1. If a grant's response is lost and its lease expires unused, that request ID cannot be
+	// granted again, so [wait.handleFailure] may continue under a new one.
 	lastPoll        int    // the number of the latest poll
-	lastPollAddr    string // its address
+	lastPollAddr    string // the node to which it was sent
 	firstPollOfID   int    // the number of the first poll under the current request ID
-	inFlight        int    // polls without a result that are not overdue
+	inFlight        int    // polls that have sent nothing to w.results yet
 	failures        int    // polls that have failed since the key was last reported as held
 	beginsQuickPair bool   // the next poll is the first of a quick pair; see secondPollAfter
 
 	// lastHeldErr is the latest response that the key is held, or nil.
 	lastHeldErr *lease.HeldError
 
-	// throttleErr is the error of the latest poll if the cluster has rejected it with a retry delay. The client's
-	// pacer, which spaces such retries, then decides when the next poll is sent.
+	// An overloaded cluster "throttles" a poll: it rejects it, and asks for a delay. The client's pacer then spaces the
+	// retries of all its waits. throttleErr is that rejection if the latest result was one, and otherwise nil.
 	throttleErr error
-	// awaitsAdmission is set from such a rejection until the cluster queues or grants a poll again.
+	// awaitsAdmission means that a poll was throttled, and none has been queued or granted since. When one is,
+	// [wait.noteAdmitted] tells the pacer to speed up again.
 	awaitsAdmission bool
 
-	// lastUnknownPoll is the number of the newest poll that may have been granted without a response. If an older
-	// poll reports that the key is held, that does not rule out such a grant.
+	// lastUnknownPoll is the number of the newest poll that may have been granted without a response. If that is poll
+	// 5, then "held" for poll 6 proves that it was not granted, but "held" for poll 4 does not.
 	lastUnknownPoll int
-	// lastUnservedErr is the error of the latest poll that was not served. Polls set it themselves,
-	// since nobody receives their results once the wait has ended.
+	// lastUnservedErr is the error of the latest poll whose node was unavailable or did not respond. [wait.canceled]
+	// reports it. It is atomic because the polls' goroutines set it, even after the event loop has returned.
 	lastUnservedErr atomic.Pointer[error]
 }
 
@@ -86,9 +89,9 @@ func (w *wait) rpc() *rpc[*leasepb.Result] {
 	return &rpc[*leasepb.Result]{operation: operationOf(lease.OpAcquire, w.req.Key), effect: wire.Mutates}
 }
 
-// wait implements Acquire with a Wait. The time can run out without a definite response, for example because
-// the last poll has failed. wait then sends one ordinary acquire with the same request ID, which returns either
-// a grant or the current owner.
+// wait implements an Acquire whose req.Wait is not 0. If the time runs out and it is unclear whether the key was
+// granted, as when the last response was lost, it sends one ordinary acquire to find out. That has the polls' request
+// ID, so it returns either the grant or the current owner.
 func (c *Client) wait(ctx context.Context, a acquireCall) (lease.Result, error) {
 	if err := a.req.Validate(); err != nil {
 		return lease.Result{}, err
@@ -120,8 +123,8 @@ func (c *Client) wait(ctx context.Context, a acquireCall) (lease.Result, error) 
 	}
 
 	if err == nil && a.req.Clock == nil {
-		// Remaining counts from SentAt, but a caller without a clock cannot interpret SentAt. So make Remaining
-		// count from now.
+		// result.Remaining counts from result.SentAt, a reading of w.clock. This caller has supplied no clock, so that
+		// reading means nothing to it. Give it the time that is left now instead.
 		elapsed := w.clock.Monotonic() - result.SentAt
 		result.Remaining = max(0, result.Remaining-elapsed)
 		result.SentAt = 0
@@ -129,7 +132,8 @@ func (c *Client) wait(ctx context.Context, a acquireCall) (lease.Result, error) 
 	return result, err
 }
 
-// runPolls sends polls until one is granted or the wait is over. It returns after all polls have.
+// runPolls sends polls until one is granted or the wait is over. It then cancels the open polls, and joins their
+// goroutines.
 func (w *wait) runPolls(ctx context.Context) (lease.Result, error) {
 	now := time.Now()
 	w.began = now.Add(-w.req.Waited)
@@ -144,13 +148,14 @@ func (w *wait) runPolls(ctx context.Context) (lease.Result, error) {
 }
 
 var (
-	// errWaitTimedOut means that the wait timed out without a definite response.
+	// errWaitTimedOut means that the time is up, and the polls have not settled who has the key.
 	errWaitTimedOut = errors.New("the wait timed out")
 	// errWaitCanceled means that the context of the call has ended.
 	errWaitCanceled = errors.New("the wait was canceled")
 )
 
-// pollLoop sends a poll whenever pollTimer fires, and handles the results. The polls run under pollCtx.
+// pollLoop sends a poll whenever pollTimer fires, and handles the results. ctx is the caller's context. The polls run
+// under its child pollCtx, which is also canceled when the loop returns.
 func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 	pollTimer := time.NewTimer(0)
 	defer pollTimer.Stop()
@@ -163,8 +168,9 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 
 		case r := <-w.results:
 			w.budget.noteResult(r)
-			// A slow poll has two results: it fails when it becomes overdue, and has a "late" result when it
-			// ends. It must count as a failure, and leave inFlight, only once.
+			// A poll whose response is overdue reports twice: first a failure, so that another node is tried, and then
+			// its real result, with r.late set. The first report has already been counted, so skip a second failure,
+			// and do not decrement w.inFlight again.
 			if r.repeatsFailure() {
 				continue
 			}
@@ -182,7 +188,8 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 				w.scheduleNext(pollCtx, pollTimer, r)
 			}
 
-			// When the time is up, sendDuePoll no longer sets the timer. So the last result ends the wait.
+			// No poll is in flight, and there is no time for another. timedOut() returns "held" if that is certain, and
+			// otherwise errWaitTimedOut.
 			if w.inFlight == 0 && time.Until(w.endsAt) < minPoll {
 				return lease.Result{}, w.timedOut()
 			}
@@ -193,7 +200,8 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 	}
 }
 
-// sendPoll sends the next poll.
+// sendPoll starts a goroutine for the next poll, which the leader may keep in the queue for the given length of time.
+// The outcome arrives on w.results, even if connecting fails.
 func (w *wait) sendPoll(pollCtx context.Context, length time.Duration) error {
 	conn, err := w.client.conns.pickForPoll()
 	if err != nil {
@@ -203,9 +211,8 @@ func (w *wait) sendPoll(pollCtx context.Context, length time.Duration) error {
 	w.lastPollAddr = conn.addr
 	m := w.req.Mutation()
 	now := time.Now()
-	// A poll reports how long its caller has waited, and an overloaded node reserves capacity for those that
-	// are already queued. A wait that has only been rejected so far is not one of them, so it reports no
-	// waiting time.
+	// An overloaded node favors callers that are already in a queue, and recognizes them by Poll.Waited. This caller
+	// was throttled and has never been queued (no poll has returned "held"), so make Waited 0.
 	if w.throttleErr != nil && w.lastHeldErr == nil {
 		w.began = now
 	}
@@ -219,7 +226,8 @@ func (w *wait) sendPoll(pollCtx context.Context, length time.Duration) error {
 	w.inFlight++
 	r := pollResult{number: w.lastPoll, conn: conn, length: length, began: time.Now()}
 	w.budget.noteSent(r.number, newOpenPoll(r))
-	// A response is useful for about a TTL after it was due. A later grant would have expired on arrival.
+	// The response is due when the poll's length is over. Allow about one TTL more: after that, a granted lease would
+	// have expired on arrival.
 	timeout := length + min(max(m.TTL, minPollTimeout), maxPollTimeout)
 	w.polls.Go(func() {
 		defer w.client.conns.releaseLongConn(conn)

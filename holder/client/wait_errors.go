@@ -58,8 +58,8 @@ func (w *wait) handleFailure(r pollResult) error {
 		w.throttleErr = err
 		w.notify(err)
 	case exhausted && limit.Quota != "":
-		// The caller has exceeded a quota, and waiting does not help. But another poll may still be granted, so
-		// do not return this error. Let the wait time out now instead, which settles the outcome; see timedOut.
+		// The caller has exceeded a quota, and waiting does not help. But another poll may still be granted, so do not
+		// return this error. Let the wait time out now instead, so that a final acquire finds out; see [wait.timedOut].
 		w.endsAt = time.Now()
 	case exhausted && r.number > w.firstPollOfID:
 		// The key's queue is full. This is not the wait's first poll, so an earlier one may have a place. Retry.
@@ -73,8 +73,9 @@ func (w *wait) handleFailure(r pollResult) error {
 	case errors.Is(err, lease.ErrUnavailable):
 		conns.noteFailure(r.conn.addr, r.grpcErr)
 	default:
-		// Any other rejection, such as a missing permission, ends the wait. If the wait has been in the queue
-		// before, another of its polls may still be there.
+		// Any other rejection, such as a missing permission, ends the wait. An earlier "held" response shows that the
+		// wait has reached the queue, so another of its polls may still be granted. KeepUnknown() then avoids an error
+		// that claims that nothing was applied.
 		conns.noteResponse(r.conn.addr, wire.LeaderOf(r.grpcErr))
 		if w.lastHeldErr != nil {
 			w.noteOpenPolls()
@@ -88,7 +89,7 @@ func (w *wait) handleFailure(r pollResult) error {
 // handleHeld handles the normal end of a poll: another owner still holds the key.
 func (w *wait) handleHeld(r pollResult, held *lease.HeldError) {
 	w.client.conns.noteResponse(r.conn.addr, wire.LeaderOf(r.grpcErr))
-	w.noteAdmitted() // any overload is easing
+	w.noteAdmitted() // the cluster took this poll, so any overload is easing
 	w.failures = 0
 	w.lastHeldErr = held
 	// If an earlier poll had been granted, r would have returned that grant. So "held" for poll 5 settles a
@@ -99,7 +100,7 @@ func (w *wait) handleHeld(r pollResult, held *lease.HeldError) {
 	w.notify(held)
 }
 
-// notify reports an attempt that does not end the call to the caller.
+// notify passes the error of a poll to the caller's OnAttempt(), while the wait continues.
 func (w *wait) notify(err error) {
 	if w.req.OnAttempt != nil {
 		w.req.OnAttempt(err)

@@ -8,19 +8,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file decides when a [wait], an Acquire that waits for its key, sends its next poll. It also decides the
-// poll's "length": how long the leader keeps it in the key's queue.
+// A [wait] is an Acquire that waits for its key. It sends a series of requests, called polls, each of which the leader
+// keeps in the key's queue for the poll's "length". This file decides when to send the next, and its length.
 //
-// The leader skips a waiter that has no poll in the queue, so polls overlap: one of 2 s is followed by the next
-// after 1.5 s. The new poll replaces the old one, which returns "held". At the start and after a failure,
-// w.beginsQuickPair is set, and the next poll follows after only 10 ms, so that the caller gets that response
-// promptly.
+// The leader skips a waiter that has no poll in the queue, so polls overlap: one of 2 s is followed by the next after
+// 1.5 s. The new poll replaces the old one, which returns "held". At the start and after a failure, w.beginsQuickPair
+// is set, and the next poll follows after only 10 ms, so that the first of this "quick pair" returns at once, and the
+// caller learns who holds the key.
 //
 // The event loop in wait.go calls sendDuePoll when pollTimer fires, and scheduleNext when a poll ends without a
 // grant. Polls are numbered from 1, and w.lastPoll is the number of the newest. The wait's time is up at w.endsAt.
 
-// sendDuePoll sends a poll under pollCtx, and sets the timer for the next. An error ends the wait. ctx is the
-// caller's context.
+// sendDuePoll sends a poll, and sets the timer for the next. An error ends the wait. The poll runs under pollCtx, while
+// the caller's ctx has the deadline that limits its length.
 func (w *wait) sendDuePoll(ctx, pollCtx context.Context, pollTimer *time.Timer) error {
 	length := w.nextLength(ctx)
 	// Near w.endsAt, another poll is not worth sending. The first is sent however short it is.
@@ -32,7 +32,8 @@ func (w *wait) sendDuePoll(ctx, pollCtx context.Context, pollTimer *time.Timer) 
 		return nil // the result of an open poll ends the wait
 	}
 
-	// While the cluster is slow, a budget limits additional polls.
+	// Do not pile polls onto a slow cluster. Unless responses arrive on time, an overlapping poll costs a token (see
+	// [pollBudget]). If there is none, try again later.
 	allowed := w.budget.charge()
 	if !allowed {
 		pollTimer.Reset(budgetInterval)
@@ -69,8 +70,8 @@ func (w *wait) nextLength(ctx context.Context) time.Duration {
 // scheduleNext moves the timer after the poll r has ended without a grant. Usually a newer poll is already in
 // the queue, and nothing changes.
 func (w *wait) scheduleNext(ctx context.Context, pollTimer *time.Timer, r pollResult) {
-	// A newer poll does not help if it went to the node that has just failed to serve r, or if the wait has since
-	// changed its request ID.
+	// A newer poll does not help if it went to the node that has just failed to serve r, or if it has a request ID that
+	// the wait has since replaced. w.firstPollOfID is the first poll with the current ID.
 	lastPollIsStranded := r.unservedErr != nil && r.conn.addr == w.lastPollAddr
 	lastPollHasCurrentID := w.lastPoll >= w.firstPollOfID
 	hasNewerPoll := r.number < w.lastPoll && lastPollHasCurrentID

@@ -23,8 +23,8 @@ import (
 // For example, entry 7 has five events, and a stream fails after two of them. The position is still 6, and
 // w.delivered is {index: 7, events: 2}. The next stream sends all five, and the first two are skipped.
 
-// read yields the updates from the node at addr until an error occurs. It reports whether any message arrived.
-// firstTimeout limits the wait for the first message, and idleTimeout that for each later one.
+// read opens a stream to the node at addr, and yields its updates until an error occurs. It reports whether any message
+// arrived. firstTimeout limits the wait for the first message, and idleTimeout that for each later one.
 func (w *watch) read(
 	ctx context.Context, addr string, firstTimeout time.Duration, yield func(lease.WatchUpdate, error) bool,
 ) (gotMessage bool, grpcErr error) {
@@ -78,7 +78,8 @@ func (w *watch) read(
 		gotMessage = true
 		u.Events = w.undelivered(u.Events, &toSkip)
 
-		// A node that lags can report a position before events that were already delivered. Drop that position.
+		// A node that lags can report position 5 when the caller already has events of entry 7. Replace that by the
+		// zero Position, which means none, so that the watch does not move backward.
 		if u.Position.Index < w.delivered.index {
 			u.Position = lease.Position{}
 		}

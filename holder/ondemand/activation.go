@@ -55,11 +55,12 @@ func (a *activation[T]) beginPeriod() {
 	a.period.Store(&period{ctx, cancel})
 }
 
-// admitLocked begins to serve a key whose start hook has succeeded. callers is how many have been waiting for the
-// key. It returns a [handover.Use] for each, which marks the key as in use until that caller is done.
+// admitLocked begins to serve a key whose start hook has succeeded. It returns a [handover.Use] for each of the callers
+// that have been waiting, which marks the key as in use until that caller is done.
 func (r *Replica[T]) admitLocked(a *activation[T], callers int) (uses []*handover.Use) {
 	r.active[a.lease.Key()] = a
-	if r.config.Work == nil { // otherwise, the start counts as a success only later; see servePeriod
+	// Clear the record of failed starts. With a work hook, servePeriod() does so once that has run for workTrial.
+	if r.config.Work == nil {
 		a.recordSuccessLocked()
 	}
 	r.cache.forget(a.lease.Key())

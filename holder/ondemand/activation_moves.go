@@ -9,8 +9,9 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// This file tracks the callers of an [activation], which is a key that runs on this replica, and stops the key when
-// it has to move to another.
+// This file tracks the callers of an [activation], which is a key that runs on this replica, and stops the key when it
+// has to move to another. A "caller" is a request or a stream that is using the key. To "cut" it is to cancel its
+// context.
 //
 // a.usage, a [handover.Key], counts the callers and decides when to stop. A move takes it through these phases:
 //
@@ -27,7 +28,8 @@ func (a *activation[T]) enterLocked() *handover.Use {
 	if a == nil {
 		return nil
 	}
-	// drain.holdingBack is set while [Replica.Cut] holds back the callers of all keys together.
+	// At a shutdown, [Replica.Cut] needs a moment when no key has a request. It sets drain.holdingBack to keep new
+	// callers out of all keys meanwhile.
 	if a.replica.drain.holdingBack || !a.usage.Admits() || a.fenced() {
 		return nil
 	}
@@ -36,8 +38,9 @@ func (a *activation[T]) enterLocked() *handover.Use {
 	return use
 }
 
-// route returns the route of a caller that has entered. If the lease is not held, it removes the caller again, and
-// returns errPending, on which [Replica.Resolve] retries.
+// route returns what a caller needs after enterLocked() has admitted it: the key's lease and state, and a context that
+// a fence cancels. If the lease is not held, it removes the caller again, and returns errPending, on which
+// [Replica.Resolve] retries.
 func (a *activation[T]) route(use *handover.Use) (*Route[T], error) {
 	route := &Route[T]{Lease: a.lease, State: &a.state, Context: a.period.Load().ctx, local: a, use: use}
 	if !a.lease.Held() || route.Context.Err() != nil {
@@ -47,8 +50,9 @@ func (a *activation[T]) route(use *handover.Use) (*Route[T], error) {
 	return route, nil
 }
 
-// usageChangedLocked must be called when a caller has entered or left. It continues any move, and updates the
-// replica's list of idle keys, from which keys are stopped after IdleTimeout or to make room.
+// usageChangedLocked must be called when a caller has entered or left. It continues any move, and updates the replica's
+// list of idle keys, from which keys are stopped after IdleTimeout or to make room. The keys of [Config.Keys]
+// (r.listed) must keep running, so they never count as idle.
 func (a *activation[T]) usageChangedLocked() {
 	r := a.replica
 	if a.idleEntry != nil {
@@ -81,7 +85,8 @@ func (a *activation[T]) moveLocked(reason Reason, m handover.Move) {
 	a.advanceLocked()
 }
 
-// advanceLocked takes the step of a move that is due, and schedules the next.
+// advanceLocked lets a move enter its next phase, if the callers or the time allow. It stops the key at the last phase,
+// and otherwise sets a timer for when to look again.
 func (a *activation[T]) advanceLocked() {
 	if a.timer != nil {
 		a.timer.Stop()
@@ -104,7 +109,8 @@ func (a *activation[T]) advance() {
 	a.advanceLocked()
 }
 
-// stopLocked makes [activation.run] cut the callers and stop the key. Further calls have no effect.
+// stopLocked makes [activation.run] cut the callers and stop the key. It does so by canceling the context a.admitting,
+// after which further calls have no effect.
 func (a *activation[T]) stopLocked(reason Reason) {
 	r := a.replica
 	if a.admitting.Err() != nil {

@@ -54,7 +54,8 @@ func (ad *adopter[T]) receiveLocked(m group.Message) (accepted bool) {
 		return true
 	}
 
-	// Without an address, this replica gets no requests, and so has no use for an unlisted key.
+	// A "listed" key runs even without requests. Any other key exists only to serve them, and a replica without an
+	// address gets none.
 	if r.config.Address == "" && !r.listed.has(m.Key) {
 		p.group.Send(group.Message{Peer: m.Peer, Kind: kindUnlisted})
 		return false
@@ -72,7 +73,8 @@ func (ad *adopter[T]) declinesLocked(m group.Message) bool {
 	if !p.acceptingLocked() || ad.replica.reserved[m.Key] != nil {
 		return true
 	}
-	// A suspect replica needs to find out whether it is broken. Only a key that has run on a peer can show that.
+	// A suspect replica does not know whether it or the keys were at fault. An offered key settles that, because it is
+	// running on a peer. An assigned key may itself be broken, so decline it.
 	if p.startFailures.suspect() && m.Kind == kindAssign {
 		return true
 	}
@@ -88,8 +90,8 @@ func (ad *adopter[T]) declinesLocked(m group.Message) bool {
 func (ad *adopter[T]) beginLocked(m group.Message) {
 	r := ad.replica
 	r.reserveLocked(m.Key)
-	// A peer avoids a replica that shows no reaction within offerTimeout, and the start may take longer than that.
-	// Publishing this replica's key count is such a reaction.
+	// Give a sign of life now, by publishing this replica's key count. Starting the key may take longer than
+	// offerTimeout, after which the peer would avoid this replica as unresponsive.
 	ad.placer.group.Publish()
 
 	// Before the owner releases the key, it waits for its callers, and then runs its stop hook. Either timeout may
@@ -133,7 +135,8 @@ func (ad *adopter[T]) adopt(ctx context.Context, m group.Message) {
 	}
 
 	if acquireErr != nil || m.Kind == kindAssign {
-		// A peer closes its offer when it gives up the key. In these two cases, it may still be waiting.
+		// Tell the peer to stop waiting. Only a completed handover needs no reply, because the peer closed its offer
+		// when it released the key.
 		p.reply(m, kindEnd)
 	} else if started == nil {
 		// The peer could run the key, so this replica is at fault, even if the hook returned ErrRefused.

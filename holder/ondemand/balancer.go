@@ -10,9 +10,9 @@ const settleTime = 3 * time.Second
 
 // balancer offers keys to peers while this replica has more than its share. The [placer] calls it at every tick.
 //
-// It has two thresholds for this replica's lead over the peer with the fewest keys. Balancing starts when the lead
-// has exceeded 15 % of the mean for settleTime (startsBalancing). It continues until the lead is down to 5 %
-// (continuesBalancing).
+// It compares this replica with the peer that has the fewest keys. With a mean of 100 keys per replica, balancing
+// starts when this one has had over 15 more than that peer for settleTime (startsBalancing). It continues until the
+// difference is down to 5 (continuesBalancing).
 //
 // The balancer also "evacuates" a replica that is unreachable or in [ModeEvacuating]: it then offers all keys, at
 // the same pace. The replica's mutex guards the balancer.
@@ -36,10 +36,11 @@ func (b *balancer[T]) tickLocked() {
 		return
 	}
 
-	// Decide how many keys to offer. A key is unavailable while it stops, so at most maxKeyOperations should be
-	// stopping at once. Earlier offers that no peer has responded to count against this tick.
+	// Decide how many keys to offer. loads.pace() is the allowance per tick, and offers that still await a response use
+	// up part of it. A key is unavailable while it stops, so at most maxKeyOperations should be stopping at once.
 	pace := min(loads.pace(), maxKeyOperations-b.replica.stopping) - p.offers.unclaimed
-	// Moving a cheap key at most delays its callers. Moving a costly one may cut them, so those have a lower pace.
+	// A cheap key has at most short requests, which a move only delays. A costly key has long ones, such as WebSockets,
+	// which a move may disconnect. Those clients all reconnect at once, so fewer such keys move per tick.
 	cheap, costly := p.cheapestKeysLocked(pace)
 	costly = firstN(costly, loads.cuttingPace())
 

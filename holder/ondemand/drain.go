@@ -10,13 +10,22 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 )
 
-// This file has the methods that make a replica give up its keys. They record a [drainPlan], and wait. The placer's
-// loop does the work in the background, by offering the keys to peers; see drain_moves.go.
+// This file has the methods that "drain" a replica: they make it give up all its keys. They record a [drainPlan], and
+// wait. The [placer], the background loop that moves keys, meanwhile offers them to peers; see drain_moves.go.
 //
-// Each key in r.active eventually gets an "order" to move, a [handover.Move] with a deadline. The key keeps serving
-// while it has a long request, which is one that has run for over half a second. It then holds back new callers,
-// lets the short requests finish, and stops. At the deadline, it stops waiting for long requests, and cuts them.
-// The key's usage field tracks those requests, and the phase of the move.
+// A key's callers are requests, which end on their own, and streams such as WebSockets, which do not. A request is
+// "long" once it has run for half a second. To "cut" a caller is to cancel its [Route.Context].
+//
+// Each running key, an [activation] in r.active, eventually gets an "order" to move from moveLocked(). Its
+// [handover.Key], a.usage, carries the order out:
+//
+//  1. The key keeps serving while it has a long request, but only until the order's deadline.
+//  2. It makes new callers wait ("holds them back") while the short requests finish.
+//  3. It stops: the remaining callers are cut, [Config.Stop] runs, and the lease is released.
+//
+// An order with a Keep function forbids cuts. The key then stays in step 1, even past the deadline, while it has a long
+// request or a stream, or Keep() returns true. A second order replaces the first one's Keep, and the earlier of their
+// two deadlines applies.
 
 // Mode is the part that a replica takes in placement. In every mode, it serves the keys that it has,
 // and starts a free key that no other replica takes.
@@ -40,17 +49,20 @@ func (r *Replica[T]) SetMode(mode Mode) {
 // drainPlan says how a draining replica gives up its keys. Its deadlines are readings of the replica's monotonic
 // clock. The replica's mutex guards it.
 type drainPlan[T any] struct {
+	// begun is set once planDrainLocked() has filled in the three times below.
 	begun bool
-	// peerSearchDeadline is when keys stop waiting for a peer to take them.
+	// peerSearchDeadline is when the placer stops offering keys to peers, and gives up the rest without a successor.
 	peerSearchDeadline time.Duration
 	// deadline is when keys stop waiting for their long requests.
 	deadline time.Duration
-	// A draining replica still starts a key that has callers if no peer takes it. Such a "late" key waits for its
-	// long requests for lateKeyTimeout from its start, instead of until the deadline.
+	// lateKeyTimeout is how long a "late" key waits for its long requests. Such a key starts here during the drain,
+	// because it has callers and no peer takes it. If it starts 14 s into a drain of 15 s, the deadline above would
+	// leave its requests only 1 s, so this timeout counts from the key's own start.
 	lateKeyTimeout time.Duration
-	// keep is the argument of [Replica.HandOver]. It is nil except between HandOver and Cut.
+	// keep is the function that was passed to [Replica.HandOver], and becomes the Keep of each order. It is nil except
+	// between HandOver and Cut.
 	keep func(*T) bool
-	// holdingBack makes all keys hold back new callers, while Cut looks for a moment without requests.
+	// holdingBack makes all keys hold back new callers, while [Replica.Cut] looks for a moment without requests.
 	holdingBack bool
 }
 
@@ -70,10 +82,12 @@ func (d drainPlan[T]) orderForLateKey(a *activation[T], now time.Duration) hando
 	return m
 }
 
+// draining reports whether a drain has begun. r.untilDrain is the same fact as r.drain.begun, in the form of a context,
+// which interrupts background work such as adopting a peer's key.
 func (r *Replica[T]) draining() bool { return r.untilDrain.Err() != nil }
 
-// planDrainLocked marks the replica as draining, and sets the deadlines. The search for peers gets at
-// most half of the time of ctx, which leaves the rest for stopping the keys.
+// planDrainLocked marks the replica as draining. Only its first call creates the plan. Every call limits the search for
+// peers to half of the time that ctx has left, which leaves the rest for stopping the keys.
 func (r *Replica[T]) planDrainLocked(ctx context.Context) {
 	now := r.clock.Monotonic()
 	timeout := r.config.DrainTimeout
@@ -86,23 +100,26 @@ func (r *Replica[T]) planDrainLocked(ctx context.Context) {
 		}
 	}
 	r.drain.peerSearchDeadline = min(r.drain.peerSearchDeadline, now+retry.TimeLeft(ctx)/2)
-	r.markDraining()
+	r.markDraining() // cancels r.untilDrain
 }
 
-// beginDrainLocked plans the drain, and starts to move keys. It may be called again, to change keep.
+// beginDrainLocked plans the drain, and starts to move keys. A later call replaces the keep function.
 func (r *Replica[T]) beginDrainLocked(ctx context.Context, keep func(*T) bool) {
 	r.planDrainLocked(ctx)
 	r.drain.keep = keep
 	for _, a := range r.active {
-		// A key that is already moving gets a new order, so that keep applies to it. That never extends its
-		// deadline. A key whose work hook has failed must stop regardless of keep.
+		// A key that is already moving, for example for balance, needs a new order with the new keep function.
+		// orderForLateKey() suits it too: the earlier deadline applies, so the key gains no time. The exception is a
+		// key whose [Config.Work] has failed, which keep() must not prevent from stopping.
 		if a.usage.Phase() != handover.Serving && a.workErr == nil {
 			a.moveLocked(ReasonDrain, r.drain.orderForLateKey(a, r.clock.Monotonic()))
 		}
 	}
-	// Tell the peers that this replica takes no more keys, and begin without waiting for the placer's next tick.
+	// Tell the peers that this replica takes no more keys, and see which of them do.
 	r.placer.group.Publish()
 	r.placer.updatePeersLocked()
+	// Begin without waiting for the placer's next tick. "Busy" keys, which cannot stop yet, get their orders now, so
+	// that they do not miss a gap between two long requests. drainLocked() offers a first batch of the others.
 	r.placer.drainBusyKeysLocked()
 	r.placer.drainLocked()
 }
@@ -111,14 +128,14 @@ func (r *Replica[T]) beginDrainLocked(ctx context.Context, keep func(*T) bool) {
 // until it moves, and callers that outlast [Config.DrainTimeout] are cut. Drain returns when all keys
 // are released, or with the cause of ctx, in which case draining continues.
 //
-// [Replica.Resolve] keeps working, so that late requests do not fail. From now on, it holds a free
-// key only if no other replica takes it, and only for the callers that were waiting for it.
+// [Replica.Resolve] keeps working, so that requests that still arrive do not fail. From now on, it starts a free key
+// here only if no other replica takes it, and gives it up again after serving the callers that were waiting.
 func (r *Replica[T]) Drain(ctx context.Context) error {
 	r.mu.Lock()
 	r.beginDrainLocked(ctx, nil)
 	lookups := maps.Clone(r.lookups)
 	r.mu.Unlock()
-	// A lookup in progress may still start its key here, so wait for those first.
+	// A lookup, by which Resolve finds a key's owner, may end by starting the key here, so wait for those first.
 	for key, q := range lookups {
 		if err := await(ctx, q.done); err != nil {
 			return fmt.Errorf("drain: %q is still starting: %w", key, err)
@@ -137,15 +154,20 @@ func (r *Replica[T]) Drain(ctx context.Context) error {
 	return nil
 }
 
-// HandOver and [Replica.Cut] are a drain in two steps. They suit a replica that cannot release a key
-// with cut callers until something that all keys share has stopped, such as a child process. Cutting
-// all those keys together, and last, keeps them available until then.
+// HandOver is like [Replica.Drain], but cuts no callers. It keeps serving the keys that have a long request or a
+// stream, and those for which keep() returns true, until you call [Replica.Cut]. The keep function must not be nil,
+// block or use the replica.
 //
-// HandOver is like [Replica.Drain], but keeps serving the keys that would be cut, and those for which
-// keep returns true. keep must not be nil, block or use the replica.
+// Use the pair if cutting a key early would only make it unavailable for longer. For example, the application behind
+// "leasenode proxy" may save a document when its WebSocket is cut, and only its exit proves that it has finished. So
+// the proxy shuts down like this:
 //
-// It returns when no key has a request to wait for, at [Config.DrainTimeout], or with the cause of
-// ctx.
+//  1. HandOver moves the keys that need no cut. Those with a WebSocket keep serving.
+//  2. Cut ends all the WebSockets together.
+//  3. The proxy sends SIGTERM to the application, and releases the remaining keys when it has exited.
+//
+// HandOver returns when only kept keys are still serving and none of them has a long request, at [Config.DrainTimeout],
+// or with the cause of ctx.
 func (r *Replica[T]) HandOver(ctx context.Context, keep func(state *T) bool) error {
 	r.mu.Lock()
 	r.beginDrainLocked(ctx, keep)
@@ -153,7 +175,8 @@ func (r *Replica[T]) HandOver(ctx context.Context, keep func(state *T) bool) err
 	return r.awaitSettled(ctx)
 }
 
-// awaitSettled waits until no key has a request to wait for, or the deadline of the drain has passed.
+// awaitSettled waits until the drain's deadline, or until every key is "settled": it has stopped, or serves on only
+// because of a stream or keep(). Such a key has no long request, but still takes new requests.
 func (r *Replica[T]) awaitSettled(ctx context.Context) error {
 	return r.awaitAll(ctx, func(a *activation[T]) bool {
 		now := r.clock.Monotonic()
@@ -168,19 +191,21 @@ func (r *Replica[T]) Cut(ctx context.Context) error {
 	r.awaitQuiet(ctx)
 
 	r.mu.Lock()
+	// If no drain has begun, create the plan now. Left to beginDrainLocked(), that would overwrite the 0 below.
 	r.planDrainLocked(ctx)
-	// From now on, no key waits for its long requests. The zero Move has a deadline that has already passed.
+	// From now on, no key waits for its long requests. The zero Move has no Keep, and a deadline in the past.
 	r.drain.lateKeyTimeout = 0
 	for _, a := range r.active {
 		a.moveLocked(ReasonDrain, handover.Move{})
 	}
-	r.beginDrainLocked(ctx, nil)
+	r.beginDrainLocked(ctx, nil) // drops the keep function, for keys that start later
 	r.mu.Unlock()
 	return r.awaitAll(ctx, func(a *activation[T]) bool { return !a.usage.InUse() })
 }
 
-// awaitQuiet returns when no key has a request, and leaves new callers held back. It gives up at the
-// deadline of the drain, or when ctx ends.
+// awaitQuiet finds a moment at which a cut fails no request. Settled keys can still have short requests, so it holds
+// back new callers until those have finished too. The replica is then "quiet", and callers stay held back. It gives up
+// at the deadline of the drain, or when ctx ends.
 func (r *Replica[T]) awaitQuiet(ctx context.Context) {
 	for {
 		err := r.awaitSettled(ctx)
@@ -213,8 +238,8 @@ func (r *Replica[T]) setHoldingBack(holdingBack bool) {
 	r.drain.holdingBack = holdingBack
 }
 
-// DrainTimeLeft returns how much of [Config.DrainTimeout] remains since the drain began, or all of it
-// if none has. Use it to give work without a key the same deadline.
+// DrainTimeLeft returns how much of [Config.DrainTimeout] remains since the drain began, or all of it if none has. For
+// example, the proxy waits that long for its requests that belong to no key.
 func (r *Replica[T]) DrainTimeLeft() time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -248,9 +273,9 @@ func (r *Replica[T]) allKeysMeet(condition func(*activation[T]) bool) bool {
 // Shutdown rejects new callers, cancels acquires and start hooks, drains the replica, and shuts down
 // its holder. It returns the error of [Replica.Drain] or [holder.Holder.Shutdown].
 //
-// If ctx ends first, the remaining leases are fenced. Each is still stopped and released when its
-// callers are done, or expires. A ctx that has ended before the call counts as a timeout of 3 s.
-// If the store is unreachable, releasing the membership lease takes up to a second longer.
+// If ctx ends first, the remaining leases are fenced. Each is still stopped and released when its callers are done, or
+// expires. A ctx that has ended before the call counts as a timeout of 3 s. If the store is unreachable, releasing the
+// lease that announces this replica to its peers takes up to a second longer.
 func (r *Replica[T]) Shutdown(ctx context.Context) error {
 	if ctx.Err() != nil {
 		var cancel context.CancelFunc
@@ -260,13 +285,13 @@ func (r *Replica[T]) Shutdown(ctx context.Context) error {
 
 	r.mu.Lock()
 	r.planDrainLocked(ctx)
-	r.markShutDown()
+	r.markShutDown() // cancels the lookups and start hooks, and rejects new lookups
 	r.mu.Unlock()
 	err := r.Drain(ctx)
-	r.stopPlacing()
+	r.stopPlacing() // ends the background loops, which r.placing counts
 	defer r.placing.Wait()
 	if err != nil {
-		r.holder.Close()
+		r.holder.Close() // fences the remaining leases
 		return err
 	}
 	r.wg.Wait() // for the goroutines of the keys

@@ -15,7 +15,7 @@ import (
 //
 // A hook can fail because of the key or because of the replica, so failures are recorded in two places:
 //
-//   - listed.failed delays this replica's next attempt at that key, if the key is listed.
+//   - listed.failed delays this replica's next attempt at a listed key, which is one that runs without requests.
 //   - placer.startFailures notices when several different keys fail in a row. The replica then backs off from
 //     taking any keys.
 
@@ -72,8 +72,8 @@ func (a *activation[T]) call(ctx context.Context, name string, hook Hook[T]) (er
 
 var errWorkReturned = errors.New("returned while the key was held")
 
-// work runs the work hook until ctx ends, which happens when the key is fenced or stops. If the hook returns before
-// that, even with nil, the key has failed, and work stops it.
+// work runs [Config.Work] until ctx ends, which happens when the key is fenced or stops. A hook that returns before
+// that, even with nil, has failed, and this replica gives up the key.
 func (a *activation[T]) work(ctx context.Context) {
 	r := a.replica
 	err := a.call(ctx, "work", func(ctx context.Context, l *holder.Lease, state *T) error {
@@ -91,9 +91,10 @@ func (a *activation[T]) work(ctx context.Context) {
 	defer r.mu.Unlock()
 	a.workErr = fmt.Errorf("%w: %v", errPending, err) // on errPending, callers wait for the key to start again
 
-	// If the key is on offer to a peer, and the peer declined, the move below would be canceled. So end the offer.
+	// The key must stop whether or not a peer takes it. Withdraw any open offer of it to a peer, because that peer's
+	// refusal would cancel the stop that moveLocked() begins.
 	r.placer.offers.withdraw(a)
-	a.moveLocked(ReasonFailed, handover.Move{}) // the zero deadline has passed, so long requests are cut
+	a.moveLocked(ReasonFailed, handover.Move{}) // a zero Move allows long requests no time to finish
 	a.recordFailureLocked()
 	if a.ranOnPeer { // the key has worked elsewhere, so this replica is at fault
 		r.placer.startFailures.backOff(r.placer.now())

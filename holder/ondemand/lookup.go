@@ -112,7 +112,7 @@ func (q *lookup[T]) await(ctx context.Context) (*Route[T], error) {
 	q.waiters--
 	local := q.activation
 	uses := q.uses
-	index := q.waiters // differs for each waiter, so each takes its own use
+	index := q.waiters // three waiters get 2, 1 and 0, so each takes its own use
 	q.replica.mu.Unlock()
 	switch {
 	case local != nil:
@@ -125,9 +125,10 @@ func (q *lookup[T]) await(ctx context.Context) (*Route[T], error) {
 
 // run finds the owner of the key, has a peer start it, or starts it here, in that order.
 //
-// An acquire alone would also reveal the owner. But the key must be reserved first, for which a full replica stops
-// an idle key, so run reads before it acquires. If a peer fails to start the key, the key is free again, and this
-// replica tries. The callers then get the start hook's error, which the peer does not report.
+// An acquire alone would also reveal the owner. But before an acquire, a full replica has to make room by stopping an
+// idle key, which is wasted if the key has an owner. So the key is read first. If a peer fails to start the key, the
+// key is free again, and this replica tries. If the start hook fails here too, the callers get its error, which a peer
+// does not report.
 func (q *lookup[T]) run() (*activation[T], outcome) {
 	r := q.replica
 	err := q.checkFree()
@@ -248,7 +249,8 @@ func (q *lookup[T]) outcomeOf(err error) outcome {
 	// The key has an owner. If that has a usable address, requests go there until its lease may have expired.
 	if held, ok := errors.AsType[*lease.HeldError](err); ok {
 		address := held.Record.Attributes[AddressAttribute]
-		// An owner with this replica's address is a previous process, or this one while it cannot serve the key.
+		// Never route to this replica's own address. Such a lease belongs to a previous process, or to this one while
+		// it cannot serve the key.
 		if address != "" && address != q.replica.config.Address && len(address) <= maxAddressBytes {
 			return outcome{
 				address: address,
@@ -259,7 +261,8 @@ func (q *lookup[T]) outcomeOf(err error) outcome {
 		}
 	}
 
-	// Callers wait out a temporary condition. That includes an owner to which they cannot be routed.
+	// With errPending, callers wait and retry. Use it if the store was unreachable, the owner has no usable address
+	// (CodeHeld), the new lease has already ended (CodeLost), or the cluster is being restored.
 	code := lease.CodeOf(err)
 	temporary := code == lease.CodeHeld || code == lease.CodeLost || code == lease.CodeRestoring
 	if retry.Unserved(err) || temporary {
@@ -283,11 +286,11 @@ func (q *lookup[T]) finish(a *activation[T], o outcome) {
 	delete(r.lookups, q.key)
 	r.cache.put(q.key, o, q.began)
 	if a != nil {
-		q.uses = r.admitLocked(a, q.waiters)
+		q.uses = r.admitLocked(a, q.waiters) // begins to serve the key
 	}
 	if r.listed.has(q.key) {
 		r.listed.lookups--
-		wakeup.Signal(r.placer.wake) // it may now look up another listed key
+		wakeup.Signal(r.placer.wake) // so that listedKeys can start its next lookup
 	}
 	close(q.done)
 }

@@ -32,8 +32,8 @@ func (p *placer[T]) offerLocked(a *activation[T], to string, limit int) {
 	p.group.Send(group.Message{Peer: to, Kind: kindOffer, Key: a.lease.Key(), Limit: limit})
 }
 
-// assignLocked asks a peer to start a free key, and returns a channel that is closed when the peer is
-// done or overdue. It returns nil if the key should start on this replica instead.
+// assignLocked asks a peer to start a free key, and returns a channel that is closed when the peer has responded or
+// offerTimeout has passed. It returns nil if the key should start on this replica instead.
 func (p *placer[T]) assignLocked(key string) <-chan struct{} {
 	p.updatePeersLocked()
 	loads := p.loadsLocked()
@@ -50,7 +50,8 @@ func (p *placer[T]) assignLocked(key string) <-chan struct{} {
 	return o.ended
 }
 
-// receiveClaimLocked begins to move a key that a peer has claimed, unless the peer cannot have it.
+// receiveClaimLocked begins to move a key that a peer has claimed, and reports whether it did. It does not if the key
+// is not running here, or is on offer to another peer.
 func (p *placer[T]) receiveClaimLocked(key string, from *peer) (accepted bool) {
 	a := p.replica.active[key]
 	o := p.offers.byKey[key]
@@ -77,12 +78,14 @@ func (p *placer[T]) beginMoveLocked(a *activation[T]) {
 		a.moveLocked(ReasonDrain, r.drain.orderFor(a))
 		return
 	}
-	// Unlike a drain, this move is not urgent, so its deadline is extended at each gap between long requests.
+	// At the deadline, long requests are cut. Unlike a drain, this move is not urgent, so the timeout starts over
+	// whenever the key's only long request ends.
 	timeout := r.config.DrainTimeout
 	a.moveLocked(p.reasonLocked(), handover.Move{Deadline: p.now() + timeout, Extension: timeout})
 }
 
-// abandonOfferLocked closes an offer that has moved no key of this replica, and decides what becomes of the key.
+// abandonOfferLocked closes an offer that the peer has not taken up. Its key, o.local, stays here unless the replica is
+// draining. An assignment has no local key, and is only closed.
 func (p *placer[T]) abandonOfferLocked(o *offer[T]) {
 	p.offers.close(o)
 	if o.state == offerAssigned {
@@ -113,8 +116,8 @@ func (p *placer[T]) expireOffersLocked() {
 			p.abandonOfferLocked(o)
 
 		case o.state != offerClaimed && p.now() >= o.deadline:
-			// A peer's epoch increases whenever it publishes anything. If it has not, the peer may be dead, and
-			// gets no keys for a while.
+			// The peer has missed the deadline. Its epoch increases whenever it publishes its status, so if that is
+			// still what it was at the offer, the peer may be dead. Give it no keys for a while.
 			peerSilent := o.to.Epoch == o.peerEpoch
 			if peerSilent {
 				o.to.ignoredUntil = p.now() + badNewsLifetime
@@ -124,7 +127,8 @@ func (p *placer[T]) expireOffersLocked() {
 	}
 }
 
-// cheapestKeysLocked chooses up to n keys to offer, in the order of their [handover.Cost]. n may be negative.
+// cheapestKeysLocked chooses up to n keys to offer, in the order of their [handover.Cost]. It chooses none if n is 0 or
+// less.
 //
 // The two lowest costs are cheap: Free, for a key without callers, and Delays, for one with only short requests.
 // Moving a key of any higher cost may cut its callers.

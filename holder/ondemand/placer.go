@@ -84,8 +84,9 @@ func (p *placer[T]) run(ctx context.Context) {
 	}
 }
 
-// drainOrTakeLocked does the work that should not wait for a tick. A draining replica offers its next keys, and any
-// other takes its share of the listed keys that are free.
+// drainOrTakeLocked does the work that should not wait for a tick. A replica that is draining (giving up all its keys
+// to shut down) offers the next ones. Any other acquires its share of the ownerless "listed" keys: those of
+// [Config.Keys], which must run even without requests.
 func (p *placer[T]) drainOrTakeLocked() {
 	if p.replica.draining() {
 		p.drainLocked()
@@ -94,7 +95,8 @@ func (p *placer[T]) drainOrTakeLocked() {
 	}
 }
 
-// tickLocked does the periodic work, and publishes a new report if the last one would mislead the peers.
+// tickLocked does the periodic work, and publishes a new report if this replica's status has changed, or its key count
+// by more than 2%.
 func (p *placer[T]) tickLocked(ctx context.Context, probes *sync.WaitGroup) {
 	p.updatePeersLocked()
 	p.startProbesLocked(ctx, probes)
@@ -113,7 +115,8 @@ func (p *placer[T]) tickLocked(ctx context.Context, probes *sync.WaitGroup) {
 	}
 }
 
-// updatePeersLocked reads the member list. A peer that cannot be probed counts as reachable.
+// updatePeersLocked reads the member list. Without a probe function or an address, a peer cannot be tested, and is
+// assumed to be reachable.
 func (p *placer[T]) updatePeersLocked() {
 	p.peers = p.peers.updated(p.group.Members(), p.replica.config.Address)
 	for _, to := range p.peers {
@@ -138,9 +141,9 @@ func (p *placer[T]) reportLocked() group.Report {
 	}
 }
 
-// keyCountLocked returns the key count for this replica's report. reserved has all keys that are starting, running
-// or stopping here. Those that are stopping are about to leave, and those that a peer has claimed are already in
-// that peer's count.
+// keyCountLocked returns the key count for this replica's report. It starts from replica.reserved, which has all keys
+// that are starting, running or stopping here. It subtracts the stopping ones, which are about to leave, and those that
+// a peer has claimed, which that peer already counts.
 func (p *placer[T]) keyCountLocked() int {
 	return len(p.replica.reserved) - p.replica.stopping - p.offers.claimed
 }

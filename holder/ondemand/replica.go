@@ -20,7 +20,7 @@ var (
 	// ErrClosed is the error of [Replica.Resolve] after [Replica.Shutdown].
 	ErrClosed = errors.New("the replica is shut down")
 	// ErrRefused marks an error of [Config.Start] that every replica would return, as for an unknown
-	// tenant. It is not logged, and the replica keeps attracting keys.
+	// tenant. It is not logged, and does not count against this replica when keys are placed.
 	ErrRefused = errors.New("the key is refused")
 	// ErrStopping is the cause of [Route.Context], and of the context of [Config.Work], when the key moves or stops.
 	ErrStopping = errors.New("the replica is giving up the key")
@@ -32,11 +32,12 @@ const (
 	maxKeyOperations = 64
 	// releaseTimeout limits the wait for a release after a key has stopped.
 	releaseTimeout = 3 * time.Second
-	// slowCaller is when a caller that ignores its cancellation is logged.
+	// slowCaller is how long a caller may go on using a key after its cancellation, before that is logged.
 	slowCaller = 5 * time.Second
 )
 
-// Replica owns keys on demand, and keeps a T and a goroutine for each. It is safe for concurrent use.
+// Replica owns keys on demand, and keeps an [activation] for each: the key's state, a T, and a goroutine. A
+// "caller" is a user of the key, such as a request in progress. A Replica is safe for concurrent use.
 type Replica[T any] struct {
 	config        Config[T]
 	store         Store
@@ -46,9 +47,9 @@ type Replica[T any] struct {
 	log           logqueue.Logger
 	clock         lease.Clock // for idle keys, placement and the cache; exclusion does not depend on it
 
-	untilShutdown context.Context // canceled under mu
+	untilShutdown context.Context // ends when the replica shuts down; canceled under mu
 	markShutDown  context.CancelFunc
-	untilDrain    context.Context // canceled under mu
+	untilDrain    context.Context // also ends when it begins to give up all keys; canceled under mu
 	markDraining  context.CancelFunc
 	releaseSlots  chan struct{}  // a semaphore that limits concurrent releases
 	wg            sync.WaitGroup // the goroutines that each work on one key

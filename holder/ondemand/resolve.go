@@ -32,7 +32,7 @@ type Route[T any] struct {
 	key   string
 	epoch uint64
 
-	// A local route has these. use is this caller's entry among those that the key must wait for.
+	// A local route has these. The key is not released until [Route.Done] has ended the [handover.Use].
 	local *activation[T]
 	use   *handover.Use // nil after Done; the replica's mutex guards it
 }
@@ -68,9 +68,9 @@ func (r *Route[T]) Stream() {
 	}
 }
 
-// Resolve returns the local lease of key or the address of its owner, after placing it if it is free.
-// Call [Route.Done] afterward. A local key or a cached owner costs no request to the store.
-// Concurrent callers share one acquire and start, which continue even if ctx ends.
+// Resolve returns the local lease of key or the address of its owner, after starting the key on some replica if it is
+// free. Call [Route.Done] afterward. A local key or a cached owner costs no request to the store. Concurrent callers
+// share one acquire and start, which continue even if ctx ends.
 //
 // Resolve waits while the store is unreachable, the local lease is fenced or stopping, or the owner
 // has no usable address. That includes a previous process at this address: it may still be running,
@@ -82,13 +82,14 @@ func (r *Replica[T]) Resolve(ctx context.Context, key string) (*Route[T], error)
 	return r.resolve(ctx, key, onAnyReplica)
 }
 
-// Claim is like [Replica.Resolve], but starts a free key on this replica, whatever its share. Use it for
-// a key that this process has just created, such as a session ID.
+// Claim is like [Replica.Resolve], but starts a free key on this replica, even if other replicas have fewer keys. Use
+// it for a key that this process has just created, such as a session ID.
 func (r *Replica[T]) Claim(ctx context.Context, key string) (*Route[T], error) {
 	return r.resolve(ctx, key, onThisReplica)
 }
 
-// resolve repeats attempt for as long as it returns errPending, which marks the conditions that Resolve waits out.
+// resolve calls attempt() until it returns anything but errPending, which marks a temporary condition such as an
+// unreachable store.
 func (r *Replica[T]) resolve(ctx context.Context, key string, where placement) (*Route[T], error) {
 	if err := lease.ValidateKey(key); err != nil {
 		return nil, fmt.Errorf("resolve: %w", err)
@@ -121,6 +122,7 @@ func (r *Replica[T]) attempt(ctx context.Context, key string, where placement) (
 		r.mu.Unlock()
 		return a.route(use)
 	}
+	// After a shutdown, skip the cache, so that joinLookupLocked() rejects the caller.
 	if o, ok := r.cache.get(key, r.clock.Monotonic()); ok && r.untilShutdown.Err() == nil {
 		r.mu.Unlock()
 		return remoteRoute[T](key, o)

@@ -17,7 +17,7 @@ type State struct {
 	objects ObjectStore
 	lease   *holder.Lease
 	dir     string // prefix of all object names
-	marker  ref    // the open marker, with this State's epoch and generation
+	marker  ref    // names the object that Open stored; has this State's epoch and generation
 
 	sem chan struct{} // cancelable mutex for the fields below
 	// newest is the newest checkpoint known to be stored, or none.
@@ -56,8 +56,9 @@ func (s *State) Publish(ctx context.Context, checkpoint []byte) error {
 	// The checkpoint is stored, but a new owner or another Open may have started during the upload, and missed it.
 	// So check again.
 	//
-	// The order matters. Forgotten state is reported as NotPublished, which guarantees that it is never restored.
-	// But another Open may have restored it just before it was forgotten. Reading the generation last detects that.
+	// Check the generation last. Suppose that another Open restores this checkpoint, and [holder.Lease.Forget] then
+	// erases the state. ErrForgotten alone would yield NotPublished, which wrongly promises that nobody ever restores
+	// the checkpoint. A generation that is read after the lease is sure to reveal that Open.
 	err := s.checkLease()
 	conflict := s.checkGeneration()
 	switch {
@@ -118,7 +119,8 @@ func (s *State) header() header {
 	return header{Key: s.lease.Key(), Owner: s.lease.Owner(), Attempt: rand.Text()}
 }
 
-// checkGeneration returns a [*ConflictError] if the state has been opened again under the same lease.
+// checkGeneration returns a [*ConflictError] if a later [Open] under the same lease has superseded s. Each Open
+// increments the lease's generation.
 func (s *State) checkGeneration() error {
 	if newer := s.lease.Generation(); newer != s.marker.generation {
 		return &ConflictError{Generation: s.marker.generation, Newer: newer}

@@ -13,8 +13,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// An open database deletes its garbage when it is written to; see maintenance.go. This file has the daily
-// cleanup for the tenants that are idle or not open.
+// Garbage is the stored objects that no retained version needs. An open database deletes its own when it is written to;
+// see maintenance.go. This file has the daily cleanup for the tenants that are idle or not open.
 
 // cleanupInterval is how often a process lists the whole store, at one request per 1,000 objects.
 const cleanupInterval = 24 * time.Hour
@@ -47,6 +47,7 @@ func (m *Manager) cleanUp(ctx context.Context) error {
 
 	var firstErr error
 	err = m.config.Store.listTenants(ctx, func(t tenant, files listing, oldestEpoch uint64) {
+		// Queue the tenant for erasure if it still has objects of an epoch that was declared erased ("forgotten").
 		m.forgotten.eraseIfForgotten(t.key(), oldestEpoch)
 		if _, due := files.garbage(m.config.Clock.Wall(), m.config.Retention); due {
 			err := m.collectIfFree(ctx, h, t)
@@ -93,8 +94,9 @@ func (s *Store) listTenants(ctx context.Context, visit func(t tenant, files list
 	return err
 }
 
-// collectIfFree deletes the garbage of a tenant that has no owner. It acquires the key for a moment, and
-// follows the same rules as any owner: it marks the current version before it deletes anything.
+// collectIfFree deletes the garbage of a tenant that has no owner. It acquires the key for a moment, and follows the
+// same rules as any owner: before it deletes anything, it stores a "marker" that names the current version. Later
+// owners then continue from that version, even if an upload of an earlier owner arrives late.
 func (m *Manager) collectIfFree(ctx context.Context, h *holder.Holder, t tenant) error {
 	held, err := h.Acquire(ctx, t.key())
 	if lease.CodeOf(err) == lease.CodeHeld {

@@ -27,7 +27,7 @@ type Database struct {
 	copy    *local.Copy
 	log     *slog.Logger
 
-	// usable ends when no more commits will be stored. Its cause says why.
+	// The context d.usable ends when no more commits will be stored. d.fail(cause) ends it.
 	usable context.Context
 	fail   context.CancelCauseFunc
 	// requests works like a read-write lock whose waits can time out. Each request to the application takes one
@@ -44,7 +44,7 @@ type Database struct {
 	currentUpload *upload        // in progress, or the last
 	nextUpload    *upload        // has not begun; barriers for newer commits wait for it
 	objects       listing        // the tenant's files and markers that are known to be in the store
-	chain         []catalog.File // restores this epoch's last upload; also kept on disk, for compaction
+	chain         []catalog.File // the files needed to restore this epoch's last upload; also on disk, for compaction
 }
 
 func newDatabase(m *Manager, held *holder.Lease) *Database {
@@ -119,7 +119,7 @@ func (d *Database) Close(ctx context.Context) error {
 func (d *Database) close(ctx context.Context) error {
 	m := d.manager
 	defer m.remove(d)
-	// If the key was forgotten, one of this epoch's uploads may have arrived after the erasure.
+	// Forgetting a key erases its objects, but an upload in progress can arrive afterward. So erase them again.
 	defer m.forgotten.eraseIfForgotten(d.lease.Key(), d.lease.Epoch())
 
 	if d.usable.Err() != nil { // the database has already failed, and can store nothing more

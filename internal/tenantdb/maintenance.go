@@ -15,8 +15,8 @@ import (
 // waiting.
 const maintenanceRetryDelay = 10 * time.Second
 
-// maintenanceLoop keeps the objects of an open database few and small. Every upload adds a file to d.chain, and a
-// restore has to download them all. So the loop merges them, and deletes the objects that are no longer needed.
+// maintenanceLoop keeps the objects of an open database few and small. Every upload adds a file to d.chain, the files
+// that a restore has to download. So the loop merges them, and deletes the objects that are no longer needed.
 //
 // It runs whenever d.maintenanceDue is signaled, until the database closes or fails. It has its own goroutine, so
 // that it does not delay uploads.
@@ -41,7 +41,8 @@ func (d *Database) compactionLocked() []catalog.File {
 	return catalog.Compaction(d.chain, d.storedState.DatabaseBytes())
 }
 
-// compact merges small files of this epoch into one, if that is due, and uploads it.
+// compact merges small files of this epoch into one, if that is due. d.store() uploads the result, and puts it in their
+// place in d.chain.
 func (d *Database) compact() error {
 	d.mu.Lock()
 	inputs := slices.Clone(d.compactionLocked())
@@ -59,14 +60,14 @@ func (d *Database) compact() error {
 	}
 
 	for _, f := range inputs {
-		_ = os.Remove(d.copy.FilePath(f)) // at the latest, it is deleted with the copy
+		_ = os.Remove(d.copy.FilePath(f)) // on failure, it stays until the local copy is deleted
 	}
-	wakeup.Signal(d.maintenanceDue) // more may have piled up
+	wakeup.Signal(d.maintenanceDue) // uploads during the merge may have made another one due
 	return nil
 }
 
 // collectGarbage deletes the objects that neither the current version nor the retained history needs.
-// It sends no request if there are none.
+// It does nothing while they are not worth a request; see [listing.garbage].
 func (d *Database) collectGarbage() error {
 	config := &d.manager.config
 	d.mu.Lock()

@@ -40,7 +40,7 @@ type Config struct {
 	// Timeout limits the wait for an upload. The upload itself continues.
 	Timeout time.Duration
 	Metrics *Metrics
-	// Clock measures durations, and the age of history. No decision about the current version reads it.
+	// Clock measures durations, and the age of history. A wrong clock cannot change which version is current.
 	Clock lease.Clock
 	// Log must not block.
 	Log *slog.Logger
@@ -103,8 +103,9 @@ func NewManager(c Config) (*Manager, error) {
 // Context ends with [ErrWrongStore] if the service changes to another store. All databases then fail.
 func (m *Manager) Context() context.Context { return m.running }
 
-// Open restores or creates the database of a lease. It may be called only once for each epoch, and takes as long
-// as the download makes progress. [ErrCorrupt] and [ErrForeign] would occur on every replica.
+// Open restores or creates the database of a lease. It may be called only once for each epoch, and has no time limit
+// while the download makes progress. [ErrCorrupt] and [ErrForeign] are faults of the stored data, so trying another
+// replica does not help.
 func (m *Manager) Open(ctx context.Context, held *holder.Lease) (*Database, error) {
 	began := m.config.Clock.Monotonic()
 	if former := m.database(held.Key()); former != nil && former.lease.Epoch() < held.Epoch() {
@@ -139,7 +140,9 @@ func (m *Manager) Open(ctx context.Context, held *holder.Lease) (*Database, erro
 	return d, nil
 }
 
-// restore downloads the current version of a database, marks it in the store, and opens the local copy.
+// restore downloads the current version of a database, stores a marker that names it as the version from which this
+// epoch starts, and opens the local copy. If an object is missing, withRelisting() repeats the listing and the
+// download.
 func (m *Manager) restore(ctx context.Context, held *holder.Lease) (*Database, error) {
 	if err := context.Cause(m.running); err != nil {
 		return nil, err

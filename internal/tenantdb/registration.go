@@ -26,12 +26,13 @@ import (
 // key, called the "record": SERVICE/sqlite/STORE_ID/CLUSTER_ID.
 //
 // A copy has the same ID, so proxies also "stamp" the store when they start and stop. For example, a proxy acquires
-// the record, and gets epoch 7. It stores the empty object stamps/7, and then raises the record's forgotten floor
-// to 7. A copy from before that has stamps only up to 6, which is below the floor, and is rejected.
+// the record, and gets epoch 7. It stores the empty object stamps/7, and then calls [holder.Lease.Forget], which raises
+// the record's "floor" (ForgottenAtEpoch) to 7. A copy from before that has stamps only up to 6, which is below the
+// floor, and is rejected.
 //
-// Nothing is erased here. The floor serves as a number that the cluster keeps for good: it survives a restore from
-// a backup, and keeps the cluster from removing ("retiring") the unused key automatically. A record with a floor of
-// 0 has never been stamped, or was retired by an operator.
+// For a tenant, the floor marks data as erased. Here it is merely a number that the cluster keeps for good: it survives
+// a restore from a backup, and keeps the cluster from removing ("retiring") the unused key automatically. A record with
+// a floor of 0 has never been stamped, or was retired by an operator.
 
 const (
 	stampsDir = "stamps"
@@ -41,7 +42,8 @@ const (
 )
 
 // Register checks that this is the store of the service, and stamps it. If the service has never had one, it creates
-// the store as needed. It is safe to retry. Another store is [ErrMissingStore] or [ErrWrongStore].
+// the store as needed. It is safe to retry. If the service uses another store, the error is [ErrMissingStore] or
+// [ErrWrongStore].
 func (s *Store) Register(ctx context.Context, cluster Cluster) error {
 	h, err := newHolder(cluster)
 	if err != nil {
@@ -49,8 +51,8 @@ func (s *Store) Register(ctx context.Context, cluster Cluster) error {
 	}
 	defer h.Close()
 
-	// h.Run holds a lease while it calls a function. The lock keeps two replicas that start together from
-	// registering different stores.
+	// h.Run holds a lease while it calls a function. The lease on SERVICE/sqlite/lock keeps two replicas that start
+	// together from registering different stores.
 	err = h.Run(ctx, s.keyPrefix()+"lock", func(ctx context.Context, _ *holder.Lease) error {
 		if err := s.identify(ctx, cluster); err != nil {
 			return err

@@ -22,10 +22,11 @@ import (
 // file translates between its values and the names in the store. With the leading zeros left out:
 //
 //	data/acme/7/LEVEL/3-5.ltx     the file with uploads 3 to 5 of epoch 7; LEVEL is where Litestream expects it
-//	markers/acme/8-7-5-CLUSTER    the marker by which epoch 8 says that it has had upload 5 of epoch 7
+//	markers/acme/8-7-5-CLUSTER    the marker by which epoch 8 says that it has restored upload 5 of epoch 7
 //
-// A marker is an empty object, whose name is all that it records. A key's "forgotten floor" is the epoch at or below
-// which its data counts as erased.
+// A marker is an empty object. This one tells later owners that upload 5 must exist, and that an upload 6 of epoch 7
+// arrived after the takeover, and does not count. A key's "forgotten floor" is the epoch at or below which its data
+// counts as erased.
 
 const (
 	dataDir    = "data"
@@ -211,7 +212,8 @@ func (t tenant) upload(ctx context.Context, dir local.Dir, f catalog.File) error
 	return t.store.objects.Put(ctx, t.fileName(f), io.NewSectionReader(file, 0, f.Size))
 }
 
-// minGarbageMarkers is how many unneeded markers are worth a request of their own. Each move leaves one.
+// minGarbageMarkers is how many unneeded markers must pile up before a delete request is sent for markers alone. Each
+// change of owner leaves one.
 const minGarbageMarkers = 16
 
 // garbage returns the objects to delete, and whether that is worth a request.
@@ -220,7 +222,8 @@ func (l listing) garbage(now time.Time, retention time.Duration) (garbage listin
 	return garbage, len(garbage.Files) > 0 || len(garbage.debris) > 0 || len(garbage.Markers) >= minGarbageMarkers
 }
 
-// deleteGarbage deletes garbage. The objects that replace it must already be in the store.
+// deleteGarbage deletes objects that are no longer needed. Their replacements, such as a compacted file, must already
+// be in the store.
 //
 // It renews the lease first. If that succeeds, the key has had no later owner so far. Every later owner will
 // therefore find the replacements, and will not need the garbage. So the deletions are harmless even if they are

@@ -77,6 +77,8 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 	}
 	defer os.RemoveAll(temp)
 
+	// A listing can miss a file while the owner uploads or compacts. That causes a [gapError], after which
+	// withRelisting() tries again.
 	err = withRelisting(func() (err error) {
 		result, err = s.tenant(req.Key).restoreAt(ctx, req.At, local.Dir(temp))
 		return err
@@ -89,7 +91,9 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 
 // restoreAt restores the newest intact version that is not later than cutoff, or the current one if cutoff is zero.
 func (t tenant) restoreAt(ctx context.Context, cutoff time.Time, dir local.Dir) (Exported, error) {
-	const noFloor = 0 // only the cluster knows the forgotten floor, and an export does not contact it
+	// An owner skips the epochs up to the key's "floor", whose data was declared erased. Only the cluster knows the
+	// floor, and an export does not contact it.
+	const noFloor = 0
 	l, err := t.list(ctx, noFloor)
 	if err != nil {
 		return Exported{}, err
@@ -123,7 +127,7 @@ func (t tenant) restoreAt(ctx context.Context, cutoff time.Time, dir local.Dir) 
 	return result, err
 }
 
-// restoreThrough restores the version that a file results in. After an error, dir has no database.
+// restoreThrough restores the version whose chain ends with the given file. After an error, dir has no database.
 func (t tenant) restoreThrough(
 	ctx context.Context, c catalog.Catalog, last catalog.File, dir local.Dir,
 ) (Exported, error) {
@@ -198,7 +202,7 @@ func NewSnapshot(ctx context.Context, path string) (*Snapshot, error) {
 	return s, nil
 }
 
-// load copies the database at path, and converts the copy to one LTX file.
+// load copies the database at path, and converts the copy to one file in the store's format, Litestream's LTX.
 func (s *Snapshot) load(ctx context.Context, path string) error {
 	dir, err := s.workspace.NewDir()
 	if err != nil {
@@ -228,12 +232,14 @@ func (s *Snapshot) Close() {
 	_ = s.workspace.Close()
 }
 
-// Import makes a snapshot the database of a lease that has not been used for anything else. The previous
-// database becomes history, and may be corrupt. The store must be registered.
+// Import replaces a tenant's database with a snapshot. The lease must be newly acquired, so that its epoch has no
+// uploads yet. The previous database becomes history, and is not read, so an import also works if that is corrupt. Call
+// [Store.Register] first.
 //
 // After [lease.ErrOutcomeUnknown], the tenant has either database, and it is safe to retry with a new lease.
 func (s *Store) Import(ctx context.Context, held *holder.Lease, snapshot *Snapshot) error {
 	t := s.tenant(held.Key())
+	// Check that the lease's epoch is above all those in the store.
 	if _, err := t.listForNewOwner(ctx, held); err != nil {
 		return err
 	}
@@ -241,6 +247,7 @@ func (s *Store) Import(ctx context.Context, held *holder.Lease, snapshot *Snapsh
 	f.Epoch = held.Epoch()
 	err := t.upload(ctx, snapshot.copy.Dir, f)
 	if err == nil {
+		// A marker records that this version exists, so that later owners notice if its file is missing.
 		err = t.putMarker(ctx, t.marker(held, f.Version()))
 	}
 

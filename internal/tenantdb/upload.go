@@ -13,9 +13,9 @@ import (
 
 // This file has the goroutine that copies the commits of an open database to the store.
 //
-// [Database.requestUpload] wakes it through d.uploadDue, and gives d.nextUpload to the responses that must wait.
-// The goroutine makes that the current upload, writes the new commits to LTX files, and stores those. It runs until
-// d.usable ends, when the database is closed or has failed.
+// [Database.requestUpload] wakes it through d.uploadDue. An HTTP response whose commits are not stored yet waits for
+// d.nextUpload. The goroutine makes that the current upload, writes the new commits to LTX files (Litestream's format
+// for changed pages), and stores those. It runs until d.usable ends, when the database is closed or has failed.
 //
 // SQLite appends each changed page to its write-ahead log (WAL), as a "frame". To keep the WAL small, the goroutine
 // also runs "checkpoints", which move the frames into the database file.
@@ -44,8 +44,8 @@ func newUpload() *upload { return &upload{done: make(chan struct{})} }
 // Errors of the store are retried. An error of the local copy ends the loop, because SQLite may then have reused a
 // part of the WAL that was not yet read, and later uploads would lack those commits.
 func (d *Database) uploadLoop() error {
-	// A checkpoint cannot empty the WAL while the application has a transaction open. Count the growth from what
-	// it has left, so that not every upload tries again.
+	// A checkpoint cannot empty the WAL while the application has a transaction open. If it leaves 1,200 frames, the
+	// next is due at 2,200. With a fixed threshold, every upload would try again.
 	leftoverFrames := 0
 	for await(d.usable, d.uploadDue) {
 		state, err := d.uploadCommits()
@@ -109,8 +109,8 @@ func (d *Database) finishUpload(u *upload, files []catalog.File) {
 	}
 }
 
-// store uploads a local LTX file, and records it in d.objects and d.chain. If it is the result of a merge, it
-// replaces its inputs in the chain.
+// store uploads a local LTX file, and records it in d.objects, the list of all that is stored, and in d.chain, the
+// files that restore the current version. If it is the result of a merge, it replaces its inputs in the chain.
 func (d *Database) store(f catalog.File) error {
 	if err := d.retry(func() error { return d.tenant.upload(d.usable, d.copy.Dir, f) }); err != nil {
 		return err
@@ -123,7 +123,8 @@ func (d *Database) store(f catalog.File) error {
 	return nil
 }
 
-// markHead stores a marker for the current version, unless this epoch has done so.
+// markHead stores a [catalog.Marker], which tells later owners that the current version has existed. It does nothing if
+// this epoch has already marked that version.
 func (d *Database) markHead(ctx context.Context) error {
 	d.mu.Lock()
 	marker := d.tenant.marker(d.lease, d.objects.Head())

@@ -19,7 +19,7 @@ var errSilence = fmt.Errorf("no matching update within %v", maxSilence)
 
 // checkedWatch is an open watch that checks the invariants of every update that it receives.
 //
-// The watch checks read it with initialPosition, listing, updates or events. It reports violations to its
+// A check reads from it by calling initialPosition(), listing(), updates() or events(). It reports violations to its
 // [checkRun], and does nothing once that run has failed.
 //
 // An event belongs to an entry of the store's log, and has that entry's index. A position is the index up to which
@@ -174,7 +174,8 @@ func (t *checkRun) markEnd(key string) {
 func (w *checkedWatch) updates() (updates []lease.WatchUpdate) {
 	stopTimeout := w.startTimeout()
 	defer stopTimeout()
-	// Tell the run which renewals were seen. If one was applied twice, a failed check is repeated.
+	// A store that retries requests may legitimately apply a renewal twice, which adds an unexpected event.
+	// noteRenewals() detects that, so that a failed check is repeated.
 	var reported []renewal
 	defer func() { w.t.noteRenewals(reported) }()
 	for {

@@ -9,8 +9,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
-// An expected entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
+// Each check below is listed with the rule that it verifies. A claimant sends requests as one owner, by default for the
+// key "k". a.granted(1) acquires it and expects epoch 1, and a.renew(1) renews that epoch. An expected entry or event
+// has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
 
 func historyChecks() []Check {
 	return []Check{
@@ -29,7 +30,8 @@ func historyChecks() []Check {
 // history reads all pages and returns the entries of this run's keys.
 func (t *checkRun) history(req lease.HistoryRequest) []lease.HistoryEntry {
 	var entries []lease.HistoryEntry
-	// Tell the run which renewals were seen. If one was applied twice, a failed check is repeated.
+	// A store that retries requests may legitimately apply a renewal twice, which adds an unexpected entry.
+	// noteRenewals() detects that, so that a failed check is repeated.
 	defer func() {
 		var reported []renewal
 		for _, e := range entries {

@@ -9,12 +9,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
-// An expected entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
+// Each check below is listed with the rule that it verifies. A [claimant] sends requests as one owner for one key, and
+// the number in granted(1), renew(1) or release(1) is the epoch. Leases and sessions last for ttl, 10 s, on a clock
+// that only t.advance() moves. In an expectedRecord, the field left is the remaining time; without it, the lease must
+// have ended.
 //
-// A renewal that names a session attaches the lease to it. Session ID 0 means that a lease is not attached. A release,
-// a forget or a move to another session detaches the lease. The session counts these detachments, and each of its
-// renewals reports their keys until the caller acknowledges them; see [lease.Session].
+// A renewal that names a session attaches the lease to it. Session ID 0 means that a lease is not attached. A lease is
+// detached when it is released, when it moves to another session, or when its owner calls Forget to declare the key's
+// data erased.
+//
+// Each renewal of a session reports the detached keys that the caller has not acknowledged. For example, after x, y and
+// z were detached, a request with Acknowledged = 1 gets Detachments = 3 and Detached = [y z].
 
 func sessionChecks() []Check {
 	return []Check{
@@ -49,8 +54,9 @@ func (c claimant) openSession() checkedSession {
 }
 
 func (s checkedSession) renew() (lease.SessionResult, error) {
-	// A network client may send this renewal twice, and the copy may arrive after the clock has advanced. The flag
-	// makes [Check.Run] repeat the check if it fails.
+	// A store that retries, such as a network client, may send this renewal twice. If the copy arrives after
+	// t.advance(), the session lasts longer than the check expects. So for such a store, set the flag that makes
+	// [Check.Run] repeat a failed check.
 	s.t.renewedTwice = s.t.subject.Retries
 	return do(s.t, fmt.Sprintf("renew session %d by %q", s.Session, s.Owner), func() (lease.SessionResult, error) {
 		return s.t.subject.Store.RenewSession(s.t.ctx, s.RenewSessionRequest)
@@ -73,7 +79,8 @@ func (s checkedSession) renewWantLost() {
 	}
 }
 
-// attach renews c's lease at epoch 1 with the session. It returns the session to which the lease is then attached.
+// attach renews c's lease at epoch 1 with the session. It returns the lease's session afterwards. If the store refuses
+// to attach a standalone lease, the renewal still succeeds, and the result is 0.
 func (s checkedSession) attach(c claimant) lease.SessionID {
 	req := c.renewal(1)
 	req.Session = s.Session
@@ -104,6 +111,7 @@ func sessionExtendsAttached(t *checkRun) {
 	}
 
 	equal(t, "session after a plain renewal", t.wantSuccess(attached.renew(1)).Record.Session, s.Session)
+	// Renew only the session, each time just before it expires, until the leases' own TTL is long past.
 	for range 2 {
 		t.advance(ttl - time.Millisecond)
 		s.renewWantLeases(1)
@@ -136,6 +144,7 @@ func sessionNeverResumes(t *checkRun) {
 	s.renewWantLost()
 	t.wantLost(attached.renew(1))
 	equal(t, "a new session ID", a.openSession().Session > s.Session, true)
+	// The expired session accepts no new lease, and the attempt does not revive it.
 	a.granted(1)
 	equal(t, "session", s.attach(a), 0)
 	s.renewWantLost()
@@ -160,28 +169,31 @@ func sessionReportsDetached(t *checkRun) {
 	forgotten := s.hold("forgotten")
 	moved := s.hold("moved")
 	t.wantSuccess(released.release(1))
-	t.wantSuccess(delayed.releaseAfter(1, lease.MaxTTL))
+	t.wantSuccess(delayed.releaseAfter(1, lease.MaxTTL)) // detaches now, but the key stays taken until it expires
 	t.wantSuccess(forgotten.forget(1))
 	equal(t, "session", other.attach(moved), other.Session)
 	keys := []string{released.key, delayed.key, forgotten.key, moved.key}
-	// Acknowledge nothing twice, then the first detachment, and then all four. The rest must be reported each
-	// time.
+	// Each renewal must report the keys that are not acknowledged. The repeated 0 shows that merely reporting a key
+	// does not remove it.
 	for _, acknowledged := range []uint64{0, 0, 1, 4} {
 		s.Acknowledged = acknowledged
 		result := s.renewWantLeases(1)
 		equal(t, "detachments", result.Detachments, 4)
 		equal(t, "acknowledged", result.Acknowledged, s.Acknowledged)
 		want := keys[s.Acknowledged:]
-		pageSize := max(1, len(result.Detached)) // a page may be short, but not empty
+		// The store may return only the first few keys, but must return at least one if any are left.
+		pageSize := max(1, len(result.Detached))
 		t.wantSequence("detached keys", result.Detached, want[:min(len(want), pageSize)])
 	}
 
 	t.advance(time.Second)
 	s.renewWantLeases(1)
+	// That renewal must not have extended the detached leases.
 	for _, c := range []claimant{delayed, forgotten, moved} {
 		equal(t, "remaining after a detachment", c.read().Remaining, ttl-time.Second)
 	}
-	// A detached lease keeps the time that the session has promised.
+	// Detaching must not shorten a lease. The key "kept" has 9 s left of its own, but 10 s through the session, and
+	// still has 10 s after Forget detaches it. Forget also records the epoch, 1, as the key's floor.
 	t.wantState(t.wantSuccess(kept.forget(1)), expectedRecord{owner: "a", epoch: 1, left: ttl, floor: 1})
 }
 
@@ -219,13 +231,14 @@ func sessionPagesDetached(t *checkRun) {
 	equal(t, "reported detachments", s.Acknowledged, total)
 }
 
-// sessionShowsAcknowledged has a second caller acknowledge the session's only detachment. The first caller has
-// acknowledged nothing, and must be able to tell that it has missed one.
+// sessionShowsAcknowledged has a second caller acknowledge the session's only detachment. The store then stops
+// reporting that key. The first caller can tell that it has missed one, because it sends Acknowledged = 0 and gets back
+// 1.
 func sessionShowsAcknowledged(t *checkRun) {
 	s := t.claimant("a").openSession()
 	t.wantSuccess(s.hold("released").release(1))
 	other := s
-	other.Acknowledged = 100
+	other.Acknowledged = 100 // more than exist, so the store must lower it to 1
 	equal(t, "acknowledged beyond the detachments", other.renewWantLeases(0).Acknowledged, 1)
 	equal(t, "acknowledged", s.renewWantLeases(0).Acknowledged, 1)
 }
@@ -235,23 +248,24 @@ func sessionAppliesReleases(t *checkRun) {
 	released := s.hold("released")
 	delayed := s.hold("delayed")
 	kept := s.hold("kept")
-	// The release of kept has the wrong epoch, so only the other one takes effect.
+	// The first release names epoch 2 instead of 1, so only the second takes effect.
 	s.Releases = []lease.ReleaseRequest{kept.releaseRequest(2), {Key: released.key, Owner: "a", Epoch: 1}}
 	equal(t, "detachments", s.renewWantLeases(2).Detachments, 1)
 	t.wantState(released.read(), expectedRecord{owner: "a", epoch: 1})
 	t.advance(time.Second)
-	// A delayed release leaves the key taken. It detaches the lease first, so this renewal does not extend it.
+	// A release with Keep detaches the lease, but leaves the key taken, here until the lease expires. That reveals the
+	// order: the lease has 9 s left if it was detached before the session was renewed, and 10 s otherwise.
 	s.Releases = append(s.Releases, lease.ReleaseRequest{Key: delayed.key, Owner: "a", Epoch: 1, Keep: lease.MaxTTL})
 	s.renewWantLeases(1)
 	t.wantState(delayed.read(), expectedRecord{owner: "a", epoch: 1, left: ttl - time.Second})
 	t.wantState(kept.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 }
 
-// sessionExpiresEachKey needs a watch, so it is listed in [eventChecks]. The session is last renewed at 5 s, so
-// the leases that are still attached expire at 15 s. t.markEnd marks where w.events stops reading.
+// sessionExpiresEachKey needs a watch, so it is listed in [eventChecks]. The session is last renewed at 5 s, so the
+// leases that are still attached expire at 15 s. An expected event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
 func sessionExpiresEachKey(t *checkRun) {
 	w := t.watch(t.all())
-	w.initialPosition()
+	w.initialPosition() // waits until the watch has started
 	s := t.claimant("a").openSession()
 	s.hold("k1")
 	s.hold("k2")
@@ -262,7 +276,7 @@ func sessionExpiresEachKey(t *checkRun) {
 	t.advance(ttl / 2)
 	t.wantSuccess(released.release(1))
 	t.advance(ttl / 2)
-	t.markEnd(released.key)
+	t.markEnd(released.key) // grants this free key to a special owner, at whose event w.events() stops
 
 	t.wantSequence("events", t.describeEvents(w.events()), []string{
 		"acquired k1 a 1 @0",

@@ -8,8 +8,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
-// An expected entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
+// Each check below is listed with the rule that it verifies. The package comment explains how to read one. An expected
+// entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS", with the time counted from the first event in the
+// list.
 //
 // An entry of the store's log can cause several events, which then have the same Index. w.initialPosition waits until
 // a watch has started. t.markEnd grants a free key to sentinelOwner, and w.events and w.updates read up to that grant.

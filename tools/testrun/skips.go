@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// The actions of a rule.
+// A skipped test fails the run, unless the rules file (-rules) has a rule for it with one of these actions.
 const (
 	allow   = "allow"   // the test may skip itself
 	exclude = "exclude" // the test is not run
@@ -39,7 +39,8 @@ func readRules(path string) ([]rule, error) {
 	return rules, nil
 }
 
-// writeDeferred writes one line per skipped test: its package and its name.
+// writeDeferred implements -defer, which saves the skipped tests for a later run with -resume. It writes one line per
+// test: its package and its name.
 func writeDeferred(path string, skipped []testID) error {
 	var text []byte
 	for _, id := range skipped {
@@ -48,8 +49,8 @@ func writeDeferred(path string, skipped []testID) error {
 	return os.WriteFile(path, text, 0o644)
 }
 
-// deferredArgs returns the arguments of "go test" that run the tests in the file. A subtest selects
-// its whole top-level test, because it may depend on its siblings.
+// deferredArgs implements -resume. It returns the arguments of "go test" that run the tests in a file from
+// [writeDeferred]. A subtest selects its whole top-level test, because it may depend on its siblings.
 func deferredArgs(path string) ([]string, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {

@@ -37,20 +37,21 @@ const (
 // flow delays the others. A call takes one or more slots of the limiter for its kind, and queues if
 // they are in use.
 type FlowLimiters struct {
-	// renewals are for the methods of [IsRenewal], and calls for everything that has no limiter below.
+	// The renewals limiter is for renewing, releasing and opening sessions (see [IsRenewal]). The calls limiter is for
+	// everything that has no other.
 	calls, renewals *limiter
-	// sessions are for renewals of sessions. All leases of a holder depend on one, so it must not
-	// wait behind batches or releases.
+	// This limiter is for renewals of sessions. All leases of a holder depend on one, so it must not wait behind
+	// batches or releases.
 	sessions *limiter
-	// polls are for waiting acquires. A poll returns its slots early, once it only waits in the queue of its
-	// key.
+	// This one is for "polls": acquires that wait for a held key. A poll returns its slots early, once it only waits in
+	// the queue of its key.
 	polls *limiter
-	// pages are for CPU-heavy work: building pages of listings, histories and watches.
+	// This one is held only while a page of a listing, history or watch is built, which is CPU-heavy.
 	pages *limiter
-	// listings are for paged calls, which may wait for the client to read. In a shared limiter they
-	// would block the flow's other calls.
+	// This one is held for the whole of a paged call, which may wait for the client to read. In a shared limiter, such
+	// calls would block the flow's other calls.
 	listings *limiter
-	// reads are for [FlowLimiters.PacedRead].
+	// This one is for reading from the network; see [FlowLimiters.PacedRead].
 	reads   *limiter
 	gosched func() // runtime.Gosched; tests replace it to simulate a busy node
 }
@@ -115,8 +116,8 @@ func (c *FlowLimiters) Unary(
 		return nil, err
 	}
 	if kind == c.polls {
-		// The handler calls flow.Park when the poll has entered the wait queue. That calls done ahead of the
-		// defer.
+		// The handler calls flow.Park when the poll has entered the wait queue. That frees the slots early, so the
+		// deferred done() must not free them again.
 		done = sync.OnceFunc(done)
 		ctx = flow.OnPark(ctx, done)
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// limiter gives each flow its own semaphore with the same number of slots. A request takes as many slots as its
-// weight, and waits in its flow's FIFO queue if they are not free. It is safe for concurrent use.
+// limiter gives each flow (one client) its own semaphore with the same number of slots. A request takes as many slots
+// as its weight, and waits in its flow's FIFO queue if they are not free. It is safe for concurrent use.
 type limiter struct {
 	slots      int
 	maxWaiting int
@@ -41,9 +41,9 @@ func newLimiter(slots, maxWaiting int, retryAfter time.Duration, throttled prome
 	}
 }
 
-// acquire waits for weight slots of the named flow, or for all of them if there are fewer. The
-// caller must call done exactly once. It returns a [*lease.ExhaustedError] if the queue is full, and
-// [lease.ErrUnavailable] with the cause if ctx is done.
+// acquire waits until the named flow has as many free slots as the request's weight, and takes them. A weight above the
+// flow's total takes all. The caller must call done() exactly once. It returns a [*lease.ExhaustedError] if the queue
+// is full, and [lease.ErrUnavailable] with the cause if ctx is done.
 func (l *limiter) acquire(ctx context.Context, name string, weight int) (done func(), err error) {
 	n := int64(min(weight, l.slots))
 	f, queued, err := l.join(name, n)
@@ -96,7 +96,7 @@ func (l *limiter) join(name string, n int64) (f *flowSlots, queued bool, err err
 	return f, queued, nil
 }
 
-// leave undoes join, and forgets a flow that has no more requests.
+// leave undoes join(), and forgets a flow that has no more requests.
 func (l *limiter) leave(name string, f *flowSlots) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// retryDelay is how long a client is told to wait after a rejected watch. After a rejected request, it is
-	// the maximum.
+	// retryDelay is how long a client is told to wait after a rejected watch. A request over the rate limit is told to
+	// wait at most this long.
 	retryDelay = time.Second
 	// pollInterval and pollBurst limit how often one waiter may poll free of charge. A correct client stays
 	// below that, because even at the shortest TTL, it polls only every 18 ms.
@@ -34,9 +34,10 @@ const (
 // Each identity has a token bucket. To charge a request is to take a token, or to reject the request if there
 // is none.
 //
-// Renewals and releases are normally free, so that a quota never costs a client its leases. If they fail,
-// package api calls Owe, which puts the identity in debt for a while. As long as InDebt reports that, package
-// api checks the identity's renewals and releases in advance, and charges the futile ones with Request.
+// Renewals and releases are normally free, so that a quota never costs a client its leases. To keep a client from
+// flooding the cluster with ones that fail, package api reports failures to [Quotas.Owe], which puts the identity "in
+// debt" for a while. During that time, package api first looks up the lease of each renewal or release, and charges the
+// request if it cannot succeed.
 type Quotas struct {
 	quotaOf func(identity string) access.IdentityQuota
 	*metrics

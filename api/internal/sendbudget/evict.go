@@ -58,8 +58,7 @@ func (b *Budget) evict(now time.Time) {
 	}
 }
 
-// overShareLocked returns the slow connections whose share is used up while waiters of their
-// own need it.
+// overShareLocked returns the slow connections whose next request exceeds their own share or their client's.
 func (b *Budget) overShareLocked(now time.Time) (over []*Conn) {
 	for p := range b.waiting {
 		for _, c := range b.waiting[p] {
@@ -72,8 +71,8 @@ func (b *Budget) overShareLocked(now time.Time) (over []*Conn) {
 	return over
 }
 
-// exhaustedLocked returns the clients with waiters that exceed their share, and whether anybody
-// waits for the budget itself.
+// exhaustedLocked returns the clients whose share is too full for a waiting request, and whether the whole budget is
+// too full for one.
 func (b *Budget) exhaustedLocked() (clients map[string]bool, budgetExhausted bool) {
 	clients = map[string]bool{}
 	for p := range b.waiting {
@@ -90,8 +89,8 @@ func (b *Budget) exhaustedLocked() (clients map[string]bool, budgetExhausted boo
 	return clients, budgetExhausted
 }
 
-// addSlowestLocked appends eligible connections to slow, the slowest first. It stops when closing
-// the eligible ones in slow would free 1/evictShare of the budget.
+// addSlowestLocked extends slow, the list of connections to close, until its eligible ones hold 1/evictShare of the
+// budget. It adds only eligible connections, the slowest first.
 func (b *Budget) addSlowestLocked(slow []*Conn, now time.Time, eligible func(*Conn) bool) []*Conn {
 	freed := 0
 	for _, c := range slow {
@@ -112,7 +111,8 @@ func (b *Budget) addSlowestLocked(slow []*Conn, now time.Time, eligible func(*Co
 	return slow
 }
 
-// slowestLocked returns the slow connections, the slowest first.
+// slowestLocked returns the slow connections, the slowest first. Slowness is size times age, summed over the messages
+// that have been unread for slowAfter.
 func (b *Budget) slowestLocked(now time.Time) []*Conn {
 	slowness := map[*Conn]float64{}
 	var slow []*Conn

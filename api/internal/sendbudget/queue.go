@@ -6,10 +6,11 @@ import (
 	"time"
 )
 
-// This file has the requests that wait for a [Budget]. For each priority, the budget has a line of connections,
-// and each connection has a line of its own waiters. The connections take turns, so one with many waiters
-// cannot starve the others. These lines are Budget.waiting[priority] and Conn.waiters[priority]. A connection
-// is in the budget's line exactly while it has waiters. There are two priorities: Reader goes before Unproven.
+// This file has the requests that wait for a [Budget]. For each priority, the budget has a line of connections, and
+// each connection has a line of its own waiters. The connections take turns, so one with many waiters cannot starve the
+// others. These lines are Budget.waiting[priority] and Conn.waiters[priority]. A connection is in the budget's line
+// exactly while it has waiters. There are two priorities. [Reader], for connections that are known to read their
+// messages and so free the memory soon, goes before [Unproven], for all others.
 
 // pendingRequest is a request that waits.
 type pendingRequest struct {
@@ -37,8 +38,9 @@ func (c *Conn) enqueueLocked(r Request) *pendingRequest {
 
 // await returns the reservation for w, or nil if ctx ends before.
 //
-// The budget has no goroutine of its own. Instead, the waiter that gets the evictor token closes
-// slow connections periodically. When it returns, another waiter takes over.
+// While requests wait, somebody must free memory by closing the connections that do not read, with b.evict(). The
+// budget has no goroutine for that, so one waiter does it periodically: the one that has put a token into b.evictor.
+// When it returns, another takes over.
 func (b *Budget) await(ctx context.Context, w *pendingRequest) *Reservation {
 	b.throttled.Inc()
 	defer b.throttled.Dec()
@@ -62,7 +64,8 @@ func (b *Budget) await(ctx context.Context, w *pendingRequest) *Reservation {
 	}
 }
 
-// withdraw removes w, and releases what it was granted meanwhile.
+// withdraw takes w out of the line after its caller has given up. If w was granted at the same moment, it releases that
+// reservation.
 func (c *Conn) withdraw(w *pendingRequest) {
 	b := c.budget
 	b.mu.Lock()

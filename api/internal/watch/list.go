@@ -28,17 +28,17 @@ type listing struct {
 
 // list sends the selected records and returns the log index of their state.
 //
-// The client may read slowly, so each page comes from a later state than the one before. After each page, list
-// therefore sends the changes to the keys listed so far, which it takes from the event log:
+// The client may read slowly, so each page comes from a later state than the one before. To bring the keys listed so
+// far up to date, each page is followed by their changes, taken from the event log:
 //
 //	page 1   keys a to m, at index 100
 //	page 2   keys n to z, at index 107
 //	change   key c again, because it was released at index 103
 //	synced   the client now has all keys as of index 107
 //
-// The changes cannot wait until the end, because a large cluster retains only a few seconds of renewals. If
-// they are no longer retained, the listing fails at the next page. Otherwise it may take any time, as long as
-// the client reads each page in time, because it occupies only one page of memory.
+// The changes cannot all be sent at the end, because the event log of a large cluster covers only a few seconds. If a
+// client is so slow that they are dropped between two pages, the listing fails. There is no limit on its total time,
+// since only one page is in memory at once.
 //
 // Each message needs a [reservation] of memory before it is built, which must be either sent or canceled.
 func (w *watch) list(ctx context.Context) (uint64, error) {
@@ -119,8 +119,8 @@ func (l *listing) sendPage(ctx context.Context) (pageEnd, error) {
 	return end, w.sendListed(ctx, r, update)
 }
 
-// read reads the next page for a message with the reservation r. After the first of several
-// pages it begins to watch the changes.
+// read builds the message for the next page, whose memory r has reserved. If that is the first of several pages, it
+// also subscribes l.changes to the event log.
 func (l *listing) read(ctx context.Context, r *reservation) (lease.WatchUpdate, pageEnd, error) {
 	w := l.watch
 	view, err := w.node.Backend().List(l.query)
@@ -144,8 +144,8 @@ func (l *listing) read(ctx context.Context, r *reservation) (lease.WatchUpdate, 
 		return update, end, nil
 	}
 
-	// The event log may lag behind the state from which the page was read, so wait for it. r includes one of
-	// the few slots for building messages, which other watches can use meanwhile.
+	// Events must continue from view.Index, so wait until the event log has reached it. Besides memory, r holds one of
+	// the few slots that limit how many messages are built at once. Free that for other watches first.
 	r.releaseSlot()
 	if err := w.await(ctx, view.Index); err != nil {
 		return update, end, err
@@ -162,7 +162,7 @@ func (l *listing) read(ctx context.Context, r *reservation) (lease.WatchUpdate, 
 	return update, end, err
 }
 
-// listed returns r as it appears in a listing, which has a session only for a lease that is still held.
+// listed returns r as a listing shows it: without its session if the lease has expired.
 //
 // A session extends its leases without events. So a client must treat a record with a session as held, even
 // after its LeaseUntil. Removing the session from an expired lease keeps the client from doing that.

@@ -23,6 +23,7 @@ import (
 // index of page. It may send later changes too, unless page is the last one.
 func (l *listing) sendChanges(ctx context.Context, page *pageEnd) error {
 	for {
+		// The event log can lag behind the state from which the page was read, so wait for it.
 		if err := l.watch.await(ctx, page.index); err != nil {
 			return err
 		}
@@ -43,9 +44,8 @@ func (l *listing) sendChanges(ctx context.Context, page *pageEnd) error {
 	}
 }
 
-// sendEvents sends the records of the events, starting with the reservation r. That was made for the events,
-// but the record of a renewal is larger than its event, which lacks the attributes. So the records may need
-// several messages.
+// sendEvents sends the complete record of each event, and uses r for the first message. It may need more messages,
+// because r was sized for the events, and the event of a renewal lacks the record's attributes.
 func (l *listing) sendEvents(ctx context.Context, r *reservation, events []lease.Event, page *pageEnd) error {
 	for len(events) > 0 {
 		if r == nil {
@@ -75,8 +75,8 @@ func (l *listing) sendEvents(ctx context.Context, r *reservation, events []lease
 // changedRecords converts events to complete records until bytesLeft is used up, and returns the remaining
 // events. If page is the last one, it may advance page.index, which makes sendChanges continue up to there.
 //
-// An expiry is sent as a record too. The client takes a lease that was listed with a session for held, and
-// would not learn otherwise, because a lease can leave its session without an event.
+// An expiry is sent as a record too, from which listed() removes the session. The client treats any record with a
+// session as held, whatever its LeaseUntil, so it could not work out the expiry itself.
 func (l *listing) changedRecords(
 	events []lease.Event,
 	bytesLeft int,
@@ -96,8 +96,9 @@ func (l *listing) changedRecords(
 				return lease.WatchUpdate{}, nil, fmt.Errorf("%w: %w", err, lease.ErrUnavailable)
 			}
 			if current.Record.Epoch != e.Record.Epoch {
-				// The lease has been replaced since, and its attributes are gone. Skip the renewal, and extend the
-				// listing so that it includes the replacement.
+				// The key has another epoch by now, so the attributes of the renewed lease are gone. Skip the renewal:
+				// a later event has the key's new record. On the last page, move the end of the listing so that it
+				// includes that event.
 				if page.last {
 					page.index = current.Index
 					page.now = current.Now

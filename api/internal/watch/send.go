@@ -8,8 +8,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file sends one message of a watch. The watch calls reserve, builds and encodes the message, and calls
-// send. If it has nothing to send after all, it cancels the reservation.
+// This file sends one message of a watch. Unread messages take memory, which the node limits with its "send budget". So
+// the watch calls [watch.reserve] first, then builds and encodes the message, and calls [watch.send]. If it has nothing
+// to send after all, it cancels the reservation.
 
 const (
 	// envelopeBytes is the largest size of a message without its records and events: the
@@ -25,9 +26,8 @@ const (
 // the event log estimates it, and their protobuf encoding can be twice as large.
 func messageBytes(n int) int { return 2*n + envelopeBytes + sendbudget.OverheadBytes }
 
-// reservation is the permission to build and send one message. It consists of bytes of the send
-// budget, and a slot in the concurrency limits for building messages. Do not block while holding
-// the slot.
+// reservation is the permission to build and send one message. It consists of bytes of the send budget, and a "slot":
+// only a few messages may be built at once, per client and per node. Do not block while holding the slot.
 type reservation struct {
 	*sendbudget.Reservation
 	bytes int
@@ -111,7 +111,7 @@ func (w *watch) send(ctx context.Context, r *reservation, data []byte) error {
 	case <-r.Done(): // gRPC has written the message, or the connection was closed
 	case <-ctx.Done(): // gRPC has dropped the messages of the stream
 		r.Release()
-	case <-timer.C: // the message is still in memory, so it still counts
+	case <-timer.C: // gRPC still holds the message, so its bytes stay reserved
 		return &lease.WatchTooSlowError{Last: w.lastPosition()}
 	}
 

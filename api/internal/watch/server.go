@@ -25,19 +25,19 @@ type Options struct {
 	// SendTimeout limits the time that a client takes to read a message, and the time that a
 	// message waits for the send budget. Default: 30 s.
 	SendTimeout time.Duration
-	// SendBudget is the size of the send budget in bytes, which watches share with pages. One
-	// connection can use an eighth of it. Default: 64 MiB, enough for 2,000 clients that have
-	// stopped within a listing.
+	// SendBudget limits the bytes that clients have not read yet, in watches and paged reads together. One
+	// connection can use an eighth of it. Default: 64 MiB, enough for 2,000 clients that stop reading during a
+	// "listing", the current records with which a watch can begin.
 	SendBudget int
 	// A page of a listing has at most ListRecords records, and ListBytes of keys, owners and
-	// attributes unless a single record is larger. Each client that stops within a listing keeps
+	// attributes unless a single record is larger. Each client that stops reading keeps
 	// that much in memory. Default: 250 and 24 KiB.
 	ListRecords, ListBytes int
 	// ListExamined limits the keys that a page examines, so that a listing with few hits does not
 	// hold the read transaction for long. Default: 20,000.
 	ListExamined int
-	// BatchBytes is the usual reservation for a message of events. A log entry whose events need
-	// more gets more. Default: 128 KiB.
+	// BatchBytes is how much of SendBudget is reserved for a message of events, unless a single log entry needs more.
+	// Default: 128 KiB.
 	BatchBytes int
 }
 
@@ -142,8 +142,8 @@ func NewServer(n Config, o Options, registry prometheus.Registerer) (*Server, er
 type Caller struct {
 	// Conn is the connection of the stream, against whose budget the messages count.
 	Conn *sendbudget.Conn
-	// AcquireSlot waits for the client's concurrency limit before a message is built. The watch
-	// calls done promptly.
+	// AcquireSlot waits until the client is below its limit of messages that are built at once. The watch calls done()
+	// promptly, to free the slot.
 	AcquireSlot func(ctx context.Context) (done func(), err error)
 }
 

@@ -50,7 +50,7 @@ func (t *trial) note(format string, args ...any) {
 	fmt.Fprintf(t.Progress, "%s: %s\n", t.name(), text)
 }
 
-// run starts the cluster and the owners, runs the scenario, and stops them.
+// run starts the cluster and the holders (t.fleet.owners), runs the scenario, and stops them.
 func (t *trial) run(ctx context.Context) error {
 	debug.FreeOSMemory() // the garbage of the previous trial is not this one's cost
 	dir, err := os.MkdirTemp(t.Dir, t.name()+"-")
@@ -124,7 +124,7 @@ func (t *trial) measure(ctx context.Context) error {
 		window = min(window, etcdWindow)
 	}
 	window = t.scaled(window)
-	windowStart = len(t.monitor.sample()) - 1
+	windowStart = len(t.monitor.sample()) - 1 // sample() takes a new sample, and returns all so far
 	return t.scenario.observe(t, ctx, window)
 }
 

@@ -32,8 +32,9 @@ type job struct {
 	row   *row
 }
 
-// plan returns the rows, and a round of jobs, one per system, for each repetition of each fault.
-// The systems alternate, so that other load on the machine affects them alike.
+// plan returns the report's rows, one for each fault and system, and the jobs that fill them. A round is one repetition
+// of one fault, with a job for each system. The systems alternate, so that other load on the machine affects them
+// alike.
 func plan(c *Suite) (rows []*row, rounds [][]job) {
 	for _, f := range c.faults {
 		first := len(rows)
@@ -70,8 +71,8 @@ type scheduler struct {
 }
 
 // measureAll runs all trials, up to --parallel at a time, and returns the rows with their results. Two faults are
-// exceptions. A leaderKilled trial runs alone, because its frequent writes need the CPUs. The busy trials run
-// last, because their spinning processes slow the whole machine.
+// exceptions. A leaderKilled trial runs alone, because its frequent writes need the CPUs. The trials of the [busy]
+// fault run last, because it loads all CPUs with processes in endless loops ("spinners").
 func measureAll(ctx context.Context, c *Suite) []*row {
 	rows, rounds := plan(c)
 	s := scheduler{Options: c.Options}
@@ -164,8 +165,8 @@ func (s *scheduler) run(ctx context.Context, j job, beforeFault func() error) {
 		r.Sent, format(r.Latency), format(r.Gap))
 }
 
-// spawnTrial runs t in a child process with a new network namespace. When the child is ready to inject the fault,
-// it waits until beforeFault has returned.
+// spawnTrial runs t in a child process with a new network namespace. When the child is ready, the parent calls
+// beforeFault(), and only then lets the child inject the fault.
 func spawnTrial(ctx context.Context, t trial, beforeFault func() error) (r result, err error) {
 	encoded, err := json.Marshal(t)
 	if err != nil {

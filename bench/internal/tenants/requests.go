@@ -16,8 +16,8 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/sqliteapp"
 )
 
-// This file has the requests that the benchmark sends to a service. get and send go directly to a proxy, and
-// report who served them. wait, stream and chat go through the load balancer to the test application, app.js.
+// This file has the requests that the benchmark sends to a service. get() and send() go directly to a proxy, and report
+// who served them. wait(), stream() and chat() go through the load balancer to the test application, app.js.
 
 const (
 	// stallTimeout is how late a response can be before it counts as failed. It is longer than a proxy waits for a
@@ -47,7 +47,7 @@ func (s *service) send(ctx context.Context, method, url string) (owner, error) {
 	return readOwner(s.client.Do(request))
 }
 
-// readOwner parses a response whose body is "PID EPOCH". It takes both results of the call that got the response.
+// readOwner parses a response whose body is "PID EPOCH". Its arguments are the two results of [http.Client.Do].
 func readOwner(response *http.Response, requestErr error) (o owner, err error) {
 	if requestErr != nil {
 		return o, requestErr

@@ -7,9 +7,9 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/slow"
 )
 
-// NewDelayedLoad is [NewLoad] for clusters whose disk syncs, and possibly network round trips, are artificially
-// slow. It always measures the latency of one client's acquires. If round trips are delayed, it also measures the
-// throughput of many clients. Goals apply only if they are not.
+// NewDelayedLoad is [NewLoad] for clusters with artificial delays. With only slow disk syncs, it measures the latency
+// of one client's acquires, and has goals for it, such as at most 0.75 of etcd's. With slow network round trips too, it
+// also measures the throughput of many clients, and has no goals.
 func NewDelayedLoad(clusters Clusters, delays slow.Delays, progress Progress) *Load {
 	l := &Load{clusters: clusters, opened: &closers{}, progress: progress}
 	l.warming = l.delayedWorkload(delays, manyCallers)
@@ -21,8 +21,9 @@ func NewDelayedLoad(clusters Clusters, delays slow.Delays, progress Progress) *L
 	return l
 }
 
-// delayedWorkload returns the acquire workload for a number of callers. etcd appears in two variants: with a lease
-// for each key ("own"), and with one lease for many keys ("shared").
+// delayedWorkload returns the acquire workload for a number of callers, with the rows that it adds to the report. etcd
+// appears in two variants: with a lease for each key ("own"), and with one lease for many keys ("shared"). A row's
+// walGoals apply only to leasenode with the wal log store.
 func (l *Load) delayedWorkload(delays slow.Delays, callers int) workload {
 	label := fmt.Sprintf("+%v ms per sync", milliseconds(delays.Sync))
 	if delays.RoundTrip > 0 {

@@ -12,8 +12,7 @@ import (
 // sessions has the connections to each system, here called sessions, for workloads with the same number of
 // callers. A session is opened when a workload first needs it, and is then reused.
 //
-// A system with TLS uses the same field as that system without it, so one sessions value must not be used for
-// both.
+// Runs with and without TLS need separate values of this type: s.etcd, for example, caches whichever was dialed first.
 type sessions struct {
 	clusters Clusters
 	callers  int
@@ -39,8 +38,8 @@ func (c *closers) close() error {
 	return err
 }
 
-// open returns the session in a field of s, to which session points. If the field is nil, it first dials, stores
-// the result there, and registers it to be closed.
+// open returns the connection that is cached in *session, a field such as s.etcd. On first use, it calls dial() to fill
+// that field, and registers the result to be closed.
 func open[S interface {
 	comparable
 	io.Closer

@@ -40,8 +40,8 @@ export interface AcquireOptions extends CallOptions {
   /** Called with the current owner and the queue position, and again when either changes. */
   onWaiting?: (held: HeldError) => void;
   /**
-   * @internal Called before the acquire fails, if it may have been granted. `repeat` determines the
-   * outcome.
+   * @internal Called before the acquire fails, if it may have been granted. `repeat()` sends the
+   * request again under the same ID, to find out.
    */
   onAbandoned?: (repeat: (options: CallOptions) => Promise<Result>) => void;
 }
@@ -133,8 +133,8 @@ export class Acquire {
     if (this.#waitMs === 0) {
       return this.#request.body;
     }
-    // A canceled poll may still be queued, if a proxy keeps its connection open. Only a newer poll
-    // removes it, so a wait is repeated as a poll.
+    // The repeat must also take the caller out of the key's queue, where a canceled poll can remain
+    // if a proxy keeps its connection open. Only a newer poll displaces it, so send one of 1 ms.
     return { ...this.#request.body, ...pollFields(shortestPollMs, this.#began) };
   }
 }

@@ -25,7 +25,7 @@ export class PollBudget {
   readonly #open = new Map<number, OpenPoll>();
   /** The highest number of a poll that has ended or is overdue. */
   #lastNotedPoll = 0;
-  /** That poll reported on time that the key is held. */
+  /** Poll `#lastNotedPoll` got "held" before it was overdue, so the leader has queued the wait. */
   #confirmedQueued = false;
   /** The latest poll took a token. */
   #paid = false;
@@ -70,7 +70,10 @@ export class PollBudget {
     return open.some(({ node }) => !silent.has(node));
   }
 
-  /** Reports whether an open poll is overdue that should have ended after `time`. */
+  /**
+   * Reports whether an open poll has missed an `endsAt` of `time` or later. A Wait passes the time
+   * at which the connections were last replaced, to learn whether the new ones may be dead too.
+   */
   isOverdueSince(time: number): boolean {
     return [...this.#open.values()].some(({ overdue, endsAt }) => overdue && endsAt >= time);
   }
@@ -89,7 +92,7 @@ export class PollBudget {
     this.#open.delete(number);
   }
 
-  /** Records whether the wait is known to be queued, unless a newer poll has already told. */
+  /** Records whether the wait is known to be queued, unless a newer poll has been noted. */
   #note(number: number, { queued }: { queued: boolean }): void {
     if (number < this.#lastNotedPoll) {
       return;

@@ -43,8 +43,9 @@ const neverTried = -1;
 /**
  * Sends a request until a node serves it or `limit` ends.
  *
- * An earlier attempt of an acquire may have been granted a lease that has since ended. `replaceId`
- * is then called. If it returns true, the request has a new ID and is sent again.
+ * If an acquire was granted without a response, and that lease has since ended, its request ID can
+ * only yield a LostError. `replaceId()` may then give the request a new ID, and return true to have
+ * it sent again.
  */
 export async function call<T>(
   transport: Transport,
@@ -223,7 +224,8 @@ class Call<T> {
       }
     }
 
-    // A retry can be planned for when exactly minAttemptMs is left, and its timer can be late.
+    // Require only half of minAttemptMs: #onUnserved may plan a retry for when exactly minAttemptMs
+    // is left, and a slightly late timer must not cancel it.
     const hasTime = this.#callerLimit.leftMs >= minAttemptMs / 2;
     if (hasTime && this.#openAttempts.size < maxOpenAttempts) {
       const node = this.#chooseEndpoint(delay);

@@ -69,7 +69,7 @@ export interface RenewBatchOptions extends CallOptions {
 export interface RenewSessionOptions extends RenewBatchOptions {
   session: bigint;
   owner: string;
-  /** The number of detachments that you have processed. Default: 0n. */
+  /** The number of detachments (keys that left the session) you have processed. Default: 0n. */
   acknowledged?: bigint;
   /**
    * Up to 1000 releases to apply first, so that the session does not keep leases whose own release
@@ -119,16 +119,16 @@ export class Client {
   }
 
   /**
-   * The ID of the pinned cluster; empty until it is known. It changes only when the client follows
-   * a restore.
+   * The ID of the only cluster whose responses this client accepts; empty until it is known. It
+   * changes only when the client moves on to a cluster that was restored from a backup.
    */
   get clusterId(): string {
     return this.#transport.identity.id;
   }
 
   /**
-   * Aborted with a {@link RolledBackError} when the client detects a rollback. Once the client has
-   * followed a restore, this is a new signal.
+   * Aborted with a {@link RolledBackError} when the client detects that its cluster has gone back
+   * to older data. After a change of {@link clusterId}, this is a new signal.
    */
   get rolledBack(): AbortSignal {
     return this.#transport.identity.rolledBack;
@@ -456,8 +456,9 @@ export class Client {
   }
 
   /**
-   * Makes a call within its timeout and the limit on open calls. Only an Acquire passes `replaceId`
-   * and `send`.
+   * Makes a call within its timeout and the limit on open calls. Only an Acquire passes the last
+   * two arguments: `replaceId` gives the request a new ID if its grant has expired before the
+   * response arrived, and `send` substitutes another retry loop.
    */
   async #call<T>(
     request: Request<T>,

@@ -9,8 +9,8 @@ import { builtin, type IncomingMessage } from './node.js';
 export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
 
 /**
- * Shorter than the idle timeouts of nodes and common proxies. It also retires connections with old
- * certificates.
+ * How long an idle connection is kept: less than nodes and common proxies would keep it. After a
+ * certificate change, this timeout is also what closes the old pool's connections.
  */
 const idleMs = 4000;
 /** The minimum time between replacements of the pools. */
@@ -84,8 +84,8 @@ export class Connections {
   }
 
   /**
-   * Awaits a poll or a read of a watch, and ends its limit. Replacing the connections shortens the
-   * limit.
+   * Awaits a poll or a read of a watch, and then ends `limit`, its timeout. Meanwhile, `served()`
+   * shortens that timeout if the connection seems dead.
    */
   async longRead<T>(limit: Limit, reading: Promise<T>): Promise<T> {
     this.#longReads.set(limit, performance.now());
@@ -114,8 +114,8 @@ export class Connections {
         this.replacedAt = now;
         this.#pools.clear();
       }
-      // End the long reads even if it was too early to replace the pools, because there may be no
-      // later request on a new connection.
+      // Make older long reads reconnect. If the pools cannot be replaced yet, schedule that for
+      // when they can: no later fresh request may come along to do it.
       for (const [limit, started] of this.#longReads) {
         if (started < began) {
           limit.shorten(Math.max(graceMs, untilReplacementMs));

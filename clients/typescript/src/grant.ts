@@ -117,8 +117,9 @@ export class Grant implements Lease {
    */
   #lastRenewalBeforeDetach = 0;
 
-  // With `atLeastMs`, the key stays taken for longer than the lease is held, say for 60 s in the
-  // timeline above. These two times serve only the release, and never extend a deadline.
+  // The acquire option `atLeastMs` keeps others from acquiring the key for a minimum time, say 60
+  // s, even if the lease is released after 5 s. The next two fields serve only the release, and
+  // never extend a deadline.
 
   /** The expiry that the acquire obtained, which includes `atLeastMs`. */
   readonly #initialExpiry: number;
@@ -211,8 +212,9 @@ export class Grant implements Lease {
     checkNames(options, ['signal', 'timeoutMs']);
     this.check();
     await this.#sendInTurn(async () => {
-      // The deadline may have passed while this call waited for its turn. A release in that time
-      // does not prevent the call, so only the deadline is tested.
+      // The deadline may have passed while this call waited for its turn. An unconditional
+      // `check()` would also throw after a release, but `forget(); release();` must still send the
+      // forget.
       if (this.#now() >= this.#deadline) {
         this.check();
       }
@@ -649,7 +651,7 @@ function reportErrors(batch: Renewal[], report: Report | undefined): void {
     }
     const recorded = grant.renewals.note(number, error); // false if a later renewal has succeeded
     if (recorded) {
-      grant.resumeIfExtended();
+      grant.resumeIfExtended(); // wakes `waitUntilResumed`, which gives up after a rejection
       const affected = grantsByError.get(error) ?? [];
       affected.push(grant);
       grantsByError.set(error, affected);

@@ -90,8 +90,9 @@ export interface WaitForOptions extends HoldOptions {
   /** Cancels the wait or the work. */
   signal?: AbortSignal;
   /**
-   * How long to wait. Default: Infinity, or 0 with `atLeastMs`, because a waiter would repeat the
-   * job. Unless it is set, work that waits for its own key gets an InvalidError in Node.js.
+   * How long to wait. Default: Infinity. With `atLeastMs` it is 0, because a host that waited would
+   * run the job again after the winner. With the default of Infinity, work that waits for its own
+   * key would deadlock, so in Node.js it gets an InvalidError.
    */
   waitMs?: number;
   /** Called with the current owner and the queue position, and again when either changes. */
@@ -111,8 +112,8 @@ export interface RunOptions extends WaitForOptions {
 /** Options of {@link Holder.scheduled}. */
 export interface ScheduledOptions {
   /**
-   * How long a run blocks the others: more than the hosts' start times differ, and less than the
-   * period.
+   * How long a run blocks the others. It must exceed the difference between the hosts' start times,
+   * and be less than the period: for example, a minute for an hourly job.
    */
   atLeastMs: number;
   /** Cancels the work. */
@@ -223,8 +224,9 @@ export class Holder {
    * stop within the margin.
    *
    * Returns the result of `work` if the lease was held throughout. Otherwise, unless `reacquire` is
-   * set, throws a FencedError whose cause is any error from `work`. After a rollback, waits until a
-   * restore has replaced the cluster.
+   * set, throws a FencedError whose cause is any error from `work`. If the cluster has lost
+   * acknowledged state (a RolledBackError), it keeps waiting until an operator has restored a
+   * backup into a new one.
    */
   async run<T>(key: string, work: Work<T>, options: RunOptions = {}): Promise<T> {
     checkWork(work);
@@ -242,7 +244,8 @@ export class Holder {
       for (;;) {
         const lease = await this.#waitFor(key, wait, [LostError, RolledBackError]);
         const start = () => hold(lease, work, { stop: limit.signal, resume: reacquire });
-        // The work may call shutdown, so a microtask starts it after #trackWork has registered it.
+        // Start the work in a microtask, after #trackWork has registered it. Otherwise, a
+        // `shutdown()` from within the work would release its lease as idle.
         const run = Promise.resolve().then(() => this.#nesting.run(lease, start));
         const outcome = await this.#trackWork(lease, run);
         if (!(outcome instanceof FencedError)) {
@@ -400,7 +403,10 @@ export class Holder {
     return acquire;
   }
 
-  /** Acquires a key and starts to renew it. A grant that comes too late to be used is released. */
+  /**
+   * Acquires a key and starts to renew it. If the grant arrives after its own deadline, or after
+   * the call was canceled, releases it and throws.
+   */
   async #requestGrant(key: string, options: CallOptions & WaitForOptions): Promise<Grant> {
     this.#cancelWork.signal.throwIfAborted();
     const limit = new Limit(Infinity, options.signal, this.#cancelWork.signal);
@@ -429,6 +435,7 @@ export class Holder {
         ...request,
         retryExhausted: true,
         signal: limit.signal,
+        // `repeat` resends the acquire, so that the Releaser learns of any grant and frees it.
         onAbandoned: (repeat) => this.#releaser.abandon(request, repeat),
       });
 

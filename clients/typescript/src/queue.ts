@@ -10,8 +10,8 @@ import { Limit, settled } from './limit.js';
 import type { Result } from './types.js';
 
 /**
- * The pause between a canceled wait and the next one's turn. Waits that began together tend to be
- * canceled together, and each would otherwise open a connection just before that.
+ * The pause between a canceled wait and the next one's turn. If 100 waits are canceled at almost
+ * the same time, each would otherwise get its turn and open a connection, only to close it.
  */
 const afterCancelMs = 20;
 /** The queue position of the waiter that gets the key next. */
@@ -154,7 +154,8 @@ class LocalWaiter {
   readonly canceled: Limit;
   /**
    * Limits the wait for a turn. It ends with `canceled`, or after `waitMs`. That timer starts only
-   * with the first `notify`, so that there is an error to give the caller.
+   * with the first `notify`, so that a wait that times out can say why, for example who holds the
+   * key.
    */
   readonly turnLimit: Limit;
   /** The number of local waits before this one. */

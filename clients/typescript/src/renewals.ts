@@ -18,8 +18,8 @@ export class Renewals {
   #succeeded = 0;
   #dueAt: number;
   /**
-   * A time in proportion to the size of the latest request, up to a whole interval for a full
-   * batch. It keeps large requests from being repeated quickly.
+   * Keeps large requests from being repeated quickly. It is `timing.maxInterval` if the latest
+   * renewal was in a full batch, half of that for half a batch, and so on.
    */
   #batchDelayMs = 0;
   #failure: LeaseError | undefined;
@@ -46,7 +46,7 @@ export class Renewals {
     return this.#failure;
   }
 
-  /** Why a deadline that passes now was not extended. */
+  /** The cause of a fence now: a renewal was rejected, was not served, or was never sent. */
   get fenceCause(): FenceCause {
     if (this.#failure && !isUnserved(this.#failure)) {
       return 'rejected';

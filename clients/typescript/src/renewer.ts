@@ -34,8 +34,8 @@ export class Renewer {
   /** The earliest time to open a session; Infinity while that is in progress. */
   #mayOpenSessionAt = -Infinity;
   /**
-   * The time of the next round. It does not depend on responses, so an outage does not synchronize
-   * holders.
+   * The time of the next round. It counts from the start of the last round. If it counted from the
+   * response, all holders would renew at the same moment after an outage.
    */
   #nextRoundAt = Infinity;
   #cancelRequests = new AbortController();
@@ -185,7 +185,8 @@ export class Renewer {
       this.#planRound(now);
       this.#queueRenewals(notQueued);
     } else if (notQueued.some(({ renewalDueAt }) => renewalDueAt <= now)) {
-      // An extra renewal shares its request with those that are due soon after it.
+      // A renewal, such as a retry, is due before the next round. To save requests, send it
+      // together with those that are due soon after it.
       const soon = Math.min(now + this.host.timing.interval / 8, this.#nextRoundAt);
       this.#queueRenewals(notQueued.filter(({ renewalDueAt }) => renewalDueAt < soon));
     }
@@ -202,7 +203,7 @@ export class Renewer {
    * rewrites few pages of the cluster's database.
    */
   #queueDetached(grants: Grant[]): void {
-    // An abort listener may have released some of them.
+    // The application may have released some of them, in a listener of a lease's `signal`.
     const live = grants.filter((grant) => this.#grants.has(grant));
     live.sort(byKey);
     this.#queueRenewals(live);

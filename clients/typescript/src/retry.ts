@@ -8,13 +8,13 @@ const initialBackoffMs = 5;
 const maxBackoffMs = 500;
 const backoffGrowth = 1.2;
 
-/** An attempt with less time than this would only make the outcome unknown. */
+/** With less time left, an attempt would probably be sent but canceled before its response. */
 export const minAttemptMs = 50;
-/** The minimum hedge delay of polls. */
+/** The minimum hedge delay of polls: acquires that the leader keeps open while the key is held. */
 export const pollHedgeMs = 1000;
 /**
- * The minimum hedge delay of session renewals, which wait for up to half of it to share a log
- * entry.
+ * The minimum hedge delay of session renewals. The leader delays those by up to 400 ms, to commit
+ * many in one log entry, so an earlier hedge would be wasted.
  */
 export const lingerHedgeMs = 500;
 const minHedgeMs = 100;
@@ -22,8 +22,8 @@ const minHedgeMs = 100;
 const firstHedgeMs = 250;
 const maxHedgeMs = 5000;
 
-// The hedge budget is a token bucket. It also refills with time, because a client whose node is
-// dead has no successes.
+// Hedges cost tokens from a bucket that holds hedgeBurst. Each served attempt adds hedgesPerCall.
+// Time adds tokens too, or a client whose node hangs would never earn one to try another node.
 const hedgeBurst = 10;
 const hedgesPerCall = 0.1;
 const hedgesPerSecond = 1;
@@ -44,7 +44,7 @@ export function requestedDelay(error: { retryAfterMs: number }): number {
 
 /** HedgePolicy decides when a client sends a further attempt while one is open. */
 export class HedgePolicy {
-  /** Smoothed as in RFC 6298. */
+  /** Moving averages of the latency and its variation, as for TCP's timeout (RFC 6298). */
   #latency = 0;
   #deviation = 0;
   #measured = false;
@@ -61,7 +61,8 @@ export class HedgePolicy {
   }
 
   /**
-   * Returns after how long an attempt is overdue. It leaves most of `leftMs` for further attempts.
+   * Returns the hedge delay, such as 200 ms for latencies of 120 ± 20 ms. To leave time for further
+   * attempts, it is capped at a third of `leftMs`, the call's remaining time.
    */
   delay(leftMs = Infinity, minMs = minHedgeMs): number {
     const usual = this.#measured ? this.#latency + 4 * this.#deviation : firstHedgeMs;
@@ -81,7 +82,7 @@ export class HedgePolicy {
     return true;
   }
 
-  /** Returns the token of an attempt that turned out not to be a duplicate. */
+  /** Puts a token back, for an attempt that was paid for as a hedge but was needed anyway. */
   refund(): void {
     this.#spent = Math.max(0, this.#spent - 1);
   }

@@ -25,8 +25,8 @@ export interface SessionHost {
  *
  * A lease can leave the session at any time, for example when it is evicted. The cluster numbers
  * these "detachments", and each renewal returns a page of their keys. A renewal does not extend a
- * detached lease, so its time may be used only after all its detachments have been processed.
- * docs/reference/write-a-client.md has examples.
+ * detached lease, so `#end` may be raised only once every lease that had left by that renewal is
+ * known. docs/reference/write-a-client.md has examples.
  */
 export class Session implements GrantSession {
   readonly id: bigint;
@@ -40,14 +40,14 @@ export class Session implements GrantSession {
    */
   readonly #members = new Map<string, Grant[]>();
   /**
-   * Former members. Renewals repeat their releases, because the session would otherwise keep a key
-   * whose release was lost.
+   * Former members. Each renewal of the session carries their releases, because the session would
+   * otherwise keep a key whose release was lost.
    */
   readonly #givenUp = new Set<Grant>();
   #end: number;
   /**
-   * The number of detachments processed. Invariant: it includes those of every result that has
-   * raised `#end`.
+   * How many detachments have been applied. A renewal that counts 7 cannot raise `#end` until this
+   * is at least 7.
    */
   #processedDetachments = 0n;
   /**
@@ -165,8 +165,9 @@ export class Session implements GrantSession {
     if (outcome instanceof LeaseError) {
       return outcome.reason === 'SESSION_LOST';
     }
-    // The cluster does not report acknowledged detachments again. If it counts more than this
-    // process has seen, another process has acknowledged them, and any lease may be detached.
+    // A renewal acknowledges the detachments processed so far, and the cluster then drops them. If
+    // it has dropped more than this process has seen, another process has renewed the session, and
+    // there is no way to learn which leases have left.
     return outcome.acknowledged > this.#processedDetachments;
   }
 

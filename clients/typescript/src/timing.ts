@@ -48,8 +48,9 @@ export class Timing {
   }
 
   /**
-   * The time left to renew: until the deadline, or else until the expiry, because a renewal can
-   * still resume the lease. After the expiry, a full window.
+   * How much time is left to save a lease, for `retryDelay`. That is the time until its deadline
+   * or, after that, until its `end`, because a renewal can still resume it. After the end nothing
+   * is urgent, so the result is a full `window`.
    */
   left(end: number, now: number): number {
     if (this.deadline(end) > now) {
@@ -59,14 +60,15 @@ export class Timing {
   }
 
   /**
-   * How long a renewal may go without a response before another is sent. Waiting for each response
-   * would limit the tolerable latency to half of the window.
+   * How long a renewal may go without a response before another is sent. Without that, two round
+   * trips would have to fit into the window: with a latency of 5 s, the second renewal would return
+   * at 10 s, after the deadline of 8 s.
    */
   get overlap(): number {
     return this.maxInterval / 2;
   }
 
-  /** The interval with the most jitter. */
+  /** The longest time between rounds of renewals: `interval` plus 10% of jitter. */
   get maxInterval(): number {
     return this.interval + this.interval / 10;
   }
@@ -77,7 +79,10 @@ export class Timing {
     return Math.max(Math.min(left / 8, maxRetryMs), shortest);
   }
 
-  /** How long an attempt to free a key that expires in `leftMs` keeps the process alive. */
+  /**
+   * How long to try to release a lease that expires in `leftMs`. It is capped, because a pending
+   * release keeps the process alive.
+   */
   releaseTimeoutMs(leftMs: number): number {
     return Math.ceil(Math.min(Math.max(leftMs, releaseGraceMs), maxReleaseMs));
   }

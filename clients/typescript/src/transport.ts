@@ -131,7 +131,8 @@ export class Transport {
       verify();
       return request.read(body, sentAt);
     } catch (error) {
-      // The reason of a cancellation can be a LeaseError too, but says nothing about the outcome.
+      // A caller can abort with any reason, even a LeaseError. That is not the node's verdict on
+      // this request, so report "no response". Only an abort for a rollback keeps its error.
       const canceled = error === signal.reason && error !== this.identity.rolledBack.reason;
       if (error instanceof LeaseError && !canceled) {
         throw error;
@@ -170,13 +171,14 @@ export class Transport {
   }
 
   /**
-   * After a rollback, throws unless `node` belongs to a restored cluster. It finds out with a read,
-   * which cannot repeat an epoch.
+   * After a rollback, throws unless `node` belongs to a restored cluster. It sends a harmless
+   * status request. A restored cluster rejects the old cluster ID, which makes
+   * #handleWrongCluster() switch to the new ID and reset `identity.rolledBack`.
    */
   async #requireSuccessor(node: string, signal: AbortSignal): Promise<void> {
     await this.#exchange(node, statusRequest, {}, signal)
       .then(({ response }) => unlessAborted(response.text(), signal))
-      .catch(() => {}); // only the effect on the pin matters
+      .catch(() => {}); // the result shows in identity.rolledBack
     const error = this.identity.rolledBack.reason as RolledBackError | undefined;
     if (error) {
       this.endpoints.failed(node);
@@ -261,15 +263,16 @@ export class Transport {
     // waits and watches on them reconnect after `graceMs`. 429 and 5xx do not count: an overloaded
     // node rejects quickly, even while it is still working on the pooled requests.
     if (response.status < 500 && response.status !== 429) {
-      // If the connection is new only because the endpoint is stale, leave them open. Ending a
-      // watch counts as a failure, which keeps the endpoint stale, so each watch would end the
-      // next.
+      // End waits and watches only if the caller asked for the new connection (request.fresh).
+      // Doing so for a stale endpoint would loop: the ended watch counts as a failure, so the
+      // endpoint stays stale, so the watch reconnects on a new connection, which ends other
+      // watches.
       const graceMs = request.fresh ? Math.max(pollHedgeMs, this.hedges.delay()) : Infinity;
       this.connections.served({ began, fresh, graceMs });
     }
   }
 
-  /** Follows a restore if the rejection announces one. Returns the error of the attempt. */
+  /** Switches to the node's cluster if it is a successor, and then returns a retryable error. */
   #handleWrongCluster(rejection: WrongClusterError, operation: string, node: string): LeaseError {
     const followed = this.identity.follow(rejection);
     if (!followed) {

@@ -38,8 +38,8 @@ interface SystemError {
 }
 
 /**
- * Names the likely mistake if a connection was made, but not to an HTTP server of the expected
- * kind.
+ * Returns advice for an error that suggests a wrong scheme or port, such as https:// for a node
+ * without TLS, and '' for any other.
  */
 function hint(error: unknown): string {
   const code = ((error as SystemError)?.cause as SystemError | undefined)?.code ?? '';
@@ -58,8 +58,9 @@ export function describe(error: unknown): string {
 /** Reports whether a request that failed with `error` has certainly not reached a node. */
 function wasNotDelivered(error: unknown): boolean {
   if (error instanceof UnexpectedResponseError) {
-    // A proxy's 4xx status means that it did not forward the request. The exceptions are 405 (from
-    // a static error page), 408 and 499.
+    // A proxy's 4xx status normally means that it did not forward the request. Three can also
+    // follow a forwarded one: 405 (from a static error page), 408 (a timeout), and 499, which is
+    // above the range of 400 to 431.
     return error.status >= 400 && error.status <= 431 && ![405, 408].includes(error.status);
   }
   const cause = (error as SystemError)?.cause as SystemError | undefined; // set by Node.js

@@ -21,7 +21,10 @@ import type { Request, Transport } from './transport.js';
 import type { Result } from './types.js';
 import { noResponseError } from './unanswered.js';
 
-/** The second poll makes the cluster respond to the first, which reveals the current owner. */
+/**
+ * When to send the second poll. It replaces the first, which then returns "held", so the caller
+ * learns the current owner right away.
+ */
 const secondPollMs = 10;
 /** How long the first poll stays queued if the second is late. */
 const firstPollMs = 250;
@@ -29,15 +32,18 @@ const maxPollMs = 10_000;
 /** With less time left, the wait is over. */
 const minPollMs = 5;
 /**
- * After its time in the queue, a poll stays open for a TTL within these bounds. A later grant would
- * have expired.
+ * When a poll's time in the queue is over, the client waits one more TTL for its response, within
+ * these bounds. A grant that took longer than a TTL to arrive would have expired.
  */
 const minPollTimeoutMs = 2000;
 const maxPollTimeoutMs = 30_000;
 const maxWaitedMs = 600_000;
-/** How often a wait that lacks a hedge token checks again. */
+/** How soon to try again after the PollBudget has held a poll back. */
 const budgetIntervalMs = 250;
-/** Long enough that callers which take turns at a key cause no warning. */
+/**
+ * After this time, warn if the key is held by the waiter's own owner name, which suggests a
+ * deadlock. Shorter waits are normal when callers in one process take turns at a key.
+ */
 const selfWaitWarningMs = 10_000;
 
 /**
@@ -64,7 +70,7 @@ interface Poll {
 }
 
 interface WaitOptions {
-  /** How long the caller can use a grant. The request may ask for more. */
+  /** How long the caller can use a grant. With `atLeastMs`, the requested TTL can be longer. */
   ttlMs: number;
   /** When the caller began to wait, by `performance.now()`. `waitMs` counts from then. */
   began: number;
@@ -215,7 +221,8 @@ export class Wait {
     const timeoutMs = Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, this.#options.ttlMs));
     const limit = new Limit(ms + timeoutMs, this.#cancelPolls.signal);
     const { connections, hedges } = this.#transport;
-    // If a poll is overdue on the current pool, its connections may be dead.
+    // An overdue poll suggests that the pooled connections are dead. Bypass them (`fresh`), unless
+    // they have been replaced since.
     const fresh = this.#budget.isOverdueSince(connections.replacedAt);
     const deliver = (outcome: Result | LeaseError): void =>
       this.#receive(outcome, { number, node, endedEarly: performance.now() - began < ms / 2 });
@@ -240,7 +247,8 @@ export class Wait {
     if (!wasOverdue) {
       deliver(outcome);
     } else if (!isUnserved(outcome)) {
-      // The poll was counted as failed, but its node was only slow.
+      // The poll was counted as failed, but its node was only slow. Record the latency, from which
+      // `hedges.delay()` derives when later polls are overdue.
       hedges.observe(performance.now() - began - ms);
       deliver(outcome);
     }
@@ -322,7 +330,8 @@ export class Wait {
       return true;
     }
     if (error.reason === 'EXHAUSTED') {
-      // Without a retry delay, this ends the wait only if it rejects the first poll.
+      // For example, the key's queue is full. That ends the wait at its first poll. After that, an
+      // earlier poll may have a place in the queue, so keep trying.
       return poll.number > this.#firstPollWithId;
     }
     return isUnserved(error);
@@ -348,7 +357,7 @@ export class Wait {
     this.#settle?.reject(keepUnknown(this.#request, error));
   }
 
-  /** Moves the next poll forward if the wait may have none in the queue. */
+  /** Adjusts the time of the next poll, if the end of `poll` may have left none in the queue. */
   #reschedule(poll: Poll, error: LeaseError): void {
     // A newer poll with the current request ID keeps the place in the queue, unless it went to the
     // node that has just failed.

@@ -13,14 +13,18 @@ const outageMemoryMs = 60_000;
 const leaseRepeatMs = 10_000;
 const maxQueuedChars = 65_536;
 
-/** Warnings reports failures that would otherwise be retried silently. It has no timer. */
+/**
+ * Warnings reports failures that would otherwise be retried silently. It has no timer: an ongoing
+ * outage is reported again only when another attempt fails.
+ */
 export class Warnings {
   readonly #warn: (message: string) => void;
   readonly #warnedAt = new Map<string, number>();
   #outage: { began: number; latest: number; nextMs: number } | undefined;
 
   constructor(warn = defaultOutput()) {
-    // In a microtask, an exception from the callback cannot change the outcome of a call.
+    // Run the user's callback in a microtask, so that an exception from it cannot fail the request
+    // that caused the warning.
     this.#warn = (message) => queueMicrotask(() => warn(message));
   }
 
@@ -46,7 +50,8 @@ export class Warnings {
   }
 
   /**
-   * Reports another cluster or a rollback. Both need an operator, even if other endpoints serve.
+   * Warns that `node` belongs to another cluster, or that its cluster has lost acknowledged state
+   * (a rollback). Both need an operator, even if other endpoints work.
    */
   rejected(node: string, error: LeaseError): void {
     this.#limited(error.reason, maxRepeatMs, `cannot use the cluster at ${node}: ${error.message}`);
@@ -114,8 +119,9 @@ export class Warnings {
 }
 
 /**
- * In Node.js the console can block the event loop, and with it fencing, for example at a paused
- * terminal. So this writes from the thread pool, and drops warnings when its queue is full.
+ * Returns a function that prints a warning. In Node.js, `console.warn` can block the event loop,
+ * for example at a paused terminal, and leases would then be fenced late. So the function writes
+ * from the thread pool, and drops warnings when its queue is full.
  */
 function defaultOutput(): (message: string) => void {
   let written = Promise.resolve();

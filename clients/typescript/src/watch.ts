@@ -12,7 +12,7 @@ import { noResponseError } from './unanswered.js';
 
 /** Nodes send a message at least this often. */
 const overdueMs = 5000;
-/** After this time, a watch leaves a node even if a new connection is silent too. */
+/** A watch gives up on a connection that is silent for this long. withProbe() can shorten it. */
 const maxSilenceMs = 12_000;
 
 /** Errors after which a watch reconnects. */
@@ -40,9 +40,10 @@ export async function* watch(
       const stream = messages(transport, { node, path, position, connection, signal });
       for await (const message of stream) {
         failures = 0;
-        // This is not transport.served, because a stream says nothing about the pooled connections.
+        // Only end the outage warning. transport.served() would also mark the endpoint as healthy,
+        // but the connections that other calls use may be dead while this stream works.
         transport.warnings.served();
-        // A new listing invalidates the old position, even if it has none of its own yet.
+        // A reset may have an empty position. Store that too: the old one is no longer valid.
         if (message.reset || message.position) {
           position = message.position;
         }

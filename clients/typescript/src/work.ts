@@ -31,7 +31,7 @@ export async function hold<T>(
 ): Promise<{ value: T } | FencedError> {
   try {
     if (stop.aborted) {
-      lease.keepFor(0); // no work has run, so atLeastMs does not apply
+      lease.keepFor(0); // no work has run, so free the key immediately, despite `atLeastMs`
       throw canceled(lease.key, stop);
     }
     for (;;) {
@@ -61,6 +61,7 @@ async function workOnce<T>(
 ): Promise<{ value: T } | FencedError> {
   const fenceSignal = lease.signal;
   const limit = new Limit(Infinity, fenceSignal, stop);
+  // Until `unwatch()`, `onHardDeadline` is called if the work runs too long after a fence.
   const unwatch = lease.watchHardDeadline();
   const start = async () => work(limit.signal, lease); // async turns an exception into a rejection
   const [outcome] = await Promise.allSettled([start()]);
@@ -70,6 +71,8 @@ async function workOnce<T>(
   lease.refreshFence(); // aborts the signal if the deadline has passed and its timer is late
   const fence = fenceSignal.reason as FencedError | undefined;
   const thrown: unknown = outcome.status === 'rejected' ? outcome.reason : undefined;
+  // A fence overrides the work's outcome, unless the application released the lease itself. An
+  // error from the work becomes the cause, unless the work only rethrew the fence.
   if (fence && fence.fenceCause !== 'released') {
     const ownError = thrown === fence ? undefined : thrown;
     const cause = ownError ?? fence.cause;

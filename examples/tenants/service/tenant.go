@@ -26,9 +26,9 @@ type tenant struct {
 // gcEvery is the number of checkpoints between garbage collections.
 const gcEvery = 20
 
-// do runs use on the database. It returns nil once everything that use read or wrote is in the
-// bucket, and the lease is still held. Only then is it safe to respond. After an error, the outcome
-// of any write is unknown.
+// do calls use() with exclusive access to the database. It returns nil once everything that use() has read or written
+// is in the bucket, and the lease is still held. Only then is it safe to respond. After an error, the outcome of any
+// write is unknown.
 func (t *tenant) do(ctx context.Context, use func(db *database, epoch uint64) (wrote bool, err error)) error {
 	select {
 	case t.sem <- struct{}{}:
@@ -54,7 +54,7 @@ func (t *tenant) do(ctx context.Context, use func(db *database, epoch uint64) (w
 	return t.lease.Check()
 }
 
-// publish uploads a checkpoint if the database has changed.
+// publish uploads a checkpoint, a copy of the database, if that has changed.
 func (t *tenant) publish(ctx context.Context) error {
 	if !t.dirty {
 		return nil

@@ -62,13 +62,13 @@ type Core struct {
 	now      time.Duration // as of the latest Advance
 	draining bool          // the holder is shutting down, and accepts no more grants
 
-	// A lease is "active" while it is held, or is fenced but can still resume. leases has the active leases. It
+	// A lease is "active" while it is held, or is fenced but can still resume. c.leases has the active ones. It
 	// also retains a lease for one TTL after it stops being active, if it may still need a release.
 	leases leaseSet
 	active int // the number of active leases
-	// checks says when Advance must look at each lease again: to fence it if it is active, and otherwise to
-	// remove it. Invariant: each held lease has an entry at or before its deadline, unless it shares the
-	// session's deadline, which checkSession watches.
+	// c.checks is a heap of the times at which [Core.Advance] must look at each lease again: to fence it if it is
+	// active, and otherwise to remove it. Invariant: each held lease has an entry at or before its deadline, unless it
+	// shares the session's deadline, which checkSession watches.
 	checks   timerheap.Heap[time.Duration, *Lease]
 	session  *session // nil if there is none
 	schedule schedule // when to send which request
@@ -133,7 +133,7 @@ func (c *Core) Close() {
 func (c *Core) RolledBack() {
 	for _, l := range c.Leases() {
 		c.finish(l, Lost, lease.CauseRolledBack)
-		// finish changes only active leases. An evicted lease must become lost too, or it would be released.
+		// finish() skips an evicted lease, which is no longer active. Mark it as lost too, or it would be released.
 		if l.phase == Evicted {
 			c.enter(l, Lost)
 		}

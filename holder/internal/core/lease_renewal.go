@@ -71,9 +71,9 @@ func (c *Core) Renew(l *Lease) Renewal { return c.startRenewal(l, 1) }
 // startRenewal returns a new renewal of l, which also asks the store to attach l to the session, if there is
 // one.
 func (c *Core) startRenewal(l *Lease, batchSize int) Renewal {
-	// Schedule the next renewal now, in case this one gets no response. Renewed reschedules it.
+	// Schedule the next renewal now, in case this one gets no response. [Core.Renewed] reschedules it.
 	c.renewBy(l, c.now+c.config.overlap(batchSize))
-	session := c.nameSession(l)
+	session := c.nameSession(l) // 0 if there is no session that l can join
 	number := l.renewals.start()
 	return Renewal{lease: l, session: session, number: number, began: c.now, batchSize: batchSize}
 }
@@ -93,16 +93,16 @@ func (c *Core) Renewed(r Renewal, outcome lease.Outcome) error {
 		return err
 	}
 
-	// After a failure, the next renewal is a retry. A success extends the lease, but never shortens it, because
-	// responses can arrive out of order.
+	// After a failure, the next renewal is a retry. A success moves l.ownEnd, the time at which the lease expires
+	// unless a session extends it. It never moves it backward, because responses can arrive out of order.
 	nextRenewalAt := c.config.retryAt(l.ownEnd, c.now, r.batchSize)
 	if err == nil {
 		sent := c.sentAt(r.began, result.SentAt)
 		l.ownEnd = max(l.ownEnd, c.config.end(sent, result.Remaining))
-		// The floor is the highest epoch whose state counts as erased. An operator may have raised it, or a
-		// call of Forget whose response was lost.
+		// The application's data from epochs up to l.floor counts as erased. The store can have a higher floor than the
+		// holder knows, for example if the response to a Forget() was lost.
 		l.floor = max(l.floor, result.Record.ForgottenAtEpoch)
-		c.attach(r, result.Record.Session)
+		c.attach(r, result.Record.Session) // if l has joined the session, it needs no more renewals of its own
 		nextRenewalAt = sent + c.config.maxInterval()
 	}
 
@@ -119,8 +119,8 @@ func (c *Core) Renewed(r Renewal, outcome lease.Outcome) error {
 	return err
 }
 
-// lose ends l after the store has responded that it is lost. The key's record in that response shows why: the
-// key has another epoch, the lease has expired, or an operator has evicted it.
+// lose fences l permanently, with [Core.finish], after the store has rejected its renewal as lost. The key's record in
+// that response shows why: the key has another epoch, the lease has expired, or an operator has evicted it.
 func (c *Core) lose(l *Lease, lost *lease.LostError) {
 	switch {
 	case lost.Record.Epoch != l.Epoch:
@@ -137,8 +137,8 @@ func (c *Core) lose(l *Lease, lost *lease.LostError) {
 	c.ended(l)
 }
 
-// ended records that the store no longer has l. If l was still waiting for a release, it enters its final
-// phase.
+// ended records that the store no longer has l, so there is nothing left to release. The final phase is [Lost] if the
+// lease was taken from the holder, and [Released] if the holder had given it up.
 func (c *Core) ended(l *Lease) {
 	switch l.phase {
 	case Evicted:

@@ -99,7 +99,7 @@ func (c *Core) SessionRenewed(r *SessionRenewal, result lease.SessionResult, err
 	sent := c.sentAt(r.began, result.SentAt)
 	c.process(keys) // before the extension, which the detached leases must not get (DetachBeforeTime)
 	s.extend(extension{end: c.config.end(sent, result.Remaining), detachments: result.Detachments})
-	c.checkSession()
+	c.checkSession() // resumes the attached leases if they were fenced, and now have time again
 
 	// Schedule the next renewal: immediately if there is more to fetch or to release, soon if detachments are
 	// missing but this response had no new ones, and otherwise after the usual interval.
@@ -129,14 +129,15 @@ func (c *Core) process(keys []string) {
 	c.session.processed += uint64(len(keys))
 }
 
-// extend counts a renewal once every earlier detachment is processed (AwaitAllPages, AwaitDeferredPages).
+// extend moves the session's end to e.end, once all detachments up to that renewal are processed. Until then, e waits
+// in s.deferred (AwaitAllPages, AwaitDeferredPages).
 //
-// For example, a response says that there have been 300 detachments, but its page ends with number 200. Its
-// extension is deferred until a later response has brought the other 100. It then counts, even if that response
-// announces further detachments, and so has to be deferred itself.
+// For example, a response says that there have been 300 detachments, but its page ends with number 200. Its extension
+// is deferred until a later response has brought the other 100. It then takes effect, even if that response announces
+// further detachments, and so has to be deferred itself.
 //
-// Only the oldest waiting extension is kept. If each replaced the previous one, a steady stream of detachments
-// would keep all of them from counting.
+// Only the oldest waiting extension is kept. If each replaced the previous one, a steady stream of detachments would
+// keep all of them from taking effect.
 func (s *session) extend(e extension) {
 	if s.deferred != nil && s.deferred.detachments <= s.processed {
 		s.end = max(s.end, s.deferred.end)
@@ -167,7 +168,7 @@ func (c *Core) sessionFailed(r *SessionRenewal, err error) {
 	}
 
 	// If the session is past its deadline (lapsed), the user may be waiting for its fenced leases to resume. A
-	// rejection, such as a missing permission, makes that wait pointless, so publish it for each lease.
+	// rejection, such as a missing permission, makes that wait pointless, so touch() emits an [Update] for each lease.
 	newlyRejected := !wasRejected && s.renewals.rejection != nil
 	if s.lapsed && newlyRejected {
 		c.eachAttached(c.touch)

@@ -27,9 +27,9 @@ type Timing struct {
 // is the time left according to the response.
 func (t Timing) end(sent, remaining time.Duration) time.Duration { return sent + min(remaining, t.TTL) }
 
-// countable returns how much of a grant's remaining time the holder can count on. A grant can be longer than
-// the TTL, but the margin covers the clock drift of only one TTL. So the excess is reduced by margin / TTL: of
-// a grant of 30 s, the 20 s beyond the TTL lose 4 s, which leaves 26 s.
+// countable returns how much of a grant's remaining time the holder can count on. A grant can be longer than the TTL,
+// but the margin covers the clock drift of only one TTL. So any time beyond the TTL is reduced in the same proportion,
+// here by a fifth: of a grant of 30 s, the 20 s beyond the TTL lose 4 s, which leaves 26 s.
 func (t Timing) countable(remaining time.Duration) time.Duration {
 	excess := max(0, remaining-t.TTL)
 	driftRate := float64(t.Margin) / float64(t.TTL)
@@ -70,9 +70,9 @@ func (t Timing) interval() time.Duration {
 // maxInterval is the longest interval that [Spread] can produce: about 3.7 s.
 func (t Timing) maxInterval() time.Duration { return t.interval() + t.interval()/10 }
 
-// pace returns a time in proportion to the number of renewals in a request: 3.7 ms for one, and all of
-// maxInterval for a full batch of 1,000. overlap and retryAt use it to repeat large requests less often, since
-// they would amplify an overload.
+// pace slows down the repetition of large requests, which would amplify an overload. It returns 3.7 ms for each renewal
+// in the request, or all of maxInterval() for a full batch of 1,000. overlap() waits at least that long, and retryAt()
+// acts as if at least that much time were left.
 func (t Timing) pace(batchSize int) time.Duration {
 	return t.maxInterval() * time.Duration(batchSize) / lease.MaxBatchRenew
 }

@@ -47,7 +47,7 @@ type forwarder struct {
 	key   string
 	owner string // the name of the owner that gets the current attempt
 	// caller is nil unless this is a "nested call": the handler of one key has built a request for another, and has
-	// passed it directly to the router's ServeHTTP. caller is then the client's request that began it all.
+	// passed it directly to the router's ServeHTTP. f.caller is then the client's request that began it all.
 	caller   *http.Request
 	buffered []byte // the body, if it is small enough to keep
 	consumed bool   // a failed attempt has read from a body that is not buffered
@@ -132,7 +132,8 @@ func (f *forwarder) outgoing(owner *url.URL, stream *httponce.Body) *http.Reques
 // /acme here. The owner runs the same middleware, so it must get /api/acme again.
 //
 // RequestURI normally has that form. In a nested call, it is empty, or is a leftover from the caller's request.
-// target then takes the URL, and puts back the prefix that was stripped from the caller's.
+// The result is then built from f.in.URL, with the prefix that was stripped from the client's request: a nested call
+// for /globex becomes /api/globex.
 func (f *forwarder) target() *url.URL {
 	u, err := url.ParseRequestURI(f.in.RequestURI)
 	copiedFromCaller := f.caller != nil && f.caller.RequestURI == f.in.RequestURI

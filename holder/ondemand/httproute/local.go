@@ -12,8 +12,8 @@ import (
 
 // This file serves a request whose key this replica owns.
 
-// serveLocal calls the user's handler next, and cuts the request if route.Context ends, which means that the key is
-// fenced or has to stop.
+// serveLocal runs next, the user's handler. If the key is fenced or has to move meanwhile, route.Context ends, and the
+// request is "cut": its context is canceled, and its reads and writes soon fail.
 //
 // A handler often just returns when its context ends, because that usually means that the client is gone. Here the
 // client is still waiting, and net/http would send it an empty or partial 200. So serveLocal uses a
@@ -23,19 +23,26 @@ func (rt *Router[T]) serveLocal(w http.ResponseWriter, r *http.Request, route *o
 	response := &local.response
 	response.source = local
 	local.Context, response.cancel = context.WithCancelCause(r.Context())
-	defer response.finish()
+	defer response.finish() // makes later cuts do nothing, and closes a hijacked connection
 	unbind := context.AfterFunc(route.Context, func() { response.cut(context.Cause(route.Context)) })
 	defer unbind()
 
 	next.ServeHTTP(response, r.WithContext(local))
 
 	switch {
-	case response.hijacked != nil: // the key stays in use until the connection, such as a WebSocket, is closed
-		response.cancel(nil) // as net/http does when a handler returns
+	case response.hijacked != nil:
+		// The handler has taken over the connection, as for a WebSocket, and may have left it to a goroutine. End the
+		// request's context, as net/http does after a handler. But keep the key in use, by not returning, until that
+		// goroutine or a cut closes the connection.
+		response.cancel(nil)
 		<-response.hijacked.closed
-	case response.truncated(): // it was cut midway, and would look complete
+	case response.truncated():
+		// The response was cut midway, and has no Content-Length by which the client could notice. Make the client's
+		// read of the body fail.
 		response.abort(r)
-	case !response.started: // the implicit 200 is right only if the key is still served here
+	case !response.started:
+		// The handler has written nothing, so net/http would send 200. Send 502 instead if the key is fenced or
+		// stopping, because the handler may have given up for that reason.
 		if err := cmp.Or(route.Lease.Check(), context.Cause(route.Context)); err != nil {
 			err = fmt.Errorf("serve %q: %w: %w", route.Lease.Key(), httponce.ErrMaybeExecuted, err)
 			rt.config.OnError(response, r, http.StatusBadGateway, err)
@@ -43,7 +50,8 @@ func (rt *Router[T]) serveLocal(w http.ResponseWriter, r *http.Request, route *o
 	}
 }
 
-// localRequest is the context and the state of a request that is served locally, in one allocation.
+// localRequest has two roles, to save an allocation. It is the context that the handler gets, and the [source] through
+// which the [responseWriter] reaches the key's route.
 type localRequest[T any] struct {
 	context.Context
 	router   *Router[T]
@@ -52,18 +60,21 @@ type localRequest[T any] struct {
 	response responseWriter
 }
 
-// beginStream implements [source]. It tells the replica that a move must not wait for this request.
+// beginStream implements [source]. It is called when the handler hijacks the connection, as for a WebSocket. That may
+// stay open forever, so it tells the replica not to wait for this request before moving the key to another replica.
 func (l *localRequest[T]) beginStream() { l.route.Stream() }
 
 // ended implements [source]. It reports whether the key can no longer be served here.
 func (l *localRequest[T]) ended() bool { return !l.route.Lease.Held() || l.route.Context.Err() != nil }
 
-// callerKey is the context key of the client's original request. If a handler calls the router for another key, the
-// [forwarder] needs that request to reconstruct the URL.
+// callerKey is the context key of the client's original request. Suppose that the handler of key A passes a request for
+// key B to the router, and B is on another replica. The [forwarder] then needs the client's request to reconstruct the
+// URL.
 type callerKey struct{}
 
-// Value implements [context.Context], and adds two values: the route, whose context key is the router itself, and
-// the request for [callerKey], unless an enclosing call has already provided one.
+// Value implements [context.Context]. With the router as the context key, it returns the route, for [Router.Route].
+// With [callerKey], it returns the client's request. If handlers are nested, as A's and B's are when both keys are
+// local, that is the request of the outermost one.
 func (l *localRequest[T]) Value(key any) any {
 	switch key {
 	case l.router:
@@ -77,8 +88,8 @@ func (l *localRequest[T]) Value(key any) any {
 	return l.Context.Value(key)
 }
 
-// Route returns the local route of the request with the context ctx, or nil outside of
-// [Router.Handler]. The router calls its Done method.
+// Route gives a handler the lease and the state of its key. ctx is the request's context. It returns nil outside of
+// [Router.Handler]. The handler need not call [ondemand.Route.Done], because the router does.
 func (rt *Router[T]) Route(ctx context.Context) *ondemand.Route[T] {
 	route, _ := ctx.Value(rt).(*ondemand.Route[T])
 	return route

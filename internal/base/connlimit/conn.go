@@ -73,7 +73,8 @@ func (c *Conn) endCharges() {
 	c.meter.refund()
 }
 
-// protect exempts c from eviction. If c was already evicted and its place is taken, it closes c.
+// protect exempts c from eviction. An evicted connection lingers before it is closed, and can still be saved here,
+// unless its address has reached the connection limit meanwhile. In that case c is closed.
 func (c *Conn) protect() {
 	if ok := c.pool.protect(c); !ok {
 		_ = c.Close()
@@ -128,8 +129,8 @@ func TrackHandshake(conn net.Conn, state http.ConnState) {
 	}
 }
 
-// ChargeTransfer waits until an untrusted connection may process that many bytes. Read charges its own;
-// servers call this for what they write, and for each frame. If it fails, c is closed.
+// ChargeTransfer waits until an untrusted connection may process that many bytes. [Conn.Read] already charges for
+// incoming bytes, so servers call this for what they write, and for each frame. If it fails, c is closed.
 func (c *Conn) ChargeTransfer(bytes int) error {
 	if !c.isMetered() {
 		return nil
@@ -138,8 +139,8 @@ func (c *Conn) ChargeTransfer(bytes int) error {
 }
 
 // ChargeRequest charges for a request that has failed to authenticate, and waits until the budget
-// allows it. cost is the CPU time that the request took beyond the minimum. It reports false if it
-// has given up waiting.
+// allows it. cost is the request's measured CPU time, which is capped and added to the fixed stepCost. It reports false
+// if it has given up waiting.
 //
 // It also applies to a trusted connection, because a load balancer may send the requests of valid and invalid
 // clients on the same one. It ignores the request's context, or a client could avoid the charge by canceling.

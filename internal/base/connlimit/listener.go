@@ -19,7 +19,8 @@ type listener struct {
 	stop context.CancelFunc
 }
 
-// Limit returns a listener that accepts from ln within the limits of p. Closing it ends all waits for the budget.
+// Limit returns a listener that accepts from ln within the limits of p. Closing it also unblocks the connections that
+// are waiting for their [budget] of CPU time.
 func (p *Pool) Limit(ln net.Listener) net.Listener {
 	l := &listener{Listener: ln, pool: p}
 	l.open, l.stop = context.WithCancel(context.Background())
@@ -46,8 +47,9 @@ func (l *listener) Accept() (net.Conn, error) {
 		}
 
 		c := l.newConn(conn, networkOf(host))
-		// If c exceeds a limit, the pool chooses a connection to give up. That is an older untrusted one if
-		// possible. Otherwise it is c itself, which the server then never sees.
+		// If c exceeds a limit, the pool chooses a connection to give up. That is an older one if possible, whose
+		// caller has not proved to be valid; see [Conn.Trust]. Otherwise it is c itself, which the server then never
+		// sees.
 		excess := l.pool.add(c, host)
 		if excess != nil {
 			l.reject(excess)

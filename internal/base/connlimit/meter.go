@@ -22,14 +22,15 @@ const (
 	// startingTime. That is enough to authenticate: a gRPC client needs about 20 steps and two round trips.
 	startingSteps = 40
 	startingTime  = 3 * time.Second
-	// maxWait limits a wait for the budget, which the deadlines of the connection do not interrupt. It
-	// equals the timeout of a node's handshakes.
+	// maxWait limits a wait for the budget. The wait needs its own limit, because a connection's deadline interrupts
+	// only I/O. It equals the timeout of a node's handshakes.
 	maxWait = 10 * time.Second
 )
 
 var errOverBudget = errors.New("too much unauthenticated traffic")
 
-// meter charges the work of one connection to a [budget]. It is safe for concurrent use.
+// meter charges the work of one unauthenticated connection to a [budget], which limits the CPU time that such
+// connections can take from the node. It is safe for concurrent use.
 //
 // Most work has an estimated cost. A TLS handshake is measured instead: the meter holds one of the
 // budget's slots while the handshake computes, and charges that time when it releases the slot.
@@ -134,7 +135,7 @@ func (m *meter) endHandshake() {
 	m.releaseSlot()
 }
 
-// refund returns all that the connection has spent, so that valid callers do not use up the budget.
+// refund gives all charges back once the client has authenticated, so that valid callers do not use up the budget.
 func (m *meter) refund() {
 	m.mu.Lock()
 	spent := m.spent

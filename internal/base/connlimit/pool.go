@@ -27,7 +27,8 @@ type limits struct {
 	// maxUntrusted limits the untrusted ones among them, which are in the state evictable. It is 0 for a port
 	// without authentication, whose connections are protected from the start.
 	maxUntrusted int
-	// cpu is the size of each of the two budgets, as a share of all processors, or unlimitedCPU.
+	// cpu limits the CPU time of untrusted connections, as a share of all processors, or is unlimitedCPU. Known
+	// addresses (see [Pool]) share one budget of this size, and all others a second.
 	cpu float64
 	// knownCPU, if it is higher, replaces cpu in the budget for known addresses.
 	knownCPU float64
@@ -40,9 +41,9 @@ type Logger interface {
 
 // state is how a connection counts in its pool.
 //
-// A connection starts out evictable, and becomes protected when it is trusted. A connection that the pool gives
-// up lingers: it stays open for [rejectionTime], so that its client cannot reconnect in a tight loop. If it
-// becomes trusted in that time, it can still get a place.
+// A connection starts out evictable, and becomes protected when it is "trusted", that is, when its caller has
+// authenticated. A connection that the pool gives up lingers: it stays open for [rejectionTime], so that its client
+// cannot reconnect in a tight loop. If it becomes trusted in that time, it can still get a place.
 type state int
 
 const (
@@ -75,8 +76,8 @@ type source struct {
 // one only if it finds none. It is safe for concurrent use.
 type Pool struct {
 	limits
-	// known has the addresses at which a caller was trusted. They have their own budget, so that no number
-	// of other addresses keeps members and clients from reconnecting.
+	// known has the addresses from which a caller has authenticated before. They have their own CPU budget, so that a
+	// flood from other addresses cannot keep members and clients from reconnecting.
 	known                      *lru.Cache[string, struct{}]
 	knownBudget, unknownBudget *budget
 
@@ -218,7 +219,8 @@ func (p *Pool) setStateLocked(c *Conn, to state) {
 	}
 }
 
-// protect exempts c from eviction. It reports false if c was evicted and its place is taken.
+// protect exempts c from eviction. It reports false if c is closed, or if it lingers and its address has no room for
+// it.
 func (p *Pool) protect(c *Conn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

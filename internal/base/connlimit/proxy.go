@@ -22,10 +22,10 @@ type ProxyConfig struct {
 // Proxy has the limits of "leasenode proxy": a pool for the port of the application's clients, and one for the
 // metrics port.
 //
-// Unlike a node, a proxy authenticates nobody, and all its traffic may come from one load balancer. So Clients
-// limits neither the connections of an address nor the rate of requests.
+// Unlike a node, a proxy authenticates nobody, and all its traffic may come from one load balancer. So the pool
+// [Proxy.Clients] limits neither the connections of an address nor the rate of requests.
 type Proxy struct {
-	// The server of Clients must use [TrackRequests].
+	// The HTTP server on the Clients pool must use [TrackRequests].
 	Clients, Metrics *Pool
 	// Requests limits the requests in progress. Each needs an outgoing connection, and one HTTP/2
 	// connection carries hundreds.
@@ -40,16 +40,16 @@ func NewProxy(cfg ProxyConfig) Proxy {
 	metrics := min(limit/32, maxUntrusted)
 	forClients := limits{total: clients, perAddress: clients, maxUntrusted: clients}
 	if cfg.TLS {
-		// A budget of all processors hardly ever runs out. It is there because a budget also limits how many
-		// TLS handshakes compute at once.
+		// Limit how many TLS handshakes compute at once. Only a pool with a CPU budget does that, so give it one that
+		// hardly ever runs out: 1 means all processors.
 		forClients.cpu = 1
 	}
 	forMetrics := limits{total: metrics, perAddress: shareOf(metrics), maxUntrusted: metrics, cpu: 2 * otherCPU}
 	return Proxy{Clients: newPool(forClients, cfg.Logger), Metrics: newPool(forMetrics, cfg.Logger), Requests: clients}
 }
 
-// TrackRequests is the ConnState of an [http.Server] without authentication. A connection stops paying for CPU
-// time at its first request. It is protected from eviction only while a request is in progress, so idle
+// TrackRequests is the ConnState of an [http.Server] without authentication. A new connection's CPU time counts against
+// the pool's budget until its first request. It is protected from eviction only while a request is in progress, so idle
 // connections make room for new ones.
 func TrackRequests(conn net.Conn, state http.ConnState) {
 	TrackHandshake(conn, state)

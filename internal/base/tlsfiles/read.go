@@ -54,12 +54,12 @@ func read(files Files) (material, error) {
 	return material{certificate, authorities, expires, caExpires}, nil
 }
 
-// expiry returns when the certificate own stops being accepted, and when its issuers do.
+// expiry returns when this process's certificate stops being accepted, and when its issuers do.
 //
-// A chain leads from own through its intermediates to a root in bundle, and lasts until the first of them
-// expires. There can be several chains, as when a root has been renewed, and then the one that lasts longest
-// counts. For example, with a leaf until 2027, an intermediate until 2030, and two versions of the root until
-// 2026 and 2035, the results are 2027 and 2030.
+// A chain leads from that certificate, the leaf, through its intermediates to a root in bundle, and lasts until the
+// first of them expires. There can be several chains, as when a root has been renewed, and then the one that lasts
+// longest counts. For example, with a leaf until 2027, an intermediate until 2030, and two versions of the root
+// until 2026 and 2035, the results are 2027 and 2030.
 //
 // It does not use x509's verification, which finds no chain once a date has passed.
 func expiry(own tls.Certificate, bundle []byte) (expires, caExpires time.Time) {
@@ -94,7 +94,7 @@ func expiry(own tls.Certificate, bundle []byte) (expires, caExpires time.Time) {
 		}
 	}
 
-	if caExpires.IsZero() { // no root has signed own: the bundle only verifies the other side
+	if caExpires.IsZero() { // no chain is complete: the bundle only verifies the other side
 		caExpires = chainExpires
 	}
 	return earlier(own.Leaf.NotAfter, caExpires), caExpires

@@ -10,15 +10,15 @@ import (
 // This file closes the connections whose CA has been removed from the bundle. TLS checks a certificate only
 // during the handshake, so such a connection could otherwise stay open forever.
 //
-// Track adds a connection to Source.conns, and its handshake calls record with the peer's certificates.
-// CloseRevoked verifies those again after each reload. A reload creates a new *x509.CertPool, so comparing
-// pointers shows whether a connection was checked against the current CAs.
+// Track adds a connection to Source.conns, and its handshake calls [Source.record] with the peer's certificates.
+// CloseRevoked verifies those again after each reload. A reload creates a new *x509.CertPool, so comparing pointers
+// shows whether a connection was checked against the current CAs.
 
 // chain holds the certificates that the peer presented in a handshake, leaf first.
 type chain struct {
 	certificates []*x509.Certificate
 	usage        x509.ExtKeyUsage
-	presented    time.Time // verify uses this time, so that a later expiry does not fail it
+	presented    time.Time // when the handshake was; a certificate that has expired since still passes verify()
 }
 
 // verify returns an error unless the handshake would have succeeded with these CAs.
@@ -78,8 +78,8 @@ func (s *Source) record(conn net.Conn, c chain, authorities *x509.CertPool) {
 	}
 }
 
-// CloseRevoked closes tracked connections whose CA was removed from the bundle, and reports their
-// number to closed, until ctx is done. Certificate expiry does not close connections.
+// CloseRevoked closes tracked connections whose CA was removed from the bundle, until ctx is done. It calls
+// closed(n) whenever it has closed n > 0 of them. Certificate expiry does not close connections.
 func (s *Source) CloseRevoked(ctx context.Context, closed func(connections int)) {
 	ticker := time.NewTicker(checkInterval / 2)
 	defer ticker.Stop()

@@ -42,7 +42,7 @@ func (p *Port) serveConn(conn net.Conn) {
 	}
 
 	_ = conn.SetDeadline(time.Now().Add(p.handshakeTimeout()))
-	rawConn := conn // secure wraps conn, but untrack needs the original
+	rawConn := conn // secure() wraps conn, but untrack() needs the original
 	var handshake Handshake
 	conn, err := p.secure(conn)
 	if err == nil {
@@ -120,6 +120,7 @@ func (p *Port) responseTo(h Handshake) Handshake {
 	case response.Membership == nil: // this node has no cluster yet, and nothing to hide
 	case h.Purpose == PurposeJoin:
 		response.LastStarts = nil
+		// Once the caller has been added, it gets signed proof of that, to show to members that were down.
 		response.Issued = p.cfg.Identity.vouchFor(h, *response.Membership)
 	case h.Purpose == PurposeBootstrap:
 		response.LastStarts = nil

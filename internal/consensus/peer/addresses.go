@@ -7,8 +7,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A member can restart at another address. Each node stores the latest start that it has seen of every
-// member, including the address, and passes that on in its handshakes. Two members that have both moved can
+// A member can restart at another address. Each node stores a [LastStart] for every member, such as "n2 has started
+// for the 5th time, at 10.0.0.2:7101", and passes those on in its handshakes. Two members that have both moved can
 // therefore find each other through a third, even without a leader. Once there is a leader, it writes the new
 // addresses to raft's configuration.
 //
@@ -65,11 +65,12 @@ func (p *Port) otherAddrs(id string) []string {
 	recorded, _ := members.byServerID(id)
 	addrs := []string{p.latestStart(id).PeerAddr, recorded.Addr}
 	for _, seed := range p.cfg.Seeds {
-		// An unknown name may belong to a node that was added while this one was down.
+		// Also try the seeds that are not known as members: they may have been added while this node was down.
 		if _, member := members.Members.Member(seed.ID); seed.ID == NodeName(id) || !member {
 			addrs = append(addrs, seed.Addr)
 		}
 	}
+	// Omit this node's own address, and any that leads to the usual one once [PortConfig.AddrOf] is applied.
 	dialed, _ := p.addrOf(id)
 	return slices.DeleteFunc(addrs, func(addr string) bool {
 		return addr == "" || addr == p.cfg.PeerAddr || p.overridden(NodeName(id), addr) == dialed

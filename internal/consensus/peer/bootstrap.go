@@ -43,8 +43,8 @@ type BootstrapView struct {
 	Approval *Approval `json:"approval,omitempty"`
 }
 
-// bootstrapper is the state of a bootstrap in progress. The port passes it the other nodes' handshakes,
-// whichever side has dialed: see receive. It is safe for concurrent use.
+// bootstrapper is the state of a bootstrap in progress. The port passes it the other nodes' handshakes, whichever side
+// has dialed: see [bootstrapper.receive]. It is safe for concurrent use.
 type bootstrapper struct {
 	identity *Identity
 	addrs    map[string]string // id to address
@@ -136,7 +136,7 @@ func newBootstrapper(identity *Identity, cfg BootstrapConfig, logger hclog.Logge
 }
 
 // dialAll performs one round of handshakes with all other listed nodes. The port passes the responses to
-// receive.
+// [bootstrapper.receive].
 //
 // A node that does not respond counts as missing again, because it may come back with another data directory.
 // If a response shows that this node must join an existing cluster, the round ends early.
@@ -196,6 +196,7 @@ func (b *bootstrapper) receive(h Handshake) {
 		delete(b.mismatches, h.ID)
 		b.recordLocked(h)
 		if h.Bootstrap.Approval != nil {
+			// "leasenode init" has reached the sender. If this node is the decider, it creates the membership.
 			b.decideLocked(*h.Bootstrap.Approval)
 		}
 	}
@@ -257,8 +258,8 @@ func (b *bootstrapper) adoptLocked(h Handshake) {
 			b.agreedSettings = h.Bootstrap.Settings
 		}
 	case knowsThisName || fromListedNode:
-		// It is the cluster that this node is meant for, but the sender cannot confirm this data directory as
-		// an initial member's. The node has to join.
+		// This node is meant for that cluster, but has no proof that its data directory is an initial member's. For
+		// example, its disk was wiped. It has to join, like a new node.
 		b.fatalErr = &ClusterExistsError{ID: b.identity.ID, Members: members}
 	default:
 		b.warnLocked(h.ID, "ignoring connection from a member of another cluster", "cluster", h.Cluster)

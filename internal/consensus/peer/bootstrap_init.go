@@ -17,9 +17,9 @@ import (
 // Meanwhile, [Bootstrap] runs on another goroutine. Once b.members is set, it stores that membership in the
 // identity file, and closes b.finished. A node is "missing" until it has met all other listed nodes.
 
-// Approval is an operator's request to create one particular cluster. It is never stored. A cluster ID is a
-// hash over the initial members and their incarnations, so an approval is void once a directory is replaced.
-// The other fields are the options of [lease.InitRequest].
+// Approval is an operator's request to create one particular cluster. It is never stored. A cluster ID is a hash over
+// the initial members and their incarnations, which identify their data directories. So an approval is void once a
+// directory is replaced. The other fields are the options of [lease.InitRequest].
 type Approval struct {
 	ClusterID    string `json:"cluster"`
 	EpochFloor   uint64 `json:"epoch_floor"`
@@ -134,7 +134,7 @@ func (b *bootstrapper) propose(req lease.InitRequest) (Membership, error) {
 // initial members with different options.
 func (b *bootstrapper) decider() string { return slices.Min(slices.Collect(maps.Keys(b.addrs))) }
 
-// approve delivers a to the deciding node. If that succeeds, the bootstrap finishes soon afterwards.
+// approve delivers the approval to the decider. If that succeeds, the bootstrap finishes soon afterwards.
 func (b *bootstrapper) approve(ctx context.Context, port *Port, a Approval) {
 	defer b.wakeNextRound()
 	if b.decider() == b.identity.ID {
@@ -156,9 +156,8 @@ func (b *bootstrapper) approve(ctx context.Context, port *Port, a Approval) {
 	}
 }
 
-// decideLocked completes the bootstrap if a identifies exactly the data directories that have
-// exchanged handshakes. Other nodes see the decision only after it is stored and [Port.Serve] is
-// called.
+// decideLocked completes the bootstrap if the approval's cluster ID matches exactly the data directories that have
+// exchanged handshakes. Other nodes see the decision only after it is stored and [Port.Serve] is called.
 func (b *bootstrapper) decideLocked(a Approval) {
 	ended := b.members.Exists() || b.fatalErr != nil
 	if ended || b.decider() != b.identity.ID || len(b.missingLocked()) > 0 {

@@ -29,8 +29,8 @@ const (
 // dialedConn is the dialing side of a connection. Its user must read whenever it has written, because only Read
 // notices the acknowledgments.
 //
-// The embedded activity measures the peer's silence: expect starts that clock, and received stops it. If the
-// silence lasts although the peer responds on a new connection, the port calls replace.
+// The embedded activity measures the peer's silence: expect() starts that clock, and received() stops it. If the
+// silence lasts although the peer responds on a new connection, the port calls [dialedConn.replace].
 type dialedConn struct {
 	net.Conn
 	*activity
@@ -65,8 +65,8 @@ func (p *Port) dialWatched(ctx context.Context, id string, purpose Purpose) (*di
 // Read returns the payload of the frames. Empty frames only show that the peer is alive.
 func (c *dialedConn) Read(b []byte) (int, error) {
 	for c.unread == 0 {
-		// Other protocols also read while they are idle. raft reads only during a request, for which the peer
-		// keeps sending signs of life (see stall.go), so something is always due.
+		// Waiting for a frame counts as silence only for raft. It reads only during a request, for which the peer
+		// keeps sending signs of life (see stall.go). Other protocols also read while they are idle.
 		if c.purpose == PurposeRaft {
 			c.expect()
 		}

@@ -22,8 +22,8 @@ import (
 const contactInterval = time.Second
 
 // Contact exchanges handshakes with all members, any of which may know that this node was rolled back or
-// removed. Call it after [Port.Serve] and before the node votes. It returns the error of [Identity.Usable],
-// also if ctx ends the wait.
+// removed. Call it after [Port.Serve] and before the node votes. It fails only if the node must not run (see
+// [Identity.Usable]); the end of ctx is not an error.
 //
 // It waits up to the handshake timeout for a quorum, and then only briefly for the rest. Bad news that arrives
 // later still stops the node, through [PortConfig].Expelled.
@@ -141,8 +141,9 @@ func (c *contacts) contactAll(ctx context.Context) {
 	own, _ := members.Members.Member(p.cfg.Identity.ID)
 	moved := p.cfg.PeerAddr != "" && own.Addr != p.cfg.PeerAddr
 
-	// A node whose log has not reached its membership's entry keeps asking, even without news. If it is removed
-	// before it catches up, it gets no more entries, and can learn of the removal only from a handshake.
+	// A node can know a membership from log entry 100 while it has applied only 80. It then keeps exchanging
+	// handshakes, even without news. If it is removed before it catches up, it gets no more entries, and can learn
+	// of the removal only from a handshake.
 	behind := progress < members.Index
 	c.mu.Lock()
 	defer c.mu.Unlock()

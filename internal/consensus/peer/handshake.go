@@ -44,7 +44,8 @@ type Handshake struct {
 	Lineage      Lineage `json:"lineage,omitempty"`
 	Purpose      Purpose `json:"purpose"`
 	APIAddr      string  `json:"api_addr"`
-	// Progress and Resumed let the receiver detect a rollback of the sender, and LastStarts a rollback of
+	// A data directory that was replaced with an older copy is "rolled back". Progress and Resumed let the receiver
+	// detect that of the sender. LastStarts, the members' starts that the sender has seen, lets it detect that of
 	// itself. Vouchers prove that the sender is a member. All four are copied from the sender's [Identity].
 	Progress   uint64               `json:"progress,omitempty"`
 	Resumed    []uint64             `json:"resumed,omitempty"`
@@ -58,7 +59,7 @@ type Handshake struct {
 	PeerAddr string `json:"peer_addr,omitempty"`
 	// Membership is the newest one that the node knows; nil before it belongs to a cluster.
 	Membership *Membership `json:"membership,omitempty"`
-	// EntryVersion is the highest entry version that the node supports.
+	// EntryVersion is the newest format of log entries that the node supports.
 	EntryVersion uint64 `json:"entry_version"`
 	// TestClock is [PortConfig.TestClock] of the node.
 	TestClock bool `json:"test_clock,omitempty"`
@@ -79,7 +80,8 @@ func (e *RejectedError) Error() string {
 }
 
 const (
-	// handshakeMagic is "LNP2". Change it when a JSON key is renamed, because unknown keys are ignored.
+	// handshakeMagic is "LNP2". Change it when a JSON key is renamed, or nodes of different versions would silently
+	// ignore each other's value.
 	handshakeMagic    = 0x4c4e5032
 	maxHandshakeBytes = 64 << 10
 )

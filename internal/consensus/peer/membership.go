@@ -16,7 +16,7 @@ type Membership struct {
 	// EpochFloor, and AwaitRestore makes the new cluster reject acquires until a backup is restored.
 	EpochFloor   uint64 `json:"epoch_floor,omitempty"`
 	AwaitRestore bool   `json:"await_restore,omitempty"`
-	// Index is the index of the log entry with the configuration.
+	// Index is the index of the log entry that has set Members.
 	Index   uint64 `json:"index"`
 	Members Table  `json:"members"`
 }
@@ -45,9 +45,9 @@ func (m Membership) ClusterID() string {
 	return m.InitialMembers.ClusterID()
 }
 
-// ServerID returns the raft ID for a node name and incarnation. An initial member's ID is its name.
-// Other IDs include the incarnation, so raft treats a node with a replaced disk as a new server,
-// without the old one's votes and progress.
+// ServerID returns the raft ID for a node name and incarnation, which identifies the node's data directory. An initial
+// member's ID is its name. Other IDs include the incarnation, so raft treats a node with a replaced disk as a new
+// server, without the old one's votes and progress.
 func (m Membership) ServerID(name, incarnation string) string {
 	if initial, ok := m.InitialMembers.Member(name); ok && initial.Incarnation == incarnation {
 		return name
@@ -64,7 +64,7 @@ func NodeName(id string) string {
 	return name
 }
 
-// Has reports whether the node with that data directory is a member.
+// Has reports whether the node with that name and incarnation is a member.
 func (m Membership) Has(name, incarnation string) bool {
 	member, ok := m.Members.Member(name)
 	return ok && member.Incarnation == incarnation

@@ -23,7 +23,7 @@ type PortConfig struct {
 	// sends both to its peers.
 	APIAddr  string
 	PeerAddr string
-	// EntryVersion is the highest entry version that this node announces to its peers.
+	// EntryVersion is the newest format of log entries that this node supports. It is announced to peers.
 	EntryVersion uint64
 	// TestClock means that this node uses a manually advanced cluster clock. Nodes with different
 	// values reject each other.
@@ -58,7 +58,7 @@ type PortConfig struct {
 // This file has the port's life cycle. dial.go opens the outgoing connections, accept.go serves the incoming
 // ones, and verify.go checks the handshakes of both.
 type Port struct {
-	// longTransferAt is when data of a long raft request, such as a snapshot, last arrived. It shows that a slow link
+	// bulkAt is when data of a long raft request, such as a snapshot, last arrived. It shows that a slow link
 	// is busy rather than broken.
 	bulkAt atomic.Pointer[time.Time]
 
@@ -67,7 +67,7 @@ type Port struct {
 	stop      context.CancelFunc
 	wg        sync.WaitGroup
 	listeners map[Purpose]*muxListener
-	// contacted wakes [Port.Contact] when a member is authenticated or an exchange ends.
+	// contacted wakes [Port.Contact] when a member is authenticated or an exchange of handshakes ends.
 	contacted chan struct{}
 
 	mu            sync.Mutex
@@ -144,7 +144,7 @@ func (p *Port) MissingPeers() []string {
 	return nil
 }
 
-// Mismatches returns, during a bootstrap, how the lists and settings of other nodes differ from
+// Mismatches returns, during a bootstrap, how the lists of initial members and the settings of other nodes differ from
 // those of this one.
 func (p *Port) Mismatches() []string {
 	if b := p.bootstrapInProgress(); b != nil {

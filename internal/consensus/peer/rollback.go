@@ -5,10 +5,11 @@ import (
 	"maps"
 )
 
-// A data directory that was restored from a copy has forgotten votes and acknowledged entries. Only the
-// other members can notice. Each directory therefore has a history: its starts (see [Lineage]), and
-// within a start its progress, the applied index. A node reports only what it has stored, and members
-// remember the latest report. A directory whose history lacks that report has gone back in time.
+// A data directory that was restored from a copy has forgotten votes and acknowledged entries. Only the other members
+// can notice. So each directory keeps a history of its starts. A start has a serial number, a random "nonce", and a
+// "progress", which is the log index that it has applied. The [Lineage] identifies the nonces of the recent starts. A
+// node reports these values once they are on its disk, and members remember the latest report. A directory whose
+// history lacks that report has gone back in time.
 //
 // For example, a member has last seen start 5 of a node, with a progress of 900. It rejects the node if that
 // reports any of these:
@@ -18,8 +19,8 @@ import (
 //     from before start 5 too, but has been started since.
 //   - Start 6, which began with a progress of 700. The copy was made during start 5.
 //
-// In this file, seen is what a member remembers of a node. Resumed lists the progress with which each of the
-// node's recent starts began, the newest last.
+// In this file, the parameter "seen" is that remembered report. [Handshake.Resumed] lists the progress with which each
+// of the node's recent starts began, the newest last.
 
 // maxResumed is the number of recent starts whose initial progress is retained.
 const maxResumed = 100
@@ -79,7 +80,8 @@ func (i *Identity) RollbackEvidence(seen LastStart) string {
 	return own.rollbackEvidence(seen)
 }
 
-// checkRollback stops this node if h, from an authenticated member, reports a rollback or a duplicate.
+// checkRollback stops this node if h, from an authenticated member, reports that this node's directory was rolled back,
+// or that a second process runs on a copy of it.
 func (p *Port) checkRollback(h Handshake) error {
 	identity := p.cfg.Identity
 	var evidence string
@@ -129,8 +131,8 @@ func (i *Identity) progress() uint64 {
 	return i.Progress
 }
 
-// noteProgress records the progress of member id for the next checkpoint. It reports false if the start
-// is not the known one.
+// noteProgress records the progress of member id in memory, until checkpoint() writes it to disk. It reports false if s
+// is from another start than the remembered one.
 func (i *Identity) noteProgress(id string, s LastStart) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -145,12 +147,11 @@ func (i *Identity) noteProgress(id string, s LastStart) bool {
 	return true
 }
 
-// noteFork remembers the nonce in h as a "fork" if h comes from an outdated copy of member id. The next
-// checkpoint stores it.
+// noteFork makes sure that an outdated copy of member id stays rejected, however often it restarts.
 //
-// A history covers only the recent starts. A copy that is rejected and restarted again and again would
-// eventually lose the start that gives it away. But its lineage still has the fork, which each rejection
-// renews.
+// A history covers only the recent starts, so the one that gives the copy away would eventually drop out. Each
+// rejection therefore saves the copy's current nonce as Fork. At the copy's next start, that nonce is in its lineage,
+// which is evidence enough.
 func (i *Identity) noteFork(id string, h Handshake) {
 	i.mu.Lock()
 	defer i.mu.Unlock()

@@ -17,9 +17,9 @@ import (
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
 
-// This file adds TLS to peer connections: connect on the dialing side, and secure on the accepting side. TLS
-// proves that the peer has a certificate from a trusted CA. When the peer has stated its name in its
-// [Handshake], checkName verifies that the certificate is for that name.
+// This file adds TLS to peer connections: [Port.connect] on the dialing side, and [Port.secure] on the accepting side.
+// TLS proves that the peer has a certificate from a trusted CA. When the peer has stated its name in its [Handshake],
+// checkName verifies that the certificate is for that name.
 
 // Security is the configuration of mutual TLS between nodes.
 type Security struct {
@@ -61,8 +61,8 @@ func (p *Port) connect(ctx context.Context, addr string) (net.Conn, error) {
 	return p.cfg.Dial(ctx, addr)
 }
 
-// isPlaintextPeer reports whether a TLS handshake may have failed because the other side has no
-// certificate: such a node closes the connection.
+// isPlaintextPeer reports whether a TLS handshake may have failed because the other side has no certificate: such a
+// node responds in plaintext, or closes the connection.
 func isPlaintextPeer(err error) bool {
 	if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
 		return true

@@ -43,9 +43,10 @@ type senderConn struct {
 	net.Conn
 	reader  *bufio.Reader
 	timeout time.Duration
-	// term returns the current term, or 0 once the node is stopping.
+	// currentTerm returns this node's raft term, or 0 once the node is stopping.
 	currentTerm func() uint64
-	// allowSilence gives the connection more time before the port replaces it for being silent; see silence.go.
+	// Independently of timeout, the [Port] can replace a connection that has been silent for [silenceTimeout]; see
+	// silence.go. allowSilence(d) extends that limit by d.
 	allowSilence func(time.Duration)
 	// awaitResponse returns when the response begins or the request has failed. It is nil between requests.
 	awaitResponse func() error
@@ -53,8 +54,8 @@ type senderConn struct {
 
 // Write sends a part of a request.
 //
-// A large write can block, and someone has to watch the keepalives meanwhile. So the first part schedules
-// skipKeepalives. For a slow request it starts in the background, and for a fast one Read runs it directly.
+// A large write can block, and someone has to watch the keepalives meanwhile. So one keepalive interval after the first
+// part, skipKeepalives() starts in the background. If Read is called before then, Read runs it instead.
 func (c *senderConn) Write(b []byte) (int, error) {
 	if c.awaitResponse == nil {
 		term := c.currentTerm()
@@ -128,7 +129,7 @@ type receiverConn struct {
 	// stopKeepalives is nil between requests. It is atomic because Close can run while a snapshot is being
 	// read.
 	stopKeepalives atomic.Pointer[func()]
-	// reading is set during a Read, and progressed if one has returned since the last keepalive.
+	// c.reading is set during a Read. c.progressed is set if a Read has returned since the last keepalive.
 	reading, progressed atomic.Bool
 	// longTransferAt points to the port's record of when a long transfer last made progress, from which the failure
 	// detector tells a busy link from a broken one. A request counts as long after silenceTimeout.
@@ -215,7 +216,7 @@ func (c *receiverConn) sendKeepalives(stop <-chan struct{}) error {
 	}
 }
 
-// runWithin runs f once: after the delay, or in await if that is called first. A fast request
+// runWithin runs f once: in a goroutine after the delay, or inside await() if that is called sooner. A fast request
 // therefore needs no goroutine. await returns the result of f, and must be called exactly once.
 func runWithin(delay time.Duration, f func() error) (await func() error) {
 	result := make(chan error, 1)

@@ -8,9 +8,14 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// This file decides whether to accept the handshake h of another node, and learns from those that it accepts.
-// The entry points are verifyCaller for an incoming connection, and authenticateAs for an outgoing one. Both
-// lead to authenticate. Any TLS certificate has been checked before.
+// This file decides whether to accept the handshake h of another node, and learns from those that it accepts. The entry
+// points are verifyCaller() for an incoming connection, and authenticateAs() for an outgoing one. Both call
+// authenticate(). Any TLS certificate has been checked before.
+//
+// A node that runs on an old copy of its data directory is "rolled back", and may have forgotten votes and entries. To
+// detect that, a handshake identifies the directory (Incarnation), how often it has been started (StartCount), and the
+// process (ProcessNonce). Each node stores the latest such "start" of every member, and rollbackEvidence() reports a
+// handshake that contradicts it.
 //
 // A handshake also says what its sender knows about this node. If that shows that this node was removed, or
 // runs on an outdated copy of its directory, p.halt stops the process.
@@ -32,7 +37,7 @@ func (p *Port) verifyCaller(h Handshake) error {
 			Reason: "only one of the two nodes has a test clock, which would expire leases early: run them in separate clusters",
 		}
 	case h.Purpose == PurposeJoin:
-		return p.addPending(h)
+		return p.addPending(h) // lists the caller as waiting to be added
 	case h.Purpose == PurposeBootstrap:
 		return p.authenticate(h)
 	case p.listeners[h.Purpose] == nil && h.Purpose != PurposeProbe:
@@ -44,7 +49,7 @@ func (p *Port) verifyCaller(h Handshake) error {
 	return p.authenticateFromAnywhere(h)
 }
 
-// authenticateFromAnywhere is authenticate for a node that was not dialed at its known address. If such a node
+// authenticateFromAnywhere is [Port.authenticate] for a node that was not dialed at its known address. If such a node
 // reports a new start, the member may have restarted. But someone may also have started a copy of its directory
 // elsewhere, while the original still runs.
 func (p *Port) authenticateFromAnywhere(h Handshake) error {
@@ -92,7 +97,8 @@ func (p *Port) authenticate(h Handshake) error {
 		return nil // the membership in the response tells the sender that the cluster exists
 	}
 
-	// A sender that was added while this node was down is checked against its own, newer membership.
+	// A sender that was added while this node was down is checked against the newer membership that it has sent,
+	// provided that its vouchers, signed statements by other members, prove that it was added.
 	members := p.membership()
 	if !members.Has(h.ID, h.Incarnation) && members.precedes(h.Membership) && members.vouches(h) {
 		members = *h.Membership
@@ -149,8 +155,8 @@ func (p *Port) learnFrom(id string, h Handshake) error {
 	return nil
 }
 
-// authenticateAs is authenticate for a node dialed as id. A replacement node has the same name but
-// a different raft ID, and must not vote on behalf of its predecessor.
+// authenticateAs is [Port.authenticate] for a node dialed as id. A replacement node has the same name but a different
+// raft ID, and must not vote on behalf of its predecessor.
 func (p *Port) authenticateAs(id string, h Handshake) error {
 	if err := p.authenticate(h); err != nil {
 		return err

@@ -13,7 +13,8 @@ import (
 // A node trusts only members that it knows. But one that was down may need a newer member for a
 // quorum, while all the members that it knows are gone. So a joining node receives a voucher from a
 // member, its sponsor, together with the sponsor's own vouchers: a chain that reaches back to an
-// initial member. An incarnation is the hash of a public key, so a membership is enough to verify it.
+// initial member. A [Membership] is enough to verify the chain, because it has each member's "incarnation": the hash of
+// the public key in its data directory.
 //
 // For example, while n1 is down, n2 sponsors n4, and n4 later sponsors n5. n5 shows both vouchers to n1. Since
 // n1 knows n2, the first makes it trust n4, and the second n5.
@@ -23,7 +24,7 @@ type Voucher struct {
 	// ID and Incarnation identify the new member.
 	ID          string `json:"id"`
 	Incarnation string `json:"incarnation"`
-	// Index is that of a committed membership with both nodes.
+	// Index is the log index of a committed membership that includes both the sponsor and the new member.
 	Index     uint64 `json:"index"`
 	Signature []byte `json:"signature"`
 }

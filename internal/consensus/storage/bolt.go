@@ -56,15 +56,16 @@ func boltOptions() *bbolt.Options {
 // openBolt verifies and opens the file.
 //
 // A valid file has at most one transaction after its newest seal, and opening it with raft-boltdb adds such a
-// transaction. So openBolt first makes sure that the file ends with a seal, and writes another one afterwards.
+// transaction. So that a crash cannot leave two, openBolt makes sure that the newest transaction has a seal, then opens
+// the file, and then writes a seal again.
 func openBolt(path string) (*opened, error) {
 	scan, err := scanBolt(path)
 	if err != nil {
 		return nil, err
 	}
 
-	// After a process crash, the newest transaction may be only in the page cache. The next one reuses pages of
-	// the transaction before it, which is still the newest on the disk. A power failure would then corrupt the
+	// After a process crash, the newest transaction may be only in the page cache. Sync it first. If it is number 41,
+	// then 42 reuses pages of 40, which would still be the newest on the disk. A power failure would then corrupt the
 	// file.
 	if err := syncFile(path); err != nil {
 		return nil, openFailed(path, err)
@@ -124,7 +125,7 @@ func openFailed(path string, err error) error {
 // record.
 func newBoltBackend(path string) (*boltBackend, error) {
 	b := &boltBackend{path: path}
-	// bbolt can panic on a corrupt file. protect turns that into an error.
+	// bbolt can panic on a corrupt file. protect() turns that into an error.
 	_, err := protect(path, func() error {
 		store, err := raftboltdb.New(raftboltdb.Options{
 			Path:                    path,

@@ -48,8 +48,8 @@ func (c *boltCoder) encode(index uint64, data []byte) ([]byte, error) {
 	return c.encoded, nil
 }
 
-// decode returns the data in the value that is stored at index. No checksum covers the envelope, so decode
-// verifies it by encoding the data again, and comparing the bytes.
+// decode returns the data in the value that is stored at index. No checksum covers the envelope, so it is verified by
+// encoding the data again, and comparing the bytes.
 func (c *boltCoder) decode(index uint64, value []byte) ([]byte, error) {
 	var log raft.Log
 	c.decoder.ResetBytes(value)
@@ -68,10 +68,11 @@ func (c *boltCoder) decode(index uint64, value []byte) ([]byte, error) {
 
 // seal is the metadata record as it is stored, with the transaction that wrote it.
 type seal struct {
-	// transaction is the number of the transaction that wrote the seal.
+	// transaction is the number of the transaction that wrote the seal. It shows at startup whether this record is the
+	// newest.
 	transaction uint64
-	// pending are the entries that the next transaction deletes; the zero range if there are
-	// none. They are no longer part of the log, whether or not they still exist.
+	// raft-boltdb cannot write and delete in one transaction. So pending lists the entries that the next transaction
+	// deletes, or is the zero range. They are no longer part of the log, whether or not they still exist.
 	pending  Range
 	metadata []byte
 }

@@ -13,15 +13,15 @@ import (
 )
 
 // freeSpace rejects writes while the disk is nearly full, so that they do not fail with ENOSPC. The log and the
-// snapshot store call admit before they write.
+// snapshot store call [freeSpace.admit] before they write.
 //
 // A rejected write is harmless, but a failed one is not. When a commit of bbolt fails, we cannot tell what has
 // reached the disk, so the node has to stop. bbolt's MaxSize does not help, because other files fill the disk
 // too.
 //
-// With the defaults, the disk becomes "full" when less than the reserve of 64 MiB is free, and stays full until
-// 80 MiB are. Votes are still written meanwhile. If other programs use up the reserve too, freeSpace makes room
-// for votes by deleting the ballast, a file of 4 MiB that exists only for this purpose.
+// With the defaults, the disk becomes "full" when less than the reserve of 64 MiB is free, and stays full until 80 MiB
+// are. Raft's votes are still written meanwhile. If other programs use up the reserve too, freeSpace makes room for
+// votes by deleting the ballast, a file of 4 MiB that exists only for this purpose.
 type freeSpace struct {
 	dir  string
 	free func(dir string) (uint64, error) // asks the file system for its free bytes
@@ -92,7 +92,7 @@ func (s *freeSpace) admit(size uint64) error {
 func (s *freeSpace) exhausted() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.full.Store(true) // so that the check applies the higher threshold
+	s.full.Store(true) // so that the disk stays full unless slack() is free on top of the reserve
 	s.checkLocked()
 	return s.rejectLocked()
 }

@@ -10,20 +10,20 @@ import (
 // while the disk syncs.
 type LogStore interface {
 	raft.LogStore
-	// Append is StoreLogs, but calls accepted before it writes. After that, it cannot return a
-	// [*FullError]. accepted must not block or write to the stores.
+	// Append is StoreLogs, but calls accepted() before it writes. After that, it cannot return a [*FullError].
+	// accepted() must not block or write to the stores.
 	Append(logs []*raft.Log, accepted func()) error
 }
 
-// logStore is raft's log. Each entry is verified when it is read. The log is always one range
-// without a gap: an append or a deletion that would leave one trips the fail-stop, since it
-// shows a bug in raft's use of the log.
+// logStore is raft's log. Each entry is verified when it is read. The log is always one range without a gap: an append
+// or a deletion that would leave one trips the [failStop], which stops the node, since it shows a bug in raft's use of
+// the log.
 //
 // There is one exception (RW32). If a follower has the entries 1 to 5 and installs a snapshot up to 100, raft
 // appends 101 next. The store then deletes 1 to 5 in the same change.
 //
-// Each write also stores an updated copy of the [metadata] record, called next below. Its first and last are the
-// range of the log. Each entry includes the checksum of its predecessor, and the record has both ends of that
+// Each write also stores an updated copy of the [metadata] record, the variable "next" below. next.first and next.last
+// are the range of the log. Each entry includes the checksum of its predecessor, and the record has both ends of that
 // chain: sumBeforeFirst and lastSum. All four are 0 if the log is empty.
 //
 // It is safe for concurrent use. Reads do not wait for writes.
@@ -80,8 +80,8 @@ func (l *logStore) Append(logs []*raft.Log, accepted func()) error {
 		return l.store.failStop.trip(opAppend, err)
 	}
 
-	// A leader appends a change of the cluster's members as a single entry, and raft adopts the change even if
-	// that write fails (RW33). So a full disk must not reject this entry: it uses the reserve.
+	// A leader appends a change of the cluster's members as a single entry, and raft adopts the change even if that
+	// write fails (RW33). So a full disk must not reject this entry: it uses the space that [freeSpace] holds back.
 	isLeaderConfiguration := len(logs) == 1 && logs[0].Type == raft.LogConfiguration && l.isLeader()
 	if !isLeaderConfiguration {
 		if err := l.admit(c, next); err != nil {

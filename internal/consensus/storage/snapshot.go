@@ -24,8 +24,8 @@ import (
 // This file lists and verifies the snapshots on disk. snapshots.go builds raft's snapshot store on it.
 //
 // Snapshots use the format of raft's FileSnapshotStore: a directory with the state and meta.json,
-// which contains the state's checksum. An additional file holds the checksum of meta.json (RW35).
-// It is written last, so a snapshot without it is incomplete.
+// which contains the state's checksum. An additional file holds the checksum of meta.json (RW35 in
+// docs/internals/raft-workarounds.md). It is written last, so a snapshot without it is incomplete.
 
 const (
 	snapshotsDir     = "snapshots"
@@ -37,7 +37,8 @@ const (
 	snapshotParts    = 3 // the numbers in the name of a snapshot's directory
 )
 
-// Snapshot is a finished snapshot on disk.
+// Snapshot is a snapshot on disk that is "finished": its directory no longer ends in [unfinishedSuffix]. It can still
+// be corrupt, or lack its [metaSumFile].
 type Snapshot struct {
 	// ID is the name of the directory.
 	ID string
@@ -98,7 +99,7 @@ func listSnapshots(dir string) (found []Snapshot, others []string, err error) {
 	return found, others, nil
 }
 
-// readSnapshotMeta reads and verifies the metadata of the snapshot in directory, and returns the
+// readSnapshotMeta reads and verifies the metadata of the snapshot in dir, and returns the
 // checksum that its state must have.
 func readSnapshotMeta(dir string) (*raft.SnapshotMeta, []byte, error) {
 	path := filepath.Join(dir, metaFile)

@@ -8,9 +8,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// store is the layer between the backend and raft's log store and stable store, which holds the vote. Both of
-// those change the same metadata record, so store serializes their writes. It also verifies each entry that is
-// read.
+// store is the layer between the backend and raft's log store and stable store, which holds the vote. Both of those
+// change the same metadata record, so this layer serializes their writes. It also verifies each entry that is read.
 type store struct {
 	backend Backend
 	path    string
@@ -18,15 +17,15 @@ type store struct {
 	bytes    func() int64
 	failStop *failStop
 
-	// writing is held during a write. Reading newest does not need it, so a write that hangs
-	// does not block readers of the metadata record.
+	// writing is held during a write. Reading s.newest does not need it, so a write that hangs does not block readers
+	// of the metadata record.
 	writing sync.Mutex
 	newest  atomic.Pointer[metadata]
 }
 
 func (s *store) metadata() *metadata { return s.newest.Load() }
 
-// write applies c with next as the new metadata record. The caller holds writing.
+// write applies c with next as the new metadata record. The caller holds s.writing.
 func (s *store) write(c LogChange, next *metadata) error {
 	c.Metadata = next.encode()
 	if err := s.backend.Write(c); err != nil {
@@ -48,8 +47,8 @@ func (s *store) setSnapshotIndex(index uint64) error {
 	return s.write(LogChange{}, &next)
 }
 
-// entry returns the verified entry at index, [raft.ErrLogNotFound] if it is outside of
-// the log. Corruption trips the fail-stop.
+// entry returns the verified entry at index, [raft.ErrLogNotFound] if it is outside of the log. Corruption trips the
+// [failStop], which stops the node.
 func (s *store) entry(index uint64) ([]byte, error) {
 	v, err := s.backend.Read(index)
 	if err != nil {
@@ -69,7 +68,7 @@ func (s *store) entry(index uint64) ([]byte, error) {
 	return s.entryLocked(index)
 }
 
-// entryLocked is entry for callers that hold writing.
+// entryLocked is [store.entry] for callers that hold s.writing.
 func (s *store) entryLocked(index uint64) ([]byte, error) {
 	meta := s.metadata()
 	if !meta.hasEntry(index) {

@@ -46,14 +46,14 @@ var errIdle = errors.New("the stream is idle")
 // stream is the client's side of one call stream. A [Conn] creates it, and calls run in a goroutine. It accepts
 // calls until it fails or has been idle for a while.
 //
-// A call is a [pending], whose caller waits for its channel done. It normally passes through three methods:
+// A call is a [pending], whose caller waits for the channel call.done. It normally passes through three methods:
 //
-//	add        gives it an ID, and puts it in calls and queue
-//	takeBatch  moves it from queue into a batch for sendLoop, and marks it as sent
-//	receive    finds it by the ID of a reply, removes it from calls, and closes done
+//	add        gives it an ID, and puts it in s.calls and s.queue
+//	takeBatch  moves it from s.queue into a batch for sendLoop, and marks it as sent
+//	receive    finds it by the ID of a reply, removes it from s.calls, and closes call.done
 //
-// If the caller's context ends first, the call is abandoned. That removes it from calls immediately. Searching
-// queue each time would be slow, so an abandoned call stays there until takeBatch or compactLocked drops it.
+// If the caller's context ends first, the call is abandoned. That removes it from s.calls immediately. Searching
+// s.queue each time would be slow, so an abandoned call stays there until takeBatch or compactLocked drops it.
 type stream struct {
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -61,8 +61,8 @@ type stream struct {
 	onEnd func(*stream, error)
 	// wake has a token when there is something to send.
 	wake chan struct{}
-	// These belong to [stream.retryUnauthenticated]. Its first caller sets retrying, stores its result in
-	// retryErr, and closes retried.
+	// If the stream's bearer token is rejected, one call retries while the others wait; see
+	// [stream.retryUnauthenticated]. That call sets s.retrying, stores its result in s.retryErr, and closes s.retried.
 	retrying atomic.Bool
 	retried  chan struct{}
 	retryErr error
@@ -139,8 +139,8 @@ func (s *stream) compactLocked() {
 	s.abandoned = 0
 }
 
-// failLocked ends call with err. If the call was never sent, it marks err as [wire.Unsent]. errNoStreams needs
-// no mark, because [Conn.Invoke] reacts to it with a unary call.
+// failLocked ends call with err. If the call was never sent, it marks err as [wire.Unsent]: safe to retry.
+// [errNoStreams] needs no mark, because [Conn.Invoke] then repeats the call itself, without a stream.
 func (s *stream) failLocked(call *pending, err error) {
 	if !call.sent && !errors.Is(err, errNoStreams) {
 		err = wire.Unsent(err)

@@ -93,7 +93,7 @@ func grpcCode(err error, reason lease.Code) codes.Code {
 	case errors.Is(err, context.DeadlineExceeded):
 		return codes.DeadlineExceeded
 	}
-	// gRPC reports a stream canceled by the client as a status.
+	// Keep the code of gRPC's own stream errors, such as Canceled when the client has ended the stream.
 	switch code := status.Code(err); code {
 	case codes.Canceled, codes.DeadlineExceeded, codes.Unavailable, codes.ResourceExhausted:
 		return code
@@ -105,9 +105,9 @@ func grpcCode(err error, reason lease.Code) codes.Code {
 // FromCall converts the error of a gRPC call to an error of package lease. It returns nil, and
 // errors that already have a lease code, unchanged.
 //
-// For an error without a leasenode ErrorInfo, effect selects the code, except that one marked by
-// [Unsent] is always [lease.ErrUnavailable]. The result wraps its cause, including context.Canceled
-// and context.DeadlineExceeded.
+// An error without a leasenode ErrorInfo, such as a broken connection, becomes [lease.ErrOutcomeUnknown] if effect is
+// [Mutates]. For a read, or if it is marked by [Unsent], it becomes [lease.ErrUnavailable]. The result wraps its cause,
+// including context.Canceled and context.DeadlineExceeded.
 func FromCall(err error, effect Effect) error {
 	if err == nil || lease.CodeOf(err) != "" {
 		return err

@@ -23,8 +23,8 @@ const (
 // body is a request body that has been read into memory.
 type body struct {
 	*bytes.Reader
-	// rejection is the error of decoding the body, if any. The gateway keeps only the text of such an error. So
-	// [jsonCodec.NewDecoder] stores it here, where [failureOf] finds it.
+	// rejection is the error of decoding the body, if any. grpc-gateway, which decodes it, keeps only the text of such
+	// an error. So [jsonCodec.NewDecoder] stores it here, where [failureOf] finds it.
 	rejection error
 }
 
@@ -36,15 +36,15 @@ type tooLargeError struct{ error }
 
 func (e tooLargeError) Unwrap() error { return e.error }
 
-// bodyBufferer is the outermost handler. It authenticates a request that has a body, reads the whole body
-// within limits of size and time, and then calls next.
+// bodyBufferer is the outermost handler. It authenticates a request that has a body, reads the whole body within limits
+// of size and time, and then calls the next handler.
 //
 // If a handler left a body unread, net/http would wait indefinitely to drain it, and would not notice that the
 // client has disconnected.
 type bodyBufferer struct {
 	next http.Handler
-	// guard wraps a handler in the origin and host checks that next has. deny needs it, because a browser shows
-	// a rejection to a web page only if it has the CORS headers.
+	// guard wraps a handler in the origin and host checks that b.next performs. deny() bypasses b.next, but needs them
+	// too, because a browser shows a rejection to a web page only if it has the CORS headers.
 	guard func(http.Handler) http.Handler
 	calls Calls
 }
@@ -90,8 +90,8 @@ func (b *bodyBufferer) deny(w deadlineWriter, r *http.Request, err error) {
 	b.guard(reject).ServeHTTP(w, r)
 }
 
-// readBody returns the body of r. It reports the memory of each chunk to reserve, which fails if the client
-// uses too much.
+// readBody returns the body of r. It reports the memory of each chunk to reserve(), which fails if the client uses too
+// much.
 func readBody(r *http.Request, reserve func(bytes int) error) (data []byte, err error) {
 	if r.ContentLength > wire.MaxRequestBytes {
 		return nil, tooLargeError{wire.ErrRequestTooLarge()}

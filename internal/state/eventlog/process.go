@@ -5,9 +5,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file turns one applied log entry into events, on the goroutine of [Log.processLoop]. An entry lists the
-// records that it has changed, but not the leases that expire because it advances the cluster clock. Those come
-// from l.expiries, an index of the leases by expiry.
+// This file turns one applied log entry into events, on the goroutine of [Log.processLoop]. An entry lists the records
+// that it has changed, but not the leases that expire because it advances the cluster clock. Those come from
+// l.expiries, an index of the leases by expiry.
+//
+// Events have two classes: renewals, and all others ("lifecycle"). For each class, a "builder" collects new events. To
+// "publish" them is to move them, as one "group", into that class's "ring", the buffer that watchers read. l.tail is
+// the last published event, and l.head the last entry whose events are all published.
 
 // process generates the events of e: first the expiries, then the changes.
 func (l *Log) process(e AppliedEntry) error {
@@ -57,8 +61,8 @@ type entryProcessor struct {
 	// pendingEvents and pendingBytes measure the events that are in the log's builders, but not yet in its rings.
 	pendingEvents int
 	pendingBytes  int
-	// before has the records as they were before the entry, of all keys that it or a later
-	// entry up to beforeIndex has changed.
+	// p.before undoes the changes from this entry up to the log index beforeIndex. For each key that they touch, it has
+	// the record from just before this entry: in the example, that of A.
 	before      map[string]lease.Record
 	beforeIndex uint64
 }
@@ -147,8 +151,8 @@ func (p *entryProcessor) finish() {
 	l.notifyHeadLocked()
 }
 
-// publishLocked moves the pending events into the rings. It wakes the watchers of their keys and, with
-// wakePartial, those that have stopped in the middle of this entry.
+// publishLocked moves the pending events into the rings. It wakes the watchers of their keys. wakePartial() also wakes
+// those that have read a part of this entry, and wait for the rest.
 func (p *entryProcessor) publishLocked() {
 	if p.pendingEvents == 0 {
 		return
@@ -208,7 +212,8 @@ func (p *entryProcessor) recordsBefore(keys []string) ([]lease.Record, error) {
 	return records, nil
 }
 
-// noteBefore adds the keys that e changes to before, unless an earlier entry has.
+// noteBefore saves in p.before the records that e has replaced. If several entries change a key, the oldest record
+// stays.
 func (p *entryProcessor) noteBefore(e AppliedEntry) {
 	for i := range e.Changes {
 		c := &e.Changes[i]

@@ -8,10 +8,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// watcher implements [query.Watcher]. It is a position in the rings.
+// watcher implements [query.Watcher]. It has no buffer of its own, only a position in the log's two [ring]s of recent
+// events: one for renewals, and one for all other ("lifecycle") events.
 //
-// A watcher that has read everything waits in a list of [subscribers]. The next matching event takes it off
-// that list, and signals ready.
+// A watcher that has read everything waits in a list of [subscribers]. The next matching event takes it off that list,
+// and signals w.ready.
 type watcher struct {
 	log    *Log
 	filter query.KeyFilter
@@ -25,8 +26,8 @@ type watcher struct {
 	waitsAt  int          // its index in waitsIn.waiting
 }
 
-// Watch returns a watcher of the events after the log entry at index after, which may be in
-// the future. Errors: [*query.GoneError], [query.ErrClosed].
+// Watch returns a watcher of the events whose log index is above the given one, which the log need not have reached
+// yet. Errors: [*query.GoneError], [query.ErrClosed].
 func (l *Log) Watch(filter query.KeyFilter, after uint64) (query.Watcher, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -81,7 +82,7 @@ func (w *watcher) checkLocked() error {
 		return nil
 	case !w.position.before(l.evictedLocked(w.filter)): // all its unread events are retained
 		return nil
-	case w.position.before(l.discardedEnd): // they were dropped when the log resynchronized with the state
+	case w.position.before(l.discardedEnd): // the log dropped them when it started over; see Log.resync
 		return query.ErrRestored
 	default:
 		return query.ErrTooSlow
@@ -100,6 +101,7 @@ func (w *watcher) NextWithin(maxBytes int) (query.Batch, error) {
 		}
 	}
 
+	// If the batch is too large, keep the log entries that fit, and leave the rest for the next call.
 	if r.bytes > maxBytes {
 		if err := r.truncate(); err != nil {
 			return query.Batch{}, err
@@ -129,8 +131,9 @@ func (w *watcher) waitLocked() {
 	case <-w.ready:
 	default:
 	}
-	// If an entry is only partly published, the watcher must learn when it is complete, even if no further
-	// event matches. The list partial is woken by any progress.
+	// l.tail is the newest event, and l.head the newest log entry whose events are all in the rings. If the tail is in
+	// a later entry, the watcher must learn when that entry is complete, even if no further event matches. So it waits
+	// in subscriptions.partial, which any progress wakes.
 	if l.head.Index < l.tail.index {
 		l.subscriptions.partial.add(w)
 		return

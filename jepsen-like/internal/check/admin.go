@@ -26,8 +26,8 @@ type epochRange struct{ from, until uint64 }
 
 func (r epochRange) contains(epoch uint64) bool { return epoch >= r.from && epoch < r.until }
 
-// epochsBetween returns the epochs at which a key can have been retired between two observations: first it had
-// the epoch from, and then the record later. If the key then had no record, there is no upper limit.
+// epochsBetween returns the epochs at which a key can have been retired between two observations. If it was seen at
+// epoch 3 and later at 6, those are 3 to 5. If it later had no record (epoch 0), there is no upper limit.
 func epochsBetween(from uint64, later lease.Record) epochRange {
 	if later.Epoch == 0 {
 		return epochRange{from, anyEpoch}
@@ -51,12 +51,12 @@ func (g *grants) mayBeRetired(epochs epochRange, by time.Duration, kinds ...hist
 	return slices.Contains(kinds, history.Retire) && slices.ContainsFunc(g.storedRetirements, epochs.contains)
 }
 
-// anyRetire lists both kinds of retirement. A plain Retire is rejected for a key with a floor.
+// anyRetire lists both kinds of retirement. Only RetireWithFloor can delete a record with a "floor", the epoch up to
+// which an owner has declared the key's data erased.
 var anyRetire = []history.Kind{history.Retire, history.RetireWithFloor}
 
-// evictedImmediately reports whether an immediate eviction of epoch was requested by the given time. The
-// holder learns of it on its next call. Until then, local views can overlap, and only the fencing
-// token protects the resource.
+// evictedImmediately reports whether an immediate eviction of epoch was requested by the given time. That frees the key
+// before its holder knows, so two holders may then both consider themselves the owner without a violation.
 func (g *grants) evictedImmediately(epoch uint64, by time.Duration) bool {
 	return slices.ContainsFunc(g.evictions[epoch], func(op history.Op) bool {
 		return op.Kind == history.EvictNow && op.Call <= by
@@ -110,9 +110,9 @@ func (s *subject) highestStart(limit, retiredEpoch uint64) uint64 {
 	return s.bases[basesBelow-1] + 1
 }
 
-// checkAdminResults checks the responses to admin operations on holders' keys, which the linearizability
-// checker skips. If a watcher received all events of a grant, the record in such a response must match one of
-// them.
+// checkAdminResults checks the responses to admin operations on holders' keys. The linearizability checker skips those
+// keys, because holders' requests are not recorded. Watchers serve as the reference instead: if one received all events
+// of a grant, the record in such a response must match one of those events.
 func checkAdminResults(s *subject, result *checkResult) {
 	states := watchedStates(s)
 	for _, op := range s.run.Ops {

@@ -22,13 +22,15 @@ type Options struct {
 	// Recovery is the time within which every node must serve after faults heal. If it is 0, any
 	// recovery time passes.
 	Recovery time.Duration
-	// Application is set if the holders are a user's program, which reports its own local views and writes.
+	// Application is set if the holders are a user's program, which reports its own writes and "local views": the
+	// periods in which it believed that it held a lease.
 	Application bool
 	// Service is set if the run tests a user's HTTP service, which reports nothing. Its responses are checked
 	// instead.
 	Service bool
-	// RequireEvidence makes a check that examined nothing [Unknown] instead of [Skipped]. Leave it
-	// unset only for a run that is one of many.
+	// RequireEvidence makes a check that examined nothing [Unknown] instead of [Skipped]. An example is the
+	// exclusion check of a run in which no key changed its owner. Leave it unset only if other runs can supply that
+	// evidence.
 	RequireEvidence bool
 	// Skip maps the names of checkers to skip to the reason.
 	Skip map[string]string
@@ -61,7 +63,7 @@ func (o Options) withDefaults() Options {
 type checker struct {
 	name      string
 	guarantee string
-	unit      string // what it counts as evidence
+	unit      string // names what it has examined, as in "120 reads"
 	run       func(*subject, *checkResult)
 }
 

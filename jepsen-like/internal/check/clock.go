@@ -29,7 +29,7 @@ import (
 //   - A read has the leader's clock, which may be ahead of the log. A new leader resumes from the log, so after
 //     a failover the clock may be behind such a reading.
 //   - A "logged" reading, such as a watch event, proves that the log had reached a time when it was observed.
-//     It may be arbitrarily old, so it never shows that the clock was behind.
+//     It may have been delayed for any time, so a high value can prove a violation, but a low one cannot.
 func clock(s *subject, result *checkResult) {
 	readings := readingsOf(s.run.Ops)
 	logged := loggedReadings(s.run)
@@ -63,8 +63,8 @@ func checkRate(responses, logged []clockReading, o Options, result *checkResult)
 	findExcessAdvance(byTime(responses, clockReading.returned), byTime(reads, clockReading.called), o, result)
 }
 
-// findExcessAdvance compares each reading in later with the readings in earlier that precede it. A timeline is
-// a sorted list of readings, and its function when returns the time by which it is sorted.
+// findExcessAdvance compares each of later.readings with those of earlier.readings that precede it. A timeline is a
+// sorted list of readings, and its when() returns the time by which it is sorted.
 //
 // The "lead" of a reading is its cluster time minus real time. In the example of [clock], A leads by at most
 // 49.0 s, and B by at least 49.3 s. The lead of a correct clock never grows, so it is enough to compare with

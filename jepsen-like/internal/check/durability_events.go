@@ -10,7 +10,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file is the part of [durability] that compares the final records with what watchers saw.
+// This file is the part of [durability] that compares the final records with what watchers saw. A watcher is a client
+// that lists all keys, and then gets an event for each change. A "segment" is one listing with the events after it, and
+// an "entry" is one listed record or event. The "stored history" is the cluster's own list of changes. An
+// "indeterminate" operation may have had an effect that no response acknowledged.
 //
 // A watcher that reached the end of the stored history has seen every change until then, so each final record
 // should match one of its entries. But a request can still be in flight when the watchers stop: one that timed
@@ -30,7 +33,7 @@ func compareFinalEvents(s *subject, records map[string]lease.Record, result *che
 	}
 
 	for _, segment := range segments {
-		// Only a segment that has all kinds of events, up to the end of the stored history, is a witness.
+		// Skip a segment that may lack changes, because it omits renewals or ends before the stored history does.
 		if !segment.seesRenewals || segment.untilIndex < progress.lastStoredIndex {
 			continue
 		}
@@ -119,8 +122,8 @@ func (s *segment) mayBecome(r lease.Record, last history.Watched, progress clock
 	}
 }
 
-// evictionIsConsistent reports whether r.Evicted can follow from the entry was. Only an eviction sets that
-// flag, and only a new grant clears it.
+// evictionIsConsistent reports whether r.Evicted can follow from the key's last watched entry. Only an eviction sets
+// that flag, and only a new grant clears it.
 func (s *subject) evictionIsConsistent(r lease.Record, was history.Watched) bool {
 	if r.Evicted {
 		alreadyEvicted := was.Evicted && r.Epoch == was.Epoch

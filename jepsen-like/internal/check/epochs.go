@@ -33,7 +33,8 @@ type epochChecker struct {
 	grants *grants
 }
 
-// checkOwners checks that all responses agree on the owner of each epoch.
+// checkOwners checks that all responses agree on the owner of each epoch. Here and below, hasFreshRecord() excludes
+// stale reads, and responses without the key's record.
 func (e epochChecker) checkOwners(ops []history.Op) {
 	first := map[uint64]history.Op{}
 	for _, op := range ops {
@@ -121,8 +122,8 @@ func (e epochChecker) checkOrder(ops []history.Op) {
 func (e epochChecker) findGaps(ops []history.Op) {
 	previous := uint64(0)
 	for _, observed := range slices.Sorted(maps.Keys(e.grants.owner)) {
-		// Find the first epoch that needs an acquire. If the key may have had no record, assume that it started
-		// as high as it could.
+		// Find the first epoch that needs an acquire. A new or retired key starts just above an epoch at which any key
+		// was retired. If that happened at 7, and this key is first seen at 9, only 8 and 9 need one.
 		epoch := previous + 1
 		if previous == 0 || e.grants.mayBeRetired(epochRange{previous, observed}, endOfTime, anyRetire...) {
 			epoch = max(epoch, e.subject.highestStart(observed, previous))
@@ -154,7 +155,8 @@ func (e epochChecker) violationAt(ops []history.Op, epoch uint64, text string) V
 	return Violation{Key: e.key, Text: text}
 }
 
-// checkHoldersAndRecord compares the local views and the final record with the grants.
+// checkHoldersAndRecord compares the grants with the epochs that holders believed they had (their "local views"), and
+// with the key's record at the end of the run.
 func (e epochChecker) checkHoldersAndRecord(run history.Run) {
 	holders := map[uint64]string{}
 	for _, view := range run.LocalViews {

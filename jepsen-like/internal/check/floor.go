@@ -7,15 +7,18 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/model"
 )
 
-// floor checks the floors in responses and final records. A key's floor is the last epoch at which its owner
-// called Forget. It tells later owners which data is erased, so it must never decrease.
+// floor is the checker for ForgottenAtEpoch, a key's "floor", in the responses and in the records at the end of the
+// run. A key's floor is the last epoch at which its owner called Forget. It tells later owners which data is erased, so
+// it must never decrease.
 //
 // The exception is RetireWithFloor, which deletes the record and its floor. A plain Retire must be rejected for
 // a key with a floor.
 func floor(s *subject, result *checkResult) {
 	checkFinalFloors(s, result)
 	for _, key := range s.fullyRecordedKeys {
-		// Compare each response with the highest floor in the responses that returned before its call.
+		// Compare each response with the highest floor that was certainly set before it. replayInRealTime() calls
+		// compare() for an operation after it has called remember() for all that returned before that one began. Stale
+		// reads may show an old floor, so hasFreshRecord() excludes them.
 		var highest history.Op
 		remember := func(op history.Op) {
 			if hasFreshRecord(op) && op.Record.ForgottenAtEpoch > highest.Record.ForgottenAtEpoch {
@@ -65,7 +68,8 @@ func checkRejectedRetires(s *subject, key string, result *checkResult) {
 	}
 }
 
-// checkFinalFloors finds final records whose floor is below that of a watch event from an older epoch.
+// checkFinalFloors finds floors that were lost by the end of the run. For example, a watcher saw floor 3 at epoch 4,
+// but the key ends at epoch 6 with floor 0, and no RetireWithFloor can have deleted it in between.
 func checkFinalFloors(s *subject, result *checkResult) {
 	records := s.finalRecords()
 	reported := map[string]bool{}

@@ -38,6 +38,7 @@ func indeterminate(op history.Op) bool {
 		return false
 	}
 	switch op.Outcome {
+	// These outcomes mean that nothing was applied.
 	case history.Unavailable, history.Invalid, history.Exhausted, history.InUse:
 		return false
 	default:
@@ -49,7 +50,8 @@ func indeterminate(op history.Op) bool {
 
 // grants is what is known of the grants of a key.
 type grants struct {
-	// unrecorded is set if the owners' operations are not in the history.
+	// unrecorded is set for a key that holders use. Their requests, unlike those of the harness's clients, are not in
+	// the history.
 	unrecorded   bool
 	highestEpoch uint64            // the highest observed epoch
 	owner        map[uint64]string // as first observed
@@ -62,7 +64,7 @@ type grants struct {
 	releases, forgets, renewals, evictions map[uint64][]history.Op
 	// retires has the retirements that took effect or may have.
 	retires []history.Op
-	// storedRetirements has the epochs at which the stored history says that the key was retired.
+	// storedRetirements has the epochs at which the key was retired (deleted), according to the cluster's own history.
 	storedRetirements []uint64
 }
 
@@ -143,8 +145,8 @@ const anyOwner = ""
 // mayBeGranted reports whether an acknowledged or indeterminate acquire can have given epoch to owner.
 func (g *grants) mayBeGranted(epoch uint64, owner string) bool {
 	if g.unrecorded {
-		// There are no acquires to compare with. So accept any epoch up to the highest observed, if there is
-		// one.
+		// There are no acquires to compare with. So reject only an epoch above the highest observed, and nothing if
+		// none was observed.
 		return g.highestEpoch == 0 || epoch <= g.highestEpoch
 	}
 	if op, known := g.granted[epoch]; known {

@@ -8,8 +8,9 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// liveness checks that each node served requests again soon after faults were healed. A recovery has the time
-// of healing, and the time by which the node had served a read and a write, which is negative if it never did.
+// liveness checks that each node served requests again soon after faults were healed. For each node and healing, the
+// harness records r.Healed, and r.Served, by when the node had served a read and a write. r.Served is negative if it
+// never did.
 func liveness(s *subject, result *checkResult) {
 	var took []time.Duration
 	for _, r := range s.run.Recoveries {
@@ -51,8 +52,8 @@ func liveness(s *subject, result *checkResult) {
 	}
 }
 
-// servedBy reports whether a recorded read and write confirm r. It returns true if no operation
-// names a node.
+// servedBy double-checks r against the recorded operations: the node must have served a read and a write between
+// r.Healed and r.Served. If the run does not record which node served what, it returns true.
 func servedBy(ops []history.Op, r history.Recovery) bool {
 	var anyNodeNamed, read, written bool
 	for _, op := range ops {

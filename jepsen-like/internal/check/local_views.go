@@ -10,8 +10,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// localViews finds holders that considered a lease valid for too long. That is a violation even if no other
-// holder took over.
+// localViews finds holders that considered a lease valid for too long, even if no other holder took over. A "view" is
+// the period in which a holder did so. It is measured in harness time, the real time since the run began, whereas
+// leases expire in cluster time.
 //
 // Responses to holders are not recorded, so two limits are derived from watch events:
 //
@@ -102,9 +103,9 @@ func gatherClockProgress(run history.Run) clockProgress {
 // cluster time extendedAt, until expiry. Normally, that is when the cluster clock was first seen at or past
 // expiry.
 //
-// If the clock never got there, the result is the most that any response can have promised. For example, the
-// expiry is 50 s, and until harness time 8 s, the clock is only known to have reached 49 s. A response at 8 s
-// may then have said that 1 s remains, which allows a view until 9 s.
+// If the run ended before that, the result is the latest end that a response can have promised: its harness time plus
+// the time remaining. For example, the lease expires at cluster time 50 s, and by harness time 8 s, the highest cluster
+// time seen is 49 s. A response then may have said "1 s remains", which allows a view until harness time 9 s.
 func (p clockProgress) latestEnd(extendedAt, expiry lease.Instant) time.Duration {
 	var latest time.Duration
 	reached := extendedAt

@@ -33,8 +33,8 @@ func freshReads(s *subject, result *checkResult) {
 type acknowledgedState struct {
 	grant     history.Op // has the highest epoch
 	floor     history.Op // has the highest forgotten floor
-	extension history.Op // has the latest expiry of that epoch
-	release   history.Op // released that epoch
+	extension history.Op // has the latest expiry of the highest epoch
+	release   history.Op // released the highest epoch
 	retired   history.Op // is the last retirement
 }
 
@@ -69,13 +69,14 @@ func (acked *acknowledgedState) addOp(op history.Op) {
 	}
 }
 
-// missedBy returns an acknowledged change that read does not reflect, and a name for it. The name is "" if
+// missedBy returns an acknowledged change that the read does not reflect, and a name for it. The name is "" if
 // there is none. g has all operations that may have changed the key, even those without a response.
 func (acked *acknowledgedState) missedBy(read history.Op, g *grants) (what string, change history.Op) {
 	r := read.Record
 
-	// A retirement deletes the record, so a read after it rightly lacks the earlier changes. These are the
-	// epochs at which one would excuse a missing grant, and a missing floor, which may be older.
+	// A retirement deletes the record, so a read after it rightly lacks the earlier changes. Suppose that floor 3 and
+	// then epoch 5 were acknowledged, and the read finds no record. A retirement at epoch 5 or later (sinceGrant)
+	// excuses that. If it finds epoch 5 without the floor, a RetireWithFloor between epochs 3 and 5 (sinceFloor) does.
 	sinceGrant := epochsBetween(acked.grant.Record.Epoch, r)
 	sinceFloor := epochRange{acked.floor.Record.ForgottenAtEpoch, sinceGrant.until}
 	floorDecreased := r.ForgottenAtEpoch < acked.floor.Record.ForgottenAtEpoch

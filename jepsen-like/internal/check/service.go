@@ -13,7 +13,7 @@ import (
 
 // This file checks a user's service by its responses alone. Start reading at serviceData.
 
-// anomaly is a format that says what a service did with a number of writes.
+// anomaly is a kind of wrong behavior. Its value is the phrase for the report, in which %s is an amount of writes.
 type anomaly string
 
 const (
@@ -30,7 +30,8 @@ type finding struct {
 	anomaly anomaly
 	value   int
 	read    history.Request
-	// witness is the request that read contradicts, or else read itself.
+	// witness is the request that the read contradicts, such as the append of a lost value. A value that nobody sent
+	// has no such request, so the read is repeated here.
 	witness history.Request
 }
 
@@ -92,7 +93,8 @@ func serviceData(s *subject, result *checkResult) string {
 // isAppend reports whether r is an append, not a read.
 func isAppend(r history.Request) bool { return r.Value != 0 }
 
-// noteOwnerFaults notes each fault that did not work as intended. Most make the check inconclusive.
+// noteOwnerFaults notes each fault that did not work as intended. One that had no effect, or after which no other owner
+// took over, makes the check inconclusive.
 func noteOwnerFaults(run history.Run, result *checkResult) {
 	for _, e := range run.Events {
 		if slices.Contains(result.Notes, e.Detail) {

@@ -14,8 +14,8 @@ import (
 // So one lease's expiry proves that its session has expired. From then on, no lease may be attached to that
 // session, and its other leases must expire too, once their own time is up.
 //
-// In a watch entry, Session is 0 for a standalone lease. A renewal attaches a lease, and a release, an eviction
-// or a forget detaches it.
+// Each [segment], a watcher's listing and the events that follow it, is checked in turn. In its entries, Session is 0
+// for a standalone lease. A renewal attaches a lease, and a release, an eviction or a forget detaches it.
 func sessions(s *subject, result *checkResult) {
 	owners := map[lease.SessionID]string{}
 	for _, segment := range s.segments() {
@@ -32,7 +32,7 @@ func sessions(s *subject, result *checkResult) {
 			v.apply(w)
 		}
 
-		// The leases that are still attached at the end must not be overdue.
+		// The leases that are still attached at the end have had no expiry event. That is a violation if one was due.
 		for _, key := range slices.Sorted(maps.Keys(v.attached)) {
 			w := v.attached[key]
 			if end, known := v.latestEnd(w); known && end.Millis() < segment.endClock.Millis() {
@@ -52,7 +52,7 @@ func sessions(s *subject, result *checkResult) {
 // sessionView is what one segment shows of the sessions.
 type sessionView struct {
 	*checkResult
-	owners    map[lease.SessionID]string        // shared by all segments
+	owners    map[lease.SessionID]string        // the owner of each session; shared by all segments
 	attached  map[string]history.Watched        // by key: the latest entry of each attached lease
 	expiredBy map[lease.SessionID]lease.Instant // a cluster time by which the session had expired
 }
@@ -112,7 +112,7 @@ func (v sessionView) problem(before, w history.Watched) string {
 	}
 }
 
-// matchesEvent reports whether a key can have the record r while seen is the record of its latest event. They
+// matchesEvent reports whether r, a key's record, agrees with the record in the key's latest event (seen). They
 // must be equal, except that an attached lease may expire later: its session extends it without an event.
 func matchesEvent(r, seen lease.Record) bool {
 	if seen.Session != 0 {

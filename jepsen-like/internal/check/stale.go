@@ -67,7 +67,7 @@ func impossibleState(op history.Op, g *grants, ops []history.Op) string {
 	}
 }
 
-// expiryPossible reports whether the expiry that read returned is possible. If the grant and all its renewals
+// expiryPossible reports whether the expiry that a stale read returned is possible. If the grant and all its renewals
 // and releases have responses, it must be an expiry that some response shows. Otherwise it can be any.
 func expiryPossible(read history.Op, g *grants, ops []history.Op) bool {
 	epoch := read.Record.Epoch
@@ -106,7 +106,8 @@ func wrongClock(read history.Op) string {
 	return ""
 }
 
-// grantStates holds all states of the fully observed grants.
+// grantStates holds every record that a grant has had, for the "fully observed" grants: those of which one watcher has
+// received all events.
 type grantStates map[grantID][]lease.Record
 
 // watchedStates collects the record of each event, for the grants whose events are all known.

@@ -17,7 +17,8 @@ type subject struct {
 	ops               map[string][]history.Op         // by key, in call order
 	stored            map[string][]lease.HistoryEntry // by key, in log order
 	grants            map[string]*grants              // what is known of each key's epochs
-	// bases has 0 and each epoch at which any key was retired, sorted. A new key starts one above a base.
+	// bases has 0 and each epoch at which any key was retired (deleted), sorted. A new key starts one above a base:
+	// after a key was retired at epoch 7, any new key may start at 8, so that no epoch repeats.
 	bases []uint64
 }
 
@@ -58,8 +59,9 @@ func newSubject(run history.Run, o Options) *subject {
 	return s
 }
 
-// fullyRecorded reports whether all operations on key are recorded. For holders' keys, only admin
-// operations are.
+// fullyRecorded reports whether all operations on key are recorded. The requests of holders are not, so their keys
+// have only admin operations, such as evictions. Any other operation shows that the key belongs to the harness's
+// clients, which record everything.
 func (s *subject) fullyRecorded(key string) bool {
 	return slices.ContainsFunc(s.ops[key], func(op history.Op) bool { return !op.Kind.IsAdmin() })
 }

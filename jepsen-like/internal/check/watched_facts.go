@@ -46,8 +46,8 @@ func (f fact) withoutIndex() fact {
 	return f
 }
 
-// facts counts how often each fact occurs in the stored history and in the responses. Two renewals can be
-// equal.
+// facts counts how often each fact occurs in the stored history and in the responses. A set would not do: two
+// renewals of one lease in one log entry are the same fact.
 type facts struct {
 	subject      *subject
 	stored       map[fact]int
@@ -73,8 +73,8 @@ func gatherFacts(s *subject) facts {
 	return known
 }
 
-// compare checks that a segment has exactly one event for each change. An expiry is neither stored nor
-// acknowledged, so [segment.walk] finds the missing expiry events.
+// compare checks that a segment, an uninterrupted part of one watcher's stream, has exactly one event for each
+// change. An expiry is neither stored nor acknowledged, so [segment.walk] finds the missing expiry events.
 func (known facts) compare(s *segment, result *checkResult) {
 	// Count the events, and find those that are not stored.
 	seen := map[fact]int{}             // to compare with the stored history
@@ -144,7 +144,8 @@ func (known facts) mayBeUnstored(w history.Watched, n int) bool {
 	f := factOf(w)
 	kind := kindOf(f.change.op)
 
-	// Some operation must be able to account for the event.
+	// Someone must have requested the change: a holder, whose requests are not recorded, a client that got an
+	// acknowledgment, or a client whose request may have taken effect without one.
 	unrecorded := !kind.IsAdmin() && !known.subject.fullyRecorded(w.Key)
 	acknowledged := known.acknowledged[f.withoutIndex()] >= n
 	mayHaveCaused := func(op history.Op) bool { return indeterminate(op) && requestsChange(op, f.change) }

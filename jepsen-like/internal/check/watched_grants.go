@@ -30,11 +30,12 @@ type watchedGrant struct {
 	fullyObserved bool
 }
 
-// extendBySession updates the expiry of a lease that renewal attached to a session. A session extends its
-// leases without events, so only the lease's next event shows how far it got.
+// extendBySession updates the expiry of a lease that is attached to a session. The argument renewal is the event
+// that attached it. A session extends its leases without events, so only the lease's next event shows how far it
+// got.
 //
-// A release or an immediate eviction overwrites that expiry. Then assume the most: that the session was renewed
-// just before. With a TTL of 3 s and a release at 50 s, the holder may have been promised 53 s.
+// A release or an immediate eviction overwrites that expiry. To avoid a false violation, assume then that the
+// session was renewed just before. With a TTL of 3 s and a release at 50 s, the holder may have been promised 53 s.
 func (grant *watchedGrant) extendBySession(renewal, next history.Watched) {
 	expiry := next.LeaseUntil
 	evictedImmediately := next.Event == lease.Evicted.String() && expiry <= next.At
@@ -90,7 +91,7 @@ func watchedGrants(s *subject, progress clockProgress) map[grantID]*watchedGrant
 	return all
 }
 
-// summarizeGrants adds the segment's events to the summaries in all.
+// summarizeGrants adds the events of s, an uninterrupted part of one watcher's stream, to the map of summaries.
 func (s *segment) summarizeGrants(all map[grantID]*watchedGrant, progress clockProgress) {
 	sawAcquire := map[grantID]bool{}          // grants that this watcher saw from the start
 	attached := map[grantID]history.Watched{} // the last renewal of each lease that is attached to a session

@@ -8,9 +8,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// checkListing verifies the listing with which s begins. Any other segment that spans the listing's log index
-// knows, from its own listing and events, what each record was at that index. The two must agree. A segment
-// without renewal events is no witness, because its expiries are outdated.
+// checkListing verifies the listing with which s begins against other watchers. A [segment] is a listing and the events
+// after it. If s was listed at log index 50, and another segment runs from 20 to 80, then that one's events up to 50
+// must lead to the same records. Segments without renewal events are skipped: their expiries are outdated.
 func (s *segment) checkListing(others []*segment, result *checkResult) {
 	for _, other := range others {
 		coversListing := other.fromIndex <= s.fromIndex && s.fromIndex <= other.untilIndex
@@ -44,8 +44,8 @@ func (s *segment) checkListing(others []*segment, result *checkResult) {
 
 // matchesListed reports whether a listed record agrees with another watcher's entry.
 //
-// A session extends its leases without events, so matchesEvent lets its first argument have the later expiry.
-// If both entries come from listings, either may be the later one, so both orders are tried.
+// A session extends its leases without events, so a listing may show a later expiry than the last event did.
+// matchesEvent(a, b) allows that for a. If b is from a listing too, it may be the later one instead.
 func matchesListed(listed, other history.Watched) bool {
 	a := recordOf(listed)
 	b := recordOf(other)

@@ -18,9 +18,9 @@ const (
 
 // client sends one operation at a time, and acts as a holder of its grants.
 //
-// It runs in simulated time, in a cycle: next chooses an operation, send delays or loses it, applyToStore
-// executes it, and receive records the response. A "local view" is an interval in which the client believes
-// that it holds the key.
+// It runs in simulated time, in a cycle: next() chooses an operation, send() delays or loses it, applyToStore()
+// executes it, and receive() records the response. A "local view" is an interval in which the client believes that it
+// holds the key.
 type client struct {
 	generator *generator // has the simulated time, the random source, the store and the run
 	name      string
@@ -90,8 +90,8 @@ func (c *client) sendRandomOp() {
 	}
 }
 
-// estimateEpoch returns the client's estimate of the key's epoch. A guessing client adds up to 2, to hit grants
-// whose responses were lost.
+// estimateEpoch returns the client's estimate of the key's epoch. With [Setup.Guessing], it adds up to 2 to the highest
+// that it has seen, to hit grants whose responses were lost.
 func (c *client) estimateEpoch() uint64 {
 	if c.generator.setup.Guessing {
 		return max(1, c.highestEpoch+c.generator.random.Uint64N(3))
@@ -258,8 +258,8 @@ func (c *client) receive(op history.Op) {
 	g.after(g.upTo(300*time.Millisecond), c.next)
 }
 
-// recordLocalView records that the client relies on its lease from now until its deadline. The client also
-// writes to the fenced resource twice: now, and up to 5 s later, when its epoch may be outdated.
+// recordLocalView records that the client relies on its lease from now until its deadline. The client also writes to
+// the simulated database, which checks epochs, twice: now, and up to 5 s later, when its epoch may be outdated.
 func (c *client) recordLocalView(op history.Op) {
 	g := c.generator
 	deadline := op.Call + op.Remaining - margin

@@ -5,10 +5,14 @@ import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 // This file has the [rules] for an operator's actions. A graceful eviction forbids renewals, and lets the lease
 // expire. An immediate eviction ends the lease. A retirement deletes the record of a free key.
 //
-// Each method gets the key's state s and an operation in. It returns the next state, and whether the operation
-// can come next. The fields clock, expiry and remaining of in are the times in its response, in milliseconds.
-// The state knows its own expiry only as a range, from minExpiry to maxExpiry. narrowExpiry checks that a
-// response is within that range, and reduces the range to that one value.
+// The checker searches for an order of the operations that explains all responses, by "placing" one after another. Each
+// method gets the key's state and an operation's [input]. It returns the next state, and whether the operation can be
+// placed next. With r.lookahead, it also refuses a step that would leave another response with no valid place:
+// mustStayAlive() forbids ending a lease that an unplaced response shows as live.
+//
+// in.clock, in.expiry and in.remaining are the times in the response, in milliseconds. The state knows its expiry only
+// as a range, from minExpiry to maxExpiry. narrowExpiry() checks that a response is within that range, and reduces the
+// range to that one value.
 
 // applyEvict applies an acknowledged eviction.
 func (r *rules) applyEvict(s state, in *input) (state, bool) {
@@ -27,7 +31,7 @@ func (r *rules) applyEvict(s state, in *input) (state, bool) {
 		// A repeated eviction in the lease's last millisecond does not show whether the lease had ended.
 		return s.narrowExpiry(in.expiry)
 	case s.endedBefore(in.clock), in.op.Changed && repeated:
-		// The response needs a live lease where there is none, or reports a change where there can be none.
+		// Impossible: the response treats an ended lease as live, or says that a repeated eviction changed it.
 		return s, false
 	}
 
@@ -80,7 +84,8 @@ func (r *rules) applyRetire(s state, in *input) (state, bool) {
 	return s.withoutRecord(), true
 }
 
-// floorPrevents reports whether the key's forgotten floor makes the store reject a retirement.
+// floorPrevents reports whether the store must reject a retirement because it would lose the key's floor, the epoch up
+// to which its data counts as erased. Only [history.RetireWithFloor] may discard that.
 func (s state) floorPrevents(in *input) bool {
 	return s.floor > 0 && in.op.Kind == history.Retire
 }

@@ -21,8 +21,8 @@ type Options struct {
 	// RememberedGrants is for how many of a key's latest grants the store remembers the request ID. If it is 0,
 	// the store remembers all.
 	RememberedGrants int
-	// Bases holds the possible base epochs, besides 0, for a key without a record: those at which
-	// any key was retired.
+	// Bases holds the epochs at which any key was retired. A key without a record starts at 1, or one above such a
+	// "base": after a retirement at epoch 8, it can start at 9.
 	Bases []uint64
 }
 
@@ -31,8 +31,8 @@ type Result struct {
 	Key string
 	// Status is Ok, Illegal, or Unknown after a timeout.
 	Status porcupine.CheckResult
-	// Checked counts the responses, and Possible the indeterminate effects that the search
-	// considered.
+	// Checked counts the responses, and Possible the effects that the search considered for operations without a
+	// response ("indeterminate" ones).
 	Checked, Possible int
 	// If the key is Illegal, the search could order only some of its operations. Stuck holds the others, sorted
 	// by return time.
@@ -71,8 +71,9 @@ func Check(key string, ops []history.Op, o Options) Result {
 	slices.Sort(bases)
 	r := &rules{evidence: gatherEvidence(inputs), rememberedGrants: o.RememberedGrants, bases: bases, lookahead: true}
 
-	// Nobody may have seen the key's first grant. To keep the search small, assume at first that the key started
-	// at the highest epoch that fits the responses.
+	// The response to the key's first grant may be lost, which leaves its epoch unknown. To keep the search small,
+	// assume at first that the key started at the highest epoch that fits the responses. With the bases 0, 3 and 8, and
+	// 6 as the lowest epoch seen, that is 4.
 	const neverRetired, highestBase = 0, 0
 	r.evidence.firstEpoch = max(1, r.evidence.startingEpoch(neverRetired, bases, highestBase))
 	r.evidence.mayBeRetired = slices.ContainsFunc(ops, func(op history.Op) bool { return op.Kind.Op() == lease.OpRetire })
@@ -89,7 +90,7 @@ func Check(key string, ops []history.Op, o Options) Result {
 		result.Status = porcupine.CheckOperationsTimeout(r.porcupineModel(), operations, o.Timeout)
 	}
 
-	result.Possible = len(operations) - len(inputs) - 1 // without the end of the history
+	result.Possible = len(operations) - len(inputs) - 1 // the 1 is the endOfHistory marker
 	if result.Status == porcupine.Illegal {
 		result.explain(r.withoutLookahead(), operations, o.Timeout)
 	}
@@ -185,7 +186,8 @@ func (r *rules) porcupineOperations(inputs []*input, unacked []history.Op) []por
 }
 
 // startingEpochCount returns how many bases to try for an indeterminate op, in case it creates the key's
-// record. Normally the highest is enough. The copies share a request ID, so at most one of them is granted.
+// record. The highest is enough, unless op is known to have been granted, or this is the second search of [Check]. Each
+// base gets a copy of op. The copies share a request ID, so at most one of them is granted.
 func (r *rules) startingEpochCount(op history.Op) int {
 	if r.evidence.provesGranted(op) || (op.Kind == history.Acquire && r.tryAllBases) {
 		return len(r.bases)

@@ -7,23 +7,23 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// evidence holds the facts about a key that are true in every order of its operations. The search
-// uses them to abandon an order early, and to leave out indeterminate operations (those without a
-// response) that cannot have affected any response.
+// evidence holds the facts about a key that are true in every order of its operations. [Check] searches for an order
+// that explains all responses, by "placing" one operation after another. It uses these facts to abandon an order early,
+// and to leave out indeterminate operations (those without a response) that cannot have affected any response.
 //
 // For example, if five responses show epoch 3, an order that grants epoch 4 after only four of them must fail,
 // and the search need not continue it. [Check] gathers the evidence before the search begins.
 type evidence struct {
 	epochs       map[uint64]*epochEvidence // has each epoch that a response shows
 	highestEpoch uint64                    // the highest of those
-	floors       map[uint64]bool           // the floors that responses show
-	// observedEpochs lists the keys of epochs and floors, sorted. A floor proves that its epoch existed.
+	floors       map[uint64]bool           // the values of ForgottenAtEpoch that responses show
+	// observedEpochs lists the epochs in the two maps above, sorted. A floor proves that its epoch existed.
 	observedEpochs []uint64
 	// provenGrants has the acquires that were rejected as lost. The store says that only to the retry of an
 	// acquire that it has granted, so an earlier attempt must have succeeded.
 	provenGrants map[acquireID]bool
 
-	// Check sets these two.
+	// [Check] sets these two.
 	firstEpoch   uint64 // the epoch at which the search assumes that the key started
 	mayBeRetired bool   // some operation tried to retire the key
 }
@@ -44,8 +44,8 @@ type epochEvidence struct {
 	granted  bool
 	released bool // by a release or an immediate eviction
 	forgot   bool
-	// evictionAcked is only for a graceful eviction. An immediate one does not explain every record that is
-	// marked as evicted, because a graceful one without a response may have come before it.
+	// evictionAcked is set by an Evict, but not by an EvictNow. Before an EvictNow, an Evict whose response was lost
+	// may already have marked the record as evicted, so the search must still consider that one.
 	evictionAcked bool
 
 	evicted   bool  // some response shows the record as evicted

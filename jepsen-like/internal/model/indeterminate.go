@@ -2,8 +2,9 @@ package model
 
 import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 
-// assumeEffect returns the state that follows s if in, an operation without a response, takes effect here. It
-// returns false if that is impossible or would change nothing. The search then tries the operation later.
+// assumeEffect serves the search for a valid order of operations. Its input is an operation without a response, and it
+// returns the state that results if that operation takes effect right after state s. It returns false if that is
+// impossible or would change nothing. The search then tries the operation later in the order.
 //
 // The time of the effect is unknown. It is no earlier than s.clock, the latest time that the log is known to
 // have reached. So the new expiry is a range, which the state describes with these fields:
@@ -11,7 +12,7 @@ import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 //	minExpiry   the earliest that the lease can expire
 //	pendingBy   the latest time at which the operation can have taken effect
 //	pendingTTL  how long the lease lasts from that effect
-//	maxExpiry   the latest expiry, without the pending operation; a later response adds it
+//	maxExpiry   the latest expiry apart from pendingBy + pendingTTL; latestExpiry() combines the two
 //
 // For example, the clock is at 5400 ms, the lease expires at 6000, and a renewal for 1000 gets no response. If
 // it took effect, it did so between 5400 and 6000, so the lease now expires between 6400 and 7000. The state
@@ -37,8 +38,9 @@ func (r *rules) assumeEffect(s state, in *input) (state, bool) {
 
 // assumeAcquire grants the next epoch, at any time after the previous lease has ended.
 func (r *rules) assumeAcquire(s state, in *input) (state, bool) {
-	// A key without a record may start above any of several bases. The search can have a copy of the acquire
-	// for each, numbered by basesToSkip. A key with a record has only one next epoch, so it needs only copy 0.
+	// A key without a record starts one above a base, an epoch at which some key was retired. With the bases 3 and 8,
+	// this acquire may have got epoch 4 or 9. The search tries each with a copy of the acquire, numbered from 0 by
+	// basesToSkip. A key with a record has only one next epoch, so it needs only copy 0.
 	epoch := s.epoch + 1
 	if s.epoch == 0 {
 		epoch = r.evidence.startingEpoch(s.retiredEpoch, r.bases, in.basesToSkip)
@@ -67,7 +69,8 @@ func (r *rules) assumeRenew(s state, in *input) (state, bool) {
 		return s, false
 	}
 	s.minExpiry = max(s.minExpiry, s.clock+in.ttl)
-	// Give up if a response with an earlier expiry has yet to be placed. It could not follow this renewal.
+	// Renewals never shorten a lease, so a response that shows the expiry 6000 cannot follow a renewal to 6400. Give up
+	// if such a response is not in the order yet. r.lookahead enables this shortcut.
 	if r.lookahead && !r.evidence.mayExtendTo(s.epoch, s.minExpiry, s.placedLive) {
 		return s, false
 	}
@@ -90,7 +93,8 @@ func (r *rules) assumeRelease(s state, in *input) (state, bool) {
 	return r.assumeEnded(s)
 }
 
-// assumeEnded ends the lease at an unknown time between s.clock and its expiry, as a release does.
+// assumeEnded ends the lease at an unknown time between s.clock and its expiry, as a release does. It fails if the
+// lease has already ended, or if a response that shows it as live has yet to follow (mustStayAlive).
 func (r *rules) assumeEnded(s state) (state, bool) {
 	previousExpiry := s.latestExpiry()
 	if s.hasEnded() || r.mustStayAlive(s) {

@@ -7,8 +7,9 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// input is one operation as the model sees it: the request, and the response if there was one. Porcupine passes
-// it to [rules.step]. All times are whole milliseconds.
+// input is one operation as the model sees it: the request, and the response if there was one. Porcupine, the
+// linearizability checker, searches for a valid order of the operations, and tries each by passing it to [rules.step].
+// All times are whole milliseconds.
 type input struct {
 	op history.Op
 	// id is an acquire's request ID. If the client library chose the ID, the history does not have it, so the
@@ -25,8 +26,9 @@ type input struct {
 	// place all of those first.
 	rank int
 	role role
-	// basesToSkip applies to an indeterminate acquire of a key without a record. With 0, the key starts above
-	// the highest base that fits; with 1, above the next lower one; and so on.
+	// basesToSkip chooses the epoch to assume for an acquire that has no response, if its key has no record. Such a key
+	// starts one above the cluster's "base", which rises as keys are retired. If the base may have been 3 or 0, the
+	// search gets two copies of the acquire: basesToSkip 0 tries epoch 4, and basesToSkip 1 tries epoch 1.
 	basesToSkip int
 }
 
@@ -62,8 +64,8 @@ func inputOf(op history.Op) *input {
 	return in
 }
 
-// hasRemaining reports whether a mutation's response shows left as the remaining time. The store subtracts
-// exact times and then rounds down, so its result may be 1 ms less than the model's.
+// hasRemaining reports whether a mutation's response agrees with the remaining time that the model has computed. The
+// store subtracts exact times and then rounds down, so its result may be 1 ms less than the model's.
 func (in *input) hasRemaining(left int64) bool {
 	return in.remaining == left || in.remaining == max(0, left-1)
 }

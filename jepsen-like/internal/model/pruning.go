@@ -16,13 +16,14 @@ import (
 // ms, the expiry explains it just as well.
 //
 // The decisions rest on the [evidence], a summary of all responses. Its map epochs has an entry for each epoch
-// that some response shows. The entry's flags granted, released and forgot mean that a response acknowledged
-// that change. Start reading at effectsToTry.
+// that some response shows. In such an entry e, the flags e.granted, e.released and e.forgot mean that a response
+// acknowledged that change. e.unexplained counts the observations that no acknowledged operation accounts for, and
+// e.endedExpiries has the expiries that were seen after the lease had ended. Start reading at effectsToTry.
 
 // releaseMatters reports whether some response may be explicable only if epoch was released before it expired.
 func (ev *evidence) releaseMatters(epoch uint64) bool {
 	if ev.mayBeRetired {
-		return true // the key may have been observed as retired before the expiry
+		return true // only a free key can be retired, so an early retirement may depend on the release
 	}
 	e, next := ev.epochs[epoch], ev.epochs[epoch+1]
 	if e.unexplained > 0 && len(e.endedExpiries) > 0 {
@@ -131,8 +132,9 @@ func (ev *evidence) mayBeUnackedGrant(epoch uint64, owner string) bool {
 }
 
 // startingEpoch returns the epoch that an indeterminate acquire may have given to a key without a record, or 0
-// if there is none. Such a key starts one above a base. That epoch must be above retiredEpoch, the last that
-// the key had, and must not exceed the next observed one.
+// if there is none. Such a key starts one above a "base": 0 in a new cluster, and higher once keys have been retired.
+// The result must be above retiredEpoch, the key's last epoch before its retirement, and must not exceed the next epoch
+// that a response shows.
 //
 // For example, with the bases 0, 3 and 8, and 6 as the next observed epoch, the key can start at 4 or at 1. If
 // basesToSkip is 0, the result is 4. If it is 1, the result is 1.
@@ -154,7 +156,7 @@ func (ev *evidence) startingEpoch(retiredEpoch uint64, bases []uint64, basesToSk
 // maxEffects limits the indeterminate effects of an operation with an unknown number of attempts.
 const maxEffects = 2
 
-// allowsGrant reports whether the indeterminate acquire in can have been granted epoch.
+// allowsGrant reports whether an indeterminate acquire can have been granted the given epoch.
 func (ev *evidence) allowsGrant(epoch uint64, in *input) bool {
 	if epoch == 0 || epoch > ev.highestEpoch {
 		return false // no response follows such a grant, so the search need not try it

@@ -2,11 +2,12 @@ package model
 
 import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 
-// This file has the [rules] for operations that the store has rejected. A rejection changes no record, but it
-// contains the current one, and so narrows what the state can be.
+// This file has the [rules] for operations that the store has rejected. A rejection changes no record, but it contains
+// the current one, which the model learns from. After a renewal without a response, for example, the model knows only a
+// range for the expiry. narrowExpiry() checks that the reported expiry is in that range, and adopts it.
 //
-// Each apply method gets the key's state s and the operation in. It returns the next state, and whether a
-// correct store could have given that rejection. Times are milliseconds of the cluster clock.
+// Each apply method gets the key's state s and an operation, the parameter "in". It returns the next state, and whether
+// a correct store could have given that rejection. Times are milliseconds of the cluster clock.
 
 // applyHeld applies an operation that was rejected because the key is held.
 func (r *rules) applyHeld(s state, in *input) (state, bool) {
@@ -37,12 +38,13 @@ func (r *rules) applyLost(s state, in *input) (state, bool) {
 		return s.applyLiveRejection(in)
 	}
 
-	// No time remains, so the lease has ended. The response does not say how long ago, so the rejection may
-	// have happened at any time up to farFuture.
+	// No time remains, so the lease has ended. The response does not say how long ago, so the time of the rejection has
+	// no upper bound, which farFuture stands for.
 	if !r.lostAfterEnd(s, in) {
 		return s, false
 	}
-	// The expiry must be one that the earlier operations, with or without a response, can have set.
+	// Widen the range of expiries by what a mutation without a response may have added. The reported expiry must be in
+	// that range.
 	s, ok := s.resolvePending(farFuture).narrowExpiry(in.expiry)
 	if !ok {
 		return s, false
@@ -50,11 +52,12 @@ func (r *rules) applyLost(s state, in *input) (state, bool) {
 	return s.markEndedBy(farFuture)
 }
 
-// lostWhileAlive reports whether the store may reject in as lost while the key's lease is live.
+// lostWhileAlive reports whether the store may reject the operation as lost while the key's lease is live.
 func (r *rules) lostWhileAlive(s state, in *input) bool {
 	switch in.op.Kind {
 	case history.Acquire:
-		// Only a retry is rejected as lost, and only if its grant was evicted or is an earlier one.
+		// Only a retry is rejected as lost: s.remembers() must find a grant with its owner and request ID. That grant
+		// must also have been evicted, or replaced by a later one.
 		return (s.evicted || !s.isCurrent(in.op.Owner, in.id)) && s.remembers(in.op.Owner, in.id, allGrants)
 	case history.Renew:
 		return s.evicted || !namesCurrentGrant(s, in)
@@ -65,7 +68,7 @@ func (r *rules) lostWhileAlive(s state, in *input) bool {
 	}
 }
 
-// lostAfterEnd reports whether the store may reject in as lost after the key's lease has ended.
+// lostAfterEnd reports whether the store may reject the operation as lost after the key's lease has ended.
 func (r *rules) lostAfterEnd(s state, in *input) bool {
 	switch in.op.Kind {
 	case history.Acquire:

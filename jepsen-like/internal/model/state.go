@@ -28,11 +28,11 @@ type state struct {
 
 	// The lease expires between minExpiry and maxExpiry. They are equal once a response shows the expiry.
 	minExpiry, maxExpiry int64
-	// A mutation without a response is pending until the next response limits when it happened. It happened no
-	// later than pendingBy, and made the lease last for pendingTTL from then. maxExpiry does not include it
-	// yet. pendingTTL is nonePending if there is no such mutation.
+	// A mutation without a response is pending until the next response limits when it happened. It happened at some
+	// time t <= pendingBy, and made the lease last until t + pendingTTL. maxExpiry does not include it yet. pendingTTL
+	// is nonePending if there is no such mutation.
 	pendingTTL, pendingBy int64
-	// knownEnded is set if the lease is known to have ended.
+	// knownEnded is set if the lease has certainly ended, even if s.clock has not passed the expiry.
 	knownEnded bool
 	// clock is the latest time that the log is known to have reached.
 	clock int64
@@ -40,8 +40,8 @@ type state struct {
 	grants     *grant // of all epochs, the latest first
 	grantsHash uint64 // a hash of grants
 
-	// These count what the order so far contains. The rules compare them with the totals of the history, to
-	// abandon an order that has left out a response.
+	// The search builds an order by "placing" one operation after another. These count what it has placed so far. The
+	// rules compare them with the totals of the history, to abandon an order that has left out a response.
 	placedMutations int // successful mutations
 	placedResponses int // responses that show the current epoch
 	placedLive      int // those of them that show its lease as live

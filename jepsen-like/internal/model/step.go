@@ -8,7 +8,7 @@ import (
 )
 
 // rules is the model of one key. Porcupine, the linearizability checker, searches for an order of the recorded
-// operations that explains all responses. It calls step for each operation that it tries to place next. The
+// operations that explains all responses. It calls [rules.step] for each operation that it tries to place next. The
 // method for that operation returns the next state, and whether a correct store could have given the recorded
 // response.
 //
@@ -29,17 +29,18 @@ type rules struct {
 	evidence *evidence
 	// rememberedGrants is the number of a key's latest grants whose request IDs the store must recognize.
 	rememberedGrants int
-	// bases are the epochs after which a key without a record can begin, in order.
+	// A key without a record gets its first epoch one above a "base". That is 0 in a new cluster, and rises as keys are
+	// retired (deleted), so that no epoch repeats. bases has the possible values, in ascending order.
 	bases []uint64
-	// tryAllBases tries each indeterminate acquire after every base, not only the highest that
-	// fits.
+	// tryAllBases widens the search for an indeterminate acquire of such a key. With the bases 0 and 3, it tries epoch
+	// 1 as well as epoch 4.
 	tryAllBases bool
-	// lookahead shortens the search. The state counts the responses placed so far, and the evidence has the
-	// totals. If a step would make a remaining response impossible, it is rejected immediately.
+	// lookahead abandons a hopeless order early. For example, if five responses show epoch 1 (r.evidence) and only
+	// three have been placed (s.placedResponses), epoch 2 cannot be granted yet: the other two could never follow.
 	lookahead bool
 }
 
-// step applies in to s, and returns false if the transition is invalid.
+// step returns the state that follows s after one operation, and false if the operation cannot come next.
 func (r *rules) step(s state, in *input) (state, bool) {
 	switch in.role {
 	case endOfHistory:
@@ -78,7 +79,8 @@ func (r *rules) step(s state, in *input) (state, bool) {
 	return next, true
 }
 
-// matchesRecord reports whether a response may contain r in state s. The rule of each operation checks the expiry.
+// matchesRecord reports whether a response may contain the record r in state s. The rule of each operation checks the
+// expiry.
 func (s state) matchesRecord(r lease.Record) bool {
 	sameGrant := s.epoch == r.Epoch && s.owner == r.Owner
 	sameMarks := s.floor == r.ForgottenAtEpoch && s.evicted == r.Evicted
@@ -148,7 +150,7 @@ func (r *rules) applyAcquire(s state, in *input) (state, bool) {
 	return s, in.expiry == s.maxExpiry && in.remaining == in.ttl
 }
 
-// isRetry reports whether the store must recognize in's request ID as that of an earlier grant.
+// isRetry reports whether the store must recognize the acquire's request ID as that of an earlier grant.
 func (r *rules) isRetry(s state, in *input) bool {
 	return !in.idIsPlaceholder && s.remembers(in.op.Owner, in.id, r.rememberedGrants)
 }
@@ -171,7 +173,7 @@ func (r *rules) mayGrant(s state, now int64) bool {
 // hasUnplacedResponses reports whether more than the allowed number of responses show the current epoch, and
 // have yet to be placed. They cannot be placed once the key has left that epoch.
 func (r *rules) hasUnplacedResponses(s state, allowed int) bool {
-	// The exception is epoch 0, "no record", to which a retirement returns the key.
+	// Only epoch 0, "no record", can come back, and only if the key may be retired.
 	neverRecurs := s.epoch > 0 || !r.evidence.mayBeRetired
 	return neverRecurs && s.placedResponses+allowed < r.evidence.responseCount(s.epoch)
 }
@@ -265,7 +267,7 @@ func (s state) markEndedBy(now int64) (state, bool) {
 	return s, true
 }
 
-// namesCurrentGrant reports whether in names the key's current owner and epoch.
+// namesCurrentGrant reports whether the request names the key's current owner and epoch.
 func namesCurrentGrant(s state, in *input) bool {
 	return s.epoch > 0 && s.epoch == in.op.Epoch && s.owner == in.op.Owner
 }

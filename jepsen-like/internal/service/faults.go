@@ -107,7 +107,8 @@ func (s *Service) chooseVictim(ctx context.Context) (*replica, []*key) {
 	return victim, owned
 }
 
-// finishFault waits for the service unless the fault has failed with err, and records the fault.
+// finishFault records the fault. If err, the result of injecting it, is nil, it first waits until all keys are served
+// again.
 func (s *Service) finishFault(ctx context.Context, fault history.Fault, err error) error {
 	if err == nil {
 		err = s.awaitServed(ctx)
@@ -181,8 +182,8 @@ func (s *Service) scale(ctx context.Context) error {
 // first, while the writes queue up. It then runs for a millisecond at a time, until the first writes have
 // completed.
 //
-// This is recorded as the fault "slow-owner". The start of nextFault, the fault that it prepares, is moved to its
-// end.
+// This is recorded as the fault "slow-owner". nextFault, the kill or pause that follows, is changed to start only
+// afterwards.
 func (s *Service) suspendMidBurst(ctx context.Context, victim *replica, keys []*key, nextFault *history.Fault) {
 	signal(victim.appProcesses, suspend)
 	stepping, stop := context.WithCancel(ctx)
@@ -220,8 +221,8 @@ func (s *Service) pauseUntilTakeover(ctx context.Context, victim *replica, keys 
 
 // resumeAlone stops the other replicas, calls resumeVictim, and starts them again.
 //
-// A faulty victim overwrites stored data when it resumes. A running successor could hide that, by saving its
-// own copy again. After a restart, it must load what is stored, so the damage shows.
+// If the service lacks fencing, the victim overwrites stored data when it resumes. A running successor could hide that,
+// by saving its own copy again. After a restart, it must load what is stored, so the damage shows.
 func (s *Service) resumeAlone(ctx context.Context, victim *replica, fault *history.Fault, resumeVictim func()) error {
 	// Record the rest as a separate fault, so that its wait does not count toward the takeover.
 	fault.Until = s.Now()

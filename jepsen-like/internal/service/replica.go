@@ -29,8 +29,9 @@ const (
 	stopTimeout = 30 * time.Second
 )
 
-// replica is a replica of the service, across its restarts, or the adapter. Only the goroutine that
-// injects faults changes it.
+// replica is a replica of the service, across its restarts. The same type runs the adapter, an optional program that
+// translates the harness's HTTP requests for a service with another protocol. Only the goroutine that injects faults
+// changes it.
 type replica struct {
 	*Config
 	name, listen string // listen is the address at which it serves clients
@@ -153,7 +154,7 @@ func (r *replica) scanProcesses() {
 	}
 }
 
-// signal calls send for each process. It ignores errors, because a process may have exited.
+// signal calls send() for each process. It ignores errors, because a process may have exited.
 func signal(processes []*os.Process, send func(*os.Process) error) {
 	for _, p := range processes {
 		_ = send(p)
@@ -168,7 +169,7 @@ func (r *replica) stop(ctx context.Context) error {
 	r.inRotation.Store(false)
 	r.scanProcesses()
 	if r.process != nil && ctx.Err() == nil {
-		_ = r.process.Stop(stopTimeout) // kill records how it has exited
+		_ = r.process.Stop(stopTimeout) // r.kill() records how it has exited
 	}
 	return r.kill(ctx)
 }

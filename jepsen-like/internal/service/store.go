@@ -18,8 +18,8 @@ import (
 // through something that the harness can break: its own proxy to S3 (r.s3), or its own symbolic link to a
 // shared directory (r.mount). {dir} is the placeholder for that directory in the replica's command.
 //
-// Each fault disturbs the store, and meanwhile forces the victim's keys to move. Sleeping for s.leaseTTL lets
-// the victim's leases expire.
+// Each fault disturbs the store, and meanwhile forces the keys of one replica, the victim, to move. burst() sends extra
+// writes for the fault to interrupt. Sleeping for s.leaseTTL lets the victim's leases expire.
 
 // outageTime is how long a fault of the store lasts before keys move, and again afterwards. It gives the
 // service time for a few retries.
@@ -113,7 +113,7 @@ func (s *Service) failStore(ctx context.Context, victim *replica, fault *history
 	return errors.Join(err, startErr)
 }
 
-// disturbMounts calls disturb to cut every replica off from the directory, and then moves the victim's keys. A
+// disturbMounts calls disturb() to cut every replica off from the directory, and then moves the victim's keys. A
 // graceful shutdown would need the directory, so it kills the victim.
 func (s *Service) disturbMounts(ctx context.Context, victim *replica, disturb func(faultystore.Mount) error) (err error) {
 	for _, r := range s.replicas {
@@ -136,7 +136,7 @@ func (s *Service) disturbMounts(ctx context.Context, victim *replica, disturb fu
 	return errors.Join(err, startErr)
 }
 
-// acknowledgedSince reports whether a write that was sent after from has succeeded.
+// acknowledgedSince reports whether a write that was sent after disturbedAt has succeeded.
 func (s *Service) acknowledgedSince(disturbedAt time.Duration) bool {
 	return slices.ContainsFunc(s.Recorder.Run().Requests, func(r history.Request) bool {
 		return r.Value != noValue && r.Call > disturbedAt && r.Outcome == history.OK

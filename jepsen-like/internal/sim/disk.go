@@ -75,8 +75,8 @@ func (d *drive) is(state faults.DiskState) bool {
 	return d.state == state
 }
 
-// end marks the process as dead, and unblocks its hanging writes. It does both under one lock, because a
-// write that resumed before ended is set would be recorded as synced, although the crash has lost it.
+// end marks the process as dead, and unblocks its hanging writes. It does both under one lock, because a write that
+// resumed before d.ended is set would be recorded as synced, although the crash has lost it.
 func (d *drive) end() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -94,9 +94,9 @@ func (d *drive) hasEnded() bool {
 	return d.ended
 }
 
-// writeInTurn runs write with a simulated delay before and after it, so a crash can leave an unacknowledged
-// write either durable or lost. Writers queue on a channel here, because waiting for the storage's
-// own mutex would stop simulated time.
+// writeInTurn calls write() with a simulated delay before and after it, so a crash can leave an unacknowledged write
+// either durable or lost. Writers queue on a channel here, because simulated time cannot advance while a goroutine
+// waits for a mutex, such as the storage's own.
 func (d *drive) writeInTurn(write func() error) error {
 	return d.writeInTurnWithDelay(func(delay time.Duration) error {
 		time.Sleep(delay)
@@ -104,9 +104,8 @@ func (d *drive) writeInTurn(write func() error) error {
 	})
 }
 
-// writeInTurnWithDelay is like writeInTurn, but does not sleep before it calls write. It passes that delay as an
-// argument, and the callback must sleep for it. An append needs this, to let a leader send its entries before
-// the delay begins.
+// writeInTurnWithDelay is like writeInTurn, but leaves the first sleep to write(), which gets its length. A leader's
+// append uses this to start sending its entries to the followers before it waits for the disk.
 func (d *drive) writeInTurnWithDelay(write func(delay time.Duration) error) error {
 	d.turn <- struct{}{}
 	defer func() { <-d.turn }()
@@ -145,10 +144,10 @@ func (d *drive) waitWhileHanging() {
 	}
 }
 
-// commit runs write. On a failing disk, the process is killed just before or just after it, at random.
+// commit calls write(). On a failing disk, the process is killed just before or just after it, at random.
 //
-// write runs in both cases, because a simulated kill does not stop this goroutine. The kill copies the files for
-// the next process, so a write that follows it changes only the abandoned files, and is lost.
+// write() runs in both cases, because a simulated kill does not stop this goroutine. The kill copies the files for the
+// next process, so a write that follows it changes only the abandoned files, and is lost.
 func (d *drive) commit(write func() error) error {
 	d.mu.Lock()
 	failing := d.state == faults.DiskFailing && !d.ended
@@ -166,8 +165,8 @@ func (d *drive) commit(write func() error) error {
 	return err
 }
 
-// free returns the free space. A node with plenty of space sets some aside in a ballast file. Writing that
-// file would slow the simulation down, so even a healthy drive reports too little space for it.
+// free returns the simulated free space. Even a healthy drive reports little: with more, the node would write a
+// "ballast" file, to delete when the disk fills up, and writing it would slow the simulation down.
 func (d *drive) free(string) (uint64, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -14,31 +14,34 @@ import (
 // a [drive], can be hanging or failing for a while. A "failpoint" is a named place in the code at which a single
 // fault strikes at random.
 //
-// Goroutines cannot be killed, so a crash is simulated by copying the node's files for its next process. Whatever
-// the dead process writes afterward is lost.
+// A simulated [process] is one run of a node, and consists of goroutines, which cannot be killed. So a crash copies the
+// node's files, and the restarted node uses the copy. The "dead" process may still finish a write, but that goes to the
+// abandoned files, and so is lost.
 
 // driveBackend applies a drive's faults to log writes.
 type driveBackend struct {
 	storage.Backend
 	proc *process
-	// appending describes the current write if it is an append, and is otherwise zero. [logs.write] sets it.
-	// It needs no lock, because the drive admits one writer at a time.
+	// appending has the Raft entries of the write in progress, which Write() itself receives only in encoded form.
+	// [logs.write] sets it just before an append. It is zero for other writes, such as a vote or a deletion. It needs
+	// no lock, because the drive admits one writer at a time.
 	appending logAppend
 }
 
 // logAppend describes a write that appends entries to the log.
 type logAppend struct {
 	entries []*raft.Log
-	// A leader sends entries to its followers while it writes them. afterSend is set if a failpoint has held this
-	// write back, so that the followers may have the entries before the leader does.
+	// afterSend means that a failpoint has delayed this write on a leader. A leader sends entries without waiting for
+	// its own disk, so its followers may have stored them by now.
 	afterSend bool
 }
 
 // errInjected marks the storage errors that the simulation causes.
 var errInjected = errors.New("injected fault")
 
-// Write makes a change of the log durable, unless a fault prevents it. It also adds the appended entries to
-// the machine's record of what it has synced, which the checks in durability.go read.
+// Write makes a change of the log durable, unless a fault prevents it. In order, the disk may hang; a power loss may
+// crash this node and random others; the write may fail with "no space left"; and on a failing disk, [drive.commit]
+// crashes the node just before or after the write. After a crash, this goroutine runs on.
 func (b *driveBackend) Write(c storage.LogChange) error {
 	b.proc.drive.waitWhileHanging()
 
@@ -48,9 +51,9 @@ func (b *driveBackend) Write(c storage.LogChange) error {
 		return fmt.Errorf("%w: %w", errInjected, syscall.ENOSPC)
 	}
 	return b.proc.drive.commit(func() error {
-		// It is safe to count the entries as synced just before the write: no failpoint follows, and a crash
-		// waits for this function before it copies the files. But if the process is already dead, the copy has
-		// been made, and the entries are lost.
+		// machine.synced tells the checks in durability.go which entries have reached this node's disk. Those of a dead
+		// process (hasEnded) never do. Those of a live one can be listed ahead of the write, because commit() holds a
+		// lock that keeps a crash from copying the files until this callback returns.
 		if !b.proc.drive.hasEnded() {
 			b.proc.machine.synced.addEntries(b.appending.entries)
 		}
@@ -58,7 +61,9 @@ func (b *driveBackend) Write(c storage.LogChange) error {
 	})
 }
 
-// failpointsFor returns the failpoints that can cut the power during the write of c, and make it fail.
+// failpointsFor returns the two failpoints for the write of c: one cuts the power, and the other causes an error. The
+// effects are the same in all cases. Delayed appends and deletions have their own failpoints so that failpoints.go can
+// give them higher probabilities than ordinary writes.
 func (b *driveBackend) failpointsFor(c storage.LogChange) (powerLoss, failure failpoint) {
 	deletesEntries := c.Delete != (storage.Range{})
 	switch {

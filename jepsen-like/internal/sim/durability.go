@@ -56,9 +56,10 @@ func (h *syncHistory) lastIndex() uint64 {
 	return max(h.last, h.snapshot)
 }
 
-// checkLeaderWrite is called when a leader's write of the entries from first on has succeeded or failed, but
-// before the node learns the result. The node must not have applied those entries yet. If it has stepped down
-// during the write, it must not have entered a later term yet either.
+// checkLeaderWrite is called when a leader's write of log entries, beginning at the position first, has succeeded or
+// failed, but before the node learns the result. The node must not have applied those entries yet. If it has stepped
+// down during the write, it must not have entered a later term yet either. c.expect() records a violation if its
+// condition is false.
 func (proc *process) checkLeaderWrite(first logPosition) {
 	m := proc.machine
 	c := proc.machine.cluster
@@ -69,7 +70,7 @@ func (proc *process) checkLeaderWrite(first logPosition) {
 	if b == nil { // raft is not running yet
 		return
 	}
-	if !replicated && c.Nodes() > 1 { // no follower was faster, so the entry cannot look committed
+	if !replicated && c.Nodes() > 1 { // no follower has the entry yet, so it cannot look committed
 		return
 	}
 
@@ -84,8 +85,8 @@ func (proc *process) checkLeaderWrite(first logPosition) {
 	}
 }
 
-// checkCommitIndex checks that a request that proc is about to send announces as committed only what proc has
-// synced. A heartbeat has the commit index 0, which announces nothing.
+// checkCommitIndex checks an outgoing request: its commit index must not exceed what proc has synced. A heartbeat has
+// the commit index 0, which announces nothing.
 func (proc *process) checkCommitIndex(request *raft.AppendEntriesRequest) {
 	m, commit := proc.machine, request.LeaderCommitIndex
 	if last := m.synced.lastIndex(); commit > 0 && !proc.isDead() {

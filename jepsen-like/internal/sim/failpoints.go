@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// failpoint is a fault that hits a single operation. A schedule cannot aim at one: a truncation or
-// a snapshot transfer takes a millisecond, once or twice in a run.
+// failpoint is a fault that hits a single operation. A fault that is scheduled by time would almost always miss: a
+// truncation or a snapshot transfer takes a millisecond, once or twice in a run.
 //
-// The wrappers of a node's disk and transport call one of the maybe methods below at each such operation. If
+// The wrappers of a node's disk and transport call a method such as [process.maybeCrash] at each such operation. If
 // the seed has enabled that failpoint, it then "fires" with some probability.
 type failpoint string
 
@@ -142,8 +142,9 @@ func (i *injector) choose(nodes []*machine) []*machine {
 }
 
 // tryFailpoint decides whether f fires at the current operation of proc, and returns a length for the fault.
-// The caller injects the fault. If f fires, tryFailpoint records an event and marks the node as faulty, so
-// that the progress check does not expect it to help commit.
+// The caller injects the fault. If f fires, tryFailpoint records an event and briefly marks the node as faulty
+// (markFaulty with 0; a caller extends that for a lasting fault). The check that a healthy quorum keeps committing then
+// leaves this node out.
 func (proc *process) tryFailpoint(f failpoint) (time.Duration, bool) {
 	c := proc.machine.cluster
 	length, fires := c.injector.draw(f)

@@ -39,8 +39,8 @@ func (r *runner) resetMaxKeys(ctx context.Context) error {
 }
 
 // retireOldest lowers max-keys to the number of keys, and checks that the leader retires enough keys, and
-// only old ones. For example, of 100 keys without a floor, at most 75 may remain, and only the 35 whose
-// leases ended first may be retired.
+// only old ones. Above 75% of max-keys, the leader retires the oldest keys, down to 65%. So of 100 keys without a
+// floor, at most 75 may remain, and only the 35 whose leases ended first may be retired.
 func (r *runner) retireOldest() error {
 	if err := eventually(r.queuesEmpty); err != nil {
 		return err
@@ -149,7 +149,7 @@ func (r *runner) queuesEmpty(ctx context.Context) error {
 	return nil
 }
 
-// acquireAfter acquires the key of an old record, which must yield a higher epoch.
+// acquireAfter acquires old.Key, and checks that the epoch is above old.Epoch, even if the key was retired since.
 func (r *runner) acquireAfter(old lease.Record) error {
 	var grant lease.Result
 	err := eventually(func(ctx context.Context) (err error) {

@@ -15,8 +15,8 @@ import (
 )
 
 // This file derives from a seed what its run does: the workloads and failpoints (the profile), and the
-// schedule of faults. Most seeds get a random mix. Slow, link, gray and saturated seeds each have a special
-// purpose, which isSlowSeed and the functions after it describe.
+// schedule of faults. Most seeds get a random mix. Four kinds have a special purpose: see [isSlowSeed], [isLinkSeed],
+// [isGraySeed] and [isSaturatedSeed].
 
 // feature is a part of the workload that a seed may enable.
 type feature string
@@ -144,14 +144,14 @@ func Plan(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 	})
 
 	// Remove what the simulation does not support: two disk faults, and the faults of a user's service.
-	// Possible returns the kinds that are not in the given groups.
+	// Those form the group nemesis.Owner, and [nemesis.Possible] filters out the groups that it is given.
 	kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool {
 		return k == nemesis.KillSnapshot || k == nemesis.DiskIsReadOnly
 	})
 	kinds = nemesis.Possible(kinds, nemesis.Owner)
 
 	// With clock faults, the checks must tolerate a lease that ends slightly early, which could hide a bug.
-	// So even seeds have none.
+	// So even-numbered seeds have no clock faults.
 	if seed%2 == 0 {
 		kinds = nemesis.Possible(kinds, nemesis.Clock)
 	}

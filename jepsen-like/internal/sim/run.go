@@ -203,8 +203,8 @@ func (r *runner) run(s nemesis.Schedule) error {
 	var background sync.WaitGroup
 	background.Go(func() { c.operator.Run(ctx) })
 
-	// A slow seed has only delays, which must cause no outage. The canary holds leases and writes
-	// continuously, and records any failure.
+	// Some seeds inject only delays, which must cause no outage. The canary holds leases and writes continuously, and
+	// records any failure.
 	if isSlowSeed(r.seed) {
 		background.Go(func() { r.runCanary(ctx, s) })
 	}
@@ -213,8 +213,9 @@ func (r *runner) run(s nemesis.Schedule) error {
 
 	stopLoad := r.startLoad()
 
-	// Inject the faults. Failpoints are enabled along with them, and r.measureRecovery disables them for each recovery
-	// period. r.holdFaults sometimes prolongs a fault until the cluster has committed in spite of it.
+	// Inject the faults. While any is active, injector.arm() also enables the failpoints, which are failures at chosen
+	// places inside the nodes. r.measureRecovery() disables them again. r.holdFaults() sometimes prolongs a fault until
+	// the cluster commits an entry, to catch a cluster that is stuck for as long as the fault lasts.
 	holdRandom := newRandom(r.seed, "progress")
 	err := nemesis.Run(ctx, s, c, nemesis.Hooks{
 		Now:    c.Now,

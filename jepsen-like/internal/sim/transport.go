@@ -134,7 +134,7 @@ func (t *transport) InstallSnapshot(
 	}
 
 	m := t.proc.machine
-	m.cluster.checks.count(eventSnapshotLoop)
+	m.cluster.checks.count(eventSnapshotLoop) // counts that the check was made, not a violation
 	if !resp.Success {
 		return nil
 	}
@@ -161,7 +161,8 @@ func (t *transport) countInstallation(id raft.ServerID, args *raft.InstallSnapsh
 	return last.count
 }
 
-// endInstallation resets the peer's count, and reports whether it had just installed a snapshot.
+// endInstallation resets the peer's count, because it has accepted entries. It reports whether those are its first
+// since a snapshot.
 func (t *transport) endInstallation(id raft.ServerID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

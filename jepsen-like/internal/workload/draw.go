@@ -9,8 +9,8 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// This file chooses the operations of [Clients], in two steps. draw makes all random choices. next combines
-// them with what the client has learned from responses: each key's latest epoch, and its own last acquire.
+// This file chooses the operations of [Clients], in two steps. draw() makes all random choices. next() combines them
+// with what the client has learned from responses: each key's latest epoch, and its own last acquire.
 
 // drawn holds the random choices for one operation. All fields are always drawn, even if they go unused.
 // Otherwise one different response would change all later choices of the same seed.
@@ -133,7 +133,8 @@ func (c *caller) falsify(op *history.Op, d drawn) {
 	}
 }
 
-// keyName returns the current name of key n. With rotation, it ends in a number that increases every c.Rotate.
+// keyName returns the current name of key n. If c.Rotate is set, clients move on to a fresh key at that interval: k1/0,
+// then k1/1, and so on.
 func (c *caller) keyName(n int) string {
 	if c.Rotate <= 0 {
 		return fmt.Sprintf("%sk%d", c.Prefix, n+1)

@@ -16,14 +16,14 @@ type LocalViewSink interface {
 	AddWrite(w history.Write)
 }
 
-// Ledger merges holders' overlapping reports into local views, and truncates a view when the holder
-// releases or is fenced. It is safe for concurrent use. Create one with [NewLedger], and call Close
-// to flush it.
+// Ledger turns holders' reports into "local views": the intervals in which a holder believed that it had a lease. It is
+// safe for concurrent use. Create one with [NewLedger], and call Close to flush it.
 //
 // For example, a holder reports "held from 1 s to 4 s", "held from 2 s to 5 s" and "released at 3 s". The
 // ledger records one local view, from 1 s to 3 s. A view is open while further reports can change it.
 //
-// The ledger also passes the holders' writes on, and tracks each key's latest owner, at which faults are aimed.
+// The ledger also passes the holders' writes on, and tracks each key's latest owner, so that the harness knows which
+// holder to pause or kill.
 type Ledger struct {
 	origin time.Duration // subtracted from reported times, to get the time since the run began
 	sink   LocalViewSink

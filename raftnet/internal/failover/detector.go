@@ -55,7 +55,7 @@ type Config struct {
 	ID    string
 	Node  Node
 	Peers Peers
-	// MinSilence is the lowest threshold for a silent leader.
+	// MinSilence is the shortest time for which a leader must miss pings to be suspected.
 	MinSilence time.Duration
 	// Timeout is raft's election timeout. It limits a ping, and the wait for an election.
 	Timeout time.Duration
@@ -76,9 +76,9 @@ const (
 	burstDuration     = 60 * time.Millisecond
 	// A threshold allows for delayFactor times a measured delay, such as a round trip.
 	delayFactor = 4
-	// maxDoublings limits how often a threshold doubles after elections that did not help.
+	// maxDoublings limits how often a threshold doubles while one new leader after another is suspected too.
 	maxDoublings = 8
-	// stallFactor is the ratio of the lowest threshold for a stall to Config.MinSilence.
+	// A leader may make no progress for at least stallFactor times Config.MinSilence before it is suspected.
 	stallFactor = 4
 	// congestionMemory is how long the detector remembers a leader that stalled while it sent a large request.
 	congestionMemory = 10 * time.Minute
@@ -96,7 +96,7 @@ const (
 type Detector struct {
 	cfg Config
 	wg  sync.WaitGroup
-	// changed wakes Run; campaignDue and probeDue wake actLoop.
+	// d.changed wakes Run; campaignDue and probeDue wake actLoop.
 	changed, campaignDue, probeDue chan struct{}
 
 	mu      sync.Mutex
@@ -172,7 +172,7 @@ func (d *Detector) step(ctx context.Context, due time.Time) time.Time {
 	d.updateVerdictLocked(status)
 	after := d.verdict
 
-	poll := d.updatePollLocked(status)
+	poll := d.updatePollLocked(status) // counts the members that would vote for this node
 	if d.mayCampaignLocked(status, poll) {
 		wakeup.Signal(d.campaignDue)
 	}
@@ -196,8 +196,8 @@ func (d *Detector) excludePauseLocked(late time.Duration) {
 	}
 }
 
-// thresholdLocked returns how long the leader may be silent or stalled. That is base, doubled for
-// each election that did not help, plus an allowance for slow links.
+// thresholdLocked returns how long the leader may be silent or stalled. That is base, doubled for each election whose
+// winner had to be replaced too, plus an allowance for slow links.
 //
 // For example, base is 300 ms, a round trip to a quorum takes 10 ms, and three leaders in a row were replaced.
 // The first two elections did not help, so the result is 300 ms × 2 × 2 + 4 × 10 ms.
@@ -210,8 +210,9 @@ func (d *Detector) thresholdLocked(s Status, base time.Duration) time.Duration {
 // responsiveLocked reports whether the member of l responds about as fast as it usually does, so that its
 // latest report is current.
 //
-// The slower a member's link, the more time it gets, because its vote may be needed. That makes this test unfit
-// for judging a leader, because a slow link would raise its own timeout.
+// The slower a member's link, the more time it gets, because its vote may be needed. The leader is judged by
+// [Detector.thresholdLocked] instead, because with this test, a leader with a slow link would just get a longer
+// timeout.
 func (d *Detector) responsiveLocked(l *link) bool {
 	return l.failures < maxFailures && l.silence() < d.cfg.MinSilence+delayFactor*l.roundTrips.Median()
 }

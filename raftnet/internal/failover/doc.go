@@ -25,11 +25,13 @@
 //
 //   - The threshold starts at a fixed time, and doubles for each election that did not help. An election
 //     has helped once its leader commits in time.
-//   - A node adds four times what it now needs to do the leader's work itself: a round trip to a quorum
-//     and, for a stall, a write. If the leader's write hangs, only the write is added to the fixed time.
+//   - A node that is slow itself is more patient. It adds four times its own round trip to a quorum and, for a
+//     stall, four times its own disk write: 2 s if that write takes 500 ms.
+//   - A leader that is stuck in a disk write gets only the fixed time and that allowance for the disk, because
+//     comparing the two disks shows directly whether an election would help.
 //   - Time in which this node is paused or blocked does not count against the leader.
 //   - A stall does not count while a large request keeps arriving, if two earlier leaders have stalled
-//     in the same way.
+//     in the same way. All links are then slow, and an election would only restart the transfer.
 //
 // # Layout
 //

@@ -14,8 +14,8 @@ import (
 // its pings show whether they are leaderless too, and would vote for it. Once a quorum would, the node waits
 // for as long as the better candidates need to try first, and then starts an election.
 //
-// [Detector.step] calls updatePollLocked and mayCampaignLocked. If they agree, it has tryCampaign called on
-// another goroutine. Throughout, s is this node's status, and d.links has the latest report of each other
+// [Detector.step] calls updatePollLocked and mayCampaignLocked. If the latter returns true, [Detector.tryCampaign]
+// runs on another goroutine. Throughout, s is this node's status, and d.links has the latest report of each other
 // member.
 
 const (
@@ -87,7 +87,8 @@ func (d *Detector) tallyLocked(s Status) tally {
 }
 
 // isBetterCandidateLocked reports whether the voter of l should campaign before this node. logOrder is
-// positive if the voter's log is ahead of this node's, and negative if it is behind.
+// positive if the voter's log is ahead of this node's, and negative if it is behind. Fewer recent campaigns count
+// most, so that a node that responds to pings but cannot lead does not try again and again.
 func (d *Detector) isBetterCandidateLocked(s Status, l *link, logOrder int) bool {
 	r := l.report
 	switch {
@@ -147,14 +148,14 @@ func (d *Detector) electable(s Status) bool {
 	return voter && !s.Abstains && s.Stalled < d.minStall()
 }
 
-// electionTimeLocked returns how long an election by the fastest quorum may take. For example, if a round trip
-// and a write take 4 ms together, that is 2 × 50 ms + 5 × 4 ms = 120 ms. The second election in a row without a
-// leader gets twice that time, the third three times, and so on.
+// electionTimeLocked returns how long an election by the fastest quorum may take: two ping intervals plus
+// electionSteps steps. For example, if a round trip and a write take 4 ms together, that is 2 × 50 ms + 5 × 4 ms =
+// 120 ms. The second election in a row without a leader gets twice that time, the third three times, and so on.
 func (d *Detector) electionTimeLocked(s Status) time.Duration {
 	slowest := d.quorumDelayLocked(s, func(l *link) (time.Duration, bool) {
 		// The voter's write latency may date from a slow spell that is over, so assume that its disk is no
-		// slower than this node's. If it is, the voter reports that it is not ready, which delays the next
-		// campaign anyway.
+		// slower than this node's. If it is still slow, the voter reports that it is not ready, which delays the
+		// next campaign anyway.
 		delay := l.roundTrips.Last() + min(s.WriteLatency, l.report.WriteLatency)
 		working := d.responsiveLocked(l) && l.report.Stalled < d.minStall()
 		return delay, working

@@ -42,17 +42,20 @@ func (d *Detector) campaigningLocked(s Status) bool {
 	if s.State != raft.Candidate || s.Leader != "" {
 		return false
 	}
-	termJustBegan := s.Term != d.verdict.term // the detector has not started to time this election yet
+	// A candidate may still win if it is busy, for example storing its vote, if its election has only just begun, or if
+	// the time for that election is not up (electingLocked).
+	termJustBegan := s.Term != d.verdict.term // the detector has not seen this term yet
 	return s.Busy || termJustBegan || d.electingLocked(s)
 }
 
-// quorumRoundTripLocked returns the latest round trip to the nearest quorum. A minority cannot raise it.
+// quorumRoundTripLocked returns how long the fastest quorum took to answer its latest pings. A slow minority does not
+// affect it.
 func (d *Detector) quorumRoundTripLocked(s Status) time.Duration {
 	return d.quorumDelayLocked(s, func(l *link) (time.Duration, bool) { return l.roundTrips.Last(), l.failures == 0 })
 }
 
-// QuorumLatency returns the time in which the fastest quorum receives and stores an entry from this
-// node. Neither this node's disk nor a minority can raise it. It does not block.
+// QuorumLatency returns the time in which the fastest quorum receives and stores an entry from this node. It depends
+// neither on this node's disk nor on a slow minority. It does not block.
 func (d *Detector) QuorumLatency() time.Duration {
 	s := d.cfg.Node.Status()
 	d.mu.Lock()

@@ -39,7 +39,8 @@ func (d *Detector) pingLocked(s Status, now time.Time) time.Time {
 	next := now.Add(d.roundDelayLocked(now))
 
 	for _, l := range d.links {
-		// Wake up early if the member's silence would reach the threshold before the next round.
+		// A leader counts as failed once its silence reaches the threshold. Wake up early if a member would get there
+		// before the next round.
 		if left := threshold - l.silence(); left > 0 && left < next.Sub(now) {
 			next = now.Add(left)
 		}
@@ -51,7 +52,8 @@ func (d *Detector) pingLocked(s Status, now time.Time) time.Time {
 	return next
 }
 
-// roundDelayLocked returns the time until the next round of pings.
+// roundDelayLocked returns the time until the next round of pings. Just after a leader has failed, rounds come in a
+// rapid burst, to learn quickly that the other nodes have noticed too.
 func (d *Detector) roundDelayLocked(now time.Time) time.Duration {
 	switch {
 	case !d.verdict.leaderless():
@@ -63,7 +65,9 @@ func (d *Detector) roundDelayLocked(now time.Time) time.Duration {
 	}
 }
 
-// pingSpacingLocked returns the shortest time between two pings over l.
+// pingSpacingLocked returns the shortest time between two pings over l. Without a leader, that is every round, except
+// that a member whose connection fails is left out of the burst. With a leader, the leader is pinged every round, and
+// the followers less often.
 func (d *Detector) pingSpacingLocked(l *link, now time.Time) time.Duration {
 	// With a leader, rounds fall on multiples of leaderPingInterval, so two can be slightly less than an interval
 	// apart. Without the slack, such a round would skip its ping.
@@ -84,9 +88,10 @@ func (d *Detector) pingSpacingLocked(l *link, now time.Time) time.Duration {
 func (d *Detector) startPingLocked(s Status, l *link, now time.Time) {
 	l.dueAt = now
 	if l.waitingSince.IsZero() {
-		// No earlier ping is outstanding, so silence starts when this one's response is due. If both nodes find
-		// the whole network slow, that is a slow round trip from now. It is fixed here, because a ping that is
-		// already delayed stays so, even if the network recovers and the threshold falls.
+		// No earlier ping is outstanding, so silence starts when this one's response is due, a round trip from now.
+		// Each of the two nodes measures its round trip to a quorum. Take the shorter, so that the member gets extra
+		// time only if both find the network slow. The due time is not revised if the network recovers, because this
+		// ping would still be delayed.
 		expectedRoundTrip := min(d.quorumRoundTripLocked(s), l.report.QuorumRoundTrip)
 		l.waitingSince = now.Add(expectedRoundTrip)
 	}

@@ -28,8 +28,9 @@ type verdict struct {
 	leader string    // "" if raft knows none
 	since  time.Time // when term or leader last changed
 
-	// unblockedAt is when this node last began to follow, or finished a slow operation. Before that, the
-	// leader may have been waiting for this node, so its stall counts only from then on.
+	// unblockedAt is when this node last began to follow, or finished a slow operation. A leader is "stalled" while it
+	// is stuck in one operation, or cannot commit. Before unblockedAt it may have been waiting for this node, so only
+	// the time since then counts against it.
 	unblockedAt time.Time
 	// workingSince is since when the leader has been neither suspected nor stalled.
 	workingSince time.Time
@@ -90,8 +91,9 @@ func (d *Detector) resetVerdictLocked(s Status, now time.Time) {
 	}
 }
 
-// judgeElectionLocked records whether the election of the current leader has helped. Each suspected leader
-// that is replaced counts toward a higher threshold, until a leader works.
+// judgeElectionLocked keeps a cluster that is slow everywhere from replacing one leader after another. It counts the
+// suspected leaders that were replaced, so that their successors get more time, and resets the count once a leader
+// works.
 func (d *Detector) judgeElectionLocked(s Status, now time.Time) {
 	if d.suspectedTerm != 0 && s.Term > d.suspectedTerm {
 		d.replacedLeaders++
@@ -118,7 +120,8 @@ func (d *Detector) judgeElectionLocked(s Status, now time.Time) {
 	case workedFor >= d.minStall() || committedInTime:
 		d.replacedLeaders = 0
 		d.suspectedTerm = 0
-		// If the attempts were forgotten sooner, two faulty nodes could take turns as the leader.
+		// Reset d.ownCampaigns only after this longer time. Otherwise two faulty nodes that each work briefly could
+		// keep campaigning first, and take turns as the leader.
 		if workedFor >= d.cfg.Timeout {
 			d.ownCampaigns = 0
 		}
@@ -151,7 +154,7 @@ func (d *Detector) examineLeaderLocked(s Status) string {
 }
 
 // examineStallLocked returns "stalled" if the leader is stalled and an election would help, and
-// otherwise "" (RW28).
+// otherwise "" (RW28 in docs/internals/raft-workarounds.md).
 //
 // If this node's disk is as slow as the leader's, an election would only add writes. The follower of a
 // stalled leader has nothing to write, so it starts a disk probe to find out, and decides in a later step.
@@ -176,7 +179,7 @@ func (d *Detector) examineStallLocked(s Status, leader *link) string {
 		return ""
 	}
 
-	// A large request is still arriving, so the cause is a lack of bandwidth; see congestion.
+	// A large request is still arriving, so the cause is a lack of bandwidth; see [congestion].
 	if d.cfg.Peers.Receiving(d.minStall()) {
 		d.congestion.record(s.Leader)
 		if d.congestion.affectsAllLinks() {
@@ -193,8 +196,8 @@ func (d *Detector) measureStallLocked(s Status, leader *link) (began time.Time, 
 	stalled := min(leader.report.Stalled, sinceUnblocked)
 	overThreshold := stalled - d.thresholdLocked(s, d.minStall())
 
-	// A write that hangs gets no allowance for slow links or earlier elections, because the disk probe
-	// alone shows whether an election would help.
+	// thresholdLocked() adds time for slow links and earlier elections. If the leader is stuck in a disk write, the
+	// plain minStall() applies instead, because the disk probe shows directly whether this node would do better.
 	writing := min(stalled, leader.report.WriteLatency)
 	writeOverThreshold := writing - d.minStall()
 	return leader.sentAt.Add(-stalled), max(overThreshold, writeOverThreshold)
@@ -211,8 +214,8 @@ func (d *Detector) requestProbeLocked() {
 // congestion remembers the leaders that stalled while a large request kept arriving.
 //
 // One such leader may have a bad link, so it is replaced. If maxCongestedLeaders in a row stall like that,
-// all links are slow, and another election would only restart the transfer. The threshold does not grow in
-// this situation, because each new leader commits some small entries first.
+// all links are slow, and another election would only restart the transfer. [Detector.judgeElectionLocked] would not
+// slow these elections down: each new leader commits some small entries first, and so seems to work.
 type congestion struct {
 	leaders []string // in order, without consecutive duplicates
 	lastAt  time.Time

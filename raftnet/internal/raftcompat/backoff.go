@@ -17,9 +17,9 @@ const maxReplicationFailures = staleAttempts + 1
 
 // backoffLimiter wraps raft's transport, and resumes replication as soon as a peer can accept entries again.
 //
-// raft doubles its backoff after each replication failure, up to 10 s, and nothing cuts it short (RW09).
-// Suppose that one follower returns from an outage, and the other then stops. The leader could not commit for
-// up to 10 s, which is longer than many leases last.
+// raft doubles its backoff after each replication failure, up to 10 s, and nothing cuts it short (RW09 in
+// docs/internals/raft-workarounds.md). Suppose that one follower returns from an outage, and the other then stops. The
+// leader could not commit for up to 10 s, which is longer than many leases last.
 //
 // So after a few failures, the limiter does not return the error to raft until the peer is back. raft thus
 // counts few failures, and its backoff stays short.
@@ -37,8 +37,9 @@ func newBackoffLimiter(n *Node) *backoffLimiter {
 
 // AppendEntries implements raft.Transport.
 //
-// A peer that rejects a request without a log mismatch has a full disk. raft would still backtrack
-// through the log until it sends a snapshot (RW10), so the request is retried here.
+// A peer that rejects a request without a log mismatch has a full disk. raft would take that for a mismatch, try ever
+// older entries, and finally send a snapshot (RW10). So the rejection is hidden from raft, and the request is retried
+// here.
 func (l *backoffLimiter) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
@@ -49,9 +50,9 @@ func (l *backoffLimiter) AppendEntries(
 		return errStaleTerm
 	}
 	if l.node.ctx.Err() != nil {
-		// This node is stopping. A leader resolves its futures when it steps down, but not when it shuts down
-		// (RW12). So pretend that the peer is in a later term. raft then steps down, without a write or a term
-		// change.
+		// This node is stopping. Pending calls to raft, such as Apply, get their result if the leader steps down, but
+		// may hang if it shuts down (RW12). So pretend that the peer is in a later term. raft then steps down, without
+		// a write or a term change.
 		*resp = raft.AppendEntriesResponse{Term: args.Term + 1}
 		return nil
 	}

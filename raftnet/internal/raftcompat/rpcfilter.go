@@ -32,8 +32,8 @@ func newRPCFilter(t Transport) *rpcFilter {
 	return &rpcFilter{Transport: t, out: make(chan raft.RPC), tasks: make(chan func()), stop: make(chan struct{})}
 }
 
-// start begins forwarding requests through rewrite. Snapshots go to receive instead, each on its
-// own goroutine.
+// start begins passing each request to raft, as changed by rewrite(). A snapshot goes to receive() instead, on a
+// goroutine of its own.
 func (f *rpcFilter) start(rewrite func(request any) any, receive func(raft.RPC, *raft.InstallSnapshotRequest)) {
 	f.rewrite = rewrite
 	f.receive = receive
@@ -107,12 +107,12 @@ func (f *rpcFilter) forward(rpc raft.RPC) {
 	}
 }
 
-// injectTimeoutNow makes raft start an election without a pre-vote if allowed returns true, and reports whether
-// it did. The election is for a term above after. If after is 0, raft's next term will do.
+// injectTimeoutNow makes raft start an election without a pre-vote if allowed() returns true, and reports whether it
+// did. With after = 7, the election is for term 8 or higher. With after = 0, it is for raft's next term.
 //
-// raft obeys TimeoutNow even if it has just voted for another node (RW14), and would spoil that node's
-// election. So allowed is called when raft has processed all earlier requests, and nothing is forwarded between
-// that and the injection.
+// raft obeys TimeoutNow even if it has just voted for another node (RW14 in docs/internals/raft-workarounds.md), and
+// would spoil that node's election. So allowed() is called only when raft has processed all earlier requests, and
+// nothing is forwarded between that and the injection.
 func (f *rpcFilter) injectTimeoutNow(ctx context.Context, after uint64, allowed func() bool) (injected bool) {
 	_ = f.exclusively(func() error {
 		for range injectAttempts {
@@ -123,7 +123,7 @@ func (f *rpcFilter) injectTimeoutNow(ctx context.Context, after uint64, allowed 
 				return nil
 			}
 			if forwarded := f.forwardPending(f.Transport.Consumer()); forwarded {
-				continue // that request may change the result of allowed
+				continue // that request may change the result of allowed()
 			}
 
 			if after > 0 {
@@ -158,7 +158,8 @@ func (f *rpcFilter) forwardPending(in <-chan raft.RPC) bool {
 }
 
 // drain returns true when raft has processed all earlier requests, and false if ctx is done first. raft
-// processes them in order, so drain sends a request of term 0, which has no effect.
+// processes them in order, so it is enough to send one more, and wait for the response. That request has term 0, and so
+// no effect.
 func (f *rpcFilter) drain(ctx context.Context) bool {
 	response := make(chan raft.RPCResponse, 1)
 	select {

@@ -18,13 +18,14 @@ type snapshotStore struct {
 	committed *CommittedConfiguration
 	// received is the snapshot that raft is installing, or nil otherwise.
 	received atomic.Pointer[receivedSnapshot]
-	// newest is the index of the last snapshot that this process has taken or opened, or 0. lost is set when
+	// newest is the index of the last snapshot that this process has taken or opened, or 0. s.lost is set when
 	// that snapshot turns out to be unusable, which makes the node take another: see [Node.SnapshotLost].
 	newest atomic.Uint64
 	lost   atomic.Bool
 }
 
-// Create implements raft.SnapshotStore.
+// Create implements raft.SnapshotStore. While raft installs a received snapshot, it gets the sink that already has the
+// content, instead of an empty one.
 func (s *snapshotStore) Create(
 	version raft.SnapshotVersion,
 	index, term uint64,
@@ -38,8 +39,8 @@ func (s *snapshotStore) Create(
 	return s.SnapshotStore.Create(version, index, term, configuration, configurationIndex, transport)
 }
 
-// List returns only the newest usable snapshot. If raft cannot restore one at startup, it tries the
-// next, without checking that the log continues from there (RW23).
+// List returns only the newest usable snapshot. Given several, raft would fall back to an older one if the newest
+// failed at startup, even if the log entries in between are gone (RW23 in docs/internals/raft-workarounds.md).
 func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	newest := s.newest.Load()
 	usable, err := s.SnapshotStore.List() // the newest first, and without corrupt ones

@@ -43,13 +43,13 @@ SHORTEST_POLL = 0.001
 class Core:
     """The state of a Holder in one process. Its methods run on the client's loop.
 
-    A caller creates a Claim, passes it to acquire, and at the end to finish. In between, a Renewer
+    A caller creates a Claim, passes it to acquire(), and last to finish(). In between, a Renewer
     renews the lease. A claim is "delivered" once the application has seen its grant. It is "scoped"
     if it belongs to a block or function, which releases the lease when it ends.
 
     An acquire passes through these methods:
 
-        acquire     runs the rest as a task, which finish or a shutdown can cancel
+        acquire     runs the rest as a task, which finish() or a shutdown can cancel
         _acquire    starts over with a new request ID if a grant has ended before it could be used
         _request    waits behind this client's other callers for the key, and then asks the cluster
         _accept     hands the grant to the renewer
@@ -94,7 +94,7 @@ class Core:
         return bool(self._claims or self._cleanups)
 
     async def acquire(self, claim: Claim) -> Grant:
-        """Acquires the key, or resumes the claim's fenced lease. After a failure, call finish."""
+        """Acquires the key, or resumes the claim's fenced lease. On failure, call finish()."""
         if self.stopping:
             raise ClosedError("the holder is shut down")
         self.runtime.dependents.add(self)
@@ -167,9 +167,9 @@ class Core:
         return [grant.record for grant in unreleased]
 
     async def drain(self, *, release: bool) -> None:
-        """Ends all waits and completes the cleanups. Set release only if no work can still run.
+        """Ends all waits and completes the cleanups. `release` also releases all leases.
 
-        The runtime calls this when the client is closed or the program exits.
+        That is safe only if no work can still run. The runtime calls this at a close or an exit.
         """
 
         def releasable(claim: Claim) -> bool:
@@ -240,7 +240,7 @@ class Core:
                     raise
 
     async def _accept(self, claim: Claim, response: Response, renewer: Renewer) -> Grant:
-        """Starts to renew a new grant. If it is already fenced, releases it and raises."""
+        """Starts to renew a new grant. If it arrived past its deadline, releases it and raises."""
         options = claim.options
         grant = Grant(self.runtime, response, options.timing, options.at_least)
         claim.grant = grant
@@ -279,7 +279,7 @@ class Core:
                 return await self._call_until(request, end)
 
     async def _poll(self, request: Request, options: Options, began: float) -> Response:
-        """Waits in the cluster's queue. When the time is up, a plain acquire gives the outcome."""
+        """Waits in the cluster's queue. When the time is up, asks once more without waiting."""
         # A lease counts from when the granted poll was sent, so long polls would use up its TTL.
         longest_poll = min(options.timing.ttl / 4, options.timing.interval)
         wait = Wait(self._transport, request, longest_poll)
@@ -326,7 +326,8 @@ class Core:
 
         releasing = self._start_release([grant])
         if not claim.delivered:
-            # Other callers wait for the release, so that an unused grant does not reject them.
+            # Make this client's other callers wait for the release, or they would find the key held
+            # by a lease that nobody has used.
             self._queue(claim.options.key).defer_to(releasing)
         return releasing
 

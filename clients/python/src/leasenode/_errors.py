@@ -66,7 +66,7 @@ class ClosedError(LeaseError):
 
 
 def require(valid: object, field: str, limit: str) -> None:
-    """Raises INVALID, saying that field must be limit, unless valid is true."""
+    """Unless valid is true, raises INVALID with the message "<field> must be <limit>"."""
     if not valid:
         raise LeaseError("INVALID", f"{field} must be {limit}", {"field": field, "limit": limit})
 
@@ -82,7 +82,10 @@ def parse_error(data: JSON) -> LeaseError:
 
 
 def is_conclusive(error: LeaseError) -> bool:
-    """Reports whether error also settles the outcome of earlier attempts."""
+    """Reports whether error may replace the OUTCOME_UNKNOWN of an earlier attempt.
+
+    For example, if a retried acquire gets LEASE_HELD, the first attempt does not hold the key.
+    """
     if error.reason == "INVALID":
         # The limit on the TTL is a setting, which may have changed since an earlier attempt.
         return error.metadata.get("field") != "ttl_ms"

@@ -70,7 +70,7 @@ class Timing:
 class Stop(Flag):
     """Signals the work to stop."""
 
-    fence: FencedError | None = None  # the first one; a shutdown alone sets none
+    fence: FencedError | None = None  # the first fence signaled; None for a mere shutdown
 
     def signal(self, fence: FencedError | None) -> None:
         self.fence = self.fence or fence
@@ -87,7 +87,8 @@ class Renewable:
         self.renewal_began = sent
         # When to send another renewal, if the newest is still open or has failed.
         self.retry_at: float | None = None
-        # Whether the cluster rejected the newest renewal without reporting a loss.
+        # Whether the cluster rejected the newest renewal with an error other than a loss, such as a
+        # missing permission. A caller then stops waiting for the lease to resume.
         self.rejected = False
 
     def renewed(self, sent: float) -> None:
@@ -100,7 +101,7 @@ class Renewable:
 class Grant(Renewable):
     """The state behind a Lease.
 
-    Any thread may use deadline, fence and end. Only the client's loop changes the rest.
+    Any thread may use .deadline, fence() and end(). Only the client's loop changes the rest.
     """
 
     def __init__(
@@ -116,8 +117,9 @@ class Grant(Renewable):
         self.session: Renewable | None = None
         # Automatic renewals are numbered from 1. This is the latest number.
         self.renewals = 0
-        # The value of renewals at the latest detachment. A late response to a renewal up to this
-        # number may say "attached" although that is no longer true, so Session.attach ignores it.
+        # The value of self.renewals at the latest detachment. A late response to a renewal up to
+        # this number may say "attached" although that is no longer true, so Session.attach ignores
+        # it.
         self.detached_after = 0
 
         # Tells the work to stop. It is replaced when the lease resumes.
@@ -169,7 +171,7 @@ class Grant(Renewable):
         self.own_deadline = max(self.own_deadline, deadline)
 
     def detach(self, at: float) -> None:
-        """Stops following the session, but keeps its time so far. A renewal becomes due at `at`."""
+        """Leaves the session, but keeps the current deadline. A renewal becomes due at `at`."""
         self.own_deadline = self.deadline
         self.session = None
         self.detached_after = self.renewals

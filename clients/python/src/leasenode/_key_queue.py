@@ -18,7 +18,7 @@ from ._errors import HeldError, LeaseError
 
 @contextlib.asynccontextmanager
 async def locked(lock: asyncio.Lock, end: float) -> AsyncIterator[bool]:
-    """Yields whether it got the lock before end."""
+    """Yields whether it got the lock before the deadline."""
     acquired = False
     try:
         with contextlib.suppress(TimeoutError):
@@ -33,8 +33,8 @@ async def locked(lock: asyncio.Lock, end: float) -> AsyncIterator[bool]:
 class KeyQueue:
     """Makes the callers of one client take turns at a key, in order of arrival.
 
-    There are three independent lines: polling for acquires that wait, trying for those that do not,
-    and resolving for the cleanup of acquires whose caller has left.
+    There are three independent lines: polling() for acquires that wait, trying() for those that do
+    not, and resolving() for the cleanup of acquires whose caller has left.
     """
 
     def __init__(self) -> None:
@@ -48,7 +48,7 @@ class KeyQueue:
 
     @contextlib.asynccontextmanager
     async def polling(self, end: float) -> AsyncIterator[bool]:
-        """Yields whether the caller's turn came before end."""
+        """Yields whether the caller's turn came before the deadline."""
         async with locked(self._polling, end) as admitted:
             if admitted:
                 await self._wait_for_cleanups(min(MAX_SLEEP, (end - now()) / 2))
@@ -80,7 +80,7 @@ class KeyQueue:
 
     @contextlib.asynccontextmanager
     async def resolving(self, end: float) -> AsyncIterator[bool]:
-        """Like polling, for an abandoned acquire."""
+        """Yields whether a cleanup's turn came before the deadline."""
         async with locked(self._resolving, end) as admitted:
             yield admitted
 

@@ -9,8 +9,8 @@ A Lease is a view of three internal objects:
   methods are called through runtime.call.
 - The Claim has the caller's options. It is "scoped" once a block or a work function is responsible
   for the release.
-- The Grant has the lease's state. fence() returns why the lease is not held, or None. stop is an
-  event that tells the work to stop, and stop.fence says why. expiry is the error of the latest
+- The Grant has the lease's state. fence() returns why the lease is not held, or None. The event
+  `stop` tells the work to stop, and `stop.fence` says why. `expiry` is the error of the latest
   missed deadline, and stays set after a renewal has resumed the lease.
 """
 
@@ -107,7 +107,7 @@ class Lease:
     def release(self) -> None:
         """Fences the lease immediately and releases the key. Call it after the work has stopped.
 
-        The key stays taken until at_least has passed. After a timeout or an interruption, the
+        The key stays taken for its `at_least` option. After a timeout or an interruption, the
         release continues in the background. It sends nothing in a forked child, or after the client
         is closed.
         """
@@ -156,7 +156,7 @@ class Lease:
 
 
 class Caller:
-    """Runs Core.acquire and Core.finish for one Claim on the client's loop, and waits for them."""
+    """Acquires one Claim's key, and gives it up in finish(). Both wait for the client's loop."""
 
     def __init__(self, core: Core, claim: Claim) -> None:
         self._core = core
@@ -165,7 +165,7 @@ class Caller:
         def finish_claim(_: object) -> None:
             core.runtime.submit(lambda: core.finish(claim))
 
-        # An exception from a signal handler can skip even the finally clause that calls finish.
+        # An exception from a signal handler can skip even the finally clause that calls finish().
         # The claim is then finished when this object is garbage-collected.
         claim.finalizer = weakref.ref(self, finish_claim)
 
@@ -270,7 +270,7 @@ class Term:
 
     @contextlib.asynccontextmanager
     async def cancelling(self, frame: FrameType) -> AsyncIterator[None]:
-        """Like checked, and cancels the block when it must stop."""
+        """Like checked(), but also cancels the block at a fence or a shutdown."""
         loop = asyncio.get_running_loop()
         # This timeout has no deadline. Moving its deadline to the present cancels the block.
         scope = asyncio.timeout(None)

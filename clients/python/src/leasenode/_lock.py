@@ -37,7 +37,8 @@ class Lock:
     def __init__(self, options: Options, core: Callable[[], Core]) -> None:
         self._options = options
         self._core = core
-        # There can be several open blocks, because one that was fenced can overlap the next.
+        # There can be several open blocks, because a block that has lost its lease may still be
+        # running when another thread acquires the key.
         self._blocks: PerProcess[list[Block]] = PerProcess()
 
     def __enter__(self) -> Lease:
@@ -65,8 +66,8 @@ class Lock:
 
     def _opened(self, block: Block) -> Lease:
         blocks = self._blocks.get(list)
-        # Python can run a signal handler after a call such as append, but not after +=. Its
-        # exception would leave a block in the list that is never exited.
+        # Do not use append(): Python can run a signal handler after a call, but not after +=. A
+        # KeyboardInterrupt here would skip __exit__, and leave the block in the list forever.
         blocks += [block]
         return block.lease
 
@@ -91,5 +92,6 @@ def find_block(blocks: list[Block], frame: FrameType, task: object) -> Block:
     for block in blocks:
         if block.task is task:
             return block
-    # If in doubt, pick the oldest, so that the lease that is still held is released last.
+    # If in doubt, pick the oldest, because only the newest can still hold the key, and releasing
+    # that one by mistake would end a lease that is in use.
     return blocks[0]

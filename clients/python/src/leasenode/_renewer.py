@@ -8,10 +8,14 @@ leases attached to it. Both are Renewable, and have these fields for the renewer
 - retry_at is when to send another renewal. It is None once the newest has succeeded.
 - rejected says that a node has rejected the newest renewal, as opposed to being unreachable.
 
-A session's members are the leases that are or may be attached, and given_up has those that were
-released. The cluster reports the leases that it has detached in pages. processed counts those seen
-so far, and deferred is set while pages are missing. A session has "lapsed" if it has expired by the
-local clock.
+The cluster can detach a lease from its session. Each renewal of the session returns one page of
+such detachments. A Session also has these fields:
+
+- `members` has the leases that are or may be attached.
+- `given_up` has released leases. Renewals repeat each release until it is confirmed ("settled").
+- `processed` counts the detachments seen so far.
+- `deferred` is set while pages are missing.
+- `lapsed` says that the session has expired by the local clock.
 
 timing.window is the TTL minus the safety margin: how long one renewal lets the work continue.
 """
@@ -95,7 +99,7 @@ class Renewer:
         self._next_round_at = math.inf
         self._next_scan_at = math.inf  # the time of the next scan
         self._wake = asyncio.Event()  # starts the next scan early
-        self._scanned = asyncio.Event()  # wakes the callers of resumed
+        self._scanned = asyncio.Event()  # wakes the callers of resumed()
 
         self._warn_failed = Throttle(transport.runtime.warn, WARNING_INTERVAL)
         self._warn_fenced = Throttle(transport.runtime.warn, WARNING_INTERVAL)
@@ -153,7 +157,7 @@ class Renewer:
         self._notify_waiters()
 
     def _notify_waiters(self) -> None:
-        """Wakes the current callers of resumed. Later ones wait for the next notification."""
+        """Wakes the current callers of resumed(). Later ones wait for the next notification."""
         self._scanned.set()
         self._scanned.clear()
 
@@ -384,6 +388,7 @@ class Renewer:
             "acknowledged": str(session.processed),
             "releases": [release_item(grant) for grant in releases],
         }
+        # `lingers` means that the leader may delay the request, to share a log entry with others.
         request = Request("renew-session", body, parse=parse_session, lingers=True)
         try:
             response = await self._call(request)
@@ -492,7 +497,7 @@ class Renewer:
     def _plan_retry(
         self, item: Renewable, affected: Grant, error: LeaseError, began: float
     ) -> None:
-        """Plans the retry of a failed renewal of item. affected is a lease that depends on it."""
+        """Plans the retry of a failed renewal of item. `affected` is a lease that needs it."""
         lease_ended = affected not in self._grants
         later_renewal_succeeded = not item.retry_at
         if lease_ended or later_renewal_succeeded:

@@ -55,7 +55,10 @@ class Dependent(Protocol):
 
 
 class Log:
-    """Delivers warnings on a thread, or on a greenlet if the locks of log handlers are patched."""
+    """Passes warnings to the application's log handlers, on a thread of its own.
+
+    Under gevent or eventlet that is a greenlet, because the handlers' locks are patched too.
+    """
 
     def __init__(self) -> None:
         self.flushed = Flag()
@@ -199,7 +202,10 @@ class Runtime:
             self.submit(close)
 
     async def drain(self, *, release: bool) -> None:
-        """Gives all holders a short time to complete their releases. See Core.drain."""
+        """Gives all holders a short time to complete their releases.
+
+        With release=True, they also release the leases that the application still has.
+        """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(RELEASE_TIMEOUT):
                 await asyncio.gather(
@@ -283,7 +289,7 @@ class Runtime:
         self.warn(f"{context['message']}: {context.get('exception')!r}")
 
     def _open_loop(self) -> Loop:
-        """Creates the loop. While file descriptors are lacking, it fails calls and keeps trying."""
+        """Creates the loop. Without free file descriptors, it fails the jobs and tries again."""
         while True:
             try:
                 return Loop()

@@ -14,7 +14,7 @@ from ._transport import Response
 
 
 class Extension(NamedTuple):
-    """A deadline that applies once that many detachments are processed."""
+    """A deadline that may be used once Session.processed has reached `detachments`."""
 
     detachments: int
     deadline: float
@@ -39,7 +39,7 @@ class Session(Renewable):
         # The number of detachments that have been processed.
         # Invariant: it includes those of every renewal that has raised the deadline.
         self.processed = 0
-        # The time from a renewal whose detachments are not all processed yet. The oldest such
+        # The deadline from a renewal whose detachments are not all processed yet. The oldest such
         # renewal is retained, so that a stream of new detachments cannot postpone it forever.
         self.deferred: Extension | None = None
         # The leases that are or may be attached, by key. A key can have several, because a fenced
@@ -51,7 +51,7 @@ class Session(Renewable):
 
     @property
     def lapsed(self) -> bool:
-        """Whether the session has expired by the local clock. An outage can make it last longer."""
+        """Whether the session has expired by the local clock. The cluster's may have paused."""
         return now() >= self.own_deadline + self._timing.margin
 
     def grants(self) -> Iterator[Grant]:
@@ -125,8 +125,8 @@ class Session(Renewable):
     def _extend(self, deadline: float) -> None:
         if deadline <= self.own_deadline:
             return
-        # Attached leases read the session's deadline, so they need a visit only if it has passed.
-        # They may then be fenced, and have to resume.
+        # Attached leases read self.own_deadline, so setting it normally extends them all. But if it
+        # has passed, they may be fenced, and only grant.extend() resumes them.
         if now() >= self.own_deadline:
             for grant in self.grants():
                 if grant.session:

@@ -35,7 +35,8 @@ DISCOVERY_INTERVAL = 30.0
 DISCOVERY_TIMEOUT = 5.0
 MAX_MEMBERS = 64
 RENEWALS_PER_WEIGHT = 125
-# With TLS 1.3, a client learns that the handshake failed only after it has sent its request.
+# Matches a node's rejection of the client's certificate. With TLS 1.3, that arrives after the
+# request was sent, but still proves that the request was not applied.
 CERTIFICATE_ALERT = re.compile("_ALERT_.*(CERTIFICATE|UNKNOWN_CA)")
 
 Results = list[Record | LeaseError]
@@ -55,7 +56,7 @@ class Request:
     headers: dict[str, str] = field(default_factory=dict)
     parse: Callable[[JSON], Results | SessionResult] = parse_single
     lingers: bool = False  # the leader may delay it to share a log entry
-    sent: bool = False  # an attempt got past the token function
+    sent: bool = False  # an attempt has obtained its bearer token, so it may have been sent
     maybe_applied: bool = False  # an attempt may have been applied
 
     @property
@@ -245,7 +246,8 @@ class Transport:
         pin = self.identity.pin
         index_before_send = pin.index
         if pin.rollback:
-            # Change nothing in a rolled-back cluster. A read is enough to learn of a restore.
+            # Send a harmless status request instead, only to learn whether a restored cluster has
+            # replaced the rolled-back one. The attempt fails below in either case.
             request = Request("status")
         if pin.id:
             headers[CLUSTER_ID] = pin.id

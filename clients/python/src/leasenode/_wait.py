@@ -24,7 +24,7 @@ from ._retry import backoff
 from ._transport import Request, Response, Transport
 
 MIN_POLL = 0.01
-FIRST_POLL = 0.25
+FIRST_POLL = 0.25  # the length of the first poll, and of the first after a failure
 MAX_POLL = 10.0
 MAX_WAITED = 600.0  # the limit on waited_ms, which tells the leader how long the caller has waited
 NEXT_POLL_SHARE = 0.75  # the next poll is sent after this share of a poll's length
@@ -58,10 +58,9 @@ class Poll:
 class PollBudget:
     """Keeps a wait from piling up polls at a slow leader.
 
-    Until the leader confirms that the wait is queued, a poll that overlaps another is a hedge, and
-    costs a token of the client's hedge budget. See "Waiters" in docs/internals/client-retries.md.
-
-    The budget is a token bucket that limits duplicate requests (hedges) across all calls.
+    A "hedge" is a duplicate of a request that has no response yet. It costs a token from a bucket
+    that all calls share. A poll that overlaps another counts as one, until LEASE_HELD confirms that
+    the wait is queued. See "Waiters" in docs/internals/client-retries.md.
     """
 
     def __init__(self, transport: Transport) -> None:
@@ -108,7 +107,7 @@ class PollBudget:
 
 
 class Wait:
-    """The polls of one request ID. They end with run, so no grant is used after the wait."""
+    """The polls of one request ID. run() cancels any that are still open when it returns."""
 
     def __init__(self, transport: Transport, request: Request, longest_poll: float) -> None:
         self._transport = transport
@@ -123,7 +122,11 @@ class Wait:
         self._budget = PollBudget(transport)
 
     async def run(self, *, began: float, end: float) -> Response | None:
-        """Returns the grant, or None at the end. A plain acquire must then settle the outcome."""
+        """Polls until the deadline `end`, and returns the grant or None.
+
+        After None, the caller must repeat the acquire without waiting, which also returns a grant
+        whose response was lost.
+        """
         try:
             while True:
                 # Send a poll if one is due. Once there is no time for another, wait only for the
@@ -181,7 +184,8 @@ class Wait:
 
     async def _send(self, url: str, request: Request, timeout: float) -> Response | LeaseError:
         connections = self._transport.connections
-        # If a poll is overdue on the current pool, its connections may be dead.
+        # Ask for fresh connections if a poll is overdue, because the pooled ones may be dead. A
+        # poll from before the pool was last replaced says nothing about them.
         fresh = any(
             poll.overdue and poll.began >= connections.replaced_at for poll in self._polls.values()
         )
@@ -221,7 +225,8 @@ class Wait:
                 self._request.maybe_applied = True
             raise self._request.outcome(error)
         elif poll.url == self._newest_url and not poll.overdue:
-            # The newest poll went to the same endpoint, so it is probably not queued either.
+            # The endpoint of the newest poll has failed, so the wait is probably not queued. Join
+            # again after a backoff. An overdue poll has already been through this branch.
             self._next_poll_at = now() + backoff(self._failures, error)
             self._failures += 1
             self._joining_queue = True

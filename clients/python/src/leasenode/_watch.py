@@ -67,7 +67,7 @@ class Reader:
         try:
             await self._follow()
         finally:
-            if self._messages.empty():  # ends a call of next whose caller has left
+            if self._messages.empty():  # wakes a leftover next(), which would wait forever
                 self._messages.put_nowait(ClosedError("the watch has ended"))
 
     async def _follow(self) -> None:
@@ -104,7 +104,7 @@ class Reader:
                     raise ValueError(f"a message exceeds {MAX_RESPONSE_BYTES} bytes")
                 for line in lines:
                     if line.startswith(b"data:"):
-                        stream.verify()
+                        stream.verify()  # raises unless it is from the expected cluster
                         await self._deliver(url, json.loads(line.removeprefix(b"data:")))
                 idle_timeout.reschedule(asyncio.get_running_loop().time() + MAX_SILENCE)
 
@@ -132,7 +132,7 @@ class Reader:
             probe.cancel()
 
     def _accept(self, data: JSON) -> WatchMessage:
-        """Parses a message, and saves its position, from which the next connection resumes."""
+        """Parses a message. Saves its position for the next connection; a "reset" discards it."""
         if "error" in data:
             raise parse_error(data["error"])
         if data["reset"]:

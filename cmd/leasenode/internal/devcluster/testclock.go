@@ -30,8 +30,8 @@ const (
 // testClock drives the clock of a cluster that was started with --test-clock, in which time passes only on
 // request. It is safe for concurrent use.
 //
-// advance sets the target time, and await waits until the nodes have reached it. For each node, followLoop
-// exchanges lines with [ServeClock] over the node's standard input and output. A line is a time in ms:
+// [testClock.advance] sets the target time, and [testClock.await] waits until the nodes have reached it. For each node,
+// followLoop exchanges lines with [ServeClock] over the node's standard input and output. A line is a time in ms:
 //
 //	node: 0     It is ready.
 //	dev:  5000  This is the new target.
@@ -138,7 +138,7 @@ func (t *testClock) update(change func()) {
 func (t *testClock) advance(instant lease.Instant) (target lease.Instant, err error) {
 	t.update(func() {
 		target = max(t.target, instant)
-		isFirst := t.target == 0 // the first call sets the cluster's current time, however late that is
+		isFirst := t.target == 0 // the first call jumps from 0 to the cluster's current time, even beyond MaxAdvance
 		stepTooLarge := !isFirst && target > t.target.Add(MaxAdvance)
 		if stepTooLarge || target > lastInstant {
 			err = fmt.Errorf("cannot advance the clock from %d ms to %d ms: the limits are %v per step and the year 2100",
@@ -189,8 +189,8 @@ func (t *testClock) progressToward(instant lease.Instant) (some, all bool, chang
 	return some, all, t.changed
 }
 
-// ServeClock is the node's side of the test clock. It reads one instant in ms per line, calls
-// advance, and echoes the instant to out. It returns at EOF or when advance fails.
+// ServeClock is the node's side of the test clock. It reads one instant in ms per line, calls advance(), and echoes the
+// instant to out. It returns at EOF or when advance() fails.
 func ServeClock(
 	ctx context.Context,
 	in io.Reader,

@@ -2,9 +2,10 @@ package supervisor
 
 import "time"
 
-// deadline is the pure state machine that decides when the guard stops and kills the command. The
-// guard polls lock for the remaining lease time, and counts each response from when the poll was
-// sent. A late or missing response therefore stops the command early, never late.
+// deadline decides when to stop and kill the user's command under "leasenode lock". It does no I/O. Two processes take
+// part: "lock" holds the lease, and its child, the "guard", runs the command and uses this type. The guard polls lock
+// for the remaining lease time, and counts each response from when the poll was sent. A late or missing response
+// therefore stops the command early, never late.
 //
 // Times are readings of the guard's clock.
 //
@@ -14,20 +15,20 @@ import "time"
 // These flags are normally set in this order, and are never cleared:
 //
 //	known      The first response has arrived.
-//	started    next has returned doStart.
+//	started    next() has returned doStart.
 //	fenced     heldUntil has passed, or lock has reported that the lease is not held.
-//	fenceSent  next has returned doFence.
-//	killing    The grace period is over. From now on, next returns only doKill.
+//	fenceSent  next() has returned doFence.
+//	killing    The grace period is over. From now on, next() returns only doKill.
 //
-// A call of kill, or a fence before the start, skips to killing.
+// If kill() is called, or the lease ends before the command has started, d.killing is set with no grace period.
 type deadline struct {
 	grace time.Duration // from heldUntil to the kill
 
 	polledAt time.Duration // time of the last poll
 	polling  bool          // a poll is outstanding
 	known    bool          // heldUntil is valid
-	// heldUntil is the time until which the lease is known to be held. Invariant: it is at most the
-	// send time of a poll plus its response.
+	// heldUntil is the time until which the lease is known to be held. Invariant: it is at most the send time of a poll
+	// plus the remaining time in its response.
 	heldUntil time.Duration
 
 	started     bool          // the command has started
@@ -50,7 +51,7 @@ const (
 )
 
 const (
-	maxDelay     = 250 * time.Millisecond // between calls to next, and between polls
+	maxDelay     = 250 * time.Millisecond // between calls to next(), and between polls
 	minDelay     = 2 * time.Millisecond   // between polls
 	killInterval = 5 * time.Millisecond   // between two kills: killed processes may leave orphans
 )
@@ -131,7 +132,7 @@ func (d *deadline) update(remaining time.Duration) {
 	d.known = true
 }
 
-// fence stops the command immediately.
+// fence makes the following call of next() stop the command, without waiting for d.heldUntil.
 func (d *deadline) fence() { d.fenced = true }
 
 // kill kills all processes immediately.
@@ -146,7 +147,8 @@ func (d *deadline) exit(now time.Duration) {
 	}
 }
 
-// drain undoes exit, so that the remaining processes may run for as long as the lease is held.
+// drain cancels the grace period that exit() has begun. The processes that the command has left behind may then run for
+// as long as the lease is held.
 func (d *deadline) drain() { d.exited = false }
 
 // backstop is the counterpart of [deadline] in the lock process. If the guard hangs, lock has to kill the
@@ -156,7 +158,8 @@ type backstop struct {
 	heldUntil time.Duration // the last deadline sent to the guard
 }
 
-// record notes a response to the guard. remaining was read at or after now.
+// record notes how much lease time lock has reported to the guard. The caller must read the clock before the lease, so
+// that now+remaining is never too late.
 func (b *backstop) record(now, remaining time.Duration) {
 	if remaining > 0 {
 		b.heldUntil = now + remaining
@@ -165,8 +168,8 @@ func (b *backstop) record(now, remaining time.Duration) {
 
 // left returns how long to wait for the guard when lock notices the fence at now.
 //
-// The wait counts from the lease's deadline, as the guard's grace period does. now can be far from that:
-// earlier after an eviction, and later if lock was stopped.
+// The wait counts from the lease's deadline, as the guard's grace period does. Lock can notice the fence long before
+// that deadline, after an eviction, or long after it, if lock itself was suspended.
 func (b *backstop) left(now time.Duration) time.Duration {
 	return max(0, b.heldUntil+b.wait-now)
 }

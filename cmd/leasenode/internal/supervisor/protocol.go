@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// message is a line between lock and its guard. What number and text mean depends on the
-// kind.
+// message is a line of text between two processes: "lock", which holds the lease for "leasenode lock", and its child,
+// the "guard", which runs the user's command. Each kind below says what its number and text mean.
 type message struct {
 	kind   messageKind
 	number int64
@@ -27,10 +27,10 @@ const (
 	// msgFailed reports that the command cannot be started. The number is the exit code, and the text the
 	// reason.
 	msgFailed messageKind = "failed"
-	// msgStopped reports that the signal with that number has stopped the command, and that the guard
-	// cannot continue it.
+	// msgStopped reports that the signal with that number has paused the command, and that it stays paused. For
+	// example, it has read from the terminal while in the background.
 	msgStopped messageKind = "stopped"
-	// msgSuspend tells lock to suspend itself, as the command has. The number is lock's process ID, or 0
+	// msgSuspend tells lock to suspend itself, as the command has after Ctrl-Z. The number is lock's process ID, or 0
 	// for its whole group.
 	msgSuspend messageKind = "suspend"
 	// msgFenced reports that the command was sent SIGTERM.

@@ -13,9 +13,10 @@ const anyChild = -1
 // killAll kills the command's process group and all children of this process, and waits until they are gone. It
 // reports whether there were children.
 //
-// Lock calls it if the guard dies. On Linux, lock then adopts the guard's children, and each process that it kills
-// leaves it more to adopt, hence the loop. group is 0 if the guard died before reporting it. The command may still
-// be running in that case, and is found as a child.
+// "leasenode lock" runs the command through a child process, the guard, and calls killAll if that dies. On Linux,
+// it then adopts the guard's children. Killing those makes it adopt their children in turn, hence the loop. group
+// is 0 if the guard died before reporting it. The command may still be running in that case, and is found as a
+// child.
 func killAll(group int) (hadChildren bool) {
 	for {
 		if group != 0 {
@@ -56,8 +57,8 @@ func killChildren() {
 	}
 }
 
-// reapStrays matters only if lock is process 1 of a container. It then adopts unrelated orphans, such as those of
-// health checks, which would remain as zombies unless it reaps them.
+// reapStrays matters only if "leasenode lock" is process 1 of a container. It then adopts unrelated orphans, such
+// as those of health checks, which would remain as zombies unless it reaps them.
 func reapStrays(guard int) {
 	if syscall.Getpid() != 1 {
 		return

@@ -11,12 +11,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file forwards signals, so that each reaches the same processes as it would without lock, once.
+// "leasenode lock" runs the user's command as a grandchild: the process "lock" starts a "guard", which starts the
+// command. This file forwards the signals that lock receives, so that the command gets each exactly once, as if the
+// user had started it directly.
 //
-// That depends on whether a signal was sent to lock alone, to its process group, or to every process.
-// The kernel does not tell the receiver. So lock and the guard each keep an idle child, called a
-// probe, and look at whether it has received the signal too. Lock's probe is inside lock's process
-// group, and the guard's is outside. Fencing does not depend on probes.
+// Where to forward a signal depends on whether it was sent to lock alone, to its process group, or to every process.
+// The kernel does not tell the receiver. So lock and the guard each keep an idle child, called a probe, and look at
+// whether it has received the signal too. Lock's probe is inside lock's process group, and the guard's is outside.
+// Fencing does not depend on probes.
 //
 //	Which probes have it  It was sent to        The guard forwards it to
 //	neither               lock alone            the command's main process
@@ -93,7 +95,7 @@ func (p *probe) start() { p.process = startIdle() }
 
 func (p *probe) is(pid int) bool { return p.process != nil && p.process.Pid == pid }
 
-// stop kills the process. What poll has recorded still applies.
+// stop kills the process. The signals that poll() has recorded stay remembered.
 func (p *probe) stop() {
 	if p.process != nil {
 		_ = p.process.Kill()
@@ -102,8 +104,8 @@ func (p *probe) stop() {
 	}
 }
 
-// poll records the signals that are pending in the probe. A pending signal cannot be cleared from outside, and
-// would hide the next one of its kind. So poll then replaces the process with a new one.
+// poll records the signals that are pending in the probe. A pending signal cannot be cleared from outside, and would
+// hide the next one of its kind. So poll() then replaces the process with a new one.
 func (p *probe) poll(now time.Duration) {
 	if p.process == nil || readSignals(p.process.Pid, pendingSignals) == 0 {
 		return
@@ -130,7 +132,7 @@ func (p *probe) take(sig syscall.Signal, now time.Duration) bool {
 type shutdown struct {
 	signal syscall.Signal
 	scope  scope
-	told   map[int]bool // the processes that tell has handled
+	told   map[int]bool // the processes that tell() has handled
 }
 
 func newShutdown(sig syscall.Signal, to scope) *shutdown {

@@ -11,8 +11,9 @@ import (
 	"time"
 )
 
-// This file decides which signals lock catches. While lock waits for its key, a signal either ends the wait or is
-// dropped; see endsWait. Once the command runs, [Command.Run] reads the same channel, and forwards every signal.
+// This file decides which signals the process of "leasenode lock", called lock below, catches. While it waits for its
+// key, a signal either ends the wait or is dropped; see endsWait. Once the command runs, [Command.Run] reads the same
+// channel, and forwards every signal.
 
 // maxSignal is the highest signal number.
 const maxSignal = 64
@@ -48,7 +49,7 @@ type Signals struct {
 // NewSignals records which signals the process has inherited as ignored, so that the command can inherit them too.
 // Catching a signal erases that information, so call it before any other use of os/signal.
 //
-// It also keeps a SIGINT or SIGTERM that arrives before [Signals.Subscribe]. Calling stop ends that.
+// Until stop() is called, it also buffers SIGINT and SIGTERM, for [Signals.Subscribe] to deliver later.
 func NewSignals() (s Signals, stop func()) {
 	s = Signals{
 		ignored:  readSignals(os.Getpid(), ignoredSignals),
@@ -85,8 +86,8 @@ func (s *Signals) Subscribe() {
 	}
 }
 
-// Terminator returns Signals that receive nothing from the operating system, only a SIGTERM when terminate is
-// called. The proxy uses it to decide by itself when its application has to stop.
+// Terminator returns Signals that receive nothing from the operating system, only a SIGTERM when terminate() is called.
+// The proxy uses it to decide by itself when its application has to stop.
 func Terminator() (s *Signals, terminate func()) {
 	s = &Signals{received: make(chan os.Signal, 1)}
 	return s, sync.OnceFunc(func() { s.received <- syscall.SIGTERM })

@@ -37,8 +37,9 @@ func raiseDefault(target int, sig syscall.Signal) {
 	defaultAction.install(sig, &goHandler)
 	defer goHandler.install(sig, nil)
 
-	// The signal from Kill may go to any thread, while this one runs on. So Tgkill also sends it to this very thread,
-	// where it stays blocked until Kill has been called, and then takes effect at once.
+	// The signal from Kill() may go to another thread, and this one could return before it acts. So Tgkill() also sends
+	// it to this very thread. Blocking delays that copy, or the process would stop or die before it had signaled
+	// target.
 	withSignalsBlocked(func() {
 		_ = unix.Tgkill(os.Getpid(), unix.Gettid(), sig)
 		_ = syscall.Kill(target, sig)
@@ -83,8 +84,9 @@ func readSignals(pid int, field string) signalSet {
 	return signalSet(set)
 }
 
-// startIdle starts the process of a [probe], or returns nil if it cannot. The process does nothing, and inherits
-// that all signals are blocked, so those that it receives stay visible in /proc.
+// startIdle starts the process of a [probe], or returns nil if it cannot. A probe reveals whether a signal was sent to
+// more processes than this one. It does nothing and blocks all signals, so those that it receives stay visible in
+// /proc.
 //
 // It runs cat instead of this binary for two reasons. The Go runtime would unblock the signals, and "killall
 // leasenode" would reach the probe, and look like a signal to every process.

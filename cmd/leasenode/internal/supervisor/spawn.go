@@ -15,12 +15,13 @@ import (
 	"github.com/leasenode/leasenode/holder"
 )
 
-// This file starts the guard process, with a pipe in each direction, and waits for it to exit.
+// This file runs in "lock", the process of "leasenode lock" that holds the lease. It starts the guard, a child process
+// that runs the user's command and kills it before the lease expires. They have a pipe in each direction.
 
 // startGuard starts the guard process.
 //
-// The guard inherits its pipes under the descriptor numbers that they have here. exec.Cmd.ExtraFiles would move
-// them to 3 and 4, and so replace descriptors that lock's caller may have opened for the command.
+// The guard inherits its pipes under the descriptor numbers that they have here. exec.Cmd.ExtraFiles would move them to
+// 3 and 4, and so replace descriptors that are meant for the command, as in "leasenode lock ... 3<input".
 func (c Command) startGuard(l Lease) (*guardProcess, error) {
 	guardIn, toGuard, err := os.Pipe()
 	if err != nil {
@@ -40,8 +41,8 @@ func (c Command) startGuard(l Lease) (*guardProcess, error) {
 		toGuard:   toGuard,
 		fromGuard: fromGuard,
 		clock:     holder.NewClock(),
-		// In "leasenode lock", the guard kills a fenced command after half of the margin. If it has not done so
-		// after three quarters, lock does, which is still before the lease expires.
+		// In "leasenode lock", the guard kills a fenced command after half of the margin. If it has not done so after
+		// three quarters, the lock process does, which is still before the lease expires.
 		backstop: backstop{wait: c.Margin * 3 / 4},
 	}
 	if err := g.start(guardIn, guardOut); err != nil {

@@ -15,8 +15,8 @@ import (
 	"github.com/leasenode/leasenode/internal/base/parentpipe"
 )
 
-// Run supervises the command and reports its state to lock. It returns when all of the command's
-// processes have exited, or if it cannot be started.
+// Run supervises the command and reports its state to the parent process, "leasenode lock". It returns when all of
+// the command's processes have exited, or if it cannot be started.
 func (g Guard) Run() error {
 	in, inErr := inherit(g.In)
 	out, outErr := inherit(g.Out)
@@ -45,7 +45,7 @@ func inherit(fd uintptr) (*os.File, error) {
 // command's processes outlives the lease or the guard's parent, "leasenode lock". In this file, "lock" always
 // means that parent process.
 //
-// Its event loop, run, records messages from lock and changes of its children, and then does whatever
+// Its event loop, [supervisor.run], records messages from lock and changes of its children, and then does whatever
 // [deadline] says is due. Only that goroutine accesses the fields.
 //
 // The command can end in these ways:
@@ -142,8 +142,9 @@ func (s *supervisor) handleMessage(m message) {
 		}
 	case msgSignal, msgGroupSignal:
 		sig := syscall.Signal(m.number)
-		// Lock knows whether the signal reached its whole process group. If it has also reached the guard's
-		// probe, which is outside that group, it was sent to every process.
+		// Find out who has the signal already, so that no process gets it twice. msgSignal means only lock, and
+		// msgGroupSignal its whole process group. If the guard's probe, which is outside that group, has it too, it
+		// was sent to every process.
 		everywhere := s.probe.take(sig, s.clock.Monotonic())
 		switch {
 		case m.kind == msgSignal:
@@ -237,8 +238,8 @@ func (s *supervisor) handleOrphans(now time.Duration) {
 	s.shutdown.tell(remaining, s.group)
 }
 
-// reportFence tells lock that the fence has cut the command's work short. That is not so if the command had
-// finished on its own. It is so if the command has exited on request, and its orphans are still shutting down.
+// reportFence tells lock that the fence has interrupted work: either the command is still running, or it was told
+// to stop and its orphans are still shutting down. It sends nothing if the command had finished on its own.
 func (s *supervisor) reportFence() {
 	if !s.commandExited || s.shutdown != nil {
 		message{kind: msgFenced}.send(s.toLock)
@@ -254,7 +255,7 @@ func (s *supervisor) kill() {
 		s.reportFence()
 		message{kind: msgKilled}.send(s.toLock)
 	case !isGroupGone(s.group) || s.hasChildren(): // the command has exited, but has left processes behind
-		if !s.deadline.fenceSent { // otherwise act has already called reportFence
+		if !s.deadline.fenceSent { // otherwise act() has already called reportFence()
 			s.reportFence()
 		}
 		message{kind: msgLeftovers}.send(s.toLock)

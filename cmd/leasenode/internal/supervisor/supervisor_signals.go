@@ -7,7 +7,9 @@ import (
 	"syscall"
 )
 
-// This file makes signals and job control work for the command as if the shell had started it directly.
+// This file makes signals and job control work for the command as if the shell had started it directly. In fact, the
+// shell starts "lock" (the process of leasenode lock), which starts the "guard" (this process), which starts the user's
+// command.
 //
 // Lock and the command are in different process groups, and only one group at a time is in the terminal's
 // "foreground". That group receives Ctrl-C (SIGINT) and Ctrl-Z (SIGTSTP). A process of any other group is
@@ -17,8 +19,9 @@ import (
 // These methods run in the guard's event loop. s.group is the ID of both the command's main process and its
 // process group, or 0 before the start. s.signal signals that group, and s.toLock is the pipe to lock.
 
-// deliver passes on a signal that lock has received. to says whether it was sent to lock alone, to lock's process
-// group, or to every process. It goes to the corresponding processes of the command.
+// deliver passes on a signal that lock has received. Its scope says whether it was sent to lock alone, to lock's
+// process group, or to every process. It then goes, respectively, to the command's main process, to the command's
+// group, or nowhere.
 func (s *supervisor) deliver(sig syscall.Signal, to scope) {
 	s.forwarded[sig] = true
 	if isStopRequest(sig) {

@@ -9,8 +9,8 @@
 //     steady traffic would never be unused. If one turns out to be long, rule 1 applies again.
 //  3. The key stops, which cuts whatever is still open.
 //
-// Requests that are only a little long, as on a busy replica, may overlap until the deadline. Waiting
-// for them is better than cutting them, so the last hold can take up to [maxHold].
+// Step 2 is called a "hold". If a busy key's requests each take 1.2 s and overlap, it stays in step 1 until the
+// deadline. To spare those requests a cut, the hold at the deadline can take up to [maxHold].
 //
 // All times are readings of one monotonic clock.
 package handover
@@ -61,8 +61,9 @@ type Key struct {
 	move Move
 	// slowestRequest is the duration of the longest long request that has ended during the move, or 0 if none has.
 	slowestRequest time.Duration
-	// nextHold is the earliest time for another hold, after one that has failed to stop the key. Requests that are
-	// held back poll for the key, so it must admit them for a while, or they would wait through both holds.
+	// nextHold is the earliest time for another hold, after one that has failed to stop the key. Requests that are held
+	// back retry only at intervals. If one hold followed another immediately, they would miss the gap, and wait through
+	// both.
 	nextHold time.Duration
 }
 
@@ -155,8 +156,8 @@ type Move struct {
 	// key can fail to stop in that gap, because the next request has already begun. The move then waits for the
 	// following gap, instead of cutting that request.
 	Extension time.Duration
-	// Keep, if not nil, postpones cuts until another order replaces this one. The key keeps serving
-	// while it has a long request or a stream, or while Keep returns true.
+	// Keep, if not nil, forbids cuts until another order replaces this one. Even past Deadline, the key then serves
+	// while it has a long request or a stream, or while Keep() returns true.
 	Keep func() bool
 }
 

@@ -36,7 +36,7 @@ func (c *content) part(number uint32) (header blockInfo, ok bool) {
 	return header, valid && withinSegment
 }
 
-// record reads the record that begins at block at. It returns the header of that block, the payload, and the
+// record reads the record that begins at the given block. It returns the header of that block, the payload, and the
 // number and checksum that the previous record must have. It returns false if no complete record begins there.
 func (c *content) record(at uint32) (blockInfo, []byte, link, bool) {
 	header, ok := c.part(at)
@@ -54,9 +54,9 @@ func (c *content) record(at uint32) (blockInfo, []byte, link, bool) {
 	return header, payload, link{header.record - 1, previous}, ok
 }
 
-// tornAt reports whether the segment ends with a "torn" record: one whose write a crash has interrupted. From block
-// at onward, every block must be either zero or the right part of the record with that number, and at least one
-// part must be missing. tornAt also returns how many parts the record should have.
+// tornAt reports whether the segment ends with a "torn" record: one whose write a crash has interrupted. From the
+// given block onward, every block must be either zero or the right part of the record with that number, and at
+// least one part must be missing. tornAt also returns how many parts the record should have.
 func (c *content) tornAt(at uint32, record uint64) (parts uint32, ok bool) {
 	hasHole := false
 	for i := at; i < c.used; i++ {
@@ -76,8 +76,8 @@ func (c *content) tornAt(at uint32, record uint64) (parts uint32, ok bool) {
 	return parts, hasHole || endIsMissing
 }
 
-// firstBad locates the corruption when no complete record begins at block at. It returns the first block that
-// is not the expected part. If all are, then the record as a whole is invalid, and it returns at.
+// firstBad locates the corruption when no complete record begins at the given block. It returns the first block
+// that is not the expected part. If all are, then the record as a whole is invalid, and it returns the given block.
 func (c *content) firstBad(at uint32) uint32 {
 	begin, ok := c.part(at)
 	if !ok || begin.part != 0 {

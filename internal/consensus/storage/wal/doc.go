@@ -9,19 +9,19 @@
 // segment is written once. Old segments are deleted and not reused, since their old bytes would
 // look like records.
 //
-// A segment consists of blocks of 512 bytes. The first one identifies the segment. A record
-// consists of one or more whole blocks within one segment. Each block has a checksum over its
-// content, the log's ID, the segment and its location in it. It also has the number of its record
-// and its index in that record. Records have consecutive numbers and chained checksums. So each
-// block is valid at its location, or zero because it was never written, or corrupt.
+// A segment consists of blocks of 512 bytes. The first one identifies the segment. A record consists of one or more
+// whole blocks within one segment. Each block has a checksum over its content, the log's ID, the segment, and the
+// block's position in the segment. A block also has the number of its record and its index in that record. Records have
+// consecutive numbers and chained checksums. So each block is valid at its location, or zero because it was never
+// written, or corrupt.
 //
-// The file mark is the durable marker: it has the number of a record that is certainly durable.
-// It is one sector, written at most 200 ms after a record, and when the log is closed.
+// The file named "mark" is the marker: it has the number of a record that is certainly durable. It is one sector,
+// written at most 200 ms after a record, and when the log is closed.
 //
 // # Guarantees
 //
-// When [Log.Append] returns nil, the whole record is durable. Opening a log reads and verifies
-// every block of every segment. Any corruption except for the following is a [*CorruptError].
+// When [Log.Append] returns nil, the whole record is durable. Opening a log reads and verifies every block of every
+// segment. Any damage is a [*CorruptError], except for a last record that a crash has left incomplete.
 //
 // After a crash of the process or the machine, the record that was being written can have any
 // subset of its blocks. So an incomplete record counts as never written if nothing comes after

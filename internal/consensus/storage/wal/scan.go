@@ -12,13 +12,13 @@ import "fmt"
 //	7a 7b | 8a 0  8c 0     a "torn" record: a crash interrupted its write
 //	7a 7b | 8a 0  8c 9a    corruption: record 8 must have been complete before 9 was written
 //
-// A torn record is harmless only at the very end of the log, and only beyond the marker, which is a file that
-// names a record known to be durable. The scan continues after corruption, and visits the intact records that
-// follow.
+// A torn record is harmless only at the very end of the log, and only beyond the marker, which is a file that names a
+// record known to be durable. The scan continues after corruption, and still passes the intact records that follow to
+// s.visit().
 //
-// It collects its results in the embedded ScannedLog. lastRecord is the last complete record so far, whose
-// number is 0 before the first. end is the block after it, and torn is the torn record, if there is one.
-// mark.newest is the record that the marker names.
+// It collects its results in the embedded [ScannedLog]. s.lastRecord is the last complete record so far, with number 0
+// before the first. s.end is the block after it. s.torn is the torn record, or nil. s.mark.newest is the record that
+// the marker names.
 type scan struct {
 	*ScannedLog
 	visit Visit
@@ -83,8 +83,8 @@ func (s *scan) readSegment(index int, c *content) error {
 	return nil
 }
 
-// addRecord checks that a complete record is the next one, and visits it. Each record stores the checksum of
-// its predecessor, which chains them together. predecessor is the number and checksum that this record expects.
+// addRecord checks that a complete record is the next one, and visits it. Each record stores the checksum of the one
+// before it, which chains them together. The argument predecessor has that stored checksum.
 func (s *scan) addRecord(at blockPosition, header blockInfo, payload []byte, predecessor link) error {
 	if s.torn != nil {
 		// The torn record was complete once, since another one follows it.
@@ -130,13 +130,14 @@ func (s *scan) isNext(at blockPosition, record uint64) bool {
 		return record == s.lastRecord.number+1
 	}
 
-	// The oldest segment always has a record. That is record 1, unless older segments were deleted.
+	// This is the first record of the scan. It must be in the oldest segment, which is never empty, and must be record
+	// 1 unless older segments were deleted.
 	truncated := s.segments[0].number != 1
 	return at.segment == 0 && (truncated || record == 1)
 }
 
-// finish checks whether records are missing at the end, and decides whether the last record that was visited is
-// certainly the newest.
+// finish checks whether records are missing at the end, and sets s.Newest if no lost record can be newer than
+// s.lastRecord.
 func (s *scan) finish() {
 	switch {
 	case s.Corruption != nil && s.markFile == nil: // no marker says where the log should end

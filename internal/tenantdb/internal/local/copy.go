@@ -39,8 +39,8 @@ type Copy struct {
 	epoch           uint64
 	database, index *os.File // db.sqlite and db.sqlite-shm, for reading them without SQLite
 
-	// reader always has a read transaction, which began before any commit that has not been captured. SQLite
-	// does not checkpoint beyond a reader, and restarts the WAL only if all of it is checkpointed. So whatever
+	// The reader connection always has a read transaction, which began before any commit that has not been captured.
+	// SQLite does not checkpoint beyond a reader, and restarts the WAL only if all of it is checkpointed. So whatever
 	// the application does, no commit leaves the WAL before it is captured. The technique is Litestream's.
 	reader *sql.DB
 	writer *sql.DB // has the write lock after BlockWriters
@@ -52,7 +52,7 @@ type Copy struct {
 	pending   []catalog.File // the files that Capture has not returned yet
 
 	mu    sync.RWMutex           // is held during a checkpoint
-	files map[string]os.FileInfo // what verify expects of the three files, by path
+	files map[string]os.FileInfo // what verify() expects of the three files, by path
 }
 
 // Open opens the database in dir, or creates it. The copy takes over dir, even if Open fails.
@@ -192,7 +192,8 @@ func (c *Copy) BlockWriters(ctx context.Context) error {
 // Close makes the application's connections fail, and deletes the copy.
 func (c *Copy) Close() error {
 	err := invalidate(c.Dir)
-	// invalidate has broken this package's own connections too, so ignore their errors.
+	// By erasing the files' headers, invalidate() has broken this package's own connections too, so ignore their
+	// errors.
 	if c.writer != nil {
 		_ = c.writer.Close()
 	}

@@ -15,7 +15,8 @@ import (
 
 const workspacePrefix = "leasenode-sqlite-"
 
-// Workspace is the directory with all copies of one process. It is safe for concurrent use.
+// Workspace is the directory in which one proxy keeps its local copies of the tenants' databases. It is safe for
+// concurrent use.
 type Workspace struct {
 	mu   sync.Mutex
 	path string
@@ -84,7 +85,7 @@ func removeAbandoned(parent string) error {
 	return err
 }
 
-// NewDir creates a directory with a path that was never used.
+// NewDir creates the directory for one copy, at a path that no earlier copy has had.
 func (w *Workspace) NewDir() (Dir, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
