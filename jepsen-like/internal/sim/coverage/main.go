@@ -42,6 +42,8 @@ func exemption(file string) string {
 	reasons := map[string]string{
 		"fsm/errors.go":        "messages of errors that stop a node",
 		"holder/clock.go":      "the system clock",
+		"holder/nesting.go":    "work that waits for itself, which no workload does",
+		"holder/sequencer.go":  "overlapping calls on one lease, which no workload makes",
 		"raftnet/disputed.go":  "only after states have diverged",
 		"raftnet/testclock.go": "only for leasenode dev --test-clock",
 		"raftnet/trace.go":     "tracing",
