@@ -17,7 +17,8 @@ import (
 
 const sqliteIntro = `# A SQLite database per tenant
 
-This benchmark measures what the proxy's --sqlite option costs.
+With --sqlite, leasenode proxy gives each tenant a database, and copies its changes to a store, from which the tenant's
+next owner restores it. This benchmark measures what that costs in time, memory and requests to the store.
 
 The databases are stored in a directory, or in S3. Here, S3 is a local SeaweedFS server, behind a relay that adds
 20 ms to each request. The relay also counts the requests, so there are no such counts for the directory.
@@ -25,8 +26,11 @@ The databases are stored in a directory, or in S3. Here, S3 is a local SeaweedFS
 The application is written in Go, and has one connection per tenant with synchronous=NORMAL. A row is 1,000 random
 bytes. All processes share one machine.
 
-If a measurement was repeated, the tables show its median and its range. For a ratio, the two cases are measured
-alternately, and each pair gives one value.
+If a measurement was repeated, the tables show its median and its range.
+
+A figure with "relative to" in its name is a ratio. For example, if the "time of a write at 100 MB relative to 1 MB" is
+1.5, a write takes 50% longer in a 100 MB database than in a 1 MB one. The two cases are measured alternately, and each
+pair gives one ratio.
 
 **Writes.** One caller inserts a row into a small and a large database in turn. The mean number of requests to the
 store includes those that merge earlier uploads in the background (compaction).
@@ -40,7 +44,8 @@ uploads the whole database. For comparison, the litestream command restores the 
 time includes starting the process. Both restored copies must have all rows.
 
 **Idle.** Each tenant writes a row and stays open. Memory is the growth of the proxies' resident set. All proxies then
-get SIGTERM together, with --shutdown-delay 0. Their shutdown includes the 2 s for which a proxy responds to its peers.
+get SIGTERM together, with --shutdown-delay 0. The shutdown time includes a fixed wait of 2 s: a proxy that has given up
+its tenants keeps listening for that long, because other proxies may still forward requests to its cached address.
 
 **Crash.** One of three replicas has all tenants, with one row each, when its application is killed. 32 callers read
 them through the survivors, until each is served with its row. The case "without state" is the baseline, in which

@@ -44,7 +44,8 @@ is short requests, 10 s requests, WebSockets and one new tenant a second, throug
 
 **Throughput.** Each kind of proxy in turn forwards 32 connections to an nginx that has a fixed response.
 The "bare proxy" is the baseline: Go's httputil.ReverseProxy with connection and buffer pools, and default garbage
-collection. nginx has one worker.`
+collection. nginx has one worker. A figure "relative to the bare proxy" is a ratio: 0.9 means 90% of the bare proxy's
+requests per second.`
 
 // Suite is "bench tenants".
 type Suite struct {
