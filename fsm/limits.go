@@ -16,20 +16,25 @@ type Limits struct {
 	// little, and delay the next entry for longer. Buffered changes to the history and to sessions are measured
 	// against BufferRecords too: see [writeBuffer.full].
 	BufferRecords, BufferBytes int
-	// MmapBytes is the initial address space of a state file. Growing it waits for all readers.
+
+	// MmapBytes is the initial size of the memory mapping of the state file, a bbolt database. If the file outgrows
+	// the mapping, bbolt must wait for all readers before it can enlarge it.
 	MmapBytes int
-	// ResidentBytes is how much of the state file stays mapped between commits, on Linux. Only commits
-	// read the mapping, and each further page that they read costs a minor fault.
+	// ResidentBytes limits the RAM that the mapping occupies between commits, on Linux. A lower value saves memory,
+	// but a commit takes a minor page fault for each page that it has to map again.
 	ResidentBytes int
-	// LoadBytes is the size of the transactions that fill a new state file.
+	// LoadBytes is how much each transaction writes when a snapshot is restored into a new state file.
 	LoadBytes int
-	// HistoryExamined limits the operations that one page of the history of all keys examines.
-	// With many renewals, most of them are no longer in the history of their key.
+
+	// HistoryExamined limits how many operations are read for one page of the history of all keys. The page size
+	// alone would not limit that work: an operation is skipped if its key's own history has since dropped it, which is
+	// common with many renewals.
 	HistoryExamined int
-	// DetachedKeys limits a page of detached keys. It is at most [lease.MaxDetachedKeys].
+	// DetachedKeys limits one page of the list of keys that have left a session. It is at most [lease.MaxDetachedKeys].
 	DetachedKeys int
-	// TrimEntries limits how many old log entries each new one removes from the history of all keys. Without
-	// it, lowering [Settings].HistoryOperations would stall the cluster. It must be the same on all nodes.
+	// TrimEntries limits how many old log entries are removed from the history of all keys each time a new entry is
+	// applied. Otherwise, lowering [Settings].HistoryOperations would remove the whole excess at once, and stall the
+	// cluster. It must be the same on all nodes.
 	TrimEntries int
 }
 

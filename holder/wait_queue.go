@@ -34,30 +34,34 @@ type waitQueue struct {
 
 // waiter is one waiting call.
 type waiter struct {
-	observes bool // its caller wants to hear why it waits, so each new error wakes it, not only its turn
-	wake     chan struct{}
-	ahead    int // how many waiters precede it
+	// Every waiter is woken when it becomes the first. With wantsUpdates, it is also woken for each error from the
+	// store, so that it can tell its caller why it is still waiting.
+	wantsUpdates bool
+	wake         chan struct{}
+	ahead        int // how many waiters precede it
 }
 
-// awaitTurn waits until q, a call of Await or Run, is the first waiter for its key. The caller must call leave() when
+// awaitTurn waits until this call of Await or Run is the first waiter for its key. The caller must call leave() when
 // it has finished with the store, even after an error, to let the next waiter proceed.
-func (q *acquisition) awaitTurn(ctx context.Context) (leave func(), err error) {
-	queues := &q.holder.waiting
-	key := q.req.Key
-	deadline, limited := ctx.Deadline()
-	outOfTime := func() bool { return ctx.Err() != nil || (limited && time.Until(deadline) <= minWait) }
-	if outOfTime() { // q skips the queue, and makes a single attempt
+func (call *acquisition) awaitTurn(ctx context.Context) (leave func(), err error) {
+	queues := &call.holder.waiting
+	key := call.req.Key
+	deadline, hasDeadline := ctx.Deadline()
+	outOfTime := func() bool { return ctx.Err() != nil || (hasDeadline && time.Until(deadline) <= minWait) }
+	if outOfTime() { // skip the queue, and make a single attempt
 		return func() {}, nil
 	}
 
-	w := &waiter{observes: q.notify != nil, wake: make(chan struct{}, 1)}
+	w := &waiter{wantsUpdates: call.notify != nil, wake: make(chan struct{}, 1)}
 	queue := queues.join(key, w)
 	remove := sync.OnceFunc(func() { queues.remove(key, w) })
 	leave = remove
-	if limited {
+	if hasDeadline {
 		// Leave the queue as soon as too little time remains for a grant. Suppose that callers arrive every
 		// 10 ms, each with a timeout of 1 s. If each stayed until its deadline, the next would become the first
 		// with only 10 ms left, and none would ever get the key.
+		//
+		// The removal only lets the next waiter move up. This call stays in the loop below, and fails when ctx ends.
 		early := time.AfterFunc(time.Until(deadline)-minWait, remove)
 		leave = func() {
 			early.Stop()
@@ -68,15 +72,15 @@ func (q *acquisition) awaitTurn(ctx context.Context) (leave func(), err error) {
 	hasWaited := false
 	for {
 		first, why := queues.status(key, queue, w)
+		// There was enough time before the loop, but waiting may have used it up.
+		turnCameTooLate := first && hasWaited && outOfTime()
 		switch {
-		case first && (!hasWaited || !outOfTime()):
-			// The time was checked above, so only a waiter that has slept since checks again. If its turn has come with
-			// less than minWait left, it sends nothing, and fails when ctx ends.
+		case first && !turnCameTooLate:
 			return leave, nil
 		case ctx.Err() != nil:
 			return leave, retry.GiveUp(ctx, why, nil)
-		case w.observes:
-			q.notify(why)
+		case w.wantsUpdates:
+			call.notify(why)
 		}
 		select {
 		case <-w.wake:
@@ -128,7 +132,7 @@ func (s *waitQueues) report(key string, err error) {
 	}
 	queue.lastErr = err
 	for _, w := range queue.waiters {
-		if w.observes {
+		if w.wantsUpdates {
 			wakeup.Signal(w.wake)
 		}
 	}

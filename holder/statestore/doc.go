@@ -11,12 +11,15 @@
 // includes its owner's epoch. A new owner first writes an open marker that names the checkpoint it
 // restored. An upload from a former owner that arrives after that is never restored.
 //
-// Work that restarts under the same lease opens the state again. Each Open starts a generation
-// ([holder.Lease.NextGeneration]), which follows the epoch in the name and supersedes the previous
-// one as a new owner would. No two writers share a name.
+// An owner may call Open again under the same lease, for example when its work restarts. The epoch is
+// then the same, so each Open also gets a serial number, its generation ([holder.Lease.NextGeneration]).
+// A new generation supersedes the previous one, as a new owner would.
 //
-//	orders_2f7/00000000000000000004/00000000000000000001/00000000000000000000   first open marker of epoch 4
-//	orders_2f7/00000000000000000004/00000000000000000001/00000000000000000001   its first checkpoint
+// An object's name is key/epoch/generation/number, so no two writers share a name. These are the first
+// objects of the key "orders/7", whose slash is escaped as _2f, in epoch 4 and generation 1:
+//
+//	orders_2f7/00000000000000000004/00000000000000000001/00000000000000000000   the open marker
+//	orders_2f7/00000000000000000004/00000000000000000001/00000000000000000001   the first checkpoint
 //
 // # Guarantees
 //

@@ -40,7 +40,8 @@ type listing struct {
 // client is so slow that they are dropped between two pages, the listing fails. There is no limit on its total time,
 // since only one page is in memory at once.
 //
-// Each message needs a [reservation] of memory before it is built, which must be either sent or canceled.
+// Before a message is built, it needs a [reservation]. That consists of memory, and one of a few "slots", which limit
+// how many messages are built at once. Sending the message frees both; otherwise the reservation must be canceled.
 func (w *watch) list(ctx context.Context) (uint64, error) {
 	o := w.server.options
 	l := &listing{watch: w}
@@ -63,10 +64,12 @@ func (w *watch) list(ctx context.Context) (uint64, error) {
 		if err != nil {
 			return end.index, err
 		}
-		if end.synced { // the listing fits in one page, so there are no changes to send
+		if end.synced { // the only page has already told the client that the listing is complete
 			return end.index, nil
 		}
-		// After the last page, sendChanges may move end to a later index.
+
+		// There are several pages, so bring the keys of the earlier ones up to date. After the last page, sendChanges
+		// may advance end.index, and a separate message tells the client that the listing is complete at that index.
 		if err := l.sendChanges(ctx, &end); err != nil {
 			return 0, err
 		}
@@ -98,7 +101,7 @@ func (l *listing) sendPage(ctx context.Context) (pageEnd, error) {
 	w := l.watch
 	// Reserve for the largest possible page. Its strings take up to MaxBytes, unless a single record is larger.
 	bytes := messageBytes(max(l.query.MaxBytes, maxRecordBytes) + l.query.Limit*recordOverhead)
-	r, err := w.reserve(ctx, bytes, bytes)
+	r, err := w.reserve(ctx, bytes, bytes) // the minimum and the maximum: a smaller reservation would not do
 	if err != nil {
 		return pageEnd{}, err
 	}
@@ -144,8 +147,8 @@ func (l *listing) read(ctx context.Context, r *reservation) (lease.WatchUpdate, 
 		return update, end, nil
 	}
 
-	// Events must continue from view.Index, so wait until the event log has reached it. Besides memory, r holds one of
-	// the few slots that limit how many messages are built at once. Free that for other watches first.
+	// Events must continue from view.Index, so wait until the event log has reached it. The message is already built,
+	// so let another watch use the slot during that wait.
 	r.releaseSlot()
 	if err := w.await(ctx, view.Index); err != nil {
 		return update, end, err

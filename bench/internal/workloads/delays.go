@@ -12,7 +12,7 @@ import (
 // also measures the throughput of many clients, and has no goals.
 func NewDelayedLoad(clusters Clusters, delays slow.Delays, progress Progress) *Load {
 	l := &Load{clusters: clusters, opened: &closers{}, progress: progress}
-	l.warming = l.delayedWorkload(delays, manyCallers)
+	l.warmUpWorkload = l.delayedWorkload(delays, manyCallers) // runs before the measurements
 	all := []workload{l.delayedWorkload(delays, 1)}
 	if delays.RoundTrip > 0 {
 		all = append(all, l.delayedWorkload(delays, manyCallers))
@@ -30,9 +30,13 @@ func (l *Load) delayedWorkload(delays slow.Delays, callers int) workload {
 		label += fmt.Sprintf(", +%v ms round trip", milliseconds(delays.RoundTrip))
 	}
 	label += ": "
-	s := &sessions{clusters: l.clusters, callers: callers, opened: l.opened}
-	w := workload{work: label + "acquire", clients: callers, delays: delays, systems: s.acquirers()}
-	w.costs = []rowPlan{
+
+	// Each system gets a client connection, which is opened on first use and closed through l.opened.
+	connections := &sessions{clusters: l.clusters, callers: callers, opened: l.opened}
+	w := workload{work: label + "acquire", clients: callers, delays: delays, systems: connections.acquirers()}
+
+	// The report has two tables: w.resourceRows go to that of resource usage, and w.rows to that of results and goals.
+	w.resourceRows = []rowPlan{
 		{work: label + "measured delay per sync, mean", unit: report.Milliseconds, value: syncDelay, columns: ownLease},
 	}
 	if callers > 1 {

@@ -66,10 +66,10 @@ type workload struct {
 	clients int
 	end     measure.End // what happens to the calls in progress when a round ends
 	// delays are those that the clusters were started with.
-	delays  slow.Delays
-	systems []system
-	rows    []rowPlan // for the report's table of goals
-	costs   []rowPlan // for its table of resource usage
+	delays       slow.Delays
+	systems      []system
+	rows         []rowPlan // for the report's table of goals
+	resourceRows []rowPlan // for its table of resource usage
 }
 
 func (w workload) name() string { return w.work + ", " + clientCount(w.clients) }

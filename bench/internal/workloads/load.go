@@ -49,23 +49,23 @@ type Progress func(line string)
 
 // Load runs workloads on clusters. No goroutine outlives Run.
 type Load struct {
-	clusters  Clusters
-	warming   workload // what warms the systems up
-	workloads []workload
-	opened    *closers // the clients that the workloads have opened
-	progress  Progress
+	clusters       Clusters
+	warmUpWorkload workload // what warms the systems up
+	workloads      []workload
+	opened         *closers // the clients that the workloads have opened
+	progress       Progress
 }
 
 // NewLoad returns the standard workloads. Call Close before stopping the clusters.
 func NewLoad(clusters Clusters, progress Progress) *Load {
 	opened := &closers{}
-	warming := acquireWorkload(&sessions{clusters: clusters, callers: manyCallers, opened: opened})
+	warmUpWorkload := acquireWorkload(&sessions{clusters: clusters, callers: manyCallers, opened: opened})
 	return &Load{
-		clusters:  clusters,
-		warming:   warming,
-		workloads: table(clusters, opened),
-		opened:    opened,
-		progress:  progress,
+		clusters:       clusters,
+		warmUpWorkload: warmUpWorkload,
+		workloads:      table(clusters, opened),
+		opened:         opened,
+		progress:       progress,
 	}
 }
 
@@ -89,7 +89,7 @@ func (l *Load) Run(ctx context.Context, p Plan) Results {
 
 // warmUp acquires keys on every system. It ignores errors, which the measurements will report.
 func (l *Load) warmUp(ctx context.Context, p Plan) {
-	w := l.warming
+	w := l.warmUpWorkload
 	w.systems = installed(l.clusters, w.systems)
 	l.progress("warm up")
 	for _, sys := range w.systems {
@@ -223,7 +223,7 @@ func (o *outcome) results(clusters Clusters) Results {
 	for _, plan := range o.workload.rows {
 		results.Goals = append(results.Goals, o.row(plan, clusters))
 	}
-	for _, plan := range o.workload.costs {
+	for _, plan := range o.workload.resourceRows {
 		row := o.row(plan, clusters)
 		// The kernel counts CPU time in steps that are too coarse for one round. So replace the figures of the
 		// rounds with a single one for all rounds together.

@@ -46,7 +46,7 @@ func (w *workload) addWAL() {
 	if !slices.ContainsFunc(w.systems, func(sys system) bool { return sys.name == leasenodeWAL }) {
 		return
 	}
-	for _, rows := range []*[]rowPlan{&w.rows, &w.costs} {
+	for _, rows := range []*[]rowPlan{&w.rows, &w.resourceRows} {
 		for _, row := range *rows { // row is a copy, and the loop does not visit the rows that it appends
 			if row.columns[report.Leasenode] == leasenode {
 				row.columns = maps.Clone(row.columns)
@@ -93,10 +93,10 @@ const (
 // acquireWorkload acquires new keys. Its rows and goals depend on whether there is one caller or many.
 func acquireWorkload(s *sessions) workload {
 	w := workload{
-		work:    "acquire",
-		clients: s.callers,
-		systems: s.acquirers(),
-		costs:   costs("acquire, lease per key", ownLease),
+		work:         "acquire",
+		clients:      s.callers,
+		systems:      s.acquirers(),
+		resourceRows: costs("acquire, lease per key", ownLease),
 	}
 	if s.callers == 1 {
 		w.rows = []rowPlan{{
@@ -136,7 +136,7 @@ func acquireWorkload(s *sessions) workload {
 		columns: sharedLease,
 		goals:   []report.Goal{atLeast(report.Etcd, 2.2)},
 	}}
-	w.costs = append(w.costs, costs("acquire (etcd: shared lease)", sharedLease)...)
+	w.resourceRows = append(w.resourceRows, costs("acquire (etcd: shared lease)", sharedLease)...)
 	return w
 }
 
@@ -152,7 +152,7 @@ func renewWorkload(s *sessions) workload {
 			columns: onlyEtcd,
 			goals:   []report.Goal{atLeast(report.Etcd, 3)},
 		}},
-		costs: costs("durable renewal", onlyEtcd),
+		resourceRows: costs("durable renewal", onlyEtcd),
 	}
 }
 

@@ -8,7 +8,7 @@ const tlsShareMin = 0.85
 // NewTLSLoad is [NewLoad] for the cost of TLS: etcd and leasenode acquire with it and without it.
 func NewTLSLoad(clusters Clusters, progress Progress) *Load {
 	l := &Load{clusters: clusters, opened: &closers{}, progress: progress}
-	l.warming = l.tlsWorkload(manyCallers)
+	l.warmUpWorkload = l.tlsWorkload(manyCallers)
 	l.workloads = []workload{l.tlsWorkload(1), l.tlsWorkload(manyCallers)}
 	return l
 }
@@ -37,6 +37,6 @@ func (l *Load) tlsWorkload(callers int) workload {
 		},
 		{work: work, statistic: "p99", unit: report.Milliseconds, value: p99, columns: secured},
 	}
-	w.costs = costs(work, secured)
+	w.resourceRows = costs(work, secured)
 	return w
 }

@@ -32,25 +32,36 @@ type Proxy struct {
 	Requests int
 }
 
-// NewProxy divides the descriptors. It reserves about a tenth for files, the cluster, callbacks and health checks.
+// NewProxy divides the descriptors. The shares are:
+//
+//	7/16      connections from clients
+//	7/16      outgoing connections, one for each request in progress
+//	1/32      connections to the metrics port, up to maxUntrusted
+//	the rest  files, the cluster, callbacks and health checks
 func NewProxy(cfg ProxyConfig) Proxy {
 	limit := cmp.Or(cfg.Descriptors, maxDescriptors)
-	// Incoming connections get 7/16 of the descriptors, and the outgoing ones of requests as many again.
 	clients := limit / 16 * 7
 	metrics := min(limit/32, maxUntrusted)
+
+	// A connection is "untrusted" while the pool may evict it. Here, that can be true of all; see [TrackRequests].
 	forClients := limits{total: clients, perAddress: clients, maxUntrusted: clients}
 	if cfg.TLS {
 		// Limit how many TLS handshakes compute at once. Only a pool with a CPU budget does that, so give it one that
 		// hardly ever runs out: 1 means all processors.
 		forClients.cpu = 1
 	}
+
+	// On the metrics port, one address gets three quarters of the connections, and the CPU budget is 1/16.
 	forMetrics := limits{total: metrics, perAddress: shareOf(metrics), maxUntrusted: metrics, cpu: 2 * otherCPU}
 	return Proxy{Clients: newPool(forClients, cfg.Logger), Metrics: newPool(forMetrics, cfg.Logger), Requests: clients}
 }
 
 // TrackRequests is the ConnState of an [http.Server] without authentication. A new connection's CPU time counts against
-// the pool's budget until its first request. It is protected from eviction only while a request is in progress, so idle
-// connections make room for new ones.
+// the pool's budget until its first request.
+//
+// A full pool evicts (closes) a connection to admit a new one, but never a "protected" one. A node protects a
+// connection when its caller has authenticated. Here nobody does, so a connection is protected while a request is in
+// progress, and idle connections make room for new ones.
 func TrackRequests(conn net.Conn, state http.ConnState) {
 	TrackHandshake(conn, state)
 	c := Of(conn)

@@ -6,10 +6,18 @@ import (
 )
 
 // A data directory that was restored from a copy has forgotten votes and acknowledged entries. Only the other members
-// can notice. So each directory keeps a history of its starts. A start has a serial number, a random "nonce", and a
-// "progress", which is the log index that it has applied. The [Lineage] identifies the nonces of the recent starts. A
-// node reports these values once they are on its disk, and members remember the latest report. A directory whose
-// history lacks that report has gone back in time.
+// can notice. So each directory keeps a history of its starts. The node sends it in each [Handshake], once it is on
+// disk, and members remember part of the latest report in a [LastStart], called "seen" in this file:
+//
+//	Field         Sent  Remembered  Meaning
+//	StartCount    yes   yes         the serial number of the current start
+//	ProcessNonce  yes   yes         a random value that identifies that start
+//	Progress      yes   yes         the log index that the node has applied
+//	Lineage       yes   no          identifies the nonces of the recent starts
+//	Resumed       yes   no          the progress with which each recent start began, the newest last
+//	Fork          no    yes         the nonce of the latest start that was rejected as an outdated copy
+//
+// A directory whose history lacks what a member has seen has gone back in time.
 //
 // For example, a member has last seen start 5 of a node, with a progress of 900. It rejects the node if that
 // reports any of these:
@@ -18,9 +26,7 @@ import (
 //   - Start 5 with another nonce, or a later start whose lineage has another nonce for start 5. The copy is
 //     from before start 5 too, but has been started since.
 //   - Start 6, which began with a progress of 700. The copy was made during start 5.
-//
-// In this file, the parameter "seen" is that remembered report. [Handshake.Resumed] lists the progress with which each
-// of the node's recent starts began, the newest last.
+//   - A later start whose lineage includes Fork. The copy was rejected before, and has been restarted.
 
 // maxResumed is the number of recent starts whose initial progress is retained.
 const maxResumed = 100
@@ -41,21 +47,23 @@ func (e *RolledBackError) Error() string {
 		"Otherwise restore a backup into a new cluster (leasenode init --restore); see docs/operations/disaster-recovery.md", e.ID, e.Witness, e.Evidence, e.ID)
 }
 
-// rollbackEvidence explains why the history in h contradicts seen, or returns "" if it does not.
-func (h Handshake) rollbackEvidence(seen LastStart) string {
+// historyConflict explains why the history in h contradicts seen, or returns "" if it does not.
+func (h Handshake) historyConflict(seen LastStart) string {
 	startsSince := h.StartCount - seen.StartCount // used only after the first case has ruled out an underflow
 	switch {
 	case h.StartCount < seen.StartCount:
 		return fmt.Sprintf("a later start was seen (start %d, this is start %d), so the node runs on an older copy",
 			seen.StartCount, h.StartCount)
 	case startsSince == 0 && h.ProcessNonce != seen.ProcessNonce, h.Lineage.contradicts(h.StartCount, seen):
+		// The start that was seen has another nonce in h, either as the current start or as an earlier one.
 		return fmt.Sprintf("its start %d was seen on another copy of its data directory", seen.StartCount)
 	case startsSince == 0 || len(h.Resumed) == 0:
-		return ""
+		return "" // there is no later start whose progress could be compared
 	}
 
 	// The start after the one that was seen must have resumed with at least the progress that was seen. If
 	// that start is no longer in Resumed, the oldest one stands in for it, because progress never decreases.
+	// For example, if Resumed covers starts 4 to 7 and start 5 was seen, start 6 is at position 4 - 2.
 	kept := uint64(len(h.Resumed))
 	startAfterSeen := kept - min(startsSince, kept)
 	if resumed := h.Resumed[startAfterSeen]; resumed < seen.Progress {
@@ -69,7 +77,8 @@ func (h Handshake) rollbackEvidence(seen LastStart) string {
 }
 
 // RollbackEvidence explains why the directory's history contradicts what a member has seen of it, or
-// returns "" if it does not.
+// returns "" if it does not. It is the check of a node's own directory, and adds one rule to
+// [Handshake.historyConflict], with which nodes check each other.
 func (i *Identity) RollbackEvidence(seen LastStart) string {
 	own := i.handshake()
 	// Within one start, progress never decreases. Only the node itself can check that: to a peer, a handshake
@@ -77,7 +86,7 @@ func (i *Identity) RollbackEvidence(seen LastStart) string {
 	if seen.ProcessNonce == own.ProcessNonce && seen.Progress > own.Progress {
 		return fmt.Sprintf("it had reached log index %d, and this copy is from index %d", seen.Progress, own.Progress)
 	}
-	return own.rollbackEvidence(seen)
+	return own.historyConflict(seen)
 }
 
 // checkRollback stops this node if h, from an authenticated member, reports that this node's directory was rolled back,
@@ -155,7 +164,7 @@ func (i *Identity) noteProgress(id string, s LastStart) bool {
 func (i *Identity) noteFork(id string, h Handshake) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if known, ok := i.LastStarts[id]; ok && h.StartCount > known.StartCount && h.rollbackEvidence(known) != "" {
+	if known, ok := i.LastStarts[id]; ok && h.StartCount > known.StartCount && h.historyConflict(known) != "" {
 		known.Fork = h.ProcessNonce
 		i.LastStarts[id] = known
 	}

@@ -14,7 +14,7 @@ import (
 //
 // A node that runs on an old copy of its data directory is "rolled back", and may have forgotten votes and entries. To
 // detect that, a handshake identifies the directory (Incarnation), how often it has been started (StartCount), and the
-// process (ProcessNonce). Each node stores the latest such "start" of every member, and rollbackEvidence() reports a
+// process (ProcessNonce). Each node stores the latest such "start" of every member, and historyConflict() reports a
 // handshake that contradicts it.
 //
 // A handshake also says what its sender knows about this node. If that shows that this node was removed, or
@@ -144,7 +144,7 @@ func (p *Port) learnFrom(id string, h Handshake) error {
 	}
 
 	// Check again, because a concurrent handshake may have stored another start first.
-	if reason := h.rollbackEvidence(p.cfg.Identity.lastStart(id)); reason != "" {
+	if reason := h.historyConflict(p.cfg.Identity.lastStart(id)); reason != "" {
 		return &RejectedError{ID: h.ID, Reason: reason}
 	}
 
@@ -182,7 +182,7 @@ func rejectReason(h Handshake, members Membership, seen LastStart) string {
 		return fmt.Sprintf("data directory of member %q was wiped or replaced: reattach the original, or replace the member (leasenode member replace %s)",
 			h.ID, h.ID)
 	default:
-		return h.rollbackEvidence(seen)
+		return h.historyConflict(seen)
 	}
 }
 

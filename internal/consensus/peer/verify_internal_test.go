@@ -143,10 +143,10 @@ func TestCopyOfRunningNodeIsDetectedAsRollback(t *testing.T) {
 // The start that was seen is too old to be in Resumed, but all the later ones began at progress 10.
 func TestCrashLoopDoesNotHideRollback(t *testing.T) {
 	h := Handshake{StartCount: 2 * maxResumed, Resumed: slices.Repeat([]uint64{10}, maxResumed)}
-	if h.rollbackEvidence(LastStart{StartCount: 1, Progress: 11}) == "" {
+	if h.historyConflict(LastStart{StartCount: 1, Progress: 11}) == "" {
 		t.Error("the copy is accepted")
 	}
-	if evidence := h.rollbackEvidence(LastStart{StartCount: 1, Progress: 10}); evidence != "" {
+	if evidence := h.historyConflict(LastStart{StartCount: 1, Progress: 10}); evidence != "" {
 		t.Errorf("an intact directory is rejected: %s", evidence)
 	}
 }

@@ -13,6 +13,9 @@ type Watcher interface {
 	// NextWithin returns the available events, if any, without blocking. Their total size, counted
 	// as 56 bytes per event plus its strings, is at most maxBytes. It returns a [*BudgetError] if
 	// the next log entry alone exceeds that, or [ErrTooSlow], [ErrRestored] or [ErrClosed].
+	//
+	// A log entry can have many events. They are never split to fit maxBytes, but can be for other
+	// reasons; see [Batch].More.
 	NextWithin(maxBytes int) (Batch, error)
 	// Ready signals that events may be available. Wait on it only after NextWithin returned none.
 	Ready() <-chan struct{}
@@ -82,6 +85,7 @@ type Batch struct {
 	// More is set.
 	Index uint64
 	Now   lease.Instant
-	// More is true if the last event's log entry continues in the next batch.
+	// More is true if the last event's log entry continues in the next batch. That happens when
+	// a batch reaches the event log's own size limits, or the entry is still being processed.
 	More bool
 }

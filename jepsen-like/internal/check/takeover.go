@@ -52,10 +52,12 @@ func takeover(s *subject, result *checkResult) {
 		k.findWritesAfterRelease(result)
 		for _, grant := range slices.SortedFunc(maps.Keys(k.firstUse), reportedGrant.compare) {
 			k.findContinuedWrites(grant, result)
-			// Only a lease that was lost by a holder that kept running is evidence.
-			judgedAt := k.observedLongEnoughAt(grant)
-			lostToAnother := judgedAt != endOfTime && !released[grantID{key, grant.epoch}]
-			if lostToAnother && survived(s.run, grant.holder, k.firstUse[grant], judgedAt) {
+
+			// Count the grants that really tested the program: another holder took the key without a release, and the
+			// former owner then ran for long enough to show whether it would keep writing.
+			observedUntil := k.observedLongEnoughAt(grant)
+			lostToAnother := observedUntil != endOfTime && !released[grantID{key, grant.epoch}]
+			if lostToAnother && survived(s.run, grant.holder, k.firstUse[grant], observedUntil) {
 				result.Examined++
 			}
 		}
@@ -101,12 +103,12 @@ type keyUse struct {
 	views    []history.LocalView
 }
 
-// supersededBy returns when a holder that matches first used an epoch after that of grant, or endOfTime if none
-// did.
-func (k keyUse) supersededBy(grant reportedGrant, matches func(holder string) bool) time.Duration {
+// laterEpochUsedAt returns when an epoch above grant.epoch was first used, or endOfTime if none was. It considers
+// only the holders for which includes() returns true.
+func (k keyUse) laterEpochUsedAt(grant reportedGrant, includes func(holder string) bool) time.Duration {
 	at := endOfTime
 	for next, firstUse := range k.firstUse {
-		if next.epoch > grant.epoch && matches(next.holder) {
+		if next.epoch > grant.epoch && includes(next.holder) {
 			at = min(at, firstUse)
 		}
 	}
@@ -116,7 +118,7 @@ func (k keyUse) supersededBy(grant reportedGrant, matches func(holder string) bo
 // observedLongEnoughAt returns when both minObserved and minObservedRounds had passed since another holder took
 // over from grant, or endOfTime if they never did.
 func (k keyUse) observedLongEnoughAt(grant reportedGrant) time.Duration {
-	takenOverAt := k.supersededBy(grant, func(holder string) bool { return holder != grant.holder })
+	takenOverAt := k.laterEpochUsedAt(grant, func(holder string) bool { return holder != grant.holder })
 	rounds, nextRound := 0, takenOverAt
 	for _, w := range k.writes {
 		if w.Token > grant.epoch && w.At >= nextRound {
@@ -160,11 +162,11 @@ func (k keyUse) findWritesAfterRelease(result *checkResult) {
 // If the old owner has acquired the key again, but still writes with its old epoch, there is no N. Its rounds
 // then count without one.
 func (k keyUse) findContinuedWrites(grant reportedGrant, result *checkResult) {
-	supersededAt := k.supersededBy(grant, func(string) bool { return true })
-	reacquired := k.supersededBy(grant, func(holder string) bool { return holder == grant.holder })
+	supersededAt := k.laterEpochUsedAt(grant, func(string) bool { return true })
+	reacquiredAt := k.laterEpochUsedAt(grant, func(holder string) bool { return holder == grant.holder })
 	var lateWrites, rounds int
 	var lastLateAt, nextRound time.Duration
-	successorWrote := true
+	successorWrote := true // so that the first late write starts a round
 	for _, w := range k.writes {
 		if w.Token > grant.epoch {
 			successorWrote = true
@@ -176,7 +178,9 @@ func (k keyUse) findContinuedWrites(grant reportedGrant, result *checkResult) {
 
 		lateWrites++
 		lastLateAt = w.At
-		if w.At >= nextRound && (successorWrote || w.At > reacquired) {
+		hasReacquired := w.At > reacquiredAt
+		previousRoundOver := w.At >= nextRound
+		if previousRoundOver && (successorWrote || hasReacquired) {
 			rounds++
 			nextRound = w.At + history.RoundInterval
 			successorWrote = false

@@ -88,10 +88,11 @@ func (t *transport) AppendEntries(
 		t.maybeDepose(id, target, args)
 	}
 
-	// The first entries after a snapshot are rare, so losing their response is a separate, more likely
-	// failpoint.
-	if resp.Success && len(args.Entries) > 0 {
-		followsSnapshot := t.endInstallation(id)
+	// The follower has processed the request, but a failpoint may still lose its response. Few requests directly follow
+	// a snapshot, so the general failpoint would hardly ever hit one. They have their own, which fires more often.
+	acceptedEntries := resp.Success && len(args.Entries) > 0
+	if acceptedEntries {
+		followsSnapshot := t.clearInstallations(id)
 		if followsSnapshot {
 			return t.maybeLoseResponse(loseResponseAfterSnapshot)
 		}
@@ -99,9 +100,11 @@ func (t *transport) AppendEntries(
 	return t.maybeLoseResponse(loseAppendResponse)
 }
 
-// maybeDepose tries to replace this leader while it is still writing entries that a follower already has. The
-// failpoint deposeAfterSend asks for that by setting proc.deposing during a write. If the follower id, which
-// has just accepted args, is ahead of the leader's disk and is a voter, it is told to start an election.
+// maybeDepose tries to replace this leader while it is still writing entries that a follower already has.
+//
+// A leader sends entries while it writes them, so a follower can get ahead of the leader's disk. To test an election
+// at that moment, the failpoint deposeAfterSend sets t.proc.deposing during a write. This function is called whenever a
+// follower has accepted a request. If the flag is set, it tells the first voter that is ahead to start an election.
 func (t *transport) maybeDepose(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest) {
 	m := t.proc.machine
 	followerIndex := args.PrevLogEntry + uint64(len(args.Entries))
@@ -161,9 +164,9 @@ func (t *transport) countInstallation(id raft.ServerID, args *raft.InstallSnapsh
 	return last.count
 }
 
-// endInstallation resets the peer's count, because it has accepted entries. It reports whether those are its first
+// clearInstallations resets the peer's count, because it has accepted entries. It reports whether those are its first
 // since a snapshot.
-func (t *transport) endInstallation(id raft.ServerID) bool {
+func (t *transport) clearInstallations(id raft.ServerID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	_, ok := t.installed[id]

@@ -20,8 +20,11 @@ type Node interface {
 	LastEntry() (term, index uint64)
 	// ProbeDisk makes one durable write. It fails if the node could not store an entry.
 	ProbeDisk() error
-	// Campaign starts an election for a term above afterTerm, without a pre-vote, and reports whether it did. It
-	// calls stillWanted when raft has processed all earlier requests, and does nothing if that returns false.
+	// Campaign starts an election for a term above afterTerm, and reports whether it did. It skips raft's trial
+	// round (the pre-vote), because the pings have already shown that a quorum would vote.
+	//
+	// Raft may have earlier requests to process, and the election may become unnecessary meanwhile. So Campaign waits
+	// for those requests, calls stillWanted, and gives up if that returns false.
 	Campaign(afterTerm uint64, stillWanted func() bool) bool
 }
 
@@ -210,9 +213,9 @@ func (d *Detector) thresholdLocked(s Status, base time.Duration) time.Duration {
 // responsiveLocked reports whether the member of l responds about as fast as it usually does, so that its
 // latest report is current.
 //
-// The slower a member's link, the more time it gets, because its vote may be needed. The leader is judged by
-// [Detector.thresholdLocked] instead, because with this test, a leader with a slow link would just get a longer
-// timeout.
+// The time allowed grows with the member's own round trips, because even a slow member's vote may be needed.
+// A leader with a slow link should be replaced, however. Its limit therefore comes from [Detector.thresholdLocked],
+// which uses the round trip to a quorum.
 func (d *Detector) responsiveLocked(l *link) bool {
 	return l.failures < maxFailures && l.silence() < d.cfg.MinSilence+delayFactor*l.roundTrips.Median()
 }
