@@ -97,7 +97,7 @@ type Config struct {
 // DefaultConfig returns the defaults of the flags.
 func DefaultConfig() Config {
 	return Config{
-		// The keys of a lost host should be served again within 5 s. That is this TTL, plus about 1.5 s in which
+		// The keys of a lost host should be served again in about 5 s. That is this TTL, plus about 1.5 s in which
 		// other replicas can start a thousand keys.
 		TTL: 3500 * time.Millisecond,
 		// HAProxy notices a failing readiness check within 6 s. The delay cannot be much longer, because Kubernetes
