@@ -118,8 +118,8 @@ func copyFile(ctx context.Context, from, to string) (err error) {
 	return context.Cause(ctx)
 }
 
-// linkSnapshot creates a directory of symlinks to a snapshot's files. That is safe because package
-// storage never writes to a finished snapshot.
+// linkSnapshot creates a directory of symlinks to a snapshot's files. Package storage never changes a
+// finished snapshot, although after a crash it can rewrite the checksum file with the same bytes.
 func linkSnapshot(from, to string) error {
 	absolute, err := filepath.Abs(from)
 	if err != nil {
