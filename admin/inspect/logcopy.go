@@ -43,7 +43,7 @@ func copyLog(ctx context.Context, n *dataDir) (*logCopy, error) {
 		if s.Corruption != nil {
 			continue
 		}
-		if err := linkSnapshot(n.path(snapshotsDir, s.ID), filepath.Join(dir, snapshotsDir, s.ID)); err != nil {
+		if err := copySnapshot(ctx, n.path(snapshotsDir, s.ID), filepath.Join(dir, snapshotsDir, s.ID)); err != nil {
 			return nil, fmt.Errorf("copy the log: %w", err)
 		}
 	}
@@ -118,9 +118,9 @@ func copyFile(ctx context.Context, from, to string) (err error) {
 	return context.Cause(ctx)
 }
 
-// linkSnapshot creates a directory of symlinks to a snapshot's files. Package storage never changes a
-// finished snapshot, although after a crash it can rewrite the checksum file with the same bytes.
-func linkSnapshot(from, to string) error {
+// copySnapshot copies a snapshot's directory. The state is large, and package storage only reads it, so it gets a
+// symlink instead of a copy.
+func copySnapshot(ctx context.Context, from, to string) error {
 	absolute, err := filepath.Abs(from)
 	if err != nil {
 		return err
@@ -129,11 +129,22 @@ func linkSnapshot(from, to string) error {
 	if err != nil {
 		return err
 	}
-	errs := []error{os.Mkdir(to, 0o700)}
-	for _, f := range files {
-		errs = append(errs, os.Symlink(filepath.Join(absolute, f.Name()), filepath.Join(to, f.Name())))
+	if err := os.Mkdir(to, 0o700); err != nil {
+		return err
 	}
-	return errors.Join(errs...)
+	for _, f := range files {
+		source := filepath.Join(absolute, f.Name())
+		target := filepath.Join(to, f.Name())
+		if f.Name() == snapshotFile {
+			err = os.Symlink(source, target)
+		} else if !f.IsDir() {
+			err = copyFile(ctx, source, target)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Limits on the log entries held in memory.
