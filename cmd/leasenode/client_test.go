@@ -165,7 +165,7 @@ forgotten   up to epoch 1
 k    free   "the owner"  1      -        1
 `, i.run("list").stdout, "list")
 	assert.Equal(t, `cluster   c1
-leader    unknown: the queried node knows no leader, but 2 of 3 nodes do; query one of those
+leader    unknown: the queried node knows no leader, but 2 of 3 voters do; query one of those
 term      7
 state     2 of 3 nodes compared at index 11: consistent
 keys      3 of at most 20

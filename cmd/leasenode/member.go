@@ -122,12 +122,7 @@ func (a *app) showMembers(ctx context.Context, c clusterClient) error {
 }
 
 func (a *app) warnOfEvenVoters(members []client.Member) {
-	voters := 0
-	for _, m := range members {
-		if m.Role != "learner" {
-			voters++
-		}
-	}
+	voters := countVoters(members).all
 	if voters%2 == 0 && voters > 0 {
 		a.notice("%d voters tolerate no more failures than %d: add or remove one", voters, voters-1)
 	}

@@ -150,15 +150,10 @@ func policiesText(s client.Status) string {
 
 // leaderText names the leader, or says why there is none.
 func leaderText(v view) string {
-	all := len(v.Members)
-	majority := all/2 + 1
-	healthy := healthyMembers(v.Status)
-	reachable := 0
+	voters := countVoters(v.Members)
+	quorum := voters.all/2 + 1
 	queriedNode := "the queried node"
 	for _, m := range v.Members {
-		if isReachable(m) {
-			reachable++
-		}
 		if v.from != "" && m.APIAddr == v.from {
 			queriedNode = m.ID
 		}
@@ -175,16 +170,17 @@ func leaderText(v view) string {
 		return v.Leader + ", which is not ready"
 	case v.Leader != "" && isReachable(v.leader()):
 		return fmt.Sprintf("%s (not serving): an election is in progress", v.Leader)
-	case v.Leader != "" && reachable >= majority:
+	case v.Leader != "" && voters.reachable >= quorum:
 		return fmt.Sprintf("%s (not responding): if it is down, a new leader will be elected", v.Leader)
-	case healthy >= majority: // a healthy member knows a leader
-		return fmt.Sprintf("unknown: %s knows no leader, but %d of %d nodes do; query one of those",
-			queriedNode, healthy, all)
-	case reachable >= majority:
-		return fmt.Sprintf("none: %d of %d nodes reachable; no leases are granted until they elect a leader",
-			reachable, all)
+	case voters.healthy >= quorum: // a healthy member knows a leader
+		return fmt.Sprintf("unknown: %s knows no leader, but %d of %d voters do; query one of those",
+			queriedNode, voters.healthy, voters.all)
+	case voters.reachable >= quorum:
+		return fmt.Sprintf("none: %d of %d voters reachable; no leases are granted until they elect a leader",
+			voters.reachable, voters.all)
 	default:
-		return fmt.Sprintf("none: %d of %d nodes reachable; no leases are granted without a quorum", reachable, all)
+		return fmt.Sprintf("none: %d of %d voters reachable; no leases are granted without a quorum",
+			voters.reachable, voters.all)
 	}
 }
 

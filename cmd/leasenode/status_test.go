@@ -84,20 +84,25 @@ func TestStatusPrefersLeader(t *testing.T) {
 
 func TestStatusWithoutLeader(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
+	withLearner := clusterStatus("", all[:2], nil)
+	withLearner.Members[1].Role = "learner"
 	cases := []struct {
 		name string
 		seen client.Status
 		want []string
 	}{
 		{"peers know the leader", clusterStatus("", all, all[1:]), []string{
-			"unknown: n1 knows no leader, but 2 of 3 nodes do",
+			"unknown: n1 knows no leader, but 2 of 3 voters do",
 			"n1    follower  no leader  7 ", "n2    follower  yes        7 ",
 		}},
 		{"election", clusterStatus("", all[:2], nil), []string{
-			"none: 2 of 3 nodes reachable; no leases are granted until they elect a leader",
+			"none: 2 of 3 voters reachable; no leases are granted until they elect a leader",
 			"n2    follower  no leader  7 ", "n3    -         down       - ",
 		}},
-		{"no quorum", clusterStatus("", all[:1], nil), []string{"none: 1 of 3 nodes reachable; no leases are granted without a quorum"}},
+		{"a learner does not make a quorum", withLearner, []string{
+			"none: 1 of 2 voters reachable; no leases are granted without a quorum",
+		}},
+		{"no quorum", clusterStatus("", all[:1], nil), []string{"none: 1 of 3 voters reachable; no leases are granted without a quorum"}},
 	}
 	for _, c := range cases {
 		got := views{"h1:1": c.seen}.run("status", "--endpoints", "h1:1")
@@ -127,7 +132,7 @@ func TestStatusWithUnhealthyLeader(t *testing.T) {
 		"n2    follower  not serving  7 ":                        elected,
 		"leader    n2 (not responding)":                          gone,
 		"n2    -         down ":                                  gone,
-		"leader    none: 1 of 3 nodes reachable":                 alone,
+		"leader    none: 1 of 3 voters reachable":                 alone,
 	} {
 		got := views{"h1:1": status}.run("status", "--endpoints", "h1:1")
 		if got.code != exitUnavailable || !strings.Contains(got.stdout, want) {

@@ -110,14 +110,24 @@ func (a *app) queryEndpoint(ctx context.Context, endpoint string) (client.Status
 	return c.Status(ctx)
 }
 
-func healthyMembers(s client.Status) int {
-	n := 0
-	for _, m := range s.Members {
+// voterCount counts the members that can form a quorum, which learners cannot.
+type voterCount struct{ all, reachable, healthy int }
+
+func countVoters(members []client.Member) voterCount {
+	var count voterCount
+	for _, m := range members {
+		if m.Role == "learner" {
+			continue
+		}
+		count.all++
+		if isReachable(m) {
+			count.reachable++
+		}
 		if m.Healthy {
-			n++
+			count.healthy++
 		}
 	}
-	return n
+	return count
 }
 
 // isReachable reports whether the member has responded to the queried node. A status has the client address of
