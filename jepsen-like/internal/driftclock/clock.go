@@ -33,13 +33,13 @@ func New(inner lease.Clock) *Clock {
 func (c *Clock) Monotonic() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.readLocked()
+	return c.convertLocked(c.inner.Monotonic())
 }
 
-// readLocked returns the current reading. inner must be read under the lock: otherwise a Set in between would
-// apply the new rate to an older reading, and the clock could go backward.
-func (c *Clock) readLocked() time.Duration {
-	passed := c.inner.Monotonic() - c.anchor
+// convertLocked returns what this clock reads when inner reads now. Read inner under the lock: otherwise a Set in
+// between would apply the new rate to an older reading, and the clock could go backward.
+func (c *Clock) convertLocked(now time.Duration) time.Duration {
+	passed := now - c.anchor
 	return c.base + passed + time.Duration(float64(passed)*c.rate)
 }
 
@@ -54,7 +54,7 @@ func (c *Clock) Set(state faults.ClockState) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := c.inner.Monotonic()
-	c.base = c.readLocked() + state.Jump
+	c.base = c.convertLocked(now) + state.Jump
 	c.anchor = now
 	c.rate = state.Rate
 	return nil

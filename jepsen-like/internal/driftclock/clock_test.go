@@ -40,3 +40,21 @@ func TestClock(t *testing.T) {
 		}
 	}
 }
+
+// tickingClock advances by a second whenever it is read, as a real clock may if the reader is descheduled.
+type tickingClock struct{ now time.Duration }
+
+func (c *tickingClock) Monotonic() time.Duration {
+	c.now += time.Second
+	return c.now
+}
+
+func (*tickingClock) Wall() time.Time { return time.Time{} }
+
+func TestClockDoesNotJumpWhenSetIsSlow(t *testing.T) {
+	inner := &tickingClock{}
+	clock := driftclock.New(inner)
+	require.NoError(t, clock.Set(faults.ClockState{}))
+	got := clock.Monotonic()
+	require.Equal(t, inner.now, got)
+}
