@@ -16,7 +16,7 @@ import (
 //
 // Findings with the same key and the same preceding fault become one violation, such as:
 //
-//	lost 2 writes (chaos000001, chaos000002) after kill-owner h1; owned by h1 (epoch 1), then h2 (epoch 2)
+//	lost 2 writes (chaos000000001, chaos000000002) after kill-owner h1; owned by h1 (epoch 1), then h2 (epoch 2)
 func reportFindings(run history.Run, found []finding, result *checkResult) {
 	slices.SortStableFunc(found, func(a, b finding) int {
 		return cmp.Or(cmp.Compare(a.read.Return, b.read.Return), a.value-b.value)

@@ -54,22 +54,22 @@ func TestServiceData(t *testing.T) {
 		"lost": {
 			requests{add(3, 2, ok), read(30)},
 			check.Fail,
-			"lost 2 writes (chaos000001, chaos000002) after kill-owner h1; owned by h1 (epoch 1), then b (epoch 2)",
+			"lost 2 writes (chaos000000001, chaos000000002) after kill-owner h1; owned by h1 (epoch 1), then b (epoch 2)",
 		},
 		"stale, then lost": {
 			requests{read(3), read(5, 1), read(30)},
 			check.Fail,
-			"lost 1 write (chaos000001) after kill-owner",
+			"lost 1 write (chaos000000001) after kill-owner",
 		},
 		"stale": {
 			requests{read(3), read(30, 1)},
 			check.Fail,
-			"missed 1 write (chaos000001) before any fault",
+			"missed 1 write (chaos000000001) before any fault",
 		},
 		"unknown disappears": {
 			requests{add(3, 2, unknown), read(5, 1, 2), read(30, 1)},
 			check.Fail,
-			"missed 1 write (chaos000002)",
+			"missed 1 write (chaos000000002)",
 		},
 		"duplicate":        {requests{read(20, 1, 1), read(30, 1, 1)}, check.Fail, "duplicated 1 write "},
 		"rejected appears": {requests{add(3, 2, rejected), read(30, 1, 2)}, check.Fail, "not executed"},
@@ -77,7 +77,7 @@ func TestServiceData(t *testing.T) {
 		"of another key": {
 			requests{otherKey},
 			check.Fail,
-			"of another key (chaos000001) after kill-owner h1; requests through h2",
+			"of another key (chaos000000001) after kill-owner h1; requests through h2",
 		},
 		"not read after fault":  {requests{read(5, 1)}, check.Unknown, "not read at the end: k"},
 		"not read after write":  {requests{read(20, 1), add(30, 2, ok)}, check.Unknown, "not read at the end: k"},

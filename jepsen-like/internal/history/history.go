@@ -207,8 +207,13 @@ type Request struct {
 	Error   string  `json:"error,omitempty"`
 }
 
-// ValueFormat is how the service sees a [Request.Value].
-const ValueFormat = "chaos%06d"
+const (
+	// ValueFormat is how the service sees a [Request.Value]. The width is fixed, because a response may have any
+	// format, so a digit can follow the value.
+	ValueFormat = "chaos%09d"
+	// ValuePattern is a regular expression that matches such a value, and captures its number.
+	ValuePattern = `chaos(\d{9})`
+)
 
 // LocalView is an interval during which a holder considered its lease valid. It ends at the
 // holder's deadline, or when it released the lease or was fenced. Local views of one grant may

@@ -65,7 +65,7 @@ type client struct {
 	*Config
 	adapter      string // the adapter's address, or ""
 	transport    httponce.Transport
-	valuePattern *regexp.Regexp // matches a value such as "chaos000042", and captures its number
+	valuePattern *regexp.Regexp // matches a value such as "chaos000000042", and captures its number
 	lastValue    atomic.Int64   // the value of the latest append; the first is 1
 }
 
@@ -125,7 +125,7 @@ func (c *client) send(ctx context.Context, to *replica, k *key, template string,
 func (c *client) parseValues(body []byte) []int {
 	var values []int
 	for _, match := range c.valuePattern.FindAllSubmatch(body, -1) {
-		n, _ := strconv.Atoi(string(match[1])) // cannot fail: the match is six digits
+		n, _ := strconv.Atoi(string(match[1])) // cannot fail: the match is nine digits
 		values = append(values, n)
 	}
 	return values
