@@ -48,7 +48,7 @@ func (c *Core) Forgotten(l *Lease, outcome lease.Outcome) {
 	switch {
 	case outcome.Err == nil:
 		l.floor = max(l.floor, outcome.Result.Record.ForgottenAtEpoch)
-		c.touch(l) // publishes the new floor
+		c.publish(l)
 		// A forget makes the store detach the lease from its session, so it needs a renewal of its own again.
 		// That is due one interval after the last renewal that is known to have extended it.
 		lastRenewed := l.end() - c.config.TTL
@@ -69,7 +69,7 @@ func (c *Core) KeepFor(l *Lease, d time.Duration) { l.keepUntil = c.now + d + d/
 func (c *Core) GiveUp(l *Lease) time.Duration {
 	if l.phase.Active() {
 		c.carryRelease(l) // the session's renewals repeat the release, in case it fails
-		c.finish(l, Releasing, lease.CauseReleased)
+		c.deactivate(l, Releasing, lease.CauseReleased)
 	}
 	return c.config.releaseTimeout(l.ownEnd, c.now)
 }
@@ -100,7 +100,7 @@ func (c *Core) Released(l *Lease, err error) error {
 func (c *Core) ExpiresWithin(l *Lease) time.Duration {
 	end := l.ownEnd
 	unconfirmed := l.renewals.unconfirmed() || l.calls > 0
-	if s := l.session; s != nil {
+	if s := l.attachment.requested; s != nil {
 		end = max(end, s.end)
 		// s.deferred is a successful renewal that s.end does not include yet.
 		if s.renewals.unconfirmed() || s.deferred != nil {

@@ -27,8 +27,8 @@ func (p *progress) start() uint64 {
 	return p.started
 }
 
-// finish records the outcome of a renewal, and reports whether it is the latest.
-func (p *progress) finish(number uint64, err error) bool {
+// record notes the outcome of a renewal.
+func (p *progress) record(number uint64, err error) {
 	switch {
 	case err == nil:
 		p.succeeded = max(p.succeeded, number)
@@ -39,8 +39,9 @@ func (p *progress) finish(number uint64, err error) bool {
 	default:
 		p.rejection = err
 	}
-	return number == p.started
 }
+
+func (p progress) isLatest(number uint64) bool { return number == p.started }
 
 // unconfirmed reports whether the latest renewal is still in flight, or has failed.
 func (p progress) unconfirmed() bool { return p.started > p.succeeded }
@@ -73,7 +74,7 @@ func (c *Core) Renew(l *Lease) Renewal { return c.startRenewal(l, 1) }
 func (c *Core) startRenewal(l *Lease, batchSize int) Renewal {
 	// Schedule the next renewal now, in case this one gets no response. [Core.Renewed] reschedules it.
 	c.renewBy(l, c.now+c.config.overlap(batchSize))
-	session := c.nameSession(l) // 0 if there is no session that l can join
+	session := c.requestAttachment(l) // 0 if there is no session that l can join
 	number := l.renewals.start()
 	return Renewal{lease: l, session: session, number: number, began: c.now, batchSize: batchSize}
 }
@@ -87,54 +88,64 @@ func (c *Core) Renewed(r Renewal, outcome lease.Outcome) error {
 		err = fmt.Errorf("response is for another grant: %w", lease.ErrOutcomeUnknown)
 	}
 
-	isLatest := l.renewals.finish(r.number, err)
+	l.renewals.record(r.number, err)
 	if lost, ok := errors.AsType[*lease.LostError](err); ok {
 		c.lose(l, lost)
 		return err
 	}
 
-	// After a failure, the next renewal is a retry. A success moves l.ownEnd, the time at which the lease expires
-	// unless a session extends it. It never moves it backward, because responses can arrive out of order.
-	nextRenewalAt := c.config.retryAt(l.ownEnd, c.now, r.batchSize)
 	if err == nil {
-		sent := c.sentAt(r.began, result.SentAt)
-		l.ownEnd = max(l.ownEnd, c.config.end(sent, result.Remaining))
-		// The application's data from epochs up to l.floor counts as erased. The store can have a higher floor than the
-		// holder knows, for example if the response to a Forget() was lost.
-		l.floor = max(l.floor, result.Record.ForgottenAtEpoch)
-		c.attach(r, result.Record.Session) // if l has joined the session, it needs no more renewals of its own
-		nextRenewalAt = sent + c.config.maxInterval()
-	}
-
-	// If another renewal has started since r, or l was detached from the session since r started, that event
-	// has already scheduled the next renewal.
-	superseded := !isLatest || r.number <= l.detachedAt
-	if !superseded {
-		c.renewBy(l, nextRenewalAt)
+		c.renewalSucceeded(r, result)
+	} else {
+		c.scheduleAfter(r, c.config.retryAt(l.ownEnd, c.now, r.batchSize))
 	}
 	if l.phase.Active() {
-		c.check(l) // resumes l if it was fenced and has been extended
+		c.fenceOrResume(l) // resumes l if it was fenced and has been extended
 	}
-	c.touch(l) // publishes the new deadline
+	c.publish(l)
 	return err
 }
 
-// lose fences l permanently, with [Core.finish], after the store has rejected its renewal as lost. The key's record in
-// that response shows why: the key has another epoch, the lease has expired, or an operator has evicted it.
+// renewalSucceeded extends the lease of r. It never shortens it, because responses can arrive out of order.
+func (c *Core) renewalSucceeded(r Renewal, result lease.Result) {
+	l := r.lease
+	sent := c.sentAt(r.began, result.SentAt)
+	l.ownEnd = max(l.ownEnd, c.config.end(sent, result.Remaining))
+	l.floor = max(l.floor, result.Record.ForgottenAtEpoch) // in case the response to a forget was lost
+	c.attach(r, result.Record.Session)
+	c.scheduleAfter(r, sent+c.config.maxInterval())
+}
+
+// scheduleAfter schedules the renewal that follows r, unless a later renewal or detachment has already done so.
+func (c *Core) scheduleAfter(r Renewal, due time.Duration) {
+	if r.lease.renewals.isLatest(r.number) && !r.predatesDetachment() {
+		c.renewBy(r.lease, due)
+	}
+}
+
+// lose handles the store's response that l is lost.
 func (c *Core) lose(l *Lease, lost *lease.LostError) {
+	phase, cause := classifyLoss(l, lost)
+	switch {
+	case l.phase.Active():
+		c.deactivate(l, phase, cause)
+	case phase == Lost:
+		c.ended(l)
+	}
+}
+
+// classifyLoss reads from the key's record what has become of l.
+func classifyLoss(l *Lease, lost *lease.LostError) (Phase, lease.FenceCause) {
 	switch {
 	case lost.Record.Epoch != l.Epoch:
-		c.finish(l, Lost, lease.CauseSuperseded)
+		return Lost, lease.CauseSuperseded
 	case !lost.Record.Evicted:
-		c.finish(l, Lost, lease.CauseExpired)
-	case lost.Remaining == 0: // evicted, and no time is left
-		c.finish(l, Lost, lease.CauseEvicted)
-	default:
-		// The evicted lease still blocks its key at the store, so it is worth releasing.
-		c.finish(l, Evicted, lease.CauseEvicted)
-		return
+		return Lost, lease.CauseExpired
+	case lost.Remaining == 0:
+		return Lost, lease.CauseEvicted
+	default: // it still blocks its key at the store, so it is worth releasing
+		return Evicted, lease.CauseEvicted
 	}
-	c.ended(l)
 }
 
 // ended records that the store no longer has l, so there is nothing left to release. The final phase is [Lost] if the

@@ -61,7 +61,7 @@ func TestTimeLeftForRenewal(t *testing.T) {
 		8 * time.Second: 2 * time.Second, 9 * time.Second: time.Second,
 		10 * time.Second: 8 * time.Second, time.Hour: 8 * time.Second,
 	} {
-		if got := terms.left(10*time.Second, now); got != want {
+		if got := terms.timeToSave(10*time.Second, now); got != want {
 			t.Errorf("left at %v = %v, want %v", now, got, want)
 		}
 	}

@@ -13,6 +13,10 @@ func holderCore() []Mutant {
 		leaseRenewal   = dir + "/lease_renewal.go"
 		session        = dir + "/session.go"
 		sessionRenewal = dir + "/session_renewal.go"
+		leasePhase     = dir + "/lease_phase.go"
+		leaseUpkeep    = dir + "/lease_upkeep.go"
+		attachment     = dir + "/session_attachment.go"
+		releases       = dir + "/session_releases.go"
 		timing         = dir + "/timing.go"
 	)
 	table := []Mutant{
@@ -101,7 +105,7 @@ func holderCore() []Mutant {
 			Name: "core-session-shortens",
 			Rule: "a reordered renewal does not shorten a session",
 			Edits: []Edit{{
-				File: sessionRenewal,
+				File: session,
 				Old:  "max(s.end, e.end)",
 				New:  "e.end",
 			}},
@@ -120,8 +124,8 @@ func holderCore() []Mutant {
 			Rule: "an ended lease never resumes",
 			Edits: []Edit{{
 				File: leaseRenewal,
-				Old:  "if l.phase.Active() {\n\t\tc.check(l)",
-				New:  "if true {\nc.check(l)",
+				Old:  "if l.phase.Active() {\n\t\tc.fenceOrResume(l)",
+				New:  "if true {\nc.fenceOrResume(l)",
 			}},
 		},
 		{
@@ -129,7 +133,7 @@ func holderCore() []Mutant {
 			Rule: "StopBeforeRelease",
 			Edits: []Edit{{
 				File: leaseCalls,
-				Old:  "c.finish(l, Releasing, lease.CauseReleased)",
+				Old:  "c.deactivate(l, Releasing, lease.CauseReleased)",
 				New:  "",
 			}},
 		},
@@ -137,7 +141,7 @@ func holderCore() []Mutant {
 			Name: "core-no-lease-timer",
 			Rule: "a standalone lease is fenced at its deadline",
 			Edits: []Edit{{
-				File: leases,
+				File: leasePhase,
 				Old:  "c.checks.Set(&l.checkTimer, l, c.config.deadline(l.ownEnd))",
 				New:  "",
 			}},
@@ -155,8 +159,8 @@ func holderCore() []Mutant {
 			Name: "core-detached-lease-has-no-timer",
 			Rule: "a detached lease is fenced at its deadline",
 			Edits: []Edit{{
-				File: session,
-				Old:  "c.check(l)\n",
+				File: attachment,
+				Old:  "c.fenceOrResume(l)\n",
 				New:  "",
 			}},
 		},
@@ -164,8 +168,8 @@ func holderCore() []Mutant {
 			Name: "core-detachment-is-not-published",
 			Rule: "the shell learns of a detachment",
 			Edits: []Edit{{
-				File: session,
-				Old:  "c.touch(l)\n",
+				File: attachment,
+				Old:  "c.publish(l)\n",
 				New:  "",
 			}},
 		},
@@ -173,7 +177,7 @@ func holderCore() []Mutant {
 			Name: "core-detachment-shortens",
 			Rule: "FreezeEnd",
 			Edits: []Edit{{
-				File: leases,
+				File: leaseUpkeep,
 				Old:  "l.ownEnd = l.end()",
 				New:  "",
 			}},
@@ -183,7 +187,7 @@ func holderCore() []Mutant {
 			Rule: "a detached lease is not extended",
 			Edits: []Edit{{
 				File: sessionRenewal,
-				Old:  "if l.session == c.session {",
+				Old:  "if l.attachment.requested == c.session {",
 				New:  "if false {",
 			}},
 		},
@@ -192,15 +196,15 @@ func holderCore() []Mutant {
 			Rule: "DetachBeforeTime",
 			Edits: []Edit{{
 				File: sessionRenewal,
-				Old:  "c.process(keys)",
-				New:  "s.end = max(s.end, sent+result.Remaining)\nc.process(keys)",
+				Old:  "c.applyDetachments(keys)",
+				New:  "s.end = max(s.end, sent+result.Remaining)\nc.applyDetachments(keys)",
 			}},
 		},
 		{
 			Name: "core-skips-pages",
 			Rule: "AwaitAllPages",
 			Edits: []Edit{{
-				File: sessionRenewal,
+				File: session,
 				Old:  "if e.detachments <= s.processed {",
 				New:  "if true {",
 			}},
@@ -209,7 +213,7 @@ func holderCore() []Mutant {
 			Name: "core-deferred-skips-pages",
 			Rule: "AwaitDeferredPages",
 			Edits: []Edit{{
-				File: sessionRenewal,
+				File: session,
 				Old:  " && s.deferred.detachments <= s.processed",
 				New:  "",
 			}},
@@ -227,8 +231,8 @@ func holderCore() []Mutant {
 			Name: "core-trusts-late-attachment",
 			Rule: "InvalidateAttach",
 			Edits: []Edit{{
-				File: session,
-				Old:  " && r.number > l.detachedAt",
+				File: attachment,
+				Old:  " && !r.predatesDetachment()",
 				New:  "",
 			}},
 		},
@@ -236,7 +240,7 @@ func holderCore() []Mutant {
 			Name: "core-assumes-attachment",
 			Rule: "CheckRecordSession",
 			Edits: []Edit{{
-				File: session,
+				File: attachment,
 				Old:  " && id == r.session",
 				New:  "",
 			}},
@@ -245,7 +249,7 @@ func holderCore() []Mutant {
 			Name: "core-attaches-ended-lease",
 			Rule: "an ended lease is not attached",
 			Edits: []Edit{{
-				File: session,
+				File: attachment,
 				Old:  " && l.upkeep != unmanaged {",
 				New:  " {",
 			}},
@@ -263,8 +267,8 @@ func holderCore() []Mutant {
 			Name: "core-keeps-given-up-key",
 			Rule: "CarryReleases",
 			Edits: []Edit{{
-				File: session,
-				Old:  "s != nil && l.session == s {",
+				File: releases,
+				Old:  "s != nil && l.attachment.requested == s {",
 				New:  "s != nil && false {",
 			}},
 		},
@@ -272,8 +276,8 @@ func holderCore() []Mutant {
 			Name: "core-carries-only-attached",
 			Rule: "PendingOnceSent",
 			Edits: []Edit{{
-				File: session,
-				Old:  "s != nil && l.session == s {",
+				File: releases,
+				Old:  "s != nil && l.attachment.requested == s {",
 				New:  "s != nil && l.upkeep == attached {",
 			}},
 		},
@@ -300,7 +304,7 @@ func holderCore() []Mutant {
 			Name: "core-defers-forever",
 			Rule: "a stream of detachments does not starve a session",
 			Edits: []Edit{{
-				File: sessionRenewal,
+				File: session,
 				Old:  "} else if s.deferred == nil {",
 				New:  "} else {",
 			}},
@@ -320,9 +324,9 @@ func holderCore() []Mutant {
 			Name: "core-release-overtakes-calls",
 			Rule: "a carried release waits for queued calls",
 			Edits: []Edit{{
-				File: sessionRenewal,
-				Old:  " && (l.calls == 0 || c.pastDeadline(l))",
-				New:  "",
+				File: releases,
+				Old:  "if !c.awaitsCalls(l) {",
+				New:  "if true {",
 			}},
 			Package: "./holder",
 			Test:    "TestSessionReleaseWaitsForQueuedCalls",
@@ -343,7 +347,7 @@ func holderCore() []Mutant {
 			Rule: "a rollback ends all leases",
 			Edits: []Edit{{
 				File: core,
-				Old:  "c.finish(l, Lost, lease.CauseRolledBack)",
+				Old:  "c.deactivate(l, Lost, lease.CauseRolledBack)",
 				New:  "",
 			}},
 			Package: "./holder",

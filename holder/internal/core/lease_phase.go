@@ -1,0 +1,101 @@
+package core
+
+import (
+	"github.com/leasenode/leasenode/lease"
+)
+
+// Phase is a stage in the life of a lease:
+//
+//	Unacquired → Held ⇄ Fenced
+//	Held or Fenced → [Evicted →] Lost
+//	Held or Fenced → Releasing or Closed → Released
+type Phase uint8
+
+// The phases.
+const (
+	Unacquired Phase = iota
+	Held
+	Fenced    // past its deadline; a renewal can resume it
+	Evicted   // revoked by an operator, but it remains at the store until it expires or is released
+	Releasing // given up; the store has not confirmed that
+	Closed    // left to expire, because the holder was closed
+	Lost      // ended by the store
+	Released  // given up, and the store has confirmed that
+)
+
+// Active reports whether a lease is held or can resume.
+func (p Phase) Active() bool { return p == Held || p == Fenced }
+
+// Ended reports whether p is a final phase, in which there is nothing left to release.
+func (p Phase) Ended() bool { return p == Lost || p == Released }
+
+// enter is the only function that changes a phase.
+func (c *Core) enter(l *Lease, phase Phase) {
+	from := l.phase
+	l.phase = phase
+	c.config.Emit(Update{Lease: l, From: from, View: c.View(l)})
+	if phase.Ended() {
+		c.remove(l)
+	}
+}
+
+// fenceOrResume makes l held or fenced, as its deadline requires, and schedules the next check. l is new or active.
+func (c *Core) fenceOrResume(l *Lease) {
+	past := c.pastDeadline(l)
+	switch {
+	case past && l.phase == Held:
+		l.fence = &lease.FencedError{
+			Reason:    lease.ReasonExpiredLocally,
+			Cause:     l.fenceCause(),
+			Key:       l.Key,
+			Epoch:     l.Epoch,
+			Rejection: l.Rejection(),
+		}
+		c.enter(l, Fenced)
+	case !past && l.phase != Held:
+		l.fence = nil
+		c.enter(l, Held)
+	}
+
+	c.watchDeadline(l)
+}
+
+// watchDeadline sets the timer that fences l. A lease that ends with its session needs none: checkSession fences it.
+func (c *Core) watchDeadline(l *Lease) {
+	endsWithSession := l.upkeep == attached && l.ownEnd <= l.attachment.requested.end
+	if l.phase == Held && !endsWithSession {
+		c.checks.Set(&l.checkTimer, l, c.config.deadline(l.ownEnd))
+	} else {
+		c.checks.Remove(&l.checkTimer)
+	}
+}
+
+// fenceCause says why l has reached its deadline.
+func (l *Lease) fenceCause() lease.FenceCause {
+	switch {
+	case l.Rejection() != nil:
+		return lease.CauseRejected
+	case l.progress().unconfirmed() || l.upkeep == queued || l.calls > 0:
+		return lease.CauseUnreachable // a request has failed, is in flight, or waits to be sent
+	default:
+		return lease.CauseExpired // nobody has tried to renew it
+	}
+}
+
+// deactivate fences l permanently and stops its renewals, if it is active.
+func (c *Core) deactivate(l *Lease, phase Phase, cause lease.FenceCause) {
+	if !l.phase.Active() {
+		return
+	}
+	l.fence = &lease.FencedError{Reason: lease.ReasonLost, Cause: cause, Key: l.Key, Epoch: l.Epoch}
+	switch phase {
+	case Releasing:
+		l.fence.Reason = lease.ReasonReleased
+	case Closed:
+		l.fence.Reason = lease.ReasonClosed
+	}
+	c.active--
+	c.setUpkeep(l, unmanaged)
+	c.retainForRelease(l)
+	c.enter(l, phase)
+}

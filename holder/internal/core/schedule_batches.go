@@ -1,0 +1,100 @@
+package core
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/timerheap"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// maxBatches limits the open requests that renew standalone leases, and so a holder's share of a
+// node's memory for calls: about 8 MiB with short keys.
+const maxBatches = 32
+
+// batchSchedule groups the renewals of standalone leases into batches, one request each. A lease moves from due to
+// queue, and back to due as soon as its renewal starts, in case that gets no response.
+type batchSchedule struct {
+	// due says when to renew each standalone lease if no round comes first.
+	due timerheap.Heap[time.Duration, *Lease]
+	// queue has the leases that are due and wait for a batch. An entry is stale, and is skipped, if
+	// the upkeep of its lease is no longer queued.
+	queue   []*Lease
+	batches int // in flight
+}
+
+func (s *batchSchedule) canStartBatch() bool { return len(s.queue) > 0 && s.batches < maxBatches }
+
+// enqueueAll queues all scheduled leases, the most urgent first.
+func (c *Core) enqueueAll() {
+	for earliest(&c.schedule.due) != Never {
+		c.enqueueEarliest()
+	}
+}
+
+// enqueueDue queues the leases that are due. If there are any, those that are due soon share their request.
+func (c *Core) enqueueDue() {
+	s := &c.schedule
+	if c.now < earliest(&s.due) {
+		return
+	}
+	soon := min(s.nextRound, c.now+c.config.interval()/8)
+	for earliest(&s.due) <= soon {
+		c.enqueueEarliest()
+	}
+}
+
+// enqueueEarliest queues the leases that share the earliest due time. They go in key order, so that each batch
+// rewrites few pages of the store.
+func (c *Core) enqueueEarliest() {
+	s := &c.schedule
+	at := earliest(&s.due)
+	start := len(s.queue)
+	for earliest(&s.due) == at {
+		l, _, _ := s.due.First()
+		c.setUpkeep(l, queued)
+		s.queue = append(s.queue, l)
+	}
+	slices.SortFunc(s.queue[start:], func(a, b *Lease) int { return strings.Compare(a.Key, b.Key) })
+}
+
+// takeBatches starts to renew the queued leases, as far as maxBatches allows.
+func (c *Core) takeBatches() (batches [][]Renewal) {
+	for c.schedule.canStartBatch() {
+		batch := c.startBatch()
+		if len(batch) > 0 {
+			c.schedule.batches++
+			batches = append(batches, batch)
+		}
+	}
+	return batches
+}
+
+// startBatch starts the renewals at the head of the queue that are still needed.
+func (c *Core) startBatch() []Renewal {
+	s := &c.schedule
+	size := min(len(s.queue), lease.MaxBatchRenew)
+	batch := make([]Renewal, 0, size)
+	for _, l := range s.queue[:size] {
+		if l.upkeep == queued {
+			c.setUpkeep(l, scheduled)
+			batch = append(batch, c.startRenewal(l, size))
+		}
+	}
+	s.queue = s.queue[size:]
+	if len(s.queue) == 0 {
+		s.queue = nil // frees the backing array
+	}
+	return batch
+}
+
+// BatchRenewed handles one outcome for each renewal of batch, and returns an error or nil for each.
+func (c *Core) BatchRenewed(batch []Renewal, outcomes []lease.Outcome) []error {
+	c.schedule.batches--
+	errs := make([]error, len(batch))
+	for i, r := range batch {
+		errs[i] = c.Renewed(r, outcomes[i])
+	}
+	return errs
+}
