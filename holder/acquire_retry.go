@@ -13,20 +13,49 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file decides whether and when an [acquisition] calls the store (the cluster) again after an error. An
-// acquisition is one Acquire, which fails if the key is held, or one Await (mode waitIfHeld), which waits for it.
-//
-// Its calls share a request ID. The store grants the key at most once per ID, and returns that grant again to a retry.
-// So if a call times out, and may have been granted, a retry can find out. Until one does, q.unknownErr holds the
-// timeout. If ctx ends first, [retry.GiveUp] builds a final error that says "may have been granted".
-//
-// The functions below pause with [retry.Sleep] for a given time, or with [retry.Wait] for a backoff that grows with
-// q.failures. Both return false if ctx ends first. q.reportStillWaiting() tells the caller's [WithWaitObserver]
-// function, and this holder's other waiters for the key, why the wait goes on.
+// retryState is what an [acquisition] remembers of its earlier calls to the store.
+type retryState struct {
+	calledAt   time.Time // when the latest call began
+	failures   int       // in a row, for the backoff
+	throttled  bool      // the store has asked for a delay, and has processed no call since
+	unknownErr error     // of the latest call that may have been granted, until a response resolves that
+}
 
-// retryAfter handles the error of a call. It returns nil when it is time for the next call, and otherwise the error
+func (s *retryState) noteCall() { s.calledAt = time.Now() }
+
+// noteAdmitted records that the store has processed a call. If it was overloaded, other acquires may retry sooner.
+func (s *retryState) noteAdmitted(pacer *retry.Pacer) {
+	if s.throttled {
+		s.throttled = false
+		pacer.Admitted()
+	}
+}
+
+// resolveUnknown records that a response has shown what became of all earlier calls.
+func (s *retryState) resolveUnknown() { s.unknownErr = nil }
+
+func (s *retryState) resetBackoff() { s.failures = 0 }
+
+// backOff waits longer after each failure. If ctx ends first, it gives up with err.
+func (s *retryState) backOff(ctx context.Context, err error) error {
+	if ctx.Err() != nil {
+		return s.giveUp(ctx, err)
+	}
+	if !retry.Wait(ctx, s.failures) {
+		return s.giveUp(ctx, err)
+	}
+	s.failures++
+	return nil
+}
+
+// giveUp returns the final error when ctx has ended. It says whether any call may have been granted.
+func (s *retryState) giveUp(ctx context.Context, err error) error {
+	return retry.GiveUp(ctx, err, s.unknownErr)
+}
+
+// awaitRetry handles the error of a call. It returns nil when it is time for the next call, and otherwise the error
 // that ends the acquisition. Only Await sits out a held key or a restore. For Acquire, those errors are final.
-func (q *acquisition) retryAfter(ctx context.Context, err error) error {
+func (q *acquisition) awaitRetry(ctx context.Context, err error) error {
 	waits := q.mode == waitIfHeld
 	held, isHeld := errors.AsType[*lease.HeldError](err)
 	restoring, isRestoring := errors.AsType[*lease.RestoringError](err)
@@ -36,17 +65,10 @@ func (q *acquisition) retryAfter(ctx context.Context, err error) error {
 		return q.retryLateGrant(ctx, err)
 	case waits && isHeld:
 		return q.retryHeld(ctx, held)
-	case waits && isRestoring: // the cluster grants nothing for a while after a restore from a backup
-		q.reportStillWaiting(err)
-		if !retry.Sleep(ctx, q.holder.pollDelay(restoring.Remaining)) {
-			return err
-		}
-		return nil
-	case waits && lease.CodeOf(err) == lease.CodeRolledBack: // the cluster has lost state; wait for its restore
-		if !retry.Sleep(ctx, q.holder.pollDelay(time.Second)) {
-			return retry.GiveUp(ctx, err, q.unknownErr)
-		}
-		return nil
+	case waits && isRestoring:
+		return q.retryRestoring(ctx, err, restoring.Remaining)
+	case waits && lease.CodeOf(err) == lease.CodeRolledBack:
+		return q.retryRolledBack(ctx, err)
 	case lease.RetryAfter(err) > 0:
 		return q.retryThrottled(ctx, err)
 	default:
@@ -65,40 +87,54 @@ func (q *acquisition) retryLateGrant(ctx context.Context, err error) error {
 		return err
 	}
 	q.req.RequestID = rand.Text()
-	q.failures = 0
+	q.retries.resetBackoff()
 	return nil
 }
 
 // retryHeld continues an Await after the store has responded that somebody else still has the key. That response shows
-// that the store works, and that no earlier call holds the key, so it clears q.failures and q.unknownErr.
+// that the store works, and that no earlier call holds the key.
 func (q *acquisition) retryHeld(ctx context.Context, held *lease.HeldError) error {
 	q.reportStillWaiting(held)
 	again := q.waitAgain(ctx, held.Remaining)
 	if !again {
 		return fmt.Errorf("%w: %w", held, context.Cause(ctx))
 	}
-	q.failures = 0
-	q.unknownErr = nil
+	q.retries.resetBackoff()
+	q.retries.resolveUnknown()
 	return nil
 }
 
-// retryThrottled handles a rejection that says "retry after this delay", as from an overloaded store. The pacer waits
-// for that delay and, in an overload, spaces out the retries of all acquires of this holder. Setting q.throttled makes
-// [acquisition.attempt] tell the pacer when a call gets through again, so that it speeds up.
+// retryRestoring sits out the remaining time for which the cluster grants nothing after a restore from a backup.
+func (q *acquisition) retryRestoring(ctx context.Context, err error, remaining time.Duration) error {
+	q.reportStillWaiting(err)
+	if !retry.Sleep(ctx, q.holder.pollDelay(remaining)) {
+		return err
+	}
+	return nil
+}
+
+// retryRolledBack polls a cluster that has lost state, until it is restored.
+func (q *acquisition) retryRolledBack(ctx context.Context, err error) error {
+	if !retry.Sleep(ctx, q.holder.pollDelay(time.Second)) {
+		return q.retries.giveUp(ctx, err)
+	}
+	return nil
+}
+
+// retryThrottled waits for the delay that the store has asked for. In an overload, the pacer also spaces out the
+// retries of all acquires of this holder.
 func (q *acquisition) retryThrottled(ctx context.Context, err error) error {
 	if errors.Is(err, lease.ErrOutcomeUnknown) {
-		q.unknownErr = err
+		q.retries.unknownErr = err
 	}
-	q.throttled = true
+	q.retries.throttled = true
 	if !q.holder.pacer.Wait(ctx, err) {
-		return retry.GiveUp(ctx, err, q.unknownErr)
+		return q.retries.giveUp(ctx, err)
 	}
 	return nil
 }
 
-// retryFailure handles all other errors. It retries, after a backoff, if the call was not applied (ErrUnavailable), may
-// have been (ErrOutcomeUnknown), or has found its own grant ended (LostError). A closed holder also reports
-// ErrUnavailable, but is not retried: closing cancels ctx.
+// retryFailure handles all other errors.
 func (q *acquisition) retryFailure(ctx context.Context, err error) error {
 	_, lost := errors.AsType[*lease.LostError](err)
 	switch {
@@ -106,25 +142,20 @@ func (q *acquisition) retryFailure(ctx context.Context, err error) error {
 		// An earlier call was granted without a response, and that lease has ended unused. Its request ID
 		// cannot be granted again, so continue with a new one.
 		q.req.RequestID = rand.Text()
-		q.unknownErr = nil
+		q.retries.resolveUnknown()
+		return q.retries.backOff(ctx, err)
 	case errors.Is(err, lease.ErrOutcomeUnknown):
-		q.unknownErr = err
-	case !errors.Is(err, lease.ErrUnavailable):
-		// The error is permanent, such as "forbidden". That does not say whether an earlier call that timed out was
-		// granted, so in such a case KeepUnknown() still reports an unknown outcome.
-		return lease.KeepUnknown(q.unknownErr, err)
-	case errors.Is(err, errClosed) && q.unknownErr == nil:
-		return err
+		q.retries.unknownErr = err
+		return q.retries.backOff(ctx, err)
+	case errors.Is(err, lease.ErrUnavailable):
+		if errors.Is(err, errClosed) && q.retries.unknownErr == nil {
+			return err
+		}
+		return q.retries.backOff(ctx, err)
+	default:
+		// A permanent error, such as "forbidden", does not say whether an earlier call was granted.
+		return lease.KeepUnknown(q.retries.unknownErr, err)
 	}
-
-	if ctx.Err() != nil {
-		return retry.GiveUp(ctx, err, q.unknownErr)
-	}
-	if !retry.Wait(ctx, q.failures) {
-		return retry.GiveUp(ctx, err, q.unknownErr)
-	}
-	q.failures++
-	return nil
 }
 
 // waitAgain returns true when Await should ask for the held key again, or false once ctx has ended. The current owner's
@@ -135,7 +166,7 @@ func (q *acquisition) waitAgain(ctx context.Context, remaining time.Duration) bo
 	}
 	// The last call asked the store to block for q.req.Wait. If it did, call again immediately. If it returned in less
 	// than half that time, doing so could be a busy loop, so pause first.
-	if ctx.Err() == nil && time.Since(q.calledAt) < q.req.Wait/2 {
+	if ctx.Err() == nil && time.Since(q.retries.calledAt) < q.req.Wait/2 {
 		return retry.Sleep(ctx, q.holder.pollDelay(remaining))
 	}
 	return ctx.Err() == nil

@@ -42,7 +42,7 @@ func (o *attemptObserver) finished(err error) {
 	if lease.CodeOf(err) == lease.CodeRolledBack {
 		o.holder.step(func(c *core.Core) {
 			c.RolledBack()
-			clear(o.holder.unreleased)
+			o.holder.releaseRetries.dropAll()
 		})
 	}
 

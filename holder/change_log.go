@@ -21,7 +21,7 @@ type changeLog struct {
 	// closing is set by the holder once Shutdown or Close has begun. They log their own summary, so the changes
 	// of individual leases drop to debug level.
 	closing bool
-	// budget is what is left of maxBurstRecords. [Holder.step] refills it before each event.
+	// budget is what is left of maxBurstRecords.
 	budget int
 
 	fenced int       // leases that are fenced now and can resume
@@ -30,6 +30,11 @@ type changeLog struct {
 	// or were given up by a release or Close.
 	total, resumed, lost, abandoned int
 }
+
+// beginBurst allows another maxBurstRecords, for the changes that one event causes.
+func (cl *changeLog) beginBurst() { cl.budget = maxBurstRecords }
+
+func (cl *changeLog) noteClosing() { cl.closing = true }
 
 // logChange logs the change of a lease that was in state from.
 func (cl *changeLog) logChange(from State, c Change) {

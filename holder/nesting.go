@@ -90,7 +90,7 @@ func (q *acquisition) warnOfSelfWait(err error) {
 	if !ok || held.Record.Owner != q.req.Owner || time.Since(q.headOfQueueSince) < selfWaitWarnDelay {
 		return
 	}
-	warn := q.holder.selfWaitWarnings.allow(selfWaitWarnInterval)
+	warn := q.holder.warnings.selfWait.allow(selfWaitWarnInterval)
 	if warn {
 		q.holder.log.Warn("still waiting for a key that the same owner holds; locks are not reentrant",
 			"key", q.req.Key)

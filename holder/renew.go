@@ -67,7 +67,7 @@ func (h *Holder) openSession(o *core.Opening) {
 	observer.finished(err)
 	h.step(func(c *core.Core) { c.Opened(o, result, err) })
 	if err != nil {
-		h.logFailure(&h.sessionWarnings, "cannot open a session; renewing leases individually", err)
+		h.logFailure(&h.warnings.session, "cannot open a session; renewing leases individually", err)
 	}
 }
 
@@ -93,7 +93,7 @@ func (h *Holder) renewSession(r *core.SessionRenewal) {
 
 	failed := h.countRenewal(err)
 	if failed {
-		h.logFailure(&h.renewalWarnings, "renewals failed; retrying", err, "session", req.Session)
+		h.logFailure(&h.warnings.renewal, "renewals failed; retrying", err, "session", req.Session)
 	}
 }
 
@@ -109,7 +109,7 @@ func (h *Holder) renewBatch(batch []core.Renewal) {
 		}
 	}
 	if len(failures) > 0 {
-		h.logFailure(&h.renewalWarnings, "renewals failed; retrying",
+		h.logFailure(&h.warnings.renewal, "renewals failed; retrying",
 			failures[0], "failed", len(failures), "total", len(batch))
 	}
 }
@@ -136,13 +136,13 @@ func (h *Holder) observeRenewal(began time.Duration) {
 }
 
 // logFailure logs the failure of a background request, unless Close has canceled it.
-func (h *Holder) logFailure(warnings *warnLimiter, message string, err error, about ...any) {
+func (h *Holder) logFailure(limiter *warnLimiter, message string, err error, about ...any) {
 	if h.lifetime.Err() != nil {
 		return
 	}
 	level := slog.LevelDebug // if no node has served the request, the attemptObserver reports the outage
 	if !retry.Unserved(err) {
-		warn := warnings.allow(rejectionWarnInterval)
+		warn := limiter.allow(rejectionWarnInterval)
 		if warn {
 			level = slog.LevelWarn
 		}

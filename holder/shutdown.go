@@ -11,18 +11,6 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Shutdown must not release a lease that is still in use, nor miss one that is about to be granted. So it waits
-// for three kinds of activity, which the holder tracks:
-//
-//	h.working    the leases under which Run is running a work function; all other leases are "idle"
-//	h.acquiring  the acquires in flight
-//	h.cleanups   the background tasks that free a key after its caller has given up (abandon.go)
-//
-// It releases the idle leases, waits until one activity returns, and repeats that until none is left.
-//
-// The leases themselves are in the "core", the state machine in package core, to which h.step gives access
-// under the holder's mutex. The core is "draining" once Shutdown or Close has begun.
-
 // errWorking means that a lease was not released because its work is still running.
 var errWorking = fmt.Errorf("its work is still running: %w", lease.ErrUnavailable)
 
@@ -78,8 +66,8 @@ func (h *Holder) shutdownOnce(ctx context.Context) error {
 	ctx, cancel := h.releaseContext(ctx)
 	defer cancel()
 	h.stopAccepting()
-	released, notReleased := h.releaseAsWorkReturns(ctx)
-	h.addStillHeld(ctx, notReleased)
+	released, failed := h.releaseAsWorkReturns(ctx)
+	notReleased := h.stillTaken(ctx, failed)
 	pendingErr := h.pendingAcquiresError(ctx) // not nil if an acquire may still be granted
 	h.close(ctx)
 	defer h.log.Flush()
@@ -104,23 +92,22 @@ func (h *Holder) shutdownOnce(ctx context.Context) error {
 
 // releaseAsWorkReturns releases each lease once no work runs under it, until nothing is in progress or ctx
 // ends. It returns the number of released leases, and the error of each release that has failed.
-func (h *Holder) releaseAsWorkReturns(ctx context.Context) (released int, notReleased map[*Lease]error) {
-	notReleased = map[*Lease]error{}
+func (h *Holder) releaseAsWorkReturns(ctx context.Context) (released int, failed map[*Lease]error) {
+	failed = map[*Lease]error{}
 	for {
-		idle, timeout, activityReturned := h.giveUpIdle(notReleased)
-		if len(idle) > 0 {
-			releaseErrs := h.releaseAll(ctx, idle, timeout)
-			released += len(idle) - len(releaseErrs)
-			maps.Copy(notReleased, releaseErrs)
-			continue
-		}
-
-		if activityReturned == nil { // no activity is in progress
-			return released, notReleased
-		}
-		inTime := h.awaitReturn(ctx, activityReturned)
-		if !inTime {
-			return released, notReleased
+		round := h.beginReleaseRound(failed)
+		switch {
+		case len(round.leases) > 0:
+			errs := h.releaseAll(ctx, round.leases, round.timeout)
+			released += len(round.leases) - len(errs)
+			maps.Copy(failed, errs)
+		case round.moreToCome:
+			inTime := h.awaitReturn(ctx, round.activityReturned)
+			if !inTime {
+				return released, failed
+			}
+		default:
+			return released, failed
 		}
 	}
 }
@@ -140,98 +127,54 @@ func (h *Holder) stopAccepting() {
 	h.cancelOpen()
 }
 
-// giveUpIdle fences the idle leases permanently, which must precede their release. It skips those in releaseErrs, which
-// Shutdown has already tried. It returns:
-//
-//   - idle, the leases to release;
-//   - timeout, how long to try, which is until the last of them would expire anyway;
-//   - activityReturned, a channel that is closed when the next activity returns, or nil if there is none.
-func (h *Holder) giveUpIdle(
-	releaseErrs map[*Lease]error,
-) (idle []*Lease, timeout time.Duration, activityReturned <-chan struct{}) {
+// releaseRound is what Shutdown can release now, and what it must still wait for.
+type releaseRound struct {
+	leases  []*Lease
+	timeout time.Duration // until the last of them would expire anyway
+
+	moreToCome       bool            // work, an acquire or a cleanup is in progress
+	activityReturned <-chan struct{} // closed when the next of those returns
+}
+
+// beginReleaseRound permanently fences the leases without running work, which must precede their release. It skips
+// those that have failed in an earlier round.
+func (h *Holder) beginReleaseRound(failed map[*Lease]error) (round releaseRound) {
 	h.step(func(c *core.Core) {
-		// Take over the releases that failed before Shutdown, and were being retried in the background.
-		all := map[*Lease]struct{}{}
-		maps.Copy(all, h.unreleased)
-		clear(h.unreleased)
+		candidates := h.releaseRetries.takeAll()
 		for _, state := range c.Leases() {
-			all[leaseOf(state)] = struct{}{}
+			candidates[leaseOf(state)] = struct{}{}
 		}
 
-		for l := range all {
-			if _, working := h.working[l]; !working && releaseErrs[l] == nil && !l.Ended() {
-				releaseTimeout := c.GiveUp(&l.state)
-				timeout = max(timeout, releaseTimeout)
-				idle = append(idle, l)
+		for l := range candidates {
+			if h.activities.hasWork(l) || failed[l] != nil || l.Ended() {
+				continue
 			}
+			timeout := c.GiveUp(&l.state)
+			round.timeout = max(round.timeout, timeout)
+			round.leases = append(round.leases, l)
 		}
-		activities := len(h.working) + h.acquiring + len(h.cleanups)
-		if activities > 0 {
-			activityReturned = h.activityReturned
-		}
+		round.moreToCome = h.activities.inProgress()
+		round.activityReturned = h.activities.returned
 	})
-	return idle, timeout, activityReturned
+	return round
 }
 
-// noteReturnLocked wakes Shutdown and Close, because an activity has returned.
-func (h *Holder) noteReturnLocked() {
-	if h.core.Draining() {
-		close(h.activityReturned)
-		h.activityReturned = make(chan struct{})
-	}
-}
-
-// awaitReturn waits for activityReturned. It returns false if ctx ends or the holder is closed first.
-func (h *Holder) awaitReturn(ctx context.Context, activityReturned <-chan struct{}) bool {
-	// Work that calls Shutdown with a context that never ends would wait for itself forever.
-	const warning = "Shutdown is still waiting for work or requests; work that calls it must pass its own context"
-	cancelWarning := h.warnIfBlocked(warning)
-	defer cancelWarning()
-	select {
-	case <-activityReturned:
-		return true
-	case <-h.lifetime.Done():
-	case <-ctx.Done():
-	}
-	return false
-}
-
-// addStillHeld completes notReleased when Shutdown stops waiting. It adds each remaining lease with its reason:
-// it was granted during Shutdown, its work is still running, or ctx has ended.
-func (h *Holder) addStillHeld(ctx context.Context, notReleased map[*Lease]error) {
+// stillTaken returns the leases that are not released when Shutdown stops waiting, and why: their release has failed,
+// they were granted during Shutdown, their work is still running, or ctx has ended.
+func (h *Holder) stillTaken(ctx context.Context, failed map[*Lease]error) map[*Lease]error {
+	notReleased := maps.Clone(failed)
 	h.step(func(c *core.Core) {
-		maps.Copy(notReleased, h.lateGrants)
+		maps.Copy(notReleased, h.leftovers.lateGrants)
 		for _, state := range c.Leases() {
 			l := leaseOf(state)
-			if _, working := h.working[l]; working {
+			if h.activities.hasWork(l) {
 				notReleased[l] = errWorking
 			} else if notReleased[l] == nil {
 				notReleased[l] = fmt.Errorf("%w: %w", lease.ErrUnavailable, endCause(ctx))
 			}
 		}
 	})
-}
-
-// registerWork registers work under l. If it returns false, the holder is closing and the work must
-// not start.
-func (h *Holder) registerWork(l *Lease) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.core.Draining() {
-		return false
-	}
-	h.working[l] = struct{}{}
-	return true
-}
-
-// unregisterWork records that the work under l has returned, and reports whether the caller must release l. It need
-// not while Shutdown is in progress, which releases l in a batch.
-func (h *Holder) unregisterWork(l *Lease) (mustRelease bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	delete(h.working, l)
-	h.noteReturnLocked()
-	return !h.core.Draining() || h.closed
+	return notReleased
 }
 
 // errClosed is the error of calls after Shutdown or Close.

@@ -13,18 +13,10 @@ import (
 // releases that are unfinished, so that [Holder.Shutdown] can report which keys may still be taken. h.core.Draining()
 // is true once Shutdown or Close has begun.
 
-// startAcquiring registers an acquire and returns a function that unregisters it. Shutdown waits
-// for registered acquires, since they may still be granted.
-func (h *Holder) startAcquiring() (end func()) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.acquiring++
-	return func() {
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		h.acquiring--
-		h.noteReturnLocked()
-	}
+// leftovers is what acquires leave behind during Shutdown. The holder's mutex guards it.
+type leftovers struct {
+	lateGrants map[*Lease]error // why each is not released yet
+	unresolved int              // the acquires for which a cleanup could not learn whether they were granted
 }
 
 // errReleasing marks a lease that was granted during Shutdown and is being released.
@@ -50,9 +42,9 @@ func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 func (h *Holder) noteLate(l *Lease, why error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	delete(h.lateGrants, l)
+	delete(h.leftovers.lateGrants, l)
 	if why != nil && h.core.Draining() && !h.closed {
-		h.lateGrants[l] = why
+		h.leftovers.lateGrants[l] = why
 	}
 }
 
@@ -62,7 +54,7 @@ func (h *Holder) noteUnresolved() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.core.Draining() {
-		h.unresolved++
+		h.leftovers.unresolved++
 	}
 }
 
@@ -70,12 +62,10 @@ func (h *Holder) noteUnresolved() {
 func (h *Holder) pendingAcquiresError(ctx context.Context) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	// Count the acquires in flight, the canceled calls whose outcome a background task is still finding out
-	// (h.cleanups), and those for which that has failed (h.unresolved).
-	pending := h.acquiring + len(h.cleanups) + h.unresolved
+	pending := h.activities.requests() + h.leftovers.unresolved
 
 	// Some of those are only releasing a late grant. Shutdown lists that lease separately, so do not count it twice.
-	for _, why := range h.lateGrants {
+	for _, why := range h.leftovers.lateGrants {
 		if errors.Is(why, errReleasing) {
 			pending--
 		}

@@ -48,12 +48,7 @@ func (o acquireOptions) candidates(key string) (keys []string) {
 // errSurplus means that a slot was granted after another one.
 var errSurplus = errors.New("another slot was granted first")
 
-// slotRace is one call with [WithSlots]. It has an [acquisition] for each slot, whose run method acquires that
-// slot's key. [slotRace.accept] keeps the first grant. It returns an error for any later one, which makes that
-// acquisition release its slot.
-//
-// An acquisition that is interrupted may not know whether it was granted. It finds out in the background, and
-// releases any grant. Its awaitUndone method waits briefly for that.
+// slotRace is one call with [WithSlots]. It has an [acquisition] for each slot, and keeps the first grant.
 type slotRace struct {
 	holder *Holder
 	slots  []*acquisition
@@ -76,21 +71,28 @@ func (h *Holder) acquireSlot(ctx context.Context, key string, mode acquireMode, 
 		if mode != waitIfHeld || l.Held() {
 			return l, nil
 		}
-		// Releasing the other slots took so long that l is fenced, and may have another owner by now. Release
-		// it too, and start over. outcome is what to report if ctx ends first.
-		outcome := lease.ErrUnavailable
-		grace, cancel := withGrace(ctx, releaseGrace)
-		if err := l.Release(grace); err != nil {
-			h.log.Warn("cannot release a slot that was fenced before use; "+
-				"the key stays taken until a retry succeeds or it expires",
-				"key", l.Key(), "epoch", l.Epoch(), "error", err)
-			outcome = lease.ErrOutcomeUnknown
+		// Releasing the other slots took so long that l is fenced, and may have another owner by now.
+		released := h.releaseFencedSlot(ctx, l)
+		if ctx.Err() == nil {
+			continue
 		}
-		cancel()
-		if ctx.Err() != nil {
-			return nil, retry.GiveUp(ctx, fmt.Errorf("acquire %q: %w", key, outcome), nil)
+		if released {
+			return nil, retry.GiveUp(ctx, fmt.Errorf("acquire %q: %w", key, lease.ErrUnavailable), nil)
 		}
+		return nil, retry.GiveUp(ctx, fmt.Errorf("acquire %q: %w", key, lease.ErrOutcomeUnknown), nil)
 	}
+}
+
+func (h *Holder) releaseFencedSlot(ctx context.Context, l *Lease) (released bool) {
+	ctx, cancel := withGrace(ctx, releaseGrace)
+	defer cancel()
+	err := l.Release(ctx)
+	if err != nil {
+		h.log.Warn("cannot release a slot that was fenced before use; "+
+			"the key stays taken until a retry succeeds or it expires",
+			"key", l.Key(), "epoch", l.Epoch(), "error", err)
+	}
+	return err == nil
 }
 
 // oneAtATime serializes the calls of a wait observer, which the waits for all slots share.
@@ -107,28 +109,29 @@ func oneAtATime(notify func(lease.HeldError)) func(lease.HeldError) {
 func (h *Holder) raceForSlot(ctx context.Context, key string, mode acquireMode, o acquireOptions) (*Lease, error) {
 	r := &slotRace{holder: h}
 	for slot := range *o.slots {
-		q := h.newAcquisition(slotKey(key, slot), failIfHeld, o)
+		q := h.newAcquisition(slotKey(key, slot), o)
 		q.accept = func(l *Lease, g grant) error { return r.accept(l, slot, g) }
 		r.slots = append(r.slots, q)
 	}
 
-	err := r.tryEach(ctx)
+	l, err := r.tryEach(ctx)
+	if waitingCanOvercome(err) && mode == waitIfHeld && ctx.Err() == nil {
+		return r.awaitAny(ctx)
+	}
+	return l, err
+}
+
+func waitingCanOvercome(err error) bool {
 	switch lease.CodeOf(err) {
 	case lease.CodeHeld, lease.CodeLost, lease.CodeRestoring, lease.CodeRolledBack:
-		// These are the errors that waiting can overcome.
-		if mode == waitIfHeld && ctx.Err() == nil {
-			err = r.awaitAny(ctx)
-		}
+		return true
+	default:
+		return false
 	}
-
-	if r.won == nil {
-		return nil, err
-	}
-	return r.won, nil
 }
 
 // accept makes the holder hold and renew l. It fails if another slot has already won, if l is past its deadline, or if
-// the holder is shutting down.
+// the holder is shutting down. The acquisition then releases l.
 func (r *slotRace) accept(l *Lease, slot int, g grant) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -143,31 +146,28 @@ func (r *slotRace) accept(l *Lease, slot int, g grant) error {
 	return err
 }
 
-// tryEach requests one slot at a time, until one is granted or fails for another reason than being held. A
-// grant is stored in r.won. Requesting all at once would briefly take every free slot, and a concurrent caller
-// would find none.
-func (r *slotRace) tryEach(ctx context.Context) (err error) {
+// tryEach requests one slot at a time, until one is granted or fails for another reason than being held. Requesting
+// all at once would briefly take every free slot, and a concurrent caller would find none.
+func (r *slotRace) tryEach(ctx context.Context) (l *Lease, err error) {
 	for _, q := range r.slots {
-		_, err = q.run(ctx)
+		l, err = q.try(ctx)
 		if lease.CodeOf(err) != lease.CodeHeld {
-			return q.awaitUndone(ctx, err)
+			return l, q.awaitUndone(ctx, err)
 		}
 	}
-	return err
+	return nil, err
 }
 
-// awaitAny waits for all slots concurrently, and cancels the other waits when one ends. A grant is stored in
-// r.won, and the error matters only if there is none.
-func (r *slotRace) awaitAny(ctx context.Context) error {
+// awaitAny waits for all slots concurrently, and cancels the other waits when one ends.
+func (r *slotRace) awaitAny(ctx context.Context) (*Lease, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	errs := make([]error, len(r.slots))
 	ended := make(chan int, len(r.slots))
 	var wg sync.WaitGroup
 	for slot, q := range r.slots {
-		q.mode = waitIfHeld
 		wg.Go(func() {
-			_, err := q.run(ctx)
+			_, err := q.await(ctx) // accept() records a grant in r.won
 			ended <- slot
 			errs[slot] = q.awaitUndone(ctx, err)
 		})
@@ -176,13 +176,20 @@ func (r *slotRace) awaitAny(ctx context.Context) error {
 	cancel()
 	wg.Wait()
 
-	// Return the error of the wait that ended first, with two exceptions. "Held" says the least, so any other
-	// error replaces it. "Outcome unknown" replaces any error, because a slot may still be taken.
-	worst := errs[first]
+	if r.won != nil {
+		return r.won, nil
+	}
+	return nil, mostInformative(errs[first], errs)
+}
+
+// mostInformative returns first, with two exceptions. "Held" says the least, so any other of errs replaces it.
+// "Outcome unknown" replaces any error, because a slot may still be taken.
+func mostInformative(first error, errs []error) error {
+	chosen := first
 	for _, err := range errs {
-		if lease.CodeOf(worst) == lease.CodeHeld || lease.CodeOf(err) == lease.CodeOutcomeUnknown {
-			worst = err
+		if lease.CodeOf(chosen) == lease.CodeHeld || lease.CodeOf(err) == lease.CodeOutcomeUnknown {
+			chosen = err
 		}
 	}
-	return worst
+	return chosen
 }

@@ -2,18 +2,32 @@ package holder
 
 import (
 	"context"
+	"maps"
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file retries releases that have failed, in the background. Their leases wait in the set h.unreleased,
-// and one goroutine, releaseLoop, sends them in batches. The loop sets h.unreleased to nil when it runs out of
-// leases, so nil means that a new loop must be started. Shutdown stops the loop, and releases the rest itself.
+// releaseRetries has the leases whose release has failed. One goroutine, releaseLoop, sends them again in batches.
+// Shutdown stops the loop, and releases the rest itself. The holder's mutex guards it.
 //
 // The retries have no time limit, because the cluster clock pauses in an outage. A lease with 9 s left when an
 // outage of an hour begins would still block its key for 9 s afterward.
+type releaseRetries struct {
+	leases  map[*Lease]struct{}
+	looping bool // releaseLoop was started, and has not run out of leases
+}
+
+func (r *releaseRetries) dropAll() { clear(r.leases) }
+
+// takeAll removes the leases, and returns them in a new set.
+func (r *releaseRetries) takeAll() map[*Lease]struct{} {
+	all := map[*Lease]struct{}{}
+	maps.Copy(all, r.leases)
+	r.dropAll()
+	return all
+}
 
 // releaseRetryDelay is the pause between the attempts. In an outage, each lasts until it times out.
 const releaseRetryDelay = 250 * time.Millisecond
@@ -35,11 +49,11 @@ func (h *Holder) releaseEventually(l *Lease, err error) {
 	if !needsRetry(err) || h.core.Draining() { // draining: Shutdown or Close has begun
 		return
 	}
-	if h.unreleased == nil {
-		h.unreleased = map[*Lease]struct{}{}
+	if !h.releaseRetries.looping {
+		h.releaseRetries = releaseRetries{leases: map[*Lease]struct{}{}, looping: true}
 		h.wg.Go(h.releaseLoop)
 	}
-	h.unreleased[l] = struct{}{}
+	h.releaseRetries.leases[l] = struct{}{}
 }
 
 // releaseLoop runs until no lease is left, or Shutdown takes over.
@@ -60,9 +74,9 @@ func (h *Holder) releaseLoop() {
 func (h *Holder) nextUnreleased() (batch []*Lease) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for l := range h.unreleased {
+	for l := range h.releaseRetries.leases {
 		if l.Ended() {
-			delete(h.unreleased, l)
+			delete(h.releaseRetries.leases, l)
 			continue
 		}
 		batch = append(batch, l)
@@ -72,12 +86,12 @@ func (h *Holder) nextUnreleased() (batch []*Lease) {
 	}
 
 	if batch == nil {
-		h.unreleased = nil
+		h.releaseRetries = releaseRetries{}
 	}
 	return batch
 }
 
-// releaseAgain sends batch once, and removes the leases that need no further retry from h.unreleased. It
+// releaseAgain sends batch once, and removes the leases that need no further retry. It
 // reports whether that was all of them.
 func (h *Holder) releaseAgain(ctx context.Context, batch []*Lease) (served bool) {
 	ctx, cancel := h.withRequestTimeout(ctx)
@@ -90,7 +104,7 @@ func (h *Holder) releaseAgain(ctx context.Context, batch []*Lease) (served bool)
 		if needsRetry(outcomes[i].Err) {
 			served = false
 		} else {
-			delete(h.unreleased, l)
+			delete(h.releaseRetries.leases, l)
 		}
 	}
 	return served

@@ -32,91 +32,104 @@ type waitQueue struct {
 	lastErr error     // why the store has not granted the key, or nil if that is not known yet
 }
 
-// waiter is one waiting call.
+// waiter is one call's place in a queue.
 type waiter struct {
+	key   string
+	queue *waitQueue
+	ahead int // how many waiters precede it; no longer updated once it is removed
 	// Every waiter is woken when it becomes the first. With wantsUpdates, it is also woken for each error from the
 	// store, so that it can tell its caller why it is still waiting.
 	wantsUpdates bool
 	wake         chan struct{}
-	ahead        int // how many waiters precede it
 }
 
-// awaitTurn waits until this call of Await or Run is the first waiter for its key. The caller must call leave() when
-// it has finished with the store, even after an error, to let the next waiter proceed.
-func (call *acquisition) awaitTurn(ctx context.Context) (leave func(), err error) {
-	queues := &call.holder.waiting
-	key := call.req.Key
-	deadline, hasDeadline := ctx.Deadline()
-	outOfTime := func() bool { return ctx.Err() != nil || (hasDeadline && time.Until(deadline) <= minWait) }
-	if outOfTime() { // skip the queue, and make a single attempt
+// awaitTurn waits until q is the first waiter for its key. After a success, call leave() when q has finished with
+// the store, to let the next waiter proceed.
+func (q *acquisition) awaitTurn(ctx context.Context) (leave func(), err error) {
+	if !hasTimeToWait(ctx) { // skip the queue, and make a single attempt
 		return func() {}, nil
 	}
 
-	w := &waiter{wantsUpdates: call.notify != nil, wake: make(chan struct{}, 1)}
-	queue := queues.join(key, w)
-	remove := sync.OnceFunc(func() { queues.remove(key, w) })
-	leave = remove
-	if hasDeadline {
-		// Leave the queue as soon as too little time remains for a grant. Suppose that callers arrive every
-		// 10 ms, each with a timeout of 1 s. If each stayed until its deadline, the next would become the first
-		// with only 10 ms left, and none would ever get the key.
-		//
-		// The removal only lets the next waiter move up. This call stays in the loop below, and fails when ctx ends.
-		early := time.AfterFunc(time.Until(deadline)-minWait, remove)
-		leave = func() {
-			early.Stop()
-			remove()
-		}
+	queues := &q.holder.waiting
+	w := &waiter{key: q.req.Key, wantsUpdates: q.notify != nil, wake: make(chan struct{}, 1)}
+	queues.join(w)
+	leave = queues.removeBeforeDeadline(ctx, w)
+	if err := q.awaitFirst(ctx, w); err != nil {
+		leave()
+		return nil, err
 	}
+	return leave, nil
+}
 
-	hasWaited := false
-	for {
-		first, why := queues.status(key, queue, w)
-		// There was enough time before the loop, but waiting may have used it up.
-		turnCameTooLate := first && hasWaited && outOfTime()
-		switch {
-		case first && !turnCameTooLate:
-			return leave, nil
-		case ctx.Err() != nil:
-			return leave, retry.GiveUp(ctx, why, nil)
-		case w.wantsUpdates:
-			call.notify(why)
+// awaitFirst waits until w is first with enough time left for a grant. If that never happens, it fails when ctx ends.
+func (q *acquisition) awaitFirst(ctx context.Context, w *waiter) error {
+	first, why := q.holder.waiting.status(w)
+	if first {
+		return nil
+	}
+	for ctx.Err() == nil {
+		if w.wantsUpdates {
+			q.notify(why)
 		}
 		select {
 		case <-w.wake:
 		case <-ctx.Done():
 		}
-		hasWaited = true
+		first, why = q.holder.waiting.status(w)
+		if first && hasTimeToWait(ctx) {
+			return nil
+		}
+	}
+	return retry.GiveUp(ctx, why, nil)
+}
+
+func hasTimeToWait(ctx context.Context) bool {
+	return ctx.Err() == nil && retry.TimeLeft(ctx) > minWait
+}
+
+// removeBeforeDeadline removes w as soon as too little of ctx remains for a grant, or when removeNow is called.
+//
+// Suppose that callers arrive every 10 ms, each with a timeout of 1 s. If each stayed until its deadline, the next
+// would become the first with only 10 ms left, and none would ever get the key.
+func (s *waitQueues) removeBeforeDeadline(ctx context.Context, w *waiter) (removeNow func()) {
+	remove := sync.OnceFunc(func() { s.remove(w) })
+	deadline, hasDeadline := ctx.Deadline()
+	if !hasDeadline {
+		return remove
+	}
+	cutoff := time.AfterFunc(time.Until(deadline)-minWait, remove)
+	return func() {
+		cutoff.Stop()
+		remove()
 	}
 }
 
-func (s *waitQueues) join(key string, w *waiter) *waitQueue {
+func (s *waitQueues) join(w *waiter) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.byKey == nil {
 		s.byKey = map[string]*waitQueue{}
 	}
-	queue := s.byKey[key]
-	if queue == nil {
-		queue = &waitQueue{}
-		s.byKey[key] = queue
+	w.queue = s.byKey[w.key]
+	if w.queue == nil {
+		w.queue = &waitQueue{}
+		s.byKey[w.key] = w.queue
 	}
-	w.ahead = len(queue.waiters)
-	queue.waiters = append(queue.waiters, w)
-	return queue
+	w.ahead = len(w.queue.waiters)
+	w.queue.waiters = append(w.queue.waiters, w)
 }
 
 // remove takes w out of the queue, and wakes the waiter that is then the first.
-func (s *waitQueues) remove(key string, w *waiter) {
+func (s *waitQueues) remove(w *waiter) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	queue := s.byKey[key]
+	queue := w.queue
 	queue.waiters = slices.Delete(queue.waiters, w.ahead, w.ahead+1)
 	for _, behind := range queue.waiters[w.ahead:] {
 		behind.ahead--
 	}
 	if len(queue.waiters) == 0 {
-		delete(s.byKey, key)
+		delete(s.byKey, w.key)
 	} else {
 		wakeup.Signal(queue.waiters[0].wake)
 	}
@@ -140,15 +153,15 @@ func (s *waitQueues) report(key string, err error) {
 
 // status reports whether w is first, and why it does not have the key. The reason is the first waiter's latest
 // error, adapted to w.
-func (s *waitQueues) status(key string, queue *waitQueue, w *waiter) (first bool, why error) {
+func (s *waitQueues) status(w *waiter) (first bool, why error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	why = queue.lastErr
+	why = w.queue.lastErr
 	if why == nil {
-		why = fmt.Errorf("acquire %q: %w: no response yet", key, lease.ErrUnavailable)
+		why = fmt.Errorf("acquire %q: %w: no response yet", w.key, lease.ErrUnavailable)
 	} else if errors.Is(why, lease.ErrOutcomeUnknown) {
 		// The first waiter's request may have been granted. w has sent none, so it definitely has no grant.
-		why = fmt.Errorf("acquire %q: %w; an earlier waiter got: %v", key, lease.ErrUnavailable, why)
+		why = fmt.Errorf("acquire %q: %w; an earlier waiter got: %v", w.key, lease.ErrUnavailable, why)
 	} else if held, ok := errors.AsType[*lease.HeldError](why); ok {
 		// Add the local waiters to the first waiter's position at the store, which counts from 1, and is 0 if
 		// the store has reported none.

@@ -28,3 +28,10 @@ func (w *warnLimiter) allow(interval time.Duration) bool {
 	w.next = now.Add(interval)
 	return true
 }
+
+// warnings has a limiter for each warning that a holder can repeat.
+type warnings struct {
+	renewal  warnLimiter // a rejected renewal
+	session  warnLimiter // a rejected attempt to open a session
+	selfWait warnLimiter // a wait for a key of the same owner
+}

@@ -1,4 +1,4 @@
-/* The holders (holder/acquire.go, holder/internal/core/lease.go). */
+/* The holders (holder/acquisition.go, holder/internal/core/lease.go). */
 byte token[2];   /* the epoch of the lease; 0 while acquiring */
 byte ends[2];    /* the time until the cluster may end the lease, on the holder's clock */
 

@@ -1,0 +1,200 @@
+package holder
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/core"
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// acquisition is the state of one Acquire or Await of one key.
+//
+// Its calls to the store share a request ID. The store grants a key at most once per ID, and returns the same grant
+// to a retry. So if a call gets no response, a retry can find out whether it was granted.
+type acquisition struct {
+	holder *Holder
+	mode   acquireMode
+	req    lease.AcquireRequest      // for the next call
+	accept func(*Lease, grant) error // turns a grant into a held lease; if it fails, the grant is released
+	notify func(error)               // the wait observer, or nil
+
+	beganAt          time.Time
+	headOfQueueSince time.Time // when it became this holder's first waiter for the key
+	retries          retryState
+	abandoned        abandonment // set when it fails with an unknown outcome
+}
+
+func (h *Holder) newAcquisition(key string, o acquireOptions) *acquisition {
+	var notify func(error)
+	if o.notify != nil {
+		notify = lease.WaitObserver(o.notify)
+	}
+	return &acquisition{
+		holder:  h,
+		accept:  h.addHeld,
+		notify:  notify,
+		beganAt: time.Now(),
+		req: lease.AcquireRequest{
+			Key:        key,
+			Owner:      h.config.Owner,
+			TTL:        max(h.config.TTL, o.atLeast),
+			Attributes: o.attributesOr(h.config.Attributes),
+			RequestID:  rand.Text(),
+			Clock:      h.clock,
+		},
+	}
+}
+
+// try acquires the key, or fails if it is held.
+func (q *acquisition) try(ctx context.Context) (*Lease, error) {
+	q.mode = failIfHeld
+	if err := q.holder.awaitCleanup(ctx, q.req.Key); err != nil {
+		return nil, err
+	}
+	return q.attemptLoop(ctx)
+}
+
+// await waits for the key, behind this holder's earlier waiters.
+func (q *acquisition) await(ctx context.Context) (*Lease, error) {
+	q.mode = waitIfHeld
+	leave, err := q.awaitTurn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
+	q.headOfQueueSince = time.Now()
+	return q.attemptLoop(ctx)
+}
+
+// attemptLoop calls the store until the key is granted or an error is final. If the outcome is then unknown, it
+// leaves a background task that releases any grant.
+func (q *acquisition) attemptLoop(ctx context.Context) (*Lease, error) {
+	for {
+		l, err := q.attempt(ctx)
+		if err == nil {
+			return l, nil
+		}
+		if ctx.Err() == nil && retry.Unserved(err) {
+			q.reportStillWaiting(err)
+		}
+		if err := q.awaitRetry(ctx, err); err != nil {
+			if errors.Is(err, lease.ErrOutcomeUnknown) {
+				q.abandon(err)
+			}
+			return nil, err
+		}
+	}
+}
+
+// reportStillWaiting passes the error of an attempt that does not end the wait to the holder's other waiters for the
+// key, and to the caller's observer.
+func (q *acquisition) reportStillWaiting(err error) {
+	if q.mode == waitIfHeld {
+		q.holder.waiting.report(q.req.Key, err)
+		q.warnOfSelfWait(err)
+	}
+	if q.notify != nil {
+		q.notify(err)
+	}
+}
+
+// attempt calls the store once and returns the granted lease.
+func (q *acquisition) attempt(ctx context.Context) (*Lease, error) {
+	h := q.holder
+	q.retries.noteCall()
+	if q.mode == waitIfHeld {
+		q.req.Wait = h.maxWait()
+		q.req.Waited = min(time.Since(q.beganAt), lease.MaxWait) // keeps its place in the store's queue
+	}
+
+	g, err := q.callStore(ctx)
+	if err == nil || lease.CodeOf(err) == lease.CodeHeld {
+		q.retries.noteAdmitted(h.pacer)
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	q.retries.resolveUnknown()
+	if q.req.Wait > 0 && g.result.SentAt == 0 {
+		h.storeOmitsSentAt.Store(true) // see maxWait
+	}
+	return q.acceptOrRelease(ctx, g)
+}
+
+// callStore sends q.req, and reports the failures that the store retries within the call.
+func (q *acquisition) callStore(ctx context.Context) (grant, error) {
+	h := q.holder
+	observer := h.newAttemptObserver(&h.calls.failed)
+	q.req.OnAttempt = func(err error) {
+		observer.onAttempt(err)
+		q.reportStillWaiting(err)
+	}
+	callCtx, cancel := context.WithTimeout(ctx, h.config.TTL+q.req.Wait)
+	began := h.clock.Monotonic()
+	result, err := h.store.Acquire(callCtx, q.req)
+	cancel()
+	observer.finished(err)
+	return grant{call: core.Acquire{Began: began, TTL: q.req.TTL}, result: result}, err
+}
+
+// grant is a successful acquire.
+type grant struct {
+	call   core.Acquire
+	result lease.Result
+}
+
+// maxWait returns how long one call may wait.
+//
+// A lease counts from when the granted request was sent, which the store reports as SentAt. If it does not, the
+// lease must count from the start of the call. A grant after a long wait would then be expired on arrival, so
+// each call waits for only a fraction of the TTL.
+func (h *Holder) maxWait() time.Duration {
+	if h.storeOmitsSentAt.Load() {
+		return lease.MaxPollFor(h.config.TTL)
+	}
+	return lease.MaxWait
+}
+
+// acceptOrRelease returns the lease that the store has granted, or releases it if it is not accepted.
+func (q *acquisition) acceptOrRelease(ctx context.Context, g grant) (*Lease, error) {
+	l := q.holder.newLease(g.result.Record)
+	err := q.accept(l, g)
+	if err == nil {
+		return l, nil
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(releaseGrace, q.holder.config.TTL))
+	defer cancel()
+	q.holder.releaseLate(ctx, l)
+	return nil, fmt.Errorf("acquire %q: %w", l.Key(), err)
+}
+
+// errTooLate means that a lease was already past its local deadline when the grant arrived.
+var errTooLate = errors.New("the grant arrived too late to be used and was released")
+
+// addHeld starts to hold and renew l, which the store has granted. It fails if the holder is shutting down, or
+// if the lease is already past its deadline.
+func (h *Holder) addHeld(l *Lease, g grant) (err error) {
+	h.step(func(c *core.Core) {
+		held := c.Grant(&l.state, g.call, g.result)
+		switch {
+		case held:
+		case c.Draining():
+			err = fmt.Errorf("%w: %w", errClosed, lease.ErrUnavailable)
+		default:
+			record := lease.Record{
+				Key:              l.Key(),
+				Owner:            l.Owner(),
+				Epoch:            l.Epoch(),
+				ForgottenAtEpoch: g.result.Record.ForgottenAtEpoch,
+			}
+			err = fmt.Errorf("%w: %w", errTooLate, &lease.LostError{Record: record})
+		}
+	})
+	return err
+}
