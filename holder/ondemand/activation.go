@@ -1,7 +1,6 @@
 package ondemand
 
 import (
-	"container/list"
 	"context"
 	"sync"
 	"sync/atomic"
@@ -12,32 +11,21 @@ import (
 )
 
 // activation is one epoch of a key on this replica, from its start hook to the release of its lease.
-//
-// [Replica.activate] creates it and runs the start hook. [Replica.admitLocked] then starts its goroutine,
-// [activation.run], which serves the key until something calls [activation.stopLocked]: a move, the idle timeout or
-// the loss of the lease. activation_moves.go has that method, and tracks the callers.
-//
-// To "cut" a caller is to cancel the context of its [Route]. A "listed" key is one of [Config.Keys], which runs
-// even without callers, and so never counts as idle.
+// Its goroutine, [activation.run], serves the key until a move, the idle timeout or the loss of the lease stops it.
 type activation[T any] struct {
 	replica *Replica[T]
 	lease   *holder.Lease
 	state   T
 	period  atomic.Pointer[period]
 
-	admitting      context.Context // stopLocked cancels it; the key then admits no more callers
-	stopAdmitting  context.CancelCauseFunc
+	untilStop      context.Context // stopLocked cancels it; the key then admits no more callers
+	markStopping   context.CancelCauseFunc
 	lastCallerLeft chan struct{} // signaled when the last caller leaves a stopping key
 
 	// The replica's mutex guards the rest.
-	usage     handover.Key  // the callers, and the phase of any move
-	reason    Reason        // why the key is moving
-	timer     *time.Timer   // fires at the next step of the move, or is nil
-	restUntil time.Duration // until then balancing skips the key, because a peer has declined it
-	// idleEntry is the key's place in the replica's list of idle keys, or nil if the key is in use or listed. A
-	// full replica removes the oldest entry from that list and stops its key, without resetting this field.
-	idleEntry *list.Element
-	idleSince time.Duration
+	usage     handover.Key // the callers, and the phase of any move
+	move      moveState
+	idle      idleState
 	ranOnPeer bool  // the key has moved here, so if it fails now, this replica is probably at fault
 	workErr   error // set if the work hook has ended the activation
 }
@@ -55,10 +43,10 @@ func (a *activation[T]) beginPeriod() {
 	a.period.Store(&period{ctx, cancel})
 }
 
-// admitLocked begins to serve a key whose start hook has succeeded. It returns a [handover.Use] for each of the callers
+// beginServingLocked serves a key whose start hook has succeeded. It returns a [handover.Use] for each of the callers
 // that have been waiting, which marks the key as in use until that caller is done.
-func (r *Replica[T]) admitLocked(a *activation[T], callers int) (uses []*handover.Use) {
-	r.active[a.lease.Key()] = a
+func (r *Replica[T]) beginServingLocked(a *activation[T], callers int) (uses []*handover.Use) {
+	r.keys.active[a.lease.Key()] = a
 	// Clear the record of failed starts. With a work hook, servePeriod() does so once that has run for workTrial.
 	if r.config.Work == nil {
 		a.recordSuccessLocked()
@@ -70,7 +58,7 @@ func (r *Replica[T]) admitLocked(a *activation[T], callers int) (uses []*handove
 	}
 	a.usageChangedLocked()
 	if r.draining() { // serve the waiting callers, and then give the key up again
-		a.moveLocked(ReasonDrain, r.drain.orderForLateKey(a, now))
+		a.moveLocked(ReasonDrain, r.drain.orderFromNow(a, now))
 	}
 	r.wg.Go(a.run)
 	return uses
@@ -89,24 +77,16 @@ func (a *activation[T]) run() {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.active, a.lease.Key())
-	if a.idleEntry != nil {
-		r.idle.Remove(a.idleEntry)
-	}
-
-	r.stopping--                     // stopLocked has counted this key
-	r.unreserveLocked(a.lease.Key()) // it no longer counts toward MaxKeys
-	if a.workErr != nil {
-		// Cache the error, so that callers do not restart a failing key immediately. The last argument is a time
-		// that matters only when an address is cached.
-		r.cache.put(a.lease.Key(), r.failureOutcome(a.workErr, failureInterval), 0)
+	r.removeLocked(a)
+	if a.workErr != nil { // callers must not restart a failing key immediately
+		r.cache.putOutcome(a.lease.Key(), r.failureOutcome(a.workErr, failureInterval))
 	}
 }
 
 // serveLoop serves one period after another, until the key must stop or its lease does not resume.
 func (a *activation[T]) serveLoop() {
 	a.servePeriod()
-	for a.admitting.Err() == nil {
+	for !a.stopping() {
 		resumed := a.awaitResumption()
 		if !resumed {
 			break
@@ -128,7 +108,7 @@ func (a *activation[T]) servePeriod() {
 	defer cancel(ErrStopping)
 
 	var workSucceeded <-chan time.Time // fires when the work has run long enough to count as a success
-	if a.replica.config.Work != nil && a.admitting.Err() == nil {
+	if a.replica.config.Work != nil && !a.stopping() {
 		working.Go(func() { a.work(ctx) })
 		workSucceeded = time.After(workTrial)
 	}
@@ -137,7 +117,7 @@ func (a *activation[T]) servePeriod() {
 	defer idle.Stop()
 	for {
 		select {
-		case <-a.admitting.Done():
+		case <-a.untilStop.Done():
 			return
 		case <-ctx.Done():
 			return
@@ -155,49 +135,14 @@ func (a *activation[T]) servePeriod() {
 // awaitResumption waits for a fenced lease to resume, and reports whether it has.
 //
 // A replica that cannot reach the store never learns that it has lost the key, so the wait ends after one TTL. A
-// listed key has no such limit: if it were stopped, this replica would only try to start it again.
+// key of [Config.Keys] has no such limit: if it were stopped, this replica would only try to start it again.
 func (a *activation[T]) awaitResumption() bool {
 	if a.replica.listed.has(a.lease.Key()) {
-		return a.lease.AwaitHeld(a.admitting) == nil
+		return a.lease.AwaitHeld(a.untilStop) == nil
 	}
-	ctx, cancel := context.WithTimeout(a.admitting, a.replica.config.Holder.TTL)
+	ctx, cancel := context.WithTimeout(a.untilStop, a.replica.config.Holder.TTL)
 	defer cancel()
 	return a.lease.AwaitHeld(ctx) == nil
-}
-
-// stopIfIdle enforces IdleTimeout, and returns the time until the next check.
-func (a *activation[T]) stopIfIdle() time.Duration {
-	r := a.replica
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	left := r.config.IdleTimeout
-	if a.idleEntry != nil {
-		left -= r.clock.Monotonic() - a.idleSince
-	}
-	if left <= 0 {
-		a.stopLocked(ReasonIdle)
-	}
-	return left
-}
-
-// cutCallers cancels the remaining callers, and waits until they are done.
-func (a *activation[T]) cutCallers() {
-	a.period.Load().cancel(ErrStopping)
-	overdue := time.After(slowCaller)
-	for a.inUse() {
-		select {
-		case <-a.lastCallerLeft:
-		case <-overdue:
-			a.replica.log.Warn("key is unavailable until its canceled callers return",
-				"key", a.lease.Key(), "epoch", a.lease.Epoch())
-		}
-	}
-}
-
-func (a *activation[T]) inUse() bool {
-	a.replica.mu.Lock()
-	defer a.replica.mu.Unlock()
-	return a.usage.InUse()
 }
 
 // release releases the lease. A semaphore keeps a drain of many keys from flooding the store.

@@ -9,18 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file is the side of a move that takes a key. To "adopt" a key is to acquire and start it because a peer has
-// asked for that, with one of two messages:
-//
-//   - An offer (kindOffer) is for a key that the peer owns. This replica joins the key's wait queue at the store,
-//     and replies with a claim (kindClaim). The peer then releases the key, and the store grants it to this
-//     replica.
-//   - An assignment (kindAssign) is for a free key, which this replica acquires immediately.
-//
-// The reply kindEnd tells the peer to stop waiting. messages.go has the whole protocol.
-//
-// A key is "reserved" while it counts toward MaxKeys, from before its acquire until after its release. A replica is
-// "suspect" after several different keys in a row have failed to start on it; see [startRecord].
+// To adopt a key is to acquire and start it because a peer has asked for that. messages.go has the protocol.
 
 // maxAdoptions is the number of adoptions in progress at which a replica declines offers that are only for balance.
 const maxAdoptions = 512
@@ -70,18 +59,18 @@ func (ad *adopter[T]) receiveLocked(m group.Message) (accepted bool) {
 // declinesLocked reports whether this replica cannot take the key of m now.
 func (ad *adopter[T]) declinesLocked(m group.Message) bool {
 	p := ad.placer
-	if !p.acceptingLocked() || ad.replica.reserved[m.Key] != nil {
+	if !p.acceptingLocked() || ad.replica.keys.reserved[m.Key] != nil {
 		return true
 	}
-	// A suspect replica does not know whether it or the keys were at fault. An offered key settles that, because it is
-	// running on a peer. An assigned key may itself be broken, so decline it.
+	// After several failed starts, either this replica or the keys are at fault. An offered key settles that, because
+	// it is running on a peer. An assigned key may itself be broken, so decline it.
 	if p.startFailures.suspect() && m.Kind == kindAssign {
 		return true
 	}
-	if m.Limit <= noLimit { // the key has to go somewhere, as in a drain
+	if !isForBalance(m) { // the key has to go somewhere, as in a drain
 		return false
 	}
-	// The offer is only for balance, and m.Limit is this replica's fair share of the keys.
+	// m.Limit is this replica's fair share of the keys.
 	busy := ad.starting >= maxKeyOperations || len(ad.adoptions) >= maxAdoptions
 	return p.keyCountLocked() >= m.Limit || busy
 }
@@ -101,7 +90,11 @@ func (ad *adopter[T]) beginLocked(m group.Message) {
 	ad.adoptions[m.Key] = adoption{from: m.Peer, cancel: cancel}
 	r.wg.Go(func() {
 		defer cancel()
-		ad.adopt(ctx, m)
+		if m.Kind == kindAssign {
+			ad.adoptAssignment(ctx, m)
+		} else {
+			ad.adoptOffer(ctx, m)
+		}
 	})
 }
 
@@ -112,53 +105,85 @@ func (ad *adopter[T]) cancelLocked(m group.Message) {
 	}
 }
 
-// adopt acquires and starts the key of m, and records the result.
-func (ad *adopter[T]) adopt(ctx context.Context, m group.Message) {
-	r, p := ad.replica, ad.placer
-
+// adoptAssignment acquires and starts a free key, and then tells the peer to stop waiting, whatever the result.
+func (ad *adopter[T]) adoptAssignment(ctx context.Context, m group.Message) {
+	r := ad.replica
 	var started *activation[T]
-	l, acquireErr := ad.acquire(ctx, m)
-	if acquireErr == nil {
-		ad.addStarting(1)
-		started, _ = r.activate(l) // logs its error
-		ad.addStarting(-1)
+	l, err := r.holder.Acquire(ctx, m.Key, r.keyAttributes)
+	if err == nil {
+		started = ad.start(l)
 	}
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(ad.adoptions, m.Key)
 	if started != nil {
-		started.ranOnPeer = m.Kind == kindOffer
-		r.admitLocked(started, 0) // no callers are waiting for it
+		ad.completeLocked(started)
 	} else {
-		r.unreserveLocked(m.Key)
+		ad.abortLocked(m.Key)
 	}
+	ad.placer.reply(m, kindEnd)
+}
 
-	if acquireErr != nil || m.Kind == kindAssign {
-		// Tell the peer to stop waiting. Only a completed handover needs no reply, because the peer closed its offer
-		// when it released the key.
-		p.reply(m, kindEnd)
-	} else if started == nil {
+// adoptOffer takes over a key that runs on a peer. Once the lease is granted, the peer needs no reply: it closed its
+// offer when it released the key.
+func (ad *adopter[T]) adoptOffer(ctx context.Context, m group.Message) {
+	r, p := ad.replica, ad.placer
+	l, err := ad.claimAndAwait(ctx, m)
+	if err != nil {
+		ad.withdrawClaim(m)
+		return
+	}
+	started := ad.start(l)
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if started == nil {
+		ad.abortLocked(m.Key)
 		// The peer could run the key, so this replica is at fault, even if the hook returned ErrRefused.
 		p.startFailures.fail(m.Key, p.now())
 		p.startFailures.backOff(p.now())
+		return
 	}
+	started.ranOnPeer = true
+	ad.completeLocked(started)
+}
+
+// claimAndAwait waits for an offered key. Once it is in the store's queue, it sends the claim, on which the peer
+// releases the key.
+func (ad *adopter[T]) claimAndAwait(ctx context.Context, m group.Message) (*holder.Lease, error) {
+	claim := sync.OnceFunc(func() { ad.placer.reply(m, kindClaim) })
+	claimWhenQueued := holder.WithWaitObserver(func(lease.HeldError) { claim() })
+	return ad.replica.holder.Await(ctx, m.Key, ad.replica.keyAttributes, claimWhenQueued)
+}
+
+// withdrawClaim ends the adoption of an offered key that was not granted.
+func (ad *adopter[T]) withdrawClaim(m group.Message) {
+	ad.replica.mu.Lock()
+	defer ad.replica.mu.Unlock()
+	ad.abortLocked(m.Key)
+	ad.placer.reply(m, kindEnd)
+}
+
+func (ad *adopter[T]) completeLocked(a *activation[T]) {
+	delete(ad.adoptions, a.lease.Key())
+	ad.replica.beginServingLocked(a, 0) // no callers are waiting for it
+}
+
+func (ad *adopter[T]) abortLocked(key string) {
+	delete(ad.adoptions, key)
+	ad.replica.unreserveLocked(key)
+}
+
+// start runs the start hook, and returns nil if that fails.
+func (ad *adopter[T]) start(l *holder.Lease) *activation[T] {
+	ad.addStarting(1)
+	started, _ := ad.replica.activate(l) // logs its error
+	ad.addStarting(-1)
+	return started
 }
 
 func (ad *adopter[T]) addStarting(n int) {
 	ad.replica.mu.Lock()
 	defer ad.replica.mu.Unlock()
 	ad.starting += n
-}
-
-// acquire takes an assigned key immediately. For an offered key, it waits at the store, and sends the
-// claim once it is in the queue.
-func (ad *adopter[T]) acquire(ctx context.Context, m group.Message) (*holder.Lease, error) {
-	r := ad.replica
-	if m.Kind == kindAssign {
-		return r.holder.Acquire(ctx, m.Key, r.keyAttributes)
-	}
-	claim := sync.OnceFunc(func() { ad.placer.reply(m, kindClaim) })
-	claimWhenQueued := holder.WithWaitObserver(func(lease.HeldError) { claim() })
-	return r.holder.Await(ctx, m.Key, r.keyAttributes, claimWhenQueued)
 }

@@ -38,7 +38,7 @@ func (b *balancer[T]) tickLocked() {
 
 	// Decide how many keys to offer. loads.pace() is the allowance per tick, and offers that still await a response use
 	// up part of it. A key is unavailable while it stops, so at most maxKeyOperations should be stopping at once.
-	pace := min(loads.pace(), maxKeyOperations-b.replica.stopping) - p.offers.unclaimed
+	pace := min(loads.pace(), maxKeyOperations-b.replica.keys.stopping) - p.offers.unclaimed
 	// A cheap key has at most short requests, which a move only delays. A costly key has long ones, such as WebSockets,
 	// which a move may disconnect. Those clients all reconnect at once, so fewer such keys move per tick.
 	cheap, costly := p.cheapestKeysLocked(pace)
@@ -73,4 +73,18 @@ func (b *balancer[T]) trackImbalanceLocked(l loads) {
 func (b *balancer[T]) isDueLocked() bool {
 	lasted := b.dueAt != 0 && b.placer.now() >= b.dueAt
 	return lasted && b.replica.mode == ModeNormal && !b.replica.config.NoBalance
+}
+
+// loadsLocked returns the key counts as they will be if all open offers succeed. It leaves out the
+// suspect peers, whose latest starts have failed; see [startRecord].
+func (p *placer[T]) loadsLocked() loads {
+	trusted, _ := p.peers.available(p.now())
+	return loads{own: p.keyCountLocked() - p.offers.unclaimed, peers: trusted}
+}
+
+// loadsWithSuspectsLocked is like loadsLocked, but includes the suspect peers. A peer stays suspect until a key
+// succeeds on it, so balancing uses these loads to give it that chance.
+func (p *placer[T]) loadsWithSuspectsLocked() loads {
+	trusted, suspect := p.peers.available(p.now())
+	return loads{own: p.keyCountLocked() - p.offers.unclaimed, peers: append(trusted, suspect...)}
 }

@@ -45,12 +45,17 @@ func (c cache) forget(key string) { delete(c.outcomes, key) }
 
 // put records the outcome of a lookup that started at began.
 func (c cache) put(key string, o outcome, began time.Duration) {
+	c.putOutcome(key, o)
+	if o.address != "" {
+		putBounded(c.confirmed, o.address, max(began, c.confirmed[o.address]))
+	}
+}
+
+// putOutcome replaces the entry of key, without confirming an address.
+func (c cache) putOutcome(key string, o outcome) {
 	delete(c.outcomes, key)
 	if o.expires > 0 {
 		putBounded(c.outcomes, key, o)
-	}
-	if o.address != "" {
-		putBounded(c.confirmed, o.address, max(began, c.confirmed[o.address]))
 	}
 }
 

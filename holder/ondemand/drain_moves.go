@@ -12,18 +12,18 @@ const drainWindow = 256
 // look for one, it stops all keys without a successor.
 func (p *placer[T]) drainLocked() {
 	r := p.replica
-	if r.stopping == len(r.active) { // every key is already stopping
+	if r.keys.stopping == len(r.keys.active) { // every key is already stopping
 		return
 	}
 	if p.now() >= r.drain.peerSearchDeadline || len(p.loadsLocked().peers) == 0 {
-		for _, a := range r.active {
+		for _, a := range r.keys.active {
 			p.beginMoveLocked(a)
 		}
 		return
 	}
 
 	// Offer keys in batches, when half of the window is free.
-	inTransit := p.offers.unclaimed + r.stopping
+	inTransit := p.offers.unclaimed + r.keys.stopping
 	if inTransit > drainWindow/2 {
 		return
 	}
@@ -39,7 +39,7 @@ func (p *placer[T]) drainLocked() {
 // Such a key can move without a cut only in the gap between two requests, and could miss that gap while it waited
 // for its turn to be offered. It needs no offer, because its client's next request starts it on a peer.
 func (p *placer[T]) drainBusyKeysLocked() {
-	for _, a := range p.replica.active {
+	for _, a := range p.replica.keys.active {
 		if a.movableLocked() && a.usage.WouldWait(p.replica.drain.orderFor(a), p.now()) {
 			p.beginMoveLocked(a)
 		}

@@ -40,7 +40,7 @@ func (r *Replica[T]) activate(l *holder.Lease) (*activation[T], error) {
 		}
 		return nil, err
 	}
-	a.admitting, a.stopAdmitting = context.WithCancelCause(context.Background())
+	a.untilStop, a.markStopping = context.WithCancelCause(context.Background())
 	a.beginPeriod()
 	return a, nil
 }
@@ -94,7 +94,7 @@ func (a *activation[T]) work(ctx context.Context) {
 	// The key must stop whether or not a peer takes it. Withdraw any open offer of it to a peer, because that peer's
 	// refusal would cancel the stop that moveLocked() begins.
 	r.placer.offers.withdraw(a)
-	a.moveLocked(ReasonFailed, handover.Move{}) // a zero Move allows long requests no time to finish
+	a.moveLocked(ReasonFailed, handover.Immediately())
 	a.recordFailureLocked()
 	if a.ranOnPeer { // the key has worked elsewhere, so this replica is at fault
 		r.placer.startFailures.backOff(r.placer.now())

@@ -59,6 +59,19 @@ func newListedKeys[T any](r *Replica[T]) *listedKeys[T] {
 
 func (l *listedKeys[T]) has(key string) bool { return l.keys[key] }
 
+func (l *listedKeys[T]) lookupStartedLocked(key string) {
+	if l.has(key) {
+		l.lookups++
+	}
+}
+
+func (l *listedKeys[T]) lookupEndedLocked(key string) {
+	if l.has(key) {
+		l.lookups--
+		wakeup.Signal(l.replica.placer.wake) // so that takeLocked can start the next
+	}
+}
+
 // watch keeps l.free up to date until ctx ends. If the replica has no permission to watch the store, all listed
 // keys count as free, so takeLocked polls them.
 func (l *listedKeys[T]) watch(ctx context.Context) {
@@ -175,5 +188,5 @@ func (l *listedKeys[T]) mayLookUpLocked(key string, now time.Duration) bool {
 	if o, cached := r.cache.get(key, now); cached && o.err != nil { // a lookup has just failed
 		return false
 	}
-	return r.reserved[key] == nil && r.lookups[key] == nil
+	return r.keys.reserved[key] == nil && r.lookups[key] == nil
 }

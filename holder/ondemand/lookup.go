@@ -9,7 +9,6 @@ import (
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
-	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -38,16 +37,6 @@ const (
 
 // lookup finds the owner of a key or acquires it, for all callers that are waiting. A key has at
 // most one lookup at a time.
-//
-// It runs on its own goroutine, and takes these steps until one gives a result:
-//
-//	checkFree     Read the key from the store. If it has an owner, that is the result.
-//	assignToPeer  If it is better for balance, have a peer start the key, and read it again.
-//	reserve       Take one of this replica's MaxKeys places, if necessary from an idle key.
-//	activate      Acquire the lease, and run the start hook.
-//
-// The result is an [activation] if the key now runs on this replica. Otherwise it is an [outcome]: the owner's
-// address or an error, which is cached for a while.
 type lookup[T any] struct {
 	replica *Replica[T]
 	key     string
@@ -55,14 +44,17 @@ type lookup[T any] struct {
 	done    chan struct{} // closed when the result is set
 
 	// The replica's mutex guards the rest.
-	//
-	// A "use" keeps a key on this replica while a caller works with it. Each waiter gets one as soon as the key
-	// has started, so that the key cannot be stopped again before the waiters have woken up.
-	waiters    int
-	where      placement
-	activation *activation[T]  // the result, if the key has started on this replica
-	uses       []*handover.Use // one use of the activation for each waiter
-	outcome    outcome         // the result otherwise
+	waiters int
+	where   placement
+	result  lookupResult[T]
+	// uses has one use of result.local for each waiter, so that the key cannot stop before they have woken up.
+	uses []*handover.Use
+}
+
+// lookupResult says where a key is served.
+type lookupResult[T any] struct {
+	local   *activation[T] // set if the key has started on this replica
+	outcome outcome        // otherwise, its owner or an error
 }
 
 // joinLookupLocked adds a waiter to the lookup of key, which it starts if necessary. The waiter must
@@ -88,18 +80,13 @@ func (r *Replica[T]) joinLookupLocked(key string, where placement) (*lookup[T], 
 }
 
 // startLookupLocked starts a lookup without waiters.
-//
-// A "listed" key is one of [Config.Keys], which replicas start without waiting for a caller. Lookups of those keys
-// are counted, so that [listedKeys] does not start more than this replica's share of them.
 func (r *Replica[T]) startLookupLocked(key string) *lookup[T] {
 	q := &lookup[T]{replica: r, key: key, began: r.clock.Monotonic(), done: make(chan struct{})}
 	r.lookups[key] = q
-	if r.listed.has(key) {
-		r.listed.lookups++
-	}
+	r.listed.lookupStartedLocked(key)
 	r.wg.Go(func() {
-		a, o := q.run()
-		q.finish(a, o)
+		result := q.run()
+		q.finish(result)
 	})
 	return q
 }
@@ -108,19 +95,28 @@ func (r *Replica[T]) startLookupLocked(key string) *lookup[T] {
 // has ended, because a use was already created for this waiter.
 func (q *lookup[T]) await(ctx context.Context) (*Route[T], error) {
 	err := await(ctx, q.done)
-	q.replica.mu.Lock()
-	q.waiters--
-	local := q.activation
-	uses := q.uses
-	index := q.waiters // three waiters get 2, 1 and 0, so each takes its own use
-	q.replica.mu.Unlock()
+	local, use := q.leave()
 	switch {
 	case local != nil:
-		return local.route(uses[index])
+		return local.route(use)
 	case err != nil:
 		return nil, fmt.Errorf("%w: waiting for the store or the start hook", errPending)
 	}
-	return remoteRoute[T](q.key, q.outcome)
+	return remoteRoute[T](q.key, q.result.outcome)
+}
+
+// leave removes a waiter. If the key has started here, it returns the activation and that waiter's use of it.
+func (q *lookup[T]) leave() (*activation[T], *handover.Use) {
+	q.replica.mu.Lock()
+	defer q.replica.mu.Unlock()
+	q.waiters--
+	if q.result.local == nil {
+		return nil, nil
+	}
+	last := len(q.uses) - 1
+	use := q.uses[last]
+	q.uses = q.uses[:last]
+	return q.result.local, use
 }
 
 // run finds the owner of the key, has a peer start it, or starts it here, in that order.
@@ -129,44 +125,52 @@ func (q *lookup[T]) await(ctx context.Context) (*Route[T], error) {
 // idle key, which is wasted if the key has an owner. So the key is read first. If a peer fails to start the key, the
 // key is free again, and this replica tries. If the start hook fails here too, the callers get its error, which a peer
 // does not report.
-func (q *lookup[T]) run() (*activation[T], outcome) {
-	r := q.replica
-	err := q.checkFree()
-	if err == nil {
+func (q *lookup[T]) run() lookupResult[T] {
+	owner, free := q.findOwner()
+	if free {
 		assigned := q.assignToPeer()
 		if assigned {
-			err = q.checkFree()
+			owner, free = q.findOwner()
 		}
 	}
-	if err != nil {
-		return nil, q.outcomeOf(err)
+	if !free {
+		return lookupResult[T]{outcome: owner}
 	}
+	return q.startHere()
+}
 
-	if err := q.reserve(); err != nil {
-		return nil, r.failureOutcome(err, pollInterval)
+// startHere starts the key on this replica, if there is capacity.
+func (q *lookup[T]) startHere() lookupResult[T] {
+	r := q.replica
+	if err := r.reserve(q.key); err != nil {
+		return lookupResult[T]{outcome: r.failureOutcome(err, pollInterval)}
 	}
-	a, o := q.activate()
-	if a == nil {
+	result := q.activate()
+	if result.local == nil {
 		r.mu.Lock()
 		r.unreserveLocked(q.key)
 		r.mu.Unlock()
 	}
-	return a, o
+	return result
 }
 
-// checkFree returns nil if the key is free, and a [*lease.HeldError] if it has an owner.
-func (q *lookup[T]) checkFree() error {
+// findOwner reads the key from the store. Unless the key is free, the outcome has its owner or an error.
+func (q *lookup[T]) findOwner() (o outcome, free bool) {
 	ctx, cancel := context.WithTimeout(q.replica.untilShutdown, lookupTimeout)
 	defer cancel()
 	current, err := q.replica.store.Get(ctx, lease.GetRequest{Key: q.key})
-	if err == nil && current.Remaining > 0 {
-		return &lease.HeldError{Record: current.Record, Remaining: current.Remaining}
+	switch {
+	case err != nil:
+		return q.outcomeOf(err), false
+	case current.Remaining > 0: // the same outcome as if an acquire had found the owner
+		return q.outcomeOf(&lease.HeldError{Record: current.Record, Remaining: current.Remaining}), false
+	default:
+		return outcome{}, true
 	}
-	return err
 }
 
-// assignToPeer asks a peer to start the key if that is better for balance. It returns true when the peer has finished or
-// is overdue, so the key may or may not have started. It returns false if no peer was asked, or at a shutdown.
+// assignToPeer asks a peer to start the key if that is better for balance. It returns true when the peer has finished
+// or is overdue, so the key may or may not have started. It returns false if no peer was asked, or at a shutdown.
 func (q *lookup[T]) assignToPeer() bool {
 	r := q.replica
 	var ended <-chan struct{}
@@ -192,56 +196,19 @@ func (q *lookup[T]) mayAssignLocked() bool {
 	return q.waiters > 0 || !q.replica.listed.has(q.key)
 }
 
-// reserve counts the key toward MaxKeys. If the replica is full, it "displaces" an idle key: it stops that key,
-// and waits for its release. The timeout allows for a slow stop hook, because if this lookup gave up, the next
-// would displace yet another key.
-func (q *lookup[T]) reserve() error {
-	ctx, cancel := context.WithTimeout(q.replica.untilShutdown, max(q.replica.config.HookTimeout, lookupTimeout))
-	defer cancel()
-	for {
-		displacedReleased, err := q.tryReserve()
-		if displacedReleased == nil { // there is nothing to wait for: the key is reserved, or err says why not
-			return err
-		}
-		if err := await(ctx, displacedReleased); err != nil {
-			return fmt.Errorf("%w: the key that it displaces is still stopping", errPending)
-		}
-	}
-}
-
-// tryReserve reserves the key if there is capacity. Otherwise it stops the key that has been idle
-// longest, and returns a channel that is closed when that key is released.
-func (q *lookup[T]) tryReserve() (displacedReleased <-chan struct{}, err error) {
-	r := q.replica
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	switch {
-	case r.reserved[q.key] != nil:
-		return nil, fmt.Errorf("%w: this replica is still stopping or adopting it", errPending)
-	case len(r.reserved) < r.config.MaxKeys:
-		r.reserveLocked(q.key)
-		return nil, nil
-	case r.idle.Len() == 0:
-		return nil, &lease.ExhaustedError{Resource: "keys in use on this replica", Limit: uint64(r.config.MaxKeys)}
-	}
-	a := r.idle.Remove(r.idle.Front()).(*activation[T])
-	a.stopLocked(ReasonDisplaced)
-	return r.reserved[a.lease.Key()], nil
-}
-
-// activate acquires and starts the reserved key. If it returns nil, the outcome says why.
-func (q *lookup[T]) activate() (*activation[T], outcome) {
+// activate acquires and starts the reserved key.
+func (q *lookup[T]) activate() lookupResult[T] {
 	ctx, cancel := context.WithTimeout(q.replica.untilShutdown, lookupTimeout)
 	defer cancel()
 	l, err := q.replica.holder.Acquire(ctx, q.key, q.replica.keyAttributes)
 	if err != nil {
-		return nil, q.outcomeOf(err)
+		return lookupResult[T]{outcome: q.outcomeOf(err)}
 	}
 	a, err := q.replica.activate(l)
 	if err != nil {
-		return nil, q.replica.failureOutcome(err, failureInterval)
+		return lookupResult[T]{outcome: q.replica.failureOutcome(err, failureInterval)}
 	}
-	return a, outcome{}
+	return lookupResult[T]{local: a}
 }
 
 // outcomeOf turns an error of the store into the result of the lookup.
@@ -277,20 +244,16 @@ func (r *Replica[T]) failureOutcome(err error, cacheFor time.Duration) outcome {
 }
 
 // finish caches the result, and passes it to the waiters.
-func (q *lookup[T]) finish(a *activation[T], o outcome) {
+func (q *lookup[T]) finish(result lookupResult[T]) {
 	r := q.replica
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	q.activation = a
-	q.outcome = o
+	q.result = result
 	delete(r.lookups, q.key)
-	r.cache.put(q.key, o, q.began)
-	if a != nil {
-		q.uses = r.admitLocked(a, q.waiters) // begins to serve the key
+	r.cache.put(q.key, result.outcome, q.began)
+	if result.local != nil {
+		q.uses = r.beginServingLocked(result.local, q.waiters)
 	}
-	if r.listed.has(q.key) {
-		r.listed.lookups--
-		wakeup.Signal(r.placer.wake) // so that listedKeys can start its next lookup
-	}
+	r.listed.lookupEndedLocked(q.key)
 	close(q.done)
 }

@@ -30,6 +30,9 @@ const (
 // noLimit is the Limit of an offer that the peer should accept however many keys it has.
 const noLimit = 0
 
+// isForBalance reports whether m offers a key that could also stay where it is.
+func isForBalance(m group.Message) bool { return m.Limit > noLimit }
+
 // receive handles a message from a peer. It responds with kindEnd to a request that it declines.
 func (p *placer[T]) receive(m group.Message) {
 	p.replica.mu.Lock()

@@ -47,7 +47,7 @@ func (r *Replica[T]) Metrics() Metrics {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return Metrics{
-		Keys:      len(r.active) - r.stopping,
+		Keys:      len(r.keys.active) - r.keys.stopping,
 		Peers:     len(r.placer.loadsLocked().peers),
 		Accepting: r.placer.wantsFreeKeysLocked(),
 		Moves:     maps.Clone(r.moves),

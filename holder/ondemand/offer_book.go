@@ -30,6 +30,9 @@ type offer[T any] struct {
 	ended     chan struct{} // closed when the offer ends, whatever the result
 }
 
+// peerSilent reports whether the peer has published nothing since the offer.
+func (o *offer[T]) peerSilent() bool { return o.to.Epoch == o.peerEpoch }
+
 // offerBook holds the open offers of a replica, and counts them, so that placement can allow for
 // the keys that are about to move. The replica's mutex guards it.
 type offerBook[T any] struct {
@@ -57,6 +60,11 @@ func (b *offerBook[T]) open(key string, local *activation[T], to *peer, now time
 	b.byKey[key] = o
 	b.addToCounts(o, 1)
 	return o
+}
+
+// openAssignment records that a peer was asked to start a free key.
+func (b *offerBook[T]) openAssignment(key string, to *peer, now time.Duration) *offer[T] {
+	return b.open(key, nil, to, now)
 }
 
 // claim records that the peer has claimed o.

@@ -1,7 +1,6 @@
 package ondemand
 
 import (
-	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/group"
@@ -46,14 +45,14 @@ func (p *placer[T]) assignLocked(key string) <-chan struct{} {
 
 	to := loads.least().name
 	p.group.Send(group.Message{Peer: to, Kind: kindAssign, Key: key})
-	o := p.offers.open(key, nil, p.peers[to], p.now())
+	o := p.offers.openAssignment(key, p.peers[to], p.now())
 	return o.ended
 }
 
 // receiveClaimLocked begins to move a key that a peer has claimed, and reports whether it did. It does not if the key
 // is not running here, or is on offer to another peer.
 func (p *placer[T]) receiveClaimLocked(key string, from *peer) (accepted bool) {
-	a := p.replica.active[key]
+	a := p.replica.keys.active[key]
 	o := p.offers.byKey[key]
 	if o == nil && a != nil && a.movableLocked() {
 		// If the store is slow, a claim can arrive after its offer has expired. It is still useful.
@@ -84,22 +83,15 @@ func (p *placer[T]) beginMoveLocked(a *activation[T]) {
 	a.moveLocked(p.reasonLocked(), handover.Move{Deadline: p.now() + timeout, Extension: timeout})
 }
 
-// abandonOfferLocked closes an offer that the peer has not taken up. Its key, o.local, stays here unless the replica is
-// draining. An assignment has no local key, and is only closed.
+// abandonOfferLocked closes an offer that the peer has not taken up, and decides what becomes of its key.
 func (p *placer[T]) abandonOfferLocked(o *offer[T]) {
 	p.offers.close(o)
-	if o.state == offerAssigned {
-		return
-	}
-	if !p.replica.draining() {
-		o.local.usage.Stay() // cancels the move, if it has begun
-		o.local.restUntil = p.now() + restTime
-		return
-	}
-
-	// In a drain, the key must leave. If the peer has stopped accepting keys, the next round of the drain chooses
-	// another peer. Otherwise that round could choose the same one again, so release the key without a successor.
-	if o.to.Accepting {
+	switch {
+	case o.state == offerAssigned: // the key does not run here
+	case !p.replica.draining():
+		o.local.stayLocked()
+	case !o.to.Accepting: // the next round of the drain chooses another peer
+	default: // that round could choose the same peer again, so release the key without a successor
 		p.beginMoveLocked(o.local)
 	}
 }
@@ -116,49 +108,10 @@ func (p *placer[T]) expireOffersLocked() {
 			p.abandonOfferLocked(o)
 
 		case o.state != offerClaimed && p.now() >= o.deadline:
-			// The peer has missed the deadline. Its epoch increases whenever it publishes its status, so if that is
-			// still what it was at the offer, the peer may be dead. Give it no keys for a while.
-			peerSilent := o.to.Epoch == o.peerEpoch
-			if peerSilent {
+			if o.peerSilent() { // it may be dead, so give it no keys for a while
 				o.to.ignoredUntil = p.now() + badNewsLifetime
 			}
 			p.abandonOfferLocked(o)
 		}
 	}
 }
-
-// cheapestKeysLocked chooses up to n keys to offer, in the order of their [handover.Cost]. It chooses none if n is 0 or
-// less.
-//
-// The two lowest costs are cheap: Free, for a key without callers, and Delays, for one with only short requests.
-// Moving a key of any higher cost may cut its callers.
-func (p *placer[T]) cheapestKeysLocked(n int) (cheap, costly []*activation[T]) {
-	r := p.replica
-	now := p.now()
-	var byCost [handover.Costs][]*activation[T]
-	maxCost := handover.CutsRequests // the highest cost, which excludes no key
-	for key, a := range r.active {
-		if len(byCost[handover.Free]) >= n { // no other key could be cheaper
-			return byCost[handover.Free], nil
-		}
-		if !a.movableLocked() || p.offers.has(key) {
-			continue
-		}
-
-		cost := a.usage.Cost(now, r.config.DrainTimeout)
-		if now < a.restUntil && !r.draining() {
-			// A peer has declined this key, so it is skipped for restTime. Waiting for it is better than cutting
-			// the callers of a key that costs more, so exclude those keys. Cheap keys are never excluded.
-			maxCost = min(maxCost, max(cost, handover.Delays))
-			continue
-		}
-		byCost[cost] = append(byCost[cost], a)
-	}
-
-	chosen := firstN(slices.Concat(byCost[:maxCost+1]...), max(0, n))
-	cheap = firstN(chosen, len(byCost[handover.Free])+len(byCost[handover.Delays]))
-	return cheap, chosen[len(cheap):]
-}
-
-// firstN returns the first n elements of s, or all if there are fewer.
-func firstN[E any](s []E, n int) []E { return s[:min(n, len(s))] }

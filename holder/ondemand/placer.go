@@ -15,16 +15,6 @@ const placeInterval = 200 * time.Millisecond
 // publishes a report with its key count, reads those of the other replicas, its peers, and decides
 // which of its own keys to give away.
 //
-// This file has the placer's loop and the report. The other duties have a file each:
-//
-//   - balancer.go and drain_moves.go decide when keys leave.
-//   - offers.go gives keys to peers, and adopter.go takes keys from them.
-//   - messages.go is the protocol between those two.
-//   - probes.go checks that peers are reachable.
-//
-// To move a key, its owner sends a peer an "offer", which the peer accepts with a "claim". The peer then "adopts"
-// the key: it acquires and starts it. A replica is "suspect" after several different keys in a row have failed on it.
-//
 // The replica's mutex guards the placer.
 type placer[T any] struct {
 	replica *Replica[T]
@@ -34,10 +24,10 @@ type placer[T any] struct {
 	probe func(ctx context.Context, address string) error
 
 	peers         peers
-	startFailures startRecord  // says whether this replica is suspect
+	startFailures startRecord  // says whether keys keep failing on this replica
 	offers        offerBook[T] // those that this replica has made
-	adopter       adopter[T]
-	balancer      balancer[T]
+	adopter       adopter[T]   // takes keys from peers
+	balancer      balancer[T]  // decides when to give keys away
 }
 
 func newPlacer[T any](r *Replica[T]) *placer[T] {
@@ -73,25 +63,23 @@ func (p *placer[T]) run(ctx context.Context) {
 			return
 		case <-p.wake:
 			p.replica.mu.Lock()
-			p.drainOrTakeLocked()
+			p.urgentWorkLocked()
 			p.replica.mu.Unlock()
 		case <-ticker.C:
 			p.replica.mu.Lock()
 			p.tickLocked(ctx, &probes)
-			p.drainOrTakeLocked()
+			p.urgentWorkLocked()
 			p.replica.mu.Unlock()
 		}
 	}
 }
 
-// drainOrTakeLocked does the work that should not wait for a tick. A replica that is draining (giving up all its keys
-// to shut down) offers the next ones. Any other acquires its share of the ownerless "listed" keys: those of
-// [Config.Keys], which must run even without requests.
-func (p *placer[T]) drainOrTakeLocked() {
+// urgentWorkLocked does the work that should not wait for a tick.
+func (p *placer[T]) urgentWorkLocked() {
 	if p.replica.draining() {
-		p.drainLocked()
+		p.drainLocked() // offers the next keys to peers
 	} else {
-		p.replica.listed.takeLocked()
+		p.replica.listed.takeLocked() // acquires its share of the free Config.Keys
 	}
 }
 
@@ -141,52 +129,6 @@ func (p *placer[T]) reportLocked() group.Report {
 	}
 }
 
-// keyCountLocked returns the key count for this replica's report. It starts from replica.reserved, which has all keys
-// that are starting, running or stopping here. It subtracts the stopping ones, which are about to leave, and those that
-// a peer has claimed, which that peer already counts.
-func (p *placer[T]) keyCountLocked() int {
-	return len(p.replica.reserved) - p.replica.stopping - p.offers.claimed
-}
-
-// acceptingLocked reports whether this replica takes more keys from its peers.
-func (p *placer[T]) acceptingLocked() bool {
-	r := p.replica
-	onTrial := p.startFailures.suspect() && len(p.adopter.adoptions) > 0 // a suspect replica tries one key at a time
-	willing := !r.draining() && r.mode == ModeNormal && len(r.reserved) < r.config.MaxKeys
-	// It is unable while it backs off after failed starts, or while all peers say that they cannot reach it.
-	able := !onTrial && p.now() >= p.startFailures.retryAt && !p.peers.allComplain(p.now())
-	return willing && able
-}
-
-// wantsFreeKeysLocked reports whether this replica is a good place for a key that runs nowhere.
-func (p *placer[T]) wantsFreeKeysLocked() bool {
-	return p.acceptingLocked() && !p.startFailures.suspect()
-}
-
-// loadsLocked returns the key counts as they will be if all open offers succeed. It leaves out the
-// suspect peers, whose latest starts have failed; see [startRecord].
-func (p *placer[T]) loadsLocked() loads {
-	trusted, _ := p.peers.available(p.now())
-	return loads{own: p.keyCountLocked() - p.offers.unclaimed, peers: trusted}
-}
-
-// loadsWithSuspectsLocked is like loadsLocked, but includes the suspect peers. A peer stays suspect until a key
-// succeeds on it, so balancing uses these loads to give it that chance.
-func (p *placer[T]) loadsWithSuspectsLocked() loads {
-	trusted, suspect := p.peers.available(p.now())
-	return loads{own: p.keyCountLocked() - p.offers.unclaimed, peers: append(trusted, suspect...)}
-}
-
-// reasonLocked returns why this replica would move a key now.
-func (p *placer[T]) reasonLocked() Reason {
-	switch {
-	case p.replica.draining():
-		return ReasonDrain
-	case p.peers.allComplain(p.now()):
-		return ReasonUnreachable
-	case p.replica.mode == ModeEvacuating:
-		return ReasonEvacuation
-	default:
-		return ReasonBalance
-	}
-}
+// keyCountLocked returns the key count for this replica's report. It leaves out the keys that a peer has agreed to
+// take, because that peer already counts them.
+func (p *placer[T]) keyCountLocked() int { return p.replica.keys.staying() - p.offers.claimed }

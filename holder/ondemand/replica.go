@@ -1,7 +1,6 @@
 package ondemand
 
 import (
-	"container/list"
 	"context"
 	"errors"
 	"fmt"
@@ -12,7 +11,6 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/internal/group"
 	"github.com/leasenode/leasenode/internal/base/logqueue"
-	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -47,29 +45,18 @@ type Replica[T any] struct {
 	log           logqueue.Logger
 	clock         lease.Clock // for idle keys, placement and the cache; exclusion does not depend on it
 
-	untilShutdown context.Context // ends when the replica shuts down; canceled under mu
-	markShutDown  context.CancelFunc
-	untilDrain    context.Context // also ends when it begins to give up all keys; canceled under mu
-	markDraining  context.CancelFunc
-	releaseSlots  chan struct{}  // a semaphore that limits concurrent releases
-	wg            sync.WaitGroup // the goroutines that each work on one key
-	placing       sync.WaitGroup // the three background loops that New starts
-	stopPlacing   context.CancelFunc
+	lifecycle
+	releaseSlots chan struct{} // a semaphore that limits concurrent releases
 
 	mu      sync.Mutex
-	lookups map[string]*lookup[T]     // the keys whose owner is being found, or that are being acquired
-	active  map[string]*activation[T] // the keys that have started here, and are not yet released
-	idle    list.List                 // the activations without callers, longest idle first
-	// reserved has the keys that count toward MaxKeys. A key is added before its acquire. After its release, it is
-	// removed, and its channel is closed. Invariant: a key has at most one acquire or activation at a time.
-	reserved map[string]chan struct{}
-	stopping int // active keys that admit no more callers
-	mode     Mode
-	drain    drainPlan[T]
-	moves    map[Reason]uint64 // see [Metrics.Moves]
-	placer   *placer[T]        // exchanges keys with peers
-	listed   *listedKeys[T]    // keeps Config.Keys active
-	cache    cache             // the owners of other keys, and recent errors
+	lookups map[string]*lookup[T] // the keys whose owner is being found, or that are being acquired
+	keys    keyTable[T]           // the keys on this replica
+	mode    Mode
+	drain   drainPlan[T]
+	moves   map[Reason]uint64 // see [Metrics.Moves]
+	placer  *placer[T]        // exchanges keys with peers
+	listed  *listedKeys[T]    // keeps Config.Keys active
+	cache   cache             // the owners of other keys, and recent errors
 }
 
 // New returns a replica, which joins its service in the background. Hooks can run from then on. store
@@ -100,21 +87,15 @@ func New[T any](store Store, config Config[T]) (*Replica[T], error) {
 		clock:         lease.NewSystemClock(),
 		keyAttributes: holder.WithAttributes(token.mark(config.Holder.Attributes)),
 		releaseSlots:  make(chan struct{}, maxKeyOperations),
-		reserved:      map[string]chan struct{}{},
+		keys:          newKeyTable[T](),
 		moves:         newMoves(),
 		lookups:       map[string]*lookup[T]{},
-		active:        map[string]*activation[T]{},
 		cache:         newCache(),
 	}
-	r.untilShutdown, r.markShutDown = context.WithCancel(context.Background())
-	r.untilDrain, r.markDraining = context.WithCancel(r.untilShutdown)
+	r.lifecycle.begin()
 	r.placer = newPlacer(r)
 	r.listed = newListedKeys(r)
-	ctx, cancel := context.WithCancel(context.Background())
-	r.stopPlacing = cancel
-	r.placing.Go(func() { r.placer.group.Run(ctx) })
-	r.placing.Go(func() { r.placer.run(ctx) })
-	r.placing.Go(func() { r.listed.watch(r.untilDrain) })
+	r.startPlacing()
 	return r, nil
 }
 
@@ -139,22 +120,6 @@ func (r *Replica[T]) Address() string { return r.config.Address }
 // Holder returns the replica's holder, for its metrics or for other keys. Closing it ends every key
 // immediately, and the replica can then only resolve the keys of others.
 func (r *Replica[T]) Holder() *holder.Holder { return r.holder }
-
-func (r *Replica[T]) reserveLocked(key string) {
-	r.reserved[key] = make(chan struct{})
-	if r.listed.has(key) {
-		r.listed.reserved++
-	}
-}
-
-func (r *Replica[T]) unreserveLocked(key string) {
-	close(r.reserved[key])
-	delete(r.reserved, key)
-	if r.listed.has(key) {
-		r.listed.reserved--
-	}
-	wakeup.Signal(r.placer.wake) // it may now move or take another key
-}
 
 func await(ctx context.Context, done <-chan struct{}) error {
 	select {

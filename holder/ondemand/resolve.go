@@ -12,7 +12,7 @@ import (
 )
 
 // This file tells a caller where a key is served. A key that runs on this replica has an [activation], in
-// r.active. Each of its callers holds a [handover.Use], which keeps the key here until the caller is done.
+// r.keys.active. Each of its callers holds a [handover.Use], which keeps the key here until the caller is done.
 
 // Route says where a key is served: locally if Lease is not nil, and otherwise at Address.
 type Route[T any] struct {
@@ -116,9 +116,8 @@ func (r *Replica[T]) resolve(ctx context.Context, key string, where placement) (
 // lookup at the store.
 func (r *Replica[T]) attempt(ctx context.Context, key string, where placement) (*Route[T], error) {
 	r.mu.Lock()
-	a := r.active[key]
-	use := a.enterLocked() // nil if a is nil, or admits no callers now
-	if use != nil {
+	a, use, entered := r.enterLocked(key)
+	if entered {
 		r.mu.Unlock()
 		return a.route(use)
 	}
@@ -148,10 +147,9 @@ func remoteRoute[T any](key string, o outcome) (*Route[T], error) {
 // cannot loop.
 func (r *Replica[T]) Local(key string) (*Route[T], bool) {
 	r.mu.Lock()
-	a := r.active[key]
-	use := a.enterLocked() // nil if a is nil, or admits no callers now
+	a, use, entered := r.enterLocked(key)
 	r.mu.Unlock()
-	if use == nil {
+	if !entered {
 		return nil, false
 	}
 	route, err := a.route(use)

@@ -29,9 +29,6 @@ const (
 	// maxHold limits the hold at a move's deadline, so that a shutdown still fits in the 30 s that Kubernetes
 	// allows.
 	maxHold = 3 * time.Second
-	// overlapMemory is how long [Key.Cost] remembers that two long requests of a key have overlapped, and expects
-	// that to happen again. It spans two long polls of the usual 30 s.
-	overlapMemory = time.Minute
 	// Never is a time in the infinite future.
 	Never = time.Duration(math.MaxInt64)
 )
@@ -67,86 +64,11 @@ type Key struct {
 	nextHold time.Duration
 }
 
-// Use is a request or a stream.
-type Use struct {
-	began   time.Duration
-	request *list.Element // nil for a stream
-}
-
-func (u *Use) becomesLongAt() time.Duration { return u.began + ShortRequest }
-
-func useOf(e *list.Element) *Use { return e.Value.(*Use) }
-
-// isLong reports whether e, an element of Key.requests or nil, is a long request.
-func isLong(e *list.Element, now time.Duration) bool {
-	return e != nil && now >= useOf(e).becomesLongAt()
-}
-
 // Phase returns the phase as of the latest [Key.Advance].
 func (k *Key) Phase() Phase { return k.phase }
 
 // Admits reports whether the key takes new requests.
 func (k *Key) Admits() bool { return k.phase == Serving || k.phase == Waiting }
-
-// Requests counts the requests in progress.
-func (k *Key) Requests() int { return k.requests.Len() }
-
-// InUse reports whether a request or a stream is open.
-func (k *Key) InUse() bool { return k.requests.Len()+k.streams > 0 }
-
-// Begin adds a request. The key must admit it.
-func (k *Key) Begin(now time.Duration) *Use {
-	u := &Use{began: now}
-	u.request = k.requests.PushBack(u)
-	return u
-}
-
-// Stream turns an open request into a stream.
-func (k *Key) Stream(u *Use) {
-	if u.request != nil {
-		k.requests.Remove(u.request)
-		u.request = nil
-		k.streams++
-	}
-}
-
-// End removes a request or a stream. Call it once for each.
-func (k *Key) End(u *Use, now time.Duration) {
-	if u.request == nil {
-		k.streams--
-		return
-	}
-	k.requests.Remove(u.request)
-	if now < u.becomesLongAt() {
-		return
-	}
-
-	// A long request has ended. Either it overlapped with another, or this is a gap between them.
-	k.slowestRequest = max(k.slowestRequest, now-u.began)
-	if k.hasLongRequest(now) {
-		k.overlapsUntil = now + overlapMemory
-	} else if k.move.Extension > 0 {
-		k.move.Deadline = now + k.move.Extension
-	}
-}
-
-func (k *Key) hasLongRequest(now time.Duration) bool { return isLong(k.requests.Front(), now) }
-
-// holdEndsAt returns when a hold stops waiting for the requests in progress. That is normally when even the youngest
-// has become long, so that no short request is left.
-func (k *Key) holdEndsAt(now time.Duration) time.Duration {
-	youngest := k.requests.Back()
-	switch {
-	case youngest == nil:
-		return now
-	case now >= k.move.Deadline && k.slowestRequest > 0 && k.slowestRequest <= maxHold:
-		// The deadline has passed, so whatever outlasts this hold is cut. But this key's requests are only a little
-		// long, so allow twice the slowest so far. For example, if they take 1.2 s, the youngest gets 2.4 s.
-		return useOf(youngest).began + min(2*k.slowestRequest, maxHold)
-	default:
-		return useOf(youngest).becomesLongAt()
-	}
-}
 
 // Move is an order to give up a key.
 type Move struct {
@@ -160,6 +82,9 @@ type Move struct {
 	// while it has a long request or a stream, or while Keep() returns true.
 	Keep func() bool
 }
+
+// Immediately returns an order that waits only for short requests.
+func Immediately() Move { return Move{} }
 
 // Move begins a move, or replaces the current one without extending its deadline.
 func (k *Key) Move(m Move) {
@@ -190,7 +115,11 @@ func (k *Key) Advance(now time.Duration) (next time.Duration) {
 	if k.phase == Holding && now >= k.holdEndsAt(now) {
 		k.endHold(now)
 	}
+	return k.nextStepAt(now)
+}
 
+// nextStepAt returns when the phase can next change if no use begins or ends.
+func (k *Key) nextStepAt(now time.Duration) time.Duration {
 	switch {
 	case k.phase == Holding:
 		return k.holdEndsAt(now)
@@ -206,6 +135,29 @@ func (k *Key) Advance(now time.Duration) (next time.Duration) {
 // mayHold reports whether a hold can begin. Before nextHold, it can only if it would end immediately, and so delay
 // nobody.
 func (k *Key) mayHold(now time.Duration) bool { return now >= k.nextHold || now >= k.holdEndsAt(now) }
+
+// holdEndsAt returns when a hold stops waiting for the requests in progress.
+func (k *Key) holdEndsAt(now time.Duration) time.Duration {
+	youngest := k.requests.Back()
+	switch {
+	case youngest == nil:
+		return now
+	case now < k.move.Deadline:
+		return useOf(youngest).becomesLongAt() // no short request is left then
+	default:
+		return useOf(youngest).began + k.finalHoldLength()
+	}
+}
+
+// finalHoldLength returns the age at which a request is cut once the deadline has passed. If the key's requests are
+// only a little long, that is twice the slowest so far: 2.4 s if they take 1.2 s.
+func (k *Key) finalHoldLength() time.Duration {
+	onlyALittleLong := ShortRequest <= k.slowestRequest && k.slowestRequest <= maxHold
+	if onlyALittleLong {
+		return min(2*k.slowestRequest, maxHold)
+	}
+	return ShortRequest
+}
 
 // endHold stops the key, or lets it serve again if the move has to wait after all.
 func (k *Key) endHold(now time.Duration) {
@@ -224,8 +176,11 @@ func (k *Key) WouldWait(m Move, now time.Duration) bool {
 	if m.Keep == nil {
 		return k.hasLongRequest(now) && now < m.Deadline
 	}
-	return k.hasLongRequest(now) || k.streams > 0 || m.Keep()
+	return k.hasLongRequest(now) || k.keptBy(m)
 }
+
+// keptBy reports whether m keeps the key serving even without a long request.
+func (k *Key) keptBy(m Move) bool { return m.Keep != nil && (k.streams > 0 || m.Keep()) }
 
 // Settled reports whether a move has no request left to wait for. Either the key has stopped, or it is still
 // serving only because [Move.Keep] postpones the cut.
@@ -233,38 +188,5 @@ func (k *Key) Settled(now time.Duration) bool {
 	if k.phase != Waiting {
 		return k.phase == Stopped
 	}
-	return k.mustWait(now) && !k.hasLongRequest(now)
-}
-
-// Cost is what a move is expected to do to the users of a key. Lower is better.
-type Cost uint8
-
-// The costs.
-const (
-	Free         Cost = iota // the key is unused
-	Delays                   // it has only short requests
-	Waits                    // it has one long request, which may end in time
-	CutsStreams              // it has a stream, or a request that has lasted like one
-	CutsRequests             // its long requests overlap, so one is always in progress
-	Costs                    // the number of costs
-)
-
-// Cost returns the cost of a move that would wait for up to timeout.
-func (k *Key) Cost(now, timeout time.Duration) Cost {
-	oldest := k.requests.Front()
-	// If the second oldest request is long, so is the oldest, and the two overlap.
-	overlapping := oldest != nil && (now < k.overlapsUntil || isLong(oldest.Next(), now))
-	endless := oldest != nil && now-useOf(oldest).began >= timeout
-	switch {
-	case overlapping:
-		return CutsRequests
-	case k.streams > 0 || endless:
-		return CutsStreams
-	case k.hasLongRequest(now):
-		return Waits
-	case oldest != nil:
-		return Delays
-	default:
-		return Free
-	}
+	return !k.hasLongRequest(now) && k.keptBy(k.move)
 }

@@ -1,0 +1,122 @@
+package ondemand
+
+import (
+	"context"
+
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
+)
+
+// HandOver is like [Replica.Drain], but cuts no callers. It keeps serving the keys that have a long request or a
+// stream, and those for which keep() returns true, until you call [Replica.Cut]. The keep function must not be nil,
+// block or use the replica.
+//
+// Use the pair if cutting a key early would only make it unavailable for longer. For example, the application behind
+// "leasenode proxy" may save a document when its WebSocket is cut, and only its exit proves that it has finished. So
+// the proxy shuts down like this:
+//
+//  1. HandOver moves the keys that need no cut. Those with a WebSocket keep serving.
+//  2. Cut ends all the WebSockets together.
+//  3. The proxy sends SIGTERM to the application, and releases the remaining keys when it has exited.
+//
+// HandOver returns when only kept keys are still serving and none of them has a long request, at [Config.DrainTimeout],
+// or with the cause of ctx.
+func (r *Replica[T]) HandOver(ctx context.Context, keep func(state *T) bool) error {
+	r.mu.Lock()
+	r.beginDrainLocked(ctx, keep)
+	r.mu.Unlock()
+	return r.awaitSettled(ctx)
+}
+
+// awaitSettled waits until the drain's deadline, or until every key is "settled": it has stopped, or serves on only
+// because of a stream or keep(). Such a key has no long request, but still takes new requests.
+func (r *Replica[T]) awaitSettled(ctx context.Context) error {
+	return r.awaitAll(ctx, func(a *activation[T]) bool {
+		now := r.clock.Monotonic()
+		return now >= r.drain.deadline || a.usage.Settled(now)
+	})
+}
+
+// Cut follows [Replica.HandOver] or [Replica.Drain]. It stops the remaining keys together, at a moment
+// when none has a request, or else at [Config.DrainTimeout]. It returns when no key has a caller, or with
+// the cause of ctx. It does not wait for [Config.Stop].
+func (r *Replica[T]) Cut(ctx context.Context) error {
+	r.awaitQuiet(ctx)
+
+	r.mu.Lock()
+	r.cutAllLocked(ctx)
+	r.mu.Unlock()
+	return r.awaitAll(ctx, func(a *activation[T]) bool { return !a.usage.InUse() })
+}
+
+// cutAllLocked makes all keys stop without waiting for long requests, including those that start later.
+func (r *Replica[T]) cutAllLocked(ctx context.Context) {
+	r.planDrainLocked(ctx) // in case there is no plan to amend yet
+	r.drain.lateKeyTimeout = 0
+	for _, a := range r.keys.active {
+		a.moveLocked(ReasonDrain, handover.Immediately())
+	}
+	r.beginDrainLocked(ctx, nil) // drops the keep function
+}
+
+// awaitQuiet finds a moment at which a cut fails no request. Settled keys can still have short requests, so it holds
+// back new callers until those have finished too. The replica is then "quiet", and callers stay held back. It gives up
+// at the deadline of the drain, or when ctx ends.
+func (r *Replica[T]) awaitQuiet(ctx context.Context) {
+	for {
+		err := r.awaitSettled(ctx)
+		if err != nil || r.DrainTimeLeft() == 0 {
+			return
+		}
+		quiet := r.holdBackAndAwaitRequests(ctx)
+		if quiet {
+			return
+		}
+
+		// A request has turned out to be long. Serve the waiting callers before the next attempt.
+		r.readmitCallers()
+		retry.Sleep(ctx, handover.ShortRequest)
+	}
+}
+
+// holdBackAndAwaitRequests holds back the new callers of all keys, and reports whether the requests in progress
+// have all finished within [handover.ShortRequest]. In either case, callers remain held back.
+func (r *Replica[T]) holdBackAndAwaitRequests(ctx context.Context) bool {
+	r.holdBackCallers()
+	ctx, cancel := context.WithTimeout(ctx, handover.ShortRequest)
+	defer cancel()
+	return r.awaitAll(ctx, func(a *activation[T]) bool { return a.usage.Requests() == 0 }) == nil
+}
+
+func (r *Replica[T]) holdBackCallers() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.drain.holdingBack = true
+}
+
+func (r *Replica[T]) readmitCallers() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.drain.holdingBack = false
+}
+
+// awaitAll waits until condition, which runs under the mutex, is true for all active keys.
+func (r *Replica[T]) awaitAll(ctx context.Context, condition func(*activation[T]) bool) error {
+	for !r.allKeysMeet(condition) {
+		if !retry.Sleep(ctx, pollInterval) {
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+func (r *Replica[T]) allKeysMeet(condition func(*activation[T]) bool) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, a := range r.keys.active {
+		if !condition(a) {
+			return false
+		}
+	}
+	return true
+}

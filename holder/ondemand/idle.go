@@ -1,0 +1,52 @@
+package ondemand
+
+import (
+	"container/list"
+	"time"
+)
+
+// idleKeys has the keys without callers, which stop after IdleTimeout or when the replica needs their capacity. The
+// replica's mutex guards it.
+type idleKeys[T any] struct {
+	order list.List // of *activation[T], longest idle first
+}
+
+// idleState is an activation's part of [idleKeys].
+type idleState struct {
+	entry *list.Element // nil if the key is not idle
+	since time.Duration
+}
+
+func (k *idleKeys[T]) empty() bool { return k.order.Len() == 0 }
+
+func (k *idleKeys[T]) add(a *activation[T], now time.Duration) {
+	a.idle = idleState{entry: k.order.PushBack(a), since: now}
+}
+
+// remove marks a as not idle. It is idempotent.
+func (k *idleKeys[T]) remove(a *activation[T]) {
+	if a.idle.entry != nil {
+		k.order.Remove(a.idle.entry)
+		a.idle.entry = nil
+	}
+}
+
+// takeOldest returns the key that has been idle longest. The key remains idle, but is not returned again.
+func (k *idleKeys[T]) takeOldest() *activation[T] {
+	return k.order.Remove(k.order.Front()).(*activation[T])
+}
+
+// stopIfIdle enforces IdleTimeout, and returns the time until the next check.
+func (a *activation[T]) stopIfIdle() time.Duration {
+	r := a.replica
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	left := r.config.IdleTimeout
+	if a.idle.entry != nil {
+		left -= r.clock.Monotonic() - a.idle.since
+	}
+	if left <= 0 {
+		a.stopLocked(ReasonIdle)
+	}
+	return left
+}
