@@ -130,7 +130,7 @@ func (ad *adopter[T]) adoptOffer(ctx context.Context, m group.Message) {
 	r, p := ad.replica, ad.placer
 	l, err := ad.claimAndAwait(ctx, m)
 	if err != nil {
-		ad.withdrawClaim(m)
+		ad.withdrawClaim(m.Key)
 		return
 	}
 	started := ad.start(l)
@@ -157,11 +157,12 @@ func (ad *adopter[T]) claimAndAwait(ctx context.Context, m group.Message) (*hold
 }
 
 // withdrawClaim ends the adoption of an offered key that was not granted.
-func (ad *adopter[T]) withdrawClaim(m group.Message) {
+func (ad *adopter[T]) withdrawClaim(key string) {
 	ad.replica.mu.Lock()
 	defer ad.replica.mu.Unlock()
-	ad.abortLocked(m.Key)
-	ad.placer.reply(m, kindEnd)
+	owner := ad.adoptions[key].from // may have changed since the first offer
+	ad.abortLocked(key)
+	ad.placer.group.Send(group.Message{Peer: owner, Kind: kindEnd, Key: key})
 }
 
 func (ad *adopter[T]) completeLocked(a *activation[T]) {

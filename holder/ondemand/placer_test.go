@@ -527,6 +527,27 @@ func TestBalancingMovesAKeyToAReplicaThatLostTheRaceForIt(t *testing.T) {
 	})
 }
 
+// As above, late waits for k/0 because of a's offer, and then claims it from winner. When late drains, it must
+// notify winner, or winner would cut its caller for a move that has no successor.
+func TestMoveEndsWithASuccessorThatLostTheRaceForTheKey(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		all := f.join(2, config{})
+		a, late := all[0], all[1]
+		a.visit(1)
+		late.store.FailAll(leasetest.Acquire, leasetest.Fault{DelayBefore: 4 * time.Second})
+		require.NoError(f, a.Shutdown(f.Context()))
+		late.store.FailAll(leasetest.Acquire, leasetest.Fault{})
+		winner := f.join(1, config{})[0]
+		route := winner.wantRoute("k/0", "epoch 2")
+
+		winner.SetMode(ondemand.ModeEvacuating)
+		time.Sleep(5 * time.Second)
+		require.NoError(f, late.Drain(f.Context()))
+		time.Sleep(30 * time.Second)
+		require.NoError(f, context.Cause(route.Context))
+	})
+}
+
 func TestBalancingIncludesAReplicaThatRespondsSlowly(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		a := f.join(1, config{})[0]
