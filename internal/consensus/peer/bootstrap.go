@@ -53,18 +53,20 @@ type bootstrapper struct {
 	changed  chan struct{} // starts the next round of handshakes early
 	finished chan struct{} // closed when Bootstrap returns
 
-	mu         sync.Mutex
-	handshaken map[string]string        // the incarnations of this node and those that it has met, by name
-	views      map[string]BootstrapView // the latest view of each other node, by name
-	// warnings holds the last warning that was logged about each node.
-	warnings map[string]string
-	// mismatches describes each node whose member list or settings do not match. Such nodes do not
-	// count as handshaken.
-	mismatches     map[string]string
-	members        Membership     // empty until the bootstrap is done
-	agreedSettings setting.Values // the settings of the cluster, set with members
-	fatalErr       error          // why the bootstrap cannot succeed
+	mu       sync.Mutex
+	roster   roster
+	warnings map[string]string // the last one that was logged about each node
+	result   bootstrapResult
 }
+
+// bootstrapResult is how a bootstrap has ended: with a cluster, or with an error. Until then, it is zero.
+type bootstrapResult struct {
+	members  Membership
+	settings setting.Values
+	err      error
+}
+
+func (r bootstrapResult) ended() bool { return r.members.Exists() || r.err != nil }
 
 // BootstrapConfig must be identical on all initial members.
 type BootstrapConfig struct {
@@ -93,18 +95,18 @@ func Bootstrap(ctx context.Context, port *Port, cfg BootstrapConfig) (Membership
 
 	logged := ""
 	for {
-		members, settings, err := b.outcome()
-		if err != nil {
+		result := b.outcome()
+		if result.err != nil {
 			port.mu.Lock()
 			port.bootstrapping = nil
 			port.mu.Unlock()
-			return Membership{}, err
+			return Membership{}, result.err
 		}
-		if members.Exists() {
-			return members, b.identity.Join(members, settings)
+		if result.members.Exists() {
+			return result.members, b.identity.Join(result.members, result.settings)
 		}
 
-		b.dialAll(ctx, port)
+		b.dialAll(ctx, port) // a response may set the result
 		if waiting := b.waitingFor(); waiting != logged {
 			b.logger.Info("the cluster is not initialized", "waiting_for", waiting)
 			logged = waiting
@@ -122,16 +124,14 @@ func Bootstrap(ctx context.Context, port *Port, cfg BootstrapConfig) (Membership
 
 func newBootstrapper(identity *Identity, cfg BootstrapConfig, logger hclog.Logger) *bootstrapper {
 	return &bootstrapper{
-		identity:   identity,
-		addrs:      cfg.List,
-		settings:   cfg.Settings,
-		logger:     logger,
-		changed:    make(chan struct{}, 1),
-		finished:   make(chan struct{}),
-		handshaken: map[string]string{identity.ID: identity.Incarnation},
-		views:      map[string]BootstrapView{},
-		warnings:   map[string]string{},
-		mismatches: map[string]string{},
+		identity: identity,
+		addrs:    cfg.List,
+		settings: cfg.Settings,
+		logger:   logger,
+		changed:  make(chan struct{}, 1),
+		finished: make(chan struct{}),
+		roster:   newRoster(identity),
+		warnings: map[string]string{},
 	}
 }
 
@@ -152,7 +152,7 @@ func (b *bootstrapper) dialAll(ctx context.Context, port *Port) {
 			ctx, cancel := context.WithTimeout(ctx, port.handshakeTimeout())
 			defer cancel()
 			conn, _, err := port.dial(ctx, id, PurposeBootstrap)
-			if _, _, fatalErr := b.outcome(); fatalErr != nil {
+			if b.outcome().err != nil {
 				abort()
 			}
 			if err == nil {
@@ -161,7 +161,7 @@ func (b *bootstrapper) dialAll(ctx context.Context, port *Port) {
 			}
 
 			b.mu.Lock()
-			delete(b.views, id)
+			b.roster.recordUnreachable(id)
 			b.mu.Unlock()
 			if _, rejected := errors.AsType[*RejectedError](err); rejected {
 				b.warn(id, "peer rejected bootstrap handshake", "error", err)
@@ -179,7 +179,7 @@ func (b *bootstrapper) receive(h Handshake) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	if b.members.Exists() || b.fatalErr != nil {
+	if b.result.ended() {
 		return
 	}
 	switch {
@@ -193,26 +193,19 @@ func (b *bootstrapper) receive(h Handshake) {
 		b.mismatchLocked(h.ID, b.describeSettings(h))
 	default:
 		delete(b.warnings, h.ID)
-		delete(b.mismatches, h.ID)
-		b.recordLocked(h)
+		if !b.roster.hasMet(h) {
+			b.wakeNextRound()
+		}
+		b.roster.recordMatch(h)
 		if h.Bootstrap.Approval != nil {
 			// "leasenode init" has reached the sender. If this node is the decider, it creates the membership.
 			b.decideLocked(*h.Bootstrap.Approval)
 		}
 	}
 
-	if b.members.Exists() || b.fatalErr != nil {
+	if b.result.ended() {
 		b.wakeNextRound()
 	}
-}
-
-// recordLocked stores the view of a node with the same list and settings.
-func (b *bootstrapper) recordLocked(h Handshake) {
-	if b.handshaken[h.ID] != h.Incarnation {
-		b.wakeNextRound()
-	}
-	b.handshaken[h.ID] = h.Incarnation
-	b.views[h.ID] = *h.Bootstrap
 }
 
 // wakeNextRound makes the next round of handshakes start immediately. It is called only if something has
@@ -237,73 +230,17 @@ func (b *bootstrapper) warnLocked(id, text string, details ...any) {
 	b.logger.Warn(text, append([]any{"node", id}, details...)...)
 }
 
-// adoptLocked handles a handshake whose sender already belongs to a cluster.
-func (b *bootstrapper) adoptLocked(h Handshake) {
-	members := *h.Membership
-	initial := InitialMembership(h.Membership.InitialMembers)
-	own, isMember := members.Members.Member(b.identity.ID)
-	ownAtBootstrap, wasInitial := members.InitialMembers.Member(b.identity.ID)
-	neverReplaced := own.Incarnation == ownAtBootstrap.Incarnation
-	fromInitialMember := b.addrs[h.ID] != "" && initial.Has(h.ID, h.Incarnation)
-	knowsThisName := isMember || wasInitial
-	fromListedNode := b.addrs[h.ID] != "" && h.Bootstrap != nil
-
-	switch {
-	case h.Cluster != members.ClusterID():
-		b.warnLocked(h.ID, "peer sent the membership of another cluster")
-	case fromInitialMember && neverReplaced && own.Incarnation == b.identity.Incarnation:
-		// The cluster was created with this very data directory, so the bootstrap has succeeded.
-		if h.Bootstrap != nil { // otherwise the next round fetches the settings
-			b.members = members
-			b.agreedSettings = h.Bootstrap.Settings
-		}
-	case knowsThisName || fromListedNode:
-		// This node is meant for that cluster, but has no proof that its data directory is an initial member's. For
-		// example, its disk was wiped. It has to join, like a new node.
-		b.fatalErr = &ClusterExistsError{ID: b.identity.ID, Members: members}
-	default:
-		b.warnLocked(h.ID, "ignoring connection from a member of another cluster", "cluster", h.Cluster)
-	}
-}
-
-// ClusterExistsError means that a bootstrap has found a cluster in which no initial member can
-// confirm this data directory. The node must call [JoinMembers].
-type ClusterExistsError struct {
-	ID      string
-	Members Membership
-}
-
-func (e *ClusterExistsError) Error() string {
-	if _, known := e.Members.Members.Member(e.ID); !known {
-		return fmt.Sprintf("a node in --cluster already belongs to cluster %s, of which %q is not a member: correct --cluster, or add this node (leasenode member add %s)",
-			e.Members.ClusterID(), e.ID, e.ID)
-	}
-	return fmt.Sprintf("cluster %s knows %q with another data directory: use that directory (never an older copy) or, if it is lost or corrupt, replace the member (leasenode member replace %s)",
-		e.Members.ClusterID(), e.ID, e.ID)
-}
-
-// newTable returns the initial members that the cluster would have if it were created now. The caller holds mu.
-func (b *bootstrapper) newTable() Table {
-	var table Table
-	for id, addr := range b.addrs {
-		table = append(table, Member{ID: id, Addr: addr, Incarnation: b.handshaken[id]})
-	}
-	sortTable(table)
-	return table
-}
-
-// outcome returns the result of the bootstrap. While it is in progress, the membership is empty and the error
-// nil.
-func (b *bootstrapper) outcome() (Membership, setting.Values, error) {
+// outcome returns the result so far.
+func (b *bootstrapper) outcome() bootstrapResult {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.members, b.agreedSettings, b.fatalErr
+	return b.result
 }
 
 func (b *bootstrapper) view() *BootstrapView {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return &BootstrapView{List: b.sortedList(), Handshaken: maps.Clone(b.handshaken), Settings: b.settings}
+	return &BootstrapView{List: b.sortedList(), Handshaken: maps.Clone(b.roster.incarnations), Settings: b.settings}
 }
 
 // sortedList returns the list in the form of [BootstrapView].List.
@@ -326,7 +263,7 @@ func (b *bootstrapper) missing() []string {
 func (b *bootstrapper) missingLocked() []string {
 	var ids []string
 	for id := range b.addrs {
-		if id != b.identity.ID && !maps.Equal(b.views[id].Handshaken, b.handshaken) {
+		if id != b.identity.ID && !b.roster.agrees(id) {
 			ids = append(ids, id)
 		}
 	}
@@ -340,8 +277,4 @@ func (b *bootstrapper) waitingFor() string {
 		return missing
 	}
 	return "leasenode init"
-}
-
-func (b *bootstrapper) withMismatches(text string) string {
-	return strings.Join(append([]string{text}, b.listMismatches()...), "; ")
 }

@@ -14,7 +14,7 @@ import (
 // That node turns it into an [Approval], and forwards it to the decider: the listed node with the lowest
 // name. The decider creates the membership, and the others adopt it from its handshakes.
 //
-// Meanwhile, [Bootstrap] runs on another goroutine. Once b.members is set, it stores that membership in the
+// Meanwhile, [Bootstrap] runs on another goroutine. Once b.result is set, it stores the membership in the
 // identity file, and closes b.finished. A node is "missing" until it has met all other listed nodes.
 
 // Approval is an operator's request to create one particular cluster. It is never stored. A cluster ID is a hash over
@@ -109,8 +109,8 @@ func (p *Port) noteCaller(h Handshake) {
 // propose returns the membership that was decided, or else the one that an approval would create.
 func (b *bootstrapper) propose(req lease.InitRequest) (Membership, error) {
 	b.mu.Lock()
-	decided := b.members
-	fatalErr := b.fatalErr
+	decided := b.result.members
+	fatalErr := b.result.err
 	missing := b.missingLocked()
 	proposed := InitialMembership(b.newTable())
 	b.mu.Unlock()
@@ -159,14 +159,22 @@ func (b *bootstrapper) approve(ctx context.Context, port *Port, a Approval) {
 // decideLocked completes the bootstrap if the approval's cluster ID matches exactly the data directories that have
 // exchanged handshakes. Other nodes see the decision only after it is stored and [Port.Serve] is called.
 func (b *bootstrapper) decideLocked(a Approval) {
-	ended := b.members.Exists() || b.fatalErr != nil
-	if ended || b.decider() != b.identity.ID || len(b.missingLocked()) > 0 {
+	if b.result.ended() || b.decider() != b.identity.ID || len(b.missingLocked()) > 0 {
 		return
 	}
 	if m := InitialMembership(b.newTable()); m.ClusterID() == a.ClusterID && a.EpochFloor <= lease.MaxEpochFloor {
 		m.EpochFloor = a.EpochFloor
 		m.AwaitRestore = a.AwaitRestore
-		b.members = m
-		b.agreedSettings = b.settings
+		b.result = bootstrapResult{members: m, settings: b.settings}
 	}
+}
+
+// newTable returns the initial members that the cluster would have if it were created now. The caller holds mu.
+func (b *bootstrapper) newTable() Table {
+	var table Table
+	for id, addr := range b.addrs {
+		table = append(table, Member{ID: id, Addr: addr, Incarnation: b.roster.incarnations[id]})
+	}
+	sortTable(table)
+	return table
 }

@@ -32,11 +32,10 @@ func TestBootstrapDiscardsHandshakeAfterSettingsChange(t *testing.T) {
 		f.receive(restarted)
 		f.receive(handshake("n3"))
 		f.decideLocked(Approval{ClusterID: f.newTable().ClusterID()})
-		members, _, err := f.outcome()
-		if err != nil {
+		if err := f.outcome().err; err != nil {
 			t.Error(err)
 		}
-		return members.Exists()
+		return f.outcome().members.Exists()
 	}
 	if !decided(func(*Handshake) {}) {
 		t.Error("nodes that agree do not bootstrap a cluster")
@@ -62,7 +61,7 @@ func TestBootstrapRequiresApprovalOfSameIncarnations(t *testing.T) {
 	for incarnation, want := range map[string]bool{"original": true, "wiped": false} {
 		f := open(incarnation)
 		f.decideLocked(approval)
-		if members, _, _ := f.outcome(); members.Exists() != want {
+		if members := f.outcome().members; members.Exists() != want {
 			t.Errorf("%s directory: membership = %+v, want exists = %t", incarnation, members, want)
 		}
 	}

@@ -9,9 +9,7 @@ import (
 // mismatchLocked records that node id has a different member list or settings. This blocks the
 // bootstrap, even if the node matched before it restarted.
 func (b *bootstrapper) mismatchLocked(id, difference string) {
-	delete(b.handshaken, id)
-	delete(b.views, id)
-	b.mismatches[id] = difference
+	b.roster.recordMismatch(id, difference)
 	b.warnLocked(id, "cannot bootstrap: configuration mismatch; start all nodes with the same settings",
 		"mismatch", difference)
 }
@@ -38,9 +36,13 @@ func (b *bootstrapper) listMismatches() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	var all []string
-	for _, difference := range b.mismatches {
+	for _, difference := range b.roster.mismatches {
 		all = append(all, difference)
 	}
 	slices.Sort(all)
 	return all
+}
+
+func (b *bootstrapper) withMismatches(text string) string {
+	return strings.Join(append([]string{text}, b.listMismatches()...), "; ")
 }

@@ -28,15 +28,12 @@ const (
 
 // dialedConn is the dialing side of a connection. Its user must read whenever it has written, because only Read
 // notices the acknowledgments.
-//
-// The embedded activity measures the peer's silence: expect() starts that clock, and received() stops it. If the
-// silence lasts although the peer responds on a new connection, the port calls [dialedConn.replace].
 type dialedConn struct {
 	net.Conn
-	*activity
+	activity *activity // measures the peer's silence
 	port     *Port
 	purpose  Purpose
-	replaced atomic.Bool
+	aborted  atomic.Bool
 	reader   *bufio.Reader
 	unread   uint32 // bytes of the current frame
 }
@@ -45,45 +42,59 @@ type dialedConn struct {
 // if it hangs although the peer responds on a newer connection, the port aborts it, and it starts over.
 func (p *Port) dialWatched(ctx context.Context, id string, purpose Purpose) (*dialedConn, error) {
 	for {
-		attempt, cancel := context.WithCancelCause(ctx)
-		dialing := p.watch(id, func() { cancel(errReplaced) })
-		dialing.expect()
-		conn, _, err := p.dial(attempt, id, purpose)
-		p.unwatch(dialing)
-		cancel(nil)
+		conn, aborted, err := p.dialOnce(ctx, id, purpose)
 		if err == nil {
 			c := &dialedConn{Conn: conn, port: p, purpose: purpose, reader: bufio.NewReader(conn)}
-			c.activity = p.watch(id, c.replace)
+			c.activity = p.watch(id, c.abort)
 			return c, nil
 		}
-		if !errors.Is(context.Cause(attempt), errReplaced) {
+		if !aborted {
 			return nil, err
 		}
 	}
 }
 
+// dialOnce makes one attempt, and also reports whether the port has aborted it for its silence.
+func (p *Port) dialOnce(ctx context.Context, id string, purpose Purpose) (conn net.Conn, aborted bool, err error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	dialing := p.watch(id, func() { cancel(errReplaced) })
+	dialing.expect()
+	conn, _, err = p.dial(ctx, id, purpose)
+	p.unwatch(dialing)
+	cancel(nil)
+	return conn, errors.Is(context.Cause(ctx), errReplaced), err
+}
+
 // Read returns the payload of the frames. Empty frames only show that the peer is alive.
 func (c *dialedConn) Read(b []byte) (int, error) {
 	for c.unread == 0 {
-		// Waiting for a frame counts as silence only for raft. It reads only during a request, for which the peer
-		// keeps sending signs of life (see stall.go). Other protocols also read while they are idle.
-		if c.purpose == PurposeRaft {
-			c.expect()
-		}
-		header, err := c.reader.Peek(frameHeaderBytes)
-		if err != nil {
+		if err := c.beginFrame(); err != nil {
 			return 0, c.explain(err)
 		}
-		c.received()
-		c.unread = binary.BigEndian.Uint32(header)
-		_, _ = c.reader.Discard(frameHeaderBytes)
 	}
 
-	c.expect()
+	c.activity.expect()
 	n, err := c.reader.Read(b[:min(uint32(len(b)), c.unread)])
-	c.received()
+	c.activity.received()
 	c.unread -= uint32(n)
 	return n, c.explain(err)
+}
+
+// beginFrame reads the header of the next frame.
+func (c *dialedConn) beginFrame() error {
+	// Waiting for a frame counts as silence only for raft. It reads only during a request, for which the peer
+	// keeps sending signs of life (see stall.go). Other protocols also read while they are idle.
+	if c.purpose == PurposeRaft {
+		c.activity.expect()
+	}
+	header, err := c.reader.Peek(frameHeaderBytes)
+	if err != nil {
+		return err
+	}
+	c.activity.received()
+	c.unread = binary.BigEndian.Uint32(header)
+	_, _ = c.reader.Discard(frameHeaderBytes)
+	return nil
 }
 
 // Write sends b, in small pieces if TLS requires that. There are no frames in this direction.
@@ -94,7 +105,7 @@ func (c *dialedConn) Write(b []byte) (written int, err error) {
 	}
 	for written < len(b) && err == nil {
 		end := min(written+size, len(b))
-		c.expect()
+		c.activity.expect()
 		var n int
 		n, err = c.Conn.Write(b[written:end])
 		written += n
@@ -107,9 +118,9 @@ func (c *dialedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// replace makes all reads and writes fail, so that the user dials again.
-func (c *dialedConn) replace() {
-	c.replaced.Store(true)
+// abort closes a connection that the network has dropped, so that its user dials again.
+func (c *dialedConn) abort() {
+	c.aborted.Store(true)
 	c.interrupt()
 }
 
@@ -124,13 +135,13 @@ func (c *dialedConn) interrupt() {
 
 // explain returns errReplaced instead of err if the port has closed the connection for its silence.
 func (c *dialedConn) explain(err error) error {
-	if err != nil && c.replaced.Load() {
+	if err != nil && c.aborted.Load() {
 		return errReplaced
 	}
 	return err
 }
 
-// acceptedConn is the accepting side of a connection. An empty write is an acknowledgment.
+// acceptedConn is the accepting side of a connection.
 type acceptedConn struct {
 	net.Conn
 	ackDue  atomic.Bool   // something was read since the last write
@@ -142,7 +153,7 @@ type acceptedConn struct {
 func newAcceptedConn(conn net.Conn) *acceptedConn {
 	c := &acceptedConn{Conn: conn, writing: make(chan struct{}, 1)}
 	// The timer starts out stopped. Read sets it.
-	c.ack = time.AfterFunc(time.Hour, func() { _, _ = c.Write(nil) })
+	c.ack = time.AfterFunc(time.Hour, c.sendAck)
 	c.ack.Stop()
 	return c
 }
@@ -156,6 +167,9 @@ func (c *acceptedConn) Read(b []byte) (int, error) {
 	}
 	return n, err
 }
+
+// sendAck sends an empty frame.
+func (c *acceptedConn) sendAck() { _, _ = c.Write(nil) }
 
 // Write sends b as one frame, which also acknowledges all that was read so far.
 func (c *acceptedConn) Write(b []byte) (int, error) {

@@ -31,8 +31,13 @@ const contactInterval = time.Second
 // Until the port is closed, it then contacts members in the background to report this start, a new address or
 // new progress.
 func (p *Port) Contact(ctx context.Context) error {
-	c := &contacts{port: p, reported: map[string]uint64{}, inProgress: map[string]bool{}, conns: map[string]net.Conn{}}
-	c.contactAll(p.ctx)
+	c := &contacts{
+		port:       p,
+		reported:   map[string]uint64{},
+		inProgress: map[contactTarget]bool{},
+		conns:      map[string]net.Conn{},
+	}
+	c.startExchanges(p.ctx)
 	c.await(ctx)
 	p.wg.Go(c.loop)
 	return p.cfg.Identity.Usable()
@@ -79,11 +84,14 @@ type contacts struct {
 	mu sync.Mutex
 	// reported is the progress that each member has received from this process, by raft ID.
 	reported map[string]uint64
-	// inProgress holds the raft IDs and addresses with an exchange in progress.
-	inProgress map[string]bool
+	// inProgress holds the targets with an exchange in progress.
+	inProgress map[contactTarget]bool
 	// conns holds the connections of the latest round, by raft ID.
 	conns map[string]net.Conn
 }
+
+// contactTarget is either the raft ID of a member, or an address at which to look for one.
+type contactTarget struct{ member, addr string }
 
 // await returns when all exchanges have ended, contactGrace after a quorum has responded, or when ctx ends.
 func (c *contacts) await(ctx context.Context) {
@@ -127,48 +135,54 @@ func (c *contacts) loop() {
 			p.warnOnce(p.cfg.PeerAddr, "failed to persist progress for rollback detection: "+err.Error())
 		}
 		if p.ctx.Err() == nil {
-			c.contactAll(p.ctx)
+			c.startExchanges(p.ctx)
 		}
 	}
 }
 
-// contactAll starts an exchange with each member that lacks this node's latest progress or address. It also
-// looks for unreachable members at other addresses.
-func (c *contacts) contactAll(ctx context.Context) {
+// startExchanges starts an exchange with each member that lacks this node's latest progress or address. It
+// also looks for unreachable members at other addresses.
+func (c *contacts) startExchanges(ctx context.Context) {
 	p := c.port
 	members := p.membership()
 	progress := p.cfg.Identity.progress()
 	own, _ := members.Members.Member(p.cfg.Identity.ID)
-	moved := p.cfg.PeerAddr != "" && own.Addr != p.cfg.PeerAddr
-
-	// A node can know a membership from log entry 100 while it has applied only 80. It then keeps exchanging
-	// handshakes, even without news. If it is removed before it catches up, it gets no more entries, and can learn
-	// of the removal only from a handshake.
-	behind := progress < members.Index
+	repeat := p.mustRepeatReports(members, progress)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
 	for _, m := range members.Members {
 		id := members.ServerID(m.ID, m.Incarnation)
 		reported, reached := c.reported[id]
-		informed := reached && reported == progress && !moved
-		if m.ID == own.ID || (informed && !behind) {
+		informed := reached && reported == progress
+		if m.ID == own.ID || (informed && !repeat) {
 			continue
 		}
-		c.startLocked(id, func() { c.reportProgress(ctx, id, progress) })
+		c.startLocked(contactTarget{member: id}, func() { c.reportProgress(ctx, id, progress) })
 		if !reached {
 			for _, addr := range p.otherAddrs(id) {
-				c.startLocked(addr, func() { p.discover(ctx, addr) })
+				c.startLocked(contactTarget{addr: addr}, func() { p.discover(ctx, addr) })
 			}
 		}
 	}
 	c.closeIdleLocked()
 }
 
+// mustRepeatReports reports whether this node has to contact even the members that know its progress.
+func (p *Port) mustRepeatReports(members Membership, progress uint64) bool {
+	own, _ := members.Members.Member(p.cfg.Identity.ID)
+	moved := p.cfg.PeerAddr != "" && own.Addr != p.cfg.PeerAddr
+
+	// A node can know a membership from log entry 100 while it has applied only 80. If it is removed before it catches
+	// up, it gets no more entries, and can learn of the removal only from a handshake.
+	behind := progress < members.Index
+	return moved || behind
+}
+
 // closeIdleLocked closes the connections that no exchange is about to use.
 func (c *contacts) closeIdleLocked() {
 	for id, conn := range c.conns {
-		if !c.inProgress[id] {
+		if !c.inProgress[contactTarget{member: id}] {
 			_ = conn.Close()
 			delete(c.conns, id)
 		}
@@ -176,7 +190,7 @@ func (c *contacts) closeIdleLocked() {
 }
 
 // startLocked runs exchange in the background, unless one with that target is in progress.
-func (c *contacts) startLocked(target string, exchange func()) {
+func (c *contacts) startLocked(target contactTarget, exchange func()) {
 	if c.inProgress[target] {
 		return
 	}
@@ -194,19 +208,20 @@ func (c *contacts) startLocked(target string, exchange func()) {
 func (c *contacts) reportProgress(ctx context.Context, id string, progress uint64) {
 	ctx, cancel := context.WithTimeout(ctx, c.port.handshakeTimeout())
 	defer cancel()
-	conn, err := c.probe(ctx, id)
+	conn, err := c.exchangeWith(ctx, id)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.reported[id] = progress
-	c.conns[id] = conn
 	if err != nil {
 		delete(c.reported, id)
 		delete(c.conns, id)
+		return
 	}
+	c.reported[id] = progress
+	c.conns[id] = conn
 }
 
-// probe exchanges handshakes with a member, on the previous connection if that still works.
-func (c *contacts) probe(ctx context.Context, id string) (net.Conn, error) {
+// exchangeWith exchanges handshakes with a member, on the previous connection if that still works.
+func (c *contacts) exchangeWith(ctx context.Context, id string) (net.Conn, error) {
 	c.mu.Lock()
 	p := c.port
 	conn := c.conns[id]

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 )
 
 // Purpose is the purpose of a connection between two nodes.
@@ -32,25 +33,30 @@ const (
 
 // Handshake is the first message of both sides of a connection between nodes.
 //
-// On the wire, it is handshakeMagic (4 bytes), the length of the rest (4 bytes), and this struct as JSON. The
-// fields from ID to Lineage identify the sender and its start, and are explained at [Identity].
+// On the wire, it is handshakeMagic (4 bytes), the length of the rest (4 bytes), and this struct as JSON.
 type Handshake struct {
-	// Cluster is the cluster's ID; empty before the bootstrap is done.
-	Cluster      string  `json:"cluster,omitempty"`
-	ID           string  `json:"id"`
-	Incarnation  string  `json:"incarnation"`
-	StartCount   uint64  `json:"start_count"`
-	ProcessNonce string  `json:"process_nonce"`
-	Lineage      Lineage `json:"lineage,omitempty"`
-	Purpose      Purpose `json:"purpose"`
-	APIAddr      string  `json:"api_addr"`
-	// A data directory that was replaced with an older copy is "rolled back". Progress and Resumed let the receiver
-	// detect that of the sender. LastStarts, the members' starts that the sender has seen, lets it detect that of
-	// itself. Vouchers prove that the sender is a member. All four are copied from the sender's [Identity].
-	Progress   uint64               `json:"progress,omitempty"`
-	Resumed    []uint64             `json:"resumed,omitempty"`
-	Vouchers   []Voucher            `json:"vouchers,omitempty"`
+	// The sender and its data directory.
+	Cluster     string `json:"cluster,omitempty"` // the cluster's ID; empty before the bootstrap is done
+	ID          string `json:"id"`                // the node's name
+	Incarnation string `json:"incarnation"`       // the ID of the directory
+
+	// The sender's process: one start on that directory.
+	StartCount   uint64  `json:"start_count"`       // its serial number
+	ProcessNonce string  `json:"process_nonce"`     // its random ID
+	Lineage      Lineage `json:"lineage,omitempty"` // the nonces of the recent starts
+
+	Purpose Purpose `json:"purpose"`
+	APIAddr string  `json:"api_addr"`
+
+	// The sender's applied log index. If that has decreased, its directory was replaced with an older copy.
+	Progress uint64   `json:"progress,omitempty"` // now
+	Resumed  []uint64 `json:"resumed,omitempty"`  // at each recent start
+
+	// Vouchers prove that the sender is a member.
+	Vouchers []Voucher `json:"vouchers,omitempty"`
+	// LastStarts is what the sender has seen of each member. The receiver checks its own directory against it.
 	LastStarts map[string]LastStart `json:"last_starts,omitempty"`
+
 	// Committed is the highest log index that the node knows to be committed.
 	Committed uint64 `json:"committed,omitempty"`
 	// Issued, in the response to PurposeJoin, are the vouchers for a node that has been added.
@@ -124,4 +130,21 @@ func readHandshake(r io.Reader) (Handshake, error) {
 		return Handshake{}, errNotAPeer
 	}
 	return h, nil
+}
+
+// handshake returns the part of a handshake that comes from the identity.
+func (i *Identity) handshake() Handshake {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return Handshake{
+		ID:           i.ID,
+		Incarnation:  i.Incarnation,
+		StartCount:   i.StartCount,
+		ProcessNonce: i.ProcessNonce,
+		Lineage:      i.Lineage,
+		Progress:     i.Progress,
+		Resumed:      i.Resumed,
+		LastStarts:   maps.Clone(i.LastStarts),
+		Vouchers:     i.Vouchers,
+	}
 }

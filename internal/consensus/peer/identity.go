@@ -1,7 +1,6 @@
 package peer
 
 import (
-	"bytes"
 	"crypto/ed25519"
 	"crypto/rand"
 	"errors"
@@ -32,6 +31,7 @@ type Identity struct {
 	Key         ed25519.PrivateKey `json:"key"`
 	// Vouchers prove the membership of a node that is not an initial member.
 	Vouchers []Voucher `json:"vouchers,omitempty"`
+
 	// StartCount counts process starts on this directory. ProcessNonce is a random ID of the latest
 	// start. Peers use them to detect stale connections, rolled-back directories and duplicate
 	// processes.
@@ -45,6 +45,7 @@ type Identity struct {
 	// less progress than the members have seen.
 	Progress uint64   `json:"progress,omitempty"`
 	Resumed  []uint64 `json:"resumed,omitempty"`
+
 	// Membership is the newest one that is known; empty until the node belongs to a cluster.
 	Membership Membership `json:"membership,omitzero"`
 	// Settings are the cluster settings agreed at bootstrap. The first leader proposes them
@@ -82,17 +83,6 @@ func (e *RemovedError) Error() string {
 		e.ID, e.ClusterID, e.Index)
 }
 
-// LastStart identifies the latest known process start of a node.
-type LastStart struct {
-	StartCount   uint64 `json:"start_count"`
-	ProcessNonce string `json:"process_nonce"`
-	PeerAddr     string `json:"peer_addr,omitempty"`
-	// Progress is the highest [Identity].Progress that the node has reported in that start.
-	Progress uint64 `json:"progress,omitempty"`
-	// Fork is the process nonce of the latest start that was found to run on an outdated copy, or "".
-	Fork string `json:"fork,omitempty"`
-}
-
 const (
 	// IdentityFile is the file in a data directory that contains the [Identity].
 	IdentityFile   = "identity.json"
@@ -104,24 +94,10 @@ const (
 // format, or is not [Identity.Usable].
 func OpenIdentity(dir, id string) (*Identity, error) {
 	identity, err := ReadIdentity(dir)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		if err := rejectLeftovers(dir); err != nil {
-			return nil, err
-		}
-		public, key, err := ed25519.GenerateKey(nil)
-		if err != nil {
-			return nil, fmt.Errorf("generate node key: %w", err)
-		}
-		identity = &Identity{
-			Format:      identityFormat,
-			ID:          id,
-			Incarnation: incarnationOf(public),
-			Key:         key,
-			path:        filepath.Join(dir, IdentityFile),
-			write:       atomicfile.Write,
-		}
-	case err != nil:
+	if errors.Is(err, fs.ErrNotExist) {
+		identity, err = newIdentity(dir, id)
+	}
+	if err != nil {
 		return nil, err
 	}
 
@@ -134,8 +110,26 @@ func OpenIdentity(dir, id string) (*Identity, error) {
 	}
 
 	identity.recordStart()
-	err = identity.change(func() {}) // stores the new start
-	return identity, err
+	return identity, identity.save()
+}
+
+// newIdentity generates the identity of an empty directory.
+func newIdentity(dir, id string) (*Identity, error) {
+	if err := rejectLeftovers(dir); err != nil {
+		return nil, err
+	}
+	public, key, err := ed25519.GenerateKey(nil)
+	if err != nil {
+		return nil, fmt.Errorf("generate node key: %w", err)
+	}
+	return &Identity{
+		Format:      identityFormat,
+		ID:          id,
+		Incarnation: incarnationOf(public),
+		Key:         key,
+		path:        filepath.Join(dir, IdentityFile),
+		write:       atomicfile.Write,
+	}, nil
 }
 
 // recordStart adds a start to the history, before the identity is shared.
@@ -205,69 +199,13 @@ func (i *Identity) SetJoined() error {
 	return i.change(func() { i.Joined = true })
 }
 
-// lastStart returns the latest known start of node id.
-func (i *Identity) lastStart(id string) LastStart {
+func (i *Identity) progress() uint64 {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	return i.LastStarts[id]
+	return i.Progress
 }
 
-// setLastStart durably stores the latest start of node id, if it is new. For a start that is known already, it
-// only notes the progress in memory, and the next write of the file includes that.
-func (i *Identity) setLastStart(id string, s LastStart) error {
-	if known := i.noteProgress(id, s); known {
-		return nil
-	}
-	return i.change(func() {
-		if i.LastStarts == nil {
-			i.LastStarts = map[string]LastStart{}
-		}
-		if s.StartCount > i.LastStarts[id].StartCount {
-			i.LastStarts[id] = s
-		}
-	})
-}
-
-// change modifies the identity and its file. apply sets the fields, and must be idempotent.
-//
-// Readers must neither wait for the disk, nor see a membership, start or progress that a crash could undo. So
-// there are three steps:
-//
-//  1. With mu held, encodeWith calls apply, encodes the result, and takes the change back.
-//  2. Without mu, the file is written, unless its contents are the same.
-//  3. With mu held, apply is called again, this time for good.
-func (i *Identity) change(apply func()) error {
-	i.writing.Lock()
-	defer i.writing.Unlock()
-	raw, err := i.encodeWith(apply)
-	if err == nil && !bytes.Equal(raw, i.written) {
-		i.written = nil // unknown if the write fails
-		err = i.write(i.path, raw, 0o600)
-	}
-	if err != nil {
-		return fmt.Errorf("write node identity: %w", err)
-	}
-
-	i.written = raw
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	apply()
-	return nil
-}
-
-// encodeWith returns the contents of the file after a change. It applies the change, encodes the identity,
-// and then restores the fields that readers must not see before they are durable.
-func (i *Identity) encodeWith(apply func()) ([]byte, error) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	membership := i.Membership
-	starts := maps.Clone(i.LastStarts)
-	progress := i.Progress
-	defer func() {
-		i.Membership = membership
-		i.LastStarts = starts
-		i.Progress = progress
-	}()
-	apply()
-	return i.encode()
+// checkpoint stores the progress of this node and of the members, if any has changed.
+func (i *Identity) checkpoint(applied uint64) error {
+	return i.change(func() { i.Progress = max(i.Progress, applied) })
 }

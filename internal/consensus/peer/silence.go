@@ -3,7 +3,6 @@ package peer
 import (
 	"context"
 	"fmt"
-	"sync"
 	"syscall"
 	"time"
 
@@ -37,57 +36,6 @@ const (
 // errReplaced takes the place of the reset that the network did not send.
 var errReplaced = fmt.Errorf("peer responds only on new connections: %w", syscall.ECONNRESET)
 
-// activity tracks the silence of an outgoing connection or a dial. It is safe for concurrent use.
-type activity struct {
-	peer  string // the raft ID
-	abort func() // must not block
-
-	mu           sync.Mutex
-	receivedAt   time.Time
-	waitingSince time.Time     // zero if nothing is expected
-	allowance    time.Duration // silence that does not count
-}
-
-// expect notes that the peer owes a response. Its silence counts from the first such call.
-func (a *activity) expect() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.waitingSince.IsZero() {
-		a.waitingSince = time.Now()
-	}
-}
-
-// received notes that the peer has sent something, which ends its silence.
-func (a *activity) received() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.receivedAt = time.Now()
-	a.waitingSince = time.Time{}
-}
-
-// allowSilence tolerates d of silence in addition to silenceTimeout. During a raft request, [senderConn] sets
-// it to half of the request's age, because a long transfer is expensive to start over.
-func (a *activity) allowSilence(d time.Duration) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.allowance = d
-}
-
-// silentSince reports whether a was silent at t, and has received nothing since.
-func (a *activity) silentSince(t time.Time) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return !a.waitingSince.IsZero() && t.Sub(a.waitingSince) >= silenceTimeout+a.allowance
-}
-
-// idleSince reports whether a has received nothing since t, nor within its allowance before t. Unlike a silent
-// connection, an idle one need not be expecting anything.
-func (a *activity) idleSince(t time.Time) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return t.Sub(a.receivedAt) > a.allowance
-}
-
 // watch tracks a connection or a dial to node id until unwatch is called.
 func (p *Port) watch(id string, abort func()) *activity {
 	a := &activity{peer: id, abort: abort, receivedAt: time.Now()}
@@ -117,23 +65,29 @@ func (p *Port) outgoingWhere(matches func(*activity) bool) (found []*activity) {
 // silenceLoop probes the peers that have a silent connection. It checks twice per probeInterval, and skips
 // the peers that it has probed in the previous round.
 func (p *Port) silenceLoop() {
-	var previous map[string]bool // the peers that the previous round has probed
+	var justProbed map[string]bool
 	for {
 		select {
 		case <-p.ctx.Done():
 			return
 		case <-wakeup.Next(probeInterval / 2):
 		}
-		probed := map[string]bool{}
-		silent := p.outgoingWhere(func(a *activity) bool { return a.silentSince(time.Now()) })
-		for _, a := range silent {
-			if !previous[a.peer] && !probed[a.peer] && !p.transferring(a.peer) {
-				probed[a.peer] = true
-				p.wg.Go(func() { p.probeSilent(a.peer) })
-			}
-		}
-		previous = probed
+		justProbed = p.startProbes(justProbed)
 	}
+}
+
+// startProbes probes each peer with a silent connection once, unless it is in skip. It returns the probed peers.
+func (p *Port) startProbes(skip map[string]bool) map[string]bool {
+	probed := map[string]bool{}
+	silent := p.outgoingWhere(func(a *activity) bool { return a.silentSince(time.Now()) })
+	for _, a := range silent {
+		if skip[a.peer] || probed[a.peer] || p.transferring(a.peer) {
+			continue
+		}
+		probed[a.peer] = true
+		p.wg.Go(func() { p.probeSilent(a.peer) })
+	}
+	return probed
 }
 
 // transferring reports whether a long request to node id, or from any node, is making progress.
@@ -141,12 +95,7 @@ func (p *Port) transferring(id string) bool {
 	if p.Pings().Receiving(transferPause) {
 		return true
 	}
-	sending := p.outgoingWhere(func(a *activity) bool {
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		isLong := a.allowance > silenceTimeout // the allowance grows with the age of the request
-		return a.peer == id && isLong && time.Since(a.receivedAt) < transferPause
-	})
+	sending := p.outgoingWhere(func(a *activity) bool { return a.peer == id && a.isTransferring() })
 	return len(sending) > 0
 }
 
@@ -174,7 +123,7 @@ func (p *Port) probeSilent(id string) {
 
 	p.cfg.Logger.Warn("replacing silent connections: the peer responds on a new one", "node", NodeName(id))
 	// Whatever has dropped the silent connections has probably dropped the unused ones too.
-	idle := p.outgoingWhere(func(a *activity) bool { return a.peer == id && a.idleSince(began) })
+	idle := p.outgoingWhere(func(a *activity) bool { return a.peer == id && !a.receivedSince(began) })
 	for _, a := range idle {
 		p.unwatch(a)
 		a.abort()

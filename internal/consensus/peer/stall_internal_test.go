@@ -28,7 +28,7 @@ func withRaftConns(t *testing.T, test func(*testing.T, *raftConns)) {
 	bubble.Test(t, func(t *testing.T) {
 		dialed, accepted := net.Pipe()
 		c := &raftConns{receiver: &receiverConn{longTransferAt: new(atomic.Pointer[time.Time]), Conn: accepted, timeout: DefaultTimeout}}
-		c.sender = &senderConn{Conn: dialed, reader: bufio.NewReader(dialed), timeout: DefaultTimeout, currentTerm: c.term.Load, allowSilence: func(time.Duration) {}}
+		c.sender = &senderConn{Conn: dialed, reader: bufio.NewReader(dialed), timeout: DefaultTimeout, currentTerm: c.term.Load, reportAge: func(time.Duration) {}}
 		c.term.Store(1)
 		test(t, c)
 		_, _ = c.sender.Close(), c.receiver.Close()

@@ -77,11 +77,11 @@ func (s *streamLayer) Dial(id raft.ServerAddress, _ time.Duration) (net.Conn, er
 	}
 	bound := boundConn{Conn: conn, unbind: context.AfterFunc(s.ctx, conn.interrupt)}
 	return &senderConn{
-		Conn:         bound,
-		reader:       bufio.NewReader(conn),
-		timeout:      s.port.cfg.Timeout,
-		currentTerm:  s.term,
-		allowSilence: conn.allowSilence,
+		Conn:        bound,
+		reader:      bufio.NewReader(conn),
+		timeout:     s.port.cfg.Timeout,
+		currentTerm: s.term,
+		reportAge:   conn.activity.setRequestAge,
 	}, nil
 }
 

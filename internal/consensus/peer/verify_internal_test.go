@@ -258,7 +258,7 @@ func TestEmptyNodeRejoinsOnlyClusterThatListsItsAddress(t *testing.T) {
 		empty.bootstrapping = b
 		m := InitialMembership(Table{{ID: "n1", Addr: addr}, {ID: "n2"}})
 		empty.noteCaller(Handshake{ID: "n2", Cluster: m.ClusterID(), Membership: &m})
-		if _, _, err := b.outcome(); (err != nil) != want {
+		if err := b.outcome().err; (err != nil) != want {
 			t.Errorf("listed at %s: outcome() = %v, want rejoin = %t", addr, err, want)
 		}
 	}

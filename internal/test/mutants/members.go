@@ -10,7 +10,7 @@ func members() []Mutant {
 			Name: "membership-not-adopted",
 			Rule: "a newer membership in a handshake is adopted",
 			Edits: []Edit{{
-				File: "internal/consensus/peer/verify.go",
+				File: "internal/consensus/peer/port_membership.go",
 				Old:  "if !p.membership().precedes(m) {",
 				New:  "if true {",
 			}},
@@ -20,7 +20,7 @@ func members() []Mutant {
 			Name: "membership-not-stored",
 			Rule: "a membership is on the disk before it is used",
 			Edits: []Edit{{
-				File: "internal/consensus/peer/verify.go",
+				File: "internal/consensus/peer/port_membership.go",
 				Old:  "err := p.cfg.Identity.update(m);",
 				New:  "err := error(nil);",
 			}},

@@ -1,0 +1,61 @@
+package peer
+
+import "fmt"
+
+// This file handles a bootstrap that finds an existing cluster. Normally that has just been created with this node,
+// and the bootstrap has succeeded.
+
+// adoptLocked handles a handshake whose sender already belongs to a cluster.
+func (b *bootstrapper) adoptLocked(h Handshake) {
+	members := *h.Membership
+	switch {
+	case h.Cluster != members.ClusterID():
+		b.warnLocked(h.ID, "peer sent the membership of another cluster")
+	case b.isFromInitialMember(h) && b.isInitialMemberOf(members):
+		if h.Bootstrap != nil { // otherwise the next round fetches the settings
+			b.result = bootstrapResult{members: members, settings: h.Bootstrap.Settings}
+		}
+	case b.isMeantForClusterOf(h):
+		// There is no proof that this data directory is an initial member's. For example, the disk was wiped. This node
+		// has to join, like a new one.
+		b.result.err = &ClusterExistsError{ID: b.identity.ID, Members: members}
+	default:
+		b.warnLocked(h.ID, "ignoring connection from a member of another cluster", "cluster", h.Cluster)
+	}
+}
+
+// isFromInitialMember reports whether the sender of h is in --cluster, and took part in its cluster's bootstrap.
+func (b *bootstrapper) isFromInitialMember(h Handshake) bool {
+	return b.addrs[h.ID] != "" && InitialMembership(h.Membership.InitialMembers).Has(h.ID, h.Incarnation)
+}
+
+// isInitialMemberOf reports whether the cluster was created with this very data directory, and still includes it.
+func (b *bootstrapper) isInitialMemberOf(m Membership) bool {
+	own, _ := m.Members.Member(b.identity.ID)
+	atBootstrap, _ := m.InitialMembers.Member(b.identity.ID)
+	return own.Incarnation == atBootstrap.Incarnation && own.Incarnation == b.identity.Incarnation
+}
+
+// isMeantForClusterOf reports whether the sender's cluster knows this node's name, or the sender is in --cluster.
+func (b *bootstrapper) isMeantForClusterOf(h Handshake) bool {
+	_, isMember := h.Membership.Members.Member(b.identity.ID)
+	_, wasInitial := h.Membership.InitialMembers.Member(b.identity.ID)
+	fromListedNode := b.addrs[h.ID] != "" && h.Bootstrap != nil
+	return isMember || wasInitial || fromListedNode
+}
+
+// ClusterExistsError means that a bootstrap has found a cluster in which no initial member can
+// confirm this data directory. The node must call [JoinMembers].
+type ClusterExistsError struct {
+	ID      string
+	Members Membership
+}
+
+func (e *ClusterExistsError) Error() string {
+	if _, known := e.Members.Members.Member(e.ID); !known {
+		return fmt.Sprintf("a node in --cluster already belongs to cluster %s, of which %q is not a member: correct --cluster, or add this node (leasenode member add %s)",
+			e.Members.ClusterID(), e.ID, e.ID)
+	}
+	return fmt.Sprintf("cluster %s knows %q with another data directory: use that directory (never an older copy) or, if it is lost or corrupt, replace the member (leasenode member replace %s)",
+		e.Members.ClusterID(), e.ID, e.ID)
+}

@@ -1,0 +1,40 @@
+package peer
+
+import "maps"
+
+// roster is what a bootstrap knows about the listed nodes, by name.
+type roster struct {
+	incarnations map[string]string        // of this node, and those that it has met
+	views        map[string]BootstrapView // the latest of each other node that responds
+	mismatches   map[string]string        // how a node's list or settings differ from this node's
+}
+
+func newRoster(own *Identity) roster {
+	return roster{
+		incarnations: map[string]string{own.ID: own.Incarnation},
+		views:        map[string]BootstrapView{},
+		mismatches:   map[string]string{},
+	}
+}
+
+// hasMet reports whether the sender of h is known, with the same data directory.
+func (r *roster) hasMet(h Handshake) bool { return r.incarnations[h.ID] == h.Incarnation }
+
+// agrees reports whether node id has met exactly the same data directories as this node.
+func (r *roster) agrees(id string) bool { return maps.Equal(r.views[id].Handshaken, r.incarnations) }
+
+// recordMatch records the handshake of a node with the same list and settings.
+func (r *roster) recordMatch(h Handshake) {
+	delete(r.mismatches, h.ID)
+	r.incarnations[h.ID] = h.Incarnation
+	r.views[h.ID] = *h.Bootstrap
+}
+
+// recordMismatch records a node with another list or other settings. It no longer counts as met.
+func (r *roster) recordMismatch(id, difference string) {
+	delete(r.incarnations, id)
+	delete(r.views, id)
+	r.mismatches[id] = difference
+}
+
+func (r *roster) recordUnreachable(id string) { delete(r.views, id) }
