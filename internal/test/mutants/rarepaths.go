@@ -38,7 +38,7 @@ func rarePaths() []Mutant {
 			Name: "transfer-never-times-out",
 			Rule: "a snapshot transfer without progress is aborted",
 			Edits: []Edit{{
-				File: "internal/consensus/peer/stall.go",
+				File: "internal/consensus/peer/stall_receiver.go",
 				Old:  "if !idle {",
 				New:  "if false {",
 			}},
@@ -49,7 +49,7 @@ func rarePaths() []Mutant {
 			Name: "transfer-has-a-deadline",
 			Rule: "a request on a slow link may take any time while it makes progress",
 			Edits: []Edit{{
-				File: "internal/consensus/peer/stall.go",
+				File: "internal/consensus/peer/stall_sender.go",
 				Old:  "}\n\t\t_ = c.SetReadDeadline(time.Now().Add(c.timeout))",
 				New:  "}",
 			}},
@@ -72,7 +72,7 @@ func rarePaths() []Mutant {
 			Rule: "a node that has failed to lead lets the others campaign",
 			Edits: []Edit{{
 				File: "raftnet/internal/failover/poll.go",
-				Old:  "case r.Attempts != d.ownCampaigns:",
+				Old:  "case r.Attempts != d.candidacy.attempts:",
 				New:  "case false:",
 			}},
 			Test:  "TestCandidateThatCanOnlyPingYields",

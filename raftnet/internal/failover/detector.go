@@ -67,26 +67,6 @@ type Config struct {
 	Logger hclog.Logger
 }
 
-const (
-	// The leader is pinged every leaderPingInterval, and other members every followerPingInterval. While there is no
-	// leader, all are pinged every leaderlessPingInterval.
-	leaderPingInterval     = 100 * time.Millisecond
-	leaderlessPingInterval = 50 * time.Millisecond
-	followerPingInterval   = 200 * time.Millisecond
-	// The other nodes notice a failure at about the same time. To learn of that quickly, a node that has just
-	// become leaderless pings them every burstPingInterval, for burstDuration.
-	burstPingInterval = 2 * time.Millisecond
-	burstDuration     = 60 * time.Millisecond
-	// A threshold allows for delayFactor times a measured delay, such as a round trip.
-	delayFactor = 4
-	// maxDoublings limits how often a threshold doubles while one new leader after another is suspected too.
-	maxDoublings = 8
-	// A leader may make no progress for at least stallFactor times Config.MinSilence before it is suspected.
-	stallFactor = 4
-	// congestionMemory is how long the detector remembers a leader that stalled while it sent a large request.
-	congestionMemory = 10 * time.Minute
-)
-
 // Detector pings the members, and campaigns when a quorum has no working leader. It is safe for
 // concurrent use.
 //
@@ -102,27 +82,14 @@ type Detector struct {
 	// d.changed wakes Run; campaignDue and probeDue wake actLoop.
 	changed, campaignDue, probeDue chan struct{}
 
-	mu      sync.Mutex
-	links   map[string]*link // the state of the pings to each other member, by raft ID
-	verdict verdict          // whether this node has a working leader
-	disk    diskProbe
-	// replacedLeaders counts the leaders that were suspected and replaced since one last worked. suspectedTerm
-	// is the term of a suspected leader that has no successor yet, or 0.
-	replacedLeaders int
-	suspectedTerm   uint64
-
-	congestion congestion // recognizes a lack of bandwidth on all links; see verdict.go
-
-	// electionAt is when this node last campaigned or saw a new term. termsWithoutLeader counts the terms
-	// since it last had a working leader.
-	electionAt         time.Time
-	termsWithoutLeader int
-	// ownCampaigns counts this node's recent campaigns. Nodes with fewer go first; see [Report].Attempts.
-	ownCampaigns int
-	// campaignStarting means that this node has decided to campaign, although raft may still show it as a follower.
-	campaignStarting bool
-	// agreedAt is when a quorum became ready to vote for this node; zero if none is.
-	agreedAt time.Time
+	mu         sync.Mutex
+	links      map[string]*link // the state of the pings to each other member, by raft ID
+	verdict    verdict          // whether this node has a working leader
+	disk       diskProbe
+	congestion congestion       // recognizes a lack of bandwidth on all links
+	backoff    suspicionBackoff // gives leaders more time while elections do not help
+	election   election         // the latest one, by any node
+	candidacy  candidacy        // this node's own attempts to lead
 }
 
 // New returns a detector. Call [Detector.Run] to start it.
@@ -199,27 +166,6 @@ func (d *Detector) excludePauseLocked(late time.Duration) {
 	}
 }
 
-// thresholdLocked returns how long the leader may be silent or stalled. That is base, doubled for each election whose
-// winner had to be replaced too, plus an allowance for slow links.
-//
-// For example, base is 300 ms, a round trip to a quorum takes 10 ms, and three leaders in a row were replaced.
-// The first two elections did not help, so the result is 300 ms × 2 × 2 + 4 × 10 ms.
-func (d *Detector) thresholdLocked(s Status, base time.Duration) time.Duration {
-	unhelpfulElections := max(0, d.replacedLeaders-1) // the latest one may still help
-	backedOff := base << min(unhelpfulElections, maxDoublings)
-	return backedOff + delayFactor*d.quorumRoundTripLocked(s)
-}
-
-// responsiveLocked reports whether the member of l responds about as fast as it usually does, so that its
-// latest report is current.
-//
-// The time allowed grows with the member's own round trips, because even a slow member's vote may be needed.
-// A leader with a slow link should be replaced, however. Its limit therefore comes from [Detector.thresholdLocked],
-// which uses the round trip to a quorum.
-func (d *Detector) responsiveLocked(l *link) bool {
-	return l.failures < maxFailures && l.silence() < d.cfg.MinSilence+delayFactor*l.roundTrips.Median()
-}
-
 // actLoop runs the operations that may block on raft or the disk.
 func (d *Detector) actLoop(ctx context.Context) {
 	for {
@@ -231,29 +177,6 @@ func (d *Detector) actLoop(ctx context.Context) {
 		case <-d.campaignDue:
 			d.tryCampaign()
 		}
-	}
-}
-
-// diskProbe is the state of the calls of [Node.ProbeDisk].
-type diskProbe struct {
-	pending      bool
-	began, ended time.Time // of the latest that succeeded
-	failedAt     time.Time
-}
-
-// probeDisk times one write to this node's disk, for comparison with a stalled leader.
-func (d *Detector) probeDisk() {
-	began := time.Now()
-	err := d.cfg.Node.ProbeDisk()
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.disk.pending = false
-	if err == nil {
-		d.disk.began = began
-		d.disk.ended = time.Now()
-		wakeup.Signal(d.changed)
-	} else { // the store reports its own failure
-		d.disk.failedAt = began
 	}
 }
 

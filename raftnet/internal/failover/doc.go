@@ -36,5 +36,5 @@
 // # Layout
 //
 // Start reading at [Detector]. ping.go exchanges the pings, and report.go builds the responses.
-// verdict.go decides whether this node is leaderless, and poll.go whether it campaigns.
+// verdict.go decides whether this node is leaderless, poll.go counts its votes, and campaign.go starts the election.
 package failover

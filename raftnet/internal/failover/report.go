@@ -19,7 +19,7 @@ func (d *Detector) Report() Report {
 		Term:        s.Term,
 		IsLeader:    s.State == raft.Leader,
 		Electable:   d.electable(s),
-		Attempts:    d.ownCampaigns,
+		Attempts:    d.candidacy.attempts,
 		Progress:    s.Progress,
 		Campaigning: d.campaigningLocked(s),
 		Leaderless:  d.readyToVoteLocked(s),
@@ -36,7 +36,7 @@ func (d *Detector) Report() Report {
 
 // campaigningLocked reports whether this node's own election is about to start, or may still succeed.
 func (d *Detector) campaigningLocked(s Status) bool {
-	if d.campaignStarting {
+	if d.candidacy.starting {
 		return true
 	}
 	if s.State != raft.Candidate || s.Leader != "" {

@@ -15,6 +15,18 @@ import (
 // A [link] is the state of the pings to one member, which its own pingLoop sends. Its silence is how long a
 // response has been overdue.
 
+const (
+	// The leader is pinged every leaderPingInterval, and other members every followerPingInterval. While there is no
+	// leader, all are pinged every leaderlessPingInterval.
+	leaderPingInterval     = 100 * time.Millisecond
+	leaderlessPingInterval = 50 * time.Millisecond
+	followerPingInterval   = 200 * time.Millisecond
+	// The other nodes notice a failure at about the same time. To learn of that quickly, a node that has just
+	// become leaderless pings them every burstPingInterval, for burstDuration.
+	burstPingInterval = 2 * time.Millisecond
+	burstDuration     = 60 * time.Millisecond
+)
+
 // updateLinksLocked stops pinging the nodes that were removed, and starts pinging new members.
 func (d *Detector) updateLinksLocked(ctx context.Context, members []raft.Server) {
 	for id, l := range d.links {
