@@ -46,22 +46,10 @@ func (l *backoffLimiter) AppendEntries(
 	if isHeartbeat(args) {
 		return l.Transport.AppendEntries(id, target, args, resp)
 	}
-	if l.isStale(args.Term) {
-		return errStaleTerm
-	}
-	if l.node.ctx.Err() != nil {
-		// This node is stopping. Pending calls to raft, such as Apply, get their result if the leader steps down, but
-		// may hang if it shuts down (RW12). So pretend that the peer is in a later term. raft then steps down, without
-		// a write or a term change.
-		*resp = raft.AppendEntriesResponse{Term: args.Term + 1}
-		return nil
-	}
 
 	for {
 		if err := l.Transport.AppendEntries(id, target, args, resp); err != nil {
-			if failures := l.countFailure(id); failures >= maxReplicationFailures {
-				l.awaitPeer(id, args.Term)
-			}
+			l.delayFailure(id, args.Term)
 			return err
 		}
 		// raft handles these responses well: success, a log mismatch (NoRetryBackoff), and a later term. Any
@@ -71,7 +59,8 @@ func (l *backoffLimiter) AppendEntries(
 			return nil
 		}
 
-		if failures := l.countFailure(id); failures >= maxReplicationFailures {
+		failures := l.countFailure(id)
+		if failures >= maxReplicationFailures {
 			l.awaitSpace()
 		}
 		if !l.replicatesTo(id, args.Term) {
@@ -80,10 +69,7 @@ func (l *backoffLimiter) AppendEntries(
 	}
 }
 
-var (
-	errNotStored = errors.New("member cannot store the entries")
-	errStaleTerm = errors.New("sender is no longer the leader")
-)
+var errNotStored = errors.New("member cannot store the entries")
 
 func isHeartbeat(args *raft.AppendEntriesRequest) bool {
 	return args.PrevLogEntry == 0 && len(args.Entries) == 0
@@ -97,17 +83,19 @@ func (l *backoffLimiter) InstallSnapshot(
 	resp *raft.InstallSnapshotResponse,
 	data io.Reader,
 ) error {
-	if l.isStale(args.Term) {
-		return errStaleTerm
-	}
 	err := l.Transport.InstallSnapshot(id, target, args, resp, data)
-	if err == nil {
-		return nil
-	}
-	if failures := l.countFailure(id); failures >= maxReplicationFailures {
-		l.awaitPeer(id, args.Term)
+	if err != nil {
+		l.delayFailure(id, args.Term)
 	}
 	return err
+}
+
+// delayFailure counts a failed request. After too many, it waits until the peer is back.
+func (l *backoffLimiter) delayFailure(id raft.ServerID, term uint64) {
+	failures := l.countFailure(id)
+	if failures >= maxReplicationFailures {
+		l.awaitPeer(id, term)
+	}
 }
 
 // countFailure counts a failure, and returns the number of consecutive failures of that peer.
@@ -152,16 +140,9 @@ func (l *backoffLimiter) awaitPeer(id raft.ServerID, term uint64) {
 	}
 }
 
-// isStale reports whether a later term has begun. A request of the old term must then not be sent: raft may
-// have built it from the log while the new leader's entries were overwriting that log (RW11).
-func (l *backoffLimiter) isStale(term uint64) bool {
-	<-l.node.started // raft's goroutines can get here before New has stored the raft instance
-	return l.node.CurrentTerm() != term
-}
-
 // replicatesTo reports whether this node is the leader of the term, and id is a member.
 func (l *backoffLimiter) replicatesTo(id raft.ServerID, term uint64) bool {
 	n := l.node
-	leads := n.ctx.Err() == nil && !l.isStale(term) && n.State() == raft.Leader
+	leads := n.ctx.Err() == nil && !n.termEnded(term) && n.State() == raft.Leader
 	return leads && slices.ContainsFunc(n.servers(), func(s raft.Server) bool { return s.ID == id })
 }

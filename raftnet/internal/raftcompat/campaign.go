@@ -1,6 +1,16 @@
 package raftcompat
 
-import "github.com/hashicorp/raft"
+import (
+	"context"
+	"errors"
+
+	"github.com/hashicorp/raft"
+)
+
+// injectAttempts limits how often an injection starts over because another request came in.
+const injectAttempts = 10
+
+var errNotConfirmed = errors.New("campaign was not confirmed")
 
 // Campaign starts an election for a term above after, without a pre-vote, and reports whether it did. It
 // calls allowed once raft has processed all pending requests, and does nothing if that returns false.
@@ -18,4 +28,46 @@ func (n *Node) endCandidacy() {
 			n.filter.follow(term)
 		}
 	}
+}
+
+// injectTimeoutNow makes raft start an election for a term above afterTerm if allowed() returns true, and reports
+// whether it did.
+//
+// raft obeys TimeoutNow even if it has just voted for another node (RW14 in docs/internals/raft-workarounds.md), and
+// would spoil that node's election. So nothing is forwarded between the last call of allowed() and the injection.
+func (f *rpcFilter) injectTimeoutNow(ctx context.Context, afterTerm uint64, allowed func() bool) bool {
+	err := f.exclusively(func() error {
+		confirmed := f.confirmWhenIdle(ctx, allowed)
+		if !confirmed {
+			return errNotConfirmed
+		}
+		if afterTerm > 0 { // every term is above 0
+			f.follow(afterTerm)
+		}
+		request := f.rewrite(&raft.TimeoutNowRequest{RPCHeader: localHeader()})
+		return f.call(raft.RPC{Command: request}).Error
+	})
+	return err == nil
+}
+
+// confirmWhenIdle lets raft process all incoming requests, and reports whether allowed() holds after the last one.
+func (f *rpcFilter) confirmWhenIdle(ctx context.Context, allowed func() bool) bool {
+	for range injectAttempts {
+		drained := f.drain(ctx)
+		if !drained || !allowed() {
+			return false
+		}
+		forwarded := f.forwardPending(f.Transport.Consumer())
+		if !forwarded {
+			return true
+		}
+	}
+	return false
+}
+
+// follow makes raft a follower in term, unless it is in a later term already. It does so with a forged
+// heartbeat that names no leader. That is safe: it changes only the state and the term, and a node may always
+// raise its own term.
+func (f *rpcFilter) follow(term uint64) {
+	f.call(raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: localHeader(), Term: term}})
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"sync/atomic"
 	"time"
 
@@ -72,8 +71,8 @@ type Node struct {
 	snapshots *snapshotStore
 	// snapshotting is a semaphore that is held while a snapshot is taken or received.
 	snapshotting chan struct{}
-	// transfer carries the data of the latest incoming snapshot.
-	transfer atomic.Pointer[io.PipeWriter]
+	// download is the data of the latest incoming snapshot.
+	download atomic.Pointer[interruptibleReader]
 	// started is closed once Raft is set. raft's goroutines start before that.
 	started chan struct{}
 	// delivered is the index of the last entry that raft has passed to the state machine.
@@ -90,33 +89,15 @@ func New(ctx context.Context, cfg Config) (*Node, error) {
 		snapshotting: make(chan struct{}, 1),
 		started:      make(chan struct{}),
 	}
-	n.stores = &overlappedStores{LogStore: cfg.Logs, StableStore: cfg.Stable, isLeader: n.isLeader}
-	var err error
-	n.Log, err = newBoundedLog(n.stores, cfg.Limits)
+	log, err := n.wrapStores()
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("read the log: %w", err), cfg.Transport.Close())
 	}
 
-	log := &configurationLog{BoundedLog: n.Log}
-	n.snapshots = &snapshotStore{SnapshotStore: cfg.Snapshots, log: n.Log, committed: n.Committed}
 	machine := &durableFSM{BatchingFSM: configurationFSM{cfg.FSM, n.Committed, &n.delivered}, stores: n.stores}
 
 	cfg.Transport.SetTermFunc(n.activeTerm)
-	// Wrap the transport, from the network up to raft. An outgoing request passes the wrappers in the reverse
-	// order. The order matters in three places:
-	//
-	//   - appendLimiter shortens a request before the AckTracker counts its entries.
-	//   - commitLimiter lowers the commit index before idleFilter compares it with the previous one.
-	//   - addressGuard is the last to see a response before raft does.
-	n.Acks = newAckTracker(newBackoffLimiter(n))
-	var transport Transport = &appendLimiter{Transport: n.Acks, maxBytes: cfg.Limits.AppendBytes}
-	transport = &idleFilter{Transport: transport, repeatAfter: cfg.Raft.ElectionTimeout / repeatsPerTimeout}
-	transport = commitLimiter{transport, n.stores}
-	transport = voteRequester{transport, cfg.Abstain}
-	transport = noFastPaths{transport}
-	n.filter = newRPCFilter(transport)
-	transport = addressGuard{n.filter, log}
-
+	transport := n.wrapTransport(log)
 	n.Raft, err = raft.NewRaft(cfg.Raft, machine, log, n.stores, n.snapshots, transport)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("start raft: %w", err), transport.Close())
@@ -125,6 +106,39 @@ func New(ctx context.Context, cfg Config) (*Node, error) {
 	close(n.started)
 	n.filter.start(n.rewriteRequest, n.receiveSnapshot)
 	return n, nil
+}
+
+// wrapStores wraps the configured stores, and returns the outermost layer of the log, which raft uses.
+func (n *Node) wrapStores() (*configurationLog, error) {
+	n.stores = &overlappedStores{LogStore: n.cfg.Logs, StableStore: n.cfg.Stable, isLeader: n.isLeader}
+	bounded, err := newBoundedLog(n.stores, n.cfg.Limits)
+	if err != nil {
+		return nil, err
+	}
+	n.Log = bounded
+	n.snapshots = &snapshotStore{SnapshotStore: n.cfg.Snapshots, log: bounded, committed: n.Committed}
+	return &configurationLog{BoundedLog: bounded}, nil
+}
+
+// wrapTransport wraps the configured transport, from the network outward, and returns the layer that raft uses.
+func (n *Node) wrapTransport(log *configurationLog) Transport {
+	var t Transport = newBackoffLimiter(n)
+	t = termGuard{t, n}
+
+	// The tracker is inside the limiter, so that it counts only the entries that are sent.
+	n.Acks = newAckTracker(t)
+	t = &appendLimiter{Transport: n.Acks, maxBytes: n.cfg.Limits.AppendBytes}
+
+	// The filter is inside the limiter, so that it compares the commit indexes that are sent.
+	t = &idleFilter{Transport: t, repeatAfter: n.cfg.Raft.ElectionTimeout / repeatsPerTimeout}
+	t = commitLimiter{t, n.stores}
+
+	t = voteRequester{t, n.cfg.Abstain}
+	t = noFastPaths{t}
+	n.filter = newRPCFilter(t)
+
+	// The guard is outermost, so that it is the last to see a response before raft does.
+	return addressGuard{n.filter, log}
 }
 
 // Close shuts raft down, and returns when the stores are no longer in use.

@@ -171,7 +171,7 @@ func TestOverlappedWriteIsAwaited(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withLeader(t, func(t *testing.T, leader, follower gatedNode) {
-				follower.filter.halt() // so that, with two voters, the state machine waits for nothing
+				follower.filter.stopForwarding() // so that, with two voters, the state machine waits for nothing
 				leader.Apply(nil, 0)
 				time.Sleep(2 * raft.DefaultConfig().LeaderLeaseTimeout) // and the leader steps down within its term
 				done := make(chan error, 1)

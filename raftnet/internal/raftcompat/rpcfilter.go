@@ -7,8 +7,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// rpcFilter wraps raft's transport. All incoming requests pass through it. It can also
-// inject a TimeoutNow request from this node, which makes raft start an election immediately.
+// rpcFilter wraps raft's transport. All incoming requests pass through it.
 //
 // One goroutine, pumpLoop, takes the requests from the network, rewrites them and passes them to raft.
 // Between two requests it runs tasks, which can therefore talk to raft without another request interfering.
@@ -23,9 +22,6 @@ type rpcFilter struct {
 	closing sync.Once
 	wg      sync.WaitGroup
 }
-
-// injectAttempts limits how often an injection starts over because another request came in.
-const injectAttempts = 10
 
 // newRPCFilter returns a filter that forwards nothing yet.
 func newRPCFilter(t Transport) *rpcFilter {
@@ -43,12 +39,13 @@ func (f *rpcFilter) start(rewrite func(request any) any, receive func(raft.RPC, 
 // Consumer implements raft.Transport.
 func (f *rpcFilter) Consumer() <-chan raft.RPC { return f.out }
 
-// halt stops the filter. If a task calls it, nothing is forwarded after that task. It is idempotent.
-func (f *rpcFilter) halt() { f.closing.Do(func() { close(f.stop) }) }
+// stopForwarding leaves the transport open. If a task calls it, nothing is forwarded after that task. It is
+// idempotent.
+func (f *rpcFilter) stopForwarding() { f.closing.Do(func() { close(f.stop) }) }
 
 // Close stops the filter and closes the transport. It is idempotent.
 func (f *rpcFilter) Close() error {
-	f.halt()
+	f.stopForwarding()
 	defer f.wg.Wait() // closing the transport ends the transfers of snapshots
 	return f.Transport.Close()
 }
@@ -105,45 +102,6 @@ func (f *rpcFilter) forward(rpc raft.RPC) {
 	case f.out <- rpc:
 	case <-f.stop:
 	}
-}
-
-// injectTimeoutNow makes raft start an election without a pre-vote if allowed() returns true, and reports whether it
-// did. With after = 7, the election is for term 8 or higher. With after = 0, it is for raft's next term.
-//
-// raft obeys TimeoutNow even if it has just voted for another node (RW14 in docs/internals/raft-workarounds.md), and
-// would spoil that node's election. So allowed() is called only when raft has processed all earlier requests, and
-// nothing is forwarded between that and the injection.
-func (f *rpcFilter) injectTimeoutNow(ctx context.Context, after uint64, allowed func() bool) (injected bool) {
-	_ = f.exclusively(func() error {
-		for range injectAttempts {
-			if drained := f.drain(ctx); !drained {
-				return nil
-			}
-			if !allowed() {
-				return nil
-			}
-			if forwarded := f.forwardPending(f.Transport.Consumer()); forwarded {
-				continue // that request may change the result of allowed()
-			}
-
-			if after > 0 {
-				f.follow(after)
-			}
-			request := f.rewrite(&raft.TimeoutNowRequest{RPCHeader: localHeader()})
-			response := f.call(raft.RPC{Command: request})
-			injected = response.Error == nil
-			return nil
-		}
-		return nil
-	})
-	return injected
-}
-
-// follow makes raft a follower in term, unless it is in a later term already. It does so with a forged
-// heartbeat that names no leader. That is safe: it changes only the state and the term, and a node may always
-// raise its own term.
-func (f *rpcFilter) follow(term uint64) {
-	f.call(raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: localHeader(), Term: term}})
 }
 
 // forwardPending forwards one waiting request, and reports whether there was one.

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"sync"
 
 	"github.com/hashicorp/raft"
 )
@@ -17,30 +16,23 @@ import (
 //  3. Only then does raft get the request. It expects to create a sink and copy the data itself. So it is given
 //     the full sink, which now ignores writes, and placeholder bytes to copy.
 //  4. raft closes the sink, which makes the snapshot durable, and restores the state machine from it.
-//
-// n.filter.call passes a request to raft, and n.filter.exclusively holds back all other requests meanwhile.
 
 var errSuperseded = errors.New("a newer transfer has begun")
 
 // receiveSnapshot handles an InstallSnapshot request on a goroutine of its own. A newer transfer interrupts an
 // older one, so that a frozen sender cannot block a retry, or the snapshot of the next leader.
 func (n *Node) receiveSnapshot(rpc raft.RPC, request *raft.InstallSnapshotRequest) {
-	// The data passes through a pipe, which a newer transfer can close to interrupt this one.
-	data, transfer := io.Pipe()
+	data := newInterruptibleReader()
 	if request.Term >= n.CurrentTerm() {
-		if older := n.transfer.Swap(transfer); older != nil {
-			_ = older.CloseWithError(errSuperseded)
+		older := n.download.Swap(data)
+		if older != nil {
+			older.interrupt(errSuperseded)
 		}
 	}
 
-	var reading sync.WaitGroup
-	reading.Go(func() {
-		_, err := io.Copy(transfer, rpc.Reader)
-		_ = transfer.CloseWithError(err)
-	})
+	data.start(rpc.Reader)
 	success, err := n.installSnapshot(request, data)
-	_ = data.Close()
-	reading.Wait()
+	data.stop()
 
 	// Discard any unread data, which the transport would parse as the next request. If the connection has
 	// failed, the transport notices that itself.
@@ -53,24 +45,24 @@ func (n *Node) receiveSnapshot(rpc raft.RPC, request *raft.InstallSnapshotReques
 
 // installSnapshot stores the snapshot in data and makes raft restore it, unless this node has its entries
 // already. It reports whether this node has all entries of the snapshot afterwards.
-func (n *Node) installSnapshot(request *raft.InstallSnapshotRequest, data io.Reader) (success bool, err error) {
+func (n *Node) installSnapshot(request *raft.InstallSnapshotRequest, data io.Reader) (bool, error) {
 	unlock, err := n.lockSnapshots()
 	if err != nil {
 		return false, err
 	}
 	defer unlock()
 
-	err = n.filter.exclusively(func() (err error) {
-		success, err = n.fastForward(request)
-		return err
-	})
-	if err != nil {
-		return success, err
+	hasEntries, err := n.exclusively(func() (bool, error) { return n.fastForward(request) })
+	if hasEntries || err != nil {
+		return hasEntries, err
 	}
-	if success || request.Term < n.CurrentTerm() { // the snapshot is unnecessary, or its sender was deposed
-		return success, nil
+	if request.Term < n.CurrentTerm() { // the sender was deposed
+		return false, nil
 	}
+	return n.downloadAndRestore(request, data)
+}
 
+func (n *Node) downloadAndRestore(request *raft.InstallSnapshotRequest, data io.Reader) (hasEntries bool, err error) {
 	sink, err := n.cfg.Snapshots.Create(request.SnapshotVersion, request.LastLogIndex, request.LastLogTerm,
 		raft.DecodeConfiguration(request.Configuration), request.ConfigurationIndex, n.cfg.Transport)
 	if err != nil {
@@ -78,24 +70,28 @@ func (n *Node) installSnapshot(request *raft.InstallSnapshotRequest, data io.Rea
 	}
 
 	received := &receivedSnapshot{SnapshotSink: sink}
-	defer func() {
-		if !received.closed {
-			_ = sink.Cancel() // the store deletes what is left at the next start
-		}
-	}()
+	defer received.cancelUnlessDurable()
 
 	if _, err := io.CopyN(sink, data, request.Size); err != nil {
 		return false, fmt.Errorf("receive the snapshot: %w", err)
 	}
-	// Check again, because the log may have grown during the transfer.
-	err = n.filter.exclusively(func() (err error) {
-		success, err = n.fastForward(request)
-		if !success && err == nil {
-			success, err = n.restoreSnapshot(request, received)
+	return n.exclusively(func() (bool, error) {
+		// Check again, because the log may have grown during the transfer.
+		caughtUp, err := n.fastForward(request)
+		if caughtUp || err != nil {
+			return caughtUp, err
 		}
-		return err
+		return n.restoreSnapshot(request, received)
 	})
-	return success, err
+}
+
+// exclusively runs step while raft gets no other requests, and returns its results.
+func (n *Node) exclusively(step func() (bool, error)) (result bool, err error) {
+	err = n.filter.exclusively(func() (stepErr error) {
+		result, stepErr = step()
+		return stepErr
+	})
+	return result, err
 }
 
 // fastForward reports whether this node already has the last entry of the snapshot, and commits up to
@@ -120,11 +116,11 @@ func (n *Node) restoreSnapshot(request *raft.InstallSnapshotRequest, received *r
 	n.snapshots.received.Store(received) // raft gets this when it asks the store for a new sink
 	defer n.snapshots.received.Store(nil)
 	result := n.filter.call(raft.RPC{Command: request, Reader: io.LimitReader(placeholder{}, request.Size)})
-	if result.Error != nil && received.closed {
+	if result.Error != nil && received.durable {
 		// The snapshot is stored, and the log before it may be deleted, but raft has failed to restore it, and
 		// would continue from its old state (RW22). Only a restart repairs that, so raft gets no further
 		// requests.
-		n.filter.halt()
+		n.filter.stopForwarding()
 		if n.ctx.Err() == nil {
 			n.cfg.OnFailure(result.Error)
 		}
@@ -137,16 +133,21 @@ func (n *Node) restoreSnapshot(request *raft.InstallSnapshotRequest, received *r
 // into it.
 type receivedSnapshot struct {
 	raft.SnapshotSink
-	// closed is set once the snapshot is durable.
-	closed bool
+	durable bool
 }
 
 func (*receivedSnapshot) Write(b []byte) (int, error) { return len(b), nil }
 
 func (s *receivedSnapshot) Close() error {
 	err := s.SnapshotSink.Close()
-	s.closed = err == nil
+	s.durable = err == nil
 	return err
+}
+
+func (s *receivedSnapshot) cancelUnlessDurable() {
+	if !s.durable {
+		_ = s.Cancel() // the store deletes what is left at the next start
+	}
 }
 
 // placeholder is an endless source of arbitrary bytes.
