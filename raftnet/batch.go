@@ -19,7 +19,7 @@ type call struct {
 	items    []item
 	outcomes []lease.Outcome
 	priority priority
-	term     uint64 // the only term in which the items may be proposed; 0 for any
+	term     uint64 // the only term in which the items may be proposed, or anyTerm
 	// sessionCost is the load of an operation on a session, counted in renewals. It is 0 for other calls.
 	sessionCost int
 	// arrived is when the call reached this node. ttl is the TTL of what it renews, or 0 if it renews nothing.
@@ -32,6 +32,8 @@ type call struct {
 	left        atomic.Int64  // the number of items without an outcome
 	done        chan struct{} // closed when all have an outcome
 }
+
+const anyTerm = 0
 
 // item is one mutation of a call. An item without a body is a tick, which only commits the leader's clock.
 type item struct {
@@ -48,7 +50,9 @@ type item struct {
 	to    string     // in a release: the waiting owner who is to get the key, or "" for the first in line
 	poll  *poll      // in a waiter's acquire: the poll that receives the outcome, instead of call
 	cause grantCause // in a waiter's acquire that plan() has inserted: why the key may be free
-	wake  bool       // the item exists because the key's lease has expired, to serve the first waiter
+	// expiryMarker is set in a placeholder for a key whose lease has expired, and replacesMarker in the first waiter's
+	// acquire, which plan() puts in its place.
+	expiryMarker, replacesMarker bool
 }
 
 // Item states. The transition out of waiting is atomic, and determines whether the item can reach
@@ -75,6 +79,23 @@ func newCall(ctx context.Context, bodies [][]byte) *call {
 	}
 	c.left.Store(int64(len(bodies)))
 	return c
+}
+
+// newTick returns a call whose only item is a tick.
+func newTick(ctx context.Context) *call { return newCall(ctx, [][]byte{nil}) }
+
+// isTick reports whether the item has no mutation, and only causes an entry.
+func (it *item) isTick() bool { return it.body == nil }
+
+// mutationBodies returns the encoded mutations of items, which omits the ticks.
+func mutationBodies(items []*item) [][]byte {
+	bodies := make([][]byte, 0, len(items))
+	for _, it := range items {
+		if !it.isTick() {
+			bodies = append(bodies, it.body)
+		}
+	}
+	return bodies
 }
 
 // latency returns how long the call has taken. now is when its entry was applied, and commit is how long that entry
@@ -126,4 +147,10 @@ func (c *call) abandon(cause error) []lease.Outcome {
 		}
 	}
 	return outcomes
+}
+
+func finishAll(items []*item, err error) {
+	for _, it := range items {
+		it.finish(lease.Outcome{Err: err})
+	}
 }

@@ -8,7 +8,6 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet/internal/raftcompat"
 )
@@ -95,7 +94,7 @@ func newNode(cfg Config) *Node {
 		propose:       n.Propose,
 		clockAdvanced: make(chan struct{}, 1),
 		keyCounts:     map[string]int{},
-		credit:        map[query.Idle]int{},
+		throttle:      newScanThrottle(),
 	}
 	return n
 }
@@ -167,8 +166,8 @@ func (n *Node) drain() {
 	ctx, cancel := context.WithTimeout(n.ctx, max(stopWait, n.monitor.handoverTimeout()))
 	defer cancel()
 	n.waits.close(fmt.Errorf("this node is stopping: %w", lease.ErrUnavailable))
-	last := newCall(ctx, [][]byte{nil}) // an item without a body is a tick
-	last.priority = priorityLast        // also closes the queue
+	last := newTick(ctx)
+	last.priority = priorityLast // also closes the queue
 	err := n.proposer.queue.add(last)
 	if err != nil || n.raft.State() != raft.Leader {
 		return

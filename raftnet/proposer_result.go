@@ -3,6 +3,7 @@ package raftnet
 import (
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -74,4 +75,23 @@ func classifyError(err error, future raft.ApplyFuture) error {
 		return fmt.Errorf("%w: %w", lease.ErrUnavailable, err)
 	}
 	return fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, err)
+}
+
+// recordCost learns from an applied entry. Its write and apply times limit the items of the next entries. How full
+// it was, and how long its commit took, go into the load by which the leader admits new leases.
+func (p *proposer) recordCost(items []*item, took time.Duration) {
+	p.timings.commits.record(took)
+	cost := p.adaptEntries(len(items))
+	commitLatency := max(took, p.timings.commits.recent().Median())
+	p.load.record(items, cost.fill(), commitLatency)
+}
+
+// handsOver reports whether items[0] ends a lease, and items[1] grants the key to a waiter. If the key looked free
+// in between, [waitQueues.run] would waste an entry on trying the next waiter.
+func handsOver(items []*item, outcomes []lease.Outcome) bool {
+	if len(items) < 2 {
+		return false
+	}
+	followsRelease := items[1].cause == causeRelease || items[1].cause == causeNamed
+	return followsRelease && outcomes[1].Err == nil
 }

@@ -104,10 +104,10 @@ func TestWaitedOvertakesNoOtherIdentity(t *testing.T) {
 // although the two are of different flows.
 func TestUndeliveredGrantIsReleasedBeforeLaterAcquires(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
-	w := &waiter{grant: &lease.Record{Key: "k", Owner: "o", Epoch: 1}}
+	w := &waiter{delivery: grantDelivery{missed: &lease.Record{Key: "k", Owner: "o", Epoch: 1}}}
 	w.queue = &waitQueue{key: "k", waiters: map[attemptName]*waiter{{}: w}}
 	_ = qs.proposals.add(callOf(laneName{priority: priorityNormal, flow: "a"}, 1, 20)) // its flow has the next turn
-	qs.forgetIfDone(w)
+	qs.forgetIfDoneLocked(w)
 	later := callOf(laneName{priority: priorityNormal, flow: "a"}, 1, 20)
 	_ = qs.proposals.add(later)
 	if items := qs.proposals.takeBatch(fsm.MaxEntryBytes); len(items) != 3 || items[2].call != later {
@@ -121,11 +121,11 @@ func TestOvertakenAcquireKeepsItsWaitersGrant(t *testing.T) {
 	plain := callOf(laneName{priority: priorityNormal, flow: "a"}, 1, 20)
 	plain.items[0].mutation = &lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", RequestID: "r"}
 	_ = qs.proposals.add(plain)
-	w := &waiter{name: attemptName{"o", "r"}, grant: &lease.Record{Key: "k", Owner: "o", Epoch: 1}}
+	w := &waiter{name: attemptName{"o", "r"}, delivery: grantDelivery{missed: &lease.Record{Key: "k", Owner: "o", Epoch: 1}}}
 	w.queue = &waitQueue{key: "k", waiters: map[attemptName]*waiter{w.name: w}}
 	qs.keys["k"] = w.queue
 	qs.takeBatch(fsm.MaxEntryBytes)
-	qs.forgetIfDone(w)
+	qs.forgetIfDoneLocked(w)
 	if qs.proposals.length() != 0 {
 		t.Error("a grant is released although a caller is about to learn of it")
 	}
@@ -185,7 +185,7 @@ func TestWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 }
 
 func TestRenewalsOvertakeTheAcquiresOfWaiters(t *testing.T) {
-	p := &proposer{replica: &replica{cfg: Config{Tuning: DefaultTuning()}}, queue: newProposalQueue(1 << 20), waits: &waitQueues{}}
+	p := &batcher{maxBytes: DefaultTuning().BatchBytes, queue: newProposalQueue(1 << 20), waits: &waitQueues{}}
 	waiters := callOf(laneName{}, 1000, 4000)
 	renewal := callOf(laneName{priority: priorityRenewal, flow: "b"}, 1, 40)
 	for i := range waiters.items {
@@ -217,16 +217,16 @@ func TestDetachmentsOvertakeTheirFlowsBacklog(t *testing.T) {
 func TestDueWaitersAreWokenInBatches(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	qs.clusterNow = func() (lease.Instant, bool) { return 1, true }
-	for i := range wakeBatch + 1 {
+	for i := range expiryBatch + 1 {
 		q := &waitQueue{key: fmt.Sprint(i)}
 		qs.keys[q.key] = q
-		qs.fixDeadline(q)
+		qs.fixDeadlineLocked(q)
 	}
-	qs.wakeDue()
-	require.Equal(t, wakeBatch, qs.proposals.length())
-	require.Len(t, qs.wake, 1, "the next batch must follow immediately")
-	qs.wakeDue()
-	require.Equal(t, wakeBatch+1, qs.proposals.length())
+	qs.checkDeadlines()
+	require.Equal(t, expiryBatch, qs.proposals.length())
+	require.Len(t, qs.recheck, 1, "the next batch must follow immediately")
+	qs.checkDeadlines()
+	require.Equal(t, expiryBatch+1, qs.proposals.length())
 }
 
 // A plain acquire is left over from a full entry, and a release with the priority of renewals gets ahead of it.
@@ -236,8 +236,7 @@ func TestReleaseThatOvertakesCarryOverServesFirstWaiter(t *testing.T) {
 	first, other := w.clients[0], w.clients[1]
 	w.deliver(w.send(first))
 	w.propose(w.acquire(other), "")
-	p := &proposer{replica: &replica{}, queue: w.queue, waits: w.queues}
-	p.cfg.Tuning.BatchBytes = 1 << 20
+	p := &batcher{maxBytes: 1 << 20, queue: w.queue, waits: w.queues}
 	p.carryOver = p.nextItems()[1:] // the entry ends after the attempt of the waiter
 
 	release := callOf(laneName{priority: priorityRenewal}, 1, 1)

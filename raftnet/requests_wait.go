@@ -89,3 +89,16 @@ func (n *Node) Waiters(req lease.WaitersRequest) (lease.WaitersPage, error) {
 	}
 	return n.waits.waiters(req), nil
 }
+
+// waitWithin returns how long a poll can wait so that its caller still receives the response
+// before the deadline of ctx.
+func waitWithin(ctx context.Context, wait time.Duration) time.Duration {
+	deadline, ok := ctx.Deadline()
+	if !ok {
+		return wait
+	}
+	const maxReserve = 50 * time.Millisecond
+	left := time.Until(deadline)
+	reserve := min(maxReserve, left/10) // for the response to travel
+	return min(wait, left-reserve)
+}

@@ -27,8 +27,6 @@ const (
 	maxSweepInterval = time.Hour
 	// retirePause is the delay between the pages of a scan, which limits CPU usage.
 	retirePause = 20 * time.Millisecond
-	// creditPerFreeKey is the credit that each free key earns per round; see payForScan.
-	creditPerFreeKey = 100
 )
 
 // retirer chooses the keys to retire, in periodic rounds, and proposes their retirement. The state machine
@@ -42,10 +40,9 @@ type retirer struct {
 	nextSweep time.Duration
 	// keyCounts is the last known number of keys under each prefix. After a restart, the state machine has no count
 	// for a prefix until a client adds a key there, which is too late to make room. Until then, the number
-	// comes from a scan by makeRoom.
+	// comes from [retirer.survey].
 	keyCounts map[string]int
-	// credit is what each postponed scan has saved up, by its query; see payForScan.
-	credit map[query.Idle]int
+	throttle  scanThrottle
 }
 
 func (r *retirer) run() {
@@ -60,7 +57,7 @@ func (r *retirer) run() {
 
 		if _, restoring := r.cfg.FSM.Restoring(); restoring || !r.IsLeader() {
 			clear(r.keyCounts)
-			clear(r.credit)
+			r.throttle.reset()
 			continue
 		}
 		if err := r.round(); err != nil && r.ctx.Err() == nil {
@@ -100,7 +97,8 @@ func (r *retirer) sweep(settings fsm.Settings) error {
 		return nil
 	}
 	q := query.Idle{For: settings.RetireIdle()}
-	if paid := r.payForScan(q, int(r.cfg.FSM.Keys())); !paid {
+	admitted := r.admitScan(q, int(r.cfg.FSM.Keys()))
+	if !admitted {
 		return nil
 	}
 
@@ -111,20 +109,10 @@ func (r *retirer) sweep(settings fsm.Settings) error {
 	return nil
 }
 
-// payForScan adds this round's credit for q. If the total covers a scan of keyCount keys, it spends the
-// credit and returns true.
-//
-// A scan examines held keys too, so it is wasted if few keys are free. It therefore costs one credit per key.
-// For example, with 3,000 keys of which one is free, a round earns 100, and only every 30th round scans. With
-// 30 free keys, every round does.
-func (r *retirer) payForScan(q query.Idle, keyCount int) bool {
-	free := int(r.cfg.FSM.Keys()) - r.cfg.FSM.EventLog().Held()
-	r.credit[q] += creditPerFreeKey * max(1, free)
-	if r.credit[q] < keyCount {
-		return false
-	}
-	delete(r.credit, q)
-	return true
+// admitScan reports whether the throttle lets q scan keyCount keys in this round.
+func (r *retirer) admitScan(q query.Idle, keyCount int) bool {
+	r.throttle.earn(q, int(r.cfg.FSM.Keys())-r.cfg.FSM.EventLog().Held())
+	return r.throttle.spend(q, keyCount)
 }
 
 // makeRoom retires the keys under prefix that have been free longest, if their number is near the limit.
@@ -132,53 +120,77 @@ func (r *retirer) payForScan(q query.Idle, keyCount int) bool {
 // It scans twice, so that it need not keep all names in memory. The first scan collects only the times since
 // which the keys are free. That gives a cutoff, and the second scan retires the keys up to it.
 func (r *retirer) makeRoom(prefix string, limit uint64) error {
-	nearLimit := func(keyCount int) bool { return float64(keyCount) > retireAbove*float64(limit) }
 	q := query.Idle{Prefix: prefix, For: fsm.MinIdle}
-	if keyCount, known := r.keyCounts[prefix]; known {
-		if !nearLimit(keyCount) {
-			return nil
-		}
-		if paid := r.payForScan(q, keyCount); !paid {
-			return nil
-		}
+	admitted := r.admitSurvey(q, limit)
+	if !admitted {
+		return nil
 	}
+	keyCount, freeSince, err := r.survey(q)
+	if err != nil {
+		return err
+	}
+	r.keyCounts[prefix] = keyCount
 
-	var keyCount int
-	var freeSince []lease.Instant
-	err := r.scan(q, func(page query.IdleView) error {
+	count := min(excessKeys(keyCount, limit), len(freeSince))
+	if count == 0 {
+		return nil
+	}
+	return r.retire(q, newOldestKeys(freeSince, count).choose)
+}
+
+// excessKeys returns how many of keyCount keys should be retired. That is 0 unless they are near the limit.
+func excessKeys(keyCount int, limit uint64) int {
+	if float64(keyCount) <= retireAbove*float64(limit) {
+		return 0
+	}
+	return keyCount - int(retireTo*float64(limit))
+}
+
+// admitSurvey decides by the last known number of keys whether to survey them in this round.
+func (r *retirer) admitSurvey(q query.Idle, limit uint64) bool {
+	keyCount, known := r.keyCounts[q.Prefix]
+	if !known {
+		return true // only a survey can count them
+	}
+	if excessKeys(keyCount, limit) == 0 {
+		return false
+	}
+	return r.admitScan(q, keyCount)
+}
+
+// survey counts all keys under the prefix of q, and returns since when each idle one has been free.
+func (r *retirer) survey(q query.Idle) (keyCount int, freeSince []lease.Instant, err error) {
+	err = r.scan(q, func(page query.IdleView) error {
 		keyCount += page.Examined
 		for _, k := range page.Keys {
 			freeSince = append(freeSince, k.Since)
 		}
 		return nil
 	})
-	if err != nil {
-		return err
-	}
-
-	r.keyCounts[prefix] = keyCount
-	if !nearLimit(keyCount) || len(freeSince) == 0 {
-		return nil
-	}
-	excess := keyCount - int(retireTo*float64(limit))
-	return r.retire(q, oldestFilter(freeSince, min(excess, len(freeSince))))
+	return keyCount, freeSince, err
 }
 
-// oldestFilter returns a filter, for one scan, that chooses the n keys that have been free longest.
+// oldestKeys chooses, during one scan, a number of keys that have been free longest.
 //
-// Many keys can become free at the same instant. For example, with the times 1, 2, 2, 2, 3 and n = 3, the
-// filter chooses the key with the time 1, and only the first two with the time 2.
-func oldestFilter(freeSince []lease.Instant, n int) func(query.IdleKey) bool {
+// Many keys can become free at the same instant. For example, the three oldest of the times 1, 2, 2, 2, 3 are the key
+// with the time 1, and only the first two with the time 2.
+type oldestKeys struct {
+	cutoff   lease.Instant
+	tiesLeft int // how many more keys to choose at exactly the cutoff
+}
+
+func newOldestKeys(freeSince []lease.Instant, count int) *oldestKeys {
 	slices.Sort(freeSince)
-	cutoff := freeSince[n-1]
-	ties := n - slices.Index(freeSince, cutoff) // how many keys to choose at exactly the cutoff
-	return func(k query.IdleKey) bool {
-		if k.Since == cutoff {
-			ties--
-			return ties >= 0
-		}
-		return k.Since < cutoff
+	cutoff := freeSince[count-1]
+	return &oldestKeys{cutoff: cutoff, tiesLeft: count - slices.Index(freeSince, cutoff)}
+}
+
+func (o *oldestKeys) choose(k query.IdleKey) bool {
+	if k.Since == o.cutoff {
+		o.tiesLeft--
+		return o.tiesLeft >= 0
 	}
+	return k.Since < o.cutoff
 }
 
 // retire proposes retiring the chosen keys among the results of q.

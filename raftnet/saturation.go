@@ -10,24 +10,6 @@ import (
 // This file measures the "load": the share of the leader's capacity that renewals use. The "saturation" is the
 // load divided by its limit. From a saturation of 1 on, [admission] rejects new leases, so that the existing
 // ones can still be renewed.
-//
-// The proposer reports each applied log entry to [renewalLoad.record]. The load is a moving average of the time
-// spent on those entries. Time alone would mislead, because a slow disk is always busy, even with nearly empty
-// entries. So an entry's time is multiplied by the larger of two measures:
-//
-//   - Fill: how much of the entry's capacity the renewals used, from 0 to 1.
-//   - Lateness: how long they were delayed, where 1 is the longest tolerable delay. It rises only when no
-//     headroom is left, but it also reveals bottlenecks ahead of the proposal queue.
-//
-// For example, if the leader commits all the time, and punctual renewals fill 30% of each entry, the load
-// approaches 0.3. With a limit of 0.6, that is a saturation of 0.5.
-//
-// Two kinds of renewals are special:
-//
-//   - Opening or renewing a session adds a fixed load as well. Each is a request of its own, and handling that
-//     costs CPU time that shows neither as fill nor as lateness.
-//   - An attachment, the renewal that hands a new lease to its session, happens only once per lease. It counts
-//     only if it is late, and is forgotten sooner than the "recurring" load of other renewals.
 
 const (
 	// loadWindow is the time constant of the moving average: in that time, past load fades to 1/e.
@@ -37,13 +19,6 @@ const (
 	peakWindow = 20 * time.Second
 	// loadInterval is the shortest time between two updates of the peaks.
 	loadInterval = 100 * time.Millisecond
-	// maxEntryTime limits the weight of one entry, so that a stall is not taken for load.
-	maxEntryTime = time.Second
-	// A mutation that is not a renewal costs about as much as otherCost renewals.
-	otherCost = 4
-	// maxLate is the highest lateness that counts. It exceeds 1, so that severe delays drive the average to its
-	// limit well within loadWindow.
-	maxLate = 2
 	// The default [Limits].SessionRate is sessionRatePerCPU for each of at most maxSessionCPUs cores, because
 	// not all of the work is parallel. A renewal takes about 180 µs of a 2 GHz core, or twice that with
 	// retries, so 1,500 per second use up to 54% of a core.
@@ -61,7 +36,8 @@ type renewalLoad struct {
 	mu      sync.Mutex
 	applied time.Time // when the latest renewal was applied
 	updated time.Time // when the averages and the peaks were last aged
-	// The current load includes attachments. Its peaks fade quickly, with loadWindow.
+	// The current load includes attachments, the renewals that hand a new lease to its session. Its peaks fade
+	// quickly, with loadWindow.
 	current flowLoads
 	// The recurring load omits them, because they do not repeat. Its peaks fade slowly, with peakWindow.
 	recurring flowLoads
@@ -91,62 +67,44 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 	now := time.Now()
 	l.updateLocked(now)
 
-	// Divide the entry's time among its items.
-	entryWeight := l.entryWeightLocked(renewals, now, commit)
-	renewalWeight := entryWeight / float64(totalCost)
-	lateLimit := l.lateLimitLocked(entryWeight)
+	weight := entryWeight(renewals, entryTimes{applied: now, previous: l.applied, commit: commit})
 	l.applied = now
+	entry := entryLoad{
+		renewalWeight: weight / float64(totalCost),
+		fill:          fill,
+		lateLimit:     l.lateLimitLocked(weight),
+		perSession:    l.perSession,
+	}
 
-	// Charge each group of renewals to its flow. An attachment counts only by its lateness.
-	var worstLate, worstRecurringLate float64
 	for group, count := range renewals {
-		name := flow.Of(group.ctx)
-		late := min(lateLimit, group.lateness(now, commit))
-		load := renewalWeight * float64(count) * max(0, late)
-		if group.kind == loadRecurring {
-			fillLoad := renewalWeight * float64(count) * min(1, fill)
-			load = max(load, fillLoad) + l.perSession*float64(group.sessionCost)
-			l.recurring.flows[name] += load
-			worstRecurringLate = max(worstRecurringLate, late)
-		}
-		l.current.flows[name] += load
-		worstLate = max(worstLate, late)
+		charge := entry.chargeRenewals(group, count, group.lateness(now, commit))
+		l.addLocked(flow.Of(group.ctx), charge)
 	}
+	if entry.hasLateRenewals() {
+		l.chargeAcquiresLocked(items, entry.acquireCharge())
+	}
+}
 
-	// While renewals are late, acquires count as load too. Otherwise a surge of acquires would lower the
-	// renewals' share of each entry, and so hide the overload that it causes.
+func (l *renewalLoad) chargeAcquiresLocked(items []*item, each loadCharge) {
 	for _, it := range items {
-		if worstLate > 0 && it.load == loadAcquire {
-			name := flow.Of(it.call.ctx)
-			l.current.flows[name] += renewalWeight * otherCost * worstLate
-			l.recurring.flows[name] += renewalWeight * otherCost * worstRecurringLate
+		if it.load == loadAcquire {
+			l.addLocked(flow.Of(it.call.ctx), each)
 		}
 	}
 }
 
-// entryWeightLocked returns the weight of an entry in the moving average, from 0 to 1. For example, an entry
-// that kept the leader busy for 20 ms weighs about 20 ms / loadWindow = 0.01.
-//
-// The busy time is the latency of the entry's slowest renewal. It reaches back no further than to the previous
-// entry with renewals, so that no time counts twice.
-func (l *renewalLoad) entryWeightLocked(renewals map[renewalGroup]int, now time.Time, commit time.Duration) float64 {
-	var slowest time.Duration
-	for group := range renewals {
-		slowest = max(slowest, group.latency(now, commit))
+func (l *renewalLoad) addLocked(flowName string, charge loadCharge) {
+	l.current.flows[flowName] += charge.current
+	if charge.recurring != 0 {
+		l.recurring.flows[flowName] += charge.recurring
 	}
-	busy := min(slowest, now.Sub(l.applied), maxEntryTime)
-	return 1 - decay(busy, loadWindow)
 }
 
-// lateLimitLocked returns the highest lateness that counts for an entry of that weight.
-//
-// Under light load, one very late entry points to a hiccup, such as a paused process, rather than to overload.
-// It then adds no more load than a full entry that took maxEntryTime. That is 0.39, which is below the default
-// limit of 0.55.
-func (l *renewalLoad) lateLimitLocked(entryWeight float64) float64 {
+// lateLimitLocked returns the highest lateness that counts for an entry of that weight. Under light load, one very
+// late entry points to a hiccup, such as a paused process, rather than to overload.
+func (l *renewalLoad) lateLimitLocked(weight float64) float64 {
 	if l.peakLocked() < l.limit/2 {
-		maxWeight := 1 - decay(maxEntryTime, loadWindow)
-		return min(maxLate, maxWeight/entryWeight)
+		return hiccupLateLimit(weight)
 	}
 	return maxLate
 }

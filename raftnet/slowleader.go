@@ -6,7 +6,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/internal/consensus/peer"
-	"github.com/leasenode/leasenode/raftnet/internal/failover"
 )
 
 // This file moves the leadership away from a node with a slow disk, because every commit waits for the
@@ -19,19 +18,10 @@ import (
 const (
 	// slowLeaderPoll is the time between two checks.
 	slowLeaderPoll = 200 * time.Millisecond
-	// A voter is clearly healthier if the leader's write takes longer than diskFactor times the voter's, plus
-	// diskMargin. Only disks are compared, because any leader has more network traffic than its followers.
-	diskFactor = 3
-	diskMargin = 5 * time.Millisecond
-	// A write that takes diskStall is a stall. One such write makes the leader count as slow; otherwise all its recent
-	// writes must be slow.
-	diskStall = 50 * time.Millisecond
 	// A transfer needs an advantage of advantageSilences times Tuning.MinSilence, during which the leader has
 	// completed at least advantageWrites writes.
 	advantageSilences = 10
 	advantageWrites   = 2
-	// An advantage shrinks advantageDecay times slower than it grows, so that intermittent stalls add up.
-	advantageDecay = 10
 	// transferBackoff is the minimum time between transfers by one node. It limits flapping if leadership itself causes
 	// the slowness. A failed transfer excludes only its target for that long.
 	transferBackoff = 30 * time.Second
@@ -39,9 +29,9 @@ const (
 
 // advantage records for how long a voter has been clearly healthier than this leader.
 type advantage struct {
-	total  time.Duration
-	writes int    // how many writes the leader had completed when the advantage began
-	index  uint64 // the leader's last index when the advantage began
+	total         time.Duration
+	writesAtStart int    // how many writes the leader had completed
+	indexAtStart  uint64 // the leader's last index
 }
 
 // slowLeaderLoop transfers the leadership while this node's disk is slow and a voter's is not. A leader
@@ -50,7 +40,7 @@ func (t *leaderTransfer) slowLeaderLoop() {
 	var advantages map[string]advantage
 	var transferredAt time.Time
 	t.repeat(slowLeaderPoll, func() {
-		advantages = t.healthierVoters(advantages)
+		advantages = t.nextAdvantages(advantages)
 		if time.Since(transferredAt) < transferBackoff {
 			return
 		}
@@ -70,57 +60,37 @@ func (t *leaderTransfer) slowLeaderLoop() {
 // isProven reports whether a voter's advantage justifies a transfer. It must have reached the maximum, and both
 // nodes must have stored entries since it began. Otherwise their latencies could be old measurements.
 func (t *leaderTransfer) isProven(id string, a advantage) bool {
-	lasting := a.total == t.maxAdvantage() && t.monitor.writes.recent().Count() >= a.writes+advantageWrites
-	return lasting && t.matched(raft.ServerID(id)) > a.index // the voter has stored a newer entry
+	if a.total != t.maxAdvantage() {
+		return false
+	}
+	ownWrites := t.monitor.writes.recent().Count() - a.writesAtStart
+	return ownWrites >= advantageWrites && t.matched(raft.ServerID(id)) > a.indexAtStart
 }
 
 func (t *leaderTransfer) maxAdvantage() time.Duration {
 	return advantageSilences * t.cfg.Tuning.MinSilence
 }
 
-// healthierVoters returns the voters that have an advantage now, given those of the previous check.
-func (t *leaderTransfer) healthierVoters(previous map[string]advantage) map[string]advantage {
+// nextAdvantages returns the voters that have an advantage now, given those of the previous check.
+func (t *leaderTransfer) nextAdvantages(previous map[string]advantage) map[string]advantage {
 	if !t.IsLeader() {
 		return nil
 	}
-	// Judge the leader by its fastest recent write. If all disks become slow at once, the leader notices its own before
-	// the voters report theirs, and must not step down for one that is just as slow.
 	writes := t.monitor.writes.recent()
-	ownWrite := writes.Min()
-	if writing, _ := t.monitor.writes.running(); writing >= diskStall {
-		ownWrite = max(ownWrite, writing)
-	}
+	ownWrite := t.ownWriteLatency(writes)
 
 	current := map[string]advantage{}
 	for id, p := range t.monitor.detector.Peers() {
 		a, ok := previous[id]
 		if !ok {
-			a = advantage{writes: writes.Count(), index: t.raft.LastIndex()}
+			a = advantage{writesAtStart: writes.Count(), indexAtStart: t.raft.LastIndex()}
 		}
-
-		switch {
-		case clearlyHealthier(p, ownWrite):
-			a.total = min(a.total+slowLeaderPoll, t.maxAdvantage())
-		case p.WriteLatency >= diskStall: // the voter stalls too, which offsets a stall of the leader
-			a.total -= slowLeaderPoll
-		default:
-			a.total -= slowLeaderPoll / advantageDecay
-		}
-
+		a.total = min(a.total+advantageGain(p, ownWrite), t.maxAdvantage())
 		if a.total > 0 {
 			current[id] = a
 		}
 	}
 	return current
-}
-
-// clearlyHealthier reports whether p could lead, and writes much faster than this node, which takes
-// ownWrite.
-func clearlyHealthier(p failover.Peer, ownWrite time.Duration) bool {
-	// If this node is short of CPU, its writes look slow, but so do its pings. Adding a round trip to the
-	// peer's write cancels that out.
-	peerWrite := p.WriteLatency + max(p.RoundTrip, p.QuorumRoundTrip)
-	return p.Responsive && p.Electable && ownWrite > diskFactor*peerWrite+diskMargin
 }
 
 // yieldTo transfers the leadership to a healthier voter, and reports whether it did.

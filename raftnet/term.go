@@ -56,7 +56,7 @@ func (n *Node) stepDown() {
 	if l := n.leadership.Swap(nil); l != nil {
 		n.cfg.Logger.Info("lost leadership", "term", l.term)
 	}
-	wakeup.Signal(n.proposer.leadershipChanged)
+	wakeup.Signal(n.proposer.stateChanged)
 	wakeup.Signal(n.reads.wake)
 }
 
@@ -97,7 +97,7 @@ func (n *Node) openTerm() error {
 	n.leadership.Store(l)
 	n.waits.open(opened.Term)
 	n.cfg.Logger.Info("became leader", "term", opened.Term)
-	wakeup.Signal(n.proposer.leadershipChanged)
+	wakeup.Signal(n.proposer.stateChanged)
 	wakeup.Signal(n.reads.wake)
 	return nil
 }

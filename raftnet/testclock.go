@@ -71,7 +71,7 @@ func (n *Node) moveClock(l *leadership, to lease.Instant) {
 	if swapped := n.leadership.CompareAndSwap(l, advanced); !swapped {
 		return
 	}
-	wakeup.Signal(n.waits.wake)
+	wakeup.Signal(n.waits.recheck)
 	wakeup.Signal(n.retirer.clockAdvanced)
 }
 

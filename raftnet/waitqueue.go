@@ -21,58 +21,23 @@ import (
 // series of polls, which are calls of [Node.Wait]. To "try" a waiter means to put the acquire of one of its
 // polls into a log entry. The state machine decides, as for any other acquire.
 //
-// An [item] is one mutation on its way to the log. It is first queued for the proposer, and then "packed"
-// into an entry, after which it cannot be withdrawn. For example, while A holds a key:
+// For example, while A holds a key:
 //
 //  1. B's first poll arrives. B joins the queue, and is tried once. The key is held, so the poll stays open.
 //  2. B's second poll replaces the first, which returns "held". That needs no log entry.
 //  3. A releases the key. [waitQueues.plan] puts B's acquire behind the release, in the same entry.
 //  4. The entry is applied. B's second poll returns the grant, and B leaves the queue.
-//
-// This file adds and deletes waiters, and waitqueue_order.go keeps them in order. waitqueue_poll.go handles
-// their polls. waitqueue_grant.go tries the first waiter when a key is released, and waitqueue_expiry.go when
-// a lease expires.
-//
-// # Safety
-//
-// A holder measures its lease from when it sent the poll. Suppose that an entry stamped at 5 s grants a lease
-// until 15 s. If that outcome went to a poll that was sent at 6 s, its holder would count on the lease until
-// 16 s. Each acquire in an entry therefore belongs to one poll, which arrived before the stamp, and only that
-// poll gets its outcome.
-//
-// If that poll was canceled meanwhile, its grant is "undelivered". The leader releases it, so that the key is
-// not blocked for a whole TTL. But a later poll or acquire with the same request ID counts as a retry, and
-// would return that same grant. These rules keep the leader from releasing a lease that a client has received:
-//
-//   - Retries are recorded under mu before they enter an entry. No grant is released while its attempt
-//     has a pending poll or item.
-//   - The release is queued under mu with priorityFirst. Any later acquire follows it in the log, and finds
-//     the lease released.
-//   - The release is not proposed in a later term, because another leader may have delivered the grant.
-//
-// # Overlapping polls
-//
-// A client sends its next poll before the previous one ends, so that it is never without one. The network
-// may reorder them. The newest is the one with the highest [lease.Poll].Waited, which is how long the client
-// had waited when it sent the poll. That one is tried, because clients cancel older polls first. An older poll
-// that arrives late stays pending, and is tried when the newer one finishes. Waited comes from the client, so
-// safety does not rely on it.
-//
-// # Locking
-//
-// A method that uses the fields below mu without locking it requires that its caller holds it. mu is
-// acquired before the lock of qs.proposals.
 type waitQueues struct {
 	proposals *proposalQueue
 	nodeCtx   context.Context // ends when the node stops
 	metrics   *Metrics
 	// count is the number of waiters of all keys. If it is 0, the proposer skips plan.
 	count atomic.Int64
-	// wake tells the loop in waitqueue_expiry.go that a deadline may have moved earlier.
-	wake chan struct{}
+	// recheck tells [waitQueues.run] that a deadline may have moved earlier.
+	recheck chan struct{}
 
-	mu               sync.Mutex
-	term             uint64 // the term that this node leads, or notLeading
+	mu               sync.Mutex // acquired before the lock of proposals
+	term             uint64     // the term that this node leads, or notLeading
 	keys             map[string]*waitQueue
 	absent           map[*waiter]time.Duration // waiters without a poll, and when they lose their position
 	byFlow           map[string]int            // the number of waiters of each flow that has any
@@ -90,28 +55,23 @@ type waitQueue struct {
 	key     string
 	order   []*waiter               // the line: the waiters that have a position, the longest-waiting first
 	waiters map[attemptName]*waiter // all waiters, including those that are leaving
-	// record is the latest known record of the key. Its epoch is 0 before any is known. recordEntryNumber is the
-	// proposer's number for the entry whose outcome contained it.
+	// record is the latest known record of the key. recordEntryNumber is the proposer's number for the entry whose
+	// outcome contained it.
 	record            lease.Record
 	recordEntryNumber uint64
-	// waking means that the first waiter is being tried because the lease has ended.
-	waking    bool
+	// expiring means that the first waiter is being tried because the lease has ended.
+	expiring  bool
 	deadline  lease.Instant // when to try the first waiter, or noDeadline
 	scheduled deadlineEntry // in deadlines
 }
+
+// hasRecord reports whether any record of the key is known yet.
+func (q *waitQueue) hasRecord() bool { return q.record.Epoch != 0 }
 
 // attemptName names an attempt to acquire a key.
 type attemptName struct{ owner, requestID string }
 
 // waiter is an attempt that waits for its key, or that still has polls or items in flight.
-//
-// It is in one of these states:
-//
-//	joining  queued, not proposed        Its first acquire is on its way to an entry.
-//	waiting  queued, proposed, a poll    It is tried when its turn comes.
-//	absent   queued, no poll             It is skipped, but retains its position for a while.
-//	leaving  not queued                  It was granted, has failed or has given up. forgetIfDone deletes
-//	                                     it once its polls and items have ended.
 type waiter struct {
 	queue  *waitQueue // nil when this node is no longer the leader
 	name   attemptName
@@ -119,7 +79,8 @@ type waiter struct {
 	since  time.Duration // when the attempt began to wait, on the monotonic clock
 	number uint64        // in order of arrival; it breaks ties of since
 
-	queued bool // whether it has a position in queue.order
+	// inLine means that it has a position in queue.order, which it loses when it is granted, fails or gives up.
+	inLine bool
 	// proposed means that an acquire of the attempt was put into an entry in this term. Until then, plan does
 	// not try the waiter. Its first acquire must pass through the proposal queue, so that it cannot overtake
 	// the release of an undelivered grant with the same request ID.
@@ -129,13 +90,12 @@ type waiter struct {
 	polls    []*poll
 	inFlight int // items of the attempt, queued or packed, without an outcome
 
-	// grant is a grant whose poll had already ended. It is released when the waiter is deleted, unless
-	// delivered or plainAcquire shows that the client may know of it.
-	grant        *lease.Record
-	granted      bool // an acquire of the attempt has succeeded
-	delivered    bool // a call has received a grant
-	plainAcquire bool // an acquire that does not wait has the same owner and request ID
+	granted  bool // an acquire of the attempt has succeeded
+	delivery grantDelivery
 }
+
+// isDropped reports whether the queue of w was dropped, because this node is no longer the leader.
+func (w *waiter) isDropped() bool { return w.queue == nil }
 
 // notLeading is the term of the queues while this node is not the leader.
 const notLeading = 0
@@ -147,7 +107,7 @@ func newWaitQueues(nodeCtx context.Context, q *proposalQueue, m *Metrics) *waitQ
 		proposals: q,
 		nodeCtx:   nodeCtx,
 		metrics:   m,
-		wake:      make(chan struct{}, 1),
+		recheck:   make(chan struct{}, 1),
 		byFlow:    map[string]int{},
 		keys:      map[string]*waitQueue{},
 		absent:    map[*waiter]time.Duration{},
@@ -169,15 +129,7 @@ func (qs *waitQueues) close(err error) {
 	qs.term = notLeading
 	for _, q := range qs.keys {
 		for _, w := range q.waiters {
-			w.queued = false
-			w.queue = nil
-			for _, p := range slices.Clone(w.polls) {
-				if withdrawn := qs.withdraw(p); withdrawn {
-					qs.respond(p, lease.Outcome{Err: err})
-				} else {
-					p.closing = true // it completes when its item has an outcome
-				}
-			}
+			qs.dropLocked(w, err)
 		}
 	}
 
@@ -188,6 +140,19 @@ func (qs *waitQueues) close(err error) {
 	clear(qs.byFlow)
 }
 
+// dropLocked detaches w from its queue, and ends its polls.
+func (qs *waitQueues) dropLocked(w *waiter, err error) {
+	w.inLine = false
+	w.queue = nil
+	for _, p := range slices.Clone(w.polls) {
+		if withdrawn := qs.withdrawLocked(p); withdrawn {
+			qs.respondLocked(p, lease.Outcome{Err: err})
+		} else {
+			p.state = pollClosing // it completes when its item has an outcome
+		}
+	}
+}
+
 // join adds a poll. The caller must wait for it, or end it with pollExpired or pollCanceled.
 func (qs *waitQueues) join(ctx context.Context, request lease.Poll) (*poll, error) {
 	qs.mu.Lock()
@@ -196,7 +161,7 @@ func (qs *waitQueues) join(ctx context.Context, request lease.Poll) (*poll, erro
 		return nil, fmt.Errorf("this node is not the leader: %w", lease.ErrUnavailable)
 	}
 
-	w, err := qs.waiterFor(flow.Of(ctx), request)
+	w, err := qs.waiterForLocked(flow.Of(ctx), request)
 	if err != nil {
 		return nil, err
 	}
@@ -214,9 +179,9 @@ func (qs *waitQueues) join(ctx context.Context, request lease.Poll) (*poll, erro
 		waited:   request.Waited,
 		done:     make(chan struct{}),
 	}
-	qs.addPoll(p)        // replaces the older polls
-	qs.tryNext(w)        // queues an acquire, if the waiter needs one now
-	qs.schedule(w.queue) // sets the deadline for the expiry of the current lease
+	qs.addPollLocked(p)        // replaces the older polls
+	qs.tryNextLocked(w)        // queues an acquire, if the waiter needs one now
+	qs.scheduleLocked(w.queue) // sets the deadline for the expiry of the current lease
 	w.parkIfIdle()
 	return p, nil
 }
@@ -231,22 +196,22 @@ func (w *waiter) parkIfIdle() {
 	}
 }
 
-// waiterFor returns the waiter to which a poll belongs, and creates it if necessary. flowName is the poll's flow. A
-// new waiter's position depends on how long it has already waited, for example at a previous leader.
-func (qs *waitQueues) waiterFor(flowName string, request lease.Poll) (*waiter, error) {
+// waiterForLocked returns the waiter to which a poll belongs, and creates it if necessary. flowName is the poll's flow.
+// A new waiter's position depends on how long it has already waited, for example at a previous leader.
+func (qs *waitQueues) waiterForLocked(flowName string, request lease.Poll) (*waiter, error) {
 	m := request.Mutation
 	q := qs.keys[m.Key]
 	name := attemptName{m.Owner, m.RequestID}
 	if q != nil && q.waiters[name] != nil {
 		w := q.waiters[name]
-		if !w.queued && !w.granted { // it had left the queue, and joins again
+		if !w.inLine && !w.granted { // it had left the queue, and joins again
 			w.since = qs.now() - request.Waited
-			qs.insert(w)
+			qs.insertLocked(w)
 		}
 		return w, nil
 	}
 
-	if err := qs.checkLimits(flowName, request); err != nil {
+	if err := qs.checkLimitsLocked(flowName, request); err != nil {
 		return nil, err
 	}
 	if q == nil {
@@ -259,16 +224,16 @@ func (qs *waitQueues) waiterFor(flowName string, request lease.Poll) (*waiter, e
 	q.waiters[name] = w
 	qs.count.Add(1)
 	qs.byFlow[flowName]++
-	qs.insert(w)
+	qs.insertLocked(w)
 	return w, nil
 }
 
-// forgetIfDone deletes w if it has no position, poll or item left, and releases a grant that no
+// forgetIfDoneLocked deletes w if it has no position, poll or item left, and releases a grant that no
 // call has observed or can observe.
-func (qs *waitQueues) forgetIfDone(w *waiter) {
+func (qs *waitQueues) forgetIfDoneLocked(w *waiter) {
 	q := w.queue
-	active := w.queued || len(w.polls) > 0 || w.inFlight > 0
-	if q == nil || active {
+	active := w.inLine || len(w.polls) > 0 || w.inFlight > 0
+	if w.isDropped() || active {
 		return
 	}
 	if q.waiters[w.name] != w { // deleted already
@@ -281,27 +246,14 @@ func (qs *waitQueues) forgetIfDone(w *waiter) {
 	if qs.byFlow[w.flow] == 0 {
 		delete(qs.byFlow, w.flow)
 	}
-	if w.hasUndeliveredGrant() {
-		qs.releaseUndelivered(w.grant)
+	if w.delivery.isUndelivered() {
+		qs.releaseUndeliveredLocked(w.delivery.missed)
 	}
 	if len(q.waiters) == 0 {
 		delete(qs.keys, q.key)
 		q.deadline = noDeadline
-		qs.fixDeadline(q)
+		qs.fixDeadlineLocked(q)
 	}
-}
-
-// hasUndeliveredGrant reports whether w was granted its key, and its client cannot know that.
-func (w *waiter) hasUndeliveredGrant() bool { return w.grant != nil && !w.delivered && !w.plainAcquire }
-
-// releaseUndelivered queues the release of a grant that no call has received.
-func (qs *waitQueues) releaseUndelivered(grant *lease.Record) {
-	m := lease.Mutation{Op: lease.OpRelease, Key: grant.Key, Owner: grant.Owner, Epoch: grant.Epoch}
-	c := newCall(qs.nodeCtx, [][]byte{fsm.EncodeMutation(m)})
-	c.items[0].mutation = &m
-	c.priority = priorityFirst
-	c.term = qs.term
-	_ = qs.proposals.add(c) // if the queue is full, the lease expires
 }
 
 // has reports whether key has waiters.

@@ -22,7 +22,7 @@ func quietMetrics() *Metrics { return NewMetrics(prometheus.NewRegistry()) }
 // collect handles the new responses to polls, and checks that they are allowed.
 func (w *queueSim) collect() {
 	for _, call := range w.calls {
-		if call.p == nil || call.seen || !call.p.completed {
+		if call.p == nil || call.seen || call.p.state != pollCompleted {
 			continue
 		}
 		call.seen = true
@@ -74,7 +74,7 @@ func (w *queueSim) check() {
 		if waiter.queue == nil && call.p.inFlight > 0 { // the leadership ended, and the entry's outcome will complete it
 			continue
 		}
-		if waiter.queue == nil || waiter.newestPoll() == nil || (!waiter.queued && waiter.inFlight == 0) {
+		if waiter.queue == nil || waiter.newestPoll() == nil || (!waiter.inLine && waiter.inFlight == 0) {
 			w.t.Fatalf("the poll of %s that was sent at %v is in no queue", call.id, call.sent)
 		}
 		if newest := waiter.newestPoll(); newest.waited < call.waited {

@@ -10,9 +10,8 @@ import (
 // waiterRetryDelay is the retry delay of a waiter that is rejected for a limit.
 const waiterRetryDelay = time.Second
 
-// checkLimits returns a [*lease.ExhaustedError] unless the flow named from may add a waiter. The caller holds
-// mu.
-func (qs *waitQueues) checkLimits(from string, lp lease.Poll) error {
+// checkLimitsLocked returns a [*lease.ExhaustedError] unless the flow named from may add a waiter.
+func (qs *waitQueues) checkLimitsLocked(from string, lp lease.Poll) error {
 	own := qs.byFlow[from]
 	q := qs.keys[lp.Mutation.Key]
 	// A flow gets half of what the other flows leave free, rounded up, so that some is left for the next flow.

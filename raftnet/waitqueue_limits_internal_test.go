@@ -17,8 +17,8 @@ func TestWaiterLimitsPerFlow(t *testing.T) {
 		t.Helper()
 		for i := range want + 1 {
 			m := lease.Mutation{Key: from + strconv.Itoa(i/100), RequestID: strconv.Itoa(i)}
-			if _, err := qs.waiterFor(from, lease.Poll{Mutation: m, WaiterQuota: quota}); (lease.RetryAfter(err) > 0) != (i == want) {
-				t.Fatalf("waiterFor(waiter %d of flow %s, limit %d) = %v, want a rejection only beyond the limit",
+			if _, err := qs.waiterForLocked(from, lease.Poll{Mutation: m, WaiterQuota: quota}); (lease.RetryAfter(err) > 0) != (i == want) {
+				t.Fatalf("waiterForLocked(waiter %d of flow %s, limit %d) = %v, want a rejection only beyond the limit",
 					i+1, from, want, err)
 			}
 		}
@@ -31,8 +31,8 @@ func TestWaiterLimitsPerFlow(t *testing.T) {
 
 	// A waiter that leaves frees its place, and so does the end of the leadership.
 	w := qs.keys["c0"].order[0]
-	qs.remove(w)
-	qs.forgetIfDone(w)
+	qs.removeLocked(w)
+	qs.forgetIfDoneLocked(w)
 	fill("c", 3, 3)
 	qs.close(lease.ErrUnavailable)
 	fill("c", 3, 3)

@@ -160,7 +160,7 @@ func (w *queueSim) advance(d time.Duration) {
 				w.queues.pollExpired(call.p)
 			}
 		}
-		w.queues.wakeDue()
+		w.queues.checkDeadlines()
 	}
 	w.collect()
 }

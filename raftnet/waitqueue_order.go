@@ -10,16 +10,14 @@ import (
 )
 
 // This file maintains q.order, the line of waiters for one key. It is sorted by w.since, the time at which each
-// began to wait, and then by w.number, the order of arrival. w.queued says whether w is in the line.
-//
-// Except for [waitQueues.waiters], the methods require that the caller holds qs.mu.
+// began to wait, and then by w.number, the order of arrival. w.inLine says whether w is in the line.
 
-// insert places w in the queue, by the time since which it has waited. That lets waiters regain their order at
+// insertLocked places w in the queue, by the time since which it has waited. That lets waiters regain their order at
 // a new leader.
 //
 // The time comes from the client, which could lie. So w never overtakes a waiter of another authenticated client
 // (w.flow names the client). Without authentication the time is trusted, since any client could evict the lease anyway.
-func (qs *waitQueues) insert(w *waiter) {
+func (qs *waitQueues) insertLocked(w *waiter) {
 	// Look at the waiters that w would overtake, from the back. Stop directly behind one that it must not.
 	for _, other := range slices.Backward(w.queue.order) {
 		if other.since < w.since {
@@ -30,7 +28,7 @@ func (qs *waitQueues) insert(w *waiter) {
 			break
 		}
 	}
-	w.queued = true
+	w.inLine = true
 	at, _ := w.queue.find(w)
 	w.queue.order = slices.Insert(w.queue.order, at, w)
 }
@@ -63,17 +61,17 @@ func (q *waitQueue) firstPoll(owner string) *poll {
 	return nil
 }
 
-// remove takes w out of the queue.
-func (qs *waitQueues) remove(w *waiter) {
-	if !w.queued {
+// removeLocked takes w out of the queue.
+func (qs *waitQueues) removeLocked(w *waiter) {
+	if !w.inLine {
 		return
 	}
-	w.queued = false
+	w.inLine = false
 	delete(qs.absent, w)
 	if at, in := w.queue.find(w); in {
 		w.queue.order = slices.Delete(w.queue.order, at, at+1)
 	}
-	qs.schedule(w.queue) // with nobody left in line, the expiry of the lease needs no timer
+	qs.scheduleLocked(w.queue) // with nobody left in line, the expiry of the lease needs no timer
 }
 
 // waiters returns a page of the waiters of a key, in the order of its queue.

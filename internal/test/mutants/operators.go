@@ -65,8 +65,8 @@ func operators() []Mutant {
 			Rule: "near a limit, the leader retires the keys that have been free longest",
 			Edits: []Edit{{
 				File: "raftnet/retire.go",
-				Old:  "return k.Since < cutoff",
-				New:  "return k.Since > cutoff",
+				Old:  "return k.Since < o.cutoff",
+				New:  "return k.Since > o.cutoff",
 			}},
 			Package: "./raftnet",
 			Test:    "TestRetirementTakesKeysThatWereFreeLongest",

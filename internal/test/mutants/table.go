@@ -153,21 +153,21 @@ func leaders() []Mutant {
 			Edits: []Edit{
 				{
 					File: propose,
-					Old:  "\tvar linger <-chan time.Time\n",
-					New:  "\tvar linger <-chan time.Time\n\tvar opened time.Duration\n",
+					Old:  "type proposer struct {\n",
+					New:  "type proposer struct {\n\topened time.Duration\n",
 				},
 				{
 					File: propose,
-					Old:  "\t\t\tif !p.mayPipeline() {\n",
-					New: "\t\t\tif opened == 0 {\n" +
-						"\t\t\t\topened = p.cfg.Clock.Monotonic()\n" +
+					Old:  "\t\tif !p.mayPipeline() {\n",
+					New: "\t\tif p.opened == 0 {\n" +
+						"\t\t\tp.opened = p.cfg.Clock.Monotonic()\n" +
 						"\t\t\t}\n" +
-						"\t\t\tif !p.mayPipeline() {\n",
+						"\t\tif !p.mayPipeline() {\n",
 				},
 				{
 					File: propose,
-					Old:  "\t\t\tp.proposeEntry()\n",
-					New:  "\t\t\tp.proposeEntry(opened)\n\t\t\topened = 0\n",
+					Old:  "\t\tp.proposeEntry()\n",
+					New:  "\t\tp.proposeEntry(p.opened)\n\t\tp.opened = 0\n",
 				},
 				{
 					File: propose,
@@ -253,9 +253,9 @@ func identities() []Mutant {
 					New:  "case false && h.Incarnation != member.Incarnation:",
 				},
 				{
-					File: bootstrap,
-					Old:  "&& own.Incarnation == b.identity.Incarnation:",
-					New:  "&& own.Incarnation != \"\":",
+					File: "internal/consensus/peer/bootstrap_existing.go",
+					Old:  "&& own.Incarnation == b.identity.Incarnation",
+					New:  "&& own.Incarnation != \"\"",
 				},
 				{
 					File: "internal/consensus/peer/rollback.go",

@@ -4,7 +4,6 @@ package mutants
 func waits() []Mutant {
 	const (
 		handoff = "raftnet/waitqueue_outcome.go"
-		queue   = "raftnet/waitqueue.go"
 		wait    = "holder/client/wait.go"
 		long    = "TestHandoffDeadlineUsesGrantedPoll"
 		later   = "TestCanceledGrantIsKeptForRetriedPoll"
@@ -15,12 +14,12 @@ func waits() []Mutant {
 			Rule: "a grant is delivered only to the poll in its entry",
 			Edits: []Edit{{
 				File: handoff,
-				Old:  "\t\tqs.respond(p, outcome)\n\t\tw.delivered = true\n",
+				Old:  "\t\tqs.respondLocked(p, outcome)\n\t\tw.delivery.delivered = true\n",
 				New: "\t\tif latest := w.newestPoll(); latest != nil {\n" +
 					"\t\t\tp = latest\n" +
 					"\t\t}\n" +
-					"\t\tqs.respond(p, outcome)\n" +
-					"\t\tw.delivered = true\n",
+					"\t\tqs.respondLocked(p, outcome)\n" +
+					"\t\tw.delivery.delivered = true\n",
 			}},
 			Test: long,
 		},
@@ -60,9 +59,9 @@ func waits() []Mutant {
 			Name: "given-back-though-told",
 			Rule: "a grant delivered to a later poll is not released",
 			Edits: []Edit{{
-				File: queue,
-				Old:  "w.grant != nil && !w.delivered && !w.plainAcquire",
-				New:  "w.grant != nil && !w.plainAcquire",
+				File: "raftnet/waitqueue_undelivered.go",
+				Old:  "d.missed != nil && !d.delivered && !d.plainAcquire",
+				New:  "d.missed != nil && !d.plainAcquire",
 			}},
 			Test: later,
 		},
@@ -70,9 +69,9 @@ func waits() []Mutant {
 			Name: "given-back-though-claimed",
 			Rule: "a grant that another acquire can observe is not released",
 			Edits: []Edit{{
-				File: queue,
-				Old:  "w.grant != nil && !w.delivered && !w.plainAcquire",
-				New:  "w.grant != nil && !w.delivered",
+				File: "raftnet/waitqueue_undelivered.go",
+				Old:  "d.missed != nil && !d.delivered && !d.plainAcquire",
+				New:  "d.missed != nil && !d.delivered",
 			}},
 			Package: "./raftnet",
 			Test:    "TestOvertakenAcquireKeepsItsWaitersGrant",
@@ -87,7 +86,7 @@ func failovers() []Mutant {
 			Name: "suspicion-is-enough",
 			Rule: "a leader is replaced only if a quorum suspects it",
 			Edits: []Edit{{
-				File: "raftnet/internal/failover/poll.go",
+				File: "raftnet/internal/failover/campaign.go",
 				Old:  "t = d.tallyLocked(s)",
 				New:  "t = d.tallyLocked(s)\nif s.Leader != \"\" {\nt.voters = 1\n}",
 			}},

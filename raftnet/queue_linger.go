@@ -1,0 +1,44 @@
+package raftnet
+
+import "time"
+
+// Once maxLingering items wait to share an entry, they are proposed immediately. That many are worth an
+// entry, and their calls count toward the server's limit of concurrent requests while they wait.
+const maxLingering = 128
+
+// lingering decides when the queued items are due. An item that is not urgent lingers: it waits until a deadline for
+// others with which to share a log entry.
+type lingering struct {
+	urgentItems int
+	// deadline is the earliest of the other items. It is reset only when the queue is empty, so a client that replaces
+	// its request does not start a new wait.
+	deadline time.Time
+}
+
+// isUrgent reports whether the items of c are proposed without lingering.
+func (c *call) isUrgent() bool { return c.lingerUntil.IsZero() }
+
+func (l *lingering) callAdded(c *call) {
+	switch {
+	case c.isUrgent():
+		l.urgentItems += len(c.items)
+	case l.deadline.IsZero() || c.lingerUntil.Before(l.deadline):
+		l.deadline = c.lingerUntil
+	}
+}
+
+func (l *lingering) itemRemoved(it *item) {
+	if it.call.isUrgent() {
+		l.urgentItems--
+	}
+}
+
+func (l *lingering) queueEmptied() { l.deadline = time.Time{} }
+
+// left returns the time until a queue with that many items is due.
+func (l *lingering) left(items int) time.Duration {
+	if l.urgentItems > 0 || items >= maxLingering {
+		return 0
+	}
+	return time.Until(l.deadline)
+}

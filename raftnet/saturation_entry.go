@@ -1,0 +1,92 @@
+package raftnet
+
+import "time"
+
+// This file computes what one applied log entry adds to the [renewalLoad], which is a moving average of the time
+// spent on entries. Time alone would mislead, because a slow disk is always busy, even with nearly empty
+// entries. So an entry's time is multiplied by the larger of two measures:
+//
+//   - Fill: how much of the entry's capacity the renewals used, from 0 to 1.
+//   - Lateness: how long they were delayed, where 1 is the longest tolerable delay. It rises only when no
+//     headroom is left, but it also reveals bottlenecks ahead of the proposal queue.
+//
+// For example, if the leader commits all the time, and punctual renewals fill 30% of each entry, the load
+// approaches 0.3. With a limit of 0.6, that is a saturation of 0.5.
+
+const (
+	// maxEntryTime limits the weight of one entry, so that a stall is not taken for load.
+	maxEntryTime = time.Second
+	// A mutation that is not a renewal costs about as much as otherCost renewals.
+	otherCost = 4
+	// maxLate is the highest lateness that counts. It exceeds 1, so that severe delays drive the average to its
+	// limit well within loadWindow.
+	maxLate = 2
+)
+
+// loadCharge is an addition to the two averages of a flow.
+type loadCharge struct{ current, recurring float64 }
+
+// entryLoad divides the time of one entry among its items. Charge its renewals before its acquires.
+type entryLoad struct {
+	renewalWeight float64 // one renewal's share of the [entryWeight]
+	fill          float64
+	lateLimit     float64 // the highest lateness that counts
+	// perSession is a fixed load for opening or renewing a session. Each is a request of its own, and handling that
+	// costs CPU time that shows neither as fill nor as lateness.
+	perSession float64
+
+	// The highest lateness of the renewals charged so far: of all, and of the recurring ones.
+	worstLate, worstRecurringLate float64
+}
+
+// chargeRenewals returns the load of count renewals, and notes their lateness.
+func (e *entryLoad) chargeRenewals(group renewalGroup, count int, lateness float64) loadCharge {
+	late := min(e.lateLimit, lateness)
+	e.worstLate = max(e.worstLate, late)
+	weight := e.renewalWeight * float64(count)
+	lateLoad := weight * max(0, late)
+	if group.kind != loadRecurring { // an attachment happens once per lease, so it counts only if it is late
+		return loadCharge{current: lateLoad}
+	}
+
+	e.worstRecurringLate = max(e.worstRecurringLate, late)
+	fillLoad := weight * min(1, e.fill)
+	load := max(lateLoad, fillLoad) + e.perSession*float64(group.sessionCost)
+	return loadCharge{current: load, recurring: load}
+}
+
+func (e *entryLoad) hasLateRenewals() bool { return e.worstLate > 0 }
+
+// acquireCharge returns the load of one acquire, which counts while renewals are late. Otherwise a surge of acquires
+// would lower the renewals' share of each entry, and so hide the overload that it causes.
+func (e *entryLoad) acquireCharge() loadCharge {
+	weight := e.renewalWeight * otherCost
+	return loadCharge{current: weight * e.worstLate, recurring: weight * e.worstRecurringLate}
+}
+
+type entryTimes struct {
+	applied  time.Time
+	previous time.Time     // when the previous entry with renewals was applied
+	commit   time.Duration // the commit latency
+}
+
+// entryWeight returns the weight of an entry in the moving average, from 0 to 1. For example, an entry
+// that kept the leader busy for 20 ms weighs about 20 ms / loadWindow = 0.01.
+//
+// The busy time is the latency of the entry's slowest renewal. It reaches back no further than to the previous
+// entry with renewals, so that no time counts twice.
+func entryWeight(renewals map[renewalGroup]int, t entryTimes) float64 {
+	var slowest time.Duration
+	for group := range renewals {
+		slowest = max(slowest, group.latency(t.applied, t.commit))
+	}
+	busy := min(slowest, t.applied.Sub(t.previous), maxEntryTime)
+	return 1 - decay(busy, loadWindow)
+}
+
+// hiccupLateLimit returns the lateness up to which an entry of that weight adds no more load than a full entry that
+// took maxEntryTime. That is 0.39, which is below the default limit of 0.55.
+func hiccupLateLimit(weight float64) float64 {
+	maxLoad := 1 - decay(maxEntryTime, loadWindow)
+	return min(maxLate, maxLoad/weight)
+}
