@@ -3,9 +3,11 @@ package raftnet_test
 import (
 	"bytes"
 	"runtime/debug"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
@@ -67,5 +69,30 @@ func TestTransferSendsNothingAfterClose(t *testing.T) {
 
 		require.Equal(t, sentBefore, gate.sent.Load(), "TimeoutNow was sent after Close had returned")
 		require.ErrorIs(t, err, lease.ErrUnavailable)
+	})
+}
+
+// The transfer at Close can overlap another one. The log must not grow until both have ended, or the voter would
+// campaign with an incomplete log.
+func TestProposerStaysPausedUntilLastTransferEnds(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		gate := &transferGate{paused: make(chan struct{}), resume: make(chan struct{})}
+		c := openClusterWith(t, 3, func(config *raftnet.Config) {
+			config.Transport = transferGateTransport{config.Transport, gate}
+		})
+		defer c.close()
+		leader := c.leader()
+
+		var calls sync.WaitGroup
+		defer calls.Wait()
+		defer close(gate.resume)
+		calls.Go(func() { _ = raftnet.TransferTo(t.Context(), leader.Node, c.others(leader)[0].id) })
+		<-gate.paused
+		lastIndex := raftnet.Raft(leader.Node).LastIndex()
+		calls.Go(func() { _, _ = leader.do(acquire("k", "a", time.Minute)) })
+
+		require.Error(t, raftnet.TransferTo(t.Context(), leader.Node, "unreachable"))
+		synctest.Wait()
+		require.Equal(t, lastIndex, raftnet.Raft(leader.Node).LastIndex(), "the log grew during a transfer")
 	})
 }

@@ -34,7 +34,7 @@ type proposer struct {
 	inFlight        atomic.Int32
 	entryProgressed chan struct{}
 	stateChanged    chan struct{} // signaled when a term opens or ends, or a pause ends
-	paused          atomic.Bool   // during a leadership transfer
+	pauses          atomic.Int32  // one for each leadership transfer in progress
 	// disputedIndex is not 0 while this node's state may be wrong, so that it must reject mutations; see
 	// [Node.SetDisputed].
 	disputedIndex atomic.Uint64
@@ -135,11 +135,12 @@ func (p *proposer) proposeDue() {
 	}
 }
 
-// pause stops new entries until resume is called. Requests are still queued.
-func (p *proposer) pause() { p.paused.Store(true) }
+// pause stops new entries until resume is called. Requests are still queued. Pauses can overlap, because the
+// transfer at Close does not wait for another one.
+func (p *proposer) pause() { p.pauses.Add(1) }
 
 func (p *proposer) resume() {
-	p.paused.Store(false)
+	p.pauses.Add(-1)
 	wakeup.Signal(p.stateChanged)
 }
 
@@ -152,7 +153,7 @@ func (p *proposer) idle() bool { return p.inFlight.Load() == 0 }
 // While one entry is in flight, a second is therefore proposed only if it would be at least as large. A smaller
 // batch waits, and grows with the mutations that arrive next.
 func (p *proposer) mayPipeline() bool {
-	if p.paused.Load() {
+	if p.pauses.Load() > 0 {
 		return false
 	}
 	switch p.inFlight.Load() {
