@@ -95,6 +95,7 @@ func (c *Core) deactivate(l *Lease, phase Phase, cause lease.FenceCause) {
 		l.fence.Reason = lease.ReasonClosed
 	}
 	c.active--
+	l.freezeEnd()
 	c.setUpkeep(l, unmanaged)
 	c.retainForRelease(l)
 	c.enter(l, phase)

@@ -14,15 +14,18 @@ const (
 	attached                // the session
 )
 
-// setUpkeep changes what keeps l alive, and cancels its scheduled renewal. A lease that leaves its session keeps the
-// time that the session's renewals have given it so far (FreezeEnd).
+// setUpkeep changes what keeps l alive, and cancels its scheduled renewal. If l may be attached, call
+// [Lease.freezeEnd] first.
 func (c *Core) setUpkeep(l *Lease, u upkeep) {
-	if l.upkeep == attached {
-		l.ownEnd = l.end()
-		l.renewals.rejection = l.Rejection()
-	}
 	l.upkeep = u
 	c.schedule.due.Remove(&l.dueTimer)
+}
+
+// freezeEnd lets a lease that is about to leave its session keep the time that the session's renewals have given
+// it so far (FreezeEnd in docs/spec/session.pml). It has no effect on a lease that is not attached.
+func (l *Lease) freezeEnd() {
+	l.ownEnd = l.end()
+	l.renewals.rejection = l.Rejection()
 }
 
 // end returns the earliest time at which the lease can expire. It never decreases.

@@ -41,6 +41,7 @@ func (c *Core) attach(r Renewal, id lease.SessionID) {
 	l := r.lease
 	inNamedSession := r.session != 0 && id == r.session
 	if inNamedSession && !r.predatesDetachment() && l.upkeep != unmanaged {
+		l.freezeEnd() // in case an overlapping renewal has already attached l
 		c.setUpkeep(l, attached)
 	}
 }
@@ -50,6 +51,7 @@ func (c *Core) attach(r Renewal, id lease.SessionID) {
 func (c *Core) detach(l *Lease, due time.Duration) {
 	l.attachment.lastStaleRenewal = l.renewals.started
 	if l.upkeep == attached {
+		l.freezeEnd()
 		c.setUpkeep(l, scheduled)
 		c.fenceOrResume(l)
 		c.publish(l)
