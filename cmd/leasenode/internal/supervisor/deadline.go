@@ -11,33 +11,30 @@ import "time"
 //
 // For example, a poll is sent at 10 s, and the response says that 4 s remain. If no other response arrives, the
 // command gets SIGTERM at 14 s and, with a grace of 1 s, SIGKILL at 15 s.
-//
-// These flags are normally set in this order, and are never cleared:
-//
-//	known      The first response has arrived.
-//	started    next() has returned doStart.
-//	fenced     heldUntil has passed, or lock has reported that the lease is not held.
-//	fenceSent  next() has returned doFence.
-//	killing    The grace period is over. From now on, next() returns only doKill.
-//
-// If kill() is called, or the lease ends before the command has started, d.killing is set with no grace period.
 type deadline struct {
+	phase phase
 	grace time.Duration // from heldUntil to the kill
 
 	polledAt time.Duration // time of the last poll
 	polling  bool          // a poll is outstanding
-	known    bool          // heldUntil is valid
 	// heldUntil is the time until which the lease is known to be held. Invariant: it is at most the send time of a poll
 	// plus the remaining time in its response.
 	heldUntil time.Duration
 
-	started     bool          // the command has started
-	fenced      bool          // the command has to stop
-	fenceSent   bool          // SIGTERM was sent
-	killing     bool          // everything has to be killed
-	exited      bool          // the command has exited on its own
-	leftoversBy time.Duration // when to kill processes that outlive the command
+	orphansUntil *time.Duration // when to kill the processes that outlive the command; nil for no limit of their own
 }
+
+// phase is how far a [deadline] has got. It can skip phases, but never goes back.
+type phase int
+
+const (
+	awaitingLease phase = iota // no response has arrived, so heldUntil is not known
+	startDue                   // the lease is held
+	running                    // next has returned doStart
+	fenceDue                   // the lease is no longer known to be held
+	stopping                   // next has returned doFence, and the command has the grace period to exit
+	killing
+)
 
 // action is what the guard has to do next.
 type action int
@@ -59,38 +56,45 @@ const (
 // next returns the action that is due at now, and records it as taken. It also returns how long to
 // wait until the next call.
 func (d *deadline) next(now time.Duration) (do action, delay time.Duration) {
-	if d.known && now >= d.heldUntil {
-		d.fenced = true
-	}
-	graceIsOver := d.known && now >= d.killAt()
-	fencedBeforeStart := d.fenced && !d.started
-	if graceIsOver || fencedBeforeStart {
-		d.killing = true
-	}
-
-	switch {
-	case d.killing:
-		return doKill, killInterval
-	case d.fenced && !d.fenceSent:
-		d.fenceSent = true
-		do = doFence
-	case d.fenced: // wait for the command to exit
-	case d.known && !d.started:
-		d.started = true
+	d.expire(now)
+	switch d.phase {
+	case awaitingLease, running:
+		if !d.polling && now >= d.pollAt() {
+			d.polledAt = now
+			d.polling = true
+			do = doPoll
+		}
+	case startDue:
+		d.phase = running
 		do = doStart
-	case !d.polling && now >= d.pollAt():
-		d.polledAt = now
-		d.polling = true
-		do = doPoll
+	case fenceDue:
+		d.phase = stopping
+		do = doFence
+	case stopping: // wait for the command to exit
+	case killing:
+		return doKill, killInterval
 	}
 	return do, d.delay(now)
 }
 
-// killAt returns when to kill all processes. It requires d.known.
+// expire advances the phase if the lease or a grace period has run out.
+func (d *deadline) expire(now time.Duration) {
+	switch {
+	case d.phase == awaitingLease:
+	case now >= d.killAt():
+		d.kill()
+	case now >= d.heldUntil:
+		d.fence()
+	}
+}
+
+func (d *deadline) mustStop() bool { return d.phase >= fenceDue }
+
+// killAt returns when to kill all processes.
 func (d *deadline) killAt() time.Duration {
 	at := d.heldUntil + d.grace
-	if d.exited {
-		at = min(at, d.leftoversBy)
+	if d.orphansUntil != nil {
+		at = min(at, *d.orphansUntil)
 	}
 	return at
 }
@@ -105,13 +109,13 @@ func (d *deadline) pollAt() time.Duration {
 // the machine is suspended, but the guard's clock does not.
 func (d *deadline) delay(now time.Duration) time.Duration {
 	until := now + maxDelay
-	if d.known {
+	switch d.phase {
+	case running:
+		until = min(until, d.heldUntil, d.killAt())
+	case stopping:
 		until = min(until, d.killAt())
 	}
-	if d.known && !d.fenced {
-		until = min(until, d.heldUntil)
-	}
-	if !d.polling && !d.fenced {
+	if !d.polling && !d.mustStop() {
 		until = min(until, d.pollAt())
 	}
 	return max(0, until-now)
@@ -120,56 +124,39 @@ func (d *deadline) delay(now time.Duration) time.Duration {
 // update records the response to the last poll: the remaining lease time at some point after it was
 // sent, or 0 if the lease was not held.
 func (d *deadline) update(remaining time.Duration) {
-	if !d.polling || d.fenced {
+	if !d.polling || d.mustStop() {
 		return
 	}
 	d.polling = false
 	if remaining <= 0 {
-		d.fenced = true
+		d.fence()
 		return
 	}
 	d.heldUntil = max(d.heldUntil, d.polledAt+remaining)
-	d.known = true
+	if d.phase == awaitingLease {
+		d.phase = startDue
+	}
 }
 
 // fence makes the following call of next() stop the command, without waiting for d.heldUntil.
-func (d *deadline) fence() { d.fenced = true }
+func (d *deadline) fence() {
+	switch d.phase {
+	case awaitingLease, startDue: // there is no command that could use a grace period
+		d.phase = killing
+	case running:
+		d.phase = fenceDue
+	}
+}
 
 // kill kills all processes immediately.
-func (d *deadline) kill() { d.killing = true }
+func (d *deadline) kill() { d.phase = killing }
 
-// exit records that the command exited on its own. Remaining processes get the grace period to exit
-// too.
-func (d *deadline) exit(now time.Duration) {
-	if !d.exited {
-		d.exited = true
-		d.leftoversBy = now + d.grace
+// limitOrphans gives the processes that outlive the command the grace period to exit, unless that has already begun.
+func (d *deadline) limitOrphans(now time.Duration) {
+	if d.orphansUntil == nil {
+		d.orphansUntil = new(now + d.grace)
 	}
 }
 
-// drain cancels the grace period that exit() has begun. The processes that the command has left behind may then run for
-// as long as the lease is held.
-func (d *deadline) drain() { d.exited = false }
-
-// backstop is the counterpart of [deadline] in the lock process. If the guard hangs, lock has to kill the
-// command itself, and backstop decides when.
-type backstop struct {
-	wait      time.Duration // how long the guard has after the deadline
-	heldUntil time.Duration // the last deadline sent to the guard
-}
-
-// record notes how much lease time lock has reported to the guard. The caller must read the clock before the lease, so
-// that now+remaining is never too late.
-func (b *backstop) record(now, remaining time.Duration) {
-	if remaining > 0 {
-		b.heldUntil = now + remaining
-	}
-}
-
-// left returns how long to wait for the guard when lock notices the fence at now.
-//
-// The wait counts from the lease's deadline, as the guard's grace period does. Lock can notice the fence long before
-// that deadline, after an eviction, or long after it, if lock itself was suspended.
-func (b *backstop) left(now time.Duration) time.Duration {
-	return max(0, b.heldUntil+b.wait-now)
-}
+// allowOrphans undoes limitOrphans. They may then run for as long as the lease is held.
+func (d *deadline) allowOrphans() { d.orphansUntil = nil }

@@ -66,8 +66,8 @@ func TestDeadlineEvents(t *testing.T) {
 		{"fence", (*deadline).fence, [3]action{doFence, doNothing, doNothing}},
 		{"kill", (*deadline).kill, [3]action{doKill, doKill, doKill}},
 		{"not held", func(d *deadline) { d.polling = true; d.update(0) }, [3]action{doFence, doNothing, doNothing}},
-		{"exited", func(d *deadline) { d.exit(start); d.exit(start + 50*ms) }, [3]action{doNothing, doNothing, doKill}},
-		{"exited after the fence", func(d *deadline) { d.fence(); d.exit(start) }, [3]action{doFence, doNothing, doKill}},
+		{"exited", func(d *deadline) { d.limitOrphans(start); d.limitOrphans(start + 50*ms) }, [3]action{doNothing, doNothing, doKill}},
+		{"exited after the fence", func(d *deadline) { d.fence(); d.limitOrphans(start) }, [3]action{doFence, doNothing, doKill}},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
@@ -113,7 +113,7 @@ func TestDeadlineIsNeverLate(t *testing.T) {
 			now += time.Duration(rapid.Int64Range(1, int64(400*ms)).Draw(t, "later"))
 			if polling && rapid.Bool().Draw(t, "responded") {
 				left := time.Duration(rapid.Int64Range(1, int64(time.Second)).Draw(t, "left"))
-				if !d.fenced {
+				if !d.mustStop() {
 					end = max(end, polledAt+left)
 				}
 				d.update(left)

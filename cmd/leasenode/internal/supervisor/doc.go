@@ -11,7 +11,8 @@
 // slow, the guard uses the last response, counted from when that poll was sent, so it stops the
 // command early, never late. If lock dies, the guard kills the command.
 //
-//	run.go         lock's side: responds to the guard, reports to the user
+//	run.go         lock's side: its event loop (the guard's messages are handled in guard_process.go)
+//	fence.go       what lock does when the lease is fenced, or the guard fails
 //	spawn.go       how lock starts the guard
 //	supervisor.go  the guard's side: starts and kills the command (job control is in supervisor_signals.go)
 //	signals.go     which signals lock catches, and which end its wait

@@ -17,14 +17,15 @@ func TestKillReportsFenceOnlyWhileDraining(t *testing.T) {
 		supervisor
 		fenced bool
 	}{
-		"draining":              {supervisor{shutdown: stopping}, true},
+		"draining":              {supervisor{tree: processTree{shutdown: stopping}}, true},
 		"finished":              {supervisor{}, false},
-		"finished, then fenced": {supervisor{shutdown: stopping, deadline: deadline{fenceSent: true}}, false},
+		"finished, then fenced": {supervisor{tree: processTree{shutdown: stopping}, lastStop: doFence}, false},
 	} {
 		r, w, err := os.Pipe()
 		require.NoError(t, err)
-		c.toLock, c.commandExited, c.childStatuses, c.terminal = w, true, make(chan childStatus), terminal{fd: -1}
-		c.kill()
+		c.toLock = w
+		c.tree.noteExit(0)
+		c.reportKill()
 		_ = w.Close()
 		sent, _ := io.ReadAll(r)
 		_ = r.Close()
