@@ -71,7 +71,7 @@ func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string)
 		if err != nil {
 			return nil, fmt.Errorf("forward %q: %w", key, err)
 		}
-		f.owner = route.Owner
+		f.ownerName = route.Owner
 		err = rt.forward(w, f, owner)
 		if err == nil {
 			return nil, nil

@@ -43,9 +43,9 @@ func isBuffered(r *http.Request) bool {
 // forwarder keeps an incoming request between the attempts to forward it to the owner of its key, and
 // builds the outgoing request for each attempt.
 type forwarder struct {
-	in    *http.Request
-	key   string
-	owner string // the name of the owner that gets the current attempt
+	in        *http.Request
+	key       string
+	ownerName string // of the owner that gets the current attempt
 	// caller is nil unless this is a "nested call": the handler of one key has built a request for another, and has
 	// passed it directly to the router's ServeHTTP. f.caller is then the client's request that began it all.
 	caller   *http.Request
@@ -82,8 +82,8 @@ func (f *forwarder) request() *http.Request {
 	return &r
 }
 
-// outgoing returns the request for one attempt. A body that is not buffered is read through stream.
-func (f *forwarder) outgoing(owner *url.URL, stream *httponce.Body) *http.Request {
+// outgoing returns the request for one attempt, without its body.
+func (f *forwarder) outgoing(owner *url.URL) *http.Request {
 	in := f.in
 	out := &http.Request{
 		Method:        in.Method,
@@ -92,13 +92,13 @@ func (f *forwarder) outgoing(owner *url.URL, stream *httponce.Body) *http.Reques
 		Header:        f.header(),
 		ProtoMajor:    max(1, in.ProtoMajor), // selects the transport; a handmade request may have 0
 		ProtoMinor:    1,                     // the transport ignores Expect in HTTP/1.0
-		ContentLength: in.ContentLength,
+		ContentLength: f.contentLength(),
 		Trailer:       in.Trailer, // filled in at the end of the body
 	}
 	out.URL.Scheme = owner.Scheme
 	out.URL.Host = owner.Host
 	// This header tells the receiver that the request was forwarded, so that it does not forward it again.
-	hop.Mark(out, hop.Destination{Key: f.key, Address: owner.String(), Owner: f.owner})
+	hop.Mark(out, hop.Destination{Key: f.key, Address: owner.String(), Owner: f.ownerName})
 	if in.Method == http.MethodHead {
 		// The response to HEAD is complete after its header, but a handler that streams keeps running until its
 		// connection closes. That would block the next request on the connection, so use one that is not reused.
@@ -106,47 +106,44 @@ func (f *forwarder) outgoing(owner *url.URL, stream *httponce.Body) *http.Reques
 		out.Close = true
 	}
 
-	hasBody := in.Body != nil && in.Body != http.NoBody
-	if in.RequestURI == "" && in.ContentLength == 0 && hasBody {
-		out.ContentLength = -1 // the request is from http.NewRequest, for which 0 can mean unknown
-	}
 	if out.ContentLength < 0 || len(in.Trailer) > 0 {
 		out.TransferEncoding = []string{"chunked"}
-	}
-
-	switch {
-	case f.buffered != nil:
-		out.Body = f.request().Body
-	case out.ContentLength != 0:
-		stream.Source = in.Body
-		out.Body = io.NopCloser(stream)
-		if in.Header.Get("Expect") == "" {
-			out.Header.Set(continueHeader, "1") // tells the owner that Expect is from the router, not the client
-		}
-		out.Header.Set("Expect", "100-continue")
 	}
 	return out
 }
 
+// contentLength returns the length of the body, or -1 if that is unknown.
+func (f *forwarder) contentLength() int64 {
+	hasBody := f.in.Body != nil && f.in.Body != http.NoBody
+	if f.in.RequestURI == "" && f.in.ContentLength == 0 && hasBody {
+		return -1 // the request is from http.NewRequest, for which 0 can mean unknown
+	}
+	return f.in.ContentLength
+}
+
 // target returns the URL as the client sent it. Middleware such as http.StripPrefix may have turned /api/acme into
 // /acme here. The owner runs the same middleware, so it must get /api/acme again.
-//
-// RequestURI normally has that form. In a nested call, it is empty, or is a leftover from the caller's request.
-// The result is then built from f.in.URL, with the prefix that was stripped from the client's request: a nested call
-// for /globex becomes /api/globex.
 func (f *forwarder) target() *url.URL {
+	if f.caller != nil && f.caller.RequestURI == f.in.RequestURI { // a handler has cloned its own request
+		return f.nestedTarget()
+	}
 	u, err := url.ParseRequestURI(f.in.RequestURI)
-	copiedFromCaller := f.caller != nil && f.caller.RequestURI == f.in.RequestURI
-	if err != nil || copiedFromCaller {
-		u = new(*f.in.URL)
-		if prefix := f.strippedPrefix(); prefix != "" {
-			escaped := u.EscapedPath()
-			u.Path = prefix + u.Path
-			u.RawPath = prefix + escaped
-		}
-		return u
+	if err != nil { // a request from http.NewRequest has no RequestURI
+		return f.nestedTarget()
 	}
 	httponce.KeepRawPath(u)
+	return u
+}
+
+// nestedTarget returns the URL that a client would have sent for a request that the application has built. If /api was
+// stripped from the caller's request, /globex becomes /api/globex.
+func (f *forwarder) nestedTarget() *url.URL {
+	u := new(*f.in.URL)
+	if prefix := f.strippedPrefix(); prefix != "" {
+		escaped := u.EscapedPath()
+		u.Path = prefix + u.Path
+		u.RawPath = prefix + escaped
+	}
 	return u
 }
 

@@ -40,7 +40,7 @@ func (rt *Router[T]) serveLocal(w http.ResponseWriter, r *http.Request, route *o
 		// The response was cut midway, and has no Content-Length by which the client could notice. Make the client's
 		// read of the body fail.
 		response.abort(r)
-	case !response.started:
+	case !response.started():
 		// The handler has written nothing, so net/http would send 200. Send 502 instead if the key is fenced or
 		// stopping, because the handler may have given up for that reason.
 		if err := cmp.Or(route.Lease.Check(), context.Cause(route.Context)); err != nil {
@@ -64,8 +64,10 @@ type localRequest[T any] struct {
 // stay open forever, so it tells the replica not to wait for this request before moving the key to another replica.
 func (l *localRequest[T]) beginStream() { l.route.Stream() }
 
-// ended implements [source]. It reports whether the key can no longer be served here.
-func (l *localRequest[T]) ended() bool { return !l.route.Lease.Held() || l.route.Context.Err() != nil }
+// cutIsImminent implements [source]. It reports whether the key can no longer be served here.
+func (l *localRequest[T]) cutIsImminent() bool {
+	return !l.route.Lease.Held() || l.route.Context.Err() != nil
+}
 
 // callerKey is the context key of the client's original request. Suppose that the handler of key A passes a request for
 // key B to the router, and B is on another replica. The [forwarder] then needs the client's request to reconstruct the

@@ -1,14 +1,10 @@
 package httproute
 
 import (
-	"bufio"
 	"io"
 	"net/http"
-	"strings"
-	"time"
 
 	"github.com/leasenode/leasenode/internal/base/hop"
-	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
 // This file is the owner's side of forwarding.
@@ -25,30 +21,38 @@ const (
 	mismatchHeader = "Leasenode-Key-Mismatch"
 	// continueHeader says that the Expect header is from the forwarding replica, not from the client.
 	continueHeader = "Leasenode-Continue"
-
-	// firstByteTimeout limits the wait for the first byte of an HTTP/2 body. In a bidirectional stream, the client
-	// may send nothing until the handler has written something.
-	firstByteTimeout = 250 * time.Millisecond
 )
 
-// readMarker returns the marker of r, and whether another replica has forwarded r to this one. key is what this
-// replica has computed for r.
-func (rt *Router[T]) readMarker(r *http.Request, key string) (hop.Marker, bool) {
-	marker, ok := hop.Read(r)
-	if !ok || marker.Key == key {
-		return marker, ok
-	}
+// origin is where a request comes from, according to its marker.
+type origin int
 
-	// The marker names another key, which has two possible causes:
-	//
-	//   - The sender computes keys differently. The request counts as forwarded, and the caller rejects it.
-	//   - While it served a forwarded request, the application has copied all its headers into a new request for
-	//     another key. That is an ordinary request with a leftover marker.
-	//
-	// In the second case, the original request is in progress here, or was addressed to another replica.
-	_, servedHere := rt.receiving.Load(marker.Nonce)
-	sentToPeer := marker.Address != rt.replica.Address() && rt.replica.IsPeer(marker.Address)
-	return marker, !servedHere && !sentToPeer
+const (
+	fromClient         origin = iota
+	fromPeer                  // another replica has forwarded it
+	fromMismatchedPeer        // the same, but that replica computes another key for it
+)
+
+// readMarker returns the marker of r, and what it shows. key is what this replica has computed for r.
+func (rt *Router[T]) readMarker(r *http.Request, key string) (hop.Marker, origin) {
+	marker, ok := hop.Read(r)
+	switch {
+	case !ok:
+		return marker, fromClient
+	case marker.Key == key:
+		return marker, fromPeer
+	case rt.isLeftover(marker):
+		return marker, fromClient
+	default:
+		return marker, fromMismatchedPeer
+	}
+}
+
+// isLeftover reports whether marker belongs to another request. That happens if the application, while it serves a
+// forwarded request, copies all its headers into a request for another key.
+func (rt *Router[T]) isLeftover(marker hop.Marker) bool {
+	_, originalIsHere := rt.receiving.Load(marker.Nonce)
+	originalIsAtPeer := marker.Address != rt.replica.Address() && rt.replica.IsPeer(marker.Address)
+	return originalIsHere || originalIsAtPeer
 }
 
 // withoutMarker returns a copy of r without the router's headers. If a handler saw the marker, it could echo it in
@@ -96,81 +100,4 @@ func reject(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set(hop.Header, r.Header.Get(hop.Header))
 	w.WriteHeader(http.StatusMisdirectedRequest)
-}
-
-// requestBodyFirst sends 100 Continue before it calls next. net/http sends it only at the first read of the body,
-// and not once the response has begun. A handler that writes before it reads would never get the body.
-func requestBodyFirst(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		source := &httponce.Body{Source: r.Body} // records whether the body has been read to its end
-		body := &requestedBody{Closer: r.Body, reader: bufio.NewReaderSize(source, 1), ready: make(chan struct{})}
-		r.Body = body
-		inner := innermost(w)
-		_, isServersWriter := inner.(interface{ EnableFullDuplex() error }) // only net/http's usually has this
-
-		switch {
-		case r.ProtoMajor > 1:
-			// In HTTP/2, the first read sends 100 Continue, even if that corrupts a response that has
-			// begun. So read before the handler can write.
-			go body.peek()
-			defer func() {
-				_ = body.Close()
-				<-body.ready
-			}()
-			select {
-			case <-body.ready:
-			case <-time.After(firstByteTimeout):
-			}
-		case isServersWriter:
-			inner.WriteHeader(http.StatusContinue)
-			close(body.ready)
-		default:
-			// Middleware hides the server's ResponseWriter, and might take WriteHeader(100) for the final status.
-			// Read instead, which makes the server send 100 Continue itself.
-			body.peek()
-		}
-
-		next.ServeHTTP(w, r)
-		if !source.Complete() {
-			lingerOnClose(inner)
-		}
-	})
-}
-
-// lingerOnClose makes net/http wait briefly before it closes the connection of w.
-//
-// Closing a connection with an unread upload resets it, and the sender can lose the response. net/http has no API
-// for the wait, but does wait after a body has exceeded an [http.MaxBytesReader]. So this function reads one byte
-// through such a reader with a limit of 0.
-func lingerOnClose(w http.ResponseWriter) {
-	_, _ = io.ReadAll(http.MaxBytesReader(w, io.NopCloser(strings.NewReader("x")), 0))
-}
-
-// innermost unwraps w as far as its middleware allows.
-func innermost(w http.ResponseWriter) http.ResponseWriter {
-	if wrapper, ok := w.(interface{ Unwrap() http.ResponseWriter }); ok {
-		return innermost(wrapper.Unwrap())
-	}
-	return w
-}
-
-// requestedBody is a request body that the router may have begun to read.
-type requestedBody struct {
-	io.Closer
-	reader *bufio.Reader
-	ready  chan struct{} // closed when the handler may read
-	err    error         // the error of peek
-}
-
-func (b *requestedBody) peek() {
-	_, b.err = b.reader.Peek(1)
-	close(b.ready)
-}
-
-func (b *requestedBody) Read(p []byte) (int, error) {
-	<-b.ready
-	if b.err != nil {
-		return 0, b.err
-	}
-	return b.reader.Read(p)
 }

@@ -3,38 +3,18 @@ package httproute
 import (
 	"context"
 	"fmt"
+	"io"
 	"maps"
 	"net/http"
 	"net/http/httptrace"
 	"net/textproto"
 	"net/url"
 	"sync"
-	"sync/atomic"
 	"time"
 
-	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
-
-// This file sends a request to the owner of its key, and decides how long to wait for the response.
-// relay_response.go copies that response to the client.
-//
-// A handler may take any time, so there is no fixed timeout. But if the owner's host is lost, no response or error
-// ever arrives. The lease tells the two cases apart: the relay waits for as long as that replica owns the key. Once
-// it is a "former owner", the relay gives up if it stays silent.
-
-// How long a former owner may be silent.
-const (
-	// peerSilence applies if it is still a member of the service. It has then handed the key over, and its response
-	// may be on the way. The time counts from when the relay has noticed the change of owner.
-	peerSilence = 5 * time.Second
-	// lostHostSilence applies if its membership has ended too.
-	lostHostSilence = time.Second
-)
-
-// minOwnerCheck is the shortest time between two checks of a relay's owner. They use the replica's cache.
-const minOwnerCheck = 200 * time.Millisecond
 
 // relay is one attempt to forward a request and to copy its response. Unlike httputil.ReverseProxy, it
 // keeps headers, flushes, and the data that a client sends ahead of an upgrade.
@@ -43,92 +23,85 @@ type relay struct {
 	w            responseWriter  // to the client
 	body         httponce.Body   // the request's body, if it is streamed
 	streamsCtx   context.Context // ends when a relayed WebSocket must be cut: at a shutdown or a change of owner
+	endStreams   func()          // cancels streamsCtx
 	writeTimeout time.Duration   // the WriteTimeout of this replica's server, or 0
 	// outerCompression means that outer middleware compresses whatever is written, so the owner must not.
 	outerCompression bool
-	// waitingSince is when the relay began to wait for the owner, or nil while it writes to the client.
-	waitingSince atomic.Pointer[time.Time]
+	// silence is how long the relay has been waiting for the owner. Time spent writing to the client does not count, so
+	// that a slow client still gets a finished response.
+	silence stopwatch
 }
 
 // forward relays the response of owner, or returns an error. Unless that is ErrMaybeExecuted, the
 // request was not executed.
 func (rt *Router[T]) forward(w http.ResponseWriter, f *forwarder, owner *url.URL) error {
+	r, ctx := rt.newRelay(w, f)
+	defer r.endStreams()
+
+	var watcher sync.WaitGroup
+	defer func() {
+		r.w.finish() // cancels ctx, which stops the watcher
+		watcher.Wait()
+	}()
+	unbindShutdown := context.AfterFunc(rt.forwarding, func() { r.w.cut(ondemand.ErrStopping) })
+	defer unbindShutdown()
+	watcher.Go(func() { rt.watchOwner(ctx, r, owner.Scheme+"://"+owner.Host) })
+
+	return r.exchange(ctx, rt.transport, owner)
+}
+
+// newRelay returns a relay, and a context that ends when its response is cut or finished.
+func (rt *Router[T]) newRelay(w http.ResponseWriter, f *forwarder) (*relay, context.Context) {
 	ctx, cancel := context.WithCancelCause(f.in.Context())
-	// A shutdown ends rt.routing first, and rt.forwarding when ordinary requests have had their time.
-	streamsCtx, endStreams := context.WithCancel(rt.routing)
-	defer endStreams()
-	r := &relay{forwarder: f, streamsCtx: streamsCtx, outerCompression: w.Header().Get("Content-Encoding") != ""}
+	r := &relay{forwarder: f, outerCompression: w.Header().Get("Content-Encoding") != ""}
+	r.streamsCtx, r.endStreams = context.WithCancel(rt.routing) // a shutdown ends streams before other requests
 	r.w = responseWriter{ResponseWriter: w, source: r, cancel: cancel}
 	if server, ok := ctx.Value(http.ServerContextKey).(*http.Server); ok {
 		r.writeTimeout = server.WriteTimeout
 	}
+	return r, ctx
+}
 
-	// End the relay early if this replica shuts down, or the owner loses the key and falls silent.
-	var watcher sync.WaitGroup
-	defer watcher.Wait()
-	defer r.w.finish() // cancels ctx, which stops the watcher
-	unbind := context.AfterFunc(rt.forwarding, func() { r.w.cut(ondemand.ErrStopping) })
-	defer unbind()
-
-	watcher.Go(func() {
-		address := owner.Scheme + "://" + owner.Host
-		replaced := rt.awaitReplacement(ctx, f.key, address)
-		if replaced {
-			endStreams()
-			r.cancelWhenSilent(ctx, func() bool { return rt.replica.IsPeer(address) })
-		}
-	})
-
-	// If this attempt reads from a streamed body, the request cannot be sent again.
-	defer func() { f.consumed = r.body.Detach() }()
+// exchange sends the request, and copies the response to the client.
+func (r *relay) exchange(ctx context.Context, t httponce.Transport, owner *url.URL) error {
 	r.beginOwnerRead()
-	defer r.beginClientWrite() // the end of the response, or an error, is written after this function
-	response, err := r.send(ctx, rt.transport, f.outgoing(owner, &r.body))
+	defer r.endExchange()
+	response, err := r.send(ctx, t, r.newRequest(owner))
 	if err != nil {
 		return err
 	}
-	defer response.Body.Close()
-	defer cancel(nil) // runs before Close, which would otherwise wait for the client's upload
+	defer func() {
+		r.w.cancel(nil) // Close would otherwise wait for the client's upload
+		_ = response.Body.Close()
+	}()
 	return r.respond(response)
 }
 
-// awaitReplacement polls the owner of key. It returns true once that is no longer the replica at address, or false
-// when ctx ends.
-func (rt *Router[T]) awaitReplacement(ctx context.Context, key, address string) bool {
-	checks := retry.Backoff{Initial: minOwnerCheck, Max: ondemand.MaxAddressAge, Multiplier: 1.05}
-	for n := 0; checks.Sleep(ctx, n); n++ {
-		route, err := rt.replica.Resolve(ctx, key)
-		if err != nil {
-			continue
-		}
-		route.Done()
-		if route.Address != address {
-			return true
-		}
-	}
-	return false
+func (r *relay) endExchange() {
+	r.beginClientWrite()         // the end of the response, or an error, is still to be written
+	r.consumed = r.body.Detach() // a streamed body that was read cannot be sent again
 }
 
-// cancelWhenSilent cancels the relay once a former owner has sent nothing for too long. Time spent
-// writing to the client does not count, so that a slow client still gets a finished response.
-func (r *relay) cancelWhenSilent(ctx context.Context, isPeer func() bool) {
-	replacedAt := time.Now()
-	for retry.Sleep(ctx, minOwnerCheck) {
-		since := r.waitingSince.Load()
-		if since == nil {
-			continue
+// newRequest returns the request of this attempt, with its body.
+func (r *relay) newRequest(owner *url.URL) *http.Request {
+	out := r.outgoing(owner)
+	switch {
+	case r.buffered != nil:
+		out.Body = r.request().Body
+	case out.ContentLength != 0:
+		r.body.Source = r.in.Body
+		out.Body = io.NopCloser(&r.body)
+		if r.in.Header.Get("Expect") == "" {
+			out.Header.Set(continueHeader, "1") // tells the owner that Expect is from the router, not the client
 		}
-		silence := time.Since(*since)
-		silenceSinceReplaced := min(silence, time.Since(replacedAt))
-		if silenceSinceReplaced >= peerSilence || (silence >= lostHostSilence && !isPeer()) {
-			r.w.cancel(errOwnerReplaced)
-		}
+		out.Header.Set("Expect", "100-continue")
 	}
+	return out
 }
 
 // beginOwnerRead records that the relay is about to read from the owner, and lifts the write deadline.
 func (r *relay) beginOwnerRead() {
-	r.waitingSince.Store(new(time.Now()))
+	r.silence.restart()
 	if r.writeTimeout > 0 {
 		_ = r.w.SetWriteDeadline(time.Time{})
 	}
@@ -139,7 +112,7 @@ func (r *relay) beginOwnerRead() {
 // WriteTimeout normally limits a whole response. The owner's server already enforces that, and its handler may have
 // extended the deadline, which this replica cannot see. So here the timeout limits only each write.
 func (r *relay) beginClientWrite() {
-	r.waitingSince.Store(nil)
+	r.silence.stop()
 	if r.writeTimeout > 0 {
 		_ = r.w.SetWriteDeadline(time.Now().Add(r.writeTimeout))
 	}
@@ -151,8 +124,8 @@ func (r *relay) beginStream() {
 	context.AfterFunc(r.streamsCtx, func() { r.w.cut(ondemand.ErrStopping) })
 }
 
-// ended implements [source]. A relay notices a truncated response by the error of its read.
-func (r *relay) ended() bool { return false }
+// cutIsImminent implements [source]. A relay notices a truncated response by the error of its read.
+func (r *relay) cutIsImminent() bool { return false }
 
 // send returns the final response, and relays the informational ones.
 func (r *relay) send(ctx context.Context, t httponce.Transport, out *http.Request) (*http.Response, error) {
@@ -160,19 +133,14 @@ func (r *relay) send(ctx context.Context, t httponce.Transport, out *http.Reques
 		out.Header.Del("Accept-Encoding")
 	}
 
-	// After a cancellation, the transport can still call back when send has returned. send therefore
-	// leaves this mutex locked, which waits for a callback in progress and disables later ones.
-	var callbackMu sync.Mutex
-	defer callbackMu.Lock()
+	// After a cancellation, the transport can still call back when send has returned.
+	var callbacks gate
+	defer callbacks.close()
 	trace := &httptrace.ClientTrace{Got1xxResponse: func(status int, header textproto.MIMEHeader) error {
 		if status == http.StatusContinue { // reading the body sends the client a 100
 			return nil
 		}
-		stillInSend := callbackMu.TryLock()
-		if stillInSend {
-			defer callbackMu.Unlock()
-			r.writeInformational(status, http.Header(header))
-		}
+		callbacks.do(func() { r.writeInformational(status, http.Header(header)) })
 		return nil
 	}}
 
@@ -196,3 +164,18 @@ func replaceHeader(h, with http.Header) {
 	clear(h)
 	maps.Copy(h, with)
 }
+
+// gate lets one goroutine make calls until another closes it.
+type gate struct{ mu sync.Mutex }
+
+// do calls f, unless the gate is closed.
+func (g *gate) do(f func()) {
+	open := g.mu.TryLock()
+	if open {
+		defer g.mu.Unlock()
+		f()
+	}
+}
+
+// close waits for a call in progress, and prevents all later ones.
+func (g *gate) close() { g.mu.Lock() }

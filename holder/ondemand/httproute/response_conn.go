@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/http"
 	"sync"
+	"time"
 
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
@@ -16,6 +17,7 @@ type hijackedConn struct {
 	net.Conn
 	once   sync.Once
 	closed chan struct{}
+	timer  *time.Timer // of severAfter, or nil; guarded by the mutex of the responseWriter
 }
 
 func (c *hijackedConn) Close() error {
@@ -31,6 +33,14 @@ func (c *hijackedConn) sever() {
 		_ = secure.NetConn().Close()
 	}
 	_ = c.Close()
+}
+
+func (c *hijackedConn) severAfter(delay time.Duration) { c.timer = time.AfterFunc(delay, c.sever) }
+
+func (c *hijackedConn) stopTimer() {
+	if c.timer != nil {
+		c.timer.Stop()
+	}
 }
 
 // resetIfUnframed must precede the abort of a response to r. An HTTP/1.0 response can end with its

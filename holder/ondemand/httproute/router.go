@@ -82,7 +82,7 @@ type Router[T any] struct {
 
 	stopServing, stopRouting, stopForwarding context.CancelFunc
 
-	receiving sync.Map // the IDs (nonces) of the forwarded requests that are being served here; see readMarker
+	receiving sync.Map // the IDs (nonces) of the forwarded requests that are being served here; see isLeftover
 
 	mu    sync.Mutex
 	waits holder.Histogram // see [Metrics.OwnerWait]
@@ -187,13 +187,13 @@ func (rt *Router[T]) Handler(key func(*http.Request) string, next http.Handler) 
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		k := key(r)
 		// The marker is the Leasenode-Forwarded header, which names the key that the sending replica has computed.
-		marker, forwarded := rt.readMarker(r, k)
+		marker, from := rt.readMarker(r, k)
 		switch {
-		case forwarded && marker.Key != k: // the replicas have different key functions
+		case from == fromMismatchedPeer: // the replicas have different key functions
 			w.Header().Set(mismatchHeader, "1")
 			reject(w, r)
 			return
-		case forwarded:
+		case from == fromPeer:
 			rt.receive(w, r, marker, next)
 			return
 		case r.Header[hop.Header] != nil: // the marker is invalid, or was copied from another request
