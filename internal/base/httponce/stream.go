@@ -43,12 +43,7 @@ func (b *streamedBody) endWith(conn net.Conn) {
 	if secure, ok := conn.(*tls.Conn); ok {
 		conn = secure.NetConn()
 	}
-	peer, ok := conn.(*peerConn)
-	if !ok {
-		return
-	}
-	peer.stream.Store(b)
-	if peer.closed.Load() {
-		_ = b.Close()
+	if peer, ok := conn.(*peerConn); ok {
+		peer.attach(b)
 	}
 }
