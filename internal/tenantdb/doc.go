@@ -34,7 +34,8 @@
 //	cleanup.go        the garbage of tenants that are idle or not open
 //	erase.go          tenants that are forgotten
 //	tenant.go         the names of objects, and restoring
-//	registration.go   how a missing or copied store is recognized
+//	registration.go   how a missing or wrong store is recognized
+//	stamps.go         how an outdated copy of the store is recognized
 //	transfer.go       export and import
 //
 // The decisions are in internal/catalog. docs/guides/sqlite.md states the guarantees.

@@ -127,7 +127,7 @@ func TestOnlyOneCopyOfAStoreIsUsed(t *testing.T) {
 		require.NoError(t, moved.Register(t.Context(), s.cluster))
 	}
 	mount()
-	stamps, err := moved.checkStamps(t.Context(), lease.Record{})
+	stamps, err := moved.checkStamps(t.Context(), registration{})
 	require.NoError(t, err)
 	require.Len(t, stamps, keptStamps+1)
 	require.ErrorIs(t, s.store(Location{s.dir, "notes"}).Register(t.Context(), s.cluster), ErrWrongStore)

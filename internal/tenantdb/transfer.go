@@ -102,16 +102,29 @@ func (t tenant) restoreAt(ctx context.Context, cutoff time.Time, dir local.Dir) 
 		return Exported{}, fmt.Errorf("%s has no data of %s", t.store.url, t.key())
 	}
 
-	history := l.History()
-	// A missing file of the current version does not matter if an earlier version is wanted and available.
-	needsHead := cutoff.IsZero() || len(history) == 0
-	if _, err := l.Chain(l.Head()); err != nil && needsHead {
+	if cutoff.IsZero() {
+		return t.restoreCurrent(ctx, l.Catalog, dir)
+	}
+	return t.restoreUntil(ctx, l.Catalog, cutoff, dir)
+}
+
+func (t tenant) restoreCurrent(ctx context.Context, c catalog.Catalog, dir local.Dir) (Exported, error) {
+	if _, err := c.Chain(c.Head()); err != nil {
 		return Exported{}, gapError{err}
 	}
-	if cutoff.IsZero() {
-		return t.restoreThrough(ctx, l.Catalog, history[len(history)-1], dir)
-	}
+	history := c.History()
+	return t.restoreThrough(ctx, c, history[len(history)-1], dir)
+}
 
+func (t tenant) restoreUntil(
+	ctx context.Context, c catalog.Catalog, cutoff time.Time, dir local.Dir,
+) (Exported, error) {
+	history := c.History()
+	if len(history) == 0 { // only then does it matter that the current version lacks a file
+		if _, err := c.Chain(c.Head()); err != nil {
+			return Exported{}, gapError{err}
+		}
+	}
 	candidates, err := t.historyUntil(ctx, history, cutoff)
 	if err != nil {
 		return Exported{}, err
@@ -119,7 +132,7 @@ func (t tenant) restoreAt(ctx context.Context, cutoff time.Time, dir local.Dir) 
 	// Try the newest candidate first, and fall back to an older one only if it is corrupt.
 	var result Exported
 	for _, last := range slices.Backward(candidates) {
-		result, err = t.restoreThrough(ctx, l.Catalog, last, dir)
+		result, err = t.restoreThrough(ctx, c, last, dir)
 		if !errors.Is(err, ErrCorrupt) {
 			break
 		}
@@ -142,32 +155,36 @@ func (t tenant) restoreThrough(
 // historyUntil returns the part of a history that is not later than cutoff. It reads the times from the files, because
 // those of a listing are rounded, and change when a store is copied.
 func (t tenant) historyUntil(ctx context.Context, history []catalog.File, cutoff time.Time) ([]catalog.File, error) {
-	notFoundErr := ErrCorrupt // the result if every file is unreadable
-
-	// This is a binary search. history[:accepted] is known not to be later than cutoff. Files that are later, or
-	// unreadable, are removed from history, until only that part remains.
-	accepted := 0
-	for accepted < len(history) {
-		middle := (accepted + len(history)) / 2
-		captured, err := t.captureTime(ctx, history[middle])
+	// This is a binary search that drops the corrupt files it meets.
+	var accepted []catalog.File
+	var oldestRejected time.Time
+	for undecided := history; len(undecided) > 0; {
+		middle := len(undecided) / 2
+		older, newer := undecided[:middle], undecided[middle+1:]
+		captured, err := t.captureTime(ctx, undecided[middle])
 		switch {
 		case errors.Is(err, ErrCorrupt):
-			history = slices.Delete(history, middle, middle+1)
+			undecided = slices.Concat(older, newer)
 		case err != nil:
 			return nil, err
 		case captured.After(cutoff):
-			history = history[:middle]
-			notFoundErr = fmt.Errorf("the oldest retained version of %s is from %s",
-				t.key(), captured.UTC().Format(time.RFC3339Nano))
+			oldestRejected = captured
+			undecided = older
 		default:
-			accepted = middle + 1
+			accepted = append(accepted, undecided[:middle+1]...)
+			undecided = newer
 		}
 	}
 
-	if len(history) == 0 {
-		return nil, notFoundErr
+	switch {
+	case len(accepted) > 0:
+		return accepted, nil
+	case oldestRejected.IsZero(): // no file was readable
+		return nil, ErrCorrupt
+	default:
+		return nil, fmt.Errorf("the oldest retained version of %s is from %s",
+			t.key(), oldestRejected.UTC().Format(time.RFC3339Nano))
 	}
-	return history, nil
 }
 
 // captureTime reads from the header of a stored file when the owner wrote it.

@@ -55,14 +55,7 @@ func (c *Copy) capture(ctx context.Context) error {
 		return err
 	}
 
-	// Skip the frames that are already captured. If the salts have changed, the WAL has restarted, and all its
-	// frames are new. The copy keeps a read transaction open, which prevents a restart until all frames are
-	// captured.
-	skipped := 0
-	if current.salts() == c.captured.salts() {
-		skipped = c.captured.WALFrames()
-	}
-
+	skipped := c.capturedFrames(current)
 	isEmpty := current.WALFrames() == 0 && skipped == 0
 	if isEmpty || current.endsLike(c.captured) { // there is no new commit
 		return nil
@@ -74,7 +67,8 @@ func (c *Copy) capture(ctx context.Context) error {
 	defer wal.Close()
 
 	source := pageSource{state: current, database: c.database, wal: wal}
-	if err := source.readFrames(skipped, c.lastFrame); err != nil {
+	lastFrame, err := source.readFrames(skipped, c.lastFrame)
+	if err != nil {
 		return fmt.Errorf("read %s: %w", wal.Name(), err)
 	}
 	f, err := c.writeFile(ctx, source)
@@ -83,10 +77,20 @@ func (c *Copy) capture(ctx context.Context) error {
 	}
 
 	c.captured = current
-	c.lastFrame = source.lastHeader
+	c.lastFrame = lastFrame
 	c.lastID = f.Max
 	c.pending = append(c.pending, f)
 	return c.verify(c.Path(), c.walPath()) // fails if something has replaced the files that were just read
+}
+
+// capturedFrames returns how many frames of the current WAL are already captured.
+func (c *Copy) capturedFrames(current State) int {
+	if current.salts() != c.captured.salts() {
+		// The WAL has restarted. Nothing is lost, because the copy's read transaction prevents a restart until all
+		// frames are captured.
+		return 0
+	}
+	return c.captured.WALFrames()
 }
 
 // pageSource reads the pages of a database as they are in one state.
@@ -94,7 +98,6 @@ type pageSource struct {
 	state         State
 	database, wal *os.File
 	pageOffsets   map[uint32]int64 // the offset of each changed page in the WAL
-	lastHeader    frameHeader      // the header that was read last
 }
 
 // frameHeader precedes each page in the WAL: https://sqlite.org/fileformat2.html#wal_file_format.
@@ -103,43 +106,57 @@ type frameHeader struct {
 	Salts, Checksum [2]uint32
 }
 
-// readFrames fills s.pageOffsets from the frames after the skipped ones. It first checks that the WAL has only grown
-// since the previous capture, whose last frame had the header lastSkipped.
-func (s *pageSource) readFrames(skipped int, lastSkipped frameHeader) error {
-	if skipped > 0 {
-		if _, err := s.readHeader(skipped - 1); err != nil {
-			return err
-		}
-		if s.lastHeader != lastSkipped || skipped >= s.state.WALFrames() {
-			return errors.New("commits have disappeared")
-		}
+// readFrames fills s.pageOffsets from the frames after the skipped ones, and returns the header of the last.
+// lastSkipped is its result in the previous capture. Call it only if the WAL has changed since then.
+func (s *pageSource) readFrames(skipped int, lastSkipped frameHeader) (frameHeader, error) {
+	if err := s.checkGrowth(skipped, lastSkipped); err != nil {
+		return frameHeader{}, err
 	}
-
 	s.pageOffsets = map[uint32]int64{}
+	var header frameHeader
 	for frame := skipped; frame < s.state.WALFrames(); frame++ {
-		offset, err := s.readHeader(frame)
+		var err error
+		header, err = s.readHeader(frame)
 		if err != nil {
-			return err
+			return frameHeader{}, err
 		}
-		s.pageOffsets[s.lastHeader.Page] = offset
+		s.pageOffsets[header.Page] = s.frameOffset(frame) + litestream.WALFrameHeaderSize
+	}
+	return header, nil
+}
+
+// checkGrowth fails unless the WAL still has the skipped frames, and more.
+func (s *pageSource) checkGrowth(skipped int, lastSkipped frameHeader) error {
+	if skipped == 0 {
+		return nil
+	}
+	header, err := s.readHeader(skipped - 1)
+	if err != nil {
+		return err
+	}
+	if header != lastSkipped || skipped >= s.state.WALFrames() {
+		return errors.New("commits have disappeared")
 	}
 	return nil
 }
 
-// readHeader reads the header of a frame, counted from 0, into s.lastHeader. It returns the offset in the WAL of
-// the page that follows the header.
-func (s *pageSource) readHeader(frame int) (int64, error) {
-	const size = litestream.WALFrameHeaderSize
-	offset := litestream.WALHeaderSize + int64(frame)*(size+s.state.pageSize())
-	if err := binary.Read(io.NewSectionReader(s.wal, offset, size), binary.BigEndian, &s.lastHeader); err != nil {
-		return 0, err
+// frameOffset returns where a frame, counted from 0, begins in the WAL.
+func (s *pageSource) frameOffset(frame int) int64 {
+	return litestream.WALHeaderSize + int64(frame)*(litestream.WALFrameHeaderSize+s.state.pageSize())
+}
+
+func (s *pageSource) readHeader(frame int) (frameHeader, error) {
+	var header frameHeader
+	section := io.NewSectionReader(s.wal, s.frameOffset(frame), litestream.WALFrameHeaderSize)
+	if err := binary.Read(section, binary.BigEndian, &header); err != nil {
+		return frameHeader{}, err
 	}
 	// After a large ROLLBACK TO, SQLite 3.40 commits frames whose salts are zero. Those are valid too.
-	unsalted := s.lastHeader.Salts == [2]uint32{}
-	if s.lastHeader.Page == 0 || (s.lastHeader.Salts != s.state.salts() && !unsalted) {
-		return 0, fmt.Errorf("frame %d does not belong to this WAL", frame+1)
+	unsalted := header.Salts == [2]uint32{}
+	if header.Page == 0 || (header.Salts != s.state.salts() && !unsalted) {
+		return frameHeader{}, fmt.Errorf("frame %d does not belong to this WAL", frame+1)
 	}
-	return offset + size, nil
+	return header, nil
 }
 
 // pagesSince returns the numbers of the pages that have changed or were added, in order.

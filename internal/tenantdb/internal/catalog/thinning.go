@@ -1,0 +1,112 @@
+package catalog
+
+import (
+	"math"
+	"math/bits"
+	"slices"
+	"time"
+)
+
+// A version is kept for the retention time after it was replaced. If that takes too much space, the history is
+// "thinned": recent versions stay close together, and older ones are kept at growing intervals.
+
+// History is thinned while a tenant has more than maxFiles files, or more than maxCopies times the bytes
+// of its database.
+const (
+	maxFiles  = 256
+	maxCopies = 4
+)
+
+// A density says how much history is retained: the interval between retained versions is their age divided by
+// the density. At a density of 4, the versions of an hour ago are up to 15 minutes apart, and those of a day ago
+// up to 6 hours.
+type density int
+
+// everyVersion stands for no thinning at all.
+const everyVersion density = math.MaxInt
+
+// retainedFiles returns the files of the head, and of the densest history that fits maxFiles and maxCopies.
+// If none fits, it uses the lowest density.
+func (c Catalog) retainedFiles(headChain []File, now time.Time, retention time.Duration) (files []File) {
+	history := c.History()
+	// Allow for the largest size that the database has had. If somebody deletes all its data by mistake, the limit
+	// must not shrink with it, and discard the versions from before the mistake.
+	databaseBytes := totalSize(headChain)
+	for _, f := range history {
+		databaseBytes = max(databaseBytes, f.Size)
+	}
+	maxBytes := maxCopies*databaseBytes + negligibleBytes
+
+	for _, d := range []density{everyVersion, 1024, 256, 64, 16, 4} {
+		t := thinning{now: now, retention: retention, density: d}
+		files = t.files(history)
+		if len(files) <= maxFiles && totalSize(files) <= maxBytes {
+			break
+		}
+	}
+	return files
+}
+
+// thinning selects the versions to retain.
+type thinning struct {
+	now       time.Time
+	retention time.Duration
+	density   density
+}
+
+// files returns the files that restore the head and the retained versions. It goes from the newest to the oldest,
+// because keeping a file means keeping the earlier one to which its changes apply.
+func (t thinning) files(history []File) []File {
+	var files []File
+	isBase := map[Version]bool{} // the versions that a retained file applies to
+	lifetimes := t.lifetimes(history)
+	for i, f := range slices.Backward(history) {
+		isHead := i == len(history)-1
+		if isHead || isBase[f.Version()] || t.retains(lifetimes[i]) {
+			files = append(files, f)
+			isBase[f.base()] = true
+		}
+	}
+	return files
+}
+
+// lifetime is the period in which a version was the current one.
+type lifetime struct{ storedAt, replacedAt time.Time }
+
+func (t thinning) lifetimes(history []File) []lifetime {
+	lifetimes := make([]lifetime, len(history))
+	replacedAt := t.now
+	for i, f := range slices.Backward(history) {
+		storedAt := f.Time
+		if storedAt.After(replacedAt) { // a compacted file is stored after later uploads
+			storedAt = replacedAt
+		}
+		lifetimes[i] = lifetime{storedAt, replacedAt}
+		replacedAt = storedAt
+	}
+	return lifetimes
+}
+
+// retains reports whether to keep a version for its own sake.
+//
+// Think of sampling the database at every multiple of some interval. A version is kept if it was current at one of
+// those times. With an interval of 8, a version that was current from 14 to 17 is kept, for the sample at 16. One
+// that was current from 17 to 23 is not.
+//
+// The interval grows as the version ages, but is always a power of two. Every multiple of 16 is also one of 8, so a
+// version that will be needed for the longer interval is not deleted under the shorter one.
+func (t thinning) retains(l lifetime) bool {
+	age := t.now.Sub(l.replacedAt)
+	if age >= t.retention {
+		return false
+	}
+	if t.density == everyVersion {
+		return true
+	}
+	maxInterval := (age + time.Minute) / time.Duration(t.density) // the minute keeps it above 0 for new versions
+	interval := floorPowerOfTwo(maxInterval)
+	lastSample := l.replacedAt.Truncate(interval)
+	return lastSample.After(l.storedAt)
+}
+
+func floorPowerOfTwo(d time.Duration) time.Duration { return 1 << (bits.Len64(uint64(d)) - 1) }
