@@ -49,7 +49,7 @@ func (c *upstreamConn) Read(p []byte) (int, error) {
 	c.responseOutstanding.Store(false)
 	if n > 0 && c.closed.Load() {
 		// The response arrived during Close, so awaitResponse will not see it.
-		c.app.noteResponse()
+		c.app.vitals.noteResponse()
 	}
 	return n, err
 }
@@ -78,7 +78,7 @@ func (c *upstreamConn) Close() error {
 // awaitResponse waits for the first byte of the response, records it as a sign of life, and closes the
 // connection. It gives up when the application is gone, so that [application.stop] can wait for it.
 func (c *upstreamConn) awaitResponse() {
-	defer func() { <-c.app.abandonedSlots }()
+	defer c.app.abandonedSlots.release()
 	defer c.Conn.Close()
 	unbind := context.AfterFunc(c.app.present, func() { _ = c.Conn.Close() })
 	defer unbind()
@@ -90,6 +90,6 @@ func (c *upstreamConn) awaitResponse() {
 
 	n, _ := c.Conn.Read(make([]byte, 1))
 	if n > 0 {
-		c.app.noteResponse()
+		c.app.vitals.noteResponse()
 	}
 }

@@ -2,22 +2,22 @@ package proxy
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/netip"
 	"sync/atomic"
-	"syscall"
-	"time"
 
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
-// The values of application.protocol, apart from 0, which means that it is not known yet.
+// protocol is what health checks and callbacks use.
+type protocol int32
+
 const (
-	speaksHTTP = iota + 1
+	unknownProtocol protocol = iota // the application has not responded yet
+	speaksHTTP
 	speaksGRPC
 )
 
@@ -36,28 +36,12 @@ type application struct {
 
 	// upstream sends requests to whichever process listens on the application's port. Each instance has its own
 	// upstream too, which refuses to connect after a restart.
-	upstream *upstream
-	// protocol is what health checks and callbacks use. It is 0 until the first response.
-	protocol atomic.Int32
+	upstream      *upstream
+	knownProtocol atomic.Int32 // see [application.protocol]
 
-	// The health checks and the detection of hangs, in health.go, use these three.
-	responded       atomic.Bool                   // the application has sent something since the previous tick
-	checkNow        chan struct{}                 // requests a health check ahead of its time
-	nextCheckPassed atomic.Pointer[chan struct{}] // is closed and replaced whenever a health check passes
-
-	// abandonedSlots is a semaphore. When a client gives up, a goroutine takes a slot and keeps waiting for the
-	// application's response, which would show that the application has not hung. See [upstreamConn].
-	abandonedSlots chan struct{}
-
-	// The "server" is the processes that listen on the application's port. The command may be only a wrapper that
-	// starts them, such as a shell script.
-	//
-	// The channel a.exited is closed when both the command and the server are known to have exited. [guardedStore]
-	// waits for that before it releases the keys of a crashed application. Without a command, it is never closed.
-	exited chan struct{}
-	// serverExited reports whether the processes that listened on the port have exited. It is nil unless
-	// [findServer] has found them among those of the command.
-	serverExited atomic.Pointer[func() bool]
+	vitals         *vitals
+	server         *serverWatch
+	abandonedSlots semaphore // one for each [upstreamConn] that awaits a response after its client has left
 
 	commandErr error                   // the command's result; set before present is canceled
 	terminate  context.CancelFunc      // sends SIGTERM to the command
@@ -66,11 +50,10 @@ type application struct {
 
 // startApplication runs the command, if there is one. The caller must call stop.
 func startApplication(c *Config) *application {
-	a := &application{Config: c, checkNow: make(chan struct{}, 1), exited: make(chan struct{})}
+	a := &application{Config: c, vitals: newVitals(), abandonedSlots: make(semaphore, maxAbandoned)}
+	a.server = &serverWatch{Config: c, dial: a.dial, exited: make(chan struct{})}
 	a.upstream = newUpstream(a.dial)
-	a.abandonedSlots = make(chan struct{}, maxAbandoned)
 	a.present, a.markGone = context.WithCancel(context.Background())
-	a.nextCheckPassed.Store(new(make(chan struct{})))
 	if c.Command == nil {
 		a.terminate = a.markGone
 		a.kill = func(error) {}
@@ -85,82 +68,36 @@ func startApplication(c *Config) *application {
 	return a
 }
 
-// supervise runs the command. Afterwards, it closes a.exited if the server has provably exited too.
+// supervise runs the command until it exits.
 func (a *application) supervise(process Process) {
 	defer a.markGone()
 	a.commandErr = a.Command(process)
-
-	serverExited := a.serverExited.Load()
-	if serverExited == nil {
-		return
-	}
-	if (*serverExited)() && a.refusesConnections() {
-		close(a.exited)
-	} else {
-		a.Log.Warn("the command has exited, but its server has not; its keys must expire")
-	}
+	a.server.confirmExit()
 }
 
-// identifyServer finds the command's processes that listen on the upstream's port, so that supervise() can tell later
-// whether they have exited. Call it before an instance gets its first key.
-//
-// The exit of the command alone proves nothing, because the server may run elsewhere, as with "docker
-// run". Nor does a closed port, because the server may still be saving.
-func (a *application) identifyServer() error {
-	if a.Command == nil {
-		return nil
-	}
-	_, port, _ := net.SplitHostPort(a.Upstream)
-	exited, err := a.system.findServer(port)
-	if err != nil {
-		a.serverExited.Store(nil)
-		return err
-	}
-	a.serverExited.Store(&exited)
-	return nil
-}
+func (a *application) protocol() protocol { return protocol(a.knownProtocol.Load()) }
 
-// refusesConnections reports whether nothing listens on the upstream's port.
-func (a *application) refusesConnections() bool {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	conn, err := a.dial(ctx, "tcp", a.Upstream)
-	if err == nil {
-		_ = conn.Close()
-	}
-	return errors.Is(err, syscall.ECONNREFUSED)
-}
+func (a *application) setProtocol(p protocol) { a.knownProtocol.Store(int32(p)) }
 
 // stop terminates the command, and returns its error when it has exited, however long that takes.
 func (a *application) stop() error {
 	defer a.upstream.closeIdleConnections()
 	a.terminate()
 	<-a.present.Done()
-
-	// Taking every slot of the semaphore waits for all the goroutines that hold one.
-	for range maxAbandoned {
-		a.abandonedSlots <- struct{}{}
-	}
+	a.abandonedSlots.acquireAll()
 	return a.commandErr
 }
 
 // isExposed reports whether the application, which the proxy reaches at a loopback address, is known to listen on
 // other addresses too. Clients could then bypass the proxy.
 func (a *application) isExposed() bool {
-	upstream, err := netip.ParseAddrPort(a.Upstream)
-	if err != nil || !upstream.Addr().IsLoopback() {
+	address, err := netip.ParseAddrPort(a.Upstream)
+	if err != nil || !address.Addr().IsLoopback() {
 		return false
 	}
 	// A server that also listens on the next address, such as 127.0.0.2, has bound all of them.
-	neighbor := netip.AddrPortFrom(upstream.Addr().Next(), upstream.Port())
+	neighbor := netip.AddrPortFrom(address.Addr().Next(), address.Port())
 	return listenerID(neighbor) != unknownListener
-}
-
-// noteResponse records that the application has sent something, and so has not hung.
-func (a *application) noteResponse() {
-	if !a.responded.Load() { // writing the flag each time would make all requests contend for it
-		a.responded.Store(true)
-	}
 }
 
 // newRequest builds a health check or a callback.
@@ -177,7 +114,7 @@ func (a *application) send(ctx context.Context, via *upstream, r *http.Request) 
 		return 0, err
 	}
 	defer response.Body.Close()
-	a.noteResponse()
+	a.vitals.noteResponse()
 
 	// Only a gRPC health check has its result in the body, and that is in the first few bytes.
 	bodyPrefix, err := io.ReadAll(io.LimitReader(response.Body, int64(len(servingMessage))))

@@ -159,7 +159,7 @@ func (inst *instance) closeDatabase(ctx context.Context, t *tenant) {
 	defer cancel()
 	err := t.database.Close(ctx)
 	if err != nil && inst.state.load().Phase() >= core.Draining {
-		inst.discardedCommits.Store(true) // the shutdown reports this in its error
+		inst.tally.commitsDiscarded() // the shutdown reports this in its error
 	}
 }
 

@@ -34,6 +34,7 @@
 // The decisions are in internal/core, which has no locks, clocks or I/O. Start with [Run], and then
 // look for the subject:
 //
+//	handler.go      where each request enters
 //	internal/keys   where a request has its key
 //	headers.go      what the application is told, and what it must not see
 //	exchange.go     one request to the application
@@ -44,12 +45,15 @@
 //	grpc.go         what differs for gRPC
 //	errors.go       the proxy's own responses
 //	clients.go      clients that are too slow
-//	callbacks.go    starting and stopping a key
+//	tenant.go       starting and stopping a key
+//	callbacks.go    telling the application about that
 //	quarantine.go   keys that crash or hang the application
-//	health.go       health checks, hangs and readiness
+//	health_check.go health checks
+//	health.go       hangs and readiness
 //	abandoned.go    signs of life from requests whose clients have left
 //	application.go  running the command
-//	instance.go     what happens to the keys when the application exits or restarts
+//	instance.go     one life of the application
+//	retirement.go   what happens to the keys when the application exits or restarts
 //	store.go        why keys are not released while the application may be running
 //	shutdown.go     the shutdown sequence
 //

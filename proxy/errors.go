@@ -10,10 +10,6 @@ import (
 	"strings"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/internal/base/httponce"
-	"github.com/leasenode/leasenode/internal/tenantdb"
-	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/proxy/internal/keys"
 )
 
 // This file has the responses that the proxy sends when it cannot deliver one from the application. [classify] maps
@@ -35,7 +31,10 @@ var (
 
 // notPlacedError means that a response has created a key, such as a session ID, which this replica
 // cannot acquire. See [exchange.claimCreatedKey].
-type notPlacedError struct{ cause error }
+type notPlacedError struct {
+	cause   error
+	message string // the cause, as the client may see it
+}
 
 const notPlacedMessage = "the replica cannot own the key that the response names: "
 
@@ -63,72 +62,6 @@ type failure struct {
 	message string
 }
 
-// failureReasons returns every reason that [classify] can give.
-func failureReasons() []string {
-	return []string{
-		"key_not_placed", "not_stored", "outcome_unknown",
-		"missing_key", "invalid_key", "invalid_body", "reserved_path", "key_refused",
-		"database_corrupt", "database_unavailable", "start_failed", "quarantined",
-		"no_owner", "application_unavailable", "capacity",
-	}
-}
-
-// classify chooses the response for an error. An error can match several cases, so those in which the
-// request may have been executed come first.
-func classify(err error) failure {
-	const seeLog = "; the proxy's log says why"
-	unavailable := func(reason, message string) failure {
-		return failure{http.StatusServiceUnavailable, "destination_unavailable", reason, message}
-	}
-	refused, isRefused := errors.AsType[refusedError](err)
-	notPlaced, isNotPlaced := errors.AsType[notPlacedError](err)
-	switch {
-	case isNotPlaced:
-		message := notPlacedMessage + classify(notPlaced.cause).message
-		return failure{http.StatusBadGateway, "proxy_internal_error", "key_not_placed", message}
-	case errors.Is(err, tenantdb.ErrNotStored):
-		message := tenantdb.ErrNotStored.Error() + seeLog
-		return failure{http.StatusBadGateway, "proxy_internal_error", "not_stored", message}
-	case errors.Is(err, httponce.ErrMaybeExecuted):
-		message := "the replica failed or gave up the key before the response was complete"
-		return failure{http.StatusBadGateway, "connection_terminated", "outcome_unknown", message}
-
-	case errors.Is(err, keys.ErrMissing):
-		return failure{http.StatusBadRequest, "http_request_error", "missing_key", err.Error()}
-	case errors.Is(err, keys.ErrInvalid):
-		return failure{http.StatusBadRequest, "http_request_error", "invalid_key", err.Error()}
-	case errors.Is(err, errBadBody):
-		return failure{http.StatusBadRequest, "http_request_error", "invalid_body", errBadBody.Error()}
-	case errors.Is(err, keys.ErrReserved):
-		return failure{http.StatusNotFound, "http_request_denied", "reserved_path", err.Error()}
-	case isRefused:
-		return failure{refused.status, "http_request_denied", "key_refused", refused.Error()}
-
-	case errors.Is(err, tenantdb.ErrCorrupt):
-		return unavailable("database_corrupt", tenantdb.ErrCorrupt.Error())
-	case errors.Is(err, tenantdb.ErrForeign):
-		return unavailable("database_unavailable", tenantdb.ErrForeign.Error())
-	case errors.Is(err, tenantdb.ErrMissingStore):
-		return unavailable("database_unavailable", tenantdb.ErrMissingStore.Error())
-	case errors.Is(err, errNoDatabase):
-		return unavailable("database_unavailable", errNoDatabase.Error()+seeLog)
-	case errors.Is(err, errStartFailed):
-		return unavailable("start_failed", errStartFailed.Error())
-	case errors.Is(err, errQuarantined):
-		return unavailable("quarantined", errQuarantined.Error())
-	case errors.Is(err, errOtherKeys):
-		return unavailable("no_owner", errOtherKeys.Error())
-	case errors.Is(err, errUnreachable):
-		return unavailable("application_unavailable", errUnreachable.Error())
-	case errors.Is(err, errTooManyRequests):
-		return unavailable("capacity", errTooManyRequests.Error())
-	case lease.CodeOf(err) == lease.CodeExhausted:
-		return unavailable("capacity", "the replica or the cluster has no capacity for another key")
-	default:
-		return unavailable("no_owner", "no replica that owns the key can be reached"+seeLog)
-	}
-}
-
 func (f failure) proxyStatus() string {
 	return fmt.Sprintf("%s; error=%s; details=%q", proxyName, f.errorType, f.reason)
 }
@@ -144,7 +77,7 @@ func (f failure) text() string {
 // respond records err, and sends the client the [failure] for it.
 func (p *proxy) respond(w http.ResponseWriter, r *http.Request, err error) {
 	f := classify(err)
-	p.record(clientOf(w).key, r, f, err)
+	p.record(requestOf(w).key, r, f, err)
 	// The router may have set this header for a status that classify has not chosen.
 	w.Header().Del("Retry-After")
 	if isGRPC(r.Header) {

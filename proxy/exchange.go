@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,7 +12,6 @@ import (
 	"net/http/httputil"
 	"sync/atomic"
 
-	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
@@ -25,24 +23,8 @@ var errUnknownKey = errors.New("the application has not started the key")
 
 // exchange is one request to the application, with its response.
 //
-// [httputil.ReverseProxy] does the copying. The exchange serves as its transport (RoundTrip) and as
-// the body of the response (Read, Write, Close), so that it can check the lease before any part of the
-// response goes to the client. That check is the "gate", in output.go.
-//
-// With --sqlite, the gate also waits for "barriers". A barrier stands for the commits that a tenant's database had
-// when a part of the response arrived. Waiting for it means waiting until those commits are uploaded.
-//
-// The calls nest like this:
-//
-//	pass
-//	  RoundTrip
-//	    prepareBody        buffers a small request body
-//	    fetchResponse
-//	      sendToApp        checks the lease, sends the request, and waits for the response's header
-//	      claimCreatedKey  acquires a key that the response creates, if any
-//	      gate             waits for the barriers, and checks the lease again
-//	  Read                 passes each part of the response's body through the same gate
-//	  finish
+// [httputil.ReverseProxy] does the copying. The exchange is its transport, so that every part of the response has to
+// pass [exchange.gate], which waits until the application's commits are stored, and checks the lease.
 type exchange struct {
 	instance *instance           // of the application
 	w        http.ResponseWriter // to the client
@@ -51,18 +33,12 @@ type exchange struct {
 	// stops waiting for the request.
 	ctx context.Context
 
-	// An [ondemand.Route] marks a key as in use, which keeps it on this replica until Done is called. Its State is
-	// the key's [tenant], and its Context ends when the key must no longer be used.
-	//
-	// An exchange can involve two keys, because a response can create one, as a login creates a session ID.
-	route         *ondemand.Route[tenant]
-	createdRoute  *ondemand.Route[tenant] // for a key that the response creates; usually nil
-	unbindCreated func() bool             // stops watching the context of createdRoute
+	keys heldKeys
 
 	upload         httponce.Body  // the request's body, if it is streamed
 	appResponse    *http.Response // from the application; reading its body to the end sets its trailers
 	appBody        io.ReadCloser  // the body of appResponse
-	clientResponse *http.Response // a copy of appResponse for the client, whose body is the exchange
+	clientResponse *http.Response // a copy of appResponse for the client, with a [gatedBody]
 
 	ahead atomic.Pointer[readAhead] // buffers the body while the gate waits for commits; nil until then
 
@@ -71,27 +47,10 @@ type exchange struct {
 }
 
 // hasKey reports whether the request has a key.
-func (e *exchange) hasKey() bool { return e.route != nil }
+func (e *exchange) hasKey() bool { return e.keys.requested != nil }
 
-// passKeyless passes a request without a key to the application.
-//
-// Such a request has no route, so a shutdown needs another way to wait for it and to cut it. The shutdown waits for
-// p.keylessRequests to reach 0, and then cancels p.keylessCtx.
-func (p *proxy) passKeyless(w http.ResponseWriter, r *http.Request, inst *instance) {
-	if p.keylessCtx.Err() != nil {
-		p.respond(w, r, errUnreachable)
-		return
-	}
-	ctx, cancel := context.WithCancel(r.Context())
-	defer cancel()
-	unbind := context.AfterFunc(p.keylessCtx, cancel)
-	defer unbind()
-	if !isWebSocket(r) { // a shutdown does not wait for those
-		p.keylessRequests.Add(1)
-		defer p.keylessRequests.Add(-1)
-	}
-	p.pass(w, r.WithContext(ctx), &exchange{instance: inst})
-}
+// tenant returns the state of the request's key. It requires hasKey.
+func (e *exchange) tenant() *tenant { return e.keys.requested.State }
 
 // pass passes a request to the application, and its response to the client.
 func (p *proxy) pass(w http.ResponseWriter, r *http.Request, e *exchange) {
@@ -106,13 +65,18 @@ func (p *proxy) pass(w http.ResponseWriter, r *http.Request, e *exchange) {
 	reverse.Rewrite = e.rewrite
 	reverse.Transport = e
 	reverse.ErrorHandler = func(w http.ResponseWriter, r *http.Request, err error) {
-		// If the application has accepted a WebSocket, it has executed the request, whatever fails afterward.
-		if e.upgraded() {
-			err = fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
-		}
-		p.respond(w, r, fmt.Errorf("%w: %w", errUnreachable, err))
+		p.respond(w, r, e.explain(err))
 	}
 	reverse.ServeHTTP(w, r)
+}
+
+// explain adds to the error of an exchange what [classify] and the log need to know.
+func (e *exchange) explain(err error) error {
+	// If the application has accepted a WebSocket, it has executed the request, whatever fails afterward.
+	if e.upgraded() {
+		err = fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
+	}
+	return fmt.Errorf("%w: %w", errUnreachable, err)
 }
 
 // RoundTrip implements [http.RoundTripper]. It may change r, which is the proxy's own copy of the
@@ -169,17 +133,12 @@ func (e *exchange) fetchResponse(r *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 
-	// The client gets a copy of the response, whose body is read through [exchange.Read].
 	e.appBody = e.appResponse.Body
-	response := new(*e.appResponse)
-	response.Trailer = response.Trailer.Clone()
-	response.Body = e
+	response := e.newClientResponse()
 	e.clientResponse = response
-	removeProxyStatus(response.Header)
-	allowGRPCTrailers(response)
 
 	if err := e.claimCreatedKey(r.Context(), response); err != nil {
-		return nil, notPlacedError{err}
+		return nil, notPlacedError{cause: err, message: classify(err).message}
 	}
 
 	// Even the header can acknowledge a write, so it waits until the commits so far are stored. Meanwhile the
@@ -192,7 +151,7 @@ func (e *exchange) fetchResponse(r *http.Request) (*http.Response, error) {
 
 	// At this signal, [instance.watchKey] gives the key up, so that it starts again.
 	if e.appHasForgottenKey(response) {
-		wakeup.Signal(e.route.State.unknownToApp)
+		wakeup.Signal(e.tenant().unknownToApp)
 		return nil, errUnknownKey
 	}
 	return response, nil
@@ -206,32 +165,22 @@ func (e *exchange) appHasForgottenKey(response *http.Response) bool {
 
 // sendToApp sends the request, waits for the response's header, and sets e.appResponse.
 func (e *exchange) sendToApp(r *http.Request) (err error) {
-	if e.hasKey() && e.route.State.database != nil {
+	if e.hasKey() && e.tenant().database != nil {
 		// This keeps the proxy's own SQLite checkpoints, which lock the database, out of the request's way.
-		if err := e.route.State.database.BeginRequest(r.Context()); err != nil {
+		if err := e.tenant().database.BeginRequest(r.Context()); err != nil {
 			return fmt.Errorf("%w: %w", errNoDatabase, err)
 		}
-		defer e.route.State.database.EndRequest()
+		defer e.tenant().database.EndRequest()
 	}
 	if err := e.checkOwnership(); err != nil {
 		return err
 	}
 
-	// A request with a key gets the tenant's headers. It is also recorded as unanswered until the application
-	// responds, so that if the application hangs, the proxy knows which keys may have caused that.
-	via := e.instance.upstream
-	now := e.instance.now()
 	if e.hasKey() {
-		maps.Copy(r.Header, e.route.State.header)
-		e.instance.unanswered.add(e, sentRequest{e.route.State.key, now})
-	} else if e.instance.ended() {
-		// The upstream of an ended instance no longer connects. A request without a key needs no lease, so it can
-		// go to whichever process is listening now.
-		via = e.instance.app.upstream
+		maps.Copy(r.Header, e.tenant().header)
 	}
-	clientOf(e.w).sentAt.Store(int64(now)) // for the detection of hangs; see [clients.tick]
-
-	e.appResponse, err = via.send(r.Context(), r)
+	e.noteSent()
+	e.appResponse, err = e.upstream().send(r.Context(), r)
 	e.responsePending = err == nil || errors.Is(err, httponce.ErrMaybeExecuted)
 	if err != nil {
 		// The request deliberately stays in unanswered: its client may have given up because it made the application
@@ -239,59 +188,26 @@ func (e *exchange) sendToApp(r *http.Request) (err error) {
 		return err
 	}
 	e.instance.unanswered.remove(e)
-	e.instance.app.noteResponse()
+	e.instance.app.vitals.noteResponse()
 	return nil
 }
 
-// claimCreatedKey makes this replica the owner of a key that the response creates, such as a session ID
-// in a Set-Cookie header. The rest of the response then needs that key's lease too. If the key already
-// has an owner elsewhere, nothing changes.
-func (e *exchange) claimCreatedKey(ctx context.Context, response *http.Response) error {
-	key, err := e.instance.rules.Named(response)
-	isRequestKey := e.hasKey() && key == e.route.State.key
-	if key == "" || isRequestKey { // no key was created; err is set if the response has an invalid one
-		return err
+// noteSent records the request for the detection of hangs, and of the keys that may have caused one.
+func (e *exchange) noteSent() {
+	now := e.instance.now()
+	if e.hasKey() {
+		e.instance.unanswered.add(e, sentRequest{e.tenant().key, now})
 	}
-
-	ctx, cancel := context.WithTimeout(ctx, e.instance.routeTimeout())
-	defer cancel()
-	route, err := e.instance.replica.Claim(ctx, e.instance.Service+"/"+key)
-	if err != nil {
-		return err
-	}
-	if route.Lease == nil { // another replica owns the key
-		return nil
-	}
-
-	e.createdRoute = route
-	if e.upgraded() {
-		route.Stream() // a WebSocket never ends by itself, so a move must not wait for it
-	}
-	// End the response if the created key is fenced or has to move.
-	e.unbindCreated = context.AfterFunc(route.Context, func() {
-		_ = e.appBody.Close()
-		e.noteCut(route)
-		route.Done() // without waiting for a slow client
-	})
-	return nil
+	requestOf(e.w).noteSent(now)
 }
 
-// checkOwnership returns nil if the application owns the keys of the exchange.
-func (e *exchange) checkOwnership() error {
-	return cmp.Or(e.checkRoute(e.route), e.checkRoute(e.createdRoute))
-}
-
-func (e *exchange) checkRoute(route *ondemand.Route[tenant]) error {
-	switch {
-	case route == nil:
-		return nil
-	// When a lease is fenced, the application is told to stop the key. A late renewal can make the lease valid again,
-	// but the key stays stopped, so checking the lease is not enough.
-	case route.State.stopped.Load():
-		return ondemand.ErrStopping
-	default:
-		return cmp.Or(route.Lease.Check(), context.Cause(e.instance.alive))
+// upstream returns where to send the request. The upstream of an ended instance no longer connects. But a request
+// without a key needs no lease, so it can go to whichever process is listening now.
+func (e *exchange) upstream() *upstream {
+	if !e.hasKey() && e.instance.ended() {
+		return e.instance.app.upstream
 	}
+	return e.instance.upstream
 }
 
 // upgraded reports whether the exchange has become a WebSocket.
@@ -299,38 +215,7 @@ func (e *exchange) upgraded() bool {
 	return e.clientResponse != nil && e.clientResponse.StatusCode == http.StatusSwitchingProtocols
 }
 
-// Read reads the body of the response. Each part, and also the end, must first pass [exchange.gate].
-func (e *exchange) Read(p []byte) (int, error) {
-	c := e.nextChunk(p)
-	if !e.upgraded() && errors.Is(c.err, io.EOF) {
-		e.responsePending = false
-		e.clientResponse.Trailer = e.appResponse.Trailer
-		removeProxyStatus(e.clientResponse.Trailer)
-	}
-	if err := e.gate(c.barriers); err != nil {
-		return 0, err
-	}
-	return len(c.data), c.err
-}
-
-// Write sends a WebSocket client's data to the application, if the lease is still held.
-func (e *exchange) Write(p []byte) (int, error) {
-	if err := e.checkOwnership(); err != nil {
-		return 0, err
-	}
-	conn, upgraded := e.appBody.(io.Writer)
-	if !upgraded {
-		return 0, http.ErrNotSupported
-	}
-	return conn.Write(p)
-}
-
-func (e *exchange) Close() error { return e.appBody.Close() }
-
 // finish cleans up after the exchange.
-//
-// Closing an incomplete response "cuts" the connection to the application, which may react by saving the tenant's
-// state. noteCut() records the time, so that the key is kept for [Config.GracePeriod] while it does.
 func (e *exchange) finish() {
 	e.upload.Detach()
 	if e.appBody != nil {
@@ -340,21 +225,8 @@ func (e *exchange) finish() {
 		ahead.stop()
 	}
 	if e.responsePending {
-		e.noteCut(e.route)
-		e.noteCut(e.createdRoute)
+		e.noteCut(e.keys.requested)
+		e.noteCut(e.keys.created)
 	}
-	if e.createdRoute != nil {
-		e.unbindCreated()
-		e.createdRoute.Done()
-	}
-}
-
-// noteCut records that a connection for the route's key has just ended without a complete response.
-func (e *exchange) noteCut(route *ondemand.Route[tenant]) {
-	if route != nil {
-		route.State.cutAt.Store(int64(e.instance.now()))
-		if e.upgraded() {
-			route.State.socketCutAt.Store(int64(e.instance.now()))
-		}
-	}
+	e.keys.doneWithCreated()
 }

@@ -122,7 +122,7 @@ func encodeGRPCMessage(text string) string {
 // A handler interrupts a response by panicking with [http.ErrAbortHandler], which resets the stream.
 // gRPC clients would report that as INTERNAL. So routeGRPC recovers, and ends the call with
 // UNAVAILABLE, after which clients reconnect.
-func (p *proxy) routeGRPC(c *client, r *http.Request) {
+func (p *proxy) routeGRPC(c *trackedRequest, r *http.Request) {
 	defer func() {
 		cause := recover()
 		if cause == nil {

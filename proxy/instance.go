@@ -6,7 +6,6 @@ import (
 	"net"
 	"net/http"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -26,15 +25,9 @@ const (
 	// With the default TTL of 3.5 s, a key is fenced about 2.8 s after its last renewal. That renewal is at most
 	// 0.35 s old when an outage begins, which leaves 2.4 s: enough for the cluster to replace its leader.
 	renewalsPerTTL = 10
-	// maxRetireTime limits the wait for the exit of an application whose port has closed, and for the
-	// release of its keys. A restarted application gets no keys before that.
-	maxRetireTime = 5 * time.Second
 	// minRouteTimeout is how long a request waits for its key to have an owner.
 	minRouteTimeout = 30 * time.Second
 )
-
-// unknownListener is the result of [listenerID] if it cannot identify a listening socket.
-const unknownListener = 0
 
 // instance is one life of the application: from a passed health check until the application exits,
 // restarts or hangs.
@@ -49,30 +42,22 @@ type instance struct {
 	rules      *keys.Rules
 	databases  *tenantdb.Manager // nil without --sqlite
 
-	// An instance ends in three steps; see [instance.retire]. First, alive is canceled, because the
-	// application may have lost its state or has hung. Its keys are no longer served.
-	alive context.Context
-	end   context.CancelCauseFunc // cancels alive
-	// Second, releasable is closed. By then, the proxy has tried to upload the last commits, and to "quarantine"
-	// the keys that may have crashed or hung the application, so that no replica serves them for a while.
-	releasable chan struct{}
-	// Third, retired is closed. The keys are released or left to expire, and another instance may begin.
-	retired    chan struct{}
-	releaseErr error // why the release failed; set before retired is closed
+	// alive is canceled when the application may have lost its state, or has hung. Its keys are no longer served, and
+	// the retirement gives them up.
+	alive      context.Context
+	end        context.CancelCauseFunc // cancels alive
+	retirement retirement
 
-	upstream   *upstream     // connects only to this life of the application
-	listener   atomic.Uint64 // the kernel's ID of the application's listening socket, or unknownListener
-	startSlots chan struct{} // a semaphore for start callbacks
-	stopSlots  chan struct{} // a semaphore for stop callbacks
+	upstream   *upstream // connects only to this life of the application
+	listener   pinnedListener
+	startSlots semaphore // for start callbacks
+	stopSlots  semaphore // for stop callbacks
 
 	// These show which keys may have caused a crash or a hang; see [instance.suspects].
 	starting   sync.Map   // the set of *tenant whose start callback is in progress
 	unanswered unanswered // the requests to which the application has not responded
 
-	// These let a shutdown report what it has abandoned.
-	openKeys         atomic.Int64 // keys that were started, and not stopped while the instance was alive
-	fencedKeys       atomic.Int64 // keys that lost their lease while the shutdown was stopping them
-	discardedCommits atomic.Bool  // the shutdown has failed to store a database
+	tally tally // for the report of a shutdown
 
 	replica *ondemand.Replica[tenant] // acquires, moves and releases the keys
 	router  *httproute.Router[tenant] // takes each request to the owner of its key
@@ -94,10 +79,9 @@ func (p *proxy) newInstance() (inst *instance, err error) {
 		quarantine: p.quarantine,
 		rules:      p.rules,
 		databases:  p.databases,
-		releasable: make(chan struct{}),
-		retired:    make(chan struct{}),
-		startSlots: make(chan struct{}, maxCallbacks),
-		stopSlots:  make(chan struct{}, maxCallbacks),
+		retirement: retirement{prepared: make(chan struct{}), done: make(chan struct{})},
+		startSlots: make(semaphore, maxCallbacks),
+		stopSlots:  make(semaphore, maxCallbacks),
 	}
 	inst.alive, inst.end = context.WithCancelCause(p.app.present)
 	inst.upstream = newUpstream(inst.dial)
@@ -115,12 +99,12 @@ func (p *proxy) newInstance() (inst *instance, err error) {
 		return nil, errors.Join(err, inst.replica.Shutdown(p.serving))
 	}
 	inst.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		p.pass(w, r, &exchange{instance: inst, route: inst.router.Route(r.Context())})
+		p.pass(w, r, &exchange{instance: inst, keys: heldKeys{requested: inst.router.Route(r.Context())}})
 	})
 	inst.metrics = newInstanceMetrics(inst)
 
 	p.tasks.Go(inst.retire)
-	if p.app.protocol.Load() == speaksHTTP {
+	if p.app.protocol() == speaksHTTP {
 		p.tasks.Go(func() { inst.upstream.reuseLoop(inst.alive, p.app.httpCheck()) })
 	}
 	return inst, nil
@@ -168,61 +152,12 @@ func (inst *instance) dial(ctx context.Context, network, address string) (net.Co
 		return nil, err
 	}
 
-	if id := listenerOf(conn); id != unknownListener {
-		inst.listener.CompareAndSwap(unknownListener, id) // the first connection records the socket
-		if inst.listener.Load() != id {
-			inst.end(errors.New("the application has restarted"))
-		}
+	changed := inst.listener.observe(conn)
+	if changed {
+		inst.end(errors.New("the application has restarted"))
 	}
 	if inst.alive.Err() != nil {
 		return nil, errors.Join(context.Cause(inst.alive), conn.Close())
 	}
 	return conn, nil
-}
-
-// listenerOf returns the ID of the listening socket that has accepted conn. Only a server on this host has one.
-func listenerOf(conn net.Conn) uint64 {
-	remote, ok := conn.RemoteAddr().(*net.TCPAddr)
-	if ok && (remote.IP.IsLoopback() || remote.IP.Equal(conn.LocalAddr().(*net.TCPAddr).IP)) {
-		return listenerID(remote.AddrPort())
-	}
-	return unknownListener
-}
-
-// retire waits for the instance to end, and then gives up all its keys. They are released if the
-// application is known to have exited, and otherwise left to expire. Requests for the keys of other
-// replicas are still forwarded.
-func (inst *instance) retire() {
-	defer close(inst.retired)
-	defer inst.upstream.closeIdleConnections()
-	<-inst.alive.Done()
-	if inst.app.present.Err() == nil {
-		inst.Log.Warn("giving up all keys; they expire unless the application is known to have exited",
-			"reason", context.Cause(inst.alive))
-	}
-
-	// After a TTL, the leases have expired, so nothing below waits for longer than that.
-	ctx, cancel := context.WithTimeout(context.Background(), inst.TTL)
-	defer cancel()
-	releaseCtx, cancel := context.WithTimeout(ctx, maxRetireTime)
-	defer cancel()
-
-	var preparing sync.WaitGroup
-	defer preparing.Wait()
-	preparing.Go(func() {
-		defer close(inst.releasable)
-		inst.quarantine.impose(releaseCtx, inst.suspects())
-		inst.flushAfterCrash(releaseCtx)
-	})
-
-	if inst.Command != nil {
-		// Release all leases. The holder's calls go through [guardedStore], which delays them until inst.releasable
-		// is closed and the application is known to have exited. After a crash, that takes only a moment.
-		inst.releaseErr = inst.replica.Holder().Shutdown(releaseCtx)
-	}
-	inst.replica.Holder().Close() // leaves any remaining leases to expire
-
-	// Wait for the stop callbacks, but not forever. One that arrives later carries its old epoch, so the
-	// application can distinguish it from those of the next instance.
-	_ = inst.replica.Drain(ctx)
 }

@@ -26,7 +26,7 @@ func TestGateClosesAsSoonAsTheApplicationIsGone(t *testing.T) {
 	require.ErrorIs(t, err, lease.ErrUnavailable)
 	_, err = g.RenewSession(ended, lease.RenewSessionRequest{})
 	require.ErrorIs(t, err, lease.ErrUnavailable)
-	close(g.in.app.exited)
+	close(g.in.app.server.exited)
 	for range 20 { // a select chooses at random between the exit and the canceled context
 		require.Error(t, g.wait(ended), "suspects are not in quarantine yet")
 	}
@@ -43,7 +43,7 @@ func TestResponseToAnAbandonedRequestIsASignOfLife(t *testing.T) {
 	app := startApplication(&Config{Upstream: server.Listener.Addr().String(), HangTimeout: time.Minute, system: newSystem()})
 	_, err := app.send(ctx, app.upstream, app.newRequest(http.MethodGet, "/"))
 	require.ErrorIs(t, err, context.Canceled)
-	polltest.Eventually(t, time.Minute, "the response is noticed", app.responded.Load)
+	polltest.Eventually(t, time.Minute, "the response is noticed", app.vitals.responded.Load)
 	require.NoError(t, app.stop())
 }
 

@@ -63,8 +63,8 @@ func newProcessMetrics(checkReadiness func() error) processMetrics {
 		}, []string{"reason"}),
 	}
 	// Every series starts at 0, or rate() would miss its first errors.
-	for _, reason := range failureReasons() {
-		metrics.failures.WithLabelValues(reason)
+	for _, rule := range failureRules {
+		metrics.failures.WithLabelValues(rule.reason)
 	}
 	return metrics
 }

@@ -13,7 +13,7 @@ import (
 // that a client sees only what the key's owner has produced and, with --sqlite, only data that the next owner will
 // have too.
 //
-// [exchange.Read] takes two steps for each part, or "chunk", of the body:
+// [gatedBody.Read] takes two steps for each part, or "chunk", of the body:
 //
 //	nextChunk  reads the chunk from the application (e.appBody), and notes which commits have been made so far
 //	gate       waits until those commits are in the store, and then checks the lease (e.checkOwnership)
@@ -25,13 +25,13 @@ const maxChunksAhead = 16
 // barriers says which commits must be stored before a part of a response may leave. A barrier marks the commits of
 // one database up to some moment, and has passed once they are stored.
 //
-// The first is for the request's key (e.route). The second is for a key that the response creates, such as a new
-// session ID (e.createdRoute). An unused barrier is zero, and has always passed.
+// The first is for the request's key. The second is for a key that the response creates, such as a new
+// session ID. An unused barrier is zero, and has always passed.
 type barriers [2]tenantdb.Barrier
 
 // barriers returns the barriers for everything that the application has committed so far.
 func (e *exchange) barriers() (b barriers) {
-	for i, route := range [...]*ondemand.Route[tenant]{e.route, e.createdRoute} {
+	for i, route := range [...]*ondemand.Route[tenant]{e.keys.requested, e.keys.created} {
 		if route != nil && route.State.database != nil {
 			b[i] = route.State.database.Barrier()
 		}
@@ -64,7 +64,7 @@ type chunk struct {
 func (e *exchange) receive(p []byte) chunk {
 	n, err := e.appBody.Read(p)
 	if n > 0 {
-		e.instance.app.noteResponse()
+		e.instance.app.vitals.noteResponse()
 	}
 	if e.arrivedWithHeader() {
 		return chunk{data: p[:n], err: err}

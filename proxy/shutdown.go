@@ -53,14 +53,15 @@ func (p *proxy) shutDown(inst *instance) error {
 	// Terminate the application. Its exit releases any keys that are left.
 	p.enter(core.Exiting)
 	exitErr := p.stopApplication()
-	<-inst.retired // closed when the leases have been released, or left to expire
+	<-inst.retirement.done // closed when the leases have been released, or left to expire
 	if !planned {
 		p.closeServer(inst, 0) // a quick restart matters more than the requests that are being forwarded
 		return exitErr
 	}
 	p.closeServer(inst, inst.replica.DrainTimeLeft())
 
-	abandoned := errors.Join(unstoppedErr, inst.lostKeys(), inst.lostCommits(), cmp.Or(releaseErr, inst.releaseErr))
+	abandoned := errors.Join(
+		unstoppedErr, inst.tally.lostKeys(), inst.tally.lostCommits(), cmp.Or(releaseErr, inst.retirement.releaseErr))
 	if abandoned == nil {
 		return exitErr
 	}
@@ -68,25 +69,10 @@ func (p *proxy) shutDown(inst *instance) error {
 	return errors.Join(exitErr, fmt.Errorf("incomplete shutdown: %v", abandoned))
 }
 
-// unstoppedKeys returns an error if the application has ended while it still had keys. It and the next two methods
-// report the ways in which a shutdown can lose work, which [instance.stopKey] keeps track of.
+// unstoppedKeys returns an error if the application has ended while it still had keys.
 func (inst *instance) unstoppedKeys() error {
-	if keys := inst.openKeys.Load(); keys > 0 && inst.ended() {
+	if keys := inst.tally.open(); keys > 0 && inst.ended() {
 		return fmt.Errorf("the application ended before %d keys were handed over", keys)
-	}
-	return nil
-}
-
-func (inst *instance) lostKeys() error {
-	if keys := inst.fencedKeys.Load(); keys > 0 {
-		return fmt.Errorf("%d keys lost their lease before the application had stopped them", keys)
-	}
-	return nil
-}
-
-func (inst *instance) lostCommits() error {
-	if inst.discardedCommits.Load() {
-		return errors.New("commits that no response had acknowledged could not be stored")
 	}
 	return nil
 }
@@ -101,7 +87,7 @@ func (p *proxy) drain(inst *instance) {
 	if inst.alive.Err() != nil {
 		return
 	}
-	p.Log.Info("handing over the keys", "keys", inst.openKeys.Load(), "drain_timeout", p.DrainTimeout)
+	p.Log.Info("handing over the keys", "keys", inst.tally.open(), "drain_timeout", p.DrainTimeout)
 	if state := p.state.load(); state.CutsLast() {
 		// Unlike Drain(), HandOver() cuts nothing. It keeps serving the keys that cannot be released before the
 		// application exits: those with a long request or a stream, and those that the application may still be saving
@@ -117,7 +103,7 @@ func (p *proxy) drain(inst *instance) {
 func (p *proxy) awaitKeyless(inst *instance) {
 	ctx, cancel := context.WithTimeout(inst.alive, inst.replica.DrainTimeLeft())
 	defer cancel()
-	for p.keylessRequests.Load() > 0 && ctx.Err() == nil {
+	for p.keyless.inProgress() > 0 && ctx.Err() == nil {
 		await(ctx, time.After(retryInterval))
 	}
 }
@@ -126,10 +112,10 @@ func (p *proxy) awaitKeyless(inst *instance) {
 // wait for the application to exit; see [core.Core.CutsLast].
 func (p *proxy) cut(inst *instance) error {
 	_ = inst.replica.Cut(inst.alive)
-	if n := p.keylessRequests.Load(); n > 0 {
+	if n := p.keyless.inProgress(); n > 0 {
 		p.Log.Warn("cutting requests without a key that did not finish in time", "requests", n)
 	}
-	p.cutKeyless()
+	p.keyless.cut()
 
 	if p.state.load().CutsLast() {
 		return nil
@@ -154,5 +140,5 @@ func (p *proxy) stopApplication() error {
 func (p *proxy) closeServer(inst *instance, forwardingTime time.Duration) {
 	closing := time.AfterFunc(max(minCloseTime, forwardingTime+time.Second), func() { _ = p.server.Close() })
 	defer closing.Stop()
-	_ = inst.router.Shutdown(context.Background(), p.server) // its error would repeat inst.releaseErr
+	_ = inst.router.Shutdown(context.Background(), p.server) // its error would repeat inst.retirement.releaseErr
 }

@@ -26,11 +26,11 @@ func (g guardedStore) wait(ctx context.Context) error {
 	if !g.in.ended() {
 		return nil
 	}
-	exited := await(ctx, g.in.app.exited)
+	exited := await(ctx, g.in.app.server.exited)
 	if exited {
 		// Also wait while [instance.retire] uploads the last commits, and marks the keys that may have caused a
 		// crash.
-		releasable := await(ctx, g.in.releasable)
+		releasable := await(ctx, g.in.retirement.prepared)
 		if releasable {
 			return nil
 		}

@@ -1,12 +1,10 @@
 package keys
 
 import (
-	"encoding/hex"
+	"iter"
 	"net/http"
 	"net/url"
 	"strings"
-	"time"
-	"unicode"
 
 	"golang.org/x/net/http/httpguts"
 )
@@ -17,61 +15,6 @@ import (
 // where they split fields, and which of two they take: given "room_id=a&room.id=b", PHP finds that
 // room_id is b. So a request may have only one field that resembles the key's, and that field must
 // have exactly the configured name.
-
-// fold removes differences of case. Going through upper case also maps letters such as 'ſ' to 's'.
-func fold(s string) string { return strings.ToLower(strings.ToUpper(s)) }
-
-// skeleton returns the letters and digits of a name, in lower case: "Room_ID" becomes "roomid". Some
-// parser may confuse two names that have the same skeleton.
-func skeleton(name string) string {
-	return strings.Map(func(c rune) rune {
-		if unicode.IsLetter(c) || unicode.IsDigit(c) {
-			return c
-		}
-		return -1 // drops the character
-	}, fold(name))
-}
-
-// hasSkeleton reports whether some parser could read name as a name with the skeleton want.
-//
-// A parser may end a name at a bracket or a NUL byte, or ignore those characters. So name is split there, and
-// matches if its first few parts add up to want. For "room", that is true of "room[0]" and "ro[om", but not of
-// "room_type" or "filter[room]".
-func hasSkeleton(name, want string) bool {
-	mayEnd := func(c rune) bool { return c == '[' || c == ']' || c == 0 }
-	for part := range strings.FieldsFuncSeq(unescape(name), mayEnd) {
-		rest, matches := strings.CutPrefix(want, skeleton(part))
-		if !matches {
-			return false
-		}
-		if rest == "" {
-			return true
-		}
-		want = rest
-	}
-	return false
-}
-
-// unescape decodes the valid percent-escapes of s, and keeps the others.
-func unescape(s string) string {
-	before, after, found := strings.Cut(s, "%")
-	if !found {
-		return s
-	}
-	decoded := []byte(before)
-	for part := range strings.SplitSeq(after, "%") {
-		// Each part follows a "%". It is a valid escape if it begins with two hexadecimal digits.
-		b, _ := hex.DecodeString(part[:min(2, len(part))])
-		if len(b) == 1 {
-			decoded = append(decoded, b[0])
-			decoded = append(decoded, part[2:]...)
-		} else {
-			decoded = append(decoded, '%')
-			decoded = append(decoded, part...)
-		}
-	}
-	return string(decoded)
-}
 
 func ambiguousField(kind, name string) error {
 	return invalidf("send the %s %q once, and no other with a similar name", kind, name)
@@ -117,14 +60,13 @@ func (l fieldList) find(list, name string) (value string, err error) {
 	found := false
 	for field := range strings.SplitSeq(list, l.separator) {
 		field = strings.Trim(field, " \t")
-		rest, isKey := strings.CutPrefix(field, name+"=")
-		repeats := l.mayRepeat && rest == value
-		if isKey && (!found || repeats) {
-			value = rest
+		candidate, hasName := strings.CutPrefix(field, name+"=")
+		switch {
+		case hasName && !found:
+			value = candidate
 			found = true
-			continue
-		}
-		if l.resembles(field, want) {
+		case hasName && l.mayRepeat && candidate == value: // a harmless duplicate
+		case l.resembles(field, want):
 			return "", ambiguousField(l.kind, name)
 		}
 	}
@@ -136,21 +78,31 @@ func (l fieldList) find(list, name string) (value string, err error) {
 
 // resembles reports whether some parser could find a name with the skeleton want in field.
 func (l fieldList) resembles(field, want string) bool {
-	// field is one field by the standard, but a lenient parser may see several in it. So examine the text before
-	// each "=", not only before the first.
-	parts := strings.Split(field, "=")
-	for i, name := range parts[:len(parts)-1] {
-		name = strings.TrimSpace(name)
-		if i == 0 && hasSkeleton(name, want) {
-			return true
-		}
-		// A name can also follow a nonstandard separator, as "room" does in "a=1;room=2".
-		separatorAt := strings.LastIndexAny(name, l.otherSeparators)
-		if separatorAt >= 0 && hasSkeleton(name[separatorAt:], want) {
+	for name := range l.possibleNames(field) {
+		if hasSkeleton(name, want) {
 			return true
 		}
 	}
 	return false
+}
+
+// possibleNames yields what some parser could take for a name in field. By the standard, the query "a=1;room=2" is one
+// field with the name "a". A lenient parser also finds "room".
+func (l fieldList) possibleNames(field string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		parts := strings.Split(field, "=")
+		for i, beforeEquals := range parts[:len(parts)-1] {
+			beforeEquals = strings.TrimSpace(beforeEquals)
+			if i == 0 && !yield(beforeEquals) {
+				return
+			}
+			// The name keeps its separator, as in ";room". Skeletons have no punctuation.
+			separatorAt := strings.LastIndexAny(beforeEquals, l.otherSeparators)
+			if separatorAt >= 0 && !yield(beforeEquals[separatorAt:]) {
+				return
+			}
+		}
+	}
 }
 
 // queryKey returns the key in the query parameter with that name, or "".
@@ -165,56 +117,4 @@ func queryKey(query, name string) (string, error) {
 		return "", invalidf("the query parameter %q contains '%%'; encode it as %%25", name)
 	}
 	return key, nil
-}
-
-// cookieKey returns the key in the cookie with that name, or "".
-func cookieKey(h http.Header, name string) (string, error) {
-	if err := checkEndToEnd(h, "Cookie"); err != nil {
-		return "", err
-	}
-	syntax := fieldList{kind: "cookie", separator: ";", otherSeparators: ", \t", mayRepeat: true}
-	value, err := syntax.find(strings.Join(h["Cookie"], ";"), name)
-	if err != nil {
-		return "", err
-	}
-	return decodeCookie(value)
-}
-
-// decodeCookie removes quotes and percent-encoding, as many frameworks do.
-func decodeCookie(value string) (string, error) {
-	if len(value) >= 2 && value[0] == '"' && value[len(value)-1] == '"' {
-		value = value[1 : len(value)-1]
-	}
-	if i := strings.IndexAny(value, `"\, `); i >= 0 {
-		return "", invalidf("the cookie contains %q; encode it as %%%02X", value[i], value[i])
-	}
-	key := unescape(value)
-	if strings.HasPrefix(key, "j:") {
-		return "", invalidf(`the cookie begins with "j:", which Express decodes as JSON; add a prefix`)
-	}
-	return key, nil
-}
-
-// setCookie returns the value that a response gives to a cookie, or "" if it deletes it.
-func setCookie(response *http.Response, name string) (value string) {
-	for _, line := range response.Header["Set-Cookie"] {
-		field, attributes, _ := strings.Cut(line, ";")
-		candidate, isKey := strings.CutPrefix(strings.TrimSpace(field), name+"=")
-		if isKey && !deletesCookie(attributes) {
-			value = candidate
-		}
-	}
-	return value
-}
-
-// deletesCookie reports whether the attributes of a Set-Cookie header delete the cookie. It parses
-// them with an empty value, because net/http rejects some values that browsers accept.
-func deletesCookie(attributes string) bool {
-	c, err := http.ParseSetCookie("name=;" + attributes)
-	if err != nil {
-		return false
-	}
-	expired := !c.Expires.IsZero() && c.Expires.Before(time.Now())
-	// In net/http, a negative MaxAge stands for "Max-Age=0", and 0 for no Max-Age, in which case Expires applies.
-	return c.MaxAge < 0 || (c.MaxAge == 0 && expired)
 }

@@ -21,8 +21,6 @@ import (
 	"unicode/utf8"
 
 	"golang.org/x/net/http/httpguts"
-
-	"github.com/leasenode/leasenode/lease"
 )
 
 const (
@@ -42,12 +40,6 @@ func invalidf(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrInvalid, fmt.Sprintf(format, args...))
 }
 
-// Config holds the values of --key, --keyless and --callback.
-type Config struct {
-	Keys, Keyless []string
-	Callback      string
-}
-
 // Rules says where requests have their keys. It is immutable.
 type Rules struct {
 	patterns []string // the values of --key, for error messages
@@ -61,66 +53,6 @@ type Rules struct {
 
 	keyless  []keylessPattern
 	callback prefix // the path of --callback, which clients must not reach; nil without one
-}
-
-// Parse returns the rules for c. The error has a [*lease.InvalidError] for each invalid pattern.
-func Parse(c Config) (*Rules, error) {
-	rules := &Rules{patterns: c.Keys}
-	if u, err := url.Parse(c.Callback); err == nil && u.Path != "" {
-		rules.callback = newPrefix(u.Path)
-	}
-	var faults []error
-	for _, pattern := range c.Keys {
-		faults = append(faults, rules.add(pattern))
-	}
-	for _, pattern := range c.Keyless {
-		l, err := newKeylessPattern(pattern)
-		rules.keyless = append(rules.keyless, l)
-		faults = append(faults, err)
-	}
-	return rules, errors.Join(faults...)
-}
-
-// add parses one --key pattern.
-func (rules *Rules) add(pattern string) error {
-	invalid := &lease.InvalidError{
-		Field:   "key",
-		Problem: fmt.Sprintf("is %q", pattern),
-		Limit:   "'/PREFIX/{key}/', 'HEADER: {key}', '?PARAMETER={key}', 'Cookie: NAME={key}' or '{key}.DOMAIN'",
-	}
-	// For example, in "Cookie: sid={key}", before is "Cookie: sid=", header is "Cookie", and value is "sid=".
-	before, after, found := strings.Cut(pattern, placeholder)
-	header, value, isHeader := strings.Cut(before, ":")
-	header = http.CanonicalHeaderKey(header)
-	value = strings.TrimSpace(value)
-	isHost := before == "" || (header == "Host" && value == "")
-	isWholeHeader := isHeader && value == ""
-
-	switch {
-	case !found:
-		return invalid
-	case isPathPrefix(before) && (after == "" || after == "/"):
-		rules.paths = append(rules.paths, newPrefix(before))
-	case isHost && isHostName(after):
-		rules.domains = append(rules.domains, canonicalHost(after))
-	case after != "": // in the remaining forms, the key comes last
-		return invalid
-	case strings.HasPrefix(before, "?") && isAssignment(before[1:]):
-		rules.params = append(rules.params, strings.TrimSuffix(before[1:], "="))
-	case header == "Cookie" && isAssignment(value):
-		rules.cookies = append(rules.cookies, strings.TrimSuffix(value, "="))
-	case isWholeHeader && header != "Cookie" && httpguts.ValidHeaderFieldName(header):
-		rules.headers = append(rules.headers, header)
-	default:
-		return invalid
-	}
-	return nil
-}
-
-// isAssignment reports whether s has the form NAME=.
-func isAssignment(s string) bool {
-	name, found := strings.CutSuffix(s, "=")
-	return found && httpguts.ValidHeaderFieldName(name)
 }
 
 // ReadsHeader reports whether the header with that canonical name holds a key.
@@ -144,11 +76,7 @@ func (rules *Rules) Find(r *http.Request) (string, error) {
 
 	var found agreement
 	for _, p := range rules.paths {
-		key, err := p.key(path)
-		// The key is the segment after the prefix, at index len(p), unless --keyless names that segment.
-		if err != nil || !rules.hasKeylessLiteral(r, len(p)) {
-			found.add(key, err)
-		}
+		found.add(rules.pathKey(r, p, path))
 	}
 	found.add(rules.domains.key(r))
 	for _, name := range rules.headers {
@@ -168,14 +96,26 @@ func (rules *Rules) Find(r *http.Request) (string, error) {
 	return found.result()
 }
 
+// pathKey returns the segment of path that follows p, unless --keyless names that segment.
+func (rules *Rules) pathKey(r *http.Request, p prefix, path []string) (string, error) {
+	key, err := p.key(path)
+	if err != nil {
+		return "", err
+	}
+	if rules.hasKeylessLiteral(r, len(p)) {
+		return "", nil
+	}
+	return key, nil
+}
+
 // checkCallback rejects a path that some server could take for that of the callbacks.
 func (rules *Rules) checkCallback(path []string) error {
 	if len(rules.callback) == 0 {
 		return nil
 	}
-	// matches also rejects paths that are merely ambiguous, such as "//a". Spare those that do not contain the
-	// callback's first segment anywhere, in upper or lower case.
-	if !strings.Contains(fold(strings.Join(path, "/")), fold(rules.callback[0])) {
+	// An ambiguous path, such as "//a", is harmless if no reading of it can lead to the callbacks.
+	mentionsCallback := strings.Contains(fold(strings.Join(path, "/")), fold(rules.callback[0]))
+	if !mentionsCallback {
 		return nil
 	}
 	matches, err := rules.callback.matches(path)
@@ -206,7 +146,7 @@ func (rules *Rules) Named(response *http.Response) (string, error) {
 		found.add(response.Header.Get(name), nil)
 	}
 	for _, name := range rules.cookies {
-		found.add(decodeCookie(setCookie(response, name)))
+		found.add(decodeCookie(assignedCookie(response, name)))
 	}
 	return found.result()
 }

@@ -1,0 +1,103 @@
+package proxy
+
+import (
+	"errors"
+	"net/http"
+	"slices"
+
+	"github.com/leasenode/leasenode/internal/base/httponce"
+	"github.com/leasenode/leasenode/internal/tenantdb"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/keys"
+)
+
+const seeLog = "; the proxy's log says why"
+
+// failureRule gives the response for one kind of error.
+type failureRule struct {
+	reason   string
+	matches  func(error) bool
+	describe describeFunc
+}
+
+// describeFunc returns the failure for an error, without its reason.
+type describeFunc func(error) failure
+
+// failureRules is never modified. The first rule that matches applies, so those in which the request may have been
+// executed come first. The last one matches every error.
+var failureRules = []failureRule{
+	{"key_not_placed", hasType[notPlacedError], describeNotPlaced},
+	{"not_stored", is(tenantdb.ErrNotStored), badGateway("proxy_internal_error", tenantdb.ErrNotStored.Error()+seeLog)},
+	{"outcome_unknown", is(httponce.ErrMaybeExecuted), badGateway("connection_terminated",
+		"the replica failed or gave up the key before the response was complete")},
+
+	{"missing_key", is(keys.ErrMissing), describeBadRequest},
+	{"invalid_key", is(keys.ErrInvalid), describeBadRequest},
+	{"invalid_body", is(errBadBody), func(error) failure { return describeBadRequest(errBadBody) }},
+	{"reserved_path", is(keys.ErrReserved), describeReserved},
+	{"key_refused", hasType[refusedError], describeRefused},
+
+	{"database_corrupt", is(tenantdb.ErrCorrupt), unavailable(tenantdb.ErrCorrupt.Error())},
+	{"database_unavailable", is(tenantdb.ErrForeign), unavailable(tenantdb.ErrForeign.Error())},
+	{"database_unavailable", is(tenantdb.ErrMissingStore), unavailable(tenantdb.ErrMissingStore.Error())},
+	{"database_unavailable", is(errNoDatabase), unavailable(errNoDatabase.Error() + seeLog)},
+	{"start_failed", is(errStartFailed), unavailable(errStartFailed.Error())},
+	{"quarantined", is(errQuarantined), unavailable(errQuarantined.Error())},
+	{"no_owner", is(errOtherKeys), unavailable(errOtherKeys.Error())},
+	{"application_unavailable", is(errUnreachable), unavailable(errUnreachable.Error())},
+	{"capacity", is(errTooManyRequests), unavailable(errTooManyRequests.Error())},
+	{"capacity", isExhausted, unavailable("the replica or the cluster has no capacity for another key")},
+	{"no_owner", isAny, unavailable("no replica that owns the key can be reached" + seeLog)},
+}
+
+// classify chooses the response for an error.
+func classify(err error) failure {
+	i := slices.IndexFunc(failureRules, func(rule failureRule) bool { return rule.matches(err) })
+	f := failureRules[i].describe(err)
+	f.reason = failureRules[i].reason
+	return f
+}
+
+func is(target error) func(error) bool {
+	return func(err error) bool { return errors.Is(err, target) }
+}
+
+func hasType[E error](err error) bool {
+	_, ok := errors.AsType[E](err)
+	return ok
+}
+
+func isExhausted(err error) bool { return lease.CodeOf(err) == lease.CodeExhausted }
+
+func isAny(error) bool { return true }
+
+func badGateway(errorType, message string) describeFunc {
+	return func(error) failure {
+		return failure{status: http.StatusBadGateway, errorType: errorType, message: message}
+	}
+}
+
+func unavailable(message string) describeFunc {
+	return func(error) failure {
+		return failure{status: http.StatusServiceUnavailable, errorType: "destination_unavailable", message: message}
+	}
+}
+
+func describeNotPlaced(err error) failure {
+	notPlaced, _ := errors.AsType[notPlacedError](err)
+	message := notPlacedMessage + notPlaced.message
+	return failure{status: http.StatusBadGateway, errorType: "proxy_internal_error", message: message}
+}
+
+func describeBadRequest(err error) failure {
+	return failure{status: http.StatusBadRequest, errorType: "http_request_error", message: err.Error()}
+}
+
+func describeReserved(err error) failure {
+	return failure{status: http.StatusNotFound, errorType: "http_request_denied", message: err.Error()}
+}
+
+func describeRefused(err error) failure {
+	refused, _ := errors.AsType[refusedError](err)
+	return failure{status: refused.status, errorType: "http_request_denied", message: refused.Error()}
+}

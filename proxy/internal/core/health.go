@@ -1,0 +1,98 @@
+package core
+
+import (
+	"time"
+)
+
+// silenceOnset is how close to the application's latest response a request must have been sent to count as a
+// possible cause of the silence that followed. The proxy knows only roughly when a silence began: it sends a health
+// check once per tick, and notices the response at the next tick.
+const silenceOnset = 2 * TickInterval
+
+// Health is what the proxy knows about its application.
+type Health uint8
+
+// The states of health.
+const (
+	Starting Health = iota // it has never passed a check, which may take any time
+	Healthy
+	Failing // it has responded to its latest check with an error status
+	Failed  // it has done so for the hang timeout
+	Hung    // it has not responded to anything for the hang timeout
+)
+
+// monitor decides whether the application has hung or failed.
+type monitor struct {
+	hangTimeout time.Duration
+
+	health      Health
+	respondedAt time.Duration // the latest tick that saw a response
+	silentFor   time.Duration // how long the application has sent nothing
+	failingFor  time.Duration // how long it has been failing its check
+}
+
+// Health returns the state of the application.
+func (m monitor) Health() Health { return m.health }
+
+// CheckPassed records a successful health check.
+func (m *monitor) CheckPassed() {
+	m.health = Healthy
+	m.silentFor = 0
+	m.failingFor = 0
+}
+
+// CheckFailed records that the application has responded to a health check with an error status. A
+// check without a response shows nothing, because it may be queued behind other requests.
+func (m *monitor) CheckFailed() {
+	if m.health == Healthy {
+		m.health = Failing
+	}
+}
+
+// Activity is what the application has done since the previous tick.
+type Activity struct {
+	// Responded means that it has sent anything, on any connection.
+	Responded bool
+	// OldestBlocked considers the requests that are waiting for a slow client. It is when the oldest of
+	// them was sent to the application, or Never if there is none.
+	OldestBlocked time.Duration
+}
+
+func (m *monitor) tick(now time.Duration, a Activity) {
+	if m.health == Starting {
+		return
+	}
+	switch {
+	case a.Responded:
+		m.silentFor = 0
+		m.respondedAt = now
+	case !m.waitsForClient(a):
+		m.silentFor += TickInterval
+	}
+
+	if m.health == Failing {
+		m.failingFor += TickInterval
+	}
+	switch {
+	case m.silentFor >= m.hangTimeout:
+		m.health = Hung
+	case m.failingFor >= m.hangTimeout:
+		m.health = Failed
+	}
+}
+
+// waitsForClient reports whether a slow client explains the silence, as it does if it occupies the application's only
+// thread. Its request must be old enough to have caused the silence.
+//
+// For example, the last response was at 10 s. A slow upload that began at 9 s excuses the silence. One that
+// began at 20 s does not, or a steady supply of slow uploads would hide a real hang forever.
+func (m monitor) waitsForClient(a Activity) bool {
+	return a.OldestBlocked <= m.respondedAt+silenceOnset
+}
+
+// PrecedesSilence reports whether a request was sent at about the time of the application's latest response. The
+// proxy uses it to find the requests that may have caused a hang. The application kept responding after the earlier
+// requests, and was already silent before the later ones.
+func (m monitor) PrecedesSilence(sentAt time.Duration) bool {
+	return (sentAt - m.respondedAt).Abs() <= silenceOnset
+}

@@ -1,0 +1,125 @@
+package keys
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+
+	"golang.org/x/net/http/httpguts"
+
+	"github.com/leasenode/leasenode/lease"
+)
+
+// Config holds the values of --key, --keyless and --callback.
+type Config struct {
+	Keys, Keyless []string
+	Callback      string
+}
+
+// Parse returns the rules for c. The error has a [*lease.InvalidError] for each invalid pattern.
+func Parse(c Config) (*Rules, error) {
+	rules := &Rules{patterns: c.Keys}
+	if u, err := url.Parse(c.Callback); err == nil && u.Path != "" {
+		rules.callback = newPrefix(u.Path)
+	}
+	var faults []error
+	for _, pattern := range c.Keys {
+		faults = append(faults, rules.add(pattern))
+	}
+	for _, pattern := range c.Keyless {
+		l, err := newKeylessPattern(pattern)
+		rules.keyless = append(rules.keyless, l)
+		faults = append(faults, err)
+	}
+	return rules, errors.Join(faults...)
+}
+
+// add parses one --key pattern.
+func (rules *Rules) add(text string) error {
+	before, after, found := strings.Cut(text, placeholder)
+	if !found {
+		return invalidPattern(text)
+	}
+	switch p := (keyPattern{before, after}); {
+	case p.isPath():
+		rules.paths = append(rules.paths, newPrefix(before))
+	case p.isHost():
+		rules.domains = append(rules.domains, canonicalHost(after))
+	case after != "": // in the remaining forms, the key comes last
+		return invalidPattern(text)
+	case p.paramName() != "":
+		rules.params = append(rules.params, p.paramName())
+	case p.cookieName() != "":
+		rules.cookies = append(rules.cookies, p.cookieName())
+	case p.headerName() != "":
+		rules.headers = append(rules.headers, p.headerName())
+	default:
+		return invalidPattern(text)
+	}
+	return nil
+}
+
+func invalidPattern(text string) error {
+	return &lease.InvalidError{
+		Field:   "key",
+		Problem: fmt.Sprintf("is %q", text),
+		Limit:   "'/PREFIX/{key}/', 'HEADER: {key}', '?PARAMETER={key}', 'Cookie: NAME={key}' or '{key}.DOMAIN'",
+	}
+}
+
+// keyPattern is the text around "{key}" in a --key pattern.
+type keyPattern struct{ before, after string }
+
+// isPath recognizes "/PREFIX/{key}/".
+func (p keyPattern) isPath() bool { return isPathPrefix(p.before) && (p.after == "" || p.after == "/") }
+
+// isHost recognizes "{key}.DOMAIN" and "Host: {key}.DOMAIN".
+func (p keyPattern) isHost() bool {
+	header, value, _ := cutHeader(p.before)
+	beginsHost := p.before == "" || (header == "Host" && value == "")
+	return beginsHost && isHostName(p.after)
+}
+
+// paramName returns the name in "?NAME={key}", or "".
+func (p keyPattern) paramName() string {
+	assignment, isQuery := strings.CutPrefix(p.before, "?")
+	if !isQuery {
+		return ""
+	}
+	return assignedName(assignment)
+}
+
+// cookieName returns the name in "Cookie: NAME={key}", or "".
+func (p keyPattern) cookieName() string {
+	header, value, _ := cutHeader(p.before)
+	if header != "Cookie" {
+		return ""
+	}
+	return assignedName(value)
+}
+
+// headerName returns the canonical name in "NAME: {key}", or "".
+func (p keyPattern) headerName() string {
+	header, value, found := cutHeader(p.before)
+	isWholeValue := found && value == ""
+	if !isWholeValue || header == "Cookie" || !httpguts.ValidHeaderFieldName(header) {
+		return ""
+	}
+	return header
+}
+
+func cutHeader(line string) (name, value string, found bool) {
+	name, value, found = strings.Cut(line, ":")
+	return http.CanonicalHeaderKey(name), strings.TrimSpace(value), found
+}
+
+// assignedName returns the name in "NAME=", or "".
+func assignedName(s string) string {
+	name, found := strings.CutSuffix(s, "=")
+	if !found || !httpguts.ValidHeaderFieldName(name) {
+		return ""
+	}
+	return name
+}

@@ -1,0 +1,139 @@
+package proxy
+
+import (
+	"errors"
+	"io"
+	"net/http"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/hop"
+	"github.com/leasenode/leasenode/proxy/internal/core"
+)
+
+// trackedRequest wraps the response and the body of a request, and records when they wait for the client.
+type trackedRequest struct {
+	http.ResponseWriter
+	body clientBody
+	key  string // of the request, for the log; empty if it has none
+
+	forwarded        bool // the client claims to be another proxy
+	isPeer           bool // it has proved that claim; see identify
+	responseComplete bool // the whole response has been written
+	requestsAhead    int  // how many were in progress when this one arrived; [proxy.route] limits that
+
+	timedOut       atomic.Bool  // it has exceeded --client-timeout
+	blockedCalls   atomic.Int32 // the number of reads and writes in progress
+	bytesSinceTick atomic.Int64 // read and written since the previous tick
+	// sentAt is when the request was sent to this proxy's application, or [core.Never].
+	sentAt    atomic.Int64
+	allowance core.Allowance // the balance of charges and credits; guarded by requestTracker.mu
+}
+
+// newTrackedRequest returns the replacements for w and r.
+func newTrackedRequest(w http.ResponseWriter, r *http.Request) (*trackedRequest, *http.Request) {
+	req := &trackedRequest{ResponseWriter: w}
+	req.noteSent(core.Never)
+	if r.ContentLength != 0 {
+		req.body.source = r.Body
+		req.body.request = req
+		r = new(*r) // a copy, because net/http inspects the body of the original
+		r.Body = &req.body
+	}
+	return req, r
+}
+
+// requestOf returns the request that w wraps.
+func requestOf(w http.ResponseWriter) *trackedRequest {
+	if req, ok := w.(*trackedRequest); ok {
+		return req
+	}
+	return requestOf(w.(interface{ Unwrap() http.ResponseWriter }).Unwrap())
+}
+
+// identify records whether r comes from another proxy, and whether it is a gRPC stream.
+//
+// A proxy that forwards a request adds a "marker" header, which it signs with the owner name in the key's lease.
+// Ordinary clients cannot read leases, so they cannot forge that. owner is the name in this replica's leases.
+func (req *trackedRequest) identify(r *http.Request, owner string) {
+	marker, forwarded := hop.Read(r)
+	req.forwarded = forwarded
+	req.isPeer = forwarded && marker.IsFor(owner)
+	canStream := r.ProtoMajor == 2 || req.isPeer // proxies forward gRPC to each other in HTTP/1.1
+	req.body.mayIdle = canStream && r.ContentLength < 0 && isGRPC(r.Header)
+}
+
+func (req *trackedRequest) noteSent(at time.Duration) { req.sentAt.Store(int64(at)) }
+
+// takeTransfer returns what the client has done since the previous call.
+func (req *trackedRequest) takeTransfer() core.Transfer {
+	return core.Transfer{Bytes: req.bytesSinceTick.Swap(0), Blocked: req.blockedCalls.Load() > 0}
+}
+
+// timeOut makes the blocked read or write fail.
+func (req *trackedRequest) timeOut() {
+	req.timedOut.Store(true)
+	// HTTP/2 would act on a deadline in the past in this goroutine, and could block it.
+	req.setDeadline(time.Now().Add(time.Millisecond))
+}
+
+// needsOnlyFlush reports whether a flush leaves net/http nothing to read or write.
+func (req *trackedRequest) needsOnlyFlush(r *http.Request) bool {
+	// An HTTP/1 response with a Content-Length needs no final chunk or frame after its body.
+	endsWithBody := r.ProtoMajor == 1 && r.Header["Upgrade"] == nil && req.Header()["Content-Length"] != nil
+	return req.responseComplete && endsWithBody && !req.hasUnreadBody()
+}
+
+func (req *trackedRequest) hasUnreadBody() bool {
+	return req.body.source != nil && !req.body.fullyRead.Load()
+}
+
+// setDeadline limits the writes of the response, and the reads of what remains of the request.
+func (req *trackedRequest) setDeadline(t time.Time) {
+	controller := http.NewResponseController(req.ResponseWriter)
+	_ = controller.SetWriteDeadline(t) // it fails only if the connection is closed
+	if req.hasUnreadBody() {
+		_ = controller.SetReadDeadline(t)
+	}
+}
+
+func (req *trackedRequest) Write(p []byte) (int, error) {
+	req.blockedCalls.Add(1)
+	defer req.blockedCalls.Add(-1)
+	n, err := req.ResponseWriter.Write(p)
+	req.bytesSinceTick.Add(int64(n))
+	return n, err
+}
+
+func (req *trackedRequest) FlushError() error {
+	req.blockedCalls.Add(1)
+	defer req.blockedCalls.Add(-1)
+	return http.NewResponseController(req.ResponseWriter).Flush()
+}
+
+func (req *trackedRequest) Unwrap() http.ResponseWriter { return req.ResponseWriter }
+
+// clientBody wraps the body of a request, and records the progress of the upload in its request.
+type clientBody struct {
+	source    io.Reader
+	request   *trackedRequest
+	mayIdle   bool        // it is a gRPC stream, whose pauses are for the application to limit
+	fullyRead atomic.Bool // it has been read to its end
+}
+
+func (b *clientBody) Read(p []byte) (int, error) {
+	if !b.mayIdle {
+		b.request.blockedCalls.Add(1)
+		defer b.request.blockedCalls.Add(-1)
+	}
+	n, err := b.source.Read(p)
+	b.request.bytesSinceTick.Add(int64(n))
+	if errors.Is(err, io.EOF) {
+		b.fullyRead.Store(true)
+	}
+	return n, err
+}
+
+// Close does nothing, and net/http closes the source after the handler has returned. Closing it here would wait for
+// the rest of the upload, and the request's key could not move meanwhile.
+func (b *clientBody) Close() error { return nil }

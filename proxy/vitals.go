@@ -1,0 +1,46 @@
+package proxy
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+)
+
+// vitals collects the application's signs of life. It is safe for concurrent use.
+type vitals struct {
+	responded   atomic.Bool                   // the application has sent something since takeResponded
+	checkWanted chan struct{}                 // requests a health check ahead of its time
+	nextPass    atomic.Pointer[chan struct{}] // is closed and replaced whenever a health check passes
+}
+
+func newVitals() *vitals {
+	v := &vitals{checkWanted: make(chan struct{}, 1)}
+	firstPass := make(chan struct{})
+	v.nextPass.Store(&firstPass)
+	return v
+}
+
+// noteResponse records that the application has sent something, and so has not hung.
+func (v *vitals) noteResponse() {
+	if !v.responded.Load() { // writing the flag each time would make all requests contend for it
+		v.responded.Store(true)
+	}
+}
+
+// takeResponded reports whether the application has sent something since the previous call.
+func (v *vitals) takeResponded() bool { return v.responded.Swap(false) }
+
+// notePassedCheck wakes the callers of awaitHealthy.
+func (v *vitals) notePassedCheck() {
+	next := make(chan struct{})
+	current := v.nextPass.Swap(&next)
+	close(*current)
+}
+
+// awaitHealthy returns true when a health check passes, or false when ctx ends.
+func (v *vitals) awaitHealthy(ctx context.Context) bool {
+	passed := *v.nextPass.Load()
+	wakeup.Signal(v.checkWanted)
+	return await(ctx, passed)
+}
