@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/internal/tenantdb"
 )
 
 // maxBufferedBytes limits the bodies that are read before the application sees their request.
@@ -75,6 +76,9 @@ func (e *exchange) explain(err error) error {
 	// If the application has accepted a WebSocket, it has executed the request, whatever fails afterward.
 	if e.upgraded() {
 		err = fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
+	}
+	if errors.Is(err, tenantdb.ErrNotStored) || errors.Is(err, errNoDatabase) {
+		return err // the application is not at fault
 	}
 	return fmt.Errorf("%w: %w", errUnreachable, err)
 }

@@ -157,7 +157,10 @@ func TestOutputGateHoldsEveryKindOfResponse(t *testing.T) {
 			require.Regexp(t, "sqlite_restore_failures_total [1-9]", p.get(p.metrics+"/metrics"))
 			p.await("the failure is counted", func() bool { return !strings.Contains(p.get(p.metrics+"/metrics"), "upload_failures_total 0") })
 			p.terminate(t)
-			require.Equal(t, exitFailed, p.finish(t).code, "the shutdown has discarded a commit")
+			result := p.finish(t)
+			require.Equal(t, exitFailed, result.code, "the shutdown has discarded a commit")
+			require.Regexp(t, "not_stored.*could not be stored", result.stderr)
+			require.NotRegexp(t, "not_stored.*application", result.stderr, "the store is at fault")
 		})
 	}
 }
