@@ -81,10 +81,30 @@ func (e *exchange) checkRoute(route *ondemand.Route[tenant]) error {
 // noteCut records that a connection for the route's key has just ended without a complete response. The application
 // may react by saving the tenant's state, so the key is kept for [Config.GracePeriod].
 func (e *exchange) noteCut(route *ondemand.Route[tenant]) {
-	if route != nil {
-		route.State.cutAt.Store(int64(e.instance.now()))
-		if e.upgraded() {
-			route.State.socketCutAt.Store(int64(e.instance.now()))
-		}
+	if route == nil {
+		return
 	}
+	route.State.cutAt.Store(int64(e.instance.now()))
+	if e.upgraded() {
+		route.State.socketCutAt.Store(int64(e.instance.now()))
+	}
+	if e.isStream() {
+		e.logCutStream(route)
+	}
+}
+
+// isStream reports whether the response is a WebSocket, or has a body of unknown length.
+func (e *exchange) isStream() bool {
+	return e.upgraded() || (e.appResponse != nil && e.appResponse.ContentLength < 0)
+}
+
+// logCutStream logs the first of a tenant's streams that ends because its key stops or is fenced.
+func (e *exchange) logCutStream(route *ondemand.Route[tenant]) {
+	reason := cmp.Or(context.Cause(route.Context), route.Lease.Check())
+	if reason == nil || e.instance.ended() { // the client or the application has ended the stream
+		return
+	}
+	route.State.logCut.Do(func() {
+		e.instance.Log.Warn("cutting the streams of the key", "key", route.Lease.Key(), "reason", reason)
+	})
 }

@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"os"
 	"regexp"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -73,4 +74,32 @@ func TestLogShowsHowLongASlowCallbackTook(t *testing.T) {
 		require.Equal(s, "200 r1", r.get("/t/acme/"))
 		require.Contains(s, r.log.String(), "key=tenants/acme event=start duration=3s")
 	})
+}
+
+func TestLogReportsCutStreamsOncePerTenant(t *testing.T) {
+	const line = `msg="cutting the streams of the key" key=tenants/`
+	for name, cut := range map[string]func(*replica){
+		"shutdown": func(r *replica) { r.signal() },
+		"fence":    func(r *replica) { r.store.Partition() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inEveryMode(t, func(s *service) {
+				r := s.start()
+				r.openSocket("/t/sockets/socket")
+				r.openSocket("/t/sockets/socket")
+				r.begin("/t/events/answer?1h")
+				r.get("/t/complete/answer?1s")
+				conn, _ := r.openSocket("/t/left/socket")
+				require.NoError(s, conn.Close())
+				synctest.Wait()
+
+				cut(r)
+				time.Sleep(time.Minute)
+				r.store.Heal()
+				for key, want := range map[string]int{"sockets": 1, "events": 1, "complete": 0, "left": 0} {
+					require.Equal(s, want, strings.Count(r.log.String(), line+key), key)
+				}
+			})
+		})
+	}
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net/http"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -33,6 +34,8 @@ type tenant struct {
 	// saving the key's state, so stopKey waits for a grace period after the latest cut. These are monotonic times.
 	cutAt       atomic.Int64 // when a connection last ended without a complete response
 	socketCutAt atomic.Int64 // the same, for WebSockets only
+
+	logCut sync.Once // a tenant can have thousands of streams, so only the first cut is logged
 }
 
 func (t *tenant) cuts() core.Cuts {
