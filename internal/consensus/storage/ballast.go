@@ -88,7 +88,8 @@ func WaitForSpace(ctx context.Context, cfg Config) error {
 	cfg = cfg.withDefaults()
 	ticker := time.NewTicker(spaceCheckInterval)
 	defer ticker.Stop()
-	for attempts := 0; ; attempts++ {
+	warned := false
+	for {
 		free, err := cfg.Free(cfg.Dir)
 		if err != nil {
 			return fmt.Errorf("determine the free space in %s: %w", cfg.Dir, err)
@@ -102,7 +103,8 @@ func WaitForSpace(ctx context.Context, cfg Config) error {
 			cfg.Logger.Warn("disk full: deleting the ballast file", "dir", cfg.Dir)
 			continue
 		}
-		if attempts == 0 { // log the wait only once
+		if !warned {
+			warned = true
 			details := []any{"dir", cfg.Dir, "free", free, "needed", minStartBytes}
 			if err != nil { // else there is no ballast file
 				details = append(details, "error", err)

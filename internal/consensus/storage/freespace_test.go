@@ -5,10 +5,12 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
 
@@ -207,6 +209,20 @@ func TestWaitForSpace(t *testing.T) {
 		if waited := time.Since(began); waited < 10*time.Second || waited > 12*time.Second {
 			t.Errorf("WaitForSpace took %v, want 10s to 12s", waited)
 		}
+	})
+}
+
+func TestWaitForSpaceWarnsOnceAfterDeletingTheBallast(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		var logged strings.Builder
+		cfg := config(t, t.TempDir())
+		cfg.Logger = hclog.New(&hclog.LoggerOptions{Output: &logged})
+		cfg.Free = func(string) (uint64, error) { return 0, nil }
+		require.NoError(t, os.WriteFile(filepath.Join(cfg.Dir, storage.BallastFile), nil, 0o600))
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		require.ErrorIs(t, storage.WaitForSpace(ctx, cfg), context.DeadlineExceeded)
+		require.Equal(t, 1, strings.Count(logged.String(), "waiting for free space"), logged.String())
 	})
 }
 
