@@ -9,14 +9,10 @@ import (
 
 // This file implements the lease rules: acquire, renew, release and forget. They are a pure function of the
 // previous state and the log entry: no clock, randomness, map order or logging, and no I/O except state reads.
-//
-// apply_entry.go creates a [step] for each mutation of an entry. The step's batch collects the changes, and
-// batch.meta has the cluster-wide state, such as the settings and the cluster clock (now).
 
 // step is the application of one valid mutation to the current record of its key.
 //
-// Each rule modifies s.record, and ends in one of three ways: [step.changed] stores the record, [step.unchanged]
-// succeeds without storing it, and a rejection such as [step.lost] puts an error in the outcome.
+// A rule modifies s.record and then stores it. It reports a rejection in the outcome: an error stops the node.
 type step struct {
 	batch    *batchState
 	mutation lease.Mutation
@@ -27,42 +23,14 @@ type step struct {
 
 // acquire grants the key with the next epoch, if it is free and no limit forbids that.
 func (s step) acquire() (lease.Outcome, error) {
-	m, now := s.mutation, s.batch.meta.now
-	expired := s.record.ExpiredAt(now)
-	if m.RequestID != "" && s.before != nil {
-		// A retry returns the grant of the first attempt, or LEASE_LOST if that lease has ended. It
-		// never creates a second grant.
-		sameRequest := s.before.requestID == m.RequestID && s.record.Owner == m.Owner
-		running := !expired && !s.record.Evicted
-		if sameRequest && running && !s.before.underwent(lease.OpRelease) {
-			return s.unchanged(min(s.record.RemainingAt(now), m.TTL)), nil
-		}
-		if s.before.isKnownRequest(m.Owner, m.RequestID) {
-			return s.lost(), nil
-		}
+	if outcome, isRetry := s.outcomeOfRetry(); isRetry {
+		return outcome, nil
 	}
-
-	if err := s.overQuota(); err != nil {
+	if err := s.checkAcquire(); err != nil {
 		return lease.Outcome{Err: err}, nil
 	}
-	remaining, restoring := s.batch.meta.restoring()
-	switch {
-	case m.TTL > s.batch.meta.settings.TTLLimit():
-		return s.batch.ttlTooLong(m.TTL), nil
-	case !expired:
-		return lease.Outcome{Err: &lease.HeldError{Record: s.record, Remaining: s.record.RemainingAt(now)}}, nil
-	case restoring:
-		return lease.Outcome{Err: &lease.RestoringError{Key: m.Key, Remaining: remaining}}, nil
-	case s.before == nil && s.batch.meta.keys >= s.batch.meta.settings.MaxKeys:
-		return lease.Outcome{Err: &lease.ExhaustedError{
-			Resource: "keys",
-			Limit:    s.batch.meta.settings.MaxKeys,
-			Key:      m.Key,
-		}}, nil
-	case s.record.Epoch == lease.MaxEpoch:
-		return lease.Outcome{Err: &lease.ExhaustedError{Resource: "epochs", Limit: lease.MaxEpoch, Key: m.Key}}, nil
-	}
 
+	m, now := s.mutation, s.batch.meta.now
 	if s.before == nil {
 		s.record.Epoch = s.batch.meta.baseEpoch // the key may have had a record before, whose epochs must not repeat
 	}
@@ -74,10 +42,50 @@ func (s step) acquire() (lease.Outcome, error) {
 	return s.changed(m.TTL)
 }
 
+// outcomeOfRetry recognizes an acquire that was granted before. Its outcome is that grant, or LEASE_LOST if the
+// lease has ended. A retry never creates a second grant.
+func (s step) outcomeOfRetry() (outcome lease.Outcome, isRetry bool) {
+	m, now := s.mutation, s.batch.meta.now
+	if m.RequestID == "" || s.before == nil {
+		return lease.Outcome{}, false
+	}
+	isLatestGrant := s.before.requestID == m.RequestID && s.record.Owner == m.Owner
+	switch {
+	case isLatestGrant && s.active() && !s.record.Evicted:
+		return s.unchanged(min(s.record.RemainingAt(now), m.TTL)), true
+	case s.before.isKnownRequest(m.Owner, m.RequestID):
+		return s.lost(), true
+	default:
+		return lease.Outcome{}, false
+	}
+}
+
+// checkAcquire returns why the key cannot be granted, or nil.
+func (s step) checkAcquire() error {
+	if err := s.overQuota(); err != nil {
+		return err
+	}
+	m, now := s.mutation, s.batch.meta.now
+	remaining, restoring := s.batch.meta.restoring()
+	switch {
+	case m.TTL > s.batch.meta.settings.TTLLimit():
+		return s.batch.ttlTooLong(m.TTL).Err
+	case !s.record.ExpiredAt(now):
+		return &lease.HeldError{Record: s.record, Remaining: s.record.RemainingAt(now)}
+	case restoring:
+		return &lease.RestoringError{Key: m.Key, Remaining: remaining}
+	case s.before == nil && s.batch.meta.keys >= s.batch.meta.settings.MaxKeys:
+		return &lease.ExhaustedError{Resource: "keys", Limit: s.batch.meta.settings.MaxKeys, Key: m.Key}
+	case s.record.Epoch == lease.MaxEpoch:
+		return &lease.ExhaustedError{Resource: "epochs", Limit: lease.MaxEpoch, Key: m.Key}
+	}
+	return nil
+}
+
 // renew extends the caller's lease, and attaches it to a session if the mutation names one. It never
 // shortens a lease.
 func (s step) renew() (lease.Outcome, error) {
-	if !s.unreleased() || s.record.ExpiredAt(s.batch.meta.now) || s.record.Evicted {
+	if !s.namesLatestGrant() || !s.active() || s.record.Evicted {
 		return s.lost(), nil
 	}
 	ttl := s.mutation.TTL // also caps the remaining time in the result
@@ -92,10 +100,15 @@ func (s step) renew() (lease.Outcome, error) {
 		return lease.Outcome{}, err
 	}
 
-	outcome, err := s.changed(ttl)
-	outcome.Result.Changed = longer || s.record.Session != s.before.session()
-	outcome.Result.Record.Attributes = nil // the response to a renewal omits them
-	return outcome, err
+	o := s.operation()
+	if err := s.store(o, s.before.withRenewal(s.record, o.moment, s.batch.meta.settings)); err != nil {
+		return lease.Outcome{}, err
+	}
+
+	attached := s.record.Session != s.before.session()
+	result := lease.Result{Record: s.record, Now: s.batch.meta.now, Remaining: ttl, Changed: longer || attached}
+	result.Record.Attributes = nil // the response to a renewal omits them
+	return lease.Outcome{Result: result}, nil
 }
 
 // allowsTTL reports whether the lease may be renewed for ttl.
@@ -114,7 +127,7 @@ func (s step) release() (lease.Outcome, error) {
 	now, keep := s.batch.meta.now, s.mutation.Keep
 	// After a delayed release, only an immediate one has an effect. Otherwise a client could add any number of
 	// releases to the key's history.
-	if s.record.ExpiredAt(now) || (keep > 0 && !s.unreleased()) {
+	if s.record.ExpiredAt(now) || (keep > 0 && s.released()) {
 		return s.unchanged(s.record.RemainingAt(now)), nil
 	}
 	s.record.LeaseUntil = min(s.record.LeaseUntil, now.Add(keep))
@@ -125,7 +138,7 @@ func (s step) release() (lease.Outcome, error) {
 // epoch and all earlier ones is erased.
 func (s step) forget() (lease.Outcome, error) {
 	now := s.batch.meta.now
-	if !s.unreleased() || s.record.ExpiredAt(now) {
+	if !s.namesLatestGrant() || !s.active() {
 		return s.lost(), nil
 	}
 	if s.record.ForgottenAtEpoch == s.record.Epoch {
@@ -140,9 +153,11 @@ func (s step) namesLatestGrant() bool {
 	return s.before != nil && s.record.Owner == s.mutation.Owner && s.record.Epoch == s.mutation.Epoch
 }
 
-// unreleased reports whether the mutation names the latest grant, and that grant has not been released. After a
-// delayed release it is false, although the key stays taken until the delay is over.
-func (s step) unreleased() bool { return s.namesLatestGrant() && !s.before.underwent(lease.OpRelease) }
+// active reports whether the latest grant is neither released nor expired.
+func (s step) active() bool { return !s.released() && !s.record.ExpiredAt(s.batch.meta.now) }
+
+// released reports whether the latest grant was released, even with a delay that is not over yet.
+func (s step) released() bool { return s.before.underwent(lease.OpRelease) }
 
 // lost returns the rejection for a caller that does not hold the lease that it names.
 func (s step) lost() lease.Outcome {
@@ -162,30 +177,34 @@ func (s step) unchanged(remaining time.Duration) lease.Outcome {
 	return lease.Outcome{Result: lease.Result{Record: s.record, Now: s.batch.meta.now, Remaining: remaining}}
 }
 
-// changed adds the operation to the record's history, writes the record and returns the outcome.
-// Every change other than a renewal detaches the lease from its session, which then stops extending it.
+// changed stores the result of any operation but a renewal, and returns the outcome. Such an operation detaches the
+// lease from its session, which then stops extending it.
 func (s step) changed(remaining time.Duration) (lease.Outcome, error) {
+	o := s.operation()
+	if err := s.detach(); err != nil {
+		return lease.Outcome{}, err
+	}
+	after := s.before.withOperation(s.record, o, s.batch.meta.settings)
+	if err := s.store(o, after); err != nil {
+		return lease.Outcome{}, err
+	}
+	result := lease.Result{Record: after.record, Now: s.batch.meta.now, Remaining: remaining, Changed: true}
+	return lease.Outcome{Result: result}, nil
+}
+
+// operation returns the mutation as the key's history records it.
+func (s *step) operation() operation {
 	o := s.batch.operation(s.mutation.Op, s.ordinal, s.record)
 	o.by = s.mutation.By
 	o.requestID = s.mutation.RequestID
-	var after *stored
-	if o.op == lease.OpRenew {
-		after = s.before.renewed(s.record, o.moment, s.batch.meta.settings)
-	} else {
-		if err := s.detach(); err != nil {
-			return lease.Outcome{}, err
-		}
-		after = s.before.extended(s.record, o, s.batch.meta.settings)
-	}
+	return o
+}
 
+// store replaces the key's record by after, the result of o.
+func (s *step) store(o operation, after *stored) error {
 	if err := s.batch.write(s.before, change{op: o.op, position: o.position, after: after}); err != nil {
-		return lease.Outcome{}, err
+		return err
 	}
 	s.batch.meta.longestTTL = max(s.batch.meta.longestTTL, s.mutation.TTL)
-	return lease.Outcome{Result: lease.Result{
-		Record:    after.record,
-		Now:       s.batch.meta.now,
-		Remaining: remaining,
-		Changed:   true,
-	}}, nil
+	return nil
 }

@@ -7,35 +7,19 @@ import (
 
 // This file applies one log entry. That is a pure function of the previous state, the entry and its log
 // position: no clock, randomness, map order or logging, and no I/O except state reads.
-//
-// The write buffer calls [applyEntry] for each log entry. There are three levels:
-//
-//   - applyEntry handles the entry, and returns its [effects] for the caller to store.
-//   - A [batchState] collects those effects while the entry's mutations are applied in order.
-//   - A [step] applies one mutation to the record of its key; see apply.go.
-//
-// The rules for sessions are in session_apply.go. All that matters here is that a lease can leave its session, for
-// example by an eviction. The session stores a "row" for each such detachment, to tell its holder. Once the holder has
-// acknowledged the rows, later entries delete ("trim") them.
 
-// priorState is read-only access to the state before an entry. [writeBuffer] implements it.
-type priorState interface {
+// priorState is read-only access to the state before an entry.
+type priorState struct {
+	records  priorRecords
+	sessions priorSessions
+}
+
+// priorRecords reads the records as they were before an entry.
+type priorRecords interface {
 	// record returns the stored record of key, or nil if it was never granted.
 	record(key string) (*stored, error)
 	// countKeys returns the number of records whose key has prefix.
 	countKeys(prefix string) int
-	// session returns the session with that ID, or the zero session.
-	session(id lease.SessionID) (session, error)
-	// sessionEnd returns the expiry of a session that a record names, or 0 for ID 0.
-	sessionEnd(id lease.SessionID) (lease.Instant, error)
-	// dueSessions returns the unexpired sessions that expire when the clock advances to now.
-	dueSessions(now lease.Instant) []lease.SessionID
-	// countSessions returns the number of unexpired sessions of identity.
-	countSessions(identity string) int
-	// backlog returns the number of unacknowledged detachments in the sessions of identity.
-	backlog(identity string) int64
-	// nextUntrimmed returns the lowest session ID, above the given one, that has rows to trim, or 0 if there is none.
-	nextUntrimmed(after lease.SessionID) lease.SessionID
 }
 
 // Opened is the response to an opening entry, the first of a leader's term.
@@ -53,26 +37,22 @@ type effects struct {
 	meta meta
 	// wall is the proposer's wall time in nanoseconds; 0 if there are no changes.
 	wall uint64
-	// changes are the granted operations, in order.
-	changes []change
-	// sessions are the changed sessions after the entry. An expired one that nothing references is removed.
-	sessions []session
-	// detached are the rows of the new detachments.
-	detached []row
-	// expired are the sessions that have leases and expire with this entry.
-	expired []lease.SessionID
+	// changes has the changes to records, in order.
+	changes  []change
+	sessions sessionEffects
 	// response is returned to the proposer.
 	response any
 }
 
-// change is the effect of one operation on a record. before is nil for a new key, and after is nil for a
-// retired one. If a lease is attached, its expiry here is already extended to that of its session.
+// change is the effect of one operation on a record. If a lease is attached, its expiry here is already extended to
+// that of its session.
 type change struct {
-	op            lease.Op
-	position      query.OpPosition
-	before, after *stored
-	retired       *operation // set only for a retire
-	inSession     bool       // after is attached to an unexpired session
+	op        lease.Op
+	position  query.OpPosition
+	before    *stored    // nil if the operation creates the record
+	after     *stored    // nil if the operation is a retire, which deletes the record
+	retired   *operation // the details of a retire, else nil
+	inSession bool       // after is attached to an unexpired session
 }
 
 func (c change) key() string {
@@ -88,8 +68,8 @@ func applyEntry(prior priorState, m meta, e entry) (effects, error) {
 	switch e.kind {
 	case kindOpening:
 		return applyOpening(m, e.opening), nil
-	case kindChanges:
-		return applySettings(m, e.changes)
+	case kindSettings:
+		return applySettings(m, e.settings)
 	default:
 		return applyStamped(prior, m, e)
 	}
@@ -137,112 +117,25 @@ func applyStamped(prior priorState, m meta, e entry) (effects, error) {
 
 	m.now = max(m.now, e.stamp.Reading)
 	b := newBatchState(prior, m, e)
-	// Each mutation can add one detachment. Trimming more than that ensures that the rows do not pile up.
-	if err := b.trimDetachments(trimmedPerEntry + uint64(len(e.mutations))); err != nil {
+	if err := b.maintainSessions(len(e.mutations)); err != nil {
 		return effects{}, err
 	}
 
-	err := b.expireSessions()
-	if err != nil {
-		return effects{}, err
-	}
+	var response any
+	var err error
 	if e.kind == kindRestore {
-		b.response, err = b.restore(e.restore)
-		return b.effects, err
+		response, err = b.restore(e.restore)
+	} else {
+		response, err = b.mutateAll(e.mutations)
 	}
-
-	outcomes := make([]lease.Outcome, len(e.mutations))
-	for i, mutation := range e.mutations {
-		outcomes[i], err = b.mutate(mutation, uint32(i))
-		if err != nil {
-			return effects{}, err
-		}
-	}
-	b.response = outcomes
-	return b.effects, nil
-}
-
-// batchState is the state while a batch is applied: later mutations see the changes of earlier
-// ones.
-type batchState struct {
-	effects
-	prior  priorState
-	counts prefixCounts // the number of keys under each prefix, for quotas
-	// The maps are never iterated, because their order would differ between nodes.
-	changedRecords map[string]*stored      // records changed by this batch, nil for removed ones
-	sessionAt      map[lease.SessionID]int // the position of each changed session in effects.sessions
-	sessionDelta   map[string]int          // by identity: the sessions that were opened, less those that expired
-	backlogDelta   map[string]int64        // by identity: the change in unacknowledged detachments
-}
-
-func newBatchState(prior priorState, m meta, e entry) *batchState {
-	return &batchState{
-		effects:        effects{meta: m, wall: wallNanos(e.stamp.Wall), changes: make([]change, 0, len(e.mutations))},
-		prior:          prior,
-		changedRecords: make(map[string]*stored, len(e.mutations)),
-		sessionAt:      map[lease.SessionID]int{},
-		sessionDelta:   map[string]int{},
-		backlogDelta:   map[string]int64{},
-	}
-}
-
-// mutate applies m. A rejection is an outcome; an error must stop the node.
-func (b *batchState) mutate(m lease.Mutation, ordinal uint32) (lease.Outcome, error) {
-	if err := m.Validate(); err != nil {
-		return lease.Outcome{Err: err}, nil
-	}
-	switch m.Op {
-	case lease.OpOpenSession:
-		return b.openSession(m)
-	case lease.OpRenewSession:
-		return b.renewSession(m)
-	}
-
-	current, err := b.record(m.Key)
 	if err != nil {
-		return lease.Outcome{}, err
+		return effects{}, err
 	}
-
-	s := step{batch: b, mutation: m, ordinal: ordinal, before: current, record: lease.Record{Key: m.Key}}
-	if current != nil {
-		s.record = current.record
-	}
-
-	switch m.Op {
-	case lease.OpEvict:
-		return s.evict()
-	case lease.OpRetire:
-		return s.retire()
-	case lease.OpAcquire:
-		return s.acquire()
-	case lease.OpRenew:
-		return s.renew()
-	case lease.OpRelease:
-		return s.release()
-	case lease.OpDetach:
-		return s.detachOnly()
-	default:
-		return s.forget()
-	}
-}
-
-// record returns the current record of key, or nil. Renewing a session does not rewrite its leases, so the
-// expiry of an attached lease is extended here to that of its session.
-func (b *batchState) record(key string) (*stored, error) {
-	s, ok := b.changedRecords[key]
-	if !ok {
-		var err error
-		s, err = b.prior.record(key)
-		if err != nil {
-			return nil, err
-		}
-	}
-	if s == nil || s.record.Session == 0 {
-		return s, nil
-	}
-
-	until, err := b.sessionEnd(s.record.Session)
-	extended := *s
-	extended.record.LeaseUntil = max(s.record.LeaseUntil, until)
-	return &extended, err
+	return effects{
+		meta:     b.meta,
+		wall:     b.wall,
+		changes:  b.changes,
+		sessions: b.sessions.effects,
+		response: response,
+	}, nil
 }

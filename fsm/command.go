@@ -82,10 +82,10 @@ const (
 )
 
 const (
-	kindOpening = 1
-	kindBatch   = 2
-	kindChanges = 3
-	kindRestore = 4
+	kindOpening  = 1
+	kindBatch    = 2
+	kindSettings = 3
+	kindRestore  = 4
 )
 
 // Markers begin the optional parts of a mutation. No operation has these numbers.
@@ -164,7 +164,7 @@ func SetEntryVersion(entry []byte, version uint64) { entry[0] = byte(version) }
 // EncodeChanges returns a log entry that changes settings by name. It panics on an unknown setting,
 // because such an entry would stop every node. Values are validated when the entry is applied.
 func EncodeChanges(changes map[string]uint64) []byte {
-	b := binary.AppendUvarint([]byte{MinEntryVersion, kindChanges}, uint64(len(changes)))
+	b := binary.AppendUvarint([]byte{MinEntryVersion, kindSettings}, uint64(len(changes)))
 	found := 0
 	for number, f := range (&Settings{}).Fields() {
 		if value, ok := changes[f.Name]; ok {

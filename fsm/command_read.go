@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -10,12 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file decodes log entries. command.go describes their format. Decoding can fail in two ways:
-//
-//   - The entry is malformed. The functions here then call r.fail, and return no error themselves. The [reader]
-//     remembers its first failure, and [decodeAny] checks for one at the end.
-//   - The entry has something that a newer binary may have written, such as an unknown operation. They then
-//     return an [*UnknownEntryError].
+// This file decodes log entries. command.go describes their format.
 
 // minPairBytes is the least size of two encoded values, such as an attribute's name and value.
 const minPairBytes = 2
@@ -27,7 +21,7 @@ type entry struct {
 	stamp     Stamp   // for kindBatch and kindRestore
 	mutations []lease.Mutation
 	restore   RestoreStep
-	changes   map[string]uint64 // for kindChanges
+	settings  map[string]uint64 // for kindSettings: the new values, by name
 }
 
 // PrepareEntry sets the version of an encoded entry to the one that the cluster writes, or to
@@ -51,53 +45,74 @@ func (f *FSM) PrepareEntry(entry []byte) error {
 // memory with data. maxVersion is the highest supported version. The mutations reuse the array of scratch, which may be
 // nil.
 func decodeEntry(data []byte, maxVersion uint64, scratch []lease.Mutation) (entry, error) {
-	e, err := decodeAny(data, maxVersion, scratch)
-	if unknown, ok := errors.AsType[*UnknownEntryError](err); ok {
-		unknown.Latest = maxVersion
+	r := &entryReader{reader: reader{in: string(data)}, maxVersion: maxVersion}
+	e := r.entry(scratch)
+	failure := r.end()
+	if failure == nil {
+		r.checkSettingsVersions(e)
 	}
-	return e, err
+
+	switch {
+	case r.unknown != nil:
+		return entry{}, r.unknown
+	case failure != nil:
+		return entry{}, &CorruptEntryError{Offset: failure.offset, Problem: failure.problem}
+	}
+	return e, nil
 }
 
-// decodeAny does the work of [decodeEntry]. An entry is a version, a kind, and the fields of that kind.
-func decodeAny(data []byte, maxVersion uint64, scratch []lease.Mutation) (entry, error) {
-	r := &reader{in: string(data)}
-	version := uint64(r.byte())
-	if r.err == nil && (version < MinEntryVersion || version > maxVersion) {
-		return entry{}, &UnknownEntryError{Field: "version", Number: version}
+// entryReader decodes one log entry. Like any [reader], it remembers its first failure, and then returns zero values.
+type entryReader struct {
+	reader
+	maxVersion uint64 // the highest that this binary supports
+	version    uint64 // of the entry
+	// unknown is set if the first failure is something that a newer binary may have written.
+	unknown *UnknownEntryError
+}
+
+// failUnknown is like fail, for a field whose value this binary does not support.
+func (r *entryReader) failUnknown(field string, number uint64) {
+	if r.err == nil {
+		r.unknown = &UnknownEntryError{Field: field, Number: number, Latest: r.maxVersion}
+		r.fail("unknown " + field)
+	}
+}
+
+// entry reads a version, a kind, and the fields of that kind.
+func (r *entryReader) entry(scratch []lease.Mutation) entry {
+	r.version = uint64(r.byte())
+	if r.version < MinEntryVersion || r.version > r.maxVersion {
+		r.failUnknown("version", r.version)
 	}
 
 	e := entry{kind: r.byte(), mutations: scratch[:0]}
-	switch {
-	case r.err != nil: // reported below
-	case e.kind == kindOpening:
+	switch e.kind {
+	case kindOpening:
 		e.opening = r.opening()
-	case e.kind == kindBatch:
-		if err := r.batch(&e, version); err != nil {
-			return entry{}, err
-		}
-	case e.kind == kindChanges:
-		if err := r.changes(&e, version); err != nil {
-			return entry{}, err
-		}
-	case e.kind == kindRestore:
+	case kindBatch:
+		e.stamp = r.stamp()
+		e.mutations = r.mutations(scratch)
+	case kindSettings:
+		e.settings = r.settingChanges()
+	case kindRestore:
 		e.stamp = r.stamp()
 		e.restore = r.restoreStep()
 	default:
-		return entry{}, &UnknownEntryError{Field: "kind", Number: uint64(e.kind)}
+		r.failUnknown("kind", uint64(e.kind))
 	}
+	return e
+}
 
-	if failure := r.end(); failure != nil {
-		return entry{}, &CorruptEntryError{Offset: failure.offset, Problem: failure.problem}
+// checkSettingsVersions checks the setting EntryVersion, wherever e has it. That is the version that leaders write.
+func (r *entryReader) checkSettingsVersions(e entry) {
+	// An entry cannot carry the settings of a later version than its own.
+	if carried := e.settingsVersion(); carried > r.version {
+		r.failUnknown("version", carried)
 	}
-	// One of the cluster's settings is the entry version that leaders write. An entry cannot carry the settings
-	// of a later version than its own, nor raise that setting beyond what this binary supports.
-	if e.settingsVersion() > version {
-		return entry{}, &UnknownEntryError{Field: "version", Number: e.settingsVersion()}
+	// It cannot upgrade the cluster beyond what this binary supports.
+	if raised := e.settings[setting.EntryVersionName]; raised > r.maxVersion {
+		r.failUnknown("version", raised)
 	}
-	if raised := e.changes[setting.EntryVersionName]; raised > maxVersion {
-		return entry{}, &UnknownEntryError{Field: "version", Number: raised}
-	}
-	return e, nil
 }
 
 // settingsVersion returns the entry version of the settings in e, which determines their
@@ -109,55 +124,56 @@ func (e entry) settingsVersion() uint64 {
 	return e.opening.Settings.EntryVersion
 }
 
-// changes reads changes of settings: pairs of a setting's number and its value, in ascending order.
-func (r *reader) changes(e *entry, version uint64) error {
+// settingChanges reads pairs of a setting's number and its value, in ascending order.
+func (r *entryReader) settingChanges() map[string]uint64 {
 	fields := (&Settings{}).Fields()
-	e.changes = map[string]uint64{}
+	changes := map[string]uint64{}
 	lowestAllowed := uint64(0)
 	for range r.count(minPairBytes, "setting count") {
 		number := r.uvarint()
 		switch {
-		case r.err != nil:
-			return nil
-		case number >= uint64(len(fields)) || fields[number].Since > version:
-			return &UnknownEntryError{Field: "setting", Number: number}
+		case number >= uint64(len(fields)) || fields[number].Since > r.version:
+			r.failUnknown("setting", number)
 		case number < lowestAllowed:
 			r.fail("settings out of order")
-			return nil
 		}
-		e.changes[fields[number].Name] = r.uvarint()
+		if r.err != nil {
+			break
+		}
+		changes[fields[number].Name] = r.uvarint()
 		lowestAllowed = number + 1
 	}
-	return nil
+	return changes
 }
 
 func (r *reader) stamp() Stamp {
 	return Stamp{Reading: lease.Instant(r.atMost(maxInstant, "clock reading")), Term: r.uvarint(), Wall: r.wall()}
 }
 
-// batch reads a stamp and the mutations that follow it.
-func (r *reader) batch(e *entry, version uint64) error {
-	e.stamp = r.stamp()
+// mutations reads the mutations of a batch, reusing the array of scratch.
+func (r *entryReader) mutations(scratch []lease.Mutation) []lease.Mutation {
 	n := r.count(minMutationBytes, "mutation count")
 	if r.left() > MaxEntryBytes {
 		r.fail(fmt.Sprintf("%d bytes of mutations exceed the limit of %d", r.left(), MaxEntryBytes))
 		return nil
 	}
-	e.mutations = slices.Grow(e.mutations, n)[:n]
-	clear(e.mutations)
-	for i := range e.mutations {
-		if err := r.mutation(&e.mutations[i], version); err != nil {
-			return err
+	mutations := slices.Grow(scratch[:0], n)[:n]
+	clear(mutations)
+	for i := range mutations {
+		m := &mutations[i]
+		r.mutationHeader(m)
+		if OperationVersion(m.Op) > r.version {
+			r.failUnknown("operation", uint64(m.Op))
 		}
+		r.mutationFields(m)
 	}
-	return nil
+	return mutations
 }
 
-// op reads the byte that names the operation of a mutation. Optional fields come before that byte, and begin
-// with a marker. So if the first byte is a marker, op reads those fields, and then the real operation.
-func (r *reader) op(m *lease.Mutation) {
-	m.Op = lease.Op(r.byte())
-	switch m.Op {
+// mutationHeader reads the operation of m, and any optional fields. Those come first, and begin with a marker.
+func (r *reader) mutationHeader(m *lease.Mutation) {
+	tag := r.byte()
+	switch tag {
 	case sessionMarker:
 		m.Session = lease.SessionID(r.uvarint())
 		m.Identity = r.text()
@@ -177,61 +193,54 @@ func (r *reader) op(m *lease.Mutation) {
 		if m.Op != lease.OpRelease || m.Keep == 0 {
 			r.fail("keep of 0, or on an operation other than release")
 		}
+	default:
+		m.Op = lease.Op(tag)
 	}
 }
 
-// mutation reads one mutation. Its operation determines which fields follow.
-func (r *reader) mutation(m *lease.Mutation, version uint64) error {
-	r.op(m)
-	if r.err == nil && OperationVersion(m.Op) > version {
-		return &UnknownEntryError{Field: "operation", Number: uint64(m.Op)}
-	}
-
+// mutationFields reads the fields that follow the operation m.Op.
+func (r *reader) mutationFields(m *lease.Mutation) {
 	switch m.Op {
+	case lease.OpAcquire:
+		m.Key = r.text()
+		m.Owner = r.text()
+		m.TTL = time.Duration(r.varint())
+		m.RequestID = r.text()
+		m.Attributes = r.attributes()
+	case lease.OpRenew:
+		m.Key = r.text()
+		m.Owner = r.text()
+		m.Epoch = r.uvarint()
+		m.TTL = time.Duration(r.varint())
+	case lease.OpRelease, lease.OpForget:
+		m.Key = r.text()
+		m.Owner = r.text()
+		m.Epoch = r.uvarint()
+	case lease.OpEvict:
+		m.Key = r.text()
+		m.Epoch = r.uvarint()
+		m.Mode = lease.Mode(r.byte())
+		m.By = r.text()
+	case lease.OpRetire:
+		m.Key = r.text()
+		m.Mode = lease.Mode(r.byte())
+		m.By = r.text()
 	case lease.OpOpenSession:
 		m.Owner = r.text()
 		m.Identity = r.text()
 		m.TTL = time.Duration(r.varint())
 		m.SessionQuota = r.uvarint()
-		return nil
 	case lease.OpRenewSession:
 		m.Owner = r.text()
 		m.Identity = r.text()
 		m.Session = lease.SessionID(r.uvarint())
 		m.Acknowledged = r.uvarint()
-		return nil
 	case lease.OpDetach:
 		m.Owner = r.text()
 		m.Identity = r.text()
 		m.Session = lease.SessionID(r.uvarint())
 		m.Key = r.text()
-		return nil
 	}
-
-	m.Key = r.text()
-	isEvictOrRetire := m.Op >= lease.OpEvict
-	if isEvictOrRetire { // these have no owner
-		if m.Op == lease.OpEvict {
-			m.Epoch = r.uvarint()
-		}
-		m.Mode = lease.Mode(r.byte())
-		m.By = r.text()
-		return nil
-	}
-
-	m.Owner = r.text()
-	if m.Op == lease.OpAcquire {
-		m.TTL = time.Duration(r.varint())
-		m.RequestID = r.text()
-		m.Attributes = r.attributes()
-		return nil
-	}
-
-	m.Epoch = r.uvarint()
-	if m.Op == lease.OpRenew {
-		m.TTL = time.Duration(r.varint())
-	}
-	return nil
 }
 
 func (r *reader) attributes() map[string]string {
@@ -255,12 +264,12 @@ func (r *reader) attributes() map[string]string {
 
 // settings reads the values of all settings, in their fixed order.
 //
-// Which settings are present depends on s.EntryVersion, which is itself one of them. It is 0 until the loop has
-// read it, but the settings up to that point exist in every version.
+// Those of every version come first. One of them is EntryVersion, which determines the rest.
 func (r *reader) settings() Settings {
 	var s Settings
 	for _, f := range s.Fields() {
-		if f.Since <= max(MinEntryVersion, s.EntryVersion) {
+		inEveryVersion := f.Since <= MinEntryVersion
+		if inEveryVersion || f.Since <= s.EntryVersion {
 			*f.Value = r.uvarint()
 		}
 	}
@@ -275,8 +284,11 @@ func (r *reader) settings() Settings {
 
 func (r *reader) wall() time.Time { return wallTime(r.atMost(maxWall, "wall time")) }
 
-// opening reads the entry with which a leader opens its term. After the settings comes either nothing, an epoch floor
-// above 0, or a floor of 0 followed by AwaitRestore, which must then be true.
+// opening reads the entry with which a leader opens its term. One of three things follows the settings:
+//
+//	nothing    a plain opening
+//	n > 0      EpochFloor
+//	0, true    AwaitRestore
 func (r *reader) opening() Opening {
 	o := Opening{Wall: r.wall(), Settings: r.settings()}
 	if r.left() <= 0 {

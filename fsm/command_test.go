@@ -19,10 +19,10 @@ import (
 const (
 	v3 = 3
 
-	kindOpening = 1
-	kindBatch   = 2
-	kindChanges = 3
-	kindUnknown = 5
+	kindOpening  = 1
+	kindBatch    = 2
+	kindSettings = 3
+	kindUnknown  = 5
 )
 
 var testStamp = fsm.Stamp{Reading: 1_772_366_400_123_456_789, Term: 7, Wall: startTime}
@@ -118,7 +118,7 @@ func TestEntryWithUnknownFieldIsRejected(t *testing.T) {
 	for name, data := range map[string][]byte{
 		"version":   changed(0, fsm.EntryVersion+1),
 		"kind":      changed(1, kindUnknown),
-		"setting":   {v3, kindChanges, 1, 99, 0},        // one change, of setting number 99
+		"setting":   {v3, kindSettings, 1, 99, 0},       // one change, of setting number 99
 		"operation": changed(op, byte(lease.OpRestore)), // valid only in histories
 	} {
 		_, err := fsm.Reencode(data)
@@ -155,7 +155,7 @@ func TestCorruptEntriesAreRejected(t *testing.T) {
 		"reading":             append([]byte{v3, kindBatch}, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0, 0, 0),
 		"wall":                append([]byte{v3, kindBatch, 0, 0}, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0),
 		"settings of 0":       {v3, kindOpening, 0, 0, 1, 1, 1, 100, 3, 0},
-		"unsorted settings":   {v3, kindChanges, 2, 1, 5, 0, 5},
+		"unsorted settings":   {v3, kindSettings, 2, 1, 5, 0, 5},
 		"unsorted attributes": {v3, kindBatch, 0, 0, 0, 1, 1, 1, 'k', 1, 'x', 0, 0, 2, 1, 'b', 0, 1, 'a', 0},
 		"duplicate attribute": {v3, kindBatch, 0, 0, 0, 1, 1, 1, 'k', 1, 'x', 0, 0, 2, 1, 'a', 0, 1, 'a', 0},
 	}

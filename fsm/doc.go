@@ -56,7 +56,7 @@
 // renewal nor the expiry of a session touches a record. An expired session remains as a tombstone
 // until no record names it.
 //
-// Start at apply_entry.go. It calls apply.go and session_apply.go for client operations, and admin.go for
-// administrative ones.
+// Start at apply_entry.go. Through batch.go, it calls apply.go, session_apply.go and session_attach.go for client
+// operations, and admin.go for administrative ones.
 // command.go, record.go, session.go, snapshot.go and backup.go define the persistent formats.
 package fsm

@@ -17,8 +17,8 @@ func eventEntry(e effects, size int) eventlog.AppliedEntry {
 		Index:           e.meta.index,
 		Now:             e.meta.now,
 		Wall:            e.wall,
-		ExpiredSessions: e.expired,
-		Bytes:           size + len(e.changes)*changeBytes + sessionIDBytes*len(e.expired),
+		ExpiredSessions: e.sessions.expired,
+		Bytes:           size + len(e.changes)*changeBytes + sessionIDBytes*len(e.sessions.expired),
 	}
 	if len(e.changes) > 0 {
 		entry.Changes = make([]eventlog.RecordChange, len(e.changes))

@@ -20,8 +20,8 @@ func Reencode(data []byte) ([]byte, error) {
 	switch e.kind {
 	case kindOpening:
 		return versioned(EncodeOpening(e.opening), data), nil
-	case kindChanges:
-		return versioned(EncodeChanges(e.changes), data), nil
+	case kindSettings:
+		return versioned(EncodeChanges(e.settings), data), nil
 	case kindRestore:
 		return versioned(EncodeRestore(e.stamp, EncodeRestoreStep(e.restore)), data), nil
 	}
@@ -81,7 +81,7 @@ func (f *FSM) BreakCommit() error {
 		b, err := f.openBuffer()
 		if err == nil {
 			key := strings.Repeat("k", bbolt.MaxKeySize+1)
-			b.loaded[key] = &bufferedRecord{key: key, value: []byte("v"), dirty: true}
+			b.records.loaded[key] = &bufferedRecord{key: key, value: []byte("v"), state: recordEncoded}
 		}
 		return err
 	})
@@ -126,18 +126,18 @@ func WriteOver(before, after lease.Record, op lease.Op) error {
 		}
 		return &stored{record: r}
 	}
-	b := newBatchState(nil, meta{}, entry{})
+	b := newBatchState(priorState{}, meta{}, entry{})
 	return b.write(wrap(before), change{op: op, after: wrap(after)})
 }
 
 // Operations returns the number of operations in the global history, excluding renewals.
-func (f *FSM) Operations() uint64 { return f.applied.latest().operationCounts[lifecycle] }
+func (f *FSM) Operations() uint64 { return f.applied.latest().operationCounts[lifecycleBucket] }
 
 // Buckets of the state file, for Overwrite.
 const (
 	Records   = recordsBucket
 	Sessions  = sessionsBucket
-	Lifecycle = lifecycle
+	Lifecycle = lifecycleBucket
 )
 
 // Overwrite sets key in bucket to value. A nil value deletes it.
@@ -188,7 +188,7 @@ func (f *FSM) Trimmed() int {
 	if f.buffer == nil {
 		return 0
 	}
-	return len(f.buffer.indexes[lifecycle].removed)
+	return len(f.buffer.history[lifecycleBucket].removed)
 }
 
 // Commits returns the number of transactions that have written the state file.

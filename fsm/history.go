@@ -17,10 +17,10 @@ import (
 // history always begins with a grant. A renewal stores only its session and its [moment], which is its position
 // in the log and its time. Records are immutable, so a change returns a new version.
 
-// extended returns the version of s that follows o, an operation other than a renewal. record is the lease
+// withOperation returns the version of s that follows o, an operation other than a renewal. record is the lease
 // after o, and s is nil for a new key. If the history then has more than HistoryGrants grants, the oldest
 // are dropped with all operations of their epochs.
-func (s *stored) extended(record lease.Record, o operation, settings Settings) *stored {
+func (s *stored) withOperation(record lease.Record, o operation, settings Settings) *stored {
 	next := &stored{}
 	if s != nil {
 		*next = *s
@@ -47,12 +47,12 @@ func (s *stored) extended(record lease.Record, o operation, settings Settings) *
 	return next
 }
 
-// renewed returns the version of s that follows a renewal at m. record is the lease after it. Only the
+// withRenewal returns the version of s that follows a renewal at m. record is the lease after it. Only the
 // newest HistoryRenewals renewals are kept.
 //
 // The append below can write to the array that s uses too. That is safe because the result replaces s, so
 // nothing else will append to the renewals of s.
-func (s *stored) renewed(record lease.Record, m moment, settings Settings) *stored {
+func (s *stored) withRenewal(record lease.Record, m moment, settings Settings) *stored {
 	next := *s
 	next.record = record
 	next.ttl = record.LeaseUntil.Sub(m.at)

@@ -65,8 +65,8 @@ func (b *batchState) countKeys(prefix string) int {
 	})
 }
 
-// countKeys implements [priorState]. It scans a prefix once for each state file.
-func (b *writeBuffer) countKeys(prefix string) int {
+// countKeys implements [priorRecords]. It scans a prefix once for each state file.
+func (b *recordBuffer) countKeys(prefix string) int {
 	return b.counts.get(prefix, func() (n int) {
 		for key := range b.file.from(recordsBucket, prefix) {
 			if !bytes.HasPrefix(key, []byte(prefix)) {

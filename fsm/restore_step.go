@@ -54,6 +54,19 @@ type RestoreStep struct {
 	// With only an ID, the step finishes the restore.
 }
 
+func (s RestoreStep) kind() byte {
+	switch {
+	case s.EndHoldOff:
+		return stepEndHoldOff
+	case s.Begin != nil:
+		return stepBegin
+	case len(s.Records) > 0:
+		return stepRecords
+	default:
+		return stepFinish
+	}
+}
+
 // RestoreBegin describes the backup, and how it is restored.
 type RestoreBegin struct {
 	// BaseEpoch is the epoch above which all keys continue, including keys missing from the backup.
@@ -72,10 +85,10 @@ type RestoreBegin struct {
 // EncodeRestoreStep returns the encoded step.
 func EncodeRestoreStep(s RestoreStep) []byte {
 	b := appendText(nil, s.ID)
-	switch {
-	case s.EndHoldOff:
+	switch s.kind() {
+	case stepEndHoldOff:
 		return append(b, stepEndHoldOff)
-	case s.Begin != nil:
+	case stepBegin:
 		begin := s.Begin
 		b = append(b, stepBegin)
 		for _, n := range []uint64{begin.BaseEpoch, uint64(begin.LongestTTL), begin.Keys, uint64(begin.HoldOff)} {
@@ -83,7 +96,7 @@ func EncodeRestoreStep(s RestoreStep) []byte {
 		}
 		b = appendSettings(b, begin.Settings)
 		return appendPredecessors(b, begin.Predecessors)
-	case len(s.Records) > 0:
+	case stepRecords:
 		b = append(b, stepRecords)
 		b = appendText(b, s.After)
 		b = binary.AppendUvarint(b, uint64(len(s.Records)))

@@ -9,10 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A session keeps many leases alive with one renewal. A lease that it extends is "attached" to it. When a
-// lease leaves the session, for example by an eviction, that is a "detachment". The session numbers its
-// detachments, and reports them to its holder until the holder acknowledges them. Their rows are then
-// "trimmed", which means deleted.
+// A session keeps many leases alive with one renewal. A lease that it extends is "attached" to it.
 
 // A "row" is a key and its value in the sessions bucket of the state file. The format of the rows is permanent:
 //
@@ -20,7 +17,7 @@ import (
 //	1 id      session     an unexpired session
 //	2 id      session     a tombstone: an expired session that still has a lease or a detachment
 //	3 id key              an attachment, for each record that names the session
-//	4 id n    key         detachment number n, for trimmed < n <= detachments
+//	4 id n    key         detachment number n, for trimmed < n <= last; see [detachmentLog]
 //
 //	session = until ttl leases owner identity detachments acknowledged trimmed
 //
@@ -59,12 +56,7 @@ func rowSession(key string) lease.SessionID {
 // session is a stored session. The zero value is one that does not exist, and counts as expired.
 type session struct {
 	lease.Session
-	// These count the detachments that have happened, that the holder has acknowledged, and whose rows are
-	// deleted. With 9, 7 and 4, the rows 5 to 9 exist, and the holder still has to learn of 8 and 9.
-	//
-	// Invariant: trimmed <= acknowledged <= detachments, and none decreases. In a tombstone, all detachments
-	// count as acknowledged.
-	detachments, acknowledged, trimmed uint64
+	detachments detachmentLog
 }
 
 func (s session) expiredAt(now lease.Instant) bool { return s.Until <= now }
@@ -74,14 +66,8 @@ func (s session) usableBy(m lease.Mutation, now lease.Instant) bool {
 	return !s.expiredAt(now) && s.Owner == m.Owner && s.Identity == m.Identity
 }
 
-// acknowledge marks the first n detachments as acknowledged, as far as they exist.
-func (s *session) acknowledge(n uint64) { s.acknowledged = max(s.acknowledged, min(n, s.detachments)) }
-
-// backlog returns the number of unacknowledged detachments.
-func (s session) backlog() int64 { return int64(s.detachments - s.acknowledged) }
-
 // referenced reports whether a record or the row of a detachment names s.
-func (s session) referenced() bool { return s.Leases > 0 || s.trimmed < s.detachments }
+func (s session) referenced() bool { return s.Leases > 0 || s.detachments.trimmed < s.detachments.last }
 
 func appendSession(b []byte, s session) []byte {
 	for _, n := range []uint64{uint64(s.Until), uint64(s.TTL), s.Leases} {
@@ -89,7 +75,7 @@ func appendSession(b []byte, s session) []byte {
 	}
 	b = appendText(b, s.Owner)
 	b = appendText(b, s.Identity)
-	for _, n := range []uint64{s.detachments, s.acknowledged, s.trimmed} {
+	for _, n := range []uint64{s.detachments.last, s.detachments.acknowledged, s.detachments.trimmed} {
 		b = binary.AppendUvarint(b, n)
 	}
 	return b
@@ -106,9 +92,9 @@ func decodeSession(r row) (session, error) {
 		Owner:    in.text(),
 		Identity: in.text(),
 	}}
-	s.detachments = in.uvarint()
-	s.acknowledged = in.atMost(s.detachments, "acknowledged detachments")
-	s.trimmed = in.atMost(s.acknowledged, "trimmed detachments")
+	s.detachments.last = in.uvarint()
+	s.detachments.acknowledged = in.atMost(s.detachments.last, "acknowledged detachments")
+	s.detachments.trimmed = in.atMost(s.detachments.acknowledged, "trimmed detachments")
 	if f := in.end(); f != nil {
 		return session{}, &CorruptStateError{
 			Where:   fmt.Sprintf("session %d", s.ID),

@@ -83,7 +83,7 @@ func (c *sessionChecker) session(m *meta, r row, sum *hashSum) error {
 	isTombstone := r.key[0] == rowTombstone
 	// An expired session is kept only while a lease or a detachment refers to it, and has acknowledged all its
 	// detachments.
-	invalidTombstone := expired && (!s.referenced() || s.backlog() > 0)
+	invalidTombstone := expired && (!s.referenced() || s.detachments.backlog() > 0)
 	switch {
 	case s.ID == 0 || s.ID > m.lastSession:
 		return s.broken("was never opened")
@@ -95,7 +95,7 @@ func (c *sessionChecker) session(m *meta, r row, sum *hashSum) error {
 		c.live++
 	}
 
-	c.detachments += detachmentHash(s.ID, s.detachments) - detachmentHash(s.ID, s.trimmed)
+	c.detachments += detachmentHash(s.ID, s.detachments.last) - detachmentHash(s.ID, s.detachments.trimmed)
 	c.leases += s.Leases * sessionHash(s.ID)
 	sum.add(valueHash(r.key, r.value))
 	return nil

@@ -45,7 +45,7 @@ func newSessionIndex() *sessionIndex {
 
 // add indexes s. kind is rowLive if s is unexpired, and rowTombstone otherwise.
 func (x *sessionIndex) add(kind byte, s session) {
-	if s.trimmed < s.acknowledged {
+	if s.detachments.trimmed < s.detachments.acknowledged {
 		x.untrimmed.Set(s.ID)
 	}
 	if kind != rowLive {
@@ -54,7 +54,7 @@ func (x *sessionIndex) add(kind byte, s session) {
 	x.byExpiry.Set(sessionExpiry{s.ID, s.Until})
 	used := x.byIdentity[s.Identity]
 	identity := strings.Clone(s.Identity) // the original may share the memory of a log entry
-	x.byIdentity[identity] = sessionUsage{used.sessions + 1, used.backlog + s.backlog()}
+	x.byIdentity[identity] = sessionUsage{used.sessions + 1, used.backlog + s.detachments.backlog()}
 }
 
 // remove undoes add. It does nothing if s is not in the index.
@@ -64,13 +64,13 @@ func (x *sessionIndex) remove(s session) {
 		return
 	}
 	if used := x.byIdentity[s.Identity]; used.sessions > 1 {
-		x.byIdentity[s.Identity] = sessionUsage{used.sessions - 1, used.backlog - s.backlog()}
+		x.byIdentity[s.Identity] = sessionUsage{used.sessions - 1, used.backlog - s.detachments.backlog()}
 	} else {
 		delete(x.byIdentity, s.Identity)
 	}
 }
 
-// dueSessions implements [priorState].
+// dueSessions implements [priorSessions].
 func (x *sessionIndex) dueSessions(now lease.Instant) (ids []lease.SessionID) {
 	for e := range x.byExpiry.Scan {
 		if e.until > now {
@@ -81,13 +81,13 @@ func (x *sessionIndex) dueSessions(now lease.Instant) (ids []lease.SessionID) {
 	return ids
 }
 
-// countSessions implements [priorState].
+// countSessions implements [priorSessions].
 func (x *sessionIndex) countSessions(identity string) int { return x.byIdentity[identity].sessions }
 
-// backlog implements [priorState].
+// backlog implements [priorSessions].
 func (x *sessionIndex) backlog(identity string) int64 { return x.byIdentity[identity].backlog }
 
-// nextUntrimmed implements [priorState]. It returns the lowest ID in untrimmed that is above after, or 0.
+// nextUntrimmed implements [priorSessions]. It returns the lowest ID in untrimmed that is above after, or 0.
 func (x *sessionIndex) nextUntrimmed(after lease.SessionID) (next lease.SessionID) {
 	x.untrimmed.Ascend(after+1, func(id lease.SessionID) bool {
 		next = id

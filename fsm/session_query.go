@@ -8,11 +8,7 @@ import (
 
 // This file has the FSM's queries about sessions. Each runs in f.lookUp, which provides a [sessionReader] for the state
 // as of the last applied entry. That stores sessions, attachments and detachments as sorted "rows", whose keys begin
-// with the row's kind (1 byte) and the session's ID. l.rows(start, n) reads from start for as long as the first n bytes
-// stay the same: with rowPrefixBytes, the rows of one kind and one session.
-//
-// A detachment is a numbered notice that a lease has left its session. It is reported to the holder until the
-// holder acknowledges its number.
+// with the row's kind (1 byte) and the session's ID. [detachmentLog] explains detachments.
 
 // Detached returns the keys to report in the response to a session's renewal: those of its unacknowledged
 // detachments, as many as fit on a page.
@@ -40,8 +36,8 @@ func (f *FSM) Detached(renewal lease.SessionResult) (keys []string, err error) {
 func (f *FSM) Unacknowledged(id lease.SessionID, acknowledged uint64) (n uint64) {
 	_ = f.lookUp(nil, func(l lookup) error {
 		s, err := l.session(id)
-		s.acknowledge(acknowledged)
-		n = uint64(s.backlog())
+		s.detachments.acknowledge(acknowledged)
+		n = uint64(s.detachments.backlog())
 		return err
 	})
 	return n
@@ -50,7 +46,7 @@ func (f *FSM) Unacknowledged(id lease.SessionID, acknowledged uint64) (n uint64)
 // attached returns up to limit keys that are attached to a session, in order, starting at from.
 func (f *FSM) attached(id lease.SessionID, from string, limit int) (keys []string, err error) {
 	err = f.lookUp(nil, func(l lookup) error {
-		for r := range l.rows(rowKey(rowAttachment, id, from), rowPrefixBytes) {
+		for r := range l.rows(sameSessionFrom(rowKey(rowAttachment, id, from))) {
 			keys = append(keys, r.key[rowPrefixBytes:])
 			if len(keys) == limit {
 				break
@@ -79,7 +75,7 @@ func (f *FSM) Sessions(req lease.SessionsRequest) (page lease.SessionsPage, err 
 		page.Now = l.meta.now
 		const kindBytes = 1 // stop at the first row of another kind
 		start := keyAfter(rowKey(rowLive, req.After, ""))
-		for r := range l.rows(start, kindBytes) {
+		for r := range l.rows(rowRange{prefix: start[:kindBytes], start: start}) {
 			if len(page.Sessions) == size {
 				page.Next = page.Sessions[size-1].ID
 				break

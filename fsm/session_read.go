@@ -25,6 +25,8 @@ type row struct {
 	value []byte
 }
 
+func (r row) exists() bool { return r.value != nil }
+
 // newRows returns an empty set of rows, which is safe for concurrent use.
 func newRows() tree[row] {
 	return btree.NewBTreeGOptions(func(a, b row) bool { return a.key < b.key }, btree.Options{Degree: 16})
@@ -36,30 +38,28 @@ type sessionReader struct {
 	buffered tree[row]
 }
 
-// find returns the row of a session or its tombstone. The value is nil if there is neither, and is otherwise
-// valid until the next call.
-func (r sessionReader) find(id lease.SessionID) (found row, err error) {
-	for _, kind := range [...]byte{rowLive, rowTombstone} {
-		found.key = rowKey(kind, id, "")
-		if buffered, ok := r.buffered.Get(found); ok {
-			found = buffered
-		} else {
-			found.value, err = r.file.get(sessionsBucket, found.key)
-		}
-		if err != nil {
-			return found, err
-		}
-		if found.value != nil {
-			break
-		}
+// get returns the row with that key. Its value is valid until the next call.
+func (r sessionReader) get(key string) (row, error) {
+	if buffered, ok := r.buffered.Get(row{key: key}); ok {
+		return buffered, nil
 	}
-	return found, err
+	value, err := r.file.get(sessionsBucket, key)
+	return row{key, value}, err
+}
+
+// find returns the row of a session, or else that of its tombstone, which need not exist either.
+func (r sessionReader) find(id lease.SessionID) (row, error) {
+	live, err := r.get(rowKey(rowLive, id, ""))
+	if err != nil || live.exists() {
+		return live, err
+	}
+	return r.get(rowKey(rowTombstone, id, ""))
 }
 
 // session returns the session with that ID, or the zero session if there is none.
 func (r sessionReader) session(id lease.SessionID) (session, error) {
 	found, err := r.find(id)
-	if found.value == nil {
+	if err != nil || !found.exists() {
 		return session{}, err
 	}
 	return decodeSession(found)
@@ -71,12 +71,14 @@ func (r sessionReader) sessionEnd(id lease.SessionID) (lease.Instant, error) {
 		return 0, nil
 	}
 	found, err := r.find(id)
-	until, n := binary.Uvarint(found.value) // the expiry is the first field
-	missing := n <= 0
-	if err == nil && missing {
-		err = &CorruptStateError{Where: fmt.Sprintf("session %d", id), Problem: "it has a lease, but is missing"}
+	if err != nil {
+		return 0, err
 	}
-	return lease.Instant(until), err
+	until, n := binary.Uvarint(found.value) // the expiry is the first field
+	if n <= 0 {
+		return 0, &CorruptStateError{Where: fmt.Sprintf("session %d", id), Problem: "it has a lease, but is missing"}
+	}
+	return lease.Instant(until), nil
 }
 
 // extend raises the expiry of an attached record to that of its session.
@@ -108,48 +110,57 @@ func (r sessionReader) numbers(key string, value []byte) (lease.Record, error) {
 	return record, err
 }
 
-// rows yields the rows in key order, beginning at the key start. It stops at the first key that does not begin
-// with start[:prefixBytes]. A value is valid for one iteration.
-//
-// It merges two sorted sources, the state file and the write buffer. If both have a key, the buffer wins.
-func (r sessionReader) rows(start string, prefixBytes int) iter.Seq[row] {
+// rowRange selects the rows whose keys have a prefix, beginning at the key start. The zero value selects all.
+type rowRange struct{ prefix, start string }
+
+// sameSessionFrom selects the rows from the key start on that have its kind and its session.
+func sameSessionFrom(start string) rowRange {
+	return rowRange{prefix: start[:rowPrefixBytes], start: start}
+}
+
+// rows yields the existing rows of a range in key order. A value is valid for one iteration.
+func (r sessionReader) rows(span rowRange) iter.Seq[row] {
 	return func(yield func(row) bool) {
-		// emit yields a row unless it is deleted, and reports whether to continue.
-		emit := func(next row) bool {
-			if !strings.HasPrefix(next.key, start[:prefixBytes]) {
-				return false
+		for next := range r.merged(span.start) {
+			if !strings.HasPrefix(next.key, span.prefix) {
+				return
 			}
-			if next.value == nil {
-				return true
-			}
-			return yield(next)
-		}
-		buffered := concrete(r.buffered).Iter()
-		defer buffered.Release()
-
-		hasBuffered := buffered.Seek(row{key: start})
-		for key, value := range r.file.from(sessionsBucket, start) {
-			next := row{string(key), value}
-			// First emit the buffered rows that precede this row of the file. One with the same key replaces
-			// it.
-			for ; hasBuffered && buffered.Item().key <= next.key; hasBuffered = buffered.Next() {
-				if item := buffered.Item(); item.key == next.key {
-					next = item
-				} else if !emit(item) {
-					return
-				}
-			}
-			if !emit(next) {
+			if next.exists() && !yield(next) {
 				return
 			}
 		}
+	}
+}
 
-		// The remaining buffered rows follow the last row of the file.
-		for hasBuffered {
-			if !emit(buffered.Item()) {
+// merged yields the rows of the state file and the write buffer in key order, beginning at start. If both have a key,
+// it yields the row of the buffer, even if that is a deletion.
+func (r sessionReader) merged(start string) iter.Seq[row] {
+	return func(yield func(row) bool) {
+		buffer := concrete(r.buffered).Iter()
+		defer buffer.Release()
+		inBuffer := buffer.Seek(row{key: start})
+		file := r.file.seek(sessionsBucket, []byte(start))
+		fileKey, fileValue := file.next()
+
+		for inBuffer || fileKey != nil {
+			var lowest row
+			fromBuffer := inBuffer && (fileKey == nil || buffer.Item().key <= string(fileKey))
+			if fromBuffer {
+				lowest = buffer.Item()
+			} else {
+				lowest = row{string(fileKey), fileValue}
+			}
+			if !yield(lowest) {
 				return
 			}
-			hasBuffered = buffered.Next()
+
+			// Advance each source that has that key.
+			if fromBuffer {
+				inBuffer = buffer.Next()
+			}
+			if string(fileKey) == lowest.key {
+				fileKey, fileValue = file.next()
+			}
 		}
 	}
 }
@@ -164,7 +175,7 @@ func (r sessionReader) detachments(id lease.SessionID, span detachmentRange) ite
 		if n > span.last {
 			return
 		}
-		for next := range r.rows(detachmentKey(id, n), rowPrefixBytes) {
+		for next := range r.rows(sameSessionFrom(detachmentKey(id, n))) {
 			if next.key != detachmentKey(id, n) {
 				return
 			}

@@ -134,9 +134,9 @@ func bucketOf(kind byte) int {
 	case frameSession:
 		return sessionsBucket
 	case frameLifecycle:
-		return lifecycle
+		return lifecycleBucket
 	case frameRenewals:
-		return renewals
+		return renewalsBucket
 	default:
 		return recordsBucket
 	}

@@ -152,7 +152,7 @@ func (m meta) checkRecord(s *stored) error {
 	return nil
 }
 
-// references checks a frame of the history of all keys. The payload is a log index, followed by a [reference]
+// references checks a frame of the history of all keys. The payload is a log index, followed by an [operationRef]
 // to each operation of that log entry.
 func (c *checker) references(payload []byte) error {
 	const logIndexBytes = 8

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -68,8 +67,9 @@ func createStore(path string, limits Limits) (*store, error) {
 	}
 
 	s.tracker.pageReader = s.newReader()
+	var txID int
 	err = db.Update(func(tx *bbolt.Tx) error {
-		s.tracker.txID = tx.ID()
+		txID = tx.ID()
 		for bucket := range bucketCount {
 			if _, err := tx.CreateBucket([]byte{byte(bucket)}); err != nil {
 				return err
@@ -78,7 +78,7 @@ func createStore(path string, limits Limits) (*store, error) {
 		return nil
 	})
 	if err == nil {
-		err = s.publish(nil)
+		err = s.publish(txID, nil)
 	}
 
 	if err != nil {
@@ -118,25 +118,19 @@ func (s *store) write(batch storeBatch, recordFill float64) error {
 	}
 	defer func() { _ = tx.Rollback() }() // fails only if already closed
 
-	// Verify every page that bbolt is about to read.
 	old := s.latest.Load()
-	s.tracker.txID = old.txID + 1
-	if err := cmp.Or(checkTxID(tx, s.tracker.txID), s.tracker.verify(old.root)); err != nil {
+	txID := old.txID + 1
+	if err := checkTxID(tx, txID); err != nil {
 		return err
 	}
-
-	for bucket, writes := range batch {
-		for _, w := range writes {
-			if err := s.tracker.verifyPath(old.root.children[bucket], w); err != nil {
-				return err
-			}
-		}
+	verifier := writeVerifier{reader: &s.tracker.pageReader, txID: txID}
+	if err := verifier.verifyBatch(old.root, batch); err != nil {
+		return err
 	}
-
 	if err := batch.commit(tx, recordFill); err != nil {
 		return err
 	}
-	return s.publish(old.root)
+	return s.publish(txID, old.root)
 }
 
 // commit applies b to tx. A page can become corrupt after it was verified, so bbolt can still panic or access
@@ -153,7 +147,7 @@ func (b storeBatch) commit(tx *bbolt.Tx, recordFill float64) (err error) {
 	for bucket, writes := range b {
 		to := tx.Bucket([]byte{byte(bucket)})
 		to.FillPercent = appendFill
-		if bucket >= recordsBucket { // records and sessions; the earlier buckets hold the history
+		if bucket == recordsBucket || bucket == sessionsBucket {
 			to.FillPercent = recordFill
 		}
 
@@ -178,34 +172,28 @@ const (
 	randomFill = 0.5  // for records that are written in any order
 )
 
-// publish builds the mirror of the last commit, and lets readers see it. old is the root of the previous
+// publish builds the mirror of the commit txID, and lets readers see it. old is the root of the previous
 // mirror, or nil for a new file.
-func (s *store) publish(old *pageRef) error {
-	t := &s.tracker
+func (s *store) publish(txID int, old *pageRef) error {
 	return s.db.View(func(tx *bbolt.Tx) error {
-		if err := checkTxID(tx, t.txID); err != nil {
+		if err := checkTxID(tx, txID); err != nil {
 			return err
 		}
-
-		// The tracker needs a slot for each page, and the file may have grown.
-		filePages := int(tx.Size() / int64(s.pageSize))
-		t.byID = append(t.byID, make([]*pageRef, filePages-len(t.byID))...)
-		rootID := uint64(tx.Cursor().Bucket().Root())
-		root, err := t.addRoot(rootID)
+		root, err := s.tracker.mirror(tx, old)
 		if err != nil {
 			return err
 		}
-		if err := t.removeReplaced(old); err != nil {
-			return err
-		}
-
-		// Limit the memory that bbolt's mapping of the file occupies; see [Limits].ResidentBytes.
-		if excess := len(t.byID) - s.residentPages; excess > 0 {
-			excessAddress := s.db.Info().Data + uintptr(s.residentPages*s.pageSize)
-			dropPages(excessAddress, uintptr(excess*s.pageSize))
-		}
-		t.buffer = nil // free the read buffer, which can be as large as the largest value
-		s.latest.Store(&storeVersion{txID: t.txID, root: root})
+		s.trimResidentPages(tx)
+		s.latest.Store(&storeVersion{txID: txID, root: root})
 		return nil
 	})
+}
+
+// trimResidentPages frees the memory of bbolt's mapping of the file, except for its first s.residentPages.
+func (s *store) trimResidentPages(tx *bbolt.Tx) {
+	filePages := int(tx.Size() / int64(s.pageSize))
+	if excess := filePages - s.residentPages; excess > 0 {
+		excessAddress := s.db.Info().Data + uintptr(s.residentPages*s.pageSize)
+		dropPages(excessAddress, uintptr(excess*s.pageSize))
+	}
 }

@@ -106,7 +106,7 @@ type cursor struct {
 // descend walks from r down to the leaf that covers key, and moves to the first element that is not below key.
 // It reports whether the key exists. If the leaf is corrupt, it sets c.tx.err.
 func (c *cursor) descend(r *pageRef, key []byte) (exact bool) {
-	for r.children != nil {
+	for !r.isLeaf() {
 		i, _ := r.cached.search(key)
 		c.path = append(c.path, r.children[i+1:])
 		r = r.children[i]

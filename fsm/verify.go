@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -56,7 +57,7 @@ type verifier struct {
 
 // verify checks the sessions, the records and the history of all keys, and then the totals.
 func (v *verifier) verify() error {
-	for r := range v.tx.rows("", 0) { // the whole sessions bucket
+	for r := range v.tx.rows(rowRange{}) { // the whole sessions bucket
 		if err := v.sessions.row(&v.meta, r, &v.sum); err != nil {
 			return err
 		}
@@ -69,7 +70,7 @@ func (v *verifier) verify() error {
 	}
 
 	for bucket := range v.meta.operationCounts {
-		if err := v.index(bucket); err != nil {
+		if err := v.history(bucket); err != nil {
 			return err
 		}
 	}
@@ -119,72 +120,95 @@ func (v *verifier) record(key string, value []byte) error {
 // does not repeat the checks of decodeRecord.
 func (s *stored) contradiction(now lease.Instant) string {
 	r := s.record
-	latest := s.latest()
 	for _, o := range s.history {
 		if o.op == lease.OpForget && r.ForgottenAtEpoch < o.epoch {
 			return fmt.Sprintf("forgotten floor is %d, but epoch %d was forgotten", r.ForgottenAtEpoch, o.epoch)
 		}
 	}
 
-	// A release without a delay ends the lease at its own time, and so does a restore.
-	releasedImmediately := latest.op == lease.OpRelease && r.LeaseUntil <= latest.at
-	ended := releasedImmediately || latest.op == lease.OpRestore
+	if r.Evicted != s.underwent(lease.OpEvict) {
+		return fmt.Sprintf("evicted is %v, which contradicts the history", r.Evicted)
+	}
+	return cmp.Or(s.expiryProblem(), s.maxTTLProblem(now))
+}
 
-	// A lease expires at most MaxTTL after it was last extended, which is normally no later than its last
-	// operation. The exception is lease.OpDetach, which copies the session's expiry into the record without
-	// appearing in the history. It can have happened at any time until now.
-	extendedAt := latest.at
-	detachedSinceRenewal := latest.session != 0 && r.Session == 0
-	if detachedSinceRenewal {
-		extendedAt = now
+// expiryProblem returns why the latest operation cannot have left the lease with its expiry, or "".
+func (s *stored) expiryProblem() string {
+	latest, until := s.latest(), s.record.LeaseUntil
+	var valid bool
+	switch latest.op {
+	case lease.OpRestore: // ends the lease immediately
+		valid = until == latest.at
+	case lease.OpRelease, lease.OpEvict: // end it immediately or later
+		valid = until >= latest.at
+	default: // leaves it unexpired
+		valid = until > latest.at
 	}
 
 	switch {
-	case r.Evicted != s.underwent(lease.OpEvict):
-		return fmt.Sprintf("evicted is %v, which contradicts the history", r.Evicted)
-	case latest.op == lease.OpEvict && r.LeaseUntil == latest.at: // valid: an immediate eviction
-	case ended && r.LeaseUntil != latest.at:
-		return fmt.Sprintf("%v was at %d, but the lease expires at %d", latest.op, latest.at, r.LeaseUntil)
-	case !ended && r.LeaseUntil <= latest.at:
-		return fmt.Sprintf("lease expires at %d, before the %v granted at %d", r.LeaseUntil, latest.op, latest.at)
-	case r.LeaseUntil.Sub(extendedAt) > lease.MaxTTL:
-		return fmt.Sprintf("lease expires at %d, more than the maximum TTL after %d", r.LeaseUntil, extendedAt)
+	case valid:
+		return ""
+	case latest.op == lease.OpRestore || latest.op == lease.OpRelease:
+		return fmt.Sprintf("%v was at %d, but the lease expires at %d", latest.op, latest.at, until)
+	default:
+		return fmt.Sprintf("lease expires at %d, before the %v granted at %d", until, latest.op, latest.at)
+	}
+}
+
+// maxTTLProblem describes a lease that expires more than [lease.MaxTTL] after it was last extended, or returns "".
+func (s *stored) maxTTLProblem(now lease.Instant) string {
+	latest, until := s.latest(), s.record.LeaseUntil
+	extendedAt := latest.at
+	// lease.OpDetach copies the session's expiry into the record without appearing in the history. It can have
+	// happened at any time until now.
+	if detachedSinceRenewal := latest.session != 0 && s.record.Session == 0; detachedSinceRenewal {
+		extendedAt = now
+	}
+	if until.Sub(extendedAt) > lease.MaxTTL {
+		return fmt.Sprintf("lease expires at %d, more than the maximum TTL after %d", until, extendedAt)
 	}
 	return ""
 }
 
-// index checks one of the two buckets that hold the history of all keys. Each operation in it must refer to a
+// history checks one of the two buckets that hold the history of all keys. Each operation in it must refer to a
 // key that has a record, and their number must match the meta.
-func (v *verifier) index(bucket int) error {
+func (v *verifier) history(bucket int) error {
 	var counted uint64
 	for key, value := range v.tx.file.from(bucket, "") {
 		references, failure := decodeReferences(string(value))
 		if failure != nil {
-			return corruptIndex(key, failure)
+			return corruptHistory(key, failure)
 		}
 
 		counted += uint64(len(references))
-		for _, ref := range references {
-			// The operations of a retired key outlive its record. Retiring raises the base epoch, so a missing
-			// record is certain to be an error only while that is 0.
-			if v.meta.baseEpoch > 0 {
-				break
-			}
-			if record, err := v.tx.file.get(recordsBucket, ref.key); record == nil {
-				if err != nil {
-					return err
-				}
-				return &InvariantError{
-					Key:     ref.key,
-					Problem: fmt.Sprintf("history entry at log index %x has no record", key),
-				}
-			}
+		if err := v.requireRecords(key, references); err != nil {
+			return err
 		}
 	}
 
 	if counted != v.meta.operationCounts[bucket] {
 		return &InvariantError{Problem: fmt.Sprintf("there are %d entries in history index %d, but the count is %d",
 			counted, bucket, v.meta.operationCounts[bucket])}
+	}
+	return nil
+}
+
+// requireRecords checks that the keys of the operations at an encoded log index have records.
+func (v *verifier) requireRecords(logIndex []byte, references []operationRef) error {
+	// The operations of a retired key outlive its record. Retiring raises the base epoch, so a missing record is
+	// certain to be an error only while that is 0.
+	if v.meta.baseEpoch > 0 {
+		return nil
+	}
+	for _, ref := range references {
+		record, err := v.tx.file.get(recordsBucket, ref.key)
+		if err != nil {
+			return err
+		}
+		if record == nil {
+			problem := fmt.Sprintf("history entry at log index %x has no record", logIndex)
+			return &InvariantError{Key: ref.key, Problem: problem}
+		}
 	}
 	return nil
 }

@@ -10,7 +10,7 @@ import (
 // This file serves pages of history. Each record holds the recent operations of its own key.
 //
 // The history of all keys comes from two "indexes" in the state file: renewals, and lifecycle for all other
-// operations. Each maps a log index to a list of references. A [reference] names only a key and an ordinal, so
+// operations. Each maps a log index to a list of references. An [operationRef] names only a key and an ordinal, so
 // the operation itself is looked up in the record of that key. If the record has dropped it meanwhile, it is
 // skipped.
 
@@ -137,7 +137,9 @@ func (h *historyPage) fillFromAll(tx *readTx) error {
 type recordCache map[string]*stored
 
 // resolve returns the operation to which ref refers, or false if its key no longer has it in its history.
-func (c recordCache) resolve(tx *readTx, ref reference, position query.OpPosition) (o operation, ok bool, err error) {
+func (c recordCache) resolve(
+	tx *readTx, ref operationRef, position query.OpPosition,
+) (o operation, ok bool, err error) {
 	if ref.retired != nil {
 		o = *ref.retired
 		o.position = position
@@ -165,8 +167,8 @@ type mergedHistory struct{ indexes [2]indexCursor }
 // indexCursor is a position in one index.
 type indexCursor struct {
 	cursor     *cursor
-	key        []byte      // the log index, in 8 bytes; nil at the end
-	references []reference // the rest of the log entry at key
+	key        []byte         // the log index, in 8 bytes; nil at the end
+	references []operationRef // the rest of the log entry at key
 }
 
 // newMergedHistory begins at the first operation that follows the given position.
@@ -174,7 +176,7 @@ func newMergedHistory(tx *storeTx, after query.OpPosition) (*mergedHistory, erro
 	m := &mergedHistory{}
 	for bucket := range m.indexes {
 		index := &m.indexes[bucket]
-		index.cursor = tx.seek(bucket, indexKey(after.Index))
+		index.cursor = tx.seek(bucket, historyKey(after.Index))
 		if err := index.load(index.cursor.next()); err != nil {
 			return nil, err
 		}
@@ -189,15 +191,15 @@ func newMergedHistory(tx *storeTx, after query.OpPosition) (*mergedHistory, erro
 }
 
 // next returns the next operation; ok is false at the end.
-func (m *mergedHistory) next() (position query.OpPosition, ref reference, ok bool, err error) {
+func (m *mergedHistory) next() (position query.OpPosition, ref operationRef, ok bool, err error) {
 	// Take the index whose next operation comes first in the log.
-	earliest := &m.indexes[lifecycle]
-	other := &m.indexes[renewals]
+	earliest := &m.indexes[lifecycleBucket]
+	other := &m.indexes[renewalsBucket]
 	if earliest.atEnd() || (!other.atEnd() && other.position().Before(earliest.position())) {
 		earliest = other
 	}
 	if earliest.atEnd() {
-		return query.OpPosition{}, reference{}, false, nil
+		return query.OpPosition{}, operationRef{}, false, nil
 	}
 	position = earliest.position()
 	ref = earliest.references[0]
@@ -230,7 +232,7 @@ func (s *indexCursor) load(key, value []byte) error {
 	var failure *decodeError
 	s.references, failure = decodeReferences(string(value))
 	if failure != nil {
-		return corruptIndex(key, failure)
+		return corruptHistory(key, failure)
 	}
 	return nil
 }

@@ -10,13 +10,6 @@ import (
 // This file enforces the invariants of records and sessions, independently of the rules in apply.go and
 // session_apply.go. No request can violate them unless those rules have a bug. If one does, the state machine
 // stops instead of storing the change.
-//
-// A [change] c is the effect of one operation on a record. c.before is nil for a new key, and c.after is nil if the key
-// is "retired", which deletes its record. Accepted changes are collected in the [batchState] of the entry that is being
-// applied. Session ID 0 means no session.
-//
-// New keys start above the "base epoch", which is at least the epoch of every retired key. A "detachment" is a numbered
-// notice to a holder that a lease has left its session.
 
 // operation returns the history item that records op on the lease r. The ordinal is the position of op within the
 // current log entry.
@@ -32,9 +25,15 @@ func (b *batchState) write(before *stored, c change) error {
 	if err := b.meta.checkChange(c); err != nil {
 		return err
 	}
-	if err := b.writeAttachment(&c); err != nil {
+	if err := b.leaveSession(c); err != nil {
 		return err
 	}
+	inSession, err := b.joinSession(c)
+	if err != nil {
+		return err
+	}
+	c.inSession = inSession
+
 	if before == nil {
 		b.meta.keys++
 	}
@@ -53,44 +52,57 @@ func (b *batchState) write(before *stored, c change) error {
 
 // checkChange returns an [*InvariantError] if c is forbidden.
 func (m meta) checkChange(c change) error {
-	if c.after == nil {
+	switch {
+	case c.after == nil:
 		return m.checkRemoval(c)
+	case c.before != nil && c.before.record.Key != c.after.record.Key:
+		return c.broken("record would overwrite key %q", c.before.record.Key)
+	case c.op == lease.OpRestore:
+		return m.checkRestored(c)
+	case c.before == nil:
+		return m.checkFirstGrant(c)
+	default:
+		return c.checkFollows(c.before.record)
 	}
+}
 
-	// A new key continues from the base epoch. A restored one has no earlier epoch to compare with.
+// checkRestored checks a record from a backup. It must be new, and have exactly the base epoch.
+func (m meta) checkRestored(c change) error {
 	record := c.after.record
-	old := lease.Record{Key: c.after.record.Key, Epoch: m.baseEpoch}
-	if c.before != nil {
-		old = c.before.record
-	} else if c.op == lease.OpRestore {
-		old.Epoch = record.Epoch
+	if c.before != nil || record.Epoch != m.baseEpoch {
+		return c.broken("restore would set epoch %d, but the base epoch is %d", record.Epoch, m.baseEpoch)
 	}
+	return c.checkFollows(lease.Record{Epoch: record.Epoch, Owner: record.Owner})
+}
 
-	broken := func(format string, args ...any) error {
-		return &InvariantError{Key: record.Key, Problem: fmt.Sprintf(format, args...)}
+// checkFirstGrant checks the record of a new key. It must continue after the base epoch, which is the highest that a
+// deleted record of the key can have had.
+func (m meta) checkFirstGrant(c change) error {
+	if epoch := c.after.record.Epoch; epoch != m.baseEpoch+1 {
+		return c.broken("epoch would change from %d to %d", m.baseEpoch, epoch)
 	}
+	return c.checkFollows(lease.Record{Epoch: m.baseEpoch})
+}
 
-	// The epoch rises by one or stays. It cannot stay when a grant creates the key.
-	createdByGrant := c.before == nil && c.op != lease.OpRestore
-	validEpochStep := record.Epoch == old.Epoch+1 || (record.Epoch == old.Epoch && !createdByGrant)
+// checkFollows checks that the new record of c is a valid successor of old.
+func (c change) checkFollows(old lease.Record) error {
+	record := c.after.record
+	sameEpoch := record.Epoch == old.Epoch
+	validEpochStep := sameEpoch || record.Epoch == old.Epoch+1
 	undoesEviction := old.Evicted && (!record.Evicted || record.LeaseUntil > old.LeaseUntil)
 
 	switch {
-	case old.Key != record.Key:
-		return broken("record would overwrite key %q", old.Key)
-	case c.op == lease.OpRestore && (c.before != nil || record.Epoch != m.baseEpoch):
-		return broken("restore would set epoch %d, but the base epoch is %d", record.Epoch, m.baseEpoch)
 	case !validEpochStep || record.Epoch == 0:
-		return broken("epoch would change from %d to %d", old.Epoch, record.Epoch)
+		return c.broken("epoch would change from %d to %d", old.Epoch, record.Epoch)
 	case record.ForgottenAtEpoch < old.ForgottenAtEpoch || record.ForgottenAtEpoch > record.Epoch:
-		return broken("forgotten floor would change from %d to %d at epoch %d",
+		return c.broken("forgotten floor would change from %d to %d at epoch %d",
 			old.ForgottenAtEpoch, record.ForgottenAtEpoch, record.Epoch)
-	case c.before != nil && record.Epoch == old.Epoch && record.Owner != old.Owner:
-		return broken("owner would change from %q to %q within epoch %d", old.Owner, record.Owner, record.Epoch)
-	case record.Epoch == old.Epoch && undoesEviction:
-		return broken("evicted lease of epoch %d would be extended or reinstated", record.Epoch)
+	case sameEpoch && record.Owner != old.Owner:
+		return c.broken("owner would change from %q to %q within epoch %d", old.Owner, record.Owner, record.Epoch)
+	case sameEpoch && undoesEviction:
+		return c.broken("evicted lease of epoch %d would be extended or reinstated", record.Epoch)
 	case record.LeaseUntil < old.LeaseUntil && c.op != lease.OpRelease && c.op != lease.OpEvict:
-		return broken("expiry would decrease from %d to %d on %v", old.LeaseUntil, record.LeaseUntil, c.op)
+		return c.broken("expiry would decrease from %d to %d on %v", old.LeaseUntil, record.LeaseUntil, c.op)
 	}
 	return nil
 }
@@ -107,69 +119,73 @@ func (m meta) checkRemoval(c change) error {
 	return nil
 }
 
-// writeAttachment checks that the lease of c may leave its old session, and may be in its new one. It updates
-// the number of leases in both. It also sets c.inSession, which tells the event log that an unexpired session
-// keeps the lease alive.
-func (b *batchState) writeAttachment(c *change) error {
+// leaveSession removes the lease from the count of its old session, if c takes it out of one.
+func (b *batchState) leaveSession(c change) error {
 	from := c.before.session()
-	to := c.after.session()
-
-	// The lease leaves a session.
-	if from != 0 && from != to {
-		s, err := b.session(from)
-		if err != nil {
-			return err
-		}
-		// While the session lasts, so does its lease: the key can be neither retired nor granted again.
-		epochEnds := c.after == nil || c.after.record.Epoch != c.before.record.Epoch
-		if s.Leases == 0 || (epochEnds && !s.expiredAt(b.meta.now)) {
-			return s.broken("would lose key %q on %v", c.key(), c.op)
-		}
-		s.Leases--
-		b.putSession(s)
-	}
-
-	if to == 0 {
+	if from == 0 || from == c.after.session() {
 		return nil
 	}
-	s, err := b.session(to)
+	s, err := b.sessions.get(from)
 	if err != nil {
 		return err
 	}
-
-	// The lease joins a session or stays in it. Only a renewal by the session's owner can have that result.
-	c.inSession = !s.expiredAt(b.meta.now)
-	renewedByOwner := c.op == lease.OpRenew && !c.after.record.Evicted && c.after.record.Owner == s.Owner
-	joinsExpiredSession := from != to && !c.inSession
-	if !renewedByOwner || joinsExpiredSession {
-		return s.broken("would have key %q after %v", c.key(), c.op)
+	// While the session lasts, so does its lease: the key can be neither retired nor granted again.
+	epochEnds := c.after == nil || c.after.record.Epoch != c.before.record.Epoch
+	if s.Leases == 0 || (epochEnds && !s.expiredAt(b.meta.now)) {
+		return s.broken("would lose key %q on %v", c.key(), c.op)
 	}
-	if from != to {
-		s.Leases++
-		b.putSession(s)
-	}
+	s.Leases--
+	b.sessions.put(s)
 	return nil
 }
 
-// writeSession is the only function with which the rules change a session. It rejects forbidden changes with an
-// [*InvariantError]. For a new session, the parameter "before" is the zero value.
-func (b *batchState) writeSession(before, after session) error {
+// joinSession checks that the lease may be in the session that it has after c, if any, and counts it there if it is
+// new. It reports whether the lease is in an unexpired session.
+func (b *batchState) joinSession(c change) (inSession bool, err error) {
+	to := c.after.session()
+	if to == 0 {
+		return false, nil
+	}
+	s, err := b.sessions.get(to)
+	if err != nil {
+		return false, err
+	}
+
+	joins := to != c.before.session()
+	expired := s.expiredAt(b.meta.now)
+	renewedByOwner := c.op == lease.OpRenew && !c.after.record.Evicted && c.after.record.Owner == s.Owner
+	if !renewedByOwner || (joins && expired) {
+		return false, s.broken("would have key %q after %v", c.key(), c.op)
+	}
+	if joins {
+		s.Leases++
+		b.sessions.put(s)
+	}
+	return !expired, nil
+}
+
+// createSession is the only function that adds a session. It rejects a used ID with an [*InvariantError].
+func (b *batchState) createSession(s session) error {
+	// After a restore, the old cluster may have used any session ID up to the base epoch.
+	if s.ID <= b.meta.lastSession || uint64(s.ID) <= b.meta.baseEpoch {
+		return s.broken("would reuse an ID")
+	}
+	b.meta.lastSession = s.ID
+	b.meta.latestEnd = max(b.meta.latestEnd, s.Until)
+	b.sessions.add(s)
+	return nil
+}
+
+// updateSession is the only function with which the rules change a session. It rejects forbidden changes with an
+// [*InvariantError].
+func (b *batchState) updateSession(before, after session) error {
 	// Of the fields that clients see, only the expiry may change.
 	allowed := before.Session
 	allowed.Until = after.Until
-	// The holder must learn of every detachment. So the counts of detachments and acknowledgements never
-	// decrease, and a detachment is deleted ("trimmed") only after the holder has acknowledged it.
-	losesDetachments := after.detachments < before.detachments ||
-		after.acknowledged < before.acknowledged ||
-		after.trimmed > after.acknowledged
-	isNew := before.ID == 0
 	switch {
-	// After a restore, the old cluster may have used any session ID up to the base epoch.
-	case isNew && (after.ID <= b.meta.lastSession || uint64(after.ID) <= b.meta.baseEpoch):
+	case before.ID == 0: // the session does not exist
 		return after.broken("would reuse an ID")
-	case isNew:
-		b.meta.lastSession = after.ID
-	case after.Session != allowed || losesDetachments:
+	case after.Session != allowed || !before.detachments.canBecome(after.detachments):
 		return after.broken("would change more than its expiry, or lose detachments")
 	case after.Until < before.Until:
 		return after.broken("would expire earlier")
@@ -178,19 +194,13 @@ func (b *batchState) writeSession(before, after session) error {
 	}
 
 	b.meta.latestEnd = max(b.meta.latestEnd, after.Until)
-	b.backlogDelta[after.Identity] += after.backlog() - before.backlog() // unacknowledged detachments
-	b.putSession(after)
+	b.sessions.replace(before, after)
 	return nil
 }
 
-// putSession adds s to the sessions that this batch has changed, or replaces its earlier version there.
-func (b *batchState) putSession(s session) {
-	if i, ok := b.sessionAt[s.ID]; ok {
-		b.sessions[i] = s
-		return
-	}
-	b.sessionAt[s.ID] = len(b.sessions)
-	b.sessions = append(b.sessions, s)
+// broken returns an [*InvariantError] about the key of c.
+func (c change) broken(format string, args ...any) error {
+	return &InvariantError{Key: c.key(), Problem: fmt.Sprintf(format, args...)}
 }
 
 // broken returns an [*InvariantError] about s.

@@ -21,14 +21,14 @@ func TestSessionInvariants(t *testing.T) {
 	live := at(2, 20)
 	stolen := at(2, 20)
 	stolen.Identity = "thief"
-	b := newBatchState(nil, meta{now: 10, lastSession: 2, baseEpoch: 1}, entry{})
-	b.putSession(expired)
-	b.putSession(live)
+	b := newBatchState(priorState{}, meta{now: 10, lastSession: 2, baseEpoch: 1}, entry{})
+	b.sessions.put(expired)
+	b.sessions.put(live)
 	for name, err := range map[string]error{
-		"reuse an ID":          b.writeSession(session{}, live),
-		"resume":               b.writeSession(expired, at(1, 20)),
-		"shorten":              b.writeSession(live, at(2, 19)),
-		"change the identity":  b.writeSession(live, stolen),
+		"reuse an ID":          b.createSession(live),
+		"resume":               b.updateSession(expired, at(1, 20)),
+		"shorten":              b.updateSession(live, at(2, 19)),
+		"change the identity":  b.updateSession(live, stolen),
 		"grant":                b.write(record("x", 1, 2), change{op: lease.OpAcquire, after: record("y", 2, 0)}),
 		"retire":               b.write(record("x", 1, 2), change{op: lease.OpRetire}),
 		"keep after a release": b.write(record("x", 1, 2), change{op: lease.OpRelease, after: record("x", 1, 2)}),

@@ -7,28 +7,35 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file maintains the history of all keys in the [writeBuffer], which holds the changes that are not yet in
-// the state file (b.file).
+// historyBuffer is the part of the [writeBuffer] that holds one of the two buckets with the history of all keys.
 //
-// The history consists of two indexes, each in its own bucket: [renewals], and [lifecycle] for all other operations.
-// An index has one entry for each log entry with such operations. Its key is the log index, and its value lists a
-// [reference] to each operation. New entries are added at the end, and the oldest are removed.
+// The bucket has an entry for each log entry with operations that belong in it. Its key is the log index, and its
+// value lists those operations. New entries are added at the end, and the oldest are removed.
+type historyBuffer struct {
+	file    *storeTx
+	bucket  int
+	maxTrim int // the most entries to remove for one log entry
 
-// indexBuffer has the changes to an index of operations.
-type indexBuffer struct {
 	added, removed []keyValue
 	// oldest is a cursor in the state file, at the next entry to remove. It is nil until the first removal.
 	oldest *cursor
+
+	// These are reused only to avoid allocations.
+	scratch    []byte
+	references []operationRef
 }
 
-// indexOperations adds the operations of the current log entry to the index in that bucket, except detachments, which
-// have no history. If the index then exceeds the setting HistoryOperations, its oldest entries are removed. The new
-// entry stays even if it alone is too large.
-func (b *writeBuffer) indexOperations(bucket int, changes []change) error {
+// writes returns the changes to the state file, in key order.
+func (b *historyBuffer) writes() []keyValue { return slices.Concat(b.removed, b.added) }
+
+// apply adds the operations of the current log entry, except detachments, which have no history. If the bucket then
+// exceeds the setting HistoryOperations, its oldest entries are removed. The new entry stays even if it alone is too
+// large. apply updates m.operationCounts.
+func (b *historyBuffer) apply(changes []change, m *meta) error {
 	references := b.references[:0]
 	for _, c := range changes {
-		if c.op != lease.OpDetach && indexFor(c.op) == bucket {
-			references = append(references, reference{ordinal: c.position.Ordinal, key: c.key(), retired: c.retired})
+		if c.op != lease.OpDetach && historyBucketFor(c.op) == b.bucket {
+			references = append(references, operationRef{ordinal: c.position.Ordinal, key: c.key(), retired: c.retired})
 		}
 	}
 
@@ -37,31 +44,29 @@ func (b *writeBuffer) indexOperations(bucket int, changes []change) error {
 		return nil
 	}
 
-	index := &b.indexes[bucket]
 	b.scratch = appendReferences(b.scratch[:0], references)
-	index.added = append(index.added, keyValue{indexKey(b.meta.index), slices.Clone(b.scratch)})
+	b.added = append(b.added, keyValue{historyKey(m.index), slices.Clone(b.scratch)})
 	added := uint64(len(references))
-	b.meta.operationCounts[bucket] += added
-	return b.trimIndex(bucket, max(b.meta.settings.HistoryOperations, added))
+	m.operationCounts[b.bucket] += added
+	return b.trim(m, max(m.settings.HistoryOperations, added))
 }
 
-// indexFor returns the index that holds operations of that kind.
-func indexFor(op lease.Op) int {
+// historyBucketFor returns the bucket that holds operations of that kind.
+func historyBucketFor(op lease.Op) int {
 	if op == lease.OpRenew {
-		return renewals
+		return renewalsBucket
 	}
-	return lifecycle
+	return lifecycleBucket
 }
 
-// trimIndex removes the oldest entries of an index while it has more than limit operations. One call removes
-// at most [Limits].TrimEntries.
-func (b *writeBuffer) trimIndex(bucket int, limit uint64) error {
-	total := &b.meta.operationCounts[bucket]
-	for range b.limits.TrimEntries {
+// trim removes the oldest entries of the bucket while it has more than limit operations.
+func (b *historyBuffer) trim(m *meta, limit uint64) error {
+	total := &m.operationCounts[b.bucket]
+	for range b.maxTrim {
 		if *total <= limit {
 			break
 		}
-		key, value, err := b.removeOldest(bucket)
+		key, value, err := b.removeOldest()
 		if err != nil {
 			return err
 		}
@@ -71,26 +76,25 @@ func (b *writeBuffer) trimIndex(bucket int, limit uint64) error {
 		removed := r.uvarint()
 		*total -= min(*total, removed)
 		if r.err != nil {
-			return corruptIndex(key, r.err)
+			return corruptHistory(key, r.err)
 		}
 	}
 	return nil
 }
 
-// removeOldest removes and returns the first entry of an index. That is in the state file or, once all entries
+// removeOldest removes and returns the first entry of the bucket. That is in the state file or, once all entries
 // there have been removed, among those that this buffer has added.
-func (b *writeBuffer) removeOldest(bucket int) (key, value []byte, err error) {
-	index := &b.indexes[bucket]
-	if index.oldest == nil {
-		index.oldest = b.file.seek(bucket, nil)
+func (b *historyBuffer) removeOldest() (key, value []byte, err error) {
+	if b.oldest == nil {
+		b.oldest = b.file.seek(b.bucket, nil)
 	}
-	key, value = index.oldest.next()
+	key, value = b.oldest.next()
 	if key != nil {
-		index.removed = append(index.removed, keyValue{key: slices.Clone(key)})
-	} else if len(index.added) > 0 {
-		key = index.added[0].key
-		value = index.added[0].value
-		index.added = index.added[1:]
+		b.removed = append(b.removed, keyValue{key: slices.Clone(key)})
+	} else if len(b.added) > 0 {
+		key = b.added[0].key
+		value = b.added[0].value
+		b.added = b.added[1:]
 	}
 	return key, value, b.file.err
 }

@@ -19,12 +19,12 @@ func operators() []Mutant {
 			Edits: []Edit{
 				{
 					File: rules,
-					Old:  "s.record.ExpiredAt(s.batch.meta.now) || s.record.Evicted {",
-					New:  "s.record.ExpiredAt(s.batch.meta.now) {",
+					Old:  "!s.active() || s.record.Evicted {",
+					New:  "!s.active() {",
 				},
 				{
 					File: write,
-					Old:  "case record.Epoch == old.Epoch && undoesEviction:",
+					Old:  "case sameEpoch && undoesEviction:",
 					New:  "case false && undoesEviction:",
 				},
 			},
@@ -122,7 +122,7 @@ func operators() []Mutant {
 				},
 				{
 					File: write,
-					Old:  "(c.before != nil || record.Epoch != m.baseEpoch)",
+					Old:  "c.before != nil || record.Epoch != m.baseEpoch",
 					New:  "c.before != nil",
 				},
 			},
@@ -177,8 +177,8 @@ func operators() []Mutant {
 			Rule: "nothing is granted before the last entry of a restore",
 			Edits: []Edit{{
 				File: restore,
-				Old:  "case !m.restore.finished:\n\t\treturn 0, true",
-				New:  "case !m.restore.finished:\n\t\treturn 0, false",
+				Old:  "case restoreAwaited, restoreLoading:\n\t\treturn 0, true",
+				New:  "case restoreAwaited, restoreLoading:\n\t\treturn 0, false",
 			}},
 			Package: state,
 			Test:    steps,

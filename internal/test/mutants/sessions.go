@@ -3,6 +3,7 @@ package mutants
 // sessionStates are mutants of the cluster's side of sessions.
 func sessionStates() []Mutant {
 	const stored, apply, write = "fsm/session.go", "fsm/session_apply.go", "fsm/write.go"
+	const attach = "fsm/session_attach.go"
 	const reports = "if from.expiredAt(s.batch.meta.now)"
 	return []Mutant{
 		{
@@ -34,7 +35,7 @@ func sessionStates() []Mutant {
 				},
 				{
 					File: write,
-					Old:  " || uint64(after.ID) <= b.meta.baseEpoch",
+					Old:  " || uint64(s.ID) <= b.meta.baseEpoch",
 					New:  "",
 				},
 			},
@@ -45,7 +46,7 @@ func sessionStates() []Mutant {
 			Name: "session-hides-eviction",
 			Rule: "a session reports an evicted key",
 			Edits: []Edit{{
-				File: apply,
+				File: attach,
 				Old:  reports,
 				New:  reports + " || s.mutation.Op == lease.OpEvict",
 			}},
@@ -56,7 +57,7 @@ func sessionStates() []Mutant {
 			Name: "session-hides-release",
 			Rule: "a session reports a released key, whoever has released it",
 			Edits: []Edit{{
-				File: apply,
+				File: attach,
 				Old:  reports,
 				New:  reports + " || s.mutation.Op == lease.OpRelease",
 			}},
@@ -78,7 +79,7 @@ func sessionStates() []Mutant {
 			Name: "session-backlog-unlimited",
 			Rule: "a client that never acknowledges cannot grow the state without limit",
 			Edits: []Edit{{
-				File: apply,
+				File: attach,
 				Old:  " || s.batch.backlogged(to)",
 				New:  "",
 			}},
@@ -89,7 +90,7 @@ func sessionStates() []Mutant {
 			Name: "session-detached-by-other-identity",
 			Rule: "only the identity of a session causes its forbidden keys to be detached",
 			Edits: []Edit{{
-				File: apply,
+				File: attach,
 				Old:  "if !from.usableBy(m, now) {",
 				New:  "if from.expiredAt(now) {",
 			}},
@@ -111,11 +112,11 @@ func sessionStates() []Mutant {
 			Name: "session-attaches-grant",
 			Rule: "a session never has a grant that its holder may not have received",
 			Edits: []Edit{
-				{"fsm/apply.go", "after = s.before.extended(", "if o.op == lease.OpAcquire {\n" +
+				{"fsm/apply.go", "after := s.before.withOperation(", "if o.op == lease.OpAcquire {\n" +
 					"s.mutation.Session, s.mutation.Identity = s.batch.meta.lastSession, s.mutation.Owner\n" +
 					"_ = s.attach()\n" +
 					"}\n" +
-					"after = s.before.extended("},
+					"after := s.before.withOperation("},
 				{
 					File: write,
 					Old:  "c.op == lease.OpRenew && !c.after.record.Evicted",
@@ -162,8 +163,9 @@ func sessionStates() []Mutant {
 			Name: "session-expiry-writes-keys",
 			Rule: "the cost of applying a session's expiry does not depend on its keys",
 			Edits: []Edit{{
-				apply, "b.expired = append(b.expired, id)", "b.expired = append(b.expired, id)\n" +
-					"for r := range b.prior.(*writeBuffer).rows(rowKey(rowAttachment, id, \"\"), rowPrefixBytes) {\n" +
+				apply, "b.sessions.noteExpired(after)", "b.sessions.noteExpired(after)\n" +
+					"attached := sameSessionFrom(rowKey(rowAttachment, id, \"\"))\n" +
+					"for r := range b.sessions.prior.(*sessionBuffer).rows(attached) {\n" +
 					"old, _ := b.record(r.key[rowPrefixBytes:])\n" +
 					"detached := *old\n" +
 					"detached.record.Session = 0\n" +
@@ -176,8 +178,8 @@ func sessionStates() []Mutant {
 			Name: "session-expires-silently",
 			Rule: "each key of an expired session has an event",
 			Edits: []Edit{{
-				File: apply,
-				Old:  "b.expired = append(b.expired, id)",
+				File: "fsm/session_batch.go",
+				Old:  "b.effects.expired = append(b.effects.expired, s.ID)",
 				New:  "",
 			}},
 			Test: "TestSessionExpiryReachesWatchersAfterRestart",

@@ -76,7 +76,7 @@ func rules() []Mutant {
 				},
 				{
 					File: "fsm/write.go",
-					Old:  "case c.before != nil && record.Epoch == old.Epoch && record.Owner != old.Owner:",
+					Old:  "case sameEpoch && record.Owner != old.Owner:",
 					New:  "case false:",
 				},
 			},
@@ -99,8 +99,8 @@ func rules() []Mutant {
 			Rule: "an expired lease is not renewed",
 			Edits: []Edit{{
 				File: file,
-				Old:  "if !s.unreleased() || s.record.ExpiredAt(s.batch.meta.now) || s.record.Evicted {",
-				New:  "if !s.unreleased() || s.record.Evicted {",
+				Old:  "!s.active() || s.record.Evicted {",
+				New:  "s.released() || s.record.Evicted {",
 			}},
 			Package: spec,
 			Test:    replay,
