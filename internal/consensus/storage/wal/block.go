@@ -90,8 +90,8 @@ func isZero(b []byte) bool {
 	return bytes.Equal(b, zeros[:len(b)])
 }
 
-// partsFor returns the number of blocks of a record with a payload of size bytes.
-func partsFor(size int) uint32 {
+// blocksFor returns the number of blocks of a record with a payload of size bytes.
+func blocksFor(size int) uint32 {
 	return uint32((size + recordHeader + contentBytes - 1) / contentBytes) // rounded up
 }
 
@@ -105,10 +105,10 @@ func sumRecord(previous uint32, record uint64, payload []byte) uint32 {
 
 // encodeRecord appends the blocks of the record that follows previous to b, and returns them with the record's
 // checksum. They are valid only if they are written at block firstBlock of the segment with that seed.
-func encodeRecord(b []byte, seed, firstBlock uint32, previous link, payload []byte) ([]byte, uint32) {
+func encodeRecord(b []byte, seed, firstBlock uint32, previous recordID, payload []byte) ([]byte, uint32) {
 	record := previous.number + 1
 	sum := sumRecord(previous.sum, record, payload)
-	parts := partsFor(len(payload))
+	parts := blocksFor(len(payload))
 	for part := range parts {
 		var block [blockBytes]byte
 		content := block[blockHeader:]
@@ -126,8 +126,8 @@ func encodeRecord(b []byte, seed, firstBlock uint32, previous link, payload []by
 	return b, sum
 }
 
-// link is the number and the checksum of a record, to which the next record is chained.
-type link struct {
+// recordID is the number and the checksum of a record, to which the next record is chained.
+type recordID struct {
 	number uint64
 	sum    uint32
 }

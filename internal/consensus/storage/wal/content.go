@@ -38,20 +38,20 @@ func (c *content) part(number uint32) (header blockInfo, ok bool) {
 
 // record reads the record that begins at the given block. It returns the header of that block, the payload, and the
 // number and checksum that the previous record must have. It returns false if no complete record begins there.
-func (c *content) record(at uint32) (blockInfo, []byte, link, bool) {
+func (c *content) record(at uint32) (blockInfo, []byte, recordID, bool) {
 	header, ok := c.part(at)
 	if !ok || header.part != 0 {
-		return header, nil, link{}, false
+		return header, nil, recordID{}, false
 	}
 	joined := make([]byte, 0, int(header.parts)*contentBytes)
 	for i := range header.parts {
 		if other, ok := c.part(at + i); !ok || other != (blockInfo{header.record, i, header.parts}) {
-			return header, nil, link{}, false
+			return header, nil, recordID{}, false
 		}
 		joined = append(joined, c.block(at + i)[blockHeader:]...)
 	}
 	payload, previous, _, ok := decodeRecord(header.record, joined)
-	return header, payload, link{header.record - 1, previous}, ok
+	return header, payload, recordID{header.record - 1, previous}, ok
 }
 
 // tornAt reports whether the segment ends with a "torn" record: one whose write a crash has interrupted. From the

@@ -6,7 +6,6 @@ import (
 	"io/fs"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,29 +19,20 @@ import (
 // Two goroutines run in the background (preallocate.go). prepareLoop creates the next segment and deletes old
 // ones, and markerLoop updates the marker file, which names a record that is known to be durable.
 type Log struct {
-	files    FS
-	markFile File
-	id       uint64 // random; every block's checksum depends on it
+	files      FS
+	markerFile File
+	id         uint64 // random; every block's checksum depends on it
 
-	// nextBlock is the next free block in the current segment, which is the last of live.
-	// lastRecord is the number and the checksum of the newest record.
-	nextBlock  uint32
-	lastRecord link
+	segments *segmentSet
+	// firstNeeded is the number of the first segment that must not be deleted.
+	firstNeeded atomic.Uint32
+	// nextBlock is the next free block in the current segment.
+	nextBlock uint32
 	// buffer is where records are encoded.
 	buffer []byte
 
-	// createMu is held while a segment is created, or moved from preallocated to live.
-	createMu sync.Mutex
-	mu       sync.RWMutex
-	// live are the segments that may contain records, in ascending order. preallocated are the
-	// empty ones that follow. mu guards both. Appending to live or changing preallocated also
-	// requires createMu.
-	live, preallocated []*segment
-	// firstNeeded is the number of the first segment that must not be deleted.
-	firstNeeded atomic.Uint32
-
-	// sharedLastRecord is a copy of lastRecord that markerLoop can read concurrently.
-	sharedLastRecord atomic.Pointer[link]
+	// lastRecord identifies the newest record. Append writes it, and markerLoop reads it.
+	lastRecord atomic.Pointer[recordID]
 	// failure is the first failure, after which nothing is written.
 	failure atomic.Pointer[error]
 
@@ -65,15 +55,15 @@ const (
 // Create creates a log with one record in an empty directory, and returns when it is durable. Use
 // [Scan] and [Open] to open it.
 func Create(files FS, payload []byte) error {
-	id := rand.Uint64()             // only distinguishes logs, so it need not be secret
-	parts := partsFor(len(payload)) // the number of blocks
+	id := rand.Uint64() // only distinguishes logs, so it need not be secret
+	blocks := blocksFor(len(payload))
 	const firstSegment = 1
-	seg, err := createSegment(files, id, firstSegment, max(minBlocks, firstRecordBlock+parts))
+	seg, err := createSegment(files, id, firstSegment, max(minBlocks, firstRecordBlock+blocks))
 	if err != nil {
 		return err
 	}
 
-	raw, sum := encodeRecord(nil, seg.seed, firstRecordBlock, link{}, payload) // it has no previous record
+	raw, sum := encodeRecord(nil, seg.seed, firstRecordBlock, recordID{}, payload) // it has no previous record
 	_, err = seg.file.WriteAt(raw, firstRecordBlock*blockBytes)
 	if err == nil {
 		err = seg.file.Sync()
@@ -89,7 +79,7 @@ func Create(files FS, payload []byte) error {
 		return fmt.Errorf("write the durable marker: %w", err)
 	}
 
-	_, err = f.WriteAt(durableMarker{id, link{number: 1, sum: sum}}.encode(), 0)
+	_, err = f.WriteAt(durableMarker{id, recordID{number: 1, sum: sum}}.encode(), 0)
 	if err == nil {
 		err = f.Sync()
 	}
@@ -115,75 +105,28 @@ func Open(scanned *ScannedLog) (*Log, error) {
 		return nil, errors.Join(fmt.Errorf("sync the recovered log: %w", err), scanned.Close())
 	}
 
-	// scanned.end is the block after the last complete record. Any later segments are empty.
-	l := &Log{
+	end := scanned.lastExtent.end() // any later segments are empty
+	segments := &segmentSet{
 		files:        scanned.files,
-		markFile:     scanned.markFile,
-		id:           scanned.mark.id,
-		nextBlock:    scanned.end.block,
-		lastRecord:   scanned.lastRecord,
-		live:         slices.Clone(scanned.segments[:scanned.end.segment+1]),
-		preallocated: slices.Clone(scanned.segments[scanned.end.segment+1:]),
-		prepare:      make(chan struct{}, 1),
-		appended:     make(chan struct{}, 1),
-		stop:         make(chan struct{}),
+		id:           scanned.marker.id,
+		live:         slices.Clone(scanned.segments[:end.segment+1]),
+		preallocated: slices.Clone(scanned.segments[end.segment+1:]),
 	}
-	l.sharedLastRecord.Store(&scanned.lastRecord)
+	l := &Log{
+		files:      scanned.files,
+		markerFile: scanned.markerFile,
+		id:         scanned.marker.id,
+		segments:   segments,
+		nextBlock:  end.block,
+		prepare:    make(chan struct{}, 1),
+		appended:   make(chan struct{}, 1),
+		stop:       make(chan struct{}),
+	}
+	l.lastRecord.Store(&scanned.lastRecord)
 	wakeup.Signal(l.prepare)
 	l.wg.Go(l.prepareLoop)
 	l.wg.Go(l.markerLoop)
 	return l, nil
-}
-
-// repair removes what a crash has left: it zeroes the blocks of an incomplete ("torn") record, and deletes the
-// temporary files of segments that were being created.
-func (scanned *ScannedLog) repair() error {
-	if scanned.torn != nil {
-		seg := scanned.segments[scanned.torn.at.segment]
-		zeros := make([]byte, int64(scanned.torn.parts)*blockBytes)
-		if _, err := seg.file.WriteAt(zeros, int64(scanned.torn.at.block)*blockBytes); err != nil {
-			return fmt.Errorf("remove an unfinished record: %w", err)
-		}
-	}
-
-	names, err := scanned.files.List()
-	if err != nil {
-		return fmt.Errorf("list the segments: %w", err)
-	}
-
-	for _, name := range names {
-		if strings.HasSuffix(name, unfinishedSuffix) {
-			if err := scanned.files.Remove(name); err != nil {
-				return fmt.Errorf("remove an unfinished segment: %w", err)
-			}
-		}
-	}
-	return nil
-}
-
-// persist makes the log durable as it was scanned and repaired. The last writes of a process that
-// crashed may be only in the page cache.
-func (scanned *ScannedLog) persist() error {
-	if scanned.lastRecord.number > scanned.mark.newest.number {
-		// The marker does not vouch for the last record, so its sync may have failed. Linux then keeps the data
-		// readable, but no later sync writes it to the disk. Writing the same bytes again fixes that.
-		file := scanned.segments[scanned.end.segment].file
-		raw := make([]byte, int64(scanned.lastParts)*blockBytes)
-		at := int64(scanned.end.block-scanned.lastParts) * blockBytes
-		if _, err := file.ReadAt(raw, at); err != nil {
-			return err
-		}
-		if _, err := file.WriteAt(raw, at); err != nil {
-			return err
-		}
-	}
-
-	for _, seg := range scanned.segments[scanned.end.segment:] {
-		if err := seg.file.Sync(); err != nil {
-			return err
-		}
-	}
-	return scanned.files.Sync()
 }
 
 // fail records err if it is the first failure, and returns the first failure.
@@ -203,12 +146,13 @@ func (l *Log) Append(payload []byte) (PayloadPosition, error) {
 			len(payload), maxRecordBytes))
 	}
 	// Switch to the next segment if the record does not fit in the current one.
-	if err := l.rotate(partsFor(len(payload))); err != nil {
+	if err := l.rotate(blocksFor(len(payload))); err != nil {
 		return PayloadPosition{}, l.fail(err)
 	}
 
-	seg := l.current()
-	raw, sum := encodeRecord(l.buffer[:0], seg.seed, l.nextBlock, l.lastRecord, payload)
+	seg := l.segments.current()
+	previous := *l.lastRecord.Load()
+	raw, sum := encodeRecord(l.buffer[:0], seg.seed, l.nextBlock, previous, payload)
 	l.buffer = raw
 	if cap(raw) > maxReusedBuffer {
 		l.buffer = nil
@@ -225,31 +169,18 @@ func (l *Log) Append(payload []byte) (PayloadPosition, error) {
 	// An offset counts only the content of blocks, not their headers. The payload follows the record's header.
 	at := PayloadPosition{seg.number, l.nextBlock*contentBytes + recordHeader}
 	l.nextBlock += uint32(len(raw) / blockBytes)
-	l.lastRecord = link{l.lastRecord.number + 1, sum}
-	newest := l.lastRecord
-	l.sharedLastRecord.Store(&newest)
+	l.lastRecord.Store(&recordID{previous.number + 1, sum})
 	wakeup.Signal(l.appended)
 	return at, nil
-}
-
-// current returns the segment to which records are appended.
-func (l *Log) current() *segment {
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	return l.live[len(l.live)-1]
 }
 
 // Read returns size bytes of a payload, starting at a position. If the segment was deleted, the
 // error is [fs.ErrNotExist].
 func (l *Log) Read(at PayloadPosition, size int) ([]byte, error) {
-	l.mu.RLock()
-	i := int(at.Segment) - int(l.live[0].number) // segments have consecutive numbers
-	if i < 0 || i >= len(l.live) {
-		l.mu.RUnlock()
+	seg, ok := l.segments.find(at.Segment)
+	if !ok {
 		return nil, fs.ErrNotExist
 	}
-	seg := l.live[i]
-	l.mu.RUnlock()
 	b, err := seg.read(at.Offset, size)
 	if errors.Is(err, fs.ErrClosed) { // the segment was deleted just now
 		return nil, fs.ErrNotExist
@@ -259,24 +190,12 @@ func (l *Log) Read(at PayloadPosition, size int) ([]byte, error) {
 
 // Bytes returns the size of all segments.
 func (l *Log) Bytes() int64 {
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	size := int64(0)
-	for _, list := range [][]*segment{l.live, l.preallocated} {
-		for _, seg := range list {
-			size += int64(seg.blocks) * blockBytes
-		}
-	}
-	return size
+	return l.segments.bytes()
 }
 
 // Close waits for all goroutines, writes the marker, and closes the files.
 func (l *Log) Close() error {
 	close(l.stop)
 	l.wg.Wait()
-	errs := []error{l.writeMarker(), l.markFile.Close()}
-	for _, seg := range append(l.live, l.preallocated...) {
-		errs = append(errs, seg.file.Close())
-	}
-	return errors.Join(errs...)
+	return errors.Join(l.writeMarker(), l.markerFile.Close(), l.segments.close())
 }

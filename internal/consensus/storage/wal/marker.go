@@ -30,7 +30,7 @@ const (
 // durableMarker is the content of the marker file.
 type durableMarker struct {
 	id     uint64
-	newest link
+	newest recordID
 }
 
 func (m durableMarker) encode() []byte {
@@ -52,6 +52,6 @@ func decodeMarker(b []byte) (m durableMarker, ok bool) {
 		return durableMarker{}, false
 	}
 	m.id = binary.BigEndian.Uint64(b[markIDAt:])
-	m.newest = link{binary.BigEndian.Uint64(b[markNumberAt:]), binary.BigEndian.Uint32(b[markSumAt:])}
+	m.newest = recordID{binary.BigEndian.Uint64(b[markNumberAt:]), binary.BigEndian.Uint32(b[markSumAt:])}
 	return m, true
 }

@@ -3,7 +3,6 @@ package wal
 import (
 	"errors"
 	"fmt"
-	"syscall"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/wakeup"
@@ -11,27 +10,15 @@ import (
 
 // This file keeps slow work out of [Log.Append]. In the background, it creates the next segment before the
 // current one is full, deletes the segments that are no longer needed, and writes the marker.
-//
-// l.live lists the segments in use, and records are appended to the last of them, at l.nextBlock.
-// l.preallocated lists the empty segments that follow. l.mu guards both lists, and is held only briefly, because
-// readers need it. l.createMu is held for the whole time that it takes to create a segment.
 
 // rotate switches to the next segment if the current one has no space for that many blocks.
 func (l *Log) rotate(recordBlocks uint32) error {
-	if recordBlocks <= l.current().blocks-l.nextBlock {
+	if recordBlocks <= l.segments.current().blocks-l.nextBlock {
 		return nil
 	}
-	l.createMu.Lock()
-	defer l.createMu.Unlock()
-
-	if err := l.createNextLocked(recordBlocks); err != nil {
+	if err := l.segments.advance(recordBlocks); err != nil {
 		return err
 	}
-	l.mu.Lock()
-	l.live = append(l.live, l.preallocated[0])
-	l.preallocated = l.preallocated[1:]
-	l.mu.Unlock()
-
 	l.nextBlock = firstRecordBlock
 	wakeup.Signal(l.prepare)
 	return nil
@@ -41,50 +28,11 @@ func (l *Log) rotate(recordBlocks uint32) error {
 // records, such as votes, that must be written even if the disk is full. If it fails, nothing has changed, and
 // the log can still be used.
 func (l *Log) Preallocate(size int) error {
-	recordBlocks := partsFor(size)
-	if recordBlocks+reserveBlocks <= l.current().blocks-l.nextBlock {
+	recordBlocks := blocksFor(size)
+	if recordBlocks+reserveBlocks <= l.segments.current().blocks-l.nextBlock {
 		return nil
 	}
-	l.createMu.Lock()
-	defer l.createMu.Unlock()
-	return l.createNextLocked(recordBlocks)
-}
-
-// createNextLocked ensures that there is a next segment with space for the given blocks plus a
-// reserve for short records. If the disk cannot fit the usual size, it creates the smallest
-// sufficient segment.
-func (l *Log) createNextLocked(recordBlocks uint32) error {
-	need := firstRecordBlock + recordBlocks + reserveBlocks
-	l.mu.RLock()
-	last := l.live[len(l.live)-1]
-	var next *segment
-	if len(l.preallocated) > 0 {
-		next = l.preallocated[0]
-	}
-	l.mu.RUnlock()
-	if next != nil && next.blocks >= need {
-		return nil
-	}
-
-	// A segment is usually twice as large as the previous one, within limits.
-	doubled := min(maxBlocks, max(minBlocks, 2*last.blocks))
-	usual := max(need, doubled)
-	created, err := createSegment(l.files, l.id, last.number+1, usual)
-	if least := max(need, minBlocks); errors.Is(err, syscall.ENOSPC) && least < usual {
-		created, err = createSegment(l.files, l.id, last.number+1, least)
-	}
-	if err != nil {
-		return err
-	}
-
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if next == nil {
-		l.preallocated = append(l.preallocated, created)
-		return nil
-	}
-	l.preallocated[0] = created // it replaces next, which was too small
-	return next.file.Close()
+	return l.segments.createNext(recordBlocks)
 }
 
 // TruncateBefore allows the log to delete all segments before the given one, except for the
@@ -105,9 +53,7 @@ func (l *Log) prepareLoop() {
 			return
 		case <-l.prepare:
 		}
-		l.createMu.Lock()
-		_ = l.createNextLocked(0) // no record is waiting, so any size will do
-		l.createMu.Unlock()
+		_ = l.segments.createNext(0) // no record is waiting, so any size will do
 		for more := true; more; {
 			more = l.removeOldest()
 		}
@@ -117,14 +63,10 @@ func (l *Log) prepareLoop() {
 // removeOldest deletes the oldest segment if it is not needed, and reports whether there may be
 // more. Each deletion is durable before the next one, so that there is never a gap.
 func (l *Log) removeOldest() bool {
-	l.mu.Lock()
-	oldest := l.live[0]
-	if len(l.live) == 1 || oldest.number >= l.firstNeeded.Load() {
-		l.mu.Unlock()
+	oldest, ok := l.segments.popBefore(l.firstNeeded.Load())
+	if !ok {
 		return false
 	}
-	l.live = l.live[1:]
-	l.mu.Unlock()
 	err := errors.Join(l.files.Remove(segmentName(oldest.number)), l.files.Sync(), oldest.file.Close())
 	if err != nil {
 		_ = l.fail(fmt.Errorf("remove %s: %w", segmentName(oldest.number), err))
@@ -161,9 +103,9 @@ func (l *Log) writeMarker() error {
 	if err := l.failure.Load(); err != nil { // nothing is written after a failure
 		return nil
 	}
-	_, err := l.markFile.WriteAt(durableMarker{l.id, *l.sharedLastRecord.Load()}.encode(), 0)
+	_, err := l.markerFile.WriteAt(durableMarker{l.id, *l.lastRecord.Load()}.encode(), 0)
 	if err == nil {
-		err = l.markFile.Sync()
+		err = l.markerFile.Sync()
 	}
 	if err != nil {
 		return l.fail(fmt.Errorf("write %s: %w", MarkerName, err))

@@ -15,34 +15,31 @@ import "fmt"
 // A torn record is harmless only at the very end of the log, and only beyond the marker, which is a file that names a
 // record known to be durable. The scan continues after corruption, and still passes the intact records that follow to
 // s.visit().
-//
-// It collects its results in the embedded [ScannedLog]. s.lastRecord is the last complete record so far, with number 0
-// before the first. s.end is the block after it. s.torn is the torn record, or nil. s.mark.newest is the record that
-// the marker names.
 type scan struct {
-	*ScannedLog
-	visit Visit
-	// afterCorruption is set from a corruption until the next complete record. Records may be missing in
-	// between.
-	afterCorruption bool
+	result *ScannedLog // what was found so far
+	visit  Visit
+	// inGap means that corruption has followed the last accepted record, so the records after that may be lost.
+	inGap bool
 	// segmentsIncomplete means that a segment or a part of one is missing. It may have had the newest record.
 	segmentsIncomplete bool
 }
 
-// corrupt records corruption. Only the first is kept.
+// corrupt begins a gap, which lasts until the next accepted record. The result has only the first corruption.
 func (s *scan) corrupt(name string, offset int64, problem string) {
-	s.afterCorruption = true
-	if s.Corruption == nil {
-		s.Corruption = &CorruptError{Name: name, Offset: offset, Problem: problem}
+	s.inGap = true
+	if s.result.Corruption == nil {
+		s.result.Corruption = &CorruptError{Name: name, Offset: offset, Problem: problem}
 	}
 }
 
 func (s *scan) corruptBlock(at blockPosition, problem string) {
-	s.corrupt(segmentName(s.segments[at.segment].number), int64(at.block)*blockBytes, problem)
+	s.corrupt(segmentName(s.result.segments[at.segment].number), at.offset(), problem)
 }
 
+func (s *scan) hasRecords() bool { return s.result.lastRecord.number > 0 }
+
 func (s *scan) readSegments() error {
-	for i, seg := range s.segments {
+	for i, seg := range s.result.segments {
 		raw := make([]byte, int64(seg.blocks)*blockBytes)
 		if _, err := seg.file.ReadAt(raw, 0); err != nil {
 			return fmt.Errorf("read %s: %w", segmentName(seg.number), err)
@@ -60,7 +57,13 @@ func (s *scan) readSegment(index int, c *content) error {
 		header, payload, predecessor, ok := c.record(at)
 		switch {
 		case ok:
-			if err := s.addRecord(blockPosition{index, at}, header, payload, predecessor); err != nil {
+			record := completeRecord{
+				extent:      extent{blockPosition{index, at}, header.parts},
+				number:      header.record,
+				previousSum: predecessor.sum,
+				payload:     payload,
+			}
+			if err := s.addRecord(record); err != nil {
 				return err
 			}
 			at += header.parts
@@ -70,8 +73,9 @@ func (s *scan) readSegment(index int, c *content) error {
 		}
 
 		// A crash can tear only one record: the one that directly follows the last complete one.
-		if parts, ok := c.tornAt(at, s.lastRecord.number+1); ok && s.torn == nil && !s.afterCorruption {
-			s.torn = &tornRecord{blockPosition{index, at}, parts}
+		followsRecord := s.result.torn == nil && !s.inGap
+		if parts, ok := c.tornAt(at, s.result.lastRecord.number+1); ok && followsRecord {
+			s.result.torn = &extent{blockPosition{index, at}, parts}
 			return nil
 		}
 
@@ -83,76 +87,83 @@ func (s *scan) readSegment(index int, c *content) error {
 	return nil
 }
 
-// addRecord checks that a complete record is the next one, and visits it. Each record stores the checksum of the one
-// before it, which chains them together. The argument predecessor has that stored checksum.
-func (s *scan) addRecord(at blockPosition, header blockInfo, payload []byte, predecessor link) error {
-	if s.torn != nil {
-		// The torn record was complete once, since another one follows it.
-		s.corruptBlock(
-			s.torn.at,
-			fmt.Sprintf("record %d is incomplete, but record %d follows it", s.lastRecord.number+1, header.record),
-		)
-		s.torn = nil
+// completeRecord is a record whose blocks are all valid.
+type completeRecord struct {
+	extent
+	number      uint64
+	previousSum uint32 // the checksum of the record before it, which chains the two together
+	payload     []byte
+}
+
+func (r completeRecord) id() recordID {
+	return recordID{r.number, sumRecord(r.previousSum, r.number, r.payload)}
+}
+
+// addRecord checks r. It accepts it even after corruption, as long as the numbers of the records ascend.
+func (s *scan) addRecord(r completeRecord) error {
+	expected := s.result.lastRecord.number + 1
+	if torn := s.result.torn; torn != nil { // it was complete once, since r follows it
+		s.corruptBlock(torn.at, fmt.Sprintf("record %d is incomplete, but record %d follows it", expected, r.number))
+		s.result.torn = nil
 	}
 
-	// Check the record's number and the chain. A record whose number does not increase is skipped.
-	first := s.lastRecord.number == 0
-	if !s.isNext(at, header.record) {
-		s.corruptBlock(at, fmt.Sprintf("found record %d, expected %d", header.record, s.lastRecord.number+1))
+	id := r.id()
+	chainBroken := s.hasRecords() && r.previousSum != s.result.lastRecord.sum
+	marked := s.result.marker.newest
+	switch {
+	case !s.isNext(r.at, r.number):
+		s.corruptBlock(r.at, fmt.Sprintf("found record %d, expected %d", r.number, expected))
+	case chainBroken:
+		s.corruptBlock(r.at, fmt.Sprintf("broken checksum chain at record %d", r.number))
+	case id.number == marked.number && id.sum != marked.sum:
+		s.corruptBlock(r.at, fmt.Sprintf("record %d does not match %s", r.number, MarkerName))
 	}
-	if !first && header.record <= s.lastRecord.number {
+
+	if r.number <= s.result.lastRecord.number {
 		return nil
 	}
-	if !first && !s.afterCorruption && predecessor.sum != s.lastRecord.sum {
-		s.corruptBlock(at, fmt.Sprintf("broken checksum chain at record %d", header.record))
-	}
+	return s.accept(r, id)
+}
 
-	// If the marker names this record, it must have the same checksum.
-	s.lastRecord = link{header.record, sumRecord(predecessor.sum, header.record, payload)}
-	if s.lastRecord.number == s.mark.newest.number && s.lastRecord.sum != s.mark.newest.sum {
-		s.corruptBlock(at, fmt.Sprintf("record %d does not match %s", header.record, MarkerName))
-	}
-
-	s.afterCorruption = false
-	s.end = blockPosition{at.segment, at.block + header.parts}
-	s.lastParts = header.parts
-	offset := at.block*contentBytes + recordHeader // of the payload, not counting the headers of blocks
+// accept makes r the last record, and visits it.
+func (s *scan) accept(r completeRecord, id recordID) error {
+	s.inGap = false
+	s.result.lastRecord = id
+	s.result.lastExtent = r.extent
+	offset := r.at.block*contentBytes + recordHeader // of the payload, not counting the headers of blocks
 	return s.visit(ScannedRecord{
-		Number:  header.record,
-		At:      PayloadPosition{s.segments[at.segment].number, offset},
-		Payload: payload,
+		Number:  r.number,
+		At:      PayloadPosition{s.result.segments[r.at.segment].number, offset},
+		Payload: r.payload,
 	})
 }
 
 // isNext reports whether the record with that number may come next, at that position.
 func (s *scan) isNext(at blockPosition, record uint64) bool {
-	if s.lastRecord.number != 0 {
-		return record == s.lastRecord.number+1
+	if s.hasRecords() {
+		return record == s.result.lastRecord.number+1
 	}
 
 	// This is the first record of the scan. It must be in the oldest segment, which is never empty, and must be record
 	// 1 unless older segments were deleted.
-	truncated := s.segments[0].number != 1
+	truncated := s.result.segments[0].number != 1
 	return at.segment == 0 && (truncated || record == 1)
 }
 
-// finish checks whether records are missing at the end, and sets s.Newest if no lost record can be newer than
-// s.lastRecord.
+// finish checks whether records are missing at the end, and whether a lost record can be newer than the last one.
 func (s *scan) finish() {
+	last, marked := s.result.lastRecord.number, s.result.marker.newest.number
 	switch {
-	case s.Corruption != nil && s.markFile == nil: // no marker says where the log should end
+	case s.result.Corruption != nil && s.result.markerFile == nil: // no marker says where the log should end
 		return
-	case s.lastRecord.number == 0:
+	case !s.hasRecords():
 		s.corrupt(segmentName(1), wholeFile, "log has no records")
-	case s.lastRecord.number < s.mark.newest.number:
-		at := s.end
-		if s.torn != nil {
-			at = s.torn.at
+	case last < marked:
+		at := s.result.lastExtent.end()
+		if s.result.torn != nil {
+			at = s.result.torn.at
 		}
-		s.corruptBlock(
-			at,
-			fmt.Sprintf("the log ends at record %d, expected %d", s.lastRecord.number, s.mark.newest.number),
-		)
+		s.corruptBlock(at, fmt.Sprintf("the log ends at record %d, expected %d", last, marked))
 	}
-	s.Newest = !s.afterCorruption && !s.segmentsIncomplete
+	s.result.Newest = !s.inGap && !s.segmentsIncomplete
 }

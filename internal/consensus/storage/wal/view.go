@@ -56,18 +56,16 @@ type ScannedLog struct {
 	// Newest means that the last visited record is certainly the newest one of the log.
 	Newest bool
 
-	files    FS
-	markFile File
-	mark     durableMarker // the content of markFile
+	files      FS
+	markerFile File
+	marker     durableMarker // the content of markerFile
 	// segments are the segments with a valid first block, ascending.
 	segments []*segment
-	// end is the location for the next record. lastRecord is the last complete one, and occupies the
-	// lastParts blocks before end.
-	end        blockPosition
-	lastRecord link
-	lastParts  uint32
+	// lastRecord is the last complete record, and lastExtent its location. Both are zero if there is none.
+	lastRecord recordID
+	lastExtent extent
 	// torn is the incomplete record at the end, or nil if there is none.
-	torn *tornRecord
+	torn *extent
 }
 
 // blockPosition locates a block. segment is an index into ScannedLog.segments.
@@ -76,17 +74,25 @@ type blockPosition struct {
 	block   uint32
 }
 
-// tornRecord is the location of an incomplete record that a crash has left.
-type tornRecord struct {
-	at    blockPosition
-	parts uint32 // the number of blocks that it should have
+// offset returns the position of the block in its file.
+func (p blockPosition) offset() int64 { return int64(p.block) * blockBytes }
+
+// extent is the consecutive blocks that a record occupies, or would if it were complete.
+type extent struct {
+	at     blockPosition
+	blocks uint32
 }
+
+func (e extent) bytes() int64 { return int64(e.blocks) * blockBytes }
+
+// end returns the block after e.
+func (e extent) end() blockPosition { return blockPosition{e.at.segment, e.at.block + e.blocks} }
 
 // Scan reads and verifies the whole log, and calls visit for its records. After corruption it
 // continues with the next intact record. It returns an error only if the disk or visit does.
 func Scan(files FS, visit Visit) (*ScannedLog, error) {
 	v := &ScannedLog{files: files}
-	s := &scan{ScannedLog: v, visit: visit}
+	s := &scan{result: v, visit: visit}
 	for _, step := range []func() error{s.readMarker, s.openSegments, s.readSegments} {
 		if err := step(); err != nil {
 			return nil, errors.Join(err, v.Close())
@@ -110,8 +116,8 @@ func (v *ScannedLog) Read(at PayloadPosition, size int) ([]byte, error) {
 // Close closes the files.
 func (v *ScannedLog) Close() error {
 	var errs []error
-	if v.markFile != nil {
-		errs = append(errs, v.markFile.Close())
+	if v.markerFile != nil {
+		errs = append(errs, v.markerFile.Close())
 	}
 	for _, seg := range v.segments {
 		errs = append(errs, seg.file.Close())
@@ -121,7 +127,7 @@ func (v *ScannedLog) Close() error {
 
 // readMarker reads the marker, which has the log's ID.
 func (s *scan) readMarker() error {
-	f, err := s.files.Open(MarkerName)
+	f, err := s.result.files.Open(MarkerName)
 	if errors.Is(err, fs.ErrNotExist) {
 		s.corrupt(MarkerName, wholeFile, "file is missing")
 		return nil
@@ -130,7 +136,7 @@ func (s *scan) readMarker() error {
 		return fmt.Errorf("open the log: %w", err)
 	}
 
-	s.markFile = f
+	s.result.markerFile = f
 	b := make([]byte, blockBytes)
 	size, err := f.Size()
 	if err == nil && size == blockBytes {
@@ -141,7 +147,7 @@ func (s *scan) readMarker() error {
 	}
 
 	var ok bool
-	s.mark, ok = decodeMarker(b)
+	s.result.marker, ok = decodeMarker(b)
 	if !ok || size != blockBytes {
 		s.corrupt(MarkerName, 0, "invalid marker")
 	}
@@ -151,10 +157,10 @@ func (s *scan) readMarker() error {
 // openSegments opens the segments and verifies their first blocks. That needs the log's ID from
 // the marker.
 func (s *scan) openSegments() error {
-	if s.Corruption != nil { // the marker is missing or invalid
+	if s.result.Corruption != nil { // the marker is missing or invalid
 		return nil
 	}
-	names, err := s.files.List()
+	names, err := s.result.files.List()
 	if err != nil {
 		return fmt.Errorf("list the segments: %w", err)
 	}
@@ -179,11 +185,11 @@ func (s *scan) openSegments() error {
 	return nil
 }
 
-// openSegment checks a segment's first block and its size. It adds the segment to s.segments if any of it can
+// openSegment checks a segment's first block and its size. It adds the segment to s.result.segments if any of it can
 // be read.
 func (s *scan) openSegment(number uint32) error {
 	name := segmentName(number)
-	f, err := s.files.Open(name)
+	f, err := s.result.files.Open(name)
 	if err != nil {
 		return fmt.Errorf("open the log: %w", err)
 	}
@@ -196,7 +202,7 @@ func (s *scan) openSegment(number uint32) error {
 		return errors.Join(fmt.Errorf("read %s: %w", name, err), f.Close())
 	}
 
-	blocks, ok := decodeSegment(s.mark.id, number, b)
+	blocks, ok := decodeSegment(s.result.marker.id, number, b)
 	expected := int64(blocks) * blockBytes
 	switch {
 	case !ok:
@@ -212,6 +218,7 @@ func (s *scan) openSegment(number uint32) error {
 			return f.Close()
 		}
 	}
-	s.segments = append(s.segments, &segment{number: number, blocks: blocks, seed: seedOf(s.mark.id, number), file: f})
+	seg := &segment{number: number, blocks: blocks, seed: seedOf(s.result.marker.id, number), file: f}
+	s.result.segments = append(s.result.segments, seg)
 	return nil
 }
