@@ -52,15 +52,15 @@ func (n *dataDir) writeBackup(ctx context.Context, w io.Writer) error {
 		if len(n.problems) > 0 {
 			return n.unusable()
 		}
-		return fmt.Errorf("no node data in %s", n.Dir)
+		return fmt.Errorf("no node data in %s", n.report.Dir)
 	}
 
 	r, err := n.newReplay(endOfLog)
+	if errors.Is(err, errNoBase) {
+		return n.unusable()
+	}
 	if err != nil {
 		return err
-	}
-	if r == nil { // there is nothing to start the replay from
-		return n.unusable()
 	}
 	err = r.finish(ctx)
 	if err == nil && len(n.problems) > 0 {
@@ -70,7 +70,7 @@ func (n *dataDir) writeBackup(ctx context.Context, w io.Writer) error {
 	if err == nil {
 		err = r.state.WriteBackup(w, fsm.BackupInfo{
 			ClusterID: n.identity.ClusterID(),
-			Node:      n.ID,
+			Node:      n.report.ID,
 			Created:   time.Now().UTC(),
 		})
 	}
@@ -84,5 +84,5 @@ func (n *dataDir) unusable() error {
 		problem = n.problems[0].Message
 	}
 	return fmt.Errorf("cannot back up %s: %s; use another node's directory (leasenode check compares them)",
-		n.Dir, problem)
+		n.report.Dir, problem)
 }

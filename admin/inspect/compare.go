@@ -82,14 +82,14 @@ func (c *comparison) exclude(name, reason string) {
 func namesOf(nodes []*dataDir) []string {
 	count := map[string]int{}
 	for _, n := range nodes {
-		count[n.ID]++
+		count[n.report.ID]++
 	}
 	var names []string
 	for _, n := range nodes {
-		if count[n.ID] > 1 {
-			names = append(names, n.Dir)
+		if count[n.report.ID] > 1 {
+			names = append(names, n.report.Dir)
 		} else {
-			names = append(names, n.ID)
+			names = append(names, n.report.ID)
 		}
 	}
 	return names
@@ -186,7 +186,7 @@ func (c *comparison) checkCommitted(low uint64) {
 			Location: fmt.Sprintf("entry %d", low),
 			Index:    low,
 			Message: fmt.Sprintf("committed entry %d of %s has term %d, but a different term on another node: %s",
-				low, n.Dir, term, divergenceAdvice),
+				low, n.report.Dir, term, divergenceAdvice),
 		})
 	}
 }
@@ -194,7 +194,7 @@ func (c *comparison) checkCommitted(low uint64) {
 // hasCommitted reports whether the entry at index is known to be committed on n. raft does not store its commit
 // index, but snapshots contain only committed entries, and entry 1 is the cluster's initial configuration.
 func (n *dataDir) hasCommitted(index uint64) bool {
-	return index == 1 || slices.ContainsFunc(n.Snapshots, func(s SnapshotReport) bool {
+	return index == 1 || slices.ContainsFunc(n.report.Snapshots, func(s SnapshotReport) bool {
 		return s.Usable && s.Index >= index
 	})
 }
@@ -244,7 +244,7 @@ func (c *comparison) compareStates() {
 			Part:  PartState,
 			Index: c.index,
 			Message: fmt.Sprintf("the state of %s at log entry %d has diverged from the other nodes: %s",
-				n.Dir, c.index, divergenceAdvice),
+				n.report.Dir, c.index, divergenceAdvice),
 		})
 	}
 }

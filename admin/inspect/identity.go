@@ -34,7 +34,7 @@ func reportMixedClusters(nodes []*dataDir) bool {
 				Kind: Diverged,
 				Part: PartIdentity,
 				Message: fmt.Sprintf("%s belongs to cluster %s, but the directories are from different clusters: %s",
-					n.Dir, n.identity.ClusterID(), strings.Join(clusters, ", ")),
+					n.report.Dir, n.identity.ClusterID(), strings.Join(clusters, ", ")),
 			})
 		}
 	}
@@ -74,15 +74,15 @@ func (n *dataDir) compareIdentity(witness *dataDir) {
 	case isOtherDirectory && n.identity.ClusterID() == "":
 		p.Message = fmt.Sprintf("%s is a new directory, but member %s joined with a different one: "+
 			"reattach the original or, if it is lost, start the node and replace the member (leasenode member replace %s)",
-			n.Dir, n.ID, n.ID)
+			n.report.Dir, n.report.ID, n.report.ID)
 	case isOtherDirectory:
 		p.Message = fmt.Sprintf("%s is not the current directory of member %s: "+
 			"reattach that directory or, if it is lost, replace the member (leasenode member replace %s)",
-			n.Dir, n.ID, n.ID)
+			n.report.Dir, n.report.ID, n.report.ID)
 	case rollbackEvidence != "":
 		p.Message = fmt.Sprintf("%s is an older copy, according to %s: %s; "+
 			"reattach the newest, or see docs/operations/disaster-recovery.md",
-			n.Dir, witness.ID, rollbackEvidence)
+			n.report.Dir, witness.report.ID, rollbackEvidence)
 	default:
 		return
 	}
@@ -91,7 +91,7 @@ func (n *dataDir) compareIdentity(witness *dataDir) {
 
 // reportMissing adds a problem if the empty directory n belongs to a member.
 func (n *dataDir) reportMissing(witness *peer.Identity) {
-	if _, listed := witness.Current().Members.Member(n.ID); listed {
+	if _, listed := witness.Current().Members.Member(n.report.ID); listed {
 		n.addProblemOnce(Problem{
 			Kind:     Corrupt,
 			Part:     PartIdentity,
@@ -99,7 +99,7 @@ func (n *dataDir) reportMissing(witness *peer.Identity) {
 			Location: "directory entry",
 			Message: fmt.Sprintf("member %s has no data in %s: "+
 				"reattach its directory or, if it is lost, replace the member (leasenode member replace %s)",
-				n.ID, n.Dir, n.ID),
+				n.report.ID, n.report.Dir, n.report.ID),
 		})
 	}
 }

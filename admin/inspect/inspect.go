@@ -46,7 +46,7 @@ func Dirs(ctx context.Context, dirs []string) (result Result, err error) {
 // recorded about it.
 func examine(ctx context.Context, nodes []*dataDir) (Result, error) {
 	if !anyData(nodes) {
-		return Result{}, fmt.Errorf("no node data in %s", nodes[0].Dir)
+		return Result{}, fmt.Errorf("no node data in %s", nodes[0].report.Dir)
 	}
 	c, err := compareLogs(ctx, nodes)
 	if err != nil {
@@ -54,7 +54,7 @@ func examine(ctx context.Context, nodes []*dataDir) (Result, error) {
 	}
 	for _, n := range nodes {
 		if err := n.buildState(ctx, c.indexFor(n)); err != nil {
-			return Result{}, fmt.Errorf("build the state of %s: %w", n.Dir, err)
+			return Result{}, fmt.Errorf("build the state of %s: %w", n.report.Dir, err)
 		}
 	}
 	compareIdentities(nodes)

@@ -176,11 +176,11 @@ func (s clusterFixture) checkDigest(t *testing.T) {
 		assert.NoError(t, r.close())
 	}
 	// raft does not pass no-ops to the state machine.
-	dir := copyOf(t, n.Dir)
+	dir := copyOf(t, n.report.Dir)
 	s.tamper(t, dir, func(stores *storage.Stores, last raft.Log) error {
 		return stores.Logs.StoreLog(&raft.Log{Index: last.Index + 1, Term: last.Term, Type: raft.LogNoop})
 	})
-	before := mustInspect(t, n.Dir)
+	before := mustInspect(t, n.report.Dir)
 	after := mustInspect(t, dir)
 	assert.Equal(t, before.Nodes[0].State.AppliedIndex+1, after.Nodes[0].State.AppliedIndex)
 	assert.Equal(t, before.Nodes[0].State.Digest, after.Nodes[0].State.Digest)

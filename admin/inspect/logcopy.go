@@ -69,7 +69,7 @@ func copyLog(ctx context.Context, n *dataDir) (*logCopy, error) {
 }
 
 func copyLogFiles(ctx context.Context, n *dataDir, dir string) error {
-	files, err := storage.LogFiles(n.Dir)
+	files, err := storage.LogFiles(n.report.Dir)
 	if err != nil {
 		return err
 	}

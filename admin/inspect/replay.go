@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -18,15 +19,16 @@ import (
 )
 
 // This file rebuilds the state of one node in a temporary state machine: it restores a snapshot, and applies the log
-// entries after it. Its inputs are two fields of the node's [dataDir]: n.stored lists the snapshots, and n.log has the
-// entries. Both are nil if the node has no log, and n.log also if the log is corrupt. Damage is not returned as an
-// error, but added to the dataDir as a [Problem].
+// entries after it. Corruption is not returned as an error, but added to the [dataDir] as a [Problem].
 
 // endOfLog is an index beyond all entries.
 const endOfLog = math.MaxUint64
 
-// buildState rebuilds and verifies the state as the node would at startup, and sets n.State. If compareAt is not 0, it
-// also sets n.digest to the hash of the state at that log index, for the comparison with other nodes.
+// errNoBase means that a replay has neither a snapshot nor the first log entry to start from.
+var errNoBase = errors.New("no snapshot or first log entry to replay from")
+
+// buildState rebuilds and verifies the state as the node would at startup, and sets n.report.State. Unless compareAt
+// is 0, it also sets n.digest to the hash of the state at that log index, for the comparison with other nodes.
 //
 // One replay usually does both. But if compareAt is 90 and the newest snapshot is at 100, the digest needs a
 // second replay, from an older snapshot.
@@ -34,43 +36,35 @@ func (n *dataDir) buildState(ctx context.Context, compareAt uint64) error {
 	if n.stored == nil {
 		return nil
 	}
-	r, err := n.newReplay(endOfLog)
-	if err != nil {
+	needsOlderSnapshot := false
+	err := n.withReplay(endOfLog, func(r *replay) error {
+		switch {
+		case compareAt == 0: // no digest is wanted
+		case compareAt < r.snapshotIndex:
+			needsOlderSnapshot = true
+		default:
+			if err := r.computeDigest(ctx, compareAt); err != nil {
+				return err
+			}
+		}
+		return r.finish(ctx)
+	})
+	if err != nil || !needsOlderSnapshot {
 		return err
 	}
-	if r == nil { // there is nothing to start from
-		return nil
-	}
-
-	// The replay passes compareAt, unless it starts from a later snapshot.
-	inReach := compareAt >= r.appliedIndex && compareAt > 0
-	if inReach {
-		err = r.computeDigest(ctx, compareAt)
-	}
-	if err == nil {
-		err = r.finish(ctx)
-	}
-	err = errors.Join(err, r.close())
-	if err != nil {
-		return err
-	}
-	if inReach || compareAt == 0 { // the digest is computed, or not wanted
-		return nil
-	}
-
-	return n.replayForDigest(ctx, compareAt)
+	return n.withReplay(compareAt, func(r *replay) error { return r.computeDigest(ctx, compareAt) })
 }
 
-// replayForDigest sets n.digest with a separate replay, which starts at or before compareAt.
-func (n *dataDir) replayForDigest(ctx context.Context, compareAt uint64) error {
-	r, err := n.newReplay(compareAt)
+// withReplay calls use with a replay that starts at or before the index limit. It does nothing if none can.
+func (n *dataDir) withReplay(limit uint64, use func(*replay) error) error {
+	r, err := n.newReplay(limit)
+	if errors.Is(err, errNoBase) {
+		return nil
+	}
 	if err != nil {
 		return err
 	}
-	if r == nil { // there is nothing to start from
-		return nil
-	}
-	err = r.computeDigest(ctx, compareAt)
+	err = use(r)
 	return errors.Join(err, r.close())
 }
 
@@ -80,17 +74,24 @@ type replay struct {
 	state *fsm.FSM
 	// snapshotIndex is that of the initial snapshot, or 0. appliedIndex is the last entry in the state so far.
 	snapshotIndex, appliedIndex uint64
-	// stopped is set if an entry could not be applied.
-	stopped bool
-	// superseded is set if the entries after the snapshot have an earlier term than the snapshot. That happens
-	// when a deposed leader has installed its successor's snapshot, but still has its own uncommitted entries.
-	// They must not be applied.
-	superseded bool
+	status                      replayStatus
 }
+
+// replayStatus says whether a replay applies further entries, and if not, why.
+type replayStatus int
+
+const (
+	replayRunning replayStatus = iota
+	// replayFailed means that an entry could not be applied.
+	replayFailed
+	// replaySuperseded means that the entries after the snapshot have an earlier term than the snapshot. That happens
+	// when a deposed leader has installed its successor's snapshot, but still has its own uncommitted entries.
+	replaySuperseded
+)
 
 // newReplay starts a replay from the newest usable snapshot that is at or before the index limit, and that the
 // log continues. Without such a snapshot, it starts from the empty state if the log begins at entry 1.
-// Otherwise it returns a nil replay, which is not an error.
+// Otherwise it returns [errNoBase].
 func (n *dataDir) newReplay(limit uint64) (*replay, error) {
 	state, err := fsm.Open(fsm.Config{Dir: filepath.Join(n.scratch, "state")})
 	if err != nil {
@@ -110,7 +111,7 @@ func (n *dataDir) newReplay(limit uint64) (*replay, error) {
 		}
 	}
 	if n.log == nil || n.log.first != 1 {
-		return nil, r.close()
+		return nil, cmp.Or(r.close(), errNoBase)
 	}
 	return r, nil
 }
@@ -130,28 +131,22 @@ func (r *replay) restore(s storage.Snapshot) (bool, error) {
 		return false, err
 	}
 	err = r.state.Restore(file)
-
-	corrupt, isCorrupt := errors.AsType[*fsm.CorruptSnapshotError](err)
-	_, unknownFormat := errors.AsType[*fsm.UnknownSnapshotError](err)
-	_, unknownEntries := errors.AsType[*fsm.UnknownEntryError](err)
-	if isCorrupt || unknownFormat || unknownEntries {
-		p := Problem{Kind: Unsupported, Part: PartSnapshot, File: path, Location: "file contents", Index: s.Index}
-		if isCorrupt {
-			p.Kind = Corrupt
-			p.Location = fmt.Sprintf("offset %d", corrupt.Offset)
-		}
-		p.Message = fmt.Sprintf("%s is intact, but cannot be used: %v", path, err)
+	if p, ok := snapshotProblem(path, s.Index, err); ok {
 		r.node.addProblemOnce(p)
 		return false, nil
+	}
+	if err != nil {
+		return false, err
 	}
 
 	r.snapshotIndex = s.Index
 	r.appliedIndex = s.Index
 	if l := r.node.log; l != nil {
-		term, ok := l.termAt(s.Index + 1)
-		r.superseded = ok && term < s.Term
+		if term, ok := l.termAt(s.Index + 1); ok && term < s.Term {
+			r.status = replaySuperseded
+		}
 	}
-	return err == nil, err
+	return true, nil
 }
 
 func (r *replay) close() error {
@@ -164,11 +159,11 @@ func (r *replay) close() error {
 // advance applies the log up to index, or until an entry cannot be applied.
 func (r *replay) advance(ctx context.Context, index uint64) error {
 	l := r.node.log
-	if l == nil || r.stopped || r.superseded {
+	if l == nil || r.status != replayRunning {
 		return nil
 	}
 	return l.forEach(ctx, r.appliedIndex+1, min(index, l.last), func(entries []*raft.Log) error {
-		if r.stopped {
+		if r.status == replayFailed {
 			return nil
 		}
 		return r.apply(entries)
@@ -204,26 +199,12 @@ func isRejection(err error) bool {
 // stopAt ends the replay before an entry that cannot be applied, and adds a problem. If err does not show that the
 // entry is corrupt or unsupported, it only returns err.
 func (r *replay) stopAt(entry *raft.Log, err error) error {
-	p := Problem{
-		Part:     PartState,
-		File:     r.node.logPath(),
-		Location: fmt.Sprintf("entry %d", entry.Index),
-		Index:    entry.Index,
-	}
-	_, malformed := errors.AsType[*fsm.CorruptEntryError](err)
-	_, broken := errors.AsType[*fsm.InvariantError](err)
-	unknown, unsupported := errors.AsType[*fsm.UnknownEntryError](err)
-	switch {
-	case unsupported && !unknown.PreRelease(): // a newer binary wrote it; an obsolete format counts as corrupt
-		p.Kind = Unsupported
-	case unsupported, malformed, broken:
-		p.Kind = Corrupt
-	default:
+	p, ok := entryProblem(r.node.logPath(), entry.Index, err)
+	if !ok {
 		return err
 	}
-	p.Message = fmt.Sprintf("%s contains an entry that cannot be applied: %v", p.File, err)
 	r.node.addProblemOnce(p)
-	r.stopped = true
+	r.status = replayFailed
 	r.appliedIndex = entry.Index - 1
 	return nil
 }
@@ -233,7 +214,7 @@ func (r *replay) computeDigest(ctx context.Context, index uint64) error {
 	if err := r.advance(ctx, index); err != nil {
 		return err
 	}
-	if r.stopped {
+	if r.status == replayFailed {
 		return nil
 	}
 	if digests := r.state.Digests(); len(digests) > 0 {
@@ -244,23 +225,24 @@ func (r *replay) computeDigest(ctx context.Context, index uint64) error {
 	return nil
 }
 
-// finish applies the rest of the log, verifies the state, and describes it in r.node.State.
+// finish applies the rest of the log, verifies the state, and describes it in r.node.report.State.
 func (r *replay) finish(ctx context.Context) error {
 	if err := r.advance(ctx, endOfLog); err != nil {
 		return err
 	}
-	stats, err := r.verify()
+	stats, err := r.state.Verify()
+	if p, ok := stateProblem(r.node.report.Dir, r.state.AppliedIndex(), err); ok {
+		r.node.addProblemOnce(p)
+		return nil
+	}
 	if err != nil {
 		return err
 	}
-	if stats == nil { // r.verify() has added a problem
-		return nil
-	}
 
-	r.node.State = &StateReport{
+	r.node.report.State = &StateReport{
 		SnapshotIndex: r.snapshotIndex,
 		AppliedIndex:  r.appliedIndex,
-		Complete:      r.node.log != nil && !r.stopped,
+		Complete:      r.node.log != nil && r.status != replayFailed,
 		Keys:          stats.Keys,
 		Held:          stats.Held,
 		Sessions:      stats.Sessions,
@@ -271,26 +253,6 @@ func (r *replay) finish(ctx context.Context) error {
 		Digest:        digestText(stats.Digest),
 	}
 	return nil
-}
-
-// verify checks the invariants of every record. On a violation it adds a problem and returns nil.
-func (r *replay) verify() (*fsm.Stats, error) {
-	stats, err := r.state.Verify()
-	if err == nil {
-		return &stats, nil
-	}
-	_, corrupt := errors.AsType[*fsm.CorruptStateError](err)
-	_, broken := errors.AsType[*fsm.InvariantError](err)
-	if !corrupt && !broken {
-		return nil, err
-	}
-	r.node.addProblemOnce(Problem{
-		Kind:    Corrupt,
-		Part:    PartState,
-		Index:   r.state.AppliedIndex(),
-		Message: fmt.Sprintf("the state of %s violates an invariant: %v", r.node.Dir, err),
-	})
-	return nil, nil
 }
 
 func digestText(d query.Digest) string { return hex.EncodeToString(d.Sum[:]) }

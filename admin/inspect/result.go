@@ -154,7 +154,7 @@ type Problem struct {
 func resultOf(nodes []*dataDir, c *comparison) Result {
 	result := Result{Nodes: []NodeReport{}, Comparison: c.result(), Problems: []Problem{}}
 	for _, n := range nodes {
-		result.Nodes = append(result.Nodes, n.NodeReport)
+		result.Nodes = append(result.Nodes, n.report)
 		result.Problems = append(result.Problems, n.problems...)
 	}
 	result.OK = len(result.Problems) == 0

@@ -91,7 +91,7 @@ func TestBoltCrashDuringDeletion(t *testing.T) {
 			if len(o.log) > 0 {
 				last = o.log[len(o.log)-1].Index
 			}
-			if r := inspect(t, crash); r.Log != nil || r.Last != last || r.VoteCandidate != "n2" {
+			if r := inspect(t, crash); r.LogErr != nil || r.Last != last || r.VoteCandidate != "n2" {
 				t.Errorf("Inspect() = %+v, want an intact log with the deletion applied", r)
 			}
 			o.checkRepeatedCrashes(t, crash, d.next)
@@ -132,7 +132,7 @@ func TestBoltCrashDuringOpen(t *testing.T) {
 	}
 	for range 3 { // restarts
 		openOnly()
-		if r := inspect(t, o.dir); r.Log != nil || r.Last != 89 {
+		if r := inspect(t, o.dir); r.LogErr != nil || r.Last != 89 {
 			t.Errorf("Inspect() = %+v, want an intact log up to 89", r)
 		}
 		if rejected, err := o.check(t, o.dir); rejected || err != nil {
@@ -418,7 +418,7 @@ func TestBoltReportsMissingMetadata(t *testing.T) {
 		return tx.Bucket([]byte("logs")).Delete(binary.BigEndian.AppendUint64(nil, math.MaxUint64))
 	}))
 	require.NoError(t, db.Close())
-	require.ErrorContains(t, inspect(t, o.dir).Log, "record is missing")
+	require.ErrorContains(t, inspect(t, o.dir).LogErr, "record is missing")
 }
 
 func TestBoltRejectsEntryAtMetadataIndex(t *testing.T) {

@@ -18,19 +18,44 @@ const (
 // boltScan reads and verifies a raft.db, one entry at a time, before the file is opened. The embedded
 // scanResult checks the entries against the metadata record. boltScan checks that this record is the newest.
 //
-// The record is stored in a [seal], with the number of the bbolt transaction that wrote it. If that is 40, the
-// file must end in one of three ways:
-//
-//   - The newest transaction is 40. Any entries that the seal lists as "pending" deletion all still exist.
-//   - It is 41, and has deleted all the pending entries.
-//   - It is 41, and has changed nothing. raft-boltdb makes such a transaction whenever it opens the file.
+// The record is wrapped in a [seal]. That adds the number of the bbolt transaction that wrote it, and the entries that
+// are "pending" deletion by the next transaction.
 type boltScan struct {
 	*scanResult
-	pages *pages // reads the file without bbolt
-	coder *boltCoder
-	seal  seal
+	pages  *pages // reads the file without bbolt
+	coder  *boltCoder
+	seal   seal
+	ending boltEnding
 	// pendingFound is the number of pending entries that still exist.
 	pendingFound uint64
+}
+
+// boltEnding is what has happened to a file since its seal was written.
+type boltEnding int
+
+const (
+	endsInvalid        boltEnding = iota
+	endsSealed                    // nothing, and no deletion is pending
+	endsBeforeDeletion            // nothing, so all the pending entries still exist
+	endsAfterDeletion             // one transaction, which has deleted them all
+	endsAfterOpen                 // one empty transaction, which raft-boltdb makes whenever it opens the file
+)
+
+func endingOf(p *pages, sealed seal) boltEnding {
+	transactionsSince := p.meta.transaction - sealed.transaction
+	hasPending := sealed.pending != Range{}
+	switch {
+	case transactionsSince == 0 && hasPending:
+		return endsBeforeDeletion
+	case transactionsSince == 0:
+		return endsSealed
+	case transactionsSince == 1 && hasPending:
+		return endsAfterDeletion
+	case transactionsSince == 1 && p.lastTransactionEmpty:
+		return endsAfterOpen
+	default:
+		return endsInvalid
+	}
 }
 
 // scanBolt verifies the file at path without modifying it. No other process may have it open. If it
@@ -62,7 +87,7 @@ func (s *boltScan) scan(f *os.File) error {
 	if err := p.walk(allKeys, s.visit); err != nil {
 		return err
 	}
-	return s.finish()
+	return s.checkComplete()
 }
 
 // pagesOf reads the meta pages of f.
@@ -89,52 +114,56 @@ func newestTransaction(path string) (uint64, error) {
 	return p.meta.transaction, nil
 }
 
-// visit verifies one key of the file: the metadata record, an entry that is pending deletion, or an entry of
-// the log.
+// visit verifies one key of the file.
 func (s *boltScan) visit(bucket string, key, value []byte) error {
 	if bucket != boltLogs || len(key) != 8 {
 		return s.corrupt("bucket list", fmt.Sprintf("unexpected key in bucket %q", bucket))
 	}
 	index := binary.BigEndian.Uint64(key)
-	data, err := s.coder.decode(index, value)
 	switch {
-	case index == metadataIndex && s.metadata != nil:
-		return nil // verified by the first walk
-	case index == metadataIndex && err != nil:
-		return s.corrupt("metadata record", err.Error())
-	case err != nil:
-		return s.corruptEntry(index, err.Error())
-	case index == metadataIndex:
-		return s.begin(data)
-	case s.seal.pending.has(index):
-		return s.addPending(index, data)
-	default:
-		return s.addEntry(index, data)
+	case index != metadataIndex:
+		return s.visitEntry(index, value)
+	case s.metadata == nil:
+		return s.visitSeal(value)
+	default: // the seal again, in the second walk
+		return nil
 	}
 }
 
-// begin verifies that the metadata record is the newest one, and decodes it.
-func (s *boltScan) begin(data []byte) error {
-	var err error
+// visitSeal verifies that the seal is the newest one, and decodes its metadata record.
+func (s *boltScan) visitSeal(value []byte) error {
+	data, err := s.coder.decode(metadataIndex, value)
+	if err != nil {
+		return s.corrupt("metadata record", err.Error())
+	}
 	s.seal, err = decodeSeal(data)
 	if err != nil {
 		return s.corrupt("metadata record", err.Error())
 	}
 
-	newestTx := s.pages.meta.transaction
-	sealTx := s.seal.transaction
-	// One transaction may follow the record: the pending deletion, or an empty one.
-	mayBeFollowed := s.seal.pending != Range{} || s.pages.lastTransactionEmpty
-	isCurrent := sealTx == newestTx || (mayBeFollowed && sealTx+1 == newestTx)
-	if !isCurrent {
-		return s.corrupt("metadata record", fmt.Sprintf("written by transaction %d, expected %d", sealTx, newestTx))
+	s.ending = endingOf(s.pages, s.seal)
+	if s.ending == endsInvalid {
+		problem := fmt.Sprintf("written by transaction %d, expected %d", s.seal.transaction, s.pages.meta.transaction)
+		return s.corrupt("metadata record", problem)
 	}
 
 	record, err := decodeMetadata(s.seal.metadata)
 	if err != nil {
 		return s.corrupt("metadata record", err.Error())
 	}
-	return s.scanResult.begin(record)
+	return s.begin(record)
+}
+
+// visitEntry verifies an entry, which is either pending deletion or part of the log.
+func (s *boltScan) visitEntry(index uint64, value []byte) error {
+	data, err := s.coder.decode(index, value)
+	if err != nil {
+		return s.corruptEntry(index, err.Error())
+	}
+	if s.seal.pending.has(index) {
+		return s.addPending(index, data)
+	}
+	return s.addEntry(index, data)
 }
 
 // addPending verifies and counts an entry that is pending deletion.
@@ -146,18 +175,18 @@ func (s *boltScan) addPending(index uint64, value []byte) error {
 	return nil
 }
 
-// finish verifies that nothing is missing, and that there is nothing else in the file.
-func (s *boltScan) finish() error {
-	if err := s.scanResult.finish(); err != nil {
+// checkComplete verifies that nothing is missing, and that there is nothing else in the file.
+func (s *boltScan) checkComplete() error {
+	if err := s.finish(); err != nil {
 		return err
 	}
 	if want := []string{boltConf, boltLogs}; !slices.Equal(s.pages.buckets, want) {
 		return s.corrupt("bucket list", fmt.Sprintf("found %q, expected %q", s.pages.buckets, want))
 	}
 
-	want := s.seal.pending.size()
-	if s.seal.transaction != s.pages.meta.transaction {
-		want = 0 // the transaction after the record has deleted them
+	var want uint64
+	if s.ending == endsBeforeDeletion {
+		want = s.seal.pending.size()
 	}
 	if s.pendingFound != want {
 		pending := s.seal.pending
@@ -167,10 +196,4 @@ func (s *boltScan) finish() error {
 		)
 	}
 	return nil
-}
-
-// complete reports whether the newest transaction wrote the metadata record, and no deletion is
-// pending.
-func (s *boltScan) complete() bool {
-	return s.seal.transaction == s.pages.meta.transaction && s.seal.pending == Range{}
 }

@@ -152,7 +152,7 @@ func TestBoltDetectsRandomCorruption(t *testing.T) {
 			rejections++
 		}
 		report, err := storage.Inspect(dir)
-		if err != nil || (report.Log != nil) != rejected {
+		if err != nil || (report.LogErr != nil) != rejected {
 			t.Errorf("seed %d, %s: Open rejected: %t, but Inspect() = %v, %v", seed, corruption, rejected, report, err)
 		}
 	}

@@ -18,9 +18,9 @@ type Report struct {
 	First, Last, Verified uint64
 	// VerifiedTerm is the term of the entry at Verified.
 	VerifiedTerm uint64
-	// Log is nil if the log and the vote are intact. Otherwise it is a [*CorruptError] with the
+	// LogErr is nil if the log and the vote are intact. Otherwise it is a [*CorruptError] with the
 	// first corrupt entry or page. If the metadata record cannot be read, the fields above are 0.
-	Log error
+	LogErr error
 	// Covered is the index of the newest snapshot that was ever finished.
 	Covered uint64
 	// Snapshots are all finished snapshots, newest first.
@@ -28,9 +28,15 @@ type Report struct {
 	// Unfinished are the names of snapshots that were being written when the process exited.
 	// They are harmless.
 	Unfinished []string
-	// Gap is a [*GapError] if there is a gap between the snapshots and the log.
-	Gap error
+	// GapErr is a [*GapError] if there is a gap between the snapshots and the log.
+	GapErr error
 }
+
+// VoteKnown reports whether the term and the vote could be read, which is possible even in a corrupt log.
+func (r *Report) VoteKnown() bool { return r.LogErr == nil || r.Last > 0 || r.Term > 0 }
+
+// Empty reports whether the log is intact, but has no entries and records no snapshot.
+func (r *Report) Empty() bool { return r.LogErr == nil && r.Last == 0 && r.Covered == 0 }
 
 // Inspect verifies the storage of a stopped node without modifying it. It fails if the directory
 // cannot be read. Corruption is recorded in the report, not returned as an error.
@@ -42,7 +48,7 @@ func Inspect(dir string) (*Report, error) {
 		return nil, err
 	}
 
-	report.Log = err
+	report.LogErr = err
 	if scanned.metadata != nil {
 		report.read(scanned)
 	}
@@ -71,7 +77,7 @@ func Inspect(dir string) (*Report, error) {
 			report.Unfinished = append(report.Unfinished, name)
 		}
 	}
-	report.Gap = CheckGap(dir, contents)
+	report.GapErr = CheckGap(dir, contents)
 	return report, nil
 }
 

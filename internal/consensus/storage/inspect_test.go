@@ -63,7 +63,7 @@ func testInspect(t *testing.T) {
 		t.Errorf("Inspect() = %+v, want the original vote and entries 21 to 89", r)
 	}
 
-	if r.Log != nil || r.Gap != nil || len(r.Unfinished) != 1 || len(r.Snapshots) != 2 {
+	if r.LogErr != nil || r.GapErr != nil || len(r.Unfinished) != 1 || len(r.Snapshots) != 2 {
 		t.Errorf("Inspect() = %+v, want 2 snapshots, 1 unfinished and no errors", r)
 	}
 	newest := r.Snapshots[0]
@@ -91,7 +91,7 @@ func TestInspectNamesTheFirstCorruptEntry(t *testing.T) {
 
 	require.NoError(t, os.WriteFile(path, intact, 0o600))
 	r := inspect(t, o.dir)
-	corrupt, ok := errors.AsType[*storage.CorruptError](r.Log)
+	corrupt, ok := errors.AsType[*storage.CorruptError](r.LogErr)
 	if !modified || !ok || corrupt.Index != 45 || r.Verified != 44 || r.Last != 89 || r.Term != 9 {
 		t.Errorf("Inspect() = %+v, want corruption at entry 45", r)
 	}
@@ -100,7 +100,7 @@ func TestInspectNamesTheFirstCorruptEntry(t *testing.T) {
 		require.NoError(t, os.WriteFile(filepath.Join(o.dir, "snapshots", name, "meta.json"), []byte("{}"), 0o600))
 	}
 	r = inspect(t, o.dir)
-	gap, ok := errors.AsType[*storage.GapError](r.Gap)
+	gap, ok := errors.AsType[*storage.GapError](r.GapErr)
 	if !ok || gap.From != 1 || gap.To != 20 || r.Snapshots[0].Corruption == nil || r.Snapshots[1].Corruption == nil {
 		t.Errorf("Inspect() = %+v, want corrupt snapshots and gap 1 to 20", r)
 	}
@@ -119,7 +119,7 @@ func testInspectRequiresStoppedNode(t *testing.T) {
 	}
 
 	closeStores(t, s)
-	if r := inspect(t, dir); r.Log != nil || r.Last != 0 || r.Gap != nil {
+	if r := inspect(t, dir); r.LogErr != nil || r.Last != 0 || r.GapErr != nil {
 		t.Errorf("Inspect() = %+v, want an empty log", r)
 	}
 	if _, err := storage.Inspect(t.TempDir()); !errors.Is(err, fs.ErrNotExist) {

@@ -103,8 +103,8 @@ func TestWALDetectsRandomCorruption(t *testing.T) {
 			if rejected {
 				rejections++
 			}
-			if (report.Log != nil) != rejected {
-				t.Errorf("seed %d, %s: Open rejected: %t, but Inspect reported %v", seed, corruption, rejected, report.Log)
+			if (report.LogErr != nil) != rejected {
+				t.Errorf("seed %d, %s: Open rejected: %t, but Inspect reported %v", seed, corruption, rejected, report.LogErr)
 			}
 			o.checkReport(t, report, corruption)
 		}
@@ -146,14 +146,14 @@ func TestInspectNamesTheFirstCorruptWALEntry(t *testing.T) {
 			}
 		}
 		r := inspect(t, o.dir)
-		corrupt, ok := errors.AsType[*storage.CorruptError](r.Log)
+		corrupt, ok := errors.AsType[*storage.CorruptError](r.LogErr)
 		// The record has entries 45 to 48.
 		if !modified || !ok || corrupt.Index != 45 || r.Verified != 44 || r.Last != 89 || r.Term != 9 || !strings.Contains(corrupt.File, ".seg") {
 			t.Errorf("Inspect() = %+v, want corruption at entry 45", r)
 		}
 		require.NoError(t, os.RemoveAll(filepath.Join(o.dir, storage.WALDir, "mark")))
 		r = inspect(t, o.dir)
-		if r.Log == nil || !strings.Contains(r.Log.Error(), "mark") || r.Term != 0 {
+		if r.LogErr == nil || !strings.Contains(r.LogErr.Error(), "mark") || r.Term != 0 {
 			t.Errorf("Inspect() without a marker = %+v, want an error that names it", r)
 		}
 	})

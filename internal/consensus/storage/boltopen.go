@@ -1,0 +1,135 @@
+package storage
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"go.etcd.io/bbolt"
+	berrors "go.etcd.io/bbolt/errors"
+)
+
+// openBolt verifies and opens the file.
+//
+// A valid file has at most one transaction after its newest [seal], and opening it with raft-boltdb adds such a
+// transaction. So that a crash cannot leave two, openBolt makes sure that the newest transaction has a seal, then opens
+// the file, and then writes a seal again.
+func openBolt(path string) (*opened, error) {
+	scan, err := scanBolt(path)
+	if err != nil {
+		return nil, err
+	}
+
+	// After a process crash, the newest transaction may be only in the page cache. Sync it first. If it is number 41,
+	// then 42 reuses pages of 40, which would still be the newest on the disk. A power failure would then corrupt the
+	// file.
+	if err := syncFile(path); err != nil {
+		return nil, openFailed(path, err)
+	}
+
+	sealedTx, err := ensureSealed(scan)
+	if err != nil {
+		return nil, openFailed(path, err)
+	}
+	info, err := os.Stat(path)
+	if err != nil {
+		return nil, openFailed(path, err)
+	}
+
+	b, err := newBoltBackend(path)
+	if err != nil {
+		return nil, openFailed(path, err)
+	}
+	if err := b.sealAfterOpen(sealedTx, scan.metadata); err != nil {
+		return nil, errors.Join(openFailed(path, err), b.Close())
+	}
+
+	return &opened{
+		backend:    b,
+		path:       path,
+		scan:       scan.scanResult,
+		bytes:      func() int64 { return sizeOf(path) },
+		checkFiles: func() error { return checkLinked(path, info) },
+	}, nil
+}
+
+// ensureSealed makes sure that the newest transaction has a seal with no deletion pending, and returns its number.
+func ensureSealed(scan *boltScan) (uint64, error) {
+	newestTx := scan.pages.meta.transaction
+	if scan.ending == endsSealed {
+		return newestTx, nil
+	}
+	// Use bbolt directly, because opening the file with raft-boltdb would first add a transaction without a seal.
+	err := catchPanic(scan.path, func() error {
+		db, err := bbolt.Open(scan.path, 0o600, boltOptions())
+		if err != nil {
+			return err
+		}
+		err = db.Update(func(tx *bbolt.Tx) error { return reseal(tx, scan) })
+		return errors.Join(err, db.Close())
+	})
+	return newestTx + 1, err
+}
+
+// reseal deletes the entries that are pending deletion, if any, and writes a new seal.
+func reseal(tx *bbolt.Tx, scan *boltScan) error {
+	logs := tx.Bucket([]byte(boltLogs))
+	pending := scan.seal.pending
+	for i := pending.First; pending.has(i); i++ {
+		if err := logs.Delete(entryKey(i)); err != nil {
+			return fmt.Errorf("delete entry %d: %w", i, err)
+		}
+	}
+	sealed := seal{transaction: uint64(tx.ID()), metadata: scan.metadata.encode()}
+	value, err := scan.coder.encode(metadataIndex, sealed.encode())
+	if err != nil {
+		return err
+	}
+	return logs.Put(entryKey(metadataIndex), value)
+}
+
+// sealAfterOpen writes a seal, after checking that only the opening of the file has followed sealedTx.
+func (b *boltBackend) sealAfterOpen(sealedTx uint64, record *metadata) error {
+	if openingTx := sealedTx + 1; b.transaction != openingTx {
+		return fmt.Errorf("the newest transaction is %d, expected %d: another process wrote to the file",
+			b.transaction, openingTx)
+	}
+	return catchPanic(b.path, func() error { return b.Write(LogChange{Metadata: record.encode()}) })
+}
+
+// catchPanic calls do, and returns a [*CorruptError] if bbolt panics, as it can on a corrupt file.
+func catchPanic(path string, do func() error) error {
+	_, err := protect(path, do)
+	return err
+}
+
+// openFailed returns the error for a verified file that cannot be opened: it is in use, or the
+// disk has failed.
+func openFailed(path string, err error) error {
+	if errors.Is(err, berrors.ErrTimeout) {
+		return &inUseError{path}
+	}
+	if _, corrupt := errors.AsType[*CorruptError](err); corrupt {
+		return err
+	}
+	return &Error{Op: opOpen, Dir: filepath.Dir(path), Err: fmt.Errorf("open %s: %w", path, err)}
+}
+
+// inUseError means that another process has the file open.
+type inUseError struct{ path string }
+
+func (e *inUseError) Error() string {
+	return fmt.Sprintf("%s is in use by another process: stop that process first", e.path)
+}
+
+func syncFile(path string) error {
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
+}
+
+func entryKey(index uint64) []byte { return binary.BigEndian.AppendUint64(nil, index) }
