@@ -9,7 +9,7 @@
 //   - There are two classes of events: renewals, and "lifecycle" events, which are all others.
 //   - A ring retains the recent events of one class. It stores them in groups, each from one log entry.
 //   - The head is the last entry whose events are all in the rings. A large entry is published in several
-//     groups, so the end of the rings, the tail, can be beyond the head.
+//     groups, so the end of the rings can be beyond the head.
 //   - A watcher reads the events of one key or prefix for a client, one batch at a time.
 //
 // # Guarantees
@@ -34,6 +34,7 @@
 // # Layout
 //
 // Start at log.go, which runs the goroutine. queue.go holds pending entries, and process.go
-// generates their events. expiry.go is the expiry index; ring.go and cursor.go store events.
+// generates their events, with priorstate.go and publish.go.
+// expiry.go is the expiry index; ring.go and cursor.go store events.
 // watcher.go, read.go and subscription.go serve watchers.
 package eventlog

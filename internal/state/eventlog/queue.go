@@ -97,12 +97,27 @@ func (q *queue) invalidateLocked() {
 	q.bytes = 0
 }
 
-// pop removes and returns the oldest entry. An invalidated queue has none.
-func (q *queue) pop() (e AppliedEntry, ok bool) {
+// popResult says whether [queue.pop] has returned an entry, and if not, why.
+type popResult int
+
+const (
+	popped popResult = iota
+	queueEmpty
+	queueInvalidated
+	queueClosed
+)
+
+// pop removes and returns the oldest entry.
+func (q *queue) pop() (e AppliedEntry, result popResult) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.invalidated || q.first == len(q.entries) {
-		return AppliedEntry{}, false
+	switch {
+	case q.closed:
+		return AppliedEntry{}, queueClosed
+	case q.invalidated:
+		return AppliedEntry{}, queueInvalidated
+	case q.first == len(q.entries):
+		return AppliedEntry{}, queueEmpty
 	}
 	e = q.entries[q.first]
 	q.entries[q.first] = AppliedEntry{}
@@ -112,13 +127,14 @@ func (q *queue) pop() (e AppliedEntry, ok bool) {
 		q.entries = q.entries[:0]
 		q.first = 0
 	}
-	return e, true
+	return e, popped
 }
 
-func (q *queue) isInvalidated() bool {
+// size returns the approximate memory of the queued entries.
+func (q *queue) size() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.invalidated
+	return q.bytes
 }
 
 // revalidate makes the queue valid from here on. The caller reads the state after it, so

@@ -8,12 +8,8 @@ import (
 // batchReader reads one batch for a watcher.
 //
 // It picks the matching events from the rings, a limited number each time that it holds the log's lock. A
-// batch normally ends between two log entries, once it has reached its target size. It ends within an entry,
-// with More set, only if it is full or if the rest of that entry is not processed yet.
-//
-// [watcher.NextWithin] calls readSome until the batch is complete, and then truncate if it exceeds maxBytes. A
-// batch that ends between entries has the Index and the cluster clock (Now) of the last entry that it covers. A
-// client can resume its watch from that index.
+// batch normally ends between two log entries, once it has reached a soft limit. It ends within an entry,
+// with More set, only at a hard limit or if the rest of that entry is not processed yet.
 type batchReader struct {
 	watcher  *watcher
 	maxBytes int      // the caller's limit for this batch
@@ -38,7 +34,7 @@ func (r *batchReader) readSome() (done bool, err error) {
 	if err := w.checkLocked(); err != nil {
 		return false, err
 	}
-	if w.waitsIn != nil { // the watcher is still on a wait list, so there is no new event for it
+	if w.waitingLocked() { // there is no new event for it
 		r.endAtHeadLocked()
 		return true, nil
 	}
@@ -46,11 +42,7 @@ func (r *batchReader) readSome() (done bool, err error) {
 	if len(r.picked) == 0 {
 		r.start = w.position
 	}
-	c := cursor{lifecycle: l.rings[lifecycle].after(w.position)}
-	if w.filter.Renewals {
-		c[renewals] = l.rings[renewals].after(w.position)
-	}
-
+	c := w.unreadLocked()
 	for range l.limits.Examined {
 		g, e, ok := c.next()
 		if !ok { // the watcher has caught up: put it on a wait list, which does not block
@@ -58,38 +50,54 @@ func (r *batchReader) readSome() (done bool, err error) {
 			r.endAtHeadLocked()
 			return true, nil
 		}
-		startsEntry := g.index != w.position.index
-		if startsEntry && r.reachedTarget() {
-			r.batch.Index = w.position.index
-			r.batch.Now = r.now
-			return true, nil
-		}
-
-		w.position = position{g.index, e.order}
-		r.now = g.now
-		if !w.filter.Has(e.keyText(g)) {
-			continue
-		}
-
-		r.picked = append(r.picked, pickedEvent{g, e})
-		r.bytes += e.bytes()
-		if r.full() {
-			r.batch.More = true
+		done = r.examineLocked(g, e)
+		if done {
 			return true, nil
 		}
 	}
 	return false, nil
 }
 
-// reachedTarget reports whether the batch should end before the next log entry.
-func (r *batchReader) reachedTarget() bool {
+// examineLocked handles the watcher's next event, and reports whether the batch has ended, before or after it.
+func (r *batchReader) examineLocked(g *group, e *event) (done bool) {
+	w := r.watcher
+	startsEntry := g.index != w.position.index
+	if startsEntry && r.reachedSoftLimit() {
+		r.endAfterEntry(w.position.index, r.now)
+		return true
+	}
+
+	w.position = position{g.index, e.order}
+	r.now = g.now
+	if !w.filter.Has(e.keyText(g)) {
+		return false
+	}
+	r.picked = append(r.picked, pickedEvent{g, e})
+	r.bytes += e.bytes()
+	if r.reachedHardLimit() {
+		r.endMidEntry()
+		return true
+	}
+	return false
+}
+
+// endAfterEntry ends the batch after the log entry at index, from which a client can resume its watch.
+func (r *batchReader) endAfterEntry(index uint64, now lease.Instant) {
+	r.batch = query.Batch{Index: index, Now: now}
+}
+
+// endMidEntry ends the batch within a log entry, which the next batch continues.
+func (r *batchReader) endMidEntry() { r.batch = query.Batch{More: true} }
+
+// reachedSoftLimit reports whether the batch should end before the next log entry.
+func (r *batchReader) reachedSoftLimit() bool {
 	limits := &r.watcher.log.limits
 	budgetUsed := len(r.picked) > 0 && r.bytes >= r.maxBytes
 	return budgetUsed || len(r.picked) >= limits.TargetEvents || r.bytes >= limits.TargetBytes
 }
 
-// full reports whether the batch must end, even within a log entry.
-func (r *batchReader) full() bool {
+// reachedHardLimit reports whether the batch must end, even within a log entry.
+func (r *batchReader) reachedHardLimit() bool {
 	limits := &r.watcher.log.limits
 	return len(r.picked) >= limits.BatchEvents || r.bytes >= limits.BatchBytes
 }
@@ -99,46 +107,51 @@ func (r *batchReader) endAtHeadLocked() {
 	w, l := r.watcher, r.watcher.log
 	// An event beyond the head belongs to an entry that is still being processed.
 	if n := len(r.picked); n > 0 && r.picked[n-1].group.index > l.head.Index {
-		r.batch.More = true
+		r.endMidEntry()
 		return
 	}
-	r.batch.Index = l.head.Index
-	r.batch.Now = l.head.Now
+	index := l.head.Index
 	// A watch can begin after an entry that this node has not processed yet. Its index must not fall back to
 	// the head then. A position in the middle of an entry does not count, because that entry is not fully read.
-	if w.position == endOf(w.position.index) {
-		r.batch.Index = max(r.batch.Index, w.position.index)
+	if w.position.atEntryEnd() {
+		index = max(index, w.position.index)
 	}
+	r.endAfterEntry(index, l.head.Now)
 }
 
 // truncate cuts a batch that exceeds maxBytes after the last log entry that fits, and rewinds the watcher to
 // that point. With entries of 40, 50 and 30 bytes and a limit of 100, it keeps the first two. If not even the
 // first entry fits, it rewinds the whole batch, and returns that entry's size in a [*query.BudgetError].
 func (r *batchReader) truncate() error {
-	kept := 0 // the number of events before the log entry that is being measured
-	bytes := 0
-	firstEntryBytes := 0
-	for i, p := range r.picked {
-		startsEntry := i > 0 && p.group.index != r.picked[i-1].group.index
-		if startsEntry {
-			kept = i
-		}
-		bytes += p.event.bytes()
-		if kept == 0 { // still in the first entry, which is measured in full
-			firstEntryBytes = bytes
-		} else if bytes > r.maxBytes {
+	kept, keptBytes := measureFirstEntry(r.picked)
+	if keptBytes > r.maxBytes {
+		r.watcher.rewind(r.start)
+		return &query.BudgetError{Bytes: keptBytes}
+	}
+	for kept < len(r.picked) {
+		events, bytes := measureFirstEntry(r.picked[kept:])
+		if keptBytes+bytes > r.maxBytes {
 			break
 		}
-	}
-
-	if firstEntryBytes > r.maxBytes {
-		r.watcher.rewind(r.start)
-		return &query.BudgetError{Bytes: firstEntryBytes}
+		kept += events
+		keptBytes += bytes
 	}
 
 	last := r.picked[kept-1].group
 	r.watcher.rewind(endOf(last.index))
 	r.picked = r.picked[:kept]
-	r.batch = query.Batch{Index: last.index, Now: last.now}
+	r.endAfterEntry(last.index, last.now)
 	return nil
+}
+
+// measureFirstEntry returns the number and the size of the leading events that belong to one log entry.
+func measureFirstEntry(picked []pickedEvent) (events, bytes int) {
+	for _, p := range picked {
+		if p.group.index != picked[0].group.index {
+			break
+		}
+		events++
+		bytes += p.event.bytes()
+	}
+	return events, bytes
 }

@@ -17,6 +17,8 @@ type position struct {
 // endOf returns the position after all events of the log entry at index.
 func endOf(index uint64) position { return position{index, math.MaxUint32} }
 
+func (p position) atEntryEnd() bool { return p == endOf(p.index) }
+
 func (p position) compare(q position) int {
 	return cmp.Or(cmp.Compare(p.index, q.index), cmp.Compare(p.order, q.order))
 }

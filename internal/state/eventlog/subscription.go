@@ -147,7 +147,7 @@ func (x *subscriptionIndex) wakeAll(resumeAt position) {
 func (s *subscribers) wake(resumeAt position) {
 	for i, w := range s.waiting {
 		s.waiting[i] = nil
-		w.waitsIn = nil
+		w.slot = waitSlot{}
 		if w.position.before(resumeAt) {
 			w.position = resumeAt
 		}
@@ -158,17 +158,16 @@ func (s *subscribers) wake(resumeAt position) {
 
 // add puts w on the wait list. w remembers the list and its place in it, for remove.
 func (s *subscribers) add(w *watcher) {
-	w.waitsIn = s
-	w.waitsAt = len(s.waiting)
+	w.slot = waitSlot{list: s, index: len(s.waiting)}
 	s.waiting = append(s.waiting, w)
 }
 
 // remove takes w off the wait list in constant time, by moving the last watcher into its place.
 func (s *subscribers) remove(w *watcher) {
 	last := len(s.waiting) - 1
-	s.waiting[w.waitsAt] = s.waiting[last]
-	s.waiting[w.waitsAt].waitsAt = w.waitsAt
+	s.waiting[w.slot.index] = s.waiting[last]
+	s.waiting[w.slot.index].slot.index = w.slot.index
 	s.waiting[last] = nil
 	s.waiting = s.waiting[:last]
-	w.waitsIn = nil
+	w.slot = waitSlot{}
 }

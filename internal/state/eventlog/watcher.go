@@ -14,19 +14,23 @@ import (
 // A watcher that has read everything waits in a list of [subscribers]. The next matching event takes it off that list,
 // and signals w.ready.
 type watcher struct {
-	log    *Log
-	filter query.KeyFilter
-	ready  chan struct{}
-	subs   *subscribers // the watchers with the same filter
+	log        *Log
+	filter     query.KeyFilter
+	ready      chan struct{}
+	sameFilter *subscribers // the list in which it normally waits
 
-	// position is how far the watcher has read. It may lag while the watcher is caught up and
-	// waiting in subs. log.mu guards it and the following fields.
-	position position
-	waitsIn  *subscribers // nil if it does not wait
-	waitsAt  int          // its index in waitsIn.waiting
+	// log.mu guards the following fields.
+	position position // how far the watcher has read; it is not updated while the watcher waits
+	slot     waitSlot
 }
 
-// Watch returns a watcher of the events whose log index is above the given one, which the log need not have reached
+// waitSlot is a watcher's place in a wait list. It is zero if the watcher does not wait.
+type waitSlot struct {
+	list  *subscribers
+	index int
+}
+
+// Watch returns a watcher of the events after the given raft index, which this node need not have reached
 // yet. Errors: [*query.GoneError], [query.ErrClosed].
 func (l *Log) Watch(filter query.KeyFilter, after uint64) (query.Watcher, error) {
 	l.mu.Lock()
@@ -38,7 +42,7 @@ func (l *Log) Watch(filter query.KeyFilter, after uint64) (query.Watcher, error)
 	case w.position.before(evicted):
 		return nil, &query.GoneError{Oldest: evicted.index}
 	}
-	w.subs = l.subscriptions.subscribe(filter)
+	w.sameFilter = l.subscriptions.subscribe(filter)
 	return w, nil
 }
 
@@ -57,9 +61,7 @@ func (w *watcher) Close() {
 	l := w.log
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if w.waitsIn != nil {
-		w.waitsIn.remove(w)
-	}
+	w.stopWaitingLocked()
 	l.subscriptions.unsubscribe(w.filter)
 }
 
@@ -75,18 +77,33 @@ func (w *watcher) Check() error {
 
 // checkLocked returns an error if the log has stopped, or if w may have missed events.
 func (w *watcher) checkLocked() error {
-	switch l := w.log; {
-	case l.err != nil:
-		return l.err
-	case w.waitsIn != nil: // a matching event would have woken it, so it has missed none
+	switch {
+	case w.log.err != nil:
+		return w.log.err
+	case !w.fellBehindLocked():
 		return nil
-	case !w.position.before(l.evictedLocked(w.filter)): // all its unread events are retained
-		return nil
-	case w.position.before(l.discardedEnd): // the log dropped them when it started over; see Log.resync
+	case w.position.before(w.log.discardedEnd): // see Log.restartAt
 		return query.ErrRestored
 	default:
 		return query.ErrTooSlow
 	}
+}
+
+// fellBehindLocked reports whether events that w still has to read are gone.
+func (w *watcher) fellBehindLocked() bool {
+	if w.waitingLocked() { // a matching event would have woken it
+		return false
+	}
+	return w.position.before(w.log.evictedLocked(w.filter))
+}
+
+// unreadLocked returns a cursor at the first event that w has not examined.
+func (w *watcher) unreadLocked() cursor {
+	c := cursor{lifecycle: w.log.rings[lifecycle].after(w.position)}
+	if w.filter.Renewals {
+		c[renewals] = w.log.rings[renewals].after(w.position)
+	}
+	return c
 }
 
 // NextWithin implements [query.Watcher]. A [batchReader] picks the matching events, in several rounds so that
@@ -124,29 +141,34 @@ func (w *watcher) NextWithin(maxBytes int) (query.Batch, error) {
 // waitLocked puts a watcher that has read everything on a wait list. It does not block.
 func (w *watcher) waitLocked() {
 	l := w.log
-	if w.position.before(l.tail) {
-		w.position = l.tail
+	if w.position.before(l.published) {
+		w.position = l.published
 	}
 	select { // discard a stale wakeup
 	case <-w.ready:
 	default:
 	}
-	// l.tail is the newest event, and l.head the newest log entry whose events are all in the rings. If the tail is in
-	// a later entry, the watcher must learn when that entry is complete, even if no further event matches. So it waits
-	// in subscriptions.partial, which any progress wakes.
-	if l.head.Index < l.tail.index {
+	if l.midEntryLocked() {
+		// The watcher must learn when the entry is complete, even if no further event matches. Any progress wakes
+		// this list.
 		l.subscriptions.partial.add(w)
 		return
 	}
-	w.subs.add(w)
+	w.sameFilter.add(w)
+}
+
+func (w *watcher) waitingLocked() bool { return w.slot.list != nil }
+
+func (w *watcher) stopWaitingLocked() {
+	if w.waitingLocked() {
+		w.slot.list.remove(w)
+	}
 }
 
 // rewind makes w read the events after p again.
 func (w *watcher) rewind(p position) {
 	w.log.mu.Lock()
 	defer w.log.mu.Unlock()
-	if w.waitsIn != nil {
-		w.waitsIn.remove(w)
-	}
+	w.stopWaitingLocked()
 	w.position = p
 }
