@@ -51,10 +51,11 @@ type nodeRun struct {
 	rotateFailed bool // its log could not be rotated
 }
 
-// startRequest makes watch restart a node, or add one if id is empty.
+// startRequest makes watch restart a node, or add one.
 type startRequest struct {
-	id    string
-	reply chan<- startReply // buffered
+	addsNode bool
+	id       string            // of the node to restart
+	reply    chan<- startReply // buffered
 }
 
 type startReply struct {
@@ -231,7 +232,7 @@ func (c *cluster) handleExit(ctx context.Context, r *nodeRun) {
 }
 
 func (c *cluster) handleStart(ctx context.Context, request startRequest) (*nodeRun, error) {
-	if request.id == "" {
+	if request.addsNode {
 		return c.startNew(ctx)
 	}
 	return c.restartNode(request.id)

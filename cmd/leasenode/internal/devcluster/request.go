@@ -22,7 +22,7 @@ func (c *cluster) restart(ctx context.Context, id string) (startReply, error) {
 	if id == "" {
 		return startReply{}, errors.New("missing node ID")
 	}
-	reply, err := c.request(ctx, id)
+	reply, err := c.request(ctx, startRequest{id: id})
 	if err != nil {
 		return reply, err
 	}
@@ -31,18 +31,19 @@ func (c *cluster) restart(ctx context.Context, id string) (startReply, error) {
 
 // add starts an additional node and waits until it is pending.
 func (c *cluster) add(ctx context.Context) (startReply, error) {
-	reply, err := c.request(ctx, "")
+	reply, err := c.request(ctx, startRequest{addsNode: true})
 	if err != nil {
 		return reply, err
 	}
 	return reply, c.awaitReadyNode(ctx, reply)
 }
 
-// request has the goroutine of [cluster.watch] restart a node, or add one if id is empty.
-func (c *cluster) request(ctx context.Context, id string) (startReply, error) {
+// request has the goroutine of [cluster.watch] start a node.
+func (c *cluster) request(ctx context.Context, request startRequest) (startReply, error) {
 	reply := make(chan startReply, 1)
+	request.reply = reply
 	select {
-	case c.requests <- startRequest{id, reply}:
+	case c.requests <- request:
 	case <-ctx.Done():
 		return startReply{}, context.Cause(ctx)
 	}
@@ -75,24 +76,18 @@ func (c *cluster) awaitReadyNode(ctx context.Context, started startReply) error 
 	lastQuorumAt := time.Now()
 
 	for {
-		status, err := queryStatus(ctx, nodeClient)
-		if err == nil && isHealthy(status, r.node.ID) {
+		state, status := c.probe(ctx, r.node.ID, probeClients{node: nodeClient, cluster: clusterClient})
+		switch state {
+		case nodeHealthy:
 			return nil
-		}
-		if err != nil { // a node that is not a member has no status, so ask the others
-			clusterStatus, err := queryStatus(ctx, clusterClient)
-			if err == nil && isPending(clusterStatus, r.node.ID) && c.leaderKnows(ctx, clusterStatus, r.node.ID) {
-				return c.checkPending(r, clusterStatus)
-			}
-		}
-
-		voters, down := votersDown(status)
-		mostAreUp := voters-len(down) > voters/2
-		if err != nil || mostAreUp { // without a status, assume that there is a quorum
+		case nodePending:
+			return c.checkPending(r, status)
+		case nodeStarting:
 			lastQuorumAt = time.Now()
-		}
-		if time.Since(lastQuorumAt) > quorumTimeout {
-			return c.noQuorum(r, voters, down)
+		case nodeWithoutQuorum:
+			if time.Since(lastQuorumAt) > quorumTimeout {
+				return c.noQuorum(r, status)
+			}
 		}
 
 		select {
@@ -105,23 +100,62 @@ func (c *cluster) awaitReadyNode(ctx context.Context, started startReply) error 
 	}
 }
 
-// leaderKnows reports whether the leader lists id as pending. A follower can learn of the node first, but "member
-// add" fails until the leader has. If status has no reachable leader, there is nobody to wait for, and it returns
-// true.
-func (c *cluster) leaderKnows(ctx context.Context, status client.Status, id string) bool {
+// startupState is how far a started node has come.
+type startupState int
+
+const (
+	nodeStarting      startupState = iota
+	nodeWithoutQuorum              // it reports that too many voters are down
+	nodePending
+	nodeHealthy
+)
+
+// probeClients are connected to the started node alone, and to all nodes.
+type probeClients struct{ node, cluster Client }
+
+// probe returns the state of the node id, and the status that shows it.
+func (c *cluster) probe(ctx context.Context, id string, clients probeClients) (startupState, client.Status) {
+	status, err := queryStatus(ctx, clients.node)
+	if err == nil {
+		return stateOfMember(status, id), status
+	}
+
+	// A node that is not a member has no status, so ask the others.
+	status, err = queryStatus(ctx, clients.cluster)
+	if err != nil || !isPending(status, id) || c.leaderIsUnaware(ctx, status, id) {
+		return nodeStarting, status
+	}
+	return nodePending, status
+}
+
+func stateOfMember(status client.Status, id string) startupState {
+	voters, down := votersDown(status)
+	switch {
+	case isHealthy(status, id):
+		return nodeHealthy
+	case voters-len(down) > voters/2:
+		return nodeStarting
+	default:
+		return nodeWithoutQuorum
+	}
+}
+
+// leaderIsUnaware reports whether there is a leader that does not confirm that id is pending. A follower can learn
+// of the node first, but "member add" fails until the leader has.
+func (c *cluster) leaderIsUnaware(ctx context.Context, status client.Status, id string) bool {
 	i := slices.IndexFunc(status.Members, func(m client.Member) bool {
 		return m.ID == status.Leader && m.APIAddr != ""
 	})
 	if i < 0 {
-		return true
+		return false
 	}
 	leader, err := c.cfg.Dial([]string{status.Members[i].APIAddr})
 	if err != nil {
-		return false
+		return true
 	}
 	defer func() { _ = leader.Close() }()
 	status, err = queryStatus(ctx, leader)
-	return err == nil && isPending(status, id)
+	return err != nil || !isPending(status, id)
 }
 
 // checkPending fails if a pending node has the ID of a member, which means that it lost its data.
@@ -134,7 +168,8 @@ func (c *cluster) checkPending(r *nodeRun, status client.Status) error {
 }
 
 // noQuorum returns the error for a node that started without a quorum.
-func (c *cluster) noQuorum(r *nodeRun, voters int, down []string) error {
+func (c *cluster) noQuorum(r *nodeRun, status client.Status) error {
+	voters, down := votersDown(status)
 	words := append([]string{"dev", "restart", r.node.ID}, down...)
 	return fmt.Errorf("%s started, but only %d of %d nodes are running, no quorum; restart the others too: %s",
 		r, voters-len(down), voters, c.cfg.CommandLine(append(words, "--data-dir", c.cfg.Plan.Dir)...))
