@@ -15,7 +15,7 @@ const defaultMonitorInterval = time.Second
 // two checks:
 //
 //	Is this node's state correct?  If a quorum has another digest, the node stops. See divergence.go.
-//	Is this node keeping up?       If not, it reports that it is not ready. See readiness.go.
+//	Is this node keeping up?       If not, it reports that it is not ready. See progress.go.
 //
 // A digest is a hash of a node's state. The parameter self provides the member list and the connections to the members.
 func (n *Node) monitorLoop(self api.Config, metrics *metrics) {
@@ -51,14 +51,14 @@ func (n *Node) monitorLoop(self api.Config, metrics *metrics) {
 		// health.Stalled is how long an operation, such as a log write, has made no progress. The node is not ready
 		// once that exceeds stallRounds intervals (5 s by default), plus the time that a commit normally takes.
 		blockedAfter := stallRounds*interval + health.CommitLatency
-		n.stalls.blocked.Store(health.Stalled > blockedAfter)
+		n.blocked.Store(health.Stalled > blockedAfter)
 
-		// The node is also not ready if it stays behind the most advanced member. stalls.check() tracks that.
+		// The node is also not ready if it stays behind the most advanced member. progress.check() tracks that.
 		var highestApplied uint64
 		for _, s := range states {
 			highestApplied = max(highestApplied, s.GetAppliedIndex())
 		}
-		n.stalls.check(highestApplied)
+		n.progress.check(highestApplied)
 		loggedProblem = n.logProblem(loggedProblem)
 	}
 }

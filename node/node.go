@@ -47,7 +47,8 @@ type Node struct {
 	tracer    *tracing.Tracer
 	policy    *policyFile      // nil without a policy
 	issuers   *jwtauth.Issuers // the keys that verify the JWTs of clients
-	stalls    stallDetector    // notices if this node does not keep up with the log
+	blocked   atomic.Bool      // an operation hangs; progress cannot see that in a leader, as no node is ahead
+	progress  progress         // notices if this node does not keep up with the log
 
 	// disputed is set while this node's digest differs from a voter's, and no quorum shows which is right.
 	disputed atomic.Bool

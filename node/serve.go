@@ -26,7 +26,7 @@ func (n *Node) serve(context.Context) error {
 		joining:        n.joining,
 	}
 	n.backend.Store(&api.Backend{Consensus: placeholder, State: placeholder})
-	n.stalls.applied = n.appliedIndex
+	n.progress.applied = n.appliedIndex
 	// self describes this node to all the servers.
 	self := api.Config{
 		ID:        n.cfg.ID,
@@ -43,7 +43,7 @@ func (n *Node) serve(context.Context) error {
 		Trace:           n.tracer.Interceptor(),
 		LeaderChanged:   n.leaderChanged,
 		Condition:       n.condition,
-		Stalled:         n.stalls.stalled,
+		Stalled:         func() bool { return n.blocked.Load() || n.progress.stalled() },
 		Limits:          n.deps.APILimits,
 		Watch:           n.deps.Watch,
 		Unauthenticated: n.unauthenticatedPorts(),

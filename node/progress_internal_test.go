@@ -17,7 +17,7 @@ func TestStallDetector(t *testing.T) {
 		{"recovers and stalls again", "1111122222", "9999999999", "....S....S"},
 	} {
 		var applied uint64
-		d := stallDetector{applied: func() uint64 { return applied }}
+		d := progress{applied: func() uint64 { return applied }}
 		for i, want := range c.want {
 			applied = uint64(c.applied[i] - '0')
 			d.check(uint64(c.committed[i] - '0'))
@@ -38,7 +38,7 @@ func TestLagIsMeasuredInTimeAndNotInLoad(t *testing.T) {
 	const perRound = 50_000
 	for behind, want := range map[uint64]bool{0: false, lagRounds - 1: false, lagRounds + 1: true} {
 		var applied uint64
-		d := stallDetector{applied: func() uint64 { return applied }}
+		d := progress{applied: func() uint64 { return applied }}
 		for range 2 * lagRounds {
 			applied += perRound
 			d.check(applied + behind*perRound)
