@@ -3,28 +3,22 @@ package connlimit
 import (
 	"container/list"
 	"context"
-	"crypto/tls"
 	"errors"
 	"net"
-	"net/http"
 	"sync/atomic"
-	"time"
 )
 
 // Conn is a connection in a [Pool]. It starts out untrusted: its handshake and its traffic are
 // charged to a [budget] of CPU time, and the pool may evict it. [Conn.Trust] ends both.
 //
-// A budget also has a few slots, which limit how many TLS handshakes compute at once. A handshake pays for the
-// time in which it holds a slot. It must not hold one while it waits for the network, or a silent client could
-// block all handshakes. So Read and Write release the slot before their I/O, and take one again afterwards.
-//
 // A Conn is safe for concurrent use. A nil Conn has no limits: Trust, Admit, Handshake and the Charge methods
 // work on it, so callers need not check the result of [Of].
 type Conn struct {
 	net.Conn
-	pool    *Pool
-	meter   meter // charges the budget; meter.budget is nil if the port does not limit CPU time
-	trusted atomic.Bool
+	pool      *Pool
+	meter     meter // charges the budget; meter.budget is nil if the port does not limit CPU time
+	handshake handshakeTimer
+	trusted   atomic.Bool
 
 	// whileOpen ends when the connection or its listener is closed.
 	whileOpen context.Context
@@ -58,7 +52,7 @@ func (c *Conn) Trust() {
 		return
 	}
 	c.endCharges()
-	c.pool.known.Add(c.meter.address, struct{}{})
+	c.pool.budgets.markKnown(c.meter.address)
 	c.protect()
 }
 
@@ -69,7 +63,7 @@ func (c *Conn) endCharges() {
 		return
 	}
 	c.endUntrusted()
-	c.meter.endHandshake()
+	c.handshake.end()
 	c.meter.refund()
 }
 
@@ -93,104 +87,6 @@ func (c *Conn) Admit(identity string) bool {
 			"limit", shareOf(c.pool.perAddress), "total_limit", shareOf(c.pool.total))
 	}
 	return ok
-}
-
-func (c *Conn) hasBudget() bool { return c != nil && c.meter.budget != nil }
-
-func (c *Conn) isMetered() bool { return c.hasBudget() && !c.trusted.Load() }
-
-// Handshake calls run, which performs the TLS handshake of c, and charges the time that it computes.
-// It may fail without calling run, and then closes c.
-func (c *Conn) Handshake(run func() error) error {
-	if !c.isMetered() {
-		return run()
-	}
-	c.meter.handshaking.Store(true)
-	defer c.meter.endHandshake()
-	// Take a slot now, instead of at the first Read. The server may have buffered the ClientHello already, and
-	// then the handshake starts to compute without a Read.
-	if err := c.spend(work{needsSlot: true}); err != nil {
-		return err
-	}
-	return run()
-}
-
-// TrackHandshake is [Conn.Handshake] for an [http.Server] that terminates TLS. Use it as its ConnState.
-func TrackHandshake(conn net.Conn, state http.ConnState) {
-	_, secured := conn.(*tls.Conn)
-	c := Of(conn)
-	if !secured || !c.isMetered() {
-		return
-	}
-	if state == http.StateNew {
-		c.meter.handshaking.Store(true)
-	} else {
-		c.meter.endHandshake()
-	}
-}
-
-// ChargeTransfer waits until an untrusted connection may process that many bytes. [Conn.Read] already charges for
-// incoming bytes, so servers call this for what they write, and for each frame. If it fails, c is closed.
-func (c *Conn) ChargeTransfer(bytes int) error {
-	if !c.isMetered() {
-		return nil
-	}
-	return c.spend(work{cost: transferCost(bytes)})
-}
-
-// ChargeRequest charges for a request that has failed to authenticate, and waits until the budget
-// allows it. cost is the request's measured CPU time, which is capped and added to the fixed stepCost. It reports false
-// if it has given up waiting.
-//
-// It also applies to a trusted connection, because a load balancer may send the requests of valid and invalid
-// clients on the same one. It ignores the request's context, or a client could avoid the charge by canceling.
-func (c *Conn) ChargeRequest(cost time.Duration) bool {
-	if !c.hasBudget() {
-		return true
-	}
-	return c.meter.spend(c.whileOpen, work{cost: stepCost + min(cost, maxMeasuredCost)})
-}
-
-// spend waits until the budget allows w, or c becomes trusted. If it gives up, it closes c.
-func (c *Conn) spend(w work) error {
-	granted := c.meter.spend(c.whileUntrusted, w)
-	if granted || c.trusted.Load() {
-		return nil
-	}
-	_ = c.Close()
-	return errOverBudget
-}
-
-// Read implements [net.Conn]. An untrusted connection pays for the bytes before the server gets them.
-func (c *Conn) Read(b []byte) (int, error) {
-	if !c.isMetered() {
-		return c.Conn.Read(b)
-	}
-	c.meter.releaseSlot()
-	n, err := c.Conn.Read(b)
-	if n == 0 {
-		return 0, err
-	}
-	if err := c.spend(work{cost: transferCost(n), needsSlot: c.meter.handshaking.Load()}); err != nil {
-		return 0, err
-	}
-	return n, err
-}
-
-// Write implements [net.Conn]. It never waits for the budget. Closing a TLS connection writes an alert, so a
-// wait here would block Close.
-func (c *Conn) Write(b []byte) (int, error) {
-	hadSlot := c.meter.slotTaken.Load() != nil
-	c.meter.releaseSlot()
-	n, err := c.Conn.Write(b)
-	if hadSlot {
-		// After a write, a handshake usually reads, and Read would take a slot. But a client can send its next
-		// message in advance, such as a second ClientHello. The handshake then computes without another Read,
-		// and that must be charged too.
-		c.meter.budget.retakeSlot()
-		c.meter.holdSlot()
-	}
-	return n, err
 }
 
 // Close implements [net.Conn]. It does not release the slot of a handshake, which goes on computing until its

@@ -61,7 +61,8 @@ func (l *listener) Accept() (net.Conn, error) {
 }
 
 func (l *listener) newConn(conn net.Conn, address string) *Conn {
-	c := &Conn{Conn: conn, pool: l.pool, meter: meter{budget: l.pool.budgetFor(address), address: address}}
+	c := &Conn{Conn: conn, pool: l.pool, meter: meter{budget: l.pool.budgets.of(address), address: address}}
+	c.handshake.meter = &c.meter
 	c.whileOpen, c.endOpen = context.WithCancel(l.open)
 	c.whileUntrusted, c.endUntrusted = context.WithCancel(c.whileOpen)
 	return c

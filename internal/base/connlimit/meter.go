@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"sync"
-	"sync/atomic"
 	"time"
 )
 
@@ -31,16 +30,9 @@ var errOverBudget = errors.New("too much unauthenticated traffic")
 
 // meter charges the work of one unauthenticated connection to a [budget], which limits the CPU time that such
 // connections can take from the node. It is safe for concurrent use.
-//
-// Most work has an estimated cost. A TLS handshake is measured instead: the meter holds one of the
-// budget's slots while the handshake computes, and charges that time when it releases the slot.
-// The slots limit how many handshakes compute at once.
 type meter struct {
 	budget  *budget
 	address string
-
-	handshaking atomic.Bool                      // set by the Conn while its TLS handshake is in progress
-	slotTaken   atomic.Pointer[measurementStart] // nil while it has no slot
 
 	mu      sync.Mutex
 	steps   int           // how often spend has succeeded
@@ -48,15 +40,8 @@ type meter struct {
 	spent   time.Duration // all charges so far, for refund
 }
 
-// measurementStart has the two clocks at the moment when a slot was taken.
-type measurementStart struct {
-	at  time.Time
-	cpu time.Duration // of the process
-}
-
 // spend waits until the budget allows w. It reports false if ctx ends or maxWait passes first.
 func (m *meter) spend(ctx context.Context, w work) bool {
-	m.releaseSlot() // never wait while holding a slot
 	w.address = m.address
 	w.stage = m.stage()
 	if w.stage == arriving { // the first step also pays for the connection
@@ -71,21 +56,7 @@ func (m *meter) spend(ctx context.Context, w work) bool {
 	}
 
 	m.record(w.cost)
-	if w.needsSlot {
-		m.holdSlot()
-	}
 	return true
-}
-
-// holdSlot begins to measure the time in a slot that the budget has granted.
-func (m *meter) holdSlot() {
-	first := m.slotTaken.CompareAndSwap(nil, &measurementStart{at: time.Now(), cpu: m.budget.cpuTime()})
-	if !first { // a concurrent call has taken a slot too, so return this one at no cost
-		m.budget.releaseSlot(m.address, 0)
-	}
-	if !m.handshaking.Load() { // the handshake has ended meanwhile
-		m.releaseSlot()
-	}
 }
 
 // stage returns how far the connection has come, which decides its priority in the budget.
@@ -112,27 +83,12 @@ func (m *meter) record(cost time.Duration) {
 	m.spent += cost
 }
 
-// releaseSlot returns the connection's slot, if it has one, and charges the time for which it was
-// held. Call it before any wait for the client. Otherwise a silent client could block all
-// handshakes.
-func (m *meter) releaseSlot() {
-	taken := m.slotTaken.Swap(nil)
-	if taken == nil {
-		return
-	}
-	// Go cannot measure the CPU time of one goroutine. But that is at most the elapsed time, and at most the
-	// CPU time of the whole process, so take the lower. The elapsed time alone would not do: if a container's
-	// CPU limit pauses the node for 100 ms, a handshake of 1 ms would be charged 101.
-	cost := min(time.Since(taken.at), m.budget.cpuTime()-taken.cpu, maxMeasuredCost)
+// payForSlot returns a slot to the budget, and charges the CPU time that was measured in it.
+func (m *meter) payForSlot(cost time.Duration) {
 	m.mu.Lock()
 	m.spent += cost
 	m.mu.Unlock()
 	m.budget.releaseSlot(m.address, cost)
-}
-
-func (m *meter) endHandshake() {
-	m.handshaking.Store(false)
-	m.releaseSlot()
 }
 
 // refund gives all charges back once the client has authenticated, so that valid callers do not use up the budget.
@@ -147,3 +103,16 @@ func (m *meter) refund() {
 }
 
 func transferCost(bytes int) time.Duration { return stepCost * time.Duration(1+bytes/stepBytes) }
+
+// stage is the progress of an untrusted connection, which decides its place in the queues.
+type stage int
+
+const (
+	// An arriving connection has not been granted any work yet.
+	arriving stage = iota
+	// A starting connection is within its first few steps, and goes ahead of the other stages. A valid caller
+	// needs about 20 reads and writes to authenticate, and would time out if it queued behind a flood for each.
+	starting
+	// An overdue connection has had enough steps or time to authenticate, but is still untrusted.
+	overdue
+)

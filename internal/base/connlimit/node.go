@@ -135,7 +135,7 @@ func (l *Limiter) Limit(port Port, ln net.Listener) net.Listener { return l.pool
 // otherwise share their budget with every stranger.
 func (l *Limiter) ExpectMember(addr net.Addr) {
 	if host, _, err := net.SplitHostPort(addr.String()); err == nil {
-		l.pools[Peer].known.Add(networkOf(host), struct{}{})
+		l.pools[Peer].budgets.markKnown(networkOf(host))
 	}
 }
 
@@ -153,7 +153,7 @@ func (p *Pool) register(registry prometheus.Registerer, port Port, pool string) 
 		ConstLabels: prometheus.Labels{"port": string(port)},
 	}, func() float64 { return float64(p.rejected.Load()) })
 
-	queued := func() int { return p.knownBudget.queued() + p.unknownBudget.queued() }
+	queued := p.budgets.queued
 	return errors.Join(
 		gauge("leasenode_connections", "Open incoming connections, by pool (client, peer or metrics).", p.open),
 		gauge(

@@ -2,12 +2,10 @@ package connlimit
 
 import (
 	"container/list"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/time/rate"
 )
 
@@ -16,23 +14,7 @@ const (
 	maxLingering = 2048
 	// evictionSamples is how many addresses an eviction compares. Comparing all would make a flood more expensive.
 	evictionSamples = 8
-	// unlimitedCPU is the value of limits.cpu for a port that has no CPU budgets.
-	unlimitedCPU = 0
 )
-
-// limits are those of one port.
-type limits struct {
-	// total and perAddress limit the open connections.
-	total, perAddress int
-	// maxUntrusted limits the untrusted ones among them, which are in the state evictable. It is 0 for a port
-	// without authentication, whose connections are protected from the start.
-	maxUntrusted int
-	// cpu limits the CPU time of untrusted connections, as a share of all processors, or is unlimitedCPU. Known
-	// addresses (see [Pool]) share one budget of this size, and all others a second.
-	cpu float64
-	// knownCPU, if it is higher, replaces cpu in the budget for known addresses.
-	knownCPU float64
-}
 
 // Logger is what a pool needs of hclog and slog.
 type Logger interface {
@@ -56,6 +38,7 @@ const (
 // counts has the number of connections in each state. The element for closed is meaningless.
 type counts [lingering + 1]int
 
+// Lingering connections are open, but no longer admitted.
 func (n *counts) admitted() int { return n[evictable] + n[protected] }
 func (n *counts) open() int     { return n.admitted() + n[lingering] }
 
@@ -76,10 +59,7 @@ type source struct {
 // one only if it finds none. It is safe for concurrent use.
 type Pool struct {
 	limits
-	// known has the addresses from which a caller has authenticated before. They have their own CPU budget, so that a
-	// flood from other addresses cannot keep members and clients from reconnecting.
-	known                      *lru.Cache[string, struct{}]
-	knownBudget, unknownBudget *budget
+	budgets cpuBudgets
 
 	rejected atomic.Uint64
 	logger   Logger
@@ -89,42 +69,19 @@ type Pool struct {
 	counts           counts               // Invariant: at most total are open.
 	sources          map[string]*source   // those with open connections
 	evictableSources map[*source]struct{} // those with evictable connections
-	// identities counts the open connections of each authenticated client, both for each address and in total.
-	identities map[identityAt]int
+	identities       identityCounts
 }
 
-// identityAt is an identity at one IP address, or at all if host is empty.
-type identityAt struct{ identity, host string }
-
-// shareOf returns three quarters of limit. That is how much one address or identity can use, so that it cannot
-// lock out all others.
-func shareOf[T int | float64 | time.Duration](limit T) T { return limit - limit/4 }
-
 func newPool(limits limits, logger Logger) *Pool {
-	p := &Pool{
+	return &Pool{
+		budgets:          newCPUBudgets(limits),
 		limits:           limits,
 		logger:           logger,
 		warn:             rate.Sometimes{Interval: 10 * time.Second},
 		sources:          map[string]*source{},
 		evictableSources: map[*source]struct{}{},
-		identities:       map[identityAt]int{},
+		identities:       identityCounts{},
 	}
-
-	p.known, _ = lru.New[string, struct{}](maxAddresses) // fails only for a size below 1
-	if limits.cpu > 0 {
-		processors := runtime.GOMAXPROCS(0)
-		slots := max(1, processors/2) // how many TLS handshakes of a budget may compute at once
-		p.unknownBudget = newBudget(limits.cpu*float64(processors), slots)
-		p.knownBudget = newBudget(max(limits.cpu, limits.knownCPU)*float64(processors), slots)
-	}
-	return p
-}
-
-func (p *Pool) budgetFor(address string) *budget {
-	if p.known.Contains(address) {
-		return p.knownBudget
-	}
-	return p.unknownBudget
 }
 
 // add counts c. If that exceeds a limit, it returns the connection to close, which may be c.
@@ -136,7 +93,7 @@ func (p *Pool) add(c *Conn, host string) (excess *Conn) {
 		p.sources[host] = &source{host: host}
 	}
 	c.source = p.sources[host]
-	if p.maxUntrusted > 0 {
+	if p.authenticates() {
 		p.setStateLocked(c, evictable)
 	} else {
 		p.setStateLocked(c, protected)
@@ -244,12 +201,7 @@ func (p *Pool) remove(c *Conn) {
 		return
 	}
 
-	for _, key := range []identityAt{{c.identity, c.source.host}, {identity: c.identity}} {
-		p.identities[key]--
-		if p.identities[key] == 0 {
-			delete(p.identities, key)
-		}
-	}
+	p.identities.remove(identityAt{c.identity, c.source.host})
 	c.identity = ""
 }
 
@@ -258,13 +210,12 @@ func (p *Pool) remove(c *Conn) {
 func (p *Pool) admitIdentity(c *Conn, identity string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	here := identityAt{identity, c.source.host}
-	anywhere := identityAt{identity: identity}
-	if c.state == closed || p.identities[here] >= shareOf(p.perAddress) || p.identities[anywhere] >= shareOf(p.total) {
+	client := identityAt{identity, c.source.host}
+	atHost, total := p.identities.count(client)
+	if c.state == closed || atHost >= shareOf(p.perAddress) || total >= shareOf(p.total) {
 		return false
 	}
-	p.identities[here]++
-	p.identities[anywhere]++
+	p.identities.add(client)
 	c.identity = identity
 	return true
 }

@@ -36,23 +36,23 @@ type testPort struct {
 func withPort(t *testing.T, l limits, test func(*testPort)) {
 	bubble.Test(t, func(t *testing.T) {
 		p := &testPort{T: t, pool: newPool(l, hclog.NewNullLogger()), pipes: pipeListener{conns: make(chan net.Conn, 1)}}
-		p.pool.knownBudget, p.pool.unknownBudget = newBudget(testCores, 1), newBudget(testCores, 1)
+		p.pool.budgets.known, p.pool.budgets.unknown = newBudget(testCores, 1), newBudget(testCores, 1)
 		began := time.Now()
 		p.setCPUTime(func() time.Duration { return time.Since(began) }) // a sleep counts as computing
 		p.listener = p.pool.Limit(p.pipes)
 		t.Cleanup(func() {
 			p.tasks.Wait()
 			require.Empty(t, p.pool.sources)
-			require.Zero(t, p.pool.knownBudget.queued()+p.pool.unknownBudget.queued())
-			require.Equal(t, 2, p.pool.knownBudget.freeSlots+p.pool.unknownBudget.freeSlots)
+			require.Zero(t, p.pool.budgets.known.queued()+p.pool.budgets.unknown.queued())
+			require.Equal(t, 2, p.pool.budgets.known.freeSlots+p.pool.budgets.unknown.freeSlots)
 		})
 		test(p)
 	})
 }
 
 func (p *testPort) setCPUTime(read func() time.Duration) {
-	p.pool.knownBudget.cpuTime = read
-	p.pool.unknownBudget.cpuTime = read
+	p.pool.budgets.known.cpuTime = read
+	p.pool.budgets.unknown.cpuTime = read
 }
 
 // roomy returns connection limits that no test reaches.

@@ -1,0 +1,119 @@
+package connlimit
+
+import (
+	"context"
+	"crypto/tls"
+	"net"
+	"net/http"
+	"time"
+)
+
+// hasBudget reports whether the port of c limits CPU time.
+func (c *Conn) hasBudget() bool { return c != nil && c.meter.budget != nil }
+
+// isMetered reports whether c has to pay for its handshake and its traffic.
+func (c *Conn) isMetered() bool { return c.hasBudget() && !c.trusted.Load() }
+
+// Handshake calls run, which performs the TLS handshake of c, and charges the time that it computes.
+// It may fail without calling run, and then closes c.
+func (c *Conn) Handshake(run func() error) error {
+	if !c.isMetered() {
+		return run()
+	}
+	c.handshake.begin()
+	defer c.handshake.end()
+	// Run the timer now, instead of at the first Read. The server may have buffered the ClientHello already, and
+	// then the handshake starts to compute without a Read.
+	if err := c.spendOrClose(work{needsSlot: true}); err != nil {
+		return err
+	}
+	return run()
+}
+
+// TrackHandshake is [Conn.Handshake] for an [http.Server] that terminates TLS. Use it as its ConnState.
+func TrackHandshake(conn net.Conn, state http.ConnState) {
+	_, secured := conn.(*tls.Conn)
+	c := Of(conn)
+	if !secured || !c.isMetered() {
+		return
+	}
+	if state == http.StateNew {
+		c.handshake.begin()
+	} else {
+		c.handshake.end()
+	}
+}
+
+// ChargeTransfer waits until an untrusted connection may process that many bytes. [Conn.Read] already charges for
+// incoming bytes, so servers call this for what they write, and for each frame. If it fails, c is closed.
+func (c *Conn) ChargeTransfer(bytes int) error {
+	if !c.isMetered() {
+		return nil
+	}
+	return c.spendOrClose(work{cost: transferCost(bytes)})
+}
+
+// ChargeRequest charges for a request that has failed to authenticate, and waits until the budget
+// allows it. cost is the request's measured CPU time, which is capped and added to the fixed stepCost. It reports false
+// if it has given up waiting.
+//
+// It also applies to a trusted connection, because a load balancer may send the requests of valid and invalid
+// clients on the same one. It ignores the request's context, or a client could avoid the charge by canceling.
+func (c *Conn) ChargeRequest(cost time.Duration) bool {
+	if !c.hasBudget() {
+		return true
+	}
+	return c.spend(c.whileOpen, work{cost: stepCost + min(cost, maxMeasuredCost)})
+}
+
+// spend waits until the budget allows w. It reports false if it gives up. The wait does not count as time of the
+// handshake.
+func (c *Conn) spend(ctx context.Context, w work) bool {
+	c.handshake.pause()
+	granted := c.meter.spend(ctx, w)
+	if granted && w.needsSlot {
+		c.handshake.resume()
+	}
+	return granted
+}
+
+// spendOrClose waits until the budget allows w, or c becomes trusted. If it gives up, it closes c.
+func (c *Conn) spendOrClose(w work) error {
+	granted := c.spend(c.whileUntrusted, w)
+	if granted || c.trusted.Load() {
+		return nil
+	}
+	_ = c.Close()
+	return errOverBudget
+}
+
+// Read implements [net.Conn]. An untrusted connection pays for the bytes before the server gets them.
+func (c *Conn) Read(b []byte) (int, error) {
+	if !c.isMetered() {
+		return c.Conn.Read(b)
+	}
+	c.handshake.pause()
+	n, err := c.Conn.Read(b)
+	if n == 0 {
+		return 0, err
+	}
+	if err := c.spendOrClose(work{cost: transferCost(n), needsSlot: c.handshake.isInProgress()}); err != nil {
+		return 0, err
+	}
+	return n, err
+}
+
+// Write implements [net.Conn]. It never waits for the budget. Closing a TLS connection writes an alert, so a
+// wait here would block Close.
+func (c *Conn) Write(b []byte) (int, error) {
+	wasRunning := c.handshake.isRunning()
+	c.handshake.pause()
+	n, err := c.Conn.Write(b)
+	if wasRunning {
+		// After a write, a handshake usually reads, and Read would resume the timer. But a client can send its next
+		// message in advance, such as a second ClientHello. The handshake then computes without another Read,
+		// and that must be charged too.
+		c.handshake.resumeWithoutWaiting()
+	}
+	return n, err
+}
