@@ -2,30 +2,12 @@ package faultynet
 
 import (
 	"errors"
-	"io"
 	"net"
-	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 )
 
-const (
-	// Each direction of a connection buffers up to chunksHeld reads of chunkBytes. Beyond that, TCP
-	// applies backpressure.
-	chunkBytes = 16 << 10
-	chunksHeld = 32
-
-	// With a limited bandwidth, data is written in piecesPerSecond pieces of at least minPieceBytes.
-	piecesPerSecond = 20
-	minPieceBytes   = 64
-)
-
-// connection is one TCP connection through a proxy. In each direction, a readLoop queues chunks of
-// data, and a writeLoop delivers them when the link's faults allow it.
-//
-//	client --> readLoop  --> upstream queue   --> writeLoop --> target
-//	client <-- writeLoop <-- downstream queue <-- readLoop  <-- target
+// connection is one TCP connection through a proxy. It has a [direction] to the target, and one back.
 type connection struct {
 	proxy    *Proxy
 	client   *net.TCPConn
@@ -39,12 +21,6 @@ type connection struct {
 
 	mu     sync.Mutex
 	target *net.TCPConn // nil until connected
-}
-
-// chunk is the data of one read. An empty chunk means EOF.
-type chunk struct {
-	bytes []byte
-	due   time.Time // when the link's delay has passed
 }
 
 func newConnection(p *Proxy, client *net.TCPConn) *connection {
@@ -82,36 +58,28 @@ func abort(conn *net.TCPConn) {
 // run forwards data until both directions close or the connection is reset. It reads from the
 // client before it connects, to detect a client that gives up.
 func (cn *connection) run() {
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	upstream := make(chan chunk, chunksHeld)
-	wg.Go(func() {
+	cfg := &cn.proxy.cfg
+	upstream := direction{conn: cn, link: cfg.Upstream, reverse: cfg.Downstream, queue: make(chan chunk, chunksHeld)}
+	downstream := direction{conn: cn, link: cfg.Downstream, reverse: cfg.Upstream, queue: make(chan chunk, chunksHeld)}
+
+	var readers sync.WaitGroup
+	defer readers.Wait()
+	readers.Go(func() {
 		defer close(cn.clientDone)
-		cn.readLoop(cn.client, cn.proxy.cfg.Upstream, upstream)
+		upstream.readLoop(cn.client)
 	})
 	connected := cn.connect()
 	if !connected {
 		cn.reset()
 		return
 	}
+	readers.Go(func() { downstream.readLoop(cn.target) })
 
-	downstream := make(chan chunk, chunksHeld)
-	wg.Go(func() { cn.readLoop(cn.target, cn.proxy.cfg.Downstream, downstream) })
-	var written sync.WaitGroup
-	written.Add(2) // the two writeLoops
-	wg.Go(func() {
-		written.Wait()
-		cn.closeGracefully()
-	})
-	wg.Go(func() {
-		defer written.Done()
-		cn.writeLoop(upstream, cn.target, linkPair{cn.proxy.cfg.Upstream, cn.proxy.cfg.Downstream})
-	})
-	wg.Go(func() {
-		defer written.Done()
-		cn.writeLoop(downstream, cn.client, linkPair{cn.proxy.cfg.Downstream, cn.proxy.cfg.Upstream})
-	})
-	<-cn.done
+	var writers sync.WaitGroup
+	writers.Go(func() { upstream.writeLoop(cn.target) })
+	writers.Go(func() { downstream.writeLoop(cn.client) })
+	writers.Wait()
+	cn.closeGracefully()
 }
 
 // connect waits for the links to heal, and dials the target. It returns false if the dial fails or
@@ -167,131 +135,6 @@ func (cn *connection) setTarget(target *net.TCPConn) bool {
 	}
 }
 
-// readLoop queues the data from conn, each chunk with the time at which it is due. A chunk with a shorter
-// random delay than its predecessor waits behind it in the queue, so data is never reordered.
-func (cn *connection) readLoop(conn *net.TCPConn, link *Link, out chan<- chunk) {
-	buffer := make([]byte, chunkBytes)
-	for {
-		n, err := conn.Read(buffer)
-		state, _ := link.current()
-		due := time.Now().Add(delay(state))
-		if n > 0 {
-			queued := cn.put(out, chunk{slices.Clone(buffer[:n]), due})
-			if !queued {
-				return
-			}
-		}
-		switch {
-		case err == nil:
-			continue
-		case err == io.EOF:
-			cn.put(out, chunk{due: due})
-		default:
-			cn.resetWhenReachable(link)
-		}
-		return
-	}
-}
-
-// put queues c. It returns false if the connection ends first.
-func (cn *connection) put(out chan<- chunk, c chunk) bool {
-	select {
-	case out <- c:
-		return true
-	case <-cn.done:
-		return false
-	}
-}
-
-// linkPair is a link and its reverse direction.
-type linkPair struct{ link, opposite *Link }
-
-// writeLoop delivers queued chunks to conn as the link allows.
-func (cn *connection) writeLoop(in <-chan chunk, conn *net.TCPConn, links linkPair) {
-	for {
-		var c chunk
-		select {
-		case c = <-in:
-		case <-cn.done:
-			return
-		}
-		if !cn.await(links.link, c) {
-			return
-		}
-		if cn.silent.Load() {
-			continue
-		}
-		if len(c.bytes) == 0 {
-			_ = conn.CloseWrite()
-			return
-		}
-		written := cn.write(c.bytes, conn, links.link)
-		if !written {
-			// The receiver has failed. The sender learns of that over the link in the other direction.
-			cn.resetWhenReachable(links.opposite)
-			return
-		}
-	}
-}
-
-// write sends bytes to conn. With a limited bandwidth, it sends small pieces, and waits before each until the
-// link has had time to carry it. It returns false if a write fails or the connection ends.
-func (cn *connection) write(bytes []byte, conn *net.TCPConn, link *Link) bool {
-	for len(bytes) > 0 {
-		state, _ := link.current()
-		n := len(bytes)
-		if state.BytesPerSecond > 0 {
-			n = min(n, max(minPieceBytes, state.BytesPerSecond/piecesPerSecond))
-		}
-		due := link.reserve(n) // zero if the bandwidth is unlimited
-		if !due.IsZero() && !cn.await(link, chunk{due: due}) {
-			return false
-		}
-		if cn.silent.Load() {
-			return true
-		}
-		if _, err := conn.Write(bytes[:n]); err != nil {
-			return false
-		}
-		bytes = bytes[n:]
-	}
-	return true
-}
-
-// await waits until c is due and the link does not block it. A healed link delivers delayed data
-// immediately.
-//
-// It returns false if the connection ends first.
-func (cn *connection) await(link *Link, c chunk) bool {
-	for {
-		state, changed := link.current()
-		wait := time.Until(c.due)
-		if !state.Slow() {
-			wait = 0
-		}
-		blocked := state.Blocks(len(c.bytes))
-		if wait <= 0 && !blocked {
-			return true
-		}
-
-		// Prefer the configured Sleep, which is more precise than a timer.
-		if p := cn.proxy; p.cfg.Sleep != nil && !blocked && p.ctx.Err() == nil {
-			p.cfg.Sleep(p.ctx, wait)
-			continue
-		}
-		var due <-chan time.Time // stays nil while the link blocks c, so that only a change ends the wait
-		if !blocked {
-			due = time.After(wait)
-		}
-		select {
-		case <-cn.done:
-			return false
-		case <-changed:
-		case <-due:
-		}
-	}
-}
-
 // resetWhenReachable resets the connection after one end has failed, as soon as link can deliver the reset.
 func (cn *connection) resetWhenReachable(link *Link) {
 	for {
@@ -300,10 +143,19 @@ func (cn *connection) resetWhenReachable(link *Link) {
 			cn.reset()
 			return
 		}
-		select {
-		case <-cn.done:
+		open := cn.awaitChange(changed)
+		if !open {
 			return
-		case <-changed:
 		}
+	}
+}
+
+// awaitChange waits for a link to change. It returns false if the connection ends first.
+func (cn *connection) awaitChange(changed <-chan struct{}) bool {
+	select {
+	case <-cn.done:
+		return false
+	case <-changed:
+		return true
 	}
 }
