@@ -26,9 +26,6 @@ type member struct {
 	// clock and disk are the current faults. Only the Target methods access them.
 	clock faults.ClockState
 	disk  faults.DiskState
-	// removed is set if the node exited because it was removed from the cluster. Its next start wipes the
-	// data directory. Guarded by mu.
-	removed bool
 	// hadFatalDiskFault is set when a disk fault ends that makes a node exit if it writes. The node may still
 	// be about to exit, so the next start waits for that.
 	hadFatalDiskFault bool
@@ -37,6 +34,9 @@ type member struct {
 
 	mu   sync.Mutex
 	last *process // nil before the first start
+	// removed is set if the node exited because it was removed from the cluster. Its next start wipes the
+	// data directory.
+	removed bool
 }
 
 // running returns the live process, or nil.
@@ -53,25 +53,12 @@ func (m *member) running() *process {
 	}
 }
 
-// exitTimeout is the grace period between SIGTERM and SIGKILL.
-const exitTimeout = 15 * time.Second
-
-// diskExitTimeout is how long to wait for an exit after a fatal disk fault if the node has not
-// reported a failed write.
-const diskExitTimeout = time.Second
-
 // start starts the node unless it is running. It first waits for a process that is exiting.
 func (m *member) start() error {
-	if p := m.running(); p != nil {
-		stillRunning, err := m.awaitExit(p)
-		if err != nil {
-			return err
-		}
-		if stillRunning {
-			return nil
-		}
+	stillRunning, err := m.settleExit()
+	if err != nil || stillRunning {
+		return err
 	}
-	m.hadFatalDiskFault = false
 	if err := m.wipeIfRemoved(); err != nil {
 		return err
 	}
@@ -126,51 +113,6 @@ func (m *member) logStart() error {
 	return errors.Join(err, log.Close())
 }
 
-// awaitExit gives p time to exit if it has a reason to, and reports whether it is still running. Otherwise
-// start would leave a dying node alone, and the node would stay down. A process that outlasts its time after
-// SIGTERM is killed.
-func (m *member) awaitExit(p *process) (running bool, err error) {
-	wait := time.Duration(0)
-	switch {
-	case p.terminating || (p.writeFailed && !p.paused): // it got SIGTERM or reported a failed write, so it will exit
-		wait = exitTimeout
-	case m.hadFatalDiskFault && !p.paused: // it may exit
-		wait = diskExitTimeout
-	}
-	m.hadFatalDiskFault = false
-	p.writeFailed = false
-	select {
-	case <-p.exited:
-		return false, nil
-	case <-time.After(wait):
-	}
-	if !p.terminating {
-		return true, nil
-	}
-	return false, p.kill()
-}
-
-// watchExit waits for p to exit, records the event, and closes p.exited.
-func (m *member) watchExit(p *process) {
-	<-p.Done()
-	m.cluster.network.down(m.index)
-	killDetail := p.awaitOutput()
-	switch {
-	case p.wasKilled(): // member.kill records that event
-	case killDetail != "": // a disk fault made the node kill itself during a snapshot
-		m.cluster.recordEvent(m, faults.Killed, killDetail)
-	default:
-		m.mu.Lock()
-		m.removed = p.ExitCode() == exitRemoved
-		m.mu.Unlock()
-		m.cluster.recordEvent(m, "exited", fmt.Sprintf("exit code %d: %s", p.ExitCode(), p.LastLines(exitLogLines)))
-	}
-	close(p.exited)
-}
-
-// exitLogLines is the number of log lines to include in an exit event.
-const exitLogLines = 3
-
 // latestProcess returns the most recent process, or nil before the first start.
 func (m *member) latestProcess() *process {
 	m.mu.Lock()
@@ -212,22 +154,27 @@ func (m *member) setClock(state faults.ClockState) error {
 
 // setDisk replaces the node's disk fault. An unmodified leasenode supports only a healthy disk.
 func (m *member) setDisk(state faults.DiskState) error {
-	switch {
-	case m.cluster.cfg.Program == Chaosnode:
-		switch m.disk { // the fault that ends now
-		case faults.DiskFailing, faults.DiskReadOnly, faults.DiskHanging:
-			m.hadFatalDiskFault = true
-		}
-		m.disk = state
-		if p := m.running(); p != nil {
-			return p.sendCommand(control.Command{Disk: &state})
+	if m.cluster.cfg.Program != Chaosnode {
+		if state != faults.DiskHealthy {
+			return fmt.Errorf("disk state %q requires chaosnode", state)
 		}
 		return nil
-	case state == faults.DiskHealthy:
-		return nil
-	default:
-		return fmt.Errorf("disk state %q requires chaosnode", state)
 	}
+
+	previous := m.disk
+	m.disk = state
+	if isFatal(previous) {
+		m.hadFatalDiskFault = true
+	}
+	if p := m.running(); p != nil {
+		return p.sendCommand(control.Command{Disk: &state})
+	}
+	return nil
+}
+
+// isFatal reports whether a node exits if it writes to such a disk.
+func isFatal(disk faults.DiskState) bool {
+	return disk == faults.DiskFailing || disk == faults.DiskReadOnly || disk == faults.DiskHanging
 }
 
 // close kills the node and waits for it.

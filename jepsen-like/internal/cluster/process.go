@@ -23,7 +23,7 @@ type process struct {
 	exited chan struct{}
 	wg     sync.WaitGroup
 
-	// [member.awaitExit] reads these to decide whether the process is about to exit. They need no lock, because
+	// [member.timeToExit] reads these to decide whether the process is about to exit. They need no lock, because
 	// only the goroutine that injects faults uses them.
 	terminating bool // it was sent SIGTERM
 	paused      bool // by SIGSTOP
