@@ -14,15 +14,7 @@ import (
 )
 
 // This file has the faults that affect replicas. Most follow one pattern: interrupt the victim in the middle of
-// its writes, wait until other replicas serve its keys, and bring it back. They share these steps:
-//
-//   - burst sends writes to a replica, and returns while most of them are in flight.
-//   - awaitServed waits until a write to each key has succeeded. If it is given a replica, it avoids that one,
-//     and so waits for a takeover.
-//   - surveyLeases asks the cluster which replica owns each lease, and notes new owner names for the report.
-//
-// The report shows how long clients waited during each recorded fault. So if a fault has a slow preparation or
-// aftermath, that part is recorded under a name of its own.
+// its writes, wait until other replicas serve its keys, and bring it back.
 
 // Inject injects a fault of the group [nemesis.Owner], and returns when the service has recovered.
 // The error is [ErrNotServed], that of ctx, or a failure to start a replica.
@@ -34,88 +26,50 @@ func (s *Service) Inject(ctx context.Context, kind nemesis.Kind) (err error) {
 		return err
 	}
 	victim, keys := s.chooseVictim(ctx)
-	fault := history.Fault{Kind: string(kind), Targets: []string{victim.name}, From: s.Now()}
-	s.burst(ctx, victim, keys)
-
-	switch kind {
-	case nemesis.PauseOwner:
-		err = s.pauseUntilTakeover(ctx, victim, keys, &fault)
-	case nemesis.PartitionOwner:
-		err = s.partitionFromCluster(ctx, victim, keys)
-	case nemesis.TerminateOwner:
-		err = s.terminate(ctx, victim)
-	case nemesis.KillOwner:
-		err = s.killApplication(ctx, victim, keys, &fault)
-	case nemesis.PartitionReplicas:
-		s.isolateFromReplicas(ctx, victim)
-	case nemesis.KillReplicas:
-		fault.Targets = nil
-		err = s.restartAll(ctx, (*replica).kill)
-	case nemesis.RollingRestart:
-		fault.Targets = nil
-		err = s.rollingRestart(ctx)
-	case nemesis.Scale:
-		fault.Targets = nil
-		err = s.scale(ctx)
-	case nemesis.StoreSlow:
-		err = s.slowStore(ctx, victim, keys, &fault)
-	case nemesis.StoreFailing:
-		err = s.failStore(ctx, victim, &fault)
-	case nemesis.StoreUnmounted:
-		err = s.disturbMounts(ctx, victim, faultystore.Mount.Detach)
-	case nemesis.StoreLate:
-		err = s.lateUploads(ctx, victim, keys, &fault)
-	case nemesis.StoreLatePaused:
-		err = s.lateUploadsWhilePaused(ctx, victim, keys, &fault)
-	}
-	return s.finishFault(ctx, fault, err)
-}
-
-// loadedKeyWeight makes one key under load count for more than all the idle keys that a run creates.
-const loadedKeyWeight = maxCreatedKeys
-
-// chooseVictim returns the replica that owns the most keys under load, and those keys. Other leases break a
-// tie. If no owner can be identified, it returns a random replica and all keys.
-func (s *Service) chooseVictim(ctx context.Context) (*replica, []*key) {
-	ownerOf := s.surveyLeases(ctx)
-	score := map[*replica]int{}
-	victim := s.replicas[s.random.IntN(len(s.replicas))]
-	for leaseKey, r := range ownerOf {
-		score[r]++
-		if slices.ContainsFunc(s.keys, func(k *key) bool { return *k.lease.Load() == leaseKey }) {
-			score[r] += loadedKeyWeight
-		}
-		if slices.Contains(s.replicas, r) && score[r] > score[victim] {
-			victim = r
-		}
-	}
-
 	// The fault may send signals, so update the lists of processes.
 	for _, r := range s.replicas {
 		r.scanProcesses()
 	}
 
-	var owned []*key
-	for _, k := range s.keys {
-		if ownerOf[*k.lease.Load()] == victim {
-			owned = append(owned, k)
-		}
-	}
-	if len(owned) == 0 {
-		return victim, s.keys
-	}
-	return victim, owned
-}
+	timeline := s.beginFault(string(kind), victim.name)
+	defer timeline.end()
+	s.burst(ctx, victim, keys) // writes for the fault to interrupt
 
-// finishFault records the fault. If err, the result of injecting it, is nil, it first waits until all keys are served
-// again.
-func (s *Service) finishFault(ctx context.Context, fault history.Fault, err error) error {
-	if err == nil {
-		err = s.awaitServed(ctx)
+	switch kind {
+	case nemesis.PauseOwner:
+		err = s.pauseUntilTakeover(ctx, victim, keys, timeline)
+	case nemesis.PartitionOwner:
+		err = s.partitionFromCluster(ctx, victim, keys)
+	case nemesis.TerminateOwner:
+		err = s.terminate(ctx, victim)
+	case nemesis.KillOwner:
+		err = s.killApplication(ctx, victim, keys, timeline)
+	case nemesis.PartitionReplicas:
+		s.isolateFromReplicas(ctx, victim)
+	case nemesis.KillReplicas:
+		timeline.targetAllReplicas()
+		err = s.restartAll(ctx, (*replica).kill)
+	case nemesis.RollingRestart:
+		timeline.targetAllReplicas()
+		err = s.rollingRestart(ctx)
+	case nemesis.Scale:
+		timeline.targetAllReplicas()
+		err = s.scale(ctx)
+	case nemesis.StoreSlow:
+		err = s.slowStore(ctx, victim, keys, timeline)
+	case nemesis.StoreFailing:
+		err = s.failStore(ctx, victim, timeline)
+	case nemesis.StoreUnmounted:
+		err = s.disturbMounts(ctx, victim, faultystore.Mount.Detach)
+	case nemesis.StoreLate:
+		err = s.lateUploads(ctx, victim, keys, timeline)
+	case nemesis.StoreLatePaused:
+		err = s.lateUploadsWhilePaused(ctx, victim, keys, timeline)
 	}
-	fault.Until = s.Now()
-	s.Recorder.AddFault(fault)
-	return err
+	if err != nil {
+		return err
+	}
+	return s.awaitWritable(ctx)
 }
 
 // partitionFromCluster disconnects the victim from the cluster until a takeover.
@@ -131,17 +85,18 @@ func (s *Service) partitionFromCluster(ctx context.Context, victim *replica, key
 // terminate shuts the victim down gracefully, and restarts it after a takeover.
 func (s *Service) terminate(ctx context.Context, victim *replica) error {
 	stopErr := victim.stop(ctx)
-	takeoverErr := s.awaitServed(ctx, victim)
+	takeoverErr := s.awaitTakeover(ctx, victim)
 	startErr := victim.start(ctx)
 	return errors.Join(stopErr, takeoverErr, startErr)
 }
 
 // killApplication kills the victim's application in the middle of its writes, and restarts the
 // victim after a takeover. A supervisor survives the kill, and can release the keys.
-func (s *Service) killApplication(ctx context.Context, victim *replica, keys []*key, fault *history.Fault) error {
-	s.suspendMidBurst(ctx, victim, keys, fault)
+func (s *Service) killApplication(ctx context.Context, victim *replica, keys []*key, timeline *faultTimeline) error {
+	s.suspendMidBurst(ctx, victim, keys)
+	timeline.endPreparation("slow-owner")
 	signal(victim.appProcesses, (*os.Process).Kill)
-	takeoverErr := s.awaitServed(ctx, victim)
+	takeoverErr := s.awaitTakeover(ctx, victim)
 	stopErr := victim.stop(ctx)
 	startErr := victim.start(ctx)
 	return errors.Join(takeoverErr, stopErr, startErr)
@@ -181,10 +136,7 @@ func (s *Service) scale(ctx context.Context) error {
 // A fast application would complete the whole burst before a signal could reach it. So it is suspended
 // first, while the writes queue up. It then runs for a millisecond at a time, until the first writes have
 // completed.
-//
-// This is recorded as the fault "slow-owner". nextFault, the kill or pause that follows, is changed to start only
-// afterwards.
-func (s *Service) suspendMidBurst(ctx context.Context, victim *replica, keys []*key, nextFault *history.Fault) {
+func (s *Service) suspendMidBurst(ctx context.Context, victim *replica, keys []*key) {
 	signal(victim.appProcesses, suspend)
 	stepping, stop := context.WithCancel(ctx)
 	s.requests.Go(func() {
@@ -199,48 +151,39 @@ func (s *Service) suspendMidBurst(ctx context.Context, victim *replica, keys []*
 		signal(victim.appProcesses, suspend)
 		sleep(stepping, stepPause)
 	}
-
-	s.Recorder.AddFault(history.Fault{Kind: "slow-owner", Targets: nextFault.Targets, From: nextFault.From, Until: s.Now()})
-	nextFault.From = s.Now()
 }
 
 // pauseUntilTakeover suspends the victim until a takeover.
-func (s *Service) pauseUntilTakeover(ctx context.Context, victim *replica, keys []*key, fault *history.Fault) error {
-	s.suspendMidBurst(ctx, victim, keys, fault)
+func (s *Service) pauseUntilTakeover(ctx context.Context, victim *replica, keys []*key, timeline *faultTimeline) error {
+	s.suspendMidBurst(ctx, victim, keys)
+	timeline.endPreparation("slow-owner")
 	signal(victim.allProcesses, suspend)
 	err := s.readAfterTakeover(ctx, victim, keys)
-	resumeErr := s.resumeAlone(ctx, victim, fault, func() {
-		// The supervisor would notice that the leases have expired, and kill the application. So resume the
-		// application first, and give it time to make its late writes.
-		signal(victim.appProcesses, resume)
-		sleep(ctx, thinkTime)
-		signal(victim.allProcesses, resume)
-	})
-	return errors.Join(err, resumeErr)
+
+	timeline.beginAftermath("resume-owner")
+	successors, stopErr := s.stopSuccessors(ctx, victim)
+	// The supervisor would notice that the leases have expired, and kill the application. So resume the
+	// application first, and give it time to make its late writes.
+	signal(victim.appProcesses, resume)
+	sleep(ctx, thinkTime)
+	signal(victim.allProcesses, resume)
+	startErr := inParallel(ctx, successors, (*replica).start)
+	return errors.Join(err, stopErr, startErr)
 }
 
-// resumeAlone stops the other replicas, calls resumeVictim, and starts them again.
+// stopSuccessors stops all replicas but the victim, and returns them. Start them again once the victim has resumed.
 //
 // If the service lacks fencing, the victim overwrites stored data when it resumes. A running successor could hide that,
 // by saving its own copy again. After a restart, it must load what is stored, so the damage shows.
-func (s *Service) resumeAlone(ctx context.Context, victim *replica, fault *history.Fault, resumeVictim func()) error {
-	// Record the rest as a separate fault, so that its wait does not count toward the takeover.
-	fault.Until = s.Now()
-	s.Recorder.AddFault(*fault)
-	fault.Kind = "resume-owner"
-	fault.From = fault.Until
-
-	others := slices.DeleteFunc(slices.Clone(s.replicas), func(r *replica) bool { return r == victim })
-	err := inParallel(ctx, others, (*replica).stop)
-	resumeVictim()
-	startErr := inParallel(ctx, others, (*replica).start)
-	return errors.Join(err, startErr)
+func (s *Service) stopSuccessors(ctx context.Context, victim *replica) ([]*replica, error) {
+	successors := slices.DeleteFunc(slices.Clone(s.replicas), func(r *replica) bool { return r == victim })
+	return successors, inParallel(ctx, successors, (*replica).stop)
 }
 
 // readAfterTakeover waits until the other replicas have written to every key. It then sends reads to the former
 // owner, which must not answer them from its outdated copy.
 func (s *Service) readAfterTakeover(ctx context.Context, former *replica, keys []*key) error {
-	err := s.awaitServed(ctx, former)
+	err := s.awaitTakeover(ctx, former)
 	for _, k := range keys {
 		s.requests.Go(func() { s.read(s.loadCtx, former, k) })
 	}

@@ -99,11 +99,7 @@ type Service struct {
 	stopLoad context.CancelFunc
 	requests sync.WaitGroup
 	readOnly atomic.Bool // set at the end of the run, when clients stop writing
-
-	// Another client creates new keys during the faults.
-	creating     sync.WaitGroup
-	stopCreating context.CancelFunc
-	created      []*key // during the faults; createLoop owns it while it runs
+	creator  keyCreator
 }
 
 // key is a key of the service.
@@ -178,18 +174,22 @@ func (s *Service) warmUp(ctx context.Context, initial []*replica) error {
 
 // Finish restarts all replicas, so that the last read of each key comes from storage.
 func (s *Service) Finish(ctx context.Context) error {
-	s.stopCreating()
-	s.creating.Wait()
+	created := s.creator.stop()
 	s.readOnly.Store(true)
-	fault := history.Fault{Kind: "final-restart", From: s.Now()}
-	err := s.restartAll(ctx, (*replica).stop)
-	return s.finishFault(ctx, fault, err)
+	timeline := s.beginFault("final-restart")
+	defer timeline.end()
+	if err := s.restartAll(ctx, (*replica).stop); err != nil {
+		return err
+	}
+	err := s.awaitReadable(ctx, slices.Concat(s.keys, created))
+	s.surveyLeases(ctx) // note the new owners
+	return err
 }
 
 // Close stops the load, and kills the replicas.
 func (s *Service) Close() (err error) {
 	s.stopLoad()
-	s.creating.Wait()
+	s.creator.stop()
 	s.requests.Wait()
 	s.transport.CloseIdleConnections()
 	for _, r := range s.all {
