@@ -7,14 +7,8 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
-// This file decides which faults a run injects. c.faults has the words of --faults. Each is the name of one
-// kind of fault, of a group such as "process", or "all".
-//
-// Not every fault is possible in every run: some need a user's service, some its data store (--store), and some
-// "chaosnode", a node binary into which clock and disk faults can be injected. In general, an impossible fault is an
-// error if the user has named it, and is dropped if it only came with "all" or a group.
-
-// plan sets c.schedule, c.node and c.omitted.
+// plan sets c.schedule, c.node and c.omitted from c.faults, the words of --faults. Each word is the name of one kind
+// of fault, of a group such as "process", or "all".
 func (c *runConfig) plan() error {
 	kinds, err := nemesis.Parse(c.faults)
 	if err != nil {
@@ -26,18 +20,7 @@ func (c *runConfig) plan() error {
 		}
 	}
 
-	// Drop the faults of a store, a service or a key's owner if the run has none. Those that the user has named stay,
-	// so that [settings.resolve] reports them as an error.
-	kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool { return !c.store.Allows(k) })
-	if c.command == nil { // there is no service
-		kinds = slices.DeleteFunc(kinds, func(k nemesis.Kind) bool {
-			return needsService(k) && !slices.Contains(c.faults, string(k))
-		})
-	}
-	if !c.hasApplication() && slices.Contains(c.faults, "all") {
-		kinds = withoutGroup(kinds, nemesis.Owner)
-	}
-
+	kinds = slices.DeleteFunc(kinds, c.isSkipped)
 	c.chooseNode(kinds)
 	kinds, err = c.dropUnsupported(kinds)
 	if err != nil {
@@ -54,9 +37,22 @@ func (c *runConfig) plan() error {
 	return nil
 }
 
-// withoutGroup returns the kinds that are not in group.
-func withoutGroup(kinds []nemesis.Kind, group nemesis.Group) []nemesis.Kind {
-	return nemesis.Possible(kinds, group)
+// names reports whether --faults contains word.
+func (c *runConfig) names(word string) bool { return slices.Contains(c.faults, word) }
+
+// isSkipped reports whether to leave a fault out silently, because the run has no target for it. If such a fault is
+// not skipped, [settings.resolve] rejects the schedule.
+func (c *runConfig) isSkipped(kind nemesis.Kind) bool {
+	switch {
+	case !c.store.Allows(kind):
+		return true
+	case nemesis.GroupOf(kind) == nemesis.Owner && !c.hasApplication() && c.names("all"):
+		return true
+	case c.names(string(kind)):
+		return false
+	default:
+		return needsService(kind) && c.command == nil
+	}
 }
 
 // needsService reports whether a fault applies only to the replicas of a service.
@@ -74,54 +70,57 @@ func needsService(k nemesis.Kind) bool {
 func (c *runConfig) chooseNode(kinds []nemesis.Kind) {
 	switch {
 	case c.node != "": // the user has chosen
-	case len(c.requiredKinds(kinds)) > 0 || c.broken != "":
+	case slices.ContainsFunc(kinds, c.demandsChaosnode) || c.broken != "":
 		c.node = chaosNode
 	default:
 		c.node = realNode
 	}
 }
 
-// needingChaosnode returns those of kinds that cannot be injected into an unmodified leasenode: the faults of
-// the clock and the disk, and a kill during a snapshot.
-func needingChaosnode(kinds []nemesis.Kind) []nemesis.Kind {
-	return slices.DeleteFunc(slices.Clone(kinds), func(kind nemesis.Kind) bool {
-		switch nemesis.EffectOf(kind) {
-		case nemesis.Clock, nemesis.Disk:
-			return false
-		default:
-			return kind != nemesis.KillSnapshot
-		}
-	})
+// needsChaosnode reports whether a fault needs the node binary with an injectable clock and disk.
+func needsChaosnode(kind nemesis.Kind) bool {
+	effect := nemesis.EffectOf(kind)
+	return effect == nemesis.Clock || effect == nemesis.Disk || kind == nemesis.KillSnapshot
 }
 
-// requiredKinds returns the faults that need chaosnode, and that the user clearly wants. That excludes those
-// that only came with "all" or the group "process", whose other faults work with leasenode.
-func (c *runConfig) requiredKinds(kinds []nemesis.Kind) []nemesis.Kind {
-	if slices.Contains(c.faults, "all") {
-		return nil
+// demandsChaosnode reports whether a fault needs chaosnode, and the user clearly wants it. One that only came with
+// "all" or the group "process" is optional, because most of their faults work with leasenode.
+func (c *runConfig) demandsChaosnode(kind nemesis.Kind) bool {
+	if !needsChaosnode(kind) || c.names("all") {
+		return false
 	}
-	return slices.DeleteFunc(needingChaosnode(kinds), func(kind nemesis.Kind) bool {
-		group := string(nemesis.GroupOf(kind))
-		viaProcessGroup := group == string(nemesis.Process) && slices.Contains(c.faults, group)
-		named := slices.Contains(c.faults, string(kind))
-		return viaProcessGroup && !named
-	})
+	if c.names(string(kind)) {
+		return true
+	}
+	group := nemesis.GroupOf(kind)
+	return group != nemesis.Process && c.names(string(group))
 }
 
 // dropUnsupported drops the optional faults that the node binary does not support. It fails for a required
 // one.
 func (c *runConfig) dropUnsupported(kinds []nemesis.Kind) ([]nemesis.Kind, error) {
-	needsPause := len(withoutGroup(kinds, nemesis.Pause)) < len(kinds)
+	needsPause := slices.ContainsFunc(kinds, func(k nemesis.Kind) bool { return nemesis.GroupOf(k) == nemesis.Pause })
 	if needsPause && !cluster.CanPause {
 		return nil, usagef("this platform cannot pause processes: select other faults with --faults")
 	}
-	unsupported := needingChaosnode(kinds)
-	if c.node == chaosNode || len(unsupported) == 0 {
+	if c.node == chaosNode {
 		return kinds, nil
 	}
-	if required := c.requiredKinds(kinds); len(required) > 0 {
+
+	var supported, optional, required []nemesis.Kind
+	for _, kind := range kinds {
+		switch {
+		case c.demandsChaosnode(kind):
+			required = append(required, kind)
+		case needsChaosnode(kind):
+			optional = append(optional, kind)
+		default:
+			supported = append(supported, kind)
+		}
+	}
+	if len(required) > 0 {
 		return nil, usagef("faults %v require chaosnode: omit --node or use --node chaosnode", required)
 	}
-	c.omitted = unsupported
-	return slices.DeleteFunc(kinds, func(kind nemesis.Kind) bool { return slices.Contains(unsupported, kind) }), nil
+	c.omitted = optional
+	return supported, nil
 }

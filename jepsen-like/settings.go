@@ -272,7 +272,7 @@ func faultHelp() string {
 		note := ""
 		if about.Explicit {
 			note = " (only if named)"
-		} else if len(needingChaosnode([]nemesis.Kind{about.Kind})) > 0 {
+		} else if needsChaosnode(about.Kind) {
 			note = " *"
 		}
 		fmt.Fprintf(&text, "    %-18s %s%s\n", about.Kind, about.Text, note)
