@@ -3,43 +3,21 @@ package nemesis
 import (
 	"errors"
 	"fmt"
-	"strconv"
-	"strings"
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// This file injects and heals faults. The runner (run.go) computes the state that the target, the cluster
-// under test, should have under the faults that are active now. applyState compares that with r.current, the
-// state that it applied last, and calls the target for each difference.
-
-// applyState moves the target to the state want. It continues after errors and returns all of them.
+// applyState moves the target from r.current to want, with a call for each difference. It continues after
+// errors and returns all of them.
 func (r *runner) applyState(want *targetState) error {
 	var errs []error
-	noteError := func(what string, node int, err error) {
-		if err != nil {
-			errs = append(errs, fmt.Errorf("%s %s: %w", what, nodeName(node), err))
-		}
-	}
 	for node := range want.links {
 		r.applyLinks(want, node)
-		if want.disks[node] != r.current.disks[node] {
-			noteError("change the disk of", node, r.target.SetDisk(node, want.disks[node]))
-		}
-		if want.clocks[node] != r.current.clocks[node] {
-			noteError("change the clock of", node, r.target.SetClock(node, r.clockChange(want, node)))
-		}
-
-		// A membership fault can wipe the disk, which requires the node to be down. So the membership changes
-		// before a node is started, but after it is killed.
-		goesDown := want.process[node] != running
-		if !goesDown && want.members[node] != r.current.members[node] {
-			noteError("change the membership of", node, r.target.SetMember(node, want.members[node]))
-		}
-		r.applyProcess(want, node, noteError)
-		if goesDown && want.members[node] != r.current.members[node] {
-			noteError("change the membership of", node, r.target.SetMember(node, want.members[node]))
-		}
+		change := nodeChange{target: r.target, node: node, was: r.current.ofNode(node), want: want.ofNode(node)}
+		change.apply()
+		errs = append(errs, change.errs...)
+		// A node that is down cannot be paused. Record what was achieved, so that it is paused after its start.
+		want.paused[node] = change.isPaused
 	}
 
 	for holder := range want.pausedHolders {
@@ -63,49 +41,6 @@ func (r *runner) applyLinks(want *targetState, from int) {
 	}
 }
 
-// clockChange returns the update for a node's clock. A state's Jump is the sum of the active jump faults, but
-// the target jumps again at every update. So the update has only the part that is new. When a jump fault
-// ends, the clock does not jump back.
-func (r *runner) clockChange(want *targetState, node int) faults.ClockState {
-	change := want.clocks[node]
-	change.Jump = max(0, change.Jump-r.current.clocks[node].Jump)
-	return change
-}
-
-// applyProcess first kills, terminates or starts a node, and then pauses or resumes it, as far as want differs
-// from the current state. As with signals, to "stop" a node means to pause it.
-func (r *runner) applyProcess(want *targetState, node int, noteError func(string, int, error)) {
-	was := r.current
-	paused := was.paused[node]
-	diskHeals := want.disks[node] == faults.DiskHealthy && was.disks[node] != faults.DiskHealthy
-	switch {
-	case want.process[node] == killed && was.process[node] != killed:
-		noteError("kill", node, r.target.Kill(node))
-	case want.process[node] == terminated && was.process[node] == running:
-		noteError("terminate", node, r.target.Terminate(node))
-	case want.process[node] == running && was.process[node] != running:
-		// If the old process got SIGTERM while it was paused, it must resume before it can exit.
-		if paused && !want.paused[node] {
-			noteError("continue", node, r.target.Continue(node))
-		}
-		noteError("start", node, r.target.Start(node))
-		paused = false // the new process is not paused
-	case diskHeals && want.process[node] == running:
-		noteError("start", node, r.target.Start(node)) // the disk fault may have made it exit
-	}
-
-	switch {
-	case want.process[node] != running && !paused:
-		// A node that is down cannot be paused. want becomes r.current, so note that the pause was not
-		// applied. If the pause outlasts the downtime, it is applied after the start.
-		want.paused[node] = false
-	case want.paused[node] && !paused:
-		noteError("stop", node, r.target.Stop(node))
-	case !want.paused[node] && paused:
-		noteError("continue", node, r.target.Continue(node))
-	}
-}
-
 func (r *runner) applyHolder(want *targetState, holder int) error {
 	switch {
 	case want.pausedHolders[holder] && !r.current.pausedHolders[holder]:
@@ -120,47 +55,103 @@ func (r *runner) applyHolder(want *targetState, holder int) error {
 	return nil
 }
 
-func nodeName(node int) string     { return "n" + strconv.Itoa(node+1) }
-func holderName(holder int) string { return "h" + strconv.Itoa(holder+1) }
-
-// targetNames returns the names of what a step affects, for the history. An empty nodes means all nodes.
-func targetNames(step Step, nodes []int, nodeCount int) []string {
-	if step.Kind == PauseHolder {
-		return []string{holderName(step.Holder)}
-	}
-	var names []string
-	for _, node := range nodes {
-		names = append(names, nodeName(node))
-	}
-	if len(nodes) == 0 {
-		for node := range nodeCount {
-			names = append(names, nodeName(node))
-		}
-	}
-	return names
+// nodeState is one node's part of a [targetState], without its links.
+type nodeState struct {
+	process processState
+	paused  bool
+	clock   faults.ClockState
+	disk    faults.DiskState
+	member  faults.MemberState
 }
 
-// detail formats a step's parameters, other than its kind and targets.
-func detail(step Step) string {
-	var parts []string
-	for _, p := range []struct {
-		set    bool
-		format string
-		value  any
-	}{
-		{step.Every > 0, "every %v", step.Every},
-		{step.Link.Delay > 0, "delay %v", step.Link.Delay},
-		{step.Link.Jitter > 0, "jitter %v", step.Link.Jitter},
-		{step.Link.BytesPerSecond > 0, "%d bytes/s", step.Link.BytesPerSecond},
-		{step.Link.ResetEvery > 0, "reset every %v", step.Link.ResetEvery},
-		{step.Link.MTU > 0, "MTU %d bytes", step.Link.MTU},
-		{step.Clock.Rate != 0, "drift %+.3g%%", 100 * step.Clock.Rate},
-		{step.Clock.Jump > 0, "jump %v", step.Clock.Jump},
-		{step.Disk.Delay() > 0, "write delay %v", step.Disk.Delay()},
-	} {
-		if p.set {
-			parts = append(parts, fmt.Sprintf(p.format, p.value))
-		}
+func (ts *targetState) ofNode(node int) nodeState {
+	return nodeState{ts.process[node], ts.paused[node], ts.clocks[node], ts.disks[node], ts.members[node]}
+}
+
+// nodeChange moves one node from the state was to the state want.
+type nodeChange struct {
+	target    faults.Target
+	node      int
+	was, want nodeState
+
+	isPaused bool // after the calls so far
+	errs     []error
+}
+
+func (c *nodeChange) apply() {
+	c.isPaused = c.was.paused
+	if c.want.disk != c.was.disk {
+		c.noteError("change the disk of", c.target.SetDisk(c.node, c.want.disk))
 	}
-	return strings.Join(parts, ", ")
+	if c.want.clock != c.was.clock {
+		c.setClock()
+	}
+
+	// A membership fault can wipe the disk, so it is applied while the node is down.
+	if c.want.process == running {
+		c.applyMembership()
+		c.bringUp()
+	} else {
+		c.bringDown()
+		c.applyMembership()
+	}
+}
+
+// setClock updates the clock. A state's Jump is the sum of the active jump faults, but the target jumps again at
+// every update. So it sends only the part that is new. When a jump fault ends, the clock does not jump back.
+func (c *nodeChange) setClock() {
+	update := c.want.clock
+	update.Jump = max(0, update.Jump-c.was.clock.Jump)
+	c.noteError("change the clock of", c.target.SetClock(c.node, update))
+}
+
+func (c *nodeChange) applyMembership() {
+	if c.want.member != c.was.member {
+		c.noteError("change the membership of", c.target.SetMember(c.node, c.want.member))
+	}
+}
+
+// bringUp starts the node if it may be down, and then pauses or resumes it.
+func (c *nodeChange) bringUp() {
+	diskHeals := c.want.disk == faults.DiskHealthy && c.was.disk != faults.DiskHealthy
+	switch {
+	case c.was.process != running:
+		c.resumeIfWanted() // a process that got SIGTERM while it was paused must resume before it can exit
+		c.noteError("start", c.target.Start(c.node))
+		c.isPaused = false // it is a new process
+	case diskHeals: // the fault may have made it exit
+		c.noteError("start", c.target.Start(c.node))
+	}
+	c.pauseIfWanted()
+	c.resumeIfWanted()
+}
+
+func (c *nodeChange) bringDown() {
+	switch {
+	case c.want.process == killed && c.was.process != killed:
+		c.noteError("kill", c.target.Kill(c.node))
+	case c.want.process == terminated && c.was.process == running:
+		c.noteError("terminate", c.target.Terminate(c.node))
+	}
+	c.resumeIfWanted()
+}
+
+func (c *nodeChange) pauseIfWanted() {
+	if c.want.paused && !c.isPaused {
+		c.noteError("stop", c.target.Stop(c.node)) // as in SIGSTOP
+		c.isPaused = true
+	}
+}
+
+func (c *nodeChange) resumeIfWanted() {
+	if !c.want.paused && c.isPaused {
+		c.noteError("continue", c.target.Continue(c.node))
+		c.isPaused = false
+	}
+}
+
+func (c *nodeChange) noteError(action string, err error) {
+	if err != nil {
+		c.errs = append(c.errs, fmt.Errorf("%s %s: %w", action, nodeName(c.node), err))
+	}
 }

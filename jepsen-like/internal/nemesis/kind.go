@@ -236,9 +236,20 @@ func Parse(words []string) ([]Kind, error) {
 	return inOrder(kinds), nil
 }
 
-// Possible returns kinds without the faults in the impossible groups.
-func Possible(kinds []Kind, impossible ...Group) []Kind {
-	return slices.DeleteFunc(slices.Clone(kinds), func(k Kind) bool { return slices.Contains(impossible, GroupOf(k)) })
+// Without returns kinds without the faults in the given groups.
+func Without(kinds []Kind, groups ...Group) []Kind {
+	return slices.DeleteFunc(slices.Clone(kinds), func(k Kind) bool { return slices.Contains(groups, GroupOf(k)) })
+}
+
+// inGroup returns those of kinds that are in group.
+func inGroup(kinds []Kind, group Group) []Kind {
+	var found []Kind
+	for _, kind := range kinds {
+		if GroupOf(kind) == group {
+			found = append(found, kind)
+		}
+	}
+	return found
 }
 
 // inOrder returns kinds without duplicates, in the order of [Kinds].

@@ -4,8 +4,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"time"
-
-	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
 // Options configures [Plan].
@@ -43,50 +41,59 @@ func Plan(o Options) Schedule {
 	}
 
 	s := Schedule{Seed: o.Seed, Nodes: o.Nodes, Holders: o.Holders, Time: o.Time, Steps: []Step{}}
-	for _, kind := range o.Kinds {
-		if GroupOf(kind) == Owner {
-			s.Takeovers = append(s.Takeovers, kind)
-		}
-	}
-
-	// Faults of the group Owner last until another owner takes a key over, so they cannot be planned as
-	// steps. The caller injects them after the phases. Remove them from the kinds, and leave them half of the
-	// time, or nearly all of it if there are no other faults.
-	o.Kinds = Possible(o.Kinds, Owner)
-	switch {
-	case s.Takeovers != nil && len(o.Kinds) == 0:
-		o.Time = time.Second
-	case s.Takeovers != nil:
-		o.Time /= 2
-	}
+	// Faults of the group Owner last until another owner takes a key over, so they cannot be planned as steps.
+	// The caller injects them after the phases.
+	s.Takeovers = inGroup(o.Kinds, Owner)
+	s.Phases = divideIntoPhases(o)
 
 	const planStream = 0x6e656d6573697300 // separates these random numbers from the others of the seed
-	p := planner{Options: o, random: rand.New(rand.NewPCG(o.Seed, planStream))}
-	phases := max(1, int((o.Time+o.PhaseTime/2)/o.PhaseTime)) // rounded to the nearest
-	// The delays of the group Slow must cause no outage. To check that, they get the first phases to
-	// themselves.
-	slow, slowPhases := p.splitSlow(phases)
-	for i := range phases {
-		from := o.Time * time.Duration(i) / time.Duration(phases)
-		until := o.Time * time.Duration(i+1) / time.Duration(phases)
-		phase := Phase{From: from, Heal: from + (until-from)*2/3, Until: until}
-		s.Phases = append(s.Phases, phase)
-		if i < slowPhases {
-			s.Steps = append(s.Steps, slow.slowPhase(phase)...)
-		} else {
-			s.Steps = append(s.Steps, p.phase(phase)...)
-		}
+	random := rand.New(rand.NewPCG(o.Seed, planStream))
+	slow := planner{Options: o, random: random, fullDeck: inGroup(o.Kinds, Slow)}
+	others := planner{Options: o, random: random, fullDeck: Without(o.Kinds, Owner, Slow)}
+
+	// The delays of the group Slow must cause no outage. To check that, they get the first phases to themselves.
+	slowPhases := countSlowPhases(o.Kinds, len(s.Phases))
+	for _, phase := range s.Phases[:slowPhases] {
+		s.Steps = append(s.Steps, slow.slowPhase(phase)...)
+	}
+	for _, phase := range s.Phases[slowPhases:] {
+		s.Steps = append(s.Steps, others.phase(phase)...)
 	}
 	s.sort()
 	return s
+}
+
+// divideIntoPhases returns phases of equal length, which is about o.PhaseTime.
+func divideIntoPhases(o Options) []Phase {
+	total := timeBeforeTakeovers(o)
+	count := max(1, int((total+o.PhaseTime/2)/o.PhaseTime)) // rounded to the nearest
+	var phases []Phase
+	for i := range count {
+		from := total * time.Duration(i) / time.Duration(count)
+		until := total * time.Duration(i+1) / time.Duration(count)
+		phases = append(phases, Phase{From: from, Heal: from + (until-from)*2/3, Until: until})
+	}
+	return phases
+}
+
+func timeBeforeTakeovers(o Options) time.Duration {
+	switch takeovers := len(inGroup(o.Kinds, Owner)); takeovers {
+	case 0:
+		return o.Time
+	case len(o.Kinds): // there are no other faults
+		return time.Second
+	default:
+		return o.Time / 2
+	}
 }
 
 // planner draws faults from a shuffled deck without replacement, so that even a short run covers
 // many kinds.
 type planner struct {
 	Options
-	random *rand.Rand
-	deck   []Kind
+	random   *rand.Rand
+	fullDeck []Kind // the kinds that this planner uses
+	deck     []Kind // those not drawn since the last shuffle
 }
 
 // phase draws the steps of one phase.
@@ -118,9 +125,9 @@ func (p *planner) phase(phase Phase) []Step {
 // It returns false if no kind fits.
 func (p *planner) draw(planned []Step) (Kind, bool) {
 	// That is enough draws for the rest of this deck and a whole new one, so every kind is considered.
-	for range 2*len(p.Kinds) + 1 {
+	for range 2*len(p.fullDeck) + 1 {
 		if len(p.deck) == 0 {
-			p.deck = slices.Clone(p.Kinds)
+			p.deck = slices.Clone(p.fullDeck)
 			p.random.Shuffle(len(p.deck), func(i, j int) { p.deck[i], p.deck[j] = p.deck[j], p.deck[i] })
 		}
 		if len(p.deck) == 0 {
@@ -152,103 +159,4 @@ func (p *planner) fits(kind Kind, planned []Step) bool {
 	default:
 		return true
 	}
-}
-
-// step draws the nodes and the parameters of a fault that lasts at most length. If it sets Leader, [Run]
-// replaces the first node with the one that leads when the step starts.
-func (p *planner) step(kind Kind, length time.Duration) Step {
-	step := Step{Kind: kind, For: p.between(500*time.Millisecond, 4*time.Second)}
-	nodes := p.random.Perm(p.Nodes)   // in random order, so nodes[:n] are n random nodes
-	coinFlip := p.random.IntN(2) == 0 // true for half of the steps
-	majority := p.Nodes/2 + 1
-	switch kind {
-	case Isolate, Flapping, KillNode, KillSnapshot, PauseNode, SlowRestart, Restarts, TransferMember:
-		step.Nodes = nodes[:1]
-	case IsolateLeader, KillLeader, PauseLeader, Transfer:
-		step.Nodes = nodes[:1]
-		step.Leader = true
-	case LoseIncoming, LoseOutgoing, MTU, LoseDisk, RemoveMember, DemoteMember:
-		step.Nodes = nodes[:1]
-		step.Leader = coinFlip
-	case Split:
-		step.Nodes = nodes[:1+p.random.IntN((p.Nodes-1)/2)] // a minority
-	case Partial:
-		step.Nodes = nodes[:2+p.random.IntN(p.Nodes-2)] // at least two, but not all
-		step.Leader = coinFlip
-	case Bridge, Ring:
-		step.Nodes = nodes
-	case KillMajority, PauseMajority:
-		step.Nodes = nodes[:majority]
-	case PauseHolder:
-		step.Holder = p.random.IntN(max(1, p.Holders))
-	case ClockBeyond, KillAll: // no nodes means all of them
-	default: // network, client, clock and disk faults
-		step.Nodes = nodes[:1]
-		if coinFlip && GroupOf(kind) != Disk {
-			step.Nodes = nil // all nodes
-		}
-	}
-	p.refine(&step, length)
-	step.For = max(shortestFault, min(step.For, length))
-	return step
-}
-
-// refine draws the kind-specific parameters.
-func (p *planner) refine(step *Step, length time.Duration) {
-	switch step.Kind {
-	case Flapping:
-		step.For = p.between(2*time.Second, 6*time.Second)
-		step.Every = p.between(100*time.Millisecond, time.Second)
-	case Restarts:
-		step.For = p.between(2*time.Second, 6*time.Second)
-		step.Every = p.between(200*time.Millisecond, time.Second)
-	case SlowRestart:
-		step.For = length * 3 / 4
-	case KillNode, KillLeader, KillMajority, KillAll, Transfer:
-		step.For = p.between(shortestFault, 2*time.Second)
-	case KillSnapshot: // long enough for a snapshot to start
-		step.For = p.between(2*time.Second, 5*time.Second)
-		step.Disk = faults.DiskDeadly
-	case PauseMajority:
-		step.For = p.between(shortestFault, 2*time.Second)
-	case Latency, ClientLatency:
-		step.Link.Delay = p.between(10*time.Millisecond, 150*time.Millisecond)
-	case Jitter:
-		step.Link.Jitter = p.between(20*time.Millisecond, 300*time.Millisecond)
-	case Bandwidth:
-		step.Link.BytesPerSecond = 4_000 + p.random.IntN(60_000)
-	case Resets, ClientResets:
-		step.Link.ResetEvery = p.between(50*time.Millisecond, 800*time.Millisecond)
-	case HalfOpen:
-		step.Link.HalfOpen = true
-	case MTU:
-		step.Link.MTU = 500 + p.random.IntN(1000)
-	case ClientCut:
-		step.Link.Cut = true
-	case ClockFast:
-		step.Clock.Rate = 0.02 + 0.08*p.random.Float64() // 2% to 10% fast
-	case ClockSlow:
-		step.Clock.Rate = -0.02 - 0.13*p.random.Float64() // 2% to 15% slow
-	case ClockJump:
-		step.Clock.Jump = p.between(5*time.Millisecond, 50*time.Millisecond)
-	case ClockBeyond:
-		step.Clock.Rate = 2 // gains 2 s per second
-		step.For = length
-	case DiskIsFull:
-		step.Disk = faults.DiskFull
-	case DiskFails:
-		step.Disk = faults.DiskFailing
-	case DiskIsReadOnly:
-		step.Disk = faults.DiskReadOnly
-	case DiskIsSlow:
-		step.Disk = faults.DiskSlow
-	case DiskIsHanging:
-		step.Disk = faults.DiskHanging
-		step.For = p.between(500*time.Millisecond, 6*time.Second)
-	}
-}
-
-// between returns a random duration in [least, most), in millisecond steps.
-func (p *planner) between(least, most time.Duration) time.Duration {
-	return least + time.Duration(p.random.Int64N(int64((most-least)/time.Millisecond)))*time.Millisecond
 }

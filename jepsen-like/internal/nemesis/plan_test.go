@@ -19,7 +19,7 @@ func allKinds(t *testing.T) []nemesis.Kind {
 	t.Helper()
 	kinds, err := nemesis.Parse([]string{"all"})
 	require.NoError(t, err)
-	return nemesis.Possible(kinds, nemesis.Owner)
+	return nemesis.Without(kinds, nemesis.Owner)
 }
 
 func TestPlanIsDeterministic(t *testing.T) {
@@ -137,10 +137,10 @@ func TestParseGroupsAndKinds(t *testing.T) {
 			t.Errorf("Parse(%q) = %v, %v, want %s", c.words, got, err, c.want)
 		}
 	}
-	if left := nemesis.Possible(allKinds(t), nemesis.Clock, nemesis.Disk); len(left) == 0 || slices.ContainsFunc(left, func(k nemesis.Kind) bool {
+	if left := nemesis.Without(allKinds(t), nemesis.Clock, nemesis.Disk); len(left) == 0 || slices.ContainsFunc(left, func(k nemesis.Kind) bool {
 		return strings.HasPrefix(string(k), "clock") || strings.HasPrefix(string(k), "disk")
 	}) {
-		t.Errorf("Possible() = %v, want only kinds other than clock and disk", left)
+		t.Errorf("Without() = %v, want only kinds other than clock and disk", left)
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -37,13 +36,8 @@ type Hooks struct {
 	Healed func(ctx context.Context, healedAt time.Duration)
 }
 
-const (
-	// leaderTimeout limits the leader lookup at the start of a step.
-	leaderTimeout = time.Second
-	// restartInterval is how often exited nodes are restarted during recovery. A fault can make a node
-	// exit after it has healed.
-	restartInterval = 500 * time.Millisecond
-)
+// leaderTimeout limits the leader lookup at the start of a step.
+const leaderTimeout = time.Second
 
 // Run applies a schedule to a target. If ctx is canceled, it measures recovery and returns early.
 //
@@ -92,12 +86,29 @@ type runner struct {
 	active  []*fault
 }
 
-// fault is an active step.
+// fault is a step that has started and not ended.
 type fault struct {
 	step   Step
 	nodes  []int // step.Nodes, with the actual leader if the step asks for it
-	on     bool  // false in the off half of a periodic fault
 	record history.Fault
+}
+
+// isInEffect is true unless the fault is periodic. Such a fault is on for one interval, off for the next, and so on.
+func (f *fault) isInEffect(now time.Duration) bool {
+	if f.step.Every <= 0 {
+		return true
+	}
+	toggles := (now - f.step.At) / f.step.Every
+	return toggles%2 == 0
+}
+
+// nextChange returns when the fault toggles or ends.
+func (f *fault) nextChange(now time.Duration) time.Duration {
+	if f.step.Every <= 0 {
+		return f.step.End()
+	}
+	toggles := (now - f.step.At) / f.step.Every
+	return min(f.step.End(), f.step.At+(toggles+1)*f.step.Every)
 }
 
 func (r *runner) scheduleTime() time.Duration { return r.hooks.Now() - r.origin }
@@ -115,31 +126,34 @@ func (r *runner) faultPhase(ctx context.Context, phase Phase) error {
 
 	for ctx.Err() == nil {
 		now := r.scheduleTime()
-		nextChange := phase.Heal
 		for len(upcoming) > 0 && upcoming[0].At <= now {
 			r.activateStep(ctx, upcoming[0])
 			upcoming = upcoming[1:]
 		}
-		if len(upcoming) > 0 {
-			nextChange = min(nextChange, upcoming[0].At)
-		}
-		nextChange, err := r.applyActiveFaults(now, nextChange)
-		if err != nil {
+		if err := r.applyActiveFaults(now); err != nil {
 			return err
 		}
 		if now >= phase.Heal {
 			return nil
 		}
-		r.callHoldHook()
+
+		nextChange := phase.Heal
+		if len(upcoming) > 0 {
+			nextChange = min(nextChange, upcoming[0].At)
+		}
+		for _, f := range r.active {
+			nextChange = min(nextChange, f.nextChange(now))
+		}
+		r.callHoldHook(now)
 		r.sleepUntil(ctx, nextChange)
-		r.callHoldHook()
+		r.callHoldHook(now)
 	}
 	return nil
 }
 
 // callHoldHook calls the Hold hook if a fault is in effect, and delays the schedule by the time that it takes.
-func (r *runner) callHoldHook() {
-	if r.hooks.Hold != nil && slices.ContainsFunc(r.active, func(f *fault) bool { return f.on }) {
+func (r *runner) callHoldHook(appliedAt time.Duration) {
+	if r.hooks.Hold != nil && slices.ContainsFunc(r.active, func(f *fault) bool { return f.isInEffect(appliedAt) }) {
 		from := r.hooks.Now()
 		r.hooks.Hold()
 		r.origin += r.hooks.Now() - from
@@ -174,40 +188,30 @@ func putFirst(nodes []int, leader int) {
 	nodes[0] = leader
 }
 
-// applyActiveFaults applies the faults that are active at now, and ends the others. It returns the time of
-// their next change, or limit if that is earlier.
-func (r *runner) applyActiveFaults(now, limit time.Duration) (nextChange time.Duration, err error) {
-	nextChange = limit
+// applyActiveFaults ends the faults whose time is over, and applies the others.
+func (r *runner) applyActiveFaults(now time.Duration) error {
 	var active, ended []*fault
 	for _, f := range r.active {
 		if now >= f.step.End() {
 			ended = append(ended, f)
-			continue
-		}
-		active = append(active, f)
-		nextChange = min(nextChange, f.step.End())
-		f.on = true
-		if every := f.step.Every; every > 0 {
-			// A periodic fault is on for one interval, off for the next, and so on.
-			toggles := (now - f.step.At) / every
-			f.on = toggles%2 == 0
-			nextChange = min(nextChange, f.step.At+(toggles+1)*every)
+		} else {
+			active = append(active, f)
 		}
 	}
 	r.active = active
 
-	if err := r.applyState(r.wantedState()); err != nil {
-		return 0, err
+	if err := r.applyState(r.wantedState(now)); err != nil {
+		return err
 	}
 	r.reportFaults(ended)
-	return nextChange, nil
+	return nil
 }
 
 // wantedState returns the combined effect of the active faults.
-func (r *runner) wantedState() *targetState {
+func (r *runner) wantedState(now time.Duration) *targetState {
 	ts := newTargetState(r.target.Nodes(), r.target.Holders())
 	for _, f := range r.active {
-		if f.on {
+		if f.isInEffect(now) {
 			ts.add(f.step, f.nodes)
 		}
 	}
@@ -230,78 +234,6 @@ func (r *runner) reportFaults(ended []*fault) {
 		active = append(active, f.record)
 	}
 	r.hooks.Active(active)
-}
-
-// heal ends all faults and restarts exited nodes.
-func (r *runner) heal() error {
-	ended := r.active
-	r.active = nil
-	applyErr := r.applyState(r.wantedState())
-	restartErr := r.restartNodes()
-	r.reportFaults(ended)
-	return errors.Join(applyErr, restartErr)
-}
-
-// restartNodes starts the nodes that have exited. Start does nothing to a running node.
-func (r *runner) restartNodes() error {
-	var err error
-	for node := range r.target.Nodes() {
-		err = errors.Join(err, r.target.Start(node))
-	}
-	return err
-}
-
-// recoveryPhase runs the Healed hook, and restarts nodes that exit meanwhile. It always waits for the hook to
-// return. Unless ctx is canceled, it also waits for the end of the phase.
-func (r *runner) recoveryPhase(ctx context.Context, phase Phase) error {
-	healedAt := r.hooks.Now()
-	hookDone := make(chan struct{})
-	var measuring sync.WaitGroup
-	measuring.Go(func() {
-		defer close(hookDone)
-		if r.hooks.Healed != nil {
-			r.hooks.Healed(context.WithoutCancel(ctx), healedAt)
-		}
-	})
-	defer measuring.Wait()
-
-	phaseContinues := func() bool { return ctx.Err() == nil && r.scheduleTime() < phase.Until }
-	for !isClosed(hookDone) || phaseContinues() {
-		r.sleepBetweenRestarts(ctx, hookDone)
-		if err := r.restartNodes(); err != nil {
-			return err
-		}
-	}
-
-	// If the recovery took longer than planned, postpone the next phase, so that it keeps its full length.
-	overrun := max(0, r.scheduleTime()-phase.Until)
-	r.origin += overrun
-	return nil
-}
-
-// sleepBetweenRestarts sleeps for restartInterval. A canceled ctx cuts the sleep short only after hookDone is
-// closed, because the caller's loop goes on until then, and would spin.
-func (r *runner) sleepBetweenRestarts(ctx context.Context, hookDone <-chan struct{}) {
-	timer := time.NewTimer(restartInterval)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return
-	case <-hookDone:
-	}
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }
 
 // sleepUntil sleeps until a schedule time, or until ctx is done.

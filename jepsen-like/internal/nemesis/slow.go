@@ -49,19 +49,15 @@ func (s Schedule) SlowUntil() time.Duration {
 	}
 }
 
-// splitSlow removes the slow kinds from p, and returns a second planner that has only those. slowPhases is
-// how many of the schedule's phases that planner should fill.
-func (p *planner) splitSlow(phases int) (slow planner, slowPhases int) {
-	slow = *p
-	slow.Kinds = slices.DeleteFunc(slices.Clone(p.Kinds), func(k Kind) bool { return GroupOf(k) != Slow })
-	p.Kinds = Possible(p.Kinds, Slow)
+// countSlowPhases returns how many of a schedule's phases are for the slow faults.
+func countSlowPhases(kinds []Kind, phases int) int {
 	switch {
-	case len(slow.Kinds) == 0:
-		return slow, 0
-	case len(p.Kinds) == 0:
-		return slow, phases
+	case len(inGroup(kinds, Slow)) == 0:
+		return 0
+	case len(Without(kinds, Owner, Slow)) == 0:
+		return phases
 	default:
-		return slow, (phases + 2) / 5 // a fifth, rounded to the nearest
+		return (phases + 2) / 5 // a fifth, rounded to the nearest
 	}
 }
 

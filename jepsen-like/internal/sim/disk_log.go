@@ -23,10 +23,13 @@ type driveBackend struct {
 	storage.Backend
 	proc *process
 	// appending has the Raft entries of the write in progress, which Write() itself receives only in encoded form.
-	// [logs.write] sets it just before an append. It is zero for other writes, such as a vote or a deletion. It needs
+	// A [logWrite] sets it just before an append. It is zero for other writes, such as a vote or a deletion. It needs
 	// no lock, because the drive admits one writer at a time.
 	appending logAppend
 }
+
+func (b *driveBackend) beginAppend(a logAppend) { b.appending = a }
+func (b *driveBackend) endAppend()              { b.appending = logAppend{} }
 
 // logAppend describes a write that appends entries to the log.
 type logAppend struct {

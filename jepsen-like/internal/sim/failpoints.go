@@ -194,17 +194,20 @@ func (proc *process) maybeLosePower(f failpoint) {
 // electionTime is enough for an election on healthy disks and links.
 const electionTime = 20 * maxWrite
 
-// leaderWriteDelay returns how much longer a leader's next write takes: usually 0, but 40 to 140 ms if
-// delayLeaderWrite fires. If deposeAfterSend fires too, it sets proc.deposing, which tells
-// [transport.maybeDepose] to make a follower start an election during the write.
-func (proc *process) leaderWriteDelay() time.Duration {
+// leaderWriteFault is what failpoints do to a write of a leader. It is usually zero.
+type leaderWriteFault struct {
+	delay   time.Duration // 40 to 140 ms
+	deposes bool          // a follower starts an election during the delay
+}
+
+func (proc *process) drawLeaderWriteFault() leaderWriteFault {
 	length, fires := proc.tryFailpoint(delayLeaderWrite)
 	if !fires {
-		return 0
+		return leaderWriteFault{}
 	}
-	_, deposing := proc.tryFailpoint(deposeAfterSend)
-	proc.deposing.Store(deposing)
-	return electionTime + length/30 // length is below 3 s, so it adds up to 100 ms
+	_, deposes := proc.tryFailpoint(deposeAfterSend)
+	delay := electionTime + length/30 // length is below 3 s, so it adds up to 100 ms
+	return leaderWriteFault{delay: delay, deposes: deposes}
 }
 
 // freeSpaceCacheTime is how long the storage relies on its last check of the free space.

@@ -38,7 +38,7 @@ func drawLimits(seed uint64, node int) limits {
 		l.tuning.RenewalLoad = oneOf(newRandom(seed, "load "+name), 1e-5, 3e-5)
 	}
 
-	if isSlowSeed(seed) || isLinkSeed(seed) {
+	if kindOfSeed(seed) == slowSeed || kindOfSeed(seed) == linkSeed {
 		// These seeds have slow links. With tiny batches and short logs, a follower could not keep up over
 		// such a link, so use the production values, except for two intervals.
 		t := raftnet.DefaultTuning()

@@ -31,7 +31,7 @@ func (r *runner) startLoad() (stop func() error) {
 	var all sync.WaitGroup
 	all.Go(func() { r.runClients(ctx) })
 	all.Go(func() { r.checkProgress(ctx) })
-	if isLinkSeed(r.seed) { // its links are slow, or lose large messages
+	if kindOfSeed(r.seed) == linkSeed { // its links are slow, or lose large messages
 		all.Go(func() { r.writeLargeEntries(ctx) })
 	}
 

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasenode/leasenode/api"
@@ -38,9 +37,7 @@ type process struct {
 	watchdogTicks   chan time.Time
 	tickingWatchdog atomic.Bool
 
-	// deposing is set by the failpoint deposeAfterSend. It tells the transport to make a follower start an
-	// election during this leader's current write.
-	deposing atomic.Bool
+	deposal deposal // armed by the failpoint deposeAfterSend
 
 	// The simulation looks inside the node through these.
 	leads    atomic.Pointer[func() bool] // set once its storage is open
@@ -114,10 +111,10 @@ func (proc *process) deps() node.Deps {
 		Exit:       func(err error) { m.kill(proc, eventExited, exitText(node.ExitCode(err))+err.Error()) },
 		NewTransport: func(port *peer.Port, logger hclog.Logger) raftnet.Transport {
 			return &transport{
-				Transport: peer.NewTransport(port, logger),
-				proc:      proc,
-				filter:    m.filter,
-				installed: map[raft.ServerID]installation{},
+				Transport:     peer.NewTransport(port, logger),
+				proc:          proc,
+				filter:        m.filter,
+				installations: newInstallations(),
 			}
 		},
 		Wrap: func(consensus api.Consensus, state api.State) (api.Consensus, api.State) {

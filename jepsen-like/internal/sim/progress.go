@@ -4,10 +4,9 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"slices"
-	"sync"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
@@ -36,24 +35,36 @@ const (
 func (r *runner) checkProgress(ctx context.Context) {
 	c := r.cluster
 	for sleep(ctx, windowPause) == nil {
-		onNormalLinks := quorumWait{}
-		onAnyLinks := quorumWait{}
-		c.awaitCommit(func() bool {
-			onNormalLinks.observe(c.healthyQuorums(isNormal), c.Now())
-			onAnyLinks.observe(c.healthyQuorums(isLossless), c.Now())
-			return ctx.Err() == nil
-		})
-		if onAnyLinks.quorum == "" { // no quorum was healthy, so the window proves nothing
+		onNormalLinks, onLosslessLinks := c.measureWindow(ctx)
+		if !onLosslessLinks.sawQuorum() { // no quorum was healthy, so the window proves nothing
 			continue
 		}
-		c.expect(eventQuorumStalled, onNormalLinks.longest < commitBound && onAnyLinks.longest < slowCommitBound,
+		c.expect(eventQuorumStalled, onNormalLinks.longest < commitBound && onLosslessLinks.longest < slowCommitBound,
 			"no new entry was committed while %v were healthy on normal links, and %v on any links",
-			onNormalLinks, onAnyLinks)
+			onNormalLinks, onLosslessLinks)
 		if onNormalLinks.longest > windowPause {
 			waited := onNormalLinks.longest.String()
 			r.recorder.AddEvent(history.NodeEvent{What: eventQuorumWaited, At: c.Now(), Detail: waited})
 		}
 	}
+}
+
+// measureWindow waits for a commit, and returns for how long a quorum was healthy meanwhile.
+func (c *Cluster) measureWindow(ctx context.Context) (onNormalLinks, onLosslessLinks quorumWait) {
+	probe := c.startCommitProbe()
+	defer probe.stop()
+	for {
+		onNormalLinks.observe(c.healthyQuorums(isNormal), c.Now())
+		onLosslessLinks.observe(c.healthyQuorums(isLossless), c.Now())
+		if ctx.Err() != nil {
+			break
+		}
+		committed := probe.poll()
+		if committed {
+			break
+		}
+	}
+	return onNormalLinks, onLosslessLinks
 }
 
 // quorumWait finds the quorum that has been healthy for the longest time without interruption.
@@ -67,9 +78,9 @@ type quorumWait struct {
 func (w *quorumWait) observe(healthy []string, now time.Duration) {
 	since := map[string]time.Duration{}
 	for _, quorum := range healthy {
-		since[quorum] = w.since[quorum]
-		if since[quorum] == 0 { // it was not healthy at the previous call
-			since[quorum] = now
+		since[quorum] = now
+		if earlier, wasHealthy := w.since[quorum]; wasHealthy {
+			since[quorum] = earlier
 		}
 		if waited := now - since[quorum]; waited >= w.longest {
 			w.quorum = quorum
@@ -79,70 +90,34 @@ func (w *quorumWait) observe(healthy []string, now time.Duration) {
 	w.since = since
 }
 
+func (w quorumWait) sawQuorum() bool { return w.quorum != "" }
+
 func (w quorumWait) String() string { return fmt.Sprintf("[%s] (for %v)", w.quorum, w.longest) }
 
 // holdFaults sometimes keeps the current faults in place, and injects no new ones, until an entry commits. Most
 // faults are shorter than the bounds, so a cluster that is stuck until its fault heals would otherwise pass the
 // check.
 //
-// The schedule calls it while faults are active, and is suspended until it returns. It returns early if no
-// quorum is healthy.
+// The schedule calls it while faults are active, and is suspended until it returns.
 func (r *runner) holdFaults(random *rand.Rand) {
-	c := r.cluster
-
-	// Most seeds replicate in tiny batches, so a follower on a slow link may never catch up. Only link seeds,
-	// which test bad links with production batch sizes, wait for a quorum with such a link.
-	usable := isNormal
-	switch {
-	case isLinkSeed(r.seed):
-		usable = isLossless
-	case isSlowSeed(r.seed), isGraySeed(r.seed): // their faults must have the planned length
-		return
-	case random.IntN(4) > 0: // usually go on, so that faults also hit a cluster that has not recovered
-		return
+	switch kindOfSeed(r.seed) {
+	case slowSeed, graySeed: // their faults must have the planned length
+	case linkSeed:
+		r.holdUntilCommit(isLossless)
+	case mixedSeed:
+		// Usually go on, so that faults also hit a cluster that has not recovered. Do not count on slow links: these
+		// seeds replicate in tiny batches, so such a follower may never catch up.
+		if random.IntN(4) == 0 {
+			r.holdUntilCommit(isNormal)
+		}
 	}
+}
+
+// holdUntilCommit waits for a commit, as long as a healthy quorum is connected by usable links.
+func (r *runner) holdUntilCommit(usable func(faults.LinkState) bool) {
+	c := r.cluster
 	c.injector.arm(nil) // no failpoints during the wait
 	defer c.injector.arm(r.profile.failpoints)
 	deadline := c.Now() + slowCommitBound + 2*windowPause // long enough for checkProgress to fail
 	c.awaitCommit(func() bool { return c.Now() < deadline && c.healthyQuorums(usable) != nil })
-}
-
-// awaitCommit waits for any node to commit a new entry, and reports whether one did. It calls keepWaiting
-// every commitPoll, and gives up when that returns false.
-func (c *Cluster) awaitCommit(keepWaiting func() bool) bool {
-	var proposers sync.WaitGroup
-	defer proposers.Wait()
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-
-	// An idle cluster may have nothing to commit, so each node proposes a tick, an entry without mutations,
-	// whenever it is the leader. The first tick that commits cancels ctx.
-	var lastOldIndex uint64 // the highest index that any node has now, so later entries are new
-	for _, m := range c.machines {
-		lastOldIndex = max(lastOldIndex, m.synced.lastIndex())
-		proposers.Go(func() {
-			for ctx.Err() == nil {
-				if b := m.backend(); b != nil && b.IsLeader() {
-					if err := b.Tick(ctx); err == nil {
-						cancel()
-					}
-				}
-				_ = sleep(ctx, commitPoll)
-			}
-		})
-	}
-
-	// The tick may be queued behind many other new entries. Any of those proves progress too.
-	appliedNew := func(m *machine) bool {
-		b := m.backend()
-		return b != nil && b.IsLeader() && b.AppliedIndex() > lastOldIndex
-	}
-	for keepWaiting() {
-		err := sleep(ctx, commitPoll)
-		tickCommitted := err != nil // nothing else cancels ctx
-		if tickCommitted || slices.ContainsFunc(c.machines, appliedNew) {
-			return true
-		}
-	}
-	return false
 }

@@ -205,7 +205,7 @@ func (r *runner) run(s nemesis.Schedule) error {
 
 	// Some seeds inject only delays, which must cause no outage. The canary holds leases and writes continuously, and
 	// records any failure.
-	if isSlowSeed(r.seed) {
+	if kindOfSeed(r.seed) == slowSeed {
 		background.Go(func() { r.runCanary(ctx, s) })
 	}
 	defer background.Wait()

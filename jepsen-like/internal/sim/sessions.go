@@ -100,42 +100,67 @@ func (m *sessionModel) checkDetachments(before, r lease.SessionResult) {
 		"%+v follows %+v", r, before)
 	if total > 0 || r.Detachments > 0 {
 		pending := all[min(r.Acknowledged, total):]
-		pageSize := max(1, len(r.Detached))
-		page := pending[:min(len(pending), pageSize)]
-		m.cluster.expect(eventSilentDetach, r.Detachments == total && slices.Equal(r.Detached, page),
+		m.cluster.expect(eventSilentDetach, r.Detachments == total && isFirstPage(r.Detached, pending),
 			"%+v does not report %q", r, pending)
 	}
 }
 
+// isFirstPage reports whether all begins with page. A page may be empty only if there is nothing to list.
+func isFirstPage(page, all []string) bool {
+	if len(page) == 0 {
+		return len(all) == 0
+	}
+	return len(page) <= len(all) && slices.Equal(page, all[:len(page)])
+}
+
 // changed applies the result of a mutation of a key.
 func (m *sessionModel) changed(result lease.Result) {
-	r, now := result.Record, result.Now
-	before := m.attached[r.Key] // if the lease was not attached, the zero record, which counts as expired
-	m.attached[r.Key] = r
-
-	// A lease can join only a live session of its own owner, and then lasts at least as long.
-	if r.Session == 0 {
-		delete(m.attached, r.Key)
-	} else if s := m.results[r.Session].Session; r.Session != before.Session {
-		m.cluster.expect(eventWrongSession, s.Owner == r.Owner && now < s.Until && s.Until <= r.LeaseUntil,
-			"%+v was attached to %+v at %d", r, s, now)
+	after := result.Record
+	before, wasAttached := m.attached[after.Key]
+	isAttached := after.Session != 0
+	if isAttached {
+		m.attached[after.Key] = after
+	} else {
+		delete(m.attached, after.Key)
 	}
 
-	// Record a detachment, which a later renewal of the session must report.
-	if before.Session != 0 && (r.Session != before.Session || r.Evicted) {
-		m.detached[before.Session] = append(m.detached[before.Session], r.Key)
+	sessionChanged := after.Session != before.Session
+	if isAttached && sessionChanged {
+		m.checkAttachment(result)
 	}
-
-	// A lease that was attached and live must keep its epoch, and must not be shortened, except by a release
-	// or an immediate eviction. The result does not name its operation, so a detachment that is neither an
-	// eviction nor a forget is taken for a release.
-	sameEpoch := r.Epoch == before.Epoch
-	onlyDetached := r.Session == 0 && !r.Evicted && r.ForgottenAtEpoch == before.ForgottenAtEpoch
-	mayBeRelease := sameEpoch && onlyDetached
-	if before.ExpiredAt(now) || mayBeRelease {
+	if !wasAttached {
 		return
 	}
-	evictedImmediately := r.Evicted && r.LeaseUntil == now
-	kept := sameEpoch && (r.LeaseUntil >= before.LeaseUntil || evictedImmediately)
-	m.cluster.expect(eventWrongSession, kept, "%+v became %+v at %d", before, r, now)
+	if sessionChanged || after.Evicted { // a later renewal of the session must report this
+		m.detached[before.Session] = append(m.detached[before.Session], after.Key)
+	}
+	if !before.ExpiredAt(result.Now) && !looksLikeRelease(before, result) {
+		m.checkNotShortened(before, result)
+	}
+}
+
+// checkAttachment checks that a lease has joined a live session of its own owner, and lasts at least as long.
+func (m *sessionModel) checkAttachment(result lease.Result) {
+	r := result.Record
+	s := m.results[r.Session].Session
+	m.cluster.expect(eventWrongSession, s.Owner == r.Owner && result.Now < s.Until && s.Until <= r.LeaseUntil,
+		"%+v was attached to %+v at %d", r, s, result.Now)
+}
+
+// looksLikeRelease reports whether a lease has left its session by neither an eviction nor a forget. A result does
+// not name its operation.
+func looksLikeRelease(before lease.Record, result lease.Result) bool {
+	after := result.Record
+	if after.Evicted || after.ForgottenAtEpoch != before.ForgottenAtEpoch {
+		return false
+	}
+	return after.Epoch == before.Epoch && after.Session == 0
+}
+
+// checkNotShortened checks that a live lease keeps its epoch and, unless it is evicted immediately, its time.
+func (m *sessionModel) checkNotShortened(before lease.Record, result lease.Result) {
+	after := result.Record
+	evictedImmediately := after.Evicted && after.LeaseUntil == result.Now
+	kept := after.Epoch == before.Epoch && (after.LeaseUntil >= before.LeaseUntil || evictedImmediately)
+	m.cluster.expect(eventWrongSession, kept, "%+v became %+v at %d", before, after, result.Now)
 }

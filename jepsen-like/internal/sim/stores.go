@@ -2,11 +2,9 @@ package sim
 
 import (
 	"slices"
-	"time"
 
 	"github.com/hashicorp/raft"
 
-	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
@@ -91,7 +89,8 @@ func (s *logs) Append(entries []*raft.Log, onAccepted func()) error {
 		point = fullAtConfiguration
 	}
 	s.proc.maybeFillDisk(point)
-	return s.proc.drive.writeInTurnWithDelay(func(delay time.Duration) error { return s.write(entries, onAccepted, delay) })
+	write := &logWrite{logs: s, entries: entries, onAccepted: onAccepted}
+	return s.proc.drive.writeInTurnWithDelay(write.run)
 }
 
 // compareWithOtherLogs records a violation if any node has written a different entry with the same index
@@ -103,35 +102,6 @@ func (s *logs) compareWithOtherLogs(entries []*raft.Log) {
 	if conflict != "" {
 		m.cluster.recordEvent(m, eventDiverged, conflict)
 	}
-}
-
-// write performs an append. The real store first runs the callback below, and then writes the files through
-// s.backend. The callback sleeps for the disk's delay, so a leader's followers can store the entries before
-// the leader does. Afterward, checkLeaderWrite verifies that the leader has not applied them in that time.
-func (s *logs) write(entries []*raft.Log, onAccepted func(), delay time.Duration) error {
-	var leads bool
-	err := s.LogStore.Append(entries, func() {
-		var failpointDelay time.Duration
-		leads = s.proc.isLeader()
-		if leads {
-			failpointDelay = s.proc.leaderWriteDelay() // 0, unless a failpoint fires
-		}
-		onAccepted()
-		time.Sleep(delay + failpointDelay)
-
-		// leaderWriteDelay may have set deposing, which tells the transport to provoke an election during the
-		// sleep. That opportunity is over now.
-		s.proc.deposing.Store(false)
-
-		// driveBackend.Write runs next. Tell it which entries to record as synced, and whether to use the
-		// failpoints for a delayed write.
-		s.backend.appending = logAppend{entries: entries, afterSend: failpointDelay > 0}
-	})
-	s.backend.appending = logAppend{}
-	if leads {
-		s.proc.checkLeaderWrite(logPosition{entries[0].Index, entries[0].Term})
-	}
-	return err
 }
 
 // termAt returns the term of the node's entry at index, or 0 if it has none.
@@ -208,34 +178,4 @@ func (s *sink) Close() error {
 		}
 		return s.SnapshotSink.Close()
 	})
-}
-
-// A node's storage has a watchdog, which makes the node exit if a write hangs for too long. In production, a
-// timer ticks it all the time. The simulation ticks it only from when the disk hangs until just after it
-// heals.
-const (
-	watchdogInterval  = 100 * time.Millisecond
-	ticksAfterHealing = 2
-)
-
-// watchdogTickLoop ticks proc's watchdog until shortly after the disk has healed. [machine.applyDiskLocked] starts it
-// when the disk hangs, and sets proc.tickingWatchdog so that only one loop runs.
-func (proc *process) watchdogTickLoop() {
-	ticker := time.NewTicker(watchdogInterval)
-	defer ticker.Stop()
-	for healthyTicks := 0; healthyTicks < ticksAfterHealing; healthyTicks++ {
-		select {
-		case <-proc.ctx.Done():
-			return
-		case now := <-ticker.C:
-			select {
-			case proc.watchdogTicks <- now:
-			default: // the watchdog is not running
-			}
-		}
-		if proc.drive.is(faults.DiskHanging) {
-			healthyTicks = 0
-		}
-	}
-	proc.tickingWatchdog.Store(false)
 }

@@ -1,12 +1,9 @@
 package sim
 
 import (
-	"bytes"
 	"errors"
-	"fmt"
 	"io"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -35,24 +32,10 @@ type messageFilter func(message) bool
 // transport wraps the real transport and drops some messages.
 type transport struct {
 	raftnet.Transport
-	proc   *process
-	filter messageFilter
-
-	mu sync.Mutex
-	// installed has the snapshot that each peer installed last, until the peer accepts entries.
-	installed map[raft.ServerID]installation
+	proc          *process
+	filter        messageFilter
+	installations *installations
 }
-
-// installation counts how often in a row a peer has confirmed one snapshot to the leader of one term.
-type installation struct {
-	term, index uint64
-	count       int
-}
-
-// maxInstallations is how often in a row a peer must install one snapshot for replication to count as stuck
-// in a loop. The final checks would miss such a loop, because the leader's next snapshot ends it, and the
-// simulation takes snapshots often.
-const maxInstallations = 10
 
 var errLost = errors.New("message lost")
 
@@ -83,45 +66,51 @@ func (t *transport) AppendEntries(
 		return err
 	}
 
-	if resp.Success {
-		t.proc.machine.cluster.checkAcknowledgment(id, args)
-		t.maybeDepose(id, target, args)
+	if !resp.Success {
+		return t.maybeLoseResponse(loseAppendResponse)
+	}
+	return t.afterAcknowledgment(id, target, args)
+}
+
+// afterAcknowledgment runs the checks and failpoints for a request that a follower has accepted.
+func (t *transport) afterAcknowledgment(
+	id raft.ServerID,
+	target raft.ServerAddress,
+	args *raft.AppendEntriesRequest,
+) error {
+	t.proc.machine.cluster.checkAcknowledgment(id, args)
+	t.maybeDepose(id, target, args)
+	if len(args.Entries) == 0 {
+		return t.maybeLoseResponse(loseAppendResponse)
 	}
 
-	// The follower has processed the request, but a failpoint may still lose its response. Few requests directly follow
-	// a snapshot, so the general failpoint would hardly ever hit one. They have their own, which fires more often.
-	acceptedEntries := resp.Success && len(args.Entries) > 0
-	if acceptedEntries {
-		followsSnapshot := t.clearInstallations(id)
-		if followsSnapshot {
-			return t.maybeLoseResponse(loseResponseAfterSnapshot)
-		}
+	followsSnapshot := t.installations.clear(id)
+	if followsSnapshot { // such requests are rare, so they have a failpoint that fires more often
+		return t.maybeLoseResponse(loseResponseAfterSnapshot)
 	}
 	return t.maybeLoseResponse(loseAppendResponse)
 }
 
 // maybeDepose tries to replace this leader while it is still writing entries that a follower already has.
 //
-// A leader sends entries while it writes them, so a follower can get ahead of the leader's disk. To test an election
-// at that moment, the failpoint deposeAfterSend sets t.proc.deposing during a write. This function is called whenever a
-// follower has accepted a request. If the flag is set, it tells the first voter that is ahead to start an election.
+// A leader sends entries while it writes them, so a follower can get ahead of the leader's disk. If a failpoint has
+// armed a [deposal], the first voter that is ahead is told to start an election.
 func (t *transport) maybeDepose(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest) {
 	m := t.proc.machine
 	followerIndex := args.PrevLogEntry + uint64(len(args.Entries))
-	if !t.proc.deposing.Load() || followerIndex <= m.synced.lastIndex() {
+	if !t.proc.deposal.isArmed() || followerIndex <= m.synced.lastIndex() {
 		return
 	}
 	if !slices.Contains(m.knownVoters(), peer.NodeName(string(id))) {
 		return
 	}
-	first := t.proc.deposing.Swap(false) // only one follower campaigns
+	first := t.proc.deposal.claim() // only one follower campaigns
 	if first {
 		request := &raft.TimeoutNowRequest{RPCHeader: args.RPCHeader}
 		_ = t.Transport.TimeoutNow(id, target, request, &raft.TimeoutNowResponse{}) // it may be lost
 	}
 }
 
-// InstallSnapshot sends a snapshot, and records a violation if the peer has installed it too often.
 func (t *transport) InstallSnapshot(
 	id raft.ServerID,
 	target raft.ServerAddress,
@@ -135,43 +124,8 @@ func (t *transport) InstallSnapshot(
 	if err := t.maybeLoseResponse(loseSnapshotResponse); err != nil {
 		return err
 	}
-
-	m := t.proc.machine
-	m.cluster.checks.count(eventSnapshotLoop) // counts that the check was made, not a violation
-	if !resp.Success {
-		return nil
-	}
-	installations := t.countInstallation(id, args)
-	if installations == maxInstallations {
-		m.cluster.recordEvent(m, eventSnapshotLoop,
-			fmt.Sprintf("%s installed its snapshot at index %d %d times in a row",
-				id, args.LastLogIndex, maxInstallations))
-		_ = sleep(t.proc.ctx, recoveryTimeout) // the run has failed anyway, so slow the loop down to save CPU time
-	}
+	t.checkSnapshotLoop(id, args, resp)
 	return nil
-}
-
-// countInstallation records that a peer has installed a snapshot, and returns how often in a row it has.
-func (t *transport) countInstallation(id raft.ServerID, args *raft.InstallSnapshotRequest) int {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	last := t.installed[id]
-	if last.term != args.Term || last.index != args.LastLogIndex {
-		last = installation{term: args.Term, index: args.LastLogIndex}
-	}
-	last.count++
-	t.installed[id] = last
-	return last.count
-}
-
-// clearInstallations resets the peer's count, because it has accepted entries. It reports whether those are its first
-// since a snapshot.
-func (t *transport) clearInstallations(id raft.ServerID) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	_, ok := t.installed[id]
-	delete(t.installed, id)
-	return ok
 }
 
 // maybeLoseResponse returns an error instead of a response if f fires.
@@ -222,33 +176,4 @@ func (t *transport) TimeoutNow(
 		return nil
 	}
 	return t.Transport.TimeoutNow(id, target, args, resp)
-}
-
-// peerConn is a connection to a peer on which a snapshot can stop halfway. Pausing the reader in
-// InstallSnapshot would not achieve that, because raft buffers a small snapshot and sends it in one write.
-type peerConn struct {
-	*connEnd
-	proc *process
-}
-
-// snapshotMagic is how a snapshot starts.
-const snapshotMagic = "LEASENOD"
-
-// Write sends the start of a snapshot in two halves, with failpoints between them. Other data passes
-// unchanged.
-func (c peerConn) Write(b []byte) (int, error) {
-	if !bytes.HasPrefix(b, []byte(snapshotMagic)) {
-		return c.connEnd.Write(b)
-	}
-	half, err := c.connEnd.Write(b[:len(b)/2])
-	if err != nil {
-		return half, err
-	}
-	c.proc.maybePause(pauseTransfer)
-	if _, fires := c.proc.tryFailpoint(stallTransfer); fires {
-		time.Sleep(lostAfter) // the first half arrives
-		c.out.silence()       // the rest is dropped, without an error
-	}
-	rest, err := c.connEnd.Write(b[half:])
-	return half + rest, err
 }

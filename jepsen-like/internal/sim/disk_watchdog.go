@@ -1,0 +1,34 @@
+package sim
+
+import (
+	"time"
+
+	"github.com/leasenode/leasenode/internal/chaos/faults"
+)
+
+// A node's storage has a watchdog, which makes the node exit if a write hangs for too long. In production, a
+// timer ticks it all the time. The simulation ticks it only from when the disk hangs until just after it
+// heals.
+const (
+	watchdogInterval = 100 * time.Millisecond
+	minWatchdogTicks = 2
+)
+
+// watchdogTickLoop ticks proc's watchdog until shortly after the disk has healed. [machine.applyDiskLocked] starts it
+// when the disk hangs, and sets proc.tickingWatchdog so that only one loop runs.
+func (proc *process) watchdogTickLoop() {
+	ticker := time.NewTicker(watchdogInterval)
+	defer ticker.Stop()
+	for ticks := 0; ticks < minWatchdogTicks || proc.drive.is(faults.DiskHanging); ticks++ {
+		select {
+		case <-proc.ctx.Done():
+			return
+		case now := <-ticker.C:
+			select {
+			case proc.watchdogTicks <- now:
+			default: // the watchdog is not running
+			}
+		}
+	}
+	proc.tickingWatchdog.Store(false)
+}
