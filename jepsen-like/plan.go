@@ -46,10 +46,10 @@ func (c *runConfig) isSkipped(kind nemesis.Kind) bool {
 	switch {
 	case !c.store.Allows(kind):
 		return true
-	case nemesis.GroupOf(kind) == nemesis.Owner && !c.hasApplication() && c.names("all"):
-		return true
 	case c.names(string(kind)):
 		return false
+	case nemesis.GroupOf(kind) == nemesis.Owner && !c.hasApplication() && c.names("all"):
+		return true
 	default:
 		return needsService(kind) && c.command == nil
 	}
@@ -86,7 +86,7 @@ func needsChaosnode(kind nemesis.Kind) bool {
 // demandsChaosnode reports whether a fault needs chaosnode, and the user clearly wants it. One that only came with
 // "all" or the group "process" is optional, because most of their faults work with leasenode.
 func (c *runConfig) demandsChaosnode(kind nemesis.Kind) bool {
-	if !needsChaosnode(kind) || c.names("all") {
+	if !needsChaosnode(kind) {
 		return false
 	}
 	if c.names(string(kind)) {

@@ -146,6 +146,8 @@ func TestNodeBinarySelection(t *testing.T) {
 		"--faults kill-snapshot":            "chaosnode, omitted 0",
 		"--faults process,kill-snapshot":    "chaosnode, omitted 0",
 		"--faults kill,disk":                "chaosnode, omitted 0",
+		"--faults all,clock-fast":           "chaosnode, omitted 0",
+		"--faults all,disk":                 "chaosnode, omitted 0",
 		"--broken stale-reads":              "chaosnode, omitted 0",
 	} {
 		s := settings{}
@@ -157,4 +159,13 @@ func TestNodeBinarySelection(t *testing.T) {
 			t.Errorf("resolve(%q) = %s, %v, want %s", line, got, err, want)
 		}
 	}
+}
+
+func TestOwnerFaultNamedBesideAllRequiresAService(t *testing.T) {
+	s := settings{}
+	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
+	s.define(flags)
+	require.NoError(t, flags.Parse([]string{"--faults", "all,kill-owner"}))
+	_, err := s.resolve(flags)
+	require.ErrorContains(t, err, "[kill-owner] require a service")
 }
