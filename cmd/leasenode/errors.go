@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/tenant"
@@ -247,4 +248,17 @@ func failureOf(err error, message string) failureJSON {
 		f.RequestID = attempt.requestID
 	}
 	return f
+}
+
+// commandExit makes this process end as the user's command did: with the same exit code, or from the same signal.
+// If err is not about the command's exit, it is returned unchanged.
+func (a *app) commandExit(err error) error {
+	exit, ok := errors.AsType[*supervisor.ExitError](err)
+	if !ok {
+		return err
+	}
+	if a.exitBy != nil {
+		a.exitBy(exit.Signal)
+	}
+	return &exitError{code: exit.Code, err: exit.Err}
 }

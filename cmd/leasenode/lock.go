@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"slices"
 	"strconv"
 	"sync/atomic"
@@ -17,10 +16,6 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
 )
-
-// "leasenode lock" acquires a key, runs the user's command, and releases the key; see runLocked. A holder renews
-// the lease meanwhile. lock_acquire.go has the details of waiting and releasing, and package supervisor runs the
-// command and stops it if the lease is fenced.
 
 func (a *app) lockCommand() *cobra.Command {
 	r := &lockCall{app: a}
@@ -82,12 +77,7 @@ Exit codes: that of COMMAND, or 128+n for signal n; 2 usage error; 3 still held 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		a.argsAccepted = true
 		r.waitsForever = !flags.Changed("wait") && r.atLeast == 0 && !r.skipIfHeld
-		// --at-least may be combined with --wait, but a holder refuses that combination unless it also gets
-		// WithWaitForNextRound.
-		r.options = []holder.AcquireOption{holder.WithAtLeast(r.atLeast), holder.WithWaitForNextRound()}
-		if flags.Changed("slots") {
-			r.options = append(r.options, holder.WithSlots(r.slots))
-		}
+		r.options = r.acquireOptions(cmd)
 		var err error
 		r.key, r.command, err = splitAtDash(cmd.ArgsLenAtDash(), args)
 		if err != nil {
@@ -135,57 +125,24 @@ type lockCall struct {
 	printed atomic.Bool // a wait or a problem has been reported
 }
 
+// acquireOptions translates --at-least and --slots.
+func (r *lockCall) acquireOptions(cmd *cobra.Command) []holder.AcquireOption {
+	options := []holder.AcquireOption{
+		holder.WithAtLeast(r.atLeast),
+		holder.WithWaitForNextRound(), // allows --at-least together with --wait
+	}
+	if cmd.Flags().Changed("slots") {
+		options = append(options, holder.WithSlots(r.slots))
+	}
+	return options
+}
+
 // margin is how long before expiry the command gets SIGTERM, and grace is how long it then has to
 // exit. The remainder allows for SIGKILL and clock drift.
 //
 // With a TTL of 10 s, SIGTERM comes 2 s before the expiry, and SIGKILL 1 s before.
 func (r *lockCall) margin() time.Duration { return r.ttl / 5 }
 func (r *lockCall) grace() time.Duration  { return r.margin() / 2 }
-
-// printRoutine prints a message that every run has, such as "acquired". Cron mails any output to the user, so an
-// uneventful run should be silent there. The message is therefore printed only on a terminal, or if a wait or a problem
-// has already been reported.
-func (r *lockCall) printRoutine(format string, args ...any) {
-	if r.printed.Load() || r.onTerminal() {
-		r.printProgress(format, args...)
-	}
-}
-
-// onTerminal reports whether standard error is a terminal, or another device such as /dev/null.
-func (r *lockCall) onTerminal() bool {
-	file, ok := r.app.stderr.(*os.File)
-	if !ok {
-		return false
-	}
-	info, err := file.Stat()
-	return err == nil && info.Mode()&os.ModeCharDevice != 0
-}
-
-// printProgress is like print, but respects --quiet.
-func (r *lockCall) printProgress(format string, args ...any) {
-	if !r.quiet {
-		r.print(format, args...)
-	}
-}
-
-// print writes a line to standard error, prefixed to distinguish it from the command's output.
-func (r *lockCall) print(format string, args ...any) {
-	r.printed.Store(true)
-	r.app.notice("leasenode: "+format, args...)
-}
-
-// commandExit makes this process end as the user's command did: with the same exit code, or from the same signal.
-// If err is not about the command's exit, it is returned unchanged. proxy and supervise use it too.
-func (a *app) commandExit(err error) error {
-	exit, ok := errors.AsType[*supervisor.ExitError](err)
-	if !ok {
-		return err
-	}
-	if a.exitBy != nil {
-		a.exitBy(exit.Signal)
-	}
-	return &exitError{code: exit.Code, err: exit.Err}
-}
 
 // result converts the error of r.run() to one with the exit code that the help text promises. With --quiet, a held
 // key is silent on standard error.
@@ -209,7 +166,7 @@ func (r *lockCall) result(err error) error {
 	}
 }
 
-// run validates the flags, and connects to the cluster for runLocked.
+// run validates the flags, connects to the cluster, and runs the command under the lease.
 func (r *lockCall) run(ctx context.Context) error {
 	if r.owner == "" {
 		r.owner = holder.DefaultOwner()
@@ -227,16 +184,15 @@ func (r *lockCall) run(ctx context.Context) error {
 	// Signals are forwarded to the command instead of canceling lock.
 	ctx = context.WithoutCancel(ctx)
 	r.app.signals.Subscribe()
-	return r.app.withCluster(func(c clusterClient) error { return r.runLocked(ctx, c) })
+	return r.app.withCluster(func(c clusterClient) error {
+		waiter := r.app.newWaitingClient(c, r.key, r.print) // warns if the cluster stops responding
+		defer waiter.outage.stop()
+		return r.runUnderLease(ctx, waiter)
+	})
 }
 
-// runLocked acquires the key, runs the command, and releases the key. If the wait fails, abandon() releases any grant
-// that was still in flight. If the command cannot start, releaseUnused() frees the key despite --at-least.
-func (r *lockCall) runLocked(ctx context.Context, c clusterClient) error {
-	// The waiter wraps c, with a timer that tells the user if the cluster stops responding. Stop that timer only after
-	// h.Close(): until then, the holder's cleanup can send an acquire, which restarts it.
-	waiter := r.app.newWaitingClient(c, r.key, r.print)
-	defer waiter.outage.stop()
+// runUnderLease acquires the key, runs the command, and releases the key. A holder renews the lease meanwhile.
+func (r *lockCall) runUnderLease(ctx context.Context, waiter *waitingClient) error {
 	h, err := holder.New(waiter, holder.Config{
 		Owner:  r.owner,
 		TTL:    r.ttl,
@@ -248,7 +204,7 @@ func (r *lockCall) runLocked(ctx context.Context, c clusterClient) error {
 	}
 	defer h.Close()
 
-	l, err := r.await(ctx, h, waiter)
+	l, err := r.acquireUntilSignal(ctx, h, waiter)
 	if err != nil {
 		return r.abandon(ctx, h, err)
 	}
@@ -257,7 +213,7 @@ func (r *lockCall) runLocked(ctx context.Context, c clusterClient) error {
 	if started {
 		r.release(ctx, l)
 	} else {
-		r.releaseUnused(ctx, c, l)
+		r.releaseUnused(ctx, waiter, l)
 	}
 	return err
 }

@@ -145,7 +145,7 @@ func awaitLock(t *testing.T, r *lockCall, c clusterClient) (*holder.Lease, error
 	h, err := holder.New(waiter, holder.Config{Owner: "o", TTL: time.Minute, Clock: lease.NewSystemClock()})
 	require.NoError(t, err)
 	defer h.Close()
-	return r.await(t.Context(), h, waiter)
+	return r.acquireUntilSignal(t.Context(), h, waiter)
 }
 
 // When lock gives up, its message names the flag that timed out, and no request ID.

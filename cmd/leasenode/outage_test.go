@@ -41,7 +41,7 @@ func TestOutageIsReportedWhileWaiting(t *testing.T) {
 			h, err := holder.New(waiter, holder.Config{Owner: "third", TTL: time.Minute})
 			require.NoError(t, err)
 			defer h.Close()
-			_, err = r.queue(t.Context(), h, waiter)
+			_, err = r.acquire(t.Context(), h, waiter)
 			require.NoError(t, err)
 			assert.Equal(t, want, stderr.String(), "lock")
 		})

@@ -1,0 +1,37 @@
+package main
+
+import (
+	"os"
+)
+
+// print writes a line to standard error, prefixed to distinguish it from the command's output.
+func (r *lockCall) print(format string, args ...any) {
+	r.printed.Store(true)
+	r.app.notice("leasenode: "+format, args...)
+}
+
+// printProgress is like print, but respects --quiet.
+func (r *lockCall) printProgress(format string, args ...any) {
+	if !r.quiet {
+		r.print(format, args...)
+	}
+}
+
+// printRoutine prints a message that every run has, such as "acquired". Cron mails any output to the user, so an
+// uneventful run should be silent there. The message is therefore printed only on a terminal, or if a wait or a problem
+// has already been reported.
+func (r *lockCall) printRoutine(format string, args ...any) {
+	if r.printed.Load() || r.onTerminal() {
+		r.printProgress(format, args...)
+	}
+}
+
+// onTerminal reports whether standard error is a terminal, or another device such as /dev/null.
+func (r *lockCall) onTerminal() bool {
+	file, ok := r.app.stderr.(*os.File)
+	if !ok {
+		return false
+	}
+	info, err := file.Stat()
+	return err == nil && info.Mode()&os.ModeCharDevice != 0
+}
