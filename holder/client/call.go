@@ -1,8 +1,8 @@
 package client
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -10,7 +10,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
-	"github.com/leasenode/leasenode/lease"
 )
 
 const (
@@ -35,8 +34,8 @@ type attempt struct {
 // attemptResult is how an attempt ended.
 type attemptResult[R any] struct {
 	*attempt
-	resp    R
-	grpcErr error // nil if resp is valid
+	reply   reply[R]
+	grpcErr error // nil if reply is valid
 }
 
 // exchange is the state of one call, which consists of attempts. A retry is an attempt that replaces a failed
@@ -47,31 +46,17 @@ type attemptResult[R any] struct {
 //	attempt 3, to n3                                   |-----| result    a retry
 //	                   | hedge delay |       | backoff |
 //
-// An attempt ends in one of three ways. In the first two, the node has "served" it.
-//
-//   - With a result, which ends the call.
-//   - With a rejection: a definite error, such as that the key is held. No further attempt starts, but an open
-//     one can still succeed.
-//   - Unserved: the node is unavailable, or the outcome is unknown. The attempt is retried.
-//
-// This file starts attempts. route.go chooses their nodes, and call_result.go handles their results. One
-// goroutine at a time owns the exchange, so it needs no mutex, and callbacks are sequential.
+// One goroutine at a time owns the exchange, so it needs no mutex, and callbacks are sequential.
 type exchange[R any] struct {
-	rpc[R]  // what to send (do), and whether an attempt may have been applied (unknownErr)
-	route   // the attempts in flight (openAttempts), and the current hedge delay (delay)
-	conns   *conns
-	cancel  context.CancelFunc // ends all attempts
-	results chan attemptResult[R]
-	// takeover is done when the hedge timer's goroutine has finished the exchange; see [call].
-	takeover sync.WaitGroup
+	conns    *conns
+	rpc      rpc[R]         // what to send
+	route    route          // where attempts have gone
+	outcome  callOutcome[R] // what they have returned
+	failures int            // determines the backoff
 
-	failures int       // determines the backoff
-	lastErr  lastError // what to report if no node serves the call
-
-	served bool // resp is valid
-	resp   R
-	// rejection is a node's definite error. Once it is set, no attempt starts.
-	rejection error
+	cancel   context.CancelFunc // ends all attempts
+	results  chan attemptResult[R]
+	takeover sync.WaitGroup // joins the goroutine that takes over from a slow first attempt
 }
 
 // newExchange returns the initial state of the call r.
@@ -84,10 +69,11 @@ func newExchange[R any](c *conns, r *rpc[R], cancel context.CancelFunc) *exchang
 		rpc: *r,
 		route: route{
 			targets:   r.targets,
-			policy:    cmp.Or(r.hedges, &c.hedges),
+			policy:    c.hedgePolicyFor(r.class),
 			began:     time.Now(),
 			hedgeCost: float64(1 + r.weight),
 		},
+		outcome:  callOutcome[R]{unknownErr: r.unknownErr},
 		conns:    c,
 		cancel:   cancel,
 		results:  make(chan attemptResult[R], 1),
@@ -98,127 +84,136 @@ func newExchange[R any](c *conns, r *rpc[R], cancel context.CancelFunc) *exchang
 // call sends r until a node serves it or ctx ends. It retries attempts that fail, and hedges those that are
 // slow: see docs/internals/client-retries.md. It returns only after all attempts have ended. If one of them has
 // an unknown outcome, that error is stored in r.unknownErr.
-func call[R any](ctx context.Context, c *conns, r *rpc[R]) (resp R, err error) {
+func call[R any](ctx context.Context, c *conns, r *rpc[R]) (R, error) {
+	reply, err := callTimed(ctx, c, r)
+	return reply.resp, err
+}
+
+// callTimed is like call, but also returns when the successful attempt was sent.
+func callTimed[R any](ctx context.Context, c *conns, r *rpc[R]) (reply[R], error) {
 	attemptsCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	x := newExchange(c, r, cancel)
 	first, err := c.beginAttempt(&x.route)
 	if err != nil {
-		return resp, retry.GiveUp(ctx, err, r.unknownErr)
+		return reply[R]{}, retry.GiveUp(ctx, err, r.unknownErr)
 	}
+	x.run(attemptsCtx, first)
+	r.unknownErr = x.outcome.unknownErr
+	return x.outcome.result(ctx)
+}
 
-	// Most calls need only one attempt, so the first runs on the caller's goroutine. If it is slow, the timer's
-	// goroutine takes over the exchange, and the caller passes the result to it like that of any other attempt.
+// run sends the first attempt, and returns when the call is over.
+//
+// Most calls need only one attempt, so the first runs on the caller's goroutine. If it is slow, that goroutine is
+// blocked, so the timer's goroutine takes over and runs the event loop.
+func (x *exchange[R]) run(ctx context.Context, first *attempt) {
 	x.takeover.Add(1)
 	hedgeTimer := time.AfterFunc(x.hedgeDelay(ctx), func() {
 		defer x.takeover.Done()
-		nextAdvance := x.advance(attemptsCtx)
-		x.run(attemptsCtx, nextAdvance)
+		step := x.handleTimer(ctx)
+		x.eventLoop(ctx, step)
 	})
-	result := x.send(attemptsCtx, first)
-	wasQuick := hedgeTimer.Stop()
-	if wasQuick {
-		nextAdvance := x.receive(attemptsCtx, result)
-		x.run(attemptsCtx, nextAdvance)
-	} else {
+
+	result := x.send(ctx, first)
+	takenOver := !hedgeTimer.Stop()
+	if takenOver {
 		x.results <- result
 		x.takeover.Wait()
+		return
 	}
-
-	r.unknownErr = x.unknownErr
-	switch {
-	case x.served:
-		return x.resp, nil
-	case x.rejection != nil:
-		return resp, lease.KeepUnknown(x.unknownErr, x.rejection)
-	default:
-		return resp, retry.GiveUp(ctx, x.lastErr.err, x.unknownErr)
-	}
+	step := x.handleResult(ctx, result)
+	x.eventLoop(ctx, step)
 }
 
-// [exchange.advance] runs when the call's timer fires, and [exchange.receive] when an attempt ends. Each returns the
-// duration to which to set the timer, or one of these special values.
+// nextStep is what the event loop of a call does after an event.
+type nextStep struct {
+	action stepAction
+	delay  time.Duration // for resetTimer
+}
+
+type stepAction int
+
 const (
-	callFinished time.Duration = -1 // the call has its outcome
-	keepTimer    time.Duration = -2 // the timer keeps running
+	keepWaiting stepAction = iota // with the timer unchanged
+	resetTimer
+	finishCall
 )
 
-// run continues the call until it has an outcome, and then joins the open attempts.
-func (x *exchange[R]) run(ctx context.Context, nextAdvance time.Duration) {
-	var next <-chan time.Time
-	for nextAdvance != callFinished {
-		if nextAdvance != keepTimer {
-			next = time.After(nextAdvance)
+func wakeAfter(delay time.Duration) nextStep { return nextStep{action: resetTimer, delay: delay} }
+
+// eventLoop continues the call until it has an outcome, and then joins the open attempts.
+func (x *exchange[R]) eventLoop(ctx context.Context, step nextStep) {
+	var timer <-chan time.Time
+	for step.action != finishCall {
+		if step.action == resetTimer {
+			timer = time.After(step.delay)
 		}
 		select {
 		case result := <-x.results:
-			nextAdvance = x.receive(ctx, result)
-		case <-next:
-			nextAdvance = x.advance(ctx)
+			step = x.handleResult(ctx, result)
+		case <-timer:
+			step = x.handleTimer(ctx)
 		case <-ctx.Done():
-			nextAdvance = callFinished
+			step = nextStep{action: finishCall}
 		}
 	}
 
 	x.cancel()
-	for len(x.openAttempts) > 0 {
-		x.receive(ctx, <-x.results)
+	for len(x.route.openAttempts) > 0 {
+		x.handleResult(ctx, <-x.results)
 	}
 }
 
 func (x *exchange[R]) send(ctx context.Context, a *attempt) attemptResult[R] {
-	resp, grpcErr := x.do(x.conns.traced(ctx), x.conns.pinned(a.link.conn))
-	return attemptResult[R]{a, resp, grpcErr}
+	ctx = x.conns.traced(ctx)
+	result := attemptResult[R]{attempt: a}
+	result.reply.sentAt = reading(x.rpc.clock)
+	result.reply.renewalsSentAt = readings(x.rpc.renewals)
+	result.reply.resp, result.grpcErr = x.rpc.do(ctx, x.conns.pinned(a.link.conn))
+	return result
 }
 
-// hedgeDelay returns how long an attempt of this call may take before it is overdue. x.policy derives that from recent
-// latencies. The minimum is higher for calls to particular nodes, such as Status, and for batches.
+// hedgeDelay returns how long an attempt of this call may take before it is overdue.
 func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
-	floor := minHedgeDelay
-	if !x.toLeader() {
-		floor = slowHedgeDelay
-	} else if x.hedges != nil { // only batches of renewals and sessions have a policy of their own
-		floor = batchHedgeDelay
-	}
-	return x.policy.delay(ctx, max(floor, x.conns.configuredHedgeDelay))
+	return x.route.policy.delay(ctx, max(x.rpc.hedgeFloor(), x.conns.configuredHedgeDelay))
 }
 
-// advance runs when the timer fires. It starts a retry or a hedge, if one is possible, and returns the timer's next
-// duration.
-func (x *exchange[R]) advance(ctx context.Context) time.Duration {
-	if x.rejection != nil {
-		// A node has rejected the call, and the attempts that are still open have had some extra time. If the
-		// rejection was inconclusive, as for an overload, only they can tell the outcome, so keep waiting.
-		if inconclusive(x.rejection) {
-			return keepTimer
-		}
-		return callFinished
+// handleTimer starts a retry or a hedge, if one is possible.
+func (x *exchange[R]) handleTimer(ctx context.Context) nextStep {
+	if x.outcome.isConclusivelyRejected() { // and the open attempts have had their extra time
+		return nextStep{action: finishCall}
+	}
+	if x.outcome.isRejected() { // as for an overload, so only the open attempts can tell the outcome
+		return nextStep{action: keepWaiting}
 	}
 
-	x.delay = x.hedgeDelay(ctx)
+	x.route.delay = x.hedgeDelay(ctx)
 	x.noteOverdue(ctx)
 	// Start nothing if too many attempts are open, or if there is no time for a response. An attempt that times out may
 	// have been applied, so it would turn a definite failure into an unknown outcome.
-	if ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt/2 || len(x.openAttempts) == maxOpenAttempts {
-		return x.delay
+	outOfTime := ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt/2
+	if outOfTime || len(x.route.openAttempts) == maxOpenAttempts {
+		return wakeAfter(x.route.delay)
 	}
 
 	a, err := x.conns.beginAttempt(&x.route)
+	if errors.Is(err, errNoAttemptNow) {
+		return wakeAfter(x.route.delay)
+	}
 	if err != nil {
-		x.lastErr.err = err
-		return callFinished
+		x.outcome.abort(err)
+		return nextStep{action: finishCall}
 	}
-	if a != nil { // nil if no other node or no hedge budget is left
-		go func() { x.results <- x.send(ctx, a) }()
-	}
-	return x.delay
+	go func() { x.results <- x.send(ctx, a) }()
+	return wakeAfter(x.route.delay)
 }
 
 // noteOverdue records the open attempts that are overdue, and reports those that stay silent.
 func (x *exchange[R]) noteOverdue(ctx context.Context) {
-	for _, a := range x.openAttempts {
+	for _, a := range x.route.openAttempts {
 		age := time.Since(a.began)
-		if age >= x.delay {
+		if age >= x.route.delay {
 			a.overdue = true
 			x.conns.markSuspected(a.link)
 		}
@@ -230,13 +225,13 @@ func (x *exchange[R]) noteOverdue(ctx context.Context) {
 }
 
 // report passes the result of an attempt to the client's log of outages and, if it was not served, to the caller's
-// x.onAttempt. A call opts out of both with x.quiet.
+// callback.
 func (x *exchange[R]) report(ctx context.Context, addr string, grpcErr error) {
-	if x.quiet {
+	if x.rpc.quiet {
 		return
 	}
 	unserved := x.conns.noteAttempt(ctx, addr, grpcErr)
-	if unserved && x.onAttempt != nil {
-		x.onAttempt(&retry.AttemptError{Addr: addr, Err: x.explain(x.conns, addr, grpcErr)})
+	if unserved && x.rpc.onAttempt != nil {
+		x.rpc.onAttempt(&retry.AttemptError{Addr: addr, Err: x.rpc.explain(x.conns, addr, grpcErr)})
 	}
 }

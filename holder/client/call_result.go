@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
@@ -12,119 +11,104 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file handles the end of an attempt. An [exchange] is the state of one call, and because of hedges,
-// several of its attempts can be in flight (x.openAttempts). Each ends in one of three ways:
-//
-//   - With a result. The first is stored in x.resp, sets x.served, and ends the call.
-//   - With a rejection, which is stored in x.rejection. No new attempt starts, but an open one can still
-//     succeed.
-//   - Unserved. The attempt is retried after a backoff.
-//
-// The event loop in call.go has one timer, at which it starts the next attempt or stops waiting. The functions
-// here return the new duration of that timer, keepTimer to leave it as it is, or callFinished to end the call.
-
-// receive handles the end of an attempt. It is also called for the attempts that end after the call has its
-// outcome.
-func (x *exchange[R]) receive(ctx context.Context, r attemptResult[R]) time.Duration {
+// handleResult handles the end of an attempt. Because of hedges, other attempts of the call may still be open, or may
+// already have decided its outcome.
+func (x *exchange[R]) handleResult(ctx context.Context, r attemptResult[R]) nextStep {
 	defer x.conns.release(r.link)
-	x.openAttempts = slices.DeleteFunc(x.openAttempts, func(a *attempt) bool { return a == r.attempt })
+	x.route.removeAttempt(r.attempt)
 	x.report(ctx, r.link.addr, r.grpcErr)
-
-	// The call returns the first result that arrives.
 	if r.grpcErr == nil {
-		if !x.served {
-			x.served = true
-			x.resp = r.resp
-			x.conns.noteServed(&x.route, r.attempt, leaderIn(r.resp))
-		} else if x.effect == wire.Mutates && x.unknownErr == nil {
-			// A second attempt of this mutation was applied too. The caller never sees its response, so record
-			// it like an attempt that got none (errOverdue).
-			x.unknownErr = x.explain(x.conns, r.link.addr, errOverdue)
-		}
-		return callFinished
+		x.handleSuccess(r)
+		return nextStep{action: finishCall}
 	}
 
-	// Convert the gRPC error to one of package lease. ErrOutcomeUnknown and ErrUnavailable mean unserved, and any other
-	// is a rejection. An unknown outcome is remembered, because the call must then not report that nothing was applied.
-	err := x.explain(x.conns, r.link.addr, r.grpcErr)
+	err := x.rpc.explain(x.conns, r.link.addr, r.grpcErr)
 	switch {
 	case errors.Is(err, lease.ErrOutcomeUnknown):
-		x.unknownErr = err
-	case !errors.Is(err, lease.ErrUnavailable):
+		x.outcome.noteUnknown(err)
+		return x.handleUnserved(ctx, r, err)
+	case errors.Is(err, lease.ErrUnavailable):
+		return x.handleUnserved(ctx, r, err)
+	default:
 		return x.handleRejection(ctx, r, err)
 	}
-
-	// The attempt was not served. It needs a retry only if no other attempt was served either.
-	switch {
-	case x.served:
-		return callFinished
-	case x.rejection != nil && len(x.openAttempts) == 0:
-		return callFinished
-	case x.rejection != nil:
-		return keepTimer
-	}
-	return x.handleUnserved(ctx, r, err)
 }
 
-// handleRejection handles a definite error, and returns how long to wait for the open attempts.
+// handleSuccess makes the first response the result of the call.
+func (x *exchange[R]) handleSuccess(r attemptResult[R]) {
+	if !x.outcome.succeeded {
+		x.outcome.noteSuccess(r.reply)
+		x.conns.learnFromResponse(&x.route, r.attempt, leaderIn(r.reply.resp))
+		return
+	}
+	if x.rpc.effect == wire.Mutates && x.outcome.unknownErr == nil {
+		// A second attempt was applied too. The caller never sees its response, so that counts as lost.
+		lostResponse := x.rpc.explain(x.conns, r.link.addr, errOverdue)
+		x.outcome.noteUnknown(lostResponse)
+	}
+}
+
+// handleRejection handles a definite error, such as that the key is held, and waits for the open attempts.
 //
 // They still matter for a mutation: one of them may have been applied, and have caused this error. So they get
 // as much time as the rejected attempt took, plus a hedge delay.
-func (x *exchange[R]) handleRejection(ctx context.Context, r attemptResult[R], err error) time.Duration {
-	// Learn from the response who the leader is. noteServed() also feeds the latency into the hedge delay, which
-	// noteResponse() does not. An overloaded node rejects quickly, so its latency would cause earlier hedges, and more
-	// load.
+func (x *exchange[R]) handleRejection(ctx context.Context, r attemptResult[R], err error) nextStep {
+	// From an overloaded node, learn only who the leader is. It rejects quickly, so learning its latency would cause
+	// earlier hedges, and more load.
 	overloaded := lease.CodeOf(err) == lease.CodeExhausted
 	if !overloaded {
-		x.conns.noteServed(&x.route, r.attempt, wire.LeaderOf(r.grpcErr))
-	} else if x.toLeader() {
+		x.conns.learnFromResponse(&x.route, r.attempt, wire.LeaderOf(r.grpcErr))
+	} else if x.route.toLeader() {
 		x.conns.noteResponse(r.link.addr, wire.LeaderOf(r.grpcErr))
 	}
 
-	// An inconclusive rejection does not replace an earlier one.
-	if x.rejection == nil || !inconclusive(err) {
-		x.rejection = err
+	x.outcome.noteRejection(err)
+	readIsAnswered := x.rpc.effect == wire.Reads && !overloaded
+	if len(x.route.openAttempts) == 0 || readIsAnswered {
+		return nextStep{action: finishCall}
 	}
-	readIsAnswered := x.effect == wire.Reads && !overloaded
-	if len(x.openAttempts) == 0 || readIsAnswered {
-		return callFinished
-	}
-	return time.Since(r.began) + x.hedgeDelay(ctx)
+	return wakeAfter(time.Since(r.began) + x.hedgeDelay(ctx))
 }
 
-// inconclusive reports whether a rejection says nothing about the other attempts of its call.
-//
-// For example, one node can reject an attempt for overload while another applies it. These are the rejections
-// after which [lease.KeepUnknown] leaves an outcome unknown.
-func inconclusive(rejection error) bool {
-	return errors.Is(lease.KeepUnknown(lease.ErrOutcomeUnknown, rejection), lease.ErrOutcomeUnknown)
+// handleUnserved handles an attempt that got neither a result nor a rejection. It is retried, unless another got one.
+func (x *exchange[R]) handleUnserved(ctx context.Context, r attemptResult[R], err error) nextStep {
+	switch {
+	case x.outcome.succeeded:
+		return nextStep{action: finishCall}
+	case !x.outcome.isRejected():
+		return x.scheduleRetry(ctx, r, err)
+	case len(x.route.openAttempts) > 0: // one of them can still succeed
+		return nextStep{action: keepWaiting}
+	default:
+		return nextStep{action: finishCall}
+	}
 }
 
-// handleUnserved handles an attempt that must be retried, and returns the backoff.
-func (x *exchange[R]) handleUnserved(ctx context.Context, r attemptResult[R], err error) time.Duration {
+// scheduleRetry records the failure of r, and backs off before the next attempt.
+func (x *exchange[R]) scheduleRetry(ctx context.Context, r attemptResult[R], err error) nextStep {
 	// Steer later attempts away from this node, unless the attempt failed only because ctx ended before it was overdue.
 	if ctx.Err() == nil || r.overdue {
 		x.conns.markSuspected(r.link)
-		if x.toLeader() {
+		if x.route.toLeader() {
 			x.conns.noteFailure(r.link.addr, r.grpcErr)
 		}
 	}
 
 	// Remember the error for the caller. Stop if no address is worth a retry, as when all belong to another
 	// cluster.
-	x.lastErr.add(ctx, r.grpcErr, err)
-	x.lastErr.noteFutility(x.conns, r.link.addr, r.grpcErr)
-	if x.lastErr.allFutile(x.conns) {
-		return callFinished
+	x.outcome.lastErr.add(ctx, r.grpcErr, err)
+	x.outcome.lastErr.noteIfDeadEnd(x.conns, r.link.addr, r.grpcErr)
+	if x.outcome.lastErr.onlyDeadEnds(x.conns) {
+		return nextStep{action: finishCall}
 	}
 
-	x.retrying = true // the next attempt is a retry, not a hedge
+	x.route.retrying = true // the next attempt is a retry, not a hedge
 	x.failures++
 	delay, ok := retry.CallDelay(ctx, x.failures-1)
 	if !ok { // no time for a retry, but an open attempt may still succeed
-		return retry.TimeLeft(ctx)
+		return wakeAfter(retry.TimeLeft(ctx))
 	}
-	return delay
+	return wakeAfter(delay)
 }
 
 // leaderIn returns the leader that a response names, if any.

@@ -3,8 +3,6 @@ package client
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
-	"errors"
 	"log/slog"
 	"net"
 
@@ -13,10 +11,6 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
-
-// Each method of Client encodes its request, describes the call in an [rpc], and passes that to mutate(), mutateBatch()
-// or read(), which retry and hedge it; see retry.go. The last argument of mutate() is the clock on which to measure
-// when the request was sent, or nil if the caller does not need that time.
 
 // Client is a connection to a cluster. It implements [lease.Store] and [lease.Watcher], and is safe
 // for concurrent use.
@@ -51,7 +45,7 @@ func WithFailFast() Option { return func(c *conns) { c.failFast.Store(true) } }
 // WithDialer sets the function that opens connections, for example through a proxy or a simulated
 // network. It receives endpoints and advertised addresses verbatim.
 func WithDialer(dial func(ctx context.Context, addr string) (net.Conn, error)) Option {
-	return func(c *conns) { c.dial = dial }
+	return func(c *conns) { c.dialer.custom = dial }
 }
 
 // WithClock sets the clock that adjusts [lease.Result.Remaining] after a waiting acquire whose
@@ -105,66 +99,6 @@ func Dial(endpoints []string, options ...Option) (*Client, error) {
 // Close closes the connections, and flushes the log for up to a second. Calls in progress fail.
 func (c *Client) Close() error { return c.conns.close() }
 
-// Acquire implements [lease.Store]. All attempts share the request's ID, or a random one if it has
-// none. The cluster grants a key at most once per ID. If the response to a grant is lost, and the lease ends
-// before a retry finds it, a call with a random ID continues with a new one.
-//
-// A call with a Wait sends long polls on separate connections, so that they do not delay renewals.
-// After a leader change, it rejoins the queue at a position based on the time it has waited. If ctx
-// is canceled during the wait, the error is [lease.ErrOutcomeUnknown]; a lease granted at that
-// moment is released by the cluster, or expires. A context deadline shortens the wait instead, so
-// the outcome is known as long as the cluster responds.
-func (c *Client) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
-	a := acquireCall{req: req, generatedID: req.RequestID == ""}
-	if a.generatedID {
-		a.req.RequestID = rand.Text()
-	}
-	if req.Wait != 0 {
-		return c.wait(ctx, a)
-	}
-	return c.acquire(ctx, a)
-}
-
-// acquireCall is an acquire and the state of its request ID.
-type acquireCall struct {
-	req         lease.AcquireRequest
-	generatedID bool  // the request ID was generated here and can be replaced
-	unknownErr  error // error of an attempt that may have been granted, or nil
-}
-
-// acquire is Acquire without a wait.
-func (c *Client) acquire(ctx context.Context, a acquireCall) (lease.Result, error) {
-	req := a.req
-	p, err := wire.AcquireToProto(req)
-	if err != nil {
-		return lease.Result{}, err
-	}
-
-	r := &rpc[*leasepb.Result]{
-		operation:  operationOf(lease.OpAcquire, req.Key),
-		onAttempt:  req.OnAttempt,
-		unknownErr: a.unknownErr,
-		do:         method(service.Acquire, p),
-	}
-	for {
-		earlierUnknownErr := r.unknownErr
-		result, err := mutate(ctx, c, r, req.Clock)
-
-		// Detect a grant that ended before the caller saw it: an attempt got no response, and its retry was answered
-		// with "lost". That attempt was either before this loop (a.unknownErr), or in mutate(), which has then replaced
-		// r.unknownErr.
-		hadUnknownOutcome := a.unknownErr != nil || !errors.Is(earlierUnknownErr, r.unknownErr)
-		missedGrant := lease.CodeOf(err) == lease.CodeLost && hadUnknownOutcome
-		if !missedGrant || !a.generatedID {
-			return result, err
-		}
-
-		// The request ID cannot be granted again, so start over with a new one.
-		p.RequestId = rand.Text()
-		a.unknownErr = nil
-	}
-}
-
 // Renew implements [lease.Store].
 func (c *Client) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
 	p, err := wire.RenewToProto(req)
@@ -175,7 +109,8 @@ func (c *Client) Renew(ctx context.Context, req lease.RenewRequest) (lease.Resul
 		operation: operationOf(lease.OpRenew, req.Key),
 		onAttempt: req.OnAttempt,
 		do:        method(service.Renew, p),
-	}, req.Clock)
+		clock:     req.Clock,
+	})
 }
 
 // Release implements [lease.Store].
@@ -187,7 +122,7 @@ func (c *Client) Release(ctx context.Context, req lease.ReleaseRequest) (lease.R
 	return mutate(ctx, c, &rpc[*leasepb.Result]{
 		operation: operationOf(lease.OpRelease, req.Key),
 		do:        method(service.Release, p),
-	}, nil)
+	})
 }
 
 // Forget implements [lease.Store].
@@ -199,51 +134,7 @@ func (c *Client) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Res
 	return mutate(ctx, c, &rpc[*leasepb.Result]{
 		operation: operationOf(lease.OpForget, req.Key),
 		do:        method(service.Forget, p),
-	}, nil)
-}
-
-// BatchRenew implements [lease.Store]. It retries only if the whole call fails; the caller handles
-// failures of individual renewals.
-func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
-	p := &leasepb.BatchRenewRequest{Renewals: make([]*leasepb.RenewRequest, len(reqs))}
-	invalid := make([]error, len(reqs))
-	for i, req := range reqs {
-		p.Renewals[i], invalid[i] = wire.RenewToProto(req)
-		if invalid[i] != nil {
-			p.Renewals[i] = &leasepb.RenewRequest{} // a placeholder, whose outcome will be invalid[i]
-		}
-	}
-
-	return mutateBatch(ctx, c, &rpc[*leasepb.BatchResponse]{
-		operation: wire.BatchOperation{Name: "renew", Leases: len(reqs)},
-		do:        method(service.BatchRenew, p),
-		hedges:    &c.conns.batchHedges,
-		weight:    len(reqs) / renewalsPerWeight, // a larger batch is repeated less often
-		onAttempt: func(err error) {
-			for _, req := range reqs {
-				if req.OnAttempt != nil {
-					req.OnAttempt(err)
-				}
-			}
-		},
-	}, invalid, reqs...)
-}
-
-// BatchRelease implements [lease.Store]. It is retried like BatchRenew.
-func (c *Client) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
-	p := &leasepb.BatchReleaseRequest{Releases: make([]*leasepb.ReleaseRequest, len(reqs))}
-	invalid := make([]error, len(reqs))
-	for i, req := range reqs {
-		p.Releases[i] = wire.ReleaseToProto(req)
-		invalid[i] = req.ValidateInBatch()
-		if invalid[i] != nil {
-			p.Releases[i] = &leasepb.ReleaseRequest{} // a placeholder, as in BatchRenew
-		}
-	}
-	return mutateBatch(ctx, c, &rpc[*leasepb.BatchResponse]{
-		operation: wire.BatchOperation{Name: "release", Leases: len(reqs)},
-		do:        method(service.BatchRelease, p),
-	}, invalid)
+	})
 }
 
 // Get implements [lease.Store].

@@ -23,17 +23,17 @@ type TLSFiles struct{ Cert, Key, CA string }
 // unreadable. An empty path means no token.
 func WithTokenFile(path string) Option {
 	if path == "" {
-		return func(c *conns) { c.token = nil }
+		return func(c *conns) { c.dialer.token = nil }
 	}
 	return func(c *conns) {
-		c.token = func() ([]byte, error) { return os.ReadFile(path) }
+		c.dialer.token = func() ([]byte, error) { return os.ReadFile(path) }
 	}
 }
 
 // WithToken is like [WithTokenFile], but uses a fixed token.
 func WithToken(token string) Option {
 	return func(c *conns) {
-		c.token = func() ([]byte, error) { return []byte(token), nil }
+		c.dialer.token = func() ([]byte, error) { return []byte(token), nil }
 	}
 }
 
@@ -56,13 +56,13 @@ func (tokenSource) RequireTransportSecurity() bool { return true }
 // certificate must be valid for the host of its endpoint. [Dial] fails if the files cannot be read.
 //
 // If all file names are empty, TLS is disabled and connections use plaintext.
-func WithTLS(files TLSFiles) Option { return func(c *conns) { c.tls = tlsfiles.Files(files) } }
+func WithTLS(files TLSFiles) Option { return func(c *conns) { c.dialer.tls = tlsfiles.Files(files) } }
 
 // loadCredentials sets up the transport credentials.
 func (c *conns) loadCredentials() error {
-	c.credentials = insecure.NewCredentials()
-	if !c.tls.Set() {
-		if c.token != nil {
+	c.dialer.credentials = insecure.NewCredentials()
+	if !c.dialer.tls.Set() {
+		if c.dialer.token != nil {
 			return &lease.InvalidError{
 				Field:   "token-file",
 				Problem: "is set without TLS",
@@ -72,14 +72,15 @@ func (c *conns) loadCredentials() error {
 		return nil
 	}
 
-	if err := c.tls.ValidateClient("tls-", c.token != nil); err != nil {
+	if err := c.dialer.tls.ValidateClient("tls-", c.dialer.token != nil); err != nil {
 		return err
 	}
-	source, err := tlsfiles.Open(c.tls, func(err error) { c.availability.Log.Error("TLS reload failed", "error", err) })
+	logFailure := func(err error) { c.availability.Log.Error("TLS reload failed", "error", err) }
+	source, err := tlsfiles.Open(c.dialer.tls, logFailure)
 	if err != nil {
 		return fmt.Errorf("load client certificates: %w", err)
 	}
-	c.credentials = reloadingCredentials{credentials.NewTLS(source.Client()), source}
+	c.dialer.credentials = reloadingCredentials{credentials.NewTLS(source.Client()), source}
 	return nil
 }
 

@@ -11,12 +11,7 @@ import (
 )
 
 // This file discovers the cluster's nodes, its "members", so that a client can use more than the endpoints that
-// it was given. The result is c.knownAddrs, the addresses that calls try.
-//
-// With [WithFixedEndpoints], c.endpointsOnly is set and nothing is discovered.
-//
-// A busy client refreshes the list after a response, in learnMembers, and notes the time in c.learnedAt. An
-// idle client gets no responses, so discoverLoop refreshes it instead.
+// it was given. A busy client refreshes the list after a response, and an idle one on a timer.
 
 const (
 	// membersInterval is how often a client refreshes the member list.
@@ -27,19 +22,21 @@ const (
 	idleLookupTimeout = 5 * time.Second
 )
 
-// discoverLoop refreshes the member list whenever learnMembers has not done so recently. It retries sooner
-// until it has found every member, since the cluster may still be starting.
+// discoverLoop refreshes the member list while the client is idle. It retries sooner until it has found every
+// member, since the cluster may still be starting.
 func (c *conns) discoverLoop() {
 	delay := idleAfter
 	for retry.Sleep(c.lifetime, delay) {
 		c.mu.Lock()
-		upToDate := time.Since(c.learnedAt) < membersInterval
+		due := c.members.isRefreshDue()
 		c.mu.Unlock()
-		if !upToDate {
-			upToDate = c.lookUpMembers(c.addresses, idleLookupTimeout)
+		if !due {
+			delay = membersInterval
+			continue
 		}
 
-		if upToDate {
+		foundAll := c.lookUpMembers(c.addresses, idleLookupTimeout)
+		if foundAll {
 			delay = membersInterval
 		} else {
 			delay = min(2*delay, membersInterval)
@@ -48,7 +45,7 @@ func (c *conns) discoverLoop() {
 }
 
 // lookUpMembers gets the member list from one of targets, and reports whether it has all addresses.
-func (c *conns) lookUpMembers(targets func() []string, timeout time.Duration) bool {
+func (c *conns) lookUpMembers(targets func() []string, timeout time.Duration) (foundAll bool) {
 	ctx, cancel := context.WithTimeout(c.lifetime, timeout)
 	defer cancel()
 	status, err := call(ctx, c, &rpc[*leasepb.StatusResponse]{
@@ -65,23 +62,23 @@ func (c *conns) lookUpMembers(targets func() []string, timeout time.Duration) bo
 	return !slices.ContainsFunc(members, func(m *leasepb.Member) bool { return m.GetApiAddr() == "" })
 }
 
-// learnMembers refreshes the member list in the background if that is due, starting at addr, which
+// refreshMembersIfDue refreshes the member list in the background if that is due, starting at addr, which
 // has just responded. The client can thus find the cluster even after all of its endpoints are
 // replaced. A failed lookup is retried until the next is due.
-func (c *conns) learnMembers(addr string) {
+func (c *conns) refreshMembersIfDue(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.endpointsOnly || c.closed || time.Since(c.learnedAt) < membersInterval {
+	if c.endpointsOnly || c.closed || !c.members.isRefreshDue() {
 		return
 	}
-	c.learnedAt = time.Now()
+	c.members.postponeRefresh()
 	c.background.Go(func() {
 		c.lookUpMembers(func() []string { return append([]string{addr}, c.addresses()...) }, membersInterval)
 	})
 }
 
-// learnMembersNow refreshes the member list synchronously, from any node.
-func (c *conns) learnMembersNow(ctx context.Context) error {
+// refreshMembersNow refreshes the member list synchronously, from any node.
+func (c *conns) refreshMembersNow(ctx context.Context) error {
 	if c.endpointsOnly {
 		return nil
 	}
@@ -92,27 +89,13 @@ func (c *conns) learnMembersNow(ctx context.Context) error {
 	return err
 }
 
-// setMembers replaces the known addresses with the endpoints and up to maxLearned addresses of members.
+// setMembers stores the result of a lookup.
 func (c *conns) setMembers(members []*leasepb.Member) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	addrs := map[string]string{}
-	known := slices.Clone(c.endpoints)
-	for _, m := range members {
-		addr := m.GetApiAddr()
-		if addr == "" { // it is down; keep its last address
-			addr = c.members[m.GetId()]
-		}
-		addrs[m.GetId()] = addr
-		if addr != "" && !slices.Contains(known, addr) && len(known) < len(c.endpoints)+maxLearned {
-			known = append(known, addr)
-		}
-	}
-
-	c.members = addrs
-	c.knownAddrs = known
+	c.members.replace(c.endpoints, members)
 	if !c.closed {
-		c.resolveAhead(known) // fills the DNS cache
+		c.resolveAhead(c.members.addrs) // fills the DNS cache
 	}
 }
 
@@ -122,10 +105,7 @@ func (c *conns) setMembers(members []*leasepb.Member) {
 func (c *conns) forgetMember(id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	left := slices.DeleteFunc(slices.Clone(c.knownAddrs), func(addr string) bool { return addr == c.members[id] })
-	if len(left) > 0 {
-		c.knownAddrs = left
-	}
+	c.members.forget(id)
 }
 
 // addresses returns the endpoints and the addresses of the other members. The caller must not
@@ -137,8 +117,8 @@ func (c *conns) addresses() []string {
 }
 
 func (c *conns) addressesLocked() []string {
-	if c.knownAddrs == nil {
+	if c.members.addrs == nil {
 		return c.endpoints
 	}
-	return c.knownAddrs
+	return c.members.addrs
 }

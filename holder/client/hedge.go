@@ -47,6 +47,27 @@ const (
 // sessions and batches of renewals.
 func WithHedgeDelay(d time.Duration) Option { return func(c *conns) { c.configuredHedgeDelay = d } }
 
+// callClass is a kind of call with its own [hedgePolicy]. The classes are separate because their latencies differ, and
+// so that one cannot use up the hedges of another.
+type callClass int
+
+const (
+	ordinaryCall callClass = iota
+	batchRenewCall
+	sessionCall
+)
+
+func (c *conns) hedgePolicyFor(class callClass) *hedgePolicy {
+	switch class {
+	case batchRenewCall:
+		return &c.batchHedges
+	case sessionCall:
+		return &c.sessionHedges
+	default:
+		return &c.hedges
+	}
+}
+
 // hedgePolicy has the hedge delay and the hedge budget for one kind of call. The zero value has a full bucket.
 // It is safe for concurrent use.
 type hedgePolicy struct {

@@ -15,22 +15,22 @@ import (
 type lastError struct {
 	err        error
 	fromServer bool
-	futile     []string // addresses that are not worth a retry
+	deadEnds   []string // addresses that are not worth a retry
 }
 
-// noteFutility records whether a retry at addr is futile after grpcErr. It is if addr leads to another
+// noteIfDeadEnd records whether addr is a dead end after grpcErr. It is if it leads to another
 // cluster or, with [WithFailFast], to none.
-func (t *lastError) noteFutility(c *conns, addr string, grpcErr error) {
-	t.futile = slices.DeleteFunc(t.futile, func(a string) bool { return a == addr })
+func (t *lastError) noteIfDeadEnd(c *conns, addr string, grpcErr error) {
+	t.deadEnds = slices.DeleteFunc(t.deadEnds, func(a string) bool { return a == addr })
 	if wrongCluster(grpcErr) != nil || (c.failFast.Load() && wire.IsNoCluster(grpcErr)) {
-		t.futile = append(t.futile, addr)
+		t.deadEnds = append(t.deadEnds, addr)
 	}
 }
 
-// allFutile reports whether no address of c is worth a retry.
-func (t *lastError) allFutile(c *conns) bool {
+// onlyDeadEnds reports whether no address of c is worth a retry.
+func (t *lastError) onlyDeadEnds(c *conns) bool {
 	for _, addr := range c.addresses() {
-		if !slices.Contains(t.futile, addr) {
+		if !slices.Contains(t.deadEnds, addr) {
 			return false
 		}
 	}

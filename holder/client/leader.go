@@ -11,10 +11,25 @@ import (
 // This file chooses the address at which a call starts. Responses carry a leader hint: the address of the
 // node that the sender takes for the leader. The client follows the hints, and avoids addresses that have
 // recently failed.
-//
-// c.leader is the address to use, or "" if there is none. It can be that of a follower, which forwards calls to
-// the leader. Without it, calls go through the known addresses in turn, from index c.nextEndpoint. With
-// [WithFixedEndpoints], c.endpointsOnly is set, and hints are ignored.
+
+// firstAvoid and maxAvoid limit how long an unresponsive address is avoided.
+const (
+	firstAvoid = time.Second
+	maxAvoid   = time.Minute
+)
+
+// leaderSearch is what a client knows about the way to the leader. The mutex of conns guards it.
+type leaderSearch struct {
+	// addr is the address to use, or "" if there is none. It can be that of a follower, which forwards calls.
+	addr         string
+	nextEndpoint int                       // without addr, calls try the known addresses from this index
+	backoffs     map[string]addressBackoff // the addresses that have recently failed
+	respondedAt  map[string]time.Time      // when each address last served a call to the leader
+}
+
+func newLeaderSearch() leaderSearch {
+	return leaderSearch{backoffs: map[string]addressBackoff{}, respondedAt: map[string]time.Time{}}
+}
 
 // addressBackoff is the state of an address that recently failed to respond.
 type addressBackoff struct {
@@ -24,8 +39,8 @@ type addressBackoff struct {
 
 // pickLocked returns the address at which a call starts: the leader if it is known.
 func (c *conns) pickLocked() string {
-	if c.leader != "" {
-		return c.leader
+	if c.leader.addr != "" {
+		return c.leader.addr
 	}
 	return c.endpointLocked()
 }
@@ -34,21 +49,21 @@ func (c *conns) pickLocked() string {
 func (c *conns) endpointLocked() string {
 	addrs := c.addressesLocked()
 	for i := range addrs {
-		if addr := addrs[(c.nextEndpoint+i)%len(addrs)]; !c.avoidedLocked(addr) {
+		if addr := addrs[(c.leader.nextEndpoint+i)%len(addrs)]; !c.avoidedLocked(addr) {
 			return addr
 		}
 	}
-	return addrs[c.nextEndpoint%len(addrs)]
+	return addrs[c.leader.nextEndpoint%len(addrs)]
 }
 
 // noteResponse records a response from a node, and its leader hint.
 func (c *conns) noteResponse(from string, leader wire.Leader) {
-	defer c.learnMembers(from) // refreshes the list of nodes if that is due, after the unlock
+	defer c.refreshMembersIfDue(from) // refreshes the list of nodes if that is due, after the unlock
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	delete(c.backoffs, from)
-	c.respondedAt[from] = time.Now()
-	c.leader = from // it serves, so stay with it unless its hint can be used
+	delete(c.leader.backoffs, from)
+	c.leader.respondedAt[from] = time.Now()
+	c.leader.addr = from // it serves, so stay with it unless its hint can be used
 	if !c.endpointsOnly {
 		c.followHintLocked(leader.APIAddr)
 	}
@@ -59,7 +74,7 @@ func (c *conns) noteResponse(from string, leader wire.Leader) {
 func (c *conns) silentSince(addr string, t time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.respondedAt[addr].Before(t) && c.respondedAt[c.pickLocked()].After(t)
+	return c.leader.respondedAt[addr].Before(t) && c.leader.respondedAt[c.pickLocked()].After(t)
 }
 
 // noteFailure records that a node did not serve a call, and follows its leader hint, if any. A node
@@ -70,16 +85,16 @@ func (c *conns) noteFailure(from string, grpcErr error) {
 	defer c.mu.Unlock()
 	ownNodeResponded := wire.IsServerStatus(grpcErr) && wrongCluster(grpcErr) == nil
 	if ownNodeResponded {
-		delete(c.backoffs, from)
+		delete(c.leader.backoffs, from)
 	} else {
 		c.avoidLocked(from)
 	}
 	if i := slices.Index(c.addressesLocked(), from); i >= 0 {
-		c.nextEndpoint = i + 1
+		c.leader.nextEndpoint = i + 1
 	}
 
-	if c.leader == from {
-		c.leader = ""
+	if c.leader.addr == from {
+		c.leader.addr = ""
 	}
 	if named := wire.LeaderOf(grpcErr).APIAddr; !c.endpointsOnly && named != from {
 		c.followHintLocked(named)
@@ -98,16 +113,19 @@ func (c *conns) followHintLocked(addr string) {
 	if _, err := c.linkLocked(addr); err != nil {
 		return
 	}
-	c.leader = addr
+	c.leader.addr = addr
 }
 
-func (c *conns) avoidedLocked(addr string) bool { return time.Now().Before(c.backoffs[addr].until) }
+func (c *conns) avoidedLocked(addr string) bool {
+	return time.Now().Before(c.leader.backoffs[addr].until)
+}
 
 // avoidLocked makes new calls start elsewhere for a time that doubles with each failure. It ignores failures
 // while addr is already avoided, so that many calls that fail together double the time only once.
 func (c *conns) avoidLocked(addr string) {
 	avoid := retry.Backoff{Initial: firstAvoid, Max: maxAvoid, Multiplier: 2, Jitter: 0.1}
-	if s := c.backoffs[addr]; !c.avoidedLocked(addr) {
-		c.backoffs[addr] = addressBackoff{failures: s.failures + 1, until: time.Now().Add(avoid.Delay(s.failures))}
+	if s := c.leader.backoffs[addr]; !c.avoidedLocked(addr) {
+		until := time.Now().Add(avoid.Delay(s.failures))
+		c.leader.backoffs[addr] = addressBackoff{failures: s.failures + 1, until: until}
 	}
 }

@@ -8,6 +8,9 @@ import (
 	"google.golang.org/grpc/connectivity"
 )
 
+// maxLongCalls limits the polls and watches per connection. A node accepts 1,000.
+const maxLongCalls = 400
+
 // longConn is a connection for long calls: polls and watches. A server serves a limited number
 // of calls on a connection at a time, and the others wait. So long calls do not share a
 // connection with renewals.
@@ -46,7 +49,7 @@ func (c *conns) longConnLocked(addr string) (*longConn, error) {
 	}
 	i := slices.IndexFunc(c.longConns[addr], func(l *longConn) bool { return !l.retired && l.calls < maxLongCalls })
 	if i < 0 {
-		conn, err := c.connect(addr)
+		conn, err := c.dialer.connect(addr)
 		if err != nil {
 			return nil, err
 		}

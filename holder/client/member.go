@@ -20,7 +20,7 @@ func (c *Client) ChangeMember(ctx context.Context, change lease.MemberChange) er
 	// The node to remove may be the only endpoint, and may exit before it responds. So first learn the
 	// addresses of the others, for the retry.
 	if change.Action == lease.MemberRemove {
-		if err := c.conns.learnMembersNow(ctx); retry.Unserved(err) {
+		if err := c.conns.refreshMembersNow(ctx); retry.Unserved(err) {
 			return fmt.Errorf("%s: %w", change, err)
 		}
 	}

@@ -33,8 +33,8 @@ func TestNewConnectionUsesLastAddressUntilDNSResponds(t *testing.T) {
 	for _, step := range []struct{ cached, fresh string }{{"127.0.0.1:1", "10.0.0.2:1"}, {"10.0.0.2:1", "10.0.0.3:1"}} {
 		dns := manual.NewBuilderWithScheme("dns")
 		conn := addressRecorder{addrs: make(chan string, 2)}
-		c.names.Builder = dns
-		r, err := c.names.Build(resolver.Target{URL: url.URL{Path: "/127.0.0.1:1"}}, conn, resolver.BuildOptions{})
+		c.dialer.names.Builder = dns
+		r, err := c.dialer.names.Build(resolver.Target{URL: url.URL{Path: "/127.0.0.1:1"}}, conn, resolver.BuildOptions{})
 		require.NoError(t, err)
 		cached := <-conn.addrs
 		dns.UpdateState(resolver.State{Addresses: []resolver.Address{{Addr: step.fresh}}})
@@ -46,7 +46,7 @@ func TestNewConnectionUsesLastAddressUntilDNSResponds(t *testing.T) {
 }
 
 func TestConnectionErrorNamesProxyWithoutPassword(t *testing.T) {
-	c := &conns{proxy: http.ProxyURL(&url.URL{Host: "squid:3128", User: url.UserPassword("user", "secret")})}
+	c := &conns{dialer: dialer{proxy: http.ProxyURL(&url.URL{Host: "squid:3128", User: url.UserPassword("user", "secret")})}}
 	r := rpc[any]{operation: operationOf(lease.OpAcquire, "k")}
 	got := r.explain(c, "n1:7201", errors.New("403 Forbidden")).Error()
 	if !strings.Contains(got, "squid:3128") || !strings.Contains(got, "NO_PROXY") || strings.Contains(got, "secret") {

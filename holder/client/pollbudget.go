@@ -29,8 +29,8 @@ type openPoll struct {
 	overdue    bool      // expectedAt has passed by so much that the wait counts the poll as failed
 }
 
-func newOpenPoll(r pollResult) openPoll {
-	return openPoll{addr: r.conn.addr, expectedAt: r.began.Add(r.length), overdue: r.overdue}
+func newOpenPoll(p poll) openPoll {
+	return openPoll{addr: p.conn.addr, expectedAt: p.began.Add(p.length)}
 }
 
 // charge takes a token if the next poll is a hedge, and reports whether the wait may send that poll now.
@@ -71,20 +71,22 @@ func (b *pollBudget) seemsDead(addr string) bool {
 }
 
 // noteSent records that a poll is open.
-func (b *pollBudget) noteSent(number int, p openPoll) { b.open[number] = p }
+func (b *pollBudget) noteSent(p poll) { b.open[p.number] = newOpenPoll(p) }
 
 // noteResult records that a poll has ended, or that it is overdue and stays open.
-func (b *pollBudget) noteResult(r pollResult) {
-	if r.overdue {
-		b.open[r.number] = newOpenPoll(r)
+func (b *pollBudget) noteResult(e pollEvent) {
+	if e.kind == pollOverdue {
+		p := newOpenPoll(e.poll)
+		p.overdue = true
+		b.open[e.number] = p
 	} else {
-		delete(b.open, r.number)
+		delete(b.open, e.number)
 	}
-	if r.number < b.newestResult { // a newer poll has already shown how the cluster is doing
+	if e.number < b.newestResult { // a newer poll has already shown how the cluster is doing
 		return
 	}
-	b.newestResult = r.number
-	b.clusterKeepsUp = r.reportsHeldOnTime()
+	b.newestResult = e.number
+	b.clusterKeepsUp = e.reportsHeldOnTime()
 
 	// If the cluster is responding on time after all, the latest poll was no duplicate: the wait needs it to stay
 	// in the queue. So return its token.

@@ -9,22 +9,9 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
-
-// This file connects the methods of [Client] to [call], the loop that retries failed attempts and "hedges" slow
-// ones, by sending another without canceling the first. A method describes its request in an [rpc], and sends it
-// with one of these:
-//
-//	mutate, mutateBatch  a change of leases, sent to the leader
-//	read                 a read, sent to the leader unless it may be stale
-//	readAny              a read that any node can serve
-//	administer           a change of the cluster itself
-//
-// An attempt's error has two forms. grpcErr is what gRPC returned, and [rpc.explain] turns it into an error of
-// package lease for the caller.
 
 // attemptFunc makes one attempt. Several may run concurrently.
 type attemptFunc[R any] = func(context.Context, grpc.ClientConnInterface) (R, error)
@@ -38,7 +25,7 @@ func method[P, R any](m func(service, context.Context, P, ...grpc.CallOption) (R
 	}
 }
 
-// rpc describes one call of a method, which must be idempotent.
+// rpc describes one call of a method. The method must be idempotent, because [call] may make several attempts.
 type rpc[R any] struct {
 	// operation names the request in errors. It is unused if targets is set.
 	operation fmt.Stringer
@@ -48,8 +35,12 @@ type rpc[R any] struct {
 	targets func() []string
 	// onAttempt is called for each attempt that was not served, or stays silent. May be nil.
 	onAttempt func(error)
-	// hedges replaces the default policy of when to hedge, for calls that take longer than others. May be nil.
-	hedges *hedgePolicy
+	// clock measures when an attempt is sent, for [lease.Result.SentAt]. May be nil.
+	clock lease.Clock
+	// renewals are the requests in a batch of renewals, each of which has its own clock.
+	renewals []lease.RenewRequest
+	// class decides when a slow attempt is hedged: duplicated at another node.
+	class callClass
 	// weight is 0 except for large batches. The higher it is, the less often the call is repeated; see
 	// newExchange.
 	weight int
@@ -57,6 +48,20 @@ type rpc[R any] struct {
 	quiet bool
 	// unknownErr is the error of the latest attempt whose outcome is unknown, or nil. The call updates it.
 	unknownErr error
+}
+
+func (r *rpc[R]) toLeader() bool { return r.targets == nil }
+
+// hedgeFloor returns the least time that an attempt gets before it is hedged.
+func (r *rpc[R]) hedgeFloor() time.Duration {
+	switch {
+	case !r.toLeader():
+		return slowHedgeDelay
+	case r.class == ordinaryCall:
+		return minHedgeDelay
+	default:
+		return batchHedgeDelay
+	}
 }
 
 func operationOf(op lease.Op, key string) wire.OperationName {
@@ -75,105 +80,49 @@ func (r *rpc[R]) malformed(err error) error {
 	}
 }
 
-// explain returns the caller's error for a failed attempt at addr, and adds the context that its message lacks.
+// explain converts the gRPC error of an attempt at addr to an error of package lease, and adds the context that its
+// message lacks.
 func (r *rpc[R]) explain(c *conns, addr string, grpcErr error) error {
 	err := wire.FromCall(grpcErr, r.effect)
-	addr = c.describe(addr)
-	unserved := errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown)
+	addr = c.dialer.describe(addr)
 	switch {
 	case wire.IsServerStatus(grpcErr): // a node's own message already names the operation
 		return err
-	case r.targets != nil && unserved:
-		if len(r.targets()) < len(c.endpoints) { // the call was for a particular node
-			return fmt.Errorf("no response from %s: %w", addr, err)
-		}
-		return fmt.Errorf("no response from any endpoint, last tried %s: %w", addr, err)
-	case r.targets != nil: // there is no operation name to add
-		return err
+	case !r.toLeader():
+		return r.explainNoResponse(c, addr, err)
 	case lease.CodeOf(grpcErr) != "": // the client has produced this error itself
 		return err
+	default:
+		return fmt.Errorf("%s at %s: %w", r.operation, addr, err)
 	}
-	return fmt.Errorf("%s at %s: %w", r.operation, addr, err)
 }
 
-// leaderHinter is a response that names the leader.
-type leaderHinter interface{ GetLeader() *leasepb.Leader }
-
-// timed is a response with the send time of its attempt. T is one clock reading, or a slice of them for a
-// batch.
-type timed[R leaderHinter, T any] struct {
-	resp   R
-	sentAt T
+// explainNoResponse adds to err which of r's targets have not responded. It returns a rejection unchanged.
+func (r *rpc[R]) explainNoResponse(c *conns, addr string, err error) error {
+	unserved := errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown)
+	if !unserved {
+		return err
+	}
+	targetsAllEndpoints := len(r.targets()) >= len(c.endpoints)
+	if targetsAllEndpoints {
+		return fmt.Errorf("no response from any endpoint, last tried %s: %w", addr, err)
+	}
+	return fmt.Errorf("no response from %s: %w", addr, err)
 }
 
-func (t timed[R, T]) GetLeader() *leasepb.Leader { return t.resp.GetLeader() }
-
-// callTimed makes the call r, a mutation, and also returns when the successful attempt was sent, because a
-// lease counts from then. Attempts can overlap, so each calls readClock, and attaches the reading to its own
-// response.
-func callTimed[R leaderHinter, T any](ctx context.Context, c *Client, r *rpc[R], readClock func() T) (R, T, error) {
+// mutate makes the call r, a mutation.
+func mutate(ctx context.Context, c *Client, r *rpc[*leasepb.Result]) (lease.Result, error) {
 	r.effect = wire.Mutates
-	outer := rpc[timed[R, T]]{
-		operation:  r.operation,
-		effect:     r.effect,
-		onAttempt:  r.onAttempt,
-		hedges:     r.hedges,
-		weight:     r.weight,
-		unknownErr: r.unknownErr,
-		do: func(ctx context.Context, conn grpc.ClientConnInterface) (timed[R, T], error) {
-			sentAt := readClock()
-			resp, err := r.do(ctx, conn)
-			return timed[R, T]{resp, sentAt}, err
-		},
-	}
-	t, err := call(ctx, c.conns, &outer)
-	r.unknownErr = outer.unknownErr
-	return t.resp, t.sentAt, err
-}
-
-// mutate makes the call r, a mutation. clock measures [lease.Result.SentAt], and may be nil.
-func mutate(ctx context.Context, c *Client, r *rpc[*leasepb.Result], clock lease.Clock) (lease.Result, error) {
-	resp, sentAt, err := callTimed(ctx, c, r, func() time.Duration { return reading(clock) })
+	reply, err := callTimed(ctx, c.conns, r)
 	if err != nil {
 		return lease.Result{}, err
 	}
-	result, err := wire.ResultFromProto(resp)
+	result, err := wire.ResultFromProto(reply.resp)
 	if err != nil {
 		return lease.Result{}, r.malformed(err)
 	}
-	result.SentAt = sentAt
+	result.SentAt = reply.sentAt
 	return result, nil
-}
-
-// mutateBatch sends a batch, and returns an outcome for each of its mutations.
-//
-// validationErrs has the validation error of each mutation, or nil. The request keeps a placeholder for an invalid
-// one, so that the indexes match, and its outcome is that validation error. For a batch of renewals, pass the
-// requests too: their clocks measure [lease.Result.SentAt].
-func mutateBatch(
-	ctx context.Context,
-	c *Client,
-	r *rpc[*leasepb.BatchResponse],
-	validationErrs []error,
-	renewals ...lease.RenewRequest,
-) ([]lease.Outcome, error) {
-	resp, sentAt, err := callTimed(ctx, c, r, func() []time.Duration { return readings(renewals) })
-	if err != nil {
-		return nil, err
-	}
-	outcomes, err := wire.OutcomesFromProto(resp, len(validationErrs))
-	for i := range outcomes {
-		o := &outcomes[i]
-		switch {
-		case validationErrs[i] != nil:
-			*o = lease.Outcome{Err: validationErrs[i]}
-		case o.Err != nil: // another attempt of the batch may still have applied this mutation
-			o.Err = lease.KeepUnknown(r.unknownErr, o.Err)
-		case len(sentAt) > 0: // a batch of renewals
-			o.Result.SentAt = sentAt[i]
-		}
-	}
-	return outcomes, err
 }
 
 // read sends a linearizable read to the leader, like a mutation, and a stale one to the endpoints
@@ -193,20 +142,4 @@ func read[R any](ctx context.Context, c *Client, consistency lease.Consistency, 
 // readAny sends a read that any node can serve, trying the endpoints in order.
 func readAny[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, error) {
 	return call(ctx, c, &rpc[R]{effect: wire.Reads, targets: c.addresses, do: do})
-}
-
-// noteAttempt reports an attempt to the outage log. It returns true if the attempt was neither
-// served nor canceled.
-func (c *conns) noteAttempt(ctx context.Context, addr string, grpcErr error) bool {
-	if grpcErr != nil && errors.Is(ctx.Err(), context.Canceled) { // canceled by the caller
-		return false
-	}
-	err := wire.FromCall(grpcErr, wire.Reads)
-	if !retry.Unserved(err) {
-		c.failFast.Store(false) // WithFailFast applies only until the cluster first serves a call
-		c.availability.Served()
-		return false
-	}
-	c.availability.Failed(addr, err)
-	return true
 }

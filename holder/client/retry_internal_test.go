@@ -50,7 +50,7 @@ func TestLastErrorKeepsMostInformative(t *testing.T) {
 // time.
 func TestConcurrentFailuresIncreaseBackoffOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		c := &conns{endpoints: []string{"a", "b"}, backoffs: map[string]addressBackoff{}}
+		c := &conns{endpoints: []string{"a", "b"}, leader: newLeaderSearch()}
 		for _, want := range []time.Duration{firstAvoid, 2 * firstAvoid, 4 * firstAvoid} {
 			for range 16 {
 				c.noteFailure("a", errors.New("connection reset"))

@@ -1,41 +1,15 @@
 package client
 
 import (
+	"errors"
 	"slices"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/rpc/callstream"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
-// This file chooses the address and the connection, or "link", for each attempt of a call. An attempt is overdue after
-// the "hedge delay". The call may then send a "hedge": a second attempt, while the first stays open.
-//
-// Each address has one current link, in c.currentLinks. A link becomes "suspected" when an attempt on it fails
-// or is overdue. If it stays suspected for a while, a call "redials": it tries a new link to the same address,
-// which behind a load balancer or a DNS name may reach another node. If the new link works, it becomes the
-// current one. Otherwise it is closed when its attempt ends.
-
-// redialInterval is the average time between a client's redials; see redialAfterLocked.
-const redialInterval = 500 * time.Millisecond
-
-// link is a connection for short calls, as opposed to polls and watches. The mutex of conns guards the mutable
-// fields.
-type link struct {
-	addr    string
-	channel *channel         // the gRPC connection
-	conn    *callstream.Conn // sends calls over channel
-
-	attempts int // in progress
-	// suspectedSince is when the link became suspected, or zero if it is not. A redial sets it to the current
-	// time, which delays the next redial.
-	suspectedSince time.Time
-	// silent means that the link seems dead, not just slow: another link has served a call that went to this
-	// one first, or a check in silence.go has failed.
-	silent bool
-}
-
-// route is where one call has sent its attempts.
+// route is where one call has sent its attempts. It determines the address and the connection, or [link], for the
+// next. That is either a retry, which replaces a failed attempt, or a hedge, which duplicates a slow one.
 type route struct {
 	targets      func() []string // the addresses to try, or nil for a call to the leader
 	began        time.Time
@@ -49,9 +23,11 @@ type route struct {
 
 func (r *route) toLeader() bool { return r.targets == nil }
 
-// beginAttempt adds an attempt to r, at the best address where it has none in flight. It returns nil without an error
-// if there is no such address, or if the attempt would be a hedge and the budget is used up. Pass the attempt's link to
-// [conns.release] afterward.
+// errNoAttemptNow means that a call has to wait for its open attempts.
+var errNoAttemptNow = errors.New("every address has an open attempt, or the hedge budget is used up")
+
+// beginAttempt adds an attempt to r, at the best address where it has none in flight, or returns [errNoAttemptNow].
+// Pass the attempt's link to [conns.release] afterward.
 func (c *conns) beginAttempt(r *route) (*attempt, error) {
 	addrs := c.candidates(r)
 	c.mu.Lock()
@@ -68,29 +44,28 @@ func (c *conns) beginAttempt(r *route) (*attempt, error) {
 		if r.nextIsHedge() {
 			paid := r.policy.spend(r.hedgeCost)
 			if !paid {
-				break
+				return nil, errNoAttemptNow
 			}
 		}
 
 		if redial {
-			l.suspectedSince = time.Now()
-			l, err = c.newLinkLocked(addr)
+			l, err = c.redialLocked(l)
 			if err != nil {
 				return nil, err
 			}
 		}
 		return r.addAttempt(l), nil
 	}
-	return nil, nil
+	return nil, errNoAttemptNow
 }
 
-// needsRedialLocked reports whether r should redial instead of using l. It should if it has already tried that
-// address, and l has been suspected for long enough.
+// needsRedialLocked reports whether r should open a new connection instead of using l. It should if it has already
+// tried that address, and l has been failing for long enough.
 func (c *conns) needsRedialLocked(r *route, l *link) bool {
-	if !slices.Contains(r.triedAddrs, l.addr) || l.suspectedSince.IsZero() {
+	if !slices.Contains(r.triedAddrs, l.addr) || !l.suspected {
 		return false
 	}
-	return time.Since(l.suspectedSince) >= max(c.redialAfterLocked(), r.delay)
+	return time.Since(l.redialWaitBegan) >= max(c.redialAfterLocked(), r.delay)
 }
 
 func (r *route) hasOpenAttempt(l *link) bool {
@@ -114,17 +89,26 @@ func (r *route) addAttempt(l *link) *attempt {
 	return a
 }
 
+func (r *route) removeAttempt(ended *attempt) {
+	r.openAttempts = slices.DeleteFunc(r.openAttempts, func(a *attempt) bool { return a == ended })
+}
+
+func (r *route) awaitsResponseFrom(addr string) bool {
+	return slices.ContainsFunc(r.openAttempts, func(a *attempt) bool { return a.link.addr == addr })
+}
+
+// leastRecentlyTried returns a sorted copy of addrs. An address that was never tried has index -1, and so comes first.
+func (r *route) leastRecentlyTried(addrs []string) []string {
+	return slices.SortedStableFunc(slices.Values(addrs), func(a, b string) int {
+		return slices.Index(r.triedAddrs, a) - slices.Index(r.triedAddrs, b)
+	})
+}
+
 // candidates returns the addresses for the next attempt of r, the best first: the leader, and then
 // the least recently tried.
 func (c *conns) candidates(r *route) []string {
-	// An address that was never tried has index -1, and so sorts first.
-	byLastAttempt := func(addrs []string) []string {
-		return slices.SortedStableFunc(slices.Values(addrs), func(a, b string) int {
-			return slices.Index(r.triedAddrs, a) - slices.Index(r.triedAddrs, b)
-		})
-	}
 	if !r.toLeader() {
-		return byLastAttempt(r.targets())
+		return r.leastRecentlyTried(r.targets())
 	}
 
 	c.mu.Lock()
@@ -133,7 +117,7 @@ func (c *conns) candidates(r *route) []string {
 		return []string{c.pickLocked()}
 	}
 
-	addrs := byLastAttempt(c.addressesLocked())
+	addrs := r.leastRecentlyTried(c.addressesLocked())
 	if r.retrying && time.Since(r.began) < c.redialAfterLocked() {
 		// An address is "avoided" if it has recently failed to respond. Early in a call, retries prefer the
 		// others, because a dead node would cost a hedge delay. In a longer outage they do not, because that
@@ -141,97 +125,38 @@ func (c *conns) candidates(r *route) []string {
 		preferred := slices.DeleteFunc(slices.Clone(addrs), c.avoidedLocked)
 		addrs = append(preferred, addrs...)
 	}
-	if c.leader != "" && !slices.ContainsFunc(r.openAttempts, func(a *attempt) bool { return a.link.addr == c.leader }) {
-		return slices.Insert(addrs, 0, c.leader)
+	if c.leader.addr != "" && !r.awaitsResponseFrom(c.leader.addr) {
+		return slices.Insert(addrs, 0, c.leader.addr)
 	}
 	return addrs
 }
 
-// redialAfterLocked returns the minimum time between redials of one address. It grows with the number of
-// addresses, to 1.5 s for three, so that the total rate stays the same.
-func (c *conns) redialAfterLocked() time.Duration {
-	return redialInterval * time.Duration(len(c.addressesLocked()))
-}
-
-// linkLocked returns the current link to addr, and creates it if there is none.
-func (c *conns) linkLocked(addr string) (*link, error) {
-	if c.closed {
-		return nil, errClientClosed
-	}
-	if l, ok := c.currentLinks[addr]; ok {
-		return l, nil
-	}
-	l, err := c.newLinkLocked(addr)
-	if err == nil {
-		c.currentLinks[addr] = l
-	}
-	return l, err
-}
-
-func (c *conns) newLinkLocked(addr string) (*link, error) {
-	conn, err := c.connect(addr)
-	if err != nil {
-		return nil, err
-	}
-	l := &link{addr: addr, channel: conn, conn: callstream.Over(conn.ClientConn)}
-	c.links[l] = struct{}{}
-	return l, nil
-}
-
-// release ends one attempt on l.
-func (c *conns) release(l *link) {
+// learnFromResponse records that the attempt a of r got a result or a rejection: its link works, its latency adapts the
+// hedge delay, and the next call starts at the leader that it named.
+func (c *conns) learnFromResponse(r *route, a *attempt, leader wire.Leader) {
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	l.attempts--
-	c.closeUnusedLocked(l)
-}
-
-// closeUnusedLocked closes l if it is neither current nor in use.
-func (c *conns) closeUnusedLocked(l *link) {
-	if l.attempts == 0 && !c.closed && c.currentLinks[l.addr] != l {
-		delete(c.links, l)
-		c.background.Go(func() { _ = l.conn.Close() }) // it can block on a dead peer
-	}
-}
-
-// markSuspected records that an attempt on l has failed or is overdue.
-func (c *conns) markSuspected(l *link) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.checkNodesLocked() // looks for dead connections in the background
-	if l.suspectedSince.IsZero() {
-		l.suspectedSince = time.Now()
-	}
-}
-
-// noteServed records that a node has served the attempt a of r, and the leader that it named.
-func (c *conns) noteServed(r *route, a *attempt, leader wire.Leader) {
-	c.mu.Lock()
-	l := a.link
-	if old := c.currentLinks[l.addr]; old != nil && old != l && !old.suspectedSince.IsZero() {
-		c.currentLinks[l.addr] = l // the new connection works, so it replaces the suspected one
-		c.closeUnusedLocked(old)
-	}
-
+	c.replaceSuspectedLocked(a.link)
 	// Even a node that is partitioned from the leader can serve a call such as Status. Only a call to the leader
 	// shows that the link is fit for lease operations.
 	if !r.toLeader() {
 		c.mu.Unlock()
 		return
 	}
+	a.link.markHealthy()
+	c.avoidOvertakenLocked(r, a)
+	c.mu.Unlock()
 
-	l.suspectedSince = time.Time{}
-	l.silent = false
+	r.policy.observe(time.Since(a.began))
+	c.noteResponse(a.link.addr, leader)
+}
 
-	// The cluster works, so a suspected link that got this call earlier, and still has no response, is at fault.
-	for _, other := range r.openAttempts {
-		if other.began.Before(a.began) && !other.link.suspectedSince.IsZero() {
-			other.link.silent = true
-			c.avoidLocked(other.link.addr)
+// avoidOvertakenLocked steers calls away from the suspected links that got this call before the winner did, and still
+// have no response. The cluster works, so they are at fault.
+func (c *conns) avoidOvertakenLocked(r *route, winner *attempt) {
+	for _, a := range r.openAttempts {
+		if a.began.Before(winner.began) && a.link.suspected {
+			a.link.silent = true
+			c.avoidLocked(a.link.addr)
 		}
 	}
-	c.mu.Unlock()
-	// Adapt the hedge delay to this latency, and remember where the next call should start.
-	r.policy.observe(time.Since(a.began))
-	c.noteResponse(l.addr, leader)
 }

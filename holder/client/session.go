@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
@@ -20,7 +19,8 @@ func (c *Client) OpenSession(ctx context.Context, req lease.OpenSessionRequest) 
 		operation: wire.OpenSession,
 		onAttempt: req.OnAttempt,
 		do:        method(service.OpenSession, p),
-	}, req.Clock)
+		clock:     req.Clock,
+	})
 }
 
 // RenewSession implements [lease.Store].
@@ -32,24 +32,24 @@ func (c *Client) RenewSession(ctx context.Context, req lease.RenewSessionRequest
 		operation: wire.RenewSession,
 		onAttempt: req.OnAttempt,
 		do:        method(service.RenewSession, wire.RenewSessionToProto(req)),
-	}, req.Clock)
+		clock:     req.Clock,
+	})
 }
 
 // mutateSession sends r to the leader, with retries, and decodes the result. It sets SentAt to the time on
-// clock at which the successful attempt was sent.
-func (c *Client) mutateSession(
-	ctx context.Context, r *rpc[*leasepb.SessionResponse], clock lease.Clock,
-) (lease.SessionResult, error) {
-	r.hedges = &c.conns.sessionHedges
-	resp, sent, err := callTimed(ctx, c, r, func() time.Duration { return reading(clock) })
+// r.clock at which the successful attempt was sent.
+func (c *Client) mutateSession(ctx context.Context, r *rpc[*leasepb.SessionResponse]) (lease.SessionResult, error) {
+	r.effect = wire.Mutates
+	r.class = sessionCall
+	reply, err := callTimed(ctx, c.conns, r)
 	if err != nil {
 		return lease.SessionResult{}, err
 	}
-	result, err := wire.SessionResultFromProto(resp)
+	result, err := wire.SessionResultFromProto(reply.resp)
 	if err != nil {
 		return lease.SessionResult{}, r.malformed(err)
 	}
-	result.SentAt = sent
+	result.SentAt = reply.sentAt
 	return result, nil
 }
 

@@ -141,7 +141,7 @@ func (c *conns) areDead(addr string, old []*channel) bool {
 	}
 
 	// They are silent. If a new connection fails too, the node is down, and replacing them would not help.
-	trial, err := c.connect(addr)
+	trial, err := c.dialer.connect(addr)
 	if err != nil {
 		return false
 	}

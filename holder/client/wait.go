@@ -4,30 +4,12 @@ import (
 	"context"
 	"errors"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
-)
-
-const (
-	// A wait begins with a "quick pair": two polls, secondPollAfter apart. A queued poll gets no response until it is
-	// granted, runs out or is replaced. The second poll replaces the first, so the caller learns who holds the key
-	// after 10 ms instead of seconds. A failure is followed by another quick pair, to show the recovery as promptly.
-	secondPollAfter = 10 * time.Millisecond
-	// firstPollWait is how long the first poll of a quick pair may stay in the queue. It is much longer than
-	// secondPollAfter in case the second poll is delayed: the leader skips a waiter that has no poll in the queue.
-	firstPollWait = 250 * time.Millisecond
-	// minPoll is the shortest poll that is worth sending. With less time left, the wait is over.
-	minPoll = 5 * time.Millisecond
-	// budgetInterval is how long a poll is put off if the [pollBudget] denies it because the cluster is slow.
-	budgetInterval = 250 * time.Millisecond
-	// backoffPerWait keeps many waits from flooding a failing cluster with retries. For example, if a client has 400
-	// waits, each backs off for up to 400 × 5 ms = 2 s; see [wait.backoff].
-	backoffPerWait = 5 * time.Millisecond
 )
 
 // wait is one Acquire that waits for its key. It sends a series of polls: acquire requests that the leader
@@ -43,45 +25,19 @@ const (
 //	  10 ms  Poll 2 replaces it. Poll 1 returns "held", with the current owner.
 //	1510 ms  Poll 3 replaces poll 2, which returns "held".
 //	1900 ms  The owner releases the key, and poll 3 is granted. The lease counts from 1510 ms.
-//
-// This file has the event loop. wait_schedule.go decides when to poll, poll.go runs one poll, and
-// wait_errors.go interprets the polls that are not granted.
 type wait struct {
-	acquireCall // the request (req), and whether a poll may have been granted without a response (unknownErr)
 	client      *Client
+	req         lease.AcquireRequest
+	generatedID bool        // the client chose req.RequestID, and can replace it
 	clock       lease.Clock // for the sending times of polls
 	began       time.Time   // when the caller began to wait, including its earlier calls (req.Waited)
 	endsAt      time.Time   // when to stop waiting
 
-	results chan pollResult
-	polls   sync.WaitGroup
-	budget  pollBudget // limits the polls while the cluster is slow
-
-	// Polls are numbered from 1. If a grant's response is lost and its lease expires unused, that request ID cannot be
-	// granted again, so [wait.handleFailure] may continue under a new one.
-	lastPoll        int    // the number of the latest poll
-	lastPollAddr    string // the node to which it was sent
-	firstPollOfID   int    // the number of the first poll under the current request ID
-	inFlight        int    // polls that have sent nothing to w.results yet
-	failures        int    // polls that have failed since the key was last reported as held
-	beginsQuickPair bool   // the next poll is the first of a quick pair; see secondPollAfter
-
-	// lastHeldErr is the latest response that the key is held, or nil.
-	lastHeldErr *lease.HeldError
-
-	// An overloaded cluster "throttles" a poll: it rejects it, and asks for a delay. The client's pacer then spaces the
-	// retries of all its waits. throttleErr is that rejection if the latest result was one, and otherwise nil.
-	throttleErr error
-	// awaitsAdmission means that a poll was throttled, and none has been queued or granted since. When one is,
-	// [wait.noteAdmitted] tells the pacer to speed up again.
-	awaitsAdmission bool
-
-	// lastUnknownPoll is the number of the newest poll that may have been granted without a response. If that is poll
-	// 5, then "held" for poll 6 proves that it was not granted, but "held" for poll 4 does not.
-	lastUnknownPoll int
-	// lastUnservedErr is the error of the latest poll whose node was unavailable or did not respond. [wait.canceled]
-	// reports it. It is atomic because the polls' goroutines set it, even after the event loop has returned.
-	lastUnservedErr atomic.Pointer[error]
+	events     chan pollEvent
+	goroutines sync.WaitGroup
+	polls      pollLedger   // which polls were sent
+	outcome    waitOutcome  // what they have returned
+	schedule   pollSchedule // when to send the next
 }
 
 // rpc returns a description of the acquire. It is used only to build error messages.
@@ -89,22 +45,21 @@ func (w *wait) rpc() *rpc[*leasepb.Result] {
 	return &rpc[*leasepb.Result]{operation: operationOf(lease.OpAcquire, w.req.Key), effect: wire.Mutates}
 }
 
-// wait implements an Acquire whose req.Wait is not 0. If the time runs out and it is unclear whether the key was
-// granted, as when the last response was lost, it sends one ordinary acquire to find out. That has the polls' request
-// ID, so it returns either the grant or the current owner.
-func (c *Client) wait(ctx context.Context, a acquireCall) (lease.Result, error) {
+// acquireWaiting implements an Acquire whose req.Wait is not 0.
+func (c *Client) acquireWaiting(ctx context.Context, a acquireCall) (lease.Result, error) {
 	if err := a.req.Validate(); err != nil {
 		return lease.Result{}, err
 	}
 	w := &wait{
-		acquireCall:     a,
-		client:          c,
-		clock:           a.req.Clock,
-		results:         make(chan pollResult),
-		firstPollOfID:   1,
-		beginsQuickPair: true,
+		client:      c,
+		req:         a.req,
+		generatedID: a.generatedID,
+		clock:       a.req.Clock,
+		events:      make(chan pollEvent),
+		polls:       pollLedger{firstOfID: 1},
+		outcome:     waitOutcome{operation: operationOf(lease.OpAcquire, a.req.Key)},
+		schedule:    newPollSchedule(c.conns),
 	}
-	w.budget = pollBudget{conns: c.conns, open: map[int]openPoll{}}
 	if w.clock == nil {
 		w.clock = c.conns.clock
 	}
@@ -114,12 +69,9 @@ func (c *Client) wait(ctx context.Context, a acquireCall) (lease.Result, error) 
 	c.conns.waits.Add(-1)
 	switch {
 	case errors.Is(err, errWaitTimedOut):
-		w.req.Wait = 0
-		w.req.Waited = 0
-		w.req.Clock = w.clock
-		result, err = c.acquire(ctx, w.acquireCall)
+		result, err = w.finalAcquire(ctx)
 	case errors.Is(err, errWaitCanceled):
-		err = w.canceled(ctx)
+		err = w.outcome.canceled(ctx, w.polls.inFlight)
 	}
 
 	if err == nil && a.req.Clock == nil {
@@ -132,6 +84,16 @@ func (c *Client) wait(ctx context.Context, a acquireCall) (lease.Result, error) 
 	return result, err
 }
 
+// finalAcquire finds out whether the key was granted, if the time has run out and the polls have left that unclear. It
+// sends an ordinary acquire with their request ID, which returns either the grant or the current owner.
+func (w *wait) finalAcquire(ctx context.Context) (lease.Result, error) {
+	req := w.req
+	req.Wait = 0
+	req.Waited = 0
+	req.Clock = w.clock
+	return w.client.acquire(ctx, acquireCall{req: req, generatedID: w.generatedID, unknownErr: w.outcome.unknownErr})
+}
+
 // runPolls sends polls until one is granted or the wait is over. It then cancels the open polls, and joins their
 // goroutines.
 func (w *wait) runPolls(ctx context.Context) (lease.Result, error) {
@@ -142,7 +104,7 @@ func (w *wait) runPolls(ctx context.Context) (lease.Result, error) {
 		w.endsAt = deadline.Add(-retry.MinAttempt) // leaves time for the last poll's response
 	}
 	pollCtx, stop := context.WithCancel(ctx)
-	defer w.polls.Wait()
+	defer w.goroutines.Wait()
 	defer stop()
 	return w.pollLoop(ctx, pollCtx)
 }
@@ -166,32 +128,14 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 				return lease.Result{}, err
 			}
 
-		case r := <-w.results:
-			w.budget.noteResult(r)
-			// A poll whose response is overdue reports twice: first a failure, so that another node is tried, and then
-			// its real result, with r.late set. The first report has already been counted, so skip a second failure,
-			// and do not decrement w.inFlight again.
-			if r.repeatsFailure() {
-				continue
+		case e := <-w.events:
+			w.schedule.budget.noteResult(e)
+			w.polls.noteEvent(e.kind)
+			if e.grpcErr == nil && w.polls.hasCurrentID(e.number) {
+				return w.handleGrant(e)
 			}
-			if !r.late {
-				w.inFlight--
-			}
-
-			if r.number >= w.firstPollOfID { // the polls of an earlier request ID no longer matter
-				if r.grpcErr == nil {
-					return w.handleGrant(r)
-				}
-				if err := w.handleFailure(r); err != nil {
-					return lease.Result{}, err
-				}
-				w.scheduleNext(pollCtx, pollTimer, r)
-			}
-
-			// No poll is in flight, and there is no time for another. timedOut() returns "held" if that is certain, and
-			// otherwise errWaitTimedOut.
-			if w.inFlight == 0 && time.Until(w.endsAt) < minPoll {
-				return lease.Result{}, w.timedOut()
+			if err := w.handleNoGrant(pollCtx, pollTimer, e); err != nil {
+				return lease.Result{}, err
 			}
 
 		case <-ctx.Done():
@@ -201,52 +145,68 @@ func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
 }
 
 // sendPoll starts a goroutine for the next poll, which the leader may keep in the queue for the given length of time.
-// The outcome arrives on w.results, even if connecting fails.
+// The outcome arrives on w.events, even if connecting fails.
 func (w *wait) sendPoll(pollCtx context.Context, length time.Duration) error {
 	conn, err := w.client.conns.pickForPoll()
 	if err != nil {
 		return err
 	}
-	w.lastPoll++
-	w.lastPollAddr = conn.addr
 	m := w.req.Mutation()
 	now := time.Now()
-	// An overloaded node favors callers that are already in a queue, and recognizes them by Poll.Waited. This caller
-	// was throttled and has never been queued (no poll has returned "held"), so make Waited 0.
-	if w.throttleErr != nil && w.lastHeldErr == nil {
+	// An overloaded node favors callers that are already in a queue, and recognizes them by Poll.Waited. So that must
+	// be 0 for a caller that has only been turned away.
+	if w.outcome.isThrottled() && !w.outcome.wasQueued() {
 		w.began = now
 	}
 
-	p, err := wire.PollToProto(lease.Poll{Mutation: m, Wait: length, Waited: min(now.Sub(w.began), lease.MaxWait)})
+	waited := min(now.Sub(w.began), lease.MaxWait)
+	request, err := wire.PollToProto(lease.Poll{Mutation: m, Wait: length, Waited: waited})
 	if err != nil {
 		w.client.conns.releaseLongConn(conn)
 		return err
 	}
 
-	w.inFlight++
-	r := pollResult{number: w.lastPoll, conn: conn, length: length, began: time.Now()}
-	w.budget.noteSent(r.number, newOpenPoll(r))
+	number := w.polls.add(conn.addr)
+	p := poll{number: number, conn: conn, length: length, began: time.Now()}
+	w.schedule.budget.noteSent(p)
 	// The response is due when the poll's length is over. Allow about one TTL more: after that, a granted lease would
 	// have expired on arrival.
 	timeout := length + min(max(m.TTL, minPollTimeout), maxPollTimeout)
-	w.polls.Go(func() {
+	w.goroutines.Go(func() {
 		defer w.client.conns.releaseLongConn(conn)
-		connected := w.connect(pollCtx, r)
+		connected := w.connect(pollCtx, p)
 		if connected {
-			w.runPoll(pollCtx, r, p, timeout)
+			w.runPoll(pollCtx, p, request, timeout)
 		}
 	})
 	return nil
 }
 
-// handleGrant returns the lease that the poll r was granted.
-func (w *wait) handleGrant(r pollResult) (lease.Result, error) {
+// handleGrant returns the lease that the poll e was granted.
+func (w *wait) handleGrant(e pollEvent) (lease.Result, error) {
 	w.noteAdmitted()
-	w.client.conns.noteResponse(r.conn.addr, wire.LeaderFromProto(r.resp.GetLeader()))
-	result, err := wire.ResultFromProto(r.resp)
+	w.client.conns.noteResponse(e.conn.addr, wire.LeaderFromProto(e.resp.GetLeader()))
+	result, err := wire.ResultFromProto(e.resp)
 	if err != nil {
 		return result, w.rpc().malformed(err)
 	}
-	result.SentAt = r.sentAt
+	result.SentAt = e.sentAt
 	return result, nil
+}
+
+// handleNoGrant handles any other event. It returns nil if the wait continues, and otherwise the error that ends it.
+func (w *wait) handleNoGrant(pollCtx context.Context, pollTimer *time.Timer, e pollEvent) error {
+	if e.kind == pollFailedLate { // it already counted as failed when it became overdue
+		return nil
+	}
+	if w.polls.hasCurrentID(e.number) { // the polls of an earlier request ID no longer matter
+		if err := w.handleFailure(e); err != nil {
+			return err
+		}
+		w.scheduleNext(pollCtx, pollTimer, e)
+	}
+	if w.polls.inFlight == 0 && time.Until(w.endsAt) < minPoll {
+		return w.outcome.timedOut()
+	}
+	return nil
 }

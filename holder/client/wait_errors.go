@@ -1,10 +1,8 @@
 package client
 
 import (
-	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
@@ -12,140 +10,110 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file interprets the polls of a [wait] that end without a grant, and builds the error of a wait that
-// fails.
-//
-// A wait is an Acquire that waits for its key. It sends each poll before the previous one ends, so that it
-// never leaves the key's queue. Several polls can thus be in flight, and their results can arrive in any order.
-// They are numbered from 1, and share a request ID, for which the cluster grants the key at most once.
-//
-// A wait may say that the key was not granted only if that is certain. It decides from these fields:
-//
-//	inFlight         how many polls are awaiting their response; any of them may still be granted
-//	unknownErr       the error of a poll that may have been granted without a response, or nil
-//	lastUnknownPoll  the number of the newest such poll
-//	lastHeldErr      the latest response that the key is held, or nil
-//	failures         how many polls have failed since that response
-//	throttleErr      the latest result, if it was a rejection with a retry delay, or nil
+// pollVerdict is the reason why a poll, one of the overlapping requests of a [wait], was not granted.
+type pollVerdict int
 
-// handleFailure handles the result r of a poll that was not granted. It returns nil if the wait continues, and
-// otherwise the error that ends it.
-func (w *wait) handleFailure(r pollResult) error {
-	conns := w.client.conns
-	err := w.rpc().explain(conns, r.conn.addr, r.grpcErr) // as an error of package lease
-	if r.unservedErr != nil {
-		w.notify(&retry.AttemptError{Addr: r.conn.addr, Err: r.unservedErr})
-	}
+const (
+	verdictHeld        pollVerdict = iota // another owner still holds the key, which is the normal case
+	verdictMissedGrant                    // an earlier poll's grant never arrived, and that lease has ended
+	verdictThrottled                      // the cluster has reached a limit for now, and asks for a delay
+	verdictOverQuota                      // the caller has exceeded a quota, and waiting does not help
+	verdictQueueFull                      // but an earlier poll may have a place in the queue
+	verdictRestoring                      // the cluster grants nothing for a while after a restore
+	verdictUnknown                        // the poll may have been granted without a response
+	verdictUnavailable                    // the poll was not applied
+	verdictRejected                       // for any other reason, such as a missing permission
+)
 
-	w.throttleErr = nil
-	if held, ok := errors.AsType[*lease.HeldError](err); ok {
-		w.handleHeld(r, held)
-		return nil
-	}
-
+// classify returns the verdict for the poll p, which has failed with err.
+func (w *wait) classify(p poll, err error) pollVerdict {
+	_, held := errors.AsType[*lease.HeldError](err)
 	_, lost := errors.AsType[*lease.LostError](err)
 	limit, exhausted := errors.AsType[*lease.ExhaustedError](err)
 	_, restoring := errors.AsType[*lease.RestoringError](err)
 	switch {
-	case lost && w.generatedID:
-		// An earlier poll was granted, but its response never arrived, and that lease has ended unused. The
-		// request ID cannot be granted again. The client chose it, not the caller, so it can choose a new one.
-		w.req.RequestID = rand.Text()
-		w.firstPollOfID = w.lastPoll + 1 // the results of earlier polls are ignored from now on
-		w.unknownErr = nil
+	case held:
+		return verdictHeld
+	case lost && w.generatedID: // with the caller's own request ID, this is final
+		return verdictMissedGrant
 	case exhausted && limit.RetryAfter > 0:
-		// The cluster has reached a limit for now. scheduleNext sees throttleErr, and delays the next poll.
-		w.throttleErr = err
-		w.notify(err)
+		return verdictThrottled
 	case exhausted && limit.Quota != "":
-		// The caller has exceeded a quota, and waiting does not help. But another poll may still be granted, so do not
-		// return this error. Let the wait time out now instead, so that a final acquire finds out; see [wait.timedOut].
-		w.endsAt = time.Now()
-	case exhausted && r.number > w.firstPollOfID:
-		// The key's queue is full. This is not the wait's first poll, so an earlier one may have a place. Retry.
+		return verdictOverQuota
+	case exhausted && w.polls.hasPredecessor(p.number):
+		return verdictQueueFull
 	case restoring:
-		// The cluster grants nothing for a while after a restore from a backup. Retry.
-		w.notify(err)
+		return verdictRestoring
 	case errors.Is(err, lease.ErrOutcomeUnknown):
-		w.unknownErr = err
-		w.lastUnknownPoll = max(w.lastUnknownPoll, r.number)
-		conns.noteFailure(r.conn.addr, r.grpcErr) // steers the next poll to another node
+		return verdictUnknown
 	case errors.Is(err, lease.ErrUnavailable):
-		conns.noteFailure(r.conn.addr, r.grpcErr)
+		return verdictUnavailable
 	default:
-		// Any other rejection, such as a missing permission, ends the wait. An earlier "held" response shows that the
-		// wait has reached the queue, so another of its polls may still be granted. KeepUnknown() then avoids an error
-		// that claims that nothing was applied.
-		conns.noteResponse(r.conn.addr, wire.LeaderOf(r.grpcErr))
-		if w.lastHeldErr != nil {
-			w.noteOpenPolls()
-		}
-		return lease.KeepUnknown(w.unknownErr, err)
+		return verdictRejected
 	}
-	w.failures++
+}
+
+// handleFailure handles a poll that was not granted. It returns nil if the wait continues, and otherwise the error
+// that ends it.
+func (w *wait) handleFailure(e pollEvent) error {
+	conns := w.client.conns
+	err := w.rpc().explain(conns, e.conn.addr, e.grpcErr) // as an error of package lease
+	if e.unservedErr != nil {
+		w.notify(&retry.AttemptError{Addr: e.conn.addr, Err: e.unservedErr})
+	}
+
+	switch w.classify(e.poll, err) {
+	case verdictHeld:
+		w.handleHeld(e, err)
+	case verdictMissedGrant:
+		w.outcome.noteMissedGrant()
+		w.req.RequestID = rand.Text() // the cluster grants a key only once per ID
+		w.polls.beginNewID()
+	case verdictThrottled:
+		w.outcome.noteThrottled(err)
+		w.notify(err)
+	case verdictOverQuota:
+		// Another poll may still be granted, so do not return err. Stop polling, and let [wait.finalAcquire] find out.
+		w.outcome.noteFailure()
+		w.endsAt = time.Now()
+	case verdictQueueFull:
+		w.outcome.noteFailure()
+	case verdictRestoring:
+		w.outcome.noteFailure()
+		w.notify(err)
+	case verdictUnknown:
+		w.outcome.noteUnknown(e.number, err)
+		conns.noteFailure(e.conn.addr, e.grpcErr) // steers the next poll to another node
+	case verdictUnavailable:
+		w.outcome.noteFailure()
+		conns.noteFailure(e.conn.addr, e.grpcErr)
+	case verdictRejected:
+		return w.handleRejection(e, err)
+	}
 	return nil
 }
 
-// handleHeld handles the normal end of a poll: another owner still holds the key.
-func (w *wait) handleHeld(r pollResult, held *lease.HeldError) {
-	w.client.conns.noteResponse(r.conn.addr, wire.LeaderOf(r.grpcErr))
+func (w *wait) handleHeld(e pollEvent, err error) {
+	held, _ := errors.AsType[*lease.HeldError](err)
+	w.client.conns.noteResponse(e.conn.addr, wire.LeaderOf(e.grpcErr))
 	w.noteAdmitted() // the cluster took this poll, so any overload is easing
-	w.failures = 0
-	w.lastHeldErr = held
-	// If an earlier poll had been granted, r would have returned that grant. So "held" for poll 5 settles a
-	// lost response to poll 4, but says nothing about poll 6.
-	if r.number >= w.lastUnknownPoll {
-		w.unknownErr = nil
-	}
+	w.outcome.noteHeld(e.number, held)
 	w.notify(held)
+}
+
+// handleRejection returns the error that ends the wait. If the wait has reached the queue, another of its polls may
+// still be granted, so the error must not claim that nothing was applied.
+func (w *wait) handleRejection(e pollEvent, err error) error {
+	w.client.conns.noteResponse(e.conn.addr, wire.LeaderOf(e.grpcErr))
+	if w.outcome.wasQueued() {
+		w.outcome.noteAbandoned(w.polls.inFlight)
+	}
+	return lease.KeepUnknown(w.outcome.unknownErr, err)
 }
 
 // notify passes the error of a poll to the caller's OnAttempt(), while the wait continues.
 func (w *wait) notify(err error) {
 	if w.req.OnAttempt != nil {
 		w.req.OnAttempt(err)
-	}
-}
-
-// noteOpenPolls makes the outcome unknown if the wait ends with a poll that may be granted.
-func (w *wait) noteOpenPolls() {
-	if w.unknownErr == nil && w.inFlight > 0 {
-		w.unknownErr = fmt.Errorf("%s: another poll was still in the queue: %w",
-			w.rpc().operation, lease.ErrOutcomeUnknown)
-	}
-}
-
-// timedOut returns the error of a wait whose time is up. That is "held" if the last response said so, and
-// nothing is in doubt. Otherwise it is errWaitTimedOut, at which [Client.wait] settles the outcome with one
-// ordinary acquire under the same request ID.
-func (w *wait) timedOut() error {
-	if w.lastHeldErr == nil || w.failures > 0 || w.unknownErr != nil {
-		return errWaitTimedOut
-	}
-	return w.lastHeldErr
-}
-
-// canceled returns the error of a wait whose context has ended. The polls that were interrupted still count in
-// w.inFlight, and make the outcome unknown. If there are none, the error says why the wait did not have the
-// key.
-func (w *wait) canceled(ctx context.Context) error {
-	operation := operationOf(lease.OpAcquire, w.req.Key)
-	cause := context.Cause(ctx)
-	lastUnserved := w.lastUnservedErr.Load() // the error of the latest poll that no node served, or nil
-	switch {
-	case w.unknownErr != nil || w.inFlight > 0:
-		err := fmt.Errorf("%s: canceled while waiting: %w: %w", operation, lease.ErrOutcomeUnknown, cause)
-		if lastUnserved != nil {
-			return &retry.LastAttemptError{Err: err, Latest: *lastUnserved}
-		}
-		return err
-	case w.lastHeldErr != nil && w.failures == 0:
-		return fmt.Errorf("%w: %w", w.lastHeldErr, cause)
-	case w.throttleErr != nil:
-		return retry.GiveUp(ctx, w.throttleErr, nil)
-	case lastUnserved != nil && errors.Is(*lastUnserved, lease.ErrUnavailable):
-		return retry.GiveUp(ctx, *lastUnserved, nil)
-	default:
-		return fmt.Errorf("%s: %w: %w", operation, lease.ErrUnavailable, cause)
 	}
 }

@@ -12,21 +12,44 @@ import (
 // keeps in the key's queue for the poll's "length". This file decides when to send the next, and its length.
 //
 // The leader skips a waiter that has no poll in the queue, so polls overlap: one of 2 s is followed by the next after
-// 1.5 s. The new poll replaces the old one, which returns "held". At the start and after a failure, w.beginsQuickPair
-// is set, and the next poll follows after only 10 ms, so that the first of this "quick pair" returns at once, and the
-// caller learns who holds the key.
-//
-// The event loop in wait.go calls sendDuePoll when pollTimer fires, and scheduleNext when a poll ends without a
-// grant. Polls are numbered from 1, and w.lastPoll is the number of the newest. The wait's time is up at w.endsAt.
+// 1.5 s. The new poll replaces the old one, which returns "held".
+
+const (
+	// A wait begins with a "quick pair": two polls, secondPollAfter apart. A queued poll gets no response until it is
+	// granted, runs out or is replaced. The second poll replaces the first, so the caller learns who holds the key
+	// after 10 ms instead of seconds. A failure is followed by another quick pair, to show the recovery as promptly.
+	secondPollAfter = 10 * time.Millisecond
+	// firstPollWait is how long the first poll of a quick pair may stay in the queue. It is much longer than
+	// secondPollAfter in case the second poll is delayed: the leader skips a waiter that has no poll in the queue.
+	firstPollWait = 250 * time.Millisecond
+	// minPoll is the shortest poll that is worth sending. With less time left, the wait is over.
+	minPoll = 5 * time.Millisecond
+	// budgetInterval is how long a poll is put off if the [pollBudget] denies it because the cluster is slow.
+	budgetInterval = 250 * time.Millisecond
+	// backoffPerWait keeps many waits from flooding a failing cluster with retries. For example, if a client has 400
+	// waits, each backs off for up to 400 × 5 ms = 2 s; see [wait.backoff].
+	backoffPerWait = 5 * time.Millisecond
+)
+
+// pollSchedule is the state that decides when a wait sends its next poll.
+type pollSchedule struct {
+	budget          pollBudget // limits the polls while the cluster is slow
+	beginsQuickPair bool       // the next poll is the first of a quick pair; see secondPollAfter
+	awaitsAdmission bool       // a poll was rejected for overload, and none has been queued or granted since
+}
+
+func newPollSchedule(c *conns) pollSchedule {
+	return pollSchedule{budget: pollBudget{conns: c, open: map[int]openPoll{}}, beginsQuickPair: true}
+}
 
 // sendDuePoll sends a poll, and sets the timer for the next. An error ends the wait. The poll runs under pollCtx, while
 // the caller's ctx has the deadline that limits its length.
 func (w *wait) sendDuePoll(ctx, pollCtx context.Context, pollTimer *time.Timer) error {
 	length := w.nextLength(ctx)
 	// Near w.endsAt, another poll is not worth sending. The first is sent however short it is.
-	tooShort := w.lastPoll > 0 && length < min(minPoll, w.req.Wait)
+	tooShort := w.polls.last > 0 && length < min(minPoll, w.req.Wait)
 	if tooShort || length <= 0 {
-		if w.inFlight == 0 {
+		if w.polls.inFlight == 0 {
 			return errWaitTimedOut
 		}
 		return nil // the result of an open poll ends the wait
@@ -34,20 +57,20 @@ func (w *wait) sendDuePoll(ctx, pollCtx context.Context, pollTimer *time.Timer) 
 
 	// Do not pile polls onto a slow cluster. Unless responses arrive on time, an overlapping poll costs a token (see
 	// [pollBudget]). If there is none, try again later.
-	allowed := w.budget.charge()
+	allowed := w.schedule.budget.charge()
 	if !allowed {
 		pollTimer.Reset(budgetInterval)
 		return nil
 	}
 	if err := w.sendPoll(pollCtx, length); err != nil {
-		w.noteOpenPolls() // sets w.unknownErr if a poll in flight may still be granted
-		return retry.GiveUp(ctx, err, w.unknownErr)
+		w.outcome.noteAbandoned(w.polls.inFlight)
+		return retry.GiveUp(ctx, err, w.outcome.unknownErr)
 	}
 
 	delay := length * 3 / 4 // so that the polls overlap
-	if w.beginsQuickPair {
+	if w.schedule.beginsQuickPair {
 		delay = min(delay, secondPollAfter)
-		w.beginsQuickPair = false
+		w.schedule.beginsQuickPair = false
 	}
 	pollTimer.Reset(delay)
 	return nil
@@ -59,7 +82,7 @@ func (w *wait) sendDuePoll(ctx, pollCtx context.Context, pollTimer *time.Timer) 
 // at most a third of the time until the deadline of ctx.
 func (w *wait) nextLength(ctx context.Context) time.Duration {
 	length := min(lease.MaxPollFor(w.req.TTL), time.Until(w.endsAt))
-	if w.beginsQuickPair {
+	if w.schedule.beginsQuickPair {
 		length = min(length, firstPollWait)
 	} else if deadline, ok := ctx.Deadline(); ok {
 		length = min(length, max(firstPollWait, time.Until(deadline)/3))
@@ -67,38 +90,35 @@ func (w *wait) nextLength(ctx context.Context) time.Duration {
 	return length.Truncate(time.Millisecond)
 }
 
-// scheduleNext moves the timer after the poll r has ended without a grant. Usually a newer poll is already in
+// scheduleNext moves the timer after the poll e has ended without a grant. Usually a newer poll is already in
 // the queue, and nothing changes.
-func (w *wait) scheduleNext(ctx context.Context, pollTimer *time.Timer, r pollResult) {
-	// A newer poll does not help if it went to the node that has just failed to serve r, or if it has a request ID that
-	// the wait has since replaced. w.firstPollOfID is the first poll with the current ID.
-	lastPollIsStranded := r.unservedErr != nil && r.conn.addr == w.lastPollAddr
-	lastPollHasCurrentID := w.lastPoll >= w.firstPollOfID
-	hasNewerPoll := r.number < w.lastPoll && lastPollHasCurrentID
+func (w *wait) scheduleNext(ctx context.Context, pollTimer *time.Timer, e pollEvent) {
+	// A newer poll does not help if it went to the node that has just failed to serve e.
+	lastPollIsStranded := e.unservedErr != nil && e.conn.addr == w.polls.lastAddr
 	switch {
-	case hasNewerPoll && !lastPollIsStranded: // the timer is already set for that poll
-	case w.throttleErr != nil:
-		// The cluster has rejected r and asked for a delay. The client's pacer spaces such retries over all its
+	case w.polls.hasSuccessor(e.number) && !lastPollIsStranded: // the timer is already set for that poll
+	case w.outcome.isThrottled():
+		// The cluster has rejected e and asked for a delay. The client's pacer spaces such retries over all its
 		// waits. Put the timer off, and fire it when the pacer allows. That takes a goroutine, because the event
 		// loop must stay free to receive the grant of an older poll.
-		w.beginsQuickPair = true
-		w.awaitsAdmission = true // tell the pacer when a poll gets through again
+		w.schedule.beginsQuickPair = true
+		w.schedule.awaitsAdmission = true // tell the pacer when a poll gets through again
 		pollTimer.Reset(time.Until(w.endsAt))
-		rejection := w.throttleErr
-		w.polls.Go(func() {
+		rejection := w.outcome.throttleErr
+		w.goroutines.Go(func() {
 			due := w.client.conns.pacer.Wait(ctx, rejection)
 			if due {
 				pollTimer.Reset(0)
 			}
 		})
-	case w.failures > 0: // r has failed, rather than returned "held"
-		w.beginsQuickPair = true
+	case w.outcome.failures > 0: // e has failed, rather than returned "held"
+		w.schedule.beginsQuickPair = true
 		pollTimer.Reset(w.backoff())
-	case w.budget.denied:
-		// The budget denied a poll while r was open. Now that r has ended, that poll may be allowed.
+	case w.schedule.budget.denied:
+		// The budget denied a poll while e was open. Now that e has ended, that poll may be allowed.
 		pollTimer.Reset(0)
-	case time.Since(r.began) < r.length/2:
-		// r is the newest poll, yet it returned "held" early. So another request has replaced it: an older poll
+	case time.Since(e.began) < e.length/2:
+		// e is the newest poll, yet it returned "held" early. So another request has replaced it: an older poll
 		// that arrived out of order, or a caller with the same request ID. The wait may now have no poll in the
 		// queue, so send one soon.
 		pollTimer.Reset(secondPollAfter)
@@ -113,5 +133,14 @@ func (w *wait) scheduleNext(ctx context.Context, pollTimer *time.Timer, r pollRe
 func (w *wait) backoff() time.Duration {
 	waits := time.Duration(w.client.conns.waits.Load())
 	scaledLimit := min(waits*backoffPerWait, lease.MaxPollFor(w.req.TTL), time.Until(w.endsAt))
-	return retry.Doubling(retry.InitialDelay, max(retry.MaxDelay, scaledLimit)).Delay(w.failures)
+	return retry.Doubling(retry.InitialDelay, max(retry.MaxDelay, scaledLimit)).Delay(w.outcome.failures)
+}
+
+// noteAdmitted is called when a poll was granted or queued. If an earlier poll was rejected for overload, it
+// tells the client's pacer, which spaces the retries of all waits, that they can speed up again.
+func (w *wait) noteAdmitted() {
+	if w.schedule.awaitsAdmission {
+		w.schedule.awaitsAdmission = false
+		w.client.conns.pacer.Admitted()
+	}
 }

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
-	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -57,7 +56,7 @@ func (c *Client) follow(
 			conns:        c.conns,
 			request:      req,
 			operation:    operation,
-			resumeAfter:  req.After,
+			cursor:       watchCursor{position: req.After},
 			nextEndpoint: rand.IntN(len(c.conns.endpoints)),
 		}
 		err := w.run(ctx, yield)
@@ -73,43 +72,23 @@ var errStopped = errors.New("the caller stopped reading")
 // errIdle means that a node has sent nothing for too long.
 var errIdle = fmt.Errorf("stream idle timeout: %w", lease.ErrUnavailable)
 
-// noResponseError means that no node responded before the context ended.
-type noResponseError struct{ operation string }
-
-func (e *noResponseError) Error() string { return e.operation + ": no node responded" }
-func (e *noResponseError) Unwrap() error { return lease.ErrUnavailable }
-
 // watch is the state of one Watch. It reads a stream from one node; see watch_stream.go. When the stream fails,
 // the watch resumes at the next node, from the last position that it has reached in the cluster's log.
 //
 // With request.Sync, a watch that has no position begins with a listing of the current records. Such a watch
 // can thus start over if its position becomes unusable.
 type watch struct {
-	conns     *conns
-	request   lease.WatchRequest
-	operation string // as in `watch "k"`
-	// resumeAfter is the position of the last update that had one. It is zero before the first one,
-	// and until a listing is complete.
-	resumeAfter lease.Position
-	// delivered tracks the events already yielded. All nodes have the same events in the same
-	// order, so duplicates from another node can be skipped.
-	delivered    delivered
-	nextEndpoint int // the endpoint that is next
+	conns        *conns
+	request      lease.WatchRequest
+	operation    string // as in `watch "k"`
+	cursor       watchCursor
+	nextEndpoint int
 
-	// servedAt is when the latest stream that delivered a message ended, or zero if none has. The fields below
-	// describe the streams that have failed since.
-	servedAt  time.Time
-	failures  int
-	lastErr   lastError
-	rejection error // a node's rejection of the watch, which another node may still accept
+	servedAt time.Time     // when the latest stream that delivered a message ended
+	failures watchFailures // since then
 }
 
-// delivered says how far the caller has read. One log entry can cause several events, which share its index.
-// The caller has all events of the entries before index, and the given number of events of that entry.
-type delivered struct {
-	index  uint64
-	events int
-}
+func (w *watch) wasEverServed() bool { return !w.servedAt.IsZero() }
 
 func watchOperation(req lease.WatchRequest) string {
 	switch {
@@ -122,62 +101,38 @@ func watchOperation(req lease.WatchRequest) string {
 	}
 }
 
-// recentServiceWindow decides what a watch reports when its context ends. If a node was serving it this recently,
-// the error is only the context's. Otherwise it also says that the cluster was unavailable.
-const recentServiceWindow = time.Second
-
 // run reads from each node in turn. It returns [errStopped], or why it cannot continue.
 func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bool) error {
 	backoff := retry.Doubling(retry.InitialDelay, maxWatchBackoff)
 	for {
 		addrs := w.conns.addresses()
 		addr := addrs[w.nextEndpoint%len(addrs)]
-		failedRounds := w.failures / len(addrs)
+		failedRounds := w.failures.count / len(addrs)
 		gotMessage, grpcErr := w.read(ctx, addr, startTimeoutAfter(failedRounds), yield)
 		if errors.Is(grpcErr, errStopped) {
 			return grpcErr
 		}
 		if gotMessage {
-			w.noteServed()
+			w.servedAt = time.Now()
+			w.failures = watchFailures{}
 		}
 
-		// The node knows the deadline of ctx too, and may end the stream just before ctx ends here. Read ctx
-		// only once, so that the checks below agree.
-		ctxErr := retry.ContextError(ctx)
-		if ctxErr != nil && time.Since(w.servedAt) < recentServiceWindow {
-			return fmt.Errorf("%s: context done: %w", w.operation, ctxErr)
+		// The node knows the deadline of ctx too, and may end the stream just before ctx.Err is set here.
+		if ctxErr := retry.ContextError(ctx); ctxErr != nil {
+			return w.contextEnded(ctx, ctxErr, addr, grpcErr)
 		}
 
-		err := w.explain(addr, grpcErr)
-		if ctxErr != nil && w.lastErr.err == nil { // ctx has interrupted this stream, and no other has failed
-			err = &noResponseError{w.operation}
+		failure := streamFailure{addr: addr, grpcErr: grpcErr, err: w.explain(addr, grpcErr)}
+		if err := w.handleFailure(ctx, failure); err != nil {
+			return err
 		}
-		w.lastErr.add(ctx, grpcErr, err)
-		if ctxErr == nil {
-			w.conns.noteAttempt(ctx, addr, grpcErr) // for the outage log
-		}
-		if ctxErr != nil || errors.Is(grpcErr, errClientClosed) {
-			return retry.GiveUp(ctx, w.lastErr.err, nil)
-		}
-
-		if finalErr := w.handleFailure(addr, grpcErr, err); finalErr != nil {
-			return finalErr
+		if w.failures.count >= len(addrs) {
+			if err := w.handleFailedRound(); err != nil {
+				return err
+			}
 		}
 		w.nextEndpoint++
-
-		// A rejection is final once every node has been tried. But if the events are only no longer retained
-		// (compacted), a watch with Sync starts over.
-		allTried := w.failures+1 >= len(addrs) // w.failures does not include this stream yet
-		if w.rejection != nil && allTried {
-			if lease.CodeOf(w.rejection) != lease.CodeCompacted || !w.request.Sync {
-				return w.rejection
-			}
-			w.restartListing()
-			w.rejection = nil
-		}
-
-		retry.Sleep(ctx, max(backoff.Delay(w.failures), retry.Requested(err)))
-		w.failures++
+		retry.Sleep(ctx, max(backoff.Delay(w.failures.count-1), retry.Requested(failure.err)))
 	}
 }
 
@@ -185,67 +140,4 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 func startTimeoutAfter(rounds int) time.Duration {
 	const maxDoublings = 10 // avoids an overflow
 	return min(startTimeout<<min(rounds, maxDoublings), idleTimeout)
-}
-
-// noteServed forgets the earlier failures, because the stream that has just ended delivered a message.
-func (w *watch) noteServed() {
-	w.servedAt = time.Now()
-	w.failures = 0
-	w.lastErr = lastError{}
-	w.rejection = nil
-}
-
-// handleFailure handles the end of a stream from addr. err is grpcErr as the caller sees it. It
-// returns nil if the watch can continue at the next node.
-func (w *watch) handleFailure(addr string, grpcErr, err error) error {
-	switch lease.CodeOf(err) {
-	case lease.CodeUnavailable, lease.CodeWatchTooSlow:
-		// These are transient. Only with WithFailFast does a new watch give up, if no address leads to a
-		// cluster.
-		if w.servedAt.IsZero() && w.conns.failFast.Load() {
-			w.lastErr.noteFutility(w.conns, addr, grpcErr)
-			if w.lastErr.allFutile(w.conns) {
-				return w.lastErr.err
-			}
-		}
-	case lease.CodeWrongCluster:
-		// Give up if every address leads to another cluster. That cluster may be about to be restored from a
-		// backup of ours, though. A running watch with Sync could then start over, so it keeps trying.
-		awaitsRestore := !w.servedAt.IsZero() && w.request.Sync
-		w.lastErr.noteFutility(w.conns, addr, grpcErr)
-		if w.lastErr.allFutile(w.conns) && !awaitsRestore {
-			return err
-		}
-	case lease.CodeInvalid:
-		// This is final, unless the position is from a cluster that a restore has replaced, and the watch can
-		// start over.
-		if !w.request.Sync || !w.conns.pin.hasReplaced(w.resumeAfter.ClusterID) {
-			return err
-		}
-		w.restartListing()
-	case lease.CodeCompacted, lease.CodeExhausted:
-		// Another node may retain more events, or have capacity, so run tries them all. If the node has asked
-		// for a delay, the watch retries indefinitely.
-		if lease.RetryAfter(err) == 0 {
-			w.rejection = err
-		}
-	default:
-		return err
-	}
-	return nil
-}
-
-// restartListing makes the next stream begin with a listing, instead of resuming at the last position.
-func (w *watch) restartListing() {
-	w.resumeAfter = lease.Position{}
-	w.delivered = delivered{}
-}
-
-// explain returns the error for a stream from addr that has failed.
-func (w *watch) explain(addr string, grpcErr error) error {
-	err := wire.FromCall(grpcErr, wire.Reads)
-	if wire.IsServerStatus(grpcErr) {
-		return err
-	}
-	return fmt.Errorf("%s at %s: %w", w.operation, w.conns.describe(addr), err)
 }

@@ -28,7 +28,7 @@ func waits() []Mutant {
 			Rule: "a waiter measures its lease from the request, not the response",
 			Edits: []Edit{{
 				File: wait,
-				Old:  "result.SentAt = r.sentAt",
+				Old:  "result.SentAt = e.sentAt",
 				New:  "result.SentAt = w.clock.Monotonic()",
 			}},
 			Test: long,
@@ -39,17 +39,17 @@ func waits() []Mutant {
 			Edits: []Edit{
 				{
 					File: wait,
-					Old:  "// the number of the latest poll\n",
-					New:  "// the number of the latest poll\n\tnewest time.Duration\n",
+					Old:  "// when to stop waiting\n",
+					New:  "// when to stop waiting\n\tnewest time.Duration\n",
 				},
 				{
 					File: wait,
-					Old:  "\tw.inFlight++\n",
-					New:  "\tw.inFlight++\n\tw.newest = w.clock.Monotonic()\n",
+					Old:  "\tw.schedule.budget.noteSent(p)\n",
+					New:  "\tw.schedule.budget.noteSent(p)\n\tw.newest = w.clock.Monotonic()\n",
 				},
 				{
 					File: wait,
-					Old:  "result.SentAt = r.sentAt",
+					Old:  "result.SentAt = e.sentAt",
 					New:  "result.SentAt = w.newest",
 				},
 			},

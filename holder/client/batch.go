@@ -1,0 +1,81 @@
+package client
+
+import (
+	"context"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// BatchRenew implements [lease.Store]. It retries only if the whole call fails; the caller handles
+// failures of individual renewals.
+func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
+	p := &leasepb.BatchRenewRequest{Renewals: make([]*leasepb.RenewRequest, len(reqs))}
+	invalid := make([]error, len(reqs))
+	for i, req := range reqs {
+		p.Renewals[i], invalid[i] = wire.RenewToProto(req)
+		if invalid[i] != nil {
+			p.Renewals[i] = &leasepb.RenewRequest{} // a placeholder, whose outcome will be invalid[i]
+		}
+	}
+
+	return mutateBatch(ctx, c, &rpc[*leasepb.BatchResponse]{
+		operation: wire.BatchOperation{Name: "renew", Leases: len(reqs)},
+		do:        method(service.BatchRenew, p),
+		renewals:  reqs,
+		class:     batchRenewCall,
+		weight:    len(reqs) / renewalsPerWeight, // a larger batch is repeated less often
+		onAttempt: func(err error) {
+			for _, req := range reqs {
+				if req.OnAttempt != nil {
+					req.OnAttempt(err)
+				}
+			}
+		},
+	}, invalid)
+}
+
+// BatchRelease implements [lease.Store]. It is retried like BatchRenew.
+func (c *Client) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) ([]lease.Outcome, error) {
+	p := &leasepb.BatchReleaseRequest{Releases: make([]*leasepb.ReleaseRequest, len(reqs))}
+	invalid := make([]error, len(reqs))
+	for i, req := range reqs {
+		p.Releases[i] = wire.ReleaseToProto(req)
+		invalid[i] = req.ValidateInBatch()
+		if invalid[i] != nil {
+			p.Releases[i] = &leasepb.ReleaseRequest{} // a placeholder, as in BatchRenew
+		}
+	}
+	return mutateBatch(ctx, c, &rpc[*leasepb.BatchResponse]{
+		operation: wire.BatchOperation{Name: "release", Leases: len(reqs)},
+		do:        method(service.BatchRelease, p),
+	}, invalid)
+}
+
+// mutateBatch sends a batch, and returns an outcome for each of its mutations.
+//
+// invalid has the validation error of each mutation, or nil. The request keeps a placeholder for an invalid one, so
+// that the indexes match, and its outcome is that validation error.
+func mutateBatch(
+	ctx context.Context, c *Client, r *rpc[*leasepb.BatchResponse], invalid []error,
+) ([]lease.Outcome, error) {
+	r.effect = wire.Mutates
+	reply, err := callTimed(ctx, c.conns, r)
+	if err != nil {
+		return nil, err
+	}
+	outcomes, err := wire.OutcomesFromProto(reply.resp, len(invalid))
+	for i := range outcomes {
+		o := &outcomes[i]
+		switch {
+		case invalid[i] != nil:
+			*o = lease.Outcome{Err: invalid[i]}
+		case o.Err != nil: // another attempt of the batch may still have applied this mutation
+			o.Err = lease.KeepUnknown(r.unknownErr, o.Err)
+		case r.class == batchRenewCall:
+			o.Result.SentAt = reply.renewalsSentAt[i]
+		}
+	}
+	return outcomes, err
+}

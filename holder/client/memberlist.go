@@ -1,0 +1,51 @@
+package client
+
+import (
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/api/leasepb"
+)
+
+// maxLearned limits the discovered addresses. It exceeds the size of any cluster.
+const maxLearned = 16
+
+// memberList has the addresses of the cluster's nodes. The mutex of conns guards it.
+type memberList struct {
+	// addrs lists the endpoints and the discovered addresses, and is nil before discovery. It is copy-on-write.
+	addrs       []string
+	addrByID    map[string]string
+	postponedAt time.Time
+}
+
+// postponeRefresh makes the next refresh due after membersInterval.
+func (l *memberList) postponeRefresh() { l.postponedAt = time.Now() }
+
+func (l *memberList) isRefreshDue() bool { return time.Since(l.postponedAt) >= membersInterval }
+
+// replace sets the list to the endpoints and up to maxLearned addresses of members.
+func (l *memberList) replace(endpoints []string, members []*leasepb.Member) {
+	byID := map[string]string{}
+	known := slices.Clone(endpoints)
+	for _, m := range members {
+		addr := m.GetApiAddr()
+		if addr == "" { // it is down; keep its last address
+			addr = l.addrByID[m.GetId()]
+		}
+		byID[m.GetId()] = addr
+		if addr != "" && !slices.Contains(known, addr) && len(known) < len(endpoints)+maxLearned {
+			known = append(known, addr)
+		}
+	}
+
+	l.addrByID = byID
+	l.addrs = known
+}
+
+// forget drops the address of a member, unless no other is known.
+func (l *memberList) forget(id string) {
+	left := slices.DeleteFunc(slices.Clone(l.addrs), func(addr string) bool { return addr == l.addrByID[id] })
+	if len(left) > 0 {
+		l.addrs = left
+	}
+}

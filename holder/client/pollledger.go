@@ -1,0 +1,36 @@
+package client
+
+// pollLedger numbers the polls of a [wait], from 1, and counts those in flight. Polls overlap, and their results can
+// arrive in any order.
+type pollLedger struct {
+	last      int    // the number of the latest poll
+	lastAddr  string // the node to which it was sent
+	firstOfID int    // the number of the first poll under the current request ID
+	inFlight  int    // polls that have neither ended nor become overdue
+}
+
+// add records a new poll to addr, and returns its number.
+func (l *pollLedger) add(addr string) int {
+	l.last++
+	l.lastAddr = addr
+	l.inFlight++
+	return l.last
+}
+
+// noteEvent stops counting a poll as in flight at its first event.
+func (l *pollLedger) noteEvent(kind pollEventKind) {
+	if kind == pollEnded || kind == pollOverdue {
+		l.inFlight--
+	}
+}
+
+// beginNewID records that the following polls have a new request ID.
+func (l *pollLedger) beginNewID() { l.firstOfID = l.last + 1 }
+
+func (l *pollLedger) hasCurrentID(number int) bool { return number >= l.firstOfID }
+
+// hasPredecessor reports whether an earlier poll had the current request ID.
+func (l *pollLedger) hasPredecessor(number int) bool { return number > l.firstOfID }
+
+// hasSuccessor reports whether a later poll has the current request ID.
+func (l *pollLedger) hasSuccessor(number int) bool { return number < l.last && l.hasCurrentID(l.last) }

@@ -1,0 +1,130 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// watchFailures describes the streams that have failed in a row.
+type watchFailures struct {
+	count     int
+	lastErr   lastError
+	rejection error // a node's rejection of the watch, which another node may still accept
+}
+
+// streamFailure is why a stream from addr has ended.
+type streamFailure struct {
+	addr    string
+	grpcErr error
+	err     error // grpcErr as the caller sees it
+}
+
+// handleFailure records f. It returns nil if the watch can continue at the next node.
+func (w *watch) handleFailure(ctx context.Context, f streamFailure) error {
+	w.failures.count++
+	w.failures.lastErr.add(ctx, f.grpcErr, f.err)
+	w.conns.noteAttempt(ctx, f.addr, f.grpcErr) // for the outage log
+	if errors.Is(f.grpcErr, errClientClosed) {
+		return retry.GiveUp(ctx, w.failures.lastErr.err, nil)
+	}
+
+	switch lease.CodeOf(f.err) {
+	case lease.CodeUnavailable, lease.CodeWatchTooSlow:
+		return w.handleTransient(f)
+	case lease.CodeWrongCluster:
+		return w.handleWrongCluster(f)
+	case lease.CodeInvalid:
+		return w.handleInvalid(f)
+	case lease.CodeCompacted, lease.CodeExhausted:
+		// Another node may retain more events, or have capacity, so try them all. If the node has asked for a delay,
+		// the watch retries indefinitely.
+		if lease.RetryAfter(f.err) == 0 {
+			w.failures.rejection = f.err
+		}
+		return nil
+	default:
+		return f.err
+	}
+}
+
+// handleTransient gives up only on a new watch with [WithFailFast], if no address leads to a cluster.
+func (w *watch) handleTransient(f streamFailure) error {
+	if w.wasEverServed() || !w.conns.failFast.Load() {
+		return nil
+	}
+	w.failures.lastErr.noteIfDeadEnd(w.conns, f.addr, f.grpcErr)
+	if w.failures.lastErr.onlyDeadEnds(w.conns) {
+		return w.failures.lastErr.err
+	}
+	return nil
+}
+
+// handleWrongCluster gives up if every address leads to another cluster. That cluster may be about to be restored from
+// a backup of ours, though. A running watch with Sync could then start over, so it keeps trying.
+func (w *watch) handleWrongCluster(f streamFailure) error {
+	awaitsRestore := w.wasEverServed() && w.request.Sync
+	w.failures.lastErr.noteIfDeadEnd(w.conns, f.addr, f.grpcErr)
+	if w.failures.lastErr.onlyDeadEnds(w.conns) && !awaitsRestore {
+		return f.err
+	}
+	return nil
+}
+
+// handleInvalid gives up, unless the position is from a cluster that a restore has replaced, and the watch can start
+// over with a listing.
+func (w *watch) handleInvalid(f streamFailure) error {
+	if w.request.Sync && w.conns.pin.hasReplaced(w.cursor.position.ClusterID) {
+		w.cursor.reset()
+		return nil
+	}
+	return f.err
+}
+
+// handleFailedRound is called once every node has failed. A rejection, if there was one, is then final. But if the
+// events are only no longer retained (compacted), a watch with Sync starts over.
+func (w *watch) handleFailedRound() error {
+	if w.request.Sync && lease.CodeOf(w.failures.rejection) == lease.CodeCompacted {
+		w.cursor.reset()
+		w.failures.rejection = nil
+	}
+	return w.failures.rejection
+}
+
+// explain returns the error for a stream from addr that has failed.
+func (w *watch) explain(addr string, grpcErr error) error {
+	err := wire.FromCall(grpcErr, wire.Reads)
+	if wire.IsServerStatus(grpcErr) {
+		return err
+	}
+	return fmt.Errorf("%s at %s: %w", w.operation, w.conns.dialer.describe(addr), err)
+}
+
+// recentServiceWindow decides what a watch reports when its context ends. If a node was serving it this recently,
+// the error is only the context's. Otherwise it also says that the cluster was unavailable.
+const recentServiceWindow = time.Second
+
+// contextEnded returns the error of a watch whose context has ended during a stream from addr.
+func (w *watch) contextEnded(ctx context.Context, ctxErr error, addr string, grpcErr error) error {
+	if time.Since(w.servedAt) < recentServiceWindow {
+		return fmt.Errorf("%s: context done: %w", w.operation, ctxErr)
+	}
+	err := w.explain(addr, grpcErr)
+	if w.failures.lastErr.err == nil { // no other stream has failed
+		err = &noResponseError{w.operation}
+	}
+	w.failures.lastErr.add(ctx, grpcErr, err)
+	return retry.GiveUp(ctx, w.failures.lastErr.err, nil)
+}
+
+// noResponseError means that no node responded before the context ended.
+type noResponseError struct{ operation string }
+
+func (e *noResponseError) Error() string { return e.operation + ": no node responded" }
+
+func (e *noResponseError) Unwrap() error { return lease.ErrUnavailable }
