@@ -75,7 +75,7 @@ func (c *Conn) Invoke(ctx context.Context, name string, request, response any, o
 	switch {
 	case code == codes.Unauthenticated:
 		// A stream keeps the token with which it was opened. A unary call sends the current one.
-		return s.retryUnauthenticated(ctx, unary)
+		return s.authRetry.do(ctx, unary)
 	case errors.Is(err, errNoStreams):
 		return unary()
 	case code == codes.PermissionDenied && !wire.IsServerStatus(err):
@@ -115,14 +115,14 @@ func (c *Conn) invokeOnStream(
 	}
 
 	call := &pending{
-		call: leasepb.Call{Method: method, Request: encoded, Flow: []byte(flow.Of(ctx))},
-		done: make(chan struct{}),
+		message: leasepb.Call{Method: method, Request: encoded, Flow: []byte(flow.Of(ctx))},
+		done:    make(chan struct{}),
 	}
 	if parent := wire.Traceparent(ctx); parent != "" {
-		call.call.Traceparent = []byte(parent)
+		call.message.Traceparent = []byte(parent)
 	}
 	if cluster != nil {
-		call.call.ClusterId = []byte(cluster.Expected)
+		call.message.ClusterId = []byte(cluster.Expected)
 	}
 
 	call.deadline, _ = ctx.Deadline()

@@ -14,9 +14,11 @@ import (
 // pending is a call that awaits its reply.
 type pending struct {
 	deadline time.Time // zero for none; it becomes a timeout when the call is sent
-	call     leasepb.Call
-	// sent says that the call was handed to gRPC. Guarded by the mutex of its stream.
-	sent bool
+	message  leasepb.Call
+
+	// The mutex of its stream guards these.
+	sent      bool // it was handed to gRPC
+	withdrawn bool // it has ended before that
 
 	// done is closed when the call completes. The fields below are then immutable.
 	done  chan struct{}

@@ -5,15 +5,12 @@ import (
 	"errors"
 	"io"
 	"runtime"
-	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
@@ -21,10 +18,6 @@ import (
 )
 
 const (
-	// maxBatchBytes is the size at which a batch is full.
-	maxBatchBytes = 64 << 10
-	// MaxBatchCalls limits the calls in one message, including cancellations.
-	MaxBatchCalls = 1000
 	// StreamsResource is the Resource of the [lease.ExhaustedError] with which a server rejects a stream
 	// because its connection has too many. That happens when a reverse proxy shares one connection between
 	// clients.
@@ -45,48 +38,33 @@ var errIdle = errors.New("the stream is idle")
 
 // stream is the client's side of one call stream. A [Conn] creates it, and calls run in a goroutine. It accepts
 // calls until it fails or has been idle for a while.
-//
-// A call is a [pending], whose caller waits for the channel call.done. It normally passes through three methods:
-//
-//	add        gives it an ID, and puts it in s.calls and s.queue
-//	takeBatch  moves it from s.queue into a batch for sendLoop, and marks it as sent
-//	receive    finds it by the ID of a reply, removes it from s.calls, and closes call.done
-//
-// If the caller's context ends first, the call is abandoned. That removes it from s.calls immediately. Searching
-// s.queue each time would be slow, so an abandoned call stays there until takeBatch or compactLocked drops it.
 type stream struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	// onEnd is called when the stream accepts no more calls, with the reason.
 	onEnd func(*stream, error)
 	// wake has a token when there is something to send.
-	wake chan struct{}
-	// If the stream's bearer token is rejected, one call retries while the others wait; see
-	// [stream.retryUnauthenticated]. That call sets s.retrying, stores its result in s.retryErr, and closes s.retried.
-	retrying atomic.Bool
-	retried  chan struct{}
-	retryErr error
+	wake      chan struct{}
+	authRetry authRetry // used if the stream's bearer token is rejected
 
-	mu        sync.Mutex
-	ended     bool
-	lastID    uint64              // the id of the last call
-	calls     map[uint64]*pending // awaiting a reply, by ID
-	queue     []*pending          // not sent yet; may have abandoned calls
-	abandoned int                 // the number of abandoned calls in queue
-	cancels   []uint64            // IDs of sent calls whose cancellation is yet to be sent
-	used      bool                // a call was added since the last check for idleness
-	replied   bool                // the server has sent something, so it has accepted the stream
+	mu             sync.Mutex
+	lastID         uint64              // the ID of the last call
+	calls          map[uint64]*pending // awaiting a reply, by ID, whether sent or not
+	queue          sendQueue
+	usedSinceCheck bool // a call was added since the last endIfIdle
+	replied        bool // the server has sent something, so it has accepted the stream
+	rejectsCalls   bool // the stream has failed or was idle
 }
 
 func newStream(onEnd func(*stream, error)) *stream {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &stream{
-		ctx:     ctx,
-		cancel:  cancel,
-		onEnd:   onEnd,
-		wake:    make(chan struct{}, 1),
-		retried: make(chan struct{}),
-		calls:   map[uint64]*pending{},
+		ctx:       ctx,
+		cancel:    cancel,
+		onEnd:     onEnd,
+		wake:      make(chan struct{}, 1),
+		authRetry: authRetry{done: make(chan struct{})},
+		calls:     map[uint64]*pending{},
 	}
 }
 
@@ -94,20 +72,20 @@ func newStream(onEnd func(*stream, error)) *stream {
 func (s *stream) add(call *pending) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.ended {
+	if s.rejectsCalls {
 		return false
 	}
 	s.lastID++
-	call.call.Id = s.lastID
+	call.message.Id = s.lastID
 	s.calls[s.lastID] = call
-	s.queue = append(s.queue, call)
-	s.used = true
+	s.queue.add(call)
+	s.usedSinceCheck = true
 	wakeup.Signal(s.wake)
 	return true
 }
 
 // isCallDoneLocked reports whether call has had its reply, has failed, or was abandoned.
-func (s *stream) isCallDoneLocked(call *pending) bool { return s.calls[call.call.Id] != call }
+func (s *stream) isCallDoneLocked(call *pending) bool { return s.calls[call.message.Id] != call }
 
 // abandon ends call because its caller no longer waits, unless it has ended.
 func (s *stream) abandon(call *pending, why error) {
@@ -119,24 +97,14 @@ func (s *stream) abandon(call *pending, why error) {
 	}
 	switch {
 	case !call.sent:
-		s.abandoned++
-	case errors.Is(why, context.Canceled) && !s.ended:
+		s.queue.withdraw(call)
+	case errors.Is(why, context.Canceled) && !s.rejectsCalls:
 		// Tell the server to stop. After a timeout that is unnecessary, because the server has the deadline too.
-		s.cancels = append(s.cancels, call.call.Id)
+		s.queue.addCancellation(call.message.Id)
 		wakeup.Signal(s.wake)
 	}
 	s.failLocked(call, status.FromContextError(why).Err())
-	s.compactLocked()
-}
-
-// compactLocked removes abandoned calls from the queue when they are most of it. Otherwise the
-// queue would grow with each abandoned call while nothing can be sent.
-func (s *stream) compactLocked() {
-	if s.abandoned <= len(s.queue)/2 {
-		return
-	}
-	s.queue = slices.DeleteFunc(s.queue, func(call *pending) bool { return s.isCallDoneLocked(call) })
-	s.abandoned = 0
+	s.queue.compact()
 }
 
 // failLocked ends call with err. If the call was never sent, it marks err as [wire.Unsent]: safe to retry.
@@ -145,7 +113,7 @@ func (s *stream) failLocked(call *pending, err error) {
 	if !call.sent && !errors.Is(err, errNoStreams) {
 		err = wire.Unsent(err)
 	}
-	delete(s.calls, call.call.Id)
+	delete(s.calls, call.message.Id)
 	call.err = err
 	close(call.done)
 }
@@ -164,7 +132,10 @@ func (s *stream) run(service leasepb.CallStreamServiceClient) {
 	// Send needs.
 	_ = grpcStream.Context()
 	var receiving sync.WaitGroup
-	receiving.Go(func() { s.end(s.receiveLoop(grpcStream)) })
+	receiving.Go(func() {
+		reason := s.receiveLoop(grpcStream)
+		s.end(reason)
+	})
 	s.sendLoop(grpcStream)
 
 	// Nothing more is sent. If the server does not end the stream in time, the client does.
@@ -186,13 +157,11 @@ func (s *stream) end(streamErr error) {
 	s.cancel()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.ended = true
+	s.rejectsCalls = true
 	for _, call := range s.calls {
 		s.failLocked(call, why)
 	}
-	s.queue = nil
-	s.cancels = nil
-	s.abandoned = 0
+	s.queue = sendQueue{}
 }
 
 // receiveLoop receives replies until the stream ends, and returns the reason.
@@ -217,6 +186,9 @@ func (s *stream) receive(replies []*leasepb.Reply) {
 	for _, reply := range replies {
 		if call, ok := s.calls[reply.GetId()]; ok { // otherwise it was abandoned
 			delete(s.calls, reply.GetId())
+			if !call.sent { // only a faulty server replies this early
+				s.queue.withdraw(call)
+			}
 			call.reply = reply
 			close(call.done)
 		}
@@ -240,32 +212,38 @@ func (s *stream) sendLoop(grpcStream grpc.BidiStreamingClient[leasepb.CallBatch,
 				return
 			}
 			idle.Reset(idleTime)
-			continue
 		case <-probe:
 			if !s.hasReplied() {
 				_ = grpcStream.Send(&leasepb.CallBatch{}) // receiveLoop gets the reason for a failure
 				probe = time.After(probeInterval)
 			}
-			continue
 		case <-s.wake:
-		}
-		runtime.Gosched() // lets concurrent callers add their calls
-		for calls := s.takeBatch(); calls != nil; calls = s.takeBatch() {
-			if err := grpcStream.Send(calls); err != nil {
+			if err := s.flush(grpcStream); err != nil {
 				return // receiveLoop gets the reason
 			}
 		}
 	}
 }
 
+// flush sends batches until the queue is empty.
+func (s *stream) flush(grpcStream grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]) error {
+	runtime.Gosched() // lets concurrent callers add their calls
+	for batch := s.takeBatch(); batch != nil; batch = s.takeBatch() {
+		if err := grpcStream.Send(batch); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // endIfIdle ends the stream, and reports true, if it had no calls since the last check.
 func (s *stream) endIfIdle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	idle := !s.used && len(s.calls) == 0 && len(s.cancels) == 0
-	s.used = false
+	idle := !s.usedSinceCheck && len(s.calls) == 0 && !s.queue.hasCancellations()
+	s.usedSinceCheck = false
 	if idle {
-		s.ended = true
+		s.rejectsCalls = true
 	}
 	return idle
 }
@@ -275,43 +253,5 @@ func (s *stream) endIfIdle() bool {
 func (s *stream) takeBatch() *leasepb.CallBatch {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-
-	var message leasepb.CallBatch
-	n := min(len(s.cancels), MaxBatchCalls)
-	for _, id := range s.cancels[:n] {
-		message.Calls = append(message.Calls, &leasepb.Call{Id: id, Cancel: true})
-	}
-	s.cancels = slices.Delete(s.cancels, 0, n)
-
-	size := 0
-	taken := 0
-	for _, call := range s.queue {
-		if size > maxBatchBytes || len(message.Calls) == MaxBatchCalls {
-			break
-		}
-		taken++
-		if s.isCallDoneLocked(call) { // abandoned
-			s.abandoned--
-			continue
-		}
-
-		call.sent = true
-		if !call.deadline.IsZero() {
-			call.call.TimeoutMs = timeoutMillis(call.deadline)
-		}
-		size += proto.Size(&call.call)
-		message.Calls = append(message.Calls, &call.call)
-	}
-
-	s.queue = slices.Delete(s.queue, 0, taken)
-	if len(message.Calls) == 0 {
-		return nil
-	}
-	return &message
-}
-
-// timeoutMillis returns the time until deadline, rounded up. It is at least 1, because 0 means no deadline.
-func timeoutMillis(deadline time.Time) int64 {
-	roundedUp := time.Until(deadline) + time.Millisecond - 1
-	return max(1, roundedUp.Milliseconds())
+	return s.queue.takeBatch()
 }

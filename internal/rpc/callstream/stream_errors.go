@@ -3,6 +3,7 @@ package callstream
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -48,28 +49,35 @@ func (s *stream) errorForCalls(streamErr error) error {
 	}
 }
 
-// retryUnauthenticated retries a call that was rejected for the stream's token. A stream keeps the token with
+// authRetry lets one call of a stream find out for all whether the current token works.
+type authRetry struct {
+	started atomic.Bool
+	done    chan struct{} // closed when the first retry has ended
+	err     error         // its result
+}
+
+// do retries a call that was rejected for the stream's token. A stream keeps the token with
 // which it was opened, while the function unary sends the call with the current one.
 //
 // All calls of the stream fail together. The first caller retries alone, while the others wait. If the current
 // token is rejected too, they all return that error without a retry. A node serves an unauthenticated
 // connection slowly, so many retries would time out.
-func (s *stream) retryUnauthenticated(ctx context.Context, unary func() error) error {
-	alreadyRetrying := s.retrying.Swap(true)
+func (r *authRetry) do(ctx context.Context, unary func() error) error {
+	alreadyRetrying := r.started.Swap(true)
 	if !alreadyRetrying {
-		defer close(s.retried)
-		s.retryErr = unary()
-		return s.retryErr
+		defer close(r.done)
+		r.err = unary()
+		return r.err
 	}
 
 	select {
-	case <-s.retried:
+	case <-r.done:
 	case <-ctx.Done():
 		return wire.Unsent(status.FromContextError(ctx.Err()).Err())
 	}
 
-	if status.Code(s.retryErr) == codes.Unauthenticated {
-		return s.retryErr
+	if status.Code(r.err) == codes.Unauthenticated {
+		return r.err
 	}
 	return unary()
 }

@@ -17,7 +17,7 @@ import (
 func unconnectedStream() *stream { return newStream(func(*stream, error) {}) }
 
 func newPending() *pending {
-	return &pending{call: leasepb.Call{Request: make([]byte, 100)}, done: make(chan struct{})}
+	return &pending{message: leasepb.Call{Request: make([]byte, 100)}, done: make(chan struct{})}
 }
 
 func TestAbandonedCallsLeaveTheQueue(t *testing.T) {
@@ -31,14 +31,14 @@ func TestAbandonedCallsLeaveTheQueue(t *testing.T) {
 		s.abandon(call, context.DeadlineExceeded)
 		<-call.done
 	}
-	if len(s.queue) > 4 || len(s.calls) != 1 {
-		t.Errorf("%d calls queued and %d in flight, want at most 4 and exactly 1", len(s.queue), len(s.calls))
+	if len(s.queue.calls) > 4 || len(s.calls) != 1 {
+		t.Errorf("%d calls queued and %d in flight, want at most 4 and exactly 1", len(s.queue.calls), len(s.calls))
 	}
-	if m := s.takeBatch(); len(m.GetCalls()) != 1 || m.GetCalls()[0] != &live.call {
+	if m := s.takeBatch(); len(m.GetCalls()) != 1 || m.GetCalls()[0] != &live.message {
 		t.Errorf("next() = %v, want only the live call", m)
 	}
-	if m := s.takeBatch(); m != nil || s.abandoned != 0 || len(s.queue) != 0 {
-		t.Errorf("next() = %v with %d queued and %d abandoned, want nil, 0 and 0", m, len(s.queue), s.abandoned)
+	if m := s.takeBatch(); m != nil || s.queue.withdrawn != 0 || len(s.queue.calls) != 0 {
+		t.Errorf("next() = %v with %d queued and %d abandoned, want nil, 0 and 0", m, len(s.queue.calls), s.queue.withdrawn)
 	}
 }
 
@@ -66,8 +66,8 @@ func TestCancellationsAreSplitIntoBatches(t *testing.T) {
 			canceled[call.GetId()] = call.GetCancel()
 		}
 	}
-	if len(canceled) != n || len(s.calls)+len(s.cancels)+len(s.queue) != 0 {
-		t.Errorf("sent %d of %d cancellations; %d, %d and %d entries leaked", len(canceled), n, len(s.calls), len(s.cancels), len(s.queue))
+	if len(canceled) != n || len(s.calls)+len(s.queue.cancels)+len(s.queue.calls) != 0 {
+		t.Errorf("sent %d of %d cancellations; %d, %d and %d entries leaked", len(canceled), n, len(s.calls), len(s.queue.cancels), len(s.queue.calls))
 	}
 }
 
@@ -82,7 +82,7 @@ func TestStreamClosesOnlyWhenIdle(t *testing.T) {
 			t.Error("the stream closed with a call in flight")
 		}
 	}
-	s.receive([]*leasepb.Reply{{Id: call.call.GetId()}})
+	s.receive([]*leasepb.Reply{{Id: call.message.GetId()}})
 	if !s.endIfIdle() || s.add(newPending()) {
 		t.Error("the idle stream is still open, or accepts calls")
 	}
