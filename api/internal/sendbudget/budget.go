@@ -158,9 +158,15 @@ func (c *Conn) Reserve(ctx context.Context, r Request) (*Reservation, error) {
 	return nil, context.Cause(ctx)
 }
 
-// fitsLocked reports whether n more bytes fit the shares of c and its client, and whether they fit the whole
-// budget. A limit of which nothing is used admits any size, or a very large message could never be sent.
-func (c *Conn) fitsLocked(n int) (fitsShares, fitsBudget bool) {
+// fit says which of the three limits have capacity for a request.
+type fit struct{ conn, client, budget bool }
+
+// shares reports whether the request fits the shares of both its connection and its client.
+func (f fit) shares() bool { return f.conn && f.client }
+
+// fitsLocked returns the limits that n more bytes of c fit. A limit of which nothing is used admits any size, or a very
+// large message could never be sent.
+func (c *Conn) fitsLocked(n int) fit {
 	b := c.budget
 	budgetLimit := b.bytes
 	connLimit := b.bytes / connShare
@@ -170,10 +176,11 @@ func (c *Conn) fitsLocked(n int) (fitsShares, fitsBudget bool) {
 		connLimit += connLimit / smallShare // a small message may exceed the share a little
 	}
 
-	fitsConn := c.used == 0 || c.used+n <= connLimit
-	fitsShares = fitsConn && c.clientFitsLocked(n)
-	fitsBudget = b.used == 0 || b.used+n <= budgetLimit
-	return fitsShares, fitsBudget
+	return fit{
+		conn:   c.used == 0 || c.used+n <= connLimit,
+		client: c.clientFitsLocked(n),
+		budget: b.used == 0 || b.used+n <= budgetLimit,
+	}
 }
 
 // clientFitsLocked reports whether n more bytes are within the share of c's client.
@@ -199,7 +206,7 @@ func (c *Conn) addUsageLocked(n int) {
 // tryReserveLocked reserves MaxBytes if they fit, or else MinBytes. It returns nil if neither does.
 func (c *Conn) tryReserveLocked(want Request) *Reservation {
 	for _, n := range []int{want.MaxBytes, want.MinBytes} {
-		if fitsShares, fitsBudget := c.fitsLocked(n); fitsShares && fitsBudget {
+		if fits := c.fitsLocked(n); fits.shares() && fits.budget {
 			r := &Reservation{conn: c, bytes: n, done: make(chan struct{})}
 			c.reservations[r] = struct{}{}
 			c.budget.active[c] = struct{}{}

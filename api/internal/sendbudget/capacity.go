@@ -22,6 +22,15 @@ type capacityWaiter struct {
 	done  chan struct{} // closed when granted
 }
 
+func (w *capacityWaiter) isGranted() bool {
+	select {
+	case <-w.done:
+		return true
+	default:
+		return false
+	}
+}
+
 // fits reports whether bytes are available. If nothing is used, any size fits, or a very large response could
 // never be sent.
 func (c *capacity) fits(bytes int) bool { return c.used == 0 || c.used+bytes <= c.limit }

@@ -15,32 +15,21 @@ import (
 //	the share of its connection  that connection
 //	the share of its client      that connection, and the slowest connections of that client
 //	the whole budget             the slowest connections of all
-//
-// For each priority p, b.waiting[p] lists the connections that have waiting requests, and c.waiters[p][0] is
-// the next request of connection c.
 
 const (
 	// slowAfter is how long a connection may hold a message while others wait.
 	slowAfter = time.Second
 	// evictInterval is how often to check for slow connections while requests wait.
 	evictInterval = 50 * time.Millisecond
-	// An eviction frees at least 1/evictShare of the budget, if it can.
-	evictShare = 16
+	// An eviction frees at least 1/evictDivisor of the budget, if it can.
+	evictDivisor = 16
 )
 
 // evict chooses connections by the rules above, and closes them.
 func (b *Budget) evict(now time.Time) {
 	b.mu.Lock()
-	slow := b.overShareLocked(now)
-	clients, budgetExhausted := b.exhaustedLocked()
-	for client := range clients {
-		slow = b.addSlowestLocked(slow, now, func(c *Conn) bool { return c.client == client })
-	}
-
-	if budgetExhausted {
-		slow = b.addSlowestLocked(slow, now, func(*Conn) bool { return true })
-	}
-	for _, c := range slow {
+	victims := b.chooseVictimsLocked(now)
+	for _, c := range victims {
 		// Closing releases the reservations. Mark them first, so that their senders do not take that for a
 		// delivery.
 		for r := range c.reservations {
@@ -49,7 +38,7 @@ func (b *Budget) evict(now time.Time) {
 	}
 	b.mu.Unlock()
 
-	for _, c := range slow {
+	for _, c := range victims {
 		b.logger.Warn("closing slow client connection: unread watches or pages are exhausting the send budget",
 			"client", c.RemoteAddr())
 		b.evictions.Inc()
@@ -58,57 +47,86 @@ func (b *Budget) evict(now time.Time) {
 	}
 }
 
-// overShareLocked returns the slow connections whose next request exceeds their own share or their client's.
-func (b *Budget) overShareLocked(now time.Time) (over []*Conn) {
-	for p := range b.waiting {
-		for _, c := range b.waiting[p] {
-			fitsShare, _ := c.fitsLocked(c.waiters[p][0].MinBytes)
-			if !fitsShare && c.slownessLocked(now) > 0 && !slices.Contains(over, c) {
-				over = append(over, c)
-			}
-		}
-	}
-	return over
+// shortage describes the limits that keep requests waiting.
+type shortage struct {
+	conns      []*Conn         // their next request exceeds their own share or their client's
+	clients    map[string]bool // their share is full
+	budgetFull bool
 }
 
-// exhaustedLocked returns the clients whose share is too full for a waiting request, and whether the whole budget is
-// too full for one.
-func (b *Budget) exhaustedLocked() (clients map[string]bool, budgetExhausted bool) {
-	clients = map[string]bool{}
-	for p := range b.waiting {
-		for _, c := range b.waiting[p] {
-			n := c.waiters[p][0].MinBytes
-			if !c.clientFitsLocked(n) {
-				clients[c.client] = true
+// shortageLocked examines the next waiting request of each connection, at each priority.
+func (b *Budget) shortageLocked() shortage {
+	s := shortage{clients: map[string]bool{}}
+	for priority, conns := range b.waiting {
+		for _, c := range conns {
+			next := c.waiters[priority][0]
+			fits := c.fitsLocked(next.MinBytes)
+			if !fits.shares() {
+				s.conns = append(s.conns, c)
 			}
-			if _, fitsBudget := c.fitsLocked(n); !fitsBudget {
-				budgetExhausted = true
+			if !fits.client {
+				s.clients[c.client] = true
+			}
+			if !fits.budget {
+				s.budgetFull = true
 			}
 		}
 	}
-	return clients, budgetExhausted
+	return s
 }
 
-// addSlowestLocked extends slow, the list of connections to close, until its eligible ones hold 1/evictShare of the
-// budget. It adds only eligible connections, the slowest first.
-func (b *Budget) addSlowestLocked(slow []*Conn, now time.Time, eligible func(*Conn) bool) []*Conn {
-	freed := 0
-	for _, c := range slow {
-		if eligible(c) {
-			freed += c.used
+func (b *Budget) chooseVictimsLocked(now time.Time) victimSet {
+	short := b.shortageLocked()
+	var victims victimSet
+	for _, c := range short.conns {
+		if c.slownessLocked(now) > 0 && !victims.has(c) {
+			victims = append(victims, c)
 		}
 	}
 
-	for _, c := range b.slowestLocked(now) {
-		if freed >= b.bytes/evictShare {
-			break
-		}
-		if eligible(c) && !slices.Contains(slow, c) {
-			slow = append(slow, c)
-			freed += c.used
+	target := b.bytes / evictDivisor
+	for client := range short.clients {
+		ofOtherClient := func(c *Conn) bool { return c.client != client }
+		candidates := slices.DeleteFunc(b.slowestLocked(now), ofOtherClient)
+		victims.addUntilFreed(candidates, target-victims.bytesOf(client))
+	}
+	if short.budgetFull {
+		victims.addUntilFreed(b.slowestLocked(now), target-victims.bytes())
+	}
+	return victims
+}
+
+// victimSet is the connections to close. Its methods need the mutex of their budget.
+type victimSet []*Conn
+
+func (v *victimSet) has(c *Conn) bool { return slices.Contains(*v, c) }
+
+// addUntilFreed adds candidates, in order, until the added ones hold the given number of bytes.
+func (v *victimSet) addUntilFreed(candidates []*Conn, bytes int) {
+	for _, c := range candidates {
+		if bytes > 0 && !v.has(c) {
+			*v = append(*v, c)
+			bytes -= c.used
 		}
 	}
-	return slow
+}
+
+// bytes returns how much closing the victims frees.
+func (v *victimSet) bytes() (sum int) {
+	for _, c := range *v {
+		sum += c.used
+	}
+	return sum
+}
+
+// bytesOf returns how much of that belongs to client.
+func (v *victimSet) bytesOf(client string) (sum int) {
+	for _, c := range *v {
+		if c.client == client {
+			sum += c.used
+		}
+	}
+	return sum
 }
 
 // slowestLocked returns the slow connections, the slowest first. Slowness is size times age, summed over the messages

@@ -102,13 +102,13 @@ func (b *Budget) serveLocked() {
 		for blocked < len(b.waiting[priority]) {
 			c := b.waiting[priority][0]
 			w := c.waiters[priority][0]
-			fitsShares, fitsBudget := c.fitsLocked(w.MinBytes)
-			if fitsShares && !fitsBudget {
+			fits := c.fitsLocked(w.MinBytes)
+			if fits.shares() && !fits.budget {
 				return
 			}
 
 			b.waiting[priority] = b.waiting[priority][1:]
-			if fitsShares {
+			if fits.shares() {
 				w.granted <- c.tryReserveLocked(w.Request)
 				c.waiters[priority] = c.waiters[priority][1:]
 				blocked = 0

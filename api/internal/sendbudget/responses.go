@@ -106,7 +106,7 @@ func (b *ResponseBudget) takeSlowLocked(now time.Time) []*ResponseConn {
 	b.searchedAt = now
 
 	// Free a little more than necessary, so that the next response does not exceed the budget again.
-	target := b.bytes - b.bytes/evictShare
+	target := b.bytes - b.bytes/evictDivisor
 	var slow []*ResponseConn
 	for _, c := range b.slowestLocked(now) {
 		if b.unread <= target {
@@ -128,5 +128,7 @@ func (b *ResponseBudget) slowestLocked(now time.Time) []*ResponseConn {
 	for c := range b.unreadConns {
 		slowness[c] = now.Sub(c.readAt).Seconds() * float64(c.unread)
 	}
-	return slices.SortedFunc(maps.Keys(slowness), func(x, y *ResponseConn) int { return cmp.Compare(slowness[y], slowness[x]) })
+	return slices.SortedFunc(maps.Keys(slowness), func(x, y *ResponseConn) int {
+		return cmp.Compare(slowness[y], slowness[x])
+	})
 }
