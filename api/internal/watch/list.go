@@ -20,10 +20,9 @@ const (
 // listing sends the current records to a client that has requested them before the events of its
 // watch. [watch.list] describes how.
 type listing struct {
-	watch *watch
-	query query.List // for the next page; its After advances with each page
-	// changes has the changes after the first page; nil if that is the only page.
-	changes query.Watcher
+	watch   *watch
+	query   query.List    // for the next page; its After advances with each page
+	changes query.Watcher // the events after the first page, if there are several
 }
 
 // list sends the selected records and returns the log index of their state.
@@ -43,6 +42,33 @@ type listing struct {
 // Before a message is built, it needs a [reservation]. That consists of memory, and one of a few "slots", which limit
 // how many messages are built at once. Sending the message frees both; otherwise the reservation must be canceled.
 func (w *watch) list(ctx context.Context) (uint64, error) {
+	l := newListing(w)
+	defer l.close()
+	page, err := l.sendFirstPage(ctx)
+	if err != nil {
+		return 0, err
+	}
+	if page.last { // the only page is also marked as synced
+		return page.index, nil
+	}
+
+	for !page.last {
+		if _, err := l.sendChanges(ctx, page); err != nil {
+			return 0, err
+		}
+		page, err = l.sendNextPage(ctx)
+		if err != nil {
+			return 0, err
+		}
+	}
+	end, err := l.sendChanges(ctx, page)
+	if err != nil {
+		return 0, err
+	}
+	return end.index, l.sendSynced(ctx, end)
+}
+
+func newListing(w *watch) *listing {
 	o := w.server.options
 	l := &listing{watch: w}
 	l.query = query.List{
@@ -57,26 +83,7 @@ func (w *watch) list(ctx context.Context) (uint64, error) {
 		l.query.Limit = 1
 		l.query.MaxBytes = maxRecordBytes
 	}
-	defer l.close()
-
-	for {
-		end, err := l.sendPage(ctx)
-		if err != nil {
-			return end.index, err
-		}
-		if end.synced { // the only page has already told the client that the listing is complete
-			return end.index, nil
-		}
-
-		// There are several pages, so bring the keys of the earlier ones up to date. After the last page, sendChanges
-		// may advance end.index, and a separate message tells the client that the listing is complete at that index.
-		if err := l.sendChanges(ctx, &end); err != nil {
-			return 0, err
-		}
-		if end.last {
-			return end.index, l.sendSynced(ctx, end)
-		}
-	}
+	return l
 }
 
 func (l *listing) close() {
@@ -90,79 +97,91 @@ type pageEnd struct {
 	// index and now are the log index and the clock of the state from which it was read.
 	index uint64
 	now   lease.Instant
-	// last is set if no page follows.
-	last bool
-	// synced is set if this was the only page, and marked the listing as complete.
-	synced bool
+	last  bool // no page follows
 }
 
-// sendPage reads the next page and sends it.
-func (l *listing) sendPage(ctx context.Context) (pageEnd, error) {
+// sendFirstPage sends the first page. If more follow, it subscribes to the changes after it.
+func (l *listing) sendFirstPage(ctx context.Context) (pageEnd, error) {
 	w := l.watch
-	// Reserve for the largest possible page. Its strings take up to MaxBytes, unless a single record is larger.
-	bytes := messageBytes(max(l.query.MaxBytes, maxRecordBytes) + l.query.Limit*recordOverhead)
-	r, err := w.reserve(ctx, bytes, bytes) // the minimum and the maximum: a smaller reservation would not do
+	r, err := l.reservePage(ctx)
 	if err != nil {
 		return pageEnd{}, err
 	}
-	if l.changes != nil {
-		// Fail early if the event log has dropped changes that this listing still needs.
-		if err := l.changes.Check(); err != nil {
-			r.cancel()
-			return pageEnd{}, err
-		}
+	update, page, err := l.nextPage()
+	if err != nil {
+		r.cancel()
+		return pageEnd{}, err
 	}
 
-	update, end, err := l.read(ctx, r)
-	nothingToSend := !end.synced && len(update.Records) == 0
-	if err != nil || nothingToSend {
+	// Events must continue from page.index, so wait until the event log has reached it. The message is already built,
+	// so let another watch use the slot during that wait.
+	r.releaseSlot()
+	if err := w.await(ctx, page.index); err != nil {
 		r.cancel()
-		return end, err
+		return pageEnd{}, err
 	}
-	return end, w.sendListed(ctx, r, update)
+
+	if page.last {
+		update.Synced = true
+		update.Position = w.position(page.index)
+		return page, w.sendListed(ctx, r, update)
+	}
+	if err := l.subscribe(page.index); err != nil {
+		r.cancel()
+		return pageEnd{}, err
+	}
+	return page, w.sendRecords(ctx, r, update)
 }
 
-// read builds the message for the next page, whose memory r has reserved. If that is the first of several pages, it
-// also subscribes l.changes to the event log.
-func (l *listing) read(ctx context.Context, r *reservation) (lease.WatchUpdate, pageEnd, error) {
-	w := l.watch
-	view, err := w.node.Backend().List(l.query)
+// subscribe starts to collect the changes after index.
+func (l *listing) subscribe(index uint64) (err error) {
+	filter := l.watch.selection
+	filter.Renewals = true // they change the listed records, even if the client does not want their events
+	l.changes, err = l.watch.eventLog.Watch(filter, index)
+	return err
+}
+
+// sendNextPage sends a page after the first.
+func (l *listing) sendNextPage(ctx context.Context) (pageEnd, error) {
+	r, err := l.reservePage(ctx)
+	if err != nil {
+		return pageEnd{}, err
+	}
+	// Fail early if the event log has dropped changes that this listing still needs.
+	if err := l.changes.Check(); err != nil {
+		r.cancel()
+		return pageEnd{}, err
+	}
+	update, page, err := l.nextPage()
+	if err != nil {
+		r.cancel()
+		return pageEnd{}, err
+	}
+	return page, l.watch.sendRecords(ctx, r, update)
+}
+
+// reservePage reserves for the largest possible page. Its strings take up to MaxBytes, unless one record is larger.
+func (l *listing) reservePage(ctx context.Context) (*reservation, error) {
+	bytes := messageBytes(max(l.query.MaxBytes, maxRecordBytes) + l.query.Limit*recordOverhead)
+	return l.watch.reserve(ctx, bytes, bytes) // the minimum and the maximum: a smaller reservation would not do
+}
+
+// nextPage reads a page from the state, and moves the query past it.
+func (l *listing) nextPage() (lease.WatchUpdate, pageEnd, error) {
+	view, err := l.watch.node.Backend().List(l.query)
 	if err != nil {
 		return lease.WatchUpdate{}, pageEnd{}, fmt.Errorf("%w: %w", err, lease.ErrUnavailable)
 	}
-
-	isFirstPage := l.changes == nil
-	watchesOneKey := w.request.Key != ""
-	end := pageEnd{index: view.Index, now: view.Now, last: watchesOneKey || !view.More}
-	end.synced = end.last && isFirstPage
 	l.query.After = view.Next
-	update := lease.WatchUpdate{Synced: end.synced, Now: view.Now}
+
+	watchesOneKey := l.watch.request.Key != ""
+	update := lease.WatchUpdate{Now: view.Now}
 	for _, record := range view.Records {
-		if !watchesOneKey || record.Key == w.request.Key {
+		if !watchesOneKey || record.Key == l.watch.request.Key {
 			update.Records = append(update.Records, listed(record, view.Now))
 		}
 	}
-
-	if !isFirstPage {
-		return update, end, nil
-	}
-
-	// Events must continue from view.Index, so wait until the event log has reached it. The message is already built,
-	// so let another watch use the slot during that wait.
-	r.releaseSlot()
-	if err := w.await(ctx, view.Index); err != nil {
-		return update, end, err
-	}
-	if end.synced {
-		update.Position = w.position(view.Index)
-		return update, end, nil
-	}
-
-	// More pages follow. Renewals change the listed records too, even if the client does not want their events.
-	all := w.selection
-	all.Renewals = true
-	l.changes, err = w.eventLog.Watch(all, view.Index)
-	return update, end, err
+	return update, pageEnd{index: view.Index, now: view.Now, last: watchesOneKey || !view.More}, nil
 }
 
 // listed returns r as a listing shows it: without its session if the lease has expired.
@@ -187,6 +206,15 @@ func (l *listing) sendSynced(ctx context.Context, end pageEnd) error {
 		Position: l.watch.position(end.index),
 		Now:      end.now,
 	})
+}
+
+// sendRecords sends update if it has any records, and otherwise cancels r.
+func (w *watch) sendRecords(ctx context.Context, r *reservation, update lease.WatchUpdate) error {
+	if len(update.Records) == 0 {
+		r.cancel()
+		return nil
+	}
+	return w.sendListed(ctx, r, update)
 }
 
 // sendListed sends a part of a listing with the reservation r.

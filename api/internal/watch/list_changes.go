@@ -4,30 +4,35 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file keeps a listing up to date while its pages are sent. If a record changes after its page was sent,
-// the client gets the whole record again. [watch.list] calls sendChanges after each page, and has an example.
-//
-// The functions here use this state:
-//
-//	l.changes      reads the events since the first page
-//	l.query.After  the last key that has been listed
-//	page.index     the log index of the state from which the latest page was read
-//	page.last      no page follows, so the listing must end as the exact state at page.index
-//
-// A [reservation] is the memory for one message. It must be either sent or canceled.
+// sendChanges brings the records listed so far up to date with page: if one has changed since it was sent, the client
+// gets the whole record again. It returns the state that the listing has reached, which may be later than page.
+func (l *listing) sendChanges(ctx context.Context, page pageEnd) (pageEnd, error) {
+	c := catchUp{watch: l.watch, changes: l.changes, lastListedKey: l.query.After, target: page}
+	err := c.run(ctx)
+	return c.target, err
+}
 
-// sendChanges sends the changes to the records listed so far, until the listing has reached the log
-// index of page. It may send later changes too, unless page is the last one.
-func (l *listing) sendChanges(ctx context.Context, page *pageEnd) error {
+// catchUp sends the changes that follow one page of a listing.
+type catchUp struct {
+	watch         *watch
+	changes       query.Watcher
+	lastListedKey string
+	// target is the state to reach. After the last page, the client must have exactly that state. After the others,
+	// later changes do no harm. Only extendTo changes it.
+	target pageEnd
+}
+
+func (c *catchUp) run(ctx context.Context) error {
 	for {
 		// The event log can lag behind the state from which the page was read, so wait for it.
-		if err := l.watch.await(ctx, page.index); err != nil {
+		if err := c.watch.await(ctx, c.target.index); err != nil {
 			return err
 		}
-		r, batch, err := l.watch.readAndReserve(ctx, l.changes)
+		r, batch, err := c.watch.readAndReserve(ctx, c.changes)
 		if err != nil {
 			return err
 		}
@@ -35,87 +40,91 @@ func (l *listing) sendChanges(ctx context.Context, page *pageEnd) error {
 		// Copy these, so that the events can be freed while sendEvents waits for the client.
 		index := batch.Index
 		entryContinues := batch.More
-		if err := l.sendEvents(ctx, r, batch.Events, page); err != nil {
-			return err
+		if len(batch.Events) > 0 {
+			if err := c.sendEvents(ctx, r, batch.Events); err != nil {
+				return err
+			}
 		}
-		if !entryContinues && index >= page.index {
+		if !entryContinues && index >= c.target.index {
 			return nil
 		}
 	}
 }
 
-// sendEvents sends the complete record of each event, and uses r for the first message. It may need more messages,
+// sendEvents sends the complete record of each event. r is the memory for the first message. More may be needed,
 // because r was sized for the events, and the event of a renewal lacks the record's attributes.
-func (l *listing) sendEvents(ctx context.Context, r *reservation, events []lease.Event, page *pageEnd) error {
-	for len(events) > 0 {
-		if r == nil {
-			needed := messageBytes(maxRecordBytes + recordOverhead)
-			var err error
-			r, err = l.watch.reserve(ctx, needed, max(needed, l.watch.server.options.BatchBytes))
-			if err != nil {
-				return err
-			}
+func (c *catchUp) sendEvents(ctx context.Context, r *reservation, events []lease.Event) error {
+	for {
+		update, rest, err := c.buildUpdate(events, r.eventBytes())
+		if err != nil {
+			r.cancel()
+			return err
+		}
+		if err := c.watch.sendRecords(ctx, r, update); err != nil {
+			return err
+		}
+		if len(rest) == 0 {
+			return nil
 		}
 
-		update, rest, err := l.changedRecords(events, r.eventBytes(), page)
 		events = rest
-		if len(update.Records) > 0 {
-			err = l.watch.sendListed(ctx, r, update)
-		} else {
-			r.cancel()
-		}
+		r, err = c.watch.reserveBatch(ctx, maxRecordBytes+recordOverhead)
 		if err != nil {
 			return err
 		}
-		r = nil // each message needs its own reservation
 	}
-	return nil
 }
 
-// changedRecords converts events to complete records until bytesLeft is used up, and returns the remaining
-// events. If page is the last one, it may advance page.index, which makes sendChanges continue up to there.
-//
-// An expiry is sent as a record too, from which listed() removes the session. The client treats any record with a
-// session as held, whatever its LeaseUntil, so it could not work out the expiry itself.
-func (l *listing) changedRecords(
-	events []lease.Event,
-	bytesLeft int,
-	page *pageEnd,
+// buildUpdate converts events to complete records until bytesLeft is used up, and returns the remaining events.
+func (c *catchUp) buildUpdate(
+	events []lease.Event, bytesLeft int,
 ) (u lease.WatchUpdate, rest []lease.Event, err error) {
 	for i, e := range events {
-		switch {
-		case page.last && e.Index > page.index: // the watch sends it after the listing
+		if c.isSentLater(e) {
 			continue
-		case !page.last && e.Record.Key > l.query.After: // a later page has it
-			continue
-		case e.Kind == lease.Retired: // a record with only a key tells the client to delete it
-			e.Record = lease.Record{Key: e.Record.Key}
-		case e.Kind == lease.Renewed: // the event lacks the attributes, so take them from the state
-			current, err := l.watch.node.Backend().Get(e.Record.Key)
+		}
+
+		record := e.Record
+		switch e.Kind {
+		case lease.Retired: // a record with only a key tells the client to delete it
+			record = lease.Record{Key: record.Key}
+		case lease.Renewed: // the event lacks the attributes, so take them from the state
+			current, err := c.watch.node.Backend().Get(record.Key)
 			if err != nil {
 				return lease.WatchUpdate{}, nil, fmt.Errorf("%w: %w", err, lease.ErrUnavailable)
 			}
-			if current.Record.Epoch != e.Record.Epoch {
-				// The key has another epoch by now, so the attributes of the renewed lease are gone. Skip the renewal:
-				// a later event has the key's new record. On the last page, move the end of the listing so that it
-				// includes that event.
-				if page.last {
-					page.index = current.Index
-					page.now = current.Now
-				}
+			if current.Record.Epoch != record.Epoch { // they are gone, but a later event has the key's new record
+				c.extendTo(current.Index, current.Now)
 				continue
 			}
-			e.Record.Attributes = current.Record.Attributes
+			record.Attributes = current.Record.Attributes
 		}
 
-		bytesLeft -= recordBytes(e.Record)
+		bytesLeft -= recordBytes(record)
 		if bytesLeft < 0 {
 			return u, events[i:], nil
 		}
-		u.Records = append(u.Records, listed(e.Record, e.At))
+		// This includes expiries, which the client could not work out itself for a lease with a session.
+		u.Records = append(u.Records, listed(record, e.At))
 		u.Now = e.At
 	}
 	return u, nil, nil
+}
+
+// isSentLater reports whether the client gets the change e in another way.
+func (c *catchUp) isSentLater(e lease.Event) bool {
+	if c.target.last {
+		return e.Index > c.target.index // as an event, after the listing
+	}
+	return e.Record.Key > c.lastListedKey // on a later page
+}
+
+// extendTo keeps the listing from ending before index. If another page follows, that one ensures it.
+func (c *catchUp) extendTo(index uint64, now lease.Instant) {
+	if c.target.last {
+		c.target.index = index
+		c.target.now = now
+	}
 }
 
 func recordBytes(r lease.Record) int {

@@ -93,6 +93,12 @@ func (w *watch) reserve(ctx context.Context, minBytes, maxBytes int) (*reservati
 	}
 }
 
+// reserveBatch reserves for a full batch if it can, and for at least minEventBytes of events or records.
+func (w *watch) reserveBatch(ctx context.Context, minEventBytes int) (*reservation, error) {
+	needed := messageBytes(minEventBytes)
+	return w.reserve(ctx, needed, max(needed, w.server.options.BatchBytes))
+}
+
 // send sends data and waits until gRPC has written it, so that a watch has at most one message in
 // memory. It fails if the client does not read in time.
 //

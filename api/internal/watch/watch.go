@@ -4,13 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -39,10 +37,12 @@ type watch struct {
 	sentPosition lease.Position // the last position that was sent
 	written      int            // bytes that gRPC has written to the connection
 	start        query.Head     // where a watch without a position or a listing starts; set by begin
-	// unfinishedEntry is the index of the log entry of which only some events have been sent; 0 if there is
-	// none.
+	// unfinishedEntry is the index of the log entry of which only some events have been sent, or noEntry.
 	unfinishedEntry uint64
 }
+
+// noEntry is lower than the index of any log entry.
+const noEntry = 0
 
 // isResumed reports whether the client continues an earlier watch from a position.
 func (w *watch) isResumed() bool { return w.request.After != (lease.Position{}) }
@@ -100,24 +100,21 @@ func (w *watch) run(ctx context.Context) error {
 		return err
 	}
 
-	watcher, err := w.eventLog.Watch(w.selection, index)
+	feed, err := w.eventLog.Watch(w.selection, index)
 	if err != nil {
 		return err
 	}
-	defer watcher.Close()
+	defer feed.Close()
 
-	switch {
-	case w.isResumed():
-		var nothingSent time.Time
-		return w.follow(ctx, watcher, nothingSent)
-	case !w.request.Sync: // with Sync, begin has sent a listing, which ends with a position
-		// The client needs a position before any event: if the stream breaks within the
-		// events of a log entry, it resumes there.
+	// The client needs a position before any event: if the stream breaks within the events of a log entry, it resumes
+	// there.
+	clientHasPosition := w.isResumed() || w.request.Sync // with Sync, begin has sent a listing, which ends with one
+	if !clientHasPosition {
 		if err := w.sendStart(ctx); err != nil {
 			return err
 		}
 	}
-	return w.follow(ctx, watcher, time.Now())
+	return w.follow(ctx, feed)
 }
 
 // sendStart sends the position at which the watch begins.
@@ -129,167 +126,29 @@ func (w *watch) sendStart(ctx context.Context) error {
 	return w.sendBatch(ctx, r, query.Batch{Index: w.start.Index, Now: w.start.Now})
 }
 
-// follow is the main loop. It sends the events that watcher reads, and a progress message after each interval
-// without any. lastSentAt is zero if the watch has sent nothing yet.
-//
-// It fails when two intervals in a row end without a known leader. One may be an election, but after two, this
-// node may be partitioned and missing events.
-func (w *watch) follow(ctx context.Context, watcher query.Watcher, lastSentAt time.Time) error {
-	interval := w.server.options.ProgressInterval
-	timer := time.NewTimer(interval)
-	defer timer.Stop()
-	leaderlessIntervals := 0 // intervals in a row that ended without a known leader
+// follow is the main loop. It sends the events of feed, and a progress message after each interval
+// without any.
+func (w *watch) follow(ctx context.Context, feed query.Watcher) error {
+	progress := newProgressTimer(&w.node, w.server.options.ProgressInterval)
+	defer progress.stop()
+	if !w.isResumed() {
+		progress.noteSent(sentProgress) // the position at which the watch begins
+	}
+
 	for {
 		if err := w.checkStalled(); err != nil {
 			return err
 		}
-
-		progressDue := w.isProgressDue(lastSentAt, interval)
-		sent, err := w.sendNext(ctx, watcher, progressDue)
+		sent, err := w.sendNext(ctx, feed, progress)
 		if err != nil {
 			return err
 		}
-		if sent != sentNothing {
-			lastSentAt = time.Now()
-		}
-		if sent == sentEvents {
-			leaderlessIntervals = 0
+		progress.noteSent(sent)
+		if sent == sentEvents { // there may be more
 			continue
 		}
-
-		wait := interval - time.Since(lastSentAt)
-		if wait <= 0 { // a progress message was due but withheld, so try again after a full interval
-			wait = interval
-		}
-
-		timer.Reset(wait)
-		select {
-		case <-watcher.Ready():
-		case <-timer.C:
-			leaderlessIntervals++
-			if w.node.Serving() {
-				leaderlessIntervals = 0
-			}
-			if leaderlessIntervals > 1 {
-				return fmt.Errorf("node %q has lost the leader: %w", w.node.ID, lease.ErrUnavailable)
-			}
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := progress.wait(ctx, feed.Ready()); err != nil {
+			return err
 		}
 	}
-}
-
-// isProgressDue reports whether it is time for a progress message.
-func (w *watch) isProgressDue(lastSentAt time.Time, interval time.Duration) bool {
-	if time.Since(lastSentAt) < interval {
-		return false
-	}
-	if lastSentAt.IsZero() {
-		// This would be the first message of a resumed watch. Withhold it while there is no leader, because the
-		// client would conclude that it has found a working node.
-		return w.node.Serving()
-	}
-	return true
-}
-
-// sentMessage is the kind of message that was sent.
-type sentMessage uint8
-
-const (
-	sentNothing sentMessage = iota
-	sentProgress
-	sentEvents
-)
-
-// sendNext sends the next events of watcher, or else the position if that is due.
-func (w *watch) sendNext(ctx context.Context, watcher query.Watcher, progressDue bool) (sentMessage, error) {
-	r, batch, err := w.readAndReserve(ctx, watcher)
-	if err != nil {
-		return sentNothing, err
-	}
-	if len(batch.Events) > 0 {
-		return sentEvents, w.sendBatch(ctx, r, batch)
-	}
-
-	// A position can be sent only between log entries. Send one if it is due, or if the client still
-	// waits for the end of an entry.
-	betweenEntries := !batch.More && batch.Index >= w.unfinishedEntry
-	needsPosition := progressDue || w.unfinishedEntry != 0
-	if !betweenEntries || !needsPosition {
-		return sentNothing, nil
-	}
-
-	r, err = w.reserve(ctx, sendbudget.SmallBytes, sendbudget.SmallBytes)
-	if err != nil {
-		return sentNothing, err
-	}
-	return sentProgress, w.sendBatch(ctx, r, batch)
-}
-
-// readAndReserve reads the next events of watcher, and returns them with a reservation for their message. The
-// reservation is nil if there are no events.
-//
-// It first reads with a limit of 0 bytes. If there are events, that fails with their size, so it
-// reserves that much and reads again. A watch that waits for the send budget therefore holds no
-// events in memory.
-func (w *watch) readAndReserve(ctx context.Context, watcher query.Watcher) (*reservation, query.Batch, error) {
-	var r *reservation
-	for {
-		maxBytes := 0 // enough to learn that there are no events, which is usual
-		if r != nil {
-			maxBytes = r.eventBytes()
-		}
-
-		batch, err := watcher.NextWithin(maxBytes)
-		if err == nil && len(batch.Events) > 0 {
-			return r, batch, nil
-		}
-		if r != nil {
-			r.cancel()
-		}
-		if err == nil {
-			return nil, batch, nil
-		}
-
-		tooLarge, isTooLarge := errors.AsType[*query.BudgetError](err)
-		if !isTooLarge {
-			return nil, query.Batch{}, err
-		}
-
-		needed := messageBytes(tooLarge.Bytes)
-		r, err = w.reserve(ctx, needed, max(w.server.options.BatchBytes, needed))
-		if err != nil {
-			return nil, query.Batch{}, err
-		}
-	}
-}
-
-// sendBatch sends batch with the reservation r. It copies what it needs from batch before it sends, so that the
-// events can be freed while it waits for the client.
-func (w *watch) sendBatch(ctx context.Context, r *reservation, batch query.Batch) error {
-	eventCount := len(batch.Events)
-	sent := w.sentPosition
-	u := lease.WatchUpdate{Events: batch.Events}
-	if batch.More { // the last entry continues in the next batch
-		w.unfinishedEntry = batch.Events[eventCount-1].Index
-		u.Now = batch.Events[eventCount-1].At
-	} else {
-		w.unfinishedEntry = 0
-		u.Position = w.position(batch.Index)
-		u.Now = batch.Now
-		sent = u.Position
-	}
-
-	data, err := sendbudget.Encode(wire.UpdateToProto(u))
-	if err != nil {
-		r.cancel()
-		return err
-	}
-
-	if err := w.send(ctx, r, data); err != nil {
-		return err
-	}
-	w.server.events.Add(float64(eventCount))
-	w.sentPosition = sent
-	return nil
 }
