@@ -23,7 +23,7 @@ import (
 type callStreamServer struct {
 	*callstream.Server
 	service   *leaseServer
-	methods   map[leasepb.Method]grpc.MethodHandler
+	methods   map[leasepb.Method]unaryMethod
 	intercept grpc.UnaryServerInterceptor
 	codec     codec
 	throttled prometheus.Gauge // counts the streams whose next calls wait for earlier ones to finish
@@ -38,7 +38,7 @@ func newCallStreamServer(
 ) *callStreamServer {
 	s := &callStreamServer{
 		service:   service,
-		methods:   map[leasepb.Method]grpc.MethodHandler{},
+		methods:   map[leasepb.Method]unaryMethod{},
 		intercept: intercept,
 		codec:     newCodec(),
 	}
@@ -52,7 +52,7 @@ func newCallStreamServer(
 		ClusterID: clusterGuard{service.node}.id,
 	})
 
-	// Find the generated handler of each method that a stream may carry.
+	// Find the handler of each method that a stream may carry.
 	names := map[string]leasepb.Method{
 		leasepb.LeaseService_Acquire_FullMethodName:      leasepb.Method_METHOD_ACQUIRE,
 		leasepb.LeaseService_Renew_FullMethodName:        leasepb.Method_METHOD_RENEW,
@@ -63,11 +63,9 @@ func newCallStreamServer(
 		leasepb.LeaseService_RenewSession_FullMethodName: leasepb.Method_METHOD_RENEW_SESSION,
 	}
 
-	desc := service.node.enveloped(&leasepb.LeaseService_ServiceDesc)
-	for _, m := range desc.Methods {
-		if method, ok := names["/"+desc.ServiceName+"/"+m.MethodName]; ok {
-			s.methods[method] = m.Handler
-		}
+	all := service.node.unaryMethods(&leasepb.LeaseService_ServiceDesc, service)
+	for name, method := range names {
+		s.methods[method] = all[name]
 	}
 	return s
 }
@@ -134,7 +132,7 @@ func (s *callStreamServer) queue(ctx context.Context, bytes int) (done func(), e
 // apply) in fields. They are moved to the context, where the interceptors look for them. handle() then clears the
 // fields, because a client can make them large, and no budget counts that memory.
 func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (proto.Message, error) {
-	handle, ok := s.methods[call.GetMethod()]
+	method, ok := s.methods[call.GetMethod()]
 	if !ok {
 		invalid := &lease.InvalidError{
 			Field:   "method",
@@ -156,8 +154,8 @@ func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (prot
 	}
 	call.Flow = nil
 
-	decode := func(into any) error { return s.decode(call, into.(*envelope)) }
-	response, err := handle(s.service, ctx, decode, s.intercept)
+	decode := func(e *envelope) error { return s.decode(call, e) }
+	response, err := method.serve(ctx, decode, s.intercept)
 	if err != nil {
 		return nil, err
 	}

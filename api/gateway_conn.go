@@ -40,15 +40,15 @@ func (g *Gateway) open(raw *peekedConn, config *tls.Config) net.Conn {
 	if buffered, ok := raw.Conn.(interface{ SetWriteBuffer(bytes int) error }); ok {
 		_ = buffered.SetWriteBuffer(sendBufferBytes) // a closed connection fails again on use
 	}
-	responses := g.clients.responses.Wrap(raw)
-	budget := g.clients.budget.Wrap(responses, clientName("", raw.RemoteAddr()))
+	responses := g.shared.responses.Wrap(raw)
+	budget := g.shared.budget.Wrap(responses, clientName("", raw.RemoteAddr()))
 	conn := &gatewayConn{Conn: budget, responses: responses, owner: &connOwner{raw: raw, budget: budget}}
 	if config == nil {
 		return conn
 	}
 
 	secured := tls.Server(budget, config)
-	if err := g.clients.handshake(raw, secured.Handshake); err != nil {
+	if err := g.shared.handshake(raw, secured.Handshake); err != nil {
 		abandonHandshake(raw, err)
 		return secured // the HTTP server gets the same error, and tells a plaintext client to use HTTPS
 	}

@@ -44,7 +44,7 @@ func (g *Gateway) serveGRPC(w http.ResponseWriter, r *http.Request) {
 	r.Body = http.NoBody
 	// gRPC copies each header several times, so it gets only those that have an effect.
 	r.Header = http.Header{"Content-Type": r.Header["Content-Type"], "Grpc-Timeout": r.Header["Grpc-Timeout"]}
-	maps.Copy(r.Header, callOf(ctx).headers)
+	maps.Copy(r.Header, callOf(ctx).metadata)
 	g.server.ServeHTTP(w, r)
 }
 

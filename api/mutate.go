@@ -12,8 +12,8 @@ import (
 // This file has the handlers that change one lease. Each validates its request, and passes [route] two ways to serve
 // it: local() runs if this node is the leader, and remote() forwards the request otherwise.
 //
-// On the leader, propose() and proposeAll() pass a mutation to [leaseServer.metered], which applies the client's rate
-// quota. replicate() then hands it to Raft.
+// On the leader, propose() and proposeAll() pass a mutation to [leaseServer.proposeAsCaller], which applies the
+// client's rate quota. replicate() then hands it to Raft.
 
 // Acquire implements leasepb.LeaseServiceServer. The request is converted to a [lease.Poll], which is the
 // mutation together with how long it may wait if the key is held.
@@ -107,7 +107,7 @@ func (s *leaseServer) releaseTo(ctx context.Context, m lease.Mutation, to string
 		result, err := s.node.Backend().ReleaseTo(ctx, mutations[0], to)
 		return []lease.Outcome{{Result: result}}, err
 	}
-	return s.onlyOutcomeToProto(s.metered(ctx, []lease.Mutation{m}, handOver))
+	return s.onlyOutcomeToProto(s.proposeAsCaller(ctx, []lease.Mutation{m}, handOver))
 }
 
 // onlyOutcomeToProto converts the return values of a proposal of one mutation to a response.
@@ -130,7 +130,7 @@ func (s *leaseServer) resultToProto(result lease.Result, err error) (*leasepb.Re
 
 // proposeAll proposes at least one mutation, within the caller's quota.
 func (s *leaseServer) proposeAll(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
-	return s.metered(ctx, mutations, s.replicate)
+	return s.proposeAsCaller(ctx, mutations, s.replicate)
 }
 
 // replicate proposes mutations and returns an outcome for each.

@@ -87,7 +87,7 @@ func (p *Port) route(raw net.Conn) {
 		return
 	}
 
-	p.gateway.clients.warnOfTLSMismatch(raw, first.Bytes()[0])
+	p.gateway.shared.warnOfTLSMismatch(raw, first.Bytes()[0])
 	peeked := &peekedConn{raw, first.Bytes()}
 	conn := net.Conn(peeked)
 	server := p.grpc

@@ -21,7 +21,7 @@ import (
 //   - Acquires, reads and the like are charged on arrival, by the [quotaGuard] of the node that the client
 //     calls.
 //   - Renewals, releases and administrative mutations are free unless they fail. Only the leader can tell, so
-//     it handles them in [leaseServer.metered].
+//     it handles them in a [failureMeter].
 
 // quotaGuard enforces an identity's quotas of requests and watches, at the node to which the client sends its
 // calls.
@@ -41,7 +41,7 @@ func (g quotaGuard) unary(
 	handle grpc.UnaryHandler,
 ) (response any, err error) {
 	identity := flow.Of(ctx)
-	if !flow.IsIdentity(identity) || !countsAgainstRate(request) {
+	if !flow.IsIdentity(identity) || !isChargedOnArrival(request) {
 		return handle(ctx, request)
 	}
 	// Count a rejection by any quota in the metrics. FromCall decodes one that comes from the leader.
@@ -66,9 +66,9 @@ func (g quotaGuard) unary(
 	return handle(ctx, request)
 }
 
-// countsAgainstRate reports whether a request is charged on arrival. Renewals, releases and
+// isChargedOnArrival reports whether a request is charged on arrival. Renewals, releases and
 // administrative calls are not.
-func countsAgainstRate(request any) bool {
+func isChargedOnArrival(request any) bool {
 	switch request.(type) {
 	case *leasepb.AcquireRequest, *leasepb.OpenSessionRequest:
 		return true
@@ -77,132 +77,9 @@ func countsAgainstRate(request any) bool {
 	return permission == access.Read || permission == access.Forget
 }
 
-// proposer proposes mutations, and returns an outcome for each.
-type proposer func(context.Context, []lease.Mutation) ([]lease.Outcome, error)
-
-// metered proposes mutations on behalf of the caller, and applies the rate quota to those that were
-// not charged on arrival.
-//
-// A quota must never cost a client a valid lease, so these mutations are free while they succeed.
-// But a client must not fill the log with failing ones either. Each failure therefore puts the
-// caller in debt for a while. During that time, the leader looks up each mutation before it
-// proposes it, and charges those that cannot succeed. A caller without failures costs no lookups.
-//
-// For example, with a quota of 10 requests per second, 50 failed renewals cause a debt of 5 s.
-func (s *leaseServer) metered(
-	ctx context.Context,
-	mutations []lease.Mutation,
-	propose proposer,
-) ([]lease.Outcome, error) {
-	if err := addSessionIdentity(ctx, mutations); err != nil {
-		return nil, err
-	}
-	identity := flow.Of(ctx)
-	op := mutations[0].Op
-	chargedOnArrival := op == lease.OpAcquire || op == lease.OpForget || op == lease.OpOpenSession
-	if s.node.Access == nil || chargedOnArrival {
-		return propose(ctx, mutations)
-	}
-
-	proposeAndCount := func(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
-		outcomes, err := propose(ctx, mutations)
-		if n := countFailures(mutations, outcomes, err); n > 0 {
-			s.quotas.limiter.Owe(identity, n)
-		}
-		return outcomes, err
-	}
-
-	// IsLeader is false until a new leader has applied its first entry. Before that, its state may be behind, and a
-	// lookup could miss a valid lease.
-	if s.quotas.limiter.InDebt(identity) && s.node.Backend().IsLeader() {
-		return s.proposeInDebt(ctx, mutations, proposeAndCount)
-	}
-	return proposeAndCount(ctx, mutations)
-}
-
-// countFailures counts the mutations that may have reached the log in vain: those that failed, and those other
-// than renewals that changed nothing. Unknown outcomes count, because a caller can cause them by canceling.
-// UNAVAILABLE and EXHAUSTED do not. If err is set, it is the outcome of all mutations.
-func countFailures(mutations []lease.Mutation, outcomes []lease.Outcome, err error) (n int) {
-	for i, m := range mutations {
-		o := lease.Outcome{Err: err}
-		if err == nil {
-			o = outcomes[i]
-		}
-		isRenewal := m.Op == lease.OpRenew || m.Op == lease.OpRenewSession
-		if o.Err == nil && (o.Result.Changed || isRenewal) {
-			continue
-		}
-		if code := lease.CodeOf(o.Err); code != lease.CodeUnavailable && code != lease.CodeExhausted {
-			n++
-		}
-	}
-	return n
-}
-
-// proposeInDebt proposes the mutations of a caller who is in debt. Those that can succeed are free. Each of the
-// others is charged, and is not proposed if that exceeds the caller's rate.
-func (s *leaseServer) proposeInDebt(
-	ctx context.Context,
-	mutations []lease.Mutation,
-	propose proposer,
-) ([]lease.Outcome, error) {
-	backend := s.node.Backend()
-	identity := flow.Of(ctx)
-	outcomes := make([]lease.Outcome, len(mutations))
-	var admitted []lease.Mutation
-	for i, m := range mutations {
-		if !canSucceed(m, backend) {
-			outcomes[i].Err = s.quotas.limiter.Request(identity)
-			s.quotas.limiter.Observe(identity, outcomes[i].Err)
-		}
-		if outcomes[i].Err == nil {
-			admitted = append(admitted, m)
-		}
-	}
-
-	// The rejections rely on this node's state. If the node was deposed without knowing it, that state lacks
-	// the leases of the new leader, and the rejections may be wrong. Normally the proposal below would then
-	// fail. If there is nothing to propose, confirm the leadership instead.
-	if len(admitted) == 0 {
-		return outcomes, backend.ConfirmLeadership(ctx)
-	}
-
-	proposed, err := propose(ctx, admitted)
-	if err != nil {
-		return nil, err
-	}
-
-	// Put the outcomes of the admitted mutations between the rejections.
-	for i := range outcomes {
-		if outcomes[i].Err == nil {
-			outcomes[i] = proposed[0]
-			proposed = proposed[1:]
-		}
-	}
-	return outcomes, nil
-}
-
-// canSucceed reports whether m names a lease or a session that is still valid in state. To retire a key, it is
-// enough that the key has a record.
-func canSucceed(m lease.Mutation, state State) bool {
-	if m.Op == lease.OpRenewSession {
-		s, ok := state.Session(m.Session)
-		return ok && s.Owner == m.Owner && s.Identity == m.Identity
-	}
-
-	view, err := state.Get(m.Key)
-	r := view.Record
-	switch {
-	case err != nil:
-		return true // in doubt, do not charge
-	case m.Op == lease.OpRetire:
-		return r.Epoch != 0 // a key without a record has epoch 0
-	case r.ExpiredAt(view.Now) || r.Epoch != m.Epoch:
-		return false
-	default:
-		return m.Op == lease.OpEvict || r.Owner == m.Owner // an eviction names no owner
-	}
+// wasChargedOnArrival is [isChargedOnArrival] for the leader, which sees a mutation instead of its request.
+func wasChargedOnArrival(op lease.Op) bool {
+	return op == lease.OpAcquire || op == lease.OpForget || op == lease.OpOpenSession
 }
 
 // watch admits a watch. The caller must call done when it ends.

@@ -134,7 +134,7 @@ func (n Config) noLeaderReason() error {
 // Other errors get the name of the operation. An error without a code becomes OUTCOME_UNKNOWN for a mutation,
 // and UNAVAILABLE for a read.
 func annotate(operation fmt.Stringer, effect wire.Effect, err error) error {
-	// A read may write the current time to the log (see [leaseServer.read]), and that write can have an unknown
+	// A read may write the current time to the log (see [readConsistently]), and that write can have an unknown
 	// outcome. The read is still safe to retry.
 	if effect == wire.Reads && errors.Is(err, lease.ErrOutcomeUnknown) {
 		return fmt.Errorf("%s: the cluster clock may not have advanced: %w", operation, lease.ErrUnavailable)

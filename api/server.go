@@ -175,7 +175,7 @@ type interceptors struct {
 }
 
 // publicInterceptors returns the stages of a call on the API port, outermost first. Before them,
-// [Config.decodeEnvelope] authenticates a unary call and reserves its memory.
+// [unaryMethod.serve] authenticates a unary call and reserves its memory.
 func publicInterceptors(
 	n Config,
 	observe observer,

@@ -135,7 +135,7 @@ func (s *leaseServer) renewSession(ctx context.Context, r lease.RenewSessionRequ
 // isLost reports whether a mutation failed because the caller has no such lease or session.
 //
 // A rejection by the rate quota means the same. Renewals and releases are exempt from that quota unless
-// [leaseServer.metered] has found that their lease or session has ended.
+// [leaseServer.proposeAsCaller] has found that their lease or session has ended.
 func isLost(err error) bool {
 	if exhausted, ok := errors.AsType[*lease.ExhaustedError](err); ok {
 		return exhausted.Quota == lease.QuotaRate
@@ -245,10 +245,9 @@ func (s *leaseServer) Sessions(ctx context.Context, req *leasepb.SessionsRequest
 		return nil, err
 	}
 
-	var page lease.SessionsPage // set by find
-	find := func() (result readResult, err error) {
-		page, err = s.node.Backend().Sessions(r)
-		return readResult{sessions: page.Sessions, asOf: page.Now}, err
+	find := func() (lease.SessionsPage, expirables, error) {
+		page, err := s.node.Backend().Sessions(r)
+		return page, expirables{sessions: page.Sessions, committedTime: page.Now}, err
 	}
 
 	return route(ctx, s, routedCall[*leasepb.SessionsRequest, *leasepb.SessionsResponse]{
@@ -257,11 +256,11 @@ func (s *leaseServer) Sessions(ctx context.Context, req *leasepb.SessionsRequest
 		request:     req,
 		remote:      leasepb.LeaseServiceClient.Sessions,
 		local: func(ctx context.Context) (*leasepb.SessionsResponse, error) {
-			result, err := s.read(ctx, r.Consistency, find)
+			page, asOf, err := readConsistently(ctx, s, r.Consistency, find)
 			if err != nil {
 				return nil, err
 			}
-			page.Now = result.asOf
+			page.Now = asOf
 			response := wire.SessionsPageToProto(page)
 			response.Leader = s.readLeader(r.Consistency)
 			return response, nil

@@ -186,8 +186,8 @@ func leaders() []Mutant {
 			Name: "no-tick-before-a-read",
 			Rule: "a read commits the clock before it reports a lease as expired",
 			Edits: []Edit{{
-				File: "api/read.go",
-				Old:  "case result.consistentAt(reading):",
+				File: "api/read_consistency.go",
+				Old:  "case found.unchangedAt(leaderTime):",
 				New:  "case true:",
 			}},
 			Test: "TestReadOfExpiredLeaseSurvivesFailover",

@@ -1,0 +1,153 @@
+package api
+
+import (
+	"context"
+
+	"github.com/leasenode/leasenode/api/internal/admission"
+	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// proposer proposes mutations, and returns an outcome for each.
+type proposer func(context.Context, []lease.Mutation) ([]lease.Outcome, error)
+
+// proposeAsCaller proposes mutations under the caller's identity and within its rate quota.
+func (s *leaseServer) proposeAsCaller(
+	ctx context.Context,
+	mutations []lease.Mutation,
+	propose proposer,
+) ([]lease.Outcome, error) {
+	if err := addSessionIdentity(ctx, mutations); err != nil {
+		return nil, err
+	}
+	if s.node.Access == nil || wasChargedOnArrival(mutations[0].Op) {
+		return propose(ctx, mutations)
+	}
+	meter := failureMeter{node: &s.node, quotas: s.quotas.limiter, identity: flow.Of(ctx)}
+	return meter.propose(ctx, mutations, propose)
+}
+
+// failureMeter applies a caller's rate quota to its renewals, releases and administrative mutations.
+//
+// A quota must never cost a client a valid lease, so these mutations are free while they succeed.
+// But a client must not fill the log with failing ones either. Each failure therefore puts the
+// caller in debt for a while. During that time, the leader looks up each mutation before it
+// proposes it, and charges those that cannot succeed. A caller without failures costs no lookups.
+//
+// For example, with a quota of 10 requests per second, 50 failed renewals cause a debt of 5 s.
+type failureMeter struct {
+	node     *Config
+	quotas   *admission.Quotas
+	identity string
+}
+
+func (f failureMeter) propose(
+	ctx context.Context, mutations []lease.Mutation, next proposer,
+) ([]lease.Outcome, error) {
+	// IsLeader is false until a new leader has applied its first entry. Before that, its state may be behind, and a
+	// lookup could miss a valid lease.
+	if f.quotas.InDebt(f.identity) && f.node.Backend().IsLeader() {
+		return f.proposeInDebt(ctx, mutations, next)
+	}
+	return f.proposeAndCount(ctx, mutations, next)
+}
+
+// proposeAndCount proposes mutations, and adds the wasted ones to the caller's debt.
+func (f failureMeter) proposeAndCount(
+	ctx context.Context, mutations []lease.Mutation, next proposer,
+) ([]lease.Outcome, error) {
+	outcomes, err := next(ctx, mutations)
+	wasted := 0
+	for i, m := range mutations {
+		outcome := lease.Outcome{Err: err} // an error of the whole proposal applies to each mutation
+		if err == nil {
+			outcome = outcomes[i]
+		}
+		if isWasted(m, outcome) {
+			wasted++
+		}
+	}
+	if wasted > 0 {
+		f.quotas.Owe(f.identity, wasted)
+	}
+	return outcomes, err
+}
+
+// charge counts one request against the caller's rate, and returns an error if that is used up.
+func (f failureMeter) charge() error {
+	err := f.quotas.Request(f.identity)
+	f.quotas.Observe(f.identity, err) // for the metrics
+	return err
+}
+
+// isWasted reports whether m may have reached the log in vain.
+func isWasted(m lease.Mutation, o lease.Outcome) bool {
+	if o.Err == nil {
+		isRenewal := m.Op == lease.OpRenew || m.Op == lease.OpRenewSession
+		return !o.Result.Changed && !isRenewal
+	}
+	// An unknown outcome counts, because a caller can cause it by canceling.
+	code := lease.CodeOf(o.Err)
+	return code != lease.CodeUnavailable && code != lease.CodeExhausted
+}
+
+// proposeInDebt proposes the mutations of a caller who is in debt. Those that can succeed are free. Each of the
+// others is charged, and is not proposed if that exceeds the caller's rate.
+func (f failureMeter) proposeInDebt(
+	ctx context.Context, mutations []lease.Mutation, next proposer,
+) ([]lease.Outcome, error) {
+	backend := f.node.Backend()
+	outcomes := make([]lease.Outcome, len(mutations))
+	var admitted []lease.Mutation
+	for i, m := range mutations {
+		if !canSucceed(m, backend) {
+			outcomes[i].Err = f.charge()
+		}
+		if outcomes[i].Err == nil {
+			admitted = append(admitted, m)
+		}
+	}
+
+	// The rejections rely on this node's state. If the node was deposed without knowing it, that state lacks
+	// the leases of the new leader, and the rejections may be wrong. Normally the proposal below would then
+	// fail. If there is nothing to propose, confirm the leadership instead.
+	if len(admitted) == 0 {
+		return outcomes, backend.ConfirmLeadership(ctx)
+	}
+
+	proposed, err := f.proposeAndCount(ctx, admitted, next)
+	if err != nil {
+		return nil, err
+	}
+
+	// Put the outcomes of the admitted mutations between the rejections.
+	for i := range outcomes {
+		if outcomes[i].Err == nil {
+			outcomes[i] = proposed[0]
+			proposed = proposed[1:]
+		}
+	}
+	return outcomes, nil
+}
+
+// canSucceed reports whether m names a lease or a session that is still valid in state. To retire a key, it is
+// enough that the key has a record.
+func canSucceed(m lease.Mutation, state State) bool {
+	if m.Op == lease.OpRenewSession {
+		s, ok := state.Session(m.Session)
+		return ok && s.Owner == m.Owner && s.Identity == m.Identity
+	}
+
+	view, err := state.Get(m.Key)
+	r := view.Record
+	switch {
+	case err != nil:
+		return true // in doubt, do not charge
+	case m.Op == lease.OpRetire:
+		return r.Epoch != 0 // a key without a record has epoch 0
+	case r.ExpiredAt(view.Now) || r.Epoch != m.Epoch:
+		return false
+	default:
+		return m.Op == lease.OpEvict || r.Owner == m.Owner // an eviction names no owner
+	}
+}
