@@ -29,6 +29,9 @@ func (w *watch) read(
 	defer idleTimer.Stop()
 
 	gotMessage, grpcErr = w.yieldUpdates(ctx, conn, idleTimer, yield)
+	if errors.Is(grpcErr, errStopped) { // even if idleTimer has fired too: yield must not be called again
+		return gotMessage, grpcErr
+	}
 	if errors.Is(context.Cause(ctx), errIdle) { // gRPC reports only a cancellation
 		grpcErr = errIdle
 	}
@@ -43,8 +46,7 @@ func isNodeFailure(ctx context.Context, grpcErr error) bool {
 	if errors.Is(grpcErr, errIdle) {
 		return true
 	}
-	endedByCaller := ctx.Err() != nil || errors.Is(grpcErr, errStopped)
-	return !endedByCaller && retry.Unserved(wire.FromCall(grpcErr, wire.Reads))
+	return ctx.Err() == nil && retry.Unserved(wire.FromCall(grpcErr, wire.Reads))
 }
 
 // yieldUpdates resumes the watch on conn, and returns the error that ends the stream. It restarts idleTimer after each
