@@ -132,7 +132,7 @@ func TestStatusWithUnhealthyLeader(t *testing.T) {
 		"n2    follower  not serving  7 ":                        elected,
 		"leader    n2 (not responding)":                          gone,
 		"n2    -         down ":                                  gone,
-		"leader    none: 1 of 3 voters reachable":                 alone,
+		"leader    none: 1 of 3 voters reachable":                alone,
 	} {
 		got := views{"h1:1": status}.run("status", "--endpoints", "h1:1")
 		if got.code != exitUnavailable || !strings.Contains(got.stdout, want) {
