@@ -2,69 +2,54 @@ package model
 
 import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 
-// This file has the [rules] for an operator's actions. A graceful eviction forbids renewals, and lets the lease
-// expire. An immediate eviction ends the lease. A retirement deletes the record of a free key.
-//
-// The checker searches for an order of the operations that explains all responses, by "placing" one after another. Each
-// method gets the key's state and an operation's [input]. It returns the next state, and whether the operation can be
-// placed next. With r.lookahead, it also refuses a step that would leave another response with no valid place:
-// mustStayAlive() forbids ending a lease that an unplaced response shows as live.
-//
-// in.clock, in.expiry and in.remaining are the times in the response, in milliseconds. The state knows its expiry only
-// as a range, from minExpiry to maxExpiry. narrowExpiry() checks that a response is within that range, and reduces the
-// range to that one value.
+// This file has the [rules] for an operator's actions. Each returns the key's next state, and whether the operation is
+// possible in state s. in.clock, in.expiry and in.remaining are the times in the response, in milliseconds.
 
-// applyEvict applies an acknowledged eviction.
-func (r *rules) applyEvict(s state, in *input) (state, bool) {
-	immediate := in.op.Kind == history.EvictNow
-	if s.epoch == 0 || s.epoch != in.op.Epoch {
+// applyEvictNow applies an immediate eviction, which ends the lease.
+func (r *rules) applyEvictNow(s state, in *input) (state, bool) {
+	if !namesCurrentEpoch(s, in) {
 		return s, false
 	}
-
-	// An eviction changes nothing if the lease has ended, or if it is graceful and not the first.
-	repeated := s.evicted && !immediate
-	switch {
-	case !in.op.Changed && (!repeated || in.clock > in.expiry):
-		// Nothing has changed, and the reason must be that the lease had ended.
+	if !in.op.Changed {
 		return s.applyAlreadyEnded(in)
-	case !in.op.Changed && in.clock == in.expiry && in.remaining == 0:
-		// A repeated eviction in the lease's last millisecond does not show whether the lease had ended.
-		return s.narrowExpiry(in.expiry)
-	case s.endedBefore(in.clock), in.op.Changed && repeated:
-		// Impossible: the response treats an ended lease as live, or says that a repeated eviction changed it.
-		return s, false
 	}
-
 	s.evicted = true
-	if immediate {
-		// The lease ends at the time of the eviction.
-		if in.expiry != in.clock || in.remaining != 0 || r.mustStayAlive(s) {
-			return s, false
-		}
-		s.minExpiry = in.clock
-		s.maxExpiry = in.clock
-		s.knownEnded = true
-		return s, true
-	}
-
-	// A graceful eviction leaves the expiry as it is. The remaining time may be rounded down.
-	s.minExpiry = max(s.minExpiry, in.clock)
-	s, ok := s.narrowExpiry(in.expiry)
-	return s, ok && in.hasRemaining(s.minExpiry-in.clock)
+	return s.applyEndNow(in)
 }
 
-// applyAlreadyEnded applies an operation that found the lease already ended.
-func (s state) applyAlreadyEnded(in *input) (state, bool) {
-	s, ok := s.narrowExpiry(in.expiry)
-	stillHeld := !s.knownEnded && in.clock < s.minExpiry
-	if !ok || stillHeld || in.remaining != 0 {
+// applyGracefulEvict applies an eviction that forbids renewals, and lets the lease expire.
+func (r *rules) applyGracefulEvict(s state, in *input) (state, bool) {
+	switch {
+	case !namesCurrentEpoch(s, in):
 		return s, false
+	case s.evicted:
+		return s.applyRepeatedEvict(in)
+	case !in.op.Changed:
+		return s.applyAlreadyEnded(in)
+	default:
+		s.evicted = true
+		next, ok := s.applyStillLive(in)
+		return next, ok && in.remainingFitsMutation()
 	}
-	s.knownEnded = true
-	return s, true
 }
 
-// applyRetire applies a retirement that returned the last record.
+// applyRepeatedEvict applies a graceful eviction of an evicted owner. It never changes anything, so only its times show
+// whether the lease had ended.
+func (s state) applyRepeatedEvict(in *input) (state, bool) {
+	switch {
+	case in.op.Changed:
+		return s, false
+	case in.clock > in.expiry:
+		return s.applyAlreadyEnded(in)
+	case in.clock == in.expiry && in.remaining == 0: // in its last millisecond, it may be live or ended
+		return s.narrowExpiry(in.expiry)
+	default:
+		next, ok := s.applyStillLive(in)
+		return next, ok && in.remainingFitsMutation()
+	}
+}
+
+// applyRetire applies a retirement, which deletes the record of a free key and returns it.
 func (r *rules) applyRetire(s state, in *input) (state, bool) {
 	s, ok := s.advanceClock(in.clock, exactTime)
 	matches := s.epoch > 0 && s.matchesRecord(in.op.Record)
@@ -73,12 +58,6 @@ func (r *rules) applyRetire(s state, in *input) (state, bool) {
 	}
 	s, ok = s.applyAlreadyEnded(in)
 	if !ok {
-		return s, false
-	}
-
-	// No later response can show the deleted record, so all but this one must have been placed.
-	const thisResponse = 1
-	if r.lookahead && r.hasUnplacedResponses(s, thisResponse) {
 		return s, false
 	}
 	return s.withoutRecord(), true
@@ -94,7 +73,7 @@ func (s state) floorPrevents(in *input) bool {
 // here, and returns false if that is impossible or would change nothing.
 
 func (r *rules) assumeEvict(s state, in *input) (state, bool) {
-	if s.epoch == 0 || s.epoch != in.op.Epoch {
+	if !namesCurrentEpoch(s, in) {
 		return s, false
 	}
 	if s.evicted || s.hasEnded() {
@@ -105,7 +84,7 @@ func (r *rules) assumeEvict(s state, in *input) (state, bool) {
 }
 
 func (r *rules) assumeEvictNow(s state, in *input) (state, bool) {
-	if s.epoch == 0 || s.epoch != in.op.Epoch {
+	if !namesCurrentEpoch(s, in) {
 		return s, false
 	}
 	s, ok := r.assumeEnded(s)
@@ -119,12 +98,5 @@ func (r *rules) assumeRetire(s state, in *input) (state, bool) {
 	if s.epoch == 0 || s.floorPrevents(in) {
 		return s, false
 	}
-	// All responses that show the record must come before its deletion.
-	if r.lookahead && r.hasUnplacedResponses(s, 0) {
-		return s, false
-	}
-	if !s.knownEnded {
-		s.clock = max(s.clock, s.minExpiry) // the lease must have expired
-	}
-	return s.withoutRecord(), true
+	return s.advanceUntilFree().withoutRecord(), true
 }

@@ -10,18 +10,11 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// withoutLookahead returns a copy of the rules that does not abandon hopeless orders early. With lookahead, the
-// search gives up before it reaches the invalid response, so a report would blame the wrong operation.
-func (r *rules) withoutLookahead() *rules {
-	plain := *r
-	plain.lookahead = false
-	return &plain
-}
-
 // explain repeats a failed search, to find the longest order that is valid. It sets r.After to the state at the
 // end of that order, and r.Stuck to the responses that the order lacks.
 func (r *Result) explain(rules *rules, operations []porcupine.Operation, timeout time.Duration) {
-	r.model = rules.porcupineModel()
+	// With lookahead, the search would give up before the invalid response, and blame the wrong operation.
+	r.model = porcupineModel(rules.step)
 	_, r.info = porcupine.CheckOperationsVerbose(r.model, operations, timeout)
 	var longest []porcupine.Operation
 	for _, partition := range r.info.PartialLinearizationsOperations() {
@@ -34,14 +27,14 @@ func (r *Result) explain(rules *rules, operations []porcupine.Operation, timeout
 
 	// Replay the order to get its final state.
 	placed := map[*input]bool{}
-	s := initial()
+	var p position
 	for _, op := range longest {
 		in := op.Input.(*input)
 		placed[in] = true
-		s, _ = rules.step(s, in)
+		p, _ = rules.step(p, in)
 	}
 
-	r.After = s.String()
+	r.After = p.key.String()
 	for _, op := range operations {
 		if in := op.Input.(*input); in.role == completed && !placed[in] {
 			r.Stuck = append(r.Stuck, in.op)

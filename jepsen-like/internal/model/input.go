@@ -2,37 +2,32 @@ package model
 
 import (
 	"fmt"
-	"time"
+	"math"
+	"slices"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/lease"
 )
 
-// input is one operation as the model sees it: the request, and the response if there was one. Porcupine, the
-// linearizability checker, searches for a valid order of the operations, and tries each by passing it to [rules.step].
-// All times are whole milliseconds.
+// input is one operation as the model sees it: the request, and the response if there was one.
 type input struct {
-	op history.Op
-	// id is an acquire's request ID. If the client library chose the ID, the history does not have it, so the
-	// model makes up a unique placeholder.
-	id              string
+	op   history.Op
+	role role
+	times
+
+	// id identifies an acquire. If the client library chose the request ID, the history does not have it, so the model
+	// makes up a unique placeholder.
+	id              acquireID
 	idIsPlaceholder bool
 
-	ttl       int64 // as requested
-	clock     int64 // the cluster clock in the response
-	expiry    int64 // the expiry in the response
-	remaining int64 // the time left in the response
-
-	// rank is, for a successful mutation, the number of such mutations with an earlier clock. The search must
-	// place all of those first.
-	rank int
-	role role
-	// basesToSkip chooses the epoch to assume for an acquire that has no response, if its key has no record. Such a key
-	// starts one above the cluster's "base", which rises as keys are retired. If the base may have been 3 or 0, the
-	// search gets two copies of the acquire: basesToSkip 0 tries epoch 4, and basesToSkip 1 tries epoch 1.
-	basesToSkip int
+	// earlierMutations is the number of successful mutations whose responses have an earlier clock than this one.
+	earlierMutations int
+	// epochChoice is for an indeterminate acquire that can have got one of several epochs. It selects the one to
+	// assume: 0 for the highest, 1 for the next lower, and so on.
+	epochChoice int
 }
 
-// role is an operation's role in the search.
+// role is an operation's role in the search for a valid order.
 type role uint8
 
 const (
@@ -41,37 +36,41 @@ const (
 	endOfHistory              // a marker after all responses; attempts placed after it have no effect
 )
 
-// inputOf converts op, with the role completed.
-func inputOf(op history.Op) *input {
-	in := &input{
-		op:        op,
-		id:        op.RequestID,
-		ttl:       op.TTL.Milliseconds(),
-		clock:     op.Now.Millis(),
-		expiry:    op.Record.LeaseUntil.Millis(),
-		remaining: millisUp(op.Remaining),
-	}
-	// Round as the API does. An owner must not overestimate its time, so a mutation's result is rounded down.
-	// Reads and rejections are rounded up.
-	if op.Outcome == history.OK && op.Kind != history.Get {
-		in.remaining = op.Remaining.Milliseconds()
-	}
+func newInput(op history.Op, role role) *input {
+	in := &input{op: op, role: role, times: timesOf(op), id: acquireIDOf(op)}
 	mayBeRetried := op.Attempts != 1
 	if op.Kind == history.Acquire && op.RequestID == "" && mayBeRetried {
-		in.id = fmt.Sprintf("\x00own of %d", op.ID) // the zero byte sets it apart from real IDs
+		in.id.requestID = fmt.Sprint(placeholderPrefix, op.ID)
 		in.idIsPlaceholder = true
 	}
 	return in
 }
 
-// hasRemaining reports whether a mutation's response agrees with the remaining time that the model has computed. The
-// store subtracts exact times and then rounds down, so its result may be 1 ms less than the model's.
-func (in *input) hasRemaining(left int64) bool {
-	return in.remaining == left || in.remaining == max(0, left-1)
-}
+// placeholderPrefix starts with a zero byte, which sets a placeholder apart from real request IDs.
+const placeholderPrefix = "\x00placeholder "
 
-func millisUp(d time.Duration) int64 {
-	return int64((d + time.Millisecond - 1) / time.Millisecond)
+func acquireIDOf(op history.Op) acquireID { return acquireID{op.Owner, op.RequestID} }
+
+// responsesOf returns the operations whose responses must be checked.
+func responsesOf(ops []history.Op) []*input {
+	var responses []*input
+	var logTimes []int64
+	for _, op := range ops {
+		if !hasCheckedResponse(op) {
+			continue
+		}
+		in := newInput(op, completed)
+		responses = append(responses, in)
+		if hasLogTime(op) {
+			logTimes = append(logTimes, in.clock)
+		}
+	}
+
+	slices.Sort(logTimes)
+	for _, in := range responses {
+		in.earlierMutations, _ = slices.BinarySearch(logTimes, in.clock)
+	}
+	return responses
 }
 
 // hasCheckedResponse reports whether the model checks op's response.
@@ -84,10 +83,7 @@ func hasCheckedResponse(op history.Op) bool {
 	}
 }
 
-// unlimited is the number of effects of an operation whose client retried it internally.
-const unlimited = -1
-
-// maxUnackedEffects returns how many attempts of op may have taken effect without a response, or [unlimited].
+// maxUnackedEffects returns how many attempts of op may have taken effect without a response.
 func maxUnackedEffects(op history.Op) int {
 	switch op.Outcome {
 	case history.Unavailable, history.Invalid, history.Exhausted, history.InUse: // definitely not applied
@@ -96,8 +92,8 @@ func maxUnackedEffects(op history.Op) int {
 	switch {
 	case op.Kind == history.Get || op.Kind == history.GetStale:
 		return 0
-	case op.Attempts == 0: // the number is unknown
-		return unlimited
+	case op.Attempts <= 0: // the client retried internally, any number of times
+		return math.MaxInt
 	case hasCheckedResponse(op):
 		return op.Attempts - 1 // one attempt got the response
 	default:
@@ -109,6 +105,11 @@ func maxUnackedEffects(op history.Op) int {
 func hasLogTime(op history.Op) bool {
 	isMutation := op.Kind.Op() != 0
 	return op.Outcome == history.OK && isMutation
+}
+
+// deletedRecord reports whether op is an acknowledged retirement of a key that had a record.
+func deletedRecord(op history.Op) bool {
+	return op.Kind.Op() == lease.OpRetire && op.Outcome == history.OK && op.Changed
 }
 
 // showsLiveLease reports whether op's response proves that the lease had not ended. The remaining time alone

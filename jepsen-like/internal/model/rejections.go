@@ -12,7 +12,7 @@ import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 // applyHeld applies an operation that was rejected because the key is held.
 func (r *rules) applyHeld(s state, in *input) (state, bool) {
 	// The lease must be live. The retry of a granted acquire never gets this rejection.
-	free := s.knownEnded || s.epoch == 0
+	free := s.markedEnded || s.epoch == 0
 	if free || in.remaining < 1 || r.isRetry(s, in) {
 		return s, false
 	}
@@ -32,7 +32,7 @@ func (s state) applyLiveRejection(in *input) (state, bool) {
 // applyLost applies an operation that was rejected because its grant is not the live one.
 func (r *rules) applyLost(s state, in *input) (state, bool) {
 	if in.remaining > 0 {
-		if s.knownEnded || s.epoch == 0 || !r.lostWhileAlive(s, in) {
+		if s.markedEnded || s.epoch == 0 || !r.lostWhileAlive(s, in) {
 			return s, false
 		}
 		return s.applyLiveRejection(in)
@@ -45,7 +45,8 @@ func (r *rules) applyLost(s state, in *input) (state, bool) {
 	}
 	// Widen the range of expiries by what a mutation without a response may have added. The reported expiry must be in
 	// that range.
-	s, ok := s.resolvePending(farFuture).narrowExpiry(in.expiry)
+	s.expiry = s.expiry.resolvedBy(farFuture)
+	s, ok := s.narrowExpiry(in.expiry)
 	if !ok {
 		return s, false
 	}
@@ -56,9 +57,9 @@ func (r *rules) applyLost(s state, in *input) (state, bool) {
 func (r *rules) lostWhileAlive(s state, in *input) bool {
 	switch in.op.Kind {
 	case history.Acquire:
-		// Only a retry is rejected as lost: s.remembers() must find a grant with its owner and request ID. That grant
+		// Only a retry is rejected as lost: there must be a grant with its owner and request ID. That grant
 		// must also have been evicted, or replaced by a later one.
-		return (s.evicted || !s.isCurrent(in.op.Owner, in.id)) && s.remembers(in.op.Owner, in.id, allGrants)
+		return (s.evicted || !s.grants.isLatest(in.id)) && s.grants.contains(in.id)
 	case history.Renew:
 		return s.evicted || !namesCurrentGrant(s, in)
 	case history.Evict, history.EvictNow:
@@ -72,7 +73,7 @@ func (r *rules) lostWhileAlive(s state, in *input) bool {
 func (r *rules) lostAfterEnd(s state, in *input) bool {
 	switch in.op.Kind {
 	case history.Acquire:
-		return s.remembers(in.op.Owner, in.id, allGrants)
+		return s.grants.contains(in.id)
 	case history.Release: // releasing one's own ended lease succeeds
 		return !namesCurrentGrant(s, in)
 	case history.Evict, history.EvictNow:

@@ -1,0 +1,88 @@
+package model
+
+import (
+	"fmt"
+	"math"
+)
+
+// farFuture is later than any time in a history, and small enough that adding to it does not overflow.
+const farFuture = math.MaxInt64 / 4
+
+// expiryRange is when a lease may expire, in milliseconds of the cluster clock. It is a single value until a mutation
+// gets no response. For example:
+//
+//	                                  range       pending
+//	the clock is at 5400              6000
+//	a renewal for 1000, no response   6400..7000  for 1000, by 6000
+//	the next response has clock 5700  6400..6700
+//	and it shows the expiry 6550      6550
+type expiryRange struct {
+	earliest             int64
+	latestWithoutPending int64
+	pending              pendingMutation
+}
+
+// pendingMutation is a mutation without a response, whose time no later response has limited yet.
+type pendingMutation struct {
+	exists bool
+	by     int64 // it happened at this time or earlier
+	ttl    int64 // the lease lasts this long after it
+}
+
+// expiresAt returns a range with a single value.
+func expiresAt(at int64) expiryRange {
+	return expiryRange{earliest: at, latestWithoutPending: at}
+}
+
+// grantedSince returns the expiry of a lease that was granted for ttl, at now or any later time.
+func grantedSince(now, ttl int64) expiryRange {
+	granted := expiresAt(now + ttl)
+	granted.pending = pendingMutation{exists: true, by: farFuture, ttl: ttl}
+	return granted
+}
+
+// renewedSince returns the range after a renewal for ttl, at some time between now and the expiry.
+func (e expiryRange) renewedSince(now, ttl int64) expiryRange {
+	renewal := pendingMutation{exists: true, by: e.latest(), ttl: ttl}
+	if e.pending.exists { // the range must cover both mutations
+		renewal.by = max(renewal.by, e.pending.by)
+		renewal.ttl = max(renewal.ttl, e.pending.ttl)
+	}
+	e.pending = renewal
+	e.earliest = max(e.earliest, now+ttl)
+	e.latestWithoutPending = max(e.latestWithoutPending, e.earliest)
+	return e
+}
+
+// releasedSince returns the range after a release at some time between now and the expiry.
+func (e expiryRange) releasedSince(now int64) expiryRange {
+	released := expiresAt(now)
+	released.pending = pendingMutation{exists: true, by: e.latest(), ttl: 0}
+	return released
+}
+
+// resolvedBy returns the range, given that the pending mutation happened no later than now.
+func (e expiryRange) resolvedBy(now int64) expiryRange {
+	e.pending.by = min(e.pending.by, now)
+	return expiryRange{earliest: e.earliest, latestWithoutPending: e.latest()}
+}
+
+func (e expiryRange) latest() int64 {
+	if !e.pending.exists {
+		return e.latestWithoutPending
+	}
+	return max(e.latestWithoutPending, e.pending.by+e.pending.ttl)
+}
+
+func (e expiryRange) contains(at int64) bool { return e.earliest <= at && at <= e.latest() }
+
+func (e expiryRange) String() string {
+	switch latest := e.latest(); {
+	case latest == e.earliest:
+		return fmt.Sprint(e.earliest)
+	case latest >= farFuture:
+		return fmt.Sprintf("%d or later", e.earliest)
+	default:
+		return fmt.Sprintf("%d..%d", e.earliest, latest)
+	}
+}
