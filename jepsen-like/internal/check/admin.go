@@ -51,6 +51,16 @@ func (g *grants) mayBeRetired(epochs epochRange, by time.Duration, kinds ...hist
 	return slices.Contains(kinds, history.Retire) && slices.ContainsFunc(g.storedRetirements, epochs.contains)
 }
 
+// mayBeRetiredSince reports whether the key may have been retired at epoch or a later one, by the given time.
+func (g *grants) mayBeRetiredSince(epoch uint64, by time.Duration) bool {
+	return g.mayBeRetired(epochRange{epoch, anyEpoch}, by, anyRetire...)
+}
+
+// mayBeRetiredIn reports whether the key may ever have been retired at one of epochs.
+func (g *grants) mayBeRetiredIn(epochs epochRange) bool {
+	return g.mayBeRetired(epochs, endOfTime, anyRetire...)
+}
+
 // anyRetire lists both kinds of retirement. Only RetireWithFloor can delete a record with a "floor", the epoch up to
 // which an owner has declared the key's data erased.
 var anyRetire = []history.Kind{history.Retire, history.RetireWithFloor}
@@ -116,7 +126,7 @@ func (s *subject) highestStart(limit, retiredEpoch uint64) uint64 {
 func checkAdminResults(s *subject, result *checkResult) {
 	states := watchedStates(s)
 	for _, op := range s.run.Ops {
-		if !s.fullyRecorded(op.Key) && hasFreshRecord(op) && states.lacks(op.Record) {
+		if !s.fullyRecorded(op.Key) && hasFreshRecord(op) && states.rulesOut(op.Record) {
 			text := "an admin operation returned a state that no watcher received: " + model.Describe(op)
 			result.violation(opViolation(text, op))
 		}

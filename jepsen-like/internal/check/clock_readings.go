@@ -13,26 +13,48 @@ import (
 
 // This file collects the observations of the cluster clock in a run, which [clock] compares.
 
-// clockReading is an observation of the cluster clock. Responses are rounded to milliseconds, so its value is a
-// range, from earliest to latest.
-//
-// The embedded Op has the harness times of the observation, in Call and Return. If the source is not an
-// operation, only those two and the key are set.
+// clockReading is an observation of the cluster clock.
 type clockReading struct {
-	history.Op
-	earliest, latest lease.Instant
-	source           string // description, if the source is not an operation
+	low, high        lease.Instant // the observed cluster time, which rounding can turn into a range
+	called, returned time.Duration // the harness times between which it was observed
+	// fromRead marks a reading of the leader's clock, which may be ahead of the log. A new leader resumes from the log,
+	// so after a failover the clock may be behind such a reading.
+	fromRead bool
+
+	// These are for reports.
+	key      string
+	opID     int // 0 if the source is not an operation
+	describe func() string
 }
 
-func (r clockReading) String() string {
-	if r.source != "" {
-		return r.source
+// opReading returns the reading of a response that shows clusterTime.
+func opReading(op history.Op, clusterTime lease.Instant) clockReading {
+	return clockReading{
+		low:      clusterTime,
+		high:     clusterTime,
+		called:   op.Call,
+		returned: op.Return,
+		fromRead: op.Kind == history.Get,
+		key:      op.Key,
+		opID:     op.ID,
+		describe: func() string { return model.Describe(op) },
 	}
-	return model.Describe(r.Op)
 }
 
-// readingsOf returns the clock readings in the responses to ops.
-func readingsOf(ops []history.Op) []clockReading {
+// instantReading returns a reading that was observed at a single harness time.
+func instantReading(key string, clusterTime lease.Instant, harnessTime time.Duration, text string) clockReading {
+	return clockReading{
+		low:      clusterTime,
+		high:     clusterTime,
+		called:   harnessTime,
+		returned: harnessTime,
+		key:      key,
+		describe: func() string { return text },
+	}
+}
+
+// currentReadings returns the readings that show the clock as it was between an operation's call and its return.
+func currentReadings(ops []history.Op) []clockReading {
 	var all []clockReading
 	for _, op := range ops {
 		if !hasFreshRecord(op) {
@@ -40,86 +62,100 @@ func readingsOf(ops []history.Op) []clockReading {
 		}
 		switch {
 		case op.Now != 0:
-			all = append(all, clockReading{Op: op, earliest: op.Now, latest: op.Now})
+			all = append(all, opReading(op, op.Now))
 		case op.Remaining > 0:
 			// A rejection has no clock, but implies one: if 700 ms remain until 6000, the clock is at 5300.
-			implied := op.Record.LeaseUntil.Add(-op.Remaining)
-			all = append(all, clockReading{Op: op, earliest: implied, latest: implied.Add(roundingError)})
+			implied := opReading(op, op.Record.LeaseUntil.Add(-op.Remaining))
+			implied.high = implied.low.Add(roundingError)
+			all = append(all, implied)
 		}
 	}
 	return all
 }
 
-// loggedReadings returns readings that are only lower limits. For example, if a watcher receives an event with
-// the cluster time 50 s, the log has reached 50 s, but may have done so long ago.
-//
-// They come from rejections that show an ended lease, watch events, and grants that holders used.
-func loggedReadings(run history.Run) []clockReading {
+// delayedReadings returns the readings that show a past value of the clock. For example, if a watcher receives an event
+// with the cluster time 50 s, the log has reached 50 s, but may have done so long ago.
+func delayedReadings(run history.Run) []clockReading {
+	return slices.Concat(endedLeaseReadings(run.Ops), eventReadings(run.Watched), grantUseReadings(run))
+}
+
+// endedLeaseReadings covers the rejections in which no time remains: the log has reached the end of the lease.
+func endedLeaseReadings(ops []history.Op) []clockReading {
 	var all []clockReading
-	addReading := func(key string, clusterTime lease.Instant, at time.Duration, text string) {
-		all = append(all, clockReading{
-			Op:       history.Op{Key: key, Call: at, Return: at},
-			earliest: clusterTime,
-			latest:   clusterTime,
-			source:   text,
-		})
-	}
-	for _, op := range run.Ops {
+	for _, op := range ops {
 		if isRejection(op) && op.Remaining == 0 && op.Record.Epoch > 0 {
-			// No time remains, even after rounding up. So the log has reached the end of the lease.
-			all = append(all, clockReading{Op: op, earliest: op.Record.LeaseUntil, latest: op.Record.LeaseUntil})
+			all = append(all, opReading(op, op.Record.LeaseUntil))
 		}
 	}
+	return all
+}
 
-	// Each watch event is a reading. The events and the stored history also show when each epoch was granted.
+func eventReadings(watched []history.Watched) []clockReading {
+	var all []clockReading
+	for _, w := range watched {
+		if w.Mark == history.WatchEvent {
+			all = append(all, instantReading(w.Key, w.At, w.When, w.Watcher+" received "+eventText(w)))
+		}
+	}
+	return all
+}
+
+// grantUseReadings covers each use of an epoch by a holder: the log has reached the time of its grant.
+func grantUseReadings(run history.Run) []clockReading {
+	var all []clockReading
+	grantedAt := grantTimes(run)
+	for _, view := range run.LocalViews {
+		if clusterTime, known := grantedAt[grantID{view.Key, view.Epoch}]; known {
+			text := fmt.Sprintf("%q held from %v with epoch %d, granted at clock %d ms",
+				view.Holder, brief(view.From), view.Epoch, clusterTime.Millis())
+			all = append(all, instantReading(view.Key, clusterTime, view.From, text))
+		}
+	}
+	for _, write := range run.Writes {
+		if clusterTime, known := grantedAt[grantID{write.Key, write.Token}]; known {
+			text := fmt.Sprintf("%q wrote at %v with epoch %d, granted at clock %d ms",
+				write.Holder, brief(write.At), write.Token, clusterTime.Millis())
+			all = append(all, instantReading(write.Key, clusterTime, write.At, text))
+		}
+	}
+	return all
+}
+
+// grantTimes returns the cluster time of each grant that was watched or stored.
+func grantTimes(run history.Run) map[grantID]lease.Instant {
 	grantedAt := map[grantID]lease.Instant{}
 	for _, w := range run.Watched {
-		if w.Mark == history.WatchEvent {
-			addReading(w.Key, w.At, w.When, w.Watcher+" received "+eventText(w))
-		}
 		if w.Event == lease.Acquired.String() {
 			grantedAt[grantID{w.Key, w.Epoch}] = w.At
 		}
 	}
-
 	for _, e := range run.Stored {
 		if e.Op == lease.OpAcquire {
 			grantedAt[grantID{e.Key, e.Epoch}] = e.At
 		}
 	}
-
-	// When a holder uses an epoch, the log must have reached the time of its grant.
-	for _, view := range run.LocalViews {
-		if clusterTime, known := grantedAt[grantID{view.Key, view.Epoch}]; known {
-			addReading(view.Key, clusterTime, view.From,
-				fmt.Sprintf("%q held from %v with epoch %d, granted at clock %d ms",
-					view.Holder, brief(view.From), view.Epoch, clusterTime.Millis()))
-		}
-	}
-
-	for _, w := range run.Writes {
-		if clusterTime, known := grantedAt[grantID{w.Key, w.Token}]; known {
-			addReading(w.Key, clusterTime, w.At,
-				fmt.Sprintf("%q wrote at %v with epoch %d, granted at clock %d ms",
-					w.Holder, brief(w.At), w.Token, clusterTime.Millis()))
-		}
-	}
-	return all
+	return grantedAt
 }
 
-func (r clockReading) called() time.Duration   { return r.Call }
-func (r clockReading) returned() time.Duration { return r.Return }
-
-// timeline is a list of readings, sorted by the time of their calls or of their returns.
-type timeline struct {
-	readings []clockReading
-	when     func(clockReading) time.Duration
-}
-
-// byTime sorts a copy of the readings by when.
-func byTime(all []clockReading, when func(clockReading) time.Duration) timeline {
-	sorted := slices.SortedStableFunc(slices.Values(all), func(a, b clockReading) int {
-		return cmp.Compare(when(a), when(b))
+func inCallOrder(readings []clockReading) []clockReading {
+	return slices.SortedStableFunc(slices.Values(readings), func(a, b clockReading) int {
+		return cmp.Compare(a.called, b.called)
 	})
-	return timeline{readings: sorted, when: when}
+}
+
+func inReturnOrder(readings []clockReading) []clockReading {
+	return slices.SortedStableFunc(slices.Values(readings), func(a, b clockReading) int {
+		return cmp.Compare(a.returned, b.returned)
+	})
+}
+
+// clockViolation returns a violation that involves two readings.
+func clockViolation(text string, a, b clockReading) Violation {
+	v := Violation{Key: a.key, From: min(a.called, b.called), Until: max(a.returned, b.returned), Text: text}
+	for _, id := range []int{a.opID, b.opID} {
+		if id > 0 {
+			v.Ops = append(v.Ops, id)
+		}
+	}
+	return v
 }

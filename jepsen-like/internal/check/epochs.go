@@ -86,49 +86,65 @@ func (e epochChecker) checkRequests(ops []history.Op) {
 // checkOrder checks that epochs never decrease, and that a retired one never returns. It compares each response
 // with those that returned before its call.
 func (e epochChecker) checkOrder(ops []history.Op) {
-	// Of the operations that have returned so far, these showed and retired the highest epoch.
-	var latest, retired history.Op
-	remember := func(op history.Op) {
-		if hasFreshRecord(op) && op.Record.Epoch > latest.Record.Epoch {
-			latest = op
+	var highest highestEpochs
+	replayInRealTime(ops, highest.remember, func(op history.Op) {
+		if hasFreshRecord(op) {
+			e.checkNotRetired(op, highest.retired)
+			e.checkNotDecreased(op, highest.shown)
 		}
-		if op.Kind.Op() == lease.OpRetire && isAckedChange(op) && op.Record.Epoch > retired.Record.Epoch {
-			retired = op
-		}
+	})
+}
+
+// highestEpochs has the highest epochs that the responses so far have shown and retired.
+type highestEpochs struct{ shown, retired highWater }
+
+func (h *highestEpochs) remember(op history.Op) {
+	if hasFreshRecord(op) {
+		h.shown.raise(op)
 	}
-	compare := func(op history.Op) {
-		epoch := op.Record.Epoch
-		if hasFreshRecord(op) && epoch > 0 && epoch <= retired.Record.Epoch {
-			text := fmt.Sprintf("epoch %d was observed after the key was retired: %s; then %s",
-				epoch, model.Describe(retired), model.Describe(op))
-			e.violation(opViolation(text, retired, op))
-		}
-		// Epoch 0 means that the key has no record, which is valid if it may have been retired.
-		mayHaveNoRecord := epoch == 0 &&
-			e.grants.mayBeRetired(epochRange{latest.Record.Epoch, anyEpoch}, op.Return, anyRetire...)
-		if hasFreshRecord(op) && epoch < latest.Record.Epoch && !mayHaveNoRecord {
-			text := fmt.Sprintf("epoch decreased from %d to %d: %s; then %s",
-				latest.Record.Epoch, op.Record.Epoch, model.Describe(latest), model.Describe(op))
-			e.violation(opViolation(text, latest, op))
-		}
+	if op.Kind.Op() == lease.OpRetire && isAckedChange(op) {
+		h.retired.raise(op)
 	}
-	// This calls compare for each operation, after remember for all that had returned before its call.
-	replayInRealTime(ops, remember, compare)
+}
+
+// highWater is the highest epoch so far, and the first operation that returned it.
+type highWater struct {
+	epoch uint64
+	op    history.Op
+}
+
+func (h *highWater) raise(op history.Op) {
+	if op.Record.Epoch > h.epoch {
+		*h = highWater{epoch: op.Record.Epoch, op: op}
+	}
+}
+
+func (e epochChecker) checkNotRetired(op history.Op, retired highWater) {
+	if epoch := op.Record.Epoch; epoch > 0 && epoch <= retired.epoch {
+		text := fmt.Sprintf("epoch %d was observed after the key was retired: %s; then %s",
+			epoch, model.Describe(retired.op), model.Describe(op))
+		e.violation(opViolation(text, retired.op, op))
+	}
+}
+
+func (e epochChecker) checkNotDecreased(op history.Op, shown highWater) {
+	epoch := op.Record.Epoch
+	if epoch == 0 && e.grants.mayBeRetiredSince(shown.epoch, op.Return) {
+		return // a retired key has no record
+	}
+	if epoch < shown.epoch {
+		text := fmt.Sprintf("epoch decreased from %d to %d: %s; then %s",
+			shown.epoch, epoch, model.Describe(shown.op), model.Describe(op))
+		e.violation(opViolation(text, shown.op, op))
+	}
 }
 
 // findGaps finds epochs that no acquire accounts for. For example, if only the epochs 3 and 5 were observed, an
-// acquire without a response must have been granted 4. Only a key without a record, which is new or was
-// retired, may skip epochs.
+// acquire without a response must have been granted 4.
 func (e epochChecker) findGaps(ops []history.Op) {
 	previous := uint64(0)
 	for _, observed := range slices.Sorted(maps.Keys(e.grants.owner)) {
-		// Find the first epoch that needs an acquire. A new or retired key starts just above an epoch at which any key
-		// was retired. If that happened at 7, and this key is first seen at 9, only 8 and 9 need one.
-		epoch := previous + 1
-		if previous == 0 || e.grants.mayBeRetired(epochRange{previous, observed}, endOfTime, anyRetire...) {
-			epoch = max(epoch, e.subject.highestStart(observed, previous))
-		}
-		for ; epoch < observed; epoch++ {
+		for epoch := e.firstEpochNeedingAcquire(previous, observed); epoch < observed; epoch++ {
 			if !e.grants.mayBeGranted(epoch, anyOwner) {
 				e.violation(e.violationAt(ops, epoch,
 					fmt.Sprintf("epoch %d was skipped: no acquire accounts for it", epoch)))
@@ -143,6 +159,18 @@ func (e epochChecker) findGaps(ops []history.Op) {
 		}
 		previous = observed
 	}
+}
+
+// firstEpochNeedingAcquire returns the first epoch that the key must have had on its way from previous to observed.
+//
+// Only a new or retired key may skip epochs. It starts just above an epoch at which any key was retired. If that
+// happened at 7, and this key is first seen at 9, only 8 and 9 need an acquire.
+func (e epochChecker) firstEpochNeedingAcquire(previous, observed uint64) uint64 {
+	isNew := previous == 0
+	if isNew || e.grants.mayBeRetiredIn(epochRange{previous, observed}) {
+		return max(previous+1, e.subject.highestStart(observed, previous))
+	}
+	return previous + 1
 }
 
 // violationAt attributes a violation to the first operation that observed epoch or a later one.

@@ -1,6 +1,8 @@
 package check
 
 import (
+	"slices"
+
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -158,6 +160,14 @@ func (g *grants) mayBeGranted(epoch uint64, owner string) bool {
 		}
 	}
 	return false
+}
+
+// allExpiriesKnown reports whether the grant of epoch and all its renewals and releases have responses.
+func (g *grants) allExpiriesKnown(epoch uint64) bool {
+	_, acknowledged := g.granted[epoch]
+	return acknowledged &&
+		!slices.ContainsFunc(g.renewals[epoch], indeterminate) &&
+		!slices.ContainsFunc(g.releases[epoch], indeterminate)
 }
 
 // finalRecords returns the final records by key.

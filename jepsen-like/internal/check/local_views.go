@@ -80,11 +80,11 @@ type clockSample struct {
 // gatherClockProgress takes a sample from each response to a mutation, and from each watch event.
 func gatherClockProgress(run history.Run) clockProgress {
 	p := clockProgress{runEnd: run.Info.Length}
-	for _, reading := range readingsOf(run.Ops) {
-		if reading.Kind != history.Get { // a read has the leader's clock, which may be ahead of the log
-			p.samples = append(p.samples, clockSample{reading.earliest, reading.Return})
+	for _, reading := range currentReadings(run.Ops) {
+		if !reading.fromRead { // a read has the leader's clock, which may be ahead of the log
+			p.samples = append(p.samples, clockSample{reading.low, reading.returned})
 		}
-		p.runEnd = max(p.runEnd, reading.Return)
+		p.runEnd = max(p.runEnd, reading.returned)
 	}
 	for _, w := range run.Watched {
 		if w.Mark == history.WatchEvent {

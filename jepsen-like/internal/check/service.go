@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
@@ -65,21 +64,12 @@ func serviceData(s *subject, result *checkResult) string {
 	byKey := requestsByKey(s.run)
 	var unread []string
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
-		requests := byKey[key]
-		reads := slices.DeleteFunc(slices.Clone(requests), func(r history.Request) bool {
-			return isAppend(r) || r.Outcome != history.OK
-		})
-		slices.SortStableFunc(reads, func(a, b history.Request) int { return cmp.Compare(a.Call, b.Call) })
-
-		// Without a read at the end, a loss could go unnoticed.
-		readAtEnd := false
-		if len(reads) > 0 {
-			readAtEnd = countTestedWrites(s.run, requests, reads[len(reads)-1].Call, result)
-		}
-		if !readAtEnd {
+		k := newServiceKey(byKey[key], appends)
+		result.Examined += k.testedWrites(s.run)
+		if !k.wasReadAtEnd(s.run) { // a loss could go unnoticed
 			unread = append(unread, key)
 		}
-		for _, f := range slices.Concat(missingValues(requests, reads, appends), extraValues(reads, appends)) {
+		for _, f := range slices.Concat(k.missingValues(), k.extraValues()) {
 			found[f.anomaly] = append(found[f.anomaly], f)
 		}
 	}
@@ -137,98 +127,4 @@ func requestsByKey(run history.Run) map[string][]history.Request {
 		byKey[r.Key] = append(byKey[r.Key], r)
 	}
 	return byKey
-}
-
-// countTestedWrites adds to result.Examined the acknowledged writes of a key that were put to the test: a fault
-// began after the write, and before lastRead, the call of the key's last read.
-//
-// It reports whether that read came at the end: after all acknowledged writes, and after the start of the run's
-// last fault.
-func countTestedWrites(run history.Run, requests []history.Request, lastRead time.Duration, result *checkResult) bool {
-	fault := faultBefore(run, lastRead) // the last to begin before the read
-	readAtEnd := fault.From == faultBefore(run, endOfTime).From
-	for _, r := range requests {
-		if isAppend(r) && r.Outcome == history.OK {
-			readAtEnd = readAtEnd && r.Return < lastRead
-			if r.Return < fault.From {
-				result.Examined++
-			}
-		}
-	}
-	return readAtEnd
-}
-
-// missingValues finds the values of a key that a read lacks, although they were acknowledged or
-// read before its call. Requests are in return order, and reads in call order.
-func missingValues(requests, reads []history.Request, appends map[int]history.Request) []finding {
-	known := map[int]*history.Request{} // the latest request that proves a value to exist
-	firstAbsence := map[int]finding{}   // the first read that lacked a value
-	absentSince := map[int]finding{}    // the read since which a value has been absent
-	for _, read := range reads {
-		// Add the values of the appends and reads that returned before this read was called.
-		for len(requests) > 0 && requests[0].Return < read.Call {
-			r := &requests[0]
-			requests = requests[1:]
-			if r.Outcome != history.OK {
-				continue
-			}
-			known[r.Value] = r
-			for _, value := range r.Values {
-				known[value] = r
-			}
-		}
-
-		// This read must have all of them. Skip what was never appended to this key: extraValues reports that.
-		has := occurrences(read)
-		for value, witness := range known {
-			alreadyAbsent := absentSince[value].value != 0
-			if has[value] > 0 {
-				delete(absentSince, value)
-			} else if !alreadyAbsent && appends[value].Key == read.Key {
-				absentSince[value] = finding{staleValue, value, read, *witness}
-				if firstAbsence[value].value == 0 { // it has never been absent before
-					firstAbsence[value] = absentSince[value]
-				}
-			}
-		}
-	}
-
-	// An acknowledged value that never came back is lost. Any other absence is a stale read.
-	for value, f := range absentSince {
-		if appends[value].Outcome == history.OK {
-			f.anomaly = lostValue
-			firstAbsence[value] = f
-		}
-	}
-	return slices.Collect(maps.Values(firstAbsence))
-}
-
-// extraValues finds the values that a read has but must not have, or has more than once.
-func extraValues(reads []history.Request, appends map[int]history.Request) []finding {
-	first := map[int]finding{}
-	// Go backward, so that the finding of the earliest read overwrites the others.
-	for _, read := range slices.Backward(reads) {
-		for value, n := range occurrences(read) {
-			w, sent := appends[value]
-			switch {
-			case !sent || w.Call > read.Return:
-				first[value] = finding{unsentValue, value, read, read}
-			case w.Key != read.Key:
-				first[value] = finding{foreignValue, value, read, w}
-			case w.Outcome == history.Unavailable:
-				first[value] = finding{rejectedValue, value, read, w}
-			case n > 1:
-				first[value] = finding{duplicateValue, value, read, w}
-			}
-		}
-	}
-	return slices.Collect(maps.Values(first))
-}
-
-func occurrences(read history.Request) map[int]int {
-	counts := make(map[int]int, len(read.Values))
-	for _, value := range read.Values {
-		counts[value]++
-	}
-	return counts
 }

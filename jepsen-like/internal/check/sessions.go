@@ -29,7 +29,8 @@ func sessions(s *subject, result *checkResult) {
 			expiredBy:   map[lease.SessionID]lease.Instant{},
 		}
 		for _, w := range slices.Concat(segment.listed, segment.events) {
-			v.apply(w)
+			v.check(w)
+			v.update(w)
 		}
 
 		// The leases that are still attached at the end have had no expiry event. That is a violation if one was due.
@@ -64,62 +65,80 @@ func (v sessionView) latestEnd(w history.Watched) (end lease.Instant, known bool
 	return max(end, w.LeaseUntil), known
 }
 
-// apply checks the watcher's next entry, and updates the view with it.
-func (v sessionView) apply(w history.Watched) {
-	before := v.attached[w.Key]
-	delete(v.attached, w.Key)
-	standalone := w.Session == 0 && before.Session == 0
+// check examines the watcher's next entry, if its lease is or was attached.
+func (v sessionView) check(w history.Watched) {
+	_, wasAttached := v.attached[w.Key]
+	standalone := w.Session == 0 && !wasAttached
 	if standalone || w.Event == lease.Retired.String() {
 		return
 	}
-
 	v.Examined++
-	if problem := v.problem(before, w); problem != "" {
+	if problem := v.problemWith(w); problem != "" {
 		v.violation(watchViolation(w, "%s received %s with session %d, but %s",
 			w.Watcher, eventText(w), w.Session, problem))
 	}
-	if w.Event == lease.Expired.String() {
-		// The first of a session's leases to expire shows by when the session had expired.
-		if _, known := v.expiredBy[before.Session]; !known && before.Session != 0 {
-			v.expiredBy[before.Session] = w.LeaseUntil
-		}
-	} else if w.Session != 0 {
+}
+
+// problemWith returns why the entry w is invalid, or "".
+func (v sessionView) problemWith(w history.Watched) string {
+	if owner, known := v.owners[w.Session]; known && owner != w.Owner {
+		return "the session belongs to " + owner
+	}
+	switch {
+	case w.Event == lease.Renewed.String():
+		return v.problemWithRenewal(w)
+	case w.Mark == history.WatchListed: // not a change
+		return ""
+	default:
+		return v.problemWithDetach(w)
+	}
+}
+
+func (v sessionView) problemWithRenewal(w history.Watched) string {
+	before, wasAttached := v.attached[w.Key]
+	joins := !wasAttached || before.Session != w.Session
+	if _, expired := v.expiredBy[w.Session]; joins && expired {
+		return "the session had expired"
+	}
+	return ""
+}
+
+// problemWithDetach checks an event that takes a lease out of its session. Only an expiry still names the session.
+func (v sessionView) problemWithDetach(w history.Watched) string {
+	if w.Session != 0 && w.Event != lease.Expired.String() {
+		return "only a renewal leaves a lease attached"
+	}
+	before, wasAttached := v.attached[w.Key]
+	if !wasAttached {
+		return ""
+	}
+	if end, known := v.latestEnd(before); known && w.LeaseUntil > end {
+		return "the lease was extended after its session had expired"
+	}
+	return ""
+}
+
+// update adds the watcher's next entry to the view.
+func (v sessionView) update(w history.Watched) {
+	switch {
+	case w.Event == lease.Expired.String():
+		v.noteSessionExpiry(w)
+		delete(v.attached, w.Key)
+	case w.Event == lease.Retired.String(), w.Session == 0:
+		delete(v.attached, w.Key)
+	default:
 		v.attached[w.Key] = w
 		v.owners[w.Session] = w.Owner
 	}
 }
 
-// problem returns why the entry w is invalid, or "". before is the key's previous entry if its lease was
-// attached, and zero otherwise.
-func (v sessionView) problem(before, w history.Watched) string {
-	owner, ownerKnown := v.owners[w.Session]
-	_, expired := v.expiredBy[w.Session]
-	end, previousSessionExpired := v.latestEnd(before)
-	renewed := w.Event == lease.Renewed.String()
-	switch {
-	case ownerKnown && owner != w.Owner:
-		return "the session belongs to " + owner
-	case renewed && expired && w.Session != before.Session:
-		return "the session had expired"
-	case renewed || w.Mark == history.WatchListed:
-		return ""
-	case w.Session != 0 && w.Event != lease.Expired.String():
-		return "only a renewal leaves a lease attached"
-	case previousSessionExpired && w.LeaseUntil > end:
-		return "the lease was extended after its session had expired"
-	default:
-		return ""
+// noteSessionExpiry takes the first of a session's leases to expire as proof of when the session had expired.
+func (v sessionView) noteSessionExpiry(expiry history.Watched) {
+	before, wasAttached := v.attached[expiry.Key]
+	if !wasAttached {
+		return
 	}
-}
-
-// matchesEvent reports whether r, a key's record, agrees with the record in the key's latest event (seen). They
-// must be equal, except that an attached lease may expire later: its session extends it without an event.
-func matchesEvent(r, seen lease.Record) bool {
-	if seen.Session != 0 {
-		seen.LeaseUntil = max(seen.LeaseUntil, r.LeaseUntil)
+	if _, known := v.expiredBy[before.Session]; !known {
+		v.expiredBy[before.Session] = expiry.LeaseUntil
 	}
-	sameGrant := r.Key == seen.Key && r.Owner == seen.Owner && r.Epoch == seen.Epoch
-	sameState := r.LeaseUntil == seen.LeaseUntil && r.ForgottenAtEpoch == seen.ForgottenAtEpoch &&
-		r.Evicted == seen.Evicted
-	return sameGrant && sameState
 }

@@ -1,12 +1,13 @@
 package check
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/model"
-	"github.com/leasenode/leasenode/lease"
 )
 
 // staleReads checks that every stale read returns a state that once existed.
@@ -16,20 +17,13 @@ import (
 func staleReads(s *subject, result *checkResult) {
 	states := watchedStates(s)
 	for _, key := range s.fullyRecordedKeys {
-		g := s.grants[key]
 		for _, op := range s.ops[key] {
 			if op.Kind != history.GetStale || op.Outcome != history.OK {
 				continue
 			}
 			result.Examined++
-			problem := impossibleState(op, g, s.ops[key])
-			if problem == "" {
-				problem = wrongClock(op)
-			}
-			if problem == "" && states.lacks(op.Record) {
-				problem = "a state that matches no event of a fully observed grant"
-			}
-			if problem != "" {
+			read := staleRead{op: op, keyOps: s.ops[key], grants: s.grants[key], watched: states}
+			if problem := read.firstProblem(); problem != "" {
 				text := fmt.Sprintf("a stale read returned %s: %s", problem, model.Describe(op))
 				result.violation(opViolation(text, op))
 			}
@@ -37,95 +31,92 @@ func staleReads(s *subject, result *checkResult) {
 	}
 }
 
-// impossibleState returns the part of op's record that cannot have existed, or "".
-//
-// ops are all operations on the key. g indexes, by epoch, those that took effect or may have.
-func impossibleState(op history.Op, g *grants, ops []history.Op) string {
-	r := op.Record
-	if r.Epoch == 0 {
-		return ""
+// staleRead is one stale read, with what is known of its key. Each problem method returns what is wrong with one part
+// of the response, or "" if nothing is.
+type staleRead struct {
+	op      history.Op
+	keyOps  []history.Op // all operations on the key
+	grants  *grants      // indexes, by epoch, those that took effect or may have
+	watched grantStates
+}
+
+func (r staleRead) firstProblem() string {
+	return cmp.Or(r.recordProblem(), r.remainingProblem(), r.watchProblem())
+}
+
+func (r staleRead) recordProblem() string {
+	if r.op.Record.Epoch == 0 {
+		return "" // every key was once without a record
 	}
-	if grant, known := g.granted[r.Epoch]; known && grant.Call > op.Return {
+	return cmp.Or(r.grantProblem(), r.floorProblem(), r.evictionProblem(), r.expiryProblem())
+}
+
+func (r staleRead) grantProblem() string {
+	record := r.op.Record
+	if acquire, ok := r.grants.granted[record.Epoch]; ok && acquire.Call > r.op.Return {
 		return "an epoch that was granted later"
 	}
-
-	owner, shown := g.owner[r.Epoch]
-	switch {
-	case shown && owner != r.Owner:
-		return fmt.Sprintf("epoch %d with an owner other than %q", r.Epoch, owner)
-	case !g.mayBeGranted(r.Epoch, r.Owner):
+	if owner, ok := r.grants.owner[record.Epoch]; ok && owner != record.Owner {
+		return fmt.Sprintf("epoch %d with an owner other than %q", record.Epoch, owner)
+	}
+	if !r.grants.mayBeGranted(record.Epoch, record.Owner) { // not even by an acquire without a response
 		return "an epoch that its owner was not granted"
-	case r.ForgottenAtEpoch > r.Epoch,
-		r.ForgottenAtEpoch > 0 && !anyCalledBeforeReturn(g.forgets[r.ForgottenAtEpoch], op):
-		return "a floor that was never set"
-	case r.Evicted && !anyCalledBeforeReturn(g.evictions[r.Epoch], op):
-		return "an eviction that was never requested"
-	case !expiryPossible(op, g, ops):
-		return "an expiry that no operation produced"
-	default:
-		return ""
-	}
-}
-
-// expiryPossible reports whether the expiry that a stale read returned is possible. If the grant and all its renewals
-// and releases have responses, it must be an expiry that some response shows. Otherwise it can be any.
-func expiryPossible(read history.Op, g *grants, ops []history.Op) bool {
-	epoch := read.Record.Epoch
-	if _, known := g.granted[epoch]; !known {
-		return true // the original expiry is unknown
-	}
-	for _, changes := range [][]history.Op{g.renewals[epoch], g.releases[epoch]} {
-		for _, op := range changes {
-			if indeterminate(op) {
-				return true
-			}
-		}
-	}
-	for _, op := range ops {
-		sameExpiry := op.Record.Epoch == epoch && op.Record.LeaseUntil.Millis() == read.Record.LeaseUntil.Millis()
-		if hasFreshRecord(op) && sameExpiry && op.Call <= read.Return {
-			return true
-		}
-	}
-	return false
-}
-
-// wrongClock returns why a stale read's remaining time is not its expiry minus its clock, or "". Rounding may
-// add 1 ms. The clock is that of one node, so it cannot be compared with other responses.
-func wrongClock(read history.Op) string {
-	if read.Now == 0 {
-		return "" // the node has no clock reading
-	}
-	left := read.Record.LeaseUntil.Millis() - read.Now.Millis()
-	remaining := (read.Remaining + roundingError - 1).Milliseconds() // rounded up
-	endedEarly := remaining == 0 && left > 0
-	mismatch := remaining > 0 && remaining != left && remaining != left+1
-	if endedEarly || mismatch {
-		return fmt.Sprintf("%d ms remaining, but its clock implies %d ms", remaining, left)
 	}
 	return ""
 }
 
-// grantStates holds every record that a grant has had, for the "fully observed" grants: those of which one watcher has
-// received all events.
-type grantStates map[grantID][]lease.Record
-
-// watchedStates collects the record of each event, for the grants whose events are all known.
-func watchedStates(s *subject) grantStates {
-	all := grantStates{}
-	summaries := watchedGrants(s, gatherClockProgress(s.run))
-	for _, w := range s.run.Watched {
-		g := grantID{w.Key, w.Epoch}
-		if grant := summaries[g]; w.Mark == history.WatchEvent && grant != nil && grant.fullyObserved {
-			all[g] = append(all[g], recordOf(w))
-		}
+func (r staleRead) floorProblem() string {
+	floor := r.op.Record.ForgottenAtEpoch
+	if floor == 0 {
+		return ""
 	}
-	return all
+	if floor > r.op.Record.Epoch || !anyCalledBeforeReturn(r.grants.forgets[floor], r.op) {
+		return "a floor that was never set"
+	}
+	return ""
 }
 
-// lacks reports whether r's grant is fully observed and never had state r.
-func (g grantStates) lacks(r lease.Record) bool {
-	states := g[grantID{r.Key, r.Epoch}]
-	r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())
-	return len(states) > 0 && !slices.ContainsFunc(states, func(seen lease.Record) bool { return matchesEvent(r, seen) })
+func (r staleRead) evictionProblem() string {
+	record := r.op.Record
+	if record.Evicted && !anyCalledBeforeReturn(r.grants.evictions[record.Epoch], r.op) {
+		return "an eviction that was never requested"
+	}
+	return ""
 }
+
+func (r staleRead) expiryProblem() string {
+	record := r.op.Record
+	showsExpiry := func(op history.Op) bool {
+		sameExpiry := op.Record.Epoch == record.Epoch && op.Record.LeaseUntil.Millis() == record.LeaseUntil.Millis()
+		return hasFreshRecord(op) && sameExpiry && op.Call <= r.op.Return
+	}
+	if r.grants.allExpiriesKnown(record.Epoch) && !slices.ContainsFunc(r.keyOps, showsExpiry) {
+		return "an expiry that no operation produced"
+	}
+	return ""
+}
+
+// remainingProblem checks that the remaining time is the expiry minus the clock. Rounding may add 1 ms. The clock is
+// that of one node, so it cannot be compared with other responses.
+func (r staleRead) remainingProblem() string {
+	if r.op.Now == 0 {
+		return "" // the node has no clock reading
+	}
+	expected := r.op.Record.LeaseUntil.Millis() - r.op.Now.Millis()
+	reported := ceilMillis(r.op.Remaining)
+	endedEarly := reported == 0 && expected > 0
+	mismatch := reported > 0 && reported != expected && reported != expected+1
+	if endedEarly || mismatch {
+		return fmt.Sprintf("%d ms remaining, but its clock implies %d ms", reported, expected)
+	}
+	return ""
+}
+
+func (r staleRead) watchProblem() string {
+	if r.watched.rulesOut(r.op.Record) {
+		return "a state that matches no event of a fully observed grant"
+	}
+	return ""
+}
+
+func ceilMillis(d time.Duration) int64 { return (d + time.Millisecond - 1).Milliseconds() }

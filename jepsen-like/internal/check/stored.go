@@ -163,10 +163,8 @@ func requestsChange(op history.Op, c change) bool {
 // findMissing finds acknowledged changes that the history should contain but does not.
 func (h historyChecker) findMissing() {
 	stored := map[change]int{}
-	var latestEpoch uint64
 	for _, e := range h.entries {
 		stored[changeOfEntry(e)]++
-		latestEpoch = max(latestEpoch, e.Epoch)
 	}
 
 	for _, op := range h.subject.ops[h.key] {
@@ -178,43 +176,45 @@ func (h historyChecker) findMissing() {
 			stored[c]--
 			continue
 		}
-		if h.mayBeTrimmed(op, latestEpoch) {
+		if h.subject.mayBeTrimmed(h.key, c) {
 			continue
 		}
 		h.violation(opViolation(fmt.Sprintf("acknowledged, but not in the stored history: %s", model.Describe(op)), op))
 	}
 }
 
-// mayBeTrimmed reports whether op's entry may have been removed by a retirement or a retention limit.
-//
-// latestEpoch is the highest in the key's history. With 20, and 16 retained grants, epochs up to 4 are gone.
-func (h historyChecker) mayBeTrimmed(op history.Op, latestEpoch uint64) bool {
-	if op.Kind.Op() == lease.OpRetire {
+// mayBeTrimmed reports whether the entry for c may have been removed by a retirement or a retention limit.
+func (s *subject) mayBeTrimmed(key string, c change) bool {
+	if c.op == lease.OpRetire {
 		return false // retirements are stored separately
 	}
 
 	// A retirement deletes the earlier entries of its key.
-	deletesEntry := func(e lease.HistoryEntry) bool { return e.Op == lease.OpRetire && e.Epoch >= op.Record.Epoch }
-	if slices.ContainsFunc(h.entries, deletesEntry) {
+	deletesEntry := func(e lease.HistoryEntry) bool { return e.Op == lease.OpRetire && e.Epoch >= c.epoch }
+	if slices.ContainsFunc(s.stored[key], deletesEntry) {
 		return true
 	}
 
-	// Only the latest grants are retained.
-	if op.Record.Epoch+uint64(h.subject.options.RetainedGrants) <= latestEpoch {
+	// Only the latest grants are retained. At epoch 20, with 16 retained grants, epochs up to 4 are gone.
+	var latestEpoch uint64
+	for _, e := range s.stored[key] {
+		latestEpoch = max(latestEpoch, e.Epoch)
+	}
+	if c.epoch+uint64(s.options.RetainedGrants) <= latestEpoch {
 		return true
 	}
-	if op.Kind != history.Renew {
+	if c.op != lease.OpRenew {
 		return false
 	}
 
 	// Renewals have a limit of their own.
 	laterRenewals := 0
-	for _, e := range h.entries {
-		if e.Op == lease.OpRenew && e.At.Millis() >= op.Now.Millis() {
+	for _, e := range s.stored[key] {
+		if e.Op == lease.OpRenew && e.At.Millis() >= c.at {
 			laterRenewals++
 		}
 	}
-	return laterRenewals >= h.subject.options.RetainedRenewals
+	return laterRenewals >= s.options.RetainedRenewals
 }
 
 // checkFirstEpochs checks that a key without a record starts one above the highest retired epoch.

@@ -8,25 +8,27 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
-	"github.com/leasenode/leasenode/lease"
 )
 
 // This file checks that a user's program stops writing once it has lost a lease. A takeover is the first use of
 // a later epoch of the key.
-//
-// A few late writes prove nothing, because they may have been in flight. So writes are counted in rounds: all
-// those within one [history.RoundInterval] count as one.
+
+// roundCounter counts writes in rounds: all those within one [history.RoundInterval] count as one. A burst of late
+// writes proves nothing, because they may have been in flight.
+type roundCounter struct {
+	count  int
+	nextAt time.Duration // when the next round can start
+}
+
+func (r *roundCounter) canStart(at time.Duration) bool { return at >= r.nextAt }
+
+func (r *roundCounter) start(at time.Duration) {
+	r.count++
+	r.nextAt = at + history.RoundInterval
+}
 
 // maxLateRounds is how many rounds of writes a former owner may make after a takeover.
 const maxLateRounds = 5
-
-// A former owner that is killed soon after a takeover has had no time to exceed maxLateRounds, even if it is
-// faulty. So it counts as evidence only if it runs for another minObserved, and until the new owners have made
-// minObservedRounds rounds of writes.
-const (
-	minObserved       = time.Second
-	minObservedRounds = 2 * maxLateRounds
-)
 
 // takeover checks that an application stops working when it releases or loses a lease.
 func takeover(s *subject, result *checkResult) {
@@ -52,12 +54,7 @@ func takeover(s *subject, result *checkResult) {
 		k.findWritesAfterRelease(result)
 		for _, grant := range slices.SortedFunc(maps.Keys(k.firstUse), reportedGrant.compare) {
 			k.findContinuedWrites(grant, result)
-
-			// Count the grants that really tested the program: another holder took the key without a release, and the
-			// former owner then ran for long enough to show whether it would keep writing.
-			observedUntil := k.observedLongEnoughAt(grant)
-			lostToAnother := observedUntil != endOfTime && !released[grantID{key, grant.epoch}]
-			if lostToAnother && survived(s.run, grant.holder, k.firstUse[grant], observedUntil) {
+			if !released[grantID{key, grant.epoch}] && k.wasTested(grant, s.run) {
 				result.Examined++
 			}
 		}
@@ -71,30 +68,6 @@ func takeover(s *subject, result *checkResult) {
 	}
 }
 
-// releasedGrants returns the grants that their holders gave up.
-func releasedGrants(run history.Run) map[grantID]bool {
-	released := map[grantID]bool{}
-	for _, v := range run.LocalViews {
-		if v.Released {
-			released[grantID{v.Key, v.Epoch}] = true
-		}
-	}
-	for _, w := range run.Watched {
-		if w.Event == lease.Released.String() {
-			released[grantID{w.Key, w.Epoch}] = true
-		}
-	}
-	return released
-}
-
-// survived reports whether a holder's process existed throughout an interval.
-func survived(run history.Run, holder string, from, until time.Duration) bool {
-	return !slices.ContainsFunc(run.Events, func(e history.NodeEvent) bool {
-		during := e.At >= from && e.At < until
-		return e.Node == holder && e.What == "exited" && during
-	})
-}
-
 // keyUse is what the holders reported about one key.
 type keyUse struct {
 	key      string
@@ -103,33 +76,27 @@ type keyUse struct {
 	views    []history.LocalView
 }
 
-// laterEpochUsedAt returns when an epoch above grant.epoch was first used, or endOfTime if none was. It considers
-// only the holders for which includes() returns true.
-func (k keyUse) laterEpochUsedAt(grant reportedGrant, includes func(holder string) bool) time.Duration {
-	at := endOfTime
-	for next, firstUse := range k.firstUse {
-		if next.epoch > grant.epoch && includes(next.holder) {
-			at = min(at, firstUse)
-		}
-	}
-	return at
+// takeoverTimes says when a later epoch than a grant's was first used. What never happened is at endOfTime.
+type takeoverTimes struct {
+	bySelf  time.Duration // by the same holder, which has acquired the key again
+	byOther time.Duration
 }
 
-// observedLongEnoughAt returns when both minObserved and minObservedRounds had passed since another holder took
-// over from grant, or endOfTime if they never did.
-func (k keyUse) observedLongEnoughAt(grant reportedGrant) time.Duration {
-	takenOverAt := k.laterEpochUsedAt(grant, func(holder string) bool { return holder != grant.holder })
-	rounds, nextRound := 0, takenOverAt
-	for _, w := range k.writes {
-		if w.Token > grant.epoch && w.At >= nextRound {
-			nextRound = w.At + history.RoundInterval
-			rounds++
-			if rounds == minObservedRounds {
-				return max(w.At, takenOverAt+minObserved)
-			}
+func (t takeoverTimes) first() time.Duration { return min(t.bySelf, t.byOther) }
+
+func (k keyUse) takeoverOf(grant reportedGrant) takeoverTimes {
+	t := takeoverTimes{bySelf: endOfTime, byOther: endOfTime}
+	for next, firstUse := range k.firstUse {
+		if next.epoch <= grant.epoch {
+			continue
+		}
+		if next.holder == grant.holder {
+			t.bySelf = min(t.bySelf, firstUse)
+		} else {
+			t.byOther = min(t.byOther, firstUse)
 		}
 	}
-	return endOfTime
+	return t
 }
 
 // findWritesAfterRelease finds holders that released a valid lease before their work had ended.
@@ -154,6 +121,33 @@ func (k keyUse) findWritesAfterRelease(result *checkResult) {
 
 // findContinuedWrites reports the holder of grant if it kept writing with that epoch after a later one was in
 // use.
+func (k keyUse) findContinuedWrites(grant reportedGrant, result *checkResult) {
+	takenOver := k.takeoverOf(grant)
+	supersededAt := takenOver.first()
+	late := lateWrites{reacquiredAt: takenOver.bySelf}
+	for _, w := range k.writes {
+		switch {
+		case w.Token > grant.epoch:
+			late.successorWrote()
+		case w.Token == grant.epoch && w.Holder == grant.holder && w.At > supersededAt:
+			late.add(w.At)
+		}
+	}
+
+	if late.rounds.count > maxLateRounds {
+		result.violation(Violation{
+			Key:   k.key,
+			From:  supersededAt,
+			Until: late.lastAt,
+			Text: fmt.Sprintf(
+				"%q kept writing with epoch %d after it was superseded (%d writes in %v): "+
+					"stop when the lease ends, and use the current lease's epoch",
+				grant.holder, grant.epoch, late.count, brief(late.lastAt-supersededAt)),
+		})
+	}
+}
+
+// lateWrites counts an old owner's writes after a takeover.
 //
 // A slow resource can spread writes in flight over a long time. So a new round counts only if the new owner has
 // written since the previous one. If o is a write of the old owner and N one of the new, "N o o o o N" is a
@@ -161,41 +155,22 @@ func (k keyUse) findWritesAfterRelease(result *checkResult) {
 //
 // If the old owner has acquired the key again, but still writes with its old epoch, there is no N. Its rounds
 // then count without one.
-func (k keyUse) findContinuedWrites(grant reportedGrant, result *checkResult) {
-	supersededAt := k.laterEpochUsedAt(grant, func(string) bool { return true })
-	reacquiredAt := k.laterEpochUsedAt(grant, func(holder string) bool { return holder == grant.holder })
-	var lateWrites, rounds int
-	var lastLateAt, nextRound time.Duration
-	successorWrote := true // so that the first late write starts a round
-	for _, w := range k.writes {
-		if w.Token > grant.epoch {
-			successorWrote = true
-		}
-		withGrant := w.Holder == grant.holder && w.Token == grant.epoch
-		if w.At <= supersededAt || !withGrant {
-			continue
-		}
+type lateWrites struct {
+	reacquiredAt    time.Duration
+	count           int
+	lastAt          time.Duration
+	rounds          roundCounter
+	awaitsSuccessor bool // the new owner has not written since the current round started
+}
 
-		lateWrites++
-		lastLateAt = w.At
-		hasReacquired := w.At > reacquiredAt
-		previousRoundOver := w.At >= nextRound
-		if previousRoundOver && (successorWrote || hasReacquired) {
-			rounds++
-			nextRound = w.At + history.RoundInterval
-			successorWrote = false
-		}
-	}
+func (l *lateWrites) successorWrote() { l.awaitsSuccessor = false }
 
-	if rounds > maxLateRounds {
-		result.violation(Violation{
-			Key:   k.key,
-			From:  supersededAt,
-			Until: lastLateAt,
-			Text: fmt.Sprintf(
-				"%q kept writing with epoch %d after it was superseded (%d writes in %v): "+
-					"stop when the lease ends, and use the current lease's epoch",
-				grant.holder, grant.epoch, lateWrites, brief(lastLateAt-supersededAt)),
-		})
+func (l *lateWrites) add(at time.Duration) {
+	l.count++
+	l.lastAt = at
+	mayBeInFlight := l.awaitsSuccessor && at <= l.reacquiredAt
+	if l.rounds.canStart(at) && !mayBeInFlight {
+		l.rounds.start(at)
+		l.awaitsSuccessor = true
 	}
 }

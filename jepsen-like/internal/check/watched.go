@@ -56,6 +56,11 @@ type segment struct {
 	positions []uint64
 }
 
+// hasAllChangesUntil reports whether the segment reaches index, and omits no kind of event.
+func (s *segment) hasAllChangesUntil(index uint64) bool {
+	return s.seesRenewals && s.untilIndex >= index
+}
+
 // segments returns the segments of all watchers. It ignores any problems with them, which [watched] reports.
 func (s *subject) segments() []*segment { return gatherSegments(s, &checkResult{}) }
 

@@ -52,18 +52,12 @@ type facts struct {
 	subject      *subject
 	stored       map[fact]int
 	acknowledged map[fact]int
-	ofKey        map[string]historyChecker // has a key's stored entries, and knows which may have been trimmed
 }
 
 func gatherFacts(s *subject) facts {
-	known := facts{subject: s, stored: map[fact]int{}, acknowledged: map[fact]int{}, ofKey: map[string]historyChecker{}}
+	known := facts{subject: s, stored: map[fact]int{}, acknowledged: map[fact]int{}}
 	for _, e := range s.run.Stored {
 		known.stored[factOfEntry(e)]++
-		h := known.ofKey[e.Key]
-		h.subject = s
-		h.key = e.Key
-		h.entries = append(h.entries, e)
-		known.ofKey[e.Key] = h
 	}
 	for _, op := range s.run.Ops {
 		if leavesEntry(op) {
@@ -75,109 +69,132 @@ func gatherFacts(s *subject) facts {
 
 // compare checks that a segment, an uninterrupted part of one watcher's stream, has exactly one event for each
 // change. An expiry is neither stored nor acknowledged, so [segment.walk] finds the missing expiry events.
-func (known facts) compare(s *segment, result *checkResult) {
-	// Count the events, and find those that are not stored.
-	seen := map[fact]int{}             // to compare with the stored history
-	seenWithoutIndex := map[fact]int{} // without their indexes, to compare with the acknowledged changes
-	for _, w := range s.events {
-		if w.Event == lease.Expired.String() {
-			known.checkExpiryEvent(s, w, result)
-			continue
-		}
-		f := factOf(w)
-		seen[f]++
-		seenWithoutIndex[f.withoutIndex()]++
-		if seen[f] > known.stored[f] && !known.mayBeUnstored(w, seenWithoutIndex[f.withoutIndex()]) {
-			result.violation(unstoredEvent(s, w))
+func (known facts) compare(seg *segment, result *checkResult) {
+	known.findInventedEvents(seg, result)
+	received := eventCountsOf(seg)
+	known.findMissedEntries(seg, received, result)
+	known.findMissedResponses(seg, received, result)
+}
+
+// eventCounts counts the facts in a watcher's events.
+type eventCounts struct {
+	withIndex    map[fact]int // to compare with the stored history
+	withoutIndex map[fact]int // to compare with the responses
+}
+
+func newEventCounts() eventCounts {
+	return eventCounts{withIndex: map[fact]int{}, withoutIndex: map[fact]int{}}
+}
+
+func (c eventCounts) add(f fact) {
+	c.withIndex[f]++
+	c.withoutIndex[f.withoutIndex()]++
+}
+
+func eventCountsOf(seg *segment) eventCounts {
+	counts := newEventCounts()
+	for _, w := range seg.events {
+		if w.Event != lease.Expired.String() {
+			counts.add(factOf(w))
 		}
 	}
+	return counts
+}
 
-	// Each stored entry in the segment's range needs an event of its own.
+// findInventedEvents finds the events that no change accounts for. If an event is not stored, someone must have
+// requested the change, and the history must have a reason to lack it.
+func (known facts) findInventedEvents(seg *segment, result *checkResult) {
+	soFar := newEventCounts()
+	for _, w := range seg.events {
+		if w.Event == lease.Expired.String() {
+			known.checkExpiryEvent(seg, w, result)
+			continue
+		}
+		if len(known.stored) == 0 {
+			continue // the history checker reports this
+		}
+		f := factOf(w)
+		soFar.add(f)
+		if soFar.withIndex[f] <= known.stored[f] {
+			continue
+		}
+		acknowledged := soFar.withoutIndex[f.withoutIndex()] <= known.acknowledged[f.withoutIndex()]
+		requested := acknowledged || known.mayBeUnacknowledged(f)
+		if !requested || !known.mayBeUnstored(f) {
+			result.violation(watchViolation(w, "%s received %s, which is missing from the stored history",
+				seg.watcher, eventText(w)))
+		}
+	}
+}
+
+// mayBeUnacknowledged reports whether f can be the effect of a request that has no recorded response.
+func (known facts) mayBeUnacknowledged(f fact) bool {
+	byOperator := f.change.op == lease.OpEvict || f.change.op == lease.OpRetire
+	if !byOperator && !known.subject.fullyRecorded(f.key) {
+		return true // the requests of holders are not recorded
+	}
+	return slices.ContainsFunc(known.subject.ops[f.key], func(op history.Op) bool {
+		return indeterminate(op) && requestsChange(op, f.change)
+	})
+}
+
+// mayBeUnstored reports whether f can have happened after the history was read, or have been trimmed from it.
+func (known facts) mayBeUnstored(f fact) bool {
+	var lastStoredIndex uint64
+	for _, e := range known.subject.stored[f.key] {
+		lastStoredIndex = max(lastStoredIndex, e.Index)
+	}
+	return f.index > lastStoredIndex || known.subject.mayBeTrimmed(f.key, f.change)
+}
+
+// findMissedEntries finds the stored entries in the segment's range that have no event of their own.
+func (known facts) findMissedEntries(seg *segment, received eventCounts, result *checkResult) {
+	expected := map[fact]int{}
 	for _, e := range known.subject.run.Stored {
-		f := factOfEntry(e)
-		inside := e.Index > s.fromIndex && e.Index <= s.untilIndex
-		filtered := e.Op == lease.OpRenew && !s.seesRenewals
+		inside := e.Index > seg.fromIndex && e.Index <= seg.untilIndex
+		filtered := e.Op == lease.OpRenew && !seg.seesRenewals
 		if !inside || filtered {
 			continue
 		}
-		seen[f]--
-		if seen[f] < 0 {
+		f := factOfEntry(e)
+		expected[f]++
+		if expected[f] > received.withIndex[f] {
 			last := known.subject.run.Info.Length
 			result.violation(Violation{
 				Key:   e.Key,
 				From:  last,
 				Until: last,
-				Text:  s.watcher + " missed an entry of the stored history: " + entryText(e),
+				Text:  seg.watcher + " missed an entry of the stored history: " + entryText(e),
 			})
 		}
 	}
+}
 
-	// So does each acknowledged change. A response has no index, so its cluster time must show that it is
-	// within the segment. That is uncertain in the first and the last millisecond.
+// findMissedResponses does the same for the acknowledged changes. A response has no index, so its cluster time must
+// show that it is within the segment. That is uncertain in the first and the last millisecond.
+func (known facts) findMissedResponses(seg *segment, received eventCounts, result *checkResult) {
+	expected := map[fact]int{}
 	for _, op := range known.subject.run.Ops {
-		inside := op.Now.Millis() > s.startClock.Millis() && op.Now.Millis() < s.endClock.Millis()
-		filtered := op.Kind == history.Renew && !s.seesRenewals
+		inside := op.Now.Millis() > seg.startClock.Millis() && op.Now.Millis() < seg.endClock.Millis()
+		filtered := op.Kind == history.Renew && !seg.seesRenewals
 		if !leavesEntry(op) || !inside || filtered {
 			continue
 		}
 		f := factOfOp(op)
-		seenWithoutIndex[f]--
-		if seenWithoutIndex[f] < 0 {
-			result.violation(opViolation(s.watcher+" missed an acknowledged change: "+model.Describe(op), op))
+		expected[f]++
+		if expected[f] > received.withoutIndex[f] {
+			result.violation(opViolation(seg.watcher+" missed an acknowledged change: "+model.Describe(op), op))
 		}
 	}
-}
-
-func unstoredEvent(s *segment, w history.Watched) Violation {
-	return watchViolation(w, "%s received %s, which is missing from the stored history", s.watcher, eventText(w))
-}
-
-// mayBeUnstored reports whether the nth occurrence of w can be absent from the stored history: it was
-// trimmed, or happened after the history was read.
-func (known facts) mayBeUnstored(w history.Watched, n int) bool {
-	if len(known.subject.run.Stored) == 0 {
-		return true // the history checker reports this
-	}
-	h := known.ofKey[w.Key]
-	h.subject = known.subject
-	h.key = w.Key
-	f := factOf(w)
-	kind := kindOf(f.change.op)
-
-	// Someone must have requested the change: a holder, whose requests are not recorded, a client that got an
-	// acknowledgment, or a client whose request may have taken effect without one.
-	unrecorded := !kind.IsAdmin() && !known.subject.fullyRecorded(w.Key)
-	acknowledged := known.acknowledged[f.withoutIndex()] >= n
-	mayHaveCaused := func(op history.Op) bool { return indeterminate(op) && requestsChange(op, f.change) }
-	possible := unrecorded || acknowledged || slices.ContainsFunc(known.subject.ops[w.Key], mayHaveCaused)
-
-	// And the history must have a reason to lack it.
-	var latestEpoch, lastStoredIndex uint64
-	for _, e := range h.entries {
-		latestEpoch = max(latestEpoch, e.Epoch)
-		lastStoredIndex = max(lastStoredIndex, e.Index)
-	}
-	op := history.Op{Kind: kind, Now: w.At} // the event, in the form that mayBeTrimmed takes
-	op.Record.Epoch = w.Epoch
-	return possible && (w.Index > lastStoredIndex || h.mayBeTrimmed(op, latestEpoch))
-}
-
-// kindOf returns a kind of operation that does op.
-func kindOf(op lease.Op) history.Kind {
-	for _, kind := range history.Kinds() {
-		if kind.Op() == op {
-			return kind
-		}
-	}
-	return ""
 }
 
 // checkExpiryEvent reports the expiry event w if a response has promised that its lease would last longer.
-func (known facts) checkExpiryEvent(s *segment, w history.Watched, result *checkResult) {
+func (known facts) checkExpiryEvent(seg *segment, w history.Watched, result *checkResult) {
 	for _, op := range known.subject.ops[w.Key] {
 		setsExpiry := isAckedChange(op) && (op.Kind == history.Acquire || op.Kind == history.Renew)
 		if setsExpiry && op.Record.Epoch == w.Epoch && op.Record.LeaseUntil.Millis() > w.LeaseUntil.Millis() {
-			text := s.watcher + " received " + eventText(w) + ", but a later expiry was acknowledged: " + model.Describe(op)
+			text := seg.watcher + " received " + eventText(w) + ", but a later expiry was acknowledged: " +
+				model.Describe(op)
 			result.violation(opViolation(text, op))
 			return
 		}

@@ -53,31 +53,31 @@ func (grant *watchedGrant) markEnded(w history.Watched) {
 	}
 }
 
-// addEvent updates the summary with one of the grant's events. It reports whether the event
-// completes the grant, so that its expiry cannot change anymore.
-func (grant *watchedGrant) addEvent(w history.Watched) (final bool) {
-	expiresLater := w.LeaseUntil > w.At
+// addEvent updates the summary with one of the grant's events.
+func (grant *watchedGrant) addEvent(w history.Watched) {
 	switch w.Event {
+	case lease.Released.String(), lease.Expired.String(), lease.Retired.String():
+		grant.markEnded(w)
 	case lease.Evicted.String():
-		if expiresLater {
-			return false // a graceful eviction leaves the expiry unchanged
+		if freesKey(w) { // a graceful eviction lets the owner continue
+			grant.markEnded(w)
 		}
-		grant.markEnded(w)
-		return true
-	case lease.Retired.String():
-		grant.markEnded(w)
-		return false
-	case lease.Released.String(), lease.Expired.String():
-		grant.markEnded(w)
-		// A release can ask to keep the key taken for a while. More events can follow in that time.
-		return !expiresLater
-	case lease.Forgotten.String():
-		return false // the expiry is unchanged
+	case lease.Forgotten.String(): // the expiry is unchanged
 	default: // an acquire or a renewal
 		if w.LeaseUntil > grant.expiry {
 			grant.extendedAt = w.At
 			grant.expiry = w.LeaseUntil
 		}
+	}
+}
+
+// freesKey reports whether w turns a held key into a free one, so that the expiry cannot change anymore. A graceful
+// eviction does not, and neither does a release that asks to keep the key taken for a while.
+func freesKey(w history.Watched) bool {
+	switch w.Event {
+	case lease.Released.String(), lease.Evicted.String(), lease.Expired.String():
+		return w.LeaseUntil <= w.At
+	default:
 		return false
 	}
 }
@@ -85,49 +85,65 @@ func (grant *watchedGrant) addEvent(w history.Watched) (final bool) {
 // watchedGrants summarizes every grant of which any watcher received an event.
 func watchedGrants(s *subject, progress clockProgress) map[grantID]*watchedGrant {
 	all := map[grantID]*watchedGrant{}
-	for _, segment := range s.segments() {
-		segment.summarizeGrants(all, progress)
+	for _, seg := range s.segments() {
+		caughtUp := seg.hasAllChangesUntil(progress.lastStoredIndex)
+		trackers := trackGrants(seg, all)
+		for _, t := range trackers {
+			sawWholeLease := seg.seesRenewals && t.sawAcquireThenFree
+			// A lease that is still held has a known expiry too, unless a session extends it.
+			sawLeaseSoFar := caughtUp && t.sawAcquire && t.attachedBy == nil
+			if sawWholeLease || sawLeaseSoFar {
+				t.summary.fullyObserved = true
+			}
+		}
 	}
 	return all
 }
 
-// summarizeGrants adds the events of s, an uninterrupted part of one watcher's stream, to the map of summaries.
-func (s *segment) summarizeGrants(all map[grantID]*watchedGrant, progress clockProgress) {
-	sawAcquire := map[grantID]bool{}          // grants that this watcher saw from the start
-	attached := map[grantID]history.Watched{} // the last renewal of each lease that is attached to a session
-	for _, w := range s.events {
+// trackGrants adds the events of seg, an uninterrupted part of one watcher's stream, to the summaries. It returns how
+// much that watcher saw of each grant.
+func trackGrants(seg *segment, summaries map[grantID]*watchedGrant) map[grantID]*grantTracker {
+	trackers := map[grantID]*grantTracker{}
+	for _, w := range seg.events {
 		id := grantID{w.Key, w.Epoch}
-		if all[id] == nil {
-			all[id] = &watchedGrant{}
+		if summaries[id] == nil {
+			summaries[id] = &watchedGrant{}
 		}
-		grant := all[id]
+		if trackers[id] == nil {
+			trackers[id] = &grantTracker{summary: summaries[id]}
+		}
+		trackers[id].addEvent(w)
 
-		if renewal, ok := attached[id]; ok {
-			grant.extendBySession(renewal, w)
-			delete(attached, id)
-		}
-		if w.Session != 0 && w.Event == lease.Renewed.String() {
-			attached[id] = w
-		}
-
-		if w.Event == lease.Acquired.String() {
-			sawAcquire[id] = true
-			if previous := all[grantID{w.Key, w.Epoch - 1}]; previous != nil {
-				previous.markEnded(w)
-			}
-		}
-		final := grant.addEvent(w)
-		if final && s.seesRenewals && sawAcquire[id] {
-			grant.fullyObserved = true
+		previous := summaries[grantID{w.Key, w.Epoch - 1}]
+		if w.Event == lease.Acquired.String() && previous != nil {
+			previous.markEnded(w)
 		}
 	}
+	return trackers
+}
 
-	// A watcher that reached the end of the run also has all events of the grants that are still held. But the
-	// expiry of those that are attached to a session remains unknown.
-	caughtUp := s.seesRenewals && s.untilIndex >= progress.lastStoredIndex
-	for id := range sawAcquire {
-		if caughtUp && attached[id].Session == 0 {
-			all[id].fullyObserved = true
-		}
+// grantTracker follows one grant through one segment.
+type grantTracker struct {
+	summary            *watchedGrant // shared by all segments
+	sawAcquire         bool
+	sawAcquireThenFree bool
+	attachedBy         *history.Watched // the last renewal, while the lease is attached to a session
+}
+
+func (t *grantTracker) addEvent(w history.Watched) {
+	if t.attachedBy != nil {
+		t.summary.extendBySession(*t.attachedBy, w)
+		t.attachedBy = nil
+	}
+	t.summary.addEvent(w)
+
+	switch {
+	case w.Event == lease.Acquired.String():
+		t.sawAcquire = true
+	case w.Event == lease.Renewed.String() && w.Session != 0:
+		renewal := w
+		t.attachedBy = &renewal
+	case freesKey(w) && t.sawAcquire:
+		t.sawAcquireThenFree = true
 	}
 }

@@ -2,8 +2,6 @@ package check
 
 import (
 	"fmt"
-	"math"
-	"slices"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
@@ -43,54 +41,66 @@ func (s *segment) walk(run *subject, result *checkResult) {
 		}
 	}
 
-	highestRetired := uint64(0)  // the highest epoch at which any key was retired
-	var nextExpiry lease.Instant // no held lease expires before it
+	expiries := expiryChecker{checkResult: result, segment: s, keys: keys}
+	transitions := transitionChecker{checkResult: result, subject: run, segment: s, keys: keys}
 	for i, w := range s.events {
 		if problem := s.orderProblem(i); problem != "" {
 			result.violation(watchViolation(w, "%s received %s %s", s.watcher, eventText(w), problem))
 			continue
 		}
-
-		// Scanning all keys is slow, so do it only when some lease may have run out.
-		if overdue(nextExpiry, w) {
-			nextExpiry = s.reportOverdue(keys, w, result)
-		}
-		nextExpiry = min(nextExpiry, w.LeaseUntil)
-
-		k := keys[w.Key]
-		if k == nil {
-			k = &watchedKey{status: ended, endReason: "never granted"}
-			keys[w.Key] = k
-			// After retirements, a new key starts above epoch 1. If this is a valid start, act as if the key
-			// had had the epoch before it, so that the usual rule for a grant applies.
-			if run.mayStartAt(w.Epoch, highestRetired) {
-				k.record.Epoch = w.Epoch - 1
-			}
-		}
-		if problem := k.problemWith(w, s.seesRenewals); problem != "" {
-			result.violation(watchViolation(w, "%s received %s, but %s", s.watcher, eventText(w), problem))
-			k.status = unclear
-		}
-		k.update(w, s.seesRenewals)
-		if w.Event == lease.Retired.String() {
-			highestRetired = max(highestRetired, w.Epoch)
-			delete(keys, w.Key)
-		}
+		expiries.checkBefore(w)
+		transitions.apply(w)
+		expiries.expect(w.LeaseUntil)
 	}
-
-	// The end of the segment acts as a last event.
-	s.reportOverdue(keys, history.Watched{At: s.endClock}, result)
+	expiries.checkAtEnd()
 }
 
 // listedKey returns the view of a key that was listed at cluster time now.
 func listedKey(w history.Watched, now lease.Instant) *watchedKey {
-	k := &watchedKey{record: w, status: isHeld, endReason: "listed as ended"}
 	switch {
-	case w.Session != 0: // held: the session may have extended it beyond the listed expiry
+	case w.Session != 0: // the session may have extended it beyond the listed expiry
+		return &watchedKey{record: w, status: isHeld}
 	case w.LeaseUntil.Millis() == now.Millis(): // rounding hides which came first
-		k.status = unclear
+		return &watchedKey{record: w, status: unclear}
 	case w.LeaseUntil < now:
-		k.status = ended
+		return &watchedKey{record: w, status: ended, endReason: "listed as ended"}
+	default:
+		return &watchedKey{record: w, status: isHeld}
+	}
+}
+
+// transitionChecker keeps a watcher's view of the keys up to date.
+type transitionChecker struct {
+	*checkResult
+	subject        *subject
+	segment        *segment
+	keys           map[string]*watchedKey
+	highestRetired uint64 // the highest epoch at which any key was retired
+}
+
+// apply checks that w can follow the state of its key, and updates that state.
+func (c *transitionChecker) apply(w history.Watched) {
+	if c.keys[w.Key] == nil {
+		c.keys[w.Key] = c.newKey(w.Epoch)
+	}
+	k := c.keys[w.Key]
+	if problem := k.problemWith(w, c.segment.seesRenewals); problem != "" {
+		c.violation(watchViolation(w, "%s received %s, but %s", c.segment.watcher, eventText(w), problem))
+		k.status = unclear
+	}
+	k.update(w, c.segment.seesRenewals)
+	if w.Event == lease.Retired.String() {
+		c.highestRetired = max(c.highestRetired, w.Epoch)
+		delete(c.keys, w.Key)
+	}
+}
+
+// newKey returns the view of a key without a record. After retirements, such a key starts above epoch 1. If firstEpoch
+// is a valid start, the view begins just below it, so that the usual rule for a grant applies.
+func (c *transitionChecker) newKey(firstEpoch uint64) *watchedKey {
+	k := &watchedKey{status: ended, endReason: "never granted"}
+	if c.subject.mayStartAt(firstEpoch, c.highestRetired) {
+		k.record.Epoch = firstEpoch - 1
 	}
 	return k
 }
@@ -121,45 +131,6 @@ func (s *segment) orderProblem(i int) string {
 	default:
 		return ""
 	}
-}
-
-// overdue reports whether a lease with that expiry should have had its expiry event before w.
-func overdue(expiry lease.Instant, w history.Watched) bool {
-	// While w is itself an expiry event, those of leases that expired no earlier may follow it.
-	mayStillCome := w.Event == lease.Expired.String() && expiry >= w.LeaseUntil
-	return expiry.Millis() < w.At.Millis() && !mayStillCome
-}
-
-// reportOverdue reports the leases whose expiry event should have preceded w. It returns the earliest expiry of
-// the other held leases.
-//
-// It needs to know each expiry. So it skips watchers without renewal events, which [compareWatchers] covers,
-// and attached leases, which [sessions] covers.
-func (s *segment) reportOverdue(keys map[string]*watchedKey, w history.Watched, result *checkResult) lease.Instant {
-	nextExpiry := lease.Instant(math.MaxInt64)
-	if !s.seesRenewals {
-		return nextExpiry
-	}
-	var late []string
-	for key, k := range keys {
-		switch {
-		case k.status != isHeld || k.record.Session != 0:
-		case overdue(k.record.LeaseUntil, w):
-			late = append(late, key)
-		default:
-			nextExpiry = min(nextExpiry, k.record.LeaseUntil)
-		}
-	}
-
-	slices.Sort(late)
-	for _, key := range late {
-		k := keys[key]
-		result.violation(watchViolation(history.Watched{Key: key, When: k.record.When},
-			"%s received no expiry event by clock %d ms for epoch %d, which expired at %d ms",
-			s.watcher, w.At.Millis(), k.record.Epoch, k.record.LeaseUntil.Millis()))
-		k.status = unclear
-	}
-	return nextExpiry
 }
 
 // knowsExpiry reports whether the lease cannot have been extended since the watcher's last entry.

@@ -1,0 +1,89 @@
+package check
+
+import (
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// lateChange is a supposed change of a key after a watcher has stopped. A request can still be in flight then: one that
+// timed out, or one from a holder.
+type lateChange struct {
+	subject *subject
+	after   *segment      // what the watcher received
+	runEnd  time.Duration // in harness time
+	from    lease.Record  // the last record that the watcher saw
+	to      lease.Record  // the final record; empty if the key has none
+}
+
+func (c lateChange) isPossible() bool {
+	if c.to.Key == "" { // only a retirement deletes a record
+		return slices.ContainsFunc(c.subject.grants[c.from.Key].retires, indeterminate)
+	}
+	validRecord := c.validExpiry() && c.validGrant() && c.validFloor() && c.validEviction()
+	return validRecord && c.mayBeRequested()
+}
+
+// validExpiry reports whether the new expiry is at most one TTL after a time that was not watched. If the watcher stops
+// at cluster time 50 s, the run lasts 2 s longer, and the TTL is 3 s, the expiry is between 50 s and 55 s.
+func (c lateChange) validExpiry() bool {
+	stoppedAt := c.after.endClock
+	limit := stoppedAt.Add(c.unwatchedTime() + c.longestTTL())
+	return c.to.LeaseUntil.Millis() >= stoppedAt.Millis() && c.to.LeaseUntil < limit
+}
+
+// unwatchedTime returns how long the run lasted after the watcher's last event.
+func (c lateChange) unwatchedTime() time.Duration {
+	events := c.after.events
+	if len(events) == 0 {
+		return c.runEnd
+	}
+	return c.runEnd - events[len(events)-1].When
+}
+
+func (c lateChange) longestTTL() time.Duration {
+	var longest time.Duration
+	for _, w := range c.after.events {
+		if w.Key == c.to.Key {
+			longest = max(longest, w.LeaseUntil.Sub(w.At))
+		}
+	}
+	return longest
+}
+
+// validGrant reports whether the grant is the same, or a later one with a new expiry.
+func (c lateChange) validGrant() bool {
+	if c.to.Epoch == c.from.Epoch {
+		return c.to.Owner == c.from.Owner
+	}
+	return c.to.Epoch > c.from.Epoch && c.to.LeaseUntil != c.from.LeaseUntil
+}
+
+// validFloor reports whether the floor is unchanged, or was raised to an epoch that the key has had since.
+func (c lateChange) validFloor() bool {
+	floor := c.to.ForgottenAtEpoch
+	return floor == c.from.ForgottenAtEpoch || (floor >= c.from.Epoch && floor <= c.to.Epoch)
+}
+
+// validEviction checks the Evicted flag. Only an eviction sets it, and only a new grant clears it.
+func (c lateChange) validEviction() bool {
+	if c.to.Evicted {
+		alreadyEvicted := c.from.Evicted && c.to.Epoch == c.from.Epoch
+		return alreadyEvicted || len(c.subject.grants[c.to.Key].evictions[c.to.Epoch]) > 0
+	}
+	return !c.from.Evicted || c.to.Epoch > c.from.Epoch
+}
+
+// mayBeRequested reports whether a request can have made the change without an acknowledgment.
+func (c lateChange) mayBeRequested() bool {
+	if !c.subject.fullyRecorded(c.from.Key) {
+		return true // the requests of holders are not recorded
+	}
+	return slices.ContainsFunc(c.subject.ops[c.to.Key], func(op history.Op) bool {
+		ownerMatches := op.Owner == c.to.Owner || op.Kind.IsAdmin()
+		epochMatches := op.Kind == history.Acquire || op.Epoch == c.to.Epoch
+		return indeterminate(op) && ownerMatches && epochMatches
+	})
+}

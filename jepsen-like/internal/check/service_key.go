@@ -1,0 +1,147 @@
+package check
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+)
+
+// serviceKey has the requests to one key of a service. Each appends a unique value, or reads all values.
+type serviceKey struct {
+	succeeded []history.Request       // the successful appends and reads, in return order
+	reads     []history.Request       // the successful reads, in call order
+	appends   map[int]history.Request // the appends to all keys, with any outcome, by value
+}
+
+// newServiceKey takes the key's requests in return order.
+func newServiceKey(requests []history.Request, appends map[int]history.Request) serviceKey {
+	succeeded := slices.DeleteFunc(slices.Clone(requests), func(r history.Request) bool {
+		return r.Outcome != history.OK
+	})
+	reads := slices.DeleteFunc(slices.Clone(succeeded), isAppend)
+	slices.SortStableFunc(reads, func(a, b history.Request) int { return cmp.Compare(a.Call, b.Call) })
+	return serviceKey{succeeded: succeeded, reads: reads, appends: appends}
+}
+
+// testedWrites counts the acknowledged writes that were followed by a fault, and then by a read.
+func (k serviceKey) testedWrites(run history.Run) int {
+	if len(k.reads) == 0 {
+		return 0
+	}
+	lastRead := k.reads[len(k.reads)-1]
+	fault := faultBefore(run, lastRead.Call)
+	tested := 0
+	for _, r := range k.succeeded {
+		if isAppend(r) && r.Return < fault.From {
+			tested++
+		}
+	}
+	return tested
+}
+
+// wasReadAtEnd reports whether a read followed all acknowledged writes, and the start of the run's last fault.
+func (k serviceKey) wasReadAtEnd(run history.Run) bool {
+	if len(k.reads) == 0 {
+		return false
+	}
+	lastRead := k.reads[len(k.reads)-1]
+	followsLastFault := faultBefore(run, lastRead.Call).From == faultBefore(run, endOfTime).From
+	isLaterWrite := func(r history.Request) bool { return isAppend(r) && r.Return >= lastRead.Call }
+	return followsLastFault && !slices.ContainsFunc(k.succeeded, isLaterWrite)
+}
+
+// missingValues finds the values that a read lacks, although they were acknowledged or read before its call.
+func (k serviceKey) missingValues() []finding {
+	witnesses := map[int]*history.Request{} // the latest request that proves a value to exist
+	absent := absences{first: map[int]finding{}, ongoing: map[int]finding{}}
+	pending := k.succeeded
+	for _, read := range k.reads {
+		for len(pending) > 0 && pending[0].Return < read.Call {
+			for _, value := range provenValues(pending[0]) {
+				witnesses[value] = &pending[0]
+			}
+			pending = pending[1:]
+		}
+
+		has := occurrences(read)
+		for value, witness := range witnesses {
+			if has[value] > 0 {
+				absent.end(value)
+			} else if k.appends[value].Key == read.Key { // extraValues reports the others
+				absent.add(finding{staleValue, value, read, *witness})
+			}
+		}
+	}
+	return absent.findings(k.appends)
+}
+
+// provenValues returns the values that a successful request has read or appended.
+func provenValues(r history.Request) []int {
+	if isAppend(r) {
+		return append([]int{r.Value}, r.Values...)
+	}
+	return r.Values
+}
+
+// absences tracks, by value, the reads that lack it.
+type absences struct {
+	first   map[int]finding // the first read that ever lacked it
+	ongoing map[int]finding // the read since which it has not come back
+}
+
+func (a absences) add(f finding) {
+	if _, known := a.first[f.value]; !known {
+		a.first[f.value] = f
+	}
+	if _, known := a.ongoing[f.value]; !known {
+		a.ongoing[f.value] = f
+	}
+}
+
+func (a absences) end(value int) { delete(a.ongoing, value) }
+
+// findings returns one finding per value. An acknowledged value that never came back is lost. Any other absence is a
+// stale read.
+func (a absences) findings(appends map[int]history.Request) []finding {
+	var all []finding
+	for value, first := range a.first {
+		if last, stillAbsent := a.ongoing[value]; stillAbsent && appends[value].Outcome == history.OK {
+			all = append(all, finding{lostValue, value, last.read, last.witness})
+		} else {
+			all = append(all, first)
+		}
+	}
+	return all
+}
+
+// extraValues finds the values that a read has but must not have, or has more than once.
+func (k serviceKey) extraValues() []finding {
+	first := map[int]finding{}
+	// Go backward, so that the finding of the earliest read overwrites the others.
+	for _, read := range slices.Backward(k.reads) {
+		for value, n := range occurrences(read) {
+			w, sent := k.appends[value]
+			switch {
+			case !sent || w.Call > read.Return:
+				first[value] = finding{unsentValue, value, read, read}
+			case w.Key != read.Key:
+				first[value] = finding{foreignValue, value, read, w}
+			case w.Outcome == history.Unavailable:
+				first[value] = finding{rejectedValue, value, read, w}
+			case n > 1:
+				first[value] = finding{duplicateValue, value, read, w}
+			}
+		}
+	}
+	return slices.Collect(maps.Values(first))
+}
+
+func occurrences(read history.Request) map[int]int {
+	counts := make(map[int]int, len(read.Values))
+	for _, value := range read.Values {
+		counts[value]++
+	}
+	return counts
+}
