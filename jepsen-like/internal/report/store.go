@@ -1,10 +1,8 @@
 package report
 
 import (
-	"cmp"
 	"maps"
 	"slices"
-	"sort"
 	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -148,60 +146,4 @@ func (t *tenure) end() lease.Instant {
 		return t.endedAt
 	}
 	return t.latestExpiry
-}
-
-// clockMap converts cluster time to harness time. The cluster clock pauses while there is no leader, so no
-// single offset fits. The map has a sample from each response, sorted by cluster time.
-type clockMap []sample
-
-// sample is the cluster time in a response, and the harness time at which the response arrived.
-type sample struct {
-	clusterTime lease.Instant
-	harnessTime time.Duration
-}
-
-func newClockMap(ops []history.Op) clockMap {
-	var c clockMap
-	for _, op := range ops {
-		if op.Outcome == history.OK && op.Kind != history.GetStale && op.Now != 0 {
-			c = append(c, sample{op.Now, op.Return})
-		}
-	}
-	slices.SortFunc(c, func(a, b sample) int {
-		if a.clusterTime != b.clusterTime {
-			return cmp.Compare(a.clusterTime, b.clusterTime)
-		}
-		return cmp.Compare(a.harnessTime, b.harnessTime)
-	})
-	return c
-}
-
-// toHarnessTime returns the harness time at which the cluster clock showed clusterTime.
-//
-// For example, if a response with the cluster time 50 s arrived at 2 s, then 50.3 s maps to 2.3 s, or to the
-// arrival of the next sample if that is earlier.
-func (c clockMap) toHarnessTime(clusterTime lease.Instant) time.Duration {
-	if len(c) == 0 {
-		return 0
-	}
-
-	// Count from the last sample that is not later than clusterTime. next is the index after that sample.
-	next := sort.Search(len(c), func(i int) bool { return c[i].clusterTime > clusterTime })
-	if next > 0 && c[next-1].clusterTime == clusterTime {
-		// Of several samples with exactly this time, use the one that arrived first.
-		firstEqual := sort.Search(len(c), func(i int) bool { return c[i].clusterTime >= clusterTime })
-		next = firstEqual + 1
-	}
-	before := c[0] // if all samples are later, count backward from the first
-	if next > 0 {
-		before = c[next-1]
-	}
-
-	harnessTime := before.harnessTime + clusterTime.Sub(before.clusterTime)
-	if next < len(c) {
-		// The cluster clock had reached clusterTime when both samples had arrived, which can be in either order.
-		bothArrived := max(c[next].harnessTime, before.harnessTime)
-		harnessTime = min(harnessTime, bothArrived)
-	}
-	return max(0, harnessTime)
 }
