@@ -2,6 +2,7 @@ package report
 
 import (
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -26,7 +27,7 @@ func storeBars(run history.Run, ownerIndex func(string) int) map[string][]bar {
 			tenures[key] = map[uint64]*tenure{}
 		}
 		if tenures[key][epoch] == nil {
-			tenures[key][epoch] = &tenure{}
+			tenures[key][epoch] = newTenure()
 		}
 		return tenures[key][epoch]
 	}
@@ -37,7 +38,7 @@ func storeBars(run history.Run, ownerIndex func(string) int) map[string][]bar {
 	}
 
 	for _, e := range run.Stored {
-		tenureOf(e.Key, e.Epoch).addEntry(e)
+		tenureOf(e.Key, e.Epoch).addEntry(e, clock)
 	}
 	for _, w := range run.Watched {
 		if w.Mark == history.WatchEvent {
@@ -94,16 +95,18 @@ type tenure struct {
 	latestExpiry lease.Instant // the latest that any source shows
 }
 
-// isEmpty reports whether nothing has been added yet. Every source names the owner.
-func (t *tenure) isEmpty() bool { return t.owner == "" }
+func newTenure() *tenure { return &tenure{firstSeen: math.MaxInt64} }
+
+// observe adds what every source shows: who had the epoch at a harness time, and until when.
+func (t *tenure) observe(owner string, when time.Duration, expiry lease.Instant) {
+	t.owner = owner
+	t.firstSeen = min(t.firstSeen, when)
+	t.latestExpiry = max(t.latestExpiry, expiry)
+}
 
 // addOp adds what the response to a client's operation shows.
 func (t *tenure) addOp(op history.Op) {
-	if t.isEmpty() || op.Return < t.firstSeen {
-		t.firstSeen = op.Return
-	}
-	t.owner = op.Record.Owner
-	t.latestExpiry = max(t.latestExpiry, op.Record.LeaseUntil)
+	t.observe(op.Record.Owner, op.Return, op.Record.LeaseUntil)
 	switch {
 	case op.Outcome != history.OK || !op.Changed: // it neither began nor ended the lease
 	case op.Kind == history.Acquire:
@@ -114,9 +117,8 @@ func (t *tenure) addOp(op history.Op) {
 }
 
 // addEntry adds an entry of the stored history. An entry has no expiry, so its own time stands in for one.
-func (t *tenure) addEntry(e lease.HistoryEntry) {
-	t.owner = e.Owner
-	t.latestExpiry = max(t.latestExpiry, e.At)
+func (t *tenure) addEntry(e lease.HistoryEntry, clock clockMap) {
+	t.observe(e.Owner, clock.toHarnessTime(e.At), e.At)
 	switch e.Op {
 	case lease.OpAcquire:
 		t.grantedAt = e.At
@@ -127,11 +129,7 @@ func (t *tenure) addEntry(e lease.HistoryEntry) {
 
 // addEvent adds a watch event. The responses to holders are not recorded, so their expiries come from here.
 func (t *tenure) addEvent(w history.Watched) {
-	if t.isEmpty() {
-		t.firstSeen = w.When
-	}
-	t.owner = w.Owner
-	t.latestExpiry = max(t.latestExpiry, w.LeaseUntil)
+	t.observe(w.Owner, w.When, w.LeaseUntil)
 	switch {
 	case w.Event == lease.Acquired.String():
 		t.grantedAt = w.At

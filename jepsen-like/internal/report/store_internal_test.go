@@ -3,6 +3,7 @@ package report
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
@@ -30,5 +31,29 @@ func TestStoreBarsUseWatchEvents(t *testing.T) {
 	want[1].Until = 9000
 	if got := storeBars(run, func(string) int { return 0 })["k"]; !slices.Equal(got, want) {
 		t.Errorf("storeBars() with a session = %+v, want %+v", got, want)
+	}
+}
+
+// The grant was trimmed from the stored history, which begins with a renewal at 700 ms.
+func TestStoreBarWithoutGrantBeginsWhenFirstSeen(t *testing.T) {
+	at := func(ms int64) lease.Instant { return lease.InstantFromMillis(5000 + ms) }
+	run := history.Run{
+		Ops: []history.Op{{Kind: history.Get, Outcome: history.OK, Now: at(0)}},
+		Stored: []lease.HistoryEntry{
+			{Op: lease.OpRenew, Key: "k", Owner: "h1", Epoch: 1, At: at(700)},
+			{Op: lease.OpRelease, Key: "k", Owner: "h1", Epoch: 1, At: at(900)},
+		},
+	}
+	want := []bar{{From: 700, Until: 900, Epoch: 1}}
+	if got := storeBars(run, func(string) int { return 0 })["k"]; !slices.Equal(got, want) {
+		t.Errorf("storeBars() = %+v, want %+v", got, want)
+	}
+	run.Watched = []history.Watched{{
+		Mark: history.WatchEvent, Event: lease.Renewed.String(), Key: "k", Owner: "h1", Epoch: 1,
+		At: at(400), LeaseUntil: at(1400), When: 410 * time.Millisecond,
+	}}
+	want[0].From = 410
+	if got := storeBars(run, func(string) int { return 0 })["k"]; !slices.Equal(got, want) {
+		t.Errorf("storeBars() with an earlier event = %+v, want %+v", got, want)
 	}
 }
