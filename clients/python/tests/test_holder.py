@@ -11,7 +11,7 @@ from support import TTL, URL, WAIT_TIMEOUT, Case, Exchange, Reply, eventually, r
 
 FORK = """
 import gc, os, sys, time, leasenode
-leasenode._grant.Timing.interval = 0.2
+leasenode._timing.Timing.interval = 0.2
 def session_of(client, key):
     while not (session := client.get(key).session):
         time.sleep(0.01)

@@ -8,12 +8,15 @@ from leasenode._batches import batches
 from leasenode._call import Call
 from leasenode._clock import now
 from leasenode._connections import Connections
-from leasenode._grant import Grant, Timing
+from leasenode._grant import Grant
 from leasenode._identity import Pin
-from leasenode._lease import Lease, Term
+from leasenode._lease import Lease
 from leasenode._renewer import Renewer
+from leasenode._request import Request, Response
 from leasenode._retry import Endpoints, Hedges
-from leasenode._transport import Request, Response
+from leasenode._run import Run
+from leasenode._session_renewer import SessionRenewer
+from leasenode._timing import Timing
 
 RUNTIME = mock.Mock(forked=False, closed=False)
 
@@ -38,8 +41,8 @@ class RenewerTest(unittest.TestCase):
             await renewer.close()
 
         with (
-            mock.patch("leasenode._renewer.Call") as call,
-            mock.patch.object(Renewer, "_open_session"),
+            mock.patch("leasenode._renewals.Call") as call,
+            mock.patch.object(SessionRenewer, "_open_session"),
         ):
             call.return_value.run = lambda: asyncio.sleep(1.5 * timing.interval, response())
             asyncio.run(main())
@@ -83,11 +86,11 @@ class RenewerTest(unittest.TestCase):
         for batch in batches([grant('"' * 512)] * 1000):
             self.assertLess(len(json.dumps([g.name for g in batch])), 1 << 20)
 
-    def test_fence_that_only_the_application_saw_ends_its_term(self):
+    def test_fence_that_only_the_application_saw_ends_its_run(self):
         granted = grant()
         lease = Lease(mock.Mock(runtime=RUNTIME), mock.Mock(), granted)
-        term = Term(lease)
+        run = Run(lease)
         with mock.patch.object(granted, "own_deadline", now()):
             self.assertFalse(lease.held)
-        self.assertIsNotNone(term.fence())
-        self.assertIsNone(Term(lease).fence())
+        self.assertIsNotNone(run.interruption())
+        self.assertIsNone(Run(lease).interruption())

@@ -7,11 +7,12 @@ import unittest
 from unittest import mock
 
 from leasenode import LeaseError, Record
-from leasenode._grant import LOST, RELEASED, Grant, Timing
+from leasenode._grant import LOST, RELEASED, Grant
 from leasenode._identity import Identity, Pin
 from leasenode._records import SessionResult
 from leasenode._renewer import Renewer
-from leasenode._transport import Response
+from leasenode._request import Response
+from leasenode._timing import Timing
 
 TTL = 600
 WINDOW = 480
@@ -86,9 +87,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.identity = Identity("A")
         self.enterContext(mock.patch("time.clock_gettime", lambda _: self.now))
         self.enterContext(mock.patch("random.uniform", lambda *_: 1))
-        self.enterContext(
-            mock.patch("leasenode._renewer.Call", lambda _, request, __: Pending(self, request))
-        )
+        for name in "leasenode._renewer.Call", "leasenode._renewals.Call":
+            self.enterContext(mock.patch(name, lambda _, request, __: Pending(self, request)))
         self.runtime = mock.Mock(forked=False, closed=False)
         self.renewer = Renewer(
             mock.Mock(runtime=self.runtime, identity=self.identity), "me", TIMING, mock.Mock()
@@ -356,9 +356,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await self.expect(SESSION, BATCH, after=1)
 
     async def test_open_batches_are_bounded_and_do_not_delay_the_session(self):
-        self.enterContext(
-            mock.patch.multiple("leasenode._renewer", MAX_BATCH=1, MAX_OPEN_BATCHES=1)
-        )
+        self.enterContext(mock.patch("leasenode._standalone_renewer.MAX_OPEN_BATCHES", 1))
+        self.enterContext(mock.patch("leasenode._renewals.MAX_BATCH", 1))
         self.enterContext(mock.patch("leasenode._batches.MAX_BATCH", 1))
         self.add("c")
         self.add("d")

@@ -10,8 +10,8 @@ from unittest import mock
 from leasenode import LeaseError
 from leasenode._connections import Connections
 from leasenode._identity import Pin
+from leasenode._request import Request, Response
 from leasenode._retry import Endpoints, Hedges
-from leasenode._transport import Request, Response
 from leasenode._wait import Wait
 
 

@@ -12,10 +12,12 @@ from collections.abc import Callable, Iterable, Iterator
 from ._call import Call
 from ._clock import now
 from ._errors import LeaseError, parse_error
-from ._grant import MAX_TTL, Grant
+from ._grant import Grant
 from ._records import JSON, Record, parse_record
+from ._request import Request, Results
 from ._retry import backoff
-from ._transport import Request, Results, Transport
+from ._timing import MAX_TTL
+from ._transport import Transport
 
 MAX_BATCH = 1000
 MAX_BATCH_BYTES = 900_000  # leaves room for the other fields within a request of 1 MiB

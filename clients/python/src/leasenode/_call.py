@@ -3,25 +3,21 @@
 A call consists of attempts. A retry is an attempt that replaces a failed one. A hedge is an extra
 attempt that is sent while a slow one is still open. See docs/internals/client-retries.md.
 
-A node "serves" an attempt if it returns a result or a definite error, such as that the key is held.
-All calls of a client share this state, which the Transport holds:
-
-- endpoints lists the URLs in order of preference. One is "silent" if an attempt there was still
-  open when a later attempt was served elsewhere. endpoints.redial is how long to wait for an
-  endpoint before trying it on another connection.
-- hedges provides the delay before a hedge, and a token bucket that limits the rate of hedges.
-- connections is the connection pool, which is replaced when its connections seem dead.
+An endpoint is "silent" if its attempt was still open when a later one got a result elsewhere.
 """
 
 import asyncio
+import enum
 import math
-from collections.abc import Collection
+from collections.abc import Collection, Coroutine
 from dataclasses import dataclass
+from typing import Any
 
 from ._clock import MAX_SLEEP, now
 from ._errors import UNSERVED, LeaseError, is_conclusive
-from ._retry import backoff
-from ._transport import Request, Response, Transport
+from ._request import Request, Response
+from ._retry import Endpoints, backoff
+from ._transport import Transport
 
 MAX_OPEN_ATTEMPTS = 8
 # With fewer seconds left, an attempt would probably be cancelled before its response arrives, and
@@ -63,6 +59,37 @@ class Attempt:
     began: float
 
 
+class AttemptKind(enum.Enum):
+    FIRST = enum.auto()
+    RETRY = enum.auto()
+    HEDGE = enum.auto()
+
+
+class Failures:
+    """Collects the errors of a call's attempts, and decides whether another attempt can help."""
+
+    def __init__(self, endpoints: Endpoints, initial: LeaseError) -> None:
+        self.latest = initial
+        self.rejection: LeaseError | None = None  # an error that a retry would only repeat
+        self._endpoints = endpoints
+        self._wrong_cluster_urls: set[str] = set()
+
+    def add(self, url: str, error: LeaseError) -> None:
+        self.latest = error
+        if error.reason == "WRONG_CLUSTER":
+            self._wrong_cluster_urls.add(url)
+        else:
+            self._wrong_cluster_urls.discard(url)
+
+        all_wrong_cluster = self._wrong_cluster_urls.issuperset(self._endpoints.order)
+        # A conclusive error, such as LEASE_HELD, also settles the outcome of earlier attempts. So
+        # it replaces a rejection that does not, such as FORBIDDEN.
+        if is_conclusive(error):
+            self.rejection = error
+        elif error.reason not in UNSERVED or all_wrong_cluster:
+            self.rejection = self.rejection or error
+
+
 class Call:
     """The attempts of one request. They stay open until the call ends; the first success wins."""
 
@@ -75,47 +102,67 @@ class Call:
         self._next_attempt_at = self._began
         self._open_attempts: dict[Task, Attempt] = {}
         self._tried_at: dict[str, float] = {}  # by endpoint
-        self._wrong_cluster_urls: set[str] = set()  # the endpoints that belong to another cluster
         # The weight is 1 per 125 renewals in a batch, and 0 for other requests. A large batch is
-        # expensive to repeat, so it starts with a longer backoff, and its hedges cost more tokens.
+        # expensive to repeat, so it starts with a longer backoff, and its hedges cost more.
         self._backoff_step = 2 * request.weight
-        self._next_is_retry = True  # not a hedge; the first attempt counts as a retry
-        self._latest_error = request.unanswered(self._endpoints.order[0], "no response")
-        self._rejection: LeaseError | None = None  # once set, no attempt starts
+        self._next_kind = AttemptKind.FIRST
+        no_response = request.unanswered(self._endpoints.order[0], "no response")
+        self._failures = Failures(self._endpoints, no_response)
 
     async def run(self) -> Response:
         """Returns the first successful response, or raises LeaseError."""
         try:
-            # After a rejection, continue only while an open attempt may still succeed.
-            while now() < self._end and (self._open_attempts or not self._rejection):
-                if now() >= self._next_attempt_at:
-                    self._retry_or_hedge()
-                finished = await completed(
-                    self._open_attempts, min(self._next_attempt_at, self._end)
-                )
-                for task in finished:
-                    attempt = self._open_attempts.pop(task)
-                    outcome = task.result()
-                    if isinstance(outcome, Response):
-                        self._measure(attempt)
-                        return outcome
-                    self._handle_error(attempt, outcome)
+            response = await self._send_until_rejected()
+            if not response:
+                response = await self._await_open_attempts()
+            if response:
+                return response
 
-            # The call has failed. An attempt that is still open may yet be applied, unless it is
-            # still waiting for its authentication token.
-            if self._open_attempts and not self._request.sent:
+            if self._open_attempts and not self._request.maybe_sent:
                 raise no_auth_token_error()
-            if self._open_attempts:
-                self._request.maybe_applied = True
-            raise self._request.outcome(self._rejection or self._latest_error)
+            self._note_unanswered_attempts()
+            raise self._request.outcome(self._failures.rejection or self._failures.latest)
         except asyncio.CancelledError:
-            if self._request.sent and self._open_attempts:
-                self._request.maybe_applied = True
+            self._note_unanswered_attempts()
             raise
         finally:
             abandon(self._open_attempts)
 
-    def _retry_or_hedge(self) -> None:
+    async def _send_until_rejected(self) -> Response | None:
+        """Makes attempts until one succeeds, one is rejected, or the time is up."""
+        while not self._failures.rejection and now() < self._end:
+            if now() >= self._next_attempt_at:
+                self._attempt_if_allowed()
+            response = await self._receive(until=min(self._next_attempt_at, self._end))
+            if response:
+                return response
+        return None
+
+    async def _await_open_attempts(self) -> Response | None:
+        """After a rejection, waits for the attempts that may still succeed."""
+        while self._failures.rejection and now() < self._end and self._open_attempts:
+            response = await self._receive(until=self._end)
+            if response:
+                return response
+        return None
+
+    async def _receive(self, until: float) -> Response | None:
+        """Handles the next attempts that finish, and returns the first success among them."""
+        finished = await completed(self._open_attempts, until)
+        for task in finished:
+            attempt = self._open_attempts.pop(task)
+            outcome = task.result()
+            if isinstance(outcome, Response):
+                self._measure(attempt)
+                return outcome
+            self._handle_error(attempt, outcome)
+        return None
+
+    def _note_unanswered_attempts(self) -> None:
+        if self._request.maybe_sent and self._open_attempts:
+            self._request.maybe_applied = True
+
+    def _attempt_if_allowed(self) -> None:
         """Starts another attempt if one is allowed, and plans the one after it."""
         time_left = self._end - now()
         delay = self._hedge_delay(time_left)
@@ -129,11 +176,22 @@ class Call:
         url = self._choose_endpoint()
         if not url:
             return
-        if self._costs_hedge_tokens(url):
+        if self._next_kind is AttemptKind.HEDGE:
+            self._hedge(url)
+        else:
+            self._start_attempt(url, self._transport.send(url, self._request, fresh=False))
+
+    def _hedge(self, url: str) -> None:
+        """Starts a hedge, if it is free or the budget that all calls share can pay for it."""
+        busy = self._busy_urls()
+        # A silent endpoint is probably not working on the request, so no work is duplicated.
+        free = all(other != url and other in self._endpoints.silent for other in busy)
+        if not free:
             paid = self._transport.hedges.spend(1 + self._request.weight)
             if not paid:
                 return
-        self._start_attempt(url)
+        # Use a new connection, in case the pooled ones are dead.
+        self._start_attempt(url, self._transport.send(url, self._request, fresh=bool(busy)))
 
     def _hedge_delay(self, time_left: float) -> float:
         """Returns how long to wait before a hedge, in a call that ends in time_left seconds."""
@@ -148,7 +206,7 @@ class Call:
         for attempt in self._open_attempts.values():
             if now() - attempt.began < delay:
                 continue
-            if self._request.sent:
+            if self._request.maybe_sent:
                 error = self._request.unanswered(attempt.url, "no response yet")
             else:
                 error = no_auth_token_error()
@@ -178,20 +236,8 @@ class Call:
                 return url
         return None
 
-    def _costs_hedge_tokens(self, url: str) -> bool:
-        """Reports whether an attempt at url is charged to the hedge budget."""
-        if self._next_is_retry:
-            return False
-        # If all open attempts are at other endpoints that are silent, probably no node is working
-        # on the request. The hedge then duplicates no work, so it is free.
-        other_silent = self._endpoints.silent - {url}
-        return not self._busy_urls().issubset(other_silent)
-
-    def _start_attempt(self, url: str) -> None:
-        # A hedge uses a new connection, in case the pooled ones are dead.
-        fresh = not self._next_is_retry and bool(self._busy_urls())
-        sending = self._transport.send(url, self._request, fresh=fresh)
-        self._next_is_retry = False
+    def _start_attempt(self, url: str, sending: Coroutine[Any, Any, Response | LeaseError]) -> None:
+        self._next_kind = AttemptKind.HEDGE  # unless an attempt fails first
         self._tried_at[url] = now()
         attempt = Attempt(url, now())
         task = asyncio.create_task(sending)
@@ -206,31 +252,32 @@ class Call:
                 self._endpoints.silent.add(attempt.url)
 
     def _handle_error(self, attempt: Attempt, error: LeaseError) -> None:
-        """Handles an attempt's error: plans a retry, or records it as the call's rejection."""
-        self._latest_error = error
+        self._failures.add(attempt.url, error)
         if error.reason == "OUTCOME_UNKNOWN":
             self._request.maybe_applied = True
-        if error.reason == "WRONG_CLUSTER":
-            self._wrong_cluster_urls.add(attempt.url)
-        else:
-            self._wrong_cluster_urls.discard(attempt.url)
-
-        # A conclusive error, such as LEASE_HELD, also settles the outcome of earlier attempts. So
-        # it replaces a rejection that does not, such as FORBIDDEN.
         if is_conclusive(error):
             self._measure(attempt)
-            self._rejection = error
-            # An open attempt may have succeeded and caused the rejection. Give it time to respond.
-            latency = now() - attempt.began
-            self._end = min(self._end, now() + latency + self._transport.hedges.delay)
-        elif error.reason not in UNSERVED or self._wrong_cluster_urls.issuperset(
-            self._endpoints.order
-        ):
-            self._rejection = self._rejection or error
+            self._end_soon(latency=now() - attempt.began)
+        if not self._failures.rejection:
+            self._plan_retry(error)
 
-        if self._rejection:
-            self._next_attempt_at = math.inf
-        else:
-            self._next_attempt_at = now() + backoff(self._backoff_step, error)
+    def _end_soon(self, latency: float) -> None:
+        """Leaves just time to hear from an open attempt whose success caused the rejection."""
+        self._end = min(self._end, now() + latency + self._transport.hedges.delay)
+
+    def _plan_retry(self, error: LeaseError) -> None:
+        self._next_kind = AttemptKind.RETRY
+        self._next_attempt_at = now() + backoff(self._backoff_step, error)
         self._backoff_step += 1
-        self._next_is_retry = True
+
+
+async def call_until(transport: Transport, request: Request, end: float) -> Response:
+    """Makes a call, and repeats it until end while the cluster says to retry later."""
+    while True:
+        try:
+            return await Call(transport, request, end - now()).run()
+        except LeaseError as error:
+            delay = backoff(0, error)
+            if not error.retry_after or now() + delay >= end:
+                raise
+        await asyncio.sleep(delay)

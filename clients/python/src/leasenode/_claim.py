@@ -6,7 +6,8 @@ from collections.abc import Callable
 from typing import Any
 
 from ._errors import require
-from ._grant import MAX_TTL, Grant, Timing
+from ._grant import Grant
+from ._timing import MAX_TTL, Timing
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -46,3 +47,7 @@ class Claim:
     delivered: bool = False  # the application has seen the grant
     task: asyncio.Task[Grant] | None = None  # the acquire, while it runs
     finalizer: object = None  # a weak reference that finishes the claim if its caller vanishes
+
+    @property
+    def acquiring(self) -> bool:
+        return self.task is not None

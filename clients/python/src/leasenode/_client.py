@@ -15,12 +15,13 @@ from typing import Self
 from ._call import Call
 from ._credentials import TLS, Path, Token
 from ._errors import require
-from ._host import PerProcess
+from ._fork import PerProcess
 from ._identity import Identity
 from ._records import Record
+from ._request import Request
 from ._retry import Endpoints
 from ._runtime import Runtime
-from ._transport import Request, Transport
+from ._transport import Transport
 from ._watch import Watch
 
 DEFAULT_TIMEOUT = 10.0

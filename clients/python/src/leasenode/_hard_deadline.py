@@ -10,9 +10,10 @@ import contextlib
 from collections.abc import Callable, Iterator
 
 from ._clock import MAX_SLEEP, now
-from ._grant import Grant, Timing
+from ._grant import Grant
 from ._host import spawn
 from ._runtime import Runtime
+from ._timing import Timing
 
 # A lease signals its work only once. To notice a loss after that, check it this often.
 FENCED_SLEEP = 0.05

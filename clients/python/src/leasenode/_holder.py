@@ -5,7 +5,7 @@ Each call uses these helpers:
 - A Claim records the call's options and its lease. It is "scoped" if the lease is released when a
   `with` block or a work function ends.
 - A Caller acquires and releases the claim's lease on the client's background thread.
-- A Term watches one run of the work, and raises if the lease was fenced during it. It takes the
+- A Run watches one run of the work, and raises if the lease was fenced during it. It takes the
   current stack frame, by which a nested wait for the same key is detected.
 """
 
@@ -24,12 +24,13 @@ from ._claim import Claim, Options
 from ._client import Client
 from ._core import Core
 from ._errors import ClosedError, require
-from ._grant import Timing
-from ._host import PerProcess
-from ._lease import Caller, Lease, Term
+from ._fork import PerProcess
+from ._lease import Caller, Lease
 from ._lock import Lock
 from ._records import Record
+from ._run import Run
 from ._scheduled import Scheduled, finished
+from ._timing import Timing
 
 T = TypeVar("T")
 
@@ -183,12 +184,12 @@ class Holder:
         try:
             while True:
                 lease = caller.acquire()
-                term = Term(lease)
+                run = Run(lease)
                 try:
-                    with term.checked(sys._getframe()):
+                    with run.checked(sys._getframe()):
                         return finished(work(lease), lease)
                 except Exception:
-                    if not (reacquire and term.fence()):
+                    if not (reacquire and run.interruption()):
                         raise
         finally:
             caller.finish()
@@ -214,12 +215,12 @@ class Holder:
         try:
             while True:
                 lease = await caller.acquire_async()
-                term = Term(lease)
+                run = Run(lease)
                 try:
-                    async with term.cancelling(sys._getframe()):
+                    async with run.cancelling(sys._getframe()):
                         return await work(lease)
                 except Exception:
-                    if not (reacquire and term.fence()):
+                    if not (reacquire and run.interruption()):
                         raise
         finally:
             await caller.finish_async()

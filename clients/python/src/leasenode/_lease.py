@@ -1,17 +1,7 @@
-"""The public Lease, and the helpers that run application code under it.
+"""The public Lease, and the Caller that obtains it and releases it.
 
-This code runs on the application's threads. A "block" is the body of a `with` or `async with`
-statement. Each block passes along its stack frame, with which _nesting detects deadlocks.
-
-A Lease is a view of three internal objects:
-
-- The Core acquires and releases leases. It runs on the client's loop, a background thread, so its
-  methods are called through runtime.call.
-- The Claim has the caller's options. It is "scoped" once a block or a work function is responsible
-  for the release.
-- The Grant has the lease's state. fence() returns why the lease is not held, or None. The event
-  `stop` tells the work to stop, and `stop.fence` says why. `expiry` is the error of the latest
-  missed deadline, and stays set after a renewal has resumed the lease.
+This code runs on the application's threads, and reaches the Core on the client's background thread
+through runtime.call. A "block" is the body of a `with` or `async with` statement.
 """
 
 import asyncio
@@ -27,9 +17,9 @@ from typing import Any, Self
 from ._claim import Claim
 from ._clock import MAX_SLEEP, now
 from ._core import Core
-from ._errors import ClosedError, FencedError, require
+from ._errors import ClosedError, require
 from ._grant import EXPIRED, RELEASED, Grant
-from ._hard_deadline import HardDeadline
+from ._run import Run
 
 
 class Lease:
@@ -193,7 +183,7 @@ class Caller:
         try:
             if not lease:
                 lease = self.acquire()
-            with Term(lease).checked(frame):
+            with Run(lease).checked(frame):
                 yield lease
         finally:
             self.finish()
@@ -205,7 +195,7 @@ class Caller:
         try:
             if not lease:
                 lease = await self.acquire_async()
-            async with Term(lease).cancelling(frame):
+            async with Run(lease).cancelling(frame):
                 yield lease
         finally:
             await self.finish_async()
@@ -222,77 +212,3 @@ class Caller:
         if not self.claim.scoped:
             self.claim.finalizer = None  # the lease outlives this Caller
         return lease
-
-
-class Term:
-    """One run of a block or a work function. It fails if the lease is fenced at any time in it."""
-
-    def __init__(self, lease: Lease) -> None:
-        self._lease = lease
-        self._grant = lease._grant
-        self._runtime = lease._core.runtime
-        self._nesting = lease._core.nesting
-        self._earlier_expiry = self._grant.expiry  # from before this run, so it does not count
-        self._stop = self._grant.stop
-
-    def fence(self) -> FencedError | None:
-        """Returns the fence that interrupted the run, even if the lease has since resumed."""
-        if self._runtime.forked:
-            return None
-        fence = self._stop.fence or self._grant.fence()
-        if fence and fence.fence_reason != RELEASED:  # work may release its own lease
-            return fence
-        # The lease is held or was released, but may have missed a deadline earlier in this run.
-        if self._grant.expiry is self._earlier_expiry:
-            return None
-        return self._grant.expiry
-
-    @contextlib.contextmanager
-    def checked(self, frame: FrameType) -> Iterator[None]:
-        """Raises FencedError before or after the block if the lease was fenced."""
-        self._check()
-        if fence := self._grant.fence():  # released before the block began
-            raise fence
-        with self._nesting.scope(self._grant, frame), self._hard_deadline():
-            yield
-        self._check()
-
-    def _hard_deadline(self) -> contextlib.AbstractContextManager[None]:
-        options = self._lease._claim.options
-        if not options.on_hard_deadline:
-            return contextlib.nullcontext()
-        overdue = partial(options.on_hard_deadline, self._lease)
-        return HardDeadline(self._grant, options.timing, overdue).watching(self._runtime)
-
-    def _check(self) -> None:
-        if fence := self.fence():
-            raise fence
-
-    @contextlib.asynccontextmanager
-    async def cancelling(self, frame: FrameType) -> AsyncIterator[None]:
-        """Like checked(), but also cancels the block at a fence or a shutdown."""
-        loop = asyncio.get_running_loop()
-        # This timeout has no deadline. Moving its deadline to the present cancels the block.
-        scope = asyncio.timeout(None)
-        active = True
-
-        def cancel() -> None:
-            if not active or scope.expired():
-                return
-            # A stop without a fence is a shutdown. A release by the work itself cancels nothing.
-            if self.fence() or self._stop.fence is None:
-                scope.reschedule(loop.time())
-
-        try:
-            async with scope:
-                with (
-                    self._stop.notifying(lambda: loop.call_soon_threadsafe(cancel)),
-                    self.checked(frame),
-                ):
-                    yield
-        except TimeoutError:
-            if not scope.expired():
-                raise  # the block raised its own TimeoutError
-            raise self.fence() or ClosedError("the holder is shutting down") from None
-        finally:
-            active = False

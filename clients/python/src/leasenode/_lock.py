@@ -14,7 +14,7 @@ from typing import Any
 
 from ._claim import Claim, Options
 from ._core import Core
-from ._host import PerProcess
+from ._fork import PerProcess
 from ._lease import Caller, Lease
 
 

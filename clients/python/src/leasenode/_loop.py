@@ -1,8 +1,7 @@
 """The client's event loop, which must keep running whatever the host program has patched.
 
 gevent and eventlet replace, or patch, the standard library's blocking functions with ones that run
-their own scheduler, the hub. green() reports whether that has happened, native() returns an
-original function, and spawn() starts a real OS thread.
+their own scheduler, the hub.
 """
 
 import asyncio
@@ -12,7 +11,7 @@ import selectors
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from ._host import green, native, spawn
+from ._host import is_patched, native, spawn
 
 T = TypeVar("T")
 
@@ -60,7 +59,7 @@ class Loop(asyncio.SelectorEventLoop):
     """
 
     def __init__(self) -> None:
-        selector = PollSelector() if green() and os.name == "posix" else None
+        selector = PollSelector() if is_patched() and os.name == "posix" else None
         super().__init__(selector)
         self.set_debug(False)  # debug mode logs on the loop, and a log handler can block
 

@@ -1,41 +1,31 @@
-"""The background threads of a client in one process.
+"""Runs the client's loop: an asyncio event loop, on its own thread, that sends all requests.
 
-One thread runs the client's loop, an asyncio event loop that sends all requests. Application code
-could block that loop and delay renewals, so log handlers and token functions run on other threads.
+Start at Runtime.submit. It puts a Job into a queue and wakes the loop, which runs the job.
 
-The application's threads hand over work without a lock. They rely on operations that are atomic in
-Python, such as deque.append and dict.pop.
-
-Start at Runtime.submit. It puts a Job into the inbox and wakes the loop, which runs the job and
-then sets its Flag, a one-time event that any thread can wait for. A lock is avoided because a fork,
-or an exception from a signal handler, could leave it held. To "drain" a holder is to cancel its
-acquires and wait for its releases.
-
-gevent and eventlet patch the standard library so that threads become greenlets. green() detects
-that, native() returns an unpatched function, and spawn() starts a real OS thread.
+There is no lock, because a fork or an exception from a signal handler could leave it held. The
+threads rely on operations that are atomic in Python, such as deque.append and dict.pop.
 """
 
-import _thread
 import asyncio
 import atexit
-import collections
 import contextlib
-import logging
 import sys
-import traceback
 import weakref
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from ._clock import MAX_SLEEP
-from ._errors import ClosedError, LeaseError
-from ._host import Flag, green, native, process, spawn
+from ._errors import LeaseError
+from ._exit import work_may_be_running
+from ._flag import Flag
+from ._fork import process
+from ._host import native, spawn, thread_id
+from ._jobs import Job, Jobs
+from ._log import Log
 from ._loop import Loop
 
 T = TypeVar("T")
 
-MAX_WARNINGS = 100
-MAX_WARNING_LENGTH = 2000
 LOG_FLUSH_TIMEOUT = 1.0
 RELEASE_TIMEOUT = 3.0  # how long a release may delay the end of a block, a client or the program
 
@@ -51,70 +41,22 @@ class Dependent(Protocol):
     """A holder, as the runtime sees it."""
 
     def busy(self) -> bool: ...
-    async def drain(self, *, release: bool) -> None: ...
+    async def drain(self, *, release_all: bool) -> None: ...
 
 
-class Log:
-    """Passes warnings to the application's log handlers, on a thread of its own.
-
-    Under gevent or eventlet that is a greenlet, because the handlers' locks are patched too.
-    """
+class Ticket:
+    """Lets exactly one of several threads proceed."""
 
     def __init__(self) -> None:
-        self.flushed = Flag()
-        self._messages: collections.deque[str | None] = collections.deque()
-        self._message_queued = Flag()
-        self._started = False
+        self._available = {"ticket": True}  # a dict, because pop is atomic
 
-    def start(self) -> None:
-        if not self._started:
-            self._started = True
-            _thread.start_new_thread(self._deliver, (process(),))
+    @property
+    def taken(self) -> bool:
+        return not self._available
 
-    def put(self, message: str | None) -> None:
-        """Queues a warning, or drops it if the handlers are too far behind. None ends the log."""
-        if message is not None:
-            if len(self._messages) >= MAX_WARNINGS:
-                return
-            message = message[:MAX_WARNING_LENGTH]
-        self._messages.append(message)
-        self._message_queued.set()
-
-    def _deliver(self, starting_process: tuple[int, int]) -> None:
-        # A greenlet survives fork, but must not repeat the parent's warnings in the child.
-        while process() == starting_process and not self.flushed.done:
-            self._message_queued = Flag()
-            if not self._messages:
-                self._message_queued.wait(60)
-                continue
-            message = self._messages.popleft()
-            if message:
-                logging.getLogger("leasenode").warning("%s", message)
-            else:
-                self.flushed.set()
-
-
-class Job(Flag, Generic[T]):
-    """A coroutine that runs on the loop for another thread. The flag is set when it has ended."""
-
-    def __init__(self, work: Callable[[], Awaitable[T]]) -> None:
-        super().__init__()
-        self.task: asyncio.Task[None] | None = None
-        self.error: Exception | None = None
-        self._work = work
-        self._values: list[T] = []  # empty until there is a result, which may be None
-
-    async def run(self) -> None:
-        try:
-            value = await self._work()
-            self._values.append(value)
-        except Exception as error:
-            self.error = error
-
-    def result(self) -> T:
-        if self._values:
-            return self._values[0]
-        raise self.error or ClosedError("the client is closed")
+    def take(self) -> bool:
+        """Returns True to the first caller only."""
+        return self._available.pop("ticket", False)
 
 
 class Runtime:
@@ -126,16 +68,14 @@ class Runtime:
         self.dependents: weakref.WeakSet[Dependent] = weakref.WeakSet()  # used only on the loop
         self._process = process()
         self._log = Log()
-        self._inbox: collections.deque[Job[Any]] = collections.deque()  # jobs yet to be started
-        self._jobs: set[Job[Any]] = set()  # running jobs
+        self._jobs = Jobs()
 
-        # Concurrent first calls each start a thread. Only the one that pops this ticket runs the
-        # loop, so the loop has started if the dict is empty.
-        self._start_ticket = {"loop": True}
-        self._thread = 0  # the ID of the loop's thread
+        # Concurrent first calls each start a thread. The one that takes this ticket runs the loop.
+        self._start_ticket = Ticket()
+        self._loop_thread_id = 0  # 0 unless the thread is running
         self._loop: Loop | None = None
-        self._stop = asyncio.Event()  # tells the loop to end
-        self._ended = Flag()  # set when it has ended
+        self._close_requested = asyncio.Event()
+        self._ended = Flag()  # set when the loop has ended
 
     @property
     def forked(self) -> bool:
@@ -149,7 +89,7 @@ class Runtime:
         """
         job = Job(work)
         if not self._unusable():
-            self._inbox.append(job)
+            self._jobs.enqueue(job)
             self._wake()
         # Check again: if the loop has ended meanwhile, nobody else will end the job.
         if self._unusable():
@@ -173,7 +113,7 @@ class Runtime:
         return job.result()
 
     def warn(self, message: str) -> None:
-        self._log.put(message)
+        self._log.warn(message)
 
     def close(self) -> None:
         has_loop = self._begin_close()
@@ -201,20 +141,20 @@ class Runtime:
         if self._loop_started:
             self.submit(close)
 
-    async def drain(self, *, release: bool) -> None:
+    async def drain(self, *, release_all: bool) -> None:
         """Gives all holders a short time to complete their releases.
 
-        With release=True, they also release the leases that the application still has.
+        With release_all=True, they also release the leases that the application still has.
         """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(RELEASE_TIMEOUT):
                 await asyncio.gather(
-                    *(dependent.drain(release=release) for dependent in self.dependents)
+                    *(dependent.drain(release_all=release_all) for dependent in self.dependents)
                 )
 
     @property
     def _loop_started(self) -> bool:
-        return not self._start_ticket
+        return self._start_ticket.taken
 
     def _unusable(self) -> bool:
         # No other thread runs once the interpreter is finalizing.
@@ -233,41 +173,31 @@ class Runtime:
         # Garbage collection can run on the loop's own thread. If it finalizes a generator that is
         # suspended inside `with holder.lock(...)`, the release gets here on that thread, which must
         # not wait for itself.
-        while not (flag.done or self.forked or thread_id() == self._thread):
+        while not (flag.done or self.forked or thread_id() == self._loop_thread_id):
             flag.wait()
         return flag.done
 
     def _wake(self) -> None:
-        """Makes the loop look at its inbox, and starts the threads if necessary."""
+        """Makes the loop look for new jobs, and starts the threads if necessary."""
         if not self._loop_started:
             self._log.start()
             spawn(self._run)
         elif self._loop:
             with contextlib.suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(self._start_jobs)
+                self._loop.call_soon_threadsafe(self._on_wake)
 
-    def _start_jobs(self) -> None:
+    def _on_wake(self) -> None:
         if self.closed:
-            self._stop.set()
-            return
-        while self._inbox:
-            self._start_job(self._inbox.popleft())
-
-    def _start_job(self, job: Job[Any]) -> None:
-        def ended(_: object) -> None:
-            self._jobs.discard(job)
-            job.set()
-
-        self._jobs.add(job)
-        job.task = asyncio.create_task(job.run())
-        job.task.add_done_callback(ended)
+            self._close_requested.set()
+        else:
+            self._jobs.start_queued()
 
     def _run(self) -> None:
         """The main function of the loop's thread."""
-        has_ticket = self._start_ticket.pop("loop", False)
+        has_ticket = self._start_ticket.take()
         if not has_ticket:
             return
-        self._thread = thread_id()
+        self._loop_thread_id = thread_id()
         _running.add(self)
 
         try:
@@ -279,11 +209,11 @@ class Runtime:
             self.warn(f"the client is closed because its thread failed: {error!r}")
 
         self.closed = True
-        self._thread = 0
+        self._loop_thread_id = 0
         _running.discard(self)
-        for flag in *self._jobs, *self._inbox, self._ended:
-            flag.set()
-        self._log.put(None)
+        self._jobs.abandon_all()
+        self._ended.set()
+        self._log.close()
 
     def _warn_of_exception(self, _loop: object, context: dict[str, Any]) -> None:
         self.warn(f"{context['message']}: {context.get('exception')!r}")
@@ -296,23 +226,19 @@ class Runtime:
             except OSError as error:
                 if self.closed:
                     raise
-                while self._inbox:
-                    job = self._inbox.popleft()
-                    job.error = LeaseError("UNAVAILABLE", f"cannot start the client: {error}")
-                    job.set()
+                self._jobs.fail_queued(f"cannot start the client: {error}")
                 native("time", "sleep")(MAX_SLEEP)
 
     async def _serve(self) -> None:
         """Runs jobs until the client is closed. Then drains the holders, and cancels the rest."""
         async with self.resources:
-            self._start_jobs()
-            await self._stop.wait()
+            self._on_wake()
+            await self._close_requested.wait()
 
             # The last jobs may be releases, so let them begin before draining.
-            while self._inbox:
-                self._start_job(self._inbox.popleft())
+            self._jobs.start_queued()
             await asyncio.sleep(0)
-            await self.drain(release=False)
+            await self.drain(release_all=False)
             while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
                 await cancel_all(tasks)
 
@@ -320,37 +246,10 @@ class Runtime:
 _running: set[Runtime] = set()
 
 
-def thread_id() -> int:
-    """Identifies the calling OS thread, even under gevent or eventlet."""
-    ident: int = native("_thread", "get_ident")()
-    return ident
-
-
-def _has_other_threads() -> bool:
-    """Reports whether any thread exists apart from the caller's and this package's."""
-    # The threading module does not know all threads, so look at their stacks.
-    frames = sys._current_frames()
-    del frames[thread_id()]
-    own_modules = (__name__, spawn.__module__)
-    for frame in frames.values():
-        outermost, _ = list(traceback.walk_stack(frame))[-1]
-        if outermost.f_globals.get("__name__") not in own_modules:
-            return True
-    return False
-
-
-def _has_children() -> bool:
-    # The exit handler of multiprocessing joins its children, but it may run after ours.
-    multiprocessing = sys.modules.get("multiprocessing")
-    return bool(multiprocessing and multiprocessing.active_children())
-
-
 @atexit.register  # at import, so that it runs after the application's handlers
 def _drain_at_exit() -> None:
     """Releases the remaining leases, unless a thread, child or greenlet may still be using them."""
-    has_threads = _has_other_threads()
-    has_children = _has_children()
-    release = not (has_threads or has_children or green())
+    release_all = not work_may_be_running()
     for runtime in _running.copy():
         with contextlib.suppress(LeaseError):
-            runtime.call(lambda: runtime.drain(release=release))
+            runtime.call(lambda: runtime.drain(release_all=release_all))

@@ -1,23 +1,38 @@
-"""The holder's view of a session. It does no I/O, and only the client's loop changes it.
-
-The Renewer sends the requests, and passes their responses to Session. A Grant is the local state of
-a lease. own_deadline, which Session inherits, is when the work of its leases must stop.
-"""
+"""The holder's view of a session. It does no I/O, and only the client's loop changes it."""
 
 import itertools
 from collections.abc import Iterator
-from typing import NamedTuple
 
+from ._batches import batches
 from ._clock import now
-from ._grant import Grant, Renewable, Timing
-from ._transport import Response
+from ._detachments import DetachmentCursor
+from ._grant import Grant
+from ._renewable import Renewable
+from ._request import Response
+from ._timing import Timing
 
 
-class Extension(NamedTuple):
-    """A deadline that may be used once Session.processed has reached `detachments`."""
+class PendingReleases:
+    """The releases that renewals repeat, or the session would keep a key whose release was lost."""
 
-    detachments: int
-    deadline: float
+    def __init__(self) -> None:
+        self._grants: dict[Grant, None] = {}  # an ordered set
+
+    def add(self, grant: Grant) -> None:
+        self._grants[grant] = None
+
+    def next_batch(self) -> tuple[list[Grant], list[Grant]]:
+        """Returns the releases for the next renewal, and those that must wait."""
+        pending = [grant for grant in self._grants if not grant.settled]
+        batch: list[Grant] = next(batches(pending), [])
+        rest = pending[len(batch) :]
+        # The rest go next, even if the response to this batch is lost.
+        self._grants = dict.fromkeys(rest + batch)
+        return batch, rest
+
+    def confirm(self, batch: list[Grant]) -> None:
+        for grant in batch:
+            self._grants.pop(grant, None)
 
 
 class Session(Renewable):
@@ -36,18 +51,13 @@ class Session(Renewable):
         self.pin = opened.pin
         self._timing = timing
 
-        # The number of detachments that have been processed.
-        # Invariant: it includes those of every renewal that has raised the deadline.
-        self.processed = 0
-        # The deadline from a renewal whose detachments are not all processed yet. The oldest such
-        # renewal is retained, so that a stream of new detachments cannot postpone it forever.
-        self.deferred: Extension | None = None
+        self.dropped = False  # the holder has stopped using it, and ignores late responses
+        # Invariant: it is past the detachments of every renewal that has raised the deadline.
+        self.detachments = DetachmentCursor()
         # The leases that are or may be attached, by key. A key can have several, because a fenced
         # lease can share it with a later grant.
         self.members: dict[str, list[Grant]] = {}
-        # Released members, as an ordered set. Renewals repeat their releases, because the session
-        # would otherwise keep a key whose release was lost.
-        self.given_up: dict[Grant, None] = {}
+        self.releases = PendingReleases()
 
     @property
     def lapsed(self) -> bool:
@@ -63,17 +73,16 @@ class Session(Renewable):
         if grant not in grants:
             grants.append(grant)
 
-    def attach(self, grant: Grant, renewal: int) -> bool:
+    def attach(self, grant: Grant, renewal_number: int) -> bool:
         """Records that the renewal with this number has attached a lease, unless that is outdated.
 
         Reports whether the session now extends the lease.
         """
         if grant not in self.members.get(grant.record.key, ()):
             return False
-        if renewal <= grant.detached_after:
-            return False  # the lease may have been detached after that renewal
-        grant.extend(self.own_deadline)
-        grant.session = self
+        if grant.renewal_order.predates_detachment(renewal_number):
+            return False
+        grant.attach(self)
         return True
 
     def remove(self, grant: Grant) -> None:
@@ -86,49 +95,40 @@ class Session(Renewable):
         if not grants:
             del self.members[grant.record.key]
         if grant.released:
-            self.given_up[grant] = None
+            self.releases.add(grant)
 
     def apply(self, renewal: Response) -> list[Grant]:
         """Processes a renewal's detachments, and only then extends the other leases.
 
-        Returns the detached leases. The caller must have checked that the renewal's acknowledged
-        count does not exceed self.processed.
-
-        For example, 5 detachments are processed, and a response has acknowledged=4, detached=[a, b]
-        and detachments=7. Its page holds numbers 5 and 6, so only b is new. Number 7 could be any
-        lease, so the new deadline is deferred until a later response has named it.
+        Returns the detached leases. The caller must have ruled out a gap in the detachments.
         """
-        result = renewal.session
+        page = renewal.session
         at = now()
-        already_processed = self.processed - result.acknowledged
-        keys = result.detached[already_processed:]
+        keys = self.detachments.advance(page)
         detached = [grant for key in keys for grant in self.members.get(key, ())]
         for grant in detached:
             grant.detach(at)
-        self.processed += len(keys)
 
-        if self.deferred and self.deferred.detachments <= self.processed:
-            self._extend(self.deferred.deadline)
-            self.deferred = None
-
-        deadline = self._timing.deadline(renewal.sent, result.remaining)
-        if result.detachments <= self.processed:
+        offered = self._timing.deadline(renewal.sent, page.remaining)
+        usable = self.detachments.offer_deadline(offered, total=page.detachments)
+        for deadline in usable:
             self._extend(deadline)
-        elif not self.deferred:
-            self.deferred = Extension(result.detachments, deadline)
 
         self.rejected = False
-        if not self.deferred:
+        if self.detachments.caught_up:
             self.renewed(renewal.sent)
         return detached
 
     def _extend(self, deadline: float) -> None:
+        """Raises the deadline, which all attached leases share."""
         if deadline <= self.own_deadline:
             return
-        # Attached leases read self.own_deadline, so setting it normally extends them all. But if it
-        # has passed, they may be fenced, and only grant.extend() resumes them.
         if now() >= self.own_deadline:
-            for grant in self.grants():
-                if grant.session:
-                    grant.extend(deadline)
+            self._resume_attached(deadline)
         self.own_deadline = deadline
+
+    def _resume_attached(self, deadline: float) -> None:
+        """Extends each lease itself, so that its work learns of the missed deadline."""
+        for grant in self.grants():
+            if grant.session:
+                grant.extend(deadline)

@@ -13,8 +13,9 @@ from collections.abc import AsyncGenerator, Callable, Generator
 
 from ._errors import UNSERVED, ClosedError, LeaseError, parse_error
 from ._records import JSON, Event, WatchMessage, parse_record
+from ._request import Request
 from ._retry import backoff
-from ._transport import MAX_RESPONSE_BYTES, Request, Stream, Transport
+from ._transport import MAX_RESPONSE_BYTES, Stream, Transport
 
 OVERDUE_AFTER = 5.0  # nodes send a message at least this often
 MAX_SILENCE = 12.0  # after this time without a message, the watch leaves the node

@@ -1,0 +1,58 @@
+"""Requests a key from the cluster, after this client's earlier callers for that key."""
+
+import math
+import secrets
+
+from ._abandoned import AbandonedAcquires
+from ._call import call_until
+from ._claim import Options
+from ._clock import now
+from ._records import JSON
+from ._request import Request, Response
+from ._transport import Transport
+from ._wait import Wait
+
+
+class Acquirer:
+    """Sends a holder's acquires. fields has its owner and attributes."""
+
+    def __init__(
+        self, transport: Transport, fields: JSON, abandoned: AbandonedAcquires, timeout: float
+    ) -> None:
+        self._transport = transport
+        self._fields = fields
+        self._abandoned = abandoned
+        self._timeout = timeout
+
+    async def request(self, options: Options, began: float) -> Response:
+        """Acquires under one request ID."""
+        body = {
+            "key": options.key,
+            "ttl_ms": math.ceil(options.duration * 1000),
+            "request_id": secrets.token_hex(16),
+        }
+        request = Request("acquire", self._fields | body)
+        queue = self._transport.queue(options.key)
+
+        end = began + options.wait
+        if now() < end:
+            async with queue.polling(end) as admitted:
+                if admitted:
+                    with self._abandoned.watching(request, options, began):
+                        return await self._poll(request, options, began)
+
+        # The caller does not wait, or its time ran out behind other callers of this client.
+        end = now() + self._timeout
+        async with queue.trying(end):
+            with self._abandoned.watching(request, options, began):
+                return await call_until(self._transport, request, end)
+
+    async def _poll(self, request: Request, options: Options, began: float) -> Response:
+        """Waits in the cluster's queue. When the time is up, asks once more without waiting."""
+        # A lease counts from when the granted poll was sent, so long polls would use up its TTL.
+        longest_poll = min(options.timing.ttl / 4, options.timing.interval)
+        wait = Wait(self._transport, request, longest_poll)
+        response = await wait.run(began=began, end=began + options.wait)
+        if response:
+            return response
+        return await call_until(self._transport, request, now() + self._timeout)

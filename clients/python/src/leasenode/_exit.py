@@ -1,0 +1,33 @@
+"""Decides whether the leases that remain at the program's exit can be released."""
+
+import sys
+import traceback
+
+from ._host import is_patched, spawn, thread_id
+from ._log import Log
+
+
+def work_may_be_running() -> bool:
+    """Reports whether a thread, a child process or a greenlet may still be using a lease."""
+    has_threads = _has_other_threads()
+    has_children = _has_children()
+    return has_threads or has_children or is_patched()
+
+
+def _has_other_threads() -> bool:
+    """Reports whether any thread exists apart from the caller's and this package's."""
+    # The threading module does not know all threads, so look at their stacks.
+    frames = sys._current_frames()
+    del frames[thread_id()]
+    own_modules = (Log.__module__, spawn.__module__)  # where our threads begin
+    for frame in frames.values():
+        outermost, _ = list(traceback.walk_stack(frame))[-1]
+        if outermost.f_globals.get("__name__") not in own_modules:
+            return True
+    return False
+
+
+def _has_children() -> bool:
+    # The exit handler of multiprocessing joins its children, but it may run after ours.
+    multiprocessing = sys.modules.get("multiprocessing")
+    return bool(multiprocessing and multiprocessing.active_children())

@@ -1,0 +1,95 @@
+"""What renewing a lease and renewing a session have in common: when to send, and to retry."""
+
+import asyncio
+import math
+import random
+from collections.abc import Collection, Container, Coroutine
+from typing import Any
+
+from ._batches import MAX_BATCH
+from ._call import Call
+from ._clock import now
+from ._errors import UNSERVED, LeaseError
+from ._grant import Grant
+from ._renewable import Renewable
+from ._request import Request, Response
+from ._retry import Throttle
+from ._runtime import cancel_all
+from ._timing import Timing
+from ._transport import Transport
+
+WARNING_INTERVAL = 10.0
+
+# The interval is multiplied by a random factor in this range, so that holders do not synchronize.
+MIN_JITTER = 0.9
+MAX_JITTER = 1.1
+
+
+class Renewals:
+    """Times and runs the requests of one Renewer.
+
+    Once per interval there is a "round", in which everything is due. A renewal that is slow or has
+    failed is repeated before the next round.
+    """
+
+    def __init__(
+        self, transport: Transport, timing: Timing, grants: Container[Grant], wake: asyncio.Event
+    ) -> None:
+        self.next_round_at = math.inf
+        self._transport = transport
+        self._timing = timing
+        self._grants = grants  # a live view of the leases that still need renewals
+        self._wake = wake  # wakes the Renewer
+        self._requests: set[asyncio.Task[None]] = set()
+        self._warn_failed = Throttle(transport.runtime.warn, WARNING_INTERVAL)
+
+    def schedule_round(self) -> None:
+        self.next_round_at = now() + self._timing.interval * random.uniform(MIN_JITTER, MAX_JITTER)
+
+    def due_at(self, item: Renewable) -> float:
+        """Returns when to renew a lease or the session: in the next round, or sooner if needed."""
+        if item.retry_at:
+            return min(self.next_round_at, item.retry_at)
+        # A renewal sets the deadline to its send time plus the window, so this is that send time.
+        last_renewed = item.own_deadline - self._timing.window
+        return min(self.next_round_at, last_renewed + MAX_JITTER * self._timing.interval)
+
+    def start(
+        self, request: Coroutine[Any, Any, None], items: Collection[Renewable], at: float
+    ) -> asyncio.Task[None]:
+        """Starts a request that renews items, and plans another in case this one is slow."""
+        # A small request is repeated after about half an interval. A full batch is expensive, so
+        # it waits for the next round.
+        share = max(0.5, len(items) / MAX_BATCH)
+        repeat_after = MAX_JITTER * self._timing.interval * share
+        for item in items:
+            item.renewal_started(at, repeat_at=at + repeat_after)
+
+        task = asyncio.create_task(request)
+        self._requests.add(task)
+        task.add_done_callback(self._requests.discard)
+        return task
+
+    async def call(self, request: Request) -> Response:
+        try:
+            return await Call(self._transport, request, self._timing.window).run()
+        finally:
+            self._wake.set()  # the Renewer runs only after the caller has handled the outcome
+
+    def plan_retry(self, item: Renewable, affected: Grant, error: LeaseError, began: float) -> None:
+        """Plans the retry of a failed renewal of item. `affected` is a lease that needs it."""
+        lease_ended = affected not in self._grants
+        later_renewal_succeeded = not item.retry_at
+        if lease_ended or later_renewal_succeeded:
+            return
+        # Renewals overlap, and only the newest plans a retry.
+        if item.is_newest_renewal(began):
+            delay = self._timing.retry_delay
+            earliest = now() + max(delay, error.retry_after)
+            # Round up to a multiple of the delay, so that leases that fail together retry together.
+            item.retry_at = math.ceil(earliest / delay) * delay
+            item.rejected = error.reason not in UNSERVED
+        self._warn_failed(f"cannot renew {affected.record.key!r}: {error}")
+
+    async def cancel(self) -> None:
+        await cancel_all(self._requests)

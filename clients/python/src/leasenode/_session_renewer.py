@@ -1,0 +1,164 @@
+"""Opens a session, renews it, and replaces it when it is lost."""
+
+import math
+
+from ._batches import release_item
+from ._clock import now
+from ._errors import UNSERVED, LeaseError
+from ._records import JSON, parse_session
+from ._renewals import Renewals
+from ._request import Request, Response
+from ._retry import Throttle
+from ._session import Session
+from ._standalone_renewer import StandaloneRenewer
+from ._timing import Timing
+from ._transport import Transport
+
+NO_SESSION_WARNING_INTERVAL = 600.0
+
+
+class SessionRenewer:
+    """Maintains at most one session. Leases that leave it return to the StandaloneRenewer."""
+
+    def __init__(
+        self,
+        transport: Transport,
+        *,
+        owner: str,
+        timing: Timing,
+        renewals: Renewals,
+        standalone: StandaloneRenewer,
+    ) -> None:
+        self.current: Session | None = None
+        self._transport = transport
+        self._owner = owner
+        self._timing = timing
+        self._renewals = renewals
+        self._standalone = standalone
+        self._opening = False
+        self._open_not_before = -math.inf
+        self._warn_standalone = Throttle(transport.runtime.warn, NO_SESSION_WARNING_INTERVAL)
+
+    # Opening.
+
+    def open_due_at(self, held_since: float) -> float:
+        """Returns when to open a session for a lease that is held since then, or math.inf.
+
+        That is after an eighth of the interval. A lock that is released sooner needs no session,
+        and there is still time to open one before the first renewal.
+        """
+        if self.current or self._opening:
+            return math.inf
+        return max(self._open_not_before, held_since + self._timing.interval / 8)
+
+    def start_opening(self, at: float) -> None:
+        self._opening = True
+        self._renewals.start(self._open_session(at), [], at)
+
+    def reset_opening(self) -> None:
+        """Forgets earlier attempts to open a session. The caller cancels any that still runs."""
+        self._opening = False
+        self._open_not_before = -math.inf
+
+    async def _open_session(self, began: float) -> None:
+        """Opens a session. There is at most one attempt per interval."""
+        body = {"owner": self._owner, "ttl_ms": round(self._timing.ttl * 1000)}
+        try:
+            response = await self._renewals.call(Request("open-session", body, parse=parse_session))
+            self.current = Session(response, self._timing)
+        except LeaseError as error:
+            if error.reason not in UNSERVED:
+                self._warn_standalone(
+                    f"cannot open a session, so each lease is renewed separately: {error}"
+                )
+        self._opening = False
+        self._open_not_before = began + self._timing.interval
+
+    # Renewing.
+
+    def renewal_due_at(self) -> float:
+        """Returns when to renew the session, or math.inf if no lease needs it."""
+        if self.current and self.current.members:
+            return self._renewals.due_at(self.current)
+        return math.inf
+
+    def renew_if_due(self, at: float) -> None:
+        if self.current and at >= self.renewal_due_at():
+            self._start_renewal(self.current, at)
+
+    def _start_renewal(self, session: Session, at: float) -> None:
+        self._renewals.start(self._renew_session(session, at), [session], at)
+
+    async def _renew_session(self, session: Session, began: float) -> None:
+        """Renews the session, and repeats releases, so that it does not extend a released lease."""
+        releases, rest = session.releases.next_batch()
+        body: JSON = {
+            "session": str(session.id),
+            "owner": self._owner,
+            "acknowledged": str(session.detachments.processed),
+            "releases": [release_item(grant) for grant in releases],
+        }
+        # `lingers` means that the leader may delay the request, to share a log entry with others.
+        request = Request("renew-session", body, parse=parse_session, lingers=True)
+        try:
+            response = await self._renewals.call(request)
+        except LeaseError as error:
+            if not session.dropped:
+                self._on_failed(session, error, began)
+            return
+        if session.dropped:
+            return
+
+        session.releases.confirm(releases)
+        self._on_renewed(session, response, began)
+        if rest:
+            session.retry_at = now()
+
+    def _on_failed(self, session: Session, error: LeaseError, began: float) -> None:
+        if error.reason == "SESSION_LOST":
+            self.drop()
+        elif session.members:
+            self._renewals.plan_retry(session, next(session.grants()), error, began)
+
+    def _on_renewed(self, session: Session, response: Response, began: float) -> None:
+        """Applies a response, which lists one page of the leases that the cluster has detached."""
+        processed_before = session.detachments.processed
+        if session.detachments.has_gap_before(response.session):
+            self.drop()  # any lease may be detached
+            return
+
+        detached = session.apply(response)
+        for grant in detached:
+            self._standalone.add(grant)
+        if session.detachments.caught_up:
+            return
+
+        # There are more detachments to fetch. Do that immediately if this page had new ones.
+        if session.detachments.processed > processed_before:
+            self._start_renewal(session, now())
+        elif session.is_newest_renewal(began):
+            session.retry_at = now() + self._timing.retry_delay
+
+    # Dropping.
+
+    def drop_if_obsolete(self) -> None:
+        if self.current and self._is_obsolete(self.current):
+            self.drop()
+
+    def _is_obsolete(self, session: Session) -> bool:
+        """Reports whether the session is of no further use."""
+        # The pin identifies the cluster that opened the session. That cluster has lost state, or
+        # the client has moved to another.
+        if session.pin.rollback or session.pin is not self._transport.identity.pin:
+            return True
+        return self._transport.runtime.closed or (session.lapsed and not session.members)
+
+    def drop(self) -> None:
+        """Gives up the session, which makes all its leases standalone and due for a renewal."""
+        at = now()
+        if self.current:
+            self.current.dropped = True
+            for grant in self.current.grants():
+                grant.detach(at)
+                self._standalone.add(grant)
+        self.current = None
