@@ -72,17 +72,18 @@ func (d *Directory) PutIfAbsent(ctx context.Context, name string, object []byte)
 	if ctx.Err() != nil {
 		return fmt.Errorf("put %s: %w: %w", name, ErrUnavailable, context.Cause(ctx))
 	}
-	linkErr := d.link(temp, path)
-	if linkErr != nil && !errors.Is(linkErr, ErrExists) {
-		return fmt.Errorf("put %s: %w", name, linkErr)
+	err = d.link(temp, path)
+	existed := errors.Is(err, ErrExists)
+	if err != nil && !existed {
+		return fmt.Errorf("put %s: %w", name, err)
 	}
 
 	// Sync an existing object too: its writer may have crashed before syncing.
 	if err := d.syncParents(path); err != nil {
 		return fmt.Errorf("put %s: %w: %w", name, ErrOutcomeUnknown, err)
 	}
-	if linkErr != nil { // ErrExists
-		return fmt.Errorf("put %s: %w", name, linkErr)
+	if existed {
+		return fmt.Errorf("put %s: %w", name, ErrExists)
 	}
 	return nil
 }
@@ -112,40 +113,56 @@ func (d *Directory) write(content []byte) (path string, err error) {
 	return file.Name(), nil
 }
 
+// errDirectoryGone means that a directory has disappeared during an attempt to link.
+var errDirectoryGone = errors.New("a directory has disappeared")
+
 // link links temp to path unless path exists. Its errors are those of PutIfAbsent.
 //
-// DeletePrefix removes empty directories, and can remove the parent of path just after link has created it.
-// Either step then fails with fs.ErrNotExist, and link tries again.
+// It retries because DeletePrefix removes empty directories, even one that linkOnce has just created.
 func (d *Directory) link(temp, path string) error {
 	for {
-		err := d.mkdirAll(filepath.Dir(path))
-		if err == nil {
-			err = d.faultPoint("link")
+		err := d.linkOnce(temp, path)
+		if !errors.Is(err, errDirectoryGone) {
+			return err
 		}
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		// If temp is missing too, the whole store is gone, and retrying would not help.
+		if _, err := os.Stat(temp); err != nil {
 			return fmt.Errorf("%w: %w", ErrUnavailable, err)
-		}
-		if err == nil {
-			err = os.Link(temp, path)
-		}
-
-		switch {
-		case err == nil:
-			return nil
-		case errors.Is(err, fs.ErrExist):
-			return ErrExists
-		case errors.Is(err, fs.ErrPermission):
-			return fmt.Errorf("%w: %w", ErrUnavailable, err)
-		case !errors.Is(err, fs.ErrNotExist): // an unresponsive file server may have applied it
-			return fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
-		}
-
-		// The error is fs.ErrNotExist. If temp is missing too, the whole store is gone, and retrying would not
-		// help.
-		if _, statErr := os.Stat(temp); statErr != nil {
-			return fmt.Errorf("%w: %w", ErrUnavailable, statErr)
 		}
 	}
+}
+
+// linkOnce is one attempt of link. It can also return errDirectoryGone.
+func (d *Directory) linkOnce(temp, path string) error {
+	err := d.prepareLink(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return errDirectoryGone
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+	}
+
+	err = os.Link(temp, path)
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, fs.ErrExist):
+		return ErrExists
+	case errors.Is(err, fs.ErrPermission):
+		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+	case errors.Is(err, fs.ErrNotExist):
+		return errDirectoryGone
+	default: // an unresponsive file server may have applied it
+		return fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
+	}
+}
+
+// prepareLink creates the directory for path.
+func (d *Directory) prepareLink(path string) error {
+	if err := d.mkdirAll(filepath.Dir(path)); err != nil {
+		return err
+	}
+	return d.faultPoint("link")
 }
 
 // mkdirAll creates path and its parents, but never the store's root, which may have been unmounted.
@@ -172,24 +189,26 @@ func (d *Directory) Get(ctx context.Context, name string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	unavailable := func(err error) error { return fmt.Errorf("get %s: %w: %w", name, ErrUnavailable, err) }
 	if ctx.Err() != nil {
-		return nil, fmt.Errorf("get %s: %w: %w", name, ErrUnavailable, context.Cause(ctx))
+		return nil, unavailable(context.Cause(ctx))
 	}
 
 	object, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		// If the store's root is missing too, it may be unmounted, and the object may well exist.
-		_, err = os.Stat(d.dir)
-		if err == nil {
-			return nil, fmt.Errorf("get %s: %w", name, ErrNotFound)
+		if _, err := os.Stat(d.dir); err != nil {
+			return nil, unavailable(err)
 		}
-	}
-	if err == nil {
-		// Get must return only durable objects, and the writer may have crashed before syncing.
-		err = d.syncParents(path)
+		return nil, fmt.Errorf("get %s: %w", name, ErrNotFound)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("get %s: %w: %w", name, ErrUnavailable, err)
+		return nil, unavailable(err)
+	}
+
+	// Get must return only durable objects, and the writer may have crashed before syncing.
+	if err := d.syncParents(path); err != nil {
+		return nil, unavailable(err)
 	}
 	return object, nil
 }

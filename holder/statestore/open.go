@@ -81,7 +81,7 @@ func (s *State) open(ctx context.Context) ([]byte, error) {
 	}
 	s.newest = from
 	s.lastUpload = s.marker
-	if _, err := s.put(ctx, h, nil); err != nil {
+	if _, err := s.put(ctx, s.marker, h, nil); err != nil {
 		return nil, err
 	}
 	return checkpoint, s.confirm(ctx)

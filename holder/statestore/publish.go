@@ -35,84 +35,93 @@ type State struct {
 // particular order. If ctx ends during the upload, the outcome is [Unknown]. Pass
 // [holder.Lease.Context] to cancel the upload when the lease ends.
 func (s *State) Publish(ctx context.Context, checkpoint []byte) error {
-	reject := func(outcome Outcome, err error) error {
-		return &PublishError{Outcome: outcome, Key: s.lease.Key(), Epoch: s.lease.Epoch(), Err: err}
-	}
 	if err := s.lock(ctx); err != nil {
-		return reject(NotPublished, err)
+		return s.publishError(NotPublished, err)
 	}
 	defer s.unlock()
 
 	if err := cmp.Or(s.checkLease(), s.checkGeneration()); err != nil {
-		return reject(NotPublished, err)
+		return s.publishError(NotPublished, err)
 	}
 	s.lastUpload.number++
-	if outcome, err := s.put(ctx, s.header(), checkpoint); err != nil {
-		return reject(outcome, err)
+	maybeStored, err := s.put(ctx, s.lastUpload, s.header(), checkpoint)
+	if err != nil {
+		if maybeStored {
+			return s.publishError(Unknown, err)
+		}
+		return s.publishError(NotPublished, err)
 	}
 
 	s.newest = s.lastUpload
+	return s.checkAfterUpload()
+}
 
-	// The checkpoint is stored, but a new owner or another Open may have started during the upload, and missed it.
-	// So check again.
-	//
-	// Check the generation last. Suppose that another Open restores this checkpoint, and [holder.Lease.Forget] then
-	// erases the state. ErrForgotten alone would yield NotPublished, which wrongly promises that nobody ever restores
-	// the checkpoint. A generation that is read after the lease is sure to reveal that Open.
-	err := s.checkLease()
-	conflict := s.checkGeneration()
-	switch {
-	case conflict != nil:
-		return reject(Unknown, conflict)
-	case errors.Is(err, ErrForgotten):
-		return reject(NotPublished, err)
-	case err != nil:
-		return reject(LeaseEnded, err)
+// checkAfterUpload returns a [*PublishError] if a new owner or another Open may have started during the upload, and
+// missed the checkpoint.
+func (s *State) checkAfterUpload() error {
+	leaseErr := s.checkLease()
+
+	// NotPublished guarantees that nobody ever restores the checkpoint. So rule out another Open, which may have
+	// restored it before the state was forgotten. Only a generation that is read after the lease can do that.
+	if conflict := s.checkGeneration(); conflict != nil {
+		return s.publishError(Unknown, conflict)
+	}
+	if errors.Is(leaseErr, ErrForgotten) {
+		return s.publishError(NotPublished, leaseErr)
+	}
+	if leaseErr != nil {
+		return s.publishError(LeaseEnded, leaseErr)
 	}
 	return nil
+}
+
+func (s *State) publishError(outcome Outcome, err error) error {
+	return &PublishError{Outcome: outcome, Key: s.lease.Key(), Epoch: s.lease.Epoch(), Err: err}
 }
 
 // putAttempts limits how often one object is sent to the store.
 const putAttempts = 3
 
-// put stores an object under the name s.lastUpload, and retries while the outcome is unknown. The Outcome
-// describes a failure, and is empty on success.
-func (s *State) put(ctx context.Context, h header, checkpoint []byte) (Outcome, error) {
+// put stores an object as r, and retries while the outcome is unknown. maybeStored is false only if no attempt can
+// have stored it.
+func (s *State) put(ctx context.Context, r ref, h header, checkpoint []byte) (maybeStored bool, err error) {
 	object, err := encode(h, checkpoint)
 	if err != nil {
-		return NotPublished, err
+		return false, err
 	}
-	name := s.name(s.lastUpload)
-	outcome := NotPublished
+	name := s.name(r)
 	for range putAttempts {
 		err = s.objects.PutIfAbsent(ctx, name, object)
-		switch {
-		case err == nil:
-			return "", nil
-		case errors.Is(err, ErrUnavailable):
-			return outcome, err // this attempt stored nothing, but an earlier one may have
+		if err == nil {
+			return true, nil
 		}
-
-		// The object may be stored now. That is so even after ErrExists, which a retry of this very upload can cause.
-		outcome = Unknown
-		if !errors.Is(err, ErrExists) {
-			continue
+		if errors.Is(err, ErrUnavailable) {
+			return maybeStored, err // this attempt stored nothing, but an earlier one may have
 		}
+		maybeStored = true // even after ErrExists, which a retry of this very upload can cause
 
-		// Find out whose object has the name. The header has a random ID, so equal bytes mean this upload.
-		found, getErr := s.objects.Get(ctx, name)
-		switch {
-		case errors.Is(getErr, ErrNotFound):
+		if errors.Is(err, ErrExists) {
+			checkErr := s.checkExisting(ctx, r, object)
+			if !errors.Is(checkErr, ErrNotFound) {
+				return maybeStored, checkErr
+			}
 			err = fmt.Errorf("%s existed and is now missing: %w", name, ErrOutcomeUnknown)
-		case getErr != nil:
-			return outcome, getErr
-		case bytes.Equal(found, object):
-			return "", nil
-		default:
-			return outcome, &SupersededError{Key: s.lease.Key(), Epoch: s.lastUpload.epoch, Newer: s.lastUpload.epoch}
 		}
 	}
-	return outcome, err
+	return maybeStored, err
+}
+
+// checkExisting returns nil if the store has object as r. The header has a random ID, so no other upload has the
+// same bytes.
+func (s *State) checkExisting(ctx context.Context, r ref, object []byte) error {
+	found, err := s.objects.Get(ctx, s.name(r))
+	if err != nil {
+		return err
+	}
+	if !bytes.Equal(found, object) {
+		return &SupersededError{Key: s.lease.Key(), Epoch: r.epoch, Newer: r.epoch}
+	}
+	return nil
 }
 
 func (s *State) header() header {

@@ -14,7 +14,7 @@ func states() []Mutant {
 			Rule: "a new owner pins its starting checkpoint, so that late uploads are ignored",
 			Edits: []Edit{{
 				File: open,
-				Old:  "if _, err := s.put(ctx, h, nil); err != nil {",
+				Old:  "if _, err := s.put(ctx, s.marker, h, nil); err != nil {",
 				New:  "if false {",
 			}},
 			Package: pkg,
@@ -47,7 +47,7 @@ func states() []Mutant {
 			Rule: "a checkpoint is acknowledged only if the lease is held after the upload",
 			Edits: []Edit{{
 				File: publish,
-				Old:  "return reject(LeaseEnded, err)",
+				Old:  "return s.publishError(LeaseEnded, leaseErr)",
 				New:  "return nil",
 			}},
 			Package: pkg,
@@ -58,8 +58,8 @@ func states() []Mutant {
 			Rule: "an upload without a response may have succeeded",
 			Edits: []Edit{{
 				File: publish,
-				Old:  "outcome = Unknown",
-				New:  "outcome = NotPublished",
+				Old:  "maybeStored = true",
+				New:  "maybeStored = false",
 			}},
 			Package: pkg,
 			Test:    "TestRandomRuns",
@@ -80,8 +80,8 @@ func states() []Mutant {
 			Rule: "a checkpoint is acknowledged only if the state was not reopened during the upload",
 			Edits: []Edit{{
 				File: publish,
-				Old:  "case conflict != nil:",
-				New:  "case false:",
+				Old:  "conflict != nil {",
+				New:  "false {",
 			}},
 			Package: pkg,
 			Test:    "TestRandomInterleavingsUnderOneLease",
