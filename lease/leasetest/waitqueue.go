@@ -19,25 +19,25 @@ const anyOwner = ""
 
 // waiter is an entry in a key's wait queue.
 type waiter struct {
-	mutation lease.Mutation
-	call     *waitingCall // nil between two calls
-	until    time.Time    // when a waiter without a call loses its position
+	mutation      lease.Mutation
+	call          *waitingCall // nil between two calls
+	reservedUntil time.Time    // when a waiter without a call loses its position
 }
 
 // waitingCall is a call that waits. Its outcome is set before done is closed.
 type waitingCall struct {
-	ctx     context.Context
-	end     time.Time // when the call times out
-	done    chan struct{}
-	outcome lease.Outcome
+	ctx      context.Context
+	deadline time.Time
+	done     chan struct{}
+	outcome  lease.Outcome
 	// sentAt becomes [lease.Result.SentAt], from which the holder counts its lease. It must precede the grant, and
 	// is refreshed while the call waits, so that the wait does not use up the lease. It is 0 if the request has no
 	// clock.
 	sentAt time.Duration
 }
 
-// clockPollInterval is how often a waiting call or a watch reads the store's clock. A timer for the expiry would not do,
-// because a test can advance that clock at any time.
+// clockPollInterval is how often a waiting call or a watch reads the store's clock. A timer for the expiry would
+// not do, because a test can advance that clock at any time.
 const clockPollInterval = 100 * time.Millisecond
 
 // wait implements a waiting acquire. It first lets earlier waiters have the key if it is free. It then tries an
@@ -50,7 +50,7 @@ func (m *Memory) wait(ctx context.Context, req lease.AcquireRequest) (lease.Resu
 		return lease.Result{}, err
 	}
 
-	call := &waitingCall{ctx: ctx, end: time.Now().Add(req.Wait), done: make(chan struct{})}
+	call := &waitingCall{ctx: ctx, deadline: time.Now().Add(req.Wait), done: make(chan struct{})}
 	if req.Clock != nil {
 		call.sentAt = req.Clock.Monotonic()
 	}
@@ -59,56 +59,82 @@ func (m *Memory) wait(ctx context.Context, req lease.AcquireRequest) (lease.Resu
 	m.grantIfFreeLocked(req.Key)
 	s := m.beginEntryLocked()
 	outcome := m.decideLocked(s, req.Mutation())
-	heldErr, rejected := outcome.Err.(*lease.HeldError)
-	if !rejected {
+	_, held := outcome.Err.(*lease.HeldError)
+	if !held {
 		m.mu.Unlock()
 		outcome.Result.SentAt = call.sentAt
 		return outcome.Result, outcome.Err
 	}
 	w := m.joinLocked(req.Mutation(), call)
 	m.mu.Unlock()
-	return m.awaitGrant(req, w, call, heldErr)
+	return m.awaitGrant(req, w, call)
 }
 
-// awaitGrant keeps call, of the waiter w, in the queue until it is granted, canceled or timed out. heldErr is
-// the latest rejection. Each round grants the key if it has expired, and otherwise refreshes heldErr.
-func (m *Memory) awaitGrant(
-	req lease.AcquireRequest, w *waiter, call *waitingCall, heldErr *lease.HeldError,
-) (lease.Result, error) {
-	ctx := call.ctx
+// waitState is what a waiting call finds when it checks its key.
+type waitState int
+
+const (
+	stillWaiting  waitState = iota
+	waitCompleted           // the call has its outcome: it was granted, or a retry has replaced it
+	waitCanceled
+	waitTimedOut
+)
+
+// awaitGrant keeps call, of the waiter w, in the queue until it is complete, canceled or timed out.
+func (m *Memory) awaitGrant(req lease.AcquireRequest, w *waiter, call *waitingCall) (lease.Result, error) {
 	for {
-		m.mu.Lock()
-		if req.Clock != nil {
-			call.sentAt = req.Clock.Monotonic()
-		}
-		m.grantIfFreeLocked(req.Key)
-		timedOut := !time.Now().Before(call.end)
-		if w.call == call { // otherwise a retry has taken over the waiter
-			heldErr = m.heldErrorLocked(w)
-			if timedOut || ctx.Err() != nil {
-				m.endCallLocked(w)
-			}
-		}
-		m.mu.Unlock()
-
-		select {
-		case <-call.done:
+		state, heldErr := m.pollWait(req, w, call)
+		switch state {
+		case waitCompleted:
 			return call.outcome.Result, call.outcome.Err
-		default:
-		}
-
-		switch {
-		case ctx.Err() != nil:
-			return lease.Result{}, fmt.Errorf("%w: %w", heldErr, context.Cause(ctx))
-		case timedOut:
+		case waitCanceled:
+			return lease.Result{}, fmt.Errorf("%w: %w", heldErr, context.Cause(call.ctx))
+		case waitTimedOut:
 			return lease.Result{}, heldErr
+		case stillWaiting:
+			if req.OnAttempt != nil {
+				req.OnAttempt(heldErr)
+			}
+			untilExpiry := max(heldErr.Remaining, time.Millisecond)
+			call.sleep(min(time.Until(call.deadline), untilExpiry, clockPollInterval))
 		}
+	}
+}
 
-		if req.OnAttempt != nil {
-			req.OnAttempt(heldErr)
-		}
-		untilExpiry := max(heldErr.Remaining, time.Millisecond)
-		call.sleep(min(time.Until(call.end), untilExpiry, clockPollInterval))
+// pollWait grants the key if it has expired, and ends call if it is canceled or timed out. Unless call is complete, it
+// also returns the current rejection.
+func (m *Memory) pollWait(req lease.AcquireRequest, w *waiter, call *waitingCall) (waitState, *lease.HeldError) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if req.Clock != nil {
+		call.sentAt = req.Clock.Monotonic()
+	}
+	m.grantIfFreeLocked(req.Key)
+
+	state := call.state()
+	if state == waitCompleted {
+		return state, nil
+	}
+	heldErr := m.heldErrorLocked(w)
+	if state != stillWaiting {
+		m.endCallLocked(w)
+	}
+	return state, heldErr
+}
+
+func (c *waitingCall) state() waitState {
+	select {
+	case <-c.done:
+		return waitCompleted
+	default:
+	}
+	switch {
+	case c.ctx.Err() != nil:
+		return waitCanceled
+	case time.Now().Before(c.deadline):
+		return stillWaiting
+	default:
+		return waitTimedOut
 	}
 }
 
@@ -154,7 +180,7 @@ func (m *Memory) joinLocked(mutation lease.Mutation, call *waitingCall) *waiter 
 func (m *Memory) endCallLocked(w *waiter) {
 	canceled := w.call.ctx.Err() != nil
 	w.call = nil
-	w.until = time.Now().Add(lease.MaxPollFor(w.mutation.TTL))
+	w.reservedUntil = time.Now().Add(lease.MaxPollFor(w.mutation.TTL))
 	if canceled || w.mutation.RequestID == "" {
 		m.leaveLocked(w)
 	}
@@ -178,13 +204,13 @@ func (m *Memory) heldErrorLocked(w *waiter) *lease.HeldError {
 	}
 }
 
-// firstWaiterLocked returns the first waiter of owner that has an active call, or nil. On the way, it removes the waiters
-// that have been without a call for too long.
+// firstWaiterLocked returns the first waiter of owner that has an active call, or nil. On the way, it removes the
+// waiters that have been without a call for too long.
 func (m *Memory) firstWaiterLocked(key, owner string) *waiter {
 	for _, w := range slices.Clone(m.waitQueues[key]) {
 		ownerMatches := owner == anyOwner || w.mutation.Owner == owner
 		switch {
-		case w.call == nil && !time.Now().Before(w.until):
+		case w.call == nil && !time.Now().Before(w.reservedUntil):
 			m.leaveLocked(w)
 		case w.call != nil && w.call.ctx.Err() == nil && ownerMatches:
 			return w
