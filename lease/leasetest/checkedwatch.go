@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -29,9 +30,7 @@ type checkedWatch struct {
 	pull func() (lease.WatchUpdate, error, bool) // returns the next element of the watch
 	end  context.CancelCauseFunc                 // cancels the watch
 
-	position       lease.Position // the latest that the watch has reported
-	lastEventIndex uint64
-	inListing      bool // a listing is in progress
+	order updateChecker
 }
 
 // watch starts a watch that lasts until the end of the run.
@@ -54,7 +53,7 @@ func (t *checkRun) watch(req lease.WatchRequest) *checkedWatch {
 	})
 	w.pull = next
 	w.end = cancel
-	w.position = req.After
+	w.order = updateChecker{t: t, position: req.After}
 	return w
 }
 
@@ -75,87 +74,20 @@ func (w *checkedWatch) nextUpdate() (lease.WatchUpdate, bool) {
 	case err != nil:
 		w.t.failf("watch failed: %w", err)
 	default:
-		w.checkUpdate(u)
+		w.order.check(u)
 	}
 	return u, w.t.err == nil
 }
 
-// checkUpdate checks the invariants of all updates.
-//
-// A listing runs from an update with Reset to one with Synced. Until it is complete, updates have only records.
-// After it, they have events and positions, from which a watch can resume. Positions never decrease.
-func (w *checkedWatch) checkUpdate(u lease.WatchUpdate) {
-	t := w.t
-	w.inListing = (w.inListing || u.Reset) && !u.Synced
-	if u.Reset {
-		w.position = lease.Position{}
-		w.lastEventIndex = 0
-	}
-
-	hasPosition := u.Position != (lease.Position{})
-	otherCluster := w.position.ClusterID != "" && u.Position.ClusterID != w.position.ClusterID
-	switch {
-	case w.inListing && (hasPosition || len(u.Events) > 0):
-		t.failf("want neither events nor a position within a listing, got %+v", u)
-	case !w.inListing && !hasPosition && len(u.Events) > 0:
-		t.failf("want a position, got %+v", u)
-	case hasPosition && (u.Position.Index < w.position.Index || otherCluster):
-		t.failf("position decreased or changed cluster: %v, then %v", w.position, u.Position)
-	case !u.Synced && !w.inListing && len(u.Records) > 0:
-		t.failf("want records in a listing only, got %+v", u)
-	}
-
-	for i, e := range u.Events {
-		w.checkEvent(e, u.Events[:i])
-	}
-
-	// The position must cover all delivered events, or a watch that resumes from it would repeat some.
-	if !w.inListing {
-		if n := len(u.Events); n > 0 {
-			w.lastEventIndex = u.Events[n-1].Index
-		}
-		if hasPosition {
-			w.position = u.Position
-		}
-		if w.position.Index < w.lastEventIndex {
-			t.failf("want a position at or after delivered entry %d, got %v", w.lastEventIndex, w.position)
-		}
-	}
-}
-
-// checkEvent checks an event against those that precede it in its update.
-//
-// Events are in log order. Within one entry, the expiries come first, ordered by when the leases expired.
-func (w *checkedWatch) checkEvent(e lease.Event, before []lease.Event) {
-	t := w.t
-	switch {
-	case e.Index <= w.position.Index:
-		t.failf("want only events after position %v, got %+v", w.position, e)
-	case e.Kind == lease.Expired && e.At.Millis() < e.Record.LeaseUntil.Millis():
-		t.failf("expiry event precedes the lease's expiry: %+v", e)
-	}
-
-	if len(before) == 0 {
-		return
-	}
-	last := before[len(before)-1]
-	switch {
-	case e.Index < last.Index:
-		t.failf("want events in log order, got %+v after %+v", e, last)
-	case e.Index > last.Index || e.Kind != lease.Expired: // the other rules are for expiries within an entry
-	case last.Kind != lease.Expired:
-		t.failf("want expiry events first in an entry, got %+v after %+v", e, last)
-	case e.Record.LeaseUntil.Millis() < last.Record.LeaseUntil.Millis():
-		t.failf("want expiry events ordered by expiry time, got %+v after %+v", e, last)
-	}
-}
+// awaitStart waits until an idle watch has started, so that it reports all later changes.
+func (w *checkedWatch) awaitStart() { w.initialPosition() }
 
 // initialPosition returns the position in the first update of an idle watch.
 func (w *checkedWatch) initialPosition() lease.Position {
 	stopTimeout := w.startTimeout()
 	defer stopTimeout()
 	u, ok := w.nextUpdate()
-	if ok && (len(u.Events)+len(u.Records) > 0 || u.Position == (lease.Position{})) {
+	if ok && (len(u.Events)+len(u.Records) > 0 || !hasPosition(u)) {
 		w.t.failf("want only a position in the first update, got %+v", u)
 	}
 	return u.Position
@@ -174,29 +106,35 @@ func (t *checkRun) markEnd(key string) {
 func (w *checkedWatch) updates() (updates []lease.WatchUpdate) {
 	stopTimeout := w.startTimeout()
 	defer stopTimeout()
-	// A store that retries requests may legitimately apply a renewal twice, which adds an unexpected event.
-	// noteRenewals() detects that, so that a failed check is repeated.
-	var reported []renewal
-	defer func() { w.t.noteRenewals(reported) }()
+	var renewals []renewal
 	for {
 		u, ok := w.nextUpdate()
 		if !ok {
-			return updates
+			break
 		}
-		for _, e := range u.Events {
-			if e.Kind == lease.Renewed {
-				reported = append(reported, renewal{e.Record.Key, e.Record.Epoch, e.At.Millis()})
-			}
-		}
-
-		for i, e := range u.Events {
-			if e.Record.Owner == sentinelOwner && strings.HasPrefix(e.Record.Key, w.t.keys) {
-				u.Events = u.Events[:i]
-				return append(updates, u)
-			}
+		renewals = append(renewals, renewalsOf(u.Events)...)
+		if i := slices.IndexFunc(u.Events, w.t.isSentinel); i >= 0 {
+			u.Events = u.Events[:i]
+			updates = append(updates, u)
+			break
 		}
 		updates = append(updates, u)
 	}
+	w.t.noteRenewals(renewals) // a resent renewal adds an unexpected event, for which the store is not to blame
+	return updates
+}
+
+func (t *checkRun) isSentinel(e lease.Event) bool {
+	return e.Record.Owner == sentinelOwner && strings.HasPrefix(e.Record.Key, t.keys)
+}
+
+func renewalsOf(events []lease.Event) (renewals []renewal) {
+	for _, e := range events {
+		if e.Kind == lease.Renewed {
+			renewals = append(renewals, renewal{e.Record.Key, e.Record.Epoch, e.At.Millis()})
+		}
+	}
+	return renewals
 }
 
 // events returns the events before the sentinel.

@@ -1,7 +1,6 @@
 package leasetest
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -14,9 +13,8 @@ import (
 // that only t.advance() moves. In an expectedRecord, the field left is the remaining time; without it, the lease must
 // have ended.
 //
-// A renewal that names a session attaches the lease to it. Session ID 0 means that a lease is not attached. A lease is
-// detached when it is released, when it moves to another session, or when its owner calls Forget to declare the key's
-// data erased.
+// A renewal that names a session attaches the lease to it. A lease is detached when it is released, when it moves to
+// another session, or when its owner calls Forget to declare the key's data erased.
 //
 // Each renewal of a session reports the detached keys that the caller has not acknowledged. For example, after x, y and
 // z were detached, a request with Acknowledged = 1 gets Detachments = 3 and Detached = [y z].
@@ -34,76 +32,12 @@ func sessionChecks() []Check {
 	}
 }
 
-// checkedSession sends requests for one session. It embeds the request for its next renewal, so a check can change
-// that by setting s.Owner, s.Acknowledged or s.Releases.
-type checkedSession struct {
-	t *checkRun
-	lease.RenewSessionRequest
-}
-
-// openSession opens a session with c's owner and TTL.
-func (c claimant) openSession() checkedSession {
-	t := c.t
-	result, err := do(t, fmt.Sprintf("open a session for %q", c.owner), func() (lease.SessionResult, error) {
-		return t.subject.Store.OpenSession(t.ctx, lease.OpenSessionRequest{Owner: c.owner, TTL: c.ttl})
-	})
-	t.wantSuccess(lease.Result{}, err)
-	equal(t, "remaining", result.Remaining, c.ttl)
-	equal(t, "a session ID", result.Session.ID != 0, true)
-	return checkedSession{t, lease.RenewSessionRequest{Session: result.Session.ID, Owner: c.owner}}
-}
-
-func (s checkedSession) renew() (lease.SessionResult, error) {
-	// A store that retries, such as a network client, may send this renewal twice. If the copy arrives after
-	// t.advance(), the session lasts longer than the check expects. So for such a store, set the flag that makes
-	// [Check.Run] repeat a failed check.
-	s.t.renewedTwice = s.t.subject.Retries
-	return do(s.t, fmt.Sprintf("renew session %d by %q", s.Session, s.Owner), func() (lease.SessionResult, error) {
-		return s.t.subject.Store.RenewSession(s.t.ctx, s.RenewSessionRequest)
-	})
-}
-
-// renewWantLeases renews the session and expects this number of attached leases.
-func (s checkedSession) renewWantLeases(leases uint64) lease.SessionResult {
-	result, err := s.renew()
-	s.t.wantSuccess(lease.Result{}, err)
-	equal(s.t, "remaining", result.Remaining, ttl)
-	equal(s.t, "attached leases", result.Session.Leases, leases)
-	return result
-}
-
-// renewWantLost expects a renewal to be rejected.
-func (s checkedSession) renewWantLost() {
-	if _, err := s.renew(); lease.CodeOf(err) != lease.CodeSessionLost {
-		s.t.failf("want SessionLostError, got %w", orSuccess(err))
-	}
-}
-
-// attach renews c's lease at epoch 1 with the session. It returns the lease's session afterwards. If the store refuses
-// to attach a standalone lease, the renewal still succeeds, and the result is 0.
-func (s checkedSession) attach(c claimant) lease.SessionID {
-	req := c.renewal(1)
-	req.Session = s.Session
-	result, err := do(s.t, c.step("attach", 1), func() (lease.Result, error) {
-		return s.t.subject.Store.Renew(s.t.ctx, req)
-	})
-	return s.t.wantSuccess(result, err).Record.Session
-}
-
-// hold acquires a new key and attaches it.
-func (s checkedSession) hold(name string) claimant {
-	c := s.t.claimant(s.Owner).forKey(s.t.key(name))
-	equal(s.t, "session of a new lease", s.t.wantSuccess(c.acquire()).Record.Session, 0)
-	equal(s.t, "session", s.attach(c), s.Session)
-	return c
-}
-
 func sessionExtendsAttached(t *checkRun) {
 	standalone := t.claimant("a")
 	s := standalone.openSession()
 	attached := s.hold("attached")
 	standalone.granted(1)
-	s.renewWantLeases(1)
+	s.renewWantLeaseCount(1)
 	history := attached.history()
 	equal(t, "number of entries", len(history), 2) // the grant, and the renewal that attached it
 	if t.err == nil {
@@ -114,7 +48,7 @@ func sessionExtendsAttached(t *checkRun) {
 	// Renew only the session, each time just before it expires, until the leases' own TTL is long past.
 	for range 2 {
 		t.advance(ttl - time.Millisecond)
-		s.renewWantLeases(1)
+		s.renewWantLeaseCount(1)
 	}
 
 	t.wantState(attached.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
@@ -123,15 +57,15 @@ func sessionExtendsAttached(t *checkRun) {
 	b := t.claimant("b").forKey(attached.key)
 	equal(t, "remaining", t.wantHeld(b.acquire()).Remaining, time.Millisecond)
 	t.advance(time.Millisecond)
-	equal(t, "session of the next lease", b.granted(2).Record.Session, 0)
+	equal(t, "session of the next lease", b.granted(2).Record.Session, noSession)
 }
 
 func attachedKeepsOwnExpiry(t *checkRun) {
 	a := t.claimant("a")
 	s := a.openSession()
 	a.forTTL(2 * ttl).granted(1)
-	equal(t, "session", s.attach(a), s.Session)
-	s.renewWantLeases(1)
+	s.wantAttached(a)
+	s.renewWantLeaseCount(1)
 	t.advance(ttl)
 	t.wantState(a.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 }
@@ -146,7 +80,7 @@ func sessionNeverResumes(t *checkRun) {
 	equal(t, "a new session ID", a.openSession().Session > s.Session, true)
 	// The expired session accepts no new lease, and the attempt does not revive it.
 	a.granted(1)
-	equal(t, "session", s.attach(a), 0)
+	s.wantNotAttached(a)
 	s.renewWantLost()
 }
 
@@ -154,8 +88,8 @@ func sessionBelongsToOwner(t *checkRun) {
 	s := t.claimant("a").openSession()
 	b := t.claimant("b")
 	b.granted(1)
-	equal(t, "session", s.attach(b), 0)
-	s.renewWantLeases(0)
+	s.wantNotAttached(b)
+	s.renewWantLeaseCount(0)
 	s.Owner = "b"
 	s.renewWantLost()
 }
@@ -168,33 +102,31 @@ func sessionReportsDetached(t *checkRun) {
 	delayed := s.hold("delayed")
 	forgotten := s.hold("forgotten")
 	moved := s.hold("moved")
+
 	t.wantSuccess(released.release(1))
 	t.wantSuccess(delayed.releaseAfter(1, lease.MaxTTL)) // detaches now, but the key stays taken until it expires
 	t.wantSuccess(forgotten.forget(1))
-	equal(t, "session", other.attach(moved), other.Session)
+	other.wantAttached(moved)
 	keys := []string{released.key, delayed.key, forgotten.key, moved.key}
+
 	// Each renewal must report the keys that are not acknowledged. The repeated 0 shows that merely reporting a key
 	// does not remove it.
 	for _, acknowledged := range []uint64{0, 0, 1, 4} {
 		s.Acknowledged = acknowledged
-		result := s.renewWantLeases(1)
-		equal(t, "detachments", result.Detachments, 4)
-		equal(t, "acknowledged", result.Acknowledged, s.Acknowledged)
-		want := keys[s.Acknowledged:]
-		// The store may return only the first few keys, but must return at least one if any are left.
-		pageSize := max(1, len(result.Detached))
-		t.wantSequence("detached keys", result.Detached, want[:min(len(want), pageSize)])
+		result := s.renewWantLeaseCount(1)
+		s.wantDetachedPage(result, keys)
 	}
 
+	// A further renewal must not extend the detached leases.
 	t.advance(time.Second)
-	s.renewWantLeases(1)
-	// That renewal must not have extended the detached leases.
+	s.renewWantLeaseCount(1)
 	for _, c := range []claimant{delayed, forgotten, moved} {
 		equal(t, "remaining after a detachment", c.read().Remaining, ttl-time.Second)
 	}
-	// Detaching must not shorten a lease. The key "kept" has 9 s left of its own, but 10 s through the session, and
-	// still has 10 s after Forget detaches it. Forget also records the epoch, 1, as the key's floor.
-	t.wantState(t.wantSuccess(kept.forget(1)), expectedRecord{owner: "a", epoch: 1, left: ttl, floor: 1})
+
+	// Detaching must not shorten a lease. This one has 9 s left of its own, but 10 s through the session.
+	afterForget := t.wantSuccess(kept.forget(1))
+	t.wantState(afterForget, expectedRecord{owner: "a", epoch: 1, left: ttl, floor: 1}) // floor is the forgotten epoch
 }
 
 // sessionPagesDetached needs more detachments than fit in a page. It gets them from a single lease with a key of
@@ -214,14 +146,14 @@ func sessionPagesDetached(t *checkRun) {
 		_, err := do(t, "move a lease between two sessions", func() ([]lease.Outcome, error) {
 			return t.subject.Store.BatchRenew(t.ctx, slices.Repeat([]lease.RenewRequest{away, back}, movesPerBatch))
 		})
-		t.wantSuccess(lease.Result{}, err)
+		t.wantNoError(err)
 	}
 
 	t.wantSuccess(c.release(1))
-	total := s.renewWantLeases(0).Detachments // not predictable, because a client may resend a batch
+	total := s.renewWantLeaseCount(0).Detachments // not predictable, because a client may resend a batch
 	equal(t, "more detachments than fit in a page", total > fullPage, true)
 	for t.err == nil && s.Acknowledged < total {
-		result := s.renewWantLeases(0)
+		result := s.renewWantLeaseCount(0)
 		equal(t, "detachments", result.Detachments, total)
 		equal(t, "acknowledged", result.Acknowledged, s.Acknowledged)
 		equal(t, "a page within the limit", len(result.Detached) <= fullPage, true)
@@ -239,8 +171,8 @@ func sessionShowsAcknowledged(t *checkRun) {
 	t.wantSuccess(s.hold("released").release(1))
 	other := s
 	other.Acknowledged = 100 // more than exist, so the store must lower it to 1
-	equal(t, "acknowledged beyond the detachments", other.renewWantLeases(0).Acknowledged, 1)
-	equal(t, "acknowledged", s.renewWantLeases(0).Acknowledged, 1)
+	equal(t, "acknowledged beyond the detachments", other.renewWantLeaseCount(0).Acknowledged, 1)
+	equal(t, "acknowledged", s.renewWantLeaseCount(0).Acknowledged, 1)
 }
 
 func sessionAppliesReleases(t *checkRun) {
@@ -250,13 +182,13 @@ func sessionAppliesReleases(t *checkRun) {
 	kept := s.hold("kept")
 	// The first release names epoch 2 instead of 1, so only the second takes effect.
 	s.Releases = []lease.ReleaseRequest{kept.releaseRequest(2), {Key: released.key, Owner: "a", Epoch: 1}}
-	equal(t, "detachments", s.renewWantLeases(2).Detachments, 1)
+	equal(t, "detachments", s.renewWantLeaseCount(2).Detachments, 1)
 	t.wantState(released.read(), expectedRecord{owner: "a", epoch: 1})
 	t.advance(time.Second)
 	// A release with Keep detaches the lease, but leaves the key taken, here until the lease expires. That reveals the
 	// order: the lease has 9 s left if it was detached before the session was renewed, and 10 s otherwise.
 	s.Releases = append(s.Releases, lease.ReleaseRequest{Key: delayed.key, Owner: "a", Epoch: 1, Keep: lease.MaxTTL})
-	s.renewWantLeases(1)
+	s.renewWantLeaseCount(1)
 	t.wantState(delayed.read(), expectedRecord{owner: "a", epoch: 1, left: ttl - time.Second})
 	t.wantState(kept.read(), expectedRecord{owner: "a", epoch: 1, left: ttl})
 }
@@ -265,14 +197,14 @@ func sessionAppliesReleases(t *checkRun) {
 // leases that are still attached expire at 15 s. An expected event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
 func sessionExpiresEachKey(t *checkRun) {
 	w := t.watch(t.all())
-	w.initialPosition() // waits until the watch has started
+	w.awaitStart()
 	s := t.claimant("a").openSession()
 	s.hold("k1")
 	s.hold("k2")
 	released := s.hold("k3")
 
 	t.advance(ttl / 2)
-	s.renewWantLeases(3)
+	s.renewWantLeaseCount(3)
 	t.advance(ttl / 2)
 	t.wantSuccess(released.release(1))
 	t.advance(ttl / 2)
@@ -290,5 +222,5 @@ func sessionExpiresEachKey(t *checkRun) {
 		"expired k2 a 1 @15000",
 	})
 	listed := t.watch(lease.WatchRequest{Prefix: t.keys, Sync: true}).listing()
-	equal(t, "session of an expired lease in a listing", listed.records[t.key("k1")].Session, 0)
+	equal(t, "session of an expired lease in a listing", listed.records[t.key("k1")].Session, noSession)
 }

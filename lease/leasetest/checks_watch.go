@@ -10,7 +10,7 @@ import (
 // Each check below is listed with the rule that it verifies. The package comment explains how to read one.
 // An expected entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
 //
-// w.initialPosition waits until a watch has started. t.markEnd grants a free key to a special owner, and w.events
+// w.awaitStart waits until a watch has started. t.markEnd grants a free key to a special owner, and w.events
 // returns the events that precede that grant.
 
 func eventChecks() []Check {
@@ -33,7 +33,7 @@ func (t *checkRun) all() lease.WatchRequest {
 
 func reportsChanges(t *checkRun) {
 	w := t.watch(t.all())
-	w.initialPosition()
+	w.awaitStart()
 	a := t.claimant("a").with(map[string]string{"addr": "h:1", "v": "é"})
 	b := t.claimant("b")
 	var results []lease.Result // the record and time that each event must have
@@ -73,7 +73,7 @@ func reportsChanges(t *checkRun) {
 
 func watchOmitsNoOps(t *checkRun) {
 	w := t.watch(t.all())
-	w.initialPosition()
+	w.awaitStart()
 	a := t.mutateWithNoOps()
 	t.markEnd(a.key)
 	t.wantSequence("events", t.describeEvents(w.events()), []string{
@@ -85,7 +85,7 @@ func watchOmitsNoOps(t *checkRun) {
 
 func reportsRenewals(t *checkRun) {
 	w := t.watch(t.all())
-	w.initialPosition()
+	w.awaitStart()
 	a := t.renewWithoutExtending()
 	t.markEnd(a.key)
 	t.wantSequence("events", t.describeEvents(w.events()), []string{
@@ -99,8 +99,8 @@ func reportsRenewals(t *checkRun) {
 func reportsRenewalsOnRequest(t *checkRun) {
 	withRenewals := t.watch(lease.WatchRequest{Key: t.key("k"), Renewals: true})
 	withoutRenewals := t.watch(lease.WatchRequest{Key: t.key("k")})
-	withRenewals.initialPosition()
-	withoutRenewals.initialPosition()
+	withRenewals.awaitStart()
+	withoutRenewals.awaitStart()
 	a := t.claimant("a")
 	a.granted(1)
 
@@ -165,7 +165,7 @@ func watchesByBytes(t *checkRun) {
 
 func expiresAfterTheDelay(t *checkRun) {
 	w := t.watch(lease.WatchRequest{Prefix: t.keys})
-	w.initialPosition()
+	w.awaitStart()
 	a := t.claimant("a")
 	a.granted(1)
 	t.wantSuccess(a.releaseAfter(1, time.Second))
@@ -182,7 +182,7 @@ func expiresAfterTheDelay(t *checkRun) {
 // "released" must have no expiry event.
 func expiresOnce(t *checkRun) {
 	w := t.watch(lease.WatchRequest{Prefix: t.keys})
-	w.initialPosition()
+	w.awaitStart()
 	kept := t.claimant("a").forKey(t.key("kept"))
 	renewed := t.claimant("b").forKey(t.key("renewed"))
 	released := t.claimant("c").forKey(t.key("released"))

@@ -12,8 +12,8 @@ import (
 // entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS", with the time counted from the first event in the
 // list.
 //
-// An entry of the store's log can cause several events, which then have the same Index. w.initialPosition waits until
-// a watch has started. t.markEnd grants a free key to sentinelOwner, and w.events and w.updates read up to that grant.
+// An entry of the store's log can cause several events, which then have the same Index.
+// t.markEnd grants a free key to sentinelOwner, and w.events and w.updates read up to that grant.
 
 func orderChecks() []Check {
 	return []Check{
@@ -77,53 +77,73 @@ func reportsEntriesWhole(t *checkRun) {
 	t.markEnd(t.key("k"))
 
 	replay := t.watch(lease.WatchRequest{Prefix: t.keys, Renewals: true, After: start})
-	for name, w := range map[string]*checkedWatch{"as it happens": w, "afterwards": replay} {
-		earlier := map[uint64]int{} // the number of events in earlier updates, by index
-		most := 0
-		for _, u := range w.updates() {
-			reported := map[uint64]int{} // the same for this update
-			for _, e := range u.Events {
-				reported[e.Index]++
-				most = max(most, reported[e.Index])
+	for name, watch := range map[string]*checkedWatch{"as it happens": w, "afterwards": replay} {
+		largest := t.wantWholeEntries(name, watch.updates())
+		equal(t, name+": maximum events per entry", largest, len(renewals))
+	}
+}
+
+// wantWholeEntries expects no entry to span two updates. It returns the number of events of the largest entry.
+func (t *checkRun) wantWholeEntries(name string, updates []lease.WatchUpdate) (largest int) {
+	seen := map[uint64]int{}
+	for _, u := range updates {
+		for index, count := range countByIndex(u.Events) {
+			if seen[index] > 0 {
+				t.failf("%s: want the events of entry %d in one update, got %d and then %d",
+					name, index, seen[index], count)
 			}
-			for index, n := range reported {
-				if earlier[index] > 0 {
-					t.failf("%s: want the events of entry %d in one update, got %d and then %d",
-						name, index, earlier[index], n)
-				}
-				earlier[index] = n
+			seen[index] = count
+			largest = max(largest, count)
+		}
+	}
+	return largest
+}
+
+func countByIndex(events []lease.Event) map[uint64]int {
+	counts := map[uint64]int{}
+	for _, e := range events {
+		counts[e.Index]++
+	}
+	return counts
+}
+
+// mutateInRounds grants three keys in each round. The leases that are not released expire at the end of the round.
+func (t *checkRun) mutateInRounds() {
+	type actions struct{ renew, forget, release bool }
+	rounds := [][3]actions{
+		{{renew: true, release: true}, {forget: true, release: true}, {renew: true}},
+		{{}, {renew: true}, {forget: true}},
+		{{renew: true, release: true}, {release: true}, {renew: true}},
+		{{forget: true}, {renew: true}, {}},
+	}
+
+	owner := 0
+	for i, round := range rounds {
+		epoch := uint64(i + 1)
+		for key, then := range round {
+			c := t.claimant(fmt.Sprintf("o%d", owner)).forKey(t.key(fmt.Sprint(key)))
+			owner++
+			c.granted(epoch)
+			if then.renew {
+				t.wantSuccess(c.forTTL(ttl + time.Second).renew(epoch))
+			}
+			if then.forget {
+				t.wantSuccess(c.forget(epoch))
+			}
+			if then.release {
+				t.wantSuccess(c.release(epoch))
 			}
 		}
-		equal(t, name+": maximum events per entry", most, len(renewals))
+		t.advance(ttl + time.Second)
 	}
 }
 
 func reportsHistory(t *checkRun) {
 	w := t.watch(t.all())
-	w.initialPosition()
-
-	// In each of four rounds, grant the keys 0, 1 and 2. Some of the leases are renewed or forgotten. In every
-	// other round, keys 0 and 1 are released. The remaining leases expire at the end of the round.
-	for i := range 12 {
-		c := t.claimant(fmt.Sprintf("o%d", i)).forKey(t.key(fmt.Sprint(i % 3)))
-		epoch := uint64(i/3 + 1)
-		c.granted(epoch)
-		if i%2 == 0 {
-			t.wantSuccess(c.forTTL(ttl + time.Second).renew(epoch))
-		}
-		if i%4 == 1 {
-			t.wantSuccess(c.forget(epoch))
-		}
-		lastOfRound := i%3 == 2
-		released := i%6 < 2
-		if lastOfRound {
-			t.advance(ttl + time.Second)
-		} else if released {
-			t.wantSuccess(c.release(epoch))
-		}
-	}
-
+	w.awaitStart()
+	t.mutateInRounds()
 	t.markEnd(t.key("k"))
+
 	var got, want []string
 	for _, e := range w.events() {
 		if e.Kind != lease.Expired { // the history has no expiries

@@ -48,9 +48,35 @@ func resumesFromEachPosition(t *checkRun) {
 	req := t.all()
 	w := t.watch(req)
 	positions := []lease.Position{w.initialPosition()}
+	eventCount := t.causeEvents()
+	t.markEnd(t.key("k"))
+
+	var all []lease.Event
+	for _, u := range w.updates() {
+		all = append(all, u.Events...)
+		if hasPosition(u) {
+			positions = append(positions, u.Position)
+		}
+	}
+	equal(t, "number of events", len(all), eventCount)
+
+	// The last position is already past the end mark above, so a watch from there needs another.
+	t.markEnd(t.key("l"))
+	for _, position := range positions {
+		req.After = position
+		got := t.watch(req).events()
+		want := eventsAfter(position, all)
+		t.wantSequence(fmt.Sprintf("events after %v", position), eventIDs(got), eventIDs(want))
+	}
+}
+
+// causeEvents changes two keys in several ways, and returns how many events that causes.
+func (t *checkRun) causeEvents() int {
+	const rounds = 2
+	const eventsPerRound = 7 // two grants, two renewals, a forget and two expiries
 	a := t.claimant("a")
 	b := t.claimant("b").forKey(t.key("b"))
-	for epoch := uint64(1); epoch <= 2; epoch++ {
+	for epoch := uint64(1); epoch <= rounds; epoch++ {
 		a.granted(epoch)
 		b.granted(epoch)
 		t.advance(time.Second)
@@ -58,31 +84,16 @@ func resumesFromEachPosition(t *checkRun) {
 		t.wantSuccess(a.forget(epoch))
 		t.advance(ttl)
 	}
+	return rounds * eventsPerRound
+}
 
-	t.markEnd(t.key("k"))
-	var whole []lease.Event
-	for _, u := range w.updates() {
-		whole = append(whole, u.Events...)
-		positions = append(positions, u.Position)
-	}
-
-	// Each of the two rounds has two grants, two renewals, a forget and two expiries.
-	equal(t, "number of events", len(whole), 14)
-	// The last position is already past the first end mark, so a watch from there needs another.
-	t.markEnd(t.key("l"))
-	for _, position := range positions {
-		req.After = position
-		if req.After == (lease.Position{}) {
-			continue // that update had no position
+func eventsAfter(position lease.Position, events []lease.Event) (later []lease.Event) {
+	for _, e := range events {
+		if e.Index > position.Index {
+			later = append(later, e)
 		}
-		var want []lease.Event
-		for _, e := range whole {
-			if e.Index > req.After.Index {
-				want = append(want, e)
-			}
-		}
-		t.wantSequence(fmt.Sprintf("events after %v", req.After), eventIDs(t.watch(req).events()), eventIDs(want))
 	}
+	return later
 }
 
 // reportsProgress watches one key and changes another. The watch's position must advance without any event.
@@ -155,15 +166,21 @@ func rejectsCompacted(t *checkRun) {
 	if gone.Oldest.ClusterID != from.ClusterID || gone.Oldest.Index <= from.Index {
 		t.failf("want the oldest position after %v, got %v", from, gone.Oldest)
 	}
+	t.wantRecovery(gone, a)
+}
 
-	// There are two ways to recover: get a new listing with Sync, or resume from the oldest position.
-	w := t.watch(lease.WatchRequest{Prefix: t.keys, After: from, Sync: true})
-	l := w.listing()
+// wantRecovery tries both ways to recover from a compaction: a new listing, and resuming from the oldest position.
+// The events of a's key have been compacted, and the key is free.
+func (t *checkRun) wantRecovery(gone *lease.CompactedError, a claimant) {
+	relisted := t.watch(lease.WatchRequest{Prefix: t.keys, After: gone.After, Sync: true})
+	l := relisted.listing()
 	t.sameRecord("the listed record", l.records[a.key], a.read().Record)
+
 	oldest := t.watch(lease.WatchRequest{Prefix: t.keys, After: gone.Oldest})
-	oldest.initialPosition() // start now, before new events can compact the position
+	oldest.awaitStart() // before new events can compact the position
+
 	t.markEnd(a.key)
-	for name, w := range map[string]*checkedWatch{"the listing": w, "the oldest position": oldest} {
+	for name, w := range map[string]*checkedWatch{"the listing": relisted, "the oldest position": oldest} {
 		t.wantSequence("events after "+name, t.describeEvents(w.events()), nil)
 	}
 }
@@ -188,7 +205,7 @@ func watchLimits(t *checkRun) {
 		{Key: strings.Repeat("k", lease.MaxKeyBytes)},
 		{Prefix: strings.Repeat("p", lease.MaxKeyBytes)},
 	} {
-		t.watch(req).initialPosition()
+		t.watch(req).awaitStart()
 	}
 }
 
@@ -205,7 +222,7 @@ func watchEndsWithItsContext(t *checkRun) {
 	var err error
 	for range maxAttempts {
 		w = t.watch(lease.WatchRequest{Key: t.key("k")})
-		w.initialPosition()
+		w.awaitStart()
 		w.end(cause)
 		err = t.wantCanceled(w, cause)
 		if !errors.Is(err, lease.ErrUnavailable) {

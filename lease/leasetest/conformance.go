@@ -59,9 +59,7 @@ func (c Check) Run(ctx context.Context, s Subject) error {
 		t = &checkRun{ctx: ctx, subject: s, keys: "conformance/" + unique() + "/"}
 		c.run(t)
 		t.end()
-		// The run sets these flags if the retries or delays of a network client could explain a failure.
-		mayBeTiming := t.retryExplainsFailure || t.dependsOnPolls || t.renewedTwice
-		if t.err == nil || !mayBeTiming {
+		if !t.shouldRepeat() {
 			break
 		}
 	}
