@@ -14,7 +14,8 @@ import (
 // The application's parser must find the same key. But parsers differ in how they normalize a name,
 // where they split fields, and which of two they take: given "room_id=a&room.id=b", PHP finds that
 // room_id is b. So a request may have only one field that resembles the key's, and that field must
-// have exactly the configured name.
+// have exactly the configured name. Two names resemble each other if they have the same [skeleton], which
+// ignores case and punctuation.
 
 func ambiguousField(kind, name string) error {
 	return invalidf("send the %s %q once, and no other with a similar name", kind, name)
@@ -60,13 +61,16 @@ func (l fieldList) find(list, name string) (value string, err error) {
 	found := false
 	for field := range strings.SplitSeq(list, l.separator) {
 		field = strings.Trim(field, " \t")
+		if !strings.Contains(field, "=") { // most parsers read "room" as "room="
+			field += "="
+		}
 		candidate, hasName := strings.CutPrefix(field, name+"=")
 		switch {
 		case hasName && !found:
 			value = candidate
 			found = true
 		case hasName && l.mayRepeat && candidate == value: // a harmless duplicate
-		case l.resembles(field, want):
+		case hasName || l.resembles(field, want):
 			return "", ambiguousField(l.kind, name)
 		}
 	}

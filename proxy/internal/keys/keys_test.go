@@ -108,6 +108,8 @@ func TestFieldKeyHasOneReading(t *testing.T) {
 
 		// Some parser would find another value for "room" in each of these.
 		"/?room=a&room=b": rejected("once"),
+		"/?room=a&room":   rejected("once"),
+		"/?room&room=a":   rejected("once"),
 		"/?Room=b":        rejected("once"),
 		"/?r%6Fom=b":      rejected("once"),
 		"/?room[0]=b":     rejected("once"),
