@@ -128,6 +128,8 @@ type Process struct {
 type system struct {
 	listen func(network, address string) (net.Listener, error)
 	dial   dialFunc
+	// checkBind returns an error if listen would fail.
+	checkBind func(address string) error
 	// findServer finds the command's processes that listen on port. exited reports whether they are all gone.
 	findServer func(port string) (exited func() bool, err error)
 	// leaseClock keeps counting while the host is suspended, which makes each reading a system call.
@@ -143,6 +145,7 @@ type dialFunc = func(ctx context.Context, network, address string) (net.Conn, er
 func newSystem() *system {
 	return &system{
 		listen:      net.Listen,
+		checkBind:   checkBind,
 		dial:        new(net.Dialer).DialContext,
 		descriptors: connlimit.Descriptors(),
 		findServer:  findServer,
@@ -205,20 +208,18 @@ func isPath(s string) bool {
 // checkPorts fails if the port of the proxy or of its command is taken. Without this check, the proxy
 // could supervise one process and send requests to another. It also sets c.Upstream if that is empty.
 func (c *Config) checkPorts() error {
-	own, err := c.system.listen("tcp", c.Listen)
-	if err != nil {
-		return fmt.Errorf("--listen: %w", err)
+	if c.Command != nil {
+		upstream, err := c.listenUpstream()
+		if err != nil {
+			return fmt.Errorf("--upstream must be free for the command: %w", err)
+		}
+		defer upstream.Close() // not sooner, so that the next check fails if both ports are the same
+		c.Upstream = cmp.Or(c.Upstream, upstream.Addr().String())
 	}
-	defer own.Close()
-	if c.Command == nil {
-		return nil
+	if err := c.system.checkBind(c.Listen); err != nil {
+		return fmt.Errorf("--listen must be free, and differ from --upstream: %w", err)
 	}
-	upstream, err := c.listenUpstream()
-	if err != nil {
-		return fmt.Errorf("--upstream must be free for the command: %w", err)
-	}
-	c.Upstream = cmp.Or(c.Upstream, upstream.Addr().String())
-	return upstream.Close()
+	return nil
 }
 
 // listenUpstream listens where the command will, and chooses a port if none is configured.
@@ -236,9 +237,13 @@ func (c *Config) listenUpstream() (net.Listener, error) {
 		stride      = 1009 // a prime, so that no port is tried twice
 		maxAttempts = 100
 	)
+	_, ownPort, _ := net.SplitHostPort(c.Listen)
 	for attempt := range maxAttempts {
-		port := firstPort + (os.Getpid()+attempt*stride)%portCount
-		if listener, err := c.system.listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
+		port := strconv.Itoa(firstPort + (os.Getpid()+attempt*stride)%portCount)
+		if port == ownPort {
+			continue
+		}
+		if listener, err := c.system.listen("tcp", "127.0.0.1:"+port); err == nil {
 			return listener, nil
 		}
 	}

@@ -9,5 +9,12 @@ import (
 // process of the command.
 func (c *Config) Simulate(network *pipenet.Network, clock lease.Clock, descriptors int) {
 	c.system = &system{listen: network.Listen, dial: network.Dial, leaseClock: clock, clock: clock, descriptors: descriptors}
+	c.system.checkBind = func(address string) error {
+		listener, err := network.Listen("tcp", address)
+		if err != nil {
+			return err
+		}
+		return listener.Close()
+	}
 	c.system.findServer = func(string) (func() bool, error) { return func() bool { return true }, nil }
 }
