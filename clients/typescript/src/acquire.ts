@@ -1,19 +1,11 @@
-// Client.acquire validates its options and builds a request. An Acquire then sends that request.
-//
-// The cluster identifies an acquire by its request ID: repeating it returns the same grant, or a
-// LostError if that grant has ended. If an attempt may have been granted without a response,
-// `request.unknownError` is set.
-//
-// An acquire that waits is sent as a series of "polls" (wait.ts), each of which the leader keeps in
-// the key's queue for a short time.
-
-import { call, pacedCall } from './call.js';
-import { HeldError } from './errors.js';
-import { randomHex } from './hex.js';
-import type { LocalQueue } from './queue.js';
-import type { Request, Transport } from './transport.js';
+import { AcquireRequest } from './acquirerequest.js';
+import { Call } from './call.js';
+import type { Caller } from './caller.js';
+import { HeldError, LostError, rejectionWithDelay } from './errors.js';
+import type { Limit } from './limit.js';
+import type { LocalQueues, Turn } from './queue.js';
 import type { CallOptions, Result } from './types.js';
-import { Wait, pollFields } from './wait.js';
+import { Wait } from './wait.js';
 
 /** Options of {@link Client.acquire}. */
 export interface AcquireOptions extends CallOptions {
@@ -39,106 +31,117 @@ export interface AcquireOptions extends CallOptions {
   waitMs?: number;
   /** Called with the current owner and the queue position, and again when either changes. */
   onWaiting?: (held: HeldError) => void;
-  /**
-   * @internal Called before the acquire fails, if it may have been granted. `repeat()` sends the
-   * request again under the same ID, to find out.
-   */
-  onAbandoned?: (repeat: (options: CallOptions) => Promise<Result>) => void;
+  /** @internal Called before the acquire fails, if it may have been granted. */
+  onAbandoned?: (repeat: RepeatAcquire) => void;
 }
+
+/** Sends an acquire again under the same request ID, which reveals whether it was granted. */
+export type RepeatAcquire = (options: CallOptions) => Promise<Result>;
 
 /** With 0 ms, the request would be a plain acquire. */
 const shortestPollMs = 1;
 
-/** An acquire's view of its client. */
-interface AcquireHost {
-  readonly transport: Transport;
-  /** Passes a request to `send`, within the client's timeout and its limit on open calls. */
-  call(
-    request: Request<Result>,
-    options: CallOptions,
-    replaceId?: () => boolean,
-    send?: typeof call,
-  ): Promise<Result>;
-}
-
 /** Acquire is one call of Client.acquire. Call one of its two `run` methods. */
 export class Acquire {
-  readonly #host: AcquireHost;
-  readonly #request: Request<Result>;
+  readonly #caller: Caller;
+  readonly #request: AcquireRequest;
   readonly #options: AcquireOptions;
   readonly #ttlMs: number;
   readonly #waitMs: number;
-  readonly #callerChoseId: boolean;
-  readonly #began = performance.now();
 
-  constructor(host: AcquireHost, request: Request<Result>, options: AcquireOptions) {
-    this.#host = host;
-    this.#request = request;
+  constructor(caller: Caller, options: AcquireOptions) {
+    this.#caller = caller;
+    this.#request = new AcquireRequest(options);
     this.#options = options;
     this.#ttlMs = options.ttlMs;
     this.#waitMs = options.waitMs ?? 0;
-    this.#callerChoseId = options.requestId !== undefined;
   }
 
   /** Acquires the key, or fails with a HeldError if it is held. */
   runWithoutWaiting(): Promise<Result> {
-    const send = this.#options.retryExhausted ? pacedCall : call;
-    return this.#call(this.#options, send).catch((error) => this.#fail(error));
-  }
-
-  /** Waits for the key, and shares the polls' errors with the client's other waits in `queue`. */
-  runWaiting(queue: LocalQueue, canceled: AbortSignal): Promise<Result> {
-    const wait = new Wait(this.#host.transport, this.#request, {
-      ttlMs: this.#ttlMs,
-      began: this.#began,
-      waitMs: this.#waitMs,
-      onPoll: (error) => queue.observe(error),
-      signal: canceled,
-      replaceId: () => this.#replaceId(),
-    });
-    // If the polls end without a definite outcome, a plain acquire provides one.
-    return wait
-      .run()
-      .then((granted) => granted ?? this.#call({ ...this.#options, signal: canceled }))
+    const { retryExhausted } = this.#options;
+    const send = (limit: Limit) => (retryExhausted ? this.#sendPaced(limit) : this.#send(limit));
+    return this.#caller
+      .withinLimits(this.#request, this.#options, send)
       .catch((error) => this.#fail(error));
   }
 
-  #call(options: CallOptions, send = call): Promise<Result> {
-    return this.#host.call(this.#request, options, () => this.#replaceId(), send);
+  /** Waits for the key: first behind this client's other waits for it, and then in the cluster. */
+  runWaiting(queues: LocalQueues): Promise<Result> {
+    const { owner, signal, onWaiting } = this.#options;
+    const operation = `${this.#request.operation} for ${JSON.stringify(owner)}`;
+    const options = { waitMs: this.#waitMs, signal, onWaiting };
+    return queues.wait(operation, options, (turn) => this.#waitInCluster(turn));
   }
 
-  /**
-   * Called if a grant expired before its response arrived. Gives the request a new ID, so that it
-   * can be granted again. Returns false instead if the caller has chosen the ID.
-   */
-  #replaceId(): boolean {
-    if (this.#callerChoseId) {
-      return false;
+  #waitInCluster(turn: Turn): Promise<Result> {
+    const wait = new Wait(this.#caller.transport, this.#request, {
+      ttlMs: this.#ttlMs,
+      waitMs: this.#waitMs,
+      onPoll: turn.share,
+      signal: turn.canceled,
+    });
+    return wait
+      .run()
+      .then((outcome) => (outcome === 'inconclusive' ? this.#conclude(turn.canceled) : outcome))
+      .catch((error) => this.#fail(error));
+  }
+
+  /** Gets a definite outcome for a wait, with an acquire that does not wait. */
+  #conclude(signal: AbortSignal): Promise<Result> {
+    const options = { ...this.#options, signal };
+    return this.#caller.withinLimits(this.#request, options, (limit) => this.#send(limit));
+  }
+
+  /** Sends the request, and starts over if its grant has ended before any response arrived. */
+  async #send(limit: Limit): Promise<Result> {
+    for (;;) {
+      try {
+        return await new Call(this.#caller.transport, this.#request, limit).run();
+      } catch (error) {
+        const grantEndedUnused = this.#request.mayBeGranted && error instanceof LostError;
+        if (!grantEndedUnused || !this.#request.canReplaceId) {
+          throw error;
+        }
+        this.#request.replaceId();
+      }
     }
-    this.#request.body!['request_id'] = newRequestId();
-    return true;
+  }
+
+  /** Like `#send`, and also retries when an overloaded cluster asks for a delay. */
+  async #sendPaced(limit: Limit): Promise<Result> {
+    const { pacer } = this.#caller.transport;
+    for (let retried = false; ; retried = true) {
+      const [outcome] = await Promise.allSettled([this.#send(limit)]);
+      // The pacer spaces the retries of all calls. Tell it when the cluster has admitted one.
+      if (retried && (outcome.status === 'fulfilled' || outcome.reason instanceof HeldError)) {
+        pacer.admitted();
+      }
+      if (outcome.status === 'fulfilled') {
+        return outcome.value;
+      }
+
+      const rejection = rejectionWithDelay(outcome.reason);
+      if (!rejection) {
+        throw outcome.reason;
+      }
+      const mayRetry = await pacer.wait(rejection, limit.signal);
+      if (!mayRetry) {
+        throw outcome.reason;
+      }
+    }
   }
 
   /** Throws `error`. If the key may be granted, lets the Holder find out and release it. */
   #fail(error: unknown): never {
-    const mayBeGranted = this.#request.unknownError && !(error instanceof HeldError);
-    if (mayBeGranted) {
-      const body = this.#bodyToRepeat();
-      this.#options.onAbandoned?.((limits) => this.#host.call({ ...this.#request, body }, limits));
+    if (this.#request.mayBeGranted && !(error instanceof HeldError)) {
+      // After a wait, the repeat must also take the caller out of the key's queue, where a canceled
+      // poll can remain if a proxy keeps its connection open. Only a newer poll displaces it.
+      const body = this.#waitMs === 0 ? this.#request.body : this.#request.pollBody(shortestPollMs);
+      const repeat: RepeatAcquire = (options) =>
+        this.#caller.call({ ...this.#request, body }, options);
+      this.#options.onAbandoned?.(repeat);
     }
     throw error;
   }
-
-  #bodyToRepeat(): Request<Result>['body'] {
-    if (this.#waitMs === 0) {
-      return this.#request.body;
-    }
-    // The repeat must also take the caller out of the key's queue, where a canceled poll can remain
-    // if a proxy keeps its connection open. Only a newer poll displaces it, so send one of 1 ms.
-    return { ...this.#request.body, ...pollFields(shortestPollMs, this.#began) };
-  }
-}
-
-export function newRequestId(): string {
-  return randomHex(16);
 }

@@ -58,16 +58,16 @@ export class PollBudget {
     if (this.#confirmedQueued) {
       return false;
     }
-    // A node is silent if it has served nothing since its poll should have ended, while another
-    // has. If all open polls are at silent nodes, a new poll duplicates no work, so it is free.
+    // A node lags if it has served nothing since its poll should have ended, while another
+    // has. If all open polls are at lagging nodes, a new poll duplicates no work, so it is free.
     const open = [...this.#open.values()];
-    const silent = new Set<string>();
+    const lagging = new Set<string>();
     for (const { node, endsAt, overdue } of open) {
-      if (overdue && this.#transport.endpoints.isSilentSince(node, endsAt)) {
-        silent.add(node);
+      if (overdue && this.#transport.endpoints.lagsSince(node, endsAt)) {
+        lagging.add(node);
       }
     }
-    return open.some(({ node }) => !silent.has(node));
+    return open.some(({ node }) => !lagging.has(node));
   }
 
   /**

@@ -1,34 +1,7 @@
-// A call sends one request until a node serves it, and consists of attempts. A retry is an attempt
-// that replaces a failed one. A hedge is an extra attempt that is sent while a slow one is still
-// open. See docs/internals/client-retries.md.
-//
-// All calls of a client share this state, which the Transport holds:
-//
-// - `endpoints` orders the URLs by preference. One is "silent" if an attempt there was still open
-//   when a later one was served elsewhere. `redialMs` is how long to wait for an endpoint before
-//   trying it on another connection.
-// - `hedges` provides the delay before a hedge, and a token bucket that limits their rate.
-// - `connections` is the connection pool, which is replaced when its connections seem dead.
-// - `identity.id` is the ID of the cluster that the client expects.
-//
-// Once an attempt may have been applied without a response, its error is stored in
-// `request.unknownError`. The caller must then not be told that nothing happened. A rejection is
-// "inconclusive" if it says nothing about such an attempt; see outcome.ts.
-//
-// A Limit combines a timeout and parent signals into one AbortSignal, and its `end` frees its timer
-// and listeners.
-
-import {
-  HeldError,
-  LeaseError,
-  LostError,
-  OutcomeUnknownError,
-  WrongClusterError,
-  isUnserved,
-  rejectionWithDelay,
-} from './errors.js';
-import { Limit, settled } from './limit.js';
-import { finalError, isInconclusive, keepUnknown } from './outcome.js';
+import { Attempts, type Attempt } from './attempts.js';
+import { CallOutcome } from './calloutcome.js';
+import { OutcomeUnknownError, isUnserved, type LeaseError } from './errors.js';
+import { Limit, untilAborted } from './limit.js';
 import { backoff, lingerHedgeMs, minAttemptMs } from './retry.js';
 import type { Request, Transport } from './transport.js';
 import { noResponseError } from './unanswered.js';
@@ -37,71 +10,6 @@ const maxOpenAttempts = 8;
 /** The maximum interval between reports of a delayed call. */
 const maxReportMs = 2000;
 const renewalsPerWeight = 125;
-/** Sorts before every reading of `performance.now()`. */
-const neverTried = -1;
-
-/**
- * Sends a request until a node serves it or `limit` ends.
- *
- * If an acquire was granted without a response, and that lease has since ended, its request ID can
- * only yield a LostError. `replaceId()` may then give the request a new ID, and return true to have
- * it sent again.
- */
-export async function call<T>(
-  transport: Transport,
-  request: Request<T>,
-  limit: Limit,
-  replaceId?: () => boolean,
-): Promise<T> {
-  for (;;) {
-    try {
-      return await new Call(transport, request, limit).run();
-    } catch (error) {
-      const grantEndedUnused = request.unknownError && error instanceof LostError;
-      if (!grantEndedUnused) {
-        throw error;
-      }
-      const replaced = replaceId?.();
-      if (!replaced) {
-        throw error;
-      }
-      request.unknownError = undefined;
-    }
-  }
-}
-
-/** Like `call`, for an acquire. It also retries rejections that have a retry delay. */
-export async function pacedCall<T>(
-  transport: Transport,
-  request: Request<T>,
-  limit: Limit,
-  replaceId?: () => boolean,
-): Promise<T> {
-  for (let retried = false; ; retried = true) {
-    const [outcome] = await Promise.allSettled([call(transport, request, limit, replaceId)]);
-    // The pacer spaces the retries of all calls. Tell it when the cluster has admitted one.
-    if (retried && (outcome.status === 'fulfilled' || outcome.reason instanceof HeldError)) {
-      transport.pacer.admitted();
-    }
-    if (outcome.status === 'fulfilled') {
-      return outcome.value;
-    }
-
-    const rejection = rejectionWithDelay(outcome.reason);
-    if (!rejection) {
-      throw outcome.reason;
-    }
-    const mayRetry = await transport.pacer.wait(rejection, limit.signal);
-    if (!mayRetry) {
-      throw outcome.reason;
-    }
-  }
-}
-
-interface Attempt {
-  node: string;
-  began: number;
-}
 
 /**
  * Call runs the attempts of one request. They have no individual timeout, and the first success
@@ -112,11 +20,11 @@ interface Attempt {
  *   attempt starts, but an open one can still succeed.
  * - `#onUnserved`: the node is unavailable, or the outcome is unknown. The attempt is retried.
  *
- * One timer calls `#retryOrHedge`, which starts a retry after a backoff, or a hedge after the hedge
- * delay. Hedges cost tokens from a budget that all calls share, so that they cannot multiply the
- * load on a slow cluster.
+ * A retry replaces a failed attempt. A hedge is an extra attempt while a slow one is still open.
+ * Hedges cost tokens from a budget that all calls share, so that they cannot multiply the load on a
+ * slow cluster. See docs/internals/client-retries.md.
  */
-class Call<T> {
+export class Call<T> {
   readonly #transport: Transport;
   readonly #request: Request<T>;
   readonly #callerLimit: Limit;
@@ -125,50 +33,37 @@ class Call<T> {
   readonly #finished = new AbortController();
   /** Ends with the limit, or when the call has an outcome. */
   readonly #attemptsLimit: Limit;
-  /** The open attempts, each with a promise that resolves when its outcome has been handled. */
-  readonly #openAttempts = new Map<Attempt, Promise<void>>();
-  /** When each endpoint was last tried. */
-  readonly #triedAt = new Map<string, number>();
-  /** The endpoints that belong to another cluster. */
-  readonly #wrongCluster = new Map<string, WrongClusterError>();
+  readonly #attempts: Attempts;
+  readonly #outcome: CallOutcome<T>;
   #timer: ReturnType<typeof setTimeout> | undefined;
   #failures = 0;
-  /** The next attempt replaces one that failed. */
-  #nextIsRetry = false;
-  #latestError: LeaseError | undefined;
-  /** A node's definite error. Once it is set, no attempt starts. */
-  #rejection: LeaseError | undefined;
-  #success: { value: T } | undefined;
 
   constructor(transport: Transport, request: Request<T>, limit: Limit) {
     this.#transport = transport;
     this.#request = request;
     this.#callerLimit = limit;
+    this.#attempts = new Attempts(transport);
+    this.#outcome = new CallOutcome(transport, request);
     // Report within a third of the limit, so that a slow renewal is logged before its lease ends.
     this.#reportIntervalMs = Math.min(maxReportMs, Math.max(minAttemptMs, limit.leftMs / 3));
     this.#attemptsLimit = new Limit(Infinity, limit.signal, this.#finished.signal);
   }
 
+  /** Sends the request until a node serves it or the limit ends. */
   async run(): Promise<T> {
     const reports = setInterval(() => this.#reportDelay(), this.#reportIntervalMs);
-    this.#startAttempt(this.#transport.endpoints.current);
-    this.#schedule(this.#hedgeDelay);
+    const first = { node: this.#transport.endpoints.current, began: performance.now() };
+    this.#start(first, { fresh: false });
+    this.#schedule(this.#hedgeDelay, () => this.#hedge());
 
     // Timers and responses drive the call from here. Wait until they, or the limit, end it.
-    const never = new Promise(() => {});
-    await settled(never, this.#attemptsLimit.signal);
-    await Promise.all(this.#openAttempts.values()); // canceling them can make the outcome unknown
+    await untilAborted(this.#attemptsLimit.signal);
+    await this.#attempts.allHandled(); // canceling them can make the outcome unknown
     clearInterval(reports);
     clearTimeout(this.#timer);
     this.#attemptsLimit.end();
 
-    if (this.#success) {
-      return this.#success.value;
-    }
-    if (this.#rejection) {
-      throw keepUnknown(this.#request, this.#rejection);
-    }
-    throw finalError(this.#request, this.#callerLimit, this.#bestError!);
+    return this.#outcome.valueOrThrow(this.#callerLimit);
   }
 
   /**
@@ -190,116 +85,85 @@ class Call<T> {
     );
   }
 
-  /** The most informative error of the attempts that were not served. */
-  get #bestError(): LeaseError | undefined {
-    // A wrong cluster needs an operator, so it comes first. Ignore mismatches from before the
-    // client moved to a restored cluster.
-    const mismatch = [...this.#wrongCluster.values()].find(
-      ({ expected }) => expected === this.#transport.identity.id,
-    );
-    if (mismatch) {
-      return keepUnknown(this.#request, mismatch);
-    }
-    return this.#request.unknownError ?? this.#latestError;
-  }
-
   #finish(): void {
     this.#finished.abort('the attempt was canceled');
   }
 
   /** Sets the call's one timer, and so replaces whatever was planned. */
-  #schedule(ms: number, step = () => this.#retryOrHedge()): void {
+  #schedule(ms: number, step: () => void): void {
     clearTimeout(this.#timer);
     this.#timer = setTimeout(step, Math.ceil(ms));
   }
 
-  /** Starts a retry or a hedge, if one is possible. */
-  #retryOrHedge(): void {
-    // Report slow endpoints. If the timer was set for a hedge, all open attempts are overdue. A
-    // retry can come sooner, so then the age of each attempt decides.
+  /** Replaces a failed attempt. If that is not possible now, tries again after a hedge delay. */
+  #retry(): void {
     const delay = this.#hedgeDelay;
-    for (const { node, began } of this.#openAttempts.keys()) {
-      if (!this.#nextIsRetry || performance.now() - began >= delay) {
+    for (const { node, began } of this.#attempts.open) {
+      if (performance.now() - began >= delay) {
         this.#transport.endpoints.overdue(node);
       }
     }
 
-    // Require only half of minAttemptMs: #onUnserved may plan a retry for when exactly minAttemptMs
-    // is left, and a slightly late timer must not cancel it.
-    const hasTime = this.#callerLimit.leftMs >= minAttemptMs / 2;
-    if (hasTime && this.#openAttempts.size < maxOpenAttempts) {
-      const node = this.#chooseEndpoint(delay);
-      if (node) {
-        this.#startWithinBudget(node);
-      }
+    const node = this.#hasCapacity ? this.#endpointForRetry(delay) : undefined;
+    if (!node) {
+      this.#schedule(delay, () => this.#retry());
+      return;
     }
-    this.#schedule(delay);
+    const attempt = { node, began: performance.now() };
+    // A call that keeps failing tries a new connection, even if other calls succeed on the pool.
+    this.#start(attempt, { fresh: !this.#isEarly(attempt.began) });
+    this.#schedule(delay, () => this.#hedge());
   }
 
-  /** The endpoints with an open attempt on a connection that has not been replaced. */
-  get #busyNodes(): string[] {
-    return [...this.#openAttempts.keys()]
-      .filter(({ began }) => began >= this.#transport.connections.replacedAt)
-      .map(({ node }) => node);
+  #endpointForRetry(hedgeDelayMs: number): string | undefined {
+    // Early in the call, a retry at a silent endpoint would waste a hedge delay. Later, a silent
+    // one may be the only one that works.
+    return this.#isEarly(performance.now())
+      ? this.#attempts.nextEndpointAvoidingSilent(hedgeDelayMs)
+      : this.#attempts.nextEndpoint(hedgeDelayMs);
   }
 
-  /** Returns the endpoint that was tried least recently, or undefined if all are busy. */
-  #chooseEndpoint(hedgeDelayMs: number): string | undefined {
-    const { endpoints } = this.#transport;
-    const busy = this.#busyNodes;
-    const nodes = endpoints.byPreference.sort(
-      (a, b) => (this.#triedAt.get(a) ?? neverTried) - (this.#triedAt.get(b) ?? neverTried),
-    );
-    if (this.#nextIsRetry && performance.now() - this.#began < endpoints.redialMs) {
-      // Early in the call, a retry at a silent endpoint would waste a hedge delay, so copy the
-      // others to the front, where `find` sees them first. Later, a silent one may be the only one
-      // that works.
-      nodes.unshift(...nodes.filter((node) => !endpoints.isSilent(node)));
+  #isEarly(time: number): boolean {
+    return time - this.#began < this.#transport.endpoints.redialMs;
+  }
+
+  /** Adds an attempt, because the open ones have had no response for a hedge delay. */
+  #hedge(): void {
+    const delay = this.#hedgeDelay;
+    for (const { node } of this.#attempts.open) {
+      this.#transport.endpoints.overdue(node);
     }
 
-    // A busy endpoint gets another attempt after a while. With HTTP/1.1 that takes another
-    // connection, which may reach another node.
-    const redialMs = Math.max(endpoints.redialMs, hedgeDelayMs);
-    return nodes.find(
-      (node) => !busy.includes(node) || performance.now() - this.#triedAt.get(node)! >= redialMs,
-    );
+    const node = this.#hasCapacity ? this.#attempts.nextEndpoint(delay) : undefined;
+    if (node) {
+      this.#hedgeWithinBudget(node);
+    }
+    this.#schedule(delay, () => this.#hedge());
   }
 
-  /** Starts an attempt, unless it is a hedge for which the budget has too few tokens. */
-  #startWithinBudget(node: string): void {
-    const { endpoints, hedges } = this.#transport;
-    // Retries are free. So is a hedge if all open attempts are at other nodes that are silent,
-    // because then probably no node is working on the request.
-    const onlySilentOthersAreBusy = this.#busyNodes.every(
-      (other) => other !== node && endpoints.isSilent(other),
-    );
-    if (!this.#nextIsRetry && !onlySilentOthersAreBusy) {
-      const paid = hedges.spend(1 + this.#weight);
+  #hedgeWithinBudget(node: string): void {
+    if (this.#attempts.wouldDuplicateWork(node)) {
+      const paid = this.#transport.hedges.spend(1 + this.#weight);
       if (!paid) {
         return;
       }
     }
-    this.#startAttempt(node);
+    // If an attempt hangs on a pooled connection, the others in the pool may be dead too.
+    this.#start({ node, began: performance.now() }, { fresh: this.#attempts.anyBusy });
   }
 
-  /**
-   * A hedge uses a new connection, in case the pooled ones are dead. So does a retry once this call
-   * has failed for a while, even if other calls succeed at the same endpoint.
-   */
-  #needsNewConnection(attempt: Attempt): boolean {
-    if (this.#nextIsRetry) {
-      return attempt.began - this.#began >= this.#transport.endpoints.redialMs;
-    }
-    return this.#busyNodes.length > 0;
+  /** Whether the limits on time and open attempts allow another attempt. */
+  get #hasCapacity(): boolean {
+    // Require only half of minAttemptMs: #onUnserved may plan a retry for when exactly minAttemptMs
+    // is left, and a slightly late timer must not cancel it.
+    const hasTime = this.#callerLimit.leftMs >= minAttemptMs / 2;
+    return hasTime && this.#attempts.openCount < maxOpenAttempts;
   }
 
-  #startAttempt(node: string): void {
-    const attempt = { node, began: performance.now() };
-    const fresh = this.#needsNewConnection(attempt);
-    this.#nextIsRetry = false;
-    this.#triedAt.set(node, attempt.began);
+  /** Sends an attempt, on a new connection if `fresh` is set. */
+  #start(attempt: Attempt, { fresh }: { fresh: boolean }): void {
     const response = this.#transport.send(
-      node,
+      attempt.node,
       { ...this.#request, fresh },
       this.#attemptsLimit.signal,
     );
@@ -313,11 +177,11 @@ class Call<T> {
         }
       },
     );
-    this.#openAttempts.set(attempt, handled);
+    this.#attempts.started(attempt, handled);
   }
 
   #markServed(attempt: Attempt): void {
-    this.#openAttempts.delete(attempt);
+    this.#attempts.ended(attempt);
     this.#transport.served(attempt.node);
   }
 
@@ -326,7 +190,7 @@ class Call<T> {
     if (!this.#request.lingers) {
       this.#transport.hedges.observe(performance.now() - attempt.began);
     }
-    for (const other of this.#openAttempts.keys()) {
+    for (const other of this.#attempts.open) {
       if (other.began < attempt.began) {
         this.#transport.endpoints.overtaken(other.node, attempt.node);
       }
@@ -336,16 +200,7 @@ class Call<T> {
   #onSuccess(attempt: Attempt, value: T): void {
     this.#markServed(attempt);
     this.#measure(attempt);
-    if (this.#success && this.#request.mutates) {
-      // This second success is discarded, but may have applied items of a batch that the first did
-      // not.
-      this.#request.unknownError ??= noResponseError(
-        this.#request,
-        attempt.node,
-        'the response was discarded',
-      );
-    }
-    this.#success ??= { value };
+    this.#outcome.succeeded(attempt.node, value);
     this.#finish();
   }
 
@@ -360,14 +215,12 @@ class Call<T> {
       // An overloaded node rejects quickly. Measuring that would lead to more hedges.
       this.#measure(attempt);
     }
-    if (!this.#rejection || !isInconclusive(error)) {
-      this.#rejection = error;
-    }
+    this.#outcome.rejected(error);
 
     const answersRead = !this.#request.mutates && !overloaded;
-    if (this.#openAttempts.size === 0 || answersRead) {
+    if (this.#attempts.openCount === 0 || answersRead) {
       this.#finish();
-    } else if (isInconclusive(this.#rejection)) {
+    } else if (!this.#outcome.isConclusivelyRejected) {
       clearTimeout(this.#timer); // only the open attempts can determine the outcome
     } else {
       // Give the open attempts as much time as this one took, plus a hedge delay.
@@ -378,8 +231,7 @@ class Call<T> {
 
   /** Handles an attempt that no node has served, and plans a retry if there is time for one. */
   #onUnserved(attempt: Attempt, error: LeaseError): void {
-    const { endpoints, identity } = this.#transport;
-    this.#openAttempts.delete(attempt);
+    this.#attempts.ended(attempt);
     if (error instanceof OutcomeUnknownError) {
       this.#request.unknownError = error;
     }
@@ -387,37 +239,28 @@ class Call<T> {
       return;
     }
 
-    this.#latestError = error;
     this.#transport.failed(attempt.node, error);
-    if (error instanceof WrongClusterError) {
-      this.#wrongCluster.set(attempt.node, error);
-    } else {
-      this.#wrongCluster.delete(attempt.node);
-    }
+    this.#outcome.failed(attempt.node, error);
 
     // Give up if every endpoint belongs to another cluster. If no retry is possible for any other
     // reason, the open attempts may still succeed.
     const spareMs = this.#callerLimit.leftMs - minAttemptMs;
-    const allInWrongCluster = endpoints.all.every(
-      (node) => this.#wrongCluster.get(node)?.expected === identity.id,
-    );
-    if (allInWrongCluster) {
-      this.#rejection ??= error;
+    if (this.#outcome.allInWrongCluster) {
+      this.#outcome.giveUp(error);
       this.#finish();
-    } else if (!this.#rejection && spareMs > 0) {
-      this.#nextIsRetry = true;
+    } else if (!this.#outcome.isRejected && spareMs > 0) {
       const delay = backoff(this.#failures + 2 * this.#weight);
       this.#failures++;
-      this.#schedule(Math.min(spareMs, delay));
-    } else if (this.#openAttempts.size === 0) {
+      this.#schedule(Math.min(spareMs, delay), () => this.#retry());
+    } else if (this.#attempts.openCount === 0) {
       this.#finish();
     }
   }
 
   /** Tells the caller why the call is taking long. */
   #reportDelay(): void {
-    let error = this.#bestError;
-    for (const { node, began } of this.#openAttempts.keys()) {
+    let error = this.#outcome.bestError;
+    for (const { node, began } of this.#attempts.open) {
       if (!error || performance.now() - began >= this.#reportIntervalMs) {
         error = noResponseError(this.#request, node, 'no response yet');
         this.#transport.warnings.failed(node, error);

@@ -1,31 +1,21 @@
-// Each method of Client validates its options, builds a Request, and passes it to `#call`, which
-// retries it across nodes (call.ts). A slow attempt is also "hedged": another is sent while it is
-// open. If an attempt may have been applied without a response, `request.unknownError` is set.
-//
-// An acquire with `waitMs` first takes its turn in a LocalQueue, behind this client's other waits
-// for the same key and owner. An Acquire (acquire.ts) then asks the cluster.
-
-import { Acquire, newRequestId, type AcquireOptions } from './acquire.js';
-import { call } from './call.js';
+import { Acquire, type AcquireOptions } from './acquire.js';
+import { Caller } from './caller.js';
 import {
-  checkAttributes,
   checkBigint,
   checkKey,
   checkMs,
   checkNames,
   checkOwner,
   checkTTL,
-  checkText,
   checkTimeout,
   maxTTLMs,
 } from './check.js';
 import type { Clock } from './clock.js';
 import * as convert from './convert.js';
-import { InvalidError, LeaseError, UnavailableError } from './errors.js';
-import { Limit } from './limit.js';
+import { InvalidError, LeaseError } from './errors.js';
 import { newTransport, withEnvironment, type ClientOptions } from './options.js';
 import { keepUnknown } from './outcome.js';
-import { LocalQueue, Semaphore } from './queue.js';
+import { LocalQueues } from './queue.js';
 import type { Request, Transport } from './transport.js';
 import type {
   CallOptions,
@@ -78,8 +68,6 @@ export interface RenewSessionOptions extends RenewBatchOptions {
   releases?: readonly ReleaseRequest[];
 }
 
-/** Each open call needs a connection, and nodes limit the connections of a host. */
-const maxOpenCalls = 64;
 const callOptions = ['signal', 'timeoutMs'] as const;
 const leaseName = ['key', 'owner', 'epoch'] as const;
 
@@ -94,14 +82,8 @@ export class Client {
   /** The clock of {@link Result.sentAt}. */
   readonly clock: Clock;
   readonly #transport: Transport;
-  readonly #timeoutMs: number;
-  /** The waits of this client, by key and owner. */
-  readonly #queues = new Map<string, LocalQueue>();
-  /** Limits the open calls for each of these paths. Renewals never wait for other calls. */
-  readonly #openCalls = new Map([
-    ['/v1/acquire', new Semaphore(maxOpenCalls)],
-    ['/v1/release', new Semaphore(maxOpenCalls)],
-  ]);
+  readonly #caller: Caller;
+  readonly #queues = new LocalQueues();
 
   /**
    * Does not wait for a connection. Without endpoints, it is configured by the environment: see
@@ -113,8 +95,9 @@ export class Client {
     const firstIsOptions = typeof first === 'object' && !Array.isArray(first);
     const given = firstIsOptions ? first : { ...rest, endpoints: first };
     const options = withEnvironment(given as ClientOptions);
-    this.#timeoutMs = checkTimeout('timeoutMs', options.timeoutMs ?? 10_000);
+    const timeoutMs = checkTimeout('timeoutMs', options.timeoutMs ?? 10_000);
     this.#transport = newTransport(options);
+    this.#caller = new Caller(this.#transport, timeoutMs);
     this.clock = this.#transport.clock;
   }
 
@@ -136,7 +119,7 @@ export class Client {
 
   /** @internal */
   get timeoutMs(): number {
-    return this.#timeoutMs;
+    return this.#caller.timeoutMs;
   }
 
   /** @internal */
@@ -159,43 +142,17 @@ export class Client {
       'onAbandoned',
       ...callOptions,
     ]);
-    const {
-      requestId,
-      ttlMs,
-      atLeastMs = 0,
-      attributes = {},
-      waitMs = 0,
-      onWaiting,
-      signal,
-    } = options;
-    const body = {
-      key: checkKey(options.key),
-      owner: checkOwner(options.owner),
-      ttl_ms: Math.max(checkTTL(ttlMs), checkMs('atLeastMs', atLeastMs, 0, maxTTLMs)),
-      request_id: requestId === undefined ? newRequestId() : checkText('requestId', requestId, 64),
-      attributes: checkAttributes(attributes),
-    };
-    const request = { ...this.#mutation('acquire', body), read: convert.result };
-    const host = { transport: this.#transport, call: this.#call.bind(this) };
-    const acquire = new Acquire(host, request, options);
-
+    const acquire = new Acquire(this.#caller, options);
+    const { waitMs = 0 } = options;
     checkTimeout('waitMs', waitMs);
-    if (waitMs === 0) {
-      return acquire.runWithoutWaiting();
-    }
-    return this.#withQueue(`${request.operation} for ${JSON.stringify(body.owner)}`, (queue) =>
-      queue.wait({ waitMs, signal, onWaiting }, (canceled) => acquire.runWaiting(queue, canceled)),
-    );
+    return waitMs === 0 ? acquire.runWithoutWaiting() : acquire.runWaiting(this.#queues);
   }
 
   /** Extends a lease to at least `ttlMs` from now. */
   renew(options: RenewRequest & CallOptions): Promise<Result> {
     return this.#checked(() => {
       checkNames(options, [...leaseName, 'ttlMs', 'session', ...callOptions]);
-      return this.#call(
-        { ...this.#mutation('renew', renewal(options)), read: convert.result },
-        options,
-      );
+      return this.#mutate('renew', renewalFields(options), options);
     });
   }
 
@@ -208,7 +165,7 @@ export class Client {
       checkNames(options, [...callOptions, 'onDelay']);
       const all = checkBatch('renewals', renewals).map((one) => {
         checkNames(one, [...leaseName, 'ttlMs', 'session']);
-        return renewal(one);
+        return renewalFields(one);
       });
       return this.#batch('renew', { renewals: all }, all.length, options);
     });
@@ -222,7 +179,7 @@ export class Client {
     return this.#checked(() => {
       checkNames(options, ['owner', 'ttlMs', ...callOptions]);
       const body = { owner: checkOwner(options.owner), ttl_ms: checkTTL(options.ttlMs) };
-      return this.#call(
+      return this.#caller.call(
         {
           operation: 'open session',
           path: '/v1/open-session',
@@ -257,7 +214,7 @@ export class Client {
         acknowledged: checkBigint('acknowledged', acknowledged, 0n),
         releases: releases?.length === 0 ? [] : releaseList(releases),
       };
-      return this.#call(
+      return this.#caller.call(
         {
           operation: `renew session ${session}`,
           path: '/v1/renew-session',
@@ -281,10 +238,7 @@ export class Client {
     return this.#checked(() => {
       checkNames(options, [...leaseName, 'to', 'keepMs', ...callOptions]);
       const to = options.to === undefined ? {} : { to: checkOwner(options.to) };
-      return this.#call(
-        { ...this.#mutation('release', { ...release(options), ...to }), read: convert.result },
-        options,
-      );
+      return this.#mutate('release', { ...releaseFields(options), ...to }, options);
     });
   }
 
@@ -304,10 +258,7 @@ export class Client {
   forget(options: LeaseName & CallOptions): Promise<Result> {
     return this.#checked(() => {
       checkNames(options, [...leaseName, ...callOptions]);
-      return this.#call(
-        { ...this.#mutation('forget', name(options)), read: convert.result },
-        options,
-      );
+      return this.#mutate('forget', nameFields(options), options);
     });
   }
 
@@ -391,34 +342,21 @@ export class Client {
     return watch(this.#transport, options);
   }
 
-  /** Calls `use` with the operation's queue, which exists only while it has waiters. */
-  async #withQueue(
-    operation: string,
-    use: (queue: LocalQueue) => Promise<Result>,
-  ): Promise<Result> {
-    const queue = this.#queues.get(operation) ?? new LocalQueue(operation);
-    this.#queues.set(operation, queue);
-    try {
-      return await use(queue);
-    } finally {
-      if (this.#queues.get(operation)?.empty) {
-        this.#queues.delete(operation);
-      }
-    }
-  }
-
   /** Turns a validation error into a rejected promise. */
   async #checked<T>(run: () => Promise<T>): Promise<T> {
     return run();
   }
 
-  #mutation(operation: string, body: Record<string, unknown>): Omit<Request<never>, 'read'> {
-    return {
+  /** Sends a request that changes one key. */
+  #mutate(operation: string, body: Record<string, unknown>, options: CallOptions): Promise<Result> {
+    const request = {
       operation: `${operation} ${JSON.stringify(body['key'])}`,
       path: `/v1/${operation}`,
       body,
       mutates: true,
+      read: convert.result,
     };
+    return this.#caller.call(request, options);
   }
 
   /** Sends a batch. A rejected item counts as unknown if an earlier attempt may have applied it. */
@@ -436,7 +374,7 @@ export class Client {
       onDelay: options.onDelay,
       read: (fields, sentAt) => convert.outcomes(fields, sentAt, size),
     };
-    const outcomes = await this.#call(request, options);
+    const outcomes = await this.#caller.call(request, options);
     return outcomes.map((outcome) =>
       outcome instanceof LeaseError ? keepUnknown(request, outcome) : outcome,
     );
@@ -449,49 +387,16 @@ export class Client {
     options: CallOptions,
     read: Request<T>['read'],
   ): Promise<T> {
-    return this.#call(
+    return this.#caller.call(
       { operation, path: `${path}${convert.queryOf(query)}`, mutates: false, read },
       options,
     );
-  }
-
-  /**
-   * Makes a call within its timeout and the limit on open calls. Only an Acquire passes the last
-   * two arguments: `replaceId` gives the request a new ID if its grant has expired before the
-   * response arrived, and `send` substitutes another retry loop.
-   */
-  async #call<T>(
-    request: Request<T>,
-    options: CallOptions,
-    replaceId?: () => boolean,
-    send = call,
-  ): Promise<T> {
-    const timeoutMs = checkTimeout('timeoutMs', options.timeoutMs ?? this.#timeoutMs);
-    const limit = new Limit(timeoutMs, options.signal);
-    const semaphore = this.#openCalls.get(request.path);
-    try {
-      if (semaphore) {
-        const admitted = await semaphore.enter(limit.signal);
-        if (!admitted) {
-          const problem = `request not sent: ${maxOpenCalls} others are still pending`;
-          const error = new UnavailableError(
-            `${request.operation}: ${problem}`,
-            limit.signal.reason,
-          );
-          throw keepUnknown(request, error);
-        }
-      }
-      const response = send(this.#transport, request, limit, replaceId);
-      return await response.finally(() => semaphore?.leave());
-    } finally {
-      limit.end();
-    }
   }
 }
 
 // These functions validate parts of a request, and convert them to the fields of the HTTP API.
 
-function name(lease: LeaseName): { key: string; owner: string; epoch: string } {
+function nameFields(lease: LeaseName): { key: string; owner: string; epoch: string } {
   return {
     key: checkKey(lease.key),
     owner: checkOwner(lease.owner),
@@ -499,18 +404,18 @@ function name(lease: LeaseName): { key: string; owner: string; epoch: string } {
   };
 }
 
-function renewal(lease: RenewRequest): Record<string, unknown> {
-  return { ...name(lease), ttl_ms: checkTTL(lease.ttlMs), session: sessionOf(lease) };
+function renewalFields(lease: RenewRequest): Record<string, unknown> {
+  return { ...nameFields(lease), ttl_ms: checkTTL(lease.ttlMs), session: sessionOf(lease) };
 }
 
-function release({ keepMs = 0, ...lease }: ReleaseRequest): Record<string, unknown> {
-  return { ...name(lease), keep_ms: checkMs('keepMs', keepMs, 0, maxTTLMs) || undefined };
+function releaseFields({ keepMs = 0, ...lease }: ReleaseRequest): Record<string, unknown> {
+  return { ...nameFields(lease), keep_ms: checkMs('keepMs', keepMs, 0, maxTTLMs) || undefined };
 }
 
 function releaseList(releases: readonly ReleaseRequest[]): Record<string, unknown>[] {
   return checkBatch('releases', releases).map((one) => {
     checkNames(one, [...leaseName, 'keepMs']);
-    return release(one);
+    return releaseFields(one);
   });
 }
 

@@ -1,29 +1,14 @@
-// A node "serves" a request if it returns a result or a definite error, such as that the key is
-// held. Calls report what happens to their attempts, and an endpoint that does not serve them is:
-//
-// - "suspect" from its first failed or overdue attempt until it serves one;
-// - "silent" if, in addition, another endpoint has served a later attempt of the same call;
-// - "stale" once it has been suspect for `redialMs`.
-//
-// When all endpoints are stale, the addresses that the cluster's members advertise go "on trial" at
-// the front of the order. As soon as any endpoint serves, the others on trial are dropped.
-// Parameters named `node` are endpoint URLs.
+import { Health } from './health.js';
 
 /** The time per endpoint before a client gives up on its pooled connections. */
 const redialIntervalMs = 500;
 /** Exceeds the size of any cluster. */
 const maxMembers = 32;
 
-/** The state of an endpoint whose attempts have failed or been overdue since it last served one. */
-interface Suspicion {
-  since: number;
-  /** Another endpoint has served a call that this one received first. */
-  silent: boolean;
-}
-
 /**
- * Endpoints chooses where attempts go. It stays with an endpoint as long as that serves. An
- * endpoint is not a node: behind a load balancer or a DNS name, a new connection may reach another.
+ * Endpoints chooses where attempts go. It stays with an endpoint as long as that "serves",
+ * which is to return results or definite errors. An endpoint is a URL, not a node: behind a load
+ * balancer or a DNS name, a new connection may reach another.
  *
  * Discovered members are a last resort, because their addresses may be unreachable from here.
  */
@@ -32,8 +17,7 @@ export class Endpoints {
   readonly all: readonly string[];
   /** After this time without success, an endpoint is tried on another connection. */
   readonly redialMs: number;
-  readonly #suspects = new Map<string, Suspicion>();
-  readonly #servedAt = new Map<string, number>();
+  readonly #health = new Map<string, Health>();
   /** The preferred endpoint first, and the one that failed most recently last. */
   #order: string[];
   /** The URLs of the discovered members, by ID. */
@@ -74,73 +58,82 @@ export class Endpoints {
     this.#members = members;
 
     const known = [...this.all, ...members.values()];
-    this.#drop(this.#order.filter((node) => !known.includes(node)));
+    this.#drop(this.#order.filter((url) => !known.includes(url)));
   }
 
-  /** Records that `node` has served an attempt. Other members on trial are no longer needed. */
-  served(node: string): void {
-    this.#servedAt.set(node, performance.now());
-    this.#suspects.delete(node);
-    this.#onTrial.delete(node);
+  /** Records that `url` has served an attempt. Other members on trial are no longer needed. */
+  served(url: string): void {
+    this.#healthOf(url).served();
+    this.#onTrial.delete(url);
     this.#drop([...this.#onTrial]);
   }
 
-  /** Like `overdue`, and moves `node` to the end of the order. */
-  failed(node: string): void {
-    this.overdue(node);
-    this.#order.sort((a, b) => Number(a === node) - Number(b === node));
+  /** Records that an attempt at `url` has failed, so that the next goes elsewhere. */
+  failed(url: string): void {
+    this.overdue(url);
+    this.#moveToBack(url);
   }
 
-  /** Starts to suspect `node`. If all endpoints are stale, the discovered members get a trial. */
-  overdue(node: string): void {
-    if (!this.#suspects.has(node) && this.#order.includes(node)) {
-      this.#suspects.set(node, { since: performance.now(), silent: false });
+  /** Records that an attempt at `url` is taking too long. */
+  overdue(url: string): void {
+    if (this.#order.includes(url)) {
+      this.#healthOf(url).suspect();
     }
-    if (this.#order.every((other) => this.isStale(other))) {
-      const untried = [...this.#members.values()].filter((member) => !this.#order.includes(member));
-      untried.forEach((member) => this.#onTrial.add(member));
-      this.#order.unshift(...untried);
+    if (this.#order.every((other) => this.needsRedial(other))) {
+      this.#putMembersOnTrial();
     }
   }
 
-  #drop(nodes: string[]): void {
-    for (const node of nodes) {
-      this.#order = this.#order.filter((other) => other !== node);
-      this.#suspects.delete(node);
-      this.#servedAt.delete(node);
-      this.#onTrial.delete(node);
+  /** Records that `winner` has served a call while an earlier attempt at `url` was open. */
+  overtaken(url: string, winner: string): void {
+    const health = this.#health.get(url);
+    if (health && health.state !== 'healthy') {
+      health.overtaken();
+      const others = this.#order.filter((other) => other !== url && other !== winner);
+      this.#order = [winner, ...others, url];
     }
   }
 
-  /** Records that `winner` has served a call while an earlier attempt at `node` was open. */
-  overtaken(node: string, winner: string): void {
-    const suspicion = this.#suspects.get(node);
-    if (suspicion) {
-      suspicion.silent = true;
-      this.#order = [
-        winner,
-        ...this.#order.filter((other) => other !== node && other !== winner),
-        node,
-      ];
-    }
+  isSilent(url: string): boolean {
+    return this.#health.get(url)?.state === 'silent';
   }
 
-  isSilent(node: string): boolean {
-    return this.#suspects.get(node)?.silent ?? false;
-  }
-
-  /** Reports whether `node` has served nothing since `time`, while the current endpoint has. */
-  isSilentSince(node: string, time: number): boolean {
-    const servedAt = this.#servedAt.get(node) ?? -Infinity;
-    const currentServedAt = this.#servedAt.get(this.current) ?? -Infinity;
+  /** Reports whether `url` has served nothing since `time`, while the current endpoint has. */
+  lagsSince(url: string, time: number): boolean {
+    const servedAt = this.#health.get(url)?.servedAt ?? -Infinity;
+    const currentServedAt = this.#health.get(this.current)?.servedAt ?? -Infinity;
     return servedAt < time && currentServedAt > time;
   }
 
-  /**
-   * Reports whether `node` has failed for so long that its pooled connections should be bypassed.
-   */
-  isStale(node: string): boolean {
-    const suspectSince = this.#suspects.get(node)?.since ?? Infinity;
-    return performance.now() - suspectSince >= this.redialMs;
+  /** Reports whether `url` has failed for so long that its pooled connections may be dead. */
+  needsRedial(url: string): boolean {
+    return (this.#health.get(url)?.unhealthyMs ?? 0) >= this.redialMs;
+  }
+
+  #healthOf(url: string): Health {
+    const health = this.#health.get(url) ?? new Health();
+    this.#health.set(url, health);
+    return health;
+  }
+
+  /** Prefers the members that are not in use, until any endpoint serves. */
+  #putMembersOnTrial(): void {
+    const untried = [...this.#members.values()].filter((member) => !this.#order.includes(member));
+    untried.forEach((member) => this.#onTrial.add(member));
+    this.#order.unshift(...untried);
+  }
+
+  #moveToBack(url: string): void {
+    const others = this.#order.filter((other) => other !== url);
+    const moved = this.#order.filter((other) => other === url);
+    this.#order = [...others, ...moved];
+  }
+
+  #drop(urls: string[]): void {
+    for (const url of urls) {
+      this.#order = this.#order.filter((other) => other !== url);
+      this.#health.delete(url);
+      this.#onTrial.delete(url);
+    }
   }
 }

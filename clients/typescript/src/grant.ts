@@ -1,36 +1,31 @@
-// The Holder creates a Grant for each acquired key. The Renewer extends it through `renewAll`, at
-// the end of this file, and the Releaser frees it. The "work" is the application code that runs
-// under the lease. Times are milliseconds on the client's clock.
-//
-// A renewal can "attach" a lease to a session, whose renewals then extend all its leases at once.
-// The cluster can "detach" it again, for example to evict it. Renewals overlap and their responses
-// arrive in any order, so they are numbered.
-//
-// A Limit combines a timeout and parent signals into one AbortSignal, and its `end` frees its timer
-// and listeners. `settled(promise, signal)` waits for the promise, and returns false if the signal
-// is aborted first.
+// The "work" is the application code that runs under a lease. Times are milliseconds on the
+// client's clock.
 
-import { Alarm } from './alarm.js';
-import type { Client } from './client.js';
+import { CallQueue } from './callqueue.js';
 import { checkNames, checkTimeout, maxTTLMs } from './check.js';
+import type { Client } from './client.js';
 import {
   FencedError,
   LeaseError,
   LostError,
   OutcomeUnknownError,
-  UnavailableError,
   type FenceCause,
   type FenceReason,
 } from './errors.js';
+import { Fence } from './fence.js';
 import { jsonFields } from './json.js';
 import type { Lease } from './lease.js';
 import { Limit, onAbort, settled } from './limit.js';
 import { Renewals } from './renewals.js';
+import { Term, type SessionTerm } from './term.js';
 import { releaseGraceMs, type Timing } from './timing.js';
-import type { Result, CallOptions, LeaseName, ReleaseRequest, RenewRequest } from './types.js';
+import type { CallOptions, LeaseName, ReleaseRequest, RenewRequest, Result } from './types.js';
 
 /** How much faster than the cluster clock the holder's clock may run. */
 const maxDrift = 0.01;
+
+const immediately = -Infinity;
+const never = Infinity;
 
 /** A grant's view of its holder. */
 export interface GrantHost {
@@ -39,7 +34,8 @@ export interface GrantHost {
   readonly timing: Timing;
   /** Only `renew` renews the leases. */
   readonly manual: boolean;
-  readonly onHardDeadline: ((lease: Lease) => void) | undefined;
+  /** Renews leases now, and returns the error of each, if any. */
+  renew(grants: Grant[], options: CallOptions): Promise<(LeaseError | undefined)[]>;
   /** A renewal of the lease has ended. */
   update(grant: Grant): void;
   /** The lease is fenced permanently. */
@@ -49,11 +45,8 @@ export interface GrantHost {
 }
 
 /** A grant's view of a session. */
-export interface GrantSession {
+export interface GrantSession extends SessionTerm {
   readonly id: bigint;
-  readonly renewals: Renewals;
-  /** The earliest time at which the cluster may expire the session. It never decreases. */
-  readonly end: number;
   /** Records that a renewal which may attach `grant` is about to be sent. */
   add(grant: Grant): void;
   /** Stops extending an added lease that has ended locally. */
@@ -79,7 +72,7 @@ type ClusterState = 'renewable' | 'evicted' | 'gone';
  *    3.7 s    renewalDueAt    A renewal must have been sent.
  *      8 s    #deadline       The lease is no longer held, and its work is told to stop.
  *      9 s    #hardDeadline   `onHardDeadline` is called if the work is still running.
- *     10 s    #end            The cluster may expire the lease.
+ *     10 s    #term.end       The cluster may expire the lease.
  *
  * A successful renewal of the lease, or of its session, moves the end and both deadlines later.
  *
@@ -101,21 +94,12 @@ export class Grant implements Lease {
   readonly renewals: Renewals;
   readonly #host: GrantHost;
 
-  #endWithoutSession: number;
+  readonly #term: Term;
+  readonly #fence = new Fence();
+  /** The calls of `renew` and `forget`. Automatic renewals neither wait for them nor delay them. */
+  readonly #calls: CallQueue;
   /** The session to which a renewal has most recently tried to attach the lease. */
   #requestedSession: GrantSession | undefined;
-  /** The session that is known to extend the lease. */
-  #attachedSession: GrantSession | undefined;
-  /**
-   * The number of the last renewal that began before the latest detachment. It resolves this race:
-   *
-   * 1. Renewal 5 attaches the lease, but its response is delayed.
-   * 2. The session reports that the cluster has detached the lease. This field becomes 5.
-   * 3. The response to renewal 5 arrives and says "attached", which is no longer true.
-   *
-   * Only renewal 6 or a later one can attach the lease again.
-   */
-  #lastRenewalBeforeDetach = 0;
 
   // The acquire option `atLeastMs` keeps others from acquiring the key for a minimum time, say 60
   // s, even if the lease is released after 5 s. The next two fields serve only the release, and
@@ -126,26 +110,12 @@ export class Grant implements Lease {
   /** A release asks the cluster to leave the key taken until this time. */
   #keepKeyUntil = -Infinity;
 
-  /** Why the lease is not held. Once it is final, it does not change. */
-  #fence: FencedError | undefined;
   #clusterState: ClusterState = 'renewable';
   /** Aborted if the client finds that the cluster has lost state. */
   readonly #rolledBack: AbortSignal;
   /** Stops listening to `#rolledBack`. */
   readonly #stopWatchingRollback: () => void;
   #forgottenAtEpoch: bigint;
-
-  /** Wakes `watchHardDeadline` while work runs, and `waitUntilResumed` between its runs. */
-  #onChange: (() => void) | undefined;
-  /** Aborts `signal`. An abort cannot be undone, so a lease that resumes gets a new controller. */
-  #signalController: AbortController | undefined;
-
-  /**
-   * Resolves when all calls of `renew` and `forget` have ended. They run one at a time. Automatic
-   * renewals neither wait for them nor delay them.
-   */
-  #callsEnded: Promise<void> = Promise.resolve();
-  #openCalls = 0;
 
   constructor(host: GrantHost, granted: Result) {
     this.#host = host;
@@ -154,9 +124,10 @@ export class Grant implements Lease {
     this.epoch = granted.epoch;
     this.#forgottenAtEpoch = granted.forgottenAtEpoch;
     this.sentAt = granted.sentAt;
-    this.#endWithoutSession = host.timing.end(granted);
     this.#initialExpiry = granted.sentAt + granted.remainingMs;
     this.renewals = new Renewals(host.timing, granted.sentAt);
+    this.#term = new Term(host.timing.end(granted), this.renewals);
+    this.#calls = new CallQueue(this.key, (error) => this.#onLost(error));
     this.#rolledBack = host.client.rolledBack;
     this.#stopWatchingRollback = onAbort(this.#rolledBack, () => this.refreshFence());
   }
@@ -181,29 +152,22 @@ export class Grant implements Lease {
   }
 
   get signal(): AbortSignal {
-    const fence = this.refreshFence();
-    const resumed = !fence && this.#signalController?.signal.aborted;
-    if (!this.#signalController || resumed) {
-      this.#signalController = new AbortController();
-      if (fence) {
-        this.#signalController.abort(fence);
-      }
-    }
-    return this.#signalController.signal;
+    this.refreshFence();
+    return this.#fence.signal;
   }
 
   async renew(options: CallOptions = {}): Promise<void> {
     checkNames(options, ['signal', 'timeoutMs']);
     this.#throwIfFinal();
-    await this.#sendInTurn(async () => {
+    await this.#calls.run(async () => {
       this.#throwIfGone();
-      const [error] = await renewAll(this.#host, [this], options);
+      const [error] = await this.#host.renew([this], options);
       if (error) {
         throw error;
       }
-      if (this.#fence?.fenceReason === 'lease_lost') {
+      if (this.#fence.error?.fenceReason === 'lease_lost') {
         // Another request has found out meanwhile that the lease is lost.
-        throw this.#fence;
+        throw this.#fence.error;
       }
     }, options.signal);
   }
@@ -211,7 +175,7 @@ export class Grant implements Lease {
   async forget(options: CallOptions = {}): Promise<void> {
     checkNames(options, ['signal', 'timeoutMs']);
     this.check();
-    await this.#sendInTurn(async () => {
+    await this.#calls.run(async () => {
       // The deadline may have passed while this call waited for its turn. An unconditional
       // `check()` would also throw after a release, but `forget(); release();` must still send the
       // forget.
@@ -256,8 +220,8 @@ export class Grant implements Lease {
       forgottenAtEpoch,
       held,
       remainingMs,
-      fenceReason: this.#fence?.fenceReason,
-      fenceCause: this.#fence?.fenceCause,
+      fenceReason: this.#fence.error?.fenceReason,
+      fenceCause: this.#fence.error?.fenceCause,
     });
   }
 
@@ -273,7 +237,7 @@ export class Grant implements Lease {
   }
 
   get attached(): boolean {
-    return this.#attachedSession !== undefined;
+    return this.#term.attached;
   }
 
   /** The request that releases the lease. It keeps the key taken for the rest of `atLeastMs`. */
@@ -294,22 +258,22 @@ export class Grant implements Lease {
 
   /** A release waits for earlier calls, such as a forget, but not beyond the end of the lease. */
   get releasable(): boolean {
-    return this.#openCalls === 0 || this.#now() >= this.#end;
+    return this.#calls.empty || this.#now() >= this.#term.end;
   }
 
   /** When `refreshFence` must be called next. */
   get fenceAt(): number {
-    return this.#fence ? Infinity : this.#deadline;
+    return this.#fence.error ? never : this.#deadline;
   }
 
   /** The latest time for the next automatic renewal of the lease itself. */
   get renewalDueAt(): number {
-    return this.#host.manual || this.attached ? Infinity : this.renewals.dueAt;
+    return this.#host.manual || this.attached ? never : this.renewals.dueAt;
   }
 
   /** The time until the cluster may expire the lease; negative afterward. */
   get expiresInMs(): number {
-    return Math.max(this.#end, this.#initialExpiry) - this.#now();
+    return Math.max(this.#term.end, this.#initialExpiry) - this.#now();
   }
 
   /** Makes a release leave the key taken until `ms` from now. */
@@ -317,48 +281,23 @@ export class Grant implements Lease {
     this.#keepKeyUntil = this.#now() + ms * (1 + maxDrift);
   }
 
-  /**
-   * Resolves to true once the lease is held, and to false if it ends, its renewal is rejected, or
-   * `signal` is aborted.
-   */
-  async waitUntilResumed(signal: AbortSignal): Promise<boolean> {
-    // With manual renewal, nothing would renew the lease while its work is not running.
-    while (!this.#host.manual) {
-      const fence = this.refreshFence();
-      const mayResume = isTemporary(fence) && this.#effectiveRenewals.fenceCause !== 'rejected';
-      if (!mayResume || signal.aborted) {
-        break;
-      }
-      const changed = new Promise<void>((resolve) => {
-        this.#onChange = resolve;
-      });
-      await settled(changed, signal);
+  /** Whether the lease is fenced, but an automatic renewal may still resume it. */
+  get mayResume(): boolean {
+    if (this.#host.manual) {
+      return false;
     }
-    return this.held && !signal.aborted;
+    this.refreshFence();
+    return this.#fence.state === 'temporary' && this.#term.renewals.fenceCause !== 'rejected';
   }
 
-  /**
-   * Calls the holder's `onHardDeadline` once it is due, unless the returned function was called
-   * before.
-   */
-  watchHardDeadline(): () => void {
-    const { onHardDeadline } = this.#host;
-    if (!onHardDeadline) {
-      return () => {};
-    }
-    const alarm = new Alarm({
-      leftMs: () => this.#hardDeadline - this.#now(),
-      onDue: () => {
-        this.#onChange = undefined;
-        onHardDeadline(this);
-      },
-    });
-    this.#onChange = () => alarm.schedule();
-    alarm.schedule();
-    return () => {
-      alarm.cancel();
-      this.#onChange = undefined;
-    };
+  /** The time until work that is still running must be stopped by force. */
+  get hardDeadlineInMs(): number {
+    return this.#hardDeadline - this.#now();
+  }
+
+  /** Sets the one function that is called after each fence and each outcome of a renewal. */
+  setObserver(observer: (() => void) | undefined): void {
+    this.#fence.setObserver(observer);
   }
 
   /**
@@ -371,14 +310,14 @@ export class Grant implements Lease {
     if (this.#rolledBack.aborted) {
       this.#clusterState = 'gone';
       this.#setFinalFence('lease_lost', 'rolled_back', this.#rolledBack.reason);
-    } else if (!this.#fence && this.#now() >= this.#deadline) {
+    } else if (!this.#fence.error && this.#now() >= this.#deadline) {
       this.#setFence(
         'lease_expired_locally',
-        this.#effectiveRenewals.fenceCause,
-        this.#effectiveRenewals.failure,
+        this.#term.renewals.fenceCause,
+        this.#term.renewals.failure,
       );
     }
-    return this.#fence;
+    return this.#fence.error;
   }
 
   /** Fences the lease permanently. */
@@ -389,7 +328,7 @@ export class Grant implements Lease {
 
   /** Resolves when all earlier calls have completed. */
   idle(): Promise<void> {
-    return this.#callsEnded;
+    return this.#calls.idle();
   }
 
   /** Handles the outcome of a release. */
@@ -400,25 +339,17 @@ export class Grant implements Lease {
     }
   }
 
-  /**
-   * Keeps the time that the session has provided so far, and takes no more until a new renewal
-   * attaches the lease.
-   */
+  /** Stops relying on the session, until a new renewal attaches the lease. */
   detach(): void {
-    this.#endWithoutSession = this.#end;
-    this.#attachedSession = undefined;
-    this.#lastRenewalBeforeDetach = this.renewals.started;
+    this.#term.detach();
   }
 
-  /**
-   * Resumes the lease if it has time again, and wakes the caller of `waitUntilResumed`. Call it
-   * after any outcome of a renewal.
-   */
-  resumeIfExtended(): void {
-    if (isTemporary(this.#fence) && this.#now() < this.#deadline) {
-      this.#fence = undefined; // the epoch has not changed, so nobody else was the owner
+  /** Call it after any outcome of a renewal. It resumes the lease if that has time again. */
+  afterRenewal(): void {
+    if (this.#fence.state === 'temporary' && this.#now() < this.#deadline) {
+      this.#fence.lift(); // the epoch has not changed, so nobody else was the owner
     }
-    this.#onChange?.();
+    this.#fence.notifyObserver();
   }
 
   /**
@@ -446,39 +377,28 @@ export class Grant implements Lease {
       return outcome;
     }
     if (outcome instanceof LeaseError) {
-      this.renewals.failed(number, { end: this.#end, now: this.#now() });
+      this.renewals.failed(number, { end: this.#term.end, now: this.#now() });
       return outcome;
     }
     if (outcome.epoch !== this.epoch || outcome.owner !== this.owner) {
-      this.renewals.failed(number, { end: this.#end, now: this.#now() });
+      this.renewals.failed(number, { end: this.#term.end, now: this.#now() });
       return new OutcomeUnknownError(
         `renew ${JSON.stringify(this.key)}: the response is for a different grant`,
       );
     }
 
     this.#raiseForgottenEpoch(outcome);
-    this.#endWithoutSession = Math.max(this.#endWithoutSession, this.#host.timing.end(outcome));
+    this.#term.extend(this.#host.timing.end(outcome));
     this.renewals.succeeded(number, outcome.sentAt);
-    // Rely on the session only if the response confirms it, and cannot predate a detachment.
-    if (outcome.session === session?.id && number > this.#lastRenewalBeforeDetach) {
-      this.#attachedSession = session;
+    if (session && outcome.session === session.id) {
+      this.#term.attach(session, number);
     }
-    this.resumeIfExtended();
+    this.afterRenewal();
     return undefined;
   }
 
-  /** The earliest time at which the cluster may expire the lease. It never decreases. */
-  get #end(): number {
-    return Math.max(this.#endWithoutSession, this.#attachedSession?.end ?? -Infinity);
-  }
-
-  /** The renewals on which the lease depends: its session's, or else its own. */
-  get #effectiveRenewals(): Renewals {
-    return (this.#attachedSession ?? this).renewals;
-  }
-
   get #deadline(): number {
-    return this.#host.timing.deadline(this.#end);
+    return this.#host.timing.deadline(this.#term.end);
   }
 
   #now(): number {
@@ -491,9 +411,9 @@ export class Grant implements Lease {
    */
   get #hardDeadline(): number {
     if (this.gone) {
-      return this.#fence?.fenceReason === 'lease_lost' ? -Infinity : Infinity;
+      return this.#fence.error?.fenceReason === 'lease_lost' ? immediately : never;
     }
-    return this.#host.timing.hardDeadline(this.#end);
+    return this.#host.timing.hardDeadline(this.#term.end);
   }
 
   #raiseForgottenEpoch({ forgottenAtEpoch }: Result): void {
@@ -505,7 +425,7 @@ export class Grant implements Lease {
 
   /** Sets a final fence, unless there is one. */
   #setFinalFence(reason: FenceReason, fenceCause: FenceCause, sourceError?: unknown): void {
-    if (!this.#fence || isTemporary(this.#fence)) {
+    if (this.#fence.state !== 'final') {
       this.#stopWatchingRollback();
       this.detach();
       this.#requestedSession?.giveUp(this);
@@ -515,12 +435,8 @@ export class Grant implements Lease {
   }
 
   #setFence(reason: FenceReason, fenceCause: FenceCause, sourceError: unknown): void {
-    this.#fence = new FencedError(this.key, this.epoch, reason, fenceCause, sourceError);
-    if (reason === 'lease_expired_locally' || reason === 'lease_lost') {
-      this.#host.client.warnings.fenced(this.#fence);
-    }
-    this.#onChange?.();
-    this.#signalController?.abort(this.#fence);
+    const error = new FencedError(this.key, this.epoch, reason, fenceCause, sourceError);
+    this.#fence.raise(error, this.#host.client.warnings);
   }
 
   /** Handles the cluster's response that the lease is lost. The key's record shows why. */
@@ -544,118 +460,14 @@ export class Grant implements Lease {
 
   #throwIfFinal(): void {
     const fence = this.refreshFence();
-    if (fence && !isTemporary(fence)) {
+    if (this.#fence.state === 'final') {
       throw fence;
     }
   }
 
   #throwIfGone(): void {
     if (this.gone) {
-      throw this.#fence!;
+      throw this.#fence.error!;
     }
   }
-
-  /** Sends a request after all earlier calls have completed. */
-  async #sendInTurn(send: () => Promise<void>, signal: AbortSignal | undefined): Promise<void> {
-    // The calls form a chain: each waits for the promise of the previous one, and leaves its own.
-    const turn = this.#callsEnded;
-    let endTurn!: () => void;
-    this.#callsEnded = new Promise((resolve) => {
-      endTurn = resolve;
-    });
-    this.#openCalls++;
-    try {
-      const hasTurn = await settled(turn, signal);
-      if (!hasTurn) {
-        throw new UnavailableError(
-          `${JSON.stringify(this.key)}: request not sent: an earlier request is still pending`,
-          signal?.reason,
-        );
-      }
-      await send();
-    } catch (error) {
-      if (error instanceof LostError) {
-        this.#onLost(error);
-      }
-      throw error;
-    } finally {
-      this.#openCalls--;
-      // Even if this call gave up early, the next must wait for the earlier ones.
-      void turn.then(endTurn);
-    }
-  }
-}
-
-/** Whether the lease has only passed its deadline, so that a renewal can still resume it. */
-function isTemporary(fence: FencedError | undefined): boolean {
-  return fence?.fenceReason === 'lease_expired_locally';
-}
-
-/**
- * Receives an error or a delay of renewals, unless the leases are lost or a later renewal has
- * succeeded.
- */
-export type Report = (error: LeaseError, grants: Grant[]) => void;
-
-/** One lease's part of a batch. */
-interface Renewal {
-  grant: Grant;
-  /** A lease's renewals can overlap and end in any order, so they are numbered. */
-  number: number;
-  error?: LeaseError | undefined;
-}
-
-/**
- * Renews leases in one request, and returns the error of each, if any. With `session`, it also asks
- * the cluster to attach them, so that the session's renewals extend them from then on.
- */
-export async function renewAll(
-  host: GrantHost,
-  grants: Grant[],
-  { session, report, ...options }: CallOptions & { session?: GrantSession; report?: Report },
-): Promise<(LeaseError | undefined)[]> {
-  const now = host.client.clock();
-  const batch: Renewal[] = [];
-  for (const grant of grants) {
-    const number = grant.renewals.start(now, grants.length);
-    batch.push({ grant, number });
-  }
-
-  // If the whole request fails or is slow, that is the error of each lease.
-  const requests = grants.map((grant) => grant.prepareRenewal(session));
-  const outcomes = await host.client
-    .renewBatch(requests, {
-      timeoutMs: Math.ceil(host.timing.window),
-      ...options,
-      onDelay: (error) => {
-        const delayed = batch.map((renewal) => ({ ...renewal, error }));
-        reportErrors(delayed, report);
-      },
-    })
-    .catch((error: LeaseError) => grants.map(() => error));
-
-  for (const [i, renewal] of batch.entries()) {
-    renewal.error = renewal.grant.onRenewResult(renewal.number, session, outcomes[i]!);
-  }
-  grants.forEach((grant) => host.update(grant));
-  reportErrors(batch, report);
-  return batch.map(({ error }) => error);
-}
-
-/** Records each lease's error, and reports each distinct error once, with all its leases. */
-function reportErrors(batch: Renewal[], report: Report | undefined): void {
-  const grantsByError = new Map<LeaseError, Grant[]>();
-  for (const { grant, number, error } of batch) {
-    if (!error || error instanceof LostError) {
-      continue;
-    }
-    const recorded = grant.renewals.note(number, error); // false if a later renewal has succeeded
-    if (recorded) {
-      grant.resumeIfExtended(); // wakes `waitUntilResumed`, which gives up after a rejection
-      const affected = grantsByError.get(error) ?? [];
-      affected.push(grant);
-      grantsByError.set(error, affected);
-    }
-  }
-  grantsByError.forEach((affected, error) => report?.(error, affected));
 }

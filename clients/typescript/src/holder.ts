@@ -1,12 +1,7 @@
-// The Holder acquires keys and runs the application's work under them. It keeps each lease in a
-// Grant. The Renewer extends the grants until they are fenced permanently, and they then pass to
-// the Releaser, which frees their keys. An acquire is "abandoned" if it has failed but may have
-// been granted; the Releaser frees such a key too.
-//
-// A Limit combines a timeout and parent signals into one AbortSignal, and its `end` frees its timer
-// and listeners. `settled(promise, signal)` waits for the promise, and returns false if the signal
-// is aborted first.
+// A lease passes through three parts of the Holder. The Acquirer obtains it, the Renewer extends it
+// until it is fenced permanently, and the Releaser frees its key. A Grant is its local state.
 
+import { Acquirer, type HoldOptions, type WaitForOptions } from './acquirer.js';
 import {
   checkAttributes,
   checkKey,
@@ -28,18 +23,19 @@ import {
   isUnserved,
   type LeaseError,
 } from './errors.js';
-import { Grant, type GrantHost } from './grant.js';
+import type { Grant, GrantHost } from './grant.js';
 import { randomHex } from './hex.js';
 import type { Lease } from './lease.js';
-import { Limit, settled, sleep } from './limit.js';
+import { Limit, settled } from './limit.js';
 import { Nesting } from './nesting.js';
 import { builtin, nodeProcess } from './node.js';
 import { Releaser } from './releaser.js';
+import { renewAll } from './renewall.js';
 import { Renewer } from './renewer.js';
-import { backoff } from './retry.js';
+import { RunningWork } from './running.js';
 import { Timing } from './timing.js';
 import type { CallOptions } from './types.js';
-import { canceled, hold, type Work } from './work.js';
+import { hold, type Work } from './work.js';
 
 /** Options of a {@link Holder}. */
 export interface HolderOptions {
@@ -75,30 +71,6 @@ export interface HolderOptions {
   onHardDeadline?: (lease: Lease) => void;
 }
 
-/** Options of every call that acquires a key. */
-export interface HoldOptions {
-  /**
-   * Keeps the key taken for at least this long after the grant, even if this process releases it or
-   * crashes: at most the cluster's maximum TTL. An earlier release or shutdown takes effect at that
-   * time.
-   */
-  atLeastMs?: number;
-}
-
-/** Options of a wait for a key. */
-export interface WaitForOptions extends HoldOptions {
-  /** Cancels the wait or the work. */
-  signal?: AbortSignal;
-  /**
-   * How long to wait. Default: Infinity. With `atLeastMs` it is 0, because a host that waited would
-   * run the job again after the winner. With the default of Infinity, work that waits for its own
-   * key would deadlock, so in Node.js it gets an InvalidError.
-   */
-  waitMs?: number;
-  /** Called with the current owner and the queue position, and again when either changes. */
-  onWaiting?: (held: HeldError) => void;
-}
-
 /** Options of {@link Holder.run}. */
 export interface RunOptions extends WaitForOptions {
   /**
@@ -120,7 +92,7 @@ export interface ScheduledOptions {
   signal?: AbortSignal;
 }
 
-export type { Work };
+export type { HoldOptions, WaitForOptions, Work };
 
 const waitOptions = ['signal', 'waitMs', 'onWaiting', 'atLeastMs'] as const;
 
@@ -134,19 +106,16 @@ export class Holder {
   readonly owner: string;
   readonly #client: Client;
   readonly #options: HolderOptions;
-  /** The settings and callbacks that each Grant gets from this holder. */
-  readonly #grantHost: GrantHost;
+  readonly #onHardDeadline: HolderOptions['onHardDeadline'];
+  readonly #acquirer: Acquirer;
   readonly #renewer: Renewer;
   readonly #releaser: Releaser;
   readonly #nesting = new Nesting();
-  /** The active work of `run`, by lease. */
-  readonly #runs = new Map<Lease, Promise<unknown>>();
+  readonly #running: RunningWork;
   /** Cancels active work and pending acquires. */
   readonly #cancelWork = new AbortController();
   /** Aborted by `close`, which a shutdown calls last, after it has waited for the releases. */
-  readonly #cancelReleases = new AbortController();
-  /** Open acquires. Each releases a grant that arrives during a shutdown. */
-  readonly #openAcquires = new Set<Promise<unknown>>();
+  readonly #closed = new AbortController();
   #shutdown: Promise<Lease[]> | undefined;
 
   /** The default client is configured by the environment. */
@@ -183,14 +152,15 @@ export class Holder {
 
     this.#client = client;
     this.#options = { ...options, attributes: checkAttributes(options.attributes ?? {}) };
+    this.#onHardDeadline = options.onHardDeadline;
     const timing = new Timing(ttlMs, marginMs);
-    this.#releaser = new Releaser(client, timing, this.#cancelReleases.signal);
-    this.#grantHost = {
+    this.#releaser = new Releaser(client, timing, this.#closed.signal);
+    const grantHost: GrantHost = {
       client,
       owner: this.owner,
       timing,
       manual: renewal === 'manual',
-      onHardDeadline: options.onHardDeadline,
+      renew: (grants, limits) => renewAll(grantHost, grants, limits),
       update: (grant) => this.#renewer.update(grant),
       release: (grant) => this.#releaser.release(grant),
       stopped: (grant) => {
@@ -198,9 +168,18 @@ export class Holder {
         this.#releaser.add(grant);
       },
     };
-    this.#renewer = new Renewer(this.#grantHost, (error, failed) =>
+    this.#renewer = new Renewer(grantHost, (error, failed) =>
       this.#reportRenewalError(error, failed),
     );
+    this.#running = new RunningWork(this.#renewer);
+    this.#acquirer = new Acquirer({
+      grantHost,
+      attributes: this.#options.attributes,
+      nesting: this.#nesting,
+      abandoned: this.#releaser.abandoned,
+      stopping: this.#cancelWork.signal,
+      acquired: (grant) => this.#renewer.add(grant),
+    });
   }
 
   /**
@@ -209,13 +188,13 @@ export class Holder {
    */
   async acquire(key: string, options: CallOptions & HoldOptions = {}): Promise<Lease> {
     checkNames(options, ['signal', 'timeoutMs', 'atLeastMs']);
-    return this.#acquire(key, options);
+    return this.#acquirer.acquire(key, options);
   }
 
   /** Acquires a key, waiting in its FIFO queue if it is held. */
   async waitFor(key: string, options: WaitForOptions = {}): Promise<Lease> {
     checkNames(options, waitOptions);
-    return this.#waitFor(key, options, [LostError]);
+    return this.#acquirer.waitFor(key, options, [LostError]);
   }
 
   /**
@@ -242,12 +221,14 @@ export class Holder {
     const limit = new Limit(Infinity, options.signal, this.#cancelWork.signal);
     try {
       for (;;) {
-        const lease = await this.#waitFor(key, wait, [LostError, RolledBackError]);
-        const start = () => hold(lease, work, { stop: limit.signal, resume: reacquire });
-        // Start the work in a microtask, after #trackWork has registered it. Otherwise, a
-        // `shutdown()` from within the work would release its lease as idle.
-        const run = Promise.resolve().then(() => this.#nesting.run(lease, start));
-        const outcome = await this.#trackWork(lease, run);
+        const lease = await this.#acquirer.waitFor(key, wait, [LostError, RolledBackError]);
+        const start = () =>
+          hold(lease, work, {
+            stop: limit.signal,
+            resume: reacquire,
+            onHardDeadline: this.#onHardDeadline,
+          });
+        const outcome = await this.#running.run(lease, () => this.#nesting.run(lease, start));
         if (!(outcome instanceof FencedError)) {
           return outcome.value;
         }
@@ -314,41 +295,28 @@ export class Holder {
   /** Closes the holder without releasing its leases, which are left to expire. */
   close(): void {
     this.#cancelWork.abort(new UnavailableError('the holder is closed'));
-    this.#cancelReleases.abort(new UnavailableError('the holder is closed'));
+    this.#closed.abort(new UnavailableError('the holder is closed'));
     for (const grant of this.#renewer.grants) {
       grant.stop('holder_closed', 'closed');
     }
   }
 
-  /**
-   * Registers work until it ends, and keeps the process alive meanwhile. Node.js would otherwise
-   * exit if the work waits only for its signal.
-   */
-  #trackWork<T>(lease: Lease, run: Promise<T>): Promise<T> {
-    this.#runs.set(lease, run);
-    this.#renewer.keepAlive = true;
-    return run.finally(() => {
-      this.#runs.delete(lease);
-      this.#renewer.keepAlive = this.#runs.size > 0;
-    });
-  }
-
   /** Implements `shutdown`. Returns the leases that may still block their keys. */
   async #drain(limit: Limit): Promise<Lease[]> {
     this.#cancelWork.abort(new UnavailableError('the holder is shutting down'));
-    const leases = (): Grant[] => [...this.#renewer.grants, ...this.#releaser.stopped];
-    if (!this.#cancelReleases.signal.aborted) {
+    const leases = (): Grant[] => [...this.#renewer.grants, ...this.#releaser.blocking];
+    if (!this.#closed.signal.aborted) {
       // Never release a key whose work is still running.
-      const idle = leases().filter((lease) => !this.#runs.has(lease));
+      const idle = leases().filter((lease) => !this.#running.uses(lease));
       idle.forEach((lease) => lease.stop('lease_released', 'released'));
       this.#releaser.releaseAll(idle);
     }
     try {
-      const workEnded = Promise.allSettled([...this.#runs.values(), ...this.#openAcquires]);
+      const workEnded = Promise.allSettled([...this.#running.outcomes, ...this.#acquirer.open]);
       const released = workEnded.then(() => this.#releaser.idle());
       await settled(released, limit.signal);
 
-      const working = [...this.#runs.keys()].find((lease) => lease.held);
+      const working = this.#running.leases.find((lease) => lease.held);
       if (working) {
         this.#client.warnings.stillWorking(working.key);
       }
@@ -356,106 +324,6 @@ export class Holder {
     } finally {
       limit.end();
       this.close();
-    }
-  }
-
-  /**
-   * Waits for a key. After an error in `retriedErrors`, it waits again for the rest of the time.
-   */
-  async #waitFor(
-    key: string,
-    options: WaitForOptions,
-    retriedErrors: (typeof LostError | typeof RolledBackError)[],
-  ): Promise<Grant> {
-    const defaultWaitMs = options.atLeastMs ? 0 : Infinity;
-    let waitMs = checkTimeout('waitMs', options.waitMs ?? defaultWaitMs);
-    if (waitMs === Infinity && options.waitMs === undefined) {
-      this.#nesting.check(key); // throws if the calling work holds the key, which would deadlock
-    }
-    const limit = new Limit(waitMs, options.signal, this.#cancelWork.signal);
-    try {
-      for (let failures = 0; ; failures++) {
-        try {
-          return await this.#acquire(key, { ...options, waitMs });
-        } catch (error) {
-          const retryable = retriedErrors.some((type) => error instanceof type);
-          if (!retryable || limit.leftMs === 0) {
-            throw error;
-          }
-          const slept = await sleep(backoff(failures), limit.signal);
-          if (!slept) {
-            throw error;
-          }
-        }
-        waitMs = limit.leftMs;
-      }
-    } finally {
-      limit.end();
-    }
-  }
-
-  /** Acquires a key, and registers the acquire so that a shutdown waits for it. */
-  #acquire(key: string, options: CallOptions & WaitForOptions): Promise<Grant> {
-    const acquire = this.#requestGrant(key, options).finally(() =>
-      this.#openAcquires.delete(acquire),
-    );
-    this.#openAcquires.add(acquire);
-    return acquire;
-  }
-
-  /**
-   * Acquires a key and starts to renew it. If the grant arrives after its own deadline, or after
-   * the call was canceled, releases it and throws.
-   */
-  async #requestGrant(key: string, options: CallOptions & WaitForOptions): Promise<Grant> {
-    this.#cancelWork.signal.throwIfAborted();
-    const limit = new Limit(Infinity, options.signal, this.#cancelWork.signal);
-    try {
-      const cleanup = this.#releaser.abandoned(key);
-      if (cleanup && !options.waitMs) {
-        // An earlier acquire was abandoned, and its grant may still block the key. Spend up to half
-        // of the timeout waiting for its release.
-        const half = checkTimeout('timeoutMs', options.timeoutMs ?? this.#client.timeoutMs) / 2;
-        const cleanupLimit = new Limit(half, limit.signal);
-        await settled(cleanup, cleanupLimit.signal);
-        // The acquire gets the other half, plus whatever that wait has not used.
-        options = { ...options, timeoutMs: Math.ceil(half + cleanupLimit.leftMs) };
-        cleanupLimit.end();
-      }
-
-      const request = {
-        key,
-        owner: this.owner,
-        ttlMs: this.#grantHost.timing.ttlMs,
-        atLeastMs: options.atLeastMs,
-        attributes: this.#options.attributes,
-      };
-      const granted = await this.#client.acquire({
-        ...options,
-        ...request,
-        retryExhausted: true,
-        signal: limit.signal,
-        // `repeat` resends the acquire, so that the Releaser learns of any grant and frees it.
-        onAbandoned: (repeat) => this.#releaser.abandon(request, repeat),
-      });
-
-      const grant = new Grant(this.#grantHost, granted);
-      if (grant.held && !limit.signal.aborted) {
-        grant.keepFor(options.atLeastMs ?? 0);
-        this.#renewer.add(grant);
-        return grant;
-      }
-
-      await grant.dispose();
-      if (limit.signal.aborted) {
-        throw canceled(key, limit.signal);
-      }
-      throw new LostError(
-        `${JSON.stringify(key)} was granted too late to be used, and was released`,
-        granted,
-      );
-    } finally {
-      limit.end();
     }
   }
 

@@ -126,6 +126,12 @@ export async function sleep(ms: number, signal?: AbortSignal): Promise<boolean> 
   }
 }
 
+/** Resolves when `signal` is aborted. */
+export function untilAborted(signal: AbortSignal): Promise<unknown> {
+  const never = new Promise(() => {});
+  return settled(never, signal);
+}
+
 /** Resolves to true when `promise` is settled, and to false as soon as `signal` is aborted. */
 export async function settled(promise: Promise<unknown>, signal?: AbortSignal): Promise<boolean> {
   if (signal?.aborted) {

@@ -1,66 +1,45 @@
-// A Grant is the local state of a lease. It is `gone` once the cluster has nothing left to
-// release.
-//
-// An acquire is idempotent: repeating it with the same request ID returns the same grant. So to
-// clean up an acquire whose response never arrived, the releaser repeats it, which reveals the
-// epoch, and then releases that lease.
-//
-// A Limit combines a timeout and parent signals into one AbortSignal, and its `end` frees its timer
-// and listeners.
-
+import { AbandonedAcquires } from './abandoned.js';
 import { batches } from './batch.js';
-import type { AcquireOptions, Client } from './client.js';
-import { HeldError, LostError, isUnserved, rejectionWithDelay, type LeaseError } from './errors.js';
+import type { Client } from './client.js';
+import type { LeaseError } from './errors.js';
 import type { Grant } from './grant.js';
-import { Limit, configureTimer, settled, sleep } from './limit.js';
-import { backoff, requestedDelay } from './retry.js';
-import { releaseGraceMs, type Timing } from './timing.js';
+import { settled } from './limit.js';
+import { ReleaseRetrier, isTransient } from './releaseretrier.js';
+import type { Timing } from './timing.js';
 import type { CallOptions, ReleaseRequest, Result } from './types.js';
-
-/** Overdue releases are retried in rounds. The process can exit in the pause before each. */
-const roundMs = 5000;
-const pauseMs = 250;
-/**
- * The limit on abandoned acquires that are retried throughout an outage. The earliest are kept,
- * because those sent after the cluster became unreachable cannot have been granted.
- */
-const maxOverdueAcquires = 1000;
 
 /**
  * Releaser frees the keys that a holder has given up, whether or not a caller still waits for that.
- * It has two jobs:
- *
- * - It releases leases.
- * - It cleans up abandoned acquires, which may have been granted although their caller has left.
- *
- * Both keep the process alive for a limited time. If an outage lasts longer, they become overdue,
- * and `#runOverdueLoop` continues without preventing an exit.
+ * A Grant is the local state of a lease, and is `gone` once there is nothing left to release.
  */
 export class Releaser {
+  readonly abandoned: AbandonedAcquires;
+  readonly #retrier: ReleaseRetrier;
   /** Leases that are fenced permanently but may still block their keys, oldest first. */
   readonly #stopped = new Set<Grant>();
   /** The releases in progress. */
   readonly #runningReleases = new Map<Grant, Promise<void>>();
-  /** The abandoned acquires that are being cleaned up, by key. */
-  readonly #acquireCleanups = new Map<string, Promise<unknown>>();
   /**
    * Leases whose release has timed out. The cluster's clock pauses in an outage, so they may not
    * have expired there.
    */
   readonly #overdueReleases = new Set<Grant>();
-  /** For each key, the `repeatAndRelease` of the first acquire whose cleanup has timed out. */
-  readonly #overdueAcquires = new Map<string, (options: CallOptions) => Promise<void>>();
-  #overdueLoopRunning = false;
 
   /** `closed` cancels the requests in progress. */
   constructor(
     readonly client: Client,
     readonly timing: Timing,
-    readonly closed: AbortSignal,
-  ) {}
+    closed: AbortSignal,
+  ) {
+    this.#retrier = new ReleaseRetrier(timing, closed, {
+      count: () => this.#overdueReleases.size + this.abandoned.overdueCount,
+      retry: (options) => this.#retryOverdue(options),
+    });
+    this.abandoned = new AbandonedAcquires(client, this.#retrier);
+  }
 
   /** The leases that the holder has given up, but that may still block their keys. */
-  get stopped(): Grant[] {
+  get blocking(): Grant[] {
     const all = new Set([...this.#stopped, ...this.#overdueReleases]);
     return [...all].filter((grant) => this.#mayBlockKey(grant));
   }
@@ -89,55 +68,9 @@ export class Releaser {
     }
   }
 
-  /**
-   * Repeats an acquire whose outcome is unknown, and releases its grant. If an earlier attempt
-   * arrives after that, its request ID has been used, so it cannot take the key.
-   */
-  abandon(request: AcquireOptions, repeat: (options: CallOptions) => Promise<Result>): void {
-    if (this.closed.aborted) {
-      return;
-    }
-    const repeatAndRelease = async (options: CallOptions): Promise<void> => {
-      const { key, owner, epoch } = await repeat(options);
-      await this.client.release({ key, owner, epoch, ...options });
-    };
-    const durationMs = Math.max(request.ttlMs, request.atLeastMs ?? 0);
-    const done = this.#retryWhileOverloaded(durationMs, repeatAndRelease).catch(
-      (error: LeaseError) => {
-        const hasCapacity =
-          !this.#overdueAcquires.has(request.key) &&
-          this.#overdueAcquires.size < maxOverdueAcquires;
-        if (isTransient(error) && hasCapacity) {
-          this.#overdueAcquires.set(request.key, repeatAndRelease);
-          void this.#runOverdueLoop();
-        }
-        const nothingToRelease = error instanceof HeldError || error instanceof LostError;
-        if (!nothingToRelease && !this.closed.aborted) {
-          this.client.warnings.notReleased(request.key, error);
-        }
-      },
-    );
-
-    // A key's entry covers all its abandoned acquires, and is removed when the last has ended.
-    const all = Promise.allSettled([this.#acquireCleanups.get(request.key), done]).then(() => {
-      if (this.#acquireCleanups.get(request.key) === all) {
-        this.#acquireCleanups.delete(request.key);
-      }
-    });
-    this.#acquireCleanups.set(request.key, all);
-  }
-
-  /** Returns a promise for the end of the abandoned acquires of `key`, if there are any. */
-  abandoned(key: string): Promise<unknown> | undefined {
-    return this.#acquireCleanups.get(key);
-  }
-
   /** Resolves when everything that has been started is complete. */
   idle(): Promise<unknown> {
-    return Promise.allSettled([
-      ...this.#runningReleases.values(),
-      ...this.#acquireCleanups.values(),
-    ]);
+    return Promise.allSettled([...this.#runningReleases.values(), ...this.abandoned.running]);
   }
 
   /**
@@ -153,60 +86,33 @@ export class Releaser {
   /** Starts to release a batch. If an outage or an overload outlasts that, it becomes overdue. */
   #startRelease(batch: Grant[]): Promise<void> {
     const expiresInMs = Math.max(...batch.map((grant) => grant.expiresInMs));
-    const sending = this.#retryWhileOverloaded(expiresInMs, (options) =>
+    const sending = this.#retrier.retryWhileOverloaded(expiresInMs, (options) =>
       this.#sendReleases(batch, options),
     );
-    const done = sending.finally(() => {
-      batch.forEach((grant) => this.#runningReleases.delete(grant));
-      batch.filter((grant) => grant.gone).forEach((grant) => this.#stopped.delete(grant));
-    });
-    done.catch((error: LeaseError) => {
-      this.client.warnings.notReleased(batch[0]!.key, error);
-      if (isTransient(error)) {
-        batch.forEach((grant) => this.#overdueReleases.add(grant));
-        void this.#runOverdueLoop();
-      }
-    });
+    const done = sending.finally(() => this.#onReleaseEnded(batch));
     batch.forEach((grant) => this.#runningReleases.set(grant, done));
+    done.catch((error: LeaseError) => this.#onReleaseFailed(batch, error));
     return done;
   }
 
-  /** Retries until the cluster responds or the holder is closed. */
-  async #runOverdueLoop(): Promise<void> {
-    if (this.#overdueLoopRunning) {
-      return;
-    }
-    this.#overdueLoopRunning = true;
-    while (this.#overdueReleases.size + this.#overdueAcquires.size > 0 && !this.closed.aborted) {
-      await new Promise((resolve) => {
-        configureTimer(setTimeout(resolve, pauseMs), { keepAlive: false });
-      });
-      // An open request keeps Node.js running, so the process can exit only while all its holders
-      // pause at once. To align their pauses, each round ends at a multiple of `roundMs`.
-      const options = {
-        timeoutMs: Math.ceil(roundMs - (performance.now() % roundMs)),
-        signal: this.closed,
-      };
-      const releases = [...batches(this.#overdueReleases)].map((batch) =>
-        this.#retryOverdueReleases(batch, options),
-      );
-      await Promise.all([...releases, this.#retryOverdueAcquires(options)]);
-    }
-    this.#overdueLoopRunning = false;
+  #onReleaseEnded(batch: Grant[]): void {
+    batch.forEach((grant) => this.#runningReleases.delete(grant));
+    batch.filter((grant) => grant.gone).forEach((grant) => this.#stopped.delete(grant));
   }
 
-  /** Repeats the overdue acquires in turn. A transient error leaves the rest to the next round. */
-  async #retryOverdueAcquires(options: CallOptions): Promise<void> {
-    for (const [key, repeatAndRelease] of this.#overdueAcquires) {
-      try {
-        await repeatAndRelease(options);
-      } catch (error) {
-        if (isTransient(error as LeaseError)) {
-          return;
-        }
-      }
-      this.#overdueAcquires.delete(key);
+  #onReleaseFailed(batch: Grant[], error: LeaseError): void {
+    this.client.warnings.notReleased(batch[0]!.key, error);
+    if (isTransient(error)) {
+      batch.forEach((grant) => this.#overdueReleases.add(grant));
+      void this.#retrier.runOverdueLoop();
     }
+  }
+
+  #retryOverdue(options: CallOptions): Promise<unknown> {
+    const releases = [...batches(this.#overdueReleases)].map((batch) =>
+      this.#retryOverdueReleases(batch, options),
+    );
+    return Promise.all([...releases, this.abandoned.retryOverdue(options)]);
   }
 
   /** Repeats overdue releases. They stay overdue only after a transient error. */
@@ -242,41 +148,4 @@ export class Releaser {
       throw failure;
     }
   }
-
-  /**
-   * Calls `send` again after overload rejections. The client retries the other transient errors.
-   */
-  async #retryWhileOverloaded(
-    expiresInMs: number,
-    send: (options: CallOptions) => Promise<void>,
-  ): Promise<void> {
-    // Work can end after the holder was closed. Its release still gets a short time.
-    const limit = this.closed.aborted
-      ? new Limit(releaseGraceMs)
-      : new Limit(this.timing.releaseTimeoutMs(expiresInMs), this.closed);
-    try {
-      for (let failures = 0; ; failures++) {
-        try {
-          return await send({ timeoutMs: Math.ceil(limit.leftMs), signal: limit.signal });
-        } catch (error) {
-          const rejection = rejectionWithDelay(error);
-          if (!rejection) {
-            throw error;
-          }
-          const delayMs = Math.max(backoff(failures), requestedDelay(rejection));
-          const slept = await sleep(delayMs, limit.signal);
-          if (!slept) {
-            throw error;
-          }
-        }
-      }
-    } finally {
-      limit.end();
-    }
-  }
-}
-
-/** Reports whether `error` is due to an outage or an overload. */
-function isTransient(error: LeaseError): boolean {
-  return error.retryAfterMs > 0 || isUnserved(error);
 }

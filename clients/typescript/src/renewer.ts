@@ -1,17 +1,12 @@
-// A Grant is the local state of a lease. Its `fenceAt` is when its work must be told to stop, and
-// its `renewalDueAt` is the latest time for its next renewal. A session is a cluster object
-// whose renewal extends many leases at once. The cluster can detach a lease from it, for example to
-// evict it. Times are milliseconds on the client's clock, and Infinity means never.
+// A Grant is the local state of a lease. Times are milliseconds on the client's clock, and Infinity
+// means never.
 
-import { batches } from './batch.js';
-import { isUnserved, type LeaseError } from './errors.js';
-import { renewAll, type Grant, type GrantHost, type Report } from './grant.js';
-import { configureTimer } from './limit.js';
-import { Session } from './session.js';
-import { maxSleepMs } from './timing.js';
-
-/** Each open request needs a connection, and nodes limit the connections of a host. */
-const maxOpenBatches = 32;
+import type { Grant, GrantHost } from './grant.js';
+import { renewAll, type Report } from './renewall.js';
+import { RenewalQueue } from './renewalqueue.js';
+import type { Session } from './session.js';
+import { SessionSlot } from './sessionslot.js';
+import { Ticker } from './ticker.js';
 
 /**
  * Renewer renews a holder's leases, and fences them at their deadlines.
@@ -28,25 +23,35 @@ export class Renewer {
   /** The leases that are not known to be attached. */
   readonly #standalone = new Set<Grant>();
   /** The standalone leases whose renewal is yet to be sent. */
-  readonly #queued = new Set<Grant>();
-  #openBatches = 0;
-  #session: Session | undefined;
-  /** The earliest time to open a session; Infinity while that is in progress. */
-  #mayOpenSessionAt = -Infinity;
+  readonly #queued = new RenewalQueue((batch) => this.#sendBatch(batch));
+  readonly #slot: SessionSlot;
+  readonly #ticker = new Ticker(
+    () => this.#now(),
+    () => this.#tick(),
+  );
   /**
    * The time of the next round. It counts from the start of the last round. If it counted from the
    * response, all holders would renew at the same moment after an outage.
    */
   #nextRoundAt = Infinity;
   #cancelRequests = new AbortController();
-  #timer: ReturnType<typeof setTimeout> | undefined;
-  #nextTickAt = Infinity;
-  #keepAlive = false;
 
   constructor(
     readonly host: GrantHost,
     readonly report: Report,
-  ) {}
+  ) {
+    this.#slot = new SessionSlot({
+      client: host.client,
+      timing: host.timing,
+      owner: host.owner,
+      report,
+      openEnded: () => this.#scheduleTick(this.#openSessionAt),
+      changed: (detached) => {
+        this.#queueDetached(detached);
+        this.#tick();
+      },
+    });
+  }
 
   get grants(): ReadonlySet<Grant> {
     return this.#grants;
@@ -54,8 +59,7 @@ export class Renewer {
 
   /** Whether the leases keep a Node.js process alive between their renewals. */
   set keepAlive(keepAlive: boolean) {
-    this.#keepAlive = keepAlive;
-    configureTimer(this.#timer, { keepAlive });
+    this.#ticker.keepAlive = keepAlive;
   }
 
   /** Adds a lease. The first starts the rounds. */
@@ -74,8 +78,7 @@ export class Renewer {
     const removed = this.#grants.delete(grant);
     if (removed && this.#grants.size === 0) {
       // Leave nothing running, so that the process can exit.
-      clearTimeout(this.#timer);
-      this.#nextTickAt = Infinity;
+      this.#ticker.stop();
       this.#cancelRequests.abort('the holder has no leases');
       this.#cancelRequests = new AbortController();
     }
@@ -111,39 +114,31 @@ export class Renewer {
    * lock that is released sooner needs none, and there is still time before the first round.
    */
   get #openSessionAt(): number {
-    if (this.#session || this.host.manual) {
+    if (this.#slot.session || this.host.manual) {
       return Infinity;
     }
     const [oldest] = this.#grants;
     if (!oldest) {
       return Infinity;
     }
-    return Math.max(this.#mayOpenSessionAt, oldest.sentAt + this.host.timing.interval / 8);
+    return Math.max(this.#slot.mayOpenAt, oldest.sentAt + this.host.timing.interval / 8);
   }
 
   /** Sets the timer to `at`, unless it fires earlier. */
   #scheduleTick(at: number): void {
-    if (this.#grants.size > 0 && at < this.#nextTickAt) {
-      clearTimeout(this.#timer);
-      this.#nextTickAt = at;
-      const delayMs = Math.min(maxSleepMs, Math.max(0, at - this.#now()));
-      this.#timer = setTimeout(() => this.#tick(), Math.ceil(delayMs));
-      configureTimer(this.#timer, { keepAlive: this.#keepAlive });
+    if (this.#grants.size > 0) {
+      this.#ticker.request(at);
     }
   }
 
   /** Does everything that is due, and sets the timer. */
   #tick(): void {
-    // If the session is lost or has expired unused, drop it. Its leases become standalone again.
-    if (this.#session?.over) {
-      const { members } = this.#session;
-      this.#session = undefined;
-      members.forEach((grant) => grant.detach());
-      this.#queueDetached(members);
+    if (this.#slot.session?.needsReplacement) {
+      this.#dropSession(this.#slot.session);
     }
 
     // No attached lease expires before the session, so until then only the others need a check.
-    const deadline = this.#session?.deadline ?? Infinity;
+    const deadline = this.#slot.session?.deadline ?? Infinity;
     const now = this.#now(); // shared by all leases, because each reading is a system call
     const sessionOverdue = now >= deadline;
     const grantsToCheck = sessionOverdue ? this.#grants : this.#standalone;
@@ -154,29 +149,35 @@ export class Renewer {
     }
 
     this.#sendDueRequests(this.#now());
+    this.#planNextTick(grantsToCheck, sessionOverdue ? Infinity : deadline);
+  }
 
-    let next = Math.min(
-      this.#nextRoundAt,
-      this.#openSessionAt,
-      this.#activeSession?.renewals.dueAt ?? Infinity,
-      sessionOverdue ? Infinity : deadline,
-    );
-    for (const grant of grantsToCheck) {
+  /** Gives up a session. Its leases become standalone again. */
+  #dropSession({ members }: Session): void {
+    this.#slot.clear();
+    members.forEach((grant) => grant.detach());
+    this.#queueDetached(members);
+  }
+
+  #planNextTick(grants: Iterable<Grant>, sessionDeadline: number): void {
+    const sessionDueAt = this.#sessionToRenew?.renewals.dueAt ?? Infinity;
+    let next = Math.min(this.#nextRoundAt, this.#openSessionAt, sessionDueAt, sessionDeadline);
+    for (const grant of grants) {
       next = Math.min(next, this.#nextTickFor(grant));
     }
-    this.#nextTickAt = Infinity;
+    this.#ticker.forgetRequests();
     this.#scheduleTick(next);
   }
 
   /** The session, if it needs renewals. One without leases is left to expire. */
-  get #activeSession(): Session | undefined {
-    return this.#session?.empty ? undefined : this.#session;
+  get #sessionToRenew(): Session | undefined {
+    return this.#slot.session?.empty ? undefined : this.#slot.session;
   }
 
   /** Starts the requests that are due. */
   #sendDueRequests(now: number): void {
     if (now >= this.#openSessionAt) {
-      void this.#openSession(now);
+      void this.#slot.open(now, this.#cancelRequests.signal);
     }
 
     const round = now >= this.#nextRoundAt;
@@ -190,9 +191,9 @@ export class Renewer {
       const soon = Math.min(now + this.host.timing.interval / 8, this.#nextRoundAt);
       this.#queueRenewals(notQueued.filter(({ renewalDueAt }) => renewalDueAt < soon));
     }
-    this.#sendBatches();
+    this.#queued.flush();
 
-    const session = this.#activeSession;
+    const session = this.#sessionToRenew;
     if (session && (round || now >= session.renewals.dueAt)) {
       void session.renew(this.#cancelRequests.signal);
     }
@@ -216,49 +217,13 @@ export class Renewer {
     }
   }
 
-  /** Sends the queued renewals, up to the limit on open batches. Each response sends more. */
-  #sendBatches(): void {
-    for (const batch of batches(this.#queued)) {
-      if (this.#openBatches === maxOpenBatches) {
-        return;
-      }
-      this.#openBatches++;
-      batch.forEach((grant) => this.#queued.delete(grant));
-      const session = this.#session?.usable ? this.#session : undefined;
-      void renewAll(this.host, batch, {
-        signal: this.#cancelRequests.signal,
-        session,
-        report: this.report,
-      }).finally(() => {
-        this.#openBatches--;
-        this.#sendBatches();
-      });
-    }
-  }
-
-  /** Opens a session. Until that succeeds, each lease is renewed on its own. */
-  async #openSession(now: number): Promise<void> {
-    const { client, timing, owner } = this.host;
-    const changed = (detached: Grant[]): void => {
-      this.#queueDetached(detached);
-      this.#tick();
-    };
-    this.#mayOpenSessionAt = Infinity;
-    try {
-      const opened = await client.openSession({
-        owner,
-        ttlMs: timing.ttlMs,
-        timeoutMs: Math.ceil(timing.window),
-        signal: this.#cancelRequests.signal,
-      });
-      this.#session = new Session({ client, timing, report: this.report, changed }, opened);
-    } catch (error) {
-      if (!isUnserved(error)) {
-        client.warnings.noSession(error as LeaseError);
-      }
-    }
-    this.#mayOpenSessionAt = now + timing.interval;
-    this.#scheduleTick(this.#openSessionAt);
+  #sendBatch(batch: Grant[]): Promise<unknown> {
+    const session = this.#slot.session?.acceptsLeases ? this.#slot.session : undefined;
+    return renewAll(this.host, batch, {
+      signal: this.#cancelRequests.signal,
+      session,
+      report: this.report,
+    });
   }
 }
 

@@ -2,10 +2,12 @@
 // lease. The "end" of a lease or session is the earliest time at which the cluster may expire it.
 // Its "deadline", when the work must stop, is a safety margin before that.
 
-import { batches } from './batch.js';
 import type { Client } from './client.js';
+import { Detachments } from './detachments.js';
 import { LeaseError } from './errors.js';
-import type { Grant, GrantSession, Report } from './grant.js';
+import type { Grant, GrantSession } from './grant.js';
+import { PendingReleases, type ReleaseBatch } from './pendingreleases.js';
+import type { Report } from './renewall.js';
 import { Renewals } from './renewals.js';
 import type { Timing } from './timing.js';
 import type { SessionResult } from './types.js';
@@ -19,14 +21,15 @@ export interface SessionHost {
   changed(detached: Grant[]): void;
 }
 
+interface SentRenewal {
+  number: number;
+  releases: ReleaseBatch;
+  signal: AbortSignal;
+}
+
 /**
  * Session extends all attached leases with one renewal. They read their end from it, so a timely
  * renewal takes the same work for any number of leases.
- *
- * A lease can leave the session at any time, for example when it is evicted. The cluster numbers
- * these "detachments", and each renewal returns a page of their keys. A renewal does not extend a
- * detached lease, so `#end` may be raised only once every lease that had left by that renewal is
- * known. docs/reference/write-a-client.md has examples.
  */
 export class Session implements GrantSession {
   readonly id: bigint;
@@ -39,22 +42,9 @@ export class Session implements GrantSession {
    * grant.
    */
   readonly #members = new Map<string, Grant[]>();
-  /**
-   * Former members. Each renewal of the session carries their releases, because the session would
-   * otherwise keep a key whose release was lost.
-   */
-  readonly #givenUp = new Set<Grant>();
+  readonly #releases = new PendingReleases();
+  readonly #detachments = new Detachments();
   #end: number;
-  /**
-   * How many detachments have been applied. A renewal that counts 7 cannot raise `#end` until this
-   * is at least 7.
-   */
-  #processedDetachments = 0n;
-  /**
-   * The end from a renewal whose detachments are not all processed yet. The oldest such renewal is
-   * retained, so that a stream of new detachments cannot postpone it forever.
-   */
-  #deferredExtension: { detachments: bigint; end: number } | undefined;
   #lost = false;
 
   constructor(host: SessionHost, opened: SessionResult) {
@@ -83,7 +73,7 @@ export class Session implements GrantSession {
   }
 
   /** Whether more leases can be attached. */
-  get usable(): boolean {
+  get acceptsLeases(): boolean {
     return !this.#lostOrClusterChanged && this.#host.client.clock() < this.#end;
   }
 
@@ -91,8 +81,8 @@ export class Session implements GrantSession {
    * Whether to replace the session. One with members is kept even past its end: the cluster clock
    * pauses in an outage, so a renewal may still succeed and resume the leases.
    */
-  get over(): boolean {
-    return this.empty ? !this.usable : this.#lostOrClusterChanged;
+  get needsReplacement(): boolean {
+    return this.empty ? !this.acceptsLeases : this.#lostOrClusterChanged;
   }
 
   add(grant: Grant): void {
@@ -106,28 +96,20 @@ export class Session implements GrantSession {
     } else {
       this.#members.delete(grant.key);
     }
-    this.#givenUp.add(grant);
+    this.#releases.add(grant);
   }
 
   /** Renews the session, and again at once if its releases or detachments did not fit. */
   async renew(signal: AbortSignal): Promise<void> {
     const { client, timing } = this.#host;
     const number = this.renewals.start(client.clock());
-
-    // The renewal carries one batch of releases. Those move to the end of the line, so that the
-    // others go next even if this response is lost.
-    const [carried = [], moreReleases] = batches(this.#unreleased());
-    for (const grant of carried) {
-      this.#givenUp.delete(grant);
-      this.#givenUp.add(grant);
-    }
-
+    const releases = this.#releases.nextBatch();
     const outcome = await client
       .renewSession({
         session: this.id,
         owner: this.#owner,
-        acknowledged: this.#processedDetachments,
-        releases: carried.map((grant) => grant.releaseRequest),
+        acknowledged: this.#detachments.processed,
+        releases: releases.grants.map((grant) => grant.releaseRequest),
         timeoutMs: Math.ceil(timing.window),
         signal,
         onDelay: (error) => this.#reportError(number, error),
@@ -139,26 +121,34 @@ export class Session implements GrantSession {
     }
     if (this.#lostOrClusterChanged) {
       this.#host.changed([]);
-      return;
-    }
-    if (outcome instanceof LeaseError) {
-      this.renewals.failed(number, { end: this.#end, now: client.clock() });
+    } else if (outcome instanceof LeaseError) {
+      this.#planRetry(number);
       this.#host.changed([]);
       this.#reportError(number, outcome);
-      return;
+    } else {
+      this.#onRenewed({ number, releases, signal }, outcome);
     }
+  }
 
-    carried.forEach((grant) => this.#givenUp.delete(grant));
-    const processedBefore = this.#processedDetachments;
-    const detached = this.#applyRenewal(number, outcome);
-    const fetchNextPage = this.#deferredExtension && this.#processedDetachments > processedBefore;
-    if (!signal.aborted && (moreReleases || fetchNextPage)) {
+  #onRenewed({ number, releases, signal }: SentRenewal, result: SessionResult): void {
+    this.#releases.confirm(releases);
+    const processedBefore = this.#detachments.processed;
+    const detached = this.#detachAndExtend(result);
+    this.renewals.succeeded(number, result.sentAt);
+
+    const madeProgress = this.#detachments.processed > processedBefore;
+    const fetchNextPage = this.#detachments.incomplete && madeProgress;
+    if (!signal.aborted && (releases.hasMore || fetchNextPage)) {
       void this.renew(signal);
-    } else if (this.#deferredExtension) {
-      // Detachments are still missing. Try again after a delay, as after a failure.
-      this.renewals.failed(number, { end: this.#end, now: client.clock() });
+    } else if (this.#detachments.incomplete) {
+      this.#planRetry(number);
     }
     this.#host.changed(detached);
+  }
+
+  /** Plans another renewal soon, because this one has not extended the session. */
+  #planRetry(number: number): void {
+    this.renewals.failed(number, { end: this.#end, now: this.#host.client.clock() });
   }
 
   #showsLoss(outcome: SessionResult | LeaseError): boolean {
@@ -168,7 +158,7 @@ export class Session implements GrantSession {
     // A renewal acknowledges the detachments processed so far, and the cluster then drops them. If
     // it has dropped more than this process has seen, another process has renewed the session, and
     // there is no way to learn which leases have left.
-    return outcome.acknowledged > this.#processedDetachments;
+    return outcome.acknowledged > this.#detachments.processed;
   }
 
   /** Whether the session is lost, or its cluster was rolled back or replaced. */
@@ -182,46 +172,17 @@ export class Session implements GrantSession {
     return this.#members.get(grant.key)?.filter((other) => other !== grant) ?? [];
   }
 
-  /** Yields the former members that can be released now, and drops those that need no release. */
-  *#unreleased(): Generator<Grant> {
-    for (const grant of this.#givenUp) {
-      if (!grant.renewable) {
-        this.#givenUp.delete(grant);
-      } else if (grant.releasable) {
-        yield grant;
-      }
-    }
-  }
-
   /**
-   * Processes a renewal's detachments, and only then extends the other leases. Returns the detached
-   * ones. docs/spec/session.pml has a model of this.
+   * Detaches the leases that have left the session, and only then extends the others. Returns the
+   * detached ones. docs/spec/session.pml has a model of this.
    */
-  #applyRenewal(number: number, result: SessionResult): Grant[] {
-    // For example, 5 detachments are processed, and the result has acknowledged = 4, detached = [a,
-    // b] and detachments = 7. Its page holds numbers 5 and 6, so only b is new. Number 7 could be
-    // any lease, so the new end is deferred until a later result has named it.
-    const alreadyProcessed = Number(this.#processedDetachments - result.acknowledged);
-    const keys = result.detached.slice(alreadyProcessed);
+  #detachAndExtend(result: SessionResult): Grant[] {
+    const keys = this.#detachments.takeNewKeys(result);
     const detached = keys.flatMap((key) => this.#members.get(key) ?? []);
     detached.forEach((grant) => grant.detach());
-    this.#processedDetachments += BigInt(keys.length);
 
-    if (
-      this.#deferredExtension &&
-      this.#deferredExtension.detachments <= this.#processedDetachments
-    ) {
-      this.#extend(this.#deferredExtension.end);
-      this.#deferredExtension = undefined;
-    }
-
-    const end = this.#host.timing.end(result);
-    if (result.detachments <= this.#processedDetachments) {
-      this.#extend(end);
-    } else {
-      this.#deferredExtension ??= { detachments: result.detachments, end };
-    }
-    this.renewals.succeeded(number, result.sentAt);
+    const safeEnds = this.#detachments.takeSafeEnds(result, this.#host.timing.end(result));
+    safeEnds.forEach((end) => this.#extend(end));
     return detached;
   }
 
@@ -231,7 +192,7 @@ export class Session implements GrantSession {
     const overdue = this.#host.client.clock() >= this.deadline ? this.members : [];
     overdue.forEach((grant) => grant.refreshFence());
     this.#end = Math.max(this.#end, end);
-    overdue.forEach((grant) => grant.resumeIfExtended());
+    overdue.forEach((grant) => grant.afterRenewal());
   }
 
   /** Reports the error or delay of a renewal for all attached leases. */
@@ -242,7 +203,7 @@ export class Session implements GrantSession {
     const recorded = this.renewals.note(number, error);
     if (recorded) {
       const attached = this.members.filter((grant) => grant.attached);
-      attached.forEach((grant) => grant.resumeIfExtended());
+      attached.forEach((grant) => grant.afterRenewal());
       this.#host.report(error, attached);
     }
   }

@@ -1,24 +1,13 @@
-// An "attempt" is one HTTP request to one node. call.ts, wait.ts and watch.ts decide when and where
-// to send attempts. A node "serves" a request if it returns a result or a definite error, such as
-// that the key is held.
-//
-// The client is "pinned" to one cluster ID, and `identity` checks every response against it. If the
-// cluster turns out to be rolled back to older data, it could grant an epoch twice.
-// `identity.rolledBack` is then aborted, and only status requests are sent until a "successor", a
-// cluster restored from a backup, has replaced it.
+// An "attempt" is one HTTP request to one node. A node "serves" it by returning a result or a
+// definite error, such as that the key is held.
 
 import type { Clock } from './clock.js';
 import type { Connections } from './connections.js';
 import { Fields, failure, members } from './convert.js';
 import { Discovery } from './discovery.js';
 import { Endpoints } from './endpoints.js';
-import {
-  LeaseError,
-  OutcomeUnknownError,
-  UnavailableError,
-  WrongClusterError,
-  type RolledBackError,
-} from './errors.js';
+import { LeaseError, UnavailableError, WrongClusterError } from './errors.js';
+import { ClusterGuard, type GuardOptions } from './guard.js';
 import { clusterIdHeader, type Identity } from './identity.js';
 import { unlessAborted } from './limit.js';
 import { Pacer } from './pacer.js';
@@ -47,10 +36,16 @@ export interface Request<T> {
   read: (response: Fields, sentAt: number) => T;
 }
 
-interface TransportOptions {
-  identity: Identity;
-  onClusterError: (error: WrongClusterError | RolledBackError, node: string) => void;
-  warnings: Warnings;
+/**
+ * The connection of an attempt:
+ *
+ * - 'pooled': any from the pool.
+ * - 'requested': a new one, because the sender suspects that the pooled ones are dead.
+ * - 'redialed': a new one, because the endpoint has been failing for a while.
+ */
+type ConnectionKind = 'pooled' | 'requested' | 'redialed';
+
+interface TransportOptions extends GuardOptions {
   fixedEndpoints: boolean;
   clock: Clock;
   connections: Connections;
@@ -79,7 +74,7 @@ export class Transport {
   readonly warnings: Warnings;
   readonly hedges = new HedgePolicy();
   readonly pacer = new Pacer();
-  readonly #onClusterError: TransportOptions['onClusterError'];
+  readonly #guard: ClusterGuard;
   readonly #getToken: () => string | Promise<string>;
   readonly #discovery: Discovery | undefined;
   /** The nodes with an open probe. */
@@ -87,7 +82,7 @@ export class Transport {
 
   constructor(endpoints: readonly string[], options: TransportOptions) {
     this.identity = options.identity;
-    this.#onClusterError = options.onClusterError;
+    this.#guard = new ClusterGuard(options);
     this.clock = options.clock;
     this.connections = options.connections;
     this.#getToken = options.token;
@@ -118,7 +113,7 @@ export class Transport {
   /** Makes one attempt at a node. It settles as soon as `signal` is aborted. */
   async send<T>(node: string, request: Request<T>, signal: AbortSignal): Promise<T> {
     try {
-      if (this.identity.rolledBack.aborted) {
+      if (this.#guard.rollback) {
         await this.#requireSuccessor(node, signal);
       }
       const { response, sentAt, verify } = await this.#exchange(
@@ -131,14 +126,18 @@ export class Transport {
       verify();
       return request.read(body, sentAt);
     } catch (error) {
-      // A caller can abort with any reason, even a LeaseError. That is not the node's verdict on
-      // this request, so report "no response". Only an abort for a rollback keeps its error.
-      const canceled = error === signal.reason && error !== this.identity.rolledBack.reason;
-      if (error instanceof LeaseError && !canceled) {
-        throw error;
-      }
-      throw noResponseError(request, node, error);
+      throw this.#isVerdict(error, signal) ? error : noResponseError(request, node, error);
     }
+  }
+
+  /** Whether `error` says what has become of the request. */
+  #isVerdict(error: unknown, signal: AbortSignal): boolean {
+    if (!(error instanceof LeaseError)) {
+      return false;
+    }
+    // A caller can abort with any reason, even another request's LeaseError. Of those reasons, only
+    // a rollback applies to this request too.
+    return error !== signal.reason || error === this.#guard.rollback;
   }
 
   /** Tests a new connection. If it responds, polls and watches that stay silent end early. */
@@ -158,7 +157,7 @@ export class Transport {
     headers: Record<string, string>,
     signal: AbortSignal,
   ): Promise<{ body: ReadableStream<Uint8Array>; verify: Accepted['verify'] }> {
-    if (this.identity.rolledBack.aborted) {
+    if (this.#guard.rollback) {
       await this.#requireSuccessor(node, signal);
     }
     const request = { operation: 'watch', path, mutates: false };
@@ -171,22 +170,23 @@ export class Transport {
   }
 
   /**
-   * After a rollback, throws unless `node` belongs to a restored cluster. It sends a harmless
-   * status request. A restored cluster rejects the old cluster ID, which makes
-   * #handleWrongCluster() switch to the new ID and reset `identity.rolledBack`.
+   * After a rollback, throws unless `node` belongs to a cluster that was restored from a backup.
+   * Such a node rejects the old cluster ID, whereupon the guard adopts the new one. So a harmless
+   * request is enough to find out.
    */
   async #requireSuccessor(node: string, signal: AbortSignal): Promise<void> {
     await this.#exchange(node, statusRequest, {}, signal)
       .then(({ response }) => unlessAborted(response.text(), signal))
-      .catch(() => {}); // the result shows in identity.rolledBack
-    const error = this.identity.rolledBack.reason as RolledBackError | undefined;
+      .catch(() => {}); // a rejection is what this hopes for
+    const error = this.#guard.rollback;
     if (error) {
       this.endpoints.failed(node);
-      throw this.#reportClusterError(error, node);
+      this.#guard.report(error, node);
+      throw error;
     }
   }
 
-  /** Sends a request with the pinned cluster ID, and throws if the node rejects it. */
+  /** Sends a request with the ID of the client's cluster, and throws if the node rejects it. */
   async #exchange(
     node: string,
     request: Omit<Request<never>, 'read'>,
@@ -194,8 +194,7 @@ export class Transport {
     signal: AbortSignal,
   ): Promise<Accepted> {
     const body = request.body ? JSON.stringify(request.body) : null;
-    // An endpoint is stale if it has been failing for a while. A new connection may work better.
-    const fresh = request.fresh || this.endpoints.isStale(node);
+    const connection = this.#chooseConnection(node, request);
     // To keep web pages out, a node can reject unknown host names. A page cannot send a Sec-
     // header, so this one exempts the request from that check.
     const headers = await this.#withAuthorization(
@@ -208,8 +207,8 @@ export class Transport {
         signal.reason,
       );
     }
-    if (request.mutates) {
-      this.identity.rolledBack.throwIfAborted(); // detected while waiting for the token
+    if (request.mutates && this.#guard.rollback) {
+      throw this.#guard.rollback; // detected while waiting for the token
     }
 
     const expected = this.identity.expectation;
@@ -223,23 +222,13 @@ export class Transport {
       cache: 'no-store',
       redirect: 'error',
     };
+    const fresh = connection !== 'pooled';
     const fetching = this.connections.fetch(node + request.path, init, { fresh });
     const response = await unlessAborted(fetching, signal);
 
-    this.#recordConnection(response, request, { began, fresh });
+    this.#recordConnection(response, connection, began);
 
-    const verify = (): void => {
-      const error = this.identity.observe(response.headers, expected);
-      if (!error) {
-        return;
-      }
-      this.#reportClusterError(error, node);
-      if (error instanceof WrongClusterError && request.mutates) {
-        const message = `${request.operation} at ${node}: discarded the response: ${error.message}`;
-        throw new OutcomeUnknownError(message, error);
-      }
-      throw error;
-    };
+    const verify = () => this.#guard.verify(response, { node, request, expected });
     if (response.ok) {
       return { response, sentAt, verify };
     }
@@ -247,48 +236,31 @@ export class Transport {
     const fields = await unlessAborted(bodyOf(response), signal);
     const rejection = failure(fields.object('error'));
     if (rejection instanceof WrongClusterError) {
-      throw this.#handleWrongCluster(rejection, request.operation, node);
+      throw this.#guard.handleWrongCluster(rejection, request.operation, node);
     }
     verify();
     throw rejection;
   }
 
-  /** Tells the pool that a connection works. `fresh` says that it was a new one. */
-  #recordConnection(
-    response: Response,
-    request: Omit<Request<never>, 'read'>,
-    { began, fresh }: { began: number; fresh: boolean },
-  ): void {
+  #chooseConnection(node: string, request: { fresh?: boolean }): ConnectionKind {
+    if (request.fresh) {
+      return 'requested';
+    }
+    return this.endpoints.needsRedial(node) ? 'redialed' : 'pooled';
+  }
+
+  /** Tells the pool that a connection works. */
+  #recordConnection(response: Response, connection: ConnectionKind, began: number): void {
     // If a new connection responds while the pooled ones do not, those are presumed dead, and the
     // waits and watches on them reconnect after `graceMs`. 429 and 5xx do not count: an overloaded
     // node rejects quickly, even while it is still working on the pooled requests.
     if (response.status < 500 && response.status !== 429) {
-      // End waits and watches only if the caller asked for the new connection (request.fresh).
-      // Doing so for a stale endpoint would loop: the ended watch counts as a failure, so the
-      // endpoint stays stale, so the watch reconnects on a new connection, which ends other
-      // watches.
-      const graceMs = request.fresh ? Math.max(pollHedgeMs, this.hedges.delay()) : Infinity;
-      this.connections.served({ began, fresh, graceMs });
+      // A redial never ends them, because that would loop: an ended watch counts as a failure, so
+      // it redials too, which ends other watches.
+      const graceMs =
+        connection === 'requested' ? Math.max(pollHedgeMs, this.hedges.delay()) : Infinity;
+      this.connections.served({ began, fresh: connection !== 'pooled', graceMs });
     }
-  }
-
-  /** Switches to the node's cluster if it is a successor, and then returns a retryable error. */
-  #handleWrongCluster(rejection: WrongClusterError, operation: string, node: string): LeaseError {
-    const followed = this.identity.follow(rejection);
-    if (!followed) {
-      return this.#reportClusterError(rejection, node);
-    }
-    const { expected, actual } = rejection;
-    return new UnavailableError(
-      `${operation}: a restore has replaced cluster ${expected} with ${actual}`,
-    );
-  }
-
-  #reportClusterError(error: WrongClusterError | RolledBackError, node: string): LeaseError {
-    this.warnings.rejected(node, error);
-    // In a microtask, an exception from the callback cannot change the attempt's outcome.
-    queueMicrotask(() => this.#onClusterError(error, node));
-    return error;
   }
 
   async #withAuthorization(

@@ -1,25 +1,13 @@
-// Client.acquire runs a Wait when it is given `waitMs`.
-//
-// A node "serves" a request if it returns a result or a definite error, such as that the key is
-// held. `isUnserved` matches the other errors. A request is "overdue" if it has no response well
-// after it should have ended. An overloaded cluster rejects requests with a retry delay, and
-// `transport.pacer` then spaces the retries of the whole client until they are "admitted" again.
-
+import type { AcquireRequest } from './acquirerequest.js';
 import { PollBudget } from './budget.js';
-import {
-  HeldError,
-  LeaseError,
-  LostError,
-  OutcomeUnknownError,
-  UnavailableError,
-  isUnserved,
-} from './errors.js';
+import { HeldError, LeaseError, LostError, OutcomeUnknownError, isUnserved } from './errors.js';
+import { PollLedger, type Poll } from './ledger.js';
 import { Limit, onAbort } from './limit.js';
 import { keepUnknown } from './outcome.js';
-import { backoff, pollHedgeMs } from './retry.js';
-import type { Request, Transport } from './transport.js';
+import { Poller } from './poller.js';
+import { backoff } from './retry.js';
+import type { Transport } from './transport.js';
 import type { Result } from './types.js';
-import { noResponseError } from './unanswered.js';
 
 /**
  * When to send the second poll. It replaces the first, which then returns "held", so the caller
@@ -31,13 +19,6 @@ const firstPollMs = 250;
 const maxPollMs = 10_000;
 /** With less time left, the wait is over. */
 const minPollMs = 5;
-/**
- * When a poll's time in the queue is over, the client waits one more TTL for its response, within
- * these bounds. A grant that took longer than a TTL to arrive would have expired.
- */
-const minPollTimeoutMs = 2000;
-const maxPollTimeoutMs = 30_000;
-const maxWaitedMs = 600_000;
 /** How soon to try again after the PollBudget has held a poll back. */
 const budgetIntervalMs = 250;
 /**
@@ -46,40 +27,22 @@ const budgetIntervalMs = 250;
  */
 const selfWaitWarningMs = 10_000;
 
-/**
- * Returns the fields that make an acquire a poll of `ms`. Among polls with one request ID, the
- * leader keeps the one with the highest `waited_ms`, which is the newest.
- */
-export function pollFields(ms: number, waitBegan: number): Record<string, number> {
-  return {
-    wait_ms: ms,
-    waited_ms: Math.min(maxWaitedMs, Math.floor(performance.now() - waitBegan)),
-  };
-}
-
 /** Whether the error is about a quota for which waiting does not help. */
 function isHardQuota(error: LeaseError): boolean {
   return Boolean(error.metadata['quota']) && error.retryAfterMs === 0;
 }
 
-interface Poll {
-  number: number;
-  node: string;
-  /** It ended in the first half of its time in the queue. */
-  endedEarly: boolean;
-}
+/** A grant, or 'inconclusive' if the time is up and it is not certain that the key is held. */
+type WaitOutcome = Result | 'inconclusive';
 
 interface WaitOptions {
   /** How long the caller can use a grant. With `atLeastMs`, the requested TTL can be longer. */
   ttlMs: number;
-  /** When the caller began to wait, by `performance.now()`. `waitMs` counts from then. */
-  began: number;
+  /** Counts from when the request was created. */
   waitMs: number;
   /** Receives the errors after which the wait continues. */
   onPoll: (error: LeaseError) => void;
   signal?: AbortSignal | undefined;
-  /** Gives the request a new ID after a grant has ended unused. Returns false if it must not. */
-  replaceId: () => boolean;
 }
 
 /**
@@ -96,71 +59,62 @@ interface WaitOptions {
  *     1510 ms  Poll 3 replaces poll 2, which returns "held".
  *     1900 ms  The owner releases the key, and poll 3 is granted. The lease counts from 1510 ms.
  *
- * One timer calls `#sendNextPoll`, and `#receive` handles each outcome. While a poll may have been
- * granted without a response, the request's `unknownError` is set, so that the caller is not told
- * that nothing happened. See "Waiting for a key" in docs/reference/write-a-client.md.
+ * See "Waiting for a key" in docs/reference/write-a-client.md.
  */
 export class Wait {
   readonly #transport: Transport;
-  readonly #request: Request<Result>;
+  readonly #request: AcquireRequest;
   readonly #options: WaitOptions;
   /** Limits the polls that pile up at a slow cluster, by charging tokens for them. */
   readonly #budget: PollBudget;
+  readonly #ledger: PollLedger;
+  readonly #poller: Poller;
   readonly #createdAt = performance.now();
   /** Cancels the open polls when the wait is over. */
   readonly #cancelPolls = new AbortController();
   #timer: ReturnType<typeof setTimeout> | undefined;
   /** Ends `run`. It is undefined once the wait is over. */
   #settle:
-    | { resolve: (granted: Result | undefined) => void; reject: (error: unknown) => void }
+    | { resolve: (outcome: WaitOutcome) => void; reject: (error: unknown) => void }
     | undefined;
 
-  /** The number of the newest poll. */
-  #newestPoll = 0;
   /** The next poll is the first, or follows a failure. */
   #joiningQueue = true;
-  /** The endpoint of the newest poll. */
-  #newestPollNode = '';
-  /**
-   * The number of the newest poll that may have been granted without a response. Only a "held"
-   * response to this poll or a later one proves that it was not.
-   */
-  #newestUnknownPoll = 0;
-  /** The first poll with the current request ID. */
-  #firstPollWithId = 1;
-  /** The numbers of the open polls that are not overdue. */
-  readonly #onTimePolls = new Set<number>();
-
   /** The number of failures since the key was last reported as held. */
   #failures = 0;
   /** A quota was exceeded for which waiting does not help. */
   #overQuota = false;
-  /** No poll has been admitted since the latest rejection with a retry delay. */
+  /** An overloaded cluster has rejected a poll, and has admitted none since. */
   #awaitingAdmission = false;
   /** The latest response that the key is held. */
   #lastHeldError: HeldError | undefined;
   /** The latest error that was retried. */
   #lastRetriedError: LeaseError | undefined;
 
-  constructor(transport: Transport, request: Request<Result>, options: WaitOptions) {
+  constructor(transport: Transport, request: AcquireRequest, options: WaitOptions) {
     this.#transport = transport;
     this.#request = request;
     this.#options = options;
     this.#budget = new PollBudget(transport);
+    this.#ledger = new PollLedger(request);
+    this.#poller = new Poller(transport, request, {
+      ttlMs: options.ttlMs,
+      budget: this.#budget,
+      ledger: this.#ledger,
+      signal: this.#cancelPolls.signal,
+      onOutcome: (outcome, poll) => this.#receive(outcome, poll),
+    });
   }
 
-  /**
-   * Waits for the key. Returns undefined if the wait ended inconclusively; the caller must then
-   * send a non-waiting acquire. Sets the request's `unknownError` if a poll may have been granted.
-   */
-  async run(): Promise<Result | undefined> {
+  /** Waits for the key. Throws a HeldError if it is still held when the time is up. */
+  async run(): Promise<WaitOutcome> {
     const { signal } = this.#options;
-    const stopListening = onAbort(signal, () => this.#settle?.reject(this.#cancellationError()));
+    const stopListening = onAbort(signal, () => this.#cancel());
     try {
       return await new Promise((resolve, reject) => {
         this.#settle = { resolve, reject };
         if (signal?.aborted) {
-          reject(this.#cancellationError());
+          this.#cancel();
         } else {
           this.#sendNextPoll();
         }
@@ -177,8 +131,9 @@ export class Wait {
     return this.#settle !== undefined;
   }
 
-  get #leftMs(): number {
-    return this.#overQuota ? 0 : this.#options.began + this.#options.waitMs - performance.now();
+  /** For how much longer polls may be sent. */
+  get #pollingLeftMs(): number {
+    return this.#overQuota ? 0 : this.#request.began + this.#options.waitMs - performance.now();
   }
 
   #scheduleNextPoll(ms: number): void {
@@ -190,90 +145,30 @@ export class Wait {
   #sendNextPoll(): void {
     const longestMs = this.#joiningQueue ? firstPollMs : maxPollMs;
     // Time in the queue counts against the lease, so a poll lasts at most a quarter of the TTL.
-    const ms = Math.floor(Math.min(longestMs, this.#options.ttlMs / 4, this.#leftMs));
-    const hasPolled = this.#newestPoll > 0;
+    const ms = Math.floor(Math.min(longestMs, this.#options.ttlMs / 4, this.#pollingLeftMs));
+    const hasPolled = this.#ledger.sentCount > 0;
     if (ms <= 0 || (hasPolled && ms < minPollMs)) {
       this.#endIfOver();
       return;
     }
     this.#budget.charge();
     if (this.#budget.denied) {
-      this.#scheduleNextPoll(Math.min(budgetIntervalMs, this.#leftMs));
+      this.#scheduleNextPoll(Math.min(budgetIntervalMs, this.#pollingLeftMs));
       return;
     }
 
-    this.#newestPoll++;
-    void this.#poll(this.#newestPoll, ms);
+    void this.#poller.send(ms);
 
     const nextMs = (ms * 3) / 4;
     this.#scheduleNextPoll(this.#joiningQueue ? Math.min(secondPollMs, nextMs) : nextMs);
     this.#joiningQueue = false;
   }
 
-  /** Sends a poll that stays queued for `ms`, and passes its outcome to `#receive`. */
-  async #poll(number: number, ms: number): Promise<void> {
-    const node = this.#transport.endpoints.current;
-    const began = performance.now();
-    const request = {
-      ...this.#request,
-      body: { ...this.#request.body, ...pollFields(ms, this.#options.began) },
-    };
-    const timeoutMs = Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, this.#options.ttlMs));
-    const limit = new Limit(ms + timeoutMs, this.#cancelPolls.signal);
-    const { connections, hedges } = this.#transport;
-    // An overdue poll suggests that the pooled connections are dead. Bypass them (`fresh`), unless
-    // they have been replaced since.
-    const fresh = this.#budget.isOverdueSince(connections.replacedAt);
-    const deliver = (outcome: Result | LeaseError): void =>
-      this.#receive(outcome, { number, node, endedEarly: performance.now() - began < ms / 2 });
-
-    // An overdue poll counts as failed, so that the next goes elsewhere. It stays open: it may
-    // carry the grant.
-    const overdueMs = ms + Math.max(pollHedgeMs, hedges.delay());
-    const overdueTimer = setTimeout(() => {
-      this.#budget.overdue(number);
-      deliver(noResponseError(request, node, 'no response yet'));
-    }, overdueMs);
-
-    this.#budget.sent(number, { node, endsAt: began + ms });
-    this.#onTimePolls.add(number);
-    this.#newestPollNode = node;
-    const sending = this.#transport.send(node, { ...request, fresh }, limit.signal);
-    const outcome = await connections.longRead(limit, sending).catch((error: LeaseError) => error);
-
-    clearTimeout(overdueTimer);
-    this.#budget.ended(number, { held: outcome instanceof HeldError });
-    const wasOverdue = !this.#onTimePolls.has(number);
-    if (!wasOverdue) {
-      deliver(outcome);
-    } else if (!isUnserved(outcome)) {
-      // The poll was counted as failed, but its node was only slow. Record the latency, from which
-      // `hedges.delay()` derives when later polls are overdue.
-      hedges.observe(performance.now() - began - ms);
-      deliver(outcome);
-    }
-  }
-
-  /**
-   * Handles the outcome of a poll. A slow poll can have two: that it is overdue, and its response.
-   */
   #receive(outcome: Result | LeaseError, poll: Poll): void {
-    this.#onTimePolls.delete(poll.number);
     const waiting = this.#running && !this.#options.signal?.aborted;
     // Polls with an earlier request ID are ignored. Any grant that they carry has already ended.
-    if (waiting && poll.number >= this.#firstPollWithId) {
-      if (isUnserved(outcome)) {
-        this.#transport.failed(poll.node, outcome);
-      } else {
-        this.#transport.served(poll.node);
-      }
-
-      const admitted = outcome instanceof HeldError || !(outcome instanceof LeaseError);
-      if (this.#awaitingAdmission && admitted) {
-        this.#awaitingAdmission = false;
-        this.#transport.pacer.admitted();
-      }
-
+    if (waiting && this.#ledger.hasCurrentId(poll)) {
+      this.#reportToTransport(outcome, poll);
       if (outcome instanceof LeaseError) {
         this.#handleError(outcome, poll);
       } else {
@@ -283,17 +178,30 @@ export class Wait {
     this.#endIfOver();
   }
 
+  /** Lets the client's other calls learn of the node's health, and of the end of an overload. */
+  #reportToTransport(outcome: Result | LeaseError, poll: Poll): void {
+    if (isUnserved(outcome)) {
+      this.#transport.failed(poll.node, outcome);
+    } else {
+      this.#transport.served(poll.node);
+    }
+
+    const admitted = outcome instanceof HeldError || !(outcome instanceof LeaseError);
+    if (this.#awaitingAdmission && admitted) {
+      this.#awaitingAdmission = false;
+      this.#transport.pacer.admitted();
+    }
+  }
+
   /** Handles a poll without a grant: plans the next one, or ends the wait if that cannot help. */
   #handleError(error: LeaseError, poll: Poll): void {
     if (error instanceof LostError) {
       // A poll was granted, but its response was lost and the lease expired unused.
-      const replaced = this.#options.replaceId();
-      if (!replaced) {
+      if (!this.#request.canReplaceId) {
         this.#giveUp(error);
         return;
       }
-      this.#firstPollWithId = this.#newestPoll + 1;
-      this.#request.unknownError = undefined;
+      this.#ledger.replaceId();
       this.#failures++;
     } else if (error instanceof HeldError) {
       this.#noteHeld(error, poll);
@@ -307,18 +215,18 @@ export class Wait {
       this.#giveUp(error);
       return;
     }
-    this.#reschedule(poll, error);
+    if (!this.#ledger.isStillQueued(poll, error)) {
+      this.#reschedule(poll, error);
+    }
   }
 
   /** Handles the normal end of a poll: the key is held, so no earlier poll has a grant either. */
   #noteHeld(error: HeldError, poll: Poll): void {
     this.#failures = 0;
-    if (poll.number >= this.#newestUnknownPoll) {
-      this.#request.unknownError = undefined;
-    }
+    this.#ledger.noteHeld(poll);
     this.#lastHeldError = error;
 
-    const sameOwner = error.record.owner === this.#request.body?.['owner'];
+    const sameOwner = error.record.owner === this.#request.body.owner;
     if (sameOwner && performance.now() - this.#createdAt >= selfWaitWarningMs) {
       this.#transport.warnings.selfWait(error.record.key);
     }
@@ -332,7 +240,7 @@ export class Wait {
     if (error.reason === 'EXHAUSTED') {
       // For example, the key's queue is full. That ends the wait at its first poll. After that, an
       // earlier poll may have a place in the queue, so keep trying.
-      return poll.number > this.#firstPollWithId;
+      return this.#ledger.hasPredecessor(poll);
     }
     return isUnserved(error);
   }
@@ -341,36 +249,24 @@ export class Wait {
     this.#failures++;
     this.#lastRetriedError = error;
     if (error instanceof OutcomeUnknownError) {
-      this.#request.unknownError = error;
-      this.#newestUnknownPoll = Math.max(this.#newestUnknownPoll, poll.number);
+      this.#ledger.noteUnknown(poll, error);
     }
     this.#options.onPoll(error);
   }
 
   /** Ends the wait with `error`, or with an unknown outcome if a poll may have been granted. */
   #giveUp(error: LeaseError): void {
-    if (this.#lastHeldError && this.#onTimePolls.size > 0) {
-      this.#request.unknownError ??= new OutcomeUnknownError(
-        `${this.#request.operation}: another poll was still in the queue, and may have been granted`,
-      );
+    if (this.#lastHeldError) {
+      this.#ledger.abandon();
     }
     this.#settle?.reject(keepUnknown(this.#request, error));
   }
 
-  /** Adjusts the time of the next poll, if the end of `poll` may have left none in the queue. */
+  /** Adjusts the time of the next poll, because the end of `poll` may have left none queued. */
   #reschedule(poll: Poll, error: LeaseError): void {
-    // A newer poll with the current request ID keeps the place in the queue, unless it went to the
-    // node that has just failed.
-    const hasNewerPoll =
-      poll.number < this.#newestPoll && this.#newestPoll >= this.#firstPollWithId;
-    const newestIsAtFailedNode = isUnserved(error) && poll.node === this.#newestPollNode;
-    if (hasNewerPoll && !newestIsAtFailedNode) {
-      return;
-    }
-
     if (error.retryAfterMs > 0) {
       void this.#delayForOverload(error);
-    } else if (this.#failures > 0) {
+    } else if (!(error instanceof HeldError)) {
       this.#joiningQueue = true;
       this.#scheduleNextPoll(backoff(this.#failures - 1));
     } else if (this.#budget.denied) {
@@ -386,43 +282,31 @@ export class Wait {
   async #delayForOverload(rejection: LeaseError): Promise<void> {
     clearTimeout(this.#timer);
     this.#awaitingAdmission = true;
-    const newestBeforeDelay = this.#newestPoll;
-    const limit = new Limit(Math.max(0, this.#leftMs), this.#cancelPolls.signal);
+    const sentBeforeDelay = this.#ledger.sentCount;
+    const limit = new Limit(Math.max(0, this.#pollingLeftMs), this.#cancelPolls.signal);
     await this.#transport.pacer.wait(rejection, limit.signal);
     limit.end();
     // Continue unless the wait has ended, or another poll was sent meanwhile.
-    if (this.#running && this.#newestPoll === newestBeforeDelay) {
+    if (this.#running && this.#ledger.sentCount === sentBeforeDelay) {
       this.#sendNextPoll();
     }
   }
 
   /** Ends the wait if its time is up and no response is expected. */
   #endIfOver(): void {
-    if (this.#onTimePolls.size > 0 || this.#leftMs >= minPollMs) {
+    if (this.#ledger.expectsResponse || this.#pollingLeftMs >= minPollMs) {
       return;
     }
     // Report that the key is held only if that is certain. Otherwise the caller must ask again.
-    if (this.#lastHeldError && this.#failures === 0 && !this.#request.unknownError) {
+    if (this.#lastHeldError && this.#failures === 0 && !this.#request.mayBeGranted) {
       this.#settle?.reject(this.#lastHeldError);
     } else {
-      this.#settle?.resolve(undefined);
+      this.#settle?.resolve('inconclusive');
     }
   }
 
-  /** Returns the error of a canceled wait. */
-  #cancellationError(): LeaseError {
+  #cancel(): void {
     const cause: unknown = this.#options.signal?.reason;
-    const text = `${this.#request.operation}: the wait was canceled`;
-    const latest = this.#lastRetriedError ? `; last error: ${this.#lastRetriedError.message}` : '';
-    if (!this.#request.unknownError && this.#onTimePolls.size === 0) {
-      return new UnavailableError(text + latest, cause);
-    }
-    const requestId = this.#request.body!['request_id'] as string;
-    this.#request.unknownError = new OutcomeUnknownError(
-      `${text}; if the key was granted at that moment, it will be released or expire${latest}`,
-      cause,
-      requestId,
-    );
-    return this.#request.unknownError;
+    this.#settle?.reject(this.#ledger.cancel(cause, this.#lastRetriedError));
   }
 }

@@ -4,13 +4,20 @@
 //
 // A Limit combines parent signals into one AbortSignal, and its `end` frees its listeners.
 
+import { Alarm } from './alarm.js';
 import { FencedError, InvalidError, UnavailableError } from './errors.js';
 import type { Grant } from './grant.js';
 import type { Lease } from './lease.js';
-import { Limit } from './limit.js';
+import { Limit, settled } from './limit.js';
 
 /** What {@link Holder.run} runs while it holds a lease. */
 export type Work<T> = (signal: AbortSignal, lease: Lease) => T | Promise<T>;
+
+interface WorkOptions {
+  stop: AbortSignal;
+  resume: boolean;
+  onHardDeadline: ((lease: Lease) => void) | undefined;
+}
 
 /** Returns the error for a key that was granted after its caller had canceled. */
 export function canceled(key: string, signal: AbortSignal): UnavailableError {
@@ -27,20 +34,21 @@ export function canceled(key: string, signal: AbortSignal): UnavailableError {
 export async function hold<T>(
   lease: Grant,
   work: Work<T>,
-  { stop, resume }: { stop: AbortSignal; resume: boolean },
+  options: WorkOptions,
 ): Promise<{ value: T } | FencedError> {
+  const { stop, resume } = options;
   try {
     if (stop.aborted) {
       lease.keepFor(0); // no work has run, so free the key immediately, despite `atLeastMs`
       throw canceled(lease.key, stop);
     }
     for (;;) {
-      const outcome = await workOnce(lease, work, stop);
+      const outcome = await workOnce(lease, work, options);
       const fenced = outcome instanceof FencedError;
       if (!fenced || !resume) {
         return outcome;
       }
-      const resumed = await lease.waitUntilResumed(stop);
+      const resumed = await waitUntilResumed(lease, stop);
       if (!resumed) {
         return outcome;
       }
@@ -57,15 +65,15 @@ export async function hold<T>(
 async function workOnce<T>(
   lease: Grant,
   work: Work<T>,
-  stop: AbortSignal,
+  { stop, onHardDeadline }: WorkOptions,
 ): Promise<{ value: T } | FencedError> {
   const fenceSignal = lease.signal;
   const limit = new Limit(Infinity, fenceSignal, stop);
   // Until `unwatch()`, `onHardDeadline` is called if the work runs too long after a fence.
-  const unwatch = lease.watchHardDeadline();
+  const unwatch = onHardDeadline ? watchHardDeadline(lease, onHardDeadline) : undefined;
   const start = async () => work(limit.signal, lease); // async turns an exception into a rejection
   const [outcome] = await Promise.allSettled([start()]);
-  unwatch();
+  unwatch?.();
   limit.end();
 
   lease.refreshFence(); // aborts the signal if the deadline has passed and its timer is late
@@ -90,4 +98,30 @@ async function workOnce<T>(
     );
   }
   return outcome;
+}
+
+/** Resolves to true once the lease is held, and to false if it cannot be or `stop` is aborted. */
+async function waitUntilResumed(lease: Grant, stop: AbortSignal): Promise<boolean> {
+  while (lease.mayResume && !stop.aborted) {
+    const changed = new Promise<void>((resolve) => lease.setObserver(resolve));
+    await settled(changed, stop);
+  }
+  return lease.held && !stop.aborted;
+}
+
+/** Calls `onHardDeadline` once it is due, unless the returned function was called before. */
+function watchHardDeadline(lease: Grant, onHardDeadline: (lease: Lease) => void): () => void {
+  const alarm = new Alarm({
+    leftMs: () => lease.hardDeadlineInMs,
+    onDue: () => {
+      lease.setObserver(undefined);
+      onHardDeadline(lease);
+    },
+  });
+  lease.setObserver(() => alarm.schedule());
+  alarm.schedule();
+  return () => {
+    alarm.cancel();
+    lease.setObserver(undefined);
+  };
 }

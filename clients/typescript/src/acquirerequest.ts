@@ -1,0 +1,79 @@
+import {
+  checkAttributes,
+  checkKey,
+  checkMs,
+  checkOwner,
+  checkTTL,
+  checkText,
+  maxTTLMs,
+} from './check.js';
+import { result } from './convert.js';
+import type { LeaseError } from './errors.js';
+import { randomHex } from './hex.js';
+import type { Request } from './transport.js';
+import type { Result } from './types.js';
+
+const maxWaitedMs = 600_000;
+
+interface AcquireFields {
+  key: string;
+  owner: string;
+  ttlMs: number;
+  atLeastMs?: number;
+  requestId?: string;
+  attributes?: Record<string, string>;
+}
+
+/**
+ * AcquireRequest is the request that all attempts of an acquire share. The cluster identifies it by
+ * its ID: repeating it returns the same grant, or a LostError if that grant has ended.
+ */
+export class AcquireRequest implements Request<Result> {
+  readonly operation: string;
+  readonly path = '/v1/acquire';
+  readonly mutates = true;
+  readonly read = result;
+  readonly body: { owner: string; request_id: string; [field: string]: unknown };
+  /** The error of the latest attempt that may have been granted without a response. */
+  unknownError: LeaseError | undefined;
+  /** False if the caller has chosen the ID. */
+  readonly canReplaceId: boolean;
+  readonly began: number;
+
+  /** Throws an InvalidError if a field is invalid. */
+  constructor({ key, owner, ttlMs, atLeastMs = 0, requestId, attributes = {} }: AcquireFields) {
+    this.body = {
+      key: checkKey(key),
+      owner: checkOwner(owner),
+      ttl_ms: Math.max(checkTTL(ttlMs), checkMs('atLeastMs', atLeastMs, 0, maxTTLMs)),
+      request_id: requestId === undefined ? newRequestId() : checkText('requestId', requestId, 64),
+      attributes: checkAttributes(attributes),
+    };
+    this.operation = `acquire ${JSON.stringify(key)}`;
+    this.canReplaceId = requestId === undefined;
+    this.began = performance.now();
+  }
+
+  get mayBeGranted(): boolean {
+    return this.unknownError !== undefined;
+  }
+
+  /** Starts over with a new ID, so that a request whose grant has ended can be granted again. */
+  replaceId(): void {
+    this.body.request_id = newRequestId();
+    this.unknownError = undefined;
+  }
+
+  /**
+   * Returns the body of a poll: an acquire that stays in the key's queue for `ms`. Among polls with
+   * one ID, the leader keeps the one with the highest `waited_ms`, which is the newest.
+   */
+  pollBody(ms: number): Record<string, unknown> {
+    const waitedMs = Math.min(maxWaitedMs, Math.floor(performance.now() - this.began));
+    return { ...this.body, wait_ms: ms, waited_ms: waitedMs };
+  }
+}
+
+function newRequestId(): string {
+  return randomHex(16);
+}

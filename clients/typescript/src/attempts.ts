@@ -1,0 +1,90 @@
+import type { Transport } from './transport.js';
+
+/** Sorts before every reading of `performance.now()`. */
+const neverTried = -1;
+
+/** One HTTP request to one endpoint. */
+export interface Attempt {
+  node: string;
+  began: number;
+}
+
+/** Attempts records where a call has sent its request, and chooses where it goes next. */
+export class Attempts {
+  readonly #transport: Transport;
+  /** The open attempts, each with a promise that resolves when its outcome has been handled. */
+  readonly #open = new Map<Attempt, Promise<void>>();
+  /** When each endpoint was last tried. */
+  readonly #triedAt = new Map<string, number>();
+
+  constructor(transport: Transport) {
+    this.#transport = transport;
+  }
+
+  get open(): Iterable<Attempt> {
+    return this.#open.keys();
+  }
+
+  get openCount(): number {
+    return this.#open.size;
+  }
+
+  started(attempt: Attempt, handled: Promise<void>): void {
+    this.#triedAt.set(attempt.node, attempt.began);
+    this.#open.set(attempt, handled);
+  }
+
+  ended(attempt: Attempt): void {
+    this.#open.delete(attempt);
+  }
+
+  allHandled(): Promise<unknown> {
+    return Promise.all(this.#open.values());
+  }
+
+  /** The endpoints with an open attempt on a connection that has not been replaced. */
+  get #busyNodes(): string[] {
+    return [...this.#open.keys()]
+      .filter(({ began }) => began >= this.#transport.connections.replacedAt)
+      .map(({ node }) => node);
+  }
+
+  get anyBusy(): boolean {
+    return this.#busyNodes.length > 0;
+  }
+
+  /** False if only other endpoints are busy, and they are silent, so probably none is working. */
+  wouldDuplicateWork(node: string): boolean {
+    const { endpoints } = this.#transport;
+    return this.#busyNodes.some((busy) => busy === node || !endpoints.isSilent(busy));
+  }
+
+  /** Returns the endpoint that was tried least recently, or undefined if all are busy. */
+  nextEndpoint(hedgeDelayMs: number): string | undefined {
+    return this.#leastRecentFirst().find((node) => this.#isAvailable(node, hedgeDelayMs));
+  }
+
+  /** Like `nextEndpoint`, but takes a silent endpoint only if no other is available. */
+  nextEndpointAvoidingSilent(hedgeDelayMs: number): string | undefined {
+    const { endpoints } = this.#transport;
+    const responsive = this.#leastRecentFirst().find(
+      (node) => !endpoints.isSilent(node) && this.#isAvailable(node, hedgeDelayMs),
+    );
+    return responsive ?? this.nextEndpoint(hedgeDelayMs);
+  }
+
+  #leastRecentFirst(): string[] {
+    const triedAt = (node: string) => this.#triedAt.get(node) ?? neverTried;
+    return this.#transport.endpoints.byPreference.sort((a, b) => triedAt(a) - triedAt(b));
+  }
+
+  #isAvailable(node: string, hedgeDelayMs: number): boolean {
+    if (!this.#busyNodes.includes(node)) {
+      return true;
+    }
+    // A busy endpoint gets another attempt after a while. With HTTP/1.1 that takes another
+    // connection, which may reach another node.
+    const redialMs = Math.max(this.#transport.endpoints.redialMs, hedgeDelayMs);
+    return performance.now() - this.#triedAt.get(node)! >= redialMs;
+  }
+}

@@ -1,0 +1,60 @@
+import { Call } from './call.js';
+import { checkTimeout } from './check.js';
+import { UnavailableError } from './errors.js';
+import { Limit } from './limit.js';
+import { keepUnknown } from './outcome.js';
+import { Semaphore } from './semaphore.js';
+import type { Request, Transport } from './transport.js';
+import type { CallOptions } from './types.js';
+
+/** Each open call needs a connection, and nodes limit the connections of a host. */
+const maxOpenCalls = 64;
+
+/** Caller applies a client's default timeout, and its limit on open calls. */
+export class Caller {
+  /** Limits the open calls for each of these paths. Renewals never wait for other calls. */
+  readonly #openCalls = new Map([
+    ['/v1/acquire', new Semaphore(maxOpenCalls)],
+    ['/v1/release', new Semaphore(maxOpenCalls)],
+  ]);
+
+  constructor(
+    readonly transport: Transport,
+    readonly timeoutMs: number,
+  ) {}
+
+  /** Sends a request, and retries it across nodes. */
+  call<T>(request: Request<T>, options: CallOptions): Promise<T> {
+    return this.withinLimits(request, options, (limit) =>
+      new Call(this.transport, request, limit).run(),
+    );
+  }
+
+  /** Runs `send` once there is capacity for the request. That wait counts against the timeout. */
+  async withinLimits<T>(
+    request: Request<T>,
+    options: CallOptions,
+    send: (limit: Limit) => Promise<T>,
+  ): Promise<T> {
+    const timeoutMs = checkTimeout('timeoutMs', options.timeoutMs ?? this.timeoutMs);
+    const limit = new Limit(timeoutMs, options.signal);
+    const semaphore = this.#openCalls.get(request.path);
+    try {
+      if (semaphore) {
+        const admitted = await semaphore.enter(limit.signal);
+        if (!admitted) {
+          const problem = `request not sent: ${maxOpenCalls} others are still pending`;
+          const error = new UnavailableError(
+            `${request.operation}: ${problem}`,
+            limit.signal.reason,
+          );
+          throw keepUnknown(request, error);
+        }
+      }
+      const response = send(limit);
+      return await response.finally(() => semaphore?.leave());
+    } finally {
+      limit.end();
+    }
+  }
+}

@@ -1,0 +1,112 @@
+import type { AcquireRequest } from './acquirerequest.js';
+import { OutcomeUnknownError, UnavailableError, isUnserved, type LeaseError } from './errors.js';
+
+/** A poll that has ended or is overdue. */
+export interface Poll {
+  number: number;
+  node: string;
+  /** It ended in the first half of its time in the queue. */
+  endedEarly: boolean;
+}
+
+/**
+ * PollLedger numbers the polls of a wait, which overlap and end in any order. It marks their
+ * request as possibly granted for as long as one of them may have been granted without a response.
+ */
+export class PollLedger {
+  readonly #request: AcquireRequest;
+  #newest = { number: 0, node: '' };
+  /** The polls that are open and not overdue. */
+  readonly #expected = new Set<number>();
+  /** The first poll with the current request ID. */
+  #firstWithId = 1;
+  /** The newest poll that may have been granted without a response. */
+  #newestUnknown = 0;
+
+  constructor(request: AcquireRequest) {
+    this.#request = request;
+  }
+
+  get sentCount(): number {
+    return this.#newest.number;
+  }
+
+  get expectsResponse(): boolean {
+    return this.#expected.size > 0;
+  }
+
+  /** Records a new poll, and returns its number. */
+  add(node: string): number {
+    const number = this.#newest.number + 1;
+    this.#newest = { number, node };
+    this.#expected.add(number);
+    return number;
+  }
+
+  isExpected(number: number): boolean {
+    return this.#expected.has(number);
+  }
+
+  stopExpecting(number: number): void {
+    this.#expected.delete(number);
+  }
+
+  /** Gives all further polls a new request ID. */
+  replaceId(): void {
+    this.#request.replaceId();
+    this.#firstWithId = this.#newest.number + 1;
+  }
+
+  hasCurrentId(poll: { number: number }): boolean {
+    return poll.number >= this.#firstWithId;
+  }
+
+  /** Whether an earlier poll has the current request ID. */
+  hasPredecessor(poll: Poll): boolean {
+    return poll.number > this.#firstWithId;
+  }
+
+  /** Whether a newer poll keeps the place in the queue, now that `poll` has ended with `error`. */
+  isStillQueued(poll: Poll, error: LeaseError): boolean {
+    const hasSuccessor = poll.number < this.#newest.number && this.hasCurrentId(this.#newest);
+    const newestIsAtFailedNode = isUnserved(error) && poll.node === this.#newest.node;
+    return hasSuccessor && !newestIsAtFailedNode;
+  }
+
+  noteUnknown(poll: Poll, error: OutcomeUnknownError): void {
+    this.#request.unknownError = error;
+    this.#newestUnknown = Math.max(this.#newestUnknown, poll.number);
+  }
+
+  /** Records that `poll` found the key held, which proves that no earlier poll has a grant. */
+  noteHeld(poll: Poll): void {
+    if (poll.number >= this.#newestUnknown) {
+      this.#request.unknownError = undefined;
+    }
+  }
+
+  /** Records that nobody will read the responses that are still expected. */
+  abandon(): void {
+    if (this.expectsResponse) {
+      this.#request.unknownError ??= new OutcomeUnknownError(
+        `${this.#request.operation}: another poll was still in the queue, and may have been granted`,
+      );
+    }
+  }
+
+  /** Records that the caller has canceled the wait, and returns the error for it. */
+  cancel(cause: unknown, lastError: LeaseError | undefined): LeaseError {
+    const text = `${this.#request.operation}: the wait was canceled`;
+    const latest = lastError ? `; last error: ${lastError.message}` : '';
+    if (!this.#request.mayBeGranted && !this.expectsResponse) {
+      return new UnavailableError(text + latest, cause);
+    }
+    const requestId = this.#request.body.request_id;
+    this.#request.unknownError = new OutcomeUnknownError(
+      `${text}; if the key was granted at that moment, it will be released or expire${latest}`,
+      cause,
+      requestId,
+    );
+    return this.#request.unknownError;
+  }
+}

@@ -1,0 +1,89 @@
+import { isUnserved, rejectionWithDelay, type LeaseError } from './errors.js';
+import { Limit, configureTimer, sleep } from './limit.js';
+import { backoff, requestedDelay } from './retry.js';
+import { releaseGraceMs, type Timing } from './timing.js';
+import type { CallOptions } from './types.js';
+
+/** Overdue releases are retried in rounds. The process can exit in the pause before each. */
+const roundMs = 5000;
+const pauseMs = 250;
+
+/** The releases that have timed out. */
+interface Overdue {
+  count(): number;
+  retry(options: CallOptions): Promise<unknown>;
+}
+
+/**
+ * ReleaseRetrier retries releases in two stages. `retryWhileOverloaded` keeps the process alive for
+ * a limited time. If an outage lasts longer, the release is "overdue", and `runOverdueLoop`
+ * continues without preventing an exit.
+ */
+export class ReleaseRetrier {
+  #overdueLoopRunning = false;
+
+  /** `closed` cancels the requests in progress. */
+  constructor(
+    readonly timing: Timing,
+    readonly closed: AbortSignal,
+    readonly overdue: Overdue,
+  ) {}
+
+  /**
+   * Calls `send` again after overload rejections. The client retries the other transient errors.
+   */
+  async retryWhileOverloaded(
+    expiresInMs: number,
+    send: (options: CallOptions) => Promise<void>,
+  ): Promise<void> {
+    // Work can end after the holder was closed. Its release still gets a short time.
+    const limit = this.closed.aborted
+      ? new Limit(releaseGraceMs)
+      : new Limit(this.timing.releaseTimeoutMs(expiresInMs), this.closed);
+    try {
+      for (let failures = 0; ; failures++) {
+        try {
+          return await send({ timeoutMs: Math.ceil(limit.leftMs), signal: limit.signal });
+        } catch (error) {
+          const rejection = rejectionWithDelay(error);
+          if (!rejection) {
+            throw error;
+          }
+          const delayMs = Math.max(backoff(failures), requestedDelay(rejection));
+          const slept = await sleep(delayMs, limit.signal);
+          if (!slept) {
+            throw error;
+          }
+        }
+      }
+    } finally {
+      limit.end();
+    }
+  }
+
+  /** Retries until the cluster responds or the holder is closed. */
+  async runOverdueLoop(): Promise<void> {
+    if (this.#overdueLoopRunning) {
+      return;
+    }
+    this.#overdueLoopRunning = true;
+    while (this.overdue.count() > 0 && !this.closed.aborted) {
+      await new Promise((resolve) => {
+        configureTimer(setTimeout(resolve, pauseMs), { keepAlive: false });
+      });
+      // An open request keeps Node.js running, so the process can exit only while all its holders
+      // pause at once. To align their pauses, each round ends at a multiple of `roundMs`.
+      const options = {
+        timeoutMs: Math.ceil(roundMs - (performance.now() % roundMs)),
+        signal: this.closed,
+      };
+      await this.overdue.retry(options);
+    }
+    this.#overdueLoopRunning = false;
+  }
+}
+
+/** Reports whether `error` is due to an outage or an overload. */
+export function isTransient(error: LeaseError): boolean {
+  return error.retryAfterMs > 0 || isUnserved(error);
+}

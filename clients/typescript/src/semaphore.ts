@@ -1,0 +1,43 @@
+import { settled } from './limit.js';
+
+/** Semaphore admits a limited number of callers at a time, in order. */
+export class Semaphore {
+  readonly #waiting = new Set<() => void>();
+  #freeSlots: number;
+
+  constructor(size: number) {
+    this.#freeSlots = size;
+  }
+
+  /**
+   * Resolves to true when the caller is admitted and must call `leave`, or to false if `signal`
+   * ends its wait.
+   */
+  async enter(signal: AbortSignal): Promise<boolean> {
+    if (this.#freeSlots > 0) {
+      this.#freeSlots--;
+      return true;
+    }
+
+    let admit!: () => void;
+    const admitted = new Promise<void>((resolve) => {
+      admit = resolve;
+    });
+    this.#waiting.add(admit);
+    await settled(admitted, signal);
+
+    // `leave` removes the caller that it admits, so one that is still listed was not admitted.
+    const stillWaiting = this.#waiting.delete(admit);
+    return !stillWaiting;
+  }
+
+  leave(): void {
+    const [admit] = this.#waiting;
+    if (admit) {
+      this.#waiting.delete(admit);
+      admit();
+    } else {
+      this.#freeSlots++;
+    }
+  }
+}

@@ -1,0 +1,89 @@
+import { HeldError, type LeaseError } from './errors.js';
+import { Limit } from './limit.js';
+
+export interface QueueOptions {
+  waitMs: number;
+  signal: AbortSignal | undefined;
+  onWaiting: ((held: HeldError) => void) | undefined;
+}
+
+/** One wait in a LocalQueue. */
+export class LocalWaiter {
+  readonly #callbackFailed = new AbortController();
+  readonly #canceled: Limit;
+  readonly #gaveUp: Limit;
+  readonly #expired = new AbortController();
+  readonly #deadline: number;
+  readonly #onWaiting: QueueOptions['onWaiting'];
+  #timer: ReturnType<typeof setTimeout> | undefined;
+  /** The number of local waits before this one. */
+  #ahead = 0;
+  /** The epoch and queue position that `onWaiting` was last told. */
+  #lastReported = '';
+
+  constructor({ waitMs, signal, onWaiting }: QueueOptions) {
+    this.#canceled = new Limit(Infinity, signal, this.#callbackFailed.signal);
+    this.#gaveUp = new Limit(Infinity, this.#canceled.signal, this.#expired.signal);
+    this.#deadline = performance.now() + waitMs;
+    this.#onWaiting = onWaiting;
+  }
+
+  /** Aborted when the caller cancels the wait, or its `onWaiting` throws. */
+  get canceled(): AbortSignal {
+    return this.#canceled.signal;
+  }
+
+  /** Aborted when the wait is canceled, or its time is up. */
+  get gaveUp(): AbortSignal {
+    return this.#gaveUp.signal;
+  }
+
+  throwIfCallbackFailed(): void {
+    this.#callbackFailed.signal.throwIfAborted();
+  }
+
+  /** Receives the outcome of a poll, and calls `onWaiting` if the owner or position has changed. */
+  notify(error: LeaseError, ahead: number): void {
+    this.#ahead = ahead;
+    // The timeout starts only now, so that a wait that times out can say why.
+    this.#startTimeout();
+    if (error instanceof HeldError) {
+      this.#reportIfChanged(error);
+    }
+  }
+
+  #startTimeout(): void {
+    if (this.#deadline !== Infinity) {
+      this.#timer ??= setTimeout(
+        () => this.#expired.abort(),
+        Math.max(0, this.#deadline - performance.now()),
+      );
+    }
+  }
+
+  #reportIfChanged(held: HeldError): void {
+    if (!this.#onWaiting || this.#canceled.signal.aborted) {
+      return;
+    }
+    const state = `${held.record.epoch} ${held.queuePosition + this.#ahead}`;
+    if (state !== this.#lastReported) {
+      this.#lastReported = state;
+      try {
+        this.#onWaiting(this.withLocalPosition(held));
+      } catch (thrown) {
+        this.#callbackFailed.abort(thrown);
+      }
+    }
+  }
+
+  end(): void {
+    clearTimeout(this.#timer);
+    this.#gaveUp.end();
+    this.#canceled.end();
+  }
+
+  /** Returns a copy of `held` whose queue position also counts the local waits that are ahead. */
+  withLocalPosition(held: HeldError): HeldError {
+    return new HeldError(held.message, held.record, held.queuePosition + this.#ahead);
+  }
+}
