@@ -6,7 +6,7 @@
 // outdated.
 import { get, post } from './api.js';
 import { confirmAction } from './dialog.js';
-import { h, replaceIfChanged, setText } from './dom.js';
+import { h, replaceIfChanged } from './dom.js';
 import { count, duration, span, timeOfDay } from './format.js';
 import { Leases } from './leases.js';
 
@@ -164,7 +164,7 @@ export class Details {
    * history is then read again.
    */
   #onLeaseChange() {
-    const isInterrupted = this.#leases.interruption !== undefined;
+    const isInterrupted = this.#leases.watchState.kind !== 'working';
     if (this.#wasInterrupted && !isInterrupted) this.#readHistoryAndWaiters();
     this.#wasInterrupted = isInterrupted;
     this.tick();
@@ -221,9 +221,9 @@ export class Details {
 
   /** Returns the panel's headline (who) and the text next to it (how). */
   #describeOwner(row) {
-    const { clock, isListed, interruption } = this.#leases;
+    const { clock, isListed, watchState } = this.#leases;
     const left = row === undefined ? 0 : this.#leases.left(row); // in ms; null if unknown
-    if (!isListed) return { who: '…', how: interruption ? interruption.message : 'Loading…' };
+    if (!isListed) return { who: '…', how: watchState.error?.message ?? 'Loading…' };
 
     if (isHeld(row)) {
       let how = clock.isStale ? `held the lease ${duration(clock.age)} ago` : 'holds the lease';

@@ -33,3 +33,5 @@ export function replaceIfChanged(element, signature, children) {
   element.signature = signature;
   element.replaceChildren(...given(children()));
 }
+
+export const byId = (id) => document.getElementById(id);

@@ -43,3 +43,8 @@ export function timeOfDay(wallTime) {
   if (time.toDateString() === new Date().toDateString()) return clock;
   return `${time.getFullYear()}-${two(time.getMonth() + 1)}-${two(time.getDate())} ${clock}`;
 }
+
+export const attributesText = (attributes) =>
+  Object.entries(attributes)
+    .map(([name, value]) => `${name}=${value}`)
+    .join('  ');

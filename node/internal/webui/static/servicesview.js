@@ -1,8 +1,10 @@
 // The services view: one row for each replica. Selecting a row lists the replica's leases.
+import { nameCell, textCell } from './cells.js';
 import { h, setText } from './dom.js';
+import { findField, prefixField } from './filters.js';
 import { count, counted } from './format.js';
-import { Leases, MAX_LEASES } from './leases.js';
-import { findField, nameCell, prefixField, textCell } from './leasesview.js';
+import { MAX_LEASES } from './leaserows.js';
+import { Leases } from './leases.js';
 import { go, route } from './route.js';
 import { memberPrefix, replicasOf } from './services.js';
 import { Table } from './table.js';
@@ -71,7 +73,7 @@ export class ServicesView {
     const rows = replicas.filter((replica) => matches(replica, find));
     this.#table.show(rows, null);
 
-    const error = this.#members.interruption;
+    const { error } = this.#members.watchState;
     if (error) {
       setText(this.#count, `Cannot list replicas: ${error.message}`);
     } else {

@@ -1,7 +1,8 @@
 // The sessions view: one row for each holder.
+import { nameCell, textCell } from './cells.js';
 import { h, setText } from './dom.js';
+import { findField } from './filters.js';
 import { count, counted, duration } from './format.js';
-import { findField, nameCell, textCell } from './leasesview.js';
 import { go, route } from './route.js';
 import { OVERDUE_SHARE } from './sessions.js';
 import { Table } from './table.js';

@@ -4,10 +4,10 @@
 // Each message has lease events, the cluster time (now_ms), and a "position" in the cluster's log.
 // After a disconnect, the watch resumes from its last position, and the node replays what was
 // missed.
-import { get, identity, query, Rejection, rejectionOf } from './api.js';
-
-/** The silence after which a connection counts as dead. A message is due every 5 seconds. */
-const SILENCE_MS = 10_000;
+import { Rejection, get, identity, query, rejectionOf } from './api.js';
+import { eventsOf } from './sse.js';
+import { Silence, Watchdog } from './watchdog.js';
+import { ENDED, failedWith } from './watchstate.js';
 
 /** The initial and maximum backoff. */
 const MIN_BACKOFF_MS = 250;
@@ -25,39 +25,21 @@ const CLOCK_LAG_MS = 2000;
  */
 const HIDDEN_MS = 10_000;
 
-/** The connection is open, but nothing has arrived for SILENCE_MS. */
-export class Silence extends Error {}
+/** The reasons with which a watch aborts its own connection. Neither is a failure. */
+const RESTARTED = 'restarted';
+const HIDDEN = 'hidden';
 
-/** Yields the events of a stream as {type, id, data}. */
-async function* eventsOf(body) {
-  const reader = body.pipeThrough(new TextDecoderStream()).getReader();
-  let rest = '';
-  let event = { type: 'message', id: undefined, data: '' };
-  for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
-    const lines = (rest + chunk.value).split('\n');
-    rest = lines.pop(); // an incomplete line
-    for (const line of lines) {
-      // A line is "FIELD: TEXT", and an empty one ends the event.
-      const [, field, text] = /^([^:]*):? ?(.*)$/s.exec(line);
-      if (field === 'data') {
-        event.data += text;
-      } else if (field === 'event') {
-        event.type = text;
-      } else if (field === 'id') {
-        event.id = text;
-      } else if (line === '') {
-        if (event.data !== '') yield event;
-        event = { type: 'message', id: undefined, data: '' };
-      }
-    }
-  }
+/** Whether a message shows that the replay of missed events has reached the cluster time atMs. */
+function endsReplay(message, atMs) {
+  // A message without a position is one part of a longer update, and proves nothing.
+  if (message.position === '') return false;
+  return message.now_ms >= atMs || message.events.length === 0;
 }
 
 /**
  * A watch that reconnects until it is closed. It calls onMessage(message, isCurrent) for each
  * message; isCurrent is false while it catches up after an interruption. On failure it calls
- * onInterrupted(error) with a Rejection, a Silence, the error of fetch, or null if the node ended
- * the stream. After a final rejection it waits for restart.
+ * onInterrupted({kind, error}). After a final rejection it waits for restart.
  */
 export class Watch {
   #parameters;
@@ -65,12 +47,13 @@ export class Watch {
   #position = '';
   #connection = new AbortController();
   #isClosed = false;
-  #wake = () => {}; // ends the current #sleep
+  #wake = () => {}; // ends the wait between two connections
+  #failures = 0; // since the latest message
   #hideTimer = 0;
   #onVisibilityChange = () => {
     clearTimeout(this.#hideTimer);
     if (document.hidden) {
-      this.#hideTimer = setTimeout(() => this.#connection.abort('hidden'), HIDDEN_MS);
+      this.#hideTimer = setTimeout(() => this.#connection.abort(HIDDEN), HIDDEN_MS);
     } else this.restart(); // messages buffered while the tab slept are stale
   };
 
@@ -86,75 +69,59 @@ export class Watch {
   /** Reconnects and resumes, optionally with changed parameters. */
   restart(parameters = {}) {
     this.#parameters = { ...this.#parameters, ...parameters };
-    this.#connection.abort('restarted');
-    this.#wake();
+    this.#interruptRun();
   }
 
   close() {
     this.#isClosed = true;
     clearTimeout(this.#hideTimer);
     document.removeEventListener('visibilitychange', this.#onVisibilityChange);
-    this.restart(); // wakes #run, which then ends
+    this.#interruptRun();
   }
 
-  /**
-   * Connects again and again, until the watch is closed. What follows a connection depends on the
-   * reason with which it was aborted, or else on its error:
-   *
-   *   'restarted'        Reconnect at once.
-   *   'hidden'           Wait for restart(), which is called when the tab is visible again.
-   *   a final Rejection  Report it, and wait for restart(), since a retry would fail too.
-   *   anything else      Report it, and reconnect after a backoff.
-   */
+  /** Sends #run back to the top of its loop, whether it is reading or waiting. */
+  #interruptRun() {
+    this.#connection.abort(RESTARTED);
+    this.#wake();
+  }
+
+  /** Connects again and again, until the watch is closed. */
   async #run() {
-    let attempts = 0;
     while (!this.#isClosed) {
       this.#connection = new AbortController();
       const { signal } = this.#connection;
-      let error = null;
-      try {
-        await this.#readConnection(signal, () => {
-          attempts = 0;
-        });
-      } catch (e) {
-        error = signal.reason instanceof Silence ? signal.reason : e;
+      const state = await this.#readConnection(signal);
+      if (signal.reason === RESTARTED) continue;
+      if (signal.reason === HIDDEN) {
+        await this.#untilWoken();
+        continue;
       }
-      if (signal.reason === 'restarted') continue;
-      if (signal.reason !== 'hidden') this.#handlers.onInterrupted(error);
 
-      const needsRestart =
-        signal.reason === 'hidden' || (error instanceof Rejection && error.isFinal);
-      if (needsRestart) {
-        await this.#sleep(null);
+      this.#handlers.onInterrupted(state);
+      if (state.kind === 'rejected' && state.error.isFinal) {
+        await this.#untilWoken(); // a retry would fail too
       } else {
-        const backoff = Math.min(MIN_BACKOFF_MS * 2 ** attempts, MAX_BACKOFF_MS);
-        attempts++;
-        await this.#sleep(backoff);
+        await this.#backOff();
       }
     }
   }
 
-  /** Waits for ms (forever if null), or until restart. */
-  #sleep(ms) {
+  #untilWoken() {
     return new Promise((resolve) => {
       this.#wake = resolve;
-      if (ms !== null) setTimeout(resolve, ms);
     });
   }
 
-  /** Follows one connection to its end, and calls onProgress after each message. */
-  async #readConnection(signal, onProgress) {
-    let silenceTimer;
-    let heardAt;
-    const resetSilence = () => {
-      heardAt = Date.now();
-      clearTimeout(silenceTimer);
-      silenceTimer = setTimeout(
-        () => this.#connection.abort(new Silence('The node is not responding.')),
-        SILENCE_MS,
-      );
-    };
-    resetSilence();
+  #backOff() {
+    const woken = this.#untilWoken();
+    setTimeout(this.#wake, Math.min(MIN_BACKOFF_MS * 2 ** this.#failures, MAX_BACKOFF_MS));
+    this.#failures++;
+    return woken;
+  }
+
+  /** Follows one connection to its end, and returns the state in which that leaves the watch. */
+  async #readConnection(signal) {
+    const watchdog = new Watchdog(this.#connection);
     try {
       // A resumed watch replays old events first. It has caught up when it reaches this time.
       const caughtUpAtMs = this.#position === '' ? 0 : (await this.#clusterClock()) - CLOCK_LAG_MS;
@@ -164,25 +131,23 @@ export class Watch {
       if (!response.ok) throw await rejectionOf(response);
 
       for await (const event of eventsOf(response.body)) {
-        // The silence timer does not run while the computer sleeps. A message that was buffered
-        // before the sleep would then pass for a fresh one, so check the wall clock too.
-        if (Date.now() - heardAt > SILENCE_MS) this.restart();
-        if (signal.aborted) return;
-        resetSilence();
+        // A message that was buffered before the computer slept must not pass for a fresh one.
+        if (watchdog.hasOverslept) this.restart();
+        if (signal.aborted) break;
+        watchdog.heard();
 
         const message = JSON.parse(event.data);
         if (event.type === 'failure') throw new Rejection(503, message.error);
         if (event.id !== undefined) this.#position = event.id;
-        // A message without a position is one part of a longer update, and proves nothing. One
-        // without events means that there is nothing left to replay.
-        if (!isCurrent && message.position !== '') {
-          isCurrent = message.now_ms >= caughtUpAtMs || message.events.length === 0;
-        }
+        isCurrent ||= endsReplay(message, caughtUpAtMs);
         this.#handlers.onMessage(message, isCurrent);
-        onProgress();
+        this.#failures = 0;
       }
+      return ENDED;
+    } catch (error) {
+      return failedWith(signal.reason instanceof Silence ? signal.reason : error);
     } finally {
-      clearTimeout(silenceTimer);
+      watchdog.stop();
     }
   }
 

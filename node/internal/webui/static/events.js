@@ -1,0 +1,88 @@
+// The recent events, for the activity view. A "handoff" is a grant to another owner than the key's
+// previous one.
+import { Replay } from './replay.js';
+
+/** The number of events retained. */
+const MAX_EVENTS = 5000;
+
+/** The events that end a lease. */
+const ENDINGS = ['released', 'expired', 'evicted'];
+
+/** The recent events: those since the page was opened, and earlier ones that lookBack has read. */
+export class Events {
+  list = []; // oldest first; #addOne describes the items
+  #lastEnding = new Map(); // by key, how its latest lease ended: {kind, owner, until}
+  #replay = null; // reads the events from before the page was opened
+
+  /** Adds events, which must be in log order. */
+  add(events) {
+    for (const event of events) this.#addOne(event);
+
+    // Exceeding the limit a little saves copying the list for every event.
+    if (this.list.length > MAX_EVENTS * 1.2) this.list = this.list.slice(-MAX_EVENTS);
+    // This only limits memory. The next handoff of each key then lacks its gap.
+    if (this.#lastEnding.size > MAX_EVENTS * 4) this.#lastEnding.clear();
+  }
+
+  /**
+   * Adds one event, whose lease is in `record`. atMs is on the cluster clock.
+   * `before` is the key's previous owner, if the page's copy of the leases had one.
+   */
+  #addOne({ event: kind, record, index, at_ms: atMs, wall_time: wallTime, before }) {
+    const item = {
+      id: `${index} ${kind} ${record.key}`,
+      kind,
+      key: record.key,
+      owner: record.owner,
+      epoch: record.epoch,
+      atMs,
+      wallTime,
+      from: null, // the previous owner, if this event is a handoff
+      how: '', // how that owner's lease ended
+      gap: null, // how long the key had no owner
+    };
+
+    const ending = this.#lastEnding.get(record.key);
+    if (kind === 'acquired') {
+      if (ending !== undefined && ending.owner !== record.owner) {
+        item.from = ending.owner;
+        item.how = ending.kind;
+        item.gap = atMs - ending.until;
+      } else if (before !== undefined && before !== record.owner) {
+        item.from = before;
+      }
+    }
+
+    // A release can take effect later, if the lease has a minimum hold time. A second event then
+    // reports the real end, but the lease should still be shown as released.
+    const followsRelease = ending?.kind === 'released' && ending.until === record.lease_until_ms;
+    if (ENDINGS.includes(kind) && !followsRelease) {
+      this.#lastEnding.set(record.key, {
+        kind,
+        owner: record.owner,
+        until: record.lease_until_ms,
+      });
+    }
+    if (kind !== 'renewed') this.list.push(item);
+  }
+
+  /** Adds the events before position, where the page's watch began, and calls onDone. */
+  lookBack(position, prefix, onDone) {
+    this.#replay = new Replay({ position, prefix, maxEvents: MAX_EVENTS * 10 }, (events) => {
+      this.addEarlier(events);
+      onDone();
+    });
+  }
+
+  /** Puts events in front of all that have been added. */
+  addEarlier(events) {
+    const recent = this.list;
+    this.list = [];
+    this.add(events);
+    this.list = [...this.list, ...recent].slice(-MAX_EVENTS);
+  }
+
+  close() {
+    this.#replay?.close();
+  }
+}

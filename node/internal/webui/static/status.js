@@ -1,0 +1,44 @@
+import { get } from './api.js';
+import { ClusterClock } from './clock.js';
+
+/** The status polling interval after an error, or while there is no leader. */
+const STATUS_RETRY_MS = 1000;
+
+/**
+ * Polls the cluster's status every handlers.intervalMs(), while the tab is visible. It calls
+ * handlers.onReplaced(before, after) for each status but the first, and handlers.onRead() after
+ * each attempt.
+ */
+export class StatusPoller {
+  latest = null; // the latest status that was read
+  error = null; // of the latest attempt
+  clock = new ClusterClock();
+  #handlers;
+  #timer = 0;
+
+  constructor(handlers) {
+    this.#handlers = handlers;
+  }
+
+  /** Reads the cluster's status now, and schedules the next read. */
+  async read() {
+    clearTimeout(this.#timer);
+    const before = this.latest;
+    try {
+      this.latest = await get('v1/status');
+      this.clock.set(this.latest.now_ms);
+      this.error = null;
+      if (before !== null) this.#handlers.onReplaced(before, this.latest);
+    } catch (error) {
+      this.error = error;
+    }
+    clearTimeout(this.#timer); // another call may have set it during the await
+    const hasLeader = this.error === null && this.latest.leader !== '';
+    const delay = hasLeader ? this.#handlers.intervalMs() : STATUS_RETRY_MS;
+    this.#timer = setTimeout(() => {
+      if (!document.hidden) this.read();
+    }, delay);
+
+    this.#handlers.onRead();
+  }
+}
