@@ -76,3 +76,20 @@ func TestRecentOwnersShowAnEvictionBeforeARelease(t *testing.T) {
 	p := open(t, c.urls[0]+"#/leases?key=acme", desktop())
 	p.awaitText(".epochs", "evicted by alice")
 }
+
+func TestServicesViewShowsFailingAndGoneReplicas(t *testing.T) {
+	const degradedRows = ".by-replica .row.degraded"
+	c := start(t)
+	membership := c.acquire(lease.AcquireRequest{
+		Key:        "replicas/notes/web-1",
+		Owner:      "web-1",
+		TTL:        time.Hour,
+		Attributes: map[string]string{"report": `{"accepting": true, "suspect": true}`},
+	})
+	p := open(t, c.urls[0]+"#/services", desktop())
+	p.awaitText(degradedRows, "web-1\n0\nfailing to start tenants")
+
+	c.release(membership)
+	p.awaitText(degradedRows, "web-1\n0\ngone")
+	p.awaitText(".empty", "No services")
+}
