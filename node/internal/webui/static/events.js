@@ -76,10 +76,11 @@ export class Events {
 
   /** Puts events in front of all that have been added. */
   addEarlier(events) {
-    const recent = this.list;
-    this.list = [];
-    this.add(events);
-    this.list = [...this.list, ...recent].slice(-MAX_EVENTS);
+    const earlier = new Events();
+    earlier.add(events);
+    this.list = [...earlier.list, ...this.list].slice(-MAX_EVENTS);
+    // If both have an ending for a key, the newer one counts.
+    this.#lastEnding = new Map([...earlier.#lastEnding, ...this.#lastEnding]);
   }
 
   close() {

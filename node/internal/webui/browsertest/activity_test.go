@@ -1,0 +1,27 @@
+package browsertest
+
+import "testing"
+
+// The events from before the page was opened can arrive after newer ones.
+func TestEarlierEventsDoNotDistortHandoffs(t *testing.T) {
+	c := start(t)
+	p := open(t, c.urls[0], desktop())
+	got := read[string](p, `import('./events.js').then(({ Events }) => {
+		const at = (ms, event, key, owner) => ({ event, at_ms: ms, record: { key, owner, lease_until_ms: ms } });
+		const events = new Events();
+		events.add([at(50, 'released', 'busy', 'b')]);
+		events.addEarlier([
+			at(10, 'acquired', 'busy', 'a'),
+			at(20, 'released', 'busy', 'a'),
+			at(25, 'acquired', 'busy', 'b'),
+			at(30, 'released', 'idle', 'x'),
+		]);
+		events.add([at(60, 'acquired', 'busy', 'c'), at(70, 'acquired', 'idle', 'y')]);
+		const handoffs = events.list.filter((e) => e.from !== null);
+		return handoffs.map((e) => e.from + ' to ' + e.owner + ' after ' + e.gap).join(', ');
+	})`)
+	const want = "a to b after 5, b to c after 10, x to y after 40"
+	if got != want {
+		t.Errorf("handoffs = %q, want %q", got, want)
+	}
+}
