@@ -81,6 +81,7 @@ class AbandonedAcquires:
         has_capacity = options.key not in loops and len(loops) < MAX_UNRESOLVED
         if has_capacity and not self._retries_stopped:
             loops[options.key] = asyncio.create_task(self._retry_loop(retry, options))
+            self._cleanups.keep_core_alive(loops[options.key])
 
     async def _retry_loop(self, retry: Request, options: Options) -> None:
         """Repeats an abandoned acquire until the cluster responds, and releases its grant."""

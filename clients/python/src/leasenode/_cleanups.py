@@ -1,6 +1,7 @@
 """Runs "cleanups": background tasks that free keys, even if no caller waits for them."""
 
 import asyncio
+import weakref
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -19,9 +20,12 @@ class Cleanups:
     exit does not wait.
     """
 
-    def __init__(self, transport: Transport, timeout: float, on_ended: Callable[[], None]) -> None:
+    def __init__(
+        self, transport: Transport, timeout: float, *, core: object, on_ended: Callable[[], None]
+    ) -> None:
         self._transport = transport
         self._timeout = timeout
+        self._core = weakref.ref(core)  # a cycle could delay the closing of a dropped client
         self._on_ended = on_ended
         self._running: dict[asyncio.Task[None], list[Grant]] = {}  # with the leases they release
         self._overdue: set[Grant] = set()
@@ -54,7 +58,16 @@ class Cleanups:
         task = asyncio.create_task(work)
         self._running[task] = grants
         task.add_done_callback(self._on_cleanup_ended)
+        self.keep_core_alive(task)
         return task
+
+    def keep_core_alive(self, task: asyncio.Task[None]) -> None:
+        """Keeps the Core until the task and its earlier callbacks have ended.
+
+        The runtime refers to the Core only weakly, but must find it at a close or an exit.
+        """
+        core = self._core()
+        task.add_done_callback(lambda _: core)
 
     def _on_cleanup_ended(self, task: asyncio.Task[None]) -> None:
         grants = self._running.pop(task)
@@ -75,6 +88,7 @@ class Cleanups:
         self._overdue.update(grants)
         if not self._release_loop_task:
             self._release_loop_task = asyncio.create_task(self._release_loop())
+            self.keep_core_alive(self._release_loop_task)
 
     async def _release_loop(self) -> None:
         """Retries the overdue releases until the cluster responds.

@@ -49,8 +49,7 @@ class Core:
         # Set whenever an acquire, a claim or a cleanup ends.
         self._changed = asyncio.Event()
 
-        # The runtime refers to this object weakly. The callback keeps it alive during a cleanup.
-        self._cleanups = Cleanups(transport, timeout, on_ended=self._on_cleanup_ended)
+        self._cleanups = Cleanups(transport, timeout, core=self, on_ended=self._changed.set)
         self._abandoned = AbandonedAcquires(transport, self._cleanups, timeout)
         self._acquirer = Acquirer(transport, fields, self._abandoned, timeout)
 
@@ -153,9 +152,6 @@ class Core:
         self._start_release([grant for grant, claim in self._grants.items() if releasable(claim)])
         for grant in self._grants:
             grant.signal()
-
-    def _on_cleanup_ended(self) -> None:
-        self._changed.set()
 
     async def _wait_until_idle(self, awaited: Callable[[Claim], bool]) -> None:
         """Waits until no cleanup runs, and no claim is awaited."""
