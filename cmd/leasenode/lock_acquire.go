@@ -23,9 +23,11 @@ func (r *lockCall) acquireUntilSignal(
 	ctx context.Context,
 	h *holder.Holder,
 	waiter *waitingClient,
-) (l *holder.Lease, err error) {
+) (*holder.Lease, error) {
 	const immediately = 0
-	caught := r.untilSignal(ctx, immediately, func(ctx context.Context) { l, err = r.acquire(ctx, h, waiter) })
+	acquireCtx, stopWatching := r.cancelOnSignal(ctx, immediately)
+	l, err := r.acquire(acquireCtx, h, waiter)
+	caught := stopWatching()
 	if caught == 0 {
 		return l, asNotRun(err) // an "outcome unknown" error then also says that the command was not run
 	}
@@ -70,7 +72,7 @@ func (r *lockCall) waitForever(ctx context.Context, h *holder.Holder) (*holder.L
 }
 
 // waitWithLimit waits for the key until --wait expires. If the cluster is unavailable then, it tries once more, for
-// the rest of --timeout.
+// the rest of --timeout. With --wait 1s and --timeout 5s, a held key fails after 1 s, and an outage after 5 s.
 func (r *lockCall) waitWithLimit(ctx context.Context, h *holder.Holder) (*holder.Lease, error) {
 	began := time.Now()
 	expired := fmt.Errorf("--wait %s expired", exactDuration(r.wait))
@@ -83,26 +85,34 @@ func (r *lockCall) waitWithLimit(ctx context.Context, h *holder.Holder) (*holder
 	}
 
 	l, retryErr := r.tryOnce(ctx, h, began)
+	return l, r.finalError(waitErr, retryErr)
+}
+
+// finalError returns the result of a failed wait and its retry. That is retryErr, unless it would hide that the
+// wait's outcome is unknown.
+func (r *lockCall) finalError(waitErr, retryErr error) error {
 	if r.mayBeHeldBySelf(retryErr) && lease.CodeOf(waitErr) == lease.CodeOutcomeUnknown {
 		// The wait may have been granted, and its response lost. Reporting "held" would make --skip-if-held skip
 		// a job that nobody runs.
-		return nil, waitErr
+		return waitErr
 	}
-	return l, lease.KeepUnknown(waitErr, retryErr)
+	return lease.KeepUnknown(waitErr, retryErr)
 }
 
 // mayBeHeldBySelf reports whether err says that the key is held, possibly by this process. With --slots, the error
 // names the owner of only one of the keys, and any other could be ours.
 func (r *lockCall) mayBeHeldBySelf(err error) bool {
 	held, isHeld := errors.AsType[*lease.HeldError](err)
-	return isHeld && (held.Record.Owner == r.owner || r.slots > 0)
+	usesSlots := r.slots > 0
+	return isHeld && (held.Record.Owner == r.owner || usesSlots)
 }
 
 // isHeldByEnclosingLock reports whether err says that the key is held by an outer "leasenode lock", as in "lock k
 // -- leasenode lock k -- ls". Waiting would be a deadlock, unless there is another slot that can become free.
 func (r *lockCall) isHeldByEnclosingLock(err error) bool {
 	held, isHeld := errors.AsType[*lease.HeldError](err)
-	if !isHeld || r.slots > 1 {
+	hasOtherSlots := r.slots > 1
+	if !isHeld || hasOtherSlots {
 		return false
 	}
 	return strings.Contains(r.enclosingLocks(), lockID(held.Record.Key, held.Record.Owner, held.Record.Epoch))
@@ -127,13 +137,13 @@ func (r *lockCall) waitInQueue(ctx context.Context, h *holder.Holder) (*holder.L
 	return l, asUnknownOutcome(err)
 }
 
-// untilSignal calls work, and waits for it to return. If a signal such as SIGTERM arrives meanwhile, work gets
-// cancelDelay to finish, and then its context is canceled. untilSignal returns that signal, or 0.
-func (r *lockCall) untilSignal(
+// cancelOnSignal returns a context that is canceled cancelDelay after a signal such as SIGTERM. The caller must call
+// stopWatching, which returns that signal, or 0.
+func (r *lockCall) cancelOnSignal(
 	ctx context.Context,
 	cancelDelay time.Duration,
-	work func(context.Context),
-) (caught syscall.Signal) {
+) (_ context.Context, stopWatching func() syscall.Signal) {
+	var caught syscall.Signal
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -146,8 +156,9 @@ func (r *lockCall) untilSignal(
 			}
 		}
 	})
-	work(ctx)
-	cancel()
-	wg.Wait()
-	return caught
+	return ctx, func() syscall.Signal {
+		cancel()
+		wg.Wait()
+		return caught
+	}
 }

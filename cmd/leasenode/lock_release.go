@@ -60,9 +60,9 @@ func (r *lockCall) abandon(ctx context.Context, h *holder.Holder, cause error) e
 	const cancelDelay = time.Second
 	ctx, cancel := context.WithTimeout(ctx, r.app.timeout)
 	defer cancel()
-	caught := r.untilSignal(ctx, cancelDelay, func(ctx context.Context) {
-		_ = h.Shutdown(ctx) // if this fails, the grant expires
-	})
+	ctx, stopWatching := r.cancelOnSignal(ctx, cancelDelay)
+	_ = h.Shutdown(ctx) // if this fails, the grant expires
+	caught := stopWatching()
 	if caught != 0 {
 		return supervisor.SignalError(caught, cause)
 	}

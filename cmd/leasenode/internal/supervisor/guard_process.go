@@ -72,7 +72,7 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 	case msgSuspend:
 		suspend(int(m.number)) // returns when the shell continues lock
 		g.forward(syscall.SIGCONT)
-	case msgLeftovers:
+	case msgOrphansKilled:
 		g.command.Print("killed the processes that %s left running", name)
 	case msgCtrlC:
 		// Ctrl-C has reached only the command. Repeat it for lock's process group, so that a calling script stops

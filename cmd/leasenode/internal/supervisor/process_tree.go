@@ -50,6 +50,8 @@ func (t *processTree) isCommand(pid int) bool { return t.state == commandRunning
 
 func (t *processTree) commandHasExited() bool { return t.state >= commandExited }
 
+func (t *processTree) wasToldToStop() bool { return t.shutdown != nil }
+
 func (t *processTree) hasGroup() bool { return t.state == commandRunning || t.state == commandExited }
 
 // isEmpty reports whether no process is left of a command that has exited.

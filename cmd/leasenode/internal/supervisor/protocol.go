@@ -37,8 +37,8 @@ const (
 	msgFenced messageKind = "fenced"
 	// msgKilled reports that the command was killed.
 	msgKilled messageKind = "killed"
-	// msgLeftovers reports that processes which outlived the command were killed.
-	msgLeftovers messageKind = "leftovers"
+	// msgOrphansKilled reports that processes which outlived the command were killed.
+	msgOrphansKilled messageKind = "leftovers"
 	// msgCtrlC reports that Ctrl-C has killed the command without reaching lock's process group.
 	msgCtrlC messageKind = "ctrl-c"
 	// msgEnded reports that all processes have exited. The number is the command's exit code, or the

@@ -161,42 +161,40 @@ func (s *supervisor) act() time.Duration {
 	return nextCallAt - s.clock.Monotonic()
 }
 
-// handleOrphans deals with the processes that outlive the command. If the command was told to shut
-// down, they get the same signal, and may run while the lease is held. Otherwise, they are killed
-// after the grace period.
+// handleOrphans deals with the processes that outlive the command.
 func (s *supervisor) handleOrphans(now time.Duration) {
 	if s.tree.isEmpty() {
 		s.end()
 		return
 	}
-	remaining := slices.DeleteFunc(orphans(s.tree.group), s.signals.probe.is)
-	// The guard ends when it has no children. If only the probe remains, that has to go too.
+	remaining := s.withoutProbe(orphans(s.tree.group))
 	if len(remaining) == 0 {
-		s.signals.probe.stop()
+		s.signals.probe.stop() // the guard cannot end while it has any child
 	}
-	if s.tree.shutdown == nil {
+	if s.tree.wasToldToStop() { // the orphans get the same signal, and may run while the lease is held
+		s.deadline.allowOrphans()
+		s.tree.shutdown.tell(remaining, s.tree.group)
+	} else { // the command has abandoned them, so they are killed after the grace period
 		s.deadline.limitOrphans(now)
-		return
 	}
-	s.deadline.allowOrphans()
-	s.tree.shutdown.tell(remaining, s.tree.group)
+}
+
+// withoutProbe removes the probe from pids. That is an idle child with which the guard observes signals, and so is
+// none of the command's processes.
+func (s *supervisor) withoutProbe(pids []int) []int {
+	return slices.DeleteFunc(pids, s.signals.probe.is)
 }
 
 // fence asks the command to exit.
 func (s *supervisor) fence() {
 	s.tree.signalGroup(syscall.SIGTERM)
 	s.tree.signalGroup(syscall.SIGCONT) // a stopped process does not handle SIGTERM
-	s.reportFence()
+	finishedOnItsOwn := s.tree.commandHasExited() && !s.tree.wasToldToStop()
+	if !finishedOnItsOwn {
+		s.report(msgFenced) // work was interrupted
+	}
 	s.tree.noteStopRequest(syscall.SIGTERM, scopeGroup)
 	s.lastStop = doFence
-}
-
-// reportFence tells lock that the fence has interrupted work: either the command is still running, or it was told
-// to stop and its orphans are still shutting down. It sends nothing if the command had finished on its own.
-func (s *supervisor) reportFence() {
-	if !s.tree.commandHasExited() || s.tree.shutdown != nil {
-		message{kind: msgFenced}.send(s.toLock)
-	}
 }
 
 // kill kills all processes of the command that it finds. Orphans that these leave are killed
@@ -213,24 +211,28 @@ func (s *supervisor) kill() {
 	s.signals.probe.stop() // otherwise the killed probe would be replaced by a new child
 }
 
-// reportKill tells lock what is about to be killed.
+// reportKill tells lock what is about to be killed. A kill can come without a fence, so it also reports with
+// msgFenced that work was interrupted.
 func (s *supervisor) reportKill() {
 	switch {
 	case s.lastStop == doKill: // already reported
 	case !s.tree.commandHasExited():
-		s.reportFence()
-		message{kind: msgKilled}.send(s.toLock)
-	case !isGroupGone(s.tree.group) || s.hasChildren(): // only orphans are left
-		if s.lastStop != doFence {
-			s.reportFence()
+		s.report(msgFenced)
+		s.report(msgKilled)
+	case s.hasOrphans():
+		// A fence has made its own report, and its SIGTERM makes even abandoned orphans count as told to stop.
+		if s.lastStop == doNothing && s.tree.wasToldToStop() {
+			s.report(msgFenced)
 		}
-		message{kind: msgLeftovers}.send(s.toLock)
+		s.report(msgOrphansKilled)
 	}
 }
 
-// hasChildren reports whether the guard has a child other than its probe.
-func (s *supervisor) hasChildren() bool {
-	return slices.ContainsFunc(children(), func(pid int) bool { return !s.signals.probe.is(pid) })
+func (s *supervisor) report(kind messageKind) { message{kind: kind}.send(s.toLock) }
+
+// hasOrphans reports whether a command that has exited has left any process behind.
+func (s *supervisor) hasOrphans() bool {
+	return !isGroupGone(s.tree.group) || len(s.withoutProbe(children())) > 0
 }
 
 // end reports the result to lock, and ends the event loop.

@@ -27,8 +27,9 @@ type signalForwarder struct {
 	reportedStop  syscall.Signal // the last signal reported as suspending the command; repeats are not reported
 	killedByCtrlC bool           // Ctrl-C has killed the command without reaching the group of lock
 
-	probe     probe               // an idle child that shows whether a signal was sent to every process
-	forwarded [maxSignal + 1]bool // the signals that lock has received
+	probe          probe // an idle child that shows whether a signal was sent to every process
+	lockGotSIGINT  bool  // at any time since the start
+	suspendPending bool  // lock has received SIGTSTP, and the command has not stopped yet
 }
 
 // begin must follow the start of the command.
@@ -59,54 +60,81 @@ func (s *signalForwarder) end() {
 // forward handles msgSignal and msgGroupSignal.
 func (s *signalForwarder) forward(m message, now time.Duration) {
 	sig := syscall.Signal(m.number)
-	// Find out who has the signal already, so that no process gets it twice. msgSignal means only lock, and
-	// msgGroupSignal its whole process group. If the guard's probe, which is outside that group, has it too, it
-	// was sent to every process.
 	everywhere := s.probe.take(sig, now)
+
+	// Find out who has the signal already, so that no process gets it twice.
+	var sentTo scope
 	switch {
 	case m.kind == msgSignal:
-		s.deliver(sig, scopeProcess)
+		sentTo = scopeProcess // only lock
 	case everywhere:
-		s.deliver(sig, scopeAll)
+		sentTo = scopeAll // even the probe, which is outside lock's group
 	default:
-		s.deliver(sig, scopeGroup)
+		sentTo = scopeGroup // lock's process group
+	}
+
+	s.record(sig, sentTo)
+	if sig == syscall.SIGCONT {
+		s.resume(sentTo)
+	} else {
+		s.deliver(sig, sentTo)
 	}
 }
 
-// deliver passes on a signal that lock has received. Its scope says whether it was sent to lock alone, to lock's
-// process group, or to every process. It then goes, respectively, to the command's main process, to the command's
-// group, or nowhere.
-func (s *signalForwarder) deliver(sig syscall.Signal, to scope) {
-	s.forwarded[sig] = true
-	if isStopRequest(sig) {
-		s.tree.noteStopRequest(sig, to)
+// record remembers a signal that explains a later exit or suspension of the command.
+func (s *signalForwarder) record(sig syscall.Signal, sentTo scope) {
+	switch sig {
+	case syscall.SIGINT:
+		s.lockGotSIGINT = true
+	case syscall.SIGTSTP:
+		s.suspendPending = true
 	}
-	isTerminalAccess := sig == syscall.SIGTTIN || sig == syscall.SIGTTOU
-	switch {
-	case sig == syscall.SIGCONT:
-		// The shell has resumed lock, perhaps in the foreground, which an interactive command should then get.
-		s.wantsTerminal = isInteractive()
-		continued := s.offerTerminal()
-		if !continued && to != scopeAll {
-			s.tree.signalGroup(sig)
-		}
-	case to == scopeAll: // the command has already received it
-	case to == scopeGroup && s.terminal.exists() && isTerminalAccess:
+	if isStopRequest(sig) {
+		s.tree.noteStopRequest(sig, sentTo)
+	}
+}
+
+// resume continues the command, because the shell has continued lock. If lock is now in the foreground, an
+// interactive command gets that too.
+func (s *signalForwarder) resume(sentTo scope) {
+	s.wantsTerminal = isInteractive()
+	if s.isTerminalDue() {
+		s.continueInForeground()
+	} else if sentTo != scopeAll {
+		s.tree.signalGroup(syscall.SIGCONT)
+	}
+}
+
+// deliver passes a signal for lock to the command, and one for lock's process group to the command's group.
+func (s *signalForwarder) deliver(sig syscall.Signal, sentTo scope) {
+	switch sentTo {
+	case scopeProcess:
+		s.tree.signalCommand(sig)
+	case scopeGroup:
+		s.deliverToGroup(sig)
+	case scopeAll: // the command has already received it
+	}
+}
+
+func (s *signalForwarder) deliverToGroup(sig syscall.Signal) {
+	if s.terminal.exists() && isTerminalAccess(sig) {
 		// Another process of lock's group needs the terminal, such as the pager in "leasenode lock ... | less".
-		if s.terminal.foreground() == s.tree.group {
+		if s.commandIsInForeground() {
 			s.terminal.give(s.terminal.lockGroup)
 		}
-	case to == scopeGroup:
-		s.tree.signalGroup(sig)
-	default:
-		s.tree.signalCommand(sig)
+		return
 	}
+	s.tree.signalGroup(sig)
+}
+
+func isTerminalAccess(sig syscall.Signal) bool {
+	return sig == syscall.SIGTTIN || sig == syscall.SIGTTOU
 }
 
 // handleDeath handles a command that sig has killed. A SIGINT that lock did not forward, while the command had the
 // terminal, is taken for Ctrl-C.
 func (s *signalForwarder) handleDeath(sig syscall.Signal) {
-	s.killedByCtrlC = sig == syscall.SIGINT && !s.forwarded[sig] && s.terminal.foreground() == s.tree.group
+	s.killedByCtrlC = sig == syscall.SIGINT && !s.lockGotSIGINT && s.commandIsInForeground()
 	if s.killedByCtrlC {
 		s.tree.noteStopRequest(sig, scopeGroup)
 	}
@@ -115,39 +143,52 @@ func (s *signalForwarder) handleDeath(sig syscall.Signal) {
 // handleStop handles a command that sig has stopped. After Ctrl-Z, lock must stop too, because the shell
 // watches only lock, and would otherwise not show its prompt.
 func (s *signalForwarder) handleStop(sig syscall.Signal) {
-	inForeground := s.terminal.foreground() == s.tree.group
+	inForeground := s.commandIsInForeground()
 	switch {
-	case sig == syscall.SIGTSTP && s.forwarded[sig]:
+	case sig == syscall.SIGTSTP && s.suspendPending:
 		// The signal came through lock, which has caught it. Now lock alone has to stop.
-		s.forwarded[sig] = false
+		s.suspendPending = false
 		message{kind: msgSuspend, number: int64(os.Getppid())}.send(s.toLock)
-		return
 	case sig == syscall.SIGTSTP && inForeground:
 		// Ctrl-Z has reached only the command. Lock's whole process group has to stop.
 		message{kind: msgSuspend, number: ownGroup}.send(s.toLock)
-		return
 	case sig != syscall.SIGSTOP && inForeground:
 		// The command used the terminal just before it got the foreground, so it can continue.
 		s.tree.signalGroup(syscall.SIGCONT)
-		return
+	default:
+		s.continueOrReport(sig)
 	}
+}
 
-	// If the command needs the terminal, try to give it the foreground. If it stays stopped, notify the user.
-	s.wantsTerminal = sig == syscall.SIGTTIN || sig == syscall.SIGTTOU
-	continued := s.offerTerminal()
-	if !continued && sig != s.reportedStop {
+// continueOrReport continues a stopped command if it only needs the terminal, and can have it. Otherwise it notifies
+// the user.
+func (s *signalForwarder) continueOrReport(sig syscall.Signal) {
+	s.wantsTerminal = isTerminalAccess(sig)
+	if s.isTerminalDue() {
+		s.continueInForeground()
+	} else if sig != s.reportedStop {
 		s.reportedStop = sig
 		message{kind: msgStopped, number: int64(sig)}.send(s.toLock)
 	}
 }
 
-// offerTerminal gives the command the terminal's foreground, if the command wants it and lock has it.
-// That also continues a stopped command.
-func (s *signalForwarder) offerTerminal() (given bool) {
-	if !s.wantsTerminal || !s.tree.hasGroup() || s.terminal.foreground() != s.terminal.lockGroup {
-		return false
+func (s *signalForwarder) offerTerminal() {
+	if s.isTerminalDue() {
+		s.continueInForeground()
 	}
+}
+
+// isTerminalDue reports whether the command wants the foreground, and lock has it to give.
+func (s *signalForwarder) isTerminalDue() bool {
+	return s.wantsTerminal && s.tree.hasGroup() && s.terminal.foreground() == s.terminal.lockGroup
+}
+
+// continueInForeground gives the command the foreground, and continues it if it is stopped.
+func (s *signalForwarder) continueInForeground() {
 	s.wantsTerminal = false
 	s.terminal.give(s.tree.group)
-	return true
+}
+
+func (s *signalForwarder) commandIsInForeground() bool {
+	return s.terminal.foreground() == s.tree.group
 }
