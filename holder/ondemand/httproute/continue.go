@@ -10,22 +10,32 @@ import (
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
+// A sender with "Expect: 100-continue" withholds its body until it gets the status 100 Continue. There are two ways to
+// send that: write the status, or "peek" at the first byte of the body, on which net/http writes it.
+
 // firstByteTimeout limits the wait for the first byte of an HTTP/2 body. In a bidirectional stream, the client
 // may send nothing until the handler has written something.
 const firstByteTimeout = 250 * time.Millisecond
 
-// requestBodyFirst sends 100 Continue before it calls next. net/http sends it only at the first read of the body,
+// sendContinue sends 100 Continue before it calls next. net/http sends it only at the first read of the body,
 // and not once the response has begun. A handler that writes before it reads would never get the body.
-func requestBodyFirst(next http.Handler) http.Handler {
+func sendContinue(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		body := newRequestedBody(r.Body)
+		body := newPeekableBody(r.Body)
 		r.Body = body
 		inner := innermost(w)
-		if r.ProtoMajor > 1 {
-			body.requestInHTTP2()
+		switch {
+		case r.ProtoMajor > 1:
+			// In HTTP/2, the first read always sends the status, which corrupts a response that has begun. So that read
+			// must precede the handler.
+			go body.peek()
 			defer body.stopPeeking()
-		} else {
-			body.requestInHTTP1(inner)
+			body.awaitPeek(firstByteTimeout)
+		case isServerWriter(inner):
+			inner.WriteHeader(http.StatusContinue)
+			body.allowReads()
+		default: // middleware might take WriteHeader(100) for the final status
+			body.peek()
 		}
 
 		next.ServeHTTP(w, r)
@@ -35,8 +45,8 @@ func requestBodyFirst(next http.Handler) http.Handler {
 	})
 }
 
-// requestedBody is a request body that the router may have begun to read.
-type requestedBody struct {
+// peekableBody is a request body that the router may have begun to read.
+type peekableBody struct {
 	io.Closer
 	source *httponce.Body // records whether the body has been read to its end
 	reader *bufio.Reader  // of source; retains what peek has read
@@ -44,45 +54,33 @@ type requestedBody struct {
 	err    error          // the error of peek
 }
 
-func newRequestedBody(body io.ReadCloser) *requestedBody {
+func newPeekableBody(body io.ReadCloser) *peekableBody {
 	source := &httponce.Body{Source: body}
 	reader := bufio.NewReaderSize(source, 1)
-	return &requestedBody{Closer: body, source: source, reader: reader, ready: make(chan struct{})}
+	return &peekableBody{Closer: body, source: source, reader: reader, ready: make(chan struct{})}
 }
 
-// requestInHTTP1 sends 100 Continue.
-func (b *requestedBody) requestInHTTP1(w http.ResponseWriter) {
-	_, isServersWriter := w.(interface{ EnableFullDuplex() error }) // only net/http's usually has this
-	if !isServersWriter {
-		b.peek() // middleware might take WriteHeader(100) for the final status
-		return
-	}
-	w.WriteHeader(http.StatusContinue)
-	close(b.ready)
-}
-
-// requestInHTTP2 reads before the handler can write, because in HTTP/2 the first read sends 100 Continue even if that
-// corrupts a response that has begun. The caller must call stopPeeking.
-func (b *requestedBody) requestInHTTP2() {
-	go b.peek()
+func (b *peekableBody) awaitPeek(timeout time.Duration) {
 	select {
 	case <-b.ready:
-	case <-time.After(firstByteTimeout):
+	case <-time.After(timeout):
 	}
 }
 
-func (b *requestedBody) stopPeeking() {
+func (b *peekableBody) stopPeeking() {
 	_ = b.Close()
 	<-b.ready
 }
 
 // peek waits for the first byte, which makes the server send 100 Continue.
-func (b *requestedBody) peek() {
+func (b *peekableBody) peek() {
 	_, b.err = b.reader.Peek(1)
-	close(b.ready)
+	b.allowReads()
 }
 
-func (b *requestedBody) Read(p []byte) (int, error) {
+func (b *peekableBody) allowReads() { close(b.ready) }
+
+func (b *peekableBody) Read(p []byte) (int, error) {
 	<-b.ready
 	if b.err != nil {
 		return 0, b.err
@@ -105,4 +103,11 @@ func innermost(w http.ResponseWriter) http.ResponseWriter {
 		return innermost(wrapper.Unwrap())
 	}
 	return w
+}
+
+// isServerWriter reports whether w is net/http's own. That type is not exported, so it is recognized by a method that
+// wrappers rarely have.
+func isServerWriter(w http.ResponseWriter) bool {
+	_, ok := w.(interface{ EnableFullDuplex() error })
+	return ok
 }

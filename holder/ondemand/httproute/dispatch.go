@@ -14,9 +14,9 @@ import (
 
 // This file handles a request whose key this replica is not serving when it arrives.
 
-// dispatch finds the owner of key. If that turns out to be this replica, it returns the route and the
-// request to serve. Otherwise it responds, with the owner's response or an error, and returns nil.
-func (rt *Router[T]) dispatch(w http.ResponseWriter, r *http.Request, key string) (*ondemand.Route[T], *http.Request) {
+// dispatch finds the owner of key, and responds with the owner's response or an error. If the owner turns out to be
+// this replica, it calls next.
+func (rt *Router[T]) dispatch(w http.ResponseWriter, r *http.Request, key string, next http.Handler) {
 	var route *ondemand.Route[T]
 	// The forwarder may read the body into memory. From here on, f.request() is the request with its body unread.
 	f, err := newForwarder(r, key)
@@ -36,9 +36,9 @@ func (rt *Router[T]) dispatch(w http.ResponseWriter, r *http.Request, key string
 		w.Header().Set("Retry-After", "1")
 		rt.config.OnError(w, f.request(), http.StatusServiceUnavailable, err)
 	case route != nil:
-		return route, f.request()
+		defer route.Done()
+		rt.serveLocal(w, f.request(), route, next)
 	}
-	return nil, nil
 }
 
 // reachOwner resolves the key and forwards the request, and repeats that while the key is changing owners. It

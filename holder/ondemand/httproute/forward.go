@@ -46,11 +46,11 @@ type forwarder struct {
 	in        *http.Request
 	key       string
 	ownerName string // of the owner that gets the current attempt
-	// caller is nil unless this is a "nested call": the handler of one key has built a request for another, and has
-	// passed it directly to the router's ServeHTTP. f.caller is then the client's request that began it all.
-	caller   *http.Request
-	buffered []byte // the body, if it is small enough to keep
-	consumed bool   // a failed attempt has read from a body that is not buffered
+	// outerRequest is nil unless this is a "nested call": the handler of one key has built a request for another, and
+	// has passed it directly to the router's ServeHTTP. It is then the client's request that began it all.
+	outerRequest *http.Request
+	buffered     []byte // the body, if it is small enough to keep
+	consumed     bool   // a failed attempt has read from a body that is not buffered
 }
 
 func newForwarder(r *http.Request, key string) (*forwarder, error) {
@@ -58,7 +58,7 @@ func newForwarder(r *http.Request, key string) (*forwarder, error) {
 		return nil, err
 	}
 	f := &forwarder{in: r, key: key}
-	f.caller, _ = r.Context().Value(callerKey{}).(*http.Request)
+	f.outerRequest, _ = r.Context().Value(callerKey{}).(*http.Request)
 	if isBuffered(r) {
 		var err error
 		f.buffered, err = io.ReadAll(io.LimitReader(r.Body, r.ContentLength+1)) // one more byte reveals a longer body
@@ -90,8 +90,8 @@ func (f *forwarder) outgoing(owner *url.URL) *http.Request {
 		URL:           f.target(),
 		Host:          cmp.Or(in.Host, owner.Host),
 		Header:        f.header(),
-		ProtoMajor:    max(1, in.ProtoMajor), // selects the transport; a handmade request may have 0
-		ProtoMinor:    1,                     // the transport ignores Expect in HTTP/1.0
+		ProtoMajor:    f.httpVersion(),
+		ProtoMinor:    1, // the transport ignores Expect in HTTP/1.0
 		ContentLength: f.contentLength(),
 		Trailer:       in.Trailer, // filled in at the end of the body
 	}
@@ -102,7 +102,6 @@ func (f *forwarder) outgoing(owner *url.URL) *http.Request {
 	if in.Method == http.MethodHead {
 		// The response to HEAD is complete after its header, but a handler that streams keeps running until its
 		// connection closes. That would block the next request on the connection, so use one that is not reused.
-		out.ProtoMajor = 1
 		out.Close = true
 	}
 
@@ -112,11 +111,19 @@ func (f *forwarder) outgoing(owner *url.URL) *http.Request {
 	return out
 }
 
+// httpVersion returns the major version of HTTP for [httponce.Transport] to use, which is normally the client's.
+func (f *forwarder) httpVersion() int {
+	if f.in.Method == http.MethodHead { // it needs a connection of its own
+		return 1
+	}
+	return max(1, f.in.ProtoMajor) // a request that the application has built may have 0
+}
+
 // contentLength returns the length of the body, or -1 if that is unknown.
 func (f *forwarder) contentLength() int64 {
 	hasBody := f.in.Body != nil && f.in.Body != http.NoBody
-	if f.in.RequestURI == "" && f.in.ContentLength == 0 && hasBody {
-		return -1 // the request is from http.NewRequest, for which 0 can mean unknown
+	if f.isFromNewRequest() && f.in.ContentLength == 0 && hasBody {
+		return -1 // for http.NewRequest, 0 can mean unknown
 	}
 	return f.in.ContentLength
 }
@@ -124,19 +131,31 @@ func (f *forwarder) contentLength() int64 {
 // target returns the URL as the client sent it. Middleware such as http.StripPrefix may have turned /api/acme into
 // /acme here. The owner runs the same middleware, so it must get /api/acme again.
 func (f *forwarder) target() *url.URL {
-	if f.caller != nil && f.caller.RequestURI == f.in.RequestURI { // a handler has cloned its own request
-		return f.nestedTarget()
+	if u, fromClient := f.clientURL(); fromClient {
+		return u
 	}
-	u, err := url.ParseRequestURI(f.in.RequestURI)
-	if err != nil { // a request from http.NewRequest has no RequestURI
-		return f.nestedTarget()
-	}
-	httponce.KeepRawPath(u)
-	return u
+	return f.nestedTarget()
 }
 
+// clientURL returns the URL that the server has received. There is none if the application has built the request.
+func (f *forwarder) clientURL() (u *url.URL, fromClient bool) {
+	// Only a server sets RequestURI. http.NewRequest leaves it empty, and Request.Clone copies that of the original.
+	isClone := f.outerRequest != nil && f.outerRequest.RequestURI == f.in.RequestURI
+	if f.isFromNewRequest() || isClone {
+		return nil, false
+	}
+	u, err := url.ParseRequestURI(f.in.RequestURI)
+	if err != nil {
+		return nil, false
+	}
+	httponce.KeepRawPath(u)
+	return u, true
+}
+
+func (f *forwarder) isFromNewRequest() bool { return f.in.RequestURI == "" }
+
 // nestedTarget returns the URL that a client would have sent for a request that the application has built. If /api was
-// stripped from the caller's request, /globex becomes /api/globex.
+// stripped from the outer request, /globex becomes /api/globex.
 func (f *forwarder) nestedTarget() *url.URL {
 	u := new(*f.in.URL)
 	if prefix := f.strippedPrefix(); prefix != "" {
@@ -147,16 +166,16 @@ func (f *forwarder) nestedTarget() *url.URL {
 	return u
 }
 
-// strippedPrefix returns what middleware has removed from the path of the caller's request.
+// strippedPrefix returns what middleware has removed from the path of the outer request.
 func (f *forwarder) strippedPrefix() string {
-	if f.caller == nil {
+	if f.outerRequest == nil {
 		return ""
 	}
-	sent, err := url.ParseRequestURI(f.caller.RequestURI)
-	if err != nil || !strings.HasSuffix(sent.Path, f.caller.URL.Path) {
+	sent, err := url.ParseRequestURI(f.outerRequest.RequestURI)
+	if err != nil || !strings.HasSuffix(sent.Path, f.outerRequest.URL.Path) {
 		return ""
 	}
-	return strings.TrimSuffix(sent.Path, f.caller.URL.Path)
+	return strings.TrimSuffix(sent.Path, f.outerRequest.URL.Path)
 }
 
 // header returns the outgoing header. An ordinary proxy would drop hop-by-hop headers such as Te. Most are kept

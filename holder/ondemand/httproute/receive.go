@@ -84,7 +84,7 @@ func (rt *Router[T]) receive(w http.ResponseWriter, r *http.Request, marker hop.
 	rt.receiving.Store(marker.Nonce, nil)
 	defer rt.receiving.Delete(marker.Nonce)
 	if r.Header.Get(continueHeader) != "" {
-		next = requestBodyFirst(next)
+		next = sendContinue(next)
 	}
 	rt.serveLocal(w, withoutMarker(r), route, next)
 }

@@ -19,7 +19,7 @@ import (
 // relay is one attempt to forward a request and to copy its response. Unlike httputil.ReverseProxy, it
 // keeps headers, flushes, and the data that a client sends ahead of an upgrade.
 type relay struct {
-	*forwarder                   // has the client's request, as the field in
+	forwarder    *forwarder      // has the client's request, and outlives the attempt
 	w            responseWriter  // to the client
 	body         httponce.Body   // the request's body, if it is streamed
 	streamsCtx   context.Context // ends when a relayed WebSocket must be cut: at a shutdown or a change of owner
@@ -36,16 +36,17 @@ type relay struct {
 // request was not executed.
 func (rt *Router[T]) forward(w http.ResponseWriter, f *forwarder, owner *url.URL) error {
 	r, ctx := rt.newRelay(w, f)
-	defer r.endStreams()
 
+	// Two events "cut" the response, which cancels ctx: the end of a shutdown, and the replacement of the owner.
+	unbindShutdown := context.AfterFunc(rt.forwarding, func() { r.w.cut(ondemand.ErrStopping) })
 	var watcher sync.WaitGroup
+	watcher.Go(func() { rt.watchOwner(ctx, r, owner.Scheme+"://"+owner.Host) })
 	defer func() {
+		unbindShutdown()
 		r.w.finish() // cancels ctx, which stops the watcher
 		watcher.Wait()
+		r.endStreams()
 	}()
-	unbindShutdown := context.AfterFunc(rt.forwarding, func() { r.w.cut(ondemand.ErrStopping) })
-	defer unbindShutdown()
-	watcher.Go(func() { rt.watchOwner(ctx, r, owner.Scheme+"://"+owner.Host) })
 
 	return r.exchange(ctx, rt.transport, owner)
 }
@@ -78,20 +79,21 @@ func (r *relay) exchange(ctx context.Context, t httponce.Transport, owner *url.U
 }
 
 func (r *relay) endExchange() {
-	r.beginClientWrite()         // the end of the response, or an error, is still to be written
-	r.consumed = r.body.Detach() // a streamed body that was read cannot be sent again
+	r.beginClientWrite()                   // the end of the response, or an error, is still to be written
+	r.forwarder.consumed = r.body.Detach() // a streamed body that was read cannot be sent again
 }
 
 // newRequest returns the request of this attempt, with its body.
 func (r *relay) newRequest(owner *url.URL) *http.Request {
-	out := r.outgoing(owner)
+	out := r.forwarder.outgoing(owner)
 	switch {
-	case r.buffered != nil:
-		out.Body = r.request().Body
+	case r.forwarder.buffered != nil:
+		out.Body = r.forwarder.request().Body
 	case out.ContentLength != 0:
-		r.body.Source = r.in.Body
+		r.body.Source = r.forwarder.in.Body
 		out.Body = io.NopCloser(&r.body)
-		if r.in.Header.Get("Expect") == "" {
+		// A streamed body can be sent only once, so withhold it until the receiver confirms that it owns the key.
+		if r.forwarder.in.Header.Get("Expect") == "" {
 			out.Header.Set(continueHeader, "1") // tells the owner that Expect is from the router, not the client
 		}
 		out.Header.Set("Expect", "100-continue")
@@ -166,16 +168,23 @@ func replaceHeader(h, with http.Header) {
 }
 
 // gate lets one goroutine make calls until another closes it.
-type gate struct{ mu sync.Mutex }
+type gate struct {
+	mu     sync.Mutex
+	closed bool
+}
 
 // do calls f, unless the gate is closed.
 func (g *gate) do(f func()) {
-	open := g.mu.TryLock()
-	if open {
-		defer g.mu.Unlock()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if !g.closed {
 		f()
 	}
 }
 
 // close waits for a call in progress, and prevents all later ones.
-func (g *gate) close() { g.mu.Lock() }
+func (g *gate) close() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.closed = true
+}

@@ -13,9 +13,9 @@ import (
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
-// This file is the second half of a [relay]: it copies the response of a key's owner to the client. r.in is the
-// client's request, and r.w writes to the client. The client should see the same response as if it had connected to
-// the owner itself.
+// This file is the second half of a [relay]: it copies the response of a key's owner to the client.
+// r.forwarder.in is the client's request, and r.w writes to the client. The client should see the same response as
+// if it had connected to the owner itself.
 //
 // The relay gives up on an owner that has lost the key and stays silent. beginOwnerRead starts the clock for that
 // silence, and beginClientWrite stops it, so that a slow client is not blamed on the owner.
@@ -47,7 +47,7 @@ func (r *relay) respond(response *http.Response) error {
 	r.beginOwnerRead() // the header counts as progress
 	r.writeHeader(response)
 	if err := r.copyBody(response); err != nil {
-		r.w.abort(r.in) // so that the partial response does not look complete
+		r.w.abort(r.forwarder.in) // so that the partial response does not look complete
 	}
 
 	for name, values := range response.Trailer {
@@ -60,7 +60,7 @@ func (r *relay) respond(response *http.Response) error {
 // writeHeader sends the client the status and the header of the owner's response.
 func (r *relay) writeHeader(response *http.Response) {
 	h := r.w.Header()
-	if r.caller == nil { // the request is from a client, not from a handler in this process
+	if r.forwarder.outerRequest == nil { // the request is from a client, not from a handler in this process
 		// Middleware around the router may have set headers here, as for CORS. It has also run on the owner, so the
 		// response already has them, unless the handler has removed them on purpose. Drop the local ones.
 		maps.DeleteFunc(h, func(name string, _ []string) bool {
@@ -80,7 +80,7 @@ func (r *relay) writeHeader(response *http.Response) {
 	for name := range response.Trailer {
 		h.Add("Trailer", name)
 	}
-	uploading := r.in.ProtoMajor == 1 && r.body.Source != nil && !r.body.Complete()
+	uploading := r.forwarder.in.ProtoMajor == 1 && r.body.Source != nil && !r.body.Complete()
 	if uploading {
 		_ = r.w.controller().EnableFullDuplex() // or the server would discard part of the upload
 		h.Set("Connection", "close")            // the owner may never read the rest

@@ -27,7 +27,7 @@ const minOwnerCheck = 200 * time.Millisecond
 
 // watchOwner ends r if the replica at address loses the key and falls silent. It returns when ctx ends.
 func (rt *Router[T]) watchOwner(ctx context.Context, r *relay, address string) {
-	replaced := rt.awaitReplacement(ctx, r.key, address)
+	replaced := rt.awaitReplacement(ctx, r.forwarder.key, address)
 	if !replaced {
 		return
 	}

@@ -18,24 +18,25 @@ type responseWriter struct {
 	cancel context.CancelCauseFunc // cancels the request
 
 	mu       sync.Mutex
-	progress progress      // only the handler changes it, and so can read it without the mutex
+	kind     responseKind  // only the handler changes it, and so can read it without the mutex
 	hijacked *hijackedConn // nil unless the handler has taken over the connection
-	cutoff   cutoff
-	finished bool // the handler has returned, so ResponseWriter must not be used
+	cutoff   cutoff        // when reads and writes fail; set by a cut
+	finished bool          // the handler has returned, so ResponseWriter must not be used
 }
 
-// progress says whether the final header is written, and whether a cut could then go unnoticed.
-type progress int
+// responseKind is determined when the final header is written. Only an open-ended response can look complete to its
+// client after a cut, so only that kind has to be aborted.
+type responseKind int
 
 const (
-	notStarted progress = iota
-	// startedOpenEnded means that there is no Content-Length, so the client cannot tell if the response ends early.
-	startedOpenEnded
-	// startedSafely means that the response has a Content-Length, is hijacked, or is itself the reaction to a cut.
-	startedSafely
+	notStarted    responseKind = iota
+	fixedLength                // it has a Content-Length
+	openEnded                  // it has none
+	reactionToCut              // it has none, but began in reaction to a cut, so it is probably an error message
+	rawConnection              // the handler has hijacked the connection
 )
 
-func (w *responseWriter) started() bool { return w.progress != notStarted }
+func (w *responseWriter) started() bool { return w.kind != notStarted }
 
 // source is what produces the response: a handler on this replica ([localRequest]), or the [relay] that copies it
 // from another replica.
@@ -53,12 +54,20 @@ func (w *responseWriter) start() {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.progress = startedSafely
-	if w.Header()["Content-Length"] == nil && !w.interruptedLocked() {
-		w.progress = startedOpenEnded
-	}
+	w.kind = w.classifyLocked()
 	if w.cutoff.isSet() {
 		w.allowResponseAfterCutLocked()
+	}
+}
+
+func (w *responseWriter) classifyLocked() responseKind {
+	switch {
+	case w.Header()["Content-Length"] != nil:
+		return fixedLength
+	case w.cutoff.isSet() || w.source.cutIsImminent(): // a handler can notice a fence before the router cuts it
+		return reactionToCut
+	default:
+		return openEnded
 	}
 }
 
@@ -87,11 +96,14 @@ func (w *responseWriter) ReadFrom(r io.Reader) (int64, error) {
 func (w *responseWriter) Flush() { _ = w.FlushError() }
 
 func (w *responseWriter) FlushError() error {
-	wasStarted := w.started()
+	if w.started() {
+		return w.controller().Flush()
+	}
+	// This flush writes the header, which start may have to amend first.
 	w.start()
 	err := w.controller().Flush()
-	if err != nil && !wasStarted {
-		w.unlessFinished(func() { w.progress = notStarted }) // no header was written after all
+	if err != nil {
+		w.unlessFinished(func() { w.kind = notStarted }) // no header was written after all
 	}
 	return err
 }
@@ -105,7 +117,7 @@ func (w *responseWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	w.source.beginStream()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.progress = startedSafely
+	w.kind = rawConnection
 	w.hijacked = &hijackedConn{Conn: conn, closed: make(chan struct{})}
 	if w.cutoff.isSet() {
 		w.hijacked.sever()

@@ -74,7 +74,7 @@ func (w *responseWriter) interruptedLocked() bool {
 func (w *responseWriter) truncated() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.progress == startedOpenEnded && w.interruptedLocked()
+	return w.kind == openEnded && w.interruptedLocked()
 }
 
 // abort makes the client's read of the body fail. It panics with [http.ErrAbortHandler], which net/http recovers.

@@ -77,8 +77,8 @@ type Router[T any] struct {
 
 	// Shutdown ends these three contexts in order.
 	serving    context.Context // after it, clients are asked to disconnect
-	routing    context.Context // after it, no request waits for an owner, and relayed streams are cut
-	forwarding context.Context // after it, relayed requests are cut too
+	routing    context.Context // after it, no request waits for an owner, and forwarded streams are cut
+	forwarding context.Context // after it, forwarded requests are cut too
 
 	stopServing, stopRouting, stopForwarding context.CancelFunc
 
@@ -188,32 +188,34 @@ func (rt *Router[T]) Handler(key func(*http.Request) string, next http.Handler) 
 		k := key(r)
 		// The marker is the Leasenode-Forwarded header, which names the key that the sending replica has computed.
 		marker, from := rt.readMarker(r, k)
-		switch {
-		case from == fromMismatchedPeer: // the replicas have different key functions
+		switch from {
+		case fromMismatchedPeer: // the replicas have different key functions
 			w.Header().Set(mismatchHeader, "1")
 			reject(w, r)
-			return
-		case from == fromPeer:
+		case fromPeer:
 			rt.receive(w, r, marker, next)
-			return
-		case r.Header[hop.Header] != nil: // the marker is invalid, or was copied from another request
-			r = withoutMarker(r)
+		default:
+			rt.serveClient(w, r, k, next)
 		}
-
-		// During a shutdown, make the client reconnect, so that its load balancer can choose another replica.
-		if rt.serving.Err() != nil && r.Header.Get("Upgrade") == "" {
-			w.Header().Set("Connection", "close")
-		}
-		route, local := rt.replica.Local(k)
-		if !local {
-			route, r = rt.dispatch(w, r, k)
-			if route == nil { // dispatch has sent the owner's response, or an error
-				return
-			}
-		}
-		defer route.Done()
-		rt.serveLocal(w, r, route, next)
 	})
+}
+
+// serveClient serves a request that no replica has forwarded.
+func (rt *Router[T]) serveClient(w http.ResponseWriter, r *http.Request, key string, next http.Handler) {
+	if r.Header[hop.Header] != nil { // the marker is invalid, or was copied from another request
+		r = withoutMarker(r)
+	}
+	// During a shutdown, make the client reconnect, so that its load balancer can choose another replica.
+	if rt.serving.Err() != nil && r.Header.Get("Upgrade") == "" {
+		w.Header().Set("Connection", "close")
+	}
+	route, local := rt.replica.Local(key)
+	if !local {
+		rt.dispatch(w, r, key, next)
+		return
+	}
+	defer route.Done()
+	rt.serveLocal(w, r, route, next)
 }
 
 // Serve runs server on listener until ctx ends or the server fails, and then calls
@@ -248,17 +250,23 @@ func (rt *Router[T]) Shutdown(ctx context.Context, server *http.Server) error {
 	_ = rt.replica.Drain(ctx) // the replica's Shutdown reports what is left
 	retry.Sleep(ctx, 2*ondemand.MaxAddressAge)
 
-	// server.Shutdown waits for all requests, so two timers limit those. Requests that are still looking for an
-	// owner get half a second. Requests that are being forwarded get the rest of the drain timeout.
-	defer rt.stopRouting()
-	routingTimer := time.AfterFunc(handover.ShortRequest, rt.stopRouting)
-	defer routingTimer.Stop()
-	forwardingTimer := time.AfterFunc(max(rt.replica.DrainTimeLeft(), handover.ShortRequest), rt.stopForwarding)
-	defer forwardingTimer.Stop()
-
+	endLimits := rt.limitRequests() // because server.Shutdown waits for all of them
+	defer endLimits()
 	err := server.Shutdown(ctx)
 	if err != nil {
 		err = fmt.Errorf("shut down the server: %w", errors.Join(err, server.Close()))
 	}
 	return errors.Join(err, rt.replica.Shutdown(ctx))
+}
+
+// limitRequests gives the requests that are still looking for an owner half a second, and those that are being
+// forwarded the rest of the drain timeout. The caller must call end when the server has shut down.
+func (rt *Router[T]) limitRequests() (end func()) {
+	routingTimer := time.AfterFunc(handover.ShortRequest, rt.stopRouting)
+	forwardingTimer := time.AfterFunc(max(rt.replica.DrainTimeLeft(), handover.ShortRequest), rt.stopForwarding)
+	return func() {
+		forwardingTimer.Stop()
+		routingTimer.Stop()
+		rt.stopRouting() // the server does not wait for streams, so it can finish before the timer has cut them
+	}
 }
