@@ -30,8 +30,8 @@ func (p *placer[T]) acceptingLocked() bool {
 // mayStartKeyLocked reports whether recent failed starts allow another. A replica that is suspected of causing them
 // tries one key at a time.
 func (p *placer[T]) mayStartKeyLocked() bool {
-	onTrial := p.startFailures.suspect() && len(p.adopter.adoptions) > 0
-	return !onTrial && p.now() >= p.startFailures.retryAt
+	onTrial := p.hookFailures.suspect() && len(p.adopter.adoptions) > 0
+	return !onTrial && p.now() >= p.hookFailures.retryAt
 }
 
 // unreachableLocked reports whether all peers say that they cannot reach this replica.
@@ -39,7 +39,7 @@ func (p *placer[T]) unreachableLocked() bool { return p.peers.allComplain(p.now(
 
 // wantsFreeKeysLocked reports whether this replica is a good place for a key that runs nowhere.
 func (p *placer[T]) wantsFreeKeysLocked() bool {
-	return p.acceptingLocked() && !p.startFailures.suspect()
+	return p.acceptingLocked() && !p.hookFailures.suspect()
 }
 
 // reasonLocked returns why this replica would move a key now.

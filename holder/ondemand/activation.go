@@ -58,7 +58,7 @@ func (r *Replica[T]) beginServingLocked(a *activation[T], callers int) (uses []*
 	}
 	a.usageChangedLocked()
 	if r.draining() { // serve the waiting callers, and then give the key up again
-		a.moveLocked(ReasonDrain, r.drain.orderFromNow(a, now))
+		a.moveLocked(ReasonDrain, r.drain.moveFromNow(a, now))
 	}
 	r.wg.Go(a.run)
 	return uses
@@ -79,7 +79,7 @@ func (a *activation[T]) run() {
 	defer r.mu.Unlock()
 	r.removeLocked(a)
 	if a.workErr != nil { // callers must not restart a failing key immediately
-		r.cache.putOutcome(a.lease.Key(), r.failureOutcome(a.workErr, failureInterval))
+		r.cache.putEntry(a.lease.Key(), r.errorEntry(a.workErr, failureInterval))
 	}
 }
 

@@ -9,7 +9,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// To adopt a key is to acquire and start it because a peer has asked for that. messages.go has the protocol.
+// To adopt a key is to acquire and start it because a peer has asked for that. There are two ways:
+//
+//   - The peer "offers" a key that it runs. This replica joins the key's wait queue at the cluster, and says so with
+//     a "claim". The peer then releases the lease, which the cluster grants to this replica.
+//   - The peer "assigns" a key that is free, and this replica simply acquires it.
+//
+// A message of kindEnd tells the other side to stop waiting.
 
 // maxAdoptions is the number of adoptions in progress at which a replica declines offers that are only for balance.
 const maxAdoptions = 512
@@ -29,54 +35,67 @@ type adoption struct {
 	cancel context.CancelFunc // stops the wait for the lease
 }
 
-// receiveLocked begins to adopt the key of an offer or assignment, unless this replica declines it.
-func (ad *adopter[T]) receiveLocked(m group.Message) (accepted bool) {
-	r, p := ad.replica, ad.placer
-
+// receiveOfferLocked begins to adopt a key that runs on a peer, unless this replica declines it.
+func (ad *adopter[T]) receiveOfferLocked(m group.Message) (accepted bool) {
 	current, adopting := ad.adoptions[m.Key]
-	ownerChanged := adopting && m.Kind == kindOffer && current.from != m.Peer
-	if ownerChanged && p.acceptingLocked() {
+	switch {
+	case adopting && current.from != m.Peer && ad.placer.acceptingLocked():
 		// Peer A has offered this key earlier, but peer B acquired it first, and now offers it too. This replica is
 		// still in the key's wait queue, so it only has to send B a claim.
 		ad.adoptions[m.Key] = adoption{from: m.Peer, cancel: current.cancel}
-		p.reply(m, kindClaim)
+		ad.placer.reply(m, kindClaim)
 		return true
-	}
-
-	// A "listed" key runs even without requests. Any other key exists only to serve them, and a replica without an
-	// address gets none.
-	if r.config.Address == "" && !r.listed.has(m.Key) {
-		p.group.Send(group.Message{Peer: m.Peer, Kind: kindUnlisted})
+	case !ad.hasUseFor(m.Key):
+		ad.sendUnlisted(m.Peer)
+		return false
+	case !ad.canStartLocked(m.Key):
+		return false
+	case isForBalance(m) && ad.hasEnoughLocked(m.Limit): // any other key has to go somewhere, as in a drain
 		return false
 	}
-	if ad.declinesLocked(m) {
-		return false
-	}
-	ad.beginLocked(m)
+	ad.beginLocked(m, ad.adoptOffer)
 	return true
 }
 
-// declinesLocked reports whether this replica cannot take the key of m now.
-func (ad *adopter[T]) declinesLocked(m group.Message) bool {
-	p := ad.placer
-	if !p.acceptingLocked() || ad.replica.keys.reserved[m.Key] != nil {
-		return true
-	}
-	// After several failed starts, either this replica or the keys are at fault. An offered key settles that, because
-	// it is running on a peer. An assigned key may itself be broken, so decline it.
-	if p.startFailures.suspect() && m.Kind == kindAssign {
-		return true
-	}
-	if !isForBalance(m) { // the key has to go somewhere, as in a drain
+// receiveAssignmentLocked begins to adopt a free key, unless this replica declines it.
+func (ad *adopter[T]) receiveAssignmentLocked(m group.Message) (accepted bool) {
+	switch {
+	case !ad.hasUseFor(m.Key):
+		ad.sendUnlisted(m.Peer)
+		return false
+	case !ad.canStartLocked(m.Key):
+		return false
+	case ad.placer.hookFailures.suspect():
+		// Several starts have failed. Only a key that runs on a peer can show whether this replica is at fault.
 		return false
 	}
-	// m.Limit is this replica's fair share of the keys.
-	busy := ad.starting >= maxKeyOperations || len(ad.adoptions) >= maxAdoptions
-	return p.keyCountLocked() >= m.Limit || busy
+	ad.beginLocked(m, ad.adoptAssignment)
+	return true
 }
 
-// beginLocked reserves the key of m, and adopts it in the background.
-func (ad *adopter[T]) beginLocked(m group.Message) {
+// hasUseFor reports whether key would do anything here. A replica without an address gets no requests, so it runs only
+// the keys that are listed in [Config.Keys].
+func (ad *adopter[T]) hasUseFor(key string) bool {
+	return ad.replica.config.Address != "" || ad.replica.listed.has(key)
+}
+
+// sendUnlisted tells a peer that this replica takes only listed keys.
+func (ad *adopter[T]) sendUnlisted(peer string) {
+	ad.placer.group.Send(group.Message{Peer: peer, Kind: kindUnlisted})
+}
+
+func (ad *adopter[T]) canStartLocked(key string) bool {
+	return ad.placer.acceptingLocked() && ad.replica.keys.reserved[key] == nil
+}
+
+// hasEnoughLocked reports whether this replica has its share of the keys, or is too busy for more.
+func (ad *adopter[T]) hasEnoughLocked(share int) bool {
+	busy := ad.starting >= maxKeyOperations || len(ad.adoptions) >= maxAdoptions
+	return ad.placer.keyCountLocked() >= share || busy
+}
+
+// beginLocked reserves the key of m, and calls adopt in the background.
+func (ad *adopter[T]) beginLocked(m group.Message, adopt func(context.Context, group.Message)) {
 	r := ad.replica
 	r.reserveLocked(m.Key)
 	// Give a sign of life now, by publishing this replica's key count. Starting the key may take longer than
@@ -90,11 +109,7 @@ func (ad *adopter[T]) beginLocked(m group.Message) {
 	ad.adoptions[m.Key] = adoption{from: m.Peer, cancel: cancel}
 	r.wg.Go(func() {
 		defer cancel()
-		if m.Kind == kindAssign {
-			ad.adoptAssignment(ctx, m)
-		} else {
-			ad.adoptOffer(ctx, m)
-		}
+		adopt(ctx, m)
 	})
 }
 
@@ -140,15 +155,15 @@ func (ad *adopter[T]) adoptOffer(ctx context.Context, m group.Message) {
 	if started == nil {
 		ad.abortLocked(m.Key)
 		// The peer could run the key, so this replica is at fault, even if the hook returned ErrRefused.
-		p.startFailures.fail(m.Key, p.now())
-		p.startFailures.backOff(p.now())
+		p.hookFailures.fail(m.Key, p.now())
+		p.hookFailures.backOff(p.now())
 		return
 	}
 	started.ranOnPeer = true
 	ad.completeLocked(started)
 }
 
-// claimAndAwait waits for an offered key. Once it is in the store's queue, it sends the claim, on which the peer
+// claimAndAwait waits for an offered key. Once it is in the wait queue, it sends the claim, on which the peer
 // releases the key.
 func (ad *adopter[T]) claimAndAwait(ctx context.Context, m group.Message) (*holder.Lease, error) {
 	claim := sync.OnceFunc(func() { ad.placer.reply(m, kindClaim) })

@@ -76,7 +76,7 @@ func (b *balancer[T]) isDueLocked() bool {
 }
 
 // loadsLocked returns the key counts as they will be if all open offers succeed. It leaves out the
-// suspect peers, whose latest starts have failed; see [startRecord].
+// suspect peers, whose latest starts have failed; see [failureRecord].
 func (p *placer[T]) loadsLocked() loads {
 	trusted, _ := p.peers.available(p.now())
 	return loads{own: p.keyCountLocked() - p.offers.unclaimed, peers: trusted}

@@ -11,7 +11,10 @@ import (
 )
 
 // A drain gives up all keys of a replica. The methods here record a [drainPlan], and wait. The [placer] meanwhile
-// offers the keys to peers, and gives each key its order to move, a [handover.Move].
+// offers the keys to peers, and gives each a [handover.Move], which says how long it may wait for its requests.
+//
+// For example, with a DrainTimeout of 15 s, an idle key moves as soon as a peer takes it. A key with a long download
+// keeps serving until that ends. After 15 s, the download is canceled, or "cut".
 
 // drainPlan says how a draining replica gives up its keys. Its deadlines are readings of the replica's monotonic
 // clock. The replica's mutex guards it.
@@ -24,15 +27,15 @@ type drainPlan[T any] struct {
 	// because it has callers and no peer takes it. If it starts 14 s into a drain of 15 s, the deadline above would
 	// leave its requests only 1 s, so this timeout counts from the key's own start.
 	lateKeyTimeout time.Duration
-	// keep is the function that was passed to [Replica.HandOver], and becomes the Keep of each order. It is nil except
+	// keep is the function that was passed to [Replica.HandOver], and becomes the Keep of each move. It is nil except
 	// between HandOver and Cut.
 	keep func(*T) bool
 	// holdingBack makes all keys hold back new callers, while [Replica.Cut] looks for a moment without requests.
 	holdingBack bool
 }
 
-// orderFor returns the order for a key that the replica had when the drain began.
-func (d drainPlan[T]) orderFor(a *activation[T]) handover.Move {
+// moveFor returns the move for a key that the replica had when the drain began.
+func (d drainPlan[T]) moveFor(a *activation[T]) handover.Move {
 	m := handover.Move{Deadline: d.deadline}
 	if d.keep != nil {
 		m.Keep = func() bool { return d.keep(&a.state) }
@@ -40,47 +43,38 @@ func (d drainPlan[T]) orderFor(a *activation[T]) handover.Move {
 	return m
 }
 
-// orderFromNow returns an order whose timeout counts from now, and not from the beginning of the drain.
-func (d drainPlan[T]) orderFromNow(a *activation[T], now time.Duration) handover.Move {
-	m := d.orderFor(a)
+// moveFromNow returns a move whose timeout counts from now, and not from the beginning of the drain.
+func (d drainPlan[T]) moveFromNow(a *activation[T], now time.Duration) handover.Move {
+	m := d.moveFor(a)
 	m.Deadline = now + d.lateKeyTimeout
 	return m
 }
 
-// planDrainLocked marks the replica as draining. Only its first call creates the plan. Every call limits the search for
-// peers to half of the time that ctx has left, which leaves the rest for stopping the keys.
-func (r *Replica[T]) planDrainLocked(ctx context.Context) {
+func newDrainPlan[T any](now, timeout time.Duration) drainPlan[T] {
+	return drainPlan[T]{peerSearchDeadline: now + timeout, deadline: now + timeout, lateKeyTimeout: timeout}
+}
+
+// ensureDrainingLocked marks the replica as draining, and gives it a plan that fits into the time that ctx has left.
+func (r *Replica[T]) ensureDrainingLocked(ctx context.Context) {
 	now := r.clock.Monotonic()
-	timeout := r.config.DrainTimeout
 	if !r.draining() {
-		r.drain = drainPlan[T]{
-			peerSearchDeadline: now + timeout,
-			deadline:           now + timeout,
-			lateKeyTimeout:     timeout,
-		}
+		r.drain = newDrainPlan[T](now, r.config.DrainTimeout)
 	}
+	// Leave half of the time for stopping the keys.
 	r.drain.peerSearchDeadline = min(r.drain.peerSearchDeadline, now+retry.TimeLeft(ctx)/2)
 	r.markDraining() // cancels r.untilDrain
 }
 
-// beginDrainLocked plans the drain, and starts to move keys. A later call replaces the keep function.
-func (r *Replica[T]) beginDrainLocked(ctx context.Context, keep func(*T) bool) {
-	r.planDrainLocked(ctx)
+// setKeepLocked replaces the plan's keep function, also for the keys that are already moving. Those gain no time,
+// because the earlier of two deadlines applies.
+func (r *Replica[T]) setKeepLocked(keep func(*T) bool) {
 	r.drain.keep = keep
 	for _, a := range r.keys.active {
-		// A key that is already moving needs the new keep function. It gains no time, because the earlier deadline
-		// applies. But keep() must not prevent a key whose work has failed from stopping.
-		if a.usage.Phase() != handover.Serving && a.workErr == nil {
-			a.moveLocked(ReasonDrain, r.drain.orderFromNow(a, r.clock.Monotonic()))
+		moving := a.usage.Phase() != handover.Serving
+		if moving && a.workErr == nil { // a key whose work has failed must stop, whatever keep returns
+			a.moveLocked(ReasonDrain, r.drain.moveFromNow(a, r.clock.Monotonic()))
 		}
 	}
-	// Tell the peers that this replica takes no more keys, and see which of them do.
-	r.placer.group.Publish()
-	r.placer.updatePeersLocked()
-	// Begin without waiting for the placer's next tick. "Busy" keys, which cannot stop yet, get their orders now, so
-	// that they do not miss a gap between two long requests. drainLocked() offers a first batch of the others.
-	r.placer.drainBusyKeysLocked()
-	r.placer.drainLocked()
 }
 
 // Drain hands each key to the replica with the fewest, or releases it if none takes it. A key is served
@@ -91,7 +85,9 @@ func (r *Replica[T]) beginDrainLocked(ctx context.Context, keep func(*T) bool) {
 // here only if no other replica takes it, and gives it up again after serving the callers that were waiting.
 func (r *Replica[T]) Drain(ctx context.Context) error {
 	r.mu.Lock()
-	r.beginDrainLocked(ctx, nil)
+	r.ensureDrainingLocked(ctx)
+	r.setKeepLocked(nil)
+	r.placer.drainNowLocked()
 	lookups := maps.Clone(r.lookups)
 	r.mu.Unlock()
 	// A lookup, by which Resolve finds a key's owner, may end by starting the key here, so wait for those first.

@@ -7,6 +7,9 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 )
 
+// To "cut" a key is to stop it while it is in use, which cancels its requests and its streams, such as WebSockets. A
+// request is "long" once it has run for [handover.ShortRequest].
+
 // HandOver is like [Replica.Drain], but cuts no callers. It keeps serving the keys that have a long request or a
 // stream, and those for which keep() returns true, until you call [Replica.Cut]. The keep function must not be nil,
 // block or use the replica.
@@ -23,7 +26,9 @@ import (
 // or with the cause of ctx.
 func (r *Replica[T]) HandOver(ctx context.Context, keep func(state *T) bool) error {
 	r.mu.Lock()
-	r.beginDrainLocked(ctx, keep)
+	r.ensureDrainingLocked(ctx)
+	r.setKeepLocked(keep)
+	r.placer.drainNowLocked()
 	r.mu.Unlock()
 	return r.awaitSettled(ctx)
 }
@@ -41,7 +46,7 @@ func (r *Replica[T]) awaitSettled(ctx context.Context) error {
 // when none has a request, or else at [Config.DrainTimeout]. It returns when no key has a caller, or with
 // the cause of ctx. It does not wait for [Config.Stop].
 func (r *Replica[T]) Cut(ctx context.Context) error {
-	r.awaitQuiet(ctx)
+	r.pauseRequests(ctx)
 
 	r.mu.Lock()
 	r.cutAllLocked(ctx)
@@ -51,25 +56,26 @@ func (r *Replica[T]) Cut(ctx context.Context) error {
 
 // cutAllLocked makes all keys stop without waiting for long requests, including those that start later.
 func (r *Replica[T]) cutAllLocked(ctx context.Context) {
-	r.planDrainLocked(ctx) // in case there is no plan to amend yet
+	r.ensureDrainingLocked(ctx)
 	r.drain.lateKeyTimeout = 0
 	for _, a := range r.keys.active {
 		a.moveLocked(ReasonDrain, handover.Immediately())
 	}
-	r.beginDrainLocked(ctx, nil) // drops the keep function
+	r.setKeepLocked(nil)
+	r.placer.drainNowLocked()
 }
 
-// awaitQuiet finds a moment at which a cut fails no request. Settled keys can still have short requests, so it holds
-// back new callers until those have finished too. The replica is then "quiet", and callers stay held back. It gives up
-// at the deadline of the drain, or when ctx ends.
-func (r *Replica[T]) awaitQuiet(ctx context.Context) {
+// pauseRequests brings the replica to a state in which a cut fails no request: none is in progress, and new callers
+// have to wait. It gives up at the deadline of the drain, or when ctx ends.
+func (r *Replica[T]) pauseRequests(ctx context.Context) {
 	for {
 		err := r.awaitSettled(ctx)
 		if err != nil || r.DrainTimeLeft() == 0 {
 			return
 		}
-		quiet := r.holdBackAndAwaitRequests(ctx)
-		if quiet {
+		r.holdBackCallers()
+		err = r.awaitShortRequests(ctx)
+		if err == nil {
 			return
 		}
 
@@ -79,13 +85,11 @@ func (r *Replica[T]) awaitQuiet(ctx context.Context) {
 	}
 }
 
-// holdBackAndAwaitRequests holds back the new callers of all keys, and reports whether the requests in progress
-// have all finished within [handover.ShortRequest]. In either case, callers remain held back.
-func (r *Replica[T]) holdBackAndAwaitRequests(ctx context.Context) bool {
-	r.holdBackCallers()
+// awaitShortRequests waits until no key has a request. It fails after [handover.ShortRequest].
+func (r *Replica[T]) awaitShortRequests(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, handover.ShortRequest)
 	defer cancel()
-	return r.awaitAll(ctx, func(a *activation[T]) bool { return a.usage.Requests() == 0 }) == nil
+	return r.awaitAll(ctx, func(a *activation[T]) bool { return a.usage.Requests() == 0 })
 }
 
 func (r *Replica[T]) holdBackCallers() {

@@ -40,8 +40,16 @@ func (p *placer[T]) drainLocked() {
 // for its turn to be offered. It needs no offer, because its client's next request starts it on a peer.
 func (p *placer[T]) drainBusyKeysLocked() {
 	for _, a := range p.replica.keys.active {
-		if a.movableLocked() && a.usage.WouldWait(p.replica.drain.orderFor(a), p.now()) {
+		if a.movableLocked() && a.usage.WouldWait(p.replica.drain.moveFor(a), p.now()) {
 			p.beginMoveLocked(a)
 		}
 	}
+}
+
+// drainNowLocked acts on a new or changed [drainPlan], without waiting for the next tick.
+func (p *placer[T]) drainNowLocked() {
+	p.group.Publish() // tells the peers that this replica takes no more keys
+	p.updatePeersLocked()
+	p.drainBusyKeysLocked() // now, so that they do not miss a gap between two long requests
+	p.drainLocked()
 }

@@ -12,12 +12,6 @@ import (
 )
 
 // This file calls the user's hooks for an [activation], which is one epoch of a key on this replica.
-//
-// A hook can fail because of the key or because of the replica, so failures are recorded in two places:
-//
-//   - listed.failed delays this replica's next attempt at a listed key, which is one that runs without requests.
-//   - placer.startFailures notices when several different keys fail in a row. The replica then backs off from
-//     taking any keys.
 
 // activate runs the start hook of a key that has just been acquired, and releases the lease if the hook fails. A
 // fence or a shutdown cancels the hook.
@@ -30,14 +24,7 @@ func (r *Replica[T]) activate(l *holder.Lease) (*activation[T], error) {
 
 	if err := a.callWithTimeout(ctx, "start", r.config.Start); err != nil {
 		a.release()
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		if errors.Is(err, ErrRefused) { // only the key is at fault
-			r.listed.failLocked(l.Key())
-		} else {
-			r.moves[ReasonFailed]++
-			a.recordFailureLocked()
-		}
+		a.recordStartFailure(err)
 		return nil, err
 	}
 	a.untilStop, a.markStopping = context.WithCancelCause(context.Background())
@@ -72,21 +59,27 @@ func (a *activation[T]) call(ctx context.Context, name string, hook Hook[T]) (er
 
 var errWorkReturned = errors.New("returned while the key was held")
 
-// work runs [Config.Work] until ctx ends, which happens when the key is fenced or stops. A hook that returns before
-// that, even with nil, has failed, and this replica gives up the key.
+// work runs [Config.Work] until ctx ends, which happens when the key is fenced or stops.
 func (a *activation[T]) work(ctx context.Context) {
-	r := a.replica
-	err := a.call(ctx, "work", func(ctx context.Context, l *holder.Lease, state *T) error {
-		err := r.config.Work(ctx, l, state)
-		if l.Held() && ctx.Err() == nil {
-			return cmp.Or(err, errWorkReturned)
-		}
-		return nil
-	})
-	if err == nil {
-		return
+	err := a.call(ctx, "work", a.replica.runWork)
+	if err != nil {
+		a.abandon(err)
 	}
+}
 
+// runWork calls [Config.Work]. The hook has failed if, and only if, it returns before it was told to.
+func (r *Replica[T]) runWork(ctx context.Context, l *holder.Lease, state *T) error {
+	err := r.config.Work(ctx, l, state)
+	returnedEarly := l.Held() && ctx.Err() == nil
+	if returnedEarly {
+		return cmp.Or(err, errWorkReturned)
+	}
+	return nil
+}
+
+// abandon gives up a key whose work has failed.
+func (a *activation[T]) abandon(err error) {
+	r := a.replica
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	a.workErr = fmt.Errorf("%w: %v", errPending, err) // on errPending, callers wait for the key to start again
@@ -97,18 +90,33 @@ func (a *activation[T]) work(ctx context.Context) {
 	a.moveLocked(ReasonFailed, handover.Immediately())
 	a.recordFailureLocked()
 	if a.ranOnPeer { // the key has worked elsewhere, so this replica is at fault
-		r.placer.startFailures.backOff(r.placer.now())
+		r.placer.hookFailures.backOff(r.placer.now())
 	}
 }
 
 // recordSuccessLocked forgets earlier failures, because the key has proved to run on this replica.
 func (a *activation[T]) recordSuccessLocked() {
-	a.replica.placer.startFailures = startRecord{}
-	delete(a.replica.listed.failed, a.lease.Key())
+	a.replica.placer.hookFailures = failureRecord{}
+	a.replica.listed.succeedLocked(a.lease.Key())
 }
 
-// recordFailureLocked counts a failed hook against both this replica and the key.
-func (a *activation[T]) recordFailureLocked() {
-	a.replica.placer.startFailures.fail(a.lease.Key(), a.replica.clock.Monotonic())
-	a.replica.listed.failLocked(a.lease.Key())
+func (a *activation[T]) recordStartFailure(err error) {
+	a.replica.mu.Lock()
+	defer a.replica.mu.Unlock()
+	if errors.Is(err, ErrRefused) {
+		a.blameKeyLocked()
+		return
+	}
+	a.replica.moves[ReasonFailed]++ // for the metrics
+	a.recordFailureLocked()
 }
+
+// recordFailureLocked blames both this replica and the key, because either can be why a hook has failed. When several
+// different keys fail in a row, the replica backs off from taking any.
+func (a *activation[T]) recordFailureLocked() {
+	a.replica.placer.hookFailures.fail(a.lease.Key(), a.replica.clock.Monotonic())
+	a.blameKeyLocked()
+}
+
+// blameKeyLocked delays this replica's next attempt at the key, if it is one of [Config.Keys].
+func (a *activation[T]) blameKeyLocked() { a.replica.listed.failLocked(a.lease.Key()) }

@@ -30,17 +30,13 @@ func (r *Replica[T]) hasCapacityLocked() bool { return len(r.keys.reserved) < r.
 
 func (r *Replica[T]) reserveLocked(key string) {
 	r.keys.reserved[key] = make(chan struct{})
-	if r.listed.has(key) {
-		r.listed.reserved++
-	}
+	r.listed.keyReservedLocked(key)
 }
 
 func (r *Replica[T]) unreserveLocked(key string) {
 	close(r.keys.reserved[key])
 	delete(r.keys.reserved, key)
-	if r.listed.has(key) {
-		r.listed.reserved--
-	}
+	r.listed.keyUnreservedLocked(key)
 	wakeup.Signal(r.placer.wake) // it may now move or take another key
 }
 

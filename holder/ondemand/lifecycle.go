@@ -47,7 +47,7 @@ func (r *Replica[T]) Shutdown(ctx context.Context) error {
 	}
 
 	r.mu.Lock()
-	r.planDrainLocked(ctx)
+	r.ensureDrainingLocked(ctx)
 	r.markShutDown() // cancels the lookups and start hooks, and rejects new lookups
 	r.mu.Unlock()
 	err := r.Drain(ctx)

@@ -29,18 +29,19 @@ const (
 //
 // The replica's mutex guards all fields but keys, which is constant.
 type listedKeys[T any] struct {
-	replica  *Replica[T]
-	keys     map[string]bool
-	free     map[string]freeKey
-	failed   map[string]failedKey
-	reserved int // how many listed keys are starting, running or stopping on this replica
-	lookups  int // how many it is looking up
+	replica *Replica[T]
+	keys    map[string]bool
+	free    map[string]freeKey
+	failed  map[string]failedKey
+
+	reservedCount int // how many listed keys are starting, running or stopping on this replica
+	lookupCount   int // how many it is looking up
 }
 
-// freeKey is a listed key that may have no owner.
+// freeKey is a listed key that may have no owner. Times are on the replica's monotonic clock.
 type freeKey struct {
-	since   time.Duration // from when it counts as free, on the replica's monotonic clock
-	retryAt time.Duration // the earliest time for the next lookup
+	availableAt  time.Duration // when it became free, or joinDelay after the start of a watch found it free
+	nextLookupAt time.Duration
 }
 
 // failedKey is a listed key whose hook has failed on this replica.
@@ -59,15 +60,27 @@ func newListedKeys[T any](r *Replica[T]) *listedKeys[T] {
 
 func (l *listedKeys[T]) has(key string) bool { return l.keys[key] }
 
+func (l *listedKeys[T]) keyReservedLocked(key string) {
+	if l.has(key) {
+		l.reservedCount++
+	}
+}
+
+func (l *listedKeys[T]) keyUnreservedLocked(key string) {
+	if l.has(key) {
+		l.reservedCount--
+	}
+}
+
 func (l *listedKeys[T]) lookupStartedLocked(key string) {
 	if l.has(key) {
-		l.lookups++
+		l.lookupCount++
 	}
 }
 
 func (l *listedKeys[T]) lookupEndedLocked(key string) {
 	if l.has(key) {
-		l.lookups--
+		l.lookupCount--
 		wakeup.Signal(l.replica.placer.wake) // so that takeLocked can start the next
 	}
 }
@@ -109,7 +122,7 @@ func (l *listedKeys[T]) reset(held map[string]lease.Record) {
 		if _, ok := held[key]; ok {
 			delete(l.free, key)
 		} else if _, ok := l.free[key]; !ok {
-			l.free[key] = freeKey{since: afterJoin, retryAt: afterJoin}
+			l.free[key] = freeKey{availableAt: afterJoin, nextLookupAt: afterJoin}
 		}
 	}
 }
@@ -122,7 +135,7 @@ func (l *listedKeys[T]) apply(e lease.Event) {
 		delete(l.free, e.Record.Key)
 		return
 	}
-	l.free[e.Record.Key] = freeKey{since: l.replica.clock.Monotonic()}
+	l.free[e.Record.Key] = freeKey{availableAt: l.replica.clock.Monotonic()}
 	wakeup.Signal(l.replica.placer.wake)
 }
 
@@ -134,6 +147,9 @@ func (l *listedKeys[T]) failLocked(key string) {
 		l.failed[key] = failedKey{backoff: backoff, retryAt: l.replica.clock.Monotonic() + backoff}
 	}
 }
+
+// succeedLocked forgets the failures of key.
+func (l *listedKeys[T]) succeedLocked(key string) { delete(l.failed, key) }
 
 // takeLocked starts lookups of free keys: immediately up to this replica's share, and later beyond it.
 //
@@ -148,16 +164,16 @@ func (l *listedKeys[T]) takeLocked() {
 	examined := 0
 	for key, free := range l.free {
 		examined++
-		if examined > maxExamined || l.lookups >= maxKeyOperations {
+		if examined > maxExamined || l.lookupCount >= maxKeyOperations {
 			return
 		}
-		if !l.mayLookUpLocked(key, now) {
+		if l.isBackingOffLocked(key, now) || l.isInProgressLocked(key) {
 			continue
 		}
-		belowShare := l.reserved+l.lookups < share
-		orphaned := now >= free.since+delay
+		belowShare := l.reservedCount+l.lookupCount < share
+		orphaned := now >= free.availableAt+delay
 		if belowShare || orphaned {
-			l.free[key] = freeKey{since: free.since, retryAt: now + failureInterval}
+			l.free[key] = freeKey{availableAt: free.availableAt, nextLookupAt: now + failureInterval}
 			l.replica.startLookupLocked(key)
 		}
 	}
@@ -179,14 +195,20 @@ func (l *listedKeys[T]) shareLocked() (share int, delay time.Duration) {
 	}
 }
 
-// mayLookUpLocked reports whether this replica is neither backing off from key nor already busy with it.
-func (l *listedKeys[T]) mayLookUpLocked(key string, now time.Duration) bool {
-	r := l.replica
-	if now < l.free[key].retryAt || now < l.failed[key].retryAt {
-		return false
+// isBackingOffLocked reports whether it is too early for another attempt at key.
+func (l *listedKeys[T]) isBackingOffLocked(key string, now time.Duration) bool {
+	switch {
+	case now < l.free[key].nextLookupAt: // takeLocked has just tried it
+		return true
+	case now < l.failed[key].retryAt: // its hook has failed
+		return true
+	default: // a request's lookup may have just failed
+		latest, cached := l.replica.cache.get(key, now)
+		return cached && latest.err != nil
 	}
-	if o, cached := r.cache.get(key, now); cached && o.err != nil { // a lookup has just failed
-		return false
-	}
-	return r.keys.reserved[key] == nil && r.lookups[key] == nil
+}
+
+// isInProgressLocked reports whether this replica already has key, or is looking it up.
+func (l *listedKeys[T]) isInProgressLocked(key string) bool {
+	return l.replica.keys.reserved[key] != nil || l.replica.lookups[key] != nil
 }

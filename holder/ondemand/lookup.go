@@ -53,8 +53,8 @@ type lookup[T any] struct {
 
 // lookupResult says where a key is served.
 type lookupResult[T any] struct {
-	local   *activation[T] // set if the key has started on this replica
-	outcome outcome        // otherwise, its owner or an error
+	local *activation[T] // set if the key has started on this replica
+	entry cacheEntry     // otherwise, its owner or an error
 }
 
 // joinLookupLocked adds a waiter to the lookup of key, which it starts if necessary. The waiter must
@@ -92,7 +92,7 @@ func (r *Replica[T]) startLookupLocked(key string) *lookup[T] {
 }
 
 // await returns the result of the lookup for one waiter. If the key has started here, it does so even if ctx
-// has ended, because a use was already created for this waiter.
+// has ended, because a use was already created for this waiter, and only the route can end it.
 func (q *lookup[T]) await(ctx context.Context) (*Route[T], error) {
 	err := await(ctx, q.done)
 	local, use := q.leave()
@@ -102,7 +102,7 @@ func (q *lookup[T]) await(ctx context.Context) (*Route[T], error) {
 	case err != nil:
 		return nil, fmt.Errorf("%w: waiting for the store or the start hook", errPending)
 	}
-	return remoteRoute[T](q.key, q.result.outcome)
+	return remoteRoute[T](q.key, q.result.entry)
 }
 
 // leave removes a waiter. If the key has started here, it returns the activation and that waiter's use of it.
@@ -126,15 +126,16 @@ func (q *lookup[T]) leave() (*activation[T], *handover.Use) {
 // key is free again, and this replica tries. If the start hook fails here too, the callers get its error, which a peer
 // does not report.
 func (q *lookup[T]) run() lookupResult[T] {
-	owner, free := q.findOwner()
-	if free {
-		assigned := q.assignToPeer()
-		if assigned {
-			owner, free = q.findOwner()
-		}
-	}
+	entry, free := q.readKey()
 	if !free {
-		return lookupResult[T]{outcome: owner}
+		return lookupResult[T]{entry: entry}
+	}
+	assigned := q.assignToPeer()
+	if assigned {
+		entry, free = q.readKey()
+		if !free {
+			return lookupResult[T]{entry: entry}
+		}
 	}
 	return q.startHere()
 }
@@ -143,7 +144,7 @@ func (q *lookup[T]) run() lookupResult[T] {
 func (q *lookup[T]) startHere() lookupResult[T] {
 	r := q.replica
 	if err := r.reserve(q.key); err != nil {
-		return lookupResult[T]{outcome: r.failureOutcome(err, pollInterval)}
+		return lookupResult[T]{entry: r.errorEntry(err, pollInterval)}
 	}
 	result := q.activate()
 	if result.local == nil {
@@ -154,37 +155,41 @@ func (q *lookup[T]) startHere() lookupResult[T] {
 	return result
 }
 
-// findOwner reads the key from the store. Unless the key is free, the outcome has its owner or an error.
-func (q *lookup[T]) findOwner() (o outcome, free bool) {
+// readKey reads the key from the store. Unless the key is free, the entry has its owner or an error.
+func (q *lookup[T]) readKey() (entry cacheEntry, free bool) {
 	ctx, cancel := context.WithTimeout(q.replica.untilShutdown, lookupTimeout)
 	defer cancel()
 	current, err := q.replica.store.Get(ctx, lease.GetRequest{Key: q.key})
 	switch {
 	case err != nil:
-		return q.outcomeOf(err), false
-	case current.Remaining > 0: // the same outcome as if an acquire had found the owner
-		return q.outcomeOf(&lease.HeldError{Record: current.Record, Remaining: current.Remaining}), false
-	default:
-		return outcome{}, true
+		return q.storeErrorEntry(err), false
+	case current.Remaining <= 0:
+		return cacheEntry{}, true
+	case q.canRouteTo(current.Record):
+		return q.ownerEntry(current.Record, current.Remaining), false
+	default: // callers have to wait for another owner
+		return q.storeErrorEntry(&lease.HeldError{Record: current.Record, Remaining: current.Remaining}), false
 	}
 }
 
 // assignToPeer asks a peer to start the key if that is better for balance. It returns true when the peer has finished
 // or is overdue, so the key may or may not have started. It returns false if no peer was asked, or at a shutdown.
 func (q *lookup[T]) assignToPeer() bool {
-	r := q.replica
-	var ended <-chan struct{}
-	r.mu.Lock()
-	if q.mayAssignLocked() {
-		ended = r.placer.assignLocked(q.key)
-	}
-	r.mu.Unlock()
-
-	if ended == nil {
+	ended, sent := q.sendAssignment()
+	if !sent {
 		return false
 	}
-	err := await(r.untilShutdown, ended)
+	err := await(q.replica.untilShutdown, ended)
 	return err == nil
+}
+
+func (q *lookup[T]) sendAssignment() (ended <-chan struct{}, sent bool) {
+	q.replica.mu.Lock()
+	defer q.replica.mu.Unlock()
+	if !q.mayAssignLocked() {
+		return nil, false
+	}
+	return q.replica.placer.assignLocked(q.key)
 }
 
 // mayAssignLocked reports whether a peer may be asked to start the key. A key of [Config.Keys] is assigned only
@@ -201,46 +206,51 @@ func (q *lookup[T]) activate() lookupResult[T] {
 	ctx, cancel := context.WithTimeout(q.replica.untilShutdown, lookupTimeout)
 	defer cancel()
 	l, err := q.replica.holder.Acquire(ctx, q.key, q.replica.keyAttributes)
+	if held, ok := errors.AsType[*lease.HeldError](err); ok && q.canRouteTo(held.Record) { // a peer was faster
+		return lookupResult[T]{entry: q.ownerEntry(held.Record, held.Remaining)}
+	}
 	if err != nil {
-		return lookupResult[T]{outcome: q.outcomeOf(err)}
+		return lookupResult[T]{entry: q.storeErrorEntry(err)}
 	}
 	a, err := q.replica.activate(l)
 	if err != nil {
-		return lookupResult[T]{outcome: q.replica.failureOutcome(err, failureInterval)}
+		return lookupResult[T]{entry: q.replica.errorEntry(err, failureInterval)}
 	}
 	return lookupResult[T]{local: a}
 }
 
-// outcomeOf turns an error of the store into the result of the lookup.
-func (q *lookup[T]) outcomeOf(err error) outcome {
-	// The key has an owner. If that has a usable address, requests go there until its lease may have expired.
-	if held, ok := errors.AsType[*lease.HeldError](err); ok {
-		address := held.Record.Attributes[AddressAttribute]
-		// Never route to this replica's own address. Such a lease belongs to a previous process, or to this one while
-		// it cannot serve the key.
-		if address != "" && address != q.replica.config.Address && len(address) <= maxAddressBytes {
-			return outcome{
-				address: address,
-				owner:   held.Record.Owner,
-				epoch:   held.Record.Epoch,
-				expires: q.began + held.Remaining,
-			}
-		}
-	}
+// canRouteTo reports whether the owner of a lease has a usable address. This replica's own address is not: such a
+// lease belongs to a previous process, or to this one while it cannot serve the key.
+func (q *lookup[T]) canRouteTo(record lease.Record) bool {
+	address := record.Attributes[AddressAttribute]
+	return address != "" && address != q.replica.config.Address && len(address) <= maxAddressBytes
+}
 
+// ownerEntry sends callers to the owner of a lease, until that lease may have expired.
+func (q *lookup[T]) ownerEntry(record lease.Record, remaining time.Duration) cacheEntry {
+	return cacheEntry{
+		address: record.Attributes[AddressAttribute],
+		owner:   record.Owner,
+		epoch:   record.Epoch,
+		expires: q.began + remaining,
+	}
+}
+
+// storeErrorEntry passes an error of the store to the callers.
+func (q *lookup[T]) storeErrorEntry(err error) cacheEntry {
 	// With errPending, callers wait and retry. Use it if the store was unreachable, the owner has no usable address
 	// (CodeHeld), the new lease has already ended (CodeLost), or the cluster is being restored.
 	code := lease.CodeOf(err)
 	temporary := code == lease.CodeHeld || code == lease.CodeLost || code == lease.CodeRestoring
 	if retry.Unserved(err) || temporary {
-		return q.replica.failureOutcome(fmt.Errorf("%w: %v", errPending, err), pollInterval)
+		return q.replica.errorEntry(fmt.Errorf("%w: %v", errPending, err), pollInterval)
 	}
-	return q.replica.failureOutcome(err, failureInterval)
+	return q.replica.errorEntry(err, failureInterval)
 }
 
-// failureOutcome returns an outcome that gives callers err, without another lookup, for the time cacheFor.
-func (r *Replica[T]) failureOutcome(err error, cacheFor time.Duration) outcome {
-	return outcome{err: err, expires: r.clock.Monotonic() + cacheFor}
+// errorEntry returns an entry that gives callers err, without another lookup, for the time cacheFor.
+func (r *Replica[T]) errorEntry(err error, cacheFor time.Duration) cacheEntry {
+	return cacheEntry{err: err, expires: r.clock.Monotonic() + cacheFor}
 }
 
 // finish caches the result, and passes it to the waiters.
@@ -250,9 +260,11 @@ func (q *lookup[T]) finish(result lookupResult[T]) {
 	defer r.mu.Unlock()
 	q.result = result
 	delete(r.lookups, q.key)
-	r.cache.put(q.key, result.outcome, q.began)
 	if result.local != nil {
+		r.cache.forget(q.key)
 		q.uses = r.beginServingLocked(result.local, q.waiters)
+	} else {
+		r.cache.put(q.key, result.entry, q.began)
 	}
 	r.listed.lookupEndedLocked(q.key)
 	close(q.done)

@@ -46,8 +46,10 @@ func (p *placer[T]) receive(m group.Message) {
 
 	accepted := true
 	switch m.Kind {
-	case kindOffer, kindAssign:
-		accepted = p.adopter.receiveLocked(m)
+	case kindOffer:
+		accepted = p.adopter.receiveOfferLocked(m)
+	case kindAssign:
+		accepted = p.adopter.receiveAssignmentLocked(m)
 	case kindClaim:
 		accepted = p.receiveClaimLocked(m.Key, from)
 	case kindEnd:

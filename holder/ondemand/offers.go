@@ -32,39 +32,43 @@ func (p *placer[T]) offerLocked(a *activation[T], to string, limit int) {
 }
 
 // assignLocked asks a peer to start a free key, and returns a channel that is closed when the peer has responded or
-// offerTimeout has passed. It returns nil if the key should start on this replica instead.
-func (p *placer[T]) assignLocked(key string) <-chan struct{} {
+// offerTimeout has passed. It sends nothing if the key should start on this replica instead.
+func (p *placer[T]) assignLocked(key string) (ended <-chan struct{}, sent bool) {
 	p.updatePeersLocked()
 	loads := p.loadsLocked()
 	if len(loads.peers) == 0 || p.offers.has(key) {
-		return nil
+		return nil, false
 	}
 	if p.wantsFreeKeysLocked() && !loads.assignsNewKeys() { // this replica is healthy, and not far ahead
-		return nil
+		return nil, false
 	}
 
 	to := loads.least().name
 	p.group.Send(group.Message{Peer: to, Kind: kindAssign, Key: key})
 	o := p.offers.openAssignment(key, p.peers[to], p.now())
-	return o.ended
+	return o.ended, true
 }
 
 // receiveClaimLocked begins to move a key that a peer has claimed, and reports whether it did. It does not if the key
 // is not running here, or is on offer to another peer.
 func (p *placer[T]) receiveClaimLocked(key string, from *peer) (accepted bool) {
-	a := p.replica.keys.active[key]
-	o := p.offers.byKey[key]
-	if o == nil && a != nil && a.movableLocked() {
-		// If the store is slow, a claim can arrive after its offer has expired. It is still useful.
-		o = p.offers.open(key, a, from, p.now())
+	if !p.offers.has(key) {
+		p.reopenOfferLocked(key, from)
 	}
-	if o == nil || o.state == offerAssigned || o.to != from {
+	o, open := p.offers.byKey[key]
+	if !open || o.state == offerAssigned || o.to != from {
 		return false
 	}
-
 	p.offers.claim(o)
-	p.beginMoveLocked(a)
+	p.beginMoveLocked(o.local)
 	return true
+}
+
+// reopenOfferLocked restores an expired offer, if its key can still move. A slow store can delay a claim for that long.
+func (p *placer[T]) reopenOfferLocked(key string, to *peer) {
+	if a, running := p.replica.keys.active[key]; running && a.movableLocked() {
+		p.offers.open(key, a, to, p.now())
+	}
 }
 
 // beginMoveLocked makes a key stop as soon as its callers allow, unless it is already moving.
@@ -74,7 +78,7 @@ func (p *placer[T]) beginMoveLocked(a *activation[T]) {
 		return
 	}
 	if r.draining() {
-		a.moveLocked(ReasonDrain, r.drain.orderFor(a))
+		a.moveLocked(ReasonDrain, r.drain.moveFor(a))
 		return
 	}
 	// At the deadline, long requests are cut. Unlike a drain, this move is not urgent, so the timeout starts over
@@ -86,12 +90,16 @@ func (p *placer[T]) beginMoveLocked(a *activation[T]) {
 // abandonOfferLocked closes an offer that the peer has not taken up, and decides what becomes of its key.
 func (p *placer[T]) abandonOfferLocked(o *offer[T]) {
 	p.offers.close(o)
-	switch {
-	case o.state == offerAssigned: // the key does not run here
-	case !p.replica.draining():
+	if o.state == offerAssigned { // the key does not run here
+		return
+	}
+	if !p.replica.draining() {
 		o.local.stayLocked()
-	case !o.to.Accepting: // the next round of the drain chooses another peer
-	default: // that round could choose the same peer again, so release the key without a successor
+		return
+	}
+	// A drain offers the key again in its next round. If this peer still says that it accepts keys, it could be chosen
+	// every time, so release the key without a successor.
+	if o.to.Accepting {
 		p.beginMoveLocked(o.local)
 	}
 }

@@ -23,11 +23,11 @@ type placer[T any] struct {
 	// probe is the function of [Replica.SetProbe], or nil.
 	probe func(ctx context.Context, address string) error
 
-	peers         peers
-	startFailures startRecord  // says whether keys keep failing on this replica
-	offers        offerBook[T] // those that this replica has made
-	adopter       adopter[T]   // takes keys from peers
-	balancer      balancer[T]  // decides when to give keys away
+	peers        peers
+	hookFailures failureRecord // says whether keys keep failing on this replica
+	offers       offerBook[T]  // those that this replica has made
+	adopter      adopter[T]    // takes keys from peers
+	balancer     balancer[T]   // decides when to give keys away
 }
 
 func newPlacer[T any](r *Replica[T]) *placer[T] {
@@ -125,7 +125,7 @@ func (p *placer[T]) reportLocked() group.Report {
 		Address:   p.replica.config.Address,
 		Keys:      p.keyCountLocked(),
 		Accepting: p.acceptingLocked(),
-		Suspect:   p.startFailures.suspect(),
+		Suspect:   p.hookFailures.suspect(),
 	}
 }
 

@@ -86,22 +86,22 @@ const (
 	workTrial = 5 * time.Second
 )
 
-// startRecord distinguishes a replica that cannot start any key, as with a full disk, from a key that no replica
+// failureRecord distinguishes a replica that cannot start any key, as with a full disk, from a key that no replica
 // can start.
 //
 // When suspectKeys different keys have failed in a row, the replica is "suspect". It then takes only keys that are
 // known to work because they run on a peer, one at a time, and with a growing delay after each failure. Any
 // successful start resets the record to its zero value.
-type startRecord struct {
+type failureRecord struct {
 	failed  []string      // the different keys that have failed since the last success
 	backoff time.Duration // the latest delay
 	retryAt time.Duration // when the replica accepts a key again
 }
 
-func (s *startRecord) suspect() bool { return len(s.failed) == suspectKeys }
+func (s *failureRecord) suspect() bool { return len(s.failed) == suspectKeys }
 
 // fail records that key has failed. If that makes the replica suspect, the first delay begins.
-func (s *startRecord) fail(key string, now time.Duration) {
+func (s *failureRecord) fail(key string, now time.Duration) {
 	if !s.suspect() && !slices.Contains(s.failed, key) {
 		s.failed = append(s.failed, key)
 		s.backOff(now)
@@ -110,7 +110,7 @@ func (s *startRecord) fail(key string, now time.Duration) {
 
 // backOff begins the next delay, which is twice the previous one. It does nothing unless the replica is suspect and
 // the previous delay is over.
-func (s *startRecord) backOff(now time.Duration) {
+func (s *failureRecord) backOff(now time.Duration) {
 	if s.suspect() && now >= s.retryAt {
 		s.backoff = min(max(minStartBackoff, 2*s.backoff), maxStartBackoff)
 		s.retryAt = now + s.backoff

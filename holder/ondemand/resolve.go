@@ -135,7 +135,7 @@ func (r *Replica[T]) attempt(ctx context.Context, key string, where placement) (
 	return q.await(ctx)
 }
 
-func remoteRoute[T any](key string, o outcome) (*Route[T], error) {
+func remoteRoute[T any](key string, o cacheEntry) (*Route[T], error) {
 	if o.err != nil {
 		return nil, o.err
 	}

@@ -52,16 +52,15 @@ type Key struct {
 	phase    Phase
 	requests list.List // of *Use, oldest first
 	streams  int
-	// overlapsUntil is when the latest overlap of long requests is forgotten.
+	// overlapsUntil is when the latest overlap of long requests is forgotten. It affects only the cost of a move.
 	overlapsUntil time.Duration
 
 	move Move
 	// slowestRequest is the duration of the longest long request that has ended during the move, or 0 if none has.
 	slowestRequest time.Duration
-	// nextHold is the earliest time for another hold, after one that has failed to stop the key. Requests that are held
-	// back retry only at intervals. If one hold followed another immediately, they would miss the gap, and wait through
-	// both.
-	nextHold time.Duration
+	// cooldownEnds is the earliest time for another hold, after one that has failed to stop the key. Requests that are
+	// held back retry only at intervals, so without a gap between two holds, they would wait through both.
+	cooldownEnds time.Duration
 }
 
 // Phase returns the phase as of the latest [Key.Advance].
@@ -70,20 +69,20 @@ func (k *Key) Phase() Phase { return k.phase }
 // Admits reports whether the key takes new requests.
 func (k *Key) Admits() bool { return k.phase == Serving || k.phase == Waiting }
 
-// Move is an order to give up a key.
+// Move says how long a key that has to leave waits for its uses.
 type Move struct {
 	// Deadline is when the key stops waiting for long requests.
 	Deadline time.Duration
 	// Extension, if not 0, moves the deadline to that long from now whenever the key's only long request ends. The
 	// key can fail to stop in that gap, because the next request has already begun. The move then waits for the
-	// following gap, instead of cutting that request.
+	// following gap, instead of cutting that request. [Key.longRequestEnded] applies it.
 	Extension time.Duration
-	// Keep, if not nil, forbids cuts until another order replaces this one. Even past Deadline, the key then serves
+	// Keep, if not nil, forbids cuts until another move replaces this one. Even past Deadline, the key then serves
 	// while it has a long request or a stream, or while Keep() returns true.
 	Keep func() bool
 }
 
-// Immediately returns an order that waits only for short requests.
+// Immediately returns a move that waits only for short requests.
 func Immediately() Move { return Move{} }
 
 // Move begins a move, or replaces the current one without extending its deadline.
@@ -109,10 +108,10 @@ func (k *Key) Stop() { k.phase = Stopped }
 
 // Advance applies the rules. Call it after every other change, and again at the time that it returns.
 func (k *Key) Advance(now time.Duration) (next time.Duration) {
-	if k.phase == Waiting && !k.mustWait(now) && k.mayHold(now) {
+	if k.phase == Waiting && !k.WouldWait(k.move, now) && k.mayHold(now) {
 		k.phase = Holding
 	}
-	if k.phase == Holding && now >= k.holdEndsAt(now) {
+	if k.phase == Holding && k.isHoldOver(now) {
 		k.endHold(now)
 	}
 	return k.nextStepAt(now)
@@ -123,8 +122,8 @@ func (k *Key) nextStepAt(now time.Duration) time.Duration {
 	switch {
 	case k.phase == Holding:
 		return k.holdEndsAt(now)
-	case k.phase == Waiting && now < k.nextHold:
-		return k.nextHold
+	case k.phase == Waiting && now < k.cooldownEnds:
+		return k.cooldownEnds
 	case k.phase == Waiting && now < k.move.Deadline:
 		return k.move.Deadline
 	default:
@@ -132,9 +131,15 @@ func (k *Key) nextStepAt(now time.Duration) time.Duration {
 	}
 }
 
-// mayHold reports whether a hold can begin. Before nextHold, it can only if it would end immediately, and so delay
-// nobody.
-func (k *Key) mayHold(now time.Duration) bool { return now >= k.nextHold || now >= k.holdEndsAt(now) }
+// mayHold reports whether a hold can begin.
+func (k *Key) mayHold(now time.Duration) bool {
+	if now < k.cooldownEnds {
+		return k.isHoldOver(now) // a hold that ends immediately delays nobody
+	}
+	return true
+}
+
+func (k *Key) isHoldOver(now time.Duration) bool { return now >= k.holdEndsAt(now) }
 
 // holdEndsAt returns when a hold stops waiting for the requests in progress.
 func (k *Key) holdEndsAt(now time.Duration) time.Duration {
@@ -145,13 +150,13 @@ func (k *Key) holdEndsAt(now time.Duration) time.Duration {
 	case now < k.move.Deadline:
 		return useOf(youngest).becomesLongAt() // no short request is left then
 	default:
-		return useOf(youngest).began + k.finalHoldLength()
+		return useOf(youngest).began + k.cutAge()
 	}
 }
 
-// finalHoldLength returns the age at which a request is cut once the deadline has passed. If the key's requests are
+// cutAge returns the age at which a request is cut once the deadline has passed. If the key's requests are
 // only a little long, that is twice the slowest so far: 2.4 s if they take 1.2 s.
-func (k *Key) finalHoldLength() time.Duration {
+func (k *Key) cutAge() time.Duration {
 	onlyALittleLong := ShortRequest <= k.slowestRequest && k.slowestRequest <= maxHold
 	if onlyALittleLong {
 		return min(2*k.slowestRequest, maxHold)
@@ -161,26 +166,38 @@ func (k *Key) finalHoldLength() time.Duration {
 
 // endHold stops the key, or lets it serve again if the move has to wait after all.
 func (k *Key) endHold(now time.Duration) {
-	if k.mustWait(now) {
+	if k.WouldWait(k.move, now) {
 		k.phase = Waiting
-		k.nextHold = now + ShortRequest
+		k.cooldownEnds = now + ShortRequest
 	} else {
 		k.phase = Stopped
 	}
 }
 
-func (k *Key) mustWait(now time.Duration) bool { return k.WouldWait(k.move, now) }
+// blocker is what keeps a key serving during a move.
+type blocker uint8
 
-// WouldWait reports whether the key would keep serving if it got the order m.
-func (k *Key) WouldWait(m Move, now time.Duration) bool {
-	if m.Keep == nil {
-		return k.hasLongRequest(now) && now < m.Deadline
+const (
+	notBlocked       blocker = iota
+	blockedByRequest         // a long request
+	blockedByKeep            // a stream that must not be cut, or the result of [Move.Keep]
+)
+
+func (k *Key) blockerOf(m Move, now time.Duration) blocker {
+	forbidsCuts := m.Keep != nil
+	waitsForRequests := forbidsCuts || now < m.Deadline
+	switch {
+	case waitsForRequests && k.hasLongRequest(now):
+		return blockedByRequest
+	case forbidsCuts && (k.streams > 0 || m.Keep()):
+		return blockedByKeep
+	default:
+		return notBlocked
 	}
-	return k.hasLongRequest(now) || k.keptBy(m)
 }
 
-// keptBy reports whether m keeps the key serving even without a long request.
-func (k *Key) keptBy(m Move) bool { return m.Keep != nil && (k.streams > 0 || m.Keep()) }
+// WouldWait reports whether the key would keep serving during the move m.
+func (k *Key) WouldWait(m Move, now time.Duration) bool { return k.blockerOf(m, now) != notBlocked }
 
 // Settled reports whether a move has no request left to wait for. Either the key has stopped, or it is still
 // serving only because [Move.Keep] postpones the cut.
@@ -188,5 +205,5 @@ func (k *Key) Settled(now time.Duration) bool {
 	if k.phase != Waiting {
 		return k.phase == Stopped
 	}
-	return !k.hasLongRequest(now) && k.keptBy(k.move)
+	return k.blockerOf(k.move, now) == blockedByKeep
 }
