@@ -36,7 +36,8 @@
 //	tenant.go         the names of objects, and restoring
 //	registration.go   how a missing or wrong store is recognized
 //	stamps.go         how an outdated copy of the store is recognized
-//	transfer.go       export and import
+//	export.go         export to a SQLite file
+//	import.go         import from one
 //
 // The decisions are in internal/catalog. docs/guides/sqlite.md states the guarantees.
 package tenantdb

@@ -83,8 +83,8 @@ func (m *Manager) watchLoop(ctx context.Context) {
 			}
 			// The same watch covers the key that records which store the service uses; see registration.go. Wake
 			// checkStoreLoop if that key has changed, or may have changed before this watch began.
-			if update.Synced || slices.ContainsFunc(update.Events, m.changesRecord) {
-				wakeup.Signal(m.recordChanged)
+			if update.Synced || slices.ContainsFunc(update.Events, m.changesRegistration) {
+				wakeup.Signal(m.recheckStore)
 			}
 		}
 		sleep(ctx, maintenanceRetryDelay)

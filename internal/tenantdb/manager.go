@@ -52,7 +52,7 @@ type Manager struct {
 	workspace        *local.Workspace    // the directory with the local copies
 	opening, closing *semaphore.Weighted // see maxTransitions
 	forgotten        forgotten           // the tenants whose data must be erased
-	recordChanged    chan struct{}       // signaled when the service may have changed to another store
+	recheckStore     chan struct{}       // signaled when the service may have changed to another store
 	running          context.Context     // see [Manager.Context]
 	stop             context.CancelCauseFunc
 	tasks            sync.WaitGroup
@@ -82,15 +82,15 @@ func NewManager(c Config) (*Manager, error) {
 	}
 	ctx, stop := context.WithCancelCause(context.Background())
 	m := &Manager{
-		config:        c,
-		workspace:     workspace,
-		running:       ctx,
-		recordChanged: make(chan struct{}, 1),
-		stop:          stop,
-		open:          map[string]*Database{},
-		opening:       semaphore.NewWeighted(maxTransitions),
-		closing:       semaphore.NewWeighted(maxTransitions),
-		forgotten:     forgotten{floors: map[string]uint64{}, wake: make(chan struct{}, 1)},
+		config:       c,
+		workspace:    workspace,
+		running:      ctx,
+		recheckStore: make(chan struct{}, 1),
+		stop:         stop,
+		open:         map[string]*Database{},
+		opening:      semaphore.NewWeighted(maxTransitions),
+		closing:      semaphore.NewWeighted(maxTransitions),
+		forgotten:    forgotten{floors: map[string]uint64{}, wake: make(chan struct{}, 1)},
 	}
 	m.tasks.Go(func() { m.pollLoop(ctx) })
 	m.tasks.Go(func() { m.watchLoop(ctx) })

@@ -30,7 +30,7 @@ func (s *Store) Stamp(ctx context.Context, cluster Cluster) error {
 		return err
 	}
 	defer h.Close()
-	return h.Run(ctx, s.recordKey(), func(ctx context.Context, held *holder.Lease) error {
+	return h.Run(ctx, s.registrationKey(), func(ctx context.Context, held *holder.Lease) error {
 		if !heldRegistration(held).exists() {
 			return s.retiredError()
 		}
@@ -49,7 +49,7 @@ func (s *Store) stamp(ctx context.Context, held *holder.Lease) error {
 	if err := s.putBytes(ctx, stampName(held.Epoch()), nil); err != nil {
 		return err
 	}
-	if err := recordStamp(ctx, held); err != nil {
+	if err := registerStamp(ctx, held); err != nil {
 		return fmt.Errorf("record the store in the cluster, which needs the forget permission on %s: %w",
 			s.keyPrefix(), err)
 	}

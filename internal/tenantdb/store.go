@@ -40,9 +40,9 @@ type Store struct {
 	objects objects.Store
 	url     string
 	service string
-	// Register sets these. id is the random ID in the store's manifest. cluster is the ID of the cluster that first
+	// Register sets these. id is the random ID in the store's manifest. clusterID identifies the cluster that first
 	// registered the store. It stays the same if that cluster is restored from a backup.
-	id, cluster string
+	id, clusterID string
 }
 
 // OpenStore returns the store at a location, without sending a request. An unsupported URL is a

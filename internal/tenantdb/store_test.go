@@ -140,7 +140,7 @@ func TestForgetSparesTheHigherEpochsOfAnotherCluster(t *testing.T) {
 	r.start(acme).write("a")
 	r.start(acme)
 	other := r.store(Location{r.dir, "notes"})
-	other.cluster = "other"
+	other.clusterID = "other"
 	_, err := other.tenant(acme).eraseForgotten(t.Context(), 1) // up to epoch 1, whose data epoch 2 still needs
 	require.ErrorIs(t, err, ErrForeign)
 	require.Equal(t, "a", r.start(acme).notes())

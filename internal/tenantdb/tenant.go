@@ -143,7 +143,7 @@ func (t tenant) listForNewOwner(ctx context.Context, held *holder.Lease) (listin
 	if err != nil {
 		return l, err
 	}
-	if l.Admits(t.store.cluster, held.Epoch()) {
+	if l.Admits(t.store.clusterID, held.Epoch()) {
 		return l, nil
 	}
 
@@ -195,7 +195,7 @@ func explainCorruption(err error) error {
 
 // marker returns the marker by which the holder of a lease says that it has a version.
 func (t tenant) marker(held *holder.Lease, v catalog.Version) catalog.Marker {
-	return catalog.Marker{Epoch: held.Epoch(), Version: v, Cluster: t.store.cluster}
+	return catalog.Marker{Epoch: held.Epoch(), Version: v, Cluster: t.store.clusterID}
 }
 
 func (t tenant) putMarker(ctx context.Context, m catalog.Marker) error {
@@ -249,7 +249,7 @@ func (t tenant) eraseForgotten(ctx context.Context, floor uint64) (erased int, e
 		return 0, err
 	}
 	// If another cluster has written the latest epoch, this cluster's floor says nothing about the data.
-	if l.IsForeign(t.store.cluster) {
+	if l.IsForeign(t.store.clusterID) {
 		return 0, foreignError(l.Catalog)
 	}
 

@@ -55,9 +55,7 @@ func (c *Copy) capture(ctx context.Context) error {
 		return err
 	}
 
-	skipped := c.capturedFrames(current)
-	isEmpty := current.WALFrames() == 0 && skipped == 0
-	if isEmpty || current.endsLike(c.captured) { // there is no new commit
+	if !c.hasNewCommits(current) {
 		return nil
 	}
 	wal, err := os.Open(c.walPath())
@@ -66,8 +64,8 @@ func (c *Copy) capture(ctx context.Context) error {
 	}
 	defer wal.Close()
 
-	source := pageSource{state: current, database: c.database, wal: wal}
-	lastFrame, err := source.readFrames(skipped, c.lastFrame)
+	source := pageSource{state: current, database: c.database, wal: wal, pageOffsets: map[uint32]int64{}}
+	lastFrame, err := source.indexFrames(c.cursorIn(current))
 	if err != nil {
 		return fmt.Errorf("read %s: %w", wal.Name(), err)
 	}
@@ -83,14 +81,27 @@ func (c *Copy) capture(ctx context.Context) error {
 	return c.verify(c.Path(), c.walPath()) // fails if something has replaced the files that were just read
 }
 
-// capturedFrames returns how many frames of the current WAL are already captured.
-func (c *Copy) capturedFrames(current State) int {
+func (c *Copy) hasNewCommits(current State) bool {
+	if current.WALFrames() == 0 && c.cursorIn(current).frames == 0 { // the WAL is new, and still empty
+		return false
+	}
+	return !current.endsLike(c.captured) // compares the last frames
+}
+
+// walCursor is how far a WAL has been captured. The zero value is its beginning.
+type walCursor struct {
+	frames int         // how many are captured
+	last   frameHeader // the last of those
+}
+
+// cursorIn returns how far the current WAL has been captured.
+func (c *Copy) cursorIn(current State) walCursor {
 	if current.salts() != c.captured.salts() {
 		// The WAL has restarted. Nothing is lost, because the copy's read transaction prevents a restart until all
 		// frames are captured.
-		return 0
+		return walCursor{}
 	}
-	return c.captured.WALFrames()
+	return walCursor{frames: c.captured.WALFrames(), last: c.lastFrame}
 }
 
 // pageSource reads the pages of a database as they are in one state.
@@ -106,15 +117,14 @@ type frameHeader struct {
 	Salts, Checksum [2]uint32
 }
 
-// readFrames fills s.pageOffsets from the frames after the skipped ones, and returns the header of the last.
-// lastSkipped is its result in the previous capture. Call it only if the WAL has changed since then.
-func (s *pageSource) readFrames(skipped int, lastSkipped frameHeader) (frameHeader, error) {
-	if err := s.checkGrowth(skipped, lastSkipped); err != nil {
+// indexFrames adds the frames after the cursor to s.pageOffsets, and returns the header of the last. Call it only if
+// the WAL has changed.
+func (s *pageSource) indexFrames(cursor walCursor) (frameHeader, error) {
+	if err := s.checkGrowth(cursor); err != nil {
 		return frameHeader{}, err
 	}
-	s.pageOffsets = map[uint32]int64{}
 	var header frameHeader
-	for frame := skipped; frame < s.state.WALFrames(); frame++ {
+	for frame := cursor.frames; frame < s.state.WALFrames(); frame++ {
 		var err error
 		header, err = s.readHeader(frame)
 		if err != nil {
@@ -125,16 +135,18 @@ func (s *pageSource) readFrames(skipped int, lastSkipped frameHeader) (frameHead
 	return header, nil
 }
 
-// checkGrowth fails unless the WAL still has the skipped frames, and more.
-func (s *pageSource) checkGrowth(skipped int, lastSkipped frameHeader) error {
-	if skipped == 0 {
+// checkGrowth fails unless the WAL still has the captured frames, and more.
+func (s *pageSource) checkGrowth(cursor walCursor) error {
+	if cursor.frames == 0 {
 		return nil
 	}
-	header, err := s.readHeader(skipped - 1)
+	header, err := s.readHeader(cursor.frames - 1)
 	if err != nil {
 		return err
 	}
-	if header != lastSkipped || skipped >= s.state.WALFrames() {
+	overwritten := header != cursor.last
+	hasGrown := s.state.WALFrames() > cursor.frames
+	if overwritten || !hasGrown {
 		return errors.New("commits have disappeared")
 	}
 	return nil

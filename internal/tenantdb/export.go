@@ -12,14 +12,13 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
 	"github.com/leasenode/leasenode/internal/tenantdb/internal/local"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file implements "leasenode database export" and "import", which copy a tenant's database between the store
-// and an ordinary SQLite file.
+// This file implements "leasenode database export", which copies a tenant's database from the store
+// to an ordinary SQLite file.
 //
 // An export can choose from the tenant's "history": the versions that can still be restored, oldest first. Each is
 // represented by the last file of its "chain": a snapshot, and the files with the changes since. The "head" is the
@@ -55,7 +54,7 @@ type Exported struct {
 	Epoch uint64 `json:"epoch"`
 	// Time is when its last commit was uploaded, on the clock of the proxy.
 	Time time.Time `json:"time"`
-	// Replica is where Litestream finds that epoch.
+	// Replica is the "replica URL" from which Litestream can restore that epoch. It is not a replica of the service.
 	Replica string `json:"replica"`
 }
 
@@ -120,7 +119,7 @@ func (t tenant) restoreUntil(
 	ctx context.Context, c catalog.Catalog, cutoff time.Time, dir local.Dir,
 ) (Exported, error) {
 	history := c.History()
-	if len(history) == 0 { // only then does it matter that the current version lacks a file
+	if len(history) == 0 { // no chain is complete, so report which file the head lacks
 		if _, err := c.Chain(c.Head()); err != nil {
 			return Exported{}, gapError{err}
 		}
@@ -152,42 +151,41 @@ func (t tenant) restoreThrough(
 	return result, t.restore(ctx, c, last.Version(), dir)
 }
 
-// historyUntil returns the part of a history that is not later than cutoff. It reads the times from the files, because
-// those of a listing are rounded, and change when a store is copied.
+// historyUntil returns the part of a history that is not later than cutoff, or an error if that part is empty.
 func (t tenant) historyUntil(ctx context.Context, history []catalog.File, cutoff time.Time) ([]catalog.File, error) {
-	// This is a binary search that drops the corrupt files it meets.
-	var accepted []catalog.File
-	var oldestRejected time.Time
-	for undecided := history; len(undecided) > 0; {
-		middle := len(undecided) / 2
-		older, newer := undecided[:middle], undecided[middle+1:]
-		captured, err := t.captureTime(ctx, undecided[middle])
+	history = slices.Clone(history)
+	whyEmpty := ErrCorrupt // until a file proves readable
+
+	// This is a binary search. Invariant: history[:low] is not later than cutoff, and history[high:] is.
+	low, high := 0, len(history)
+	for low < high {
+		middle := (low + high) / 2
+		captured, err := t.captureTime(ctx, history[middle])
 		switch {
-		case errors.Is(err, ErrCorrupt):
-			undecided = slices.Concat(older, newer)
+		case errors.Is(err, ErrCorrupt): // its time is unknown, so continue without it
+			history = slices.Delete(history, middle, middle+1)
+			high--
 		case err != nil:
 			return nil, err
 		case captured.After(cutoff):
-			oldestRejected = captured
-			undecided = older
+			whyEmpty = t.tooEarlyError(captured)
+			high = middle
 		default:
-			accepted = append(accepted, undecided[:middle+1]...)
-			undecided = newer
+			low = middle + 1
 		}
 	}
-
-	switch {
-	case len(accepted) > 0:
-		return accepted, nil
-	case oldestRejected.IsZero(): // no file was readable
-		return nil, ErrCorrupt
-	default:
-		return nil, fmt.Errorf("the oldest retained version of %s is from %s",
-			t.key(), oldestRejected.UTC().Format(time.RFC3339Nano))
+	if low == 0 {
+		return nil, whyEmpty
 	}
+	return history[:low], nil
 }
 
-// captureTime reads from the header of a stored file when the owner wrote it.
+func (t tenant) tooEarlyError(oldest time.Time) error {
+	return fmt.Errorf("the oldest retained version of %s is from %s", t.key(), oldest.UTC().Format(time.RFC3339Nano))
+}
+
+// captureTime reads from the header of a stored file when the owner wrote it. The times of a listing are rounded, and
+// change when a store is copied.
 func (t tenant) captureTime(ctx context.Context, f catalog.File) (time.Time, error) {
 	content, err := t.fetch(ctx, f)
 	if err != nil {
@@ -196,84 +194,4 @@ func (t tenant) captureTime(ctx context.Context, f catalog.File) (time.Time, err
 	defer content.Close()
 	captured, err := local.CaptureTime(content)
 	return captured, explainCorruption(err)
-}
-
-// Snapshot is a database that is ready to be imported.
-type Snapshot struct {
-	workspace *local.Workspace
-	copy      *local.Copy
-	file      catalog.File
-}
-
-// NewSnapshot reads and checks a SQLite database, which may be in use. The caller must call Close.
-func NewSnapshot(ctx context.Context, path string) (*Snapshot, error) {
-	workspace, err := local.NewWorkspace(os.TempDir())
-	if err != nil {
-		return nil, err
-	}
-	s := &Snapshot{workspace: workspace}
-	if err := s.load(ctx, path); err != nil {
-		s.Close()
-		return nil, err
-	}
-	return s, nil
-}
-
-// load copies the database at path, and converts the copy to one file in the store's format, Litestream's LTX.
-func (s *Snapshot) load(ctx context.Context, path string) error {
-	dir, err := s.workspace.NewDir()
-	if err != nil {
-		return err
-	}
-	if err := dir.Load(ctx, path); err != nil {
-		return err
-	}
-
-	s.copy, err = local.Open(dir, 0) // the epoch is not known yet; Import sets it
-	if err != nil {
-		return err
-	}
-	files, err := s.copy.Capture(ctx)
-	if err != nil {
-		return err
-	}
-	s.file = files[0] // the first capture of a copy is a snapshot
-	return nil
-}
-
-// Close deletes the temporary files.
-func (s *Snapshot) Close() {
-	if s.copy != nil {
-		_ = s.copy.Close()
-	}
-	_ = s.workspace.Close()
-}
-
-// Import replaces a tenant's database with a snapshot. The lease must be newly acquired, so that its epoch has no
-// uploads yet. The previous database becomes history, and is not read, so an import also works if that is corrupt. Call
-// [Store.Register] first.
-//
-// After [lease.ErrOutcomeUnknown], the tenant has either database, and it is safe to retry with a new lease.
-func (s *Store) Import(ctx context.Context, held *holder.Lease, snapshot *Snapshot) error {
-	t := s.tenant(held.Key())
-	// Check that the lease's epoch is above all those in the store.
-	if _, err := t.listForNewOwner(ctx, held); err != nil {
-		return err
-	}
-	f := snapshot.file
-	f.Epoch = held.Epoch()
-	err := t.upload(ctx, snapshot.copy.Dir, f)
-	if err == nil {
-		// A marker records that this version exists, so that later owners notice if its file is missing.
-		err = t.putMarker(ctx, t.marker(held, f.Version()))
-	}
-
-	if err == nil {
-		// The renewal proves that the key has had no later owner yet, so every later owner will find the import.
-		err = held.Renew(ctx)
-	}
-	if err != nil {
-		return fmt.Errorf("%v: %w", err, lease.ErrOutcomeUnknown)
-	}
-	return nil
 }
