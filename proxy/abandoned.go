@@ -93,3 +93,6 @@ func (c *upstreamConn) awaitResponse() {
 		c.app.vitals.noteResponse()
 	}
 }
+
+// awaitAbandoned waits until the connections of abandoned requests are closed, and allows no new ones.
+func (a *application) awaitAbandoned() { a.abandonedSlots.acquireAll() }

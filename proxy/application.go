@@ -21,11 +21,12 @@ const (
 	speaksGRPC
 )
 
-// application is the user's server behind the proxy. It runs the command, if there is one, and sends
-// the proxy's own requests: health checks and callbacks.
+// application is the user's program behind the proxy. If the proxy was given a "command", as in "leasenode proxy --
+// python app.py", it runs that. Otherwise someone else does. This type also sends the proxy's own requests: health
+// checks, and the callbacks that start and stop keys.
 //
-// A proxy has one application, however often the server restarts. Each life of the server is an
-// [instance]. An application is safe for concurrent use.
+// A proxy has one application, however often that restarts. Each life of it is an [instance]. An application is safe
+// for concurrent use.
 type application struct {
 	*Config
 
@@ -34,18 +35,23 @@ type application struct {
 	present  context.Context
 	markGone context.CancelFunc // cancels present
 
-	// upstream sends requests to whichever process listens on the application's port. Each instance has its own
+	// upstream sends requests to whichever process listens at [Config.Upstream]. Each instance has its own
 	// upstream too, which refuses to connect after a restart.
 	upstream      *upstream
 	knownProtocol atomic.Int32 // see [application.protocol]
 
-	vitals         *vitals
-	server         *serverWatch
-	abandonedSlots semaphore // one for each [upstreamConn] that awaits a response after its client has left
+	vitals         *vitals      // its signs of life
+	server         *serverWatch // learns when the process that listens on the port exits
+	abandonedSlots semaphore    // one for each [upstreamConn] that awaits a response after its client has left
 
-	commandErr error                   // the command's result; set before present is canceled
-	terminate  context.CancelFunc      // sends SIGTERM to the command
-	kill       context.CancelCauseFunc // kills the command
+	running    *runningCommand // nil without a command
+	commandErr error           // the command's result; set before present is canceled
+}
+
+// runningCommand signals the command.
+type runningCommand struct {
+	terminate func() // sends SIGTERM
+	kill      func(reason error)
 }
 
 // startApplication runs the command, if there is one. The caller must call stop.
@@ -54,18 +60,19 @@ func startApplication(c *Config) *application {
 	a.server = &serverWatch{Config: c, dial: a.dial, exited: make(chan struct{})}
 	a.upstream = newUpstream(a.dial)
 	a.present, a.markGone = context.WithCancel(context.Background())
-	if c.Command == nil {
-		a.terminate = a.markGone
-		a.kill = func(error) {}
-		return a
+	if c.Command != nil {
+		a.running = a.startCommand()
 	}
-
-	var process Process
-	_, process.Port, _ = net.SplitHostPort(c.Upstream)
-	process.Terminate, a.terminate = context.WithCancel(context.Background())
-	process.Kill, a.kill = context.WithCancelCause(context.Background())
-	go a.supervise(process)
 	return a
+}
+
+// startCommand runs [Config.Command], which signals the process when one of the contexts in its argument ends.
+func (a *application) startCommand() *runningCommand {
+	_, port, _ := net.SplitHostPort(a.Upstream)
+	terminateCtx, terminate := context.WithCancel(context.Background())
+	killCtx, kill := context.WithCancelCause(context.Background())
+	go a.supervise(Process{Port: port, Terminate: terminateCtx, Kill: killCtx})
+	return &runningCommand{terminate: terminate, kill: kill}
 }
 
 // supervise runs the command until it exits.
@@ -75,6 +82,8 @@ func (a *application) supervise(process Process) {
 	a.server.confirmExit()
 }
 
+func (a *application) isGone() bool { return a.present.Err() != nil }
+
 func (a *application) protocol() protocol { return protocol(a.knownProtocol.Load()) }
 
 func (a *application) setProtocol(p protocol) { a.knownProtocol.Store(int32(p)) }
@@ -82,10 +91,21 @@ func (a *application) setProtocol(p protocol) { a.knownProtocol.Store(int32(p)) 
 // stop terminates the command, and returns its error when it has exited, however long that takes.
 func (a *application) stop() error {
 	defer a.upstream.closeIdleConnections()
-	a.terminate()
-	<-a.present.Done()
-	a.abandonedSlots.acquireAll()
+	if a.running != nil {
+		a.running.terminate()
+		<-a.present.Done()
+	} else {
+		a.markGone()
+	}
+	a.awaitAbandoned()
 	return a.commandErr
+}
+
+// kill kills the command, if there is one.
+func (a *application) kill(reason error) {
+	if a.running != nil {
+		a.running.kill(reason)
+	}
 }
 
 // isExposed reports whether the application, which the proxy reaches at a loopback address, is known to listen on

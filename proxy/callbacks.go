@@ -15,6 +15,10 @@ import (
 )
 
 // With --callback, the proxy tells the application by a POST request, called a callback, that a key starts or stops.
+//
+// The application can fail meanwhile. Suppose that it hangs. Its [instance] then "ends", and serves no more keys. A
+// little later, the instance has "retired": its leases are released, or left to expire. The application is "gone" only
+// when it has exited. Until then it may wake up and use its keys, so it still needs its stop callbacks.
 
 const (
 	// maxCallbacks limits the concurrent start callbacks, and separately the stop callbacks.
@@ -39,12 +43,14 @@ func (inst *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant)
 		return err
 	}
 
-	// If the application crashes now, the keys in this set go into quarantine.
+	// If the application crashes now, the keys in this set go into quarantine: no replica serves them for a while.
 	inst.starting.Store(t, nil)
 	defer inst.starting.Delete(t)
 	err := inst.sendCallback("start", t, inst.upstream)
 	if errors.Is(err, httponce.ErrMaybeExecuted) {
-		inst.undoBrokenStart(ctx, t)
+		// The connection broke. The application may have started the key, or crashed on it.
+		inst.callStop(t)
+		inst.ensureQuarantined(ctx, t)
 	}
 	if err == nil || errors.Is(err, ondemand.ErrRefused) {
 		return err
@@ -54,13 +60,11 @@ func (inst *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant)
 	return fmt.Errorf("%w: %v", errStartFailed, err)
 }
 
-// undoBrokenStart follows a start callback whose connection broke. The application may have started the key, so it
-// is told to stop it. Or it may have crashed on the key, which must be in quarantine before it is released, so that it
-// does not crash the next replica too.
-func (inst *instance) undoBrokenStart(ctx context.Context, t *tenant) {
-	inst.callStop(t)
+// ensureQuarantined puts a starting key in quarantine before it is released, so that it does not crash the next
+// replica too.
+func (inst *instance) ensureQuarantined(ctx context.Context, t *tenant) {
 	if inst.ended() {
-		<-inst.retirement.prepared // the retirement imposes the quarantine
+		<-inst.retirement.prepared // by then, the keys in inst.starting are in quarantine
 	} else { // only one of the application's workers has crashed
 		inst.quarantine.impose(ctx, []string{t.key})
 	}
@@ -75,11 +79,11 @@ func (inst *instance) callStop(t *tenant) {
 	}
 	backoff := minStopBackoff
 	for !inst.ended() {
-		settled := inst.attemptStop(t, inst.upstream)
+		settled := inst.attemptStop(t, inst.upstream) // reaches only the process that has started the key
 		if settled {
 			return
 		}
-		inst.awaitRetry(backoff)
+		_ = inst.awaitRetry(backoff) // a retired instance has also ended
 		backoff = min(2*backoff, maxStopBackoff)
 	}
 	inst.callStopAfterEnd(t, backoff)
@@ -109,7 +113,7 @@ func (inst *instance) attemptStop(t *tenant, via *upstream) (settled bool) {
 	inst.stopSlots.acquire()
 	err := inst.sendCallback("stop", t, via)
 	inst.stopSlots.release()
-	if err == nil || inst.app.present.Err() != nil {
+	if err == nil || inst.app.isGone() {
 		return true
 	}
 	inst.Log.Warn("key is not released until its stop callback succeeds", "key", inst.Service+"/"+t.key, "error", err)

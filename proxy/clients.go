@@ -3,6 +3,7 @@ package proxy
 import (
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasenode/leasenode/proxy/internal/core"
@@ -45,10 +46,10 @@ func (t *requestTracker) tick(timeout time.Duration) (oldestBlocked time.Duratio
 	defer t.mu.Unlock()
 	oldestBlocked = core.Never
 	for req := range t.open {
-		transfer := req.takeTransfer()
-		req.allowance.Tick(transfer) // charges for a blocked second, and credits for the bytes
+		transfer := req.meter.takeTransfer()
+		req.meter.allowance.Tick(transfer) // charges for a blocked second, and credits for the bytes
 		switch {
-		case req.allowance.Exceeds(timeout):
+		case req.meter.allowance.Exceeds(timeout):
 			req.timeOut()
 		case transfer.Blocked:
 			oldestBlocked = min(oldestBlocked, time.Duration(req.sentAt.Load()))
@@ -74,4 +75,22 @@ func (p *proxy) limitRemainder(req *trackedRequest, r *http.Request) {
 	default: // the response was aborted
 		req.setDeadline(now)
 	}
+}
+
+// clientMeter measures how fast the client of one request sends and receives.
+type clientMeter struct {
+	blockedCalls atomic.Int32   // the reads and writes in progress
+	bytes        atomic.Int64   // read and written since the previous takeTransfer
+	allowance    core.Allowance // how long the client has made the request wait; guarded by requestTracker.mu
+}
+
+func (m *clientMeter) beginWait() { m.blockedCalls.Add(1) }
+
+func (m *clientMeter) endWait() { m.blockedCalls.Add(-1) }
+
+func (m *clientMeter) addBytes(n int) { m.bytes.Add(int64(n)) }
+
+// takeTransfer returns what the client has done since the previous call.
+func (m *clientMeter) takeTransfer() core.Transfer {
+	return core.Transfer{Bytes: m.bytes.Swap(0), Blocked: m.blockedCalls.Load() > 0}
 }

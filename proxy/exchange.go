@@ -36,7 +36,9 @@ type exchange struct {
 
 	keys heldKeys
 
-	upload         httponce.Body  // the request's body, if it is streamed
+	upload httponce.Body // the request's body, if it is streamed
+
+	// setResponse sets these three when the header arrives.
 	appResponse    *http.Response // from the application; reading its body to the end sets its trailers
 	appBody        io.ReadCloser  // the body of appResponse
 	clientResponse *http.Response // a copy of appResponse for the client, with a [gatedBody]
@@ -44,6 +46,7 @@ type exchange struct {
 	ahead atomic.Pointer[readAhead] // buffers the body while the gate waits for commits; nil until then
 
 	// responsePending means that the application may have the request, and has not completed the response.
+	// sendToApp sets it, and [gatedBody.Read] clears it at the end of the body.
 	responsePending bool
 }
 
@@ -133,21 +136,21 @@ func (e *exchange) prepareBody(r *http.Request) error {
 
 // fetchResponse sends the request, and returns the response once its header may go to the client.
 func (e *exchange) fetchResponse(r *http.Request) (*http.Response, error) {
-	if err := e.sendToApp(r); err != nil {
+	appResponse, err := e.sendToApp(r)
+	if err != nil {
 		return nil, err
 	}
+	e.setResponse(appResponse)
+	response := e.clientResponse
 
-	e.appBody = e.appResponse.Body
-	response := e.newClientResponse()
-	e.clientResponse = response
-
+	// A response can create a key, as a login creates a session ID.
 	if err := e.claimCreatedKey(r.Context(), response); err != nil {
 		return nil, notPlacedError{cause: err, message: classify(err).message}
 	}
 
 	// Even the header can acknowledge a write, so it waits until the commits so far are stored. Meanwhile the
 	// body is read ahead.
-	commitBarriers := e.barriers()
+	commitBarriers := e.currentBarriers()
 	e.readAheadIfWaiting(commitBarriers)
 	if err := e.gate(commitBarriers); err != nil {
 		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
@@ -161,39 +164,42 @@ func (e *exchange) fetchResponse(r *http.Request) (*http.Response, error) {
 	return response, nil
 }
 
+func (e *exchange) setResponse(appResponse *http.Response) {
+	e.appResponse = appResponse
+	e.appBody = appResponse.Body
+	e.clientResponse = e.newClientResponse()
+}
+
 // appHasForgottenKey reports whether response says that the application does not know the request's key. Status 421 has
 // that meaning only with --callback, through which the proxy tells the application which keys it has.
 func (e *exchange) appHasForgottenKey(response *http.Response) bool {
 	return response.StatusCode == http.StatusMisdirectedRequest && e.hasKey() && e.instance.Callback != ""
 }
 
-// sendToApp sends the request, waits for the response's header, and sets e.appResponse.
-func (e *exchange) sendToApp(r *http.Request) (err error) {
+// sendToApp sends the request, and waits for the response's header.
+func (e *exchange) sendToApp(r *http.Request) (*http.Response, error) {
 	if e.hasKey() && e.tenant().database != nil {
 		// This keeps the proxy's own SQLite checkpoints, which lock the database, out of the request's way.
 		if err := e.tenant().database.BeginRequest(r.Context()); err != nil {
-			return fmt.Errorf("%w: %w", errNoDatabase, err)
+			return nil, fmt.Errorf("%w: %w", errNoDatabase, err)
 		}
 		defer e.tenant().database.EndRequest()
 	}
 	if err := e.checkOwnership(); err != nil {
-		return err
+		return nil, err
 	}
 
 	if e.hasKey() {
 		maps.Copy(r.Header, e.tenant().header)
 	}
 	e.noteSent()
-	e.appResponse, err = e.upstream().send(r.Context(), r)
+	response, err := e.upstream().send(r.Context(), r)
 	e.responsePending = err == nil || errors.Is(err, httponce.ErrMaybeExecuted)
 	if err != nil {
-		// The request deliberately stays in unanswered: its client may have given up because it made the application
-		// hang. [unanswered.prune] removes it once it cannot be the cause of a hang.
-		return err
+		return nil, err
 	}
-	e.instance.unanswered.remove(e)
-	e.instance.app.vitals.noteResponse()
-	return nil
+	e.noteAnswered()
+	return response, nil
 }
 
 // noteSent records the request for the detection of hangs, and of the keys that may have caused one.
@@ -203,6 +209,13 @@ func (e *exchange) noteSent() {
 		e.instance.unanswered.add(e, sentRequest{e.tenant().key, now})
 	}
 	requestOf(e.w).noteSent(now)
+}
+
+// noteAnswered clears the request of suspicion. A failed request deliberately remains suspect, until [unanswered.prune]
+// removes it: its client may have given up because it made the application hang.
+func (e *exchange) noteAnswered() {
+	e.instance.unanswered.remove(e)
+	e.instance.app.vitals.noteResponse()
 }
 
 // upstream returns where to send the request. The upstream of an ended instance no longer connects. But a request

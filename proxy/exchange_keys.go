@@ -32,9 +32,12 @@ func (k *heldKeys) doneWithCreated() {
 // has an owner elsewhere, nothing changes.
 func (e *exchange) claimCreatedKey(ctx context.Context, response *http.Response) error {
 	key, err := e.instance.rules.Named(response)
-	isRequestKey := e.hasKey() && key == e.tenant().key
-	if key == "" || isRequestKey { // no key was created; err is set if the response has an invalid one
+	if err != nil {
 		return err
+	}
+	isRequestKey := e.hasKey() && key == e.tenant().key
+	if key == "" || isRequestKey { // no key was created
+		return nil
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, e.instance.routeTimeout())
@@ -43,10 +46,15 @@ func (e *exchange) claimCreatedKey(ctx context.Context, response *http.Response)
 	if err != nil {
 		return err
 	}
-	if route.Lease == nil { // another replica owns the key
-		return nil
+	isLocal := route.Lease != nil
+	if isLocal {
+		e.holdCreatedKey(route)
 	}
+	return nil
+}
 
+// holdCreatedKey keeps the created key here until the exchange or the route ends. Both call Done, which is idempotent.
+func (e *exchange) holdCreatedKey(route *ondemand.Route[tenant]) {
 	e.keys.created = route
 	if e.upgraded() {
 		route.Stream() // a WebSocket never ends by itself, so a move must not wait for it
@@ -57,7 +65,6 @@ func (e *exchange) claimCreatedKey(ctx context.Context, response *http.Response)
 		e.noteCut(route)
 		route.Done() // without waiting for a slow client
 	})
-	return nil
 }
 
 // checkOwnership returns nil if the application owns the keys of the exchange.
@@ -65,6 +72,8 @@ func (e *exchange) checkOwnership() error {
 	return cmp.Or(e.checkRoute(e.keys.requested), e.checkRoute(e.keys.created))
 }
 
+// checkRoute fails if the application was told to stop the key, if the lease is not held, or if the application has
+// crashed or hung.
 func (e *exchange) checkRoute(route *ondemand.Route[tenant]) error {
 	switch {
 	case route == nil:
@@ -76,35 +85,4 @@ func (e *exchange) checkRoute(route *ondemand.Route[tenant]) error {
 	default:
 		return cmp.Or(route.Lease.Check(), context.Cause(e.instance.alive))
 	}
-}
-
-// noteCut records that a connection for the route's key has just ended without a complete response. The application
-// may react by saving the tenant's state, so the key is kept for [Config.GracePeriod].
-func (e *exchange) noteCut(route *ondemand.Route[tenant]) {
-	if route == nil {
-		return
-	}
-	route.State.cutAt.Store(int64(e.instance.now()))
-	if e.upgraded() {
-		route.State.socketCutAt.Store(int64(e.instance.now()))
-	}
-	if e.isStream() {
-		e.logCutStream(route)
-	}
-}
-
-// isStream reports whether the response is a WebSocket, or has a body of unknown length.
-func (e *exchange) isStream() bool {
-	return e.upgraded() || (e.appResponse != nil && e.appResponse.ContentLength < 0)
-}
-
-// logCutStream logs the first of a tenant's streams that ends because its key stops or is fenced.
-func (e *exchange) logCutStream(route *ondemand.Route[tenant]) {
-	reason := cmp.Or(context.Cause(route.Context), route.Lease.Check())
-	if reason == nil || e.instance.ended() { // the client or the application has ended the stream
-		return
-	}
-	route.State.logCut.Do(func() {
-		e.instance.Log.Warn("cutting the streams of the key", "key", route.Lease.Key(), "reason", reason)
-	})
 }

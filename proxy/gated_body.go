@@ -27,7 +27,7 @@ func (b gatedBody) Read(p []byte) (int, error) {
 		b.clientResponse.Trailer = b.appResponse.Trailer
 		removeProxyStatus(b.clientResponse.Trailer)
 	}
-	if err := b.gate(c.barriers); err != nil {
+	if err := b.gate(c.waitsFor); err != nil {
 		return 0, err
 	}
 	return len(c.data), c.err

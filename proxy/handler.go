@@ -11,11 +11,11 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	req, r := p.requests.add(w, r)
 	defer p.requests.remove(req)
 	req.identify(r, p.current.Load().replica.Holder().Owner())
-	if !req.forwarded {
+	if !req.forwarded() {
 		p.metrics.requests.Inc()
 	}
 	shuttingDown := p.serving.Err() != nil
-	if shuttingDown && !isWebSocket(r) && !req.forwarded {
+	if shuttingDown && !isWebSocket(r) && !req.forwarded() {
 		w.Header().Set("Connection", "close") // so that the client's next request goes through its load balancer
 	}
 
@@ -44,7 +44,7 @@ func (p *proxy) route(w http.ResponseWriter, r *http.Request) {
 		err = p.quarantine.check(key)
 	}
 	switch {
-	case key == "" && req.forwarded: // the other proxy has found a key where this one finds none
+	case key == "" && req.forwarded(): // the other proxy has found a key where this one finds none
 		p.respond(w, r, errOtherKeys)
 	case err != nil:
 		p.respond(w, r, err)

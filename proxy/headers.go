@@ -57,7 +57,7 @@ func (e *exchange) rewrite(r *httputil.ProxyRequest) {
 		switch {
 		case name == "Forwarded", name == "X-Forwarded-Host", name == "X-Forwarded-Proto":
 			h[name] = values // keep what the load balancer has reported
-		case name == "X-Forwarded-For" && requestOf(e.w).isPeer:
+		case name == "X-Forwarded-For" && requestOf(e.w).origin == fromPeer:
 			h[name] = values // the sender is another proxy, which has already appended the client's address
 		case name == "Expect", isReserved(name):
 			delete(h, name)

@@ -35,6 +35,7 @@ const (
 // A restarted application has forgotten its keys, so it must not inherit their leases. Each instance
 // therefore has its own [ondemand.Replica], which holds leases only for that life.
 type instance struct {
+	// These belong to the proxy, and outlive the instance.
 	*Config
 	app        *application
 	state      *state
@@ -48,10 +49,10 @@ type instance struct {
 	end        context.CancelCauseFunc // cancels alive
 	retirement retirement
 
-	upstream   *upstream // connects only to this life of the application
-	listener   pinnedListener
-	startSlots semaphore // for start callbacks
-	stopSlots  semaphore // for stop callbacks
+	upstream   *upstream      // connects only to this life of the application
+	listener   pinnedListener // recognizes a restart by the new listening socket
+	startSlots semaphore      // for start callbacks
+	stopSlots  semaphore      // for stop callbacks
 
 	// These show which keys may have caused a crash or a hang; see [instance.suspects].
 	starting   sync.Map   // the set of *tenant whose start callback is in progress
@@ -66,13 +67,13 @@ type instance struct {
 }
 
 // newInstance begins an instance for an application that has just passed a health check.
-func (p *proxy) newInstance() (inst *instance, err error) {
+func (p *proxy) newInstance() (*instance, error) {
 	address := p.address(p.serving)
 	if err := p.checkCertificate(address); err != nil {
 		return nil, err
 	}
 
-	inst = &instance{
+	inst := &instance{
 		Config:     p.Config,
 		app:        p.app,
 		state:      p.state,
@@ -83,12 +84,26 @@ func (p *proxy) newInstance() (inst *instance, err error) {
 		startSlots: make(semaphore, maxCallbacks),
 		stopSlots:  make(semaphore, maxCallbacks),
 	}
-	inst.alive, inst.end = context.WithCancelCause(p.app.present)
+	inst.alive, inst.end = context.WithCancelCause(p.app.present) // the application's exit ends it too
 	inst.upstream = newUpstream(inst.dial)
 
+	if err := p.startRouting(inst, address); err != nil {
+		return nil, err
+	}
+	inst.metrics = newInstanceMetrics(inst)
+
+	p.tasks.Go(inst.retireWhenEnded)
+	if p.app.protocol() == speaksHTTP {
+		p.tasks.Go(func() { inst.upstream.reuseLoop(inst.alive, p.app.httpCheck()) })
+	}
+	return inst, nil
+}
+
+// startRouting gives inst its replica, router and handler. Other replicas reach it at address.
+func (p *proxy) startRouting(inst *instance, address string) (err error) {
 	inst.replica, err = ondemand.New(guardedStore{p.cluster, inst}, inst.replicaConfig(address))
 	if err != nil {
-		return nil, err
+		return err
 	}
 	inst.router, err = httproute.New(inst.replica, httproute.Config{
 		RouteTimeout: inst.routeTimeout(),
@@ -96,18 +111,12 @@ func (p *proxy) newInstance() (inst *instance, err error) {
 		OnError:      p.respondForRouter,
 	})
 	if err != nil {
-		return nil, errors.Join(err, inst.replica.Shutdown(p.serving))
+		return errors.Join(err, inst.replica.Shutdown(p.serving))
 	}
 	inst.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		p.pass(w, r, &exchange{instance: inst, keys: heldKeys{requested: inst.router.Route(r.Context())}})
 	})
-	inst.metrics = newInstanceMetrics(inst)
-
-	p.tasks.Go(inst.retire)
-	if p.app.protocol() == speaksHTTP {
-		p.tasks.Go(func() { inst.upstream.reuseLoop(inst.alive, p.app.httpCheck()) })
-	}
-	return inst, nil
+	return nil
 }
 
 func (inst *instance) replicaConfig(address string) ondemand.Config[tenant] {
@@ -138,7 +147,7 @@ func (inst *instance) routeTimeout() time.Duration { return max(minRouteTimeout,
 // ended reports whether the instance is over. alive derives from app.present, and a parent context is canceled a
 // moment before its children. Checking both keeps a caller that has seen the application exit from finding the
 // instance still alive.
-func (inst *instance) ended() bool { return inst.app.present.Err() != nil || inst.alive.Err() != nil }
+func (inst *instance) ended() bool { return inst.app.isGone() || inst.alive.Err() != nil }
 
 // dial connects to the application, and verifies that it is still the same instance. It ends the
 // instance if the port is unexpectedly closed, or if another socket now listens on it.
@@ -156,8 +165,8 @@ func (inst *instance) dial(ctx context.Context, network, address string) (net.Co
 	if changed {
 		inst.end(errors.New("the application has restarted"))
 	}
-	if inst.alive.Err() != nil {
-		return nil, errors.Join(context.Cause(inst.alive), conn.Close())
+	if cause := context.Cause(inst.alive); cause != nil {
+		return nil, errors.Join(cause, conn.Close())
 	}
 	return conn, nil
 }

@@ -11,24 +11,34 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
-// trackedRequest wraps the response and the body of a request, and records when they wait for the client.
+// trackedRequest wraps the response and the body of a request, and records when they wait for the client. Once per
+// second, [requestTracker] uses that to disconnect the clients that are too slow, such as one that has stopped reading.
 type trackedRequest struct {
 	http.ResponseWriter
-	body clientBody
-	key  string // of the request, for the log; empty if it has none
+	body  clientBody
+	meter clientMeter
 
-	forwarded        bool // the client claims to be another proxy
-	isPeer           bool // it has proved that claim; see identify
-	responseComplete bool // the whole response has been written
-	requestsAhead    int  // how many were in progress when this one arrived; [proxy.route] limits that
+	key           string // for the log; empty if the request has none
+	origin        origin
+	requestsAhead int // how many were in progress when this one arrived; [proxy.route] limits that
 
-	timedOut       atomic.Bool  // it has exceeded --client-timeout
-	blockedCalls   atomic.Int32 // the number of reads and writes in progress
-	bytesSinceTick atomic.Int64 // read and written since the previous tick
-	// sentAt is when the request was sent to this proxy's application, or [core.Never].
-	sentAt    atomic.Int64
-	allowance core.Allowance // the balance of charges and credits; guarded by requestTracker.mu
+	// sentAt is when the request was sent to this proxy's application, or [core.Never] before that. From then on, a
+	// slow client can make the application look hung.
+	sentAt           atomic.Int64
+	responseComplete bool        // the whole response has been written
+	timedOut         atomic.Bool // it has exceeded --client-timeout
 }
+
+// origin says who has sent a request.
+type origin uint8
+
+const (
+	fromClient         origin = iota
+	fromUnverifiedPeer        // it claims to be another proxy
+	fromPeer                  // it has proved that claim
+)
+
+func (req *trackedRequest) forwarded() bool { return req.origin != fromClient }
 
 // newTrackedRequest returns the replacements for w and r.
 func newTrackedRequest(w http.ResponseWriter, r *http.Request) (*trackedRequest, *http.Request) {
@@ -36,7 +46,7 @@ func newTrackedRequest(w http.ResponseWriter, r *http.Request) (*trackedRequest,
 	req.noteSent(core.Never)
 	if r.ContentLength != 0 {
 		req.body.source = r.Body
-		req.body.request = req
+		req.body.meter = &req.meter
 		r = new(*r) // a copy, because net/http inspects the body of the original
 		r.Body = &req.body
 	}
@@ -57,18 +67,19 @@ func requestOf(w http.ResponseWriter) *trackedRequest {
 // Ordinary clients cannot read leases, so they cannot forge that. owner is the name in this replica's leases.
 func (req *trackedRequest) identify(r *http.Request, owner string) {
 	marker, forwarded := hop.Read(r)
-	req.forwarded = forwarded
-	req.isPeer = forwarded && marker.IsFor(owner)
-	canStream := r.ProtoMajor == 2 || req.isPeer // proxies forward gRPC to each other in HTTP/1.1
+	switch {
+	case !forwarded:
+		req.origin = fromClient
+	case marker.IsFor(owner):
+		req.origin = fromPeer
+	default:
+		req.origin = fromUnverifiedPeer
+	}
+	canStream := r.ProtoMajor == 2 || req.origin == fromPeer // proxies forward gRPC to each other in HTTP/1.1
 	req.body.mayIdle = canStream && r.ContentLength < 0 && isGRPC(r.Header)
 }
 
 func (req *trackedRequest) noteSent(at time.Duration) { req.sentAt.Store(int64(at)) }
-
-// takeTransfer returns what the client has done since the previous call.
-func (req *trackedRequest) takeTransfer() core.Transfer {
-	return core.Transfer{Bytes: req.bytesSinceTick.Swap(0), Blocked: req.blockedCalls.Load() > 0}
-}
 
 // timeOut makes the blocked read or write fail.
 func (req *trackedRequest) timeOut() {
@@ -77,7 +88,8 @@ func (req *trackedRequest) timeOut() {
 	req.setDeadline(time.Now().Add(time.Millisecond))
 }
 
-// needsOnlyFlush reports whether a flush leaves net/http nothing to read or write.
+// needsOnlyFlush reports whether a flush leaves net/http nothing to read or write after the handler has returned.
+// Otherwise, a slow client could stall that remainder, so it needs a deadline.
 func (req *trackedRequest) needsOnlyFlush(r *http.Request) bool {
 	// An HTTP/1 response with a Content-Length needs no final chunk or frame after its body.
 	endsWithBody := r.ProtoMajor == 1 && r.Header["Upgrade"] == nil && req.Header()["Content-Length"] != nil
@@ -98,36 +110,36 @@ func (req *trackedRequest) setDeadline(t time.Time) {
 }
 
 func (req *trackedRequest) Write(p []byte) (int, error) {
-	req.blockedCalls.Add(1)
-	defer req.blockedCalls.Add(-1)
+	req.meter.beginWait()
+	defer req.meter.endWait()
 	n, err := req.ResponseWriter.Write(p)
-	req.bytesSinceTick.Add(int64(n))
+	req.meter.addBytes(n)
 	return n, err
 }
 
 func (req *trackedRequest) FlushError() error {
-	req.blockedCalls.Add(1)
-	defer req.blockedCalls.Add(-1)
+	req.meter.beginWait()
+	defer req.meter.endWait()
 	return http.NewResponseController(req.ResponseWriter).Flush()
 }
 
 func (req *trackedRequest) Unwrap() http.ResponseWriter { return req.ResponseWriter }
 
-// clientBody wraps the body of a request, and records the progress of the upload in its request.
+// clientBody wraps the body of a request, and records the progress of the upload.
 type clientBody struct {
 	source    io.Reader
-	request   *trackedRequest
+	meter     *clientMeter
 	mayIdle   bool        // it is a gRPC stream, whose pauses are for the application to limit
 	fullyRead atomic.Bool // it has been read to its end
 }
 
 func (b *clientBody) Read(p []byte) (int, error) {
 	if !b.mayIdle {
-		b.request.blockedCalls.Add(1)
-		defer b.request.blockedCalls.Add(-1)
+		b.meter.beginWait()
+		defer b.meter.endWait()
 	}
 	n, err := b.source.Read(p)
-	b.request.bytesSinceTick.Add(int64(n))
+	b.meter.addBytes(n)
 	if errors.Is(err, io.EOF) {
 		b.fullyRead.Store(true)
 	}

@@ -17,14 +17,14 @@ type retirement struct {
 	releaseErr error         // why the release failed; set before done is closed
 }
 
-// retire waits for the instance to end, and then gives up all its keys. They are released if the
+// retireWhenEnded waits for the instance to end, and then gives up all its keys. They are released if the
 // application is known to have exited, and otherwise left to expire. Requests for the keys of other
 // replicas are still forwarded.
-func (inst *instance) retire() {
+func (inst *instance) retireWhenEnded() {
 	defer close(inst.retirement.done)
 	defer inst.upstream.closeIdleConnections()
 	<-inst.alive.Done()
-	if inst.app.present.Err() == nil {
+	if !inst.app.isGone() {
 		inst.Log.Warn("giving up all keys; they expire unless the application is known to have exited",
 			"reason", context.Cause(inst.alive))
 	}

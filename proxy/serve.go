@@ -20,7 +20,7 @@ func (p *proxy) run() error {
 	p.tasks.Go(func() { p.quarantine.watchLoop(running) })
 
 	p.serveInstances()
-	if p.app.present.Err() != nil {
+	if p.app.isGone() {
 		p.Log.Warn("the application has exited", "error", p.app.commandErr)
 	}
 	if inst := p.current.Load(); inst != nil {

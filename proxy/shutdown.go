@@ -36,7 +36,7 @@ func (p *proxy) shutDown(inst *instance) error {
 
 	// Fail the readiness check, but keep serving.
 	p.enter(core.Leaving)
-	if p.app.present.Err() == nil {
+	if !p.app.isGone() {
 		p.Log.Info("stopping; serving until load balancers have noticed", "shutdown_delay", p.ShutdownDelay)
 		await(p.app.present, time.After(p.ShutdownDelay))
 	}
@@ -47,8 +47,12 @@ func (p *proxy) shutDown(inst *instance) error {
 
 	// Close the connections that are still open.
 	p.enter(core.Cutting)
-	releaseErr := p.cut(inst)
-	unstoppedErr := inst.unstoppedKeys()
+	p.cut(inst)
+	var report shutdownReport
+	if !p.state.load().CutsLast() {
+		report.releaseErr = inst.releaseBeforeExit()
+	}
+	report.unstoppedErr = inst.unstoppedKeys()
 
 	// Terminate the application. Its exit releases any keys that are left.
 	p.enter(core.Exiting)
@@ -60,13 +64,24 @@ func (p *proxy) shutDown(inst *instance) error {
 	}
 	p.closeServer(inst, inst.replica.DrainTimeLeft())
 
-	abandoned := errors.Join(
-		unstoppedErr, inst.tally.lostKeys(), inst.tally.lostCommits(), cmp.Or(releaseErr, inst.retirement.releaseErr))
+	abandoned := report.abandoned(inst)
 	if abandoned == nil {
 		return exitErr
 	}
 	p.Log.Error("the shutdown has abandoned keys", "error", abandoned)
 	return errors.Join(exitErr, fmt.Errorf("incomplete shutdown: %v", abandoned))
+}
+
+// shutdownReport has what went wrong before the application was told to exit.
+type shutdownReport struct {
+	releaseErr   error // the leases could not be released
+	unstoppedErr error // the application crashed or hung while it had keys
+}
+
+// abandoned returns everything that a finished shutdown has failed to hand over, or nil.
+func (r shutdownReport) abandoned(inst *instance) error {
+	releaseErr := cmp.Or(r.releaseErr, inst.retirement.releaseErr) // before the exit, or after it
+	return errors.Join(r.unstoppedErr, inst.tally.lostKeys(), inst.tally.lostCommits(), releaseErr)
 }
 
 // unstoppedKeys returns an error if the application has ended while it still had keys.
@@ -92,7 +107,7 @@ func (p *proxy) drain(inst *instance) {
 		// Unlike Drain(), HandOver() cuts nothing. It keeps serving the keys that cannot be released before the
 		// application exits: those with a long request or a stream, and those that the application may still be saving
 		// because a WebSocket has just closed.
-		_ = inst.replica.HandOver(inst.alive, func(t *tenant) bool { return state.MayBeSaving(t.cuts()) })
+		_ = inst.replica.HandOver(inst.alive, func(t *tenant) bool { return state.MayBeSaving(t.cuts.latest()) })
 	} else {
 		_ = inst.replica.Drain(inst.alive)
 	}
@@ -108,20 +123,19 @@ func (p *proxy) awaitKeyless(inst *instance) {
 	}
 }
 
-// cut closes the remaining connections to the application. It also releases the keys, unless they must
-// wait for the application to exit; see [core.Core.CutsLast].
-func (p *proxy) cut(inst *instance) error {
+// cut closes the remaining connections to the application.
+func (p *proxy) cut(inst *instance) {
 	_ = inst.replica.Cut(inst.alive)
 	if n := p.keyless.inProgress(); n > 0 {
 		p.Log.Warn("cutting requests without a key that did not finish in time", "requests", n)
 	}
 	p.keyless.cut()
+}
 
-	if p.state.load().CutsLast() {
-		return nil
-	}
-	_ = inst.replica.Drain(inst.alive) // waits until the keys that were just cut have stopped
-	if inst.alive.Err() != nil {       // the application has ended, so [instance.retire] deals with the leases
+// releaseBeforeExit waits until the keys that were just cut have stopped, and releases all leases.
+func (inst *instance) releaseBeforeExit() error {
+	_ = inst.replica.Drain(inst.alive) // the drain has already begun, so this waits for its end
+	if inst.alive.Err() != nil {       // [instance.retireWhenEnded] deals with the leases
 		return nil
 	}
 	return inst.replica.Holder().Shutdown(inst.alive)
@@ -129,7 +143,7 @@ func (p *proxy) cut(inst *instance) error {
 
 func (p *proxy) stopApplication() error {
 	p.stopChecks()
-	if p.Command != nil && p.app.present.Err() == nil {
+	if p.Command != nil && !p.app.isGone() {
 		p.Log.Info("waiting for the application to exit")
 	}
 	return p.app.stop()

@@ -28,7 +28,7 @@ func (g guardedStore) wait(ctx context.Context) error {
 	}
 	exited := await(ctx, g.in.app.server.exited)
 	if exited {
-		// Also wait while [instance.retire] uploads the last commits, and marks the keys that may have caused a
+		// Also wait while [instance.retireWhenEnded] uploads the last commits, and marks the keys that may have caused a
 		// crash.
 		releasable := await(ctx, g.in.retirement.prepared)
 		if releasable {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"net/http"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -29,17 +28,7 @@ type tenant struct {
 	database     *tenantdb.Database // nil without --sqlite
 	unknownToApp chan struct{}      // a request signals it if the application does not know the key (421)
 	stopped      atomic.Bool        // the stop callback has begun, so requests must fail
-
-	// A "cut" closes a connection to the application in the middle of a response. The application may react by
-	// saving the key's state, so stopKey waits for a grace period after the latest cut. These are monotonic times.
-	cutAt       atomic.Int64 // when a connection last ended without a complete response
-	socketCutAt atomic.Int64 // the same, for WebSockets only
-
-	logCut sync.Once // a tenant can have thousands of streams, so only the first cut is logged
-}
-
-func (t *tenant) cuts() core.Cuts {
-	return core.Cuts{Any: time.Duration(t.cutAt.Load()), WebSocket: time.Duration(t.socketCutAt.Load())}
+	cuts         cutRecord          // when a connection last closed in the middle of a response
 }
 
 // startKey prepares a newly acquired key for requests: it opens the database and sends the start
@@ -48,8 +37,7 @@ func (inst *instance) startKey(ctx context.Context, l *holder.Lease, t *tenant) 
 	t.key = strings.TrimPrefix(l.Key(), inst.Service+"/")
 	t.header = tenantHeader(t.key, l)
 	t.unknownToApp = make(chan struct{}, 1)
-	t.cutAt.Store(int64(core.LongAgo))
-	t.socketCutAt.Store(int64(core.LongAgo))
+	t.cuts.reset()
 
 	if !inst.state.load().StartsKeys() {
 		return errShuttingDown
@@ -61,8 +49,12 @@ func (inst *instance) startKey(ctx context.Context, l *holder.Lease, t *tenant) 
 	if inst.databases != nil {
 		// ctx has a timeout of 30 s, which is too short to download a large database. Allow the start to take as
 		// long as the lease is held.
-		ctx = l.Context()
+		return inst.openTenant(l.Context(), l, t)
 	}
+	return inst.openTenant(ctx, l, t)
+}
+
+func (inst *instance) openTenant(ctx context.Context, l *holder.Lease, t *tenant) error {
 	if err := inst.openDatabase(ctx, l, t); err != nil {
 		return err
 	}
@@ -79,18 +71,15 @@ func (inst *instance) startKey(ctx context.Context, l *holder.Lease, t *tenant) 
 // stopKey returns when the application has finished with a key, so that the key can be released. It is
 // the replica's Stop hook.
 //
-// An application with callbacks confirms that it has finished. Any other gets a grace period if one of
-// the key's connections was cut recently.
+// It also follows stopAtFence. That is harmless, because callStop and closeDatabase are idempotent.
 func (inst *instance) stopKey(_ context.Context, l *holder.Lease, t *tenant) error {
 	unbind := context.AfterFunc(l.Context(), inst.noteFenceDuringStop)
 	defer unbind()
 
-	now := inst.now()
-	releaseAt := inst.state.load().ReleaseAt(t.cuts(), now)
 	if inst.Callback != "" {
-		inst.callStop(t)
-	} else if now < releaseAt {
-		await(inst.alive, time.After(releaseAt-now))
+		inst.callStop(t) // the response confirms that the application has finished
+	} else {
+		inst.awaitGracePeriod(t)
 	}
 
 	// If the application has ended first, a shutdown reports the key as not handed over.
@@ -101,6 +90,15 @@ func (inst *instance) stopKey(_ context.Context, l *holder.Lease, t *tenant) err
 	return nil
 }
 
+// awaitGracePeriod gives the application time to save the key's state, if one of its connections was cut recently.
+func (inst *instance) awaitGracePeriod(t *tenant) {
+	now := inst.now()
+	releaseAt := inst.state.load().ReleaseAt(t.cuts.latest(), now)
+	if now < releaseAt {
+		await(inst.alive, time.After(releaseAt-now))
+	}
+}
+
 // noteFenceDuringStop lets a shutdown report a key that lost its lease before the application had finished with it.
 func (inst *instance) noteFenceDuringStop() {
 	if !inst.ended() && inst.state.load().Phase() >= core.Draining {
@@ -109,8 +107,7 @@ func (inst *instance) noteFenceDuringStop() {
 }
 
 // watchKey is the replica's Work hook, whose ctx ends when the key is stopping or fenced. It fails earlier if the
-// application has forgotten the key or the database has failed. The key must then start again, at a new epoch. After an
-// orderly stop (ErrStopping), it leaves the stop callback to stopKey().
+// application has forgotten the key or the database has failed. The key must then start again, at a new epoch.
 func (inst *instance) watchKey(ctx context.Context, l *holder.Lease, t *tenant) error {
 	select {
 	case <-t.unknownToApp:
@@ -119,10 +116,11 @@ func (inst *instance) watchKey(ctx context.Context, l *holder.Lease, t *tenant) 
 		return context.Cause(t.databaseFailure())
 	case <-ctx.Done():
 	}
-	if inst.Callback == "" || errors.Is(context.Cause(ctx), ondemand.ErrStopping) {
-		return nil
+	fenced := !errors.Is(context.Cause(ctx), ondemand.ErrStopping)
+	if fenced && inst.Callback != "" {
+		return inst.stopAtFence(ctx, l, t)
 	}
-	return inst.stopAtFence(ctx, l, t)
+	return nil // stopKey does the rest
 }
 
 // stopAtFence sends the stop callback for a fenced key, because the application cannot see the fence for itself. A
