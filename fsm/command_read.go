@@ -10,6 +10,10 @@ import (
 )
 
 // This file decodes log entries. command.go describes their format.
+//
+// Each entry begins with the version of that format. The cluster setting EntryVersion says which version leaders
+// write. For example, an entry of version 3 that changes the setting to 4 upgrades the cluster, and only a binary
+// that supports version 4 may apply it.
 
 // minPairBytes is the least size of two encoded values, such as an attribute's name and value.
 const minPairBytes = 2
@@ -47,16 +51,11 @@ func (f *FSM) PrepareEntry(entry []byte) error {
 func decodeEntry(data []byte, maxVersion uint64, scratch []lease.Mutation) (entry, error) {
 	r := &entryReader{reader: reader{in: string(data)}, maxVersion: maxVersion}
 	e := r.entry(scratch)
-	failure := r.end()
-	if failure == nil {
-		r.checkSettingsVersions(e)
+	if failure := r.end(); failure != nil {
+		return entry{}, r.errorFor(failure)
 	}
-
-	switch {
-	case r.unknown != nil:
-		return entry{}, r.unknown
-	case failure != nil:
-		return entry{}, &CorruptEntryError{Offset: failure.offset, Problem: failure.problem}
+	if err := r.checkVersionSetting(e); err != nil {
+		return entry{}, err
 	}
 	return e, nil
 }
@@ -73,9 +72,21 @@ type entryReader struct {
 // failUnknown is like fail, for a field whose value this binary does not support.
 func (r *entryReader) failUnknown(field string, number uint64) {
 	if r.err == nil {
-		r.unknown = &UnknownEntryError{Field: field, Number: number, Latest: r.maxVersion}
+		r.unknown = r.unknownError(field, number)
 		r.fail("unknown " + field)
 	}
+}
+
+func (r *entryReader) unknownError(field string, number uint64) *UnknownEntryError {
+	return &UnknownEntryError{Field: field, Number: number, Latest: r.maxVersion}
+}
+
+// errorFor returns the error for the reader's first failure.
+func (r *entryReader) errorFor(failure *decodeError) error {
+	if r.unknown != nil {
+		return r.unknown
+	}
+	return &CorruptEntryError{Offset: failure.offset, Problem: failure.problem}
 }
 
 // entry reads a version, a kind, and the fields of that kind.
@@ -103,25 +114,25 @@ func (r *entryReader) entry(scratch []lease.Mutation) entry {
 	return e
 }
 
-// checkSettingsVersions checks the setting EntryVersion, wherever e has it. That is the version that leaders write.
-func (r *entryReader) checkSettingsVersions(e entry) {
-	// An entry cannot carry the settings of a later version than its own.
-	if carried := e.settingsVersion(); carried > r.version {
-		r.failUnknown("version", carried)
+// checkVersionSetting returns an error if e gives the setting EntryVersion too high a value. An upgrade can go as far
+// as this binary supports. A complete set of settings cannot be newer than the entry that encodes it.
+func (r *entryReader) checkVersionSetting(e entry) error {
+	switch {
+	case e.kind == kindSettings:
+		return r.checkVersionAtMost(e.settings[setting.EntryVersionName], r.maxVersion)
+	case e.kind == kindOpening:
+		return r.checkVersionAtMost(e.opening.Settings.EntryVersion, r.version)
+	case e.kind == kindRestore && e.restore.Begin != nil:
+		return r.checkVersionAtMost(e.restore.Begin.Settings.EntryVersion, r.version)
 	}
-	// It cannot upgrade the cluster beyond what this binary supports.
-	if raised := e.settings[setting.EntryVersionName]; raised > r.maxVersion {
-		r.failUnknown("version", raised)
-	}
+	return nil
 }
 
-// settingsVersion returns the entry version of the settings in e, which determines their
-// encoding, or 0 if e has none.
-func (e entry) settingsVersion() uint64 {
-	if e.restore.Begin != nil {
-		return e.restore.Begin.Settings.EntryVersion
+func (r *entryReader) checkVersionAtMost(version, limit uint64) error {
+	if version > limit {
+		return r.unknownError("version", version)
 	}
-	return e.opening.Settings.EntryVersion
+	return nil
 }
 
 // settingChanges reads pairs of a setting's number and its value, in ascending order.
@@ -263,16 +274,23 @@ func (r *reader) attributes() map[string]string {
 }
 
 // settings reads the values of all settings, in their fixed order.
-//
-// Those of every version come first. One of them is EntryVersion, which determines the rest.
 func (r *reader) settings() Settings {
 	var s Settings
-	for _, f := range s.Fields() {
-		inEveryVersion := f.Since <= MinEntryVersion
-		if inEveryVersion || f.Since <= s.EntryVersion {
+	fields := s.Fields() // each Value points into s
+
+	// The settings that every version has come first. They include s.EntryVersion.
+	for _, f := range fields {
+		if f.Since <= MinEntryVersion {
 			*f.Value = r.uvarint()
 		}
 	}
+	// Those that were added later, up to that version, follow.
+	for _, f := range fields {
+		if MinEntryVersion < f.Since && f.Since <= s.EntryVersion {
+			*f.Value = r.uvarint()
+		}
+	}
+
 	if r.err == nil && s.EntryVersion < MinEntryVersion {
 		r.fail(preRelease(s.EntryVersion))
 	}
@@ -299,6 +317,7 @@ func (r *reader) opening() Opening {
 		return o
 	}
 
+	// A floor of 0 is written only to fill the place before AwaitRestore.
 	if r.left() > 0 {
 		o.AwaitRestore = r.bool()
 	}

@@ -50,6 +50,13 @@ func (s *hashSum) subtract(m hashSum) {
 	}
 }
 
+// addSessionRow adds a row of the sessions bucket. Attachments are left out, because they follow from the records.
+func (s *hashSum) addSessionRow(r row) {
+	if !r.isAttachment() {
+		s.add(valueHash(r.key, r.value))
+	}
+}
+
 // valueHash returns the SHA-256 of the key's length as a uvarint, the key, and the value. It is zero
 // if value is nil.
 func valueHash(key string, value []byte) (s hashSum) {

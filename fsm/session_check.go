@@ -9,51 +9,47 @@ import (
 )
 
 // The sessions bucket of the state file has a row for each session, for each lease that is attached to one, and
-// for each detachment that has not been deleted ("trimmed") yet. This file checks those rows whenever the whole
-// state is read, as for a snapshot.
+// for each detachment: a numbered notice to the holder that a lease has left its session. Old detachments are deleted
+// ("trimmed"). This file checks those rows whenever the whole state is read, as for a snapshot.
 
 // sessionChecker checks that the sessions bucket agrees with the records, and with the state's counters in [meta]. Call
 // row() for each row, record() for each record, and finally end().
-//
-// It needs only constant memory, because it keeps balances instead of sets. Whatever is stored in two places
-// adds a hash to a balance in one place, and subtracts the same hash in the other. In a consistent state,
-// every balance ends at zero.
 type sessionChecker struct {
-	// live counts the unexpired sessions.
-	live uint64
-	// attachments balances the attachment rows against the records that name a session.
-	attachments uint64
-	// leases balances each session's count of leases against the records that name it. A session with 3 leases
-	// adds its hash 3 times, and each of the records subtracts it once.
-	leases uint64
-	// detachments balances each session's range of detachments against their rows. Suppose that a session has
-	// had 6 detachments, and has trimmed 4. It adds hash(6) - hash(4). Row 5 subtracts hash(5) - hash(4), and
-	// row 6 subtracts hash(6) - hash(5), which leaves zero.
-	detachments uint64
+	live uint64 // the number of unexpired sessions
+
+	attachments balance // each attachment row expects a record that names the session
+	leases      balance // each session expects as many such records as it has leases
+	detachments balance // each session expects a row for each of its untrimmed detachments
 }
+
+// balance compares what is expected with what is found, in any order and in constant memory. It adds the hashes of
+// the former and subtracts those of the latter, so it ends at zero if they match.
+type balance uint64
+
+func (b *balance) expect(hash uint64) { *b += balance(hash) }
+func (b *balance) found(hash uint64)  { *b -= balance(hash) }
 
 func sessionHash(id lease.SessionID) uint64 { return xxhash.Sum64String(rowKey(rowLive, id, "")) }
 
-func detachmentHash(id lease.SessionID, n uint64) uint64 {
-	return xxhash.Sum64String(detachmentKey(id, n))
+// rangeHash hashes a range of a session's detachments. It is the difference between the hashes of the two ends, so
+// adjacent ranges add up like distances: the hash of (4, 5] plus that of (5, 6] is the hash of (4, 6].
+func rangeHash(id lease.SessionID, r detachmentRange) uint64 {
+	return xxhash.Sum64String(detachmentKey(id, r.last)) - xxhash.Sum64String(detachmentKey(id, r.after))
 }
 
-// row checks r. It also adds the hash of r to sum, with which the caller recomputes the digest. Attachments are
-// not part of the digest, because they follow from the records.
-func (c *sessionChecker) row(m *meta, r row, sum *hashSum) error {
+// row checks one row of the sessions bucket.
+func (c *sessionChecker) row(m *meta, r row) error {
 	switch {
 	case r.isAttachment():
-		c.attachments += xxhash.Sum64String(r.key)
+		c.attachments.expect(xxhash.Sum64String(r.key))
 		return nil
 	case r.isDetachment():
-		id := rowSession(r.key)
 		afterPrefix := reader{in: r.key, off: rowPrefixBytes}
-		n := afterPrefix.fixed64() // the number of the detachment
-		c.detachments -= detachmentHash(id, n) - detachmentHash(id, n-1)
-		sum.add(valueHash(r.key, r.value))
+		number := afterPrefix.fixed64()
+		c.detachments.found(rangeHash(rowSession(r.key), detachmentRange{after: number - 1, last: number}))
 		return nil
 	case r.isSession():
-		return c.session(m, r, sum)
+		return c.session(m, r)
 	default:
 		return &InvariantError{Problem: fmt.Sprintf("invalid session row %q", r.key)}
 	}
@@ -72,13 +68,26 @@ func (r row) isSession() bool {
 	return len(r.key) == rowPrefixBytes && (r.key[0] == rowLive || r.key[0] == rowTombstone)
 }
 
-// session checks the row of a session or of a tombstone (an expired session), and adds it to sum.
-func (c *sessionChecker) session(m *meta, r row, sum *hashSum) error {
+// session checks and counts the row of a live session or of a tombstone, which is an expired one.
+func (c *sessionChecker) session(m *meta, r row) error {
 	s, err := decodeSession(r)
 	if err != nil {
 		return err
 	}
+	if err := checkSessionRow(m, s, r); err != nil {
+		return err
+	}
 
+	if !s.expiredAt(m.now) {
+		c.live++
+	}
+	c.detachments.expect(rangeHash(s.ID, detachmentRange{after: s.detachments.trimmed, last: s.detachments.last}))
+	c.leases.expect(s.Leases * sessionHash(s.ID))
+	return nil
+}
+
+// checkSessionRow checks s, which was decoded from r, against the state's clock and counters.
+func checkSessionRow(m *meta, s session, r row) error {
 	expired := s.expiredAt(m.now)
 	isTombstone := r.key[0] == rowTombstone
 	// An expired session is kept only while a lease or a detachment refers to it, and has acknowledged all its
@@ -91,27 +100,22 @@ func (c *sessionChecker) session(m *meta, r row, sum *hashSum) error {
 		return s.broken("expires too late")
 	case expired != isTombstone || invalidTombstone:
 		return s.broken("has a row that contradicts its expiry")
-	case !expired:
-		c.live++
 	}
-
-	c.detachments += detachmentHash(s.ID, s.detachments.last) - detachmentHash(s.ID, s.detachments.trimmed)
-	c.leases += s.Leases * sessionHash(s.ID)
-	sum.add(valueHash(r.key, r.value))
 	return nil
 }
 
-// record subtracts an attached lease from the balances.
+// record counts the lease of r, if it is attached.
 func (c *sessionChecker) record(r lease.Record) {
 	if r.Session != 0 {
-		c.attachments -= xxhash.Sum64String(rowKey(rowAttachment, r.Session, r.Key))
-		c.leases -= sessionHash(r.Session)
+		c.attachments.found(xxhash.Sum64String(rowKey(rowAttachment, r.Session, r.Key)))
+		c.leases.found(sessionHash(r.Session))
 	}
 }
 
 // end checks that all balances are zero, and that m has the right number of sessions.
 func (c *sessionChecker) end(m *meta) error {
-	if *c != (sessionChecker{live: m.sessions}) {
+	balanced := c.attachments == 0 && c.leases == 0 && c.detachments == 0
+	if !balanced || c.live != m.sessions {
 		return &InvariantError{Problem: "the sessions do not match their count, their detachments or the attached records"}
 	}
 	return nil

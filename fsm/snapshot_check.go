@@ -92,9 +92,10 @@ func (c *checker) session(payload []byte) error {
 		return c.inFrame(r.err)
 	}
 	value := payload[r.off:]
-	if err := c.sessions.row(&c.meta, row{key, value}, &c.sum); err != nil {
+	if err := c.sessions.row(&c.meta, row{key, value}); err != nil {
 		return c.corrupt("preceding session: %v", err)
 	}
+	c.sum.addSessionRow(row{key, value})
 	keyBytes := payload[r.off-len(key) : r.off]
 	return c.accept(keyBytes, value)
 }

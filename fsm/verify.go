@@ -58,9 +58,10 @@ type verifier struct {
 // verify checks the sessions, the records and the history of all keys, and then the totals.
 func (v *verifier) verify() error {
 	for r := range v.tx.rows(rowRange{}) { // the whole sessions bucket
-		if err := v.sessions.row(&v.meta, r, &v.sum); err != nil {
+		if err := v.sessions.row(&v.meta, r); err != nil {
 			return err
 		}
+		v.sum.addSessionRow(r)
 	}
 
 	for key, value := range v.tx.records("") {

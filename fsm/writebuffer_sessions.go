@@ -6,7 +6,7 @@ import (
 )
 
 // sessionBuffer is the part of the [writeBuffer] that holds the sessions bucket. That has a row for each session, for
-// each lease that is attached to one, and for each detachment (see [detachmentLog]).
+// each lease that is attached to one, and for each detachment: a numbered notice that a lease has left its session.
 type sessionBuffer struct {
 	// These two implement [priorSessions]. The reader sees the rows of all complete entries.
 	sessionReader
@@ -20,9 +20,7 @@ type sessionBuffer struct {
 // apply stores the effects of an entry. It updates m.sum, which includes the hash of each session and detachment.
 func (b *sessionBuffer) apply(e sessionEffects, m *meta) error {
 	for _, r := range e.detached {
-		m.sum.add(valueHash(r.key, r.value))
-		b.changedRows = append(b.changedRows, r)
-		b.bytes += len(r.value)
+		b.putRow(r, &m.sum)
 	}
 	for _, s := range e.changed {
 		if err := b.set(s, m); err != nil {
@@ -33,7 +31,7 @@ func (b *sessionBuffer) apply(e sessionEffects, m *meta) error {
 }
 
 // finishEntry returns the rows that the current entry has changed, in a slice that is valid until the next entry.
-// The caller must publish them, which adds them to b.buffered.
+// The caller must publish them, which adds them to the reader.
 func (b *sessionBuffer) finishEntry() []row {
 	changed := b.changedRows
 	b.changedRows = b.changedRows[:0]
@@ -42,7 +40,7 @@ func (b *sessionBuffer) finishEntry() []row {
 
 // writes returns the changes to the state file, in key order.
 func (b *sessionBuffer) writes() (writes []keyValue) {
-	for r := range b.buffered.Scan {
+	for r := range b.sessionReader.buffered.Scan {
 		writes = append(writes, keyValue{[]byte(r.key), r.value})
 	}
 	return writes
@@ -54,76 +52,92 @@ func (b *sessionBuffer) moveAttachment(c change) {
 	from := c.before.session()
 	to := c.after.session()
 	if from != to && from != 0 {
-		b.changedRows = append(b.changedRows, deletedRow(rowKey(rowAttachment, from, c.key())))
+		b.deleteRow(rowKey(rowAttachment, from, c.key()))
 	}
 	if from != to && to != 0 {
-		b.changedRows = append(b.changedRows, row{rowKey(rowAttachment, to, c.key()), []byte{}})
+		b.changedRows = append(b.changedRows, keyOnlyRow(rowKey(rowAttachment, to, c.key())))
 	}
 }
 
-// deletedRow returns the change that deletes the row with that key.
-func deletedRow(key string) row { return row{key: key} }
+// deleteRow deletes the row with that key.
+func (b *sessionBuffer) deleteRow(key string) {
+	b.changedRows = append(b.changedRows, row{key: key, value: nil})
+}
+
+// keyOnlyRow returns a row whose key is all its content. Its value is empty, because nil would delete it.
+func keyOnlyRow(key string) row { return row{key: key, value: []byte{}} }
+
+// putRow stores r, and adds its hash to sum.
+func (b *sessionBuffer) putRow(r row, sum *hashSum) {
+	sum.add(valueHash(r.key, r.value))
+	b.changedRows = append(b.changedRows, r)
+	b.bytes += len(r.value)
+}
 
 // set stores s. An expired session stays as a "tombstone" row while a record or a detachment still refers to it,
 // and is removed after that.
 //
-// Call it at most once per session in a log entry. b.find() sees only the rows of earlier entries, so a second call
+// Call it at most once per session in a log entry. The reader sees only the rows of earlier entries, so a second call
 // would subtract the same old hash again.
 func (b *sessionBuffer) set(s session, m *meta) error {
-	old, err := b.find(s.ID)
+	old, err := b.sessionReader.find(s.ID)
 	if err != nil {
 		return err
 	}
 
-	next := row{key: rowKey(rowLive, s.ID, "")}
-	live := !s.expiredAt(m.now)
-	if !live {
-		next.key = rowKey(rowTombstone, s.ID, "")
+	var kind byte = rowLive
+	if s.expiredAt(m.now) {
+		kind = rowTombstone
 	}
-	// Remove the previous version, and the detachments that s has discarded ("trimmed") since.
+	key := rowKey(kind, s.ID, "")
+
 	if old.exists() {
-		before, err := decodeSession(old)
-		if err != nil {
+		if err := b.supersede(old, s, &m.sum); err != nil {
 			return err
 		}
-		if err := b.deleteDetachments(before, s.detachments.trimmed, &m.sum); err != nil {
-			return err
-		}
-		b.sessionIndex.remove(before)
-		m.sum.subtract(valueHash(old.key, old.value))
-		if old.key != next.key { // the session has just expired
-			b.changedRows = append(b.changedRows, deletedRow(old.key))
+		if old.key != key { // the session has just expired
+			b.deleteRow(old.key)
 		}
 	}
 
-	// Add the new version. If there is none, next.value stays nil, which deletes the row and has a hash of
-	// zero.
-	if live || s.referenced() {
-		rowKind := next.key[0]
-		b.sessionIndex.add(rowKind, s)
-		b.scratch = appendSession(b.scratch[:0], s)
-		next.value = slices.Clone(b.scratch)
+	if kind == rowTombstone && !s.referenced() {
+		b.deleteRow(key)
+		return nil
 	}
+	b.sessionIndex.add(kind, s)
+	b.scratch = appendSession(b.scratch[:0], s)
+	b.putRow(row{key, slices.Clone(b.scratch)}, &m.sum)
+	return nil
+}
 
-	m.sum.add(valueHash(next.key, next.value))
-	b.changedRows = append(b.changedRows, next)
-	b.bytes += len(next.value)
+// supersede removes old, the previous row of s, from the index and from sum. It deletes the detachments that s has
+// discarded ("trimmed") since.
+func (b *sessionBuffer) supersede(old row, s session, sum *hashSum) error {
+	before, err := decodeSession(old)
+	if err != nil {
+		return err
+	}
+	if err := b.deleteDetachments(before, s.detachments.trimmed, sum); err != nil {
+		return err
+	}
+	b.sessionIndex.remove(before)
+	sum.subtract(valueHash(old.key, old.value))
 	return nil
 }
 
 // deleteDetachments deletes the remaining detachments of s up to number last, and subtracts their hashes from sum.
 func (b *sessionBuffer) deleteDetachments(s session, last uint64, sum *hashSum) error {
-	deleted := s.detachments.trimmed
-	for r := range b.detachments(s.ID, detachmentRange{after: s.detachments.trimmed, last: last}) {
+	lastDeleted := s.detachments.trimmed
+	for r := range b.sessionReader.detachments(s.ID, detachmentRange{after: s.detachments.trimmed, last: last}) {
 		sum.subtract(valueHash(r.key, r.value))
-		b.changedRows = append(b.changedRows, deletedRow(r.key))
-		deleted++
+		b.deleteRow(r.key)
+		lastDeleted++
 	}
-	if b.file.err == nil && deleted != last {
+	if b.sessionReader.file.err == nil && lastDeleted != last {
 		return &CorruptStateError{
 			Where:   fmt.Sprintf("session %d", s.ID),
-			Problem: fmt.Sprintf("detachment %d is missing", deleted+1),
+			Problem: fmt.Sprintf("detachment %d is missing", lastDeleted+1),
 		}
 	}
-	return b.file.err
+	return b.sessionReader.file.err
 }
