@@ -93,7 +93,7 @@ func (p *Port) respond(conn net.Conn) (Handshake, error) {
 	}
 
 	connlimit.Of(conn).Trust() // lifts the resource limits for unauthenticated connections
-	err = p.verifyCaller(handshake)
+	err = p.acceptCaller(handshake)
 	response := p.responseTo(handshake)
 	if rejected, ok := errors.AsType[*RejectedError](err); ok {
 		response.Rejection = rejected.Reason

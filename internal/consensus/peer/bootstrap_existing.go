@@ -59,3 +59,21 @@ func (e *ClusterExistsError) Error() string {
 	return fmt.Sprintf("cluster %s knows %q with another data directory: use that directory (never an older copy) or, if it is lost or corrupt, replace the member (leasenode member replace %s)",
 		e.Members.ClusterID(), e.ID, e.ID)
 }
+
+// noteCaller handles a member of some cluster that has dialed this node during its bootstrap. That happens when
+// this node has lost its disk, and its old cluster still calls it. From the handshake, the bootstrap learns
+// that the cluster exists, even if the caller is not in --cluster.
+//
+// The caller's cluster must list this node's name at this node's address. One of the two could be a
+// coincidence: names such as n1 are common, and addresses are reused.
+func (p *Port) noteCaller(h Handshake) {
+	b := p.bootstrapInProgress()
+	if b == nil || h.Membership == nil {
+		return
+	}
+	if own, listed := h.Membership.Members.Member(b.identity.ID); listed && own.Addr == b.addrs[own.ID] {
+		b.receive(h)
+	} else {
+		b.warn(h.ID, "ignoring connection from a member of another cluster", "cluster", h.Cluster)
+	}
+}

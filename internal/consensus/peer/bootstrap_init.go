@@ -29,7 +29,7 @@ type Approval struct {
 // Init completes the [Bootstrap] in progress, and returns when this node has stored the membership.
 // If the node already belongs to a cluster, Init only checks that it matches req. Errors:
 // [*lease.InvalidError], [*lease.InitError], [lease.ErrUnavailable] while initial members are missing, and
-// [lease.ErrOutcomeUnknown].
+// [lease.ErrOutcomeUnknown]. If the cluster does not match req, the result still has its ID.
 func (p *Port) Init(ctx context.Context, req lease.InitRequest) (lease.InitResult, error) {
 	if err := req.Validate(); err != nil {
 		return lease.InitResult{}, err
@@ -44,28 +44,34 @@ func (p *Port) Init(ctx context.Context, req lease.InitRequest) (lease.InitResul
 	}
 
 	b.dialAll(ctx, p) // finds out which nodes are up right now
-	proposed, err := b.propose(req)
+	expected, err := b.preview(req)
 	if err != nil {
 		return lease.InitResult{}, err
 	}
 
-	result := lease.InitResult{ClusterID: proposed.ClusterID()}
-	if err := checkInit(req, proposed); err != nil {
+	result := lease.InitResult{ClusterID: expected.ClusterID()}
+	if err := checkInit(req, expected); err != nil {
 		return result, err
 	}
 	if req.DryRun {
 		return result, nil
 	}
+	return p.commitInit(ctx, b, req, result.ClusterID)
+}
 
+// commitInit approves the cluster with that ID, and waits until this node has stored a membership.
+func (p *Port) commitInit(
+	ctx context.Context, b *bootstrapper, req lease.InitRequest, clusterID string,
+) (lease.InitResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.handshakeTimeout())
 	defer cancel()
-	b.approve(ctx, p, Approval{ClusterID: result.ClusterID, EpochFloor: req.EpochFloor, AwaitRestore: req.AwaitRestore})
+	b.approve(ctx, p, Approval{ClusterID: clusterID, EpochFloor: req.EpochFloor, AwaitRestore: req.AwaitRestore})
 	select {
 	case <-b.finished:
 	case <-ctx.Done():
 	}
 
-	if m := p.cfg.Identity.Current(); m.Exists() { // a concurrent request may have won
+	if m := p.cfg.Identity.Current(); m.Exists() { // check it, because a concurrent request may have won
 		return lease.InitResult{ClusterID: m.ClusterID()}, checkInit(req, m)
 	}
 	return lease.InitResult{}, fmt.Errorf("node %q has not confirmed the new cluster: %w",
@@ -88,31 +94,14 @@ func checkInit(req lease.InitRequest, m Membership) error {
 	return nil
 }
 
-// noteCaller handles a member of some cluster that has dialed this node during its bootstrap. That happens when
-// this node has lost its disk, and its old cluster still calls it. From the handshake, the bootstrap learns
-// that the cluster exists, even if the caller is not in --cluster.
-//
-// The caller's cluster must list this node's name at this node's address. One of the two could be a
-// coincidence: names such as n1 are common, and addresses are reused.
-func (p *Port) noteCaller(h Handshake) {
-	b := p.bootstrapInProgress()
-	if b == nil || h.Membership == nil {
-		return
-	}
-	if own, listed := h.Membership.Members.Member(b.identity.ID); listed && own.Addr == b.addrs[own.ID] {
-		b.receive(h)
-	} else {
-		b.warn(h.ID, "ignoring connection from a member of another cluster", "cluster", h.Cluster)
-	}
-}
-
-// propose returns the membership that was decided, or else the one that an approval would create.
-func (b *bootstrapper) propose(req lease.InitRequest) (Membership, error) {
+// preview returns the membership that the cluster will have if req is approved. If another request was approved
+// first, that is the membership which it has created.
+func (b *bootstrapper) preview(req lease.InitRequest) (Membership, error) {
 	b.mu.Lock()
 	decided := b.result.members
 	fatalErr := b.result.err
 	missing := b.missingLocked()
-	proposed := InitialMembership(b.newTable())
+	expected := InitialMembership(b.newTable())
 	b.mu.Unlock()
 
 	switch {
@@ -125,9 +114,9 @@ func (b *bootstrapper) propose(req lease.InitRequest) (Membership, error) {
 			b.identity.ID, b.withMismatches(strings.Join(missing, ", ")), lease.ErrUnavailable)
 	}
 
-	proposed.EpochFloor = req.EpochFloor
-	proposed.AwaitRestore = req.AwaitRestore
-	return proposed, nil
+	expected.EpochFloor = req.EpochFloor
+	expected.AwaitRestore = req.AwaitRestore
+	return expected, nil
 }
 
 // decider returns the only node that acts on approvals, so that concurrent ones cannot leave the
@@ -146,7 +135,8 @@ func (b *bootstrapper) approve(ctx context.Context, port *Port, a Approval) {
 
 	h := port.newHandshake(PurposeBootstrap)
 	h.Bootstrap = b.view()
-	if h.Membership != nil { // decided meanwhile
+	alreadyMember := h.Membership != nil // a handshake carries the membership as soon as this node has one
+	if alreadyMember {
 		return
 	}
 

@@ -32,10 +32,9 @@ const contactInterval = time.Second
 // new progress.
 func (p *Port) Contact(ctx context.Context) error {
 	c := &contacts{
-		port:       p,
-		reported:   map[string]uint64{},
-		inProgress: map[contactTarget]bool{},
-		conns:      map[string]net.Conn{},
+		port:        p,
+		members:     map[string]*memberContact{},
+		discovering: map[string]bool{},
 	}
 	c.startExchanges(p.ctx)
 	c.await(ctx)
@@ -81,17 +80,21 @@ type contacts struct {
 	port *Port
 	wg   sync.WaitGroup
 
-	mu sync.Mutex
-	// reported is the progress that each member has received from this process, by raft ID.
-	reported map[string]uint64
-	// inProgress holds the targets with an exchange in progress.
-	inProgress map[contactTarget]bool
-	// conns holds the connections of the latest round, by raft ID.
-	conns map[string]net.Conn
+	mu          sync.Mutex
+	members     map[string]*memberContact // by raft ID
+	discovering map[string]bool           // the addresses at which this node is looking for a member right now
+	exchanges   int                       // how many reports and discoveries are running
 }
 
-// contactTarget is either the raft ID of a member, or an address at which to look for one.
-type contactTarget struct{ member, addr string }
+// memberContact is the state of the reports to one member. contacts.mu guards it.
+type memberContact struct {
+	reporting bool     // a report is running
+	reached   bool     // the latest report has succeeded
+	progress  uint64   // in that report
+	conn      net.Conn // of that report, or nil once it is closed
+}
+
+func (m *memberContact) knows(progress uint64) bool { return m.reached && m.progress == progress }
 
 // await returns when all exchanges have ended, contactGrace after a quorum has responded, or when ctx ends.
 func (c *contacts) await(ctx context.Context) {
@@ -113,18 +116,13 @@ func (c *contacts) await(ctx context.Context) {
 func (c *contacts) idle() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return len(c.inProgress) == 0
+	return c.exchanges == 0
 }
 
 // loop stores this node's progress and reports it, every contactInterval until the port is closed.
 func (c *contacts) loop() {
 	p := c.port
-	defer func() {
-		c.wg.Wait()
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.closeIdleLocked()
-	}()
+	defer c.close()
 
 	for p.ctx.Err() == nil {
 		select {
@@ -140,6 +138,14 @@ func (c *contacts) loop() {
 	}
 }
 
+// close waits for the running exchanges, and closes all connections.
+func (c *contacts) close() {
+	c.wg.Wait()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.closeIdleLocked()
+}
+
 // startExchanges starts an exchange with each member that lacks this node's latest progress or address. It
 // also looks for unreachable members at other addresses.
 func (c *contacts) startExchanges(ctx context.Context) {
@@ -152,20 +158,21 @@ func (c *contacts) startExchanges(ctx context.Context) {
 	defer c.mu.Unlock()
 
 	for _, m := range members.Members {
-		id := members.ServerID(m.ID, m.Incarnation)
-		reported, reached := c.reported[id]
-		informed := reached && reported == progress
-		if m.ID == own.ID || (informed && !repeat) {
+		if m.ID == own.ID {
 			continue
 		}
-		c.startLocked(contactTarget{member: id}, func() { c.reportProgress(ctx, id, progress) })
-		if !reached {
-			for _, addr := range p.otherAddrs(id) {
-				c.startLocked(contactTarget{addr: addr}, func() { p.discover(ctx, addr) })
-			}
+		id := members.ServerID(m.ID, m.Incarnation)
+		if c.members[id] == nil {
+			c.members[id] = &memberContact{}
+		}
+		if repeat || !c.members[id].knows(progress) {
+			c.startReportLocked(ctx, id, progress)
+		}
+		if !c.members[id].reached {
+			c.startDiscoveryLocked(ctx, id)
 		}
 	}
-	c.closeIdleLocked()
+	c.closeIdleLocked() // a connection is kept only while every round has something to report
 }
 
 // mustRepeatReports reports whether this node has to contact even the members that know its progress.
@@ -179,29 +186,54 @@ func (p *Port) mustRepeatReports(members Membership, progress uint64) bool {
 	return moved || behind
 }
 
-// closeIdleLocked closes the connections that no exchange is about to use.
+// closeIdleLocked closes the connections that no report is using.
 func (c *contacts) closeIdleLocked() {
-	for id, conn := range c.conns {
-		if !c.inProgress[contactTarget{member: id}] {
-			_ = conn.Close()
-			delete(c.conns, id)
+	for _, m := range c.members {
+		if m.conn != nil && !m.reporting {
+			_ = m.conn.Close()
+			m.conn = nil
 		}
 	}
 }
 
-// startLocked runs exchange in the background, unless one with that target is in progress.
-func (c *contacts) startLocked(target contactTarget, exchange func()) {
-	if c.inProgress[target] {
+// startReportLocked reports progress to member id in the background, unless a report is running already.
+func (c *contacts) startReportLocked(ctx context.Context, id string, progress uint64) {
+	m := c.members[id]
+	if m.reporting {
 		return
 	}
-	c.inProgress[target] = true
+	m.reporting = true
+	c.exchanges++
 	c.wg.Go(func() {
-		exchange()
+		c.reportProgress(ctx, id, progress)
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		delete(c.inProgress, target)
-		wakeup.Signal(c.port.contacted)
+		m.reporting = false
+		c.exchangeEndedLocked()
 	})
+}
+
+// startDiscoveryLocked looks for member id at other addresses, in the background.
+func (c *contacts) startDiscoveryLocked(ctx context.Context, id string) {
+	for _, addr := range c.port.otherAddrs(id) {
+		if c.discovering[addr] {
+			continue
+		}
+		c.discovering[addr] = true
+		c.exchanges++
+		c.wg.Go(func() {
+			c.port.discover(ctx, addr)
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			delete(c.discovering, addr)
+			c.exchangeEndedLocked()
+		})
+	}
+}
+
+func (c *contacts) exchangeEndedLocked() {
+	c.exchanges--
+	wakeup.Signal(c.port.contacted)
 }
 
 // reportProgress reports progress to member id, and records whether that has succeeded.
@@ -211,25 +243,27 @@ func (c *contacts) reportProgress(ctx context.Context, id string, progress uint6
 	conn, err := c.exchangeWith(ctx, id)
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	m := c.members[id]
 	if err != nil {
-		delete(c.reported, id)
-		delete(c.conns, id)
+		m.reached = false
+		m.conn = nil
 		return
 	}
-	c.reported[id] = progress
-	c.conns[id] = conn
+	m.reached = true
+	m.progress = progress
+	m.conn = conn
 }
 
 // exchangeWith exchanges handshakes with a member, on the previous connection if that still works.
 func (c *contacts) exchangeWith(ctx context.Context, id string) (net.Conn, error) {
 	c.mu.Lock()
 	p := c.port
-	conn := c.conns[id]
+	conn := c.members[id].conn
 	c.mu.Unlock()
 	if conn != nil {
 		response, err := p.exchange(ctx, conn, p.newHandshake(PurposeProbe))
 		if err == nil {
-			err = p.authenticateAs(id, response)
+			err = p.acceptFromDialed(id, response)
 		}
 		if err == nil && response.Rejection == "" {
 			return conn, nil
@@ -244,7 +278,7 @@ func (c *contacts) exchangeWith(ctx context.Context, id string) (net.Conn, error
 // other's address.
 func (p *Port) discover(ctx context.Context, addr string) {
 	if response, err := p.handshakeAt(ctx, addr, PurposeProbe); err == nil {
-		_ = p.authenticateFromAnywhere(response) // ignore nodes that are not members
+		_ = p.acceptFromAnywhere(response) // ignore nodes that are not members
 	}
 }
 

@@ -17,7 +17,7 @@ import (
 func TestProgressReportsReuseConnection(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n1, n2 := offlinePair(t)
-		require.NoError(t, n2.authenticate(n1.newHandshake(PurposeProbe)))
+		require.NoError(t, n2.acceptHandshake(n1.newHandshake(PurposeProbe)))
 		var applied atomic.Uint64
 		dialed := make(chan net.Conn, 10)
 		n1.cfg.Applied = applied.Load

@@ -89,7 +89,7 @@ func (p *Port) dialWith(ctx context.Context, id string, handshake Handshake) (ne
 		err = p.handleRejection(id, response)
 	}
 	if err == nil && handshake.Purpose != PurposeIdentify {
-		err = p.authenticateAs(id, response)
+		err = p.acceptFromDialed(id, response)
 	}
 
 	if err != nil {
@@ -106,7 +106,7 @@ func (p *Port) dialWith(ctx context.Context, id string, handshake Handshake) (ne
 func (p *Port) handleRejection(id string, response Handshake) error {
 	if p.membership().Exists() {
 		// This stops the node if the response shows that it was removed or rolled back.
-		_ = p.authenticate(response)
+		_ = p.acceptHandshake(response)
 	}
 	if response.Rejection != noClusterYet { // that one is normal during init and member add
 		p.logRejection(id, response.Rejection)

@@ -2,7 +2,6 @@ package peer
 
 import (
 	"crypto/ed25519"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -32,32 +31,22 @@ type Identity struct {
 	// Vouchers prove the membership of a node that is not an initial member.
 	Vouchers []Voucher `json:"vouchers,omitempty"`
 
-	// StartCount counts process starts on this directory. ProcessNonce is a random ID of the latest
-	// start. Peers use them to detect stale connections, rolled-back directories and duplicate
-	// processes.
-	StartCount   uint64 `json:"start_count"`
-	ProcessNonce string `json:"process_nonce"`
-	// Lineage has a part of the nonce of each recent start. A copy that is started gets other nonces than the
-	// original, so the two differ even when their start counts are equal.
-	Lineage Lineage `json:"lineage,omitempty"`
-	// Progress is the applied index, which is stored about once per second. Resumed has the Progress with
-	// which each recent start began, the newest last. A copy that was made while the node ran resumes with
-	// less progress than the members have seen.
-	Progress uint64   `json:"progress,omitempty"`
-	Resumed  []uint64 `json:"resumed,omitempty"`
+	startHistory
 
 	// Membership is the newest one that is known; empty until the node belongs to a cluster.
 	Membership Membership `json:"membership,omitzero"`
 	// Settings are the cluster settings agreed at bootstrap. The first leader proposes them
 	// regardless of its flags.
 	Settings setting.Values `json:"settings,omitzero"`
-	// Joined is set once the raft log has its first entry. If it is set and the log is empty,
-	// the log was lost.
+	// Joined is set by the last step of joining, once the raft log has its first entry. If it is set and the log is
+	// empty, the log was lost.
 	Joined bool `json:"joined,omitempty"`
 	// LastStarts holds the latest known start of each other member, by raft ID.
 	LastStarts map[string]LastStart `json:"last_starts,omitempty"`
 	// Checksum is the SHA-256 of the file with this field empty.
 	Checksum string `json:"checksum"`
+
+	// The remaining fields are not stored.
 
 	path  string
 	write func(path string, data []byte, perm fs.FileMode) error
@@ -132,15 +121,6 @@ func newIdentity(dir, id string) (*Identity, error) {
 	}, nil
 }
 
-// recordStart adds a start to the history, before the identity is shared.
-func (i *Identity) recordStart() {
-	excess := max(0, len(i.Resumed)+1-maxResumed) // the oldest values, which make room for the new one
-	i.Resumed = append(i.Resumed[excess:], i.Progress)
-	i.StartCount++
-	i.ProcessNonce = rand.Text()
-	i.Lineage = i.Lineage.with(i.ProcessNonce)
-}
-
 // ClusterID returns the ID of the node's cluster, or "" before it belongs to one.
 func (i *Identity) ClusterID() string { return i.Current().ClusterID() }
 
@@ -169,7 +149,7 @@ func (i *Identity) Usable() error {
 }
 
 // Join durably stores the membership of the cluster that the node belongs to, and the settings of
-// its bootstrap.
+// its bootstrap. That is the first step of joining, and [Identity.SetJoined] is the last.
 func (i *Identity) Join(m Membership, settings setting.Values) error {
 	return i.change(func() {
 		i.Membership = m
@@ -205,7 +185,8 @@ func (i *Identity) progress() uint64 {
 	return i.Progress
 }
 
-// checkpoint stores the progress of this node and of the members, if any has changed.
+// checkpoint stores the progress of this node. The file is written as a whole, so that also stores the progress of the
+// members, which their handshakes have updated in LastStarts.
 func (i *Identity) checkpoint(applied uint64) error {
 	return i.change(func() { i.Progress = max(i.Progress, applied) })
 }

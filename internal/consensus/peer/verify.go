@@ -6,8 +6,13 @@ import (
 	"strings"
 )
 
-// This file decides whether to accept the handshake h of another node. The entry points are verifyCaller() for an
-// incoming connection, and authenticateAs() for an outgoing one. Any TLS certificate has been checked before.
+// This file decides whether to accept the handshake h of another node. Any TLS certificate has been checked before.
+//
+// An accepted handshake takes effect: from a member, this node learns news such as its address and its latest start.
+// That happens in acceptHandshake. Two cases need a further check:
+//
+//   - This node has dialed a member, but its replacement may have responded: acceptFromDialed.
+//   - The sender could be anywhere, so it may run on a copy of a member's directory: acceptFromAnywhere.
 
 // Rejections that the rejected node acts on. They are part of the protocol.
 const (
@@ -15,33 +20,44 @@ const (
 	duplicateProcess = "another process is running at its address with the same data directory or a copy"
 )
 
-// verifyCaller returns an error if a connection from another node is rejected.
-func (p *Port) verifyCaller(h Handshake) error {
-	switch {
-	case h.Purpose == PurposeIdentify: // anyone may ask who this node is
+// acceptCaller handles the handshake of an incoming connection. It returns an error if that is rejected.
+func (p *Port) acceptCaller(h Handshake) error {
+	if h.Purpose == PurposeIdentify { // anyone may ask who this node is
 		return nil
-	case h.TestClock != p.cfg.TestClock:
+	}
+	if h.TestClock != p.cfg.TestClock {
 		return &RejectedError{
 			ID:     h.ID,
 			Reason: "only one of the two nodes has a test clock, which would expire leases early: run them in separate clusters",
 		}
-	case h.Purpose == PurposeJoin:
+	}
+
+	switch h.Purpose {
+	case PurposeJoin:
 		return p.addPending(h) // lists the caller as waiting to be added
-	case h.Purpose == PurposeBootstrap:
-		return p.authenticate(h)
-	case p.listeners[h.Purpose] == nil && h.Purpose != PurposeProbe:
+	case PurposeBootstrap:
+		return p.acceptHandshake(h)
+	default:
+		return p.acceptMemberCall(h)
+	}
+}
+
+// acceptMemberCall handles an incoming connection that only a member may open.
+func (p *Port) acceptMemberCall(h Handshake) error {
+	if p.listeners[h.Purpose] == nil && h.Purpose != PurposeProbe {
 		return &RejectedError{ID: h.ID, Reason: fmt.Sprintf("unknown connection purpose %q", h.Purpose)}
-	case !p.membership().Exists():
+	}
+	if !p.membership().Exists() {
 		p.noteCaller(h) // tells a bootstrap in progress that a cluster may exist already
 		return &RejectedError{ID: h.ID, Reason: noClusterYet}
 	}
-	return p.authenticateFromAnywhere(h)
+	return p.acceptFromAnywhere(h)
 }
 
-// authenticateAs is [Port.authenticate] for a node dialed as id. A replacement node has the same name but a different
+// acceptFromDialed handles a node dialed as id. A replacement node has the same name but a different
 // raft ID, and must not vote on behalf of its predecessor.
-func (p *Port) authenticateAs(id string, h Handshake) error {
-	if err := p.authenticate(h); err != nil {
+func (p *Port) acceptFromDialed(id string, h Handshake) error {
+	if err := p.acceptHandshake(h); err != nil {
 		return err
 	}
 	if m := p.membership(); m.Exists() && m.ServerID(h.ID, h.Incarnation) != id {
@@ -50,17 +66,17 @@ func (p *Port) authenticateAs(id string, h Handshake) error {
 	return nil
 }
 
-// authenticateFromAnywhere is [Port.authenticate] for a node that was not dialed at its known address. If such a node
+// acceptFromAnywhere handles a node that was not dialed at its known address. If such a node
 // reports a new start, the member may have restarted. But someone may also have started a copy of its directory
 // elsewhere, while the original still runs.
-func (p *Port) authenticateFromAnywhere(h Handshake) error {
+func (p *Port) acceptFromAnywhere(h Handshake) error {
 	id := p.membership().ServerID(h.ID, h.Incarnation)
 	if h.StartCount > p.cfg.Identity.lastStart(id).StartCount {
 		if err := p.checkSingleProcess(h); err != nil {
 			return err
 		}
 	}
-	return p.authenticate(h)
+	return p.acceptHandshake(h)
 }
 
 // checkSingleProcess dials the address of a node that reports a new start count. If another
@@ -79,9 +95,9 @@ func (p *Port) checkSingleProcess(h Handshake) error {
 	return nil
 }
 
-// authenticate verifies that the sender of h is a member, and only then learns from h. While either node is still
+// acceptHandshake verifies that the sender of h is a member, and only then learns from h. While either node is still
 // bootstrapping, there is no membership to verify, and the handshake serves only the bootstrap.
-func (p *Port) authenticate(h Handshake) error {
+func (p *Port) acceptHandshake(h Handshake) error {
 	if !p.membership().Exists() {
 		p.passToBootstrap(h)
 		return nil

@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// These tests pass handshakes between ports by hand: a.authenticate(b.newHandshake(…)) is a's check of b.
+// These tests pass handshakes between ports by hand: a.acceptHandshake(b.newHandshake(…)) is a's check of b.
 // Opening another port on the same directory is a restart. checkpoint(n) stores a progress of n, and
 // checkpoint(0) only stores what the node has learned of others. A made-up LastStart with a high StartCount
 // tells a node that it was rolled back.
@@ -80,11 +80,11 @@ func TestLaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
 		h := n4.newHandshake(PurposeRaft)
 		h.Vouchers, h.LastStarts = slices.Clone(h.Vouchers), map[string]LastStart{"n1": {StartCount: 99}}
 		forge(&h)
-		if err := lagging.authenticate(h); err == nil || lagging.membership().Index != 1 || lagging.cfg.Identity.Usable() != nil {
-			t.Fatalf("authenticate(%s) = %v, want an error and no state change", name, err)
+		if err := lagging.acceptHandshake(h); err == nil || lagging.membership().Index != 1 || lagging.cfg.Identity.Usable() != nil {
+			t.Fatalf("acceptHandshake(%s) = %v, want an error and no state change", name, err)
 		}
 	}
-	require.NoError(t, lagging.authenticate(n4.newHandshake(PurposeRaft)))
+	require.NoError(t, lagging.acceptHandshake(n4.newHandshake(PurposeRaft)))
 	m := lagging.membership()
 	if len(m.Members) != 4 {
 		t.Fatalf("members = %v, want 4", m.Members.Names())
@@ -94,8 +94,8 @@ func TestLaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
 	require.NoError(t, lagging.SetMembership(m))
 	h := n4.newHandshake(PurposeRaft)
 	h.Membership.Index = 1000
-	if err := lagging.authenticate(h); err == nil || lagging.membership().Index != m.Index {
-		t.Errorf("authenticate(removed member) = %v, want an error and no membership change", err)
+	if err := lagging.acceptHandshake(h); err == nil || lagging.membership().Index != m.Index {
+		t.Errorf("acceptHandshake(removed member) = %v, want an error and no membership change", err)
 	}
 }
 
@@ -114,30 +114,30 @@ func TestCopyOfRunningNodeIsDetectedAsRollback(t *testing.T) {
 	delayed := n2.newHandshake(PurposeProbe)
 	copied := t.TempDir()
 	require.NoError(t, os.CopyFS(copied, os.DirFS(dirOf(n2))))
-	require.NoError(t, witness.authenticate(delayed))
+	require.NoError(t, witness.acceptHandshake(delayed))
 	require.NoError(t, n2.cfg.Identity.checkpoint(20))
-	require.NoError(t, witness.authenticate(n2.newHandshake(PurposeProbe)))
-	require.NoError(t, witness.authenticate(delayed))
+	require.NoError(t, witness.acceptHandshake(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, witness.acceptHandshake(delayed))
 	require.NoError(t, witness.cfg.Identity.checkpoint(0))
 	witness = offlinePort(t, dirOf(witness), "n1")
 
 	// Neither further progress nor a restart hides the rollback.
 	require.NoError(t, offlinePort(t, copied, "n2").cfg.Identity.checkpoint(30))
 	outdated := offlinePort(t, copied, "n2")
-	if witness.authenticate(outdated.newHandshake(PurposeRaft)) == nil {
+	if witness.acceptHandshake(outdated.newHandshake(PurposeRaft)) == nil {
 		t.Error("the witness accepts the copy")
 	}
-	proved := outdated.authenticate(witness.newHandshake(PurposeRaft))
-	restarted := offlinePort(t, copied, "n2").authenticate(witness.newHandshake(PurposeRaft))
+	proved := outdated.acceptHandshake(witness.newHandshake(PurposeRaft))
+	restarted := offlinePort(t, copied, "n2").acceptHandshake(witness.newHandshake(PurposeRaft))
 	for _, err := range []error{proved, restarted} {
 		if _, ok := errors.AsType[*RolledBackError](err); !ok {
-			t.Errorf("authenticate() = %v, want a RolledBackError", err)
+			t.Errorf("acceptHandshake() = %v, want a RolledBackError", err)
 		}
 	}
 
 	n2 = offlinePort(t, dirOf(n2), "n2")
-	require.NoError(t, n2.authenticate(witness.newHandshake(PurposeRaft)))
-	require.NoError(t, witness.authenticate(n2.newHandshake(PurposeRaft)))
+	require.NoError(t, n2.acceptHandshake(witness.newHandshake(PurposeRaft)))
+	require.NoError(t, witness.acceptHandshake(n2.newHandshake(PurposeRaft)))
 }
 
 // The start that was seen is too old to be in Resumed, but all the later ones began at progress 10.
@@ -156,7 +156,7 @@ func TestRolledBackNodeRejectsPeersWhileItsDiskIsSlow(t *testing.T) {
 	plain := n1.newHandshake(PurposeRaft)
 	proof := n1.newHandshake(PurposeRaft)
 	proof.LastStarts = map[string]LastStart{"n2": {StartCount: 9}}
-	require.NoError(t, n2.authenticate(plain))
+	require.NoError(t, n2.acceptHandshake(plain))
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	local, remote := net.Pipe()
@@ -166,9 +166,9 @@ func TestRolledBackNodeRejectsPeersWhileItsDiskIsSlow(t *testing.T) {
 
 	n2.cfg.Identity.writing.Lock() // a checkpoint waits for the disk
 	defer n2.cfg.Identity.writing.Unlock()
-	wg.Go(func() { _ = n2.authenticate(proof) })
+	wg.Go(func() { _ = n2.acceptHandshake(proof) })
 	_, _ = remote.Read(make([]byte, 1)) // until n2 closes the connection
-	if n2.authenticate(plain) == nil {
+	if n2.acceptHandshake(plain) == nil {
 		t.Error("the peer can reconnect")
 	}
 }
@@ -177,7 +177,7 @@ func TestCommittedIndexOfLateMemberCounts(t *testing.T) {
 	n1, late := offlinePair(t)
 	require.NoError(t, n1.Contact(t.Context()))
 	require.NoError(t, late.cfg.Identity.checkpoint(7))
-	require.NoError(t, n1.authenticate(late.newHandshake(PurposeProbe)))
+	require.NoError(t, n1.acceptHandshake(late.newHandshake(PurposeProbe)))
 	if got := n1.Committed(); got != 7 {
 		t.Errorf("Committed() = %d, want 7", got)
 	}
@@ -204,11 +204,11 @@ func TestPeerReportStopsOnlyTheCurrentProcess(t *testing.T) {
 			n2.cfg.Expelled = func(err error) { cause = err }
 			h := n1.newHandshake(PurposeProbe)
 			report(&h)
-			if err := n2.authenticate(h); err == nil || cause == nil {
-				t.Fatalf("authenticate: got %v and stop cause %v, want two errors", err, cause)
+			if err := n2.acceptHandshake(h); err == nil || cause == nil {
+				t.Fatalf("acceptHandshake: got %v and stop cause %v, want two errors", err, cause)
 			}
 			require.NoError(t, n2.cfg.Identity.checkpoint(1))
-			require.NoError(t, offlinePort(t, dirOf(n2), "n2").authenticate(n1.newHandshake(PurposeProbe)))
+			require.NoError(t, offlinePort(t, dirOf(n2), "n2").acceptHandshake(n1.newHandshake(PurposeProbe)))
 		})
 	}
 }
@@ -227,7 +227,7 @@ func TestDiscoveryIgnoresDuplicateOfRunningMember(t *testing.T) {
 	}
 	n1.cfg.Timeout = time.Minute
 	n1.discover(t.Context(), "copy")
-	require.NoError(t, n1.authenticate(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, n1.acceptHandshake(n2.newHandshake(PurposeProbe)))
 }
 
 func TestIdentityIsReadableDuringWrite(t *testing.T) {
@@ -244,7 +244,7 @@ func TestIdentityIsReadableDuringWrite(t *testing.T) {
 		}
 		return nil
 	}
-	require.NoError(t, n1.authenticate(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, n1.acceptHandshake(n2.newHandshake(PurposeProbe)))
 	require.NoError(t, identity.checkpoint(0))
 	if writes != 1 {
 		t.Errorf("one change: got %d writes, want 1", writes)
@@ -270,9 +270,9 @@ func TestHaltedNodeAdoptsNoMembership(t *testing.T) {
 	h.Membership.Index = 9
 	for _, starts := range []map[string]LastStart{{"n2": {StartCount: 9}}, nil} {
 		h.LastStarts = starts
-		err := n2.authenticate(h)
+		err := n2.acceptHandshake(h)
 		if index := n2.cfg.Identity.Current().Index; err == nil || index != bootstrapIndex {
-			t.Fatalf("authenticate() = %v with membership %d, want an error and membership %d", err, index, bootstrapIndex)
+			t.Fatalf("acceptHandshake() = %v with membership %d, want an error and membership %d", err, index, bootstrapIndex)
 		}
 	}
 }
@@ -283,29 +283,29 @@ func TestRollbackEvidenceOutlastsRestartLoop(t *testing.T) {
 	copied := t.TempDir()
 	require.NoError(t, os.CopyFS(copied, os.DirFS(dirOf(n2))))
 	require.NoError(t, n2.cfg.Identity.checkpoint(20))
-	require.NoError(t, witness.authenticate(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, witness.acceptHandshake(n2.newHandshake(PurposeProbe)))
 	outdated := offlinePort(t, copied, "n2")
 	require.NoError(t, outdated.cfg.Identity.checkpoint(30)) // while the witness was unreachable
 	for restarts := range 2 * maxMarks {
-		if witness.authenticate(outdated.newHandshake(PurposeProbe)) == nil {
+		if witness.acceptHandshake(outdated.newHandshake(PurposeProbe)) == nil {
 			t.Fatalf("the witness accepts the copy after %d restarts", restarts)
 		}
 		outdated.cfg.Identity.recordStart()
 	}
 	require.NoError(t, n2.cfg.Identity.checkpoint(21))
-	require.NoError(t, witness.authenticate(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, witness.acceptHandshake(n2.newHandshake(PurposeProbe)))
 	require.NoError(t, witness.cfg.Identity.checkpoint(0))
 	witness = offlinePort(t, dirOf(witness), "n1")
-	err := outdated.authenticate(witness.newHandshake(PurposeProbe))
+	err := outdated.acceptHandshake(witness.newHandshake(PurposeProbe))
 	if _, ok := errors.AsType[*RolledBackError](err); !ok {
-		t.Errorf("authenticate() on the copy = %v, want a RolledBackError", err)
+		t.Errorf("acceptHandshake() on the copy = %v, want a RolledBackError", err)
 	}
 
 	for range 2 * maxMarks { // the original may restart any number of times unseen
 		n2.cfg.Identity.recordStart()
 	}
-	require.NoError(t, n2.authenticate(witness.newHandshake(PurposeProbe)))
-	require.NoError(t, witness.authenticate(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, n2.acceptHandshake(witness.newHandshake(PurposeProbe)))
+	require.NoError(t, witness.acceptHandshake(n2.newHandshake(PurposeProbe)))
 }
 
 // n3 moves, and tells only n2. n1 learns the new address from n2, even after n2 has restarted.
@@ -314,14 +314,14 @@ func TestAddressOfLatestStartSpreadsThroughPeers(t *testing.T) {
 	n3 := sponsor(t, n2, "n3")
 	id := n3.cfg.Identity.ServerID()
 	n3.cfg.PeerAddr = "old:1"
-	require.NoError(t, n1.authenticate(n3.newHandshake(PurposeProbe)))
+	require.NoError(t, n1.acceptHandshake(n3.newHandshake(PurposeProbe)))
 	require.Equal(t, "old:1", n1.AdvertisedAddr(id))
 
 	n3 = offlinePort(t, dirOf(n3), "n3")
 	n3.cfg.PeerAddr = "new:1"
-	require.NoError(t, n2.authenticate(n3.newHandshake(PurposeProbe)))
+	require.NoError(t, n2.acceptHandshake(n3.newHandshake(PurposeProbe)))
 	n2 = offlinePort(t, dirOf(n2), "n2")
-	require.NoError(t, n1.authenticate(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, n1.acceptHandshake(n2.newHandshake(PurposeProbe)))
 	require.Equal(t, []string{"new:1"}, n1.otherAddrs(id))
 	require.Empty(t, n1.AdvertisedAddr(id), "a leader would record the old address again")
 }
