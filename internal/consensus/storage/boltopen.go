@@ -13,18 +13,20 @@ import (
 
 // openBolt verifies and opens the file.
 //
-// A valid file has at most one transaction after its newest [seal], and opening it with raft-boltdb adds such a
-// transaction. So that a crash cannot leave two, openBolt makes sure that the newest transaction has a seal, then opens
-// the file, and then writes a seal again.
+// bbolt numbers its transactions. A [seal] is a record with the number of the transaction that wrote it, and a file
+// is valid only if at most one transaction follows its newest seal. A crash must leave it valid after each step:
+//
+//  1. ensureSealed writes a seal, unless the file ends with one.
+//  2. raft-boltdb opens the file, which adds one transaction without a seal.
+//  3. sealAfterOpen writes a seal again.
 func openBolt(path string) (*opened, error) {
 	scan, err := scanBolt(path)
 	if err != nil {
 		return nil, err
 	}
 
-	// After a process crash, the newest transaction may be only in the page cache. Sync it first. If it is number 41,
-	// then 42 reuses pages of 40, which would still be the newest on the disk. A power failure would then corrupt the
-	// file.
+	// After a process crash, the newest transaction may be only in the page cache. Sync it first, because the next
+	// write reuses the pages that it has freed. The state on the disk still needs those after a power failure.
 	if err := syncFile(path); err != nil {
 		return nil, openFailed(path, err)
 	}
@@ -57,37 +59,47 @@ func openBolt(path string) (*opened, error) {
 
 // ensureSealed makes sure that the newest transaction has a seal with no deletion pending, and returns its number.
 func ensureSealed(scan *boltScan) (uint64, error) {
-	newestTx := scan.pages.meta.transaction
 	if scan.ending == endsSealed {
-		return newestTx, nil
+		return scan.pages.meta.transaction, nil
 	}
+	sealingTx := scan.pages.meta.transaction + 1
+
 	// Use bbolt directly, because opening the file with raft-boltdb would first add a transaction without a seal.
 	err := catchPanic(scan.path, func() error {
 		db, err := bbolt.Open(scan.path, 0o600, boltOptions())
 		if err != nil {
 			return err
 		}
-		err = db.Update(func(tx *bbolt.Tx) error { return reseal(tx, scan) })
+		err = db.Update(func(tx *bbolt.Tx) error {
+			if err := finishDeletion(tx, scan.seal.pending); err != nil {
+				return err
+			}
+			return writeSeal(tx, scan)
+		})
 		return errors.Join(err, db.Close())
 	})
-	return newestTx + 1, err
+	return sealingTx, err
 }
 
-// reseal deletes the entries that are pending deletion, if any, and writes a new seal.
-func reseal(tx *bbolt.Tx, scan *boltScan) error {
+// finishDeletion deletes the pending entries, if any. A seal announces a deletion, and the next transaction performs
+// it, so a crash can come between the two.
+func finishDeletion(tx *bbolt.Tx, pending Range) error {
 	logs := tx.Bucket([]byte(boltLogs))
-	pending := scan.seal.pending
 	for i := pending.First; pending.has(i); i++ {
 		if err := logs.Delete(entryKey(i)); err != nil {
 			return fmt.Errorf("delete entry %d: %w", i, err)
 		}
 	}
+	return nil
+}
+
+func writeSeal(tx *bbolt.Tx, scan *boltScan) error {
 	sealed := seal{transaction: uint64(tx.ID()), metadata: scan.metadata.encode()}
 	value, err := scan.coder.encode(metadataIndex, sealed.encode())
 	if err != nil {
 		return err
 	}
-	return logs.Put(entryKey(metadataIndex), value)
+	return tx.Bucket([]byte(boltLogs)).Put(entryKey(metadataIndex), value)
 }
 
 // sealAfterOpen writes a seal, after checking that only the opening of the file has followed sealedTx.

@@ -53,38 +53,43 @@ func (s *scan) readSegments() error {
 
 // readSegment visits the records of one segment.
 func (s *scan) readSegment(index int, c *content) error {
-	for at := uint32(firstRecordBlock); at < c.blocks; {
-		header, payload, predecessor, ok := c.record(at)
-		switch {
-		case ok:
-			record := completeRecord{
-				extent:      extent{blockPosition{index, at}, header.parts},
-				number:      header.record,
-				previousSum: predecessor.sum,
-				payload:     payload,
-			}
+	at := blockPosition{index, firstRecordBlock}
+	for at.block < c.blocks {
+		if record, complete := c.completeRecordAt(at); complete {
 			if err := s.addRecord(record); err != nil {
 				return err
 			}
-			at += header.parts
+			at = record.end()
 			continue
-		case at >= c.used: // only zeros remain
+		}
+		if at.block >= c.used { // only zeros remain
 			return nil
 		}
-
-		// A crash can tear only one record: the one that directly follows the last complete one.
-		followsRecord := s.result.torn == nil && !s.inGap
-		if parts, ok := c.tornAt(at, s.result.lastRecord.number+1); ok && followsRecord {
-			s.result.torn = &extent{blockPosition{index, at}, parts}
+		if torn := s.tornRecordAt(c, at); torn != nil {
+			s.result.torn = torn
 			return nil
 		}
-
-		// Anything else is corruption. Skip it, and look for the next complete record.
-		bad := c.firstBad(at)
-		s.corruptBlock(blockPosition{index, bad}, "invalid block")
-		at = max(bad, at+1) // a record may begin at the unexpected block, but always advance
+		at = s.skipCorruption(c, at)
 	}
 	return nil
+}
+
+// tornRecordAt returns the torn record at that position, or nil. A crash can tear only one record: the one that
+// directly follows the last complete one.
+func (s *scan) tornRecordAt(c *content, at blockPosition) *extent {
+	followsRecord := s.result.torn == nil && !s.inGap
+	parts, torn := c.tornAt(at.block, s.result.lastRecord.number+1)
+	if !torn || !followsRecord {
+		return nil
+	}
+	return &extent{at, parts}
+}
+
+// skipCorruption records the first invalid block from that position on, and returns where to look for a record next.
+func (s *scan) skipCorruption(c *content, at blockPosition) blockPosition {
+	bad := c.firstBad(at.block)
+	s.corruptBlock(blockPosition{at.segment, bad}, "invalid block")
+	return blockPosition{at.segment, max(bad, at.block+1)} // a record may begin at the bad block, but always advance
 }
 
 // completeRecord is a record whose blocks are all valid.
@@ -93,6 +98,16 @@ type completeRecord struct {
 	number      uint64
 	previousSum uint32 // the checksum of the record before it, which chains the two together
 	payload     []byte
+}
+
+func (c *content) completeRecordAt(at blockPosition) (r completeRecord, complete bool) {
+	header, payload, predecessor, complete := c.record(at.block)
+	return completeRecord{
+		extent:      extent{at, header.parts},
+		number:      header.record,
+		previousSum: predecessor.sum,
+		payload:     payload,
+	}, complete
 }
 
 func (r completeRecord) id() recordID {
@@ -150,12 +165,11 @@ func (s *scan) isNext(at blockPosition, record uint64) bool {
 	return at.segment == 0 && (truncated || record == 1)
 }
 
-// finish checks whether records are missing at the end, and whether a lost record can be newer than the last one.
+// finish checks the end of the log. It sets result.Newest if no record after the last accepted one can have been lost.
 func (s *scan) finish() {
 	last, marked := s.result.lastRecord.number, s.result.marker.newest.number
 	switch {
 	case s.result.Corruption != nil && s.result.markerFile == nil: // no marker says where the log should end
-		return
 	case !s.hasRecords():
 		s.corrupt(segmentName(1), wholeFile, "log has no records")
 	case last < marked:
@@ -164,6 +178,7 @@ func (s *scan) finish() {
 			at = s.result.torn.at
 		}
 		s.corruptBlock(at, fmt.Sprintf("the log ends at record %d, expected %d", last, marked))
+	default:
+		s.result.Newest = !s.inGap && !s.segmentsIncomplete
 	}
-	s.result.Newest = !s.inGap && !s.segmentsIncomplete
 }
