@@ -10,6 +10,10 @@ import (
 
 // This file decides when a leaderless node campaigns. Once a quorum would vote for it, the node waits for as long as
 // the better candidates need to try first, and then starts an election.
+//
+// For example, A and B lose their leader. Each "polls" the other, which means that it reads its latest ping response,
+// and finds that it could win. A is the better candidate, and campaigns immediately. B waits for the time of one
+// election, and campaigns only if A has not taken over by then.
 
 // pollGrace is how long a candidate waits for the remaining voters once a quorum agrees.
 const pollGrace = 20 * time.Millisecond
@@ -57,9 +61,15 @@ func (d *Detector) mayCampaignLocked(s Status, t tally) bool {
 	}
 	wait := time.Duration(t.betterCandidates) * d.electionTimeLocked(s)
 	if t.undecided > 0 {
-		wait += pollGrace + d.quorumRoundTripLocked(s)
+		wait += pollGrace + d.latestQuorumRoundTripLocked(s)
 	}
 	return time.Since(d.candidacy.agreedAt) >= wait
+}
+
+// repollLocked updates the poll, and reports whether this node may campaign now.
+func (d *Detector) repollLocked(s Status) bool {
+	poll := d.updatePollLocked(s)
+	return d.mayCampaignLocked(s, poll)
 }
 
 // tryCampaign starts an election if the poll still allows it.
@@ -69,11 +79,11 @@ func (d *Detector) tryCampaign() {
 	if !allowed {
 		return
 	}
-	previousTerm := status.Term
+
+	// raft first processes its pending requests, one of which may come from a new leader. So decide again after that.
 	started := d.cfg.Node.Campaign(afterTerm, func() bool {
-		latest := d.cfg.Node.Status()
-		previousTerm = latest.Term
-		return d.confirmCampaign(latest)
+		status = d.cfg.Node.Status()
+		return d.confirmCampaign(status)
 	})
 	if !started {
 		d.campaignAbandoned()
@@ -83,31 +93,27 @@ func (d *Detector) tryCampaign() {
 	d.campaignStarted()
 	wakeup.Signal(d.changed)
 	d.cfg.Count(Campaigned)
-	d.cfg.Logger.Info("a quorum has no working leader; starting an election", "previous_term", previousTerm)
+	d.cfg.Logger.Info("a quorum has no working leader; starting an election", "previous_term", status.Term)
 }
 
 // planCampaign returns the term that a campaign must exceed, and whether this node may campaign now.
 func (d *Detector) planCampaign(s Status) (afterTerm uint64, allowed bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	poll := d.updatePollLocked(s)
-	allowed = d.mayCampaignLocked(s, poll)
+	allowed = d.repollLocked(s)
 	return d.tallyLocked(s).laterTerm, allowed
 }
 
-// confirmCampaign counts the votes again after raft has processed its pending requests, because one of them may
-// have come from a new leader. It returns whether the campaign goes ahead. If so, d.candidacy.starting makes
-// this node's reports say that it is campaigning, so that the others hold back.
-func (d *Detector) confirmCampaign(s Status) bool {
+// confirmCampaign returns whether the campaign goes ahead. If so, this node reports that it is campaigning from now
+// on, so that the others hold back. Either campaignStarted or campaignAbandoned must follow.
+func (d *Detector) confirmCampaign(s Status) (confirmed bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if s.State == raft.Leader {
-		d.candidacy.starting = false
-		return false
+	if s.State != raft.Leader {
+		confirmed = d.repollLocked(s)
 	}
-	poll := d.updatePollLocked(s)
-	d.candidacy.starting = d.mayCampaignLocked(s, poll)
-	return d.candidacy.starting
+	d.candidacy.starting = confirmed
+	return confirmed
 }
 
 func (d *Detector) campaignAbandoned() {

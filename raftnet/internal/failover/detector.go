@@ -154,14 +154,14 @@ func (d *Detector) step(ctx context.Context, due time.Time) time.Time {
 
 // excludePauseLocked handles a step that runs late, because this process was paused or short of CPU. Responses may
 // have arrived unread in that time, so it must not count as the silence of a peer. A link's silence is measured
-// from waitingSince, which therefore moves forward.
+// from responseDueAt, which therefore moves forward.
 func (d *Detector) excludePauseLocked(late time.Duration) {
 	if late < leaderlessPingInterval { // a short delay is ordinary scheduling jitter
 		return
 	}
 	for _, l := range d.links {
-		if !l.waitingSince.IsZero() {
-			l.waitingSince = l.waitingSince.Add(late)
+		if !l.responseDueAt.IsZero() {
+			l.responseDueAt = l.responseDueAt.Add(late)
 		}
 	}
 }

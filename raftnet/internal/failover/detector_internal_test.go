@@ -10,7 +10,7 @@ import (
 func TestDetectorIgnoresLocalPause(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		d := New(Config{})
-		l := &link{waitingSince: time.Now()}
+		l := &link{responseDueAt: time.Now()}
 		d.links["leader"] = l
 		time.Sleep(time.Second)
 		d.excludePauseLocked(time.Second)

@@ -20,8 +20,25 @@ func (e *election) restartTimer(now time.Time) { e.began = now }
 
 func (e *election) leaderKnown() { e.termsWithoutLeader = 0 }
 
-// electingLocked reports whether the latest election may still produce a leader.
-func (d *Detector) electingLocked(s Status) bool {
+// updateElectionLocked notes whether s shows a new term, and whether that term has a leader.
+func (d *Detector) updateElectionLocked(s Status, now time.Time) {
+	if s.Term != d.verdict.term {
+		d.election.termBegan(now)
+	}
+	if s.Leader != "" {
+		d.election.leaderKnown()
+	}
+}
+
+// extendElectionIfBusyLocked restarts the timer while this node is still storing its term or its vote.
+func (d *Detector) extendElectionIfBusyLocked(s Status, now time.Time) {
+	if s.Busy && d.electionHasTimeLocked(s) {
+		d.election.restartTimer(now)
+	}
+}
+
+// electionHasTimeLocked reports whether the latest election may still produce a leader.
+func (d *Detector) electionHasTimeLocked(s Status) bool {
 	return time.Since(d.election.began) < d.electionTimeLocked(s)
 }
 

@@ -67,13 +67,13 @@ type link struct {
 	due  chan struct{} // signals that a ping is to be sent
 	stop context.CancelFunc
 
-	// dueAt is when due was last signaled.
-	dueAt time.Time
-	// waitingSince is when the member's silence begins: the time at which the response to the outstanding ping
+	// lastPingAt is when due was last signaled.
+	lastPingAt time.Time
+	// responseDueAt is when the member's silence begins: the time at which the response to the outstanding ping
 	// is due. It is zero if no ping is outstanding. A pause of this process moves it forward.
-	waitingSince time.Time
-	failures     int // consecutive
-	roundTrips   Window
+	responseDueAt time.Time
+	failures      int // consecutive
+	roundTrips    Window
 
 	report Report
 	sentAt time.Time // of the ping that report responds to
@@ -81,10 +81,10 @@ type link struct {
 
 // silence returns how long the response to a ping is overdue, or 0 if none is.
 func (l *link) silence() time.Duration {
-	if l.waitingSince.IsZero() {
+	if l.responseDueAt.IsZero() {
 		return 0
 	}
-	return max(0, time.Since(l.waitingSince))
+	return max(0, time.Since(l.responseDueAt))
 }
 
 // pingLoop sends the pings of l, and reconnects as needed.
@@ -188,7 +188,7 @@ func (d *Detector) recordReport(l *link, report Report, sentAt time.Time) {
 	}
 	l.report = report
 	l.sentAt = sentAt
-	l.waitingSince = time.Time{}
+	l.responseDueAt = time.Time{}
 	l.failures = 0
 }
 

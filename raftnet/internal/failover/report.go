@@ -1,7 +1,6 @@
 package failover
 
 import (
-	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -16,17 +15,14 @@ func (d *Detector) Report() Report {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	r := Report{
-		Term:        s.Term,
-		IsLeader:    s.State == raft.Leader,
-		Electable:   d.electable(s),
-		Attempts:    d.candidacy.attempts,
-		Progress:    s.Progress,
-		Campaigning: d.campaigningLocked(s),
-		Leaderless:  d.readyToVoteLocked(s),
-		QuorumRoundTrip: d.quorumDelayLocked(s, func(l *link) (time.Duration, bool) {
-			// An overdue ping shows that the link has become slower than its past round trips say.
-			return max(l.roundTrips.Median(), l.silence()), true
-		}),
+		Term:            s.Term,
+		IsLeader:        s.State == raft.Leader,
+		Electable:       d.electable(s),
+		Attempts:        d.candidacy.attempts,
+		Progress:        s.Progress,
+		Campaigning:     d.campaigningLocked(s),
+		Leaderless:      d.readyToVoteLocked(s), // a busy node does not report that it is leaderless yet
+		QuorumRoundTrip: d.typicalQuorumRoundTripLocked(s),
 	}
 	if r.Leaderless {
 		r.LastTerm, r.LastIndex = d.cfg.Node.LastEntry()
@@ -43,49 +39,9 @@ func (d *Detector) campaigningLocked(s Status) bool {
 		return false
 	}
 	// A candidate may still win if it is busy, for example storing its vote, if its election has only just begun, or if
-	// the time for that election is not up (electingLocked).
+	// the time for that election is not up.
 	termJustBegan := s.Term != d.verdict.term // the detector has not seen this term yet
-	return s.Busy || termJustBegan || d.electingLocked(s)
-}
-
-// quorumRoundTripLocked returns how long the fastest quorum took to answer its latest pings. A slow minority does not
-// affect it.
-func (d *Detector) quorumRoundTripLocked(s Status) time.Duration {
-	return d.quorumDelayLocked(s, func(l *link) (time.Duration, bool) { return l.roundTrips.Last(), l.failures == 0 })
-}
-
-// QuorumLatency returns the time in which the fastest quorum receives and stores an entry from this node. It depends
-// neither on this node's disk nor on a slow minority. It does not block.
-func (d *Detector) QuorumLatency() time.Duration {
-	s := d.cfg.Node.Status()
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.quorumDelayLocked(s, func(l *link) (time.Duration, bool) {
-		return l.roundTrips.Median() + l.report.WriteLatency, d.responsiveLocked(l)
-	})
-}
-
-// quorumDelayLocked returns the delay of the slowest voter in the fastest quorum. delayOf returns the delay
-// of one voter, or false to leave that voter out. If too few remain for a quorum, the result is the longest
-// of their delays.
-//
-// For example, of five voters with delays of 0 (this node), 2, 3, 40 and 900 ms, the first three are a quorum,
-// and the result is 3 ms.
-func (d *Detector) quorumDelayLocked(s Status, delayOf func(*link) (time.Duration, bool)) time.Duration {
-	// This node counts as a voter without a delay.
-	voters := 1
-	delays := []time.Duration{0}
-	for _, l := range d.links {
-		if voter, _ := suffrage(s.Members, l.id); voter {
-			voters++
-			if delay, ok := delayOf(l); ok {
-				delays = append(delays, delay)
-			}
-		}
-	}
-	slices.Sort(delays)
-	lastOfQuorum := voters / 2 // an index from 0
-	return delays[min(lastOfQuorum, len(delays)-1)]
+	return s.Busy || termJustBegan || d.electionHasTimeLocked(s)
 }
 
 // Peer is the state of another member, as measured by pings.

@@ -48,7 +48,8 @@ func (d *Detector) updateLinksLocked(ctx context.Context, members []raft.Server)
 // pingLocked starts the pings that are due, and returns the time of the next round.
 func (d *Detector) pingLocked(s Status, now time.Time) time.Time {
 	threshold := d.thresholdLocked(s, d.cfg.MinSilence)
-	next := now.Add(d.roundDelayLocked(now))
+	pace := d.paceLocked(now)
+	next := now.Add(pace.roundDelay(now))
 
 	for _, l := range d.links {
 		// A leader counts as failed once its silence reaches the threshold. Wake up early if a member would get there
@@ -56,56 +57,78 @@ func (d *Detector) pingLocked(s Status, now time.Time) time.Time {
 		if left := threshold - l.silence(); left > 0 && left < next.Sub(now) {
 			next = now.Add(left)
 		}
-		sinceLastPing := now.Sub(l.dueAt)
-		if sinceLastPing >= d.pingSpacingLocked(l, now) {
+		sinceLastPing := now.Sub(l.lastPingAt)
+		if sinceLastPing >= d.pingSpacingLocked(l, pace) {
 			d.startPingLocked(s, l, now)
 		}
 	}
 	return next
 }
 
-// roundDelayLocked returns the time until the next round of pings. Just after a leader has failed, rounds come in a
-// rapid burst, to learn quickly that the other nodes have noticed too.
-func (d *Detector) roundDelayLocked(now time.Time) time.Duration {
+// pace is how often the detector pings.
+type pace uint8
+
+const (
+	paceSteady     pace = iota // this node suspects no failure
+	paceBurst                  // it has been leaderless for less than burstDuration
+	paceLeaderless             // it has been leaderless for longer
+)
+
+func (d *Detector) paceLocked(now time.Time) pace {
 	switch {
 	case !d.verdict.leaderless():
-		return wakeup.Delay(now, leaderPingInterval)
+		return paceSteady
 	case now.Sub(d.verdict.leaderlessAt) < burstDuration:
+		return paceBurst
+	default:
+		return paceLeaderless
+	}
+}
+
+// roundDelay returns the time until the next round.
+func (p pace) roundDelay(now time.Time) time.Duration {
+	switch p {
+	case paceSteady:
+		return wakeup.Delay(now, leaderPingInterval)
+	case paceBurst:
 		return burstPingInterval
 	default:
 		return leaderlessPingInterval
 	}
 }
 
-// pingSpacingLocked returns the shortest time between two pings over l. Without a leader, that is every round, except
-// that a member whose connection fails is left out of the burst. With a leader, the leader is pinged every round, and
-// the followers less often.
-func (d *Detector) pingSpacingLocked(l *link, now time.Time) time.Duration {
-	// With a leader, rounds fall on multiples of leaderPingInterval, so two can be slightly less than an interval
+// pingSpacingLocked returns the shortest time between two pings over l. A round that comes sooner skips l.
+func (d *Detector) pingSpacingLocked(l *link, p pace) time.Duration {
+	// Steady rounds fall on multiples of leaderPingInterval, so two can be slightly less than an interval
 	// apart. Without the slack, such a round would skip its ping.
 	const slack = leaderPingInterval / 2
 	switch {
-	case d.verdict.leaderless() && l.failures == 0:
-		return d.roundDelayLocked(now)
-	case d.verdict.leaderless():
-		return leaderlessPingInterval
-	case l.id == d.verdict.leader:
+	case p == paceSteady && l.id == d.verdict.leader:
 		return leaderPingInterval - slack
-	default:
+	case p == paceSteady:
 		return followerPingInterval - slack
+	case p == paceBurst && l.failures == 0: // a member whose connection fails is left out of the burst
+		return burstPingInterval
+	default:
+		return leaderlessPingInterval
 	}
 }
 
 // startPingLocked tells the pingLoop of l to send a ping, and records when the response is due.
 func (d *Detector) startPingLocked(s Status, l *link, now time.Time) {
-	l.dueAt = now
-	if l.waitingSince.IsZero() {
-		// No earlier ping is outstanding, so silence starts when this one's response is due, a round trip from now.
-		// Each of the two nodes measures its round trip to a quorum. Take the shorter, so that the member gets extra
-		// time only if both find the network slow. The due time is not revised if the network recovers, because this
-		// ping would still be delayed.
-		expectedRoundTrip := min(d.quorumRoundTripLocked(s), l.report.QuorumRoundTrip)
-		l.waitingSince = now.Add(expectedRoundTrip)
+	l.lastPingAt = now
+	if l.responseDueAt.IsZero() {
+		// No earlier ping is outstanding. The due time is not revised if the network recovers, because this ping
+		// would still be delayed.
+		l.responseDueAt = now.Add(d.expectedRoundTripLocked(s, l))
 	}
 	wakeup.Signal(l.due)
+}
+
+// expectedRoundTripLocked returns how long a ping over l may take before it is overdue. The member gets extra time
+// only if both nodes find the network slow. If just one does, that node's own connection is the problem.
+func (d *Detector) expectedRoundTripLocked(s Status, l *link) time.Duration {
+	ours := d.latestQuorumRoundTripLocked(s)
+	theirs := l.report.QuorumRoundTrip
+	return min(ours, theirs)
 }

@@ -47,7 +47,7 @@ func (d *Detector) examineStallLocked(s Status, leader *link) suspicion {
 // measureStallLocked returns when the leader's stall began, and by how much it exceeds the threshold. The
 // excess is negative until the threshold is reached.
 func (d *Detector) measureStallLocked(s Status, leader *link) (began time.Time, excess time.Duration) {
-	sinceUnblocked := leader.sentAt.Sub(d.verdict.lastBlockedAt)
+	sinceUnblocked := leader.sentAt.Sub(d.verdict.selfStalledAt)
 	stalled := min(leader.report.Stalled, sinceUnblocked)
 	overThreshold := stalled - d.thresholdLocked(s, d.minStall())
 

@@ -23,7 +23,7 @@ const (
 // For example, base is 300 ms, a round trip to a quorum takes 10 ms, and three leaders in a row were replaced.
 // The first two elections did not help, so the result is 300 ms × 2 × 2 + 4 × 10 ms.
 func (d *Detector) thresholdLocked(s Status, base time.Duration) time.Duration {
-	return d.backoff.extend(base) + delayFactor*d.quorumRoundTripLocked(s)
+	return d.backoff.extend(base) + delayFactor*d.latestQuorumRoundTripLocked(s)
 }
 
 // minStall returns the lowest threshold for a stall.

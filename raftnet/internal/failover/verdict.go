@@ -9,6 +9,9 @@ import (
 // This file decides whether this node has a working leader. [Detector.step] calls updateVerdictLocked several
 // times per second, with this node's status s. The evidence is in the leader's [link]: its latest report, and
 // sentAt, the time of the ping that fetched that report.
+//
+// For example, the leader stops responding to pings. The verdict becomes leaderSilent, and this node is "leaderless",
+// although raft still names that leader. When an election begins a new term, a new verdict starts without suspicion.
 
 // suspicion is why this node has no working leader. Without evidence, and during an election, there is none.
 type suspicion string
@@ -29,9 +32,9 @@ type verdict struct {
 	leader string    // "" if raft knows none
 	since  time.Time // when term or leader last changed
 
-	// lastBlockedAt is when this node was last stuck in a slow operation, or else began to follow. Until then, a
+	// selfStalledAt is when this node was last stuck in a slow operation, or else began to follow. Until then, a
 	// stalled leader may have been waiting for this node, so only the time since then counts against it.
-	lastBlockedAt time.Time
+	selfStalledAt time.Time
 	// workingSince is since when the leader has been neither suspected nor stalled.
 	workingSince time.Time
 
@@ -39,6 +42,8 @@ type verdict struct {
 	leaderlessAt time.Time // when this node became leaderless; meaningful only while it is
 }
 
+// leaderless reports whether this node needs a new election: either it suspects its leader, or it knows none and the
+// latest election has run out of time.
 func (v verdict) leaderless() bool { return v.reason != noSuspicion }
 
 func (v *verdict) setReason(reason suspicion, now time.Time) {
@@ -54,22 +59,17 @@ func (v verdict) appliesTo(s Status) bool { return v.term == s.Term && v.leader 
 // updateVerdictLocked brings the verdict up to date with this node's status and the latest pings.
 func (d *Detector) updateVerdictLocked(s Status) {
 	now := time.Now()
-	if s.Term != d.verdict.term {
-		d.election.termBegan(now)
-	}
+	d.updateElectionLocked(s, now) // first, because it compares s with the previous verdict
 	if !d.verdict.appliesTo(s) {
 		d.resetVerdictLocked(s, now)
 	}
-
-	if s.Leader != "" {
-		d.election.leaderKnown()
-	} else if s.Busy && d.electingLocked(s) {
-		// This node is still storing its term or its vote. The time for the election starts afterwards.
-		d.election.restartTimer(now)
+	if s.Leader == "" {
+		d.extendElectionIfBusyLocked(s, now)
 	}
 
-	if s.Stalled >= d.cfg.MinSilence && !d.disk.pending { // the detector's own disk probe does not count
-		d.verdict.lastBlockedAt = now
+	selfStalled := s.Stalled >= d.cfg.MinSilence && !d.disk.pending // the detector's own disk probe does not count
+	if selfStalled {
+		d.verdict.selfStalledAt = now
 	}
 
 	reason := d.examineLeaderLocked(s)
@@ -81,19 +81,19 @@ func (d *Detector) updateVerdictLocked(s Status) {
 
 // resetVerdictLocked starts the verdict on a new term or a new leader.
 func (d *Detector) resetVerdictLocked(s Status, now time.Time) {
-	d.verdict = verdict{term: s.Term, leader: s.Leader, since: now, lastBlockedAt: now, workingSince: now}
+	d.verdict = verdict{term: s.Term, leader: s.Leader, since: now, selfStalledAt: now, workingSince: now}
 	d.candidacy.quorumLost() // an earlier poll of the voters no longer counts
 
 	// The leader has just made contact, so earlier failures to reach it no longer count.
 	if l := d.links[s.Leader]; l != nil {
 		l.failures = 0
-		l.waitingSince = time.Time{}
+		l.responseDueAt = time.Time{}
 	}
 }
 
 // examineLeaderLocked returns why this node has no working leader. It may start a disk probe.
 func (d *Detector) examineLeaderLocked(s Status) suspicion {
-	if s.State == raft.Leader || (s.Leader == "" && d.electingLocked(s)) {
+	if s.State == raft.Leader || (s.Leader == "" && d.electionHasTimeLocked(s)) {
 		return noSuspicion
 	}
 	l := d.links[s.Leader]
