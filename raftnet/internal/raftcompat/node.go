@@ -120,24 +120,26 @@ func (n *Node) wrapStores() (*configurationLog, error) {
 	return &configurationLog{BoundedLog: bounded}, nil
 }
 
-// wrapTransport wraps the configured transport, from the network outward, and returns the layer that raft uses.
+// wrapTransport wraps the configured transport, and returns the layer that raft uses. The layers are listed from the
+// network up to raft, so an outgoing request passes through them from the last to the first.
 func (n *Node) wrapTransport(log *configurationLog) Transport {
 	var t Transport = newBackoffLimiter(n)
 	t = termGuard{t, n}
 
-	// The tracker is inside the limiter, so that it counts only the entries that are sent.
+	// appendLimiter shortens large requests. AckTracker then counts only the entries that are sent.
 	n.Acks = newAckTracker(t)
 	t = &appendLimiter{Transport: n.Acks, maxBytes: n.cfg.Limits.AppendBytes}
 
-	// The filter is inside the limiter, so that it compares the commit indexes that are sent.
+	// commitLimiter can lower a request's commit index. idleFilter, which drops requests without news, then compares
+	// the indexes that are sent.
 	t = &idleFilter{Transport: t, repeatAfter: n.cfg.Raft.ElectionTimeout / repeatsPerTimeout}
 	t = commitLimiter{t, n.stores}
 
 	t = voteRequester{t, n.cfg.Abstain}
 	t = noFastPaths{t}
-	n.filter = newRPCFilter(t)
+	n.filter = newRPCFilter(t) // intercepts incoming requests
 
-	// The guard is outermost, so that it is the last to see a response before raft does.
+	// addressGuard must be the last to see a response before raft does.
 	return addressGuard{n.filter, log}
 }
 
@@ -145,7 +147,9 @@ func (n *Node) wrapTransport(log *configurationLog) Transport {
 func (n *Node) Close() error {
 	defer n.stores.writers.Wait()
 	shutdown := n.Shutdown()
-	n.cfg.Transport.CancelRequests() // raft waits for them before it closes the transport (RW30)
+	// raft waits for its outgoing requests before it closes the transport, so a frozen peer would delay the shutdown
+	// (RW30 in docs/internals/raft-workarounds.md).
+	n.cfg.Transport.CancelRequests()
 	return shutdown.Error()
 }
 
@@ -154,11 +158,14 @@ func (n *Node) isLeader() bool {
 	return n.State() == raft.Leader
 }
 
-// activeTerm returns the current term, or 0 once the node is stopping.
+// termStopping tells the transport to cancel its requests, whatever their term.
+const termStopping = 0
+
+// activeTerm returns the current term, or termStopping once the node is stopping.
 func (n *Node) activeTerm() uint64 {
 	<-n.started
 	if n.ctx.Err() != nil {
-		return 0
+		return termStopping
 	}
 	return n.CurrentTerm()
 }

@@ -31,7 +31,8 @@ func (n *Node) receiveSnapshot(rpc raft.RPC, request *raft.InstallSnapshotReques
 	}
 
 	data.start(rpc.Reader)
-	success, err := n.installSnapshot(request, data)
+	transfer := &snapshotTransfer{node: n, request: request}
+	err := transfer.install(data)
 	data.stop()
 
 	// Discard any unread data, which the transport would parse as the next request. If the connection has
@@ -40,64 +41,69 @@ func (n *Node) receiveSnapshot(rpc raft.RPC, request *raft.InstallSnapshotReques
 	if err != nil && n.ctx.Err() == nil {
 		n.cfg.Logger.Warn("failed to install snapshot from leader", "index", request.LastLogIndex, "error", err)
 	}
-	rpc.Respond(&raft.InstallSnapshotResponse{Term: n.CurrentTerm(), Success: success}, err)
+	rpc.Respond(&raft.InstallSnapshotResponse{Term: n.CurrentTerm(), Success: transfer.caughtUp}, err)
 }
 
-// installSnapshot stores the snapshot in data and makes raft restore it, unless this node has its entries
-// already. It reports whether this node has all entries of the snapshot afterwards.
-func (n *Node) installSnapshot(request *raft.InstallSnapshotRequest, data io.Reader) (bool, error) {
-	unlock, err := n.lockSnapshots()
+// snapshotTransfer handles one InstallSnapshot request. Its steps that call raft run "exclusively", which means that
+// raft gets no other requests meanwhile.
+type snapshotTransfer struct {
+	node    *Node
+	request *raft.InstallSnapshotRequest
+	// caughtUp is the result: this node has all entries of the snapshot, either from its own log or by restoring it.
+	caughtUp bool
+}
+
+// install catches up from this node's own log if possible, and otherwise from the snapshot in data.
+func (t *snapshotTransfer) install(data io.Reader) error {
+	unlock, err := t.node.lockSnapshots()
 	if err != nil {
-		return false, err
+		return err
 	}
 	defer unlock()
 
-	hasEntries, err := n.exclusively(func() (bool, error) { return n.fastForward(request) })
-	if hasEntries || err != nil {
-		return hasEntries, err
+	if err := t.node.filter.exclusively(t.catchUpFromLog); err != nil {
+		return err
 	}
-	if request.Term < n.CurrentTerm() { // the sender was deposed
-		return false, nil
+	if t.caughtUp {
+		return nil
 	}
-	return n.downloadAndRestore(request, data)
+	if t.request.Term < t.node.CurrentTerm() { // the sender was deposed
+		return nil
+	}
+	return t.downloadAndRestore(data)
 }
 
-func (n *Node) downloadAndRestore(request *raft.InstallSnapshotRequest, data io.Reader) (hasEntries bool, err error) {
+func (t *snapshotTransfer) downloadAndRestore(data io.Reader) error {
+	n, request := t.node, t.request
 	sink, err := n.cfg.Snapshots.Create(request.SnapshotVersion, request.LastLogIndex, request.LastLogTerm,
 		raft.DecodeConfiguration(request.Configuration), request.ConfigurationIndex, n.cfg.Transport)
 	if err != nil {
-		return false, err
+		return err
 	}
 
 	received := &receivedSnapshot{SnapshotSink: sink}
 	defer received.cancelUnlessDurable()
 
 	if _, err := io.CopyN(sink, data, request.Size); err != nil {
-		return false, fmt.Errorf("receive the snapshot: %w", err)
+		return fmt.Errorf("receive the snapshot: %w", err)
 	}
-	return n.exclusively(func() (bool, error) {
-		// Check again, because the log may have grown during the transfer.
-		caughtUp, err := n.fastForward(request)
-		if caughtUp || err != nil {
-			return caughtUp, err
+	return n.filter.exclusively(func() error {
+		// Try the log again, because it may have grown during the transfer.
+		if err := t.catchUpFromLog(); err != nil {
+			return err
 		}
-		return n.restoreSnapshot(request, received)
+		if t.caughtUp {
+			return nil
+		}
+		return t.catchUpFromSnapshot(received)
 	})
 }
 
-// exclusively runs step while raft gets no other requests, and returns its results.
-func (n *Node) exclusively(step func() (bool, error)) (result bool, err error) {
-	err = n.filter.exclusively(func() (stepErr error) {
-		result, stepErr = step()
-		return stepErr
-	})
-	return result, err
-}
-
-// fastForward reports whether this node already has the last entry of the snapshot, and commits up to
-// it if so. Such a snapshot must not be installed: raft would move the state back, and forget the
-// configuration entries that follow the snapshot in its log (RW19).
-func (n *Node) fastForward(request *raft.InstallSnapshotRequest) (bool, error) {
+// catchUpFromLog commits up to the last entry of the snapshot, and sets t.caughtUp, if this node has that entry.
+// The snapshot must then not be installed: raft would move the state back, and forget the configuration entries that
+// follow the snapshot in its log (RW19).
+func (t *snapshotTransfer) catchUpFromLog() error {
+	n, request := t.node, t.request
 	// raft accepts an empty append after that entry only if it has the entry.
 	probe := n.rewriteAppend(raft.AppendEntriesRequest{
 		RPCHeader:         request.RPCHeader,
@@ -108,12 +114,15 @@ func (n *Node) fastForward(request *raft.InstallSnapshotRequest) (bool, error) {
 	})
 	result := n.filter.call(raft.RPC{Command: probe})
 	response, ok := result.Response.(*raft.AppendEntriesResponse)
-	return ok && response.Success, result.Error
+	t.caughtUp = ok && response.Success
+	return result.Error
 }
 
-// restoreSnapshot passes a completely received snapshot to raft.
-func (n *Node) restoreSnapshot(request *raft.InstallSnapshotRequest, received *receivedSnapshot) (bool, error) {
-	n.snapshots.received.Store(received) // raft gets this when it asks the store for a new sink
+// catchUpFromSnapshot passes a completely received snapshot to raft, and sets t.caughtUp if raft restores it.
+func (t *snapshotTransfer) catchUpFromSnapshot(received *receivedSnapshot) error {
+	n, request := t.node, t.request
+	// A request cannot carry a sink. So leave it with the store, which returns it when raft asks for a new one.
+	n.snapshots.received.Store(received)
 	defer n.snapshots.received.Store(nil)
 	result := n.filter.call(raft.RPC{Command: request, Reader: io.LimitReader(placeholder{}, request.Size)})
 	if result.Error != nil && received.durable {
@@ -126,7 +135,8 @@ func (n *Node) restoreSnapshot(request *raft.InstallSnapshotRequest, received *r
 		}
 	}
 	response, ok := result.Response.(*raft.InstallSnapshotResponse)
-	return ok && response.Success, result.Error
+	t.caughtUp = ok && response.Success
+	return result.Error
 }
 
 // receivedSnapshot is a sink whose content is already written. raft copies only a [placeholder]
