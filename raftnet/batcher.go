@@ -1,5 +1,7 @@
 package raftnet
 
+import "time"
+
 // batcher chooses the items of each log entry. It is not safe for concurrent use.
 //
 // It takes a batch from the queue, and lets the wait queues insert the acquires of waiters, for example after the
@@ -9,6 +11,22 @@ type batcher struct {
 	waits     *waitQueues
 	maxBytes  int     // of one entry
 	carryOver []*item // items that have left the queue, but did not fit into the latest entry
+}
+
+// due reports whether it is time for an entry. Items that are not urgent first linger in the queue, in the hope of
+// sharing an entry with others. If there are only such items, timer fires when they are due. Otherwise it is nil.
+func (b *batcher) due() (due bool, timer <-chan time.Time) {
+	left, queued := b.queue.lingerLeft()
+	switch {
+	case b.hasCarryOver():
+		return true, nil
+	case !queued:
+		return false, nil
+	case left > 0:
+		return false, time.After(left)
+	default:
+		return true, nil
+	}
 }
 
 // nextItems returns the items of the next entry.

@@ -180,7 +180,7 @@ func addLeaderGauges(n *Node, gauge gaugeAdder) {
 			return float64(n.proposer.queue.size())
 		})
 	gauge("leasenode_waiters", "Acquires waiting for a key on this node; 0 on followers.", func() float64 {
-		return float64(n.waits.count.Load())
+		return float64(n.waits.counts.total.Load())
 	})
 }
 

@@ -106,18 +106,13 @@ func (p *proposer) run() {
 	}
 }
 
-// proposeDue proposes entries until it has to wait. Items that are not urgent become due only after they have
-// lingered in the queue for a while, in the hope of sharing an entry with others.
+// proposeDue proposes entries until it has to wait.
 func (p *proposer) proposeDue() {
 	for {
-		left, queued := p.queue.lingerLeft()
-		due := p.batcher.hasCarryOver() || (queued && left <= 0)
+		due, timer := p.batcher.due()
 		switch {
-		case !due && queued:
-			p.lingerEnded = time.After(left)
-			return
 		case !due:
-			p.lingerEnded = nil
+			p.lingerEnded = timer
 			return
 		case p.raft.State() != raft.Leader:
 			p.queue.failAll(p.notLeader())
@@ -167,11 +162,12 @@ func (p *proposer) mayPipeline() bool {
 	if !p.latestEntryIsWritten() {
 		return false
 	}
-	return p.batcher.hasCarryOver() || p.queue.length() >= p.lastBatchSize
+	overflowed := p.batcher.hasCarryOver() // some items did not fit into the latest entry
+	return overflowed || p.queue.length() >= p.lastBatchSize
 }
 
 // latestEntryIsWritten reports whether raft has finished a write since the latest entry was proposed, and has
-// none in progress.
+// none in progress. raft reports only when an entry is applied, so this relies on the stopwatch around its stores.
 func (p *proposer) latestEntryIsWritten() bool {
 	_, writing := p.timings.writes.running()
 	_, lastWriteEnded := p.timings.writes.last()
@@ -206,8 +202,12 @@ func (p *proposer) proposeEntry() {
 	// read here, after the last item was added.
 	stamp := fsm.Stamp{Reading: leading.reading(p.cfg.Clock.Monotonic()), Term: leading.term, Wall: p.cfg.Clock.Wall()}
 	p.lastEntryNumber++
-	number := p.lastEntryNumber
-	began := p.cfg.Clock.Monotonic()
+	entry := proposedEntry{
+		number:    p.lastEntryNumber,
+		items:     items,
+		mutations: len(bodies),
+		began:     p.cfg.Clock.Monotonic(),
+	}
 	p.proposedAt = time.Now()
 	future, err := p.applyEntry(fsm.EncodeBatch(stamp, bodies))
 	if err != nil {
@@ -217,18 +217,29 @@ func (p *proposer) proposeEntry() {
 
 	p.lastBatchSize = len(items)
 	p.inFlight.Add(1)
-	p.wg.Go(func() {
-		defer func() {
-			p.inFlight.Add(-1)
-			wakeup.Signal(p.entryProgressed)
-		}()
-		outcome := p.awaitEntry(number, items, future)
-		took := p.cfg.Clock.Monotonic() - began
-		p.cfg.Metrics.entry(outcome, len(bodies), took)
-		if outcome == entryApplied {
-			p.recordCost(items, took)
-		}
-	})
+	p.wg.Go(func() { p.completeEntry(entry, future) })
+}
+
+// proposedEntry is an entry in flight.
+type proposedEntry struct {
+	number    uint64
+	items     []*item
+	mutations int           // how many of the items are not ticks
+	began     time.Duration // on cfg.Clock, to measure the commit latency
+}
+
+// completeEntry waits for the result of e, gives the callers their outcomes, and makes room for the next entry.
+func (p *proposer) completeEntry(e proposedEntry, future raft.ApplyFuture) {
+	defer func() {
+		p.inFlight.Add(-1)
+		wakeup.Signal(p.entryProgressed)
+	}()
+	outcome := p.awaitEntry(e.number, e.items, future)
+	took := p.cfg.Clock.Monotonic() - e.began
+	p.cfg.Metrics.entry(outcome, e.mutations, took)
+	if outcome == entryApplied {
+		p.recordCost(e.items, took)
+	}
 }
 
 // rejectOtherTerms fails the items whose call is valid only in another term, and returns the rest. Only the calls

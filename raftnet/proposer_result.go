@@ -55,7 +55,7 @@ func (p *proposer) finishApplied(number uint64, items []*item, outcomes []lease.
 		}
 		// Skip a release that hands its key straight to a waiter, so that the cache never shows that key as
 		// free.
-		if p.waits.count.Load() > 0 && !handsOver(items[i:], outcomes[next:]) {
+		if p.waits.counts.total.Load() > 0 && !handsOver(items[i:], outcomes[next:]) {
 			p.waits.updateRecord(number, it.mutation, outcomes[next])
 		}
 		it.finish(outcomes[next])

@@ -18,6 +18,9 @@ import (
 // callOf returns a call with the lane's flow and priority, and that many items of size bytes each.
 func callOf(name laneName, items, size int) *call {
 	c := newCall(flow.With(context.Background(), name.flow), slices.Repeat([][]byte{make([]byte, size)}, items))
+	for i := range c.items {
+		c.items[i].mutation = &lease.Mutation{} // concerns no key
+	}
 	c.priority = name.priority
 	return c
 }
@@ -105,7 +108,7 @@ func TestWaitedOvertakesNoOtherIdentity(t *testing.T) {
 func TestUndeliveredGrantIsReleasedBeforeLaterAcquires(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	w := &waiter{delivery: grantDelivery{missed: &lease.Record{Key: "k", Owner: "o", Epoch: 1}}}
-	w.queue = &waitQueue{key: "k", waiters: map[attemptName]*waiter{{}: w}}
+	w.queue = &waitQueue{key: "k", waiters: map[waiterName]*waiter{{}: w}}
 	_ = qs.proposals.add(callOf(laneName{priority: priorityNormal, flow: "a"}, 1, 20)) // its flow has the next turn
 	qs.forgetIfDoneLocked(w)
 	later := callOf(laneName{priority: priorityNormal, flow: "a"}, 1, 20)
@@ -121,8 +124,8 @@ func TestOvertakenAcquireKeepsItsWaitersGrant(t *testing.T) {
 	plain := callOf(laneName{priority: priorityNormal, flow: "a"}, 1, 20)
 	plain.items[0].mutation = &lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", RequestID: "r"}
 	_ = qs.proposals.add(plain)
-	w := &waiter{name: attemptName{"o", "r"}, delivery: grantDelivery{missed: &lease.Record{Key: "k", Owner: "o", Epoch: 1}}}
-	w.queue = &waitQueue{key: "k", waiters: map[attemptName]*waiter{w.name: w}}
+	w := &waiter{name: waiterName{"o", "r"}, delivery: grantDelivery{missed: &lease.Record{Key: "k", Owner: "o", Epoch: 1}}}
+	w.queue = &waitQueue{key: "k", waiters: map[waiterName]*waiter{w.name: w}}
 	qs.keys["k"] = w.queue
 	qs.takeBatch(fsm.MaxEntryBytes)
 	qs.forgetIfDoneLocked(w)
@@ -220,7 +223,7 @@ func TestDueWaitersAreWokenInBatches(t *testing.T) {
 	for i := range expiryBatch + 1 {
 		q := &waitQueue{key: fmt.Sprint(i)}
 		qs.keys[q.key] = q
-		qs.fixDeadlineLocked(q)
+		qs.setDeadlineLocked(q, 0)
 	}
 	qs.checkDeadlines()
 	require.Equal(t, expiryBatch, qs.proposals.length())

@@ -2,7 +2,8 @@ package raftnet
 
 import "math"
 
-// This file takes items out of the [proposalQueue], by priority, until a log entry is full.
+// This file takes items out of the [proposalQueue], by priority, until a log entry is full. Within a priority,
+// each client has a [lane] of items, and the lanes take turns.
 
 // Renewals leave 1/normalShare of an entry to other mutations. Any client can send renewals, even for
 // leases that it does not hold, and could otherwise block all acquires.
@@ -11,7 +12,18 @@ const normalShare = 16
 // batch is the content of an entry that is being packed.
 type batch struct {
 	items []*item
-	bytes int
+	// count and bytes are the space that is used or reserved.
+	count, bytes int
+}
+
+func (b *batch) reserve(it *item) {
+	b.count++
+	b.bytes += len(it.body)
+}
+
+func (b *batch) add(it *item) {
+	b.reserve(it)
+	b.items = append(b.items, it)
 }
 
 // batchLimit is the size up to which a batch may grow.
@@ -22,10 +34,10 @@ func (l batchLimit) withoutNormalShare() batchLimit {
 }
 
 func (b *batch) fits(it *item, limit batchLimit) bool {
-	if len(b.items) == 0 { // an item that exceeds the limits gets an entry of its own
+	if b.count == 0 { // an item that exceeds the limits gets an entry of its own
 		return true
 	}
-	return len(b.items) < limit.items && b.bytes+len(it.body) <= limit.bytes
+	return b.count < limit.items && b.bytes+len(it.body) <= limit.bytes
 }
 
 // takeBatch removes the next items, of at most maxBytes together, and marks them packed. Items
@@ -37,23 +49,28 @@ func (q *proposalQueue) takeBatch(maxBytes int) []*item {
 	b := batch{items: make([]*item, 0, min(q.count, q.maxItems))}
 	whole := batchLimit{items: q.maxItems, bytes: maxBytes}
 
-	// The two highest priorities go first, but leave a share of the entry free.
-	firstDrained := q.fillLocked(&b, priorityFirst, whole.withoutNormalShare())
-	if !firstDrained {
-		return b.items
+	drained := q.fillLocked(&b, priorityFirst, whole.withoutNormalShare())
+	if drained {
+		drained = q.fillSharedLocked(&b, whole)
 	}
-	q.fillLocked(&b, priorityRenewal, whole.withoutNormalShare())
-
-	// Normal items may use the rest, up to their own limit.
-	normal := batchLimit{items: min(whole.items, len(b.items)+q.maxNormal), bytes: whole.bytes}
-	normalDrained := q.fillLocked(&b, priorityNormal, normal)
-
-	// Renewals get whatever is still free.
-	renewalsDrained := q.fillLocked(&b, priorityRenewal, whole)
-	if renewalsDrained && normalDrained {
+	if drained {
 		q.fillLocked(&b, priorityLast, whole)
 	}
 	return b.items
+}
+
+// fillSharedLocked divides the rest of b between renewals and normal items, and reports whether all of both fit.
+//
+// For example, if an entry holds 160 items, renewals get the first 150. If 4 normal items are queued, they come next,
+// and renewals get the remaining 6 as well.
+func (q *proposalQueue) fillSharedLocked(b *batch, whole batchLimit) (drained bool) {
+	q.fillLocked(b, priorityRenewal, whole.withoutNormalShare())
+
+	normal := batchLimit{items: min(whole.items, b.count+q.maxNormal), bytes: whole.bytes}
+	normalDrained := q.fillLocked(b, priorityNormal, normal)
+
+	renewalsDrained := q.fillLocked(b, priorityRenewal, whole)
+	return normalDrained && renewalsDrained
 }
 
 // prependRenewals lets queued renewals overtake leftovers, the items that did not fit into the previous entry.
@@ -61,12 +78,10 @@ func (q *proposalQueue) takeBatch(maxBytes int) []*item {
 func (q *proposalQueue) prependRenewals(leftovers []*item, maxBytes int) []*item {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	// The batch starts with leftovers[0] only to reserve space for it, so that renewals cannot starve the
-	// leftovers.
-	b := batch{items: leftovers[:1:1], bytes: len(leftovers[0].body)}
-	q.fillLocked(&b, priorityRenewal, batchLimit{items: q.maxItems, bytes: maxBytes})
-	renewals := b.items[1:]
-	return append(renewals, leftovers...)
+	var renewals batch
+	renewals.reserve(leftovers[0]) // so that renewals cannot starve the leftovers
+	q.fillLocked(&renewals, priorityRenewal, batchLimit{items: q.maxItems, bytes: maxBytes})
+	return append(renewals.items, leftovers...)
 }
 
 // failAll fails all queued items with err. None of them has been proposed.
@@ -95,7 +110,7 @@ func (q *proposalQueue) fillLocked(b *batch, p priority, limit batchLimit) (drai
 // takeTurnLocked moves items from l to b until l is empty or has used up its turn. It returns false if b is
 // full before that.
 func (q *proposalQueue) takeTurnLocked(b *batch, l *lane, limit batchLimit) (completed bool) {
-	var checked *call // reading a context is slow, so do it only once for consecutive items of a call
+	var previous *item // the latest that this turn has added
 	for l.hasTurnLeft() {
 		it := l.items[0]
 		if !b.fits(it, limit) {
@@ -103,18 +118,22 @@ func (q *proposalQueue) takeTurnLocked(b *batch, l *lane, limit batchLimit) (com
 		}
 		q.popLocked(l)
 
-		abandoned := it.call != checked && it.call.ctx.Err() != nil
-		if abandoned {
-			continue
+		claimed := it.claimAfter(previous)
+		if claimed {
+			b.add(it)
+			l.charge(it)
+			previous = it
 		}
-		if taken := it.state.CompareAndSwap(waiting, packed); !taken {
-			continue
-		}
-
-		checked = it.call
-		b.items = append(b.items, it)
-		b.bytes += len(it.body)
-		l.charge(it)
 	}
 	return true
+}
+
+// claimAfter marks the item as packed, and returns false instead if its caller has stopped waiting. Reading a context
+// is slow, so it skips that if previous, which was just claimed, has the same caller.
+func (it *item) claimAfter(previous *item) bool {
+	sameCall := previous != nil && previous.call == it.call
+	if !sameCall && it.call.ctx.Err() != nil {
+		return false
+	}
+	return it.state.CompareAndSwap(waiting, packed)
 }

@@ -2,7 +2,6 @@ package raftnet
 
 import (
 	"context"
-	"maps"
 	"slices"
 	"time"
 
@@ -15,16 +14,14 @@ import (
 // that a cluster would fill up with keys that nobody uses. A key is "free" while it has no lease. The leader
 // retires free keys for two reasons:
 //
-//   - A key has been free for longer than the cluster setting retire-after-ms. See sweep.
-//   - The number of keys is near a limit: the setting max-keys, or the quota of a prefix. See makeRoom.
+//   - A key has been free for longer than the cluster setting retire-after-ms. See retireByAge.
+//   - The number of keys is near a limit: the setting max-keys, or the quota of a prefix. See retire_capacity.go.
+//
+// Both find their keys with a scan, which reads the pages of a [query.Idle]: the keys that have long been free.
 
 const (
-	// When keys exceed retireAbove of a limit, the leader retires the oldest, down to retireTo. The
-	// rest of the limit is room for the keys that arrive meanwhile.
-	retireAbove = 0.75
-	retireTo    = 0.65
-	// Two sweeps are a tenth of retire-after-ms apart, but at most maxSweepInterval.
-	maxSweepInterval = time.Hour
+	// Two scans by age are a tenth of retire-after-ms apart, but at most maxAgeScanInterval.
+	maxAgeScanInterval = time.Hour
 	// retirePause is the delay between the pages of a scan, which limits CPU usage.
 	retirePause = 20 * time.Millisecond
 )
@@ -36,13 +33,10 @@ type retirer struct {
 	propose func(context.Context, []lease.Mutation) ([]lease.Outcome, error) // [Node.Propose]
 	// clockAdvanced is signaled when a test clock has moved.
 	clockAdvanced chan struct{}
-	// nextSweep is when the next sweep is due, on the monotonic clock. 0 means immediately.
-	nextSweep time.Duration
-	// keyCounts is the last known number of keys under each prefix. After a restart, the state machine has no count
-	// for a prefix until a client adds a key there, which is too late to make room. Until then, the number
-	// comes from [retirer.survey].
-	keyCounts map[string]int
-	throttle  scanThrottle
+	// nextAgeScan is when retireByAge is next due, on the monotonic clock. 0 means immediately.
+	nextAgeScan time.Duration
+	keyCounts   keyCounts
+	throttle    scanThrottle
 }
 
 func (r *retirer) run() {
@@ -52,7 +46,7 @@ func (r *retirer) run() {
 			return
 		case <-time.After(r.cfg.Tuning.RetireInterval):
 		case <-r.clockAdvanced:
-			r.nextSweep = 0
+			r.nextAgeScan = 0
 		}
 
 		if _, restoring := r.cfg.FSM.Restoring(); restoring || !r.IsLeader() {
@@ -66,34 +60,23 @@ func (r *retirer) run() {
 	}
 }
 
-// round retires the keys that have been idle for too long, and then makes room under each key quota and
+// round retires the keys that have been free for too long, and then makes room under each key quota and
 // under max-keys.
 func (r *retirer) round() error {
-	cfg := &r.cfg
-	settings, ok := cfg.FSM.Settings()
+	settings, ok := r.cfg.FSM.Settings()
 	if !ok {
 		return nil
 	}
-	if err := r.sweep(settings); err != nil {
+	if err := r.retireByAge(settings); err != nil {
 		return err
 	}
-	if cfg.KeyQuotas != nil {
-		maps.Copy(r.keyCounts, cfg.FSM.QuotaKeys())
-		for _, q := range cfg.KeyQuotas() {
-			if err := r.makeRoom(q.Prefix, q.Keys); err != nil {
-				return err
-			}
-		}
-	}
-	const allKeys = "" // the prefix of every key
-	r.keyCounts[allKeys] = int(cfg.FSM.Keys())
-	return r.makeRoom(allKeys, settings.MaxKeys)
+	return r.makeRoomUnderLimits(settings)
 }
 
-// sweep retires all keys that have been free for retire-after-ms, if a sweep is due.
-func (r *retirer) sweep(settings fsm.Settings) error {
+// retireByAge retires all keys that have been free for retire-after-ms, if that is due.
+func (r *retirer) retireByAge(settings fsm.Settings) error {
 	now := r.cfg.Clock.Monotonic()
-	if settings.RetireAfter == 0 || now < r.nextSweep {
+	if settings.RetireAfter == 0 || now < r.nextAgeScan {
 		return nil
 	}
 	q := query.Idle{For: settings.RetireIdle()}
@@ -105,92 +88,16 @@ func (r *retirer) sweep(settings fsm.Settings) error {
 	if err := r.retire(q, func(query.IdleKey) bool { return true }); err != nil {
 		return err
 	}
-	r.nextSweep = now + min(settings.RetireIdle()/10, maxSweepInterval)
+	r.nextAgeScan = now + min(settings.RetireIdle()/10, maxAgeScanInterval)
 	return nil
 }
 
-// admitScan reports whether the throttle lets q scan keyCount keys in this round.
+// admitScan decides whether q may scan keyCount keys in this round. The fewer keys are free, the less a scan can find,
+// and the more rounds it is postponed. Each call counts as one round.
 func (r *retirer) admitScan(q query.Idle, keyCount int) bool {
-	r.throttle.earn(q, int(r.cfg.FSM.Keys())-r.cfg.FSM.EventLog().Held())
+	freeKeys := int(r.cfg.FSM.Keys()) - r.cfg.FSM.EventLog().Held()
+	r.throttle.earn(q, freeKeys)
 	return r.throttle.spend(q, keyCount)
-}
-
-// makeRoom retires the keys under prefix that have been free longest, if their number is near the limit.
-//
-// It scans twice, so that it need not keep all names in memory. The first scan collects only the times since
-// which the keys are free. That gives a cutoff, and the second scan retires the keys up to it.
-func (r *retirer) makeRoom(prefix string, limit uint64) error {
-	q := query.Idle{Prefix: prefix, For: fsm.MinIdle}
-	admitted := r.admitSurvey(q, limit)
-	if !admitted {
-		return nil
-	}
-	keyCount, freeSince, err := r.survey(q)
-	if err != nil {
-		return err
-	}
-	r.keyCounts[prefix] = keyCount
-
-	count := min(excessKeys(keyCount, limit), len(freeSince))
-	if count == 0 {
-		return nil
-	}
-	return r.retire(q, newOldestKeys(freeSince, count).choose)
-}
-
-// excessKeys returns how many of keyCount keys should be retired. That is 0 unless they are near the limit.
-func excessKeys(keyCount int, limit uint64) int {
-	if float64(keyCount) <= retireAbove*float64(limit) {
-		return 0
-	}
-	return keyCount - int(retireTo*float64(limit))
-}
-
-// admitSurvey decides by the last known number of keys whether to survey them in this round.
-func (r *retirer) admitSurvey(q query.Idle, limit uint64) bool {
-	keyCount, known := r.keyCounts[q.Prefix]
-	if !known {
-		return true // only a survey can count them
-	}
-	if excessKeys(keyCount, limit) == 0 {
-		return false
-	}
-	return r.admitScan(q, keyCount)
-}
-
-// survey counts all keys under the prefix of q, and returns since when each idle one has been free.
-func (r *retirer) survey(q query.Idle) (keyCount int, freeSince []lease.Instant, err error) {
-	err = r.scan(q, func(page query.IdleView) error {
-		keyCount += page.Examined
-		for _, k := range page.Keys {
-			freeSince = append(freeSince, k.Since)
-		}
-		return nil
-	})
-	return keyCount, freeSince, err
-}
-
-// oldestKeys chooses, during one scan, a number of keys that have been free longest.
-//
-// Many keys can become free at the same instant. For example, the three oldest of the times 1, 2, 2, 2, 3 are the key
-// with the time 1, and only the first two with the time 2.
-type oldestKeys struct {
-	cutoff   lease.Instant
-	tiesLeft int // how many more keys to choose at exactly the cutoff
-}
-
-func newOldestKeys(freeSince []lease.Instant, count int) *oldestKeys {
-	slices.Sort(freeSince)
-	cutoff := freeSince[count-1]
-	return &oldestKeys{cutoff: cutoff, tiesLeft: count - slices.Index(freeSince, cutoff)}
-}
-
-func (o *oldestKeys) choose(k query.IdleKey) bool {
-	if k.Since == o.cutoff {
-		o.tiesLeft--
-		return o.tiesLeft >= 0
-	}
-	return k.Since < o.cutoff
 }
 
 // retire proposes retiring the chosen keys among the results of q.

@@ -10,6 +10,10 @@ import (
 // This file measures the "load": the share of the leader's capacity that renewals use. The "saturation" is the
 // load divided by its limit. From a saturation of 1 on, [admission] rejects new leases, so that the existing
 // ones can still be renewed.
+//
+// The load is a moving average, to which each log entry adds its weight (how long it kept the leader busy) times its
+// fill (how full it was). For example, a leader that is always busy with entries that renewals fill to 30% has a load
+// of 0.3. If renewals are delayed, their lateness counts instead of the fill, where 1 is the longest tolerable delay.
 
 const (
 	// loadWindow is the time constant of the moving average: in that time, past load fades to 1/e.
@@ -56,8 +60,7 @@ func newRenewalLoad(limits Limits) *renewalLoad {
 // record adds the load of an entry that was just applied. fill is the share of its capacity that the entry
 // used, and commit is the commit latency.
 func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) {
-	renewals := map[renewalGroup]int{}          // filled by countRenewals, with a count for each call and kind
-	totalCost := countRenewals(items, renewals) // of all items, counted in renewals
+	renewals, totalCost := countRenewals(items)
 	if len(renewals) == 0 {
 		return // if this entry has delayed renewals, that shows as lateness when their entry is applied
 	}
@@ -69,19 +72,21 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 
 	weight := entryWeight(renewals, entryTimes{applied: now, previous: l.applied, commit: commit})
 	l.applied = now
+	lateLimit := l.lateLimitLocked(weight)
 	entry := entryLoad{
 		renewalWeight: weight / float64(totalCost),
 		fill:          fill,
-		lateLimit:     l.lateLimitLocked(weight),
 		perSession:    l.perSession,
 	}
 
+	var worst worstLateness
 	for group, count := range renewals {
-		charge := entry.chargeRenewals(group, count, group.lateness(now, commit))
-		l.addLocked(flow.Of(group.ctx), charge)
+		late := min(lateLimit, group.lateness(now, commit))
+		worst.include(group.kind, late)
+		l.addLocked(flow.Of(group.ctx), entry.renewalCharge(group, count, late))
 	}
-	if entry.hasLateRenewals() {
-		l.chargeAcquiresLocked(items, entry.acquireCharge())
+	if worst.all > 0 { // acquires count only while renewals are late
+		l.chargeAcquiresLocked(items, entry.acquireCharge(worst))
 	}
 }
 

@@ -26,42 +26,43 @@ const (
 // loadCharge is an addition to the two averages of a flow.
 type loadCharge struct{ current, recurring float64 }
 
-// entryLoad divides the time of one entry among its items. Charge its renewals before its acquires.
+// entryLoad divides the time of one entry among its items.
 type entryLoad struct {
 	renewalWeight float64 // one renewal's share of the [entryWeight]
 	fill          float64
-	lateLimit     float64 // the highest lateness that counts
 	// perSession is a fixed load for opening or renewing a session. Each is a request of its own, and handling that
 	// costs CPU time that shows neither as fill nor as lateness.
 	perSession float64
-
-	// The highest lateness of the renewals charged so far: of all, and of the recurring ones.
-	worstLate, worstRecurringLate float64
 }
 
-// chargeRenewals returns the load of count renewals, and notes their lateness.
-func (e *entryLoad) chargeRenewals(group renewalGroup, count int, lateness float64) loadCharge {
-	late := min(e.lateLimit, lateness)
-	e.worstLate = max(e.worstLate, late)
+// renewalCharge returns the load of count renewals with that lateness.
+func (e *entryLoad) renewalCharge(group renewalGroup, count int, late float64) loadCharge {
 	weight := e.renewalWeight * float64(count)
 	lateLoad := weight * max(0, late)
 	if group.kind != loadRecurring { // an attachment happens once per lease, so it counts only if it is late
 		return loadCharge{current: lateLoad}
 	}
 
-	e.worstRecurringLate = max(e.worstRecurringLate, late)
 	fillLoad := weight * min(1, e.fill)
 	load := max(lateLoad, fillLoad) + e.perSession*float64(group.sessionCost)
 	return loadCharge{current: load, recurring: load}
 }
 
-func (e *entryLoad) hasLateRenewals() bool { return e.worstLate > 0 }
+// worstLateness is the highest lateness in an entry: of all its renewals, and of the recurring ones.
+type worstLateness struct{ all, recurring float64 }
+
+func (w *worstLateness) include(kind loadKind, late float64) {
+	w.all = max(w.all, late)
+	if kind == loadRecurring {
+		w.recurring = max(w.recurring, late)
+	}
+}
 
 // acquireCharge returns the load of one acquire, which counts while renewals are late. Otherwise a surge of acquires
 // would lower the renewals' share of each entry, and so hide the overload that it causes.
-func (e *entryLoad) acquireCharge() loadCharge {
+func (e *entryLoad) acquireCharge(worst worstLateness) loadCharge {
 	weight := e.renewalWeight * otherCost
-	return loadCharge{current: weight * e.worstLate, recurring: weight * e.worstRecurringLate}
+	return loadCharge{current: weight * worst.all, recurring: weight * worst.recurring}
 }
 
 type entryTimes struct {

@@ -53,9 +53,10 @@ type renewalGroup struct {
 	kind loadKind
 }
 
-// countRenewals adds the renewals among items to the counts in groups. It returns the cost of all items, where
-// a renewal costs 1 and any other item otherCost.
-func countRenewals(items []*item, groups map[renewalGroup]int) (cost int) {
+// countRenewals returns the number of renewals among items, by group. It also returns the cost of all items, where
+// a renewal costs 1 and any other item otherCost. It is small enough to be inlined, which keeps the map off the heap.
+func countRenewals(items []*item) (groups map[renewalGroup]int, cost int) {
+	groups = map[renewalGroup]int{}
 	for _, it := range items {
 		switch {
 		case it.call.ttl == 0: // not a renewal
@@ -67,7 +68,7 @@ func countRenewals(items []*item, groups map[renewalGroup]int) (cost int) {
 			cost++
 		}
 	}
-	return cost
+	return groups, cost
 }
 
 const (
@@ -87,4 +88,19 @@ func (g renewalGroup) lateness(now time.Time, commit time.Duration) float64 {
 	delay := g.latency(now, commit) - normalCommits*commit
 	tolerated := max(g.ttl/lateShare, minLate)
 	return float64(delay) / float64(tolerated)
+}
+
+// latency returns how long the call has taken. now is when its entry was applied, and commit is how long that entry
+// took to commit.
+//
+// Lingering is deliberate, and must not look like overload. So the latency of a call that lingered counts only
+// from lingerUntil. Its items may have found an entry before that time, and then the latency is just the duration of
+// the commit.
+func (c *call) latency(now time.Time, commit time.Duration) time.Duration {
+	total := now.Sub(c.arrived)
+	if c.lingerUntil.IsZero() {
+		return total
+	}
+	afterLingering := max(now.Sub(c.lingerUntil), commit)
+	return min(total, afterLingering)
 }

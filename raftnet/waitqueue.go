@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
@@ -23,16 +22,15 @@ import (
 //
 // For example, while A holds a key:
 //
-//  1. B's first poll arrives. B joins the queue, and is tried once. The key is held, so the poll stays open.
+//  1. B's first poll arrives. B joins the line, and is tried once. The key is held, so the poll stays open.
 //  2. B's second poll replaces the first, which returns "held". That needs no log entry.
 //  3. A releases the key. [waitQueues.plan] puts B's acquire behind the release, in the same entry.
-//  4. The entry is applied. B's second poll returns the grant, and B leaves the queue.
+//  4. The entry is applied. B's second poll returns the grant, and B leaves the line.
 type waitQueues struct {
 	proposals *proposalQueue
 	nodeCtx   context.Context // ends when the node stops
 	metrics   *Metrics
-	// count is the number of waiters of all keys. If it is 0, the proposer skips plan.
-	count atomic.Int64
+	counts    waiterCounts
 	// recheck tells [waitQueues.run] that a deadline may have moved earlier.
 	recheck chan struct{}
 
@@ -40,7 +38,6 @@ type waitQueues struct {
 	term             uint64     // the term that this node leads, or notLeading
 	keys             map[string]*waitQueue
 	absent           map[*waiter]time.Duration // waiters without a poll, and when they lose their position
-	byFlow           map[string]int            // the number of waiters of each flow that has any
 	deadlines        deadlineHeap              // the queues, ordered by when their key's lease expires
 	lastWaiterNumber uint64                    // of the latest waiter
 	// now and clusterNow read the monotonic and the cluster clock.
@@ -53,8 +50,8 @@ type waitQueues struct {
 // waitQueue holds the waiters for one key.
 type waitQueue struct {
 	key     string
-	order   []*waiter               // the line: the waiters that have a position, the longest-waiting first
-	waiters map[attemptName]*waiter // all waiters, including those that are leaving
+	order   []*waiter              // the line: the waiters that have a position, the longest-waiting first
+	waiters map[waiterName]*waiter // all waiters, including those that are leaving
 	// record is the latest known record of the key. recordEntryNumber is the proposer's number for the entry whose
 	// outcome contained it.
 	record            lease.Record
@@ -68,29 +65,30 @@ type waitQueue struct {
 // hasRecord reports whether any record of the key is known yet.
 func (q *waitQueue) hasRecord() bool { return q.record.Epoch != 0 }
 
-// attemptName names an attempt to acquire a key.
-type attemptName struct{ owner, requestID string }
+// waiterName identifies a waiter among those of its key.
+type waiterName struct{ owner, requestID string }
 
-// waiter is an attempt that waits for its key, or that still has polls or items in flight.
+// waiter is a client that waits for a key. It joins the line, and leaves it when it is granted the key, fails or gives
+// up. It is remembered after that, until its last poll has returned and its last acquire has an outcome.
 type waiter struct {
 	queue  *waitQueue // nil when this node is no longer the leader
-	name   attemptName
+	name   waiterName
 	flow   string        // the client for whose limits it counts; see package flow
-	since  time.Duration // when the attempt began to wait, on the monotonic clock
+	since  time.Duration // when the waiter began to wait, on the monotonic clock
 	number uint64        // in order of arrival; it breaks ties of since
 
-	// inLine means that it has a position in queue.order, which it loses when it is granted, fails or gives up.
+	// inLine means that it has a position in queue.order.
 	inLine bool
-	// proposed means that an acquire of the attempt was put into an entry in this term. Until then, plan does
-	// not try the waiter. Its first acquire must pass through the proposal queue, so that it cannot overtake
-	// the release of an undelivered grant with the same request ID.
+	// proposed means that its first acquire has passed through the proposal queue. Only then may plan try it, which
+	// bypasses that queue. The queue may still hold the release of an earlier grant to the same request ID, which the
+	// client never received. An acquire that overtook it would return a lease that is about to be released.
 	proposed bool
-	// polls are the pending polls, in descending order of Waited, which is also their order of
-	// arrival.
+	// polls are the pending polls, the most recently sent first. A poll replaces those that were sent before it, so
+	// there are several only if they arrive out of order.
 	polls    []*poll
-	inFlight int // items of the attempt, queued or packed, without an outcome
+	inFlight int // how many of its acquires have no outcome yet
 
-	granted  bool // an acquire of the attempt has succeeded
+	granted  bool // an acquire of the waiter has succeeded
 	delivery grantDelivery
 }
 
@@ -108,7 +106,7 @@ func newWaitQueues(nodeCtx context.Context, q *proposalQueue, m *Metrics) *waitQ
 		nodeCtx:   nodeCtx,
 		metrics:   m,
 		recheck:   make(chan struct{}, 1),
-		byFlow:    map[string]int{},
+		counts:    waiterCounts{byFlow: map[string]int{}},
 		keys:      map[string]*waitQueue{},
 		absent:    map[*waiter]time.Duration{},
 	}
@@ -136,8 +134,7 @@ func (qs *waitQueues) close(err error) {
 	qs.keys = map[string]*waitQueue{}
 	qs.absent = map[*waiter]time.Duration{}
 	qs.deadlines = deadlineHeap{}
-	qs.count.Store(0)
-	clear(qs.byFlow)
+	qs.counts.reset()
 }
 
 // dropLocked detaches w from its queue, and ends its polls.
@@ -201,12 +198,12 @@ func (w *waiter) parkIfIdle() {
 func (qs *waitQueues) waiterForLocked(flowName string, request lease.Poll) (*waiter, error) {
 	m := request.Mutation
 	q := qs.keys[m.Key]
-	name := attemptName{m.Owner, m.RequestID}
+	name := waiterName{m.Owner, m.RequestID}
 	if q != nil && q.waiters[name] != nil {
 		w := q.waiters[name]
-		if !w.inLine && !w.granted { // it had left the queue, and joins again
+		if !w.inLine && !w.granted { // it had left the line, and joins again
 			w.since = qs.now() - request.Waited
-			qs.insertLocked(w)
+			qs.joinLineLocked(w)
 		}
 		return w, nil
 	}
@@ -215,16 +212,15 @@ func (qs *waitQueues) waiterForLocked(flowName string, request lease.Poll) (*wai
 		return nil, err
 	}
 	if q == nil {
-		q = &waitQueue{key: m.Key, waiters: map[attemptName]*waiter{}, deadline: noDeadline}
+		q = &waitQueue{key: m.Key, waiters: map[waiterName]*waiter{}, deadline: noDeadline}
 		qs.keys[m.Key] = q
 	}
 
 	qs.lastWaiterNumber++
 	w := &waiter{queue: q, name: name, flow: flowName, since: qs.now() - request.Waited, number: qs.lastWaiterNumber}
 	q.waiters[name] = w
-	qs.count.Add(1)
-	qs.byFlow[flowName]++
-	qs.insertLocked(w)
+	qs.counts.add(flowName)
+	qs.joinLineLocked(w)
 	return w, nil
 }
 
@@ -241,18 +237,13 @@ func (qs *waitQueues) forgetIfDoneLocked(w *waiter) {
 	}
 
 	delete(q.waiters, w.name)
-	qs.count.Add(-1)
-	qs.byFlow[w.flow]--
-	if qs.byFlow[w.flow] == 0 {
-		delete(qs.byFlow, w.flow)
-	}
+	qs.counts.remove(w.flow)
 	if w.delivery.isUndelivered() {
 		qs.releaseUndeliveredLocked(w.delivery.missed)
 	}
 	if len(q.waiters) == 0 {
 		delete(qs.keys, q.key)
-		q.deadline = noDeadline
-		qs.fixDeadlineLocked(q)
+		qs.setDeadlineLocked(q, noDeadline)
 	}
 }
 

@@ -30,7 +30,7 @@ func (qs *waitQueues) tryNextLocked(w *waiter) {
 		}
 		qs.respondLocked(p, lease.Outcome{Err: err})
 		if len(w.polls) == 0 {
-			qs.removeLocked(w)
+			qs.leaveLineLocked(w)
 			qs.forgetIfDoneLocked(w)
 		}
 	}
@@ -40,6 +40,7 @@ func (qs *waitQueues) tryNextLocked(w *waiter) {
 func (qs *waitQueues) proposeLocked(p *poll) error {
 	c := newCall(p.ctx, [][]byte{p.body})
 	c.lingerUntil = p.waiter.lingerDeadline()
+	c.items[0].kind = itemWaiterAcquire
 	c.items[0].mutation = &p.mutation
 	c.items[0].poll = p
 	if err := qs.proposals.add(c); err != nil {
@@ -70,7 +71,14 @@ func (w *waiter) lingerDeadline() time.Time {
 
 // newAcquireLocked returns a packed item with the acquire of p.
 func (qs *waitQueues) newAcquireLocked(p *poll, cause grantCause) *item {
-	it := &item{call: newCall(qs.nodeCtx, nil), body: p.body, mutation: &p.mutation, poll: p, cause: cause}
+	it := &item{
+		kind:     itemWaiterAcquire,
+		call:     newCall(qs.nodeCtx, nil),
+		body:     p.body,
+		mutation: &p.mutation,
+		poll:     p,
+		cause:    cause,
+	}
 	it.state.Store(packed)
 	p.acquireBegan()
 	return it

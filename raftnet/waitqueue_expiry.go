@@ -28,8 +28,7 @@ func (qs *waitQueues) scheduleLocked(q *waitQueue) {
 	if deadline == q.deadline {
 		return
 	}
-	q.deadline = deadline
-	qs.fixDeadlineLocked(q)
+	qs.setDeadlineLocked(q, deadline)
 	if first, _, _ := qs.deadlines.First(); first == q {
 		wakeup.Signal(qs.recheck)
 	}
@@ -83,11 +82,12 @@ func (qs *waitQueues) checkDeadlines() (next time.Duration, needed bool) {
 	return qs.markExpiredLocked(now), true
 }
 
-// removeAbsentLocked removes the waiters that have been without a poll for too long.
+// removeAbsentLocked removes the waiters that have been without a poll for too long. Unlike leases, which expire
+// on the cluster clock, absences are timed on this node's monotonic clock.
 func (qs *waitQueues) removeAbsentLocked() {
 	for w, until := range qs.absent {
 		if qs.now() >= until {
-			qs.removeLocked(w)
+			qs.leaveLineLocked(w)
 			qs.forgetIfDoneLocked(w)
 		}
 	}
@@ -104,32 +104,38 @@ func (qs *waitQueues) markExpiredLocked(now lease.Instant) time.Duration {
 			return deadline.Sub(now)
 		}
 
-		qs.refreshLocked(q) // postpones the deadline if the lease's session was renewed
+		// The lease's session may have been renewed. Refreshing then moves q to its new deadline in the heap.
+		qs.refreshLocked(q)
 		if q.deadline > now {
 			continue
 		}
-
-		q.expiring = true
-		if err := qs.queueMarkerLocked(q); err != nil {
-			q.expiring = false
-			return waitRecheck
+		if err := qs.beginExpiryLocked(q); err != nil {
+			return waitRecheck // q is still due, so the next check retries
 		}
-		qs.scheduleLocked(q)
 	}
-	wakeup.Signal(qs.recheck) // more keys may be due, so continue immediately
+	wakeup.Signal(qs.recheck) // more keys may be due, so cut the following sleep short
 	return waitRecheck
 }
 
-// queueMarkerLocked queues the expiry marker of q. It counts toward the limits of the first waiter's flow.
-func (qs *waitQueues) queueMarkerLocked(q *waitQueue) error {
+// beginExpiryLocked queues the expiry marker of q, and takes q off the heap. The marker counts toward the limits of the
+// first waiter's client.
+func (qs *waitQueues) beginExpiryLocked(q *waitQueue) error {
 	ctx := qs.nodeCtx
 	if p := q.firstPoll(anyOwner); p != nil {
 		ctx = flow.With(ctx, p.waiter.flow)
 	}
-	c := newCall(ctx, [][]byte{nil})
-	c.items[0].mutation = &lease.Mutation{Key: q.key}
-	c.items[0].expiryMarker = true
-	return qs.proposals.add(c)
+	if err := qs.proposals.add(newExpiryMarker(ctx, q.key)); err != nil {
+		return err
+	}
+	q.expiring = true
+	qs.setDeadlineLocked(q, noDeadline)
+	return nil
+}
+
+// cancelExpiryLocked makes q watch for the expiry again, after its marker has found no waiter to try.
+func (qs *waitQueues) cancelExpiryLocked(q *waitQueue) {
+	q.expiring = false
+	qs.scheduleLocked(q)
 }
 
 // deadlineHeap is a heap of wait queues by deadline.
@@ -138,8 +144,9 @@ type deadlineHeap = timerheap.Heap[lease.Instant, *waitQueue]
 // deadlineEntry is the entry of a wait queue in a deadlineHeap.
 type deadlineEntry = timerheap.Timer[lease.Instant, *waitQueue]
 
-// fixDeadlineLocked moves, adds or removes a queue after its deadline has changed.
-func (qs *waitQueues) fixDeadlineLocked(q *waitQueue) {
+// setDeadlineLocked sets the deadline of q, and updates the heap, which has only the queues with a deadline.
+func (qs *waitQueues) setDeadlineLocked(q *waitQueue, deadline lease.Instant) {
+	q.deadline = deadline
 	if q.deadline == noDeadline {
 		qs.deadlines.Remove(&q.scheduled)
 	} else {

@@ -23,11 +23,11 @@ const (
 // needPlan reports whether items must go through plan(): there are waiters, a release names
 // the next owner, or a lease with waiters has ended.
 func (qs *waitQueues) needPlan(items []*item) bool {
-	if qs.count.Load() > 0 {
+	if qs.counts.total.Load() > 0 {
 		return true
 	}
 	for _, it := range items {
-		if it.to != "" || it.expiryMarker {
+		if it.to != "" || it.kind == itemExpiryMarker {
 			return true
 		}
 	}
@@ -62,36 +62,52 @@ type planner struct {
 	tried  map[string]bool // the keys for which a waiter has had its chance in this plan
 }
 
-// appendItem appends whatever takes the place of it in the entry.
+// appendItem plans one item. An item that must not reach the log is left out, and gets its error here.
 func (pl planner) appendItem(planned []*item, it *item) []*item {
+	switch it.kind {
+	case itemTick:
+		return append(planned, it)
+	case itemExpiryMarker:
+		return pl.appendExpiry(planned, it.mutation.Key)
+	case itemWaiterAcquire:
+		return pl.appendWaiterAcquire(planned, it)
+	default:
+		return pl.appendMutation(planned, it)
+	}
+}
+
+// appendWaiterAcquire drops an acquire whose poll has returned already, and otherwise treats it like any other.
+func (pl planner) appendWaiterAcquire(planned []*item, acquire *item) []*item {
+	if acquire.poll.state == pollCompleted {
+		pl.queues.setOutcomeLocked(acquire, lease.Outcome{Err: lease.ErrUnavailable}) // nobody sees this error
+		return planned
+	}
+	return pl.appendMutation(planned, acquire)
+}
+
+func (pl planner) appendMutation(planned []*item, it *item) []*item {
 	m := it.mutation
-	if m == nil { // a tick
+	if m.Op == lease.OpRelease && it.to != "" && !pl.queues.isStaleRelease(m) {
+		return pl.appendNamedRelease(planned, it)
+	}
+	if pl.queues.keys[m.Key] == nil { // no waiters
 		return append(planned, it)
 	}
 
-	hasWaiters := pl.queues.keys[m.Key] != nil
 	switch {
-	case it.expiryMarker:
-		return pl.appendExpiry(planned, m.Key)
-	case m.Op == lease.OpRetire && hasWaiters:
+	case m.Op == lease.OpRetire:
 		it.finish(lease.Outcome{Err: &lease.InUseError{Key: m.Key, Problem: "it has waiters"}})
 		return planned
-	case it.poll != nil && it.poll.state == pollCompleted:
-		// The poll has returned already, so drop its acquire. Nobody sees this error.
-		pl.queues.setOutcomeLocked(it, lease.Outcome{Err: lease.ErrUnavailable})
-		return planned
-	case m.Op == lease.OpAcquire && hasWaiters:
+	case m.Op == lease.OpAcquire:
 		return pl.appendAcquire(planned, it)
-	case m.Op == lease.OpRelease && it.to != "" && !pl.queues.isStaleRelease(m):
-		return pl.appendNamedRelease(planned, it)
-	case endsLease(it) && hasWaiters:
+	case endsLease(it):
 		return pl.appendRelease(planned, it)
 	default:
 		return append(planned, it)
 	}
 }
 
-// endsLease reports whether it ends a lease immediately, if it succeeds.
+// endsLease reports whether the item ends a lease immediately, if it succeeds.
 func endsLease(it *item) bool {
 	m := it.mutation
 	switch m.Op {
@@ -119,16 +135,14 @@ func (pl planner) appendExpiry(planned []*item, key string) []*item {
 		}
 	}
 
-	// There is nobody to try, so let the queue watch for the expiry again.
-	q.expiring = false
-	pl.queues.scheduleLocked(q)
+	pl.queues.cancelExpiryLocked(q)
 	return planned
 }
 
 // appendAcquire appends an acquire. The first waiter goes ahead of it, in case the lease has just expired.
 func (pl planner) appendAcquire(planned []*item, acquire *item) []*item {
 	q := pl.queues.keys[acquire.mutation.Key]
-	if acquire.poll != nil {
+	if acquire.kind == itemWaiterAcquire {
 		acquire.poll.waiter.proposed = true // from now on, firstPoll considers this waiter
 	}
 	if !pl.tried[q.key] {

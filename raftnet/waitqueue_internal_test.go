@@ -204,8 +204,8 @@ func TestWaitQueuesWithPollsInAnyOrder(t *testing.T) {
 			rt.Fatalf("no client knows of epoch %d of %s, and it was not released", b.record.Epoch, b.id)
 		}
 		w.advance(simWait) // waiters without a poll lose their position
-		if len(w.queues.keys) > 0 || w.queues.count.Load() != 0 || len(w.queues.absent) > 0 {
-			rt.Fatalf("%d keys, %d waiters and %d absent waiters are left, want none", len(w.queues.keys), w.queues.count.Load(), len(w.queues.absent))
+		if len(w.queues.keys) > 0 || w.queues.counts.total.Load() != 0 || len(w.queues.absent) > 0 {
+			rt.Fatalf("%d keys, %d waiters and %d absent waiters are left, want none", len(w.queues.keys), w.queues.counts.total.Load(), len(w.queues.absent))
 		}
 		w.grantToAll(rt)
 	})
@@ -276,8 +276,8 @@ func TestGrantIsReleasedWhenLastPollExpires(t *testing.T) {
 	w.leave(first)
 	w.leave(second)
 	w.finishAll()
-	if w.state.record.Epoch != 1 || !w.state.record.ExpiredAt(w.reading()) || w.queues.count.Load() != 0 {
-		t.Errorf("%d waiters, record %+v at %d; want no waiters and epoch 1 released", w.queues.count.Load(), w.state.record, w.reading())
+	if w.state.record.Epoch != 1 || !w.state.record.ExpiredAt(w.reading()) || w.queues.counts.total.Load() != 0 {
+		t.Errorf("%d waiters, record %+v at %d; want no waiters and epoch 1 released", w.queues.counts.total.Load(), w.state.record, w.reading())
 	}
 }
 

@@ -2,6 +2,7 @@ package raftnet
 
 import (
 	"maps"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
@@ -10,13 +11,37 @@ import (
 // waiterRetryDelay is the retry delay of a waiter that is rejected for a limit.
 const waiterRetryDelay = time.Second
 
+// waiterCounts counts the waiters of all keys. waitQueues.mu guards it, but total can be read without the lock.
+type waiterCounts struct {
+	total  atomic.Int64
+	byFlow map[string]int // only the flows that have waiters
+}
+
+func (c *waiterCounts) add(flowName string) {
+	c.total.Add(1)
+	c.byFlow[flowName]++
+}
+
+func (c *waiterCounts) remove(flowName string) {
+	c.total.Add(-1)
+	c.byFlow[flowName]--
+	if c.byFlow[flowName] == 0 {
+		delete(c.byFlow, flowName)
+	}
+}
+
+func (c *waiterCounts) reset() {
+	c.total.Store(0)
+	clear(c.byFlow)
+}
+
 // checkLimitsLocked returns a [*lease.ExhaustedError] unless the flow named from may add a waiter.
 func (qs *waitQueues) checkLimitsLocked(from string, lp lease.Poll) error {
-	own := qs.byFlow[from]
+	own := qs.counts.byFlow[from]
 	q := qs.keys[lp.Mutation.Key]
 	// A flow gets half of what the other flows leave free, rounded up, so that some is left for the next flow.
 	// Of 100,000 waiters, the first flow can have 50,000, and the second then 25,000.
-	others := int(qs.count.Load()) - own
+	others := int(qs.counts.total.Load()) - own
 	share := (lease.MaxWaiters - others + 1) / 2
 	switch {
 	case lp.WaiterQuota > 0 && own >= lp.WaiterQuota:
@@ -46,5 +71,5 @@ func (qs *waitQueues) checkLimitsLocked(from string, lp lease.Poll) error {
 func (qs *waitQueues) waitersByFlow() map[string]int {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	return maps.Clone(qs.byFlow)
+	return maps.Clone(qs.counts.byFlow)
 }

@@ -31,7 +31,7 @@ func TestWaiterLimitsPerFlow(t *testing.T) {
 
 	// A waiter that leaves frees its place, and so does the end of the leadership.
 	w := qs.keys["c0"].order[0]
-	qs.removeLocked(w)
+	qs.leaveLineLocked(w)
 	qs.forgetIfDoneLocked(w)
 	fill("c", 3, 3)
 	qs.close(lease.ErrUnavailable)

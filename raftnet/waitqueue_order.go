@@ -12,12 +12,12 @@ import (
 // This file maintains q.order, the line of waiters for one key. It is sorted by w.since, the time at which each
 // began to wait, and then by w.number, the order of arrival. w.inLine says whether w is in the line.
 
-// insertLocked places w in the queue, by the time since which it has waited. That lets waiters regain their order at
+// joinLineLocked places w in the line, by the time since which it has waited. That lets waiters regain their order at
 // a new leader.
 //
 // The time comes from the client, which could lie. So w never overtakes a waiter of another authenticated client
 // (w.flow names the client). Without authentication the time is trusted, since any client could evict the lease anyway.
-func (qs *waitQueues) insertLocked(w *waiter) {
+func (qs *waitQueues) joinLineLocked(w *waiter) {
 	// Look at the waiters that w would overtake, from the back. Stop directly behind one that it must not.
 	for _, other := range slices.Backward(w.queue.order) {
 		if other.since < w.since {
@@ -61,8 +61,8 @@ func (q *waitQueue) firstPoll(owner string) *poll {
 	return nil
 }
 
-// removeLocked takes w out of the queue.
-func (qs *waitQueues) removeLocked(w *waiter) {
+// leaveLineLocked takes w out of the line.
+func (qs *waitQueues) leaveLineLocked(w *waiter) {
 	if !w.inLine {
 		return
 	}

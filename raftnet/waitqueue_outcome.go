@@ -42,16 +42,15 @@ func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
 		// The poll fails. After a transient error, the waiter retains its position for the client's retry.
 		qs.respondLocked(p, outcome)
 		if code := lease.CodeOf(outcome.Err); code != lease.CodeUnavailable && code != lease.CodeOutcomeUnknown {
-			qs.removeLocked(w)
+			qs.leaveLineLocked(w)
 		}
 	}
 
 	if !w.isDropped() {
 		qs.scheduleLocked(w.queue) // updates the timer for the expiry of the key's lease
 	}
-	qs.tryNextLocked(w)      // another poll of w may need an acquire of its own now
-	qs.forgetIfDoneLocked(w) // deletes w if it has no position, poll or item left
-	w.parkIfIdle()           // polls that only wait do not count as running requests
+	qs.settleLocked(w)
+	w.parkIfIdle() // polls that only wait do not count as running requests
 }
 
 // deliverGrantLocked handles a successful acquire. Result.Changed is true if it has created the lease, and false if
@@ -63,7 +62,7 @@ func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
 func (qs *waitQueues) deliverGrantLocked(it *item, outcome lease.Outcome) {
 	p := it.poll
 	w := p.waiter
-	qs.removeLocked(w)
+	qs.leaveLineLocked(w)
 	w.granted = true
 	switch {
 	case p.state != pollCompleted && p.ctx.Err() == nil:

@@ -10,7 +10,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file handles the polls of a waiter: the series of requests by which a client waits for a held key.
+// This file handles the polls of a waiter: the series of requests by which a client waits for a held key. The waiters
+// of a key form a line. To give one the key, the leader proposes an acquire for its poll, which is then "in flight"
+// until it has an outcome. It can be withdrawn only until it is packed into a log entry.
 //
 // A client sends its next poll before the previous one ends, so that it is never without one. The network
 // may reorder them. The newest is the one with the highest [lease.Poll].Waited, which is how long the client
@@ -38,7 +40,7 @@ type poll struct {
 	mutation lease.Mutation // the acquire
 	body     []byte         // mutation, encoded for the log
 	maxWait  time.Duration  // how long this poll may stay open
-	waited   time.Duration  // how long the attempt had waited when the poll was sent
+	waited   time.Duration  // how long the waiter had waited when the poll was sent
 	inFlight int            // how many of its acquires have no outcome yet
 	// queuedItem is the item that [waitQueues.proposeLocked] queued for this poll; nil if there was none.
 	queuedItem *item
@@ -47,7 +49,7 @@ type poll struct {
 	done       chan struct{}
 }
 
-// maxPolls limits the pending polls of one attempt. There are several only if polls are reordered
+// maxPolls limits the pending polls of one waiter. There are several only if polls are reordered
 // or a client reuses a request ID. The newest poll is never rejected.
 const maxPolls = 16
 
@@ -90,10 +92,11 @@ func (qs *waitQueues) addPollLocked(p *poll) {
 // replaceLocked ends a poll that a newer one has replaced. It responds "held", which needs the key's record. If none
 // is known yet, the poll's acquire is left to run, because its outcome will contain the record.
 func (qs *waitQueues) replaceLocked(old *poll) {
-	if old.inFlight > 0 && old.waiter.queue.hasRecord() {
-		qs.withdrawLocked(old)
+	idle := old.inFlight == 0
+	if !idle && old.waiter.queue.hasRecord() {
+		idle = qs.withdrawLocked(old) // fails if an acquire is in a log entry already
 	}
-	if old.inFlight > 0 {
+	if !idle {
 		old.state = pollClosing
 		return
 	}
@@ -154,7 +157,7 @@ func (qs *waitQueues) pollExpired(p *poll) {
 	}
 }
 
-// pollCanceled completes p after its call is canceled, and returns its outcome. The attempt leaves
+// pollCanceled completes p after its call is canceled, and returns its outcome. The waiter leaves
 // the line unless it has another poll.
 func (qs *waitQueues) pollCanceled(p *poll, cause error) lease.Outcome {
 	qs.mu.Lock()
@@ -165,7 +168,8 @@ func (qs *waitQueues) pollCanceled(p *poll, cause error) lease.Outcome {
 
 	// An acquire that cannot be withdrawn may still be granted.
 	err := lease.ErrOutcomeUnknown
-	if withdrawn := qs.withdrawLocked(p); withdrawn {
+	withdrawn := qs.withdrawLocked(p)
+	if withdrawn {
 		err = lease.ErrUnavailable
 	}
 
@@ -173,10 +177,16 @@ func (qs *waitQueues) pollCanceled(p *poll, cause error) lease.Outcome {
 	last := len(w.polls) == 1 && w.polls[0] == p
 	qs.respondLocked(p, lease.Outcome{Err: fmt.Errorf("%w: %w", err, cause)})
 	if last {
-		qs.removeLocked(w)
+		qs.leaveLineLocked(w)
 	}
 
+	qs.settleLocked(w)
+	return p.outcome
+}
+
+// settleLocked follows the end of a poll or an acquire of w. Another poll may need an acquire of its own now. Or w may
+// have no position, poll or acquire left, and is deleted.
+func (qs *waitQueues) settleLocked(w *waiter) {
 	qs.tryNextLocked(w)
 	qs.forgetIfDoneLocked(w)
-	return p.outcome
 }

@@ -75,7 +75,7 @@ func (qs *waitQueues) notePlainAcquireLocked(it *item) {
 	if q == nil {
 		return
 	}
-	if w := q.waiters[attemptName{m.Owner, m.RequestID}]; w != nil {
+	if w := q.waiters[waiterName{m.Owner, m.RequestID}]; w != nil {
 		w.delivery.plainAcquire = true
 	}
 }

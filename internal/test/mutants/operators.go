@@ -64,7 +64,7 @@ func operators() []Mutant {
 			Name: "newest-keys-are-retired",
 			Rule: "near a limit, the leader retires the keys that have been free longest",
 			Edits: []Edit{{
-				File: "raftnet/retire.go",
+				File: "raftnet/retire_capacity.go",
 				Old:  "return k.Since < o.cutoff",
 				New:  "return k.Since > o.cutoff",
 			}},

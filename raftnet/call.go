@@ -35,25 +35,38 @@ type call struct {
 
 const anyTerm = 0
 
-// item is one mutation of a call. An item without a body is a tick, which only commits the leader's clock.
+// item is one element of the proposal queue. Most items are a mutation of a call.
 type item struct {
-	call    *call
-	body    []byte         // the mutation, encoded for the log
-	state   atomic.Int32   // waiting, packed, dropped or finished
-	outcome *lease.Outcome // in call.outcomes; set before state is finished
-	load    loadKind       // how the item counts for admission control; set with the outcome
+	call     *call
+	mutation *lease.Mutation
+	body     []byte       // mutation, encoded for the log
+	state    atomic.Int32 // waiting, packed, dropped or finished
+	kind     itemKind
+	outcome  *lease.Outcome // in call.outcomes; set before state is finished
+	load     loadKind       // how the item counts for admission control; set with the outcome
 
-	mutation *lease.Mutation // what body encodes
+	to string // in a release: the waiting owner who is to get the key, or "" for the first in line
 
-	// The remaining fields matter only for keys with waiters; see [waitQueues.plan]. A waiter is a client that waits
-	// for a held key, and a [poll] is one of its requests.
-	to    string     // in a release: the waiting owner who is to get the key, or "" for the first in line
-	poll  *poll      // in a waiter's acquire: the poll that receives the outcome, instead of call
-	cause grantCause // in a waiter's acquire that plan() has inserted: why the key may be free
-	// expiryMarker is set in a placeholder for a key whose lease has expired, and replacesMarker in the first waiter's
-	// acquire, which plan() puts in its place.
-	expiryMarker, replacesMarker bool
+	// Only an itemWaiterAcquire has the remaining fields.
+	poll           *poll      // the waiter's request
+	cause          grantCause // why the key may be free, if [waitQueues.plan] has inserted the item
+	replacesMarker bool       // it was inserted in place of an itemExpiryMarker
 }
+
+type itemKind uint8
+
+const (
+	// itemMutation is a mutation whose outcome goes to its call.
+	itemMutation itemKind = iota
+	// itemTick has no mutation. It only causes an entry, which commits the leader's clock.
+	itemTick
+	// itemWaiterAcquire is the acquire of a waiter, a client that waits for a held key. Its outcome goes to the wait
+	// queues. Nobody waits for its call, so it never reaches the state finished.
+	itemWaiterAcquire
+	// itemExpiryMarker says that the lease of mutation.Key has expired. It has no body, and never reaches the log:
+	// [waitQueues.plan] replaces it with the acquire of the key's first waiter.
+	itemExpiryMarker
+)
 
 // Item states. The transition out of waiting is atomic, and determines whether the item can reach
 // the log.
@@ -64,7 +77,7 @@ const (
 	finished              // its outcome is set
 )
 
-// newCall returns a call with one item for each encoded mutation. A nil body makes a tick.
+// newCall returns a call with one item for each encoded mutation.
 func newCall(ctx context.Context, bodies [][]byte) *call {
 	c := &call{
 		ctx:      ctx,
@@ -82,10 +95,22 @@ func newCall(ctx context.Context, bodies [][]byte) *call {
 }
 
 // newTick returns a call whose only item is a tick.
-func newTick(ctx context.Context) *call { return newCall(ctx, [][]byte{nil}) }
+func newTick(ctx context.Context) *call {
+	c := newCall(ctx, [][]byte{nil})
+	c.items[0].kind = itemTick
+	return c
+}
+
+// newExpiryMarker returns a call whose only item is the expiry marker of key.
+func newExpiryMarker(ctx context.Context, key string) *call {
+	c := newCall(ctx, [][]byte{nil})
+	c.items[0].kind = itemExpiryMarker
+	c.items[0].mutation = &lease.Mutation{Key: key}
+	return c
+}
 
 // isTick reports whether the item has no mutation, and only causes an entry.
-func (it *item) isTick() bool { return it.body == nil }
+func (it *item) isTick() bool { return it.kind == itemTick }
 
 // mutationBodies returns the encoded mutations of items, which omits the ticks.
 func mutationBodies(items []*item) [][]byte {
@@ -98,26 +123,11 @@ func mutationBodies(items []*item) [][]byte {
 	return bodies
 }
 
-// latency returns how long the call has taken. now is when its entry was applied, and commit is how long that entry
-// took to commit.
-//
-// Lingering is deliberate, and must not look like overload. So the latency of a call that lingered counts only
-// from lingerUntil. Its items may have found an entry before that time, and then the latency is just the duration of
-// the commit.
-func (c *call) latency(now time.Time, commit time.Duration) time.Duration {
-	total := now.Sub(c.arrived)
-	if c.lingerUntil.IsZero() {
-		return total
-	}
-	afterLingering := max(now.Sub(c.lingerUntil), commit)
-	return min(total, afterLingering)
-}
-
 // finish sets the outcome of the item. It is called once, by the goroutine that packed or
 // dropped the item.
 func (it *item) finish(outcome lease.Outcome) {
 	it.load = loadKindOf(it.mutation, outcome)
-	if it.poll != nil {
+	if it.kind == itemWaiterAcquire {
 		it.poll.queues.setOutcome(it, outcome)
 		return
 	}
