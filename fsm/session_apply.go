@@ -2,7 +2,7 @@ package fsm
 
 import "github.com/leasenode/leasenode/lease"
 
-// This file implements the rules that open, renew and expire sessions. Like those in apply.go, they are pure.
+// This file applies the operations on sessions, and expires sessions. Like the rules in apply.go, these are pure.
 
 // maintainSessions runs at the start of an entry with that many mutations, after the clock has advanced.
 func (b *batchState) maintainSessions(mutations int) error {
@@ -114,4 +114,30 @@ func (s session) outcome(now lease.Instant) lease.Outcome {
 		Detachments:  s.detachments.last,
 		Acknowledged: s.detachments.acknowledged,
 	}}
+}
+
+// applyDetach applies [lease.OpDetach], which the leader proposes when a holder has lost its permission for a
+// key. It does nothing unless the lease is attached to the named session, and adds nothing to the key's
+// history.
+func (s step) applyDetach() (lease.Outcome, error) {
+	m, now := s.mutation, s.batch.meta.now
+	from, err := s.batch.sessions.get(m.Session)
+	if err != nil {
+		return lease.Outcome{}, err
+	}
+	if !from.usableBy(m, now) {
+		return lease.Outcome{Err: &lease.SessionLostError{Session: m.Session}}, nil
+	}
+	if s.record.Session != from.ID {
+		return s.unchanged(s.record.RemainingAt(now)), nil
+	}
+
+	if err := s.detach(); err != nil {
+		return lease.Outcome{}, err
+	}
+	after := *s.before
+	after.record = s.record
+	result := lease.Result{Record: s.record, Now: now, Remaining: s.record.RemainingAt(now), Changed: true}
+	err = s.batch.write(s.before, change{op: m.Op, after: &after})
+	return lease.Outcome{Result: result}, err
 }

@@ -1,7 +1,5 @@
 package fsm
 
-import "github.com/leasenode/leasenode/lease"
-
 // This file implements the rules by which a lease joins and leaves a session.
 
 // attach moves the lease to the session that its renewal names. That session must be the caller's, unexpired and not
@@ -59,30 +57,4 @@ func (s *step) detach() error {
 	after.detachments.add()
 	s.batch.sessions.noteDetached(after, s.record.Key)
 	return s.batch.updateSession(from, after)
-}
-
-// applyDetach applies [lease.OpDetach], which the leader proposes when a holder has lost its permission for a
-// key. It does nothing unless the lease is attached to the named session, and adds nothing to the key's
-// history.
-func (s step) applyDetach() (lease.Outcome, error) {
-	m, now := s.mutation, s.batch.meta.now
-	from, err := s.batch.sessions.get(m.Session)
-	if err != nil {
-		return lease.Outcome{}, err
-	}
-	if !from.usableBy(m, now) {
-		return lease.Outcome{Err: &lease.SessionLostError{Session: m.Session}}, nil
-	}
-	if s.record.Session != from.ID {
-		return s.unchanged(s.record.RemainingAt(now)), nil
-	}
-
-	if err := s.detach(); err != nil {
-		return lease.Outcome{}, err
-	}
-	after := *s.before
-	after.record = s.record
-	result := lease.Result{Record: s.record, Now: now, Remaining: s.record.RemainingAt(now), Changed: true}
-	err = s.batch.write(s.before, change{op: m.Op, after: &after})
-	return lease.Outcome{Result: result}, err
 }

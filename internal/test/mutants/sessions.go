@@ -90,7 +90,7 @@ func sessionStates() []Mutant {
 			Name: "session-detached-by-other-identity",
 			Rule: "only the identity of a session causes its forbidden keys to be detached",
 			Edits: []Edit{{
-				File: attach,
+				File: apply,
 				Old:  "if !from.usableBy(m, now) {",
 				New:  "if from.expiredAt(now) {",
 			}},
