@@ -64,14 +64,14 @@ func (c *Client) backupFrom(ctx context.Context, addr string, w io.Writer) backu
 
 	ctx, cancel := context.WithCancel(c.conns.traced(ctx))
 	defer cancel()
-	connected := c.conns.connectsSoon(ctx, conn)
-	if !connected { // gRPC keeps connecting, so this node may be ready in the next round
+	dialEnded := c.conns.awaitDialBriefly(ctx, conn)
+	if !dialEnded { // gRPC keeps connecting, so this node may be ready in the next round
 		return backupFailure(addr, errOverdue)
 	}
 
 	result := c.copyBackup(ctx, conn, w)
 	if result.grpcErr != nil {
-		c.conns.retire(conn) // later calls use a new connection
+		c.conns.retireIfOld(conn) // later calls use a new connection
 	}
 	return result
 }

@@ -48,22 +48,18 @@ type attemptResult[R any] struct {
 //
 // One goroutine at a time owns the exchange, so it needs no mutex, and callbacks are sequential.
 type exchange[R any] struct {
-	conns    *conns
-	rpc      rpc[R]         // what to send
-	route    route          // where attempts have gone
-	outcome  callOutcome[R] // what they have returned
-	failures int            // determines the backoff
+	conns       *conns
+	rpc         rpc[R]         // what to send
+	route       route          // where attempts have gone
+	outcome     callOutcome[R] // what they have returned
+	backoffStep int            // rises with each failure
 
 	cancel   context.CancelFunc // ends all attempts
 	results  chan attemptResult[R]
-	takeover sync.WaitGroup // joins the goroutine that takes over from a slow first attempt
+	takeover sync.WaitGroup // counts the hedge timer of the first attempt, until it is stopped or has ended the call
 }
 
 // newExchange returns the initial state of the call r.
-//
-// r.weight is 0 except for large batches, which are expensive to repeat. With a weight of 3, for example, a hedge costs
-// 4 tokens of the client's hedge budget instead of 1, and the first retry backs off as if 6 attempts had already
-// failed.
 func newExchange[R any](c *conns, r *rpc[R], cancel context.CancelFunc) *exchange[R] {
 	return &exchange[R]{
 		rpc: *r,
@@ -71,13 +67,13 @@ func newExchange[R any](c *conns, r *rpc[R], cancel context.CancelFunc) *exchang
 			targets:   r.targets,
 			policy:    c.hedgePolicyFor(r.class),
 			began:     time.Now(),
-			hedgeCost: float64(1 + r.weight),
+			hedgeCost: r.hedgeCost(),
 		},
-		outcome:  callOutcome[R]{unknownErr: r.unknownErr},
-		conns:    c,
-		cancel:   cancel,
-		results:  make(chan attemptResult[R], 1),
-		failures: 2 * r.weight,
+		outcome:     callOutcome[R]{unknownErr: r.unknownErr},
+		conns:       c,
+		cancel:      cancel,
+		results:     make(chan attemptResult[R], 1),
+		backoffStep: r.firstBackoffStep(),
 	}
 }
 
@@ -122,6 +118,7 @@ func (x *exchange[R]) run(ctx context.Context, first *attempt) {
 		x.takeover.Wait()
 		return
 	}
+	x.takeover.Done() // the timer will never run
 	step := x.handleResult(ctx, result)
 	x.eventLoop(ctx, step)
 }
@@ -159,9 +156,15 @@ func (x *exchange[R]) eventLoop(ctx context.Context, step nextStep) {
 		}
 	}
 
+	x.cancelOpenAttempts(ctx)
+}
+
+// cancelOpenAttempts ends the remaining attempts. Their results still count, because one may have been applied, but
+// they lead to no next step.
+func (x *exchange[R]) cancelOpenAttempts(ctx context.Context) {
 	x.cancel()
 	for len(x.route.openAttempts) > 0 {
-		x.handleResult(ctx, <-x.results)
+		_ = x.handleResult(ctx, <-x.results)
 	}
 }
 
@@ -179,15 +182,21 @@ func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
 	return x.route.policy.delay(ctx, max(x.rpc.hedgeFloor(), x.conns.configuredHedgeDelay))
 }
 
-// handleTimer starts a retry or a hedge, if one is possible.
+// handleTimer is called when a hedge delay or a backoff is over or, after a rejection, the extra time that the other
+// attempts get.
 func (x *exchange[R]) handleTimer(ctx context.Context) nextStep {
-	if x.outcome.isConclusivelyRejected() { // and the open attempts have had their extra time
+	switch {
+	case !x.outcome.isRejected():
+		return x.startAttempt(ctx)
+	case inconclusive(x.outcome.rejection): // such as "overloaded": an open attempt may be applied all the same
+		return nextStep{action: keepWaiting}
+	default: // such as "held", which is the result of the call
 		return nextStep{action: finishCall}
 	}
-	if x.outcome.isRejected() { // as for an overload, so only the open attempts can tell the outcome
-		return nextStep{action: keepWaiting}
-	}
+}
 
+// startAttempt starts a retry or a hedge, if one is possible.
+func (x *exchange[R]) startAttempt(ctx context.Context) nextStep {
 	x.route.delay = x.hedgeDelay(ctx)
 	x.noteOverdue(ctx)
 	// Start nothing if too many attempts are open, or if there is no time for a response. An attempt that times out may

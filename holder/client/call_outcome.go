@@ -47,10 +47,6 @@ func (o *callOutcome[R]) abort(err error) { o.lastErr.err = err }
 
 func (o *callOutcome[R]) isRejected() bool { return o.rejection != nil }
 
-func (o *callOutcome[R]) isConclusivelyRejected() bool {
-	return o.isRejected() && !inconclusive(o.rejection)
-}
-
 // result returns the result of a call whose attempts have all ended.
 func (o *callOutcome[R]) result(ctx context.Context) (reply[R], error) {
 	switch {

@@ -11,8 +11,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// handleResult handles the end of an attempt. Because of hedges, other attempts of the call may still be open, or may
-// already have decided its outcome.
+// handleResult handles the end of an attempt, which is one request of a call to one node. A slow attempt is duplicated
+// ("hedged") at another node, so others may still be open, or may already have decided the outcome.
 func (x *exchange[R]) handleResult(ctx context.Context, r attemptResult[R]) nextStep {
 	defer x.conns.release(r.link)
 	x.route.removeAttempt(r.attempt)
@@ -29,6 +29,8 @@ func (x *exchange[R]) handleResult(ctx context.Context, r attemptResult[R]) next
 		return x.handleUnserved(ctx, r, err)
 	case errors.Is(err, lease.ErrUnavailable):
 		return x.handleUnserved(ctx, r, err)
+	case lease.CodeOf(err) == lease.CodeExhausted:
+		return x.handleOverload(ctx, r, err)
 	default:
 		return x.handleRejection(ctx, r, err)
 	}
@@ -42,32 +44,39 @@ func (x *exchange[R]) handleSuccess(r attemptResult[R]) {
 		return
 	}
 	if x.rpc.effect == wire.Mutates && x.outcome.unknownErr == nil {
-		// A second attempt was applied too. The caller never sees its response, so that counts as lost.
+		// A second attempt was applied too. The caller never sees its response, so record the same unknown
+		// outcome as for an attempt that got none.
 		lostResponse := x.rpc.explain(x.conns, r.link.addr, errOverdue)
 		x.outcome.noteUnknown(lostResponse)
 	}
 }
 
-// handleRejection handles a definite error, such as that the key is held, and waits for the open attempts.
-//
-// They still matter for a mutation: one of them may have been applied, and have caused this error. So they get
-// as much time as the rejected attempt took, plus a hedge delay.
+// handleRejection handles a definite error, such as that the key is held.
 func (x *exchange[R]) handleRejection(ctx context.Context, r attemptResult[R], err error) nextStep {
-	// From an overloaded node, learn only who the leader is. It rejects quickly, so learning its latency would cause
-	// earlier hedges, and more load.
-	overloaded := lease.CodeOf(err) == lease.CodeExhausted
-	if !overloaded {
-		x.conns.learnFromResponse(&x.route, r.attempt, wire.LeaderOf(r.grpcErr))
-	} else if x.route.toLeader() {
-		x.conns.noteResponse(r.link.addr, wire.LeaderOf(r.grpcErr))
-	}
-
+	x.conns.learnFromResponse(&x.route, r.attempt, wire.LeaderOf(r.grpcErr))
 	x.outcome.noteRejection(err)
-	readIsAnswered := x.rpc.effect == wire.Reads && !overloaded
-	if len(x.route.openAttempts) == 0 || readIsAnswered {
+	if x.rpc.effect == wire.Reads {
 		return nextStep{action: finishCall}
 	}
-	return wakeAfter(time.Since(r.began) + x.hedgeDelay(ctx))
+	return x.waitForOthers(ctx, r.attempt) // one of them may have been applied, and have caused this error
+}
+
+// handleOverload handles a rejection for lack of capacity. It learns only who the leader is. An overloaded node rejects
+// quickly, so learning its latency would cause earlier hedges, and more load.
+func (x *exchange[R]) handleOverload(ctx context.Context, r attemptResult[R], err error) nextStep {
+	if x.route.toLeader() {
+		x.conns.noteResponse(r.link.addr, wire.LeaderOf(r.grpcErr))
+	}
+	x.outcome.noteRejection(err)
+	return x.waitForOthers(ctx, r.attempt) // one of them may still be served
+}
+
+// waitForOthers returns the step that gives any open attempts as long as the rejected one took, plus a hedge delay.
+func (x *exchange[R]) waitForOthers(ctx context.Context, rejected *attempt) nextStep {
+	if len(x.route.openAttempts) == 0 {
+		return nextStep{action: finishCall}
+	}
+	return wakeAfter(time.Since(rejected.began) + x.hedgeDelay(ctx))
 }
 
 // handleUnserved handles an attempt that got neither a result nor a rejection. It is retried, unless another got one.
@@ -102,9 +111,9 @@ func (x *exchange[R]) scheduleRetry(ctx context.Context, r attemptResult[R], err
 		return nextStep{action: finishCall}
 	}
 
-	x.route.retrying = true // the next attempt is a retry, not a hedge
-	x.failures++
-	delay, ok := retry.CallDelay(ctx, x.failures-1)
+	x.route.trigger = afterFailure
+	delay, ok := retry.CallDelay(ctx, x.backoffStep)
+	x.backoffStep++
 	if !ok { // no time for a retry, but an open attempt may still succeed
 		return wakeAfter(retry.TimeLeft(ctx))
 	}

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -96,3 +97,38 @@ func (d *dialer) describe(addr string) string {
 
 // usesDNS reports whether the client itself resolves addr.
 func (d *dialer) usesDNS(addr string) bool { return d.custom == nil && d.proxyFor(addr) == "" }
+
+// channel is a gRPC connection and its latest socket.
+type channel struct {
+	*grpc.ClientConn
+	socket atomic.Pointer[socket]
+}
+
+func (ch *channel) bytesReceived() int64 { return ch.socket.Load().received.Load() }
+
+// socket counts the bytes that arrive. Counting responses would mistake a large, slow one for silence.
+type socket struct {
+	net.Conn
+	received atomic.Int64
+}
+
+func (s *socket) Read(b []byte) (int, error) {
+	n, err := s.Conn.Read(b)
+	s.received.Add(int64(n))
+	return n, err
+}
+
+// socketRecorder wraps each new network connection of a channel in a [socket], by intercepting the handshake. A
+// custom dialer could do that too, but would disable gRPC's support for HTTP proxies.
+type socketRecorder struct {
+	credentials.TransportCredentials
+	channel *channel
+}
+
+func (r socketRecorder) ClientHandshake(
+	ctx context.Context, authority string, raw net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
+	s := &socket{Conn: raw}
+	r.channel.socket.Store(s)
+	return r.TransportCredentials.ClientHandshake(ctx, authority, s)
+}

@@ -61,48 +61,65 @@ func (c *conns) longConnLocked(addr string) (*longConn, error) {
 	return l, nil
 }
 
-// releaseLongConn ends one call on l, and closes l if it is now unused. As an exception, the first connection
-// in the list that is not retired stays open for later calls.
+// releaseLongConn ends one call on l. It closes l if that was the last, unless l is the spare.
 func (c *conns) releaseLongConn(l *longConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	l.calls--
-	all := c.longConns[l.addr]
-	kept := slices.IndexFunc(all, func(l *longConn) bool { return !l.retired })
-	// Once the client is closed, the list is empty and both indexes are -1, so nothing happens.
-	if i := slices.Index(all, l); i != kept && l.calls == 0 {
-		c.longConns[l.addr] = slices.Delete(all, i, i+1)
-		c.background.Go(func() { _ = l.Close() }) // it can block on a dead peer
+	if c.closed || l.calls > 0 || c.isSpareLocked(l) {
+		return
 	}
+	c.longConns[l.addr] = slices.DeleteFunc(c.longConns[l.addr], func(other *longConn) bool { return other == l })
+	c.background.Go(func() { _ = l.Close() }) // it can block on a dead peer
 }
 
-// retire is called after a call on l was not served. It makes later calls use a new connection, which behind a
+// isSpareLocked reports whether l stays open for later calls. For each address, that is the first connection that is
+// not retired.
+func (c *conns) isSpareLocked(l *longConn) bool {
+	for _, other := range c.longConns[l.addr] {
+		if !other.retired {
+			return other == l
+		}
+	}
+	return false
+}
+
+// retireIfOld is called after a call on l was not served. It makes later calls use a new connection, which behind a
 // load balancer may reach another node. A recently created l stays in use, so that an outage does not cause a
 // new connection for every failure.
-func (c *conns) retire(l *longConn) {
+func (c *conns) retireIfOld(l *longConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.checkNodesLocked() // other connections may be dead too
-	l.retired = time.Since(l.created) >= c.redialAfterLocked()
+	isOld := time.Since(l.created) >= c.redialAfterLocked()
+	l.retired = isOld
 }
 
-// reinstate undoes retire for a connection that was only slow.
+// reinstate undoes retireIfOld for a connection that was only slow.
 func (c *conns) reinstate(l *longConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	l.retired = false
 }
 
-// connectsSoon waits for at most a hedge delay, and returns false if l is then still connecting. It also
-// returns true if connecting has failed, because a call on l then fails immediately with the reason.
-func (c *conns) connectsSoon(ctx context.Context, l *longConn) bool {
-	ctx, cancel := context.WithTimeout(ctx, c.hedges.delay(ctx, slowHedgeDelay))
-	defer cancel()
-	return l.awaitConnected(ctx)
+// reinstateOnceConnected waits for a slow dial, and reinstates l if it succeeds.
+func (c *conns) reinstateOnceConnected(ctx context.Context, l *longConn) {
+	ended := l.awaitDial(ctx)
+	if ended && l.GetState() == connectivity.Ready {
+		c.reinstate(l)
+	}
 }
 
-// awaitConnected waits until l is connected or has failed. It returns false if ctx ends first.
-func (l *longConn) awaitConnected(ctx context.Context) bool {
+// awaitDialBriefly is awaitDial, for only as long as a node normally takes to respond.
+func (c *conns) awaitDialBriefly(ctx context.Context, l *longConn) (ended bool) {
+	ctx, cancel := context.WithTimeout(ctx, c.hedges.delay(ctx, slowHedgeDelay))
+	defer cancel()
+	return l.awaitDial(ctx)
+}
+
+// awaitDial waits until the dial of l has ended, and returns false if ctx ends first. After a failed dial, a call on
+// l fails immediately with the reason.
+func (l *longConn) awaitDial(ctx context.Context) (ended bool) {
 	for {
 		state := l.GetState()
 		if state != connectivity.Idle && state != connectivity.Connecting {

@@ -62,69 +62,80 @@ func (p *pin) validate() error {
 	return nil
 }
 
-// noIndex stands for the applied index of a response that has none.
-const noIndex = 0
+// stamp is what a response says about the cluster that has sent it.
+type stamp struct {
+	clusterID string
+	index     uint64 // the last log entry that the leader has applied
+}
+
+// hasCluster is false if, for example, no node was reached.
+func (s stamp) hasCluster() bool { return s.clusterID != "" }
+
+// hasIndex is false for errors and for the messages of a stream.
+func (s stamp) hasIndex() bool { return s.index != 0 }
 
 // errRestored means that a successor rejected the request, and that the client has followed it.
 var errRestored = wire.Unsent(status.Error(codes.Unavailable, "the cluster was replaced by a restore"))
 
 // receive checks the response to one attempt, and updates the pin. atSend is the pin's state when the request
-// was sent. id and index are the cluster ID and the applied index in the response, or "" and [noIndex] if it
-// has none.
+// was sent.
 //
 // It returns the error for the attempt: normally grpcErr, but a retryable error if the response must not be
 // used.
-func (p *pin) receive(atSend pinState, id string, index uint64, grpcErr error) error {
+func (p *pin) receive(atSend pinState, got stamp, grpcErr error) error {
 	wrongErr := wrongCluster(grpcErr)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.state.id == "" { // pin the first cluster that responds
-		p.state.id = id
+		p.state.id = got.clusterID
 	}
 
 	switch {
 	case wrongErr != nil:
-		return p.receiveRejectionLocked(atSend, wrongErr, grpcErr)
-	case id == "": // as when no node was reached
+		p.followSuccessorLocked(wrongErr)
+		if p.hasMovedToLocked(wrongErr.Actual, atSend) {
+			return errRestored // a retry will name the new cluster
+		}
 		return grpcErr
-	case id != p.state.id:
+	case !got.hasCluster():
+		return grpcErr
+	case got.clusterID != p.state.id:
 		// Another cluster has responded, for example to a request from before the pin was set. It may have
 		// applied the request, so this counts as a lost response.
-		reason := &lease.WrongClusterError{Expected: p.state.id, Actual: id}
+		reason := &lease.WrongClusterError{Expected: p.state.id, Actual: got.clusterID}
 		return status.Errorf(codes.Unavailable, "response discarded: %v", reason)
 	default:
-		p.state.observeIndex(atSend, index)
+		p.state.observeIndex(atSend, got)
 		return grpcErr
 	}
 }
 
-// receiveRejectionLocked handles the rejection of a request that has reached another cluster than the one it named.
-func (p *pin) receiveRejectionLocked(atSend pinState, rejection *lease.WrongClusterError, grpcErr error) error {
-	responder := rejection.Actual
-	replacesPinned := rejection.Successor && rejection.Expected == p.state.id
+// followSuccessorLocked moves the pin to the cluster that has sent rejection, if that is a restore of the pinned one.
+func (p *pin) followSuccessorLocked(rejection *lease.WrongClusterError) {
+	requested, responder := rejection.Expected, rejection.Actual
+	replacesPinned := rejection.Successor && requested == p.state.id
 	if replacesPinned && !slices.Contains(p.replacedIDs, responder) {
 		p.replacedIDs = append(p.replacedIDs, p.state.id)
 		p.state = pinState{id: responder}
 	}
+}
 
-	pinHasMoved := p.state.id != atSend.id // just now, or because of a concurrent request
-	if pinHasMoved && p.state.id == responder {
-		return errRestored // a retry will name the new cluster
-	}
-	return grpcErr
+// hasMovedToLocked reports whether any request, perhaps a concurrent one, has moved the pin to id since atSend.
+func (p *pin) hasMovedToLocked(id string, atSend pinState) bool {
+	return p.state.id == id && atSend.id != id
 }
 
 // observeIndex records the applied index in a response of the pinned cluster, and detects a rollback.
 //
 // Concurrent responses arrive in any order, so index 8 after index 9 proves nothing. It proves a rollback only if 9
 // was already known when the request was sent.
-func (s *pinState) observeIndex(atSend pinState, index uint64) {
-	decreased := index != noIndex && index < atSend.index
+func (s *pinState) observeIndex(atSend pinState, got stamp) {
+	decreased := got.hasIndex() && got.index < atSend.index
 	if decreased && s.rolledBack == nil {
-		s.rolledBack = &lease.RolledBackError{ClusterID: s.id, Seen: atSend.index, Index: index}
+		s.rolledBack = &lease.RolledBackError{ClusterID: s.id, Seen: atSend.index, Index: got.index}
 		return
 	}
-	s.index = max(s.index, index)
+	s.index = max(s.index, got.index)
 }
 
 // wrongCluster returns the WrongClusterError in grpcErr, or nil.

@@ -9,16 +9,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// receive takes the pin's state when a request was sent, and the cluster ID, applied index and error of the
-// response.
-
 func TestPinDiscardsAConcurrentFirstResponseOfAnotherCluster(t *testing.T) {
 	var p pin
 	sent := p.current()
-	require.NoError(t, p.receive(sent, "a", 5, nil))
+	require.NoError(t, p.receive(sent, stamp{clusterID: "a", index: 5}, nil))
 	held := wire.StatusOf(&lease.HeldError{}, wire.Leader{ID: "n1", APIAddr: "foreign:1"}).Err()
 	for _, response := range []error{nil, held} {
-		err := p.receive(sent, "b", 9, response)
+		err := p.receive(sent, stamp{clusterID: "b", index: 9}, response)
 		if lease.CodeOf(wire.FromCall(err, wire.Mutates)) != lease.CodeOutcomeUnknown || wire.LeaderOf(err) != (wire.Leader{}) {
 			t.Errorf("got %v, want an unknown outcome without a leader", err)
 		}
@@ -32,14 +29,14 @@ func TestPinDiscardsAConcurrentFirstResponseOfAnotherCluster(t *testing.T) {
 // request sent after that is a rollback, which stays recorded even at index 100.
 func TestPinDistinguishesReorderingFromRollback(t *testing.T) {
 	var p pin
-	_ = p.receive(p.current(), "a", 5, nil)
+	_ = p.receive(p.current(), stamp{clusterID: "a", index: 5}, nil)
 	sent := p.current()
 	for _, index := range []uint64{9, 5, 0} {
-		_ = p.receive(sent, "a", index, nil)
+		_ = p.receive(sent, stamp{clusterID: "a", index: index}, nil)
 	}
 	require.Nil(t, p.current().rolledBack)
 	for _, index := range []uint64{8, 100} {
-		_ = p.receive(p.current(), "a", index, nil)
+		_ = p.receive(p.current(), stamp{clusterID: "a", index: index}, nil)
 		if p.current().rolledBack == nil {
 			t.Errorf("no rollback at index %d", index)
 		}
@@ -50,7 +47,7 @@ func TestPinNeverReturnsToAReplacedCluster(t *testing.T) {
 	p := pin{state: pinState{id: "a", index: 9}}
 	for _, id := range []string{"b", "a"} {
 		sent := p.current()
-		_ = p.receive(sent, id, 0, &lease.WrongClusterError{Expected: sent.id, Actual: id, Successor: true})
+		_ = p.receive(sent, stamp{clusterID: id, index: 0}, &lease.WrongClusterError{Expected: sent.id, Actual: id, Successor: true})
 		if got := p.current(); got != (pinState{id: "b"}) {
 			t.Errorf("pin after a rejection by %s = %+v, want cluster b", id, got)
 		}

@@ -15,6 +15,9 @@ import (
 
 // pinnedConn is a connection that only returns responses of the pinned cluster. All calls of a
 // client go through one, so leader hints and members never come from another cluster.
+//
+// If the cluster loses state (a "rollback"), it could repeat epochs. Lease operations then fail until an operator
+// restores it from a backup, and the [pin] moves to the restored cluster.
 type pinnedConn struct {
 	conn  grpc.ClientConnInterface
 	conns *conns
@@ -40,14 +43,15 @@ func (c pinnedConn) admit(ctx context.Context, method string) error {
 	if c.rollbackError(method) == nil {
 		return nil
 	}
-	c.conns.findSuccessor(ctx)
+	c.conns.refreshPin(ctx)
 	return c.rollbackError(method)
 }
 
-// findSuccessor looks for a restored cluster by sending a health check, which is harmless after a rollback, to
-// every address. It has no result: a successor rejects the check, and [pin.receive] then moves the pin.
-func (c *conns) findSuccessor(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, c.hedges.delay(ctx, slowHedgeDelay)) // leaves time for the attempt itself
+// refreshPin sends a health check, which is harmless after a rollback, to every address. The responses pass through
+// checkResponse like any other, so one from a restored cluster moves the pin.
+func (c *conns) refreshPin(ctx context.Context) {
+	usualResponseTime := c.hedges.delay(ctx, slowHedgeDelay)
+	ctx, cancel := context.WithTimeout(ctx, usualResponseTime) // leaves time for the caller's own request
 	defer cancel()
 	var checks sync.WaitGroup
 	for _, addr := range c.addresses() {
@@ -68,11 +72,23 @@ func (c pinnedConn) Invoke(
 	if err := c.admit(ctx, method); err != nil {
 		return err
 	}
-	atSend := c.conns.pin.current()
-	cluster := &callstream.ClusterOption{Expected: atSend.id}
+	sent := sentRequest{method: method, pin: c.conns.pin.current()}
+	cluster := &callstream.ClusterOption{Expected: sent.pin.id}
 	err := c.conn.Invoke(ctx, method, request, response, append(options, cluster)...)
-	err = c.conns.pin.receive(atSend, cluster.Actual, wire.AppliedIndex(response), err)
-	return cmp.Or(c.rollbackError(method), err)
+	return c.checkResponse(sent, stamp{clusterID: cluster.Actual, index: wire.AppliedIndex(response)}, err)
+}
+
+// sentRequest is a request's method, and the state of the pin when it was sent.
+type sentRequest struct {
+	method string
+	pin    pinState
+}
+
+// checkResponse updates the pin from a response. It returns grpcErr, unless the response must not be used: it is from
+// another cluster, or a rollback is known by now.
+func (c pinnedConn) checkResponse(sent sentRequest, got stamp, grpcErr error) error {
+	err := c.conns.pin.receive(sent.pin, got, grpcErr)
+	return cmp.Or(c.rollbackError(sent.method), err)
 }
 
 // NewStream implements [grpc.ClientConnInterface].
@@ -82,26 +98,24 @@ func (c pinnedConn) NewStream(
 	if err := c.admit(ctx, method); err != nil {
 		return nil, err
 	}
-	atSend := c.conns.pin.current()
-	stream, err := c.conn.NewStream(wire.WithClusterID(ctx, atSend.id), desc, method, options...)
+	sent := sentRequest{method: method, pin: c.conns.pin.current()}
+	stream, err := c.conn.NewStream(wire.WithClusterID(ctx, sent.pin.id), desc, method, options...)
 	if err != nil {
 		return nil, err
 	}
-	return pinnedStream{ClientStream: stream, conn: c, method: method, atSend: atSend}, nil
+	return pinnedStream{ClientStream: stream, conn: c, sent: sent}, nil
 }
 
 // pinnedStream checks every message, because the pin can move while the stream is open.
 type pinnedStream struct {
 	grpc.ClientStream
-	conn   pinnedConn
-	method string
-	atSend pinState
+	conn pinnedConn
+	sent sentRequest
 }
 
 // RecvMsg implements [grpc.ClientStream].
 func (s pinnedStream) RecvMsg(message any) error {
 	err := s.ClientStream.RecvMsg(message)
 	header, _ := s.Header() // err has any failure
-	err = s.conn.conns.pin.receive(s.atSend, wire.ClusterIDOf(header), noIndex, err)
-	return cmp.Or(s.conn.rollbackError(s.method), err)
+	return s.conn.checkResponse(s.sent, stamp{clusterID: wire.ClusterIDOf(header)}, err)
 }

@@ -4,8 +4,6 @@ import (
 	"context"
 	"time"
 
-	"google.golang.org/grpc/connectivity"
-
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
@@ -58,28 +56,16 @@ func (e pollEvent) reportsHeldOnTime() bool {
 	return e.kind == pollEnded && lease.CodeOf(wire.FromCall(e.grpcErr, wire.Mutates)) == lease.CodeHeld
 }
 
-// connect waits for the connection of p, and reports whether to send the poll. If connecting is slow,
-// the poll fails as not sent, but connecting continues for the sake of later polls.
-func (w *wait) connect(ctx context.Context, p poll) bool {
-	c := w.client.conns
-	connected := c.connectsSoon(ctx, p.conn)
-	if connected {
-		return true
-	}
-	e := pollEvent{poll: p, kind: pollEnded, grpcErr: wire.Unsent(errOverdue)}
-	e.unservedErr = w.retireIfUnserved(ctx, p.conn, e.grpcErr)
-	w.deliver(ctx, e)
-
-	settled := p.conn.awaitConnected(ctx)
-	if settled && p.conn.GetState() == connectivity.Ready { // it was only slow
-		c.reinstate(p.conn)
-	}
-	return false
-}
-
-// runPoll sends a poll and delivers its events.
+// runPoll connects, sends a poll and delivers its events.
 func (w *wait) runPoll(ctx context.Context, p poll, request *leasepb.AcquireRequest, timeout time.Duration) {
 	c := w.client.conns
+	dialEnded := c.awaitDialBriefly(ctx, p.conn)
+	if !dialEnded {
+		w.recordAndDeliver(ctx, pollEvent{poll: p, kind: pollEnded, grpcErr: wire.Unsent(errOverdue)})
+		c.reinstateOnceConnected(ctx, p.conn) // too late for this poll, but later ones can use it
+		return
+	}
+
 	stopOverdueTimer := w.startOverdueTimer(ctx, p)
 	pollCtx, cancel := context.WithTimeout(c.traced(ctx), timeout)
 	defer cancel()
@@ -90,19 +76,17 @@ func (w *wait) runPoll(ctx context.Context, p poll, request *leasepb.AcquireRequ
 	switch {
 	case !wasOverdue:
 		e.kind = pollEnded
+		w.recordAndDeliver(ctx, e)
 	case retry.Unserved(wire.FromCall(e.grpcErr, wire.Mutates)):
 		e.kind = pollFailedLate
+		w.deliver(ctx, e) // the failure was recorded when the poll became overdue
 	default:
-		// The node was only slow. Use its connection again, and let the hedge delay adapt to its latency.
+		// The node was only slow. Use its connection again, and let later polls allow for its latency.
 		e.kind = pollServedLate
 		c.reinstate(p.conn)
 		c.hedges.observe(time.Since(p.began) - p.length)
+		w.recordAndDeliver(ctx, e)
 	}
-
-	if e.kind != pollFailedLate { // that failure was handled when the poll became overdue
-		e.unservedErr = w.retireIfUnserved(ctx, p.conn, e.grpcErr)
-	}
-	w.deliver(ctx, e)
 }
 
 // startOverdueTimer delivers pollOverdue once the response to p is late by the hedge delay, which follows recent
@@ -111,9 +95,7 @@ func (w *wait) startOverdueTimer(ctx context.Context, p poll) (stop func() (fire
 	delivered := make(chan struct{})
 	timer := time.AfterFunc(p.length+w.client.conns.hedges.delay(ctx, slowHedgeDelay), func() {
 		defer close(delivered)
-		e := pollEvent{poll: p, kind: pollOverdue, grpcErr: errOverdue}
-		e.unservedErr = w.retireIfUnserved(ctx, p.conn, e.grpcErr)
-		w.deliver(ctx, e)
+		w.recordAndDeliver(ctx, pollEvent{poll: p, kind: pollOverdue, grpcErr: errOverdue})
 	})
 	return func() bool {
 		fired := !timer.Stop()
@@ -124,18 +106,17 @@ func (w *wait) startOverdueTimer(ctx context.Context, p poll) (stop func() (fire
 	}
 }
 
-// retireIfUnserved reports a poll to the outage log. If the node has not served it, it retires conn, so that later
-// polls open another, and returns the reason. Otherwise it returns nil.
-func (w *wait) retireIfUnserved(ctx context.Context, conn *longConn, grpcErr error) error {
+// recordAndDeliver records whether the node has served the poll, and then delivers e. The poll's goroutine does the
+// recording, because it is needed even if the wait has ended and receives no more events.
+func (w *wait) recordAndDeliver(ctx context.Context, e pollEvent) {
 	c := w.client.conns
-	unserved := c.noteAttempt(ctx, conn.addr, grpcErr)
-	if !unserved {
-		return nil
+	unserved := c.noteAttempt(ctx, e.conn.addr, e.grpcErr) // for the log of outages
+	if unserved {
+		e.unservedErr = w.rpc().explain(c, e.conn.addr, e.grpcErr)
+		w.outcome.noteUnserved(e.unservedErr)
+		c.retireIfOld(e.conn) // so that later polls open another connection
 	}
-	err := w.rpc().explain(c, conn.addr, grpcErr)
-	w.outcome.noteUnserved(err)
-	c.retire(conn)
-	return err
+	w.deliver(ctx, e)
 }
 
 // deliver passes e to the wait, unless that has ended.

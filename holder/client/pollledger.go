@@ -17,6 +17,8 @@ func (l *pollLedger) add(addr string) int {
 	return l.last
 }
 
+func (l *pollLedger) anySent() bool { return l.last > 0 }
+
 // noteEvent stops counting a poll as in flight at its first event.
 func (l *pollLedger) noteEvent(kind pollEventKind) {
 	if kind == pollEnded || kind == pollOverdue {

@@ -10,16 +10,27 @@ import (
 
 // route is where one call has sent its attempts. It determines the address and the connection, or [link], for the
 // next. That is either a retry, which replaces a failed attempt, or a hedge, which duplicates a slow one.
+//
+// A link becomes "suspected" when an attempt on it fails or is slow, which could be the fault of the whole cluster. If
+// another link then serves the same call, the first is "silent", and calls avoid its address for a while.
 type route struct {
 	targets      func() []string // the addresses to try, or nil for a call to the leader
 	began        time.Time
-	openAttempts []*attempt    // in flight
-	triedAddrs   []string      // addresses, the most recent last
-	retrying     bool          // the next attempt replaces one that failed
-	delay        time.Duration // the current hedge delay
-	policy       *hedgePolicy  // has the budget of tokens that limits hedges
-	hedgeCost    float64       // the tokens that one hedge takes from that budget
+	openAttempts []*attempt     // in flight
+	triedAddrs   []string       // addresses, the most recent last
+	trigger      attemptTrigger // of the next attempt
+	delay        time.Duration  // the current hedge delay
+	policy       *hedgePolicy   // has the budget of tokens that limits hedges
+	hedgeCost    float64        // the tokens that one hedge takes from that budget
 }
+
+// attemptTrigger is why a call makes a further attempt.
+type attemptTrigger uint8
+
+const (
+	afterDelay   attemptTrigger = iota // the open attempts are slow
+	afterFailure                       // an attempt has failed
+)
 
 func (r *route) toLeader() bool { return r.targets == nil }
 
@@ -32,31 +43,38 @@ func (c *conns) beginAttempt(r *route) (*attempt, error) {
 	addrs := c.candidates(r)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, addr := range addrs {
-		l, err := c.linkLocked(addr)
+	l, needsRedial, err := c.chooseLinkLocked(r, addrs)
+	if err != nil {
+		return nil, err
+	}
+	if r.nextIsHedge() {
+		paid := r.policy.spend(r.hedgeCost)
+		if !paid {
+			return nil, errNoAttemptNow
+		}
+	}
+	if needsRedial {
+		l, err = c.redialLocked(l)
 		if err != nil {
 			return nil, err
 		}
-		redial := c.needsRedialLocked(r, l)
-		if !redial && r.hasOpenAttempt(l) {
-			continue
-		}
-		if r.nextIsHedge() {
-			paid := r.policy.spend(r.hedgeCost)
-			if !paid {
-				return nil, errNoAttemptNow
-			}
-		}
-
-		if redial {
-			l, err = c.redialLocked(l)
-			if err != nil {
-				return nil, err
-			}
-		}
-		return r.addAttempt(l), nil
 	}
-	return nil, errNoAttemptNow
+	return r.addAttempt(l), nil
+}
+
+// chooseLinkLocked returns the first link to one of addrs that r is not using, or that is due to be redialed.
+func (c *conns) chooseLinkLocked(r *route, addrs []string) (l *link, needsRedial bool, err error) {
+	for _, addr := range addrs {
+		l, err = c.linkLocked(addr)
+		if err != nil {
+			return nil, false, err
+		}
+		needsRedial = c.needsRedialLocked(r, l)
+		if needsRedial || !r.hasOpenAttempt(l) {
+			return l, needsRedial, nil
+		}
+	}
+	return nil, false, errNoAttemptNow
 }
 
 // needsRedialLocked reports whether r should open a new connection instead of using l. It should if it has already
@@ -75,7 +93,10 @@ func (r *route) hasOpenAttempt(l *link) bool {
 // nextIsHedge reports whether the next attempt duplicates an open one. Those on silent links do not count,
 // because leaving a silent node adds no load to the nodes that work. The caller holds the mutex of conns.
 func (r *route) nextIsHedge() bool {
-	return !r.retrying && slices.ContainsFunc(r.openAttempts, func(a *attempt) bool { return !a.link.silent })
+	if r.trigger == afterFailure {
+		return false
+	}
+	return slices.ContainsFunc(r.openAttempts, func(a *attempt) bool { return !a.link.silent })
 }
 
 // addAttempt records a new attempt on l. The caller holds the mutex of conns.
@@ -83,7 +104,7 @@ func (r *route) addAttempt(l *link) *attempt {
 	l.attempts++
 	a := &attempt{link: l, began: time.Now()}
 	r.openAttempts = append(r.openAttempts, a)
-	r.retrying = false
+	r.trigger = afterDelay
 	r.triedAddrs = slices.DeleteFunc(r.triedAddrs, func(addr string) bool { return addr == l.addr })
 	r.triedAddrs = append(r.triedAddrs, l.addr)
 	return a
@@ -118,17 +139,29 @@ func (c *conns) candidates(r *route) []string {
 	}
 
 	addrs := r.leastRecentlyTried(c.addressesLocked())
-	if r.retrying && time.Since(r.began) < c.redialAfterLocked() {
+	if r.trigger == afterFailure && time.Since(r.began) < c.redialAfterLocked() {
 		// An address is "avoided" if it has recently failed to respond. Early in a call, retries prefer the
 		// others, because a dead node would cost a hedge delay. In a longer outage they do not, because that
-		// node may be the only one that is back. Listing an address twice is harmless.
-		preferred := slices.DeleteFunc(slices.Clone(addrs), c.avoidedLocked)
-		addrs = append(preferred, addrs...)
+		// node may be the only one that is back.
+		addrs = c.unavoidedFirstLocked(addrs)
 	}
 	if c.leader.addr != "" && !r.awaitsResponseFrom(c.leader.addr) {
 		return slices.Insert(addrs, 0, c.leader.addr)
 	}
 	return addrs
+}
+
+// unavoidedFirstLocked moves the avoided addresses to the end, and otherwise keeps the order.
+func (c *conns) unavoidedFirstLocked(addrs []string) []string {
+	var preferred, avoided []string
+	for _, addr := range addrs {
+		if c.avoidedLocked(addr) {
+			avoided = append(avoided, addr)
+		} else {
+			preferred = append(preferred, addr)
+		}
+	}
+	return append(preferred, avoided...)
 }
 
 // learnFromResponse records that the attempt a of r got a result or a rejection: its link works, its latency adapts the

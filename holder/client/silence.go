@@ -2,15 +2,11 @@ package client
 
 import (
 	"context"
-	"net"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
-	"google.golang.org/grpc/credentials"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
 )
@@ -19,9 +15,8 @@ import (
 // up to 20 s to notice, which is longer than many TTLs. This file finds such connections sooner: they
 // receive nothing, while a new connection to the same address works.
 //
-// A check starts when an attempt fails or a response is overdue. It covers both kinds of connection that a
-// client has to an address: the one for short calls, in c.currentLinks, and those for polls and watches, in
-// c.longConns.
+// A check starts when an attempt fails or a response is overdue. It tests gRPC connections, or [channel]s. For each
+// address, a client has one for short calls, in a [link], and some for polls and watches, each in a [longConn].
 
 const (
 	// silenceThreshold is the least time that connections get to respond to a health check.
@@ -29,41 +24,6 @@ const (
 	// checkTimeout limits one check of a node's connections.
 	checkTimeout = 5 * time.Second
 )
-
-// channel is a gRPC connection and its latest socket.
-type channel struct {
-	*grpc.ClientConn
-	socket atomic.Pointer[socket]
-}
-
-func (ch *channel) bytesReceived() int64 { return ch.socket.Load().received.Load() }
-
-// socket counts the bytes that arrive. Counting responses would mistake a large, slow one for silence.
-type socket struct {
-	net.Conn
-	received atomic.Int64
-}
-
-func (s *socket) Read(b []byte) (int, error) {
-	n, err := s.Conn.Read(b)
-	s.received.Add(int64(n))
-	return n, err
-}
-
-// socketRecorder wraps each new network connection of a channel in a [socket], by intercepting the handshake. A
-// custom dialer could do that too, but would disable gRPC's support for HTTP proxies.
-type socketRecorder struct {
-	credentials.TransportCredentials
-	channel *channel
-}
-
-func (r socketRecorder) ClientHandshake(
-	ctx context.Context, authority string, raw net.Conn,
-) (net.Conn, credentials.AuthInfo, error) {
-	s := &socket{Conn: raw}
-	r.channel.socket.Store(s)
-	return r.TransportCredentials.ClientHandshake(ctx, authority, s)
-}
 
 // checkNodesLocked checks the established connections to each node in the background. A firewall
 // that has dropped one connection has usually dropped all.
@@ -86,15 +46,7 @@ func (c *conns) checkNodesLocked() {
 
 	for addr, old := range established {
 		c.checking[addr] = true
-		c.background.Go(func() {
-			dead := c.areDead(addr, old)
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			delete(c.checking, addr)
-			if dead {
-				c.replaceLocked(addr, old)
-			}
-		})
+		c.startCheck(addr, old, func() { delete(c.checking, addr) })
 	}
 }
 
@@ -108,14 +60,20 @@ func (c *conns) checkLongConn(l *longConn) {
 	}
 
 	l.checking = true
+	c.startCheck(l.addr, []*channel{l.channel}, func() { l.checking = false })
+}
+
+// startCheck tests connections to addr in the background, and stops using them if they are dead. When the test is over,
+// it calls doneLocked with c.mu held.
+func (c *conns) startCheck(addr string, old []*channel, doneLocked func()) {
 	c.background.Go(func() {
-		old := []*channel{l.channel}
-		dead := c.areDead(l.addr, old)
+		dead := c.areDead(addr, old)
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		l.checking = false
+		doneLocked()
 		if dead {
-			c.replaceLocked(l.addr, old)
+			c.dropDeadLinkLocked(addr, old)
+			c.closeDeadLongConnsLocked(addr, old)
 		}
 	})
 }
@@ -157,17 +115,18 @@ func (c *conns) areDead(addr string, old []*channel) bool {
 	return waited && !slices.ContainsFunc(old, hasResponded)
 }
 
-// replaceLocked stops using the dead connections to addr, so that later calls open new ones.
-func (c *conns) replaceLocked(addr string, dead []*channel) {
-	// Short calls in flight are not aborted, because a connection that is slowly uploading a large request receives
-	// nothing either. Instead, l.silent lets those calls send a duplicate request (a hedge), even if the client has
-	// used up its allowance of duplicates.
+// dropDeadLinkLocked makes later short calls open a new connection. Those in flight are not aborted, because a
+// connection that is slowly uploading a large request receives nothing either.
+func (c *conns) dropDeadLinkLocked(addr string, dead []*channel) {
 	if l := c.currentLinks[addr]; l != nil && slices.Contains(dead, l.channel) {
-		l.silent = true
+		l.silent = true // its calls may now try elsewhere too
 		delete(c.currentLinks, addr)
 		c.closeUnusedLocked(l)
 	}
-	// Closing the socket makes polls and watches fail, and they then resume on their own.
+}
+
+// closeDeadLongConnsLocked makes the polls and watches on dead connections fail. They resume on their own.
+func (c *conns) closeDeadLongConnsLocked(addr string, dead []*channel) {
 	for _, l := range c.longConns[addr] {
 		if slices.Contains(dead, l.channel) {
 			_ = l.socket.Load().Close() // it may already be closed

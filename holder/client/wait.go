@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"time"
 
@@ -65,15 +64,9 @@ func (c *Client) acquireWaiting(ctx context.Context, a acquireCall) (lease.Resul
 	}
 
 	c.conns.waits.Add(1)
-	result, err := w.runPolls(ctx)
+	end := w.runPolls(ctx)
 	c.conns.waits.Add(-1)
-	switch {
-	case errors.Is(err, errWaitTimedOut):
-		result, err = w.finalAcquire(ctx)
-	case errors.Is(err, errWaitCanceled):
-		err = w.outcome.canceled(ctx, w.polls.inFlight)
-	}
-
+	result, err := w.conclude(ctx, end)
 	if err == nil && a.req.Clock == nil {
 		// result.Remaining counts from result.SentAt, a reading of w.clock. This caller has supplied no clock, so that
 		// reading means nothing to it. Give it the time that is left now instead.
@@ -82,6 +75,37 @@ func (c *Client) acquireWaiting(ctx context.Context, a acquireCall) (lease.Resul
 		result.SentAt = 0
 	}
 	return result, err
+}
+
+// waitStatus says whether a wait goes on polling, and if not, why.
+type waitStatus struct {
+	phase waitPhase
+	// For waitDecided, what the Acquire returns.
+	result lease.Result
+	err    error
+}
+
+type waitPhase int
+
+const (
+	waitPolling   waitPhase = iota
+	waitDecided             // it has a grant or a final error
+	waitUndecided           // the time is up, and the polls have not settled who has the key
+	waitCanceled            // the caller's context has ended
+)
+
+func waitFailed(err error) waitStatus { return waitStatus{phase: waitDecided, err: err} }
+
+// conclude returns the result of a wait that has stopped polling.
+func (w *wait) conclude(ctx context.Context, end waitStatus) (lease.Result, error) {
+	switch end.phase {
+	case waitUndecided:
+		return w.finalAcquire(ctx)
+	case waitCanceled:
+		return lease.Result{}, w.outcome.canceled(ctx, w.polls.inFlight)
+	default:
+		return end.result, end.err
+	}
 }
 
 // finalAcquire finds out whether the key was granted, if the time has run out and the polls have left that unclear. It
@@ -96,69 +120,72 @@ func (w *wait) finalAcquire(ctx context.Context) (lease.Result, error) {
 
 // runPolls sends polls until one is granted or the wait is over. It then cancels the open polls, and joins their
 // goroutines.
-func (w *wait) runPolls(ctx context.Context) (lease.Result, error) {
+func (w *wait) runPolls(ctx context.Context) waitStatus {
 	now := time.Now()
 	w.began = now.Add(-w.req.Waited)
 	w.endsAt = now.Add(w.req.Wait)
 	if deadline, ok := ctx.Deadline(); ok && deadline.Add(-retry.MinAttempt).Before(w.endsAt) {
 		w.endsAt = deadline.Add(-retry.MinAttempt) // leaves time for the last poll's response
 	}
-	pollCtx, stop := context.WithCancel(ctx)
+	ctx, cancelPolls := context.WithCancel(ctx)
 	defer w.goroutines.Wait()
-	defer stop()
-	return w.pollLoop(ctx, pollCtx)
+	defer cancelPolls()
+	w.schedule.timer = time.NewTimer(0)
+	defer w.schedule.timer.Stop()
+
+	status := waitStatus{phase: waitPolling}
+	for status.phase == waitPolling {
+		select {
+		case <-w.schedule.timer.C:
+			status = w.sendDuePoll(ctx)
+		case e := <-w.events:
+			status = w.handleEvent(ctx, e)
+		case <-ctx.Done():
+			status = waitStatus{phase: waitCanceled}
+		}
+	}
+	return status
 }
 
-var (
-	// errWaitTimedOut means that the time is up, and the polls have not settled who has the key.
-	errWaitTimedOut = errors.New("the wait timed out")
-	// errWaitCanceled means that the context of the call has ended.
-	errWaitCanceled = errors.New("the wait was canceled")
-)
+// handleEvent handles the result of a poll, or the news that it is overdue.
+func (w *wait) handleEvent(ctx context.Context, e pollEvent) waitStatus {
+	w.schedule.budget.noteResult(e)
+	w.polls.noteEvent(e.kind)
+	switch {
+	case e.kind == pollFailedLate: // it already counted as failed when it became overdue
+		return waitStatus{phase: waitPolling}
+	case !w.polls.hasCurrentID(e.number): // its request ID has been replaced, so its result no longer matters
+		return w.statusWithoutGrant()
+	case e.grpcErr == nil:
+		result, err := w.handleGrant(e)
+		return waitStatus{phase: waitDecided, result: result, err: err}
+	default:
+		return w.handleFailure(ctx, e)
+	}
+}
 
-// pollLoop sends a poll whenever pollTimer fires, and handles the results. ctx is the caller's context. The polls run
-// under its child pollCtx, which is also canceled when the loop returns.
-func (w *wait) pollLoop(ctx, pollCtx context.Context) (lease.Result, error) {
-	pollTimer := time.NewTimer(0)
-	defer pollTimer.Stop()
-	for {
-		select {
-		case <-pollTimer.C:
-			if err := w.sendDuePoll(ctx, pollCtx, pollTimer); err != nil {
-				return lease.Result{}, err
-			}
-
-		case e := <-w.events:
-			w.schedule.budget.noteResult(e)
-			w.polls.noteEvent(e.kind)
-			if e.grpcErr == nil && w.polls.hasCurrentID(e.number) {
-				return w.handleGrant(e)
-			}
-			if err := w.handleNoGrant(pollCtx, pollTimer, e); err != nil {
-				return lease.Result{}, err
-			}
-
-		case <-ctx.Done():
-			return lease.Result{}, errWaitCanceled
-		}
+// statusWithoutGrant lets the wait continue while a poll is in flight, or there is time for another.
+func (w *wait) statusWithoutGrant() waitStatus {
+	switch {
+	case w.polls.inFlight != 0 || time.Until(w.endsAt) >= minPoll:
+		return waitStatus{phase: waitPolling}
+	case w.outcome.isCertainlyHeld():
+		return waitFailed(w.outcome.lastHeldErr)
+	default:
+		return waitStatus{phase: waitUndecided}
 	}
 }
 
 // sendPoll starts a goroutine for the next poll, which the leader may keep in the queue for the given length of time.
 // The outcome arrives on w.events, even if connecting fails.
-func (w *wait) sendPoll(pollCtx context.Context, length time.Duration) error {
+func (w *wait) sendPoll(ctx context.Context, length time.Duration) error {
 	conn, err := w.client.conns.pickForPoll()
 	if err != nil {
 		return err
 	}
 	m := w.req.Mutation()
 	now := time.Now()
-	// An overloaded node favors callers that are already in a queue, and recognizes them by Poll.Waited. So that must
-	// be 0 for a caller that has only been turned away.
-	if w.outcome.isThrottled() && !w.outcome.wasQueued() {
-		w.began = now
-	}
-
+	w.restartIfTurnedAway(now)
 	waited := min(now.Sub(w.began), lease.MaxWait)
 	request, err := wire.PollToProto(lease.Poll{Mutation: m, Wait: length, Waited: waited})
 	if err != nil {
@@ -174,12 +201,17 @@ func (w *wait) sendPoll(pollCtx context.Context, length time.Duration) error {
 	timeout := length + min(max(m.TTL, minPollTimeout), maxPollTimeout)
 	w.goroutines.Go(func() {
 		defer w.client.conns.releaseLongConn(conn)
-		connected := w.connect(pollCtx, p)
-		if connected {
-			w.runPoll(pollCtx, p, request, timeout)
-		}
+		w.runPoll(ctx, p, request, timeout)
 	})
 	return nil
+}
+
+// restartIfTurnedAway resets the time waited to 0 if an overload has so far kept the wait out of the queue. An
+// overloaded node favors callers that are already in a queue, and recognizes them by that time.
+func (w *wait) restartIfTurnedAway(now time.Time) {
+	if w.outcome.latest == resultThrottled && !w.outcome.wasQueued() {
+		w.began = now
+	}
 }
 
 // handleGrant returns the lease that the poll e was granted.
@@ -192,21 +224,4 @@ func (w *wait) handleGrant(e pollEvent) (lease.Result, error) {
 	}
 	result.SentAt = e.sentAt
 	return result, nil
-}
-
-// handleNoGrant handles any other event. It returns nil if the wait continues, and otherwise the error that ends it.
-func (w *wait) handleNoGrant(pollCtx context.Context, pollTimer *time.Timer, e pollEvent) error {
-	if e.kind == pollFailedLate { // it already counted as failed when it became overdue
-		return nil
-	}
-	if w.polls.hasCurrentID(e.number) { // the polls of an earlier request ID no longer matter
-		if err := w.handleFailure(e); err != nil {
-			return err
-		}
-		w.scheduleNext(pollCtx, pollTimer, e)
-	}
-	if w.polls.inFlight == 0 && time.Until(w.endsAt) < minPoll {
-		return w.outcome.timedOut()
-	}
-	return nil
 }

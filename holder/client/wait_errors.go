@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"crypto/rand"
 	"errors"
 	"time"
@@ -40,7 +41,7 @@ func (w *wait) classify(p poll, err error) pollVerdict {
 		return verdictThrottled
 	case exhausted && limit.Quota != "":
 		return verdictOverQuota
-	case exhausted && w.polls.hasPredecessor(p.number):
+	case exhausted && w.polls.hasPredecessor(p.number): // an earlier poll had the same request ID
 		return verdictQueueFull
 	case restoring:
 		return verdictRestoring
@@ -53,45 +54,44 @@ func (w *wait) classify(p poll, err error) pollVerdict {
 	}
 }
 
-// handleFailure handles a poll that was not granted. It returns nil if the wait continues, and otherwise the error
-// that ends it.
-func (w *wait) handleFailure(e pollEvent) error {
-	conns := w.client.conns
-	err := w.rpc().explain(conns, e.conn.addr, e.grpcErr) // as an error of package lease
-	if e.unservedErr != nil {
+// handleFailure handles a poll that was not granted. Unless its error is final, it schedules the next.
+func (w *wait) handleFailure(ctx context.Context, e pollEvent) waitStatus {
+	err := w.rpc().explain(w.client.conns, e.conn.addr, e.grpcErr) // as an error of package lease
+	if e.unservedErr != nil {                                      // the node was unavailable, or did not respond
 		w.notify(&retry.AttemptError{Addr: e.conn.addr, Err: e.unservedErr})
 	}
 
-	switch w.classify(e.poll, err) {
+	switch verdict := w.classify(e.poll, err); verdict {
+	case verdictRejected:
+		finalErr := w.handleRejection(e, err)
+		return waitFailed(finalErr)
 	case verdictHeld:
 		w.handleHeld(e, err)
+	default:
+		w.outcome.noteFailed(e.number, verdict, err)
+		w.recoverFrom(e, verdict, err)
+	}
+	w.scheduleNext(ctx, e)
+	return w.statusWithoutGrant()
+}
+
+// recoverFrom does what the verdict on e requires besides a delay.
+func (w *wait) recoverFrom(e pollEvent, verdict pollVerdict, err error) {
+	switch verdict {
 	case verdictMissedGrant:
-		w.outcome.noteMissedGrant()
 		w.req.RequestID = rand.Text() // the cluster grants a key only once per ID
 		w.polls.beginNewID()
-	case verdictThrottled:
-		w.outcome.noteThrottled(err)
+	case verdictThrottled, verdictRestoring:
 		w.notify(err)
-	case verdictOverQuota:
-		// Another poll may still be granted, so do not return err. Stop polling, and let [wait.finalAcquire] find out.
-		w.outcome.noteFailure()
-		w.endsAt = time.Now()
-	case verdictQueueFull:
-		w.outcome.noteFailure()
-	case verdictRestoring:
-		w.outcome.noteFailure()
-		w.notify(err)
-	case verdictUnknown:
-		w.outcome.noteUnknown(e.number, err)
-		conns.noteFailure(e.conn.addr, e.grpcErr) // steers the next poll to another node
-	case verdictUnavailable:
-		w.outcome.noteFailure()
-		conns.noteFailure(e.conn.addr, e.grpcErr)
-	case verdictRejected:
-		return w.handleRejection(e, err)
+	case verdictOverQuota: // not final, because a poll in flight may still be granted
+		w.stopSending()
+	case verdictUnknown, verdictUnavailable:
+		w.client.conns.noteFailure(e.conn.addr, e.grpcErr) // steers the next poll to another node
 	}
-	return nil
 }
+
+// stopSending ends the wait's time now. If no poll in flight decides the wait, [wait.finalAcquire] does.
+func (w *wait) stopSending() { w.endsAt = time.Now() }
 
 func (w *wait) handleHeld(e pollEvent, err error) {
 	held, _ := errors.AsType[*lease.HeldError](err)

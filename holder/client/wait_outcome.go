@@ -11,14 +11,25 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// pollResult is what a poll, one of the overlapping requests of a [wait], has returned instead of a grant.
+type pollResult int
+
+const (
+	resultNone      pollResult = iota // no poll has returned yet
+	resultHeld                        // another owner has the key
+	resultThrottled                   // the cluster has asked for a delay
+	resultFailed                      // any other error, or no response
+)
+
 // waitOutcome collects what the polls of a [wait] have returned, and builds the error of a wait that ends without the
 // key. That error says that the key was not granted only if this is certain.
 type waitOutcome struct {
 	operation wire.OperationName
 
-	lastHeldErr *lease.HeldError // the latest response that the key is held, or nil
-	failures    int              // polls that have failed since that response
-	throttleErr error            // the latest result if it was a rejection with a retry delay, or nil
+	latest          pollResult
+	failures        int              // results in a row other than resultHeld, for the backoff
+	lastHeldErr     *lease.HeldError // of the latest resultHeld, or nil
+	lastThrottleErr error            // of the latest resultThrottled, or nil
 
 	unknownErr      error // the error of a poll that may have been granted without a response, or nil
 	lastUnknownPoll int   // the number of the newest such poll
@@ -31,42 +42,37 @@ type waitOutcome struct {
 // wasQueued reports whether any poll is known to have reached the key's queue.
 func (o *waitOutcome) wasQueued() bool { return o.lastHeldErr != nil }
 
-// isHeld reports whether the latest result was that the key is held.
-func (o *waitOutcome) isHeld() bool { return o.wasQueued() && o.failures == 0 }
+// isCertainlyHeld reports whether another owner has the key, and no lost response can have been a grant.
+func (o *waitOutcome) isCertainlyHeld() bool { return o.latest == resultHeld && o.unknownErr == nil }
 
-func (o *waitOutcome) isThrottled() bool { return o.throttleErr != nil }
+// noteFailed records that the poll with that number has failed with err.
+func (o *waitOutcome) noteFailed(pollNumber int, verdict pollVerdict, err error) {
+	switch verdict {
+	case verdictThrottled:
+		o.latest = resultThrottled
+		o.lastThrottleErr = err
+	case verdictUnknown:
+		o.latest = resultFailed
+		o.unknownErr = err
+		o.lastUnknownPoll = max(o.lastUnknownPoll, pollNumber)
+	case verdictMissedGrant: // a poll without a response was granted, and its lease has ended, so no doubt remains
+		o.latest = resultFailed
+		o.unknownErr = nil
+	default:
+		o.latest = resultFailed
+	}
+	o.failures++
+}
 
 func (o *waitOutcome) noteHeld(pollNumber int, held *lease.HeldError) {
 	o.lastHeldErr = held
 	o.failures = 0
-	o.throttleErr = nil
+	o.latest = resultHeld
 	// If an earlier poll had been granted, this one would have returned that grant. So "held" for poll 5 settles a
 	// lost response to poll 4, but says nothing about poll 6.
 	if pollNumber >= o.lastUnknownPoll {
 		o.unknownErr = nil
 	}
-}
-
-func (o *waitOutcome) noteFailure() {
-	o.failures++
-	o.throttleErr = nil
-}
-
-func (o *waitOutcome) noteThrottled(err error) {
-	o.failures++
-	o.throttleErr = err
-}
-
-func (o *waitOutcome) noteUnknown(pollNumber int, err error) {
-	o.noteFailure()
-	o.unknownErr = err
-	o.lastUnknownPoll = max(o.lastUnknownPoll, pollNumber)
-}
-
-// noteMissedGrant records that a poll without a response was granted, and that its lease has ended.
-func (o *waitOutcome) noteMissedGrant() {
-	o.noteFailure()
-	o.unknownErr = nil
 }
 
 func (o *waitOutcome) noteUnserved(err error) { o.lastUnservedErr.Store(&err) }
@@ -78,33 +84,29 @@ func (o *waitOutcome) noteAbandoned(inFlight int) {
 	}
 }
 
-// timedOut returns the error of a wait whose time is up: "held" if that is certain, and otherwise [errWaitTimedOut].
-func (o *waitOutcome) timedOut() error {
-	if o.isHeld() && o.unknownErr == nil {
-		return o.lastHeldErr
+// canceled returns the error of a wait whose context has ended, and has interrupted inFlight polls.
+func (o *waitOutcome) canceled(ctx context.Context, inFlight int) error {
+	mayBeGranted := o.unknownErr != nil || inFlight > 0
+	if !mayBeGranted {
+		return o.whyNotGranted(ctx)
 	}
-	return errWaitTimedOut
+	err := fmt.Errorf("%s: canceled while waiting: %w: %w", o.operation, lease.ErrOutcomeUnknown, context.Cause(ctx))
+	if unserved := o.lastUnservedErr.Load(); unserved != nil {
+		return &retry.LastAttemptError{Err: err, Latest: *unserved}
+	}
+	return err
 }
 
-// canceled returns the error of a wait whose context has ended, and has interrupted inFlight polls. If none can have
-// been granted, the error says why the wait did not have the key.
-func (o *waitOutcome) canceled(ctx context.Context, inFlight int) error {
-	cause := context.Cause(ctx)
-	lastUnserved := o.lastUnservedErr.Load()
-	switch {
-	case o.unknownErr != nil || inFlight > 0:
-		err := fmt.Errorf("%s: canceled while waiting: %w: %w", o.operation, lease.ErrOutcomeUnknown, cause)
-		if lastUnserved != nil {
-			return &retry.LastAttemptError{Err: err, Latest: *lastUnserved}
-		}
-		return err
-	case o.isHeld():
-		return fmt.Errorf("%w: %w", o.lastHeldErr, cause)
-	case o.isThrottled():
-		return retry.GiveUp(ctx, o.throttleErr, nil)
-	case lastUnserved != nil && errors.Is(*lastUnserved, lease.ErrUnavailable):
-		return retry.GiveUp(ctx, *lastUnserved, nil)
-	default:
-		return fmt.Errorf("%s: %w: %w", o.operation, lease.ErrUnavailable, cause)
+// whyNotGranted returns the error of a canceled wait that certainly has no grant.
+func (o *waitOutcome) whyNotGranted(ctx context.Context) error {
+	switch o.latest {
+	case resultHeld:
+		return fmt.Errorf("%w: %w", o.lastHeldErr, context.Cause(ctx))
+	case resultThrottled:
+		return retry.GiveUp(ctx, o.lastThrottleErr, nil)
 	}
+	if unserved := o.lastUnservedErr.Load(); unserved != nil && errors.Is(*unserved, lease.ErrUnavailable) {
+		return retry.GiveUp(ctx, *unserved, nil)
+	}
+	return fmt.Errorf("%s: %w: %w", o.operation, lease.ErrUnavailable, context.Cause(ctx))
 }

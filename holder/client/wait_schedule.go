@@ -33,38 +33,38 @@ const (
 
 // pollSchedule is the state that decides when a wait sends its next poll.
 type pollSchedule struct {
-	budget          pollBudget // limits the polls while the cluster is slow
-	beginsQuickPair bool       // the next poll is the first of a quick pair; see secondPollAfter
-	awaitsAdmission bool       // a poll was rejected for overload, and none has been queued or granted since
+	timer           *time.Timer // fires when the next poll is due
+	budget          pollBudget  // limits the polls while the cluster is slow
+	beginsQuickPair bool        // the next poll is the first of a quick pair; see secondPollAfter
+	awaitsAdmission bool        // a poll was rejected for overload, and none has been queued or granted since
 }
 
 func newPollSchedule(c *conns) pollSchedule {
 	return pollSchedule{budget: pollBudget{conns: c, open: map[int]openPoll{}}, beginsQuickPair: true}
 }
 
-// sendDuePoll sends a poll, and sets the timer for the next. An error ends the wait. The poll runs under pollCtx, while
-// the caller's ctx has the deadline that limits its length.
-func (w *wait) sendDuePoll(ctx, pollCtx context.Context, pollTimer *time.Timer) error {
+// sendDuePoll sends a poll, and sets the timer for the next.
+func (w *wait) sendDuePoll(ctx context.Context) waitStatus {
 	length := w.nextLength(ctx)
 	// Near w.endsAt, another poll is not worth sending. The first is sent however short it is.
-	tooShort := w.polls.last > 0 && length < min(minPoll, w.req.Wait)
+	tooShort := w.polls.anySent() && length < min(minPoll, w.req.Wait)
 	if tooShort || length <= 0 {
 		if w.polls.inFlight == 0 {
-			return errWaitTimedOut
+			return waitStatus{phase: waitUndecided}
 		}
-		return nil // the result of an open poll ends the wait
+		return waitStatus{phase: waitPolling} // the result of an open poll ends the wait
 	}
 
 	// Do not pile polls onto a slow cluster. Unless responses arrive on time, an overlapping poll costs a token (see
 	// [pollBudget]). If there is none, try again later.
 	allowed := w.schedule.budget.charge()
 	if !allowed {
-		pollTimer.Reset(budgetInterval)
-		return nil
+		w.schedule.timer.Reset(budgetInterval)
+		return waitStatus{phase: waitPolling}
 	}
-	if err := w.sendPoll(pollCtx, length); err != nil {
+	if err := w.sendPoll(ctx, length); err != nil {
 		w.outcome.noteAbandoned(w.polls.inFlight)
-		return retry.GiveUp(ctx, err, w.outcome.unknownErr)
+		return waitFailed(retry.GiveUp(ctx, err, w.outcome.unknownErr))
 	}
 
 	delay := length * 3 / 4 // so that the polls overlap
@@ -72,8 +72,8 @@ func (w *wait) sendDuePoll(ctx, pollCtx context.Context, pollTimer *time.Timer) 
 		delay = min(delay, secondPollAfter)
 		w.schedule.beginsQuickPair = false
 	}
-	pollTimer.Reset(delay)
-	return nil
+	w.schedule.timer.Reset(delay)
+	return waitStatus{phase: waitPolling}
 }
 
 // nextLength returns how long the next poll stays in the queue.
@@ -92,37 +92,49 @@ func (w *wait) nextLength(ctx context.Context) time.Duration {
 
 // scheduleNext moves the timer after the poll e has ended without a grant. Usually a newer poll is already in
 // the queue, and nothing changes.
-func (w *wait) scheduleNext(ctx context.Context, pollTimer *time.Timer, e pollEvent) {
+func (w *wait) scheduleNext(ctx context.Context, e pollEvent) {
 	// A newer poll does not help if it went to the node that has just failed to serve e.
 	lastPollIsStranded := e.unservedErr != nil && e.conn.addr == w.polls.lastAddr
-	switch {
-	case w.polls.hasSuccessor(e.number) && !lastPollIsStranded: // the timer is already set for that poll
-	case w.outcome.isThrottled():
-		// The cluster has rejected e and asked for a delay. The client's pacer spaces such retries over all its
-		// waits. Put the timer off, and fire it when the pacer allows. That takes a goroutine, because the event
-		// loop must stay free to receive the grant of an older poll.
-		w.schedule.beginsQuickPair = true
-		w.schedule.awaitsAdmission = true // tell the pacer when a poll gets through again
-		pollTimer.Reset(time.Until(w.endsAt))
-		rejection := w.outcome.throttleErr
-		w.goroutines.Go(func() {
-			due := w.client.conns.pacer.Wait(ctx, rejection)
-			if due {
-				pollTimer.Reset(0)
-			}
-		})
-	case w.outcome.failures > 0: // e has failed, rather than returned "held"
-		w.schedule.beginsQuickPair = true
-		pollTimer.Reset(w.backoff())
-	case w.schedule.budget.denied:
-		// The budget denied a poll while e was open. Now that e has ended, that poll may be allowed.
-		pollTimer.Reset(0)
-	case time.Since(e.began) < e.length/2:
-		// e is the newest poll, yet it returned "held" early. So another request has replaced it: an older poll
-		// that arrived out of order, or a caller with the same request ID. The wait may now have no poll in the
-		// queue, so send one soon.
-		pollTimer.Reset(secondPollAfter)
+	if w.polls.hasSuccessor(e.number) && !lastPollIsStranded {
+		return
 	}
+
+	switch w.outcome.latest {
+	case resultHeld:
+		w.schedule.afterHeld(e.poll)
+	case resultThrottled:
+		w.schedule.beginsQuickPair = true
+		w.scheduleByPacer(ctx, w.outcome.lastThrottleErr)
+	case resultFailed:
+		w.schedule.beginsQuickPair = true
+		w.schedule.timer.Reset(w.backoff())
+	}
+}
+
+// afterHeld brings the next poll forward, if need be, after the newest has returned "held" and left the queue.
+func (s *pollSchedule) afterHeld(newest poll) {
+	switch {
+	case s.budget.denied: // a poll was put off because this one was open
+		s.timer.Reset(0)
+	case time.Since(newest.began) < newest.length/2:
+		// It returned early, so another request has replaced it: an older poll that arrived out of order, or a
+		// caller with the same request ID.
+		s.timer.Reset(secondPollAfter)
+	}
+}
+
+// scheduleByPacer leaves the time of the next poll to the client's pacer, which spaces the retries of all waits after
+// the cluster has asked for a delay. The pacer blocks, so it gets a goroutine: the wait must stay free to receive the
+// grant of an older poll.
+func (w *wait) scheduleByPacer(ctx context.Context, rejection error) {
+	w.schedule.awaitsAdmission = true
+	w.schedule.timer.Reset(time.Until(w.endsAt)) // ends the wait if the pacer takes longer than that
+	w.goroutines.Go(func() {
+		due := w.client.conns.pacer.Wait(ctx, rejection)
+		if due {
+			w.schedule.timer.Reset(0)
+		}
+	})
 }
 
 // backoff returns the delay after a failed poll. It doubles with each failure, normally up to 500 ms.

@@ -11,6 +11,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// When the stream of a watch fails, the watch continues at the next node, from the same position. This file has the
+// exceptions, in which a handler returns a final error.
+//
+// A watch with Sync begins with a listing of all records. If its position has become useless, it can therefore start
+// over instead of giving up.
+
 // watchFailures describes the streams that have failed in a row.
 type watchFailures struct {
 	count     int
@@ -25,13 +31,28 @@ type streamFailure struct {
 	err     error // grpcErr as the caller sees it
 }
 
+// noteAddress records whether the address of f is a "dead end": one that does not lead to our cluster. It reports
+// whether all addresses now are.
+func (fs *watchFailures) noteAddress(c *conns, f streamFailure) (onlyDeadEnds bool) {
+	fs.lastErr.noteIfDeadEnd(c, f.addr, f.grpcErr)
+	return fs.lastErr.onlyDeadEnds(c)
+}
+
+// noteError keeps the error of f, if it is more useful to the caller than the earlier ones.
+func (fs *watchFailures) noteError(ctx context.Context, f streamFailure) {
+	fs.lastErr.add(ctx, f.grpcErr, f.err)
+}
+
+// mostUseful returns the error that noteError has kept, or nil.
+func (fs *watchFailures) mostUseful() error { return fs.lastErr.err }
+
 // handleFailure records f. It returns nil if the watch can continue at the next node.
-func (w *watch) handleFailure(ctx context.Context, f streamFailure) error {
+func (w *watch) handleFailure(ctx context.Context, f streamFailure) (finalErr error) {
 	w.failures.count++
-	w.failures.lastErr.add(ctx, f.grpcErr, f.err)
+	w.failures.noteError(ctx, f)
 	w.conns.noteAttempt(ctx, f.addr, f.grpcErr) // for the outage log
 	if errors.Is(f.grpcErr, errClientClosed) {
-		return retry.GiveUp(ctx, w.failures.lastErr.err, nil)
+		return retry.GiveUp(ctx, w.failures.mostUseful(), nil)
 	}
 
 	switch lease.CodeOf(f.err) {
@@ -54,23 +75,23 @@ func (w *watch) handleFailure(ctx context.Context, f streamFailure) error {
 }
 
 // handleTransient gives up only on a new watch with [WithFailFast], if no address leads to a cluster.
-func (w *watch) handleTransient(f streamFailure) error {
+func (w *watch) handleTransient(f streamFailure) (finalErr error) {
 	if w.wasEverServed() || !w.conns.failFast.Load() {
 		return nil
 	}
-	w.failures.lastErr.noteIfDeadEnd(w.conns, f.addr, f.grpcErr)
-	if w.failures.lastErr.onlyDeadEnds(w.conns) {
-		return w.failures.lastErr.err
+	onlyDeadEnds := w.failures.noteAddress(w.conns, f)
+	if onlyDeadEnds {
+		return w.failures.mostUseful()
 	}
 	return nil
 }
 
 // handleWrongCluster gives up if every address leads to another cluster. That cluster may be about to be restored from
 // a backup of ours, though. A running watch with Sync could then start over, so it keeps trying.
-func (w *watch) handleWrongCluster(f streamFailure) error {
+func (w *watch) handleWrongCluster(f streamFailure) (finalErr error) {
 	awaitsRestore := w.wasEverServed() && w.request.Sync
-	w.failures.lastErr.noteIfDeadEnd(w.conns, f.addr, f.grpcErr)
-	if w.failures.lastErr.onlyDeadEnds(w.conns) && !awaitsRestore {
+	onlyDeadEnds := w.failures.noteAddress(w.conns, f)
+	if onlyDeadEnds && !awaitsRestore {
 		return f.err
 	}
 	return nil
@@ -78,7 +99,7 @@ func (w *watch) handleWrongCluster(f streamFailure) error {
 
 // handleInvalid gives up, unless the position is from a cluster that a restore has replaced, and the watch can start
 // over with a listing.
-func (w *watch) handleInvalid(f streamFailure) error {
+func (w *watch) handleInvalid(f streamFailure) (finalErr error) {
 	if w.request.Sync && w.conns.pin.hasReplaced(w.cursor.position.ClusterID) {
 		w.cursor.reset()
 		return nil
@@ -88,7 +109,7 @@ func (w *watch) handleInvalid(f streamFailure) error {
 
 // handleFailedRound is called once every node has failed. A rejection, if there was one, is then final. But if the
 // events are only no longer retained (compacted), a watch with Sync starts over.
-func (w *watch) handleFailedRound() error {
+func (w *watch) handleFailedRound() (finalErr error) {
 	if w.request.Sync && lease.CodeOf(w.failures.rejection) == lease.CodeCompacted {
 		w.cursor.reset()
 		w.failures.rejection = nil
@@ -114,12 +135,11 @@ func (w *watch) contextEnded(ctx context.Context, ctxErr error, addr string, grp
 	if time.Since(w.servedAt) < recentServiceWindow {
 		return fmt.Errorf("%s: context done: %w", w.operation, ctxErr)
 	}
-	err := w.explain(addr, grpcErr)
-	if w.failures.lastErr.err == nil { // no other stream has failed
-		err = &noResponseError{w.operation}
+	if w.failures.mostUseful() == nil { // no other stream has failed
+		return retry.GiveUp(ctx, &noResponseError{w.operation}, nil)
 	}
-	w.failures.lastErr.add(ctx, grpcErr, err)
-	return retry.GiveUp(ctx, w.failures.lastErr.err, nil)
+	w.failures.noteError(ctx, streamFailure{addr: addr, grpcErr: grpcErr, err: w.explain(addr, grpcErr)})
+	return retry.GiveUp(ctx, w.failures.mostUseful(), nil)
 }
 
 // noResponseError means that no node responded before the context ended.

@@ -36,7 +36,7 @@ func (w *watch) read(
 		grpcErr = errIdle
 	}
 	if isNodeFailure(ctx, grpcErr) {
-		w.conns.retire(conn) // later streams use a new connection
+		w.conns.retireIfOld(conn) // later streams use a new connection
 	}
 	return gotMessage, grpcErr
 }

@@ -25,30 +25,38 @@ func method[P, R any](m func(service, context.Context, P, ...grpc.CallOption) (R
 	}
 }
 
-// rpc describes one call of a method. The method must be idempotent, because [call] may make several attempts.
+// rpc describes one call of a method. The method must be idempotent, because [call] may make several attempts: it
+// retries one that fails, and duplicates ("hedges") one that is slow.
+//
+// Most calls go to the leader, and set only the first three fields. The others are optional.
 type rpc[R any] struct {
-	// operation names the request in errors. It is unused if targets is set.
-	operation fmt.Stringer
-	effect    wire.Effect // Reads or Mutates; only a mutation can have an unknown outcome
+	operation fmt.Stringer // names a call to the leader in errors
+	effect    wire.Effect  // Reads or Mutates; only a mutation can have an unknown outcome
 	do        attemptFunc[R]
-	// targets returns the addresses to try, in order. It is nil for a call to the leader.
-	targets func() []string
-	// onAttempt is called for each attempt that was not served, or stays silent. May be nil.
+
+	// Where and when attempts are sent.
+	targets func() []string // the addresses to try, in order, instead of the leader
+	class   callClass       // decides when an attempt counts as slow
+	weight  int             // grows with the size of a batch, which is expensive to repeat
+
+	// The clocks to read when an attempt is sent, for [lease.Result.SentAt].
+	clock    lease.Clock
+	renewals []lease.RenewRequest // each in a batch has its own
+
+	// Who learns of attempts that fail or get no response.
 	onAttempt func(error)
-	// clock measures when an attempt is sent, for [lease.Result.SentAt]. May be nil.
-	clock lease.Clock
-	// renewals are the requests in a batch of renewals, each of which has its own clock.
-	renewals []lease.RenewRequest
-	// class decides when a slow attempt is hedged: duplicated at another node.
-	class callClass
-	// weight is 0 except for large batches. The higher it is, the less often the call is repeated; see
-	// newExchange.
-	weight int
-	// quiet keeps the call out of the outage log, the client's warnings that the cluster is unavailable.
-	quiet bool
-	// unknownErr is the error of the latest attempt whose outcome is unknown, or nil. The call updates it.
+	quiet     bool // nobody, not even the client's log
+
+	// unknownErr is the error of the latest attempt that may have been applied, or nil. [call] updates it, so that
+	// the doubt carries over if the rpc is sent again.
 	unknownErr error
 }
+
+// hedgeCost returns how many tokens a hedge takes from the client's budget for hedges.
+func (r *rpc[R]) hedgeCost() float64 { return float64(1 + r.weight) }
+
+// firstBackoffStep makes a large batch back off as if it had already failed that many times.
+func (r *rpc[R]) firstBackoffStep() int { return 2 * r.weight }
 
 func (r *rpc[R]) toLeader() bool { return r.targets == nil }
 
@@ -85,14 +93,16 @@ func (r *rpc[R]) malformed(err error) error {
 func (r *rpc[R]) explain(c *conns, addr string, grpcErr error) error {
 	err := wire.FromCall(grpcErr, r.effect)
 	addr = c.dialer.describe(addr)
+	fromNode := wire.IsServerStatus(grpcErr)
+	fromThisClient := lease.CodeOf(grpcErr) != ""
 	switch {
-	case wire.IsServerStatus(grpcErr): // a node's own message already names the operation
+	case fromNode: // its message already names the operation
 		return err
 	case !r.toLeader():
 		return r.explainNoResponse(c, addr, err)
-	case lease.CodeOf(grpcErr) != "": // the client has produced this error itself
+	case fromThisClient: // such as a detected rollback
 		return err
-	default:
+	default: // from the transport
 		return fmt.Errorf("%s at %s: %w", r.operation, addr, err)
 	}
 }
