@@ -26,43 +26,67 @@ const (
 	maxUntimedCleanups = 1000
 )
 
-// abandonment is the result of [acquisition.undo]. Read err only after done is closed.
+// resolution is what a cleanup has found out about an abandoned acquire.
+type resolution int
+
+const (
+	unresolved  resolution = iota // it may still hold the key
+	grantEnded                    // its grant was released, or had already ended
+	heldByOther                   // another lease has the key
+)
+
+// abandonment is the cleanup of an acquisition.
 type abandonment struct {
-	done <-chan struct{}
-	err  error
+	unknownErr error // with which the acquisition has failed
+	done       <-chan struct{}
+
+	// Read these only after done is closed.
+	resolution resolution
+	heldErr    error // for heldByOther
 }
 
-// abandon undoes q in the background, after it has failed with an unknown outcome.
+// err returns the most definite error for the acquire of key.
+func (a *abandonment) err(key string) error {
+	switch a.resolution {
+	case grantEnded:
+		return fmt.Errorf("acquire %q: %w", key, lease.ErrUnavailable)
+	case heldByOther:
+		return a.heldErr
+	default:
+		return a.unknownErr
+	}
+}
+
+// abandon undoes q in the background, after it has failed with an unknown outcome. If the holder is closed, q stays
+// unresolved.
 func (q *acquisition) abandon(unknownErr error) {
-	q.abandoned.err = unknownErr // stands if the holder is closed, and starts no cleanup
+	q.abandoned = abandonment{unknownErr: unknownErr}
 	q.abandoned.done = q.holder.startCleanup(q.req.Key, unknownErr, q.cleanupTimeout(), func(ctx context.Context) {
-		q.abandoned.err = q.undo(ctx, unknownErr)
+		q.abandoned.resolution, q.abandoned.heldErr = q.undo(ctx)
 	})
 }
 
-// undo repeats the request, and releases any grant that comes back. It returns a definite failure if q now certainly
-// holds no key, and otherwise unknownErr.
-func (q *acquisition) undo(ctx context.Context, unknownErr error) error {
+// undo repeats the request, and releases any grant that comes back.
+func (q *acquisition) undo(ctx context.Context) (_ resolution, heldErr error) {
 	h := q.holder
-	notHeldErr := fmt.Errorf("acquire %q: %w", q.req.Key, lease.ErrUnavailable)
-
 	result, err := q.resendRequest(ctx)
 	switch {
 	case err == nil:
 		released := h.releaseLate(ctx, h.newLease(result.Record))
-		if released {
-			return notHeldErr
+		if !released {
+			return unresolved, nil
 		}
-	case lease.CodeOf(err) == lease.CodeHeld: // another lease has the key
-		return err
-	case lease.CodeOf(err) == lease.CodeLost: // q's grant has already ended
-		return notHeldErr
+		return grantEnded, nil
+	case lease.CodeOf(err) == lease.CodeHeld:
+		return heldByOther, err
+	case lease.CodeOf(err) == lease.CodeLost:
+		return grantEnded, nil
 	default:
 		h.noteUnresolved()
 		h.log.Warn("cannot determine whether an abandoned acquire was granted; if so, it will expire",
 			"key", q.req.Key, "within", q.req.TTL, "error", err)
+		return unresolved, nil
 	}
-	return unknownErr
 }
 
 // cleanupTimeout returns the timeout for the cleanup of q. There is usually none: the cluster clock pauses in an
@@ -72,10 +96,10 @@ func (q *acquisition) cleanupTimeout() time.Duration {
 	h := q.holder
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if len(h.activities.cleanups) < maxUntimedCleanups && h.activities.cleanups[q.req.Key] == nil {
-		return core.Never
+	if len(h.activities.cleanups) >= maxUntimedCleanups || h.activities.cleanups[q.req.Key] != nil {
+		return q.req.TTL
 	}
-	return q.req.TTL
+	return core.Never
 }
 
 // resendRequest sends the request of q again, with the same request ID, until the store responds. If the original
@@ -85,7 +109,6 @@ func (q *acquisition) resendRequest(ctx context.Context) (lease.Result, error) {
 	// If the key is free, this request causes a new grant. WithAtLeast may have raised the TTL to hours, which
 	// that unwanted grant must not get.
 	req.TTL = h.config.TTL
-	req.OnAttempt = nil
 	if req.Wait > 0 {
 		req.Wait = finalWait
 		req.Waited = min(time.Since(q.beganAt), lease.MaxWait)
@@ -131,7 +154,7 @@ func (q *acquisition) awaitUndone(ctx context.Context, err error) error {
 	}
 	select {
 	case <-q.abandoned.done:
-		return retry.GiveUp(ctx, q.abandoned.err, nil)
+		return retry.GiveUp(ctx, q.abandoned.err(q.req.Key), nil)
 	case <-time.After(releaseGrace):
 		return err
 	}

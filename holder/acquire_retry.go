@@ -14,6 +14,10 @@ import (
 )
 
 // retryState is what an [acquisition] remembers of its earlier calls to the store.
+//
+// Suppose that call 1 times out, and call 2 is rejected for overload. Call 1 may have been granted, so an acquisition
+// that gives up now must report an unknown outcome. If call 3 returns "held", that doubt is resolved: the calls share a
+// request ID, for which the store would have returned the grant.
 type retryState struct {
 	calledAt   time.Time // when the latest call began
 	failures   int       // in a row, for the backoff
@@ -30,6 +34,8 @@ func (s *retryState) noteAdmitted(pacer *retry.Pacer) {
 		pacer.Admitted()
 	}
 }
+
+func (s *retryState) noteUnknown(err error) { s.unknownErr = err }
 
 // resolveUnknown records that a response has shown what became of all earlier calls.
 func (s *retryState) resolveUnknown() { s.unknownErr = nil }
@@ -55,10 +61,11 @@ func (s *retryState) giveUp(ctx context.Context, err error) error {
 
 // awaitRetry handles the error of a call. It returns nil when it is time for the next call, and otherwise the error
 // that ends the acquisition. Only Await sits out a held key or a restore. For Acquire, those errors are final.
-func (q *acquisition) awaitRetry(ctx context.Context, err error) error {
+func (q *acquisition) awaitRetry(ctx context.Context, err error) (finalErr error) {
 	waits := q.mode == waitIfHeld
 	held, isHeld := errors.AsType[*lease.HeldError](err)
 	restoring, isRestoring := errors.AsType[*lease.RestoringError](err)
+	_, isLost := errors.AsType[*lease.LostError](err)
 
 	switch {
 	case errors.Is(err, errTooLate):
@@ -71,8 +78,15 @@ func (q *acquisition) awaitRetry(ctx context.Context, err error) error {
 		return q.retryRolledBack(ctx, err)
 	case lease.RetryAfter(err) > 0:
 		return q.retryThrottled(ctx, err)
-	default:
-		return q.retryFailure(ctx, err)
+	case isLost:
+		return q.retryMissedGrant(ctx, err)
+	case errors.Is(err, lease.ErrOutcomeUnknown):
+		q.retries.noteUnknown(err)
+		return q.retries.backOff(ctx, err)
+	case errors.Is(err, lease.ErrUnavailable):
+		return q.retryUnavailable(ctx, err)
+	default: // a permanent error, such as "forbidden", does not say whether an earlier call was granted
+		return lease.KeepUnknown(q.retries.unknownErr, err)
 	}
 }
 
@@ -94,7 +108,7 @@ func (q *acquisition) retryLateGrant(ctx context.Context, err error) error {
 // retryHeld continues an Await after the store has responded that somebody else still has the key. That response shows
 // that the store works, and that no earlier call holds the key.
 func (q *acquisition) retryHeld(ctx context.Context, held *lease.HeldError) error {
-	q.reportStillWaiting(held)
+	q.reportAttempt(held)
 	again := q.waitAgain(ctx, held.Remaining)
 	if !again {
 		return fmt.Errorf("%w: %w", held, context.Cause(ctx))
@@ -105,8 +119,9 @@ func (q *acquisition) retryHeld(ctx context.Context, held *lease.HeldError) erro
 }
 
 // retryRestoring sits out the remaining time for which the cluster grants nothing after a restore from a backup.
+// Like "held", that rejection shows that no earlier call holds the key, so err is definite.
 func (q *acquisition) retryRestoring(ctx context.Context, err error, remaining time.Duration) error {
-	q.reportStillWaiting(err)
+	q.reportAttempt(err)
 	if !retry.Sleep(ctx, q.holder.pollDelay(remaining)) {
 		return err
 	}
@@ -125,7 +140,7 @@ func (q *acquisition) retryRolledBack(ctx context.Context, err error) error {
 // retries of all acquires of this holder.
 func (q *acquisition) retryThrottled(ctx context.Context, err error) error {
 	if errors.Is(err, lease.ErrOutcomeUnknown) {
-		q.retries.unknownErr = err
+		q.retries.noteUnknown(err)
 	}
 	q.retries.throttled = true
 	if !q.holder.pacer.Wait(ctx, err) {
@@ -134,28 +149,20 @@ func (q *acquisition) retryThrottled(ctx context.Context, err error) error {
 	return nil
 }
 
-// retryFailure handles all other errors.
-func (q *acquisition) retryFailure(ctx context.Context, err error) error {
-	_, lost := errors.AsType[*lease.LostError](err)
-	switch {
-	case lost:
-		// An earlier call was granted without a response, and that lease has ended unused. Its request ID
-		// cannot be granted again, so continue with a new one.
-		q.req.RequestID = rand.Text()
-		q.retries.resolveUnknown()
-		return q.retries.backOff(ctx, err)
-	case errors.Is(err, lease.ErrOutcomeUnknown):
-		q.retries.unknownErr = err
-		return q.retries.backOff(ctx, err)
-	case errors.Is(err, lease.ErrUnavailable):
-		if errors.Is(err, errClosed) && q.retries.unknownErr == nil {
-			return err
-		}
-		return q.retries.backOff(ctx, err)
-	default:
-		// A permanent error, such as "forbidden", does not say whether an earlier call was granted.
-		return lease.KeepUnknown(q.retries.unknownErr, err)
+// retryMissedGrant handles the news that an earlier call was granted without a response, and that this lease has ended
+// unused. Its request ID cannot be granted again, so the acquisition continues with a new one.
+func (q *acquisition) retryMissedGrant(ctx context.Context, err error) error {
+	q.req.RequestID = rand.Text()
+	q.retries.resolveUnknown()
+	return q.retries.backOff(ctx, err)
+}
+
+// retryUnavailable backs off, unless the holder is closed and no call is in doubt.
+func (q *acquisition) retryUnavailable(ctx context.Context, err error) error {
+	if errors.Is(err, errClosed) && q.retries.unknownErr == nil {
+		return err
 	}
+	return q.retries.backOff(ctx, err)
 }
 
 // waitAgain returns true when Await should ask for the held key again, or false once ctx has ended. The current owner's
@@ -164,12 +171,15 @@ func (q *acquisition) waitAgain(ctx context.Context, remaining time.Duration) bo
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < minWait {
 		<-ctx.Done() // too little time is left for another call
 	}
+	if ctx.Err() != nil {
+		return false
+	}
 	// The last call asked the store to block for q.req.Wait. If it did, call again immediately. If it returned in less
 	// than half that time, doing so could be a busy loop, so pause first.
-	if ctx.Err() == nil && time.Since(q.retries.calledAt) < q.req.Wait/2 {
+	if time.Since(q.retries.calledAt) < q.req.Wait/2 {
 		return retry.Sleep(ctx, q.holder.pollDelay(remaining))
 	}
-	return ctx.Err() == nil
+	return true
 }
 
 // pollDelay returns a randomized pause before asking again for a key that should be available after the duration

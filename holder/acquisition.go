@@ -21,7 +21,7 @@ type acquisition struct {
 	mode   acquireMode
 	req    lease.AcquireRequest      // for the next call
 	accept func(*Lease, grant) error // turns a grant into a held lease; if it fails, the grant is released
-	notify func(error)               // the wait observer, or nil
+	notify func(error)               // the caller's callback from [WithWaitObserver], or nil
 
 	beganAt          time.Time
 	headOfQueueSince time.Time // when it became this holder's first waiter for the key
@@ -62,7 +62,7 @@ func (q *acquisition) try(ctx context.Context) (*Lease, error) {
 // await waits for the key, behind this holder's earlier waiters.
 func (q *acquisition) await(ctx context.Context) (*Lease, error) {
 	q.mode = waitIfHeld
-	leave, err := q.awaitTurn(ctx)
+	leave, err := q.holder.waiting.awaitTurn(ctx, q.req.Key, q.notify)
 	if err != nil {
 		return nil, err
 	}
@@ -80,7 +80,7 @@ func (q *acquisition) attemptLoop(ctx context.Context) (*Lease, error) {
 			return l, nil
 		}
 		if ctx.Err() == nil && retry.Unserved(err) {
-			q.reportStillWaiting(err)
+			q.reportAttempt(err)
 		}
 		if err := q.awaitRetry(ctx, err); err != nil {
 			if errors.Is(err, lease.ErrOutcomeUnknown) {
@@ -91,9 +91,9 @@ func (q *acquisition) attemptLoop(ctx context.Context) (*Lease, error) {
 	}
 }
 
-// reportStillWaiting passes the error of an attempt that does not end the wait to the holder's other waiters for the
-// key, and to the caller's observer.
-func (q *acquisition) reportStillWaiting(err error) {
+// reportAttempt tells the caller why an attempt did not get the key. An Await also tells the holder's other waiters
+// for the key, which send no requests of their own.
+func (q *acquisition) reportAttempt(err error) {
 	if q.mode == waitIfHeld {
 		q.holder.waiting.report(q.req.Key, err)
 		q.warnOfSelfWait(err)
@@ -108,8 +108,7 @@ func (q *acquisition) attempt(ctx context.Context) (*Lease, error) {
 	h := q.holder
 	q.retries.noteCall()
 	if q.mode == waitIfHeld {
-		q.req.Wait = h.maxWait()
-		q.req.Waited = min(time.Since(q.beganAt), lease.MaxWait) // keeps its place in the store's queue
+		q.prepareToWait()
 	}
 
 	g, err := q.callStore(ctx)
@@ -121,23 +120,30 @@ func (q *acquisition) attempt(ctx context.Context) (*Lease, error) {
 	}
 
 	q.retries.resolveUnknown()
-	if q.req.Wait > 0 && g.result.SentAt == 0 {
-		h.storeOmitsSentAt.Store(true) // see maxWait
+	if q.req.Wait > 0 {
+		h.detectMissingSentAt(g.result)
 	}
 	return q.acceptOrRelease(ctx, g)
+}
+
+// prepareToWait makes the next call wait in the queue for the key.
+func (q *acquisition) prepareToWait() {
+	q.req.Wait = q.holder.maxWait()
+	q.req.Waited = min(time.Since(q.beganAt), lease.MaxWait) // keeps its place in the store's queue
 }
 
 // callStore sends q.req, and reports the failures that the store retries within the call.
 func (q *acquisition) callStore(ctx context.Context) (grant, error) {
 	h := q.holder
-	observer := h.newAttemptObserver(&h.calls.failed)
-	q.req.OnAttempt = func(err error) {
+	observer := h.newAttemptObserver(&h.calls.failed) // counts failed attempts
+	req := q.req
+	req.OnAttempt = func(err error) {
 		observer.onAttempt(err)
-		q.reportStillWaiting(err)
+		q.reportAttempt(err)
 	}
 	callCtx, cancel := context.WithTimeout(ctx, h.config.TTL+q.req.Wait)
 	began := h.clock.Monotonic()
-	result, err := h.store.Acquire(callCtx, q.req)
+	result, err := h.store.Acquire(callCtx, req)
 	cancel()
 	observer.finished(err)
 	return grant{call: core.Acquire{Began: began, TTL: q.req.TTL}, result: result}, err
@@ -159,6 +165,13 @@ func (h *Holder) maxWait() time.Duration {
 		return lease.MaxPollFor(h.config.TTL)
 	}
 	return lease.MaxWait
+}
+
+// detectMissingSentAt learns from the grant of a waiting call whether the store is of the kind that omits SentAt.
+func (h *Holder) detectMissingSentAt(granted lease.Result) {
+	if granted.SentAt == 0 {
+		h.storeOmitsSentAt.Store(true)
+	}
 }
 
 // acceptOrRelease returns the lease that the store has granted, or releases it if it is not accepted.

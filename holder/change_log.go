@@ -24,11 +24,29 @@ type changeLog struct {
 	// budget is what is left of maxBurstRecords.
 	budget int
 
-	fenced int       // leases that are fenced now and can resume
-	began  time.Time // when fenced last rose from 0
-	// total counts the leases fenced since began. The others count those that were then held again, were lost,
-	// or were given up by a release or Close.
-	total, resumed, lost, abandoned int
+	episode fenceEpisode // the current or latest one
+}
+
+// fenceEpisode is a period during which at least one lease is fenced.
+type fenceEpisode struct {
+	began  time.Time
+	fenced int // since began
+	// Of those, how many were then held again, were lost, or were given up by a release or Close.
+	resumed, lost, abandoned int
+}
+
+func (e *fenceEpisode) isOver() bool { return e.resumed+e.lost+e.abandoned >= e.fenced }
+
+// noteUnfenced counts a fenced lease that has changed to state.
+func (e *fenceEpisode) noteUnfenced(state State) {
+	switch state {
+	case StateHeld:
+		e.resumed++
+	case StateLost:
+		e.lost++
+	default:
+		e.abandoned++
+	}
 }
 
 // beginBurst allows another maxBurstRecords, for the changes that one event causes.
@@ -38,22 +56,50 @@ func (cl *changeLog) noteClosing() { cl.closing = true }
 
 // logChange logs the change of a lease that was in state from.
 func (cl *changeLog) logChange(from State, c Change) {
-	level := slog.LevelInfo
 	switch {
 	case c.State == StateFenced:
-		level = cl.noteFenced()
+		cl.logFenced(c)
 	case from == StateFenced:
-		level = slog.LevelDebug
-		defer cl.noteUnfenced(c.Lease, c.State) // deferred, so that the summary follows this lease's line
+		cl.logUnfenced(c)
 	case c.State == StateLost:
-		warn := cl.losses.allow(lossWarnInterval)
-		if warn {
-			level = slog.LevelWarn
-		}
+		cl.logLost(c)
 	case c.State == StateReleasing || cl.closing:
-		level = slog.LevelDebug
+		cl.write(slog.LevelDebug, c)
+	default:
+		cl.write(slog.LevelInfo, c)
 	}
+}
 
+// logFenced warns only of the lease that begins an episode.
+func (cl *changeLog) logFenced(c Change) {
+	level := slog.LevelDebug
+	if cl.episode.isOver() {
+		cl.episode = fenceEpisode{began: time.Now()}
+		level = slog.LevelWarn
+	}
+	cl.episode.fenced++
+	cl.write(level, c)
+}
+
+func (cl *changeLog) logUnfenced(c Change) {
+	cl.write(slog.LevelDebug, c)
+	cl.episode.noteUnfenced(c.State)
+	if cl.episode.isOver() {
+		cl.writeSummary(c.Lease)
+	}
+}
+
+func (cl *changeLog) logLost(c Change) {
+	level := slog.LevelInfo
+	warn := cl.losses.allow(lossWarnInterval)
+	if warn {
+		level = slog.LevelWarn
+	}
+	cl.write(level, c)
+}
+
+// write logs c. Once the budget is used up, it logs only warnings.
+func (cl *changeLog) write(level slog.Level, c Change) {
 	cl.budget--
 	overBudget := cl.budget < 0 && level < slog.LevelWarn
 	if overBudget || !cl.log.Enabled(context.Background(), level) {
@@ -70,50 +116,22 @@ func (cl *changeLog) logChange(from State, c Change) {
 	cl.log.Log(context.Background(), level, string(c.State), about...)
 }
 
-// noteFenced counts a lease as fenced, and returns the level for its line: the first of many is a warning.
-func (cl *changeLog) noteFenced() slog.Level {
-	cl.fenced++
-	if cl.fenced == 1 {
-		cl.began = time.Now()
-		cl.total = 1
-		cl.resumed = 0
-		cl.lost = 0
-		cl.abandoned = 0
-		return slog.LevelWarn
-	}
-	cl.total++
-	return slog.LevelDebug
-}
-
-// noteUnfenced counts l, which is now in state, as no longer fenced. After the last fenced lease, it logs the
-// summary.
-func (cl *changeLog) noteUnfenced(l *Lease, state State) {
-	switch state {
-	case StateHeld:
-		cl.resumed++
-	case StateLost:
-		cl.lost++
-	default:
-		cl.abandoned++
-	}
-
-	cl.fenced--
-	if cl.fenced > 0 {
-		return
-	}
+// writeSummary logs the episode that has ended with the change of l.
+func (cl *changeLog) writeSummary(l *Lease) {
+	e := cl.episode
 	level := slog.LevelInfo
-	if cl.lost > 0 {
+	if e.lost > 0 {
 		level = slog.LevelWarn
 	}
 
 	about := []any{
-		"after", time.Since(cl.began).Round(time.Millisecond),
-		"fenced", cl.total,
-		"resumed", cl.resumed,
-		"lost", cl.lost,
-		"abandoned", cl.abandoned,
+		"after", time.Since(e.began).Round(time.Millisecond),
+		"fenced", e.fenced,
+		"resumed", e.resumed,
+		"lost", e.lost,
+		"abandoned", e.abandoned,
 	}
-	if cl.total == 1 {
+	if e.fenced == 1 {
 		about = append(about, "key", l.Key(), "epoch", l.Epoch())
 	}
 	cl.log.Log(context.Background(), level, "no leases remain fenced", about...)

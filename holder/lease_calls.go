@@ -141,7 +141,7 @@ func (l *Lease) release(ctx context.Context) error {
 func (l *Lease) sendRelease(ctx context.Context) error {
 	h := l.holder
 	var req lease.ReleaseRequest
-	h.step(func(c *core.Core) { req = c.Release(&l.state) })
+	h.step(func(c *core.Core) { req = c.ReleaseRequest(&l.state) })
 	observer := h.newAttemptObserver(nil)
 	_, err := h.store.Release(ctx, req)
 	observer.finished(err)

@@ -8,25 +8,29 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/core"
+	"github.com/leasenode/leasenode/internal/base/logqueue"
 	"github.com/leasenode/leasenode/lease"
 )
 
 // errWorking means that a lease was not released because its work is still running.
 var errWorking = fmt.Errorf("its work is still running: %w", lease.ErrUnavailable)
 
-// Shutdown releases all leases in batches and closes the holder. New acquires fail. It cancels the work of every
-// [Holder.Run], and renews each of those leases until its work returns. All other leases end immediately, as with
-// [Lease.Release], so finish using them first. Evicted leases are released too, as are those whose earlier release has
-// failed. If an acquire that is in flight or was canceled is granted a lease, Shutdown waits until that is released
-// too.
+// Shutdown releases all leases in batches and closes the holder. New acquires fail.
 //
-// Shutdown waits for work until ctx ends, and tries to release each lease until it runs out or ctx
-// ends. Unreleased leases are listed in a [*NotReleasedError], and expire. If the outcome of an
-// acquire stays unknown, the error is [lease.ErrOutcomeUnknown]. Finally, Shutdown flushes the log
-// for up to a second, even if ctx has ended.
+//   - The work of every [Holder.Run] is canceled. Its lease is renewed until the work returns, and then released.
+//   - All other leases end immediately, as with [Lease.Release], so finish using them first.
+//   - Evicted leases are released too, as are those whose earlier release has failed, and those that are granted to an
+//     acquire that is in flight or was canceled.
 //
-// If ctx has already ended, Shutdown still tries for a second. If a [Work] function calls Shutdown with its own
-// context, Shutdown cancels that context along with the work, but continues for another 3 s.
+// Shutdown waits for work until ctx ends, and tries to release each lease until it runs out or ctx ends. Unreleased
+// leases are listed in a [*NotReleasedError], and expire. If the outcome of an acquire stays unknown, the error is
+// [lease.ErrOutcomeUnknown].
+//
+// Shutdown can outlast ctx:
+//
+//   - by up to a second, to flush the log
+//   - by a second, if ctx has ended before the call
+//   - by 3 s, if a [Work] function passes its own context, which Shutdown itself cancels
 //
 // Further calls wait for the first and return its result, unless their own context ends. After
 // [Holder.Close], Shutdown releases nothing and returns nil.
@@ -67,27 +71,41 @@ func (h *Holder) shutdownOnce(ctx context.Context) error {
 	defer cancel()
 	h.stopAccepting()
 	released, failed := h.releaseAsWorkReturns(ctx)
-	notReleased := h.stillTaken(ctx, failed)
-	pendingErr := h.pendingAcquiresError(ctx) // not nil if an acquire may still be granted
+	report := shutdownReport{
+		released:    released,
+		notReleased: h.stillTaken(ctx, failed),
+		pendingErr:  h.pendingAcquiresError(ctx),
+	}
 	h.close(ctx)
 	defer h.log.Flush()
+	return report.conclude(h.log)
+}
 
-	if len(notReleased) == 0 && pendingErr != nil {
-		h.log.Warn("shut down with acquires in flight", "released", released, "error", pendingErr)
-		return fmt.Errorf("shut down: %w", pendingErr)
-	}
-	if len(notReleased) == 0 {
-		h.log.Info("shut down", "released", released)
+// shutdownReport is what Shutdown has achieved when it stops waiting.
+type shutdownReport struct {
+	released    int
+	notReleased map[*Lease]error // with the reasons
+	pendingErr  error            // not nil if an acquire may still be granted
+}
+
+// conclude logs r, and returns the error of Shutdown.
+func (r shutdownReport) conclude(log logqueue.Logger) error {
+	switch {
+	case len(r.notReleased) > 0:
+		err := &NotReleasedError{}
+		for l, cause := range r.notReleased {
+			err.Leases = append(err.Leases, l.notReleased(cause))
+		}
+		log.Warn("shut down without releasing all leases; the rest will expire",
+			"released", r.released, "not_released", len(r.notReleased), "error", err)
+		return fmt.Errorf("shut down: %w", errors.Join(err, r.pendingErr))
+	case r.pendingErr != nil:
+		log.Warn("shut down with acquires in flight", "released", r.released, "error", r.pendingErr)
+		return fmt.Errorf("shut down: %w", r.pendingErr)
+	default:
+		log.Info("shut down", "released", r.released)
 		return nil
 	}
-
-	err := &NotReleasedError{}
-	for l, cause := range notReleased {
-		err.Leases = append(err.Leases, l.notReleased(cause))
-	}
-	h.log.Warn("shut down without releasing all leases; the rest will expire",
-		"released", released, "not_released", len(notReleased), "error", err)
-	return fmt.Errorf("shut down: %w", errors.Join(err, pendingErr))
 }
 
 // releaseAsWorkReturns releases each lease once no work runs under it, until nothing is in progress or ctx
@@ -123,7 +141,7 @@ func endCause(ctx context.Context) error {
 
 // stopAccepting rejects new leases, and cancels all acquires and work functions.
 func (h *Holder) stopAccepting() {
-	h.step((*core.Core).Drain)
+	h.step((*core.Core).Drain) // step runs a function on the state of all leases, under the holder's mutex
 	h.cancelOpen()
 }
 
@@ -140,7 +158,7 @@ type releaseRound struct {
 // those that have failed in an earlier round.
 func (h *Holder) beginReleaseRound(failed map[*Lease]error) (round releaseRound) {
 	h.step(func(c *core.Core) {
-		candidates := h.releaseRetries.takeAll()
+		candidates := h.releaseRetries.takeAll() // their release failed before Shutdown
 		for _, state := range c.Leases() {
 			candidates[leaseOf(state)] = struct{}{}
 		}

@@ -63,7 +63,7 @@ func (h *Holder) sendReleases(ctx context.Context, batch []*Lease) []lease.Outco
 	reqs := make([]lease.ReleaseRequest, len(batch))
 	h.step(func(c *core.Core) {
 		for i, l := range batch {
-			reqs[i] = c.Release(&l.state)
+			reqs[i] = c.ReleaseRequest(&l.state)
 		}
 	})
 

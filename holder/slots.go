@@ -1,9 +1,11 @@
 package holder
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"sync"
 
@@ -54,7 +56,7 @@ type slotRace struct {
 	slots  []*acquisition
 
 	mu  sync.Mutex
-	won *Lease // the first grant, or nil
+	won bool // a grant has been accepted
 }
 
 // acquireSlot acquires one slot of key. A wait starts over if its slot is fenced before it can be returned.
@@ -72,18 +74,22 @@ func (h *Holder) acquireSlot(ctx context.Context, key string, mode acquireMode, 
 			return l, nil
 		}
 		// Releasing the other slots took so long that l is fenced, and may have another owner by now.
-		released := h.releaseFencedSlot(ctx, l)
-		if ctx.Err() == nil {
-			continue
+		releaseErr := h.releaseFencedSlot(ctx, l)
+		if ctx.Err() != nil {
+			return nil, retry.GiveUp(ctx, fmt.Errorf("acquire %q: %w", key, outcomeAfterRelease(releaseErr)), nil)
 		}
-		if released {
-			return nil, retry.GiveUp(ctx, fmt.Errorf("acquire %q: %w", key, lease.ErrUnavailable), nil)
-		}
-		return nil, retry.GiveUp(ctx, fmt.Errorf("acquire %q: %w", key, lease.ErrOutcomeUnknown), nil)
 	}
 }
 
-func (h *Holder) releaseFencedSlot(ctx context.Context, l *Lease) (released bool) {
+// outcomeAfterRelease returns how an acquire has failed, if it has tried to release its grant.
+func outcomeAfterRelease(releaseErr error) error {
+	if releaseErr != nil {
+		return lease.ErrOutcomeUnknown // the slot may still be taken
+	}
+	return lease.ErrUnavailable
+}
+
+func (h *Holder) releaseFencedSlot(ctx context.Context, l *Lease) error {
 	ctx, cancel := withGrace(ctx, releaseGrace)
 	defer cancel()
 	err := l.Release(ctx)
@@ -92,7 +98,7 @@ func (h *Holder) releaseFencedSlot(ctx context.Context, l *Lease) (released bool
 			"the key stays taken until a retry succeeds or it expires",
 			"key", l.Key(), "epoch", l.Epoch(), "error", err)
 	}
-	return err == nil
+	return err
 }
 
 // oneAtATime serializes the calls of a wait observer, which the waits for all slots share.
@@ -135,13 +141,13 @@ func waitingCanOvercome(err error) bool {
 func (r *slotRace) accept(l *Lease, slot int, g grant) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.won != nil {
+	if r.won {
 		return errSurplus
 	}
 	l.slot = slot
 	err := r.holder.addHeld(l, g)
 	if err == nil {
-		r.won = l
+		r.won = true
 	}
 	return err
 }
@@ -162,12 +168,14 @@ func (r *slotRace) tryEach(ctx context.Context) (l *Lease, err error) {
 func (r *slotRace) awaitAny(ctx context.Context) (*Lease, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	leases := make([]*Lease, len(r.slots)) // accept lets at most one through
 	errs := make([]error, len(r.slots))
 	ended := make(chan int, len(r.slots))
 	var wg sync.WaitGroup
 	for slot, q := range r.slots {
 		wg.Go(func() {
-			_, err := q.await(ctx) // accept() records a grant in r.won
+			l, err := q.await(ctx)
+			leases[slot] = l
 			ended <- slot
 			errs[slot] = q.awaitUndone(ctx, err)
 		})
@@ -176,20 +184,26 @@ func (r *slotRace) awaitAny(ctx context.Context) (*Lease, error) {
 	cancel()
 	wg.Wait()
 
-	if r.won != nil {
-		return r.won, nil
+	if winner := cmp.Or(leases...); winner != nil {
+		return winner, nil
 	}
 	return nil, mostInformative(errs[first], errs)
 }
 
-// mostInformative returns first, with two exceptions. "Held" says the least, so any other of errs replaces it.
-// "Outcome unknown" replaces any error, because a slot may still be taken.
+// mostInformative chooses among the errors of all slots. first is that of the wait that has ended the others.
 func mostInformative(first error, errs []error) error {
-	chosen := first
-	for _, err := range errs {
-		if lease.CodeOf(chosen) == lease.CodeHeld || lease.CodeOf(err) == lease.CodeOutcomeUnknown {
-			chosen = err
+	for _, err := range slices.Backward(errs) {
+		if lease.CodeOf(err) == lease.CodeOutcomeUnknown { // the caller must learn that a slot may be taken
+			return err
 		}
 	}
-	return chosen
+	if lease.CodeOf(first) != lease.CodeHeld {
+		return first
+	}
+	for _, err := range errs {
+		if lease.CodeOf(err) != lease.CodeHeld { // "held" says the least
+			return err
+		}
+	}
+	return errs[len(errs)-1]
 }

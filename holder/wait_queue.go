@@ -37,24 +37,23 @@ type waiter struct {
 	key   string
 	queue *waitQueue
 	ahead int // how many waiters precede it; no longer updated once it is removed
-	// Every waiter is woken when it becomes the first. With wantsUpdates, it is also woken for each error from the
-	// store, so that it can tell its caller why it is still waiting.
-	wantsUpdates bool
-	wake         chan struct{}
+	// Every waiter is woken when it becomes the first. If it has notify, it is also woken for each error from the
+	// store.
+	notify func(error)
+	wake   chan struct{}
 }
 
-// awaitTurn waits until q is the first waiter for its key. After a success, call leave() when q has finished with
-// the store, to let the next waiter proceed.
-func (q *acquisition) awaitTurn(ctx context.Context) (leave func(), err error) {
+// awaitTurn waits until the caller is the first waiter for key. Meanwhile it tells notify, which may be nil, why the
+// key is not granted. After a success, call leave() when finished with the store, to let the next waiter proceed.
+func (s *waitQueues) awaitTurn(ctx context.Context, key string, notify func(error)) (leave func(), err error) {
 	if !hasTimeToWait(ctx) { // skip the queue, and make a single attempt
 		return func() {}, nil
 	}
 
-	queues := &q.holder.waiting
-	w := &waiter{key: q.req.Key, wantsUpdates: q.notify != nil, wake: make(chan struct{}, 1)}
-	queues.join(w)
-	leave = queues.removeBeforeDeadline(ctx, w)
-	if err := q.awaitFirst(ctx, w); err != nil {
+	w := &waiter{key: key, notify: notify, wake: make(chan struct{}, 1)}
+	s.join(w)
+	leave = s.removeBeforeDeadline(ctx, w)
+	if err := s.awaitFirst(ctx, w); err != nil {
 		leave()
 		return nil, err
 	}
@@ -62,20 +61,21 @@ func (q *acquisition) awaitTurn(ctx context.Context) (leave func(), err error) {
 }
 
 // awaitFirst waits until w is first with enough time left for a grant. If that never happens, it fails when ctx ends.
-func (q *acquisition) awaitFirst(ctx context.Context, w *waiter) error {
-	first, why := q.holder.waiting.status(w)
-	if first {
+// A waiter that was removed for lack of time also stays here until then, and reports the last position that it had.
+func (s *waitQueues) awaitFirst(ctx context.Context, w *waiter) error {
+	first, why := s.status(w)
+	if first { // awaitTurn has just checked the time
 		return nil
 	}
 	for ctx.Err() == nil {
-		if w.wantsUpdates {
-			q.notify(why)
+		if w.notify != nil {
+			w.notify(why)
 		}
 		select {
 		case <-w.wake:
 		case <-ctx.Done():
 		}
-		first, why = q.holder.waiting.status(w)
+		first, why = s.status(w)
 		if first && hasTimeToWait(ctx) {
 			return nil
 		}
@@ -145,29 +145,33 @@ func (s *waitQueues) report(key string, err error) {
 	}
 	queue.lastErr = err
 	for _, w := range queue.waiters {
-		if w.wantsUpdates {
+		if w.notify != nil {
 			wakeup.Signal(w.wake)
 		}
 	}
 }
 
-// status reports whether w is first, and why it does not have the key. The reason is the first waiter's latest
-// error, adapted to w.
+// status reports whether w is first, and why it does not have the key.
 func (s *waitQueues) status(w *waiter) (first bool, why error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	why = w.queue.lastErr
-	if why == nil {
-		why = fmt.Errorf("acquire %q: %w: no response yet", w.key, lease.ErrUnavailable)
-	} else if errors.Is(why, lease.ErrOutcomeUnknown) {
-		// The first waiter's request may have been granted. w has sent none, so it definitely has no grant.
-		why = fmt.Errorf("acquire %q: %w; an earlier waiter got: %v", w.key, lease.ErrUnavailable, why)
-	} else if held, ok := errors.AsType[*lease.HeldError](why); ok {
-		// Add the local waiters to the first waiter's position at the store, which counts from 1, and is 0 if
-		// the store has reported none.
+	return w.ahead == 0, w.adaptLocked(w.queue.lastErr)
+}
+
+// adaptLocked turns err, which the first waiter got from the store, into the error for w.
+func (w *waiter) adaptLocked(err error) error {
+	held, isHeld := errors.AsType[*lease.HeldError](err)
+	switch {
+	case err == nil:
+		return fmt.Errorf("acquire %q: %w: no response yet", w.key, lease.ErrUnavailable)
+	case errors.Is(err, lease.ErrOutcomeUnknown): // w has sent no request, so it definitely has no grant
+		return fmt.Errorf("acquire %q: %w; an earlier waiter got: %v", w.key, lease.ErrUnavailable, err)
+	case isHeld:
+		positionOfFirst := max(1, held.QueuePosition) // the store may have reported none
 		own := *held
-		own.QueuePosition = max(1, held.QueuePosition) + w.ahead
-		why = &own
+		own.QueuePosition = positionOfFirst + w.ahead
+		return &own
+	default:
+		return err
 	}
-	return w.ahead == 0, why
 }

@@ -24,11 +24,13 @@ import (
 type Lease struct {
 	Key   string
 	Epoch uint64
-	// Handle is the shell's value for this lease. The core does not use it.
+	// Handle is the caller's own value for this lease. The core does not use it.
 	Handle any
 
+	// phase says whether the lease may be used. It is "active" while it is held, or is fenced and can resume.
 	phase Phase
-	// Invariant: a lease that is not active is unmanaged, and an attached one has the current session.
+	// upkeep says what extends the lease: its own renewals, the session to which it is attached, or nothing.
+	// Invariant: nothing extends a lease that is not active, and an attached one has the current session.
 	upkeep upkeep
 	// calls counts the user's calls on this lease that are queued or in flight; see [Core.BeginCall].
 	calls int32
@@ -41,8 +43,8 @@ type Lease struct {
 	// keepUntil is the earliest time at which a release may free the key, or 0; see [Core.KeepFor].
 	keepUntil time.Duration
 
-	renewals   progress // of the lease's own renewals, which are numbered from 1
-	attachment attachment
+	renewals   progress   // of the lease's own renewals, which are numbered from 1
+	attachment attachment // its request to join a session, which the store may not have confirmed
 
 	sameKey    *Lease                                 // the next lease of this key in the [leaseSet]
 	checkTimer timerheap.Timer[time.Duration, *Lease] // the entry in Core.checks
@@ -93,28 +95,38 @@ type Acquire struct {
 // [Core.Drain], and the caller must release it.
 func (c *Core) Grant(l *Lease, call Acquire, result lease.Result) bool {
 	sent := c.sentAt(call.Began, result.SentAt)
-	grantedEnd := sent + c.config.countable(min(result.Remaining, call.TTL))
-	// An acquire can request more than the holder's TTL, but the lease must still be fenced within one TTL if
-	// renewals fail. That limit counts from now, not from sent: a request for an hour may have waited in the
-	// key's queue for longer than the holder's TTL, and its grant is still usable.
-	latestEnd := c.now + c.config.TTL
-	l.ownEnd = min(grantedEnd, latestEnd)
+	l.ownEnd = c.initialEnd(sent, min(result.Remaining, call.TTL))
 	if c.pastDeadline(l) || c.draining {
 		return false
 	}
 
+	l.floor = result.Record.ForgottenAtEpoch
+	c.hold(l, sent)
+	return true
+}
+
+// initialEnd returns the end of a lease whose request left at sent, and was granted for that long.
+//
+// An acquire can request more than the holder's TTL, but the lease must still be fenced within one TTL if renewals
+// fail. That limit counts from now, not from sent: a request for an hour may have waited in the key's queue for longer
+// than the holder's TTL, and its grant is still usable.
+func (c *Core) initialEnd(sent, granted time.Duration) time.Duration {
+	return min(sent+c.config.countable(granted), c.now+c.config.TTL)
+}
+
+// hold adds the new lease l to those that are held, and schedules its first renewal.
+func (c *Core) hold(l *Lease, sent time.Duration) {
 	c.active++
 	if c.active == 1 { // the periodic renewals stop while there are no leases
 		c.startRounds(sent)
 	}
-	l.floor = result.Record.ForgottenAtEpoch
 	c.leases.add(l)
-	c.fenceOrResume(l) // enters Held
+	c.enter(l, Held)
+	c.watchDeadline(l)
 	if !c.config.Manual {
 		firstRenewalBy := sent + c.config.maxInterval()
 		c.manage(l, firstRenewalBy)
 	}
-	return true
 }
 
 // sentAt returns when the successful attempt of a call was sent. The remaining time in its response

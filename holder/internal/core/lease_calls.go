@@ -7,14 +7,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file handles the three calls that the user can make on a lease. The shell uses its methods in these
+// This file handles the three calls that the user can make on a lease. Package holder uses its methods in these
 // orders:
 //
 //	renew    BeginCall, CheckCall, Renew, Renewed, EndCall
 //	forget   BeginCall, CheckCall, Forgotten, EndCall
-//	release  GiveUp, and then Release and Released for each attempt
+//	release  GiveUp, and then ReleaseRequest and Released for each attempt
 //
-// The shell sends the calls on one lease one at a time, so a call can wait in a queue between BeginCall and
+// It sends the calls on one lease one at a time, so a call can wait in a queue between BeginCall and
 // CheckCall. If a call is not allowed, they return l.fence, the error that says why the lease is not held.
 //
 // A forget declares the key's state erased. It raises the key's "floor", the highest epoch whose state counts
@@ -23,7 +23,11 @@ import (
 // BeginCall registers a renewal or forget that the user queues, or returns why it is not allowed. A forget
 // requires a held lease. A renewal is also allowed for a fenced lease, which it can resume.
 func (c *Core) BeginCall(l *Lease, op lease.Op) error {
-	if !l.phase.Active() || (op == lease.OpForget && l.phase != Held) {
+	allowed := l.phase.Active() // held, or fenced and able to resume
+	if op == lease.OpForget {
+		allowed = l.phase == Held
+	}
+	if !allowed {
 		return l.fence
 	}
 	l.calls++
@@ -33,7 +37,9 @@ func (c *Core) BeginCall(l *Lease, op lease.Op) error {
 // CheckCall returns nil if a queued call may be sent now. Unlike BeginCall, it allows a lease that the user has
 // begun to release, because the call was queued before that release.
 func (c *Core) CheckCall(l *Lease, op lease.Op) error {
-	if l.phase.Ended() || (op == lease.OpForget && c.pastDeadline(l)) {
+	// A lease that is being released is no longer in the phase Held, so a forget goes by its deadline.
+	tooLateToForget := op == lease.OpForget && c.pastDeadline(l)
+	if l.phase.Ended() || tooLateToForget {
 		return l.fence
 	}
 	return nil
@@ -51,7 +57,7 @@ func (c *Core) Forgotten(l *Lease, outcome lease.Outcome) {
 		c.publish(l)
 		// A forget makes the store detach the lease from its session, so it needs a renewal of its own again.
 		// That is due one interval after the last renewal that is known to have extended it.
-		lastRenewed := l.end() - c.config.TTL
+		lastRenewed := l.end() - c.config.TTL // each renewal sets the end about one TTL ahead
 		c.detach(l, lastRenewed+c.config.maxInterval())
 	case isLost:
 		c.lose(l, lost)
@@ -74,8 +80,8 @@ func (c *Core) GiveUp(l *Lease) time.Duration {
 	return c.config.releaseTimeout(l.ownEnd, c.now)
 }
 
-// Release returns the request that releases l, which is not active.
-func (c *Core) Release(l *Lease) lease.ReleaseRequest {
+// ReleaseRequest returns the request that releases l, which is not active.
+func (c *Core) ReleaseRequest(l *Lease) lease.ReleaseRequest {
 	req := lease.ReleaseRequest{Key: l.Key, Owner: c.config.Owner, Epoch: l.Epoch}
 	if l.keepUntil != 0 { // KeepFor was called, so the store must keep the key taken for the rest of that time
 		req.Keep = min(max(l.keepUntil-c.now, 0), lease.MaxTTL)
@@ -93,22 +99,23 @@ func (c *Core) Released(l *Lease, err error) error {
 }
 
 // ExpiresWithin returns how long the store may keep l if it is not released.
-//
-// Normally that is until the lease or its session ends. But a renewal is "unconfirmed" if the holder has not
-// counted it, for example because it has no response. The store may have applied it just now, so the lease can
-// then last a full TTL.
 func (c *Core) ExpiresWithin(l *Lease) time.Duration {
-	end := l.ownEnd
-	unconfirmed := l.renewals.unconfirmed() || l.calls > 0
-	if s := l.attachment.requested; s != nil {
-		end = max(end, s.end)
-		// s.deferred is a successful renewal that s.end does not include yet.
-		if s.renewals.unconfirmed() || s.deferred != nil {
-			unconfirmed = true
-		}
-	}
-	if unconfirmed {
+	if l.mayHaveUncountedRenewal() { // the store may have applied it just now
 		return c.config.TTL
 	}
+	end := l.ownEnd
+	if s := l.attachment.requested; s != nil {
+		end = max(end, s.end)
+	}
 	return max(0, end-c.now)
+}
+
+// mayHaveUncountedRenewal reports whether the store may have extended l or its session beyond the end that the holder
+// knows, for example by a renewal without a response.
+func (l *Lease) mayHaveUncountedRenewal() bool {
+	if l.renewals.unconfirmed() || l.calls > 0 {
+		return true
+	}
+	s := l.attachment.requested
+	return s != nil && (s.renewals.unconfirmed() || s.awaitsDetachments())
 }

@@ -39,7 +39,7 @@ func (c *Core) enter(l *Lease, phase Phase) {
 	}
 }
 
-// fenceOrResume makes l held or fenced, as its deadline requires, and schedules the next check. l is new or active.
+// fenceOrResume makes l held or fenced, as its deadline requires, and schedules the next check. l is active.
 func (c *Core) fenceOrResume(l *Lease) {
 	past := c.pastDeadline(l)
 	switch {

@@ -89,14 +89,14 @@ func (c *Core) Renewed(r Renewal, outcome lease.Outcome) error {
 	}
 
 	l.renewals.record(r.number, err)
-	if lost, ok := errors.AsType[*lease.LostError](err); ok {
+	lost, isLost := errors.AsType[*lease.LostError](err)
+	switch {
+	case err == nil:
+		c.renewalSucceeded(r, result)
+	case isLost:
 		c.lose(l, lost)
 		return err
-	}
-
-	if err == nil {
-		c.renewalSucceeded(r, result)
-	} else {
+	default:
 		c.scheduleAfter(r, c.config.retryAt(l.ownEnd, c.now, r.batchSize))
 	}
 	if l.phase.Active() {
@@ -116,35 +116,38 @@ func (c *Core) renewalSucceeded(r Renewal, result lease.Result) {
 	c.scheduleAfter(r, sent+c.config.maxInterval())
 }
 
-// scheduleAfter schedules the renewal that follows r, unless a later renewal or detachment has already done so.
+// scheduleAfter schedules the renewal that follows r. It keeps a time that was set after r began: by a later renewal,
+// or because the store has detached the lease from its session.
 func (c *Core) scheduleAfter(r Renewal, due time.Duration) {
 	if r.lease.renewals.isLatest(r.number) && !r.predatesDetachment() {
 		c.renewBy(r.lease, due)
 	}
 }
 
-// lose handles the store's response that l is lost.
+// lose handles the store's response that l can no longer be renewed.
 func (c *Core) lose(l *Lease, lost *lease.LostError) {
-	phase, cause := classifyLoss(l, lost)
+	cause := causeOfLoss(l, lost.Record)
+	// An evicted lease blocks its key until it expires, so it is still worth releasing.
+	blocksKey := cause == lease.CauseEvicted && lost.Remaining != 0
 	switch {
+	case l.phase.Active() && blocksKey:
+		c.deactivate(l, Evicted, cause)
 	case l.phase.Active():
-		c.deactivate(l, phase, cause)
-	case phase == Lost:
+		c.deactivate(l, Lost, cause)
+	case !blocksKey: // the holder had already stopped using l
 		c.ended(l)
 	}
 }
 
-// classifyLoss reads from the key's record what has become of l.
-func classifyLoss(l *Lease, lost *lease.LostError) (Phase, lease.FenceCause) {
+// causeOfLoss reads from the current record of its key what has become of l.
+func causeOfLoss(l *Lease, current lease.Record) lease.FenceCause {
 	switch {
-	case lost.Record.Epoch != l.Epoch:
-		return Lost, lease.CauseSuperseded
-	case !lost.Record.Evicted:
-		return Lost, lease.CauseExpired
-	case lost.Remaining == 0:
-		return Lost, lease.CauseEvicted
-	default: // it still blocks its key at the store, so it is worth releasing
-		return Evicted, lease.CauseEvicted
+	case current.Epoch != l.Epoch:
+		return lease.CauseSuperseded
+	case current.Evicted:
+		return lease.CauseEvicted
+	default:
+		return lease.CauseExpired
 	}
 }
 

@@ -10,6 +10,10 @@ import (
 // A renewal of the [session] also repeats unconfirmed releases in its request. Its response has the next page of
 // detachments: the keys that the store has removed from the session.
 //
+// A renewal extends only the leases that were still attached, so it counts only once all earlier detachments are known.
+// If a response says that there are 1,500 but lists 1,000, [session.extend] defers the extension, and the holder renews
+// again immediately to get the rest.
+//
 // Names such as DropOnGap are rules of the model in docs/spec/session.pml.
 
 // sessionBatchSize is the batch size with which [Timing] computes the delays of a session's renewal. It is as
@@ -33,7 +37,7 @@ func (c *Core) startSessionRenewal() *SessionRenewal {
 	r.Request = lease.RenewSessionRequest{Session: s.id, Owner: c.config.Owner, Acknowledged: s.processed}
 	r.carried = c.nextReleases(s)
 	for _, l := range r.carried {
-		r.Request.Releases = append(r.Request.Releases, c.Release(l))
+		r.Request.Releases = append(r.Request.Releases, c.ReleaseRequest(l))
 	}
 	c.schedule.sessionDue = c.now + c.config.overlap(sessionBatchSize)
 	return r
@@ -56,7 +60,7 @@ func (c *Core) SessionRenewed(r *SessionRenewal, result lease.SessionResult, err
 		return err
 	}
 
-	for _, l := range r.carried { // ConfirmOnlyCarried
+	for _, l := range r.carried { // releases that were queued since are still open (ConfirmOnlyCarried)
 		l.confirmRelease(s)
 	}
 	sent := c.sentAt(r.began, result.SentAt)
@@ -82,16 +86,19 @@ func (s *session) newDetachments(result lease.SessionResult) ([]string, error) {
 	return keys, nil
 }
 
+// awaitsDetachments reports whether an extension is deferred until more detachments have arrived.
+func (s *session) awaitsDetachments() bool { return s.deferred != nil }
+
 // sessionDueAfter returns when to renew the session again after the success of r, which has detached keys.
 func (c *Core) sessionDueAfter(r *SessionRenewal, sent time.Duration, keys []string) time.Duration {
 	s := r.session
 	isLatest := s.renewals.isLatest(r.number)
-	morePages := s.deferred != nil && len(keys) > 0
+	morePages := s.awaitsDetachments() && len(keys) > 0
 	moreReleases := len(r.carried) == lease.MaxBatchRelease && isLatest
 	switch {
 	case morePages || moreReleases:
 		return c.now
-	case s.deferred != nil: // detachments are missing, but this response had no new ones
+	case s.awaitsDetachments(): // but this response had no new ones
 		return min(c.schedule.sessionDue, c.config.retryAt(s.end, c.now, sessionBatchSize))
 	case isLatest:
 		return sent + c.config.maxInterval()

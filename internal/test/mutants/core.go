@@ -315,7 +315,7 @@ func holderCore() []Mutant {
 			Rule: "the next page is requested immediately",
 			Edits: []Edit{{
 				File: sessionRenewal,
-				Old:  "s.deferred != nil && len(keys) > 0",
+				Old:  "s.awaitsDetachments() && len(keys) > 0",
 				New:  "false",
 			}},
 			Test: "TestSessionIsExtendedDuringAStreamOfDetachments",
