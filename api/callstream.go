@@ -47,7 +47,7 @@ func newCallStreamServer(
 	s.Server = callstream.NewServer(callstream.Config{
 		Handle:    s.handle,
 		MaxCalls:  maxCalls,
-		UnreadOf:  unreadOf,
+		UnreadOf:  s.unreadOf,
 		Queue:     s.queue,
 		ClusterID: clusterGuard{service.node}.id,
 	})
@@ -70,18 +70,19 @@ func newCallStreamServer(
 	return s
 }
 
+// servesPeers reports whether the streams come from other nodes, on the peer port, rather than from clients.
+func (s *callStreamServer) servesPeers() bool { return s.service.mode == localOnly }
+
 // unreadReplies counts the replies that a client has not read against the node's limit on such memory, the
 // [sendbudget.ResponseBudget].
 type unreadReplies struct{ *sendbudget.ResponseConn }
 
-// unreadOf returns the counter for the replies of the stream of ctx. It returns nil on the peer port, where
-// [connOf] finds no client connection, because other nodes are trusted to read their replies.
-func unreadOf(ctx context.Context) callstream.Unread {
-	conn := connOf(ctx)
-	if conn == nil {
+// unreadOf returns the counter for the replies of the stream of ctx, or nil if they are not counted.
+func (s *callStreamServer) unreadOf(ctx context.Context) callstream.Unread {
+	if s.servesPeers() { // they are trusted to read their replies
 		return nil
 	}
-	return unreadReplies{conn.responses}
+	return unreadReplies{connOf(ctx).responses}
 }
 
 // Message implements [callstream.Unread].
@@ -110,7 +111,7 @@ func (s *callStreamServer) Stream(stream grpc.BidiStreamingServer[leasepb.CallBa
 // Streams from other nodes are exempt. A follower forwards the calls of all its clients on one stream, and one
 // client must not be able to end that.
 func (s *callStreamServer) queue(ctx context.Context, bytes int) (done func(), err error) {
-	if connOf(ctx) == nil {
+	if s.servesPeers() {
 		return func() {}, nil
 	}
 	release, err := s.service.node.Calls.Reserve(ctx, bytes)
@@ -127,10 +128,6 @@ func (s *callStreamServer) queue(ctx context.Context, bytes int) (done func(), e
 }
 
 // handle serves one call of a stream. It is the [callstream.Handler].
-//
-// Such a call has no headers of its own, so it carries the expected cluster ID and its flow (the client whose limits
-// apply) in fields. They are moved to the context, where the interceptors look for them. handle() then clears the
-// fields, because a client can make them large, and no budget counts that memory.
 func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (proto.Message, error) {
 	method, ok := s.methods[call.GetMethod()]
 	if !ok {
@@ -142,19 +139,15 @@ func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (prot
 		return nil, wire.StatusOf(invalid, s.service.node.Backend().Leader()).Err()
 	}
 
-	if id := call.GetClusterId(); len(id) > 0 {
-		// One byte over the limit is enough for the [clusterGuard] to reject an ID that is too long.
-		id = id[:min(len(id), lease.MaxClusterIDBytes+1)]
-		ctx = context.WithValue(ctx, expectedClusterKey{}, string(id))
-		call.ClusterId = nil
-	}
-	// On the peer port (localOnly), the caller is another node, which is trusted to say which client a call is for.
-	if s.service.mode == localOnly {
-		ctx = flow.With(ctx, string(call.GetFlow()))
-	}
+	ctx = s.callContext(ctx, call)
+	// Free these now, because a client can make them large, and no budget counts that memory.
+	call.ClusterId = nil
 	call.Flow = nil
 
-	decode := func(e *envelope) error { return s.decode(call, e) }
+	decode := func(e *envelope) error {
+		e.err = s.decode(call, e) // serve passes this rejection through the interceptors
+		return nil
+	}
 	response, err := method.serve(ctx, decode, s.intercept)
 	if err != nil {
 		return nil, err
@@ -162,26 +155,39 @@ func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (prot
 	return response.(proto.Message), nil
 }
 
+// callContext adds to ctx what a unary call has in its headers, where the interceptors look for it: the expected
+// cluster ID, and the flow (the client whose limits apply).
+func (s *callStreamServer) callContext(ctx context.Context, call *leasepb.Call) context.Context {
+	if id := call.GetClusterId(); len(id) > 0 {
+		// One byte over the limit is enough for the [clusterGuard] to reject an ID that is too long.
+		id = id[:min(len(id), lease.MaxClusterIDBytes+1)]
+		ctx = context.WithValue(ctx, expectedClusterKey{}, string(id))
+	}
+	if s.servesPeers() { // only another node is trusted to say which client a call is for
+		ctx = flow.With(ctx, string(call.GetFlow()))
+	}
+	return ctx
+}
+
 // decode decodes the request of call into e. It rejects large requests and waiting acquires, which would delay the
-// other calls on the stream. A rejection is not returned, but stored in e.err, from which the handler reports it; see
-// [envelope].
+// other calls on the stream.
 func (s *callStreamServer) decode(call *leasepb.Call, e *envelope) error {
 	if size := len(call.GetRequest()); size > wire.MaxStreamCallBytes {
-		e.err = &lease.InvalidError{
+		return &lease.InvalidError{
 			Field:   "request",
 			Problem: fmt.Sprintf("has %d bytes", size),
 			Limit:   fmt.Sprintf("%d on a stream", wire.MaxStreamCallBytes),
 		}
-		return nil
 	}
-
-	err := s.codec.Unmarshal(mem.BufferSlice{mem.SliceBuffer(call.GetRequest())}, e)
-	if acquire, ok := e.request.(*leasepb.AcquireRequest); ok && e.err == nil && acquire.GetWaitMs() != 0 {
-		e.err = &lease.InvalidError{
+	if err := s.codec.admitAndDecode(mem.BufferSlice{mem.SliceBuffer(call.GetRequest())}, e); err != nil {
+		return err
+	}
+	if acquire, ok := e.request.(*leasepb.AcquireRequest); ok && acquire.GetWaitMs() != 0 {
+		return &lease.InvalidError{
 			Field:   "wait",
 			Problem: fmt.Sprintf("is %d ms", acquire.GetWaitMs()),
 			Limit:   "0 on a stream",
 		}
 	}
-	return err
+	return nil
 }

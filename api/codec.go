@@ -5,9 +5,10 @@ import (
 	"unicode/utf8"
 
 	"google.golang.org/grpc/encoding"
-	"google.golang.org/grpc/encoding/proto"
+	grpcproto "google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/leasenode/leasenode/api/internal/admission"
@@ -69,7 +70,7 @@ func (e *envelope) admit(size int64) error {
 // [sendbudget.Message], which is a response that is already encoded.
 type codec struct{ encoding.CodecV2 }
 
-func newCodec() codec { return codec{encoding.GetCodecV2(proto.Name)} }
+func newCodec() codec { return codec{encoding.GetCodecV2(grpcproto.Name)} }
 
 // Marshal implements encoding.CodecV2.
 func (c codec) Marshal(message any) (mem.BufferSlice, error) {
@@ -85,11 +86,27 @@ func (c codec) Unmarshal(data mem.BufferSlice, into any) error {
 	if !ok {
 		return c.CodecV2.Unmarshal(data, into)
 	}
-	e.err = e.admit(int64(data.Len()))
-	if e.err == nil {
-		e.err = c.decode(data, e)
-	}
+	e.err = c.admitAndDecode(data, e)
 	return nil
+}
+
+// fill copies a request that the HTTP API has already decoded into e. Like the codec, it first reserves memory, and
+// sets e.err if there is none.
+func (e *envelope) fill(request any) {
+	message := request.(proto.Message)
+	bytes := admission.CallBytes(proto.Size(message), admission.BatchSize(request))
+	e.err = e.memory.Add(bytes)
+	if e.err == nil {
+		proto.Merge(e.request.(proto.Message), message)
+	}
+}
+
+// admitAndDecode decodes data into the request of e, if its size is acceptable.
+func (c codec) admitAndDecode(data mem.BufferSlice, e *envelope) error {
+	if err := e.admit(int64(data.Len())); err != nil {
+		return err
+	}
+	return c.decode(data, e)
 }
 
 // decode decodes a request that e has admitted.

@@ -99,7 +99,7 @@ func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 		limiters:  c.limiters,
 	}
 
-	client.owner = &connOwner{raw: raw, budget: client.Conn}
+	client.owner = &connOwner{raw: raw, metered: client.Conn}
 	client.owner.identify(name)
 	return client, connInfo{info, client}, nil
 }
@@ -147,7 +147,7 @@ func connOf(ctx context.Context) *clientConn {
 		}
 	}
 	if call, ok := ctx.Value(gatewayCallKey{}).(*gatewayCall); ok { // the call came through the HTTP server
-		return call.conn
+		return call.caller
 	}
 	return nil
 }

@@ -13,9 +13,9 @@ import (
 // connOwner attributes a connection to the first identity that authenticates on it. With a token, or
 // over HTTP, that is known only at the first call.
 type connOwner struct {
-	raw    net.Conn
-	budget *sendbudget.Conn
-	once   sync.Once
+	raw     net.Conn
+	metered *sendbudget.Conn
+	once    sync.Once
 	// clientStreams counts against [maxClientStreams].
 	clientStreams atomic.Int32
 }
@@ -27,7 +27,7 @@ func (o *connOwner) identify(name string) {
 		return
 	}
 	o.once.Do(func() {
-		o.budget.SetClient(name)
+		o.metered.SetClient(name)
 		if admitted := connlimit.Of(o.raw).Admit(name); !admitted {
 			_ = o.raw.Close()
 		}

@@ -53,15 +53,22 @@ func newGateway(
 // Begin returns the context for the calls of r, which must be sequential. The caller must call end
 // after writing the response. Begin and the calls add to responseHeaders.
 func (g *Gateway) Begin(r *http.Request, responseHeaders http.Header) (ctx context.Context, end func()) {
+	ctx, call := g.beginCall(r, responseHeaders)
+	return ctx, call.end
+}
+
+// beginCall identifies the sender of r, and returns the state of the request, with a context that contains it.
+func (g *Gateway) beginCall(r *http.Request, responseHeaders http.Header) (context.Context, *gatewayCall) {
 	conn, ok := r.Context().Value(gatewayConnKey{}).(*gatewayConn)
 	if !ok {
 		panic("api: the HTTP server must use Gateway.Configure and Port.HTTP")
 	}
 
-	call := &gatewayCall{conn: g.callerOf(conn, r), metadata: metadataOf(r), responseHeaders: responseHeaders}
+	caller := g.senderOf(conn, r)
+	call := &gatewayCall{caller: caller, metadata: metadataOf(r), responseHeaders: responseHeaders}
 	g.setResponseHeaders(call, nil)
-	conn.owner.identify(call.conn.client) // from now on, the connection counts against this client's limits
-	return context.WithValue(r.Context(), gatewayCallKey{}, call), call.end
+	conn.owner.identify(caller.client) // from now on, the connection counts against this client's limits
+	return context.WithValue(r.Context(), gatewayCallKey{}, call), call
 }
 
 // unroutedMethod is the method label in the metrics for a request that AdmitBody rejects, whose real method is not
@@ -75,10 +82,10 @@ func (g *Gateway) AdmitBody(
 	r *http.Request,
 	responseHeaders http.Header,
 ) (reserve func(bytes int) error, release func(), err error) {
-	ctx, end := g.Begin(r, responseHeaders)
-	defer end()
+	ctx, call := g.beginCall(r, responseHeaders) // only for the authentication
+	defer call.end()
 	n := g.leases.node
-	ctx, err = n.authenticate(callOf(ctx).context(ctx))
+	ctx, err = n.authenticate(call.context(ctx))
 	if err != nil {
 		return nil, nil, rejectUndecoded(ctx, g.intercept.call, unroutedMethod, err)
 	}
@@ -93,7 +100,7 @@ func isRenewalPath(path string) bool {
 }
 
 // setResponseHeaders tells the HTTP client the cluster ID and, if the protobuf response in message has one, the
-// leader's applied log index. Begin passes nil, because there is no response yet.
+// leader's applied log index. message is nil if there is no response yet.
 func (g *Gateway) setResponseHeaders(call *gatewayCall, message any) {
 	if id := g.leases.node.Backend().ClusterID(); id != "" {
 		call.responseHeaders.Set(wire.ClusterHeader, id)
@@ -112,15 +119,20 @@ func (g *Gateway) Invoke(ctx context.Context, method string, request, response a
 	}
 	defer g.setResponseHeaders(call, response)
 
-	copyRequest := func(e *envelope) error {
-		e.fill(request)
-		return nil
-	}
-	result, err := m.serve(call.context(ctx), copyRequest, g.intercept.unary)
+	result, err := m.serve(call.context(ctx), copyOf(request), g.intercept.unary)
 	if err != nil {
 		return err
 	}
 	return call.copyResult(response.(proto.Message), result)
+}
+
+// copyOf supplies a handler with a request that is already decoded. Like a request from the network, it is rejected if
+// there is no memory for it.
+func copyOf(request any) requestSource {
+	return func(e *envelope) error {
+		e.fill(request)
+		return nil
+	}
 }
 
 // NewStream implements [grpc.ClientConnInterface]. It always fails; use [Gateway.Watch].

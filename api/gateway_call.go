@@ -5,26 +5,24 @@ import (
 	"fmt"
 	"net/http"
 
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
 type gatewayCallKey struct{}
 
-// gatewayCall is the state of one HTTP request.
+// gatewayCall is the state of one HTTP request, which the [Gateway] serves by calling gRPC handlers in process.
 type gatewayCall struct {
-	conn            *clientConn
+	caller          *clientConn // who has sent it
 	metadata        metadata.MD // from the headers of the request
 	responseHeaders http.Header
-	// unread holds encoded responses, which count against the budgets until the HTTP response is
+	// charged holds encoded responses, which count against the budgets until the HTTP response is
 	// written.
-	unread []mem.BufferSlice
+	charged []mem.BufferSlice
 }
 
 func callOf(ctx context.Context) *gatewayCall {
@@ -42,8 +40,9 @@ func (c *gatewayCall) context(ctx context.Context) context.Context {
 
 // copyResult copies the result of a handler into response.
 //
-// The interceptors encode pages and large results, which then count against a budget until their buffers are freed.
-// Package web needs a message, so such a result is decoded again, and its buffers are kept until the request ends.
+// A small result is a protobuf message. A large one, such as a page of a listing, arrives already encoded for gRPC, in
+// buffers that count against the node's memory budget until they are freed. It has to be decoded to become JSON. Its
+// buffers are kept until the request ends, so that a client that reads the JSON slowly stays charged for it.
 func (c *gatewayCall) copyResult(response proto.Message, result any) error {
 	encoded, isEncoded := result.(*sendbudget.Message)
 	if !isEncoded {
@@ -51,13 +50,13 @@ func (c *gatewayCall) copyResult(response proto.Message, result any) error {
 		return nil
 	}
 	buffers := encoded.Buffers()
-	c.unread = append(c.unread, buffers)
+	c.charged = append(c.charged, buffers)
 	return decodeBuffers(buffers, response)
 }
 
 // end stops counting the responses of c against the budgets.
 func (c *gatewayCall) end() {
-	for _, data := range c.unread {
+	for _, data := range c.charged {
 		data.Free()
 	}
 }
@@ -69,23 +68,6 @@ func decodeBuffers(data mem.BufferSlice, into proto.Message) error {
 	return nil
 }
 
-// callerOf describes the sender of r in the form that the interceptors expect.
-func (g *Gateway) callerOf(conn *gatewayConn, r *http.Request) *clientConn {
-	caller := &clientConn{
-		Conn:      conn.owner.budget,
-		responses: conn.responses,
-		anonymous: conn.anonymous,
-		owner:     conn.owner,
-		limiters:  g.shared.limiters,
-	}
-	if r.TLS != nil {
-		caller.identity = identityInHandshake(credentials.TLSInfo{State: *r.TLS})
-		caller.uncertified = len(r.TLS.PeerCertificates) == 0
-	}
-	caller.client = clientName(caller.identity, conn.RemoteAddr())
-	return caller
-}
-
 // metadataOf returns the headers of r that gRPC handlers need.
 func metadataOf(r *http.Request) metadata.MD {
 	md := metadata.MD{}
@@ -95,15 +77,4 @@ func metadataOf(r *http.Request) metadata.MD {
 		}
 	}
 	return md
-}
-
-// fill copies a request that the HTTP API has already decoded into e. Like the codec, it first reserves memory, and
-// sets e.err if there is none.
-func (e *envelope) fill(request any) {
-	message := request.(proto.Message)
-	bytes := admission.CallBytes(proto.Size(message), admission.BatchSize(request))
-	e.err = e.memory.Add(bytes)
-	if e.err == nil {
-		proto.Merge(e.request.(proto.Message), message)
-	}
 }

@@ -8,6 +8,8 @@ import (
 	"net"
 	"net/http"
 
+	"google.golang.org/grpc/credentials"
+
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/internal/base/connlimit"
 )
@@ -29,34 +31,57 @@ type gatewayConn struct {
 	tls       *tls.ConnectionState
 }
 
+// senderOf describes the sender of r in the form that the interceptors expect.
+func (g *Gateway) senderOf(conn *gatewayConn, r *http.Request) *clientConn {
+	caller := &clientConn{
+		Conn:      conn.owner.metered,
+		responses: conn.responses,
+		anonymous: conn.anonymous,
+		owner:     conn.owner,
+		limiters:  g.shared.limiters,
+	}
+	if r.TLS != nil {
+		caller.identity = identityInHandshake(credentials.TLSInfo{State: *r.TLS})
+		caller.uncertified = len(r.TLS.PeerCertificates) == 0
+	}
+	caller.client = clientName(caller.identity, conn.RemoteAddr())
+	return caller
+}
+
 // sendBufferBytes limits the kernel's send buffer. A response counts against a budget until it is written to
 // the socket. By default, the kernel accepts several MiB even if the client reads nothing, which would escape
 // the budget. gRPC needs no such setting, because its flow control stops the writes.
 const sendBufferBytes = 128 << 10
 
-// open returns raw as a connection for the HTTP server that counts against the node's budgets. It
-// runs the TLS handshake unless config is nil.
+// open returns raw as a connection for the HTTP server. It runs the TLS handshake unless config is nil.
+//
+// The result is a [*gatewayConn], unless the handshake fails. It is then the failed [*tls.Conn], on which the HTTP
+// server serves no request: it tries the handshake, fails too, and tells a plaintext client to use HTTPS.
 func (g *Gateway) open(raw *peekedConn, config *tls.Config) net.Conn {
-	if buffered, ok := raw.Conn.(interface{ SetWriteBuffer(bytes int) error }); ok {
-		_ = buffered.SetWriteBuffer(sendBufferBytes) // a closed connection fails again on use
-	}
-	responses := g.shared.responses.Wrap(raw)
-	budget := g.shared.budget.Wrap(responses, clientName("", raw.RemoteAddr()))
-	conn := &gatewayConn{Conn: budget, responses: responses, owner: &connOwner{raw: raw, budget: budget}}
+	conn := g.meter(raw)
 	if config == nil {
 		return conn
 	}
 
-	secured := tls.Server(budget, config)
+	secured := tls.Server(conn.Conn, config)
 	if err := g.shared.handshake(raw, secured.Handshake); err != nil {
 		abandonHandshake(raw, err)
-		return secured // the HTTP server gets the same error, and tells a plaintext client to use HTTPS
+		return secured
 	}
-
 	conn.anonymous = newAnonymousConn(secured, connlimit.Of(raw))
 	conn.tls = new(secured.ConnectionState())
 	conn.Conn = conn.anonymous
 	return conn
+}
+
+// meter wraps raw so that the responses that its client has not read count against the node's budgets.
+func (g *Gateway) meter(raw *peekedConn) *gatewayConn {
+	if buffered, ok := raw.Conn.(interface{ SetWriteBuffer(bytes int) error }); ok {
+		_ = buffered.SetWriteBuffer(sendBufferBytes) // a closed connection fails again on use
+	}
+	responses := g.shared.responses.Wrap(raw)
+	metered := g.shared.budget.Wrap(responses, clientName("", raw.RemoteAddr()))
+	return &gatewayConn{Conn: metered, responses: responses, owner: &connOwner{raw: raw, metered: metered}}
 }
 
 // abandonHandshake discards the input of a connection whose TLS handshake has failed with err. It reads nothing more

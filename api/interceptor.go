@@ -14,7 +14,7 @@ import (
 )
 
 // This file has the general interceptors, which convert errors, set a default deadline and record metrics, and
-// the functions that chain interceptors. server.go lists the chains.
+// the functions that chain interceptors. interceptor_order.go lists the chains.
 
 // chainUnary returns one interceptor that runs all of them, the first outermost. It skips nil ones.
 //

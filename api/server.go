@@ -21,15 +21,7 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
-// This file assembles the two gRPC servers, for clients (the API port) and for other nodes (the peer port), and fixes
-// the order of their interceptors. A "flow" is all the traffic of one client. A "call stream" is one gRPC stream that
-// carries many small calls, and a "page" is one response of a listing.
-//
-// Three budgets limit the memory that clients can occupy:
-//
-//	the call budget      requests in progress (Config.Calls)
-//	the send budget      pages and watch messages that a client has not read
-//	the response budget  all other unread responses
+// This file assembles the two gRPC servers, for clients (the API port) and for other nodes (the peer port).
 
 const (
 	// defaultTimeout is the timeout of a call without a deadline.
@@ -71,33 +63,20 @@ type PublicServer struct {
 }
 
 // NewPublicServer returns the server of the API port: LeaseService, CallStreamService,
-// ClusterService, h as grpc.health.v1, and reflection. It forwards requests to the leader as
+// ClusterService, health as grpc.health.v1, and reflection. It forwards requests to the leader as
 // needed. It registers its metrics with registry, which must not have them yet.
-func NewPublicServer(n Config, h *Health, registry prometheus.Registerer) (*PublicServer, error) {
-	m, err := newMetrics(registry)
+func NewPublicServer(n Config, health *Health, registry prometheus.Registerer) (*PublicServer, error) {
+	metrics, err := newMetrics(registry)
 	if err != nil {
 		return nil, err
 	}
 
-	budget, err := sendbudget.New(sendbudget.Config{
-		Bytes:     n.Watch.WithDefaults().SendBudget,
-		Logger:    n.Logger,
-		Throttled: m.throttled.WithLabelValues("send_budget"),
-	}, registry)
+	unread, err := newUnreadBudgets(n, metrics.throttled, registry)
 	if err != nil {
 		return nil, err
 	}
-
-	responses, err := sendbudget.NewResponseBudget(sendbudget.Config{
-		Bytes:     cmp.Or(n.ResponseBudget, defaultResponseBudget),
-		Logger:    n.Logger,
-		Throttled: m.throttled.WithLabelValues("response_budget"),
-	}, registry)
-	if err != nil {
-		return nil, err
-	}
-
-	watches, err := watch.NewServer(n.watched(m.throttled.WithLabelValues("watch_encoding")), n.Watch, registry)
+	watched := n.watched(metrics.throttled.WithLabelValues("watch_encoding"))
+	watches, err := watch.NewServer(watched, n.Watch, registry)
 	if err != nil {
 		return nil, err
 	}
@@ -105,50 +84,83 @@ func NewPublicServer(n Config, h *Health, registry prometheus.Registerer) (*Publ
 	if err := n.Calls.Register(registry); err != nil {
 		return nil, err
 	}
-	a := newAuthorizer(n)
-	limiters := admission.NewFlowLimiters(m.throttled)
+	authorize := newAuthorizer(n)
+	limiters := admission.NewFlowLimiters(metrics.throttled)
 	quotas, err := newQuotaGuard(n, registry)
 	if err != nil {
 		return nil, err
 	}
 
-	clients := connCredentials{
+	creds := connCredentials{
 		TransportCredentials: n.credentials(),
-		budget:               budget,
-		responses:            responses,
+		budget:               unread.send,
+		responses:            unread.responses,
 		limiters:             limiters,
 		logger:               n.Logger,
 		mismatches:           &rate.Sometimes{First: 10, Interval: 10 * time.Second},
 		hasPolicy:            n.Access != nil,
 	}
 
-	observe := observer{logger: n.Logger, metrics: m, isStopping: h.isClosing}
-	intercept := publicInterceptors(n, observe, quotas, limiters, a)
-	server := newServer(n, intercept, maxStreams, grpc.Creds(clients))
+	observe := observer{logger: n.Logger, metrics: metrics, isStopping: health.isClosing}
+	intercept := publicInterceptors(n, observe, quotas, limiters, authorize)
+	server := newServer(n, intercept, maxStreams, grpc.Creds(creds))
 	service := &leaseServer{
 		node:       n,
 		mode:       forwarding,
-		authorizer: a,
+		authorizer: authorize,
 		quotas:     quotas,
 		limiters:   limiters,
 		watches:    watches,
-		leaders:    h.leaders,
+		leaders:    health.leaders,
 	}
 
 	n.register(server, &leasepb.LeaseService_ServiceDesc, service)
-	streams := newCallStreamServer(service, intercept.call, maxStreams, m.throttled)
-	n.register(server, &leasepb.CallStreamService_ServiceDesc, streams)
-	cluster := &clusterServer{node: n, authorizer: a}
+	callStreams := newCallStreamServer(service, intercept.call, maxStreams, metrics.throttled)
+	n.register(server, &leasepb.CallStreamService_ServiceDesc, callStreams)
+	cluster := &clusterServer{node: n, authorizer: authorize}
 	n.register(server, &leasepb.ClusterService_ServiceDesc, cluster)
-	healthDesc := wrapMethods(&healthpb.Health_ServiceDesc, n.limitHealthCheck)
-	server.RegisterService(healthDesc, healthServer{h.server, h.NotReady})
-	reflection.Register(server)
+	registerStandardServices(server, n, health)
 	return &PublicServer{
 		Server:    server,
-		Gateway:   newGateway(server, clients, intercept, service, cluster),
+		Gateway:   newGateway(server, creds, intercept, service, cluster),
 		quotas:    quotas,
-		throttled: m.throttled,
+		throttled: metrics.throttled,
 	}, nil
+}
+
+// unreadBudgets limit the memory of the responses that clients have not read. Config.Calls does that for requests.
+type unreadBudgets struct {
+	send      *sendbudget.Budget         // pages of listings, and messages of watches
+	responses *sendbudget.ResponseBudget // all others
+}
+
+func newUnreadBudgets(n Config, throttled *prometheus.GaugeVec, registry prometheus.Registerer) (unreadBudgets, error) {
+	send, err := sendbudget.New(sendbudget.Config{
+		Bytes:     n.Watch.WithDefaults().SendBudget,
+		Logger:    n.Logger,
+		Throttled: throttled.WithLabelValues("send_budget"),
+	}, registry)
+	if err != nil {
+		return unreadBudgets{}, err
+	}
+
+	responses, err := sendbudget.NewResponseBudget(sendbudget.Config{
+		Bytes:     cmp.Or(n.ResponseBudget, defaultResponseBudget),
+		Logger:    n.Logger,
+		Throttled: throttled.WithLabelValues("response_budget"),
+	}, registry)
+	if err != nil {
+		return unreadBudgets{}, err
+	}
+
+	return unreadBudgets{send: send, responses: responses}, nil
+}
+
+// registerStandardServices adds gRPC's own services, for health checks and reflection.
+func registerStandardServices(server *grpc.Server, n Config, health *Health) {
+	healthDesc := wrapMethods(&healthpb.Health_ServiceDesc, n.limitHealthCheck)
+	server.RegisterService(healthDesc, healthServer{health.server, health.NotReady})
+	reflection.Register(server)
 }
 
 // NewPeerServer returns the server of the peer port: PeerService, and the services for forwarded
@@ -159,96 +171,20 @@ func NewPeerServer(n Config, public *PublicServer) *grpc.Server {
 	server := newServer(n, intercept, maxPeerCalls)
 	service := &leaseServer{node: n, mode: localOnly, quotas: public.quotas}
 	n.register(server, &leasepb.LeaseService_ServiceDesc, service)
-	streams := newCallStreamServer(service, intercept.call, maxPeerCalls, public.throttled)
-	n.register(server, &leasepb.CallStreamService_ServiceDesc, streams)
+	callStreams := newCallStreamServer(service, intercept.call, maxPeerCalls, public.throttled)
+	n.register(server, &leasepb.CallStreamService_ServiceDesc, callStreams)
 	n.register(server, &leasepb.ClusterService_ServiceDesc, &clusterServer{node: n, mode: localOnly})
 	n.register(server, &peerpb.PeerService_ServiceDesc, &peerServer{node: n})
 	return server
 }
 
-// interceptors holds the interceptor chains of a server.
-type interceptors struct {
-	// A request on a call stream passes through the chain "call". An ordinary unary RPC passes through "unary", which
-	// begins with that same chain.
-	call, unary grpc.UnaryServerInterceptor
-	stream      grpc.StreamServerInterceptor
-}
-
-// publicInterceptors returns the stages of a call on the API port, outermost first. Before them,
-// [unaryMethod.serve] authenticates a unary call and reserves its memory.
-func publicInterceptors(
-	n Config,
-	observe observer,
-	quotas quotaGuard,
-	limiters *admission.FlowLimiters,
-	authorize *authorizer,
-) interceptors {
-	errs := errorGuard{node: n}
-	cluster := clusterGuard{node: n}
-	call := chainUnary(
-		n.Trace,                 // first, so that the span includes queuing
-		observe.unary,           // sees the status that the client gets
-		errs.status,             // converts the errors of all later stages
-		cluster.unary,           // a call for another cluster costs no quota
-		n.Calls.LimitNewWaiters, // before the quota, so that a rejected waiter is not charged
-		quotas.unary,            // rejects before a call is queued
-		limiters.Unary,          // queues the call if its client has too many in progress
-		authorize.unary,         // after queuing, so that the current policy applies
-		defaultDeadline,         // limits the next stage and the handler
-		n.reserveResponse,       // last, so that queued calls hold no response capacity
-	)
-
-	return interceptors{
-		call: call,
-		unary: chainUnary(
-			call,
-			countResponses, // a call stream counts its own replies
-			budgetPages,    // encodes a page, so that countResponses skips it
-		),
-		stream: chainStream(
-			n.authenticateStream(), // sets the flow, or records that authentication has failed
-			observe.stream,         // sees the status that the client gets
-			errs.statusStream,      // converts the errors of all later stages
-			cluster.stream,         // rejects before a message is read
-			n.decodeStream,         // rejects an unauthenticated stream, and limits messages
-		),
-	}
-}
-
-// peerInterceptors is [publicInterceptors] for the peer port. The forwarding node has already counted
-// and authorized a call, and peers are trusted to read their responses.
-func peerInterceptors(n Config, limiters *admission.FlowLimiters) interceptors {
-	errs := errorGuard{node: n}
-	cluster := clusterGuard{node: n}
-	audit := forwardedAudit{n.Logger.Named("audit")}
-	call := chainUnary(
-		n.Trace,                 // first, so that the span includes queuing
-		errs.status,             // converts the errors of all later stages
-		cluster.unary,           // a call for another cluster is not queued
-		n.Calls.LimitNewWaiters, // rejects before a call is queued
-		limiters.Unary,          // queues a flow's calls from all followers together
-		audit.unary,             // logs only calls that reach the handler
-		defaultDeadline,         // limits the handler
-	)
-	return interceptors{
-		call:  call,
-		unary: call,
-		stream: chainStream(
-			n.authenticateStream(), // sets the forwarded flow
-			errs.statusStream,      // converts the errors of all later stages
-			cluster.stream,         // rejects before a message is read
-			n.decodeStream,         // limits messages
-		),
-	}
-}
-
-// newServer returns a server without services. A connection has at most streams calls in progress.
-func newServer(n Config, intercept interceptors, streams uint32, options ...grpc.ServerOption) *grpc.Server {
+// newServer returns a server without services. A connection has at most maxCalls calls in progress.
+func newServer(n Config, intercept interceptors, maxCalls uint32, options ...grpc.ServerOption) *grpc.Server {
 	return grpc.NewServer(append(options,
 		grpc.ChainUnaryInterceptor(clusterGuard{node: n}.identify, intercept.unary),
 		grpc.StreamInterceptor(intercept.stream),
 		grpc.ForceServerCodecV2(newCodec()),
-		grpc.MaxConcurrentStreams(streams),
+		grpc.MaxConcurrentStreams(maxCalls),
 		grpc.StaticStreamWindowSize(streamWindow),
 		grpc.StaticConnWindowSize(connWindow),
 		grpc.MaxRecvMsgSize(maxReadBytes),

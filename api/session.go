@@ -10,6 +10,7 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -121,15 +122,23 @@ func (s *leaseServer) renewSession(ctx context.Context, r lease.RenewSessionRequ
 		return nil, &lease.SessionLostError{Session: r.Session}
 	}
 
-	// The response has one result for the releases and the renewal together. If one of them has failed, the
-	// others may have been applied, so that result is unknown. The release of a lease that is already lost does
-	// not count as a failure.
-	for _, o := range outcomes {
-		if releaseCount > 0 && o.Err != nil && !isLost(o.Err) {
-			return nil, fmt.Errorf("%w: a part failed: %v", lease.ErrOutcomeUnknown, o.Err)
+	if releaseCount > 0 {
+		if err := partialFailure(outcomes); err != nil {
+			return nil, err
 		}
 	}
 	return s.sessionResponse(renewal)
+}
+
+// partialFailure returns an unknown outcome if a renewal or one of its releases has failed. The response has one result
+// for all of them, and the others may have been applied. Releasing a lease that is already lost is no failure.
+func partialFailure(outcomes []lease.Outcome) error {
+	for _, o := range outcomes {
+		if o.Err != nil && !isLost(o.Err) {
+			return fmt.Errorf("%w: a part failed: %v", lease.ErrOutcomeUnknown, o.Err)
+		}
+	}
+	return nil
 }
 
 // isLost reports whether a mutation failed because the caller has no such lease or session.
@@ -158,18 +167,29 @@ func (s *leaseServer) applyPolicy(ctx context.Context, r *lease.RenewSessionRequ
 	if s.node.Access == nil || identity == "" {
 		return nil
 	}
-	// A node that has just been elected may not know all keys yet. ConfirmLeadership waits until it does.
-	if !backend.IsLeader() {
+	// A node that has just been elected may not know all keys yet. IsLeader is false until it does, and
+	// ConfirmLeadership waits for that.
+	if caughtUp := backend.IsLeader(); !caughtUp {
 		if err := backend.ConfirmLeadership(ctx); err != nil {
 			return err
 		}
 	}
 
 	policy := s.node.Access.Policy()
-	r.Releases = slices.DeleteFunc(slices.Clone(r.Releases), func(release lease.ReleaseRequest) bool {
+	r.Releases = permittedReleases(policy, identity, r.Releases)
+	return s.detachForbidden(ctx, policy, *r)
+}
+
+func permittedReleases(policy *access.Policy, identity string, all []lease.ReleaseRequest) []lease.ReleaseRequest {
+	return slices.DeleteFunc(slices.Clone(all), func(release lease.ReleaseRequest) bool {
 		return !policy.Holdable(identity, release.Owner).Contains(release.Key)
 	})
+}
 
+// detachForbidden detaches the keys that the caller may not hold from the session of r, a batch at a time.
+func (s *leaseServer) detachForbidden(ctx context.Context, policy *access.Policy, r lease.RenewSessionRequest) error {
+	backend := s.node.Backend()
+	identity := callerOf(ctx)
 	renewal := r.Mutation()
 	renewal.Identity = identity
 	// If the session is not the caller's, leave it alone: the caller's permissions say nothing about
@@ -178,7 +198,6 @@ func (s *leaseServer) applyPolicy(ctx context.Context, r *lease.RenewSessionRequ
 		return nil
 	}
 
-	// Detach the session's keys that lie outside the permitted set, a batch at a time, until none is left.
 	nextAttached := func(from string) (string, bool, error) { return backend.NextAttached(r.Session, from) }
 	for {
 		forbidden, err := policy.Holdable(identity, r.Owner).Outside(detachBatch, nextAttached)

@@ -44,21 +44,27 @@ func (c *Conn) enqueueLocked(r Request) *pendingRequest {
 func (b *Budget) await(ctx context.Context, w *pendingRequest) *Reservation {
 	b.throttled.Inc()
 	defer b.throttled.Dec()
-	evictor := b.evictor
-	var tick <-chan time.Time // nil, and so never ready, until this waiter has the token
+	select {
+	case r := <-w.granted:
+		return r
+	case <-ctx.Done():
+		return nil
+	case b.evictor <- struct{}{}: // the channel has room for one token
+		defer func() { <-b.evictor }()
+		return b.awaitAsEvictor(ctx, w)
+	}
+}
+
+func (b *Budget) awaitAsEvictor(ctx context.Context, w *pendingRequest) *Reservation {
+	ticker := time.NewTicker(evictInterval)
+	defer ticker.Stop()
 	for {
 		select {
 		case r := <-w.granted:
 			return r
 		case <-ctx.Done():
 			return nil
-		case evictor <- struct{}{}: // the channel has room for one token
-			defer func() { <-b.evictor }()
-			ticker := time.NewTicker(evictInterval)
-			defer ticker.Stop()
-			tick = ticker.C
-			evictor = nil // disables this case
-		case <-tick:
+		case <-ticker.C:
 			b.evict(time.Now())
 		}
 	}
@@ -87,37 +93,33 @@ func (c *Conn) withdraw(w *pendingRequest) {
 	}
 }
 
-// serveLocked grants reservations to waiters, by priority. It repeatedly looks at the first waiter of the first
-// connection:
-//
-//   - If that fits, it is granted, and the connection goes to the back of the line.
-//   - If it exceeds the share of its connection or client, the connection goes to the back without a grant.
-//   - If it exceeds only the whole budget, nobody else is served. Otherwise smaller requests could overtake it
-//     forever.
+// serveLocked grants reservations, by priority. In its turn, a connection is granted at most its first waiter.
 func (b *Budget) serveLocked() {
-	for priority := range b.waiting {
-		// blocked counts the connections in a row that went to the back without a grant. Once all have, this
-		// priority is done.
-		blocked := 0
-		for blocked < len(b.waiting[priority]) {
-			c := b.waiting[priority][0]
-			w := c.waiters[priority][0]
-			fits := c.fitsLocked(w.MinBytes)
-			if fits.shares() && !fits.budget {
+	for p := range Priority(len(b.waiting)) {
+		turnsWithoutGrant := 0
+		for turnsWithoutGrant < len(b.waiting[p]) {
+			c := b.waiting[p][0]
+			w := c.waiters[p][0]
+			switch fits := c.fitsLocked(w.MinBytes); {
+			case !fits.shares(): // this connection or its client has used up its share, but others may not have
+				turnsWithoutGrant++
+			case !fits.budget: // serve nobody else, or smaller requests could overtake w forever
 				return
-			}
-
-			b.waiting[priority] = b.waiting[priority][1:]
-			if fits.shares() {
+			default:
 				w.granted <- c.tryReserveLocked(w.Request)
-				c.waiters[priority] = c.waiters[priority][1:]
-				blocked = 0
-			} else {
-				blocked++
+				c.waiters[p] = c.waiters[p][1:]
+				turnsWithoutGrant = 0
 			}
-			if len(c.waiters[priority]) > 0 {
-				b.waiting[priority] = append(b.waiting[priority], c)
-			}
+			b.endTurnLocked(p)
 		}
+	}
+}
+
+// endTurnLocked sends the first connection to the back of the line, or removes it if it has no more waiters.
+func (b *Budget) endTurnLocked(p Priority) {
+	c := b.waiting[p][0]
+	b.waiting[p] = b.waiting[p][1:]
+	if len(c.waiters[p]) > 0 {
+		b.waiting[p] = append(b.waiting[p], c)
 	}
 }

@@ -44,7 +44,7 @@ type listing struct {
 func (w *watch) list(ctx context.Context) (uint64, error) {
 	l := newListing(w)
 	defer l.close()
-	page, err := l.sendFirstPage(ctx)
+	page, err := l.sendPage(ctx, l.buildFirstPage)
 	if err != nil {
 		return 0, err
 	}
@@ -53,15 +53,15 @@ func (w *watch) list(ctx context.Context) (uint64, error) {
 	}
 
 	for !page.last {
-		if _, err := l.sendChanges(ctx, page); err != nil {
+		if err := l.catchUpListedKeys(ctx, page); err != nil {
 			return 0, err
 		}
-		page, err = l.sendNextPage(ctx)
+		page, err = l.sendPage(ctx, l.buildLaterPage)
 		if err != nil {
 			return 0, err
 		}
 	}
-	end, err := l.sendChanges(ctx, page)
+	end, err := l.catchUpAllKeys(ctx, page)
 	if err != nil {
 		return 0, err
 	}
@@ -100,37 +100,43 @@ type pageEnd struct {
 	last  bool // no page follows
 }
 
-// sendFirstPage sends the first page. If more follow, it subscribes to the changes after it.
-func (l *listing) sendFirstPage(ctx context.Context) (pageEnd, error) {
-	w := l.watch
+// pageBuilder returns the message for a page. It neither sends nor cancels the reservation.
+type pageBuilder func(context.Context, *reservation) (lease.WatchUpdate, pageEnd, error)
+
+// sendPage reserves for a page, builds it and sends it.
+func (l *listing) sendPage(ctx context.Context, build pageBuilder) (pageEnd, error) {
 	r, err := l.reservePage(ctx)
 	if err != nil {
 		return pageEnd{}, err
 	}
-	update, page, err := l.nextPage()
+	update, page, err := build(ctx, r)
 	if err != nil {
 		r.cancel()
 		return pageEnd{}, err
+	}
+	return page, l.watch.sendListed(ctx, r, update)
+}
+
+// buildFirstPage marks the page as synced if it is the only one, and otherwise subscribes to the changes after it.
+func (l *listing) buildFirstPage(ctx context.Context, r *reservation) (lease.WatchUpdate, pageEnd, error) {
+	update, page, err := l.nextPage()
+	if err != nil {
+		return update, page, err
 	}
 
 	// Events must continue from page.index, so wait until the event log has reached it. The message is already built,
 	// so let another watch use the slot during that wait.
 	r.releaseSlot()
-	if err := w.await(ctx, page.index); err != nil {
-		r.cancel()
-		return pageEnd{}, err
+	if err := l.watch.await(ctx, page.index); err != nil {
+		return update, page, err
 	}
 
 	if page.last {
 		update.Synced = true
-		update.Position = w.position(page.index)
-		return page, w.sendListed(ctx, r, update)
+		update.Position = l.watch.position(page.index)
+		return update, page, nil
 	}
-	if err := l.subscribe(page.index); err != nil {
-		r.cancel()
-		return pageEnd{}, err
-	}
-	return page, w.sendRecords(ctx, r, update)
+	return update, page, l.subscribe(page.index)
 }
 
 // subscribe starts to collect the changes after index.
@@ -141,23 +147,12 @@ func (l *listing) subscribe(index uint64) (err error) {
 	return err
 }
 
-// sendNextPage sends a page after the first.
-func (l *listing) sendNextPage(ctx context.Context) (pageEnd, error) {
-	r, err := l.reservePage(ctx)
-	if err != nil {
-		return pageEnd{}, err
-	}
-	// Fail early if the event log has dropped changes that this listing still needs.
+// buildLaterPage fails early if the event log has dropped changes that this listing still needs.
+func (l *listing) buildLaterPage(context.Context, *reservation) (lease.WatchUpdate, pageEnd, error) {
 	if err := l.changes.Check(); err != nil {
-		r.cancel()
-		return pageEnd{}, err
+		return lease.WatchUpdate{}, pageEnd{}, err
 	}
-	update, page, err := l.nextPage()
-	if err != nil {
-		r.cancel()
-		return pageEnd{}, err
-	}
-	return page, l.watch.sendRecords(ctx, r, update)
+	return l.nextPage()
 }
 
 // reservePage reserves for the largest possible page. Its strings take up to MaxBytes, unless one record is larger.
@@ -208,17 +203,12 @@ func (l *listing) sendSynced(ctx context.Context, end pageEnd) error {
 	})
 }
 
-// sendRecords sends update if it has any records, and otherwise cancels r.
-func (w *watch) sendRecords(ctx context.Context, r *reservation, update lease.WatchUpdate) error {
-	if len(update.Records) == 0 {
+// sendListed sends a part of a listing with the reservation r. If there is nothing to send, it cancels r.
+func (w *watch) sendListed(ctx context.Context, r *reservation, update lease.WatchUpdate) error {
+	if len(update.Records) == 0 && !update.Synced {
 		r.cancel()
 		return nil
 	}
-	return w.sendListed(ctx, r, update)
-}
-
-// sendListed sends a part of a listing with the reservation r.
-func (w *watch) sendListed(ctx context.Context, r *reservation, update lease.WatchUpdate) error {
 	sent := update.Position // copied, so that the records can be freed while send waits for the client
 	data, err := sendbudget.Encode(wire.UpdateToProto(update))
 	if err != nil {

@@ -8,22 +8,39 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// sendChanges brings the records listed so far up to date with page: if one has changed since it was sent, the client
-// gets the whole record again. It returns the state that the listing has reached, which may be later than page.
-func (l *listing) sendChanges(ctx context.Context, page pageEnd) (pageEnd, error) {
-	c := catchUp{watch: l.watch, changes: l.changes, lastListedKey: l.query.After, target: page}
+// A listing reads each page from a later state than the one before. If key c was listed at index 100, and the next page
+// is read at 107, a release of c at 103 is in neither. So after each page, the listing "catches up": it reads the event
+// log, and sends the whole record of each changed key again.
+
+// catchUpListedKeys follows a page other than the last. It may send changes from after page, which do no harm.
+func (l *listing) catchUpListedKeys(ctx context.Context, page pageEnd) error {
+	c := catchUp{watch: l.watch, changes: l.changes, target: page}
+	c.skip = func(e lease.Event) bool { return e.Record.Key > l.query.After } // a later page has that key
+	c.needState = func(uint64, lease.Instant) {}                              // the next page reaches it anyway
+	return c.run(ctx)
+}
+
+// catchUpAllKeys follows the last page. It leaves the client with exactly the state that it returns, which is that of
+// page, or a later one.
+func (l *listing) catchUpAllKeys(ctx context.Context, page pageEnd) (pageEnd, error) {
+	c := catchUp{watch: l.watch, changes: l.changes, target: page}
+	c.skip = func(e lease.Event) bool { return e.Index > c.target.index } // it follows the listing, as an event
+	c.needState = func(index uint64, now lease.Instant) {
+		c.target.index = index
+		c.target.now = now
+	}
 	err := c.run(ctx)
 	return c.target, err
 }
 
 // catchUp sends the changes that follow one page of a listing.
 type catchUp struct {
-	watch         *watch
-	changes       query.Watcher
-	lastListedKey string
-	// target is the state to reach. After the last page, the client must have exactly that state. After the others,
-	// later changes do no harm. Only extendTo changes it.
-	target pageEnd
+	watch   *watch
+	changes query.Watcher
+	target  pageEnd // the state to reach
+
+	skip      func(lease.Event) bool                // reports whether the client gets a change in another way
+	needState func(index uint64, now lease.Instant) // keeps the listing from ending before that state
 }
 
 func (c *catchUp) run(ctx context.Context) error {
@@ -32,7 +49,7 @@ func (c *catchUp) run(ctx context.Context) error {
 		if err := c.watch.await(ctx, c.target.index); err != nil {
 			return err
 		}
-		r, batch, err := c.watch.readAndReserve(ctx, c.changes)
+		r, batch, err := c.watch.readAndReserve(ctx, c.changes) // r is nil if there are no events
 		if err != nil {
 			return err
 		}
@@ -60,7 +77,7 @@ func (c *catchUp) sendEvents(ctx context.Context, r *reservation, events []lease
 			r.cancel()
 			return err
 		}
-		if err := c.watch.sendRecords(ctx, r, update); err != nil {
+		if err := c.watch.sendListed(ctx, r, update); err != nil {
 			return err
 		}
 		if len(rest) == 0 {
@@ -80,7 +97,7 @@ func (c *catchUp) buildUpdate(
 	events []lease.Event, bytesLeft int,
 ) (u lease.WatchUpdate, rest []lease.Event, err error) {
 	for i, e := range events {
-		if c.isSentLater(e) {
+		if c.skip(e) {
 			continue
 		}
 
@@ -94,7 +111,7 @@ func (c *catchUp) buildUpdate(
 				return lease.WatchUpdate{}, nil, fmt.Errorf("%w: %w", err, lease.ErrUnavailable)
 			}
 			if current.Record.Epoch != record.Epoch { // they are gone, but a later event has the key's new record
-				c.extendTo(current.Index, current.Now)
+				c.needState(current.Index, current.Now)
 				continue
 			}
 			record.Attributes = current.Record.Attributes
@@ -109,22 +126,6 @@ func (c *catchUp) buildUpdate(
 		u.Now = e.At
 	}
 	return u, nil, nil
-}
-
-// isSentLater reports whether the client gets the change e in another way.
-func (c *catchUp) isSentLater(e lease.Event) bool {
-	if c.target.last {
-		return e.Index > c.target.index // as an event, after the listing
-	}
-	return e.Record.Key > c.lastListedKey // on a later page
-}
-
-// extendTo keeps the listing from ending before index. If another page follows, that one ensures it.
-func (c *catchUp) extendTo(index uint64, now lease.Instant) {
-	if c.target.last {
-		c.target.index = index
-		c.target.now = now
-	}
 }
 
 func recordBytes(r lease.Record) int {
