@@ -38,20 +38,25 @@ type work struct {
 // For example, a budget of 0.1 cores earns 100 ms of CPU time per second, and each account three quarters of
 // that. If a piece of work costs 1 ms, one address can do 75 per second, and all addresses together 100.
 //
+// Work normally needs a positive balance in both. There are two exceptions:
+//
+//   - A connection in its first few steps ([starting]) may overdraw both by startingCredit.
+//   - A "quiet" address, which uses as little as a health probe does, may overdraw the total by quietCredit.
+//
 // It is safe for concurrent use. Its timer runs only while something waits, so it needs no Close.
 type budget struct {
 	cpuTime func() time.Duration // of the process
 
 	mu    sync.Mutex
 	total bucket
-	// overdraft is how far quiet addresses may overdraw the total. It covers the deepest debt that other
+	// quietCredit is how far quiet addresses may overdraw the total. It covers the deepest debt that other
 	// addresses can cause: startingCredit, plus the highest possible charge for each slot and for one more
 	// piece of work.
-	overdraft time.Duration
+	quietCredit time.Duration
 	// accounts are by address. They outlive connections, so that reconnecting gains nothing.
 	accounts *simplelru.LRU[string, *account]
 	// freeSlots is how many more steps of TLS handshakes may compute now. They are charged only afterwards, so the
-	// slots limit the debt that they can cause.
+	// slots limit the debt that they can cause. While none is free, all work waits, whether it needs one or not.
 	freeSlots int
 
 	urgent      roundRobin  // the waiters in the stage [starting], which are served first
@@ -63,10 +68,10 @@ type budget struct {
 // at once.
 func newBudget(cores float64, slots int) *budget {
 	b := &budget{
-		cpuTime:   processCPUTime,
-		total:     newBucket(cores, burst),
-		overdraft: startingCredit + time.Duration(slots+1)*maxMeasuredCost,
-		freeSlots: slots,
+		cpuTime:     processCPUTime,
+		total:       newBucket(cores, burst),
+		quietCredit: startingCredit + time.Duration(slots+1)*maxMeasuredCost,
+		freeSlots:   slots,
 	}
 	b.accounts, _ = simplelru.NewLRU[string, *account](maxAddresses, nil) // fails only for a size below 1
 	return b
@@ -185,14 +190,13 @@ func (b *budget) dispatchLocked() {
 // popLocked removes and returns the waiter whose turn it is, or nil if none can pay.
 func (b *budget) popLocked(now time.Time) *waiter {
 	total := b.total.balanceAt(now)
-	if total <= -b.overdraft { // too low even for a quiet address
+	if total <= -b.quietCredit { // too low even for a quiet address
 		return nil
 	}
 	canPay := func(a *account, credit time.Duration) bool {
-		if a.balanceAt(now)+credit <= 0 {
-			return false
-		}
-		return total+credit > 0 || a.isQuiet(now)
+		accountSuffices := a.balanceAt(now) > -credit
+		totalSuffices := total > -credit
+		return accountSuffices && (totalSuffices || a.isQuiet(now))
 	}
 
 	w := b.urgent.pop(func(a *account) bool { return canPay(a, startingCredit) })

@@ -1,12 +1,20 @@
 package connlimit
 
 import (
-	"context"
 	"crypto/tls"
 	"net"
 	"net/http"
 	"time"
 )
+
+// Until it is trusted, a connection pays for the CPU time that it causes. Bytes have a fixed price. A TLS handshake is
+// measured instead, by the timer c.handshake, which runs only while the handshake computes:
+//
+//	in progress   |-----------------------------------------------------|
+//	running         |- compute -|       |- compute -|      |- compute -|
+//	                              Write               Read
+//
+// That time can be charged only afterward. To limit the debt, a running timer occupies one of the budget's few "slots".
 
 // hasBudget reports whether the port of c limits CPU time.
 func (c *Conn) hasBudget() bool { return c != nil && c.meter.budget != nil }
@@ -24,7 +32,8 @@ func (c *Conn) Handshake(run func() error) error {
 	defer c.handshake.end()
 	// Run the timer now, instead of at the first Read. The server may have buffered the ClientHello already, and
 	// then the handshake starts to compute without a Read.
-	if err := c.spendOrClose(work{needsSlot: true}); err != nil {
+	firstStep := work{needsSlot: true} // with no bytes to pay for
+	if err := c.spendOrClose(firstStep); err != nil {
 		return err
 	}
 	return run()
@@ -63,23 +72,18 @@ func (c *Conn) ChargeRequest(cost time.Duration) bool {
 	if !c.hasBudget() {
 		return true
 	}
-	return c.spend(c.whileOpen, work{cost: stepCost + min(cost, maxMeasuredCost)})
+	c.handshake.pause()
+	return c.meter.spend(c.whileOpen, work{cost: stepCost + min(cost, maxMeasuredCost)})
 }
 
-// spend waits until the budget allows w. It reports false if it gives up. The wait does not count as time of the
-// handshake.
-func (c *Conn) spend(ctx context.Context, w work) bool {
-	c.handshake.pause()
-	granted := c.meter.spend(ctx, w)
+// spendOrClose waits until the budget allows w, or c becomes trusted. If it gives up, it closes c. If w is
+// granted a slot, the timer of the handshake runs in it.
+func (c *Conn) spendOrClose(w work) error {
+	c.handshake.pause() // waiting is not computing
+	granted := c.meter.spend(c.whileUntrusted, w)
 	if granted && w.needsSlot {
 		c.handshake.resume()
 	}
-	return granted
-}
-
-// spendOrClose waits until the budget allows w, or c becomes trusted. If it gives up, it closes c.
-func (c *Conn) spendOrClose(w work) error {
-	granted := c.spend(c.whileUntrusted, w)
 	if granted || c.trusted.Load() {
 		return nil
 	}
