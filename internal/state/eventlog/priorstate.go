@@ -21,9 +21,39 @@ type priorState struct {
 	current State
 	queue   *queue
 	entry   AppliedEntry
-	// replaced has the prior record of each key that was changed from entry up to the log index caughtUpTo.
-	replaced   map[string]lease.Record
-	caughtUpTo uint64
+	undo    *undoLog // created by catchUp, because most entries never need it
+}
+
+// undoLog has the prior record of each key that a run of log entries has changed.
+type undoLog struct {
+	replaced  map[string]lease.Record
+	lastIndex uint64 // where the run ends
+}
+
+func newUndoLog(first AppliedEntry) *undoLog {
+	u := &undoLog{replaced: map[string]lease.Record{}, lastIndex: first.Index}
+	u.add(first)
+	return u
+}
+
+// advanceTo extends the run to index, with entries from queued.
+func (u *undoLog) advanceTo(index uint64, queued []AppliedEntry) {
+	for _, e := range queued {
+		if e.Index > u.lastIndex && e.Index <= index {
+			u.add(e)
+		}
+	}
+	u.lastIndex = max(u.lastIndex, index)
+}
+
+// add saves the records that e has replaced. If several entries change a key, the oldest record stays.
+func (u *undoLog) add(e AppliedEntry) {
+	for i := range e.Changes {
+		c := &e.Changes[i]
+		if _, known := u.replaced[c.After.Key]; !known && c.Before != nil {
+			u.replaced[c.After.Key] = *c.Before
+		}
+	}
 }
 
 // records returns the prior records of keys. It catches up with the current state, even if there are no keys.
@@ -36,46 +66,32 @@ func (s *priorState) records(keys []string) ([]lease.Record, error) {
 		return nil, err
 	}
 	for i, key := range keys {
-		if r, ok := s.replaced[key]; ok {
+		if r, ok := s.undo.replaced[key]; ok {
 			records[i] = r
 		}
 	}
 	return records, nil
 }
 
-// catchUp extends s.replaced to the entries up to index.
+// catchUp extends s.undo to the entries up to index.
 func (s *priorState) catchUp(index uint64) error {
 	queued, ok := s.queue.entriesUpTo(index)
 	if !ok || index < s.entry.Index { // entries were dropped, or an older snapshot has replaced the state
 		return errInvalidated
 	}
 
-	if s.replaced == nil { // most entries never need it
-		s.replaced = map[string]lease.Record{}
-		s.noteReplaced(s.entry)
-		s.caughtUpTo = s.entry.Index
+	if s.undo == nil {
+		s.undo = newUndoLog(s.entry)
 	}
-	for _, e := range queued {
-		if e.Index > s.caughtUpTo && e.Index <= index {
-			s.noteReplaced(e)
-		}
-	}
-	s.caughtUpTo = max(s.caughtUpTo, index)
+	s.undo.advanceTo(index, queued)
 	return nil
-}
-
-// noteReplaced saves the records that e has replaced. If several entries change a key, the oldest record stays.
-func (s *priorState) noteReplaced(e AppliedEntry) {
-	for i := range e.Changes {
-		c := &e.Changes[i]
-		if _, known := s.replaced[c.After.Key]; !known && c.Before != nil {
-			s.replaced[c.After.Key] = *c.Before
-		}
-	}
 }
 
 // visitAttached calls visit, at least once, with the prior record of each lease that was in one of the sessions.
 func (s *priorState) visitAttached(sessions []lease.SessionID, pageSize int, visit func(lease.Record)) error {
+	if len(sessions) == 0 {
+		return nil
+	}
 	wanted := map[lease.SessionID]bool{}
 	for _, id := range sessions {
 		wanted[id] = true
@@ -84,8 +100,8 @@ func (s *priorState) visitAttached(sessions []lease.SessionID, pageSize int, vis
 		}
 	}
 
-	// Add the leases that have left their session since.
-	for _, r := range s.replaced {
+	// Add the leases that have left their session since. Leaving is a change, so s.undo has them.
+	for _, r := range s.undo.replaced {
 		if wanted[r.Session] {
 			visit(r)
 		}
@@ -94,7 +110,7 @@ func (s *priorState) visitAttached(sessions []lease.SessionID, pageSize int, vis
 }
 
 // visitStillAttached visits the leases that the session has in the current state. It catches up after each page,
-// including an empty one, so that every lease that it misses is in s.replaced.
+// including an empty one, so that every lease that it misses is in s.undo.
 func (s *priorState) visitStillAttached(id lease.SessionID, pageSize int, visit func(lease.Record)) error {
 	after := ""
 	for {
@@ -102,7 +118,7 @@ func (s *priorState) visitStillAttached(id lease.SessionID, pageSize int, visit 
 		if err != nil {
 			return err
 		}
-		records, err := s.records(keys)
+		records, err := s.records(keys) // also catches up
 		if err != nil {
 			return err
 		}

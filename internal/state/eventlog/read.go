@@ -1,15 +1,22 @@
 package eventlog
 
 import (
+	"strings"
+	"time"
+
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
 
 // batchReader reads one batch for a watcher.
 //
-// It picks the matching events from the rings, a limited number each time that it holds the log's lock. A
-// batch normally ends between two log entries, once it has reached a soft limit. It ends within an entry,
-// with More set, only at a hard limit or if the rest of that entry is not processed yet.
+// One Raft log entry can cause many events, and a client can resume its watch only between entries. So a batch ends:
+//
+//   - between two entries, once it has reached a soft limit
+//   - within an entry, with More set, at a hard limit, or if the rest of that entry is not processed yet
+//   - at the head, which is the last entry that is fully processed
+//
+// The size of an entry is known only once it is read. If it takes the batch over maxBytes, it is put back.
 type batchReader struct {
 	watcher  *watcher
 	maxBytes int      // the caller's limit for this batch
@@ -17,13 +24,47 @@ type batchReader struct {
 	picked   []pickedEvent
 	bytes    int           // the size of picked
 	now      lease.Instant // the cluster clock at the last event examined
-	batch    query.Batch   // the result, to which the caller adds the picked events
+	batch    query.Batch   // the result, to which read adds the picked events
 }
 
-// pickedEvent is an event with its group, both immutable.
+// pickedEvent is an event with its group: the events of one log entry that are stored together. Both are immutable.
 type pickedEvent struct {
 	group *group
 	event *event
+}
+
+func (p pickedEvent) decode() lease.Event {
+	return lease.Event{
+		Kind:   p.event.kind,
+		Record: p.event.record(p.group),
+		By:     strings.Clone(p.event.byText(p.group)),
+		Index:  p.group.index,
+		At:     p.group.now,
+		Wall:   time.Unix(0, int64(p.group.wall)).UTC(),
+	}
+}
+
+// read returns the batch. So as not to hold the log's lock for long, it picks the matching events in several rounds,
+// and decodes them afterward.
+func (r *batchReader) read() (query.Batch, error) {
+	for {
+		done, err := r.readSome()
+		if err != nil {
+			return query.Batch{}, err
+		}
+		if done {
+			break
+		}
+	}
+	if r.bytes > r.maxBytes {
+		if err := r.truncate(); err != nil {
+			return query.Batch{}, err
+		}
+	}
+	for _, p := range r.picked {
+		r.batch.Events = append(r.batch.Events, p.decode())
+	}
+	return r.batch, nil
 }
 
 // readSome examines a bounded number of events. It reports whether the batch is complete.
@@ -34,7 +75,7 @@ func (r *batchReader) readSome() (done bool, err error) {
 	if err := w.checkLocked(); err != nil {
 		return false, err
 	}
-	if w.waitingLocked() { // there is no new event for it
+	if w.isParkedLocked() { // there is no new event for it
 		r.endAtHeadLocked()
 		return true, nil
 	}
@@ -45,8 +86,8 @@ func (r *batchReader) readSome() (done bool, err error) {
 	c := w.unreadLocked()
 	for range l.limits.Examined {
 		g, e, ok := c.next()
-		if !ok { // the watcher has caught up: put it on a wait list, which does not block
-			w.waitLocked()
+		if !ok { // the watcher has caught up
+			w.parkLocked()
 			r.endAtHeadLocked()
 			return true, nil
 		}

@@ -17,17 +17,16 @@ import (
 // subscriptionIndex finds the watchers that match an event, with one lookup for the key and one per
 // prefix length in use. Only caught-up watchers wait in it. It is not safe for concurrent use.
 type subscriptionIndex struct {
-	// classes[lifecycle] has the watchers that want only lifecycle events. classes[renewals] has those that
-	// want renewals too.
-	classes [2]subscriptions
+	lifecycleOnly filterTable // the watchers that want no renewals
+	allEvents     filterTable
 	// partial has the watchers that caught up in the middle of a large entry. They must learn when that entry
 	// is complete, so any progress wakes them, whatever their filter.
-	partial subscribers
+	partial waitList
 }
 
-// subscriptions are those of one class, by key and by prefix.
-type subscriptions struct {
-	keys, prefixes map[string]*subscribers
+// filterTable finds wait lists by key and by prefix.
+type filterTable struct {
+	keys, prefixes waitLists
 	// lengths has the distinct lengths of the watched prefixes, ascending. If "a/" and "jobs/" are watched, an
 	// event needs lookups only for the first 2 and the first 5 bytes of its key.
 	lengths []prefixLength
@@ -36,64 +35,72 @@ type subscriptions struct {
 // prefixLength counts the prefixes of one length.
 type prefixLength struct{ length, prefixes int }
 
-// subscribers are the watchers of one key or prefix.
-type subscribers struct {
+// waitList has the watchers of one key or prefix.
+type waitList struct {
 	watchers int // all of them, waiting or not
 	waiting  []*watcher
 }
 
 func newSubscriptionIndex() subscriptionIndex {
-	x := subscriptionIndex{}
-	for class := range x.classes {
-		x.classes[class] = subscriptions{keys: map[string]*subscribers{}, prefixes: map[string]*subscribers{}}
-	}
-	return x
+	return subscriptionIndex{lifecycleOnly: newFilterTable(), allEvents: newFilterTable()}
 }
 
-// find returns where the watchers with that filter are stored: their class, its map of either keys or prefixes,
-// and the key or prefix to look up in that map.
-func (x *subscriptionIndex) find(filter query.KeyFilter) (*subscriptions, map[string]*subscribers, string) {
-	class := &x.classes[lifecycle]
+func newFilterTable() filterTable {
+	return filterTable{keys: waitLists{}, prefixes: waitLists{}}
+}
+
+func (x *subscriptionIndex) tableFor(filter query.KeyFilter) *filterTable {
 	if filter.Renewals {
-		class = &x.classes[renewals]
+		return &x.allEvents
 	}
-	if filter.Key != "" {
-		return class, class.keys, filter.Key
-	}
-	return class, class.prefixes, filter.Prefix
+	return &x.lifecycleOnly
 }
 
 // subscribe registers a watcher with that filter, and returns its wait list.
-func (x *subscriptionIndex) subscribe(filter query.KeyFilter) *subscribers {
-	class, byPattern, pattern := x.find(filter)
-	subs := byPattern[pattern]
-	if subs == nil {
-		subs = &subscribers{}
-		byPattern[pattern] = subs
-		if filter.Key == "" {
-			class.countPrefix(len(pattern), 1)
-		}
+func (x *subscriptionIndex) subscribe(filter query.KeyFilter) *waitList {
+	table := x.tableFor(filter)
+	if filter.Key != "" {
+		return table.keys.join(filter.Key)
 	}
-	subs.watchers++
-	return subs
+	if table.prefixes[filter.Prefix] == nil {
+		table.countPrefix(len(filter.Prefix), 1)
+	}
+	return table.prefixes.join(filter.Prefix)
 }
 
 // unsubscribe removes a watcher with that filter.
 func (x *subscriptionIndex) unsubscribe(filter query.KeyFilter) {
-	class, byPattern, pattern := x.find(filter)
-	subs := byPattern[pattern]
-	subs.watchers--
-	if subs.watchers > 0 {
+	table := x.tableFor(filter)
+	if filter.Key != "" {
+		table.keys.leave(filter.Key)
 		return
 	}
-	delete(byPattern, pattern)
-	if filter.Key == "" {
-		class.countPrefix(len(pattern), -1)
+	table.prefixes.leave(filter.Prefix)
+	if table.prefixes[filter.Prefix] == nil {
+		table.countPrefix(len(filter.Prefix), -1)
+	}
+}
+
+// waitLists has a list for each key or prefix, for as long as it has watchers.
+type waitLists map[string]*waitList
+
+func (lists waitLists) join(name string) *waitList {
+	if lists[name] == nil {
+		lists[name] = &waitList{}
+	}
+	lists[name].watchers++
+	return lists[name]
+}
+
+func (lists waitLists) leave(name string) {
+	lists[name].watchers--
+	if lists[name].watchers == 0 {
+		delete(lists, name)
 	}
 }
 
 // countPrefix adds change, 1 or -1, to the number of watched prefixes of that length.
-func (s *subscriptions) countPrefix(length, change int) {
+func (s *filterTable) countPrefix(length, change int) {
 	at, found := slices.BinarySearchFunc(s.lengths, length, func(p prefixLength, length int) int {
 		return p.length - length
 	})
@@ -108,62 +115,70 @@ func (s *subscriptions) countPrefix(length, change int) {
 
 // wake wakes the watchers that match an event of that class and key. resumeAt must precede the event.
 func (x *subscriptionIndex) wake(class int, key string, resumeAt position) {
-	if class == lifecycle {
-		x.classes[lifecycle].wake(key, resumeAt)
+	if class == lifecycle { // any event but a renewal
+		x.lifecycleOnly.wakeMatching(key, resumeAt)
 	}
-	x.classes[renewals].wake(key, resumeAt) // these watchers want both classes
+	x.allEvents.wakeMatching(key, resumeAt)
 }
 
-func (s *subscriptions) wake(key string, resumeAt position) {
-	if subs := s.keys[key]; subs != nil {
-		subs.wake(resumeAt)
+func (s *filterTable) wakeMatching(key string, resumeAt position) {
+	if list := s.keys[key]; list != nil {
+		list.wakeAt(resumeAt)
 	}
 	for _, p := range s.lengths {
 		if p.length > len(key) {
 			return
 		}
-		if subs := s.prefixes[key[:p.length]]; subs != nil {
-			subs.wake(resumeAt)
+		if list := s.prefixes[key[:p.length]]; list != nil {
+			list.wakeAt(resumeAt)
 		}
 	}
 }
 
-// wakePartial wakes the watchers in x.partial. The zero position leaves each of them where it is.
-func (x *subscriptionIndex) wakePartial() { x.partial.wake(position{}) }
+// wakePartial wakes the watchers in x.partial.
+func (x *subscriptionIndex) wakePartial() { x.partial.wakeInPlace() }
 
 // wakeAll wakes all watchers. All but those in x.partial move to resumeAt.
 func (x *subscriptionIndex) wakeAll(resumeAt position) {
 	x.wakePartial()
-	for class := range x.classes {
-		for _, byPattern := range []map[string]*subscribers{x.classes[class].keys, x.classes[class].prefixes} {
-			for _, subs := range byPattern {
-				subs.wake(resumeAt)
-			}
+	for _, table := range []*filterTable{&x.lifecycleOnly, &x.allEvents} {
+		for _, list := range table.keys {
+			list.wakeAt(resumeAt)
+		}
+		for _, list := range table.prefixes {
+			list.wakeAt(resumeAt)
 		}
 	}
 }
 
-// wake empties the wait list, and signals its watchers. Those that are before resumeAt move there.
-func (s *subscribers) wake(resumeAt position) {
-	for i, w := range s.waiting {
-		s.waiting[i] = nil
-		w.slot = waitSlot{}
+// wakeAt moves the waiting watchers forward to resumeAt, and wakes them.
+func (s *waitList) wakeAt(resumeAt position) {
+	for _, w := range s.waiting {
 		if w.position.before(resumeAt) {
 			w.position = resumeAt
 		}
+	}
+	s.wakeInPlace()
+}
+
+// wakeInPlace empties the list, and signals its watchers.
+func (s *waitList) wakeInPlace() {
+	for i, w := range s.waiting {
+		s.waiting[i] = nil
+		w.slot = waitSlot{}
 		wakeup.Signal(w.ready)
 	}
 	s.waiting = s.waiting[:0]
 }
 
 // add puts w on the wait list. w remembers the list and its place in it, for remove.
-func (s *subscribers) add(w *watcher) {
+func (s *waitList) add(w *watcher) {
 	w.slot = waitSlot{list: s, index: len(s.waiting)}
 	s.waiting = append(s.waiting, w)
 }
 
 // remove takes w off the wait list in constant time, by moving the last watcher into its place.
-func (s *subscribers) remove(w *watcher) {
+func (s *waitList) remove(w *watcher) {
 	last := len(s.waiting) - 1
 	s.waiting[w.slot.index] = s.waiting[last]
 	s.waiting[w.slot.index].slot.index = w.slot.index

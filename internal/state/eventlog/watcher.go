@@ -1,32 +1,28 @@
 package eventlog
 
 import (
-	"strings"
-	"time"
-
 	"github.com/leasenode/leasenode/internal/state/query"
-	"github.com/leasenode/leasenode/lease"
 )
 
 // watcher implements [query.Watcher]. It has no buffer of its own, only a position in the log's two [ring]s of recent
 // events: one for renewals, and one for all other ("lifecycle") events.
 //
-// A watcher that has read everything waits in a list of [subscribers]. The next matching event takes it off that list,
-// and signals w.ready.
+// A watcher that has read everything is "parked" in a [waitList]. The next matching event takes it off that list, moves
+// it to just before that event, and signals w.ready.
 type watcher struct {
 	log        *Log
 	filter     query.KeyFilter
 	ready      chan struct{}
-	sameFilter *subscribers // the list in which it normally waits
+	sameFilter *waitList // the list in which it is normally parked
 
 	// log.mu guards the following fields.
-	position position // how far the watcher has read; it is not updated while the watcher waits
+	position position // how far the watcher has read; it is not updated while the watcher is parked
 	slot     waitSlot
 }
 
-// waitSlot is a watcher's place in a wait list. It is zero if the watcher does not wait.
+// waitSlot is a watcher's place in a wait list. It is zero if the watcher is not parked.
 type waitSlot struct {
-	list  *subscribers
+	list  *waitList
 	index int
 }
 
@@ -61,7 +57,7 @@ func (w *watcher) Close() {
 	l := w.log
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	w.stopWaitingLocked()
+	w.unparkLocked()
 	l.subscriptions.unsubscribe(w.filter)
 }
 
@@ -82,7 +78,7 @@ func (w *watcher) checkLocked() error {
 		return w.log.err
 	case !w.fellBehindLocked():
 		return nil
-	case w.position.before(w.log.discardedEnd): // see Log.restartAt
+	case w.position.before(w.log.discardedEnd): // the log has started over from a new state
 		return query.ErrRestored
 	default:
 		return query.ErrTooSlow
@@ -91,7 +87,7 @@ func (w *watcher) checkLocked() error {
 
 // fellBehindLocked reports whether events that w still has to read are gone.
 func (w *watcher) fellBehindLocked() bool {
-	if w.waitingLocked() { // a matching event would have woken it
+	if w.isParkedLocked() { // a matching event would have woken it
 		return false
 	}
 	return w.position.before(w.log.evictedLocked(w.filter))
@@ -106,42 +102,16 @@ func (w *watcher) unreadLocked() cursor {
 	return c
 }
 
-// NextWithin implements [query.Watcher]. A [batchReader] picks the matching events, in several rounds so that
-// it never holds the log's lock for long. They are then decoded without the lock.
+// NextWithin implements [query.Watcher].
 func (w *watcher) NextWithin(maxBytes int) (query.Batch, error) {
 	r := batchReader{watcher: w, maxBytes: maxBytes}
-	for done := false; !done; {
-		var err error
-		done, err = r.readSome()
-		if err != nil {
-			return query.Batch{}, err
-		}
-	}
-
-	// If the batch is too large, keep the log entries that fit, and leave the rest for the next call.
-	if r.bytes > maxBytes {
-		if err := r.truncate(); err != nil {
-			return query.Batch{}, err
-		}
-	}
-
-	for _, p := range r.picked {
-		r.batch.Events = append(r.batch.Events, lease.Event{
-			Kind:   p.event.kind,
-			Record: p.event.record(p.group),
-			By:     strings.Clone(p.event.byText(p.group)),
-			Index:  p.group.index,
-			At:     p.group.now,
-			Wall:   time.Unix(0, int64(p.group.wall)).UTC(),
-		})
-	}
-	return r.batch, nil
+	return r.read()
 }
 
-// waitLocked puts a watcher that has read everything on a wait list. It does not block.
-func (w *watcher) waitLocked() {
+// parkLocked puts a watcher that has read everything on a wait list.
+func (w *watcher) parkLocked() {
 	l := w.log
-	if w.position.before(l.published) {
+	if w.position.before(l.published) { // the end of the events in the rings
 		w.position = l.published
 	}
 	select { // discard a stale wakeup
@@ -149,18 +119,18 @@ func (w *watcher) waitLocked() {
 	default:
 	}
 	if l.midEntryLocked() {
-		// The watcher must learn when the entry is complete, even if no further event matches. Any progress wakes
-		// this list.
+		// A large log entry is being published in parts. The watcher must learn when it is complete, even if no
+		// further event matches.
 		l.subscriptions.partial.add(w)
 		return
 	}
 	w.sameFilter.add(w)
 }
 
-func (w *watcher) waitingLocked() bool { return w.slot.list != nil }
+func (w *watcher) isParkedLocked() bool { return w.slot.list != nil }
 
-func (w *watcher) stopWaitingLocked() {
-	if w.waitingLocked() {
+func (w *watcher) unparkLocked() {
+	if w.isParkedLocked() {
 		w.slot.list.remove(w)
 	}
 }
@@ -169,6 +139,6 @@ func (w *watcher) stopWaitingLocked() {
 func (w *watcher) rewind(p position) {
 	w.log.mu.Lock()
 	defer w.log.mu.Unlock()
-	w.stopWaitingLocked()
+	w.unparkLocked()
 	w.position = p
 }
