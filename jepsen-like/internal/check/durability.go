@@ -57,7 +57,7 @@ func missingFrom(r lease.Record, op history.Op, g *grants) bool {
 	case op.Kind.Op() == lease.OpRetire:
 		// A retired key must have no record, or one from a later grant.
 		return r.Epoch > 0 && r.Epoch <= op.Record.Epoch
-	case g.mayBeRetiredIn(epochsSince):
+	case g.retirements.possibleIn(epochsSince, endOfTime):
 		// A retirement may have deleted the record that op changed.
 		return false
 	case r.Epoch < op.Record.Epoch || r.ForgottenAtEpoch < op.Record.ForgottenAtEpoch:
@@ -76,7 +76,7 @@ func compareFinalGrants(s *subject, records map[string]lease.Record, result *che
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		latest := slices.MaxFunc(slices.Collect(maps.Keys(byKey[key])), reportedGrant.compare)
 		r := records[key]
-		retired := r.Epoch == 0 && s.grants[key].mayBeRetiredSince(latest.epoch, endOfTime)
+		retired := r.Epoch == 0 && s.grants[key].retirements.possibleIn(epochsFrom(latest.epoch), endOfTime)
 		if r.Epoch < latest.epoch && !retired {
 			result.violation(Violation{
 				Key:   key,

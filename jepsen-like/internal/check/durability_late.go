@@ -20,7 +20,7 @@ type lateChange struct {
 
 func (c lateChange) isPossible() bool {
 	if c.to.Key == "" { // only a retirement deletes a record
-		return slices.ContainsFunc(c.subject.grants[c.from.Key].retires, indeterminate)
+		return slices.ContainsFunc(c.subject.grants[c.from.Key].retirements.requests, indeterminate)
 	}
 	validRecord := c.validExpiry() && c.validGrant() && c.validFloor() && c.validEviction()
 	return validRecord && c.mayBeRequested()

@@ -10,6 +10,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// noRecord is the epoch of a key that was never granted, or that an operator has retired (deleted).
+const noRecord uint64 = 0
+
 // epochs checks that each epoch of a key is granted once, to one owner and request, and that none
 // is skipped. Fencing tokens are epochs, so they rely on this.
 func epochs(s *subject, result *checkResult) {
@@ -86,25 +89,22 @@ func (e epochChecker) checkRequests(ops []history.Op) {
 // checkOrder checks that epochs never decrease, and that a retired one never returns. It compares each response
 // with those that returned before its call.
 func (e epochChecker) checkOrder(ops []history.Op) {
-	var highest highestEpochs
-	replayInRealTime(ops, highest.remember, func(op history.Op) {
+	var shown, retired highWater
+	onReturn := func(op history.Op) {
 		if hasFreshRecord(op) {
-			e.checkNotRetired(op, highest.retired)
-			e.checkNotDecreased(op, highest.shown)
+			shown.raise(op)
 		}
-	})
-}
-
-// highestEpochs has the highest epochs that the responses so far have shown and retired.
-type highestEpochs struct{ shown, retired highWater }
-
-func (h *highestEpochs) remember(op history.Op) {
-	if hasFreshRecord(op) {
-		h.shown.raise(op)
+		if op.Kind.Op() == lease.OpRetire && isAckedChange(op) {
+			retired.raise(op)
+		}
 	}
-	if op.Kind.Op() == lease.OpRetire && isAckedChange(op) {
-		h.retired.raise(op)
+	onCall := func(op history.Op) {
+		if hasFreshRecord(op) {
+			e.checkNotRetired(op, retired)
+			e.checkNotDecreased(op, shown)
+		}
 	}
+	replayInRealTime(ops, onReturn, onCall)
 }
 
 // highWater is the highest epoch so far, and the first operation that returned it.
@@ -120,7 +120,7 @@ func (h *highWater) raise(op history.Op) {
 }
 
 func (e epochChecker) checkNotRetired(op history.Op, retired highWater) {
-	if epoch := op.Record.Epoch; epoch > 0 && epoch <= retired.epoch {
+	if epoch := op.Record.Epoch; epoch != noRecord && epoch <= retired.epoch {
 		text := fmt.Sprintf("epoch %d was observed after the key was retired: %s; then %s",
 			epoch, model.Describe(retired.op), model.Describe(op))
 		e.violation(opViolation(text, retired.op, op))
@@ -129,8 +129,8 @@ func (e epochChecker) checkNotRetired(op history.Op, retired highWater) {
 
 func (e epochChecker) checkNotDecreased(op history.Op, shown highWater) {
 	epoch := op.Record.Epoch
-	if epoch == 0 && e.grants.mayBeRetiredSince(shown.epoch, op.Return) {
-		return // a retired key has no record
+	if epoch == noRecord && e.grants.retirements.possibleIn(epochsFrom(shown.epoch), op.Return) {
+		return
 	}
 	if epoch < shown.epoch {
 		text := fmt.Sprintf("epoch decreased from %d to %d: %s; then %s",
@@ -142,9 +142,10 @@ func (e epochChecker) checkNotDecreased(op history.Op, shown highWater) {
 // findGaps finds epochs that no acquire accounts for. For example, if only the epochs 3 and 5 were observed, an
 // acquire without a response must have been granted 4.
 func (e epochChecker) findGaps(ops []history.Op) {
-	previous := uint64(0)
+	previous := noRecord
 	for _, observed := range slices.Sorted(maps.Keys(e.grants.owner)) {
-		for epoch := e.firstEpochNeedingAcquire(previous, observed); epoch < observed; epoch++ {
+		gap := e.unobservedEpochs(previous, observed)
+		for epoch := gap.from; epoch < gap.until; epoch++ {
 			if !e.grants.mayBeGranted(epoch, anyOwner) {
 				e.violation(e.violationAt(ops, epoch,
 					fmt.Sprintf("epoch %d was skipped: no acquire accounts for it", epoch)))
@@ -161,16 +162,16 @@ func (e epochChecker) findGaps(ops []history.Op) {
 	}
 }
 
-// firstEpochNeedingAcquire returns the first epoch that the key must have had on its way from previous to observed.
+// unobservedEpochs returns the epochs that the key must have had between two observed ones: normally, all of them.
 //
-// Only a new or retired key may skip epochs. It starts just above an epoch at which any key was retired. If that
-// happened at 7, and this key is first seen at 9, only 8 and 9 need an acquire.
-func (e epochChecker) firstEpochNeedingAcquire(previous, observed uint64) uint64 {
-	isNew := previous == 0
-	if isNew || e.grants.mayBeRetiredIn(epochRange{previous, observed}) {
-		return max(previous+1, e.subject.highestStart(observed, previous))
+// But a key without a record can start just above an epoch at which any key was retired. If that happened at 7, and
+// this key is first seen at 9, it need only have had 8.
+func (e epochChecker) unobservedEpochs(previous, next uint64) epochRange {
+	between := epochRange{from: previous + 1, until: next}
+	if previous == noRecord || e.grants.retirements.possibleIn(epochRange{previous, next}, endOfTime) {
+		between.from = max(between.from, e.subject.bases.highestStartUpTo(next))
 	}
-	return previous + 1
+	return between
 }
 
 // violationAt attributes a violation to the first operation that observed epoch or a later one.
@@ -204,7 +205,7 @@ func (e epochChecker) checkHoldersAndRecord(run history.Run) {
 	}
 
 	for _, r := range run.Records {
-		if owner := e.grants.owner[r.Epoch]; r.Key == e.key && r.Epoch > 0 && owner != r.Owner {
+		if owner := e.grants.owner[r.Epoch]; r.Key == e.key && r.Epoch != noRecord && owner != r.Owner {
 			e.violation(Violation{
 				Key: r.Key,
 				Text: fmt.Sprintf("epoch %d belongs to %q in the final record, but was granted to %q",

@@ -37,7 +37,7 @@ func floor(s *subject, result *checkResult) {
 			case op.Kind == history.Retire && isAckedChange(op) && shownFloor > 0:
 				text := fmt.Sprintf("a plain retire removed a key with a floor: %s", model.Describe(op))
 				result.violation(opViolation(text, op))
-			case decreased && !s.grants[key].mayBeRetired(epochsSince, op.Return, history.RetireWithFloor):
+			case decreased && !s.grants[key].retirements.mayDiscardFloor(epochsSince, op.Return):
 				text := fmt.Sprintf("floor decreased from %d to %d: %s; then %s",
 					highest.Record.ForgottenAtEpoch, shownFloor, model.Describe(highest), model.Describe(op))
 				result.violation(opViolation(text, highest, op))
@@ -79,7 +79,7 @@ func checkFinalFloors(s *subject, result *checkResult) {
 			continue
 		}
 		lost := w.Epoch < r.Epoch && w.Floor > r.ForgottenAtEpoch
-		if lost && !s.grants[w.Key].mayBeRetired(epochRange{w.Floor, r.Epoch}, endOfTime, history.RetireWithFloor) {
+		if lost && !s.grants[w.Key].retirements.mayDiscardFloor(epochRange{w.Floor, r.Epoch}, endOfTime) {
 			reported[w.Key] = true // once
 			result.violation(watchViolation(w,
 				"floor decreased to %d in the final record (epoch %d) after %s received %s, floor %d",

@@ -2,6 +2,7 @@ package check
 
 import (
 	"slices"
+	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
@@ -64,10 +65,7 @@ type grants struct {
 	// These have, by epoch, the operations that took effect or may have. releases includes immediate evictions,
 	// which also end a lease.
 	releases, forgets, renewals, evictions map[uint64][]history.Op
-	// retires has the retirements that took effect or may have.
-	retires []history.Op
-	// storedRetirements has the epochs at which the key was retired (deleted), according to the cluster's own history.
-	storedRetirements []uint64
+	retirements                            retirements
 }
 
 // gatherGrants collects what the operations, the stored history and the final records show of a key.
@@ -85,9 +83,11 @@ func gatherGrants(s *subject, key string) *grants {
 		g.addOp(op)
 	}
 
-	g.addRetirements(s, key)
 	for _, e := range s.stored[key] {
 		g.observe(e.Epoch, e.Owner)
+		if e.Op == lease.OpRetire {
+			g.retirements.storedEpochs = append(g.retirements.storedEpochs, e.Epoch)
+		}
 	}
 	for _, r := range s.run.Records {
 		if r.Key == key {
@@ -124,7 +124,7 @@ func (g *grants) addOp(op history.Op) {
 		g.evictions[op.Epoch] = append(g.evictions[op.Epoch], op)
 		g.releases[op.Epoch] = append(g.releases[op.Epoch], op)
 	case history.Retire, history.RetireWithFloor:
-		g.retires = append(g.retires, op)
+		g.retirements.requests = append(g.retirements.requests, op)
 	case history.Forget:
 		g.forgets[op.Epoch] = append(g.forgets[op.Epoch], op)
 	}
@@ -160,6 +160,14 @@ func (g *grants) mayBeGranted(epoch uint64, owner string) bool {
 		}
 	}
 	return false
+}
+
+// evictedImmediately reports whether an immediate eviction of epoch was requested by the given time. That frees the key
+// before its holder knows, so two holders may then both consider themselves the owner without a violation.
+func (g *grants) evictedImmediately(epoch uint64, by time.Duration) bool {
+	return slices.ContainsFunc(g.evictions[epoch], func(op history.Op) bool {
+		return op.Kind == history.EvictNow && op.Call <= by
+	})
 }
 
 // allExpiriesKnown reports whether the grant of epoch and all its renewals and releases have responses.

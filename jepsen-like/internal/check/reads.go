@@ -83,11 +83,11 @@ func (acked *acknowledgedState) missedBy(read history.Op, g *grants) (what strin
 	switch {
 	case r.Epoch > 0 && r.Epoch <= acked.retired.Record.Epoch:
 		return "a retirement", acked.retired
-	case g.mayBeRetired(sinceGrant, read.Return, anyRetire...):
+	case g.retirements.possibleIn(sinceGrant, read.Return):
 		return "", change
 	case r.Epoch < acked.grant.Record.Epoch:
 		return "a grant", acked.grant
-	case floorDecreased && !g.mayBeRetired(sinceFloor, read.Return, history.RetireWithFloor):
+	case floorDecreased && !g.retirements.mayDiscardFloor(sinceFloor, read.Return):
 		return "a floor", acked.floor
 	case r.Epoch != acked.grant.Record.Epoch: // a newer grant has replaced the lease
 		return "", change

@@ -8,14 +8,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// sessions checks the events of attached leases. Sessions have no events of their own, but an
-// attached lease expires only after its session has.
+const (
+	noSession lease.SessionID = 0 // the session of a lease that is not attached
+	noProblem                 = ""
+)
+
+// sessions checks the leases that a renewal has attached to a session, which then extends them. Sessions have no events
+// of their own, but an attached lease expires only after its session has.
 //
 // So one lease's expiry proves that its session has expired. From then on, no lease may be attached to that
 // session, and its other leases must expire too, once their own time is up.
 //
-// Each [segment], a watcher's listing and the events that follow it, is checked in turn. In its entries, Session is 0
-// for a standalone lease. A renewal attaches a lease, and a release, an eviction or a forget detaches it.
+// Each [segment], a watcher's listing and the events that follow it, is checked in turn.
 func sessions(s *subject, result *checkResult) {
 	owners := map[lease.SessionID]string{}
 	for _, segment := range s.segments() {
@@ -29,14 +33,13 @@ func sessions(s *subject, result *checkResult) {
 			expiredBy:   map[lease.SessionID]lease.Instant{},
 		}
 		for _, w := range slices.Concat(segment.listed, segment.events) {
-			v.check(w)
-			v.update(w)
+			v.apply(w)
 		}
 
 		// The leases that are still attached at the end have had no expiry event. That is a violation if one was due.
 		for _, key := range slices.Sorted(maps.Keys(v.attached)) {
 			w := v.attached[key]
-			if end, known := v.latestEnd(w); known && end.Millis() < segment.endClock.Millis() {
+			if end, known := v.mustExpireBy(w); known && end.Millis() < segment.endClock.Millis() {
 				result.violation(watchViolation(w,
 					"%s received no expiry event for epoch %d, although session %d has expired",
 					w.Watcher, w.Epoch, w.Session))
@@ -58,39 +61,46 @@ type sessionView struct {
 	expiredBy map[lease.SessionID]lease.Instant // a cluster time by which the session had expired
 }
 
-// latestEnd returns by when the lease in w must expire, if its session is known to have expired. An attached
+// mustExpireBy returns a deadline for the lease in w, if its session is known to have expired. An attached
 // lease lasts until its own expiry or its session's, whichever is later.
-func (v sessionView) latestEnd(w history.Watched) (end lease.Instant, known bool) {
+func (v sessionView) mustExpireBy(w history.Watched) (end lease.Instant, known bool) {
 	end, known = v.expiredBy[w.Session]
 	return max(end, w.LeaseUntil), known
 }
 
-// check examines the watcher's next entry, if its lease is or was attached.
-func (v sessionView) check(w history.Watched) {
-	_, wasAttached := v.attached[w.Key]
-	standalone := w.Session == 0 && !wasAttached
-	if standalone || w.Event == lease.Retired.String() {
-		return
-	}
-	v.Examined++
-	if problem := v.problemWith(w); problem != "" {
-		v.violation(watchViolation(w, "%s received %s with session %d, but %s",
-			w.Watcher, eventText(w), w.Session, problem))
+// apply checks the watcher's next entry, and adds it to the view.
+func (v sessionView) apply(w history.Watched) {
+	switch {
+	case w.Event == lease.Retired.String():
+		delete(v.attached, w.Key)
+	case w.Event == lease.Expired.String():
+		v.examine(w, v.problemWithLeaseUntil(w))
+		v.noteSessionExpiry(w)
+		delete(v.attached, w.Key)
+	case w.Event == lease.Renewed.String():
+		v.examine(w, v.problemWithRenewal(w))
+		v.track(w)
+	case w.Mark == history.WatchListed:
+		v.examine(w, noProblem)
+		v.track(w)
+	default: // an acquire, a release, an eviction or a forget
+		v.examine(w, v.problemWithDetach(w))
+		v.track(w)
 	}
 }
 
-// problemWith returns why the entry w is invalid, or "".
-func (v sessionView) problemWith(w history.Watched) string {
-	if owner, known := v.owners[w.Session]; known && owner != w.Owner {
-		return "the session belongs to " + owner
+// examine counts w if its lease is or was attached. It then reports a wrong owner, or else the given problem.
+func (v sessionView) examine(w history.Watched, problem string) {
+	if _, wasAttached := v.attached[w.Key]; w.Session == noSession && !wasAttached {
+		return
 	}
-	switch {
-	case w.Event == lease.Renewed.String():
-		return v.problemWithRenewal(w)
-	case w.Mark == history.WatchListed: // not a change
-		return ""
-	default:
-		return v.problemWithDetach(w)
+	v.Examined++
+	if owner, known := v.owners[w.Session]; known && owner != w.Owner {
+		problem = "the session belongs to " + owner
+	}
+	if problem != noProblem {
+		v.violation(watchViolation(w, "%s received %s with session %d, but %s",
+			w.Watcher, eventText(w), w.Session, problem))
 	}
 }
 
@@ -100,36 +110,37 @@ func (v sessionView) problemWithRenewal(w history.Watched) string {
 	if _, expired := v.expiredBy[w.Session]; joins && expired {
 		return "the session had expired"
 	}
-	return ""
+	return noProblem
 }
 
-// problemWithDetach checks an event that takes a lease out of its session. Only an expiry still names the session.
+// problemWithDetach checks an event that must leave its lease without a session.
 func (v sessionView) problemWithDetach(w history.Watched) string {
-	if w.Session != 0 && w.Event != lease.Expired.String() {
+	if w.Session != noSession {
 		return "only a renewal leaves a lease attached"
 	}
-	before, wasAttached := v.attached[w.Key]
-	if !wasAttached {
-		return ""
-	}
-	if end, known := v.latestEnd(before); known && w.LeaseUntil > end {
-		return "the lease was extended after its session had expired"
-	}
-	return ""
+	return v.problemWithLeaseUntil(w)
 }
 
-// update adds the watcher's next entry to the view.
-func (v sessionView) update(w history.Watched) {
-	switch {
-	case w.Event == lease.Expired.String():
-		v.noteSessionExpiry(w)
-		delete(v.attached, w.Key)
-	case w.Event == lease.Retired.String(), w.Session == 0:
-		delete(v.attached, w.Key)
-	default:
-		v.attached[w.Key] = w
-		v.owners[w.Session] = w.Owner
+// problemWithLeaseUntil checks the expiry with which a lease leaves its session.
+func (v sessionView) problemWithLeaseUntil(w history.Watched) string {
+	before, wasAttached := v.attached[w.Key]
+	if !wasAttached {
+		return noProblem
 	}
+	if end, known := v.mustExpireBy(before); known && w.LeaseUntil > end {
+		return "the lease was extended after its session had expired"
+	}
+	return noProblem
+}
+
+// track records whether the lease is attached after w.
+func (v sessionView) track(w history.Watched) {
+	if w.Session == noSession {
+		delete(v.attached, w.Key)
+		return
+	}
+	v.attached[w.Key] = w
+	v.owners[w.Session] = w.Owner
 }
 
 // noteSessionExpiry takes the first of a session's leases to expire as proof of when the session had expired.

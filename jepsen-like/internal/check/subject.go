@@ -17,9 +17,7 @@ type subject struct {
 	ops               map[string][]history.Op         // by key, in call order
 	stored            map[string][]lease.HistoryEntry // by key, in log order
 	grants            map[string]*grants              // what is known of each key's epochs
-	// bases has 0 and each epoch at which any key was retired (deleted), sorted. A new key starts one above a base:
-	// after a key was retired at epoch 7, any new key may start at 8, so that no epoch repeats.
-	bases []uint64
+	bases             baseEpochs                      // where a new key can start
 }
 
 func newSubject(run history.Run, o Options) *subject {

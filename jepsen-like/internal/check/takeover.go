@@ -13,21 +13,7 @@ import (
 // This file checks that a user's program stops writing once it has lost a lease. A takeover is the first use of
 // a later epoch of the key.
 
-// roundCounter counts writes in rounds: all those within one [history.RoundInterval] count as one. A burst of late
-// writes proves nothing, because they may have been in flight.
-type roundCounter struct {
-	count  int
-	nextAt time.Duration // when the next round can start
-}
-
-func (r *roundCounter) canStart(at time.Duration) bool { return at >= r.nextAt }
-
-func (r *roundCounter) start(at time.Duration) {
-	r.count++
-	r.nextAt = at + history.RoundInterval
-}
-
-// maxLateRounds is how many rounds of writes a former owner may make after a takeover.
+// maxLateRounds is how many rounds (separate bursts) of writes a former owner may make after a takeover.
 const maxLateRounds = 5
 
 // takeover checks that an application stops working when it releases or loses a lease.
@@ -37,25 +23,13 @@ func takeover(s *subject, result *checkResult) {
 		result.note("the built-in holders write late on purpose")
 		return
 	}
-	writes := map[string][]history.Write{}
-	views := map[string][]history.LocalView{}
-	for _, w := range s.run.Writes {
-		writes[w.Key] = append(writes[w.Key], w)
-	}
-
-	for _, v := range s.run.LocalViews {
-		views[v.Key] = append(views[v.Key], v)
-	}
-	byKey := reportedGrantsByKey(s.run)
 	released := releasedGrants(s.run)
-	for _, key := range slices.Sorted(maps.Keys(byKey)) {
-		k := keyUse{key: key, firstUse: byKey[key], writes: writes[key], views: views[key]}
-		slices.SortStableFunc(k.writes, func(a, b history.Write) int { return cmp.Compare(a.At, b.At) })
+	for _, k := range keyUses(s.run) {
 		k.findWritesAfterRelease(result)
 		for _, grant := range slices.SortedFunc(maps.Keys(k.firstUse), reportedGrant.compare) {
 			k.findContinuedWrites(grant, result)
-			if !released[grantID{key, grant.epoch}] && k.wasTested(grant, s.run) {
-				result.Examined++
+			if !released[grantID{k.key, grant.epoch}] && k.wasTested(grant, s.run) {
+				result.Examined++ // only a lost lease is evidence that the program stops
 			}
 		}
 	}
@@ -72,8 +46,28 @@ func takeover(s *subject, result *checkResult) {
 type keyUse struct {
 	key      string
 	firstUse map[reportedGrant]time.Duration // the first use of each grant
-	writes   []history.Write                 // in time order
-	views    []history.LocalView
+	writes   []history.Write                 // in time order; a write's Token is its epoch
+	views    []history.LocalView             // the periods in which a holder considered its lease valid
+}
+
+// keyUses groups the holders' reports by key, in key order.
+func keyUses(run history.Run) []keyUse {
+	writes := map[string][]history.Write{}
+	for _, w := range run.Writes {
+		writes[w.Key] = append(writes[w.Key], w)
+	}
+	views := map[string][]history.LocalView{}
+	for _, v := range run.LocalViews {
+		views[v.Key] = append(views[v.Key], v)
+	}
+	firstUse := reportedGrantsByKey(run)
+
+	var uses []keyUse
+	for _, key := range slices.Sorted(maps.Keys(firstUse)) {
+		slices.SortStableFunc(writes[key], func(a, b history.Write) int { return cmp.Compare(a.At, b.At) })
+		uses = append(uses, keyUse{key: key, firstUse: firstUse[key], writes: writes[key], views: views[key]})
+	}
+	return uses
 }
 
 // takeoverTimes says when a later epoch than a grant's was first used. What never happened is at endOfTime.
@@ -124,16 +118,7 @@ func (k keyUse) findWritesAfterRelease(result *checkResult) {
 func (k keyUse) findContinuedWrites(grant reportedGrant, result *checkResult) {
 	takenOver := k.takeoverOf(grant)
 	supersededAt := takenOver.first()
-	late := lateWrites{reacquiredAt: takenOver.bySelf}
-	for _, w := range k.writes {
-		switch {
-		case w.Token > grant.epoch:
-			late.successorWrote()
-		case w.Token == grant.epoch && w.Holder == grant.holder && w.At > supersededAt:
-			late.add(w.At)
-		}
-	}
-
+	late := k.lateWritesOf(grant, takenOver)
 	if late.rounds.count > maxLateRounds {
 		result.violation(Violation{
 			Key:   k.key,
@@ -147,30 +132,52 @@ func (k keyUse) findContinuedWrites(grant reportedGrant, result *checkResult) {
 	}
 }
 
-// lateWrites counts an old owner's writes after a takeover.
+// lateWrites summarizes an old owner's writes after a takeover.
+type lateWrites struct {
+	count  int
+	lastAt time.Duration
+	rounds roundCounter
+}
+
+// lateWritesOf counts the writes with grant's epoch after it was taken over.
 //
 // A slow resource can spread writes in flight over a long time. So a new round counts only if the new owner has
 // written since the previous one. If o is a write of the old owner and N one of the new, "N o o o o N" is a
 // single round. "N o N o N o" is three, if they are far enough apart.
-//
-// If the old owner has acquired the key again, but still writes with its old epoch, there is no N. Its rounds
-// then count without one.
-type lateWrites struct {
-	reacquiredAt    time.Duration
-	count           int
-	lastAt          time.Duration
-	rounds          roundCounter
-	awaitsSuccessor bool // the new owner has not written since the current round started
+func (k keyUse) lateWritesOf(grant reportedGrant, takenOver takeoverTimes) lateWrites {
+	var late lateWrites
+	newOwnerWrote := true // the takeover itself allows the first round
+	for _, w := range k.writes {
+		if w.Token > grant.epoch {
+			newOwnerWrote = true
+		}
+		isLate := w.Token == grant.epoch && w.Holder == grant.holder && w.At > takenOver.first()
+		if !isLate {
+			continue
+		}
+		late.count++
+		late.lastAt = w.At
+
+		// A holder that has acquired the key again, but still uses its old epoch, produces no N to wait for.
+		reacquired := w.At > takenOver.bySelf
+		if (newOwnerWrote || reacquired) && late.rounds.canStart(w.At) {
+			late.rounds.start(w.At)
+			newOwnerWrote = false
+		}
+	}
+	return late
 }
 
-func (l *lateWrites) successorWrote() { l.awaitsSuccessor = false }
+// roundCounter counts writes in rounds: all those within one [history.RoundInterval] count as one. A burst of late
+// writes proves nothing, because they may have been in flight.
+type roundCounter struct {
+	count  int
+	nextAt time.Duration // when the next round can start
+}
 
-func (l *lateWrites) add(at time.Duration) {
-	l.count++
-	l.lastAt = at
-	mayBeInFlight := l.awaitsSuccessor && at <= l.reacquiredAt
-	if l.rounds.canStart(at) && !mayBeInFlight {
-		l.rounds.start(at)
-		l.awaitsSuccessor = true
-	}
+func (r *roundCounter) canStart(at time.Duration) bool { return at >= r.nextAt }
+
+func (r *roundCounter) start(at time.Duration) {
+	r.count++
+	r.nextAt = at + history.RoundInterval
 }

@@ -1,6 +1,7 @@
 package check
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -14,54 +15,67 @@ import (
 type fact struct {
 	key    string
 	change change // the operation, owner, epoch and cluster time
-	index  uint64 // in the log; 0 for a response, which does not have it
 }
 
-// factOf converts a watch event.
-func factOf(w history.Watched) fact {
-	f := fact{w.Key, change{owner: w.Owner, epoch: w.Epoch, at: w.At.Millis()}, w.Index}
-	// Find the operation that causes this kind of event.
-	for op := lease.OpAcquire; op <= lease.OpRestore; op++ {
-		if lease.EventKindOf(op).String() == w.Event {
-			f.change.op = op
-		}
+// indexedFact is a fact with its log index. Events and stored entries have one, but responses do not.
+type indexedFact struct {
+	fact
+	index uint64
+}
+
+// newFact leaves out who made the change, because events do not say.
+func newFact(key string, c change) fact {
+	return fact{key, change{op: c.op, owner: c.owner, epoch: c.epoch, at: c.at}}
+}
+
+func factOfResponse(op history.Op) fact { return newFact(op.Key, changeOf(op)) }
+
+func factOfEntry(e lease.HistoryEntry) indexedFact {
+	return indexedFact{newFact(e.Key, changeOfEntry(e)), e.Index}
+}
+
+func factOfEvent(w history.Watched) indexedFact {
+	c := change{op: causeOfEvent[w.Event], owner: w.Owner, epoch: w.Epoch, at: w.At.Millis()}
+	return indexedFact{newFact(w.Key, c), w.Index}
+}
+
+var causeOfEvent = map[string]lease.Op{
+	lease.Acquired.String():  lease.OpAcquire,
+	lease.Renewed.String():   lease.OpRenew,
+	lease.Released.String():  lease.OpRelease,
+	lease.Forgotten.String(): lease.OpForget,
+	lease.Evicted.String():   lease.OpEvict,
+	lease.Retired.String():   lease.OpRetire,
+	lease.Restored.String():  lease.OpRestore,
+}
+
+// multiset counts facts. A set would not do: two renewals of one lease in one log entry are the same fact.
+type multiset[F comparable] map[F]int
+
+// take removes one occurrence of f, and reports whether there was one.
+func (m multiset[F]) take(f F) bool {
+	if m[f] == 0 {
+		return false
 	}
-	return f
+	m[f]--
+	return true
 }
 
-func factOfEntry(e lease.HistoryEntry) fact {
-	e.By = "" // events do not name the operator
-	return fact{e.Key, changeOfEntry(e), e.Index}
-}
-
-func factOfOp(op history.Op) fact {
-	f := fact{key: op.Key, change: changeOf(op)}
-	f.change.by = ""
-	return f
-}
-
-// withoutIndex is the fact as a client knows it.
-func (f fact) withoutIndex() fact {
-	f.index = 0
-	return f
-}
-
-// facts counts how often each fact occurs in the stored history and in the responses. A set would not do: two
-// renewals of one lease in one log entry are the same fact.
+// facts has the changes in the stored history and in the responses.
 type facts struct {
 	subject      *subject
-	stored       map[fact]int
-	acknowledged map[fact]int
+	stored       multiset[indexedFact]
+	acknowledged multiset[fact]
 }
 
 func gatherFacts(s *subject) facts {
-	known := facts{subject: s, stored: map[fact]int{}, acknowledged: map[fact]int{}}
+	known := facts{subject: s, stored: multiset[indexedFact]{}, acknowledged: multiset[fact]{}}
 	for _, e := range s.run.Stored {
 		known.stored[factOfEntry(e)]++
 	}
 	for _, op := range s.run.Ops {
 		if leavesEntry(op) {
-			known.acknowledged[factOfOp(op)]++
+			known.acknowledged[factOfResponse(op)]++
 		}
 	}
 	return known
@@ -71,40 +85,26 @@ func gatherFacts(s *subject) facts {
 // change. An expiry is neither stored nor acknowledged, so [segment.walk] finds the missing expiry events.
 func (known facts) compare(seg *segment, result *checkResult) {
 	known.findInventedEvents(seg, result)
-	received := eventCountsOf(seg)
-	known.findMissedEntries(seg, received, result)
-	known.findMissedResponses(seg, received, result)
+	known.findMissedEntries(seg, result)
+	known.findMissedResponses(seg, result)
 }
 
-// eventCounts counts the facts in a watcher's events.
-type eventCounts struct {
-	withIndex    map[fact]int // to compare with the stored history
-	withoutIndex map[fact]int // to compare with the responses
-}
-
-func newEventCounts() eventCounts {
-	return eventCounts{withIndex: map[fact]int{}, withoutIndex: map[fact]int{}}
-}
-
-func (c eventCounts) add(f fact) {
-	c.withIndex[f]++
-	c.withoutIndex[f.withoutIndex()]++
-}
-
-func eventCountsOf(seg *segment) eventCounts {
-	counts := newEventCounts()
-	for _, w := range seg.events {
+// receivedFacts returns the changes of which the segment has an event.
+func (s *segment) receivedFacts() (received []indexedFact) {
+	for _, w := range s.events {
 		if w.Event != lease.Expired.String() {
-			counts.add(factOf(w))
+			received = append(received, factOfEvent(w))
 		}
 	}
-	return counts
+	return received
 }
 
 // findInventedEvents finds the events that no change accounts for. If an event is not stored, someone must have
 // requested the change, and the history must have a reason to lack it.
 func (known facts) findInventedEvents(seg *segment, result *checkResult) {
-	soFar := newEventCounts()
+	// Each entry and each response accounts for only one event.
+	stored := maps.Clone(known.stored)
+	acknowledged := maps.Clone(known.acknowledged)
 	for _, w := range seg.events {
 		if w.Event == lease.Expired.String() {
 			known.checkExpiryEvent(seg, w, result)
@@ -113,14 +113,15 @@ func (known facts) findInventedEvents(seg *segment, result *checkResult) {
 		if len(known.stored) == 0 {
 			continue // the history checker reports this
 		}
-		f := factOf(w)
-		soFar.add(f)
-		if soFar.withIndex[f] <= known.stored[f] {
+		f := factOfEvent(w)
+		isStored := stored.take(f)
+		isAcknowledged := acknowledged.take(f.fact)
+		if isStored {
 			continue
 		}
-		acknowledged := soFar.withoutIndex[f.withoutIndex()] <= known.acknowledged[f.withoutIndex()]
-		requested := acknowledged || known.mayBeUnacknowledged(f)
-		if !requested || !known.mayBeUnstored(f) {
+		isRequested := isAcknowledged || known.mayBeUnacknowledged(f.fact)
+		isExplained := isRequested && known.mayBeUnstored(f)
+		if !isExplained {
 			result.violation(watchViolation(w, "%s received %s, which is missing from the stored history",
 				seg.watcher, eventText(w)))
 		}
@@ -139,7 +140,7 @@ func (known facts) mayBeUnacknowledged(f fact) bool {
 }
 
 // mayBeUnstored reports whether f can have happened after the history was read, or have been trimmed from it.
-func (known facts) mayBeUnstored(f fact) bool {
+func (known facts) mayBeUnstored(f indexedFact) bool {
 	var lastStoredIndex uint64
 	for _, e := range known.subject.stored[f.key] {
 		lastStoredIndex = max(lastStoredIndex, e.Index)
@@ -148,17 +149,19 @@ func (known facts) mayBeUnstored(f fact) bool {
 }
 
 // findMissedEntries finds the stored entries in the segment's range that have no event of their own.
-func (known facts) findMissedEntries(seg *segment, received eventCounts, result *checkResult) {
-	expected := map[fact]int{}
+func (known facts) findMissedEntries(seg *segment, result *checkResult) {
+	received := multiset[indexedFact]{}
+	for _, f := range seg.receivedFacts() {
+		received[f]++
+	}
 	for _, e := range known.subject.run.Stored {
 		inside := e.Index > seg.fromIndex && e.Index <= seg.untilIndex
 		filtered := e.Op == lease.OpRenew && !seg.seesRenewals
 		if !inside || filtered {
 			continue
 		}
-		f := factOfEntry(e)
-		expected[f]++
-		if expected[f] > received.withIndex[f] {
+		hasEvent := received.take(factOfEntry(e))
+		if !hasEvent {
 			last := known.subject.run.Info.Length
 			result.violation(Violation{
 				Key:   e.Key,
@@ -172,17 +175,19 @@ func (known facts) findMissedEntries(seg *segment, received eventCounts, result 
 
 // findMissedResponses does the same for the acknowledged changes. A response has no index, so its cluster time must
 // show that it is within the segment. That is uncertain in the first and the last millisecond.
-func (known facts) findMissedResponses(seg *segment, received eventCounts, result *checkResult) {
-	expected := map[fact]int{}
+func (known facts) findMissedResponses(seg *segment, result *checkResult) {
+	received := multiset[fact]{}
+	for _, f := range seg.receivedFacts() {
+		received[f.fact]++
+	}
 	for _, op := range known.subject.run.Ops {
 		inside := op.Now.Millis() > seg.startClock.Millis() && op.Now.Millis() < seg.endClock.Millis()
 		filtered := op.Kind == history.Renew && !seg.seesRenewals
 		if !leavesEntry(op) || !inside || filtered {
 			continue
 		}
-		f := factOfOp(op)
-		expected[f]++
-		if expected[f] > received.withoutIndex[f] {
+		hasEvent := received.take(factOfResponse(op))
+		if !hasEvent {
 			result.violation(opViolation(seg.watcher+" missed an acknowledged change: "+model.Describe(op), op))
 		}
 	}

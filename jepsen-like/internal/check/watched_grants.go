@@ -1,6 +1,7 @@
 package check
 
 import (
+	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -10,8 +11,13 @@ import (
 // This file works out from watch events how long each grant lasted. The responses to holders are not recorded,
 // so this is how [localViews] learns the expiry that a holder may rely on.
 //
-// In an event, At is the cluster time of the change, LeaseUntil is the expiry after it, and When is the harness
-// time at which the watcher received it.
+// For example, these events give the expiry 54 s, and an end seen at 9 s. At and LeaseUntil are cluster times, whereas
+// When is harness time, the real time since the run began.
+//
+//	Event     At    LeaseUntil  When (received)
+//	acquired  50 s  53 s        7 s
+//	renewed   51 s  54 s        8 s
+//	released  52 s  52 s        9 s
 
 // grantID identifies a grant.
 type grantID struct {
@@ -21,8 +27,8 @@ type grantID struct {
 
 // watchedGrant summarizes the watch events of a grant.
 type watchedGrant struct {
-	// endedBy is the harness time at which a watcher first saw the grant end, or 0.
-	endedBy time.Duration
+	// endSeenAt is the harness time at which a watcher first saw that the owner must have stopped, if any did.
+	endSeenAt time.Duration
 	// extendedAt is the cluster time of the last acquire or renewal that extended the lease. expiry is the
 	// latest that the lease ever had, even if a release ended it earlier.
 	extendedAt, expiry lease.Instant
@@ -46,10 +52,12 @@ func (grant *watchedGrant) extendBySession(renewal, next history.Watched) {
 	grant.expiry = max(grant.expiry, expiry)
 }
 
+func (grant *watchedGrant) endWasSeen() bool { return grant.endSeenAt > 0 }
+
 // markEnded records that the grant had ended when a watcher received w.
 func (grant *watchedGrant) markEnded(w history.Watched) {
-	if grant.endedBy == 0 || w.When < grant.endedBy {
-		grant.endedBy = w.When
+	if grant.endSeenAt == 0 || w.When < grant.endSeenAt {
+		grant.endSeenAt = w.When
 	}
 }
 
@@ -71,79 +79,74 @@ func (grant *watchedGrant) addEvent(w history.Watched) {
 	}
 }
 
-// freesKey reports whether w turns a held key into a free one, so that the expiry cannot change anymore. A graceful
-// eviction does not, and neither does a release that asks to keep the key taken for a while.
+// watchedGrants summarizes every grant of which any watcher received an event.
+func watchedGrants(s *subject, progress clockProgress) grantSummaries {
+	all := grantSummaries{}
+	for _, seg := range s.segments() {
+		all.addSegment(seg, progress.lastStoredIndex)
+	}
+	return all
+}
+
+type grantSummaries map[grantID]*watchedGrant
+
+// addSegment adds the events of seg, an uninterrupted part of one watcher's stream.
+func (all grantSummaries) addSegment(seg *segment, lastStoredIndex uint64) {
+	events := map[grantID][]history.Watched{}
+	for _, w := range seg.events {
+		id := grantID{w.Key, w.Epoch}
+		if all[id] == nil {
+			all[id] = &watchedGrant{}
+		}
+		if renewal, attached := attachingRenewal(events[id]); attached {
+			all[id].extendBySession(renewal, w)
+		}
+		all[id].addEvent(w)
+		events[id] = append(events[id], w)
+
+		if previous := all[grantID{w.Key, w.Epoch - 1}]; previous != nil && isAcquireEvent(w) {
+			previous.markEnded(w)
+		}
+	}
+	for id, ofGrant := range events {
+		if seg.showsLastExpiry(ofGrant, lastStoredIndex) {
+			all[id].fullyObserved = true
+		}
+	}
+}
+
+// showsLastExpiry reports whether events, which are the segment's events of one grant, omit no extension of its lease.
+func (s *segment) showsLastExpiry(events []history.Watched, lastStoredIndex uint64) bool {
+	acquire := slices.IndexFunc(events, isAcquireEvent)
+	if acquire < 0 || !s.seesRenewals {
+		return false
+	}
+	if slices.ContainsFunc(events[acquire:], freesKey) {
+		return true
+	}
+	// The key is still taken. The watcher must have kept up until the end, and no session may be extending the lease.
+	_, attached := attachingRenewal(events)
+	return s.hasAllChangesUntil(lastStoredIndex) && !attached
+}
+
+// attachingRenewal returns the last of a grant's events, and whether it is a renewal that left the lease in a session.
+func attachingRenewal(events []history.Watched) (history.Watched, bool) {
+	if len(events) == 0 {
+		return history.Watched{}, false
+	}
+	last := events[len(events)-1]
+	return last, last.Event == lease.Renewed.String() && last.Session != noSession
+}
+
+func isAcquireEvent(w history.Watched) bool { return w.Event == lease.Acquired.String() }
+
+// freesKey reports whether others can acquire the key after w. That can be later than the end of the grant, because a
+// release can ask to keep the key taken for a while.
 func freesKey(w history.Watched) bool {
 	switch w.Event {
 	case lease.Released.String(), lease.Evicted.String(), lease.Expired.String():
 		return w.LeaseUntil <= w.At
 	default:
 		return false
-	}
-}
-
-// watchedGrants summarizes every grant of which any watcher received an event.
-func watchedGrants(s *subject, progress clockProgress) map[grantID]*watchedGrant {
-	all := map[grantID]*watchedGrant{}
-	for _, seg := range s.segments() {
-		caughtUp := seg.hasAllChangesUntil(progress.lastStoredIndex)
-		trackers := trackGrants(seg, all)
-		for _, t := range trackers {
-			sawWholeLease := seg.seesRenewals && t.sawAcquireThenFree
-			// A lease that is still held has a known expiry too, unless a session extends it.
-			sawLeaseSoFar := caughtUp && t.sawAcquire && t.attachedBy == nil
-			if sawWholeLease || sawLeaseSoFar {
-				t.summary.fullyObserved = true
-			}
-		}
-	}
-	return all
-}
-
-// trackGrants adds the events of seg, an uninterrupted part of one watcher's stream, to the summaries. It returns how
-// much that watcher saw of each grant.
-func trackGrants(seg *segment, summaries map[grantID]*watchedGrant) map[grantID]*grantTracker {
-	trackers := map[grantID]*grantTracker{}
-	for _, w := range seg.events {
-		id := grantID{w.Key, w.Epoch}
-		if summaries[id] == nil {
-			summaries[id] = &watchedGrant{}
-		}
-		if trackers[id] == nil {
-			trackers[id] = &grantTracker{summary: summaries[id]}
-		}
-		trackers[id].addEvent(w)
-
-		previous := summaries[grantID{w.Key, w.Epoch - 1}]
-		if w.Event == lease.Acquired.String() && previous != nil {
-			previous.markEnded(w)
-		}
-	}
-	return trackers
-}
-
-// grantTracker follows one grant through one segment.
-type grantTracker struct {
-	summary            *watchedGrant // shared by all segments
-	sawAcquire         bool
-	sawAcquireThenFree bool
-	attachedBy         *history.Watched // the last renewal, while the lease is attached to a session
-}
-
-func (t *grantTracker) addEvent(w history.Watched) {
-	if t.attachedBy != nil {
-		t.summary.extendBySession(*t.attachedBy, w)
-		t.attachedBy = nil
-	}
-	t.summary.addEvent(w)
-
-	switch {
-	case w.Event == lease.Acquired.String():
-		t.sawAcquire = true
-	case w.Event == lease.Renewed.String() && w.Session != 0:
-		renewal := w
-		t.attachedBy = &renewal
-	case freesKey(w) && t.sawAcquire:
-		t.sawAcquireThenFree = true
 	}
 }

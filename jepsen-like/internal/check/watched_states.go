@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
+	"github.com/leasenode/leasenode/jepsen-like/internal/model"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -44,4 +45,17 @@ func matchesEvent(r, seen lease.Record) bool {
 	sameState := r.LeaseUntil == seen.LeaseUntil && r.ForgottenAtEpoch == seen.ForgottenAtEpoch &&
 		r.Evicted == seen.Evicted
 	return sameGrant && sameState
+}
+
+// checkAdminResults checks the responses to admin operations on holders' keys. The linearizability checker skips those
+// keys, because holders' requests are not recorded. Watchers serve as the reference instead: if one received all events
+// of a grant, the record in such a response must match one of those events.
+func checkAdminResults(s *subject, result *checkResult) {
+	states := watchedStates(s)
+	for _, op := range s.run.Ops {
+		if !s.fullyRecorded(op.Key) && hasFreshRecord(op) && states.rulesOut(op.Record) {
+			text := "an admin operation returned a state that no watcher received: " + model.Describe(op)
+			result.violation(opViolation(text, op))
+		}
+	}
 }

@@ -99,7 +99,7 @@ func (c *transitionChecker) apply(w history.Watched) {
 // is a valid start, the view begins just below it, so that the usual rule for a grant applies.
 func (c *transitionChecker) newKey(firstEpoch uint64) *watchedKey {
 	k := &watchedKey{status: ended, endReason: "never granted"}
-	if c.subject.mayStartAt(firstEpoch, c.highestRetired) {
+	if c.subject.bases.allowsStartAt(firstEpoch) && firstEpoch > c.highestRetired {
 		k.record.Epoch = firstEpoch - 1
 	}
 	return k
