@@ -29,7 +29,7 @@ func (r *rules) applyGracefulEvict(s state, in *input) (state, bool) {
 	default:
 		s.evicted = true
 		next, ok := s.applyStillLive(in)
-		return next, ok && in.remainingFitsMutation()
+		return next, ok && in.remainingIsRoundedDown()
 	}
 }
 
@@ -45,14 +45,14 @@ func (s state) applyRepeatedEvict(in *input) (state, bool) {
 		return s.narrowExpiry(in.expiry)
 	default:
 		next, ok := s.applyStillLive(in)
-		return next, ok && in.remainingFitsMutation()
+		return next, ok && in.remainingIsRoundedDown()
 	}
 }
 
 // applyRetire applies a retirement, which deletes the record of a free key and returns it.
 func (r *rules) applyRetire(s state, in *input) (state, bool) {
-	s, ok := s.advanceClock(in.clock, exactTime)
-	matches := s.epoch > 0 && s.matchesRecord(in.op.Record)
+	s, ok := s.advanceClock(exactly(in.clock))
+	matches := s.hasRecord() && s.matchesRecord(in.op.Record)
 	if !ok || !matches || s.floorPrevents(in) {
 		return s, false
 	}
@@ -76,7 +76,7 @@ func (r *rules) assumeEvict(s state, in *input) (state, bool) {
 	if !namesCurrentEpoch(s, in) {
 		return s, false
 	}
-	if s.evicted || s.hasEnded() {
+	if s.evicted || s.status() == ended {
 		return s, false
 	}
 	s.evicted = true
@@ -95,7 +95,7 @@ func (r *rules) assumeEvictNow(s state, in *input) (state, bool) {
 }
 
 func (r *rules) assumeRetire(s state, in *input) (state, bool) {
-	if s.epoch == 0 || s.floorPrevents(in) {
+	if !s.hasRecord() || s.floorPrevents(in) {
 		return s, false
 	}
 	return s.advanceUntilFree().withoutRecord(), true

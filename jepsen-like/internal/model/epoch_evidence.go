@@ -10,9 +10,11 @@ import (
 // epochEvidence compares what the responses show of one epoch with the changes that they acknowledge. Any difference
 // must be the work of an operation without a response. Times are milliseconds of the cluster clock.
 type epochEvidence struct {
-	shown       shownRecords
-	acked       ackedChanges
-	unexplained int // how many expiries and gaps the acknowledged changes do not account for
+	shown shownRecords
+	acked ackedChanges
+	// hasUnexplainedExpiry is set if the lease must have had an expiry that no acknowledged change has set. Either a
+	// response shows that expiry, or the lease outlived what was acknowledged.
+	hasUnexplainedExpiry bool
 }
 
 // shownRecords summarizes the records in the responses.
@@ -30,14 +32,12 @@ type ackedChanges struct {
 	end              bool // a release or an immediate eviction
 	gracefulEviction bool
 	forget           bool
-	intervals        []interval // one for each grant, renewal and end, in time order
+	expiries         []int64  // that these changes have set
+	livePeriods      []period // one for each grant, renewal and end, in time order
 }
 
-// interval runs from the time of an acknowledged mutation to the expiry that it guaranteed.
-type interval struct {
-	at, until     int64
-	changedExpiry bool // false for a renewal of a lease that already lasted longer
-}
+// period is a time in which a response proves the lease to be live.
+type period struct{ from, until int64 }
 
 func newEpochEvidence(responses []*input) *epochEvidence {
 	e := &epochEvidence{}
@@ -48,8 +48,8 @@ func newEpochEvidence(responses []*input) *epochEvidence {
 		}
 	}
 	slices.Sort(e.shown.liveExpiries)
-	slices.SortFunc(e.acked.intervals, func(a, b interval) int { return cmp.Compare(a.at, b.at) })
-	e.unexplained = e.unexplainedExpiries() + e.acked.gaps()
+	slices.SortFunc(e.acked.livePeriods, func(a, b period) int { return cmp.Compare(a.from, b.from) })
+	e.hasUnexplainedExpiry = e.showsUnackedExpiry() || e.acked.hasGap()
 	return e
 }
 
@@ -77,12 +77,12 @@ func (a *ackedChanges) add(in *input) {
 	case history.Acquire:
 		a.grant = true
 		a.grantedAt = in.clock
-		a.addInterval(in, in.clock+in.ttl)
+		a.addLiveUntil(in, in.clock+in.ttl)
 	case history.Renew:
-		a.addInterval(in, in.clock+in.ttl)
+		a.addLiveUntil(in, in.clock+in.ttl)
 	case history.Release, history.EvictNow:
 		a.end = true
-		a.addInterval(in, in.clock)
+		a.addLiveUntil(in, in.clock) // it found the lease live, and moved the expiry to its own time
 	case history.Evict:
 		a.gracefulEviction = true
 	case history.Forget:
@@ -90,38 +90,37 @@ func (a *ackedChanges) add(in *input) {
 	}
 }
 
-func (a *ackedChanges) addInterval(in *input, until int64) {
-	a.intervals = append(a.intervals, interval{at: in.clock, until: until, changedExpiry: in.op.Changed})
+// addLiveUntil records a mutation that shows the lease to be live from its own time until expiry.
+func (a *ackedChanges) addLiveUntil(in *input, expiry int64) {
+	a.livePeriods = append(a.livePeriods, period{from: in.clock, until: expiry})
+	if in.op.Changed { // otherwise the lease already lasted longer
+		a.expiries = append(a.expiries, expiry)
+	}
 }
 
-// gaps counts the gaps between the intervals. If a grant lasted until 6000, and a renewal succeeded at 6500, another
-// renewal must have kept the lease alive in between.
-func (a *ackedChanges) gaps() int {
-	gaps := 0
+// hasGap reports whether the live periods have a gap. If a grant lasted until 6000, and a renewal or a release
+// succeeded at 6500, another renewal must have kept the lease alive in between.
+func (a *ackedChanges) hasGap() bool {
 	var coveredUntil int64
-	for i, next := range a.intervals {
-		if i > 0 && next.at >= coveredUntil {
-			gaps++
+	for i, next := range a.livePeriods {
+		if i > 0 && next.from >= coveredUntil {
+			return true
 		}
 		coveredUntil = max(coveredUntil, next.until)
 	}
-	return gaps
+	return false
 }
 
-// unexplainedExpiries counts the expiries that no acknowledged mutation has set.
-func (e *epochEvidence) unexplainedExpiries() int {
-	count := 0
-	for _, expiry := range e.shown.distinctExpiries() {
-		setsIt := func(i interval) bool { return i.changedExpiry && i.until == expiry }
-		if !slices.ContainsFunc(e.acked.intervals, setsIt) {
-			count++
-		}
-	}
-	return count
+func (e *epochEvidence) showsUnackedExpiry() bool {
+	return slices.ContainsFunc(e.shown.distinctExpiries(), func(expiry int64) bool {
+		return !slices.Contains(e.acked.expiries, expiry)
+	})
 }
 
-// hasUnexplainedEviction reports whether an eviction without a response may have marked the record. An acknowledged
-// immediate eviction does not rule that out, because it can follow a graceful one.
+// hasUnexplainedEviction reports whether an eviction without a response may have marked the record as evicted.
+//
+// A graceful eviction changes only an unmarked record, so an acknowledged one has set the mark itself. An immediate
+// eviction proves nothing, because it also succeeds on a marked record.
 func (e *epochEvidence) hasUnexplainedEviction() bool {
 	return e.shown.evicted && !e.acked.gracefulEviction
 }
@@ -129,16 +128,18 @@ func (e *epochEvidence) hasUnexplainedEviction() bool {
 // latestExpiry returns the latest expiry that a response has shown or guaranteed.
 func (e *epochEvidence) latestExpiry() int64 {
 	latest := slices.Max(e.shown.distinctExpiries())
-	for _, i := range e.acked.intervals {
-		latest = max(latest, i.until)
+	for _, p := range e.acked.livePeriods {
+		latest = max(latest, p.until)
 	}
 	return latest
 }
 
 // mayShowRelease reports whether a response shows the lease as ended, with an expiry that a release may have set.
+// A release sets the expiry to its own time: a lease that was granted until 6000 then shows 5500, for example.
 func (e *epochEvidence) mayShowRelease() bool {
 	if len(e.shown.endedExpiries) == 0 {
 		return false
 	}
-	return e.unexplained > 0 || slices.Min(e.shown.endedExpiries) < e.latestExpiry()
+	endedEarly := slices.Min(e.shown.endedExpiries) < e.latestExpiry()
+	return endedEarly || e.hasUnexplainedExpiry
 }

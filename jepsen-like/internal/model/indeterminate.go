@@ -34,7 +34,7 @@ func (r *rules) assumeAcquire(s state, in *input) (state, bool) {
 		return s, false
 	}
 	// The grant may be arbitrarily late. It must not contradict any response, or reuse a request ID.
-	if !s.mayBeFreeAt(farFuture) || !r.evidence.allowsGrant(epoch, in.op.Owner) || r.isRetry(s, in) {
+	if s.isHeldAt(farFuture) || !r.evidence.allowsGrant(epoch, in.op.Owner) || r.isRetry(s, in) {
 		return s, false
 	}
 	s = s.advanceUntilFree()
@@ -43,7 +43,7 @@ func (r *rules) assumeAcquire(s state, in *input) (state, bool) {
 
 // assumedEpoch returns the epoch that in.epochChoice selects, and false if there are not that many to choose from.
 func (r *rules) assumedEpoch(s state, in *input) (uint64, bool) {
-	if s.epoch == 0 {
+	if !s.hasRecord() {
 		return r.starts.nthHighest(in.epochChoice, s.retiredEpoch)
 	}
 	return s.epoch + 1, in.epochChoice == 0 // a key with a record has only one next epoch
@@ -51,7 +51,7 @@ func (r *rules) assumedEpoch(s state, in *input) (uint64, bool) {
 
 // assumeRenew extends the lease, at any time before it would have expired.
 func (r *rules) assumeRenew(s state, in *input) (state, bool) {
-	if !namesCurrentGrant(s, in) || s.evicted || s.hasEnded() {
+	if !namesCurrentGrant(s, in) || s.evicted || s.status() == ended {
 		return s, false
 	}
 	s.expiry = s.expiry.renewedSince(s.clock, in.ttl)
@@ -67,7 +67,7 @@ func (r *rules) assumeRelease(s state, in *input) (state, bool) {
 
 // assumeEnded ends a live lease at an unknown time between s.clock and its expiry, as a release does.
 func (r *rules) assumeEnded(s state) (state, bool) {
-	if s.hasEnded() {
+	if s.status() == ended {
 		return s, false
 	}
 	s.expiry = s.expiry.releasedSince(s.clock)
@@ -77,7 +77,7 @@ func (r *rules) assumeEnded(s state) (state, bool) {
 
 // assumeForget raises the floor to the current epoch.
 func (r *rules) assumeForget(s state, in *input) (state, bool) {
-	if !namesCurrentGrant(s, in) || s.hasEnded() || s.floor == s.epoch {
+	if !namesCurrentGrant(s, in) || s.status() == ended || s.floor == s.epoch {
 		return s, false
 	}
 	s.floor = s.epoch

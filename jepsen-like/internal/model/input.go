@@ -20,10 +20,11 @@ type input struct {
 	id              acquireID
 	idIsPlaceholder bool
 
-	// earlierMutations is the number of successful mutations whose responses have an earlier clock than this one.
+	// earlierMutations is for the role completed. It counts the successful mutations with an earlier clock. The clock
+	// never decreases, so the search need not try this operation until it has ordered that many.
 	earlierMutations int
-	// epochChoice is for an indeterminate acquire that can have got one of several epochs. It selects the one to
-	// assume: 0 for the highest, 1 for the next lower, and so on.
+	// epochChoice is for an indeterminate acquire. If a new key can start at epoch 9, 4 or 1, the search gets a copy of
+	// the acquire for each, with the choices 0, 1 and 2.
 	epochChoice int
 }
 
@@ -38,12 +39,20 @@ const (
 
 func newInput(op history.Op, role role) *input {
 	in := &input{op: op, role: role, times: timesOf(op), id: acquireIDOf(op)}
-	mayBeRetried := op.Attempts != 1
+	mayBeRetried := maxAttempts(op) > 1
 	if op.Kind == history.Acquire && op.RequestID == "" && mayBeRetried {
 		in.id.requestID = fmt.Sprint(placeholderPrefix, op.ID)
 		in.idIsPlaceholder = true
 	}
 	return in
+}
+
+// maxAttempts returns how often op may have been sent.
+func maxAttempts(op history.Op) int {
+	if op.Attempts <= 0 { // not recorded, because the client library retried internally
+		return math.MaxInt
+	}
+	return op.Attempts
 }
 
 // placeholderPrefix starts with a zero byte, which sets a placeholder apart from real request IDs.
@@ -92,18 +101,16 @@ func maxUnackedEffects(op history.Op) int {
 	switch {
 	case op.Kind == history.Get || op.Kind == history.GetStale:
 		return 0
-	case op.Attempts <= 0: // the client retried internally, any number of times
-		return math.MaxInt
 	case hasCheckedResponse(op):
-		return op.Attempts - 1 // one attempt got the response
+		return maxAttempts(op) - 1 // one attempt got the response
 	default:
-		return op.Attempts
+		return maxAttempts(op)
 	}
 }
 
 // hasLogTime reports whether op is a successful mutation, whose response has the time of its log entry.
 func hasLogTime(op history.Op) bool {
-	isMutation := op.Kind.Op() != 0
+	isMutation := op.Kind.Op() != 0 // a read has no operation in the log
 	return op.Outcome == history.OK && isMutation
 }
 
@@ -115,16 +122,16 @@ func deletedRecord(op history.Op) bool {
 // showsLiveLease reports whether op's response proves that the lease had not ended. The remaining time alone
 // does not tell, because it may have been rounded down to 0.
 func showsLiveLease(op history.Op) bool {
-	needsLiveLease := op.Kind == history.Acquire || op.Kind == history.Renew || op.Kind == history.Forget
-	switch {
-	case op.Outcome == history.Held:
+	if op.Outcome != history.OK {
+		return op.Outcome == history.Held || op.Remaining > 0
+	}
+	switch op.Kind {
+	case history.Acquire, history.Renew, history.Forget: // these succeed only with a live lease
 		return true
-	case op.Outcome == history.OK && needsLiveLease:
-		return true
-	case op.Outcome == history.OK && op.Kind == history.Evict && op.Changed:
-		return true
-	case op.Outcome == history.OK && op.Kind == history.Release:
+	case history.Release:
 		return false
+	case history.Evict: // it changes only a live lease, and does not end it
+		return op.Changed || op.Remaining > 0
 	default:
 		return op.Remaining > 0
 	}

@@ -81,7 +81,7 @@ func (l *lookahead) allowsAssumedEffect(in *input) bool {
 
 // responsesDue returns how many more responses must be placed before the key leaves its current epoch.
 func (l *lookahead) responsesDue() int {
-	if l.key.epoch == 0 && l.evidence.mayBeRetired {
+	if !l.key.hasRecord() && l.evidence.mayBeRetired {
 		return 0 // the key may be without a record again later
 	}
 	return max(0, l.evidence.responseCount(l.key.epoch)-l.placed.responses)

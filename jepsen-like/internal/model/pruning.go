@@ -2,7 +2,6 @@ package model
 
 import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
-	"github.com/leasenode/leasenode/lease"
 )
 
 // maxEffects limits the indeterminate effects of an operation with an unknown number of attempts.
@@ -16,66 +15,27 @@ const maxEffects = 2
 // granted at 5500 ms, only the release can explain that, so it must be tried. If epoch 5 was granted at 7000
 // ms, the expiry explains it just as well.
 type pruner struct {
-	*evidence  // a summary of all responses
-	starts     startingEpochs
-	firstEpoch uint64 // the lowest epoch that the key is assumed to have had
-	// triesEveryStart selects the acquires to try with every starting epoch. The others get only the highest.
-	triesEveryStart func(history.Op) bool
-}
-
-// assumingHighestStart assumes that the key started at the highest epoch that fits the responses.
-func assumingHighestStart(ev *evidence, starts startingEpochs) pruner {
-	return pruner{
-		evidence:        ev,
-		starts:          starts,
-		firstEpoch:      starts.highestForNewKey(),
-		triesEveryStart: ev.provesGranted,
-	}
-}
-
-// assumingAnyStart lets the key start at any epoch that the cluster allows.
-func assumingAnyStart(ev *evidence, starts startingEpochs) pruner {
-	return pruner{
-		evidence:        ev,
-		starts:          starts,
-		firstEpoch:      1,
-		triesEveryStart: func(op history.Op) bool { return op.Kind == history.Acquire },
-	}
-}
-
-// effectsToTry returns a copy of each indeterminate operation for each time that it may take effect, and for each epoch
-// at which it may start the key. Copies of an acquire share a request ID, so at most one of them is granted.
-func (p pruner) effectsToTry(ops []history.Op) []*input {
-	var effects []*input
-	for _, op := range ops {
-		epochChoices := 1
-		if p.triesEveryStart(op) {
-			epochChoices = p.starts.count()
-		}
-		for range min(maxUnackedEffects(op), p.observableEffects(op)) {
-			for choice := range epochChoices {
-				in := newInput(op, indeterminate)
-				in.epochChoice = choice
-				effects = append(effects, in)
-			}
-		}
-	}
-	return effects
+	evidence   *evidence // a summary of all responses
+	firstEpoch uint64    // the lowest epoch that the key is assumed to have had
 }
 
 // observableEffects returns how many effects of op could make a difference to some response. Too low a result would
 // reject a valid history.
 func (p pruner) observableEffects(op history.Op) int {
-	switch {
-	case p.provesGranted(op):
-		return maxEffects
-	case op.Kind == history.Acquire:
+	switch op.Kind {
+	case history.Acquire:
+		if p.evidence.provesGranted(op) {
+			return maxEffects
+		}
 		return p.observableGrants(op.Owner)
-	case op.Kind == history.Renew:
+	case history.Renew:
 		return p.observableRenewals(op)
-	case op.Kind.Op() == lease.OpRetire, p.matters(op):
+	case history.Retire, history.RetireWithFloor:
 		return 1
 	default:
+		if p.matters(op) {
+			return 1
+		}
 		return 0
 	}
 }
@@ -83,28 +43,28 @@ func (p pruner) observableEffects(op history.Op) int {
 // observableGrants counts, up to maxEffects, the epochs that may have been granted to owner without a response.
 func (p pruner) observableGrants(owner string) int {
 	count := 0
-	for epoch := p.firstEpoch; epoch <= p.highestEpoch && count < maxEffects; epoch++ {
-		if p.mayBeUnackedGrant(epoch, owner) {
+	for epoch := p.firstEpoch; epoch <= p.evidence.highestEpoch && count < maxEffects; epoch++ {
+		if p.evidence.mayBeUnackedGrant(epoch, owner) {
 			count++
 		}
 	}
 	return count
 }
 
-// observableRenewals allows two attempts for each expiry that the acknowledged operations leave unexplained: one that
+// observableRenewals allows two attempts if the acknowledged operations leave an expiry unexplained: one that
 // keeps the lease alive, and a later one that sets the expiry.
 func (p pruner) observableRenewals(op history.Op) int {
-	e, seen := p.epochs[op.Epoch]
-	if !seen || e.shown.owner != op.Owner {
+	e, seen := p.evidence.epochs[op.Epoch]
+	if !seen || e.shown.owner != op.Owner || !e.hasUnexplainedExpiry {
 		return 0
 	}
-	return min(2*e.unexplained, maxEffects)
+	return maxEffects
 }
 
 // matters reports whether the effect of a release, eviction or forget may have been observed, and no acknowledged
 // operation explains that.
 func (p pruner) matters(op history.Op) bool {
-	e, seen := p.epochs[op.Epoch]
+	e, seen := p.evidence.epochs[op.Epoch]
 	if !seen {
 		return p.mattersInUnseenEpoch(op)
 	}
@@ -115,8 +75,8 @@ func (p pruner) matters(op history.Op) bool {
 		return e.hasUnexplainedEviction() || p.earlyEndMatters(op.Epoch)
 	case history.Release:
 		return e.shown.owner == op.Owner && p.earlyEndMatters(op.Epoch)
-	case history.Forget:
-		return e.shown.owner == op.Owner && !e.acked.forget && p.floors[op.Epoch]
+	case history.Forget: // later records show its epoch as their "floor"
+		return e.shown.owner == op.Owner && !e.acked.forget && p.evidence.floors[op.Epoch]
 	default:
 		return false
 	}
@@ -126,9 +86,9 @@ func (p pruner) matters(op history.Op) bool {
 func (p pruner) mattersInUnseenEpoch(op history.Op) bool {
 	switch op.Kind {
 	case history.Release, history.EvictNow: // it may have freed the key for a later grant
-		return op.Epoch <= p.highestEpoch
+		return op.Epoch <= p.evidence.highestEpoch
 	case history.Forget: // it leaves a floor that later records show
-		return p.floors[op.Epoch]
+		return p.evidence.floors[op.Epoch]
 	default:
 		return false
 	}
@@ -137,17 +97,18 @@ func (p pruner) mattersInUnseenEpoch(op history.Op) bool {
 // earlyEndMatters reports whether some response may be explicable only if an indeterminate operation ended the lease of
 // epoch before it expired.
 func (p pruner) earlyEndMatters(epoch uint64) bool {
-	e, next := p.epochs[epoch], p.epochs[epoch+1]
-	switch {
-	case e.acked.end:
-		return false
-	case p.mayBeRetired: // only a free key can be retired
-		return true
-	case e.mayShowRelease():
-		return true
-	case next != nil && next.acked.grant:
-		return next.acked.grantedAt < e.latestExpiry()
-	default: // if there was a next grant, its time is unknown
-		return epoch < p.highestEpoch
+	e := p.evidence.epochs[epoch]
+	if e.acked.end {
+		return false // a lease ends only once
 	}
+	// Three things can depend on an early end: a retirement, which needs a free key, a response that shows the ended
+	// lease, and the next grant.
+	return p.evidence.mayBeRetired || e.mayShowRelease() || p.nextGrantMayPrecedeExpiry(epoch)
+}
+
+func (p pruner) nextGrantMayPrecedeExpiry(epoch uint64) bool {
+	if next, seen := p.evidence.epochs[epoch+1]; seen && next.acked.grant {
+		return next.acked.grantedAt < p.evidence.epochs[epoch].latestExpiry()
+	}
+	return epoch < p.evidence.highestEpoch // if there was a next grant, its time is unknown
 }

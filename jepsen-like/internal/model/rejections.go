@@ -12,7 +12,7 @@ import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 // applyHeld applies an operation that was rejected because the key is held.
 func (r *rules) applyHeld(s state, in *input) (state, bool) {
 	// The lease must be live. The retry of a granted acquire never gets this rejection.
-	free := s.markedEnded || s.epoch == 0
+	free := s.markedEnded || !s.hasRecord()
 	if free || in.remaining < 1 || r.isRetry(s, in) {
 		return s, false
 	}
@@ -22,7 +22,8 @@ func (r *rules) applyHeld(s state, in *input) (state, bool) {
 // applyLiveRejection applies a rejection that shows a live lease. A rejection has no clock reading, but its expiry
 // minus its remaining time gives one, to within a millisecond.
 func (s state) applyLiveRejection(in *input) (state, bool) {
-	s, ok := s.advanceClock(in.expiry-in.remaining, roundingSlack)
+	clock := in.expiry - in.remaining
+	s, ok := s.advanceClock(timeRange{earliest: clock, latest: clock + 1})
 	if !ok {
 		return s, false
 	}
@@ -32,7 +33,7 @@ func (s state) applyLiveRejection(in *input) (state, bool) {
 // applyLost applies an operation that was rejected because its grant is not the live one.
 func (r *rules) applyLost(s state, in *input) (state, bool) {
 	if in.remaining > 0 {
-		if s.markedEnded || s.epoch == 0 || !r.lostWhileAlive(s, in) {
+		if s.markedEnded || !s.hasRecord() || !r.lostWhileAlive(s, in) {
 			return s, false
 		}
 		return s.applyLiveRejection(in)
@@ -50,7 +51,7 @@ func (r *rules) applyLost(s state, in *input) (state, bool) {
 	if !ok {
 		return s, false
 	}
-	return s.markEndedBy(farFuture)
+	return s.observeFreeAt(farFuture)
 }
 
 // lostWhileAlive reports whether the store may reject the operation as lost while the key's lease is live.

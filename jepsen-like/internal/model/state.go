@@ -16,6 +16,8 @@ type state struct {
 	// retiredEpoch is, without a record, the epoch that the key had before it was retired.
 	retiredEpoch uint64
 
+	// expiry is a range, because a mutation without a response happens at an unknown time. After such a renewal for
+	// 1000, between 5400 and 5700, it is 6400..6700.
 	expiry expiryRange
 	// markedEnded is set once an operation has ended the lease or found it ended, whatever the clock says.
 	markedEnded bool
@@ -50,25 +52,44 @@ func (s state) matchesRecord(r lease.Record) bool {
 	return sameGrant && sameMarks && r.Session == 0
 }
 
-// hasEnded reports whether the lease has certainly ended.
-func (s state) hasEnded() bool { return s.markedEnded || s.clock > s.expiry.latest() }
+func (s state) hasRecord() bool { return s.epoch > 0 }
 
-// mayHaveEndedBy reports whether the lease can have ended at now or earlier.
-func (s state) mayHaveEndedBy(now int64) bool { return s.markedEnded || now >= s.expiry.earliest }
+// leaseStatus is what the model knows of a lease at some time. If the expiry is in 6400..6700, the lease is live before
+// 6400, ended after 6700, and liveOrEnded in between.
+type leaseStatus int
 
-// mayBeFreeAt reports whether the key can be without a live lease at now.
-func (s state) mayBeFreeAt(now int64) bool { return s.epoch == 0 || s.mayHaveEndedBy(now) }
+const (
+	live leaseStatus = iota
+	liveOrEnded
+	ended
+)
 
-// markEndedBy records that the lease ended no later than now. It returns false if the lease lasts longer.
-func (s state) markEndedBy(now int64) (state, bool) {
-	if s.epoch == 0 {
-		return s, true
+func (s state) statusAt(now int64) leaseStatus {
+	switch {
+	case s.markedEnded, now > s.expiry.latest():
+		return ended
+	case now < s.expiry.earliest:
+		return live
+	default:
+		return liveOrEnded
 	}
-	if !s.mayHaveEndedBy(now) {
+}
+
+// status returns the lease's status at s.clock.
+func (s state) status() leaseStatus { return s.statusAt(s.clock) }
+
+// isHeldAt reports whether the key certainly has a live lease at now.
+func (s state) isHeldAt(now int64) bool { return s.hasRecord() && s.statusAt(now) == live }
+
+// observeFreeAt applies a response that shows the key without a live lease at now. It returns false if the key is held.
+func (s state) observeFreeAt(now int64) (state, bool) {
+	if s.isHeldAt(now) {
 		return s, false
 	}
-	s.markedEnded = true
-	s.clock = max(s.clock, s.expiry.earliest)
+	if s.hasRecord() {
+		s.markedEnded = true
+		s.clock = max(s.clock, s.expiry.earliest) // the store reports an expiry only once the log has reached it
+	}
 	return s, true
 }
 
@@ -80,24 +101,23 @@ func (s state) advanceUntilFree() state {
 	return s
 }
 
-// The values of advanceClock's slack.
-const (
-	exactTime     = 0 // the response has the time
-	roundingSlack = 1 // the time was computed from two rounded values
-)
+// timeRange is when an operation may have happened, including both limits.
+type timeRange struct{ earliest, latest int64 }
 
-// advanceClock moves to an operation that happened between clock and clock+slack. It returns false if the log
-// had already passed that time.
-func (s state) advanceClock(clock, slack int64) (state, bool) {
-	if clock+slack < s.clock {
+func exactly(at int64) timeRange { return timeRange{earliest: at, latest: at} }
+
+// advanceClock moves to the time of the next operation. It returns false if the log had already passed that time.
+func (s state) advanceClock(to timeRange) (state, bool) {
+	if to.latest < s.clock {
 		return s, false
 	}
-	s.expiry = s.expiry.resolvedBy(clock + slack)
-	s.clock = max(s.clock, clock)
+	// An earlier mutation without a response has happened by now, which limits the expiry that it can have set.
+	s.expiry = s.expiry.resolvedBy(to.latest)
+	s.clock = max(s.clock, to.earliest)
 	return s, true
 }
 
-// narrowExpiry narrows the expiry to at, and returns false if that is out of range.
+// narrowExpiry adopts the expiry that a response shows, and returns false if that is out of range.
 func (s state) narrowExpiry(at int64) (state, bool) {
 	if !s.expiry.contains(at) {
 		return s, false
@@ -108,9 +128,9 @@ func (s state) narrowExpiry(at int64) (state, bool) {
 
 func (s state) String() string {
 	switch {
-	case s.epoch == 0 && s.retiredEpoch > 0:
+	case !s.hasRecord() && s.retiredEpoch > 0:
 		return fmt.Sprintf("retired after epoch %d, clock %d ms or later", s.retiredEpoch, s.clock)
-	case s.epoch == 0:
+	case !s.hasRecord():
 		return "never granted"
 	}
 

@@ -11,6 +11,13 @@ import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 //	A acquires for 1000     5000      6000          1000  epoch 1 of A, expires at 6000
 //	B is rejected: held               6000           700  the same, and the clock has reached 5300
 //	A renews for 1000       5400      6400          1000  expires at 6400
+//	A renews, no response                                 expires in 6400..7400
+//	a read                  5700      6550           850  expires at 6550
+//
+// As the last two rows show, the state's expiry is a range until a response narrows it. Within that range, the lease's
+// status is neither live nor ended for certain, so a rule rejects only the status that contradicts its response.
+//
+// The remaining time is expiry minus clock, rounded down for a mutation and up for a read.
 type rules struct {
 	// rememberedGrants is the number of a key's latest grants whose request IDs the store must recognize.
 	rememberedGrants int
@@ -41,7 +48,7 @@ func (r *rules) applyByKind(s state, in *input) (state, bool) {
 	}
 
 	// A successful mutation advances the log's clock to its own time.
-	s, ok := s.advanceClock(in.clock, exactTime)
+	s, ok := s.advanceClock(exactly(in.clock))
 	if !ok {
 		return s, false
 	}
@@ -61,8 +68,8 @@ func (r *rules) applyByKind(s state, in *input) (state, bool) {
 	case history.EvictNow:
 		return r.applyEvictNow(s, in)
 	case history.Retire, history.RetireWithFloor:
-		return s, s.epoch == 0 && in.expiry == 0 && in.remaining == 0 // there was nothing to retire
-	default:
+		return s, !s.hasRecord() && in.expiry == 0 && in.remaining == 0 // there was nothing to retire
+	default: // only history.Forget remains
 		return r.applyForget(s, in)
 	}
 }
@@ -70,7 +77,7 @@ func (r *rules) applyByKind(s state, in *input) (state, bool) {
 // applyGrant applies a new grant. It needs a free key, the next epoch and a new request ID, and lasts exactly its TTL.
 func (r *rules) applyGrant(s state, in *input) (state, bool) {
 	epoch := in.op.Record.Epoch
-	if !s.mayBeFreeAt(in.clock) || !r.isNextEpoch(s, epoch) || r.isRetry(s, in) {
+	if s.isHeldAt(in.clock) || !r.isNextEpoch(s, epoch) || r.isRetry(s, in) {
 		return s, false
 	}
 	expiry := in.clock + in.ttl
@@ -79,7 +86,7 @@ func (r *rules) applyGrant(s state, in *input) (state, bool) {
 
 // isNextEpoch reports whether epoch can be granted next.
 func (r *rules) isNextEpoch(s state, epoch uint64) bool {
-	if s.epoch > 0 {
+	if s.hasRecord() {
 		return epoch == s.epoch+1
 	}
 	return r.starts.contains(epoch) && epoch > s.retiredEpoch
@@ -92,7 +99,7 @@ func (r *rules) isRetry(s state, in *input) bool {
 
 // applyAcquireRetry applies an acquire that returned the grant of an earlier attempt, which must still be live.
 func (r *rules) applyAcquireRetry(s state, in *input) (state, bool) {
-	if !s.grants.isLatest(in.id) || s.evicted || !in.remainingFitsRetry() {
+	if !s.grants.isLatest(in.id) || s.evicted || !in.remainingIsCappedAtTTL() {
 		return s, false
 	}
 	return s.applyStillLive(in)
@@ -101,7 +108,7 @@ func (r *rules) applyAcquireRetry(s state, in *input) (state, bool) {
 // applyRenew applies an acknowledged renewal. It changes nothing if the lease already lasts longer.
 func (r *rules) applyRenew(s state, in *input) (state, bool) {
 	requestedExpiry := in.clock + in.ttl
-	renewable := namesCurrentGrant(s, in) && !s.evicted && !s.hasEnded()
+	renewable := namesCurrentGrant(s, in) && !s.evicted && s.status() != ended
 	if !renewable || in.expiry < requestedExpiry || in.remaining != in.ttl {
 		return s, false
 	}
@@ -127,10 +134,11 @@ func (r *rules) applyRelease(s state, in *input) (state, bool) {
 	return s.applyEndNow(in)
 }
 
-// applyForget applies an acknowledged forget, which raises the floor to the current epoch.
+// applyForget applies an acknowledged forget, by which an owner declares the key's data erased. It raises the floor,
+// the highest erased epoch, to the current one.
 func (r *rules) applyForget(s state, in *input) (state, bool) {
 	raisesFloor := s.floor < s.epoch
-	if !namesCurrentGrant(s, in) || in.op.Changed != raisesFloor || !in.remainingFitsMutation() {
+	if !namesCurrentGrant(s, in) || in.op.Changed != raisesFloor || !in.remainingIsRoundedDown() {
 		return s, false
 	}
 	s.floor = s.epoch
@@ -149,14 +157,14 @@ func (r *rules) applyRead(s state, in *input) (state, bool) {
 		return s, false
 	}
 	if in.remaining == 0 {
-		return s.markEndedBy(in.clock)
+		return s.observeFreeAt(in.clock)
 	}
-	return s, !s.markedEnded && in.remainingFitsRead()
+	return s, !s.markedEnded && in.remainingIsRoundedUp()
 }
 
 // applyStillLive applies a mutation that found the lease live, and left its expiry as it was.
 func (s state) applyStillLive(in *input) (state, bool) {
-	if s.hasEnded() || in.expiry < in.clock {
+	if s.status() == ended || in.expiry < in.clock {
 		return s, false
 	}
 	return s.narrowExpiry(in.expiry)
@@ -164,7 +172,7 @@ func (s state) applyStillLive(in *input) (state, bool) {
 
 // applyEndNow applies a mutation that found the lease live, and ended it.
 func (s state) applyEndNow(in *input) (state, bool) {
-	if s.hasEnded() || in.expiry != in.clock || in.remaining != 0 {
+	if s.status() == ended || in.expiry != in.clock || in.remaining != 0 {
 		return s, false
 	}
 	s.expiry = expiresAt(in.clock)
@@ -175,7 +183,7 @@ func (s state) applyEndNow(in *input) (state, bool) {
 // applyAlreadyEnded applies a mutation that found the lease already ended.
 func (s state) applyAlreadyEnded(in *input) (state, bool) {
 	s, ok := s.narrowExpiry(in.expiry)
-	if !ok || !s.mayHaveEndedBy(in.clock) || in.remaining != 0 {
+	if !ok || s.statusAt(in.clock) == live || in.remaining != 0 {
 		return s, false
 	}
 	s.markedEnded = true
@@ -183,7 +191,7 @@ func (s state) applyAlreadyEnded(in *input) (state, bool) {
 }
 
 // namesCurrentEpoch reports whether the request names the key's current epoch.
-func namesCurrentEpoch(s state, in *input) bool { return s.epoch > 0 && s.epoch == in.op.Epoch }
+func namesCurrentEpoch(s state, in *input) bool { return s.hasRecord() && s.epoch == in.op.Epoch }
 
 // namesCurrentGrant reports whether the request names the key's current owner and epoch.
 func namesCurrentGrant(s state, in *input) bool {

@@ -28,20 +28,20 @@ func timesOf(op history.Op) times {
 	return t
 }
 
-// remainingFitsRead reports whether remaining is the time until the expiry, rounded up.
-func (t times) remainingFitsRead() bool {
+// remainingIsRoundedUp reports whether remaining is the time until the expiry, rounded up.
+func (t times) remainingIsRoundedUp() bool {
 	left := t.expiry - t.clock
 	return t.remaining == left || t.remaining == left+1
 }
 
-// remainingFitsMutation reports whether remaining is the time until the expiry, rounded down.
-func (t times) remainingFitsMutation() bool {
+// remainingIsRoundedDown reports whether remaining is the time until the expiry, rounded down.
+func (t times) remainingIsRoundedDown() bool {
 	left := t.expiry - t.clock
 	return t.remaining == left || t.remaining == max(0, left-1)
 }
 
-// remainingFitsRetry is like remainingFitsMutation for a retried acquire, which reports no more than its TTL.
-func (t times) remainingFitsRetry() bool {
+// remainingIsCappedAtTTL is like remainingIsRoundedDown for a retried acquire, which reports no more than its TTL.
+func (t times) remainingIsCappedAtTTL() bool {
 	left := t.expiry - t.clock
 	return t.remaining == min(left, t.ttl) || t.remaining == max(0, min(left-1, t.ttl))
 }
