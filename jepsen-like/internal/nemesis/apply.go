@@ -9,15 +9,21 @@ import (
 
 // applyState moves the target from r.current to want, with a call for each difference. It continues after
 // errors and returns all of them.
+//
+// The target's methods are named after signals: Stop pauses a process, Continue resumes it, and Terminate asks it to
+// exit.
 func (r *runner) applyState(want *targetState) error {
+	// A node that is down cannot be paused, so the state that is achieved can differ from want in that respect.
+	achieved := *want
+	achieved.paused = make([]bool, len(want.paused))
+
 	var errs []error
 	for node := range want.links {
 		r.applyLinks(want, node)
-		change := nodeChange{target: r.target, node: node, was: r.current.ofNode(node), want: want.ofNode(node)}
+		change := nodeChange{target: r.target, node: node, actual: r.current.ofNode(node), want: want.ofNode(node)}
 		change.apply()
 		errs = append(errs, change.errs...)
-		// A node that is down cannot be paused. Record what was achieved, so that it is paused after its start.
-		want.paused[node] = change.isPaused
+		achieved.paused[node] = change.actual.paused
 	}
 
 	for holder := range want.pausedHolders {
@@ -25,7 +31,7 @@ func (r *runner) applyState(want *targetState) error {
 			errs = append(errs, err)
 		}
 	}
-	r.current = want
+	r.current = &achieved
 	return errors.Join(errs...)
 }
 
@@ -68,22 +74,20 @@ func (ts *targetState) ofNode(node int) nodeState {
 	return nodeState{ts.process[node], ts.paused[node], ts.clocks[node], ts.disks[node], ts.members[node]}
 }
 
-// nodeChange moves one node from the state was to the state want.
+// nodeChange moves one node to the state want.
 type nodeChange struct {
-	target    faults.Target
-	node      int
-	was, want nodeState
-
-	isPaused bool // after the calls so far
-	errs     []error
+	target faults.Target
+	node   int
+	actual nodeState // as before the change, except that paused follows each call
+	want   nodeState
+	errs   []error
 }
 
 func (c *nodeChange) apply() {
-	c.isPaused = c.was.paused
-	if c.want.disk != c.was.disk {
+	if c.want.disk != c.actual.disk {
 		c.noteError("change the disk of", c.target.SetDisk(c.node, c.want.disk))
 	}
-	if c.want.clock != c.was.clock {
+	if c.want.clock != c.actual.clock {
 		c.setClock()
 	}
 
@@ -91,8 +95,11 @@ func (c *nodeChange) apply() {
 	if c.want.process == running {
 		c.applyMembership()
 		c.bringUp()
+		c.pauseIfWanted()
+		c.resumeIfWanted()
 	} else {
 		c.bringDown()
+		c.resumeIfWanted()
 		c.applyMembership()
 	}
 }
@@ -101,52 +108,55 @@ func (c *nodeChange) apply() {
 // every update. So it sends only the part that is new. When a jump fault ends, the clock does not jump back.
 func (c *nodeChange) setClock() {
 	update := c.want.clock
-	update.Jump = max(0, update.Jump-c.was.clock.Jump)
+	update.Jump = max(0, update.Jump-c.actual.clock.Jump)
 	c.noteError("change the clock of", c.target.SetClock(c.node, update))
 }
 
 func (c *nodeChange) applyMembership() {
-	if c.want.member != c.was.member {
+	if c.want.member != c.actual.member {
 		c.noteError("change the membership of", c.target.SetMember(c.node, c.want.member))
 	}
 }
 
-// bringUp starts the node if it may be down, and then pauses or resumes it.
+// bringUp starts the node if it may be down.
 func (c *nodeChange) bringUp() {
-	diskHeals := c.want.disk == faults.DiskHealthy && c.was.disk != faults.DiskHealthy
+	diskHeals := c.want.disk == faults.DiskHealthy && c.actual.disk != faults.DiskHealthy
 	switch {
-	case c.was.process != running:
-		c.resumeIfWanted() // a process that got SIGTERM while it was paused must resume before it can exit
-		c.noteError("start", c.target.Start(c.node))
-		c.isPaused = false // it is a new process
+	case c.actual.process != running:
+		c.replaceProcess()
 	case diskHeals: // the fault may have made it exit
 		c.noteError("start", c.target.Start(c.node))
 	}
-	c.pauseIfWanted()
+}
+
+// replaceProcess starts a node that was killed or terminated. If the old process got SIGTERM while it was paused, it
+// can exit only once it resumes. If the pause is not over, a real cluster's Start kills it after a timeout.
+func (c *nodeChange) replaceProcess() {
 	c.resumeIfWanted()
+	c.noteError("start", c.target.Start(c.node))
+	c.actual.paused = false // it is a new process
 }
 
 func (c *nodeChange) bringDown() {
 	switch {
-	case c.want.process == killed && c.was.process != killed:
+	case c.want.process == killed && c.actual.process != killed:
 		c.noteError("kill", c.target.Kill(c.node))
-	case c.want.process == terminated && c.was.process == running:
+	case c.want.process == terminated && c.actual.process == running:
 		c.noteError("terminate", c.target.Terminate(c.node))
 	}
-	c.resumeIfWanted()
 }
 
 func (c *nodeChange) pauseIfWanted() {
-	if c.want.paused && !c.isPaused {
-		c.noteError("stop", c.target.Stop(c.node)) // as in SIGSTOP
-		c.isPaused = true
+	if c.want.paused && !c.actual.paused {
+		c.noteError("stop", c.target.Stop(c.node))
+		c.actual.paused = true
 	}
 }
 
 func (c *nodeChange) resumeIfWanted() {
-	if !c.want.paused && c.isPaused {
+	if !c.want.paused && c.actual.paused {
 		c.noteError("continue", c.target.Continue(c.node))
-		c.isPaused = false
+		c.actual.paused = false
 	}
 }
 

@@ -28,9 +28,9 @@ type Hooks struct {
 	Fault func(history.Fault)
 	// Active is called whenever the set of active faults changes.
 	Active func([]history.Fault)
-	// Hold lets the caller prolong the current faults: the schedule is suspended until it returns. While a
+	// Prolong lets the caller extend the current faults: the schedule is suspended until it returns. While a
 	// fault is in effect, it is called just after each change of the faults, and again just before the next.
-	Hold func()
+	Prolong func()
 	// Healed is called after each phase's faults have healed, even if Run is canceled. Its context
 	// is never canceled. The next phase waits for it, so that recovery is measured without faults.
 	Healed func(ctx context.Context, healedAt time.Duration)
@@ -144,18 +144,18 @@ func (r *runner) faultPhase(ctx context.Context, phase Phase) error {
 		for _, f := range r.active {
 			nextChange = min(nextChange, f.nextChange(now))
 		}
-		r.callHoldHook(now)
+		r.callProlongHook(now)
 		r.sleepUntil(ctx, nextChange)
-		r.callHoldHook(now)
+		r.callProlongHook(now)
 	}
 	return nil
 }
 
-// callHoldHook calls the Hold hook if a fault is in effect, and delays the schedule by the time that it takes.
-func (r *runner) callHoldHook(appliedAt time.Duration) {
-	if r.hooks.Hold != nil && slices.ContainsFunc(r.active, func(f *fault) bool { return f.isInEffect(appliedAt) }) {
+// callProlongHook calls the Prolong hook if a fault is in effect, and delays the schedule by the time that it takes.
+func (r *runner) callProlongHook(appliedAt time.Duration) {
+	if r.hooks.Prolong != nil && slices.ContainsFunc(r.active, func(f *fault) bool { return f.isInEffect(appliedAt) }) {
 		from := r.hooks.Now()
-		r.hooks.Hold()
+		r.hooks.Prolong()
 		r.origin += r.hooks.Now() - from
 	}
 }

@@ -102,14 +102,16 @@ func TestPartitionsCutExpectedLinks(t *testing.T) {
 	}
 }
 
-// The Hold hook runs after the fault starts and again before it ends, so it adds two minutes to a fault of
+// The Prolong hook runs after the fault starts and again before it ends, so it adds two minutes to a fault of
 // 1 s.
 func TestHoldSuspendsTheSchedule(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var lasted time.Duration
 		plan := onePhase(nemesis.Step{Kind: nemesis.Isolate, At: time.Second, For: time.Second, Nodes: []int{0}})
 		err := nemesis.Run(t.Context(), plan, newTarget(5, 1), nemesis.Hooks{
-			Now: sinceNow(), Hold: func() { time.Sleep(time.Minute) }, Fault: func(f history.Fault) { lasted = f.Until - f.From },
+			Now:     sinceNow(),
+			Prolong: func() { time.Sleep(time.Minute) },
+			Fault:   func(f history.Fault) { lasted = f.Until - f.From },
 		})
 		if want := 2*time.Minute + time.Second; err != nil || lasted != want {
 			t.Errorf("Run() = %v, and the fault lasted %v, want %v", err, lasted, want)

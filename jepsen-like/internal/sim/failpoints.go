@@ -118,6 +118,9 @@ func (i *injector) arm(failpoints map[failpoint]float64) {
 	i.armed = failpoints
 }
 
+// disarm disables all failpoints.
+func (i *injector) disarm() { i.arm(nil) }
+
 // draw reports whether f fires now, and for how long.
 func (i *injector) draw(f failpoint) (time.Duration, bool) {
 	i.mu.Lock()

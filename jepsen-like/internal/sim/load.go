@@ -22,6 +22,17 @@ import (
 // The workloads use separate keys: c/ for random operations, h/ and s/ for holders, q/ for the wait queue,
 // and b/ for churn.
 
+// The size of the load.
+const (
+	holders     = 4
+	holderKeys  = 2                      // keys for which those holders contend
+	sessionKeys = 5                      // keys of the holders that have several at a time
+	clientKeys  = 3                      // keys on which clients perform random operations
+	clientPause = 120 * time.Millisecond // between a client's operations
+	// keyRotationInterval is how often clients switch to new keys, which keeps each key's history short enough to check.
+	keyRotationInterval = 10 * time.Second
+)
+
 // startLoad starts the workloads of the seed. stop returns when they have finished.
 func (r *runner) startLoad() (stop func() error) {
 	ctx, cancel := context.WithCancel(context.Background())

@@ -94,29 +94,29 @@ func (w quorumWait) sawQuorum() bool { return w.quorum != "" }
 
 func (w quorumWait) String() string { return fmt.Sprintf("[%s] (for %v)", w.quorum, w.longest) }
 
-// holdFaults sometimes keeps the current faults in place, and injects no new ones, until an entry commits. Most
+// prolongFaults sometimes keeps the current faults in place, and injects no new ones, until an entry commits. Most
 // faults are shorter than the bounds, so a cluster that is stuck until its fault heals would otherwise pass the
 // check.
 //
 // The schedule calls it while faults are active, and is suspended until it returns.
-func (r *runner) holdFaults(random *rand.Rand) {
+func (r *runner) prolongFaults(random *rand.Rand) {
 	switch kindOfSeed(r.seed) {
 	case slowSeed, graySeed: // their faults must have the planned length
 	case linkSeed:
-		r.holdUntilCommit(isLossless)
+		r.prolongUntilCommit(isLossless)
 	case mixedSeed:
 		// Usually go on, so that faults also hit a cluster that has not recovered. Do not count on slow links: these
 		// seeds replicate in tiny batches, so such a follower may never catch up.
 		if random.IntN(4) == 0 {
-			r.holdUntilCommit(isNormal)
+			r.prolongUntilCommit(isNormal)
 		}
 	}
 }
 
-// holdUntilCommit waits for a commit, as long as a healthy quorum is connected by usable links.
-func (r *runner) holdUntilCommit(usable func(faults.LinkState) bool) {
+// prolongUntilCommit waits for a commit, as long as a healthy quorum is connected by usable links.
+func (r *runner) prolongUntilCommit(usable func(faults.LinkState) bool) {
 	c := r.cluster
-	c.injector.arm(nil) // no failpoints during the wait
+	c.injector.disarm() // no failpoints during the wait
 	defer c.injector.arm(r.profile.failpoints)
 	deadline := c.Now() + slowCommitBound + 2*windowPause // long enough for checkProgress to fail
 	c.awaitCommit(func() bool { return c.Now() < deadline && c.healthyQuorums(usable) != nil })

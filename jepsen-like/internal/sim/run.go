@@ -34,14 +34,6 @@ type Options struct {
 }
 
 const (
-	// The size of the load; see load.go.
-	holders     = 4
-	holderKeys  = 2                      // keys for which those holders contend
-	sessionKeys = 5                      // keys of the holders that have several at a time
-	clientKeys  = 3                      // keys on which clients perform random operations
-	clientPause = 120 * time.Millisecond // between a client's operations
-	// keyRotationInterval is how often clients switch to new keys, which keeps each key's history short enough to check.
-	keyRotationInterval = 10 * time.Second
 	// recoveryTimeout is the time within which nodes must serve after faults heal.
 	recoveryTimeout = 30 * time.Second
 	// digestTimeout and digestPause control the polling for digests.
@@ -100,13 +92,11 @@ type runner struct {
 	seed     uint64
 	profile  profile
 
-	// These have one client for each node, which talks only to that node.
-	endpoints   []workload.Endpoint      // never retry
-	watched     []workload.WatchEndpoint // nodeClients, in the form that watchers need
-	nodeClients []*client.Client
+	endpoints   []workload.Endpoint // one for each node; they never retry
+	nodeClients []*client.Client    // one for each node; they retry, but only on that node
+	client      *client.Client      // uses all nodes
 
-	client  *client.Client // uses all nodes
-	closers []io.Closer    // closed in reverse order
+	closers []io.Closer // closed in reverse order
 }
 
 // newRunner returns a runner whose nodes have the limits of the seed, and are not started. The
@@ -162,7 +152,6 @@ func (r *runner) open() (err error) {
 		}
 		r.closers = append(r.closers, nodeClient)
 		r.nodeClients = append(r.nodeClients, nodeClient)
-		r.watched = append(r.watched, workload.WatchEndpoint{Node: nodeName(i), Watcher: nodeClient})
 	}
 	return nil
 }
@@ -176,6 +165,28 @@ func (r *runner) close() (err error) {
 
 // run starts the cluster and the load, injects the faults, and ends with the final checks.
 func (r *runner) run(s nemesis.Schedule) error {
+	if err := r.startCluster(); err != nil {
+		return err
+	}
+	watchers := r.startWatchers()
+	defer watchers.Stop()
+
+	ctx, cancel := context.WithCancel(context.Background())
+	background := r.startBackground(ctx, s)
+	defer background.Wait()
+	defer cancel()
+
+	stopLoad := r.startLoad()
+	faultErr := r.injectFaults(ctx, s)
+	loadErr := stopLoad()
+	if err := errors.Join(faultErr, loadErr); err != nil {
+		return err
+	}
+	r.finalChecks(watchers)
+	return nil
+}
+
+func (r *runner) startCluster() error {
 	c := r.cluster
 	c.operator = workload.NewOperator(r.client, r.nodes())
 	c.sessionPolicy = r.profile.sessions
@@ -187,53 +198,54 @@ func (r *runner) run(s nemesis.Schedule) error {
 	if err := r.changeSettings(retention); err != nil {
 		return fmt.Errorf("new cluster is unavailable: %w", err)
 	}
-
-	// Watchers are clients that follow all changes. The checks verify that they miss none.
-	watchers := workload.StartWatchers(workload.WatchOptions{
-		Seed:      r.seed,
-		Any:       r.client,
-		Endpoints: r.watched,
-		Now:       c.Now,
-		Sink:      r.recorder,
-	})
-	defer watchers.Stop()
-
-	// The operator acts as an administrator, who makes nodes voters again after membership faults.
-	ctx, stop := context.WithCancel(context.Background())
-	var background sync.WaitGroup
-	background.Go(func() { c.operator.Run(ctx) })
-
-	// Some seeds inject only delays, which must cause no outage. The canary holds leases and writes continuously, and
-	// records any failure.
-	if kindOfSeed(r.seed) == slowSeed {
-		background.Go(func() { r.runCanary(ctx, s) })
-	}
-	defer background.Wait()
-	defer stop()
-
-	stopLoad := r.startLoad()
-
-	// Inject the faults. While any is active, injector.arm() also enables the failpoints, which are failures at chosen
-	// places inside the nodes. r.measureRecovery() disables them again. r.holdFaults() sometimes prolongs a fault until
-	// the cluster commits an entry, to catch a cluster that is stuck for as long as the fault lasts.
-	holdRandom := newRandom(r.seed, "progress")
-	err := nemesis.Run(ctx, s, c, nemesis.Hooks{
-		Now:    c.Now,
-		Fault:  r.recorder.AddFault,
-		Healed: r.measureRecovery,
-		Hold:   func() { r.holdFaults(holdRandom) },
-		Active: func([]history.Fault) { c.injector.arm(r.profile.failpoints) },
-	})
-	c.injector.arm(nil)
-	loadErr := stopLoad()
-	if err := errors.Join(err, loadErr); err != nil {
-		return err
-	}
-	r.finalChecks(watchers)
 	return nil
 }
 
-// runCanary runs the canary for as long as s only slows the cluster down.
+// startWatchers starts the clients that follow all changes. The checks verify that they miss none.
+func (r *runner) startWatchers() *workload.Watchers {
+	var endpoints []workload.WatchEndpoint
+	for i, nodeClient := range r.nodeClients {
+		endpoints = append(endpoints, workload.WatchEndpoint{Node: nodeName(i), Watcher: nodeClient})
+	}
+	return workload.StartWatchers(workload.WatchOptions{
+		Seed:      r.seed,
+		Any:       r.client,
+		Endpoints: endpoints,
+		Now:       r.cluster.Now,
+		Sink:      r.recorder,
+	})
+}
+
+// startBackground starts the goroutines that run until ctx is done.
+func (r *runner) startBackground(ctx context.Context, s nemesis.Schedule) *sync.WaitGroup {
+	var background sync.WaitGroup
+	// The operator acts as an administrator, who makes nodes voters again after membership faults.
+	background.Go(func() { r.cluster.operator.Run(ctx) })
+	if kindOfSeed(r.seed) == slowSeed { // it injects only delays, which must cause no outage
+		background.Go(func() { r.runCanary(ctx, s) })
+	}
+	return &background
+}
+
+// injectFaults runs the schedule. While a fault is active, it also arms the failpoints, which are failures at chosen
+// places inside the nodes.
+func (r *runner) injectFaults(ctx context.Context, s nemesis.Schedule) error {
+	c := r.cluster
+	defer c.injector.disarm()
+	random := newRandom(r.seed, "progress")
+	return nemesis.Run(ctx, s, c, nemesis.Hooks{
+		Now:     c.Now,
+		Fault:   r.recorder.AddFault,
+		Active:  func([]history.Fault) { c.injector.arm(r.profile.failpoints) },
+		Prolong: func() { r.prolongFaults(random) }, // to catch a cluster that is stuck until its fault heals
+		Healed: func(ctx context.Context, healedAt time.Duration) {
+			c.injector.disarm()
+			r.measureRecovery(ctx, healedAt)
+		},
+	})
+}
+
+// runCanary holds leases, writes continuously and records any failure, for as long as s only slows the cluster down.
 func (r *runner) runCanary(ctx context.Context, s nemesis.Schedule) {
 	c := r.cluster
 	workload.Canary(ctx, workload.CanaryOptions{
@@ -269,10 +281,8 @@ func (r *runner) changeSettings(changes map[string]uint64) error {
 	return err
 }
 
-// measureRecovery is called when the faults of a phase have ended. It disables the failpoints, and records how soon
-// each node serves again.
+// measureRecovery records how soon each node serves again after the faults have healed.
 func (r *runner) measureRecovery(ctx context.Context, healedAt time.Duration) {
-	r.cluster.injector.arm(nil)
 	workload.Probe(ctx, workload.ProbeOptions{
 		Endpoints: r.endpoints,
 		Prefix:    "probe/",
