@@ -8,6 +8,9 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
+// maxCreatedKeys limits the keys that are created during the faults. They are spread over the run.
+const maxCreatedKeys = 200
+
 // keyCreator is a client that creates new keys throughout the run, so that faults also hit a key's first read and
 // first writes.
 type keyCreator struct {

@@ -16,6 +16,9 @@ import (
 // This file has the faults that affect replicas. Most follow one pattern: interrupt the victim in the middle of
 // its writes, wait until other replicas serve its keys, and bring it back.
 
+// settleTime lets a service move keys to a replica that has joined or returned.
+const settleTime = 5 * time.Second
+
 // Inject injects a fault of the group [nemesis.Owner], and returns when the service has recovered.
 // The error is [ErrNotServed], that of ctx, or a failure to start a replica.
 //

@@ -15,6 +15,20 @@ import (
 // Background requests run under s.loadCtx, and [Service.Close] waits for them through s.requests. A replica is
 // "in rotation" from its start until the harness stops it, as it would be behind a load balancer.
 
+const (
+	// Before any fault, the harness looks for races: it writes to one key through all replicas at once.
+	// raceWrites is how many writes each replica receives in one such round.
+	raceWrites = 3
+	// raceTime is how long the harness looks for races. If they showed only later, a fault would get the blame.
+	raceTime = 3 * time.Second
+	// A burst sends burstWrites writes per key, and waits at most burstTimeout for the first of them.
+	burstWrites  = 6
+	burstTimeout = 2 * time.Second
+	// busyKeyPause limits the pause for the first key. That key gets dozens of writes between two faults, so
+	// that a service that compacts its data after many writes does so during the test.
+	busyKeyPause = 200 * time.Millisecond
+)
+
 // startLoad starts the clients that run during the faults: one that creates keys, and one for each
 // pair of a replica and a key.
 func (s *Service) startLoad() {

@@ -49,8 +49,8 @@ type replica struct {
 	allProcesses, appProcesses []*os.Process
 }
 
-// newReplica prepares a replica's addresses, network and command, and adds it to s.all. It does not start it.
-func (s *Service) newReplica(name string, command []string) (*replica, error) {
+// registerReplica prepares a replica's addresses, network and command, and adds it to s.all. It does not start it.
+func (s *Service) registerReplica(name string, command []string) (*replica, error) {
 	addrs, err := s.ports.Addrs(2)
 	if err != nil {
 		return nil, err

@@ -3,14 +3,8 @@
 // reports nothing about itself: package check verifies the responses. Start with [Start] and [Service.Inject].
 //
 // A key is the service's own unit of data, such as a tenant, and is protected by a lease whose name
-// the harness has to discover. The other terms are:
-//
-//   - The victim is the replica that a fault is aimed at. In a takeover, other replicas acquire its keys.
-//   - A replica is a tree of processes: the application, and usually a supervisor such as leasenode proxy.
-//   - The load is the background clients. A burst is a batch of extra writes, sent just before a fault so that
-//     the fault interrupts some of them.
-//   - The adapter is an optional program of the user's that translates the harness's HTTP requests, for a
-//     service with another protocol.
+// the harness has to discover. A replica is a tree of processes: the application, and usually a supervisor such as
+// leasenode proxy. The load is the background clients, and the victim is the replica that a fault is aimed at.
 package service
 
 import (
@@ -40,21 +34,6 @@ const (
 	thinkTime = 400 * time.Millisecond
 	// stepPause separates steps that repeat quickly.
 	stepPause = thinkTime / 8
-	// Before any fault, the harness looks for races: it writes to one key through all replicas at once.
-	// raceWrites is how many writes each replica receives in one such round.
-	raceWrites = 3
-	// A burst sends burstWrites writes per key, and waits at most burstTimeout for the first of them.
-	burstWrites  = 6
-	burstTimeout = 2 * time.Second
-	// busyKeyPause limits the pause for the first key. That key gets dozens of writes between two faults, so
-	// that a service that compacts its data after many writes does so during the test.
-	busyKeyPause = 200 * time.Millisecond
-	// settleTime lets a service move keys to a replica that has joined or returned.
-	settleTime = 5 * time.Second
-	// raceTime is how long the harness looks for races. If they showed only later, a fault would get the blame.
-	raceTime = 3 * time.Second
-	// maxCreatedKeys limits the keys that are created during the faults. They are spread over the run.
-	maxCreatedKeys = 200
 )
 
 // ErrNotServed means that the service has not recovered from a fault in time.
@@ -89,7 +68,10 @@ type Service struct {
 
 	replicas []*replica // run all the time, except during a fault
 	spares   []*replica // run only during [nemesis.Scale]
-	all      []*replica // replicas, spares and the adapter
+	// adapterProcess, if set, is a user's program that translates the harness's HTTP requests, for a service with
+	// another protocol. It is started and stopped like a replica.
+	adapterProcess *replica
+	all            []*replica // registerReplica adds each of the above, so that Close finds even a half-built one
 
 	keys     []*key          // are under load for the whole run
 	owners   map[string]bool // the owner names that the history already maps to a replica
@@ -120,47 +102,52 @@ func Start(ctx context.Context, c Config) (*Service, error) {
 		owners: map[string]bool{},
 	}
 	s.loadCtx, s.stopLoad = context.WithCancel(ctx)
-	initial, err := s.createReplicas()
-	if err != nil {
+	if err := s.createReplicas(); err != nil {
 		return s, err
 	}
 
-	err = s.warmUp(ctx, initial)
-	s.startLoad()
+	warmUpErr := s.warmUp(ctx)
+	s.startLoad() // runs until Close, whatever the result of the warm-up
 	if cause := context.Cause(ctx); cause != nil {
 		return s, cause
 	}
-	return s, err
+	return s, warmUpErr
 }
 
-// createReplicas prepares the replicas, the spares and the adapter. It returns those that run from the start.
-func (s *Service) createReplicas() (initial []*replica, err error) {
+// createReplicas prepares the replicas, the spares and the adapter, without starting them.
+func (s *Service) createReplicas() (err error) {
 	s.ports, err = portblock.Claim()
 	if err != nil {
-		return nil, err
+		return err
 	}
 	for n := range replicaCount + spareReplicas {
-		if _, err := s.newReplica(fmt.Sprint("h", n+1), s.Command); err != nil {
-			return nil, err
+		r, err := s.registerReplica(fmt.Sprint("h", n+1), s.Command)
+		if err != nil {
+			return err
+		}
+		if n < replicaCount {
+			s.replicas = append(s.replicas, r)
+		} else {
+			s.spares = append(s.spares, r)
 		}
 	}
 
-	s.replicas = slices.Clip(s.all[:replicaCount]) // so that the append below cannot overwrite a spare
-	s.spares = s.all[replicaCount:]
-	if s.Adapter == "" {
-		return s.replicas, nil
+	if s.Adapter != "" {
+		s.adapterProcess, err = s.registerReplica("adapter", strings.Fields(s.Adapter))
+		if err != nil {
+			return err
+		}
+		s.adapter = s.adapterProcess.listen
 	}
-
-	adapter, err := s.newReplica("adapter", strings.Fields(s.Adapter))
-	if err != nil {
-		return nil, err
-	}
-	s.adapter = adapter.listen
-	return append(s.replicas, adapter), nil
+	return nil
 }
 
-// warmUp starts the initial replicas, creates the keys, and tests concurrent writes without any fault.
-func (s *Service) warmUp(ctx context.Context, initial []*replica) error {
+// warmUp starts the replicas and the adapter, creates the keys, and tests concurrent writes without any fault.
+func (s *Service) warmUp(ctx context.Context) error {
+	initial := slices.Clone(s.replicas)
+	if s.adapterProcess != nil {
+		initial = append(initial, s.adapterProcess)
+	}
 	if err := inParallel(ctx, initial, (*replica).start); err != nil {
 		return err
 	}
