@@ -9,6 +9,9 @@ import (
 
 // plan sets c.schedule, c.node and c.omitted from c.faults, the words of --faults. Each word is the name of one kind
 // of fault, of a group such as "process", or "all".
+//
+// Some faults need chaosnode, a test build of leasenode. "--faults clock-fast" therefore selects it, whereas
+// "--faults all" runs leasenode, and lists clock-fast as omitted.
 func (c *runConfig) plan() error {
 	kinds, err := nemesis.Parse(c.faults)
 	if err != nil {
@@ -20,11 +23,19 @@ func (c *runConfig) plan() error {
 		}
 	}
 
-	kinds = slices.DeleteFunc(kinds, c.isSkipped)
-	c.chooseNode(kinds)
-	kinds, err = c.dropUnsupported(kinds)
-	if err != nil {
-		return err
+	kinds = slices.DeleteFunc(kinds, c.isIrrelevant)
+	if slices.ContainsFunc(kinds, isPause) && !cluster.CanPause {
+		return usagef("this platform cannot pause processes: select other faults with --faults")
+	}
+
+	byNode := c.sortByNode(kinds)
+	c.node = c.chooseNode(byNode)
+	if c.node != chaosNode {
+		if len(byNode.required) > 0 {
+			return usagef("faults %v require chaosnode: omit --node or use --node chaosnode", byNode.required)
+		}
+		kinds = byNode.anyNode
+		c.omitted = byNode.optional
 	}
 	c.schedule = nemesis.Plan(nemesis.Options{
 		Seed:      c.seed,
@@ -37,23 +48,23 @@ func (c *runConfig) plan() error {
 	return nil
 }
 
-// names reports whether --faults contains word.
-func (c *runConfig) names(word string) bool { return slices.Contains(c.faults, word) }
+// hasFaultWord reports whether --faults contains word.
+func (c *runConfig) hasFaultWord(word string) bool { return slices.Contains(c.faults, word) }
 
-// isSkipped reports whether to leave a fault out silently, because the run has no target for it. If such a fault is
-// not skipped, [settings.resolve] rejects the schedule.
-func (c *runConfig) isSkipped(kind nemesis.Kind) bool {
-	switch {
-	case !c.store.Allows(kind):
-		return true
-	case c.names(string(kind)):
+// isIrrelevant reports whether a fault only came with a group or "all", and has no target in this run. A fault that the
+// user clearly wants is never irrelevant: if it has no target, [settings.resolve] reports that as an error.
+func (c *runConfig) isIrrelevant(kind nemesis.Kind) bool {
+	if c.hasFaultWord(string(kind)) {
 		return false
-	case nemesis.GroupOf(kind) == nemesis.Owner && !c.hasApplication() && c.names("all"):
-		return true
-	default:
-		return needsService(kind) && c.command == nil
 	}
+	lacksStore := !c.store.Allows(kind)
+	lacksService := needsService(kind) && !c.hasService()
+	lacksApplication := nemesis.GroupOf(kind) == nemesis.Owner && !c.hasApplication()
+	// The whole group "owner" needs an application, so selecting it without one is a mistake, except through "all".
+	return lacksStore || lacksService || (lacksApplication && c.hasFaultWord("all"))
 }
+
+func isPause(kind nemesis.Kind) bool { return nemesis.GroupOf(kind) == nemesis.Pause }
 
 // needsService reports whether a fault applies only to the replicas of a service.
 func needsService(k nemesis.Kind) bool {
@@ -65,62 +76,49 @@ func needsService(k nemesis.Kind) bool {
 	}
 }
 
-// chooseNode selects chaosnode if the flags explicitly request something that leasenode does not
-// support.
-func (c *runConfig) chooseNode(kinds []nemesis.Kind) {
-	switch {
-	case c.node != "": // the user has chosen
-	case slices.ContainsFunc(kinds, c.demandsChaosnode) || c.broken != "":
-		c.node = chaosNode
-	default:
-		c.node = realNode
-	}
-}
-
 // needsChaosnode reports whether a fault needs the node binary with an injectable clock and disk.
 func needsChaosnode(kind nemesis.Kind) bool {
 	effect := nemesis.EffectOf(kind)
 	return effect == nemesis.Clock || effect == nemesis.Disk || kind == nemesis.KillSnapshot
 }
 
-// demandsChaosnode reports whether a fault needs chaosnode, and the user clearly wants it. One that only came with
-// "all" or the group "process" is optional, because most of their faults work with leasenode.
-func (c *runConfig) demandsChaosnode(kind nemesis.Kind) bool {
-	if !needsChaosnode(kind) {
-		return false
-	}
-	if c.names(string(kind)) {
-		return true
-	}
-	group := nemesis.GroupOf(kind)
-	return group != nemesis.Process && c.names(string(group))
+// faultsByNode sorts faults by the node binary that they need.
+type faultsByNode struct {
+	anyNode []nemesis.Kind
+	// These need chaosnode. With leasenode, a required fault is an error, and an optional one is omitted.
+	required, optional []nemesis.Kind
 }
 
-// dropUnsupported drops the optional faults that the node binary does not support. It fails for a required
-// one.
-func (c *runConfig) dropUnsupported(kinds []nemesis.Kind) ([]nemesis.Kind, error) {
-	needsPause := slices.ContainsFunc(kinds, func(k nemesis.Kind) bool { return nemesis.GroupOf(k) == nemesis.Pause })
-	if needsPause && !cluster.CanPause {
-		return nil, usagef("this platform cannot pause processes: select other faults with --faults")
-	}
-	if c.node == chaosNode {
-		return kinds, nil
-	}
-
-	var supported, optional, required []nemesis.Kind
+func (c *runConfig) sortByNode(kinds []nemesis.Kind) faultsByNode {
+	var sorted faultsByNode
 	for _, kind := range kinds {
 		switch {
-		case c.demandsChaosnode(kind):
-			required = append(required, kind)
-		case needsChaosnode(kind):
-			optional = append(optional, kind)
+		case !needsChaosnode(kind):
+			sorted.anyNode = append(sorted.anyNode, kind)
+		case c.isRequired(kind):
+			sorted.required = append(sorted.required, kind)
 		default:
-			supported = append(supported, kind)
+			sorted.optional = append(sorted.optional, kind)
 		}
 	}
-	if len(required) > 0 {
-		return nil, usagef("faults %v require chaosnode: omit --node or use --node chaosnode", required)
+	return sorted
+}
+
+// isRequired reports whether --faults names a fault or its group. Like "all", the group "process" does not count,
+// because most of its faults work with leasenode.
+func (c *runConfig) isRequired(kind nemesis.Kind) bool {
+	group := nemesis.GroupOf(kind)
+	return c.hasFaultWord(string(kind)) || (group != nemesis.Process && c.hasFaultWord(string(group)))
+}
+
+// chooseNode returns the node binary: that of --node, or else leasenode if it is sufficient.
+func (c *runConfig) chooseNode(byNode faultsByNode) string {
+	switch {
+	case c.node != "":
+		return c.node
+	case len(byNode.required) > 0, c.broken != "":
+		return chaosNode
+	default:
+		return realNode
 	}
-	c.omitted = optional
-	return supported, nil
 }
