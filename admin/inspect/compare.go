@@ -208,14 +208,14 @@ func (c *comparison) shortest() string {
 	})
 }
 
-// indexFor returns the entry at which to compute the digest of n, 0 for none.
+// indexFor returns the entry at which to compute the digest of n, or notCompared.
 func (c *comparison) indexFor(n *dataDir) uint64 {
 	for _, compared := range c.nodes {
 		if compared == n {
 			return c.index
 		}
 	}
-	return 0
+	return notCompared
 }
 
 // compareStates adds a problem to each node whose digest is not the most common one.

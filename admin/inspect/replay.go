@@ -27,44 +27,49 @@ const endOfLog = math.MaxUint64
 // errNoBase means that a replay has neither a snapshot nor the first log entry to start from.
 var errNoBase = errors.New("no snapshot or first log entry to replay from")
 
-// buildState rebuilds and verifies the state as the node would at startup, and sets n.report.State. Unless compareAt
-// is 0, it also sets n.digest to the hash of the state at that log index, for the comparison with other nodes.
-//
-// One replay usually does both. But if compareAt is 90 and the newest snapshot is at 100, the digest needs a
-// second replay, from an older snapshot.
+// notCompared takes the place of a log index for a node whose state is not compared with others.
+const notCompared = 0
+
+// buildState rebuilds and verifies the state as the node would at startup, and sets n.report.State. It also sets
+// n.digest to the hash of the state at the log index compareAt. Each stays unset if the node lacks the data for it.
 func (n *dataDir) buildState(ctx context.Context, compareAt uint64) error {
 	if n.stored == nil {
 		return nil
 	}
-	needsOlderSnapshot := false
-	err := n.withReplay(endOfLog, func(r *replay) error {
-		switch {
-		case compareAt == 0: // no digest is wanted
-		case compareAt < r.snapshotIndex:
-			needsOlderSnapshot = true
-		default:
-			if err := r.computeDigest(ctx, compareAt); err != nil {
-				return err
-			}
-		}
-		return r.finish(ctx)
-	})
-	if err != nil || !needsOlderSnapshot {
-		return err
-	}
-	return n.withReplay(compareAt, func(r *replay) error { return r.computeDigest(ctx, compareAt) })
-}
-
-// withReplay calls use with a replay that starts at or before the index limit. It does nothing if none can.
-func (n *dataDir) withReplay(limit uint64, use func(*replay) error) error {
-	r, err := n.newReplay(limit)
+	r, err := n.newReplay(endOfLog)
 	if errors.Is(err, errNoBase) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	err = use(r)
+
+	switch {
+	case compareAt == notCompared:
+		return r.finishAndClose(ctx)
+	case compareAt >= r.snapshotIndex: // the replay passes compareAt on its way
+		if err := r.computeDigest(ctx, compareAt); err != nil {
+			return errors.Join(err, r.close())
+		}
+		return r.finishAndClose(ctx)
+	default:
+		if err := r.finishAndClose(ctx); err != nil {
+			return err
+		}
+		return n.computeOlderDigest(ctx, compareAt)
+	}
+}
+
+// computeOlderDigest sets n.digest at an index before the newest snapshot, which takes a replay of its own.
+func (n *dataDir) computeOlderDigest(ctx context.Context, index uint64) error {
+	r, err := n.newReplay(index)
+	if errors.Is(err, errNoBase) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	err = r.computeDigest(ctx, index)
 	return errors.Join(err, r.close())
 }
 
@@ -82,10 +87,11 @@ type replayStatus int
 
 const (
 	replayRunning replayStatus = iota
-	// replayFailed means that an entry could not be applied.
-	replayFailed
+	// replayHitBadEntry means that an entry is corrupt or unsupported, so the state is incomplete.
+	replayHitBadEntry
 	// replaySuperseded means that the entries after the snapshot have an earlier term than the snapshot. That happens
 	// when a deposed leader has installed its successor's snapshot, but still has its own uncommitted entries.
+	// The state is complete without them.
 	replaySuperseded
 )
 
@@ -149,6 +155,11 @@ func (r *replay) restore(s storage.Snapshot) (bool, error) {
 	return true, nil
 }
 
+func (r *replay) finishAndClose(ctx context.Context) error {
+	err := r.finish(ctx)
+	return errors.Join(err, r.close())
+}
+
 func (r *replay) close() error {
 	if err := r.state.Close(); err != nil {
 		return fmt.Errorf("remove the temporary state: %w", err)
@@ -156,14 +167,14 @@ func (r *replay) close() error {
 	return nil
 }
 
-// advance applies the log up to index, or until an entry cannot be applied.
+// advance applies the log up to index. A bad entry is a finding, not an error: it stops the replay and sets r.status.
 func (r *replay) advance(ctx context.Context, index uint64) error {
 	l := r.node.log
 	if l == nil || r.status != replayRunning {
 		return nil
 	}
 	return l.forEach(ctx, r.appliedIndex+1, min(index, l.last), func(entries []*raft.Log) error {
-		if r.status == replayFailed {
+		if r.status != replayRunning {
 			return nil
 		}
 		return r.apply(entries)
@@ -204,7 +215,7 @@ func (r *replay) stopAt(entry *raft.Log, err error) error {
 		return err
 	}
 	r.node.addProblemOnce(p)
-	r.status = replayFailed
+	r.status = replayHitBadEntry
 	r.appliedIndex = entry.Index - 1
 	return nil
 }
@@ -214,7 +225,7 @@ func (r *replay) computeDigest(ctx context.Context, index uint64) error {
 	if err := r.advance(ctx, index); err != nil {
 		return err
 	}
-	if r.status == replayFailed {
+	if r.status == replayHitBadEntry {
 		return nil
 	}
 	if digests := r.state.Digests(); len(digests) > 0 {
@@ -242,7 +253,7 @@ func (r *replay) finish(ctx context.Context) error {
 	r.node.report.State = &StateReport{
 		SnapshotIndex: r.snapshotIndex,
 		AppliedIndex:  r.appliedIndex,
-		Complete:      r.node.log != nil && r.status != replayFailed,
+		Complete:      r.node.log != nil && r.status != replayHitBadEntry,
 		Keys:          stats.Keys,
 		Held:          stats.Held,
 		Sessions:      stats.Sessions,
