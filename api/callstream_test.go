@@ -53,7 +53,8 @@ func TestStreamCallMatchesUnaryCall(t *testing.T) {
 				got, gotErr := call(testContext(t), n.leases)
 				want, wantErr := call(testContext(t), plain)
 				if !proto.Equal(got, want) || !sameFailure(gotErr, wantErr) {
-					t.Errorf("%s, %s at %s: stream returned\n%v %v\nunary returned\n%v %v", name, method, n.id, got, gotErr, want, wantErr)
+					t.Errorf("%s, %s at %s: stream returned\n%v %v\nunary returned\n%v %v",
+						name, method, n.id, got, gotErr, want, wantErr)
 				}
 			}
 		}
@@ -102,10 +103,15 @@ func openCallStream(t *testing.T, n *testNode) leasepb.CallStreamService_StreamC
 	return stream
 }
 
+func sendCalls(t *testing.T, stream leasepb.CallStreamService_StreamClient, calls ...*leasepb.Call) {
+	t.Helper()
+	require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: calls}))
+}
+
 // exchange sends calls and returns the reply to the first of them.
 func exchange(t *testing.T, stream leasepb.CallStreamService_StreamClient, calls ...*leasepb.Call) *leasepb.Reply {
 	t.Helper()
-	require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: calls}))
+	sendCalls(t, stream, calls...)
 	for {
 		replies, err := stream.Recv()
 		require.NoError(t, err)
@@ -141,12 +147,17 @@ func encodedRenewal(t *testing.T) []byte {
 func TestCallStreamSurvivesInvalidCall(t *testing.T) {
 	n := startLeader(t)
 	stream := openCallStream(t, n)
-	wantReplyInvalid(t, exchange(t, stream, &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RENEW, Request: []byte{0xff}}), "request")
-	wantReplyInvalid(t, exchange(t, stream, &leasepb.Call{Id: 2, Method: 99}), "method")
-	wantReplyInvalid(t, exchange(t, stream, &leasepb.Call{Id: 3}), "method")
-	wantReplyInvalid(t, exchange(t, stream, &leasepb.Call{Id: 5, Method: leasepb.Method_METHOD_RENEW, Request: encoded(t, &leasepb.RenewRequest{Owner: strings.Repeat("k", 16<<10)})}), "request")
+	wantRejected := func(field string, call *leasepb.Call) {
+		t.Helper()
+		wantReplyInvalid(t, exchange(t, stream, call), field)
+	}
+	oversized := encoded(t, &leasepb.RenewRequest{Owner: strings.Repeat("k", 16<<10)})
+	wantRejected("request", &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RENEW, Request: []byte{0xff}})
+	wantRejected("method", &leasepb.Call{Id: 2, Method: 99})
+	wantRejected("method", &leasepb.Call{Id: 3})
+	wantRejected("request", &leasepb.Call{Id: 5, Method: leasepb.Method_METHOD_RENEW, Request: oversized})
 	wait := encoded(t, &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 1000, RequestId: "r", WaitMs: 100})
-	wantReplyInvalid(t, exchange(t, stream, &leasepb.Call{Id: 6, Method: leasepb.Method_METHOD_ACQUIRE, Request: wait}), "wait")
+	wantRejected("wait", &leasepb.Call{Id: 6, Method: leasepb.Method_METHOD_ACQUIRE, Request: wait})
 	if n := requestCount(t, n, "LeaseService/Acquire", "INVALID"); n != 1 {
 		t.Errorf("rejections were counted %v times, want 1", n)
 	}
@@ -241,7 +252,11 @@ func TestCallStreamLimitsConcurrentCalls(t *testing.T) {
 		_, n.public = n.client()
 		stream := openCallStream(t, n.testNode)
 		for id := range limit + more {
-			require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{{Id: uint64(id + 1), Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)}}}))
+			sendCalls(t, stream, &leasepb.Call{
+				Id:      uint64(id + 1),
+				Method:  leasepb.Method_METHOD_RENEW,
+				Request: encodedRenewal(t),
+			})
 		}
 		synctest.Wait()
 		if begun := len(gate.begun); begun != limit {
@@ -270,11 +285,12 @@ func TestCallStreamCountsUnreadReplies(t *testing.T) {
 			n.public = conn
 			stream := openCallStream(t, n.testNode)
 			for id := range calls {
-				require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{{Id: uint64(id + 1), Method: leasepb.Method_METHOD_GET, Request: request}}}))
+				sendCalls(t, stream, &leasepb.Call{Id: uint64(id + 1), Method: leasepb.Method_METHOD_GET, Request: request})
 			}
 			synctest.Wait()
 			if used := gauge(t, n.testNode, unreadBytes); used < calls*value/2 || used > calls*value*2 {
-				t.Errorf("%d replies of %d bytes count as %.0f bytes, want their size within a factor of 2", calls, value, used)
+				t.Errorf("%d replies of %d bytes count as %.0f bytes, want their size within a factor of 2",
+					calls, value, used)
 			}
 			for got := 0; reads && got < calls; {
 				replies, err := stream.Recv()
@@ -298,7 +314,7 @@ func TestCallStreamDisconnectCancelsCalls(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	stream, err := leasepb.NewCallStreamServiceClient(n.public).Stream(ctx)
 	require.NoError(t, err)
-	require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{{Id: 1, Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)}}}))
+	sendCalls(t, stream, &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)})
 	await(t, "begun", gate.begun, 1)
 	cancel()
 	await(t, "ended", gate.ended, 1)

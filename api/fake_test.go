@@ -87,7 +87,18 @@ func (f *fakeNode) Propose(ctx context.Context, ms []lease.Mutation) ([]lease.Ou
 	}
 	outcomes := make([]lease.Outcome, len(ms))
 	for i, m := range ms {
-		outcomes[i].Result = lease.Result{Record: lease.Record{Key: m.Key, Owner: m.Owner, Epoch: max(m.Epoch, 1), LeaseUntil: now.Add(m.TTL), Attributes: m.Attributes}, Now: now, Remaining: m.TTL, Changed: true}
+		outcomes[i].Result = lease.Result{
+			Record: lease.Record{
+				Key:        m.Key,
+				Owner:      m.Owner,
+				Epoch:      max(m.Epoch, 1),
+				LeaseUntil: now.Add(m.TTL),
+				Attributes: m.Attributes,
+			},
+			Now:       now,
+			Remaining: m.TTL,
+			Changed:   true,
+		}
 		if m.Op == lease.OpOpenSession || m.Op == lease.OpRenewSession {
 			outcomes[i] = lease.Outcome{Session: &lease.SessionResult{Session: lease.Session{ID: 1, Identity: m.Identity}}}
 		}
@@ -317,9 +328,26 @@ func start(t *testing.T, id string) *testNode {
 // startWith is like start, but first calls change.
 func startWith(t *testing.T, id string, change func(*fakeNode, *api.Config)) *testNode {
 	t.Helper()
-	f := &fakeNode{id: id, applied: 42, now: lease.InstantFromMillis(1_000_000), reading: lease.InstantFromMillis(1_000_000), peers: map[string]grpc.ClientConnInterface{}}
-	f.members = []api.Member{{ID: "n1", PeerAddr: "p1:1", Role: api.RoleVoter}, {ID: "n2", PeerAddr: "p2:1", Role: api.RoleVoter}, {ID: "n3", PeerAddr: "p3:1", Role: api.RoleLearner}}
-	node := api.Config{ID: id, APIAddr: id + ":7201", Backend: f.backend, Peers: f, Logger: hclog.NewNullLogger(), Calls: api.NewCallBudget(1 << 30)}
+	f := &fakeNode{
+		id:      id,
+		applied: 42,
+		now:     lease.InstantFromMillis(1_000_000),
+		reading: lease.InstantFromMillis(1_000_000),
+		peers:   map[string]grpc.ClientConnInterface{},
+	}
+	f.members = []api.Member{
+		{ID: "n1", PeerAddr: "p1:1", Role: api.RoleVoter},
+		{ID: "n2", PeerAddr: "p2:1", Role: api.RoleVoter},
+		{ID: "n3", PeerAddr: "p3:1", Role: api.RoleLearner},
+	}
+	node := api.Config{
+		ID:      id,
+		APIAddr: id + ":7201",
+		Backend: f.backend,
+		Peers:   f,
+		Logger:  hclog.NewNullLogger(),
+		Calls:   api.NewCallBudget(1 << 30),
+	}
 	// A slow link to a non-member raises the timeout of peer queries from half a second to over eight.
 	node.Condition = func() api.Condition {
 		return api.Condition{RoundTrips: map[string]time.Duration{"distant": 4 * time.Second}}

@@ -23,7 +23,9 @@ import (
 
 func TestForwardAllMethods(t *testing.T) {
 	leader, follower := startPair(t)
-	leader.locked(func() { leader.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 3, LeaseUntil: at(1_002_000)}} })
+	leader.locked(func() {
+		leader.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 3, LeaseUntil: at(1_002_000)}}
+	})
 	for name, call := range callsByMethod() {
 		direct, err := call(testContext(t), leader.leases)
 		if err != nil {
@@ -69,7 +71,9 @@ func callsByMethod() map[string]func(context.Context, leasepb.LeaseServiceClient
 		"Get": func(ctx context.Context, c client) (proto.Message, error) {
 			return c.Get(ctx, &leasepb.GetRequest{Key: k})
 		},
-		"List": func(ctx context.Context, c client) (proto.Message, error) { return c.List(ctx, &leasepb.ListRequest{}) },
+		"List": func(ctx context.Context, c client) (proto.Message, error) {
+			return c.List(ctx, &leasepb.ListRequest{})
+		},
 		"History": func(ctx context.Context, c client) (proto.Message, error) {
 			return c.History(ctx, &leasepb.HistoryRequest{})
 		},
@@ -214,7 +218,9 @@ func hangCalls(leader *testNode) <-chan struct{} {
 	reached := make(chan struct{}, 1)
 	hang := func(ctx context.Context) error { reached <- struct{}{}; <-ctx.Done(); return ctx.Err() }
 	leader.locked(func() {
-		leader.propose = func(ctx context.Context, _ []lease.Mutation) ([]lease.Outcome, error) { return nil, hang(ctx) }
+		leader.propose = func(ctx context.Context, _ []lease.Mutation) ([]lease.Outcome, error) {
+			return nil, hang(ctx)
+		}
 		leader.confirm = hang
 	})
 	return reached

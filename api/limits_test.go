@@ -34,30 +34,34 @@ var acquires = map[string]struct {
 	field string
 	edit  func(*leasepb.AcquireRequest)
 }{
-	"plain":                {"", func(*leasepb.AcquireRequest) {}},
-	"key of 512 bytes":     {"", func(r *leasepb.AcquireRequest) { r.Key = strings.Repeat("k", 512) }},
-	"key of 513 bytes":     {"key", func(r *leasepb.AcquireRequest) { r.Key = strings.Repeat("k", 513) }},
-	"no key":               {"key", func(r *leasepb.AcquireRequest) { r.Key = "" }},
-	"NUL":                  {"key", func(r *leasepb.AcquireRequest) { r.Key = "a\x00b" }},
-	"control character":    {"key", func(r *leasepb.AcquireRequest) { r.Key = "a\u0085b" }},
-	"owner of 256 bytes":   {"", func(r *leasepb.AcquireRequest) { r.Owner = strings.Repeat("o", 256) }},
-	"owner of 257 bytes":   {"owner", func(r *leasepb.AcquireRequest) { r.Owner = strings.Repeat("o", 257) }},
-	"no owner":             {"owner", func(r *leasepb.AcquireRequest) { r.Owner = "" }},
-	"blank owner":          {"owner", func(r *leasepb.AcquireRequest) { r.Owner = " \u2003 " }},
-	"ttl 100":              {"", func(r *leasepb.AcquireRequest) { r.TtlMs = 100 }},
-	"ttl 99":               {"ttl", func(r *leasepb.AcquireRequest) { r.TtlMs = 99 }},
-	"ttl 0":                {"ttl", func(r *leasepb.AcquireRequest) { r.TtlMs = 0 }},
-	"ttl negative":         {"ttl", func(r *leasepb.AcquireRequest) { r.TtlMs = -1 }},
-	"ttl 24 h":             {"", func(r *leasepb.AcquireRequest) { r.TtlMs = 86400000 }},
-	"ttl 24 h and more":    {"ttl", func(r *leasepb.AcquireRequest) { r.TtlMs = 86400001 }},
-	"ttl largest":          {"ttl", func(r *leasepb.AcquireRequest) { r.TtlMs = math.MaxInt32 }},
-	"request id of 64":     {"", func(r *leasepb.AcquireRequest) { r.RequestId = strings.Repeat("r", 64) }},
-	"request id of 65":     {"request_id", func(r *leasepb.AcquireRequest) { r.RequestId = strings.Repeat("r", 65) }},
-	"32 attributes":        {"", func(r *leasepb.AcquireRequest) { r.Attributes = pairs(32, "n", "v") }},
-	"33 attributes":        {"attributes", func(r *leasepb.AcquireRequest) { r.Attributes = pairs(33, "n", "v") }},
-	"10,000 attributes":    {"attributes", func(r *leasepb.AcquireRequest) { r.Attributes = pairs(10_000, "n", "v") }},
-	"4096 attribute bytes": {"", func(r *leasepb.AcquireRequest) { r.Attributes = pairs(1, "n", strings.Repeat("v", 4094)) }},
-	"4097 attribute bytes": {"attributes", func(r *leasepb.AcquireRequest) { r.Attributes = pairs(1, "n", strings.Repeat("v", 4095)) }},
+	"plain":              {"", func(*leasepb.AcquireRequest) {}},
+	"key of 512 bytes":   {"", func(r *leasepb.AcquireRequest) { r.Key = strings.Repeat("k", 512) }},
+	"key of 513 bytes":   {"key", func(r *leasepb.AcquireRequest) { r.Key = strings.Repeat("k", 513) }},
+	"no key":             {"key", func(r *leasepb.AcquireRequest) { r.Key = "" }},
+	"NUL":                {"key", func(r *leasepb.AcquireRequest) { r.Key = "a\x00b" }},
+	"control character":  {"key", func(r *leasepb.AcquireRequest) { r.Key = "a\u0085b" }},
+	"owner of 256 bytes": {"", func(r *leasepb.AcquireRequest) { r.Owner = strings.Repeat("o", 256) }},
+	"owner of 257 bytes": {"owner", func(r *leasepb.AcquireRequest) { r.Owner = strings.Repeat("o", 257) }},
+	"no owner":           {"owner", func(r *leasepb.AcquireRequest) { r.Owner = "" }},
+	"blank owner":        {"owner", func(r *leasepb.AcquireRequest) { r.Owner = " \u2003 " }},
+	"ttl 100":            {"", func(r *leasepb.AcquireRequest) { r.TtlMs = 100 }},
+	"ttl 99":             {"ttl", func(r *leasepb.AcquireRequest) { r.TtlMs = 99 }},
+	"ttl 0":              {"ttl", func(r *leasepb.AcquireRequest) { r.TtlMs = 0 }},
+	"ttl negative":       {"ttl", func(r *leasepb.AcquireRequest) { r.TtlMs = -1 }},
+	"ttl 24 h":           {"", func(r *leasepb.AcquireRequest) { r.TtlMs = 86400000 }},
+	"ttl 24 h and more":  {"ttl", func(r *leasepb.AcquireRequest) { r.TtlMs = 86400001 }},
+	"ttl largest":        {"ttl", func(r *leasepb.AcquireRequest) { r.TtlMs = math.MaxInt32 }},
+	"request id of 64":   {"", func(r *leasepb.AcquireRequest) { r.RequestId = strings.Repeat("r", 64) }},
+	"request id of 65":   {"request_id", func(r *leasepb.AcquireRequest) { r.RequestId = strings.Repeat("r", 65) }},
+	"32 attributes":      {"", func(r *leasepb.AcquireRequest) { r.Attributes = pairs(32, "n", "v") }},
+	"33 attributes":      {"attributes", func(r *leasepb.AcquireRequest) { r.Attributes = pairs(33, "n", "v") }},
+	"10,000 attributes":  {"attributes", func(r *leasepb.AcquireRequest) { r.Attributes = pairs(10_000, "n", "v") }},
+	"4096 attribute bytes": {"", func(r *leasepb.AcquireRequest) {
+		r.Attributes = pairs(1, "n", strings.Repeat("v", 4094))
+	}},
+	"4097 attribute bytes": {"attributes", func(r *leasepb.AcquireRequest) {
+		r.Attributes = pairs(1, "n", strings.Repeat("v", 4095))
+	}},
 }
 
 func TestAcquireLimits(t *testing.T) {
@@ -102,7 +106,9 @@ func TestRequestLimits(t *testing.T) {
 		"renew largest epoch": {"", func() error {
 			return errOf(n.leases.Renew(ctx, &leasepb.RenewRequest{Key: key, Owner: key, Epoch: 1<<63 - 1, TtlMs: 1000}))
 		}},
-		"release epoch 0": {"epoch", func() error { return errOf(n.leases.Release(ctx, &leasepb.ReleaseRequest{Key: key, Owner: key})) }},
+		"release epoch 0": {"epoch", func() error {
+			return errOf(n.leases.Release(ctx, &leasepb.ReleaseRequest{Key: key, Owner: key}))
+		}},
 		"release to a blank": {"to", func() error {
 			return errOf(n.leases.Release(ctx, &leasepb.ReleaseRequest{Key: key, Owner: key, Epoch: 1, To: " "}))
 		}},
@@ -124,15 +130,31 @@ func TestRequestLimits(t *testing.T) {
 		"1001 releases": {"releases", func() error {
 			return errOf(n.leases.BatchRelease(ctx, &leasepb.BatchReleaseRequest{Releases: manyReleases(1001)}))
 		}},
-		"get no key":         {"key", func() error { return errOf(n.leases.Get(ctx, &leasepb.GetRequest{})) }},
-		"list prefix of 512": {"", func() error { return errOf(n.leases.List(ctx, &leasepb.ListRequest{Prefix: strings.Repeat("k", 512)})) }},
-		"list prefix of 513": {"prefix", func() error { return errOf(n.leases.List(ctx, &leasepb.ListRequest{Prefix: strings.Repeat("k", 513)})) }},
-		"list 1000":          {"", func() error { return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageSize: 1000})) }},
-		"list 1001":          {"page_size", func() error { return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageSize: 1001})) }},
-		"list -1":            {"page_size", func() error { return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageSize: -1})) }},
-		"list token":         {"page_token", func() error { return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageToken: "garbage"})) }},
-		"history key":        {"key", func() error { return errOf(n.leases.History(ctx, &leasepb.HistoryRequest{Key: "\x00"})) }},
-		"history token":      {"page_token", func() error { return errOf(n.leases.History(ctx, &leasepb.HistoryRequest{PageToken: "AQ"})) }},
+		"get no key": {"key", func() error { return errOf(n.leases.Get(ctx, &leasepb.GetRequest{})) }},
+		"list prefix of 512": {"", func() error {
+			return errOf(n.leases.List(ctx, &leasepb.ListRequest{Prefix: strings.Repeat("k", 512)}))
+		}},
+		"list prefix of 513": {"prefix", func() error {
+			return errOf(n.leases.List(ctx, &leasepb.ListRequest{Prefix: strings.Repeat("k", 513)}))
+		}},
+		"list 1000": {"", func() error {
+			return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageSize: 1000}))
+		}},
+		"list 1001": {"page_size", func() error {
+			return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageSize: 1001}))
+		}},
+		"list -1": {"page_size", func() error {
+			return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageSize: -1}))
+		}},
+		"list token": {"page_token", func() error {
+			return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageToken: "garbage"}))
+		}},
+		"history key": {"key", func() error {
+			return errOf(n.leases.History(ctx, &leasepb.HistoryRequest{Key: "\x00"}))
+		}},
+		"history token": {"page_token", func() error {
+			return errOf(n.leases.History(ctx, &leasepb.HistoryRequest{PageToken: "AQ"}))
+		}},
 		"history oversized token": {"page_token", func() error {
 			return errOf(n.leases.History(ctx, &leasepb.HistoryRequest{PageToken: strings.Repeat("A", 1<<19)}))
 		}},

@@ -84,12 +84,12 @@ func TestStatusReportsLaggingNodeUnhealthy(t *testing.T) {
 		leads, follows uint64 // the applied indexes of the leader and the follower
 		healthy        bool
 	}{
-		{42, 0, false}, // the follower has applied nothing
-		{42, 1, true},
-		{0, 0, true},
-		{2000, 1000, true}, // it may be up to 1,000 entries behind
-		{2000, 999, false},
-		{999, 2000, false}, // a leader that has not opened its term
+		{leads: 42, follows: 0}, // the follower has applied nothing
+		{leads: 42, follows: 1, healthy: true},
+		{leads: 0, follows: 0, healthy: true},
+		{leads: 2000, follows: 1000, healthy: true}, // it may be up to 1,000 entries behind
+		{leads: 2000, follows: 999},
+		{leads: 999, follows: 2000}, // a leader that has not opened its term
 	} {
 		leader, follower := startPair(t)
 		leader.locked(func() { leader.applied, leader.digests = c.leads, digests(8, 1, 16, 2) })

@@ -35,11 +35,39 @@ func TestReadUsesLeaderClockForRemainingTime(t *testing.T) {
 		remaining        int32
 		ticks            int
 	}{
-		{"held", at(1_000_500), at(1_000_000), at(1_000_200), 300, 0},
-		{"held by a nanosecond", at(1_000_500), at(1_000_000), at(1_000_500) - 1, 1, 0},
-		{"expired only on the leader's clock", at(1_000_500), at(1_000_000), at(1_000_500), 0, 1},
-		{"expired in the log", at(1_000_500), at(1_000_500), at(1_000_500), 0, 0},
-		{"a reading behind the log", at(1_000_500), at(1_000_400), at(1_000_000), 100, 0},
+		{name: "held", until: at(1_000_500), now: at(1_000_000), read: at(1_000_200), remaining: 300, ticks: 0},
+		{
+			name:      "held by a nanosecond",
+			until:     at(1_000_500),
+			now:       at(1_000_000),
+			read:      at(1_000_500) - 1,
+			remaining: 1,
+			ticks:     0,
+		},
+		{
+			name:      "expired only on the leader's clock",
+			until:     at(1_000_500),
+			now:       at(1_000_000),
+			read:      at(1_000_500),
+			remaining: 0,
+			ticks:     1,
+		},
+		{
+			name:      "expired in the log",
+			until:     at(1_000_500),
+			now:       at(1_000_500),
+			read:      at(1_000_500),
+			remaining: 0,
+			ticks:     0,
+		},
+		{
+			name:      "a reading behind the log",
+			until:     at(1_000_500),
+			now:       at(1_000_400),
+			read:      at(1_000_000),
+			remaining: 100,
+			ticks:     0,
+		},
 	} {
 		n.locked(func() {
 			n.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: c.until}}
@@ -49,7 +77,8 @@ func TestReadUsesLeaderClockForRemainingTime(t *testing.T) {
 		})
 		a := get(t, n, lease.Linearizable)
 		if a.GetRemainingMs() != c.remaining || n.ticks != c.ticks {
-			t.Errorf("%s: %d ms remain after %d ticks, want %d after %d", c.name, a.GetRemainingMs(), n.ticks, c.remaining, c.ticks)
+			t.Errorf("%s: %d ms remain after %d ticks, want %d after %d",
+				c.name, a.GetRemainingMs(), n.ticks, c.remaining, c.ticks)
 		}
 	}
 }

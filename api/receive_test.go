@@ -51,7 +51,9 @@ tokens: [{identity: bob, sha256: %x}, {identity: eve, sha256: %x}]`, sha256.Sum2
 }
 
 func startWithTokens(t *testing.T) *bubbleNode {
-	return startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.access, f.callBudget = tokenPolicy(t), 16<<20 })
+	return startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
+		f.access, f.callBudget = tokenPolicy(t), 16<<20
+	})
 }
 
 // frameClient sends unfinished requests, which a gRPC client cannot.
@@ -70,7 +72,14 @@ func dialFrames(n *bubbleNode, token string) *frameClient {
 	conn, err := n.listener.Dial()
 	require.NoError(n.t, err)
 	n.t.Cleanup(func() { _ = conn.Close() })
-	c := &frameClient{Framer: http2.NewFramer(conn, conn), Closer: conn, t: n.t, token: token, next: 1, ended: map[codes.Code]int{}}
+	c := &frameClient{
+		Framer: http2.NewFramer(conn, conn),
+		Closer: conn,
+		t:      n.t,
+		token:  token,
+		next:   1,
+		ended:  map[codes.Code]int{},
+	}
 	c.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
 	_, _ = io.WriteString(conn, http2.ClientPreface) // send reports a broken connection
 	_ = c.WriteSettings()
@@ -95,7 +104,14 @@ func (c *frameClient) readLoop() {
 // send starts count calls of method with data, and ends none.
 func (c *frameClient) send(count int, method string, data []byte) {
 	var block bytes.Buffer
-	for _, h := range [][2]string{{":method", "POST"}, {":scheme", "http"}, {":authority", "n1"}, {":path", method}, {"content-type", "application/grpc"}, {"authorization", "Bearer " + c.token}} {
+	for _, h := range [][2]string{
+		{":method", "POST"},
+		{":scheme", "http"},
+		{":authority", "n1"},
+		{":path", method},
+		{"content-type", "application/grpc"},
+		{"authorization", "Bearer " + c.token},
+	} {
 		_ = hpack.NewEncoder(&block).WriteField(hpack.HeaderField{Name: h[0], Value: h[1]})
 	}
 	for range count {
@@ -126,7 +142,11 @@ func TestDenialPrecedesTheBody(t *testing.T) {
 		n := startWithTokens(t)
 		services := n.server.GetServiceInfo()
 		delete(services, healthpb.Health_ServiceDesc.ServiceName)
-		for token, want := range map[string]codes.Code{"": codes.Unauthenticated, "eve": codes.PermissionDenied, "a.forged.jwt": codes.Unavailable} {
+		for token, want := range map[string]codes.Code{
+			"":             codes.Unauthenticated,
+			"eve":          codes.PermissionDenied,
+			"a.forged.jwt": codes.Unavailable,
+		} {
 			c := dialFrames(n, token)
 			for name, service := range services {
 				for _, m := range service.Methods {
@@ -169,14 +189,61 @@ func TestUnfinishedRequestsAreLimited(t *testing.T) {
 		admitted      int
 		want          codes.Code
 	}{
-		"unary":              {"bob", acquire, messageHeader(1 << 20), 4, codes.ResourceExhausted},
-		"watch":              {"bob", leasepb.LeaseService_Watch_FullMethodName, messageHeader(1 << 20), 4, codes.ResourceExhausted},
-		"reflection":         {"bob", "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", nil, 8, codes.ResourceExhausted},
-		"too large":          {"bob", acquire, messageHeader(1<<32 - 1), 0, codes.ResourceExhausted},
-		"compressed":         {"bob", acquire, []byte{1, 0, 0, 0, 1}, 0, codes.InvalidArgument},
-		"second message":     {"bob", acquire, append(messageHeader(0), 0), 0, codes.InvalidArgument},
-		"large health":       {"", check, messageHeader(1025), 0, codes.InvalidArgument},
-		"large health watch": {"", healthpb.Health_Watch_FullMethodName, messageHeader(1025), 0, codes.InvalidArgument},
+		"unary": {
+			token:    "bob",
+			method:   acquire,
+			data:     messageHeader(1 << 20),
+			admitted: 4,
+			want:     codes.ResourceExhausted,
+		},
+		"watch": {
+			token:    "bob",
+			method:   leasepb.LeaseService_Watch_FullMethodName,
+			data:     messageHeader(1 << 20),
+			admitted: 4,
+			want:     codes.ResourceExhausted,
+		},
+		"reflection": {
+			token:    "bob",
+			method:   "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+			admitted: 8,
+			want:     codes.ResourceExhausted,
+		},
+		"too large": {
+			token:    "bob",
+			method:   acquire,
+			data:     messageHeader(1<<32 - 1),
+			admitted: 0,
+			want:     codes.ResourceExhausted,
+		},
+		"compressed": {
+			token:    "bob",
+			method:   acquire,
+			data:     []byte{1, 0, 0, 0, 1},
+			admitted: 0,
+			want:     codes.InvalidArgument,
+		},
+		"second message": {
+			token:    "bob",
+			method:   acquire,
+			data:     append(messageHeader(0), 0),
+			admitted: 0,
+			want:     codes.InvalidArgument,
+		},
+		"large health": {
+			token:    "",
+			method:   check,
+			data:     messageHeader(1025),
+			admitted: 0,
+			want:     codes.InvalidArgument,
+		},
+		"large health watch": {
+			token:    "",
+			method:   healthpb.Health_Watch_FullMethodName,
+			data:     messageHeader(1025),
+			admitted: 0,
+			want:     codes.InvalidArgument,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {

@@ -36,13 +36,21 @@ const (
 	largeValue = 4000
 )
 
+func largeAttributes() map[string]string {
+	return map[string]string{"a": strings.Repeat("x", largeValue)}
+}
+
+func fullBatch() *leasepb.BatchRenewRequest {
+	return &leasepb.BatchRenewRequest{Renewals: manyRenewals(lease.MaxBatchRenew)}
+}
+
 // grantLarge returns a distinct record of about 4 KiB for each mutation, unless its key is "small".
 func grantLarge(_ context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
 	outcomes := make([]lease.Outcome, len(ms))
 	for i, m := range ms {
 		r := lease.Record{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch, LeaseUntil: at(2_000_000)}
 		if m.Key != "small" {
-			r.Attributes = map[string]string{"a": strings.Repeat("x", largeValue)}
+			r.Attributes = largeAttributes()
 		}
 		outcomes[i].Result = lease.Result{Record: r, Now: at(1_000_000), Remaining: m.TTL}
 	}
@@ -125,7 +133,9 @@ func TestUnreadBatchesUseBoundedMemory(t *testing.T) {
 	}
 	const budget, connections, perConn = 16 << 20, 6, 15 // 370 MB of responses
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {
-		f.leads, f.leader, f.propose = true, api.Leader{ID: "n1", APIAddr: "n1:7201"}, grantLarge
+		f.leads = true
+		f.leader = api.Leader{ID: "n1", APIAddr: "n1:7201"}
+		f.propose = grantLarge
 		node.ResponseBudget = budget
 	})
 	dial := func(ctx context.Context) (net.Conn, error) {
@@ -134,7 +144,7 @@ func TestUnreadBatchesUseBoundedMemory(t *testing.T) {
 	var sending sync.WaitGroup
 	t.Cleanup(sending.Wait)
 	before := heap()
-	request := &leasepb.BatchRenewRequest{Renewals: manyRenewals(lease.MaxBatchRenew)}
+	request := fullBatch()
 	for i := range connections {
 		conn, pause := connectPausing(t, dial)
 		if i%2 == 0 {
@@ -162,8 +172,12 @@ func TestUnreadBatchesUseBoundedMemory(t *testing.T) {
 		t.Errorf("peak unread bytes = %.0f, want 0.25 to 2 times %d", peakUnread, budget)
 	}
 	var heapGrowth int // includes the clients, which run in this process
-	polltest.Eventually(t, 20*time.Second, "the heap is within its limit", func() bool { heapGrowth = heap() - before; return heapGrowth < 4*budget })
-	t.Logf("%d MiB are in use; at most %.0f MiB were unread; %.0f connections were closed; the slowest renewals took %v", heapGrowth>>20, peakUnread/(1<<20), gauge(t, n, unreadClosed), slowest)
+	polltest.Eventually(t, 20*time.Second, "the heap is within its limit", func() bool {
+		heapGrowth = heap() - before
+		return heapGrowth < 4*budget
+	})
+	t.Logf("%d MiB are in use; at most %.0f MiB were unread; %.0f connections were closed; the slowest renewals took %v",
+		heapGrowth>>20, peakUnread/(1<<20), gauge(t, n, unreadClosed), slowest)
 }
 
 // At its limit of unread responses, a client's next batch waits while the client reads, and is
@@ -179,7 +193,7 @@ func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
 			defer n.mu.Unlock()
 			return len(n.proposed)
 		}
-		large := &leasepb.BatchRenewRequest{Renewals: manyRenewals(lease.MaxBatchRenew)}
+		large := fullBatch()
 		_, conn := n.client()
 		var streams []grpc.ClientStream
 		for range 3 {
@@ -209,7 +223,8 @@ func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
 			_, err := leasepb.NewLeaseServiceClient(conn).BatchRenew(testContext(t), large)
 			wantCode(t, err, wire.Mutates, lease.CodeExhausted)
 			if took := time.Since(began); took != wait || proposed() != 4*lease.MaxBatchRenew {
-				t.Errorf("rejected after %v, with %d proposed, want after %v with no new proposals", took, proposed(), wait)
+				t.Errorf("rejected after %v, with %d proposed, want after %v with no new proposals",
+					took, proposed(), wait)
 			}
 		}
 		if _, err := leasepb.NewLeaseServiceClient(conn).Renew(testContext(t), renewal("k")); err != nil {
@@ -227,11 +242,13 @@ func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
 func TestQueuedBatchesDoNotBlockOthers(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
-			f.propose, f.responseBudget, f.callBudget = grantLarge, 10<<20, 8<<20 // 2 MiB are for renewals
+			f.propose = grantLarge
+			f.responseBudget = 10 << 20
+			f.callBudget = 8 << 20 // 2 MiB are for renewals
 		})
 		_, conn := n.client()
 		for range testsize.Pick(200, 110) { // each counts as 170 KiB
-			require.NoError(t, errOf(sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, &leasepb.BatchRenewRequest{Renewals: manyRenewals(lease.MaxBatchRenew)})))
+			require.NoError(t, errOf(sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, fullBatch())))
 		}
 		synctest.Wait()
 		if used := gauge(t, n.testNode, "leasenode_call_bytes"); used < 1<<20 || used > 4<<20 {
@@ -240,7 +257,7 @@ func TestQueuedBatchesDoNotBlockOthers(t *testing.T) {
 		other, _ := n.client()
 		began := time.Now()
 		for range 3 {
-			if _, err := other.BatchRenew(testContext(t), &leasepb.BatchRenewRequest{Renewals: manyRenewals(lease.MaxBatchRenew)}); err != nil || time.Since(began) > 0 {
+			if _, err := other.BatchRenew(testContext(t), fullBatch()); err != nil || time.Since(began) > 0 {
 				t.Errorf("another client's BatchRenew after %v: %v, want immediate success", time.Since(began), err)
 			}
 		}
@@ -258,7 +275,7 @@ func TestQueuedListingsDoNotBlockOthers(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.callBudget = 4 << 20
 			for i := range 100 {
-				f.records = append(f.records, lease.Record{Key: fmt.Sprint(i), Owner: "o", Epoch: 1, Attributes: map[string]string{"a": strings.Repeat("x", largeValue)}})
+				f.records = append(f.records, lease.Record{Key: fmt.Sprint(i), Owner: "o", Epoch: 1, Attributes: largeAttributes()})
 			}
 		})
 		_, conn := n.client()
@@ -284,7 +301,7 @@ func TestBatchesWaitForResponseCapacity(t *testing.T) {
 		gate := blockProposals(n.testNode)
 		for range 5 {
 			_, conn := n.client()
-			require.NoError(t, errOf(sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, &leasepb.BatchRenewRequest{Renewals: manyRenewals(lease.MaxBatchRenew)})))
+			require.NoError(t, errOf(sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, fullBatch())))
 		}
 		for _, begun := range []int{2, 3, 4, 5, 5} {
 			synctest.Wait()
@@ -325,7 +342,7 @@ func TestUnreadSmallResponsesStayWithinTheBudget(t *testing.T) {
 				const budget, connections = 4 << 20, 6
 				n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 					f.responseBudget = budget
-					f.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, Attributes: map[string]string{"a": strings.Repeat("x", largeValue)}}}
+					f.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, Attributes: largeAttributes()}}
 				})
 				client, _ := n.client()
 				for range connections {
@@ -348,7 +365,8 @@ func TestUnreadSmallResponsesStayWithinTheBudget(t *testing.T) {
 				unread := gauge(t, n.testNode, unreadBytes)
 				closed := gauge(t, n.testNode, unreadClosed)
 				if unread > budget || unread < budget/4 || closed == 0 || closed == connections {
-					t.Errorf("%.0f bytes are unread, want 0.25 to 1 times %d; %.0f of %d connections were closed, want only some", unread, budget, closed, connections)
+					t.Errorf("%.0f bytes are unread, want 0.25 to 1 times %d; %.0f of %d connections were closed, want only some",
+						unread, budget, closed, connections)
 				}
 			})
 		})

@@ -47,7 +47,7 @@ type watchReader struct {
 }
 
 // read reads stream until it fails. writtenAt is when each log entry was written.
-func (r *watchReader) read(stream grpc.ServerStreamingClient[leasepb.WatchResponse], writtenAt *sync.Map) {
+func (r *watchReader) read(stream watchStream, writtenAt *sync.Map) {
 	for {
 		m, err := stream.Recv()
 		r.mu.Lock()
@@ -126,13 +126,15 @@ func unreadWatches(t *testing.T, connections, perConn int) {
 			t.Errorf("peak pending bytes = %.0f, want half to all of %d", highest, budget)
 		}
 		if closed < float64(connections)*3/4 || (perConn > 1 && closed != float64(connections)) {
-			t.Errorf("%v connections of %d were closed, want all (three quarters with one watch each)", closed, connections)
+			t.Errorf("%v connections of %d were closed, want all (three quarters with one watch each)",
+				closed, connections)
 		}
 		for i := range readers {
 			r := &readers[i]
 			r.mu.Lock()
 			if r.err != nil || len(r.events) != entries*24 || r.maxLatency > 2500*time.Millisecond {
-				t.Errorf("reader %d: %d events, the latest after %v: %v, want all events within 2.5s", i, len(r.events), r.maxLatency, r.err)
+				t.Errorf("reader %d: %d events, the latest after %v: %v, want all events within 2.5s",
+					i, len(r.events), r.maxLatency, r.err)
 			}
 			t.Logf("highest event latency: %v", r.maxLatency)
 			r.mu.Unlock()
@@ -149,15 +151,15 @@ func unreadWatches(t *testing.T, connections, perConn int) {
 //
 // The node cancels a watch whose message is unread for 30 s, so the test looks after 20 s and after 40 s.
 func TestWatchMessageCountsUntilReadOrClosed(t *testing.T) {
-	for name, release := range map[string]func(stream grpc.ServerStreamingClient[leasepb.WatchResponse], cancel func(), conn *grpc.ClientConn){
-		"by reading": func(stream grpc.ServerStreamingClient[leasepb.WatchResponse], _ func(), _ *grpc.ClientConn) {
+	for name, release := range map[string]func(stream watchStream, cancel func(), conn *grpc.ClientConn){
+		"by reading": func(stream watchStream, _ func(), _ *grpc.ClientConn) {
 			_, err := drain(stream)
 			if _, ok := errors.AsType[*lease.WatchTooSlowError](err); !ok {
 				t.Errorf("Recv = %v, want WatchTooSlowError", err)
 			}
 		},
-		"by cancelling": func(_ grpc.ServerStreamingClient[leasepb.WatchResponse], cancel func(), _ *grpc.ClientConn) { cancel() },
-		"by closing": func(_ grpc.ServerStreamingClient[leasepb.WatchResponse], _ func(), conn *grpc.ClientConn) {
+		"by cancelling": func(_ watchStream, cancel func(), _ *grpc.ClientConn) { cancel() },
+		"by closing": func(_ watchStream, _ func(), conn *grpc.ClientConn) {
 			_ = conn.Close()
 		},
 	} {
@@ -176,7 +178,8 @@ func TestWatchMessageCountsUntilReadOrClosed(t *testing.T) {
 				canceled := gauge(t, n.testNode, "leasenode_slow_watchers_total")
 				left := gauge(t, n.testNode, "leasenode_watchers")
 				if pending := gauge(t, n.testNode, pendingBytes); canceled != 1 || left != 0 || pending < 90_000 || pending > 110_000 {
-					t.Errorf("%v watches canceled, %v open, %v bytes pending, want 1, 0 and about 100000", canceled, left, pending)
+					t.Errorf("%v watches canceled, %v open, %v bytes pending, want 1, 0 and about 100000",
+						canceled, left, pending)
 				}
 				release(stream, cancel, conn)
 				synctest.Wait()
@@ -227,7 +230,7 @@ func TestWatchSmallMessagesBypassLargeOnes(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const budget = 1 << 20
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
-		var small []grpc.ServerStreamingClient[leasepb.WatchResponse]
+		var small []watchStream
 		for range 20 {
 			client, _ := n.client()
 			n.startWatch(client, &leasepb.WatchRequest{Prefix: "k/"})

@@ -119,7 +119,10 @@ func (l slowLeader) Invoke(ctx context.Context, _ string, _, reply any, _ ...grp
 	select {
 	case index := <-l.results:
 		state := reply.(*peerpb.StateResponse)
-		state.Id, state.Role, state.Healthy, state.AppliedIndex = "n1", string(api.RoleLeader), true, index
+		state.Id = "n1"
+		state.Role = string(api.RoleLeader)
+		state.Healthy = true
+		state.AppliedIndex = index
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
@@ -132,17 +135,19 @@ func TestWatchCanBeCanceledDuringLeaderQuery(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		results := make(chan uint64)
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
-			f.id, f.leads, f.peers["n1"] = "n2", false, slowLeader{results: results}
+			f.id = "n2"
+			f.leads = false
+			f.peers["n1"] = slowLeader{results: results}
 		})
 		client, _ := n.client()
-		startWatch := func() (grpc.ServerStreamingClient[leasepb.WatchResponse], context.CancelFunc) {
+		startWatch := func() (watchStream, context.CancelFunc) {
 			stream, cancel := n.startWatch(client, &leasepb.WatchRequest{})
 			synctest.Wait()
 			return stream, cancel
 		}
 		querying, _ := startWatch()
 		_, cancelWatch := startWatch()
-		var waiting []grpc.ServerStreamingClient[leasepb.WatchResponse]
+		var waiting []watchStream
 		for range 2 {
 			stream, _ := startWatch()
 			waiting = append(waiting, stream)
@@ -187,11 +192,13 @@ func TestWatchSendsPositionBeforeEvents(t *testing.T) {
 		began := time.Now()
 		first := recvUpdate(t, stream)
 		if first.Position != position(1) || len(first.Events) > 0 || time.Since(began) > 0 {
-			t.Fatalf("the first message is at %v and has %d events, after %v, want only position 1, immediately", first.Position, len(first.Events), time.Since(began))
+			t.Fatalf("the first message is at %v and has %d events, after %v, want only position 1, immediately",
+				first.Position, len(first.Events), time.Since(began))
 		}
 		n.Leader() // applies the entry
 		if part := recvUpdate(t, stream); part.Position != (lease.Position{}) || len(part.Events) == 0 || len(part.Events) == events {
-			t.Fatalf("the second message is at %v and has %d events, want part of the entry and no position", part.Position, len(part.Events))
+			t.Fatalf("the second message is at %v and has %d events, want part of the entry and no position",
+				part.Position, len(part.Events))
 		}
 		cancel()
 		resumed, _ := n.startWatch(client, &leasepb.WatchRequest{After: first.Position.String()})
@@ -236,7 +243,8 @@ func TestWatchSendsPositionFirstUnderLoad(t *testing.T) {
 		stream, cancel := n.watchFor(t, &leasepb.WatchRequest{})
 		first := recvUpdate(t, stream)
 		if first.Position == (lease.Position{}) || len(first.Events) > 0 {
-			t.Fatalf("the first message is at %v and has %d events, want only a position", first.Position, len(first.Events))
+			t.Fatalf("the first message is at %v and has %d events, want only a position",
+				first.Position, len(first.Events))
 		}
 		if next := recvUpdate(t, stream); len(next.Events) == 0 || next.Events[0].Index != first.Position.Index+1 {
 			t.Fatalf("update after %v = %+v, want events at the next index", first.Position, next)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"reflect"
 	"runtime"
 	"slices"
@@ -33,6 +32,8 @@ import (
 // and position(n) is the place in the stream after entry n. A watch with Sync first lists the current records,
 // in pages. The hook afterList lets a test change the state between two pages.
 
+type watchStream = grpc.ServerStreamingClient[leasepb.WatchResponse]
+
 // eventLogState exposes a fake node's records to its event log.
 type eventLogState struct{ *fakeNode }
 
@@ -58,7 +59,9 @@ func startWatched(t *testing.T, limits eventlog.Limits, options watch.Options) *
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {
 		f.eventLog = eventlog.Open(eventLogState{f}, limits)
 		node.Watch = options
-		f.leads, f.leader, f.applied = true, api.Leader{ID: "n1", APIAddr: "n1:7201"}, 0
+		f.leads = true
+		f.leader = api.Leader{ID: "n1", APIAddr: "n1:7201"}
+		f.applied = 0
 	})
 	t.Cleanup(n.eventLog.Close)
 	return n
@@ -71,7 +74,9 @@ func (f *fakeNode) applyEntry(changes ...eventlog.RecordChange) uint64 {
 	defer f.mu.Unlock()
 	f.applied++
 	for _, c := range changes {
-		at, found := slices.BinarySearchFunc(f.records, c.After.Key, func(r lease.Record, key string) int { return strings.Compare(r.Key, key) })
+		at, found := slices.BinarySearchFunc(f.records, c.After.Key, func(r lease.Record, key string) int {
+			return strings.Compare(r.Key, key)
+		})
 		if !found {
 			f.records = slices.Insert(f.records, at, lease.Record{})
 		}
@@ -91,17 +96,23 @@ func (f *fakeNode) applyEntry(changes ...eventlog.RecordChange) uint64 {
 // grantChange returns a grant of key at epoch 1. It lasts until at(1_000_000_000), so it expires only if a test
 // moves the clock.
 func grantChange(key string, attributes map[string]string) eventlog.RecordChange {
-	return eventlog.RecordChange{Op: lease.OpAcquire, After: &lease.Record{Key: key, Owner: "o", Epoch: 1, LeaseUntil: at(1_000_000_000), Attributes: attributes}}
+	return eventlog.RecordChange{Op: lease.OpAcquire, After: &lease.Record{
+		Key:        key,
+		Owner:      "o",
+		Epoch:      1,
+		LeaseUntil: at(1_000_000_000),
+		Attributes: attributes,
+	}}
 }
 
-func (n *testNode) watch(t *testing.T, req *leasepb.WatchRequest) grpc.ServerStreamingClient[leasepb.WatchResponse] {
+func (n *testNode) watch(t *testing.T, req *leasepb.WatchRequest) watchStream {
 	t.Helper()
 	stream, _ := n.watchFor(t, req)
 	return stream
 }
 
 // watchFor begins a watch that ends when cancel is called.
-func (n *testNode) watchFor(t *testing.T, req *leasepb.WatchRequest) (stream grpc.ServerStreamingClient[leasepb.WatchResponse], cancel context.CancelFunc) {
+func (n *testNode) watchFor(t *testing.T, req *leasepb.WatchRequest) (stream watchStream, cancel context.CancelFunc) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(testContext(t))
 	t.Cleanup(cancel)
@@ -110,7 +121,7 @@ func (n *testNode) watchFor(t *testing.T, req *leasepb.WatchRequest) (stream grp
 	return stream, cancel
 }
 
-func recvUpdate(t *testing.T, stream grpc.ServerStreamingClient[leasepb.WatchResponse]) lease.WatchUpdate {
+func recvUpdate(t *testing.T, stream watchStream) lease.WatchUpdate {
 	t.Helper()
 	m, err := stream.Recv()
 	require.NoError(t, err)
@@ -120,7 +131,7 @@ func recvUpdate(t *testing.T, stream grpc.ServerStreamingClient[leasepb.WatchRes
 }
 
 // drain reads until the stream fails, and returns the last position.
-func drain(stream grpc.ServerStreamingClient[leasepb.WatchResponse]) (last lease.Position, err error) {
+func drain(stream watchStream) (last lease.Position, err error) {
 	for {
 		m, err := stream.Recv()
 		if err != nil {
@@ -188,7 +199,8 @@ func TestWatchSplitsLargeEntryWithOnePosition(t *testing.T) {
 			continue // a progress message from before the entry
 		}
 		if u.Position != position(1) || messages < 3 || len(events) != len(changes) {
-			t.Errorf("%d messages with %d events up to %v, want at least 3 with all events up to position 1", messages, len(events), u.Position)
+			t.Errorf("%d messages with %d events up to %v, want at least 3 with all events up to position 1",
+				messages, len(events), u.Position)
 		}
 		break
 	}
@@ -208,15 +220,24 @@ func TestWatchCancelsSlowClient(t *testing.T) {
 		opts    watch.Options
 		entries int
 	}{
-		"unread events are compacted": {eventlog.Limits{Events: 100}, watch.Options{}, testsize.Pick(20_000, 6000)},
-		"send timeout":                {eventlog.Limits{}, watch.Options{SendTimeout: 100 * time.Millisecond}, 6000}, // all of them are kept
+		"unread events are compacted": {
+			limits:  eventlog.Limits{Events: 100},
+			opts:    watch.Options{},
+			entries: testsize.Pick(20_000, 6000),
+		},
+		"send timeout": {
+			limits:  eventlog.Limits{},
+			opts:    watch.Options{SendTimeout: 100 * time.Millisecond},
+			entries: 6000, // all of them are kept
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := startWatched(t, c.limits, c.opts)
-			var streams []grpc.ServerStreamingClient[leasepb.WatchResponse]
+			var streams []watchStream
 			// The clients run in this process. Fixed windows keep their buffers from distorting the heap
 			// measurement.
-			n.leases = leasepb.NewLeaseServiceClient(connect(t, strings.TrimPrefix(n.public.Target(), "passthrough:///"), grpc.WithInitialWindowSize(64<<10), grpc.WithInitialConnWindowSize(64<<10)))
+			n.leases = leasepb.NewLeaseServiceClient(connect(t, strings.TrimPrefix(n.public.Target(), "passthrough:///"),
+				grpc.WithInitialWindowSize(64<<10), grpc.WithInitialConnWindowSize(64<<10)))
 			for range 20 {
 				streams = append(streams, n.watch(t, &leasepb.WatchRequest{}))
 				recvUpdate(t, streams[len(streams)-1])
@@ -227,10 +248,13 @@ func TestWatchCancelsSlowClient(t *testing.T) {
 			}
 			require.NoError(t, n.eventLog.Await(testContext(t), uint64(c.entries)))
 			if c.opts.SendTimeout > 0 {
-				polltest.Eventually(t, 20*time.Second, "all watches are canceled", func() bool { return gauge(t, n, "leasenode_slow_watchers_total") == 20 })
+				polltest.Eventually(t, 20*time.Second, "all watches are canceled", func() bool {
+					return gauge(t, n, "leasenode_slow_watchers_total") == 20
+				})
 			}
 			grown := int64(liveHeap()) - int64(before)
-			t.Logf("after %d MB of events that 20 watchers have not read, the heap has %d MB more", c.entries*4/1000, grown>>20)
+			t.Logf("after %d MB of events that 20 watchers have not read, the heap has %d MB more",
+				c.entries*4/1000, grown>>20)
 			// The event log and the send budget take about 90 MB, plus the clients. A queue per watcher would take
 			// 20 times the size of the events.
 			if grown > 200<<20 {
@@ -238,15 +262,16 @@ func TestWatchCancelsSlowClient(t *testing.T) {
 			}
 			for _, stream := range streams {
 				last, err := drain(stream)
-				slow, ok := errors.AsType[*lease.WatchTooSlowError](err)
+				var slow *lease.WatchTooSlowError
+				require.ErrorAs(t, err, &slow)
+				require.Equal(t, "c-1", slow.Last.ClusterID)
 				// A message that timed out may still have been delivered.
-				if !ok || (c.opts.SendTimeout == 0 && last.Index > 0 && slow.Last != last) || slow.Last.ClusterID != "c-1" {
-					t.Fatalf("Recv after %v: %v, want WatchTooSlowError with the last position", last, err)
+				if c.opts.SendTimeout == 0 && last.Index > 0 {
+					require.Equal(t, last, slow.Last)
 				}
 			}
-			if canceled, now := gauge(t, n, "leasenode_slow_watchers_total"), gauge(t, n, "leasenode_watchers"); canceled != 20 || now != 0 {
-				t.Errorf("%v watches were canceled, %v are open, want 20 and 0", canceled, now)
-			}
+			assert.Equal(t, 20.0, gauge(t, n, "leasenode_slow_watchers_total"), "canceled watches")
+			assert.Zero(t, gauge(t, n, "leasenode_watchers"), "open watches")
 		})
 	}
 }
@@ -273,6 +298,27 @@ func gauge(t *testing.T, n *testNode, name string) float64 {
 	return 0
 }
 
+// changesAfterPage returns the changes that follow a page of a listing of "k/". Pages count from 1. Three keys get
+// the epoch page+1, and two are added, of which one has another prefix. The first page also retires a key.
+func changesAfterPage(page int) []eventlog.RecordChange {
+	var changes []eventlog.RecordChange
+	for _, key := range []string{"k/0000", "k/1500", "k/2499"} {
+		regrant := grantChange(key, nil)
+		regrant.Before = new(*regrant.After)
+		regrant.After.Epoch = uint64(page + 1)
+		changes = append(changes, regrant)
+	}
+	changes = append(changes, grantChange(fmt.Sprintf("k/0000/%d", page), nil))
+	changes = append(changes, grantChange(fmt.Sprintf("z/%d", page), nil))
+	if page == 1 {
+		retired := grantChange("k/0001", nil)
+		retired.Op = lease.OpRetire
+		retired.Before = retired.After
+		changes = append(changes, retired)
+	}
+	return changes
+}
+
 // Records before, at and after the cursor change between pages. The event log retains the changes of
 // only a few pages.
 func TestWatchListingIsConsistent(t *testing.T) {
@@ -286,20 +332,7 @@ func TestWatchListingIsConsistent(t *testing.T) {
 	n.locked(func() {
 		n.afterList = func() {
 			pages++
-			regrant := func(key string, epoch uint64) eventlog.RecordChange {
-				c := grantChange(key, nil)
-				c.Before = new(*c.After)
-				c.After.Epoch = epoch
-				return c
-			}
-			changes := []eventlog.RecordChange{regrant("k/0000", uint64(pages+1)), regrant("k/1500", uint64(pages+1)), regrant("k/2499", uint64(pages+1)), grantChange(fmt.Sprintf("k/0000/%d", pages), nil), grantChange(fmt.Sprintf("z/%d", pages), nil)}
-			if pages == 1 {
-				retired := grantChange("k/0001", nil)
-				retired.Op = lease.OpRetire
-				retired.Before = retired.After
-				changes = append(changes, retired)
-			}
-			n.applyEntry(changes...)
+			n.applyEntry(changesAfterPage(pages)...)
 		}
 	})
 	stream := n.watch(t, &leasepb.WatchRequest{Prefix: "k/", Sync: true})
@@ -332,9 +365,8 @@ func TestWatchListingIsConsistent(t *testing.T) {
 		}
 		want[fmt.Sprintf("k/0000/%d", i)] = *grantChange(fmt.Sprintf("k/0000/%d", i), nil).After
 	}
-	if u.Position != position(uint64(pages)) || !maps.EqualFunc(records, want, func(a, b lease.Record) bool { return reflect.DeepEqual(a, b) }) {
-		t.Errorf("at %v: %d records, want %d", u.Position, len(records), len(want))
-	}
+	assert.Equal(t, position(uint64(pages)), u.Position)
+	assert.Equal(t, want, records)
 	if next := recvUpdate(t, stream); len(next.Events) != 4 || next.Events[0].Index != u.Position.Index+1 {
 		t.Errorf("update after the listing = %+v, want 4 events at the next index", next)
 	}
@@ -377,7 +409,8 @@ func TestWatchListingCompletesRenewedRecords(t *testing.T) {
 			want = *replacement.After
 		}
 		if r := got[want.Key]; !reflect.DeepEqual(r, want) {
-			t.Fatalf("key %s at %v: epoch %d until %v with %d attributes, want epoch %d until %v with 1", want.Key, u.Position, r.Epoch, r.LeaseUntil, len(r.Attributes), want.Epoch, want.LeaseUntil)
+			t.Fatalf("key %s at %v: epoch %d until %v with %d attributes, want epoch %d until %v with 1",
+				want.Key, u.Position, r.Epoch, r.LeaseUntil, len(r.Attributes), want.Epoch, want.LeaseUntil)
 		}
 	}
 }
@@ -480,7 +513,10 @@ func TestWatchRejectsInvalidRequests(t *testing.T) {
 func TestWatchOnLaggingFollowerStartsAtLeaderIndex(t *testing.T) {
 	leader := startWatched(t, eventlog.Limits{}, watch.Options{})
 	follower := startWith(t, "n2", func(f *fakeNode, _ *api.Config) {
-		f.eventLog, f.leader, f.applied, f.peers["n1"] = eventlog.Open(eventLogState{f}, eventlog.Limits{}), api.Leader{ID: "n1"}, 0, leader.peer
+		f.eventLog = eventlog.Open(eventLogState{f}, eventlog.Limits{})
+		f.leader = api.Leader{ID: "n1"}
+		f.applied = 0
+		f.peers["n1"] = leader.peer
 	})
 	t.Cleanup(follower.eventLog.Close)
 	leader.applyEntry(grantChange("k", nil))
@@ -513,7 +549,10 @@ func TestWatchWithDeposedLeaderIsRetryable(t *testing.T) {
 		deposed.confirm = func(context.Context) error { return fmt.Errorf("deposed: %w", lease.ErrUnavailable) }
 	})
 	follower := startWith(t, "n2", func(f *fakeNode, _ *api.Config) {
-		f.eventLog, f.leader, f.applied, f.peers["n1"] = eventlog.Open(eventLogState{f}, eventlog.Limits{}), api.Leader{ID: "n1"}, 0, deposed.peer
+		f.eventLog = eventlog.Open(eventLogState{f}, eventlog.Limits{})
+		f.leader = api.Leader{ID: "n1"}
+		f.applied = 0
+		f.peers["n1"] = deposed.peer
 	})
 	t.Cleanup(follower.eventLog.Close)
 	for _, n := range []*testNode{deposed, follower} {

@@ -41,7 +41,9 @@ func languages() []language {
 		{name: "Go", command: func(t *testing.T) *exec.Cmd {
 			return exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestGoDriver$")
 		}},
-		{name: "TypeScript", command: func(t *testing.T) *exec.Cmd { return nodeCommand(t, "typescript/test/driver.js") }},
+		{name: "TypeScript", command: func(t *testing.T) *exec.Cmd {
+			return nodeCommand(t, "typescript/test/driver.js")
+		}},
 		{name: "Python", command: func(t *testing.T) *exec.Cmd { return python(t, nil, "python/tests/driver.py") }},
 	}
 }

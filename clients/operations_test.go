@@ -44,7 +44,9 @@ func awaitRenewal(cluster *clustertest.Cluster) {
 	t, c := cluster.T, cluster.Dial()
 	t.Helper()
 	before := read(t, c, scenarioKey).Record.LeaseUntil
-	cluster.Eventually("the lease is renewed", func(context.Context) bool { return read(t, c, scenarioKey).Record.LeaseUntil > before })
+	cluster.Eventually("the lease is renewed", func(context.Context) bool {
+		return read(t, c, scenarioKey).Record.LeaseUntil > before
+	})
 }
 
 func changeMember(cluster *clustertest.Cluster, action lease.MemberAction, node int) {

@@ -29,6 +29,8 @@ const (
 	scenarioTTLMs = 12_000
 	// scenarioLongTTLMs outlasts a scenario, so only a release frees the key.
 	scenarioLongTTLMs = 600_000
+	// minRestoredEpoch is below all epochs after a restore, which start at the Unix time in microseconds.
+	minRestoredEpoch = 1e15
 )
 
 // TestScenarios checks that the holders of all languages behave alike on real nodes.
@@ -39,41 +41,41 @@ func TestScenarios(t *testing.T) {
 		run   func(*testing.T, language)
 		quick bool
 	}{
-		{"release and shutdown", scenarioShutdown, true},
-		{"at least", scenarioAtLeast, false},
-		{"scheduled job", scenarioScheduledJob, false},
-		{"defaults", scenarioDefaults, false},
-		{"local waiters", scenarioLocalWaiters, false},
-		{"giving up by cancellation", scenarioGiveUp("cancel"), false},
-		{"giving up by shutdown", scenarioGiveUp("shutdown"), false},
-		{"giving up by timeout", scenarioTimeout, false},
-		{"giving up after eviction", scenarioEvictionAndShutdown, false},
-		{"mistakes in the work", scenarioMistakesInWork, false},
-		{"shutdown in the work", scenarioShutdownInWork, false},
-		{"forgotten release", scenarioForgottenRelease, false},
-		{"return with a lease", scenarioReturnWithLease, false},
-		{"return in an outage", scenarioReturnInOutage, false},
-		{"lost grant before an outage", scenarioLostGrantBeforeOutage, false},
-		{"release after an outage", scenarioReleaseAfterOutage, false},
-		{"maintenance", scenarioMaintenance, false},
-		{"membership", scenarioMembership, false},
-		{"CA rotation", scenarioCARotation, false},
-		{"token rotation", scenarioTokenRotation, false},
-		{"session at rest", scenarioAtRest, false},
-		{"session with a failed release", scenarioFailedRelease, false},
-		{"session lost by expiry", scenarioExpiredSession, false},
-		{"session with a revoked key", scenarioRevokedKey, false},
-		{"session with a release by another process", scenarioForeignRelease, false},
-		{"session with an acknowledgement by another process", scenarioForeignAcknowledgement, false},
-		{"frozen holder", scenarioFrozenHolder, false},
-		{"eviction", scenarioEviction, false},
-		{"outage", scenarioOutage, false},
-		{"frozen nodes", scenarioFrozenNodes, false},
-		{"silent connections", scenarioSilentConnections, false},
-		{"silent watch", scenarioSilentWatch, false},
-		{"wrong cluster", scenarioWrongCluster, false},
-		{"rollback and restore", scenarioRollback, false},
-		{"restore in place", scenarioRestoreInPlace, false},
+		{name: "release and shutdown", run: scenarioShutdown, quick: true},
+		{name: "at least", run: scenarioAtLeast},
+		{name: "scheduled job", run: scenarioScheduledJob},
+		{name: "defaults", run: scenarioDefaults},
+		{name: "local waiters", run: scenarioLocalWaiters},
+		{name: "giving up by cancellation", run: scenarioGiveUp("cancel")},
+		{name: "giving up by shutdown", run: scenarioGiveUp("shutdown")},
+		{name: "giving up by timeout", run: scenarioTimeout},
+		{name: "giving up after eviction", run: scenarioEvictionAndShutdown},
+		{name: "mistakes in the work", run: scenarioMistakesInWork},
+		{name: "shutdown in the work", run: scenarioShutdownInWork},
+		{name: "forgotten release", run: scenarioForgottenRelease},
+		{name: "return with a lease", run: scenarioReturnWithLease},
+		{name: "return in an outage", run: scenarioReturnInOutage},
+		{name: "lost grant before an outage", run: scenarioLostGrantBeforeOutage},
+		{name: "release after an outage", run: scenarioReleaseAfterOutage},
+		{name: "maintenance", run: scenarioMaintenance},
+		{name: "membership", run: scenarioMembership},
+		{name: "CA rotation", run: scenarioCARotation},
+		{name: "token rotation", run: scenarioTokenRotation},
+		{name: "session at rest", run: scenarioAtRest},
+		{name: "session with a failed release", run: scenarioFailedRelease},
+		{name: "session lost by expiry", run: scenarioExpiredSession},
+		{name: "session with a revoked key", run: scenarioRevokedKey},
+		{name: "session with a release by another process", run: scenarioForeignRelease},
+		{name: "session with an acknowledgement by another process", run: scenarioForeignAcknowledgement},
+		{name: "frozen holder", run: scenarioFrozenHolder},
+		{name: "eviction", run: scenarioEviction},
+		{name: "outage", run: scenarioOutage},
+		{name: "frozen nodes", run: scenarioFrozenNodes},
+		{name: "silent connections", run: scenarioSilentConnections},
+		{name: "silent watch", run: scenarioSilentWatch},
+		{name: "wrong cluster", run: scenarioWrongCluster},
+		{name: "rollback and restore", run: scenarioRollback},
+		{name: "restore in place", run: scenarioRestoreInPlace},
 	} {
 		t.Run(s.name, func(t *testing.T) {
 			if testing.Short() && !s.quick {
@@ -141,7 +143,9 @@ func scenarioAtLeast(t *testing.T, l language) {
 	d := l.start(t, driverConfig{TTLMs: 60_000}, cluster)
 	d.do(driverRequest{Op: "acquire", Key: "passed", AtLeastMs: 1}, "acquired")
 	granted := remaining(t, c, "passed")
-	cluster.Eventually("the minimum has passed", func(context.Context) bool { return remaining(t, c, "passed") < granted-50*time.Millisecond })
+	cluster.Eventually("the minimum has passed", func(context.Context) bool {
+		return remaining(t, c, "passed") < granted-50*time.Millisecond
+	})
 	d.do(driverRequest{Op: "release", Key: "passed"}, "released")
 	require.Zero(t, remaining(t, c, "passed"), "remaining time after the minimum")
 
@@ -235,7 +239,9 @@ func scenarioFrozenHolder(t *testing.T, l language) {
 	require.Equal(t, uint64(2), second.do(run, "started").Epoch, "epoch of the successor")
 	require.NoError(t, first.process.Signal(syscall.SIGCONT))
 	first.expect("stopped")
-	cluster.Eventually("a warning names the key", func(context.Context) bool { return strings.Contains(first.log(), scenarioKey) })
+	cluster.Eventually("a warning names the key", func(context.Context) bool {
+		return strings.Contains(first.log(), scenarioKey)
+	})
 	second.do(driverRequest{Op: "shutdown"}, "stopped")
 	require.Equal(t, uint64(3), first.expect("started").Epoch, "epoch after reacquiring")
 }
@@ -271,7 +277,9 @@ func scenarioWrongCluster(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	d := l.start(t, driverConfig{TTLMs: scenarioLongTTLMs, env: []string{"LEASENODE_CLUSTER_ID=OTHER"}}, cluster)
 	d.do(driverRequest{Op: "acquire", Key: scenarioKey}, "error") // the reason is OUTCOME_UNKNOWN if a timeout interrupts an attempt
-	cluster.Eventually("a warning names the expected cluster", func(context.Context) bool { return strings.Contains(d.log(), "OTHER") })
+	cluster.Eventually("a warning names the expected cluster", func(context.Context) bool {
+		return strings.Contains(d.log(), "OTHER")
+	})
 	require.Zero(t, remaining(t, cluster.Dial(), scenarioKey), "remaining time")
 }
 
@@ -301,7 +309,9 @@ func scenarioRollback(t *testing.T, l language) {
 	old.StartAll()
 	old.AwaitServing()
 	d.expect("stopped")
-	old.Eventually("a warning reports the rollback", func(context.Context) bool { return strings.Contains(d.log(), "rolled") })
+	old.Eventually("a warning reports the rollback", func(context.Context) bool {
+		return strings.Contains(d.log(), "rolled")
+	})
 
 	backup := filepath.Join(t.TempDir(), "backup")
 	for _, args := range [][]string{
@@ -311,7 +321,7 @@ func scenarioRollback(t *testing.T, l language) {
 		outputIn(t, ".", exec.CommandContext(t.Context(), old.Binary, args...))
 	}
 	old.KillAll()
-	if epoch := d.expect("started").Epoch; epoch < 1e15 {
+	if epoch := d.expect("started").Epoch; epoch < minRestoredEpoch {
 		t.Errorf("got epoch %d, want one of the restored cluster", epoch)
 	}
 }
@@ -348,12 +358,14 @@ func scenarioRestoreInPlace(t *testing.T, l language) {
 	late.send(driverRequest{Op: "run", Key: scenarioKey})
 	for _, d := range holders {
 		d.expect("stopped")
-		cluster.Eventually("the holder reaches the new cluster", func(context.Context) bool { return strings.Contains(d.log(), status.ClusterID) })
+		cluster.Eventually("the holder reaches the new cluster", func(context.Context) bool {
+			return strings.Contains(d.log(), status.ClusterID)
+		})
 	}
 
 	cli("init", "--restore", backup, "--hold-off", "3s")
 	for i, d := range append(holders, late) {
-		if epoch := d.expect("started").Epoch; epoch < 1e15 {
+		if epoch := d.expect("started").Epoch; epoch < minRestoredEpoch {
 			t.Errorf("holder %d got epoch %d, want one of the restored cluster", i, epoch)
 		}
 	}

@@ -38,7 +38,9 @@ func awaitAttached(cluster *clustertest.Cluster, former lease.SessionID, keys ..
 	cluster.Eventually("the keys share a new session", func(context.Context) bool {
 		session = read(cluster.T, c, keys[0]).Record.Session
 		return session != 0 && session != former &&
-			!slices.ContainsFunc(keys, func(key string) bool { return read(cluster.T, c, key).Record.Session != session })
+			!slices.ContainsFunc(keys, func(key string) bool {
+				return read(cluster.T, c, key).Record.Session != session
+			})
 	})
 	return session
 }
@@ -52,7 +54,9 @@ func scenarioAtRest(t *testing.T, l language) {
 	session := d.runAttached(cluster, scenarioKey, otherKey)
 	cluster.Eventually("only the session is renewed for a TTL", func(context.Context) bool {
 		now, entries := read(t, c, scenarioKey).Now, append(history(t, c, scenarioKey), history(t, c, otherKey)...)
-		return !slices.ContainsFunc(entries, func(e lease.HistoryEntry) bool { return now.Sub(e.At) <= scenarioTTLMs*time.Millisecond })
+		return !slices.ContainsFunc(entries, func(e lease.HistoryEntry) bool {
+			return now.Sub(e.At) <= scenarioTTLMs*time.Millisecond
+		})
 	})
 	d.wantRenewing(cluster)
 	require.Equal(t, session, awaitAttached(cluster, 0, scenarioKey, otherKey), "session")

@@ -160,7 +160,8 @@ func TestReadsAreMonotonicAcrossCommitsAndRestores(t *testing.T) {
 			applied := m.AppliedIndex()
 			view, err := m.List(query.List{})
 			if err != nil || view.Index < last || view.Index < applied {
-				t.Errorf("applied index %d: List() returned index %d after %d, %v; want no regression", applied, view.Index, last, err)
+				t.Errorf("applied index %d: List() returned index %d after %d, %v; want no regression",
+					applied, view.Index, last, err)
 				return
 			}
 			last = view.Index

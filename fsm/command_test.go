@@ -70,7 +70,16 @@ func TestEntryEncodingIsStable(t *testing.T) {
 }
 
 func TestEntryRoundTrip(t *testing.T) {
-	opening := fsm.Opening{Wall: startTime, Settings: fsm.Settings{MaxKeys: 1, MaxSessions: 5, HistoryGrants: 2, HistoryRenewals: 3, HistoryOperations: 4, MaxTTL: 500, EntryVersion: 3, RetireAfter: 3_600_000}}
+	opening := fsm.Opening{Wall: startTime, Settings: fsm.Settings{
+		MaxKeys:           1,
+		MaxSessions:       5,
+		HistoryGrants:     2,
+		HistoryRenewals:   3,
+		HistoryOperations: 4,
+		MaxTTL:            500,
+		EntryVersion:      3,
+		RetireAfter:       3_600_000,
+	}}
 	if got, err := fsm.DecodeOpening(fsm.EncodeOpening(opening)); err != nil || got != opening {
 		t.Errorf("DecodeOpening() = %v, %v; want %v", got, err, opening)
 	}
@@ -78,12 +87,22 @@ func TestEntryRoundTrip(t *testing.T) {
 	full.Attributes = map[string]string{"b": "1", "a": "2"}
 	delayed := release("k", "x", 1)
 	delayed.Keep = lease.MaxTTL
-	mutations := []lease.Mutation{full, delayed, renew("", "", 0, math.MinInt64), release("\xff", strings.Repeat("o", 5000), math.MaxUint64), forget("k", "x", 1)}
+	mutations := []lease.Mutation{
+		full,
+		delayed,
+		renew("", "", 0, math.MinInt64),
+		release("\xff", strings.Repeat("o", 5000), math.MaxUint64),
+		forget("k", "x", 1),
+	}
 	stamp, got, err := fsm.DecodeBatch(batch(testStamp, mutations...))
 	if err != nil || stamp != testStamp || !reflect.DeepEqual(got, mutations) {
 		t.Errorf("DecodeBatch() = %v, %v, %v; want %v, %v", stamp, got, err, testStamp, mutations)
 	}
-	mutations = []lease.Mutation{evict("k", 7, lease.EvictNow, "ops"), retire("k", lease.RetireWithFloor, "é"), evict("", 0, 99, "")}
+	mutations = []lease.Mutation{
+		evict("k", 7, lease.EvictNow, "ops"),
+		retire("k", lease.RetireWithFloor, "é"),
+		evict("", 0, 99, ""),
+	}
 	mutations = append(mutations, sessionMutations()...)
 	if _, got, err := fsm.DecodeBatch(batch(testStamp, mutations...)); err != nil || !reflect.DeepEqual(got, mutations) {
 		t.Errorf("DecodeBatch() = %v, %v; want %v", got, err, mutations)

@@ -8,6 +8,7 @@ import (
 	"math"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -33,19 +34,7 @@ type eventModel struct {
 // apply applies a log entry, given the outcomes of its mutations.
 func (m *eventModel) apply(index uint64, stamp fsm.Stamp, ops []lease.Mutation, outcomes []lease.Outcome) {
 	m.now = max(m.now, stamp.Reading)
-	var expired []lease.Record
-	for key, r := range m.live {
-		if r.ExpiredAt(m.now) {
-			expired = append(expired, r)
-			delete(m.live, key)
-		}
-	}
-	slices.SortFunc(expired, func(a, b lease.Record) int {
-		return cmp.Or(cmp.Compare(a.LeaseUntil, b.LeaseUntil), cmp.Compare(a.Key, b.Key))
-	})
-	for _, r := range expired {
-		m.events = append(m.events, lease.Event{Kind: lease.Expired, Record: r, Index: index, At: m.now, Wall: stamp.Wall})
-	}
+	m.expire(index, stamp)
 	for i, o := range outcomes {
 		for key, r := range m.live {
 			if o.Session != nil && r.Session == o.Session.Session.ID {
@@ -58,7 +47,14 @@ func (m *eventModel) apply(index uint64, stamp fsm.Stamp, ops []lease.Mutation, 
 		}
 		r := o.Result.Record
 		if ops[i].Op != lease.OpDetach {
-			m.events = append(m.events, lease.Event{Kind: lease.EventKindOf(ops[i].Op), Record: r, By: ops[i].By, Index: index, At: m.now, Wall: stamp.Wall})
+			m.events = append(m.events, lease.Event{
+				Kind:   lease.EventKindOf(ops[i].Op),
+				Record: r,
+				By:     ops[i].By,
+				Index:  index,
+				At:     m.now,
+				Wall:   stamp.Wall,
+			})
 		}
 		delete(m.live, r.Key)
 		if !r.ExpiredAt(m.now) {
@@ -67,11 +63,34 @@ func (m *eventModel) apply(index uint64, stamp fsm.Stamp, ops []lease.Mutation, 
 	}
 }
 
+// expire ends the leases whose time is up, ordered by their expiry and then by their key.
+func (m *eventModel) expire(index uint64, stamp fsm.Stamp) {
+	var expired []lease.Record
+	for key, r := range m.live {
+		if r.ExpiredAt(m.now) {
+			expired = append(expired, r)
+			delete(m.live, key)
+		}
+	}
+	slices.SortFunc(expired, func(a, b lease.Record) int {
+		return cmp.Or(cmp.Compare(a.LeaseUntil, b.LeaseUntil), cmp.Compare(a.Key, b.Key))
+	})
+	for _, r := range expired {
+		m.events = append(m.events, lease.Event{
+			Kind:   lease.Expired,
+			Record: r,
+			Index:  index,
+			At:     m.now,
+			Wall:   stamp.Wall,
+		})
+	}
+}
+
 // want returns the events that match a filter and follow the given index.
 func (m *eventModel) want(s query.KeyFilter, after uint64) (events []lease.Event) {
 	for _, e := range m.events {
 		key := e.Record.Key
-		hasPrefix := len(key) >= len(s.Prefix) && key[:len(s.Prefix)] == s.Prefix
+		hasPrefix := strings.HasPrefix(key, s.Prefix)
 		keyMatches := (s.Key == "" && hasPrefix) || s.Key == key
 		kindMatches := s.Renewals || e.Kind != lease.Renewed
 		if e.Index > after && kindMatches && keyMatches {
@@ -160,6 +179,7 @@ func TestEventsMatchModel(t *testing.T) {
 		var other *machine
 		machines := []*machine{one}
 		readers := map[*machine][]*eventReader{}
+		// join adds three watchers with random filters and budgets to m.
 		join := func(m *machine, after uint64) {
 			for range 3 {
 				r := watchEvents(t, m, drawFilter(rt), after)
@@ -167,6 +187,8 @@ func TestEventsMatchModel(t *testing.T) {
 				readers[m] = append(readers[m], r)
 			}
 		}
+
+		// Apply the log entry by entry, while watchers read at random times.
 		join(one, 0)
 		for i, log := range logs {
 			if i == snapshotAt {
@@ -190,6 +212,8 @@ func TestEventsMatchModel(t *testing.T) {
 				}
 			}
 		}
+
+		// Add more watchers, and check that all of them end up with the model's events.
 		machines = append(machines, late)
 		await(rt, late, late.AppliedIndex())
 		join(late, 0)
@@ -236,7 +260,9 @@ func TestEventLogMassExpiry(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	key := func(i int) string { return fmt.Sprintf("tenants/%06d", i) }
 	for i := range leases / perEntry {
-		m.do(mutationsFor(perEntry, func(j int) lease.Mutation { return acquire(key(i*perEntry+j), "x", "", time.Minute) })...)
+		m.do(mutationsFor(perEntry, func(j int) lease.Mutation {
+			return acquire(key(i*perEntry+j), "x", "", time.Minute)
+		})...)
 	}
 	await(t, m, m.index)
 	all := watchEvents(t, m, query.KeyFilter{}, m.index)
@@ -254,9 +280,10 @@ func TestEventLogMassExpiry(t *testing.T) {
 	for _, r := range []*eventReader{all, one} {
 		require.NoError(t, r.readTo(m.index))
 	}
-	if len(all.events) != leases+100 || len(one.events) != 2 || one.events[0].Kind != lease.Expired || one.events[1].Kind != lease.Acquired {
-		t.Fatalf("got %d events, and %+v for the last key; want one per expiry and acquire", len(all.events), one.events)
-	}
+	require.Equal(t, leases+100, len(all.events), "one event per expiry and acquire")
+	require.Len(t, one.events, 2, "events of the last key")
+	require.Equal(t, lease.Expired, one.events[0].Kind)
+	require.Equal(t, lease.Acquired, one.events[1].Kind)
 	for i, e := range all.events[:leases] {
 		if e.Kind != lease.Expired || e.Record.Key != key(i) || e.Record.Owner != "x" || e.Record.Epoch != 1 || e.Index != before+1 {
 			t.Fatalf("event %d = %+v, want the expiry of epoch 1 in key order", i, e)
@@ -320,7 +347,9 @@ func TestWatcherFailsAfterRestoreOrOverflow(t *testing.T) {
 	for name, lose := range map[string]func(m *machine) error{
 		"restore": func(m *machine) error { return m.restore(m.snapshot()) },
 		"overflow": func(m *machine) error {
-			m.do(mutationsFor(200, func(i int) lease.Mutation { return acquire(fmt.Sprint("filler/", i), "o", "", time.Hour) })...)
+			m.do(mutationsFor(200, func(i int) lease.Mutation {
+				return acquire(fmt.Sprint("filler/", i), "o", "", time.Hour)
+			})...)
 			return nil
 		},
 	} {
@@ -337,19 +366,26 @@ func TestWatcherFailsAfterRestoreOrOverflow(t *testing.T) {
 			await(t, m, m.index)
 			require.NoError(t, ahead.readTo(m.index))
 			require.NoError(t, lose(m))
-			polltest.Eventually(t, 20*time.Second, "the event log begins at the last entry", func() bool { return oldest(f.EventLog()) == m.index })
+			polltest.Eventually(t, 20*time.Second, "the event log begins at the last entry", func() bool {
+				return oldest(f.EventLog()) == m.index
+			})
 			if err := behind.readTo(m.index); !errors.Is(err, query.ErrRestored) {
 				t.Errorf("lagging watcher: got %v, want ErrRestored", err)
 			}
-			if err := ahead.readTo(m.index); (name == "overflow" && !errors.Is(err, query.ErrRestored)) || (name == "restore" && err != nil) {
-				t.Errorf("caught-up watcher: got %v, want ErrRestored only after an overflow", err)
+			err = ahead.readTo(m.index)
+			if name == "overflow" {
+				require.ErrorIs(t, err, query.ErrRestored, "the caught-up watcher has missed the fillers")
+			} else {
+				require.NoError(t, err, "the caught-up watcher has missed nothing")
 			}
+
 			after := watchEvents(t, m, query.KeyFilter{Prefix: "k"}, m.index)
 			m.since = time.Minute
 			m.do()
-			if err := after.readTo(m.index); err != nil || len(after.events) != 1 || after.events[0].Kind != lease.Expired || after.events[0].Record.Owner != "o" {
-				t.Errorf("new watcher read %v, %v; want one expiry", after.events, err)
-			}
+			require.NoError(t, after.readTo(m.index))
+			require.Len(t, after.events, 1)
+			require.Equal(t, lease.Expired, after.events[0].Kind)
+			require.Equal(t, "o", after.events[0].Record.Owner)
 		})
 	}
 }

@@ -89,9 +89,11 @@ func TestApplyRejectsBatchFromAnotherTerm(t *testing.T) {
 		}
 	}
 	now, end := m.Clock()
-	if now != instant(0) || end != instant(time.Second) || m.Keys() != 1 || m.get("k").Record.Epoch != 1 || m.AppliedIndex() != m.index {
-		t.Errorf("rejected batch changed the state: now %d, latest expiry %d, %d keys, %v", now, end, m.Keys(), m.get("k"))
-	}
+	require.Equal(t, instant(0), now)
+	require.Equal(t, instant(time.Second), end)
+	require.Equal(t, uint64(1), m.Keys())
+	require.Equal(t, uint64(1), m.get("k").Record.Epoch)
+	require.Equal(t, m.index, m.AppliedIndex())
 }
 
 func TestOpeningSetsClockAndSettingsOnce(t *testing.T) {
@@ -147,9 +149,11 @@ func TestApplyStopsAtInvalidEntry(t *testing.T) {
 				t.Errorf("response to the preceding entry = %v, want success", got[0])
 			}
 			checkStopped(t, m, got[1:])
-			if m.AppliedIndex() != applied || m.Keys() != 1 || m.get("good").Record.Epoch != 1 || m.lastDigest().Index != applied {
-				t.Errorf("applied index %d with %d keys, want the state after the preceding entry", m.AppliedIndex(), m.Keys())
-			}
+			// The state is that after the good entry.
+			require.Equal(t, applied, m.AppliedIndex())
+			require.Equal(t, uint64(1), m.Keys())
+			require.Equal(t, uint64(1), m.get("good").Record.Epoch)
+			require.Equal(t, applied, m.lastDigest().Index)
 		})
 	}
 }
@@ -204,7 +208,8 @@ func TestDigestRetention(t *testing.T) {
 	}
 	digests := m.Digests()
 	if len(digests) != 64 || digests[63].Index != m.index {
-		t.Fatalf("got %d digests up to index %d, want 64 up to the applied index", len(digests), digests[len(digests)-1].Index)
+		t.Fatalf("got %d digests up to index %d, want 64 up to the applied index",
+			len(digests), digests[len(digests)-1].Index)
 	}
 	for i, d := range digests {
 		want := uint64(64 * (23 + i))

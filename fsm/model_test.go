@@ -33,12 +33,25 @@ type model struct {
 
 type modelKey struct {
 	lease.Record
-	first    uint64      // the epoch before the first grant
-	attempts [][2]string // owner and request id of each grant
+	first    uint64         // the epoch before the first grant
+	attempts []modelAttempt // one for each grant
 }
 
-// decide applies m to the model. The first case that matches determines the verdict: "done" if m has changed
-// the record, "found" if it has succeeded without a change, and otherwise the name of the rejection.
+// modelAttempt identifies an acquire, so that its retries can be recognized.
+type modelAttempt struct{ owner, requestID string }
+
+// ownedBy reports whether m names the owner and the epoch of the latest grant.
+func (k *modelKey) ownedBy(m lease.Mutation) bool {
+	return k.Epoch > 0 && k.Owner == m.Owner && k.Epoch == m.Epoch
+}
+
+func (w *model) held(k *modelKey) bool { return w.now < k.LeaseUntil }
+
+func (w *model) left(k *modelKey) time.Duration { return max(0, k.LeaseUntil.Sub(w.now)) }
+
+// decide applies m to the model. The verdict is "done" if m has changed the record, "found" if it has succeeded
+// without a change, and otherwise the name of the rejection. For example, an acquire of a free key is "done", its
+// retry is "found", and another owner's acquire is then "held".
 func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duration) {
 	if m.Validate() != nil {
 		return "invalid", 0
@@ -47,78 +60,141 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 	if k == nil {
 		k = &modelKey{first: w.base}
 	}
-	held, isOwner := w.now < k.LeaseUntil, k.Epoch > 0 && k.Owner == m.Owner && k.Epoch == m.Epoch
-	left := max(0, k.LeaseUntil.Sub(w.now))
-	attempt := [2]string{m.Owner, m.RequestID}
+	switch m.Op {
+	case lease.OpAcquire:
+		return w.decideAcquire(k, m)
+	case lease.OpRenew:
+		return w.decideRenew(k, m)
+	case lease.OpRelease:
+		return w.decideRelease(k, m)
+	case lease.OpForget:
+		return w.decideForget(k, m)
+	case lease.OpDetach:
+		return w.decideDetach(k, m)
+	case lease.OpEvict:
+		return w.decideEvict(k, m)
+	case lease.OpRetire:
+		return w.decideRetire(k, m)
+	default:
+		panic("not an operation on a key: " + m.Op.String())
+	}
+}
+
+func (w *model) decideAcquire(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
+	attempt := modelAttempt{owner: m.Owner, requestID: m.RequestID}
 	remembered := k.attempts[max(0, len(k.attempts)-int(modelSettings.HistoryGrants)):] // still in the history
-	usedRecently := m.Mode == lease.RetireIdle && w.now.Sub(k.LeaseUntil) < time.Minute
-	wouldLoseFloor := m.Mode != lease.RetireWithFloor && k.ForgottenAtEpoch > 0
+	repeatsCurrentGrant := w.held(k) && k.attempts[len(k.attempts)-1] == attempt
 	switch {
-	case m.Op == lease.OpDetach && w.usable(m) == nil:
-		return "session lost", 0
-	case m.Op == lease.OpDetach && k.Session != m.Session:
-		return "found", left
-	case m.Op == lease.OpDetach:
+	case m.RequestID != "" && repeatsCurrentGrant && !k.Evicted:
+		return "found", min(w.left(k), m.TTL)
+	case m.RequestID != "" && slices.Contains(remembered, attempt):
+		return "lost", w.left(k)
+	case w.held(k):
+		return "held", w.left(k)
+	case k.Epoch == 0 && len(w.keys) == int(modelSettings.MaxKeys):
+		return "exhausted", 0
+	default:
 		w.detach(k)
-		return "done", left
-	case m.Op == lease.OpEvict && (k.Epoch == 0 || k.Epoch != m.Epoch):
-		return "lost", left
-	case m.Op == lease.OpEvict && (!held || (k.Evicted && m.Mode == lease.EvictAtEnd)):
-		return "found", left
-	case m.Op == lease.OpEvict:
+		k.attempts = append(k.attempts, attempt)
+		k.Record = lease.Record{
+			Key:              m.Key,
+			Owner:            m.Owner,
+			Epoch:            k.first + uint64(len(k.attempts)),
+			LeaseUntil:       w.now.Add(m.TTL),
+			ForgottenAtEpoch: k.ForgottenAtEpoch,
+		}
+		w.keys[m.Key] = k
+		return "done", m.TTL
+	}
+}
+
+func (w *model) decideRenew(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
+	switch {
+	case !k.ownedBy(m) || !w.held(k) || k.Evicted:
+		return "lost", w.left(k)
+	case w.usable(m) != nil && k.Session != m.Session && w.hasCapacity(w.usable(m)):
+		w.detach(k)
+		w.usable(m).Leases++
+		k.Session = m.Session
+		k.LeaseUntil = max(k.LeaseUntil, w.now.Add(m.TTL), w.usable(m).Until)
+		return "done", m.TTL
+	case w.now.Add(m.TTL) > k.LeaseUntil:
+		k.LeaseUntil = w.now.Add(m.TTL)
+		return "done", m.TTL
+	default:
+		return "found", min(w.left(k), m.TTL)
+	}
+}
+
+func (w *model) decideRelease(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
+	switch {
+	case !k.ownedBy(m):
+		return "lost", w.left(k)
+	case w.held(k):
+		w.detach(k)
+		k.LeaseUntil = w.now
+		return "done", 0
+	default:
+		return "found", w.left(k)
+	}
+}
+
+func (w *model) decideForget(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
+	switch {
+	case !k.ownedBy(m) || !w.held(k):
+		return "lost", w.left(k)
+	case k.ForgottenAtEpoch < k.Epoch:
+		w.detach(k)
+		k.ForgottenAtEpoch = k.Epoch
+		return "done", w.left(k)
+	default:
+		return "found", w.left(k)
+	}
+}
+
+func (w *model) decideDetach(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
+	switch {
+	case w.usable(m) == nil:
+		return "session lost", 0
+	case k.Session != m.Session:
+		return "found", w.left(k)
+	default:
+		w.detach(k)
+		return "done", w.left(k)
+	}
+}
+
+func (w *model) decideEvict(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
+	switch {
+	case k.Epoch == 0 || k.Epoch != m.Epoch:
+		return "lost", w.left(k)
+	case !w.held(k) || (k.Evicted && m.Mode == lease.EvictAtEnd):
+		return "found", w.left(k)
+	default:
 		w.detach(k)
 		k.Evicted = true
 		if m.Mode == lease.EvictNow {
 			k.LeaseUntil = w.now
 		}
-		return "done", max(0, k.LeaseUntil.Sub(w.now))
-	case m.Op == lease.OpRetire && k.Epoch == 0:
+		return "done", w.left(k)
+	}
+}
+
+func (w *model) decideRetire(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
+	usedRecently := m.Mode == lease.RetireIdle && w.now.Sub(k.LeaseUntil) < time.Minute
+	wouldLoseFloor := m.Mode != lease.RetireWithFloor && k.ForgottenAtEpoch > 0
+	switch {
+	case k.Epoch == 0:
 		return "found", 0
-	case m.Op == lease.OpRetire && held:
-		return "held", left
-	case m.Op == lease.OpRetire && (usedRecently || wouldLoseFloor):
+	case w.held(k):
+		return "held", w.left(k)
+	case usedRecently || wouldLoseFloor:
 		return "in use", 0
-	case m.Op == lease.OpRetire:
+	default:
 		w.detach(k)
 		w.base = max(w.base, k.Epoch)
 		delete(w.keys, m.Key)
 		return "done", 0
-	case m.Op == lease.OpAcquire && m.RequestID != "" && held && !k.Evicted && k.attempts[len(k.attempts)-1] == attempt:
-		return "found", min(left, m.TTL)
-	case m.Op == lease.OpAcquire && m.RequestID != "" && slices.Contains(remembered, attempt):
-		return "lost", left
-	case m.Op == lease.OpAcquire && held:
-		return "held", left
-	case m.Op == lease.OpAcquire && k.Epoch == 0 && len(w.keys) == int(modelSettings.MaxKeys):
-		return "exhausted", 0
-	case m.Op == lease.OpAcquire:
-		w.detach(k)
-		k.attempts = append(k.attempts, attempt)
-		k.Record = lease.Record{Key: m.Key, Owner: m.Owner, Epoch: k.first + uint64(len(k.attempts)), LeaseUntil: w.now.Add(m.TTL), ForgottenAtEpoch: k.ForgottenAtEpoch}
-		w.keys[m.Key] = k
-		return "done", m.TTL
-	case !isOwner || (m.Op != lease.OpRelease && !held) || (m.Op == lease.OpRenew && k.Evicted):
-		return "lost", left
-	case m.Op == lease.OpRenew && w.usable(m) != nil && k.Session != m.Session && w.hasCapacity(w.usable(m)):
-		w.detach(k)
-		w.usable(m).Leases++
-		k.Session, k.LeaseUntil = m.Session, max(k.LeaseUntil, w.now.Add(m.TTL), w.usable(m).Until)
-		return "done", m.TTL
-	case m.Op == lease.OpRenew && w.now.Add(m.TTL) > k.LeaseUntil:
-		k.LeaseUntil = w.now.Add(m.TTL)
-		return "done", m.TTL
-	case m.Op == lease.OpRelease && held:
-		w.detach(k)
-		k.LeaseUntil = w.now
-		return "done", 0
-	case m.Op == lease.OpForget && k.ForgottenAtEpoch < k.Epoch:
-		w.detach(k)
-		k.ForgottenAtEpoch = k.Epoch
-		return "done", left
-	case m.Op == lease.OpRenew:
-		return "found", min(left, m.TTL)
-	default:
-		return "found", left
 	}
 }
 
@@ -218,7 +294,10 @@ func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]lease.Mutation) {
 		entryKind := 19 - rapid.IntRange(0, 19).Draw(t, "kind") // rapid favors low numbers
 		if entryKind == newTerm || term == 0 {
 			term++
-			add(raft.LogCommand, fsm.EncodeOpening(fsm.Opening{Wall: startTime.Add(time.Duration(index) * time.Hour), Settings: modelSettings}))
+			add(raft.LogCommand, fsm.EncodeOpening(fsm.Opening{
+				Wall:     startTime.Add(time.Duration(index) * time.Hour),
+				Settings: modelSettings,
+			}))
 			continue
 		}
 		if entryKind == configuration {
@@ -305,6 +384,7 @@ func checkHistories(t *rapid.T, m *machine, w *model) {
 		if err != nil || !reflect.DeepEqual(view, query.View{Record: k.Record, Now: w.now, Index: view.Index}) {
 			t.Fatalf("Get() = %v, %v; want %v", view, err, k.Record)
 		}
+		retainedGrants := min(k.Epoch-k.first, modelSettings.HistoryGrants)
 		grants := uint64(0)
 		renewals := uint64(0)
 		for _, e := range m.history(key, 3) {
@@ -314,15 +394,17 @@ func checkHistories(t *rapid.T, m *machine, w *model) {
 			case lease.OpRenew:
 				renewals++
 			}
-			if want := k.Epoch - min(k.Epoch-k.first, modelSettings.HistoryGrants) + grants; e.Epoch != want {
-				t.Fatalf("history has epoch %d after %d grants of a key at epoch %d, want %d", e.Epoch, grants, k.Epoch, want)
+			if want := k.Epoch - retainedGrants + grants; e.Epoch != want {
+				t.Fatalf("history has epoch %d after %d grants of a key at epoch %d, want %d",
+					e.Epoch, grants, k.Epoch, want)
 			}
-			if e.Op == lease.OpAcquire && e.Owner != k.attempts[e.Epoch-k.first-1][0] {
+			if e.Op == lease.OpAcquire && e.Owner != k.attempts[e.Epoch-k.first-1].owner {
 				t.Fatalf("history attributes epoch %d to the wrong owner %q", e.Epoch, e.Owner)
 			}
 		}
-		if grants != min(k.Epoch-k.first, modelSettings.HistoryGrants) || renewals > modelSettings.HistoryRenewals {
-			t.Fatalf("history retains %d grants and %d renewals at epoch %d, want the configured limits", grants, renewals, k.Epoch)
+		if grants != retainedGrants || renewals > modelSettings.HistoryRenewals {
+			t.Fatalf("history retains %d grants and %d renewals at epoch %d, want the configured limits",
+				grants, renewals, k.Epoch)
 		}
 	}
 }

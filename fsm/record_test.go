@@ -84,12 +84,12 @@ func TestRecordRejectsMisorderedRenewals(t *testing.T) {
 		index, at byte
 		corrupt   bool
 	}{
-		"between":                   {3, 15, false},
-		"last":                      {5, 20, false},
-		"position of the grant":     {2, 10, true},
-		"position of the forget":    {4, 20, true},
-		"earlier than the previous": {5, 19, true},
-		"later than the next":       {3, 21, true},
+		"between":                   {index: 3, at: 15},
+		"last":                      {index: 5, at: 20},
+		"position of the grant":     {index: 2, at: 10, corrupt: true},
+		"position of the forget":    {index: 4, at: 20, corrupt: true},
+		"earlier than the previous": {index: 5, at: 19, corrupt: true},
+		"later than the next":       {index: 3, at: 21, corrupt: true},
 	} {
 		// An acquire at index 2 and time 10, a forget at index 4 and time 20, and the renewal.
 		value := []byte{

@@ -32,7 +32,15 @@ func restoreSteps() []fsm.RestoreStep {
 	return []fsm.RestoreStep{
 		{ID: "r", Begin: &fsm.RestoreBegin{
 			BaseEpoch: 1000, LongestTTL: time.Minute, Keys: 2, HoldOff: time.Minute,
-			Settings: fsm.Settings{MaxKeys: 1, MaxSessions: 5, HistoryGrants: 2, HistoryRenewals: 3, HistoryOperations: 4, MaxTTL: 86_400_000, EntryVersion: 3},
+			Settings: fsm.Settings{
+				MaxKeys:           1,
+				MaxSessions:       5,
+				HistoryGrants:     2,
+				HistoryRenewals:   3,
+				HistoryOperations: 4,
+				MaxTTL:            86_400_000,
+				EntryVersion:      3,
+			},
 		}},
 		{ID: "r", Records: []lease.Record{
 			{Key: "a", Owner: "x", Epoch: 300, ForgottenAtEpoch: 7, Attributes: map[string]string{"addr": "h:1"}},
@@ -80,7 +88,11 @@ func TestRestoreInSteps(t *testing.T) {
 	// Retried and premature steps change nothing, and the response says where to resume. The progress
 	// also survives a snapshot.
 	m = m.restored()
-	for _, s := range []fsm.RestoreStep{steps[beginStep], one, {ID: "r", After: "b", Records: []lease.Record{{Key: "c", Owner: "x", Epoch: 9}}}} {
+	for _, s := range []fsm.RestoreStep{
+		steps[beginStep],
+		one,
+		{ID: "r", After: "b", Records: []lease.Record{{Key: "c", Owner: "x", Epoch: 9}}},
+	} {
 		if got, want := m.mustStep(s), (lease.RestoreProgress{LastKey: "a", Keys: 1, BaseEpoch: 1000}); got != want {
 			t.Errorf("step(%+v) = %+v, want unchanged progress", s, got)
 		}
@@ -99,7 +111,14 @@ func TestRestoreInSteps(t *testing.T) {
 	m.since = time.Minute
 	rejected(time.Second)
 	m.since = time.Minute + time.Second
-	a := lease.Record{Key: "a", Owner: "x", Epoch: 1000, LeaseUntil: instant(0), ForgottenAtEpoch: 7, Attributes: map[string]string{"addr": "h:1"}}
+	a := lease.Record{
+		Key:              "a",
+		Owner:            "x",
+		Epoch:            1000,
+		LeaseUntil:       instant(0),
+		ForgottenAtEpoch: 7,
+		Attributes:       map[string]string{"addr": "h:1"},
+	}
 	if got := m.get("a").Record; !reflect.DeepEqual(got, a) {
 		t.Errorf("restored record = %+v, want a free key at the base epoch", got)
 	}
@@ -245,7 +264,11 @@ func TestRestoreNeverReusesEpochs(t *testing.T) {
 		b, records := readBackup(t, backup)
 		m := openMachine(t, fsm.Settings{})
 		// Each entry after the backup has at most five grants.
-		begin := &fsm.RestoreBegin{BaseEpoch: max(b.BaseEpoch, b.HighestEpoch) + 5*uint64(len(logs)-saved) + 1, Keys: b.Keys, Settings: b.Settings}
+		begin := &fsm.RestoreBegin{
+			BaseEpoch: max(b.BaseEpoch, b.HighestEpoch) + 5*uint64(len(logs)-saved) + 1,
+			Keys:      b.Keys,
+			Settings:  b.Settings,
+		}
 		m.mustStep(fsm.RestoreStep{ID: "r", Begin: begin})
 		if len(records) > 0 {
 			m.mustStep(fsm.RestoreStep{ID: "r", Records: records})

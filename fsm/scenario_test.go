@@ -21,6 +21,13 @@ import (
 // TestScenarios runs the files in testdata/scenarios. They have commands, each followed by its
 // results in lines that begin with "=". Lines that begin with "+" are mutations in the same
 // entry as the previous one. Run it with -update to write the results again, and review them.
+//
+// Here x and y ask for the key k in one entry:
+//
+//	acquire k x ttl=1s
+//	+acquire k y ttl=1s
+//	= done: k of x epoch 1 until 1s at 0s, 1s left
+//	= held: k of x epoch 1 until 1s, 1s left
 func TestScenarios(t *testing.T) {
 	paths, err := filepath.Glob("testdata/scenarios/*.txt")
 	if err != nil || len(paths) == 0 {

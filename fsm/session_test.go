@@ -45,7 +45,9 @@ func (m *machine) fillSession(n int, key func(int) string) lease.SessionID {
 	for first := 0; first < n; first += perEntry {
 		size := min(perEntry, n-first)
 		m.do(mutationsFor(size, func(i int) lease.Mutation { return acquire(key(first+i), "x", "", time.Second) })...)
-		m.do(mutationsFor(size, func(i int) lease.Mutation { return inSession(id, renew(key(first+i), "x", 1, time.Second)) })...)
+		m.do(mutationsFor(size, func(i int) lease.Mutation {
+			return inSession(id, renew(key(first+i), "x", 1, time.Second))
+		})...)
 		await(m.t, m, m.index)
 	}
 	return id

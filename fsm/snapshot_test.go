@@ -145,11 +145,26 @@ func TestSnapshotRejectsInvalidRecords(t *testing.T) {
 		record    lease.Record
 		grantedAt uint64
 	}{
-		"valid":                   {lease.Record{Key: "k", Owner: "x", Epoch: 7, LeaseUntil: instant(0)}, 1},
-		"after the latest expiry": {lease.Record{Key: "k", Owner: "x", Epoch: 7, LeaseUntil: instant(1)}, 1},
-		"granted after the state": {lease.Record{Key: "k", Owner: "x", Epoch: 7, LeaseUntil: instant(0)}, 9},
-		"invalid owner":           {lease.Record{Key: "k", Owner: " ", Epoch: 7, LeaseUntil: instant(0)}, 1},
-		"invalid key":             {lease.Record{Key: "k\n", Owner: "x", Epoch: 7, LeaseUntil: instant(0)}, 1},
+		"valid": {
+			record:    lease.Record{Key: "k", Owner: "x", Epoch: 7, LeaseUntil: instant(0)},
+			grantedAt: 1,
+		},
+		"after the latest expiry": {
+			record:    lease.Record{Key: "k", Owner: "x", Epoch: 7, LeaseUntil: instant(1)},
+			grantedAt: 1,
+		},
+		"granted after the state": {
+			record:    lease.Record{Key: "k", Owner: "x", Epoch: 7, LeaseUntil: instant(0)},
+			grantedAt: 9,
+		},
+		"invalid owner": {
+			record:    lease.Record{Key: "k", Owner: " ", Epoch: 7, LeaseUntil: instant(0)},
+			grantedAt: 1,
+		},
+		"invalid key": {
+			record:    lease.Record{Key: "k\n", Owner: "x", Epoch: 7, LeaseUntil: instant(0)},
+			grantedAt: 1,
+		},
 	} {
 		m := openMachine(t, fsm.Settings{})
 		m.mustApply(acquire("j", "x", "", lease.MinTTL))
@@ -212,7 +227,8 @@ func TestSnapshotWriteErrorCancelsSink(t *testing.T) {
 	defer s.Release()
 	to := &failingSink{left: 10}
 	if err := s.Persist(to); !errors.Is(err, errSink) || !to.cancelled || to.closed {
-		t.Errorf("Persist() = %v, canceled %v, closed %v; want the write error and a canceled sink", err, to.cancelled, to.closed)
+		t.Errorf("Persist() = %v, canceled %v, closed %v; want the write error and a canceled sink",
+			err, to.cancelled, to.closed)
 	}
 }
 
@@ -311,6 +327,7 @@ func TestSnapshotRejectsInvalidFrameSequences(t *testing.T) {
 		content := slices.Concat(append([][]byte{header}, frames...)...)
 		return fixChecksum(append(content, make([]byte, checksumBytes)...))
 	}
+	insertAt := func(i int, frame []byte) []byte { return join(slices.Insert(slices.Clone(all), i, frame)...) }
 	require.NoError(t, fsm.CheckSnapshot(bytes.NewReader(join(all...))))
 	last := len(all) - 1
 	if !bytes.Equal(all[last], []byte{frameEnd, 4, 0, 2, 3, 2}) {
@@ -320,18 +337,18 @@ func TestSnapshotRejectsInvalidFrameSequences(t *testing.T) {
 	moreKeys[2+4+9+9]++ // skip the kind, the length, four 1-byte varints and two 9-byte varints
 	for name, data := range map[string][]byte{
 		"no meta":                         join(all[1:]...),
-		"meta twice":                      join(slices.Insert(slices.Clone(all), 0, all[0])...),
+		"meta twice":                      insertAt(0, all[0]),
 		"records swapped":                 join(slices.Concat(all[:1], all[2:3], all[1:2], all[3:])...),
-		"duplicate record":                join(slices.Insert(slices.Clone(all), 1, all[1])...),
+		"duplicate record":                insertAt(1, all[1]),
 		"missing record":                  join(slices.Delete(slices.Clone(all), 1, 2)...),
 		"missing operation":               join(slices.Delete(slices.Clone(all), 3, 4)...),
 		"no end":                          join(all[:last]...),
 		"end twice":                       join(append(slices.Clone(all), all[last])...),
-		"unknown frame kind":              join(slices.Insert(slices.Clone(all), last, []byte{frameUnknown, 0})...),
-		"oversized frame":                 join(slices.Insert(slices.Clone(all), last, []byte{frameRenewals, 0xff, 0xff, 0xff, 0x7f})...),
+		"unknown frame kind":              insertAt(last, []byte{frameUnknown, 0}),
+		"oversized frame":                 insertAt(last, []byte{frameRenewals, 0xff, 0xff, 0xff, 0x7f}),
 		"missing operation, adjusted end": join(slices.Concat(all[:3], all[4:last], [][]byte{{frameEnd, 4, 0, 2, 2, 2}})...),
 		"wrong key count":                 join(slices.Insert(slices.Clone(all[1:]), 0, moreKeys)...),
-		"an empty operation":              join(slices.Insert(slices.Clone(all), last, []byte{frameRenewals, 0})...),
+		"an empty operation":              insertAt(last, []byte{frameRenewals, 0}),
 	} {
 		var corrupt *fsm.CorruptSnapshotError
 		if err := fsm.CheckSnapshot(bytes.NewReader(data)); !errors.As(err, &corrupt) {

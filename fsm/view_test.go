@@ -37,20 +37,39 @@ func TestListPages(t *testing.T) {
 		next  string
 		more  bool
 	}{
-		"all":                    {query.List{}, "a b1 b2 b3 b4 c", "c", false},
-		"prefix":                 {query.List{Prefix: "b"}, "b1 b2 b3 b4", "b4", false},
-		"limit":                  {query.List{Prefix: "b", Limit: 2}, "b1 b2", "b2", true},
-		"limit at the end":       {query.List{Prefix: "b", Limit: 4}, "b1 b2 b3 b4", "b4", false},
-		"after":                  {query.List{Prefix: "b", After: "b2", Limit: 1}, "b3", "b3", true},
-		"after a missing key":    {query.List{Prefix: "b", After: "b11"}, "b2 b3 b4", "b4", false},
-		"after before prefix":    {query.List{Prefix: "b", After: "a"}, "b1 b2 b3 b4", "b4", false},
-		"after the last":         {query.List{Prefix: "b", After: "b4"}, "", "b4", false},
-		"bytes":                  {query.List{MaxBytes: 13}, "a b1", "b1", true},
-		"bytes below one record": {query.List{MaxBytes: 1}, "a", "a", true},
-		"held":                   {query.List{Selection: lease.HeldOnly, Prefix: "b"}, "b1 b4", "b4", false},
-		"examined":               {query.List{Selection: lease.HeldOnly, MaxExamined: 3}, "a b1", "b2", true},
-		"examined and no hits":   {query.List{Selection: lease.HeldOnly, After: "b1", MaxExamined: 2}, "", "b3", true},
-		"no such prefix":         {query.List{Prefix: "x"}, "", "", false},
+		"all":              {query: query.List{}, keys: "a b1 b2 b3 b4 c", next: "c"},
+		"prefix":           {query: query.List{Prefix: "b"}, keys: "b1 b2 b3 b4", next: "b4"},
+		"limit":            {query: query.List{Prefix: "b", Limit: 2}, keys: "b1 b2", next: "b2", more: true},
+		"limit at the end": {query: query.List{Prefix: "b", Limit: 4}, keys: "b1 b2 b3 b4", next: "b4"},
+		"after": {
+			query: query.List{Prefix: "b", After: "b2", Limit: 1},
+			keys:  "b3",
+			next:  "b3",
+			more:  true,
+		},
+		"after a missing key":    {query: query.List{Prefix: "b", After: "b11"}, keys: "b2 b3 b4", next: "b4"},
+		"after before prefix":    {query: query.List{Prefix: "b", After: "a"}, keys: "b1 b2 b3 b4", next: "b4"},
+		"after the last":         {query: query.List{Prefix: "b", After: "b4"}, keys: "", next: "b4"},
+		"bytes":                  {query: query.List{MaxBytes: 13}, keys: "a b1", next: "b1", more: true},
+		"bytes below one record": {query: query.List{MaxBytes: 1}, keys: "a", next: "a", more: true},
+		"held": {
+			query: query.List{Selection: lease.HeldOnly, Prefix: "b"},
+			keys:  "b1 b4",
+			next:  "b4",
+		},
+		"examined": {
+			query: query.List{Selection: lease.HeldOnly, MaxExamined: 3},
+			keys:  "a b1",
+			next:  "b2",
+			more:  true,
+		},
+		"examined and no hits": {
+			query: query.List{Selection: lease.HeldOnly, After: "b1", MaxExamined: 2},
+			keys:  "",
+			next:  "b3",
+			more:  true,
+		},
+		"no such prefix": {query: query.List{Prefix: "x"}, keys: "", next: ""},
 	} {
 		view, err := m.List(c.query)
 		if err != nil || keysOf(view) != c.keys || view.Next != c.next || view.More != c.more || view.Now != instant(0) {
@@ -63,29 +82,47 @@ func TestListPages(t *testing.T) {
 // next is the ordinal of the last operation that the page has examined.
 func TestHistoryPages(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
-	m.do(acquire("a", "owner", "", time.Second), acquire("b", "owner", "", time.Second), renew("a", "owner", 1, 2*time.Second), release("a", "owner", 1))
+	m.do(
+		acquire("a", "owner", "", time.Second),
+		acquire("b", "owner", "", time.Second),
+		renew("a", "owner", 1, 2*time.Second),
+		release("a", "owner", 1),
+	)
 	for name, c := range map[string]struct {
 		query query.History
 		ops   string
 		next  uint32
 		more  bool
 	}{
-		"all":              {query.History{}, "acquire acquire renew release", 3, false},
-		"limit":            {query.History{Limit: 3}, "acquire acquire renew", 2, true},
-		"after":            {query.History{After: query.OpPosition{Index: 2, Ordinal: 1}}, "renew release", 3, false},
-		"after the last":   {query.History{After: query.OpPosition{Index: 2, Ordinal: 3}}, "", 3, false},
-		"key":              {query.History{Key: "a"}, "acquire renew release", 3, false},
-		"prefix":           {query.History{Prefix: "b"}, "acquire", 3, false},
-		"prefix, limit":    {query.History{Prefix: "a", Limit: 2}, "acquire renew", 2, true},
-		"prefix, no match": {query.History{Prefix: "ab"}, "", 3, false},
-		"key, limit":       {query.History{Key: "a", Limit: 2}, "acquire renew", 2, true},
-		"key, after":       {query.History{Key: "a", After: query.OpPosition{Index: 2, Ordinal: 1}}, "renew release", 3, false},
-		"key, bytes":       {query.History{Key: "a", MaxBytes: 12}, "acquire renew", 2, true},
-		"key, 1 byte":      {query.History{Key: "a", MaxBytes: 1}, "acquire", 0, true},
-		"bytes":            {query.History{MaxBytes: 12}, "acquire acquire", 1, true},
-		"unknown key":      {query.History{Key: "c"}, "", 0, false},
-		"key at the limit": {query.History{Key: "b", Limit: 1}, "acquire", 1, false},
-		"all at the limit": {query.History{Limit: 4}, "acquire acquire renew release", 3, false},
+		"all":   {query: query.History{}, ops: "acquire acquire renew release", next: 3},
+		"limit": {query: query.History{Limit: 3}, ops: "acquire acquire renew", next: 2, more: true},
+		"after": {
+			query: query.History{After: query.OpPosition{Index: 2, Ordinal: 1}},
+			ops:   "renew release",
+			next:  3,
+		},
+		"after the last":   {query: query.History{After: query.OpPosition{Index: 2, Ordinal: 3}}, ops: "", next: 3},
+		"key":              {query: query.History{Key: "a"}, ops: "acquire renew release", next: 3},
+		"prefix":           {query: query.History{Prefix: "b"}, ops: "acquire", next: 3},
+		"prefix, limit":    {query: query.History{Prefix: "a", Limit: 2}, ops: "acquire renew", next: 2, more: true},
+		"prefix, no match": {query: query.History{Prefix: "ab"}, ops: "", next: 3},
+		"key, limit":       {query: query.History{Key: "a", Limit: 2}, ops: "acquire renew", next: 2, more: true},
+		"key, after": {
+			query: query.History{Key: "a", After: query.OpPosition{Index: 2, Ordinal: 1}},
+			ops:   "renew release",
+			next:  3,
+		},
+		"key, bytes": {
+			query: query.History{Key: "a", MaxBytes: 12},
+			ops:   "acquire renew",
+			next:  2,
+			more:  true,
+		},
+		"key, 1 byte":      {query: query.History{Key: "a", MaxBytes: 1}, ops: "acquire", next: 0, more: true},
+		"bytes":            {query: query.History{MaxBytes: 12}, ops: "acquire acquire", next: 1, more: true},
+		"unknown key":      {query: query.History{Key: "c"}, ops: "", next: 0},
+		"key at the limit": {query: query.History{Key: "b", Limit: 1}, ops: "acquire", next: 1},
+		"all at the limit": {query: query.History{Limit: 4}, ops: "acquire acquire renew release", next: 3},
 	} {
 		view, err := m.History(c.query)
 		var ops []string
@@ -97,7 +134,15 @@ func TestHistoryPages(t *testing.T) {
 		}
 	}
 	for i, e := range m.history("", 1) {
-		want := lease.HistoryEntry{Index: 2, Op: e.Op, Key: []string{"a", "b", "a", "a"}[i], Owner: "owner", Epoch: 1, At: instant(0), Wall: startTime}
+		want := lease.HistoryEntry{
+			Index: 2,
+			Op:    e.Op,
+			Key:   []string{"a", "b", "a", "a"}[i],
+			Owner: "owner",
+			Epoch: 1,
+			At:    instant(0),
+			Wall:  startTime,
+		}
 		if e != want {
 			t.Errorf("history entry %d = %v, want %v", i, e, want)
 		}

@@ -56,7 +56,8 @@ func TestManyLeasesUseFewResources(t *testing.T) {
 		requests := h.Stats().Requests
 		time.Sleep(seconds * time.Second)
 		rate := float64(h.Stats().Requests-requests) / seconds
-		t.Logf("%d leases: %.1f requests/s, about %d bytes each, %d extra goroutines", n, rate, bytesPerLease, extraGoroutines)
+		t.Logf("%d leases: %.1f requests/s, about %d bytes each, %d extra goroutines",
+			n, rate, bytesPerLease, extraGoroutines)
 		if rate > 1 || bytesPerLease > 1000 || extraGoroutines > 0 {
 			t.Errorf("want at most 1 request/s, 1000 bytes per lease and no extra goroutines")
 		}
@@ -146,7 +147,8 @@ func TestRenewalsAreBatchedWithoutASession(t *testing.T) {
 			total, largest = total+size, max(largest, size)
 		}
 		if largest > lease.MaxBatchRenew || total < 8*n || len(store.sizes) > 100 {
-			t.Errorf("%d renewals in %d batches of at most %d, want 8 or more per lease in at most 100 batches within MaxBatchRenew", total, len(store.sizes), largest)
+			t.Errorf("%d renewals in %d batches of at most %d, want 8 or more per lease in at most 100 batches within MaxBatchRenew",
+				total, len(store.sizes), largest)
 		}
 		assert.False(t, store.overlap, "concurrent requests for one lease")
 		if stats := h.Stats(); int(stats.Renewed) < total || stats.Failed != 0 {

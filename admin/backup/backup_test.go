@@ -134,30 +134,38 @@ func TestSaveFailureKeepsPreviousBackup(t *testing.T) {
 func TestRestoreOptions(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "backup")
 	require.NoError(t, os.WriteFile(path, sampleBackup(t), 0o600))
-	second := time.Second
-	month := 31 * 24 * time.Hour
-	negative := -time.Second
-	// Each key is the flag that the error must name. The spaces only make the keys distinct.
-	for field, o := range map[string]backup.Options{
-		" --jump":    {Jump: fsm.MaxBase / 2},            // the backup has epochs
-		"--jump ":    {Now: time.Unix(1_700_000_000, 0)}, // before the backup
-		"--hold-off": {Jump: 1000, HoldOff: &month}, " --hold-off": {Jump: 1000, HoldOff: &negative},
-		"--hold-off ": {Jump: 1000, HoldOff: &second}, // the backup has a longer TTL
+	for name, c := range map[string]struct {
+		options backup.Options
+		flag    string // that the error must name
+	}{
+		"jump too high":           {options: backup.Options{Jump: fsm.MaxBase / 2}, flag: "--jump"},
+		"clock before the backup": {options: backup.Options{Now: time.Unix(1_700_000_000, 0)}, flag: "--jump"},
+		"hold-off of a month": {
+			options: backup.Options{Jump: 1000, HoldOff: new(31 * 24 * time.Hour)},
+			flag:    "--hold-off",
+		},
+		"negative hold-off":    {options: backup.Options{Jump: 1000, HoldOff: new(-time.Second)}, flag: "--hold-off"},
+		"hold-off below a TTL": {options: backup.Options{Jump: 1000, HoldOff: new(time.Second)}, flag: "--hold-off"},
 	} {
-		if invalid, ok := errors.AsType[*lease.InvalidError](errorOf(backup.Prepare(path, o))); !ok || invalid.Field != string(bytes.TrimSpace([]byte(field))) {
-			t.Errorf("Prepare(invalid %s) = %v, want an InvalidError for that flag", field, invalid)
-		}
+		var invalid *lease.InvalidError
+		require.ErrorAs(t, errorOf(backup.Prepare(path, c.options)), &invalid, name)
+		require.Equal(t, c.flag, invalid.Field, name)
 	}
+
+	// The hold-off defaults to the longest TTL in the backup, which is an hour.
 	now := time.Unix(1_800_000_100, 0)
-	for want, o := range map[time.Duration]backup.Options{time.Hour: {Now: now}, 2 * time.Hour: {Now: now, HoldOff: new(2 * time.Hour)}} {
+	for want, o := range map[time.Duration]backup.Options{
+		time.Hour:     {Now: now},
+		2 * time.Hour: {Now: now, HoldOff: new(2 * time.Hour)},
+	} {
 		restore, err := backup.Prepare(path, o)
 		require.NoError(t, err)
 		c := &recorder{}
 		_, err = restore.Run(t.Context(), c, func(lease.RestoreProgress) {})
 		require.NoError(t, err)
-		if c.begin.HoldOff != want || c.begin.BaseEpoch != uint64(now.UnixMicro()) || len(c.keys) != 2 {
-			t.Errorf("restore has hold-off %v, base epoch %d, keys %v; want the options applied to 2 keys", c.begin.HoldOff, c.begin.BaseEpoch, c.keys)
-		}
+		require.Equal(t, want, c.begin.HoldOff)
+		require.Equal(t, uint64(now.UnixMicro()), c.begin.BaseEpoch)
+		require.Len(t, c.keys, 2)
 	}
 }
 

@@ -103,14 +103,18 @@ func acquireBy(owner string) func(term uint64) []byte {
 func (s clusterFixture) checkLaggingNode(t *testing.T) {
 	dir := copyOf(t, s.dir)
 	intact := mustInspect(t, dir)
-	shortest := slices.MinFunc(intact.Nodes, func(a, b NodeReport) int { return cmp.Compare(a.Snapshots[0].Index, b.Snapshots[0].Index) })
+	shortest := slices.MinFunc(intact.Nodes, func(a, b NodeReport) int {
+		return cmp.Compare(a.Snapshots[0].Index, b.Snapshots[0].Index)
+	})
 	index, compared := shortest.Snapshots[0].Index, 3
 	for _, n := range intact.Nodes {
 		if n.Snapshots[0].Index != index && n.Snapshots[1].Index > index {
 			compared = 2
 		}
 	}
-	s.tamper(t, shortest.Dir, func(stores *storage.Stores, last raft.Log) error { return stores.Logs.DeleteRange(index+1, last.Index) })
+	s.tamper(t, shortest.Dir, func(stores *storage.Stores, last raft.Log) error {
+		return stores.Logs.DeleteRange(index+1, last.Index)
+	})
 	result := mustInspect(t, dir)
 	assert.Empty(t, verdictOf(result))
 	assert.Len(t, result.Comparison.Digests, compared)

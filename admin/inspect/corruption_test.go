@@ -40,46 +40,86 @@ func (s clusterFixture) checkCorruption(t *testing.T) {
 		want   Problem
 		state  string // complete, partial or none
 	}{
-		{"corrupt entry", func(t *testing.T, dir string) {
-			editFile(t, filepath.Join(dir, storage.LogFile), func(b []byte) []byte { return bytes.ReplaceAll(b, []byte("orders/3"), []byte("orders/X")) })
-		}, Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "move the data directory aside"}, "partial"},
-		{"truncated log", func(t *testing.T, dir string) {
-			editFile(t, filepath.Join(dir, storage.LogFile), func(b []byte) []byte { return b[:5*4096] })
-		}, Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "move the data directory aside"}, "partial"},
-		{"empty log", func(t *testing.T, dir string) {
-			editFile(t, filepath.Join(dir, storage.LogFile), func([]byte) []byte { return nil })
-		}, Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "empty"}, "partial"},
 		{
-			"no log", func(t *testing.T, dir string) { remove(t, filepath.Join(dir, storage.LogFile)) },
-			Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "missing"},
-			"none",
+			name: "corrupt entry",
+			change: func(t *testing.T, dir string) {
+				editFile(t, filepath.Join(dir, storage.LogFile), func(b []byte) []byte {
+					return bytes.ReplaceAll(b, []byte("orders/3"), []byte("orders/X"))
+				})
+			},
+			want:  Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "move the data directory aside"},
+			state: "partial",
 		},
-		{"corrupt newest snapshot", func(t *testing.T, dir string) {
-			editFile(t, filepath.Join(s.snapshot(t, dir, 0), snapshotFile), flipRandomBit(rand.New(rand.NewPCG(1, 1))))
-		}, Problem{Kind: Corrupt, Part: PartSnapshot, File: snapshotFile, Message: "skips this snapshot"}, "complete"},
-		{"newest snapshot without checksum", func(t *testing.T, dir string) {
-			remove(t, filepath.Join(s.snapshot(t, dir, 0), "meta.sum"))
-		}, Problem{Kind: Corrupt, Part: PartSnapshot, File: "meta.sum", Message: "skips this snapshot"}, "complete"},
 		{
-			"no snapshots", func(t *testing.T, dir string) { remove(t, filepath.Join(dir, snapshotsDir)) },
-			Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "from all usable snapshots"},
-			"none",
+			name: "truncated log",
+			change: func(t *testing.T, dir string) {
+				editFile(t, filepath.Join(dir, storage.LogFile), func(b []byte) []byte { return b[:5*4096] })
+			},
+			want:  Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "move the data directory aside"},
+			state: "partial",
 		},
-		{"corrupt identity", func(t *testing.T, dir string) {
-			editFile(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte {
-				return bytes.Replace(b, []byte(`"start_count": 1`), []byte(`"start_count": 2`), 1)
-			})
-		}, Problem{Kind: Corrupt, Part: PartIdentity, File: "identity.json", Message: "is corrupt"}, "complete"},
-		{"newer identity format", func(t *testing.T, dir string) {
-			editFile(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte {
-				b = bytes.Replace(b, []byte(`"format": 5`), []byte(`"format": 7`), 1)
-				return withValidChecksum(b)
-			})
-		}, Problem{Kind: Unsupported, Part: PartIdentity, File: "identity.json", Message: "has format 7"}, "complete"},
 		{
-			"no identity", func(t *testing.T, dir string) { remove(t, filepath.Join(dir, "identity.json")) },
-			Problem{Kind: Corrupt, Part: PartIdentity, File: "identity.json", Message: "missing"},
-			"complete",
+			name: "empty log",
+			change: func(t *testing.T, dir string) {
+				editFile(t, filepath.Join(dir, storage.LogFile), func([]byte) []byte { return nil })
+			},
+			want:  Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "empty"},
+			state: "partial",
+		},
+		{
+			name:   "no log",
+			change: func(t *testing.T, dir string) { remove(t, filepath.Join(dir, storage.LogFile)) },
+			want:   Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "missing"},
+			state:  "none",
+		},
+		{
+			name: "corrupt newest snapshot",
+			change: func(t *testing.T, dir string) {
+				editFile(t, filepath.Join(s.snapshot(t, dir, 0), snapshotFile), flipRandomBit(rand.New(rand.NewPCG(1, 1))))
+			},
+			want:  Problem{Kind: Corrupt, Part: PartSnapshot, File: snapshotFile, Message: "skips this snapshot"},
+			state: "complete",
+		},
+		{
+			name: "newest snapshot without checksum",
+			change: func(t *testing.T, dir string) {
+				remove(t, filepath.Join(s.snapshot(t, dir, 0), "meta.sum"))
+			},
+			want:  Problem{Kind: Corrupt, Part: PartSnapshot, File: "meta.sum", Message: "skips this snapshot"},
+			state: "complete",
+		},
+		{
+			name:   "no snapshots",
+			change: func(t *testing.T, dir string) { remove(t, filepath.Join(dir, snapshotsDir)) },
+			want:   Problem{Kind: Corrupt, Part: PartLog, File: storage.LogFile, Message: "from all usable snapshots"},
+			state:  "none",
+		},
+		{
+			name: "corrupt identity",
+			change: func(t *testing.T, dir string) {
+				editFile(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte {
+					return bytes.Replace(b, []byte(`"start_count": 1`), []byte(`"start_count": 2`), 1)
+				})
+			},
+			want:  Problem{Kind: Corrupt, Part: PartIdentity, File: "identity.json", Message: "is corrupt"},
+			state: "complete",
+		},
+		{
+			name: "newer identity format",
+			change: func(t *testing.T, dir string) {
+				editFile(t, filepath.Join(dir, "identity.json"), func(b []byte) []byte {
+					b = bytes.Replace(b, []byte(`"format": 5`), []byte(`"format": 7`), 1)
+					return withValidChecksum(b)
+				})
+			},
+			want:  Problem{Kind: Unsupported, Part: PartIdentity, File: "identity.json", Message: "has format 7"},
+			state: "complete",
+		},
+		{
+			name:   "no identity",
+			change: func(t *testing.T, dir string) { remove(t, filepath.Join(dir, "identity.json")) },
+			want:   Problem{Kind: Corrupt, Part: PartIdentity, File: "identity.json", Message: "missing"},
+			state:  "complete",
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -135,9 +175,12 @@ func (s clusterFixture) checkBits(t *testing.T) {
 		if verdictOf(result) == Corrupt {
 			continue
 		}
-		if !result.OK || *result.Nodes[0].State != *intact.Nodes[0].State || strings.Contains(name, snapshotsDir) || strings.HasSuffix(name, "identity.json") {
-			t.Errorf("seed %d, bit flip in %s: Dirs() = %+v, want corruption or an unchanged state", seed, name, result)
-		}
+		flip := fmt.Sprintf("seed %d, unreported bit flip in %s", seed, name)
+		require.True(t, result.OK, "%s: %+v", flip, result)
+		assert.Equal(t, *intact.Nodes[0].State, *result.Nodes[0].State, flip)
+		// In snapshots and in the identity, every flip must be reported.
+		assert.NotContains(t, name, snapshotsDir, flip)
+		assert.NotContains(t, name, "identity.json", flip)
 	}
 }
 
@@ -150,12 +193,36 @@ func (s clusterFixture) checkContent(t *testing.T) {
 		name, entry, snapshot string
 		want                  Problem
 	}{
-		{name: "newer entry", entry: "\x63", want: Problem{Kind: Unsupported, Part: PartState, File: storage.LogFile, Message: "newer leasenode"}},
-		{name: "pre-release entry", entry: "\x02\x02", want: Problem{Kind: Corrupt, Part: PartState, File: storage.LogFile, Message: "pre-release"}},
-		{name: "malformed entry", entry: "\x03\x02\xff", want: Problem{Kind: Corrupt, Part: PartState, File: storage.LogFile, Message: "corrupt"}},
-		{name: "newer snapshot", snapshot: "LEASENOD\x63", want: Problem{Kind: Unsupported, Part: PartSnapshot, File: snapshotFile, Message: "newer leasenode"}},
-		{name: "snapshot with newer entry version", snapshot: upgradedSnapshot(t), want: Problem{Kind: Unsupported, Part: PartSnapshot, File: snapshotFile, Message: "newer leasenode"}},
-		{name: "malformed snapshot", snapshot: "nonsense, all of it", want: Problem{Kind: Corrupt, Part: PartSnapshot, File: snapshotFile, Message: "corrupt"}},
+		{
+			name:  "newer entry",
+			entry: "\x63",
+			want:  Problem{Kind: Unsupported, Part: PartState, File: storage.LogFile, Message: "newer leasenode"},
+		},
+		{
+			name:  "pre-release entry",
+			entry: "\x02\x02",
+			want:  Problem{Kind: Corrupt, Part: PartState, File: storage.LogFile, Message: "pre-release"},
+		},
+		{
+			name:  "malformed entry",
+			entry: "\x03\x02\xff",
+			want:  Problem{Kind: Corrupt, Part: PartState, File: storage.LogFile, Message: "corrupt"},
+		},
+		{
+			name:     "newer snapshot",
+			snapshot: "LEASENOD\x63",
+			want:     Problem{Kind: Unsupported, Part: PartSnapshot, File: snapshotFile, Message: "newer leasenode"},
+		},
+		{
+			name:     "snapshot with newer entry version",
+			snapshot: upgradedSnapshot(t),
+			want:     Problem{Kind: Unsupported, Part: PartSnapshot, File: snapshotFile, Message: "newer leasenode"},
+		},
+		{
+			name:     "malformed snapshot",
+			snapshot: "nonsense, all of it",
+			want:     Problem{Kind: Corrupt, Part: PartSnapshot, File: snapshotFile, Message: "corrupt"},
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			dir := copyOf(t, filepath.Join(s.dir, "n1"))

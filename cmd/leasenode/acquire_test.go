@@ -145,10 +145,34 @@ func TestInterrupt(t *testing.T) {
 		code    int
 		message string
 	}{
-		{"no response", leasetest.Fault{DelayAfter: time.Hour}, []string{"release", "k", "--owner", "first", "--epoch", "1", "--owner-has-stopped"}, exitUnavailable, "outcome unknown"},
-		{"bare cancellation", leasetest.Fault{Err: context.Canceled}, []string{"release", "k", "--owner", "first", "--epoch", "1", "--owner-has-stopped"}, exitUnavailable, "outcome unknown"},
-		{"waiting", leasetest.Fault{}, []string{"acquire", "k", "--owner", "second", "--wait", "1m"}, exitHeld, `held by "first"`},
-		{"waiting, response lost", leasetest.Fault{LoseResponse: true}, []string{"acquire", "k", "--owner", "second", "--wait", "1m"}, exitUnavailable, `Ctrl-C while waiting for "k"; the lease may have been granted; retry with --request-id `},
+		{
+			name:    "no response",
+			fault:   leasetest.Fault{DelayAfter: time.Hour},
+			args:    []string{"release", "k", "--owner", "first", "--epoch", "1", "--owner-has-stopped"},
+			code:    exitUnavailable,
+			message: "outcome unknown",
+		},
+		{
+			name:    "bare cancellation",
+			fault:   leasetest.Fault{Err: context.Canceled},
+			args:    []string{"release", "k", "--owner", "first", "--epoch", "1", "--owner-has-stopped"},
+			code:    exitUnavailable,
+			message: "outcome unknown",
+		},
+		{
+			name:    "waiting",
+			fault:   leasetest.Fault{},
+			args:    []string{"acquire", "k", "--owner", "second", "--wait", "1m"},
+			code:    exitHeld,
+			message: `held by "first"`,
+		},
+		{
+			name:    "waiting, response lost",
+			fault:   leasetest.Fault{LoseResponse: true},
+			args:    []string{"acquire", "k", "--owner", "second", "--wait", "1m"},
+			code:    exitUnavailable,
+			message: `Ctrl-C while waiting for "k"; the lease may have been granted; retry with --request-id `,
+		},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {

@@ -155,7 +155,9 @@ func TestOutputGateHoldsEveryKindOfResponse(t *testing.T) {
 			require.Regexp(t, "^502 .*could not be stored.*may have been executed", p.note(""), "a read has seen the commit")
 			require.Regexp(t, "^503 .*mount it", p.get(p.url+"/t/other/notes"))
 			require.Regexp(t, "sqlite_restore_failures_total [1-9]", p.get(p.metrics+"/metrics"))
-			p.await("the failure is counted", func() bool { return !strings.Contains(p.get(p.metrics+"/metrics"), "upload_failures_total 0") })
+			p.await("the failure is counted", func() bool {
+				return !strings.Contains(p.get(p.metrics+"/metrics"), "upload_failures_total 0")
+			})
 			p.terminate(t)
 			result := p.finish(t)
 			require.Equal(t, exitFailed, result.code, "the shutdown has discarded a commit")

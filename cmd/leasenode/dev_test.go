@@ -65,7 +65,10 @@ func TestDevLifecycle(t *testing.T) {
 func (d *devCluster) leader(t *testing.T) string {
 	t.Helper()
 	var status statusJSON
-	polltest.Eventually(t, waitTimeout, "there is a leader", func() bool { d.runJSON(t, &status, "status"); return status.Leader != "" })
+	polltest.Eventually(t, waitTimeout, "there is a leader", func() bool {
+		d.runJSON(t, &status, "status")
+		return status.Leader != ""
+	})
 	return status.Leader
 }
 
@@ -89,7 +92,9 @@ func (d *devCluster) killAndRestart(t *testing.T, id string) {
 	got := launch(t, "dev", "restart", id, "--data-dir", d.dir, "-o", "json").finish(t)
 	assert.Equal(t, exitOK, got.code, "dev restart "+id+" "+got.stderr)
 	// On a busy machine a node can miss the deadline of a status probe.
-	polltest.Eventually(t, waitTimeout, "all nodes are healthy", func() bool { return strings.Count(d.client(t, "status").stdout, `"healthy":true`) == d.nodes })
+	polltest.Eventually(t, waitTimeout, "all nodes are healthy", func() bool {
+		return strings.Count(d.client(t, "status").stdout, `"healthy":true`) == d.nodes
+	})
 	if pid := d.pidOf(t, id); pid == before {
 		t.Errorf("%s still has PID %d after the restart", id, pid)
 	}
@@ -235,7 +240,9 @@ func TestDevRestartWithoutQuorum(t *testing.T) {
 		t.Errorf("dev restart = %+v, want n2 and n3 restarted and n4 rejected", together)
 	}
 	// n1 was not waited for.
-	polltest.Eventually(t, waitTimeout, "three healthy nodes", func() bool { return strings.Count(d.client(t, "status").stdout, `"healthy":true`) == 3 })
+	polltest.Eventually(t, waitTimeout, "three healthy nodes", func() bool {
+		return strings.Count(d.client(t, "status").stdout, `"healthy":true`) == 3
+	})
 	d.stopsCleanly(t, d.interrupt)
 }
 

@@ -101,7 +101,9 @@ func (s *screen) enter(t *testing.T, keys, want string) {
 	t.Helper()
 	_, err := s.keys.WriteString(keys)
 	require.NoError(t, err)
-	polltest.Eventually(t, waitTimeout, "the terminal shows "+want, func() bool { return strings.Contains(s.text.String(), want) })
+	polltest.Eventually(t, waitTimeout, "the terminal shows "+want, func() bool {
+		return strings.Contains(s.text.String(), want)
+	})
 }
 
 // reader is a single process that reads lines. With child processes, the test would

@@ -157,10 +157,28 @@ func TestLockReportsWhyItGaveUp(t *testing.T) {
 		code         int
 		message      string
 	}{
-		"held":                      {wait: 3 * time.Second, code: exitHeld, message: "--wait 3s expired"},
-		"unavailable":               {leasetest.Fault{Err: lease.ErrUnavailable}, leasetest.Fault{Err: lease.ErrUnavailable}, 0, exitUnavailable, "timed out after 5s"},
-		"unknown":                   {leasetest.Fault{LoseResponse: true}, leasetest.Fault{LoseResponse: true}, 6 * time.Second, exitUnavailable, notRun},
-		"unknown, then unavailable": {leasetest.Fault{LoseResponse: true}, leasetest.Fault{Err: lease.ErrUnavailable}, time.Second, exitUnavailable, notRun},
+		"held": {wait: 3 * time.Second, code: exitHeld, message: "--wait 3s expired"},
+		"unavailable": {
+			first:   leasetest.Fault{Err: lease.ErrUnavailable},
+			later:   leasetest.Fault{Err: lease.ErrUnavailable},
+			wait:    0,
+			code:    exitUnavailable,
+			message: "timed out after 5s",
+		},
+		"unknown": {
+			first:   leasetest.Fault{LoseResponse: true},
+			later:   leasetest.Fault{LoseResponse: true},
+			wait:    6 * time.Second,
+			code:    exitUnavailable,
+			message: notRun,
+		},
+		"unknown, then unavailable": {
+			first:   leasetest.Fault{LoseResponse: true},
+			later:   leasetest.Fault{Err: lease.ErrUnavailable},
+			wait:    time.Second,
+			code:    exitUnavailable,
+			message: notRun,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {

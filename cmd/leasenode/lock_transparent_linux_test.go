@@ -50,7 +50,11 @@ type wrapper []string
 
 func (d *devCluster) wrapper(t *testing.T, key string, flags ...string) wrapper {
 	t.Helper()
-	return slices.Concat([]string{binaries.Leasenode(t), "lock", key, "--ttl", "5m", "--timeout", "30s", "--endpoints", d.endpoints()}, flags, []string{"--"})
+	return slices.Concat(
+		[]string{binaries.Leasenode(t), "lock", key, "--ttl", "5m", "--timeout", "30s", "--endpoints", d.endpoints()},
+		flags,
+		[]string{"--"},
+	)
 }
 
 // behind returns a wrapper that passes w to a script as its arguments.
@@ -145,7 +149,9 @@ func observeSignals(targets func(pid int) []int) func(*testing.T, wrapper) strin
 			for _, target := range targets(pid) {
 				_ = syscall.Kill(target, sig)
 			}
-			polltest.Eventually(t, waitTimeout, "the command gets "+sig.String(), func() bool { return l.stdout.String() != before })
+			polltest.Eventually(t, waitTimeout, "the command gets "+sig.String(), func() bool {
+				return l.stdout.String() != before
+			})
 			mark(i + 2)
 		}
 		sorted := func(b *logtest.Buffer) []string { return slices.Sorted(strings.FieldsSeq(b.String())) }
@@ -230,26 +236,49 @@ func lockSignalsBeforeStart(t *testing.T, d *devCluster) {
 	var r recordJSON
 	d.runJSON(t, &r, "acquire", "busy", "--owner", "other", "--ttl", "1h")
 	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGALRM} {
-		l := d.wrapper(t, "busy").start(t, "echo never")
-		l.awaitOutput(t, `waiting for "busy"`)
-		for _, ignored := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGCONT, syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGTTIN, syscall.SIGWINCH} {
-			l.signal(t, ignored)
-		}
-		l.signal(t, sig)
-		assert.Equal(t, "signal: "+sig.String(), l.status(t)+l.stdout.String(), "waiting")
+		signalWhileWaiting(t, d, sig)
+		signalWhileStarting(t, d, sig)
+	}
+	hangUpWhileWaiting(t, d)
+}
 
-		// A background job reads lock's messages, and sends the signal when it sees "acquired", which is sooner
-		// than the guard can start. Lock prints that only after a wait, so another owner holds the key first.
-		d.runJSON(t, &r, "acquire", "starting", "--owner", "other", "--ttl", "1h")
-		l = d.wrapper(t, "starting").behind(`ulimit -c 0; mkfifo log
+// signalWhileWaiting checks that sig ends a wait for the held key "busy", and that harmless signals do not.
+func signalWhileWaiting(t *testing.T, d *devCluster, sig syscall.Signal) {
+	l := d.wrapper(t, "busy").start(t, "echo never")
+	l.awaitOutput(t, `waiting for "busy"`)
+	for _, ignored := range []syscall.Signal{
+		syscall.SIGSTOP,
+		syscall.SIGCONT,
+		syscall.SIGHUP,
+		syscall.SIGUSR1,
+		syscall.SIGUSR2,
+		syscall.SIGTTIN,
+		syscall.SIGWINCH,
+	} {
+		l.signal(t, ignored)
+	}
+	l.signal(t, sig)
+	assert.Equal(t, "signal: "+sig.String(), l.status(t)+l.stdout.String(), "waiting")
+}
+
+// signalWhileStarting sends sig between the grant and the start of the command. The key must be released.
+//
+// A background job reads lock's messages, and sends the signal when it sees "acquired", which is sooner
+// than the guard can start. Lock prints that only after a wait, so another owner holds the key first.
+func signalWhileStarting(t *testing.T, d *devCluster, sig syscall.Signal) {
+	var r recordJSON
+	d.runJSON(t, &r, "acquire", "starting", "--owner", "other", "--ttl", "1h")
+	l := d.wrapper(t, "starting").behind(`ulimit -c 0; mkfifo log
 			(while read -r _ step _ && [ "$step" != acquired ]; do echo "$step"; done
 			kill -`+strconv.Itoa(int(sig))+` $$; cat) <log & exec "$@" 2>log`).start(t, "exec sleep 600")
-		l.awaitOutput(t, "waiting")
-		d.runJSON(t, &r, "release", "starting", "--owner", "other", "--epoch", fmt.Sprint(r.Epoch), "--owner-has-stopped")
-		assert.Equal(t, "signal: "+sig.String(), l.status(t), "starting")
-		d.assertFree(t, "starting")
-	}
+	l.awaitOutput(t, "waiting")
+	d.runJSON(t, &r, "release", "starting", "--owner", "other", "--epoch", fmt.Sprint(r.Epoch), "--owner-has-stopped")
+	assert.Equal(t, "signal: "+sig.String(), l.status(t), "starting")
+	d.assertFree(t, "starting")
+}
 
+// hangUpWhileWaiting closes the terminal of a lock that waits for the held key "busy".
+func hangUpWhileWaiting(t *testing.T, d *devCluster) {
 	s := startScreen(t, `echo $$; exec "$@"`, d.wrapper(t, "busy").around("true")...)
 	s.enter(t, "", "waiting")
 	pid, err := strconv.Atoi(strings.Fields(s.text.String())[0])

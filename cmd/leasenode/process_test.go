@@ -187,7 +187,9 @@ func (d *devCluster) kill(t *testing.T, id string) {
 	pid := d.pidOf(t, id)
 	require.NoError(t, syscall.Kill(pid, syscall.SIGKILL))
 	death := fmt.Sprintf("%s (process %d) exited: signal: killed", id, pid)
-	polltest.Eventually(t, waitTimeout, "dev reports: "+death, func() bool { return strings.Contains(d.stderr.String(), death) })
+	polltest.Eventually(t, waitTimeout, "dev reports: "+death, func() bool {
+		return strings.Contains(d.stderr.String(), death)
+	})
 }
 
 // processExited reports whether there is no process with that PID.

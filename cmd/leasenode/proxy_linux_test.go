@@ -70,7 +70,14 @@ func launchProxyIn(t *testing.T, cluster *testcluster.Cluster, tempDir string, f
 	t.Helper()
 	addrs := porttest.Addrs(t, 4)
 	listenAddr, metricsAddr, upstreamAddr, behindRelayAddr := addrs[0], addrs[1], addrs[2], addrs[3]
-	p := &proxied{t: t, store: cluster.Client(), url: "http://" + listenAddr, metrics: "http://" + metricsAddr, upstream: upstreamAddr, proceed: make(chan struct{})}
+	p := &proxied{
+		t:        t,
+		store:    cluster.Client(),
+		url:      "http://" + listenAddr,
+		metrics:  "http://" + metricsAddr,
+		upstream: upstreamAddr,
+		proceed:  make(chan struct{}),
+	}
 	p.http = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: waitTimeout}
 	if strings.Contains(fmt.Sprint(flags), "$RELAY") {
 		p.upstream = behindRelayAddr
@@ -194,7 +201,10 @@ func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 	t.Parallel()
 	cluster := testcluster.New(t, 1)
 	dir := t.TempDir()
-	require.NoError(t, errors.Join(certs.CreateCA(dir, time.Now()), certs.Issue(dir, certs.Request{Name: "proxy", Hosts: []string{"127.0.0.1"}}, time.Now())))
+	require.NoError(t, errors.Join(
+		certs.CreateCA(dir, time.Now()),
+		certs.Issue(dir, certs.Request{Name: "proxy", Hosts: []string{"127.0.0.1"}}, time.Now()),
+	))
 	cert, key := certs.Paths(dir, "proxy")
 	ca, _ := certs.Paths(dir, "ca")
 	flags := []string{

@@ -116,7 +116,9 @@ func TestTimeout(t *testing.T) {
 				lines := strings.Split(strings.TrimSuffix(got.stderr, "\n"), "\n")
 				message := lines[len(lines)-1]
 				hasCause := strings.Contains(message, "unavailable") || strings.Contains(message, "unknown") || strings.Contains(message, "no node responded")
-				hasEndpoint := slices.ContainsFunc(strings.Split(endpoints, ","), func(e string) bool { return strings.Contains(message, e) })
+				hasEndpoint := slices.ContainsFunc(strings.Split(endpoints, ","), func(e string) bool {
+					return strings.Contains(message, e)
+				})
 				if !hasCause || !hasEndpoint || !strings.HasPrefix(message, "leasenode: ") {
 					t.Errorf("%s at %s: message %q lacks the cause or the endpoint", line, what, message)
 				}
@@ -157,7 +159,8 @@ func TestDevTimeout(t *testing.T) {
 	got := launch(t, args...).finish(t)
 	assert.Equal(t, exitUnavailable, got.code, "exit code")
 	if !strings.Contains(got.stderr, "the nodes are not healthy after 1ms; see their logs in "+dir) || strings.Contains(got.stderr, "--endpoints") {
-		t.Errorf("dev exited after %v with %q, want a health timeout that points to the logs, not --endpoints", time.Since(began), got.stderr)
+		t.Errorf("dev exited after %v with %q, want a health timeout that points to the logs, not --endpoints",
+			time.Since(began), got.stderr)
 	}
 }
 

@@ -67,6 +67,7 @@ func (c *cluster) stamp() fsm.Stamp {
 
 func (c *cluster) tick() { c.reading = c.reading.Add(tick) }
 
+// elect opens a new term. Its leader continues from the time in the log, which may be behind its predecessor.
 func (c *cluster) elect() {
 	settings := fsm.DefaultSettings()
 	settings.HistoryGrants = history
@@ -76,6 +77,7 @@ func (c *cluster) elect() {
 	c.reading, c.lag = opened.Now, c.reading.Sub(opened.Now)
 }
 
+// staleEntry applies an empty batch with the term and the clock of the deposed leader.
 func (c *cluster) staleEntry() string {
 	response := c.apply(fsm.EncodeBatch(fsm.Stamp{Reading: c.reading.Add(c.lag), Term: c.term - 1}, nil))
 	if _, ok := response.(*fsm.TermError); ok {
@@ -84,6 +86,7 @@ func (c *cluster) staleEntry() string {
 	return noResult
 }
 
+// stray applies the operation that the model calls op, and returns its result as [cluster.commit] does.
 func (c *cluster) stray(op, owner string, epoch uint64, ttl time.Duration) string {
 	if op == "Noop" {
 		c.apply(fsm.EncodeBatch(c.stamp(), nil))
@@ -107,7 +110,8 @@ func (c *cluster) stray(op, owner string, epoch uint64, ttl time.Duration) strin
 	return result
 }
 
-// commit applies m, and returns its outcome, also in the model's terms.
+// commit applies m, and returns its outcome, also in the model's terms: a verdict and the remaining ticks,
+// such as "Held 2".
 func (c *cluster) commit(m lease.Mutation) (lease.Outcome, string) {
 	response := c.apply(fsm.EncodeBatch(c.stamp(), [][]byte{fsm.EncodeMutation(m)}))
 	outcomes, ok := response.([]lease.Outcome)

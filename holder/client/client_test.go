@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -29,7 +28,11 @@ import (
 func TestConformanceOverGRPC(t *testing.T) {
 	t.Parallel()
 	nodes, clock := startCluster(t, 1)
-	subject := leasetest.Subject{Store: dial(t, nodes...), Retries: true, Advance: func(_ context.Context, d time.Duration) error { clock.Advance(d); return nil }}
+	subject := leasetest.Subject{
+		Store:   dial(t, nodes...),
+		Retries: true,
+		Advance: func(_ context.Context, d time.Duration) error { clock.Advance(d); return nil },
+	}
 	for _, failure := range leasetest.Run(timeoutContext(t, 5*time.Minute), subject) {
 		t.Errorf("%s: %v", failure.Check, failure.Err)
 	}
@@ -44,26 +47,33 @@ func TestDialValidatesEndpoints(t *testing.T) {
 		options     []client.Option
 		wantInvalid bool
 	}{
-		"none":                         {nil, nil, true},
-		"blank":                        {[]string{""}, nil, true},
-		"no port":                      {[]string{"10.0.0.1:7201", "foo"}, nil, true},
-		"an empty port":                {[]string{"foo:"}, nil, true},
-		"port 0":                       {[]string{"foo:0"}, nil, true},
-		"port 65536":                   {[]string{"foo:65536"}, nil, true},
-		"bare IPv6":                    {[]string{"::1"}, nil, true},
-		"a scheme":                     {[]string{"dns:///foo:7201"}, nil, true},
-		"a URL":                        {[]string{"http://foo:7201"}, nil, true},
-		"two in one":                   {[]string{"foo:7201, bar:7201"}, nil, true},
-		"a path":                       {[]string{"/run/node:7201"}, nil, true},
-		"a space":                      {[]string{"foo bar:7201"}, nil, true},
-		"a name":                       {[]string{"foo:7201"}, nil, false},
-		"a named port":                 {[]string{"foo:leasenode"}, nil, false},
-		"IPv6":                         {[]string{"[::1]:7201"}, nil, false},
-		"no host":                      {[]string{":7201"}, nil, false},
-		"dialer with a path":           {[]string{"/run/leasenode.sock"}, []client.Option{client.WithDialer(failDial)}, false},
-		"dialer with a blank endpoint": {[]string{""}, []client.Option{client.WithDialer(failDial)}, true},
-		"dialer without endpoints":     {nil, []client.Option{client.WithDialer(failDial)}, true},
-		"port overflow":                {[]string{"foo:99999999999999999999"}, nil, true},
+		"none":          {wantInvalid: true},
+		"blank":         {endpoints: []string{""}, wantInvalid: true},
+		"no port":       {endpoints: []string{"10.0.0.1:7201", "foo"}, wantInvalid: true},
+		"an empty port": {endpoints: []string{"foo:"}, wantInvalid: true},
+		"port 0":        {endpoints: []string{"foo:0"}, wantInvalid: true},
+		"port 65536":    {endpoints: []string{"foo:65536"}, wantInvalid: true},
+		"bare IPv6":     {endpoints: []string{"::1"}, wantInvalid: true},
+		"a scheme":      {endpoints: []string{"dns:///foo:7201"}, wantInvalid: true},
+		"a URL":         {endpoints: []string{"http://foo:7201"}, wantInvalid: true},
+		"two in one":    {endpoints: []string{"foo:7201, bar:7201"}, wantInvalid: true},
+		"a path":        {endpoints: []string{"/run/node:7201"}, wantInvalid: true},
+		"a space":       {endpoints: []string{"foo bar:7201"}, wantInvalid: true},
+		"a name":        {endpoints: []string{"foo:7201"}},
+		"a named port":  {endpoints: []string{"foo:leasenode"}},
+		"IPv6":          {endpoints: []string{"[::1]:7201"}},
+		"no host":       {endpoints: []string{":7201"}},
+		"dialer with a path": {
+			endpoints: []string{"/run/leasenode.sock"},
+			options:   []client.Option{client.WithDialer(failDial)},
+		},
+		"dialer with a blank endpoint": {
+			endpoints:   []string{""},
+			options:     []client.Option{client.WithDialer(failDial)},
+			wantInvalid: true,
+		},
+		"dialer without endpoints": {options: []client.Option{client.WithDialer(failDial)}, wantInvalid: true},
+		"port overflow":            {endpoints: []string{"foo:99999999999999999999"}, wantInvalid: true},
 	} {
 		client, err := client.Dial(c.endpoints, c.options...)
 		if err == nil {
@@ -182,7 +192,10 @@ func TestClientAvoidsUnreachableLeader(t *testing.T) {
 		nodes, c := startInBubble(t, 2, leasetest.NewMemory(lease.NewSystemClock()))
 		leader := nodes[0]
 		leader.set(func() {
-			leader.fault = func(ctx context.Context, _ int, _ serveCall) (any, error) { <-ctx.Done(); return nil, ctx.Err() }
+			leader.fault = func(ctx context.Context, _ int, _ serveCall) (any, error) {
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
 		})
 		for range 5 { // every response of the follower has a leader hint
 			_, err := c.Get(timeoutContext(t, 600*time.Millisecond), lease.GetRequest{Key: "k"})
@@ -224,9 +237,13 @@ func TestStatusUsesFirstReachableNode(t *testing.T) {
 	s, err := dial(t, nodes...).Status(timeoutContext(t, long))
 	require.NoError(t, err)
 	want := client.Member{ID: "b", PeerAddr: "p:1", APIAddr: nodes[1].addr, Role: "leader", Healthy: true, AppliedIndex: 9}
-	if s.ClusterID != "c" || s.Leader != "a" || s.Term != 3 || s.Now != lease.InstantFromMillis(5) || s.DigestIndex != 8 || s.Digests["b"] != "ff" || len(s.Members) != 1 || !reflect.DeepEqual(s.Members[0], want) {
-		t.Errorf("Status = %+v, want the second node's status with member %+v", s, want)
-	}
+	require.Equal(t, "c", s.ClusterID)
+	require.Equal(t, "a", s.Leader)
+	require.Equal(t, uint64(3), s.Term)
+	require.Equal(t, lease.InstantFromMillis(5), s.Now)
+	require.Equal(t, uint64(8), s.DigestIndex)
+	require.Equal(t, "ff", s.Digests["b"])
+	require.Equal(t, []client.Member{want}, s.Members)
 }
 
 func TestOversizedRequestIsNotRetried(t *testing.T) {
@@ -253,7 +270,9 @@ func TestClosedClientIsUnavailable(t *testing.T) {
 
 func TestUnrecognizedStatusIsUnavailable(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
-	nodes[0].fault = func(context.Context, int, serveCall) (any, error) { return nil, status.Error(codes.Unimplemented, "") }
+	nodes[0].fault = func(context.Context, int, serveCall) (any, error) {
+		return nil, status.Error(codes.Unimplemented, "")
+	}
 	_, err := dial(t, nodes...).Get(timeoutContext(t, 200*time.Millisecond), lease.GetRequest{Key: "k"})
 	if lease.CodeOf(err) != lease.CodeUnavailable {
 		t.Errorf("Get = %v, want UNAVAILABLE", err)

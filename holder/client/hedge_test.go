@@ -93,7 +93,8 @@ func TestHedgedAcquireReportsSentAtOfWinningAttempt(t *testing.T) {
 			start := clock.Monotonic()
 			a, err := c.Acquire(timeoutContext(t, 5*time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: tc.wait, Clock: clock})
 			if err != nil || a.SentAt-start != tc.sent || a.SentAt+a.Remaining > start+time.Minute || a.Record.Epoch != 1 {
-				t.Errorf("%s: Acquire at %v = %+v, %v, want epoch 1, sent %v later and expiring within the TTL", name, start, a, err, tc.sent)
+				t.Errorf("%s: Acquire at %v = %+v, %v, want epoch 1, sent %v later and expiring within the TTL",
+					name, start, a, err, tc.sent)
 			}
 		})
 	}

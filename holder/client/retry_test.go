@@ -158,8 +158,14 @@ func operations(c *client.Client) map[string]func(context.Context) error {
 			_, err := c.Get(ctx, lease.GetRequest{Key: "k", Consistency: lease.Stale})
 			return err
 		},
-		"list":    func(ctx context.Context) error { _, err := c.List(ctx, lease.ListRequest{Prefix: "k"}); return err },
-		"history": func(ctx context.Context) error { _, err := c.History(ctx, lease.HistoryRequest{Key: "k"}); return err },
+		"list": func(ctx context.Context) error {
+			_, err := c.List(ctx, lease.ListRequest{Prefix: "k"})
+			return err
+		},
+		"history": func(ctx context.Context) error {
+			_, err := c.History(ctx, lease.HistoryRequest{Key: "k"})
+			return err
+		},
 	}
 }
 

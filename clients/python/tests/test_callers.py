@@ -11,6 +11,11 @@ from support import TTL, URL, WAIT_TIMEOUT, Case, Exchange, eventually, rejectio
 
 
 class CallerTest(Case):
+    def withhold_response(self, exchange):
+        """Lets the node execute a request, but only disconnects when the gate opens."""
+        exchange.forward()
+        self.gate.wait()
+
     def test_defaults_come_from_the_environment(self):
         with mock.patch.dict(
             os.environ, LEASENODE_ENDPOINTS=URL.removeprefix("http://"), LEASENODE_TIMEOUT="1m30s"
@@ -58,6 +63,7 @@ class CallerTest(Case):
         self.assertLessEqual(len({x.body["request_id"] for x in self.proxy.seen}), 2)
 
     def test_shared_lock_keeps_overlapping_blocks_apart(self):
+        """Generators hold two blocks open. Leaving the old one must not release the new lease."""
         lock = self.holder.lock(self.key)
 
         def block():
@@ -139,7 +145,7 @@ class CallerTest(Case):
 
     def test_cancelled_acquire_releases_a_grant_whose_response_is_lost(self):
         async def main(wait):
-            self.proxy.intercept = lambda x: x.forward() and self.gate.wait() and None
+            self.proxy.intercept = self.withhold_response
             task = asyncio.create_task(self.holder.acquire_async(self.key, wait=wait, at_least=TTL))
             await asyncio.to_thread(eventually, self.taken)
             task.cancel()
@@ -198,15 +204,20 @@ class CallerTest(Case):
         asyncio.run(main())
 
     def test_acquire_waits_for_a_slow_cleanup(self):
+        """The cancelled acquire was granted, so the next one must wait for that release."""
+
+        def delay_releases(exchange):
+            delay = 1.5 if "releases" in exchange.body else 0
+            test_has_ended = self.gate.wait(delay)
+            return None if test_has_ended else exchange.forward()
+
         async def main():
-            self.proxy.intercept = lambda x: x.forward() and self.gate.wait() and None
+            self.proxy.intercept = self.withhold_response
             first = asyncio.create_task(self.holder.acquire_async(self.key))
             await asyncio.to_thread(eventually, lambda: self.proxy.seen and self.taken())
             first.cancel()
             await asyncio.wait([first])
-            self.proxy.intercept = lambda x: (
-                None if self.gate.wait(1.5 * ("releases" in x.body)) else x.forward()
-            )
+            self.proxy.intercept = delay_releases
             await self.holder.acquire_async(self.key)
 
         self.rival.acquire(self.key).release()

@@ -51,10 +51,13 @@ class CallTest(Case):
             self.holder.acquire(self.key)
 
     def test_proxy_error_is_unknown_unless_it_is_a_rejection(self):
+        """The retry is FORBIDDEN. That is final only if the first attempt had no effect."""
         for status, reason in {
             404: "FORBIDDEN",
             429: "FORBIDDEN",
-            **dict.fromkeys((405, 408, 499), "OUTCOME_UNKNOWN"),
+            405: "OUTCOME_UNKNOWN",
+            408: "OUTCOME_UNKNOWN",
+            499: "OUTCOME_UNKNOWN",
         }.items():
             key = f"{self.key}/{status}"
             first = {key: Reply(status, {}, {"error": "from a proxy"})}
@@ -94,11 +97,13 @@ class CallTest(Case):
             if "request_id" not in exchange.body:
                 return exchange.forward()
             if exchange.body["request_id"] != first.body["request_id"]:
+                # The holder has started over. It must use this grant, and not the shared one.
                 self.gate.set()
                 return Reply(200, {}, first.grant | {"epoch": "2"})
             reply = exchange.forward()
             if exchange is not first:
-                return self.gate.wait() and reply
+                self.gate.wait()
+                return reply
             first.grant = reply.body
             eventually(lambda: len(self.proxy.seen) > 1)
             return spoil(reply)
@@ -120,7 +125,8 @@ class CallTest(Case):
             return reply
 
         lease = self.holder.acquire(self.key)
-        for self.proxy.intercept in roll_back, Exchange.forward:
+        for intercept in roll_back, Exchange.forward:
+            self.proxy.intercept = intercept
             with self.fails("ROLLED_BACK"):
                 self.client.get(self.key)
             self.assertFalse(lease.held)

@@ -41,9 +41,8 @@ class HolderTest(Case):
                 with self.fails("LEASE_HELD") as caught:
                     self.rival.acquire(self.key, wait=wait)
         copy = pickle.loads(pickle.dumps(caught.exception))
-        self.assertEqual(
-            (str(copy), copy.record.attributes), (str(caught.exception), {"addr": "here"})
-        )
+        self.assertEqual(str(copy), str(caught.exception))
+        self.assertEqual(copy.record.attributes, {"addr": "here"})
         self.await_free()
 
     def test_invalid_arguments(self):

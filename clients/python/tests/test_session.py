@@ -1,4 +1,11 @@
-"""Orderings of session responses. The tests control the clock, and respond to each request."""
+"""Orderings of session responses. The tests control the clock, and respond to each request.
+
+For example, this advances to the next round, requires exactly one request, a renewal of the
+session, and responds that the lease "a" has been detached:
+
+    renewal = await self.expect(SESSION)
+    await renewal.succeed("a")
+"""
 
 import asyncio
 import dataclasses
@@ -15,16 +22,27 @@ from leasenode._request import Response
 from leasenode._timing import Timing
 
 TTL = 600
-WINDOW = 480
-INTERVAL = 200
+WINDOW = 480  # from the send of a renewal to the deadline: the TTL minus the margin
+INTERVAL = 200  # between rounds of renewals
 TIMING = Timing(ttl=TTL, margin=TTL - WINDOW)
+
+# The paths of the requests. A batch renews standalone leases, and attaches them.
 OPEN = "open-session"
 SESSION = "renew-session"
 BATCH = "renew-batch"
 
 
 def record(key, session=0):
-    return Record(key, "me", 1, TTL, 0, False, {}, session)
+    return Record(
+        key=key,
+        owner="me",
+        epoch=1,
+        remaining=TTL,
+        forgotten_at_epoch=0,
+        evicted=False,
+        attributes={},
+        session=session,
+    )
 
 
 async def settle():
@@ -33,7 +51,7 @@ async def settle():
 
 
 class Pending:
-    """Replaces a Call."""
+    """Replaces a Call. It stays open until the test calls respond, succeed or fail."""
 
     def __init__(self, test, request):
         self.path = request.path
@@ -47,6 +65,7 @@ class Pending:
         return self._outcome
 
     def named(self):
+        """Returns the key and the requested session of each renewal in a batch."""
         return sorted((item["key"], int(item["session"])) for item in self.body["renewals"])
 
     def released(self):
@@ -57,6 +76,7 @@ class Pending:
         await settle()
 
     async def succeed(self, *detached, detachments=0, acknowledged=0, session=7):
+        """detached is a page of keys. A higher total in detachments means that more follow."""
         if self.path == BATCH:
             await self.respond(
                 [record(item["key"], int(item["session"])) for item in self.body["renewals"]]
@@ -65,11 +85,11 @@ class Pending:
             acknowledged = acknowledged or int(self.body.get("acknowledged", 0))
             await self.respond(
                 SessionResult(
-                    session,
-                    TTL,
-                    detachments or acknowledged + len(detached),
-                    acknowledged,
-                    list(detached),
+                    id=session,
+                    remaining=TTL,
+                    detachments=detachments or acknowledged + len(detached),
+                    acknowledged=acknowledged,
+                    detached=list(detached),
                 )
             )
 
@@ -110,7 +130,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         return grant
 
     async def expect(self, *paths, after=INTERVAL):
-        """Advances the clock, and returns all new requests."""
+        """Advances the clock, requires new requests for paths, and returns the one or the list."""
         if after:
             self.now += after
             self.renewer._wake.set()
@@ -121,6 +141,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         return requests[0] if len(requests) == 1 else requests
 
     async def serve(self, *paths, after=INTERVAL):
+        """Like expect, but also lets the requests succeed."""
         requests = await self.expect(*paths, after=after)
         for request in [requests] if len(paths) == 1 else requests:
             await request.succeed()
@@ -142,19 +163,26 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(self.a.deadline, second.sent + WINDOW)
 
     async def test_eviction_ends_only_its_lease(self):
-        await (await self.expect(SESSION)).succeed("a")
-        self.assertEqual((self.a.deadline, self.b.deadline), (self.deadline, self.now + WINDOW))
-        await (await self.expect(BATCH, after=0)).respond([LeaseError("LEASE_LOST", "evicted")])
-        self.assertEqual((self.a.stop.fence.fence_reason, self.b.stop.done), (LOST, False))
+        renewal = await self.expect(SESSION)
+        await renewal.succeed("a")
+        self.assertEqual(self.a.deadline, self.deadline)
+        self.assertEqual(self.b.deadline, self.now + WINDOW)
+        batch = await self.expect(BATCH, after=0)
+        await batch.respond([LeaseError("LEASE_LOST", "evicted")])
+        self.assertEqual(self.a.stop.fence.fence_reason, LOST)
+        self.assertEqual(self.b.stop.done, False)
         renewal = await self.expect(SESSION)
         # The lost lease is not released, because its work may still run.
-        self.assertEqual((renewal.body["acknowledged"], renewal.released()), ("1", []))
+        self.assertEqual(renewal.body["acknowledged"], "1")
+        self.assertEqual(renewal.released(), [])
 
     async def test_lost_lease_gets_no_more_time_from_the_session(self):
         renewal = asyncio.create_task(self.renewer.renew(self.a))
-        await (await self.expect(BATCH, after=0)).respond([LeaseError("LEASE_LOST", "evicted")])
+        batch = await self.expect(BATCH, after=0)
+        await batch.respond([LeaseError("LEASE_LOST", "evicted")])
         self.assertEqual(renewal.exception().reason, "LEASE_LOST")
-        await (await self.expect(SESSION)).succeed("a")
+        renewal = await self.expect(SESSION)
+        await renewal.succeed("a")
         self.assertEqual(self.a.deadline, self.deadline)  # which determines the hard deadline
 
     async def test_detachment_is_processed_once(self):
@@ -174,7 +202,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await first.succeed()
         renewal, _ = await self.expect(SESSION, BATCH)
         await renewal.succeed(detachments=1)
-        self.assertEqual((renewal.body["acknowledged"], self.a.deadline), ("1", self.deadline))
+        self.assertEqual(renewal.body["acknowledged"], "1")
+        self.assertEqual(self.a.deadline, self.deadline)
 
     async def test_attachment_that_arrives_after_its_detachment_is_ignored(self):
         c = self.add("c")
@@ -185,12 +214,17 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(c.deadline, attachment.sent + WINDOW)
 
     async def test_pages_extend_no_lease_until_the_last(self):
-        await (await self.expect(SESSION)).succeed("x", detachments=3)
-        await (await self.expect(SESSION, after=0)).succeed("y", detachments=3)
+        """Until all three detachments are known, any lease could be among them."""
+        renewal = await self.expect(SESSION)
+        await renewal.succeed("x", detachments=3)
+        renewal = await self.expect(SESSION, after=0)
+        await renewal.succeed("y", detachments=3)
         last = await self.expect(SESSION, after=0)
-        self.assertEqual((last.body["acknowledged"], self.b.deadline), ("2", self.deadline))
+        self.assertEqual(last.body["acknowledged"], "2")
+        self.assertEqual(self.b.deadline, self.deadline)
         await last.succeed("a")
-        self.assertEqual((self.a.deadline, self.b.deadline), (self.deadline, last.sent + WINDOW))
+        self.assertEqual(self.a.deadline, self.deadline)
+        self.assertEqual(self.b.deadline, last.sent + WINDOW)
         self.assertEqual((await self.expect(BATCH, after=0)).named(), [("a", 7)])
 
     async def test_steady_stream_of_detachments_does_not_starve_the_session(self):
@@ -210,15 +244,19 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         fence.assert_not_called()
 
     async def test_page_without_progress_is_retried_after_a_delay(self):
-        await (await self.expect(SESSION)).succeed(detachments=1)
+        renewal = await self.expect(SESSION)
+        await renewal.succeed(detachments=1)
         await self.expect(after=0)
         await self.expect(SESSION, after=TIMING.retry_delay)
         self.assertEqual(self.a.deadline, self.deadline)
 
     async def test_foreign_acknowledgement_loses_the_session(self):
-        await (await self.expect(SESSION)).succeed(acknowledged=1)
+        """Someone else has acknowledged a detachment, so the holder cannot learn its key."""
+        renewal = await self.expect(SESSION)
+        await renewal.succeed(acknowledged=1)
         _, batch = await self.expect(OPEN, BATCH, after=0)
-        self.assertEqual((batch.named(), self.a.deadline), ([("a", 0), ("b", 0)], self.deadline))
+        self.assertEqual(batch.named(), [("a", 0), ("b", 0)])
+        self.assertEqual(self.a.deadline, self.deadline)
 
     async def test_detachment_applies_to_every_grant_of_its_key(self):
         self.add("a")
@@ -236,7 +274,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.assertLessEqual(self.a.deadline, self.deadline)
 
     async def test_renewal_only_raises_the_forgotten_epoch(self):
-        await (await self.expect(SESSION)).succeed("a")
+        renewal = await self.expect(SESSION)
+        await renewal.succeed("a")
         older = await self.expect(BATCH, after=0)
         _, newer = await self.expect(SESSION, BATCH)
         await newer.respond([dataclasses.replace(record("a"), forgotten_at_epoch=1)])
@@ -252,6 +291,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(c.deadline, attachment.sent + WINDOW)
 
     async def test_lost_session_is_replaced_and_its_responses_are_ignored(self):
+        """The last of three renewals reports the loss. The others must not affect session 8."""
         c = self.add("c")
         late, attachment = await self.expect(SESSION, BATCH)
         late_loss, _ = await self.expect(SESSION, BATCH, after=120)
@@ -260,7 +300,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         opening, batch = await self.expect(OPEN, BATCH, after=0)
         await opening.succeed(session=8)
         await attachment.succeed()
-        self.assertEqual((self.a.deadline, c.session), (self.deadline, None))
+        self.assertEqual(self.a.deadline, self.deadline)
+        self.assertIsNone(c.session)
         await batch.succeed()
         _, batch = await self.serve(SESSION, BATCH)
         self.assertEqual(batch.named(), [("a", 8), ("b", 8), ("c", 8)])
@@ -281,7 +322,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.assertEqual([item["key"] for item in batch.body["renewals"]], list("abcde"))
 
     async def test_quota_ends_no_lease(self):
-        await (await self.expect(SESSION)).fail("SESSION_LOST")
+        renewal = await self.expect(SESSION)
+        await renewal.fail("SESSION_LOST")
         for after in 0, INTERVAL, INTERVAL, INTERVAL:
             opening, batch = await self.expect(OPEN, BATCH, after=after)
             await opening.fail("EXHAUSTED")
@@ -291,13 +333,17 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
 
     async def test_fenced_lease_resumes_unless_it_was_detached(self):
         renewal = await self.expect(SESSION, after=WINDOW)
-        self.assertTrue(self.a.stop.done and self.b.stop.done)
+        self.assertTrue(self.a.stop.done)
+        self.assertTrue(self.b.stop.done)
         await renewal.succeed("a")
-        self.assertTrue(self.a.fence() and self.a.stop.done)
-        self.assertFalse(self.b.fence() or self.b.stop.done)
+        self.assertTrue(self.a.fence())
+        self.assertTrue(self.a.stop.done)
+        self.assertFalse(self.b.fence())
+        self.assertFalse(self.b.stop.done)
 
     async def test_rejection_applies_to_attached_leases(self):
-        await (await self.expect(SESSION, after=WINDOW)).fail("FORBIDDEN")
+        renewal = await self.expect(SESSION, after=WINDOW)
+        await renewal.fail("FORBIDDEN")
         self.assertFalse(await asyncio.wait_for(self.renewer.resumed(self.a), 60))
         await self.serve(SESSION, after=2)
         self.assertTrue(await self.renewer.resumed(self.a))
@@ -337,6 +383,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         )
 
     async def test_releases_that_do_not_fit_take_turns_and_follow_a_success_at_once(self):
+        """A renewal has room for 1,000 releases, so one is left over."""
         grants = [self.add(str(i)) for i in range(1001)]
         await self.serve(SESSION, BATCH, BATCH)
         for grant in grants:

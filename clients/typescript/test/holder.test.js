@@ -237,7 +237,8 @@ test('grant that arrives after its deadline is released', async () => {
   };
   await assert.rejects(holder.acquire('late'), LostError);
   const { epoch, remainingMs } = await cluster.client().get('late');
-  assert.deepEqual([epoch, remainingMs], [1n, 0]);
+  assert.equal(epoch, 1n);
+  assert.equal(remainingMs, 0);
   assert.equal((await replica('r2').holder.acquire('late')).epoch, 2n, 'nobody has to wait');
 });
 
@@ -287,7 +288,8 @@ test('forget requires a held lease, and its floor persists', async () => {
   await assert.rejects(lease.forget(), FencedError);
   await lease.release();
   const next = await replica('r2').holder.acquire('forget');
-  assert.deepEqual([next.epoch, next.forgottenAtEpoch], [2n, 1n]);
+  assert.equal(next.epoch, 2n);
+  assert.equal(next.forgottenAtEpoch, 1n);
 });
 
 test('stall of the event loop counts as time: the first check after it throws', async () => {
@@ -595,15 +597,16 @@ test('client opens, renews and lists sessions', async () => {
     page.items.forEach((item) => listed.set(item.session, item.leases));
     pageToken = page.nextPageToken;
   } while (pageToken);
-  assert.deepEqual([listed.get(session), listed.get(second.session)], [2n, 0n]);
+  assert.equal(listed.get(session), 2n);
+  assert.equal(listed.get(second.session), 0n);
   await cluster.command('evict', a.key, '--epoch', '1');
   const renewed = await client.renewSession({ session, owner: 'raw', releases: [b] });
-  assert.deepEqual(
-    [renewed.detachments, renewed.detached, renewed.leases],
-    [2n, [a.key, b.key], 0n],
-  );
+  assert.equal(renewed.detachments, 2n);
+  assert.deepEqual(renewed.detached, [a.key, b.key]);
+  assert.equal(renewed.leases, 0n);
   const rest = await client.renewSession({ session, owner: 'raw', acknowledged: 1n });
-  assert.deepEqual([rest.acknowledged, rest.detached], [1n, [b.key]]);
+  assert.equal(rest.acknowledged, 1n);
+  assert.deepEqual(rest.detached, [b.key]);
   await assert.rejects(client.renewSession({ session, owner: 'other' }), {
     reason: 'SESSION_LOST',
   });

@@ -111,7 +111,8 @@ test('real clusters', async (t) => {
     assert.ok((await running) > 10n ** 15n);
     await Promise.all(old.nodes.map((node) => old.kill(node)));
     await next(watch, 'reset');
-    assert.deepEqual([client.clusterId, watcher.clusterId], [otherId, otherId]);
+    assert.equal(client.clusterId, otherId);
+    assert.equal(watcher.clusterId, otherId);
     await assert.rejects(watcher.watch({ key: 'a', after: position }).next(), {
       reason: 'INVALID',
       field: 'after',
@@ -127,6 +128,7 @@ function scripted(...responses) {
   });
 }
 
+/** Returns a successful response of cluster `id`, at a log index. */
 const granted = (id, index) =>
   Response.json(
     {
@@ -143,6 +145,7 @@ const granted = (id, index) =>
     },
     { headers: { 'leasenode-cluster-id': id, 'leasenode-index': index } },
   );
+/** Returns a rejection by cluster `actual`. It is a successor if it was restored from `expected`. */
 const rejected = (expected, actual, successor) =>
   Response.json(
     {

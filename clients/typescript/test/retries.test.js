@@ -1,4 +1,13 @@
 // The retry policy, in simulated time. These tests need no cluster.
+//
+// A test gives `simulate` a function that responds to each attempt, given its number from 0.
+// Here the first attempt hangs, and all others succeed after 10 ms:
+//
+//   const { client, attempts, run } = simulate(t, (n) => (n === 0 ? never() : after(10)));
+//   await run(client.get('k')); // advances the time until the call ends
+//
+// `attempts` has the body of each attempt, with its `node` and its send time `at`. A hedge is an
+// extra attempt that is sent while a slow one is still open. A poll is an attempt of a wait.
 
 import assert from 'node:assert/strict';
 import test from 'node:test';
@@ -7,6 +16,11 @@ import { Connections } from '../dist/cjs/connections.js';
 import { Limit } from '../dist/cjs/limit.js';
 import { HedgePolicy } from '../dist/cjs/retry.js';
 import { simulate } from './simulate.js';
+
+// The hedge delay before any latency is known, and the hedge budget. See src/retry.ts.
+const firstHedgeMs = 250;
+const hedgeBurst = 10;
+const hedgesPerSecond = 1;
 
 const request = { key: 'k', owner: 'o', ttlMs: 10_000 };
 const record = {
@@ -25,6 +39,7 @@ const failure = (reason) => ({
   error: { reason, message: reason, metadata: {}, record, queue_position: 0 },
 });
 const never = () => new Promise(() => {});
+/** Resolves to `body` after `ms`. The default is a success, for a single call or a batch of one. */
 const after = (ms, body = { ...record, results: [{ lease: record, changed: true }] }) =>
   new Promise((resolve) => {
     setTimeout(() => resolve(body), ms);
@@ -40,7 +55,7 @@ test('slow attempt stays open, and the lease counts from its own send time', asy
 
 test('hedge overtakes a silent node, which the next call avoids', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n === 0 ? never() : after(10)));
-  assert.equal((await run(client.acquire(request))).sentAt, 250);
+  assert.equal((await run(client.acquire(request))).sentAt, firstHedgeMs);
   await run(client.get('k'));
   assert.deepEqual(
     attempts.map(({ node }) => node === attempts[1].node),
@@ -49,11 +64,11 @@ test('hedge overtakes a silent node, which the next call avoids', async (t) => {
 });
 
 test('hedges have a budget, and stop once the latency is known', async (t) => {
-  const { client, attempts, run } = simulate(t, (n) => after(n < 110 ? 900 : 800));
+  const { client, attempts, run } = simulate(t, (n) => after(n < 100 + hedgeBurst ? 900 : 800));
   await run(Promise.all(Array.from({ length: 100 }, () => client.get('k'))));
-  assert.equal(attempts.length, 110);
+  assert.equal(attempts.length, 100 + hedgeBurst);
   await run(client.get('k'));
-  assert.equal(attempts.length, 111);
+  assert.equal(attempts.length, 100 + hedgeBurst + 1);
 });
 
 test('quick EXHAUSTED responses do not shorten the hedge delay', async (t) => {
@@ -72,11 +87,11 @@ test('leaving a silent node needs no budget', async (t) => {
   await run(Promise.all(Array.from({ length: 100 }, () => client.get('k', { timeoutMs: 1000 }))));
 });
 
-for (const [rejection, firstMs, outcome] of [
-  ['LEASE_HELD', 300, 'granted'],
-  ['LEASE_HELD', 5000, 'LEASE_HELD'],
-  ['EXHAUSTED', 5000, 'granted'],
-  ['EXHAUSTED', 20_000, 'OUTCOME_UNKNOWN'],
+for (const { rejection, firstMs, outcome } of [
+  { rejection: 'LEASE_HELD', firstMs: 300, outcome: 'granted' },
+  { rejection: 'LEASE_HELD', firstMs: 5000, outcome: 'LEASE_HELD' },
+  { rejection: 'EXHAUSTED', firstMs: 5000, outcome: 'granted' },
+  { rejection: 'EXHAUSTED', firstMs: 20_000, outcome: 'OUTCOME_UNKNOWN' },
 ]) {
   test(`hedge gets ${rejection} and the first attempt takes ${firstMs} ms: ${outcome}`, async (t) => {
     const { client, attempts, run } = simulate(t, (n) =>
@@ -125,7 +140,10 @@ const waitForMany = (client, waitMs) =>
 test('burst of waits on a slow cluster stays within the hedge budget', async (t) => {
   const { client, attempts, run } = simulate(t, () => after(7000));
   await run(Promise.all(waitForMany(client, Infinity)));
-  assert.ok(attempts.length <= 100 + 10 + 7, `${attempts.length} attempts`);
+  assert.ok(
+    attempts.length <= 100 + hedgeBurst + 7 * hedgesPerSecond,
+    `${attempts.length} attempts`,
+  );
 });
 
 test('queued waits overlap their polls with an empty budget', async (t) => {
@@ -150,11 +168,11 @@ test('one token moves all waits off a silent node', async (t) => {
 });
 
 test('late rejection does not hide the grant of a newer poll', async (t) => {
-  const { client, run } = simulate(t, (n) =>
-    n === 0
-      ? after(2000, failure('LEASE_HELD'))
-      : failure(n === 1 ? 'OUTCOME_UNKNOWN' : 'UNAVAILABLE'),
-  );
+  const { client, run } = simulate(t, (n) => {
+    if (n === 0) return after(2000, failure('LEASE_HELD'));
+    if (n === 1) return failure('OUTCOME_UNKNOWN');
+    return failure('UNAVAILABLE');
+  });
   await assert.rejects(run(client.acquire({ ...request, waitMs: 5000 })), {
     reason: 'OUTCOME_UNKNOWN',
   });
@@ -239,9 +257,9 @@ for (const method of ['acquire', 'waitFor']) {
   });
 }
 
-for (const [state, respond, limit] of [
-  ['silent', never, 2],
-  ['unavailable', () => failure('UNAVAILABLE'), 23],
+for (const { state, respond, limit } of [
+  { state: 'silent', respond: never, limit: 2 },
+  { state: 'unavailable', respond: () => failure('UNAVAILABLE'), limit: 23 },
 ]) {
   test(`full batch is rarely repeated while the cluster is ${state}`, async (t) => {
     const { client, attempts, run } = simulate(t, respond);
@@ -253,14 +271,16 @@ for (const [state, respond, limit] of [
 }
 
 test('session renewal that lingers is not hedged, and does not delay other hedges', async (t) => {
-  const { client, attempts, run } = simulate(t, (n) =>
-    n === 0 ? after(450, failure('SESSION_LOST')) : n === 1 ? never() : record,
-  );
+  const { client, attempts, run } = simulate(t, (n) => {
+    if (n === 0) return after(450, failure('SESSION_LOST'));
+    if (n === 1) return never();
+    return record;
+  });
   await assert.rejects(run(client.renewSession({ session: 1n, owner: 'o' })), {
     reason: 'SESSION_LOST',
   });
   assert.equal(attempts.length, 1);
-  assert.equal((await run(client.get('k'))).sentAt, 450 + 250);
+  assert.equal((await run(client.get('k'))).sentAt, 450 + firstHedgeMs);
 });
 
 test('rejected renewal warns, and successful ones only raise the forgotten floor', async (t) => {
@@ -288,12 +308,12 @@ test('atLeastMs lengthens the grant, but neither polls nor the local deadline', 
       waitMs: Infinity,
     }),
   );
-  assert.deepEqual(
-    [attempts[1].ttl_ms, attempts[1].wait_ms, lease.remainingMs],
-    [60_000, 250, 800],
-  );
+  assert.equal(attempts[1].ttl_ms, 60_000);
+  assert.equal(attempts[1].wait_ms, 250);
+  assert.equal(lease.remainingMs, 800);
   await run(lease.release());
-  assert.deepEqual([attempts[2].keep_ms, lease.held], [60_600, false]);
+  assert.equal(attempts[2].keep_ms, 60_600);
+  assert.equal(lease.held, false);
 });
 
 test('run with reacquire fails when the permission for the key is revoked', async (t) => {
@@ -341,9 +361,11 @@ test('local waiters share polls, and each keeps its own time limit', async (t) =
 });
 
 test('next local waiter takes over with the time that it has waited', async (t) => {
-  const { client, attempts, run } = simulate(t, (n) =>
-    n === 0 ? after(200, failure('LEASE_HELD')) : n === 1 ? never() : record,
-  );
+  const { client, attempts, run } = simulate(t, (n) => {
+    if (n === 0) return after(200, failure('LEASE_HELD'));
+    if (n === 1) return never();
+    return record;
+  });
   const first = client.acquire({
     ...request,
     waitMs: Infinity,
@@ -372,13 +394,11 @@ test('burst of acquires opens a limited number of requests, and does not delay r
 });
 
 test('release outlasts its caller, an outage and an overload, and shutdown waits for it', async (t) => {
-  const { client, run } = simulate(t, (n, { at }) =>
-    n === 0 || at > 7000
-      ? record
-      : at < 5000
-        ? failure('UNAVAILABLE')
-        : overQuota({ retry_after_ms: '100' }),
-  );
+  const { client, run } = simulate(t, (n, { at }) => {
+    if (n === 0 || at > 7000) return record;
+    if (at < 5000) return failure('UNAVAILABLE');
+    return overQuota({ retry_after_ms: '100' });
+  });
   const holder = new Holder(client);
   await run(holder.run('k', () => {}));
   assert.ok(performance.now() < 3100);
@@ -455,12 +475,17 @@ test('canceled wait displaces its poll, which a proxy may keep open', async (t) 
   await run(after(100));
   await run(Promise.all([holder.shutdown(), canceled]));
   const [, poll, last] = attempts;
-  assert.deepEqual([last.request_id, last.wait_ms], [poll.request_id, 1]);
+  assert.equal(last.request_id, poll.request_id);
+  assert.equal(last.wait_ms, 1);
   assert.ok(last.waited_ms >= poll.waited_ms);
 });
 
 test('manual renewal resumes a lease whose local end precedes the response', async (t) => {
-  const { client, run } = simulate(t, (n) => after(n === 1 ? 4000 : n === 0 ? 10 : 5000));
+  const { client, run } = simulate(t, (n) => {
+    if (n === 0) return after(10); // the acquire
+    if (n === 1) return after(4000); // the renewal
+    return after(5000); // its hedges
+  });
   const holder = new Holder(client, { owner: 'o', renewal: 'manual' });
   const lease = await run(holder.acquire('k'));
   await run(after(7000));
@@ -471,14 +496,16 @@ test('manual renewal resumes a lease whose local end precedes the response', asy
 
 for (const method of ['acquire', 'waitFor']) {
   test(`acquire waits for the cleanup of a canceled ${method}`, async (t) => {
-    let granted;
+    let granted; // the request ID that holds the key
     const { client, run } = simulate(t, (_, { request_id: id }) => {
       if (!id) {
+        // A release has no request ID.
         return after(100).finally(() => {
           granted = undefined;
         });
       }
-      return (granted ??= id) === id ? after(100) : failure('LEASE_HELD');
+      granted ??= id;
+      return granted === id ? after(100) : failure('LEASE_HELD');
     });
     const holder = new Holder(client, { owner: 'o' });
     const controller = new AbortController();
@@ -501,13 +528,20 @@ const lost = (fields) => ({
   error: { ...failure('LEASE_LOST').error, record: { ...record, ...fields } },
 });
 
-for (const [name, work, renewal, seconds] of [
-  ['hangs', never, undefined, [9]],
-  ['renews and then hangs', renewAndHang, { lease: record, changed: true }, [10]],
-  ['is evicted', renewAndHang, lost({ evicted: true }), [9]],
-  ['is superseded', renewAndHang, lost({ epoch: '2' }), [1]],
-  ['stops within half of the margin', () => after(8900), undefined, []],
-  ['has released its lease', (_, lease) => lease.release().then(never), undefined, []],
+// `seconds` lists when onHardDeadline is called. With a TTL of 10 s and a margin of 2 s, that is 9 s
+// after the last successful renewal, or at once if the key has another owner.
+for (const { name, work, renewal, seconds } of [
+  { name: 'hangs', work: never, seconds: [9] },
+  {
+    name: 'renews and then hangs',
+    work: renewAndHang,
+    renewal: { lease: record, changed: true },
+    seconds: [10],
+  },
+  { name: 'is evicted', work: renewAndHang, renewal: lost({ evicted: true }), seconds: [9] },
+  { name: 'is superseded', work: renewAndHang, renewal: lost({ epoch: '2' }), seconds: [1] },
+  { name: 'stops within half of the margin', work: () => after(8900), seconds: [] },
+  { name: 'has released its lease', work: (_, lease) => lease.release().then(never), seconds: [] },
 ]) {
   test(`hard deadline of work that ${name}`, async (t) => {
     const { client, run } = simulate(t, () => ({ ...record, results: [renewal] }));

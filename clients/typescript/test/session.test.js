@@ -7,7 +7,7 @@ import { Grant } from '../dist/cjs/grant.js';
 import { simulate } from './simulate.js';
 
 const ttlMs = 10_000;
-const windowMs = 8000;
+const windowMs = 8000; // the TTL minus the margin
 const flush = () => new Promise(setImmediate);
 const unavailable = new UnavailableError('down');
 const sessionLost = new LeaseError('SESSION_LOST', 'lost');
@@ -15,7 +15,13 @@ const evicted = new LostError('evicted', { epoch: 1n, evicted: true, remainingMs
 const detachedA = { detachments: 1n, acknowledged: 0n, detached: ['a'] };
 const keysOf = (items) => items.map(({ key }) => key);
 
-/** Script has a holder whose calls succeed at once, unless the test intercepts their method. */
+/**
+ * Script has a holder whose calls succeed at once, unless the test intercepts their method:
+ *
+ *   const [a] = await s.attach('a'); // acquires a key, and waits until it is in the session
+ *   const call = await s.next('renewSession'); // advances the time to the next renewal
+ *   await call.succeed(detachedA); // responds, with these fields instead of the defaults
+ */
 class Script {
   /** By method: a function that receives each call, and may respond to it. */
   on = {};
@@ -42,15 +48,23 @@ class Script {
       this.client[method] = (request) =>
         new Promise((resolve, reject) => {
           const sentAt = performance.now();
-          const succeed = (fields) =>
-            flush(
-              resolve(
-                result(request, { sentAt, remainingMs: ttlMs, forgottenAtEpoch: 0n, ...fields }),
-              ),
-            );
-          const call = { method, request, sentAt, succeed, fail: (error) => flush(reject(error)) };
+          const succeed = (fields) => {
+            const defaults = { sentAt, remainingMs: ttlMs, forgottenAtEpoch: 0n };
+            resolve(result(request, { ...defaults, ...fields }));
+            return flush();
+          };
+          const fail = (error) => {
+            reject(error);
+            return flush();
+          };
+          const call = { method, request, sentAt, succeed, fail };
           this.#calls.push(call);
-          (this.on[method] ?? (() => succeed()))(call);
+          const intercept = this.on[method];
+          if (intercept) {
+            intercept(call);
+          } else {
+            succeed();
+          }
         });
     }
     this.holder = new Holder(this.client, { owner: 'o', ttlMs, ...options });
@@ -59,6 +73,9 @@ class Script {
 
   calls(method) {
     return this.#calls.filter((call) => call.method === method);
+  }
+  lastCall(method) {
+    return this.calls(method).at(-1);
   }
   sleep(ms) {
     return this.run(
@@ -102,6 +119,7 @@ class Script {
   }
 }
 
+/** Checks that `call` is the latest to have extended the lease: its window began at that send. */
 function assertCountsFrom(lease, call) {
   assert.equal(lease.remainingMs, Math.max(0, call.sentAt + windowMs - performance.now()));
 }
@@ -111,10 +129,9 @@ test('holder at rest sends one request per interval, and visits no lease', async
   const signals = (await s.attach('a', 'b')).map(({ signal }) => signal);
   const fence = t.mock.method(Grant.prototype, 'refreshFence');
   await s.sleep(27_500);
-  assert.deepEqual(
-    ['openSession', 'renewBatch', 'renewSession'].map((method) => s.calls(method).length),
-    [1, 1, 10],
-  );
+  assert.equal(s.calls('openSession').length, 1);
+  assert.equal(s.calls('renewBatch').length, 1);
+  assert.equal(s.calls('renewSession').length, 10);
   assert.equal(fence.mock.callCount(), 0);
   assert.ok(signals.every(({ aborted }) => !aborted));
 });
@@ -135,10 +152,9 @@ test('quota on sessions ends no lease, and opening is retried once per round', a
   s.fail('openSession', new LeaseError('EXHAUSTED', 'quota'));
   const [{ signal }] = await s.acquire('a');
   await s.sleep(20_000);
-  assert.deepEqual(
-    [signal.aborted, s.calls('openSession').length, s.warnings.length],
-    [false, 6, 1],
-  );
+  assert.equal(signal.aborted, false);
+  assert.equal(s.calls('openSession').length, 6);
+  assert.equal(s.warnings.length, 1);
   s.on = {};
   await s.renewal();
 });
@@ -173,8 +189,9 @@ test('detached lease keeps only its earlier time, and the others are extended', 
   const before = await s.renewal();
   s.hang('renewBatch');
   const report = await s.renewal(detachedA);
-  const check = s.calls('renewBatch').at(-1);
-  assert.deepEqual([keysOf(check.request), check.sentAt], [['a'], report.sentAt]);
+  const check = s.lastCall('renewBatch');
+  assert.deepEqual(keysOf(check.request), ['a']);
+  assert.equal(check.sentAt, report.sentAt);
   const later = await s.renewal({ detachments: 1n });
   assert.equal(later.request.acknowledged, 1n);
   assertCountsFrom(a, before);
@@ -191,7 +208,7 @@ test('attachment that arrives after its detachment does not count', async (t) =>
   await s.renewal(detachedA);
   await attach.succeed();
   assertCountsFrom(a, attach);
-  await s.calls('renewBatch').at(-1).succeed();
+  await s.lastCall('renewBatch').succeed();
   assertCountsFrom(a, await s.renewal(detachedA));
 });
 
@@ -212,24 +229,23 @@ test('reordered results neither shorten a lease nor repeat a detachment', async 
   );
 });
 
+// Three detachments arrive one per response. Until all are known, any lease could be among them.
 test('pages extend no lease until the last', async (t) => {
   const s = new Script(t);
   const [a, b] = await s.attach('a', 'b');
   const before = await s.renewal();
   s.hang('renewBatch');
   const first = await s.renewal({ detachments: 3n, detached: ['x'] });
-  await s
-    .calls('renewSession')
-    .at(-1)
-    .succeed({ detachments: 3n, detached: ['y'] });
+  await s.lastCall('renewSession').succeed({ detachments: 3n, detached: ['y'] });
   assertCountsFrom(b, before);
-  const last = s.calls('renewSession').at(-1);
-  assert.deepEqual([last.request.acknowledged, last.sentAt], [2n, first.sentAt]);
+  const last = s.lastCall('renewSession');
+  assert.equal(last.request.acknowledged, 2n);
+  assert.equal(last.sentAt, first.sentAt);
   await last.succeed({ detachments: 3n, detached: ['a'] });
   assertCountsFrom(a, before);
   assertCountsFrom(b, last);
-  assert.equal(s.calls('renewSession').at(-1), last);
-  assert.deepEqual(keysOf(s.calls('renewBatch').at(-1).request), ['a']);
+  assert.equal(s.lastCall('renewSession'), last);
+  assert.deepEqual(keysOf(s.lastCall('renewBatch').request), ['a']);
 });
 
 test('steady stream of detachments does not starve the session', async (t) => {
@@ -258,7 +274,7 @@ test('page without progress is retried after a delay', async (t) => {
   const s = new Script(t);
   await s.attach('a');
   const stuck = await s.renewal({ detachments: 1n });
-  assert.equal(s.calls('renewSession').at(-1), stuck);
+  assert.equal(s.lastCall('renewSession'), stuck);
   assert.ok((await s.next('renewSession')).sentAt <= stuck.sentAt + 1000);
 });
 
@@ -289,13 +305,14 @@ for (const [name, end] of Object.entries({
     const [b] = await s.acquire('b');
     s.hang('renewBatch');
     const late = await s.next('renewSession');
-    const attach = s.calls('renewBatch').at(-1);
+    const attach = s.lastCall('renewBatch');
     await end(s, await s.next('renewSession'));
-    assert.deepEqual(keysOf(s.calls('renewBatch').at(-1).request), ['a', 'b']);
+    assert.deepEqual(keysOf(s.lastCall('renewBatch').request), ['a', 'b']);
     await late.succeed();
     await attach.succeed();
     const { request } = await s.renewal();
-    assert.deepEqual([request.session, request.acknowledged], [2n, 0n]);
+    assert.equal(request.session, 2n);
+    assert.equal(request.acknowledged, 0n);
     assertCountsFrom(a, before);
     assertCountsFrom(b, attach);
     s.on = {};
@@ -309,14 +326,14 @@ test('sessions that are lost repeatedly cause neither a fence nor a hot loop', a
   s.fail('renewSession', sessionLost);
   const [{ signal }] = await s.acquire('a');
   await s.sleep(30_000);
-  assert.ok(
-    !signal.aborted && s.calls('openSession').length <= 10 && s.calls('renewBatch').length <= 20,
-  );
+  assert.equal(signal.aborted, false);
+  assert.ok(s.calls('openSession').length <= 10);
+  assert.ok(s.calls('renewBatch').length <= 20);
 });
 
-for (const [error, fenceCause] of [
-  [unavailable, 'unreachable'],
-  [new LeaseError('FORBIDDEN', 'no'), 'rejected'],
+for (const { error, fenceCause } of [
+  { error: unavailable, fenceCause: 'unreachable' },
+  { error: new LeaseError('FORBIDDEN', 'no'), fenceCause: 'rejected' },
 ]) {
   test(`session that gets ${error.reason} fences each lease at its deadline, and can resume it`, async (t) => {
     const reports = [];
@@ -364,7 +381,8 @@ test('run with reacquire restarts its work when the session resumes', async (t) 
   await s.sleep(12_000);
   await s.renewal();
   await s.run(done);
-  assert.deepEqual([runs, s.calls('acquire').length], [2, 1]);
+  assert.equal(runs, 2);
+  assert.equal(s.calls('acquire').length, 1);
 });
 
 test('gap behind a blocked event loop is reported, although the response precedes the timer', async (t) => {
@@ -374,7 +392,8 @@ test('gap behind a blocked event loop is reported, although the response precede
   const call = await s.next('renewSession');
   s.block(a.remainingMs);
   await call.succeed();
-  assert.deepEqual([signal.aborted, a.held], [true, true]);
+  assert.equal(signal.aborted, true);
+  assert.equal(a.held, true);
 });
 
 test('failed release is carried until a renewal with it succeeds', async (t) => {
@@ -420,6 +439,7 @@ test('carried release waits for a forget, until the lease ends', async (t) => {
   assert.deepEqual(carried(), ['a']);
 });
 
+// k0 keeps the session alive. A renewal has room for 1,000 of the other 1,001 releases.
 test('releases that do not fit take turns, and follow a success at once', async (t) => {
   const s = new Script(t);
   const [, ...leases] = await s.attach(...Array.from({ length: 1002 }, (_, i) => `k${i}`));
@@ -427,7 +447,7 @@ test('releases that do not fit take turns, and follow a success at once', async 
   await Promise.allSettled(leases.map((lease) => lease.release()));
   await s.next('renewSession');
   assert.equal((await s.renewal()).request.releases[0].key, 'k1001');
-  assert.deepEqual(keysOf(s.calls('renewSession').at(-1).request.releases), ['k1000']);
+  assert.deepEqual(keysOf(s.lastCall('renewSession').request.releases), ['k1000']);
 });
 
 test('session without leases is reused with its releases, or else left to expire', async (t) => {
@@ -463,16 +483,21 @@ test('batches fit into 1 MiB, at most 32 are open, and they do not delay the ses
   const s = new Script(t);
   await s.acquire(...Array.from({ length: 330 }, (_, i) => String(i).padEnd(85_000)));
   const first = await s.next('renewBatch');
-  assert.deepEqual([s.calls('renewBatch').length, s.calls('renewSession').length], [32, 1]);
+  assert.equal(s.calls('renewBatch').length, 32);
+  assert.equal(s.calls('renewSession').length, 1);
   assert.ok(keysOf(first.request).join().length < 2 ** 20);
   await first.succeed();
   await s.sleep(10);
   assert.equal(s.calls('renewBatch').length, 33);
 });
 
-for (const [state, respond, limit] of [
-  ['slow', (call) => setTimeout(call.succeed, 2500), 1],
-  ['rejected', (call) => call.fail(new LeaseError('EXHAUSTED', 'busy')), 20],
+for (const { state, respond, limit } of [
+  { state: 'slow', respond: (call) => setTimeout(call.succeed, 2500), limit: 1 },
+  {
+    state: 'rejected',
+    respond: (call) => call.fail(new LeaseError('EXHAUSTED', 'busy')),
+    limit: 20,
+  },
 ]) {
   test(`full batch that is ${state} does not amplify an overload`, async (t) => {
     const s = new Script(t);

@@ -23,6 +23,9 @@ const (
 )
 
 // TestGuide executes the code blocks in the guide. Each scenario has its own namespace.
+//
+// For example, t.follow("Uninstall", "helm uninstall") runs the block under the heading "Uninstall" that contains
+// "helm uninstall". t.block only returns such a block, and t.sh runs any script.
 func TestGuide(test *testing.T) {
 	if os.Getenv("DISPOSABLE_KUBERNETES") == "" {
 		test.Skip("run make test-kubernetes")
