@@ -101,6 +101,14 @@ func newHolder(t *testing.T, store lease.Store, config holder.Config, change ...
 	return h
 }
 
+// ttlAndMargin configures a holder with another timing than the harness's.
+func ttlAndMargin(ttl, margin time.Duration) func(*holder.Config) {
+	return func(c *holder.Config) {
+		c.TTL = ttl
+		c.Margin = margin
+	}
+}
+
 // hold acquires testKey for owner.
 func (w *harness) hold(owner string, clock lease.Clock) *holder.Lease {
 	w.t.Helper()
@@ -125,7 +133,8 @@ func (w *harness) record() lease.Result {
 // history returns the operations on key, such as "acquire:1 renew:1".
 func history(t *testing.T, store lease.Store, key string) string {
 	t.Helper()
-	page, err := store.History(context.WithoutCancel(t.Context()), lease.HistoryRequest{Key: key, PageSize: lease.MaxPageSize})
+	page, err := store.History(context.WithoutCancel(t.Context()),
+		lease.HistoryRequest{Key: key, PageSize: lease.MaxPageSize})
 	require.NoError(t, err)
 	var ops []string
 	for _, entry := range page.Entries {

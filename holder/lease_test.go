@@ -84,7 +84,8 @@ func TestRenewAfterExpiryLosesLeasePermanently(t *testing.T) {
 		assert.Equal(t, "lease_lost, expired", fence(l.Forget(t.Context())), "forget")
 		require.NoError(t, l.Release(t.Context()), "release of a lost lease")
 		assert.Equal(t, "lease_lost, expired", fence(l.Check()), "check after release")
-		assert.Zero(t, w.faulty.Calls(leasetest.Renew)-calls+w.faulty.Calls(leasetest.Release), "requests of a lost lease")
+		assert.Equal(t, calls, w.faulty.Calls(leasetest.Renew), "renewals of a lost lease")
+		assert.Zero(t, w.faulty.Calls(leasetest.Release), "releases of a lost lease")
 	})
 }
 
@@ -196,7 +197,8 @@ func TestGrantReceivedAfterDeadlineIsReleased(t *testing.T) {
 func TestGrantWithTimeLeftIsKept(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		slow := w.replicaClock()
-		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable}) // a renewal would change Remaining
+		// A renewal would change Remaining.
+		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable})
 		w.faulty.AfterAcquire(func(lease.Result) { slow.Advance(window - 1) })
 		assert.EqualValues(t, 1, w.hold("r1", slow).Remaining(), "remaining")
 	})
@@ -247,7 +249,8 @@ func TestContextOfFencedLeaseIsCanceled(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replicaClock())
 		w.advance(window)
-		assert.Equal(t, "lease_expired_locally, expired", fence(context.Cause(l.Context())), "context created after the fence")
+		assert.Equal(t, "lease_expired_locally, expired", fence(context.Cause(l.Context())),
+			"context created after the fence")
 	})
 }
 
@@ -262,7 +265,12 @@ func TestLeaseKeyOwnerAndAttributes(t *testing.T) {
 
 func TestRenewIgnoresResponseForAnotherGrant(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
-		h := newHolder(t, foreignRecordStore{w.memory}, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: w.replicaClock()})
+		h := newHolder(t, foreignRecordStore{w.memory}, holder.Config{
+			Owner:  "r1",
+			TTL:    ttl,
+			Margin: margin,
+			Clock:  w.replicaClock(),
+		})
 		l := acquire(t, h, testKey)
 		w.advance(time.Second)
 		wantCode(t, "renew", l.Renew(t.Context()), lease.CodeOutcomeUnknown)

@@ -24,7 +24,7 @@ import (
 
 func TestSlowRenewalIsMeasuredFromRequest(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
-		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.TTL, c.Margin = 5*time.Second, time.Second })
+		h := w.holder("r1", lease.NewSystemClock(), ttlAndMargin(5*time.Second, time.Second))
 		l := acquire(t, h, testKey)
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayAfter: 600 * time.Millisecond})
 		for range 3 {
@@ -39,7 +39,7 @@ func TestSlowRenewalIsMeasuredFromRequest(t *testing.T) {
 
 func TestRenewalsSlowerThanTTLFenceAtDeadline(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
-		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.TTL, c.Margin = 5*time.Second, time.Second })
+		h := w.holder("r1", lease.NewSystemClock(), ttlAndMargin(5*time.Second, time.Second))
 		l := acquire(t, h, testKey)
 		start := time.Now()
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayAfter: 5 * time.Second})
@@ -63,7 +63,10 @@ func TestRenewalResponseAfterItsDeadlineDoesNotResume(t *testing.T) {
 		w.faulty.FailNext(leasetest.Renew, leasetest.Fault{DelayAfter: time.Millisecond})
 		errs := overlapping(t,
 			func() error { return l.Renew(t.Context()) },
-			func() error { clock.Advance(window); return nil })
+			func() error {
+				clock.Advance(window)
+				return nil
+			})
 		require.NoError(t, errs[0], "renew")
 		assert.Equal(t, "lease_expired_locally, unreachable", fence(l.Check()), "check")
 		require.NoError(t, l.Renew(t.Context()), "a faster renewal")
@@ -111,9 +114,11 @@ func TestRetriesAccelerateNearDeadline(t *testing.T) {
 		time.Sleep(window/8 - 1)
 		last := w.faulty.Calls(leasetest.Renew) - early - middle
 		require.NoError(t, l.Check(), "check, just before the deadline")
-		if early < 1 || early > 4 || middle < 3 || last <= middle || last > 40 {
-			t.Errorf("got %d early, %d middle and %d late attempts, want an increasing rate", early, middle, last)
-		}
+		assert.GreaterOrEqual(t, early, 1, "early attempts")
+		assert.LessOrEqual(t, early, 4, "early attempts")
+		assert.GreaterOrEqual(t, middle, 3, "middle attempts")
+		assert.Greater(t, last, middle, "last attempts")
+		assert.LessOrEqual(t, last, 40, "last attempts")
 	})
 }
 

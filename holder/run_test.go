@@ -46,7 +46,8 @@ func TestRunReleasesAndPropagatesPanic(t *testing.T) {
 		h := w.holder("r1", lease.NewSystemClock())
 		func() {
 			defer func() { assert.Equal(t, any("oh"), recover(), "panic") }()
-			_ = h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error { panic("oh") }, holder.WithHardDeadline(func(*holder.Lease) {}))
+			_ = h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error { panic("oh") },
+				holder.WithHardDeadline(func(*holder.Lease) {}))
 		}()
 		assert.Equal(t, "acquire:1 release:1", history(t, w.memory, testKey), "history")
 		assert.Zero(t, h.Stats().Leases, "leases")
@@ -58,7 +59,10 @@ func TestRunStopsRenewingAfterPanicDuringOutage(t *testing.T) {
 		h := w.holder("r1", lease.NewSystemClock())
 		func() {
 			defer func() { _ = recover() }()
-			_ = h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error { w.faulty.Partition(); panic("oh") })
+			_ = h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error {
+				w.faulty.Partition()
+				panic("oh")
+			})
 		}()
 		w.faulty.Heal()
 		time.Sleep(ttl)
@@ -101,7 +105,8 @@ func TestRunIsMutuallyExclusive(t *testing.T) {
 		for range 5 {
 			require.NoError(t, <-done, "run")
 		}
-		assert.Equal(t, "begin 1; end 1; begin 2; end 2; begin 3; end 3; begin 4; end 4; begin 5; end 5", order.String(), "order")
+		assert.Equal(t, "begin 1; end 1; begin 2; end 2; begin 3; end 3; begin 4; end 4; begin 5; end 5",
+			order.String(), "order")
 	})
 }
 
@@ -140,7 +145,7 @@ func TestRunDoesNotHideAFence(t *testing.T) {
 
 func TestRunKeepsLeaseUntilWorkReturns(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
-		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.TTL, c.Margin = 3*time.Second, 600*time.Millisecond })
+		h := w.holder("r1", lease.NewSystemClock(), ttlAndMargin(3*time.Second, 600*time.Millisecond))
 		ctx, cancel := context.WithCancel(t.Context())
 		require.NoError(t, h.Run(ctx, testKey, func(ctx context.Context, l *holder.Lease) error {
 			cancel()
@@ -157,7 +162,7 @@ func TestRunKeepsLeaseUntilWorkReturns(t *testing.T) {
 func TestHardDeadlineFiresOnceHalfwayThroughMargin(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		var changes recorder
-		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.TTL, c.Margin = 3*time.Second, 600*time.Millisecond }, changes.states)
+		h := w.holder("r1", lease.NewSystemClock(), ttlAndMargin(3*time.Second, 600*time.Millisecond), changes.states)
 		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable})
 		start := time.Now()
 		overdue := 0
@@ -185,7 +190,11 @@ func TestHardDeadlineFiresOnceAfterEviction(t *testing.T) {
 		overdue := 0
 		err := h.Run(t.Context(), testKey, func(_ context.Context, l *holder.Lease) error {
 			// Simulate an eviction.
-			_, err := w.memory.Release(t.Context(), lease.ReleaseRequest{Key: testKey, Owner: l.Owner(), Epoch: l.Epoch()})
+			_, err := w.memory.Release(t.Context(), lease.ReleaseRequest{
+				Key:   testKey,
+				Owner: l.Owner(),
+				Epoch: l.Epoch(),
+			})
 			require.NoError(t, err, "evict")
 			wantCode(t, "renew", l.Renew(t.Context()), lease.CodeLost)
 			time.Sleep(5 * time.Second)
@@ -204,8 +213,13 @@ func TestHardDeadlineFiresOnceAfterEviction(t *testing.T) {
 func TestHardDeadlineMovesWithTheLease(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
-		overdue := holder.WithHardDeadline(func(*holder.Lease) { t.Error("the hard deadline fired for a renewed or released lease") })
-		require.NoError(t, h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error { time.Sleep(10 * ttl); return nil }, overdue))
+		overdue := holder.WithHardDeadline(func(*holder.Lease) {
+			t.Error("the hard deadline fired for a renewed or released lease")
+		})
+		require.NoError(t, h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error {
+			time.Sleep(10 * ttl)
+			return nil
+		}, overdue))
 		require.NoError(t, h.Run(t.Context(), testKey, func(_ context.Context, l *holder.Lease) error {
 			err := l.Release(t.Context())
 			time.Sleep(10 * ttl)
@@ -247,15 +261,20 @@ func TestRunReacquiresOnlyLostLease(t *testing.T) {
 		}, holder.WithReacquire()))
 		synctest.Wait()
 		assert.Equal(t, 4, runs, "runs")
-		assert.Equal(t, "held; fenced; held; fenced; lost; held; fenced; held; releasing; released", changes.String(), "changes")
+		assert.Equal(t, "held; fenced; held; fenced; lost; held; fenced; held; releasing; released", changes.String(),
+			"changes")
 		assert.Equal(t, "lease_released, released", fence(previous.Renew(t.Context())), "the handle")
-		assert.Equal(t, "acquire:1 acquire:2 release:2", strings.ReplaceAll(strings.ReplaceAll(history(t, w.memory, testKey), "renew:1 ", ""), "renew:2 ", ""), "history without renewals")
+		withoutRenewals := strings.NewReplacer("renew:1 ", "", "renew:2 ", "").Replace(history(t, w.memory, testKey))
+		assert.Equal(t, "acquire:1 acquire:2 release:2", withoutRenewals, "history")
 	})
 }
 
 // The cluster clock pauses without a leader, so a lease can survive an outage of twice its TTL.
 func TestRunResumesAfterLongOutageWithPausedClock(t *testing.T) {
-	for name, startOutage := range map[string]func(*leasetest.Faulty){"partitioned": (*leasetest.Faulty).Partition, "hanging": (*leasetest.Faulty).Hang} {
+	for name, startOutage := range map[string]func(*leasetest.Faulty){
+		"partitioned": (*leasetest.Faulty).Partition,
+		"hanging":     (*leasetest.Faulty).Hang,
+	} {
 		t.Run(name, func(t *testing.T) {
 			withHarness(t, func(t *testing.T, w *harness) { // the store's clock is paused
 				h := w.holder("r1", lease.NewSystemClock())
@@ -272,7 +291,10 @@ func TestRunResumesAfterLongOutageWithPausedClock(t *testing.T) {
 					}
 					startOutage(w.faulty)
 					<-ctx.Done()
-					time.AfterFunc(2*ttl, func() { healed = time.Now(); w.faulty.Heal() })
+					time.AfterFunc(2*ttl, func() {
+						healed = time.Now()
+						w.faulty.Heal()
+					})
 					return context.Cause(ctx)
 				}, holder.WithReacquire()))
 				assert.Equal(t, 2, runs, "runs")
@@ -302,19 +324,22 @@ func TestRunReturnsOnCancelWhileStoreHangs(t *testing.T) {
 		options []holder.RunOption
 		wait    time.Duration // from the start of the outage to the cancellation
 	}{
-		"while the work runs":     {nil, time.Second},
-		"after the deadline":      {nil, window},
-		"while waiting to resume": {[]holder.RunOption{holder.WithReacquire()}, window + margin/2},
-		"long after expiry":       {[]holder.RunOption{holder.WithReacquire()}, 5 * ttl},
+		"while the work runs":     {wait: time.Second},
+		"after the deadline":      {wait: window},
+		"while waiting to resume": {options: []holder.RunOption{holder.WithReacquire()}, wait: window + margin/2},
+		"long after expiry":       {options: []holder.RunOption{holder.WithReacquire()}, wait: 5 * ttl},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withLiveHarness(t, func(t *testing.T, w *harness) {
-				h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.TTL, c.Margin = 3*ttl, 3*margin })
+				h := w.holder("r1", lease.NewSystemClock(), ttlAndMargin(3*ttl, 3*margin))
 				ctx, cancel := context.WithCancel(t.Context())
 				var stopped time.Time
 				_ = h.Run(ctx, testKey, func(ctx context.Context, _ *holder.Lease) error {
 					w.faulty.Hang()
-					time.AfterFunc(c.wait, func() { stopped = time.Now(); cancel() })
+					time.AfterFunc(c.wait, func() {
+						stopped = time.Now()
+						cancel()
+					})
 					<-ctx.Done()
 					return context.Cause(ctx)
 				}, c.options...)
@@ -328,11 +353,14 @@ func TestRunReturnsOnCancelWhileStoreHangs(t *testing.T) {
 
 func TestRunReturnsOnCloseWhileStoreHangs(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
-		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) { c.TTL, c.Margin = 3*ttl, 3*margin })
+		h := w.holder("r1", lease.NewSystemClock(), ttlAndMargin(3*ttl, 3*margin))
 		var closed time.Time
 		_ = h.Run(t.Context(), testKey, func(ctx context.Context, _ *holder.Lease) error {
 			w.faulty.Hang()
-			time.AfterFunc(time.Second, func() { closed = time.Now(); h.Close() })
+			time.AfterFunc(time.Second, func() {
+				closed = time.Now()
+				h.Close()
+			})
 			<-ctx.Done()
 			return context.Cause(ctx)
 		})
@@ -347,7 +375,11 @@ func TestRunRetriesReleaseUntilExpiry(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
 		var began time.Time
-		work := func(context.Context, *holder.Lease) error { w.faulty.Hang(); began = time.Now(); return nil }
+		work := func(context.Context, *holder.Lease) error {
+			w.faulty.Hang()
+			began = time.Now()
+			return nil
+		}
 		time.AfterFunc(window, w.faulty.Heal)
 		require.NoError(t, h.Run(t.Context(), testKey, work))
 		assert.Equal(t, window, time.Since(began), "time to release")
@@ -361,7 +393,8 @@ func TestRunRetriesReleaseUntilExpiry(t *testing.T) {
 func TestRunDoesNotReacquireAfterWorkErrorOrClose(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
-		assert.Same(t, errWork, h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error { return errWork }, holder.WithReacquire()), "work that failed")
+		fail := func(context.Context, *holder.Lease) error { return errWork }
+		assert.Same(t, errWork, h.Run(t.Context(), testKey, fail, holder.WithReacquire()), "work that failed")
 		err := h.Run(t.Context(), testKey, func(ctx context.Context, _ *holder.Lease) error {
 			h.Close()
 			<-ctx.Done()
@@ -376,7 +409,10 @@ func TestRunReturnsAcquireError(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		w.hold("r0", lease.NewSystemClock())
 		h := w.holder("r1", lease.NewSystemClock())
-		mustNotRun := func(context.Context, *holder.Lease) error { t.Error("the work ran without a lease"); return nil }
+		mustNotRun := func(context.Context, *holder.Lease) error {
+			t.Error("the work ran without a lease")
+			return nil
+		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		wantCode(t, "held by another", h.Run(ctx, testKey, mustNotRun), lease.CodeHeld)
@@ -393,7 +429,9 @@ func TestRunReportsFenceOnce(t *testing.T) {
 			<-ctx.Done()
 			return fmt.Errorf("working: %w", context.Cause(ctx))
 		})
-		assert.Equal(t, `run: working: fenced from "`+testKey+`" at epoch 1 (lease_expired_locally, unreachable): stop, and wait for a renewal, or acquire it again`, err.Error(), "result")
+		want := `run: working: fenced from "` + testKey + `" at epoch 1 (lease_expired_locally, unreachable): ` +
+			`stop, and wait for a renewal, or acquire it again`
+		assert.Equal(t, want, err.Error(), "result")
 		wantCode(t, "result", err, lease.CodeFenced)
 	})
 }
@@ -402,7 +440,8 @@ func TestHardDeadlineFiresImmediatelyOnLoss(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		fired := make(chan time.Time, 1)
 		w.faulty.FailNext(leasetest.Renew, leasetest.Fault{DelayBefore: time.Millisecond, Err: &lease.LostError{}})
-		err := w.holder("a", lease.NewSystemClock()).Run(t.Context(), testKey, func(ctx context.Context, l *holder.Lease) error {
+		h := w.holder("a", lease.NewSystemClock())
+		err := h.Run(t.Context(), testKey, func(ctx context.Context, l *holder.Lease) error {
 			wantCode(t, "renew", l.Renew(ctx), lease.CodeLost)
 			lost := time.Now()
 			assert.Zero(t, (<-fired).Sub(lost), "delay")

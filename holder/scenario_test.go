@@ -209,7 +209,11 @@ func TestRepeatedTakeoversNeverOverlap(t *testing.T) {
 		for i := range contenders {
 			wg.Go(func() {
 				for lifetime := 0; ctx.Err() == nil; lifetime++ {
-					h, err := holder.New(w.faulty, holder.Config{Owner: fmt.Sprintf("r%d", i), TTL: time.Second, Clock: clock})
+					h, err := holder.New(w.faulty, holder.Config{
+						Owner: fmt.Sprintf("r%d", i),
+						TTL:   time.Second,
+						Clock: clock,
+					})
 					if err != nil {
 						t.Error(err)
 						return
@@ -237,7 +241,8 @@ func TestRepeatedTakeoversNeverOverlap(t *testing.T) {
 		for i, current := range terms {
 			assert.Equal(t, uint64(i+1), current.epoch, "epoch")
 			if i > 0 && current.from < terms[i-1].to {
-				t.Errorf("epoch %d begins %v before epoch %d ends", current.epoch, terms[i-1].to-current.from, terms[i-1].epoch)
+				t.Errorf("epoch %d begins %v before epoch %d ends",
+					current.epoch, terms[i-1].to-current.from, terms[i-1].epoch)
 			}
 		}
 	})

@@ -18,10 +18,8 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// These tests cover the holder's session. It is renewed in a "round" about every third of the TTL, so ttl * 4 /
-// 10 is enough for one round, and an undisturbed holder sends at most 10 requests in three TTLs. The response
-// to a renewal reports the leases that the store has "detached" from the session, for example after an
-// eviction.
+// These tests cover the holder's session. It is renewed in a "round" about every third of the TTL. The response
+// to a renewal reports the leases that the store has "detached" from the session, for example after an eviction.
 //
 // Gates control the order of messages. s.gates.session.next() catches the session's next renewal, apply() lets
 // it reach the store, and deliver() lets its response reach the holder. s.gates.renew does the same for a
@@ -29,6 +27,11 @@ import (
 //
 // withLiveHarness runs a test in virtual time, with an in-memory store into which w.faulty injects faults.
 // fence(err) formats why a lease is not held, as "reason, cause".
+
+const (
+	oneRound          = ttl * 4 / 10 // long enough for a round
+	roundsInThreeTTLs = 10           // at most; an undisturbed holder sends one request in each
+)
 
 // gate stops one request on its way to the store, and again on its way back.
 type gate struct{ sent, applied, delivered chan struct{} }
@@ -91,7 +94,9 @@ func (s *gatedStore) Renew(ctx context.Context, req lease.RenewRequest) (result 
 	return result, err
 }
 
-func (s *gatedStore) RenewSession(ctx context.Context, req lease.RenewSessionRequest) (result lease.SessionResult, err error) {
+func (s *gatedStore) RenewSession(
+	ctx context.Context, req lease.RenewSessionRequest,
+) (result lease.SessionResult, err error) {
 	req.Clock = nil
 	s.pass(ctx, &s.session, func(ctx context.Context) { result, err = s.sessions.RenewSession(ctx, req) })
 	return result, err
@@ -120,7 +125,11 @@ type sessionTest struct {
 func withSession(t *testing.T, test func(t *testing.T, s *sessionTest)) {
 	t.Helper()
 	withLiveHarness(t, func(t *testing.T, w *harness) {
-		s := &sessionTest{harness: w, sessions: leasetest.NewFaulty(w.memory), local: &jumpingClock{Clock: lease.NewSystemClock()}}
+		s := &sessionTest{
+			harness:  w,
+			sessions: leasetest.NewFaulty(w.memory),
+			local:    &jumpingClock{Clock: lease.NewSystemClock()},
+		}
 		s.gates = &gatedStore{Store: w.faulty, sessions: s.sessions, done: t.Context().Done()}
 		s.h = newHolder(t, s.gates, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: s.local})
 		s.other = s.attach("other")
@@ -148,13 +157,23 @@ func (s *sessionTest) stored(l *holder.Lease) lease.Result {
 // evict makes l run out after at most keep, without telling the holder.
 func (s *sessionTest) evict(l *holder.Lease, keep time.Duration) {
 	s.t.Helper()
-	_, err := s.memory.Release(s.t.Context(), lease.ReleaseRequest{Key: l.Key(), Owner: l.Owner(), Epoch: l.Epoch(), Keep: keep})
+	_, err := s.memory.Release(s.t.Context(), lease.ReleaseRequest{
+		Key:   l.Key(),
+		Owner: l.Owner(),
+		Epoch: l.Epoch(),
+		Keep:  keep,
+	})
 	require.NoError(s.t, err)
 }
 
 // fail makes all later calls of method unavailable.
 func (s *sessionTest) fail(method leasetest.Method) {
 	s.faulty.FailAll(method, leasetest.Fault{Err: lease.ErrUnavailable})
+}
+
+// loseSession makes the session's next renewal report that it is lost.
+func (s *sessionTest) loseSession() {
+	s.sessions.FailNext(leasetest.RenewSession, leasetest.Fault{Err: &lease.SessionLostError{}})
 }
 
 // wantRunsOut checks that l stays within its time at the store, and that the other lease is unaffected.
@@ -172,7 +191,7 @@ func TestSessionRenewsAllLeasesInOneRequest(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		acquireMany(t, s.h, lease.MaxBatchRenew+100)
 		time.Sleep(ttl)
-		wantRequests(t, s.h, 3*ttl, 10)
+		wantRequests(t, s.h, 3*ttl, roundsInThreeTTLs)
 		assert.Equal(t, 2, s.faulty.Calls(leasetest.BatchRenew), "batches")
 		assert.Equal(t, 1, s.faulty.Calls(leasetest.OpenSession), "sessions")
 		assert.Zero(t, s.h.Stats().Fenced, "fenced")
@@ -202,7 +221,11 @@ func TestSessionIsOpenedLongBeforeFirstRenewal(t *testing.T) {
 }
 
 func TestSessionIsOptional(t *testing.T) {
-	for _, fault := range []leasetest.Fault{{Err: &lease.ExhaustedError{Quota: lease.QuotaSessions}}, {DelayBefore: time.Hour}, {LoseResponse: true}} {
+	for _, fault := range []leasetest.Fault{
+		{Err: &lease.ExhaustedError{Quota: lease.QuotaSessions}},
+		{DelayBefore: time.Hour},
+		{LoseResponse: true},
+	} {
 		withLiveHarness(t, func(t *testing.T, w *harness) {
 			w.faulty.FailAll(leasetest.OpenSession, fault)
 			held := w.hold("r1", lease.NewSystemClock()).Context()
@@ -225,7 +248,7 @@ func TestSessionWithoutLeasesExpires(t *testing.T) {
 		require.NoError(t, l.Release(t.Context()))
 		wantRequests(t, s.h, 2*ttl, 0)
 		l = acquire(t, s.h, testKey)
-		time.Sleep(ttl * 4 / 10)
+		time.Sleep(oneRound)
 		assert.Greater(t, s.stored(l).Record.Session, first, "session after the first round")
 	})
 }
@@ -271,7 +294,7 @@ func TestSessionNeverExtendsADetachedLease(t *testing.T) {
 		"result arrives after the session is lost": func(s *sessionTest, evict func()) {
 			evict()
 			first := s.gates.session.next().apply()
-			s.sessions.FailNext(leasetest.RenewSession, leasetest.Fault{Err: &lease.SessionLostError{}})
+			s.loseSession()
 			s.faulty.FailAll(leasetest.BatchRenew, leasetest.Fault{DelayAfter: time.Second})
 			s.gates.session.next().apply().deliver()
 			first.deliver()
@@ -315,7 +338,7 @@ func TestSessionDetachesOnlyTheLeasesInItsPages(t *testing.T) {
 		s.wantRunsOut(leases[len(leases)-1])
 		assert.Equal(t, renewals, history(t, s.memory, s.other.Key()), "the other lease")
 		assert.Equal(t, 1, s.h.Stats().Leases, "leases")
-		wantRequests(t, s.h, 3*ttl, 10)
+		wantRequests(t, s.h, 3*ttl, roundsInThreeTTLs)
 	})
 }
 
@@ -337,9 +360,9 @@ func TestSessionAttachesAgainAfterForget(t *testing.T) {
 		_, err := s.memory.Forget(t.Context(), lease.ForgetRequest{Key: testKey, Owner: "r1", Epoch: 1})
 		require.NoError(t, err)
 		require.NoError(t, s.other.Forget(t.Context()))
-		time.Sleep(ttl * 4 / 10)
+		time.Sleep(oneRound)
 		assert.EqualValues(t, 1, l.ForgottenAtEpoch(), "floor")
-		wantRequests(t, s.h, 3*ttl, 10)
+		wantRequests(t, s.h, 3*ttl, roundsInThreeTTLs)
 		assert.Zero(t, s.h.Stats().Fenced, "fenced")
 	})
 }
@@ -363,7 +386,7 @@ func TestSessionLossFencesNothing(t *testing.T) {
 		wantRequests(t, s.h, 3*ttl, 40)
 		s.sessions.FailAll(leasetest.RenewSession, leasetest.Fault{})
 		time.Sleep(ttl)
-		wantRequests(t, s.h, 3*ttl, 10)
+		wantRequests(t, s.h, 3*ttl, roundsInThreeTTLs)
 		assert.Greater(t, s.stored(s.other).Record.Session, first, "session")
 		assert.Zero(t, s.h.Stats().Fenced, "fenced")
 	})
@@ -386,7 +409,8 @@ func TestSessionLossRenewsInKeyOrder(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		const keys = 100
 		store := &orderedStore{Store: w.faulty}
-		acquireMany(t, newHolder(t, store, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: lease.NewSystemClock()}), keys)
+		h := newHolder(t, store, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: lease.NewSystemClock()})
+		acquireMany(t, h, keys)
 		time.Sleep(ttl)
 		store.sorted.Store(0)
 		w.faulty.FailNext(leasetest.RenewSession, leasetest.Fault{Err: &lease.SessionLostError{}})
@@ -402,7 +426,7 @@ func TestSessionSurvivesALateAttachmentToItsPredecessor(t *testing.T) {
 		l := acquire(t, s.h, testKey)
 		first := s.stored(s.other).Record.Session
 		late := s.gates.renew.next()
-		s.sessions.FailNext(leasetest.RenewSession, leasetest.Fault{Err: &lease.SessionLostError{}})
+		s.loseSession()
 		time.Sleep(window)
 		require.Greater(t, s.stored(l).Record.Session, first)
 		late.apply().deliver()
@@ -415,7 +439,7 @@ func TestSessionSurvivesALateAttachmentToItsPredecessor(t *testing.T) {
 
 func TestSessionLossRevealsARevokedKey(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
-		s.sessions.FailNext(leasetest.RenewSession, leasetest.Fault{Err: &lease.SessionLostError{}})
+		s.loseSession()
 		s.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: &lease.ForbiddenError{}})
 		time.Sleep(ttl)
 		assert.Equal(t, "lease_expired_locally, rejected", fence(s.other.Check()))
@@ -564,7 +588,7 @@ func TestSessionReleaseKeepsTheMinimum(t *testing.T) {
 func TestSessionReleaseWaitsForQueuedCalls(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		l := s.attach(testKey)
-		s.faulty.FailNext(leasetest.Forget, leasetest.Fault{DelayBefore: ttl * 4 / 10})
+		s.faulty.FailNext(leasetest.Forget, leasetest.Fault{DelayBefore: oneRound})
 		forgotten := make(chan error, 1)
 		go func() { forgotten <- l.Forget(t.Context()) }()
 		synctest.Wait()
@@ -586,7 +610,7 @@ func TestSessionDuringShutdownKeepsOnlyRunningWork(t *testing.T) {
 		time.Sleep(2 * ttl)
 		s.fail(leasetest.BatchRelease)
 		s.gates.session.next().apply().deliver()
-		ctx, cancel := context.WithTimeout(t.Context(), ttl*4/10) // one round
+		ctx, cancel := context.WithTimeout(t.Context(), oneRound)
 		defer cancel()
 		require.Error(t, s.h.Shutdown(ctx))
 		for _, l := range idle {

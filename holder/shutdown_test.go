@@ -109,7 +109,8 @@ func TestShutdownReportsUnreleasedLeases(t *testing.T) {
 				}
 
 				assert.Equal(t, 5, w.heldInStore(), "held at the store")
-				assert.Equal(t, strings.Repeat("held; ", 5)+strings.Repeat("releasing; ", 4)+"releasing", changes.String(), "changes")
+				assert.Equal(t, strings.Repeat("held; ", 5)+strings.Repeat("releasing; ", 4)+"releasing",
+					changes.String(), "changes")
 				assert.Zero(t, strings.Count(log.String(), "msg=released"), "logged releases")
 				assert.Equal(t, 1, strings.Count(log.String(), "not_released=5"), "lines about the shutdown")
 			})
@@ -156,7 +157,8 @@ func TestShutdownWaitsForWork(t *testing.T) {
 		results := make(chan error, workers)
 		for i := range workers {
 			go func() {
-				results <- h.Run(t.Context(), fmt.Sprintf("run/%d", i), func(ctx context.Context, l *holder.Lease) error {
+				key := fmt.Sprintf("run/%d", i)
+				results <- h.Run(t.Context(), key, func(ctx context.Context, l *holder.Lease) error {
 					<-ctx.Done()
 					time.Sleep(3 * ttl) // the lease stays held meanwhile
 					assert.NoError(t, l.Check())
@@ -199,11 +201,11 @@ func TestShutdownDoesNotReleaseWhileWorkRuns(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		err := h.Shutdown(ctx)
-		unreleased, ok := errors.AsType[*holder.NotReleasedError](err)
-		if !ok || len(unreleased.Leases) != 1 || unreleased.Leases[0].Key != testKey || !strings.Contains(err.Error(),
-			"its work is still running") {
-			t.Errorf("Shutdown = %v, want one lease unreleased because its work is running", err)
+		var unreleased *holder.NotReleasedError
+		if assert.ErrorAs(t, err, &unreleased) && assert.Len(t, unreleased.Leases, 1) {
+			assert.Equal(t, testKey, unreleased.Leases[0].Key)
 		}
+		assert.ErrorContains(t, err, "its work is still running")
 
 		assert.Equal(t, "lease_released, released", fence(other.Check()), "the other")
 		assert.Equal(t, 1, w.heldInStore(), "held at the store")
@@ -236,22 +238,34 @@ func TestShutdownWaitsForInFlightGrant(t *testing.T) {
 	const responseDelay, releaseDelay = time.Second, time.Second // latencies
 	for _, c := range []struct {
 		name         string
-		time         time.Duration // Shutdown's timeout
+		timeout      time.Duration // Shutdown's timeout
 		releaseErr   error         // the release's error
 		wantDuration time.Duration
 		wantErr      string // part of the expected error, if any
+		wantListed   bool   // the error lists the lease, which requires that the grant has arrived
 	}{
-		{"released", ttl, nil, responseDelay + releaseDelay, ""},
-		// The holder retries a failed release for 3 s.
-		{"release fails", ttl, lease.ErrUnavailable, responseDelay + 3*time.Second, lease.ErrUnavailable.Error()},
+		{name: "released", timeout: ttl, wantDuration: responseDelay + releaseDelay},
 		{
-			"timeout during release",
-			responseDelay + releaseDelay/2,
-			nil,
-			responseDelay + releaseDelay/2,
-			"granted during shutdown",
+			name:         "release fails",
+			timeout:      ttl,
+			releaseErr:   lease.ErrUnavailable,
+			wantDuration: responseDelay + 3*time.Second, // the holder retries a failed release for 3 s
+			wantErr:      lease.ErrUnavailable.Error(),
+			wantListed:   true,
 		},
-		{"timeout before response", responseDelay / 2, nil, responseDelay / 2, lease.ErrOutcomeUnknown.Error()},
+		{
+			name:         "timeout during release",
+			timeout:      responseDelay + releaseDelay/2,
+			wantDuration: responseDelay + releaseDelay/2,
+			wantErr:      "granted during shutdown",
+			wantListed:   true,
+		},
+		{
+			name:         "timeout before response",
+			timeout:      responseDelay / 2,
+			wantDuration: responseDelay / 2,
+			wantErr:      lease.ErrOutcomeUnknown.Error(),
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			withLiveHarness(t, func(t *testing.T, w *harness) {
@@ -265,20 +279,23 @@ func TestShutdownWaitsForInFlightGrant(t *testing.T) {
 				}()
 
 				synctest.Wait()
-				ctx, cancel := context.WithTimeout(t.Context(), c.time)
+				ctx, cancel := context.WithTimeout(t.Context(), c.timeout)
 				defer cancel()
 				start := time.Now()
 				err := h.Shutdown(ctx)
 				assert.Equal(t, c.wantDuration, time.Since(start), "took")
-				unreleased, notReleased := errors.AsType[*holder.NotReleasedError](err)
-				if (c.wantErr == "") != (err == nil) || (err != nil && !strings.Contains(err.Error(), c.wantErr)) {
-					t.Errorf("Shutdown = %v, want error text %q", err, c.wantErr)
+				if c.wantErr == "" {
+					assert.NoError(t, err)
+				} else {
+					assert.ErrorContains(t, err, c.wantErr)
 				}
 
-				// Shutdown can list the lease only if the grant has arrived before its timeout.
-				assert.Equal(t, c.wantErr != "" && c.time > responseDelay, notReleased, "a lease is left")
-				if notReleased && (len(unreleased.Leases) != 1 || unreleased.Leases[0].Epoch != 1 || unreleased.Leases[0].Remaining != ttl-c.wantDuration) {
-					t.Errorf("wrong unreleased lease: %v", err)
+				unreleased, listed := errors.AsType[*holder.NotReleasedError](err)
+				assert.Equal(t, c.wantListed, listed, "a lease is left")
+				if listed {
+					require.Len(t, unreleased.Leases, 1)
+					assert.EqualValues(t, 1, unreleased.Leases[0].Epoch)
+					assert.Equal(t, ttl-c.wantDuration, unreleased.Leases[0].Remaining)
 				}
 				wantCode(t, "acquire", <-acquired, lease.CodeUnavailable)
 				assert.Equal(t, c.releaseErr == nil, w.record().Remaining == 0, "released in the store")
@@ -339,9 +356,8 @@ func TestSecondShutdownWaitsForTheFirst(t *testing.T) {
 		h := w.holder("r1", lease.NewSystemClock())
 		acquireMany(t, h, 10)
 		w.faulty.Partition()
-		for _, err := range overlapping(t, func() error {
-			return h.Shutdown(t.Context())
-		}, func() error { return h.Shutdown(t.Context()) }) {
+		shutdown := func() error { return h.Shutdown(t.Context()) }
+		for _, err := range overlapping(t, shutdown, shutdown) {
 			unreleased, ok := errors.AsType[*holder.NotReleasedError](err)
 			if !ok || len(unreleased.Leases) != 10 {
 				t.Errorf("Shutdown in an outage = %v, want 10 unreleased leases", err)
@@ -400,9 +416,10 @@ func TestOutageLogsAreAggregated(t *testing.T) {
 				text := log.String()
 				assert.Equal(t, uint64(leases), stats.Fenced, "fenced")
 				summary := fmt.Sprintf("fenced=%d resumed=%d lost=%d abandoned=0", leases, stats.Resumed, stats.Lost)
-				if strings.Count(text, "msg=fenced") != 1 || strings.Count(text, c.summary) != 1 || strings.Count(text, summary) != 1 || strings.Count(text, "\n") > 5 {
-					t.Errorf("%d lines, want %q: %.2000s", strings.Count(text, "\n"), summary, text)
+				for _, once := range []string{"msg=fenced", c.summary, summary} {
+					assert.Equal(t, 1, strings.Count(text, once), "%q in: %.2000s", once, text)
 				}
+				assert.LessOrEqual(t, strings.Count(text, "\n"), 5, "lines in: %.2000s", text)
 			})
 		})
 	}

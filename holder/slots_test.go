@@ -22,7 +22,11 @@ import (
 // takeSlots acquires the slots of testKey for another owner, with the given TTLs.
 func (w *harness) takeSlots(durations ...time.Duration) {
 	for slot, d := range durations {
-		_, err := w.memory.Acquire(w.t.Context(), lease.AcquireRequest{Key: fmt.Sprint(testKey, "/", slot), Owner: "other", TTL: d})
+		_, err := w.memory.Acquire(w.t.Context(), lease.AcquireRequest{
+			Key:   fmt.Sprint(testKey, "/", slot),
+			Owner: "other",
+			TTL:   d,
+		})
 		require.NoError(w.t, err, "take a slot")
 	}
 }
@@ -99,8 +103,13 @@ func TestWaiterKeepsOneSlot(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withLiveHarness(t, func(t *testing.T, w *harness) {
 				w.takeSlots(time.Second, time.Second, time.Second)
-				h := newHolder(t, slowGrants{w.memory, err}, holder.Config{Owner: "a", TTL: ttl, Clock: lease.NewSystemClock()})
-				l, err := h.Await(t.Context(), testKey, holder.WithSlots(3), holder.WithAtLeast(time.Hour), holder.WithWaitForNextRound())
+				h := newHolder(t, slowGrants{w.memory, err}, holder.Config{
+					Owner: "a",
+					TTL:   ttl,
+					Clock: lease.NewSystemClock(),
+				})
+				l, err := h.Await(t.Context(), testKey, holder.WithSlots(3), holder.WithAtLeast(time.Hour),
+					holder.WithWaitForNextRound())
 				require.NoError(t, err, "await")
 				assert.Equal(t, 1, w.takenSlots(), "taken")
 				assert.EqualValues(t, 1, h.Stats().Acquired, "reported grants")
@@ -131,7 +140,8 @@ func TestSlotAcquireWithLostResponse(t *testing.T) {
 func TestRunReacquiresAnotherSlot(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		var slots []int
-		require.NoError(t, w.holder("a", lease.NewSystemClock()).Run(t.Context(), testKey, func(ctx context.Context, l *holder.Lease) error {
+		h := w.holder("a", lease.NewSystemClock())
+		require.NoError(t, h.Run(t.Context(), testKey, func(ctx context.Context, l *holder.Lease) error {
 			slots = append(slots, l.Slot())
 			if len(slots) == 1 {
 				_, err := w.memory.Release(ctx, lease.ReleaseRequest{Key: l.Key(), Owner: "a", Epoch: l.Epoch()})
@@ -148,7 +158,11 @@ func TestRunReacquiresAnotherSlot(t *testing.T) {
 // The third key leaves room for the suffix "/9", but 11 slots need "/10".
 func TestSlotLimits(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
-		for key, n := range map[string]int{"none": 0, "many": holder.MaxSlots + 1, strings.Repeat("k", lease.MaxKeyBytes-2): 11} {
+		for key, n := range map[string]int{
+			"none":                                   0,
+			"many":                                   holder.MaxSlots + 1,
+			strings.Repeat("k", lease.MaxKeyBytes-2): 11,
+		} {
 			_, err := w.holder("a", lease.NewSystemClock()).Acquire(t.Context(), key, holder.WithSlots(n))
 			wantCode(t, fmt.Sprint(n, " slots"), err, lease.CodeInvalid)
 		}
@@ -160,9 +174,15 @@ func TestSlotThatEndedMeanwhileIsNotReturned(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		w.takeSlots(time.Second, time.Second)
 		w.faulty.FailNext(leasetest.Release, leasetest.Fault{DelayAfter: time.Hour})
-		h := newHolder(t, w.faulty, holder.Config{Owner: "a", TTL: 2 * time.Second, Renewal: holder.Manual, Clock: lease.NewSystemClock()})
+		h := newHolder(t, w.faulty, holder.Config{
+			Owner:   "a",
+			TTL:     2 * time.Second,
+			Renewal: holder.Manual,
+			Clock:   lease.NewSystemClock(),
+		})
 		w.faulty.FailAll(leasetest.Acquire, leasetest.Fault{DelayAfter: 100 * time.Millisecond})
-		l, err := h.Await(t.Context(), testKey, holder.WithSlots(2), holder.WithAtLeast(time.Hour), holder.WithWaitForNextRound())
+		l, err := h.Await(t.Context(), testKey, holder.WithSlots(2), holder.WithAtLeast(time.Hour),
+			holder.WithWaitForNextRound())
 		require.NoError(t, err, "await")
 		require.NoError(t, l.Check())
 		assert.Equal(t, 1, w.takenSlots(), "taken")

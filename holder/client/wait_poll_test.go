@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -23,18 +22,21 @@ import (
 // soon to keep its queue position.
 func TestWaitReplacesSupersededPollPromptly(t *testing.T) {
 	node, store := liveNode(t)
-	third := make(chan struct{})
+	thirdPollArrived := make(chan struct{})
 	polls := pollOrder{node: node}
 	node.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
 		switch polls.rank(n) {
 		case 1:
-			return nil, wire.StatusOf(&lease.HeldError{Record: lease.Record{Key: "k", Owner: "first", Epoch: 1}, QueuePosition: 1}, wire.Leader{}).Err()
+			return failCall(&lease.HeldError{
+				Record:        lease.Record{Key: "k", Owner: "first", Epoch: 1},
+				QueuePosition: 1,
+			})
 		case 2:
-			close(third)
+			close(thirdPollArrived)
 		}
 		return serve()
 	}
-	wantEarlyPoll(t, dial(t, node), store, third)
+	wantEarlyPoll(t, dial(t, node), store, thirdPollArrived)
 }
 
 // pollOrder distinguishes the short first poll of a wait from later ones. They use separate
@@ -63,7 +65,8 @@ func wantEarlyPoll(t *testing.T, client *client.Client, store lease.Store, soon 
 	t.Helper()
 	done := make(chan error, 1)
 	go func() {
-		_, err := client.Acquire(timeoutContext(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: 10 * time.Minute, Wait: long})
+		req := lease.AcquireRequest{Key: "k", Owner: "o", TTL: 10 * time.Minute, Wait: long}
+		_, err := client.Acquire(timeoutContext(t, long), req)
 		done <- err
 	}()
 	select {
@@ -79,8 +82,8 @@ func wantEarlyPoll(t *testing.T, client *client.Client, store lease.Store, soon 
 // request ID even though a newer poll is in flight.
 func TestWaitSwitchesRequestIDPromptly(t *testing.T) {
 	node, store := liveNode(t)
-	second := make(chan struct{})
-	third := make(chan struct{})
+	secondPollArrived := make(chan struct{})
+	thirdPollArrived := make(chan struct{})
 	polls := pollOrder{node: node}
 	var lost atomic.Bool
 	node.fault = func(ctx context.Context, n int, serve serveCall) (any, error) {
@@ -89,18 +92,18 @@ func TestWaitSwitchesRequestIDPromptly(t *testing.T) {
 			if lost.Swap(true) { // the first poll under the new id
 				break
 			}
-			<-second
-			return nil, wire.StatusOf(&lease.LostError{Record: lease.Record{Key: "k", Owner: "first", Epoch: 1}}, wire.Leader{}).Err()
+			<-secondPollArrived
+			return failCall(&lease.LostError{Record: lease.Record{Key: "k", Owner: "first", Epoch: 1}})
 		case 1:
-			close(second)
+			close(secondPollArrived)
 			<-ctx.Done()
 			return nil, ctx.Err()
 		case 2:
-			close(third)
+			close(thirdPollArrived)
 		}
 		return serve()
 	}
-	wantEarlyPoll(t, dial(t, node), store, third)
+	wantEarlyPoll(t, dial(t, node), store, thirdPollArrived)
 	node.set(func() {
 		if ids := node.ids; len(ids) < 3 || ids[0] != ids[1] || ids[2] == ids[0] {
 			t.Errorf("request IDs = %q, want one ID twice and then a new one", ids)
@@ -115,8 +118,8 @@ func TestWaitReportsOwnerSoonAfterFailure(t *testing.T) {
 		poll  int
 		after time.Duration
 	}{
-		"the first endpoint is down": {1, 0},
-		"the leader is lost":         {2, time.Second},
+		"the first endpoint is down": {poll: 1},
+		"the leader is lost":         {poll: 2, after: time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
@@ -124,7 +127,7 @@ func TestWaitReportsOwnerSoonAfterFailure(t *testing.T) {
 				nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {
 					if n == fails.poll {
 						time.Sleep(fails.after)
-						return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
+						return failCall(lease.ErrUnavailable)
 					}
 					return serve()
 				}
@@ -136,7 +139,14 @@ func TestWaitReportsOwnerSoonAfterFailure(t *testing.T) {
 						learned = time.Now()
 					}
 				}
-				_, err := c.Acquire(timeoutContext(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 20 * time.Second, OnAttempt: onAttempt})
+				req := lease.AcquireRequest{
+					Key:       "k",
+					Owner:     "o",
+					TTL:       time.Minute,
+					Wait:      20 * time.Second,
+					OnAttempt: onAttempt,
+				}
+				_, err := c.Acquire(timeoutContext(t, time.Minute), req)
 				wantCode(t, "the wait", err, lease.CodeHeld)
 				if after := learned.Sub(failed); learned.IsZero() || after > time.Second {
 					t.Errorf("the owner was reported %v after the failure, want at most 1s", after)
@@ -158,7 +168,7 @@ func TestWaitIgnoresGrantForAbandonedRequestID(t *testing.T) {
 		nodes[0].fault = func(ctx context.Context, n int, serve serveCall) (any, error) {
 			switch n {
 			case 1:
-				defer time.Sleep(100 * time.Millisecond)
+				defer time.Sleep(100 * time.Millisecond) // delays the response, but not the grant
 			case 2:
 				_, err := store.Release(ctx, lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 2})
 				assert.NoError(t, err)
@@ -167,7 +177,8 @@ func TestWaitIgnoresGrantForAbandonedRequestID(t *testing.T) {
 			}
 			return serve()
 		}
-		granted, err := c.Acquire(timeoutContext(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 20 * time.Second})
+		req := lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 20 * time.Second}
+		granted, err := c.Acquire(timeoutContext(t, time.Minute), req)
 		if err != nil || granted.Record.Epoch != 3 {
 			t.Errorf("Acquire = epoch %d, %v, want epoch 3", granted.Record.Epoch, err)
 		}

@@ -43,6 +43,9 @@ func liveNode(t *testing.T) (*backend, lease.Store) {
 	return startNode(t, "a", store), store
 }
 
+// failCall is the result of a fault function that makes the node respond with err.
+func failCall(err error) (any, error) { return nil, wire.StatusOf(err, wire.Leader{}).Err() }
+
 func releaseFirst(t *testing.T, store lease.Store) {
 	t.Helper()
 	_, err := store.Release(t.Context(), lease.ReleaseRequest{Key: "k", Owner: "first", Epoch: 1})
@@ -74,7 +77,8 @@ func TestWaitSendsOverlappingPolls(t *testing.T) {
 			return serve()
 		}
 		time.AfterFunc(4*time.Second, func() { releaseFirst(t, store) })
-		result, err := c.Acquire(timeoutContext(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: 4 * time.Second, Wait: long})
+		req := lease.AcquireRequest{Key: "k", Owner: "o", TTL: 4 * time.Second, Wait: long}
+		result, err := c.Acquire(timeoutContext(t, long), req)
 		if err != nil || result.Record.Epoch != 2 {
 			t.Fatalf("Acquire = %v, %v, want epoch 2", result, err)
 		}
@@ -102,11 +106,18 @@ func TestWaitTimeoutReturnsHeldError(t *testing.T) {
 		var reported []string
 		onAttempt := lease.WaitObserver(func(held lease.HeldError) { reported = append(reported, held.Record.Owner) })
 		began := time.Now()
-		_, err := c.Acquire(timeoutContext(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 300 * time.Millisecond, OnAttempt: onAttempt})
-		held, ok := errors.AsType[*lease.HeldError](err)
-		if took := time.Since(began); !ok || held.QueuePosition != 1 || took < 280*time.Millisecond || took > 320*time.Millisecond {
-			t.Errorf("Acquire took %v and returned %v, want 300ms and queue position 1", took, err)
+		req := lease.AcquireRequest{
+			Key:       "k",
+			Owner:     "o",
+			TTL:       time.Minute,
+			Wait:      300 * time.Millisecond,
+			OnAttempt: onAttempt,
 		}
+		_, err := c.Acquire(timeoutContext(t, long), req)
+		var held *lease.HeldError
+		require.ErrorAs(t, err, &held)
+		assert.EqualValues(t, 1, held.QueuePosition)
+		assert.WithinDuration(t, began.Add(req.Wait), time.Now(), 20*time.Millisecond)
 		if !slices.Equal(reported, []string{"first"}) {
 			t.Errorf("observed owners = %q, want only first", reported)
 		}
@@ -118,7 +129,8 @@ func TestWaitTimeoutReturnsHeldError(t *testing.T) {
 func TestWaitOutcomeWhenContextEnds(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		_, client := startInBubble(t, 1, liveStore(t))
-		_, err := client.Acquire(timeoutContext(t, 500*time.Millisecond), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
+		req := lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long}
+		_, err := client.Acquire(timeoutContext(t, 500*time.Millisecond), req)
 		wantCode(t, "with a deadline", err, lease.CodeHeld)
 		ctx, cancel := context.WithCancel(t.Context())
 		go func() {
@@ -140,9 +152,9 @@ func TestWaitCancellationReportsPollFailure(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t), rarelyHedge())
 		nodes[0].fault = func(_ context.Context, n int, _ serveCall) (any, error) {
 			if n == 1 {
-				return nil, wire.StatusOf(lease.ErrOutcomeUnknown, wire.Leader{}).Err()
+				return failCall(lease.ErrOutcomeUnknown)
 			}
-			return nil, wire.StatusOf(fmt.Errorf("no leader is known: %w", lease.ErrUnavailable), wire.Leader{}).Err()
+			return failCall(fmt.Errorf("no leader is known: %w", lease.ErrUnavailable))
 		}
 		ctx, cancel := context.WithCancelCause(t.Context())
 		errStop := errors.New("enough")
@@ -153,11 +165,12 @@ func TestWaitCancellationReportsPollFailure(t *testing.T) {
 				cancel(errStop)
 			}
 		}
-		_, err := c.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnAttempt: onAttempt})
+		req := lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnAttempt: onAttempt}
+		_, err := c.Acquire(ctx, req)
 		wantCode(t, "cancelled", err, lease.CodeOutcomeUnknown)
-		if errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, errStop) || !strings.Contains(err.Error(), "no leader is known") {
-			t.Errorf("Acquire = %v, want the cause and the last poll's message, but not ErrUnavailable", err)
-		}
+		assert.NotErrorIs(t, err, lease.ErrUnavailable)
+		assert.ErrorIs(t, err, errStop)
+		assert.ErrorContains(t, err, "no leader is known")
 	})
 }
 
@@ -178,14 +191,15 @@ func TestWaitSurvivesLeaderChange(t *testing.T) {
 		var old bool
 		b.set(func() { old = b.ids[n-1] == b.ids[0] })
 		if old { // to each poll of that id: two may be in flight
-			return nil, wire.StatusOf(&lease.LostError{Record: lease.Record{Key: "k", Owner: "o", Epoch: 1}}, wire.Leader{}).Err()
+			return failCall(&lease.LostError{Record: lease.Record{Key: "k", Owner: "o", Epoch: 1}})
 		}
 		newID.Store(true)
 		return serve()
 	}
 	done := make(chan error, 1)
 	go func() {
-		result, err := dial(t, a, b).Acquire(timeoutContext(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnAttempt: onAttempt})
+		req := lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnAttempt: onAttempt}
+		result, err := dial(t, a, b).Acquire(timeoutContext(t, long), req)
 		if err == nil && result.Record.Epoch != 2 {
 			err = errors.New("granted at the wrong epoch")
 		}
@@ -215,12 +229,13 @@ func TestWaitEndsOnTimeDespiteHangingPoll(t *testing.T) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		case time.Since(began) < 2*time.Second:
-			return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
+			return failCall(lease.ErrUnavailable)
 		}
 		return serve()
 	}
 	ctx := timeoutContext(t, long)
-	_, err := dial(t, node).Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: 10 * time.Second, Wait: time.Second})
+	req := lease.AcquireRequest{Key: "k", Owner: "o", TTL: 10 * time.Second, Wait: time.Second}
+	_, err := dial(t, node).Acquire(ctx, req)
 	if lease.CodeOf(err) != lease.CodeHeld || ctx.Err() != nil {
 		t.Errorf("Acquire took %v and returned %v, want LEASE_HELD before the deadline", time.Since(began), err)
 	}
@@ -237,7 +252,14 @@ func TestPollsDoNotBlockOtherCalls(t *testing.T) {
 		wg.Go(func() {
 			var once sync.Once
 			onAttempt := lease.WaitObserver(func(lease.HeldError) { once.Do(queued.Done) })
-			_, _ = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: strings.Repeat("o", i%200+1), TTL: time.Minute, Wait: long, OnAttempt: onAttempt})
+			req := lease.AcquireRequest{
+				Key:       "k",
+				Owner:     strings.Repeat("o", i%200+1),
+				TTL:       time.Minute,
+				Wait:      long,
+				OnAttempt: onAttempt,
+			}
+			_, _ = client.Acquire(ctx, req)
 			once.Do(queued.Done)
 		})
 	}
@@ -259,7 +281,7 @@ func TestWaitMeasuresRemainingOnClientClock(t *testing.T) {
 				if wait < time.Second && n == 1 { // the only poll fails, which forces a final attempt
 					time.Sleep(10 * time.Millisecond)
 					releaseFirst(t, store)
-					return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
+					return failCall(lease.ErrUnavailable)
 				}
 				resp, err := serve()
 				if err == nil {
@@ -273,10 +295,11 @@ func TestWaitMeasuresRemainingOnClientClock(t *testing.T) {
 			client, err := client.Dial([]string{node.addr}, rarelyHedge(), client.WithClock(clock))
 			require.NoError(t, err)
 			defer client.Close()
-			result, err := client.Acquire(timeoutContext(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: wait})
-			if err != nil || result.Remaining > time.Minute-slept || result.Remaining < time.Minute-slept-time.Second {
-				t.Errorf("Remaining = %v, %v, want about 40s", result.Remaining, err)
-			}
+			req := lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: wait}
+			result, err := client.Acquire(timeoutContext(t, long), req)
+			require.NoError(t, err)
+			assert.LessOrEqual(t, result.Remaining, req.TTL-slept)
+			assert.GreaterOrEqual(t, result.Remaining, req.TTL-slept-time.Second)
 		})
 	}
 }
@@ -289,12 +312,13 @@ func TestWaitBackoffGrowsWithTheNumberOfWaits(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))
 		node := nodes[0]
 		node.fault = func(context.Context, int, serveCall) (any, error) {
-			return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
+			return failCall(lease.ErrUnavailable)
 		}
 		var wg sync.WaitGroup
 		for i := range waits {
 			wg.Go(func() {
-				_, err := c.Acquire(t.Context(), lease.AcquireRequest{Key: fmt.Sprint(i), Owner: "o", TTL: 10 * time.Second, Wait: time.Minute})
+				req := lease.AcquireRequest{Key: fmt.Sprint(i), Owner: "o", TTL: 10 * time.Second, Wait: time.Minute}
+				_, err := c.Acquire(t.Context(), req)
 				assert.NoError(t, err)
 			})
 		}

@@ -28,8 +28,10 @@ type watchNode struct {
 	addr     string
 	mu       sync.Mutex
 	requests []lease.WatchRequest
-	serve    func(req lease.WatchRequest, send func(lease.WatchUpdate)) error
+	serve    watchHandler
 }
+
+type watchHandler func(req lease.WatchRequest, send func(lease.WatchUpdate)) error
 
 func (n *watchNode) Watch(p *leasepb.WatchRequest, stream grpc.ServerStreamingServer[leasepb.WatchResponse]) error {
 	req, err := wire.WatchFromProto(p)
@@ -47,7 +49,7 @@ func (n *watchNode) Watch(p *leasepb.WatchRequest, stream grpc.ServerStreamingSe
 }
 
 // startWatchNodes runs one node for each serve function, and returns a client of them all.
-func startWatchNodes(t *testing.T, serve ...func(req lease.WatchRequest, send func(lease.WatchUpdate)) error) ([]*watchNode, *client.Client) {
+func startWatchNodes(t *testing.T, serve ...watchHandler) ([]*watchNode, *client.Client) {
 	t.Helper()
 	var nodes []*watchNode
 	var endpoints []string
@@ -58,9 +60,16 @@ func startWatchNodes(t *testing.T, serve ...func(req lease.WatchRequest, send fu
 		server := grpc.NewServer(grpc.WaitForHandlers(true))
 		leasepb.RegisterLeaseServiceServer(server, n)
 		served := make(chan struct{})
-		go func() { defer close(served); _ = server.Serve(l) }()
-		t.Cleanup(func() { server.Stop(); <-served })
-		nodes, endpoints = append(nodes, n), append(endpoints, n.addr)
+		go func() {
+			defer close(served)
+			_ = server.Serve(l)
+		}()
+		t.Cleanup(func() {
+			server.Stop()
+			<-served
+		})
+		nodes = append(nodes, n)
+		endpoints = append(endpoints, n.addr)
 	}
 	client, err := client.Dial(endpoints, rarelyHedge())
 	require.NoError(t, err)
@@ -79,18 +88,17 @@ func positionAt(index uint64) lease.Position { return lease.Position{ClusterID: 
 // eventAt returns an event for the key "k". index is both its log index and its time, and until is when the
 // lease expires. Both times are in milliseconds.
 func eventAt(index uint64, kind lease.EventKind, owner string, epoch uint64, until int64) lease.Event {
-	return lease.Event{Kind: kind, Index: index, At: lease.InstantFromMillis(int64(index)), Record: lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: lease.InstantFromMillis(until)}}
+	return lease.Event{
+		Kind:   kind,
+		Index:  index,
+		At:     lease.InstantFromMillis(int64(index)),
+		Record: lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: lease.InstantFromMillis(until)},
+	}
 }
 
-// Three nodes serve one log, and fail their streams at random points, including within an entry.
-func TestWatchHasNoGapsOrDuplicates(t *testing.T) {
-	var log []lease.Event
-	for index := uint64(1); index <= 60; index++ {
-		for range rand.N(6) {
-			log = append(log, eventAt(index, lease.Acquired, fmt.Sprint(len(log)), uint64(len(log)+1), 1_000_000))
-		}
-	}
-	serve := func(req lease.WatchRequest, send func(lease.WatchUpdate)) error {
+// serveUnreliably streams log from the requested position, and fails after a random number of updates.
+func serveUnreliably(log []lease.Event) watchHandler {
+	return func(req lease.WatchRequest, send func(lease.WatchUpdate)) error {
 		left := 1 + rand.N(12) // updates until this stream fails
 		send(lease.WatchUpdate{Position: req.After})
 		var u lease.WatchUpdate
@@ -112,11 +120,28 @@ func TestWatchHasNoGapsOrDuplicates(t *testing.T) {
 			u = lease.WatchUpdate{}
 			left--
 			if left == 0 && i < len(log)-1 {
-				return []error{lease.ErrUnavailable, &lease.WatchTooSlowError{}, errors.New("a bug"), context.Canceled}[rand.N(4)]
+				failures := []error{
+					lease.ErrUnavailable,
+					&lease.WatchTooSlowError{},
+					errors.New("a bug"),
+					context.Canceled,
+				}
+				return failures[rand.N(len(failures))]
 			}
 		}
 		return nil
 	}
+}
+
+// Three nodes serve one log, and fail their streams at random points, including within an entry.
+func TestWatchHasNoGapsOrDuplicates(t *testing.T) {
+	var log []lease.Event
+	for index := uint64(1); index <= 60; index++ {
+		for range rand.N(6) {
+			log = append(log, eventAt(index, lease.Acquired, fmt.Sprint(len(log)), uint64(len(log)+1), 1_000_000))
+		}
+	}
+	serve := serveUnreliably(log)
 	for range 5 {
 		_, client := startWatchNodes(t, serve, serve, serve)
 		var got []lease.Event
@@ -160,16 +185,19 @@ func TestWatchTriesAllNodesBeforeReportingCompaction(t *testing.T) {
 	}
 	_, client := startWatchNodes(t, compacted, retained, compacted)
 	for range 5 {
-		if u, err := firstUpdate(client, lease.WatchRequest{After: positionAt(5)}); err != nil || u.Position != positionAt(50) {
+		u, err := firstUpdate(client, lease.WatchRequest{After: positionAt(5)})
+		if err != nil || u.Position != positionAt(50) {
 			t.Fatalf("Watch = %+v, %v, want position 50", u, err)
 		}
 	}
 	_, client = startWatchNodes(t, compacted, compacted, compacted)
 	_, err := firstUpdate(client, lease.WatchRequest{After: positionAt(5)})
-	if want := (&lease.CompactedError{After: positionAt(5), Oldest: positionAt(80)}); !reflect.DeepEqual(err, error(want)) {
+	want := &lease.CompactedError{After: positionAt(5), Oldest: positionAt(80)}
+	if !reflect.DeepEqual(err, error(want)) {
 		t.Errorf("Watch = %v, want %v", err, want)
 	}
-	if u, err := firstUpdate(client, lease.WatchRequest{After: positionAt(5), Sync: true}); err != nil || !u.Synced || u.Position != positionAt(90) {
+	u, err := firstUpdate(client, lease.WatchRequest{After: positionAt(5), Sync: true})
+	if err != nil || !u.Synced || u.Position != positionAt(90) {
 		t.Errorf("Watch with Sync = %+v, %v, want synced at position 90", u, err)
 	}
 }
@@ -263,9 +291,10 @@ func TestManyWatchesAllStart(t *testing.T) {
 		return nil
 	})
 	ctx, stop := context.WithCancel(watchContext(t))
+	const count = 1200
 	var watches sync.WaitGroup
-	begun := make(chan struct{}, 1200)
-	for range 1200 {
+	begun := make(chan struct{}, count)
+	for range count {
 		watches.Go(func() {
 			for _, err := range client.Watch(ctx, lease.WatchRequest{}) {
 				if err == nil {
@@ -274,7 +303,7 @@ func TestManyWatchesAllStart(t *testing.T) {
 			}
 		})
 	}
-	for range 1200 {
+	for range count {
 		select {
 		case <-begun:
 		case <-ctx.Done():
@@ -296,8 +325,21 @@ func TestObserveReportsEachOwnerOnce(t *testing.T) {
 		switch {
 		case round == 1:
 			send(lease.WatchUpdate{Synced: true, Position: positionAt(1), Now: at(1)})
-			send(lease.WatchUpdate{Events: []lease.Event{eventAt(2, lease.Acquired, "a", 1, 100), eventAt(3, lease.Renewed, "a", 1, 200), eventAt(4, lease.Forgotten, "a", 1, 200)}, Position: positionAt(4)})
-			send(lease.WatchUpdate{Events: []lease.Event{eventAt(201, lease.Expired, "a", 1, 200), eventAt(201, lease.Acquired, "b", 2, 300)}, Position: positionAt(201)})
+			send(lease.WatchUpdate{
+				Events: []lease.Event{
+					eventAt(2, lease.Acquired, "a", 1, 100),
+					eventAt(3, lease.Renewed, "a", 1, 200),
+					eventAt(4, lease.Forgotten, "a", 1, 200),
+				},
+				Position: positionAt(4),
+			})
+			send(lease.WatchUpdate{
+				Events: []lease.Event{
+					eventAt(201, lease.Expired, "a", 1, 200),
+					eventAt(201, lease.Acquired, "b", 2, 300),
+				},
+				Position: positionAt(201),
+			})
 			return lease.ErrUnavailable
 		case !req.Sync:
 			return &lease.CompactedError{After: req.After, Oldest: positionAt(400)}
@@ -305,11 +347,24 @@ func TestObserveReportsEachOwnerOnce(t *testing.T) {
 			send(lease.WatchUpdate{Records: []lease.Record{{Key: "k", Owner: "void", Epoch: 9, LeaseUntil: at(1000)}}})
 			return lease.ErrUnavailable
 		case round == 4: // nothing has changed
-			send(lease.WatchUpdate{Records: []lease.Record{{Key: "k", Owner: "b", Epoch: 2, LeaseUntil: at(500)}}, Synced: true, Position: positionAt(401), Now: at(401)})
+			send(lease.WatchUpdate{
+				Records:  []lease.Record{{Key: "k", Owner: "b", Epoch: 2, LeaseUntil: at(500)}},
+				Synced:   true,
+				Position: positionAt(401),
+				Now:      at(401),
+			})
 			return lease.ErrUnavailable
 		default:
-			send(lease.WatchUpdate{Records: []lease.Record{{Key: "k", Owner: "c", Epoch: 4, LeaseUntil: at(900)}}, Synced: true, Position: positionAt(801), Now: at(801)})
-			send(lease.WatchUpdate{Events: []lease.Event{eventAt(850, lease.Released, "c", 4, 850)}, Position: positionAt(850)})
+			send(lease.WatchUpdate{
+				Records:  []lease.Record{{Key: "k", Owner: "c", Epoch: 4, LeaseUntil: at(900)}},
+				Synced:   true,
+				Position: positionAt(801),
+				Now:      at(801),
+			})
+			send(lease.WatchUpdate{
+				Events:   []lease.Event{eventAt(850, lease.Released, "c", 4, 850)},
+				Position: positionAt(850),
+			})
 			return nil
 		}
 	}
@@ -336,10 +391,14 @@ func TestObserveReportsEachOwnerOnce(t *testing.T) {
 
 func TestRenewalsKeepTheAttributesOfTheirEpoch(t *testing.T) {
 	_, c := startWatchNodes(t, func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
-		send(lease.WatchUpdate{Records: []lease.Record{{Key: "k", Owner: "a", Epoch: 1, Attributes: map[string]string{"addr": "x"}}}})
+		send(lease.WatchUpdate{
+			Records: []lease.Record{{Key: "k", Owner: "a", Epoch: 1, Attributes: map[string]string{"addr": "x"}}},
+		})
 		send(lease.WatchUpdate{Synced: true, Position: positionAt(1)})
 		send(lease.WatchUpdate{Position: positionAt(4), Events: []lease.Event{
-			eventAt(2, lease.Renewed, "a", 1, 200), eventAt(3, lease.Acquired, "b", 2, 300), eventAt(4, lease.Renewed, "b", 2, 400),
+			eventAt(2, lease.Renewed, "a", 1, 200),
+			eventAt(3, lease.Acquired, "b", 2, 300),
+			eventAt(4, lease.Renewed, "b", 2, 400),
 		}})
 		return nil
 	})

@@ -242,7 +242,10 @@ func TestShutdownHandsOffKeysAndReportsUnreleased(t *testing.T) {
 			queued := make(chan struct{})
 			var once sync.Once
 			waiting := holder.WithWaitObserver(func(lease.HeldError) { once.Do(func() { close(queued) }) })
-			go func() { <-queued; granted <- nil }()
+			go func() {
+				<-queued
+				granted <- nil
+			}()
 			_, err := next.Await(c.timeoutContext(), fmt.Sprintf("k%d", i), waiting)
 			granted <- err
 		}()

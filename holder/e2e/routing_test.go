@@ -38,6 +38,9 @@ const (
 )
 
 // routedReplica numbers the requests of each tenant and epoch. It never checks its leases itself.
+//
+// The response "4711 2 7 1000" means that process 4711 owns the tenant at epoch 2, and that this was the seventh
+// request in that epoch, with a body of 1000 bytes. /partition cuts the replica off from the cluster until /heal.
 func routedReplica(endpoints, addr string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
@@ -47,7 +50,10 @@ func routedReplica(endpoints, addr string) error {
 	}
 	defer c.Close()
 	store := leasetest.NewFaulty(c)
-	r, err := ondemand.New(store, ondemand.Config[atomic.Int64]{Address: "http://" + addr, Holder: holder.Config{TTL: 3 * time.Second}})
+	r, err := ondemand.New(store, ondemand.Config[atomic.Int64]{
+		Address: "http://" + addr,
+		Holder:  holder.Config{TTL: 3 * time.Second},
+	})
 	if err != nil {
 		return err
 	}
@@ -58,11 +64,13 @@ func routedReplica(endpoints, addr string) error {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/partition", func(http.ResponseWriter, *http.Request) { store.Hang() })
 	mux.HandleFunc("/heal", func(http.ResponseWriter, *http.Request) { store.Heal() })
-	mux.Handle("/tenants/", router.Handler(func(r *http.Request) string { return r.URL.Path[1:] }, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	keyOf := func(r *http.Request) string { return r.URL.Path[1:] }
+	count := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		size, _ := io.Copy(io.Discard, r.Body)
 		route := router.Route(r.Context())
 		fmt.Fprintln(w, os.Getpid(), route.Lease.Epoch(), route.State.Add(1), size)
-	})))
+	})
+	mux.Handle("/tenants/", router.Handler(keyOf, count))
 	listener, err := net.Listen("tcp", addr)
 	if err != nil {
 		return err
@@ -73,32 +81,45 @@ func routedReplica(endpoints, addr string) error {
 // fleet is routed replicas behind a load balancer, with a check of every response.
 type fleet struct {
 	*cluster
-	web       *http.Client
-	addrs     [maxReplicas]string
-	processes [maxReplicas]*exec.Cmd    // nil unless running
-	balanced  [maxReplicas]sync.RWMutex // write-locked while the replica gets no load
-	entries   int                       // the load balancer picks one of so many replicas, or the next that is in service
-	killing   atomic.Bool               // allows 502
-	served    atomic.Int64
-	unknown   atomic.Int64
+	web          *http.Client
+	addrs        [maxReplicas]string
+	processes    [maxReplicas]*exec.Cmd    // nil unless running
+	outOfService [maxReplicas]sync.RWMutex // write-locked while the replica gets no load
+	// The load balancer picks one of so many replicas, or the next that is in service.
+	entries int
+	killing atomic.Bool // allows 502
+	served  atomic.Int64
+	unknown atomic.Int64
 
 	mu     sync.Mutex
 	latest [routedTenants]int // epochs
-	grants map[[2]int]grant   // by tenant and epoch
+	grants map[grantID]grant
 }
 
-type grant struct{ pid, responses, executed int }
+type grantID struct{ tenant, epoch int }
+
+// grant is what the responses have shown about one epoch of one tenant.
+type grant struct {
+	pid       int // of the replica that served it
+	responses int // as counted by the client
+	executed  int // requests, as counted by the replica
+}
 
 // startFleet starts a cluster and three replicas, and sends a first request for every tenant.
 func startFleet(t *testing.T) *fleet {
 	if testing.Short() {
 		t.Skip("takes up to 45 s")
 	}
-	f := &fleet{cluster: startCluster(t), entries: 3, grants: map[[2]int]grant{}, web: &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 64}}}
+	f := &fleet{
+		cluster: startCluster(t),
+		entries: 3,
+		grants:  map[grantID]grant{},
+		web:     &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 64}},
+	}
 	t.Cleanup(f.web.CloseIdleConnections)
 	for i := range f.addrs {
 		f.addrs[i] = f.FreeAddr()
-		f.balanced[i].Lock()
+		f.outOfService[i].Lock()
 	}
 	for i := range 3 {
 		f.startReplica(i)
@@ -110,22 +131,24 @@ func startFleet(t *testing.T) *fleet {
 // startReplica runs this test binary as replica i, and then lets requests reach it.
 func (f *fleet) startReplica(i int) {
 	cmd := exec.CommandContext(f.T.Context(), os.Args[0])
-	cmd.Env = append(os.Environ(), endpointsVariable+"="+strings.Join(f.Endpoints(), ","), routedVariable+"="+f.addrs[i])
+	cmd.Env = append(os.Environ(), endpointsVariable+"="+strings.Join(f.Endpoints(), ","),
+		routedVariable+"="+f.addrs[i])
 	cmd.Stderr = f.T.Output()
 	require.NoError(f.T, cmd.Start())
 	f.T.Cleanup(func() { _ = cmd.Wait() })
 	f.processes[i] = cmd
 	f.control(i, "/heal")
-	f.balanced[i].Unlock()
+	f.outOfService[i].Unlock()
 }
 
 func (f *fleet) stopReplica(i int, s syscall.Signal) error {
-	f.balanced[i].Lock()
+	f.outOfService[i].Lock()
 	cmd := f.processes[i]
 	f.processes[i] = nil
 	return errors.Join(cmd.Process.Signal(s), cmd.Wait())
 }
 
+// control calls /partition or /heal on replica i.
 func (f *fleet) control(i int, path string) {
 	f.Eventually("the replica responds", func(ctx context.Context) bool {
 		request, _ := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+f.addrs[i]+path, nil)
@@ -137,25 +160,32 @@ func (f *fleet) control(i int, path string) {
 // send sends one request through the load balancer, which never retries.
 func (f *fleet) send(tenant int) (pid int) {
 	i := rand.N(f.entries)
-	for !f.balanced[i].TryRLock() {
+	for !f.outOfService[i].TryRLock() {
 		i = (i + 1) % maxReplicas
 	}
-	defer f.balanced[i].RUnlock()
-	return f.post(f.addrs[i], tenant, http.Header{})
+	defer f.outOfService[i].RUnlock()
+	return f.post(f.addrs[i], tenant, "")
 }
 
-// post returns the process that served the request, or 0.
-func (f *fleet) post(addr string, tenant int, header http.Header) (pid int) {
+// post returns the process that served the request, or 0. If forwardedTo is set, the request looks as if another
+// replica had forwarded it to that owner.
+func (f *fleet) post(addr string, tenant int, forwardedTo string) (pid int) {
 	f.mu.Lock()
-	floor := f.latest[tenant]
+	floor := f.latest[tenant] // the response must not be from an older epoch
 	f.mu.Unlock()
 	size := []int{0, 10, 1000, 70_000}[rand.N(4)]
-	if len(header) > 0 {
+	if forwardedTo != "" {
 		size = 0
 	}
-	request, _ := http.NewRequestWithContext(f.T.Context(), http.MethodPost, fmt.Sprintf("http://%s/tenants/%d", addr, tenant), strings.NewReader(strings.Repeat("x", size)))
-	if owner := header.Get(hop.Header); owner != "" {
-		hop.Mark(request, hop.Destination{Key: fmt.Sprint("tenants/", tenant), Address: "http://" + addr, Owner: owner})
+	url := fmt.Sprintf("http://%s/tenants/%d", addr, tenant)
+	body := strings.NewReader(strings.Repeat("x", size))
+	request, _ := http.NewRequestWithContext(f.T.Context(), http.MethodPost, url, body)
+	if forwardedTo != "" {
+		hop.Mark(request, hop.Destination{
+			Key:     fmt.Sprint("tenants/", tenant),
+			Address: "http://" + addr,
+			Owner:   forwardedTo,
+		})
 	}
 	response, err := f.web.Do(request)
 	if err != nil {
@@ -166,25 +196,32 @@ func (f *fleet) post(addr string, tenant int, header http.Header) (pid int) {
 	var epoch, number, received int
 	_, err = fmt.Fscanln(response.Body, &pid, &epoch, &number, &received)
 	switch {
-	case response.StatusCode == http.StatusMisdirectedRequest && len(header) > 0:
+	case response.StatusCode == http.StatusMisdirectedRequest && forwardedTo != "":
 		return 0
 	case response.StatusCode == http.StatusBadGateway && f.killing.Load():
 		f.unknown.Add(1)
 		return 0
 	case err != nil || received != size:
-		f.T.Errorf("POST for tenant %d = %s, %d of %d bytes, %v, want the whole body received", tenant, response.Status, received, size, err)
+		f.T.Errorf("POST for tenant %d = %s, %d of %d bytes, %v, want the whole body received",
+			tenant, response.Status, received, size, err)
 		return 0
 	}
+	assert.GreaterOrEqual(f.T, epoch, floor, "tenant %d: process %d served an outdated epoch", tenant, pid)
+	f.recordResponse(grantID{tenant: tenant, epoch: epoch}, pid, number)
+	return pid
+}
+
+// recordResponse counts a response with the given request number, and checks that only one process serves the grant.
+func (f *fleet) recordResponse(id grantID, pid, number int) {
 	f.served.Add(1)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	g := f.grants[[2]int{tenant, epoch}]
-	if epoch < floor || (g.pid != 0 && g.pid != pid) {
-		f.T.Errorf("tenant %d: process %d served epoch %d of process %d, after a response at epoch %d", tenant, pid, epoch, g.pid, floor)
+	g := f.grants[id]
+	if g.pid != 0 && g.pid != pid {
+		f.T.Errorf("tenant %d: process %d served epoch %d of process %d", id.tenant, pid, id.epoch, g.pid)
 	}
-	f.latest[tenant] = max(f.latest[tenant], epoch)
-	f.grants[[2]int{tenant, epoch}] = grant{pid, g.responses + 1, max(g.executed, number)}
-	return pid
+	f.latest[id.tenant] = max(f.latest[id.tenant], id.epoch)
+	f.grants[id] = grant{pid: pid, responses: g.responses + 1, executed: max(g.executed, number)}
 }
 
 // forEachTenant visits every tenant.
@@ -221,7 +258,8 @@ func (f *fleet) underLoad(faults func()) {
 
 func (f *fleet) wantTakeovers(atLeast int) {
 	takeovers := len(f.grants) - routedTenants
-	f.T.Logf("%d requests served, %d with an unknown outcome, %d takeovers", f.served.Load(), f.unknown.Load(), takeovers)
+	f.T.Logf("%d requests served, %d with an unknown outcome, %d takeovers",
+		f.served.Load(), f.unknown.Load(), takeovers)
 	if takeovers < atLeast {
 		f.T.Errorf("want at least %d takeovers, got %d", atLeast, takeovers)
 	}
@@ -230,7 +268,8 @@ func (f *fleet) wantTakeovers(atLeast int) {
 // placement returns the number of tenants of each running replica, and the number of grants so far.
 func (f *fleet) placement() (loads []int, grants int) {
 	byAddress := map[string]int{}
-	for request := (lease.ListRequest{Prefix: "tenants/", PageSize: lease.MaxPageSize}); ; {
+	request := lease.ListRequest{Prefix: "tenants/", PageSize: lease.MaxPageSize}
+	for {
 		page, err := f.client.List(f.timeoutContext(), request)
 		require.NoError(f.T, err)
 		for _, r := range page.Results {
@@ -274,13 +313,16 @@ func (f *fleet) settle(name string, change func()) int {
 		if grants != previous || sum(loads) < routedTenants {
 			moved = time.Since(began)
 		}
-		if mean := routedTenants / len(loads); max(slices.Max(loads)-mean, mean-slices.Min(loads)) > mean/5 {
+		mean := routedTenants / len(loads)
+		deviation := max(slices.Max(loads)-mean, mean-slices.Min(loads))
+		if deviation > mean/5 {
 			skewed = time.Since(began)
 		}
 		require.Less(f.T, skewed, 30*time.Second, "%s: %v is not within 20 %% of the mean", name, loads)
 		require.Less(f.T, moved, waitTimeout, "%s: keys keep moving", name)
 	}
-	f.T.Logf("%s: within 20 %% of the mean after %.1f s; %v after %d moves and %.1f s", name, skewed.Seconds(), loads, grants-before, moved.Seconds())
+	f.T.Logf("%s: within 20 %% of the mean after %.1f s; %v after %d moves and %.1f s",
+		name, skewed.Seconds(), loads, grants-before, moved.Seconds())
 	return grants - before
 }
 
@@ -301,22 +343,26 @@ func TestRoutingStaysBalancedAndLosesNoRequest(t *testing.T) {
 			f.startReplica(3)
 			f.startReplica(4)
 		})
-		const minMoves = routedTenants * 2 / 5
+		const minMoves = routedTenants * 2 / 5 // the share of the two new replicas
 		assert.LessOrEqual(t, moves, minMoves*3/2, "moves")
 	})
+
+	// Nothing has crashed so far, so each request was executed exactly once.
 	for id, g := range f.grants {
-		assert.Equal(t, g.responses, g.executed, "executions for tenant %d, epoch %d", id[0], id[1])
+		assert.Equal(t, g.responses, g.executed, "executions for tenant %d, epoch %d", id.tenant, id.epoch)
 	}
 	f.killing.Store(true)
 	f.underLoad(func() { f.settle("crash", func() { _ = f.stopReplica(1, syscall.SIGKILL) }) })
 	f.wantTakeovers(routedTenants)
 }
 
+// Replica 0 is cut off from the cluster until all its tenants have moved. Then the other two are killed in turn.
+// post checks throughout that epochs never go back, and that each has one owner.
 func TestRoutingKeepsOneOwnerThroughKillsAndPartitions(t *testing.T) {
 	f := startFleet(t)
 	owner := f.ownerAt(f.addrs[0])
 	f.underLoad(func() {
-		f.balanced[0].Lock()
+		f.outOfService[0].Lock()
 		f.control(0, "/partition")
 		ctx := f.timeoutContext()
 		f.forEachTenant(func(tenant int) {
@@ -326,10 +372,10 @@ func TestRoutingKeepsOneOwnerThroughKillsAndPartitions(t *testing.T) {
 					return
 				}
 			}
-			f.post(f.addrs[0], tenant, http.Header{hop.Header: {owner}}) // as a replica with a stale cache does
+			f.post(f.addrs[0], tenant, owner) // as a replica with a stale cache does
 		})
 		f.control(0, "/heal")
-		f.balanced[0].Unlock()
+		f.outOfService[0].Unlock()
 		f.killing.Store(true)
 		for i := 1; i < 3; i++ {
 			_ = f.stopReplica(i, syscall.SIGKILL)

@@ -47,7 +47,12 @@ type sample struct {
 // startService runs a cluster and three replicas, and returns when each tenant has an owner.
 func startService(t *testing.T) *service {
 	t.Helper()
-	s := &service{cluster: startCluster(t), dir: t.TempDir(), replicas: map[string]*tenantProcess{}, samples: map[string][]sample{}}
+	s := &service{
+		cluster:  startCluster(t),
+		dir:      t.TempDir(),
+		replicas: map[string]*tenantProcess{},
+		samples:  map[string][]sample{},
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	s.wg.Go(func() { s.probe(ctx) })
 	t.Cleanup(func() { // cleanups run in reverse order, so the processes have exited
@@ -67,7 +72,12 @@ func (s *service) startReplica(member string) {
 	s.started++
 	owner := fmt.Sprintf("%s.%d", member, s.started)
 	s.T.Setenv(resourceVariable, s.dir)
-	p := &tenantProcess{process: startReplica(s.T, s.cluster, owner, serviceTTL), owner: owner, member: member, ended: make(chan struct{})}
+	p := &tenantProcess{
+		process: startReplica(s.T, s.cluster, owner, serviceTTL),
+		owner:   owner,
+		member:  member,
+		ended:   make(chan struct{}),
+	}
 	s.replicas[member] = p
 	s.wg.Go(func() {
 		defer close(p.ended)
@@ -178,25 +188,25 @@ func TestTenantServiceSurvivesFaults(t *testing.T) {
 	}
 	s := startService(t)
 	for _, e := range []event{
-		{"the leader is killed", 0, true, func(s *service) {
+		{name: "the leader is killed", kept: true, inject: func(s *service) {
 			leader := s.Leader()
 			s.Signal(leader, syscall.SIGKILL)
 			s.sleep(time.Second)
 			s.Restart(leader)
 		}},
-		{"the leader is paused for a TTL", 0, true, func(s *service) {
+		{name: "the leader is paused for a TTL", kept: true, inject: func(s *service) {
 			leader := s.Leader()
 			s.Signal(leader, syscall.SIGSTOP)
 			s.sleep(serviceTTL)
 			s.Signal(leader, syscall.SIGCONT)
 		}},
-		{"rolling restart", 0, true, func(s *service) {
+		{name: "rolling restart", kept: true, inject: func(s *service) {
 			for node := range nodes {
 				s.Restart(node)
 				s.Leader()
 			}
 		}},
-		{"quorum is lost for two TTLs", 0, true, func(s *service) {
+		{name: "quorum is lost for two TTLs", kept: true, inject: func(s *service) {
 			down := s.quorum()
 			for _, node := range down {
 				s.Signal(node, syscall.SIGKILL)
@@ -206,19 +216,19 @@ func TestTenantServiceSurvivesFaults(t *testing.T) {
 				s.Restart(node)
 			}
 		}},
-		{"the busiest replica is killed", serviceTTL, false, func(s *service) {
+		{name: "the busiest replica is killed", lost: serviceTTL, inject: func(s *service) {
 			p := s.busiestReplica()
 			p.signal(syscall.SIGKILL)
 			<-p.ended
 			s.startReplica(p.member)
 		}},
-		{"the busiest replica is paused", serviceTTL, false, func(s *service) {
+		{name: "the busiest replica is paused", lost: serviceTTL, inject: func(s *service) {
 			p := s.busiestReplica()
 			p.signal(syscall.SIGSTOP)
 			s.sleep(2 * serviceTTL)
 			p.signal(syscall.SIGCONT)
 		}},
-		{"the busiest replica is restarted", 0, false, func(s *service) {
+		{name: "the busiest replica is restarted", inject: func(s *service) {
 			p := s.busiestReplica()
 			p.signal(syscall.SIGTERM)
 			select {

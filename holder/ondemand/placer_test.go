@@ -90,6 +90,9 @@ func (f *fleet) join(n int, c config) (replicas []*replica) {
 	return replicas
 }
 
+func (f *fleet) joinOne(c config) *replica { return f.join(1, c)[0] }
+
+// keys returns k/0 to k/n-1.
 func keys(n int) (all []string) {
 	for i := range n {
 		all = append(all, fmt.Sprint("k/", i))
@@ -132,7 +135,11 @@ func TestPlacementStaysBalancedWithFewMoves(t *testing.T) {
 	if testing.Short() {
 		many = 200
 	}
-	for name, c := range map[string]config{"requested": {}, "listed": {Keys: keys(many)}, "few listed": {Keys: keys(20)}} {
+	for name, c := range map[string]config{
+		"requested":  {},
+		"listed":     {Keys: keys(many)},
+		"few listed": {Keys: keys(20)},
+	} {
 		t.Run(name, func(t *testing.T) {
 			withFleet(t, func(f *fleet) {
 				n := cmp.Or(len(c.Keys), many)
@@ -149,7 +156,7 @@ func TestPlacementStaysBalancedWithFewMoves(t *testing.T) {
 					if i == 0 {
 						require.Equal(f, owned, f.wantBalance(n, all[1:]...), "each drained key starts once")
 					}
-					all[i] = f.join(1, c)[0]
+					all[i] = f.joinOne(c)
 				}
 				f.wantBalance(n, all...)
 
@@ -170,8 +177,8 @@ func TestPlacementStaysBalancedWithFewMoves(t *testing.T) {
 
 func TestBalancingIsPaced(t *testing.T) {
 	withFleet(t, func(f *fleet) {
-		f.join(1, config{})[0].visit(600)
-		b := f.join(1, config{})[0]
+		f.joinOne(config{}).visit(600)
+		b := f.joinOne(config{})
 		time.Sleep(4 * time.Second)
 		require.InDelta(f, 100, b.Metrics().Keys, 99) // some have moved, but far fewer than b's share of 300
 	})
@@ -179,10 +186,13 @@ func TestBalancingIsPaced(t *testing.T) {
 
 func TestBalancingWorksWithSlowStoreAndHooks(t *testing.T) {
 	withFleet(t, func(f *fleet) {
-		a := f.join(1, config{})[0]
+		a := f.joinOne(config{})
 		a.visit(40)
 		f.latency = 1500 * time.Millisecond
-		b := f.join(1, config{Start: func(context.Context, *holder.Lease, *int) error { time.Sleep(3 * time.Second); return nil }})[0]
+		b := f.joinOne(config{Start: func(context.Context, *holder.Lease, *int) error {
+			time.Sleep(3 * time.Second)
+			return nil
+		}})
 		f.wantBalance(40, a, b)
 	})
 }
@@ -198,7 +208,7 @@ func (r *replica) use(key string) *ondemand.Route[int] {
 // With four replicas, one more key has to move, which must be the stream.
 func TestBalancingMovesStreamsLateAndOverlappingCallersLast(t *testing.T) {
 	withFleet(t, func(f *fleet) {
-		a := f.join(1, config{})[0]
+		a := f.joinOne(config{})
 		a.visit(2)
 		a.use("overlapping")
 		request := a.use("overlapping")
@@ -215,11 +225,11 @@ func TestBalancingMovesStreamsLateAndOverlappingCallersLast(t *testing.T) {
 
 func TestBalancingPacesStreams(t *testing.T) {
 	withFleet(t, func(f *fleet) {
-		a := f.join(1, config{})[0]
+		a := f.joinOne(config{})
 		for _, key := range keys(100) {
 			a.use(key).Stream()
 		}
-		b := f.join(1, config{})[0]
+		b := f.joinOne(config{})
 		time.Sleep(4 * time.Second)
 		require.InDelta(f, 6, b.Metrics().Keys, 5) // about 2 s of balancing, at 5 streams per second
 		f.wantBalance(100, a, b)
@@ -228,11 +238,11 @@ func TestBalancingPacesStreams(t *testing.T) {
 
 func TestBalancingMovesManyKeysWithEndlessCallers(t *testing.T) {
 	withFleet(t, func(f *fleet) {
-		a := f.join(1, config{})[0]
+		a := f.joinOne(config{})
 		for _, key := range keys(1600) { // more have to wait than a peer adopts at a time
 			a.use(key)
 		}
-		b := f.join(1, config{})[0]
+		b := f.joinOne(config{})
 		time.Sleep(25 * time.Second)
 		f.wantBalance(1600, a, b)
 	})
@@ -242,12 +252,12 @@ func TestReplicaThatCannotServeAttractsNoKeys(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		var repaired atomic.Bool
 		all := f.join(2, config{})
-		broken := f.join(1, config{Start: func(context.Context, *holder.Lease, *int) error {
+		broken := f.joinOne(config{Start: func(context.Context, *holder.Lease, *int) error {
 			if repaired.Load() {
 				return nil
 			}
 			return errors.New("no disk")
-		}})[0]
+		}})
 		require.Equal(f, 3, broken.visit(90)) // after three failures, it leaves new keys to its peers
 		for range 60 {
 			time.Sleep(2 * time.Second)
@@ -269,7 +279,7 @@ func TestReplicaThatCannotServeAttractsNoKeys(t *testing.T) {
 
 func TestServicesDoNotShareKeys(t *testing.T) {
 	withFleet(t, func(f *fleet) {
-		a := f.join(1, config{Service: "a"})[0]
+		a := f.joinOne(config{Service: "a"})
 		f.join(1, config{Service: "a/b"})
 		a.visit(30)
 		f.wantBalance(30, a)
@@ -319,8 +329,8 @@ func failingHook(context.Context, *holder.Lease, *int) error { return errors.New
 
 func TestReplicaWhoseWorkFailsAttractsNoKeys(t *testing.T) {
 	withFleet(t, func(f *fleet) {
-		a := f.join(1, config{Keys: keys(30)})[0]
-		broken := f.join(1, config{Keys: keys(30), Work: failingHook})[0]
+		a := f.joinOne(config{Keys: keys(30)})
+		broken := f.joinOne(config{Keys: keys(30), Work: failingHook})
 		time.Sleep(time.Minute)
 		before := broken.Metrics().Moves[ondemand.ReasonFailed]
 		time.Sleep(time.Minute)
@@ -342,13 +352,13 @@ func TestBrokenReplicasDoNotAssignKeysToEachOther(t *testing.T) {
 // Three of b's four keys keep failing. It must still take the fourth, k/3, soon after a has given it up.
 func TestListedKeysThatCannotStartDoNotDelayOthers(t *testing.T) {
 	withFleet(t, func(f *fleet) {
-		a := f.join(1, config{Keys: keys(4)[3:]})[0]
-		b := f.join(1, config{Keys: keys(4), Start: func(_ context.Context, l *holder.Lease, _ *int) error {
+		a := f.joinOne(config{Keys: keys(4)[3:]})
+		b := f.joinOne(config{Keys: keys(4), Start: func(_ context.Context, l *holder.Lease, _ *int) error {
 			if l.Key() != "k/3" {
 				return errors.New("corrupt")
 			}
 			return nil
-		}})[0]
+		}})
 		time.Sleep(2 * time.Second)
 		require.NoError(f, a.Shutdown(f.Context()))
 		time.Sleep(2 * time.Second)
@@ -394,7 +404,7 @@ func TestMembershipLosesNoMessageAfterAnUnknownOutcome(t *testing.T) {
 // loop.
 func TestMembershipBacksOffWhileItsLostLeaseLasts(t *testing.T) {
 	withFleet(t, func(f *fleet) {
-		a := f.join(1, config{})[0]
+		a := f.joinOne(config{})
 		a.store.FailAll(leasetest.Release, leasetest.Fault{Err: &lease.LostError{}})
 		a.visit(1)
 		time.Sleep(ttl)
@@ -405,9 +415,9 @@ func TestMembershipBacksOffWhileItsLostLeaseLasts(t *testing.T) {
 // For a minute, both keys get a request of 1.5 s every 100 ms, so neither is ever unused. One must still move.
 func TestBalancingMovesKeysWhoseCallersOverlap(t *testing.T) {
 	withFleet(t, func(f *fleet) {
-		a := f.join(1, config{})[0]
+		a := f.joinOne(config{})
 		a.visit(2)
-		b := f.join(1, config{})[0]
+		b := f.joinOne(config{})
 		for range 600 {
 			for _, key := range keys(2) {
 				if route, ok := a.Local(key); ok {
@@ -433,7 +443,10 @@ func TestPlacementOutlastsASilentReplica(t *testing.T) {
 func TestListedKeysNeedNoWatch(t *testing.T) {
 	withService(t, func(s service) {
 		unwatchable := leasetest.NewFaulty(struct{ lease.Store }{s.memory})
-		r, err := ondemand.New(unwatchable, config{Keys: keys(3), Holder: holder.Config{Logger: slog.New(slog.DiscardHandler), Clock: lease.NewSystemClock()}})
+		r, err := ondemand.New(unwatchable, config{
+			Keys:   keys(3),
+			Holder: holder.Config{Logger: slog.New(slog.DiscardHandler), Clock: lease.NewSystemClock()},
+		})
 		require.NoError(s, err)
 		time.Sleep(time.Second)
 		assert.Equal(s, 3, r.Metrics().Keys)
@@ -451,9 +464,9 @@ func TestListedKeyThatCannotStartIsRetriedWithBackoff(t *testing.T) {
 
 func TestDrainRespectsMaxKeysOfThePeer(t *testing.T) {
 	withFleet(t, func(f *fleet) {
-		a := f.join(1, config{})[0]
+		a := f.joinOne(config{})
 		a.visit(9)
-		b := f.join(1, config{MaxKeys: 2})[0]
+		b := f.joinOne(config{MaxKeys: 2})
 		require.NoError(f, a.Drain(f.Context()))
 		f.wantBalance(2, b)
 	})
@@ -472,10 +485,10 @@ func TestDrainDoesNotSpendItsDeadlineOnASilentPeer(t *testing.T) {
 
 func TestDrainMovesAKeyWhoseClaimWasLost(t *testing.T) {
 	withFleet(t, func(f *fleet) {
-		a := f.join(1, config{})[0]
+		a := f.joinOne(config{})
 		a.visit(2)
 		f.latency = 300 * time.Millisecond
-		b := f.join(1, config{})[0]
+		b := f.joinOne(config{})
 		// Wait until b reacts to the offer of a key. Then partition a, so that it misses b's acceptance (the
 		// claim).
 		for calls := b.store.Calls(leasetest.Acquire); b.store.Calls(leasetest.Acquire) == calls; {
@@ -494,12 +507,13 @@ func TestDrainMovesAKeyWhoseClaimWasLost(t *testing.T) {
 // keys.
 func TestListedKeysDoNotWaitForRequestedOnes(t *testing.T) {
 	withService(t, func(s service) {
-		a := s.start(config{Address: "a", Keys: []string{"listed"}, Start: func(ctx context.Context, l *holder.Lease, _ *int) error {
+		hangUnlessListed := func(ctx context.Context, l *holder.Lease, _ *int) error {
 			if l.Key() != "listed" {
 				<-ctx.Done()
 			}
 			return ctx.Err()
-		}})
+		}
+		a := s.start(config{Address: "a", Keys: []string{"listed"}, Start: hangUnlessListed})
 		for _, key := range keys(80) {
 			_, _ = a.resolveWithin(key, time.Millisecond)
 		}
@@ -518,7 +532,7 @@ func TestBalancingMovesAKeyToAReplicaThatLostTheRaceForIt(t *testing.T) {
 		late.store.FailAll(leasetest.Acquire, leasetest.Fault{DelayBefore: 4 * time.Second})
 		require.NoError(f, a.Shutdown(f.Context()))
 		late.store.FailAll(leasetest.Acquire, leasetest.Fault{})
-		winner := f.join(1, config{})[0]
+		winner := f.joinOne(config{})
 		winner.wantRoute("k/0", "epoch 2").Done()
 		for _, key := range keys(4)[1:] {
 			winner.use(key).Stream()
@@ -537,7 +551,7 @@ func TestMoveEndsWithASuccessorThatLostTheRaceForTheKey(t *testing.T) {
 		late.store.FailAll(leasetest.Acquire, leasetest.Fault{DelayBefore: 4 * time.Second})
 		require.NoError(f, a.Shutdown(f.Context()))
 		late.store.FailAll(leasetest.Acquire, leasetest.Fault{})
-		winner := f.join(1, config{})[0]
+		winner := f.joinOne(config{})
 		route := winner.wantRoute("k/0", "epoch 2")
 
 		winner.SetMode(ondemand.ModeEvacuating)
@@ -550,10 +564,13 @@ func TestMoveEndsWithASuccessorThatLostTheRaceForTheKey(t *testing.T) {
 
 func TestBalancingIncludesAReplicaThatRespondsSlowly(t *testing.T) {
 	withFleet(t, func(f *fleet) {
-		a := f.join(1, config{})[0]
-		a.SetProbe(func(ctx context.Context, _ string) error { time.Sleep(4 * time.Second); return ctx.Err() })
+		a := f.joinOne(config{})
+		a.SetProbe(func(ctx context.Context, _ string) error {
+			time.Sleep(4 * time.Second)
+			return ctx.Err()
+		})
 		a.visit(10)
-		f.wantBalance(10, a, f.join(1, config{})[0])
+		f.wantBalance(10, a, f.joinOne(config{}))
 	})
 }
 
@@ -566,7 +583,8 @@ func TestAssignmentDoesNotWaitForADeadReplica(t *testing.T) {
 		"membership is ended": func(f *fleet, dead *replica) {
 			page, err := f.memory.List(f.Context(), lease.ListRequest{Prefix: ondemand.MemberPrefix})
 			require.NoError(f, err)
-			r := page.Results[slices.IndexFunc(page.Results, func(r lease.Result) bool { return r.Record.Owner == dead.Holder().Owner() })].Record
+			isDead := func(r lease.Result) bool { return r.Record.Owner == dead.Holder().Owner() }
+			r := page.Results[slices.IndexFunc(page.Results, isDead)].Record
 			_, err = f.memory.Release(f.Context(), lease.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch})
 			require.NoError(f, err)
 			_, err = f.memory.Acquire(f.Context(), lease.AcquireRequest{Key: r.Key, Owner: r.Owner, TTL: time.Second})
@@ -600,13 +618,14 @@ func TestSupervisorTokenMarksOnlyKeysAndMemberships(t *testing.T) {
 		require.NoError(f, err)
 		require.Len(f, page.Results, 33) // 30 keys, 2 memberships and the job
 		for _, r := range page.Results {
-			assert.Equal(f, r.Record.Key != "job", r.Record.Attributes[ondemand.SupervisorAttribute] == supervisor.Token, r.Record.Key)
+			marked := r.Record.Attributes[ondemand.SupervisorAttribute] == supervisor.Token
+			assert.Equal(f, r.Record.Key != "job", marked, r.Record.Key)
 		}
 	})
 	runtime.GC() // must not close the connection by which the supervisor sees that this process lives
 	require.False(t, supervisor.Close(50*time.Millisecond), "this process has not exited")
 	withFleet(t, func(f *fleet) {
-		f.join(1, config{})[0].visit(1)
+		f.joinOne(config{}).visit(1)
 		page, err := f.memory.List(f.Context(), lease.ListRequest{})
 		require.NoError(f, err)
 		require.NotEmpty(f, page.Results)
@@ -620,9 +639,9 @@ func TestSupervisorTokenMarksOnlyKeysAndMemberships(t *testing.T) {
 // cancel the move. Over 30 s, both keys admit every new caller, and none is cut.
 func TestMoveKeepsServingAndEndsWithItsSuccessor(t *testing.T) {
 	withFleet(t, func(f *fleet) {
-		a := f.join(1, config{})[0]
+		a := f.joinOne(config{})
 		routes := []*ondemand.Route[int]{a.use("k/0"), a.use("k/1")}
-		b := f.join(1, config{})[0]
+		b := f.joinOne(config{})
 		time.AfterFunc(10*time.Second, func() { assert.NoError(f, b.Drain(f.Context())) })
 		for i := range 600 {
 			route, local := a.Local(fmt.Sprint("k/", i%2))

@@ -64,8 +64,10 @@ func (s service) start(c config) *replica {
 			return hook(ctx, l, state)
 		}
 	}
-	c.Start, c.Stop = record("+", c.Start), record("-", c.Stop)
-	c.Holder.TTL, c.Holder.Logger = ttl, slog.New(slog.DiscardHandler)
+	c.Start = record("+", c.Start)
+	c.Stop = record("-", c.Stop)
+	c.Holder.TTL = ttl
+	c.Holder.Logger = slog.New(slog.DiscardHandler)
 	if c.Holder.Clock == nil {
 		c.Holder.Clock = lease.NewSystemClock()
 	}
@@ -132,7 +134,8 @@ func TestCallersShareAnAcquireThatOutlivesTheFirst(t *testing.T) {
 		var callers sync.WaitGroup
 		for range 50 {
 			callers.Go(func() {
-				if route, err := a.resolveWithin("k", time.Minute); assert.NoError(s, err) && assert.NotNil(s, route.Lease) {
+				route, err := a.resolveWithin("k", time.Minute)
+				if assert.NoError(s, err) && assert.NotNil(s, route.Lease) {
 					assert.EqualValues(s, 1, route.Lease.Epoch())
 				}
 			})
@@ -242,9 +245,12 @@ func TestRestartedReplicaWaitsForItsPredecessor(t *testing.T) {
 
 func TestFailedStartReleasesTheKey(t *testing.T) {
 	for want, hook := range map[string]ondemand.Hook[int]{
-		"no disk":                   func(context.Context, *holder.Lease, *int) error { return errors.New("no disk") },
-		"panic: bug":                func(context.Context, *holder.Lease, *int) error { panic("bug") },
-		"context deadline exceeded": func(ctx context.Context, _ *holder.Lease, _ *int) error { <-ctx.Done(); return ctx.Err() },
+		"no disk":    func(context.Context, *holder.Lease, *int) error { return errors.New("no disk") },
+		"panic: bug": func(context.Context, *holder.Lease, *int) error { panic("bug") },
+		"context deadline exceeded": func(ctx context.Context, _ *holder.Lease, _ *int) error {
+			<-ctx.Done()
+			return ctx.Err()
+		},
 	} {
 		withService(t, func(s service) {
 			a := s.start(config{Address: "a", Start: hook, MaxKeys: 1})
@@ -260,10 +266,11 @@ func TestFailedStartReleasesTheKey(t *testing.T) {
 
 func TestKeyIsHeldUntilASlowStopHasPanicked(t *testing.T) {
 	withService(t, func(s service) {
-		a := s.start(config{Address: "a", IdleTimeout: time.Second, Stop: func(context.Context, *holder.Lease, *int) error {
+		panicLate := func(context.Context, *holder.Lease, *int) error {
 			time.Sleep(3 * ttl)
 			panic("bug")
-		}})
+		}
+		a := s.start(config{Address: "a", IdleTimeout: time.Second, Stop: panicLate})
 		a.wantRoute("k", "epoch 1").Done()
 		time.Sleep(2 * ttl)
 		s.start(config{Address: "b"}).wantRoute("k", "a")
@@ -371,7 +378,10 @@ func TestShutdownWithAnEndedContextReleases(t *testing.T) {
 
 func TestShutdownCancelsStart(t *testing.T) {
 	withService(t, func(s service) {
-		a := s.start(config{Address: "a", Start: func(ctx context.Context, _ *holder.Lease, _ *int) error { <-ctx.Done(); return nil }})
+		a := s.start(config{Address: "a", Start: func(ctx context.Context, _ *holder.Lease, _ *int) error {
+			<-ctx.Done()
+			return nil
+		}})
 		a.wantCode("k", lease.CodeUnavailable)
 		began := time.Now()
 		require.NoError(s, a.Shutdown(s.Context()))
@@ -385,7 +395,16 @@ func TestNewReportsEveryProblem(t *testing.T) {
 		HookTimeout: -1, IdleTimeout: -1, DrainTimeout: -1, MaxKeys: -1, Service: strings.Repeat("s", 257),
 		Holder: holder.Config{Renewal: holder.Manual, Attributes: map[string]string{ondemand.AddressAttribute: "a"}},
 	})
-	for _, field := range []string{"address has", "service", "hook_timeout", "idle_timeout", "drain_timeout", "max_keys", "renewal", "attributes"} {
+	for _, field := range []string{
+		"address has",
+		"service",
+		"hook_timeout",
+		"idle_timeout",
+		"drain_timeout",
+		"max_keys",
+		"renewal",
+		"attributes",
+	} {
 		if !strings.Contains(fmt.Sprint(err), field) {
 			t.Errorf("%q is missing from: %v", field, err)
 		}

@@ -23,7 +23,10 @@ func TestDirectoryInterruptedPutIsAtomic(t *testing.T) {
 	steps := []string{"write", "sync the file", "link", "sync the directories"}
 	var taken []string
 	dir := openDirectory(t, t.TempDir())
-	dir.step = func(step string) error { taken = append(taken, step); return nil }
+	dir.step = func(step string) error {
+		taken = append(taken, step)
+		return nil
+	}
 	if err := dir.PutIfAbsent(t.Context(), name, object); err != nil || !slices.Equal(taken, steps) {
 		t.Fatalf("steps = %q, %v, want a sync before and after the link", taken, err)
 	}
@@ -38,7 +41,8 @@ func TestDirectoryInterruptedPutIsAtomic(t *testing.T) {
 				return nil
 			}
 			want := ErrUnavailable
-			if crashStep == "sync the directories" {
+			linked := crashStep == "sync the directories"
+			if linked {
 				want = ErrOutcomeUnknown
 			}
 			if err := dir.PutIfAbsent(t.Context(), name, object); !errors.Is(err, want) || !errors.Is(err, crash) {
@@ -46,12 +50,13 @@ func TestDirectoryInterruptedPutIsAtomic(t *testing.T) {
 			}
 			reopened := openDirectory(t, dir.dir)
 			got, err := reopened.Get(t.Context(), name)
-			if (want == ErrUnavailable && !errors.Is(err, ErrNotFound)) ||
-				(want == ErrOutcomeUnknown && !bytes.Equal(got, object)) {
-				t.Errorf("Get = %d bytes, %v, want the whole object if it was linked, otherwise ErrNotFound", len(got), err)
-			}
-			if err := reopened.PutIfAbsent(t.Context(), name, object); (err == nil) != (want == ErrUnavailable) {
-				t.Errorf("second PutIfAbsent = %v, want success only if the first was not linked", err)
+			putErr := reopened.PutIfAbsent(t.Context(), name, object)
+			if linked {
+				assert.Equal(t, object, got)
+				assert.Error(t, putErr, "second PutIfAbsent")
+			} else {
+				assert.ErrorIs(t, err, ErrNotFound)
+				assert.NoError(t, putErr, "second PutIfAbsent")
 			}
 			if names, err := reopened.List(t.Context(), ""); err != nil || !slices.Equal(names, []string{name}) {
 				t.Errorf("List = %q, %v, want only the object", names, err)
@@ -70,10 +75,14 @@ func openDirectory(t *testing.T, dir string) *Directory {
 // Temporary files are never listed, and are deleted after a day. Newer ones may still be in use.
 func TestDirectoryRemovesStaleTempFiles(t *testing.T) {
 	dir := t.TempDir()
-	for name, age := range map[string]time.Duration{tempPrefix + "old": maxTempAge + time.Hour, tempPrefix + "young": time.Hour} {
+	for name, age := range map[string]time.Duration{
+		tempPrefix + "old":   maxTempAge + time.Hour,
+		tempPrefix + "young": time.Hour,
+	} {
 		path := filepath.Join(dir, name)
 		written := time.Now().Add(-age)
-		require.NoError(t, errors.Join(os.WriteFile(path, []byte("partial"), 0o600), os.Chtimes(path, written, written)))
+		require.NoError(t, os.WriteFile(path, []byte("partial"), 0o600))
+		require.NoError(t, os.Chtimes(path, written, written))
 	}
 	directory := openDirectory(t, dir)
 	if names, err := directory.List(t.Context(), ""); err != nil || len(names) != 0 {
@@ -142,7 +151,12 @@ func TestDirectoryIsUnavailableAfterRemoval(t *testing.T) {
 	require.NoError(t, os.Remove(dir.dir))
 	_, get := dir.Get(t.Context(), "a/b")
 	_, list := dir.List(t.Context(), "a/")
-	for call, err := range map[string]error{"get": get, "list": list, "delete": dir.DeletePrefix(t.Context(), "a/"), "put": dir.PutIfAbsent(t.Context(), "a/b", nil)} {
+	for call, err := range map[string]error{
+		"get":    get,
+		"list":   list,
+		"delete": dir.DeletePrefix(t.Context(), "a/"),
+		"put":    dir.PutIfAbsent(t.Context(), "a/b", nil),
+	} {
 		if !errors.Is(err, ErrUnavailable) {
 			t.Errorf("%s = %v, want ErrUnavailable", call, err)
 		}
@@ -164,7 +178,21 @@ func TestDirectoryRejectsUnsafeNames(t *testing.T) {
 	parent := t.TempDir()
 	require.NoError(t, os.Mkdir(filepath.Join(parent, "store"), 0o700))
 	dir := openDirectory(t, filepath.Join(parent, "store"))
-	for _, name := range []string{"", "/", "/a", "a/", "a//b", "../a", "a/../../b", ".new-1", "A", `a\b`, "a:b", "a\x00", "ä"} {
+	for _, name := range []string{
+		"",
+		"/",
+		"/a",
+		"a/",
+		"a//b",
+		"../a",
+		"a/../../b",
+		".new-1",
+		"A",
+		`a\b`,
+		"a:b",
+		"a\x00",
+		"ä",
+	} {
 		if err := dir.PutIfAbsent(t.Context(), name, nil); err == nil {
 			t.Errorf("PutIfAbsent(%q) succeeded", name)
 		}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/statestore"
@@ -84,8 +85,11 @@ func TestGarbageCollectPartialFailure(t *testing.T) {
 					}}
 					s, _, err := statestore.Open(t.Context(), store, l)
 					require.NoError(t, err)
-					if err := s.GarbageCollect(t.Context()); (err == nil) != (deletions == 4) || (err != nil && !errors.Is(err, statestore.ErrUnavailable)) {
-						t.Errorf("GarbageCollect = %v with a fault after %d deletions, want ErrUnavailable before 4, otherwise nil", err, deletions)
+					err = s.GarbageCollect(t.Context())
+					if deletions == 4 {
+						assert.NoError(t, err)
+					} else {
+						assert.ErrorIs(t, err, statestore.ErrUnavailable, "a fault after %d deletions", deletions)
 					}
 					w.release(l)
 					w.collect(w.open(w.acquire("r3"), "d"), "2/3 3/0")
@@ -134,7 +138,8 @@ func TestGarbageCollectDeletesByPrefix(t *testing.T) {
 			w.release(l)
 		}
 		calls := 0
-		s, _, err := statestore.Open(t.Context(), &deletingStore{ObjectStore: w.objects, before: func() { calls++ }}, w.acquire("r"))
+		store := &deletingStore{ObjectStore: w.objects, before: func() { calls++ }}
+		s, _, err := statestore.Open(t.Context(), store, w.acquire("r"))
 		require.NoError(t, err)
 		for range 1234 {
 			w.publish(s, "a")

@@ -23,7 +23,10 @@ func TestRandomInterleavingsUnderOneLease(t *testing.T) {
 	var acked, rejected, unknown int
 	for seed := range seedCount() {
 		withHarness(t, func(t *testing.T, w *harness) {
-			r := &interleaving{t: t, store: &reorderingStore{inner: w.memory, rng: rand.New(rand.NewPCG(uint64(seed), 0))}}
+			r := &interleaving{
+				t:     t,
+				store: &reorderingStore{inner: w.memory, rng: rand.New(rand.NewPCG(uint64(seed), 0))},
+			}
 			for range 2 {
 				l := w.acquire("r")
 				var workers sync.WaitGroup
@@ -41,7 +44,9 @@ func TestRandomInterleavingsUnderOneLease(t *testing.T) {
 			_, checkpoint, err := statestore.Open(t.Context(), w.memory, w.acquire("last"))
 			require.NoError(t, err)
 			r.check(string(checkpoint))
-			acked, rejected, unknown = acked+len(r.acked), rejected+len(r.rejected), unknown+r.unknown
+			acked += len(r.acked)
+			rejected += len(r.rejected)
+			unknown += r.unknown
 		})
 		if t.Failed() {
 			t.Fatalf("failed with seed %d", seed)
@@ -216,5 +221,6 @@ func (s *reorderingStore) List(ctx context.Context, prefix string) ([]string, er
 	before, err1 := s.inner.List(ctx, prefix)
 	s.delay()
 	after, err2 := s.inner.List(ctx, prefix)
-	return slices.DeleteFunc(before, func(name string) bool { return !slices.Contains(after, name) }), errors.Join(err1, err2)
+	deleted := func(name string) bool { return !slices.Contains(after, name) }
+	return slices.DeleteFunc(before, deleted), errors.Join(err1, err2)
 }

@@ -100,11 +100,20 @@ func TestOpenWithStoreFaults(t *testing.T) {
 		fault func(f *statestoretest.Faulty)
 		want  error
 	}{
-		"outage":              {(*statestoretest.Faulty).Partition, statestore.ErrUnavailable},
-		"no opening":          {func(f *statestoretest.Faulty) { f.FailNextPut(openings) }, statestore.ErrUnavailable},
-		"lost opening":        {func(f *statestoretest.Faulty) { f.LoseNextResponse(openings, statestore.ErrOutcomeUnknown) }, nil},
-		"denied opening":      {func(f *statestoretest.Faulty) { f.LoseNextResponse(openings, statestore.ErrUnavailable) }, statestore.ErrUnavailable},
-		"conflicting opening": {func(f *statestoretest.Faulty) { f.ConflictNextPut(openings) }, nil},
+		"outage": {fault: (*statestoretest.Faulty).Partition, want: statestore.ErrUnavailable},
+		"no opening": {
+			fault: func(f *statestoretest.Faulty) { f.FailNextPut(openings) },
+			want:  statestore.ErrUnavailable,
+		},
+		"lost opening": {
+			fault: func(f *statestoretest.Faulty) { f.LoseNextResponse(openings, statestore.ErrOutcomeUnknown) },
+			want:  nil,
+		},
+		"denied opening": {
+			fault: func(f *statestoretest.Faulty) { f.LoseNextResponse(openings, statestore.ErrUnavailable) },
+			want:  statestore.ErrUnavailable,
+		},
+		"conflicting opening": {fault: func(f *statestoretest.Faulty) { f.ConflictNextPut(openings) }, want: nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withHarness(t, func(t *testing.T, w *harness) {
@@ -113,8 +122,12 @@ func TestOpenWithStoreFaults(t *testing.T) {
 				w.release(l)
 				l = w.acquire("next")
 				test.fault(w.objects)
-				if _, checkpoint, err := statestore.Open(t.Context(), w.objects, l); !errors.Is(err, test.want) || (err == nil) != (string(checkpoint) == "a") {
-					t.Errorf("Open = %q, %v, want %v", checkpoint, err, test.want)
+				_, checkpoint, err := statestore.Open(t.Context(), w.objects, l)
+				assert.ErrorIs(t, err, test.want)
+				if test.want == nil {
+					assert.Equal(t, "a", string(checkpoint))
+				} else {
+					assert.Empty(t, checkpoint)
 				}
 				w.objects.Heal()
 				w.publish(w.open(l, "a"), "b")
@@ -137,7 +150,8 @@ func TestForgottenStateIsNotRestored(t *testing.T) {
 			w.objects.SlowPuts(nil, nil)
 			assert.NoError(t, l.Forget(t.Context()))
 		})
-		wantOutcome(t, s.Publish(t.Context(), []byte("while it is forgotten")), statestore.NotPublished, statestore.ErrForgotten)
+		wantOutcome(t, s.Publish(t.Context(), []byte("while it is forgotten")), statestore.NotPublished,
+			statestore.ErrForgotten)
 		wantOutcome(t, s.Publish(t.Context(), []byte("after that")), statestore.NotPublished, statestore.ErrForgotten)
 		if _, _, err := statestore.Open(t.Context(), w.objects, l); !errors.Is(err, statestore.ErrForgotten) {
 			t.Errorf("Open = %v, want ErrForgotten", err)
@@ -158,7 +172,8 @@ func TestOpenDetectsCorruption(t *testing.T) {
 		return func(t *testing.T, m *statestoretest.Memory) {
 			object, err := m.Get(t.Context(), checkpoint)
 			if err == nil {
-				err = errors.Join(m.DeletePrefix(t.Context(), checkpoint), m.PutIfAbsent(t.Context(), checkpoint, change(object)))
+				err = errors.Join(m.DeletePrefix(t.Context(), checkpoint),
+					m.PutIfAbsent(t.Context(), checkpoint, change(object)))
 			}
 			require.NoError(t, err)
 		}
@@ -167,16 +182,37 @@ func TestOpenDetectsCorruption(t *testing.T) {
 		corrupt func(*testing.T, *statestoretest.Memory)
 		want    string
 	}{
-		"bit flip":  {edit(func(b []byte) []byte { b[len(b)-1] ^= 1; return b }), "checksum"},
-		"truncated": {edit(func(b []byte) []byte { return b[:len(b)-1] }), "it has 11 bytes instead of 12"},
-		"all":       {edit(func([]byte) []byte { return nil }), "header"},
-		"wrong key": {edit(func(b []byte) []byte { return bytes.Replace(b, []byte(`orders/7`), []byte(`orders/8`), 1) }), "orders/8"},
-		"missing": {func(t *testing.T, m *statestoretest.Memory) {
-			require.NoError(t, m.DeletePrefix(t.Context(), checkpoint))
-		}, "missing"},
-		"invalid name": {func(t *testing.T, m *statestoretest.Memory) {
-			require.NoError(t, m.PutIfAbsent(t.Context(), dir+"1/2", nil))
-		}, "name"},
+		"bit flip": {
+			corrupt: edit(func(b []byte) []byte {
+				b[len(b)-1] ^= 1
+				return b
+			}),
+			want: "checksum",
+		},
+		"truncated": {
+			corrupt: edit(func(b []byte) []byte { return b[:len(b)-1] }),
+			want:    "it has 11 bytes instead of 12",
+		},
+		"all": {
+			corrupt: edit(func([]byte) []byte { return nil }),
+			want:    "header",
+		},
+		"wrong key": {
+			corrupt: edit(func(b []byte) []byte { return bytes.Replace(b, []byte(`orders/7`), []byte(`orders/8`), 1) }),
+			want:    "orders/8",
+		},
+		"missing": {
+			corrupt: func(t *testing.T, m *statestoretest.Memory) {
+				require.NoError(t, m.DeletePrefix(t.Context(), checkpoint))
+			},
+			want: "missing",
+		},
+		"invalid name": {
+			corrupt: func(t *testing.T, m *statestoretest.Memory) {
+				require.NoError(t, m.PutIfAbsent(t.Context(), dir+"1/2", nil))
+			},
+			want: "name",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withHarness(t, func(t *testing.T, w *harness) {
@@ -221,8 +257,8 @@ func TestNewerFormatIsNotCorrupt(t *testing.T) {
 		name := dir + "00000000000000000001/00000000000000000001/00000000000000000001"
 		require.NoError(t, w.memory.PutIfAbsent(t.Context(), name, []byte(`{"leasenode_state":2}`+"\n")))
 		_, checkpoint, err := statestore.Open(t.Context(), w.objects, w.acquire("r2"))
-		if _, corrupt := errors.AsType[*statestore.CorruptError](err); corrupt || !errors.Is(err, errors.ErrUnsupported) || checkpoint != nil {
-			t.Errorf("Open = %q, %v, want ErrUnsupported", checkpoint, err)
-		}
+		assert.ErrorIs(t, err, errors.ErrUnsupported)
+		assert.NotErrorAs(t, err, new(*statestore.CorruptError))
+		assert.Nil(t, checkpoint)
 	})
 }

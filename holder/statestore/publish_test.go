@@ -23,9 +23,15 @@ import (
 // wantOutcome checks a PublishError. cause may be nil.
 func wantOutcome(t *testing.T, err error, outcome statestore.Outcome, cause error) {
 	t.Helper()
-	failed, ok := errors.AsType[*statestore.PublishError](err)
-	if !ok || failed.Outcome != outcome || (cause != nil && !errors.Is(err, cause)) || failed.Key != testKey || failed.Epoch == 0 {
-		t.Errorf("got %v, want the outcome %q because of %v", err, outcome, cause)
+	var failed *statestore.PublishError
+	if !assert.ErrorAs(t, err, &failed) {
+		return
+	}
+	assert.Equal(t, outcome, failed.Outcome, err)
+	assert.Equal(t, testKey, failed.Key)
+	assert.NotZero(t, failed.Epoch)
+	if cause != nil {
+		assert.ErrorIs(t, err, cause)
 	}
 }
 
@@ -78,24 +84,30 @@ type uploadFault struct {
 func uploadFaults() map[string]uploadFault {
 	return map[string]uploadFault{
 		"fails": {
-			func(f *statestoretest.Faulty) { f.FailNextPut(checkpoints) },
-			statestore.NotPublished, statestore.ErrUnavailable, "a",
+			fault:   func(f *statestoretest.Faulty) { f.FailNextPut(checkpoints) },
+			outcome: statestore.NotPublished,
+			cause:   statestore.ErrUnavailable,
+			after:   "a",
 		},
 		"outage": {
-			func(f *statestoretest.Faulty) { f.Partition() },
-			statestore.NotPublished, statestore.ErrUnavailable, "a",
+			fault:   func(f *statestoretest.Faulty) { f.Partition() },
+			outcome: statestore.NotPublished,
+			cause:   statestore.ErrUnavailable,
+			after:   "a",
 		},
 		"lost response": {
-			func(f *statestoretest.Faulty) { f.LoseNextResponse(checkpoints, statestore.ErrOutcomeUnknown) },
-			"", nil, "b",
+			fault: func(f *statestoretest.Faulty) { f.LoseNextResponse(checkpoints, statestore.ErrOutcomeUnknown) },
+			after: "b",
 		},
 		"lost response reported as unavailable": {
-			func(f *statestoretest.Faulty) { f.LoseNextResponse(checkpoints, statestore.ErrUnavailable) },
-			statestore.NotPublished, statestore.ErrUnavailable, "b",
+			fault:   func(f *statestoretest.Faulty) { f.LoseNextResponse(checkpoints, statestore.ErrUnavailable) },
+			outcome: statestore.NotPublished,
+			cause:   statestore.ErrUnavailable,
+			after:   "b",
 		},
 		"spurious conflict": {
-			func(f *statestoretest.Faulty) { f.ConflictNextPut(checkpoints) },
-			"", nil, "b",
+			fault: func(f *statestoretest.Faulty) { f.ConflictNextPut(checkpoints) },
+			after: "b",
 		},
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
@@ -44,7 +45,13 @@ func TestRandomRuns(t *testing.T) {
 	var total counts
 	for seed := range n {
 		bubble.Test(t, func(t *testing.T) {
-			r := &randomRun{t: t, rng: rand.New(rand.NewPCG(uint64(seed), 0)), slowClocks: seed%2 == 1, acked: map[string]uint64{}, rejected: map[string]bool{}}
+			r := &randomRun{
+				t:          t,
+				rng:        rand.New(rand.NewPCG(uint64(seed), 0)),
+				slowClocks: seed%2 == 1,
+				acked:      map[string]uint64{},
+				rejected:   map[string]bool{},
+			}
 			r.run()
 			total.add(r.counts)
 		})
@@ -53,8 +60,13 @@ func TestRandomRuns(t *testing.T) {
 		}
 	}
 	t.Logf("%+v", total)
-	if n >= 200 && (total.reopened == 0 || total.published == 0 || total.rejected == 0 || total.ended == 0 || total.unknown == 0 || total.collected == 0) {
-		t.Errorf("an outcome never occurred: %+v", total)
+	if n >= 200 { // enough runs for every outcome to occur
+		assert.NotZero(t, total.reopened, "reopened")
+		assert.NotZero(t, total.published, "published")
+		assert.NotZero(t, total.rejected, "rejected")
+		assert.NotZero(t, total.ended, "ended")
+		assert.NotZero(t, total.unknown, "unknown")
+		assert.NotZero(t, total.collected, "collected")
 	}
 }
 
@@ -71,7 +83,8 @@ func (c *counts) add(o counts) {
 	c.collected += o.collected
 }
 
-// randomRun is one run. A checkpoint is a list of uniquely named changes.
+// randomRun is one run. A checkpoint is a list of uniquely named changes. For example, an owner that has
+// restored "0 2" and makes change 5 publishes "0 2 5".
 type randomRun struct {
 	t          *testing.T
 	slowClocks bool
@@ -82,8 +95,8 @@ type randomRun struct {
 	changeEpochs []uint64          // the epoch of each change
 	acked        map[string]uint64 // acknowledged changes, with their epochs
 	rejected     map[string]bool   // changes reported as not published
-	last         []string          // the checkpoint that the latest owner restored
-	at           uint64            // that owner's epoch
+	lastRestored []string          // the checkpoint that the latest owner restored
+	lastEpoch    uint64            // that owner's epoch
 	counts       counts
 }
 
@@ -123,6 +136,8 @@ func (r *randomRun) run() {
 				r.sleepUpTo(time.Second)
 			}
 		})
+
+		// Meanwhile, the replica keeps losing its connection to the cluster.
 		replicas.Go(func() {
 			for ctx.Err() == nil {
 				r.sleepUpTo(time.Minute)
@@ -143,7 +158,9 @@ func (c slowClock) Monotonic() time.Duration { return c.Clock.Monotonic() / 3 }
 
 // runOwner is the owner's work. It ignores the lease's context and relies on the State's errors. It
 // returns the State, so that a later run can try to publish with it.
-func (r *randomRun) runOwner(ctx context.Context, objects statestore.ObjectStore, l *holder.Lease, previous *statestore.State) (*statestore.State, error) {
+func (r *randomRun) runOwner(
+	ctx context.Context, objects statestore.ObjectStore, l *holder.Lease, previous *statestore.State,
+) (*statestore.State, error) {
 	state, checkpoint, err := statestore.Open(ctx, objects, l)
 	if errors.As(err, new(*statestore.CorruptError)) {
 		r.t.Errorf("Open at epoch %d = %v, want no CorruptError", l.Epoch(), err)
@@ -208,23 +225,23 @@ func (r *randomRun) checkRestored(epoch uint64, changes []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.counts.opened++
-	if epoch == r.at {
+	if epoch == r.lastEpoch {
 		r.counts.reopened++
 	}
 	// History must not fork. The checkpoint must extend what the previous owner restored, and only by changes
 	// from that owner's epoch or later.
-	if epoch >= r.at {
-		if len(changes) < len(r.last) || !slices.Equal(changes[:len(r.last)], r.last) {
-			r.t.Errorf("epoch %d restored %v, but epoch %d restored %v", r.at, r.last, epoch, changes)
+	if epoch >= r.lastEpoch {
+		if len(changes) < len(r.lastRestored) || !slices.Equal(changes[:len(r.lastRestored)], r.lastRestored) {
+			r.t.Errorf("epoch %d restored %v, but epoch %d restored %v", r.lastEpoch, r.lastRestored, epoch, changes)
 			return
 		}
-		for _, change := range changes[len(r.last):] {
-			if n, err := strconv.Atoi(change); err != nil || r.changeEpochs[n] < r.at {
-				r.t.Errorf("epoch %d did not restore the older change %s, but epoch %d did", r.at, change, epoch)
+		for _, change := range changes[len(r.lastRestored):] {
+			if n, err := strconv.Atoi(change); err != nil || r.changeEpochs[n] < r.lastEpoch {
+				r.t.Errorf("epoch %d did not restore the older change %s, but epoch %d did", r.lastEpoch, change, epoch)
 			}
 		}
-		r.at = epoch
-		r.last = changes
+		r.lastEpoch = epoch
+		r.lastRestored = changes
 	}
 	for _, change := range changes {
 		if r.rejected[change] {

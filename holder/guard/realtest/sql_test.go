@@ -54,7 +54,8 @@ func TestDatabases(t *testing.T) {
 			d := start(t)
 			for _, level := range d.levels {
 				t.Run(level.String(), func(t *testing.T) {
-					a, b := table{d, d.connect(t), level}, table{d, d.connect(t), level}
+					a := table{d, d.connect(t), level}
+					b := table{d, d.connect(t), level}
 					testOlderTokenIsRejected(t, a, b)
 					testSimilarKeysAreIndependent(t, a)
 					testInvalidTokenIsRejected(t, a)
@@ -111,7 +112,18 @@ func testOlderTokenIsRejected(t *testing.T, a, b table) {
 func testSimilarKeysAreIndependent(t *testing.T, d table) {
 	prefix := rand.Text()
 	longest := strings.Repeat("o", lease.MaxKeyBytes-len(prefix))
-	names := []string{"Orders/7", "orders/7", "orders/7 ", "orders-7", "orders/7/", "órders/7", "o\u0301rders/7", "orders/77", longest, longest[1:]}
+	names := []string{
+		"Orders/7",
+		"orders/7",
+		"orders/7 ",
+		"orders-7",
+		"orders/7/",
+		"órders/7",
+		"o\u0301rders/7",
+		"orders/77",
+		longest,
+		longest[1:],
+	}
 	for i, name := range names {
 		require.NoError(t, d.stamp(t, prefix+name, uint64(100-i)))
 	}
@@ -123,7 +135,12 @@ func testSimilarKeysAreIndependent(t *testing.T, d table) {
 func testInvalidTokenIsRejected(t *testing.T, d table) {
 	key := rand.Text()
 	require.NoError(t, d.stamp(t, key, 5))
-	for _, token := range []guard.Token{{Key: key}, {Key: key, Epoch: lease.MaxEpoch + 1}, {Key: key, Epoch: math.MaxUint64}, {Epoch: 9}} {
+	for _, token := range []guard.Token{
+		{Key: key},
+		{Key: key, Epoch: lease.MaxEpoch + 1},
+		{Key: key, Epoch: math.MaxUint64},
+		{Epoch: 9},
+	} {
 		require.ErrorAs(t, d.stamp(t, token.Key, token.Epoch), new(*lease.InvalidError))
 	}
 	d.requireNewest(t, key, 5)
@@ -162,10 +179,12 @@ func testNewestConcurrentWriterWins(t *testing.T, a, b table) {
 	key := rand.Text()
 	var finished atomic.Int32
 	for epoch := uint64(1); epoch <= owners; epoch++ {
+		conn := []table{a, b}[epoch%2] // the owners alternate
 		go func() {
 			defer finished.Add(1)
 			for range writes {
-				if stale, ok := errors.AsType[*guard.StaleError]([]table{a, b}[epoch%2].stamp(t, key, epoch)); ok {
+				err := conn.stamp(t, key, epoch)
+				if stale, ok := errors.AsType[*guard.StaleError](err); ok {
 					assert.Greater(t, stale.Newest, epoch, "a current token was rejected")
 				}
 			}
@@ -194,7 +213,8 @@ func TestStatementWithoutDatabaseSQL(t *testing.T) {
 	check := func(token guard.Token) error {
 		return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
 			var newest uint64
-			if err := tx.QueryRow(ctx, sqlguard.PostgreSQL.Statement(), token.Key, token.Epoch).Scan(&newest); err != nil {
+			err := tx.QueryRow(ctx, sqlguard.PostgreSQL.Statement(), token.Key, token.Epoch).Scan(&newest)
+			if err != nil {
 				return err
 			}
 			return token.CheckAgainst(newest)

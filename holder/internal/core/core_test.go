@@ -24,7 +24,12 @@ import (
 //
 // A test drives it one event at a time, and step checks the safety properties after each. The cluster is the
 // model in model_test.go. A request is applied and its response delivered in separate events, so both can be
-// reordered.
+// reordered. For example, this delays the response to an acquire by a second:
+//
+//	w.acquire("k") // adds call 0
+//	w.progress(0)  // the cluster grants the key
+//	w.pause(time.Second)
+//	w.progress(0)  // the core gets the response
 type world struct {
 	cluster
 	t      *testing.T
@@ -59,17 +64,25 @@ type call struct {
 
 func newWorld(t *testing.T, seed uint64) *world {
 	w := &world{t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 1)), seen: map[string]int{}}
-	w.core = core.New(core.Config{Owner: owner, Timing: core.Timing{TTL: ttl, Margin: margin}, Seed: seed, Emit: w.publish})
+	w.core = core.New(core.Config{
+		Owner:  owner,
+		Timing: core.Timing{TTL: ttl, Margin: margin},
+		Seed:   seed,
+		Emit:   w.publish,
+	})
 	w.pause(time.Hour)
 	return w
 }
 
+// require fails the test with the trace of all events unless the named property holds for l.
 func (w *world) require(ok bool, property string, l *held) {
 	if !ok {
-		w.t.Fatalf("seed %d violates %s for %s at epoch %d:\n%s", w.seed, property, l.Key, l.Epoch, strings.Join(w.trace, "\n"))
+		w.t.Fatalf("seed %d violates %s for %s at epoch %d:\n%s",
+			w.seed, property, l.Key, l.Epoch, strings.Join(w.trace, "\n"))
 	}
 }
 
+// publish receives the core's updates, as the shell does.
 func (w *world) publish(u core.Update) {
 	u.Lease.Handle.(*held).view = u.View
 	if u.From == core.Fenced && u.View.Phase == core.Held {
@@ -115,30 +128,35 @@ func (w *world) sentAt(began time.Duration) time.Duration {
 	return []time.Duration{began, 0, core.Never / 2}[w.random.IntN(3)]
 }
 
+// start puts a request in flight.
 func (w *world) start(c *call) {
-	w.calls, w.sent = append(w.calls, c), append(w.sent, c)
+	w.calls = append(w.calls, c)
+	w.sent = append(w.sent, c)
 	w.trace = append(w.trace, "  send "+c.name)
 }
 
 func (w *world) acquire(key string) {
 	began := w.now
-	w.start(&call{name: "acquire " + key, fail: func(error) {}, apply: func() func() {
+	apply := func() (deliver func()) {
 		remaining := ttl
 		if w.sometimes() { // as for a retry
 			remaining /= 2
 		}
 		g := w.cluster.acquire(key, remaining)
-		if g == nil {
+		if g == nil { // the key is held
 			return func() {}
 		}
-		l, result := &held{grant: g}, w.result(g)
-		l.Lease, result.SentAt = core.Lease{Key: key, Epoch: g.epoch, Handle: l}, w.sentAt(began)
+		l := &held{grant: g}
+		l.Lease = core.Lease{Key: key, Epoch: g.epoch, Handle: l}
+		result := w.result(g)
+		result.SentAt = w.sentAt(began)
 		return func() {
 			if w.core.Grant(&l.Lease, core.Acquire{Began: began, TTL: ttl}, result) {
 				w.leases = append(w.leases, l)
 			}
 		}
-	}})
+	}
+	w.start(&call{name: "acquire " + key, apply: apply, fail: func(error) {}})
 }
 
 // send starts the requests that are due.
@@ -147,11 +165,13 @@ func (w *world) send() {
 	if w.core.Next() <= w.now {
 		w.t.Fatalf("seed %d: the shell would spin", w.seed)
 	}
-	if o := due.Open; o != nil {
-		w.start(&call{name: "open", fail: func(err error) { w.core.Opened(o, lease.SessionResult{}, err) }, apply: func() func() {
+	if due.Open != nil {
+		fail := func(err error) { w.core.Opened(due.Open, lease.SessionResult{}, err) }
+		apply := func() (deliver func()) {
 			result := w.open()
-			return func() { w.core.Opened(o, result, nil) }
-		}})
+			return func() { w.core.Opened(due.Open, result, nil) }
+		}
+		w.start(&call{name: "open", apply: apply, fail: fail})
 	}
 	if due.Session != nil {
 		w.sendSession(due.Session)
@@ -165,7 +185,8 @@ func (w *world) sendSession(r *core.SessionRenewal) {
 	began := w.now
 	w.seen["carried release"] += len(r.Request.Releases)
 	fail := func(err error) { _ = w.core.SessionRenewed(r, lease.SessionResult{}, err) }
-	w.start(&call{name: fmt.Sprintf("#%d renew session %d", len(w.sent), r.Request.Session), fail: fail, apply: func() func() {
+	name := fmt.Sprintf("#%d renew session %d", len(w.sent), r.Request.Session)
+	apply := func() (deliver func()) {
 		if w.sometimes() { // a response for another session
 			return func() { _ = w.core.SessionRenewed(r, lease.SessionResult{Remaining: ttl}, nil) }
 		}
@@ -175,20 +196,23 @@ func (w *world) sendSession(r *core.SessionRenewal) {
 			w.seen["several pages"]++
 		}
 		return func() {
-			if w.core.SessionRenewed(r, result, err) != nil && err == nil {
+			coreErr := w.core.SessionRenewed(r, result, err)
+			if coreErr != nil && err == nil { // another client has acknowledged detachments that the core never saw
 				w.seen["gap"]++
 			}
 		}
-	}})
+	}
+	w.start(&call{name: name, apply: apply, fail: fail})
 }
 
 func (w *world) sendBatch(batch []core.Renewal) {
-	began, name := w.now, fmt.Sprintf("#%d renew", len(w.sent))
+	began := w.now
+	name := fmt.Sprintf("#%d renew", len(w.sent))
 	for _, r := range batch {
 		name += " " + w.core.Request(r).Key
 	}
 	fail := func(err error) { w.core.BatchRenewed(batch, slices.Repeat([]lease.Outcome{{Err: err}}, len(batch))) }
-	w.start(&call{name: name, fail: fail, apply: func() func() {
+	apply := func() (deliver func()) {
 		outcomes := make([]lease.Outcome, len(batch))
 		lost := map[uint64]bool{}
 		for i, r := range batch {
@@ -200,7 +224,8 @@ func (w *world) sendBatch(batch []core.Renewal) {
 			if !w.sometimes() { // otherwise the record stays empty, like a response for another grant
 				outcomes[i] = w.renew(req)
 			}
-			outcomes[i].Result.SentAt, lost[req.Epoch] = w.sentAt(began), outcomes[i].Err != nil
+			outcomes[i].Result.SentAt = w.sentAt(began)
+			lost[req.Epoch] = outcomes[i].Err != nil
 		}
 		return func() {
 			w.core.BatchRenewed(batch, outcomes)
@@ -208,7 +233,8 @@ func (w *world) sendBatch(batch []core.Renewal) {
 				l.stopped = l.stopped || lost[l.Epoch]
 			}
 		}
-	}})
+	}
+	w.start(&call{name: name, apply: apply, fail: fail})
 }
 
 // progress applies call i, or delivers its response.
@@ -245,24 +271,32 @@ func (w *world) randomEvent() {
 	case n < 45 && len(w.calls) > 0:
 		w.progress(max(w.random.IntN(len(w.calls)), w.random.IntN(len(w.calls)))) // old calls linger
 	case n < 48 && len(w.calls) > 0:
-		i := w.random.IntN(len(w.calls))
-		c, err := w.calls[i], []error{lease.ErrOutcomeUnknown, &lease.ForbiddenError{}, &lease.SessionLostError{}}[w.random.IntN(3)]
-		w.calls = slices.Delete(w.calls, i, i+1)
-		w.step(fmt.Sprintf("fail %s: %s", c.name, lease.CodeOf(err)), func() { c.fail(err) })
+		w.failRandomCall()
 	case n < 65:
 		w.step("wake", w.send)
-	case n < 82:
+	case n < 82: // a short pause
 		w.pause(time.Duration(w.random.IntN(8)) * ttl / 40)
-	case n < 83:
+	case n < 83: // a pause that can outlast the TTL
 		w.pause(time.Duration(w.random.IntN(12)) * ttl / 10)
-	case n < 86:
+	case n < 86: // an old request reaches the cluster again
 		c := w.sent[w.random.IntN(len(w.sent))]
 		w.step("duplicate "+c.name, func() { c.apply() })
-	case n < 92:
+	case n < 92: // one of four keys
 		w.acquire(strconv.Itoa(w.random.IntN(4)))
 	default: // one of the four newest leases
-		w.disturb(w.leases[len(w.leases)-1-w.random.IntN(min(4, len(w.leases)))])
+		age := w.random.IntN(min(4, len(w.leases)))
+		w.disturb(w.leases[len(w.leases)-1-age])
 	}
+}
+
+// failRandomCall makes a call in flight return an error, whether or not the cluster has applied it.
+func (w *world) failRandomCall() {
+	i := w.random.IntN(len(w.calls))
+	c := w.calls[i]
+	failures := []error{lease.ErrOutcomeUnknown, &lease.ForbiddenError{}, &lease.SessionLostError{}}
+	err := failures[w.random.IntN(len(failures))]
+	w.calls = slices.Delete(w.calls, i, i+1)
+	w.step(fmt.Sprintf("fail %s: %s", c.name, lease.CodeOf(err)), func() { c.fail(err) })
 }
 
 // disturb ends or detaches l in one of the ways in which the user or another client can.
@@ -270,10 +304,16 @@ func (w *world) disturb(l *held) {
 	g := l.grant
 	switch n := w.random.IntN(10); {
 	case n < 2: // its own release is lost
-		w.step("give up "+l.Key, func() { w.core.GiveUp(&l.Lease); l.stopped = true })
+		w.step("give up "+l.Key, func() {
+			w.core.GiveUp(&l.Lease)
+			l.stopped = true
+		})
 	case n < 5:
 		keep := time.Duration(w.random.IntN(3)) * ttl / 2
-		w.step(fmt.Sprint("another client releases ", l.Key, " after ", keep), func() { g.grace = max(g.grace, g.end()); w.release(g, keep) })
+		w.step(fmt.Sprint("another client releases ", l.Key, " after ", keep), func() {
+			g.grace = max(g.grace, g.end())
+			w.release(g, keep)
+		})
 	case n < 6 && g.session != nil:
 		w.step("another client acknowledges", func() { g.session.acknowledged = uint64(len(g.session.detached)) })
 	default:
@@ -352,7 +392,11 @@ func TestSessionIgnoresTheLossOfItsPredecessor(t *testing.T) {
 }
 
 func TestCoreIsPure(t *testing.T) {
-	impure := regexp.MustCompile(`"(sync|context|os|io|net|log)\b|\btime\.(Now|Since|Until|Sleep|After|New|Tick)|\.Monotonic\(|\tgo |\bchan\b`)
+	impure := regexp.MustCompile(strings.Join([]string{
+		`"(sync|context|os|io|net|log)\b`,                              // imports
+		`\btime\.(Now|Since|Until|Sleep|After|New|Tick)|\.Monotonic\(`, // clocks and timers
+		`\tgo |\bchan\b`, // concurrency
+	}, "|"))
 	files, _ := filepath.Glob("*.go")
 	require.NotEmpty(t, files)
 	for _, name := range files {

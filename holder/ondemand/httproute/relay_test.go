@@ -42,7 +42,8 @@ type scenario struct {
 func describe(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
 	r.Header.Del("X-Forwarded-For")
-	fmt.Fprintln(w, r.Proto, r.Method, r.Host, r.RequestURI, r.URL, r.Header, r.ContentLength, r.TransferEncoding, r.Trailer, "read", len(body), err)
+	fmt.Fprintln(w, r.Proto, r.Method, r.Host, r.RequestURI, r.URL, r.Header, r.ContentLength, r.TransferEncoding,
+		r.Trailer, "read", len(body), err)
 }
 
 func flush(w http.ResponseWriter) { _ = http.NewResponseController(w).Flush() }
@@ -219,7 +220,8 @@ func scenarios(client *http.Client) map[string]scenario {
 				<-step
 			},
 			converse: func(w io.WriteCloser, r io.ReadCloser) {
-				_, _ = w.Close(), r.Close()
+				_ = w.Close()
+				_ = r.Close()
 				step <- struct{}{}
 			},
 		},

@@ -39,19 +39,34 @@ func startService(t *testing.T, handler http.HandlerFunc) *service {
 	s := &service{
 		replicas: map[string]*ondemand.Replica[int]{}, stop: map[string]func() error{},
 	}
-	store, transport, mux := newStore(), &http.Transport{DialContext: s.network.Dial}, http.NewServeMux()
+	store := newStore()
+	transport := &http.Transport{DialContext: s.network.Dial}
+	mux := http.NewServeMux()
 	s.client = &http.Client{Transport: transport}
 	mux.HandleFunc("POST /", echo)
 	mux.HandleFunc("GET /", handler)
 	for _, host := range []string{ownerHost, otherHost} {
-		r := must(ondemand.New(store, ondemand.Config[int]{Address: "http://" + host, Holder: holder.Config{Clock: lease.NewSystemClock()}}))
+		r := must(ondemand.New(store, ondemand.Config[int]{
+			Address: "http://" + host,
+			Holder:  holder.Config{Clock: lease.NewSystemClock()},
+		}))
 		must(r.Resolve(t.Context(), "/k")).Done()
 		router := must(httproute.New(r, httproute.Config{Transport: transport}))
-		server := &http.Server{WriteTimeout: time.Minute, Handler: router.Handler(func(r *http.Request) string { return r.URL.Path }, mux)}
+		server := &http.Server{
+			WriteTimeout: time.Minute,
+			Handler:      router.Handler(func(r *http.Request) string { return r.URL.Path }, mux),
+		}
 		ctx, cancel := context.WithCancel(t.Context())
 		served := make(chan error, 1)
-		go func() { defer close(served); served <- router.Serve(ctx, server, must(s.network.Listen("tcp", host))) }()
-		s.replicas[host], s.stop[host] = r, func() error { cancel(); return <-served }
+		go func() {
+			defer close(served)
+			served <- router.Serve(ctx, server, must(s.network.Listen("tcp", host)))
+		}()
+		s.replicas[host] = r
+		s.stop[host] = func() error {
+			cancel()
+			return <-served
+		}
 		t.Cleanup(func() { _ = s.stop[host]() })
 	}
 	time.Sleep(3 * time.Second) // until the replicas have found and probed each other
@@ -114,7 +129,11 @@ func flood(contentType string) http.HandlerFunc {
 // down. That must end the response, and delay the key's other requests by less than a second.
 func TestRestartCutsEndlessResponsesVisibly(t *testing.T) {
 	for _, kind := range []string{"socket", "text/event-stream", "text/plain"} {
-		for _, path := range []struct{ via, stopped string }{{ownerHost, ownerHost}, {otherHost, ownerHost}, {otherHost, otherHost}} {
+		for _, path := range []struct{ via, stopped string }{
+			{via: ownerHost, stopped: ownerHost},
+			{via: otherHost, stopped: ownerHost},
+			{via: otherHost, stopped: otherHost},
+		} {
 			t.Run(fmt.Sprint(kind, path), func(t *testing.T) {
 				bubble.Test(t, func(t *testing.T) {
 					var s *service
@@ -151,7 +170,10 @@ func TestRestartCompletesFiniteResponses(t *testing.T) {
 			defer response.Body.Close()
 			var body strings.Builder
 			copied := make(chan error, 1)
-			go func() { _, err := io.Copy(&body, response.Body); copied <- err }()
+			go func() {
+				_, err := io.Copy(&body, response.Body)
+				copied <- err
+			}()
 			require.Less(t, s.restart(t, stopped), time.Second)
 			require.NoError(t, <-copied)
 			require.Equal(t, "<nil>", body.String()) // the handler's context was not canceled
@@ -192,7 +214,10 @@ func TestHijackedConnectionFollowsOwnership(t *testing.T) {
 // The handler runs until its connection closes. If the forwarding replica reused that, the second HEAD would hang.
 func TestHeadOfAStreamBlocksNoOtherRequest(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		s := startService(t, func(w http.ResponseWriter, r *http.Request) { flush(w); <-r.Context().Done() })
+		s := startService(t, func(w http.ResponseWriter, r *http.Request) {
+			flush(w)
+			<-r.Context().Done()
+		})
 		s.client.Timeout = time.Minute
 		for range 2 {
 			response, err := s.client.Head("http://" + otherHost + "/k")
@@ -206,7 +231,10 @@ func TestHeadOfAStreamBlocksNoOtherRequest(t *testing.T) {
 // A stuck caller keeps a replica's shutdown from finishing. Requests that it forwards meanwhile must not be cut.
 func TestSlowShutdownCompletesLateResponses(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		s := startService(t, func(w http.ResponseWriter, _ *http.Request) { flush(w); time.Sleep(time.Millisecond) })
+		s := startService(t, func(w http.ResponseWriter, _ *http.Request) {
+			flush(w)
+			time.Sleep(time.Millisecond)
+		})
 		busy := must(s.replicas[otherHost].Resolve(t.Context(), "/busy"))
 		defer busy.Done()
 		go func() { _ = s.stop[otherHost]() }()
@@ -228,7 +256,9 @@ func TestUploadReadWithoutEOFFailsNoOtherRequest(t *testing.T) {
 			flush(w)
 		})
 		for range 2 {
-			response := must(s.client.Do(must(http.NewRequestWithContext(t.Context(), "GET", "http://"+otherHost+"/k", bytes.NewReader(make([]byte, 1e5))))))
+			body := bytes.NewReader(make([]byte, 1e5))
+			request := must(http.NewRequestWithContext(t.Context(), "GET", "http://"+otherHost+"/k", body))
+			response := must(s.client.Do(request))
 			require.Empty(t, string(must(io.ReadAll(response.Body))))
 			require.NoError(t, response.Body.Close())
 		}

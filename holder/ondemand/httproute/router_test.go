@@ -31,8 +31,8 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// These tests run replicas with real HTTP servers, and a store in memory. Two idioms recur: Resolve(key).Done()
-// makes a replica the owner of a free key, and Holder().Close() fences all its keys.
+// These tests run replicas with real HTTP servers, and a store in memory. Holder().Close() fences all keys of a
+// replica.
 
 func TestMain(m *testing.M) {
 	slog.SetDefault(slog.New(slog.DiscardHandler))
@@ -65,7 +65,11 @@ func newReplica(t testing.TB, store ondemand.Store, scheme string) *replica {
 
 func newServiceReplica(t testing.TB, store ondemand.Store, scheme, service string) *replica {
 	r := &replica{server: httptest.NewUnstartedServer(nil)}
-	r.Replica = must(ondemand.New(store, ondemand.Config[int]{Service: service, Address: scheme + "://" + r.server.Listener.Addr().String(), Holder: holder.Config{TTL: time.Hour}}))
+	r.Replica = must(ondemand.New(store, ondemand.Config[int]{
+		Service: service,
+		Address: scheme + "://" + r.server.Listener.Addr().String(),
+		Holder:  holder.Config{TTL: time.Hour},
+	}))
 	t.Cleanup(func() {
 		r.server.Close()
 		require.NoError(t, r.Shutdown(context.Background()))
@@ -97,10 +101,14 @@ func start(t testing.TB, store ondemand.Store, handler http.HandlerFunc) *replic
 // startPair returns the owner of the key k, and another replica.
 func startPair(t *testing.T, handler http.HandlerFunc) (owner, other *replica) {
 	store := newStore()
-	owner, other = start(t, store, handler), start(t, store, handler)
-	must(owner.Resolve(t.Context(), "k")).Done()
+	owner = start(t, store, handler)
+	other = start(t, store, handler)
+	owner.own(t, "k")
 	return owner, other
 }
+
+// own makes the replica the owner of a free key.
+func (r *replica) own(t testing.TB, key string) { must(r.Resolve(t.Context(), key)).Done() }
 
 func (r *replica) request(method, key string, body io.Reader) *http.Request {
 	return must(http.NewRequestWithContext(context.Background(), method, r.server.URL+"/api/"+key, body))
@@ -116,7 +124,9 @@ func (r *replica) do(request *http.Request) string {
 func echo(w http.ResponseWriter, r *http.Request) { _, _ = w.Write(must(io.ReadAll(r.Body))) }
 
 func TestForwardingAppendsTheClientAddress(t *testing.T) {
-	_, other := startPair(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header["X-Forwarded-For"]) })
+	_, other := startPair(t, func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, r.Header["X-Forwarded-For"])
+	})
 	request := other.request("GET", "k", nil)
 	request.Header.Set("X-Forwarded-For", "192.0.2.1")
 	require.Equal(t, "200 [192.0.2.1, 127.0.0.1]", other.do(request))
@@ -127,11 +137,14 @@ func TestKeyMismatchFailsImmediately(t *testing.T) {
 	store := newStore()
 	owner := start(t, store, echo)
 	other := newReplica(t, store, "http")
-	must(owner.Resolve(t.Context(), "k")).Done()
-	must(owner.Resolve(t.Context(), "staging/k")).Done()
+	owner.own(t, "k")
+	owner.own(t, "staging/k")
 	var failure error
-	router := must(httproute.New(other.Replica, httproute.Config{OnError: func(_ http.ResponseWriter, _ *http.Request, _ int, err error) { failure = err }}))
-	router.Handler(func(*http.Request) string { return "staging/k" }, nil).ServeHTTP(httptest.NewRecorder(), owner.request("GET", "k", nil))
+	router := must(httproute.New(other.Replica, httproute.Config{
+		OnError: func(_ http.ResponseWriter, _ *http.Request, _ int, err error) { failure = err },
+	}))
+	handler := router.Handler(func(*http.Request) string { return "staging/k" }, nil)
+	handler.ServeHTTP(httptest.NewRecorder(), owner.request("GET", "k", nil))
 	require.ErrorContains(t, failure, "Config.Service")
 	require.EqualValues(t, 1, owner.received.Load())
 }
@@ -146,11 +159,11 @@ func TestBodySurvivesAChangeOfOwner(t *testing.T) {
 				store := newStore()
 				former := start(t, store, nil)
 				others := []*replica{start(t, store, echo), start(t, store, echo)}
-				must(former.Resolve(t.Context(), "k")).Done()
+				former.own(t, "k")
 				former.before.Store(new(func() {
 					_ = former.Drain(t.Context())
 					if nextOwner > 0 {
-						must(others[nextOwner].Resolve(t.Context(), "k")).Done()
+						others[nextOwner].own(t, "k")
 					}
 				}))
 				body := strings.Repeat("x", size)
@@ -172,7 +185,8 @@ func TestExecutedRequestIsNotReplayed(t *testing.T) {
 					panic(http.ErrAbortHandler)
 				}
 			})
-			require.Equal(t, "200", other.do(other.request("GET", "k", nil))) // net/http replays only on reused connections
+			// net/http replays only on reused connections.
+			require.Equal(t, "200", other.do(other.request("GET", "k", nil)))
 			request := other.request(method, "k?crash", strings.NewReader(body))
 			request.Header.Set("Idempotency-Key", "1")
 			require.Equal(t, "502 Bad Gateway", other.do(request))
@@ -234,9 +248,11 @@ func TestMarkerDoesNotAffectANestedCall(t *testing.T) {
 			handler.ServeHTTP(w, req)
 		})
 		r.server.Start()
-		must(r.Resolve(t.Context(), fmt.Sprint(i))).Done()
+		r.own(t, fmt.Sprint(i))
 	}
-	polltest.Eventually(t, time.Minute, "the replicas know each other", func() bool { return replicas[1].IsPeer(replicas[0].Address()) })
+	polltest.Eventually(t, time.Minute, "the replicas know each other", func() bool {
+		return replicas[1].IsPeer(replicas[0].Address())
+	})
 	request := replicas[1].request("GET", "same", nil)
 	request.Header.Set("Tenant", "0")
 	require.Equal(t, "200 200 200 200 200", replicas[1].do(request))
@@ -250,7 +266,12 @@ func TestUnusableOwnerIsUnavailable(t *testing.T) {
 	alias := strings.Replace(r.Address(), "127.0.0.1", "localhost", 1)
 	for i, address := range []string{"", r.Address(), alias, "http://127.0.0.1:1", "file:///etc"} {
 		key := fmt.Sprint(i)
-		must(store.Acquire(t.Context(), lease.AcquireRequest{Key: key, Owner: "other", TTL: time.Hour, Attributes: map[string]string{ondemand.AddressAttribute: address}}))
+		must(store.Acquire(t.Context(), lease.AcquireRequest{
+			Key:        key,
+			Owner:      "other",
+			TTL:        time.Hour,
+			Attributes: map[string]string{ondemand.AddressAttribute: address},
+		}))
 		require.Equal(t, "503 Service Unavailable", r.do(r.request("POST", key, strings.NewReader("text"))))
 	}
 	require.Equal(t, "400 Bad Request", r.do(r.request("GET", "", nil)))
@@ -262,13 +283,15 @@ func TestTLSRouterForwardsOnlyOverTLS(t *testing.T) {
 	owner.server.EnableHTTP2 = true
 	owner.server.StartTLS()
 	offersHTTP2 := owner.server.Client().Transport.(*http.Transport).Clone().TLSClientConfig
-	other := newReplica(t, store, "https").handle(httproute.Config{Transport: &http.Transport{TLSClientConfig: offersHTTP2}}, nil)
+	other := newReplica(t, store, "https").handle(httproute.Config{
+		Transport: &http.Transport{TLSClientConfig: offersHTTP2},
+	}, nil)
 	other.server.StartTLS()
-	must(owner.Resolve(t.Context(), "k")).Done()
+	owner.own(t, "k")
 	for _, body := range []string{"", "text", strings.Repeat("x", 1<<20)} {
 		require.Equal(t, strings.TrimSpace("200 "+body), other.do(other.request("POST", "k", strings.NewReader(body))))
 	}
-	must(start(t, store, echo).Resolve(t.Context(), "plain")).Done()
+	start(t, store, echo).own(t, "plain")
 	require.Equal(t, "503 Service Unavailable", other.do(other.request("GET", "plain", nil)))
 }
 
@@ -338,7 +361,8 @@ func TestFencedHandlerCannotTruncateSilently(t *testing.T) {
 		r := must(ondemand.New(newStore(), ondemand.Config[int]{Address: "http://host:80"}))
 		defer func() { require.NoError(t, r.Shutdown(t.Context())) }()
 		router := must(httproute.New(r, httproute.Config{}))
-		handler := router.Handler(func(*http.Request) string { return rand.Text() }, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		newKey := func(*http.Request) string { return rand.Text() }
+		handler := router.Handler(newKey, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 			fmt.Fprint(w, "part")
 			route := router.Route(req.Context())
 			go func() { _ = route.Lease.Release(t.Context()) }()
@@ -346,15 +370,22 @@ func TestFencedHandlerCannotTruncateSilently(t *testing.T) {
 				runtime.Gosched()
 			}
 		}))
-		request := httptest.NewRequestWithContext(context.WithValue(t.Context(), http.ServerContextKey, new(http.Server)), "GET", "/", nil)
+		ctx := context.WithValue(t.Context(), http.ServerContextKey, new(http.Server))
+		request := httptest.NewRequestWithContext(ctx, "GET", "/", nil)
 		for range 200 {
-			require.PanicsWithValue(t, http.ErrAbortHandler, func() { handler.ServeHTTP(httptest.NewRecorder(), request) })
+			require.PanicsWithValue(t, http.ErrAbortHandler, func() {
+				handler.ServeHTTP(httptest.NewRecorder(), request)
+			})
 		}
 	})
 }
 
 func TestDrainedHandlerDoesNotSucceedByDefault(t *testing.T) {
-	r := must(ondemand.New(newStore(), ondemand.Config[int]{Address: "http://host:80", DrainTimeout: time.Millisecond, Holder: holder.Config{TTL: time.Hour}}))
+	r := must(ondemand.New(newStore(), ondemand.Config[int]{
+		Address:      "http://host:80",
+		DrainTimeout: time.Millisecond,
+		Holder:       holder.Config{TTL: time.Hour},
+	}))
 	handler := must(httproute.New(r, httproute.Config{})).Handler(func(*http.Request) string { return "k" },
 		http.HandlerFunc(func(_ http.ResponseWriter, req *http.Request) { _ = r.Drain(req.Context()) }))
 	response := httptest.NewRecorder()
@@ -377,7 +408,7 @@ func TestStalledClientCannotKeepAKey(t *testing.T) {
 		_, _ = io.Copy(struct{ io.Writer }{w}, from)
 	})
 	for key, length := range map[string]int{"upload": 1, "download": 0} {
-		must(owner.Resolve(t.Context(), key)).Done()
+		owner.own(t, key)
 		conn := must(new(net.Dialer).DialContext(t.Context(), "tcp", owner.server.Listener.Addr().String()))
 		defer conn.Close()
 		fmt.Fprintf(conn, "POST /api/%s HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n", key, length)
@@ -408,7 +439,13 @@ func TestShutdownOutlastsTheCachesOfOtherReplicas(t *testing.T) {
 }
 
 func TestNewRejectsUnreachableAddresses(t *testing.T) {
-	for _, address := range []string{"host:80", "http://:80", "http://0.0.0.0:80", "http://[::]:80", "http://host/path"} {
+	for _, address := range []string{
+		"host:80",
+		"http://:80",
+		"http://0.0.0.0:80",
+		"http://[::]:80",
+		"http://host/path",
+	} {
 		r := must(ondemand.New(newStore(), ondemand.Config[int]{Address: address}))
 		_, err := httproute.New(r, httproute.Config{})
 		require.Equal(t, lease.CodeInvalid, lease.CodeOf(err))
@@ -440,7 +477,7 @@ func compareLatency(b *testing.B, keys int, handler http.HandlerFunc) {
 	r.server.Config.Handler = mux
 	r.server.Start()
 	for key := range keys {
-		must(r.Resolve(b.Context(), fmt.Sprint(key))).Done()
+		r.own(b, fmt.Sprint(key))
 	}
 	var latencies [2][]float64 // 0 is without the router, and 1 with it, as in the paths
 	for i := 0; b.Loop(); i++ {
@@ -452,7 +489,10 @@ func compareLatency(b *testing.B, keys int, handler http.HandlerFunc) {
 			require.Equal(b, "200 ok", got)
 		}
 	}
-	median := func(values []float64) float64 { slices.Sort(values); return values[len(values)/2] }
+	median := func(values []float64) float64 {
+		slices.Sort(values)
+		return values[len(values)/2]
+	}
 	bare := median(latencies[0])
 	routed := median(latencies[1])
 	b.ReportMetric(bare, "bare-ns")

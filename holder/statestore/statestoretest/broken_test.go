@@ -61,7 +61,12 @@ func replace(ctx context.Context, s statestore.ObjectStore, name string, object 
 }
 
 func replacesObjects(s statestore.ObjectStore) statestore.ObjectStore {
-	return override{ObjectStore: s, put: func(ctx context.Context, name string, object []byte) error { return replace(ctx, s, name, object) }}
+	return override{
+		ObjectStore: s,
+		put: func(ctx context.Context, name string, object []byte) error {
+			return replace(ctx, s, name, object)
+		},
+	}
 }
 
 // checksThenPuts is not atomic. In a bubble, concurrent callers all check before any of them puts.
@@ -152,7 +157,12 @@ func listsLate(s statestore.ObjectStore) statestore.ObjectStore {
 func asDirectory(prefix string) string { return strings.TrimSuffix(prefix, "/") + "/" }
 
 func listsDirectories(s statestore.ObjectStore) statestore.ObjectStore {
-	return override{ObjectStore: s, list: func(ctx context.Context, prefix string) ([]string, error) { return s.List(ctx, asDirectory(prefix)) }}
+	return override{
+		ObjectStore: s,
+		list: func(ctx context.Context, prefix string) ([]string, error) {
+			return s.List(ctx, asDirectory(prefix))
+		},
+	}
 }
 
 func deletesDirectories(s statestore.ObjectStore) statestore.ObjectStore {
@@ -209,17 +219,21 @@ func TestBrokenStoresAreCaught(t *testing.T) {
 		reopened statestore.ObjectStore
 		check    string
 	}{
-		"replaces objects":      {replacesObjects, nil, "an object is never replaced"},
-		"hides not found":       {hidesNotFound, nil, "a missing object returns ErrNotFound"},
-		"keeps slices":          {keepsSlices, nil, "slices belong to the caller"},
-		"trims space":           {trimsSpace, nil, "get returns the bytes that were put"},
-		"forgets at a restart":  {identity, statestoretest.NewMemory(), "an object survives reopening the store"},
-		"lists one page":        {listsOnePage, nil, "list returns all pages"},
-		"lists late":            {listsLate, nil, "list reflects puts and deletes immediately"},
-		"lists directories":     {listsDirectories, nil, "list returns exactly the names with the prefix"},
-		"deletes directories":   {deletesDirectories, nil, "delete removes exactly the names with the prefix"},
-		"deletes once":          {deletesOnce, nil, "delete is idempotent and frees the name"},
-		"keeps deleted objects": {keepsTombstones, nil, "delete is idempotent and frees the name"},
+		"replaces objects": {wrap: replacesObjects, check: "an object is never replaced"},
+		"hides not found":  {wrap: hidesNotFound, check: "a missing object returns ErrNotFound"},
+		"keeps slices":     {wrap: keepsSlices, check: "slices belong to the caller"},
+		"trims space":      {wrap: trimsSpace, check: "get returns the bytes that were put"},
+		"forgets at a restart": {
+			wrap:     identity,
+			reopened: statestoretest.NewMemory(),
+			check:    "an object survives reopening the store",
+		},
+		"lists one page":        {wrap: listsOnePage, check: "list returns all pages"},
+		"lists late":            {wrap: listsLate, check: "list reflects puts and deletes immediately"},
+		"lists directories":     {wrap: listsDirectories, check: "list returns exactly the names with the prefix"},
+		"deletes directories":   {wrap: deletesDirectories, check: "delete removes exactly the names with the prefix"},
+		"deletes once":          {wrap: deletesOnce, check: "delete is idempotent and frees the name"},
+		"keeps deleted objects": {wrap: keepsTombstones, check: "delete is idempotent and frees the name"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			store := broken.wrap(statestoretest.NewMemory())
@@ -228,7 +242,11 @@ func TestBrokenStoresAreCaught(t *testing.T) {
 				reopened = store
 			}
 			failures := statestoretest.Run(t.Context(), statestoretest.Subject{
-				Store: store, PageSize: pageSize, Reopen: func() (statestore.ObjectStore, error) { return reopened, nil },
+				Store:    store,
+				PageSize: pageSize,
+				Reopen: func() (statestore.ObjectStore, error) {
+					return reopened, nil
+				},
 			})
 			if !slices.ContainsFunc(failures, func(f statestoretest.Failure) bool { return f.Check == broken.check }) {
 				t.Errorf("check %q passed, want it among the failures %v", broken.check, failures)

@@ -76,14 +76,18 @@ func TestConnectionsAreLimitedPerAddress(t *testing.T) {
 		for _, closed := range []struct {
 			conn  int
 			after time.Duration
-		}{{2 * perAddress, 0}, {perAddress, rejectionTime}} {
+		}{
+			{conn: 2 * perAddress, after: 0},
+			{conn: perAddress, after: rejectionTime},
+		} {
 			_, err := clients[closed.conn].Read(make([]byte, 1))
 			if took := time.Since(began); !errors.Is(err, io.EOF) || took != closed.after {
 				t.Errorf("connection %d: Read = %v after %v, want EOF after %v", closed.conn, err, took, closed.after)
 			}
 		}
 		first := <-accepted
-		_, _ = first.Close(), first.Close() // counts once
+		_ = first.Close()
+		_ = first.Close() // counts once
 		again := p.connect("10.0.0.1")
 		_ = p.connect("10.0.0.1").Close()
 		synctest.Wait()
@@ -103,7 +107,12 @@ func TestConnectionsAreLimitedPerAddress(t *testing.T) {
 // first address that floods it gets three quarters, and the second the rest.
 func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		limiter, err := New(Config{Descriptors: 1024, PerClient: 2000, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry()})
+		limiter, err := New(Config{
+			Descriptors: 1024,
+			PerClient:   2000,
+			Logger:      hclog.NewNullLogger(),
+			Registry:    prometheus.NewRegistry(),
+		})
 		require.NoError(t, err)
 		ports := map[Port]pipeListener{}
 		for _, port := range []Port{Peer, API, Metrics} {
@@ -120,14 +129,14 @@ func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
 			host string
 			want int
 		}{
-			{API, "10.0.0.1", 336},
-			{API, "10.0.0.1", 0},
-			{API, "10.0.0.2", 112},
-			{API, "10.0.0.3", 0},
-			{Peer, "10.0.0.1", 192},
-			{Peer, "10.0.0.2", 64},
-			{Metrics, "10.0.0.1", 48},
-			{Metrics, "10.0.0.2", 16},
+			{port: API, host: "10.0.0.1", want: 336},
+			{port: API, host: "10.0.0.1", want: 0},
+			{port: API, host: "10.0.0.2", want: 112},
+			{port: API, host: "10.0.0.3", want: 0},
+			{port: Peer, host: "10.0.0.1", want: 192},
+			{port: Peer, host: "10.0.0.2", want: 64},
+			{port: Metrics, host: "10.0.0.1", want: 48},
+			{port: Metrics, host: "10.0.0.2", want: 16},
 		} {
 			open := 0
 			for range 400 {
@@ -157,7 +166,11 @@ func TestConnectionsAreLimitedPerIdentity(t *testing.T) {
 	for _, c := range []struct {
 		identity, host string
 		attempts, want int
-	}{{"a", "10.0.0.1", 10, 6}, {"a", "10.0.0.2", 10, 3}, {"b", "10.0.0.1", 2, 2}} {
+	}{
+		{identity: "a", host: "10.0.0.1", attempts: 10, want: 6},
+		{identity: "a", host: "10.0.0.2", attempts: 10, want: 3},
+		{identity: "b", host: "10.0.0.1", attempts: 2, want: 2},
+	} {
 		before := len(open)
 		for range c.attempts {
 			p.connect(c.host)
@@ -174,7 +187,8 @@ func TestConnectionsAreLimitedPerIdentity(t *testing.T) {
 		}
 	}
 	for _, conn := range open {
-		_, _ = conn.Close(), conn.Close()
+		_ = conn.Close()
+		_ = conn.Close() // counts once
 	}
 	if len(pool.identities) > 0 {
 		t.Errorf("closed connections still count: %v", pool.identities)

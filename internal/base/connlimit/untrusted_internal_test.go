@@ -35,8 +35,13 @@ type testPort struct {
 // withPort runs test with a new port, and then checks that no connection, waiter or handshake slot has leaked.
 func withPort(t *testing.T, l limits, test func(*testPort)) {
 	bubble.Test(t, func(t *testing.T) {
-		p := &testPort{T: t, pool: newPool(l, hclog.NewNullLogger()), pipes: pipeListener{conns: make(chan net.Conn, 1)}}
-		p.pool.budgets.known, p.pool.budgets.unknown = newBudget(testCores, 1), newBudget(testCores, 1)
+		p := &testPort{
+			T:     t,
+			pool:  newPool(l, hclog.NewNullLogger()),
+			pipes: pipeListener{conns: make(chan net.Conn, 1)},
+		}
+		p.pool.budgets.known = newBudget(testCores, 1)
+		p.pool.budgets.unknown = newBudget(testCores, 1)
 		began := time.Now()
 		p.setCPUTime(func() time.Duration { return time.Since(began) }) // a sleep counts as computing
 		p.listener = p.pool.Limit(p.pipes)

@@ -199,7 +199,9 @@ func TestHalfOpen(t *testing.T) {
 	s.expectNoData(server)
 	s.expectNoData(client)
 	late := s.dial()
-	polltest.Eventually(t, waitTimeout, "the proxy accepts the connection", func() bool { return s.proxy.Connections() == 2 })
+	polltest.Eventually(t, waitTimeout, "the proxy accepts the connection", func() bool {
+		return s.proxy.Connections() == 2
+	})
 	s.send(late, greeting)
 	s.expectNoData(late)
 	s.downstream.Set(faults.LinkState{})
@@ -294,7 +296,12 @@ func TestResetIsForwarded(t *testing.T) {
 
 func TestOpenReportsPortInUse(t *testing.T) {
 	s := newFixture(t)
-	_, err := faultynet.Open(faultynet.Config{Listen: s.target, Target: s.target, Upstream: s.upstream, Downstream: s.downstream})
+	_, err := faultynet.Open(faultynet.Config{
+		Listen:     s.target,
+		Target:     s.target,
+		Upstream:   s.upstream,
+		Downstream: s.downstream,
+	})
 	if !errors.Is(err, syscall.EADDRINUSE) {
 		t.Errorf("Open() = %v, want EADDRINUSE", err)
 	}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
@@ -22,11 +23,15 @@ import (
 // bootstrap runs a bootstrap on all given peers, and returns the result of each. It also plays the operator,
 // who runs init on the last node as soon as that has met all others.
 func (ps *testPeers) bootstrap(ctx context.Context, nodes ...*testPeer) (members []peer.Membership, errs []error) {
-	members, errs = make([]peer.Membership, len(nodes)), make([]error, len(nodes))
+	members = make([]peer.Membership, len(nodes))
+	errs = make([]error, len(nodes))
 	done := make(chan struct{})
 	for i, p := range nodes {
 		go func() {
-			members[i], errs[i] = peer.Bootstrap(ctx, p.port, peer.BootstrapConfig{List: ps.addrs, Settings: cmp.Or(p.settings, fsm.DefaultSettings())})
+			members[i], errs[i] = peer.Bootstrap(ctx, p.port, peer.BootstrapConfig{
+				List:     ps.addrs,
+				Settings: cmp.Or(p.settings, fsm.DefaultSettings()),
+			})
 			if errs[i] == nil {
 				p.port.Serve(members[i])
 			}
@@ -58,7 +63,8 @@ func (ps *testPeers) mustBootstrap(nodes ...*testPeer) {
 	members, errs := ps.bootstrap(timeoutContext(ps.t, time.Minute), nodes...)
 	for i := range nodes {
 		if errs[i] != nil || members[i].ClusterID() != members[0].ClusterID() {
-			ps.t.Fatalf("Bootstrap(%s) = %v, %v; want the same cluster on all nodes", nodes[i].identity.ID, members[i], errs[i])
+			ps.t.Fatalf("Bootstrap(%s) = %v, %v; want the same cluster on all nodes",
+				nodes[i].identity.ID, members[i], errs[i])
 		}
 	}
 }
@@ -70,16 +76,16 @@ func TestBootstrapFormsOneCluster(t *testing.T) {
 	for _, p := range all {
 		reopened, err := peer.OpenIdentity(p.dir, p.identity.ID)
 		if err != nil || reopened.ClusterID() != all[0].identity.ClusterID() || reopened.StartCount != 2 {
-			t.Errorf("OpenIdentity(%s) after a restart = %+v, %v; want the same cluster and start count 2", p.identity.ID, reopened, err)
+			t.Errorf("OpenIdentity(%s) after a restart = %+v, %v; want the same cluster and start count 2",
+				p.identity.ID, reopened, err)
 		}
 		for id := range ps.addrs {
-			if conn, err := p.port.Dial(timeoutContext(t, 10*time.Second), id, peer.PurposeCall); id != p.identity.ID {
-				if err != nil {
-					t.Errorf("%s: Dial(%s) = %v, want nil", p.identity.ID, id, err)
-				} else {
-					_ = conn.Close()
-				}
+			conn, err := p.port.Dial(timeoutContext(t, 10*time.Second), id, peer.PurposeCall)
+			if id == p.identity.ID {
+				continue
 			}
+			require.NoError(t, err, "%s: Dial(%s)", p.identity.ID, id)
+			_ = conn.Close()
 		}
 	}
 	if got := all[0].port.APIAddr("n2"); got != "api-of-n2" {
@@ -129,7 +135,8 @@ func TestBootstrapAdoptsMembershipAfterCrash(t *testing.T) {
 	}
 	ps.mustBootstrap(n3)
 	if n3.identity.ClusterID() != n1.identity.ClusterID() {
-		t.Errorf("n3 is in cluster %q, n1 in %q; want the same cluster", n3.identity.ClusterID(), n1.identity.ClusterID())
+		t.Errorf("n3 is in cluster %q, n1 in %q; want the same cluster",
+			n3.identity.ClusterID(), n1.identity.ClusterID())
 	}
 }
 
@@ -169,7 +176,11 @@ func TestBootstrapRejectsRestartWithOtherSettings(t *testing.T) {
 	n2.close()
 	other := fsm.DefaultSettings()
 	other.MaxKeys = 5
-	all := []*initialMember{n1, ps.startInitialMember("n2", n2.dir, other), ps.startInitialMember("n3", memdir.New(t), fsm.DefaultSettings())}
+	all := []*initialMember{
+		n1,
+		ps.startInitialMember("n2", n2.dir, other),
+		ps.startInitialMember("n3", memdir.New(t), fsm.DefaultSettings()),
+	}
 	for _, f := range all {
 		f.awaitLog(t, "5 at n2")
 	}
@@ -179,9 +190,9 @@ func TestBootstrapRejectsRestartWithOtherSettings(t *testing.T) {
 		t.Errorf("Bootstrap(n1) = %v, want Canceled", err)
 	}
 	for _, f := range all[1:] {
-		if err := f.stop(); err == nil || !strings.Contains(err.Error(), "--max-keys is ") || !strings.Contains(err.Error(), "5 at n2") {
-			t.Errorf("Bootstrap(%s) = %v, want an error naming the --max-keys of n2", f.identity.ID, err)
-		}
+		err := f.stop()
+		assert.ErrorContains(t, err, "--max-keys is ", f.identity.ID)
+		assert.ErrorContains(t, err, "5 at n2", f.identity.ID)
 	}
 }
 
@@ -211,7 +222,9 @@ func (ps *testPeers) startInitialMember(id, dir string, settings fsm.Settings) *
 
 func (f *initialMember) awaitLog(t *testing.T, text string) {
 	t.Helper()
-	polltest.Eventually(t, time.Minute, f.identity.ID+" logs "+text, func() bool { return strings.Contains(f.log.String(), text) })
+	polltest.Eventually(t, time.Minute, f.identity.ID+" logs "+text, func() bool {
+		return strings.Contains(f.log.String(), text)
+	})
 }
 
 // Nodes whose lists differ do not dial each other in a busy loop, and log each difference once.
@@ -221,7 +234,10 @@ func TestBootstrapRejectsMemberListMismatch(t *testing.T) {
 			return map[string]string{"n1": addrs["n1"], "n2": addrs["n2"], "n3": "127.0.0.1:1"}
 		},
 		"another address": func(addrs map[string]string) map[string]string {
-			return map[string]string{"n1": addrs["n1"], "n2": "localhost" + strings.TrimPrefix(addrs["n2"], "127.0.0.1")}
+			return map[string]string{
+				"n1": addrs["n1"],
+				"n2": "localhost" + strings.TrimPrefix(addrs["n2"], "127.0.0.1"),
+			}
 		},
 		"not the first": func(addrs map[string]string) map[string]string {
 			return map[string]string{"n2": addrs["n2"], "n3": addrs["n1"]}
@@ -247,9 +263,13 @@ func TestBootstrapRejectsMemberListMismatch(t *testing.T) {
 					}
 				})
 			}
-			polltest.Eventually(t, time.Minute, "a warning", func() bool { return strings.Contains(log.String()+otherLog.String(), "[WARN]") })
+			polltest.Eventually(t, time.Minute, "a warning", func() bool {
+				return strings.Contains(log.String()+otherLog.String(), "[WARN]")
+			})
 			<-timeoutContext(t, 2*time.Second).Done() // time for redundant dials and warnings
-			if dials, seconds := ps.dials.Load()+other.dials.Load(), time.Since(began).Seconds(); float64(dials) > 30*seconds {
+			dials := ps.dials.Load() + other.dials.Load()
+			seconds := time.Since(began).Seconds()
+			if float64(dials) > 30*seconds {
 				t.Errorf("%d dials in %.1f s, want at most 30 per second", dials, seconds)
 			}
 			if text := log.String() + otherLog.String(); strings.Count(text, "[WARN]") > 8 {

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/certs"
@@ -59,15 +60,18 @@ func TestTLSMismatchIsReportedOnBothSides(t *testing.T) {
 	n1.close()
 	ps.security = map[string]*peer.Security{"n1": certFromNewCA(t, "n1")}
 	n1 = ps.open("n1", n1.dir)
-	if _, err := n2.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft); err == nil || !strings.Contains(err.Error(), "peer does not use TLS, which this node requires") {
-		t.Errorf("Dial() without TLS = %v, want an error that TLS is required", err)
-	}
-	if _, err := n1.port.Dial(timeoutContext(t, 10*time.Second), "n2", peer.PurposeRaft); err == nil || !strings.Contains(err.Error(), "does not use TLS: configure") {
-		t.Errorf("Dial() with TLS = %v, want an error that the peer does not use TLS", err)
-	}
-	for _, warning := range []string{"[WARN]  rejected peer connection: peer does not use TLS", "[WARN]  rejected peer connection: peer uses TLS"} {
+	_, err := n2.dialRaft(t, "n1")
+	assert.ErrorContains(t, err, "peer does not use TLS, which this node requires")
+	_, err = n1.dialRaft(t, "n2")
+	assert.ErrorContains(t, err, "does not use TLS: configure")
+	for _, warning := range []string{
+		"[WARN]  rejected peer connection: peer does not use TLS",
+		"[WARN]  rejected peer connection: peer uses TLS",
+	} {
 		// A node logs after it responds.
-		polltest.Eventually(t, time.Minute, "a node logs "+warning, func() bool { return strings.Contains(log.String(), warning) })
+		polltest.Eventually(t, time.Minute, "a node logs "+warning, func() bool {
+			return strings.Contains(log.String(), warning)
+		})
 	}
 }
 
@@ -81,21 +85,34 @@ func TestHandshakeRejectsForgery(t *testing.T) {
 	n2 := ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
 	n2.close() // or it would respond instead of the forger
-	forged := peer.Handshake{ID: "n2", Incarnation: n2.identity.Incarnation, Cluster: n2.identity.ClusterID(), StartCount: 1 << 40}
+	forged := peer.Handshake{
+		ID:          "n2",
+		Incarnation: n2.identity.Incarnation,
+		Cluster:     n2.identity.ClusterID(),
+		StartCount:  1 << 40,
+	}
 	for name, config := range map[string]*tls.Config{
 		"no TLS":         nil,
 		"no certificate": {},
 		"another CA":     certFromNewCA(t, "n2").Source.Client(),
 		"another name":   issueCert(t, ca, "n9").Source.Client(),
 	} {
-		for _, forged.Purpose = range []peer.Purpose{peer.PurposeRaft, peer.PurposeCall, peer.PurposeBootstrap, peer.PurposeIdentify, peer.PurposeProbe, peer.PurposeJoin} {
+		for _, forged.Purpose = range []peer.Purpose{
+			peer.PurposeRaft,
+			peer.PurposeCall,
+			peer.PurposeBootstrap,
+			peer.PurposeIdentify,
+			peer.PurposeProbe,
+			peer.PurposeJoin,
+		} {
 			result := sendHandshake(t, n1.addr, config, forged)
-			if (result != "" && !strings.Contains(result, "certificate")) || strings.Contains(result, forged.Cluster) {
-				t.Errorf("%s, %s: response = %q, want none, or a certificate error without the cluster ID", name, forged.Purpose, result)
+			if result != "" {
+				assert.Contains(t, result, "certificate", "%s, %s", name, forged.Purpose)
 			}
+			assert.NotContains(t, result, forged.Cluster, "%s, %s", name, forged.Purpose)
 		}
 	}
-	conn, err := ps.open("n2", n2.dir).port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft)
+	conn, err := ps.open("n2", n2.dir).dialRaft(t, "n1")
 	if err != nil {
 		t.Fatalf("Dial() by the real member = %v, want nil", err)
 	}
@@ -149,7 +166,7 @@ func TestHandshakeRejectsReplay(t *testing.T) {
 	connect := func() {
 		t.Helper()
 		n2 = ps.open("n2", n2.dir)
-		conn, err := n2.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft)
+		conn, err := n2.dialRaft(t, "n1")
 		require.NoError(t, err)
 		_ = conn.Close()
 		n2.close()
@@ -192,7 +209,13 @@ func TestSlowHandshakesDoNotBlockPeers(t *testing.T) {
 	head := binary.BigEndian.AppendUint32([]byte("LNP2"), 64<<10) // the maximum size
 	const startOfTLSRecord = "\x16\x03\x01"
 	var slow []net.Conn
-	for _, partial := range []string{"", "L", string(head), string(head) + `{"id":"` + strings.Repeat("n", 60_000), startOfTLSRecord} {
+	for _, partial := range []string{
+		"",
+		"L",
+		string(head),
+		string(head) + `{"id":"` + strings.Repeat("n", 60_000),
+		startOfTLSRecord,
+	} {
 		for range 20 {
 			conn, err := net.Dial("tcp", n1.addr)
 			require.NoError(t, err)
@@ -203,7 +226,7 @@ func TestSlowHandshakesDoNotBlockPeers(t *testing.T) {
 			slow = append(slow, conn)
 		}
 	}
-	conn, err := n2.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft)
+	conn, err := n2.dialRaft(t, "n1")
 	if err != nil {
 		t.Fatalf("Dial() during slow handshakes: %v", err)
 	}

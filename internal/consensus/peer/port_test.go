@@ -15,6 +15,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
@@ -84,7 +85,10 @@ func (ps *testPeers) openAt(id, listenAddr, dir string) *testPeer {
 			ps.dials.Add(1)
 			return dial(ctx, addr)
 		},
-		AddrOf: func(id string) (string, bool) { addr, ok := ps.addrs[id]; return addr, ok },
+		AddrOf: func(id string) (string, bool) {
+			addr, ok := ps.addrs[id]
+			return addr, ok
+		},
 		Logger: hclog.New(&hclog.LoggerOptions{Output: cmp.Or(ps.log, io.Discard)}),
 	})
 	p := &testPeer{dir: dir, identity: identity, port: port, addr: listenAddr}
@@ -97,6 +101,11 @@ func (ps *testPeers) openAt(id, listenAddr, dir string) *testPeer {
 
 func (p *testPeer) close() { _ = p.port.Close() }
 
+// dialRaft opens a raft connection to the node id.
+func (p *testPeer) dialRaft(t *testing.T, id string) (net.Conn, error) {
+	return p.port.Dial(timeoutContext(t, 10*time.Second), id, peer.PurposeRaft)
+}
+
 // An impostor takes the address of n3, with an identity that is wrong in one respect. The keys of rejections
 // are the expected reasons.
 func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
@@ -105,7 +114,7 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 	all := []*testPeer{ps.open("n1", dirs["n1"]), ps.open("n2", dirs["n2"]), ps.open("n3", dirs["n3"])}
 	ps.mustBootstrap(all...)
 	members := all[0].identity.Current()
-	reopen := func(change func(identity *peer.Identity)) *testPeer {
+	impostor := func(change func(identity *peer.Identity)) *testPeer {
 		identity, err := peer.OpenIdentity(memdir.New(t), "n3")
 		require.NoError(t, err)
 		identity.Incarnation = all[2].identity.Incarnation
@@ -128,7 +137,7 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 	_ = firstConn.Close()
 	all[2].close()
 	for want, change := range rejections {
-		nonMember := reopen(change)
+		nonMember := impostor(change)
 		var dialer net.Dialer
 		nonMember.port = peer.OpenPort(peer.PortConfig{
 			Identity: nonMember.identity, Listener: listen(t, ps.addrs["n3"]), Logger: hclog.NewNullLogger(),
@@ -136,15 +145,18 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 				ps.dials.Add(1)
 				return dialer.DialContext(ctx, "tcp", addr)
 			},
-			AddrOf: func(id string) (string, bool) { addr, ok := ps.addrs[id]; return addr, ok },
+			AddrOf: func(id string) (string, bool) {
+				addr, ok := ps.addrs[id]
+				return addr, ok
+			},
 		})
 		nonMember.port.Serve(nonMember.identity.Current())
-		var rejected *peer.RejectedError
-		if _, err := all[0].port.Dial(timeoutContext(t, 10*time.Second), "n3", peer.PurposeRaft); !errors.As(err, &rejected) {
-			t.Errorf("%s: Dial() to the non-member = %v, want a RejectedError", want, err)
-		}
-		if _, err := nonMember.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &rejected) || (!strings.Contains(err.Error(), want) && want != "belongs to cluster") {
-			t.Errorf("%s: Dial() by the non-member = %v, want a RejectedError with that reason", want, err)
+		_, err := all[0].dialRaft(t, "n3")
+		assert.ErrorAs(t, err, new(*peer.RejectedError), "%s: Dial() to the non-member", want)
+		_, err = nonMember.dialRaft(t, "n1")
+		assert.ErrorAs(t, err, new(*peer.RejectedError), "%s: Dial() by the non-member", want)
+		if want != "belongs to cluster" {
+			assert.ErrorContains(t, err, want)
 		}
 		nonMember.close()
 	}
@@ -159,7 +171,12 @@ func TestPortSurvivesNoise(t *testing.T) {
 	require.NoError(t, err)
 	defer silent.Close()
 	// The last two have the right magic, followed by a body that is not JSON, and by an excessive length.
-	for _, noise := range []string{"GET / HTTP/1.1\r\n\r\n", strings.Repeat("\xff", 100), "LNP2\x00\x00\x00\x05hello", "LNP2\xff\xff\xff\xff"} {
+	for _, noise := range []string{
+		"GET / HTTP/1.1\r\n\r\n",
+		strings.Repeat("\xff", 100),
+		"LNP2\x00\x00\x00\x05hello",
+		"LNP2\xff\xff\xff\xff",
+	} {
 		conn, err := net.Dial("tcp", n1.addr)
 		require.NoError(t, err)
 		_, _ = conn.Write([]byte(noise))
@@ -182,13 +199,15 @@ func TestCopyOfRunningNodeIsRejected(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	all := []*testPeer{ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t)), ps.open("n3", memdir.New(t))}
 	ps.mustBootstrap(all...)
-	elsewhere := &testPeers{t: t, addrs: map[string]string{"n1": ps.addrs["n1"], "n2": ps.addrs["n2"], "n3": newPeers(t, "n3").addrs["n3"]}}
-	copied := elsewhere.open("n3", copyDir(t, all[2].dir))
-	var rejected *peer.RejectedError
-	if _, err := copied.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft); !errors.As(err, &rejected) || !strings.Contains(err.Error(), "another process is running") {
-		t.Errorf("Dial() by the copy = %v, want a RejectedError about another process", err)
+	elsewhere := &testPeers{
+		t:     t,
+		addrs: map[string]string{"n1": ps.addrs["n1"], "n2": ps.addrs["n2"], "n3": newPeers(t, "n3").addrs["n3"]},
 	}
-	conn, err := all[2].port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft)
+	copied := elsewhere.open("n3", copyDir(t, all[2].dir))
+	_, err := copied.dialRaft(t, "n1")
+	assert.ErrorAs(t, err, new(*peer.RejectedError))
+	assert.ErrorContains(t, err, "another process is running")
+	conn, err := all[2].dialRaft(t, "n1")
 	if err != nil {
 		t.Fatalf("Dial() by the original = %v, want nil", err)
 	}
@@ -205,7 +224,7 @@ func TestOlderCopyIsRejected(t *testing.T) {
 	older := copyDir(t, n2.dir)
 	connect := func() {
 		t.Helper()
-		conn, err := n2.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft)
+		conn, err := n2.dialRaft(t, "n1")
 		require.NoError(t, err)
 		_ = conn.Close()
 	}
@@ -216,10 +235,9 @@ func TestOlderCopyIsRejected(t *testing.T) {
 	n1.close()
 	n1 = ps.open("n1", n1.dir)
 	n2 = ps.open("n2", older) // the second start of the copy
-	if _, err := n2.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft); err == nil || !strings.Contains(err.Error(), "copy of its data directory") {
-		t.Errorf("Dial() by a copy with the same start count = %v, want an error about the copy", err)
-	}
-	if _, err := n1.port.Dial(timeoutContext(t, 10*time.Second), "n2", peer.PurposeRaft); err == nil {
+	_, err := n2.dialRaft(t, "n1")
+	assert.ErrorContains(t, err, "copy of its data directory")
+	if _, err := n1.dialRaft(t, "n2"); err == nil {
 		t.Error("Dial() to the copy succeeded, want an error")
 	}
 }
@@ -254,7 +272,9 @@ func TestNodeWithoutEntriesLearnsOfItsRemoval(t *testing.T) {
 	m.Index = m.Index + 1
 	m.Members = m.Members[:1]
 	require.NoError(t, errors.Join(err, n1.port.SetMembership(m)))
-	polltest.Eventually(t, time.Minute, "n2 knows that it was removed", func() bool { return n2.identity.Usable() != nil })
+	polltest.Eventually(t, time.Minute, "n2 knows that it was removed", func() bool {
+		return n2.identity.Usable() != nil
+	})
 }
 
 func TestCloseClosesPooledConnections(t *testing.T) {
@@ -278,7 +298,8 @@ func TestCloseClosesPooledConnections(t *testing.T) {
 		rpc := <-to.Consumer()
 		rpc.Respond(&raft.TimeoutNowResponse{}, nil)
 	}()
-	require.NoError(t, errors.Join(from.TimeoutNow("n2", "n2", &raft.TimeoutNowRequest{}, &raft.TimeoutNowResponse{}), from.Close()))
+	err := from.TimeoutNow("n2", "n2", &raft.TimeoutNowRequest{}, &raft.TimeoutNowResponse{})
+	require.NoError(t, errors.Join(err, from.Close()))
 	if err := (*latest.Load()).Close(); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("Close() of the pooled connection = %v, want ErrClosed", err)
 	}

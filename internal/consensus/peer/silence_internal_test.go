@@ -34,7 +34,7 @@ type hold struct{ dialedBefore, until time.Time }
 // newFor. With a newFor of 0, new connections work immediately, as after a firewall has dropped the old ones.
 func (l *faultyLink) fail(newFor, d time.Duration) {
 	time.Sleep(time.Millisecond)
-	l.hold.Store(&hold{time.Now().Add(newFor), time.Now().Add(d)})
+	l.hold.Store(&hold{dialedBefore: time.Now().Add(newFor), until: time.Now().Add(d)})
 }
 
 func (l *faultyLink) sleep(d time.Duration) {
@@ -68,7 +68,12 @@ func withFaultyLink(t *testing.T, test func(*testing.T, *faultyLink)) {
 			l.wg.Go(func() { l.n2.serveConn(heldConn{accepted, l, time.Now()}) })
 			return dialed, nil
 		}
-		defer func() { cancel(); _, _ = l.n1.Close(), l.n2.Close(); l.wg.Wait() }()
+		defer func() {
+			cancel()
+			_ = l.n1.Close()
+			_ = l.n2.Close()
+			l.wg.Wait()
+		}()
 		test(t, l)
 	})
 }
@@ -85,7 +90,8 @@ func (l *faultyLink) requester(t *testing.T, purpose Purpose, serving time.Durat
 			l.sleep(serving)
 			rpc.Respond(&raft.TimeoutNowResponse{}, nil)
 			<-l.ctx.Done()
-			_, _ = from.Close(), to.Close()
+			_ = from.Close()
+			_ = to.Close()
 		})
 		result := make(chan error, 1)
 		l.wg.Go(func() { result <- from.TimeoutNow("n2", "n2", &raft.TimeoutNowRequest{}, &raft.TimeoutNowResponse{}) })
@@ -115,10 +121,10 @@ func TestSilenceReplacesConnectionsOnlyIfNewOneResponds(t *testing.T) {
 		want         error
 	}{
 		"slow peer":           {},
-		"paused peer":         {4 * time.Second, 4 * time.Second, nil},
-		"retransmission":      {0, 600 * time.Millisecond, nil},
-		"dropped connections": {0, time.Hour, syscall.ECONNRESET},
-		"healed partition":    {3 * time.Second, time.Hour, syscall.ECONNRESET},
+		"paused peer":         {newFor: 4 * time.Second, hold: 4 * time.Second},
+		"retransmission":      {hold: 600 * time.Millisecond},
+		"dropped connections": {hold: time.Hour, want: syscall.ECONNRESET},
+		"healed partition":    {newFor: 3 * time.Second, hold: time.Hour, want: syscall.ECONNRESET},
 	} {
 		for _, purpose := range []Purpose{PurposeRaft, PurposeCall} {
 			t.Run(name+"/"+string(purpose), func(t *testing.T) {
@@ -127,13 +133,15 @@ func TestSilenceReplacesConnectionsOnlyIfNewOneResponds(t *testing.T) {
 					request := l.requester(t, purpose, time.Minute)
 					l.fail(test.newFor, test.hold)
 					healed := time.Now().Add(test.newFor)
-					if err := request(); test.want == nil {
+					err := request()
+					assert.ErrorIs(t, idle(), test.want)
+					if test.want == nil {
 						assert.NoError(t, err)
+						assert.GreaterOrEqual(t, time.Since(healed), time.Second)
 					} else {
 						assert.ErrorContains(t, err, errReplaced.Error()) // raft's codec does not wrap
+						assert.Less(t, time.Since(healed), time.Second)
 					}
-					assert.ErrorIs(t, idle(), test.want)
-					assert.Equal(t, test.want != nil, time.Since(healed) < time.Second)
 				})
 			})
 		}

@@ -36,6 +36,26 @@ func offlinePort(t *testing.T, dir, id string) *Port {
 
 func dirOf(p *Port) string { return filepath.Dir(p.cfg.Identity.path) }
 
+// copyOfDir returns a copy of p's data directory, like a backup of a running node.
+func copyOfDir(t *testing.T, p *Port) string {
+	t.Helper()
+	copied := t.TempDir()
+	require.NoError(t, os.CopyFS(copied, os.DirFS(dirOf(p))))
+	return copied
+}
+
+// acceptProbeFrom has p check a new handshake of sender, and learn from it.
+func (p *Port) acceptProbeFrom(sender *Port) error {
+	return p.acceptHandshake(sender.newHandshake(PurposeProbe))
+}
+
+// restartWitness stores what the node has seen of others, and starts it again.
+func restartWitness(t *testing.T, p *Port) *Port {
+	t.Helper()
+	require.NoError(t, p.cfg.Identity.checkpoint(0))
+	return offlinePort(t, dirOf(p), p.cfg.Identity.ID)
+}
+
 func tableOf(ports ...*Port) (table Table) {
 	for _, p := range ports {
 		table = append(table, Member{ID: p.cfg.Identity.ID, Incarnation: p.cfg.Identity.Incarnation})
@@ -45,7 +65,8 @@ func tableOf(ports ...*Port) (table Table) {
 
 // offlinePair returns the two members of a new cluster.
 func offlinePair(t *testing.T) (n1, n2 *Port) {
-	n1, n2 = offlinePort(t, t.TempDir(), "n1"), offlinePort(t, t.TempDir(), "n2")
+	n1 = offlinePort(t, t.TempDir(), "n1")
+	n2 = offlinePort(t, t.TempDir(), "n2")
 	m := InitialMembership(tableOf(n1, n2))
 	require.NoError(t, errors.Join(n1.SetMembership(m), n2.SetMembership(m)))
 	return n1, n2
@@ -58,7 +79,8 @@ func sponsor(t *testing.T, p *Port, id string) *Port {
 	if issued := p.responseTo(added.newHandshake(PurposeJoin)).Issued; issued != nil {
 		t.Error("a pending node has received a voucher")
 	}
-	m.Index, m.Members = m.Index+1, append(tableOf(added), m.Members...)
+	m.Index++
+	m.Members = append(tableOf(added), m.Members...)
 	require.NoError(t, errors.Join(p.SetMembership(m), added.SetMembership(m)))
 	added.cfg.Identity.Vouchers = p.responseTo(added.newHandshake(PurposeJoin)).Issued
 	return added
@@ -78,11 +100,12 @@ func TestLaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
 		"a malformed key":   func(h *Handshake) { h.Vouchers[1].SponsorKey = nil },
 	} {
 		h := n4.newHandshake(PurposeRaft)
-		h.Vouchers, h.LastStarts = slices.Clone(h.Vouchers), map[string]LastStart{"n1": {StartCount: 99}}
+		h.Vouchers = slices.Clone(h.Vouchers)
+		h.LastStarts = map[string]LastStart{"n1": {StartCount: 99}}
 		forge(&h)
-		if err := lagging.acceptHandshake(h); err == nil || lagging.membership().Index != 1 || lagging.cfg.Identity.Usable() != nil {
-			t.Fatalf("acceptHandshake(%s) = %v, want an error and no state change", name, err)
-		}
+		require.Error(t, lagging.acceptHandshake(h), name)
+		require.EqualValues(t, 1, lagging.membership().Index, "%s: the membership was adopted", name)
+		require.NoError(t, lagging.cfg.Identity.Usable(), "%s: the claim of a rollback was believed", name)
 	}
 	require.NoError(t, lagging.acceptHandshake(n4.newHandshake(PurposeRaft)))
 	m := lagging.membership()
@@ -90,7 +113,8 @@ func TestLaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
 		t.Fatalf("members = %v, want 4", m.Members.Names())
 	}
 
-	m.Index, m.Members = m.Index+1, tableOf(lagging, n2, n3)
+	m.Index++
+	m.Members = tableOf(lagging, n2, n3)
 	require.NoError(t, lagging.SetMembership(m))
 	h := n4.newHandshake(PurposeRaft)
 	h.Membership.Index = 1000
@@ -101,7 +125,8 @@ func TestLaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
 
 func TestHandshakeHidesMembershipFromNonMembers(t *testing.T) {
 	n1, _ := offlinePair(t)
-	if result := n1.responseTo(Handshake{ID: "x", Purpose: PurposeIdentify, Cluster: n1.membership().ClusterID()}); result.Membership != nil {
+	result := n1.responseTo(Handshake{ID: "x", Purpose: PurposeIdentify, Cluster: n1.membership().ClusterID()})
+	if result.Membership != nil {
 		t.Error("the response has the membership")
 	}
 }
@@ -112,14 +137,12 @@ func TestCopyOfRunningNodeIsDetectedAsRollback(t *testing.T) {
 	witness, n2 := offlinePair(t)
 	require.NoError(t, n2.cfg.Identity.checkpoint(10))
 	delayed := n2.newHandshake(PurposeProbe)
-	copied := t.TempDir()
-	require.NoError(t, os.CopyFS(copied, os.DirFS(dirOf(n2))))
+	copied := copyOfDir(t, n2)
 	require.NoError(t, witness.acceptHandshake(delayed))
 	require.NoError(t, n2.cfg.Identity.checkpoint(20))
-	require.NoError(t, witness.acceptHandshake(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, witness.acceptProbeFrom(n2))
 	require.NoError(t, witness.acceptHandshake(delayed))
-	require.NoError(t, witness.cfg.Identity.checkpoint(0))
-	witness = offlinePort(t, dirOf(witness), "n1")
+	witness = restartWitness(t, witness)
 
 	// Neither further progress nor a restart hides the rollback.
 	require.NoError(t, offlinePort(t, copied, "n2").cfg.Identity.checkpoint(30))
@@ -127,6 +150,8 @@ func TestCopyOfRunningNodeIsDetectedAsRollback(t *testing.T) {
 	if witness.acceptHandshake(outdated.newHandshake(PurposeRaft)) == nil {
 		t.Error("the witness accepts the copy")
 	}
+
+	// The witness's handshake proves the rollback to the copy itself, also after another restart.
 	proved := outdated.acceptHandshake(witness.newHandshake(PurposeRaft))
 	restarted := offlinePort(t, copied, "n2").acceptHandshake(witness.newHandshake(PurposeRaft))
 	for _, err := range []error{proved, restarted} {
@@ -177,14 +202,17 @@ func TestCommittedIndexOfLateMemberCounts(t *testing.T) {
 	n1, late := offlinePair(t)
 	require.NoError(t, n1.Contact(t.Context()))
 	require.NoError(t, late.cfg.Identity.checkpoint(7))
-	require.NoError(t, n1.acceptHandshake(late.newHandshake(PurposeProbe)))
+	require.NoError(t, n1.acceptProbeFrom(late))
 	if got := n1.Committed(); got != 7 {
 		t.Errorf("Committed() = %d, want 7", got)
 	}
 }
 
 func TestClientCertificateIsNotNode(t *testing.T) {
-	certificate := &x509.Certificate{URIs: []*url.URL{{Path: "/workers/n2"}}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+	certificate := &x509.Certificate{
+		URIs:        []*url.URL{{Path: "/workers/n2"}},
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	}
 	if checkCertificate(certificate, "n2") == nil {
 		t.Error("client certificate was accepted as a node")
 	}
@@ -215,8 +243,7 @@ func TestPeerReportStopsOnlyTheCurrentProcess(t *testing.T) {
 
 func TestDiscoveryIgnoresDuplicateOfRunningMember(t *testing.T) {
 	n1, n2 := offlinePair(t)
-	copied := t.TempDir()
-	require.NoError(t, os.CopyFS(copied, os.DirFS(dirOf(n2))))
+	copied := copyOfDir(t, n2)
 	ports := map[string]*Port{"n2": n2, "copy": offlinePort(t, copied, "n2")}
 	n1.cfg.AddrOf = func(name string) (string, bool) { return name, true }
 	n1.cfg.Dial = func(_ context.Context, addr string) (net.Conn, error) {
@@ -227,7 +254,7 @@ func TestDiscoveryIgnoresDuplicateOfRunningMember(t *testing.T) {
 	}
 	n1.cfg.Timeout = time.Minute
 	n1.discover(t.Context(), "copy")
-	require.NoError(t, n1.acceptHandshake(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, n1.acceptProbeFrom(n2))
 }
 
 func TestIdentityIsReadableDuringWrite(t *testing.T) {
@@ -244,7 +271,7 @@ func TestIdentityIsReadableDuringWrite(t *testing.T) {
 		}
 		return nil
 	}
-	require.NoError(t, n1.acceptHandshake(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, n1.acceptProbeFrom(n2))
 	require.NoError(t, identity.checkpoint(0))
 	if writes != 1 {
 		t.Errorf("one change: got %d writes, want 1", writes)
@@ -254,7 +281,12 @@ func TestIdentityIsReadableDuringWrite(t *testing.T) {
 func TestEmptyNodeRejoinsOnlyClusterThatListsItsAddress(t *testing.T) {
 	for addr, want := range map[string]bool{"here:1": true, "elsewhere:1": false} {
 		empty := offlinePort(t, t.TempDir(), "n1")
-		b := &bootstrapper{identity: empty.cfg.Identity, logger: empty.cfg.Logger, addrs: map[string]string{"n1": "here:1"}, warnings: map[string]string{}}
+		b := &bootstrapper{
+			identity: empty.cfg.Identity,
+			logger:   empty.cfg.Logger,
+			addrs:    map[string]string{"n1": "here:1"},
+			warnings: map[string]string{},
+		}
 		empty.bootstrapping = b
 		m := InitialMembership(Table{{ID: "n1", Addr: addr}, {ID: "n2"}})
 		empty.noteCaller(Handshake{ID: "n2", Cluster: m.ClusterID(), Membership: &m})
@@ -272,7 +304,8 @@ func TestHaltedNodeAdoptsNoMembership(t *testing.T) {
 		h.LastStarts = starts
 		err := n2.acceptHandshake(h)
 		if index := n2.cfg.Identity.Current().Index; err == nil || index != bootstrapIndex {
-			t.Fatalf("acceptHandshake() = %v with membership %d, want an error and membership %d", err, index, bootstrapIndex)
+			t.Fatalf("acceptHandshake() = %v with membership %d, want an error and membership %d",
+				err, index, bootstrapIndex)
 		}
 	}
 }
@@ -280,23 +313,23 @@ func TestHaltedNodeAdoptsNoMembership(t *testing.T) {
 // An outdated copy restarts so often that its history no longer reaches back to the rollback.
 func TestRollbackEvidenceOutlastsRestartLoop(t *testing.T) {
 	witness, n2 := offlinePair(t)
-	copied := t.TempDir()
-	require.NoError(t, os.CopyFS(copied, os.DirFS(dirOf(n2))))
+	copied := copyOfDir(t, n2)
 	require.NoError(t, n2.cfg.Identity.checkpoint(20))
-	require.NoError(t, witness.acceptHandshake(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, witness.acceptProbeFrom(n2))
 	outdated := offlinePort(t, copied, "n2")
 	require.NoError(t, outdated.cfg.Identity.checkpoint(30)) // while the witness was unreachable
 	for restarts := range 2 * maxMarks {
-		if witness.acceptHandshake(outdated.newHandshake(PurposeProbe)) == nil {
+		if witness.acceptProbeFrom(outdated) == nil {
 			t.Fatalf("the witness accepts the copy after %d restarts", restarts)
 		}
 		outdated.cfg.Identity.recordStart()
 	}
+
+	// The evidence also outlasts progress of the original, and a restart of the witness.
 	require.NoError(t, n2.cfg.Identity.checkpoint(21))
-	require.NoError(t, witness.acceptHandshake(n2.newHandshake(PurposeProbe)))
-	require.NoError(t, witness.cfg.Identity.checkpoint(0))
-	witness = offlinePort(t, dirOf(witness), "n1")
-	err := outdated.acceptHandshake(witness.newHandshake(PurposeProbe))
+	require.NoError(t, witness.acceptProbeFrom(n2))
+	witness = restartWitness(t, witness)
+	err := outdated.acceptProbeFrom(witness)
 	if _, ok := errors.AsType[*RolledBackError](err); !ok {
 		t.Errorf("acceptHandshake() on the copy = %v, want a RolledBackError", err)
 	}
@@ -304,8 +337,8 @@ func TestRollbackEvidenceOutlastsRestartLoop(t *testing.T) {
 	for range 2 * maxMarks { // the original may restart any number of times unseen
 		n2.cfg.Identity.recordStart()
 	}
-	require.NoError(t, n2.acceptHandshake(witness.newHandshake(PurposeProbe)))
-	require.NoError(t, witness.acceptHandshake(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, n2.acceptProbeFrom(witness))
+	require.NoError(t, witness.acceptProbeFrom(n2))
 }
 
 // n3 moves, and tells only n2. n1 learns the new address from n2, even after n2 has restarted.
@@ -314,14 +347,14 @@ func TestAddressOfLatestStartSpreadsThroughPeers(t *testing.T) {
 	n3 := sponsor(t, n2, "n3")
 	id := n3.cfg.Identity.ServerID()
 	n3.cfg.PeerAddr = "old:1"
-	require.NoError(t, n1.acceptHandshake(n3.newHandshake(PurposeProbe)))
+	require.NoError(t, n1.acceptProbeFrom(n3))
 	require.Equal(t, "old:1", n1.AdvertisedAddr(id))
 
 	n3 = offlinePort(t, dirOf(n3), "n3")
 	n3.cfg.PeerAddr = "new:1"
-	require.NoError(t, n2.acceptHandshake(n3.newHandshake(PurposeProbe)))
+	require.NoError(t, n2.acceptProbeFrom(n3))
 	n2 = offlinePort(t, dirOf(n2), "n2")
-	require.NoError(t, n1.acceptHandshake(n2.newHandshake(PurposeProbe)))
+	require.NoError(t, n1.acceptProbeFrom(n2))
 	require.Equal(t, []string{"new:1"}, n1.otherAddrs(id))
 	require.Empty(t, n1.AdvertisedAddr(id), "a leader would record the old address again")
 }

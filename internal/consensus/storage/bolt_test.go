@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/hashicorp/raft"
@@ -36,6 +37,21 @@ func openWithDeletionHook(t *testing.T, dir string, do func()) *storage.Stores {
 	return open(t, cfg)
 }
 
+func readBoltFile(t *testing.T, dir string) []byte {
+	t.Helper()
+	content, err := os.ReadFile(filepath.Join(dir, storage.LogFile))
+	require.NoError(t, err)
+	return content
+}
+
+// writeEmptyTransaction opens and closes the file with raft-boltdb alone, which writes no metadata record.
+func writeEmptyTransaction(t *testing.T, path string) {
+	t.Helper()
+	store, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{NoFreelistSync: true}})
+	require.NoError(t, err)
+	require.NoError(t, store.Close())
+}
+
 // deletion is a change that deletes entries, on a log of entries 1 to 400 with a snapshot up to
 // 200.
 type deletion struct {
@@ -50,20 +66,27 @@ func deletions() map[string]deletion {
 		return func(t *testing.T, s *storage.Stores) { require.NoError(t, s.Logs.DeleteRange(first, last)) }
 	}
 	return map[string]deletion{
-		"prefix": {cut(1, 170), entries(171, 400, 1), 401},
-		"one":    {cut(1, 1), entries(2, 400, 1), 401},
-		"suffix": {cut(250, 400), entries(1, 249, 1), 250},
-		"all":    {cut(1, 400), nil, 201},
-		"all, after a snapshot": {func(t *testing.T, s *storage.Stores) {
-			_, err := takeSnapshot(s, 400, 1, 100)
-			require.NoError(t, err)
-			cut(1, 400)(t, s)
-		}, nil, 401},
-		"all, before a gap": {func(t *testing.T, s *storage.Stores) {
-			_, err := takeSnapshot(s, 1000, 1, 100)
-			require.NoError(t, err)
-			require.NoError(t, s.Logs.StoreLogs(entries(1001, 1003, 2)))
-		}, entries(1001, 1003, 2), 1004},
+		"prefix": {do: cut(1, 170), log: entries(171, 400, 1), next: 401},
+		"one":    {do: cut(1, 1), log: entries(2, 400, 1), next: 401},
+		"suffix": {do: cut(250, 400), log: entries(1, 249, 1), next: 250},
+		"all":    {do: cut(1, 400), log: nil, next: 201},
+		"all, after a snapshot": {
+			do: func(t *testing.T, s *storage.Stores) {
+				_, err := takeSnapshot(s, 400, 1, 100)
+				require.NoError(t, err)
+				cut(1, 400)(t, s)
+			},
+			next: 401,
+		},
+		"all, before a gap": {
+			do: func(t *testing.T, s *storage.Stores) {
+				_, err := takeSnapshot(s, 1000, 1, 100)
+				require.NoError(t, err)
+				require.NoError(t, s.Logs.StoreLogs(entries(1001, 1003, 2)))
+			},
+			log:  entries(1001, 1003, 2),
+			next: 1004,
+		},
 	}
 }
 
@@ -81,7 +104,7 @@ func TestBoltCrashDuringDeletion(t *testing.T) {
 			_, err := takeSnapshot(s, 200, 1, 100)
 			require.NoError(t, err)
 			d.do(t, s)
-			o := original{log: d.log, vote: vote{5, 5, "n2"}}
+			o := original{log: d.log, vote: vote{current: 5, term: 5, candidate: "n2"}}
 			closeStores(t, s)
 			if len(between) != 1 {
 				t.Fatalf("deletion hook ran %d times, want 1", len(between))
@@ -115,7 +138,7 @@ func (o *original) checkRepeatedCrashes(t *testing.T, dir string, next uint64) {
 	s := open(t, config(t, dir))
 	require.NoError(t, s.Logs.StoreLogs(more))
 	closeStores(t, s)
-	o.log = append(o.log[:len(o.log):len(o.log)], more...)
+	o.log = append(slices.Clip(o.log), more...)
 	if rejected, err := o.check(t, dir); rejected || err != nil {
 		t.Errorf("Open() after more writes: rejected %t, %v; want all entries", rejected, err)
 	}
@@ -125,13 +148,9 @@ func (o *original) checkRepeatedCrashes(t *testing.T, dir string, next uint64) {
 func TestBoltCrashDuringOpen(t *testing.T) {
 	o := newOriginal(t)
 	path := filepath.Join(o.dir, storage.LogFile)
-	openOnly := func() {
-		store, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{NoFreelistSync: true}})
-		require.NoError(t, err)
-		require.NoError(t, store.Close())
-	}
+
 	for range 3 { // restarts
-		openOnly()
+		writeEmptyTransaction(t, path)
 		if r := inspect(t, o.dir); r.LogErr != nil || r.Last != 89 {
 			t.Errorf("Inspect() = %+v, want an intact log up to 89", r)
 		}
@@ -140,8 +159,8 @@ func TestBoltCrashDuringOpen(t *testing.T) {
 		}
 	}
 	// A node never writes two such transactions in a row, so this is corruption.
-	openOnly()
-	openOnly()
+	writeEmptyTransaction(t, path)
+	writeEmptyTransaction(t, path)
 	if rejected, err := o.check(t, o.dir); !rejected || err != nil {
 		t.Errorf("Open() after two transactions without metadata: rejected %t, %v; want rejection", rejected, err)
 	}
@@ -172,13 +191,21 @@ func TestBoltRejectsTransactionWithoutMetadata(t *testing.T) {
 		change   func(b *bbolt.Bucket) error
 		rejected bool
 	}{
-		"pending deletion":    {between, remove(1, 20), false},
-		"partial deletion":    {between, remove(1, 19), true},
-		"excess deletion":     {between, remove(1, 21), true},
-		"unrelated write":     {between, func(b *bbolt.Bucket) error { return b.Put([]byte("12345678"), []byte("x")) }, true},
-		"unrecorded deletion": {intact, remove(1, 20), true},
-		"last entry deleted":  {intact, remove(40, 40), true},
-		"unrecorded append":   {intact, func(b *bbolt.Bucket) error { return b.Put(binary.BigEndian.AppendUint64(nil, 41), []byte("x")) }, true},
+		"pending deletion": {dir: between, change: remove(1, 20), rejected: false},
+		"partial deletion": {dir: between, change: remove(1, 19), rejected: true},
+		"excess deletion":  {dir: between, change: remove(1, 21), rejected: true},
+		"unrelated write": {
+			dir:      between,
+			change:   func(b *bbolt.Bucket) error { return b.Put([]byte("12345678"), []byte("x")) },
+			rejected: true,
+		},
+		"unrecorded deletion": {dir: intact, change: remove(1, 20), rejected: true},
+		"last entry deleted":  {dir: intact, change: remove(40, 40), rejected: true},
+		"unrecorded append": {
+			dir:      intact,
+			change:   func(b *bbolt.Bucket) error { return b.Put(binary.BigEndian.AppendUint64(nil, 41), []byte("x")) },
+			rejected: true,
+		},
 	} {
 		o := original{log: entries(21, 40, 1)}
 		dir := crashCopy(t, c.dir)
@@ -196,13 +223,8 @@ func TestBoltRejectsTransactionWithoutMetadata(t *testing.T) {
 func TestBoltDetectsLostWriteAfterCrash(t *testing.T) {
 	dir := memdir.New(t)
 	path := filepath.Join(dir, storage.LogFile)
-	read := func() []byte {
-		state, err := os.ReadFile(path)
-		require.NoError(t, err)
-		return state
-	}
 	var states [][]byte
-	s := openWithDeletionHook(t, dir, func() { states = append(states, read()) })
+	s := openWithDeletionHook(t, dir, func() { states = append(states, readBoltFile(t, dir)) })
 	m := model{log: entries(1, 60, 1)}
 	require.NoError(t, s.Logs.StoreLogs(m.log))
 	r := rand.New(rand.NewPCG(6, 6))
@@ -210,16 +232,16 @@ func TestBoltDetectsLostWriteAfterCrash(t *testing.T) {
 		var err error
 		m, err = m.step(r, s)
 		require.NoError(t, err)
-		states = append(states, read())
+		states = append(states, readBoltFile(t, dir))
 	}
+
+	// End with a deletion. The hook saves the file between its two transactions as the last state.
 	require.NoError(t, s.Logs.DeleteRange(m.last(), m.last()))
 	m.log = m.log[:len(m.log)-1]
 	closeStores(t, s)
-	deleted := read()
-	store, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{NoFreelistSync: true}})
-	require.NoError(t, err)
-	require.NoError(t, store.Close())
-	unchanged := read()
+	deleted := readBoltFile(t, dir)
+	writeEmptyTransaction(t, path)
+	unchanged := readBoltFile(t, dir)
 	o := original{log: m.log, vote: m.vote}
 	for name, last := range map[string][]byte{"between": states[len(states)-1], "deleted": deleted} {
 		rejections := o.checkLostWrites(t, dir, last, states)
@@ -239,9 +261,8 @@ func TestBoltDetectsLostWriteAfterCrash(t *testing.T) {
 // resulting files Open rejected.
 func (o *original) checkLostWrites(t *testing.T, dir string, last []byte, states [][]byte) (rejections int) {
 	t.Helper()
-	const metas = 2
 	for n, state := range states {
-		for at := metas * pageSize; at < min(len(state), len(last)); at += pageSize {
+		for at := metaPages * pageSize; at < min(len(state), len(last)); at += pageSize {
 			if bytes.Equal(state[at:at+pageSize], last[at:at+pageSize]) {
 				continue
 			}
@@ -309,7 +330,9 @@ func TestBoltLargeDeletions(t *testing.T) {
 	}
 }
 
+// The leftover of a change is what it deletes and does not overwrite. That must be a single range.
 func TestLogChangeLeftover(t *testing.T) {
+	span := func(first, last uint64) storage.Range { return storage.Range{First: first, Last: last} }
 	put := func(first, last uint64) []storage.Entry {
 		var all []storage.Entry
 		for i := first; i <= last; i++ {
@@ -322,15 +345,15 @@ func TestLogChangeLeftover(t *testing.T) {
 		rejected               bool
 	}{
 		{want: storage.Range{}},
-		{written: storage.Range{First: 5, Last: 6}},
-		{deleted: storage.Range{First: 5, Last: 9}, want: storage.Range{First: 5, Last: 9}},
-		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 20, Last: 21}, want: storage.Range{First: 5, Last: 9}},
-		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 1, Last: 4}, want: storage.Range{First: 5, Last: 9}},
-		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 5, Last: 6}, want: storage.Range{First: 7, Last: 9}},
-		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 8, Last: 12}, want: storage.Range{First: 5, Last: 7}},
-		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 5, Last: 9}},
-		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 4, Last: 10}},
-		{deleted: storage.Range{First: 5, Last: 9}, written: storage.Range{First: 6, Last: 7}, rejected: true},
+		{written: span(5, 6)},
+		{deleted: span(5, 9), want: span(5, 9)},
+		{deleted: span(5, 9), written: span(20, 21), want: span(5, 9)},
+		{deleted: span(5, 9), written: span(1, 4), want: span(5, 9)},
+		{deleted: span(5, 9), written: span(5, 6), want: span(7, 9)},
+		{deleted: span(5, 9), written: span(8, 12), want: span(5, 7)},
+		{deleted: span(5, 9), written: span(5, 9)},
+		{deleted: span(5, 9), written: span(4, 10)},
+		{deleted: span(5, 9), written: span(6, 7), rejected: true},
 	} {
 		change := storage.LogChange{Delete: c.deleted}
 		if c.written.First > 0 {
@@ -361,7 +384,7 @@ func TestBoltEncodingIsDeterministic(t *testing.T) {
 		}))
 		require.NoError(t, db.Close())
 	}
-	if len(stored[0]) != 51 || !maps.Equal(stored[0], stored[1]) {
+	if len(stored[0]) != 51 || !maps.Equal(stored[0], stored[1]) { // the entries and the metadata record
 		t.Errorf("logs have %d and %d values, want 51 identical ones", len(stored[0]), len(stored[1]))
 	}
 }

@@ -50,7 +50,7 @@ type original struct {
 // It ends up with the entries 21 to 89, snapshots at 30 and 50, and a vote for n2 in term 9.
 func newOriginal(t *testing.T) *original {
 	t.Helper()
-	o := &original{dir: t.TempDir(), vote: vote{9, 9, "n2"}}
+	o := &original{dir: t.TempDir(), vote: vote{current: 9, term: 9, candidate: "n2"}}
 	s := open(t, config(t, o.dir))
 	require.NoError(t, setTerm(s, 1))
 	for i := uint64(1); i <= 80; i += 4 {
@@ -118,11 +118,16 @@ func corruptBolt(r *rand.Rand, b []byte) ([]byte, string) {
 		copy(b[to*pageSize:(to+1)*pageSize], b[from*pageSize:])
 		return b, fmt.Sprintf("page %d copied over page %d", from, to)
 	case kind == 3: // a meta page
-		at, bit := r.IntN(2)*pageSize+r.IntN(80), r.IntN(8)
+		const usedBytes = 80
+		at := r.IntN(metaPages)*pageSize + r.IntN(usedBytes)
+		bit := r.IntN(8)
 		b[at] ^= 1 << bit
 		return b, fmt.Sprintf("bit %d of %d", bit, at)
 	case kind < 13: // the beginning of a page: header and elements
-		at := r.IntN(len(b)/pageSize)*pageSize + r.IntN([]int{16, 400}[r.IntN(2)])
+		const headerOnly, withElements = 16, 400 // bytes
+		page := r.IntN(len(b) / pageSize)
+		within := []int{headerOnly, withElements}[r.IntN(2)]
+		at := page*pageSize + r.IntN(within)
 		bit := r.IntN(8)
 		b[at] ^= 1 << bit
 		return b, fmt.Sprintf("bit %d of %d", bit, at)
@@ -142,7 +147,7 @@ func TestBoltDetectsRandomCorruption(t *testing.T) {
 	path := filepath.Join(dir, storage.LogFile)
 	rejections := 0
 	for seed := range uint64(corruptionSeeds()) {
-		corrupt, corruption := corruptBolt(rand.New(rand.NewPCG(seed, 1)), append([]byte{}, intact...))
+		corrupt, corruption := corruptBolt(rand.New(rand.NewPCG(seed, 1)), bytes.Clone(intact))
 		require.NoError(t, os.WriteFile(path, corrupt, 0o600))
 		rejected, err := o.check(t, dir)
 		if err != nil {
@@ -157,7 +162,8 @@ func TestBoltDetectsRandomCorruption(t *testing.T) {
 		}
 	}
 	if rejections < corruptionSeeds()/20 {
-		t.Errorf("only %d of %d files were rejected: the corruption misses the pages in use", rejections, corruptionSeeds())
+		t.Errorf("only %d of %d files were rejected: the corruption misses the pages in use",
+			rejections, corruptionSeeds())
 	}
 	require.NoError(t, os.WriteFile(path, intact, 0o600))
 	if rejected, err := o.check(t, dir); rejected || err != nil {
@@ -169,9 +175,7 @@ func TestBoltDetectsRandomCorruption(t *testing.T) {
 // and then reverts each page of the final file to each older version. Open must reject the file, or return the
 // right data if the page was unused.
 func TestBoltDetectsLostWrite(t *testing.T) {
-	const metas = 2
 	dir := memdir.New(t)
-	path := filepath.Join(dir, storage.LogFile)
 	s := open(t, config(t, dir))
 	m := model{log: entries(1, 60, 1)}
 	require.NoError(t, s.Logs.StoreLogs(m.log))
@@ -181,31 +185,12 @@ func TestBoltDetectsLostWrite(t *testing.T) {
 		var err error
 		m, err = m.step(r, s)
 		require.NoError(t, err)
-		state, err := os.ReadFile(path)
-		require.NoError(t, err)
-		states = append(states, state)
+		states = append(states, readBoltFile(t, dir))
 	}
 	closeStores(t, s)
 	last := states[len(states)-1]
-	rejections := 0
-	for n, state := range states {
-		for at := metas * pageSize; at < min(len(state), len(last)); at += pageSize {
-			if bytes.Equal(state[at:at+pageSize], last[at:at+pageSize]) {
-				continue
-			}
-			lost := append([]byte{}, last...)
-			copy(lost[at:], state[at:at+pageSize])
-			require.NoError(t, os.WriteFile(path, lost, 0o600))
-			o := original{log: m.log, vote: m.vote}
-			rejected, err := o.check(t, dir)
-			if err != nil {
-				t.Errorf("page %d of step %d: %v", at/pageSize, n, err)
-			}
-			if rejected {
-				rejections++
-			}
-		}
-	}
+	o := original{log: m.log, vote: m.vote}
+	rejections := o.checkLostWrites(t, dir, last, states)
 	if rejections < len(states)/2 {
 		t.Errorf("%d lost writes were detected, want at least one per two steps", rejections)
 	}
@@ -232,10 +217,10 @@ func TestBoltRejectsEntriesOfPreviousLeader(t *testing.T) {
 		rejections := 0
 		for at := metaPages * pageSize; at < len(intact); at += pageSize {
 			for from := metaPages * pageSize; from < len(earlier); from += pageSize {
-				if !isLogPage(intact[at:]) || !isLogPage(earlier[from:]) || !bytes.Equal(firstKey(intact[at:]), firstKey(earlier[from:])) {
+				if !beginAtSameEntry(intact[at:], earlier[from:]) {
 					continue
 				}
-				changed := append([]byte{}, intact...)
+				changed := bytes.Clone(intact)
 				copy(changed[at+flagsAt:at+pageSize], earlier[from+flagsAt:]) // all but the page's id
 				require.NoError(t, os.WriteFile(path, changed, 0o600))
 				rejected, err := o.check(t, dir)
@@ -253,6 +238,11 @@ func TestBoltRejectsEntriesOfPreviousLeader(t *testing.T) {
 	}
 }
 
+// beginAtSameEntry reports whether two pages both have entries, from the same index on.
+func beginAtSameEntry(a, b []byte) bool {
+	return isLogPage(a) && isLogPage(b) && bytes.Equal(firstKey(a), firstKey(b))
+}
+
 // isLogPage reports whether a page is a leaf page with entries.
 func isLogPage(page []byte) bool {
 	return page[flagsAt] == leafFlag && page[countAt] > 1 && len(firstKey(page)) == 8
@@ -260,9 +250,13 @@ func isLogPage(page []byte) bool {
 
 // firstKey returns the first key of a leaf page.
 func firstKey(page []byte) []byte {
-	const header = 16
-	position := header + int(binary.NativeEndian.Uint32(page[header+4:]))
-	size := int(binary.NativeEndian.Uint32(page[header+8:]))
+	const (
+		header      = 16 // the first element follows it
+		keyOffsetAt = header + 4
+		keySizeAt   = header + 8
+	)
+	position := header + int(binary.NativeEndian.Uint32(page[keyOffsetAt:]))
+	size := int(binary.NativeEndian.Uint32(page[keySizeAt:]))
 	if position+size > pageSize {
 		return nil
 	}
@@ -300,7 +294,10 @@ func TestBoltDetectsBranchPageCorruption(t *testing.T) {
 
 func TestOpenRejectsInvalidLogFile(t *testing.T) {
 	for name, content := range map[string]string{
-		"empty": "", "short": "x", "text": strings.Repeat("a log, surely\n", 1000), "zeros": string(make([]byte, 1<<20)),
+		"empty": "",
+		"short": "x",
+		"text":  strings.Repeat("a log, surely\n", 1000),
+		"zeros": string(make([]byte, 1<<20)),
 	} {
 		dir := t.TempDir()
 		require.NoError(t, os.WriteFile(filepath.Join(dir, storage.LogFile), []byte(content), 0o600))

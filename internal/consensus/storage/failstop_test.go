@@ -42,6 +42,12 @@ const (
 	numFailModes
 )
 
+// wrap is a Config.Wrap that puts f in front of the real backend.
+func (f *faulty) wrap(backend storage.Backend) storage.Backend {
+	f.Backend = backend
+	return f
+}
+
 func (f *faulty) Write(c storage.LogChange) error {
 	n := f.writes.Add(1)
 	if n > f.failWrite {
@@ -85,7 +91,8 @@ func (m *model) step(r *rand.Rand, s *storage.Stores) (model, error) {
 		next.vote.current = m.vote.current + 1 + uint64(r.IntN(3))
 		return next, setTerm(s, next.vote.current)
 	case 1: // vote
-		next.vote.term, next.vote.candidate = m.vote.current, fmt.Sprintf("n%d", r.IntN(5))
+		next.vote.term = m.vote.current
+		next.vote.candidate = fmt.Sprintf("n%d", r.IntN(5))
 		return next, castVote(s, next.vote.term, next.vote.candidate)
 	case 2: // take a snapshot
 		next.covered = m.log[r.IntN(len(m.log))].Index
@@ -106,11 +113,11 @@ func (m *model) step(r *rand.Rand, s *storage.Stores) (model, error) {
 		if low <= m.covered || low <= m.log[0].Index {
 			return *m, nil
 		}
-		next.log = m.log[: low-m.log[0].Index : low-m.log[0].Index]
+		next.log = slices.Clip(m.log[:low-m.log[0].Index])
 		return next, s.Logs.DeleteRange(low, m.last())
 	default: // append
 		more := entries(m.last()+1, m.last()+1+uint64(r.IntN(5)), m.vote.current)
-		next.log = append(m.log[:len(m.log):len(m.log)], more...)
+		next.log = append(slices.Clip(m.log), more...)
 		return next, s.Logs.StoreLogs(more)
 	}
 }
@@ -136,11 +143,13 @@ func testFailStopAfterWriteError(t *testing.T) {
 		f := &faulty{failWrite: 2 + r.Int32N(40), failMode: failMode(r.IntN(int(numFailModes)))}
 		cfg := config(t, dir)
 		cfg.OnFailure = failed.onFailure
-		cfg.Wrap = func(m storage.Backend) storage.Backend { f.Backend = m; return f }
+		cfg.Wrap = f.wrap
 		s, err := storage.Open(cfg)
 		require.NoError(t, err)
 		before := model{log: entries(1, 1, 1)}
 		require.NoError(t, s.Logs.StoreLogs(before.log))
+
+		// Run random operations until one fails. It may or may not have taken effect.
 		after := before
 		for err == nil {
 			before = after
@@ -152,7 +161,8 @@ func testFailStopAfterWriteError(t *testing.T) {
 		}
 		reopened := open(t, config(t, crashCopy(t, dir)))
 		if err1, err2 := before.compare(t, reopened), after.compare(t, reopened); err1 != nil && err2 != nil {
-			t.Errorf("seed %d: content matches neither the state before the failed write (%v) nor after it (%v)", seed, err1, err2)
+			t.Errorf("seed %d: content matches neither the state before the failed write (%v) nor after it (%v)",
+				seed, err1, err2)
 		}
 		closeStores(t, reopened)
 		if err := s.Close(); err != nil && f.failMode != failPanic {
@@ -168,9 +178,10 @@ func testFailStopAfterWriteError(t *testing.T) {
 func checkFailStop(t *testing.T, s *storage.Stores, err error, failed *failures) {
 	t.Helper()
 	want, ok := errors.AsType[*storage.Error](err)
-	if !ok || s.Err() != error(want) || failed.count.Load() != 1 || *failed.err.Load() != error(want) {
-		t.Fatalf("got %v, Err() = %v, %d OnFailure calls; want the same storage.Error, reported once", err, s.Err(), failed.count.Load())
-	}
+	require.True(t, ok, "got %v, want a storage.Error", err)
+	require.Same(t, want, s.Err(), "Err()")
+	require.EqualValues(t, 1, failed.count.Load(), "calls of OnFailure")
+	require.Same(t, want, *failed.err.Load(), "the error that OnFailure got")
 	last, _ := s.Logs.LastIndex()
 	_, create := takeSnapshot(s, 1000, 1000, 8)
 	for operation, err := range map[string]error{
@@ -197,7 +208,7 @@ func testFailStopAfterReadError(t *testing.T) {
 	f := &faulty{failRead: 3}
 	cfg := config(t, t.TempDir())
 	cfg.OnFailure = failed.onFailure
-	cfg.Wrap = func(m storage.Backend) storage.Backend { f.Backend = m; return f }
+	cfg.Wrap = f.wrap
 	s := open(t, cfg)
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 9, 1)))
 	var err error
@@ -225,7 +236,10 @@ func TestFailStopAfterCorruptRead(t *testing.T) {
 func testFailStopAfterCorruptRead(t *testing.T) {
 	var first []byte
 	for name, change := range map[string]func(uint64, []byte) []byte{
-		"bit flip":    func(_ uint64, v []byte) []byte { v[len(v)-1] ^= 4; return v },
+		"bit flip": func(_ uint64, v []byte) []byte {
+			v[len(v)-1] ^= 4
+			return v
+		},
 		"nothing":     func(uint64, []byte) []byte { return nil },
 		"truncated":   func(_ uint64, v []byte) []byte { return v[:7] },
 		"wrong entry": func(uint64, []byte) []byte { return first },
@@ -271,7 +285,7 @@ func testFailStopWithConcurrentCalls(t *testing.T) {
 	dir := t.TempDir()
 	cfg := config(t, dir)
 	cfg.OnFailure = failed.onFailure
-	cfg.Wrap = func(m storage.Backend) storage.Backend { f.Backend = m; return f }
+	cfg.Wrap = f.wrap
 	s := open(t, cfg)
 	require.NoError(t, s.Logs.StoreLog(entry(1, 1)))
 	var acknowledged, term atomic.Uint64
@@ -319,7 +333,11 @@ func testFailStopCallsOnFailureFirst(t *testing.T) {
 		f := &faulty{failRead: 1, Backend: inner}
 		cfg := config(t, t.TempDir())
 		cfg.OnFailure = func(error) { <-unblock }
-		cfg.Wrap = func(m storage.Backend) storage.Backend { inner.Backend = m; f.failWrite = 99; return f }
+		cfg.Wrap = func(m storage.Backend) storage.Backend {
+			inner.Backend = m
+			f.failWrite = 99
+			return f
+		}
 		s := open(t, cfg)
 		require.NoError(t, s.Logs.StoreLogs(entries(1, 9, 1)))
 		// One write hangs in the backend, while two reads fail and OnFailure blocks.
@@ -351,23 +369,17 @@ func testFailStopCallsOnFailureFirst(t *testing.T) {
 // if all of them are. A change that deletes entries has two transactions.
 func TestBoltDiscardsTornTransaction(t *testing.T) {
 	dir := memdir.New(t)
-	path := filepath.Join(dir, storage.LogFile)
-	read := func() []byte {
-		state, err := os.ReadFile(path)
-		require.NoError(t, err)
-		return state
-	}
 	var states [][]byte
-	s := openWithDeletionHook(t, dir, func() { states = append(states, read()) })
+	s := openWithDeletionHook(t, dir, func() { states = append(states, readBoltFile(t, dir)) })
 	before := model{log: entries(1, 30, 1)}
 	require.NoError(t, s.Logs.StoreLogs(before.log))
 	secondTransactions := 0
 	for seed := range uint64(testsize.Pick(60, 12)) {
 		r := rand.New(rand.NewPCG(seed, 4))
-		states = [][]byte{read()}
+		states = [][]byte{readBoltFile(t, dir)}
 		after, err := before.step(r, s)
 		require.NoError(t, err)
-		states = append(states, read())
+		states = append(states, readBoltFile(t, dir))
 		crash := crashCopy(t, dir)
 		for n := range states[1:] {
 			for try := range 6 {
@@ -398,7 +410,7 @@ func TestBoltDiscardsTornTransaction(t *testing.T) {
 // if all is set.
 func tear(r *rand.Rand, old, written []byte, all bool) []byte {
 	const sector = 512
-	metas := 2 * pageSize
+	metas := metaPages * pageSize
 	state := make([]byte, len(written))
 	copy(state, old)
 	for at := 0; at < len(written); at += sector {
@@ -428,7 +440,8 @@ func TestDeletedLogFileStopsTheStores(t *testing.T) {
 				time.Sleep(2 * time.Second)
 				err = s.Logs.StoreLog(entry(2, 1))
 				if _, corrupt := errors.AsType[*storage.CorruptError](err); !corrupt || len(failures) != 1 {
-					t.Errorf("StoreLog() to a %s file = %v with %d failures reported, want a CorruptError and 1", name, err, len(failures))
+					t.Errorf("StoreLog() to a %s file = %v with %d failures reported, want a CorruptError and 1",
+						name, err, len(failures))
 				}
 			})
 		}

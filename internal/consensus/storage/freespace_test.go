@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
@@ -19,7 +20,10 @@ import (
 )
 
 const (
-	reserve = 64 << 20 // the default of Config.Reserve
+	kib = 1 << 10
+	mib = 1 << 20
+
+	reserve = 64 * mib // the default of Config.Reserve
 	plenty  = 1 << 40  // free bytes
 	// untilNextCheck is a little longer than the interval at which the free space is measured.
 	untilNextCheck = 250 * time.Millisecond
@@ -46,17 +50,23 @@ func testFullDiskRejectsOnlyGrowth(t *testing.T) {
 		time.Sleep(untilNextCheck)
 		for operation, err := range map[string]error{
 			"StoreLogs": s.Logs.StoreLogs(entries(10, 12, 1)),
-			"Append":    s.Logs.Append(entries(10, 12, 1), func() { t.Error("Append accepted entries on a full disk") }),
-			"cutting":   s.Logs.DeleteRange(9, 9),
-			"Create":    func() error { _, err := takeSnapshot(s, 9, 1, 8); return err }(),
+			"Append": s.Logs.Append(entries(10, 12, 1), func() {
+				t.Error("Append accepted entries on a full disk")
+			}),
+			"cutting": s.Logs.DeleteRange(9, 9),
+			"Create": func() error {
+				_, err := takeSnapshot(s, 9, 1, 8)
+				return err
+			}(),
 		} {
-			if full, ok := errors.AsType[*storage.FullError](err); !ok || full.Free != reserve-1 || full.Reserve != reserve+reserve/4 {
-				t.Errorf("%s = %v, want a FullError with the free space and reserve", operation, err)
-			}
+			var full *storage.FullError
+			require.ErrorAs(t, err, &full, operation)
+			assert.EqualValues(t, reserve-1, full.Free, operation)
+			assert.EqualValues(t, reserve+reserve/4, full.Reserve, operation) // what it takes to resume
 		}
-		if !s.Full() || s.Err() != nil || gaugeValue(t, cfg, "leasenode_disk_full") != 1 {
-			t.Errorf("Full() = %t, Err() = %v; want true, nil and leasenode_disk_full 1", s.Full(), s.Err())
-		}
+		assert.True(t, s.Full())
+		assert.NoError(t, s.Err())
+		assert.Equal(t, 1.0, gaugeValue(t, cfg, "leasenode_disk_full"))
 		if free := gaugeValue(t, cfg, "leasenode_disk_free_bytes"); free != reserve-1 {
 			t.Errorf("leasenode_disk_free_bytes = %v, want one below the reserve", free)
 		}
@@ -113,21 +123,21 @@ func testReserveHoldsDuringWriteBurst(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var written atomic.Uint64
 		cfg := config(t, t.TempDir())
-		cfg.Reserve = 1 << 20
-		cfg.Free = func(string) (uint64, error) { return 4<<20 - min(4<<20, written.Load()), nil }
+		cfg.Reserve = 1 * mib
+		cfg.Free = func(string) (uint64, error) { return 4*mib - min(4*mib, written.Load()), nil }
 		s := open(t, cfg)
 		var err error
 		for i := uint64(1); err == nil; i++ {
 			big := entry(i, 1)
-			big.Data = make([]byte, 100<<10)
+			big.Data = make([]byte, 100*kib)
 			err = s.Logs.StoreLog(big)
 			if err == nil {
-				written.Add(100 << 10)
+				written.Add(100 * kib)
 			}
 		}
-		if _, ok := errors.AsType[*storage.FullError](err); !ok || written.Load() > 3<<20+200<<10 || written.Load() < 2<<20 {
-			t.Errorf("StoreLog() = %v after %d bytes, want a FullError after 2 to 3 MiB", err, written.Load())
-		}
+		assert.ErrorAs(t, err, new(*storage.FullError))
+		assert.GreaterOrEqual(t, written.Load(), uint64(2*mib))
+		assert.LessOrEqual(t, written.Load(), uint64(3*mib+200*kib), "the space above the reserve, plus two entries")
 		closeStores(t, s)
 	})
 }
@@ -135,13 +145,13 @@ func testReserveHoldsDuringWriteBurst(t *testing.T) {
 // The reserve is at least twice the largest batch.
 func TestReserveGrowsWithBatchSize(t *testing.T) {
 	cfg := config(t, t.TempDir())
-	cfg.Reserve = 1 << 20
-	cfg.Free = func(string) (uint64, error) { return 5 << 20, nil }
+	cfg.Reserve = 1 * mib
+	cfg.Free = func(string) (uint64, error) { return 5 * mib, nil }
 	s := open(t, cfg)
 	big := entry(1, 1)
-	big.Data = make([]byte, 3<<20)
+	big.Data = make([]byte, 3*mib)
 	full, ok := errors.AsType[*storage.FullError](s.Logs.StoreLogs([]*raft.Log{big}))
-	if !ok || full.Reserve < 6<<20 {
+	if !ok || full.Reserve < 6*mib {
 		t.Errorf("StoreLogs() = %v, want a FullError with a reserve of at least 6 MiB", full)
 	}
 }
@@ -162,16 +172,16 @@ func testBallastIsDeletedAndRecreated(t *testing.T) {
 			t.Helper()
 			time.Sleep(time.Second)
 			info, err := os.Stat(filepath.Join(cfg.Dir, storage.BallastFile))
-			if (err == nil) != want || (want && info.Size() != 4<<20) {
+			if (err == nil) != want || (want && info.Size() != 4*mib) {
 				t.Errorf("Stat(ballast) = %v, %v; want exists: %t", info, err, want)
 			}
 		}
 		checkBallast(true)
-		free.Store(10 << 20) // below the reserve, but not exhausted
+		free.Store(10 * mib) // below the reserve, but not exhausted
 		checkBallast(true)
-		free.Store(1 << 20)
+		free.Store(1 * mib)
 		checkBallast(false)
-		free.Store(5 << 20)
+		free.Store(5 * mib)
 		checkBallast(false)
 		free.Store(plenty)
 		checkBallast(true)
@@ -184,14 +194,14 @@ func TestWaitForSpace(t *testing.T) {
 		var free atomic.Uint64
 		cfg := config(t, t.TempDir())
 		path := filepath.Join(cfg.Dir, storage.BallastFile)
-		require.NoError(t, os.WriteFile(path, make([]byte, 4<<20), 0o600))
+		require.NoError(t, os.WriteFile(path, make([]byte, 4*mib), 0o600))
 		cfg.Free = func(string) (uint64, error) {
 			if _, err := os.Stat(path); err != nil {
 				return free.Load(), nil
 			}
 			return 0, nil
 		}
-		free.Store(4 << 20)
+		free.Store(4 * mib)
 		began := time.Now()
 		require.NoError(t, storage.WaitForSpace(t.Context(), cfg))
 		if _, err := os.Stat(path); err == nil || time.Since(began) > 0 {

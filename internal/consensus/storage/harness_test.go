@@ -85,7 +85,12 @@ func crashCopy(t *testing.T, dir string) string {
 }
 
 func entry(index, term uint64) *raft.Log {
-	return &raft.Log{Index: index, Term: term, Data: fmt.Appendf(nil, "entry %d of term %d", index, term), AppendedAt: time.Unix(int64(index), 5)}
+	return &raft.Log{
+		Index:      index,
+		Term:       term,
+		Data:       fmt.Appendf(nil, "entry %d of term %d", index, term),
+		AppendedAt: time.Unix(int64(index), 5),
+	}
 }
 
 // entries returns the entries from first to last, inclusive. Their content depends only on index and term.
@@ -116,7 +121,8 @@ func compareLog(logs raft.LogStore, want []*raft.Log) error {
 	}
 	var wantFirst, wantLast uint64
 	if len(want) > 0 {
-		wantFirst, wantLast = want[0].Index, want[len(want)-1].Index
+		wantFirst = want[0].Index
+		wantLast = want[len(want)-1].Index
 	}
 	if first != wantFirst || last != wantLast {
 		return fmt.Errorf("log range = %d to %d, want %d to %d", first, last, wantFirst, wantLast)

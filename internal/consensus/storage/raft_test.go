@@ -85,20 +85,23 @@ func startPeers(t *testing.T, dirs []string) []*peer {
 			continue
 		}
 		conf := raft.DefaultConfig()
-		conf.LocalID, conf.Logger = members.Servers[i].ID, hclog.NewNullLogger()
+		conf.LocalID = members.Servers[i].ID
+		conf.Logger = hclog.NewNullLogger()
 		conf.HeartbeatTimeout = 100 * time.Millisecond
 		conf.ElectionTimeout = 100 * time.Millisecond
 		conf.LeaderLeaseTimeout = 50 * time.Millisecond
 		conf.CommitTimeout = 5 * time.Millisecond
 		conf.TrailingLogs = 5
 		conf.SnapshotInterval = time.Hour
-		p := &peer{counter: &counter{}, stores: open(t, config(t, dir))}
-		if exists, err := raft.HasExistingState(p.stores.Logs, p.stores.Stable, p.stores.Snapshots); err != nil || !exists {
+		s := open(t, config(t, dir))
+		p := &peer{counter: &counter{}, stores: s}
+		exists, err := raft.HasExistingState(s.Logs, s.Stable, s.Snapshots)
+		require.NoError(t, err)
+		if !exists {
+			err = raft.BootstrapCluster(conf, s.Logs, s.Stable, s.Snapshots, transports[i], members)
 			require.NoError(t, err)
-			require.NoError(t, raft.BootstrapCluster(conf, p.stores.Logs, p.stores.Stable, p.stores.Snapshots, transports[i], members))
 		}
-		var err error
-		p.Raft, err = raft.NewRaft(conf, p.counter, p.stores.Logs, p.stores.Stable, p.stores.Snapshots, transports[i])
+		p.Raft, err = raft.NewRaft(conf, p.counter, s.Logs, s.Stable, s.Snapshots, transports[i])
 		require.NoError(t, err)
 		peers[i] = p
 	}
@@ -160,7 +163,8 @@ func testRaftContinuesAfterASnapshot(t *testing.T) {
 		peers = startPeers(t, dirs)
 		apply(t, peers, 10)
 		polltest.Eventually(t, time.Minute, "the counters converge", func() bool {
-			return peers[0].value() == peers[1].value() && peers[1].value() == peers[2].value() && peers[0].value() >= 80
+			n := peers[0].value()
+			return n >= 80 && peers[1].value() == n && peers[2].value() == n
 		})
 		if first, err := peers[2].stores.Logs.FirstIndex(); first < 40 || err != nil {
 			t.Errorf("FirstIndex() = %d, %v; want at least 40", first, err)

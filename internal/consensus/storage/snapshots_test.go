@@ -1,7 +1,6 @@
 package storage_test
 
 import (
-	"bytes"
 	"errors"
 	"io"
 	"os"
@@ -10,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
@@ -52,9 +52,11 @@ func testSnapshotRoundTrip(t *testing.T) {
 	require.NoError(t, err)
 	content, err := io.ReadAll(state)
 	require.NoError(t, errors.Join(err, state.Close()))
-	if !bytes.Equal(content, snapshotState(30, 5000)) || meta.Index != 30 || meta.Term != 3 || meta.Configuration.Servers[0].ID != "n1" || meta.Size != 5000 {
-		t.Errorf("Open() = %d bytes, %+v; want snapshot 30 with 5000 bytes", len(content), meta)
-	}
+	assert.Equal(t, snapshotState(30, 5000), content)
+	assert.EqualValues(t, 30, meta.Index)
+	assert.EqualValues(t, 3, meta.Term)
+	assert.EqualValues(t, "n1", meta.Configuration.Servers[0].ID)
+	assert.EqualValues(t, 5000, meta.Size)
 	if _, _, err := s.Snapshots.Open(ids[0]); err == nil {
 		t.Error("Open(removed snapshot) succeeded, want an error")
 	}
@@ -200,23 +202,44 @@ func testCheckGap(t *testing.T) {
 		extent   storage.Contents
 		from, to uint64 // the missing entries, 0 if there are none
 	}{
-		{"new", storage.Contents{}, 0, 0},
-		{"log only", storage.Contents{First: 1, Last: 9}, 0, 0},
-		{"snapshot only", storage.Contents{Snapshot: 9, SnapshotIndex: 9}, 0, 0},
-		{"overlapping", storage.Contents{First: 5, Last: 20, Snapshot: 9, SnapshotIndex: 9}, 0, 0},
-		{"joining", storage.Contents{First: 10, Last: 20, Snapshot: 9, SnapshotIndex: 9}, 0, 0},
-		{"the log is behind", storage.Contents{First: 1, Last: 5, Snapshot: 9, SnapshotIndex: 9}, 0, 0},
-		{"unrecorded snapshot", storage.Contents{First: 1, Last: 20, Snapshot: 9}, 0, 0},
-		{"older snapshot, log covers the rest", storage.Contents{First: 1, Last: 20, Snapshot: 5, SnapshotIndex: 9}, 0, 0},
-		{"older snapshot, log exactly covers the rest", storage.Contents{First: 6, Last: 9, Snapshot: 5, SnapshotIndex: 9}, 0, 0},
-		{"no snapshot, complete log", storage.Contents{First: 1, Last: 20, SnapshotIndex: 9}, 0, 0},
-		{"gap", storage.Contents{First: 11, Last: 20, Snapshot: 9, SnapshotIndex: 9}, 10, 10},
-		{"no snapshot", storage.Contents{First: 10, Last: 20, SnapshotIndex: 9}, 1, 9},
-		{"no snapshot and no log", storage.Contents{SnapshotIndex: 9}, 1, 9},
-		{"older snapshot, log starts too late", storage.Contents{First: 10, Last: 20, Snapshot: 5, SnapshotIndex: 9}, 6, 9},
-		{"older snapshot, log ends too early", storage.Contents{First: 3, Last: 7, Snapshot: 5, SnapshotIndex: 9}, 8, 9},
-		{"older snapshot, no log", storage.Contents{Snapshot: 5, SnapshotIndex: 9}, 6, 9},
-		{"older snapshot, log ends before it", storage.Contents{First: 1, Last: 3, Snapshot: 5, SnapshotIndex: 9}, 6, 9},
+		{name: "new", extent: storage.Contents{}},
+		{name: "log only", extent: storage.Contents{First: 1, Last: 9}},
+		{name: "snapshot only", extent: storage.Contents{Snapshot: 9, SnapshotIndex: 9}},
+		{name: "overlapping", extent: storage.Contents{First: 5, Last: 20, Snapshot: 9, SnapshotIndex: 9}},
+		{name: "joining", extent: storage.Contents{First: 10, Last: 20, Snapshot: 9, SnapshotIndex: 9}},
+		{name: "the log is behind", extent: storage.Contents{First: 1, Last: 5, Snapshot: 9, SnapshotIndex: 9}},
+		{name: "unrecorded snapshot", extent: storage.Contents{First: 1, Last: 20, Snapshot: 9}},
+		{
+			name:   "older snapshot, log covers the rest",
+			extent: storage.Contents{First: 1, Last: 20, Snapshot: 5, SnapshotIndex: 9},
+		},
+		{
+			name:   "older snapshot, log exactly covers the rest",
+			extent: storage.Contents{First: 6, Last: 9, Snapshot: 5, SnapshotIndex: 9},
+		},
+		{name: "no snapshot, complete log", extent: storage.Contents{First: 1, Last: 20, SnapshotIndex: 9}},
+		{name: "gap", extent: storage.Contents{First: 11, Last: 20, Snapshot: 9, SnapshotIndex: 9}, from: 10, to: 10},
+		{name: "no snapshot", extent: storage.Contents{First: 10, Last: 20, SnapshotIndex: 9}, from: 1, to: 9},
+		{name: "no snapshot and no log", extent: storage.Contents{SnapshotIndex: 9}, from: 1, to: 9},
+		{
+			name:   "older snapshot, log starts too late",
+			extent: storage.Contents{First: 10, Last: 20, Snapshot: 5, SnapshotIndex: 9},
+			from:   6,
+			to:     9,
+		},
+		{
+			name:   "older snapshot, log ends too early",
+			extent: storage.Contents{First: 3, Last: 7, Snapshot: 5, SnapshotIndex: 9},
+			from:   8,
+			to:     9,
+		},
+		{name: "older snapshot, no log", extent: storage.Contents{Snapshot: 5, SnapshotIndex: 9}, from: 6, to: 9},
+		{
+			name:   "older snapshot, log ends before it",
+			extent: storage.Contents{First: 1, Last: 3, Snapshot: 5, SnapshotIndex: 9},
+			from:   6,
+			to:     9,
+		},
 	} {
 		err := storage.CheckGap("dir", c.extent)
 		gap, rejected := errors.AsType[*storage.GapError](err)
@@ -243,9 +266,9 @@ func testOpenReportsLostSnapshotAsGap(t *testing.T) {
 		lost     []string
 		from, to uint64
 	}{
-		{[]string{first}, 0, 0},
-		{[]string{second}, 11, 20},
-		{[]string{first, second}, 1, 20},
+		{lost: []string{first}},
+		{lost: []string{second}, from: 11, to: 20},
+		{lost: []string{first, second}, from: 1, to: 20},
 	} {
 		copied := crashCopy(t, dir)
 		for _, id := range c.lost {

@@ -70,7 +70,10 @@ func testRealDiskFillsAndRecovers(t *testing.T) {
 	filler := filepath.Join(dir, "filler")
 	require.NoError(t, os.WriteFile(filler, make([]byte, 16<<20), 0o600))
 	s := open(t, cfg)
-	polltest.Eventually(t, time.Minute, "a ballast file", func() bool { _, err := os.Stat(filepath.Join(dir, storage.BallastFile)); return err == nil })
+	polltest.Eventually(t, time.Minute, "a ballast file", func() bool {
+		_, err := os.Stat(filepath.Join(dir, storage.BallastFile))
+		return err == nil
+	})
 	written := uint64(0)
 	fill := func() error {
 		for {
@@ -195,7 +198,8 @@ func testRealDiskENOSPCCancelsSnapshot(t *testing.T) {
 	if _, err := takeSnapshot(s, 9, 1, 20<<20); !errors.Is(err, unix.ENOSPC) {
 		t.Fatalf("takeSnapshot() = %v, want ENOSPC", err)
 	}
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "other"), make([]byte, 6<<20), 0o600)) // the space of the snapshot is free again
+	// The space of the snapshot is free again.
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "other"), make([]byte, 6<<20), 0o600))
 	require.NoError(t, s.Logs.StoreLogs(entries(10, 12, 1)))
 	usable, err := s.Snapshots.List()
 	if err != nil || len(usable) != 1 || usable[0].Index != 4 {

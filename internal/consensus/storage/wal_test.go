@@ -2,7 +2,6 @@ package storage_test
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -13,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
@@ -104,7 +104,8 @@ func TestWALDetectsRandomCorruption(t *testing.T) {
 				rejections++
 			}
 			if (report.LogErr != nil) != rejected {
-				t.Errorf("seed %d, %s: Open rejected: %t, but Inspect reported %v", seed, corruption, rejected, report.LogErr)
+				t.Errorf("seed %d, %s: Open rejected: %t, but Inspect reported %v",
+					seed, corruption, rejected, report.LogErr)
 			}
 			o.checkReport(t, report, corruption)
 		}
@@ -121,13 +122,15 @@ func TestWALDetectsRandomCorruption(t *testing.T) {
 // checkReport fails the test if the report on a corrupt log is wrong.
 func (o *original) checkReport(t *testing.T, r *storage.Report, corruption string) {
 	t.Helper()
-	if r.Term == 0 && r.Last == 0 && r.Verified == 0 { // the metadata record was unreadable, so the report claims nothing
+	// If the metadata record was unreadable, the report claims nothing.
+	if r.Term == 0 && r.Last == 0 && r.Verified == 0 {
 		return
 	}
-	first, last := o.log[0].Index, o.log[len(o.log)-1].Index
-	if r.Term != o.vote.current || r.VoteTerm != o.vote.term || r.VoteCandidate != o.vote.candidate || r.First != first || r.Last != last {
-		t.Errorf("%s: Inspect() = %+v, want the original vote and log range", corruption, r)
-	}
+	first := o.log[0].Index
+	last := o.log[len(o.log)-1].Index
+	assert.Equal(t, o.vote, vote{current: r.Term, term: r.VoteTerm, candidate: r.VoteCandidate}, corruption)
+	assert.Equal(t, first, r.First, corruption)
+	assert.Equal(t, last, r.Last, corruption)
 	if r.Verified > 0 && r.VerifiedTerm != o.log[r.Verified-first].Term {
 		t.Errorf("%s: entry %d is reported with term %d", corruption, r.Verified, r.VerifiedTerm)
 	}
@@ -146,11 +149,15 @@ func TestInspectNamesTheFirstCorruptWALEntry(t *testing.T) {
 			}
 		}
 		r := inspect(t, o.dir)
-		corrupt, ok := errors.AsType[*storage.CorruptError](r.LogErr)
-		// The record has entries 45 to 48.
-		if !modified || !ok || corrupt.Index != 45 || r.Verified != 44 || r.Last != 89 || r.Term != 9 || !strings.Contains(corrupt.File, ".seg") {
-			t.Errorf("Inspect() = %+v, want corruption at entry 45", r)
-		}
+		require.True(t, modified, "entry 45 was found")
+		var corrupt *storage.CorruptError
+		require.ErrorAs(t, r.LogErr, &corrupt)
+		assert.EqualValues(t, 45, corrupt.Index) // the record has entries 45 to 48
+		assert.Contains(t, corrupt.File, ".seg")
+		assert.EqualValues(t, 44, r.Verified)
+		assert.EqualValues(t, 89, r.Last)
+		assert.EqualValues(t, 9, r.Term)
+
 		require.NoError(t, os.RemoveAll(filepath.Join(o.dir, storage.WALDir, "mark")))
 		r = inspect(t, o.dir)
 		if r.LogErr == nil || !strings.Contains(r.LogErr.Error(), "mark") || r.Term != 0 {
@@ -177,19 +184,11 @@ func TestWALDiscardsTornRecord(t *testing.T) {
 			for try := range 6 {
 				// Try 0 keeps the whole write. The others keep random blocks of it, which can happen to be all
 				// of them.
-				want := &before
-				state := map[string][]byte{}
-				for name, content := range written {
-					state[name] = content
-					if try > 0 && old[name] != nil {
-						state[name] = tearRecord(r, old[name], content)
-					}
-					if filepath.Base(name) == "mark" && try > 0 {
-						state[name] = old[name] // the marker is written only after the record is durable
-					}
-				}
-				if try == 0 {
-					want = &after
+				want := &after
+				state := written
+				if try > 0 {
+					want = &before
+					state = tearFiles(r, old, written)
 				}
 				writeWALFiles(t, crash, state)
 				reopened, err := storage.Open(config(t, crash))
@@ -202,6 +201,20 @@ func TestWALDiscardsTornRecord(t *testing.T) {
 			before = after
 		}
 	})
+}
+
+// tearFiles returns the files of a WAL after a crash in the write that leads from old to written.
+func tearFiles(r *rand.Rand, old, written map[string][]byte) map[string][]byte {
+	torn := maps.Clone(written)
+	for name, content := range written {
+		if old[name] != nil {
+			torn[name] = tearRecord(r, old[name], content)
+		}
+		if filepath.Base(name) == "mark" {
+			torn[name] = old[name] // the marker is written only after the record is durable
+		}
+	}
+	return torn
 }
 
 // tearRecord returns old with some of the blocks of written.

@@ -53,7 +53,10 @@ func openSlow(t *testing.T, change func(*storage.Config)) *slowStorage {
 	p := &slowStorage{slow: &slow{}}
 	p.cfg = config(t, memdir.New(t))
 	p.cfg.IsLeader = p.isLeader.Load
-	p.cfg.Wrap = func(m storage.Backend) storage.Backend { p.slow.Backend = m; return p.slow }
+	p.cfg.Wrap = func(m storage.Backend) storage.Backend {
+		p.slow.Backend = m
+		return p.slow
+	}
 	p.cfg.OnHang = func(err error) {
 		p.mu.Lock()
 		defer p.mu.Unlock()

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -35,9 +36,11 @@ func TestRepliesMatchCalls(t *testing.T) {
 		})
 	}
 	callers.Wait()
-	if c := s.counts(); c.calls != 6400 || c.streams != 1 || c.unary != 0 || c.messages >= c.calls {
-		t.Errorf("server counted %+v, want 6400 batched calls on 1 stream", c)
-	}
+	c := s.counts()
+	assert.Equal(t, 64*100, c.calls, "calls")
+	assert.Equal(t, 1, c.streams, "streams")
+	assert.Zero(t, c.unary, "unary calls")
+	assert.Less(t, c.messages, c.calls, "the calls are batched")
 }
 
 // The server reads nothing at first, so 400 large calls pile up in the client's queue. Once it reads, they must
@@ -105,7 +108,8 @@ func TestStreamErrorMatchesUnaryError(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		if err := stream.Send(&leasepb.ReplyBatch{Replies: []*leasepb.Reply{{Id: calls[0].GetId(), Status: failed}}}); err != nil {
+		err = stream.Send(&leasepb.ReplyBatch{Replies: []*leasepb.Reply{{Id: calls[0].GetId(), Status: failed}}})
+		if err != nil {
 			return err
 		}
 		return silent(s, stream)
@@ -134,9 +138,9 @@ func TestCallDeadline(t *testing.T) {
 		defer cancel()
 		_, err := renew(ctx, conn, "k")
 		got := wire.FromCall(err, wire.Mutates)
-		if status.Code(err) != codes.DeadlineExceeded || !errors.Is(got, lease.ErrOutcomeUnknown) || !errors.Is(got, context.DeadlineExceeded) {
-			t.Errorf("Renew = %v, want ErrOutcomeUnknown and DeadlineExceeded", err)
-		}
+		assert.Equal(t, codes.DeadlineExceeded, status.Code(err))
+		assert.ErrorIs(t, got, lease.ErrOutcomeUnknown)
+		assert.ErrorIs(t, got, context.DeadlineExceeded)
 		if ms := s.sent()[0][0].GetTimeoutMs(); ms < 1 || ms > 150 {
 			t.Errorf("the server received a timeout of %d ms, want 1 to 150", ms)
 		}
@@ -182,7 +186,10 @@ func TestCancellationIsSentToServer(t *testing.T) {
 	conn := startServer(t, s)
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error)
-	go func() { _, err := renew(ctx, conn, "k"); ended <- err }()
+	go func() {
+		_, err := renew(ctx, conn, "k")
+		ended <- err
+	}()
 	eventually(t, s, "the call", func(c counts) bool { return c.calls == 1 })
 	cancel()
 	if err := <-ended; !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrOutcomeUnknown) {
@@ -227,13 +234,17 @@ func TestIneligibleCallsAreUnary(t *testing.T) {
 			_, err := client.Renew(t.Context(), &leasepb.RenewRequest{Owner: strings.Repeat("k", 17<<10)})
 			return err
 		},
-		"another method": func() error { _, err := client.List(t.Context(), &leasepb.ListRequest{}); return err },
+		"another method": func() error {
+			_, err := client.List(t.Context(), &leasepb.ListRequest{})
+			return err
+		},
 		"an option": func() error {
 			_, err := client.Renew(t.Context(), &leasepb.RenewRequest{}, grpc.WaitForReady(true))
 			return err
 		},
 		"an option alone": func() error {
-			return conn.Invoke(t.Context(), leasepb.LeaseService_Renew_FullMethodName, &leasepb.RenewRequest{}, &leasepb.Result{}, grpc.WaitForReady(true))
+			return conn.Invoke(t.Context(), leasepb.LeaseService_Renew_FullMethodName, &leasepb.RenewRequest{},
+				&leasepb.Result{}, grpc.WaitForReady(true))
 		},
 	} {
 		before := s.counts()
@@ -259,12 +270,14 @@ func TestMalformedRepliesAreUnknown(t *testing.T) {
 			}
 			// A reply with an unknown ID is ignored.
 			malformed := &leasepb.Reply{Id: calls[0].GetId(), Response: reply.GetResponse(), Status: reply.GetStatus()}
-			if err := stream.Send(&leasepb.ReplyBatch{Replies: []*leasepb.Reply{{Id: 1 << 60}, malformed}}); err != nil {
+			err = stream.Send(&leasepb.ReplyBatch{Replies: []*leasepb.Reply{{Id: 1 << 60}, malformed}})
+			if err != nil {
 				return err
 			}
 			return silent(s, stream)
 		}}
-		if _, err := renew(t.Context(), startServer(t, s), "k"); !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrOutcomeUnknown) {
+		_, err := renew(t.Context(), startServer(t, s), "k")
+		if !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrOutcomeUnknown) {
 			t.Errorf("malformed %s: Renew = %v, want ErrOutcomeUnknown", name, err)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -81,16 +82,31 @@ func runInBubble(t *testing.T, s *fakeServer) (*server, *callstream.Conn) {
 	t.Helper()
 	pausable := &server{Listener: bufconn.Listen(64 << 10), running: make(chan struct{})}
 	close(pausable.running)
-	g := grpc.NewServer(grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}))
+	g := grpc.NewServer(grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{
+		MinTime:             5 * time.Second,
+		PermitWithoutStream: true,
+	}))
 	leasepb.RegisterLeaseServiceServer(g, s)
 	leasepb.RegisterCallStreamServiceServer(g, s)
 	served := make(chan struct{})
-	go func() { defer close(served); _ = g.Serve(pausable) }()
-	t.Cleanup(func() { g.Stop(); <-served })
+	go func() {
+		defer close(served)
+		_ = g.Serve(pausable)
+	}()
+	t.Cleanup(func() {
+		g.Stop()
+		<-served
+	})
 	grpcConn, err := grpc.NewClient("passthrough:///n1", append(callstream.DialOptions(),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second, PermitWithoutStream: true}),
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return pausable.DialContext(ctx) }),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{
+			Time:                10 * time.Second,
+			Timeout:             3 * time.Second,
+			PermitWithoutStream: true,
+		}),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			return pausable.DialContext(ctx)
+		}),
 	)...)
 	require.NoError(t, err)
 	conn := callstream.Over(grpcConn)
@@ -119,9 +135,11 @@ func TestCallRacesWithIdleClose(t *testing.T) {
 		}
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
-		if c := s.counts(); c.calls != rounds*callers || c.unary != 0 || c.streams < 2 || c.ended != c.streams {
-			t.Errorf("sent %d calls, server counted %+v, want all of them on several streams, all ended", rounds*callers, c)
-		}
+		c := s.counts()
+		assert.Equal(t, rounds*callers, c.calls, "calls")
+		assert.Zero(t, c.unary, "unary calls")
+		assert.GreaterOrEqual(t, c.streams, 2, "streams")
+		assert.Equal(t, c.streams, c.ended, "ended streams")
 	})
 }
 
@@ -143,17 +161,13 @@ func TestPausedServerOutcomes(t *testing.T) {
 		if _, err := renew(t.Context(), conn, "after"); err != nil {
 			t.Error(err)
 		}
-		done := map[string]bool{}
 		for _, message := range s.sent() {
 			for _, call := range message {
 				for _, key := range notApplied {
-					done[key] = done[key] || strings.Contains(string(call.GetRequest()), key)
+					if strings.Contains(string(call.GetRequest()), key) {
+						t.Errorf("%s reached the server, but was reported as not applied", key)
+					}
 				}
-			}
-		}
-		for _, key := range notApplied {
-			if done[key] {
-				t.Errorf("%s reached the server, but was reported as not applied", key)
 			}
 		}
 		if c := s.counts(); c.streams != 1 {
@@ -173,7 +187,10 @@ func callUntilTimeout(t *testing.T, conn grpc.ClientConnInterface) (notApplied, 
 	for n := range 400 {
 		calling.Go(func() {
 			key := fmt.Sprintf("<%d>", n)
-			_, err := leasepb.NewLeaseServiceClient(conn).Renew(ctx, &leasepb.RenewRequest{Key: key, Owner: strings.Repeat("k", 4000)})
+			_, err := leasepb.NewLeaseServiceClient(conn).Renew(ctx, &leasepb.RenewRequest{
+				Key:   key,
+				Owner: strings.Repeat("k", 4000),
+			})
 			mu.Lock()
 			defer mu.Unlock()
 			err = wire.FromCall(err, wire.Mutates)
@@ -205,7 +222,8 @@ func TestPausedServerFailsKeepalive(t *testing.T) {
 		server.stop()
 		began := time.Now()
 		_, err := renew(t.Context(), conn, "k")
-		if got := wire.FromCall(err, wire.Mutates); !errors.Is(got, lease.ErrOutcomeUnknown) || time.Since(began) > 25*time.Second {
+		got := wire.FromCall(err, wire.Mutates)
+		if !errors.Is(got, lease.ErrOutcomeUnknown) || time.Since(began) > 25*time.Second {
 			t.Errorf("Renew after %v: %v, want ErrOutcomeUnknown within 25s", time.Since(began), err)
 		}
 		server.resume()
@@ -270,7 +288,10 @@ func TestUnauthenticatedCallsShareOneRejection(t *testing.T) {
 			_, conn := runInBubble(t, s)
 			errs := make(chan error, 20)
 			for range cap(errs) {
-				go func() { _, err := renew(t.Context(), conn, "k"); errs <- err }()
+				go func() {
+					_, err := renew(t.Context(), conn, "k")
+					errs <- err
+				}()
 			}
 			for range cap(errs) {
 				require.Equal(t, status.Code(want), status.Code(<-errs))

@@ -167,14 +167,21 @@ func startServer(t *testing.T, s *fakeServer) *callstream.Conn {
 		leasepb.RegisterCallStreamServiceServer(server, s)
 	}
 	served := make(chan struct{})
-	go func() { defer close(served); _ = server.Serve(l) }()
-	t.Cleanup(func() { server.Stop(); <-served })
+	go func() {
+		defer close(served)
+		_ = server.Serve(l)
+	}()
+	t.Cleanup(func() {
+		server.Stop()
+		<-served
+	})
 	return dial(t, l.Addr().String())
 }
 
 func dial(t *testing.T, addr string) *callstream.Conn {
 	t.Helper()
-	grpcConn, err := grpc.NewClient("passthrough:///"+addr, append(callstream.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
+	grpcConn, err := grpc.NewClient("passthrough:///"+addr,
+		append(callstream.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 	require.NoError(t, err)
 	conn := callstream.Over(grpcConn)
 	t.Cleanup(func() { _ = conn.Close() })

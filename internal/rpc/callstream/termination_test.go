@@ -44,7 +44,8 @@ func TestBrokenStreamOutcomeIsUnknown(t *testing.T) {
 			conn := startServer(t, s)
 			for n := range 2 {
 				_, err := renew(t.Context(), conn, "k")
-				if got := wire.FromCall(err, wire.Mutates); wire.IsServerStatus(err) || !errors.Is(got, lease.ErrOutcomeUnknown) {
+				got := wire.FromCall(err, wire.Mutates)
+				if wire.IsServerStatus(err) || !errors.Is(got, lease.ErrOutcomeUnknown) {
 					t.Errorf("Renew = %v, want ErrOutcomeUnknown without a server status", got)
 				}
 				if c := s.counts(); c.streams != n+1 || c.unary != 0 {
@@ -109,7 +110,8 @@ func checkNoUnaryFallback(t *testing.T, end error) {
 		if _, err := renew(t.Context(), conn, "k"); err != nil {
 			t.Error(err)
 		}
-		if _, err := renew(t.Context(), conn, "k"); !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrOutcomeUnknown) {
+		_, err := renew(t.Context(), conn, "k")
+		if !errors.Is(wire.FromCall(err, wire.Mutates), lease.ErrOutcomeUnknown) {
 			t.Errorf("second Renew = %v, want ErrOutcomeUnknown", err)
 		}
 		if c := s.counts(); c.unary != 0 || c.streams != n+1 {
@@ -120,7 +122,8 @@ func checkNoUnaryFallback(t *testing.T, end error) {
 
 func TestProxyErrorIsUnknownUnlessItIsARejection(t *testing.T) {
 	for code := codes.Canceled; code <= codes.Unauthenticated; code++ {
-		want, failure := lease.CodeOutcomeUnknown, status.Error(code, "from a proxy")
+		want := lease.CodeOutcomeUnknown
+		failure := status.Error(code, "from a proxy")
 		if code == codes.Unimplemented || code == codes.Unauthenticated || code == codes.PermissionDenied {
 			want = lease.CodeUnavailable
 		}
@@ -159,7 +162,8 @@ func TestHTTPStatusIsUnknownUnlessItRejectsTheHeaders(t *testing.T) {
 			t.Cleanup(proxy.Close)
 			_, err := renew(t.Context(), dial(t, proxy.Listener.Addr().String()), "k")
 			require.Equal(t, want, lease.CodeOf(wire.FromCall(err, wire.Mutates)), err)
-			require.ErrorContains(t, wire.FromCall(err, wire.Mutates), fmt.Sprintf("responded with status %d (%s))", code, http.StatusText(code)))
+			require.ErrorContains(t, wire.FromCall(err, wire.Mutates),
+				fmt.Sprintf("responded with status %d (%s))", code, http.StatusText(code)))
 		}
 	}
 }
@@ -168,7 +172,10 @@ func TestCloseFailsCallsInFlight(t *testing.T) {
 	s := &fakeServer{stream: silent}
 	conn := startServer(t, s)
 	ended := make(chan error)
-	go func() { _, err := renew(t.Context(), conn, "k"); ended <- err }()
+	go func() {
+		_, err := renew(t.Context(), conn, "k")
+		ended <- err
+	}()
 	eventually(t, s, "the call", func(c counts) bool { return c.calls == 1 })
 	if err := conn.Close(); err != nil {
 		t.Error(err)

@@ -126,7 +126,8 @@ func goldenSessions() []golden {
 	page := lease.SessionsPage{Sessions: []lease.Session{session}, Now: goldenResult.Now, Next: 300}
 	renewed := wire.SessionResultToProto(result)
 	listed := wire.SessionsPageToProto(page)
-	renewed.Leader, listed.Leader = wire.LeaderToProto(leader), wire.LeaderToProto(leader)
+	renewed.Leader = wire.LeaderToProto(leader)
+	listed.Leader = wire.LeaderToProto(leader)
 	record := lease.Record{Key: "k", Session: 300}
 	history := lease.HistoryPage{
 		Entries: []lease.HistoryEntry{{Op: lease.OpRenew, Session: 300, Wall: time.UnixMilli(1).UTC()}},

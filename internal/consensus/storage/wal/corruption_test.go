@@ -9,6 +9,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage/wal"
@@ -16,8 +17,15 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
+// These tests damage a copy of an intact log, and expect Scan to notice. A log consists of segment files, in which
+// each record takes whole blocks of one sector, and the marker file "mark", which names a recent record.
+// For example, this flips the lowest bit of byte 30 in the first segment:
+//
+//	o := newOriginal(t)
+//	o.mustReject(t, o.changed(segment(1), flipBit(30, 0)), "a description for the failure")
+
 // original is a closed log with several segments, and short and long records. last is the
-// offset of the last record in its file.
+// byte range of the last record in its file.
 type original struct {
 	written
 	files map[string][]byte
@@ -54,7 +62,8 @@ func newOriginal(t *testing.T) *original {
 		o.earlier = append(o.earlier, contents(disk))
 	}
 	require.NoError(t, l.Close())
-	o.written, o.files = w, contents(disk)
+	o.written = w
+	o.files = contents(disk)
 	delete(o.files, segment(3)) // it has no records, so it may be missing
 	return o
 }
@@ -75,6 +84,28 @@ func (o *original) changed(name string, change func([]byte) []byte) *memFS {
 	return o.with(func(files map[string][]byte) { files[name] = change(slices.Clone(files[name])) })
 }
 
+// The following functions return changes for [original.changed]. All offsets are in bytes.
+
+func flipBit(at, bit int) func([]byte) []byte {
+	return func(b []byte) []byte {
+		b[at] ^= 1 << bit
+		return b
+	}
+}
+
+func zeroRange(from, to int) func([]byte) []byte { return overwrite(from, make([]byte, to-from)) }
+
+func overwrite(at int, data []byte) func([]byte) []byte {
+	return func(b []byte) []byte {
+		copy(b[at:], data)
+		return b
+	}
+}
+
+func truncateAt(size int) func([]byte) []byte {
+	return func(b []byte) []byte { return b[:size] }
+}
+
 // mustReject fails the test unless Scan detects corruption and returns only intact records.
 func (o *original) mustReject(t *testing.T, m *memFS, format string, args ...any) {
 	t.Helper()
@@ -91,17 +122,19 @@ func TestScanAcceptsIntactLog(t *testing.T) {
 	o := newOriginal(t)
 	f, err := o.scan(o.with(func(map[string][]byte) {}))
 	require.NoError(t, err)
-	if f.view.Corruption != nil || !f.view.Newest || f.last != uint64(len(o.written)) || len(o.files) != 3 {
-		t.Errorf("Scan() = %+v with %d files, want an intact log with 3", f, len(o.files))
-	}
+	assert.Nil(t, f.view.Corruption)
+	assert.True(t, f.view.Newest, "the newest record was read")
+	assert.EqualValues(t, len(o.written), f.last, "last record")
+	assert.Len(t, o.files, 3, "two segments and the marker")
 }
 
 func TestScanDetectsBitFlip(t *testing.T) {
 	o := newOriginal(t)
 	for name, content := range o.files {
-		for at := 0; at < len(content); at += 211 * testsize.Pick(1, 8) { // each offset within a block is hit in some block
+		// The stride hits different offsets within successive blocks.
+		for at := 0; at < len(content); at += 211 * testsize.Pick(1, 8) {
 			bit := at % 8
-			o.mustReject(t, o.changed(name, func(b []byte) []byte { b[at] ^= 1 << bit; return b }), "bit %d of %d in %s", bit, at, name)
+			o.mustReject(t, o.changed(name, flipBit(at, bit)), "bit %d of %d in %s", bit, at, name)
 		}
 	}
 }
@@ -113,10 +146,11 @@ func TestScanDetectsBitFlipInEmptySegment(t *testing.T) {
 		l, w := create(t, disk)
 		synctest.Wait() // wait for the next segment to be preallocated
 		require.NoError(t, l.Close())
-		o.written, o.files = w, contents(disk)
+		o.written = w
+		o.files = contents(disk)
 	})
 	for _, at := range []int{0, 3, 25, 600, 128<<10 - 1} {
-		o.mustReject(t, o.changed(segment(2), func(b []byte) []byte { b[at] ^= 1; return b }), "bit 0 of %d", at)
+		o.mustReject(t, o.changed(segment(2), flipBit(at, 0)), "bit 0 of %d", at)
 	}
 }
 
@@ -124,9 +158,10 @@ func TestScanDetectsWrongFileSize(t *testing.T) {
 	o := newOriginal(t)
 	for name, content := range o.files {
 		for size := 0; size < len(content); size += 1 + len(content)/testsize.Pick(61, 13) {
-			o.mustReject(t, o.changed(name, func(b []byte) []byte { return b[:size] }), "%s truncated at %d", name, size)
+			o.mustReject(t, o.changed(name, truncateAt(size)), "%s truncated at %d", name, size)
 		}
-		o.mustReject(t, o.changed(name, func(b []byte) []byte { return append(b, make([]byte, sector)...) }), "%s is longer", name)
+		o.mustReject(t, o.changed(name, func(b []byte) []byte { return append(b, make([]byte, sector)...) }),
+			"%s is longer", name)
 	}
 }
 
@@ -157,7 +192,7 @@ func TestScanDetectsZeroedBlocks(t *testing.T) {
 				if bytes.Equal(content[from:to], make([]byte, to-from)) {
 					continue
 				}
-				o.mustReject(t, o.changed(name, func(b []byte) []byte { clear(b[from:to]); return b }), "%s zero from %d to %d", name, from, to)
+				o.mustReject(t, o.changed(name, zeroRange(from, to)), "%s zero from %d to %d", name, from, to)
 			}
 		}
 	}
@@ -178,7 +213,7 @@ func TestScanDetectsMisplacedBlocks(t *testing.T) {
 		if bytes.Equal(block, o.files[to][targetAt:targetAt+sector]) {
 			continue
 		}
-		m := o.changed(to, func(b []byte) []byte { copy(b[targetAt:], block); return b })
+		m := o.changed(to, overwrite(targetAt, block))
 		o.mustReject(t, m, "block at %d of %s copied to %d of %s", at, from, targetAt, to)
 	}
 }
@@ -187,15 +222,16 @@ func TestScanDetectsMisplacedBlocks(t *testing.T) {
 func TestScanDetectsCorruptLastSegment(t *testing.T) {
 	o := newOriginal(t)
 	o.files["mark"] = o.earlier[0]["mark"] // an old marker, as after a crash
-	o.mustReject(t, o.changed(o.last.name, func(b []byte) []byte { return b[:o.last.from] }), "truncated before the last record")
-	o.mustReject(t, o.changed(o.last.name, func(b []byte) []byte { b[30] ^= 1; return b }), "without its first block")
+	o.mustReject(t, o.changed(o.last.name, truncateAt(o.last.from)), "truncated before the last record")
+	o.mustReject(t, o.changed(o.last.name, flipBit(30, 0)), "without its first block")
 }
 
 // Any stale block is corruption. Only a rollback of the whole disk is undetectable.
 func TestScanDetectsLostWrites(t *testing.T) {
 	o := newOriginal(t)
-	rejected := 0
+	staleBlocks := 0
 	for i, earlier := range o.earlier {
+		record := i + 2 // create has written record 1
 		for name, old := range earlier {
 			if o.files[name] == nil {
 				continue
@@ -204,17 +240,19 @@ func TestScanDetectsLostWrites(t *testing.T) {
 				if name == "mark" || bytes.Equal(old[at:at+sector], o.files[name][at:at+sector]) {
 					continue
 				}
-				rejected++
-				if rejected%testsize.Pick(1, 10) != 0 {
+				staleBlocks++
+				if staleBlocks%testsize.Pick(1, 10) != 0 {
 					continue
 				}
-				o.mustReject(t, o.changed(name, func(b []byte) []byte { copy(b[at:at+sector], old[at:]); return b }), "block at %d of %s as after record %d", at, name, i+2)
-				o.mustReject(t, o.changed(name, func(b []byte) []byte { copy(b[at:], old[at:]); return b }), "%s from %d as after record %d", name, at, i+2)
+				o.mustReject(t, o.changed(name, overwrite(at, old[at:at+sector])),
+					"block at %d of %s as after record %d", at, name, record)
+				o.mustReject(t, o.changed(name, overwrite(at, old[at:])),
+					"%s from %d as after record %d", name, at, record)
 			}
 		}
 	}
-	if rejected < 200 {
-		t.Errorf("found %d stale blocks to test, want at least 200", rejected)
+	if staleBlocks < 200 {
+		t.Errorf("found %d stale blocks to test, want at least 200", staleBlocks)
 	}
 }
 
@@ -223,10 +261,11 @@ func TestScanDetectsFilesOfAnotherLog(t *testing.T) {
 	o := newOriginal(t)
 	other := newOriginal(t)
 	for name := range o.files {
-		o.mustReject(t, o.with(func(files map[string][]byte) { files[name] = other.files[name] }), "%s of another log", name)
+		o.mustReject(t, o.with(func(files map[string][]byte) { files[name] = other.files[name] }),
+			"%s of another log", name)
 	}
 	for at := o.last.from; at < o.last.to; at += sector {
-		m := o.changed(o.last.name, func(b []byte) []byte { copy(b[at:at+sector], other.files[o.last.name][at:]); return b })
+		m := o.changed(o.last.name, overwrite(at, other.files[o.last.name][at:at+sector]))
 		o.mustReject(t, m, "block at %d of another log", at)
 	}
 }
@@ -251,11 +290,12 @@ func TestScanAllowsOnlyLastRecordToBeTorn(t *testing.T) {
 		f, err := complete.scan(m)
 		require.NoError(t, err)
 		if f.view.Corruption != nil || f.last != uint64(len(complete)) {
-			t.Fatalf("without blocks %b: last record = %d, corruption: %v; want only the torn record dropped", lost, f.last, f.view.Corruption)
+			t.Fatalf("without blocks %b: last record = %d, corruption: %v; want only the torn record dropped",
+				lost, f.last, f.view.Corruption)
 		}
 		l, err := wal.Open(f.view)
 		require.NoError(t, err)
-		rewritten := complete[:len(complete):len(complete)]
+		rewritten := slices.Clip(complete)
 		for range 3 { // overwrite the torn record
 			rewritten, _ = rewritten.add(t, l, 600)
 		}
@@ -264,12 +304,14 @@ func TestScanAllowsOnlyLastRecordToBeTorn(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, l.Close())
 	}
+
+	// A crash cannot lose a block of an earlier record, or change a bit of the last one.
 	for at := sector; at < o.last.from; at += sector {
-		m := o.changed(o.last.name, func(b []byte) []byte { clear(b[at : at+sector]); return b })
+		m := o.changed(o.last.name, zeroRange(at, at+sector))
 		o.mustReject(t, m, "zero at %d, before the last record at %d", at, o.last.from)
 	}
 	for at := o.last.from; at < o.last.to; at += testsize.Pick(11, 101) {
-		o.mustReject(t, o.changed(o.last.name, func(b []byte) []byte { b[at] ^= 4; return b }), "bit 2 of %d in the last record", at)
+		o.mustReject(t, o.changed(o.last.name, flipBit(at, 2)), "bit 2 of %d in the last record", at)
 	}
 }
 
@@ -283,18 +325,23 @@ func TestScanDetectsStaleReplacedRecord(t *testing.T) {
 	l, w := create(t, disk)
 	w, _ = w.add(t, l, 100)
 	before := disk.copied()
-	cut := append(w[:len(w):len(w)], []byte("a record that is cut off"), bytes.Repeat([]byte("cut off"), 150))
+
+	// Write the first version.
+	cut := append(slices.Clip(w), []byte("a record that is cut off"), bytes.Repeat([]byte("cut off"), 150))
 	for _, p := range cut[len(w):] {
 		_, err := l.Append(p)
 		require.NoError(t, err)
 	}
 	replaced := contents(disk)
 	require.NoError(t, l.Close())
+
+	// Write the second version. unmarked is that log before its last append, with an old marker.
 	l, err := w.open(before)
 	require.NoError(t, err)
 	o, unmarked := &original{}, &original{}
 	mark := contents(before)["mark"]
-	o.written = append(w[:len(w):len(w)], []byte("a record that replaces it"), bytes.Repeat([]byte("replaced"), 140), []byte("the end"))
+	o.written = append(slices.Clip(w), []byte("a record that replaces it"), bytes.Repeat([]byte("replaced"), 140),
+		[]byte("the end"))
 	for _, p := range o.written[len(w):] {
 		unmarked.files = contents(before)
 		_, err := l.Append(p)
@@ -307,26 +354,23 @@ func TestScanDetectsStaleReplacedRecord(t *testing.T) {
 	if f, err := o.scan(intact); err != nil || f.view.Corruption != nil {
 		t.Fatalf("Scan(intact log) = %v, %v; want no corruption", f.view.Corruption, err)
 	}
-	for at := 3 * sector; at < 7*sector; at += sector {
-		for _, blocks := range []int{1, 2, 3} {
-			if at+blocks*sector > 7*sector || (at < 4*sector && blocks > 1) {
-				continue
-			}
-			end := at + blocks*sector
-			variants := []*original{o}
-			if at == 5*sector && blocks == 1 { // within the last record, which the marker does not have yet
-				variants = append(variants, unmarked)
-			}
-			for _, o := range variants {
-				m := o.changed(segment(1), func(b []byte) []byte { copy(b[at:end], replaced[segment(1)][at:]); return b })
-				view, err := wal.Scan(m, func(wal.ScannedRecord) error { return nil })
-				require.NoError(t, err)
-				if view.Corruption == nil {
-					t.Errorf("stale blocks %d to %d were not detected", at/sector, end/sector)
-				}
-			}
+
+	wantDetected := func(log *original, firstBlock, lastBlock int) {
+		t.Helper()
+		from := firstBlock * sector
+		to := (lastBlock + 1) * sector
+		m := log.changed(segment(1), overwrite(from, replaced[segment(1)][from:to]))
+		view, err := wal.Scan(m, func(wal.ScannedRecord) error { return nil })
+		require.NoError(t, err)
+		assert.NotNil(t, view.Corruption, "stale blocks %d to %d were not detected", firstBlock, lastBlock)
+	}
+	wantDetected(o, 3, 3) // the short record
+	for first := 4; first <= 6; first++ {
+		for last := first; last <= 6; last++ {
+			wantDetected(o, first, last) // any part of the long record
 		}
 	}
+	wantDetected(unmarked, 5, 5) // within the last record, which the marker does not have yet
 }
 
 // A lost record at the end of a segment is corruption, even if the next segment starts with a torn
@@ -342,10 +386,11 @@ func TestScanDetectsLostRecordBeforeTornRecord(t *testing.T) {
 	require.NoError(t, l.Close())
 	o := &original{written: w, files: contents(disk)}
 	o.files["mark"] = mark
-	const blocks = 3
+	const blocks = 3 // per record
 	o.mustReject(t, o.with(func(files map[string][]byte) {
-		end := (len(bytes.TrimRight(files[segment(1)], "\x00")) + sector - 1) / sector * sector
+		used := len(bytes.TrimRight(files[segment(1)], "\x00"))
+		end := (used + sector - 1) / sector * sector // rounded up to a block
 		clear(files[segment(1)][end-blocks*sector : end])
-		clear(files[segment(2)][2*sector : 3*sector])
+		clear(files[segment(2)][2*sector : 3*sector]) // the middle of its first record
 	}), "the last record of a segment is lost, and the first of the next is unfinished")
 }

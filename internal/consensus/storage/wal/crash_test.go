@@ -33,7 +33,12 @@ type crashes struct {
 }
 
 func (c *crashes) take(m *memFS, op string) {
-	c.images = append(c.images, image{m.crash(c.r), op, c.acknowledged.Load(), c.needed.Load()})
+	c.images = append(c.images, image{
+		memFS:        m.crash(c.r),
+		op:           op,
+		acknowledged: c.acknowledged.Load(),
+		needed:       c.needed.Load(),
+	})
 }
 
 // After a crash at any time, all acknowledged records exist, and the record that was being
@@ -44,12 +49,13 @@ func TestCrashLosesNoAcknowledgedRecord(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			w, c := runWithCrashes(t, uint64(seed))
 			for i, img := range c.images {
-				var again *crashes
+				var recoveryCrashes *crashes
 				if i%testsize.Pick(4, 60) == 0 { // also crash during recovery
-					again = &crashes{r: c.r}
+					recoveryCrashes = &crashes{r: c.r}
 				}
-				if err := w.checkCrash(img, again); err != nil {
-					t.Errorf("seed %d, image %d, before %s, %d acknowledged: %v", seed, i, img.op, img.acknowledged, err)
+				if err := w.checkCrash(img, recoveryCrashes); err != nil {
+					t.Errorf("seed %d, image %d, before %s, %d acknowledged: %v",
+						seed, i, img.op, img.acknowledged, err)
 				}
 			}
 			images += len(c.images)
@@ -69,14 +75,17 @@ func runWithCrashes(t *testing.T, seed uint64) (written, *crashes) {
 	c.needed.Store(1)
 	disk.set(func(m *memFS) {
 		m.before = func(op string) {
-			if op != "read" && op != "size" && op != "list" && op != "open" {
+			readOnly := slices.Contains([]string{"read", "size", "list", "open"}, op)
+			if !readOnly {
 				c.take(disk, op)
 			}
 		}
 	})
 	segments := []uint32{0, 1} // the segment of each record, by its number; there is no record 0
 	for range 20 {
-		size := r.IntN([]int{100, 700, 3000, 3000, 9000, 70_000}[r.IntN(6)])
+		maxSizes := []int{100, 700, 3000, 3000, 9000, 70_000}
+		maxSize := maxSizes[r.IntN(len(maxSizes))]
+		size := r.IntN(maxSize)
 		var at wal.PayloadPosition
 		w, at = w.add(t, l, size)
 		c.acknowledged.Store(uint64(len(w)))
@@ -102,18 +111,22 @@ func runWithCrashes(t *testing.T, seed uint64) (written, *crashes) {
 // checkCrash opens an image and writes to it. If recoveryCrashes is set, it also checks crashes during that
 // recovery.
 func (w written) checkCrash(img image, recoveryCrashes *crashes) error {
+	// The image has the acknowledged records, and perhaps the one that was being written.
 	upTo := min(img.acknowledged+1, uint64(len(w)))
 	f, err := w[:upTo].scan(img)
 	if f.last == img.acknowledged { // the record that was being written does not exist
-		w, err = w[:img.acknowledged], nil
+		w = w[:img.acknowledged]
 		f, err = w.scan(img)
 	}
 	if err != nil {
 		return err
 	}
 	if f.view.Corruption != nil || f.last < img.acknowledged || f.first > img.needed {
-		return fmt.Errorf("got records %d to %d, corruption: %v; want all acknowledged records from %d", f.first, f.last, f.view.Corruption, img.needed)
+		return fmt.Errorf("got records %d to %d, corruption: %v; want all acknowledged records from %d",
+			f.first, f.last, f.view.Corruption, img.needed)
 	}
+
+	// Recover the log, and append one record.
 	if recoveryCrashes != nil {
 		recoveryCrashes.acknowledged.Store(f.last)
 		recoveryCrashes.needed.Store(f.first)
@@ -131,6 +144,8 @@ func (w written) checkCrash(img image, recoveryCrashes *crashes) error {
 		return err
 	}
 	img.set(func(m *memFS) { m.before = nil })
+
+	// A crash at any point of that must be just as harmless.
 	if recoveryCrashes != nil {
 		for i, img := range recoveryCrashes.images {
 			if err := w.checkCrash(img, nil); err != nil {
@@ -138,9 +153,14 @@ func (w written) checkCrash(img image, recoveryCrashes *crashes) error {
 			}
 		}
 	}
-	again, err := w.scan(img.copied())
-	if err == nil && (again.view.Corruption != nil || again.last != uint64(len(w))) {
-		err = fmt.Errorf("after recovery: got %d of %d records, corruption: %v", again.last, len(w), again.view.Corruption)
+	return w.checkRecovered(img.copied())
+}
+
+// checkRecovered returns an error unless disk has an intact log that ends with the last record of w.
+func (w written) checkRecovered(disk *memFS) error {
+	f, err := w.scan(disk)
+	if err == nil && (f.view.Corruption != nil || f.last != uint64(len(w))) {
+		err = fmt.Errorf("after recovery: got %d of %d records, corruption: %v", f.last, len(w), f.view.Corruption)
 	}
 	return err
 }
@@ -152,7 +172,8 @@ func TestOpenMakesRecoveredRecordsDurable(t *testing.T) {
 	for name, unsync := range map[string]func(disk *memFS, before []byte){
 		"killed before the sync": func(disk *memFS, before []byte) { disk.names[firstSegment].durable = before },
 		"failed sync": func(disk *memFS, before []byte) {
-			disk.names[firstSegment].durable, disk.names[firstSegment].flushable = before, slices.Clone(before)
+			disk.names[firstSegment].durable = before
+			disk.names[firstSegment].flushable = slices.Clone(before)
 		},
 		"killed before the directory sync": func(disk *memFS, _ []byte) { delete(disk.durable, firstSegment) },
 	} {

@@ -138,13 +138,16 @@ func TestTruncatedSegmentsAreDeletedInOrder(t *testing.T) {
 		}
 		synctest.Wait()
 		before := l.Bytes()
+
+		// Segments 1 to 3 are removed one at a time, each durably before the next.
 		var operations []string
 		disk.set(func(m *memFS) { m.before = func(op string) { operations = append(operations, op) } })
 		l.TruncateBefore(4)
 		l.TruncateBefore(2) // a lower number has no effect
 		synctest.Wait()
 		disk.set(func(m *memFS) { m.before = nil })
-		if want := []string{"remove", "sync names", "remove", "sync names", "remove", "sync names"}; !slices.Equal(operations, want) {
+		want := []string{"remove", "sync names", "remove", "sync names", "remove", "sync names"}
+		if !slices.Equal(operations, want) {
 			t.Errorf("operations = %q, want %q", operations, want)
 		}
 		names, err := disk.List()
@@ -159,9 +162,13 @@ func TestTruncatedSegmentsAreDeletedInOrder(t *testing.T) {
 		if _, err := l.Read(first, 10); !errors.Is(err, fs.ErrNotExist) {
 			t.Errorf("Read(truncated record) = %v, want ErrNotExist", err)
 		}
+
+		// A segment that has lost its records is not mistaken for a truncated one.
 		emptied := &original{written: w, files: contents(disk)}
 		clear(emptied.files[segment(4)][sector:])
 		emptied.mustReject(t, emptied.with(func(map[string][]byte) {}), "without the first records")
+
+		// Truncating beyond the end keeps the segment in use.
 		l.TruncateBefore(99)
 		synctest.Wait()
 		w, _ = w.add(t, l, 10)
@@ -217,7 +224,11 @@ func TestReadsAndAppendsAreConcurrent(t *testing.T) {
 				if r == nil {
 					continue
 				}
-				if b, err := l.Read(r.at, len(r.text)); (err != nil && !errors.Is(err, fs.ErrNotExist)) || (err == nil && string(b) != r.text) {
+				b, err := l.Read(r.at, len(r.text))
+				if errors.Is(err, fs.ErrNotExist) {
+					continue // truncated meanwhile
+				}
+				if err != nil || string(b) != r.text {
 					t.Errorf("Read() = %q, %v; want %q", b, err, r.text)
 					return
 				}
