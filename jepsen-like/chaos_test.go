@@ -30,9 +30,14 @@ import (
 func TestLeasenodePasses(t *testing.T) {
 	t.Parallel()
 	r := chaosWith(t, t.Context(), "--time", testsize.Pick("15s", "6s"), "--seed", "11", "--intensity", "1")
-	r.expect(t, exitPass, "PASS", "  pass     watch", "omitted faults: kill-snapshot, clock-fast, ", "stalled-disks (these require --node chaosnode)", "rerun:  leasenode-chaos --chaosnode", "--seed 11", "recovery: ")
+	r.expect(
+		t, exitPass, "PASS", "  pass     watch", "omitted faults: kill-snapshot, clock-fast, ",
+		"stalled-disks (these require --node chaosnode)", "rerun:  leasenode-chaos --chaosnode",
+		"--seed 11", "recovery: ",
+	)
 	for _, name := range []string{historyFile, "report.html", "nodes/n1.log", "nodes/n3.log", "holders/h3.log"} {
-		if info, err := os.Stat(filepath.Join(r.dir, name)); err != nil || (info.Size() == 0 && !strings.HasPrefix(name, "holders")) {
+		info, err := os.Stat(filepath.Join(r.dir, name))
+		if err != nil || (info.Size() == 0 && !strings.HasPrefix(name, "holders")) {
 			t.Errorf("output file %s is missing or empty: %v", name, err)
 		}
 	}
@@ -74,12 +79,13 @@ func TestSlowClusterStaysAvailable(t *testing.T) {
 func TestKillDuringSnapshot(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
+	takenAndKilled := regexp.MustCompile(`snapshots: [1-9]\d* taken, \d+ received, [1-9]\d* interrupted by a kill`)
 	// The size of the log triggers snapshots, so a slow machine needs a longer run.
 	for _, length := range []string{"20s", "1m", "3m"} {
 		r := chaosWith(t, t.Context(), "--time", length, "--seed", "23", "--faults", "kill-snapshot,slow-restart")
 		r.expect(t, exitPass, "3 nodes (chaosnode)", "PASS")
 		checkNodesExited(t, r.dir)
-		if t.Failed() || regexp.MustCompile(`snapshots: [1-9]\d* taken, \d+ received, [1-9]\d* interrupted by a kill`).MatchString(r.stdout) {
+		if t.Failed() || takenAndKilled.MatchString(r.stdout) {
 			return
 		}
 	}
@@ -92,8 +98,9 @@ var caughtBy = map[string][]string{
 	faulty.ConstantEpoch:   {"epochs"},
 	faulty.RenewsForAnyone: {"linearizable"},
 	faulty.FastClock:       {"clock"},
-	faulty.DropsEntry:      {"digests", "linearizable", "stale-reads", "watch"}, // the node may exit before it reports a digest
-	faulty.DropsUnnoticed:  {"stale-reads", "watch"},                            // whichever reads that node first
+	// the node may exit before it reports a digest
+	faulty.DropsEntry:      {"digests", "linearizable", "stale-reads", "watch"},
+	faulty.DropsUnnoticed:  {"stale-reads", "watch"}, // whichever reads that node first
 	faulty.EarlyAck:        {"linearizable"},
 	faulty.ForgetsRequests: {"linearizable"},
 	faulty.FloorBack:       {"floor", "durability"},
@@ -114,7 +121,9 @@ func TestBrokenNodesAreCaught(t *testing.T) {
 			t.Parallel()
 			var r commandResult
 			caught := func() bool {
-				return slices.ContainsFunc(caughtBy[mode.Name], func(check string) bool { return strings.Contains(r.stdout, "  fail     "+check) })
+				return slices.ContainsFunc(caughtBy[mode.Name], func(check string) bool {
+					return strings.Contains(r.stdout, "  fail     "+check)
+				})
 			}
 			for seed := 5; seed < 5+maxSeeds && !caught(); seed++ {
 				r = chaosWith(t, t.Context(), "--broken", mode.Name, "--faults", "none", "--time", "5s", "--recovery", "2s",
@@ -133,7 +142,8 @@ func TestBrokenNodesAreCaught(t *testing.T) {
 func TestExcessiveClockDriftIsCaught(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
-	chaosWith(t, t.Context(), "--faults", "clock-beyond", "--time", "9s", "--seed", "2").expect(t, exitFail, "  fail     clock")
+	chaosWith(t, t.Context(), "--faults", "clock-beyond", "--time", "9s", "--seed", "2").
+		expect(t, exitFail, "  fail     clock")
 }
 
 // A run that is interrupted after its first fault still gets a verdict, and leaves no process behind.

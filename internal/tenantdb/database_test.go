@@ -163,7 +163,13 @@ func TestCheckpointsLimitTheWALAndNeverBlockARequest(t *testing.T) {
 				if err == nil {
 					done++
 				} else {
-					require.Greater(t, time.Since(began), maxQuietWait, "only a slow request may meet a checkpoint: %v", err)
+					require.Greater(
+						t,
+						time.Since(began),
+						maxQuietWait,
+						"only a slow request may meet a checkpoint: %v",
+						err,
+					)
 				}
 			}
 		})

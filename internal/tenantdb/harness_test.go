@@ -111,7 +111,11 @@ func withoutHistory(c *Config) { c.Retention = 0 }
 // acquire takes the key without telling its owner, as if that owner's clock had stopped.
 func (s *service) acquire(key string) *holder.Lease {
 	current, _ := s.cluster.Get(s.t.Context(), lease.GetRequest{Key: key})
-	_, _ = s.cluster.Release(s.t.Context(), lease.ReleaseRequest{Key: key, Owner: current.Record.Owner, Epoch: current.Record.Epoch})
+	_, _ = s.cluster.Release(s.t.Context(), lease.ReleaseRequest{
+		Key:   key,
+		Owner: current.Record.Owner,
+		Epoch: current.Record.Epoch,
+	})
 	h, err := holder.New(s.cluster, holder.Config{TTL: time.Hour, Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(s.t, err)
 	s.t.Cleanup(h.Close)

@@ -107,7 +107,8 @@ func TestRegistrationAllowsOneStorePerService(t *testing.T) {
 	other := s.store(Location{s.dir, "notes"})
 	require.NoError(t, other.Register(t.Context(), leasetest.NewMemory(lease.NewSystemClock())))
 	require.ErrorIs(t, other.Register(t.Context(), s.cluster), ErrWrongStore)
-	require.ErrorContains(t, s.store(Location{s.dir, "blog"}).Register(t.Context(), s.cluster), `belongs to the service "notes"`)
+	blog := s.store(Location{s.dir, "blog"})
+	require.ErrorContains(t, blog.Register(t.Context(), s.cluster), `belongs to the service "notes"`)
 }
 
 // The service moves to a copy of its store. Each registration adds a "stamp" object to the copy, which the original
@@ -286,12 +287,15 @@ func TestExportIsOrdinaryAndLitestreamReadsTheStore(t *testing.T) {
 	require.ErrorIs(t, err, fs.ErrExist)
 
 	options := litestream.RestoreOptions{OutputPath: request.Path + "2"}
-	require.NoError(t, litestream.NewReplicaWithClient(nil, file.NewReplicaClient(result.Replica)).Restore(t.Context(), options))
+	reader := litestream.NewReplicaWithClient(nil, file.NewReplicaClient(result.Replica))
+	require.NoError(t, reader.Restore(t.Context(), options))
 	require.Len(t, connect(t, options.OutputPath).notes(), 40)
 }
 
 func TestServiceOfRejectsKeysThatNoTenantHas(t *testing.T) {
-	for _, key := range []string{"acme", "/acme", "notes/", "notes/..", "notes/a/b", "notes/a b", "notes/a!b", "notes/%"} {
+	for _, key := range []string{
+		"acme", "/acme", "notes/", "notes/..", "notes/a/b", "notes/a b", "notes/a!b", "notes/%",
+	} {
 		_, err := ServiceOf(key)
 		require.Equal(t, lease.CodeInvalid, lease.CodeOf(err), key)
 	}

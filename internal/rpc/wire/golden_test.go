@@ -37,7 +37,9 @@ type golden struct {
 
 // message returns a golden message that read decodes to want.
 func message[M proto.Message, V any](name string, written M, read func(M) (V, error), want V) golden {
-	return golden{name: name, written: written, want: want, read: func(m proto.Message) (any, error) { return read(m.(M)) }}
+	return golden{name: name, written: written, want: want, read: func(m proto.Message) (any, error) {
+		return read(m.(M))
+	}}
 }
 
 // fieldsOnly returns a golden message without a decoder in package wire. Only its fields are compared.

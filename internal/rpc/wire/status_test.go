@@ -5,9 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -44,7 +44,8 @@ func TestTypedErrorsRoundTrip(t *testing.T) {
 		if !wire.IsServerStatus(failed) || wire.LeaderOf(failed) != leader {
 			t.Fatalf("%v has no reason or no leader hint", failed)
 		}
-		if got := wire.FailureFromProto(roundTrip(t, wire.FailureToProto(want)), wire.Mutates); !reflect.DeepEqual(want, got) {
+		got := wire.FailureFromProto(roundTrip(t, wire.FailureToProto(want)), wire.Mutates)
+		if !reflect.DeepEqual(want, got) {
 			t.Fatalf("inside a response: sent %#v\ngot  %#v", want, got)
 		}
 	})
@@ -54,25 +55,39 @@ func TestSentinelErrorsRoundTrip(t *testing.T) {
 	for _, c := range []struct {
 		err, want error
 		effect    wire.Effect
-		code      codes.Code
 	}{
-		{lease.ErrUnavailable, lease.ErrUnavailable, wire.Mutates, codes.Unavailable},
-		{lease.ErrUnavailable, lease.ErrUnavailable, wire.Reads, codes.Unavailable},
-		{lease.ErrOutcomeUnknown, lease.ErrOutcomeUnknown, wire.Mutates, codes.Unavailable},
-		{lease.ErrOutcomeUnknown, lease.ErrUnavailable, wire.Reads, codes.Unavailable},
-		{fmt.Errorf("%w: %w", lease.ErrUnavailable, lease.ErrOutcomeUnknown), lease.ErrOutcomeUnknown, wire.Mutates, codes.Unavailable},
-		{fmt.Errorf("%w: %w", &lease.HeldError{}, lease.ErrOutcomeUnknown), lease.ErrOutcomeUnknown, wire.Mutates, codes.Unavailable},
-		{fmt.Errorf("%w: %w", lease.ErrUnavailable, context.DeadlineExceeded), lease.ErrUnavailable, wire.Mutates, codes.Unavailable},
+		{err: lease.ErrUnavailable, effect: wire.Mutates, want: lease.ErrUnavailable},
+		{err: lease.ErrUnavailable, effect: wire.Reads, want: lease.ErrUnavailable},
+		{err: lease.ErrOutcomeUnknown, effect: wire.Mutates, want: lease.ErrOutcomeUnknown},
+		{err: lease.ErrOutcomeUnknown, effect: wire.Reads, want: lease.ErrUnavailable},
+		{
+			err:    fmt.Errorf("%w: %w", lease.ErrUnavailable, lease.ErrOutcomeUnknown),
+			effect: wire.Mutates,
+			want:   lease.ErrOutcomeUnknown,
+		},
+		{
+			err:    fmt.Errorf("%w: %w", &lease.HeldError{}, lease.ErrOutcomeUnknown),
+			effect: wire.Mutates,
+			want:   lease.ErrOutcomeUnknown,
+		},
+		{
+			err:    fmt.Errorf("%w: %w", lease.ErrUnavailable, context.DeadlineExceeded),
+			effect: wire.Mutates,
+			want:   lease.ErrUnavailable,
+		},
 	} {
 		sentErr := fmt.Errorf("acquire %q: %w", "k", c.err)
 		failed := overTheWire(sentErr)
-		for _, got := range []error{wire.FromCall(failed, c.effect), wire.FailureFromProto(wire.FailureToProto(sentErr), c.effect)} {
+		for _, got := range []error{
+			wire.FromCall(failed, c.effect),
+			wire.FailureFromProto(wire.FailureToProto(sentErr), c.effect),
+		} {
 			if !errors.Is(got, c.want) || lease.CodeOf(got) != lease.CodeOf(c.want) || got.Error() != sentErr.Error() {
 				t.Errorf("sent %v, got %v, want %v with the same text", sentErr, got, c.want)
 			}
 		}
-		if got := status.Code(failed); got != c.code {
-			t.Errorf("%v has code %v, want %v", sentErr, got, c.code)
+		if got := status.Code(failed); got != codes.Unavailable {
+			t.Errorf("%v has code %v, want %v", sentErr, got, codes.Unavailable)
 		}
 	}
 }
@@ -118,14 +133,25 @@ func TestStatusWithoutReasonIsConservative(t *testing.T) {
 		if wire.IsServerStatus(failed) {
 			t.Errorf("%v is treated as a leasenode status", failed)
 		}
-		if got := wire.FromCall(failed, wire.Mutates); !errors.Is(got, lease.ErrOutcomeUnknown) || errors.Is(got, lease.ErrUnavailable) || !errors.Is(got, failed) {
-			t.Errorf("FromCall(%v, Mutates) = %v, want ErrOutcomeUnknown with the cause", failed, got)
-		}
-		if got := wire.FromCall(failed, wire.Reads); !errors.Is(got, lease.ErrUnavailable) || errors.Is(got, lease.ErrOutcomeUnknown) {
-			t.Errorf("FromCall(%v, Reads) = %v, want ErrUnavailable", failed, got)
-		}
+
+		ofMutation := wire.FromCall(failed, wire.Mutates)
+		assert.ErrorIs(t, ofMutation, lease.ErrOutcomeUnknown)
+		assert.NotErrorIs(t, ofMutation, lease.ErrUnavailable)
+		assert.ErrorIs(t, ofMutation, failed, "the cause is kept")
+
+		ofRead := wire.FromCall(failed, wire.Reads)
+		assert.ErrorIs(t, ofRead, lease.ErrUnavailable)
+		assert.NotErrorIs(t, ofRead, lease.ErrOutcomeUnknown)
 	}
-	for _, f := range []*leasepb.Failure{nil, {}, {Reason: "OF_A_NEWER_SERVER"}, {Reason: "LEASE_HELD"}, {Reason: "LEASE_LOST"}, {Reason: "EXHAUSTED"}, {Reason: "LEASE_LOST", Record: &leasepb.Lease{Key: "k", RemainingMs: -1}}} {
+	for _, f := range []*leasepb.Failure{
+		nil,
+		{},
+		{Reason: "OF_A_NEWER_SERVER"},
+		{Reason: "LEASE_HELD"},
+		{Reason: "LEASE_LOST"},
+		{Reason: "EXHAUSTED"},
+		{Reason: "LEASE_LOST", Record: &leasepb.Lease{Key: "k", RemainingMs: -1}},
+	} {
 		if got := wire.FailureFromProto(f, wire.Mutates); !errors.Is(got, lease.ErrOutcomeUnknown) {
 			t.Errorf("FailureFromProto(%v) = %v, want ErrOutcomeUnknown", f, got)
 		}
@@ -138,7 +164,10 @@ func TestContextErrorsArePreserved(t *testing.T) {
 		status.Error(codes.DeadlineExceeded, "too late"): context.DeadlineExceeded,
 		context.DeadlineExceeded:                         context.DeadlineExceeded,
 	} {
-		for effect, is := range map[wire.Effect]error{wire.Mutates: lease.ErrOutcomeUnknown, wire.Reads: lease.ErrUnavailable} {
+		for effect, is := range map[wire.Effect]error{
+			wire.Mutates: lease.ErrOutcomeUnknown,
+			wire.Reads:   lease.ErrUnavailable,
+		} {
 			if got := wire.FromCall(failed, effect); !errors.Is(got, want) || !errors.Is(got, is) {
 				t.Errorf("FromCall(%v) = %v, want %v and %v", failed, got, want, is)
 			}
@@ -157,9 +186,10 @@ func TestForwardedStatusIsUnchanged(t *testing.T) {
 func TestStatusWithInvalidUTF8IsSent(t *testing.T) {
 	failed := overTheWire(&lease.ExhaustedError{Resource: "epochs", Limit: 5, Key: "\xff"})
 	var exhausted *lease.ExhaustedError
-	if err := wire.FromCall(failed, wire.Mutates); !errors.As(err, &exhausted) || exhausted.Limit != 5 || strings.Contains(err.Error(), "\xff") {
-		t.Errorf("FromCall = %v, want an ExhaustedError with limit 5 in valid UTF-8", err)
-	}
+	err := wire.FromCall(failed, wire.Mutates)
+	require.ErrorAs(t, err, &exhausted)
+	assert.EqualValues(t, 5, exhausted.Limit)
+	assert.NotContains(t, err.Error(), "\xff")
 }
 
 func FuzzFromCall(f *testing.F) {

@@ -52,8 +52,13 @@ func TestRecordsResultsAndPagesRoundTrip(t *testing.T) {
 		require.Equal(t, page, gotPage)
 
 		history := lease.HistoryPage{NextPageToken: page.NextPageToken, Entries: []lease.HistoryEntry{{
-			Index: rapid.Uint64().Draw(t, "index"), Op: lease.Op(rapid.IntRange(1, 4).Draw(t, "op")), Key: a.Record.Key, Owner: a.Record.Owner,
-			Epoch: a.Record.Epoch, At: a.Now, Wall: time.UnixMilli(rapid.Int64Range(1, 1<<42).Draw(t, "wall")).UTC(),
+			Index: rapid.Uint64().Draw(t, "index"),
+			Op:    lease.Op(rapid.IntRange(1, 4).Draw(t, "op")),
+			Key:   a.Record.Key,
+			Owner: a.Record.Owner,
+			Epoch: a.Record.Epoch,
+			At:    a.Now,
+			Wall:  time.UnixMilli(rapid.Int64Range(1, 1<<42).Draw(t, "wall")).UTC(),
 		}}}
 		gotHistory, err := wire.HistoryPageFromProto(roundTrip(t, wire.HistoryPageToProto(history)))
 		require.NoError(t, err)
@@ -63,10 +68,14 @@ func TestRecordsResultsAndPagesRoundTrip(t *testing.T) {
 
 func TestRequestsRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
+		names := rapid.StringMatching(`[a-z]{1,9}`)
+		values := rapid.StringMatching(`[a-z]{0,9}`)
 		acquire := lease.AcquireRequest{
-			Key: rapid.StringMatching(`[a-zé/]{1,20}`).Draw(t, "key"), Owner: "o", RequestID: rapid.StringMatching(`[a-z]{0,20}`).Draw(t, "request id"),
+			Key:        rapid.StringMatching(`[a-zé/]{1,20}`).Draw(t, "key"),
+			Owner:      "o",
+			RequestID:  rapid.StringMatching(`[a-z]{0,20}`).Draw(t, "request id"),
 			TTL:        time.Duration(rapid.Int64Range(100, 86400000).Draw(t, "ttl")) * time.Millisecond,
-			Attributes: rapid.MapOfN(rapid.StringMatching(`[a-z]{1,9}`), rapid.StringMatching(`[a-z]{0,9}`), 1, 5).Draw(t, "attributes"),
+			Attributes: rapid.MapOfN(names, values, 1, 5).Draw(t, "attributes"),
 		}
 		p, err := wire.AcquireToProto(acquire)
 		require.NoError(t, err)
@@ -74,7 +83,12 @@ func TestRequestsRoundTrip(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, acquire.Mutation(), m)
 
-		renew := lease.RenewRequest{Key: acquire.Key, Owner: "o", Epoch: rapid.Uint64Range(1, lease.MaxEpoch).Draw(t, "epoch"), TTL: acquire.TTL}
+		renew := lease.RenewRequest{
+			Key:   acquire.Key,
+			Owner: "o",
+			Epoch: rapid.Uint64Range(1, lease.MaxEpoch).Draw(t, "epoch"),
+			TTL:   acquire.TTL,
+		}
 		rp, err := wire.RenewToProto(renew)
 		require.NoError(t, err)
 		m, err = wire.RenewFromProto(roundTrip(t, rp))
@@ -101,7 +115,13 @@ func TestReadRequestsRoundTrip(t *testing.T) {
 		require.Equal(t, get, gotGet)
 
 		size := rapid.IntRange(1, lease.MaxPageSize).Draw(t, "size")
-		list := lease.ListRequest{Prefix: rapid.StringN(0, 9, -1).Draw(t, "prefix"), Selection: lease.Selection(rapid.IntRange(0, 1).Draw(t, "selection")), Consistency: consistency, PageSize: size, PageToken: "t"}
+		list := lease.ListRequest{
+			Prefix:      rapid.StringN(0, 9, -1).Draw(t, "prefix"),
+			Selection:   lease.Selection(rapid.IntRange(0, 1).Draw(t, "selection")),
+			Consistency: consistency,
+			PageSize:    size,
+			PageToken:   "t",
+		}
 		lp, err := wire.ListToProto(list)
 		require.NoError(t, err)
 		gotList, err := wire.ListFromProto(roundTrip(t, lp))
@@ -122,7 +142,12 @@ func TestRemainingIsRoundedDownForAHolderAndUpForAReader(t *testing.T) {
 		remaining time.Duration
 		down, up  int32
 	}{
-		{0, 0, 0}, {1, 0, 1}, {time.Millisecond - 1, 0, 1}, {time.Millisecond, 1, 1}, {time.Millisecond + 1, 1, 2}, {lease.MaxTTL, 86400000, 86400000},
+		{remaining: 0, down: 0, up: 0},
+		{remaining: 1, down: 0, up: 1},
+		{remaining: time.Millisecond - 1, down: 0, up: 1},
+		{remaining: time.Millisecond, down: 1, up: 1},
+		{remaining: time.Millisecond + 1, down: 1, up: 2},
+		{remaining: lease.MaxTTL, down: 86400000, up: 86400000},
 	} {
 		a := lease.Result{Remaining: c.remaining}
 		if got := wire.MutationResultToProto(a).GetRemainingMs(); got != c.down {
@@ -131,10 +156,12 @@ func TestRemainingIsRoundedDownForAHolderAndUpForAReader(t *testing.T) {
 		if got := wire.ReadResultToProto(a).GetRemainingMs(); got != c.up {
 			t.Errorf("read: %v is %d ms, want %d", c.remaining, got, c.up)
 		}
-		if got := wire.FailureToProto(&lease.HeldError{Remaining: c.remaining}).GetRecord().GetRemainingMs(); got != c.up {
+		got := wire.FailureToProto(&lease.HeldError{Remaining: c.remaining}).GetRecord().GetRemainingMs()
+		if got != c.up {
 			t.Errorf("rejection: %v is %d ms, want %d", c.remaining, got, c.up)
 		}
-		if got := wire.ListPageToProto(lease.ListPage{Results: []lease.Result{a}}).GetLeases()[0].GetRemainingMs(); got != c.up {
+		got = wire.ListPageToProto(lease.ListPage{Results: []lease.Result{a}}).GetLeases()[0].GetRemainingMs()
+		if got != c.up {
 			t.Errorf("listing: %v is %d ms, want %d", c.remaining, got, c.up)
 		}
 	}
@@ -149,7 +176,13 @@ func TestOverflowIsRejected(t *testing.T) {
 		_, err = wire.RenewFromProto(&leasepb.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TtlMs: ttl})
 		wantInvalid(t, err, "ttl")
 	}
-	for _, ttl := range []time.Duration{1, time.Second + 1, -1, 1500 * time.Microsecond, (1<<32 + 1000) * time.Millisecond} {
+	for _, ttl := range []time.Duration{
+		1,
+		time.Second + 1,
+		-1,
+		1500 * time.Microsecond,
+		(1<<32 + 1000) * time.Millisecond,
+	} {
 		_, err := wire.AcquireToProto(lease.AcquireRequest{Key: "k", Owner: "o", TTL: ttl})
 		wantInvalid(t, err, "ttl")
 		_, err = wire.RenewToProto(lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: ttl})

@@ -170,7 +170,12 @@ func TestRequestDecodingIsStrict(t *testing.T) {
 	if len(calls.called) > 0 || calls.inFlight != 0 {
 		t.Errorf("invalid requests made the calls %v, want none", calls.called)
 	}
-	if _, f := serve(handler, "/v1/renew", `{"key": "a\"1234567890123456789", "epoch": "9223372036854775807", "ttl_ms": "1000"}`); f.Error.Reason != "" {
+	_, f := serve(
+		handler,
+		"/v1/renew",
+		`{"key": "a\"1234567890123456789", "epoch": "9223372036854775807", "ttl_ms": "1000"}`,
+	)
+	if f.Error.Reason != "" {
 		t.Errorf("valid request: %+v, want no error", f)
 	}
 
@@ -218,10 +223,12 @@ func TestFailures(t *testing.T) {
 		}
 	}
 
-	if w, f := serve(newHandler(t, &fakeCalls{err: errors.New("a bug")}), "/v1/lease?key=k", ""); w.Code != http.StatusServiceUnavailable || f.Error.Reason != "UNAVAILABLE" {
+	w, f := serve(newHandler(t, &fakeCalls{err: errors.New("a bug")}), "/v1/lease?key=k", "")
+	if w.Code != http.StatusServiceUnavailable || f.Error.Reason != "UNAVAILABLE" {
 		t.Errorf("failed read: %d, %+v, want 503 UNAVAILABLE", w.Code, f)
 	}
-	if w, f := serve(newHandler(t, &fakeCalls{}), "/v1/release", strings.Repeat(" ", 1<<20+1)); w.Code != http.StatusRequestEntityTooLarge || f.Error.Reason != "EXHAUSTED" {
+	w, f = serve(newHandler(t, &fakeCalls{}), "/v1/release", strings.Repeat(" ", 1<<20+1))
+	if w.Code != http.StatusRequestEntityTooLarge || f.Error.Reason != "EXHAUSTED" {
 		t.Errorf("a request that is too large: %d, %+v, want 413 EXHAUSTED", w.Code, f)
 	}
 }
@@ -295,7 +302,9 @@ func TestOrigins(t *testing.T) {
 	}
 
 	preflight := func(r *http.Request) { r.Method = http.MethodOptions }
-	if w, _ := serve(handler, "/v1/release", "", preflight, header("Origin", trusted)); w.Code != http.StatusNoContent || !strings.Contains(w.Header().Get("Access-Control-Allow-Headers"), "Authorization") {
+	w, _ := serve(handler, "/v1/release", "", preflight, header("Origin", trusted))
+	if w.Code != http.StatusNoContent ||
+		!strings.Contains(w.Header().Get("Access-Control-Allow-Headers"), "Authorization") {
 		t.Errorf("preflight from a trusted origin: %d, %v, want 204 allowing Authorization", w.Code, w.Header())
 	}
 

@@ -85,7 +85,8 @@ func (c *cluster) startLoad(name string, workers int) *load {
 	for w := range workers {
 		l.done.Go(func() {
 			owner := fmt.Sprintf("%s-%d", name, w)
-			pace := time.NewTicker(testsize.Pick(15*time.Millisecond, 50*time.Millisecond)) // leave CPU time for the nodes
+			// leave CPU time for the nodes
+			pace := time.NewTicker(testsize.Pick(15*time.Millisecond, 50*time.Millisecond))
 			defer pace.Stop()
 			for n := 0; ctx.Err() == nil; n++ {
 				<-pace.C
@@ -112,7 +113,11 @@ func (l *load) acquire(ctx context.Context, client *client.Client, req lease.Acq
 	case err == nil:
 		l.record(result.Record)
 		if strings.HasSuffix(req.Key, "contended") {
-			_, _ = client.Release(call, lease.ReleaseRequest{Key: req.Key, Owner: req.Owner, Epoch: result.Record.Epoch})
+			_, _ = client.Release(call, lease.ReleaseRequest{
+				Key:   req.Key,
+				Owner: req.Owner,
+				Epoch: result.Record.Epoch,
+			})
 		}
 	case !held && !lost && !errors.Is(err, lease.ErrOutcomeUnknown) && !errors.Is(err, lease.ErrUnavailable):
 		l.t.Errorf("acquire %q: %v", req.Key, err)
@@ -168,7 +173,8 @@ func (c *cluster) checkDurable(acked map[string]lease.Record) {
 		got := result.Record
 		// A higher epoch is fine: it is a later grant whose response did not arrive.
 		if err != nil || got.Epoch < want.Epoch || got.Epoch == want.Epoch && got.Owner != want.Owner {
-			c.T.Errorf("%q was granted to %q at epoch %d, and is now %q at epoch %d, %v", key, want.Owner, want.Epoch, got.Owner, got.Epoch, err)
+			c.T.Errorf("%q was granted to %q at epoch %d, and is now %q at epoch %d, %v",
+				key, want.Owner, want.Epoch, got.Owner, got.Epoch, err)
 		}
 	}
 }

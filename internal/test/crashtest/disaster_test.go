@@ -28,17 +28,26 @@ func TestDisasters(t *testing.T) {
 		short    bool // whether it runs under -short
 		sections []string
 	}{
-		{"restores", recoverByRestores, true, []string{docSave, docAllDisks, docMostDisks, docWrong, docNoBackup, docFinish, docHoldOff, docTestBackup}},
-		{"rehearsal", rehearseRecovery, false, []string{docRehearse}},
-		{"lost disk", recoverLostDisk, false, []string{docReplace}},
-		{"epoch floor", recoverWithEpochFloor, false, []string{docFloor}},
-		{"rolled-back minority", recoverRolledBackMinority, false, []string{docMinority}},
-		{"rolled-back majority", recoverRolledBackMajority, true, []string{docMostDisks}},
-		{"new addresses", recoverAtNewAddresses, true, []string{docMove}},
-		{"corrupt state file", recoverCorruptState, false, []string{docCorruption}},
-		{"diverged node", recoverDivergedNode, false, []string{docDiverged, docReplace}},
+		{
+			name:  "restores",
+			run:   recoverByRestores,
+			short: true,
+			sections: []string{
+				docSave, docAllDisks, docMostDisks, docWrong, docNoBackup, docFinish, docHoldOff, docTestBackup,
+			},
+		},
+		{name: "rehearsal", run: rehearseRecovery, sections: []string{docRehearse}},
+		{name: "lost disk", run: recoverLostDisk, sections: []string{docReplace}},
+		{name: "epoch floor", run: recoverWithEpochFloor, sections: []string{docFloor}},
+		{name: "rolled-back minority", run: recoverRolledBackMinority, sections: []string{docMinority}},
+		{name: "rolled-back majority", run: recoverRolledBackMajority, short: true, sections: []string{docMostDisks}},
+		{name: "new addresses", run: recoverAtNewAddresses, short: true, sections: []string{docMove}},
+		{name: "corrupt state file", run: recoverCorruptState, sections: []string{docCorruption}},
+		{name: "diverged node", run: recoverDivergedNode, sections: []string{docDiverged, docReplace}},
 	} {
-		maps.DeleteFunc(unclaimed, func(section string, _ []string) bool { return slices.Contains(p.sections, section) })
+		maps.DeleteFunc(unclaimed, func(section string, _ []string) bool {
+			return slices.Contains(p.sections, section)
+		})
 		t.Run(p.name, func(t *testing.T) {
 			if testing.Short() && !p.short {
 				t.Skip("runs without -short")
@@ -160,7 +169,8 @@ func startReplicas(c *cluster) *replicas {
 	var done sync.WaitGroup
 	for w := range workers {
 		done.Go(func() {
-			pace := time.NewTicker(testsize.Pick(time.Millisecond, 100*time.Millisecond)) // leave CPU time for the nodes
+			// leave CPU time for the nodes
+			pace := time.NewTicker(testsize.Pick(time.Millisecond, 100*time.Millisecond))
 			defer pace.Stop()
 			for n := w; ctx.Err() == nil; n += workers {
 				if n >= int(r.keys.Load()) {
@@ -171,7 +181,10 @@ func startReplicas(c *cluster) *replicas {
 			}
 		})
 	}
-	c.T.Cleanup(func() { stop(); done.Wait() })
+	c.T.Cleanup(func() {
+		stop()
+		done.Wait()
+	})
 	return r
 }
 
@@ -189,7 +202,8 @@ func (r *replicas) own(ctx context.Context, key, owner string) {
 		_, err = client.Release(ctx, lease.ReleaseRequest{Key: key, Owner: owner, Epoch: result.Record.Epoch})
 	}
 	switch code := lease.CodeOf(err); code {
-	case "", lease.CodeHeld, lease.CodeLost, lease.CodeUnavailable, lease.CodeOutcomeUnknown, lease.CodeRestoring, lease.CodeWrongCluster:
+	case "", lease.CodeHeld, lease.CodeLost, lease.CodeUnavailable,
+		lease.CodeOutcomeUnknown, lease.CodeRestoring, lease.CodeWrongCluster:
 	default:
 		r.T.Errorf("acquire and release of %s = %v, want nil or a retryable error", key, err)
 	}

@@ -78,8 +78,9 @@ func startFaulty(t *testing.T) (*cluster, *load, int) {
 	c.Command = func(i int) proccluster.Command {
 		n := c.Nodes[i]
 		return proccluster.Command{
-			Path: os.Args[0], Args: []string{n.ID, n.DataDir, n.PeerAddr, n.APIAddr, c.Peers, c.LogStores[i%len(c.LogStores)]},
-			Env: append(os.Environ(), nodeEnv+"=1"),
+			Path: os.Args[0],
+			Args: []string{n.ID, n.DataDir, n.PeerAddr, n.APIAddr, c.Peers, c.LogStores[i%len(c.LogStores)]},
+			Env:  append(os.Environ(), nodeEnv+"=1"),
 		}
 	}
 	c.StartAll()

@@ -58,12 +58,17 @@ func (c *cluster) startWriters(n int) *writers {
 	client := c.Dial()
 	for i := range n {
 		w.done.Go(func() {
-			pace := time.NewTicker(testsize.Pick(2*time.Millisecond, 20*time.Millisecond)) // leave CPU time for the nodes
+			// leave CPU time for the nodes
+			pace := time.NewTicker(testsize.Pick(2*time.Millisecond, 20*time.Millisecond))
 			defer pace.Stop()
 			for k := 0; ctx.Err() == nil; k++ {
 				<-pace.C
 				call, cancel := context.WithTimeout(ctx, 10*time.Second)
-				_, err := client.Acquire(call, lease.AcquireRequest{Key: fmt.Sprintf("%p/%d/%d", w, i, k), Owner: "o", TTL: time.Hour})
+				_, err := client.Acquire(call, lease.AcquireRequest{
+					Key:   fmt.Sprintf("%p/%d/%d", w, i, k),
+					Owner: "o",
+					TTL:   time.Hour,
+				})
 				cancel()
 				if err == nil {
 					w.mu.Lock()
@@ -134,16 +139,20 @@ func TestFailover(t *testing.T) {
 			}
 			var gaps []time.Duration
 			initial := c.countInLogs(campaignMessage)
+			withoutTimeout := func() int { return c.countInLogs(campaignMessage) - initial }
 			// On an overloaded host, the election timeout may occasionally fire first.
-			tooManyTimeouts := func() bool { return tc.signal == syscall.SIGKILL && c.countInLogs(campaignMessage)-initial < (n+1)/2 }
-			for len(gaps) < n || tooManyTimeouts() && len(gaps) < n+10 {
+			// So half of n must avoid it, and there are extra failovers to get there.
+			const maxExtra = 10
+			tooManyTimeouts := func() bool { return tc.signal == syscall.SIGKILL && withoutTimeout() < (n+1)/2 }
+			for len(gaps) < n || (tooManyTimeouts() && len(gaps) < n+maxExtra) {
 				gaps = append(gaps, c.failover(w, tc.signal))
 				c.AwaitAgreement()
 			}
 			logQuantiles(t, tc.name, gaps)
-			t.Logf("%d leaders were replaced without a timeout", c.countInLogs(campaignMessage)-initial)
+			t.Logf("%d leaders were replaced without a timeout", withoutTimeout())
 			if tooManyTimeouts() {
-				t.Errorf("of %d leaders that were killed only %d were replaced without a timeout", len(gaps), c.countInLogs(campaignMessage)-initial)
+				t.Errorf("of %d leaders that were killed only %d were replaced without a timeout",
+					len(gaps), withoutTimeout())
 			}
 		})
 	}

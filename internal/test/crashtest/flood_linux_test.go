@@ -75,12 +75,19 @@ func TestFloodFencesNoOtherIdentity(t *testing.T) {
 		t.Skip("a flood starves other tests: make test-flood runs it alone")
 	}
 	for _, kind := range []string{"acquire", "wait", "renew", "batch", "list", "history", "watch", "connect"} {
-		t.Run(kind, func(t *testing.T) { testFlood(t, flood{kind, 128, *floodTime, victimTTL}) })
+		t.Run(kind, func(t *testing.T) {
+			testFlood(t, flood{kind: kind, callsMiB: 128, duration: *floodTime, ttl: victimTTL})
+		})
 	}
 	// The default budget admits far more waiting acquires, which take several seconds to build up. With so many
 	// stacks to scan, a garbage collection can stall a node that has half a core for longer than a TTL of 3 s allows.
 	t.Run("backlog", func(t *testing.T) {
-		testFlood(t, flood{"wait", 1024, max(*floodTime, 10*time.Second), 5 * time.Second})
+		testFlood(t, flood{
+			kind:     "wait",
+			callsMiB: 1024,
+			duration: max(*floodTime, 10*time.Second),
+			ttl:      5 * time.Second,
+		})
 	})
 }
 
@@ -97,6 +104,8 @@ func testFlood(t *testing.T, f flood) {
 	var measured sync.WaitGroup
 	defer measured.Wait()
 	measured.Go(func() { t.Logf("with the flood: %s", probe(f.duration)) })
+
+	// A new client connects after three quarters of the flood.
 	peaks := map[string]int{}
 	c.sampleMemory(peaks, f.duration*3/4)
 	newClient := c.Dial()
@@ -106,7 +115,9 @@ func testFlood(t *testing.T, f flood) {
 	results := stop()
 	t.Logf("the flooder's results: %v; peak MiB: %v", results, peaks)
 	// A node may serve a flood so slowly that no response is complete yet.
-	if len(results) == 0 && peaks["leasenode_call_bytes"] < f.callsMiB/16 || results["InvalidArgument"]+results["Unauthenticated"]+results["PermissionDenied"] > 0 {
+	noSignOfFlood := len(results) == 0 && peaks["leasenode_call_bytes"] < f.callsMiB/16
+	rejectedEarly := results["InvalidArgument"] + results["Unauthenticated"] + results["PermissionDenied"]
+	if noSignOfFlood || rejectedEarly > 0 {
 		t.Error("the flood did not reach the handlers")
 	}
 	for name, limit := range f.memoryLimits() {
@@ -138,14 +149,21 @@ func startSharedCluster(t *testing.T, f flood, policy string, flags ...string) s
 	t.Setenv("GOMEMLIMIT", fmt.Sprint(f.memoryMiB()*9/10, "MiB")) // as in a container with that limit
 	a := c.newAuthority()
 	config, err := tlsConfig(a.dir, "client")
-	require.NoError(t, errors.Join(err, certs.Issue(a.dir, certs.Request{Name: "flooder"}, time.Now()), os.WriteFile(a.path("policy.yaml"), []byte(policy), 0o600)))
+	require.NoError(t, err)
+	require.NoError(t, certs.Issue(a.dir, certs.Request{Name: "flooder"}, time.Now()))
+	require.NoError(t, os.WriteFile(a.path("policy.yaml"), []byte(policy), 0o600))
 	c.Options = a.options()
 	c.Flags = func(node int) []string {
-		return slices.Concat(a.flags(c.Nodes[node].ID), []string{"--policy", a.path("policy.yaml"), "--calls-mib", fmt.Sprint(f.callsMiB)}, flags)
+		return slices.Concat(a.flags(c.Nodes[node].ID), []string{
+			"--policy", a.path("policy.yaml"),
+			"--calls-mib", fmt.Sprint(f.callsMiB),
+		}, flags)
 	}
 	c.StartAll()
 	c.AwaitServing()
-	return sharedCluster{c, f, a.dir, &http.Client{Transport: &http.Transport{TLSClientConfig: config, DisableCompression: true}, Timeout: time.Minute}}
+	transport := &http.Transport{TLSClientConfig: config, DisableCompression: true}
+	scraper := &http.Client{Transport: transport, Timeout: time.Minute}
+	return sharedCluster{cluster: c, flood: f, certDir: a.dir, http: scraper}
 }
 
 // startFlood returns when the flood begins. stop returns the flooder's results by gRPC code.
@@ -155,14 +173,21 @@ func (c sharedCluster) startFlood(f floodSpec) (stop func() map[string]int) {
 	f.CertDir = c.certDir
 	f.Nodes = c.Nodes
 	spec, err := json.Marshal(f)
-	out, outErr := os.Create(filepath.Join(c.T.TempDir(), "results"))
+	require.NoError(c.T, err)
+	out, err := os.Create(filepath.Join(c.T.TempDir(), "results"))
+	require.NoError(c.T, err)
 	// One processor: the flooder competes with the nodes for this machine.
 	cmd.Env = append(os.Environ(), "GOMAXPROCS=1", "GOMEMLIMIT=off", floodEnv+"="+string(spec))
 	cmd.Stdout = out
 	cmd.Stderr = os.Stderr
-	_, inErr := cmd.StdinPipe()
-	require.NoError(c.T, errors.Join(err, inErr, outErr, cmd.Start(), out.Close()))
-	kill := sync.OnceFunc(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
+	_, err = cmd.StdinPipe() // the flooder exits when its input ends
+	require.NoError(c.T, err)
+	require.NoError(c.T, cmd.Start())
+	require.NoError(c.T, out.Close())
+	kill := sync.OnceFunc(func() {
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+	})
 	c.T.Cleanup(kill)
 	lines := func() []string {
 		text, err := os.ReadFile(out.Name())
@@ -187,7 +212,11 @@ func (c sharedCluster) startFlood(f floodSpec) (stop func() map[string]int) {
 func (c sharedCluster) holdLeases() (holders []*holder.Holder) {
 	c.T.Helper()
 	for i := range victimHolders {
-		h, err := holder.New(c.Dial(), holder.Config{Owner: fmt.Sprint("replica-", i), TTL: c.flood.ttl, Logger: slog.New(slog.DiscardHandler)})
+		h, err := holder.New(c.Dial(), holder.Config{
+			Owner:  fmt.Sprint("replica-", i),
+			TTL:    c.flood.ttl,
+			Logger: slog.New(slog.DiscardHandler),
+		})
 		require.NoError(c.T, err)
 		c.T.Cleanup(h.Close)
 		holders = append(holders, h)
@@ -222,7 +251,12 @@ func (c sharedCluster) latencyProbe() func(time.Duration) string {
 			due := began.Add(time.Duration(i) * interval)
 			time.Sleep(time.Until(due))
 			renewed.Go(func() {
-				_, errs[i] = store.Renew(ctx, lease.RenewRequest{Key: key, Owner: owner, Epoch: granted.Record.Epoch, TTL: time.Hour})
+				_, errs[i] = store.Renew(ctx, lease.RenewRequest{
+					Key:   key,
+					Owner: owner,
+					Epoch: granted.Record.Epoch,
+					TTL:   time.Hour,
+				})
 				took[i] = time.Since(due).Round(100 * time.Microsecond)
 			})
 		}
@@ -232,7 +266,8 @@ func (c sharedCluster) latencyProbe() func(time.Duration) string {
 		}
 		slowestAt := time.Duration(slices.Index(took, slices.Max(took))) * interval
 		slices.Sort(took)
-		return fmt.Sprintf("p50 %v, p99 %v, slowest %v at %v", took[len(took)/2], took[len(took)*99/100], took[len(took)-1], slowestAt)
+		return fmt.Sprintf("p50 %v, p99 %v, slowest %v at %v",
+			took[len(took)/2], took[len(took)*99/100], took[len(took)-1], slowestAt)
 	}
 }
 

@@ -75,7 +75,8 @@ func tlsConfig(dir, identity string) (*tls.Config, error) {
 	ca, err := os.ReadFile(filepath.Join(dir, certs.CAFile))
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca)
-	return &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: roots, ServerName: "127.0.0.1"}, errors.Join(pairErr, err)
+	config := &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: roots, ServerName: "127.0.0.1"}
+	return config, errors.Join(pairErr, err)
 }
 
 func (f *flooder) start(spec string) (err error) {
@@ -135,11 +136,16 @@ func repeat(n int, do func(i int)) {
 
 // dial returns a connection on which the node has responded.
 func (f *flooder) dial(addr string) (*grpc.ClientConn, error) {
-	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(credentials.NewTLS(f.tls)), grpc.WithDefaultCallOptions(grpc.WaitForReady(f.Kind != "connect")))
+	conn, err := grpc.NewClient(
+		"passthrough:///"+addr,
+		grpc.WithTransportCredentials(credentials.NewTLS(f.tls)),
+		grpc.WithDefaultCallOptions(grpc.WaitForReady(f.Kind != "connect")),
+	)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := healthpb.NewHealthClient(conn).Check(context.Background(), &healthpb.HealthCheckRequest{}); err != nil {
+	_, err = healthpb.NewHealthClient(conn).Check(context.Background(), &healthpb.HealthCheckRequest{})
+	if err != nil {
 		_ = conn.Close()
 		return nil, err
 	}
@@ -156,7 +162,11 @@ func (f *flooder) acquireKeys(workers int) error {
 		endpoints = append(endpoints, n.APIAddr)
 	}
 	cert, private := certs.Paths(f.CertDir, "flooder")
-	store, err := client.Dial(endpoints, client.WithTLS(client.TLSFiles{Cert: cert, Key: private, CA: filepath.Join(f.CertDir, certs.CAFile)}))
+	store, err := client.Dial(endpoints, client.WithTLS(client.TLSFiles{
+		Cert: cert,
+		Key:  private,
+		CA:   filepath.Join(f.CertDir, certs.CAFile),
+	}))
 	if err != nil {
 		return err
 	}
@@ -168,7 +178,12 @@ func (f *flooder) acquireKeys(workers int) error {
 	for i := range workers {
 		done.Go(func() {
 			for key := i; key < floodKeys && errs[i] == nil; key += workers {
-				_, errs[i] = store.Acquire(ctx, lease.AcquireRequest{Key: string(floodKey(key)), Owner: "holder", TTL: time.Hour, Attributes: f.attributes})
+				_, errs[i] = store.Acquire(ctx, lease.AcquireRequest{
+					Key:        string(floodKey(key)),
+					Owner:      "holder",
+					TTL:        time.Hour,
+					Attributes: f.attributes,
+				})
 			}
 		})
 	}
@@ -188,12 +203,19 @@ func (f *flooder) call(stub leasepb.LeaseServiceClient, caller int) (err error) 
 	id := fmt.Sprint(rand.Int64())
 	prefix := "flooder/"
 	stale := caller%2 == 1
-	acquire := &leasepb.AcquireRequest{Key: floodKey(rand.Int()), Owner: id, RequestId: id, TtlMs: 1000, Attributes: f.attributes}
+	acquire := &leasepb.AcquireRequest{
+		Key:        floodKey(rand.Int()),
+		Owner:      id,
+		RequestId:  id,
+		TtlMs:      1000,
+		Attributes: f.attributes,
+	}
 	switch f.Kind {
 	case "acquire":
 		_, err = stub.Acquire(ctx, acquire)
 	case "wait": // for free and held keys, with and without the claim to have waited
-		acquire.WaitMs, acquire.WaitedMs = int32(lease.MaxPoll.Milliseconds()), int32(caller%2)*int32(lease.MaxWait.Milliseconds())
+		acquire.WaitMs = int32(lease.MaxPoll.Milliseconds())
+		acquire.WaitedMs = int32(caller%2) * int32(lease.MaxWait.Milliseconds())
 		acquire.TtlMs = lease.PollsPerTTL * acquire.WaitMs
 		if caller%4 < 2 {
 			acquire.Key = floodKey(rand.N(floodKeys))

@@ -52,7 +52,10 @@ func (a authority) options() []client.Option {
 func (a authority) flags(id string) []string {
 	cert, key := certs.Paths(a.dir, id)
 	ca := a.path(certs.CAFile)
-	return []string{"--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--peer-tls-cert", cert, "--peer-tls-key", key, "--peer-tls-ca", ca}
+	return []string{
+		"--tls-cert", cert, "--tls-key", key, "--tls-ca", ca,
+		"--peer-tls-cert", cert, "--peer-tls-key", key, "--peer-tls-ca", ca,
+	}
 }
 
 // replace overwrites file with the concatenation of the given files.
@@ -99,12 +102,18 @@ func (c *cluster) startRenewals(n int) *renewals {
 		granted, err := store.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Hour, RequestID: key})
 		require.NoError(c.T, err)
 		r.wg.Go(func() {
-			pace := time.NewTicker(testsize.Pick(10*time.Millisecond, 100*time.Millisecond)) // leave CPU time for the nodes
+			// leave CPU time for the nodes
+			pace := time.NewTicker(testsize.Pick(10*time.Millisecond, 100*time.Millisecond))
 			defer pace.Stop()
 			for ctx.Err() == nil {
 				<-pace.C
 				call, cancel := context.WithTimeout(ctx, time.Minute)
-				_, err := store.Renew(call, lease.RenewRequest{Key: key, Owner: owner, Epoch: granted.Record.Epoch, TTL: time.Hour})
+				_, err := store.Renew(call, lease.RenewRequest{
+					Key:   key,
+					Owner: owner,
+					Epoch: granted.Record.Epoch,
+					TTL:   time.Hour,
+				})
 				cancel()
 				if err != nil && ctx.Err() == nil {
 					c.T.Errorf("Renew() = %v, want nil", err)
@@ -177,7 +186,8 @@ func TestCARotationDoesNotInterruptRenewals(t *testing.T) {
 	}
 	c.Eventually("the connections of the former CA are closed", func(context.Context) bool {
 		logs := c.Run(0).Output() + c.Run(1).Output() + c.Run(2).Output() // either side may be first
-		return strings.Contains(logs, "no longer trusted: certificate=client") && strings.Contains(logs, "no longer trusted: certificate=peer")
+		return strings.Contains(logs, "no longer trusted: certificate=client") &&
+			strings.Contains(logs, "no longer trusted: certificate=peer")
 	})
 	r.await(c)
 	for node := range c.Nodes {

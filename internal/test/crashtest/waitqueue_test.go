@@ -61,7 +61,12 @@ func (l *queueLoad) end() {
 // wait acquires and releases the key until ctx is done.
 func (l *queueLoad) wait(ctx context.Context, client *client.Client, owner string) {
 	for ctx.Err() == nil {
-		result, err := client.Acquire(ctx, lease.AcquireRequest{Key: queueKey, Owner: owner, TTL: 4 * time.Second, Wait: lease.MaxWait})
+		result, err := client.Acquire(ctx, lease.AcquireRequest{
+			Key:   queueKey,
+			Owner: owner,
+			TTL:   4 * time.Second,
+			Wait:  lease.MaxWait,
+		})
 		if ctx.Err() != nil {
 			return
 		}
@@ -194,7 +199,9 @@ func TestWaitQueueIsFairAcrossFailovers(t *testing.T) {
 		c.Start(leader)
 		c.AwaitAgreement()
 		if (kill+1)%round == 0 {
-			c.Eventually("every owner has had another grant", func(context.Context) bool { return len(l.starved(grants)) == 0 })
+			c.Eventually("every owner has had another grant", func(context.Context) bool {
+				return len(l.starved(grants)) == 0
+			})
 			grants = l.grantCounts()
 		}
 	}
@@ -208,7 +215,8 @@ func TestWaitQueueIsFairAcrossFailovers(t *testing.T) {
 	})
 	l.end()
 	l.check(waiters)
-	t.Logf("%d grants, %d acknowledged, in %v; slowest failover: %v", len(l.granted), len(l.acked), took.Round(time.Millisecond), slowest.Round(time.Millisecond))
+	t.Logf("%d grants, %d acknowledged, in %v; slowest failover: %v",
+		len(l.granted), len(l.acked), took.Round(time.Millisecond), slowest.Round(time.Millisecond))
 }
 
 // check compares the acknowledged grants with the watch events, and limits the gaps.

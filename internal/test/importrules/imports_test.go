@@ -29,8 +29,10 @@ type pkg struct {
 
 func packages(t *testing.T) []pkg {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "go", "list", "-f", `{{if .GoFiles}}{{.ImportPath}} {{.Name}} {{join .Deps " "}}{{end}}`, "./...")
-	cmd.Dir, cmd.Stderr = root, t.Output()
+	const format = `{{if .GoFiles}}{{.ImportPath}} {{.Name}} {{join .Deps " "}}{{end}}`
+	cmd := exec.CommandContext(t.Context(), "go", "list", "-f", format, "./...")
+	cmd.Dir = root
+	cmd.Stderr = t.Output()
 	out, err := cmd.Output()
 	if err != nil {
 		t.Fatalf("go list: %v", err)
@@ -66,7 +68,8 @@ func violations(p pkg) []string {
 			found = append(found, fmt.Sprintf("%s depends on %s, which is in a higher layer", p.path, dep))
 		}
 		if isShared(p.path) && match(serverLayers(), dep) >= 0 && dep != "api/leasepb" {
-			found = append(found, fmt.Sprintf("%s must not depend on %s: internal is below the server's layers", p.path, dep))
+			found = append(found, fmt.Sprintf("%s must not depend on %s: internal is below the server's layers",
+				p.path, dep))
 		}
 		for _, b := range bans() {
 			if match(b.packages, p.path) >= 0 && match(b.forbidden, dep) >= 0 {
@@ -132,7 +135,8 @@ func TestInternalPackagesAreShared(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		if entry.IsDir() && name != "." && (entry.Name()[0] == '.' || entry.Name() == "node_modules" || entry.Name() == "testdata") {
+		if entry.IsDir() && name != "." &&
+			(entry.Name()[0] == '.' || entry.Name() == "node_modules" || entry.Name() == "testdata") {
 			return fs.SkipDir
 		}
 		if filepath.Ext(name) != ".go" {

@@ -135,7 +135,7 @@ func (a attack) http2(r route) []byte {
 		{"content-type", r.contentType},
 	}, a.headers...)
 
-	for id := uint32(1); id < 2000 && out.Len() < 2<<20; id += 2 {
+	for id := uint32(1); id < 2000 && out.Len() < 2<<20; id += 2 { // a client's streams have odd IDs
 		for _, h := range headers {
 			_ = encoder.WriteField(hpack.HeaderField{Name: h[0], Value: h[1]})
 		}
@@ -292,6 +292,62 @@ func (n *pipeNode) anonymousTLS() *tls.Config {
 	return config
 }
 
+// attackTarget is one protocol on one port of a node.
+type attackTarget struct {
+	addr    string
+	alpn    []string // the protocols that the TLS handshake offers
+	encode  func(attack, route) []byte
+	routes  []route
+	guarded route // one that authenticates, if any
+}
+
+func attackTargets(t *testing.T) []attackTarget {
+	web := webRoutes(t)
+	methods := grpcRoutes()
+	listLeases := route{method: "GET", path: "/v1/leases"}
+	both := []string{"h2", "http/1.1"}
+	return []attackTarget{
+		{addr: pipeAPI, alpn: []string{"http/1.1"}, encode: attack.http1, routes: web, guarded: listLeases},
+		{addr: pipeAPI, alpn: both, encode: attack.http2, routes: web, guarded: listLeases},
+		{addr: pipeAPI, alpn: []string{"h2"}, encode: attack.http2, routes: methods, guarded: methods[0]},
+		{addr: pipeAPI, alpn: both, encode: attack.http2, routes: methods, guarded: methods[0]},
+		{
+			addr:    pipeMetrics,
+			alpn:    both,
+			encode:  attack.http1,
+			routes:  routesIn(t, "node/http.go", muxPattern),
+			guarded: route{method: "GET", path: "/debug/pprof/unknown"},
+		},
+		{addr: pipePeer, encode: attack.http2, routes: methods[:1]}, // the handshake fails
+	}
+}
+
+// checkAuthenticatedBurst checks that the node does not slow down a client with a valid token.
+func (n *pipeNode) checkAuthenticatedBurst(target attackTarget, config *tls.Config) {
+	user := attack{
+		headers: [][2]string{{"authorization", "Bearer secret"}, {"padding", strings.Repeat("X", 5000)}},
+		reads:   true,
+	}
+	conn := tls.Client(n.dial(target.addr), config)
+	began := time.Now()
+	require.NoError(n.t, conn.Handshake())
+	go func() { _, _ = io.Copy(io.Discard, conn) }() // the bubble waits for it
+	_, err := conn.Write(target.encode(user, target.guarded))
+	require.NoError(n.t, err)
+	require.Less(n.t, time.Since(began), time.Second, "time for a burst with a token at %s %v",
+		target.addr, target.alpn)
+	_ = conn.NetConn().Close()
+}
+
+// unfinishedClientHello returns the first 48 KiB of a TLS ClientHello of 64 KiB.
+func unfinishedClientHello() []byte {
+	recordHeader := []byte{0x16, 3, 1, 0x40, 0} // a handshake record, TLS 1.0, 16 KiB
+	helloHeader := []byte{1, 0, 0xff, 0xff}     // a ClientHello, 64 KiB
+	padding := make([]byte, 16<<10-len(helloHeader))
+	return bytes.Repeat(slices.Concat(recordHeader, helloHeader, padding), 3)
+}
+
+// A client without credentials tries every attack on every target. None may cost the node much memory or CPU time.
 // The measurements cover the whole process, so the test must not be parallel.
 func TestAnonymousConnectionCostIsBounded(t *testing.T) {
 	if testing.Short() {
@@ -301,47 +357,15 @@ func TestAnonymousConnectionCostIsBounded(t *testing.T) {
 		n := startPipeNode(t, nil)
 		defer n.Close()
 
-		for addr := range n.ports { // 48 KiB of a ClientHello of 64 KiB
-			record := append([]byte{0x16, 3, 1, 0x40, 0, 1, 0, 0xff, 0xff}, make([]byte, 16<<10-4)...)
-			attack{}.check(t, "unfinished TLS at "+addr, n.dial(addr), bytes.Repeat(record, 3))
+		for addr := range n.ports {
+			attack{}.check(t, "unfinished TLS at "+addr, n.dial(addr), unfinishedClientHello())
 		}
 
-		for _, target := range []struct {
-			addr    string
-			alpn    []string
-			encode  func(attack, route) []byte
-			routes  []route
-			guarded route // one that authenticates
-		}{
-			{pipeAPI, []string{"http/1.1"}, attack.http1, webRoutes(t), route{method: "GET", path: "/v1/leases"}},
-			{pipeAPI, []string{"h2", "http/1.1"}, attack.http2, webRoutes(t), route{method: "GET", path: "/v1/leases"}},
-			{pipeAPI, []string{"h2"}, attack.http2, grpcRoutes(), grpcRoutes()[0]},
-			{pipeAPI, []string{"h2", "http/1.1"}, attack.http2, grpcRoutes(), grpcRoutes()[0]},
-			{
-				pipeMetrics,
-				[]string{"h2", "http/1.1"},
-				attack.http1,
-				routesIn(t, "node/http.go", muxPattern),
-				route{method: "GET", path: "/debug/pprof/unknown"},
-			},
-			{pipePeer, nil, attack.http2, grpcRoutes()[:1], route{}}, // the handshake fails
-		} {
+		for _, target := range attackTargets(t) {
 			config := n.anonymousTLS()
 			config.NextProtos = target.alpn
 			if target.guarded != (route{}) {
-				user := attack{
-					headers: [][2]string{{"authorization", "Bearer secret"}, {"padding", strings.Repeat("X", 5000)}},
-					reads:   true,
-				}
-				conn := tls.Client(n.dial(target.addr), config)
-				began := time.Now()
-				require.NoError(t, conn.Handshake())
-				go func() { _, _ = io.Copy(io.Discard, conn) }() // the bubble waits for it
-				_, err := conn.Write(target.encode(user, target.guarded))
-				require.NoError(t, err)
-				require.Less(t, time.Since(began), time.Second, "time for a burst with a token at %s %v",
-					target.addr, target.alpn)
-				_ = conn.NetConn().Close()
+				n.checkAuthenticatedBurst(target, config)
 			}
 
 			for name, a := range attacks() {

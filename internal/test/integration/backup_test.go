@@ -1,7 +1,6 @@
 package integration_test
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
 	"encoding/base64"
@@ -10,10 +9,12 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -28,34 +29,12 @@ import (
 // interruption.
 func TestBackupAndRestore(t *testing.T) {
 	// Not parallel: the load would starve other clusters into elections.
+	const largeKeys = 240      // more than fit in one restore step
+	const keys = largeKeys + 3 // and one for each node
 	old := startCluster(t, 3)
 	writer := old.dial()
-	const keys = 240
-	var path string
-	for i := range 3 {
-		key := fmt.Sprintf("latest-%d", i)
-		if _, err := writer.Acquire(old.within(time.Minute), lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Hour}); err != nil {
-			t.Fatal(err)
-		}
-		path = filepath.Join(t.TempDir(), "backup")
-		s, err := backup.Save(path, func(w io.Writer) error { return old.dialOnly(i).Backup(old.within(time.Minute), w) })
-		if err != nil || s.Keys != uint64(i+1) || s.Node != old.Peers[i].ID {
-			t.Fatalf("Save() from %s = %+v, %v, want all keys from that node", old.Peers[i].ID, s, err)
-		}
-	}
-	// Write more than fits in one restore step.
-	var writers sync.WaitGroup
-	for first := range 30 {
-		writers.Go(func() {
-			for i := first; i < keys; i += 30 {
-				req := lease.AcquireRequest{Key: fmt.Sprintf("key-%04d", i), Owner: "o", TTL: time.Hour, Attributes: map[string]string{"padding": string(bytes.Repeat([]byte("x"), 3000))}}
-				if _, err := writer.Acquire(old.within(time.Minute), req); err != nil {
-					t.Error(err)
-				}
-			}
-		})
-	}
-	writers.Wait()
+	path := old.checkBackupOfEachNode(writer)
+	old.acquireLargeKeys(writer, largeKeys)
 	_, err := backup.Save(path, func(w io.Writer) error { return writer.Backup(old.within(time.Minute), w) })
 	require.NoError(t, err)
 
@@ -63,9 +42,11 @@ func TestBackupAndRestore(t *testing.T) {
 	holdOff := time.Duration(0)
 	now := time.Now()
 	restore, err := backup.Prepare(path, backup.Options{HoldOff: &holdOff, Now: now})
-	if err != nil || restore.Keys != keys+3 {
+	if err != nil || restore.Keys != keys {
 		t.Fatalf("Prepare() = %+v, %v, want all keys", restore, err)
 	}
+
+	// The first attempt loses its leader before step 2, and is interrupted before step 3.
 	steps := 0
 	errInterrupted := errors.New("interrupted")
 	hooked := hookedClient{c.dial(), func() error {
@@ -80,25 +61,73 @@ func TestBackupAndRestore(t *testing.T) {
 		}
 		return nil
 	}}
-	if _, err := restore.Run(c.within(time.Minute), hooked, func(lease.RestoreProgress) {}); !errors.Is(err, errInterrupted) {
+	_, err = restore.Run(c.within(time.Minute), hooked, func(lease.RestoreProgress) {})
+	if !errors.Is(err, errInterrupted) {
 		t.Fatalf("Run() = %v, want the interruption", err)
 	}
-	if _, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "new", Owner: "o", TTL: time.Second}); lease.CodeOf(err) != lease.CodeRestoring {
+	_, err = c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "new", Owner: "o", TTL: time.Second})
+	if lease.CodeOf(err) != lease.CodeRestoring {
 		t.Errorf("Acquire() during the restore = %v, want RESTORING", err)
 	}
 	if err := c.dial().Backup(c.within(time.Minute), io.Discard); lease.CodeOf(err) != lease.CodeRestoring {
 		t.Errorf("Backup() during the restore = %v, want RESTORING", err)
 	}
+
+	// The second attempt finishes. All epochs then continue from the time of the restore, in microseconds.
 	progress, err := restore.Run(c.within(time.Minute), c.dial(), func(lease.RestoreProgress) {})
-	if err != nil || !progress.Finished || progress.Keys != keys+3 {
-		t.Fatalf("Run() = %+v, %v, want all keys restored", progress, err)
-	}
+	require.NoError(t, err)
+	require.True(t, progress.Finished)
+	require.EqualValues(t, keys, progress.Keys)
 	for _, key := range []string{"key-0239", "new"} {
-		result, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Second})
+		result, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{
+			Key:   key,
+			Owner: "o",
+			TTL:   time.Second,
+		})
 		if want := uint64(now.UnixMicro()) + 1; err != nil || result.Record.Epoch != want {
 			t.Errorf("Acquire(%q) = epoch %d, %v, want %d", key, result.Record.Epoch, err, want)
 		}
 	}
+}
+
+// checkBackupOfEachNode acquires a new key for each node of an empty cluster, and checks that the node's next
+// backup has it. It returns the path of the last backup.
+func (c *cluster) checkBackupOfEachNode(writer *client.Client) (path string) {
+	c.t.Helper()
+	for i, p := range c.Peers {
+		req := lease.AcquireRequest{Key: fmt.Sprintf("latest-%d", i), Owner: "o", TTL: time.Hour}
+		_, err := writer.Acquire(c.within(time.Minute), req)
+		require.NoError(c.t, err)
+
+		path = filepath.Join(c.t.TempDir(), "backup")
+		summary, err := backup.Save(path, func(w io.Writer) error {
+			return c.dialOnly(i).Backup(c.within(time.Minute), w)
+		})
+		require.NoError(c.t, err, "backup of %s", p.ID)
+		require.EqualValues(c.t, i+1, summary.Keys, "keys in the backup of %s", p.ID)
+		require.Equal(c.t, p.ID, summary.Node)
+	}
+	return path
+}
+
+// acquireLargeKeys acquires n keys of about 3 kB each, named "key-0000" and so on.
+func (c *cluster) acquireLargeKeys(writer *client.Client, n int) {
+	const concurrency = 30
+	var writers sync.WaitGroup
+	for first := range concurrency {
+		writers.Go(func() {
+			for i := first; i < n; i += concurrency {
+				_, err := writer.Acquire(c.within(time.Minute), lease.AcquireRequest{
+					Key:        fmt.Sprintf("key-%04d", i),
+					Owner:      "o",
+					TTL:        time.Hour,
+					Attributes: map[string]string{"padding": strings.Repeat("x", 3000)},
+				})
+				assert.NoError(c.t, err)
+			}
+		})
+	}
+	writers.Wait()
 }
 
 // hookedClient is a client that runs a hook before each restore step.
@@ -123,10 +152,16 @@ func TestBackupsAreLimitedToOnePerNode(t *testing.T) {
 	var writers sync.WaitGroup
 	for i := range 300 { // more than the connection can buffer
 		writers.Go(func() { // concurrently, so that they share log entries
-			random := make([]byte, 2925)
-			_, _ = rand.Read(random) // never fails
+			random := make([]byte, 2925) // 3,900 bytes in base64
+			_, _ = rand.Read(random)     // never fails
 			attributes := map[string]string{"a": base64.StdEncoding.EncodeToString(random)}
-			if _, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: fmt.Sprint(i), Owner: "o", TTL: time.Hour, Attributes: attributes}); err != nil {
+			_, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{
+				Key:        fmt.Sprint(i),
+				Owner:      "o",
+				TTL:        time.Hour,
+				Attributes: attributes,
+			})
+			if err != nil {
 				t.Error(err)
 			}
 		})
@@ -165,43 +200,68 @@ func TestEvictAndRetire(t *testing.T) {
 	begin := c.currentPosition(follower)
 	result, err := follower.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
 	require.NoError(t, err)
-	evicted, err := follower.Evict(c.within(time.Minute), lease.EvictRequest{Key: "k", Epoch: 1, Mode: lease.EvictAtEnd, By: "ops"})
-	if err != nil || !evicted.Record.Evicted || evicted.Record.LeaseUntil != result.Record.LeaseUntil {
-		t.Fatalf("Evict() = %+v, %v, want an evicted lease with the same expiry", evicted, err)
-	}
+
+	// A graceful eviction stops renewals, but the key stays held, so it cannot be retired.
+	evicted, err := follower.Evict(c.within(time.Minute), lease.EvictRequest{
+		Key:   "k",
+		Epoch: 1,
+		Mode:  lease.EvictAtEnd,
+		By:    "ops",
+	})
+	require.NoError(t, err)
+	require.True(t, evicted.Record.Evicted)
+	require.Equal(t, result.Record.LeaseUntil, evicted.Record.LeaseUntil)
 	if lost, ok := errors.AsType[*lease.LostError](renewOnce(c, follower)); !ok || !lost.Record.Evicted {
 		t.Errorf("Renew() = %v, want an evicted lease", lost)
 	}
-	if outcomes, err := follower.Retire(c.within(time.Minute), lease.RetireRequest{Keys: []string{"k"}, Mode: lease.RetireFree}); err != nil || lease.CodeOf(outcomes[0].Err) != lease.CodeHeld {
+	outcomes, err := follower.Retire(c.within(time.Minute), lease.RetireRequest{
+		Keys: []string{"k"},
+		Mode: lease.RetireFree,
+	})
+	if err != nil || lease.CodeOf(outcomes[0].Err) != lease.CodeHeld {
 		t.Errorf("Retire() of a held key = %v, %v, want LEASE_HELD", outcomes, err)
 	}
+
+	// An immediate eviction frees the key.
 	_, err = follower.Evict(c.within(time.Minute), lease.EvictRequest{Key: "k", Epoch: 1, Mode: lease.EvictNow})
 	require.NoError(t, err)
-	outcomes, err := follower.Retire(c.within(time.Minute), lease.RetireRequest{Keys: []string{"k", "", "never"}, Mode: lease.RetireFree, By: "ops"})
-	if err != nil || outcomes[0].Err != nil || !outcomes[0].Result.Changed || lease.CodeOf(outcomes[1].Err) != lease.CodeInvalid || outcomes[2].Err != nil || outcomes[2].Result.Changed {
-		t.Fatalf("Retire() = %+v, %v, want changed, invalid, unchanged", outcomes, err)
-	}
-	var kinds []lease.EventKind
+	outcomes, err = follower.Retire(c.within(time.Minute), lease.RetireRequest{
+		Keys: []string{"k", "", "never"},
+		Mode: lease.RetireFree,
+		By:   "ops",
+	})
+	require.NoError(t, err)
+	freeKey, emptyKey, unknownKey := outcomes[0], outcomes[1], outcomes[2]
+	require.NoError(t, freeKey.Err)
+	require.True(t, freeKey.Result.Changed)
+	require.Equal(t, lease.CodeInvalid, lease.CodeOf(emptyKey.Err))
+	require.NoError(t, unknownKey.Err)
+	require.False(t, unknownKey.Result.Changed)
+
+	want := []string{`acquired by ""`, `evicted by "ops"`, `evicted by ""`, `retired by "ops"`}
+	var events []string
 	for update, err := range follower.Watch(c.within(time.Minute), lease.WatchRequest{Key: "k", After: begin}) {
 		require.NoError(t, err)
 		for _, e := range update.Events {
-			kinds = append(kinds, e.Kind)
-			if wantBy := map[int]string{2: "ops", 4: "ops"}[len(kinds)]; e.By != wantBy {
-				t.Errorf("%v by %q, want %q", e.Kind, e.By, wantBy)
-			}
+			events = append(events, fmt.Sprintf("%v by %q", e.Kind, e.By))
 		}
-		if len(kinds) >= 4 {
+		if len(events) >= len(want) {
 			break
 		}
 	}
-	if fmt.Sprint(kinds) != "[acquired evicted evicted retired]" {
-		t.Errorf("events = %v, want acquired, evicted twice, retired", kinds)
-	}
+	assert.Equal(t, want, events)
+
 	page, err := follower.History(c.within(time.Minute), lease.HistoryRequest{})
-	if err != nil || len(page.Entries) != 1 || page.Entries[0].Op != lease.OpRetire || page.Entries[0].By != "ops" {
-		t.Errorf("History() = %+v, %v, want only the retirement", page, err)
-	}
-	granted, err := follower.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
+	require.NoError(t, err)
+	require.Len(t, page.Entries, 1, "only the retirement remains in the history")
+	assert.Equal(t, lease.OpRetire, page.Entries[0].Op)
+	assert.Equal(t, "ops", page.Entries[0].By)
+
+	granted, err := follower.Acquire(c.within(time.Minute), lease.AcquireRequest{
+		Key:   "k",
+		Owner: "o",
+		TTL:   time.Minute,
+	})
 	require.NoError(t, err)
 	require.EqualValues(t, 2, granted.Record.Epoch, "a retired epoch is not reused")
 }

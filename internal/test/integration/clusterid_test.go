@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/admin/backup"
@@ -25,6 +26,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
+
+// restoreJump is how far a restore raises the epochs. A higher epoch was therefore granted after a restore.
+const restoreJump = 1000
 
 // site is a fixed address that hosts successive single-node clusters.
 type site struct {
@@ -72,7 +76,7 @@ func (s *site) backup() (path string) {
 }
 
 func (s *site) restore(path string) {
-	r, err := backup.Prepare(path, backup.Options{Now: time.Now(), Jump: 1000, HoldOff: new(time.Duration)})
+	r, err := backup.Prepare(path, backup.Options{Now: time.Now(), Jump: restoreJump, HoldOff: new(time.Duration)})
 	require.NoError(s.t, err)
 	_, err = r.Run(s.ctx, s.Client(nil), func(lease.RestoreProgress) {})
 	require.NoError(s.t, err)
@@ -91,6 +95,11 @@ func (s *site) replace() (restore func()) {
 	return func() { s.restore(path) }
 }
 
+func (s *site) replaceAndRestore() {
+	restore := s.replace()
+	restore()
+}
+
 func (s *site) acquire(c *client.Client, key string) error {
 	_, err := c.Acquire(s.ctx, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Hour})
 	return err
@@ -107,9 +116,14 @@ func (s *site) holder(c *client.Client) (_ *holder.Holder, awaitLog func(text st
 	require.NoError(s.t, err)
 	h, err := holder.New(c, holder.Config{Owner: "h", TTL: time.Hour, Logger: slog.New(slog.NewTextHandler(log, nil))})
 	require.NoError(s.t, err)
-	s.t.Cleanup(func() { h.Close(); _ = log.Close() })
+	s.t.Cleanup(func() {
+		h.Close()
+		_ = log.Close()
+	})
 	return h, func(text string) {
-		polltest.Eventually(s.t, time.Minute, "a log line with "+text, func() bool { return strings.Contains(string(read(s.t, log.Name())), text) })
+		polltest.Eventually(s.t, time.Minute, "a log line with "+text, func() bool {
+			return strings.Contains(string(read(s.t, log.Name())), text)
+		})
 	}
 }
 
@@ -119,14 +133,17 @@ func (s *site) run(h *holder.Holder, key string) (awaitRestored func()) {
 	var err error
 	running.Go(func() {
 		err = h.Run(s.ctx, key, func(_ context.Context, l *holder.Lease) error {
-			if l.Epoch() <= 1000 {
+			if l.Epoch() <= restoreJump {
 				return errors.New("accepted a grant from before the restore")
 			}
 			return nil
 		})
 	})
 	s.t.Cleanup(running.Wait)
-	return func() { running.Wait(); require.NoError(s.t, err) }
+	return func() {
+		running.Wait()
+		require.NoError(s.t, err)
+	}
 }
 
 func TestClusterIDMismatchIsRejectedOnEveryTransport(t *testing.T) {
@@ -137,7 +154,12 @@ func TestClusterIDMismatchIsRejectedOnEveryTransport(t *testing.T) {
 	c := other.Client(nil, client.WithClusterID(want.Expected))
 	_, unary := c.List(own.ctx, lease.ListRequest{})
 	_, admin := c.ChangeSettings(own.ctx, map[string]uint64{"max-keys": 5})
-	_, wait := c.Acquire(own.ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Hour, Wait: 20 * time.Millisecond})
+	_, wait := c.Acquire(own.ctx, lease.AcquireRequest{
+		Key:   "k",
+		Owner: "o",
+		TTL:   time.Hour,
+		Wait:  20 * time.Millisecond,
+	})
 	for name, err := range map[string]error{
 		"unary": unary, "admin": admin, "wait": wait, "call stream": own.acquire(c, "k"),
 		"watch": tryWatch(own.ctx, c, lease.WatchRequest{Sync: true}), "backup": c.Backup(own.ctx, io.Discard),
@@ -156,15 +178,15 @@ func TestClusterIDMismatchIsRejectedOnEveryTransport(t *testing.T) {
 	for _, test := range []struct {
 		path, id string
 		status   int
-		index    bool
+		hasIndex bool
 	}{
-		{"leases", "", 200, true},
-		{"leases", want.Actual, 200, true},
-		{"leases?stale=true", want.Actual, 200, false},
-		{"leases", want.Expected, 412, false},
-		{"leases", "not an ID", 400, false},
-		{"watch", want.Actual, 200, false},
-		{"watch", want.Expected, 412, false},
+		{path: "leases", id: "", status: http.StatusOK, hasIndex: true},
+		{path: "leases", id: want.Actual, status: http.StatusOK, hasIndex: true},
+		{path: "leases?stale=true", id: want.Actual, status: http.StatusOK},
+		{path: "leases", id: want.Expected, status: http.StatusPreconditionFailed},
+		{path: "leases", id: "not an ID", status: http.StatusBadRequest},
+		{path: "watch", id: want.Actual, status: http.StatusOK},
+		{path: "watch", id: want.Expected, status: http.StatusPreconditionFailed},
 	} {
 		req, err := http.NewRequestWithContext(own.ctx, http.MethodGet, "http://"+other.APIs[0]+"/v1/"+test.path, nil)
 		require.NoError(t, err)
@@ -173,12 +195,14 @@ func TestClusterIDMismatchIsRejectedOnEveryTransport(t *testing.T) {
 		resp, err := http.DefaultClient.Do(req)
 		require.NoError(t, err)
 		_ = resp.Body.Close()
-		if resp.StatusCode != test.status || resp.Header.Get(wire.ClusterHeader) != want.Actual || (resp.Header.Get(wire.IndexHeader) != "") != test.index {
-			t.Errorf("%+v: GET = %s with headers %v, want status %d and cluster ID %s", test, resp.Status, resp.Header, test.status, want.Actual)
-		}
+		assert.Equal(t, test.status, resp.StatusCode, "%+v", test)
+		assert.Equal(t, want.Actual, resp.Header.Get(wire.ClusterHeader), "%+v", test)
+		assert.Equal(t, test.hasIndex, resp.Header.Get(wire.IndexHeader) != "", "index header of %+v", test)
 	}
 }
 
+// Clients reject a new cluster at the same address until it is restored from a backup of theirs. Then they
+// follow it, and reject the original cluster if it returns.
 func TestClientsFollowRestoresForwardOnly(t *testing.T) {
 	t.Parallel()
 	s := startSite(t)
@@ -197,11 +221,11 @@ func TestClientsFollowRestoresForwardOnly(t *testing.T) {
 	awaitLog("belongs to cluster " + s.id() + ", but the client expects cluster " + first)
 	restore()
 	awaitRestored()
-	if result, err, _ := observed(); err != nil || result.Record.Epoch <= 1000 {
+	if result, err, _ := observed(); err != nil || result.Record.Epoch <= restoreJump {
 		t.Errorf("observed %+v, %v, want the restored record", result, err)
 	}
 
-	s.replace()()
+	s.replaceAndRestore()
 	require.NoError(t, s.get(s.Client(nil, client.WithClusterID(first)))) // two restores behind
 
 	s.revert(original)
@@ -210,6 +234,8 @@ func TestClientsFollowRestoresForwardOnly(t *testing.T) {
 	}
 }
 
+// The node restarts from an old copy of its data. A holder that has seen later entries trusts none of its
+// leases, even those in the copy, and acquires nothing until the cluster is restored.
 func TestHolderFencesAllLeasesAfterARollback(t *testing.T) {
 	t.Parallel()
 	s := startSite(t)
@@ -238,10 +264,12 @@ func TestHolderFencesAllLeasesAfterARollback(t *testing.T) {
 	awaitLog("was rolled back")
 	awaitRestored := s.run(h, "k")
 	require.NoError(t, s.acquire(s.Client(nil), "unsent")) // the cluster still serves others
-	s.replace()()
+	s.replaceAndRestore()
 	awaitRestored()
 }
 
+// A client remembers a rollback while the cluster is down and after its restart. It recovers when another of
+// its endpoints has a restored successor.
 func TestRollbackOutlastsAnOutageAndEndsAtAnyEndpoint(t *testing.T) {
 	t.Parallel()
 	old := startSite(t)
@@ -275,5 +303,7 @@ func TestRollbackOutlastsAnOutageAndEndsAtAnyEndpoint(t *testing.T) {
 		t.Fatalf("Get() after the restart = %v, want ROLLED_BACK", err)
 	}
 	successor.restore(old.backup())
-	polltest.Eventually(t, 15*time.Second, "the client to follow while the old cluster runs", func() bool { return old.get(c) == nil })
+	polltest.Eventually(t, 15*time.Second, "the client to follow while the old cluster runs", func() bool {
+		return old.get(c) == nil
+	})
 }

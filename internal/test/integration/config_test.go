@@ -2,7 +2,6 @@ package integration_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -18,25 +17,44 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+func validNodeConfig() node.Config {
+	return node.Config{
+		ID:       "n1",
+		DataDir:  "d",
+		PeerAddr: "10.0.0.1:7101",
+		APIAddr:  "10.0.0.1:7201",
+		Cluster:  []node.Peer{{ID: "n1", Addr: "10.0.0.1:7101"}},
+	}
+}
+
 func TestWildcardAddressCannotBeAdvertised(t *testing.T) {
 	validate := func(change func(*node.Config)) error {
-		cfg := node.Config{ID: "n1", DataDir: "d", PeerAddr: "10.0.0.1:7101", APIAddr: "10.0.0.1:7201", Cluster: []node.Peer{{ID: "n1", Addr: "10.0.0.1:7101"}}}
+		cfg := validNodeConfig()
 		change(&cfg)
 		return cfg.Validate()
 	}
 	for _, host := range []string{"0.0.0.0", "[::]", "[::ffff:0.0.0.0]"} {
 		for flag, change := range map[string]func(*node.Config){
-			"peer-addr": func(c *node.Config) { c.PeerAddr = host + ":7101"; c.Cluster[0].Addr = c.PeerAddr },
-			"api-addr":  func(c *node.Config) { c.APIAddr = host + ":7201" },
-			"cluster":   func(c *node.Config) { c.Cluster = append(c.Cluster, node.Peer{ID: "n2", Addr: host + ":1"}) },
+			"peer-addr": func(c *node.Config) {
+				c.PeerAddr = host + ":7101"
+				c.Cluster[0].Addr = c.PeerAddr
+			},
+			"api-addr": func(c *node.Config) { c.APIAddr = host + ":7201" },
+			"cluster":  func(c *node.Config) { c.Cluster = append(c.Cluster, node.Peer{ID: "n2", Addr: host + ":1"}) },
 		} {
 			err := validate(change)
-			if err == nil || !strings.Contains(err.Error(), flag+`: "`+host) || !strings.Contains(err.Error(), "--peer-listen and --api-listen") {
-				t.Errorf("Validate() with %s on %s = %v, want a rejection that suggests the listen flags", flag, host, err)
+			if err == nil || !strings.Contains(err.Error(), flag+`: "`+host) ||
+				!strings.Contains(err.Error(), "--peer-listen and --api-listen") {
+				t.Errorf("Validate() with %s on %s = %v, want a rejection that suggests the listen flags",
+					flag, host, err)
 			}
 		}
 	}
-	err := validate(func(c *node.Config) { c.PeerListen, c.APIListen, c.MetricsAddr = "0.0.0.0:7101", "[::]:7201", ":1" })
+	err := validate(func(c *node.Config) {
+		c.PeerListen = "0.0.0.0:7101"
+		c.APIListen = "[::]:7201"
+		c.MetricsAddr = ":1"
+	})
 	if err != nil {
 		t.Errorf("Validate() with wildcard listen addresses = %v, want nil", err)
 	}
@@ -48,7 +66,8 @@ func TestInitRejectsEvenMemberCount(t *testing.T) {
 		c := newCluster(t, n)
 		c.startEmpty(0)
 		_, err := c.dial(0).Init(c.within(time.Minute), lease.InitRequest{})
-		if err == nil || !strings.Contains(err.Error(), "cluster: lists") || !strings.Contains(err.Error(), "list 1, 3 or 5") {
+		if err == nil || !strings.Contains(err.Error(), "cluster: lists") ||
+			!strings.Contains(err.Error(), "list 1, 3 or 5") {
 			t.Errorf("Init() with %d nodes = %v, want a rejection", n, err)
 		}
 		identity, err := peer.ReadIdentity(c.Config(0).DataDir)
@@ -87,9 +106,17 @@ func (c *cluster) writeMembership(settings fsm.Settings) {
 // The message is deterministic, and follows the order of the fields.
 func TestValidateReportsAllErrors(t *testing.T) {
 	cfg := node.Config{
-		ID: "N1", PeerAddr: "p", APIAddr: "a", PeerListen: "pl", APIListen: "al", MetricsAddr: "h",
-		Cluster: []node.Peer{{ID: "n2", Addr: "c"}, {ID: "n2", Addr: "10.0.0.2:0"}}, Dial: []node.Peer{{ID: "n3", Addr: "d"}},
-		MaxKeys: 1 << 63, LogStore: "paper", OTLPEndpoint: "collector:4317",
+		ID:           "N1",
+		PeerAddr:     "p",
+		APIAddr:      "a",
+		PeerListen:   "pl",
+		APIListen:    "al",
+		MetricsAddr:  "h",
+		Cluster:      []node.Peer{{ID: "n2", Addr: "c"}, {ID: "n2", Addr: "10.0.0.2:0"}},
+		Dial:         []node.Peer{{ID: "n3", Addr: "d"}},
+		MaxKeys:      1 << 63,
+		LogStore:     "paper",
+		OTLPEndpoint: "collector:4317",
 	}
 	first := cfg.Validate()
 	if first == nil {
@@ -125,8 +152,9 @@ func TestValidateLimitsSizeFlags(t *testing.T) {
 		if flag == "calls-mib" {
 			limit = 1 << 20
 		}
-		for mib, want := range map[uint64]string{limit: "", limit + 1: fmt.Sprintf("%s: is %d: it must be 1 to %d", flag, limit+1, limit)} {
-			cfg := node.Config{ID: "n1", DataDir: "d", PeerAddr: "10.0.0.1:7101", APIAddr: "10.0.0.1:7201", Cluster: []node.Peer{{ID: "n1", Addr: "10.0.0.1:7101"}}}
+		tooLarge := fmt.Sprintf("%s: is %d: it must be 1 to %d", flag, limit+1, limit)
+		for mib, want := range map[uint64]string{limit: "", limit + 1: tooLarge} {
+			cfg := validNodeConfig()
 			set(&cfg, mib)
 			got := ""
 			if err := cfg.Validate(); err != nil {
@@ -148,18 +176,27 @@ func TestKeyLimit(t *testing.T) {
 	c.acquire("b")
 	_, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "c", Owner: "o", TTL: time.Hour})
 	var exhausted *lease.ExhaustedError
-	if !errors.As(err, &exhausted) || exhausted.Resource != "keys" || exhausted.Limit != 2 || !strings.Contains(err.Error(), "2") {
-		t.Errorf("Acquire() of a third key = %v, want the limit of 2 keys", err)
-	}
+	require.ErrorAs(t, err, &exhausted, "a third key")
+	require.EqualValues(t, "keys", exhausted.Resource)
+	require.EqualValues(t, 2, exhausted.Limit)
+	require.ErrorContains(t, err, "2")
 }
 
 func TestOpenReportsAllConfigErrors(t *testing.T) {
-	_, err := node.Open(context.Background(), node.Config{ID: "N 1", PeerAddr: "nowhere", APIAddr: ":80", Cluster: []node.Peer{{ID: "n2", Addr: "a:0"}}}, node.SystemDeps(hclog.NewNullLogger()))
+	_, err := node.Open(
+		context.Background(),
+		node.Config{ID: "N 1", PeerAddr: "nowhere", APIAddr: ":80", Cluster: []node.Peer{{ID: "n2", Addr: "a:0"}}},
+		node.SystemDeps(hclog.NewNullLogger()),
+	)
 	if err == nil {
 		t.Fatal("Open() accepted an invalid configuration")
 	}
 	_, err2 := node.Open(context.Background(), node.Config{
-		ID: "n1", DataDir: t.TempDir(), PeerAddr: "127.0.0.1:2", APIAddr: "127.0.0.1:3", Cluster: []node.Peer{{ID: "n1", Addr: "127.0.0.1:1"}},
+		ID:       "n1",
+		DataDir:  t.TempDir(),
+		PeerAddr: "127.0.0.1:2",
+		APIAddr:  "127.0.0.1:3",
+		Cluster:  []node.Peer{{ID: "n1", Addr: "127.0.0.1:1"}},
 	}, node.SystemDeps(hclog.NewNullLogger()))
 	if err2 == nil || !strings.Contains(err2.Error(), "they must be equal") {
 		t.Errorf("Open() with a different listed address = %v, want a mismatch", err2)

@@ -51,13 +51,15 @@ func TestDigestTieBlocksGrantsUntilQuorumResolvesIt(t *testing.T) {
 			if err := c.Node(i).Err(); err != nil {
 				t.Fatalf("a tie stopped %s: %v", id, err)
 			}
-			return strings.Contains(o.logs[id].String(), "no quorum agrees") && o.count(t, id, "leasenode_digest_mismatches_total", c.Peers[other].ID) > 0
+			return strings.Contains(o.logs[id].String(), "no quorum agrees") &&
+				o.count(t, id, "leasenode_digest_mismatches_total", c.Peers[other].ID) > 0
 		})
 	}
 	client := c.dial()
 	c.eventually("the status shows the dispute and both digests", func(ctx context.Context) bool {
 		s, err := client.Status(ctx)
-		return err == nil && !s.Members[correct].Healthy && strings.HasPrefix(s.Members[correct].Problem, "state disputed") && len(s.Digests) == 2
+		return err == nil && !s.Members[correct].Healthy &&
+			strings.HasPrefix(s.Members[correct].Problem, "state disputed") && len(s.Digests) == 2
 	})
 	c.eventually("the leader rejects an acquire", func(ctx context.Context) bool {
 		ctx, cancel := context.WithTimeout(ctx, 300*time.Millisecond) // the client retries until then
@@ -70,7 +72,9 @@ func TestDigestTieBlocksGrantsUntilQuorumResolvesIt(t *testing.T) {
 	})
 
 	c.Start(third)
-	if err := c.awaitFailure(diverged); node.ExitCode(err) != node.ExitDiverged || !strings.Contains(err.Error(), "member replace "+c.Peers[diverged].ID) {
+	err := c.awaitFailure(diverged)
+	if node.ExitCode(err) != node.ExitDiverged ||
+		!strings.Contains(err.Error(), "member replace "+c.Peers[diverged].ID) {
 		t.Errorf("the diverged node stopped with %v, want ExitDiverged and the replace command", err)
 	}
 	c.Stop(diverged)
@@ -141,7 +145,8 @@ func (t *tamperingTransport) alter(rpc raft.RPC) {
 func (t *tamperingTransport) arm(change func([]byte) []byte) (changed <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.change, t.changed = change, make(chan struct{})
+	t.change = change
+	t.changed = make(chan struct{})
 	return t.changed
 }
 
@@ -208,7 +213,9 @@ func TestDivergedNodeStopsItself(t *testing.T) {
 	c := newCluster(t, 3)
 	o := observe(c, nil)
 	_, transport, follower := tamper(c)
-	changed := transport.arm(func(data []byte) []byte { return bytes.Replace(data, []byte("owner"), []byte("thief"), 1) })
+	changed := transport.arm(func(data []byte) []byte {
+		return bytes.Replace(data, []byte("owner"), []byte("thief"), 1)
+	})
 	c.acquire("k")
 	select {
 	case <-changed:
@@ -256,7 +263,8 @@ func TestCorruptStateFileStopsNodeUntilRestart(t *testing.T) {
 		}
 		return c.Node(0).Err() != nil
 	})
-	if err := c.Node(0).Err(); node.ExitCode(err) != node.ExitStorage || !strings.Contains(err.Error(), "restart the node") {
+	err = c.Node(0).Err()
+	if node.ExitCode(err) != node.ExitStorage || !strings.Contains(err.Error(), "restart the node") {
 		t.Errorf("exit code %d: %v, want ExitStorage and advice to restart", node.ExitCode(err), err)
 	}
 	c.Stop(0)

@@ -76,7 +76,11 @@ func TestGoldenDirectoriesOpen(t *testing.T) {
 		equalJSON(t, c.content(), want.content)
 		store := c.dial()
 		for _, r := range want.Records {
-			got, err := store.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: r.Key, Owner: "other", TTL: time.Minute})
+			got, err := store.Acquire(c.within(time.Minute), lease.AcquireRequest{
+				Key:   r.Key,
+				Owner: "other",
+				TTL:   time.Minute,
+			})
 			if strings.HasSuffix(r.Key, "released") {
 				if err != nil || got.Record.Epoch != r.Epoch+1 {
 					t.Errorf("acquire %s: got epoch %d, %v; want %d", r.Key, got.Record.Epoch, err, r.Epoch+1)
@@ -117,7 +121,11 @@ func TestGoldenBackupsRestore(t *testing.T) {
 			r.Evicted = false
 			r.Session = 0
 			equalJSON(t, got.Records[i], r)
-			next, err := store.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: r.Key, Owner: "other", TTL: time.Minute})
+			next, err := store.Acquire(c.within(time.Minute), lease.AcquireRequest{
+				Key:   r.Key,
+				Owner: "other",
+				TTL:   time.Minute,
+			})
 			if err != nil || next.Record.Epoch != base+1 {
 				t.Errorf("acquire %s: got epoch %d, %v; want %d", r.Key, next.Record.Epoch, err, base+1)
 			}
@@ -150,14 +158,21 @@ func TestWriteGoldenDirectories(t *testing.T) {
 	}
 	for _, kind := range storage.LogKinds() {
 		c := newCluster(t, 1)
-		c.configure = func(cfg *node.Config, _ *node.Deps) { cfg.LogStore, cfg.SnapshotMiB, cfg.LogTailMiB = kind, 1, 1 }
+		c.configure = func(cfg *node.Config, _ *node.Deps) {
+			cfg.LogStore = kind
+			cfg.SnapshotMiB = 1
+			cfg.LogTailMiB = 1
+		}
 		c.startAll()
 		c.mutateAll("snapshot/", 1000)
 		c.fillUntilSnapshot()
 		c.mutateAll("log/", 2000)
 		path := filepath.Join(dir, string(kind))
-		summary, err := backup.Save(path+".backup", func(w io.Writer) error { return c.dial().Backup(c.within(time.Minute), w) })
-		require.NoError(t, errors.Join(err, os.WriteFile(path+".json", encode(t, goldenContent{summary, c.content()}), 0o644)))
+		summary, err := backup.Save(path+".backup", func(w io.Writer) error {
+			return c.dial().Backup(c.within(time.Minute), w)
+		})
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(path+".json", encode(t, goldenContent{summary, c.content()}), 0o644))
 		c.Stop(0)
 		pack(t, filepath.Join(c.Dir, "n1"), path+".tar.gz")
 	}
@@ -174,29 +189,65 @@ func (c *cluster) mutateAll(prefix string, maxKeys uint64) {
 		require.NoError(c.t, err)
 		return a
 	}
-	first := applied(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "held", Owner: "o", TTL: 24 * time.Hour, Attributes: map[string]string{"address": "10.0.0.1:80"}})).Record.Epoch
+
+	// All new keys start at the same epoch, until one is retired.
+	first := applied(store.Acquire(ctx, lease.AcquireRequest{
+		Key:        prefix + "held",
+		Owner:      "o",
+		TTL:        24 * time.Hour,
+		Attributes: map[string]string{"address": "10.0.0.1:80"},
+	})).Record.Epoch
 	for epoch := range uint64(2) {
 		applied(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "released", Owner: "o", TTL: time.Hour}))
 		applied(store.Release(ctx, lease.ReleaseRequest{Key: prefix + "released", Owner: "o", Epoch: first + epoch}))
 	}
 	applied(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "forgotten", Owner: "o", TTL: time.Hour}))
 	applied(store.Forget(ctx, lease.ForgetRequest{Key: prefix + "forgotten", Owner: "o", Epoch: first}))
+
+	// One key is evicted immediately, retired, acquired again, and evicted gracefully.
 	applied(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "evicted", Owner: "o", TTL: time.Hour}))
-	applied(store.Evict(ctx, lease.EvictRequest{Key: prefix + "evicted", Epoch: first, Mode: lease.EvictNow, By: "admin"}))
-	if outcomes, err := store.Retire(ctx, lease.RetireRequest{Keys: []string{prefix + "evicted"}, Mode: lease.RetireFree, By: "admin"}); err != nil || outcomes[0].Err != nil {
+	applied(store.Evict(ctx, lease.EvictRequest{
+		Key:   prefix + "evicted",
+		Epoch: first,
+		Mode:  lease.EvictNow,
+		By:    "admin",
+	}))
+	outcomes, err := store.Retire(ctx, lease.RetireRequest{
+		Keys: []string{prefix + "evicted"},
+		Mode: lease.RetireFree,
+		By:   "admin",
+	})
+	if err != nil || outcomes[0].Err != nil {
 		c.t.Fatal(outcomes, err)
 	}
-	evicted := applied(store.Acquire(ctx, lease.AcquireRequest{Key: prefix + "evicted", Owner: "o", TTL: 24 * time.Hour}))
-	_, err := store.ChangeSettings(ctx, map[string]uint64{"max-keys": maxKeys})
+	evicted := applied(store.Acquire(ctx, lease.AcquireRequest{
+		Key:   prefix + "evicted",
+		Owner: "o",
+		TTL:   24 * time.Hour,
+	}))
+	_, err = store.ChangeSettings(ctx, map[string]uint64{"max-keys": maxKeys})
 	require.NoError(c.t, err)
-	applied(store.Evict(ctx, lease.EvictRequest{Key: prefix + "evicted", Epoch: evicted.Record.Epoch, Mode: lease.EvictAtEnd, By: "admin"}))
+	applied(store.Evict(ctx, lease.EvictRequest{
+		Key:   prefix + "evicted",
+		Epoch: evicted.Record.Epoch,
+		Mode:  lease.EvictAtEnd,
+		By:    "admin",
+	}))
 	applied(store.Renew(ctx, lease.RenewRequest{Key: prefix + "held", Owner: "o", Epoch: first, TTL: 23 * time.Hour}))
+
+	// Two keys are attached to a session, whose renewal releases the second.
 	opened, err := store.OpenSession(ctx, lease.OpenSessionRequest{Owner: "o", TTL: 24 * time.Hour})
 	require.NoError(c.t, err)
 	renewal := lease.RenewSessionRequest{Session: opened.Session.ID, Owner: "o"}
 	for _, key := range []string{prefix + "attached", prefix + "attached-released"} {
 		epoch := applied(store.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Hour})).Record.Epoch
-		applied(store.Renew(ctx, lease.RenewRequest{Key: key, Owner: "o", Epoch: epoch, TTL: time.Hour, Session: renewal.Session}))
+		applied(store.Renew(ctx, lease.RenewRequest{
+			Key:     key,
+			Owner:   "o",
+			Epoch:   epoch,
+			TTL:     time.Hour,
+			Session: renewal.Session,
+		}))
 		renewal.Releases = []lease.ReleaseRequest{{Key: key, Owner: "o", Epoch: epoch}}
 	}
 	_, err = store.RenewSession(ctx, renewal)
@@ -212,7 +263,12 @@ func (c *cluster) fillUntilSnapshot() {
 		if taken, _ := filepath.Glob(filepath.Join(c.Dir, "n1", "snapshots", "*[0-9]", "meta.json")); len(taken) > 0 {
 			return
 		}
-		r, err := store.Acquire(ctx, lease.AcquireRequest{Key: "filler/released", Owner: "o", TTL: time.Hour, Attributes: map[string]string{"a": strings.Repeat("x", 4000)}})
+		r, err := store.Acquire(ctx, lease.AcquireRequest{
+			Key:        "filler/released",
+			Owner:      "o",
+			TTL:        time.Hour,
+			Attributes: map[string]string{"a": strings.Repeat("x", 4000)},
+		})
 		if err == nil {
 			_, err = store.Release(ctx, lease.ReleaseRequest{Key: r.Record.Key, Owner: "o", Epoch: r.Record.Epoch})
 		}
@@ -229,7 +285,12 @@ func (c *cluster) content() content {
 	require.NoError(c.t, err)
 	settings, err := store.Settings(ctx)
 	require.NoError(c.t, err)
-	return content{ClusterID: status.ClusterID, Settings: settings, Records: allRecords(ctx, c.t, store), History: allHistory(ctx, c.t, store)}
+	return content{
+		ClusterID: status.ClusterID,
+		Settings:  settings,
+		Records:   allRecords(ctx, c.t, store),
+		History:   allHistory(ctx, c.t, store),
+	}
 }
 
 func allRecords(ctx context.Context, t testing.TB, store *client.Client) []lease.Record {
@@ -281,7 +342,10 @@ func pack(t testing.TB, dir, archive string) {
 	var out bytes.Buffer
 	compressed := gzip.NewWriter(&out)
 	files := tar.NewWriter(compressed)
-	require.NoError(t, errors.Join(files.AddFS(os.DirFS(dir)), files.Close(), compressed.Close(), os.WriteFile(archive, out.Bytes(), 0o644)))
+	require.NoError(t, files.AddFS(os.DirFS(dir)))
+	require.NoError(t, files.Close())
+	require.NoError(t, compressed.Close())
+	require.NoError(t, os.WriteFile(archive, out.Bytes(), 0o644))
 }
 
 func unpack(t testing.TB, archive, dir string) {
@@ -299,12 +363,12 @@ func unpack(t testing.TB, archive, dir string) {
 		require.NoError(t, err)
 		path := filepath.Join(dir, filepath.FromSlash(header.Name))
 		if header.FileInfo().IsDir() {
-			err = os.MkdirAll(path, 0o700)
-		} else {
-			var content []byte
-			content, err = io.ReadAll(files)
-			err = errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, content, header.FileInfo().Mode()&fs.ModePerm))
+			require.NoError(t, os.MkdirAll(path, 0o700))
+			continue
 		}
+		data, err := io.ReadAll(files)
 		require.NoError(t, err)
+		require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o700))
+		require.NoError(t, os.WriteFile(path, data, header.FileInfo().Mode()&fs.ModePerm))
 	}
 }

@@ -20,6 +20,12 @@ const (
 	holderWindow = holderTTL - holderMargin
 )
 
+// What checkFence expects of a held lease, and checkCode of a successful call.
+const (
+	notFenced   lease.FenceReason = ""
+	noErrorCode lease.Code        = ""
+)
+
 // holderFixture has three nodes and the holders of one key, all on paused clocks. Package holder tests
 // the same rules against an in-memory store.
 type holderFixture struct {
@@ -91,7 +97,13 @@ func (s *holderFixture) clock() *leasetest.ManualClock {
 // acquire acquires the key with a new holder.
 func (s *holderFixture) acquire(owner string, clock lease.Clock) (*holder.Lease, error) {
 	s.Helper()
-	h, err := holder.New(s.store, holder.Config{Owner: owner, TTL: holderTTL, Margin: holderMargin, Clock: clock, Renewal: holder.Manual})
+	h, err := holder.New(s.store, holder.Config{
+		Owner:   owner,
+		TTL:     holderTTL,
+		Margin:  holderMargin,
+		Clock:   clock,
+		Renewal: holder.Manual,
+	})
 	require.NoError(s, err)
 	s.Cleanup(h.Close)
 	return h.Acquire(s.cluster.within(time.Minute), s.key)
@@ -103,7 +115,8 @@ func (s *holderFixture) mustAcquire(owner string, epoch uint64) *holder.Lease {
 	l, err := s.acquire(owner, s.clock())
 	require.NoError(s, err)
 	if l.Epoch() != epoch || l.Remaining() != holderWindow {
-		s.Errorf("Acquire() by %s = epoch %d for %v, want %d for %v", owner, l.Epoch(), l.Remaining(), epoch, holderWindow)
+		s.Errorf("Acquire() by %s = epoch %d for %v, want %d for %v",
+			owner, l.Epoch(), l.Remaining(), epoch, holderWindow)
 	}
 	return l
 }
@@ -144,7 +157,7 @@ func (s *holderFixture) checkRecord(epoch uint64, left time.Duration) lease.Reco
 func fencesBeforeExpiry(s *holderFixture) {
 	l := s.mustAcquire("a", 1)
 	s.advance(holderWindow - time.Millisecond)
-	s.checkFence(l, "")
+	s.checkFence(l, notFenced)
 	s.advance(time.Millisecond)
 	s.checkFence(l, lease.ReasonExpiredLocally)
 	s.checkRecord(1, holderMargin)
@@ -154,7 +167,7 @@ func renewalRestartsTTL(s *holderFixture) {
 	l := s.mustAcquire("a", 1)
 	s.advance(3 * time.Second)
 	s.checkRecord(1, holderTTL-3*time.Second)
-	s.checkCode(l.Renew(s.Context()), "")
+	s.checkCode(l.Renew(s.Context()), noErrorCode)
 	s.checkRecord(1, holderTTL)
 	if l.Remaining() != holderWindow || l.Epoch() != 1 {
 		s.Errorf("renewed lease has epoch %d for %v, want epoch 1 and a full window", l.Epoch(), l.Remaining())
@@ -162,19 +175,19 @@ func renewalRestartsTTL(s *holderFixture) {
 }
 
 // resumesAfterAnOutage checks that a partitioned lease is fenced exactly at its deadline, and that
-// a renewal 1 ms before its expiry resumes it. An empty code or reason means no error or fence.
+// a renewal 1 ms before its expiry resumes it.
 func resumesAfterAnOutage(s *holderFixture) {
 	l := s.mustAcquire("a", 1)
 	s.store.Partition()
 	s.advance(holderWindow - time.Millisecond)
 	s.checkCode(l.Renew(s.Context()), lease.CodeUnavailable)
-	s.checkFence(l, "")
+	s.checkFence(l, notFenced)
 	s.advance(time.Millisecond)
 	s.checkFence(l, lease.ReasonExpiredLocally)
 	s.store.Heal()
 	s.advance(holderMargin - time.Millisecond)
-	s.checkCode(l.Renew(s.Context()), "")
-	s.checkFence(l, "")
+	s.checkCode(l.Renew(s.Context()), noErrorCode)
+	s.checkFence(l, notFenced)
 	s.checkRecord(1, holderTTL)
 }
 
@@ -197,7 +210,7 @@ func nextOwnerHasTheNextEpoch(s *holderFixture) {
 	s.checkFence(former, lease.ReasonExpiredLocally)
 	s.checkCode(former.Renew(s.Context()), lease.CodeLost)
 	s.checkFence(former, lease.ReasonLost)
-	s.checkFence(next, "")
+	s.checkFence(next, notFenced)
 	_, err = s.acquire("c", s.clock())
 	if held, ok := errors.AsType[*lease.HeldError](err); !ok || held.Record.Owner != "b" || held.Record.Epoch != 2 {
 		s.Errorf("third Acquire() = %v, want held by b at epoch 2", err)
@@ -209,19 +222,19 @@ func frozenHolderIsRejected(s *holderFixture) {
 	require.NoError(s, err)
 	s.advance(holderTTL)
 	s.mustAcquire("b", 2)
-	s.checkFence(frozen, "") // which is why the resource has to check the token
+	s.checkFence(frozen, notFenced) // which is why the resource has to check the token
 	s.checkCode(frozen.Renew(s.Context()), lease.CodeLost)
 	s.checkFence(frozen, lease.ReasonLost)
 }
 
 func releaseHandsOver(s *holderFixture) {
 	former := s.mustAcquire("a", 1)
-	s.checkCode(former.Release(s.Context()), "")
+	s.checkCode(former.Release(s.Context()), noErrorCode)
 	s.checkFence(former, lease.ReasonReleased)
 	next := s.mustAcquire("b", 2)
-	s.checkCode(former.Release(s.Context()), "")
+	s.checkCode(former.Release(s.Context()), noErrorCode)
 	s.checkFenceError(former.Renew(s.Context()), lease.ReasonReleased)
-	s.checkFence(next, "")
+	s.checkFence(next, notFenced)
 	s.checkRecord(2, holderTTL)
 }
 
@@ -258,7 +271,7 @@ func oneRequestAtATime(s *holderFixture) {
 	for i := range errs {
 		wg.Go(func() { errs[i] = l.Renew(s.Context()) })
 	}
-	wg.Go(func() { s.checkCode(l.Release(s.Context()), "") })
+	wg.Go(func() { s.checkCode(l.Release(s.Context()), noErrorCode) })
 	wg.Wait()
 	succeeded := 0
 	for _, err := range errs {
@@ -269,14 +282,15 @@ func oneRequestAtATime(s *holderFixture) {
 		s.checkFenceError(err, lease.ReasonReleased) // it ran after the release
 	}
 	if sent := s.store.Calls(leasetest.Renew); sent != succeeded || s.store.MaxInFlight() != 1 {
-		s.Errorf("%d renewals sent, %d succeeded, %d in flight; want equal counts and 1 in flight", sent, succeeded, s.store.MaxInFlight())
+		s.Errorf("%d renewals sent, %d succeeded, %d in flight; want equal counts and 1 in flight",
+			sent, succeeded, s.store.MaxInFlight())
 	}
 	s.checkRecord(1, 0)
 }
 
 func onlyTheOwnerForgets(s *holderFixture) {
 	l := s.mustAcquire("a", 1)
-	s.checkCode(l.Forget(s.Context()), "")
+	s.checkCode(l.Forget(s.Context()), noErrorCode)
 	s.advance(holderWindow)
 	s.checkFenceError(l.Forget(s.Context()), lease.ReasonExpiredLocally)
 	s.advance(holderMargin)

@@ -51,7 +51,15 @@ type webLease struct {
 }
 
 func (l webLease) record() lease.Record {
-	r := lease.Record{Key: l.Key, Owner: l.Owner, Epoch: l.Epoch, LeaseUntil: lease.InstantFromMillis(l.LeaseUntilMS), ForgottenAtEpoch: l.ForgottenAtEpoch, Evicted: l.Evicted, Session: l.Session}
+	r := lease.Record{
+		Key:              l.Key,
+		Owner:            l.Owner,
+		Epoch:            l.Epoch,
+		LeaseUntil:       lease.InstantFromMillis(l.LeaseUntilMS),
+		ForgottenAtEpoch: l.ForgottenAtEpoch,
+		Evicted:          l.Evicted,
+		Session:          l.Session,
+	}
 	if len(l.Attributes) > 0 {
 		r.Attributes = l.Attributes
 	}
@@ -59,7 +67,12 @@ func (l webLease) record() lease.Record {
 }
 
 func (l webLease) result() lease.Result {
-	return lease.Result{Record: l.record(), Now: lease.InstantFromMillis(l.NowMS), Remaining: time.Duration(l.RemainingMS) * time.Millisecond, Changed: l.Changed}
+	return lease.Result{
+		Record:    l.record(),
+		Now:       lease.InstantFromMillis(l.NowMS),
+		Remaining: time.Duration(l.RemainingMS) * time.Millisecond,
+		Changed:   l.Changed,
+	}
 }
 
 type webFailure struct {
@@ -77,7 +90,8 @@ func (f webFailure) err(effect wire.Effect) error {
 	}
 	failure := &leasepb.Failure{Reason: f.Reason, Message: f.Message, Metadata: f.Metadata}
 	if f.Record != nil {
-		failure.Record, failure.QueuePosition = wire.BatchResultToProto(f.Record.result()).GetLease(), int32(f.Position)
+		failure.Record = wire.BatchResultToProto(f.Record.result()).GetLease()
+		failure.QueuePosition = int32(f.Position)
 	}
 	return wire.FailureFromProto(failure, effect)
 }
@@ -150,7 +164,13 @@ func (s webStore) Acquire(ctx context.Context, r lease.AcquireRequest) (lease.Re
 		return lease.Result{}, err
 	}
 	sentAt := monotonicNow(r.Clock)
-	a, err := s.mutate(ctx, "/v1/acquire", fields{"key": r.Key, "owner": r.Owner, "ttl_ms": ttl, "request_id": r.RequestID, "attributes": r.Attributes})
+	a, err := s.mutate(ctx, "/v1/acquire", fields{
+		"key":        r.Key,
+		"owner":      r.Owner,
+		"ttl_ms":     ttl,
+		"request_id": r.RequestID,
+		"attributes": r.Attributes,
+	})
 	return withSentAt(a, err, r.Clock, sentAt)
 }
 
@@ -170,7 +190,12 @@ func (s webStore) Renew(ctx context.Context, r lease.RenewRequest) (lease.Result
 }
 
 // batch sends the requests whose outcome has no error yet, and fills in their outcomes.
-func (s webStore) batch(ctx context.Context, path, name string, all []fields, outcomes []lease.Outcome) ([]lease.Outcome, error) {
+func (s webStore) batch(
+	ctx context.Context,
+	path, name string,
+	all []fields,
+	outcomes []lease.Outcome,
+) ([]lease.Outcome, error) {
 	var valid []fields
 	for i, f := range all {
 		if outcomes[i].Err == nil {
@@ -253,10 +278,20 @@ func (s webStore) RenewSession(ctx context.Context, r lease.RenewSessionRequest)
 	for _, release := range r.Releases {
 		releases = append(releases, releaseFields(release))
 	}
-	return s.mutateSession(ctx, "/v1/renew-session", fields{"session": uint64(r.Session), "owner": r.Owner, "acknowledged": r.Acknowledged, "releases": releases}, r.Clock)
+	return s.mutateSession(ctx, "/v1/renew-session", fields{
+		"session":      uint64(r.Session),
+		"owner":        r.Owner,
+		"acknowledged": r.Acknowledged,
+		"releases":     releases,
+	}, r.Clock)
 }
 
-func (s webStore) mutateSession(ctx context.Context, path string, f fields, clock lease.Clock) (lease.SessionResult, error) {
+func (s webStore) mutateSession(
+	ctx context.Context,
+	path string,
+	f fields,
+	clock lease.Clock,
+) (lease.SessionResult, error) {
 	var r struct {
 		Session      lease.SessionID `json:"session,string"`
 		Owner        string          `json:"owner"`
@@ -275,9 +310,20 @@ func (s webStore) mutateSession(ctx context.Context, path string, f fields, cloc
 		return lease.SessionResult{}, err
 	}
 	return lease.SessionResult{
-		Session: lease.Session{ID: r.Session, Owner: r.Owner, Identity: r.Identity, TTL: time.Duration(r.TTLMS) * time.Millisecond, Until: lease.InstantFromMillis(r.UntilMS), Leases: r.Leases},
-		Now:     lease.InstantFromMillis(r.NowMS), Remaining: time.Duration(r.RemainingMS) * time.Millisecond, SentAt: sentAt,
-		Detachments: r.Detachments, Acknowledged: r.Acknowledged, Detached: r.Detached,
+		Session: lease.Session{
+			ID:       r.Session,
+			Owner:    r.Owner,
+			Identity: r.Identity,
+			TTL:      time.Duration(r.TTLMS) * time.Millisecond,
+			Until:    lease.InstantFromMillis(r.UntilMS),
+			Leases:   r.Leases,
+		},
+		Now:          lease.InstantFromMillis(r.NowMS),
+		Remaining:    time.Duration(r.RemainingMS) * time.Millisecond,
+		SentAt:       sentAt,
+		Detachments:  r.Detachments,
+		Acknowledged: r.Acknowledged,
+		Detached:     r.Detached,
 	}, nil
 }
 
@@ -291,12 +337,19 @@ func (s webStore) read(ctx context.Context, path string, query url.Values, resul
 
 // pageQuery returns the common pagination parameters.
 func pageQuery(consistency lease.Consistency, size int, token string) url.Values {
-	return url.Values{"stale": {strconv.FormatBool(consistency == lease.Stale)}, "page_size": {strconv.Itoa(size)}, "page_token": {token}}
+	return url.Values{
+		"stale":      {strconv.FormatBool(consistency == lease.Stale)},
+		"page_size":  {strconv.Itoa(size)},
+		"page_token": {token},
+	}
 }
 
 func (s webStore) Get(ctx context.Context, r lease.GetRequest) (lease.Result, error) {
 	var l webLease
-	err := s.read(ctx, "/v1/lease", url.Values{"key": {r.Key}, "stale": {strconv.FormatBool(r.Consistency == lease.Stale)}}, &l)
+	err := s.read(ctx, "/v1/lease", url.Values{
+		"key":   {r.Key},
+		"stale": {strconv.FormatBool(r.Consistency == lease.Stale)},
+	}, &l)
 	return l.result(), err
 }
 
@@ -338,11 +391,24 @@ func (s webStore) History(ctx context.Context, r lease.HistoryRequest) (lease.Hi
 		NextPageToken string `json:"next_page_token"`
 	}
 	err := s.read(ctx, "/v1/history", query, &response)
-	ops := []lease.Op{lease.OpAcquire, lease.OpRenew, lease.OpRelease, lease.OpForget, lease.OpEvict, lease.OpRetire, lease.OpRestore}
+	ops := []lease.Op{
+		lease.OpAcquire, lease.OpRenew, lease.OpRelease, lease.OpForget, lease.OpEvict, lease.OpRetire,
+		lease.OpRestore,
+	}
 	result := lease.HistoryPage{NextPageToken: response.NextPageToken}
 	for _, e := range response.Entries {
 		op := slices.IndexFunc(ops, func(op lease.Op) bool { return op.String() == e.Op })
-		result.Entries = append(result.Entries, lease.HistoryEntry{Index: e.Index, Op: ops[op], Key: e.Key, Owner: e.Owner, Epoch: e.Epoch, Session: e.Session, By: e.By, At: lease.InstantFromMillis(e.AtMS), Wall: e.WallTime})
+		result.Entries = append(result.Entries, lease.HistoryEntry{
+			Index:   e.Index,
+			Op:      ops[op],
+			Key:     e.Key,
+			Owner:   e.Owner,
+			Epoch:   e.Epoch,
+			Session: e.Session,
+			By:      e.By,
+			At:      lease.InstantFromMillis(e.AtMS),
+			Wall:    e.WallTime,
+		})
 	}
 	return result, err
 }
@@ -350,64 +416,49 @@ func (s webStore) History(ctx context.Context, r lease.HistoryRequest) (lease.Hi
 // fields is a request body. Unlike encoding/json, it preserves invalid UTF-8.
 type fields map[string]any
 
-func (f fields) json() string {
-	var text strings.Builder
-	writeRaw(&text, f)
-	return text.String()
+func (f fields) json() string { return rawObject(f) }
+
+// rawJSON encodes value as JSON, and passes invalid UTF-8 on unchanged. As in the API, a uint64 is quoted:
+// fields{"epoch": uint64(7)} becomes {"epoch":"7"}.
+func rawJSON(value any) string {
+	switch v := value.(type) {
+	case map[string]string:
+		return rawObject(v)
+	case []fields:
+		var items []string
+		for _, item := range v {
+			items = append(items, item.json())
+		}
+		return "[" + strings.Join(items, ",") + "]"
+	case fields:
+		return v.json()
+	case string:
+		return rawString(v)
+	case uint64:
+		return fmt.Sprintf(`"%d"`, v)
+	default:
+		return fmt.Sprint(v)
+	}
 }
 
-// writeRaw writes value as JSON. Unlike encoding/json, it passes invalid UTF-8 on unchanged.
-func writeRaw(text *strings.Builder, value any) {
-	each := func(open, end string, items func(item func(string, any))) {
-		text.WriteString(open)
-		first := true
-		items(func(name string, v any) {
-			if !first {
-				text.WriteByte(',')
-			}
-			first = false
-			if open == "{" {
-				writeRaw(text, name)
-				text.WriteByte(':')
-			}
-			writeRaw(text, v)
-		})
-		text.WriteString(end)
+func rawObject[V any](values map[string]V) string {
+	var members []string
+	for name, value := range values {
+		members = append(members, rawString(name)+":"+rawJSON(value))
 	}
-	switch v := value.(type) {
-	case fields:
-		each("{", "}", func(item func(string, any)) {
-			for name, inner := range v {
-				item(name, inner)
-			}
-		})
-	case map[string]string:
-		each("{", "}", func(item func(string, any)) {
-			for name, inner := range v {
-				item(name, inner)
-			}
-		})
-	case []fields:
-		each("[", "]", func(item func(string, any)) {
-			for _, inner := range v {
-				item("", inner)
-			}
-		})
-	case string:
-		text.WriteByte('"')
-		for _, b := range []byte(v) {
-			if b < ' ' || b == '"' || b == '\\' {
-				fmt.Fprintf(text, `\u%04x`, b)
-			} else {
-				text.WriteByte(b)
-			}
+	return "{" + strings.Join(members, ",") + "}"
+}
+
+func rawString(s string) string {
+	var text strings.Builder
+	for _, b := range []byte(s) {
+		if b < ' ' || b == '"' || b == '\\' {
+			fmt.Fprintf(&text, `\u%04x`, b)
+		} else {
+			text.WriteByte(b)
 		}
-		text.WriteByte('"')
-	case uint64:
-		text.WriteString(`"` + strconv.FormatUint(v, 10) + `"`)
-	default:
-		fmt.Fprint(text, v)
 	}
+	return `"` + text.String() + `"`
 }
 
 // webPoll is the outcome of one poll.
@@ -416,7 +467,8 @@ type webPoll struct {
 	err    error
 }
 
-// wait acquires with overlapping polls, so that it keeps its place in the queue.
+// wait acquires with overlapping polls, so that it keeps its place in the queue. Each poll starts halfway
+// through the previous one, until one is long enough to cover the rest of r.Wait.
 func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Result, error) {
 	if err := r.Validate(); err != nil {
 		return lease.Result{}, err
@@ -436,8 +488,9 @@ func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Resul
 	next := time.NewTimer(0)
 	defer next.Stop()
 	var held *lease.HeldError
-	first, last := true, false
-	for !last || inFlight > 0 {
+	first := true
+	lastSent := false
+	for !lastSent || inFlight > 0 {
 		select {
 		case <-ctx.Done():
 			return lease.Result{}, context.Cause(ctx)
@@ -455,7 +508,7 @@ func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Resul
 			case length < left:
 				next.Reset(length / 2)
 			default:
-				last = true
+				lastSent = true
 			}
 		case p := <-results:
 			inFlight--
@@ -482,11 +535,22 @@ func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Resul
 }
 
 // poll sends one acquire that waits for up to length, and delivers its outcome to results.
-func (s webStore) poll(ctx context.Context, r lease.AcquireRequest, clock lease.Clock, length, waited time.Duration, results chan<- webPoll) {
+func (s webStore) poll(
+	ctx context.Context,
+	r lease.AcquireRequest,
+	clock lease.Clock,
+	length, waited time.Duration,
+	results chan<- webPoll,
+) {
 	sentAt := clock.Monotonic()
 	a, err := s.mutate(ctx, "/v1/acquire", fields{
-		"key": r.Key, "owner": r.Owner, "ttl_ms": r.TTL.Milliseconds(), "request_id": r.RequestID, "attributes": r.Attributes,
-		"wait_ms": length.Milliseconds(), "waited_ms": (r.Waited + waited).Milliseconds(),
+		"key":        r.Key,
+		"owner":      r.Owner,
+		"ttl_ms":     r.TTL.Milliseconds(),
+		"request_id": r.RequestID,
+		"attributes": r.Attributes,
+		"wait_ms":    length.Milliseconds(),
+		"waited_ms":  (r.Waited + waited).Milliseconds(),
 	})
 	a.SentAt = sentAt
 	select {
@@ -569,21 +633,13 @@ func sseEvents(body io.Reader) iter.Seq2[sseEvent, error] {
 func (s webStore) Watch(ctx context.Context, r lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
 	return func(yield func(lease.WatchUpdate, error) bool) {
 		served := false
-		query := url.Values{}
-		for name, value := range map[string]string{"key": r.Key, "prefix": r.Prefix} {
-			if value != "" {
-				query.Set(name, value)
-			}
-		}
-		for name, value := range map[string]bool{"renewals": r.Renewals, "sync": r.Sync, "held_only": r.Selection == lease.HeldOnly} {
-			query.Set(name, strconv.FormatBool(value))
-		}
-		if r.After != (lease.Position{}) {
-			query.Set("after", r.After.String())
-		}
+		query := watchQuery(r)
 		var err error
 		polltest.Until(time.Minute, func() bool { // a follower cannot begin a watch while the leader is slow to respond
-			err = s.follow(ctx, query, func(u lease.WatchUpdate) bool { served = true; return yield(u, nil) })
+			err = s.follow(ctx, query, func(u lease.WatchUpdate) bool {
+				served = true
+				return yield(u, nil)
+			})
 			return served || ctx.Err() != nil || lease.CodeOf(err) != lease.CodeUnavailable
 		})
 		if ctx.Err() != nil {
@@ -596,6 +652,23 @@ func (s webStore) Watch(ctx context.Context, r lease.WatchRequest) iter.Seq2[lea
 			yield(lease.WatchUpdate{}, err)
 		}
 	}
+}
+
+func watchQuery(r lease.WatchRequest) url.Values {
+	query := url.Values{}
+	query.Set("renewals", strconv.FormatBool(r.Renewals))
+	query.Set("sync", strconv.FormatBool(r.Sync))
+	query.Set("held_only", strconv.FormatBool(r.Selection == lease.HeldOnly))
+	if r.Key != "" {
+		query.Set("key", r.Key)
+	}
+	if r.Prefix != "" {
+		query.Set("prefix", r.Prefix)
+	}
+	if r.After != (lease.Position{}) {
+		query.Set("after", r.After.String())
+	}
+	return query
 }
 
 // follow returns nil once yield has returned false.

@@ -86,7 +86,10 @@ func TestConformanceOverHTTP(t *testing.T) {
 	c.startAll()
 	store := httpStore(t, addrs[(c.leader()+1)%3])
 	subject := leasetest.Subject{Store: store, Watcher: store, Advance: c.advance, Compact: c.compactor(store)}
-	for name, run := range map[string]func(context.Context, leasetest.Subject) []leasetest.Failure{"as a store": leasetest.Run, "as a watcher": leasetest.RunWatch} {
+	for name, run := range map[string]func(context.Context, leasetest.Subject) []leasetest.Failure{
+		"as a store":   leasetest.Run,
+		"as a watcher": leasetest.RunWatch,
+	} {
 		t.Run(name, func(t *testing.T) {
 			for _, failure := range run(c.within(10*time.Minute), subject) { // three times slower than gRPC
 				t.Errorf("%s: %v", failure.Check, failure.Err)
@@ -107,7 +110,11 @@ func TestHTTPLeaseLifecycle(t *testing.T) {
 	first := <-events
 	assert.Equal(t, "true", first.text("synced"), "the listing is complete")
 
-	code, held := send(t, nodeURL(1, "/v1/acquire"), `{"key": "orders/ü", "owner": "a", "ttl_ms": 60000, "attributes": {"v": "1"}}`)
+	code, held := send(
+		t,
+		nodeURL(1, "/v1/acquire"),
+		`{"key": "orders/ü", "owner": "a", "ttl_ms": 60000, "attributes": {"v": "1"}}`,
+	)
 	assert.Equal(t, http.StatusOK, code, "acquire")
 	assert.Equal(t, "1", held.text("epoch"), "epoch")
 	assert.Equal(t, "1", held.text("attributes", "v"), "attribute")
@@ -116,7 +123,8 @@ func TestHTTPLeaseLifecycle(t *testing.T) {
 	for event.text("events") == "[]" { // a progress update
 		event = <-events
 	}
-	if text := event.text("events"); !strings.Contains(text, `"event":"acquired"`) || !strings.Contains(text, `"key":"orders/ü"`) {
+	text := event.text("events")
+	if !strings.Contains(text, `"event":"acquired"`) || !strings.Contains(text, `"key":"orders/ü"`) {
 		t.Errorf("watch update = %v, want an acquired event for orders/ü", event)
 	}
 	code, rejected := send(t, nodeURL(2, "/v1/acquire"), `{"key": "orders/ü", "owner": "b", "ttl_ms": 60000}`)
@@ -150,7 +158,8 @@ func beginWatch(ctx context.Context, t testing.TB, client *http.Client, url stri
 		result, err := client.Do(request)
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = result.Body.Close() })
-		if kind := result.Header.Get("Content-Type"); kind != "text/event-stream" || result.StatusCode != http.StatusOK {
+		kind := result.Header.Get("Content-Type")
+		if kind != "text/event-stream" || result.StatusCode != http.StatusOK {
 			t.Fatalf("GET %s = %s, %s, want an event stream", url, result.Status, kind)
 		}
 		body := bufio.NewReader(result.Body)
@@ -197,7 +206,8 @@ func TestWebUIIsServedOnTheAPIPort(t *testing.T) {
 		result, err := http.Get("http://" + addr + "/")
 		require.NoError(t, err)
 		_ = result.Body.Close()
-		if kind := result.Header.Get("Content-Type"); result.StatusCode != http.StatusOK || !strings.HasPrefix(kind, "text/html") {
+		kind := result.Header.Get("Content-Type")
+		if result.StatusCode != http.StatusOK || !strings.HasPrefix(kind, "text/html") {
 			t.Errorf("GET / on %s = %s, %s, want 200 and text/html", addr, result.Status, kind)
 		}
 	}
@@ -209,14 +219,28 @@ func TestForeignHostsAreRejected(t *testing.T) {
 	metrics := c.Reserve()
 	web := c.APIs[0]
 	c.configure = func(cfg *node.Config, _ *node.Deps) {
-		cfg.MetricsAddr, cfg.AllowedHosts = metrics, []string{"leases.example"}
+		cfg.MetricsAddr = metrics
+		cfg.AllowedHosts = []string{"leases.example"}
 		cfg.APIListen = cfg.APIAddr
 		cfg.APIAddr = "n1:7201"
 	}
 	c.startAll()
 	hostname, _ := os.Hostname()
-	for host, allowed := range map[string]bool{hostname: true, "10.0.0.1:80": true, "n1:7301": true, "Leases.Example.": true, "evil.example": false, "n1.evil.example": false} {
-		for page, open := range map[string]bool{web + "/": false, web + "/v1/status": false, metrics + "/metrics": false, metrics + "/debug/pprof/": false, metrics + "/livez": true} {
+	for host, allowed := range map[string]bool{
+		hostname:          true,
+		"10.0.0.1:80":     true,
+		"n1:7301":         true,
+		"Leases.Example.": true,
+		"evil.example":    false,
+		"n1.evil.example": false,
+	} {
+		for page, open := range map[string]bool{
+			web + "/":                 false,
+			web + "/v1/status":        false,
+			metrics + "/metrics":      false,
+			metrics + "/debug/pprof/": false,
+			metrics + "/livez":        true,
+		} {
 			request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+page, nil)
 			require.NoError(t, err)
 			request.Host = host
@@ -225,7 +249,8 @@ func TestForeignHostsAreRejected(t *testing.T) {
 			require.NoError(t, err)
 			_ = response.Body.Close()
 			if (response.StatusCode == http.StatusOK) != (allowed || open) {
-				t.Errorf("GET %s with host %s = %s, want 200 exactly if the host is allowed (%v) or the page is open (%v)", page, host, response.Status, allowed, open)
+				t.Errorf("GET %s with host %s = %s, want 200 exactly if allowed (%v) or open (%v)",
+					page, host, response.Status, allowed, open)
 			}
 		}
 	}
@@ -244,7 +269,8 @@ func BenchmarkReadByHTTP(b *testing.B) {
 		b.Run(protocol.name, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				if _, err := protocol.store.Get(b.Context(), lease.GetRequest{Key: "orders/7", Consistency: lease.Stale}); err != nil {
+				_, err := protocol.store.Get(b.Context(), lease.GetRequest{Key: "orders/7", Consistency: lease.Stale})
+				if err != nil {
 					b.Fatal(err)
 				}
 			}

@@ -55,7 +55,10 @@ func TestConcurrentInitsAgreeOnOneFloor(t *testing.T) {
 	if result, err := anyNode.Init(ctx, lease.InitRequest{EpochFloor: floor}); err != nil || !result.Existed {
 		t.Errorf("retried Init() = %+v, %v, want Existed", result, err)
 	}
-	for other, want := range map[uint64]lease.Code{0: lease.CodeInitRejected, lease.MaxEpochFloor + 1: lease.CodeInvalid} {
+	for other, want := range map[uint64]lease.Code{
+		0:                       lease.CodeInitRejected,
+		lease.MaxEpochFloor + 1: lease.CodeInvalid,
+	} {
 		if _, err := anyNode.Init(ctx, lease.InitRequest{EpochFloor: other}); lease.CodeOf(err) != want {
 			t.Errorf("Init(EpochFloor: %d) = %v, want %v", other, err, want)
 		}
@@ -81,14 +84,16 @@ func TestInitChecksAllEndpointsFirst(t *testing.T) {
 			t.Errorf("Init() with endpoints %v = %v, want a rejection", endpoints, err)
 		}
 	}
-	if _, err := empty.dial().Init(ctx, lease.InitRequest{ExpectedID: "other"}); lease.CodeOf(err) != lease.CodeInitRejected {
+	_, err := empty.dial().Init(ctx, lease.InitRequest{ExpectedID: "other"})
+	if lease.CodeOf(err) != lease.CodeInitRejected {
 		t.Errorf("Init() with another ID = %v, want a rejection", err)
 	}
 	planned, err := empty.dial().Init(ctx, lease.InitRequest{DryRun: true})
 	if err != nil || planned.ClusterID == "" {
 		t.Fatalf("Init(DryRun) = %+v, %v, want a cluster ID", planned, err)
 	}
-	if result, err := empty.dial().Init(ctx, lease.InitRequest{ExpectedID: planned.ClusterID}); err != nil || result.Existed {
+	result, err := empty.dial().Init(ctx, lease.InitRequest{ExpectedID: planned.ClusterID})
+	if err != nil || result.Existed {
 		t.Errorf("Init() of only the empty node = %+v, %v, want a new cluster", result, err)
 	}
 }
@@ -117,7 +122,8 @@ func TestInitIsRejectedAtAWipedInitialMemberOfAGrownCluster(t *testing.T) {
 	c.eventually("n1 requests to join", func(context.Context) bool {
 		return strings.Contains(o.logs["n1"].String(), "a member with this name has another data directory")
 	})
-	if _, err := c.dial(0).Init(c.within(time.Minute), lease.InitRequest{}); lease.CodeOf(err) != lease.CodeInitRejected {
+	_, err := c.dial(0).Init(c.within(time.Minute), lease.InitRequest{})
+	if lease.CodeOf(err) != lease.CodeInitRejected {
 		t.Errorf("Init() = %v, want a rejection", err)
 	}
 	change(1, lease.MemberReplace, "n1")
@@ -127,10 +133,12 @@ func TestInitIsRejectedAtAWipedInitialMemberOfAGrownCluster(t *testing.T) {
 func TestEmptyNodeJoinsWithAnyList(t *testing.T) {
 	t.Parallel()
 	for name, list := range map[string]func(peers []node.Peer) []node.Peer{
-		"not listed":  func(p []node.Peer) []node.Peer { return p[:1] },
-		"even":        func(p []node.Peer) []node.Peer { return p[:2] },
-		"longer":      func(p []node.Peer) []node.Peer { return p },
-		"old address": func(p []node.Peer) []node.Peer { return []node.Peer{p[0], {ID: "n2", Addr: "127.0.0.1:1"}, p[2]} },
+		"not listed": func(p []node.Peer) []node.Peer { return p[:1] },
+		"even":       func(p []node.Peer) []node.Peer { return p[:2] },
+		"longer":     func(p []node.Peer) []node.Peer { return p },
+		"old address": func(p []node.Peer) []node.Peer {
+			return []node.Peer{p[0], {ID: "n2", Addr: "127.0.0.1:1"}, p[2]}
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -143,11 +151,13 @@ func TestEmptyNodeJoinsWithAnyList(t *testing.T) {
 			for _, action := range []lease.MemberAction{lease.MemberAdd, lease.MemberReplace} {
 				require.NoError(t, os.RemoveAll(c.Config(1).DataDir))
 				c.startEmpty(1)
-				if _, err := c.dial(1).Init(c.within(time.Minute), lease.InitRequest{}); lease.CodeOf(err) != lease.CodeInitRejected {
+				_, err := c.dial(1).Init(c.within(time.Minute), lease.InitRequest{})
+				if lease.CodeOf(err) != lease.CodeInitRejected {
 					t.Errorf("Init() = %v, want a rejection", err)
 				}
 				c.eventually(string(action), func(ctx context.Context) bool {
-					return operator.ChangeMember(ctx, lease.MemberChange{Action: action, ID: "n2"}) == nil && c.Node(1) != nil
+					return operator.ChangeMember(ctx, lease.MemberChange{Action: action, ID: "n2"}) == nil &&
+						c.Node(1) != nil
 				})
 				c.Stop(1)
 			}
@@ -156,28 +166,37 @@ func TestEmptyNodeJoinsWithAnyList(t *testing.T) {
 	}
 }
 
+// A restore has four steps: it begins, sends records, finishes, and ends the hold-off. Before each, all nodes
+// restart, and must still reject an acquire.
 func TestInitForRestoreGrantsNothingAfterAnyStep(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.startEmpty(0, 1, 2)
 	const base = 1000
 	for i, step := range []fsm.RestoreStep{
-		{ID: "r", Begin: &fsm.RestoreBegin{BaseEpoch: base, Keys: 1, Settings: fsm.DefaultSettings(), HoldOff: time.Hour}},
+		{
+			ID:    "r",
+			Begin: &fsm.RestoreBegin{BaseEpoch: base, Keys: 1, Settings: fsm.DefaultSettings(), HoldOff: time.Hour},
+		},
 		{ID: "r", Records: []lease.Record{{Key: "k", Owner: "o", Epoch: 7}}},
 		{ID: "r"},
 		{EndHoldOff: true},
 	} {
 		ctx := c.within(time.Minute)
-		if _, err := c.dial(2).Init(ctx, lease.InitRequest{AwaitRestore: true}); err != nil { // n3 forwards the approval
+		// n3 forwards the approval
+		if _, err := c.dial(2).Init(ctx, lease.InitRequest{AwaitRestore: true}); err != nil {
 			t.Fatal(err)
 		}
-		c.eventually("all nodes run", func(context.Context) bool { return c.Node(0) != nil && c.Node(1) != nil && c.Node(2) != nil })
+		c.eventually("all nodes run", func(context.Context) bool {
+			return c.Node(0) != nil && c.Node(1) != nil && c.Node(2) != nil
+		})
 		for k := range 3 {
 			c.Stop(k)
 		}
 		c.StartNodes()
 		anyNode := c.dial()
-		if _, err := anyNode.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "early", TTL: time.Hour}); lease.CodeOf(err) != lease.CodeRestoring {
+		_, err := anyNode.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "early", TTL: time.Hour})
+		if lease.CodeOf(err) != lease.CodeRestoring {
 			t.Fatalf("Acquire() before step %d = %v, want CodeRestoring", i, err)
 		}
 		if _, err := anyNode.Restore(ctx, fsm.EncodeRestoreStep(fsm.RestoreStep{ID: "awaited"})); err == nil {
@@ -197,7 +216,8 @@ func TestInitForRestoreRejectsAnOrdinaryCluster(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	c.Start(0)
-	if _, err := c.dial().Init(c.within(time.Minute), lease.InitRequest{AwaitRestore: true}); lease.CodeOf(err) != lease.CodeInitRejected {
+	_, err := c.dial().Init(c.within(time.Minute), lease.InitRequest{AwaitRestore: true})
+	if lease.CodeOf(err) != lease.CodeInitRejected {
 		t.Error(err)
 	}
 }

@@ -30,7 +30,13 @@ type countingTransport struct {
 	snapshots *atomic.Int64
 }
 
-func (c *countingTransport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (c *countingTransport) InstallSnapshot(
+	id raft.ServerID,
+	target raft.ServerAddress,
+	args *raft.InstallSnapshotRequest,
+	resp *raft.InstallSnapshotResponse,
+	data io.Reader,
+) error {
 	c.snapshots.Add(1)
 	return c.Transport.InstallSnapshot(id, target, args, resp, data)
 }
@@ -67,7 +73,10 @@ func (c *logCluster) dumpLogMetrics() {
 		return
 	}
 	for i, p := range c.Peers {
-		for _, name := range []string{"applied_index", "log_entries", "log_data_bytes", "log_replay_bytes", "snapshot_bytes", "snapshot_failures_total"} {
+		for _, name := range []string{
+			"applied_index", "log_entries", "log_data_bytes", "log_replay_bytes", "snapshot_bytes",
+			"snapshot_failures_total",
+		} {
 			c.t.Logf("%s: %s %v", p.ID, name, c.gauge(i, "leasenode_"+name))
 		}
 	}
@@ -91,7 +100,12 @@ func (c *logCluster) write(kib int) {
 			key := fmt.Sprintf("key-%d", w)
 			for range kib << 10 / 4000 / writers {
 				ctx := c.within(time.Minute)
-				a, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Minute, Attributes: big})
+				a, err := client.Acquire(ctx, lease.AcquireRequest{
+					Key:        key,
+					Owner:      "o",
+					TTL:        time.Minute,
+					Attributes: big,
+				})
 				if err == nil {
 					_, err = client.Release(ctx, lease.ReleaseRequest{Key: key, Owner: "o", Epoch: a.Record.Epoch})
 				}
@@ -109,7 +123,9 @@ func (c *logCluster) write(kib int) {
 func (c *logCluster) awaitCatchUp(i int) {
 	c.t.Helper()
 	const applied = "leasenode_applied_index"
-	c.eventually("the node catches up", func(context.Context) bool { return c.gauge(i, applied) >= c.gauge(c.leader(), applied) })
+	c.eventually("the node catches up", func(context.Context) bool {
+		return c.gauge(i, applied) >= c.gauge(c.leader(), applied)
+	})
 }
 
 func TestLogSizeIsLimited(t *testing.T) {
@@ -123,7 +139,8 @@ func TestLogSizeIsLimited(t *testing.T) {
 		c.awaitCatchUp(i)
 		c.eventually(p.ID+" compacts its log", func(context.Context) bool {
 			m := c.gather(t, p.ID)
-			if m.count("leasenode_log_replay_entries") >= m.count("leasenode_log_entries") || m.count("leasenode_log_data_bytes") > 5<<20 {
+			if m.count("leasenode_log_replay_entries") >= m.count("leasenode_log_entries") ||
+				m.count("leasenode_log_data_bytes") > 5<<20 {
 				c.write(128) // after a follower has lagged, the tails are normal again from the next snapshot
 				return false
 			}
@@ -170,7 +187,9 @@ func TestFollowerCatchesUpFromLogTail(t *testing.T) {
 	c.Stop(behind)
 	before = c.sent.Load()
 	c.write(5 << 10)
-	c.eventually("the leader compacts its log", func(context.Context) bool { return c.gauge(c.leader(), "leasenode_log_data_bytes") < 4<<20 })
+	c.eventually("the leader compacts its log", func(context.Context) bool {
+		return c.gauge(c.leader(), "leasenode_log_data_bytes") < 4<<20
+	})
 	c.Start(behind)
 	c.awaitCatchUp(behind)
 	if got := c.sent.Load() - before; got == 0 {
@@ -209,7 +228,11 @@ func TestLogStoreMismatchFailsStartup(t *testing.T) {
 			wanted := kind
 			c.configure = func(cfg *node.Config, _ *node.Deps) { cfg.LogStore = wanted }
 			c.startAll()
-			granted, err := c.dial(0).Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Hour})
+			granted, err := c.dial(0).Acquire(c.within(time.Minute), lease.AcquireRequest{
+				Key:   "k",
+				Owner: "o",
+				TTL:   time.Hour,
+			})
 			require.NoError(t, err)
 			c.Stop(0)
 			for _, wanted = range storage.LogKinds() {
@@ -217,7 +240,8 @@ func TestLogStoreMismatchFailsStartup(t *testing.T) {
 					continue
 				}
 				_, err := c.Open(c.within(time.Minute), 0)
-				if _, ok := errors.AsType[*storage.KindError](err); !ok || !strings.Contains(err.Error(), "--log-store "+string(kind)) {
+				_, ok := errors.AsType[*storage.KindError](err)
+				if !ok || !strings.Contains(err.Error(), "--log-store "+string(kind)) {
 					t.Fatalf("Open() as %s = %v, want a KindError", wanted, err)
 				}
 			}
@@ -252,7 +276,8 @@ func TestDeletedSnapshotIsTakenAgain(t *testing.T) {
 	})
 	c.Stop(0)
 	c.Start(0)
-	if got, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "key-0"}); err != nil || got.Record.Epoch == 0 {
+	got, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "key-0"})
+	if err != nil || got.Record.Epoch == 0 {
 		t.Errorf("Get() after the restart = epoch %d, %v, want a granted key", got.Record.Epoch, err)
 	}
 }

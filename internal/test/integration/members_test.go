@@ -139,11 +139,13 @@ func TestMemberWithLostDiskIsReplaced(t *testing.T) {
 	replaced := c.startInBackground(2) // with its original flags
 	c.awaitPending("n3")
 	err := client.ChangeMember(c.within(time.Minute), lease.MemberChange{Action: lease.MemberAdd, ID: "n3"})
-	if _, rejected := errors.AsType[*lease.MemberError](err); !rejected || !strings.Contains(err.Error(), "leasenode member replace n3") {
+	_, rejected := errors.AsType[*lease.MemberError](err)
+	if !rejected || !strings.Contains(err.Error(), "leasenode member replace n3") {
 		t.Errorf("add = %v, want a rejection that suggests replace", err)
 	}
 	err = client.ChangeMember(c.within(time.Minute), lease.MemberChange{Action: lease.MemberRemove, ID: "n1"})
-	if _, rejected := errors.AsType[*lease.MemberError](err); !rejected || !strings.Contains(err.Error(), "would lose quorum") {
+	_, rejected = errors.AsType[*lease.MemberError](err)
+	if !rejected || !strings.Contains(err.Error(), "would lose quorum") {
 		t.Errorf("remove one of two live voters = %v, want a rejection", err)
 	}
 	c.changeMember(client, lease.MemberReplace, "n3")
@@ -169,7 +171,8 @@ func TestMemberRemovalIsPermanent(t *testing.T) {
 	case <-time.After(time.Minute):
 		t.Fatal("the removed node is still running")
 	}
-	if _, ok := errors.AsType[*peer.RemovedError](removed.Err()); !ok || node.ExitCode(removed.Err()) != node.ExitRemoved {
+	_, ok := errors.AsType[*peer.RemovedError](removed.Err())
+	if !ok || node.ExitCode(removed.Err()) != node.ExitRemoved {
 		t.Errorf("Err() = %v, want a RemovedError", removed.Err())
 	}
 	c.Stop(leader)
@@ -260,7 +263,10 @@ func TestSettingsChangeOnlineAndPersist(t *testing.T) {
 	follower := (c.leader() + 1) % 3
 	client := c.dial(follower)
 	c.acquire("a")
-	settings, err := client.ChangeSettings(c.within(time.Minute), map[string]uint64{"max-keys": 1, "max-ttl-ms": 3_600_000})
+	settings, err := client.ChangeSettings(c.within(time.Minute), map[string]uint64{
+		"max-keys":   1,
+		"max-ttl-ms": 3_600_000,
+	})
 	if err != nil || settings["max-keys"] != 1 || settings["history-grants"] == 0 {
 		t.Fatalf("ChangeSettings() = %v, %v, want the new and the unchanged settings", settings, err)
 	}
@@ -273,18 +279,21 @@ func TestSettingsChangeOnlineAndPersist(t *testing.T) {
 	}
 	_, err = client.ChangeSettings(c.within(time.Minute), map[string]uint64{"max-keys": 2})
 	require.NoError(t, err)
-	if invalid, ok := errors.AsType[*lease.InvalidError](acquire("b", time.Hour+time.Millisecond)); !ok || invalid.Field != "ttl_ms" {
+	invalid, ok := errors.AsType[*lease.InvalidError](acquire("b", time.Hour+time.Millisecond))
+	if !ok || invalid.Field != "ttl_ms" {
 		t.Errorf("Acquire() above the maximum TTL = %v, want an invalid ttl_ms", invalid)
 	}
 	assert.NoError(t, acquire("b", time.Hour))
-	if _, err := client.ChangeSettings(c.within(time.Minute), map[string]uint64{"keys": 2}); lease.CodeOf(err) != lease.CodeInvalid || !strings.Contains(err.Error(), "max-keys") {
+	_, err = client.ChangeSettings(c.within(time.Minute), map[string]uint64{"keys": 2})
+	if lease.CodeOf(err) != lease.CodeInvalid || !strings.Contains(err.Error(), "max-keys") {
 		t.Errorf("ChangeSettings() of an unknown setting = %v, want the valid names", err)
 	}
 	for i := range 3 {
 		c.Stop(i)
 	}
 	c.startAll()
-	if settings, err := c.dial().Settings(c.within(time.Minute)); err != nil || settings["max-keys"] != 2 || settings["max-ttl-ms"] != 3_600_000 {
+	settings, err = c.dial().Settings(c.within(time.Minute))
+	if err != nil || settings["max-keys"] != 2 || settings["max-ttl-ms"] != 3_600_000 {
 		t.Errorf("Settings() after a restart = %v, %v, want the changed values", settings, err)
 	}
 }
@@ -337,7 +346,8 @@ func TestEntryVersionUpgrade(t *testing.T) {
 			t.Fatal("the older binary is still running")
 		}
 	}
-	if unknown, ok := errors.AsType[*fsm.UnknownEntryError](err); !ok || unknown.Number != newer || node.ExitCode(err) != node.ExitDiverged {
+	unknown, ok := errors.AsType[*fsm.UnknownEntryError](err)
+	if !ok || unknown.Number != newer || node.ExitCode(err) != node.ExitDiverged {
 		t.Errorf("the older binary stopped with %v, want an UnknownEntryError", err)
 	}
 }
@@ -356,7 +366,12 @@ func (w *writer) run(ctx context.Context, c *client.Client) {
 	for ; ctx.Err() == nil; <-pace.C {
 		began := time.Now()
 		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
-		result, err := c.Acquire(attempt, lease.AcquireRequest{Key: w.key, Owner: "writer", TTL: time.Minute, RequestID: fmt.Sprintf("%s-%d", w.key, w.grants)})
+		result, err := c.Acquire(attempt, lease.AcquireRequest{
+			Key:       w.key,
+			Owner:     "writer",
+			TTL:       time.Minute,
+			RequestID: fmt.Sprintf("%s-%d", w.key, w.grants),
+		})
 		if err == nil {
 			w.grants++
 			if result.Record.Epoch != w.grants {
@@ -421,7 +436,8 @@ func TestMembersAreAllReplacedUnderLoad(t *testing.T) {
 		grants = grants + w.grants
 		result, err := clients.Get(c.within(time.Minute), lease.GetRequest{Key: w.key})
 		if err != nil || result.Record.Epoch != w.grants || len(w.errs) > 0 {
-			t.Errorf("%s: after %d grants, Get() = %v, %v, want that epoch; writer errors: %v", w.key, w.grants, result.Record, err, errors.Join(w.errs...))
+			t.Errorf("%s: after %d grants, Get() = %v, %v, want that epoch; writer errors: %v",
+				w.key, w.grants, result.Record, err, errors.Join(w.errs...))
 		}
 	}
 	t.Logf("%d grants; slowest acquire and release: %v, including attempts at unused addresses", grants, worst)

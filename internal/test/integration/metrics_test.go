@@ -88,30 +88,37 @@ func (o *telemetry) requests(id string) string {
 	return strings.Join(lines, "\n")
 }
 
+// A client goes away in various ways, at the leader and at a follower. The node must count its request as
+// canceled or successful, and no node may count an error of its own.
 func TestMetricsDoNotCountDisconnectsAsErrors(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	o := observe(c, nil)
 	c.startAll()
 	leader := c.leader()
-	_, err := c.dialOnly(leader).Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Hour})
+	_, err := c.dialOnly(leader).Acquire(c.within(time.Minute), lease.AcquireRequest{
+		Key:   "k",
+		Owner: "first",
+		TTL:   time.Hour,
+	})
 	require.NoError(t, err)
 	cases := map[string]struct {
 		method string
 		run    func(c *cluster, client *client.Client, disconnect func(stop context.CancelFunc))
 		closes bool // close the client instead of canceling the request
 	}{
-		"close after a streamed call": {"CallStreamService/Stream", disconnectAfterCall, true},
-		"close during a watch":        {"LeaseService/Watch", disconnectDuringWatch, true},
-		"cancel a watch":              {"LeaseService/Watch", disconnectDuringWatch, false},
-		"close during a wait":         {"LeaseService/Acquire", disconnectDuringWait, true},
-		"cancel a wait":               {"LeaseService/Acquire", disconnectDuringWait, false},
+		"close after a streamed call": {method: "CallStreamService/Stream", run: disconnectAfterCall, closes: true},
+		"close during a watch":        {method: "LeaseService/Watch", run: disconnectDuringWatch, closes: true},
+		"cancel a watch":              {method: "LeaseService/Watch", run: disconnectDuringWatch},
+		"close during a wait":         {method: "LeaseService/Acquire", run: disconnectDuringWait, closes: true},
+		"cancel a wait":               {method: "LeaseService/Acquire", run: disconnectDuringWait},
 	}
 	for name, i := range map[string]int{"leader": leader, "follower": (leader + 1) % 3} {
 		id := c.Peers[i].ID
 		ended := func(method string) float64 {
 			m := o.gather(t, id)
-			return m.count("leasenode_requests_total", method, "Canceled") + m.count("leasenode_requests_total", method, "OK")
+			const requests = "leasenode_requests_total"
+			return m.count(requests, method, "Canceled") + m.count(requests, method, "OK")
 		}
 		for what, tc := range cases {
 			// Count from the disconnect: an earlier attempt may have timed out on a busy node.
@@ -125,10 +132,13 @@ func TestMetricsDoNotCountDisconnectsAsErrors(t *testing.T) {
 					stop()
 				}
 			})
-			c.eventually(what+" on the "+name+" is counted", func(context.Context) bool { return ended(tc.method) > endedBefore })
+			c.eventually(what+" on the "+name+" is counted", func(context.Context) bool {
+				return ended(tc.method) > endedBefore
+			})
 			o.awaitIdle(c)
 			if n := o.serverErrors(c) - errorsBefore; n != 0 {
-				t.Errorf("%s on the %s: %v server errors, want 0:\n%s\n%s\n%s", what, name, n, o.requests("n1"), o.requests("n2"), o.requests("n3"))
+				t.Errorf("%s on the %s: %v server errors, want 0:\n%s\n%s\n%s",
+					what, name, n, o.requests("n1"), o.requests("n2"), o.requests("n3"))
 			}
 		}
 	}
@@ -141,7 +151,8 @@ func (o *telemetry) awaitIdle(c *cluster) {
 		left := 0.0
 		for _, p := range c.Peers {
 			m := o.gather(c.t, p.ID)
-			left += m.count("leasenode_watchers") + m.count("leasenode_waiters") + m.count("leasenode_watch_send_pending_bytes")
+			left += m.count("leasenode_watchers") + m.count("leasenode_waiters")
+			left += m.count("leasenode_watch_send_pending_bytes")
 		}
 		return left == 0
 	})
@@ -189,7 +200,13 @@ func disconnectDuringWait(c *cluster, client *client.Client, disconnect func(sto
 	left := make(chan error, 1)
 	go func() {
 		onAttempt := lease.WaitObserver(func(lease.HeldError) { queued <- struct{}{} })
-		_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "gone", TTL: 40 * time.Second, Wait: time.Minute, OnAttempt: onAttempt})
+		_, err := client.Acquire(ctx, lease.AcquireRequest{
+			Key:       "k",
+			Owner:     "gone",
+			TTL:       40 * time.Second,
+			Wait:      time.Minute,
+			OnAttempt: onAttempt,
+		})
 		left <- err
 	}()
 	<-queued
@@ -216,7 +233,12 @@ func TestMetricsClassifyGracefulShutdown(t *testing.T) {
 	begun := make(chan struct{}, 1)
 	go func() { ended <- watch(ctx, client, begun) }()
 	go func() {
-		_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "waits", TTL: 40 * time.Second, Wait: time.Minute})
+		_, err := client.Acquire(ctx, lease.AcquireRequest{
+			Key:   "k",
+			Owner: "waits",
+			TTL:   40 * time.Second,
+			Wait:  time.Minute,
+		})
 		ended <- err
 	}()
 	<-begun
@@ -243,7 +265,9 @@ func TestMetricsClassifyGracefulShutdown(t *testing.T) {
 	}
 	stop()
 	for range cap(ended) {
-		if err := <-ended; err == nil || !errors.Is(err, context.Canceled) && !errors.Is(err, lease.ErrUnavailable) && !errors.Is(err, lease.ErrOutcomeUnknown) {
+		err := <-ended
+		endedByShutdown := errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown)
+		if !endedByShutdown && !errors.Is(err, context.Canceled) {
 			t.Errorf("the request returned %v, want canceled, unavailable or outcome unknown", err)
 		}
 	}
@@ -258,7 +282,10 @@ func TestMetricsReportLeaderAndMembers(t *testing.T) {
 	var started sync.WaitGroup
 	started.Go(func() { c.Start(0) })
 	started.Go(func() { c.Start(1) })
-	started.Go(func() { <-last; c.Start(2) })
+	started.Go(func() {
+		<-last
+		c.Start(2)
+	})
 	metricEquals := func(i int, name string, value float64) bool {
 		o.mu.Lock()
 		began := o.registries[c.Peers[i].ID] != nil
@@ -273,12 +300,15 @@ func TestMetricsReportLeaderAndMembers(t *testing.T) {
 	c.acquire("k")
 	for i, p := range c.Peers {
 		c.eventually(p.ID+" serves", func(context.Context) bool {
-			return metricEquals(i, "leasenode_has_leader", 1) && metricEquals(i, "leasenode_members", 3) && metricEquals(i, "leasenode_leases_held", 1)
+			return metricEquals(i, "leasenode_has_leader", 1) && metricEquals(i, "leasenode_members", 3) &&
+				metricEquals(i, "leasenode_leases_held", 1)
 		})
 	}
 	c.Stop(1)
 	c.Stop(2)
-	c.eventually("n1 reports no leader", func(context.Context) bool { return metricEquals(0, "leasenode_has_leader", 0) })
+	c.eventually("n1 reports no leader", func(context.Context) bool {
+		return metricEquals(0, "leasenode_has_leader", 0)
+	})
 }
 
 // telemetry captures each node's logs and metrics.

@@ -31,7 +31,12 @@ func calls() map[string]func(context.Context, *client.Client) error {
 			return err
 		},
 		"acquire elsewhere": func(ctx context.Context, s *client.Client) error {
-			_, err := s.Acquire(ctx, lease.AcquireRequest{Key: "jobs/7", Owner: "worker-1", TTL: time.Minute, Wait: time.Millisecond})
+			_, err := s.Acquire(ctx, lease.AcquireRequest{
+				Key:   "jobs/7",
+				Owner: "worker-1",
+				TTL:   time.Minute,
+				Wait:  time.Millisecond,
+			})
 			return err
 		},
 		"renew": func(ctx context.Context, s *client.Client) error {
@@ -43,7 +48,12 @@ func calls() map[string]func(context.Context, *client.Client) error {
 			return err
 		},
 		"wait": func(ctx context.Context, s *client.Client) error {
-			_, err := s.Acquire(ctx, lease.AcquireRequest{Key: "orders/6", Owner: "worker-1", TTL: time.Minute, Wait: time.Millisecond})
+			_, err := s.Acquire(ctx, lease.AcquireRequest{
+				Key:   "orders/6",
+				Owner: "worker-1",
+				TTL:   time.Minute,
+				Wait:  time.Millisecond,
+			})
 			return err
 		},
 		"renew for another": func(ctx context.Context, s *client.Client) error {
@@ -55,13 +65,26 @@ func calls() map[string]func(context.Context, *client.Client) error {
 			return err
 		},
 		"renew a batch": func(ctx context.Context, s *client.Client) error {
-			return firstOutcome(s.BatchRenew(ctx, []lease.RenewRequest{{Key: "orders/7", Owner: "worker-1", Epoch: 9, TTL: time.Minute}}))
+			return firstOutcome(s.BatchRenew(ctx, []lease.RenewRequest{{
+				Key:   "orders/7",
+				Owner: "worker-1",
+				Epoch: 9,
+				TTL:   time.Minute,
+			}}))
 		},
 		"release a batch": func(ctx context.Context, s *client.Client) error {
-			return firstOutcome(s.BatchRelease(ctx, []lease.ReleaseRequest{{Key: "orders/7", Owner: "worker-1", Epoch: 9}}))
+			return firstOutcome(s.BatchRelease(ctx, []lease.ReleaseRequest{{
+				Key:   "orders/7",
+				Owner: "worker-1",
+				Epoch: 9,
+			}}))
 		},
 		"release a batch elsewhere": func(ctx context.Context, s *client.Client) error {
-			return firstOutcome(s.BatchRelease(ctx, []lease.ReleaseRequest{{Key: "jobs/7", Owner: "worker-1", Epoch: 9}}))
+			return firstOutcome(s.BatchRelease(ctx, []lease.ReleaseRequest{{
+				Key:   "jobs/7",
+				Owner: "worker-1",
+				Epoch: 9,
+			}}))
 		},
 		"settings": func(ctx context.Context, s *client.Client) error {
 			_, err := s.Settings(ctx)
@@ -106,7 +129,9 @@ func calls() map[string]func(context.Context, *client.Client) error {
 		"watch": func(ctx context.Context, s *client.Client) error {
 			return tryWatch(ctx, s, lease.WatchRequest{Prefix: "orders/"})
 		},
-		"watch all": func(ctx context.Context, s *client.Client) error { return tryWatch(ctx, s, lease.WatchRequest{}) },
+		"watch all": func(ctx context.Context, s *client.Client) error {
+			return tryWatch(ctx, s, lease.WatchRequest{})
+		},
 		"evict": func(ctx context.Context, s *client.Client) error {
 			_, err := s.Evict(ctx, lease.EvictRequest{Key: "orders/7", Epoch: 9, Mode: lease.EvictNow})
 			return err
@@ -117,7 +142,10 @@ func calls() map[string]func(context.Context, *client.Client) error {
 		},
 		"retire": func(ctx context.Context, s *client.Client) error {
 			// Invalid keys under a permitted prefix must not make the call forbidden.
-			_, err := s.Retire(ctx, lease.RetireRequest{Keys: []string{"orders/8", "orders/9", "orders/\n", "orders/\xff"}, Mode: lease.RetireFree})
+			_, err := s.Retire(ctx, lease.RetireRequest{
+				Keys: []string{"orders/8", "orders/9", "orders/\n", "orders/\xff"},
+				Mode: lease.RetireFree,
+			})
 			return err
 		},
 		"retire also elsewhere": func(ctx context.Context, s *client.Client) error {
@@ -164,11 +192,23 @@ func webCalls() []webCall {
 	return []webCall{
 		{"acquire", "/v1/acquire", `{"key": "orders/7", "owner": "worker-1", "ttl_ms": 60000}`},
 		{"acquire for another", "/v1/acquire", `{"key": "orders/8", "owner": "worker-2", "ttl_ms": 60000}`},
-		{"acquire elsewhere", "/v1/acquire", `{"key": "jobs/7", "owner": "worker-1", "ttl_ms": 60000, "request_id": "r", "wait_ms": 1}`},
+		{
+			"acquire elsewhere",
+			"/v1/acquire",
+			`{"key": "jobs/7", "owner": "worker-1", "ttl_ms": 60000, "request_id": "r", "wait_ms": 1}`,
+		},
 		{"renew", "/v1/renew", `{"key": "orders/7", "owner": "worker-1", "epoch": "9", "ttl_ms": 60000}`},
-		{"renew a batch", "/v1/renew-batch", `{"renewals": [{"key": "orders/7", "owner": "worker-1", "epoch": "9", "ttl_ms": 60000}]}`},
+		{
+			"renew a batch",
+			"/v1/renew-batch",
+			`{"renewals": [{"key": "orders/7", "owner": "worker-1", "epoch": "9", "ttl_ms": 60000}]}`,
+		},
 		{"release", "/v1/release", `{"key": "orders/7", "owner": "worker-1", "epoch": "9"}`},
-		{"release a batch", "/v1/release-batch", `{"releases": [{"key": "orders/7", "owner": "worker-1", "epoch": "9"}]}`},
+		{
+			"release a batch",
+			"/v1/release-batch",
+			`{"releases": [{"key": "orders/7", "owner": "worker-1", "epoch": "9"}]}`,
+		},
 		{"renew", "/v1/open-session", `{"owner": "worker-1", "ttl_ms": 60000}`},
 		{"renew for another", "/v1/open-session", `{"owner": "worker-2", "ttl_ms": 60000}`},
 		{"renew", "/v1/renew-session", `{"session": "999", "owner": "worker-1"}`},
@@ -205,7 +245,8 @@ func (r webCall) method() string {
 // This keeps the policy tests complete when a route is added.
 func TestWebCallsHaveEveryRoute(t *testing.T) {
 	var spec struct{ Paths map[string]map[string]any }
-	if err := json.Unmarshal(read(t, "../../server/web/lease.openapi.json"), &spec); err != nil || len(spec.Paths) == 0 {
+	err := json.Unmarshal(read(t, "../../server/web/lease.openapi.json"), &spec)
+	if err != nil || len(spec.Paths) == 0 {
 		t.Fatalf("no routes: %v", err)
 	}
 	for path, methods := range spec.Paths {
@@ -222,7 +263,12 @@ func TestWebCallsHaveEveryRoute(t *testing.T) {
 // send returns the response's status and the start of its body.
 func (r webCall) send(c *policyCluster, store webStore) (int, string) {
 	c.t.Helper()
-	request, err := http.NewRequestWithContext(c.within(time.Minute), r.method(), store.base+r.path, strings.NewReader(r.body))
+	request, err := http.NewRequestWithContext(
+		c.within(time.Minute),
+		r.method(),
+		store.base+r.path,
+		strings.NewReader(r.body),
+	)
 	require.NoError(c.t, err)
 	result, err := store.client.Do(request)
 	require.NoError(c.t, err)

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/client"
@@ -68,7 +69,11 @@ func startPolicyCluster(t *testing.T) *policyCluster {
 func newPolicyCluster(t *testing.T, nodes int) *policyCluster {
 	t.Helper()
 	a := newAuthority(t)
-	c := &policyCluster{cluster: secureCluster(t, a, nodes), authority: a, path: filepath.Join(t.TempDir(), "policy.yaml")}
+	c := &policyCluster{
+		cluster:   secureCluster(t, a, nodes),
+		authority: a,
+		path:      filepath.Join(t.TempDir(), "policy.yaml"),
+	}
 	c.write(policy)
 	secured := c.configure
 	c.configure = func(cfg *node.Config, deps *node.Deps) {
@@ -93,7 +98,11 @@ func (c *policyCluster) as(identity string, i int) *client.Client {
 // with returns a client that is pinned to node i and uses the given certificate.
 func (c *policyCluster) with(files tlsfiles.Files, i int) *client.Client {
 	c.t.Helper()
-	dialed, err := nodetest.Dial([]string{c.APIs[i]}, client.WithFixedEndpoints(), client.WithTLS(client.TLSFiles(files)))
+	dialed, err := nodetest.Dial(
+		[]string{c.APIs[i]},
+		client.WithFixedEndpoints(),
+		client.WithTLS(client.TLSFiles(files)),
+	)
 	require.NoError(c.t, err)
 	c.t.Cleanup(func() { _ = dialed.Close() })
 	return dialed
@@ -122,6 +131,8 @@ func TestHTTPRequiresAuthentication(t *testing.T) {
 		_ = result.Body.Close()
 		return result.StatusCode == http.StatusOK && result.ProtoMajor == 2
 	})
+
+	// Without a policy, a certificate is still required.
 	c.Stop(0)
 	withPolicy := c.configure
 	c.configure = func(cfg *node.Config, deps *node.Deps) {
@@ -142,9 +153,16 @@ func TestPolicyIsEnforcedForEveryRequest(t *testing.T) {
 	t.Parallel()
 	c := startPolicyCluster(t)
 	leader := c.leader()
+	// For each identity, the names of the calls that the policy allows. All others must be forbidden.
 	allowed := map[string][]string{
-		"worker-1": {"acquire", "wait", "renew", "renew a batch", "release", "release a batch", "get", "list", "history", "history of a prefix", "waiters", "watch", "status", "settings"},
-		"reader":   {"get", "get stale elsewhere", "list", "list all", "history", "history of a prefix", "history of all", "waiters", "watch", "watch all", "status", "settings"},
+		"worker-1": {
+			"acquire", "wait", "renew", "renew a batch", "release", "release a batch", "get", "list", "history",
+			"history of a prefix", "waiters", "watch", "status", "settings",
+		},
+		"reader": {
+			"get", "get stale elsewhere", "list", "list all", "history", "history of a prefix",
+			"history of all", "waiters", "watch", "watch all", "status", "settings",
+		},
 		"operator": {"change settings", "change members", "backup", "restore", "status", "settings"},
 		"evictor":  {"evict", "retire", "status", "settings"},
 		"eraser":   {"forget", "status", "settings"},
@@ -155,24 +173,13 @@ func TestPolicyIsEnforcedForEveryRequest(t *testing.T) {
 			if testing.Short() && i == leader && identity != "worker-1" {
 				continue // all nodes have the same policy
 			}
-			store := c.as(identity, i)
-			for _, name := range slices.Sorted(maps.Keys(calls())) {
-				err := calls()[name](c.within(time.Minute), store)
-				if rejected := lease.CodeOf(err) == lease.CodeForbidden; rejected == slices.Contains(permitted, name) || lease.CodeOf(err) == lease.CodeUnavailable {
-					t.Errorf("%s, %s at %s: %v, want exactly %q allowed", identity, name, c.Peers[i].ID, err, permitted)
-				}
-			}
-			web := c.httpStore(identity, i)
-			for _, r := range webCalls() {
-				code, result := r.send(c, web)
-				rejected := code == http.StatusForbidden || strings.HasSuffix(r.path, "-batch") && strings.Contains(result, string(lease.CodeForbidden))
-				if rejected == slices.Contains(permitted, r.name) || code == http.StatusServiceUnavailable || code == http.StatusUnauthorized {
-					t.Errorf("%s, %s by HTTP at %s: %d, %s, want exactly %q allowed", identity, r.name, c.Peers[i].ID, code, result, permitted)
-				}
-			}
+			c.checkGRPCPermissions(identity, i, permitted)
+			c.checkHTTPPermissions(identity, i, permitted)
 		}
 	}
 	c.checkEvictorIdentity(leader)
+
+	// Each item of a batch is checked on its own. Only the second has a permitted key and owner.
 	outcomes, err := c.as("worker-1", leader).BatchRenew(c.within(time.Minute), []lease.RenewRequest{
 		{Key: "jobs/1", Owner: "worker-1", Epoch: 1, TTL: time.Minute},
 		{Key: "orders/7", Owner: "worker-1", Epoch: 9, TTL: time.Minute},
@@ -187,14 +194,51 @@ func TestPolicyIsEnforcedForEveryRequest(t *testing.T) {
 	}
 }
 
+// checkGRPCPermissions makes each of [calls] at node i. Exactly the permitted ones must get past the policy.
+func (c *policyCluster) checkGRPCPermissions(identity string, i int, permitted []string) {
+	c.t.Helper()
+	store := c.as(identity, i)
+	for _, name := range slices.Sorted(maps.Keys(calls())) {
+		err := calls()[name](c.within(time.Minute), store)
+		what := fmt.Sprintf("%s, %s at %s: %v", identity, name, c.Peers[i].ID, err)
+		assert.NotEqual(c.t, lease.CodeUnavailable, lease.CodeOf(err), what)
+		allowed := lease.CodeOf(err) != lease.CodeForbidden
+		assert.Equal(c.t, slices.Contains(permitted, name), allowed, "allowed: %s", what)
+	}
+}
+
+// checkHTTPPermissions is checkGRPCPermissions for [webCalls].
+func (c *policyCluster) checkHTTPPermissions(identity string, i int, permitted []string) {
+	c.t.Helper()
+	web := c.httpStore(identity, i)
+	for _, r := range webCalls() {
+		code, body := r.send(c, web)
+		what := fmt.Sprintf("%s, %s by HTTP at %s: %d, %s", identity, r.name, c.Peers[i].ID, code, body)
+		assert.NotEqual(c.t, http.StatusServiceUnavailable, code, what)
+		assert.NotEqual(c.t, http.StatusUnauthorized, code, what)
+		itemForbidden := strings.HasSuffix(r.path, "-batch") && strings.Contains(body, string(lease.CodeForbidden))
+		allowed := code != http.StatusForbidden && !itemForbidden
+		assert.Equal(c.t, slices.Contains(permitted, r.name), allowed, "allowed: %s", what)
+	}
+}
+
 // checkEvictorIdentity checks that the history records the authenticated identity, not the claimed
 // one.
 func (c *policyCluster) checkEvictorIdentity(leader int) {
 	c.t.Helper()
 	admin := c.as("client", leader)
-	result, err := admin.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/taken", Owner: "o", TTL: time.Minute})
+	result, err := admin.Acquire(c.within(time.Minute), lease.AcquireRequest{
+		Key:   "orders/taken",
+		Owner: "o",
+		TTL:   time.Minute,
+	})
 	require.NoError(c.t, err)
-	_, err = c.as("evictor", (leader+1)%3).Evict(c.within(time.Minute), lease.EvictRequest{Key: "orders/taken", Epoch: result.Record.Epoch, Mode: lease.EvictNow, By: "somebody else"})
+	_, err = c.as("evictor", (leader+1)%3).Evict(c.within(time.Minute), lease.EvictRequest{
+		Key:   "orders/taken",
+		Epoch: result.Record.Epoch,
+		Mode:  lease.EvictNow,
+		By:    "somebody else",
+	})
 	require.NoError(c.t, err)
 	page, err := admin.History(c.within(time.Minute), lease.HistoryRequest{Key: "orders/taken"})
 	if err != nil || len(page.Entries) != 2 || page.Entries[1].By != "evictor" {
@@ -208,7 +252,11 @@ func TestPolicyReloadRevokesPermissions(t *testing.T) {
 	t.Parallel()
 	c := startPolicyCluster(t)
 	worker := c.as("worker-1", (c.leader()+1)%3)
-	held, err := worker.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
+	held, err := worker.Acquire(c.within(time.Minute), lease.AcquireRequest{
+		Key:   "orders/7",
+		Owner: "worker-1",
+		TTL:   time.Hour,
+	})
 	require.NoError(t, err)
 	renew := lease.RenewRequest{Key: "orders/7", Owner: "worker-1", Epoch: held.Record.Epoch, TTL: time.Hour}
 	ended := make(chan error, 2)
@@ -224,13 +272,20 @@ func TestPolicyReloadRevokesPermissions(t *testing.T) {
 	}()
 	<-watching
 	go func() {
-		_, err := worker.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Minute, Wait: time.Minute})
+		_, err := worker.Acquire(c.within(time.Minute), lease.AcquireRequest{
+			Key:   "orders/7",
+			Owner: "worker-1",
+			TTL:   time.Minute,
+			Wait:  time.Minute,
+		})
 		ended <- err
 	}()
 
 	hash := c.policies()[0]
 	c.write(strings.Replace(policy, "permissions: [hold, read]", "permissions: [hodl]", 1))
-	c.eventually("all nodes log the invalid policy", func(context.Context) bool { return strings.Count(c.log.String(), "hodl") >= len(c.Peers) })
+	c.eventually("all nodes log the invalid policy", func(context.Context) bool {
+		return strings.Count(c.log.String(), "hodl") >= len(c.Peers)
+	})
 	if _, err := worker.Renew(c.within(time.Minute), renew); err != nil {
 		t.Errorf("Renew() after an invalid policy: %v", err)
 	}
@@ -247,7 +302,12 @@ func TestPolicyReloadRevokesPermissions(t *testing.T) {
 	if _, err := worker.Renew(c.within(time.Minute), renew); lease.CodeOf(err) != lease.CodeForbidden {
 		t.Errorf("Renew() without permission = %v, want it denied", err)
 	}
-	if _, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/7", Owner: "other", TTL: time.Minute}); lease.CodeOf(err) != lease.CodeHeld {
+	_, err = c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{
+		Key:   "orders/7",
+		Owner: "other",
+		TTL:   time.Minute,
+	})
+	if lease.CodeOf(err) != lease.CodeHeld {
 		t.Errorf("Acquire() = %v, want the lease to outlive the permission", err)
 	}
 }
@@ -257,11 +317,20 @@ func TestRevokingPermissionEndsAWait(t *testing.T) {
 	t.Parallel()
 	c := startPolicyCluster(t)
 	holder := c.dial()
-	held, err := holder.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/7", Owner: "other", TTL: time.Hour})
+	held, err := holder.Acquire(c.within(time.Minute), lease.AcquireRequest{
+		Key:   "orders/7",
+		Owner: "other",
+		TTL:   time.Hour,
+	})
 	require.NoError(t, err)
 	ended := make(chan error, 1)
 	go func() {
-		_, err := c.as("worker-1", (c.leader()+1)%3).Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour, Wait: time.Minute})
+		_, err := c.as("worker-1", (c.leader()+1)%3).Acquire(c.within(time.Minute), lease.AcquireRequest{
+			Key:   "orders/7",
+			Owner: "worker-1",
+			TTL:   time.Hour,
+			Wait:  time.Minute,
+		})
 		ended <- err
 	}()
 	c.eventually("the client waits", func(ctx context.Context) bool {
@@ -273,7 +342,11 @@ func TestRevokingPermissionEndsAWait(t *testing.T) {
 	c.eventually("all nodes have the new policy", func(context.Context) bool {
 		return !slices.Contains(c.policies(), hash)
 	})
-	_, err = holder.Release(c.within(time.Minute), lease.ReleaseRequest{Key: "orders/7", Owner: "other", Epoch: held.Record.Epoch})
+	_, err = holder.Release(c.within(time.Minute), lease.ReleaseRequest{
+		Key:   "orders/7",
+		Owner: "other",
+		Epoch: held.Record.Epoch,
+	})
 	require.NoError(t, err)
 	if err := <-ended; !permissionRevoked(err) {
 		t.Errorf("waiting Acquire() = %v, want permission denied", err)
@@ -284,7 +357,10 @@ func TestRevokingPermissionEndsAWait(t *testing.T) {
 // poll has an unknown outcome, and its error quotes the rejection.
 func permissionRevoked(err error) bool {
 	code := lease.CodeOf(err)
-	return code == lease.CodeForbidden || code == lease.CodeOutcomeUnknown && strings.Contains(err.Error(), "does not have permission")
+	if code == lease.CodeOutcomeUnknown {
+		return strings.Contains(err.Error(), "does not have permission")
+	}
+	return code == lease.CodeForbidden
 }
 
 // policies returns the policy of each node, from a status for which all have responded.
@@ -308,7 +384,10 @@ func TestPolicyErrorFailsStartup(t *testing.T) {
 	c := secureCluster(t, newAuthority(t), 1)
 	secured := c.configure
 	path := filepath.Join(t.TempDir(), "policy.yaml")
-	for text, want := range map[string]string{"rules:\n  - identities: [a]": "line 2: the rule has no permissions", "": "no rules"} {
+	for text, want := range map[string]string{
+		"rules:\n  - identities: [a]": "line 2: the rule has no permissions",
+		"":                            "no rules",
+	} {
 		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 		c.configure = func(cfg *node.Config, deps *node.Deps) {
 			secured(cfg, deps)
@@ -325,17 +404,25 @@ func TestTokenRotation(t *testing.T) {
 	t.Parallel()
 	c := startPolicyCluster(t)
 	path := filepath.Join(t.TempDir(), "token")
+	// withToken writes the client's token file, and returns a policy that accepts only that token.
 	withToken := func(token string) string {
 		require.NoError(t, os.WriteFile(path, []byte(token+"\n"), 0o600))
-		return fmt.Sprintf("%s\ntokens:\n  - identity: worker-1\n    sha256: %x\n", policy, sha256.Sum256([]byte(token)))
+		return fmt.Sprintf("%s\ntokens:\n  - identity: worker-1\n    sha256: %x\n",
+			policy, sha256.Sum256([]byte(token)))
 	}
 	c.write(withToken("s3cret-1"))
-	worker, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles{CA: filepath.Join(c.authority.dir, certs.CAFile)}), client.WithTokenFile(path))
+	withoutCertificate := client.WithTLS(client.TLSFiles{CA: filepath.Join(c.authority.dir, certs.CAFile)})
+	worker, err := nodetest.Dial(c.APIs, withoutCertificate, client.WithTokenFile(path))
 	require.NoError(t, err)
 	defer func() { _ = worker.Close() }()
 	renew := lease.RenewRequest{Key: "orders/7", Owner: "worker-1", Epoch: 1, TTL: time.Minute}
 	c.eventually("the token is known", func(ctx context.Context) bool {
-		_, err := worker.Acquire(ctx, lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Minute, RequestID: "r"})
+		_, err := worker.Acquire(ctx, lease.AcquireRequest{
+			Key:       "orders/7",
+			Owner:     "worker-1",
+			TTL:       time.Minute,
+			RequestID: "r",
+		})
 		return err == nil
 	})
 	second := withToken("s3cret-2")
@@ -353,8 +440,13 @@ func TestTokenRotation(t *testing.T) {
 	if _, err := worker.Renew(c.within(time.Minute), renew); err != nil {
 		t.Errorf("Renew() with the new token = %v, want nil", err)
 	}
-	for token, want := range map[string]lease.Code{"s3cret-1": lease.CodeUnauthenticated, "s3cret-2": lease.CodeForbidden} {
-		c.options = []client.Option{client.WithTLS(client.TLSFiles{CA: filepath.Join(c.authority.dir, certs.CAFile)}), client.WithToken(token)}
+
+	// The old token is unknown now. The new one identifies worker-1, which may not list all keys.
+	for token, want := range map[string]lease.Code{
+		"s3cret-1": lease.CodeUnauthenticated,
+		"s3cret-2": lease.CodeForbidden,
+	} {
+		c.options = []client.Option{withoutCertificate, client.WithToken(token)}
 		if err := calls()["list all"](c.within(time.Minute), c.dial()); lease.CodeOf(err) != want {
 			t.Errorf("List() with token %s = %v, want %v", token, err, want)
 		}

@@ -23,7 +23,10 @@ func startWithQuota(t *testing.T, quota string) (c *policyCluster, awaitMetric f
 	withPolicy := c.configure
 	o := observe(c.cluster, nil)
 	observed := c.configure
-	c.configure = func(cfg *node.Config, deps *node.Deps) { withPolicy(cfg, deps); observed(cfg, deps) }
+	c.configure = func(cfg *node.Config, deps *node.Deps) {
+		withPolicy(cfg, deps)
+		observed(cfg, deps)
+	}
 	c.startAll()
 	return c, func(want string) {
 		t.Helper()
@@ -138,10 +141,13 @@ func TestRateQuotaSparesRenewalsAndReleases(t *testing.T) {
 	_, err := c.as("client", 0).Acquire(ctx, req)
 	require.NoError(t, err)
 	for _, name := range []string{"acquire", "get"} {
-		c.eventually(name+" is limited", func(ctx context.Context) bool { return lease.RetryAfter(calls()[name](ctx, worker)) > 0 })
+		c.eventually(name+" is limited", func(ctx context.Context) bool {
+			return lease.RetryAfter(calls()[name](ctx, worker)) > 0
+		})
 	}
 	for range 3 {
-		if _, err := worker.Renew(ctx, lease.RenewRequest{Key: req.Key, Owner: req.Owner, Epoch: 1, TTL: req.TTL}); err != nil {
+		_, err := worker.Renew(ctx, lease.RenewRequest{Key: req.Key, Owner: req.Owner, Epoch: 1, TTL: req.TTL})
+		if err != nil {
 			t.Error(err)
 		}
 	}
@@ -158,7 +164,12 @@ func TestRateQuotaChargesFailedRenewals(t *testing.T) {
 	require.NoError(t, err)
 	var renewals []lease.RenewRequest // only the last names a lease
 	for i := 200; i >= 0; i-- {
-		renewals = append(renewals, lease.RenewRequest{Key: orderRequest(i).Key, Owner: req.Owner, Epoch: 1, TTL: req.TTL})
+		renewals = append(renewals, lease.RenewRequest{
+			Key:   orderRequest(i).Key,
+			Owner: req.Owner,
+			Epoch: 1,
+			TTL:   req.TTL,
+		})
 	}
 	for i := range 3 {
 		worker := c.as("worker-1", i)

@@ -38,18 +38,26 @@ func TestSessionBelongsToOneIdentityThroughEveryNode(t *testing.T) {
 		identity string
 		attached lease.SessionID
 		code     lease.Code
-	}{{"client", 0, lease.CodeSessionLost}, {"worker-1", session.Session, ""}} {
+	}{
+		{identity: "client", code: lease.CodeSessionLost},
+		{identity: "worker-1", attached: session.Session},
+	} {
 		for i := range 3 {
 			for _, store := range []lease.Store{c.as(caller.identity, i), c.httpStore(caller.identity, i)} {
-				c.eventually("only worker-1 can use the session", func(ctx context.Context) bool { // HTTP is not retried
+				// HTTP is not retried
+				c.eventually("only worker-1 can use the session", func(ctx context.Context) bool {
 					renewed, renewErr := store.Renew(ctx, attach)
 					_, err := store.RenewSession(ctx, session)
-					return renewErr == nil && renewed.Record.Session == caller.attached && lease.CodeOf(err) == caller.code
+					return renewErr == nil && renewed.Record.Session == caller.attached &&
+						lease.CodeOf(err) == caller.code
 				})
 			}
 		}
 	}
-	page, err := c.as("reader", (c.leader()+1)%3).Sessions(ctx, lease.SessionsRequest{After: session.Session - 1, PageSize: 1})
+	page, err := c.as("reader", (c.leader()+1)%3).Sessions(ctx, lease.SessionsRequest{
+		After:    session.Session - 1,
+		PageSize: 1,
+	})
 	require.NoError(t, err)
 	require.Len(t, page.Sessions, 1)
 	require.Equal(t, "worker-1", page.Sessions[0].Identity)
@@ -74,12 +82,19 @@ func TestRevocationDetachesEveryForbiddenKey(t *testing.T) {
 		keys = append(keys, key)
 		attaching.Go(func() error {
 			_, acquireErr := worker.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "worker-1", TTL: time.Hour})
-			_, err := worker.Renew(ctx, lease.RenewRequest{Key: key, Owner: "worker-1", Epoch: 1, TTL: time.Hour, Session: session.Session})
+			_, err := worker.Renew(ctx, lease.RenewRequest{
+				Key:     key,
+				Owner:   "worker-1",
+				Epoch:   1,
+				TTL:     time.Hour,
+				Session: session.Session,
+			})
 			return errors.Join(acquireErr, err)
 		})
 	}
 	require.NoError(t, attaching.Wait())
-	c.write(strings.Replace(policy, `["orders/*"]`, `[orders/0]`, 1) + "  - {identities: [eraser], permissions: [hold], keys: [other]}\n")
+	narrowed := strings.Replace(policy, `["orders/*"]`, `[orders/0]`, 1)
+	c.write(narrowed + "  - {identities: [eraser], permissions: [hold], keys: [other]}\n")
 	for i := range 3 {
 		direct := c.httpStore("worker-1", i)
 		c.eventually("the node has the new policy", func(ctx context.Context) bool {
@@ -101,7 +116,12 @@ func TestRevocationDetachesEveryForbiddenKey(t *testing.T) {
 	require.Equal(t, slices.Sorted(slices.Values(keys[1:])), slices.Sorted(slices.Values(result.Detached)))
 	after, err := reader.Get(ctx, lease.GetRequest{Key: last})
 	require.NoError(t, err)
-	require.Equal(t, before.Record.LeaseUntil, after.Record.LeaseUntil, "a forbidden key is neither extended nor released")
+	require.Equal(
+		t,
+		before.Record.LeaseUntil,
+		after.Record.LeaseUntil,
+		"a forbidden key is neither extended nor released",
+	)
 }
 
 // The other process uses only what a read shows.
@@ -125,7 +145,10 @@ func TestSessionHolderLearnsOfReleaseByAnotherProcess(t *testing.T) {
 			return err == nil && r.Session != 0
 		})
 		_, err = other.RenewSession(ctx, lease.RenewSessionRequest{
-			Session: r.Session, Owner: r.Owner, Acknowledged: uint64(i), Releases: []lease.ReleaseRequest{{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch}},
+			Session:      r.Session,
+			Owner:        r.Owner,
+			Acknowledged: uint64(i),
+			Releases:     []lease.ReleaseRequest{{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch}},
 		})
 		require.NoError(t, err)
 		c.eventually("the lease is lost after a release that is "+name, func(context.Context) bool {
@@ -142,7 +165,11 @@ func TestRevocationEndsOneLeaseOfSession(t *testing.T) {
 	ctx := c.within(2 * time.Minute)
 	reader := c.as("reader", 0)
 	clock := leasetest.NewManualClock(time.Now())
-	h, err := holder.New(c.as("worker-1", (c.leader()+1)%3), holder.Config{Owner: "worker-1", TTL: time.Hour, Clock: clock})
+	h, err := holder.New(c.as("worker-1", (c.leader()+1)%3), holder.Config{
+		Owner: "worker-1",
+		TTL:   time.Hour,
+		Clock: clock,
+	})
 	require.NoError(t, err)
 	defer h.Close()
 	for i := range 3 {
@@ -162,11 +189,14 @@ func TestRevocationEndsOneLeaseOfSession(t *testing.T) {
 			return err == nil && holds()
 		})
 	}
-	await("all leases are attached", func() bool { return !slices.ContainsFunc(records, func(r lease.Record) bool { return r.Session == 0 }) })
+	await("all leases are attached", func() bool {
+		return !slices.ContainsFunc(records, func(r lease.Record) bool { return r.Session == 0 })
+	})
 	c.write(strings.Replace(policy, `["orders/*"]`, `[orders/0, "orders/2*"]`, 1))
 	await("only the permitted leases are extended", func() bool {
 		kept, revoked := records[0], records[1]
-		return revoked.Session == 0 && kept.Session != 0 && kept.Session == records[2].Session && kept.LeaseUntil > revoked.LeaseUntil.Add(time.Second)
+		return revoked.Session == 0 && kept.Session != 0 && kept.Session == records[2].Session &&
+			kept.LeaseUntil > revoked.LeaseUntil.Add(time.Second)
 	})
 }
 
@@ -205,7 +235,11 @@ func TestRateQuotaSparesSessionRenewals(t *testing.T) {
 		return err == nil
 	})
 	for i := range lease.MaxBatchRelease { // they all fail, and do not fit on a call stream
-		session.Releases = append(session.Releases, lease.ReleaseRequest{Key: orderRequest(i).Key, Owner: "worker-1", Epoch: 1})
+		session.Releases = append(session.Releases, lease.ReleaseRequest{
+			Key:   orderRequest(i).Key,
+			Owner: "worker-1",
+			Epoch: 1,
+		})
 	}
 	for range 3 {
 		_, err := worker.RenewSession(ctx, session)

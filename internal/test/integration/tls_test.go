@@ -99,12 +99,14 @@ func TestTLSRequiresTrustedCertificate(t *testing.T) {
 	} {
 		untrusted, err := nodetest.Dial(c.APIs, options...)
 		require.NoError(t, err)
-		if _, err := untrusted.Get(c.within(time.Second), lease.GetRequest{Key: "k"}); !errors.Is(err, lease.ErrUnavailable) {
+		_, err = untrusted.Get(c.within(time.Second), lease.GetRequest{Key: "k"})
+		if !errors.Is(err, lease.ErrUnavailable) {
 			t.Errorf("%s: Get() = %v, want unavailable", name, err)
 		}
 		_ = untrusted.Close()
 	}
-	if _, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles{Cert: foreign.Cert})); lease.CodeOf(err) != lease.CodeInvalid {
+	_, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles{Cert: foreign.Cert}))
+	if lease.CodeOf(err) != lease.CodeInvalid {
 		t.Errorf("Dial() without a private key = %v, want it rejected", err)
 	}
 }
@@ -178,7 +180,8 @@ func TestCertificatesAreReloaded(t *testing.T) {
 	nextClient, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles(next.files("client", "127.0.0.1"))))
 	require.NoError(t, err)
 	defer nextClient.Close()
-	if _, err := nextClient.Get(c.within(time.Second), lease.GetRequest{Key: "k"}); !errors.Is(err, lease.ErrUnavailable) {
+	_, err = nextClient.Get(c.within(time.Second), lease.GetRequest{Key: "k"})
+	if !errors.Is(err, lease.ErrUnavailable) {
 		t.Fatalf("Get() before the new CA is trusted = %v, want unavailable", err)
 	}
 	// Trust both CAs, then switch the node to a certificate from the new one.
@@ -226,7 +229,11 @@ func TestAPIPortServesEveryProtocolWithTLS(t *testing.T) {
 		{"https", []string{"h2", "http/1.1"}, "HTTP/2.0 200"},
 		{"http", nil, "HTTP request to an HTTPS server"},
 	} {
-		transport := &http.Transport{TLSClientConfig: clientTLS(t, files), ForceAttemptHTTP2: len(tc.offer) > 1, DisableKeepAlives: true}
+		transport := &http.Transport{
+			TLSClientConfig:   clientTLS(t, files),
+			ForceAttemptHTTP2: len(tc.offer) > 1,
+			DisableKeepAlives: true,
+		}
 		transport.TLSClientConfig.NextProtos = tc.offer
 		response, err := (&http.Client{Transport: transport}).Get(tc.scheme + "://" + c.APIs[0] + "/v1/status")
 		if err != nil {
@@ -246,7 +253,8 @@ func TestAPIPortServesEveryProtocolWithTLS(t *testing.T) {
 	require.ErrorIs(t, wire.FromCall(err, wire.Mutates), lease.ErrUnauthenticated)
 
 	fromPage := metadata.AppendToOutgoingContext(t.Context(), "origin", "https://"+c.APIs[0])
-	_, err = leasepb.NewClusterServiceClient(dialOffering(t, c.APIs[0], files, "h2", "http/1.1")).Status(fromPage, &leasepb.StatusRequest{})
+	browser := dialOffering(t, c.APIs[0], files, "h2", "http/1.1")
+	_, err = leasepb.NewClusterServiceClient(browser).Status(fromPage, &leasepb.StatusRequest{})
 	require.ErrorContains(t, err, "unexpected HTTP status", "a web page has called gRPC with its user's certificate")
 }
 
@@ -264,7 +272,10 @@ func TestRejectedStreamEndsThroughAReverseProxy(t *testing.T) {
 		proxy.StartTLS()
 		t.Cleanup(proxy.Close)
 		trust := credentials.NewTLS(proxy.Client().Transport.(*http.Transport).TLSClientConfig)
-		conn, err := grpc.NewClient(proxy.Listener.Addr().String(), append(callstream.DialOptions(), grpc.WithTransportCredentials(trust))...)
+		conn, err := grpc.NewClient(
+			proxy.Listener.Addr().String(),
+			append(callstream.DialOptions(), grpc.WithTransportCredentials(trust))...,
+		)
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = conn.Close() })
 		return conn
@@ -282,7 +293,10 @@ func TestRejectedStreamEndsThroughAReverseProxy(t *testing.T) {
 func dialOffering(t *testing.T, addr string, files tlsfiles.Files, protocols ...string) *grpc.ClientConn {
 	config := clientTLS(t, files)
 	config.NextProtos = protocols
-	conn, err := grpc.NewClient(addr, append(callstream.DialOptions(), grpc.WithTransportCredentials(credentials.NewTLS(config)))...)
+	conn, err := grpc.NewClient(
+		addr,
+		append(callstream.DialOptions(), grpc.WithTransportCredentials(credentials.NewTLS(config)))...,
+	)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	return conn

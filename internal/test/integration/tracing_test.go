@@ -51,13 +51,22 @@ func startReceiver(t testing.TB) *receiver {
 	server := grpc.NewServer()
 	collector.RegisterTraceServiceServer(server, r)
 	served := make(chan struct{})
-	go func() { defer close(served); _ = server.Serve(ln) }()
-	t.Cleanup(func() { server.Stop(); <-served })
+	go func() {
+		defer close(served)
+		_ = server.Serve(ln)
+	}()
+	t.Cleanup(func() {
+		server.Stop()
+		<-served
+	})
 	return r
 }
 
 // Export implements collector.TraceServiceServer.
-func (r *receiver) Export(_ context.Context, req *collector.ExportTraceServiceRequest) (*collector.ExportTraceServiceResponse, error) {
+func (r *receiver) Export(
+	_ context.Context,
+	req *collector.ExportTraceServiceRequest,
+) (*collector.ExportTraceServiceResponse, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, from := range req.GetResourceSpans() {
@@ -155,7 +164,12 @@ func TestTracingFollowsForwardedAcquire(t *testing.T) {
 			_, err = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: wait})
 			span.End()
 			require.NoError(t, err)
-			if _, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "untraced", Owner: "o", TTL: time.Minute}); err != nil {
+			_, err = client.Acquire(c.within(time.Minute), lease.AcquireRequest{
+				Key:   "untraced",
+				Owner: "o",
+				TTL:   time.Minute,
+			})
+			if err != nil {
 				t.Fatal(err)
 			}
 			c.Close() // flushes the spans

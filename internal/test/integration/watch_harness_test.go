@@ -87,7 +87,12 @@ func (c *cluster) runLifecycles(client *client.Client, prefix string, keys int) 
 	}
 	for i := range keys {
 		key := fmt.Sprintf("%s/%d", prefix, i)
-		a, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "o", TTL: 30 * time.Second, Attributes: map[string]string{"addr": "h:1", "v": "2"}})
+		a, err := client.Acquire(ctx, lease.AcquireRequest{
+			Key:        key,
+			Owner:      "o",
+			TTL:        30 * time.Second,
+			Attributes: map[string]string{"addr": "h:1", "v": "2"},
+		})
 		check(a, err)
 		epoch := a.Record.Epoch
 		check(client.Renew(ctx, lease.RenewRequest{Key: key, Owner: "o", Epoch: epoch, TTL: time.Minute}))
@@ -103,12 +108,18 @@ func (c *cluster) checkHistory(events []lease.Event, after uint64, keys []string
 	c.t.Helper()
 	client := c.dial()
 	for _, key := range keys {
-		page, err := client.History(c.within(20*time.Second), lease.HistoryRequest{Key: key, PageSize: lease.MaxPageSize})
+		page, err := client.History(c.within(20*time.Second), lease.HistoryRequest{
+			Key:      key,
+			PageSize: lease.MaxPageSize,
+		})
 		require.NoError(c.t, err)
 		var want, got []string
 		for _, e := range page.Entries {
 			if e.Index > after {
-				want = append(want, fmt.Sprintf("%d %v %s %d at %d", e.Index, lease.EventKindOf(e.Op), e.Owner, e.Epoch, e.At))
+				want = append(
+					want,
+					fmt.Sprintf("%d %v %s %d at %d", e.Index, lease.EventKindOf(e.Op), e.Owner, e.Epoch, e.At),
+				)
 			}
 		}
 		until := lease.Instant(0)

@@ -6,11 +6,13 @@ import (
 	"math/rand/v2"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/testsize"
@@ -25,8 +27,9 @@ func TestWatchIsIdenticalOnEveryNode(t *testing.T) {
 	c := startCluster(t, 3)
 	client := c.dial()
 	start := c.currentPosition(client)
-	c.runLifecycles(client, "a", 5)
-	c.runLifecycles(client, "b", 5)
+	const keysPerPrefix = 5
+	c.runLifecycles(client, "a", keysPerPrefix)
+	c.runLifecycles(client, "b", keysPerPrefix)
 	c.eventually("all leases expire", func(ctx context.Context) bool {
 		page, err := client.List(ctx, lease.ListRequest{Selection: lease.HeldOnly})
 		return err == nil && len(page.Results) == 0
@@ -35,14 +38,20 @@ func TestWatchIsIdenticalOnEveryNode(t *testing.T) {
 	req := lease.WatchRequest{Renewals: true, After: start}
 	unfiltered := c.mustWatchTo(c.dial(0), req, end.Index)
 	events := eventsUpTo(unfiltered.events, end.Index)
-	c.checkHistory(events, start.Index, append(keysOf("a", 5), keysOf("b", 5)...))
+	c.checkHistory(events, start.Index, append(keysOf("a", keysPerPrefix), keysOf("b", keysPerPrefix)...))
+
+	// Each key is acquired, renewed, forgotten, released and acquired again, and then it expires.
 	// A renewal is the only mutation that has another event when it is retried.
-	if n, renewals := count(events, lease.Expired), count(events, lease.Renewed); n != 10 || renewals < 10 || len(events) != 50+renewals {
-		t.Errorf("%d events, %d expiries, %d renewals, want 10 expiries, at least 10 renewals and 40 other events", len(events), n, renewals)
-	}
+	const keys = 2 * keysPerPrefix
+	renewals := count(events, lease.Renewed)
+	assert.Equal(t, keys, count(events, lease.Expired), "expiries")
+	assert.GreaterOrEqual(t, renewals, keys, "renewals")
+	assert.Equal(t, 5*keys, len(events)-renewals, "events other than renewals")
 	if r := events[0].Record; r.Attributes["addr"] != "h:1" || events[0].Kind != lease.Acquired {
 		t.Errorf("first event = %+v, want an acquire with attributes", events[0])
 	}
+
+	// Each node resumes from a different fifth of the positions.
 	for node := range 3 {
 		for i, from := range unfiltered.positions {
 			if i%5 != node {
@@ -51,21 +60,40 @@ func TestWatchIsIdenticalOnEveryNode(t *testing.T) {
 			req.After = from
 			got := c.mustWatchTo(c.dial(node), req, end.Index)
 			want := slices.DeleteFunc(slices.Clone(events), func(e lease.Event) bool { return e.Index <= from.Index })
-			if got := eventsUpTo(got.events, end.Index); len(got) != len(want) || len(want) > 0 && !reflect.DeepEqual(got, want) {
+			if got := eventsUpTo(got.events, end.Index); !sameEvents(got, want) {
 				t.Errorf("node %d delivered different events after %v", node, from)
 			}
 		}
 	}
-	for _, filtered := range []lease.WatchRequest{{Key: "a/3"}, {Prefix: "b/"}, {Prefix: "a/3", Renewals: true}, {Key: "a/"}} {
+
+	for _, filtered := range []lease.WatchRequest{
+		{Key: "a/3"},
+		{Prefix: "b/"},
+		{Prefix: "a/3", Renewals: true},
+		{Key: "a/"}, // matches nothing: a key is not a prefix
+	} {
 		filtered.After = start
 		got := eventsUpTo(c.mustWatchTo(c.dial(1), filtered, end.Index).events, end.Index)
-		want := slices.DeleteFunc(slices.Clone(events), func(e lease.Event) bool {
-			return e.Kind == lease.Renewed && !filtered.Renewals || filtered.Key != "" && e.Record.Key != filtered.Key || filtered.Key == "" && e.Record.Key[:min(len(e.Record.Key), len(filtered.Prefix))] != filtered.Prefix
-		})
-		if len(got) != len(want) || len(want) > 0 && !reflect.DeepEqual(got, want) {
+		want := slices.DeleteFunc(slices.Clone(events), func(e lease.Event) bool { return !matchesWatch(filtered, e) })
+		if !sameEvents(got, want) {
 			t.Errorf("Watch(%+v) delivered %d events, want the %d that match", filtered, len(got), len(want))
 		}
 	}
+}
+
+// matchesWatch reports whether e passes the filters of req.
+func matchesWatch(req lease.WatchRequest, e lease.Event) bool {
+	if e.Kind == lease.Renewed && !req.Renewals {
+		return false
+	}
+	if req.Key != "" {
+		return e.Record.Key == req.Key
+	}
+	return strings.HasPrefix(e.Record.Key, req.Prefix)
+}
+
+func sameEvents(a, b []lease.Event) bool {
+	return slices.EqualFunc(a, b, func(x, y lease.Event) bool { return reflect.DeepEqual(x, y) })
 }
 
 // Watchers on every node list several pages of keys during concurrent writes.
@@ -83,6 +111,8 @@ func TestWatchSyncReproducesState(t *testing.T) {
 			_, _ = client.Release(writeCtx, lease.ReleaseRequest{Key: req.Key, Owner: req.Owner, Epoch: a.Record.Epoch})
 		}
 	}
+
+	// Each writer creates its share of the keys, and then acquires random ones of them until it is stopped.
 	keys, shards := testsize.Pick(2500, 600), testsize.Pick(50, 20) // a page has 250
 	for shard := range shards {
 		writers.Go(func() {
@@ -90,7 +120,9 @@ func TestWatchSyncReproducesState(t *testing.T) {
 				write(lease.AcquireRequest{Key: fmt.Sprintf("k/%05d", i), Owner: "o", TTL: time.Minute})
 			}
 			for ctx.Err() == nil {
-				write(lease.AcquireRequest{Key: fmt.Sprintf("k/%05d", shard+shards*rand.N(keys/shards)), Owner: "o", TTL: lease.MinTTL * time.Duration(1+rand.N(100))})
+				key := fmt.Sprintf("k/%05d", shard+shards*rand.N(keys/shards))
+				ttl := lease.MinTTL * time.Duration(1+rand.N(100))
+				write(lease.AcquireRequest{Key: key, Owner: "o", TTL: ttl})
 			}
 		})
 	}
@@ -98,15 +130,24 @@ func TestWatchSyncReproducesState(t *testing.T) {
 		page, err := client.List(ctx, lease.ListRequest{Prefix: fmt.Sprintf("k/%05d", keys-1)})
 		return err == nil && len(page.Results) > 0
 	})
-	var synced, end atomic.Uint64
-	var watches [3][2]*watched
+
+	// Each node serves one watch of all records, and one of the held ones.
+	const nodes, selections = 3, 2
+	var synced atomic.Uint64 // the number of complete listings
+	var end atomic.Uint64    // the index at which the watches stop, or 0 while the writers run
+	var watches [nodes][selections]*watched
 	for node := range watches {
 		for selection := range watches[node] {
 			w := &watched{}
 			watches[node][selection] = w
 			reader := c.dial(node)
 			watchers.Go(func() {
-				req := lease.WatchRequest{Prefix: "k/", Sync: true, Renewals: true, Selection: lease.Selection(selection)}
+				req := lease.WatchRequest{
+					Prefix:    "k/",
+					Sync:      true,
+					Renewals:  true,
+					Selection: lease.Selection(selection),
+				}
 				for u, err := range reader.Watch(c.within(time.Minute), req) {
 					if err != nil {
 						t.Error(err)
@@ -123,25 +164,38 @@ func TestWatchSyncReproducesState(t *testing.T) {
 			})
 		}
 	}
-	c.eventually("all have synced", func(context.Context) bool { return synced.Load() == 6 || t.Failed() })
+	c.eventually("all have synced", func(context.Context) bool {
+		return synced.Load() == nodes*selections || t.Failed()
+	})
+
+	// Each listing and the events after it must add up to the final state.
 	stop()
 	writers.Wait()
-	final := map[string]lease.Record{}
-	req := lease.ListRequest{Prefix: "k/", PageSize: lease.MaxPageSize}
-	for more := true; more; more = req.PageToken != "" {
-		page, err := client.List(c.within(20*time.Second), req)
-		require.NoError(t, err)
-		for _, a := range page.Results {
-			final[a.Record.Key] = a.Record
-		}
-		req.PageToken = page.NextPageToken
-	}
+	final := c.recordsByKey(client, "k/")
 	end.Store(c.currentPosition(client).Index)
 	watchers.Wait()
 	for node := range watches {
 		for selection, w := range watches[node] {
 			c.checkListing(w, final, lease.Selection(selection))
 		}
+	}
+}
+
+// recordsByKey lists all records under prefix.
+func (c *cluster) recordsByKey(store lease.Store, prefix string) map[string]lease.Record {
+	c.t.Helper()
+	records := map[string]lease.Record{}
+	req := lease.ListRequest{Prefix: prefix, PageSize: lease.MaxPageSize}
+	for {
+		page, err := store.List(c.within(20*time.Second), req)
+		require.NoError(c.t, err)
+		for _, result := range page.Results {
+			records[result.Record.Key] = result.Record
+		}
+		if page.NextPageToken == "" {
+			return records
+		}
+		req.PageToken = page.NextPageToken
 	}
 }
 
@@ -154,13 +208,14 @@ func TestWatchResumesAcrossFailovers(t *testing.T) {
 	ctx, stop := context.WithCancel(c.within(2 * time.Minute))
 	defer stop()
 	var watchers, writers sync.WaitGroup
-	var end atomic.Uint64
+	var end atomic.Uint64 // the index at which the watches stop, or 0 while the writers run
 	var watches [4]*watched
 	for i := range watches {
 		watches[i] = &watched{}
 		reader := c.dial()
 		watchers.Go(func() {
-			for u, err := range reader.Watch(c.within(2*time.Minute), lease.WatchRequest{Prefix: "k/", Renewals: true, After: start}) {
+			req := lease.WatchRequest{Prefix: "k/", Renewals: true, After: start}
+			for u, err := range reader.Watch(c.within(2*time.Minute), req) {
 				if err != nil {
 					t.Error(err)
 					return
@@ -174,26 +229,10 @@ func TestWatchResumesAcrossFailovers(t *testing.T) {
 	}
 	keys := testsize.Pick(40, 10)
 	for i := range keys {
-		writers.Go(func() {
-			key := fmt.Sprintf("k/%d", i)
-			for n := 0; n < 8 && ctx.Err() == nil; n++ {
-				a, err := client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: fmt.Sprint("o", n), TTL: lease.MinTTL * time.Duration(1+rand.N(10))})
-				if err != nil {
-					continue // the previous lease has not expired
-				}
-				if rand.N(2) == 0 {
-					_, _ = client.Renew(ctx, lease.RenewRequest{Key: key, Owner: a.Record.Owner, Epoch: a.Record.Epoch, TTL: time.Second})
-				}
-				if rand.N(2) == 0 {
-					_, _ = client.Release(ctx, lease.ReleaseRequest{Key: key, Owner: a.Record.Owner, Epoch: a.Record.Epoch})
-				}
-				select {
-				case <-time.After(time.Duration(rand.N(800)) * time.Millisecond):
-				case <-ctx.Done():
-				}
-			}
-		})
+		writers.Go(func() { mutateAtRandom(ctx, client, fmt.Sprintf("k/%d", i)) })
 	}
+
+	// Restart two successive leaders, and then a follower.
 	for n := range 3 {
 		i := c.leader()
 		if n == 2 {
@@ -211,5 +250,34 @@ func TestWatchResumesAcrossFailovers(t *testing.T) {
 	}
 	if len(watches[0].events) < keys {
 		t.Errorf("got %d events, want at least one per key", len(watches[0].events))
+	}
+}
+
+// mutateAtRandom tries eight times to acquire key. It renews half of the grants, and releases half of them.
+func mutateAtRandom(ctx context.Context, store lease.Store, key string) {
+	for n := 0; n < 8 && ctx.Err() == nil; n++ {
+		a, err := store.Acquire(ctx, lease.AcquireRequest{
+			Key:   key,
+			Owner: fmt.Sprint("o", n),
+			TTL:   lease.MinTTL * time.Duration(1+rand.N(10)),
+		})
+		if err != nil {
+			continue // the previous lease has not expired
+		}
+		if rand.N(2) == 0 {
+			_, _ = store.Renew(ctx, lease.RenewRequest{
+				Key:   key,
+				Owner: a.Record.Owner,
+				Epoch: a.Record.Epoch,
+				TTL:   time.Second,
+			})
+		}
+		if rand.N(2) == 0 {
+			_, _ = store.Release(ctx, lease.ReleaseRequest{Key: key, Owner: a.Record.Owner, Epoch: a.Record.Epoch})
+		}
+		select {
+		case <-time.After(time.Duration(rand.N(800)) * time.Millisecond):
+		case <-ctx.Done():
+		}
 	}
 }

@@ -96,7 +96,8 @@ func selected(m mutants.Mutant) bool { return regexp.MustCompile(*only).MatchStr
 // compile builds the tests of pkg with an overlay, and returns the path of the binary.
 func compile(t *testing.T, root, overlay, pkg string) (string, error) {
 	binary := filepath.Join(t.TempDir(), "caught.test")
-	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-ldflags=-s -w", "-overlay", overlay, "-o", binary, pkg)
+	build := exec.CommandContext(t.Context(),
+		"go", "test", "-c", "-vet=off", "-ldflags=-s -w", "-overlay", overlay, "-o", binary, pkg)
 	build.Dir = root
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("compile: %w\n%s", err, out)
@@ -128,7 +129,8 @@ func runMutant(t *testing.T, root string, m mutants.Mutant, build func() (string
 	}
 	const step = 4
 	for first := 1; first <= *maxSeeds && !r.caught && r.err == nil; first += step {
-		r.run(t, dir, binary, "-test.run=^"+m.Test+"$", fmt.Sprintf("-first=%d", first), fmt.Sprintf("-seeds=%d", step), "-hang="+hangTime(m))
+		r.run(t, dir, binary, "-test.run=^"+m.Test+"$",
+			fmt.Sprintf("-first=%d", first), fmt.Sprintf("-seeds=%d", step), "-hang="+hangTime(m))
 		r.after += step
 	}
 	return r
@@ -177,7 +179,9 @@ func (r *result) run(t *testing.T, dir, binary string, args ...string) {
 	case err == nil:
 	case r.mutant.Check != "":
 		r.by = r.mutant.Check
-		r.caught = slices.ContainsFunc(found, func(match []string) bool { return slices.Contains(strings.Split(match[1], ", "), r.by) })
+		r.caught = slices.ContainsFunc(found, func(match []string) bool {
+			return slices.Contains(strings.Split(match[1], ", "), r.by)
+		})
 	case len(found) == 0:
 		r.err = errors.New("the test failed without reporting a violation")
 	default:
@@ -203,7 +207,15 @@ func formatResults(results []result) string {
 		if !r.caught {
 			by = "NOT CAUGHT"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%v\t%v\n", r.mutant.Name, by, in, r.built.Round(100*time.Millisecond), r.ran.Round(100*time.Millisecond))
+		fmt.Fprintf(
+			w,
+			"%s\t%s\t%s\t%v\t%v\n",
+			r.mutant.Name,
+			by,
+			in,
+			r.built.Round(100*time.Millisecond),
+			r.ran.Round(100*time.Millisecond),
+		)
 	}
 	if err := w.Flush(); err != nil {
 		return err.Error()

@@ -265,19 +265,27 @@ func TestAdminRunPasses(t *testing.T) {
 				{Mark: history.WatchListed, Key: "k"},
 			}, all[i:]...)
 		}),
-		"evicted in the millisecond in which the lease ends": all(op(gracefulEviction, func(o *history.Op) {
-			o.Call = 1000 * ms
-			o.Return = 1010 * ms
-			o.Now = at(1005 * ms)
-			o.Remaining = 0
-		}), without(renewalAfterEviction), func(r *history.Run) {
-			for i := range r.Ops {
-				r.Ops[i].ID = i + 1
-			}
-		}, watch(bothWatchers, altered(lease.Evicted, 1, func(w *history.Watched) { w.At = at(1005 * ms) }))),
-		"a retire returns after a read of the next grant": all(readOfTheNextGrant(), op(retireWithFloor, func(o *history.Op) {
-			o.Return = 2150 * ms
-		})),
+		"evicted in the millisecond in which the lease ends": all(
+			op(gracefulEviction, func(o *history.Op) {
+				o.Call = 1000 * ms
+				o.Return = 1010 * ms
+				o.Now = at(1005 * ms)
+				o.Remaining = 0
+			}),
+			without(renewalAfterEviction),
+			func(r *history.Run) {
+				for i := range r.Ops {
+					r.Ops[i].ID = i + 1
+				}
+			},
+			watch(bothWatchers, altered(lease.Evicted, 1, func(w *history.Watched) { w.At = at(1005 * ms) })),
+		),
+		"a retire returns after a read of the next grant": all(
+			readOfTheNextGrant(),
+			op(retireWithFloor, func(o *history.Op) {
+				o.Return = 2150 * ms
+			}),
+		),
 		"only admin operations are recorded": func(r *history.Run) {
 			r.Ops = slices.DeleteFunc(r.Ops, func(o history.Op) bool { return !o.Kind.IsAdmin() })
 			for i := range r.Ops {
@@ -308,7 +316,7 @@ func TestAdminViolations(t *testing.T) {
 			run := adminRun()
 			c.edit(&run)
 			found := check.Run(run, check.Options{}).Check(c.check)
-			if found.Status != check.Fail || !slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, c.text) }) {
+			if found.Status != check.Fail || !hasViolation(found, c.text) {
 				t.Errorf("%s has no violation containing %q: %+v", c.check, c.text, found)
 			}
 		})
@@ -331,7 +339,9 @@ func adminResponseEdits() map[string]adminEdit {
 			"linearizable",
 			notLinearizable,
 		},
-		"evicted at the wrong epoch": {op(gracefulEviction, func(o *history.Op) { o.Epoch = 2 }), "linearizable", notLinearizable},
+		"evicted at the wrong epoch": {op(gracefulEviction, func(o *history.Op) {
+			o.Epoch = 2
+		}), "linearizable", notLinearizable},
 		"an immediate eviction is deferred": {op(immediateEviction, func(o *history.Op) {
 			o.Record.LeaseUntil = at(2105 * ms)
 			o.Remaining = 800 * ms
@@ -372,16 +382,23 @@ func adminResponseEdits() map[string]adminEdit {
 			"a plain retire removed",
 		},
 		"a read misses a floor that was not retired": {
-			all(readOfTheNextGrant(), op(retireWithFloor, func(o *history.Op) {
-				o.Kind = history.Retire
-				o.Return = 2150 * ms
-			})),
+			all(
+				readOfTheNextGrant(),
+				op(retireWithFloor, func(o *history.Op) {
+					o.Kind = history.Retire
+					o.Return = 2150 * ms
+				}),
+			),
 			"fresh-reads", "misses a floor",
 		},
 		"a floor without a forget": {
-			all(without(forgetOfThird), op(releaseOfThird, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }), op(retireWithFloor, func(o *history.Op) {
-				o.Record.ForgottenAtEpoch = 0
-			})),
+			all(
+				without(forgetOfThird),
+				op(releaseOfThird, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
+				op(retireWithFloor, func(o *history.Op) {
+					o.Record.ForgottenAtEpoch = 0
+				}),
+			),
 			"floor", "no floor prevents it",
 		},
 		"overlap after a graceful eviction": {
@@ -479,11 +496,17 @@ func adminStoreEdits() map[string]adminEdit {
 			"durability",
 			"acknowledged, but lost",
 		},
-		"a record remains after its retired event": {all(without(retireWithFloor), without(grantAfterRetirement), without(lastRelease), func(r *history.Run) {
-			r.Records[0] = rec("c", 3, 1505*ms, 3)
-		}, watch(bothWatchers, func(all []history.Watched) []history.Watched {
-			return slices.DeleteFunc(all, func(w history.Watched) bool { return w.Key == "k" && w.Epoch == 4 })
-		})), "durability", "saw the key retired"},
+		"a record remains after its retired event": {all(
+			without(retireWithFloor),
+			without(grantAfterRetirement),
+			without(lastRelease),
+			func(r *history.Run) {
+				r.Records[0] = rec("c", 3, 1505*ms, 3)
+			},
+			watch(bothWatchers, func(all []history.Watched) []history.Watched {
+				return slices.DeleteFunc(all, func(w history.Watched) bool { return w.Key == "k" && w.Epoch == 4 })
+			}),
+		), "durability", "saw the key retired"},
 		"final record evicted without an event": {
 			func(r *history.Run) { r.Records[0].Evicted = true },
 			"durability",
@@ -494,11 +517,11 @@ func adminStoreEdits() map[string]adminEdit {
 
 // adminEventEdits returns edits of watch events.
 func adminEventEdits() map[string]adminEdit {
-	watchEdit := func(change func([]history.Watched) []history.Watched, text string) adminEdit {
+	watchEdit := func(change entriesEdit, text string) adminEdit {
 		return adminEdit{watch(bothWatchers, change), "watch", text}
 	}
 	// after inserts a changed copy of an event behind the original.
-	after := func(kind lease.EventKind, epoch uint64, change func(*history.Watched)) func([]history.Watched) []history.Watched {
+	after := func(kind lease.EventKind, epoch uint64, change func(*history.Watched)) entriesEdit {
 		return func(all []history.Watched) []history.Watched {
 			i := eventIndex(all, kind, epoch)
 			w := all[i]
@@ -531,14 +554,17 @@ func adminEventEdits() map[string]adminEdit {
 			func(w *history.Watched) { w.Event = "restored" }), "no backup was restored"),
 		"granted as evicted": watchEdit(altered(lease.Acquired, 2,
 			func(w *history.Watched) { w.Evicted = true }), "a new grant cannot be evicted"),
-		"a listing retains a retired key": {all(watch(oneWatcher, func(all []history.Watched) []history.Watched {
-			i := eventIndex(all, lease.Acquired, 4)
-			return append([]history.Watched{
-				{Mark: history.WatchBegan},
-				{Mark: history.WatchReset, Index: 18, At: at(1705 * ms)},
-				{Mark: history.WatchListed, Key: "k", Owner: "c", Epoch: 3, LeaseUntil: at(1505 * ms), Floor: 3},
-			}, all[i:]...)
-		}), alsoRenewals), "watch", `has "k" at index 18`},
+		"a listing retains a retired key": {all(
+			watch(oneWatcher, func(all []history.Watched) []history.Watched {
+				i := eventIndex(all, lease.Acquired, 4)
+				return append([]history.Watched{
+					{Mark: history.WatchBegan},
+					{Mark: history.WatchReset, Index: 18, At: at(1705 * ms)},
+					{Mark: history.WatchListed, Key: "k", Owner: "c", Epoch: 3, LeaseUntil: at(1505 * ms), Floor: 3},
+				}, all[i:]...)
+			}),
+			alsoRenewals,
+		), "watch", `has "k" at index 18`},
 	}
 }
 
@@ -552,8 +578,14 @@ func alsoRenewals(r *history.Run) {
 func TestAdminRuleViolationsAreCaught(t *testing.T) {
 	const seeds = 12
 	for _, rule := range []historytest.Rule{
-		historytest.NoRenewalOfTheEvicted, historytest.ImmediateEvictionEnds, historytest.EvictionAtEndWaits, historytest.BaseEpoch,
-		historytest.HeldStays, historytest.FloorStays, historytest.RetiredIsGone, historytest.EvictionIsKept,
+		historytest.NoRenewalOfTheEvicted,
+		historytest.ImmediateEvictionEnds,
+		historytest.EvictionAtEndWaits,
+		historytest.BaseEpoch,
+		historytest.HeldStays,
+		historytest.FloorStays,
+		historytest.RetiredIsGone,
+		historytest.EvictionIsKept,
 	} {
 		t.Run(string(rule), func(t *testing.T) {
 			t.Parallel()

@@ -56,9 +56,11 @@ func onlyLinearizabilityOpen(v check.Verdict) bool {
 func brokenStores() map[string]func(lease.Store) lease.Store {
 	stores := leasetest.BrokenStores()
 	for _, other := range []string{
-		"ClampsTTL", "KeepsAttributes", "ReversesBatch", "ListsExpired", "FeignsAttachment", "ResumesSession", "HidesDetached", "SkipsSessionReleases",
+		"ClampsTTL", "KeepsAttributes", "ReversesBatch", "ListsExpired", "FeignsAttachment",
+		"ResumesSession", "HidesDetached", "SkipsSessionReleases",
 		"EchoesAcknowledged", "EndsAtFirstPage",
-		"PollsWithoutQueue", "GrantsCanceledWaiter", "HidesQueuePosition", "ForgetsQueuePosition", "OmitsSentAt", "OverstatesSentAt", "ReleasesToAnyone", "ClampsWait", "NoHandoffOnExpiry",
+		"PollsWithoutQueue", "GrantsCanceledWaiter", "HidesQueuePosition", "ForgetsQueuePosition",
+		"OmitsSentAt", "OverstatesSentAt", "ReleasesToAnyone", "ClampsWait", "NoHandoffOnExpiry",
 	} {
 		delete(stores, other)
 	}
@@ -107,42 +109,15 @@ func TestBrokenStoresAreCaught(t *testing.T) {
 // takes an owner, an epoch, an expiry and a floor.
 func nearMisses() map[string]historyEdit {
 	return map[string]historyEdit{
-		"a lease that ends in the millisecond of the next grant": all(without(aReleases), without(aRenewsTooLate), func(r *history.Run) {
-			r.Stored = slices.Delete(r.Stored, 3, 4)
-			r.Stored[3].At = at(1305 * ms)
-			r.LocalViews = r.LocalViews[:2]
-			r.Writes = nil
-		}, op(bAcquires, func(o *history.Op) {
-			o.Call = 1300 * ms
-			o.Return = 1310 * ms
-			o.Now = at(1305 * ms)
-			o.Record.LeaseUntil = at(2305 * ms)
-		}), op(bRenewalTimesOut, func(o *history.Op) { o.Client = "another for b" })),
-		"a renewal in the last millisecond": all(without(aForgets), without(bReads), without(aReleases), without(bReadsStale), func(r *history.Run) {
-			r.Stored = slices.Delete(r.Stored, 2, 4)
-			r.Stored[1].At = at(1005 * ms)
-			r.Stored[2].At = at(2005 * ms)
-			r.Records[0].ForgottenAtEpoch = 0
-			r.LocalViews = r.LocalViews[:1]
-			r.Writes = nil
-			for i := range r.Ops {
-				r.Ops[i].Record.ForgottenAtEpoch = 0
-			}
-		}, op(aRenews, func(o *history.Op) {
-			o.Call = 1000 * ms
-			o.Return = 1010 * ms
-			o.Now = at(1005 * ms)
-			o.Record.LeaseUntil = at(2005 * ms)
+		"a lease that ends in the millisecond of the next grant": grantAtExpiry(),
+		"a renewal in the last millisecond":                      renewalAtExpiry(),
+		"a read that rounds up":                                  op(bReads, func(o *history.Op) { o.Remaining += ms }),
+		"a forget that rounds down": op(aForgets, func(o *history.Op) {
+			o.Remaining -= ms
 		}),
-			op(bAcquires, func(o *history.Op) {
-				o.Call = 2000 * ms
-				o.Return = 2010 * ms
-				o.Now = at(2005 * ms)
-				o.Record.LeaseUntil = at(3005 * ms)
-			}), without(aRenewsTooLate), without(bRenewalTimesOut)),
-		"a read that rounds up":      op(bReads, func(o *history.Op) { o.Remaining += ms }),
-		"a forget that rounds down":  op(aForgets, func(o *history.Op) { o.Remaining -= ms }),
-		"a rejection that rounds up": op(bIsRejected, func(o *history.Op) { o.Remaining += ms }),
+		"a rejection that rounds up": op(bIsRejected, func(o *history.Op) {
+			o.Remaining += ms
+		}),
 		"a rejection in the millisecond of the grant": op(bIsRejected, func(o *history.Op) {
 			o.Call = ms
 			o.Remaining = 1001 * ms
@@ -152,157 +127,17 @@ func nearMisses() map[string]historyEdit {
 			o.Now = at(430 * ms)
 			o.Remaining = 875 * ms
 		}),
-		"an unknown renewal took effect": all(op(cAcquires, func(o *history.Op) {
-			o.Call = 2990 * ms
-			o.Return = 3010 * ms
+		"an unknown renewal took effect":                           unknownRenewalApplied(),
+		"an unknown release took effect, later":                    unknownReleaseApplied(),
+		"an unknown acquire took effect after the client had gone": unknownAcquireApplied(),
+		"a retried acquire gets its grant":                         explicitRetry(),
+		"an automatic retry gets its grant":                        automaticRetry(),
+		"a renewal after the local deadline":                       renewalAfterLocalDeadline(),
+		"the cluster loses time": op(lastRead, func(o *history.Op) {
+			o.Now = at(3106 * ms)
 		}),
-			add(history.Op{Client: "d", Kind: history.Get, Call: 2000 * ms, Return: 2010 * ms, Outcome: history.OK, Record: rec("b", 2, 2555*ms, 1), Now: at(2005 * ms), Remaining: 550 * ms}), stored(5, entry(16, lease.OpRenew, "b", 2, 1555*ms))),
-		"an unknown release took effect, later": all(
-			op(bRenewalTimesOut, func(o *history.Op) {
-				o.Kind = history.Release
-				o.TTL = 0
-			}),
-			op(cAcquires, func(o *history.Op) {
-				o.Call = 1500 * ms
-				o.Return = 1510 * ms
-				o.Now = at(1505 * ms)
-				o.Record.LeaseUntil = at(2505 * ms)
-			}),
-			add(history.Op{
-				Client:  "d",
-				Kind:    history.Get,
-				Call:    1450 * ms,
-				Return:  1460 * ms,
-				Outcome: history.OK,
-				Record:  rec("b", 2, 1420*ms, 1),
-				Now:     at(1455 * ms),
-			}),
-			without(cReleases), without(bReleasesTooLate), without(lastRead), func(r *history.Run) {
-				r.LocalViews[viewOfB].Until = 1400 * ms
-				r.Stored[5].At = at(1505 * ms)
-				r.Stored = r.Stored[:6]
-				r.Records[0].LeaseUntil = at(2505 * ms)
-				r.LocalViews[viewOfC].From = 1510 * ms
-				r.LocalViews[viewOfC].Until = 1600 * ms
-			}),
-		"an unknown acquire took effect after the client had gone": all(add(history.Op{
-			Client:    "d",
-			Kind:      history.Acquire,
-			Owner:     "d",
-			TTL:       time.Second,
-			RequestID: "d1",
-			Call:      900 * ms,
-			Return:    950 * ms,
-			Outcome:   history.Unknown,
-		}),
-			op(cAcquires, func(o *history.Op) {
-				o.Record.Epoch = 4
-				o.Call = 2990 * ms
-				o.Return = 3010 * ms
-			}), op(cReleases, func(o *history.Op) {
-				o.Record.Epoch = 4
-				o.Epoch = 4
-			}), op(bReleasesTooLate, func(o *history.Op) { o.Record.Epoch = 4 }), op(lastRead, func(o *history.Op) { o.Record.Epoch = 4 }),
-			stored(5, entry(16, lease.OpAcquire, "d", 3, 1700*ms)), func(r *history.Run) {
-				r.Stored[6].Epoch = 4
-				r.Stored[7].Epoch = 4
-				r.Records[0].Epoch = 4
-				r.LocalViews[viewOfC].Epoch = 4
-				r.Writes[writeOfC].Token = 4
-			}),
-		"a retried acquire gets its grant": all(add(history.Op{
-			ID:        40,
-			Client:    "b",
-			Kind:      history.Acquire,
-			Owner:     "b",
-			TTL:       time.Second,
-			RequestID: "b1",
-			Call:      550 * ms,
-			Return:    560 * ms,
-			Outcome:   history.Unknown,
-		}),
-			op(bAcquires, func(o *history.Op) {
-				o.Changed = false
-				o.Record.LeaseUntil = at(1570 * ms)
-				o.Remaining = 965 * ms
-			}), op(aRenewsTooLate, func(o *history.Op) {
-				o.Record.LeaseUntil = at(1570 * ms)
-				o.Remaining = 945 * ms
-			}),
-			func(r *history.Run) {
-				r.Stored[4].At = at(570 * ms)
-				r.LocalViews[viewOfB].Until = 1300 * ms
-			}),
-		"an automatic retry gets its grant": all(op(bAcquires, func(o *history.Op) {
-			o.Attempts = 0
-			o.RequestID = ""
-			o.Call = 550 * ms
-			o.Changed = false
-			o.Record.LeaseUntil = at(1570 * ms)
-			o.Remaining = 965 * ms
-		}),
-			op(aRenewsTooLate, func(o *history.Op) {
-				o.Record.LeaseUntil = at(1570 * ms)
-				o.Remaining = 945 * ms
-			}), func(r *history.Run) {
-				r.Stored[4].At = at(570 * ms)
-				r.LocalViews[viewOfB].Until = 1300 * ms
-			}),
-		"a renewal after the local deadline": all(op(aRenews, func(o *history.Op) {
-			o.Call = 900 * ms
-			o.Return = 910 * ms
-			o.Now = at(905 * ms)
-			o.Record.LeaseUntil = at(1905 * ms)
-		}), without(aForgets), without(bReads), without(aReleases), without(bReadsStale), without(aRenewsTooLate), without(bRenewalTimesOut),
-			op(bAcquires, func(o *history.Op) {
-				o.Call = 2000 * ms
-				o.Return = 2010 * ms
-				o.Now = at(2005 * ms)
-				o.Record.LeaseUntil = at(3005 * ms)
-			}), func(r *history.Run) {
-				for i := range r.Ops {
-					r.Ops[i].Record.ForgottenAtEpoch = 0
-				}
-				r.Records[0].ForgottenAtEpoch = 0
-				r.Stored = slices.Delete(r.Stored, 2, 4)
-				r.Stored[1].At = at(905 * ms)
-				r.Stored[2].At = at(2005 * ms)
-				r.Writes = nil
-				r.LocalViews = []history.LocalView{
-					{Holder: "a", Key: "k", Epoch: 1, From: 10 * ms, Until: 800 * ms},
-					{Holder: "a", Key: "k", Epoch: 1, From: 910 * ms, Until: 1700 * ms},
-				}
-			}),
-		"the cluster loses time": op(lastRead, func(o *history.Op) { o.Now = at(3106 * ms) }),
-		"a leader's clock is lost with it": all(
-			add(history.Op{
-				Client:  "d",
-				Kind:    history.Get,
-				Call:    2000 * ms,
-				Return:  2010 * ms,
-				Outcome: history.OK,
-				Record:  rec("b", 2, 1605*ms, 1),
-				Now:     at(2005 * ms),
-			}),
-			op(cAcquires, func(o *history.Op) {
-				o.Now = at(2004 * ms)
-				o.Record.LeaseUntil = at(3004 * ms)
-			}),
-			op(cReleases, func(o *history.Op) {
-				o.Now = at(2104 * ms)
-				o.Record.LeaseUntil = at(2104 * ms)
-			}),
-			op(bReleasesTooLate, func(o *history.Op) { o.Record.LeaseUntil = at(2104 * ms) }),
-			op(lastRead, func(o *history.Op) {
-				o.Now = at(2304 * ms)
-				o.Record.LeaseUntil = at(2104 * ms)
-			}),
-			func(r *history.Run) {
-				r.Stored[5].At = at(2004 * ms)
-				r.Stored[6].At = at(2104 * ms)
-				r.Records[0].LeaseUntil = at(2104 * ms)
-			}),
-		"history that was trimmed": func(r *history.Run) { r.Stored = r.Stored[1:] },
+		"a leader's clock is lost with it": clockLostWithLeader(),
+		"history that was trimmed":         func(r *history.Run) { r.Stored = r.Stored[1:] },
 		"unavailable operations": add(history.Op{
 			Client:  "d",
 			Kind:    history.Acquire,
@@ -328,6 +163,280 @@ func nearMisses() map[string]historyEdit {
 			op(lastRead, func(o *history.Op) { o.Now = at(3318 * ms) })(r)
 		},
 	}
+}
+
+// grantAtExpiry has "a" keep its lease until it expires at 1305 ms, when "b" is granted the key.
+func grantAtExpiry() historyEdit {
+	return all(
+		without(aReleases),
+		without(aRenewsTooLate),
+		func(r *history.Run) {
+			r.Stored[storedGrantB].At = at(1305 * ms)
+			r.Stored = slices.Delete(r.Stored, storedReleaseA, storedGrantB)
+			r.LocalViews = r.LocalViews[:viewOfB]
+			r.Writes = nil
+		},
+		op(bAcquires, func(o *history.Op) {
+			o.Call = 1300 * ms
+			o.Return = 1310 * ms
+			o.Now = at(1305 * ms)
+			o.Record.LeaseUntil = at(2305 * ms)
+		}),
+		op(bRenewalTimesOut, func(o *history.Op) { o.Client = "another for b" }),
+	)
+}
+
+// renewalAtExpiry has "a" renew at 1005 ms, the millisecond of its expiry. "b" follows a TTL later.
+func renewalAtExpiry() historyEdit {
+	return all(
+		without(aForgets),
+		without(bReads),
+		without(aReleases),
+		without(bReadsStale),
+		func(r *history.Run) {
+			r.Stored[storedRenewalA].At = at(1005 * ms)
+			r.Stored[storedGrantB].At = at(2005 * ms)
+			r.Stored = slices.Delete(r.Stored, storedForgetA, storedGrantB)
+			r.Records[0].ForgottenAtEpoch = 0
+			r.LocalViews = r.LocalViews[:secondViewOfA]
+			r.Writes = nil
+			for i := range r.Ops {
+				r.Ops[i].Record.ForgottenAtEpoch = 0
+			}
+		},
+		op(aRenews, func(o *history.Op) {
+			o.Call = 1000 * ms
+			o.Return = 1010 * ms
+			o.Now = at(1005 * ms)
+			o.Record.LeaseUntil = at(2005 * ms)
+		}),
+		op(bAcquires, func(o *history.Op) {
+			o.Call = 2000 * ms
+			o.Return = 2010 * ms
+			o.Now = at(2005 * ms)
+			o.Record.LeaseUntil = at(3005 * ms)
+		}),
+		without(aRenewsTooLate),
+		without(bRenewalTimesOut),
+	)
+}
+
+// unknownRenewalApplied applies the timed-out renewal of "b" at 1555 ms, and adds a read that shows it.
+func unknownRenewalApplied() historyEdit {
+	return all(
+		op(cAcquires, func(o *history.Op) {
+			o.Call = 2990 * ms
+			o.Return = 3010 * ms
+		}),
+		add(history.Op{
+			Client:    "d",
+			Kind:      history.Get,
+			Call:      2000 * ms,
+			Return:    2010 * ms,
+			Outcome:   history.OK,
+			Record:    rec("b", 2, 2555*ms, 1),
+			Now:       at(2005 * ms),
+			Remaining: 550 * ms,
+		}),
+		stored(storedGrantC, entry(16, lease.OpRenew, "b", 2, 1555*ms)),
+	)
+}
+
+// unknownReleaseApplied turns the timed-out request of "b" into a release that is applied at 1420 ms.
+// So "c" may have the key at 1505 ms, before the lease of "b" would have expired.
+func unknownReleaseApplied() historyEdit {
+	return all(
+		op(bRenewalTimesOut, func(o *history.Op) {
+			o.Kind = history.Release
+			o.TTL = 0
+		}),
+		op(cAcquires, func(o *history.Op) {
+			o.Call = 1500 * ms
+			o.Return = 1510 * ms
+			o.Now = at(1505 * ms)
+			o.Record.LeaseUntil = at(2505 * ms)
+		}),
+		add(history.Op{
+			Client:  "d",
+			Kind:    history.Get,
+			Call:    1450 * ms,
+			Return:  1460 * ms,
+			Outcome: history.OK,
+			Record:  rec("b", 2, 1420*ms, 1),
+			Now:     at(1455 * ms),
+		}),
+		without(cReleases),
+		without(bReleasesTooLate),
+		without(lastRead),
+		func(r *history.Run) {
+			r.LocalViews[viewOfB].Until = 1400 * ms
+			r.Stored[storedGrantC].At = at(1505 * ms)
+			r.Stored = r.Stored[:storedReleaseC]
+			r.Records[0].LeaseUntil = at(2505 * ms)
+			r.LocalViews[viewOfC].From = 1510 * ms
+			r.LocalViews[viewOfC].Until = 1600 * ms
+		},
+	)
+}
+
+// unknownAcquireApplied grants epoch 3 to "d" at 1700 ms, long after it gave up. So "c" gets epoch 4.
+func unknownAcquireApplied() historyEdit {
+	return all(
+		add(history.Op{
+			Client:    "d",
+			Kind:      history.Acquire,
+			Owner:     "d",
+			TTL:       time.Second,
+			RequestID: "d1",
+			Call:      900 * ms,
+			Return:    950 * ms,
+			Outcome:   history.Unknown,
+		}),
+		op(cAcquires, func(o *history.Op) {
+			o.Record.Epoch = 4
+			o.Call = 2990 * ms
+			o.Return = 3010 * ms
+		}),
+		op(cReleases, func(o *history.Op) {
+			o.Record.Epoch = 4
+			o.Epoch = 4
+		}),
+		op(bReleasesTooLate, func(o *history.Op) { o.Record.Epoch = 4 }),
+		op(lastRead, func(o *history.Op) { o.Record.Epoch = 4 }),
+		stored(storedGrantC, entry(16, lease.OpAcquire, "d", 3, 1700*ms)),
+		func(r *history.Run) {
+			r.Stored[storedGrantC+1].Epoch = 4
+			r.Stored[storedReleaseC+1].Epoch = 4
+			r.Records[0].Epoch = 4
+			r.LocalViews[viewOfC].Epoch = 4
+			r.Writes[writeOfC].Token = 4
+		},
+	)
+}
+
+// explicitRetry grants the key to "b" at 570 ms without a response. Its next acquire has the same request ID,
+// and returns that grant unchanged.
+func explicitRetry() historyEdit {
+	return all(
+		add(history.Op{
+			ID:        40,
+			Client:    "b",
+			Kind:      history.Acquire,
+			Owner:     "b",
+			TTL:       time.Second,
+			RequestID: "b1",
+			Call:      550 * ms,
+			Return:    560 * ms,
+			Outcome:   history.Unknown,
+		}),
+		op(bAcquires, func(o *history.Op) {
+			o.Changed = false
+			o.Record.LeaseUntil = at(1570 * ms)
+			o.Remaining = 965 * ms
+		}),
+		op(aRenewsTooLate, func(o *history.Op) {
+			o.Record.LeaseUntil = at(1570 * ms)
+			o.Remaining = 945 * ms
+		}),
+		func(r *history.Run) {
+			r.Stored[storedGrantB].At = at(570 * ms)
+			r.LocalViews[viewOfB].Until = 1300 * ms
+		},
+	)
+}
+
+// automaticRetry is explicitRetry with both attempts in one operation.
+func automaticRetry() historyEdit {
+	return all(
+		op(bAcquires, func(o *history.Op) {
+			o.Attempts = 0
+			o.RequestID = ""
+			o.Call = 550 * ms
+			o.Changed = false
+			o.Record.LeaseUntil = at(1570 * ms)
+			o.Remaining = 965 * ms
+		}),
+		op(aRenewsTooLate, func(o *history.Op) {
+			o.Record.LeaseUntil = at(1570 * ms)
+			o.Remaining = 945 * ms
+		}),
+		func(r *history.Run) {
+			r.Stored[storedGrantB].At = at(570 * ms)
+			r.LocalViews[viewOfB].Until = 1300 * ms
+		},
+	)
+}
+
+// renewalAfterLocalDeadline has "a" stop at 800 ms, and resume after a renewal at 905 ms, before its expiry.
+func renewalAfterLocalDeadline() historyEdit {
+	return all(
+		op(aRenews, func(o *history.Op) {
+			o.Call = 900 * ms
+			o.Return = 910 * ms
+			o.Now = at(905 * ms)
+			o.Record.LeaseUntil = at(1905 * ms)
+		}),
+		without(aForgets),
+		without(bReads),
+		without(aReleases),
+		without(bReadsStale),
+		without(aRenewsTooLate),
+		without(bRenewalTimesOut),
+		op(bAcquires, func(o *history.Op) {
+			o.Call = 2000 * ms
+			o.Return = 2010 * ms
+			o.Now = at(2005 * ms)
+			o.Record.LeaseUntil = at(3005 * ms)
+		}),
+		func(r *history.Run) {
+			for i := range r.Ops {
+				r.Ops[i].Record.ForgottenAtEpoch = 0
+			}
+			r.Records[0].ForgottenAtEpoch = 0
+			r.Stored[storedRenewalA].At = at(905 * ms)
+			r.Stored[storedGrantB].At = at(2005 * ms)
+			r.Stored = slices.Delete(r.Stored, storedForgetA, storedGrantB)
+			r.Writes = nil
+			r.LocalViews = []history.LocalView{
+				{Holder: "a", Key: "k", Epoch: 1, From: 10 * ms, Until: 800 * ms},
+				{Holder: "a", Key: "k", Epoch: 1, From: 910 * ms, Until: 1700 * ms},
+			}
+		},
+	)
+}
+
+// clockLostWithLeader has a read see the clock at 2005 ms. The next leader resumes at 2004 ms, which is valid
+// because no mutation has seen the later time.
+func clockLostWithLeader() historyEdit {
+	return all(
+		add(history.Op{
+			Client:  "d",
+			Kind:    history.Get,
+			Call:    2000 * ms,
+			Return:  2010 * ms,
+			Outcome: history.OK,
+			Record:  rec("b", 2, 1605*ms, 1),
+			Now:     at(2005 * ms),
+		}),
+		op(cAcquires, func(o *history.Op) {
+			o.Now = at(2004 * ms)
+			o.Record.LeaseUntil = at(3004 * ms)
+		}),
+		op(cReleases, func(o *history.Op) {
+			o.Now = at(2104 * ms)
+			o.Record.LeaseUntil = at(2104 * ms)
+		}),
+		op(bReleasesTooLate, func(o *history.Op) { o.Record.LeaseUntil = at(2104 * ms) }),
+		op(lastRead, func(o *history.Op) {
+			o.Now = at(2304 * ms)
+			o.Record.LeaseUntil = at(2104 * ms)
+		}),
+		func(r *history.Run) {
+			r.Stored[storedGrantC].At = at(2004 * ms)
+			r.Stored[storedReleaseC].At = at(2104 * ms)
+			r.Records[0].LeaseUntil = at(2104 * ms)
+		},
+	)
 }
 
 // read and release give an operation's call time and returned clock, both in harness time. Each takes 100 ms.
@@ -453,7 +562,8 @@ func TestLinearizabilityTimeoutIsUnknown(t *testing.T) {
 		Attempts: 1,
 	})
 	verdict := check.Run(run, check.Options{PerKey: time.Nanosecond})
-	if c := verdict.Check("linearizable"); c.Status != check.Unknown || len(c.Notes) != 1 || !strings.Contains(c.Notes[0], `"k"`) {
+	c := verdict.Check("linearizable")
+	if c.Status != check.Unknown || len(c.Notes) != 1 || !strings.Contains(c.Notes[0], `"k"`) {
 		t.Errorf("linearizability check = %+v, want unknown and a note about the key", c)
 	}
 }

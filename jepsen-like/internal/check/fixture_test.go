@@ -103,19 +103,70 @@ func goodRun() history.Run {
 	return history.Run{
 		Info: history.Info{Nodes: []string{"n1", "n2", "n3"}, Length: 4 * time.Second},
 		Ops: []history.Op{
-			op(aAcquires, "a", history.Acquire, 0, history.Op{Record: rec("a", 1, 1005*ms, 0), Remaining: time.Second, Changed: true}),
-			op(bIsRejected, "b", history.Acquire, 20*ms, history.Op{Outcome: history.Held, Record: rec("a", 1, 1005*ms, 0), Remaining: 980 * ms}),
-			op(aRenews, "a", history.Renew, 300*ms, history.Op{Epoch: 1, Record: rec("a", 1, 1305*ms, 0), Remaining: time.Second, Changed: true}),
-			op(aForgets, "a", history.Forget, 400*ms, history.Op{Epoch: 1, Record: rec("a", 1, 1305*ms, 1), Remaining: 900 * ms, Changed: true}),
+			op(aAcquires, "a", history.Acquire, 0, history.Op{
+				Record:    rec("a", 1, 1005*ms, 0),
+				Remaining: time.Second,
+				Changed:   true,
+			}),
+			op(bIsRejected, "b", history.Acquire, 20*ms, history.Op{
+				Outcome:   history.Held,
+				Record:    rec("a", 1, 1005*ms, 0),
+				Remaining: 980 * ms,
+			}),
+			op(aRenews, "a", history.Renew, 300*ms, history.Op{
+				Epoch:     1,
+				Record:    rec("a", 1, 1305*ms, 0),
+				Remaining: time.Second,
+				Changed:   true,
+			}),
+			op(aForgets, "a", history.Forget, 400*ms, history.Op{
+				Epoch:     1,
+				Record:    rec("a", 1, 1305*ms, 1),
+				Remaining: 900 * ms,
+				Changed:   true,
+			}),
 			op(bReads, "b", history.Get, 420*ms, history.Op{Record: rec("a", 1, 1305*ms, 1), Remaining: 880 * ms}),
-			op(aReleases, "a", history.Release, 500*ms, history.Op{Epoch: 1, Record: rec("a", 1, 505*ms, 1), Changed: true}),
-			op(bReadsStale, "b", history.GetStale, 520*ms, history.Op{Record: rec("a", 1, 1305*ms, 0), Now: at(305 * ms), Remaining: time.Second}),
-			op(bAcquires, "b", history.Acquire, 600*ms, history.Op{Record: rec("b", 2, 1605*ms, 1), Remaining: time.Second, Changed: true}),
-			op(aRenewsTooLate, "a", history.Renew, 620*ms, history.Op{Epoch: 1, Outcome: history.Lost, Record: rec("b", 2, 1605*ms, 1), Remaining: 980 * ms}),
-			op(bRenewalTimesOut, "b", history.Renew, 700*ms, history.Op{Epoch: 2, Outcome: history.Unknown, Return: 1700 * ms}),
-			op(cAcquires, "c", history.Acquire, 3000*ms, history.Op{Record: rec("c", 3, 4005*ms, 1), Remaining: time.Second, Changed: true}),
-			op(cReleases, "c", history.Release, 3100*ms, history.Op{Epoch: 3, Record: rec("c", 3, 3105*ms, 1), Changed: true}),
-			op(bReleasesTooLate, "b", history.Release, 3200*ms, history.Op{Epoch: 2, Outcome: history.Lost, Record: rec("c", 3, 3105*ms, 1)}),
+			op(aReleases, "a", history.Release, 500*ms, history.Op{
+				Epoch:   1,
+				Record:  rec("a", 1, 505*ms, 1),
+				Changed: true,
+			}),
+			op(bReadsStale, "b", history.GetStale, 520*ms, history.Op{
+				Record:    rec("a", 1, 1305*ms, 0),
+				Now:       at(305 * ms),
+				Remaining: time.Second,
+			}),
+			op(bAcquires, "b", history.Acquire, 600*ms, history.Op{
+				Record:    rec("b", 2, 1605*ms, 1),
+				Remaining: time.Second,
+				Changed:   true,
+			}),
+			op(aRenewsTooLate, "a", history.Renew, 620*ms, history.Op{
+				Epoch:     1,
+				Outcome:   history.Lost,
+				Record:    rec("b", 2, 1605*ms, 1),
+				Remaining: 980 * ms,
+			}),
+			op(bRenewalTimesOut, "b", history.Renew, 700*ms, history.Op{
+				Epoch:   2,
+				Outcome: history.Unknown,
+				Return:  1700 * ms,
+			}),
+			op(cAcquires, "c", history.Acquire, 3000*ms, history.Op{
+				Record:    rec("c", 3, 4005*ms, 1),
+				Remaining: time.Second,
+				Changed:   true,
+			}),
+			op(cReleases, "c", history.Release, 3100*ms, history.Op{
+				Epoch:   3,
+				Record:  rec("c", 3, 3105*ms, 1),
+				Changed: true,
+			}),
+			op(bReleasesTooLate, "b", history.Release, 3200*ms, history.Op{
+				Epoch:   2,
+				Outcome: history.Lost,
+				Record:  rec("c", 3, 3105*ms, 1),
+			}),
 			op(lastRead, "b", history.Get, 3300*ms, history.Op{Record: rec("c", 3, 3105*ms, 1)}),
 		},
 		LocalViews: []history.LocalView{
@@ -140,10 +191,17 @@ func goodRun() history.Run {
 			entry(16, lease.OpAcquire, "c", 3, 3005*ms),
 			entry(17, lease.OpRelease, "c", 3, 3105*ms),
 		},
-		Records:    []lease.Record{rec("c", 3, 3105*ms, 1)},
-		Digests:    []history.Digest{{Node: "n1", Index: 17, Sum: "aa"}, {Node: "n2", Index: 17, Sum: "aa"}, {Node: "n3", Index: 16, Sum: "bb"}},
-		Recoveries: []history.Recovery{{Node: "n1", Healed: 1700 * ms, Served: 2500 * ms}, {Node: "n2", Healed: 1700 * ms, Served: 1800 * ms}},
-		Watched:    goodWatched(),
+		Records: []lease.Record{rec("c", 3, 3105*ms, 1)},
+		Digests: []history.Digest{
+			{Node: "n1", Index: 17, Sum: "aa"},
+			{Node: "n2", Index: 17, Sum: "aa"},
+			{Node: "n3", Index: 16, Sum: "bb"},
+		},
+		Recoveries: []history.Recovery{
+			{Node: "n1", Healed: 1700 * ms, Served: 2500 * ms},
+			{Node: "n2", Healed: 1700 * ms, Served: 1800 * ms},
+		},
+		Watched: goodWatched(),
 	}
 }
 

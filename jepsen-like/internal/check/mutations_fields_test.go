@@ -32,31 +32,93 @@ const (
 var fieldsOf = map[string]map[string]fieldKind{
 	"info": {"name": stringField, "seed": numberField, "length": harnessTimeField, "began": stringField},
 	"op": {
-		"id": numberField, "client": stringField, "node": stringField, "kind": enumField, "key": stringField, "owner": stringField, "epoch": numberField,
-		"ttl": durationField, "request_id": stringField, "attempts": numberField, "call": harnessTimeField, "return": harnessTimeField, "outcome": enumField,
-		"record.key": stringField, "record.owner": stringField, "record.epoch": numberField, "record.lease_until": clusterTimeField,
-		"record.forgotten_at_epoch": numberField, "record.evicted": boolField, "now": clusterTimeField, "remaining": durationField, "changed": boolField, "error": stringField,
+		"id":                        numberField,
+		"client":                    stringField,
+		"node":                      stringField,
+		"kind":                      enumField,
+		"key":                       stringField,
+		"owner":                     stringField,
+		"epoch":                     numberField,
+		"ttl":                       durationField,
+		"request_id":                stringField,
+		"attempts":                  numberField,
+		"call":                      harnessTimeField,
+		"return":                    harnessTimeField,
+		"outcome":                   enumField,
+		"record.key":                stringField,
+		"record.owner":              stringField,
+		"record.epoch":              numberField,
+		"record.lease_until":        clusterTimeField,
+		"record.forgotten_at_epoch": numberField,
+		"record.evicted":            boolField,
+		"now":                       clusterTimeField,
+		"remaining":                 durationField,
+		"changed":                   boolField,
+		"error":                     stringField,
 	},
-	"local_view": {"holder": stringField, "key": stringField, "epoch": numberField, "from": harnessTimeField, "until": harnessTimeField},
-	"write":      {"seq": numberField, "holder": stringField, "key": stringField, "token": numberField, "at": harnessTimeField, "accepted": boolField},
-	"fault":      {"kind": stringField, "from": harnessTimeField, "until": harnessTimeField, "detail": stringField},
-	"event":      {"node": stringField, "what": stringField, "at": harnessTimeField, "detail": stringField},
-	"stored":     {"index": numberField, "op": enumField, "key": stringField, "owner": stringField, "epoch": numberField, "by": stringField, "at": clusterTimeField, "wall": stringField},
+	"local_view": {
+		"holder": stringField,
+		"key":    stringField,
+		"epoch":  numberField,
+		"from":   harnessTimeField,
+		"until":  harnessTimeField,
+	},
+	"write": {
+		"seq":      numberField,
+		"holder":   stringField,
+		"key":      stringField,
+		"token":    numberField,
+		"at":       harnessTimeField,
+		"accepted": boolField,
+	},
+	"fault": {"kind": stringField, "from": harnessTimeField, "until": harnessTimeField, "detail": stringField},
+	"event": {"node": stringField, "what": stringField, "at": harnessTimeField, "detail": stringField},
+	"stored": {
+		"index": numberField,
+		"op":    enumField,
+		"key":   stringField,
+		"owner": stringField,
+		"epoch": numberField,
+		"by":    stringField,
+		"at":    clusterTimeField,
+		"wall":  stringField,
+	},
 	"records": {
-		"key": stringField, "owner": stringField, "epoch": numberField, "lease_until": clusterTimeField, "forgotten_at_epoch": numberField, "evicted": boolField,
+		"key":                stringField,
+		"owner":              stringField,
+		"epoch":              numberField,
+		"lease_until":        clusterTimeField,
+		"forgotten_at_epoch": numberField,
+		"evicted":            boolField,
 	},
 	"digest":   {"node": stringField, "index": numberField, "sum": stringField},
 	"recovery": {"node": stringField, "healed": harnessTimeField, "served": harnessTimeField},
 	"watched": {
-		"watcher": stringField, "seq": numberField, "node": stringField, "mark": enumField, "renewals": boolField, "event": enumField, "key": stringField,
-		"owner": stringField, "epoch": numberField, "lease_until": clusterTimeField, "forgotten_at_epoch": numberField, "evicted": boolField, "index": numberField,
-		"at": clusterTimeField, "error": stringField, "when": harnessTimeField,
+		"watcher":            stringField,
+		"seq":                numberField,
+		"node":               stringField,
+		"mark":               enumField,
+		"renewals":           boolField,
+		"event":              enumField,
+		"key":                stringField,
+		"owner":              stringField,
+		"epoch":              numberField,
+		"lease_until":        clusterTimeField,
+		"forgotten_at_epoch": numberField,
+		"evicted":            boolField,
+		"index":              numberField,
+		"at":                 clusterTimeField,
+		"error":              stringField,
+		"when":               harnessTimeField,
 	},
 }
 
 // enumValues lists the values of enumerated fields.
 var enumValues = map[string][]any{
-	"op.kind":    {"acquire", "renew", "release", "forget", "evict", "evict-now", "retire", "retire-with-floor", "get", "get-stale"},
+	"op.kind": {
+		"acquire", "renew", "release", "forget", "evict", "evict-now", "retire", "retire-with-floor", "get",
+		"get-stale",
+	},
 	"op.outcome": {"ok", "held", "lost", "in-use", "unavailable", "unknown", "invalid", "exhausted"},
 	"stored.op":  {"acquire", "renew", "release", "forget", "evict", "retire", "restore"},
 	"watched.mark": {
@@ -113,7 +175,8 @@ func (h *historyFile) mutateFields(all map[string][]historyMutation, p location,
 		resize := func(n int) func(map[string]any) {
 			return func(l map[string]any) {
 				list := l[p.kind].([]any)
-				l[p.kind] = append(append(slices.Clone(list[:p.at]), slices.Repeat(list[p.at:p.at+1], n)...), list[p.at+1:]...)
+				copies := slices.Repeat(list[p.at:p.at+1], n)
+				l[p.kind] = slices.Replace(slices.Clone(list), p.at, p.at+1, copies...)
 			}
 		}
 		add("removed", historyMutation{times: 1, mutate: resize(0)})
@@ -129,7 +192,9 @@ func (h *historyFile) mutateFields(all map[string][]historyMutation, p location,
 		current := get(content, field)
 		for how, value := range h.alternatives(p.kind, field, sort, current) {
 			if value != current {
-				add(field+" "+how, historyMutation{times: 1, mutate: func(l map[string]any) { set(p.objectIn(l), field, value) }})
+				add(field+" "+how, historyMutation{times: 1, mutate: func(l map[string]any) {
+					set(p.objectIn(l), field, value)
+				}})
 			}
 		}
 	}

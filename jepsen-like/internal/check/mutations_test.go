@@ -24,9 +24,17 @@ import (
 )
 
 var (
-	historyPath       = flag.String("history", "", "a history.jsonl that passes, to mutate instead of those in testdata; unused exceptions are not reported")
+	historyPath = flag.String(
+		"history",
+		"",
+		"a history.jsonl that passes, to mutate instead of those in testdata; unused exceptions are not reported",
+	)
 	placesPerMutation = flag.Int("each", 1, "how many places of a history to try each mutation at")
-	mutationFilter    = flag.String("mutation", "", "run only the mutations whose names contain this, and log each verdict")
+	mutationFilter    = flag.String(
+		"mutation",
+		"",
+		"run only the mutations whose names contain this, and log each verdict",
+	)
 )
 
 // This test looks for blind spots of the checkers. It corrupts one field or line of a valid history at a time.
@@ -128,7 +136,9 @@ func readHistoryFile(t *testing.T, path string) *historyFile {
 	for raw := range bytes.Lines(data) {
 		parsed, err := history.Read(bytes.NewReader(raw))
 		require.NoError(t, err)
-		h.raw, h.lines, h.read = append(h.raw, raw), append(h.lines, decodeLine(raw)), append(h.read, parsed)
+		h.raw = append(h.raw, raw)
+		h.lines = append(h.lines, decodeLine(raw))
+		h.read = append(h.read, parsed)
 	}
 	return h
 }
@@ -177,9 +187,14 @@ func (h *historyFile) verdict(t *testing.T, m *historyMutation) check.Verdict {
 
 // mergeInto merges a parsed line into run, as [history.Read] does.
 func mergeInto(run *history.Run, parsed history.Run) {
-	run.Ops, run.LocalViews, run.Writes = append(run.Ops, parsed.Ops...), append(run.LocalViews, parsed.LocalViews...), append(run.Writes, parsed.Writes...)
-	run.Faults, run.Events, run.Digests = append(run.Faults, parsed.Faults...), append(run.Events, parsed.Events...), append(run.Digests, parsed.Digests...)
-	run.Recoveries, run.Watched = append(run.Recoveries, parsed.Recoveries...), append(run.Watched, parsed.Watched...)
+	run.Ops = append(run.Ops, parsed.Ops...)
+	run.LocalViews = append(run.LocalViews, parsed.LocalViews...)
+	run.Writes = append(run.Writes, parsed.Writes...)
+	run.Faults = append(run.Faults, parsed.Faults...)
+	run.Events = append(run.Events, parsed.Events...)
+	run.Digests = append(run.Digests, parsed.Digests...)
+	run.Recoveries = append(run.Recoveries, parsed.Recoveries...)
+	run.Watched = append(run.Watched, parsed.Watched...)
 	if parsed.Stored != nil {
 		run.Stored = parsed.Stored
 	}

@@ -81,10 +81,13 @@ func editedStaleReads() map[string]historyEdit {
 			o.Record.LeaseUntil = at(1306 * ms)
 			o.Remaining = 1001 * ms
 		}),
-		"expiry without an event": all(op(aRenews, func(o *history.Op) { o.Attempts = 2 }), op(bReadsStale, func(o *history.Op) {
-			o.Record.LeaseUntil = at(1306 * ms)
-			o.Remaining = 1001 * ms
-		})),
+		"expiry without an event": all(
+			op(aRenews, func(o *history.Op) { o.Attempts = 2 }),
+			op(bReadsStale, func(o *history.Op) {
+				o.Record.LeaseUntil = at(1306 * ms)
+				o.Remaining = 1001 * ms
+			}),
+		),
 		"expired early":      op(bReadsStale, func(o *history.Op) { o.Remaining = 0 }),
 		"too little remains": op(bReadsStale, func(o *history.Op) { o.Remaining -= ms }),
 		"too much remains":   op(bReadsStale, func(o *history.Op) { o.Remaining += 2 * ms }),
@@ -106,25 +109,38 @@ func editedResponses() map[string]historyEdit {
 			o.Remaining = time.Second
 			o.Now = at(25 * ms)
 		}),
-		"granted 1 ms early": all(without(aReleases), op(bAcquires, func(o *history.Op) {
-			o.Call = 1300 * ms
-			o.Return = 1310 * ms
-			o.Now = at(1304 * ms)
-			o.Record.LeaseUntil = at(2304 * ms)
-		}), without(aRenewsTooLate)),
-		"renewed a millisecond late": all(only(aAcquires, aRenews), op(aRenews, func(o *history.Op) {
-			o.Call = 1000 * ms
-			o.Return = 1010 * ms
-			o.Now = at(1006 * ms)
-			o.Record.LeaseUntil = at(2006 * ms)
-		})),
+		"granted 1 ms early": all(
+			without(aReleases),
+			op(bAcquires, func(o *history.Op) {
+				o.Call = 1300 * ms
+				o.Return = 1310 * ms
+				o.Now = at(1304 * ms)
+				o.Record.LeaseUntil = at(2304 * ms)
+			}),
+			without(aRenewsTooLate),
+		),
+		"renewed a millisecond late": all(
+			only(aAcquires, aRenews),
+			op(aRenews, func(o *history.Op) {
+				o.Call = 1000 * ms
+				o.Return = 1010 * ms
+				o.Now = at(1006 * ms)
+				o.Record.LeaseUntil = at(2006 * ms)
+			}),
+		),
 		"grant with too much left": op(bAcquires, func(o *history.Op) { o.Remaining += ms }),
-		"renewal that changes nothing and should": all(only(aAcquires, aRenews), op(aRenews, func(o *history.Op) {
-			o.Changed = false
-			o.Record.LeaseUntil = at(1005 * ms)
-		})),
-		"a floor that is gone":   op(lastRead, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
-		"held by an older clock": all(only(aAcquires, bIsRejected), op(bIsRejected, func(o *history.Op) { o.Remaining = 1002 * ms })),
+		"renewal that changes nothing and should": all(
+			only(aAcquires, aRenews),
+			op(aRenews, func(o *history.Op) {
+				o.Changed = false
+				o.Record.LeaseUntil = at(1005 * ms)
+			}),
+		),
+		"a floor that is gone": op(lastRead, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
+		"held by an older clock": all(
+			only(aAcquires, bIsRejected),
+			op(bIsRejected, func(o *history.Op) { o.Remaining = 1002 * ms }),
+		),
 		"renewed after the next": op(aRenewsTooLate, func(o *history.Op) {
 			o.Outcome = history.OK
 			o.Record = rec("a", 1, 1625*ms, 1)
@@ -207,23 +223,31 @@ func editedEpochs() map[string]historyEdit {
 			o.Record.Epoch = 2
 			o.Record.Owner = "b"
 		}),
-		"skipped": all(op(cAcquires, func(o *history.Op) { o.Record.Epoch = 4 }), op(cReleases, func(o *history.Op) {
-			o.Record.Epoch = 4
-		})),
-		"skipped everywhere": all(op(cAcquires, func(o *history.Op) { o.Record.Epoch = 4 }), op(cReleases, func(o *history.Op) {
-			o.Epoch = 4
-			o.Record.Epoch = 4
-		}),
-			op(bReleasesTooLate, func(o *history.Op) { o.Record.Epoch = 4 }), op(lastRead, func(o *history.Op) { o.Record.Epoch = 4 }),
+		"skipped": all(
+			op(cAcquires, func(o *history.Op) { o.Record.Epoch = 4 }),
+			op(cReleases, func(o *history.Op) {
+				o.Record.Epoch = 4
+			}),
+		),
+		"skipped everywhere": all(
+			op(cAcquires, func(o *history.Op) { o.Record.Epoch = 4 }),
+			op(cReleases, func(o *history.Op) {
+				o.Epoch = 4
+				o.Record.Epoch = 4
+			}),
+			op(bReleasesTooLate, func(o *history.Op) { o.Record.Epoch = 4 }),
+			op(lastRead, func(o *history.Op) { o.Record.Epoch = 4 }),
 			func(r *history.Run) {
 				r.Stored[storedGrantC].Epoch = 4
 				r.Stored[storedReleaseC].Epoch = 4
 				r.Records[0].Epoch = 4
 				r.LocalViews[viewOfC].Epoch = 4
 				r.Writes[writeOfC].Token = 4
-			}),
+			},
+		),
 		"local view without a grant": func(r *history.Run) { r.LocalViews[viewOfC].Epoch = 4 },
-		"shared by two requests without ids": all(op(aAcquires, func(o *history.Op) { o.RequestID = "" }),
+		"shared by two requests without ids": all(
+			op(aAcquires, func(o *history.Op) { o.RequestID = "" }),
 			op(bAcquires, func(o *history.Op) {
 				o.Owner = "a"
 				o.Attempts = 0
@@ -231,7 +255,8 @@ func editedEpochs() map[string]historyEdit {
 				o.Changed = false
 				o.Record.Owner = "a"
 				o.Record.Epoch = 1
-			})),
+			}),
+		),
 		"two holders report one epoch":    func(r *history.Run) { r.LocalViews[secondViewOfA].Holder = "z" },
 		"wrong owner in the final record": func(r *history.Run) { r.Records[0].Owner = "z" },
 		"owner without acquiring": op(lastRead, func(o *history.Op) {
@@ -290,16 +315,18 @@ func editedWrites() map[string]historyEdit {
 func editedFloors() map[string]historyEdit {
 	return map[string]historyEdit{
 		"decreases": op(lastRead, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
-		"above the epoch": all(add(history.Op{
-			Client:  "b",
-			Kind:    history.Forget,
-			Owner:   "b",
-			Epoch:   2,
-			Call:    350 * ms,
-			Return:  360 * ms,
-			Outcome: history.Unknown,
-		}),
-			op(bReads, func(o *history.Op) { o.Record.ForgottenAtEpoch = 2 })),
+		"above the epoch": all(
+			add(history.Op{
+				Client:  "b",
+				Kind:    history.Forget,
+				Owner:   "b",
+				Epoch:   2,
+				Call:    350 * ms,
+				Return:  360 * ms,
+				Outcome: history.Unknown,
+			}),
+			op(bReads, func(o *history.Op) { o.Record.ForgottenAtEpoch = 2 }),
+		),
 		"decreases in the final record": func(r *history.Run) { r.Records[0].ForgottenAtEpoch = 0 },
 		"never requested":               op(lastRead, func(o *history.Op) { o.Record.ForgottenAtEpoch = 2 }),
 		"set before the request":        op(aRenews, func(o *history.Op) { o.Record.ForgottenAtEpoch = 1 }),
@@ -323,7 +350,10 @@ func editedStoredHistories() map[string]historyEdit {
 		"the clock decreases":  func(r *history.Run) { r.Stored[storedRenewalA].At = at(4 * ms) },
 		"another instant":      func(r *history.Run) { r.Stored[storedRenewalA].At = at(306 * ms) },
 		"another owner":        func(r *history.Run) { r.Stored[storedGrantC].Owner = "z" },
-		"the clock decreases in an unacknowledged entry": stored(5, entry(16, lease.OpRenew, "b", 2, 604*ms)),
+		"the clock decreases in an unacknowledged entry": stored(
+			storedGrantC,
+			entry(16, lease.OpRenew, "b", 2, 604*ms),
+		),
 		"an epoch left out by an unacknowledged entry": all(
 			add(history.Op{
 				Client:    "d",
@@ -335,7 +365,8 @@ func editedStoredHistories() map[string]historyEdit {
 				Return:    3500 * ms,
 				Outcome:   history.Unknown,
 			}),
-			stored(7, entry(18, lease.OpAcquire, "d", 5, 3500*ms))),
+			stored(storedReleaseC+1, entry(18, lease.OpAcquire, "d", 5, 3500*ms)),
+		),
 		"an entry without a request": func(r *history.Run) {
 			r.Stored = append(r.Stored, entry(18, lease.OpForget, "c", 3, 3105*ms))
 		},
@@ -349,20 +380,41 @@ func editedStoredHistories() map[string]historyEdit {
 		},
 
 		"holder key: an epoch is left out": all(heldOnly, func(r *history.Run) { r.Stored[storedGrantH2].Epoch = 3 }),
-		"holder key: the clock decreases": all(heldOnly, func(r *history.Run) {
-			r.Stored[storedRenewalH2].At = r.Stored[storedGrantH2].At - 1
-		}),
-		"holder key: another's in the middle": all(heldOnly, func(r *history.Run) { r.Stored[storedRenewalH2].Owner = "h1" }),
-		"holder key: local view of another owner's grant": all(heldOnly, func(r *history.Run) {
-			r.Stored[storedGrantH2].Owner = "h3"
-			r.Stored[storedRenewalH2].Owner = "h3"
-		}),
-		"holder key: local view without a grant": all(heldOnly, func(r *history.Run) { r.Stored = r.Stored[:7] }),
-		"holder key: the first grant is missing": all(heldOnly, func(r *history.Run) {
-			r.Stored = append(r.Stored[:6:6], r.Stored[7:]...)
-		}),
-		"holder key: a write that was another's": all(heldOnly, func(r *history.Run) { r.Writes[5].Holder = "h1" }),
-		"holder key: nothing is stored":          all(heldOnly, func(r *history.Run) { r.Stored = r.Stored[:6] }),
+		"holder key: the clock decreases": all(
+			heldOnly,
+			func(r *history.Run) {
+				r.Stored[storedRenewalH2].At = r.Stored[storedGrantH2].At - 1
+			},
+		),
+		"holder key: another's in the middle": all(
+			heldOnly,
+			func(r *history.Run) { r.Stored[storedRenewalH2].Owner = "h1" },
+		),
+		"holder key: local view of another owner's grant": all(
+			heldOnly,
+			func(r *history.Run) {
+				r.Stored[storedGrantH2].Owner = "h3"
+				r.Stored[storedRenewalH2].Owner = "h3"
+			},
+		),
+		"holder key: local view without a grant": all(
+			heldOnly,
+			func(r *history.Run) { r.Stored = r.Stored[:storedGrantH2] },
+		),
+		"holder key: the first grant is missing": all(
+			heldOnly,
+			func(r *history.Run) {
+				r.Stored = slices.Delete(r.Stored, storedGrantH1, storedGrantH2)
+			},
+		),
+		"holder key: a write that was another's": all(
+			heldOnly,
+			func(r *history.Run) { r.Writes[writeOfH2].Holder = "h1" },
+		),
+		"holder key: nothing is stored": all(
+			heldOnly,
+			func(r *history.Run) { r.Stored = r.Stored[:storedGrantH1] },
+		),
 	}
 }
 
@@ -373,17 +425,27 @@ func editedRecords() map[string]historyEdit {
 		"a key is lost":          all(withoutWatchers, func(r *history.Run) { r.Records[0].Key = "other" }),
 		"duplicate key":          func(r *history.Run) { r.Records = append(r.Records, r.Records[0]) },
 		"a holder's key is lost": all(heldOnly, withoutWatchers, func(r *history.Run) { r.Records = r.Records[:1] }),
-		"a holder's grant is lost": all(heldOnly, withoutWatchers, func(r *history.Run) {
-			r.Records[1].Epoch = 1
-			r.Records[1].Owner = "h1"
-		}),
+		"a holder's grant is lost": all(
+			heldOnly,
+			withoutWatchers,
+			func(r *history.Run) {
+				r.Records[1].Epoch = 1
+				r.Records[1].Owner = "h1"
+			},
+		),
 		"final expiry without an event": func(r *history.Run) { r.Records[0].LeaseUntil = at(3106 * ms) },
 		"an owner without an event":     func(r *history.Run) { r.Records[0].Owner = "z" },
 		"a floor without an event":      func(r *history.Run) { r.Records[0].ForgottenAtEpoch = 3 },
-		"a renewal is lost": all(withoutWatchers, without(cAcquires), without(cReleases), without(bReleasesTooLate), without(lastRead),
+		"a renewal is lost": all(
+			withoutWatchers,
+			without(cAcquires),
+			without(cReleases),
+			without(bReleasesTooLate),
+			without(lastRead),
 			func(r *history.Run) {
 				r.Records[0] = rec("b", 2, 1604*ms, 1)
-			}),
+			},
+		),
 	}
 }
 
@@ -410,17 +472,25 @@ func editedClocks() map[string]historyEdit {
 		"an event too early":            func(r *history.Run) { r.Watched[6].When = 516 * ms },
 		"a local view before its grant": func(r *history.Run) { r.LocalViews[viewOfC].From = 2998 * ms },
 		"a write before its grant":      func(r *history.Run) { r.Writes[writeOfC].At = 2998 * ms },
-		"decreases after an event": all(op(lastRead, func(o *history.Op) {
-			o.Call = 3120 * ms
-			o.Now = at(3104 * ms)
-		}), without(bReleasesTooLate), without(cReleases)),
+		"decreases after an event": all(
+			op(lastRead, func(o *history.Op) {
+				o.Call = 3120 * ms
+				o.Now = at(3104 * ms)
+			}),
+			without(bReleasesTooLate),
+			without(cReleases),
+		),
 		"expired early": op(aRenewsTooLate, func(o *history.Op) { o.Remaining = 0 }),
-		"lease ends early": all(without(aReleases), without(aRenewsTooLate), op(bAcquires, func(o *history.Op) {
-			o.Call = 1200 * ms
-			o.Return = 1298 * ms
-			o.Now = at(1205 * ms)
-			o.Record.LeaseUntil = at(2205 * ms)
-		})),
+		"lease ends early": all(
+			without(aReleases),
+			without(aRenewsTooLate),
+			op(bAcquires, func(o *history.Op) {
+				o.Call = 1200 * ms
+				o.Return = 1298 * ms
+				o.Now = at(1205 * ms)
+				o.Record.LeaseUntil = at(2205 * ms)
+			}),
+		),
 	}
 }
 
@@ -510,7 +580,7 @@ func TestEachRuleReportsViolations(t *testing.T) {
 			run := goodRun()
 			cases[name][what](&run)
 			found := check.Run(run, check.Options{}).Check(name)
-			if !slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, text) }) {
+			if !hasViolation(found, text) {
 				t.Errorf("%s, %s: no violation contains %q: %+v", name, what, text, found.Violations)
 			}
 		}
@@ -519,9 +589,13 @@ func TestEachRuleReportsViolations(t *testing.T) {
 
 // Indexes in the stored history after heldOnly.
 const (
+	storedGrantH1   = 6
 	storedGrantH2   = 7
 	storedRenewalH2 = 8
 )
+
+// writeOfH2 is an index in the writes after heldOnly.
+const writeOfH2 = 5
 
 // heldOnly drops the good run's last release, and adds a key that holders "h1" and "h2" acquire without
 // recorded operations.
@@ -530,8 +604,10 @@ func heldOnly(r *history.Run) {
 		e.Key = "held"
 		return e
 	}
-	r.Ops = slices.DeleteFunc(r.Ops, func(o history.Op) bool { return o.ID == cReleases || o.ID == bReleasesTooLate || o.ID == lastRead })
-	r.Stored = append(r.Stored[:6:6], on(entry(17, lease.OpAcquire, "h1", 1, 20*ms)),
+	r.Ops = slices.DeleteFunc(r.Ops, func(o history.Op) bool {
+		return o.ID == cReleases || o.ID == bReleasesTooLate || o.ID == lastRead
+	})
+	r.Stored = append(slices.Clone(r.Stored[:storedReleaseC]), on(entry(17, lease.OpAcquire, "h1", 1, 20*ms)),
 		on(entry(18, lease.OpAcquire, "h2", 2, 1100*ms)), on(entry(19, lease.OpRenew, "h2", 2, 1200*ms)))
 	r.Records = []lease.Record{rec("c", 3, 4005*ms, 1), {Key: "held", Owner: "h2", Epoch: 2, LeaseUntil: at(2200 * ms)}}
 	r.LocalViews = append(r.LocalViews,
@@ -546,22 +622,31 @@ func heldOnly(r *history.Run) {
 func TestHolderGrantMayBeTrimmed(t *testing.T) {
 	for name, edit := range map[string]historyEdit{
 		"nothing trimmed": heldOnly,
-		"oldest grant trimmed": all(heldOnly, func(r *history.Run) {
-			r.Stored = append(r.Stored[:6:6], r.Stored[7:]...)
-			for epoch := uint64(3); epoch <= 17; epoch++ {
-				e := entry(20+epoch, lease.OpAcquire, "h2", epoch, time.Duration(1300+epoch)*ms)
-				e.Key = "held"
-				r.Stored = append(r.Stored, e)
-			}
-			r.Records[1].Epoch = 17
-		}),
+		"oldest grant trimmed": all(
+			heldOnly,
+			func(r *history.Run) {
+				r.Stored = slices.Delete(r.Stored, storedGrantH1, storedGrantH2)
+				for epoch := uint64(3); epoch <= 17; epoch++ {
+					e := entry(20+epoch, lease.OpAcquire, "h2", epoch, time.Duration(1300+epoch)*ms)
+					e.Key = "held"
+					r.Stored = append(r.Stored, e)
+				}
+				r.Records[1].Epoch = 17
+			},
+		),
 	} {
 		run := goodRun()
 		edit(&run)
-		if v := check.Run(run, check.Options{Skip: map[string]string{"watch": "no watchers"}}); v.Status() != check.Pass {
+		v := check.Run(run, check.Options{Skip: map[string]string{"watch": "no watchers"}})
+		if v.Status() != check.Pass {
 			t.Errorf("%s: want PASS, got %s", name, v.Summary())
 		}
 	}
 }
 
 func withoutWatchers(r *history.Run) { r.Watched = nil }
+
+// hasViolation reports whether a violation of c contains text.
+func hasViolation(c check.Check, text string) bool {
+	return slices.ContainsFunc(c.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, text) })
+}

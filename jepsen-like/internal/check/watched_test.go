@@ -2,7 +2,6 @@ package check_test
 
 import (
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -70,8 +69,13 @@ func receivedBy(watcher string, all []history.Watched) []history.Watched {
 	return entries
 }
 
+// entriesEdit changes what one watcher has received. For example, this hides the release of epoch 3 from w1:
+//
+//	watch(oneWatcher, dropped(lease.Released, 3))
+type entriesEdit func([]history.Watched) []history.Watched
+
 // watch edits the entries of the named watchers.
-func watch(names []string, change func([]history.Watched) []history.Watched) historyEdit {
+func watch(names []string, change entriesEdit) historyEdit {
 	return func(r *history.Run) {
 		var all []history.Watched
 		for _, name := range []string{"w1", "w2"} {
@@ -98,7 +102,7 @@ func eventIndex(all []history.Watched, kind lease.EventKind, epoch uint64) int {
 }
 
 // dropped removes the event with that kind and epoch.
-func dropped(kind lease.EventKind, epoch uint64) func([]history.Watched) []history.Watched {
+func dropped(kind lease.EventKind, epoch uint64) entriesEdit {
 	return func(all []history.Watched) []history.Watched {
 		i := eventIndex(all, kind, epoch)
 		return slices.Delete(all, i, i+1)
@@ -110,7 +114,7 @@ func altered(
 	kind lease.EventKind,
 	epoch uint64,
 	change func(*history.Watched),
-) func([]history.Watched) []history.Watched {
+) entriesEdit {
 	return func(all []history.Watched) []history.Watched {
 		change(&all[eventIndex(all, kind, epoch)])
 		return all
@@ -121,7 +125,7 @@ func altered(
 func editedWatches() map[string]historyEdit {
 	// after inserts a copy of an event behind it, with the kind of w, and with its index and time if it has
 	// them.
-	after := func(kind lease.EventKind, epoch uint64, w history.Watched) func([]history.Watched) []history.Watched {
+	after := func(kind lease.EventKind, epoch uint64, w history.Watched) entriesEdit {
 		return func(all []history.Watched) []history.Watched {
 			i := eventIndex(all, kind, epoch)
 			inserted := all[i]
@@ -148,13 +152,19 @@ func editedWatches() map[string]historyEdit {
 		"out of order":                          watch(oneWatcher, swapped),
 		"an expiry is missing":                  watch(oneWatcher, dropped(lease.Expired, 2)),
 		"an expiry is missing for all watchers": watch(bothWatchers, dropped(lease.Expired, 2)),
-		"the last expiry is missing for all watchers": all(without(cAcquires), without(cReleases), without(bReleasesTooLate), without(lastRead),
+		"the last expiry is missing for all watchers": all(
+			without(cAcquires),
+			without(cReleases),
+			without(bReleasesTooLate),
+			without(lastRead),
 			func(r *history.Run) {
-				r.Stored = r.Stored[:5]
+				r.Stored = r.Stored[:storedGrantC]
 				r.Records[0] = rec("b", 2, 1605*ms, 1)
-			}, watch(bothWatchers, func(all []history.Watched) []history.Watched {
+			},
+			watch(bothWatchers, func(all []history.Watched) []history.Watched {
 				return slices.Delete(all, eventIndex(all, lease.Expired, 2), eventIndex(all, lease.Released, 3)+1)
-			})),
+			}),
+		),
 		"an expiry twice": watch(bothWatchers,
 			after(lease.Expired, 2, history.Watched{Event: "expired"})),
 		"an expiry after a release": watch(bothWatchers, after(lease.Released, 1, history.Watched{
@@ -200,7 +210,7 @@ func editedWatches() map[string]historyEdit {
 
 // watchNearMisses returns valid watch histories that resemble violations.
 func watchNearMisses() map[string]historyEdit {
-	listing := func(listed history.Watched) func([]history.Watched) []history.Watched {
+	listing := func(listed history.Watched) entriesEdit {
 		return func(all []history.Watched) []history.Watched {
 			i := eventIndex(all, lease.Expired, 2)
 			return append([]history.Watched{
@@ -233,7 +243,7 @@ func watchNearMisses() map[string]historyEdit {
 				w.Index = 16
 				w.At = at(3005 * ms)
 			})),
-		"history is trimmed, and watched": func(r *history.Run) { r.Stored = r.Stored[4:] },
+		"history is trimmed, and watched": func(r *history.Run) { r.Stored = r.Stored[storedGrantB:] },
 	}
 }
 
@@ -345,12 +355,14 @@ func TestWatchViolations(t *testing.T) {
 			w.Index = 19
 			w.At = at(3400 * ms)
 		}), "inconsistent cluster clock"},
-		"a listing's clock": {all(onlyWatched, func(r *history.Run) { r.Watched[1].At++ }), "inconsistent cluster clock"},
+		"a listing's clock": {all(onlyWatched, func(r *history.Run) {
+			r.Watched[1].At++
+		}), "inconsistent cluster clock"},
 		"an event's clock": {
 			differs(lease.Released, 3, func(w *history.Watched) { w.At++ }),
 			"inconsistent cluster clock",
 		},
-		"the stored clock": {func(r *history.Run) { r.Stored[6].At++ }, "the stored history"},
+		"the stored clock": {func(r *history.Run) { r.Stored[storedReleaseC].At++ }, "the stored history"},
 
 		"not listed": {all(listedLate(), addFullWatcher), `lacks "k" at index 12`},
 		"listed with the wrong expiry": {
@@ -402,7 +414,7 @@ func TestWatchViolations(t *testing.T) {
 		run.Writes = nil
 		c.edit(&run)
 		found := check.Run(run, check.Options{PerKey: time.Second}).Check("watch")
-		if !slices.ContainsFunc(found.Violations, func(v check.Violation) bool { return strings.Contains(v.Text, c.text) }) {
+		if !hasViolation(found, c.text) {
 			t.Errorf("%s: no violation contains %q: %+v", name, c.text, found)
 		}
 	}

@@ -144,9 +144,9 @@ func TestSpaceIsBoundedAndHistoryIsPrecise(t *testing.T) {
 		writesPerMove int
 		maxCopies     int64
 	}{
-		"no history":  {0, 500, 2},
-		"rare moves":  {48 * time.Hour, writes, 35},
-		"every write": {48 * time.Hour, 1, 70},
+		"no history":  {retention: 0, writesPerMove: 500, maxCopies: 2},
+		"rare moves":  {retention: 48 * time.Hour, writesPerMove: writes, maxCopies: 35},
+		"every write": {retention: 48 * time.Hour, writesPerMove: 1, maxCopies: 70},
 	} {
 		t.Run(name, func(t *testing.T) {
 			random := rand.New(rand.NewPCG(1, 2))
