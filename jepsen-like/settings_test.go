@@ -59,7 +59,8 @@ func TestUsage(t *testing.T) {
 		}
 		r := command(t.Context(), args...)
 		if r.code != exitUsage || !strings.Contains(r.stderr, wantOutput) || r.stdout != "" {
-			t.Errorf("%s: exit code %d, standard output %q, standard error %q; want %q", line, r.code, r.stdout, r.stderr, wantOutput)
+			t.Errorf("%s: exit code %d, standard output %q, standard error %q; want %q",
+				line, r.code, r.stdout, r.stderr, wantOutput)
 		}
 	}
 }

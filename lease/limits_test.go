@@ -21,6 +21,13 @@ type limitCase struct {
 	limit    string
 }
 
+func accepted(m lease.Mutation) limitCase { return limitCase{mutation: m} }
+
+func rejected(m lease.Mutation, field, limit string) limitCase {
+	return limitCase{mutation: m, field: field, limit: limit}
+}
+
+// acquire returns a valid mutation. The helpers below vary it: key("") is that acquire with an empty key.
 func acquire() lease.Mutation {
 	return lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", TTL: time.Second}
 }
@@ -46,6 +53,12 @@ func epoch(op lease.Op, n uint64) lease.Mutation {
 	return with(func(m *lease.Mutation) { m.Op, m.Epoch = op, n })
 }
 
+func opTTL(op lease.Op, d time.Duration) lease.Mutation {
+	m := epoch(op, 1)
+	m.TTL = d
+	return m
+}
+
 // pairs returns n pairs of 2 bytes of name and size-2 bytes of value.
 func pairs(n, size int) map[string]string {
 	a := map[string]string{}
@@ -60,8 +73,8 @@ func TestMutationValidate(t *testing.T) {
 		"key": textCases("key", 512, key), "owner": textCases("owner", 256, owner), "request_id": requestIDCases(),
 		"blank owner": blankOwners(), "ttl": ttlCases(), "attributes": attributeCases(), "epoch": epochCases(),
 		"op": {
-			"none":    {epoch(0, 1), "op", "acquire"},
-			"unknown": {epoch(99, 1), "op", "acquire"},
+			"none":    rejected(epoch(0, 1), "op", "acquire"),
+			"unknown": rejected(epoch(99, 1), "op", "acquire"),
 		},
 	} {
 		for side, c := range cases {
@@ -101,88 +114,88 @@ func wantInvalid(t *testing.T, err error, field, limit string) {
 
 func textCases(field string, limit int, set func(string) lease.Mutation) map[string]limitCase {
 	return map[string]limitCase{
-		"one byte":             {set("x"), "", ""},
-		"longest":              {set(strings.Repeat("x", limit)), "", ""},
-		"longest, two bytes":   {set(strings.Repeat("é", limit/2)), "", ""},
-		"beyond the BMP":       {set("😀"), "", ""},
-		"slashes and spaces":   {set(" /a//b/ c"), "", ""},
-		"no-break space, U+A0": {set("a\u00a0b"), "", ""},
-		"too long":             {set(strings.Repeat("x", limit+1)), field, fmt.Sprint(limit)},
-		"too long in bytes":    {set(strings.Repeat("é", limit/2) + "x"), field, fmt.Sprint(limit)},
-		"empty":                {set(""), field, fmt.Sprint(limit)},
-		"NUL":                  {set("a\x00b"), field, "control"},
-		"line feed at end":     {set("a\n"), field, "control"},
-		"tab":                  {set("a\tb"), field, "control"},
-		"DEL":                  {set("a\x7f"), field, "control"},
-		"C1 control U+85":      {set("a\u0085"), field, "control"},
-		"not UTF-8":            {set("a\xff"), field, "UTF-8"},
-		"surrogate":            {set("a\xed\xa0\x80"), field, "UTF-8"},
-		"overlong NUL":         {set("a\xc0\x80"), field, "UTF-8"},
+		"one byte":             accepted(set("x")),
+		"longest":              accepted(set(strings.Repeat("x", limit))),
+		"longest, two bytes":   accepted(set(strings.Repeat("é", limit/2))),
+		"beyond the BMP":       accepted(set("😀")),
+		"slashes and spaces":   accepted(set(" /a//b/ c")),
+		"no-break space, U+A0": accepted(set("a\u00a0b")),
+		"too long":             rejected(set(strings.Repeat("x", limit+1)), field, fmt.Sprint(limit)),
+		"too long in bytes":    rejected(set(strings.Repeat("é", limit/2)+"x"), field, fmt.Sprint(limit)),
+		"empty":                rejected(set(""), field, fmt.Sprint(limit)),
+		"NUL":                  rejected(set("a\x00b"), field, "control"),
+		"line feed at end":     rejected(set("a\n"), field, "control"),
+		"tab":                  rejected(set("a\tb"), field, "control"),
+		"DEL":                  rejected(set("a\x7f"), field, "control"),
+		"C1 control U+85":      rejected(set("a\u0085"), field, "control"),
+		"not UTF-8":            rejected(set("a\xff"), field, "UTF-8"),
+		"surrogate":            rejected(set("a\xed\xa0\x80"), field, "UTF-8"),
+		"overlong NUL":         rejected(set("a\xc0\x80"), field, "UTF-8"),
 	}
 }
 
 // The request ID is optional, so an empty one is valid.
 func requestIDCases() map[string]limitCase {
 	cases := textCases("request_id", 64, reqID)
-	cases["empty"] = limitCase{reqID(""), "", ""}
+	cases["empty"] = accepted(reqID(""))
 	return cases
 }
 
 func blankOwners() map[string]limitCase {
 	return map[string]limitCase{
-		"spaces":          {owner("   "), "owner", "white space"},
-		"no-break spaces": {owner("\u00a0\u2003"), "owner", "white space"},
-		"padded":          {owner(" o "), "", ""},
+		"spaces":          rejected(owner("   "), "owner", "white space"),
+		"no-break spaces": rejected(owner("\u00a0\u2003"), "owner", "white space"),
+		"padded":          accepted(owner(" o ")),
 	}
 }
 
 func ttlCases() map[string]limitCase {
 	const limit = "100ms"
 	return map[string]limitCase{
-		"shortest":             {ttl(100 * time.Millisecond), "", ""},
-		"longest":              {ttl(24 * time.Hour), "", ""},
-		"an odd millisecond":   {ttl(12345 * time.Millisecond), "", ""},
-		"below":                {ttl(99 * time.Millisecond), "ttl", limit},
-		"just below":           {ttl(100*time.Millisecond - 1), "ttl", limit},
-		"above":                {ttl(24*time.Hour + time.Millisecond), "ttl", "24h"},
-		"just above":           {ttl(24*time.Hour + 1), "ttl", "24h"},
-		"not whole":            {ttl(time.Second + time.Microsecond), "ttl", "whole number of milliseconds"},
-		"zero":                 {ttl(0), "ttl", limit},
-		"one nanosecond":       {ttl(1), "ttl", limit},
-		"negative":             {ttl(-time.Second), "ttl", limit},
-		"largest":              {ttl(math.MaxInt64), "ttl", limit},
-		"smallest":             {ttl(math.MinInt64), "ttl", limit},
-		"renew, below":         {with(func(m *lease.Mutation) { m.Op, m.Epoch, m.TTL = lease.OpRenew, 1, 99*time.Millisecond }), "ttl", limit},
-		"renew, shortest":      {with(func(m *lease.Mutation) { m.Op, m.Epoch, m.TTL = lease.OpRenew, 1, 100*time.Millisecond }), "", ""},
-		"release has no limit": {with(func(m *lease.Mutation) { m.Op, m.Epoch, m.TTL = lease.OpRelease, 1, 0 }), "", ""},
-		"forget has no limit":  {with(func(m *lease.Mutation) { m.Op, m.Epoch, m.TTL = lease.OpForget, 1, 0 }), "", ""},
+		"shortest":             accepted(ttl(100 * time.Millisecond)),
+		"longest":              accepted(ttl(24 * time.Hour)),
+		"an odd millisecond":   accepted(ttl(12345 * time.Millisecond)),
+		"below":                rejected(ttl(99*time.Millisecond), "ttl", limit),
+		"just below":           rejected(ttl(100*time.Millisecond-1), "ttl", limit),
+		"above":                rejected(ttl(24*time.Hour+time.Millisecond), "ttl", "24h"),
+		"just above":           rejected(ttl(24*time.Hour+1), "ttl", "24h"),
+		"not whole":            rejected(ttl(time.Second+time.Microsecond), "ttl", "whole number of milliseconds"),
+		"zero":                 rejected(ttl(0), "ttl", limit),
+		"one nanosecond":       rejected(ttl(1), "ttl", limit),
+		"negative":             rejected(ttl(-time.Second), "ttl", limit),
+		"largest":              rejected(ttl(math.MaxInt64), "ttl", limit),
+		"smallest":             rejected(ttl(math.MinInt64), "ttl", limit),
+		"renew, below":         rejected(opTTL(lease.OpRenew, 99*time.Millisecond), "ttl", limit),
+		"renew, shortest":      accepted(opTTL(lease.OpRenew, 100*time.Millisecond)),
+		"release has no limit": accepted(opTTL(lease.OpRelease, 0)),
+		"forget has no limit":  accepted(opTTL(lease.OpForget, 0)),
 	}
 }
 
 func attributeCases() map[string]limitCase {
 	return map[string]limitCase{
-		"none":            {attributes(nil), "", ""},
-		"32 pairs":        {attributes(pairs(32, 3)), "", ""},
-		"33 pairs":        {attributes(pairs(33, 3)), "attributes", "32"},
-		"4096 bytes":      {attributes(pairs(32, 128)), "", ""},
-		"4097 bytes":      {attributes(map[string]string{"n": strings.Repeat("v", 4096)}), "attributes", "4096"},
-		"name counts":     {attributes(map[string]string{strings.Repeat("n", 4097): ""}), "attributes", "4096"},
-		"empty value":     {attributes(map[string]string{"n": ""}), "", ""},
-		"empty name":      {attributes(map[string]string{"": "v"}), "attributes", "name"},
-		"NUL in name":     {attributes(map[string]string{"a\x00": "v"}), "attributes", "control"},
-		"NUL in value":    {attributes(map[string]string{"a": "v\x00"}), "attributes", "control"},
-		"not UTF-8 name":  {attributes(map[string]string{"\xff": "v"}), "attributes", "UTF-8"},
-		"not UTF-8 value": {attributes(map[string]string{"a": "\xff"}), "attributes", "UTF-8"},
+		"none":            accepted(attributes(nil)),
+		"32 pairs":        accepted(attributes(pairs(32, 3))),
+		"33 pairs":        rejected(attributes(pairs(33, 3)), "attributes", "32"),
+		"4096 bytes":      accepted(attributes(pairs(32, 128))),
+		"4097 bytes":      rejected(attributes(map[string]string{"n": strings.Repeat("v", 4096)}), "attributes", "4096"),
+		"name counts":     rejected(attributes(map[string]string{strings.Repeat("n", 4097): ""}), "attributes", "4096"),
+		"empty value":     accepted(attributes(map[string]string{"n": ""})),
+		"empty name":      rejected(attributes(map[string]string{"": "v"}), "attributes", "name"),
+		"NUL in name":     rejected(attributes(map[string]string{"a\x00": "v"}), "attributes", "control"),
+		"NUL in value":    rejected(attributes(map[string]string{"a": "v\x00"}), "attributes", "control"),
+		"not UTF-8 name":  rejected(attributes(map[string]string{"\xff": "v"}), "attributes", "UTF-8"),
+		"not UTF-8 value": rejected(attributes(map[string]string{"a": "\xff"}), "attributes", "UTF-8"),
 	}
 }
 
 func epochCases() map[string]limitCase {
 	cases := map[string]limitCase{}
 	for _, op := range []lease.Op{lease.OpRenew, lease.OpRelease, lease.OpForget} {
-		cases[op.String()+", first"] = limitCase{epoch(op, 1), "", ""}
-		cases[op.String()+", largest"] = limitCase{epoch(op, math.MaxInt64), "", ""}
-		cases[op.String()+", zero"] = limitCase{epoch(op, 0), "epoch", "1 to 9223372036854775807"}
-		cases[op.String()+", beyond"] = limitCase{epoch(op, math.MaxInt64+1), "epoch", "1 to 9223372036854775807"}
+		cases[op.String()+", first"] = accepted(epoch(op, 1))
+		cases[op.String()+", largest"] = accepted(epoch(op, math.MaxInt64))
+		cases[op.String()+", zero"] = rejected(epoch(op, 0), "epoch", "1 to 9223372036854775807")
+		cases[op.String()+", beyond"] = rejected(epoch(op, math.MaxInt64+1), "epoch", "1 to 9223372036854775807")
 	}
 	return cases
 }
@@ -234,7 +247,11 @@ func TestPageSize(t *testing.T) {
 }
 
 func TestTTLFromMillis(t *testing.T) {
-	for ms, want := range map[int64]time.Duration{100: 100 * time.Millisecond, 12345: 12345 * time.Millisecond, 86_400_000: 24 * time.Hour} {
+	for ms, want := range map[int64]time.Duration{
+		100:        100 * time.Millisecond,
+		12345:      12345 * time.Millisecond,
+		86_400_000: 24 * time.Hour,
+	} {
 		if got, err := lease.TTLFromMillis(ms); err != nil || got != want {
 			t.Errorf("TTLFromMillis(%d) = %v, %v, want %v", ms, got, err, want)
 		}

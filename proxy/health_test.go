@@ -85,7 +85,9 @@ func TestUnhealthyApplicationGivesItsKeysOnlyToAHealthyOne(t *testing.T) {
 		b := s.start()
 		a.get("/t/k/")
 		for _, r := range []*replica{a, b} {
-			r.handle("health", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
+			r.handle("health", func(w http.ResponseWriter, _ *http.Request) {
+				w.WriteHeader(http.StatusInternalServerError)
+			})
 		}
 		time.Sleep(3 * time.Minute) // both have failed for longer than the hang timeout
 		require.False(s, a.ready())

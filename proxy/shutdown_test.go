@@ -107,7 +107,8 @@ func (l *mixedLoad) addTenant(ctx context.Context, key string, actions []string)
 		}
 	}
 	l.repeat(ctx, func() {
-		assert.Less(l.s, timed(func() { l.mustComplete("/t/" + key + "/wait?20ms") }), maxDelay, "%s with %v", key, actions)
+		took := timed(func() { l.mustComplete("/t/" + key + "/wait?20ms") })
+		assert.Less(l.s, took, maxDelay, "%s with %v", key, actions)
 		sleep(ctx, rand.N(2*time.Second))
 	})
 }

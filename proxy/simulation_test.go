@@ -71,7 +71,12 @@ type service struct {
 // simulate runs test on the fake clock, with a service that has no replicas yet.
 func simulate(t *testing.T, test func(*service)) {
 	bubble.Test(t, func(t *testing.T) {
-		s := &service{T: t, clock: lease.NewSystemClock(), config: proxy.DefaultConfig(), uses: map[string]map[*replica]int{}}
+		s := &service{
+			T:      t,
+			clock:  lease.NewSystemClock(),
+			config: proxy.DefaultConfig(),
+			uses:   map[string]map[*replica]int{},
+		}
 		s.memory = leasetest.NewMemory(s.clock)
 		s.client = &http.Client{Transport: &http.Transport{DialContext: s.Dial, MaxIdleConnsPerHost: 64}}
 		s.config.Service = "tenants"
@@ -150,7 +155,13 @@ func (s *service) startWithThreads(threads int) *replica {
 // launch starts a replica whose application serves up to threads requests at once. It does not wait.
 func (s *service) launch(threads int, store *leasetest.Faulty) *replica {
 	s.started++
-	r := &replica{s: s, name: fmt.Sprint("r", s.started), store: store, exited: make(chan struct{}), threads: make(chan struct{}, threads)}
+	r := &replica{
+		s:       s,
+		name:    fmt.Sprint("r", s.started),
+		store:   store,
+		exited:  make(chan struct{}),
+		threads: make(chan struct{}, threads),
+	}
 	r.store.FailAll(leasetest.Acquire, leasetest.Fault{DelayBefore: 2 * time.Millisecond})
 	r.running, r.crash = context.WithCancelCause(s.Context())
 	c := s.config

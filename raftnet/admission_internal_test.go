@@ -42,16 +42,17 @@ func recordEntry(l *renewalLoad, fill float64, lanes ...laneName) {
 
 func TestAdmissionAttributesLoadToFlows(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		flood := laneName{priority: priorityRenewal, flow: "flood"}
+		flood := renewalLane("flood")
 		if l := loadOf(flood); l.saturationFor("flood") < 1 || l.saturationFor("other") >= 1 {
-			t.Errorf("saturation = %.2f for the flood, %.2f for others; want >= 1 and < 1", l.saturationFor("flood"), l.saturationFor("other"))
+			t.Errorf("saturation = %.2f for the flood, %.2f for others; want >= 1 and < 1",
+				l.saturationFor("flood"), l.saturationFor("other"))
 		}
-		if s := loadOf(flood, laneName{priority: priorityNormal, flow: "acquires"}).saturation(); s >= 1 {
+		if s := loadOf(flood, normalLane("acquires")).saturation(); s >= 1 {
 			t.Errorf("saturation with entries filled by acquires = %.2f, want < 1", s)
 		}
 		var fleet []laneName
 		for i := range 20 {
-			fleet = append(fleet, laneName{priority: priorityRenewal, flow: fmt.Sprint(i)})
+			fleet = append(fleet, renewalLane(fmt.Sprint(i)))
 		}
 		l := loadOf(fleet...)
 		if s := l.saturationFor("newcomer"); s < 1 {
@@ -59,7 +60,8 @@ func TestAdmissionAttributesLoadToFlows(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		if s := l.saturation(); s > 0.1 || len(l.recurring.flows) > 0 {
-			t.Errorf("saturation after an idle minute = %.2f with %d flows, want <= 0.1 and no flows", s, len(l.recurring.flows))
+			t.Errorf("saturation after an idle minute = %.2f with %d flows, want <= 0.1 and no flows",
+				s, len(l.recurring.flows))
 		}
 	})
 }
@@ -67,7 +69,11 @@ func TestAdmissionAttributesLoadToFlows(t *testing.T) {
 func TestRetryDelaysGrowWithTheRejectedCallers(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var s retrySchedule
-		for callers, want := range map[int]time.Duration{100: time.Second, 20_000: 10 * time.Second, 100_000: maxRetryAfter} {
+		for callers, want := range map[int]time.Duration{
+			100:     time.Second,
+			20_000:  10 * time.Second,
+			100_000: maxRetryAfter,
+		} {
 			var got time.Duration
 			for range callers {
 				got = s.next()
@@ -99,8 +105,8 @@ func TestAbandonedRenewalsDoNotPileUpInAStall(t *testing.T) {
 
 func TestFlowDoesNotInheritPeakOfAnother(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		l := loadOf(laneName{priority: priorityRenewal, flow: "flood"})
-		other := laneName{priority: priorityRenewal, flow: "other"}
+		l := loadOf(renewalLane("flood"))
+		other := renewalLane("other")
 		for range 200 {
 			recordEntry(l, 0.2, other)
 			if s := l.saturationFor("other"); s >= 1 {
@@ -120,11 +126,13 @@ func TestAcquiresThatDelayRenewalsCloseAdmission(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := newRenewalLoad(DefaultLimits())
 		for range 100 {
-			renewal := callOf(laneName{priority: priorityRenewal, flow: "owner"}, 1, 1)
-			acquire := callOf(laneName{priority: priorityNormal, flow: "surge"}, 2, 1)
+			renewal := callOf(renewalLane("owner"), 1, 1)
+			acquire := callOf(normalLane("surge"), 2, 1)
 			renewal.arrived = time.Now().Add(-time.Second)
 			renewal.ttl = 10 * time.Second
-			renewal.items[0].load, acquire.items[0].load, acquire.items[1].load = loadRecurring, loadAcquire, loadAcquire
+			renewal.items[0].load = loadRecurring
+			acquire.items[0].load = loadAcquire
+			acquire.items[1].load = loadAcquire
 			time.Sleep(50 * time.Millisecond)
 			l.record([]*item{&renewal.items[0], &acquire.items[0], &acquire.items[1]}, 1, 50*time.Millisecond)
 		}
@@ -139,7 +147,7 @@ func TestOneLateEntryDoesNotCloseAdmission(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := newRenewalLoad(DefaultLimits())
 		for i, want := range []bool{false, true} {
-			renewal := callOf(laneName{priority: priorityRenewal, flow: "owner"}, 1, 1)
+			renewal := callOf(renewalLane("owner"), 1, 1)
 			renewal.arrived = time.Now()
 			renewal.ttl = 10 * time.Second
 			renewal.items[0].load = loadRecurring
@@ -180,7 +188,8 @@ func TestPunctualAttachmentsAreNotLoad(t *testing.T) {
 }
 
 func TestLoadKindFollowsTheOutcome(t *testing.T) {
-	renew, session := lease.Mutation{Op: lease.OpRenew, Session: 1}, lease.Mutation{Op: lease.OpRenewSession, Session: 1}
+	renew := lease.Mutation{Op: lease.OpRenew, Session: 1}
+	session := lease.Mutation{Op: lease.OpRenewSession, Session: 1}
 	attached := lease.Outcome{Result: lease.Result{Record: lease.Record{Session: 1}}}
 	for name, tc := range map[string]struct {
 		mutation lease.Mutation

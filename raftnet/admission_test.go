@@ -29,10 +29,13 @@ type renewals struct {
 	delay time.Duration
 }
 
+func never() bool { return false }
+
 // sendUntil sends batches until done returns true, or for 8 s.
 func (r renewals) sendUntil(l *member, done func() bool) {
 	_, _ = l.do(acquire("r", "o", time.Hour)) // held since an earlier call, if any
-	batch := slices.Repeat([]lease.Mutation{{Op: lease.OpRenew, Key: "r", Owner: "o", Epoch: 1, TTL: time.Second}}, r.size)
+	renewal := lease.Mutation{Op: lease.OpRenew, Key: "r", Owner: "o", Epoch: 1, TTL: time.Second}
+	batch := slices.Repeat([]lease.Mutation{renewal}, r.size)
 	var all sync.WaitGroup
 	defer all.Wait()
 	ctx, cancel := context.WithTimeout(context.Background(), 8*time.Second)
@@ -65,27 +68,33 @@ func TestSaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
 		time.Sleep(11 * time.Second)
 		l.mustDo(t, acquire("recent", "o", time.Second))
 		late := renewals{size: 1, delay: 100 * time.Millisecond}
-		late.sendUntil(l, func() bool { return false })
+		late.sendUntil(l, never)
 
+		// Mild overload.
 		entries := l.entries(t, "applied")
 		l.wantRejected(t, "new")
 		l.wantRejected(t, "old")
-		if _, err := l.Wait(t.Context(), lease.Poll{Mutation: acquire("new", "o", time.Hour), Wait: time.Second}); lease.RetryAfter(err) == 0 {
+		_, err := l.Wait(t.Context(), lease.Poll{Mutation: acquire("new", "o", time.Hour), Wait: time.Second})
+		if lease.RetryAfter(err) == 0 {
 			t.Errorf("Wait(free key) = %v, want a rejection with a retry delay", err)
 		}
-		if n := l.metric(t, "leasenode_admission_rejections_total", "").GetCounter().GetValue(); n != 3 || l.entries(t, "applied") > entries+1 {
-			t.Errorf("%v rejections took %d entries, want 3 rejections and at most 1 entry", n, l.entries(t, "applied")-entries)
+		n := l.metric(t, "leasenode_admission_rejections_total", "").GetCounter().GetValue()
+		if n != 3 || l.entries(t, "applied") > entries+1 {
+			t.Errorf("%v rejections took %d entries, want 3 rejections and at most 1 entry",
+				n, l.entries(t, "applied")-entries)
 		}
 		if a := l.mustDo(t, granted); a.Record.Epoch != 1 {
 			t.Errorf("retried acquire = %+v, want epoch 1", a)
 		}
 		l.mustDo(t, acquire("recent", "successor", time.Second))
-		if _, err := l.Propose(flow.With(t.Context(), "other"), []lease.Mutation{acquire("other", "o", time.Hour)}); err != nil {
+		_, err = l.Propose(flow.With(t.Context(), "other"), []lease.Mutation{acquire("other", "o", time.Hour)})
+		if err != nil {
 			t.Errorf("Propose() in another flow = %v, want nil", err)
 		}
 
+		// Severe overload.
 		late.delay *= 3
-		late.sendUntil(l, func() bool { return false })
+		late.sendUntil(l, never)
 		l.wantRejected(t, "recent")
 		waiter := l.poll("waiter", time.Second, 0)
 		l.mustDo(t, release("first", 1))
@@ -143,7 +152,7 @@ func TestSessionSurgeClosesAdmissionBeforeItsRenewals(t *testing.T) {
 func TestRenewalsOfLostLeasesDoNotCloseAdmission(t *testing.T) {
 	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
 		l.mustDo(t, acquire("r", "successor", time.Hour))
-		renewals{size: 1, delay: 300 * time.Millisecond}.sendUntil(l, func() bool { return false })
+		renewals{size: 1, delay: 300 * time.Millisecond}.sendUntil(l, never)
 		l.mustDo(t, acquire("new", "o", time.Hour))
 	})
 }
@@ -166,7 +175,8 @@ func (m *member) proposeLate(t *testing.T, mutations ...lease.Mutation) {
 func TestAdmissionStaysClosedOnlyIfRenewalsFailToAttach(t *testing.T) {
 	for sessionOwner, closed := range map[string]bool{"holder": false, "other": true} {
 		withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
-			opened, err := l.Propose(t.Context(), []lease.Mutation{lease.OpenSessionRequest{Owner: sessionOwner, TTL: time.Minute}.Mutation()})
+			open := lease.OpenSessionRequest{Owner: sessionOwner, TTL: time.Minute}.Mutation()
+			opened, err := l.Propose(t.Context(), []lease.Mutation{open})
 			require.NoError(t, err)
 			l.mustDo(t, acquire("k", "holder", sessionTTL))
 			l.proposeLate(t, attach(opened[0].Session.Session.ID))

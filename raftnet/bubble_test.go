@@ -113,26 +113,37 @@ func (t *memTransport) over(to raft.ServerID, call func() error) error {
 	return err
 }
 
-func (t *memTransport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *memTransport) AppendEntries(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	if len(args.Entries) > 0 {
 		time.Sleep(time.Duration(t.entryDelay.Load()))
 	}
 	return t.over(id, func() error { return t.InmemTransport.AppendEntries(id, target, args, resp) })
 }
 
-func (t *memTransport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+func (t *memTransport) RequestVote(
+	id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
+) error {
 	return t.over(id, func() error { return t.InmemTransport.RequestVote(id, target, args, resp) })
 }
 
-func (t *memTransport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+func (t *memTransport) RequestPreVote(
+	id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
+) error {
 	return t.over(id, func() error { return t.InmemTransport.RequestPreVote(id, target, args, resp) })
 }
 
-func (t *memTransport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t *memTransport) InstallSnapshot(
+	id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse,
+	data io.Reader,
+) error {
 	return t.over(id, func() error { return t.InmemTransport.InstallSnapshot(id, target, args, resp, data) })
 }
 
-func (t *memTransport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
+func (t *memTransport) TimeoutNow(
+	id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse,
+) error {
 	return t.over(id, func() error { return t.InmemTransport.TimeoutNow(id, target, args, resp) })
 }
 
@@ -249,12 +260,32 @@ func (c *cluster) openMember(table peer.Table, id string, transport raftnet.Tran
 	log := &slowLog{LogStore: store, StableStore: store}
 	stores := raftnet.Stores{Logs: log, Stable: log, Snapshots: raft.NewInmemSnapshotStore()}
 	require.NoError(t, raftnet.InitLog(identity, stores))
-	state, err := fsm.Open(fsm.Config{Dir: dir, Logger: hclog.NewNullLogger(), OnFailure: func(err error) { t.Errorf("%s: unexpected state machine failure: %v", id, err) }})
+	state, err := fsm.Open(fsm.Config{
+		Dir:       dir,
+		Logger:    hclog.NewNullLogger(),
+		OnFailure: func(err error) { t.Errorf("%s: unexpected state machine failure: %v", id, err) },
+	})
 	require.NoError(t, err)
-	m := &member{id: raft.ServerID(id), fsm: state, log: log, abstains: &atomic.Bool{}, registry: prometheus.NewRegistry(), net: transport}
+	m := &member{
+		id:       raft.ServerID(id),
+		fsm:      state,
+		log:      log,
+		abstains: &atomic.Bool{},
+		registry: prometheus.NewRegistry(),
+		net:      transport,
+	}
 	config := raftnet.Config{
-		ID: id, Settings: fsm.DefaultSettings(), FSM: state, Transport: transport, Peers: c.net.listen(m.id), Stores: stores, Abstain: m.abstains.Load, Clock: lease.NewSystemClock(),
-		Tuning: raftnet.DefaultTuning(), Logger: hclog.NewNullLogger(), Metrics: raftnet.NewMetrics(m.registry),
+		ID:        id,
+		Settings:  fsm.DefaultSettings(),
+		FSM:       state,
+		Transport: transport,
+		Peers:     c.net.listen(m.id),
+		Stores:    stores,
+		Abstain:   m.abstains.Load,
+		Clock:     lease.NewSystemClock(),
+		Tuning:    raftnet.DefaultTuning(),
+		Logger:    hclog.NewNullLogger(),
+		Metrics:   raftnet.NewMetrics(m.registry),
 		OnFailure: func(err error) { t.Errorf("%s: unexpected node failure: %v", id, err) },
 	}
 	if c.change != nil {

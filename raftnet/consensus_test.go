@@ -52,16 +52,21 @@ func staleReadRound(t *testing.T, yields int) {
 	old := c.leader()
 	old.mustDo(t, acquire("k", "first", time.Second))
 	time.Sleep(3 * time.Second)
+
+	// Block the old leader in a write, so that it cannot step down.
 	resume := old.log.hang()
 	hung := make(chan error, 1)
 	go func() {
 		_, err := old.do(acquire("other", "o", time.Second))
 		hung <- err
 	}()
+
+	// Keep back the responses to its heartbeats, and let the others replace it.
 	var inbound, outbound []link
 	for _, m := range c.members {
 		if m != old {
-			inbound, outbound = append(inbound, link{m.id, old.id}), append(outbound, link{old.id, m.id})
+			inbound = append(inbound, link{m.id, old.id})
+			outbound = append(outbound, link{old.id, m.id})
 		}
 	}
 	release := c.net.hold(inbound...)
@@ -72,6 +77,8 @@ func staleReadRound(t *testing.T, yields int) {
 	}
 	c.net.mu.Unlock()
 	c.leader(old).mustDo(t, acquire("k", "second", time.Minute))
+
+	// Begin a read at the old leader, and only then deliver those responses.
 	confirmed := make(chan error, 1)
 	go func() {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
@@ -203,7 +210,8 @@ func TestProposeDropsCanceledMutations(t *testing.T) {
 			case errors.Is(err, lease.ErrUnavailable) && errors.Is(err, context.Canceled):
 				notProposed = append(notProposed, key)
 			default:
-				t.Errorf("canceled Propose(%s) = %v, want ErrOutcomeUnknown, or ErrUnavailable wrapping Canceled", key, err)
+				t.Errorf("canceled Propose(%s) = %v, want ErrOutcomeUnknown, or ErrUnavailable wrapping Canceled",
+					key, err)
 			}
 		}
 		if unknown == 0 || len(notProposed) == 0 {
@@ -237,7 +245,8 @@ func TestLeaseIsNeverShortenedByLeaderChanges(t *testing.T) {
 			if err == nil {
 				held := time.Since(began)
 				if grants > 0 && (held < ttl || held > ttl+lost+time.Second) {
-					t.Errorf("epoch %d granted after %v, with %v lost to failovers; want %v plus at most the lost time and 1s", result.Record.Epoch, held, lost, ttl)
+					t.Errorf("epoch %d granted after %v, with %v lost to failovers; want %v plus at most the lost time and 1s",
+						result.Record.Epoch, held, lost, ttl)
 				}
 				grants++
 				began, lost = sent, 0
@@ -271,7 +280,8 @@ func TestClusterClockDoesNotRunAhead(t *testing.T) {
 			result, err := l.do(acquire(fmt.Sprint(i), "o", time.Hour))
 			require.NoError(t, err)
 			if passed := result.Now.Sub(before.Now); i > 0 && passed > time.Since(sent) {
-				t.Errorf("the cluster clock advanced by %v within %v, want no more than real time", passed, time.Since(sent))
+				t.Errorf("the cluster clock advanced by %v within %v, want no more than real time",
+					passed, time.Since(sent))
 			}
 			before, sent = result, requestedAt
 			if i == 0 {
@@ -296,7 +306,8 @@ func TestIdleLeaderTicks(t *testing.T) {
 		time.Sleep(idle)
 		for _, m := range c.members {
 			if now, _ := m.fsm.Clock(); now.Sub(result.Now) < idle-3*time.Second {
-				t.Errorf("%s: cluster clock advanced by %v in %v, want a lag of at most 3s", m.id, now.Sub(result.Now), idle)
+				t.Errorf("%s: cluster clock advanced by %v in %v, want a lag of at most 3s",
+					m.id, now.Sub(result.Now), idle)
 			}
 		}
 		time.Sleep(time.Minute) // the lease has expired, so ticks stop

@@ -85,7 +85,10 @@ func TestMemberChangesDoNotRelyOnAFullDisk(t *testing.T) {
 		rejected(lease.MemberTransfer, full)
 		rejected(lease.MemberRemove, healthy)
 		rejected(lease.MemberDemote, healthy)
-		require.NoError(t, leader.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberDemote, ID: string(full.id)}))
+		require.NoError(t, leader.ChangeMember(t.Context(), lease.MemberChange{
+			Action: lease.MemberDemote,
+			ID:     string(full.id),
+		}))
 		c.full[full.id].Store(false)
 		time.Sleep(2 * time.Second) // it catches up
 		c.fill(full)
@@ -101,7 +104,9 @@ type resendDetector struct {
 	floor *atomic.Uint64
 }
 
-func (d resendDetector) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (d resendDetector) AppendEntries(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	if len(args.Entries) > 0 && args.PrevLogEntry < d.floor.Load() {
 		d.t.Errorf("the leader has stepped back to entry %d", args.PrevLogEntry)
 	}
@@ -111,7 +116,9 @@ func (d resendDetector) AppendEntries(id raft.ServerID, target raft.ServerAddres
 // A follower with a full disk rejects new entries. The leader must not respond by sending ever older ones.
 func TestFullDiskIsNotLogMismatch(t *testing.T) {
 	var floor atomic.Uint64
-	withDisks(t, func(cfg *raftnet.Config) { cfg.Transport = resendDetector{cfg.Transport, t, &floor} }, func(_ *testing.T, c diskCluster) {
+	withDisks(t, func(cfg *raftnet.Config) {
+		cfg.Transport = resendDetector{cfg.Transport, t, &floor}
+	}, func(_ *testing.T, c diskCluster) {
 		leader := c.leader()
 		c.fill(c.others(leader)[0])
 		floor.Store(leader.fsm.AppliedIndex())
@@ -176,7 +183,10 @@ func TestMemberChangeAtDeposedLeaderCanBeRetried(t *testing.T) {
 			c.leader(leader)
 			release()
 		}()
-		err := leader.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberRemove, ID: string(others[0].id)})
+		err := leader.ChangeMember(t.Context(), lease.MemberChange{
+			Action: lease.MemberRemove,
+			ID:     string(others[0].id),
+		})
 		if !errors.Is(err, lease.ErrUnavailable) {
 			t.Errorf("ChangeMember() = %v, want ErrUnavailable", err)
 		}
@@ -192,14 +202,21 @@ func TestIntegrityChecksArePacedByFileSize(t *testing.T) {
 		state, err := fsm.Open(fsm.Config{Dir: dir})
 		require.NoError(t, err)
 		defer state.Close()
-		c := openClusterWith(t, 1, func(cfg *raftnet.Config) { cfg.FSM, cfg.Tuning.MaintenanceInterval = state, interval })
+		c := openClusterWith(t, 1, func(cfg *raftnet.Config) {
+			cfg.FSM = state
+			cfg.Tuning.MaintenanceInterval = interval
+		})
 		defer c.close()
 		leader := c.leader()
 		checks := func() uint64 {
 			synctest.Wait()
 			return leader.metric(t, "leasenode_integrity_check_seconds", "").GetHistogram().GetSampleCount()
 		}
-		for _, step := range []struct{ mib, want int64 }{{1, intervals}, {32, intervals / 4}, {1024, 1}} {
+		for _, step := range []struct{ mib, want int64 }{
+			{mib: 1, want: intervals},
+			{mib: 32, want: intervals / 4},
+			{mib: 1024, want: 1},
+		} {
 			require.NoError(t, os.Truncate(filepath.Join(dir, "state-1.db"), step.mib<<20))
 			before := checks()
 			time.Sleep(intervals * interval)

@@ -48,9 +48,16 @@ func TestNodeThatHasVotedDoesNotCampaign(t *testing.T) {
 		header := raft.RPCHeader{ProtocolVersion: 3, ID: []byte(other.id), Addr: []byte(other.id)}
 		last := raftnet.Raft(other.Node).LastIndex()
 		var vote raft.RequestVoteResponse
-		if err := other.net.RequestVote(voter.id, raft.ServerAddress(voter.id), &raft.RequestVoteRequest{RPCHeader: header, Term: l.Term() + 1, LastLogTerm: l.Term(), LastLogIndex: last, LeadershipTransfer: true}, &vote); err != nil || !vote.Granted {
-			t.Fatal(vote, err)
+		request := &raft.RequestVoteRequest{
+			RPCHeader:          header,
+			Term:               l.Term() + 1,
+			LastLogTerm:        l.Term(),
+			LastLogIndex:       last,
+			LeadershipTransfer: true,
 		}
+		require.NoError(t, other.net.RequestVote(voter.id, raft.ServerAddress(voter.id), request, &vote))
+		require.True(t, vote.Granted)
+
 		c.kill(l)
 		time.Sleep(90 * time.Millisecond) // just under the 100 ms that an election is given
 		if voter.events("campaigned") != 0 {
@@ -67,7 +74,8 @@ func TestCandidateOvertakesTermOfLeaderlessVoter(t *testing.T) {
 		voter.abstains.Store(true)
 		c.kill(l)
 		ahead := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}, Term: l.Term() + 5}
-		require.NoError(t, candidate.net.AppendEntries(voter.id, raft.ServerAddress(voter.id), ahead, &raft.AppendEntriesResponse{}))
+		err := candidate.net.AppendEntries(voter.id, raft.ServerAddress(voter.id), ahead, &raft.AppendEntriesResponse{})
+		require.NoError(t, err)
 		require.Same(t, candidate, c.awaitFailover(l, afterSilence))
 		require.Equal(t, 1, candidate.events("campaigned"), "elections")
 	})
@@ -79,7 +87,9 @@ type muteTransport struct {
 	muted *atomic.Bool
 }
 
-func (m muteTransport) RequestVote(id raft.ServerID, addr raft.ServerAddress, request *raft.RequestVoteRequest, response *raft.RequestVoteResponse) error {
+func (m muteTransport) RequestVote(
+	id raft.ServerID, addr raft.ServerAddress, request *raft.RequestVoteRequest, response *raft.RequestVoteResponse,
+) error {
 	if m.muted.Load() {
 		return errPartitioned
 	}
@@ -91,7 +101,9 @@ func TestFailoverSurvivesVoterThatKeepsCampaigning(t *testing.T) {
 	for _, write := range []time.Duration{2 * time.Millisecond, 30 * time.Millisecond, 50 * time.Millisecond} {
 		bubble.Test(t, func(t *testing.T) {
 			muted := map[raft.ServerID]*atomic.Bool{"n0": {}, "n1": {}, "n2": {}}
-			c := openClusterWith(t, 3, func(c *raftnet.Config) { c.Transport = muteTransport{c.Transport, muted[raft.ServerID(c.ID)]} })
+			c := openClusterWith(t, 3, func(c *raftnet.Config) {
+				c.Transport = muteTransport{c.Transport, muted[raft.ServerID(c.ID)]}
+			})
 			defer c.close()
 			l := c.leader()
 			full, mute := c.others(l)[0], c.others(l)[1]
@@ -114,7 +126,9 @@ func TestFailoverDoesNotWaitForNodeWithoutPreVotes(t *testing.T) {
 	withIdleCluster(t, 5, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		header := raft.RPCHeader{ProtocolVersion: 3, ID: []byte(followers[3].id), Addr: []byte(followers[3].id)}
 		for _, f := range followers[:3] {
-			require.NoError(t, followers[3].net.RequestPreVote(f.id, raft.ServerAddress(f.id), &raft.RequestPreVoteRequest{RPCHeader: header, Term: l.Term() + 1}, &raft.RequestPreVoteResponse{}))
+			request := &raft.RequestPreVoteRequest{RPCHeader: header, Term: l.Term() + 1}
+			err := followers[3].net.RequestPreVote(f.id, raft.ServerAddress(f.id), request, &raft.RequestPreVoteResponse{})
+			require.NoError(t, err)
 		}
 		c.kill(l)
 		c.awaitFailover(l, afterExit)

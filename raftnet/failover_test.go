@@ -64,7 +64,8 @@ func (c *cluster) awaitFailover(l *member, limit time.Duration) *member {
 func (c *cluster) assertStillLeader(l *member, term uint64) {
 	c.t.Helper()
 	if !l.IsLeader() || l.Term() != term {
-		c.t.Errorf("%s led term %d; now term %d, leading: %v; want the same leader and term", l.id, term, l.Term(), l.IsLeader())
+		c.t.Errorf("%s led term %d; now term %d, leading: %v; want the same leader and term",
+			l.id, term, l.Term(), l.IsLeader())
 	}
 	if _, err := l.do(acquire(fmt.Sprint(time.Now()), "o", time.Hour)); err != nil {
 		c.t.Error(err)
@@ -93,7 +94,8 @@ func TestFailedLeaderIsReplacedInOneTerm(t *testing.T) {
 					time.Sleep(10 * time.Second)
 					c.assertStillLeader(next, term+1)
 					if next.events("suspected") != 1 || next.events("campaigned") != 1 {
-						t.Errorf("events: suspected %d, campaigned %d; want 1 each", next.events("suspected"), next.events("campaigned"))
+						t.Errorf("events: suspected %d, campaigned %d; want 1 each",
+							next.events("suspected"), next.events("campaigned"))
 					}
 				})
 			})
@@ -139,7 +141,8 @@ func TestFailoverRequiresQuorum(t *testing.T) {
 			c.heal()
 			time.Sleep(time.Second)
 			if f := followers[0]; f.events("suspected") != 1 || f.events("recovered") != 1 {
-				t.Errorf("events: suspected %d, recovered %d; want 1 each", f.events("suspected"), f.events("recovered"))
+				t.Errorf("events: suspected %d, recovered %d; want 1 each",
+					f.events("suspected"), f.events("recovered"))
 			}
 			c.assertStillLeader(l, term)
 		})
@@ -182,7 +185,8 @@ func TestLeaderThatHasSteppedDownIsReplaced(t *testing.T) {
 		l.abstains.Store(true)
 		// A heartbeat from another node makes the leader step down, without a new term.
 		request := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}, Term: l.Term()}
-		require.NoError(t, followers[0].net.AppendEntries(l.id, raft.ServerAddress(l.id), request, &raft.AppendEntriesResponse{}))
+		err := followers[0].net.AppendEntries(l.id, raft.ServerAddress(l.id), request, &raft.AppendEntriesResponse{})
+		require.NoError(t, err)
 		c.awaitFailover(l, 2*afterExit)
 	})
 }
@@ -196,7 +200,8 @@ func TestFailoverPrefersMostCompleteLog(t *testing.T) {
 		l.mustDo(t, acquire("k", "o", time.Hour))
 		c.kill(l)
 		if next := c.awaitFailover(l, afterExit); next != ahead || behind.events("campaigned") != 0 {
-			t.Errorf("%s is the leader; the lagging node campaigned %d times; want %s and 0", next.id, behind.events("campaigned"), ahead.id)
+			t.Errorf("%s is the leader; the lagging node campaigned %d times; want %s and 0",
+				next.id, behind.events("campaigned"), ahead.id)
 		}
 	})
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // These tests play the leaders of one follower f, with the helpers of follower_test.go. log.through(last, term)
-// extends the leader's log, f.replicate(log, first, last, commit) sends entries, and f.install(log, index)
+// extends the leader's log, f.replicate(log, request) sends entries, and f.install(log, index)
 // sends a snapshot.
 
 // A snapshot that is labeled 5 contains the state at 9. A later snapshot at 7 is newer to raft, but must not
@@ -27,7 +27,7 @@ func TestSnapshotDoesNotRollBackState(t *testing.T) {
 		log = log.through(11, 3)
 		f.install(log, 7)
 		f.wantApplied(9)
-		f.replicate(log, 8, 11, 11)
+		f.replicate(log, appendRequest{first: 8, last: 11, commit: 11})
 		f.wantApplied(11)
 	})
 }
@@ -35,7 +35,7 @@ func TestSnapshotDoesNotRollBackState(t *testing.T) {
 func TestRaftGetsNoRequestAfterAFailedRestore(t *testing.T) {
 	withFollower(t, func(t *testing.T, f *follower) {
 		log := newLeaderLog().through(9, 2)
-		f.replicate(log, 2, 4, 2)
+		f.replicate(log, appendRequest{first: 2, last: 4, commit: 2})
 		request, data := f.snapshotOf(log, 6)
 		require.NoError(t, f.fsm.Close()) // makes the restore fail
 		go func() { _ = f.send(request, bytes.NewReader(data)) }()

@@ -59,8 +59,13 @@ func withFollower(t *testing.T, test func(t *testing.T, f *follower)) {
 func openStores(t *testing.T) (*storage.Stores, *atomic.Bool) {
 	full, fail := &atomic.Bool{}, func(err error) { t.Error(err) }
 	stores, err := storage.Open(storage.Config{
-		Dir: memdir.New(t), Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(), OnFailure: fail, OnHang: fail,
-		IsLeader: func() bool { return true }, VerifySnapshot: fsm.VerifySnapshot,
+		Dir:            memdir.New(t),
+		Logger:         hclog.NewNullLogger(),
+		Registry:       prometheus.NewRegistry(),
+		OnFailure:      fail,
+		OnHang:         fail,
+		IsLeader:       func() bool { return true },
+		VerifySnapshot: fsm.VerifySnapshot,
 		Free: func(string) (uint64, error) {
 			if full.Load() {
 				return 10 << 20, nil
@@ -94,7 +99,12 @@ func votersOf(ids ...raft.ServerID) []byte {
 	return raft.EncodeConfiguration(c)
 }
 
-// leaderLog is the log of a leader. Element i is the entry at index i.
+// The terms of two successive leaders. Term 1 has only the bootstrap entry.
+const firstTerm, secondTerm = 2, 3
+
+// leaderLog is the log of a leader. Element i is the entry at index i. For example,
+// newLeaderLog().through(3, firstTerm).through(9, secondTerm) has the bootstrap entry, entries 2 and 3 from the
+// first leader, and 4 to 9 from the second.
 type leaderLog []*raft.Log
 
 func newLeaderLog() leaderLog { return leaderLog{{}, {Index: 1, Term: 1}} }
@@ -110,15 +120,23 @@ func (l leaderLog) through(last, term uint64) leaderLog {
 
 func (l leaderLog) term() uint64 { return l[len(l)-1].Term }
 
-// replicate sends the entries first to last, with the leader's commit index. The follower has to accept them.
-func (f *follower) replicate(l leaderLog, first, last, commit uint64) {
+// appendRequest selects the entries first to last of a leader's log, and has the leader's commit index.
+type appendRequest struct{ first, last, commit uint64 }
+
+// replicate sends entries of l, which the follower has to accept.
+func (f *follower) replicate(l leaderLog, r appendRequest) {
 	f.t.Helper()
 	var response raft.AppendEntriesResponse
 	require.NoError(f.t, f.leader.AppendEntries("n0", "n0", &raft.AppendEntriesRequest{
-		RPCHeader: fromLeader(), Term: l.term(), PrevLogEntry: first - 1, PrevLogTerm: l[first-1].Term, Entries: l[first : last+1], LeaderCommitIndex: commit,
+		RPCHeader:         fromLeader(),
+		Term:              l.term(),
+		PrevLogEntry:      r.first - 1,
+		PrevLogTerm:       l[r.first-1].Term,
+		Entries:           l[r.first : r.last+1],
+		LeaderCommitIndex: r.commit,
 	}, &response))
 	if !response.Success {
-		f.t.Fatalf("entries %d to %d were rejected", first, last)
+		f.t.Fatalf("entries %d to %d were rejected", r.first, r.last)
 	}
 }
 
@@ -133,8 +151,14 @@ func (f *follower) snapshotOf(l leaderLog, index uint64) (*raft.InstallSnapshotR
 	var sink bufferSink
 	require.NoError(f.t, snapshot.Persist(&sink))
 	return &raft.InstallSnapshotRequest{
-		RPCHeader: fromLeader(), SnapshotVersion: raft.SnapshotVersionMax, Term: l.term(), LastLogIndex: index, LastLogTerm: l[index].Term,
-		Configuration: votersOf("n0", "n1", "n2"), ConfigurationIndex: 1, Size: int64(len(sink.data)),
+		RPCHeader:          fromLeader(),
+		SnapshotVersion:    raft.SnapshotVersionMax,
+		Term:               l.term(),
+		LastLogIndex:       index,
+		LastLogTerm:        l[index].Term,
+		Configuration:      votersOf("n0", "n1", "n2"),
+		ConfigurationIndex: 1,
+		Size:               int64(len(sink.data)),
 	}, sink.data
 }
 
@@ -182,9 +206,9 @@ func (f *follower) wantSnapshots(n int) {
 // but has only confirmed the follower's log up to 3.
 func TestFollowerCommitsOnlyWhatRequestHasMatched(t *testing.T) {
 	withFollower(t, func(_ *testing.T, f *follower) {
-		common := newLeaderLog().through(3, 2)
-		f.replicate(common.through(6, 2), 2, 6, 2)
-		f.replicate(common.through(9, 3), 2, 3, 9)
+		common := newLeaderLog().through(3, firstTerm)
+		f.replicate(common.through(6, firstTerm), appendRequest{first: 2, last: 6, commit: 2})
+		f.replicate(common.through(9, secondTerm), appendRequest{first: 2, last: 3, commit: 9})
 		f.wantApplied(3)
 	})
 }
@@ -192,13 +216,13 @@ func TestFollowerCommitsOnlyWhatRequestHasMatched(t *testing.T) {
 // After a snapshot at 5, the follower accepts requests that start right after it, lie within it, or span it.
 func TestEntriesAtTheSnapshotBoundaryCanBeRetried(t *testing.T) {
 	withFollower(t, func(_ *testing.T, f *follower) {
-		log := newLeaderLog().through(9, 2)
+		log := newLeaderLog().through(9, firstTerm)
 		f.install(log, 5)
-		f.replicate(log, 6, 7, 5)
-		f.replicate(log, 6, 8, 5)
-		f.replicate(log, 2, 3, 9)
+		f.replicate(log, appendRequest{first: 6, last: 7, commit: 5})
+		f.replicate(log, appendRequest{first: 6, last: 8, commit: 5})
+		f.replicate(log, appendRequest{first: 2, last: 3, commit: 9})
 		f.wantApplied(5)
-		f.replicate(log, 4, 9, 9)
+		f.replicate(log, appendRequest{first: 4, last: 9, commit: 9})
 		f.wantApplied(9)
 	})
 }
@@ -208,16 +232,17 @@ func TestEntriesAtTheSnapshotBoundaryCanBeRetried(t *testing.T) {
 func TestSnapshotReplacesConflictingLog(t *testing.T) {
 	for _, end := range []uint64{5, 6, 8} { // before, at and after the snapshot
 		withFollower(t, func(t *testing.T, f *follower) {
-			common := newLeaderLog().through(3, 2)
-			f.replicate(common.through(end, 2), 2, end, 3)
-			log := common.through(9, 3)
+			common := newLeaderLog().through(3, firstTerm)
+			f.replicate(common.through(end, firstTerm), appendRequest{first: 2, last: end, commit: 3})
+			log := common.through(9, secondTerm)
 			f.install(log, 6)
 			if err := f.stores.Logs.GetLog(4, &raft.Log{}); !errors.Is(err, raft.ErrLogNotFound) {
-				t.Errorf("log up to %d: GetLog(uncommitted entry below the snapshot) = %v, want ErrLogNotFound", end, err)
+				t.Errorf("log up to %d: GetLog(uncommitted entry below the snapshot) = %v, want ErrLogNotFound",
+					end, err)
 			}
-			f.replicate(log, 7, 6, 9) // no entries, only the commit index
+			f.replicate(log, appendRequest{first: 7, last: 6, commit: 9}) // no entries, only the commit index
 			f.wantApplied(6)
-			f.replicate(log, 7, 9, 9)
+			f.replicate(log, appendRequest{first: 7, last: 9, commit: 9})
 			f.wantApplied(9)
 		})
 	}
@@ -226,9 +251,9 @@ func TestSnapshotReplacesConflictingLog(t *testing.T) {
 // Entry 8 removes a member. Snapshots at 3 and 7, which arrive after it, must not bring that member back.
 func TestSnapshotArrivingLateKeepsNewerEntries(t *testing.T) {
 	withFollower(t, func(t *testing.T, f *follower) {
-		log := newLeaderLog().through(9, 2)
+		log := newLeaderLog().through(9, firstTerm)
 		log[8].Type, log[8].Data = raft.LogConfiguration, votersOf("n0", "n1")
-		f.replicate(log, 2, 9, 5)
+		f.replicate(log, appendRequest{first: 2, last: 9, commit: 5})
 		f.install(log, 3)
 		f.wantApplied(5)
 		f.install(log, 7)
@@ -241,13 +266,18 @@ func TestSnapshotArrivingLateKeepsNewerEntries(t *testing.T) {
 
 func TestFollowerVotesWhileTransferIsStalled(t *testing.T) {
 	withFollower(t, func(t *testing.T, f *follower) {
-		request, data := f.snapshotOf(newLeaderLog().through(9, 2), 5)
+		request, data := f.snapshotOf(newLeaderLog().through(9, firstTerm), 5)
 		reader, writer := io.Pipe()
 		sent := make(chan error)
 		go func() { sent <- f.send(request, reader) }()
 		_, _ = writer.Write(data[:10])
 		var vote raft.RequestVoteResponse
-		err := f.leader.RequestVote("n0", "n0", &raft.RequestVoteRequest{RPCHeader: fromLeader(), Term: 3, LastLogIndex: 9, LastLogTerm: 2}, &vote)
+		err := f.leader.RequestVote("n0", "n0", &raft.RequestVoteRequest{
+			RPCHeader:    fromLeader(),
+			Term:         secondTerm,
+			LastLogIndex: 9,
+			LastLogTerm:  firstTerm,
+		}, &vote)
 		if err != nil || !vote.Granted {
 			t.Errorf("RequestVote() = %v, granted %t; want the vote granted", err, vote.Granted)
 		}
@@ -262,22 +292,22 @@ func TestFollowerVotesWhileTransferIsStalled(t *testing.T) {
 
 func TestSnapshotWithCorruptionIsNotInstalled(t *testing.T) {
 	withFollower(t, func(t *testing.T, f *follower) {
-		log := newLeaderLog().through(9, 2)
-		f.replicate(log, 2, 3, 2)
+		log := newLeaderLog().through(9, firstTerm)
+		f.replicate(log, appendRequest{first: 2, last: 3, commit: 2})
 		request, data := f.snapshotOf(log, 5)
 		data[len(data)/2]++
 		if _, corrupt := errors.AsType[*fsm.CorruptSnapshotError](f.send(request, bytes.NewReader(data))); !corrupt {
 			t.Error("snapshot was not rejected as corrupt")
 		}
 		f.wantSnapshots(0)
-		f.replicate(log, 4, 9, 9)
+		f.replicate(log, appendRequest{first: 4, last: 9, commit: 9})
 		f.wantApplied(9)
 	})
 }
 
 func TestStoredSnapshotThatCannotBeRestoredStopsNode(t *testing.T) {
 	withFollower(t, func(t *testing.T, f *follower) {
-		request, data := f.snapshotOf(newLeaderLog().through(9, 2), 5)
+		request, data := f.snapshotOf(newLeaderLog().through(9, firstTerm), 5)
 		require.NoError(t, f.fsm.Close())
 		if f.send(request, bytes.NewReader(data)) == nil || len(f.failures) != 1 {
 			t.Error("node did not report the failed restore")
@@ -288,7 +318,7 @@ func TestStoredSnapshotThatCannotBeRestoredStopsNode(t *testing.T) {
 // Only 5 of 50 entries are committed, so the log is still over its limit after a snapshot.
 func TestUncommittedEntriesDoNotRepeatASnapshot(t *testing.T) {
 	withFollower(t, func(_ *testing.T, f *follower) {
-		f.replicate(newLeaderLog().through(50, 2), 2, 50, 5)
+		f.replicate(newLeaderLog().through(50, firstTerm), appendRequest{first: 2, last: 50, commit: 5})
 		time.Sleep(2 * raftnet.DefaultTuning().SnapshotInterval)
 		f.wantSnapshots(1)
 	})

@@ -16,6 +16,17 @@ import (
 // These tests check which poll receives a grant. In each, "holder" has the key at epoch 1, so the next grant
 // has epoch 2. l.log.hang blocks the leader's disk, which keeps the granting entry in flight.
 
+// doInBackground proposes a mutation, and lets it get as far as it can. The channel receives its result.
+func (m *member) doInBackground(mutation lease.Mutation) <-chan error {
+	result := make(chan error, 1)
+	go func() {
+		_, err := m.do(mutation)
+		result <- err
+	}()
+	synctest.Wait()
+	return result
+}
+
 // A grant belongs to the poll whose acquire is in the entry. A poll that arrives while that entry
 // is in flight gets an entry of its own: otherwise its holder would count the lease
 // from a later time than the stamp.
@@ -23,12 +34,8 @@ func TestGrantBelongsToPollInEntry(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		first := l.poll("a", longPoll, noPriorWait)
 		resume := l.log.hang()
-		released := make(chan error, 1)
-		go func() { _, err := l.do(release("holder", 1)); released <- err }()
-		synctest.Wait()
-		filled := make(chan error, 1)
-		go func() { _, err := l.do(acquire("x", "o", heldTTL)); filled <- err }()
-		synctest.Wait()
+		released := l.doInBackground(release("holder", 1))
+		filled := l.doInBackground(acquire("x", "o", heldTTL))
 		// Two entries are in flight, so later mutations are packed when these are done.
 		time.Sleep(400 * time.Millisecond) // too short for the leader to step down
 		second := l.poll("a", longPoll, noPriorWait)
@@ -40,7 +47,8 @@ func TestGrantBelongsToPollInEntry(t *testing.T) {
 		two := second.granted(t, "a", 2)
 		end := one.Now.Add(one.Remaining)
 		if one.Remaining != heldTTL || two.Now.Add(two.Remaining) > end {
-			t.Errorf("first poll has %v at %d, second %v at %d; want the full TTL, then no later expiry", one.Remaining, one.Now, two.Remaining, two.Now)
+			t.Errorf("first poll has %v at %d, second %v at %d; want the full TTL, then no later expiry",
+				one.Remaining, one.Now, two.Remaining, two.Now)
 		}
 		if limit := heldTTL - 400*time.Millisecond; two.Remaining > limit {
 			t.Errorf("the second poll, sent at %v, has %v, more than %v", sent, two.Remaining, limit)
@@ -74,9 +82,7 @@ func TestGrantToCanceledCallIsReleased(t *testing.T) {
 		a := l.poll("a", longPoll, noPriorWait)
 		b := l.poll("b", longPoll, noPriorWait)
 		resume := l.log.hang()
-		released := make(chan error, 1)
-		go func() { _, err := l.do(release("holder", 1)); released <- err }()
-		synctest.Wait()
+		released := l.doInBackground(release("holder", 1))
 		a.cancel()
 		if got := <-a.result; !errors.Is(got.err, lease.ErrOutcomeUnknown) {
 			t.Errorf("canceled poll = %v, want ErrOutcomeUnknown", got.err)
@@ -85,7 +91,8 @@ func TestGrantToCanceledCallIsReleased(t *testing.T) {
 		require.NoError(t, <-released)
 		b.granted(t, "b", 3)
 		// Retrying the attempt does not acquire the key.
-		if _, err := l.do(lease.AcquireRequest{Key: "k", Owner: "a", TTL: heldTTL, RequestID: "a"}.Mutation()); lease.CodeOf(err) != lease.CodeLost {
+		retry := lease.AcquireRequest{Key: "k", Owner: "a", TTL: heldTTL, RequestID: "a"}
+		if _, err := l.do(retry.Mutation()); lease.CodeOf(err) != lease.CodeLost {
 			t.Errorf("retried acquire = %v, want a LostError", err)
 		}
 	})
@@ -110,9 +117,7 @@ func TestGrantVisibleToAnotherCallIsNotReleased(t *testing.T) {
 			withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 				a := l.poll("a", longPoll, noPriorWait)
 				resume := l.log.hang()
-				released := make(chan error, 1)
-				go func() { _, err := l.do(release("holder", 1)); released <- err }()
-				synctest.Wait()
+				released := l.doInBackground(release("holder", 1))
 				second := secondCall(l)
 				a.cancel()
 				<-a.result
@@ -134,7 +139,8 @@ func TestReleaseToAWaiter(t *testing.T) {
 		b := l.poll("b", longPoll, noPriorWait)
 		ctx := context.Background()
 		_, err := l.ReleaseTo(ctx, release("holder", 1), "nobody")
-		if rejected, ok := errors.AsType[*lease.NotWaitingError](err); !ok || *rejected != (lease.NotWaitingError{Key: "k", Owner: "nobody"}) {
+		rejected, ok := errors.AsType[*lease.NotWaitingError](err)
+		if !ok || *rejected != (lease.NotWaitingError{Key: "k", Owner: "nobody"}) {
 			t.Errorf("ReleaseTo(non-waiter) = %v, want a NotWaitingError with the key and owner", err)
 		}
 		a.pending(t, "a")
@@ -158,10 +164,13 @@ func TestReleaseToRequiresCurrentOwner(t *testing.T) {
 		first := l.poll("first", longPoll, noPriorWait)
 		last := l.poll("last", longPoll, noPriorWait)
 		time.Sleep(time.Until(end.Add(-2 * time.Millisecond)))
+
+		// Around the expiry, strangers keep trying to hand the key to the last waiter.
+		interval := testsize.Pick(10*time.Microsecond, 50*time.Microsecond)
 		done := make(chan struct{})
 		for range 8 {
 			go func() {
-				for ; time.Since(end) < 10*time.Millisecond; time.Sleep(testsize.Pick(10*time.Microsecond, 50*time.Microsecond)) {
+				for ; time.Since(end) < 10*time.Millisecond; time.Sleep(interval) {
 					_, _ = l.ReleaseTo(context.Background(), release("stranger", 1), "last")
 				}
 				done <- struct{}{}

@@ -158,7 +158,8 @@ func TestLogLimitsFollowTheSnapshotSize(t *testing.T) {
 		snapshots, _ := stores.Snapshots.List()
 		first, _ := stores.Logs.FirstIndex()
 		if len(snapshots) == 0 || snapshots[0].Index > entries || snapshots[0].Index < first+entries*8/10 {
-			t.Errorf("snapshots %+v, first index %d, want a snapshot and a tail of almost %d entries", snapshots, first, entries)
+			t.Errorf("snapshots %+v, first index %d, want a snapshot and a tail of almost %d entries",
+				snapshots, first, entries)
 		}
 	})
 }

@@ -15,6 +15,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The proposal queue has a lane for each priority and flow. A flow is one source of requests, such as a client.
+// A call has an item for each of its mutations, and takeBatch picks the items of the next log entry.
+
+func normalLane(name string) laneName  { return laneName{priority: priorityNormal, flow: name} }
+func renewalLane(name string) laneName { return laneName{priority: priorityRenewal, flow: name} }
+
 // callOf returns a call with the lane's flow and priority, and that many items of size bytes each.
 func callOf(name laneName, items, size int) *call {
 	c := newCall(flow.With(context.Background(), name.flow), slices.Repeat([][]byte{make([]byte, size)}, items))
@@ -43,8 +49,11 @@ func TestFloodDelaysOtherFlowsByOneEntryAtMost(t *testing.T) {
 	for _, flood := range []priority{priorityNormal, priorityRenewal} {
 		for _, victim := range []priority{priorityNormal, priorityRenewal} {
 			for _, size := range []int{20, 4000} {
-				if got := nextEntry(t, callOf(laneName{priority: flood, flow: "a"}, 8000, size), callOf(laneName{priority: victim, flow: "b"}, 200, 40)); got[1] != 200 {
-					t.Errorf("priority %d behind priority %d of %d bytes: items per call = %v, want 200 of the second", victim, flood, size, got)
+				floodCall := callOf(laneName{priority: flood, flow: "a"}, 8000, size)
+				victimCall := callOf(laneName{priority: victim, flow: "b"}, 200, 40)
+				if got := nextEntry(t, floodCall, victimCall); got[1] != 200 {
+					t.Errorf("priority %d behind priority %d of %d bytes: items per call = %v, want 200 of the second",
+						victim, flood, size, got)
 				}
 			}
 		}
@@ -54,9 +63,10 @@ func TestFloodDelaysOtherFlowsByOneEntryAtMost(t *testing.T) {
 // Of the 4,096 items in an entry, renewals leave a sixteenth to normal items. Nothing overtakes priorityFirst.
 func TestPriorities(t *testing.T) {
 	many := func(p priority) *call { return callOf(laneName{priority: p, flow: "a"}, 5000, 20) }
-	if got := nextEntry(t, many(priorityNormal), many(priorityRenewal), callOf(laneName{priority: priorityLast, flow: ""}, 1, 0)); !slices.Equal(got, []int{256, 3840, 0}) {
-		t.Errorf("items by priority (normal, renewal, last) = %v, want [256 3840 0]", got)
-	}
+	last := callOf(laneName{priority: priorityLast}, 1, 0)
+	got := nextEntry(t, many(priorityNormal), many(priorityRenewal), last)
+	require.Equal(t, []int{256, 3840, 0}, got, "items by priority (normal, renewal, last)")
+
 	if got := nextEntry(t, many(priorityFirst), many(priorityNormal), many(priorityRenewal)); got[1]+got[2] != 0 {
 		t.Errorf("items by priority (first, normal, renewal) = %v, want only the first", got)
 	}
@@ -64,13 +74,14 @@ func TestPriorities(t *testing.T) {
 
 func TestFloodLeavesSpaceInQueue(t *testing.T) {
 	q := newProposalQueue(1 << 20)
-	for _, name := range []laneName{{priority: priorityNormal, flow: "a"}, {priority: priorityRenewal, flow: "a"}, {priority: priorityNormal, flow: "b"}} {
+	for _, name := range []laneName{normalLane("a"), renewalLane("a"), normalLane("b")} {
 		added := 0
 		for lease.CodeOf(q.add(callOf(name, 1, 1000))) != lease.CodeExhausted {
 			added++
 		}
 		if added < 100 || q.size() > 1<<20 {
-			t.Errorf("lane %v accepted %d calls, queue has %d bytes; want at least 100 calls and at most 1 MiB", name, added, q.size())
+			t.Errorf("lane %v accepted %d calls, queue has %d bytes; want at least 100 calls and at most 1 MiB",
+				name, added, q.size())
 		}
 	}
 }
@@ -84,7 +95,8 @@ func orderOf(t *testing.T, flows ...string) (order string) {
 	qs.open(1)
 	for i, name := range flows {
 		m := lease.AcquireRequest{Key: "k", Owner: strconv.Itoa(i), TTL: time.Second}.Mutation()
-		if _, err := qs.join(flow.With(t.Context(), name), lease.Poll{Mutation: m, Wait: time.Second, Waited: time.Duration(i) * time.Minute}); err != nil {
+		request := lease.Poll{Mutation: m, Wait: time.Second, Waited: time.Duration(i) * time.Minute}
+		if _, err := qs.join(flow.With(t.Context(), name), request); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -109,9 +121,9 @@ func TestUndeliveredGrantIsReleasedBeforeLaterAcquires(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	w := &waiter{delivery: grantDelivery{missed: &lease.Record{Key: "k", Owner: "o", Epoch: 1}}}
 	w.queue = &waitQueue{key: "k", waiters: map[waiterName]*waiter{{}: w}}
-	_ = qs.proposals.add(callOf(laneName{priority: priorityNormal, flow: "a"}, 1, 20)) // its flow has the next turn
+	_ = qs.proposals.add(callOf(normalLane("a"), 1, 20)) // its flow has the next turn
 	qs.forgetIfDoneLocked(w)
-	later := callOf(laneName{priority: priorityNormal, flow: "a"}, 1, 20)
+	later := callOf(normalLane("a"), 1, 20)
 	_ = qs.proposals.add(later)
 	if items := qs.proposals.takeBatch(fsm.MaxEntryBytes); len(items) != 3 || items[2].call != later {
 		t.Error("the acquire has overtaken the release")
@@ -121,10 +133,13 @@ func TestUndeliveredGrantIsReleasedBeforeLaterAcquires(t *testing.T) {
 // An acquire that was queued before its waiter existed can still follow it in the log.
 func TestOvertakenAcquireKeepsItsWaitersGrant(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
-	plain := callOf(laneName{priority: priorityNormal, flow: "a"}, 1, 20)
+	plain := callOf(normalLane("a"), 1, 20)
 	plain.items[0].mutation = &lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", RequestID: "r"}
 	_ = qs.proposals.add(plain)
-	w := &waiter{name: waiterName{"o", "r"}, delivery: grantDelivery{missed: &lease.Record{Key: "k", Owner: "o", Epoch: 1}}}
+	w := &waiter{
+		name:     waiterName{"o", "r"},
+		delivery: grantDelivery{missed: &lease.Record{Key: "k", Owner: "o", Epoch: 1}},
+	}
 	w.queue = &waitQueue{key: "k", waiters: map[waiterName]*waiter{w.name: w}}
 	qs.keys["k"] = w.queue
 	qs.takeBatch(fsm.MaxEntryBytes)
@@ -149,7 +164,7 @@ func TestEntriesShrinkWhenTheyAreSlowToApply(t *testing.T) {
 		p.timings.applies.record(cost.apply)
 		p.timings.writes.record(cost.write)
 		p.adaptEntries(cost.items)
-		require.NoError(t, p.queue.add(callOf(laneName{priority: priorityRenewal, flow: "a"}, 5000, 20)))
+		require.NoError(t, p.queue.add(callOf(renewalLane("a"), 5000, 20)))
 		if got := len(p.queue.takeBatch(fsm.MaxEntryBytes)); got != want {
 			t.Errorf("after %+v: %d items, want %d", cost, got, want)
 		}
@@ -168,9 +183,9 @@ func TestWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 		if _, err := qs.join(ctx, lease.Poll{Mutation: m, Wait: time.Second}); err != nil {
 			t.Fatal(err)
 		}
-		_ = qs.proposals.add(callOf(laneName{priority: priorityNormal, flow: "a"}, 2*maxEntryItems, 20))
+		_ = qs.proposals.add(callOf(normalLane("a"), 2*maxEntryItems, 20))
 	}
-	release := callOf(laneName{priority: priorityNormal, flow: "b"}, 1, 20)
+	release := callOf(normalLane("b"), 1, 20)
 	release.items[0].mutation = &lease.Mutation{Op: lease.OpRelease, Key: "k"}
 	_ = qs.enqueue(release)
 	for _, it := range qs.plan(qs.takeBatch(fsm.MaxEntryBytes)) {
@@ -190,14 +205,15 @@ func TestWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 func TestRenewalsOvertakeTheAcquiresOfWaiters(t *testing.T) {
 	p := &batcher{maxBytes: DefaultTuning().BatchBytes, queue: newProposalQueue(1 << 20), waits: &waitQueues{}}
 	waiters := callOf(laneName{}, 1000, 4000)
-	renewal := callOf(laneName{priority: priorityRenewal, flow: "b"}, 1, 40)
+	renewal := callOf(renewalLane("b"), 1, 40)
 	for i := range waiters.items {
 		p.carryOver = append(p.carryOver, &waiters.items[i])
 	}
 	_ = p.queue.add(renewal)
-	if items := p.nextItems(); items[0].call != renewal || items[1] != &waiters.items[0] || len(items)+len(p.carryOver) != 1001 {
-		t.Errorf("nextItems() returned %d items and carried over %d, want 1001 in total with the renewal first", len(items), len(p.carryOver))
-	}
+	items := p.nextItems()
+	require.Same(t, renewal, items[0].call)
+	require.Same(t, &waiters.items[0], items[1])
+	require.Equal(t, 1001, len(items)+len(p.carryOver), "items taken or carried over")
 }
 
 func TestSessionRenewalOvertakesItsFlowsBacklog(t *testing.T) {

@@ -51,7 +51,9 @@ func TestIdleKeysAreRetired(t *testing.T) {
 
 // withKeyLimit runs test with capacity for limit keys under "orders/": once by max-keys, and once by a
 // quota. order returns an acquire of such a key.
-func withKeyLimit(t *testing.T, limit uint64, test func(t *testing.T, l *member, order func(id int, ttl time.Duration) lease.Mutation)) {
+func withKeyLimit(
+	t *testing.T, limit uint64, test func(t *testing.T, l *member, order func(id int, ttl time.Duration) lease.Mutation),
+) {
 	for name, quota := range map[string]*lease.PrefixQuota{"max-keys": nil, "quota": {Prefix: "orders/", Keys: limit}} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {

@@ -42,7 +42,8 @@ func TestUniformSlownessCausesNoElection(t *testing.T) {
 					term := l.Term()
 					slow(c, d)
 					c.write(20 * time.Second)
-					if h := followers[0].Health(); h.CommitLatency < d || max(h.WriteLatency, h.Peers[string(l.id)].RoundTrip) != d {
+					h := followers[0].Health()
+					if h.CommitLatency < d || max(h.WriteLatency, h.Peers[string(l.id)].RoundTrip) != d {
 						t.Errorf("Health() = %+v, want latencies that reflect the delay of %v", h, d)
 					}
 					slow(c, 0)
@@ -72,7 +73,8 @@ func TestSlowLeaderTransfersLeadershipOnce(t *testing.T) {
 				}
 				c.write(10 * time.Second)
 				if next := c.leader(); next == l || next.Term() != term+1 {
-					t.Errorf("%s leads term %d after %s in term %d, want another leader in the next term", next.id, next.Term(), l.id, term)
+					t.Errorf("%s leads term %d after %s in term %d, want another leader in the next term",
+						next.id, next.Term(), l.id, term)
 				}
 			})
 		})
@@ -106,7 +108,10 @@ func TestLeaderWithBlockedMainLoopIsDeposed(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		blocked := make(chan struct{})
 		defer close(blocked)
-		raftnet.Raft(l.Node).RegisterObserver(raft.NewObserver(nil, false, func(*raft.Observation) bool { <-blocked; return false }))
+		raftnet.Raft(l.Node).RegisterObserver(raft.NewObserver(nil, false, func(*raft.Observation) bool {
+			<-blocked
+			return false
+		}))
 		raftnet.Raft(l.Node).AddNonvoter("n9", "n9", 0, 0)
 		c.awaitFailover(l, 2*time.Second)
 	})

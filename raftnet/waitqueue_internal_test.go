@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
 	"github.com/leasenode/leasenode/lease"
@@ -15,18 +16,17 @@ import (
 
 // These tests drive a queueSim (waitqueue_model_internal_test.go) through random steps. It has real wait queues
 // for one key, and simulates the clients, the network and the log. A simPoll is a poll as its client sees it.
-// Its field p is the leader's side, and is nil while the poll is in transit.
 
 func quietMetrics() *Metrics { return NewMetrics(prometheus.NewRegistry()) }
 
 // collect handles the new responses to polls, and checks that they are allowed.
 func (w *queueSim) collect() {
 	for _, call := range w.calls {
-		if call.p == nil || call.seen || call.p.state != pollCompleted {
+		if !call.atLeader() || call.joined.state != pollCompleted {
 			continue
 		}
 		call.seen = true
-		outcome := call.p.outcome
+		outcome := call.joined.outcome
 		var held *lease.HeldError
 		var lost *lease.LostError
 		switch {
@@ -34,13 +34,15 @@ func (w *queueSim) collect() {
 			w.receiveGrant(call, outcome.Result)
 		case errors.As(outcome.Err, &held):
 			if !call.timedOut && !call.replaced {
-				w.t.Fatalf("the poll of %s that was sent at %v returned its position, though it is the newest", call.id, call.sent)
+				w.t.Fatalf("the poll of %s that was sent at %v returned its position, though it is the newest",
+					call.id, call.sent)
 			}
 		case errors.As(outcome.Err, &lost) && call.client.id == call.id && call.client.holding == 0:
 			w.newAttempt(call.client)
 		}
 	}
-	w.check()
+	w.checkLeases()
+	w.checkPollsAreQueued()
 }
 
 // receiveGrant gives a grant to a client, if its attempt has not ended.
@@ -55,30 +57,35 @@ func (w *queueSim) receiveGrant(call *simPoll, result lease.Result) {
 		return
 	}
 	c.holding = epoch
-	w.leases = append(w.leases, simLease{epoch, call.sent + result.Remaining})
+	w.leases = append(w.leases, simLease{epoch: epoch, until: call.sent + result.Remaining})
 }
 
-// check fails if a client relies on a lease that has ended, or if a poll waits without being in a
-// queue.
-func (w *queueSim) check() {
-	for _, b := range w.leases {
-		if end, over := w.ended[b.epoch]; over && end < b.until {
-			w.t.Fatalf("epoch %d ended at %v, but its holder relies on it until %v", b.epoch, end, b.until)
+// checkLeases fails if a client relies on a lease that has ended.
+func (w *queueSim) checkLeases() {
+	for _, held := range w.leases {
+		if end, over := w.ended[held.epoch]; over && end < held.until {
+			w.t.Fatalf("epoch %d ended at %v, but its holder relies on it until %v", held.epoch, end, held.until)
 		}
 	}
+}
+
+// checkPollsAreQueued fails if a poll waits without being in a queue, or behind an older poll of its attempt.
+func (w *queueSim) checkPollsAreQueued() {
 	for _, call := range w.calls {
-		if call.p == nil || call.seen || call.timedOut || call.replaced || call.ctx.Err() != nil {
+		ended := call.timedOut || call.replaced || call.ctx.Err() != nil
+		if !call.atLeader() || ended {
 			continue
 		}
-		waiter := call.p.waiter
-		if waiter.queue == nil && call.p.inFlight > 0 { // the leadership ended, and the entry's outcome will complete it
-			continue
+		waiter := call.joined.waiter
+		if waiter.queue == nil && call.joined.inFlight > 0 {
+			continue // the leadership ended, and the entry's outcome will complete it
 		}
 		if waiter.queue == nil || waiter.newestPoll() == nil || (!waiter.inLine && waiter.inFlight == 0) {
 			w.t.Fatalf("the poll of %s that was sent at %v is in no queue", call.id, call.sent)
 		}
 		if newest := waiter.newestPoll(); newest.waited < call.waited {
-			w.t.Fatalf("a poll of %s that waited %v goes before one that waited %v", call.id, newest.waited, call.waited)
+			w.t.Fatalf("a poll of %s that waited %v goes before one that waited %v",
+				call.id, newest.waited, call.waited)
 		}
 	}
 }
@@ -100,32 +107,29 @@ func (w *queueSim) finishAll() {
 	w.t.Fatal("proposal queue never drained")
 }
 
-// step does one random step. A name that is listed several times is drawn more often.
+// simSteps names the cases of step. A name that is listed several times is drawn more often.
+var simSteps = []string{
+	"send", "send", "send", "send",
+	"deliver", "deliver", "deliver", "deliver", "deliver",
+	"pass",
+	"pack", "pack", "pack",
+	"commit", "commit",
+	"settle", "settle",
+	"release", "release", "releaseTo",
+	"leave", "cancel", "lose", "giveUp",
+	"claim", "plain", "change",
+}
+
+// step does one random step.
 func (w *queueSim) step(t *rapid.T) {
-	pickPoll := func(name string, matches func(*simPoll) bool) *simPoll {
-		var candidates []*simPoll
-		for _, call := range w.calls {
-			if matches(call) {
-				candidates = append(candidates, call)
-			}
-		}
-		if len(candidates) == 0 {
-			return nil
-		}
-		return rapid.SampledFrom(candidates).Draw(t, name)
-	}
-	inTransit := func(call *simPoll) bool { return call.p == nil && call.ctx.Err() == nil }
-	atLeader := func(call *simPoll) bool { return call.p != nil && !call.seen }
 	c := rapid.SampledFrom(w.clients).Draw(t, "who")
-	switch rapid.SampledFrom(strings.Fields(
-		"send send send send deliver deliver deliver deliver deliver pass pack pack pack commit commit settle settle release release releaseTo leave cancel lose giveUp claim plain change",
-	)).Draw(t, "step") {
+	switch rapid.SampledFrom(simSteps).Draw(t, "step") {
 	case "send":
 		if c.holding == 0 {
 			w.send(c)
 		}
 	case "deliver":
-		if call := pickPoll("poll", inTransit); call != nil {
+		if call := w.pickPoll(t, (*simPoll).inTransit); call != nil {
 			w.deliver(call)
 		}
 	case "pass": // time passes
@@ -137,8 +141,9 @@ func (w *queueSim) step(t *rapid.T) {
 	case "commit":
 		w.commit()
 	case "settle": // a committed entry delivers its outcomes
-		if decided := slices.DeleteFunc(slices.Clone(w.entries), func(e *simEntry) bool { return !e.decided }); len(decided) > 0 {
-			w.finishEntry(rapid.SampledFrom(decided).Draw(t, "entry"))
+		committed := slices.DeleteFunc(slices.Clone(w.entries), func(e *simEntry) bool { return !e.committed })
+		if len(committed) > 0 {
+			w.finishEntry(rapid.SampledFrom(committed).Draw(t, "entry"))
 		}
 	case "release":
 		if c.holding > 0 {
@@ -149,15 +154,15 @@ func (w *queueSim) step(t *rapid.T) {
 			w.release(c, rapid.SampledFrom(w.clients).Draw(t, "to").name)
 		}
 	case "leave": // a poll is canceled, and the leader notices it immediately
-		if call := pickPoll("poll", atLeader); call != nil {
+		if call := w.pickPoll(t, (*simPoll).atLeader); call != nil {
 			w.leave(call)
 		}
 	case "cancel": // the leader notices it later
-		if call := pickPoll("poll", atLeader); call != nil {
+		if call := w.pickPoll(t, (*simPoll).atLeader); call != nil {
 			call.cancel()
 		}
 	case "lose": // the network loses a poll
-		if call := pickPoll("poll", inTransit); call != nil {
+		if call := w.pickPoll(t, (*simPoll).inTransit); call != nil {
 			call.cancel()
 		}
 	case "giveUp":
@@ -169,6 +174,20 @@ func (w *queueSim) step(t *rapid.T) {
 	case "change": // an election
 		w.changeTerm(rapid.IntRange(0, len(w.entries)).Draw(t, "committed"))
 	}
+}
+
+// pickPoll draws one of the matching polls, or returns nil if there is none.
+func (w *queueSim) pickPoll(t *rapid.T, matches func(*simPoll) bool) *simPoll {
+	var candidates []*simPoll
+	for _, call := range w.calls {
+		if matches(call) {
+			candidates = append(candidates, call)
+		}
+	}
+	if len(candidates) == 0 {
+		return nil
+	}
+	return rapid.SampledFrom(candidates).Draw(t, "poll")
 }
 
 // giveUp cancels all polls of the client's current attempt.
@@ -194,21 +213,28 @@ func TestWaitQueuesWithPollsInAnyOrder(t *testing.T) {
 		}
 		for _, call := range w.calls { // all calls end
 			call.cancel()
-			if call.p != nil {
+			if call.joined != nil {
 				w.leave(call)
 			}
 		}
 		w.finishAll()
-		b := w.state
-		if !b.record.ExpiredAt(w.reading()) && b.id != "" && !w.known[b.record.Epoch] && !w.claimed[b.id] {
-			rt.Fatalf("no client knows of epoch %d of %s, and it was not released", b.record.Epoch, b.id)
-		}
+		w.checkUnknownGrantIsReleased()
 		w.advance(simWait) // waiters without a poll lose their position
-		if len(w.queues.keys) > 0 || w.queues.counts.total.Load() != 0 || len(w.queues.absent) > 0 {
-			rt.Fatalf("%d keys, %d waiters and %d absent waiters are left, want none", len(w.queues.keys), w.queues.counts.total.Load(), len(w.queues.absent))
-		}
+		require.Empty(rt, w.queues.keys, "keys with a queue")
+		require.Zero(rt, w.queues.counts.total.Load(), "waiters")
+		require.Empty(rt, w.queues.absent, "absent waiters")
 		w.grantToAll(rt)
 	})
+}
+
+// checkUnknownGrantIsReleased fails if the key is held for a client that cannot have learned of the grant.
+func (w *queueSim) checkUnknownGrantIsReleased() {
+	record, requestID := w.state.record, w.state.id
+	heldForClient := !record.ExpiredAt(w.clusterNow()) && requestID != ""
+	mayBeKnown := w.known[record.Epoch] || w.claimed[requestID]
+	if heldForClient && !mayBeKnown {
+		w.t.Fatalf("no client knows of epoch %d of %s, and it was not released", record.Epoch, requestID)
+	}
 }
 
 // grantToAll makes all clients wait, with polls that overlap and arrive in any order. Each
@@ -221,10 +247,10 @@ func (w *queueSim) grantToAll(t *rapid.T) {
 		w.finishAll()
 	}
 	w.grants = nil
-	change := rapid.IntRange(0, 5).Draw(t, "change")
+	electionRound := rapid.IntRange(0, 5).Draw(t, "change")
 	waiting := slices.Clone(w.clients)
 	for round := range 200 {
-		if round == change {
+		if round == electionRound {
 			w.changeTerm(0)
 		}
 		var polls []*simPoll
@@ -276,9 +302,9 @@ func TestGrantIsReleasedWhenLastPollExpires(t *testing.T) {
 	w.leave(first)
 	w.leave(second)
 	w.finishAll()
-	if w.state.record.Epoch != 1 || !w.state.record.ExpiredAt(w.reading()) || w.queues.counts.total.Load() != 0 {
-		t.Errorf("%d waiters, record %+v at %d; want no waiters and epoch 1 released", w.queues.counts.total.Load(), w.state.record, w.reading())
-	}
+	require.EqualValues(t, 1, w.state.record.Epoch)
+	require.True(t, w.state.record.ExpiredAt(w.clusterNow()), "the grant must be released")
+	require.Zero(t, w.queues.counts.total.Load(), "waiters")
 }
 
 // Keys are granted by how long an attempt has waited, also if its polls arrive in any order and

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -22,16 +21,12 @@ import (
 func (m *member) packTogether(t *testing.T) (resume func()) {
 	t.Helper()
 	unblock := m.log.hang()
-	filled := make(chan error, 2)
-	for _, key := range []string{"x", "y"} {
-		go func() { _, err := m.do(acquire(key, "o", heldTTL)); filled <- err }()
-		synctest.Wait()
-	}
+	first := m.doInBackground(acquire("x", "o", heldTTL))
+	second := m.doInBackground(acquire("y", "o", heldTTL))
 	return func() {
 		unblock()
-		for range 2 {
-			assert.NoError(t, <-filled)
-		}
+		assert.NoError(t, <-first)
+		assert.NoError(t, <-second)
 	}
 }
 
@@ -43,7 +38,7 @@ func TestLatePollDoesNotReplaceNewer(t *testing.T) {
 		newer := l.poll("a", longPoll, 20*time.Millisecond)
 		before := l.fsm.AppliedIndex()
 		late := l.poll("a", 250*time.Millisecond, 10*time.Millisecond)
-		later := l.poll("a", 2*time.Second, 0)
+		later := l.poll("a", 2*time.Second, noPriorWait)
 		newer.pending(t, "newer poll")
 		late.pending(t, "late poll")
 		if used := l.fsm.AppliedIndex() - before; used != 0 {
@@ -113,7 +108,7 @@ func TestLatePollReplacesUnproposedPoll(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
 		resume := l.packTogether(t)
 		newer := l.poll("a", longPoll, time.Second)
-		late := l.poll("a", time.Second, 0)
+		late := l.poll("a", time.Second, noPriorWait)
 		newer.cancel()
 		if got := <-newer.result; !errors.Is(got.err, lease.ErrUnavailable) {
 			t.Errorf("canceled poll = %v, want ErrUnavailable", got.err)
@@ -139,7 +134,8 @@ func TestLatePollFindsGrant(t *testing.T) {
 			t.Errorf("Changed = %v, %v, %v; want true, false, false", one.Changed, two.Changed, three.Changed)
 		}
 		if two.Now.Add(two.Remaining) > one.Now.Add(one.Remaining) {
-			t.Errorf("late poll has %v at %d, the newer %v at %d; want the late poll's expiry to be no later", two.Remaining, two.Now, one.Remaining, one.Now)
+			t.Errorf("late poll has %v at %d, the newer %v at %d; want the late poll's expiry to be no later",
+				two.Remaining, two.Now, one.Remaining, one.Now)
 		}
 		if used := l.fsm.AppliedIndex() - before; used != 3 {
 			t.Errorf("release and late polls took %d entries, want 3", used)
@@ -156,17 +152,19 @@ func TestGrantIsNotReleasedWhileLatePollWaits(t *testing.T) {
 			hang()
 			return w
 		},
-		"arrives during the entry": func(l *member, hang func()) waiting { hang(); return l.poll("a", longPoll, noPriorWait) },
+		"arrives during the entry": func(l *member, hang func()) waiting {
+			hang()
+			return l.poll("a", longPoll, noPriorWait)
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
 				newer := l.poll("a", longPoll, time.Second)
-				released := make(chan error, 1)
+				var released <-chan error
 				var resume func()
 				late := join(l, func() {
 					resume = l.log.hang()
-					go func() { _, err := l.do(release("holder", 1)); released <- err }()
-					synctest.Wait()
+					released = l.doInBackground(release("holder", 1))
 				})
 				time.Sleep(400 * time.Millisecond) // too short for the leader to step down
 				newer.cancel()
@@ -214,7 +212,8 @@ func TestTooManyPollsOfOneAttempt(t *testing.T) {
 			polls = append(polls, l.poll("a", longPoll, time.Duration(limit-i)*time.Second))
 		}
 		got := <-l.poll("a", longPoll, noPriorWait).result
-		if exhausted, ok := errors.AsType[*lease.ExhaustedError](got.err); !ok || exhausted.Limit != limit || exhausted.Key != "k" {
+		exhausted, ok := errors.AsType[*lease.ExhaustedError](got.err)
+		if !ok || exhausted.Limit != limit || exhausted.Key != "k" {
 			t.Errorf("poll beyond the limit = %v, want an ExhaustedError for k with limit %d", got.err, limit)
 		}
 		newest := l.poll("a", longPoll, time.Minute)
@@ -231,11 +230,12 @@ func TestTooManyPollsOfOneAttempt(t *testing.T) {
 func TestReplacedPollReportsOwner(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
 		resume := l.packTogether(t)
-		first := l.poll("a", 250*time.Millisecond, 0)
+		first := l.poll("a", 250*time.Millisecond, noPriorWait)
 		second := l.poll("a", longPoll, 10*time.Millisecond)
 		resume()
 		got := <-first.result
-		if held, ok := errors.AsType[*lease.HeldError](got.err); !ok || held.Record.Owner != "holder" || held.QueuePosition != 1 {
+		held, ok := errors.AsType[*lease.HeldError](got.err)
+		if !ok || held.Record.Owner != "holder" || held.QueuePosition != 1 {
 			t.Errorf("first poll = %v, %v; want a HeldError with owner holder and position 1", got.Result, got.err)
 		}
 		second.pending(t, "second poll")
@@ -249,7 +249,7 @@ func TestReplacedPollAcquiresFreeKey(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
 		l.mustDo(t, release("holder", 1))
 		resume := l.packTogether(t)
-		first := l.poll("a", 250*time.Millisecond, 0)
+		first := l.poll("a", 250*time.Millisecond, noPriorWait)
 		second := l.poll("a", longPoll, 10*time.Millisecond)
 		resume()
 		one := first.granted(t, "a", 2)

@@ -15,7 +15,13 @@ import (
 
 // queueSim has real wait queues and a real proposal queue. The test simulates everything else:
 // the log, the clock, and a network that loses, delays and reorders polls. All of it runs step by
-// step on one goroutine.
+// step on one goroutine. For example, client c gets the free key like this:
+//
+//	call := w.send(c)           // its poll is in transit
+//	w.deliver(call)             // the leader queues an acquire
+//	w.appendEntry()             // the acquire is in an entry in flight
+//	w.commit()                  // the state machine grants the key
+//	w.finishEntry(w.entries[0]) // the poll returns, and c.holding is 1
 type queueSim struct {
 	t       rapid.TB
 	queues  *waitQueues
@@ -43,12 +49,12 @@ const (
 
 // simEntry is an entry in flight.
 type simEntry struct {
-	number   uint64
-	items    []*item
-	stamp    lease.Instant
-	at       time.Duration // the real time of the stamp
-	outcomes []lease.Outcome
-	decided  bool // it is committed, and has its outcomes
+	number    uint64
+	items     []*item
+	stamp     lease.Instant
+	at        time.Duration // the real time of the stamp
+	outcomes  []lease.Outcome
+	committed bool // if so, it has its outcomes
 }
 
 // simState is the state of the only key.
@@ -75,11 +81,17 @@ type simPoll struct {
 	end      time.Duration // when its wait ends; set when it joins
 	ctx      context.Context
 	cancel   context.CancelFunc
-	p        *poll // nil until it arrives
+	joined   *poll // the leader's side; nil until it arrives
 	timedOut bool
 	replaced bool // by one that was sent later or at the same time
 	seen     bool // collect has handled its response
 }
+
+// inTransit reports whether the poll can still arrive at the leader.
+func (call *simPoll) inTransit() bool { return call.joined == nil && call.ctx.Err() == nil }
+
+// atLeader reports whether the poll has arrived, and its client has not seen a response.
+func (call *simPoll) atLeader() bool { return call.joined != nil && !call.seen }
 
 // simLease is a lease as its client sees it, measured from when the poll was sent.
 type simLease struct {
@@ -88,13 +100,21 @@ type simLease struct {
 }
 
 func newQueueSim(t rapid.TB, clients int) *queueSim {
-	w := &queueSim{t: t, queue: newProposalQueue(DefaultLimits().QueueBytes), ended: map[uint64]time.Duration{}, known: map[uint64]bool{}, claimed: map[string]bool{}}
+	w := &queueSim{
+		t:       t,
+		queue:   newProposalQueue(DefaultLimits().QueueBytes),
+		ended:   map[uint64]time.Duration{},
+		known:   map[uint64]bool{},
+		claimed: map[string]bool{},
+	}
 	w.state.granted = map[string]bool{}
 	w.queues = newWaitQueues(context.Background(), w.queue, nil)
 	w.queues.metrics = quietMetrics()
 	w.queues.now = func() time.Duration { return w.now }
-	w.queues.clusterNow = func() (lease.Instant, bool) { return w.reading(), true }
-	w.queues.readKey = func(string) (query.View, error) { return query.View{Record: w.state.record, Now: w.reading()}, nil }
+	w.queues.clusterNow = func() (lease.Instant, bool) { return w.clusterNow(), true }
+	w.queues.readKey = func(string) (query.View, error) {
+		return query.View{Record: w.state.record, Now: w.clusterNow()}, nil
+	}
 	w.queues.open(1)
 	for i := range clients {
 		w.clients = append(w.clients, &simClient{name: string(rune('a' + i))})
@@ -103,7 +123,7 @@ func newQueueSim(t rapid.TB, clients int) *queueSim {
 	return w
 }
 
-func (w *queueSim) reading() lease.Instant { return lease.Instant(time.Hour + w.now - w.lag) }
+func (w *queueSim) clusterNow() lease.Instant { return lease.Instant(time.Hour + w.now - w.lag) }
 
 // newAttempt starts another acquire, with a new request ID.
 func (w *queueSim) newAttempt(c *simClient) {
@@ -133,10 +153,11 @@ func (w *queueSim) deliver(call *simPoll) {
 	if err != nil {
 		w.t.Fatalf("join: %v", err)
 	}
-	call.p = p
+	call.joined = p
 	call.end = w.now + simWait
 	for _, o := range w.calls {
-		if o != call && o.p != nil && o.id == call.id && o.waited <= call.waited {
+		sameAttempt := o != call && o.id == call.id
+		if sameAttempt && o.joined != nil && o.waited <= call.waited {
 			o.replaced = true
 		}
 	}
@@ -146,7 +167,7 @@ func (w *queueSim) deliver(call *simPoll) {
 // leave ends the call of a poll that has arrived.
 func (w *queueSim) leave(call *simPoll) {
 	call.cancel()
-	w.queues.pollCanceled(call.p, context.Canceled)
+	w.queues.pollCanceled(call.joined, context.Canceled)
 	w.collect()
 }
 
@@ -155,9 +176,9 @@ func (w *queueSim) advance(d time.Duration) {
 	for ; d > 0; d -= time.Millisecond {
 		w.now += time.Millisecond
 		for _, call := range w.calls {
-			if call.p != nil && !call.timedOut && w.now >= call.end {
+			if call.joined != nil && !call.timedOut && w.now >= call.end {
 				call.timedOut = true
-				w.queues.pollExpired(call.p)
+				w.queues.pollExpired(call.joined)
 			}
 		}
 		w.queues.checkDeadlines()
@@ -198,7 +219,7 @@ func (w *queueSim) appendEntry() {
 	}
 	if len(items) > 0 {
 		w.number++
-		w.entries = append(w.entries, &simEntry{number: w.number, items: items, stamp: w.reading(), at: w.now})
+		w.entries = append(w.entries, &simEntry{number: w.number, items: items, stamp: w.clusterNow(), at: w.now})
 	}
 	w.collect()
 }
@@ -206,13 +227,13 @@ func (w *queueSim) appendEntry() {
 // commit applies the first entry that is not applied yet.
 func (w *queueSim) commit() {
 	for _, e := range w.entries {
-		if e.decided {
+		if e.committed {
 			continue
 		}
 		for _, it := range e.items {
 			e.outcomes = append(e.outcomes, w.apply(it.mutation, e))
 		}
-		e.decided = true
+		e.committed = true
 		return
 	}
 }
@@ -221,7 +242,7 @@ func (w *queueSim) commit() {
 func (w *queueSim) finishEntry(e *simEntry) {
 	w.entries = slices.DeleteFunc(w.entries, func(o *simEntry) bool { return o == e })
 	for i, it := range e.items {
-		if !e.decided {
+		if !e.committed {
 			it.finish(lease.Outcome{Err: lease.ErrOutcomeUnknown})
 			continue
 		}
@@ -233,29 +254,30 @@ func (w *queueSim) finishEntry(e *simEntry) {
 
 // apply models the state machine for acquires and releases.
 func (w *queueSim) apply(m *lease.Mutation, e *simEntry) lease.Outcome {
-	b := &w.state
-	expired := b.record.ExpiredAt(e.stamp)
-	result := lease.Result{Record: b.record, Now: e.stamp, Remaining: b.record.RemainingAt(e.stamp)}
+	state := &w.state
+	expired := state.record.ExpiredAt(e.stamp)
+	result := lease.Result{Record: state.record, Now: e.stamp, Remaining: state.record.RemainingAt(e.stamp)}
+	repeatsLatestGrant := m.RequestID != "" && m.RequestID == state.id
 	switch {
-	case m.Op == lease.OpRelease && (b.record.Owner != m.Owner || b.record.Epoch != m.Epoch):
-		return lease.Outcome{Err: &lease.LostError{Record: b.record, Remaining: result.Remaining}}
+	case m.Op == lease.OpRelease && (state.record.Owner != m.Owner || state.record.Epoch != m.Epoch):
+		return lease.Outcome{Err: &lease.LostError{Record: state.record, Remaining: result.Remaining}}
 	case m.Op == lease.OpRelease && !expired:
-		w.end(b.record.Epoch, e.at)
-		b.record.LeaseUntil = e.stamp
-		return lease.Outcome{Result: lease.Result{Record: b.record, Now: e.stamp, Changed: true}}
-	case m.Op == lease.OpRelease, m.RequestID != "" && m.RequestID == b.id && !expired: // a retry, which changes nothing
+		w.end(state.record.Epoch, e.at)
+		state.record.LeaseUntil = e.stamp
+		return lease.Outcome{Result: lease.Result{Record: state.record, Now: e.stamp, Changed: true}}
+	case m.Op == lease.OpRelease, repeatsLatestGrant && !expired: // a retry, which changes nothing
 		return lease.Outcome{Result: result}
-	case b.granted[m.RequestID]: // the retry of an acquire whose lease has ended
-		return lease.Outcome{Err: &lease.LostError{Record: b.record, Remaining: result.Remaining}}
+	case state.granted[m.RequestID]: // the retry of an acquire whose lease has ended
+		return lease.Outcome{Err: &lease.LostError{Record: state.record, Remaining: result.Remaining}}
 	case !expired:
-		return lease.Outcome{Err: &lease.HeldError{Record: b.record, Remaining: result.Remaining}}
+		return lease.Outcome{Err: &lease.HeldError{Record: state.record, Remaining: result.Remaining}}
 	}
-	w.end(b.record.Epoch, e.at)
-	b.record = lease.Record{Key: "k", Owner: m.Owner, Epoch: b.record.Epoch + 1, LeaseUntil: e.stamp.Add(m.TTL)}
-	b.id = m.RequestID
-	b.granted[b.id] = b.id != ""
+	w.end(state.record.Epoch, e.at)
+	state.record = lease.Record{Key: "k", Owner: m.Owner, Epoch: state.record.Epoch + 1, LeaseUntil: e.stamp.Add(m.TTL)}
+	state.id = m.RequestID
+	state.granted[state.id] = state.id != ""
 	w.grants = append(w.grants, m.Owner)
-	return lease.Outcome{Result: lease.Result{Record: b.record, Now: e.stamp, Remaining: m.TTL, Changed: true}}
+	return lease.Outcome{Result: lease.Result{Record: state.record, Now: e.stamp, Remaining: m.TTL, Changed: true}}
 }
 
 // end records when the lease of an epoch ended, if it had not ended before.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -51,18 +52,19 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 func TestPollTimeoutReportsPosition(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		began := time.Now()
-		a := l.poll("a", 2*time.Second, 0)
-		b := l.poll("b", time.Second, 0)
+		a := l.poll("a", 2*time.Second, noPriorWait)
+		b := l.poll("b", time.Second, noPriorWait)
 		b.wantPosition(t, "b", 2)
 		if took := time.Since(began); took != time.Second {
 			t.Errorf("poll of b returned after %v, want 1s", took)
 		}
-		b = l.poll("b", 4*time.Second, 0) // in time to keep its position
+		b = l.poll("b", 4*time.Second, noPriorWait) // in time to keep its position
 		a.wantPosition(t, "a", 1)
 		time.Sleep(3 * time.Second) // a loses its position
 		b.wantPosition(t, "b", 1)
-		if b, err := l.do(acquire("k", "c", heldTTL)); lease.CodeOf(err) != lease.CodeHeld || err.(*lease.HeldError).QueuePosition != 0 {
-			t.Errorf("plain acquire = %v, %v; want a HeldError without a queue position", b, err)
+		result, err := l.do(acquire("k", "c", heldTTL))
+		if lease.CodeOf(err) != lease.CodeHeld || err.(*lease.HeldError).QueuePosition != 0 {
+			t.Errorf("plain acquire = %v, %v; want a HeldError without a queue position", result, err)
 		}
 	})
 }
@@ -71,7 +73,7 @@ func TestPollTimeoutReportsPosition(t *testing.T) {
 func TestHandoffAtExpiry(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		end := time.Now().Add(heldTTL)
-		gone := l.poll("gone", time.Second, 0)
+		gone := l.poll("gone", time.Second, noPriorWait)
 		gone.wantPosition(t, "gone", 1)
 		time.Sleep(heldTTL - 6*time.Second)
 		away := l.poll("away", time.Second, time.Minute)
@@ -101,11 +103,17 @@ func TestRenewalKeepsWaitersWaiting(t *testing.T) {
 func TestWaitReportsAttributesAfterRenewal(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
 		l.mustDo(t, release("holder", 1))
-		l.mustDo(t, lease.AcquireRequest{Key: "k", Owner: "holder", TTL: heldTTL, Attributes: map[string]string{"addr": "x"}}.Mutation())
-		standby := l.poll("standby", 2*time.Second, 0)
+		l.mustDo(t, lease.AcquireRequest{
+			Key:        "k",
+			Owner:      "holder",
+			TTL:        heldTTL,
+			Attributes: map[string]string{"addr": "x"},
+		}.Mutation())
+		standby := l.poll("standby", 2*time.Second, noPriorWait)
 		time.Sleep(time.Second)
 		l.mustDo(t, lease.RenewRequest{Key: "k", Owner: "holder", Epoch: 2, TTL: heldTTL}.Mutation())
-		if held, ok := errors.AsType[*lease.HeldError]((<-standby.result).err); !ok || held.Record.Attributes["addr"] != "x" {
+		held, ok := errors.AsType[*lease.HeldError]((<-standby.result).err)
+		if !ok || held.Record.Attributes["addr"] != "x" {
 			t.Errorf("Wait() = %#v, want a HeldError with the attribute addr", held)
 		}
 	})
@@ -116,7 +124,7 @@ func TestWaitReportsAttributesAfterRenewal(t *testing.T) {
 func TestWaitersWithoutAPollAreSkipped(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		a := l.poll("a", longPoll, noPriorWait)
-		b := l.poll("b", time.Second, 0)
+		b := l.poll("b", time.Second, noPriorWait)
 		d := l.poll("d", longPoll, noPriorWait)
 		a.cancel()
 		if got := <-a.result; !errors.Is(got.err, lease.ErrUnavailable) {
@@ -182,7 +190,8 @@ func TestPlainAcquireDoesNotOvertakeAtExpiry(t *testing.T) {
 			go func() {
 				for time.Since(end) < 50*time.Millisecond {
 					if _, err := l.do(acquire("k", fmt.Sprint("plain", i), heldTTL)); err == nil {
-						t.Errorf("plain acquire %d succeeded %v after expiry, want the waiter to get the key", i, time.Since(end))
+						t.Errorf("plain acquire %d succeeded %v after expiry, want the waiter to get the key",
+							i, time.Since(end))
 					}
 					time.Sleep(137 * time.Microsecond)
 				}
@@ -215,12 +224,14 @@ func TestWaitQueuesEndWithTheLeadership(t *testing.T) {
 		}
 		next := c.leader(l)
 		c.heal()
-		b, a = next.poll("b", longPoll, time.Second), next.poll("a", longPoll, 2*time.Second)
+		b = next.poll("b", longPoll, time.Second)
+		a = next.poll("a", longPoll, 2*time.Second)
 		next.mustDo(t, release("holder", 1))
 		a.granted(t, "a", 2)
 		b.pending(t, "b")
 		b.cancel()
-		if _, err := l.Wait(context.Background(), lease.Poll{Mutation: acquire("k", "x", heldTTL), Wait: time.Second}); !errors.Is(err, lease.ErrUnavailable) {
+		_, err := l.Wait(context.Background(), lease.Poll{Mutation: acquire("k", "x", heldTTL), Wait: time.Second})
+		if !errors.Is(err, lease.ErrUnavailable) {
 			t.Errorf("Wait() on the old leader = %v, want ErrUnavailable", err)
 		}
 	})
@@ -235,7 +246,8 @@ func TestStoppingEndsWaits(t *testing.T) {
 		began := time.Now()
 		c.close()
 		if got := <-a.result; !errors.Is(got.err, lease.ErrUnavailable) || time.Since(began) > time.Second {
-			t.Errorf("Wait() returned %v after Close with %v, want ErrUnavailable within 1s", time.Since(began), got.err)
+			t.Errorf("Wait() returned %v after Close with %v, want ErrUnavailable within 1s",
+				time.Since(began), got.err)
 		}
 	})
 }
@@ -244,17 +256,15 @@ func TestStoppingEndsWaits(t *testing.T) {
 func TestHandoffCostsOneEntry(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		const n = 1000
-		order := make(chan string, n)
 		var waiters []waiting
 		for i := range n {
-			waiters = append(waiters, l.poll(fmt.Sprint(i), 10*time.Second, 0))
+			waiters = append(waiters, l.poll(fmt.Sprint(i), 10*time.Second, noPriorWait))
 		}
 		before := l.fsm.AppliedIndex()
 		l.mustDo(t, release("holder", 1))
 		for i, w := range waiters {
 			waiterName := fmt.Sprint(i)
 			w.granted(t, waiterName, uint64(i+2))
-			order <- waiterName
 			l.mustDo(t, release(waiterName, uint64(i+2)))
 		}
 		if used := l.fsm.AppliedIndex() - before; used > n+n/10 { // allows for ticks
@@ -273,17 +283,21 @@ func TestTooManyWaiters(t *testing.T) {
 		for i := range lease.MaxWaitersPerKey {
 			owner := fmt.Sprint(i)
 			go func() {
-				_, _ = l.Wait(ctx, lease.Poll{Mutation: lease.AcquireRequest{Key: "k", Owner: owner, TTL: heldTTL, RequestID: owner}.Mutation(), Wait: 10 * time.Second})
+				_, _ = l.Wait(ctx, lease.Poll{
+					Mutation: lease.AcquireRequest{Key: "k", Owner: owner, TTL: heldTTL, RequestID: owner}.Mutation(),
+					Wait:     10 * time.Second,
+				})
 			}()
 		}
 		synctest.Wait()
 		got := <-l.poll("one more", longPoll, noPriorWait).result
-		if exhausted, ok := errors.AsType[*lease.ExhaustedError](got.err); !ok || exhausted.Limit != lease.MaxWaitersPerKey || exhausted.Key != "k" {
+		exhausted, ok := errors.AsType[*lease.ExhaustedError](got.err)
+		if !ok || exhausted.Limit != lease.MaxWaitersPerKey || exhausted.Key != "k" {
 			t.Errorf("Wait() beyond the limit = %v, want an ExhaustedError for k with MaxWaitersPerKey", got.err)
 		}
 		cancel()
 		synctest.Wait()
-		another := l.poll("another", time.Second, 0)
+		another := l.poll("another", time.Second, noPriorWait)
 		another.wantPosition(t, "another", 1)
 	})
 }
@@ -295,7 +309,7 @@ func TestEntryWithWaitersIsNotTooLarge(t *testing.T) {
 		defer c.close()
 		l := c.leader()
 		const n = 300
-		large := map[string]string{"v": string(make([]byte, 0, lease.MaxAttributeBytes)) + fmt.Sprintf("%04000d", 0)}
+		large := map[string]string{"v": strings.Repeat("0", 4000)}
 		var releases []lease.Mutation
 		granted := make(chan error, n)
 		for i := range n {

@@ -227,7 +227,8 @@ func brokenSessions() map[string]brokenCase {
 }
 
 func brokenWaiting() map[string]brokenCase {
-	const inOrder, overtakes = "a release grants the key to waiters in FIFO order", "a non-waiting acquire does not overtake waiters"
+	const inOrder = "a release grants the key to waiters in FIFO order"
+	const overtakes = "a non-waiting acquire does not overtake waiters"
 	return map[string]brokenCase{
 		"PollsWithoutQueue": {
 			mustFail: []string{inOrder, overtakes, "a timed-out wait reports its queue position"},

@@ -7,6 +7,7 @@ import (
 	"iter"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/leasenode/leasenode/lease"
 )
@@ -265,7 +266,9 @@ func brokenWatchers() map[string]brokenWatcher {
 			mustPass: []string{resumes},
 		},
 		"lists with an old clock": {
-			wrap:     alterUpdates(func(_ lease.WatchRequest, u *lease.WatchUpdate) { u.Now = u.Now.Add(-1e9) }),
+			wrap: alterUpdates(func(_ lease.WatchRequest, u *lease.WatchUpdate) {
+				u.Now = u.Now.Add(-time.Second)
+			}),
 			mustFail: []string{listsState},
 			mustPass: []string{resumes},
 		},
@@ -651,7 +654,7 @@ func losesTheLastListed(_ lease.WatchRequest, u *lease.WatchUpdate) {
 func listsStaleRecords(_ lease.WatchRequest, u *lease.WatchUpdate) {
 	u.Records = slices.Clone(u.Records)
 	for i := range u.Records {
-		u.Records[i].LeaseUntil = u.Records[i].LeaseUntil.Add(-1e6)
+		u.Records[i].LeaseUntil = u.Records[i].LeaseUntil.Add(-time.Millisecond)
 	}
 }
 

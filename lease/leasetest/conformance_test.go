@@ -69,7 +69,10 @@ func TestFaultyWithoutAFaultConforms(t *testing.T) {
 func TestRunFailsEveryCheckOnUnavailableStore(t *testing.T) {
 	faulty := leasetest.NewFaulty(leasetest.NewMemory(newClock()))
 	faulty.Partition()
-	failures := leasetest.Run(t.Context(), leasetest.Subject{Store: faulty, Advance: func(context.Context, time.Duration) error { return nil }})
+	failures := leasetest.Run(t.Context(), leasetest.Subject{
+		Store:   faulty,
+		Advance: func(context.Context, time.Duration) error { return nil },
+	})
 	if len(failures) != len(leasetest.Checks()) {
 		t.Errorf("%d checks failed, want %d", len(failures), len(leasetest.Checks()))
 	}
@@ -264,7 +267,9 @@ func TestBrokenWatchersFail(t *testing.T) {
 	caught := map[string]bool{}
 	for name, c := range brokenWatchers() {
 		t.Run(name, func(t *testing.T) {
-			failed := failuresIn(t, func(t *testing.T) []leasetest.Failure { return leasetest.RunWatch(t.Context(), watchSubject(c.wrap)) })
+			failed := failuresIn(t, func(t *testing.T) []leasetest.Failure {
+				return leasetest.RunWatch(t.Context(), watchSubject(c.wrap))
+			})
 			checkFailed(t, failed, c.mustFail, c.mustPass)
 			maps.Copy(caught, failed)
 		})

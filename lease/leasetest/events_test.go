@@ -33,9 +33,10 @@ func TestMemoryEventsAreBounded(t *testing.T) {
 	if !ok || compacted.After != start || compacted.Oldest != after {
 		t.Errorf("Watch(After: start) = %v, want a CompactedError with oldest position %v", err, after)
 	}
-	if u, err := firstUpdate(t, store, lease.WatchRequest{After: after}); err != nil || len(u.Events) != 1 || u.Events[0].Record.Key != "10" {
-		t.Errorf("Watch(After: oldest) = %+v, %v; want the event of key 10", u, err)
-	}
+	u, err := firstUpdate(t, store, lease.WatchRequest{After: after})
+	require.NoError(t, err)
+	require.Len(t, u.Events, 1)
+	require.Equal(t, "10", u.Events[0].Record.Key)
 }
 
 // The latest entry is retained in full, so that a caught-up watcher can resume.
@@ -49,9 +50,10 @@ func TestMemoryRetainsOversizedLatestEntry(t *testing.T) {
 	before := position(t, store)
 	clock.Advance(time.Minute)
 	u, err := firstUpdate(t, store, lease.WatchRequest{After: before})
-	if err != nil || len(u.Events) != numLeases || u.Position.Index != u.Events[0].Index || u.Events[numLeases-1].Index != u.Events[0].Index {
-		t.Fatalf("Watch() = %d events up to %v, %v; want all expiries in one entry", len(u.Events), u.Position, err)
-	}
+	require.NoError(t, err)
+	require.Len(t, u.Events, numLeases)
+	require.Equal(t, u.Position.Index, u.Events[0].Index, "entry of the first expiry")
+	require.Equal(t, u.Position.Index, u.Events[numLeases-1].Index, "entry of the last expiry")
 	if !slices.IsSortedFunc(u.Events, func(a, b lease.Event) int { return int(a.Record.LeaseUntil - b.Record.LeaseUntil) }) {
 		t.Error("events are not sorted by expiry time")
 	}
@@ -137,7 +139,8 @@ func TestMemoryWatchResumesAfterCompact(t *testing.T) {
 		}
 	}
 	store.Compact()
-	if u, err := firstUpdate(t, store, lease.WatchRequest{After: at}); err != nil || len(u.Events) > 0 || u.Position.Index <= at.Index {
+	u, err := firstUpdate(t, store, lease.WatchRequest{After: at})
+	if err != nil || len(u.Events) > 0 || u.Position.Index <= at.Index {
 		t.Errorf("Watch() = %+v, %v; want a later position and no events", u, err)
 	}
 }
@@ -154,7 +157,12 @@ func TestMemoryWatchRejectsForeignPosition(t *testing.T) {
 func TestMemoryWatchReturnsCopies(t *testing.T) {
 	store := leasetest.NewMemory(newClock())
 	at := position(t, store)
-	_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Attributes: map[string]string{"a": "1"}})
+	_, err := store.Acquire(t.Context(), lease.AcquireRequest{
+		Key:        "k",
+		Owner:      "o",
+		TTL:        time.Minute,
+		Attributes: map[string]string{"a": "1"},
+	})
 	require.NoError(t, err)
 	for _, req := range []lease.WatchRequest{{After: at}, {Sync: true}} {
 		u, err := firstUpdate(t, store, req)
@@ -192,7 +200,11 @@ func TestMemoryWatchWithConcurrentWriters(t *testing.T) {
 		wg.Go(func() {
 			for round := range rounds {
 				key := fmt.Sprint((writer*31 + round) % keys)
-				contend(t, store, lease.AcquireRequest{Key: key, Owner: fmt.Sprint(writer), TTL: time.Second * time.Duration(1+round%3)})
+				contend(t, store, lease.AcquireRequest{
+					Key:   key,
+					Owner: fmt.Sprint(writer),
+					TTL:   time.Second * time.Duration(1+round%3),
+				})
 				clock.Advance(10 * time.Millisecond)
 			}
 		})

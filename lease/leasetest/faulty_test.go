@@ -130,7 +130,8 @@ func TestFaultyFailAllLastsUntilReplaced(t *testing.T) {
 	}
 	faulty.FailAll(leasetest.Renew, leasetest.Fault{})
 	acquire(t, faulty, "other")
-	if _, err := faulty.Renew(t.Context(), lease.RenewRequest{Key: "other", Owner: "o", Epoch: 1, TTL: time.Minute}); err != nil {
+	_, err := faulty.Renew(t.Context(), lease.RenewRequest{Key: "other", Owner: "o", Epoch: 1, TTL: time.Minute})
+	if err != nil {
 		t.Errorf("Renew() after clearing the fault = %v, want nil", err)
 	}
 	if calls := faulty.Calls(leasetest.Renew); calls != 4 {
@@ -182,10 +183,26 @@ func TestFaultyDelayHonorsContext(t *testing.T) {
 		want  error
 		epoch uint64
 	}{
-		"before the effect":        {leasetest.Fault{DelayBefore: time.Hour}, lease.ErrUnavailable, 0},
-		"before an injected error": {leasetest.Fault{DelayBefore: time.Hour, Err: errors.New("injected")}, lease.ErrUnavailable, 0},
-		"after the effect":         {leasetest.Fault{DelayAfter: time.Hour}, lease.ErrOutcomeUnknown, 1},
-		"no response":              {leasetest.Fault{DelayAfter: math.MaxInt64}, lease.ErrOutcomeUnknown, 1},
+		"before the effect": {
+			fault: leasetest.Fault{DelayBefore: time.Hour},
+			want:  lease.ErrUnavailable,
+			epoch: 0,
+		},
+		"before an injected error": {
+			fault: leasetest.Fault{DelayBefore: time.Hour, Err: errors.New("injected")},
+			want:  lease.ErrUnavailable,
+			epoch: 0,
+		},
+		"after the effect": {
+			fault: leasetest.Fault{DelayAfter: time.Hour},
+			want:  lease.ErrOutcomeUnknown,
+			epoch: 1,
+		},
+		"no response": {
+			fault: leasetest.Fault{DelayAfter: math.MaxInt64},
+			want:  lease.ErrOutcomeUnknown,
+			epoch: 1,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
@@ -215,8 +232,16 @@ func TestFaultyPartitionFailsInFlightCall(t *testing.T) {
 		want  error
 		epoch uint64
 	}{
-		"before the effect": {leasetest.Fault{DelayBefore: time.Minute}, lease.ErrUnavailable, 0},
-		"after the effect":  {leasetest.Fault{DelayAfter: time.Minute}, lease.ErrOutcomeUnknown, 1},
+		"before the effect": {
+			fault: leasetest.Fault{DelayBefore: time.Minute},
+			want:  lease.ErrUnavailable,
+			epoch: 0,
+		},
+		"after the effect": {
+			fault: leasetest.Fault{DelayAfter: time.Minute},
+			want:  lease.ErrOutcomeUnknown,
+			epoch: 1,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
@@ -249,7 +274,8 @@ func TestFaultyAfterAcquire(t *testing.T) {
 		seen = append(seen, result.Record.Epoch, epochOf(t, faulty, "k"))
 	})
 	acquire(t, faulty, "k")
-	if _, err := faulty.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute}); lease.CodeOf(err) != lease.CodeHeld {
+	_, err := faulty.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
+	if lease.CodeOf(err) != lease.CodeHeld {
 		t.Errorf("second Acquire() = %v, want LEASE_HELD", err)
 	}
 	faulty.AfterAcquire(nil)
@@ -284,7 +310,8 @@ func TestFaultyAppliesRenewalFaultsToSessions(t *testing.T) {
 		faulty.FailNext(method, leasetest.Fault{LoseResponse: true})
 		faulty.FailAll(method, leasetest.Fault{Err: lease.ErrUnavailable})
 		for _, want := range []error{lease.ErrOutcomeUnknown, lease.ErrUnavailable} {
-			if _, err := faulty.RenewSession(t.Context(), lease.RenewSessionRequest{Session: 1, Owner: "o"}); !errors.Is(err, want) {
+			_, err := faulty.RenewSession(t.Context(), lease.RenewSessionRequest{Session: 1, Owner: "o"})
+			if !errors.Is(err, want) {
 				t.Errorf("RenewSession() with a fault for %s = %v, want %v", method, err, want)
 			}
 		}

@@ -65,7 +65,12 @@ func callAll(ctx context.Context, s lease.Store) map[leasetest.Method]error {
 	errs := map[leasetest.Method]error{}
 	_, errs[leasetest.Acquire] = s.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Second})
 	_, errs[leasetest.Renew] = s.Renew(ctx, lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second})
-	_, errs[leasetest.BatchRenew] = s.BatchRenew(ctx, []lease.RenewRequest{{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second}})
+	_, errs[leasetest.BatchRenew] = s.BatchRenew(ctx, []lease.RenewRequest{{
+		Key:   "k",
+		Owner: "o",
+		Epoch: 1,
+		TTL:   time.Second,
+	}})
 	_, errs[leasetest.OpenSession] = s.OpenSession(ctx, lease.OpenSessionRequest{Owner: "o", TTL: time.Second})
 	_, errs[leasetest.RenewSession] = s.RenewSession(ctx, lease.RenewSessionRequest{Session: 1, Owner: "o"})
 	_, errs[leasetest.Forget] = s.Forget(ctx, lease.ForgetRequest{Key: "k", Owner: "o", Epoch: 1})
@@ -118,7 +123,11 @@ func TestMemoryHistoryTokenOutlivesItsEntry(t *testing.T) {
 	for range leasetest.RetainedGrants {
 		grant()
 	}
-	second, err := store.History(t.Context(), lease.HistoryRequest{Key: "k", PageSize: 1, PageToken: first.NextPageToken})
+	second, err := store.History(t.Context(), lease.HistoryRequest{
+		Key:       "k",
+		PageSize:  1,
+		PageToken: first.NextPageToken,
+	})
 	if err != nil || len(second.Entries) != 1 || second.Entries[0].Epoch != 3 {
 		t.Errorf("History() = %+v, %v; want the grant of epoch 3", second.Entries, err)
 	}
@@ -151,7 +160,12 @@ func TestMemoryGrantsEachEpochOnce(t *testing.T) {
 		wg.Go(func() {
 			for round := range rounds {
 				key := fmt.Sprint("k", round%keys)
-				result := contend(t, store, lease.AcquireRequest{Key: key, Owner: fmt.Sprint("o", owner), TTL: time.Second, RequestID: fmt.Sprint(round)})
+				result := contend(t, store, lease.AcquireRequest{
+					Key:       key,
+					Owner:     fmt.Sprint("o", owner),
+					TTL:       time.Second,
+					RequestID: fmt.Sprint(round),
+				})
 				clock.Advance(50 * time.Millisecond)
 				if result.Record.Epoch > 0 {
 					mu.Lock()

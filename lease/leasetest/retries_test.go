@@ -61,6 +61,9 @@ func (s *retryingStore) Forget(ctx context.Context, req lease.ForgetRequest) (le
 	return withRetry(s, func() (lease.Result, error) { return s.Store.Forget(ctx, req) })
 }
 
+// The values of Subject.Retries.
+const tolerateRetries, forbidRetries = true, false
+
 // runWithRetries runs a check against a store that retries the mutations selected by lost.
 func runWithRetries(t *testing.T, check leasetest.Check, retries bool, lost func(mutation int) bool) (err error) {
 	t.Helper()
@@ -93,10 +96,10 @@ func TestChecksTolerateRetries(t *testing.T) {
 		seen := false
 		for n := 1; n <= testsize.Pick(12, 5); n++ {
 			nth := func(mutation int) bool { return mutation == n }
-			if err := runWithRetries(t, check, true, nth); err != nil {
+			if err := runWithRetries(t, check, tolerateRetries, nth); err != nil {
 				t.Errorf("%s: got an error when mutation %d was retried: %v", check.Name, n, err)
 			}
-			seen = seen || runWithRetries(t, check, false, nth) != nil
+			seen = seen || runWithRetries(t, check, forbidRetries, nth) != nil
 		}
 		if !seen && slices.Contains(retrySensitive, check.Name) {
 			t.Errorf("%s: passed without Subject.Retries, want a failure", check.Name)
@@ -107,17 +110,25 @@ func TestChecksTolerateRetries(t *testing.T) {
 // A hedge can be applied after its call has returned and the clock has advanced.
 func TestChecksTolerateLateDuplicateRenewal(t *testing.T) {
 	checks := leasetest.Checks()
-	check := checks[slices.IndexFunc(checks, func(c leasetest.Check) bool { return c.Name == "a batch has at most 1000 renewals" })]
+	check := checks[slices.IndexFunc(checks, func(c leasetest.Check) bool {
+		return c.Name == "a batch has at most 1000 renewals"
+	})]
 	for _, retries := range []bool{true, false} {
 		bubble.Test(t, func(t *testing.T) {
 			s := subject(healthy)
 			inner, duplicated := s.Store, false
-			s.Retries, s.Store = retries, leasetest.Override{
+			s.Retries = retries
+			s.Store = leasetest.Override{
 				Store: inner,
 				OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
 					if !duplicated {
 						duplicated = true
-						_, _ = inner.Renew(ctx, lease.RenewRequest{Key: req.Key, Owner: "a", Epoch: 1, TTL: 10 * time.Second})
+						_, _ = inner.Renew(ctx, lease.RenewRequest{
+							Key:   req.Key,
+							Owner: "a",
+							Epoch: 1,
+							TTL:   10 * time.Second,
+						})
 					}
 					return inner.Get(ctx, req)
 				},
@@ -133,7 +144,8 @@ func TestChecksTolerateLateDuplicateRenewal(t *testing.T) {
 func TestChecksFailIfEveryCallIsRetried(t *testing.T) {
 	for _, check := range slices.Concat(leasetest.Checks(), leasetest.WatchChecks()) {
 		always := func(int) bool { return true }
-		if err := runWithRetries(t, check, true, always); err == nil && slices.Contains(retrySensitive, check.Name) {
+		err := runWithRetries(t, check, tolerateRetries, always)
+		if err == nil && slices.Contains(retrySensitive, check.Name) {
 			t.Errorf("%s: passed, want a failure", check.Name)
 		}
 	}
@@ -151,7 +163,8 @@ func TestChecksDoNotMaskFaultsWithRetries(t *testing.T) {
 				faultInjected := false
 				inner := s.Store
 				s.Retries = true
-				s.Store = &retryingStore{lost: func(mutation int) bool { return mutation == retried }, Store: leasetest.Override{
+				lost := func(mutation int) bool { return mutation == retried }
+				s.Store = &retryingStore{lost: lost, Store: leasetest.Override{
 					Store: inner,
 					OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
 						result, err := inner.Get(ctx, req)

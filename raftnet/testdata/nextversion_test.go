@@ -74,7 +74,10 @@ func useNextVersion(m *member) map[string]error {
 	settings := fsm.DefaultSettings()
 	settings.EntryVersion = fsm.EntryVersion
 	errs := map[string]error{}
-	_, errs["restore"] = m.Restore(ctx, fsm.EncodeRestoreStep(fsm.RestoreStep{ID: "r", Begin: &fsm.RestoreBegin{BaseEpoch: 1, Settings: settings}}))
+	_, errs["restore"] = m.Restore(ctx, fsm.EncodeRestoreStep(fsm.RestoreStep{
+		ID:    "r",
+		Begin: &fsm.RestoreBegin{BaseEpoch: 1, Settings: settings},
+	}))
 	_, errs["setting"] = m.ChangeSettings(ctx, map[string]uint64{"retire-after-ms": 0})
 	_, errs["evict"] = m.Propose(ctx, []lease.Mutation{{Op: lease.OpEvict, Key: "k", Epoch: 1, Mode: lease.EvictNow}})
 	return errs

@@ -136,7 +136,7 @@ func malformed() map[string]historyEdit {
 
 // malformedMarks adds an invalid field to, or removes a required field from, each kind of watch entry.
 func malformedMarks() map[string]historyEdit {
-	lines := map[string]int{"began": 0, "reset": 1, "event": 2, "reached": 10}
+	lines := map[string]int{"began": beganLine, "reset": resetLine, "reached": reachedLine}
 	extraFields := map[string]func(*history.Watched){
 		"a key":    func(w *history.Watched) { w.Key = "k" },
 		"an owner": func(w *history.Watched) { w.Owner = "a" },
@@ -175,20 +175,20 @@ func malformedMarks() map[string]historyEdit {
 	}
 	for mark, line := range lines {
 		for what, add := range extraFields {
-			if mark != "event" {
-				cases[mark+" with "+what] = watchLine(line, add)
-			}
+			cases[mark+" with "+what] = watchLine(line, add)
 		}
 	}
 	return cases
 }
 
-// The first entries of the first watcher.
+// Entries of the first watcher.
 const (
 	beganLine = iota
 	resetLine
 	acquiredLine
 	renewedLine
+
+	reachedLine = 10
 )
 
 // watchLine edits entry i of the first watcher.
@@ -276,13 +276,21 @@ func TestLocalViewMayLastUntilExpiry(t *testing.T) {
 		"until the clock is seen past the expiry": all(heldAtTheEnd, lateClockReading, func(r *history.Run) {
 			r.LocalViews[viewOfB].Until = 1710 * ms
 		}),
-		"with incomplete events": all(heldAtTheEnd, func(r *history.Run) { r.LocalViews[viewOfB].Until = 9 * time.Second },
+		"with incomplete events": all(heldAtTheEnd,
+			func(r *history.Run) { r.LocalViews[viewOfB].Until = 9 * time.Second },
 			watch(bothWatchers, func(all []history.Watched) []history.Watched {
 				i := eventIndex(all, lease.Acquired, 2)
 				return []history.Watched{
 					{Mark: history.WatchBegan},
 					{Mark: history.WatchReset, Index: 15, At: at(605 * ms)},
-					{Mark: history.WatchListed, Key: "k", Owner: "b", Epoch: 2, LeaseUntil: all[i].LeaseUntil, Floor: 1},
+					{
+						Mark:       history.WatchListed,
+						Key:        "k",
+						Owner:      "b",
+						Epoch:      2,
+						LeaseUntil: all[i].LeaseUntil,
+						Floor:      1,
+					},
 				}
 			})),
 		"until the release is observed":    func(r *history.Run) { r.LocalViews[firstViewOfA].Until = 515 * ms },

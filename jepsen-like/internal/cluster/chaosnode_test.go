@@ -43,7 +43,8 @@ func TestChaosnodeServesWithoutFaults(t *testing.T) {
 	if detail := s.awaitExit(leader); !strings.HasPrefix(detail, "exit code 0: ") {
 		t.Errorf("exit = %q, want code 0", detail)
 	}
-	if _, err := client.Renew(s.ctx(), lease.RenewRequest{Key: "k", Owner: "owner", Epoch: 1, TTL: time.Hour}); err != nil {
+	_, err := client.Renew(s.ctx(), lease.RenewRequest{Key: "k", Owner: "owner", Epoch: 1, TTL: time.Hour})
+	if err != nil {
 		t.Error(err)
 	}
 }
@@ -105,7 +106,8 @@ func TestDiskFailureStopsNode(t *testing.T) {
 	leader := s.awaitLeader()
 	require.NoError(t, s.SetDisk(leader, faults.DiskFailing))
 	s.acquire(s.client(s.Endpoints()...), "a")
-	if detail := s.awaitExit(leader); !strings.HasPrefix(detail, storageExit) || !strings.Contains(detail, "(injected)") {
+	detail := s.awaitExit(leader)
+	if !strings.HasPrefix(detail, storageExit) || !strings.Contains(detail, "(injected)") {
 		t.Errorf("exit = %q, want code 10 and the injected error", detail)
 	}
 	require.NoError(t, s.SetDisk(leader, faults.DiskHealthy))
@@ -119,7 +121,8 @@ func TestDiskReadOnlyStopsNode(t *testing.T) {
 	leader := s.awaitLeader()
 	require.NoError(t, s.SetDisk(leader, faults.DiskReadOnly))
 	s.acquire(s.client(s.Endpoints()...), "a")
-	if detail := s.awaitExit(leader); !strings.HasPrefix(detail, storageExit) || !strings.Contains(detail, "read-only") {
+	detail := s.awaitExit(leader)
+	if !strings.HasPrefix(detail, storageExit) || !strings.Contains(detail, "read-only") {
 		t.Errorf("exit = %q, want code 10 and a read-only error", detail)
 	}
 	require.NoError(t, s.SetDisk(leader, faults.DiskHealthy))
@@ -156,7 +159,8 @@ func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 		// Write no faster than the node applies. If it lagged, it would receive a snapshot first.
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 		defer cancel()
-		if got, err := direct.Get(ctx, lease.GetRequest{Key: key, Consistency: lease.Stale}); err == nil && got.Record.Epoch > 0 {
+		got, err := direct.Get(ctx, lease.GetRequest{Key: key, Consistency: lease.Stale})
+		if err == nil && got.Record.Epoch > 0 {
 			for range 8 { // fewer than the entries that the leader keeps after a snapshot
 				key = s.acquire(client, rand.Text()).Record.Key
 			}
@@ -169,7 +173,9 @@ func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 	for range 200 {
 		s.acquire(client, rand.Text())
 	}
-	isPeerSnapshot := func(e history.NodeEvent) bool { return e.Node != s.Names()[node] && e.What == faults.SnapshotTaken }
+	isPeerSnapshot := func(e history.NodeEvent) bool {
+		return e.Node != s.Names()[node] && e.What == faults.SnapshotTaken
+	}
 	peerSnapshots := func() int {
 		return len(slices.DeleteFunc(s.recorded(), func(e history.NodeEvent) bool { return !isPeerSnapshot(e) }))
 	}
@@ -196,7 +202,9 @@ func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 	earlierEvents := len(s.recorded())
 	s.eventually("the node takes snapshots again", func() bool {
 		s.acquire(client, rand.Text())
-		return slices.ContainsFunc(s.recorded()[earlierEvents:], func(e history.NodeEvent) bool { return e.Node == s.Names()[node] && e.What == faults.SnapshotTaken })
+		return slices.ContainsFunc(s.recorded()[earlierEvents:], func(e history.NodeEvent) bool {
+			return e.Node == s.Names()[node] && e.What == faults.SnapshotTaken
+		})
 	})
 	if slices.Contains(s.eventKinds(node), "exited") {
 		t.Errorf("events = %v, want no exit", s.eventKinds(node))

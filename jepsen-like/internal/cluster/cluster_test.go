@@ -58,7 +58,8 @@ func TestTerminate(t *testing.T) {
 	require.NoError(t, s.Start(leader)) // waits for the previous process to exit
 	s.awaitReady()
 	assert.Equal(t, []string{"started", "exited", "started"}, s.eventKinds(leader))
-	if detail := s.awaitExit(leader); !strings.HasPrefix(detail, "exit code 0: ") || !strings.Contains(detail, "stopped") {
+	detail := s.awaitExit(leader)
+	if !strings.HasPrefix(detail, "exit code 0: ") || !strings.Contains(detail, "stopped") {
 		t.Errorf("exit = %q, want a clean shutdown", detail)
 	}
 }
@@ -167,7 +168,10 @@ func TestNodesExitWithHarness(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("requires /proc")
 	}
-	for program, binary := range map[cluster.Program]string{cluster.Leasenode: binaries.Leasenode(t), cluster.Chaosnode: binaries.Chaosnode(t)} {
+	for program, binary := range map[cluster.Program]string{
+		cluster.Leasenode: binaries.Leasenode(t),
+		cluster.Chaosnode: binaries.Chaosnode(t),
+	} {
 		t.Run(string(program), func(t *testing.T) {
 			harness := exec.Command(os.Args[0], binary, string(program))
 			harness.Env = append(os.Environ(), harnessEnv+"="+t.TempDir())
@@ -206,10 +210,21 @@ func TestOpenRejectsInvalidConfig(t *testing.T) {
 	for name, cfg := range map[string]cluster.Config{
 		"an even number of nodes": {Dir: t.TempDir(), Nodes: 2, Program: cluster.Leasenode, Binary: leasenode},
 		"an unknown program":      {Dir: t.TempDir(), Nodes: 1, Program: "etcd", Binary: leasenode},
-		"a broken real node":      {Dir: t.TempDir(), Nodes: 1, Program: cluster.Leasenode, Binary: leasenode, Broken: "x"},
-		"no directory":            {Nodes: 1, Program: cluster.Leasenode, Binary: leasenode},
-		"existing node data":      {Dir: dir, Nodes: 1, Program: cluster.Leasenode, Binary: leasenode},
-		"a missing binary":        {Dir: t.TempDir(), Nodes: 1, Program: cluster.Leasenode, Binary: filepath.Join(dir, "none")},
+		"a broken real node": {
+			Dir:     t.TempDir(),
+			Nodes:   1,
+			Program: cluster.Leasenode,
+			Binary:  leasenode,
+			Broken:  "x",
+		},
+		"no directory":       {Nodes: 1, Program: cluster.Leasenode, Binary: leasenode},
+		"existing node data": {Dir: dir, Nodes: 1, Program: cluster.Leasenode, Binary: leasenode},
+		"a missing binary": {
+			Dir:     t.TempDir(),
+			Nodes:   1,
+			Program: cluster.Leasenode,
+			Binary:  filepath.Join(dir, "none"),
+		},
 	} {
 		if c, err := cluster.Open(t.Context(), cfg); err == nil {
 			t.Errorf("Open succeeded with %s", name)

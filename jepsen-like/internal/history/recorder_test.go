@@ -19,26 +19,103 @@ import (
 
 // fullRun returns a run with every field set.
 func fullRun() history.Run {
-	record := lease.Record{Key: "a\"<b>", Owner: "o\u2028", Epoch: 3, LeaseUntil: 1_700_000_000_123_456_789, ForgottenAtEpoch: 2, Evicted: true, Attributes: map[string]string{"k": "v"}}
+	record := lease.Record{
+		Key:              "a\"<b>",
+		Owner:            "o\u2028",
+		Epoch:            3,
+		LeaseUntil:       1_700_000_000_123_456_789,
+		ForgottenAtEpoch: 2,
+		Evicted:          true,
+		Attributes:       map[string]string{"k": "v"},
+	}
 	return history.Run{
-		Info: history.Info{Name: "chaos", Seed: 7, Nodes: []string{"n1"}, Began: time.Unix(9, 0).UTC(), Length: time.Minute, Options: map[string]string{"faults": "all"}},
+		Info: history.Info{
+			Name:    "chaos",
+			Seed:    7,
+			Nodes:   []string{"n1"},
+			Began:   time.Unix(9, 0).UTC(),
+			Length:  time.Minute,
+			Options: map[string]string{"faults": "all"},
+		},
 		Ops: []history.Op{
-			{ID: 1, Client: "c1", Node: "n1", Kind: history.Acquire, Key: "a", Owner: "o", TTL: time.Second, RequestID: "r", Call: 1, Return: 2, Outcome: history.OK, Record: record, Now: 5, Remaining: 4, Changed: true},
-			{ID: 2, Client: "c1", Kind: history.Renew, Key: "a", Owner: "o", Epoch: 3, Call: 3, Return: 4, Outcome: history.Unknown, Error: "gone"},
-			{ID: 4, Client: "c1", Kind: history.Retire, Key: "a", Call: 7, Return: 8, Outcome: history.InUse, Error: "floor"},
-			{ID: 3, Client: "c1", Kind: history.Get, Key: "never", Call: 5, Return: 6, Outcome: history.OK, Record: lease.Record{Key: "never"}},
+			{
+				ID:        1,
+				Client:    "c1",
+				Node:      "n1",
+				Kind:      history.Acquire,
+				Key:       "a",
+				Owner:     "o",
+				TTL:       time.Second,
+				RequestID: "r",
+				Call:      1,
+				Return:    2,
+				Outcome:   history.OK,
+				Record:    record,
+				Now:       5,
+				Remaining: 4,
+				Changed:   true,
+			},
+			{
+				ID:      2,
+				Client:  "c1",
+				Kind:    history.Renew,
+				Key:     "a",
+				Owner:   "o",
+				Epoch:   3,
+				Call:    3,
+				Return:  4,
+				Outcome: history.Unknown,
+				Error:   "gone",
+			},
+			{
+				ID:      4,
+				Client:  "c1",
+				Kind:    history.Retire,
+				Key:     "a",
+				Call:    7,
+				Return:  8,
+				Outcome: history.InUse,
+				Error:   "floor",
+			},
+			{
+				ID:      3,
+				Client:  "c1",
+				Kind:    history.Get,
+				Key:     "never",
+				Call:    5,
+				Return:  6,
+				Outcome: history.OK,
+				Record:  lease.Record{Key: "never"},
+			},
 		},
 		LocalViews: []history.LocalView{{Holder: "h", Key: "a", Epoch: 3, From: 1, Until: 2}},
 		Writes:     []history.Write{{Seq: 1, Holder: "h", Key: "a", Token: 3, At: 1, Accepted: true}},
 		Faults:     []history.Fault{{Kind: "cut", Targets: []string{"n1"}, Detail: "d", From: 1, Until: 2}},
 		Events:     []history.NodeEvent{{Node: "n1", What: "exited", At: 3, Detail: "1: bye"}},
-		Stored:     []lease.HistoryEntry{{Index: 4, Op: lease.OpRelease, Key: "a", Owner: "o", Epoch: 3, At: 7, Wall: time.Unix(8, 1).UTC()}, {Index: 5, Op: lease.OpEvict, Key: "a", Owner: "o", Epoch: 3, By: "ops", At: 7}},
+		Stored: []lease.HistoryEntry{
+			{Index: 4, Op: lease.OpRelease, Key: "a", Owner: "o", Epoch: 3, At: 7, Wall: time.Unix(8, 1).UTC()},
+			{Index: 5, Op: lease.OpEvict, Key: "a", Owner: "o", Epoch: 3, By: "ops", At: 7},
+		},
 		Records:    []lease.Record{record},
 		Digests:    []history.Digest{{Node: "n1", Index: 4, Sum: "ff"}},
 		Recoveries: []history.Recovery{{Node: "n1", Healed: 3, Served: -1}},
 		Watched: []history.Watched{{
-			Watcher: "w", Seq: 1, Node: "n1", Mark: history.WatchEvent, Renewals: true, Event: "released", Key: "a", Owner: "o", Epoch: 3,
-			LeaseUntil: 7, Floor: 2, Evicted: true, Index: 4, At: 7, Error: "none", When: 9,
+			Watcher:    "w",
+			Seq:        1,
+			Node:       "n1",
+			Mark:       history.WatchEvent,
+			Renewals:   true,
+			Event:      "released",
+			Key:        "a",
+			Owner:      "o",
+			Epoch:      3,
+			LeaseUntil: 7,
+			Floor:      2,
+			Evicted:    true,
+			Index:      4,
+			At:         7,
+			Error:      "none",
+			When:       9,
 		}},
 	}
 }
@@ -111,7 +188,12 @@ func TestRecorderConcurrentUse(t *testing.T) {
 	for c := range 8 {
 		clients.Go(func() {
 			for range 50 {
-				recorder.AddOp(history.Op{ID: recorder.NextID(), Client: fmt.Sprint(c), Kind: history.Get, Outcome: history.OK})
+				recorder.AddOp(history.Op{
+					ID:      recorder.NextID(),
+					Client:  fmt.Sprint(c),
+					Kind:    history.Get,
+					Outcome: history.OK,
+				})
 			}
 		})
 	}
@@ -166,7 +248,8 @@ var _ io.Writer = failingWriter{}
 func TestReadRejectsUnknownEnumValues(t *testing.T) {
 	for _, op := range []string{`"kind":"get","outcome":"OK"`, `"kind":"steal","outcome":"ok"`} {
 		text := `{"op":{"id":7,"client":"c","key":"k","call":1,"return":2,` + op + `}}`
-		if _, err := history.Read(strings.NewReader(text)); err == nil || !strings.Contains(err.Error(), "operation 7") {
+		_, err := history.Read(strings.NewReader(text))
+		if err == nil || !strings.Contains(err.Error(), "operation 7") {
 			t.Errorf("Read() with %s = %v, want an error that names operation 7", op, err)
 		}
 	}

@@ -37,7 +37,13 @@ func TestPlanIsDeterministic(t *testing.T) {
 func TestPlanIsValidAndRoundTrips(t *testing.T) {
 	for seed := range uint64(60) {
 		for nodes := 1; nodes <= 5; nodes++ {
-			plan := nemesis.Plan(nemesis.Options{Seed: seed, Nodes: nodes, Holders: int(seed % 3), Time: time.Duration(seed) * time.Second, Kinds: allKinds(t)})
+			plan := nemesis.Plan(nemesis.Options{
+				Seed:    seed,
+				Nodes:   nodes,
+				Holders: int(seed % 3),
+				Time:    time.Duration(seed) * time.Second,
+				Kinds:   allKinds(t),
+			})
 			text, err := plan.Encode()
 			require.NoError(t, err)
 			decoded, err := nemesis.Decode(text)
@@ -78,7 +84,12 @@ func checkPhase(t *testing.T, plan nemesis.Schedule, phase nemesis.Phase) {
 }
 
 func TestPlanHasOneClockJumpPerPhase(t *testing.T) {
-	jumps := nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 3, Time: time.Minute, Kinds: []nemesis.Kind{nemesis.ClockJump}})
+	jumps := nemesis.Plan(nemesis.Options{
+		Seed:  1,
+		Nodes: 3,
+		Time:  time.Minute,
+		Kinds: []nemesis.Kind{nemesis.ClockJump},
+	})
 	if len(jumps.Steps) != len(jumps.Phases) {
 		t.Errorf("%d jumps in %d phases, want one per phase", len(jumps.Steps), len(jumps.Phases))
 	}
@@ -86,8 +97,12 @@ func TestPlanHasOneClockJumpPerPhase(t *testing.T) {
 
 func TestPlanDiskFaults(t *testing.T) {
 	for kind, want := range map[nemesis.Kind]faults.DiskState{
-		nemesis.DiskIsFull: faults.DiskFull, nemesis.DiskFails: faults.DiskFailing, nemesis.DiskIsReadOnly: faults.DiskReadOnly,
-		nemesis.DiskIsSlow: faults.DiskSlow, nemesis.DiskIsHanging: faults.DiskHanging, nemesis.KillSnapshot: faults.DiskDeadly,
+		nemesis.DiskIsFull:     faults.DiskFull,
+		nemesis.DiskFails:      faults.DiskFailing,
+		nemesis.DiskIsReadOnly: faults.DiskReadOnly,
+		nemesis.DiskIsSlow:     faults.DiskSlow,
+		nemesis.DiskIsHanging:  faults.DiskHanging,
+		nemesis.KillSnapshot:   faults.DiskDeadly,
 	} {
 		plan := nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 3, Time: time.Minute, Kinds: []nemesis.Kind{kind}})
 		for _, step := range plan.Steps {
@@ -107,7 +122,9 @@ func TestPlanCoversEveryKindInFiveMinutes(t *testing.T) {
 	}
 	slices.Sort(got)
 	require.ElementsMatch(t, kinds, slices.Compact(got))
-	if plan := nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 3, Time: time.Minute}); len(plan.Steps) != 0 || len(plan.Phases) != 4 {
+
+	plan = nemesis.Plan(nemesis.Options{Seed: 1, Nodes: 3, Time: time.Minute})
+	if len(plan.Steps) != 0 || len(plan.Phases) != 4 {
 		t.Errorf("a plan without faults has %d steps and %d phases, want 0 and 4", len(plan.Steps), len(plan.Phases))
 	}
 }
@@ -137,10 +154,10 @@ func TestParseGroupsAndKinds(t *testing.T) {
 			t.Errorf("Parse(%q) = %v, %v, want %s", c.words, got, err, c.want)
 		}
 	}
-	if left := nemesis.Without(allKinds(t), nemesis.Clock, nemesis.Disk); len(left) == 0 || slices.ContainsFunc(left, func(k nemesis.Kind) bool {
-		return strings.HasPrefix(string(k), "clock") || strings.HasPrefix(string(k), "disk")
-	}) {
-		t.Errorf("Without() = %v, want only kinds other than clock and disk", left)
+	left := nemesis.Without(allKinds(t), nemesis.Clock, nemesis.Disk)
+	require.NotEmpty(t, left)
+	for _, kind := range left {
+		require.NotRegexp(t, "^(clock|disk)", string(kind))
 	}
 }
 

@@ -3,6 +3,7 @@ package nemesis_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -38,7 +39,14 @@ func TestRunInjectsAndHealsEveryFault(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			c := newTarget(3+int(seed%3), 2)
 			c.leader = int(seed % 3)
-			plan := nemesis.Plan(nemesis.Options{Seed: seed, Nodes: c.nodes, Holders: 2, Time: time.Minute, Kinds: allKinds(t), Intensity: 3})
+			plan := nemesis.Plan(nemesis.Options{
+				Seed:      seed,
+				Nodes:     c.nodes,
+				Holders:   2,
+				Time:      time.Minute,
+				Kinds:     allKinds(t),
+				Intensity: 3,
+			})
 			var injected []history.Fault
 			healed := 0
 			now := sinceNow()
@@ -51,12 +59,11 @@ func TestRunInjectsAndHealsEveryFault(t *testing.T) {
 				},
 			})
 			c.checkHealed(t)
-			complete := healed == len(plan.Phases) && len(injected) == len(plan.Steps)
-			onTime := now() >= plan.Time && now() <= plan.Time+time.Second
-			if err != nil || !complete || !onTime {
-				t.Errorf("seed %d: Run() = %v; %d healed, %d of %d injected, after %v; want all healed and injected in %v",
-					seed, err, healed, len(injected), len(plan.Steps), now(), plan.Time)
-			}
+			assert.NoError(t, err, "seed %d", seed)
+			assert.Equal(t, len(plan.Phases), healed, "seed %d: healed phases", seed)
+			assert.Len(t, injected, len(plan.Steps), "seed %d", seed)
+			assert.GreaterOrEqual(t, now(), plan.Time, "seed %d", seed)
+			assert.LessOrEqual(t, now(), plan.Time+time.Second, "seed %d", seed)
 			for _, f := range injected {
 				if f.Until < f.From || len(f.Targets) == 0 {
 					t.Errorf("malformed fault %+v", f)
@@ -90,7 +97,7 @@ func TestPartitionsCutExpectedLinks(t *testing.T) {
 				}
 				for link, state := range target.links {
 					if state.Cut {
-						cut = append(cut, string(rune('0'+link[0]))+">"+string(rune('0'+link[1])))
+						cut = append(cut, fmt.Sprintf("%d>%d", link[0], link[1]))
 					}
 				}
 			}})
@@ -125,12 +132,28 @@ func TestOverlappingFaultsCombine(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(
-			nemesis.Step{Kind: nemesis.Latency, At: 0, For: 4 * time.Second, Link: faults.LinkState{Delay: time.Second}},
-			nemesis.Step{Kind: nemesis.Latency, At: 0, For: 500 * time.Millisecond, Nodes: []int{4}, Link: faults.LinkState{Delay: time.Minute}},
+			nemesis.Step{
+				Kind: nemesis.Latency,
+				At:   0,
+				For:  4 * time.Second,
+				Link: faults.LinkState{Delay: time.Second},
+			},
+			nemesis.Step{
+				Kind:  nemesis.Latency,
+				At:    0,
+				For:   500 * time.Millisecond,
+				Nodes: []int{4},
+				Link:  faults.LinkState{Delay: time.Minute},
+			},
 			nemesis.Step{Kind: nemesis.KillNode, At: time.Second, For: 2 * time.Second, Nodes: []int{1}},
 			nemesis.Step{Kind: nemesis.Isolate, At: time.Second, For: time.Second, Nodes: []int{0}},
 			nemesis.Step{Kind: nemesis.PauseNode, At: 1500 * time.Millisecond, For: 3 * time.Second, Nodes: []int{1}},
-			nemesis.Step{Kind: nemesis.KillMajority, At: 2 * time.Second, For: 500 * time.Millisecond, Nodes: []int{0, 1, 2}},
+			nemesis.Step{
+				Kind:  nemesis.KillMajority,
+				At:    2 * time.Second,
+				For:   500 * time.Millisecond,
+				Nodes: []int{0, 1, 2},
+			},
 		)
 		err := nemesis.Run(t.Context(), plan, c, nemesis.Hooks{Now: sinceNow()})
 		c.checkHealed(t)
@@ -140,19 +163,25 @@ func TestOverlappingFaultsCombine(t *testing.T) {
 				processes = append(processes, line)
 			}
 		}
-		want := []string{"1s kill 1", "2s kill 0", "2s kill 2", "2.5s start 0", "2.5s start 2", "3s start 1", "3s stop 1", "4.5s continue 1"}
+		want := []string{
+			"1s kill 1",
+			"2s kill 0",
+			"2s kill 2",
+			"2.5s start 0",
+			"2.5s start 2",
+			"3s start 1",
+			"3s stop 1",
+			"4.5s continue 1",
+		}
 		if err != nil || !slices.Equal(processes, want) {
 			t.Errorf("Run() = %v; calls:\n%s\nwant:\n%s", err, strings.Join(processes, "\n"), strings.Join(want, "\n"))
 		}
-		if line := "0s link 0 4 {Cut:false Delay:1m1s Jitter:0s BytesPerSecond:0 ResetEvery:0s HalfOpen:false MTU:0}"; !slices.Contains(c.log, line) {
-			t.Errorf("missing call %q", line)
-		}
-		if line := "1s link 0 1 {Cut:true Delay:1s Jitter:0s BytesPerSecond:0 ResetEvery:0s HalfOpen:false MTU:0}"; !slices.Contains(c.log, line) {
-			t.Errorf("missing call %q", line)
-		}
-		if line := "2s link 0 1 {Cut:false Delay:1s Jitter:0s BytesPerSecond:0 ResetEvery:0s HalfOpen:false MTU:0}"; !slices.Contains(c.log, line) {
-			t.Errorf("missing call %q", line)
-		}
+		assert.Contains(t, c.log,
+			"0s link 0 4 {Cut:false Delay:1m1s Jitter:0s BytesPerSecond:0 ResetEvery:0s HalfOpen:false MTU:0}")
+		assert.Contains(t, c.log,
+			"1s link 0 1 {Cut:true Delay:1s Jitter:0s BytesPerSecond:0 ResetEvery:0s HalfOpen:false MTU:0}")
+		assert.Contains(t, c.log,
+			"2s link 0 1 {Cut:false Delay:1s Jitter:0s BytesPerSecond:0 ResetEvery:0s HalfOpen:false MTU:0}")
 	})
 }
 
@@ -165,7 +194,8 @@ func TestPauseSurvivesRestart(t *testing.T) {
 			nemesis.Step{Kind: nemesis.KillNode, At: time.Second, For: time.Second, Nodes: []int{0}},
 		)
 		err := nemesis.Run(t.Context(), plan, c, nemesis.Hooks{Now: sinceNow()})
-		if want := []string{"0s stop 0", "1s kill 0", "2s start 0", "2s stop 0", "4s continue 0"}; err != nil || !slices.Equal(c.log, want) {
+		want := []string{"0s stop 0", "1s kill 0", "2s start 0", "2s stop 0", "4s continue 0"}
+		if err != nil || !slices.Equal(c.log, want) {
 			t.Errorf("Run() = %v; calls %v, want %v", err, c.log, want)
 		}
 	})
@@ -184,19 +214,24 @@ func TestLeaderIsResolvedWhenStepBegins(t *testing.T) {
 			injected = append(injected, f)
 			c.leader = 2
 		}})
-		if err != nil || len(injected) != 2 || injected[0].Targets[0] != "n5" || injected[1].Targets[0] != "n3" {
-			t.Errorf("Run() = %v, faults = %+v, want targets n5 and n3", err, injected)
+		assert.NoError(t, err)
+		if assert.Len(t, injected, 2) {
+			assert.Equal(t, "n5", injected[0].Targets[0])
+			assert.Equal(t, "n3", injected[1].Targets[0])
 		}
-		if !slices.Contains(c.log, "0s kill 4") || !slices.Contains(c.log, "2s terminate 2") || !slices.Contains(c.log, "3s start 2") {
-			t.Errorf("calls = %v, want kill 4 at 0s, terminate 2 at 2s and start 2 at 3s", c.log)
-		}
+		assert.Subset(t, c.log, []string{"0s kill 4", "2s terminate 2", "3s start 2"})
 	})
 }
 
 func TestPeriodicFaults(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
-		plan := onePhase(nemesis.Step{Kind: nemesis.Restarts, For: 3 * time.Second, Nodes: []int{0}, Every: time.Second})
+		plan := onePhase(nemesis.Step{
+			Kind:  nemesis.Restarts,
+			For:   3 * time.Second,
+			Nodes: []int{0},
+			Every: time.Second,
+		})
 		assert.NoError(t, nemesis.Run(t.Context(), plan, c, nemesis.Hooks{Now: sinceNow()}))
 		if want := []string{"0s kill 0", "1s start 0", "2s kill 0", "3s start 0"}; !slices.Equal(c.log, want) {
 			t.Errorf("calls %v, want %v", c.log, want)
@@ -208,10 +243,22 @@ func TestClockJumpIsAppliedOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(
-			nemesis.Step{Kind: nemesis.ClockJump, For: 4 * time.Second, Nodes: []int{0}, Clock: faults.ClockState{Jump: time.Second}},
-			nemesis.Step{Kind: nemesis.ClockFast, At: time.Second, For: time.Second, Nodes: []int{0}, Clock: faults.ClockState{Rate: 0.1}},
+			nemesis.Step{
+				Kind:  nemesis.ClockJump,
+				For:   4 * time.Second,
+				Nodes: []int{0},
+				Clock: faults.ClockState{Jump: time.Second},
+			},
+			nemesis.Step{
+				Kind:  nemesis.ClockFast,
+				At:    time.Second,
+				For:   time.Second,
+				Nodes: []int{0},
+				Clock: faults.ClockState{Rate: 0.1},
+			},
 		)
-		if err := nemesis.Run(t.Context(), plan, c, nemesis.Hooks{Now: sinceNow()}); err != nil || c.jumped != time.Second {
+		err := nemesis.Run(t.Context(), plan, c, nemesis.Hooks{Now: sinceNow()})
+		if err != nil || c.jumped != time.Second {
 			t.Errorf("Run() = %v, and the clock jumped by %v, want 1s", err, c.jumped)
 		}
 	})
@@ -231,9 +278,9 @@ func TestExitedNodesAreRestarted(t *testing.T) {
 			c.mu.Unlock()
 		}})
 		c.checkHealed(t)
-		if err != nil || !slices.Contains(c.log, "1s start 3") || !slices.Contains(c.log, "2s start 2") || slices.Contains(c.log, "0s kill 2") {
-			t.Errorf("Run() = %v; calls: %v, want start 3 at 1s, start 2 at 2s and no kill", err, c.log)
-		}
+		assert.NoError(t, err)
+		assert.Subset(t, c.log, []string{"1s start 3", "2s start 2"})
+		assert.NotContains(t, c.log, "0s kill 2")
 	})
 }
 
@@ -262,7 +309,7 @@ func TestPhaseWaitsForRecovery(t *testing.T) {
 				busy = false
 			},
 		})
-		if err != nil || now() < 60*time.Second-20*time.Second || now() > 61*time.Second {
+		if err != nil || now() < 40*time.Second || now() > 61*time.Second {
 			t.Errorf("Run() = %v after %v, want nil after 40s to 61s", err, now())
 		}
 	})

@@ -30,7 +30,15 @@ func reportDir(t *testing.T, name string) string {
 
 // exampleRun returns a run with faults and events. wrap may inject a bug into the store.
 func exampleRun(length time.Duration, clients int, keys []string, wrap func(lease.Store) lease.Store) history.Run {
-	run := historytest.Generate(historytest.Setup{Seed: 7, Clients: clients, Keys: keys, Length: length, Loss: 8, Attempts: 1, Wrap: wrap})
+	run := historytest.Generate(historytest.Setup{
+		Seed:     7,
+		Clients:  clients,
+		Keys:     keys,
+		Length:   length,
+		Loss:     8,
+		Attempts: 1,
+		Wrap:     wrap,
+	})
 	run.Info.Name = "chaos"
 	run.Info.Options = map[string]string{"faults": "all", "nodes": "3", "time": length.String(), "out": "results"}
 	kinds := []string{"isolate one", "kill -9", "latency", "stop", "one-way loss"}
@@ -38,13 +46,22 @@ func exampleRun(length time.Duration, clients int, keys []string, wrap func(leas
 	for i := range int(length / (5 * time.Second)) {
 		from := time.Duration(i)*5*time.Second + time.Second
 		node := run.Info.Nodes[i%3]
-		fault := history.Fault{Kind: kinds[i%len(kinds)], Targets: []string{node}, From: from, Until: from + time.Duration(2+i%5)*time.Second}
+		fault := history.Fault{
+			Kind:    kinds[i%len(kinds)],
+			Targets: []string{node},
+			From:    from,
+			Until:   from + time.Duration(2+i%5)*time.Second,
+		}
 		run.Faults = append(run.Faults, fault)
 		switch fault.Kind {
 		case "kill -9":
-			run.Events = append(run.Events, history.NodeEvent{Node: node, What: "killed", At: fault.From}, history.NodeEvent{Node: node, What: "started", At: fault.Until})
+			run.Events = append(run.Events,
+				history.NodeEvent{Node: node, What: "killed", At: fault.From},
+				history.NodeEvent{Node: node, What: "started", At: fault.Until})
 		case "stop":
-			run.Events = append(run.Events, history.NodeEvent{Node: node, What: "stopped", At: fault.From}, history.NodeEvent{Node: node, What: "continued", At: fault.Until})
+			run.Events = append(run.Events,
+				history.NodeEvent{Node: node, What: "stopped", At: fault.From},
+				history.NodeEvent{Node: node, What: "continued", At: fault.Until})
 		}
 	}
 	return run
@@ -77,11 +94,20 @@ func visualizations(t *testing.T, dir string) []string {
 
 func TestReportOfPassingRun(t *testing.T) {
 	dir := reportDir(t, "pass")
-	verdict, page := writeReport(t, dir, exampleRun(time.Minute, 16, keys(6), nil), check.Options{Skip: map[string]string{"watch": "no watchers"}})
+	verdict, page := writeReport(t, dir, exampleRun(time.Minute, 16, keys(6), nil), check.Options{
+		Skip: map[string]string{"watch": "no watchers"},
+	})
 	if verdict.Status() != check.Pass {
 		t.Fatalf("want PASS, got %s", verdict.Summary())
 	}
-	for _, want := range []string{">PASS</div>", "data was not checked", "changes of owner", "tenant-3/orders", "isolate one", "kill -9"} {
+	for _, want := range []string{
+		">PASS</div>",
+		"data was not checked",
+		"changes of owner",
+		"tenant-3/orders",
+		"isolate one",
+		"kill -9",
+	} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q", want)
 		}
@@ -179,7 +205,15 @@ func TestProbesAreNotCounted(t *testing.T) {
 	run := history.Run{Info: history.Info{Seed: 1}}
 	add := func(client string, outcome history.Outcome, times int) {
 		for range times {
-			run.Ops = append(run.Ops, history.Op{ID: len(run.Ops) + 1, Client: client, Kind: history.GetStale, Key: "of " + client, Outcome: outcome, Attempts: 1, Return: 1})
+			run.Ops = append(run.Ops, history.Op{
+				ID:       len(run.Ops) + 1,
+				Client:   client,
+				Kind:     history.GetStale,
+				Key:      "of " + client,
+				Outcome:  outcome,
+				Attempts: 1,
+				Return:   1,
+			})
 		}
 	}
 	add("c1", history.OK, 2)
@@ -213,7 +247,9 @@ func TestTimelineShowsOnlyWorkloadKeys(t *testing.T) {
 	if !strings.Contains(page, `of-a-client`) || strings.Contains(page, `"name":"of-a-probe"`) {
 		t.Error("want a timeline row for the client's key and none for the probe's")
 	}
-	for _, want := range []string{"'snapshot taken': ['◆'", "'snapshot received': ['◇'", "killed: ['✕'", "`process ${node.name}`"} {
+	for _, want := range []string{
+		"'snapshot taken': ['◆'", "'snapshot received': ['◇'", "killed: ['✕'", "`process ${node.name}`",
+	} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q", want)
 		}
@@ -229,18 +265,23 @@ func TestReportStartsWithViolationsAndWorkloadKeys(t *testing.T) {
 		Writes:     []history.Write{{Key: "z"}},
 		Requests:   []history.Request{{Key: "x"}},
 	}
-	verdict := check.Verdict{Checks: []check.Check{{Status: check.Fail, Found: 2, Violations: []check.Violation{{Key: "b"}, {Key: "z"}}}}}
+	verdict := check.Verdict{
+		Checks: []check.Check{{Status: check.Fail, Found: 2, Violations: []check.Violation{{Key: "b"}, {Key: "z"}}}},
+	}
 	dir := reportDir(t, "order")
 	require.NoError(t, report.Write(dir, run, verdict))
 	page, err := os.ReadFile(filepath.Join(dir, report.FileName))
 	require.NoError(t, err)
-	if order := `(?s)<code>z<.*<code>b<.*"name":"z".*"name":"b".*"name":"x".*"name":"y".*"name":"a"`; !regexp.MustCompile(order).Match(page) {
+	order := `(?s)<code>z<.*<code>b<.*"name":"z".*"name":"b".*"name":"x".*"name":"y".*"name":"a"`
+	if !regexp.MustCompile(order).Match(page) {
 		t.Errorf("the page does not match %s", order)
 	}
 }
 
 func TestReportOfEmptyRun(t *testing.T) {
-	_, page := writeReport(t, reportDir(t, "empty"), history.Run{}, check.Options{Skip: map[string]string{"watch": "no watchers"}})
+	_, page := writeReport(t, reportDir(t, "empty"), history.Run{}, check.Options{
+		Skip: map[string]string{"watch": "no watchers"},
+	})
 	if !strings.Contains(page, ">INCONCLUSIVE</div>") {
 		t.Error("an empty run is not reported as INCONCLUSIVE")
 	}

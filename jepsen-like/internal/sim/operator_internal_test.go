@@ -54,7 +54,8 @@ func RunOperatorFault(t *testing.T, seed uint64) {
 	r := &operatorRun{operatorPlan: drawOperatorPlan(seed), copies: map[int]string{}}
 	t.Logf("%+v\nrerun: go test ./jepsen-like/internal/sim -run TestOperatorFaults -first %d -seeds 1 -count 10",
 		r.operatorPlan, seed)
-	runScenarioWith(t, Config{Seed: seed, Nodes: len(r.fates), Recorder: history.NewRecorder(nil)}, noSetup, func(s *scenario) {
+	cfg := Config{Seed: seed, Nodes: len(r.fates), Recorder: history.NewRecorder(nil)}
+	runScenarioWith(t, cfg, noSetup, func(s *scenario) {
 		r.scenario = s
 		r.run()
 		if violations := r.ledger.violations; len(violations) > 0 && r.undetected {

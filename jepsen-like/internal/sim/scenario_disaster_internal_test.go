@@ -77,7 +77,10 @@ func (d *disaster) populate(h *holder.Holder, node int) {
 
 	// The backup knows nothing of what follows. To retire a key is to delete its record.
 	d.acquireAndRelease("again", 2)
-	outcomes, err := d.client.Retire(ctx, lease.RetireRequest{Keys: []string{"again", "retired"}, Mode: lease.RetireFree})
+	outcomes, err := d.client.Retire(ctx, lease.RetireRequest{
+		Keys: []string{"again", "retired"},
+		Mode: lease.RetireFree,
+	})
 	if err != nil || outcomes[0].Err != nil || outcomes[1].Err != nil {
 		d.t.Fatal(outcomes, err)
 	}
@@ -88,7 +91,13 @@ func (d *disaster) populate(h *holder.Holder, node int) {
 
 // rebuild restores the backup into a new cluster, and acquires all keys there.
 func (d *disaster) rebuild() {
-	c, err := NewCluster(Config{Seed: d.seed + 1, Nodes: 3, Holders: 2, Tuning: raftnet.DefaultTuning(), Dir: d.options.Dir})
+	c, err := NewCluster(Config{
+		Seed:    d.seed + 1,
+		Nodes:   3,
+		Holders: 2,
+		Tuning:  raftnet.DefaultTuning(),
+		Dir:     d.options.Dir,
+	})
 	require.NoError(d.t, err)
 	after := &scenario{Cluster: c, t: d.t}
 	defer after.end()
@@ -122,6 +131,12 @@ func (d *disaster) rebuild() {
 			waited = d.after.waitFor("waited")
 		}
 	}
+	d.awaitEndOfHoldOff(waited)
+	d.checkRestoredEvents(restore.Keys)
+}
+
+// awaitEndOfHoldOff waits until all keys are granted. The holder that has been waiting must then get its key too.
+func (d *disaster) awaitEndOfHoldOff(waited <-chan error) {
 	for began := time.Now(); !d.tryAcquireAll(); time.Sleep(time.Second) {
 		if time.Since(began) > 2*time.Minute {
 			d.t.Fatal("the hold-off of 90 s does not end")
@@ -135,7 +150,6 @@ func (d *disaster) rebuild() {
 	case <-time.After(10 * time.Second):
 		d.t.Error("Await() is still blocked after the hold-off")
 	}
-	d.checkRestoredEvents(restore.Keys)
 }
 
 // waitFor starts a holder that waits for key during the restore.
@@ -205,7 +219,9 @@ func (d *disaster) checkRestoredEvents(keys uint64) {
 	status, err := d.after.client.Status(ctx)
 	require.NoError(d.t, err)
 	restored := map[string]int{}
-	for u, err := range d.after.client.Watch(ctx, lease.WatchRequest{After: lease.Position{ClusterID: status.ClusterID, Index: 1}}) {
+	for u, err := range d.after.client.Watch(ctx, lease.WatchRequest{
+		After: lease.Position{ClusterID: status.ClusterID, Index: 1},
+	}) {
 		require.NoError(d.t, err)
 		for _, e := range u.Events {
 			if e.Kind == lease.Restored {

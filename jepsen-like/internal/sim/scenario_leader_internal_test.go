@@ -216,7 +216,12 @@ func TestReadOfExpiredLeaseSurvivesFailover(t *testing.T) {
 			_ = s.Kill(leader)
 			next := s.awaitLeaderOtherThan(leader)
 			ctx, cancel := withTimeout(time.Second)
-			_, err := s.direct[next].Renew(ctx, lease.RenewRequest{Key: "k", Owner: "o", Epoch: grant.Record.Epoch, TTL: time.Second})
+			_, err := s.direct[next].Renew(ctx, lease.RenewRequest{
+				Key:   "k",
+				Owner: "o",
+				Epoch: grant.Record.Epoch,
+				TTL:   time.Second,
+			})
 			cancel()
 			if err == nil {
 				s.reportViolation("linearizable", "a lease was renewed after a read reported it expired")

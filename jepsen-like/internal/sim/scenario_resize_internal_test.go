@@ -49,7 +49,9 @@ func TestMembershipChangesSurviveInterruption(t *testing.T) {
 			s.heal(r.leader)
 		},
 	} {
-		for _, after := range []time.Duration{10 * time.Millisecond, 50 * time.Millisecond, 100 * time.Millisecond, 200 * time.Millisecond} {
+		for _, after := range []time.Duration{
+			10 * time.Millisecond, 50 * time.Millisecond, 100 * time.Millisecond, 200 * time.Millisecond,
+		} {
 			t.Run(fmt.Sprint(name, " after ", after), func(t *testing.T) {
 				runScenario(t, fiveNodes, initialMembers(3), func(s *scenario) { s.growAndShrink(fault, after) })
 			})
@@ -150,7 +152,9 @@ func TestVoterElectsUnknownMember(t *testing.T) {
 	for name, known := range map[string][]int{"unknown": nil, "known as a learner": {n4}} {
 		t.Run(name, func(t *testing.T) {
 			runScenario(t, fourNodes, initialMembers(3), func(s *scenario) {
-				s.restart(n4, func(m *machine) { m.config.Join = []string{peerAddr(n2)} }) // not through n1, which will be down
+				s.restart(n4, func(m *machine) {
+					m.config.Join = []string{peerAddr(n2)} // not through n1, which will be down
+				})
 				s.addLearners(known...)
 				s.awaitEpoch(n1, "k", s.grantNTimes("k", 1))
 				_ = s.Kill(n1)

@@ -36,15 +36,19 @@ func TestClientsSendEveryKind(t *testing.T) {
 		ops := runClients(t, leasetest.NewMemory(lease.NewSystemClock()), 1)
 		seen := map[string]int{}
 		for _, op := range ops {
-			if op.ID == 0 || op.Attempts != 1 || op.Return < op.Call || op.Node == "" || op.Outcome == history.Unknown {
-				t.Fatalf("operation = %+v, want an ID, a node, one attempt, ordered times and a known outcome", op)
-			}
+			require.NotZero(t, op.ID)
+			require.NotEmpty(t, op.Node)
+			require.Equal(t, 1, op.Attempts)
+			require.GreaterOrEqual(t, op.Return, op.Call)
+			require.NotEqual(t, history.Unknown, op.Outcome)
 			seen[fmt.Sprint(op.Kind, " ", op.Outcome)]++
 			if op.Kind == history.Acquire && op.Outcome == history.OK && !op.Changed {
 				seen["retried"]++
 			}
-			if op.Kind == history.Acquire && (op.RequestID == "" || op.TTL < 300*time.Millisecond || op.TTL > 5*time.Second) {
-				t.Fatalf("acquire = %+v, want a request ID and a TTL of 300ms to 5s", op)
+			if op.Kind == history.Acquire {
+				require.NotEmpty(t, op.RequestID)
+				require.GreaterOrEqual(t, op.TTL, 300*time.Millisecond)
+				require.LessOrEqual(t, op.TTL, 5*time.Second)
 			}
 			if op.Owner != "" && op.Owner != op.Client {
 				seen["other owner"]++
@@ -199,7 +203,8 @@ func TestDirectDoesNotRetry(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
 	began := time.Now()
-	if _, err := store.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Second}); !errors.Is(err, lease.ErrUnavailable) {
+	_, err = store.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Second})
+	if !errors.Is(err, lease.ErrUnavailable) {
 		t.Errorf("Acquire() = %v, want ErrUnavailable", err)
 	}
 	if _, err := store.Get(ctx, lease.GetRequest{Key: "k"}); !errors.Is(err, lease.ErrUnavailable) {

@@ -71,9 +71,11 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 	parts := strings.Split(valid, ".")
 	other := strings.Split(issuer.Token("b", time.Hour), ".")
 	for name, token := range map[string]string{
-		"expired":         issuer.Token("a", -time.Second),
-		"no expiry":       changed(func(c *jwt.Claims) { c.Expiry = nil }),
-		"not valid yet":   changed(func(c *jwt.Claims) { c.NotBefore = jwt.NewNumericDate(time.Now().Add(2 * time.Minute)) }),
+		"expired":   issuer.Token("a", -time.Second),
+		"no expiry": changed(func(c *jwt.Claims) { c.Expiry = nil }),
+		"not valid yet": changed(func(c *jwt.Claims) {
+			c.NotBefore = jwt.NewNumericDate(time.Now().Add(2 * time.Minute))
+		}),
 		"wrong audience":  changed(func(c *jwt.Claims) { c.Audience = jwt.Audience{"other"} }),
 		"no audience":     changed(func(c *jwt.Claims) { c.Audience = nil }),
 		"wrong issuer":    changed(func(c *jwt.Claims) { c.Issuer += "/other" }),
@@ -86,8 +88,11 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 		"unsigned":        base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"none"}`)) + "." + parts[1] + ".",
 		"no signature":    parts[0] + "." + parts[1] + ".",
 		"other claims":    parts[0] + "." + other[1] + "." + parts[2],
-		"HMAC":            issuer.Sign(issuer.Claims("a", time.Hour), jose.HS256, jose.JSONWebKey{Key: issuer.JWKS(), KeyID: issuer.Key().KeyID}),
-		"malformed":       "..",
+		"HMAC": issuer.Sign(issuer.Claims("a", time.Hour), jose.HS256, jose.JSONWebKey{
+			Key:   issuer.JWKS(),
+			KeyID: issuer.Key().KeyID,
+		}),
+		"malformed": "..",
 	} {
 		if code := login(p, token); code != lease.CodeUnauthenticated {
 			t.Errorf("%s: login = %q, want UNAUTHENTICATED", name, code)
@@ -172,7 +177,10 @@ func TestUnknownKeysAreFetchedAtALimitedRate(t *testing.T) {
 	issuer.Rotate()
 	polltest.Eventually(t, 30*time.Second, "the new key is fetched", func() bool {
 		for range 50 {
-			login(p, issuer.Sign(issuer.Claims("a", time.Hour), jose.ES256, jose.JSONWebKey{Key: issuer.Key().Key, KeyID: rand.Text()}))
+			login(p, issuer.Sign(issuer.Claims("a", time.Hour), jose.ES256, jose.JSONWebKey{
+				Key:   issuer.Key().Key,
+				KeyID: rand.Text(),
+			}))
 		}
 		return login(p, issuer.Token("a", time.Hour)) == ""
 	})

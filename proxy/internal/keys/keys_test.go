@@ -158,7 +158,10 @@ func TestHostKeyHasOneReading(t *testing.T) {
 }
 
 func TestRequestWithoutAKeyMustBeListed(t *testing.T) {
-	check(t, keys.Config{Keys: []string{"/t/{key}/"}, Keyless: []string{"/login", "/static/", "POST /mcp", "/t/new", "/t/{id}/logo"}}, map[string]string{
+	check(t, keys.Config{
+		Keys:    []string{"/t/{key}/"},
+		Keyless: []string{"/login", "/static/", "POST /mcp", "/t/new", "/t/{id}/logo"},
+	}, map[string]string{
 		"/login":           noKey,
 		"/static/a/b":      noKey,
 		"/t/new":           noKey,
@@ -182,7 +185,9 @@ func TestRequestLineCannotBeInjected(t *testing.T) {
 }
 
 func TestParseRejectsInvalidPatterns(t *testing.T) {
-	for _, pattern := range []string{"", "/t/", "/t{key}", "/*/{key}", "/{key}/x", "?{key}", "Cookie: {key}", "A B: {key}", "{key}/x"} {
+	for _, pattern := range []string{
+		"", "/t/", "/t{key}", "/*/{key}", "/{key}/x", "?{key}", "Cookie: {key}", "A B: {key}", "{key}/x",
+	} {
 		_, err := keys.Parse(keys.Config{Keys: []string{pattern}})
 		assert.Equal(t, lease.CodeInvalid, lease.CodeOf(err), pattern)
 	}

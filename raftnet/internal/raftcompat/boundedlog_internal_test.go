@@ -28,7 +28,7 @@ func TestEntrySizes(t *testing.T) {
 				index := rapid.Uint64Range(1, 5).Draw(t, "gap")
 				if len(model) > 0 {
 					index += last()
-					if index > last()+1 {
+					if index > last()+1 { // a gap discards the earlier entries
 						model = nil
 					}
 				}
@@ -62,12 +62,13 @@ func TestEntrySizes(t *testing.T) {
 					want++
 				}
 				if got := sizes.tail(bytes); got != uint64(want) {
-					t.Errorf("tail(%[3]d) of %[2]v = %[4]d, want %[1]d", want, model, bytes, got)
+					t.Errorf("tail(%d) of %v = %d, want %d", bytes, model, got, want)
 				}
 				for i := range model {
 					index := first + uint64(i)
 					if got := sizes.total() - sizes.through(index); got != sum(model[i+1:]) {
-						t.Errorf("bytes after index %[2]d of %[3]v (first index %[4]d) = %[5]d, want %[1]d", sum(model[i+1:]), index, model, first, got)
+						t.Errorf("bytes after index %d of %v (first index %d) = %d, want %d",
+							index, model, first, got, sum(model[i+1:]))
 					}
 				}
 			},
@@ -97,7 +98,8 @@ func TestLogCacheHasByteLimit(t *testing.T) {
 	for _, index := range []uint64{1, cachedEntries} { // one that is not cached, and one that is
 		var entry raft.Log
 		if err := log.GetLog(index, &entry); err != nil || entry.Index != index || len(entry.Data) != 512<<10 {
-			t.Errorf("GetLog(%d) = %v with index %d and %d bytes, want that entry with 512 KiB", index, err, entry.Index, len(entry.Data))
+			t.Errorf("GetLog(%d) = %v with index %d and %d bytes, want that entry with 512 KiB",
+				index, err, entry.Index, len(entry.Data))
 		}
 	}
 	require.NoError(t, log.StoreLogs(bigEntries(cachedEntries+1, 2*cachedEntries, 1)))
@@ -113,9 +115,11 @@ func TestLogCacheHasByteLimit(t *testing.T) {
 	reopened, err := newBoundedLog(store, limits)
 	require.NoError(t, err)
 	bytes, entries := log.After(10)
-	if b, e := reopened.After(10); b != bytes || e != entries || e != 3*cachedEntries-12 {
-		t.Errorf("After(10) after reopening = %d bytes, %d entries; want %d, %d as before, with 756 entries", b, e, bytes, entries)
-	}
+	reopenedBytes, reopenedEntries := reopened.After(10)
+	require.Equal(t, bytes, reopenedBytes)
+	require.Equal(t, entries, reopenedEntries)
+	const lastIndex = 3*cachedEntries - 2 // the last two were deleted
+	require.EqualValues(t, lastIndex-10, reopenedEntries)
 }
 
 // recordingTransport is a transport that accepts all requests and records the entries in them.
@@ -124,7 +128,9 @@ type recordingTransport struct {
 	sent [][]uint64
 }
 
-func (r *recordingTransport) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (r *recordingTransport) AppendEntries(
+	_ raft.ServerID, _ raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	var indexes []uint64
 	for _, entry := range args.Entries {
 		indexes = append(indexes, entry.Index)
@@ -143,11 +149,11 @@ func TestAppendEntriesHasByteLimit(t *testing.T) {
 		sizes []int
 		want  int
 	}{
-		{nil, 0},
-		{[]int{1, 2, 3}, 3},
-		{slices.Repeat([]int{512 << 10}, 64), 7}, // with their overhead, 8 would exceed 4 MiB
-		{[]int{5 << 20, 1}, 1},
-		{[]int{1, 5 << 20}, 1},
+		{sizes: nil, want: 0},
+		{sizes: []int{1, 2, 3}, want: 3},
+		{sizes: slices.Repeat([]int{512 << 10}, 64), want: 7}, // with their overhead, 8 would exceed 4 MiB
+		{sizes: []int{5 << 20, 1}, want: 1},
+		{sizes: []int{1, 5 << 20}, want: 1},
 	} {
 		args := &raft.AppendEntriesRequest{}
 		for i, size := range c.sizes {
@@ -155,7 +161,8 @@ func TestAppendEntriesHasByteLimit(t *testing.T) {
 		}
 		require.NoError(t, w.AppendEntries("b", "b", args, &raft.AppendEntriesResponse{}))
 		if got := len(sent.sent[len(sent.sent)-1]); got != c.want || len(args.Entries) != c.want {
-			t.Errorf("%d of %d entries were sent, and args have %d: want %d", got, len(c.sizes), len(args.Entries), c.want)
+			t.Errorf("%d of %d entries were sent, and args have %d: want %d",
+				got, len(c.sizes), len(args.Entries), c.want)
 		}
 	}
 }
@@ -173,14 +180,21 @@ func TestLogCacheDoesNotRetainFutures(t *testing.T) {
 // raft offers two entries each time. After a rejection, only one is sent, until a request succeeds.
 func TestAppendLimiterSendsLittleAfterMismatch(t *testing.T) {
 	peer := &heldTransport{arrived: make(chan struct{}, 1), release: make(chan raft.AppendEntriesResponse, 1)}
-	limiter, entry := &appendLimiter{Transport: peer, maxBytes: 4 << 20}, &raft.Log{Data: make([]byte, probeBytes)}
+	limiter := &appendLimiter{Transport: peer, maxBytes: 4 << 20}
+	entry := &raft.Log{Data: make([]byte, probeBytes)}
 	for i, step := range []struct {
 		sent    int
 		matches bool
-	}{{2, false}, {1, false}, {1, true}, {2, true}} {
+	}{
+		{sent: 2, matches: false},
+		{sent: 1, matches: false},
+		{sent: 1, matches: true},
+		{sent: 2, matches: true},
+	} {
 		args := &raft.AppendEntriesRequest{Entries: []*raft.Log{entry, entry}}
 		peer.release <- raft.AppendEntriesResponse{Success: step.matches}
-		if err := limiter.AppendEntries("b", "b", args, &raft.AppendEntriesResponse{}); err != nil || len(args.Entries) != step.sent {
+		err := limiter.AppendEntries("b", "b", args, &raft.AppendEntriesResponse{})
+		if err != nil || len(args.Entries) != step.sent {
 			t.Errorf("request %d sent %d entries: %v, want %d", i, len(args.Entries), err, step.sent)
 		}
 		<-peer.arrived

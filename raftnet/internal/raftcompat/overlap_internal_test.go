@@ -81,11 +81,21 @@ func startGatedNode(t *testing.T, transport *raft.InmemTransport, members raft.C
 	conf := raft.DefaultConfig()
 	store := newGatedStore()
 	snapshots := raft.NewInmemSnapshotStore()
-	conf.LocalID, conf.Logger, conf.ElectionTimeout = raft.ServerID(transport.LocalAddr()), hclog.NewNullLogger(), time.Minute
+	conf.LocalID = raft.ServerID(transport.LocalAddr())
+	conf.Logger = hclog.NewNullLogger()
+	conf.ElectionTimeout = time.Minute
 	require.NoError(t, raft.BootstrapCluster(conf, store, store, snapshots, transport, members))
 	n, err := New(t.Context(), Config{
-		Raft: conf, FSM: &nopFSM{}, Logs: store, Stable: store, Snapshots: snapshots, Transport: plainTransport{transport}, Logger: conf.Logger,
-		Abstain: neverAbstain, Recovered: func(raft.ServerID, time.Time) bool { return true }, OnFailure: func(err error) { t.Error(err) },
+		Raft:      conf,
+		FSM:       &nopFSM{},
+		Logs:      store,
+		Stable:    store,
+		Snapshots: snapshots,
+		Transport: plainTransport{transport},
+		Logger:    conf.Logger,
+		Abstain:   neverAbstain,
+		Recovered: func(raft.ServerID, time.Time) bool { return true },
+		OnFailure: func(err error) { t.Error(err) },
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() {
@@ -164,7 +174,10 @@ func TestOverlappedWriteIsAwaited(t *testing.T) {
 		// The next leader finds the pending entry already there, and would count it as stored.
 		"acknowledgment": func(n gatedNode) error {
 			return n.filter.call(raft.RPC{Command: &raft.AppendEntriesRequest{
-				RPCHeader: localHeader(), Term: n.CurrentTerm() + 1, PrevLogEntry: commandIndex, PrevLogTerm: n.CurrentTerm(),
+				RPCHeader:    localHeader(),
+				Term:         n.CurrentTerm() + 1,
+				PrevLogEntry: commandIndex,
+				PrevLogTerm:  n.CurrentTerm(),
 			}}).Error
 		},
 		"close": gatedNode.Close,

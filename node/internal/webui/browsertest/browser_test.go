@@ -77,7 +77,9 @@ func open(t *testing.T, url string, s screen) *page {
 	p.ctx = ctx
 	t.Cleanup(closeBrowser)
 	p.do("show it as on a "+s.name, chromedp.EmulateViewport(s.width, s.height), chromedp.Func(func(ctx context.Context, _ *chromedp.Target) error {
-		_, err := chromedp.Call(ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: s.scheme}}})
+		_, err := chromedp.Call(ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{
+			Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: s.scheme}},
+		})
 		return err
 	}))
 	p.do("open "+url, chromedp.Navigate(url))
@@ -145,7 +147,8 @@ func (p *page) await(what, expression string) {
 func (p *page) awaitText(selector, text string) {
 	p.t.Helper()
 	p.await(fmt.Sprintf("%q in %s", text, selector),
-		fmt.Sprintf("[...document.querySelectorAll(%s)].some((e) => e.checkVisibility() && e.innerText.includes(%s))", quote(selector), quote(text)))
+		fmt.Sprintf("[...document.querySelectorAll(%s)].some((e) => e.checkVisibility() && e.innerText.includes(%s))",
+			quote(selector), quote(text)))
 }
 
 // press types keys. As in a real browser, a keydown that the page handles inserts no character.

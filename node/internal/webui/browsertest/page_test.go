@@ -49,7 +49,8 @@ func TestPageFollowsKeyAcrossFailover(t *testing.T) {
 	c.Eventually("the pages show another node as the leader", func(ctx context.Context) bool {
 		leader = c.Leader()
 		if leader == node {
-			_ = c.c.ChangeMember(ctx, lease.MemberChange{Action: lease.MemberTransfer, ID: c.Nodes[(node+1)%3].ID}) // the next poll checks it
+			transfer := lease.MemberChange{Action: lease.MemberTransfer, ID: c.Nodes[(node+1)%3].ID}
+			_ = c.c.ChangeMember(ctx, transfer) // the next poll checks it
 			return false
 		}
 		return !slices.ContainsFunc(pages, func(p *page) bool {
@@ -57,7 +58,8 @@ func TestPageFollowsKeyAcrossFailover(t *testing.T) {
 		})
 	})
 	for _, p := range pages {
-		p.await("no earlier election is announced", "!document.querySelector('#news').textContent.includes('is now the leader')")
+		p.await("no earlier election is announced",
+			"!document.querySelector('#news').textContent.includes('is now the leader')")
 	}
 	c.Kill(leader)
 	for _, p := range pages {
@@ -92,11 +94,14 @@ func TestPageMarksStaleData(t *testing.T) {
 		t.Errorf("unexpected details: %q", text)
 	}
 	other := (node + 1) % len(c.urls)
-	p.await("there is a link to the page of another node", fmt.Sprintf("[...document.querySelectorAll('#trouble a')].some((a) => a.href === %s)", quote(c.urls[other]+"#/leases?key=orders%2F7")))
+	p.await("there is a link to the page of another node",
+		fmt.Sprintf("[...document.querySelectorAll('#trouble a')].some((a) => a.href === %s)",
+			quote(c.urls[other]+"#/leases?key=orders%2F7")))
 	c.Start(node)
 	p.awaitText(".now.held", "worker-2")
 	p.awaitText(".by-key", "worker-2")
-	p.await("the warning is gone", "document.querySelector('#trouble').innerText === '' && !document.body.classList.contains('stale')")
+	p.await("the warning is gone",
+		"document.querySelector('#trouble').innerText === '' && !document.body.classList.contains('stale')")
 }
 
 func TestFindFiltersActivity(t *testing.T) {
@@ -152,7 +157,12 @@ func TestPageEvictsAndTransfersLeadership(t *testing.T) {
 func TestPageEscapesClientInput(t *testing.T) {
 	c := start(t)
 	const attack = `<img src=x onerror="window.attacked=1"><script>window.attacked=1</script>`
-	r := lease.AcquireRequest{Key: attack, Owner: "o" + attack, TTL: time.Hour, Attributes: map[string]string{"a" + attack: "v" + attack}}
+	r := lease.AcquireRequest{
+		Key:        attack,
+		Owner:      "o" + attack,
+		TTL:        time.Hour,
+		Attributes: map[string]string{"a" + attack: "v" + attack},
+	}
 	c.release(c.acquire(r))
 	r.Owner = "p" + attack
 	c.acquire(r)
@@ -168,7 +178,12 @@ func TestPageEscapesClientInput(t *testing.T) {
 	p.click("#details button", "Evict…")
 	p.awaitText("dialog", "p"+attack)
 	p.click("dialog button", "Cancel")
-	for _, view := range []string{"#/activity?events=all", "#/leases?by=owners", "#/leases?by=prefixes", "#/leases?find=%3Cimg%20src=x%20onerror=window.attacked=1%3E"} {
+	for _, view := range []string{
+		"#/activity?events=all",
+		"#/leases?by=owners",
+		"#/leases?by=prefixes",
+		"#/leases?find=%3Cimg%20src=x%20onerror=window.attacked=1%3E",
+	} {
 		p.goTo(view)
 		p.awaitText("main", "<img")
 	}
