@@ -55,8 +55,8 @@ const sendBufferBytes = 128 << 10
 
 // open returns raw as a connection for the HTTP server. It runs the TLS handshake unless config is nil.
 //
-// The result is a [*gatewayConn], unless the handshake fails. It is then the failed [*tls.Conn], on which the HTTP
-// server serves no request: it tries the handshake, fails too, and tells a plaintext client to use HTTPS.
+// The result is normally a [*gatewayConn]. After a failed handshake, it is the [*tls.Conn]. The HTTP server then
+// repeats the handshake, which fails again, and tells a plaintext client to use HTTPS.
 func (g *Gateway) open(raw *peekedConn, config *tls.Config) net.Conn {
 	conn := g.meter(raw)
 	if config == nil {
@@ -87,9 +87,8 @@ func (g *Gateway) meter(raw *peekedConn) *gatewayConn {
 // abandonHandshake discards the input of a connection whose TLS handshake has failed with err. It reads nothing more
 // from a client that spoke plaintext, which the HTTP server will tell to use HTTPS.
 func abandonHandshake(raw *peekedConn, err error) {
-	// raw.first has the bytes that the Port has peeked at: the ClientHello. If the port's CPU limit has
-	// rejected the handshake before it began, they are still there, and the HTTP server would compute the
-	// handshake after all.
+	// Drop the ClientHello that the Port has peeked at. It is still unread if the port's CPU limit has rejected the
+	// handshake, and the HTTP server would then use it to compute the handshake after all.
 	raw.first = nil
 	if _, plaintext := errors.AsType[tls.RecordHeaderError](err); plaintext {
 		return

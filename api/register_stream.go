@@ -12,8 +12,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// decodeStream is an interceptor that rejects unauthenticated streams, and bounds the memory of the others: a health
-// watch by its size, a single request by a reservation, and streams with many requests by their number per connection.
+// decodeStream is an interceptor that rejects unauthenticated streams, and limits the memory of the others:
+//
+//   - A health watch may send only a small request.
+//   - If the client sends many requests (IsClientStream), its connection may have only a few such streams.
+//   - Any other stream has one request, whose size is reserved in the [CallBudget].
 func (n Config) decodeStream(
 	service any,
 	stream grpc.ServerStream,
@@ -62,7 +65,8 @@ func statusFor(method string, err error) error {
 	return wire.StatusOf(err, Leader{}).Err()
 }
 
-// decodingStream is a stream that reads each of its requests into an [envelope].
+// decodingStream is a stream that reads each of its requests into an [envelope], which checks the size of a
+// request and holds either the decoded message or the reason to reject it.
 type decodingStream struct {
 	grpc.ServerStream
 	info *grpc.StreamServerInfo
@@ -80,7 +84,7 @@ func (s decodingStream) RecvMsg(request any) (err error) {
 
 	body, isHTTP := readerOf(s.Context()).(bodyReader)
 	switch {
-	case !e.streamed:
+	case !e.streamed: // the only request of the stream
 		err = newCodec().receive(s.Context(), &e, s.ServerStream.RecvMsg)
 	case isHTTP: // the stream came through the HTTP server, so gRPC does not have its body
 		err = newCodec().readRequest(body, &e)

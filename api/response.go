@@ -71,9 +71,9 @@ func (n Config) reserveResponse(
 		// Replace the estimate above. BatchSize() counts the releases that a session renewal can carry, but its
 		// response has no records for them, only detached keys.
 		bytes = n.detachedBytes(r)
-		// Keep the renewal from waiting behind its own client's batches, which the client sends to renew detached keys.
-		// Reserve() groups calls by "flow", normally one per client, and serves the flow with the fewest reserved bytes
-		// first. So give session renewals a separate flow. The NUL keeps its name apart from those of clients.
+		// A client with many detached keys renews them in batches, and its session's renewal must not wait behind
+		// those. Reserve() is fair between "flows", normally one per client, so give the renewal a separate flow.
+		// The NUL keeps the name of that flow apart from those of clients.
 		queueCtx = flow.With(ctx, flow.Of(ctx)+"\x00sessions")
 	}
 	if bytes == 0 || conn == nil {

@@ -27,8 +27,8 @@ import (
 // maxIdentityBytes limits the identity of a session, which is replicated.
 const maxIdentityBytes = 1 << 10
 
-// callerOf returns the identity of a call, or "" if it is anonymous. The flow is set by the node
-// that authenticated the client.
+// callerOf returns the identity of a call, or "" if it is anonymous. The node that authenticated the client has
+// stored the client's identity, or else its address, in the context as the call's "flow".
 func callerOf(ctx context.Context) string {
 	if name := flow.Of(ctx); flow.IsIdentity(name) {
 		return name
@@ -143,8 +143,8 @@ func partialFailure(outcomes []lease.Outcome) error {
 
 // isLost reports whether a mutation failed because the caller has no such lease or session.
 //
-// A rejection by the rate quota means the same. Renewals and releases are exempt from that quota unless
-// [leaseServer.proposeAsCaller] has found that their lease or session has ended.
+// A rejection by the rate quota also counts as lost. [leaseServer.proposeAsCaller] charges a renewal or a release to
+// that quota only if its lease or session has already ended.
 func isLost(err error) bool {
 	if exhausted, ok := errors.AsType[*lease.ExhaustedError](err); ok {
 		return exhausted.Quota == lease.QuotaRate
@@ -156,14 +156,14 @@ func isLost(err error) bool {
 // names no keys, so the usual check of permissions cannot do that. applyPolicy detaches those keys, whose
 // leases then expire. It also removes their releases from r, because the caller may not release them either.
 //
-// The leader does both, instead of the node that received the call. That node may not know all keys of the
-// session. During a reload, it may also have a stricter policy than the leader. It would then drop a release,
-// while the leader would keep renewing that key.
+// This runs on the leader, because a follower may not know all keys of the session. Both steps must also use the same
+// policy. During a reload, a follower with a stricter policy could drop the release of a key that the leader would
+// then keep renewing.
 func (s *leaseServer) applyPolicy(ctx context.Context, r *lease.RenewSessionRequest) error {
 	backend := s.node.Backend()
 	identity := callerOf(ctx)
 	// There is nothing to check without a policy. A call without an identity was forwarded by a node that has
-	// none.
+	// no policy.
 	if s.node.Access == nil || identity == "" {
 		return nil
 	}

@@ -6,11 +6,16 @@ import (
 	"time"
 )
 
-// This file has the requests that wait for a [Budget]. For each priority, the budget has a line of connections, and
-// each connection has a line of its own waiters. The connections take turns, so one with many waiters cannot starve the
-// others. These lines are Budget.waiting[priority] and Conn.waiters[priority]. A connection is in the budget's line
-// exactly while it has waiters. There are two priorities. [Reader], for connections that are known to read their
-// messages and so free the memory soon, goes before [Unproven], for all others.
+// This file has the requests that wait for a [Budget].
+//
+// There are two priorities. [Reader] goes first: it is for connections that are known to read their messages, and so
+// free the memory soon. [Unproven] is for all others. Each priority has two levels of queues:
+//
+//	Budget.waiting[priority]  the connections that have waiters
+//	Conn.waiters[priority]    the waiters of one connection
+//
+// The connections take turns, so that none can starve the others. If connection A has the waiters a1 and a2, and B has
+// b1, the order is a1, b1, a2.
 
 // pendingRequest is a request that waits.
 type pendingRequest struct {
@@ -70,7 +75,7 @@ func (b *Budget) awaitAsEvictor(ctx context.Context, w *pendingRequest) *Reserva
 	}
 }
 
-// withdraw takes w out of the line after its caller has given up. If w was granted at the same moment, it releases that
+// withdraw dequeues w after its caller has given up. If w was granted at the same moment, it releases that
 // reservation.
 func (c *Conn) withdraw(w *pendingRequest) {
 	b := c.budget
@@ -97,13 +102,13 @@ func (c *Conn) withdraw(w *pendingRequest) {
 func (b *Budget) serveLocked() {
 	for p := range Priority(len(b.waiting)) {
 		turnsWithoutGrant := 0
-		for turnsWithoutGrant < len(b.waiting[p]) {
+		for turnsWithoutGrant < len(b.waiting[p]) { // until a whole round grants nothing
 			c := b.waiting[p][0]
 			w := c.waiters[p][0]
 			switch fits := c.fitsLocked(w.MinBytes); {
 			case !fits.shares(): // this connection or its client has used up its share, but others may not have
 				turnsWithoutGrant++
-			case !fits.budget: // serve nobody else, or smaller requests could overtake w forever
+			case !fits.budget: // the budget is full; serve nobody else, or smaller requests could overtake w forever
 				return
 			default:
 				w.granted <- c.tryReserveLocked(w.Request)
@@ -115,7 +120,7 @@ func (b *Budget) serveLocked() {
 	}
 }
 
-// endTurnLocked sends the first connection to the back of the line, or removes it if it has no more waiters.
+// endTurnLocked sends the first connection to the back of the queue, or removes it if it has no more waiters.
 func (b *Budget) endTurnLocked(p Priority) {
 	c := b.waiting[p][0]
 	b.waiting[p] = b.waiting[p][1:]

@@ -9,13 +9,24 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A large response passes through three stages:
+//
+//  1. Reserved: its largest possible size is set aside while the handler builds it.
+//  2. Unread: it is built, and its actual size counts until the client makes room for it by reading.
+//  3. Written: gRPC has written it to the connection, and it no longer counts.
+//
+// A reservation needs room in two semaphores, each the size of the budget:
+//
+//	ResponseConn.capacity    the reserved and unread responses of one connection
+//	ResponseBudget.building  the reserved responses of all connections
+//
+// So a call never waits for the unread responses of another connection.
+
 // stuckAfter is how long a client may read nothing before its large requests are rejected instead
 // of queued.
 const stuckAfter = 2 * time.Second
 
-// Reserve reserves capacity for a large response before the request is executed. Two limits apply,
-// each the size of the budget: one for all responses that the node is building, and one for the
-// unread and reserved responses of c. Other clients' unread responses do not count.
+// Reserve sets bytes aside for a large response, before the request is executed.
 //
 // Reserve waits as long as the client is reading. The client with the least reserved goes first. The
 // caller must call release once the response counts as unread, or if there is none.
@@ -41,6 +52,7 @@ func (c *ResponseConn) Reserve(ctx context.Context, bytes int) (release func(), 
 	return func() { c.release(flowName, bytes) }, nil
 }
 
+// release returns the bytes of a successful Reserve to both semaphores.
 func (c *ResponseConn) release(flowName string, bytes int) {
 	c.budget.mu.Lock()
 	defer c.budget.mu.Unlock()
@@ -48,22 +60,22 @@ func (c *ResponseConn) release(flowName string, bytes int) {
 	c.capacity.release(flowName, bytes)
 }
 
-// join requests bytes from semaphore.
-func (b *ResponseBudget) join(semaphore *capacity, flowName string, bytes int) *capacityWaiter {
+// join enters the queue of s with a request for bytes. It does not wait.
+func (b *ResponseBudget) join(s *semaphore, flowName string, bytes int) *semaphoreWaiter {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return semaphore.join(flowName, bytes)
+	return s.join(flowName, bytes)
 }
 
-// leave undoes join, whether or not w was granted.
-func (b *ResponseBudget) leave(semaphore *capacity, w *capacityWaiter) {
+// leave cancels the request w when Reserve fails. If w was already granted, its bytes are returned to s.
+func (b *ResponseBudget) leave(s *semaphore, w *semaphoreWaiter) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	semaphore.leave(w)
+	s.leave(w)
 }
 
 // await waits until w is granted or ctx is done.
-func (b *ResponseBudget) await(ctx context.Context, w *capacityWaiter) error {
+func (b *ResponseBudget) await(ctx context.Context, w *semaphoreWaiter) error {
 	if w.isGranted() {
 		return nil
 	}
@@ -78,7 +90,7 @@ func (b *ResponseBudget) await(ctx context.Context, w *capacityWaiter) error {
 }
 
 // awaitWhileReading is like [ResponseBudget.await], but also gives up when the client counts as stuck.
-func (c *ResponseConn) awaitWhileReading(ctx context.Context, w *capacityWaiter) error {
+func (c *ResponseConn) awaitWhileReading(ctx context.Context, w *semaphoreWaiter) error {
 	if w.isGranted() {
 		return nil
 	}

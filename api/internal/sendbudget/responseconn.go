@@ -21,7 +21,7 @@ type ResponseConn struct {
 	// budget.mu guards the fields below.
 	unread int // bytes; addLocked keeps the total of the budget, and capacity, in step with it
 	// capacity is the semaphore on which Reserve waits. Both unread and reserved responses occupy it.
-	capacity capacity
+	capacity semaphore
 	// readAt is when the client last read a response, or when unread became positive.
 	readAt time.Time
 	closed bool

@@ -34,8 +34,8 @@ type ResponseBudget struct {
 	evictions prometheus.Counter
 
 	mu       sync.Mutex
-	unread   int      // bytes, on all connections
-	building capacity // reserved for responses being built, on all connections
+	unread   int       // bytes, on all connections
+	building semaphore // reserved for responses being built, on all connections
 	// unreadConns holds the connections with unread responses.
 	unreadConns map[*ResponseConn]struct{}
 	// searchedAt is the time of the last check for slow connections.
@@ -49,7 +49,7 @@ func NewResponseBudget(cfg Config, registry prometheus.Registerer) (*ResponseBud
 		logger:      cfg.Logger,
 		throttled:   cfg.Throttled,
 		unreadConns: map[*ResponseConn]struct{}{},
-		building:    capacity{limit: cfg.Bytes},
+		building:    semaphore{limit: cfg.Bytes},
 	}
 
 	b.evictions = prometheus.NewCounter(prometheus.CounterOpts{
@@ -76,7 +76,7 @@ func NewResponseBudget(cfg Config, registry prometheus.Registerer) (*ResponseBud
 
 // Wrap returns a connection whose responses count against b.
 func (b *ResponseBudget) Wrap(conn net.Conn) *ResponseConn {
-	return &ResponseConn{Conn: conn, budget: b, capacity: capacity{limit: b.bytes}}
+	return &ResponseConn{Conn: conn, budget: b, capacity: semaphore{limit: b.bytes}}
 }
 
 // evict closes slow connections if the budget is exceeded.

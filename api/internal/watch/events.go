@@ -10,6 +10,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A "position" is the point in the log from which a client can resume its watch. One log entry can have more events
+// than fit into a message (batch.More). A message that ends within an entry has no position, because a client that
+// resumed after that entry would miss the rest of it. A progress message has a position and no events.
+
 // sentMessage is the kind of message that was sent.
 type sentMessage uint8
 
@@ -19,7 +23,7 @@ const (
 	sentEvents
 )
 
-// sendNext sends the next events of feed, or else the position if that is due.
+// sendNext sends the next events of feed, or else a progress message if one is needed.
 func (w *watch) sendNext(ctx context.Context, feed query.Watcher, progress *progressTimer) (sentMessage, error) {
 	progressDue := progress.isDue()
 	r, batch, err := w.readAndReserve(ctx, feed)
@@ -77,7 +81,7 @@ func (w *watch) readAndReserve(ctx context.Context, feed query.Watcher) (*reserv
 // events can be freed while it waits for the client.
 func (w *watch) sendBatch(ctx context.Context, r *reservation, batch query.Batch) error {
 	eventCount := len(batch.Events)
-	sent := w.sentPosition
+	position := w.sentPosition
 	u := lease.WatchUpdate{Events: batch.Events}
 	if batch.More { // the last entry continues in the next batch
 		w.unfinishedEntry = batch.Events[eventCount-1].Index
@@ -86,7 +90,7 @@ func (w *watch) sendBatch(ctx context.Context, r *reservation, batch query.Batch
 		w.unfinishedEntry = noEntry
 		u.Position = w.position(batch.Index)
 		u.Now = batch.Now
-		sent = u.Position
+		position = u.Position
 	}
 
 	data, err := sendbudget.Encode(wire.UpdateToProto(u))
@@ -99,6 +103,6 @@ func (w *watch) sendBatch(ctx context.Context, r *reservation, batch query.Batch
 		return err
 	}
 	w.server.events.Add(float64(eventCount))
-	w.sentPosition = sent
+	w.sentPosition = position
 	return nil
 }

@@ -12,20 +12,20 @@ import (
 // is read at 107, a release of c at 103 is in neither. So after each page, the listing "catches up": it reads the event
 // log, and sends the whole record of each changed key again.
 
-// catchUpListedKeys follows a page other than the last. It may send changes from after page, which do no harm.
+// catchUpListedKeys runs after each page but the last. It brings the keys listed so far up to at least page.index.
 func (l *listing) catchUpListedKeys(ctx context.Context, page pageEnd) error {
 	c := catchUp{watch: l.watch, changes: l.changes, target: page}
 	c.skip = func(e lease.Event) bool { return e.Record.Key > l.query.After } // a later page has that key
-	c.needState = func(uint64, lease.Instant) {}                              // the next page reaches it anyway
+	c.postponeEnd = func(uint64, lease.Instant) {}                            // the next page is later anyway
 	return c.run(ctx)
 }
 
-// catchUpAllKeys follows the last page. It leaves the client with exactly the state that it returns, which is that of
-// page, or a later one.
+// catchUpAllKeys runs after the last page. It brings all keys to exactly one log index, and returns that state. The
+// index is page.index, unless [catchUp.buildUpdate] has to postpone the end of the listing.
 func (l *listing) catchUpAllKeys(ctx context.Context, page pageEnd) (pageEnd, error) {
 	c := catchUp{watch: l.watch, changes: l.changes, target: page}
-	c.skip = func(e lease.Event) bool { return e.Index > c.target.index } // it follows the listing, as an event
-	c.needState = func(index uint64, now lease.Instant) {
+	c.skip = func(e lease.Event) bool { return e.Index > c.target.index } // sent as an event after the listing
+	c.postponeEnd = func(index uint64, now lease.Instant) {
 		c.target.index = index
 		c.target.now = now
 	}
@@ -39,8 +39,10 @@ type catchUp struct {
 	changes query.Watcher
 	target  pageEnd // the state to reach
 
-	skip      func(lease.Event) bool                // reports whether the client gets a change in another way
-	needState func(index uint64, now lease.Instant) // keeps the listing from ending before that state
+	// skip reports whether the client gets a change in another way.
+	skip func(lease.Event) bool
+	// postponeEnd makes sure that the listing does not end before the given index.
+	postponeEnd func(index uint64, now lease.Instant)
 }
 
 func (c *catchUp) run(ctx context.Context) error {
@@ -110,8 +112,10 @@ func (c *catchUp) buildUpdate(
 			if err != nil {
 				return lease.WatchUpdate{}, nil, fmt.Errorf("%w: %w", err, lease.ErrUnavailable)
 			}
-			if current.Record.Epoch != record.Epoch { // they are gone, but a later event has the key's new record
-				c.needState(current.Index, current.Now)
+			if current.Record.Epoch != record.Epoch {
+				// The renewed lease has been replaced since, so its attributes are gone. Skip the renewal, and let
+				// the listing continue until it includes the event with the key's new record.
+				c.postponeEnd(current.Index, current.Now)
 				continue
 			}
 			record.Attributes = current.Record.Attributes
@@ -121,7 +125,8 @@ func (c *catchUp) buildUpdate(
 		if bytesLeft < 0 {
 			return u, events[i:], nil
 		}
-		// This includes expiries, which the client could not work out itself for a lease with a session.
+		// The record of an expiry is sent too. A session extends its leases without events, so the client cannot
+		// work out when they expire.
 		u.Records = append(u.Records, listed(record, e.At))
 		u.Now = e.At
 	}

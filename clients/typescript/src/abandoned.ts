@@ -4,6 +4,9 @@ import { HeldError, LostError, type LeaseError } from './errors.js';
 import { isTransient, type ReleaseRetrier } from './releaseretrier.js';
 import type { CallOptions } from './types.js';
 
+// An acquire is "abandoned" if its caller has left without learning the outcome, for example after
+// a timeout. It may have been granted, and would then block its key although nobody uses it.
+
 /**
  * The limit on abandoned acquires that are retried throughout an outage. The earliest are kept,
  * because those sent after the cluster became unreachable cannot have been granted.
@@ -13,11 +16,14 @@ const maxOverdueAcquires = 1000;
 type Cleanup = (options: CallOptions) => Promise<void>;
 
 /**
- * AbandonedAcquires cleans up acquires that may have been granted although their caller has left.
+ * AbandonedAcquires frees the keys of abandoned acquires.
  *
- * It repeats each under the same request ID, which reveals the epoch of the grant, and then
- * releases that lease. If an earlier attempt arrives after that, its ID has been used, so it cannot
- * take the key.
+ * A "cleanup" repeats the acquire under the same request ID, which reveals the epoch of the grant,
+ * and then releases that lease. A delayed copy of the acquire cannot take the key afterward,
+ * because its ID has been used. A cleanup has up to two stages:
+ *
+ * 1. Running: `add` tries it for a limited time.
+ * 2. Overdue: if the cluster is still unavailable, the retrier keeps calling `retryOverdue`.
  */
 export class AbandonedAcquires {
   /** For each key, a promise for the end of all its cleanups. */
@@ -52,9 +58,10 @@ export class AbandonedAcquires {
       const { key, owner, epoch } = await repeat(options);
       await this.client.release({ key, owner, epoch, ...options });
     };
-    const durationMs = Math.max(request.ttlMs, request.atLeastMs ?? 0);
+    // The acquire has requested the longer of these as its TTL.
+    const expiresInMs = Math.max(request.ttlMs, request.atLeastMs ?? 0);
     const done = this.retrier
-      .retryWhileOverloaded(durationMs, cleanup)
+      .retryWhileOverloaded(expiresInMs, cleanup)
       .catch((error: LeaseError) => this.#onFailure(request.key, cleanup, error));
     this.#track(request.key, done);
   }
@@ -73,19 +80,21 @@ export class AbandonedAcquires {
     }
   }
 
+  /** Replaces the promise of `key` in `#running` with one that also waits for `done`. */
   #track(key: string, done: Promise<void>): void {
-    const all = Promise.allSettled([this.#running.get(key), done]).then(() => {
-      const isLatest = this.#running.get(key) === all;
-      if (isLatest) {
+    const earlier = this.#running.get(key);
+    const allDone = Promise.allSettled([earlier, done]).then(() => {
+      // If a later cleanup has replaced the entry meanwhile, that cleanup deletes it.
+      if (this.#running.get(key) === allDone) {
         this.#running.delete(key);
       }
     });
-    this.#running.set(key, all);
+    this.#running.set(key, allDone);
   }
 
   #onFailure(key: string, cleanup: Cleanup, error: LeaseError): void {
-    const hasCapacity = !this.#overdue.has(key) && this.#overdue.size < maxOverdueAcquires;
-    if (isTransient(error) && hasCapacity) {
+    const isFirstOfKey = !this.#overdue.has(key);
+    if (isTransient(error) && isFirstOfKey && this.#overdue.size < maxOverdueAcquires) {
       this.#overdue.set(key, cleanup);
       void this.retrier.runOverdueLoop();
     }

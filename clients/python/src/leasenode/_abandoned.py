@@ -25,7 +25,11 @@ SHORTEST_POLL = 0.001
 
 
 class AbandonedAcquires:
-    """Repeats each abandoned acquire as a cleanup, and then in a loop if an outage outlasts it."""
+    """Repeats each abandoned acquire, and releases its grant, in up to two stages.
+
+    1. A "cleanup" tries for a limited time. A shutdown and the key's next callers wait for it.
+    2. If the cluster is still unavailable, a retry loop continues, for which nobody waits.
+    """
 
     def __init__(self, transport: Transport, cleanups: Cleanups, timeout: float) -> None:
         self._transport = transport
@@ -49,7 +53,7 @@ class AbandonedAcquires:
             if request.maybe_applied and not rejected:
                 queue = self._transport.queue(options.key)
                 cleanup = self._cleanups.start(
-                    self._repeat_and_release(request, options, began), []
+                    self._repeat_and_release(request, options, began), grants=[]
                 )
                 queue.defer_to(cleanup)
             raise
@@ -57,14 +61,16 @@ class AbandonedAcquires:
     async def _repeat_and_release(self, request: Request, options: Options, began: float) -> None:
         """Repeats an abandoned acquire, and releases its grant."""
         key = options.key
-        timeout = max(self._timeout, options.duration)
+        timeout = max(self._timeout, options.duration)  # at least as long as a grant would last
         if options.wait:
-            # The cancelled poll may still be queued, if a proxy or a forked child keeps its
-            # connection open. Only a newer poll removes it, so repeat the acquire as a poll.
+            # A waiting acquire is sent as "polls", which the leader keeps in the key's queue. The
+            # cancelled one may still be there, if a proxy or a forked child keeps its connection
+            # open. Only a newer poll removes it, so repeat the acquire as a poll.
             retry = poll_request(request, SHORTEST_POLL, began)
         else:
             retry = Request("acquire", request.body)
 
+        # The cleanups of one key take turns.
         async with self._transport.queue(key).resolving(now() + timeout) as admitted:
             if not admitted:
                 return
@@ -78,8 +84,8 @@ class AbandonedAcquires:
 
     def _start_retry_loop(self, retry: Request, options: Options) -> None:
         loops = self._retry_loops
-        has_capacity = options.key not in loops and len(loops) < MAX_UNRESOLVED
-        if has_capacity and not self._retries_stopped:
+        already_retrying = options.key in loops
+        if not already_retrying and len(loops) < MAX_UNRESOLVED and not self._retries_stopped:
             loops[options.key] = asyncio.create_task(self._retry_loop(retry, options))
             self._cleanups.keep_core_alive(loops[options.key])
 

@@ -3,7 +3,8 @@
 A call consists of attempts. A retry is an attempt that replaces a failed one. A hedge is an extra
 attempt that is sent while a slow one is still open. See docs/internals/client-retries.md.
 
-An endpoint is "silent" if its attempt was still open when a later one got a result elsewhere.
+An endpoint is "busy" while this call has an open attempt there. If a later attempt gets a result
+elsewhere first, the busy endpoint is marked as "silent", and other calls avoid it too.
 """
 
 import asyncio
@@ -171,7 +172,8 @@ class Call:
 
         if len(self._open_attempts) >= MAX_OPEN_ATTEMPTS:
             return
-        if self._tried_at and time_left < MIN_ATTEMPT:
+        is_first = not self._tried_at
+        if not is_first and time_left < MIN_ATTEMPT:
             return
         url = self._choose_endpoint()
         if not url:
@@ -184,13 +186,14 @@ class Call:
     def _hedge(self, url: str) -> None:
         """Starts a hedge, if it is free or the budget that all calls share can pay for it."""
         busy = self._busy_urls()
-        # A silent endpoint is probably not working on the request, so no work is duplicated.
+        # The hedge is free if all open attempts are at other endpoints, and those are silent. They
+        # are probably not working on the request, so no work is duplicated.
         free = all(other != url and other in self._endpoints.silent for other in busy)
         if not free:
             paid = self._transport.hedges.spend(1 + self._request.weight)
             if not paid:
                 return
-        # Use a new connection, in case the pooled ones are dead.
+        # If an attempt is still open, its connection may be dead, so use a new one.
         self._start_attempt(url, self._transport.send(url, self._request, fresh=bool(busy)))
 
     def _hedge_delay(self, time_left: float) -> float:
@@ -221,10 +224,10 @@ class Call:
 
     def _choose_endpoint(self) -> str | None:
         """Returns the endpoint that was tried least recently, or None if all are busy."""
-        redial = self._endpoints.redial
+        redial_after = self._endpoints.redial  # in seconds
         busy = self._busy_urls()
         # At first, silent endpoints come last. Later, one of them may be the only one that works.
-        avoided = self._endpoints.silent if now() - self._began < redial else set()
+        avoided = self._endpoints.silent if now() - self._began < redial_after else set()
 
         def rank(url: str) -> tuple[bool, float]:
             return url in avoided, self._tried_at.get(url, -math.inf)
@@ -232,7 +235,7 @@ class Call:
         for url in sorted(self._endpoints.order, key=rank):
             # A busy endpoint gets another attempt after a while. That takes another connection,
             # which may reach another node.
-            if url not in busy or now() - self._tried_at[url] >= redial:
+            if url not in busy or now() - self._tried_at[url] >= redial_after:
                 return url
         return None
 
@@ -262,7 +265,11 @@ class Call:
             self._plan_retry(error)
 
     def _end_soon(self, latency: float) -> None:
-        """Leaves just time to hear from an open attempt whose success caused the rejection."""
+        """Shortens the call after a conclusive rejection.
+
+        An attempt can be rejected because another attempt of the same call has succeeded. So the
+        call does not end at once, but leaves just enough time for the other response to arrive.
+        """
         self._end = min(self._end, now() + latency + self._transport.hedges.delay)
 
     def _plan_retry(self, error: LeaseError) -> None:

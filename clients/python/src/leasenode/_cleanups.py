@@ -25,7 +25,9 @@ class Cleanups:
     ) -> None:
         self._transport = transport
         self._timeout = timeout
-        self._core = weakref.ref(core)  # a cycle could delay the closing of a dropped client
+        # The Core owns this object. A reference cycle could delay its garbage collection, and so
+        # the closing of a client that the application no longer uses.
+        self._core = weakref.ref(core)
         self._on_ended = on_ended
         self._running: dict[asyncio.Task[None], list[Grant]] = {}  # with the leases they release
         self._overdue: set[Grant] = set()
@@ -62,12 +64,13 @@ class Cleanups:
         return task
 
     def keep_core_alive(self, task: asyncio.Task[None]) -> None:
-        """Keeps the Core until the task and its earlier callbacks have ended.
+        """Keeps the Core (the holder's state) from being garbage-collected while task runs.
 
-        The runtime refers to the Core only weakly, but must find it at a close or an exit.
+        The runtime refers to the Core only weakly, but must find it at a close or an exit. Call
+        this after adding the task's other callbacks, so that the Core outlives them too.
         """
         core = self._core()
-        task.add_done_callback(lambda _: core)
+        task.add_done_callback(lambda _: core)  # does nothing but hold a reference
 
     def _on_cleanup_ended(self, task: asyncio.Task[None]) -> None:
         grants = self._running.pop(task)

@@ -1,8 +1,9 @@
 """The connection pool; see "Silent connections" in docs/internals/client-retries.md.
 
-Transport.open takes a session from here for each request, and reports the response to served. A
-"fresh" request bypasses the pool, typically because an earlier request is getting no response. A
-"poll" is an acquire that the leader keeps open while the key is held.
+Requests normally use one shared pool of connections. A "fresh" request gets an empty pool of its
+own, and so a new connection, typically because an earlier request is getting no response.
+
+A "long read" is a request on which silence is normal: a watch, or an acquire that waits for a key.
 """
 
 import asyncio
@@ -22,49 +23,49 @@ SLOW_RESPONSE = 0.1  # a pooled response that takes this long shows a slow but l
 
 
 class Connections:
-    """The client's HTTP connections. Here, a session is aiohttp's pool of connections.
+    """The client's HTTP connections. A request borrows a pool(), and reports to served().
 
     A firewall can drop established connections silently. So if a new connection responds while the
-    pooled ones do not, the pool is replaced. Polls and watches, the "long reads", are then ended
-    early, because they would take long to notice a dead connection.
+    shared ones do not, the shared pool is replaced. Long reads are then ended early, because they
+    would take long to notice a dead connection.
     """
 
     def __init__(self) -> None:
-        self.replaced_at = -math.inf  # when the pool was last replaced
+        self.replaced_at = -math.inf  # when the shared pool was last replaced
         self._slow_response_at = -math.inf  # when the pool last proved to be slow rather than dead
-        self._pool: aiohttp.ClientSession | None = None
-        self._requests: Counter[aiohttp.ClientSession] = Counter()  # open requests, by session
+        self._shared: aiohttp.ClientSession | None = None
+        self._requests: Counter[aiohttp.ClientSession] = Counter()  # open requests, by pool
         self._long_reads: dict[asyncio.Timeout, float] = {}  # with their start times
 
     @contextlib.asynccontextmanager
-    async def session(self, *, fresh: bool) -> AsyncIterator[aiohttp.ClientSession]:
-        """Provides the pool for one request, or an empty one if fresh is set."""
+    async def pool(self, *, fresh: bool) -> AsyncIterator[aiohttp.ClientSession]:
+        """Provides the shared pool for one request, or an empty one if fresh is set."""
         if fresh:
-            session = new_session()
+            pool = new_pool()
         else:
-            if not self._pool:
-                self._pool = new_session()
-            session = self._pool
+            if not self._shared:
+                self._shared = new_pool()
+            pool = self._shared
 
-        self._requests[session] += 1
+        self._requests[pool] += 1
         try:
-            yield session
+            yield pool
         finally:
-            self._requests[session] -= 1
+            self._requests[pool] -= 1
             while unused := self._find_unused():
                 del self._requests[unused]
                 await unused.close()
 
     def _find_unused(self) -> aiohttp.ClientSession | None:
-        """Returns a session that has no open request and will get none."""
-        for session, requests in self._requests.items():
-            if requests == 0 and session is not self._pool:
-                return session
+        """Returns a pool that has no open request and will get none."""
+        for pool, requests in self._requests.items():
+            if requests == 0 and pool is not self._shared:
+                return pool
         return None
 
     @contextlib.asynccontextmanager
     async def long_read(self, seconds: float) -> AsyncIterator[asyncio.Timeout]:
-        """Like asyncio.timeout, for a poll or a watch. Replacing the connections shortens it."""
+        """Like asyncio.timeout, for a long read. Replacing the shared pool shortens it."""
         async with asyncio.timeout(seconds) as timeout:
             self._long_reads[timeout] = now()
             try:
@@ -77,21 +78,29 @@ class Connections:
 
         If that shows that older connections are dead, their long reads end after grace seconds.
         """
-        if not fresh:
-            if now() - began >= SLOW_RESPONSE:
-                self._slow_response_at = now()
-            return
-        if self._slow_response_at >= began:
-            return  # the pool has responded meanwhile, so it is only slow
+        if fresh:
+            shared_pool_is_only_slow = self._slow_response_at >= began
+            if not shared_pool_is_only_slow:
+                self._give_up_old_connections(began, grace)
+        elif now() - began >= SLOW_RESPONSE:
+            # This shows that silence can be mere slowness. A fast response says nothing about the
+            # connections that are silent.
+            self._slow_response_at = now()
 
-        # A new connection has responded and the pool has not, so assume that the pool is dead.
+    def _give_up_old_connections(self, began: float, grace: float) -> None:
+        """Replaces the shared pool, and shortens the long reads that started before `began`.
+
+        If it is too early for another replacement, the long reads are still shortened, because no
+        further fresh request may come to do so. For example, with a grace of 1 s:
+
+            called at 10 s   The pool is replaced. Long reads end at 11 s.
+            called at 12 s   The pool cannot be replaced until 15 s. Long reads end at 15 s.
+        """
         until_replacement = self.replaced_at + REPLACE_INTERVAL - now()
         if until_replacement <= 0:
-            self._pool = None
+            self._shared = None
             self.replaced_at = now()
 
-        # Long reads that began before this request may be on dead connections. Shorten them even if
-        # it was too early to replace the pool, because no further fresh request may come to do so.
         end = asyncio.get_running_loop().time() + max(grace, until_replacement)
         for timeout, started in self._long_reads.items():
             expires = timeout.when()
@@ -99,11 +108,11 @@ class Connections:
                 timeout.reschedule(end)
 
     async def close(self) -> None:
-        for session in list(self._requests):
-            await session.close()
+        for pool in list(self._requests):
+            await pool.close()
 
 
-def new_session() -> aiohttp.ClientSession:
+def new_pool() -> aiohttp.ClientSession:
     # With a connection limit, renewals would queue behind polls and watches.
     return aiohttp.ClientSession(
         connector=aiohttp.TCPConnector(

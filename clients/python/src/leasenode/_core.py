@@ -1,6 +1,7 @@
 """Tracks a Holder's leases from acquire to release, for its blocking and its asyncio methods.
 
 A Claim records one caller's interest in a key. A Grant is the local state of the lease it gets.
+A "cleanup" is a background task that frees a key. A "block" is the body of a `with` statement.
 """
 
 import asyncio
@@ -111,10 +112,10 @@ class Core:
         grants = {*self._grants, *self._cleanups.releasing()}
 
         # A block releases its own lease when it ends.
-        self._stop(lambda claim: not claim.scoped)
+        self._stop(releasable=lambda claim: not claim.scoped)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
-                await self._wait_until_idle(lambda claim: claim.grant not in enclosing)
+                await self._wait_until_idle(awaited=lambda claim: claim.grant not in enclosing)
         for renewer in list(self._renewers.values()):
             await renewer.close()
 
@@ -128,9 +129,9 @@ class Core:
         return [grant.record for grant in unreleased]
 
     async def drain(self, *, release_all: bool) -> None:
-        """Ends all waits and completes the cleanups. release_all also releases all leases.
+        """Ends all waits and completes the cleanups, when the client closes or the program exits.
 
-        That is safe only if no work can still run. The runtime calls this at a close or an exit.
+        release_all also releases all leases, which is safe only if no work can still run.
         """
 
         def releasable(claim: Claim) -> bool:
@@ -138,7 +139,7 @@ class Core:
             return release_all or (self.runtime.closed and not claim.delivered)
 
         self._stop(releasable)
-        await self._wait_until_idle(lambda claim: claim.acquiring)
+        await self._wait_until_idle(awaited=lambda claim: claim.acquiring)
 
     def _stop(self, releasable: Callable[[Claim], bool]) -> None:
         """Cancels acquires and retry loops, releases what it may, and tells other work to stop."""
@@ -154,7 +155,7 @@ class Core:
             grant.signal()
 
     async def _wait_until_idle(self, awaited: Callable[[Claim], bool]) -> None:
-        """Waits until no cleanup runs, and no claim is awaited."""
+        """Waits until no cleanup runs, and awaited() is false for every unfinished claim."""
         while self._cleanups.busy() or any(map(awaited, self._claims)):
             self._changed.clear()
             await self._changed.wait()
@@ -170,7 +171,7 @@ class Core:
             resumed = await renewer.resumed(claim.grant)
             if resumed:
                 return claim.grant
-        # If that lease was evicted, it blocks the key until it is released or expires.
+        # Release the old lease first. If it was evicted, it would block the key until it expires.
         releasing = self._release_claim(claim)
         if releasing:
             await asyncio.wait([releasing], timeout=RELEASE_TIMEOUT)
@@ -249,7 +250,7 @@ class Core:
         return self._cleanups.start_release(grants, timeout)
 
     def _untrack_later(self, grant: Grant) -> None:
-        """Stops tracking a lost lease later, when it can no longer block its key."""
+        """Stops tracking a lost lease after its TTL. Until then, it may still need a release."""
         if claim := self._grants.get(grant):
             asyncio.get_running_loop().call_later(claim.options.duration, self._untrack, grant)
 

@@ -1,8 +1,8 @@
-"""The local queue of a key, which keeps connections from growing with the number of callers.
+"""Makes a client's callers take turns at a key, so that they do not each need a connection.
 
 A "plain" acquire does not wait for a held key. An acquire is "abandoned" if its caller has left
 without learning the outcome. A background task, its "cleanup", then releases any grant. Later
-callers spend up to half of their time waiting for that, and keep the rest for their own request.
+callers spend up to half of their time waiting for cleanups, and keep the rest for their request.
 Each end parameter is a deadline, as a reading of now().
 """
 
@@ -58,14 +58,14 @@ class KeyQueue:
     async def trying(self, end: float) -> AsyncIterator[None]:
         """Admits a plain acquire, or raises.
 
-        If an acquire that began after the caller arrived has found the key held, the caller gets
-        the same error, and needs no request of its own.
+        Suppose that B and C arrive during A's request. B goes next, and finds the key held. B's
+        request began after C arrived, so its error is valid for C too, and C sends nothing.
         """
         arrived = now()
         async with locked(self._trying, end) as admitted:
             if self._last_held:
-                held_at, rejection = self._last_held
-                if held_at > arrived:
+                request_began, rejection = self._last_held
+                if request_began > arrived:
                     raise copy.copy(rejection)
             if not admitted:
                 raise LeaseError("UNAVAILABLE", "earlier acquires of the key got no response")

@@ -29,8 +29,8 @@ class Scope:
     def encloses_caller(self) -> bool:
         """Reports whether the code that calls this method runs inside the block."""
         if self.loop is asyncio._get_running_loop() and self.task is not current_task():
-            # The caller is another task. If it was started eagerly, it is still on its creator's
-            # stack, but it does not block its creator.
+            # The caller is another task, whose wait does not stop the block. The stack could be
+            # misleading here: an eager task (asyncio.eager_task_factory) starts on its creator's.
             return False
         return any(frame is self.frame for frame, _ in traceback.walk_stack(sys._getframe()))
 
@@ -82,6 +82,8 @@ class Nesting:
                 "key",
                 "different from that of the enclosing block: locks are not reentrant",
             )
+            # A plain `with` in a coroutine would block the event loop that the key's current block
+            # needs in order to finish.
             require(
                 not blocked_loop or blocked_loop is not outer.loop,
                 "lock",

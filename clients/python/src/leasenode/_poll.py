@@ -26,15 +26,22 @@ class Poll:
     began: float
     length: float  # how long the leader keeps it in the queue
     overdue_at: float
-    overdue: bool = False  # it is overdue, and has been counted as a failure
+    overdue: bool = False  # set when the wait notices that overdue_at has passed
 
 
 class PollBudget:
     """Keeps a wait from piling up polls at a slow leader.
 
     A "hedge" is a duplicate of a request that has no response yet. It costs a token from a bucket
-    that all calls share. A poll that overlaps another counts as one, until LEASE_HELD confirms that
-    the wait is queued. See "Waiters" in docs/internals/client-retries.md.
+    that all calls share. A poll counts as a hedge, except in three cases:
+
+    - No other poll of the wait is open.
+    - The wait is known to be queued, because a poll has returned LEASE_HELD on time.
+    - All open polls are at "silent" endpoints, which have stopped responding while another works.
+
+    For example, a new wait pays for its second poll, because the first is still open. The first
+    then returns LEASE_HELD, so the token is refunded, and later polls are free.
+    See "Waiters" in docs/internals/client-retries.md.
     """
 
     def __init__(self, transport: Transport) -> None:
@@ -58,18 +65,17 @@ class PollBudget:
     def _is_hedge(self, open_polls: Collection[Poll]) -> bool:
         if self._confirmed_queued:
             return False
-        # An endpoint is silent if it has served nothing since its poll should have ended, while
-        # another has. If all open polls are at silent endpoints, a new one duplicates no work.
         silent = set()
         for poll in open_polls:
-            if poll.overdue and self._endpoints.is_silent_since(poll.url, poll.began + poll.length):
+            expected_end = poll.began + poll.length
+            if poll.overdue and self._endpoints.is_silent_since(poll.url, expected_end):
                 silent.add(poll.url)
         return any(poll.url not in silent for poll in open_polls)
 
     def note(self, poll: Poll, error: LeaseError) -> None:
         """Records that a poll has ended without a grant, or is overdue."""
         if poll.began < self._last_noted_began:
-            return
+            return  # the outcome of a newer poll is already known
         self._last_noted_began = poll.began
         self._confirmed_queued = error.reason == "LEASE_HELD" and not poll.overdue
         if self._confirmed_queued and self._refundable:
@@ -97,7 +103,7 @@ class PollSchedule:
         self.next_at = now() + BUDGET_INTERVAL
 
     def on_held(self, open_polls: int) -> None:
-        """Moves the next poll forward if it was denied, or if no poll is left in the queue."""
+        """Handles LEASE_HELD. The next poll is sent sooner if it was denied, or none is open."""
         self._failures = 0
         if self._denied:
             self.next_at = now()

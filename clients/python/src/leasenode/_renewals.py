@@ -50,7 +50,7 @@ class Renewals:
         """Returns when to renew a lease or the session: in the next round, or sooner if needed."""
         if item.retry_at:
             return min(self.next_round_at, item.retry_at)
-        # A renewal sets the deadline to its send time plus the window, so this is that send time.
+        # deadline = send time of the last successful renewal + window (the TTL minus the margin)
         last_renewed = item.own_deadline - self._timing.window
         return min(self.next_round_at, last_renewed + MAX_JITTER * self._timing.interval)
 
@@ -74,10 +74,14 @@ class Renewals:
         try:
             return await Call(self._transport, request, self._timing.window).run()
         finally:
-            self._wake.set()  # the Renewer runs only after the caller has handled the outcome
+            # This only schedules the Renewer, so the caller handles the outcome before it runs.
+            self._wake.set()
 
     def plan_retry(self, item: Renewable, affected: Grant, error: LeaseError, began: float) -> None:
-        """Plans the retry of a failed renewal of item. `affected` is a lease that needs it."""
+        """Plans the retry of a failed renewal of item, which is a lease or the session.
+
+        `affected` is that lease, or any lease of that session. The warning names its key.
+        """
         lease_ended = affected not in self._grants
         later_renewal_succeeded = not item.retry_at
         if lease_ended or later_renewal_succeeded:

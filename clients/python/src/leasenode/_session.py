@@ -13,7 +13,11 @@ from ._timing import Timing
 
 
 class PendingReleases:
-    """The releases that renewals repeat, or the session would keep a key whose release was lost."""
+    """The releases that the cluster has not confirmed yet.
+
+    If the release of an attached lease were lost, the session would keep extending that lease. So
+    the session's renewals carry the release again until it is confirmed.
+    """
 
     def __init__(self) -> None:
         self._grants: dict[Grant, None] = {}  # an ordered set
@@ -26,7 +30,7 @@ class PendingReleases:
         pending = [grant for grant in self._grants if not grant.settled]
         batch: list[Grant] = next(batches(pending), [])
         rest = pending[len(batch) :]
-        # The rest go next, even if the response to this batch is lost.
+        # Move the batch to the back, so that the rest go next even if its response is lost.
         self._grants = dict.fromkeys(rest + batch)
         return batch, rest
 
@@ -40,7 +44,11 @@ class Session(Renewable):
 
     A lease can leave the session at any time, for example when it is evicted. The cluster numbers
     these "detachments", and each renewal returns a page of their keys. A renewal does not extend a
-    detached lease, so its time may be used only after all its detachments have been processed.
+    detached lease, so the session's deadline is raised only after all reported detachments have
+    been processed.
+
+    A lease becomes a "member" with enroll(), before the request that attaches it is sent. It shares
+    the session's deadline only after attach(), when that request has succeeded.
 
     docs/reference/write-a-client.md has examples, and docs/spec/session.pml a model.
     """
@@ -48,11 +56,11 @@ class Session(Renewable):
     def __init__(self, opened: Response, timing: Timing) -> None:
         super().__init__(opened.sent, timing.deadline(opened.sent, opened.session.remaining))
         self.id = opened.session.id
-        self.pin = opened.pin
+        self.pin = opened.pin  # the cluster that opened the session
         self._timing = timing
 
         self.dropped = False  # the holder has stopped using it, and ignores late responses
-        # Invariant: it is past the detachments of every renewal that has raised the deadline.
+        # Counts the processed detachments, and withholds a new deadline while any is missing.
         self.detachments = DetachmentCursor()
         # The leases that are or may be attached, by key. A key can have several, because a fenced
         # lease can share it with a later grant.
@@ -100,7 +108,7 @@ class Session(Renewable):
     def apply(self, renewal: Response) -> list[Grant]:
         """Processes a renewal's detachments, and only then extends the other leases.
 
-        Returns the detached leases. The caller must have ruled out a gap in the detachments.
+        Returns the detached leases. The caller must have checked detachments.has_gap_before().
         """
         page = renewal.session
         at = now()
@@ -128,7 +136,7 @@ class Session(Renewable):
         self.own_deadline = deadline
 
     def _resume_attached(self, deadline: float) -> None:
-        """Extends each lease itself, so that its work learns of the missed deadline."""
+        """After a missed deadline, extends the leases one by one, which tells their work of it."""
         for grant in self.grants():
             if grant.session:
                 grant.extend(deadline)

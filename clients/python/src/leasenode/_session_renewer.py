@@ -1,4 +1,10 @@
-"""Opens a session, renews it, and replaces it when it is lost."""
+"""Opens a session, renews it, and replaces it when it is lost.
+
+Renewing a session extends all the leases that are attached to it. The cluster can "detach" a lease,
+for example to evict it. The lease is then "standalone", and needs renewals of its own.
+
+Times, such as `at` (the present) and `began` (the start of a request), are readings of now().
+"""
 
 import math
 
@@ -90,8 +96,12 @@ class SessionRenewer:
         self._renewals.start(self._renew_session(session, at), [session], at)
 
     async def _renew_session(self, session: Session, began: float) -> None:
-        """Renews the session, and repeats releases, so that it does not extend a released lease."""
-        releases, rest = session.releases.next_batch()
+        """Renews the session.
+
+        The request also carries the unconfirmed releases. If one of them was lost, the session
+        would otherwise keep extending that lease.
+        """
+        releases, remaining_releases = session.releases.next_batch()
         body: JSON = {
             "session": str(session.id),
             "owner": self._owner,
@@ -111,7 +121,7 @@ class SessionRenewer:
 
         session.releases.confirm(releases)
         self._on_renewed(session, response, began)
-        if rest:
+        if remaining_releases:
             session.retry_at = now()
 
     def _on_failed(self, session: Session, error: LeaseError, began: float) -> None:
@@ -124,7 +134,8 @@ class SessionRenewer:
         """Applies a response, which lists one page of the leases that the cluster has detached."""
         processed_before = session.detachments.processed
         if session.detachments.has_gap_before(response.session):
-            self.drop()  # any lease may be detached
+            # Some detachments were missed, so it is unknown which leases are still attached.
+            self.drop()
             return
 
         detached = session.apply(response)

@@ -44,15 +44,15 @@ class StandaloneRenewer:
     def take_due_batches(self, at: float) -> list[list[Grant]]:
         """Queues the standalone leases that are due, and takes as many batches as may be sent."""
         not_queued = self.grants.difference(self._queued)
-        waiting = [grant for grant in not_queued if at >= self._renewals.due_at(grant)]
+        newly_due = [grant for grant in not_queued if at >= self._renewals.due_at(grant)]
         # Leases that became due together go in key order, so that each batch rewrites few pages of
         # the cluster's store.
-        waiting.sort(key=lambda grant: (grant.renewal_began, grant.record.key))
-        self._queued.update(dict.fromkeys(waiting))
+        newly_due.sort(key=lambda grant: (grant.renewal_began, grant.record.key))
+        self._queued.update(dict.fromkeys(newly_due))
 
         self._open_batches = {task for task in self._open_batches if not task.done()}
-        capacity = MAX_OPEN_BATCHES - len(self._open_batches)
-        due = list(itertools.islice(batches(self._queued), capacity))
+        free_slots = MAX_OPEN_BATCHES - len(self._open_batches)
+        due = list(itertools.islice(batches(self._queued), free_slots))
         for grant in itertools.chain(*due):
             del self._queued[grant]
         return due
@@ -63,6 +63,8 @@ class StandaloneRenewer:
         self._open_batches.add(task)
 
     async def _renew_batch(self, batch: list[Grant], session: Session | None, began: float) -> None:
+        # A lease can be detached while this request is open. The number of its renewal lets
+        # session.attach() recognize that the response is outdated.
         numbers = [grant.renewal_order.next_number() for grant in batch]
         try:
             response = await self._renewals.call(
@@ -70,14 +72,14 @@ class StandaloneRenewer:
             )
         except LeaseError as error:
             for grant in batch:
-                self._renewals.plan_retry(grant, grant, error, began)
+                self._renewals.plan_retry(grant, affected=grant, error=error, began=began)
             return
 
         for grant, number, result in zip(batch, numbers, response.results):
             failure = self.apply_result(grant, result, response.sent)
             if failure:
                 if failure.reason != "LEASE_LOST":
-                    self._renewals.plan_retry(grant, grant, failure, began)
+                    self._renewals.plan_retry(grant, affected=grant, error=failure, began=began)
             elif session and confirms_attachment(result, session):
                 attached = session.attach(grant, number)
                 if attached:

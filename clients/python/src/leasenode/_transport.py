@@ -2,6 +2,9 @@
 
 A node "serves" an attempt if it returns a result or a definite error. UNSERVED lists the other
 errors.
+
+The client is "pinned" to one cluster, and verifies that each response comes from it. If that
+cluster loses state ("rolls back"), attempts fail until a restored cluster replaces it.
 """
 
 import asyncio
@@ -82,7 +85,7 @@ class Transport:
         return self._queues.setdefault(key, KeyQueue())
 
     def discover(self, url: str) -> None:
-        """Notes that url has served. If another served before it, the member list is refreshed."""
+        """Notes that url has served an attempt. A change of URL refreshes the member list."""
         if not self.fixed_endpoints:
             self._discovery.served(url, self._learn_members)
 
@@ -153,14 +156,15 @@ class Transport:
             request = Request("status")
         if pin.id:
             headers[CLUSTER_ID] = pin.id
+        # Bypass the pooled connections of an endpoint that has been failing for a while.
         fresh = fresh or self.endpoints.is_stale(url)
         sent = now()
 
         try:
             options = self._tls_options(url)
             async with (
-                self.connections.session(fresh=fresh) as session,
-                session.request(
+                self.connections.pool(fresh=fresh) as pool,
+                pool.request(
                     "POST" if request.body else "GET",
                     f"{url}/v1/{request.path}",
                     params=request.query,
@@ -206,16 +210,17 @@ class Transport:
         if error.reason != "WRONG_CLUSTER":
             stream.verify()
             raise error
-        followed = self.identity.follow(error.metadata)
-        if followed:
+        moved_to_restored_cluster = self.identity.follow(error.metadata)
+        if moved_to_restored_cluster:
             raise LeaseError("UNAVAILABLE", "a restore has replaced the cluster")
         raise error
 
 
 def may_be_overload(status: int) -> bool:
-    """Reports whether a response is no evidence that other, silent connections are dead.
+    """Reports whether an HTTP status may come from an overloaded node.
 
-    An overloaded node rejects quickly, even while it is still working on their requests.
+    Such a node rejects a request on a new connection quickly, while it still works on older ones.
+    So the quick response does not show that the older connections are dead.
     """
     return status >= 500 or status == 429
 

@@ -4,9 +4,12 @@ A "poll" is an acquire that the leader keeps in the key's queue for a short time
 waiter that has no open poll, so each poll is sent before the previous one ends. See "Waiting for a
 key" in docs/reference/write-a-client.md.
 
-All polls have the same request ID, so each takes over the previous one's place in the queue. That
-one then returns LEASE_HELD. For example, with polls of 2 s, one is sent every 1.5 s. A poll that
-has no response well after its length has passed is "overdue".
+All polls have the same request ID, so each takes over the previous one's place in the queue. For
+example, with polls that are 2 s long:
+
+    0.0 s   Poll A is sent.
+    1.5 s   Poll B is sent, and replaces A in the queue. A returns LEASE_HELD.
+    3.0 s   If A still has no response, it is "overdue", and the wait tries another endpoint.
 
 If a poll may have been granted without a response, Wait sets request.maybe_applied. Its caller
 then finds out, and releases an unwanted grant.
@@ -27,7 +30,9 @@ MIN_OVERDUE_DELAY = 1.0  # a response is overdue no sooner than this after the p
 # An overdue poll stays open for about a TTL, within these limits. A later grant would have expired.
 MIN_POLL_TIMEOUT = 2.0
 MAX_POLL_TIMEOUT = 30.0
-SELF_WAIT_WARNING = 10.0  # long enough that callers which take turns at a key cause no warning
+# A wait for a key that the same owner holds may be a deadlock, and causes a warning after this
+# long. Shorter waits are normal when callers take turns at a key.
+SELF_WAIT_WARNING = 10.0
 
 # A wait continues after these errors.
 RETRIED = UNSERVED | {"RESTORING", "ROLLED_BACK", "EXHAUSTED"}
@@ -98,13 +103,14 @@ class Wait:
 
         length = min(time_left, self._longest_poll, self._schedule.max_length)
         # The longest poll is at most a quarter of the TTL, so four of them approximate the TTL.
-        timeout = length + min(MAX_POLL_TIMEOUT, max(MIN_POLL_TIMEOUT, 4 * self._longest_poll))
-        tolerance = max(MIN_OVERDUE_DELAY, self._transport.hedges.delay)
+        approximate_ttl = 4 * self._longest_poll
+        timeout = length + min(MAX_POLL_TIMEOUT, max(MIN_POLL_TIMEOUT, approximate_ttl))
+        overdue_delay = max(MIN_OVERDUE_DELAY, self._transport.hedges.delay)
         request = poll_request(self._request, length, wait_began)
         self._newest_url = self._transport.endpoints.order[0]
         task = asyncio.create_task(self._send(self._newest_url, request, timeout))
         self._polls[task] = Poll(
-            self._newest_url, now(), length, overdue_at=now() + length + tolerance
+            self._newest_url, now(), length, overdue_at=now() + length + overdue_delay
         )
 
         self._schedule.on_sent(length)
@@ -148,7 +154,7 @@ class Wait:
             if self._polls:
                 self._request.maybe_applied = True
             raise self._request.outcome(error)
-        elif not poll.overdue:  # otherwise it has been counted already
+        elif not poll.overdue:  # otherwise _on_overdue has counted the failure
             self._count_failure(poll, error)
 
     def _fail_overdue_polls(self) -> None:
