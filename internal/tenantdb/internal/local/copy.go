@@ -191,12 +191,15 @@ func (c *Copy) BlockWriters(ctx context.Context) error {
 
 // Close makes the application's connections fail, and deletes the copy.
 func (c *Copy) Close() error {
-	err := invalidate(c.Dir)
+	closeFiles, err := invalidate(c.Dir)
 	// By erasing the files' headers, invalidate() has broken this package's own connections too, so ignore their
 	// errors.
 	if c.writer != nil {
 		_ = c.writer.Close()
 	}
+	// The writer must roll back while it still has its lock. Otherwise the application could rebuild the index
+	// first, and so lower the number of frames; see [invalidateIndex].
+	closeFiles()
 	_ = c.reader.Close()
 	_ = c.database.Close()
 	_ = c.index.Close()

@@ -103,7 +103,17 @@ func (c *Copy) hasBegunCheckpoint() bool {
 //   - It erases the headers of all three files. The next transaction finds that the file is not a database.
 //   - It fills the hash tables of the WAL index. A transaction in progress does not read the headers again, but
 //     it fails when it finds no free slot for its frames.
-func invalidate(dir Dir) error {
+//
+// Closing a file drops this process's locks on it. So the files stay open until the caller calls closeFiles, which it
+// must do even after an error.
+func invalidate(dir Dir) (closeFiles func(), err error) {
+	var files []*os.File
+	closeFiles = func() {
+		for _, file := range files {
+			_ = file.Close()
+		}
+	}
+
 	var failures []error
 	for _, path := range []string{dir.walPath(), dir.Path(), dir.indexPath()} {
 		file, err := os.OpenFile(path, os.O_WRONLY, 0)
@@ -111,16 +121,28 @@ func invalidate(dir Dir) error {
 			continue
 		}
 		if err != nil {
-			return err
+			return closeFiles, err
 		}
-		defer file.Close() // only after the loop, because closing drops this process's locks on the file
+		files = append(files, file)
+
 		if path == dir.indexPath() {
-			failures = append(failures, fillHashTables(file))
+			err = invalidateIndex(file)
+		} else {
+			_, err = file.WriteAt(make([]byte, headerBytes), 0)
 		}
-		_, err = file.WriteAt(make([]byte, headerBytes), 0)
 		failures = append(failures, err)
 	}
-	return errors.Join(failures...)
+	return closeFiles, errors.Join(failures...)
+}
+
+// invalidateIndex fills the hash tables, and erases the part of the header that follows the number of frames.
+//
+// That number must stay. To roll a transaction back, SQLite visits every frame above it, and assumes that it has
+// already mapped their blocks of the index. With a lower number, it would crash on a block that it has not.
+func invalidateIndex(index *os.File) error {
+	fillErr := fillHashTables(index)
+	_, eraseErr := index.WriteAt(make([]byte, headerBytes-pagesOffset), pagesOffset)
+	return errors.Join(fillErr, eraseErr)
 }
 
 // fillHashTables marks every slot of the index's hash tables as used. A slot has 16 bits, and is free if it is

@@ -107,7 +107,9 @@ func (w *Workspace) Close() error {
 	defer w.lock.Close()
 	entries, _ := os.ReadDir(w.path)
 	for _, entry := range entries {
-		if err := invalidate(Dir(filepath.Join(w.path, entry.Name()))); err != nil {
+		closeFiles, err := invalidate(Dir(filepath.Join(w.path, entry.Name())))
+		closeFiles()
+		if err != nil {
 			return err
 		}
 	}
