@@ -276,17 +276,10 @@ func (r *reader) attributes() map[string]string {
 // settings reads the values of all settings, in their fixed order.
 func (r *reader) settings() Settings {
 	var s Settings
-	fields := s.Fields() // each Value points into s
-
-	// The settings that every version has come first. They include s.EntryVersion.
-	for _, f := range fields {
-		if f.Since <= MinEntryVersion {
-			*f.Value = r.uvarint()
-		}
-	}
-	// Those that were added later, up to that version, follow.
-	for _, f := range fields {
-		if MinEntryVersion < f.Since && f.Since <= s.EntryVersion {
+	for _, f := range s.Fields() { // each f.Value points into s
+		// A setting is present if s.EntryVersion has it. That version is itself a setting, so it is 0 until the loop
+		// has read it. All settings up to that point exist in every version.
+		if f.Since <= max(MinEntryVersion, s.EntryVersion) {
 			*f.Value = r.uvarint()
 		}
 	}
