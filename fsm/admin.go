@@ -15,7 +15,8 @@ import (
 // nil if it has none. s.record is a working copy of its lease, which s.changed stores. s.unchanged reports
 // success without storing anything, and s.lost rejects the mutation.
 
-// MaxBase is the highest base epoch. It leaves half of the epoch range for grants.
+// MaxBase is the highest base epoch, the epoch above which new keys start. It leaves half of the epoch range for
+// grants.
 const MaxBase = math.MaxInt64 / 2
 
 // MinIdle is how long a key must be free before it is retired automatically.
@@ -41,8 +42,11 @@ func (s step) evict() (lease.Outcome, error) {
 	return s.changed(s.record.RemainingAt(now))
 }
 
-// retire removes the record and raises the base epoch to the record's epoch, so that the key never
-// reuses an epoch. The leader only proposes candidates; eligibility is decided here.
+// retire removes the record and raises the base epoch to the record's epoch, so that the key never reuses an epoch. The
+// leader only proposes candidates; eligibility is decided here.
+//
+// A record can have a "forgotten floor": the epoch up to which an owner has declared the key's data erased. The floor
+// is lost with the record, so retiring such a key takes the mode RetireWithFloor.
 func (s step) retire() (lease.Outcome, error) {
 	m, now := &s.batch.meta, s.batch.meta.now
 	if s.before == nil {

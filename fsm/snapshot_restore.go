@@ -26,14 +26,14 @@ func (f *FSM) restore(source io.Reader) error {
 	if err := f.failure(); err != nil {
 		return err
 	}
-	s, err := f.acquireFile() // only to fail if the FSM is closed
+	// Check that the FSM is still open. The current file itself is not needed.
+	current, err := f.acquireFile()
 	if err != nil {
 		return err
 	}
+	f.releaseFile(current)
 
-	f.releaseFile(s)
-
-	// Until the new file becomes the current one, releaseFile deletes it.
+	// On each early return below, releaseFile deletes the new file.
 	next, err := f.createFile()
 	if err != nil {
 		return fmt.Errorf("restoring a snapshot: %w", err)
@@ -49,9 +49,9 @@ func (f *FSM) restore(source io.Reader) error {
 		return fmt.Errorf("restoring a snapshot: %w", err)
 	}
 	if m.index < f.restoredIndex {
-		// Ignore a snapshot that would move the state backward. A snapshot's content can be ahead of the index with
-		// which raft labels it. If the previous one was labeled 100 but reached 105, raft takes one that ends at 103
-		// for newer.
+		// Ignore a snapshot that would move the state backward. A snapshot can contain more entries than raft knows of.
+		// Suppose that raft lists the previous snapshot at index 100, while its content reached 105. raft then
+		// considers a snapshot at 103 newer, but restoring it would undo two entries.
 		f.releaseFile(next)
 		return nil
 	}
@@ -69,7 +69,7 @@ func (f *FSM) restore(source io.Reader) error {
 	return nil
 }
 
-// load fills an empty file from a snapshot.
+// load fills an empty file from a snapshot, and returns the snapshot's [meta]: its log index, counters and settings.
 func (f *FSM) load(s *stateFile, snapshot io.Reader) (meta, error) {
 	b := &builder{file: s, limit: f.limits.LoadBytes}
 	m, err := readSnapshot(snapshot, b)

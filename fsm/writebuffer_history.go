@@ -7,17 +7,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// historyBuffer is the part of the [writeBuffer] that holds one of the two buckets with the history of all keys.
+// historyBuffer holds the changes to one history bucket until the [writeBuffer] writes them to the state file. The
+// history of all keys has two such buckets: one for renewals, and "lifecycle" for all other operations.
 //
-// The bucket has an entry for each log entry with operations that belong in it. Its key is the log index, and its
-// value lists those operations. New entries are added at the end, and the oldest are removed.
+// A row of the bucket maps the index of a log entry to a list of its operations. New rows are added at the end, and the
+// oldest are removed.
 type historyBuffer struct {
 	file    *storeTx
 	bucket  int
-	maxTrim int // the most entries to remove for one log entry
+	maxTrim int // the most rows to remove for one log entry
 
 	added, removed []keyValue
-	// oldest is a cursor in the state file, at the next entry to remove. It is nil until the first removal.
+	// oldest is a cursor in the state file, at the next row to remove. It is nil until the first removal.
 	oldest *cursor
 
 	// These are reused only to avoid allocations.
@@ -28,9 +29,9 @@ type historyBuffer struct {
 // writes returns the changes to the state file, in key order.
 func (b *historyBuffer) writes() []keyValue { return slices.Concat(b.removed, b.added) }
 
-// apply adds the operations of the current log entry, except detachments, which have no history. If the bucket then
-// exceeds the setting HistoryOperations, its oldest entries are removed. The new entry stays even if it alone is too
-// large. apply updates m.operationCounts.
+// apply adds a row with the operations of the current log entry that belong in this bucket. Detaching a lease from its
+// session is not recorded. If the bucket then has more operations than the setting HistoryOperations allows, its oldest
+// rows are removed. The new row stays even if it alone is too large. apply updates m.operationCounts.
 func (b *historyBuffer) apply(changes []change, m *meta) error {
 	references := b.references[:0]
 	for _, c := range changes {
@@ -59,7 +60,7 @@ func historyBucketFor(op lease.Op) int {
 	return lifecycleBucket
 }
 
-// trim removes the oldest entries of the bucket while it has more than limit operations.
+// trim removes the oldest rows of the bucket while it has more than limit operations.
 func (b *historyBuffer) trim(m *meta, limit uint64) error {
 	total := &m.operationCounts[b.bucket]
 	for range b.maxTrim {
@@ -82,8 +83,8 @@ func (b *historyBuffer) trim(m *meta, limit uint64) error {
 	return nil
 }
 
-// removeOldest removes and returns the first entry of the bucket. That is in the state file or, once all entries
-// there have been removed, among those that this buffer has added.
+// removeOldest removes and returns the first row of the bucket. It takes rows from the state file and, once none is
+// left there, from b.added.
 func (b *historyBuffer) removeOldest() (key, value []byte, err error) {
 	if b.oldest == nil {
 		b.oldest = b.file.seek(b.bucket, nil)

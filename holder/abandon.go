@@ -11,9 +11,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The store may grant an acquire whose caller gives up before the response arrives. The key would then stay taken,
-// with nobody using it. So a background task sends the abandoned request again with the same request ID, for which
-// the store returns the existing grant, and releases that grant.
+// The store may grant an acquire whose caller gives up before the response arrives. The key would then stay taken, with
+// nobody using it. So a background task, the "cleanup", undoes the abandoned acquire:
+//
+//   1. It sends the request again, with the same request ID. If the original was granted, the store returns that grant.
+//   2. It releases any grant that comes back.
 
 const (
 	// finalWait is how long a cleanup waits in the key's queue, if the abandoned acquire was waiting there. It cannot
@@ -21,8 +23,8 @@ const (
 	// replaces it.
 	finalWait = 20 * time.Millisecond
 	// maxUntimedCleanups limits the cleanups that run without a timeout, which would otherwise pile up in a long
-	// outage. Later cleanups give up after a TTL. They matter less, because an acquire that was sent when the cluster
-	// was already down was not granted.
+	// outage. Cleanups beyond the limit give up after a TTL. The first ones matter most: an acquire that was in flight
+	// when the outage began may have been granted, while one that was sent during the outage was not.
 	maxUntimedCleanups = 1000
 )
 
@@ -37,7 +39,7 @@ const (
 
 // abandonment is the cleanup of an acquisition.
 type abandonment struct {
-	unknownErr error // with which the acquisition has failed
+	unknownErr error // the "outcome unknown" error with which the acquisition has failed
 	done       <-chan struct{}
 
 	// Read these only after done is closed.
@@ -45,7 +47,8 @@ type abandonment struct {
 	heldErr    error // for heldByOther
 }
 
-// err returns the most definite error for the acquire of key.
+// err returns the error for the acquire of key, given what the cleanup has found out. ErrUnavailable tells the caller
+// that the acquire has left no lease behind.
 func (a *abandonment) err(key string) error {
 	switch a.resolution {
 	case grantEnded:

@@ -9,7 +9,7 @@ import (
 type activities struct {
 	working   map[*Lease]struct{} // the leases under which Run is running a work function
 	acquiring int                 // the number of acquires in flight
-	cleanups  cleanupsByKey
+	cleanups  cleanupsByKey       // background tasks that free keys which callers have given up
 	// returned is closed and replaced whenever an activity returns during Shutdown or Close.
 	returned chan struct{}
 }
@@ -40,14 +40,15 @@ func (h *Holder) registerWork(l *Lease) bool {
 	return true
 }
 
-// unregisterWork records that the work under l has returned, and reports whether the caller must release l. It need
-// not while Shutdown is in progress, which releases l in a batch.
+// unregisterWork records that the work under l has returned. The caller must then release l, except while Shutdown is
+// in progress: Shutdown releases l itself, in a batch.
 func (h *Holder) unregisterWork(l *Lease) (mustRelease bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.activities.working, l)
 	h.noteReturnLocked()
-	return !h.core.Draining() || h.closed
+	shutdownInProgress := h.core.Draining() && !h.closed
+	return !shutdownInProgress
 }
 
 // startAcquiring registers an acquire and returns a function that unregisters it. Shutdown waits
@@ -72,7 +73,8 @@ func (h *Holder) noteReturnLocked() {
 	}
 }
 
-// awaitReturn waits for activityReturned. It returns false if ctx ends or the holder is closed first.
+// awaitReturn waits until an activity returns. The caller passes the channel h.activities.returned, which it has read
+// under the mutex. The result is false if ctx ends or the holder is closed first.
 func (h *Holder) awaitReturn(ctx context.Context, activityReturned <-chan struct{}) bool {
 	// Work that calls Shutdown with a context that never ends would wait for itself forever.
 	const warning = "Shutdown is still waiting for work or requests; work that calls it must pass its own context"

@@ -24,7 +24,7 @@ const (
 	caughtUpTime    = 3 * time.Second
 )
 
-// promoteToVoter is the usual value of addMember's parameter keepAsLearner.
+// promoteToVoter is a readable way to pass keepAsLearner = false to addMember.
 const promoteToVoter = false
 
 // addMember applies a change that adds a learner, and then promotes the learner, unless keepAsLearner is set.
@@ -84,9 +84,10 @@ type learnerProgress struct {
 	wasMember     bool // a status has listed it; until then, its absence does not mean a removal
 }
 
-// observe records a status, and prints progress periodically. It reports whether the learner has been
-// caught up for long enough, or was promoted or removed by someone else.
-func (p *learnerProgress) observe(s client.Status) (done bool) {
+// observe records a status, and prints progress periodically. It returns true when it is time to request the promotion,
+// because the learner has been caught up for long enough. It also does if someone else has promoted or removed the
+// learner, since there is then nothing to wait for.
+func (p *learnerProgress) observe(s client.Status) (shouldPromote bool) {
 	latest := uint64(0)
 	applied := uint64(0)
 	voter := false

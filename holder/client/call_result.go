@@ -58,17 +58,17 @@ func (x *exchange[R]) handleRejection(ctx context.Context, r attemptResult[R], e
 	if x.rpc.effect == wire.Reads {
 		return nextStep{action: finishCall}
 	}
-	return x.waitForOthers(ctx, r.attempt) // one of them may have been applied, and have caused this error
+	return x.waitForOthers(ctx, r.attempt) // another attempt may have been applied, and caused this error
 }
 
-// handleOverload handles a rejection for lack of capacity. It learns only who the leader is. An overloaded node rejects
-// quickly, so learning its latency would cause earlier hedges, and more load.
+// handleOverload handles a rejection for lack of capacity. Unlike handleRejection, it records only who the leader is,
+// and not the latency. An overloaded node rejects quickly, so its latency would cause earlier hedges, and more load.
 func (x *exchange[R]) handleOverload(ctx context.Context, r attemptResult[R], err error) nextStep {
 	if x.route.toLeader() {
 		x.conns.noteResponse(r.link.addr, wire.LeaderOf(r.grpcErr))
 	}
 	x.outcome.noteRejection(err)
-	return x.waitForOthers(ctx, r.attempt) // one of them may still be served
+	return x.waitForOthers(ctx, r.attempt) // another attempt may still be served
 }
 
 // waitForOthers returns the step that gives any open attempts as long as the rejected one took, plus a hedge delay.
@@ -79,7 +79,8 @@ func (x *exchange[R]) waitForOthers(ctx context.Context, rejected *attempt) next
 	return wakeAfter(time.Since(rejected.began) + x.hedgeDelay(ctx))
 }
 
-// handleUnserved handles an attempt that got neither a result nor a rejection. It is retried, unless another got one.
+// handleUnserved handles an attempt that got neither a result nor a rejection. It schedules a retry, unless another
+// attempt of the call has already succeeded or been rejected.
 func (x *exchange[R]) handleUnserved(ctx context.Context, r attemptResult[R], err error) nextStep {
 	switch {
 	case x.outcome.succeeded:
@@ -95,8 +96,10 @@ func (x *exchange[R]) handleUnserved(ctx context.Context, r attemptResult[R], er
 
 // scheduleRetry records the failure of r, and backs off before the next attempt.
 func (x *exchange[R]) scheduleRetry(ctx context.Context, r attemptResult[R], err error) nextStep {
-	// Steer later attempts away from this node, unless the attempt failed only because ctx ended before it was overdue.
-	if ctx.Err() == nil || r.overdue {
+	// Steer later attempts away from this node. If the end of ctx has cut the attempt short, the node is to blame only
+	// if its response was already overdue.
+	nodeIsToBlame := ctx.Err() == nil || r.overdue
+	if nodeIsToBlame {
 		x.conns.markSuspected(r.link)
 		if x.route.toLeader() {
 			x.conns.noteFailure(r.link.addr, r.grpcErr)

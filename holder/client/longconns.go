@@ -11,12 +11,14 @@ import (
 // maxLongCalls limits the polls and watches per connection. A node accepts 1,000.
 const maxLongCalls = 400
 
-// longConn is a connection for long calls: polls and watches. A server serves a limited number
-// of calls on a connection at a time, and the others wait. So long calls do not share a
+// longConn is a connection for long calls, such as watches and polls (acquires that wait in a key's queue). A server
+// serves a limited number of calls on a connection at a time, and the others wait. So long calls do not share a
 // connection with renewals.
 //
-// conns.longConns has a list of them for each address, which grows when all are full. The mutex of conns guards the
-// lists and the mutable fields.
+// A longConn is opened when no other to its address can take a call. It can be "retired" after a call on it has failed,
+// and then takes no new calls. It is closed when its last call ends, except that one "spare" per address stays open.
+//
+// The mutex of conns guards conns.longConns and the mutable fields.
 type longConn struct {
 	*channel // the gRPC connection
 	addr     string
@@ -61,7 +63,7 @@ func (c *conns) longConnLocked(addr string) (*longConn, error) {
 	return l, nil
 }
 
-// releaseLongConn ends one call on l. It closes l if that was the last, unless l is the spare.
+// releaseLongConn ends one call on l. It closes l if l is now idle, and is not the spare.
 func (c *conns) releaseLongConn(l *longConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -84,9 +86,9 @@ func (c *conns) isSpareLocked(l *longConn) bool {
 	return false
 }
 
-// retireIfOld is called after a call on l was not served. It makes later calls use a new connection, which behind a
-// load balancer may reach another node. A recently created l stays in use, so that an outage does not cause a
-// new connection for every failure.
+// retireIfOld is called after a call on l got no definite response. It makes later calls use a new connection, which
+// behind a load balancer may reach another node. A connection younger than the redial interval (1.5 s with three
+// addresses) stays in use, so that an outage does not cause a new connection for every failure.
 func (c *conns) retireIfOld(l *longConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

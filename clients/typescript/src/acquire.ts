@@ -38,7 +38,9 @@ export interface AcquireOptions extends CallOptions {
 /** Sends an acquire again under the same request ID, which reveals whether it was granted. */
 export type RepeatAcquire = (options: CallOptions) => Promise<Result>;
 
-/** With 0 ms, the request would be a plain acquire. */
+/**
+ * A "poll" is an acquire that stays in the key's queue for a time. With 0 ms, it would not queue.
+ */
 const shortestPollMs = 1;
 
 /** Acquire is one call of Client.acquire. Call one of its two `run` methods. */
@@ -87,13 +89,19 @@ export class Acquire {
       .catch((error) => this.#fail(error));
   }
 
-  /** Gets a definite outcome for a wait, with an acquire that does not wait. */
+  /**
+   * Handles a wait whose time ran out without a definite response. One more acquire, with the same
+   * request ID and no waiting, returns either a grant or a HeldError.
+   */
   #conclude(signal: AbortSignal): Promise<Result> {
     const options = { ...this.#options, signal };
     return this.#caller.withinLimits(this.#request, options, (limit) => this.#send(limit));
   }
 
-  /** Sends the request, and starts over if its grant has ended before any response arrived. */
+  /**
+   * Sends the request. Suppose that an attempt is granted, its response is lost, and the lease
+   * expires. Retries with that request ID then get a LostError, so this starts over with a new ID.
+   */
   async #send(limit: Limit): Promise<Result> {
     for (;;) {
       try {
@@ -135,8 +143,9 @@ export class Acquire {
   /** Throws `error`. If the key may be granted, lets the Holder find out and release it. */
   #fail(error: unknown): never {
     if (this.#request.mayBeGranted && !(error instanceof HeldError)) {
-      // After a wait, the repeat must also take the caller out of the key's queue, where a canceled
-      // poll can remain if a proxy keeps its connection open. Only a newer poll displaces it.
+      // A canceled poll can remain in the key's queue, if a proxy keeps its connection open. Only a
+      // newer poll removes it from there, so after a wait, the repeated request is a very short
+      // poll.
       const body = this.#waitMs === 0 ? this.#request.body : this.#request.pollBody(shortestPollMs);
       const repeat: RepeatAcquire = (options) =>
         this.#caller.call({ ...this.#request, body }, options);

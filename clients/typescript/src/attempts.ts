@@ -9,7 +9,13 @@ export interface Attempt {
   began: number;
 }
 
-/** Attempts records where a call has sent its request, and chooses where it goes next. */
+/**
+ * Attempts records where a call has sent its request, and chooses where it goes next. It avoids two
+ * kinds of endpoint:
+ *
+ * - A "busy" endpoint already has an open attempt of this call.
+ * - A "silent" endpoint has left a request unanswered that another endpoint then served.
+ */
 export class Attempts {
   readonly #transport: Transport;
   /** The open attempts, each with a promise that resolves when its outcome has been handled. */
@@ -42,7 +48,10 @@ export class Attempts {
     return Promise.all(this.#open.values());
   }
 
-  /** The endpoints with an open attempt on a connection that has not been replaced. */
+  /**
+   * Attempts from before the connection pool was replaced do not count: their connections are
+   * presumed dead.
+   */
   get #busyNodes(): string[] {
     return [...this.#open.keys()]
       .filter(({ began }) => began >= this.#transport.connections.replacedAt)
@@ -53,7 +62,10 @@ export class Attempts {
     return this.#busyNodes.length > 0;
   }
 
-  /** False if only other endpoints are busy, and they are silent, so probably none is working. */
+  /**
+   * Whether an attempt at `node` would repeat work in progress. It would if `node` itself is busy,
+   * or another endpoint is busy and not silent. A silent one is probably not working on the call.
+   */
   wouldDuplicateWork(node: string): boolean {
     const { endpoints } = this.#transport;
     return this.#busyNodes.some((busy) => busy === node || !endpoints.isSilent(busy));
@@ -82,8 +94,8 @@ export class Attempts {
     if (!this.#busyNodes.includes(node)) {
       return true;
     }
-    // A busy endpoint gets another attempt after a while. With HTTP/1.1 that takes another
-    // connection, which may reach another node.
+    // A busy endpoint gets another attempt after a while. With HTTP/1.1, the new attempt needs its
+    // own connection, which behind a load balancer may reach another node.
     const redialMs = Math.max(this.#transport.endpoints.redialMs, hedgeDelayMs);
     return performance.now() - this.#triedAt.get(node)! >= redialMs;
   }

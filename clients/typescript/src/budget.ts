@@ -1,6 +1,6 @@
-// The leader skips a waiter that has no open request, so a Wait (wait.ts) sends each request before
-// the previous one ends. It calls `charge` before each, and reports its progress to `sent`,
-// `overdue` and `ended`. The hedge budget is a token bucket that all calls of the client share.
+// A Wait (wait.ts) waits for a held key by sending "polls": acquires that the leader keeps in the
+// key's queue for a short time. The leader skips a waiter that has no open poll, so each poll is
+// sent before the previous one ends.
 
 import type { Transport } from './transport.js';
 
@@ -15,20 +15,28 @@ interface OpenPoll {
 /**
  * PollBudget keeps a wait from piling up polls at a slow leader.
  *
- * A poll is an acquire that the leader keeps in the key's queue for a short time. Until the leader
- * confirms that the wait is queued, a poll that overlaps another is a duplicate, or hedge, and
- * costs a token of the client's hedge budget. See "Waiters" in docs/internals/client-retries.md.
+ * If 1,000 waits kept polling on schedule while the leader is slow, its backlog would multiply. So
+ * a poll counts as a duplicate, or "hedge", and takes a token from a bucket that all calls of the
+ * client share. It is free in three cases:
+ *
+ * - The leader has confirmed that the wait is queued, by responding "held" on time. This is the
+ *   normal case.
+ * - No other poll of the wait is open.
+ * - All its open polls are at nodes that have stopped responding, while another node responds.
+ *
+ * For each poll, call `charge`. Unless it is `denied`, call `sent`, then `overdue` if the response
+ * is late, and finally `ended`. See "Waiters" in docs/internals/client-retries.md.
  */
 export class PollBudget {
   readonly #transport: Transport;
   /** The open polls by their number, including overdue ones. */
   readonly #open = new Map<number, OpenPoll>();
   /** The highest number of a poll that has ended or is overdue. */
-  #lastNotedPoll = 0;
-  /** Poll `#lastNotedPoll` got "held" before it was overdue, so the leader has queued the wait. */
+  #newestReportedPoll = 0;
+  /** The `#newestReportedPoll` has returned "held" on time, so the leader has queued the wait. */
   #confirmedQueued = false;
   /** The latest poll took a token. */
-  #paid = false;
+  #latestPollPaid = false;
   #denied = false;
 
   constructor(transport: Transport) {
@@ -51,7 +59,7 @@ export class PollBudget {
       }
     }
     this.#denied = false;
-    this.#paid = hedge;
+    this.#latestPollPaid = hedge;
   }
 
   #isHedge(): boolean {
@@ -71,8 +79,8 @@ export class PollBudget {
   }
 
   /**
-   * Reports whether an open poll has missed an `endsAt` of `time` or later. A Wait passes the time
-   * at which the connections were last replaced, to learn whether the new ones may be dead too.
+   * Reports whether a poll that should have ended at or after `time` is overdue. If the connections
+   * were replaced at `time`, this suggests that the new ones are dead too.
    */
   isOverdueSince(time: number): boolean {
     return [...this.#open.values()].some(({ overdue, endsAt }) => overdue && endsAt >= time);
@@ -84,24 +92,24 @@ export class PollBudget {
 
   overdue(number: number): void {
     this.#open.get(number)!.overdue = true;
-    this.#note(number, { queued: false });
+    this.#updateQueued(number, { queued: false });
   }
 
   ended(number: number, { held }: { held: boolean }): void {
-    this.#note(number, { queued: held && !this.#open.get(number)!.overdue });
+    this.#updateQueued(number, { queued: held && !this.#open.get(number)!.overdue });
     this.#open.delete(number);
   }
 
-  /** Records whether the wait is known to be queued, unless a newer poll has been noted. */
-  #note(number: number, { queued }: { queued: boolean }): void {
-    if (number < this.#lastNotedPoll) {
+  /** Updates `#confirmedQueued` from poll `number`, unless a newer poll has already done so. */
+  #updateQueued(number: number, { queued }: { queued: boolean }): void {
+    if (number < this.#newestReportedPoll) {
       return;
     }
-    this.#lastNotedPoll = number;
+    this.#newestReportedPoll = number;
     this.#confirmedQueued = queued;
-    if (queued && this.#paid) {
+    if (queued && this.#latestPollPaid) {
       // The latest poll was no duplicate after all: the wait needs it to stay in the queue.
-      this.#paid = false;
+      this.#latestPollPaid = false;
       this.#transport.hedges.refund();
     }
   }

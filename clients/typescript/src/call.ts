@@ -27,11 +27,12 @@ const renewalsPerWeight = 125;
 export class Call<T> {
   readonly #transport: Transport;
   readonly #request: Request<T>;
+  /** The caller's timeout and abort signal. */
   readonly #callerLimit: Limit;
   readonly #reportIntervalMs: number;
   readonly #began = performance.now();
   readonly #finished = new AbortController();
-  /** Ends with the limit, or when the call has an outcome. */
+  /** Cancels the open attempts when `#callerLimit` ends or `#finish` is called. */
   readonly #attemptsLimit: Limit;
   readonly #attempts: Attempts;
   readonly #outcome: CallOutcome<T>;
@@ -104,26 +105,28 @@ export class Call<T> {
       }
     }
 
-    const node = this.#hasCapacity ? this.#endpointForRetry(delay) : undefined;
+    const node = this.#mayStartAttempt ? this.#endpointForRetry(delay) : undefined;
     if (!node) {
       this.#schedule(delay, () => this.#retry());
       return;
     }
     const attempt = { node, began: performance.now() };
     // A call that keeps failing tries a new connection, even if other calls succeed on the pool.
-    this.#start(attempt, { fresh: !this.#isEarly(attempt.began) });
+    this.#start(attempt, { fresh: !this.#isEarlyInCall(attempt.began) });
     this.#schedule(delay, () => this.#hedge());
   }
 
   #endpointForRetry(hedgeDelayMs: number): string | undefined {
-    // Early in the call, a retry at a silent endpoint would waste a hedge delay. Later, a silent
-    // one may be the only one that works.
-    return this.#isEarly(performance.now())
+    // An endpoint is "silent" if it has left a request unanswered that another then served. Early
+    // in the call, a retry there would waste a hedge delay. Later, it may be the only one that
+    // works.
+    return this.#isEarlyInCall(performance.now())
       ? this.#attempts.nextEndpointAvoidingSilent(hedgeDelayMs)
       : this.#attempts.nextEndpoint(hedgeDelayMs);
   }
 
-  #isEarly(time: number): boolean {
+  /** The early part of a call lasts 500 ms per configured endpoint, so 1.5 s with three. */
+  #isEarlyInCall(time: number): boolean {
     return time - this.#began < this.#transport.endpoints.redialMs;
   }
 
@@ -134,7 +137,7 @@ export class Call<T> {
       this.#transport.endpoints.overdue(node);
     }
 
-    const node = this.#hasCapacity ? this.#attempts.nextEndpoint(delay) : undefined;
+    const node = this.#mayStartAttempt ? this.#attempts.nextEndpoint(delay) : undefined;
     if (node) {
       this.#hedgeWithinBudget(node);
     }
@@ -153,7 +156,7 @@ export class Call<T> {
   }
 
   /** Whether the limits on time and open attempts allow another attempt. */
-  get #hasCapacity(): boolean {
+  get #mayStartAttempt(): boolean {
     // Require only half of minAttemptMs: #onUnserved may plan a retry for when exactly minAttemptMs
     // is left, and a slightly late timer must not cancel it.
     const hasTime = this.#callerLimit.leftMs >= minAttemptMs / 2;
@@ -221,7 +224,9 @@ export class Call<T> {
     if (this.#attempts.openCount === 0 || answersRead) {
       this.#finish();
     } else if (!this.#outcome.isConclusivelyRejected) {
-      clearTimeout(this.#timer); // only the open attempts can determine the outcome
+      // A rejection such as "overloaded" says nothing about the open attempts. Start no more, and
+      // wait for them until the caller's limit.
+      clearTimeout(this.#timer);
     } else {
       // Give the open attempts as much time as this one took, plus a hedge delay.
       const latency = performance.now() - attempt.began;
@@ -257,7 +262,10 @@ export class Call<T> {
     }
   }
 
-  /** Tells the caller why the call is taking long. */
+  /**
+   * Tells the caller why the call is taking long. An attempt that has been open for a whole report
+   * interval takes precedence over the errors of earlier attempts.
+   */
   #reportDelay(): void {
     let error = this.#outcome.bestError;
     for (const { node, began } of this.#attempts.open) {

@@ -5,9 +5,16 @@ import type { Request, Transport } from './transport.js';
 import { noResponseError } from './unanswered.js';
 
 /**
- * CallOutcome combines the outcomes of a call's attempts. A success beats a node's rejection, which
- * beats a failure to get either. `keepUnknown` ensures that the caller is not told that nothing
- * happened if an attempt may have been applied.
+ * CallOutcome combines the outcomes of a call's attempts, each of which is one HTTP request. The
+ * caller gets the first of these that any attempt has had:
+ *
+ * 1. A success.
+ * 2. A rejection, which is a node's definite error.
+ * 3. A failure to get either, such as a timeout.
+ *
+ * Suppose that the response to one attempt is lost, which sets `request.unknownError`, and that the
+ * next is rejected for overload. That rejection is "inconclusive": the first attempt may still have
+ * been applied. `keepUnknown` then turns the rejection into an OutcomeUnknownError.
  */
 export class CallOutcome<T> {
   readonly #transport: Transport;
@@ -36,7 +43,7 @@ export class CallOutcome<T> {
     this.#success ??= { value };
   }
 
-  /** Records a node's definite error. */
+  /** Records a node's definite error. An inconclusive one never replaces an earlier rejection. */
   rejected(error: LeaseError): void {
     if (!this.#rejection || !isInconclusive(error)) {
       this.#rejection = error;
@@ -53,7 +60,7 @@ export class CallOutcome<T> {
     }
   }
 
-  /** Treats a failure that no retry can fix as a rejection, unless there is one. */
+  /** Records a failure that no retry can fix. It counts as a rejection, if there is none yet. */
   giveUp(error: LeaseError): void {
     this.#rejection ??= error;
   }
@@ -69,13 +76,15 @@ export class CallOutcome<T> {
 
   get allInWrongCluster(): boolean {
     const { endpoints, identity } = this.#transport;
-    return endpoints.all.every((node) => this.#wrongCluster.get(node)?.expected === identity.id);
+    return endpoints.configured.every(
+      (node) => this.#wrongCluster.get(node)?.expected === identity.id,
+    );
   }
 
   /** The most informative error of the failed attempts. */
   get bestError(): LeaseError | undefined {
-    // A wrong cluster needs an operator, so it comes first. Ignore mismatches from before the
-    // client moved to a restored cluster.
+    // A wrong cluster needs an operator, so it comes first. If the client has since moved to a
+    // restored cluster, an error that `expected` the old ID is out of date.
     const mismatch = [...this.#wrongCluster.values()].find(
       ({ expected }) => expected === this.#transport.identity.id,
     );

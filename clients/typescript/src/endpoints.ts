@@ -1,20 +1,31 @@
 import { Health } from './health.js';
 
-/** The time per endpoint before a client gives up on its pooled connections. */
+/** Multiplied by the number of configured endpoints, this gives `redialMs`: 1.5 s for three. */
 const redialIntervalMs = 500;
 /** Exceeds the size of any cluster. */
 const maxMembers = 32;
 
 /**
- * Endpoints chooses where attempts go. It stays with an endpoint as long as that "serves",
- * which is to return results or definite errors. An endpoint is a URL, not a node: behind a load
- * balancer or a DNS name, a new connection may reach another.
+ * Endpoints keeps the cluster's URLs in order of preference. An endpoint is a URL, not a node:
+ * behind a load balancer or a DNS name, a new connection may reach another node.
  *
- * Discovered members are a last resort, because their addresses may be unreachable from here.
+ * Callers report how each attempt (one HTTP request) went, which changes its endpoint:
+ *
+ *     Report     The attempt                               Health becomes  Place in the order
+ *     served     got a result or a definite error          healthy         unchanged
+ *     overdue    is still open, and taking too long        suspect         unchanged
+ *     failed     ended without being served                suspect         last
+ *     overtaken  is open, but a later attempt was served   silent          last
+ *
+ * Only a suspect endpoint can become silent, and it then stays silent until it serves.
+ *
+ * The client also discovers the addresses of the cluster's members. They are a last resort, because
+ * they may be unreachable from here. Once every endpoint has been unhealthy for `redialMs`, the
+ * members go to the front of the order, "on trial". The trial ends when any endpoint serves: that
+ * endpoint stays, and the remaining members on trial are removed from the order.
  */
 export class Endpoints {
-  /** The configured endpoints. */
-  readonly all: readonly string[];
+  readonly configured: readonly string[];
   /** After this time without success, an endpoint is tried on another connection. */
   readonly redialMs: number;
   readonly #health = new Map<string, Health>();
@@ -26,11 +37,11 @@ export class Endpoints {
   readonly #onTrial = new Set<string>();
 
   constructor(endpoints: readonly string[]) {
-    this.all = [...new Set(endpoints)];
-    this.redialMs = redialIntervalMs * this.all.length;
+    this.configured = [...new Set(endpoints)];
+    this.redialMs = redialIntervalMs * this.configured.length;
     // Start at a random endpoint, so that clients spread over the nodes.
-    const first = Math.floor(Math.random() * this.all.length);
-    this.#order = [...this.all.slice(first), ...this.all.slice(0, first)];
+    const first = Math.floor(Math.random() * this.configured.length);
+    this.#order = [...this.configured.slice(first), ...this.configured.slice(0, first)];
   }
 
   /** The endpoint for a first attempt. Any will do: nodes forward to the leader. */
@@ -43,21 +54,23 @@ export class Endpoints {
   }
 
   /**
-   * Replaces the discovered members with those that `source` reports. One that is down keeps its
-   * address.
+   * Replaces the discovered members. `addresses` maps their IDs to HOST:PORT, as reported by the
+   * endpoint `source`. A member that is down may have no address there, and keeps its previous URL.
    */
   setMembers(addresses: Map<string, string>, source: string): void {
     const members = new Map<string, string>();
     for (const [id, address] of [...addresses].slice(0, maxMembers)) {
-      const url =
-        address === '' ? this.#members.get(id) : `${new URL(source).protocol}//${address}`;
+      const addressUnknown = address === '';
+      const url = addressUnknown
+        ? this.#members.get(id)
+        : `${new URL(source).protocol}//${address}`;
       if (url) {
         members.set(id, url);
       }
     }
     this.#members = members;
 
-    const known = [...this.all, ...members.values()];
+    const known = [...this.configured, ...members.values()];
     this.#drop(this.#order.filter((url) => !known.includes(url)));
   }
 
@@ -70,12 +83,16 @@ export class Endpoints {
 
   /** Records that an attempt at `url` has failed, so that the next goes elsewhere. */
   failed(url: string): void {
-    this.overdue(url);
+    this.#suspect(url);
     this.#moveToBack(url);
   }
 
   /** Records that an attempt at `url` is taking too long. */
   overdue(url: string): void {
+    this.#suspect(url);
+  }
+
+  #suspect(url: string): void {
     if (this.#order.includes(url)) {
       this.#healthOf(url).suspect();
     }
@@ -125,7 +142,7 @@ export class Endpoints {
 
   #moveToBack(url: string): void {
     const others = this.#order.filter((other) => other !== url);
-    const moved = this.#order.filter((other) => other === url);
+    const moved = this.#order.filter((other) => other === url); // empty if `url` has been dropped
     this.#order = [...others, ...moved];
   }
 

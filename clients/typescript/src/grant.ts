@@ -94,6 +94,7 @@ export class Grant implements Lease {
   readonly renewals: Renewals;
   readonly #host: GrantHost;
 
+  /** When the cluster may expire the lease, given its own renewals and its session's. */
   readonly #term: Term;
   readonly #fence = new Fence();
   /** The calls of `renew` and `forget`. Automatic renewals neither wait for them nor delay them. */
@@ -115,6 +116,7 @@ export class Grant implements Lease {
   readonly #rolledBack: AbortSignal;
   /** Stops listening to `#rolledBack`. */
   readonly #stopWatchingRollback: () => void;
+  /** The epoch up to which `forget` has marked the key's state as erased. */
   #forgottenAtEpoch: bigint;
 
   constructor(host: GrantHost, granted: Result) {
@@ -176,9 +178,9 @@ export class Grant implements Lease {
     checkNames(options, ['signal', 'timeoutMs']);
     this.check();
     await this.#calls.run(async () => {
-      // The deadline may have passed while this call waited for its turn. An unconditional
-      // `check()` would also throw after a release, but `forget(); release();` must still send the
-      // forget.
+      // The deadline may have passed while this call waited for its turn. Do not call `check()`
+      // unconditionally: after `forget(); release();` without an await, the release has already
+      // fenced the lease, but the forget must still be sent.
       if (this.#now() >= this.#deadline) {
         this.check();
       }
@@ -344,7 +346,10 @@ export class Grant implements Lease {
     this.#term.detach();
   }
 
-  /** Call it after any outcome of a renewal. It resumes the lease if that has time again. */
+  /**
+   * Resumes a temporarily fenced lease if its deadline is in the future again, and notifies the
+   * observer. Call it after any outcome of a renewal.
+   */
   afterRenewal(): void {
     if (this.#fence.state === 'temporary' && this.#now() < this.#deadline) {
       this.#fence.lift(); // the epoch has not changed, so nobody else was the owner
@@ -364,7 +369,10 @@ export class Grant implements Lease {
     return { ...this.name, ttlMs: this.#host.timing.ttlMs, session: session?.id };
   }
 
-  /** Handles the outcome of a renewal, in any order. Returns its error. */
+  /**
+   * Handles the outcome of a renewal, and returns its error, if any. Renewals can end in any order,
+   * so `number` says which one this is. `session` is the one to which it asked to attach the lease.
+   */
   onRenewResult(
     number: number,
     session: GrantSession | undefined,
@@ -423,7 +431,7 @@ export class Grant implements Lease {
     }
   }
 
-  /** Sets a final fence, unless there is one. */
+  /** Fences the lease permanently. Only the first call has an effect. */
   #setFinalFence(reason: FenceReason, fenceCause: FenceCause, sourceError?: unknown): void {
     if (this.#fence.state !== 'final') {
       this.#stopWatchingRollback();

@@ -23,7 +23,7 @@ export class Identity {
   /** The highest log index that the pinned cluster has reported. */
   #index = 0n;
   #rolledBack = new AbortController();
-  /** The clusters that a restore has replaced. */
+  /** The IDs that were pinned earlier. The client never goes back to one. */
   readonly #replaced = new Set<string>();
 
   /** With an empty ID, the first response decides. */
@@ -35,18 +35,25 @@ export class Identity {
     return this.#id;
   }
 
+  /**
+   * Aborted with a RolledBackError at a rollback. Moving to a successor replaces an aborted signal.
+   */
   get rolledBack(): AbortSignal {
     return this.#rolledBack.signal;
   }
 
-  /** Read it before sending: responses to concurrent requests can arrive in any order. */
+  /**
+   * What to pass to `observe` with the response. Read it before sending: a concurrent request can
+   * raise the index meanwhile, and a valid response would then look like a rollback.
+   */
   get expectation(): Expectation {
     return { id: this.#id, index: this.#index };
   }
 
   /**
-   * Follows a restore if `rejection` announces one. Reports whether its sender is in the pinned
-   * cluster now.
+   * Handles a node's rejection of the cluster ID that the client sent (`expected`). If the node's
+   * own cluster (`actual`) is a successor of the pinned one, it becomes the pinned one. Returns
+   * whether the node is in the pinned cluster afterward.
    */
   follow(rejection: WrongClusterError): boolean {
     const restoredFromPin = rejection.successor && rejection.expected === this.#id;

@@ -1,25 +1,32 @@
 import type { AcquireRequest } from './acquirerequest.js';
 import { OutcomeUnknownError, UnavailableError, isUnserved, type LeaseError } from './errors.js';
 
-/** A poll that has ended or is overdue. */
+/** A poll that has ended, or is "overdue": still without a response well after it should end. */
 export interface Poll {
   number: number;
   node: string;
-  /** It ended in the first half of its time in the queue. */
+  /** It ended after less than half of the time for which it had asked to stay queued. */
   endedEarly: boolean;
 }
 
 /**
- * PollLedger numbers the polls of a wait, which overlap and end in any order. It marks their
- * request as possibly granted for as long as one of them may have been granted without a response.
+ * PollLedger numbers the polls of a wait, and tracks whether one may have been granted unnoticed.
+ *
+ * A poll is an acquire that the leader keeps in the key's queue for a short time. The polls of a
+ * wait overlap, and end in any order. They share a request ID, so once one is granted, later ones
+ * return the same grant. For example:
+ *
+ * 1. Poll 3 gets no response. It may have been granted, so `request.unknownError` is set.
+ * 2. Poll 2 returns "held". It is older than poll 3, so the doubt remains.
+ * 3. Poll 4 returns "held". It would have returned a grant of poll 3, so the error is cleared.
  */
 export class PollLedger {
   readonly #request: AcquireRequest;
   #newest = { number: 0, node: '' };
-  /** The polls that are open and not overdue. */
+  /** The polls whose response is still expected: those that are open and not overdue. */
   readonly #expected = new Set<number>();
   /** The first poll with the current request ID. */
-  #firstWithId = 1;
+  #firstWithCurrentId = 1;
   /** The newest poll that may have been granted without a response. */
   #newestUnknown = 0;
 
@@ -54,16 +61,16 @@ export class PollLedger {
   /** Gives all further polls a new request ID. */
   replaceId(): void {
     this.#request.replaceId();
-    this.#firstWithId = this.#newest.number + 1;
+    this.#firstWithCurrentId = this.#newest.number + 1;
   }
 
   hasCurrentId(poll: { number: number }): boolean {
-    return poll.number >= this.#firstWithId;
+    return poll.number >= this.#firstWithCurrentId;
   }
 
   /** Whether an earlier poll has the current request ID. */
   hasPredecessor(poll: Poll): boolean {
-    return poll.number > this.#firstWithId;
+    return poll.number > this.#firstWithCurrentId;
   }
 
   /** Whether a newer poll keeps the place in the queue, now that `poll` has ended with `error`. */

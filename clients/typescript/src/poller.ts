@@ -17,7 +17,9 @@ const maxPollTimeoutMs = 30_000;
 
 interface PollerOptions {
   ttlMs: number;
+  /** Tracks the open polls, to limit how many pile up at a slow leader. */
   budget: PollBudget;
+  /** Numbers the polls. It "expects" each until its first outcome has been delivered. */
   ledger: PollLedger;
   /** Cancels the open polls. */
   signal: AbortSignal;
@@ -27,7 +29,12 @@ interface PollerOptions {
 
 /**
  * Poller sends the polls of a wait: acquires that the leader keeps in the key's queue for a short
- * time. A poll is "overdue" if it has no response well after that time.
+ * time. With a TTL of 8 s, a poll of 2 s that gets no response has this timeline:
+ *
+ *      0 s  It is sent.
+ *      2 s  Its time in the queue is over, so the leader should respond.
+ *      3 s  It is "overdue", and reported as failed. This is later if responses are usually slow.
+ *     10 s  It is canceled.
  */
 export class Poller {
   readonly #transport: Transport;
@@ -40,34 +47,36 @@ export class Poller {
     this.#options = options;
   }
 
-  /** Sends a poll that stays queued for `ms`. */
-  async send(ms: number): Promise<void> {
+  /** Sends a poll that stays queued for `queueMs`. */
+  async send(queueMs: number): Promise<void> {
     const { ttlMs, budget, ledger, signal, onOutcome } = this.#options;
     const node = this.#transport.endpoints.current;
     const number = ledger.add(node);
     const began = performance.now();
-    const request = { ...this.#request, body: this.#request.pollBody(ms) };
+    const request = { ...this.#request, body: this.#request.pollBody(queueMs) };
     const timeoutMs = Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, ttlMs));
-    const limit = new Limit(ms + timeoutMs, signal);
+    const limit = new Limit(queueMs + timeoutMs, signal);
     const { connections, hedges } = this.#transport;
-    // An overdue poll suggests that the pooled connections are dead. Bypass them (`fresh`), unless
-    // they have been replaced since.
+    // If an earlier poll is overdue, the pooled connections may be dead. This poll then uses a new
+    // (`fresh`) connection, unless the pool has been replaced since.
     const fresh = budget.isOverdueSince(connections.replacedAt);
     const deliver = (outcome: Result | LeaseError): void => {
       ledger.stopExpecting(number);
-      onOutcome(outcome, { number, node, endedEarly: performance.now() - began < ms / 2 });
+      const endedEarly = performance.now() - began < queueMs / 2;
+      onOutcome(outcome, { number, node, endedEarly });
     };
 
     // An overdue poll counts as failed, so that the next goes elsewhere. It stays open: it may
     // carry the grant.
-    const overdueMs = ms + Math.max(pollHedgeMs, hedges.delay());
+    const overdueMs = queueMs + Math.max(pollHedgeMs, hedges.delay());
     const overdueTimer = setTimeout(() => {
       budget.overdue(number);
       deliver(noResponseError(request, node, 'no response yet'));
     }, overdueMs);
 
-    budget.sent(number, { node, endsAt: began + ms });
+    budget.sent(number, { node, endsAt: began + queueMs });
     const sending = this.#transport.send(node, { ...request, fresh }, limit.signal);
+    // `longRead` shortens `limit` if the connection turns out to be dead.
     const outcome = await connections.longRead(limit, sending).catch((error: LeaseError) => error);
 
     clearTimeout(overdueTimer);
@@ -78,7 +87,7 @@ export class Poller {
     } else if (!isUnserved(outcome)) {
       // The poll was counted as failed, but its node was only slow. Record the latency, from which
       // `hedges.delay()` derives when later polls are overdue.
-      hedges.observe(performance.now() - began - ms);
+      hedges.observe(performance.now() - began - queueMs);
       deliver(outcome);
     }
   }

@@ -10,9 +10,16 @@ import type { CallOptions, ReleaseRequest, Result } from './types.js';
 
 /**
  * Releaser frees the keys that a holder has given up, whether or not a caller still waits for that.
- * A Grant is the local state of a lease, and is `gone` once there is nothing left to release.
+ * A Grant is the local state of a lease. It passes through up to three stages here:
+ *
+ * 1. Stopped (`add`): the lease has ended locally, but its work may still be running.
+ * 2. Being released (`release`, `releaseAll`): the request is retried for a limited time.
+ * 3. Overdue: an outage or overload has outlasted that time. Retries continue in the background.
+ *
+ * The grant is `gone` once the cluster has nothing left to release.
  */
 export class Releaser {
+  /** The acquires that failed with an unknown outcome, and may have left a grant to release. */
   readonly abandoned: AbandonedAcquires;
   readonly #retrier: ReleaseRetrier;
   /** Leases that are fenced permanently but may still block their keys, oldest first. */
@@ -44,7 +51,7 @@ export class Releaser {
     return [...all].filter((grant) => this.#mayBlockKey(grant));
   }
 
-  /** Remembers a lease for the shutdown. Its work may still be running. */
+  /** Remembers a stopped lease, so that a shutdown can release or report it. */
   add(grant: Grant): void {
     this.#stopped.add(grant);
     // Drop old entries, so that the set does not grow forever.
@@ -78,12 +85,14 @@ export class Releaser {
    * because a renewal without a response may have extended it.
    */
   #mayBlockKey(grant: Grant): boolean {
-    return (
-      !grant.gone && (this.#overdueReleases.has(grant) || grant.expiresInMs > -this.timing.ttlMs)
-    );
+    if (grant.gone) {
+      return false;
+    }
+    const sinceExpiryMs = -grant.expiresInMs;
+    return this.#overdueReleases.has(grant) || sinceExpiryMs < this.timing.ttlMs;
   }
 
-  /** Starts to release a batch. If an outage or an overload outlasts that, it becomes overdue. */
+  /** Starts stage 2 for a batch of leases. */
   #startRelease(batch: Grant[]): Promise<void> {
     const expiresInMs = Math.max(...batch.map((grant) => grant.expiresInMs));
     const sending = this.#retrier.retryWhileOverloaded(expiresInMs, (options) =>
@@ -137,6 +146,7 @@ export class Releaser {
     if (requests.length > 1) {
       outcomes = await this.client.releaseBatch(requests, options);
     } else {
+      // There is one request, or none if all leases are gone already.
       const releaseOne = (request: ReleaseRequest) =>
         this.client.release({ ...request, ...options }).catch((error: LeaseError) => error);
       outcomes = await Promise.all(requests.map(releaseOne));

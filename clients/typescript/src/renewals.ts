@@ -13,13 +13,13 @@ import type { Timing } from './timing.js';
  */
 export class Renewals {
   /** The number of the latest renewal. */
-  #started = 0;
+  #lastStarted = 0;
   /** The highest number of a renewal that has succeeded. */
-  #succeeded = 0;
+  #lastSucceeded = 0;
   #dueAt: number;
   /**
-   * Keeps large requests from being repeated quickly. It is `timing.maxInterval` if the latest
-   * renewal was in a full batch, half of that for half a batch, and so on.
+   * Keeps large requests from being repeated quickly. It grows with the size of the batch in which
+   * the latest renewal was sent, up to `timing.maxInterval` for a full batch.
    */
   #batchDelayMs = 0;
   #failure: LeaseError | undefined;
@@ -33,10 +33,13 @@ export class Renewals {
   }
 
   get started(): number {
-    return this.#started;
+    return this.#lastStarted;
   }
 
-  /** The latest time for the next renewal. The holder's periodic round usually comes first. */
+  /**
+   * When the next renewal must be sent. The holder renews everything periodically, which usually
+   * happens before this time.
+   */
   get dueAt(): number {
     return this.#dueAt;
   }
@@ -46,12 +49,18 @@ export class Renewals {
     return this.#failure;
   }
 
-  /** The cause of a fence now: a renewal was rejected, was not served, or was never sent. */
+  /**
+   * Why the lease has not been renewed, in case it reaches its deadline now:
+   *
+   * - 'rejected': a node has refused a renewal.
+   * - 'unreachable': the latest renewal has had no definite response.
+   * - 'expired': no renewal has been sent since the last success.
+   */
   get fenceCause(): FenceCause {
     if (this.#failure && !isUnserved(this.#failure)) {
       return 'rejected';
     }
-    return this.#started > this.#succeeded ? 'unreachable' : 'expired';
+    return this.#lastStarted > this.#lastSucceeded ? 'unreachable' : 'expired';
   }
 
   /**
@@ -61,29 +70,32 @@ export class Renewals {
   start(now: number, size = 1): number {
     this.#batchDelayMs = (this.timing.maxInterval * size) / maxBatch;
     this.#dueAt = now + Math.max(this.timing.overlap, this.#batchDelayMs);
-    this.#started++;
-    return this.#started;
+    this.#lastStarted++;
+    return this.#lastStarted;
   }
 
   succeeded(number: number, sentAt: number): void {
     this.#failure = undefined;
-    this.#succeeded = Math.max(this.#succeeded, number);
-    if (number === this.#started) {
+    this.#lastSucceeded = Math.max(this.#lastSucceeded, number);
+    if (number === this.#lastStarted) {
       this.#dueAt = sentAt + this.timing.maxInterval;
     }
   }
 
-  /** Plans the retry of a renewal that failed to extend `end`. */
+  /**
+   * Plans a retry. Its delay is a fraction of the time left, so retries speed up toward the
+   * deadline. For a large batch, `#batchDelayMs` limits how short the delay gets.
+   */
   failed(number: number, { end, now }: { end: number; now: number }): void {
-    if (number === this.#started) {
+    if (number === this.#lastStarted) {
       const leftMs = Math.max(this.timing.left(end, now), this.#batchDelayMs);
       this.#dueAt = now + this.timing.retryDelay(leftMs);
     }
   }
 
-  /** Records why a renewal has not succeeded. Returns false instead if a later one has. */
+  /** Sets `failure` and returns true, unless this renewal or a later one has succeeded. */
   note(number: number, error: LeaseError): boolean {
-    if (number <= this.#succeeded) {
+    if (number <= this.#lastSucceeded) {
       return false;
     }
     this.#failure = error;

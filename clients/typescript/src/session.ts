@@ -28,8 +28,15 @@ interface SentRenewal {
 }
 
 /**
- * Session extends all attached leases with one renewal. They read their end from it, so a timely
- * renewal takes the same work for any number of leases.
+ * Session extends all attached leases with one renewal. They read their end from the session, so a
+ * timely renewal takes the same work for any number of leases.
+ *
+ * A lease can leave the session in two ways, and a renewal deals with both:
+ *
+ * - The holder gives it up. The request includes its release, so that the session does not keep the
+ *   key if the lease's own release was lost.
+ * - The cluster "detaches" it, for example to evict it. The response lists its key. The renewal has
+ *   not extended that lease, so the new end applies only once all such keys have been fetched.
  */
 export class Session implements GrantSession {
   readonly id: bigint;
@@ -89,6 +96,7 @@ export class Session implements GrantSession {
     this.#members.set(grant.key, [...this.#othersWithSameKey(grant), grant]);
   }
 
+  /** Removes a lease that has ended locally, and queues its release for the next renewal. */
   giveUp(grant: Grant): void {
     const others = this.#othersWithSameKey(grant);
     if (others.length > 0) {
@@ -136,6 +144,7 @@ export class Session implements GrantSession {
     const detached = this.#detachAndExtend(result);
     this.renewals.succeeded(number, result.sentAt);
 
+    // If detachments remain, fetch them at once, unless this response had no new ones.
     const madeProgress = this.#detachments.processed > processedBefore;
     const fetchNextPage = this.#detachments.incomplete && madeProgress;
     if (!signal.aborted && (releases.hasMore || fetchNextPage)) {
@@ -181,6 +190,8 @@ export class Session implements GrantSession {
     const detached = keys.flatMap((key) => this.#members.get(key) ?? []);
     detached.forEach((grant) => grant.detach());
 
+    // While pages of detachments are missing, the new end is held back. So this returns the end of
+    // this renewal, that of an earlier one, both or neither.
     const safeEnds = this.#detachments.takeSafeEnds(result, this.#host.timing.end(result));
     safeEnds.forEach((end) => this.#extend(end));
     return detached;

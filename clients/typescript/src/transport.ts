@@ -1,5 +1,9 @@
 // An "attempt" is one HTTP request to one node. A node "serves" it by returning a result or a
 // definite error, such as that the key is held.
+//
+// A "rollback" means that the cluster has gone back to older data, and could grant an epoch twice.
+// The ClusterGuard detects it from the responses. All attempts then fail until the client finds a
+// "successor": a cluster with a new ID that an operator has restored from a backup.
 
 import type { Clock } from './clock.js';
 import type { Connections } from './connections.js';
@@ -126,12 +130,12 @@ export class Transport {
       verify();
       return request.read(body, sentAt);
     } catch (error) {
-      throw this.#isVerdict(error, signal) ? error : noResponseError(request, node, error);
+      throw this.#describesOutcome(error, signal) ? error : noResponseError(request, node, error);
     }
   }
 
   /** Whether `error` says what has become of the request. */
-  #isVerdict(error: unknown, signal: AbortSignal): boolean {
+  #describesOutcome(error: unknown, signal: AbortSignal): boolean {
     if (!(error instanceof LeaseError)) {
       return false;
     }
@@ -140,7 +144,10 @@ export class Transport {
     return error !== signal.reason || error === this.#guard.rollback;
   }
 
-  /** Tests a new connection. If it responds, polls and watches that stay silent end early. */
+  /**
+   * Sends a request on a new connection, to learn whether the pooled ones are dead.
+   * `#recordConnection` acts on the response.
+   */
   async probe(node: string, signal: AbortSignal): Promise<void> {
     if (!this.#probing.has(node)) {
       this.#probing.add(node);
@@ -170,14 +177,14 @@ export class Transport {
   }
 
   /**
-   * After a rollback, throws unless `node` belongs to a cluster that was restored from a backup.
-   * Such a node rejects the old cluster ID, whereupon the guard adopts the new one. So a harmless
-   * request is enough to find out.
+   * Throws the rollback error unless `node` belongs to a successor. To find out, it sends a status
+   * request with the old cluster ID. A successor rejects that ID, which makes the guard adopt the
+   * new one and clear `rollback`.
    */
   async #requireSuccessor(node: string, signal: AbortSignal): Promise<void> {
     await this.#exchange(node, statusRequest, {}, signal)
       .then(({ response }) => unlessAborted(response.text(), signal))
-      .catch(() => {}); // a rejection is what this hopes for
+      .catch(() => {}); // only the effect on the guard matters
     const error = this.#guard.rollback;
     if (error) {
       this.endpoints.failed(node);
@@ -255,8 +262,8 @@ export class Transport {
     // waits and watches on them reconnect after `graceMs`. 429 and 5xx do not count: an overloaded
     // node rejects quickly, even while it is still working on the pooled requests.
     if (response.status < 500 && response.status !== 429) {
-      // A redial never ends them, because that would loop: an ended watch counts as a failure, so
-      // it redials too, which ends other watches.
+      // A 'redialed' connection must not make them reconnect, or there would be a loop: an
+      // interrupted watch counts as a failure, so it redials too, which interrupts other watches.
       const graceMs =
         connection === 'requested' ? Math.max(pollHedgeMs, this.hedges.delay()) : Infinity;
       this.connections.served({ began, fresh: connection !== 'pooled', graceMs });

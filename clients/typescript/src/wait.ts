@@ -67,6 +67,7 @@ export class Wait {
   readonly #options: WaitOptions;
   /** Limits the polls that pile up at a slow cluster, by charging tokens for them. */
   readonly #budget: PollBudget;
+  /** Numbers the polls, and tracks whether one may have been granted without a response. */
   readonly #ledger: PollLedger;
   readonly #poller: Poller;
   readonly #createdAt = performance.now();
@@ -257,6 +258,7 @@ export class Wait {
   /** Ends the wait with `error`, or with an unknown outcome if a poll may have been granted. */
   #giveUp(error: LeaseError): void {
     if (this.#lastHeldError) {
+      // The wait has been in the queue, so a poll that is still open may yet be granted.
       this.#ledger.abandon();
     }
     this.#settle?.reject(keepUnknown(this.#request, error));
@@ -270,10 +272,11 @@ export class Wait {
       this.#joiningQueue = true;
       this.#scheduleNextPoll(backoff(this.#failures - 1));
     } else if (this.#budget.denied) {
-      // A poll was held back for lack of a token. Now that this one has ended, it may need none.
+      // The budget has held the next poll back, because it would have overlapped `poll`. Now that
+      // `poll` has ended, the next may be free.
       this.#scheduleNextPoll(0);
     } else if (poll.endedEarly) {
-      // Something has displaced the newest poll from the queue.
+      // `poll` was the newest, and has left the queue long before the next is due. Rejoin soon.
       this.#scheduleNextPoll(secondPollMs);
     }
   }

@@ -7,7 +7,13 @@ export interface QueueOptions {
   onWaiting: ((held: HeldError) => void) | undefined;
 }
 
-/** One wait in a LocalQueue. */
+/**
+ * LocalWaiter is one caller that waits for a key. A client's waits for the same key and owner form
+ * a LocalQueue. Only the first sends requests ("polls") to the cluster, and `notify` passes their
+ * errors to all.
+ *
+ * A Limit without a timeout, as used here, is aborted when any of the signals given to it is.
+ */
 export class LocalWaiter {
   readonly #callbackFailed = new AbortController();
   readonly #canceled: Limit;
@@ -45,7 +51,8 @@ export class LocalWaiter {
   /** Receives the outcome of a poll, and calls `onWaiting` if the owner or position has changed. */
   notify(error: LeaseError, ahead: number): void {
     this.#ahead = ahead;
-    // The timeout starts only now, so that a wait that times out can say why.
+    // A wait that times out reports the latest error, such as who holds the key. So the timer is
+    // set only once there is an error, although `waitMs` counts from the start.
     this.#startTimeout();
     if (error instanceof HeldError) {
       this.#reportIfChanged(error);

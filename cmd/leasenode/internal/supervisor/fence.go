@@ -62,20 +62,23 @@ func (g *guardProcess) fenceReason() *lease.FencedError {
 	}
 }
 
-// killOverdue kills a guard that is unresponsive, probably because it is stopped. Its death leads to takeOver.
+// killOverdue kills a guard that has not ended the command in the time that sendFence gave it, probably because the
+// guard is suspended. The event loop then notices its death, and calls takeOver.
 func (g *guardProcess) killOverdue() {
 	g.killedAsOverdue = true
 	_ = g.cmd.Process.Kill()
 }
 
-// takeOver kills what a killed guard has left behind, and returns the result.
+// takeOver kills the command's processes after the guard has died. It returns a [*StoppedError] if the lease was
+// fenced, and otherwise an error about the guard.
 func (g *guardProcess) takeOver() error {
 	_ = g.cmd.Wait()
 	g.relay.probe.stop()
 	hadChildren := killAll(g.group)
+	// g.group is the command's process group. It is 0 if the guard died before reporting it.
 	started := hadChildren || g.group != 0
 	if g.killedAsOverdue || g.lease.Check() != nil {
-		g.reportFence()
+		g.reportFence() // sets g.fenceErr
 	}
 	name := g.command.Args[0]
 	if g.fenceErr != nil {

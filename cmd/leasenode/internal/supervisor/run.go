@@ -31,11 +31,12 @@ func (c Command) Run(l Lease, signals *Signals) (started bool, err error) {
 
 // run responds to the guard, to signals and to the fence until the command has exited.
 func (g *guardProcess) run(signals *Signals) error {
-	// jobs catches the terminal's signals, such as Ctrl-Z, which would otherwise suspend lock and its renewals
-	// while the command runs on. The probe is an idle child, which shows whether a signal was sent to lock's whole
-	// process group.
+	// jobs catches the terminal's signals, such as Ctrl-Z, which would otherwise suspend lock and its renewals while
+	// the command runs on.
 	jobs := startJobControl(signals)
 	defer jobs.close()
+
+	// The probe is an idle child process. If it receives a signal too, that was sent to lock's whole process group.
 	g.relay.probe.start()
 	defer g.relay.probe.stop()
 
@@ -57,10 +58,13 @@ func (g *guardProcess) run(signals *Signals) error {
 			if done {
 				return err
 			}
-			jobs.listen()                 // undoes jobs.pause
-			reapStrays(g.cmd.Process.Pid) // unrelated zombies, if lock is process 1 of a container
+			jobs.listen() // catch SIGTTOU again, if the next case has paused that
+			// As process 1 of a container, lock inherits unrelated processes, and must reap those that exit.
+			reapStrays(g.cmd.Process.Pid)
 		case received := <-jobs.signals: // from the terminal, such as Ctrl-Z
-			jobs.pause() // a terminal can repeat SIGTTOU endlessly, so ignore that until the next message
+			// Printing from the background can raise SIGTTOU. While lock catches the signal, the write is retried and
+			// raises it again, endlessly. So ignore SIGTTOU until the guard's next message.
+			jobs.pause()
 			g.forward(signalNumber(received))
 		case received := <-signals.received:
 			sig := signalNumber(received)
@@ -78,8 +82,8 @@ func (g *guardProcess) run(signals *Signals) error {
 	}
 }
 
-// checkInterrupt fails if the user has asked lock to stop before the command has started. It must precede each
-// response to the guard, which could start the command.
+// checkInterrupt fails if the user has asked lock to stop before the command has started. Call it before responding to
+// the guard, because the guard starts the command as soon as it hears that the lease is held.
 func (g *guardProcess) checkInterrupt(signals *Signals) error {
 	if g.mayHaveStarted() {
 		return nil

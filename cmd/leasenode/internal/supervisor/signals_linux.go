@@ -37,9 +37,13 @@ func raiseDefault(target int, sig syscall.Signal) {
 	defaultAction.install(sig, &goHandler)
 	defer goHandler.install(sig, nil)
 
-	// The signal from Kill() may go to another thread, and this one could return before it acts. So Tgkill() also sends
-	// it to this very thread. Blocking delays that copy, or the process would stop or die before it had signaled
-	// target.
+	// The signal is sent twice:
+	//
+	//   1. Tgkill sends it to this very thread. With Kill alone, another thread could receive it, and this one could
+	//      return before it takes effect.
+	//   2. Kill sends it to target.
+	//
+	// Signals are blocked meanwhile, or step 1 would stop or kill this process before step 2.
 	withSignalsBlocked(func() {
 		_ = unix.Tgkill(os.Getpid(), unix.Gettid(), sig)
 		_ = syscall.Kill(target, sig)
@@ -84,12 +88,14 @@ func readSignals(pid int, field string) signalSet {
 	return signalSet(set)
 }
 
-// startIdle starts the process of a [probe], or returns nil if it cannot. A probe reveals whether a signal was sent to
-// more processes than this one. It does nothing and blocks all signals, so those that it receives stay visible in
-// /proc.
+// startIdle starts the process of a [probe], or returns nil if it cannot. A probe is an idle child that blocks all
+// signals, so those that it receives stay visible in /proc. If it has a signal that this process has received too, the
+// signal was sent to a whole group of processes.
 //
-// It runs cat instead of this binary for two reasons. The Go runtime would unblock the signals, and "killall
-// leasenode" would reach the probe, and look like a signal to every process.
+// The probe runs cat instead of this binary for two reasons:
+//
+//   - The Go runtime would unblock the signals.
+//   - "killall leasenode" would reach the probe, and be mistaken for a signal that was sent to every process.
 func startIdle() (p *os.Process) {
 	path, err := exec.LookPath("/bin/cat")
 	if err != nil {

@@ -133,7 +133,7 @@ func (s *supervisor) handleChild(c childStatus) {
 	case c.status.Exited():
 		s.tree.noteExit(c.status.ExitStatus())
 	case c.status.Signaled():
-		s.tree.noteExit(-int(c.status.Signal()))
+		s.tree.noteExit(-int(c.status.Signal())) // a negative code stands for a signal
 		s.signals.handleDeath(c.status.Signal())
 	}
 	s.tree.refreshGroup()
@@ -144,7 +144,7 @@ func (s *supervisor) act() time.Duration {
 	now := s.clock.Monotonic()
 	do, delay := s.deadline.next(now)
 	switch do {
-	case doPoll:
+	case doPoll: // ask how long the lease remains held; lock responds with msgRemaining
 		message{kind: msgPoll}.send(s.toLock)
 	case doStart:
 		s.start()
@@ -161,7 +161,10 @@ func (s *supervisor) act() time.Duration {
 	return nextCallAt - s.clock.Monotonic()
 }
 
-// handleOrphans deals with the processes that outlive the command.
+// handleOrphans deals with the processes that outlive the command. Their fate depends on why it has exited:
+//
+//   - It was told to stop. The orphans get the same signal, and may run while the lease is held.
+//   - It finished on its own. The orphans are killed after the grace period.
 func (s *supervisor) handleOrphans(now time.Duration) {
 	if s.tree.isEmpty() {
 		s.end()
@@ -171,10 +174,10 @@ func (s *supervisor) handleOrphans(now time.Duration) {
 	if len(remaining) == 0 {
 		s.signals.probe.stop() // the guard cannot end while it has any child
 	}
-	if s.tree.wasToldToStop() { // the orphans get the same signal, and may run while the lease is held
+	if s.tree.wasToldToStop() {
 		s.deadline.allowOrphans()
 		s.tree.shutdown.tell(remaining, s.tree.group)
-	} else { // the command has abandoned them, so they are killed after the grace period
+	} else {
 		s.deadline.limitOrphans(now)
 	}
 }
@@ -197,8 +200,8 @@ func (s *supervisor) fence() {
 	s.lastStop = doFence
 }
 
-// kill kills all processes of the command that it finds. Orphans that these leave are killed
-// by the next call.
+// kill kills all processes of the command that it finds. The guard then adopts their children, so the event loop
+// repeats the call until none is left.
 func (s *supervisor) kill() {
 	s.reportKill()
 	s.lastStop = doKill
@@ -220,8 +223,10 @@ func (s *supervisor) reportKill() {
 		s.report(msgFenced)
 		s.report(msgKilled)
 	case s.hasOrphans():
-		// A fence has made its own report, and its SIGTERM makes even abandoned orphans count as told to stop.
-		if s.lastStop == doNothing && s.tree.wasToldToStop() {
+		// Orphans that were told to stop are still shutting down, so killing them interrupts work. If fence() has run,
+		// it has already reported any interruption.
+		alreadyFenced := s.lastStop != doNothing
+		if !alreadyFenced && s.tree.wasToldToStop() {
 			s.report(msgFenced)
 		}
 		s.report(msgOrphansKilled)
