@@ -48,7 +48,7 @@ func sessionStates() []Mutant {
 			Edits: []Edit{{
 				File: attach,
 				Old:  reports,
-				New:  reports + " || s.mutation.Op == lease.OpEvict",
+				New:  reports + ` || s.mutation.Op.String() == "evict"`,
 			}},
 			Test:  Seeds,
 			Check: "detached",
@@ -59,7 +59,7 @@ func sessionStates() []Mutant {
 			Edits: []Edit{{
 				File: attach,
 				Old:  reports,
-				New:  reports + " || s.mutation.Op == lease.OpRelease",
+				New:  reports + ` || s.mutation.Op.String() == "release"`,
 			}},
 			Test:  Seeds,
 			Check: "detached",
