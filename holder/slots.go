@@ -25,10 +25,12 @@ const MaxSlots = 64
 // free first. With [WithReacquire], the work may continue in another slot. [WithWaitObserver]
 // reports on every slot.
 //
-// A waiting call can be granted several slots at once. It keeps the first, and releases the others before it returns;
-// [WithAtLeast] does not keep those taken. If the cluster is unreachable, the call waits up to 9 s for these releases,
-// even after ctx has ended, and then leaves them to the background. If the slot that it kept is fenced in that time, it
-// releases that one too, and waits for a slot again.
+// A waiting call can be granted several slots at once. It keeps the first, and releases the surplus slots before it
+// returns, regardless of [WithAtLeast].
+//
+// If the cluster is unreachable, those releases delay the call by up to 9 s, even after ctx has ended, and then
+// continue in the background. If the kept slot is fenced during the delay, the call releases it too, and waits
+// again.
 func WithSlots(n int) AcquireOption { return func(o *acquireOptions) { o.slots = &n } }
 
 // Slot returns the number of the slot, from 0. It is 0 for a lease acquired without [WithSlots].
@@ -81,7 +83,7 @@ func (h *Holder) acquireSlot(ctx context.Context, key string, mode acquireMode, 
 	}
 }
 
-// outcomeAfterRelease returns how an acquire has failed, if it has tried to release its grant.
+// outcomeAfterRelease returns the error of a call that was granted a slot, but has tried to release it again.
 func outcomeAfterRelease(releaseErr error) error {
 	if releaseErr != nil {
 		return lease.ErrOutcomeUnknown // the slot may still be taken
@@ -158,7 +160,7 @@ func (r *slotRace) tryEach(ctx context.Context) (l *Lease, err error) {
 	for _, q := range r.slots {
 		l, err = q.try(ctx)
 		if lease.CodeOf(err) != lease.CodeHeld {
-			return l, q.awaitUndone(ctx, err)
+			return l, q.awaitUndone(ctx, err) // returns err, unless a cleanup settles an unknown outcome
 		}
 	}
 	return nil, err
@@ -177,6 +179,7 @@ func (r *slotRace) awaitAny(ctx context.Context) (*Lease, error) {
 			l, err := q.await(ctx)
 			leases[slot] = l
 			ended <- slot
+			// An interrupted wait may have been granted. Wait briefly for its cleanup, which can make err definite.
 			errs[slot] = q.awaitUndone(ctx, err)
 		})
 	}
@@ -184,13 +187,18 @@ func (r *slotRace) awaitAny(ctx context.Context) (*Lease, error) {
 	cancel()
 	wg.Wait()
 
-	if winner := cmp.Or(leases...); winner != nil {
+	if winner := cmp.Or(leases...); winner != nil { // the only one that is not nil
 		return winner, nil
 	}
 	return nil, mostInformative(errs[first], errs)
 }
 
-// mostInformative chooses among the errors of all slots. first is that of the wait that has ended the others.
+// mostInformative chooses one of errs, the errors of all slots. first is that of the wait that ended first, and so
+// has canceled the others. The order of preference is:
+//
+//  1. An unknown outcome.
+//  2. Any other error but "held", starting with first.
+//  3. "Held".
 func mostInformative(first error, errs []error) error {
 	for _, err := range slices.Backward(errs) {
 		if lease.CodeOf(err) == lease.CodeOutcomeUnknown { // the caller must learn that a slot may be taken

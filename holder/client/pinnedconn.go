@@ -13,8 +13,8 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
-// pinnedConn is a connection that only returns responses of the pinned cluster. All calls of a
-// client go through one, so leader hints and members never come from another cluster.
+// pinnedConn is a connection that returns only responses of the one cluster to which the client is bound, or
+// "pinned". All calls go through one, so the client never learns a leader or a member from another cluster.
 //
 // If the cluster loses state (a "rollback"), it could repeat epochs. Lease operations then fail until an operator
 // restores it from a backup, and the [pin] moves to the restored cluster.
@@ -30,15 +30,21 @@ func (c *conns) pinned(conn grpc.ClientConnInterface) pinnedConn { return pinned
 // administration stays available for the recovery.
 func (c pinnedConn) rollbackError(method string) error {
 	err := c.conns.pin.current().rolledBack
-	if err != nil && strings.HasPrefix(method, "/"+leasepb.LeaseService_ServiceDesc.ServiceName+"/") {
+	if err != nil && isLeaseOperation(method) {
 		return err
 	}
 	return nil
 }
 
-// admit returns an error if method must not be sent because of a rollback. It first checks whether the cluster
-// has been restored since, which clears the rollback. If no node responds, the rollback is still reported, so
-// that every holder that shares the client fences its leases.
+func isLeaseOperation(method string) bool {
+	return strings.HasPrefix(method, "/"+leasepb.LeaseService_ServiceDesc.ServiceName+"/")
+}
+
+// admit returns an error if a rollback prohibits method. Before it does, it asks the nodes whether the cluster has
+// been restored, in which case the call may proceed.
+//
+// If no node responds, the error is still the rollback, and not "unavailable". Several holders may share the client,
+// and each needs that error in order to fence its leases.
 func (c pinnedConn) admit(ctx context.Context, method string) error {
 	if c.rollbackError(method) == nil {
 		return nil
@@ -73,7 +79,7 @@ func (c pinnedConn) Invoke(
 		return err
 	}
 	sent := sentRequest{method: method, pin: c.conns.pin.current()}
-	cluster := &callstream.ClusterOption{Expected: sent.pin.id}
+	cluster := &callstream.ClusterOption{Expected: sent.pin.id} // the call fills in cluster.Actual
 	err := c.conn.Invoke(ctx, method, request, response, append(options, cluster)...)
 	return c.checkResponse(sent, stamp{clusterID: cluster.Actual, index: wire.AppliedIndex(response)}, err)
 }

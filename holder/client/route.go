@@ -11,15 +11,20 @@ import (
 // route is where one call has sent its attempts. It determines the address and the connection, or [link], for the
 // next. That is either a retry, which replaces a failed attempt, or a hedge, which duplicates a slow one.
 //
-// A link becomes "suspected" when an attempt on it fails or is slow, which could be the fault of the whole cluster. If
-// another link then serves the same call, the first is "silent", and calls avoid its address for a while.
+// Three terms describe a link that does not work:
+//
+//   - "Suspected": an attempt on it has failed or is slow. That could be the fault of the whole cluster.
+//   - "Silent": another link has then served the same call, so this one is at fault. Calls avoid its address for a
+//     while.
+//   - "Redialed": it has been suspected for so long that a call opens a new connection to the same address. Behind a
+//     load balancer, that may reach another node.
 type route struct {
 	targets      func() []string // the addresses to try, or nil for a call to the leader
 	began        time.Time
 	openAttempts []*attempt     // in flight
 	triedAddrs   []string       // addresses, the most recent last
 	trigger      attemptTrigger // of the next attempt
-	delay        time.Duration  // the current hedge delay
+	delay        time.Duration  // the hedge delay: how long an attempt may take before it is duplicated
 	policy       *hedgePolicy   // has the budget of tokens that limits hedges
 	hedgeCost    float64        // the tokens that one hedge takes from that budget
 }
@@ -90,8 +95,8 @@ func (r *route) hasOpenAttempt(l *link) bool {
 	return slices.ContainsFunc(r.openAttempts, func(a *attempt) bool { return a.link == l })
 }
 
-// nextIsHedge reports whether the next attempt duplicates an open one. Those on silent links do not count,
-// because leaving a silent node adds no load to the nodes that work. The caller holds the mutex of conns.
+// nextIsHedge reports whether the next attempt duplicates an open one, and so costs tokens. If all open attempts are
+// on silent links, no working node has the request, so the next is free. The caller holds the mutex of conns.
 func (r *route) nextIsHedge() bool {
 	if r.trigger == afterFailure {
 		return false
@@ -139,10 +144,11 @@ func (c *conns) candidates(r *route) []string {
 	}
 
 	addrs := r.leastRecentlyTried(c.addressesLocked())
-	if r.trigger == afterFailure && time.Since(r.began) < c.redialAfterLocked() {
-		// An address is "avoided" if it has recently failed to respond. Early in a call, retries prefer the
-		// others, because a dead node would cost a hedge delay. In a longer outage they do not, because that
-		// node may be the only one that is back.
+	isEarlyRetry := r.trigger == afterFailure && time.Since(r.began) < c.redialAfterLocked()
+	if isEarlyRetry {
+		// An address is "avoided" if it has recently failed to respond. Early in a call, try such addresses last,
+		// because a dead node would stall the call until the next hedge. In a longer outage, treat all alike, because
+		// an avoided node may be the only one that has recovered.
 		addrs = c.unavoidedFirstLocked(addrs)
 	}
 	if c.leader.addr != "" && !r.awaitsResponseFrom(c.leader.addr) {
@@ -168,7 +174,7 @@ func (c *conns) unavoidedFirstLocked(addrs []string) []string {
 // hedge delay, and the next call starts at the leader that it named.
 func (c *conns) learnFromResponse(r *route, a *attempt, leader wire.Leader) {
 	c.mu.Lock()
-	c.replaceSuspectedLocked(a.link)
+	c.replaceSuspectedLocked(a.link) // after a redial, later calls use the new link
 	// Even a node that is partitioned from the leader can serve a call such as Status. Only a call to the leader
 	// shows that the link is fit for lease operations.
 	if !r.toLeader() {

@@ -37,15 +37,15 @@ type rpc[R any] struct {
 	// Where and when attempts are sent.
 	targets func() []string // the addresses to try, in order, instead of the leader
 	class   callClass       // decides when an attempt counts as slow
-	weight  int             // grows with the size of a batch, which is expensive to repeat
+	weight  int             // how expensive the call is to repeat: 0 normally, up to 8 for a batch of renewals
 
 	// The clocks to read when an attempt is sent, for [lease.Result.SentAt].
 	clock    lease.Clock
-	renewals []lease.RenewRequest // each in a batch has its own
+	renewals []lease.RenewRequest // for a batch, in which each request has its own Clock
 
-	// Who learns of attempts that fail or get no response.
+	// How attempts that fail or get no response are reported.
 	onAttempt func(error)
-	quiet     bool // nobody, not even the client's log
+	quiet     bool // do not report them, even to the client's log
 
 	// unknownErr is the error of the latest attempt that may have been applied, or nil. [call] updates it, so that
 	// the doubt carries over if the rpc is sent again.
@@ -55,7 +55,7 @@ type rpc[R any] struct {
 // hedgeCost returns how many tokens a hedge takes from the client's budget for hedges.
 func (r *rpc[R]) hedgeCost() float64 { return float64(1 + r.weight) }
 
-// firstBackoffStep makes a large batch back off as if it had already failed that many times.
+// firstBackoffStep returns how many of the shortest retry delays to skip, so that a large batch is retried slowly.
 func (r *rpc[R]) firstBackoffStep() int { return 2 * r.weight }
 
 func (r *rpc[R]) toLeader() bool { return r.targets == nil }
@@ -120,7 +120,7 @@ func (r *rpc[R]) explainNoResponse(c *conns, addr string, err error) error {
 	return fmt.Errorf("no response from %s: %w", addr, err)
 }
 
-// mutate makes the call r, a mutation.
+// mutate sends a mutation to the leader, and decodes its result.
 func mutate(ctx context.Context, c *Client, r *rpc[*leasepb.Result]) (lease.Result, error) {
 	r.effect = wire.Mutates
 	reply, err := callTimed(ctx, c.conns, r)

@@ -19,11 +19,11 @@ const (
 	verdictMissedGrant                    // an earlier poll's grant never arrived, and that lease has ended
 	verdictThrottled                      // the cluster has reached a limit for now, and asks for a delay
 	verdictOverQuota                      // the caller has exceeded a quota, and waiting does not help
-	verdictQueueFull                      // but an earlier poll may have a place in the queue
+	verdictQueueFull                      // the key's queue is full, but an earlier poll may be in it
 	verdictRestoring                      // the cluster grants nothing for a while after a restore
 	verdictUnknown                        // the poll may have been granted without a response
 	verdictUnavailable                    // the poll was not applied
-	verdictRejected                       // for any other reason, such as a missing permission
+	verdictRejected                       // any other rejection, such as a missing permission
 )
 
 // classify returns the verdict for the poll p, which has failed with err.
@@ -35,13 +35,13 @@ func (w *wait) classify(p poll, err error) pollVerdict {
 	switch {
 	case held:
 		return verdictHeld
-	case lost && w.generatedID: // with the caller's own request ID, this is final
+	case lost && w.generatedID: // recovery needs a new request ID, and one from the caller cannot be replaced
 		return verdictMissedGrant
 	case exhausted && limit.RetryAfter > 0:
 		return verdictThrottled
 	case exhausted && limit.Quota != "":
 		return verdictOverQuota
-	case exhausted && w.polls.hasPredecessor(p.number): // an earlier poll had the same request ID
+	case exhausted && w.polls.hasPredecessor(p.number): // without an earlier poll, a full queue is final
 		return verdictQueueFull
 	case restoring:
 		return verdictRestoring
@@ -56,8 +56,8 @@ func (w *wait) classify(p poll, err error) pollVerdict {
 
 // handleFailure handles a poll that was not granted. Unless its error is final, it schedules the next.
 func (w *wait) handleFailure(ctx context.Context, e pollEvent) waitStatus {
-	err := w.rpc().explain(w.client.conns, e.conn.addr, e.grpcErr) // as an error of package lease
-	if e.unservedErr != nil {                                      // the node was unavailable, or did not respond
+	err := w.rpc().explain(w.client.conns, e.conn.addr, e.grpcErr)
+	if e.unservedErr != nil { // the node was unavailable, or did not respond
 		w.notify(&retry.AttemptError{Addr: e.conn.addr, Err: e.unservedErr})
 	}
 
@@ -75,7 +75,7 @@ func (w *wait) handleFailure(ctx context.Context, e pollEvent) waitStatus {
 	return w.statusWithoutGrant()
 }
 
-// recoverFrom does what the verdict on e requires besides a delay.
+// recoverFrom prepares the wait for continuing after the failed poll e. [wait.scheduleNext] chooses the delay.
 func (w *wait) recoverFrom(e pollEvent, verdict pollVerdict, err error) {
 	switch verdict {
 	case verdictMissedGrant:
@@ -90,7 +90,8 @@ func (w *wait) recoverFrom(e pollEvent, verdict pollVerdict, err error) {
 	}
 }
 
-// stopSending ends the wait's time now. If no poll in flight decides the wait, [wait.finalAcquire] does.
+// stopSending prevents further polls, by moving the end of the wait to now. The result then comes from a poll in
+// flight, or else from [wait.finalAcquire].
 func (w *wait) stopSending() { w.endsAt = time.Now() }
 
 func (w *wait) handleHeld(e pollEvent, err error) {

@@ -63,8 +63,9 @@ func (w *watch) handleFailure(ctx context.Context, f streamFailure) (finalErr er
 	case lease.CodeInvalid:
 		return w.handleInvalid(f)
 	case lease.CodeCompacted, lease.CodeExhausted:
-		// Another node may retain more events, or have capacity, so try them all. If the node has asked for a delay,
-		// the watch retries indefinitely.
+		// Another node may retain more events, or have capacity. So only remember the rejection, which
+		// handleFailedRound returns once all nodes have failed. A rejection with a retry delay is temporary, and
+		// never ends the watch.
 		if lease.RetryAfter(f.err) == 0 {
 			w.failures.rejection = f.err
 		}
@@ -74,7 +75,8 @@ func (w *watch) handleFailure(ctx context.Context, f streamFailure) (finalErr er
 	}
 }
 
-// handleTransient gives up only on a new watch with [WithFailFast], if no address leads to a cluster.
+// handleTransient normally lets the watch continue. It gives up only if the client has [WithFailFast], no node has
+// ever served the watch, and all addresses are dead ends.
 func (w *watch) handleTransient(f streamFailure) (finalErr error) {
 	if w.wasEverServed() || !w.conns.failFast.Load() {
 		return nil
@@ -86,8 +88,10 @@ func (w *watch) handleTransient(f streamFailure) (finalErr error) {
 	return nil
 }
 
-// handleWrongCluster gives up if every address leads to another cluster. That cluster may be about to be restored from
-// a backup of ours, though. A running watch with Sync could then start over, so it keeps trying.
+// handleWrongCluster gives up if every address leads to another cluster.
+//
+// The exception is a watch with Sync that has been served before. An operator may have replaced our cluster with a
+// new one, and be about to restore a backup into it. Such a watch can then start over, so it keeps trying.
 func (w *watch) handleWrongCluster(f streamFailure) (finalErr error) {
 	awaitsRestore := w.wasEverServed() && w.request.Sync
 	onlyDeadEnds := w.failures.noteAddress(w.conns, f)
@@ -97,8 +101,8 @@ func (w *watch) handleWrongCluster(f streamFailure) (finalErr error) {
 	return nil
 }
 
-// handleInvalid gives up, unless the position is from a cluster that a restore has replaced, and the watch can start
-// over with a listing.
+// handleInvalid normally gives up. But a position also becomes invalid when its cluster is replaced by a restore, and
+// a watch with Sync then starts over.
 func (w *watch) handleInvalid(f streamFailure) (finalErr error) {
 	if w.request.Sync && w.conns.pin.hasReplaced(w.cursor.position.ClusterID) {
 		w.cursor.reset()
@@ -107,8 +111,8 @@ func (w *watch) handleInvalid(f streamFailure) (finalErr error) {
 	return f.err
 }
 
-// handleFailedRound is called once every node has failed. A rejection, if there was one, is then final. But if the
-// events are only no longer retained (compacted), a watch with Sync starts over.
+// handleFailedRound is called once every node has failed, and ends the watch if one has rejected it. The exception is
+// a watch with Sync whose next events have been discarded (compacted): it starts over.
 func (w *watch) handleFailedRound() (finalErr error) {
 	if w.request.Sync && lease.CodeOf(w.failures.rejection) == lease.CodeCompacted {
 		w.cursor.reset()

@@ -36,12 +36,14 @@ func (b *balancer[T]) tickLocked() {
 		return
 	}
 
-	// Decide how many keys to offer. loads.pace() is the allowance per tick, and offers that still await a response use
-	// up part of it. A key is unavailable while it stops, so at most maxKeyOperations should be stopping at once.
-	pace := min(loads.pace(), maxKeyOperations-b.replica.keys.stopping) - p.offers.unclaimed
+	// Two limits apply: the moves per tick, and the keys that are stopping at once, since those are unavailable.
+	// Earlier offers that still await a response count against both.
+	freeStopSlots := maxKeyOperations - b.replica.keys.stopping
+	maxOffers := min(loads.pace(), freeStopSlots) - p.offers.unclaimed
+
 	// A cheap key has at most short requests, which a move only delays. A costly key has long ones, such as WebSockets,
 	// which a move may disconnect. Those clients all reconnect at once, so fewer such keys move per tick.
-	cheap, costly := p.cheapestKeysLocked(pace)
+	cheap, costly := p.cheapestKeysLocked(maxOffers)
 	costly = firstN(costly, loads.cuttingPace())
 
 	for i, a := range slices.Concat(cheap, costly) {
@@ -52,7 +54,7 @@ func (b *balancer[T]) tickLocked() {
 			p.offerLocked(a, loads.least().name, noLimit)
 		case loads.startsBalancing() || (isCheap && loads.continuesBalancing()):
 			// Only a large imbalance justifies cutting the callers of a costly key.
-			p.offerLocked(a, loads.least().name, loads.share())
+			p.offerLocked(a, loads.least().name, loads.share()) // the peer declines if it already has its share
 		}
 	}
 }
@@ -62,9 +64,9 @@ func (b *balancer[T]) trackImbalanceLocked(l loads) {
 	switch {
 	case !l.continuesBalancing(): // the replicas are balanced
 		b.dueAt = 0
-	case b.placer.now() < b.dueAt && !l.startsBalancing(): // the imbalance has not lasted
+	case b.placer.now() < b.dueAt && !l.startsBalancing(): // the imbalance has shrunk before settleTime was over
 		b.dueAt = 0
-	case b.dueAt == 0 && l.startsBalancing():
+	case b.dueAt == 0 && l.startsBalancing(): // a new imbalance
 		b.dueAt = b.placer.now() + settleTime
 	}
 }

@@ -13,33 +13,47 @@
 //
 // # Life cycle
 //
-// A replica acquires a free key, calls [Config.Start], and lets callers use the key concurrently.
-// When the key is idle, displaced, moved, drained or lost, the replica admits no more
-// callers, cancels and waits for those that remain, calls [Config.Stop], and releases the lease. It
-// does not acquire the key again before that.
+// A replica acquires a free key, calls [Config.Start], and lets callers use the key concurrently. The key stops when
+// it has been idle for [Config.IdleTimeout], a full replica needs its place for another key, it moves to a peer, the
+// replica drains, or its lease is lost.
 //
-// A fence cancels the contexts of the current callers, and new callers wait. If the lease resumes,
-// no other replica has owned the key, so the state is kept and only [Config.Work] restarts. A lease that stays
-// fenced for a TTL counts as lost, unless its key is listed.
+// To stop a key, the replica admits no more callers, cancels and waits for those that remain, calls [Config.Stop],
+// and releases the lease. Only then can it acquire the key again.
+//
+// If a lease is not renewed in time, it is fenced: the contexts of the current callers end, and new callers wait. If
+// a later renewal succeeds, no other replica has owned the key, so the state is kept and only [Config.Work] restarts.
+// A lease that stays fenced for a TTL counts as lost, unless its key is listed.
 //
 // # Moves
 //
-// A key keeps serving until it moves. It waits until no caller has been running for more than half a
-// second, and then holds new callers back for up to that long while the current ones finish. If that
-// moment has not come within [Config.DrainTimeout], the long callers are cut: their [Route.Context]
-// ends. If the key's callers take less than 3 s, new ones are held back for that long instead.
+// A caller is "long" once it has run for 500 ms. A key moves in three steps:
+//
+//  1. It keeps serving until it has no long caller, for up to [Config.DrainTimeout].
+//  2. New callers wait for up to 500 ms, while the current ones finish. If one of those becomes long before the
+//     timeout, the move returns to step 1.
+//  3. The key stops. The remaining callers are "cut": their [Route.Context] ends.
+//
+// A busy key whose callers each take 1.2 s may always have a long one, so step 1 times out. To let such callers
+// finish, step 2 can then last up to 3 s, unless the key's callers have taken even longer.
+//
 // A move does not wait for a stream, which is a caller that has called [Route.Stream].
 //
 // # Placement
 //
-// Replicas publish their key counts in membership leases. A free key starts on the replica that needs
-// it, unless that one has more than its share or cannot serve. If a replica above the mean is ahead of
-// another by 15 % of the mean for 3 s, it moves keys there until the difference is 5 %, or one key. It
-// moves at most 50 keys, plus 5 % of its keys, per second. Keys without callers go first.
+// Each replica publishes how many keys it has. A free key starts on the replica that needs it, unless that replica
+// has more than its share or cannot serve.
 //
-// Keys with long callers or streams move only if the difference still exceeds 15 %, and at most 5 of
-// them, plus 2.5 % of the keys, per second. Those whose long callers overlap go last, because a move
-// is sure to cut one.
+// A replica above the mean moves keys to the peer with the fewest. Suppose that three replicas have 110, 100 and 90
+// keys. The first has a "lead" of 20 keys over the last, which is 20 % of the mean. Balancing starts when a lead has
+// exceeded 15 % for 3 s. A lead of a single key never counts.
+//
+// Keys without callers move first. Keys with long callers or streams, which a move may cut, have stricter limits:
+//
+//	keys                           move until the lead is   most moves per second
+//	all                            5 % of the mean          50 + 5 % of the replica's keys
+//	with long callers or streams   15 % of the mean         5 + 2.5 % of the replica's keys
+//
+// Keys with several long callers at once move last, because they are the most likely to have a caller cut.
 //
 // # Guarantees
 //

@@ -12,6 +12,12 @@ import (
 )
 
 // This file calls the user's hooks for an [activation], which is one epoch of a key on this replica.
+//
+// A hook can fail because of the replica, as with a full disk, or because of the key. So failures are recorded twice:
+//
+//   - In placer.hookFailures, for the replica. After several different keys have failed in a row, it pauses before it
+//     takes another key.
+//   - In replica.listed, for the key. If that is one of [Config.Keys], the replica delays its next attempt at it.
 
 // activate runs the start hook of a key that has just been acquired, and releases the lease if the hook fails. A
 // fence or a shutdown cancels the hook.
@@ -28,7 +34,7 @@ func (r *Replica[T]) activate(l *holder.Lease) (*activation[T], error) {
 		return nil, err
 	}
 	a.untilStop, a.markStopping = context.WithCancelCause(context.Background())
-	a.beginPeriod()
+	a.beginPeriod() // creates the callers' context, which lasts until the key is fenced or stops
 	return a, nil
 }
 
@@ -67,7 +73,8 @@ func (a *activation[T]) work(ctx context.Context) {
 	}
 }
 
-// runWork calls [Config.Work]. The hook has failed if, and only if, it returns before it was told to.
+// runWork calls [Config.Work]. The hook has failed if, and only if, it returns while the lease is held and
+// ctx has not ended.
 func (r *Replica[T]) runWork(ctx context.Context, l *holder.Lease, state *T) error {
 	err := r.config.Work(ctx, l, state)
 	returnedEarly := l.Held() && ctx.Err() == nil
@@ -84,8 +91,8 @@ func (a *activation[T]) abandon(err error) {
 	defer r.mu.Unlock()
 	a.workErr = fmt.Errorf("%w: %v", errPending, err) // on errPending, callers wait for the key to start again
 
-	// The key must stop whether or not a peer takes it. Withdraw any open offer of it to a peer, because that peer's
-	// refusal would cancel the stop that moveLocked() begins.
+	// The key may be on offer to a peer. If that peer declined, the move below would be canceled, and the key would
+	// keep serving without its work. So withdraw the offer first.
 	r.placer.offers.withdraw(a)
 	a.moveLocked(ReasonFailed, handover.Immediately())
 	a.recordFailureLocked()
@@ -103,7 +110,7 @@ func (a *activation[T]) recordSuccessLocked() {
 func (a *activation[T]) recordStartFailure(err error) {
 	a.replica.mu.Lock()
 	defer a.replica.mu.Unlock()
-	if errors.Is(err, ErrRefused) {
+	if errors.Is(err, ErrRefused) { // the hook has declined this key, which is no fault of the replica
 		a.blameKeyLocked()
 		return
 	}
@@ -111,8 +118,7 @@ func (a *activation[T]) recordStartFailure(err error) {
 	a.recordFailureLocked()
 }
 
-// recordFailureLocked blames both this replica and the key, because either can be why a hook has failed. When several
-// different keys fail in a row, the replica backs off from taking any.
+// recordFailureLocked blames both this replica and the key for a failed hook.
 func (a *activation[T]) recordFailureLocked() {
 	a.replica.placer.hookFailures.fail(a.lease.Key(), a.replica.clock.Monotonic())
 	a.blameKeyLocked()

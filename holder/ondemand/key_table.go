@@ -8,8 +8,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// keyTable has the keys on a replica. A key is reserved before its acquire, also becomes active when it has started,
-// and remains both until it is released. The replica's mutex guards the table.
+// keyTable has the keys on a replica. The replica's mutex guards it. A key passes through these stages:
+//
+//	being acquired or started   in reserved
+//	running                     in reserved and active
+//	stopping                    in reserved and active, and counted in stopping
+//	released                    in neither
 type keyTable[T any] struct {
 	// reserved has the keys that count toward MaxKeys. A key's channel is closed when it is removed.
 	// Invariant: a key has at most one acquire or activation at a time.
@@ -37,10 +41,10 @@ func (r *Replica[T]) unreserveLocked(key string) {
 	close(r.keys.reserved[key])
 	delete(r.keys.reserved, key)
 	r.listed.keyUnreservedLocked(key)
-	wakeup.Signal(r.placer.wake) // it may now move or take another key
+	wakeup.Signal(r.placer.wake) // the placer may now move or take another key
 }
 
-// noteStoppingLocked records that a admits no more callers, which ends any offer of it to a peer.
+// noteStoppingLocked records that a key admits no more callers, and withdraws any offer of it to a peer.
 func (r *Replica[T]) noteStoppingLocked(a *activation[T], reason Reason) {
 	r.keys.stopping++
 	r.moves[reason]++
@@ -55,8 +59,11 @@ func (r *Replica[T]) removeLocked(a *activation[T]) {
 	r.unreserveLocked(a.lease.Key())
 }
 
-// reserve counts key toward MaxKeys. If the replica is full, it displaces an idle key, and waits for its release. The
-// timeout allows for a slow stop hook, because if this call gave up, the next would displace yet another key.
+// reserve counts key toward MaxKeys. If the replica is full, it makes room: it stops ("displaces") the key that has
+// been idle the longest, and waits for that key's release.
+//
+// The timeout is long enough for a slow stop hook. If reserve gave up sooner, the caller's retry would find the
+// replica still full, and displace a second key.
 func (r *Replica[T]) reserve(key string) error {
 	ctx, cancel := context.WithTimeout(r.untilShutdown, max(r.config.HookTimeout, lookupTimeout))
 	defer cancel()

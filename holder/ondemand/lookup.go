@@ -47,7 +47,8 @@ type lookup[T any] struct {
 	waiters int
 	where   placement
 	result  lookupResult[T]
-	// uses has one use of result.local for each waiter, so that the key cannot stop before they have woken up.
+	// A "use" registers a caller with a running key. If the key has started here, finish creates one for each waiter,
+	// so that the key cannot stop before the waiters have woken up. Each takes its use in leave.
 	uses []*handover.Use
 }
 
@@ -91,8 +92,8 @@ func (r *Replica[T]) startLookupLocked(key string) *lookup[T] {
 	return q
 }
 
-// await returns the result of the lookup for one waiter. If the key has started here, it does so even if ctx
-// has ended, because a use was already created for this waiter, and only the route can end it.
+// await returns the result of the lookup for one waiter. If the key has started here, it returns a route even if ctx
+// has ended: the waiter's use of the key already exists, and only [Route.Done] ends it.
 func (q *lookup[T]) await(ctx context.Context) (*Route[T], error) {
 	err := await(ctx, q.done)
 	local, use := q.leave()
@@ -119,12 +120,13 @@ func (q *lookup[T]) leave() (*activation[T], *handover.Use) {
 	return q.result.local, use
 }
 
-// run finds the owner of the key, has a peer start it, or starts it here, in that order.
+// run takes these steps until the key has an owner, or an error occurs:
 //
-// An acquire alone would also reveal the owner. But before an acquire, a full replica has to make room by stopping an
-// idle key, which is wasted if the key has an owner. So the key is read first. If a peer fails to start the key, the
-// key is free again, and this replica tries. If the start hook fails here too, the callers get its error, which a peer
-// does not report.
+//  1. Read the key. An acquire would also reveal the owner, but a full replica would first have to stop an idle key
+//     to make room, perhaps for nothing.
+//  2. If it is better for balance, ask a peer to start the key. The peer does not report the result, so read the key
+//     again.
+//  3. Start the key on this replica. If the start hook fails, the callers get its error.
 func (q *lookup[T]) run() lookupResult[T] {
 	entry, free := q.readKey()
 	if !free {
@@ -219,8 +221,8 @@ func (q *lookup[T]) activate() lookupResult[T] {
 	return lookupResult[T]{local: a}
 }
 
-// canRouteTo reports whether the owner of a lease has a usable address. This replica's own address is not: such a
-// lease belongs to a previous process, or to this one while it cannot serve the key.
+// canRouteTo reports whether the owner of a lease has a usable address. A lease with this replica's own address is
+// useless: it belongs to a previous process, or this process holds it but cannot serve the key now.
 func (q *lookup[T]) canRouteTo(record lease.Record) bool {
 	address := record.Attributes[AddressAttribute]
 	return address != "" && address != q.replica.config.Address && len(address) <= maxAddressBytes

@@ -25,7 +25,7 @@ const (
 	restTime = 5 * time.Second
 )
 
-// offerLocked asks a peer to take over a, unless that peer already has limit keys.
+// offerLocked asks a peer to take over a running key. The peer declines if it already has limit keys.
 func (p *placer[T]) offerLocked(a *activation[T], to string, limit int) {
 	p.offers.open(a.lease.Key(), a, p.peers[to], p.now())
 	p.group.Send(group.Message{Peer: to, Kind: kindOffer, Key: a.lease.Key(), Limit: limit})
@@ -64,7 +64,8 @@ func (p *placer[T]) receiveClaimLocked(key string, from *peer) (accepted bool) {
 	return true
 }
 
-// reopenOfferLocked restores an expired offer, if its key can still move. A slow store can delay a claim for that long.
+// reopenOfferLocked handles a claim that arrives after its offer has expired, as when the store is slow. It opens the
+// offer again if the key can still move.
 func (p *placer[T]) reopenOfferLocked(key string, to *peer) {
 	if a, running := p.replica.keys.active[key]; running && a.movableLocked() {
 		p.offers.open(key, a, to, p.now())
@@ -94,11 +95,12 @@ func (p *placer[T]) abandonOfferLocked(o *offer[T]) {
 		return
 	}
 	if !p.replica.draining() {
-		o.local.stayLocked()
+		o.local.stayLocked() // cancels any move; balancing skips the key for restTime
 		return
 	}
-	// A drain offers the key again in its next round. If this peer still says that it accepts keys, it could be chosen
-	// every time, so release the key without a successor.
+	// This replica is draining, so the key has to go. If the peer has stopped accepting keys, the drain's next round
+	// chooses another. But a peer that still reports Accepting could be chosen, and decline, in every round. In that
+	// case, release the key without a successor.
 	if o.to.Accepting {
 		p.beginMoveLocked(o.local)
 	}

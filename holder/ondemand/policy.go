@@ -38,35 +38,41 @@ func (l loads) mean() float64 {
 // share returns the most keys that a replica has if all are balanced.
 func (l loads) share() int { return int(math.Ceil(l.mean())) }
 
-// exceeds reports whether this replica is above the mean, and leads the peer with the fewest keys by more than both
-// leadKeys and leadFraction of the mean. For example, with 110 keys here and peers with 100 and 90, the lead is 20
-// keys, or 0.2 of the mean.
+// leadLimits are the thresholds of [loads.leadExceeds].
+type leadLimits struct {
+	keys   int
+	ofMean float64 // a fraction of the mean key count
+}
+
+// leadExceeds reports whether this replica is above the mean, and its "lead" exceeds both limits. The lead is how
+// many more keys it has than the peer with the fewest. For example, with 110 keys here and peers with 100 and 90, the
+// lead is 20 keys, or 0.2 of the mean.
 //
 // A replica at or below the mean gives no keys away, because it would have to get others back later.
-func (l loads) exceeds(leadKeys int, leadFraction float64) bool {
+func (l loads) leadExceeds(limits leadLimits) bool {
 	if float64(l.own) <= l.mean() {
 		return false
 	}
 	lead := l.own - l.least().keys
-	return lead > leadKeys && float64(lead) > leadFraction*l.mean()
+	return lead > limits.keys && float64(lead) > limits.ofMean*l.mean()
 }
 
 // startsBalancing reports whether this replica is far enough ahead to start moving keys.
-func (l loads) startsBalancing() bool { return l.exceeds(1, 0.15) }
+func (l loads) startsBalancing() bool { return l.leadExceeds(leadLimits{keys: 1, ofMean: 0.15}) }
 
 // continuesBalancing reports whether balancing, once started, has more to do. The lower threshold keeps
 // a few new keys from starting it again.
-func (l loads) continuesBalancing() bool { return l.exceeds(1, 0.05) }
+func (l loads) continuesBalancing() bool { return l.leadExceeds(leadLimits{keys: 1, ofMean: 0.05}) }
 
 // assignsNewKeys reports whether a free key should start on a peer, so that it need not move later.
 // A lead of a few keys does not count, because a local start is faster.
-func (l loads) assignsNewKeys() bool { return l.exceeds(8, 0.08) }
+func (l loads) assignsNewKeys() bool { return l.leadExceeds(leadLimits{keys: 8, ofMean: 0.08}) }
 
 // pace is how many keys balancing moves per tick: 10, plus 1 % of this replica's.
 func (l loads) pace() int { return 10 + l.own/100 }
 
-// cuttingPace is how many of those keys may have connections that the move cuts: 1, plus 0.5 %. It is lower,
-// because all the clients of such a key reconnect at once.
+// cuttingPace is how many of the keys that move in one tick may have long requests or streams: 1, plus 0.5 % of this
+// replica's keys. A move may disconnect (cut) the clients of such a key, which then all reconnect at once.
 func (l loads) cuttingPace() int { return 1 + l.own/200 }
 
 // isStale reports whether this replica's key count has changed enough to publish it again.
@@ -104,7 +110,7 @@ func (s *failureRecord) suspect() bool { return len(s.failed) == suspectKeys }
 func (s *failureRecord) fail(key string, now time.Duration) {
 	if !s.suspect() && !slices.Contains(s.failed, key) {
 		s.failed = append(s.failed, key)
-		s.backOff(now)
+		s.backOff(now) // does nothing until suspectKeys keys have failed
 	}
 }
 

@@ -61,8 +61,9 @@ func (s *State) Publish(ctx context.Context, checkpoint []byte) error {
 func (s *State) checkAfterUpload() error {
 	leaseErr := s.checkLease()
 
-	// NotPublished guarantees that nobody ever restores the checkpoint. So rule out another Open, which may have
-	// restored it before the state was forgotten. Only a generation that is read after the lease can do that.
+	// Suppose that another Open restores this checkpoint, and the state is then forgotten. The outcome must not be
+	// NotPublished, which guarantees that nobody ever restores it. So a conflict takes precedence over leaseErr. The
+	// generation is read second, so that it shows every Open that preceded the forget.
 	if conflict := s.checkGeneration(); conflict != nil {
 		return s.publishError(Unknown, conflict)
 	}
@@ -82,7 +83,7 @@ func (s *State) publishError(outcome Outcome, err error) error {
 // putAttempts limits how often one object is sent to the store.
 const putAttempts = 3
 
-// put stores an object as r, and retries while the outcome is unknown. maybeStored is false only if no attempt can
+// put stores an object named r, and retries while the outcome is unknown. maybeStored is false only if no attempt can
 // have stored it.
 func (s *State) put(ctx context.Context, r ref, h header, checkpoint []byte) (maybeStored bool, err error) {
 	object, err := encode(h, checkpoint)
@@ -111,8 +112,8 @@ func (s *State) put(ctx context.Context, r ref, h header, checkpoint []byte) (ma
 	return maybeStored, err
 }
 
-// checkExisting returns nil if the store has object as r. The header has a random ID, so no other upload has the
-// same bytes.
+// checkExisting is called when the name r is already taken. It returns nil if an earlier attempt of this same upload
+// has stored the object. Equal bytes prove that, because each upload's header has a random ID.
 func (s *State) checkExisting(ctx context.Context, r ref, object []byte) error {
 	found, err := s.objects.Get(ctx, s.name(r))
 	if err != nil {

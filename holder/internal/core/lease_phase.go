@@ -7,8 +7,10 @@ import (
 // Phase is a stage in the life of a lease:
 //
 //	Unacquired → Held ⇄ Fenced
-//	Held or Fenced → [Evicted →] Lost
-//	Held or Fenced → Releasing or Closed → Released
+//	Held or Fenced → Lost
+//	Held or Fenced → Evicted → Lost
+//	Held or Fenced → Releasing → Released
+//	Held or Fenced → Closed → Released
 type Phase uint8
 
 // The phases.
@@ -60,7 +62,8 @@ func (c *Core) fenceOrResume(l *Lease) {
 	c.watchDeadline(l)
 }
 
-// watchDeadline sets the timer that fences l. A lease that ends with its session needs none: checkSession fences it.
+// watchDeadline sets the timer that fences l at its deadline. If l is attached to a session that lasts at least as
+// long as its own renewals do, it needs no timer: checkSession fences all such leases together.
 func (c *Core) watchDeadline(l *Lease) {
 	endsWithSession := l.upkeep == attached && l.ownEnd <= l.attachment.requested.end
 	if l.phase == Held && !endsWithSession {
@@ -95,8 +98,8 @@ func (c *Core) deactivate(l *Lease, phase Phase, cause lease.FenceCause) {
 		l.fence.Reason = lease.ReasonClosed
 	}
 	c.active--
-	l.freezeEnd()
-	c.setUpkeep(l, unmanaged)
-	c.retainForRelease(l)
+	l.freezeEnd()             // keeps the time that its session has given it so far
+	c.setUpkeep(l, unmanaged) // stops its renewals
+	c.retainForRelease(l)     // keeps it in [Core.Leases] for one more TTL
 	c.enter(l, phase)
 }

@@ -13,27 +13,33 @@ import (
 // node's memory for calls: about 8 MiB with short keys.
 const maxBatches = 32
 
-// batchSchedule groups the renewals of standalone leases into batches, one request each. A lease moves from due to
-// queue, and back to due as soon as its renewal starts, in case that gets no response.
+// batchSchedule groups the renewals of standalone leases, which no session extends, into batches of one request each.
+// A lease cycles through these steps, and its field upkeep says where it is:
+//
+//  1. It waits in due (upkeep is scheduled) until its own time, or until the next "round": the periodic renewal of
+//     all leases together.
+//  2. It waits in queue (upkeep is queued) until fewer than maxBatches requests are in flight.
+//  3. Its renewal is sent. It returns to step 1 immediately, so that it is renewed again even if no response arrives.
 type batchSchedule struct {
 	// due says when to renew each standalone lease if no round comes first.
 	due timerheap.Heap[time.Duration, *Lease]
-	// queue has the leases that are due and wait for a batch. An entry is stale, and is skipped, if
-	// the upkeep of its lease is no longer queued.
+	// queue has the leases that wait for a batch. A lease that is released or attached meanwhile stays in the slice,
+	// but its upkeep changes, so startBatch skips it.
 	queue   []*Lease
 	batches int // in flight
 }
 
 func (s *batchSchedule) canStartBatch() bool { return len(s.queue) > 0 && s.batches < maxBatches }
 
-// enqueueAll queues all scheduled leases, the most urgent first.
+// enqueueAll queues all scheduled leases for a round, the most urgent first.
 func (c *Core) enqueueAll() {
 	for earliest(&c.schedule.due) != Never {
 		c.enqueueEarliest()
 	}
 }
 
-// enqueueDue queues the leases that are due. If there are any, those that are due soon share their request.
+// enqueueDue queues the leases that are due. To save requests, it then adds those that would be due within an eighth
+// of the renewal interval.
 func (c *Core) enqueueDue() {
 	s := &c.schedule
 	if c.now < earliest(&s.due) {

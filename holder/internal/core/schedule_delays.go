@@ -6,10 +6,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// These delays affect only availability. The examples use a TTL of 10 s and a margin of 2 s.
+// This file computes when renewals are sent and retried, which affects only availability. The examples use a TTL of
+// 10 s and a margin of 2 s. Counting from a lease's last successful renewal:
+//
+//	 8 s  its "deadline": the holder fences it. The time up to here, TTL - margin, is the "window".
+//	10 s  its "end": the store may let it expire.
 
-// interval is the time between rounds of renewals: at most a third of the TTL, or half of the window if
-// the margin leaves less.
+// interval is the time between periodic renewals: 3.3 s, unless RenewInterval is shorter.
 func (t Timing) interval() time.Duration {
 	longest := min(t.TTL/3, t.Window()/2)
 	if t.RenewInterval == 0 {
@@ -21,8 +24,8 @@ func (t Timing) interval() time.Duration {
 // maxInterval is the longest interval that [Spread] can produce: about 3.7 s.
 func (t Timing) maxInterval() time.Duration { return t.interval() + t.interval()/10 }
 
-// batchShare returns a request's share of maxInterval: 3.7 ms for each renewal, or all of it for a full batch of
-// 1,000. Delays grow with it, because repeating large requests quickly would amplify an overload.
+// batchShare returns a delay that is proportional to the size of a request: from 3.7 ms for one renewal, to
+// maxInterval for a full batch of 1,000. Repeating large requests quickly would amplify an overload.
 func (t Timing) batchShare(batchSize int) time.Duration {
 	return t.maxInterval() * time.Duration(batchSize) / lease.MaxBatchRenew
 }
@@ -37,7 +40,7 @@ func (t Timing) overlap(batchSize int) time.Duration {
 	return max(halfRoundedUp, t.batchShare(batchSize))
 }
 
-// timeToSave returns the time within which a retry should succeed.
+// timeToSave returns how much time is left to save a lease whose renewal has failed.
 func (t Timing) timeToSave(end, now instant) time.Duration {
 	switch {
 	case now < t.deadline(end): // in time to prevent the fence
@@ -73,7 +76,7 @@ func (t Timing) retryDelay(left time.Duration) time.Duration {
 // retryAt returns when to retry a request of batchSize renewals that has failed at now.
 func (t Timing) retryAt(end, now instant, batchSize int) instant {
 	delay := t.retryDelay(t.timeToSave(end, now))
-	minDelayForBatch := t.retryDelay(t.batchShare(batchSize))
+	minDelayForBatch := t.retryDelay(t.batchShare(batchSize)) // about 460 ms for a full batch
 	return now + max(delay, minDelayForBatch)
 }
 

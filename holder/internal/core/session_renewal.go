@@ -7,12 +7,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A renewal of the [session] also repeats unconfirmed releases in its request. Its response has the next page of
-// detachments: the keys that the store has removed from the session.
+// A renewal of the [session] extends all leases that are attached to it. It has two more jobs:
 //
-// A renewal extends only the leases that were still attached, so it counts only once all earlier detachments are known.
-// If a response says that there are 1,500 but lists 1,000, [session.extend] defers the extension, and the holder renews
-// again immediately to get the rest.
+//   - Its request "carries" the releases that the store has not confirmed yet.
+//   - Its response lists "detachments", a page at a time: the keys that the store has removed from the session.
+//
+// The store has not extended a detached lease, so the holder must know all earlier detachments before it extends any.
+// If a response says that there are 1,500 but lists 1,000, [session.extend] defers the extension, and the holder
+// renews again immediately to get the rest.
 //
 // Names such as DropOnGap are rules of the model in docs/spec/session.pml.
 
@@ -79,7 +81,7 @@ func (s *session) newDetachments(result lease.SessionResult) ([]string, error) {
 	switch {
 	case result.Session.ID != s.id:
 		return nil, fmt.Errorf("response is for another session: %w", lease.ErrOutcomeUnknown)
-	case !contiguous: // any lease might be detached (DropOnGap)
+	case !contiguous: // some detachments were skipped, so any lease might be detached (DropOnGap)
 		lost := &lease.SessionLostError{Session: s.id}
 		return nil, fmt.Errorf("another client has acknowledged its detachments: %w", lost)
 	}
@@ -89,16 +91,17 @@ func (s *session) newDetachments(result lease.SessionResult) ([]string, error) {
 // awaitsDetachments reports whether an extension is deferred until more detachments have arrived.
 func (s *session) awaitsDetachments() bool { return s.deferred != nil }
 
-// sessionDueAfter returns when to renew the session again after the success of r, which has detached keys.
+// sessionDueAfter returns when to renew the session again after r has succeeded. keys are the new detachments in the
+// response.
 func (c *Core) sessionDueAfter(r *SessionRenewal, sent time.Duration, keys []string) time.Duration {
 	s := r.session
 	isLatest := s.renewals.isLatest(r.number)
 	morePages := s.awaitsDetachments() && len(keys) > 0
-	moreReleases := len(r.carried) == lease.MaxBatchRelease && isLatest
+	moreReleases := len(r.carried) == lease.MaxBatchRelease && isLatest // r was full, so others may be waiting
 	switch {
 	case morePages || moreReleases:
 		return c.now
-	case s.awaitsDetachments(): // but this response had no new ones
+	case s.awaitsDetachments(): // some are missing, yet r has brought none: retry as after a failure
 		return min(c.schedule.sessionDue, c.config.retryAt(s.end, c.now, sessionBatchSize))
 	case isLatest:
 		return sent + c.config.maxInterval()

@@ -10,15 +10,19 @@ import (
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
-// A sender with "Expect: 100-continue" withholds its body until it gets the status 100 Continue. There are two ways to
-// send that: write the status, or "peek" at the first byte of the body, on which net/http writes it.
+// A replica that forwards a large or streamed body adds "Expect: 100-continue", and withholds the body until the
+// owner responds with 100 Continue. This file sends that status on the owner. There are two ways to do so:
+//
+//   - Call WriteHeader(100).
+//   - Read ("peek" at) the first byte of the body, which makes net/http send the status.
 
 // firstByteTimeout limits the wait for the first byte of an HTTP/2 body. In a bidirectional stream, the client
 // may send nothing until the handler has written something.
 const firstByteTimeout = 250 * time.Millisecond
 
-// sendContinue sends 100 Continue before it calls next. net/http sends it only at the first read of the body,
-// and not once the response has begun. A handler that writes before it reads would never get the body.
+// sendContinue sends 100 Continue before it calls next. Left to itself, the HTTP/1 server sends the status at the
+// handler's first read, and only if the response has not begun. A handler that writes before it reads would never get
+// the body.
 func sendContinue(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body := newPeekableBody(r.Body)
@@ -26,15 +30,15 @@ func sendContinue(next http.Handler) http.Handler {
 		inner := innermost(w)
 		switch {
 		case r.ProtoMajor > 1:
-			// In HTTP/2, the first read always sends the status, which corrupts a response that has begun. So that read
-			// must precede the handler.
+			// The HTTP/2 server sends the status at the first read even if the response has begun, which corrupts the
+			// response. So read before the handler runs. The first byte may never come, so do that in a goroutine.
 			go body.peek()
 			defer body.stopPeeking()
 			body.awaitPeek(firstByteTimeout)
 		case isServerWriter(inner):
 			inner.WriteHeader(http.StatusContinue)
 			body.allowReads()
-		default: // middleware might take WriteHeader(100) for the final status
+		default: // middleware hides the server's writer, and might take WriteHeader(100) for the final status
 			body.peek()
 		}
 
@@ -68,7 +72,7 @@ func (b *peekableBody) awaitPeek(timeout time.Duration) {
 }
 
 func (b *peekableBody) stopPeeking() {
-	_ = b.Close()
+	_ = b.Close() // unblocks peek
 	<-b.ready
 }
 

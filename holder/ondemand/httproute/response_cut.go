@@ -8,6 +8,10 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand"
 )
 
+// The router "cuts" a request that is still running when its key stops or loses its lease. It cancels the request's
+// context, and after a grace period makes its reads and writes fail. If the handler leaves a partial response that
+// could pass for a complete one, the router also aborts that response.
+
 // closeGrace is how long a canceled handler can still use its connection, to send an error or a close
 // frame. It is short, because the key's other requests are waiting.
 const closeGrace = 200 * time.Millisecond
@@ -54,8 +58,8 @@ func (w *responseWriter) cut(cause error) {
 	}
 }
 
-// allowResponseAfterCutLocked gives a handler that begins to respond after a cut, probably with an error, closeGrace to
-// write that.
+// allowResponseAfterCutLocked is called if a handler begins its response after a cut, probably to report an error. It
+// restarts the grace period for writes.
 func (w *responseWriter) allowResponseAfterCutLocked() {
 	// Once the cut's read deadline expires, net/http cancels every later request on this connection.
 	w.Header().Set("Connection", "close")
@@ -63,8 +67,8 @@ func (w *responseWriter) allowResponseAfterCutLocked() {
 	_ = w.controller().SetWriteDeadline(w.cutoff.at)
 }
 
-// interruptedLocked reports whether the request was cut, or is about to be. A handler can notice the end
-// of its source before the router does.
+// interruptedLocked reports whether the request was cut, or is about to be. A handler can see that its key is fenced
+// or stopping, and return, before the router has called cut.
 func (w *responseWriter) interruptedLocked() bool {
 	return w.cutoff.isSet() || w.source.cutIsImminent()
 }

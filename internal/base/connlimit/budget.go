@@ -27,8 +27,9 @@ type work struct {
 	address string
 	stage   stage
 	cost    time.Duration
-	// needsSlot is set for a step of a handshake. Its cost cannot be estimated, because the remote side chooses
-	// the algorithms and the certificates.
+	// needsSlot is set for a step of a TLS handshake. Its cost is known only afterward, because the remote side
+	// chooses the algorithms and the certificates. To limit the debt, only a few such steps run at once, each in a
+	// "slot".
 	needsSlot bool
 }
 
@@ -49,14 +50,14 @@ type budget struct {
 
 	mu    sync.Mutex
 	total bucket
-	// quietCredit is how far quiet addresses may overdraw the total. It covers the deepest debt that other
-	// addresses can cause: startingCredit, plus the highest possible charge for each slot and for one more
-	// piece of work.
+	// quietCredit is how far quiet addresses may overdraw the total. So that other addresses cannot lock them out, it
+	// equals the deepest debt that those can cause. That debt arises if they use up startingCredit, and then the
+	// handshake in each slot and one more piece of work all cost the maximum.
 	quietCredit time.Duration
 	// accounts are by address. They outlive connections, so that reconnecting gains nothing.
 	accounts *simplelru.LRU[string, *account]
-	// freeSlots is how many more steps of TLS handshakes may compute now. They are charged only afterwards, so the
-	// slots limit the debt that they can cause. While none is free, all work waits, whether it needs one or not.
+	// freeSlots is how many more steps of TLS handshakes may compute now. While no slot is free, all work waits, even
+	// if it needs none.
 	freeSlots int
 
 	urgent      roundRobin  // the waiters in the stage [starting], which are served first
@@ -105,7 +106,7 @@ func (b *budget) spend(ctx context.Context, w work) bool {
 	}
 }
 
-// releaseSlot ends work that needed a slot, and charges what it has cost in addition.
+// releaseSlot ends work that needed a slot, and charges its measured cost.
 func (b *budget) releaseSlot(address string, cost time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -43,16 +43,22 @@ func NewProxy(cfg ProxyConfig) Proxy {
 	clients := limit / 16 * 7
 	metrics := min(limit/32, maxUntrusted)
 
-	// A connection is "untrusted" while the pool may evict it. Here, that can be true of all; see [TrackRequests].
+	// maxUntrusted limits the connections that the pool may close to make room. Here those are the idle ones, and all
+	// may be idle at once; see [TrackRequests].
 	forClients := limits{total: clients, perAddress: clients, maxUntrusted: clients}
 	if cfg.TLS {
-		// Limit how many TLS handshakes compute at once. Only a pool with a CPU budget does that, so give it one that
-		// hardly ever runs out: 1 means all processors.
-		forClients.cpu = 1
+		// A pool limits concurrent TLS handshakes only if it has a CPU budget. To get that limit, give it a budget
+		// that hardly ever runs out.
+		const allProcessors = 1
+		forClients.cpu = allProcessors
 	}
 
-	// On the metrics port, one address gets three quarters of the connections, and the CPU budget is 1/16.
-	forMetrics := limits{total: metrics, perAddress: shareOf(metrics), maxUntrusted: metrics, cpu: 2 * otherCPU}
+	forMetrics := limits{
+		total:        metrics,
+		perAddress:   shareOf(metrics), // three quarters
+		maxUntrusted: metrics,
+		cpu:          2 * otherCPU, // 1/16 of all processors
+	}
 	return Proxy{Clients: newPool(forClients, cfg.Logger), Metrics: newPool(forMetrics, cfg.Logger), Requests: clients}
 }
 

@@ -4,6 +4,10 @@ import (
 	"container/list"
 )
 
+// When a [budget] of CPU time is exhausted, work waits here. Each remote address has an [account], with queues of its
+// own. The next waiter is chosen in two steps: [roundRobin.pop] chooses the queue, so that addresses take turns, and
+// [queue.chooseWaiter] chooses within it.
+
 // waiter is work that waits for its budget.
 type waiter struct {
 	work
@@ -38,8 +42,8 @@ func (r *roundRobin) remove(w *waiter) {
 	}
 }
 
-// pop removes and returns a waiter of the first account that can pay, whose next turn then comes last. It returns
-// nil if no account can pay.
+// pop removes and returns a waiter of the first account that can pay, and moves its queue to the back. It returns nil
+// if no account can pay.
 func (r *roundRobin) pop(canPay func(*account) bool) *waiter {
 	for turn := r.queues.Front(); turn != nil; turn = turn.Next() {
 		q := turn.Value.(*queue)
@@ -56,7 +60,8 @@ func (r *roundRobin) pop(canPay func(*account) bool) *waiter {
 // queue holds waiters of one account.
 type queue struct {
 	account *account
-	// arrivals has the waiters in the stage [arriving], and others has the rest. Both are oldest first.
+	// arrivals has the waiters of new connections, which have not been granted any work yet. others has the rest.
+	// Both are oldest first.
 	arrivals, others list.List
 	// turn is its element in roundRobin.queues, or nil while it is empty.
 	turn *list.Element
@@ -75,8 +80,9 @@ func (q *queue) listFor(s stage) *list.List {
 
 // chooseWaiter returns the waiter to serve next. q must not be empty.
 //
-// It rotates between the oldest arrival, the newest arrival and the oldest other waiter. In a long queue, every
-// caller would time out before it reached the front, so serving the newest lets at least some succeed.
+// Strict first-in, first-out order would fail under a flood: every new connection would time out before it reached
+// the front. Serving the newest lets at least some succeed. So three candidates take turns: the oldest arrival, the
+// newest arrival and the oldest other waiter.
 func (q *queue) chooseWaiter() *waiter {
 	candidates := [...]*list.Element{q.arrivals.Front(), q.arrivals.Back(), q.others.Front()}
 	for {

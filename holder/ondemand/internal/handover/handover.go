@@ -2,15 +2,16 @@
 // or I/O: package ondemand tells a [Key] what happens, and acts on its [Phase].
 //
 // A key is used by requests, which end on their own, and by streams, which do not. A request is
-// short until it has run for [ShortRequest], and long after that. The rules of a move are:
+// short until it has run for [ShortRequest], and long after that. The steps of a move are:
 //
 //  1. While a long request is in progress, the key keeps serving, until the move's deadline.
 //  2. New requests are then held back until the short ones have finished. Without that, a key with
-//     steady traffic would never be unused. If one turns out to be long, rule 1 applies again.
+//     steady traffic would never be unused. If one turns out to be long, the move returns to step 1.
 //  3. The key stops, which cuts whatever is still open.
 //
-// Step 2 is called a "hold". If a busy key's requests each take 1.2 s and overlap, it stays in step 1 until the
-// deadline. To spare those requests a cut, the hold at the deadline can take up to [maxHold].
+// Step 2 is called a "hold", and normally takes at most ShortRequest. But suppose that a busy key's requests each
+// take 1.2 s. One of them is always long, so the key stays in step 1 until the deadline, and a normal hold would then
+// be too short for them. The hold at the deadline can therefore take up to [maxHold].
 //
 // All times are readings of one monotonic clock.
 package handover
@@ -52,14 +53,16 @@ type Key struct {
 	phase    Phase
 	requests list.List // of *Use, oldest first
 	streams  int
-	// overlapsUntil is when the latest overlap of long requests is forgotten. It affects only the cost of a move.
+	// Until overlapsUntil, [Key.Cost] assumes that the key has several long requests at once, because it recently
+	// had.
 	overlapsUntil time.Duration
 
 	move Move
 	// slowestRequest is the duration of the longest long request that has ended during the move, or 0 if none has.
 	slowestRequest time.Duration
-	// cooldownEnds is the earliest time for another hold, after one that has failed to stop the key. Requests that are
-	// held back retry only at intervals, so without a gap between two holds, they would wait through both.
+	// cooldownEnds is the earliest time for another hold, after one that has failed to stop the key. The pause lets
+	// the requests that were held back get in: they retry only at intervals, and would otherwise wait through both
+	// holds.
 	cooldownEnds time.Duration
 }
 
@@ -73,9 +76,9 @@ func (k *Key) Admits() bool { return k.phase == Serving || k.phase == Waiting }
 type Move struct {
 	// Deadline is when the key stops waiting for long requests.
 	Deadline time.Duration
-	// Extension, if not 0, moves the deadline to that long from now whenever the key's only long request ends. The
-	// key can fail to stop in that gap, because the next request has already begun. The move then waits for the
-	// following gap, instead of cutting that request. [Key.longRequestEnded] applies it.
+	// Extension lets a move wait for a client that sends long requests one after another. The key could stop between
+	// two of them, but may miss that gap. So whenever the key's only long request ends, Deadline becomes now +
+	// Extension, and the next request has time to finish too. With 0, the deadline is fixed.
 	Extension time.Duration
 	// Keep, if not nil, forbids cuts until another move replaces this one. Even past Deadline, the key then serves
 	// while it has a long request or a stream, or while Keep() returns true.
@@ -106,7 +109,7 @@ func (k *Key) Stay() {
 // Stop stops the key regardless of its uses.
 func (k *Key) Stop() { k.phase = Stopped }
 
-// Advance applies the rules. Call it after every other change, and again at the time that it returns.
+// Advance takes the steps that are due. Call it after each change to k, and again at the time next.
 func (k *Key) Advance(now time.Duration) (next time.Duration) {
 	if k.phase == Waiting && !k.WouldWait(k.move, now) && k.mayHold(now) {
 		k.phase = Holding
