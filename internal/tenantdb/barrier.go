@@ -12,13 +12,13 @@ import (
 // must wait for one, so that no client sees a commit that a crash could lose. The zero value has no commits.
 type Barrier struct {
 	database *Database
-	upload   *upload // nil if they were already stored
+	upload   *upload // nil if the commits were already stored
 }
 
 // Barrier returns the barrier for all commits so far, and has them uploaded. It does not wait.
 func (d *Database) Barrier() Barrier {
-	// If something has replaced the database's files, commits would go unnoticed. d.fail ends d.usable, after which
-	// no new barrier passes.
+	// If something has replaced the database's files, commits would go unnoticed. d.fail cancels the context
+	// d.usable, so that requestUpload returns an upload that never completes.
 	if err := d.copy.Verify(); err != nil {
 		d.fail(err)
 	}
@@ -31,7 +31,7 @@ func (d *Database) Barrier() Barrier {
 // Uploads run one at a time, in [Database.uploadLoop]. The local copy has a "state" that changes with every commit,
 // so comparing states shows whether an upload includes the latest commit.
 func (d *Database) requestUpload() *upload {
-	if d.lease.ForgottenAtEpoch() >= d.lease.Epoch() {
+	if d.lease.ForgottenAtEpoch() >= d.lease.Epoch() { // this owner has declared the tenant's data erased
 		d.fail(errForgotten)
 	}
 	d.mu.Lock()

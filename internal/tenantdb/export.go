@@ -20,9 +20,9 @@ import (
 // This file implements "leasenode database export", which copies a tenant's database from the store
 // to an ordinary SQLite file.
 //
-// An export can choose from the tenant's "history": the versions that can still be restored, oldest first. Each is
-// represented by the last file of its "chain": a snapshot, and the files with the changes since. The "head" is the
-// current version.
+// Each upload creates a version of the database. The current version is the "head". Restoring a version takes a "chain"
+// of files: a snapshot, and the changes since. The tenant's "history" lists the versions that can still be restored,
+// oldest first, by the last file of each chain.
 
 // ServiceOf returns the service in the key of a tenant's lease, or a [*lease.InvalidError] for another key.
 func ServiceOf(key string) (string, error) {
@@ -45,7 +45,7 @@ type ExportRequest struct {
 	Key string
 	// Path must not exist.
 	Path string
-	// At selects the newest intact version that is not later. The zero value selects the current one.
+	// At selects the newest intact version up to that time. The zero value selects the current one.
 	At time.Time
 }
 
@@ -154,9 +154,10 @@ func (t tenant) restoreThrough(
 // historyUntil returns the part of a history that is not later than cutoff, or an error if that part is empty.
 func (t tenant) historyUntil(ctx context.Context, history []catalog.File, cutoff time.Time) ([]catalog.File, error) {
 	history = slices.Clone(history)
-	whyEmpty := ErrCorrupt // until a file proves readable
+	// The result can be empty because all files are corrupt, or because all readable ones are too new.
+	whyEmpty := ErrCorrupt
 
-	// This is a binary search. Invariant: history[:low] is not later than cutoff, and history[high:] is.
+	// This is a binary search. Invariant: history[:low] is at or before cutoff, and history[high:] is after it.
 	low, high := 0, len(history)
 	for low < high {
 		middle := (low + high) / 2

@@ -18,17 +18,17 @@ import (
 // This file makes sure that all replicas of a service use the same store. Without it, a directory that is not
 // mounted would look like a new service, and yesterday's copy of the store like the store itself.
 //
-// To recognize another store, each has a random ID in its manifest. The cluster remembers that ID in the name of a
+// Each store has a random ID in its manifest, leasenode.json. The cluster remembers that ID in the name of a
 // key, the store's "registration": SERVICE/sqlite/STORE_ID/CLUSTER_ID.
 //
 // A copy has the same ID, so proxies also "stamp" the store when they start and stop: they write a growing number to
 // both the store and the registration. A copy lacks the latest stamp.
 
-// registration is the state of that key.
+// registration is what the cluster's record of the registration key says.
 //
-// The latest stamp is stored as the key's ForgottenAtEpoch, which [holder.Lease.Forget] sets. Nothing is forgotten
-// here: that number is used because it survives a restore from a backup, and keeps the cluster from deleting
-// ("retiring") the unused key automatically.
+// To stamp, a proxy acquires the key, and uses the lease's epoch as the stamp. It then calls [holder.Lease.Forget],
+// which copies the epoch to the record's ForgottenAtEpoch. No data is erased here. That field is borrowed because it
+// survives a restore from a backup, and keeps the cluster from deleting ("retiring") the unused key automatically.
 type registration struct {
 	epoch       uint64
 	latestStamp uint64

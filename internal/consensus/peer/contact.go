@@ -25,8 +25,8 @@ const contactInterval = time.Second
 // removed. Call it after [Port.Serve] and before the node votes. It fails only if the node must not run (see
 // [Identity.Usable]); the end of ctx is not an error.
 //
-// It waits up to the handshake timeout for a quorum, and then only briefly for the rest. Bad news that arrives
-// later still stops the node, through [PortConfig].Expelled.
+// It waits up to the handshake timeout for a quorum, and then only briefly for the rest. If a later response
+// reveals a rollback or removal, the node is still stopped, through [PortConfig].Expelled.
 //
 // Until the port is closed, it then contacts members in the background to report this start, a new address or
 // new progress.
@@ -74,8 +74,12 @@ func (p *Port) Committed() (committed uint64) {
 	return committed
 }
 
-// contacts is the state of the exchanges with the members. Each exchange has its own goroutine, so an
-// unreachable member does not delay the others.
+// contacts is the state of the handshake exchanges with the members. There are two kinds:
+//
+//   - A report goes to a member's usual address, to tell it this node's progress and address.
+//   - A discovery tries another address, at which a member that no report has reached may be now.
+//
+// Each exchange has its own goroutine, so an unreachable member does not delay the others.
 type contacts struct {
 	port *Port
 	wg   sync.WaitGroup
@@ -172,7 +176,7 @@ func (c *contacts) startExchanges(ctx context.Context) {
 			c.startDiscoveryLocked(ctx, id)
 		}
 	}
-	c.closeIdleLocked() // a connection is kept only while every round has something to report
+	c.closeIdleLocked() // those of the members that needed no report this time
 }
 
 // mustRepeatReports reports whether this node has to contact even the members that know its progress.

@@ -14,7 +14,11 @@ import "fmt"
 //   - Start 5 with another nonce (its random ID), as the current start or an earlier one. The copy is
 //     from before start 5 too, but has been started since.
 //   - Start 6, which began with a progress of 700. The copy was made during start 5.
-//   - A history with a start that the member has rejected (seen.Fork). The copy has merely been restarted.
+//   - A history with a start that the member has already rejected, whose nonce it keeps in seen.Fork. This is the
+//     same copy again, after a restart.
+//
+// In a handshake, Lineage identifies the recent starts by their nonces, and Resumed has the progress with which each
+// began, oldest first.
 
 // maxResumed is the number of recent starts whose initial progress is retained.
 const maxResumed = 100
@@ -64,11 +68,13 @@ func (h Handshake) hasOtherNonceFor(seen LastStart) bool {
 }
 
 // resumedAfter returns the progress with which the start after seen began. h must be from a later start than seen.
+// If seen is start 5 and h is from start 7, h.Resumed ends with the values of starts 6 and 7, and the result is 6's.
 func (h Handshake) resumedAfter(seen LastStart) uint64 {
 	laterStarts := h.StartCount - seen.StartCount // they are the last elements of h.Resumed
 	retained := uint64(len(h.Resumed))
 	if laterStarts > retained {
-		return h.Resumed[0] // the oldest stands in for it, because progress never decreases
+		// That start is no longer listed. Use the oldest that is, whose progress is at least as high.
+		return h.Resumed[0]
 	}
 	return h.Resumed[retained-laterStarts]
 }

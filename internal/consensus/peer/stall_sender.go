@@ -14,21 +14,26 @@ var errRequestCanceled = errors.New("request canceled: its term has ended, or th
 
 // senderConn is a connection that sends raft's requests, one at a time. A request may take any time, as long as
 // the receiver keeps sending keepalive bytes. It is not safe for concurrent use.
+//
+// A request has three stages:
+//
+//  1. The first Write schedules skipKeepalives in the background, to notice a silent receiver even if a write blocks.
+//  2. Further Writes send the rest. Each keepalive that arrives extends the read deadline.
+//  3. The first Read waits until skipKeepalives has reached the response, and then reads it.
 type senderConn struct {
 	net.Conn
 	reader  *bufio.Reader
 	timeout time.Duration
 	// currentTerm returns this node's raft term, or termStopping.
 	currentTerm func() uint64
-	// reportAge tells the [Port] for how long the request has run. The longer, the more silence it tolerates.
+	// reportAge tells the [Port] how long the request has run. The port tolerates longer silences on a connection
+	// whose request is older.
 	reportAge func(time.Duration)
-	// request ends when the response begins or the request has failed. It is nil between requests.
+	// request is the task that runs skipKeepalives for the current request. It is nil between requests.
 	request *lazyTask
 }
 
 // Write sends a part of a request.
-//
-// A large write can block, and someone has to watch the keepalives meanwhile. The first part starts a task for that.
 func (c *senderConn) Write(b []byte) (int, error) {
 	if c.request == nil {
 		term := c.currentTerm()

@@ -8,11 +8,12 @@ import (
 
 // This file decides whether to accept the handshake h of another node. Any TLS certificate has been checked before.
 //
-// An accepted handshake takes effect: from a member, this node learns news such as its address and its latest start.
-// That happens in acceptHandshake. Two cases need a further check:
+// A handshake has the sender's name, its incarnation (the ID of its data directory), and how often it has started.
+// acceptHandshake verifies that the sender is a member, and records its address and latest start. Two cases need a
+// further check:
 //
 //   - This node has dialed a member, but its replacement may have responded: acceptFromDialed.
-//   - The sender could be anywhere, so it may run on a copy of a member's directory: acceptFromAnywhere.
+//   - The sender was not dialed at its known address, so it may run on a copied directory: acceptFromAnywhere.
 
 // Rejections that the rejected node acts on. They are part of the protocol.
 const (
@@ -123,8 +124,8 @@ func (p *Port) passToBootstrap(h Handshake) {
 
 // verifyMember returns the raft ID of the sender of h, if that is another member with an up-to-date data directory.
 func (p *Port) verifyMember(h Handshake) (string, error) {
-	// A sender that was added while this node was down is checked against the newer membership that it has sent,
-	// provided that its vouchers, signed statements by other members, prove that it was added.
+	// If the sender was added while this node was down, this node's membership lacks it. The sender then proves its
+	// addition with vouchers, which other members have signed, and is checked against the newer membership in h.
 	members := p.membership()
 	if !members.Has(h.ID, h.Incarnation) && members.precedes(h.Membership) && members.vouches(h) {
 		members = *h.Membership

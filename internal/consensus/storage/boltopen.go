@@ -13,8 +13,10 @@ import (
 
 // openBolt verifies and opens the file.
 //
-// bbolt numbers its transactions. A [seal] is a record with the number of the transaction that wrote it, and a file
-// is valid only if at most one transaction follows its newest seal. A crash must leave it valid after each step:
+// To detect lost writes, each of our writes includes a [seal]: the log's metadata, with the number of the bbolt
+// transaction that wrote it. The library raft-boltdb also makes transactions that cannot include a seal, when it opens
+// the file or deletes entries. Verification tolerates one of those after the newest seal, but not two. These steps
+// keep to that limit, wherever a crash interrupts them:
 //
 //  1. ensureSealed writes a seal, unless the file ends with one.
 //  2. raft-boltdb opens the file, which adds one transaction without a seal.
@@ -25,8 +27,9 @@ func openBolt(path string) (*opened, error) {
 		return nil, err
 	}
 
-	// After a process crash, the newest transaction may be only in the page cache. Sync it first, because the next
-	// write reuses the pages that it has freed. The state on the disk still needs those after a power failure.
+	// After a process crash, the newest transaction may be only in the page cache. The disk then still has the
+	// previous state, whose pages bbolt now considers free. Sync before a write reuses those pages, or a power failure
+	// could leave neither state intact.
 	if err := syncFile(path); err != nil {
 		return nil, openFailed(path, err)
 	}

@@ -19,12 +19,14 @@
 // the location and what to do. After the first failed write, fsync or read, no write is
 // acknowledged any more (see [Config].OnFailure): the kernel can report the next fsync as
 // successful although pages are lost, and bbolt can show a transaction whose commit has failed.
-// A vote is one value in one write. If the disk hangs, the process exits (see [Config].OnHang). If
+// A vote's term and candidate are written atomically.
+//
+// If the disk hangs, the process exits (see [Config].OnHang). If
 // it is full, writes that need more space are rejected before anything is changed
 // ([*FullError]), except for a leader's configuration entry, which uses the reserve.
 //
 // There are two formats for the log and the vote, see [Config].Log. They give the same guarantees
-// with one exception, in the last section. The format is chosen when the log is created.
+// with one exception, under Limitations. The format is chosen when the log is created.
 // Opening a log with the other one is an error ([*KindError]).
 //
 // # The raft.db file
@@ -34,27 +36,25 @@
 //
 //   - Each entry has a checksum over itself, its index and the checksum of the previous entry. It
 //     is stored as the Data of a raft.Log with its index.
-//   - Each write also has the metadata record: the vote and the term, the first and the last
-//     index of the log, the checksum of the last entry, the index of the newest snapshot, and
-//     the number of the transaction. That number is known in advance, since raft-boltdb makes
-//     one transaction for each call. The metadata record is a raft.Log at the highest possible
-//     index, in the same StoreLogs as the entries. So the checksums verify all entries, from the
-//     last to the first.
-//   - A deletion is a second transaction, with two more fsyncs. The metadata record before it has
-//     the range of the deleted entries, so they are no longer part of the log, even if a crash
-//     comes before the deletion. The next start then deletes them.
-//   - The metadata record is the newest if its transaction number is that of the meta page. So
-//     a stale page or a lost end of the log is detected. Two transactions have no metadata
-//     record and can follow one that has: a deletion, which must have deleted all pending
-//     entries, and the empty first transaction of raft-boltdb, which leaves the root page where
-//     it was. Each start writes the metadata record again. If one of these two is the newest
-//     transaction, that happens before raft-boltdb opens the file, so there are never two in a
-//     row.
+//   - Each write stores the metadata record in the same transaction as the entries, as a raft.Log at the highest
+//     possible index. The record has the checksum of the last entry, and so verifies the whole chain.
+//   - The record also has the number of its own transaction, which is known in advance because raft-boltdb makes
+//     one transaction for each call. The meta page has the number of the newest transaction. Comparing the two
+//     detects a stale page or a lost end of the log.
 //   - Before bbolt opens the file, every used page is read and its structure verified without
 //     bbolt. With corrupt files, bbolt panics on its own goroutines, recurses endlessly, and
 //     reads outside of its mapping.
 //   - Both meta pages must be valid. bbolt would fall back to the older one, and so to an
 //     earlier vote. A crash does not corrupt a meta page, since it is within one sector.
+//
+// Two kinds of transaction cannot include a metadata record, and are verified by their effect:
+//
+//   - A deletion of entries, which costs two more fsyncs. The preceding record announces the range, and the deletion
+//     must have removed all of it. If a crash comes between the two, the next start deletes the entries.
+//   - The empty transaction with which raft-boltdb opens the file. It must leave the root page where it was.
+//
+// At most one such transaction may follow the newest record. So if the file ends with one, a starting node writes the
+// record again before raft-boltdb opens the file. Every start also writes the record afterward.
 //
 // # The wal directory
 //
@@ -74,10 +74,12 @@
 // # Limitations
 //
 // A disk can acknowledge an fsync and still lose the newest writes, but nothing before them.
-// With raft.db, lost pages of the last transaction are detected, but not a lost meta page, which
-// leaves the state before that transaction. With wal, all lost writes are detected after a clean
-// stop. After a crash, those of about the last 200 ms are not: a lost block looks like an
-// unfinished write.
+// The formats differ in when they detect that:
+//
+//   - raft.db detects lost pages of the last transaction. If the meta page is lost, however, the file looks as it did
+//     before that transaction.
+//   - wal detects all lost writes after a clean stop. After a crash, it misses those of about the last 200 ms,
+//     because a lost block looks like an unfinished write.
 //
 // In wal, a sector with acknowledged writes can be written again, with the same bytes, because
 // it is in the same page of the system's cache as the next record. If the disk does not write

@@ -17,9 +17,11 @@ import (
 
 // errorForCalls converts the error that has ended the stream to the error of its pending calls.
 //
-// It must decide whether those calls may have been executed. They were not if the server or a proxy has
-// rejected the stream as a whole, which is possible only before the first reply. The result is then
-// errNoStreams, or is marked as [wire.Unsent]. Any other result means that their outcome is unknown.
+// It must decide whether those calls may have been executed. There are three results:
+//
+//   - errNoStreams: not executed, because the server supports no streams, or has too many.
+//   - An error marked as [wire.Unsent]: not executed, because the server or a reverse proxy has rejected the stream.
+//   - Any other error: the outcome is unknown. That is always the case after the stream's first reply.
 //
 // It drops the details of the stream's status, which must not be mistaken for the result of a call.
 func (s *stream) errorForCalls(streamErr error) error {
@@ -49,15 +51,15 @@ func (s *stream) errorForCalls(streamErr error) error {
 	}
 }
 
-// authRetry lets one call of a stream find out for all whether the current token works.
+// authRetry coordinates the retries after the server has rejected a stream's token. A stream keeps the token with
+// which it was opened, so the client may have a newer one that works.
 type authRetry struct {
 	started atomic.Bool
 	done    chan struct{} // closed when the first retry has ended
 	err     error         // its result
 }
 
-// do retries a call that was rejected for the stream's token. A stream keeps the token with
-// which it was opened, while the function unary sends the call with the current one.
+// do retries a call that was rejected for the stream's token. unary sends it separately, with the current token.
 //
 // All calls of the stream fail together. The first caller retries alone, while the others wait. If the current
 // token is rejected too, they all return that error without a retry. A node serves an unauthenticated

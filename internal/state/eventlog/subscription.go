@@ -10,17 +10,18 @@ import (
 // This file decides which watchers to wake for an event, so that an event costs nothing for the watchers of
 // other keys.
 //
-// A watcher that has read everything waits in a list, together with the others that have the same filter. It
-// does not move its position while it waits, and the events at that position may be evicted. But none of the
-// events that passed meanwhile matched it. So waking also moves the watcher forward, to the position resumeAt.
+// A watcher that has read everything waits in a list, together with the others that have the same filter. Its
+// position stands still meanwhile. Suppose that it waits at log entry 10, and its next event is in entry 900. Entry 11
+// may be evicted by then, so the watcher would seem too slow, although it has missed nothing. Waking therefore also
+// moves it forward to resumeAt, a position just before the new event.
 
 // subscriptionIndex finds the watchers that match an event, with one lookup for the key and one per
 // prefix length in use. Only caught-up watchers wait in it. It is not safe for concurrent use.
 type subscriptionIndex struct {
 	lifecycleOnly filterTable // the watchers that want no renewals
 	allEvents     filterTable
-	// partial has the watchers that caught up in the middle of a large entry. They must learn when that entry
-	// is complete, so any progress wakes them, whatever their filter.
+	// The events of a large log entry are published in parts. partial has the watchers that caught up between two
+	// parts. They must learn when the entry is complete, so any progress wakes them, whatever their filter.
 	partial waitList
 }
 

@@ -2,47 +2,50 @@ package mutants
 
 import "cmp"
 
-// holderCore are mutants of the holder's core. A rule in camel case is one of the models in docs/spec.
-// Unless they name a test, the property test of the core catches them.
+// holderCore are mutants of the holder's core. Unless they name a test, TestCoreMatchesModel catches them. If the
+// models in docs/spec have the same rule, its name there follows in parentheses.
+//
+// A session extends the leases that are attached to it. The response to its renewal lists the "detachments", in pages:
+// the keys that have left the session. The request "carries" the releases of keys that the holder has given up.
 func holderCore() []Mutant {
 	const dir = "holder/internal/core"
 	const (
-		core           = dir + "/core.go"
-		leases         = dir + "/lease.go"
-		leaseCalls     = dir + "/lease_calls.go"
-		leaseRenewal   = dir + "/lease_renewal.go"
-		session        = dir + "/session.go"
-		sessionRenewal = dir + "/session_renewal.go"
-		leasePhase     = dir + "/lease_phase.go"
-		leaseUpkeep    = dir + "/lease_upkeep.go"
-		attachment     = dir + "/session_attachment.go"
-		releases       = dir + "/session_releases.go"
-		timing         = dir + "/timing.go"
+		coreFile           = dir + "/core.go"
+		leaseFile          = dir + "/lease.go"
+		leaseCallsFile     = dir + "/lease_calls.go"
+		leaseRenewalFile   = dir + "/lease_renewal.go"
+		sessionFile        = dir + "/session.go"
+		sessionRenewalFile = dir + "/session_renewal.go"
+		leasePhaseFile     = dir + "/lease_phase.go"
+		leaseUpkeepFile    = dir + "/lease_upkeep.go"
+		attachmentFile     = dir + "/session_attachment.go"
+		releasesFile       = dir + "/session_releases.go"
+		timingFile         = dir + "/timing.go"
 	)
 	table := []Mutant{
 		{
 			Name: "core-grant-counts-from-response",
-			Rule: "CountFromSend, for a grant",
+			Rule: "a grant's TTL counts from when the request was sent (CountFromSend)",
 			Edits: []Edit{{
-				File: leases,
+				File: leaseFile,
 				Old:  "sent := c.sentAt(call.Began, result.SentAt)",
 				New:  "sent := c.now",
 			}},
 		},
 		{
 			Name: "core-renewal-counts-from-response",
-			Rule: "CountFromSend, for a renewal",
+			Rule: "a renewal's TTL counts from when the request was sent (CountFromSend)",
 			Edits: []Edit{{
-				File: leaseRenewal,
+				File: leaseRenewalFile,
 				Old:  "sent := c.sentAt(r.began, result.SentAt)",
 				New:  "sent := c.now",
 			}},
 		},
 		{
 			Name: "core-session-counts-from-response",
-			Rule: "CountFromSend, for a session",
+			Rule: "a session's TTL counts from when the request was sent (CountFromSend)",
 			Edits: []Edit{{
-				File: sessionRenewal,
+				File: sessionRenewalFile,
 				Old:  "sent := c.sentAt(r.began, result.SentAt)",
 				New:  "sent := c.now",
 			}},
@@ -51,16 +54,16 @@ func holderCore() []Mutant {
 			Name: "core-trusts-future-send-time",
 			Rule: "a send time in the future does not count",
 			Edits: []Edit{{
-				File: leases,
+				File: leaseFile,
 				Old:  " && reported <= c.now",
 				New:  "",
 			}},
 		},
 		{
 			Name: "core-no-margin",
-			Rule: "Margin",
+			Rule: "the holder's deadline is earlier than the expiry (Margin)",
 			Edits: []Edit{{
-				File: timing,
+				File: timingFile,
 				Old:  "return end - t.Margin }",
 				New:  "return end }",
 			}},
@@ -69,7 +72,7 @@ func holderCore() []Mutant {
 			Name: "core-accepts-late-grant",
 			Rule: "a grant past its deadline is not held",
 			Edits: []Edit{{
-				File: leases,
+				File: leaseFile,
 				Old:  "c.pastDeadline(l) || c.draining",
 				New:  "c.draining",
 			}},
@@ -78,7 +81,7 @@ func holderCore() []Mutant {
 			Name: "core-accepts-other-grant",
 			Rule: "a response for another grant extends nothing",
 			Edits: []Edit{{
-				File: leaseRenewal,
+				File: leaseRenewalFile,
 				Old:  "err == nil && (result.Record.Epoch",
 				New:  "false && (result.Record.Epoch",
 			}},
@@ -87,7 +90,7 @@ func holderCore() []Mutant {
 			Name: "core-accepts-other-session",
 			Rule: "a response for another session extends nothing",
 			Edits: []Edit{{
-				File: sessionRenewal,
+				File: sessionRenewalFile,
 				Old:  "case result.Session.ID != s.id:",
 				New:  "case false:",
 			}},
@@ -96,7 +99,7 @@ func holderCore() []Mutant {
 			Name: "core-renewal-shortens",
 			Rule: "a reordered renewal does not shorten a lease",
 			Edits: []Edit{{
-				File: leaseRenewal,
+				File: leaseRenewalFile,
 				Old:  "max(l.ownEnd, c.config.end(sent, result.Remaining))",
 				New:  "c.config.end(sent, result.Remaining)",
 			}},
@@ -105,7 +108,7 @@ func holderCore() []Mutant {
 			Name: "core-session-shortens",
 			Rule: "a reordered renewal does not shorten a session",
 			Edits: []Edit{{
-				File: session,
+				File: sessionFile,
 				Old:  "max(s.end, e.end)",
 				New:  "e.end",
 			}},
@@ -114,7 +117,7 @@ func holderCore() []Mutant {
 			Name: "core-ignores-loss",
 			Rule: "a lost lease is not held",
 			Edits: []Edit{{
-				File: leaseRenewal,
+				File: leaseRenewalFile,
 				Old:  "c.lose(l, lost)\n\t\treturn err",
 				New:  "_ = lost\nreturn err",
 			}},
@@ -123,16 +126,16 @@ func holderCore() []Mutant {
 			Name: "core-resumes-ended-lease",
 			Rule: "an ended lease never resumes",
 			Edits: []Edit{{
-				File: leaseRenewal,
+				File: leaseRenewalFile,
 				Old:  "if l.phase.Active() {\n\t\tc.fenceOrResume(l)",
 				New:  "if true {\nc.fenceOrResume(l)",
 			}},
 		},
 		{
 			Name: "core-releases-while-held",
-			Rule: "StopBeforeRelease",
+			Rule: "the holder stops using a lease before it sends the release (StopBeforeRelease)",
 			Edits: []Edit{{
-				File: leaseCalls,
+				File: leaseCallsFile,
 				Old:  "c.deactivate(l, Releasing, lease.CauseReleased)",
 				New:  "",
 			}},
@@ -141,7 +144,7 @@ func holderCore() []Mutant {
 			Name: "core-no-lease-timer",
 			Rule: "a standalone lease is fenced at its deadline",
 			Edits: []Edit{{
-				File: leasePhase,
+				File: leasePhaseFile,
 				Old:  "c.checks.Set(&l.checkTimer, l, c.config.deadline(l.ownEnd))",
 				New:  "",
 			}},
@@ -150,7 +153,7 @@ func holderCore() []Mutant {
 			Name: "core-no-session-timer",
 			Rule: "an attached lease is fenced at its deadline",
 			Edits: []Edit{{
-				File: core,
+				File: coreFile,
 				Old:  "c.checkSession()",
 				New:  "",
 			}},
@@ -159,25 +162,25 @@ func holderCore() []Mutant {
 			Name: "core-detached-lease-has-no-timer",
 			Rule: "a detached lease is fenced at its deadline",
 			Edits: []Edit{{
-				File: attachment,
+				File: attachmentFile,
 				Old:  "c.fenceOrResume(l)\n",
 				New:  "",
 			}},
 		},
 		{
 			Name: "core-detachment-is-not-published",
-			Rule: "the shell learns of a detachment",
+			Rule: "the core reports a detachment to the rest of the holder",
 			Edits: []Edit{{
-				File: attachment,
+				File: attachmentFile,
 				Old:  "c.publish(l)\n",
 				New:  "",
 			}},
 		},
 		{
 			Name: "core-detachment-shortens",
-			Rule: "FreezeEnd",
+			Rule: "a detached lease keeps the time that the session has given it (FreezeEnd)",
 			Edits: []Edit{{
-				File: leaseUpkeep,
+				File: leaseUpkeepFile,
 				Old:  "l.ownEnd = l.end()",
 				New:  "",
 			}},
@@ -186,61 +189,61 @@ func holderCore() []Mutant {
 			Name: "core-ignores-detachment",
 			Rule: "a detached lease is not extended",
 			Edits: []Edit{{
-				File: sessionRenewal,
+				File: sessionRenewalFile,
 				Old:  "if l.attachment.requested == c.session {",
 				New:  "if false {",
 			}},
 		},
 		{
 			Name: "core-time-before-detachment",
-			Rule: "DetachBeforeTime",
+			Rule: "a response's detachments are applied before it extends the session (DetachBeforeTime)",
 			Edits: []Edit{{
-				File: sessionRenewal,
+				File: sessionRenewalFile,
 				Old:  "c.applyDetachments(keys)",
 				New:  "s.end = max(s.end, sent+result.Remaining)\nc.applyDetachments(keys)",
 			}},
 		},
 		{
 			Name: "core-skips-pages",
-			Rule: "AwaitAllPages",
+			Rule: "an extension is deferred until all earlier detachments are processed (AwaitAllPages)",
 			Edits: []Edit{{
-				File: session,
+				File: sessionFile,
 				Old:  "if e.detachments <= s.processed {",
 				New:  "if true {",
 			}},
 		},
 		{
 			Name: "core-deferred-skips-pages",
-			Rule: "AwaitDeferredPages",
+			Rule: "a deferred extension waits for its last page of detachments (AwaitDeferredPages)",
 			Edits: []Edit{{
-				File: session,
+				File: sessionFile,
 				Old:  " && s.deferred.detachments <= s.processed",
 				New:  "",
 			}},
 		},
 		{
 			Name: "core-ignores-gap",
-			Rule: "DropOnGap",
+			Rule: "the holder drops a session if it has missed detachments (DropOnGap)",
 			Edits: []Edit{{
-				File: sessionRenewal,
+				File: sessionRenewalFile,
 				Old:  "case !contiguous:",
 				New:  "case !contiguous && false:",
 			}},
 		},
 		{
 			Name: "core-trusts-late-attachment",
-			Rule: "InvalidateAttach",
+			Rule: "a renewal that was sent before a detachment does not attach the lease (InvalidateAttach)",
 			Edits: []Edit{{
-				File: attachment,
+				File: attachmentFile,
 				Old:  " && !r.predatesDetachment()",
 				New:  "",
 			}},
 		},
 		{
 			Name: "core-assumes-attachment",
-			Rule: "CheckRecordSession",
+			Rule: "a lease is attached only if the response names the session (CheckRecordSession)",
 			Edits: []Edit{{
-				File: attachment,
+				File: attachmentFile,
 				Old:  " && id == r.session",
 				New:  "",
 			}},
@@ -249,52 +252,52 @@ func holderCore() []Mutant {
 			Name: "core-attaches-ended-lease",
 			Rule: "an ended lease is not attached",
 			Edits: []Edit{{
-				File: attachment,
+				File: attachmentFile,
 				Old:  " && l.upkeep != unmanaged {",
 				New:  " {",
 			}},
 		},
 		{
 			Name: "core-keeps-dropped-session",
-			Rule: "DropDetachesAll",
+			Rule: "dropping a session detaches all its leases (DropDetachesAll)",
 			Edits: []Edit{{
-				File: session,
+				File: sessionFile,
 				Old:  "range c.Leases() {\n\t\tc.detach(l, c.now)",
 				New:  "range c.Leases() {\n_ = l",
 			}},
 		},
 		{
 			Name: "core-keeps-given-up-key",
-			Rule: "CarryReleases",
+			Rule: "a session's renewal releases the keys that the holder has given up (CarryReleases)",
 			Edits: []Edit{{
-				File: releases,
+				File: releasesFile,
 				Old:  "s != nil && l.attachment.requested == s {",
 				New:  "s != nil && false {",
 			}},
 		},
 		{
 			Name: "core-carries-only-attached",
-			Rule: "PendingOnceSent",
+			Rule: "a release is carried even if the attachment was only requested (PendingOnceSent)",
 			Edits: []Edit{{
-				File: releases,
+				File: releasesFile,
 				Old:  "s != nil && l.attachment.requested == s {",
 				New:  "s != nil && l.upkeep == attached {",
 			}},
 		},
 		{
 			Name: "core-confirms-all-releases",
-			Rule: "ConfirmOnlyCarried",
+			Rule: "a response confirms only the releases that its request carried (ConfirmOnlyCarried)",
 			Edits: []Edit{{
-				File: sessionRenewal,
+				File: sessionRenewalFile,
 				Old:  "r.carried { //",
 				New:  "s.givenUp { //",
 			}},
 		},
 		{
 			Name: "core-uses-old-session",
-			Rule: "IgnoreOldSession",
+			Rule: "a response for a previous session is ignored (IgnoreOldSession)",
 			Edits: []Edit{{
-				File: sessionRenewal,
+				File: sessionRenewalFile,
 				Old:  "if s != r.session {",
 				New:  "if s == nil {",
 			}},
@@ -304,7 +307,7 @@ func holderCore() []Mutant {
 			Name: "core-defers-forever",
 			Rule: "a stream of detachments does not starve a session",
 			Edits: []Edit{{
-				File: session,
+				File: sessionFile,
 				Old:  "} else if s.deferred == nil {",
 				New:  "} else {",
 			}},
@@ -314,7 +317,7 @@ func holderCore() []Mutant {
 			Name: "core-pages-slowly",
 			Rule: "the next page is requested immediately",
 			Edits: []Edit{{
-				File: sessionRenewal,
+				File: sessionRenewalFile,
 				Old:  "s.awaitsDetachments() && len(keys) > 0",
 				New:  "false",
 			}},
@@ -324,7 +327,7 @@ func holderCore() []Mutant {
 			Name: "core-release-overtakes-calls",
 			Rule: "a carried release waits for queued calls",
 			Edits: []Edit{{
-				File: releases,
+				File: releasesFile,
 				Old:  "if !c.awaitsCalls(l) {",
 				New:  "if true {",
 			}},
@@ -335,7 +338,7 @@ func holderCore() []Mutant {
 			Name: "core-release-ignores-minimum",
 			Rule: "a release keeps the minimum hold time",
 			Edits: []Edit{{
-				File: leaseCalls,
+				File: leaseCallsFile,
 				Old:  "if l.keepUntil != 0 {",
 				New:  "if false {",
 			}},
@@ -346,7 +349,7 @@ func holderCore() []Mutant {
 			Name: "core-survives-rollback",
 			Rule: "a rollback ends all leases",
 			Edits: []Edit{{
-				File: core,
+				File: coreFile,
 				Old:  "c.deactivate(l, Lost, lease.CauseRolledBack)",
 				New:  "",
 			}},
@@ -357,7 +360,7 @@ func holderCore() []Mutant {
 			Name: "core-session-survives-rollback",
 			Rule: "a rollback ends the session",
 			Edits: []Edit{{
-				File: core,
+				File: coreFile,
 				Old:  "c.session = nil",
 				New:  "",
 			}},
@@ -377,7 +380,8 @@ func holderCore() []Mutant {
 		},
 	}
 	for i, m := range table {
-		table[i].Package, table[i].Test = cmp.Or(m.Package, "./"+dir), cmp.Or(m.Test, "TestCoreMatchesModel")
+		table[i].Package = cmp.Or(m.Package, "./"+dir)
+		table[i].Test = cmp.Or(m.Test, "TestCoreMatchesModel")
 	}
 	return table
 }

@@ -1,9 +1,9 @@
 package mutants
 
-// OperatorFaults is the test of operator faults, which takes seeds as [Seeds] does.
+// OperatorFaults names the simulation of operator faults. Like [Seeds], it runs with many random seeds.
 const OperatorFaults = "TestOperatorFaults"
 
-// members are mutants of membership changes.
+// members are mutants of membership changes. A learner is a member that receives the log, but has no vote yet.
 func members() []Mutant {
 	return []Mutant{
 		{
@@ -28,7 +28,7 @@ func members() []Mutant {
 		},
 		{
 			Name: "progress-not-compared",
-			Rule: "a node stops if a member has seen an index that its directory lacks",
+			Rule: "a node stops if it restarts at a lower log index than it has reported to another member",
 			Edits: []Edit{{
 				File: "internal/consensus/peer/rollback.go",
 				Old:  "resumed < seen.Progress {",
@@ -48,7 +48,7 @@ func members() []Mutant {
 		},
 		{
 			Name: "learners-confirm-reads",
-			Rule: "only voters confirm a read",
+			Rule: "only voters count toward the quorum that confirms the leader for a read",
 			Edits: []Edit{{
 				File: "raftnet/replica.go",
 				Old:  "if m.Voter {",
@@ -58,7 +58,7 @@ func members() []Mutant {
 		},
 		{
 			Name: "committed-voters-confirm-reads",
-			Rule: "the voters of the latest configuration confirm a read, committed or not",
+			Rule: "the quorum for a read comes from the latest membership, even if that is not committed yet",
 			Edits: []Edit{{
 				File: "raftnet/replica.go",
 				Old:  "for _, m := range r.Members() {\n\t\tif m.Voter {",
@@ -71,7 +71,7 @@ func members() []Mutant {
 	}
 }
 
-// versions are mutants of version negotiation.
+// versions are mutants of version negotiation. The "entry version" is the format of log entries that the cluster uses.
 func versions() []Mutant {
 	return []Mutant{
 		{
@@ -97,7 +97,7 @@ func versions() []Mutant {
 		},
 		{
 			Name: "limit-of-the-program",
-			Rule: "apply uses the replicated limits, not the binary's defaults",
+			Rule: "the state machine uses the replicated limits, not the binary's defaults",
 			Edits: []Edit{{
 				File: "fsm/apply.go",
 				Old:  "keys >= s.batch.meta.settings.MaxKeys:",

@@ -2,15 +2,21 @@ package mutants
 
 // operators are mutants of eviction, retirement and restore. State machine tests catch most of
 // them, faster and more reliably than a simulation.
+//
+// To retire a key is to delete its record. A key without a record starts above the cluster's "base epoch", which
+// retirements and restores raise so that no epoch repeats. The "hold-off" is the pause in grants after a restore.
+//
+// The state machine enforces some rules twice: where it applies a request, and as an invariant of every write. A mutant
+// of such a rule has a second edit, in invariantsFile, which disables the invariant.
 func operators() []Mutant {
 	const (
-		state   = "./fsm"
-		rules   = "fsm/apply.go"
-		admin   = "fsm/admin.go"
-		write   = "fsm/write.go"
-		restore = "fsm/restore_apply.go"
-		texts   = "TestScenarios"
-		steps   = "TestRestoreInSteps"
+		fsmPackage     = "./fsm"
+		applyFile      = "fsm/apply.go"
+		adminFile      = "fsm/admin.go"
+		invariantsFile = "fsm/write.go"
+		restoreFile    = "fsm/restore_apply.go"
+		scenariosTest  = "TestScenarios"
+		restoreTest    = "TestRestoreInSteps"
 	)
 	return []Mutant{
 		{
@@ -18,47 +24,47 @@ func operators() []Mutant {
 			Rule: "a lease that was evicted is not renewed",
 			Edits: []Edit{
 				{
-					File: rules,
+					File: applyFile,
 					Old:  "!s.active() || s.record.Evicted {",
 					New:  "!s.active() {",
 				},
 				{
-					File: write,
+					File: invariantsFile,
 					Old:  "case sameEpoch && undoesEviction:",
 					New:  "case false && undoesEviction:",
 				},
 			},
-			Package: state,
-			Test:    texts,
+			Package: fsmPackage,
+			Test:    scenariosTest,
 		},
 		{
 			Name: "no-base-at-a-retirement",
 			Rule: "a retired key never reuses an epoch",
 			Edits: []Edit{
 				{
-					File: admin,
+					File: adminFile,
 					Old:  "\tm.baseEpoch = max(m.baseEpoch, s.record.Epoch)\n",
 					New:  "",
 				},
 				{
-					File: write,
+					File: invariantsFile,
 					Old:  " || c.before.record.Epoch > m.baseEpoch:",
 					New:  ":",
 				},
 			},
-			Package: state,
-			Test:    texts,
+			Package: fsmPackage,
+			Test:    scenariosTest,
 		},
 		{
 			Name: "retire-lowers-base",
 			Rule: "retiring one key does not let another reuse an epoch",
 			Edits: []Edit{{
-				File: admin,
+				File: adminFile,
 				Old:  "max(m.baseEpoch, s.record.Epoch)",
 				New:  "s.record.Epoch",
 			}},
-			Package: state,
-			Test:    texts,
+			Package: fsmPackage,
+			Test:    scenariosTest,
 		},
 		{
 			Name: "newest-keys-are-retired",
@@ -73,71 +79,71 @@ func operators() []Mutant {
 		},
 		{
 			Name: "held-key-is-retired",
-			Rule: "apply never retires a held key, even if the leader proposes it",
+			Rule: "a held key is never retired, even if the leader proposes it",
 			Edits: []Edit{
 				{
-					File: admin,
+					File: adminFile,
 					Old:  "case !s.record.ExpiredAt(now):",
 					New:  "case false:",
 				},
 				{
-					File: write,
+					File: invariantsFile,
 					Old:  " || !c.before.record.ExpiredAt(m.now)",
 					New:  "",
 				},
 			},
-			Package: state,
-			Test:    texts,
+			Package: fsmPackage,
+			Test:    scenariosTest,
 		},
 		{
 			Name: "retired-too-early",
-			Rule: "apply retires no key that was used within the last minute, whatever the leader chose",
+			Rule: "a key that was used within the last minute is not retired, whatever the leader chose",
 			Edits: []Edit{{
-				File: admin,
+				File: adminFile,
 				Old:  "now.Sub(s.record.LeaseUntil) < MinIdle",
 				New:  "false",
 			}},
-			Package: state,
-			Test:    texts,
+			Package: fsmPackage,
+			Test:    scenariosTest,
 		},
 		{
 			Name: "floor-is-retired",
-			Rule: "apply retires a key with a forgotten floor only on request",
+			Rule: "a key whose data was declared erased is retired only with RetireWithFloor",
 			Edits: []Edit{{
-				File: admin,
+				File: adminFile,
 				Old:  "case s.mutation.Mode != lease.RetireWithFloor && s.record.ForgottenAtEpoch > 0:",
 				New:  "case false:",
 			}},
-			Package: state,
-			Test:    texts,
+			Package: fsmPackage,
+			Test:    scenariosTest,
 		},
 		{
 			Name: "restored-with-old-epochs",
 			Rule: "after a restore all keys continue above the epochs of the backup",
 			Edits: []Edit{
 				{
-					File: restore,
+					File: restoreFile,
 					Old:  "\t\tr.Epoch = b.meta.baseEpoch\n",
 					New:  "",
 				},
 				{
-					File: write,
+					File: invariantsFile,
 					Old:  "c.before != nil || record.Epoch != m.baseEpoch",
 					New:  "c.before != nil",
 				},
 			},
-			Package: state,
-			Test:    steps,
+			Package: fsmPackage,
+			Test:    restoreTest,
 		},
 		{
 			Name: "restored-epochs-not-checked",
 			Rule: "a restore rejects epochs at or above the new base epoch",
 			Edits: []Edit{{
-				File: restore,
+				File: restoreFile,
 				Old:  "if r.Epoch >= b.meta.baseEpoch {",
 				New:  "if false {",
 			}},
-			Package: state,
+			Package: fsmPackage,
 			Test:    "TestRestoreRejections",
 		},
 		{
@@ -154,12 +160,12 @@ func operators() []Mutant {
 			Name: "no-hold-off",
 			Rule: "nothing is granted after a restore until the holders of the old cluster have stopped",
 			Edits: []Edit{{
-				File: restore,
+				File: restoreFile,
 				Old:  "m.restore.heldUntil = m.now.Add(m.restore.holdOff)",
 				New:  "m.restore.heldUntil = m.now",
 			}},
-			Package: state,
-			Test:    steps,
+			Package: fsmPackage,
+			Test:    restoreTest,
 		},
 		{
 			Name: "restore-with-stale-clock",
@@ -176,22 +182,22 @@ func operators() []Mutant {
 			Name: "granted-during-a-restore",
 			Rule: "nothing is granted before the last entry of a restore",
 			Edits: []Edit{{
-				File: restore,
+				File: restoreFile,
 				Old:  "case restoreAwaited, restoreLoading:\n\t\treturn 0, true",
 				New:  "case restoreAwaited, restoreLoading:\n\t\treturn 0, false",
 			}},
-			Package: state,
-			Test:    steps,
+			Package: fsmPackage,
+			Test:    restoreTest,
 		},
 		{
 			Name: "restored-over-grants",
 			Rule: "a cluster that has granted a lease rejects a restore",
 			Edits: []Edit{{
-				File: restore,
+				File: restoreFile,
 				Old:  "case m.keys > 0 || m.baseEpoch > 0:",
 				New:  "case false:",
 			}},
-			Package: state,
+			Package: fsmPackage,
 			Test:    "TestRestoreRejections",
 		},
 	}

@@ -2,19 +2,22 @@ package mutants
 
 // overlappedWrites are mutants of the rules that let a leader replicate entries while it writes them.
 //
-// The real stores also serialize their writes, and stop the node before a failed one returns. That hides
-// some of the mutants from the simulation, so tests with a store that does neither catch those.
+// The leader's write runs in the background, and its entries are "pending" until they are durable.
+//
+// The simulation cannot catch all of these mutants, because the real stores have safeguards of their own: they
+// serialize writes, and stop the node when one fails. The remaining mutants name a test whose store does neither.
 func overlappedWrites() []Mutant {
 	const (
-		pkg  = "./raftnet/internal/raftcompat"
-		file = "raftnet/internal/raftcompat/overlap.go"
+		pkg         = "./raftnet/internal/raftcompat"
+		overlapFile = "raftnet/internal/raftcompat/overlap.go"
 	)
+	// overtakes returns a mutant in which call no longer waits for the pending entries.
 	overtakes := func(name, call string) Mutant {
 		return Mutant{
 			Name: name + "-overtakes-write",
 			Rule: "a " + name + " is written after the pending entries",
 			Edits: []Edit{{
-				File: file,
+				File: overlapFile,
 				Old:  "s.afterPending(func() error { return " + call + " })",
 				New:  call,
 			}},
@@ -27,7 +30,7 @@ func overlappedWrites() []Mutant {
 			Name: "follower-overlaps-write",
 			Rule: "a follower acknowledges entries only when they are durable",
 			Edits: []Edit{{
-				File: file,
+				File: overlapFile,
 				Old:  "s.isLeader() && onlyCommands(entries)",
 				New:  "onlyCommands(entries)",
 			}},
@@ -38,7 +41,7 @@ func overlappedWrites() []Mutant {
 			Name: "configuration-overlaps-write",
 			Rule: "only commands are written in the background",
 			Edits: []Edit{{
-				File: file,
+				File: overlapFile,
 				Old:  "s.isLeader() && onlyCommands(entries)",
 				New:  "s.isLeader()",
 			}},
@@ -48,8 +51,9 @@ func overlappedWrites() []Mutant {
 		{
 			Name: "append-overtakes-write",
 			Rule: "at most one write is pending",
+			// This replaces afterPending with a function that calls its argument at once.
 			Edits: []Edit{{
-				File: file,
+				File: overlapFile,
 				Old:  "s.afterPending(func() error {\n",
 				New:  "func(write func() error) error { return write() }(func() error {\n",
 			}},
@@ -63,7 +67,7 @@ func overlappedWrites() []Mutant {
 			Name: "apply-overtakes-write",
 			Rule: "a leader applies entries only when they are durable",
 			Edits: []Edit{{
-				File: file,
+				File: overlapFile,
 				Old:  "f.stores.awaitDurable(entries[len(entries)-1].Index)",
 				New:  "f.stores.awaitDurable(0)",
 			}},
@@ -74,7 +78,7 @@ func overlappedWrites() []Mutant {
 			Name: "commit-overtakes-write",
 			Rule: "the commit index that a leader sends excludes its pending entries",
 			Edits: []Edit{{
-				File: file,
+				File: overlapFile,
 				Old:  "args.LeaderCommitIndex = w.first() - 1",
 				New:  "",
 			}},
@@ -85,7 +89,7 @@ func overlappedWrites() []Mutant {
 			Name: "commit-after-failed-write",
 			Rule: "a failed write stays pending",
 			Edits: []Edit{{
-				File: file,
+				File: overlapFile,
 				Old:  "if w.err == nil {",
 				New:  "if true {",
 			}},
@@ -96,7 +100,7 @@ func overlappedWrites() []Mutant {
 			Name: "apply-after-failed-write",
 			Rule: "the entries of a failed write are not applied",
 			Edits: []Edit{{
-				File: file,
+				File: overlapFile,
 				Old:  "return make([]any, len(entries))",
 				New:  "",
 			}},
@@ -107,7 +111,7 @@ func overlappedWrites() []Mutant {
 			Name: "snapshot-after-failed-write",
 			Rule: "no snapshot covers entries that were skipped",
 			Edits: []Edit{{
-				File: file,
+				File: overlapFile,
 				Old:  "if f.err != nil {",
 				New:  "if false {",
 			}},
@@ -117,6 +121,7 @@ func overlappedWrites() []Mutant {
 		{
 			Name: "full-disk-accepts-write",
 			Rule: "a full disk rejects entries before they are sent",
+			// The edits move accepted() before the step that can reject the entries.
 			Edits: []Edit{
 				{
 					File: "internal/consensus/storage/log.go",

@@ -1,12 +1,13 @@
 package mutants
 
 // rarePaths are mutants of replication and snapshots. Each restores a former bug, which
-// random seeds reach only with tiny limits or with failpoints.
+// random simulations reach only with tiny limits or with injected failures.
 func rarePaths() []Mutant {
 	return []Mutant{
 		{
 			Name: "commit-beyond-the-request",
-			Rule: "a follower commits only entries that a request has matched, and a full disk is no log mismatch",
+			Rule: "a follower commits only entries that are known to match the leader's log",
+			// The second edit makes the leader mistake a follower's full disk for a log mismatch.
 			Edits: []Edit{
 				{
 					File: "raftnet/internal/raftcompat/append.go",
@@ -24,7 +25,7 @@ func rarePaths() []Mutant {
 		},
 		{
 			Name: "snapshot-does-not-match",
-			Rule: "the entries in a follower's snapshot count as matching",
+			Rule: "the entries in a follower's snapshot count as matching the leader's log",
 			Edits: []Edit{{
 				File: "raftnet/internal/raftcompat/append.go",
 				Old:  "compacted && r.PrevLogEntry <= applied",
@@ -103,6 +104,7 @@ func rarePaths() []Mutant {
 		{
 			Name: "snapshot-holds-a-transaction",
 			Rule: "a snapshot holds no read transaction while raft waits",
+			// The edits begin a transaction with the snapshot, and keep it open until Release.
 			Edits: []Edit{
 				{
 					File: "fsm/snapshot.go",

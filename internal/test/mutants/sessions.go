@@ -1,9 +1,18 @@
 package mutants
 
-// sessionStates are mutants of the cluster's side of sessions.
+// sessionStates are mutants of the cluster's side of sessions. When a key leaves a session ("is detached"), the session
+// reports the key to its holder until the holder acknowledges it. An "identity" is an authenticated client.
+//
+// The state machine enforces some rules twice: where it applies a request, and as an invariant of every write. A mutant
+// of such a rule has a second edit, in invariantsFile, which disables the invariant.
 func sessionStates() []Mutant {
-	const stored, apply, write = "fsm/session.go", "fsm/session_apply.go", "fsm/write.go"
-	const attach = "fsm/session_attach.go"
+	const (
+		sessionFile    = "fsm/session.go"
+		applyFile      = "fsm/session_apply.go"
+		attachFile     = "fsm/session_attach.go"
+		invariantsFile = "fsm/write.go"
+	)
+	// reports is the condition under which a detached key is not reported. Two mutants widen it.
 	const reports = "if from.expiredAt(s.batch.meta.now)"
 	return []Mutant{
 		{
@@ -11,12 +20,12 @@ func sessionStates() []Mutant {
 			Rule: "an expired session never resumes",
 			Edits: []Edit{
 				{
-					File: apply,
+					File: applyFile,
 					Old:  "if !before.usableBy(m, b.meta.now) {",
 					New:  "if !before.usableBy(m, 0) {",
 				},
 				{
-					File: write,
+					File: invariantsFile,
 					Old:  "case after.Until > before.Until && before.Until <= b.meta.now:",
 					New:  "case false:",
 				},
@@ -29,12 +38,12 @@ func sessionStates() []Mutant {
 			Rule: "a restored cluster reuses no session ID",
 			Edits: []Edit{
 				{
-					File: apply,
+					File: applyFile,
 					Old:  "max(b.meta.lastSession, lease.SessionID(b.meta.baseEpoch)) + 1",
 					New:  "b.meta.lastSession + 1",
 				},
 				{
-					File: write,
+					File: invariantsFile,
 					Old:  " || uint64(s.ID) <= b.meta.baseEpoch",
 					New:  "",
 				},
@@ -46,7 +55,7 @@ func sessionStates() []Mutant {
 			Name: "session-hides-eviction",
 			Rule: "a session reports an evicted key",
 			Edits: []Edit{{
-				File: attach,
+				File: attachFile,
 				Old:  reports,
 				New:  reports + ` || s.mutation.Op.String() == "evict"`,
 			}},
@@ -57,7 +66,7 @@ func sessionStates() []Mutant {
 			Name: "session-hides-release",
 			Rule: "a session reports a released key, whoever has released it",
 			Edits: []Edit{{
-				File: attach,
+				File: attachFile,
 				Old:  reports,
 				New:  reports + ` || s.mutation.Op.String() == "release"`,
 			}},
@@ -79,7 +88,7 @@ func sessionStates() []Mutant {
 			Name: "session-backlog-unlimited",
 			Rule: "a client that never acknowledges cannot grow the state without limit",
 			Edits: []Edit{{
-				File: attach,
+				File: attachFile,
 				Old:  " || s.batch.backlogged(to)",
 				New:  "",
 			}},
@@ -88,9 +97,9 @@ func sessionStates() []Mutant {
 		},
 		{
 			Name: "session-detached-by-other-identity",
-			Rule: "only the identity of a session causes its forbidden keys to be detached",
+			Rule: "another identity's lack of permission does not detach a session's keys",
 			Edits: []Edit{{
-				File: apply,
+				File: applyFile,
 				Old:  "if !from.usableBy(m, now) {",
 				New:  "if from.expiredAt(now) {",
 			}},
@@ -110,15 +119,20 @@ func sessionStates() []Mutant {
 		},
 		{
 			Name: "session-attaches-grant",
-			Rule: "a session never has a grant that its holder may not have received",
+			Rule: "an acquire does not attach its lease, because the holder may never receive the grant",
+			// The inserted code attaches every grant to the newest session.
 			Edits: []Edit{
-				{"fsm/apply.go", "after := s.before.withOperation(", "if o.op == lease.OpAcquire {\n" +
-					"s.mutation.Session, s.mutation.Identity = s.batch.meta.lastSession, s.mutation.Owner\n" +
-					"_ = s.attach()\n" +
-					"}\n" +
-					"after := s.before.withOperation("},
 				{
-					File: write,
+					File: "fsm/apply.go",
+					Old:  "after := s.before.withOperation(",
+					New: "if o.op == lease.OpAcquire {\n" +
+						"s.mutation.Session, s.mutation.Identity = s.batch.meta.lastSession, s.mutation.Owner\n" +
+						"_ = s.attach()\n" +
+						"}\n" +
+						"after := s.before.withOperation(",
+				},
+				{
+					File: invariantsFile,
 					Old:  "c.op == lease.OpRenew && !c.after.record.Evicted",
 					New:  "!c.after.record.Evicted",
 				},
@@ -130,7 +144,7 @@ func sessionStates() []Mutant {
 			Name: "session-ignores-identity",
 			Rule: "only the identity that opened a session can use it",
 			Edits: []Edit{{
-				File: stored,
+				File: sessionFile,
 				Old:  " && s.Identity == m.Identity",
 				New:  "",
 			}},
@@ -152,7 +166,7 @@ func sessionStates() []Mutant {
 			Name: "session-ignores-quota",
 			Rule: "sessions count toward the quota of their identity",
 			Edits: []Edit{{
-				File: apply,
+				File: applyFile,
 				Old:  "case m.SessionQuota > 0 &&",
 				New:  "case false &&",
 			}},
@@ -162,8 +176,11 @@ func sessionStates() []Mutant {
 		{
 			Name: "session-expiry-writes-keys",
 			Rule: "the cost of applying a session's expiry does not depend on its keys",
+			// The inserted loop rewrites the record of every key in the expired session.
 			Edits: []Edit{{
-				apply, "b.sessions.noteExpired(after)", "b.sessions.noteExpired(after)\n" +
+				File: applyFile,
+				Old:  "b.sessions.noteExpired(after)",
+				New: "b.sessions.noteExpired(after)\n" +
 					"attached := sameSessionFrom(rowKey(rowAttachment, id, \"\"))\n" +
 					"for r := range b.sessions.prior.(*sessionBuffer).rows(attached) {\n" +
 					"old, _ := b.record(r.key[rowPrefixBytes:])\n" +

@@ -1,19 +1,22 @@
 package mutants
 
-// states are mutants of state handoff.
+// states are mutants of package statestore, which passes a key's state from one owner to the next.
+//
+// An owner uploads its state as "checkpoints". The next owner calls Open, which stores an "open marker" that names the
+// checkpoint from which it starts. Each further Open under the same lease begins a new "generation".
 func states() []Mutant {
 	const (
-		pkg     = "./holder/statestore"
-		open    = "holder/statestore/open.go"
-		publish = "holder/statestore/publish.go"
-		sweep   = "holder/statestore/gc.go"
+		pkg         = "./holder/statestore"
+		openFile    = "holder/statestore/open.go"
+		publishFile = "holder/statestore/publish.go"
+		gcFile      = "holder/statestore/gc.go"
 	)
 	return []Mutant{
 		{
 			Name: "state-without-an-opening",
 			Rule: "a new owner pins its starting checkpoint, so that late uploads are ignored",
 			Edits: []Edit{{
-				File: open,
+				File: openFile,
 				Old:  "if _, err := s.put(ctx, s.marker, h, nil); err != nil {",
 				New:  "if false {",
 			}},
@@ -24,7 +27,7 @@ func states() []Mutant {
 			Name: "state-opened-unconfirmed",
 			Rule: "Open confirms the lease after storing the open marker",
 			Edits: []Edit{{
-				File: open,
+				File: openFile,
 				Old:  "return checkpoint, s.confirm(ctx)",
 				New:  "return checkpoint, s.lease.Check()",
 			}},
@@ -33,9 +36,9 @@ func states() []Mutant {
 		},
 		{
 			Name: "state-forgotten-and-restored",
-			Rule: "state at or below the forgotten floor is erased",
+			Rule: "state from an epoch that was declared erased is not restored",
 			Edits: []Edit{{
-				File: open,
+				File: openFile,
 				Old:  "r.epoch > s.lease.ForgottenAtEpoch() && ",
 				New:  "",
 			}},
@@ -46,7 +49,7 @@ func states() []Mutant {
 			Name: "state-acknowledged-unchecked",
 			Rule: "a checkpoint is acknowledged only if the lease is held after the upload",
 			Edits: []Edit{{
-				File: publish,
+				File: publishFile,
 				Old:  "return s.publishError(LeaseEnded, leaseErr)",
 				New:  "return nil",
 			}},
@@ -57,7 +60,7 @@ func states() []Mutant {
 			Name: "state-unknown-is-not-published",
 			Rule: "an upload without a response may have succeeded",
 			Edits: []Edit{{
-				File: publish,
+				File: publishFile,
 				Old:  "maybeStored = true",
 				New:  "maybeStored = false",
 			}},
@@ -68,7 +71,7 @@ func states() []Mutant {
 			Name: "state-of-an-earlier-run",
 			Rule: "an older generation cannot publish under the same lease",
 			Edits: []Edit{{
-				File: publish,
+				File: publishFile,
 				Old:  "newer != s.marker.generation {",
 				New:  "false {",
 			}},
@@ -79,7 +82,7 @@ func states() []Mutant {
 			Name: "state-reopened-during-an-upload",
 			Rule: "a checkpoint is acknowledged only if the state was not reopened during the upload",
 			Edits: []Edit{{
-				File: publish,
+				File: publishFile,
 				Old:  "conflict != nil {",
 				New:  "false {",
 			}},
@@ -90,7 +93,7 @@ func states() []Mutant {
 			Name: "state-swept-unconfirmed",
 			Rule: "garbage collection runs only if later owners will see the newest checkpoint",
 			Edits: []Edit{{
-				File: sweep,
+				File: gcFile,
 				Old:  "s.confirm(ctx)",
 				New:  "s.lease.Check()",
 			}},
@@ -101,7 +104,7 @@ func states() []Mutant {
 			Name: "state-swept-with-the-rest",
 			Rule: "garbage collection retains the newest checkpoint, even from an older epoch",
 			Edits: []Edit{{
-				File: sweep,
+				File: gcFile,
 				Old:  "kept := []ref{newest, s.marker}",
 				New:  "kept := []ref{s.marker}",
 			}},

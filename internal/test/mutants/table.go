@@ -2,8 +2,12 @@ package mutants
 
 import "slices"
 
-// The replay of the model's behaviors is deterministic, and cheaper than a search through seeds.
-const spec, replay = "./docs/spec", "TestReplay"
+// replayTest runs the behaviors of the protocol's model against the real code. It is deterministic, and cheaper than
+// trying random simulations.
+const (
+	specPackage = "./docs/spec"
+	replayTest  = "TestReplay"
+)
 
 // Table returns all mutants.
 func Table() []Mutant {
@@ -26,17 +30,20 @@ func Table() []Mutant {
 }
 
 // rules are mutants of the state machine.
+//
+// A leader begins its term with an "opening entry", from which it learns where the cluster clock stands. It then
+// "stamps" each batch of mutations with its term and its reading of that clock.
 func rules() []Mutant {
 	const (
-		file  = "fsm/apply.go"
-		entry = "fsm/apply_entry.go"
+		applyFile = "fsm/apply.go"
+		entryFile = "fsm/apply_entry.go"
 	)
 	return []Mutant{
 		{
 			Name: "no-term-check",
-			Rule: "an entry whose stamp and log terms do not match is rejected",
+			Rule: "an entry that was stamped in one term and appended in another is rejected",
 			Edits: []Edit{{
-				File: entry,
+				File: entryFile,
 				Old:  "if e.stamp.Term != m.term {",
 				New:  "if false {",
 			}},
@@ -46,7 +53,7 @@ func rules() []Mutant {
 			Name: "rejected-entry-moves-clock",
 			Rule: "an entry rejected for its term does not advance the clock",
 			Edits: []Edit{{
-				File: entry,
+				File: entryFile,
 				Old:  "return effects{meta: m, response: &TermError{",
 				New: "m.now = max(m.now, e.stamp.Reading)\n" +
 					"\t\treturn effects{meta: m, response: &TermError{",
@@ -57,20 +64,21 @@ func rules() []Mutant {
 			Name: "wall-clock-of-proposer",
 			Rule: "an opening entry's wall time only initializes the cluster clock",
 			Edits: []Edit{{
-				File: entry,
+				File: entryFile,
 				Old:  "\treturn effects{meta: m, response: Opened{",
 				New: "\tm.now = max(m.now, lease.Instant(wallNanos(opening.Wall)))\n" +
 					"\treturn effects{meta: m, response: Opened{",
 			}},
-			Package: spec,
-			Test:    replay,
+			Package: specPackage,
+			Test:    replayTest,
 		},
 		{
 			Name: "constant-epoch",
 			Rule: "every grant has the next epoch",
+			// The second edit disables the invariant that an epoch has only one owner.
 			Edits: []Edit{
 				{
-					File: file,
+					File: applyFile,
 					Old:  "s.record.Epoch++",
 					New:  "s.record.Epoch = max(1, s.record.Epoch)",
 				},
@@ -80,44 +88,44 @@ func rules() []Mutant {
 					New:  "case false:",
 				},
 			},
-			Package: spec,
-			Test:    replay,
+			Package: specPackage,
+			Test:    replayTest,
 		},
 		{
 			Name: "renew-for-anyone",
 			Rule: "only the owner renews",
 			Edits: []Edit{{
-				File: file,
+				File: applyFile,
 				Old:  "return s.before != nil && s.record.Owner == s.mutation.Owner && s.record.Epoch",
 				New:  "return s.before != nil && s.record.Epoch",
 			}},
-			Package: spec,
-			Test:    replay,
+			Package: specPackage,
+			Test:    replayTest,
 		},
 		{
 			Name: "renew-after-the-end",
 			Rule: "an expired lease is not renewed",
 			Edits: []Edit{{
-				File: file,
+				File: applyFile,
 				Old:  "!s.active() || s.record.Evicted {",
 				New:  "s.released() || s.record.Evicted {",
 			}},
-			Package: spec,
-			Test:    replay,
+			Package: specPackage,
+			Test:    replayTest,
 		},
 		{
 			Name: "renewal-leaves-no-trace",
 			Rule: "a renewal is recorded in the history even if it does not extend the lease",
 			Edits: []Edit{{
-				File: file,
+				File: applyFile,
 				Old:  "longer := end > s.record.LeaseUntil",
 				New: "longer := end > s.record.LeaseUntil\n" +
 					"\tif !longer {\n" +
 					"\t\treturn s.unchanged(ttl), nil\n" +
 					"\t}",
 			}},
-			Package: spec,
-			Test:    replay,
+			Package: specPackage,
+			Test:    replayTest,
 		},
 	}
 }
@@ -125,22 +133,22 @@ func rules() []Mutant {
 // leaders are mutants of the leader's clock and of leadership confirmation.
 func leaders() []Mutant {
 	const (
-		lead    = "raftnet/term.go"
-		propose = "raftnet/proposer.go"
-		acks    = "raftnet/internal/raftcompat/acks.go"
+		termFile     = "raftnet/term.go"
+		proposerFile = "raftnet/proposer.go"
+		acksFile     = "raftnet/internal/raftcompat/acks.go"
 	)
 	return []Mutant{
 		{
 			Name: "clock-anchored-early",
-			Rule: "the leader anchors its clock only after the opening entry is applied",
+			Rule: "the leader starts to advance the cluster clock only after the opening entry is applied",
 			Edits: []Edit{
 				{
-					File: lead,
+					File: termFile,
 					Old:  "\tentry := fsm.EncodeOpening(",
 					New:  "\tanchor := n.cfg.Clock.Monotonic()\n\tentry := fsm.EncodeOpening(",
 				},
 				{
-					File: lead,
+					File: termFile,
 					Old:  "anchor: n.cfg.Clock.Monotonic()}",
 					New:  "anchor: anchor}",
 				},
@@ -149,15 +157,16 @@ func leaders() []Mutant {
 		},
 		{
 			Name: "batch-stamped-when-it-opens",
-			Rule: "the reading is taken after the last mutation has joined",
+			Rule: "a batch is stamped only after its last mutation was added",
+			// The edits read the clock when a batch begins, and pass that time on to its stamp.
 			Edits: []Edit{
 				{
-					File: propose,
+					File: proposerFile,
 					Old:  "type proposer struct {\n",
 					New:  "type proposer struct {\n\topened time.Duration\n",
 				},
 				{
-					File: propose,
+					File: proposerFile,
 					Old:  "\t\tif !p.mayPipeline() {\n",
 					New: "\t\tif p.opened == 0 {\n" +
 						"\t\t\tp.opened = p.cfg.Clock.Monotonic()\n" +
@@ -165,17 +174,17 @@ func leaders() []Mutant {
 						"\t\tif !p.mayPipeline() {\n",
 				},
 				{
-					File: propose,
+					File: proposerFile,
 					Old:  "\t\tp.proposeEntry()\n",
 					New:  "\t\tp.proposeEntry(p.opened)\n\t\tp.opened = 0\n",
 				},
 				{
-					File: propose,
+					File: proposerFile,
 					Old:  "func (p *proposer) proposeEntry() {",
 					New:  "func (p *proposer) proposeEntry(opened time.Duration) {",
 				},
 				{
-					File: propose,
+					File: proposerFile,
 					Old:  "leading.reading(p.cfg.Clock.Monotonic()), Term",
 					New:  "leading.reading(opened), Term",
 				},
@@ -196,7 +205,7 @@ func leaders() []Mutant {
 			Name: "older-responses-confirm",
 			Rule: "only responses to requests sent after a read confirm it",
 			Edits: []Edit{{
-				File: acks,
+				File: acksFile,
 				Old:  "a.term == b.Term && a.sent > b.after",
 				New:  "a.term == b.Term",
 			}},
@@ -228,27 +237,29 @@ func leaders() []Mutant {
 // identities are mutants of node identity.
 func identities() []Mutant {
 	const (
-		verify     = "internal/consensus/peer/verify.go"
-		bootstrap  = "internal/consensus/peer/bootstrap.go"
-		membership = "internal/consensus/peer/membership.go"
+		verifyFile     = "internal/consensus/peer/verify.go"
+		bootstrapFile  = "internal/consensus/peer/bootstrap.go"
+		membershipFile = "internal/consensus/peer/membership.go"
 	)
 	return []Mutant{
 		{
 			Name: "wiped-disk-accepted",
 			Rule: "a wiped disk under an old name is another member",
+			// A wiped disk has a new incarnation (the ID of a data directory), and has lost its count of starts.
+			// Four edits ignore the incarnation, and the last one ignores the history of starts.
 			Edits: []Edit{
 				{
-					File: membership,
+					File: membershipFile,
 					Old:  "ok && initial.Incarnation == incarnation {",
 					New:  "ok && initial.Incarnation != \"\" {",
 				},
 				{
-					File: membership,
+					File: membershipFile,
 					Old:  "return ok && member.Incarnation == incarnation",
 					New:  "return ok && member.Incarnation != \"\"",
 				},
 				{
-					File: verify,
+					File: verifyFile,
 					Old:  "case h.Incarnation != member.Incarnation:",
 					New:  "case false && h.Incarnation != member.Incarnation:",
 				},
@@ -268,9 +279,10 @@ func identities() []Mutant {
 		{
 			Name: "bootstrapped-by-a-quorum",
 			Rule: "bootstrap requires a handshake between every pair of initial members",
+			// ids are the members that are still missing. The edit ignores them if they are a minority.
 			Edits: []Edit{
 				{
-					File: bootstrap,
+					File: bootstrapFile,
 					Old:  "\tslices.Sort(ids)\n",
 					New:  "\tif 2*len(ids) < len(b.addrs) {\n\t\treturn nil\n\t}\n",
 				},
@@ -281,7 +293,7 @@ func identities() []Mutant {
 			Name: "replaced-node-votes-for-its-name",
 			Rule: "a replacement node has a new raft ID",
 			Edits: []Edit{{
-				File: verify,
+				File: verifyFile,
 				Old:  "if m := p.membership(); m.Exists() && m.ServerID(h.ID, h.Incarnation) != id {",
 				New:  "if false {",
 			}},
@@ -311,8 +323,8 @@ func holders() []Mutant {
 				Old:  "min(result.Remaining, call.TTL)",
 				New:  "call.TTL",
 			}},
-			Package: spec,
-			Test:    replay,
+			Package: specPackage,
+			Test:    replayTest,
 		},
 	}
 }

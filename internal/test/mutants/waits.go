@@ -1,19 +1,22 @@
 package mutants
 
 // waits are mutants of wait queues and handoffs.
+//
+// A client that waits for a key sends a series of acquire requests, its "polls". If a poll is canceled just as it is
+// granted, the leader releases the lease again, unless the client can have learned of the grant in another way.
 func waits() []Mutant {
 	const (
-		handoff = "raftnet/waitqueue_outcome.go"
-		wait    = "holder/client/wait.go"
-		long    = "TestHandoffDeadlineUsesGrantedPoll"
-		later   = "TestCanceledGrantIsKeptForRetriedPoll"
+		outcomeFile     = "raftnet/waitqueue_outcome.go"
+		waitFile        = "holder/client/wait.go"
+		deadlineTest    = "TestHandoffDeadlineUsesGrantedPoll"
+		retriedPollTest = "TestCanceledGrantIsKeptForRetriedPoll"
 	)
 	return []Mutant{
 		{
 			Name: "grant-goes-to-latest-poll",
-			Rule: "a grant is delivered only to the poll in its entry",
+			Rule: "a grant is delivered only to the poll for which it was proposed",
 			Edits: []Edit{{
-				File: handoff,
+				File: outcomeFile,
 				Old:  "\t\tqs.respondLocked(p, outcome)\n\t\tw.delivery.delivered = true\n",
 				New: "\t\tif latest := w.newestPoll(); latest != nil {\n" +
 					"\t\t\tp = latest\n" +
@@ -21,39 +24,40 @@ func waits() []Mutant {
 					"\t\tqs.respondLocked(p, outcome)\n" +
 					"\t\tw.delivery.delivered = true\n",
 			}},
-			Test: long,
+			Test: deadlineTest,
 		},
 		{
 			Name: "wait-counted-from-the-receipt",
 			Rule: "a waiter measures its lease from the request, not the response",
 			Edits: []Edit{{
-				File: wait,
+				File: waitFile,
 				Old:  "result.SentAt = e.sentAt",
 				New:  "result.SentAt = w.clock.Monotonic()",
 			}},
-			Test: long,
+			Test: deadlineTest,
 		},
 		{
 			Name: "wait-counted-from-the-newest-poll",
 			Rule: "a waiter measures its lease from the poll that was granted",
+			// The edits add a field, set it whenever a poll is sent, and measure the lease from it.
 			Edits: []Edit{
 				{
-					File: wait,
+					File: waitFile,
 					Old:  "// when to stop waiting\n",
 					New:  "// when to stop waiting\n\tnewest time.Duration\n",
 				},
 				{
-					File: wait,
+					File: waitFile,
 					Old:  "\tw.schedule.budget.noteSent(p)\n",
 					New:  "\tw.schedule.budget.noteSent(p)\n\tw.newest = w.clock.Monotonic()\n",
 				},
 				{
-					File: wait,
+					File: waitFile,
 					Old:  "result.SentAt = e.sentAt",
 					New:  "result.SentAt = w.newest",
 				},
 			},
-			Test: long,
+			Test: deadlineTest,
 		},
 		{
 			Name: "given-back-though-told",
@@ -63,11 +67,11 @@ func waits() []Mutant {
 				Old:  "d.missed != nil && !d.delivered && !d.plainAcquire",
 				New:  "d.missed != nil && !d.plainAcquire",
 			}},
-			Test: later,
+			Test: retriedPollTest,
 		},
 		{
 			Name: "given-back-though-claimed",
-			Rule: "a grant that another acquire can observe is not released",
+			Rule: "a grant that a non-waiting acquire may return is not released",
 			Edits: []Edit{{
 				File: "raftnet/waitqueue_undelivered.go",
 				Old:  "d.missed != nil && !d.delivered && !d.plainAcquire",
@@ -85,6 +89,7 @@ func failovers() []Mutant {
 		{
 			Name: "suspicion-is-enough",
 			Rule: "a leader is replaced only if a quorum suspects it",
+			// While there is a leader, the node counts as the only voter, and so is a quorum by itself.
 			Edits: []Edit{{
 				File: "raftnet/internal/failover/campaign.go",
 				Old:  "t = d.tallyLocked(s)",

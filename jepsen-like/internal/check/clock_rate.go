@@ -14,64 +14,71 @@ import (
 //	B           2.0 s     2.2 s   51.5 s
 //
 // At most 1.2 s have passed between the two readings, but the clock has advanced by 1.5 s, so it is too fast.
-// The first of the two must be current. The second may be any reading.
+//
+// Such a pair is an interval with a start (A) and an end (B). The start must be a "current" reading: one that was taken
+// between its operation's call and return. An outdated value, as a watch event can have, would exaggerate the advance.
+// The end may be any reading.
 func checkRate(current, all []clockReading, o Options, result *checkResult) {
 	if len(current) == 0 {
 		return
 	}
-	var ofLog, ofReads []clockReading
+	var fromLog, fromReads []clockReading
 	for _, reading := range inReturnOrder(all) {
 		if reading.fromRead {
-			ofReads = append(ofReads, reading)
+			fromReads = append(fromReads, reading)
 		} else {
-			ofLog = append(ofLog, reading)
+			fromLog = append(fromLog, reading)
 		}
 	}
 
-	// A time in the log is compared with every operation that was called before it was observed.
+	// A timestamp from the raft log survives failovers, so it can end an interval even if the two operations overlap.
 	rateSweep{
-		firsts:   inCallOrder(current),
-		seconds:  ofLog,
-		precedes: func(first, second clockReading) bool { return first.called <= second.returned },
+		starts:   inCallOrder(current),
+		ends:     fromLog,
+		precedes: func(start, end clockReading) bool { return start.called <= end.returned },
 	}.run(o.Rate, result)
 
-	// A read is not compared with an operation that overlaps it. That may have been served later, by a new leader whose
-	// clock is behind.
+	// A read shows the leader's clock, which can be ahead of the log. Suppose that B reads 51.5 s, the leader fails,
+	// and its successor resumes from the log and serves A at 50.0 s. If A and B overlap, that looks like a jump
+	// forward. So a read can end an interval only if the start had returned before the read was called.
 	rateSweep{
-		firsts:   inReturnOrder(current),
-		seconds:  inCallOrder(ofReads),
-		precedes: func(first, second clockReading) bool { return first.returned <= second.called },
+		starts:   inReturnOrder(current),
+		ends:     inCallOrder(fromReads),
+		precedes: func(start, end clockReading) bool { return start.returned <= end.called },
 	}.run(o.Rate, result)
 }
 
-// leadMeter measures the "lead" of a reading: its cluster time minus real time. In the example above, A leads by at
-// most 49.0 s, and B by at least 49.3 s. The lead of a correct clock never grows.
-type leadMeter struct {
+// offsetMeter measures the offset of a reading: cluster time minus real time. A correct clock's offset never grows.
+//
+// Both times are ranges: the cluster time is rounded, and lies between low and high, and the real time lies between
+// called and returned. Above, A's offset is at most 50.0 - 1.0 = 49.0 s, and B's is at least 51.5 - 2.2 = 49.3 s.
+type offsetMeter struct {
 	origin lease.Instant // keeps the numbers small
 	drift  float64       // how much faster than real time the clock may run
 }
 
-func (m leadMeter) minLead(r clockReading) time.Duration { return m.lead(r.low, r.returned) }
-func (m leadMeter) maxLead(r clockReading) time.Duration { return m.lead(r.high, r.called) }
+func (m offsetMeter) minOffset(r clockReading) time.Duration { return m.offset(r.low, r.returned) }
+func (m offsetMeter) maxOffset(r clockReading) time.Duration { return m.offset(r.high, r.called) }
 
-func (m leadMeter) lead(clusterTime lease.Instant, realTime time.Duration) time.Duration {
+func (m offsetMeter) offset(clusterTime lease.Instant, realTime time.Duration) time.Duration {
 	return clusterTime.Sub(m.origin) - time.Duration(float64(realTime)*(1+m.drift))
 }
 
-// rateSweep compares each of seconds with those of firsts that precede it.
+// rateSweep checks the intervals to each reading in ends from all the starts that precede it.
 type rateSweep struct {
-	firsts, seconds []clockReading // each sorted by the time that precedes uses
-	precedes        func(first, second clockReading) bool
+	starts, ends []clockReading // each sorted by the time that precedes uses
+	precedes     func(start, end clockReading) bool
 }
 
-// run needs only one pass, because it is enough to compare with the smallest lead so far, the baseline.
+// run reports the ends whose offset has grown. It compares each only with the baseline: the preceding start with the
+// smallest offset, which shows the most growth.
 func (s rateSweep) run(drift float64, result *checkResult) {
-	pending := s.firsts
+	pending := s.starts
 	baseline := pending[0]
-	meter := leadMeter{origin: baseline.low, drift: drift}
-	for _, reading := range s.seconds {
+	meter := offsetMeter{origin: baseline.low, drift: drift}
+	for _, reading := range s.ends {
 		for len(pending) > 0 && s.precedes(pending[0], reading) {
-			if meter.maxLead(pending[0]) < meter.maxLead(baseline) {
+			if meter.maxOffset(pending[0]) < meter.maxOffset(baseline) {
 				baseline = pending[0]
 			}
 			pending = pending[1:]
@@ -80,7 +87,7 @@ func (s rateSweep) run(drift float64, result *checkResult) {
 			continue
 		}
 
-		if excess := meter.minLead(reading) - meter.maxLead(baseline); excess > roundingError {
+		if excess := meter.minOffset(reading) - meter.maxOffset(baseline); excess > roundingError {
 			text := fmt.Sprintf("cluster clock advanced %v in at most %v of real time, %v too far: %s; and %s",
 				brief(reading.low.Sub(baseline.high)), brief(reading.returned-baseline.called), brief(excess),
 				baseline.describe(), reading.describe())

@@ -62,7 +62,13 @@ func (c finalRecordChecker) checkRemainingKeys(seg *segment) {
 		if slices.ContainsFunc(c.watched[key], func(seen lease.Record) bool { return matchesEvent(r, seen) }) {
 			continue
 		}
-		late := lateChange{subject: c.subject, after: seg, runEnd: c.progress.runEnd, from: recordOf(last[key]), to: r}
+		late := lateChange{
+			subject: c.subject,
+			watched: seg,
+			runEnd:  c.progress.runEnd,
+			from:    recordOf(last[key]),
+			to:      r,
+		}
 		if late.isPossible() {
 			continue
 		}

@@ -8,16 +8,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// lateChange is a supposed change of a key after a watcher has stopped. A request can still be in flight then: one that
-// timed out, or one from a holder.
+// lateChange is a possible explanation for a final record that matches none of a watcher's events: the key has changed
+// after the watcher stopped. A request can still be in flight then, if it has timed out or comes from a holder.
 type lateChange struct {
 	subject *subject
-	after   *segment      // what the watcher received
+	watched *segment      // what the watcher received
 	runEnd  time.Duration // in harness time
 	from    lease.Record  // the last record that the watcher saw
 	to      lease.Record  // the final record; empty if the key has none
 }
 
+// isPossible reports whether such a request can have turned c.from into c.to.
 func (c lateChange) isPossible() bool {
 	if c.to.Key == "" { // only a retirement deletes a record
 		return slices.ContainsFunc(c.subject.grants[c.from.Key].retirements.requests, indeterminate)
@@ -26,17 +27,17 @@ func (c lateChange) isPossible() bool {
 	return validRecord && c.mayBeRequested()
 }
 
-// validExpiry reports whether the new expiry is at most one TTL after a time that was not watched. If the watcher stops
-// at cluster time 50 s, the run lasts 2 s longer, and the TTL is 3 s, the expiry is between 50 s and 55 s.
+// validExpiry reports whether the new expiry can have been set after the watcher stopped. If the watcher stops at
+// cluster time 50 s, the run lasts 2 s longer, and the TTL is 3 s, the expiry must be between 50 s and 55 s.
 func (c lateChange) validExpiry() bool {
-	stoppedAt := c.after.endClock
+	stoppedAt := c.watched.endClock
 	limit := stoppedAt.Add(c.unwatchedTime() + c.longestTTL())
 	return c.to.LeaseUntil.Millis() >= stoppedAt.Millis() && c.to.LeaseUntil < limit
 }
 
 // unwatchedTime returns how long the run lasted after the watcher's last event.
 func (c lateChange) unwatchedTime() time.Duration {
-	events := c.after.events
+	events := c.watched.events
 	if len(events) == 0 {
 		return c.runEnd
 	}
@@ -45,7 +46,7 @@ func (c lateChange) unwatchedTime() time.Duration {
 
 func (c lateChange) longestTTL() time.Duration {
 	var longest time.Duration
-	for _, w := range c.after.events {
+	for _, w := range c.watched.events {
 		if w.Key == c.to.Key {
 			longest = max(longest, w.LeaseUntil.Sub(w.At))
 		}
@@ -61,7 +62,8 @@ func (c lateChange) validGrant() bool {
 	return c.to.Epoch > c.from.Epoch && c.to.LeaseUntil != c.from.LeaseUntil
 }
 
-// validFloor reports whether the floor is unchanged, or was raised to an epoch that the key has had since.
+// validFloor checks the "floor", the epoch up to which the key's data was declared erased. An owner can raise it only
+// to its own epoch, so a new floor must lie between the epochs of the two records.
 func (c lateChange) validFloor() bool {
 	floor := c.to.ForgottenAtEpoch
 	return floor == c.from.ForgottenAtEpoch || (floor >= c.from.Epoch && floor <= c.to.Epoch)

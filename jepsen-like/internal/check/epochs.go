@@ -89,7 +89,8 @@ func (e epochChecker) checkRequests(ops []history.Op) {
 // checkOrder checks that epochs never decrease, and that a retired one never returns. It compares each response
 // with those that returned before its call.
 func (e epochChecker) checkOrder(ops []history.Op) {
-	var shown, retired highWater
+	var shown highWater   // among all responses
+	var retired highWater // among acknowledged retirements
 	onReturn := func(op history.Op) {
 		if hasFreshRecord(op) {
 			shown.raise(op)
@@ -130,7 +131,7 @@ func (e epochChecker) checkNotRetired(op history.Op, retired highWater) {
 func (e epochChecker) checkNotDecreased(op history.Op, shown highWater) {
 	epoch := op.Record.Epoch
 	if epoch == noRecord && e.grants.retirements.possibleIn(epochsFrom(shown.epoch), op.Return) {
-		return
+		return // a retirement may have deleted the record since it was shown
 	}
 	if epoch < shown.epoch {
 		text := fmt.Sprintf("epoch decreased from %d to %d: %s; then %s",
@@ -164,11 +165,13 @@ func (e epochChecker) findGaps(ops []history.Op) {
 
 // unobservedEpochs returns the epochs that the key must have had between two observed ones: normally, all of them.
 //
-// But a key without a record can start just above an epoch at which any key was retired. If that happened at 7, and
-// this key is first seen at 9, it need only have had 8.
+// The exception is a key that had no record, because it was new or retired. Once the cluster has retired any key at
+// epoch 7, such keys start at 8. If this key is then seen at 9, only 8 is unobserved, not 1 to 8.
 func (e epochChecker) unobservedEpochs(previous, next uint64) epochRange {
 	between := epochRange{from: previous + 1, until: next}
-	if previous == noRecord || e.grants.retirements.possibleIn(epochRange{previous, next}, endOfTime) {
+	mayHaveLackedRecord := previous == noRecord ||
+		e.grants.retirements.possibleIn(epochRange{from: previous, until: next}, endOfTime)
+	if mayHaveLackedRecord {
 		between.from = max(between.from, e.subject.bases.highestStartUpTo(next))
 	}
 	return between

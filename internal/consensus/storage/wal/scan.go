@@ -12,9 +12,10 @@ import "fmt"
 //	7a 7b | 8a 0  8c 0     a "torn" record: a crash interrupted its write
 //	7a 7b | 8a 0  8c 9a    corruption: record 8 must have been complete before 9 was written
 //
-// A torn record is harmless only at the very end of the log, and only beyond the marker, which is a file that names a
-// record known to be durable. The scan continues after corruption, and still passes the intact records that follow to
-// s.visit().
+// A torn record is harmless only at the very end of the log. Even there, it is corruption if it was once durable: the
+// "marker" is a file that says up to which record the log is known to have been durable.
+//
+// The scan continues after corruption, and still passes the intact records that follow to s.visit().
 type scan struct {
 	result *ScannedLog // what was found so far
 	visit  Visit
@@ -77,9 +78,9 @@ func (s *scan) readSegment(index int, c *content) error {
 // tornRecordAt returns the torn record at that position, or nil. A crash can tear only one record: the one that
 // directly follows the last complete one.
 func (s *scan) tornRecordAt(c *content, at blockPosition) *extent {
-	followsRecord := s.result.torn == nil && !s.inGap
+	followsCompleteRecord := s.result.torn == nil && !s.inGap
 	parts, torn := c.tornAt(at.block, s.result.lastRecord.number+1)
-	if !torn || !followsRecord {
+	if !torn || !followsCompleteRecord {
 		return nil
 	}
 	return &extent{at, parts}
@@ -114,10 +115,11 @@ func (r completeRecord) id() recordID {
 	return recordID{r.number, sumRecord(r.previousSum, r.number, r.payload)}
 }
 
-// addRecord checks r. It accepts it even after corruption, as long as the numbers of the records ascend.
+// addRecord reports corruption unless r continues the log. Either way, it accepts r if its number is above that of the
+// last accepted record.
 func (s *scan) addRecord(r completeRecord) error {
 	expected := s.result.lastRecord.number + 1
-	if torn := s.result.torn; torn != nil { // it was complete once, since r follows it
+	if torn := s.result.torn; torn != nil { // r follows it, so it was damaged, not torn by a crash
 		s.corruptBlock(torn.at, fmt.Sprintf("record %d is incomplete, but record %d follows it", expected, r.number))
 		s.result.torn = nil
 	}
@@ -169,10 +171,11 @@ func (s *scan) isNext(at blockPosition, record uint64) bool {
 func (s *scan) finish() {
 	last, marked := s.result.lastRecord.number, s.result.marker.newest.number
 	switch {
-	case s.result.Corruption != nil && s.result.markerFile == nil: // no marker says where the log should end
+	case s.result.Corruption != nil && s.result.markerFile == nil:
+		// The marker is missing, so the end cannot be checked. The corruption is already reported.
 	case !s.hasRecords():
 		s.corrupt(segmentName(1), wholeFile, "log has no records")
-	case last < marked:
+	case last < marked: // durable records were lost
 		at := s.result.lastExtent.end()
 		if s.result.torn != nil {
 			at = s.result.torn.at
