@@ -5,6 +5,7 @@ import "github.com/hashicorp/raft"
 // rewriteRequest applies the workarounds for incoming requests and returns the request to pass to
 // raft.
 func (n *Node) rewriteRequest(request any) any {
+	n.noteLeaderContact(request)
 	if r, ok := request.(*raft.AppendEntriesRequest); ok && !isHeartbeat(r) {
 		return n.rewriteAppend(*r)
 	}

@@ -3,6 +3,7 @@ package raftcompat
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -27,6 +28,31 @@ func (n *Node) endCandidacy() {
 		if n.State() == raft.Candidate {
 			n.filter.follow(term)
 		}
+	}
+}
+
+// LeaderWithID returns the leader that this node knows, or empty strings.
+//
+// A node that has lost its campaign learns of the winner, but remains a candidate for a while. raft forgets a silent
+// leader only as a follower, so if that node is partitioned meanwhile, raft names the winner forever (RW39).
+func (n *Node) LeaderWithID() (raft.ServerAddress, raft.ServerID) {
+	if n.State() == raft.Candidate && n.leaderIsSilent() {
+		return "", ""
+	}
+	return n.Raft.LeaderWithID()
+}
+
+func (n *Node) leaderIsSilent() bool {
+	contact := n.leaderContact.Load()
+	return contact == nil || time.Since(*contact) >= n.cfg.Raft.HeartbeatTimeout
+}
+
+// noteLeaderContact records the time of a request from a leader. raft's own LastContact would not do, because raft
+// updates it only after it has notified its observers of a new leader.
+func (n *Node) noteLeaderContact(request any) {
+	if _, ok := request.(*raft.AppendEntriesRequest); ok { // which includes heartbeats
+		now := time.Now()
+		n.leaderContact.Store(&now)
 	}
 }
 

@@ -77,6 +77,8 @@ type Node struct {
 	started chan struct{}
 	// delivered is the index of the last entry that raft has passed to the state machine.
 	delivered atomic.Uint64
+	// leaderContact is when a leader's request last arrived, or nil if none has.
+	leaderContact atomic.Pointer[time.Time]
 }
 
 // New starts raft. To stop it, cancel ctx, wait for pending futures, and call Close, which closes the

@@ -5,8 +5,10 @@ import (
 	"io"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
@@ -49,6 +51,26 @@ func TestCandidateCampaignsAgain(t *testing.T) {
 				t.Fatalf("attempt %d: %v in term %d, want a candidate in a new term", attempt, n.State(), n.CurrentTerm())
 			}
 		}
+	})
+}
+
+func TestDefeatedCandidateForgetsASilentLeader(t *testing.T) {
+	withNode(t, func(t *testing.T, n *Node) {
+		n.Campaign(0, func() bool { return true })
+		synctest.Wait()
+
+		// Node b wins the same term, sends one heartbeat, and is then partitioned away.
+		heartbeat := &raft.AppendEntriesRequest{RPCHeader: localHeader(), Term: n.CurrentTerm()}
+		heartbeat.ID = []byte("b")
+		heartbeat.Addr = []byte("b")
+		n.filter.forward(raft.RPC{Command: heartbeat, RespChan: make(chan raft.RPCResponse, 1)})
+		synctest.Wait()
+		_, leader := n.LeaderWithID()
+		require.EqualValues(t, "b", leader)
+
+		time.Sleep(10 * n.cfg.Raft.ElectionTimeout) // of simulated time
+		_, leader = n.LeaderWithID()
+		require.Empty(t, leader)
 	})
 }
 
