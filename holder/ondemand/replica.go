@@ -21,7 +21,7 @@ var (
 	// tenant. It is not logged, and does not count against this replica when keys are placed.
 	ErrRefused = errors.New("the key is refused")
 	// ErrStopping is the cause of [Route.Context], and of the context of [Config.Work], when the key moves or stops.
-	ErrStopping = errors.New("the replica is giving up the key")
+	ErrStopping = errors.New("the replica is giving up the key, or shutting down")
 )
 
 const (
