@@ -28,14 +28,14 @@ func (c *runConfig) plan() error {
 		return usagef("this platform cannot pause processes: select other faults with --faults")
 	}
 
-	byNode := c.sortByNode(kinds)
-	c.node = c.chooseNode(byNode)
+	byBinary := c.splitByBinary(kinds)
+	c.node = c.chooseNode(byBinary)
 	if c.node != chaosNode {
-		if len(byNode.required) > 0 {
-			return usagef("faults %v require chaosnode: omit --node or use --node chaosnode", byNode.required)
+		if len(byBinary.required) > 0 {
+			return usagef("faults %v require chaosnode: omit --node or use --node chaosnode", byBinary.required)
 		}
-		kinds = byNode.anyNode
-		c.omitted = byNode.optional
+		kinds = byBinary.anyBinary
+		c.omitted = byBinary.optional
 	}
 	c.schedule = nemesis.Plan(nemesis.Options{
 		Seed:      c.seed,
@@ -51,8 +51,12 @@ func (c *runConfig) plan() error {
 // hasFaultWord reports whether --faults contains word.
 func (c *runConfig) hasFaultWord(word string) bool { return slices.Contains(c.faults, word) }
 
-// isIrrelevant reports whether a fault only came with a group or "all", and has no target in this run. A fault that the
-// user clearly wants is never irrelevant: if it has no target, [settings.resolve] reports that as an error.
+// isIrrelevant reports whether to drop a fault silently, because this run has nothing to inject it into. For example,
+// the group "owner" needs an application, which is a user's service or workload command. Without one:
+//
+//	--faults all         drops the faults of that group
+//	--faults owner       keeps kill-owner, so that [settings.resolve] reports the mistake
+//	--faults kill-owner  does the same: a fault that is selected by name is never dropped
 func (c *runConfig) isIrrelevant(kind nemesis.Kind) bool {
 	if c.hasFaultWord(string(kind)) {
 		return false
@@ -60,7 +64,6 @@ func (c *runConfig) isIrrelevant(kind nemesis.Kind) bool {
 	lacksStore := !c.store.Allows(kind)
 	lacksService := needsService(kind) && !c.hasService()
 	lacksApplication := nemesis.GroupOf(kind) == nemesis.Owner && !c.hasApplication()
-	// The whole group "owner" needs an application, so selecting it without one is a mistake, except through "all".
 	return lacksStore || lacksService || (lacksApplication && c.hasFaultWord("all"))
 }
 
@@ -82,41 +85,41 @@ func needsChaosnode(kind nemesis.Kind) bool {
 	return effect == nemesis.Clock || effect == nemesis.Disk || kind == nemesis.KillSnapshot
 }
 
-// faultsByNode sorts faults by the node binary that they need.
-type faultsByNode struct {
-	anyNode []nemesis.Kind
+// faultsByBinary splits faults by the node binary that they need.
+type faultsByBinary struct {
+	anyBinary []nemesis.Kind
 	// These need chaosnode. With leasenode, a required fault is an error, and an optional one is omitted.
 	required, optional []nemesis.Kind
 }
 
-func (c *runConfig) sortByNode(kinds []nemesis.Kind) faultsByNode {
-	var sorted faultsByNode
+func (c *runConfig) splitByBinary(kinds []nemesis.Kind) faultsByBinary {
+	var split faultsByBinary
 	for _, kind := range kinds {
 		switch {
 		case !needsChaosnode(kind):
-			sorted.anyNode = append(sorted.anyNode, kind)
+			split.anyBinary = append(split.anyBinary, kind)
 		case c.isRequired(kind):
-			sorted.required = append(sorted.required, kind)
+			split.required = append(split.required, kind)
 		default:
-			sorted.optional = append(sorted.optional, kind)
+			split.optional = append(split.optional, kind)
 		}
 	}
-	return sorted
+	return split
 }
 
-// isRequired reports whether --faults names a fault or its group. Like "all", the group "process" does not count,
-// because most of its faults work with leasenode.
+// isRequired reports whether the user has asked for a fault, by its name or its group's. The group "process" is an
+// exception: most of its faults work with leasenode, so selecting that group does not require chaosnode.
 func (c *runConfig) isRequired(kind nemesis.Kind) bool {
 	group := nemesis.GroupOf(kind)
 	return c.hasFaultWord(string(kind)) || (group != nemesis.Process && c.hasFaultWord(string(group)))
 }
 
 // chooseNode returns the node binary: that of --node, or else leasenode if it is sufficient.
-func (c *runConfig) chooseNode(byNode faultsByNode) string {
+func (c *runConfig) chooseNode(byBinary faultsByBinary) string {
 	switch {
 	case c.node != "":
 		return c.node
-	case len(byNode.required) > 0, c.broken != "":
+	case len(byBinary.required) > 0, c.broken != "":
 		return chaosNode
 	default:
 		return realNode

@@ -28,12 +28,12 @@ type checkRun struct {
 	err      error    // the first failure
 	cleanups []func() // cancel open waits and watches
 
-	definiteFailure bool // there is a failure that no resent request can explain
-	timingSensitive bool // a late or duplicate request may have disturbed any step
+	definiteFailure bool // a failure came from failf, rather than retryableFailf
+	timingSensitive bool // a late or duplicate request may have disturbed any step; overrides definiteFailure
 }
 
-// shouldRepeat reports whether the run has failed in a way that even a correct store can. That takes a network
-// client, which resends slow requests.
+// shouldRepeat reports whether the run has failed, but the store may be correct all the same. A network client
+// (Subject.Retries) resends slow requests, and a late or duplicate request can change what a check sees.
 func (t *checkRun) shouldRepeat() bool {
 	if t.err == nil || !t.subject.Retries {
 		return false
@@ -84,7 +84,7 @@ type renewal struct {
 	at    int64 // cluster clock in milliseconds
 }
 
-// noteRenewals marks the run if the renewals from a history or a watch include a duplicate.
+// noteRenewals calls mayRenewTwice if the renewals from a history or a watch include a duplicate.
 func (t *checkRun) noteRenewals(reported []renewal) {
 	seen := map[renewal]bool{}
 	for _, r := range reported {

@@ -9,8 +9,10 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// exclusion checks that no two holders believed at the same time that they owned a key. It finds local views
-// that overlap, and differ in their holder or epoch. One view may begin at the instant at which another ends.
+// exclusion checks that no two holders believed at the same time that they owned a key.
+//
+// A local view is a period in which a holder considered its lease valid. Two views of a key must not overlap, unless
+// they have the same holder and epoch. One view may begin at the instant at which another ends.
 func exclusion(s *subject, result *checkResult) {
 	byKey := map[string][]history.LocalView{}
 	for _, view := range s.run.LocalViews {
@@ -23,10 +25,9 @@ func exclusion(s *subject, result *checkResult) {
 		slices.SortStableFunc(views, func(a, b history.LocalView) int { return cmp.Compare(a.From, b.From) })
 		s.findOverlaps(views, result)
 
-		// Only a change of holder could have shown a violation, so that is the evidence. views[i] precedes
-		// next.
-		for i, next := range views[1:] {
-			if next.Holder != views[i].Holder {
+		// Examined counts the chances of finding a violation, which here are the changes of holder.
+		for i := 1; i < len(views); i++ {
+			if views[i].Holder != views[i-1].Holder {
 				result.Examined++
 			}
 		}
@@ -45,7 +46,7 @@ func (c heldGrant) compare(other heldGrant) int {
 }
 
 // findOverlaps reports each pair of grants whose views overlap, once. views must be those of one key, sorted by
-// their start. Each is compared with the earlier views that have not ended by then.
+// their start. Each is compared with the earlier views that have not ended when it starts.
 func (s *subject) findOverlaps(views []history.LocalView, result *checkResult) {
 	lastEnding := map[heldGrant]history.LocalView{} // of each grant's views so far, the one that ends last
 	reported := map[[2]heldGrant]bool{}

@@ -51,7 +51,7 @@ func fencing(s *subject, result *checkResult) {
 				continue
 			}
 			if highest.Token > 0 && w.Token > highest.Token {
-				result.Examined++ // only a change of token is evidence
+				result.Examined++ // count the changes of token, since only those put fencing to the test
 			}
 			highest = w
 		}
@@ -62,12 +62,13 @@ func fencing(s *subject, result *checkResult) {
 // checkSequence checks that a key's sorted writes are numbered consecutively from 1, and that only stale tokens
 // were rejected.
 //
-// A gap in the numbers means that a write was not reported, which makes the check inconclusive. For a user's
-// program, gaps are normal, because a fault may kill it between a write and its report.
+// A gap in the numbers means that a write was not reported. With the built-in holders, a gap makes the check
+// inconclusive. With a user's program (options.Application), gaps are normal, because a fault may kill the program
+// between a write and its report.
 func (s *subject) checkSequence(key string, writes []history.Write, result *checkResult) {
-	last := map[string]history.Write{} // of each holder
-	var highest uint64
-	missing := 0
+	lastByHolder := map[string]history.Write{}
+	var highestToken uint64
+	missing := 0 // sequence numbers skipped so far
 	for i, w := range writes {
 		report := func(format string, args ...any) {
 			write := fmt.Sprintf("write %d by %q with token %d ", w.Seq, w.Holder, w.Token)
@@ -81,15 +82,15 @@ func (s *subject) checkSequence(key string, writes []history.Write, result *chec
 			report("has a duplicate or missing sequence number")
 		}
 		missing += max(0, w.Seq-before.Seq-1)
-		if previousOfHolder := last[w.Holder]; w.At < previousOfHolder.At || w.At < 0 {
+		if previousOfHolder := lastByHolder[w.Holder]; w.At < previousOfHolder.At || w.At < 0 {
 			report("has an earlier time than write %d", previousOfHolder.Seq)
 		}
 		// After a gap, the higher token that justifies a rejection may be in a missing write.
-		if !w.Accepted && missing == 0 && w.Token >= highest {
+		if !w.Accepted && missing == 0 && w.Token >= highestToken {
 			report("was rejected, but no higher token preceded it")
 		}
-		last[w.Holder] = w
-		highest = max(highest, w.Token)
+		lastByHolder[w.Holder] = w
+		highestToken = max(highestToken, w.Token)
 	}
 	if missing > 0 && !s.options.Application {
 		result.inconclusive("%d writes for key %q were not reported", missing, key)

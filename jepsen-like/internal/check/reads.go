@@ -32,7 +32,7 @@ func freshReads(s *subject, result *checkResult) {
 // A field is the zero Op, with ID and epoch 0, if there is no such change.
 type acknowledgedState struct {
 	grant     history.Op // has the highest epoch
-	floor     history.Op // has the highest forgotten floor
+	floor     history.Op // has the highest floor, the epoch up to which the key's data counts as erased
 	extension history.Op // has the latest expiry of the highest epoch
 	release   history.Op // released the highest epoch
 	retired   history.Op // is the last retirement
@@ -74,29 +74,32 @@ func (acked *acknowledgedState) addOp(op history.Op) {
 func (acked *acknowledgedState) missedBy(read history.Op, g *grants) (what string, change history.Op) {
 	r := read.Record
 
-	// A retirement deletes the record, so a read after it rightly lacks the earlier changes. Suppose that floor 3 and
-	// then epoch 5 were acknowledged, and the read finds no record. A retirement at epoch 5 or later (sinceGrant)
-	// excuses that. If it finds epoch 5 without the floor, a RetireWithFloor between epochs 3 and 5 (sinceFloor) does.
+	// A retirement deletes the record, so a later read rightly lacks the earlier changes. Suppose that floor 3 and then
+	// epoch 5 were acknowledged:
+	//
+	//	the read finds           which is correct after
+	//	no record                any retirement at epoch 5 or later (sinceGrant)
+	//	epoch 5 without a floor  a RetireWithFloor at epoch 3 or 4 (sinceFloor)
 	sinceGrant := epochsBetween(acked.grant.Record.Epoch, r)
-	sinceFloor := epochRange{acked.floor.Record.ForgottenAtEpoch, sinceGrant.until}
+	sinceFloor := epochRange{from: acked.floor.Record.ForgottenAtEpoch, until: sinceGrant.until}
 	floorDecreased := r.ForgottenAtEpoch < acked.floor.Record.ForgottenAtEpoch
 	switch {
 	case r.Epoch > 0 && r.Epoch <= acked.retired.Record.Epoch:
 		return "a retirement", acked.retired
 	case g.retirements.possibleIn(sinceGrant, read.Return):
-		return "", change
+		return "", history.Op{}
 	case r.Epoch < acked.grant.Record.Epoch:
 		return "a grant", acked.grant
 	case floorDecreased && !g.retirements.mayDiscardFloor(sinceFloor, read.Return):
 		return "a floor", acked.floor
 	case r.Epoch != acked.grant.Record.Epoch: // a newer grant has replaced the lease
-		return "", change
+		return "", history.Op{}
 	case acked.release.ID != 0 && read.Remaining > 0:
 		return "a release", acked.release
 	case !anyCalledBeforeReturn(g.releases[r.Epoch], read) && r.LeaseUntil < acked.extension.Record.LeaseUntil:
 		// Only a release can make the expiry earlier, and none was requested.
 		return "a renewal", acked.extension
 	default:
-		return "", change
+		return "", history.Op{}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
@@ -24,12 +25,13 @@ func reportFindings(run history.Run, found []finding, result *checkResult) {
 	for len(found) > 0 {
 		// Take the earliest finding and all that belong with it. The others remain for the next iteration.
 		first := found[0]
-		fault := faultBefore(run, found[0].read.Return)
+		fault := faultBefore(run, first.read.Return)
+		followsSameFault := func(f finding) bool { return faultBefore(run, f.read.Return).From == fault.From }
 		v := Violation{Key: first.read.Key, From: first.witness.Call}
 		var values []string
 		var others []finding
 		for _, f := range found {
-			if f.read.Key == v.Key && faultBefore(run, f.read.Return).From == fault.From {
+			if f.read.Key == v.Key && followsSameFault(f) {
 				values = append(values, fmt.Sprintf(history.ValueFormat, f.value))
 				v.Until = f.read.Return
 			} else {
@@ -43,27 +45,28 @@ func reportFindings(run history.Run, found []finding, result *checkResult) {
 			when = strings.TrimSpace("after " + fault.Kind + " " + strings.Join(fault.Targets, ", "))
 		}
 
-		// Name the key's owners since the fault or the witness. If they are unknown, name the replicas that
-		// were called.
+		// Name the key's owners since the fault began or the witness was sent, whichever was earlier. If the owners are
+		// unknown, name the replicas that were called.
 		who := fmt.Sprintf("requests through %s, then %s", first.witness.Replica, first.read.Replica)
-		if owners := ownersOf(run, Violation{Key: v.Key, From: min(v.From, fault.From), Until: v.Until}); len(owners) > 0 {
+		if owners := ownersOf(run, v.Key, min(v.From, fault.From), v.Until); len(owners) > 0 {
 			who = "owned by " + strings.Join(owners, ", then ")
 		}
-		v.Text = fmt.Sprintf(string(first.anomaly)+" (%s) %s; %s", countWrites(len(values)), firstFew(values), when, who)
+		what := fmt.Sprintf(string(first.anomaly), countWrites(len(values))) // an anomaly is a format, like "lost %s"
+		v.Text = fmt.Sprintf("%s (%s) %s; %s", what, firstFew(values), when, who)
 		result.violation(v)
 	}
 }
 
-// ownersOf returns the owners of a violation's key during its interval, as watchers saw them.
-func ownersOf(run history.Run, v Violation) []string {
-	leaseKey := run.Leases()[v.Key] // the lease that protects the service's key
-	names := map[uint64]string{}    // the owner of each epoch
-	var first uint64                // the epoch at the start of the interval
+// ownersOf returns the owners of a service's key during an interval, as watchers saw them.
+func ownersOf(run history.Run, key string, from, until time.Duration) []string {
+	leaseKey := run.Leases()[key] // the lease that protects the service's key
+	names := map[uint64]string{}  // the owner of each epoch
+	var first uint64              // the epoch at the start of the interval
 	for _, w := range run.Watched {
 		showsGrant := w.Event == lease.Acquired.String() || w.Mark == history.WatchListed
-		if w.Key == leaseKey && w.When <= v.Until && showsGrant {
+		if w.Key == leaseKey && w.When <= until && showsGrant {
 			names[w.Epoch] = w.Owner
-			if w.When <= v.From {
+			if w.When <= from {
 				first = max(first, w.Epoch)
 			}
 		}

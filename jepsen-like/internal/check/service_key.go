@@ -47,30 +47,39 @@ func (k serviceKey) wasReadAtEnd(run history.Run) bool {
 		return false
 	}
 	lastRead := k.reads[len(k.reads)-1]
-	followsLastFault := faultBefore(run, lastRead.Call).From == faultBefore(run, endOfTime).From
+	lastFault := faultBefore(run, endOfTime)
+	faultBeforeRead := faultBefore(run, lastRead.Call)
+	followsLastFault := faultBeforeRead.From == lastFault.From
 	isLaterWrite := func(r history.Request) bool { return isAppend(r) && r.Return >= lastRead.Call }
 	return followsLastFault && !slices.ContainsFunc(k.succeeded, isLaterWrite)
 }
 
-// missingValues finds the values that a read lacks, although they were acknowledged or read before its call.
+// missingValues finds the values that a read lacks, although they were acknowledged or read before its call. For
+// example, after the appends of 1 and 2 were acknowledged, three reads in a row return:
+//
+//	[1 2]  correct
+//	[]     1 and 2 are absent
+//	[1]    1 is back, so the previous read was stale; 2 never comes back, so it is lost
 func (k serviceKey) missingValues() []finding {
-	witnesses := map[int]*history.Request{} // the latest request that proves a value to exist
+	witnesses := map[int]*history.Request{} // by value: the latest request that proves that it exists
 	absent := absences{first: map[int]finding{}, ongoing: map[int]finding{}}
-	pending := k.succeeded
+	notYetReturned := k.succeeded
 	for _, read := range k.reads {
-		for len(pending) > 0 && pending[0].Return < read.Call {
-			for _, value := range provenValues(pending[0]) {
-				witnesses[value] = &pending[0]
+		// Each request that returned before this read began is a witness for its values.
+		for len(notYetReturned) > 0 && notYetReturned[0].Return < read.Call {
+			for _, value := range provenValues(notYetReturned[0]) {
+				witnesses[value] = &notYetReturned[0]
 			}
-			pending = pending[1:]
+			notYetReturned = notYetReturned[1:]
 		}
 
-		has := occurrences(read)
+		// The read must contain every value that has a witness.
+		timesRead := occurrences(read)
 		for value, witness := range witnesses {
-			if has[value] > 0 {
+			if timesRead[value] > 0 {
 				absent.end(value)
-			} else if k.appends[value].Key == read.Key { // extraValues reports the others
-				absent.add(finding{staleValue, value, read, *witness})
+			} else if k.appends[value].Key == read.Key { // extraValues reports the values of other keys
+				absent.add(finding{anomaly: staleValue, value: value, read: read, witness: *witness})
 			}
 		}
 	}
@@ -80,15 +89,15 @@ func (k serviceKey) missingValues() []finding {
 // provenValues returns the values that a successful request has read or appended.
 func provenValues(r history.Request) []int {
 	if isAppend(r) {
-		return append([]int{r.Value}, r.Values...)
+		return append([]int{r.Value}, r.Values...) // Values is empty in the appends that the harness records
 	}
 	return r.Values
 }
 
-// absences tracks, by value, the reads that lack it.
+// absences tracks, for each value, the reads that wrongly lack it.
 type absences struct {
-	first   map[int]finding // the first read that ever lacked it
-	ongoing map[int]finding // the read since which it has not come back
+	first   map[int]finding // the first read that ever lacked the value
+	ongoing map[int]finding // the first read of the current absence; deleted when the value comes back
 }
 
 func (a absences) add(f finding) {
@@ -107,8 +116,8 @@ func (a absences) end(value int) { delete(a.ongoing, value) }
 func (a absences) findings(appends map[int]history.Request) []finding {
 	var all []finding
 	for value, first := range a.first {
-		if last, stillAbsent := a.ongoing[value]; stillAbsent && appends[value].Outcome == history.OK {
-			all = append(all, finding{lostValue, value, last.read, last.witness})
+		if since, stillAbsent := a.ongoing[value]; stillAbsent && appends[value].Outcome == history.OK {
+			all = append(all, finding{anomaly: lostValue, value: value, read: since.read, witness: since.witness})
 		} else {
 			all = append(all, first)
 		}
@@ -122,16 +131,16 @@ func (k serviceKey) extraValues() []finding {
 	// Go backward, so that the finding of the earliest read overwrites the others.
 	for _, read := range slices.Backward(k.reads) {
 		for value, n := range occurrences(read) {
-			w, sent := k.appends[value]
+			write, sent := k.appends[value]
 			switch {
-			case !sent || w.Call > read.Return:
-				first[value] = finding{unsentValue, value, read, read}
-			case w.Key != read.Key:
-				first[value] = finding{foreignValue, value, read, w}
-			case w.Outcome == history.Unavailable:
-				first[value] = finding{rejectedValue, value, read, w}
+			case !sent || write.Call > read.Return:
+				first[value] = finding{anomaly: unsentValue, value: value, read: read, witness: read}
+			case write.Key != read.Key:
+				first[value] = finding{anomaly: foreignValue, value: value, read: read, witness: write}
+			case write.Outcome == history.Unavailable: // the append was certainly not executed
+				first[value] = finding{anomaly: rejectedValue, value: value, read: read, witness: write}
 			case n > 1:
-				first[value] = finding{duplicateValue, value, read, w}
+				first[value] = finding{anomaly: duplicateValue, value: value, read: read, witness: write}
 			}
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// faultBefore returns the last fault that had started at a time, or a zero one.
+// faultBefore returns the last fault that had started by the given time, or the zero Fault if none had.
 func faultBefore(run history.Run, at time.Duration) (last history.Fault) {
 	for _, fault := range run.Faults {
 		if last.From <= fault.From && fault.From <= at {
@@ -40,19 +40,11 @@ func longestWaits(run history.Run) []Wait {
 	longest := map[string]Wait{}
 	byKey := requestsByKey(run)
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
-		requests := byKey[key]
-		// At its end, the run reads each key, and cancels the requests that are still open. Those would look
-		// like endless waits, so drop whatever returned after that last read.
-		for i, r := range slices.Backward(requests) {
-			if r.Outcome == history.OK && !isAppend(r) && r.Call >= faultBefore(run, endOfTime).From {
-				requests = requests[:i+1]
-				break
-			}
-		}
+		requests := upToFinalRead(run, byKey[key])
 
 		// A wait ends at the key's next success, so go backward in time.
 		waitEnd := requests[len(requests)-1].Return
-		served := false
+		served := false // this request or a later one succeeded
 		for _, r := range slices.Backward(requests) {
 			if r.Outcome == history.OK {
 				waitEnd, served = r.Return, true
@@ -69,6 +61,18 @@ func longestWaits(run history.Run) []Wait {
 		}
 	}
 	return slices.SortedFunc(maps.Values(longest), func(a, b Wait) int { return cmp.Compare(a.Fault, b.Fault) })
+}
+
+// upToFinalRead takes a key's requests in return order, and drops those after its final read. At its end, a run reads
+// each key, and cancels the requests that are still open. The canceled requests would look like endless waits.
+func upToFinalRead(run history.Run, requests []history.Request) []history.Request {
+	lastFault := faultBefore(run, endOfTime)
+	for i, r := range slices.Backward(requests) {
+		if r.Outcome == history.OK && !isAppend(r) && r.Call >= lastFault.From {
+			return requests[:i+1]
+		}
+	}
+	return requests
 }
 
 // longerThan orders waits by their length, except that an endless one is longer than any that ended.

@@ -13,7 +13,8 @@ import (
 // This file checks that a user's program stops writing once it has lost a lease. A takeover is the first use of
 // a later epoch of the key.
 
-// maxLateRounds is how many rounds (separate bursts) of writes a former owner may make after a takeover.
+// maxLateRounds is how many rounds of writes a former owner may make after a takeover. Even a correct program can have
+// a burst of writes in flight when it loses its lease, so the check counts rounds (separate bursts), not writes.
 const maxLateRounds = 5
 
 // takeover checks that an application stops working when it releases or loses a lease.
@@ -28,8 +29,11 @@ func takeover(s *subject, result *checkResult) {
 		k.findWritesAfterRelease(result)
 		for _, grant := range slices.SortedFunc(maps.Keys(k.firstUse), reportedGrant.compare) {
 			k.findContinuedWrites(grant, result)
-			if !released[grantID{k.key, grant.epoch}] && k.wasTested(grant, s.run) {
-				result.Examined++ // only a lost lease is evidence that the program stops
+			// A grant shows that the program stops only if the lease was lost, and the former owner then ran for long
+			// enough to have written more, which wasTested checks.
+			lost := !released[grantID{k.key, grant.epoch}]
+			if lost && k.wasTested(grant, s.run) {
+				result.Examined++
 			}
 		}
 	}
@@ -70,7 +74,8 @@ func keyUses(run history.Run) []keyUse {
 	return uses
 }
 
-// takeoverTimes says when a later epoch than a grant's was first used. What never happened is at endOfTime.
+// takeoverTimes says when a grant was taken over, which is when a later epoch was first used. A field is endOfTime if
+// there was no such takeover.
 type takeoverTimes struct {
 	bySelf  time.Duration // by the same holder, which has acquired the key again
 	byOther time.Duration
@@ -141,9 +146,11 @@ type lateWrites struct {
 
 // lateWritesOf counts the writes with grant's epoch after it was taken over.
 //
-// A slow resource can spread writes in flight over a long time. So a new round counts only if the new owner has
-// written since the previous one. If o is a write of the old owner and N one of the new, "N o o o o N" is a
-// single round. "N o N o N o" is three, if they are far enough apart.
+// A slow resource can spread one burst over a long time. So the old owner starts a new round only if the new owner has
+// written since the previous round. With o for a write of the old owner, and N for one of the new owner:
+//
+//	N o o o o N  one round, however long it takes
+//	N o N o N o  three rounds, if the o's are at least [history.RoundInterval] apart
 func (k keyUse) lateWritesOf(grant reportedGrant, takenOver takeoverTimes) lateWrites {
 	var late lateWrites
 	newOwnerWrote := true // the takeover itself allows the first round
@@ -158,7 +165,8 @@ func (k keyUse) lateWritesOf(grant reportedGrant, takenOver takeoverTimes) lateW
 		late.count++
 		late.lastAt = w.At
 
-		// A holder that has acquired the key again, but still uses its old epoch, produces no N to wait for.
+		// The new owner may be the same holder, which has acquired the key again but wrongly goes on using its old
+		// epoch. No write has the new epoch then, so time alone separates the rounds.
 		reacquired := w.At > takenOver.bySelf
 		if (newOwnerWrote || reacquired) && late.rounds.canStart(w.At) {
 			late.rounds.start(w.At)

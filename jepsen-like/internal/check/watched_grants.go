@@ -27,21 +27,23 @@ type grantID struct {
 
 // watchedGrant summarizes the watch events of a grant.
 type watchedGrant struct {
-	// endSeenAt is the harness time at which a watcher first saw that the owner must have stopped, if any did.
+	// endSeenAt is the harness time at which a watcher first saw that the grant had ended, or 0 if none did.
 	endSeenAt time.Duration
-	// extendedAt is the cluster time of the last acquire or renewal that extended the lease. expiry is the
-	// latest that the lease ever had, even if a release ended it earlier.
-	extendedAt, expiry lease.Instant
+	// extendedAt is the cluster time of the last acquire or renewal that extended the lease.
+	extendedAt lease.Instant
+	// expiry is the latest expiry that the lease ever had, even if a release ended the lease earlier.
+	expiry lease.Instant
 	// fullyObserved is set if one watcher received all of the grant's events, and no session may still extend it.
 	fullyObserved bool
 }
 
-// extendBySession updates the expiry of a lease that is attached to a session. The argument renewal is the event
-// that attached it. A session extends its leases without events, so only the lease's next event shows how far it
-// got.
+// extendBySession updates the expiry of a lease that is attached to a session. It takes two consecutive events of the
+// lease: a renewal that left it attached, and the next one. A session extends its leases without events, so only
+// next.LeaseUntil shows how far the lease was extended.
 //
-// A release or an immediate eviction overwrites that expiry. To avoid a false violation, assume then that the
-// session was renewed just before. With a TTL of 3 s and a release at 50 s, the holder may have been promised 53 s.
+// If next is a release or an immediate eviction, it has overwritten LeaseUntil. To avoid a false violation, assume then
+// that the session was renewed at the last moment. With a TTL of 3 s and a release at 50 s, the holder may have been
+// promised 53 s.
 func (grant *watchedGrant) extendBySession(renewal, next history.Watched) {
 	expiry := next.LeaseUntil
 	evictedImmediately := next.Event == lease.Evicted.String() && expiry <= next.At
@@ -104,6 +106,7 @@ func (all grantSummaries) addSegment(seg *segment, lastStoredIndex uint64) {
 		all[id].addEvent(w)
 		events[id] = append(events[id], w)
 
+		// An acquire also proves that the key's previous grant has ended.
 		if previous := all[grantID{w.Key, w.Epoch - 1}]; previous != nil && isAcquireEvent(w) {
 			previous.markEnded(w)
 		}
@@ -115,7 +118,8 @@ func (all grantSummaries) addSegment(seg *segment, lastStoredIndex uint64) {
 	}
 }
 
-// showsLastExpiry reports whether events, which are the segment's events of one grant, omit no extension of its lease.
+// showsLastExpiry reports whether the segment shows every extension of one grant's lease. events are the segment's
+// events of that grant. lastStoredIndex is the log index at which the cluster's stored history ends.
 func (s *segment) showsLastExpiry(events []history.Watched, lastStoredIndex uint64) bool {
 	acquire := slices.IndexFunc(events, isAcquireEvent)
 	if acquire < 0 || !s.seesRenewals {

@@ -8,9 +8,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// checkListing verifies the listing with which s begins against other watchers. A [segment] is a listing and the events
-// after it. If s was listed at log index 50, and another segment runs from 20 to 80, then that one's events up to 50
-// must lead to the same records. Segments without renewal events are skipped: their expiries are outdated.
+// checkListing compares the listing with which s begins with what other watchers received. A [segment] is a listing of
+// all records, and the events after it.
+//
+// Suppose that s was listed at log index 50, and another segment runs from 20 to 80. Replaying the other segment up to
+// 50 must give the records that s has listed. Segments without renewal events are skipped, because replaying them gives
+// outdated expiries.
 func (s *segment) checkListing(others []*segment, result *checkResult) {
 	for _, other := range others {
 		coversListing := other.fromIndex <= s.fromIndex && s.fromIndex <= other.untilIndex
@@ -44,15 +47,16 @@ func (s *segment) checkListing(others []*segment, result *checkResult) {
 
 // matchesListed reports whether a listed record agrees with another watcher's entry.
 //
-// A session extends its leases without events, so a listing may show a later expiry than the last event did.
-// matchesEvent(a, b) allows that for a. If b is from a listing too, it may be the later one instead.
+// The two must be equal, except that a session extends its leases without events. So a listed record may have a later
+// expiry than the other entry, which matchesEvent allows for its first argument. If both entries come from listings,
+// either may have the later expiry.
 func matchesListed(listed, other history.Watched) bool {
 	a := recordOf(listed)
 	b := recordOf(other)
 	return matchesEvent(a, b) || (other.Mark == history.WatchListed && matchesEvent(b, a))
 }
 
-// stateAt returns the last entry for each key up to index.
+// stateAt replays s up to a log index. It returns each existing key's latest event, or else its listed record.
 func (s *segment) stateAt(index uint64) map[string]history.Watched {
 	state := map[string]history.Watched{}
 	for _, w := range s.listed {

@@ -16,8 +16,8 @@ import (
 type Options struct {
 	// Timeout limits the search for one key; 0 means no limit.
 	Timeout time.Duration
-	// RememberedGrants is for how many of a key's latest grants the store remembers the request ID. If it is 0,
-	// the store remembers all.
+	// RememberedGrants is how many request IDs the store remembers per key, to recognize a retried acquire. They are
+	// those of the latest grants. 0 means all.
 	RememberedGrants int
 	// Bases holds the epochs at which any key was retired. A key without a record starts at 1, or one above such a
 	// "base": after a retirement at epoch 8, it can start at 9.
@@ -29,8 +29,8 @@ type Result struct {
 	Key string
 	// Status is Ok, Illegal, or Unknown after a timeout.
 	Status porcupine.CheckResult
-	// Checked counts the responses, and Possible the effects that the search considered for operations without a
-	// response.
+	// Checked counts the responses. Possible counts the attempts that got no response, but that the search considered
+	// because they may have taken effect.
 	Checked, Possible int
 	// If the key is Illegal, the search could order only some of its operations. Stuck holds the others, sorted
 	// by return time.
@@ -65,20 +65,22 @@ func Split(ops []history.Op) map[string][]history.Op {
 func Check(key string, ops []history.Op, o Options) Result {
 	began := time.Now()
 	responses := responsesOf(ops)
+	// unacked has the operations that may have taken effect without a response.
 	unacked := slices.DeleteFunc(slices.Clone(ops), func(op history.Op) bool { return maxUnackedEffects(op) == 0 })
 	ev := gatherEvidence(ops, responses)
 	starts := newStartingEpochs(o.Bases, ev)
 	r := &rules{rememberedGrants: cmp.Or(o.RememberedGrants, math.MaxInt), starts: starts, evidence: ev}
 	model := porcupineModel(r.stepWithLookahead)
 
-	// The response to the key's first grant may be lost, which leaves its epoch unknown. To keep the search small,
-	// assume at first that the key started at the highest epoch that fits the responses.
+	// If the response to the key's first grant was lost, its epoch is unknown. Suppose that keys can start at 1 or 9,
+	// and the lowest epoch in any response is 10. To keep the search small, assume at first the highest start that
+	// fits, 9.
 	effects := assumingHighestStart(ev, starts).effectsToTry(unacked)
 	operations := porcupineOperations(responses, effects)
 	status := porcupine.CheckOperationsTimeout(model, operations, o.Timeout)
 
-	// That may be wrong if a rejected retry proves a grant whose response was lost, because that grant may have had a
-	// lower epoch. So search again with every starting epoch, which is slow.
+	// The assumption can leave too few epochs. If the retry of an acquire was rejected as lost, an earlier attempt must
+	// have been granted, possibly below the assumed start. In that case, search again with every start, which is slow.
 	if status == porcupine.Illegal && starts.count() > 1 && slices.ContainsFunc(unacked, ev.provesGranted) {
 		effects = assumingAnyStart(ev, starts).effectsToTry(unacked)
 		operations = porcupineOperations(responses, effects)

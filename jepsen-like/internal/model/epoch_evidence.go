@@ -7,8 +7,11 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// epochEvidence compares what the responses show of one epoch with the changes that they acknowledge. Any difference
-// must be the work of an operation without a response. Times are milliseconds of the cluster clock.
+// epochEvidence compares what the responses show of one epoch with the changes that they acknowledge. Any difference is
+// "unexplained", and must be the work of an operation without a response. For example, a grant is acknowledged with the
+// expiry 6000, and a read shows 6550. If no renewal was acknowledged, one without a response has taken effect.
+//
+// Times are milliseconds of the cluster clock.
 type epochEvidence struct {
 	shown shownRecords
 	acked ackedChanges
@@ -70,7 +73,8 @@ func (s *shownRecords) distinctExpiries() []int64 {
 }
 
 func (a *ackedChanges) add(in *input) {
-	if !in.op.Changed && in.op.Kind != history.Renew { // a renewal guarantees its TTL even without a change
+	// A renewal changes nothing if the lease already lasts longer. It still proves the lease to be live for its TTL.
+	if !in.op.Changed && in.op.Kind != history.Renew {
 		return
 	}
 	switch in.op.Kind {
@@ -119,8 +123,8 @@ func (e *epochEvidence) showsUnackedExpiry() bool {
 
 // hasUnexplainedEviction reports whether an eviction without a response may have marked the record as evicted.
 //
-// A graceful eviction changes only an unmarked record, so an acknowledged one has set the mark itself. An immediate
-// eviction proves nothing, because it also succeeds on a marked record.
+// If an acknowledged graceful eviction changed the record, the record was unmarked until then, so the mark is
+// explained. An acknowledged immediate eviction is no such proof, because it also succeeds on a marked record.
 func (e *epochEvidence) hasUnexplainedEviction() bool {
 	return e.shown.evicted && !e.acked.gracefulEviction
 }

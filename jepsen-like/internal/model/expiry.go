@@ -9,13 +9,16 @@ import (
 const farFuture = math.MaxInt64 / 4
 
 // expiryRange is when a lease may expire, in milliseconds of the cluster clock. It is a single value until a mutation
-// gets no response. For example:
+// gets no response, and so takes effect at an unknown time. For example:
 //
-//	                                  range       pending
-//	the clock is at 5400              6000
-//	a renewal for 1000, no response   6400..7000  for 1000, by 6000
-//	the next response has clock 5700  6400..6700
-//	and it shows the expiry 6550      6550
+//  1. The clock is at 5400, and the lease expires at 6000.
+//  2. A renewal for 1000 gets no response. If it took effect, it did so between 5400 and 6000, so the range is
+//     6400..7000. The renewal is now "pending".
+//  3. The next response has the clock 5700. The renewal happened by then, so the range shrinks to 6400..6700. The
+//     renewal is now "resolved".
+//  4. That response also shows the expiry, 6550, so the range is a single value again.
+//
+// The upper end of the range is max(latestWithoutPending, pending.happenedBy + pending.ttl).
 type expiryRange struct {
 	earliest             int64
 	latestWithoutPending int64
@@ -24,9 +27,9 @@ type expiryRange struct {
 
 // pendingMutation is a mutation without a response, whose time no later response has limited yet.
 type pendingMutation struct {
-	exists bool
-	by     int64 // it happened at this time or earlier
-	ttl    int64 // the lease lasts this long after it
+	exists     bool
+	happenedBy int64 // the latest time at which the mutation can have taken effect
+	ttl        int64 // the lease lasts this long after the mutation
 }
 
 // expiresAt returns a range with a single value.
@@ -37,15 +40,15 @@ func expiresAt(at int64) expiryRange {
 // grantedSince returns the expiry of a lease that was granted for ttl, at now or any later time.
 func grantedSince(now, ttl int64) expiryRange {
 	granted := expiresAt(now + ttl)
-	granted.pending = pendingMutation{exists: true, by: farFuture, ttl: ttl}
+	granted.pending = pendingMutation{exists: true, happenedBy: farFuture, ttl: ttl}
 	return granted
 }
 
 // renewedSince returns the range after a renewal for ttl, at some time between now and the expiry.
 func (e expiryRange) renewedSince(now, ttl int64) expiryRange {
-	renewal := pendingMutation{exists: true, by: e.latest(), ttl: ttl}
+	renewal := pendingMutation{exists: true, happenedBy: e.latest(), ttl: ttl}
 	if e.pending.exists { // the range must cover both mutations
-		renewal.by = max(renewal.by, e.pending.by)
+		renewal.happenedBy = max(renewal.happenedBy, e.pending.happenedBy)
 		renewal.ttl = max(renewal.ttl, e.pending.ttl)
 	}
 	e.pending = renewal
@@ -57,13 +60,13 @@ func (e expiryRange) renewedSince(now, ttl int64) expiryRange {
 // releasedSince returns the range after a release at some time between now and the expiry.
 func (e expiryRange) releasedSince(now int64) expiryRange {
 	released := expiresAt(now)
-	released.pending = pendingMutation{exists: true, by: e.latest(), ttl: 0}
+	released.pending = pendingMutation{exists: true, happenedBy: e.latest(), ttl: 0}
 	return released
 }
 
 // resolvedBy returns the range, given that the pending mutation happened no later than now.
 func (e expiryRange) resolvedBy(now int64) expiryRange {
-	e.pending.by = min(e.pending.by, now)
+	e.pending.happenedBy = min(e.pending.happenedBy, now)
 	return expiryRange{earliest: e.earliest, latestWithoutPending: e.latest()}
 }
 
@@ -71,7 +74,7 @@ func (e expiryRange) latest() int64 {
 	if !e.pending.exists {
 		return e.latestWithoutPending
 	}
-	return max(e.latestWithoutPending, e.pending.by+e.pending.ttl)
+	return max(e.latestWithoutPending, e.pending.happenedBy+e.pending.ttl)
 }
 
 func (e expiryRange) contains(at int64) bool { return e.earliest <= at && at <= e.latest() }

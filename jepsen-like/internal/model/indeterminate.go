@@ -2,12 +2,12 @@ package model
 
 import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 
-// assumeEffect serves the search for a valid order of operations. Its input is an operation without a response, and it
-// returns the state that results if that operation takes effect right after state s. It returns false if that is
-// impossible or would change nothing. The search then tries the operation later in the order.
+// assumeEffect returns the state that results if an operation without a response takes effect right after state s. It
+// returns false if the effect is impossible or would change nothing. The search for a valid order of operations then
+// tries this operation later in the order.
 //
-// The time of the effect is unknown. It is no earlier than s.clock, the latest time that the log is known to
-// have reached. So the new expiry is an [expiryRange].
+// The time of the effect is unknown, except that it is no earlier than s.clock, the latest time that the log is known
+// to have reached. So the new expiry is an [expiryRange].
 func (r *rules) assumeEffect(s state, in *input) (state, bool) {
 	switch in.op.Kind {
 	case history.Acquire:
@@ -33,7 +33,8 @@ func (r *rules) assumeAcquire(s state, in *input) (state, bool) {
 	if !ok {
 		return s, false
 	}
-	// The grant may be arbitrarily late. It must not contradict any response, or reuse a request ID.
+	// The grant may be arbitrarily late, so the key only has to become free eventually. The grant must not contradict
+	// any response, or reuse a request ID.
 	if s.isHeldAt(farFuture) || !r.evidence.allowsGrant(epoch, in.op.Owner) || r.isRetry(s, in) {
 		return s, false
 	}
@@ -41,7 +42,10 @@ func (r *rules) assumeAcquire(s state, in *input) (state, bool) {
 	return s.withGrant(epoch, in.id, grantedSince(s.clock, in.ttl)), true
 }
 
-// assumedEpoch returns the epoch that in.epochChoice selects, and false if there are not that many to choose from.
+// assumedEpoch returns the epoch to grant to an acquire without a response.
+//
+// A key without a record may have several possible starting epochs, such as 9, 4 and 1. The search then gets a copy of
+// the acquire for each, with in.epochChoice 0, 1 and 2. The result is false if there is no epoch for this copy.
 func (r *rules) assumedEpoch(s state, in *input) (uint64, bool) {
 	if !s.hasRecord() {
 		return r.starts.nthHighest(in.epochChoice, s.retiredEpoch)
@@ -75,7 +79,7 @@ func (r *rules) assumeEnded(s state) (state, bool) {
 	return s, true
 }
 
-// assumeForget raises the floor to the current epoch.
+// assumeForget raises the floor, the highest epoch whose data counts as erased, to the current epoch.
 func (r *rules) assumeForget(s state, in *input) (state, bool) {
 	if !namesCurrentGrant(s, in) || s.status() == ended || s.floor == s.epoch {
 		return s, false

@@ -6,10 +6,11 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// lookahead lets the search abandon a hopeless order of operations early. For example, if five responses show epoch 1
-// and only three have been placed in the order, epoch 2 cannot be granted yet: the other two could never follow.
+// lookahead lets the search abandon a hopeless order of operations early. The search builds an order by "placing" one
+// operation after another. If five responses show epoch 1 and only three have been placed, for example, epoch 2 cannot
+// be granted yet: the other two could never follow.
 type lookahead struct {
-	evidence *evidence    // the totals of the history
+	evidence *evidence    // what all responses show, placed or not
 	placed   placedCounts // the order so far
 	key      state        // the state after that order
 }
@@ -30,7 +31,7 @@ func (c placedCounts) with(op history.Op) placedCounts {
 		c.mutations++
 	}
 	if deletedRecord(op) {
-		return c // it shows the previous epoch
+		return c // a retirement's response shows the deleted record, whose epoch is no longer current
 	}
 	c.responses++
 	if showsLiveLease(op) {
@@ -39,7 +40,7 @@ func (c placedCounts) with(op history.Op) placedCounts {
 	return c
 }
 
-// allows reports whether the remaining responses may still find a place if in comes next.
+// allows reports whether the operation may be placed next, without making a remaining response impossible.
 func (l *lookahead) allows(in *input) bool {
 	if in.role == indeterminate {
 		return l.allowsAssumedEffect(in)
@@ -49,7 +50,7 @@ func (l *lookahead) allows(in *input) bool {
 
 func (l *lookahead) allowsMutation(in *input) bool {
 	if l.placed.mutations < in.earlierMutations {
-		return false // the clock never decreases
+		return false // the mutations with an earlier cluster time must be placed first
 	}
 	if !in.op.Changed {
 		return true
@@ -66,6 +67,7 @@ func (l *lookahead) allowsMutation(in *input) bool {
 	}
 }
 
+// allowsAssumedEffect handles an operation without a response, which the search assumes to take effect here.
 func (l *lookahead) allowsAssumedEffect(in *input) bool {
 	switch in.op.Kind {
 	case history.Acquire, history.Retire, history.RetireWithFloor:
@@ -82,7 +84,7 @@ func (l *lookahead) allowsAssumedEffect(in *input) bool {
 // responsesDue returns how many more responses must be placed before the key leaves its current epoch.
 func (l *lookahead) responsesDue() int {
 	if !l.key.hasRecord() && l.evidence.mayBeRetired {
-		return 0 // the key may be without a record again later
+		return 0 // responses that show no record can also be placed after a later retirement
 	}
 	return max(0, l.evidence.responseCount(l.key.epoch)-l.placed.responses)
 }
@@ -93,7 +95,7 @@ func (l *lookahead) mayEndLease() bool {
 }
 
 // mayExtendTo reports whether the lease may now be extended to expiry. The expiry of a live lease only increases. So if
-// responses show 6000, 6000 and 7000, it can be extended to 6400 only after two of them have been placed.
+// responses show 6000, 6000 and 7000, it can be extended to 6400 only after both with 6000 are placed.
 func (l *lookahead) mayExtendTo(expiry int64) bool {
 	withEarlierExpiry, _ := slices.BinarySearch(l.evidence.liveExpiries(l.key.epoch), expiry)
 	return l.placed.liveResponses >= withEarlierExpiry

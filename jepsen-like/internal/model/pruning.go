@@ -4,7 +4,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// maxEffects limits the indeterminate effects of an operation with an unknown number of attempts.
+// maxEffects is the most times that a retried operation is assumed to take effect without a response.
 const maxEffects = 2
 
 // pruner keeps the search small. An operation without a response is "indeterminate": it may have taken
@@ -24,7 +24,7 @@ type pruner struct {
 func (p pruner) observableEffects(op history.Op) int {
 	switch op.Kind {
 	case history.Acquire:
-		if p.evidence.provesGranted(op) {
+		if p.evidence.provesGranted(op) { // a retry was rejected as lost, so an earlier attempt was granted
 			return maxEffects
 		}
 		return p.observableGrants(op.Owner)
@@ -51,8 +51,9 @@ func (p pruner) observableGrants(owner string) int {
 	return count
 }
 
-// observableRenewals allows two attempts if the acknowledged operations leave an expiry unexplained: one that
-// keeps the lease alive, and a later one that sets the expiry.
+// observableRenewals returns how many attempts of the renewal op to try. None is needed if acknowledged operations
+// explain every expiry of its lease. Otherwise two may be: one that keeps the lease alive, and a later one that sets
+// the expiry that a response shows.
 func (p pruner) observableRenewals(op history.Op) int {
 	e, seen := p.evidence.epochs[op.Epoch]
 	if !seen || e.shown.owner != op.Owner || !e.hasUnexplainedExpiry {
@@ -61,8 +62,7 @@ func (p pruner) observableRenewals(op history.Op) int {
 	return maxEffects
 }
 
-// matters reports whether the effect of a release, eviction or forget may have been observed, and no acknowledged
-// operation explains that.
+// matters reports whether op, an indeterminate release, eviction or forget, may be needed to explain some response.
 func (p pruner) matters(op history.Op) bool {
 	e, seen := p.evidence.epochs[op.Epoch]
 	if !seen {
@@ -94,8 +94,8 @@ func (p pruner) mattersInUnseenEpoch(op history.Op) bool {
 	}
 }
 
-// earlyEndMatters reports whether some response may be explicable only if an indeterminate operation ended the lease of
-// epoch before it expired.
+// earlyEndMatters reports whether the search must try ending the lease of epoch before its expiry, with an
+// indeterminate release or eviction.
 func (p pruner) earlyEndMatters(epoch uint64) bool {
 	e := p.evidence.epochs[epoch]
 	if e.acked.end {

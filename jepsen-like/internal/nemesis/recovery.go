@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// restartInterval is how often exited nodes are restarted during recovery. A fault can make a node
-// exit after it has healed.
+// restartInterval is how often exited nodes are restarted during recovery. Once is not enough, because a node can exit
+// from a fault that has already been healed.
 const restartInterval = 500 * time.Millisecond
 
 // heal ends all faults and restarts exited nodes.
@@ -30,8 +30,9 @@ func (r *runner) restartNodes() error {
 	return err
 }
 
-// recoveryPhase runs the Healed hook, and restarts nodes that exit meanwhile. It always waits for the hook to
-// return. Unless ctx is canceled, it also waits for the end of the phase.
+// recoveryPhase runs the part of a phase that follows its faults. It calls the Healed hook, in which the caller can
+// measure the recovery, and restarts nodes that exit meanwhile. It always waits for the hook to return. Unless ctx is
+// canceled, it also waits for the end of the phase.
 func (r *runner) recoveryPhase(ctx context.Context, phase Phase) error {
 	hookDone := r.startHealedHook(ctx)
 	defer func() { <-hookDone }()
@@ -51,7 +52,7 @@ func (r *runner) recoveryPhase(ctx context.Context, phase Phase) error {
 
 	// If the recovery took longer than planned, postpone the next phase, so that it keeps its full length.
 	overrun := max(0, r.scheduleTime()-phase.Until)
-	r.origin += overrun
+	r.origin += overrun // all times in the schedule count from origin
 	return nil
 }
 
@@ -68,8 +69,8 @@ func (r *runner) startHealedHook(ctx context.Context) <-chan struct{} {
 	return done
 }
 
-// sleepBetweenRestarts sleeps for restartInterval. A canceled ctx cuts the sleep short only after hookDone is
-// closed, because the caller's loop goes on until then, and would spin.
+// sleepBetweenRestarts sleeps for restartInterval, or until the hook has returned and ctx is canceled. Cancellation
+// alone must not end the sleep: recoveryPhase loops until the hook returns, and would become a busy loop.
 func (r *runner) sleepBetweenRestarts(ctx context.Context, hookDone <-chan struct{}) {
 	timer := time.NewTimer(restartInterval)
 	defer timer.Stop()

@@ -11,8 +11,8 @@ import (
 // lease. Other faults can legitimately cause an outage, so the slow ones get the first phases of a schedule
 // to themselves.
 
-// The longest delays. A holder with a TTL of 10 s has about 4.6 s from sending a renewal until its deadline,
-// which is enough for any one of them. If a phase has two faults, each gets half of its limit.
+// The longest delays. A holder with a TTL of 10 s renews after about 3.3 s, and stops after 8 s. So a renewal may take
+// about 4.6 s, which is enough for any one of these delays. If a phase has two faults, each gets half of its limit.
 const (
 	maxPeerRoundTrip   = 600 * time.Millisecond
 	maxClientRoundTrip = 1800 * time.Millisecond
@@ -74,19 +74,20 @@ func (p *planner) slowPhase(phase Phase) []Step {
 	drawDelay := func(limit time.Duration) time.Duration { return p.between(limit/3, limit) / time.Duration(len(steps)) }
 	for i := range steps {
 		step := &steps[i]
-		step.Kind, _ = p.draw(nil) // every slow kind fits
+		step.Kind, _ = p.draw(nil) // cannot fail: slow faults are possible in every cluster
 		step.At = phase.From + p.between(0, length/3)
 		step.For = phase.Heal - step.At
 
+		// Choose which nodes the fault affects.
 		const (
 			allNodes = 0
 			leader   = 1
-			scopes   = 3 // the third is a random node
+			scopes   = 3 // all nodes, the leader, or a random node
 		)
 		scope := p.random.IntN(scopes)
 		if scope != allNodes {
 			step.Nodes = []int{p.random.IntN(p.Nodes)}
-			step.Leader = scope == leader
+			step.Leader = scope == leader // then Nodes is used only if there is no leader
 		}
 		switch step.Kind {
 		case SlowPeers:

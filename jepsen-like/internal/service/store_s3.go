@@ -9,8 +9,12 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/faultystore"
 )
 
+// This file has the faults of an S3 store. Each replica reaches S3 through its own proxy, r.s3, which injects them.
+// The victim is the replica that a fault is aimed at. s.burst sends it many writes, and returns while most of them are
+// still in flight.
+
 // slowStore delays all requests to S3, and kills the victim while its uploads are in flight. The delay
-// continues while its successors download the data.
+// continues while other replicas take over the victim's keys and download the data.
 func (s *Service) slowStore(ctx context.Context, victim *replica, keys []*key, timeline *faultTimeline) error {
 	s.injectS3(faultystore.Delay)
 	sleep(ctx, outageTime)
@@ -41,18 +45,20 @@ func (s *Service) failS3(ctx context.Context, victim *replica, timeline *faultTi
 	return errors.Join(err, startErr)
 }
 
-// lateUploads tests that a former owner's uploads cannot overwrite its successor's data. It holds the victim's
-// uploads back, partitions the victim from the cluster until a takeover, and then delivers them.
+// lateUploads tests that a former owner's uploads cannot overwrite its successors' data:
 //
-// The successors are restarted around the delivery, so that they must load whatever the store has
-// afterwards.
+//  1. Hold the victim's uploads back.
+//  2. Partition the victim from the cluster, until other replicas have taken over its keys and written to them.
+//  3. Stop those successors, which could otherwise hide any damage by saving their own copies again.
+//  4. Deliver the victim's uploads, and heal the partition.
+//  5. Start the successors, which must load whatever the store has now.
 func (s *Service) lateUploads(ctx context.Context, victim *replica, keys []*key, timeline *faultTimeline) error {
 	s.holdUploads(ctx, victim, keys)
 	heal := s.Cluster.Partition(victim.route)
 	sleep(ctx, s.leaseTTL) // its leases expire
 	err := s.readAfterTakeover(ctx, victim, keys)
 
-	timeline.beginAftermath("resume-owner")
+	timeline.beginAftermath("resume-owner") // the history records the remaining steps under this name
 	successors, stopErr := s.stopSuccessors(ctx, victim)
 	s.healS3(timeline)
 	heal()

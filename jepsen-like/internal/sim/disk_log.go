@@ -42,9 +42,14 @@ type logAppend struct {
 // errInjected marks the storage errors that the simulation causes.
 var errInjected = errors.New("injected fault")
 
-// Write makes a change of the log durable, unless a fault prevents it. In order, the disk may hang; a power loss may
-// crash this node and random others; the write may fail with "no space left"; and on a failing disk, [drive.commit]
-// crashes the node just before or after the write. After a crash, this goroutine runs on.
+// Write makes a change of the log durable, unless a fault prevents it. The faults can strike in this order:
+//
+//  1. The disk hangs.
+//  2. A power loss crashes this node and random others.
+//  3. The write fails with "no space left".
+//  4. On a failing disk, [drive.commit] crashes the node just before or after the write.
+//
+// After a crash, this goroutine runs on, and writes to the abandoned files.
 func (b *driveBackend) Write(c storage.LogChange) error {
 	b.proc.drive.waitWhileHanging()
 
@@ -54,9 +59,9 @@ func (b *driveBackend) Write(c storage.LogChange) error {
 		return fmt.Errorf("%w: %w", errInjected, syscall.ENOSPC)
 	}
 	return b.proc.drive.commit(func() error {
-		// machine.synced tells the checks in durability.go which entries have reached this node's disk. Those of a dead
-		// process (hasEnded) never do. Those of a live one can be listed ahead of the write, because commit() holds a
-		// lock that keeps a crash from copying the files until this callback returns.
+		// Tell the checks in durability.go that the entries have reached this node's disk, unless the process is dead.
+		// It is safe to do so ahead of the write: commit() holds a lock, so no crash can copy the files until this
+		// callback returns.
 		if !b.proc.drive.hasEnded() {
 			b.proc.machine.synced.addEntries(b.appending.entries)
 		}
@@ -64,9 +69,9 @@ func (b *driveBackend) Write(c storage.LogChange) error {
 	})
 }
 
-// failpointsFor returns the two failpoints for the write of c: one cuts the power, and the other causes an error. The
-// effects are the same in all cases. Delayed appends and deletions have their own failpoints so that failpoints.go can
-// give them higher probabilities than ordinary writes.
+// failpointsFor returns the two failpoints for the write of c: one cuts the power, and the other causes an error.
+// Delayed appends and deletions have their own failpoints only so that failpoints.go can give them higher probabilities
+// than ordinary writes.
 func (b *driveBackend) failpointsFor(c storage.LogChange) (powerLoss, failure failpoint) {
 	deletesEntries := c.Delete != (storage.Range{})
 	switch {

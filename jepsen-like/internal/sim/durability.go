@@ -21,7 +21,7 @@ import (
 type syncHistory struct {
 	mu       sync.Mutex
 	entries  map[logPosition]bool
-	last     uint64 // where the latest append ended
+	last     uint64 // the index of the last entry of the latest append
 	snapshot uint64 // the highest index of a snapshot
 }
 
@@ -56,10 +56,13 @@ func (h *syncHistory) lastIndex() uint64 {
 	return max(h.last, h.snapshot)
 }
 
-// checkLeaderWrite is called when a leader's write of log entries, beginning at the position first, has succeeded or
-// failed, but before the node learns the result. The node must not have applied those entries yet. If it has stepped
-// down during the write, it must not have entered a later term yet either. c.expect() records a violation if its
-// condition is false.
+// checkLeaderWrite is called when a leader's write of log entries has succeeded or failed, but before the node learns
+// the result. first is the position of the first entry. At this moment:
+//
+//   - The node must not have applied the entries yet.
+//   - If the node has stepped down during the write, it must not have entered a later term yet.
+//
+// c.expect() records its event as a violation if its condition is false.
 func (proc *process) checkLeaderWrite(first logPosition) {
 	m := proc.machine
 	c := proc.machine.cluster
@@ -70,7 +73,7 @@ func (proc *process) checkLeaderWrite(first logPosition) {
 	if b == nil { // raft is not running yet
 		return
 	}
-	if !replicated && c.Nodes() > 1 { // no follower has the entry yet, so it cannot look committed
+	if !replicated && c.Nodes() > 1 { // no follower has the entry, so the leader cannot mistake it for committed
 		return
 	}
 

@@ -9,7 +9,12 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
-// Plan returns the schedule of a simulation's faults.
+// Plan returns the schedule of a simulation's faults. The seed's number selects one of four kinds of run:
+//
+//   - A link seed tests replication over bad links.
+//   - A gray seed has a node that is unreliable, but not dead.
+//   - A slow seed has only moderate delays, under which the cluster must stay available.
+//   - A mixed seed, the most common kind, has a random mix of faults.
 func Plan(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 	switch kindOfSeed(seed) {
 	case linkSeed:
@@ -25,7 +30,7 @@ func Plan(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 func eligibleFaults(seed uint64) []nemesis.Kind {
 	kinds, err := nemesis.Parse([]string{"all"})
 	if err != nil {
-		panic(err) // all is always known
+		panic(err) // "all" is always a valid name
 	}
 	return slices.DeleteFunc(kinds, func(k nemesis.Kind) bool { return !isEligible(k, seed) })
 }
@@ -51,8 +56,9 @@ func isEligible(kind nemesis.Kind, seed uint64) bool {
 // planRandomGroups returns a schedule with a random subset of the groups of faults.
 func planRandomGroups(seed uint64, nodes int, length time.Duration) nemesis.Schedule {
 	random := newRandom(seed, "faults")
-	disabled := subset(random, 0.4, nemesis.Partition, nemesis.Network, nemesis.Client, nemesis.Process, nemesis.Pause,
-		nemesis.Clock, nemesis.Disk, nemesis.Members)
+	const disableProbability = 0.4 // of each group
+	disabled := subset(random, disableProbability, nemesis.Partition, nemesis.Network, nemesis.Client,
+		nemesis.Process, nemesis.Pause, nemesis.Clock, nemesis.Disk, nemesis.Members)
 	return nemesis.Plan(nemesis.Options{
 		Seed:      seed,
 		Nodes:     nodes,

@@ -32,7 +32,7 @@ func (c *Cluster) healthyQuorums(usable func(faults.LinkState) bool) (quorums []
 		for _, m := range group {
 			names = append(names, m.config.ID)
 		}
-		lacksMajority := func(voters []string) bool { return !isMajority(names, voters) }
+		lacksMajority := func(configuration []string) bool { return !isMajority(names, configuration) }
 		if len(names) > 0 && !slices.ContainsFunc(configurations, lacksMajority) {
 			quorums = append(quorums, strings.Join(names, " "))
 		}
@@ -46,9 +46,10 @@ func isMajority(group, voters []string) bool {
 	return 2*len(missing) < len(voters)
 }
 
-// expectedVoters returns the voters according to m, or nil if m is down. It remembers them in m.voters, and
-// returns those while a restarted node does not run raft yet. A node thus counts as healthy from the start of
-// its process, and a slow start fails the progress check.
+// expectedVoters returns the voters according to m, or nil if m is down.
+//
+// A node that has just restarted does not run raft yet, so the result is then the voters that it knew last. The node
+// thus counts as healthy as soon as its process starts, and a slow start fails the progress check.
 func (m *machine) expectedVoters() []string {
 	names := m.knownVoters()
 	m.cluster.mu.Lock()
@@ -108,8 +109,8 @@ func isLossless(s faults.LinkState) bool {
 // isNormal reports whether a link is neither lossy nor slow.
 func isNormal(s faults.LinkState) bool { return isLossless(s) && !s.Slow() }
 
-// markFaulty excludes m from healthy quorums for the length of a failpoint's fault. Even a length of 0
-// excludes it for commitPoll, the interval at which the progress check looks, so that the check notices.
+// markFaulty excludes m from healthy quorums while a failpoint's fault lasts. The progress check looks only once per
+// commitPoll, and could miss a shorter fault, so m is excluded for at least commitPoll.
 func (m *machine) markFaulty(length time.Duration) {
 	m.cluster.mu.Lock()
 	defer m.cluster.mu.Unlock()
