@@ -6,13 +6,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// stallRounds is the number of consecutive rounds that must find a node behind, at the same index, before it is
-// stalled. Counting rounds instead of time gives a process that was paused a chance to catch up.
+// A node is "stalled" if it is behind its peers, and applies nothing, for stallRounds checks ("rounds") in a row.
+// Counting rounds instead of time gives a process that was paused a chance to catch up.
 const stallRounds = 5
 
-// lagRounds is how many rounds old the index is with which a node is compared, to decide whether it is lagging.
-// The current index would not do: under heavy load, even a node that is a moment late is thousands of entries
-// behind.
+// A node is "lagging" if it is far behind where its peers were lagRounds rounds ago. Their current position would be
+// too strict a measure: under heavy load, even a node that is a moment late is thousands of entries behind.
 const lagRounds = 10
 
 // progress detects whether this node keeps up with the log. monitorLoop calls check once per "round", by default

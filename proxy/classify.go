@@ -15,7 +15,7 @@ const seeLog = "; the proxy's log says why"
 
 // failureRule gives the response for one kind of error.
 type failureRule struct {
-	reason   string
+	reason   string // appears in the Proxy-Status header, and labels the error metric
 	matches  func(error) bool
 	describe describeFunc
 }
@@ -23,8 +23,11 @@ type failureRule struct {
 // describeFunc returns the failure for an error, without its reason.
 type describeFunc func(error) failure
 
-// failureRules is never modified. The first rule that matches applies, so those in which the request may have been
-// executed come first. The last one matches every error.
+// failureRules maps errors to responses, and is never modified. The first rule that matches applies, and the last one
+// matches every error.
+//
+// Any status but 502 promises the client that its request was not executed. An error can match several rules, so the
+// three with status 502 come first.
 var failureRules = []failureRule{
 	{"key_not_placed", hasType[notPlacedError], describeNotPlaced},
 	{"not_stored", is(tenantdb.ErrNotStored), badGateway("proxy_internal_error", tenantdb.ErrNotStored.Error()+seeLog)},

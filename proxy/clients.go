@@ -40,7 +40,8 @@ func (t *requestTracker) remove(req *trackedRequest) {
 // tick runs once per second, and disconnects the clients that have exceeded timeout.
 //
 // Its result is for the detection of hangs: an application that is waiting for a slow client is silent without
-// having hung. oldestBlocked is the earliest sentAt of the requests that remain blocked, or [core.Never].
+// having hung. Of the requests that are waiting for their client, oldestBlocked is when the oldest was sent to the
+// application. It is [core.Never] if there is none.
 func (t *requestTracker) tick(timeout time.Duration) (oldestBlocked time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -58,11 +59,13 @@ func (t *requestTracker) tick(timeout time.Duration) (oldestBlocked time.Duratio
 	return oldestBlocked
 }
 
-// limitRemainder runs when the handler returns. net/http then still sends the buffered end of the response, and
-// discards the unread part of the request. Ticks no longer cover that, so it gets a deadline.
+// limitRemainder runs at the end of the handler. Afterward, net/http sends the buffered end of the response, and
+// discards the unread part of the request. By then the tracker no longer watches the request, so a deadline on the
+// connection has to stop a slow client.
 func (p *proxy) limitRemainder(req *trackedRequest, r *http.Request) {
 	if req.needsOnlyFlush(r) {
-		_ = req.FlushError() // ticks still apply, which saves most requests the cost of a deadline
+		// Send the rest now, while the tracker still watches the request. That is cheaper than setting a deadline.
+		_ = req.FlushError()
 		return
 	}
 	now := time.Now()

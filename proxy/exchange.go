@@ -156,7 +156,7 @@ func (e *exchange) fetchResponse(r *http.Request) (*http.Response, error) {
 		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
 	}
 
-	// At this signal, [instance.watchKey] gives the key up, so that it starts again.
+	// The signal makes [instance.watchKey] release the key. The key then starts anew, with another start callback.
 	if e.appHasForgottenKey(response) {
 		wakeup.Signal(e.tenant().unknownToApp)
 		return nil, errUnknownKey
@@ -206,20 +206,20 @@ func (e *exchange) sendToApp(r *http.Request) (*http.Response, error) {
 func (e *exchange) noteSent() {
 	now := e.instance.now()
 	if e.hasKey() {
-		e.instance.unanswered.add(e, sentRequest{e.tenant().key, now})
+		e.instance.unanswered.add(e, sentRequest{key: e.tenant().key, at: now})
 	}
 	requestOf(e.w).noteSent(now)
 }
 
-// noteAnswered clears the request of suspicion. A failed request deliberately remains suspect, until [unanswered.prune]
-// removes it: its client may have given up because it made the application hang.
+// noteAnswered records that the application has responded, so this request has not made it hang. A request that fails
+// stays in the unanswered set until [unanswered.prune] removes it, because a hang may be why its client gave up.
 func (e *exchange) noteAnswered() {
 	e.instance.unanswered.remove(e)
 	e.instance.app.vitals.noteResponse()
 }
 
-// upstream returns where to send the request. The upstream of an ended instance no longer connects. But a request
-// without a key needs no lease, so it can go to whichever process is listening now.
+// upstream returns where to send the request. Once the application has restarted or hung, the instance's own upstream
+// refuses to connect. But a request without a key needs no lease, so it can go to whichever process is listening now.
 func (e *exchange) upstream() *upstream {
 	if !e.hasKey() && e.instance.ended() {
 		return e.instance.app.upstream
@@ -242,6 +242,7 @@ func (e *exchange) finish() {
 		ahead.stop()
 	}
 	if e.responsePending {
+		// The application may react to the closed connection by saving state, so its keys get a grace period.
 		e.noteCut(e.keys.requested)
 		e.noteCut(e.keys.created)
 	}

@@ -17,15 +17,15 @@ import (
 //
 // When a key can be released depends on how the proxy learns that the application has finished saving it:
 //
-//   - With callbacks, the response to the stop callback says so. Without a command, the proxy can only wait for a
-//     grace period. In both cases, every key is released before the application is stopped.
-//   - With a command and no callbacks, the only proof is that the application has exited. Keys whose connections
-//     have to be cut are then served for as long as possible, cut together just before SIGTERM, and released at
-//     the exit. [core.Core.CutsLast] is true in this case.
+//   - With callbacks, a key is released when its stop callback has succeeded.
+//   - With neither callbacks nor a command, there is no proof, so a key is released after a grace period.
+//   - With a command but no callbacks, the only proof is that the application has exited. Keys whose connections have
+//     to be cut are then served for as long as possible, cut together just before SIGTERM, and released at the exit.
+//     [core.Core.CutsLast] is true only in this case.
 
 // minCloseTime is the least time before closeServer() disconnects the remaining clients. Other replicas cache this
-// one's address for MaxAddressAge, so the router keeps serving for twice that time. Its last requests then get as long
-// again to finish.
+// one's address for MaxAddressAge. The router therefore keeps serving for 2 × MaxAddressAge, and its last requests get
+// another 2 × MaxAddressAge to finish.
 const minCloseTime = 4 * ondemand.MaxAddressAge
 
 // shutDown stops the proxy in four phases. It skips the waits that are pointless because the

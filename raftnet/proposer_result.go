@@ -34,7 +34,7 @@ func (p *proposer) awaitEntry(number uint64, items []*item, future raft.ApplyFut
 	case []lease.Outcome:
 		p.finishApplied(number, items, result)
 		return entryApplied
-	case *fsm.TermError: // the stamp and the entry have different terms: nothing was done
+	case *fsm.TermError: // the entry was built in one term but appended in another, so it had no effect
 		wakeup.Signal(p.reopenTerm)
 		finishAll(items, fmt.Errorf("%w: %w", lease.ErrUnavailable, result))
 		return entryNotDone
@@ -55,7 +55,8 @@ func (p *proposer) finishApplied(number uint64, items []*item, outcomes []lease.
 		}
 		// Skip a release that hands its key straight to a waiter, so that the cache never shows that key as
 		// free.
-		if p.waits.counts.total.Load() > 0 && !handsOver(items[i:], outcomes[next:]) {
+		hasWaiters := p.waits.counts.total.Load() > 0
+		if hasWaiters && !handsOver(items[i:], outcomes[next:]) {
 			p.waits.updateRecord(number, it.mutation, outcomes[next])
 		}
 		it.finish(outcomes[next])
@@ -77,8 +78,8 @@ func classifyError(err error, future raft.ApplyFuture) error {
 	return fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, err)
 }
 
-// recordCost learns from an applied entry. Its write and apply times limit the items of the next entries. How full
-// it was, and how long its commit took, go into the load by which the leader admits new leases.
+// recordCost uses the measurements of an applied entry to adjust the size limit of the next entries, and to update the
+// load estimate, by which an overloaded leader rejects new leases. took is how long the entry took to commit.
 func (p *proposer) recordCost(items []*item, took time.Duration) {
 	p.timings.commits.record(took)
 	cost := p.adaptEntries(len(items))

@@ -3,7 +3,12 @@ package raftnet
 import "math"
 
 // This file takes items out of the [proposalQueue], by priority, until a log entry is full. Within a priority,
-// each client has a [lane] of items, and the lanes take turns.
+// each client has a [lane] of items, and the lanes take turns. The priorities are, in order:
+//
+//	priorityFirst    the release of a grant that reached no client
+//	priorityRenewal  renewals
+//	priorityNormal   other mutations, such as acquires
+//	priorityLast     the final item of a node that is stopping
 
 // Renewals leave 1/normalShare of an entry to other mutations. Any client can send renewals, even for
 // leases that it does not hold, and could otherwise block all acquires.
@@ -79,7 +84,7 @@ func (q *proposalQueue) prependRenewals(leftovers []*item, maxBytes int) []*item
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	var renewals batch
-	renewals.reserve(leftovers[0]) // so that renewals cannot starve the leftovers
+	renewals.reserve(leftovers[0]) // keep room for one leftover, so that renewals cannot starve them
 	q.fillLocked(&renewals, priorityRenewal, batchLimit{items: q.maxItems, bytes: maxBytes})
 	return append(renewals.items, leftovers...)
 }
@@ -128,8 +133,8 @@ func (q *proposalQueue) takeTurnLocked(b *batch, l *lane, limit batchLimit) (com
 	return true
 }
 
-// claimAfter marks the item as packed, and returns false instead if its caller has stopped waiting. Reading a context
-// is slow, so it skips that if previous, which was just claimed, has the same caller.
+// claimAfter marks the item as packed, or returns false if its caller has stopped waiting. previous is the item that
+// was claimed just before, or nil. Checking a context is slow, so consecutive items of one call share a check.
 func (it *item) claimAfter(previous *item) bool {
 	sameCall := previous != nil && previous.call == it.call
 	if !sameCall && it.call.ctx.Err() != nil {

@@ -10,7 +10,7 @@ import (
 )
 
 // This file retires keys, which deletes their records, when their number nears a limit. For example, with 800 keys and
-// a limit of 1,000, the leader retires the 150 that have been free (without a lease) longest.
+// a limit of 1,000, the leader retires the 150 that have been free (without a lease) longest, which leaves 65%.
 
 const (
 	// When keys exceed retireAbove of a limit, the leader retires the oldest, down to retireTo. The
@@ -21,8 +21,8 @@ const (
 
 // keyCounts is the last known number of keys under each prefix. A prefix that was never counted is absent.
 //
-// The numbers normally come from the state machine. But after a restart, that has none for a prefix until a client
-// adds a key there, which is too late to make room. Until then, makeRoom stores its own count.
+// The numbers normally come from the state machine. After a restart, however, the state machine counts a prefix only
+// when a client adds a key under it, which is too late to make room. Until then, makeRoom counts the keys itself.
 type keyCounts map[string]int
 
 // makeRoomUnderLimits makes room under the quota of each prefix, and then under max-keys.
@@ -71,7 +71,8 @@ func excessKeys(keyCount int, limit uint64) int {
 	return keyCount - int(retireTo*float64(limit))
 }
 
-// admitCount decides by the last known number of keys whether to count them in this round.
+// admitCount decides whether to scan the prefix of q in this round. A scan is needed if the number of keys is unknown,
+// or was last seen near the limit. In the second case, the rate limit of admitScan applies.
 func (r *retirer) admitCount(q query.Idle, limit uint64) bool {
 	keyCount, known := r.keyCounts[q.Prefix]
 	if !known {
@@ -83,7 +84,8 @@ func (r *retirer) admitCount(q query.Idle, limit uint64) bool {
 	return r.admitScan(q, keyCount)
 }
 
-// countKeys counts all keys under the prefix of q, and returns since when each that matches q has been free.
+// countKeys counts all keys under the prefix of q. For each key that has been free for at least q.For, it also returns
+// the time at which the key became free.
 func (r *retirer) countKeys(q query.Idle) (keyCount int, freeSince []lease.Instant, err error) {
 	err = r.scan(q, func(page query.IdleView) error {
 		keyCount += page.Examined

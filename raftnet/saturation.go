@@ -27,8 +27,8 @@ const (
 	// not all of the work is parallel. A renewal takes about 180 µs of a 2 GHz core, or twice that with
 	// retries, so 1,500 per second use up to 54% of a core.
 	sessionRatePerCPU, maxSessionCPUs = 1500, 16
-	// Opening a session counts as openCost renewals: itself, and in advance the attachment that follows. A
-	// surge of new holders is thus noticed before their first renewals arrive.
+	// Opening a session counts as openCost renewals: one for the request itself, and one in advance for the renewal
+	// that will attach a lease to the session. A surge of new holders is thus noticed before their renewals arrive.
 	openCost = 2
 )
 
@@ -52,7 +52,8 @@ func newRenewalLoad(limits Limits) *renewalLoad {
 		limit:     limits.RenewalLoad,
 		current:   flowLoads{window: loadWindow, flows: map[string]float64{}},
 		recurring: flowLoads{window: peakWindow, flows: map[string]float64{}},
-		// A steady rate adds up to rate × loadWindow × perSession, which reaches the limit at SessionRate.
+		// At r session renewals per second, the average settles at r × loadWindow × perSession. Choose perSession so
+		// that this equals the limit when r is SessionRate.
 		perSession: limits.RenewalLoad / (float64(limits.SessionRate) * loadWindow.Seconds()),
 	}
 }

@@ -7,11 +7,11 @@ import "time"
 // entries. So an entry's time is multiplied by the larger of two measures:
 //
 //   - Fill: how much of the entry's capacity the renewals used, from 0 to 1.
-//   - Lateness: how long they were delayed, where 1 is the longest tolerable delay. It rises only when no
-//     headroom is left, but it also reveals bottlenecks ahead of the proposal queue.
+//   - Lateness: how long they were delayed, where 1 is the longest tolerable delay. Lateness rises only when the leader
+//     is already overloaded, but unlike fill, it also shows delays before the proposal queue.
 //
 // For example, if the leader commits all the time, and punctual renewals fill 30% of each entry, the load
-// approaches 0.3. With a limit of 0.6, that is a saturation of 0.5.
+// approaches 0.3. When the load reaches its limit, the leader rejects new leases.
 
 const (
 	// maxEntryTime limits the weight of one entry, so that a stall is not taken for load.
@@ -23,7 +23,8 @@ const (
 	maxLate = 2
 )
 
-// loadCharge is an addition to the two averages of a flow.
+// loadCharge is an addition to the two moving averages of one client. current covers all its renewals. recurring omits
+// the "attachments": the renewals that hand a new lease to its session, and so never repeat.
 type loadCharge struct{ current, recurring float64 }
 
 // entryLoad divides the time of one entry among its items.
@@ -85,8 +86,11 @@ func entryWeight(renewals map[renewalGroup]int, t entryTimes) float64 {
 	return 1 - decay(busy, loadWindow)
 }
 
-// hiccupLateLimit returns the lateness up to which an entry of that weight adds no more load than a full entry that
-// took maxEntryTime. That is 0.39, which is below the default limit of 0.55.
+// hiccupLateLimit returns the highest lateness that counts under light load, so that a single hiccup, such as a paused
+// process, does not make the leader reject leases.
+//
+// A late entry adds weight × lateness to the load. The result keeps that product within maxLoad, which is what a full
+// entry adds if it takes maxEntryTime. maxLoad is 0.39, and the default limit of the load is 0.55.
 func hiccupLateLimit(weight float64) float64 {
 	maxLoad := 1 - decay(maxEntryTime, loadWindow)
 	return min(maxLate, maxLoad/weight)

@@ -18,7 +18,7 @@ const (
 	loadNone loadKind = iota
 	// loadAcquire may add a lease.
 	loadAcquire
-	// loadAttachment is a renewal after which a session extends the lease.
+	// loadAttachment is a renewal that hands its lease to a session. The lease needs no more renewals of its own.
 	loadAttachment
 	// loadRecurring repeats as long as its session or standalone lease is held.
 	loadRecurring
@@ -54,7 +54,8 @@ type renewalGroup struct {
 }
 
 // countRenewals returns the number of renewals among items, by group. It also returns the cost of all items, where
-// a renewal costs 1 and any other item otherCost. It is small enough to be inlined, which keeps the map off the heap.
+// a renewal costs 1 and any other item otherCost. The function is small enough to be inlined, which keeps the map off
+// the heap.
 func countRenewals(items []*item) (groups map[renewalGroup]int, cost int) {
 	groups = map[renewalGroup]int{}
 	for _, it := range items {
@@ -93,9 +94,9 @@ func (g renewalGroup) lateness(now time.Time, commit time.Duration) float64 {
 // latency returns how long the call has taken. now is when its entry was applied, and commit is how long that entry
 // took to commit.
 //
-// Lingering is deliberate, and must not look like overload. So the latency of a call that lingered counts only
-// from lingerUntil. Its items may have found an entry before that time, and then the latency is just the duration of
-// the commit.
+// A call may "linger": it waits until c.lingerUntil for other items with which to share an entry. This delay is
+// deliberate, and must not look like overload, so the latency counts only from lingerUntil. If the call got into an
+// entry before then, its latency is just the duration of the commit.
 func (c *call) latency(now time.Time, commit time.Duration) time.Duration {
 	total := now.Sub(c.arrived)
 	if c.lingerUntil.IsZero() {

@@ -10,11 +10,12 @@ import (
 // flight until it has an outcome. It can be withdrawn only while it is in the proposal queue, before it is packed into
 // a log entry.
 
-// tryNextLocked queues an acquire for the newest poll of w, in the two cases in which [waitQueues.plan] would never
-// try it:
+// tryNextLocked queues an acquire for the newest poll of w, if it needs one. Most polls do not, because
+// [waitQueues.plan] inserts the acquire of the first waiter in line when the key becomes free. But plan ignores two
+// kinds of waiters:
 //
-//   - The waiter is new: it has not been in an entry in this term.
-//   - It has left the line, for example because an earlier poll was granted.
+//   - A new waiter, whose first acquire has not been proposed yet.
+//   - A waiter that has left the line, for example because an earlier poll was granted.
 //
 // If the proposal queue rejects the acquire, that poll fails, and the next newest is tried.
 func (qs *waitQueues) tryNextLocked(w *waiter) {
@@ -69,7 +70,8 @@ func (w *waiter) lingerDeadline() time.Time {
 	return time.Now().Add(maxLinger)
 }
 
-// newAcquireLocked returns a packed item with the acquire of p.
+// newAcquireLocked returns the acquire of p for plan to insert into an entry. The item bypasses the proposal queue, so
+// it starts as packed.
 func (qs *waitQueues) newAcquireLocked(p *poll, cause grantCause) *item {
 	it := &item{
 		kind:     itemWaiterAcquire,

@@ -34,7 +34,8 @@ func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
 		qs.deliverGrantLocked(it, outcome)
 	case p.state == pollCompleted: // the poll has its response already
 	case errors.As(outcome.Err, &held):
-		// The poll keeps waiting, unless it has ended or its waiter has left the queue.
+		// The key is still held. The poll keeps waiting, unless it has timed out or been replaced (pollClosing), or its
+		// waiter has left the line.
 		if p.inFlight == 0 && (p.state == pollClosing || !w.inLine) {
 			qs.respondLocked(p, qs.heldOutcomeLocked(w))
 		}
@@ -49,16 +50,16 @@ func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
 	if !w.isDropped() {
 		qs.scheduleLocked(w.queue) // updates the timer for the expiry of the key's lease
 	}
-	qs.settleLocked(w)
-	w.parkIfIdle() // polls that only wait do not count as running requests
+	qs.settleLocked(w) // queues an acquire for another poll if needed, or deletes a waiter that is done
+	w.parkIfIdle()     // polls that only wait do not count as running requests
 }
 
 // deliverGrantLocked handles a successful acquire. Result.Changed is true if it has created the lease, and false if
 // it was a retry that found the lease of an earlier poll.
 //
-// Only the item's own poll, which arrived before the entry was stamped, may get the outcome. A holder counts its lease
-// from when it sent the poll. Suppose that an entry stamped at 5 s grants a lease until 15 s. With a poll that was sent
-// at 6 s, the holder would rely on it until 16 s.
+// The grant goes only to the poll for which the acquire was proposed, even if the waiter has a newer one. Suppose that
+// the acquire is proposed at 5 s with a TTL of 10 s, so that the lease expires at 15 s. A client counts the TTL from
+// when it sent its poll. If a poll from 6 s returned the grant, the client would rely on it until 16 s.
 func (qs *waitQueues) deliverGrantLocked(it *item, outcome lease.Outcome) {
 	p := it.poll
 	w := p.waiter

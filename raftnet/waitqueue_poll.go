@@ -15,10 +15,9 @@ import (
 // until it has an outcome. It can be withdrawn only until it is packed into a log entry.
 //
 // A client sends its next poll before the previous one ends, so that it is never without one. The network
-// may reorder them. The newest is the one with the highest [lease.Poll].Waited, which is how long the client
-// had waited when it sent the poll. That one gets the key, because clients cancel older polls first. An older poll
-// that arrives late stays pending, and takes over when the newer one finishes. Waited comes from the client, so
-// safety does not rely on it.
+// may reorder them. Each poll therefore states how long the client had waited when it was sent ([lease.Poll].Waited),
+// and the one with the highest value is the "newest". The newest poll gets the key, because clients cancel older polls
+// first. A false Waited cannot affect safety.
 
 type pollState uint8
 
@@ -75,9 +74,9 @@ func (w *waiter) countNewerPolls(waited time.Duration) int {
 // addPollLocked adds p to its waiter, and replaces the older polls: those with a smaller p.waited. It also replaces
 // those with an equal one, so that the latest poll wins if a client always reports 0.
 //
-// For example, if the pending polls have waited 9 s and 3 s, one that has waited 6 s replaces only the second.
-// It stays pending behind the first. If it returned immediately, a client that reuses a request ID would retry
-// in a busy loop.
+// For example, the pending polls have waited 9 s and 3 s, and p arrives late with 6 s. p replaces the 3 s poll, and
+// takes over when the 9 s poll finishes. If p returned immediately instead, a client that reuses a request ID would
+// retry in a busy loop.
 func (qs *waitQueues) addPollLocked(p *poll) {
 	w := p.waiter
 	at := w.countNewerPolls(p.waited)
@@ -89,8 +88,11 @@ func (qs *waitQueues) addPollLocked(p *poll) {
 	}
 }
 
-// replaceLocked ends a poll that a newer one has replaced. It responds "held", which needs the key's record. If none
-// is known yet, the poll's acquire is left to run, because its outcome will contain the record.
+// replaceLocked ends a poll that a newer one has replaced, with the response "held". The response has to wait for the
+// outcome of the poll's acquire in two cases:
+//
+//   - The acquire is already in a log entry, and may be granted.
+//   - The key's record, which the response must include, is not cached yet. The outcome will contain it.
 func (qs *waitQueues) replaceLocked(old *poll) {
 	idle := old.inFlight == 0
 	if !idle && old.waiter.queue.hasRecord() {

@@ -5,21 +5,25 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// If a poll is canceled as it gets its key, the grant is "undelivered". The leader releases it, so that the key is
-// not blocked for a whole TTL. But a later poll or acquire with the same request ID counts as a retry, and
-// would return that same grant. These rules keep the leader from releasing a lease that a client has received:
+// A client waits for a held key by sending a series of requests, called polls. Suppose that a poll is canceled just as
+// the key is granted to it. No client knows of this "undelivered" grant, so the leader releases it. Otherwise the key
+// would be blocked for a whole TTL.
 //
-//   - Retries are recorded under qs.mu before they enter an entry. No grant is released while its attempt
-//     has a pending poll or item.
-//   - The release is queued under qs.mu with priorityFirst. Any later acquire follows it in the log, and finds
-//     the lease released.
-//   - The release is not proposed in a later term, because another leader may have delivered the grant.
+// But the client may retry with the same request ID, by a poll or by a "plain" acquire, which does not wait. A retry
+// returns the existing grant, and the leader must never release a lease that a client has received. There are three
+// cases:
+//
+//   - The retry comes first. It is recorded under qs.mu before it reaches the log. A poll postpones the release until
+//     its outcome is known, and a plain acquire prevents the release.
+//   - The release comes first. It is queued under qs.mu with priorityFirst, so the retry follows it in the log, and
+//     finds the lease released.
+//   - The retry goes to another leader, unknown to this node. So the release is never proposed in a later term.
 
 // grantDelivery tracks whether the client of a waiter can know of its grant.
 type grantDelivery struct {
 	missed       *lease.Record // a grant whose poll had already ended, or nil
 	delivered    bool          // a poll has returned a grant
-	plainAcquire bool          // an acquire that does not wait may return it
+	plainAcquire bool          // the client has retried with a plain acquire, which may return the grant
 }
 
 // isUndelivered reports whether there is a grant of which the client cannot know.

@@ -4,6 +4,11 @@ import (
 	"time"
 )
 
+// To "cut" is to close a connection to the application that is still in use, such as a WebSocket. The application
+// may react by saving the key's state, and the key must not be released before it has finished. With callbacks, the
+// application confirms that. Without them, the proxy waits for a grace period, or for the application to exit. It can
+// see the exit only if it runs the application itself (Config.Supervised).
+
 // Phase is a stage in the life of a proxy. It passes through them in order.
 type Phase uint8
 
@@ -37,8 +42,9 @@ func (l *lifecycle) Enter(phase Phase, now time.Duration) {
 // StartsKeys reports whether the application can still be given a key.
 func (l lifecycle) StartsKeys() bool { return l.phase < Cutting }
 
-// AwaitsExit reports whether a closed port means that the application is saving before it exits, and
-// must keep its keys until then. At other times, it means that the application has lost its state.
+// AwaitsExit reports whether the proxy is shutting down, and will see the application exit. The application may then
+// close its port while it is still saving, so it keeps its keys. At other times, a closed port means that the
+// application has lost its state.
 func (l lifecycle) AwaitsExit() bool { return l.config.Supervised && l.phase != Serving }
 
 // CutsLast reports whether a shutdown postpones all cuts until just before it terminates the application.

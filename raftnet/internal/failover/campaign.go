@@ -33,6 +33,7 @@ func (c *candidacy) quorumAgrees() {
 
 func (c *candidacy) quorumLost() { c.agreedAt = time.Time{} }
 
+// letOthersGoFirst ranks this node behind those that have not campaigned recently.
 func (c *candidacy) letOthersGoFirst() { c.attempts = max(1, c.attempts) }
 
 func (c *candidacy) forgetAttempts() { c.attempts = 0 }
@@ -60,7 +61,7 @@ func (d *Detector) mayCampaignLocked(s Status, t tally) bool {
 		return false
 	}
 	wait := time.Duration(t.betterCandidates) * d.electionTimeLocked(s)
-	if t.undecided > 0 {
+	if t.undecided > 0 { // a voter that is not yet known to be leaderless may be a better candidate
 		wait += pollGrace + d.latestQuorumRoundTripLocked(s)
 	}
 	return time.Since(d.candidacy.agreedAt) >= wait
@@ -80,7 +81,8 @@ func (d *Detector) tryCampaign() {
 		return
 	}
 
-	// raft first processes its pending requests, one of which may come from a new leader. So decide again after that.
+	// Campaign lets raft process its pending requests, and then calls this function to confirm the decision. One of
+	// those requests may have come from a new leader.
 	started := d.cfg.Node.Campaign(afterTerm, func() bool {
 		status = d.cfg.Node.Status()
 		return d.confirmCampaign(status)

@@ -16,22 +16,31 @@
 //
 // A leaderless node polls the voters with further pings. It campaigns if a quorum is leaderless and
 // would vote for it, after giving better candidates time to do so. A minority therefore cannot depose
-// a leader. Nor can a delay that affects all links, because it also delays the poll until the
-// leader has responded.
+// a leader.
+//
+// Suppose that all links suddenly become slow, so that every follower finds the leader silent. The poll counts only the
+// pings that were sent after the suspicion began, and those are just as slow. So the leader's late response arrives
+// before the poll is complete, and ends the suspicion.
 //
 // # When the whole cluster is slow
 //
-// An election does not help if every node is equally slow. These rules prevent an endless series of them:
+// An election does not help if every node is equally slow. To prevent an endless series of elections, a follower's
+// thresholds grow with the signs of general slowness. By default, they are:
 //
-//   - The threshold starts at a fixed time, and doubles for each election that did not help. An election
-//     has helped once its leader commits in time.
-//   - A node that is slow itself is more patient. It adds four times its own round trip to a quorum and, for a
-//     stall, four times its own disk write: 2 s if that write takes 500 ms.
-//   - A leader that is stuck in a disk write gets only the fixed time and that allowance for the disk, because
-//     comparing the two disks shows directly whether an election would help.
-//   - Time in which this node is paused or blocked does not count against the leader.
-//   - A stall does not count while a large request keeps arriving, if two earlier leaders have stalled
-//     in the same way. All links are then slow, and an election would only restart the transfer.
+//	silent leader                 300 ms × backoff + 4 × roundTrip
+//	stalled leader                1.2 s  × backoff + 4 × roundTrip + 4 × diskWrite
+//	leader stuck in a disk write  1.2 s                            + 4 × diskWrite
+//
+// roundTrip is the follower's own round trip to a quorum, and diskWrite is the duration of a test write to its own
+// disk. backoff starts at 1, doubles for each election whose winner had to be replaced too, and is reset when a leader
+// works. The last row needs neither backoff nor roundTrip, because comparing the two disks shows directly whether an
+// election would help.
+//
+// Time in which the follower is itself paused or blocked does not count against the leader.
+//
+// A leader can also stall because a large request takes long to reach its followers. Its own link may be bad, so it is
+// replaced. But if three leaders in a row stall like that, all links are slow, and another election would only restart
+// the transfer. So the third leader stays for as long as its data keeps arriving.
 //
 // # Layout
 //

@@ -22,19 +22,20 @@ func (d *Detector) examineStallLocked(s Status, leader *link) suspicion {
 	probedDuringStall := d.disk.began.After(began)
 	ownWrite := d.disk.ended.Sub(d.disk.began)
 	if !probedDuringStall || excess < delayFactor*ownWrite {
-		if excess >= 0 {
+		if excess >= 0 { // the stall has reached the threshold
 			d.requestProbeLocked()
 		}
 		return noSuspicion
 	}
 
-	// A probe fails while this node's disk is full. If that was so a moment ago, the leader may have been
-	// waiting for this node, and needs time to send the entries again.
+	// A probe fails while this node's disk is full. After a recent failure, the leader may be stalled only because this
+	// node could not store its entries, so give it time to send them again.
 	if time.Since(d.disk.failedAt) < d.minStall() {
 		return noSuspicion
 	}
 
-	// A large request is still arriving, so the cause is a lack of bandwidth; see [congestion].
+	// If a large request is still arriving, the cause is a lack of bandwidth. An election helps only if another node
+	// has a faster link; see [congestion].
 	if d.cfg.Peers.Receiving(d.minStall()) {
 		d.congestion.record(s.Leader)
 		if d.congestion.affectsAllLinks() {
@@ -47,6 +48,8 @@ func (d *Detector) examineStallLocked(s Status, leader *link) suspicion {
 // measureStallLocked returns when the leader's stall began, and by how much it exceeds the threshold. The
 // excess is negative until the threshold is reached.
 func (d *Detector) measureStallLocked(s Status, leader *link) (began time.Time, excess time.Duration) {
+	// While this node was stuck itself, the leader may have been waiting for it. Count only the time from then until
+	// the ping that fetched the leader's report.
 	sinceUnblocked := leader.sentAt.Sub(d.verdict.selfStalledAt)
 	stalled := min(leader.report.Stalled, sinceUnblocked)
 	overThreshold := stalled - d.thresholdLocked(s, d.minStall())

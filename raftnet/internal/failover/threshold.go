@@ -32,9 +32,9 @@ func (d *Detector) minStall() time.Duration { return stallFactor * d.cfg.MinSile
 // responsiveLocked reports whether the member of l responds about as fast as it usually does, so that its
 // latest report is current.
 //
-// The time allowed grows with the member's own round trips, because even a slow member's vote may be needed.
-// A leader with a slow link should be replaced, however. Its limit therefore comes from [Detector.thresholdLocked],
-// which uses the round trip to a quorum.
+// The time allowed grows with the member's own round trips, because even a slow member's vote may be needed. In
+// contrast, [Detector.thresholdLocked] uses the round trip to a quorum, so that a leader whose own link is slow gets no
+// extra time, and is replaced.
 func (d *Detector) responsiveLocked(l *link) bool {
 	return l.failures < maxFailures && l.silence() < d.cfg.MinSilence+delayFactor*l.roundTrips.Median()
 }
@@ -83,13 +83,13 @@ func (d *Detector) updateBackoffLocked(s Status, now time.Time) {
 	case d.verdict.leaderless() || leader.Stalled >= d.minStall():
 		d.verdict.workingSince = now
 		d.backoff.leaderSuspected(s.Term)
-		if s.State == raft.Leader {
+		if s.State == raft.Leader { // this node is the stalled leader
 			d.candidacy.letOthersGoFirst()
 		}
 	case workedFor >= d.minStall() || committedInTime:
 		d.backoff.leaderWorked()
-		// Forget the attempts only after this longer time. Otherwise two faulty nodes that each work briefly could
-		// keep campaigning first, and take turns as the leader.
+		// Nodes with fewer recent campaigns ("attempts") campaign first. Reset the count only when the leader has
+		// worked for a whole Timeout. Otherwise two faulty nodes that each work briefly could take turns as the leader.
 		if workedFor >= d.cfg.Timeout {
 			d.candidacy.forgetAttempts()
 		}

@@ -13,7 +13,8 @@ import (
 // For example, the leader stops responding to pings. The verdict becomes leaderSilent, and this node is "leaderless",
 // although raft still names that leader. When an election begins a new term, a new verdict starts without suspicion.
 
-// suspicion is why this node has no working leader. Without evidence, and during an election, there is none.
+// suspicion is why this node considers itself leaderless. It is noSuspicion while nothing shows that the leader has
+// failed, and while an election may still succeed.
 type suspicion string
 
 const (
@@ -32,10 +33,10 @@ type verdict struct {
 	leader string    // "" if raft knows none
 	since  time.Time // when term or leader last changed
 
-	// selfStalledAt is when this node was last stuck in a slow operation, or else began to follow. Until then, a
-	// stalled leader may have been waiting for this node, so only the time since then counts against it.
+	// selfStalledAt is when this node itself was last stuck, for example in a disk write. The leader may have been
+	// waiting for this node, so only the part of the leader's stall after selfStalledAt counts against it.
 	selfStalledAt time.Time
-	// workingSince is since when the leader has been neither suspected nor stalled.
+	// workingSince is the start of the current period in which the leader has been neither suspected nor stalled.
 	workingSince time.Time
 
 	reason       suspicion
@@ -47,11 +48,16 @@ type verdict struct {
 func (v verdict) leaderless() bool { return v.reason != noSuspicion }
 
 func (v *verdict) setReason(reason suspicion, now time.Time) {
-	if !v.leaderless() {
+	alreadyLeaderless := v.leaderless()
+	if !alreadyLeaderless { // a change from one suspicion to another keeps the original time
 		v.leaderlessAt = now
 	}
 	v.reason = reason
 }
+
+// continues reports whether v is an update of earlier, and so concerns the same leader and term. Any change of
+// those starts a new verdict, with a new v.since.
+func (v verdict) continues(earlier verdict) bool { return v.since.Equal(earlier.since) }
 
 // appliesTo reports whether v still applies to the leader of s.
 func (v verdict) appliesTo(s Status) bool { return v.term == s.Term && v.leader == s.Leader }
@@ -120,8 +126,7 @@ func (d *Detector) logChange(before, after verdict) {
 	if after.leader == "" {
 		return
 	}
-	sameLeader := before.since.Equal(after.since)
-	wasSuspected := sameLeader && before.leaderless()
+	wasSuspected := after.continues(before) && before.leaderless()
 
 	switch {
 	case !wasSuspected && after.leaderless():

@@ -125,23 +125,25 @@ func (n *Node) wrapStores() (*configurationLog, error) {
 // wrapTransport wraps the configured transport, and returns the layer that raft uses. The layers are listed from the
 // network up to raft, so an outgoing request passes through them from the last to the first.
 func (n *Node) wrapTransport(log *configurationLog) Transport {
-	var t Transport = newBackoffLimiter(n)
-	t = termGuard{t, n}
+	var t Transport = newBackoffLimiter(n) // keeps raft's retry delay short after a peer's outage
+	t = termGuard{t, n}                    // stops the requests of a term that has ended
 
-	// appendLimiter shortens large requests. AckTracker then counts only the entries that are sent.
+	// appendLimiter shortens large requests. It must run before AckTracker, which should count only the entries that are
+	// really sent.
 	n.Acks = newAckTracker(t)
 	t = &appendLimiter{Transport: n.Acks, maxBytes: n.cfg.Limits.AppendBytes}
 
-	// commitLimiter can lower a request's commit index. idleFilter, which drops requests without news, then compares
-	// the indexes that are sent.
+	// commitLimiter can lower a request's commit index. It must run before idleFilter, which drops the requests that
+	// tell a follower nothing new, and so needs the index that is really sent.
 	t = &idleFilter{Transport: t, repeatAfter: n.cfg.Raft.ElectionTimeout / repeatsPerTimeout}
 	t = commitLimiter{t, n.stores}
 
-	t = voteRequester{t, n.cfg.Abstain}
-	t = noFastPaths{t}
-	n.filter = newRPCFilter(t) // intercepts incoming requests
+	t = voteRequester{t, n.cfg.Abstain} // retries vote requests, or drops them while the node abstains
+	t = noFastPaths{t}                  // disables two unsafe optimizations
+	n.filter = newRPCFilter(t)          // intercepts incoming requests
 
-	// addressGuard must be the last to see a response before raft does.
+	// addressGuard avoids a data race in raft when a member's address changes. It must be the last to see a response
+	// before raft does.
 	return addressGuard{n.filter, log}
 }
 

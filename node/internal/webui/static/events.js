@@ -20,7 +20,7 @@ export class Events {
 
     // Exceeding the limit a little saves copying the list for every event.
     if (this.list.length > MAX_EVENTS * 1.2) this.list = this.list.slice(-MAX_EVENTS);
-    // This only limits memory. The next handoff of each key then lacks its gap.
+    // Limit memory. The next handoff of each key then cannot show how long the key had no owner.
     if (this.#lastEnding.size > MAX_EVENTS * 4) this.#lastEnding.clear();
   }
 
@@ -66,7 +66,10 @@ export class Events {
     if (kind !== 'renewed') this.list.push(item);
   }
 
-  /** Adds the events before position, where the page's watch began, and calls onDone. */
+  /**
+   * Loads the events from before the page was opened, and then calls onDone. position is the point
+   * in the cluster's log from which the page has received live events.
+   */
   lookBack(position, prefix, onDone) {
     this.#replay = new Replay({ position, prefix, maxEvents: MAX_EVENTS * 10 }, (events) => {
       this.addEarlier(events);

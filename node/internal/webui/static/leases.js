@@ -80,9 +80,10 @@ export class Leases {
   }
 
   /**
-   * Starts again without renewals. The listing of a watch would repeat every lease that is renewed
-   * meanwhile, so the leases are read in pages instead. That begins only once the watch is running,
-   * so that no change falls between the two.
+   * Replaces the watch with one that omits renewals, and lists the leases by paged requests. A
+   * watch's own listing would repeat every lease that is renewed while it runs.
+   *
+   * The first page is read only after the new watch's first message, so that no change is missed.
    */
   #switchToLargeMode() {
     this.close();
@@ -157,7 +158,7 @@ export class Leases {
     const rows = this.#latestRows;
     for (const record of message.records) rows.putListed(record);
     for (const event of message.events) {
-      this.#pages?.skip(event.record.key);
+      this.#pages?.skip(event.record.key); // a page may be older than this event
       event.before = rows.get(event.record.key)?.owner;
       rows.applyEvent(event);
     }
@@ -189,8 +190,8 @@ export class Leases {
   }
 
   /**
-   * The session that renews a lease, or undefined if it is not known. A lease joins its session by
-   * a renewal, so row.session cannot be trusted in large mode.
+   * The session that renews a lease, or undefined if it is not known. In large mode it is never
+   * known: a lease joins its session by a renewal, and renewals are not watched.
    */
   sessionOf(row) {
     const isAttached = row.session !== NO_SESSION && row.endedAt === undefined;

@@ -11,9 +11,18 @@ import { isExpiring, leftCell } from './timeleft.js';
 /** How long a new lease is highlighted. */
 const NEW_MS = 2000;
 
+/** The group of the keys that have no slash after the current prefix. */
+const NO_SLASH = '(no slash)';
+
+/** Returns key up to and including the first slash from index start on, or '' if there is none. */
+const upToSlash = (key, start) => key.slice(0, key.indexOf('/', start) + 1);
+
 /**
- * The groupings, by the route's "by" parameter. groupOf(row, prefix) returns the group of a lease, and
- * open(group) the route that lists a group. One column counts the distinct values of otherOf(row).
+ * The ways to group leases, selected by the URL's "by" parameter. groupOf(row, prefix) returns the
+ * group of a lease, and open(group) the URL parameters that list the group's leases.
+ *
+ * The "other" column counts the distinct values of otherOf(row): how many owners a prefix has, or
+ * how many prefixes an owner has.
  */
 const groupings = {
   prefixes: {
@@ -21,14 +30,13 @@ const groupings = {
     otherTitle: 'Owners',
     otherOf: (row) => row.owner,
     // The key up to the next slash after the current prefix: "a/b/c" under "a/" gives "a/b/".
-    groupOf: (row, prefix) =>
-      row.key.slice(0, row.key.indexOf('/', prefix.length) + 1) || '(no slash)',
-    open: (group) => (group.id === '(no slash)' ? { by: '' } : { by: '', prefix: group.id }),
+    groupOf: (row, prefix) => upToSlash(row.key, prefix.length) || NO_SLASH,
+    open: (group) => (group.id === NO_SLASH ? { by: '' } : { by: '', prefix: group.id }),
   },
   owners: {
     title: 'Owner',
     otherTitle: 'Prefixes',
-    otherOf: (row) => row.key.slice(0, row.key.indexOf('/') + 1),
+    otherOf: (row) => upToSlash(row.key, 0),
     groupOf: (row) => row.owner,
     open: (group) => ({ by: '', find: `owner:${group.id}` }),
   },
@@ -41,12 +49,12 @@ function grouped(rows, grouping, leases, prefix) {
     const id = grouping.groupOf(row, prefix);
     let group = groups.get(id);
     if (group === undefined) {
-      group = { id, leases: 0, soon: 0, others: new Set() };
+      group = { id, leases: 0, expiring: 0, others: new Set() };
       groups.set(id, group);
     }
     group.leases++;
     group.others.add(grouping.otherOf(row));
-    if (isExpiring(leases, row)) group.soon++;
+    if (isExpiring(leases, row)) group.expiring++;
   }
   const sorted = [...groups.values()].sort((a, b) => b.leases - a.leases || (a.id < b.id ? -1 : 1));
   for (const group of sorted) group.share = group.leases / sorted[0].leases;
@@ -197,7 +205,7 @@ export class LeasesView {
         {
           name: 'number late',
           title: 'Expiring',
-          ...textCell((group) => (group.soon > 0 ? count(group.soon) : '–')),
+          ...textCell((group) => (group.expiring > 0 ? count(group.expiring) : '–')),
         },
       ],
     });
