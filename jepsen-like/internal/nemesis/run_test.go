@@ -111,7 +111,7 @@ func TestPartitionsCutExpectedLinks(t *testing.T) {
 
 // The Prolong hook runs after the fault starts and again before it ends, so it adds two minutes to a fault of
 // 1 s.
-func TestHoldSuspendsTheSchedule(t *testing.T) {
+func TestProlongSuspendsTheSchedule(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var lasted time.Duration
 		plan := onePhase(nemesis.Step{Kind: nemesis.Isolate, At: time.Second, For: time.Second, Nodes: []int{0}})
