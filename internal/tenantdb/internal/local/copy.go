@@ -68,10 +68,14 @@ func (c *Copy) open() (err error) {
 	if _, err := c.reader.Exec("PRAGMA journal_mode = WAL"); err != nil {
 		return err
 	}
-	if err := beginWAL(c.reader); err != nil {
+	// Begin to read before the first commit. Otherwise the application could checkpoint the whole WAL, and so
+	// restart it once the copy is closed.
+	if _, err := c.reader.Exec(beginRead); err != nil {
 		return err
 	}
-	if _, err := c.reader.Exec(beginRead); err != nil {
+	writer := connect(c.Path())
+	defer writer.Close()
+	if err := beginWAL(writer); err != nil {
 		return err
 	}
 

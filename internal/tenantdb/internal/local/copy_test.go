@@ -3,6 +3,7 @@
 package local
 
 import (
+	"os"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -41,4 +42,35 @@ func TestApplicationSurvivesItsTransactionInAClosedCopy(t *testing.T) {
 	_, err = app.Exec("INSERT INTO t VALUES ('later still')")
 	require.Error(t, err)
 	require.NoError(t, app.Close())
+}
+
+// If the checkpoint could copy the whole WAL, the commit would restart it, and write new headers.
+func TestCheckpointDoesNotLetApplicationReviveAClosedCopy(t *testing.T) {
+	c, err := Open(Dir(t.TempDir()), 1)
+	require.NoError(t, err)
+	app := connect(c.Path())
+	defer app.Close()
+	_, err = app.Exec("PRAGMA wal_checkpoint; BEGIN; CREATE TABLE t (data)")
+	require.NoError(t, err)
+
+	require.NoError(t, c.Close())
+
+	_, err = app.Exec("COMMIT")
+	require.Error(t, err)
+}
+
+// A checkpoint that waits for the copy's reader continues after Close. In SQLite 3.40, it would restore the database's
+// header from the WAL. The version that this test uses does not, so the test looks at the file.
+func TestClosedCopyLeavesNothingToCheckpoint(t *testing.T) {
+	c, err := Open(Dir(t.TempDir()), 1)
+	require.NoError(t, err)
+	wal, err := os.Open(c.walPath())
+	require.NoError(t, err)
+	defer wal.Close()
+
+	require.NoError(t, c.Close())
+
+	info, err := wal.Stat()
+	require.NoError(t, err)
+	require.Zero(t, info.Size())
 }

@@ -98,11 +98,17 @@ func (c *Copy) hasBegunCheckpoint() bool {
 
 // invalidate makes every connection to a database fail, so that an application cannot continue to use a copy
 // that is no longer captured. Deleting the files is not enough, because SQLite would accept writes to a deleted
-// file. Truncating them would crash an application that has mapped them. So it does two things:
+// file. Truncating the database or the index would crash an application that has mapped them. So it does three things:
 //
 //   - It erases the headers of all three files. The next transaction finds that the file is not a database.
 //   - It fills the hash tables of the WAL index. A transaction in progress does not read the headers again, but
 //     it fails when it finds no free slot for its frames.
+//   - It empties the WAL, which SQLite never maps. A checkpoint in progress could otherwise restore the database's
+//     header from it. This comes last, when queries can no longer look up frames.
+//
+// A transaction in progress escapes if its next frame begins a block of the index, as one in 4,096 does, because
+// SQLite then clears that block. Its commit repairs the index, so open connections can go on writing. Nothing captures
+// those writes, and no response acknowledges them.
 //
 // Closing a file drops this process's locks on it. So the files stay open until the caller calls closeFiles, which it
 // must do even after an error.
@@ -130,6 +136,9 @@ func invalidate(dir Dir) (closeFiles func(), err error) {
 		} else {
 			_, err = file.WriteAt(make([]byte, headerBytes), 0)
 		}
+		failures = append(failures, err)
+	}
+	if err := os.Truncate(dir.walPath(), 0); !errors.Is(err, fs.ErrNotExist) {
 		failures = append(failures, err)
 	}
 	return closeFiles, errors.Join(failures...)
