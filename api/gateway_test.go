@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 
@@ -33,8 +34,15 @@ func serveHTTP(t *testing.T, n *testNode) string {
 	server := &http.Server{Handler: handler}
 	n.gateway.Configure(server)
 	served := make(chan struct{})
-	go func() { defer close(served); _ = server.Serve(api.OpenPort(listener, n.gateway, nil).HTTP()) }()
-	t.Cleanup(func() { _ = server.Close(); handler.Close(); <-served })
+	go func() {
+		defer close(served)
+		_ = server.Serve(api.OpenPort(listener, n.gateway, nil).HTTP())
+	}()
+	t.Cleanup(func() {
+		_ = server.Close()
+		handler.Close()
+		<-served
+	})
 	return listener.Addr().String()
 }
 
@@ -49,25 +57,41 @@ func requestUnread(t *testing.T, addr, head, body string) net.Conn {
 	return conn
 }
 
-// Unread pages, watches and batches count against the same budgets as with gRPC, until the client
-// disconnects.
+// fullPageOfLargeRecords returns held leases that take about 4 MB to list.
+func fullPageOfLargeRecords() (records []lease.Record) {
+	for i := range lease.MaxPageSize {
+		records = append(records, lease.Record{
+			Key: fmt.Sprintf("k%04d", i), Owner: "o", Epoch: 1, LeaseUntil: at(9_000_000),
+			Attributes: map[string]string{"a": strings.Repeat("x", largeValue)},
+		})
+	}
+	return records
+}
+
+// Unread pages and batches count against the same budgets as with gRPC, until the client disconnects.
 func TestHTTPUnreadResponsesAreCounted(t *testing.T) {
 	n := startWith(t, "n1", func(f *fakeNode, _ *api.Config) {
-		f.leads, f.leader, f.propose = true, api.Leader{ID: "n1", APIAddr: "n1:7201"}, grantLarge
-		for i := range lease.MaxPageSize {
-			f.records = append(f.records, lease.Record{Key: fmt.Sprintf("k%04d", i), Owner: "o", Epoch: 1, LeaseUntil: at(9_000_000), Attributes: map[string]string{"a": strings.Repeat("x", largeValue)}})
-		}
+		f.leads = true
+		f.leader = api.Leader{ID: "n1", APIAddr: "n1:7201"}
+		f.propose = grantLarge
+		f.records = fullPageOfLargeRecords()
 	})
 	addr := serveHTTP(t, n)
 	renewals := strings.Repeat(`{"key": "k", "owner": "o", "epoch": 1, "ttl_ms": 1000},`, lease.MaxBatchRenew)
+	fullBatch := `{"renewals": [` + strings.TrimSuffix(renewals, ",") + `]}`
 	for _, c := range []struct{ head, body, metric string }{
-		{"GET /v1/leases?page_size=1000", "", pendingBytes},
-		{"POST /v1/renew-batch", `{"renewals": [` + strings.TrimSuffix(renewals, ",") + `]}`, unreadBytes},
+		// Pages share a budget with watches.
+		{head: "GET /v1/leases?page_size=1000", metric: pendingBytes},
+		// The responses to batches count against another one.
+		{head: "POST /v1/renew-batch", body: fullBatch, metric: unreadBytes},
 	} {
+		counted := func() bool { return gauge(t, n, c.metric) > 1<<20 }
+		released := func() bool { return gauge(t, n, c.metric) == 0 }
+
 		conn := requestUnread(t, addr, c.head, c.body)
-		polltest.Eventually(t, 20*time.Second, c.head+" counts while it is not read", func() bool { return gauge(t, n, c.metric) > 1<<20 })
+		polltest.Eventually(t, 20*time.Second, c.head+" counts while it is not read", counted)
 		_ = conn.Close()
-		polltest.Eventually(t, 20*time.Second, c.head+" counts no longer", func() bool { return gauge(t, n, c.metric) == 0 })
+		polltest.Eventually(t, 20*time.Second, c.head+" counts no longer", released)
 	}
 }
 
@@ -82,13 +106,14 @@ func TestHTTPCallsUseInterceptors(t *testing.T) {
 			return grantLarge(ctx, ms)
 		}
 	})
-	result, err := http.Post("http://"+serveHTTP(t, follower)+"/v1/renew", "", strings.NewReader(`{"key": "small", "owner": "o", "epoch": 1, "ttl_ms": 1000}`))
+	const body = `{"key": "small", "owner": "o", "epoch": 1, "ttl_ms": 1000}`
+	result, err := http.Post("http://"+serveHTTP(t, follower)+"/v1/renew", "", strings.NewReader(body))
 	require.NoError(t, err)
 	defer result.Body.Close()
 	text, err := io.ReadAll(result.Body)
-	if err != nil || result.StatusCode != http.StatusOK || !strings.Contains(string(text), `"leader":{"id":"n1"`) {
-		t.Errorf("POST /v1/renew = %d, %s, %v, want 200 with leader n1", result.StatusCode, text, err)
-	}
+	assert.NoError(t, err)
+	assert.Equal(t, http.StatusOK, result.StatusCode)
+	assert.Contains(t, string(text), `"leader":{"id":"n1"`)
 	if left < 20*time.Second || left > 30*time.Second {
 		t.Errorf("handler deadline is in %v, want the default timeout", left)
 	}
@@ -124,7 +149,8 @@ func TestHTTPPropagatesTraceContext(t *testing.T) {
 func TestHTTPBodyCountsBeforeDecoding(t *testing.T) {
 	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) { n.Calls = api.NewCallBudget(256 << 10) })
 	addr := serveHTTP(t, n)
-	// A body of 40 KiB counts twice. That fits the 192 KiB for acquires, but not the 64 KiB for renewals.
+	// A quarter of the budget (64 KiB) is for renewals, and the rest (192 KiB) for calls such as acquires. A body of
+	// 40 KiB counts as 80, because its buffer grows by doubling, so it fits only as an acquire.
 	for head, want := range map[string]string{"POST /v1/renew": "429", "POST /v1/acquire": "400"} {
 		line, err := bufio.NewReader(requestUnread(t, addr, head, strings.Repeat("x", 40<<10))).ReadString('\n')
 		if !strings.Contains(line, want) {
@@ -146,17 +172,30 @@ func TestHTTPDenialPrecedesTheBody(t *testing.T) {
 	n.gateway.Configure(server.Config)
 	server.Start()
 	defer server.Close()
-	for token, want := range map[string]int{"": http.StatusUnauthorized, "eve": http.StatusForbidden, "a.forged.jwt": http.StatusServiceUnavailable} {
+
+	for _, c := range []struct {
+		token  string
+		status int
+	}{
+		{token: "", status: http.StatusUnauthorized},
+		{token: "eve", status: http.StatusForbidden},                   // valid, but no rule names her
+		{token: "a.forged.jwt", status: http.StatusServiceUnavailable}, // the issuer's keys are not fetched yet
+	} {
 		conn, err := net.Dial("tcp", server.Listener.Addr().String())
 		require.NoError(t, err)
-		_, _ = fmt.Fprintf(conn, "POST /v1/renew HTTP/1.1\r\nHost: localhost\r\nOrigin: %s\r\nAuthorization: Bearer %s\r\nContent-Length: 1000\r\n\r\n", origin, token)
+		_, _ = fmt.Fprintf(conn, "POST /v1/renew HTTP/1.1\r\nHost: localhost\r\n"+
+			"Origin: %s\r\nAuthorization: Bearer %s\r\nContent-Length: 1000\r\n\r\n", origin, c.token)
 		response, err := http.ReadResponse(bufio.NewReader(conn), nil)
-		if err != nil || response.StatusCode != want || response.Header.Get("Access-Control-Allow-Origin") != origin {
-			t.Errorf("token %q: got %+v, %v, want status %d with CORS headers", token, response, err, want)
+		if assert.NoError(t, err, "token %q", c.token) {
+			assert.Equal(t, c.status, response.StatusCode, "token %q", c.token)
+			// Without this header, a browser would hide the denial from its page.
+			assert.Equal(t, origin, response.Header.Get("Access-Control-Allow-Origin"), "token %q", c.token)
 		}
 		_ = conn.Close()
 	}
-	if counted := requestsByCode(t, n); counted["UNAUTHENTICATED"] != 2 || counted["FORBIDDEN"] != 1 {
-		t.Errorf("counted %v, want 2 UNAUTHENTICATED and 1 FORBIDDEN", counted)
-	}
+
+	// The forged token does not count as UNAVAILABLE, or a stranger could raise alerts.
+	counted := requestsByCode(t, n)
+	assert.EqualValues(t, 2, counted["UNAUTHENTICATED"], "the empty and the forged token")
+	assert.EqualValues(t, 1, counted["FORBIDDEN"], "eve's token")
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 
@@ -56,46 +57,10 @@ func testMetricsSeparateCancellationFromTimeout(t *testing.T) {
 	leader, follower := startPairInBubble(t)
 	begun := blockCalls(leader)
 	for name, n := range map[string]*testNode{"leader": leader, "follower": follower} {
-		for transport, conn := range map[string]grpc.ClientConnInterface{"unary": n.public, "on a stream": n.streamed(t, n.public)} {
-			client := leasepb.NewLeaseServiceClient(conn)
-			for method, call := range map[string]struct {
-				unserved string // the code that is counted if the call times out
-				do       func(ctx context.Context) error
-			}{
-				"LeaseService/Renew": {"OUTCOME_UNKNOWN", func(ctx context.Context) error { _, err := client.Renew(ctx, renewal("k")); return err }},
-				"LeaseService/Get": {"UNAVAILABLE", func(ctx context.Context) error {
-					_, err := client.Get(ctx, &leasepb.GetRequest{Key: "k"})
-					return err
-				}},
-			} {
-				canceled := requestCount(t, n, method, "Canceled")
-				unserved := requestCount(t, n, method, call.unserved)
-				samples := latencySamples(t, n, method)
-				// First, cancel the call once it has reached the leader.
-				ctx, cancel := context.WithCancel(testContext(t))
-				go func() {
-					<-begun
-					cancel()
-				}()
-				if err := call.do(ctx); err == nil {
-					t.Errorf("%s %s %s: no error", name, method, transport)
-				}
-				synctest.Wait()
-				if got := requestCount(t, n, method, "Canceled"); got != canceled+1 {
-					t.Errorf("%s %s %s, canceled: canceled count rose by %v, want 1", name, method, transport, got-canceled)
-				}
-				if got := requestCount(t, n, method, call.unserved); got != unserved || latencySamples(t, n, method) != samples {
-					t.Errorf("%s %s %s, canceled: unserved count rose by %v, latency samples by %d, want 0 and 0", name, method, transport, got-unserved, latencySamples(t, n, method)-samples)
-				}
-				// Then, let a call run into its deadline.
-				if err := call.do(testContext(t)); err == nil {
-					t.Errorf("%s %s %s, timed out: no error", name, method, transport)
-				}
-				await(t, "begun", begun, 1)
-				synctest.Wait()
-				if got := requestCount(t, n, method, call.unserved); got != unserved+1 {
-					t.Errorf("%s %s %s, timed out: unserved count rose by %v, want 1", name, method, transport, got-unserved)
-				}
+		conns := map[string]grpc.ClientConnInterface{"unary": n.public, "on a stream": n.streamed(t, n.public)}
+		for transport, conn := range conns {
+			for _, call := range meteredCalls(leasepb.NewLeaseServiceClient(conn)) {
+				call.cancelThenTimeOut(t, n, begun, name+" "+call.method+" "+transport)
 			}
 		}
 	}
@@ -104,4 +69,46 @@ func testMetricsSeparateCancellationFromTimeout(t *testing.T) {
 			t.Errorf("%v streams were counted as errors, want 0", got)
 		}
 	}
+}
+
+// meteredCall is a call, and the labels under which a node counts it.
+type meteredCall struct {
+	method      string
+	timeoutCode string
+	do          func(context.Context) error
+}
+
+// meteredCalls returns a mutation and a read.
+func meteredCalls(client leasepb.LeaseServiceClient) []meteredCall {
+	renew := func(ctx context.Context) error { return errOf(client.Renew(ctx, renewal("k"))) }
+	get := func(ctx context.Context) error { return errOf(client.Get(ctx, &leasepb.GetRequest{Key: "k"})) }
+	return []meteredCall{
+		{method: "LeaseService/Renew", timeoutCode: "OUTCOME_UNKNOWN", do: renew},
+		{method: "LeaseService/Get", timeoutCode: "UNAVAILABLE", do: get},
+	}
+}
+
+// cancelThenTimeOut makes the call twice, and checks the metrics of n after each. begun is from blockCalls.
+func (c meteredCall) cancelThenTimeOut(t *testing.T, n *testNode, begun <-chan struct{}, name string) {
+	canceled := requestCount(t, n, c.method, "Canceled")
+	unserved := requestCount(t, n, c.method, c.timeoutCode)
+	samples := latencySamples(t, n, c.method)
+
+	// First, cancel the call once it has reached the leader.
+	ctx, cancel := context.WithCancel(testContext(t))
+	go func() {
+		<-begun
+		cancel()
+	}()
+	assert.Error(t, c.do(ctx), name)
+	synctest.Wait()
+	assert.Equal(t, canceled+1, requestCount(t, n, c.method, "Canceled"), "%s: canceled calls", name)
+	assert.Equal(t, unserved, requestCount(t, n, c.method, c.timeoutCode), "%s: unserved calls", name)
+	assert.Equal(t, samples, latencySamples(t, n, c.method), "%s: latency samples", name)
+
+	// Then, let a call run into its deadline.
+	assert.Error(t, c.do(testContext(t)), name)
+	await(t, "begun", begun, 1)
+	synctest.Wait()
+	assert.Equal(t, unserved+1, requestCount(t, n, c.method, c.timeoutCode), "%s: unserved after a timeout", name)
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -79,23 +78,8 @@ func TestEmptyFlags(t *testing.T) {
 			if testing.Short() && seen[f.Name] > 0 && cmd.Root().PersistentFlags().Lookup(f.Name) == f {
 				return // the same flag for each command
 			}
-			// Build a command line with "x" for each required argument in the command's usage.
-			args := strings.Fields(cmd.CommandPath())[1:]
-			for _, word := range strings.Fields(cmd.Use)[1:] {
-				if word[0] == '[' || word[0] == '-' {
-					break
-				}
-				args = append(args, "x")
-			}
-			got := invocation{cluster: fakeCluster{}}.run(append(slices.Clone(args), "--"+f.Name+"=")...)
-			allowed := slices.Contains(canBeEmpty, f.Name)
 			seen[f.Name]++
-			assert.Equal(t, exitUsage, got.code, fmt.Sprint(args, " --", f.Name, ": code")) // if the value is allowed, required flags are missing
-			rejected := strings.Contains(got.stderr, "--"+f.Name+" is empty (unset variable?): ") ||
-				(strings.Contains(got.stderr, `invalid argument "" for "`) && strings.Contains(got.stderr, "--"+f.Name+`" flag`))
-			if rejected == allowed {
-				t.Errorf("%v --%s= printed %q, want an empty value allowed: %v", args, f.Name, got.stderr, allowed)
-			}
+			checkEmptyFlag(t, cmd, f.Name)
 		}
 		if cmd.Name() != "guard" && cmd.Name() != "completion" {
 			cmd.Flags().VisitAll(checkFlag)
@@ -106,11 +90,43 @@ func TestEmptyFlags(t *testing.T) {
 		}
 	}
 	visit(a.rootCommand())
-	for _, name := range append([]string{"key", "owner", "to", "request-id", "after", "endpoints", "output", "attr", "epoch", "data-dir", "op"}, canBeEmpty...) {
+
+	mustCover := []string{
+		"key", "owner", "to", "request-id", "after", "endpoints", "output", "attr", "epoch", "data-dir", "op",
+	}
+	for _, name := range append(mustCover, canBeEmpty...) {
 		if seen[name] == 0 {
 			t.Errorf("--%s is not covered", name)
 		}
 	}
+}
+
+// checkEmptyFlag runs cmd with an empty value for one flag.
+func checkEmptyFlag(t *testing.T, cmd *cobra.Command, name string) {
+	t.Helper()
+	flag := "--" + name
+	args := append(placeholderArgs(cmd), flag+"=")
+	got := invocation{cluster: fakeCluster{}}.run(args...)
+	// Even an allowed value ends in a usage error, because required flags are missing.
+	assert.Equal(t, exitUsage, got.code, "%v: code", args)
+
+	says := func(text string) bool { return strings.Contains(got.stderr, text) }
+	rejectedAsEmpty := says(flag + " is empty (unset variable?): ")
+	rejectedByParser := says(`invalid argument "" for "`) && says(flag+`" flag`)
+	wantRejected := !slices.Contains(canBeEmpty, name)
+	assert.Equal(t, wantRejected, rejectedAsEmpty || rejectedByParser, "%v: rejection in %q", args, got.stderr)
+}
+
+// placeholderArgs returns a command line with "x" for each required argument, such as "get x" for "get KEY".
+func placeholderArgs(cmd *cobra.Command) []string {
+	args := strings.Fields(cmd.CommandPath())[1:]
+	for _, word := range strings.Fields(cmd.Use)[1:] {
+		if word[0] == '[' || word[0] == '-' {
+			break
+		}
+		args = append(args, "x")
+	}
+	return args
 }
 
 // An empty value would change the meaning of these flags.

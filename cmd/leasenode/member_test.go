@@ -41,20 +41,21 @@ func TestLearnerMustStayCaughtUp(t *testing.T) {
 		return client.Status{Members: []client.Member{{ID: "n1", Role: "leader", AppliedIndex: 5000}, {ID: "n4", Role: role, AppliedIndex: applied}}}
 	}
 	p := learnerProgress{app: a, id: "n4"}
-	if p.observe(status(0, "learner")) || p.observe(status(4500, "learner")) || p.caughtUpSince.IsZero() {
-		t.Error("the learner was promoted immediately")
-	}
-	if p.observe(status(100, "learner")) || !p.caughtUpSince.IsZero() {
-		t.Error("falling behind did not reset the timer")
-	}
+
+	// observe reports whether to promote. A learner within caughtUpEntries of the leader is caught up.
+	assert.False(t, p.observe(status(0, "learner")), "nothing applied")
+	assert.False(t, p.observe(status(4500, "learner")), "only just caught up")
+	assert.False(t, p.caughtUpSince.IsZero(), "catching up starts the timer")
+
+	assert.False(t, p.observe(status(100, "learner")), "behind again")
+	assert.True(t, p.caughtUpSince.IsZero(), "falling behind resets the timer")
+
 	p.observe(status(4999, "learner"))
-	p.caughtUpSince = p.caughtUpSince.Add(-caughtUpTime - time.Second)
-	if !p.observe(status(4999, "learner")) || !p.observe(status(0, "follower")) {
-		t.Error("done = false for a caught-up learner or a voter")
-	}
-	if text := a.stderr.(*strings.Builder).String(); !strings.Contains(text, "n4 is catching up: 0 of 5000 log entries applied") {
-		t.Errorf("stderr = %q, want the progress of n4", text)
-	}
+	p.caughtUpSince = p.caughtUpSince.Add(-caughtUpTime - time.Second) // as if that time had passed
+	assert.True(t, p.observe(status(4999, "learner")), "caught up for long enough")
+	assert.True(t, p.observe(status(0, "follower")), "already promoted by someone else")
+
+	assert.Contains(t, a.stderr.(*strings.Builder).String(), "n4 is catching up: 0 of 5000 log entries applied")
 }
 
 func TestMemberReplaceReportsNoOp(t *testing.T) {

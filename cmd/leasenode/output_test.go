@@ -18,84 +18,114 @@ import (
 func TestOutputEscapesInvisibleCharacters(t *testing.T) {
 	covered := map[string]bool{"guard": true, "version": true, "cert": true} // these do not echo their input
 	// Package quote tests every character. This test covers every command.
-	for _, d := range testsize.Pick(quotetest.Deceptive(), []string{"\u202e", "\U000e0041"}) {
-		key, owner := "k"+d+"1", "o"+d+"1"
-		store, _ := pausedStore()
-		event := lease.Event{Kind: lease.Acquired, Index: 1, Record: lease.Record{Key: key, Owner: owner, Attributes: map[string]string{d: d}}}
-		status := twoOfThree()
-		status.Members[0].PeerAddr = d
-		status.Pending = []client.Member{{ID: "n4", PeerAddr: d, APIAddr: d}}
-		i := invocation{cluster: fakeCluster{Store: store, status: status, waiters: []lease.Waiter{{Position: 1, Owner: owner}}, Watcher: fakeWatch{updates: []lease.WatchUpdate{{Events: []lease.Event{event}}}, err: &lease.InvalidError{Problem: d}}}}
-		otherOwnerFlags := []string{"--owner", "p" + d, "--epoch", "1"}
-		ownerFlags := []string{"--owner", owner, "--epoch", "1"}
-		for _, args := range [][]string{
-			{"get", key},
-			{"policy", "check", key},
-			{"acquire", key, "--owner", owner, "--attr", "a" + d + "=" + d},
-			{"acquire", key, "--owner", "p" + d},
-			{"acquire", key, "--owner", "p" + d, "--wait", "1ms"},
-			{"get", key},
-			{"list"},
-			append([]string{"renew", key}, otherOwnerFlags...),
-			append([]string{"release", key}, otherOwnerFlags...),
-			append([]string{"release", key, "--owner-has-stopped"}, otherOwnerFlags...),
-			append([]string{"forget", key}, otherOwnerFlags...),
-			append([]string{"renew", key}, ownerFlags...),
-			append([]string{"forget", key}, ownerFlags...),
-			append([]string{"release", key, "--owner-has-stopped", "--to", "x" + d}, ownerFlags...),
-			append([]string{"release", key}, ownerFlags...),
-			{"lock", key, "--owner", owner, "--wait", "0s", "--", "true"},
-			{"lock", key, "--", "no-such-" + d},
-			append([]string{"release", key, "--owner-has-stopped"}, ownerFlags...),
-			{"history"},
-			{"watch"},
-			{"watch", "--after", d},
-			{"waiters", key},
-			{"sessions"},
-			{"proxy", "--service", d, "--listen", d, "--key", d},
-			{"database", "export", key, d, "--sqlite", d},
-			{"supervise", "--", "no-such-" + d},
-			{"init"},
-			{"kubernetes", "setup", d, "--replicas", d},
-			{"status"},
-			{"health"},
-			{"settings", "set", "s" + d + "=1"},
-			{"evict", key, "--epoch", "9", "--by", d},
-			{"retire", key, "k" + d, "--by", d},
-			{"backup", "inspect", "no-such-" + d},
-			{"member", "list"},
-			{"member", "remove", d},
-			{"check", "no-such-" + d},
-			{"dev-node", "--id", d, "--data-dir", "d", "--peer-addr", d, "--api-addr", d, "--cluster", d},
-			{"get", key + "\x1b[2J"},
-			{"get", key + "\xff"},
-			{"nonsense" + d},
-			{"get", key, "--" + d},
-			{"list", "--endpoints", d},
-			{"bench", "--op", d},
-			{"serve", "--id", d, "--data-dir", "d", "--peer-addr", d, "--api-addr", d, "--cluster", d},
-			{"dev", "restart", d, "--data-dir", t.TempDir()},
-		} {
+	for _, char := range testsize.Pick(quotetest.Deceptive(), []string{"\u202e", "\U000e0041"}) {
+		key, owner := "k"+char+"1", "o"+char+"1"
+		i := invocation{cluster: clusterEchoing(char, key, owner)}
+		for _, args := range commandsEchoing(t, char, key, owner) {
 			covered[args[0]] = true
-			for _, outputFlags := range [][]string{{}, {"-o", "json"}} {
-				got := i.run(append(outputFlags, args...)...)
-				if r := quotetest.Raw(got.stdout + got.stderr); r != "" {
-					t.Errorf("%q: %q is raw in %q", args, r, got.stdout+got.stderr)
-				}
-				if json.Valid([]byte(got.stdout)) == (len(outputFlags) == 0) && !strings.Contains(got.stdout, "}\n{") {
-					t.Errorf("%q %v printed %q, want JSON exactly when it is requested", args, outputFlags, got.stdout)
-				}
-			}
+			checkEscapedOutput(t, i, args)
 		}
+
+		// Decoding the JSON restores the original text.
 		var r recordJSON
-		if err := json.Unmarshal([]byte(i.run("get", key, "-o", "json").stdout), &r); err != nil || r.Key != key || r.Owner != owner || r.Attributes["a"+d] != d {
-			t.Errorf("get %q = %v, %+v, want the original key, owner and attributes", key, err, r)
-		}
+		assert.NoError(t, json.Unmarshal([]byte(i.run("get", key, "-o", "json").stdout), &r))
+		assert.Equal(t, key, r.Key)
+		assert.Equal(t, owner, r.Owner)
+		assert.Equal(t, char, r.Attributes["a"+char])
 	}
 	for _, command := range (&app{output: newChoice("table", "json")}).rootCommand().Commands() {
 		if !covered[command.Name()] {
 			t.Errorf("%s is not covered", command.Name())
 		}
+	}
+}
+
+// checkEscapedOutput runs a command in both output formats.
+func checkEscapedOutput(t *testing.T, i invocation, args []string) {
+	t.Helper()
+	for _, outputFlags := range [][]string{{}, {"-o", "json"}} {
+		got := i.run(append(outputFlags, args...)...)
+		printed := got.stdout + got.stderr
+		assert.Empty(t, quotetest.Raw(printed), "%q printed a raw character in %q", args, printed)
+		if strings.Contains(got.stdout, "}\n{") {
+			continue // a stream of objects is not one JSON value
+		}
+		wantJSON := len(outputFlags) > 0
+		assert.Equal(t, wantJSON, json.Valid([]byte(got.stdout)), "%q: whether %q is JSON", args, got.stdout)
+	}
+}
+
+// clusterEchoing returns a cluster with char in its addresses, waiters, events and errors.
+func clusterEchoing(char, key, owner string) fakeCluster {
+	store, _ := pausedStore()
+	record := lease.Record{Key: key, Owner: owner, Attributes: map[string]string{char: char}}
+	event := lease.Event{Kind: lease.Acquired, Index: 1, Record: record}
+	status := twoOfThree()
+	status.Members[0].PeerAddr = char
+	status.Pending = []client.Member{{ID: "n4", PeerAddr: char, APIAddr: char}}
+	return fakeCluster{
+		Store:   store,
+		status:  status,
+		waiters: []lease.Waiter{{Position: 1, Owner: owner}},
+		Watcher: fakeWatch{
+			updates: []lease.WatchUpdate{{Events: []lease.Event{event}}},
+			err:     &lease.InvalidError{Problem: char},
+		},
+	}
+}
+
+// commandsEchoing returns command lines that could print char, in a result or in an error. Their order matters:
+// key is free at first, then held by owner, and then released.
+func commandsEchoing(t *testing.T, char, key, owner string) [][]string {
+	otherOwnerFlags := []string{"--owner", "p" + char, "--epoch", "1"}
+	ownerFlags := []string{"--owner", owner, "--epoch", "1"}
+	return [][]string{
+		{"get", key},
+		{"policy", "check", key},
+		{"acquire", key, "--owner", owner, "--attr", "a" + char + "=" + char},
+		{"acquire", key, "--owner", "p" + char},
+		{"acquire", key, "--owner", "p" + char, "--wait", "1ms"},
+		{"get", key},
+		{"list"},
+		append([]string{"renew", key}, otherOwnerFlags...),
+		append([]string{"release", key}, otherOwnerFlags...),
+		append([]string{"release", key, "--owner-has-stopped"}, otherOwnerFlags...),
+		append([]string{"forget", key}, otherOwnerFlags...),
+		append([]string{"renew", key}, ownerFlags...),
+		append([]string{"forget", key}, ownerFlags...),
+		append([]string{"release", key, "--owner-has-stopped", "--to", "x" + char}, ownerFlags...),
+		append([]string{"release", key}, ownerFlags...),
+		{"lock", key, "--owner", owner, "--wait", "0s", "--", "true"},
+		{"lock", key, "--", "no-such-" + char},
+		append([]string{"release", key, "--owner-has-stopped"}, ownerFlags...),
+		{"history"},
+		{"watch"},
+		{"watch", "--after", char},
+		{"waiters", key},
+		{"sessions"},
+		{"proxy", "--service", char, "--listen", char, "--key", char},
+		{"database", "export", key, char, "--sqlite", char},
+		{"supervise", "--", "no-such-" + char},
+		{"init"},
+		{"kubernetes", "setup", char, "--replicas", char},
+		{"status"},
+		{"health"},
+		{"settings", "set", "s" + char + "=1"},
+		{"evict", key, "--epoch", "9", "--by", char},
+		{"retire", key, "k" + char, "--by", char},
+		{"backup", "inspect", "no-such-" + char},
+		{"member", "list"},
+		{"member", "remove", char},
+		{"check", "no-such-" + char},
+		{"dev-node", "--id", char, "--data-dir", "d", "--peer-addr", char, "--api-addr", char, "--cluster", char},
+		{"get", key + "\x1b[2J"},
+		{"get", key + "\xff"},
+		{"nonsense" + char},
+		{"get", key, "--" + char},
+		{"list", "--endpoints", char},
+		{"bench", "--op", char},
+		{"serve", "--id", char, "--data-dir", "d", "--peer-addr", char, "--api-addr", char, "--cluster", char},
+		{"dev", "restart", char, "--data-dir", t.TempDir()},
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.yaml.in/yaml/v3"
 
@@ -64,72 +65,106 @@ func services(t *testing.T, files ...string) map[string]service {
 // TestComposeTLS runs the demo's nodes and clients as processes, with the environment from the
 // Compose files and the certificates from the README.
 func TestComposeTLS(t *testing.T) {
-	dir := t.TempDir()
-	leasenode := func(env []string, args ...string) error {
-		cmd := exec.CommandContext(t.Context(), programs.Leasenode(t), args...)
-		cmd.Env = append([]string{}, env...)
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("leasenode %q: %w\n%s", args, err, out)
-		}
-		return nil
+	demo := tlsDemo{t: t, certs: t.TempDir(), services: services(t, "compose.yaml", "tls.yaml")}
+	demo.issueCertificates()
+	c := demo.startNodes()
+	allNodes := strings.Join(c.Endpoints(), ",")
+	firstNode := c.Endpoints()[0]
+
+	require.NoError(t, demo.runAs("init", allNodes, demo.services["init"].Command...))
+	for _, n := range c.Nodes {
+		c.Eventually(n.ID+" is healthy", func(context.Context) bool {
+			return demo.runAs(n.ID, n.APIAddr, "health", "--ready") == nil
+		})
 	}
-	peer := "--dir=" + filepath.Join(dir, "peer")
-	commands := [][]string{{"init"}, {"init", peer}, {"client", "replica"}, {"client", "admin"}}
+
+	for _, name := range []string{"cli", "replica-1", "replica-3"} {
+		assert.NoError(t, demo.runAs(name, allNodes, "status"), "status as %s", name)
+	}
+	assert.Error(t, demo.runAs("replica-1", firstNode, "list"), "a replica must not list all keys")
+	assert.Error(t, demo.run(nil, "status", "--endpoints", firstNode), "a client needs a certificate")
+}
+
+// tlsDemo runs Compose services as local processes.
+type tlsDemo struct {
+	t        *testing.T
+	certs    string // the directory that stands in for the volume at /certs
+	services map[string]service
+}
+
+// run runs leasenode with only the variables in env.
+func (d tlsDemo) run(env []string, args ...string) error {
+	cmd := exec.CommandContext(d.t.Context(), programs.Leasenode(d.t), args...)
+	cmd.Env = append([]string{}, env...) // nil would inherit the test's environment
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("leasenode %q: %w\n%s", args, err, out)
+	}
+	return nil
+}
+
+// runAs runs a client command with the environment, and so the certificate, of the named service.
+func (d tlsDemo) runAs(name, endpoints string, args ...string) error {
+	return d.run(d.environment(name, "LEASENODE_ENDPOINTS="+endpoints), args...)
+}
+
+// issueCertificates creates one CA for the API and one for peers. Each node gets a certificate from both.
+func (d tlsDemo) issueCertificates() {
+	cert := func(args ...string) {
+		require.NoError(d.t, d.run(nil, append([]string{"cert", "--dir", d.certs}, args...)...))
+	}
+	forPeers := "--dir=" + filepath.Join(d.certs, "peer")
+	cert("init")
+	cert("init", forPeers)
+	cert("client", "replica")
+	cert("client", "admin")
 	for _, node := range []string{"n1", "n2", "n3"} {
-		commands = append(commands, []string{"node", node, node, "127.0.0.1"}, []string{"node", node, node, peer})
+		cert("node", node, node, "127.0.0.1")
+		cert("node", node, node, forPeers)
 	}
-	for _, args := range commands {
-		require.NoError(t, leasenode(nil, append([]string{"cert", "--dir", dir}, args...)...))
-	}
-	all := services(t, "compose.yaml", "tls.yaml")
-	mounts := strings.NewReplacer("/certs", dir, "/etc/leasenode", filepath.Join(root, "deploy/compose"))
-	environment := func(name string, more ...string) []string {
-		if !slices.Contains(all[name].Volumes, "certs:/certs:ro") {
-			t.Errorf("%s has no certificates", name)
+}
+
+// environment returns the variables of a service, with local paths in place of its mounts.
+func (d tlsDemo) environment(name string, overrides ...string) []string {
+	assert.Contains(d.t, d.services[name].Volumes, "certs:/certs:ro", "%s has no certificates", name)
+	mounts := strings.NewReplacer("/certs", d.certs, "/etc/leasenode", filepath.Join(root, "deploy/compose"))
+	env := overrides
+	for variable, value := range d.services[name].Environment {
+		overridden := slices.ContainsFunc(overrides, func(o string) bool { return strings.HasPrefix(o, variable+"=") })
+		if !overridden {
+			env = append(env, variable+"="+mounts.Replace(value))
 		}
-		env := more
-		for variable, value := range all[name].Environment {
-			if !slices.ContainsFunc(more, func(m string) bool { return strings.HasPrefix(m, variable+"=") }) {
-				env = append(env, variable+"="+mounts.Replace(value))
-			}
-		}
-		return env
 	}
-	c := clustertest.New(t, programs.Leasenode(t), 3)
+	return env
+}
+
+// startNodes starts the services n1 to n3 on local ports.
+func (d tlsDemo) startNodes() *clustertest.Cluster {
+	c := clustertest.New(d.t, programs.Leasenode(d.t), 3)
 	var dial []string
 	for _, n := range c.Nodes {
 		dial = append(dial, n.ID+"="+n.PeerAddr)
 	}
 	c.Command = func(node int) proccluster.Command {
 		n := c.Nodes[node]
+		env := d.environment(n.ID,
+			"LEASENODE_PEER_LISTEN="+n.PeerAddr,
+			"LEASENODE_API_LISTEN="+n.APIAddr,
+			"LEASENODE_DIAL="+strings.Join(dial, ","),
+			"LEASENODE_METRICS_ADDR=")
 		args := []string{"serve", "--data-dir", n.DataDir}
-		for _, variable := range environment(n.ID, "LEASENODE_PEER_LISTEN="+n.PeerAddr, "LEASENODE_API_LISTEN="+n.APIAddr, "LEASENODE_DIAL="+strings.Join(dial, ","), "LEASENODE_METRICS_ADDR=") {
-			name, value, _ := strings.Cut(strings.TrimPrefix(variable, "LEASENODE_"), "=")
-			args = append(args, "--"+strings.ToLower(strings.ReplaceAll(name, "_", "-"))+"="+value) // the test cluster takes only flags
+		for _, variable := range env {
+			args = append(args, asFlag(variable)) // the test cluster takes only flags
 		}
 		return proccluster.Command{Path: c.Binary, Args: args}
 	}
 	for node := range c.Nodes {
 		c.Start(node)
 	}
-	require.NoError(t, leasenode(environment("init", "LEASENODE_ENDPOINTS="+strings.Join(c.Endpoints(), ",")), all["init"].Command...))
-	for _, n := range c.Nodes {
-		var err error
-		c.Eventually(n.ID+" is healthy", func(context.Context) bool {
-			err = leasenode(environment(n.ID, "LEASENODE_ENDPOINTS="+n.APIAddr), "health", "--ready")
-			return err == nil
-		})
-	}
-	for _, name := range []string{"cli", "replica-1", "replica-3"} {
-		if err := leasenode(environment(name, "LEASENODE_ENDPOINTS="+strings.Join(c.Endpoints(), ",")), "status"); err != nil {
-			t.Errorf("status as %s: %v", name, err)
-		}
-	}
-	replica := environment("replica-1", "LEASENODE_ENDPOINTS="+c.Endpoints()[0])
-	if err := leasenode(replica, "list"); err == nil {
-		t.Error("a replica can list all keys")
-	}
-	if err := leasenode(nil, "status", "--endpoints", c.Endpoints()[0]); err == nil {
-		t.Error("a client without a certificate is served")
-	}
+	return c
+}
+
+// asFlag turns "LEASENODE_API_ADDR=n1:7201" into "--api-addr=n1:7201".
+func asFlag(variable string) string {
+	name, value, _ := strings.Cut(strings.TrimPrefix(variable, "LEASENODE_"), "=")
+	return "--" + strings.ToLower(strings.ReplaceAll(name, "_", "-")) + "=" + value
 }

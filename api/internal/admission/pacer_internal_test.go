@@ -43,38 +43,61 @@ func TestPacedReadKeepsRunQueueShort(t *testing.T) {
 	require.Less(t, int(mean), 4*pacedBytes/callBytes, "mean length of the run queue")
 }
 
-// The flow "client" has calls in progress, and reads that many bytes. The flow renewer has a renewal in
-// progress for renewalTime. total is how long the read must take: the yield, plus a pause of four times the
-// yield, up to 100 ms. The first case pauses in full, and each of the others changes one input.
+// readScenario is the state of a node when the flow "client" reads from its connection.
+type readScenario struct {
+	calls       int           // that "client" has in progress
+	bytes       int           // that it reads
+	yield       time.Duration // how long it takes to yield the CPU, which shows how saturated the node is
+	renewer     string        // the flow that has a renewal in progress
+	renewalTime time.Duration // how long that renewal takes
+}
+
+// timeRead returns how long the read takes if the renewal is that of a "session" or a "lease".
+func (s readScenario) timeRead(t *testing.T, renewed string) time.Duration {
+	l := NewFlowLimiters(NewThrottledCalls())
+	l.gosched = func() { time.Sleep(s.yield) }
+	kinds := []*limiter{l.calls, l.renewals, l.polls} // all of them make a flow busy
+	for i := range s.calls {
+		_, err := kinds[i%len(kinds)].acquire(t.Context(), "client", 1)
+		require.NoError(t, err)
+	}
+
+	renewals := l.renewals
+	if renewed == "session" {
+		renewals = l.sessions
+	}
+	done, err := renewals.acquire(t.Context(), s.renewer, 1)
+	require.NoError(t, err)
+	time.AfterFunc(s.renewalTime, done)
+
+	began := time.Now()
+	_, _ = l.PacedRead(endlessConn{}, make([]byte, s.bytes))
+	return time.Since(began)
+}
+
+// A busy flow yields the CPU when it reads. While another flow renews, it then pauses for four times as long as
+// the yield took, up to 100 ms. The first case pauses in full, and each of the others changes one input.
 func TestPacedReadPausesBusyFlowOnSaturatedNode(t *testing.T) {
 	const ms = time.Millisecond
+	const yield = 10 * ms
+	busy := readScenario{calls: busyCalls, bytes: pacedBytes, yield: yield, renewer: "other", renewalTime: time.Second}
 	for name, c := range map[string]struct {
-		calls, bytes              int
-		renewer                   string
-		yield, renewalTime, total time.Duration
+		change func(*readScenario)
+		want   time.Duration
 	}{
-		"busy flow":    {busyCalls, pacedBytes, "other", 10 * ms, time.Second, 50 * ms},
-		"stalled node": {busyCalls, pacedBytes, "other", 500 * ms, time.Second, 600 * ms},
-		"renewal ends": {busyCalls, pacedBytes, "other", 10 * ms, 20*ms - 1, 20 * ms},
-		"own renewal":  {busyCalls, pacedBytes, "client", 10 * ms, time.Second, 10 * ms},
-		"few calls":    {busyCalls - 1, pacedBytes, "other", 10 * ms, time.Second, 10 * ms},
-		"spare CPU":    {busyCalls, pacedBytes, "other", ms, time.Second, ms},
-		"small read":   {busyCalls, smallReadBytes, "other", 10 * ms, time.Second, 0},
+		"busy flow":    {change: func(*readScenario) {}, want: yield + 4*yield},
+		"stalled node": {change: func(s *readScenario) { s.yield = 500 * ms }, want: 500*ms + 100*ms},
+		"renewal ends": {change: func(s *readScenario) { s.renewalTime = 20*ms - 1 }, want: 20 * ms},
+		"own renewal":  {change: func(s *readScenario) { s.renewer = "client" }, want: yield},
+		"few calls":    {change: func(s *readScenario) { s.calls = busyCalls - 1 }, want: yield},
+		"spare CPU":    {change: func(s *readScenario) { s.yield = ms }, want: ms},
+		"small read":   {change: func(s *readScenario) { s.bytes = smallReadBytes }, want: 0},
 	} {
-		for kind := range 2 { // the renewal of a session, and that of a lease
+		scenario := busy
+		c.change(&scenario)
+		for _, renewed := range []string{"session", "lease"} {
 			bubble.Test(t, func(t *testing.T) {
-				l := NewFlowLimiters(NewThrottledCalls())
-				l.gosched = func() { time.Sleep(c.yield) }
-				for i := range c.calls {
-					_, err := []*limiter{l.calls, l.renewals, l.polls}[i%3].acquire(t.Context(), "client", 1)
-					require.NoError(t, err)
-				}
-				done, err := []*limiter{l.sessions, l.renewals}[kind].acquire(t.Context(), c.renewer, 1)
-				require.NoError(t, err)
-				time.AfterFunc(c.renewalTime, done)
-				began := time.Now()
-				_, _ = l.PacedRead(endlessConn{}, make([]byte, c.bytes))
-				require.Equal(t, c.total, time.Since(began), name)
+				require.Equal(t, c.want, scenario.timeRead(t, renewed), "%s, renewing a %s", name, renewed)
 			})
 		}
 	}

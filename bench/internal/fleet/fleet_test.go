@@ -36,57 +36,112 @@ func TestTrialThatCannotStartFailsRun(t *testing.T) {
 	}
 }
 
+// resultOf returns a trial of one second, which begins with 100 bytes of resident memory and ends with last.
+func resultOf(name, system string, last sample) result {
+	last.at = time.Second
+	s := series{{memory: proc.Memory{Resident: 100}}, last}
+	return result{scenario: scenario{name: name}, system: system, samples: s, window: s}
+}
+
+// usageSample returns a sample in which one node has used CPU, and another has written bytes.
+func usageSample(cpu time.Duration, written int64) sample {
+	return sample{nodes: [nodes]proc.Usage{{CPU: cpu}, {Written: written}}}
+}
+
 func TestTargets(t *testing.T) {
-	of := func(name, system string, last sample) result {
-		last.at = time.Second
-		s := series{{memory: proc.Memory{Resident: 100}}, last}
-		return result{scenario: scenario{name: name}, system: system, samples: s, window: s}
-	}
-	using := func(cpu time.Duration, written int64) sample {
-		return sample{nodes: [nodes]proc.Usage{{CPU: cpu}, {Written: written}}}
-	}
-	base := of(small, leasenode, using(time.Second, 2e6))
-	for want, all := range map[string]results{
-		"0.500 | ≤ 0.5 | met":      {base, of(small, etcdPerKey, using(2*time.Second, 0))},
-		"≤ 0.5 | not measured":     {base, of(manyHolders, leasenode, sample{})},
-		"2 | ≤ 1.3 | **missed":     {base, of(padded, leasenode, using(2*time.Second, 0))},
-		"3 | ≤ 0.5 | **missed":     {of(large, leasenode, using(0, 3e6))},
-		"151 | ≤ 150 | **missed":   {of(large, leasenode, sample{memory: proc.Memory{Peak: 151 * mib}})},
-		"1 | ≤ 0 | **missed":       {of(million, leasenode, sample{fences: 1})},
-		"0 | ≥ 1 | **missed":       {of(overload, leasenode, sample{})},
-		"1.200 | ≤ 1.1 | **missed": {of(overload, leasenode, sample{memory: proc.Memory{Resident: 120}})},
-		"leases | ≤ 0 | **missed":  {{scenario: scenario{name: million}, system: leasenode, err: errCollapsed}},
+	const ttl = 10 * time.Second
+	oneCore := resultOf(small, leasenode, usageSample(time.Second, 2e6))
+	for name, c := range map[string]struct {
+		results results
+		want    string // part of a table row, which ends with "measured | target | result"
+	}{
+		"half the CPU of etcd": {
+			results: results{oneCore, resultOf(small, etcdPerKey, usageSample(2*time.Second, 0))},
+			want:    "0.500 | ≤ 0.5 | met",
+		},
+		"no run of etcd to compare with": {
+			results: results{oneCore, resultOf(manyHolders, leasenode, sample{})},
+			want:    "≤ 0.5 | not measured",
+		},
+		"attributes double the CPU": {
+			results: results{oneCore, resultOf(padded, leasenode, usageSample(2*time.Second, 0))},
+			want:    "2 | ≤ 1.3 | **missed",
+		},
+		"3 MB written per second": {
+			results: results{resultOf(large, leasenode, usageSample(0, 3e6))},
+			want:    "3 | ≤ 0.5 | **missed",
+		},
+		"too much memory": {
+			results: results{resultOf(large, leasenode, sample{memory: proc.Memory{Peak: 151 * mib}})},
+			want:    "151 | ≤ 150 | **missed",
+		},
+		"a lease is fenced": {
+			results: results{resultOf(million, leasenode, sample{fences: 1})},
+			want:    "1 | ≤ 0 | **missed",
+		},
+		"no rejection under overload": {
+			results: results{resultOf(overload, leasenode, sample{})},
+			want:    "0 | ≥ 1 | **missed",
+		},
+		"memory grows from 100 to 120": {
+			results: results{resultOf(overload, leasenode, sample{memory: proc.Memory{Resident: 120}})},
+			want:    "1.200 | ≤ 1.1 | **missed",
+		},
+		"an error takes the place of the figure": {
+			results: results{{scenario: scenario{name: million}, system: leasenode, err: errCollapsed}},
+			want:    "leases | ≤ 0 | **missed",
+		},
 	} {
-		text, evaluated := targetTable(all, 10*time.Second)
-		if err := evaluated.Check(); !strings.Contains(text, want) || (err != nil) != strings.Contains(want, "missed") {
-			t.Errorf("want %q, got %v and\n%s%s", want, err, text, measurements(all))
+		text, evaluated := targetTable(c.results, ttl)
+		if !strings.Contains(text, c.want) {
+			t.Errorf("%s: want %q in\n%s%s", name, c.want, text, measurements(c.results))
+		}
+		wantErr := strings.Contains(c.want, "missed")
+		if err := evaluated.Check(); (err != nil) != wantErr {
+			t.Errorf("%s: Check() = %v, want an error: %v", name, err, wantErr)
 		}
 	}
 }
 
+// A simulated fleet gains 100 leases per second until it reaches the cluster's capacity. exceedCapacity must
+// notice that, and lower the number of leases on offer to twice the capacity.
 func TestCapacity(t *testing.T) {
+	const capacity, initialOffer = 3000, 1_000_000
 	for _, c := range []struct {
-		rejections, fences, offered int64
-		err                         error
-	}{{1, 0, 6000, nil}, {0, 0, 1e6, errNoCapacity}, {1, 50, 1e6, errCollapsed}} {
+		rejections, fences int64 // per second
+		wantOffered        int64
+		wantErr            error
+	}{
+		{rejections: 1, wantOffered: 2 * capacity},
+		// Without rejections, nothing shows that the cluster is the limit.
+		{rejections: 0, wantOffered: initialOffer, wantErr: errNoCapacity},
+		// More than a tenth of the leases are fenced.
+		{rejections: 1, fences: 50, wantOffered: initialOffer, wantErr: errCollapsed},
+	} {
 		bubble.Test(t, func(t *testing.T) {
-			tr := trial{Suite: &Suite{ttl: 10 * time.Second, fillTimeout: 2 * time.Minute, Options: suite.Options{Progress: io.Discard}}}
+			quiet := suite.Options{Progress: io.Discard}
+			tr := trial{Suite: &Suite{ttl: 10 * time.Second, fillTimeout: 2 * time.Minute, Options: quiet}}
 			f := &tr.fleet
-			f.offered.Store(1e6)
+			f.offered.Store(initialOffer)
 			go func() {
 				for sut.Sleep(t.Context(), time.Second) {
-					f.held.Store(min(f.held.Load()+100, 3000))
+					f.held.Store(min(f.held.Load()+100, capacity))
 					f.rejections.Add(c.rejections)
 					f.fences.Add(c.fences)
 				}
 			}()
-			if err := tr.exceedCapacity(t.Context()); !errors.Is(err, c.err) || f.offered.Load() != c.offered {
-				t.Errorf("%+v: offered %d, %v", c, f.offered.Load(), err)
+			if err := tr.exceedCapacity(t.Context()); !errors.Is(err, c.wantErr) {
+				t.Errorf("%+v: exceedCapacity() = %v", c, err)
+			}
+			if got := f.offered.Load(); got != c.wantOffered {
+				t.Errorf("%+v: offered %d", c, got)
 			}
 		})
 	}
 }
 
+// Scenarios run on real clusters with a thousandth of their leases, so "10k" holds 10. fences is a minimum: an
+// outage must fence every lease.
 func TestTrials(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts clusters")

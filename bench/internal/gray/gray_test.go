@@ -22,22 +22,42 @@ func TestFlags(t *testing.T) {
 	}
 }
 
+// The gap is the longest time without a successful write. Recovery takes from the fault to the end of the first
+// second from which the latency stays within twice that before the fault.
 func TestGapAndRecovery(t *testing.T) {
+	const interval = 100 * ms // between writes
 	for name, c := range map[string]struct {
 		latencies      []time.Duration // for each second; the fault begins after the first
 		gap, recovered time.Duration
 	}{
-		"outage":              {[]time.Duration{ms, never, ms}, 1100 * ms, 2 * time.Second},
-		"outage to the end":   {[]time.Duration{ms, never, never}, 2099 * ms, never},
-		"leadership transfer": {[]time.Duration{ms, 81 * ms, 81 * ms, 2 * ms}, 180 * ms, 3 * time.Second},
-		"one fast second":     {[]time.Duration{ms, ms, 3 * ms, 3 * ms}, 102 * ms, never},
+		"outage": {
+			latencies: []time.Duration{ms, never, ms},
+			gap:       interval + time.Second,
+			recovered: 2 * time.Second,
+		},
+		"outage to the end": {
+			latencies: []time.Duration{ms, never, never},
+			gap:       3*time.Second - 901*ms, // from the last success to the end
+			recovered: never,
+		},
+		"leadership transfer": {
+			latencies: []time.Duration{ms, 81 * ms, 81 * ms, 2 * ms},
+			gap:       interval + 80*ms, // the latency rises by 80 ms
+			recovered: 3 * time.Second,
+		},
+		"one fast second": {
+			latencies: []time.Duration{ms, ms, 3 * ms, 3 * ms},
+			gap:       interval + 2*ms,
+			recovered: never, // the latency does not stay low
+		},
 	} {
 		var all writes
 		start := time.Now()
 		at := start
 		for _, latency := range c.latencies {
-			for range 10 {
-				all, at = append(all, write{at, latency}), at.Add(100*ms)
+			for range time.Second / interval {
+				all = append(all, write{at, latency})
+				at = at.Add(interval)
 			}
 		}
 		if r := all.result(span{start.Add(time.Second), at}); r.Gap != c.gap || r.Recovered != c.recovered {
@@ -46,6 +66,8 @@ func TestGapAndRecovery(t *testing.T) {
 	}
 }
 
+// Each case has a kind of fault, leasenode's result in each round, and the verdict. One bad round misses the
+// target. The poor result of etcd is only shown for comparison.
 func TestTargets(t *testing.T) {
 	for _, c := range []struct {
 		kind    kind
@@ -78,9 +100,15 @@ func TestTargets(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		text, err := r.Markdown(), r.Targets.Check()
-		if !strings.Contains(text, "etcd 1.2.3") || !strings.Contains(text, "| "+string(c.want)) || (err == nil) != (c.want == report.Met) {
-			t.Errorf("want %s, got %v:\n%s", c.want, err, text)
+		text := r.Markdown()
+		for _, want := range []string{"etcd 1.2.3", "| " + string(c.want)} {
+			if !strings.Contains(text, want) {
+				t.Errorf("want %q in:\n%s", want, text)
+			}
+		}
+		wantErr := c.want != report.Met
+		if err := r.Targets.Check(); (err != nil) != wantErr {
+			t.Errorf("Check() = %v, want an error: %v\n%s", err, wantErr, text)
 		}
 	}
 }

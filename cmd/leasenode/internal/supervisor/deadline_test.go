@@ -7,11 +7,14 @@ import (
 	"pgregory.net/rapid"
 )
 
-const ms = time.Millisecond
+const (
+	ms    = time.Millisecond
+	grace = 100 * ms
+)
 
 // TestDeadlineLifecycle follows a command that is started, fenced and killed.
 func TestDeadlineLifecycle(t *testing.T) {
-	d := deadline{grace: 100 * ms}
+	d := deadline{grace: grace}
 	steps := []struct {
 		what  string
 		at    time.Duration
@@ -48,7 +51,7 @@ const start = time.Hour
 // started returns the deadline of a command that has started and may run for a second.
 func started(t *testing.T) *deadline {
 	t.Helper()
-	d := &deadline{grace: 100 * ms}
+	d := &deadline{grace: grace}
 	d.next(start)
 	d.update(time.Second)
 	if do, _ := d.next(start); do != doStart {
@@ -57,34 +60,109 @@ func started(t *testing.T) *deadline {
 	return d
 }
 
+// Each event happens at start, with a second of the lease left. The test then asks for the action at once,
+// just before a grace period has passed, and when it has.
 func TestDeadlineEvents(t *testing.T) {
 	cases := []struct {
-		name  string
-		event func(*deadline)
-		want  [3]action // immediately, during the grace period, and after it
+		name                            string
+		event                           func(*deadline)
+		atOnce, duringGrace, afterGrace action
 	}{
-		{"fence", (*deadline).fence, [3]action{doFence, doNothing, doNothing}},
-		{"kill", (*deadline).kill, [3]action{doKill, doKill, doKill}},
-		{"not held", func(d *deadline) { d.polling = true; d.update(0) }, [3]action{doFence, doNothing, doNothing}},
-		{"exited", func(d *deadline) { d.limitOrphans(start); d.limitOrphans(start + 50*ms) }, [3]action{doNothing, doNothing, doKill}},
-		{"exited after the fence", func(d *deadline) { d.fence(); d.limitOrphans(start) }, [3]action{doFence, doNothing, doKill}},
+		{
+			// No kill is due yet, because the command's grace period counts from the end of the lease.
+			name:   "fence",
+			event:  (*deadline).fence,
+			atOnce: doFence, duringGrace: doNothing, afterGrace: doNothing,
+		},
+		{
+			// Kills are repeated, because killed processes may leave orphans.
+			name:   "kill",
+			event:  (*deadline).kill,
+			atOnce: doKill, duringGrace: doKill, afterGrace: doKill,
+		},
+		{
+			// A poll that finds no time left acts like a fence.
+			name: "not held",
+			event: func(d *deadline) {
+				d.polling = true
+				d.update(0)
+			},
+			atOnce: doFence, duringGrace: doNothing, afterGrace: doNothing,
+		},
+		{
+			// For processes that outlive the command, the grace period counts from its exit.
+			name: "exited",
+			event: func(d *deadline) {
+				d.limitOrphans(start)
+				d.limitOrphans(start + 50*ms) // must not restart the grace period
+			},
+			atOnce: doNothing, duringGrace: doNothing, afterGrace: doKill,
+		},
+		{
+			name: "exited after the fence",
+			event: func(d *deadline) {
+				d.fence()
+				d.limitOrphans(start)
+			},
+			atOnce: doFence, duringGrace: doNothing, afterGrace: doKill,
+		},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
 			d := started(t)
 			c.event(d)
-			for i, at := range []time.Duration{start, start + 99*ms, start + 100*ms} {
-				if got, _ := d.next(at); got != c.want[i] {
-					t.Errorf("at %v: action = %v, want %v", at, got, c.want[i])
-				}
-			}
+			wantAction(t, d, start, c.atOnce)
+			wantAction(t, d, start+grace-ms, c.duringGrace)
+			wantAction(t, d, start+grace, c.afterGrace)
 		})
 	}
+
+	// Before the start, there is no command that could use a grace period.
 	for name, event := range map[string]func(*deadline){"fence": (*deadline).fence, "kill": (*deadline).kill} {
-		d := &deadline{grace: 100 * ms}
+		d := &deadline{grace: grace}
 		event(d)
 		if got, _ := d.next(start); got != doKill {
 			t.Errorf("%s before the start: action = %v, want doKill", name, got)
+		}
+	}
+}
+
+func wantAction(t *testing.T, d *deadline, at time.Duration, want action) {
+	t.Helper()
+	if got, _ := d.next(at); got != want {
+		t.Errorf("at %v: action = %v, want %v", at, got, want)
+	}
+}
+
+// leaseModel is what the polls have revealed about a lease. For example, if a poll at 10 s gets the response
+// that 4 s are left, the lease ends at 14 s, however late that response arrives.
+type leaseModel struct {
+	granted bool // a response has arrived
+	end     time.Duration
+}
+
+func (m *leaseModel) extendTo(end time.Duration) {
+	m.granted = true
+	m.end = max(m.end, end)
+}
+
+// check validates the results of deadline.next(now).
+func (m *leaseModel) check(t *rapid.T, now time.Duration, do action, delay time.Duration) {
+	if delay < 0 || delay > maxDelay {
+		t.Fatalf("delay = %v at %v, want 0 to maxDelay", delay, now)
+	}
+	switch {
+	case !m.granted: // there is no deadline yet
+	case now < m.end:
+		if do == doKill || do == doFence {
+			t.Fatalf("action = %v at %v, before the deadline %v, want neither doKill nor doFence", do, now, m.end)
+		}
+		if now+delay > m.end {
+			t.Fatalf("delay = %v at %v, which is past the deadline %v", delay, now, m.end)
+		}
+	case now >= m.end+grace:
+		if do != doKill {
+			t.Fatalf("action = %v at %v, %v after the deadline, want doKill", do, now, now-m.end)
 		}
 	}
 }
@@ -94,27 +172,25 @@ func TestDeadlineEvents(t *testing.T) {
 // The deadline is measured from the poll.
 func TestDeadlineIsNeverLate(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		d := deadline{grace: 100 * ms}
+		d := deadline{grace: grace}
 		now := start
-		var polledAt, end time.Duration
+		var model leaseModel
+		var polledAt time.Duration
 		polling := false
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
 			do, delay := d.next(now)
-			switch {
-			case end > 0 && now >= end+d.grace && do != doKill:
-				t.Fatalf("action = %v at %v, %v after the deadline, want doKill", do, now, now-end)
-			case (do == doKill || do == doFence) && now < end:
-				t.Fatalf("action = %v at %v, %v before the deadline, want neither doKill nor doFence", do, now, end-now)
-			case delay < 0 || delay > maxDelay || (end > now && delay > end-now):
-				t.Fatalf("delay = %v at %v, want 0 to maxDelay and not past the deadline %v", delay, now, end)
-			case do == doPoll:
-				polledAt, polling = now, true
+			model.check(t, now, do, delay)
+			if do == doPoll {
+				polledAt = now
+				polling = true
 			}
+
+			// Time passes, and the open poll may get its response.
 			now += time.Duration(rapid.Int64Range(1, int64(400*ms)).Draw(t, "later"))
 			if polling && rapid.Bool().Draw(t, "responded") {
 				left := time.Duration(rapid.Int64Range(1, int64(time.Second)).Draw(t, "left"))
-				if !d.mustStop() {
-					end = max(end, polledAt+left)
+				if !d.mustStop() { // after a fence, a response extends nothing
+					model.extendTo(polledAt + left)
 				}
 				d.update(left)
 				polling = false
@@ -128,11 +204,17 @@ func TestBackstop(t *testing.T) {
 	// The lease is held until 200 + 800 = 1000 ms, so the guard has until 1150 ms, whenever lock notices the
 	// fence.
 	b := backstop{wait: 150 * ms}
-	b.record(200*ms, 800*ms)
-	b.record(1010*ms, 0) // after the deadline
-	for now, want := range map[time.Duration]time.Duration{500 * ms: 650 * ms, 1000 * ms: 150 * ms, 1100 * ms: 50 * ms, time.Hour: 0} {
-		if got := b.left(now); got != want {
-			t.Errorf("fenced at %v: the guard has %v, want %v", now, got, want)
+	const reportedAt, remaining = 200 * ms, 800 * ms
+	b.record(reportedAt, remaining)
+	b.record(1010*ms, 0) // a report that no time is left must not move the deadline
+	for _, c := range []struct{ fencedAt, wantLeft time.Duration }{
+		{fencedAt: 500 * ms, wantLeft: 650 * ms},
+		{fencedAt: 1000 * ms, wantLeft: 150 * ms},
+		{fencedAt: 1100 * ms, wantLeft: 50 * ms},
+		{fencedAt: time.Hour, wantLeft: 0},
+	} {
+		if got := b.left(c.fencedAt); got != c.wantLeft {
+			t.Errorf("fenced at %v: the guard has %v, want %v", c.fencedAt, got, c.wantLeft)
 		}
 	}
 }
