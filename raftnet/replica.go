@@ -77,8 +77,8 @@ func (r *replica) Leader() string {
 }
 
 // NotifyLeaderChange signals changed, without blocking, whenever the result of [Node.Leader] changes.
-// The channel needs a buffer of one. There is no signal when a candidate's leader falls silent or is heard again
-// (RW39), so the caller must also poll.
+// The channel needs a buffer of one. There is no signal when a candidate's leader falls silent or is heard again,
+// so the caller must also poll.
 func (r *replica) NotifyLeaderChange(changed chan struct{}) {
 	// The observer has no channel. Its filter function sends the signal, and lets no observation through.
 	r.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
