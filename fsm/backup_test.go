@@ -3,13 +3,13 @@ package fsm_test
 import (
 	"bytes"
 	"compress/gzip"
-	"errors"
 	"io"
 	"reflect"
 	"slices"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
@@ -56,61 +56,76 @@ func TestBackupContainsFullState(t *testing.T) {
 	}
 }
 
+// backupError returns the error from reading data as a backup.
+func backupError(data []byte) error {
+	_, err := fsm.ReadBackup(bytes.NewReader(data), func(lease.Record) error { return nil })
+	return err
+}
+
+func wantCorruptBackup(t *testing.T, name string, data []byte) {
+	t.Helper()
+	assert.ErrorAs(t, backupError(data), new(*fsm.CorruptBackupError), name)
+}
+
+func gzipped(t *testing.T, content []byte) []byte {
+	t.Helper()
+	var packed bytes.Buffer
+	w := gzip.NewWriter(&packed)
+	_, err := w.Write(content)
+	require.NoError(t, err)
+	require.NoError(t, w.Close())
+	return packed.Bytes()
+}
+
 func TestBackupCorruptionIsRejected(t *testing.T) {
 	good := administered(t).backup()
-	read := func(data []byte) error {
-		_, err := fsm.ReadBackup(bytes.NewReader(data), func(lease.Record) error { return nil })
-		return err
-	}
-	reject := func(name string, data []byte) {
-		t.Helper()
-		if _, ok := errors.AsType[*fsm.CorruptBackupError](read(data)); !ok {
-			t.Errorf("ReadBackup(%s) = %v, want a CorruptBackupError", name, read(data))
-		}
-	}
 	stride := testsize.Pick(1, 7) // bytes between corrupted offsets
 	for n := 0; n < len(good); n += stride {
-		reject("truncated", good[:n])
+		wantCorruptBackup(t, "truncated", good[:n])
 	}
-	reject("trailing", append(bytes.Clone(good), 0))
-	reject("twice", slices.Concat(good, good))
-	reject("foreign", []byte("PK\x03\x04 this is something else"))
-	// Corrupt the content and compress it again, so that gzip's own checksum does not notice.
+	wantCorruptBackup(t, "trailing", append(bytes.Clone(good), 0))
+	wantCorruptBackup(t, "twice", slices.Concat(good, good))
+	wantCorruptBackup(t, "foreign", []byte("PK\x03\x04 this is something else"))
+	wantCorruptBackup(t, "a snapshot", gzipped(t, populated(t).snapshot()))
+	wantCorruptBackup(t, "never opened", newMachine(t).backup())
+	checkFlipsInContent(t, good, stride)
+	checkFlipsInCompressedData(t, good, stride)
+}
+
+// checkFlipsInContent corrupts the content and compresses it again, so that gzip's own checksum does not notice.
+func checkFlipsInContent(t *testing.T, good []byte, stride int) {
 	unpack, err := gzip.NewReader(bytes.NewReader(good))
 	require.NoError(t, err)
 	content, err := io.ReadAll(unpack)
 	require.NoError(t, err)
-	pack := func(content []byte) []byte {
-		var packed bytes.Buffer
-		w := gzip.NewWriter(&packed)
-		if _, err := w.Write(content); err != nil || w.Close() != nil {
-			t.Fatal(err)
-		}
-		return packed.Bytes()
-	}
+
+	const versionOffset = len("LEASEBAK")
 	for i := 0; i < len(content); i += stride {
-		content[i] ^= 4
-		if i != len("LEASEBAK") { // the version
-			reject("a flipped bit", pack(content))
+		if i != versionOffset {
+			flipped := bytes.Clone(content)
+			flipped[i] ^= 4
+			wantCorruptBackup(t, "a flipped bit", gzipped(t, flipped))
 		}
-		content[i] ^= 4
 	}
-	content[len("LEASEBAK")]++
-	if unknown, ok := errors.AsType[*fsm.UnknownSnapshotError](read(pack(content))); !ok || unknown.Version != 4 {
-		t.Errorf("ReadBackup(newer version) = %v, want an UnknownSnapshotError for version 4", unknown)
-	}
-	reject("a snapshot", pack(populated(t).snapshot()))
-	reject("never opened", newMachine(t).backup())
-	// A bit flip in the compressed data is either detected or harmless, as in the gzip header.
+
+	// A newer version is reported as such, not as corruption.
+	content[versionOffset]++
+	var unknown *fsm.UnknownSnapshotError
+	require.ErrorAs(t, backupError(gzipped(t, content)), &unknown)
+	assert.EqualValues(t, 4, unknown.Version)
+}
+
+// checkFlipsInCompressedData checks that each flipped bit is either detected or harmless, as in the gzip header.
+func checkFlipsInCompressedData(t *testing.T, good []byte, stride int) {
 	want, wantRecords := readBackup(t, good)
 	for i := 0; i < len(good); i += stride {
-		good[i] ^= 1
-		if read(good) == nil {
-			if got, records := readBackup(t, good); !reflect.DeepEqual(got, want) || !reflect.DeepEqual(records, wantRecords) {
-				t.Errorf("flip in byte %d changed the content undetected", i)
-			}
+		flipped := bytes.Clone(good)
+		flipped[i] ^= 1
+		if backupError(flipped) == nil {
+			got, records := readBackup(t, flipped)
+			assert.Equal(t, want, got, "undetected flip in byte %d", i)
+			assert.Equal(t, wantRecords, records, "undetected flip in byte %d", i)
 		}
-		good[i] ^= 1
 	}
 }
 

@@ -21,6 +21,9 @@ type modelSession struct {
 	acknowledged int
 }
 
+// backlog returns the detached keys that the holder has not acknowledged.
+func (s *modelSession) backlog() []string { return s.detached[s.acknowledged:] }
+
 // usable returns the session that m names, if its caller may use it.
 func (w *model) usable(m lease.Mutation) *modelSession {
 	for _, s := range w.sessions {
@@ -49,14 +52,18 @@ func (w *model) attached(id lease.SessionID) (keys []string) {
 	return keys
 }
 
+// canOpenSession reports whether m is valid, and both the cluster and m's identity have room for a session.
+func (w *model) canOpenSession(m lease.Mutation) bool {
+	own := slices.DeleteFunc(w.live(), func(s lease.Session) bool { return s.Identity != m.Identity })
+	withinLimit := len(w.live()) < int(modelSettings.MaxSessions)
+	withinQuota := m.SessionQuota == 0 || len(own) < int(m.SessionQuota)
+	return m.Validate() == nil && withinLimit && withinQuota
+}
+
 // decideSession opens or renews a session. It returns nil for a rejection.
 func (w *model) decideSession(m lease.Mutation) *lease.SessionResult {
 	s := w.usable(m)
-	own := slices.DeleteFunc(w.live(), func(s lease.Session) bool { return s.Identity != m.Identity })
-	if m.Op == lease.OpOpenSession &&
-		m.Validate() == nil &&
-		len(w.live()) < int(modelSettings.MaxSessions) &&
-		(m.SessionQuota == 0 || len(own) < int(m.SessionQuota)) {
+	if m.Op == lease.OpOpenSession && w.canOpenSession(m) {
 		w.lastSession = max(w.lastSession, lease.SessionID(w.base)) + 1
 		s = &modelSession{Session: lease.Session{ID: w.lastSession, Owner: m.Owner, Identity: m.Identity, TTL: m.TTL}}
 		w.sessions = append(w.sessions, s)
@@ -83,11 +90,12 @@ func (w *model) decideSession(m lease.Mutation) *lease.SessionResult {
 // hasCapacity reports whether s has few enough unacknowledged detachments to take a lease.
 //
 // The backlog of s must be less than what its identity's sessions leave free of MaxKeys, so it counts twice.
+// For example, with a MaxKeys of 10 and a backlog of 4 in another session, that of s must stay below 3.
 func (w *model) hasCapacity(s *modelSession) bool {
-	used := len(s.detached[s.acknowledged:])
+	used := len(s.backlog())
 	for _, other := range w.sessions {
 		if other.Until > w.now && other.Identity == s.Identity {
-			used += len(other.detached[other.acknowledged:])
+			used += len(other.backlog())
 		}
 	}
 	return used < int(modelSettings.MaxKeys)
@@ -111,9 +119,8 @@ func (w *model) aim(t *rapid.T, m *lease.Mutation) {
 			m.Session = live[int(m.Session)%len(live)].ID
 		}
 		keys := slices.Sorted(maps.Keys(w.keys))
-		if len(keys) > 0 &&
-			m.Op > lease.OpAcquire &&
-			(m.Op <= lease.OpEvict || m.Op == lease.OpDetach) {
+		needsGrant := (m.Op > lease.OpAcquire && m.Op <= lease.OpEvict) || m.Op == lease.OpDetach
+		if needsGrant && len(keys) > 0 {
 			m.Key = rapid.SampledFrom(keys).Draw(t, "granted key")
 			m.Epoch = w.keys[m.Key].Epoch
 		}
@@ -129,7 +136,8 @@ func (w *model) aim(t *rapid.T, m *lease.Mutation) {
 // checkSessions checks that all queries about sessions agree with the model.
 func checkSessions(t *rapid.T, m *machine, w *model) {
 	var listed []lease.Session
-	for req := (lease.SessionsRequest{PageSize: 2}); ; {
+	req := lease.SessionsRequest{PageSize: 2}
+	for {
 		page, err := m.Sessions(req)
 		require.NoError(t, err)
 		listed = append(listed, page.Sessions...)
@@ -151,7 +159,7 @@ func checkSessions(t *rapid.T, m *machine, w *model) {
 				Acknowledged: uint64(s.acknowledged),
 				Detachments:  uint64(len(s.detached)),
 			})
-			require.Equal(t, append([]string(nil), s.detached[s.acknowledged:]...), page)
+			require.Equal(t, append([]string(nil), s.backlog()...), page)
 			require.EqualValues(t, len(page), m.Unacknowledged(s.ID, 0))
 		}
 	}

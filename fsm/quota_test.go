@@ -27,7 +27,9 @@ func TestKeyQuotaIsExact(t *testing.T) {
 		if rapid.Bool().Draw(t, "retire") {
 			return retire(key, lease.RetireFree, "")
 		}
-		return acquireWithin(key, lease.PrefixQuota{Prefix: key[:rapid.IntRange(0, 2).Draw(t, "prefix")], Keys: rapid.Uint64Range(0, 4).Draw(t, "limit")})
+		prefixLength := rapid.IntRange(0, 2).Draw(t, "prefix")
+		limit := rapid.Uint64Range(0, 4).Draw(t, "limit")
+		return acquireWithin(key, lease.PrefixQuota{Prefix: key[:prefixLength], Keys: limit})
 	})
 	outer := t
 	rapid.Check(t, func(t *rapid.T) {
@@ -39,13 +41,14 @@ func TestKeyQuotaIsExact(t *testing.T) {
 			m.since += 48 * time.Hour
 			mutations := rapid.SliceOfN(mutation, 1, 8).Draw(t, "batch")
 			for i, outcome := range m.do(mutations...) {
-				key, q := mutations[i].Key, mutations[i].Quota
-				want := q != nil && q.Keys > 0 && !keys[key] && keysUnder(keys, q.Prefix) >= int(q.Keys)
-				if (lease.CodeOf(outcome.Err) == lease.CodeExhausted) != want {
-					t.Fatalf("mutation of %q with quota %v and keys %v = %v, want exhausted = %t", key, q, keys, outcome.Err, want)
-				}
+				key, quota := mutations[i].Key, mutations[i].Quota
+				isAcquire := mutations[i].Op == lease.OpAcquire
+				addsKey := isAcquire && !keys[key]
+				wantExhausted := addsKey && prefixIsFull(keys, quota)
+				require.Equal(t, wantExhausted, lease.CodeOf(outcome.Err) == lease.CodeExhausted,
+					"mutation of %q with quota %v and keys %v = %v", key, quota, keys, outcome.Err)
 				if outcome.Err == nil {
-					keys[key] = q != nil // only acquires have a quota
+					keys[key] = isAcquire // a retire removes it
 				}
 			}
 			for prefix, n := range m.QuotaKeys() {
@@ -61,6 +64,11 @@ func TestKeyQuotaIsExact(t *testing.T) {
 			}
 		}
 	})
+}
+
+// prefixIsFull reports whether quota allows no further key. A limit of 0 means no limit.
+func prefixIsFull(keys map[string]bool, quota *lease.PrefixQuota) bool {
+	return quota.Keys > 0 && keysUnder(keys, quota.Prefix) >= int(quota.Keys)
 }
 
 func keysUnder(keys map[string]bool, prefix string) (n int) {

@@ -1,11 +1,12 @@
 package fsm_test
 
 import (
-	"bytes"
-	"errors"
 	"reflect"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/lease"
@@ -24,23 +25,29 @@ func TestSettingsAreComparedAndValidated(t *testing.T) {
 	own.RetireAfter = own.MaxTTL + 1
 	own.EntryVersion++
 	for i := range reflect.TypeFor[fsm.Settings]().NumField() {
-		field := reflect.TypeFor[fsm.Settings]().Field(i)
-		others, none := own, own
-		value := reflect.ValueOf(&others).Elem().Field(i)
-		value.SetUint(value.Uint() - 1)
-		reflect.ValueOf(&none).Elem().Field(i).SetUint(0)
-		d := own.Differences(others)
-		if len(d) != 1 || d[0].Own != d[0].Others+1 || names[d[0].Name] {
-			t.Errorf("%s: Differences() = %v, want one with a unique name", field.Name, d)
-			continue
-		}
-		names[d[0].Name] = true
-		if others.Validate() != nil || (none.Validate() == nil && field.Name != "RetireAfter") {
-			t.Errorf("%s: Validate() = %v, and %v for zero; want nil and an error", field.Name, others.Validate(), none.Validate())
+		field := reflect.TypeFor[fsm.Settings]().Field(i).Name
+		lowered := withSetting(own, field, reflect.ValueOf(own).Field(i).Uint()-1)
+		differences := own.Differences(lowered)
+		require.Len(t, differences, 1, field)
+		d := differences[0]
+		assert.Equal(t, d.Own-1, d.Others, field)
+		assert.NotContains(t, names, d.Name, "%s needs a name of its own", field)
+		names[d.Name] = true
+
+		assert.NoError(t, lowered.Validate(), field)
+		if field != "RetireAfter" { // the only setting that may be 0
+			assert.Error(t, withSetting(own, field, 0).Validate(), "%s = 0", field)
 		}
 	}
 }
 
+// withSetting returns a copy of s in which the named field has value.
+func withSetting(s fsm.Settings, field string, value uint64) fsm.Settings {
+	reflect.ValueOf(&s).Elem().FieldByName(field).SetUint(value)
+	return s
+}
+
+// Three keys have four grants each. The limits then drop below what the state already contains.
 func TestSettingsChange(t *testing.T) {
 	m := openMachine(t, fsm.Settings{MaxKeys: 3, HistoryGrants: 4})
 	for _, key := range []string{"a", "b", "c"} {
@@ -50,36 +57,48 @@ func TestSettingsChange(t *testing.T) {
 		}
 	}
 	change := func(changes map[string]uint64) any { return m.log(fsm.EncodeChanges(changes)) }
-	got, ok := change(map[string]uint64{"max-keys": 2, "history-grants": 1, "history-operations": 1, "max-ttl-ms": 60_000}).(fsm.Settings)
-	if want := (fsm.Settings{MaxKeys: 2, MaxSessions: 100_000, HistoryGrants: 1, HistoryRenewals: 8, HistoryOperations: 1, MaxTTL: 60_000, EntryVersion: fsm.MinEntryVersion}); !ok || got != want {
-		t.Fatalf("settings = %+v, want the changes applied", got)
+	got := change(map[string]uint64{"max-keys": 2, "history-grants": 1, "history-operations": 1, "max-ttl-ms": 60_000})
+	want := fsm.Settings{
+		MaxKeys: 2, HistoryGrants: 1, HistoryOperations: 1, MaxTTL: 60_000, // changed
+		MaxSessions: 100_000, HistoryRenewals: 8, EntryVersion: fsm.MinEntryVersion, // defaults
 	}
-	// Lower limits prevent growth, but remove nothing.
-	if m.Keys() != 3 || len(m.history("a", 10)) != 8 {
-		t.Errorf("got %d keys and %d history entries, want 3 and 8", m.Keys(), len(m.history("a", 10)))
-	}
-	if exhausted, ok := errors.AsType[*lease.ExhaustedError](m.do(acquire("d", "o", "", time.Minute))[0].Err); !ok || exhausted.Limit != 2 {
-		t.Errorf("acquire of a new key = %v, want an ExhaustedError with limit 2", exhausted)
-	}
-	if invalid, ok := errors.AsType[*lease.InvalidError](m.do(acquire("a", "o", "", time.Minute+time.Millisecond))[0].Err); !ok || invalid.Field != "ttl_ms" {
-		t.Errorf("acquire above the TTL limit = %v, want an InvalidError for ttl_ms", invalid)
-	}
+	require.Equal(t, want, got)
+
+	// Lower limits remove nothing.
+	assert.EqualValues(t, 3, m.Keys())
+	assert.Len(t, m.history("a", 10), 8, "four acquires and four releases")
+
+	// They do reject a new key, and a TTL above a minute.
+	var exhausted *lease.ExhaustedError
+	require.ErrorAs(t, m.do(acquire("d", "o", "", time.Minute))[0].Err, &exhausted)
+	assert.EqualValues(t, 2, exhausted.Limit)
+	var invalid *lease.InvalidError
+	require.ErrorAs(t, m.do(acquire("a", "o", "", time.Minute+time.Millisecond))[0].Err, &invalid)
+	assert.Equal(t, "ttl_ms", invalid.Field)
+
+	// The next grant of a key trims its history.
 	m.mustApply(acquire("a", "o", "", time.Minute))
-	if history := m.history("a", 10); len(history) != 1 || history[0].Epoch != 5 {
-		t.Errorf("history = %v, want only epoch 5", history)
-	}
+	history := m.history("a", 10)
+	require.Len(t, history, 1)
+	assert.EqualValues(t, 5, history[0].Epoch)
+
 	// A snapshot can be restored even if the state exceeds its limits.
-	if other := m.restored(); other.lastSettings() != m.lastSettings() || !bytes.Equal(other.snapshot(), m.snapshot()) {
-		t.Error("state changed in a snapshot round trip")
+	restored := m.restored()
+	assert.Equal(t, m.lastSettings(), restored.lastSettings())
+	assert.Equal(t, m.snapshot(), restored.snapshot())
+
+	// A value just outside its range changes nothing.
+	for _, bad := range []map[string]uint64{
+		{"max-keys": 0},
+		{"max-ttl-ms": 99}, // below lease.MinTTL
+		{"history-grants": fsm.MaxHistoryPerKey + 1},
+		{"retire-after-ms": 59_999}, // below max-ttl-ms
+	} {
+		err, _ := change(bad).(error)
+		assert.Equal(t, lease.CodeInvalid, lease.CodeOf(err), "change(%v) = %v", bad, err)
+		assert.Equal(t, want, m.lastSettings(), "after change(%v)", bad)
 	}
-	for _, bad := range []map[string]uint64{{"max-keys": 0}, {"max-ttl-ms": 99}, {"history-grants": fsm.MaxHistoryPerKey + 1}, {"retire-after-ms": 59_999}} {
-		if err, _ := change(bad).(error); lease.CodeOf(err) != lease.CodeInvalid || m.lastSettings() != got {
-			t.Errorf("change(%v) = %v, want INVALID and unchanged settings", bad, err)
-		}
-	}
-	if len(m.failures) > 0 {
-		t.Error(m.failures)
-	}
+	assert.Empty(t, m.failures)
 }
 
 func (m *machine) lastSettings() fsm.Settings {

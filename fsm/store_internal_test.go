@@ -27,15 +27,18 @@ func TestStoreAgreesWithAMap(t *testing.T) {
 	s := newTestStore(t)
 	r := rand.New(rand.NewPCG(1, 1))
 	model := map[string][]byte{}
+	// Keys of 400 bytes fill pages quickly, which makes the tree deep.
 	key := func(i int) string { return fmt.Sprintf("%0400d", i%keys) }
 	// write commits a random run of consecutive keys, each either deleted or set to a value of up to 8 KiB.
 	write := func(deletePercent int) {
 		var writes []keyValue
-		for i, n := r.IntN(keys), r.IntN(keys); n > 0; i, n = i+1, n-1 {
+		first := r.IntN(keys)
+		end := first + r.IntN(keys) // key wraps around
+		for i := first; i < end; i++ {
 			w := keyValue{key: []byte(key(i))}
 			delete(model, key(i))
 			if r.IntN(100) >= deletePercent {
-				w.value = bytes.Repeat([]byte{byte(n)}, 1<<r.IntN(14))
+				w.value = bytes.Repeat([]byte{byte(end - i)}, 1<<r.IntN(14))
 				model[key(i)] = w.value
 			}
 			writes = append(writes, w)
@@ -49,14 +52,20 @@ func TestStoreAgreesWithAMap(t *testing.T) {
 		defer tx.close()
 		want := maps.Clone(model)
 		start := key(r.IntN(keys))
+		// Four rounds each of growing, shrinking and only deleting.
+		deletePercents := []int{10, 90, 100}
+		phase := round / 4 % len(deletePercents)
 		for range 3 {
-			write([]int{10, 90, 100}[round/4%3]) // four rounds each of growing, shrinking and only deleting
+			write(deletePercents[phase])
 		}
+
 		for i := range keys {
 			if got, err := tx.get(recordsBucket, key(i)); err != nil || !bytes.Equal(got, want[key(i)]) {
 				t.Fatalf("round %d: get(%d) = %.8x, %v; want %.8x", round, i, got, err, want[key(i)])
 			}
 		}
+
+		// A listing from start has the remaining keys, in order.
 		var got []string
 		for key := range tx.from(recordsBucket, start) {
 			got = append(got, string(key))

@@ -44,15 +44,18 @@ func TestVerifyAcceptsReachableStates(t *testing.T) {
 			m.since += time.Duration(r.Int64N(int64(time.Second)))
 			key := fmt.Sprintf("k%d", r.IntN(5))
 			owner := fmt.Sprintf("o%d", r.IntN(2))
-			epoch := uint64(0)
-			epoch = m.get(key).Record.Epoch
-			if epoch == 0 {
-				epoch = 1
-			}
+			epoch := max(1, m.get(key).Record.Epoch)
 			ttl := lease.MinTTL + time.Duration(r.IntN(3000))*time.Millisecond
 			delayed := release(key, owner, epoch)
 			delayed.Keep = ttl / 2
-			m.do([]lease.Mutation{delayed, acquire(key, owner, "", ttl), renew(key, owner, epoch, ttl), release(key, owner, epoch), forget(key, owner, epoch)}[r.IntN(5)])
+			choices := []lease.Mutation{
+				delayed,
+				acquire(key, owner, "", ttl),
+				renew(key, owner, epoch, ttl),
+				release(key, owner, epoch),
+				forget(key, owner, epoch),
+			}
+			m.do(choices[r.IntN(len(choices))])
 		}
 		if stats, err := m.Verify(); err != nil || stats.Keys == 0 || stats.Digest != m.lastDigest() {
 			t.Fatalf("seed %d: Verify() = %+v, %v; want the latest digest", seed, stats, err)

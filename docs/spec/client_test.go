@@ -17,6 +17,9 @@ import (
 
 // client drives a real holder, and is its store and its clock. Each step waits until the holder's
 // goroutines are blocked again.
+//
+// For example, send makes the holder call Acquire, which blocks and leaves its mutation in request. The test applies
+// that to the cluster, and puts the outcome in response. receive then lets Acquire return it.
 type client struct {
 	lease.Store // nil: the holder calls only the methods below
 
@@ -57,7 +60,11 @@ func (c *client) send() {
 		defer cancel()
 		if c.lease == nil {
 			c.lease, _ = c.holder.Acquire(ctx, key)
-		} else if c.lease.Renew(ctx) != nil && ctx.Err() == nil && !c.lease.Held() {
+			return
+		}
+		err := c.lease.Renew(ctx)
+		rejected := err != nil && ctx.Err() == nil
+		if rejected && !c.lease.Held() {
 			c.lease = nil
 		}
 	}()

@@ -33,17 +33,27 @@ const (
 func TestReplay(t *testing.T) {
 	for i, behavior := range readBehaviors(t) {
 		t.Run(fmt.Sprintf("seed=%d", i+1), func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
-				w := world{t: t, cluster: newCluster(t), clients: [2]*client{newClient(t), newClient(t)}}
-				lines := strings.Split(behavior, "\n")
-				for n, line := range lines {
-					step, want, _ := strings.Cut(line, " => ")
-					if got := w.perform(step) + " " + w.state(); got != want {
-						t.Fatalf("step %d differs. Model:\n%s\nCode:\n%s => %s", n+1, strings.Join(lines[max(0, n-20):n+1], "\n"), step, got)
-					}
-				}
-			})
+			bubble.Test(t, func(t *testing.T) { replay(t, behavior) })
 		})
+	}
+}
+
+// replay runs one behavior. Each line has a step, and what the model observed after it:
+//
+//	Deliver 0 Acquire 1 0 3 => Written 3 record 1 1 3 0 0 holders 0 0 0
+//
+// Before the arrow are the step's name, the client's number, and four fields that only a Stray step uses.
+// After it are the step's result, in two fields, and the [world.state].
+func replay(t *testing.T, behavior string) {
+	w := world{t: t, cluster: newCluster(t), clients: [2]*client{newClient(t), newClient(t)}}
+	lines := strings.Split(behavior, "\n")
+	for n, line := range lines {
+		step, want, _ := strings.Cut(line, " => ")
+		result := w.perform(step)
+		if got := result + " " + w.state(); got != want {
+			recent := strings.Join(lines[max(0, n-20):n+1], "\n")
+			t.Fatalf("step %d differs. Model:\n%s\nCode:\n%s => %s", n+1, recent, step, got)
+		}
 	}
 }
 
@@ -121,7 +131,11 @@ func (w world) tickHolders() {
 	}
 }
 
-// state returns the observable state, in the format that lease.pml prints.
+// state returns the observable state, in the format that lease.pml prints:
+//
+//	record OWNER EPOCH TICKS_LEFT EVICTED FORGOTTEN_AT holders TICKS_LEFT_A TICKS_LEFT_B RELEASED
+//
+// RELEASED is 1 if a holder has sent a release for the highest epoch.
 func (w world) state() string {
 	view, err := w.cluster.fsm.Get(key)
 	require.NoError(w.t, err)

@@ -34,52 +34,73 @@ func (m *member) Status(context.Context, *leasepb.StatusRequest) (*leasepb.Statu
 	return &leasepb.StatusResponse{Members: m.members}, nil
 }
 
-// The client's only endpoint is replaced, either while the client is in use or before its first
-// call.
+// serveMember serves a node that claims to be the leader, until stop is called.
+func serveMember(l net.Listener, addr string, store lease.Store, members []*leasepb.Member) (stop func()) {
+	m := &member{backend: &backend{id: addr, store: store}, members: members}
+	m.leader.ID = addr
+	m.leader.APIAddr = addr
+	server := grpc.NewServer(grpc.UnaryInterceptor(m.intercept), grpc.WaitForHandlers(true))
+	leasepb.RegisterLeaseServiceServer(server, m)
+	leasepb.RegisterClusterServiceServer(server, m)
+	served := make(chan struct{})
+	go func() {
+		defer close(served)
+		_ = server.Serve(l)
+	}()
+	return func() {
+		server.Stop()
+		<-served
+	}
+}
+
+// The client's only endpoint is n1, which goes away. Calls then succeed only if the client has discovered n2.
 func TestClientDiscoversMembers(t *testing.T) {
-	for name, options := range map[string][]client.Option{"members": nil, "idle": nil, "fixed endpoints": {client.WithFixedEndpoints()}} {
+	const n1, n2 = "n1.invalid:7201", "n2.invalid:7201"
+	members := []*leasepb.Member{{Id: "n1", ApiAddr: n1}, {Id: "n2", ApiAddr: n2}}
+	for name, tc := range map[string]struct {
+		options []client.Option
+		idle    bool // the client makes no call while n1 is up
+		wantErr bool
+	}{
+		"members":         {},
+		"idle":            {idle: true},
+		"fixed endpoints": {options: []client.Option{client.WithFixedEndpoints()}, wantErr: true},
+	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
-				const before, after = "n1.invalid:7201", "n2.invalid:7201"
 				store := leasetest.NewMemory(lease.NewSystemClock())
-				servers := map[string]*grpc.Server{}
-				nodes := map[string]*bufconn.Listener{before: bufconn.Listen(1 << 16), after: bufconn.Listen(1 << 16)}
-				for addr, listener := range nodes {
-					m := &member{backend: &backend{id: addr, store: store}, members: []*leasepb.Member{{Id: "n1", ApiAddr: before}, {Id: "n2", ApiAddr: after}}}
-					m.leader.ID = addr
-					m.leader.APIAddr = addr
-					server := grpc.NewServer(grpc.UnaryInterceptor(m.intercept), grpc.WaitForHandlers(true))
-					servers[addr] = server
-					leasepb.RegisterLeaseServiceServer(server, m)
-					leasepb.RegisterClusterServiceServer(server, m)
-					served := make(chan struct{})
-					go func() { defer close(served); _ = server.Serve(listener) }()
-					defer func() { server.Stop(); <-served }()
-				}
+				listeners := map[string]*bufconn.Listener{n1: bufconn.Listen(1 << 16), n2: bufconn.Listen(1 << 16)}
+				stopN1 := serveMember(listeners[n1], n1, store, members)
+				defer stopN1()
+				stopN2 := serveMember(listeners[n2], n2, store, members)
+				defer stopN2()
+
 				var gone atomic.Bool
-				c, err := client.Dial([]string{before}, append(options, client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
-					if addr == before && gone.Load() {
+				dial := func(ctx context.Context, addr string) (net.Conn, error) {
+					if addr == n1 && gone.Load() {
 						return nil, errors.New("connection refused")
 					}
-					return nodes[addr].DialContext(ctx)
-				}))...)
+					return listeners[addr].DialContext(ctx)
+				}
+				c, err := client.Dial([]string{n1}, append(tc.options, client.WithDialer(dial))...)
 				require.NoError(t, err, "dial")
 				defer func() { _ = c.Close() }()
+
 				get := func() error {
 					ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 					defer cancel()
 					_, err := c.Get(ctx, lease.GetRequest{Key: testKey})
 					return err
 				}
-				if name != "idle" {
+				if !tc.idle {
 					require.NoError(t, get(), "get")
 				}
 				time.Sleep(time.Second) // the client has learned the members
 
 				gone.Store(true)
-				servers[before].Stop()
-				if err := get(); (err == nil) != (options == nil) {
-					t.Errorf("Get after the endpoint was removed: %v, want success unless endpoints are fixed", err)
+				stopN1()
+				if err := get(); (err != nil) != tc.wantErr {
+					t.Errorf("Get after the endpoint was removed: %v, want an error: %t", err, tc.wantErr)
 				}
 			})
 		})

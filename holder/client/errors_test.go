@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/client"
@@ -22,10 +23,14 @@ func lastErrorOf[T any](seq iter.Seq2[T, error]) (last error) {
 	return last
 }
 
-// errorAfterFirstUpdate runs a watch until its context ends, and returns its final error. end creates a context
-// that ends after a given time. On a busy machine, that can be before the first update, so it then tries a
-// longer time.
-func errorAfterFirstUpdate[T any](t *testing.T, end func(context.Context, time.Duration) (context.Context, context.CancelFunc), watch func(context.Context) iter.Seq2[T, error]) (last error) {
+// endAfterFunc derives a context that ends after a given time, as [context.WithTimeout] does.
+type endAfterFunc func(context.Context, time.Duration) (context.Context, context.CancelFunc)
+
+// errorAfterFirstUpdate runs a watch until its context ends, and returns its final error. On a busy machine, the
+// context can end before the first update, so it then tries a longer time.
+func errorAfterFirstUpdate[T any](
+	t *testing.T, end endAfterFunc, watch func(context.Context) iter.Seq2[T, error],
+) (last error) {
 	t.Helper()
 	for after := 100 * time.Millisecond; after < time.Minute; after = after * 3 / 2 {
 		ctx, cancel := end(t.Context(), after)
@@ -43,7 +48,7 @@ func errorAfterFirstUpdate[T any](t *testing.T, end func(context.Context, time.D
 }
 
 // cancelAfter cancels contexts, with a cause that may be nil.
-func cancelAfter(cause error) func(context.Context, time.Duration) (context.Context, context.CancelFunc) {
+func cancelAfter(cause error) endAfterFunc {
 	return func(ctx context.Context, after time.Duration) (context.Context, context.CancelFunc) {
 		ctx, cancel := context.WithCancelCause(ctx)
 		timer := time.AfterFunc(after, func() { cancel(cause) })
@@ -55,7 +60,7 @@ func cancelAfter(cause error) func(context.Context, time.Duration) (context.Cont
 func TestWatchCancellationIsNotClusterFailure(t *testing.T) {
 	stopped := errors.New("stopped")
 	for name, c := range map[string]struct {
-		end    func(context.Context, time.Duration) (context.Context, context.CancelFunc)
+		end    endAfterFunc
 		is     []error
 		reason string
 	}{
@@ -70,19 +75,15 @@ func TestWatchCancellationIsNotClusterFailure(t *testing.T) {
 		watched := errorAfterFirstUpdate(t, c.end, func(ctx context.Context) iter.Seq2[lease.WatchUpdate, error] {
 			return client.Watch(ctx, lease.WatchRequest{Key: "k"})
 		})
-		observed := errorAfterFirstUpdate(t, c.end, func(ctx context.Context) iter.Seq2[lease.Result, error] { return client.Observe(ctx, "k") })
+		observed := errorAfterFirstUpdate(t, c.end, func(ctx context.Context) iter.Seq2[lease.Result, error] {
+			return client.Observe(ctx, "k")
+		})
 		for subject, err := range map[string]error{`watch "k"`: watched, `observe "k"`: observed} {
-			if want := subject + ": context done: " + c.reason; err == nil || err.Error() != want {
-				t.Errorf("%s: got %v, want %s", name, err, want)
+			assert.EqualError(t, err, subject+": context done: "+c.reason, name)
+			for _, wrapped := range c.is {
+				assert.ErrorIs(t, err, wrapped, name)
 			}
-			for _, is := range c.is {
-				if !errors.Is(err, is) {
-					t.Errorf("%s: error = %v, want it to wrap %v", name, err, is)
-				}
-			}
-			if lease.CodeOf(err) != "" {
-				t.Errorf("%s: CodeOf(%v) = %s, want no code", name, err, lease.CodeOf(err))
-			}
+			assert.Empty(t, lease.CodeOf(err), "%s: code of %v", name, err)
 		}
 	}
 }
@@ -95,45 +96,67 @@ func TestTransportErrorFormat(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.Close() })
 	const cause = " (connection refused); gave up: context deadline exceeded"
-	for text, call := range map[string]func(context.Context) error{
-		`renew "k" at ` + addr + ": unavailable: not applied, safe to retry" + cause: func(ctx context.Context) error {
-			_, err := c.Renew(ctx, lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second})
-			return err
+	for _, tc := range []struct {
+		call func(context.Context) error
+		want string
+	}{
+		{
+			call: func(ctx context.Context) error {
+				_, err := c.Renew(ctx, lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second})
+				return err
+			},
+			want: `renew "k" at ` + addr + ": unavailable: not applied, safe to retry" + cause,
 		},
-		`get "k" at ` + addr + ": unavailable, retry" + cause: func(ctx context.Context) error {
-			_, err := c.Get(ctx, lease.GetRequest{Key: "k"})
-			return err
+		{
+			call: func(ctx context.Context) error {
+				_, err := c.Get(ctx, lease.GetRequest{Key: "k"})
+				return err
+			},
+			want: `get "k" at ` + addr + ": unavailable, retry" + cause,
 		},
-		`get "k": no response from any endpoint, last tried ` + addr + ": unavailable, retry" + cause: func(ctx context.Context) error {
-			_, err := c.Get(ctx, lease.GetRequest{Key: "k", Consistency: lease.Stale})
-			return err
+		{
+			call: func(ctx context.Context) error {
+				_, err := c.Get(ctx, lease.GetRequest{Key: "k", Consistency: lease.Stale})
+				return err
+			},
+			want: `get "k": no response from any endpoint, last tried ` + addr + ": unavailable, retry" + cause,
 		},
-		"status: no response from any endpoint, last tried " + addr + ": unavailable, retry" + cause: func(ctx context.Context) error {
-			_, err := c.Status(ctx)
-			return err
+		{
+			call: func(ctx context.Context) error {
+				_, err := c.Status(ctx)
+				return err
+			},
+			want: "status: no response from any endpoint, last tried " + addr + ": unavailable, retry" + cause,
 		},
-		`watch prefix "k" at ` + addr + ": unavailable, retry" + cause: func(ctx context.Context) error {
-			return lastErrorOf(c.Watch(ctx, lease.WatchRequest{Prefix: "k"}))
+		{
+			call: func(ctx context.Context) error {
+				return lastErrorOf(c.Watch(ctx, lease.WatchRequest{Prefix: "k"}))
+			},
+			want: `watch prefix "k" at ` + addr + ": unavailable, retry" + cause,
 		},
-		`observe "k" at ` + addr + ": unavailable, retry" + cause: func(ctx context.Context) error {
-			return lastErrorOf(c.Observe(ctx, "k"))
+		{
+			call: func(ctx context.Context) error {
+				return lastErrorOf(c.Observe(ctx, "k"))
+			},
+			want: `observe "k" at ` + addr + ": unavailable, retry" + cause,
 		},
 	} {
 		var err error
 		// On a busy machine, the deadline may pass before the connection is refused.
 		if !polltest.Until(long, func() bool {
-			err = call(timeoutContext(t, 200*time.Millisecond))
-			return err != nil && err.Error() == text
+			err = tc.call(timeoutContext(t, 200*time.Millisecond))
+			return err != nil && err.Error() == tc.want
 		}) {
-			t.Errorf("got  %v\nwant %s", err, text)
+			t.Errorf("got  %v\nwant %s", err, tc.want)
 		}
 		if !errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("got %v, want ErrUnavailable and DeadlineExceeded", err)
 		}
 	}
+
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := lastErrorOf(c.Watch(canceled, lease.WatchRequest{})); err == nil || err.Error() != "watch all keys: no node responded; gave up: context canceled" || !errors.Is(err, lease.ErrUnavailable) {
-		t.Errorf("Watch with a canceled context = %v, want ErrUnavailable because no node responded", err)
-	}
+	err = lastErrorOf(c.Watch(canceled, lease.WatchRequest{}))
+	assert.EqualError(t, err, "watch all keys: no node responded; gave up: context canceled")
+	assert.ErrorIs(t, err, lease.ErrUnavailable)
 }

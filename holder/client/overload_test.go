@@ -98,13 +98,27 @@ func (c *countingClock) Monotonic() time.Duration {
 
 func TestFullBatchIsRarelyRepeated(t *testing.T) {
 	for name, tc := range map[string]struct {
-		fault    func([]*backend)
-		attempts int64         // at most
-		took     time.Duration // at most
+		fault       func([]*backend)
+		maxAttempts int64
+		maxDuration time.Duration
+		wantErr     bool
 	}{
-		"busy":        {func(n []*backend) { delayResponses(3*time.Second, n...) }, 2, 3 * time.Second},
-		"frozen":      {func(n []*backend) { delayResponses(time.Hour, n[0]) }, 2, 500 * time.Millisecond},
-		"unavailable": {func(n []*backend) { rejectWith(lease.ErrUnavailable, n...) }, 23, 4 * time.Second},
+		"busy": {
+			fault:       func(nodes []*backend) { delayResponses(3*time.Second, nodes...) },
+			maxAttempts: 2,
+			maxDuration: 3 * time.Second,
+		},
+		"frozen": {
+			fault:       func(nodes []*backend) { delayResponses(time.Hour, nodes[0]) },
+			maxAttempts: 2,
+			maxDuration: 500 * time.Millisecond, // the hedge reaches another node
+		},
+		"unavailable": {
+			fault:       func(nodes []*backend) { rejectWith(lease.ErrUnavailable, nodes...) },
+			maxAttempts: 23,
+			maxDuration: 4 * time.Second, // the call's timeout
+			wantErr:     true,
+		},
 	} {
 		withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 			tc.fault(nodes)
@@ -118,11 +132,9 @@ func TestFullBatchIsRarelyRepeated(t *testing.T) {
 				Clock: clock,
 			}}, lease.MaxBatchRenew)
 			_, err := c.BatchRenew(timeoutContext(t, 4*time.Second), batch)
-			if n := clock.readings.Load(); n > tc.attempts || time.Since(began) > tc.took || (err != nil) != (name == "unavailable") {
-				t.Errorf("%s: BatchRenew made %d attempts in %v and returned %v, "+
-					"want at most %d in %v and an error only if unavailable",
-					name, n, time.Since(began), err, tc.attempts, tc.took)
-			}
+			assert.LessOrEqual(t, clock.readings.Load(), tc.maxAttempts, "%s: attempts", name)
+			assert.LessOrEqual(t, time.Since(began), tc.maxDuration, name)
+			assert.Equal(t, tc.wantErr, err != nil, "%s: BatchRenew = %v", name, err)
 		})
 	}
 }

@@ -20,9 +20,20 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// These tests simulate a firewall that silently drops connections. Each connection remembers the value of
-// generation when it was dialed, and receives nothing once that has changed. Incrementing it thus drops all
-// existing connections, while new ones work.
+// firewall stands between a client and a listener, and can silently drop the connections that exist.
+type firewall struct {
+	listener *bufconn.Listener
+	drops    atomic.Int32
+}
+
+// dropConnections makes all existing connections receive nothing more. New ones work.
+func (f *firewall) dropConnections() { f.drops.Add(1) }
+
+func (f *firewall) dial(ctx context.Context, _ string) (net.Conn, error) {
+	conn, err := f.listener.DialContext(ctx)
+	dropsAtDial := f.drops.Load()
+	return firewalledConn{Conn: conn, forgotten: func() bool { return f.drops.Load() != dropsAtDial }}, err
+}
 
 // firewalledConn receives nothing while forgotten returns true.
 type firewalledConn struct {
@@ -55,31 +66,36 @@ func TestSilentConnectionsAreReplacedTogether(t *testing.T) {
 			l := bufconn.Listen(1 << 16)
 			store := leasetest.NewMemory(lease.NewSystemClock())
 			node := serveNode(t, l, &backend{store: store})
-			var generation, interrupted atomic.Int32
-			c, err := client.Dial(tc.endpoints, client.WithFixedEndpoints(), client.WithDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-				conn, err := l.DialContext(ctx)
-				dialed := generation.Load()
-				return firewalledConn{conn, func() bool { return generation.Load() != dialed }}, err
-			}))
+			wall := &firewall{listener: l}
+			c, err := client.Dial(tc.endpoints, client.WithFixedEndpoints(), client.WithDialer(wall.dial))
 			require.NoError(t, err)
 			defer func() { _ = c.Close() }()
 			delayResponses(time.Second, node)
 			timeGet(t, c) // its hedges connect to other endpoints
 			delayResponses(0, node)
+
+			// Start an acquire that has to wait.
 			mustAcquire(t, c, lease.AcquireRequest{Key: "k", Owner: "first", TTL: 2 * time.Second})
+			var interrupted atomic.Int32
+			countInterruption := func(err error) {
+				if lease.CodeOf(err) != lease.CodeHeld {
+					interrupted.Add(1)
+				}
+			}
 			var calls sync.WaitGroup
 			calls.Go(func() {
-				_, err := c.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "next", TTL: time.Minute, Wait: time.Minute, OnAttempt: func(err error) {
-					if lease.CodeOf(err) != lease.CodeHeld {
-						interrupted.Add(1)
-					}
-				}})
+				_, err := c.Acquire(t.Context(), lease.AcquireRequest{
+					Key: "k", Owner: "next", TTL: time.Minute, Wait: time.Minute, OnAttempt: countInterruption,
+				})
 				assert.NoError(t, err, name)
 			})
 			time.Sleep(time.Second)
+
+			// Inject the fault, and make the other calls.
 			delayResponses(tc.slow, node)
-			if tc.slow == 0 {
-				generation.Add(1)
+			dropped := tc.slow == 0
+			if dropped {
+				wall.dropConnections()
 			}
 			start := time.Now()
 			for range tc.calls {
@@ -87,17 +103,22 @@ func TestSilentConnectionsAreReplacedTogether(t *testing.T) {
 			}
 			calls.Wait()
 			assert.LessOrEqual(t, time.Since(start), 3*time.Second, name)
-			assert.Equal(t, tc.slow == 0, interrupted.Load() > 0, "%s: the wait was interrupted", name)
+			assert.Equal(t, dropped, interrupted.Load() > 0, "%s: the wait was interrupted", name)
 		})
 	}
 }
 
-// The node sends one update immediately, and the next after 10 s. With 0 drops, the watch waits for it. With 1
-// drop, the watch checks its connection after 5 s of silence, and gets an update from a new stream at about
-// 6 s.
+// The node sends one update immediately, and the next after 10 s. On a working connection, the watch waits for it.
+// It checks the connection after 5 s of silence. If that was dropped, a new stream delivers an update at about 6 s.
 func TestWatchLeavesADroppedConnectionButNotASlowNode(t *testing.T) {
 	const slow = 10 * time.Second
-	for drops, want := range []time.Duration{slow, 6 * time.Second} {
+	for _, tc := range []struct {
+		dropped bool
+		want    time.Duration // until the second update
+	}{
+		{dropped: false, want: slow},
+		{dropped: true, want: 6 * time.Second},
+	} {
 		bubble.Test(t, func(t *testing.T) {
 			l := bufconn.Listen(1 << 16)
 			server := grpc.NewServer(grpc.WaitForHandlers(true))
@@ -110,23 +131,21 @@ func TestWatchLeavesADroppedConnectionButNotASlowNode(t *testing.T) {
 			go func() { _ = server.Serve(l) }()
 			defer server.Stop()
 			defer time.Sleep(slow) // Stop holds a mutex while it waits for handlers, which stops the bubble's clock
-			var generation atomic.Int32
-			c, err := client.Dial([]string{"a"}, client.WithFixedEndpoints(), client.WithDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-				conn, err := l.DialContext(ctx)
-				dialed := generation.Load()
-				return firewalledConn{conn, func() bool { return generation.Load() != dialed }}, err
-			}))
+			wall := &firewall{listener: l}
+			c, err := client.Dial([]string{"a"}, client.WithFixedEndpoints(), client.WithDialer(wall.dial))
 			require.NoError(t, err)
 			defer func() { _ = c.Close() }()
 			start := time.Now()
-			time.AfterFunc(time.Second, func() { generation.Add(int32(drops)) })
+			if tc.dropped {
+				time.AfterFunc(time.Second, wall.dropConnections)
+			}
 			for _, err := range c.Watch(t.Context(), lease.WatchRequest{}) {
 				require.NoError(t, err)
 				if time.Since(start) > time.Second {
 					break
 				}
 			}
-			assert.InDelta(t, want.Seconds(), time.Since(start).Seconds(), 0.5, "second update after %d drops", drops)
+			assert.InDelta(t, tc.want.Seconds(), time.Since(start).Seconds(), 0.5, "dropped: %t", tc.dropped)
 		})
 	}
 }

@@ -96,38 +96,41 @@ func eventAt(index uint64, kind lease.EventKind, owner string, epoch uint64, unt
 	}
 }
 
+// randomUpdates splits the events of log that follow a position into updates of random size. Events with the same
+// index form one log entry. Only an update that completes an entry can have a position, and the last always has one.
+func randomUpdates(log []lease.Event, after lease.Position) (updates []lease.WatchUpdate) {
+	var next lease.WatchUpdate
+	for i, e := range log {
+		if e.Index <= after.Index {
+			continue
+		}
+		next.Events = append(next.Events, e)
+
+		isLast := i == len(log)-1
+		endsEntry := isLast || log[i+1].Index != e.Index
+		hasPosition := (endsEntry && rand.N(2) == 0) || isLast
+		if hasPosition {
+			next.Position = positionAt(e.Index)
+		}
+		if hasPosition || rand.N(3) == 0 {
+			updates = append(updates, next)
+			next = lease.WatchUpdate{}
+		}
+	}
+	return updates
+}
+
 // serveUnreliably streams log from the requested position, and fails after a random number of updates.
 func serveUnreliably(log []lease.Event) watchHandler {
+	failures := []error{lease.ErrUnavailable, &lease.WatchTooSlowError{}, errors.New("a bug"), context.Canceled}
 	return func(req lease.WatchRequest, send func(lease.WatchUpdate)) error {
-		left := 1 + rand.N(12) // updates until this stream fails
+		failAfter := 1 + rand.N(12)
 		send(lease.WatchUpdate{Position: req.After})
-		var u lease.WatchUpdate
-		for i, e := range log {
-			if e.Index <= req.After.Index {
-				continue
-			}
-			u.Events = append(u.Events, e)
-
-			// Split the events into updates at random. Only one that completes a log entry can have a position.
-			isLast := i == len(log)-1
-			endsEntry := isLast || log[i+1].Index != e.Index
-			if (endsEntry && rand.N(2) == 0) || isLast {
-				u.Position = positionAt(e.Index)
-			} else if rand.N(3) > 0 {
-				continue
-			}
-			send(u)
-			u = lease.WatchUpdate{}
-			left--
-			if left == 0 && i < len(log)-1 {
-				failures := []error{
-					lease.ErrUnavailable,
-					&lease.WatchTooSlowError{},
-					errors.New("a bug"),
-					context.Canceled,
-				}
+		for sent, u := range randomUpdates(log, req.After) {
+			if sent == failAfter {
 				return failures[rand.N(len(failures))]
 			}
+			send(u)
 		}
 		return nil
 	}
@@ -206,28 +209,28 @@ func TestWatchTerminalErrors(t *testing.T) {
 	nodes, client := startWatchNodes(t, func(lease.WatchRequest, func(lease.WatchUpdate)) error {
 		return &lease.InvalidError{Field: "after"}
 	})
-	finalError := func(ctx context.Context, req lease.WatchRequest) (err error) {
-		for _, err = range client.Watch(ctx, req) {
-		}
-		return err
-	}
+
+	// The node rejects the first request, which is not retried. The client rejects the others itself.
 	for _, req := range []lease.WatchRequest{{}, {Key: "\x00"}, {Key: "k", Prefix: "k"}} {
-		if err := finalError(watchContext(t), req); lease.CodeOf(err) != lease.CodeInvalid {
+		if err := lastErrorOf(client.Watch(watchContext(t), req)); lease.CodeOf(err) != lease.CodeInvalid {
 			t.Errorf("Watch(%+v) = %v, want INVALID", req, err)
 		}
 	}
 	if len(nodes[0].requests) != 1 {
 		t.Errorf("requests = %v, want 1", nodes[0].requests)
 	}
+
+	// An unavailable node is retried until the context ends, or the client is closed.
 	nodes[0].serve = func(lease.WatchRequest, func(lease.WatchUpdate)) error { return lease.ErrUnavailable }
 	ctx, cancel := context.WithCancelCause(watchContext(t))
 	stopped := errors.New("stopped")
 	time.AfterFunc(50*time.Millisecond, func() { cancel(stopped) })
-	if err := finalError(ctx, lease.WatchRequest{}); !errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, stopped) {
+	err := lastErrorOf(client.Watch(ctx, lease.WatchRequest{}))
+	if !errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, stopped) {
 		t.Errorf("canceled Watch = %v, want ErrUnavailable and the cause", err)
 	}
 	time.AfterFunc(50*time.Millisecond, func() { _ = client.Close() })
-	if err := finalError(watchContext(t), lease.WatchRequest{}); !errors.Is(err, lease.ErrUnavailable) {
+	if err := lastErrorOf(client.Watch(watchContext(t), lease.WatchRequest{})); !errors.Is(err, lease.ErrUnavailable) {
 		t.Errorf("Watch after Close = %v, want ErrUnavailable", err)
 	}
 }
@@ -249,21 +252,23 @@ func (c *countdownContext) Err() error {
 
 // The node also knows the deadline and may close the stream just before it. That is not a cluster
 // failure, wherever the client then notices the deadline.
+//
+// To cover each such place, the context ends at the client's nth call to ctx.Err after the first update, for each n.
 func TestWatchStreamClosedAtDeadlineIsNotFailure(t *testing.T) {
 	_, client := startWatchNodes(t, func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
 		send(lease.WatchUpdate{Position: positionAt(5)})
 		return lease.ErrUnavailable
 	})
-	for checks := range int32(10) {
+	for n := int32(1); n <= 10; n++ {
 		parent, cancel := context.WithCancelCause(watchContext(t))
 		ctx := &countdownContext{Context: parent, end: func() { cancel(context.DeadlineExceeded) }}
-		served := sync.OnceFunc(func() { ctx.checks.Store(checks + 1) })
+		startCountdown := sync.OnceFunc(func() { ctx.checks.Store(n) })
 		var last error
 		for _, last = range client.Watch(ctx, lease.WatchRequest{}) {
-			served()
+			startCountdown()
 		}
 		if !errors.Is(last, context.DeadlineExceeded) || errors.Is(last, lease.ErrUnavailable) {
-			t.Errorf("Watch canceled after %d checks = %v, want only DeadlineExceeded", checks+1, last)
+			t.Errorf("Watch canceled after %d checks = %v, want only DeadlineExceeded", n, last)
 		}
 	}
 }
@@ -314,16 +319,21 @@ func TestManyWatchesAllStart(t *testing.T) {
 	watches.Wait()
 }
 
-// Each round is one stream. In the first, the key is free, and then goes to a and to b. Every attempt to resume
-// is rejected as compacted, which forces a new listing. Neither an interrupted listing nor an unchanged one may
-// yield a value. The last listing has c, who then releases the key.
+// The node plays a script of streams. Every attempt to resume is rejected as compacted, which forces a new listing:
+//
+//	stream 1     the key is free, and then goes to a and to b
+//	stream 2     an attempt to resume
+//	stream 3     an interrupted listing, which must yield nothing
+//	stream 4     a listing in which b still has the key, which must yield nothing
+//	stream 5     an attempt to resume
+//	stream 6     a listing with c, who then releases the key
 func TestObserveReportsEachOwnerOnce(t *testing.T) {
 	at := lease.InstantFromMillis
-	round := 0
+	stream := 0
 	serve := func(req lease.WatchRequest, send func(lease.WatchUpdate)) error {
-		round++
+		stream++
 		switch {
-		case round == 1:
+		case stream == 1:
 			send(lease.WatchUpdate{Synced: true, Position: positionAt(1), Now: at(1)})
 			send(lease.WatchUpdate{
 				Events: []lease.Event{
@@ -341,12 +351,12 @@ func TestObserveReportsEachOwnerOnce(t *testing.T) {
 				Position: positionAt(201),
 			})
 			return lease.ErrUnavailable
-		case !req.Sync:
+		case !req.Sync: // an attempt to resume
 			return &lease.CompactedError{After: req.After, Oldest: positionAt(400)}
-		case round == 3: // the listing is interrupted
+		case stream == 3: // the listing is interrupted
 			send(lease.WatchUpdate{Records: []lease.Record{{Key: "k", Owner: "void", Epoch: 9, LeaseUntil: at(1000)}}})
 			return lease.ErrUnavailable
-		case round == 4: // nothing has changed
+		case stream == 4: // nothing has changed
 			send(lease.WatchUpdate{
 				Records:  []lease.Record{{Key: "k", Owner: "b", Epoch: 2, LeaseUntil: at(500)}},
 				Synced:   true,
@@ -378,7 +388,14 @@ func TestObserveReportsEachOwnerOnce(t *testing.T) {
 		}
 	}
 	// Each value is "owner epoch remaining".
-	want := []string{" 0 0s", "a 1 98ms", "a 1 0s", "b 2 99ms", "c 4 99ms", "c 4 0s"}
+	want := []string{
+		" 0 0s",    // the key has never had an owner
+		"a 1 98ms", // acquired at 2 ms, until 100 ms
+		"a 1 0s",   // expired
+		"b 2 99ms", // acquired at 201 ms, until 300 ms
+		"c 4 99ms", // listed at 801 ms, until 900 ms
+		"c 4 0s",   // released
+	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("Observe = %q, want %q", got, want)
 	}

@@ -6,6 +6,11 @@ import (
 	"testing"
 )
 
+// PUT /ann/milk adds the note "milk" for the user ann, and GET /ann lists her notes. A response is summarized as
+// "owner: number=note@epoch ...". So "r2: 1=milk@1 2=bread@2" means that r2 responded, and that the first note was
+// written at epoch 1 and the second at epoch 2. A failure is summarized as its status code. sendLocal prevents
+// forwarding, so a replica that is not the owner responds with 421.
+
 func TestTakeoverPreservesWrites(t *testing.T) {
 	w := newHarness(t)
 	r1 := w.start("r1")

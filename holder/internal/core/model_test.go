@@ -47,7 +47,9 @@ func (g *grant) end() time.Duration {
 // detach takes g out of its session, if any. It keeps the time that the session has given it.
 func (g *grant) detach() {
 	if s := g.session; s != nil {
-		g.own, g.session, s.detached = g.end(), nil, append(s.detached, g.key)
+		g.own = g.end()
+		g.session = nil
+		s.detached = append(s.detached, g.key)
 	}
 }
 
@@ -112,9 +114,14 @@ func (c *cluster) renewSession(req lease.RenewSessionRequest) (lease.SessionResu
 		return lease.SessionResult{}, &lease.SessionLostError{Session: s.id}
 	}
 	total := uint64(len(s.detached))
-	s.until, s.acknowledged = c.now+ttl, min(max(s.acknowledged, req.Acknowledged), total)
+	s.until = c.now + ttl
+	s.acknowledged = min(max(s.acknowledged, req.Acknowledged), total)
+	pageEnd := min(s.acknowledged+1, total)
 	return lease.SessionResult{
-		Session: lease.Session{ID: s.id}, Remaining: ttl,
-		Detachments: total, Acknowledged: s.acknowledged, Detached: s.detached[s.acknowledged:min(s.acknowledged+1, total)],
+		Session:      lease.Session{ID: s.id},
+		Remaining:    ttl,
+		Detachments:  total,
+		Acknowledged: s.acknowledged,
+		Detached:     s.detached[s.acknowledged:pageEnd],
 	}, nil
 }

@@ -28,10 +28,22 @@ func TestForwardingGivesUpOnlyOnASilentFormerOwner(t *testing.T) {
 		ttl, headerAfter, bodyAfter time.Duration
 		want                        string
 	}{
-		"hung":               {10 * time.Second, 20 * time.Second, 0, "502 Bad Gateway\n"},
-		"slow":               {time.Hour, 5 * time.Minute, 5 * time.Minute, "200 ok"},
-		"response in flight": {10 * time.Second, 13 * time.Second, 4 * time.Second, "200 ok"},
-		"hung in the body":   {10 * time.Second, 0, time.Minute, "200 "},
+		"hung": {
+			ttl: 10 * time.Second, headerAfter: 20 * time.Second, bodyAfter: 0,
+			want: "502 Bad Gateway\n",
+		},
+		"slow": {
+			ttl: time.Hour, headerAfter: 5 * time.Minute, bodyAfter: 5 * time.Minute,
+			want: "200 ok",
+		},
+		"response in flight": {
+			ttl: 10 * time.Second, headerAfter: 13 * time.Second, bodyAfter: 4 * time.Second,
+			want: "200 ok",
+		},
+		"hung in the body": {
+			ttl: 10 * time.Second, headerAfter: 0, bodyAfter: time.Minute,
+			want: "200 ",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
@@ -48,13 +60,15 @@ func TestForwardingGivesUpOnlyOnASilentFormerOwner(t *testing.T) {
 				// be 1 s.
 				peer := must(ondemand.New(store, ondemand.Config[int]{Address: "http://owner:80"}))
 				defer func() { require.NoError(t, peer.Shutdown(t.Context())) }()
+
+				// Send a request to r, which forwards it into a pipe.
 				conn, owner := net.Pipe()
 				transport := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) {
 					return conn, nil
 				}}
-				handler := must(httproute.New(r, httproute.Config{Transport: transport})).Handler(func(*http.Request) string {
-					return "k"
-				}, http.NotFoundHandler())
+				router := must(httproute.New(r, httproute.Config{Transport: transport}))
+				keyOf := func(*http.Request) string { return "k" }
+				handler := router.Handler(keyOf, http.NotFoundHandler())
 				r.SetProbe(nil) // it would use the connection
 				result := make(chan string, 1)
 				go func() {
@@ -63,6 +77,7 @@ func TestForwardingGivesUpOnlyOnASilentFormerOwner(t *testing.T) {
 					result <- fmt.Sprint(response.Code, " ", response.Body)
 				}()
 
+				// Respond as the owner.
 				must(http.ReadRequest(bufio.NewReader(owner)))
 				time.Sleep(test.headerAfter)
 				fmt.Fprint(owner, "HTTP/1.0 200 OK\r\n\r\n")

@@ -54,16 +54,24 @@ func TestFaultyAppliesPutFaultsInOrder(t *testing.T) {
 		if err := f.PutIfAbsent(ctx, "b/1", nil); err != nil {
 			t.Errorf("put of an unmatched name = %v, want nil", err)
 		}
-		for i, want := range []error{statestore.ErrUnavailable, statestore.ErrExists, statestore.ErrOutcomeUnknown, statestore.ErrExists} {
+		for i, want := range []struct {
+			err    error
+			stored bool
+		}{
+			{err: statestore.ErrUnavailable},                  // FailNextPut
+			{err: statestore.ErrExists},                       // ConflictNextPut
+			{err: statestore.ErrOutcomeUnknown, stored: true}, // LoseNextResponse
+			{err: statestore.ErrExists, stored: true},         // no fault: the object really exists
+		} {
 			began := time.Now()
-			if err := f.PutIfAbsent(ctx, "a/1", nil); !errors.Is(err, want) {
-				t.Errorf("put %d: got %v, want %v", i, err, want)
+			if err := f.PutIfAbsent(ctx, "a/1", nil); !errors.Is(err, want.err) {
+				t.Errorf("put %d: got %v, want %v", i, err, want.err)
 			}
 			if took := time.Since(began); took != time.Second {
 				t.Errorf("put %d took %v, want 1s", i, took)
 			}
-			if _, err := f.Get(ctx, "a/1"); (err == nil) != (i >= 2) {
-				t.Errorf("Get after put %d = %v, want success only from put 2 on", i, err)
+			if _, err := f.Get(ctx, "a/1"); (err == nil) != want.stored {
+				t.Errorf("Get after put %d = %v, want success: %t", i, err, want.stored)
 			}
 		}
 		short, cancel := context.WithTimeout(ctx, time.Millisecond)
@@ -95,7 +103,11 @@ func TestFaultyAppliesListAndDeleteFaultsOnce(t *testing.T) {
 	for i, want := range []struct {
 		err  error
 		left int
-	}{{statestore.ErrUnavailable, 1}, {statestore.ErrUnavailable, 0}, {nil, 0}} {
+	}{
+		{err: statestore.ErrUnavailable, left: 1}, // FailNextDelete
+		{err: statestore.ErrUnavailable, left: 0}, // LoseNextResponse
+		{err: nil, left: 0},
+	} {
 		if err := f.DeletePrefix(ctx, "a/"); !errors.Is(err, want.err) {
 			t.Errorf("delete %d: got %v, want %v", i, err, want.err)
 		}

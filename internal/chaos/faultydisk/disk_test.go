@@ -67,30 +67,33 @@ func TestDeadlyDiskKillsDuringSnapshot(t *testing.T) {
 	}
 	stores := openStores(t, d, dir)
 	// A snapshot that ends at an entry of the log counts as taken locally, and any other as received.
-	if err := writeSnapshot(stores, raft.Log{Index: 4, Term: 1}); err != nil || len(died) > 0 || len(events) != 1 || events[0].What != faults.SnapshotTaken {
-		t.Fatalf("local snapshot: error %v, events %+v, want one SnapshotTaken", err, events)
-	}
-	if err := writeSnapshot(stores, raft.Log{Index: 5, Term: 2}); err != nil || events[1].What != faults.SnapshotReceived {
-		t.Fatalf("snapshot with a conflicting term: error %v, events %+v, want SnapshotReceived", err, events)
-	}
+	require.NoError(t, writeSnapshot(stores, raft.Log{Index: 4, Term: 1}))
+	require.Empty(t, died)
+	require.Len(t, events, 1)
+	require.EqualValues(t, faults.SnapshotTaken, events[0].What)
+	require.NoError(t, writeSnapshot(stores, raft.Log{Index: 5, Term: 2})) // in the log, entry 5 has term 1
+	require.EqualValues(t, faults.SnapshotReceived, events[1].What)
+
+	// Write enough snapshots to hit each of the random points.
+	const snapshots, firstIndex = 60, 10
 	require.NoError(t, d.Set(faults.DiskDeadly))
-	for i := range uint64(60) { // the crash point is random
-		require.NoError(t, writeSnapshot(stores, raft.Log{Index: 10 + i, Term: 2}))
+	for i := range uint64(snapshots) {
+		require.NoError(t, writeSnapshot(stores, raft.Log{Index: firstIndex + i, Term: 2}))
 	}
-	deaths := 0
-	for _, at := range []string{"half written", "written but not finalized", "finalized but not yet used"} {
-		deaths += died["at a snapshot received, "+at]
-		if died["at a snapshot received, "+at] == 0 {
-			t.Errorf("no kill at crash point %q: %v", at, died)
-		}
+	total := 0
+	for _, point := range []string{"half written", "written but not finalized", "finalized but not yet used"} {
+		kills := died["at a snapshot received, "+point]
+		require.Positive(t, kills, "kills at %q: %v", point, died)
+		total += kills
 	}
-	if deaths != 60 {
-		t.Errorf("died %d times, want once in each of 60 snapshots: %v", deaths, died)
-	}
+	require.Equal(t, snapshots, total, "one kill per snapshot: %v", died)
+
+	// The last snapshot is complete.
 	metas, err := stores.Snapshots.List()
-	if err != nil || len(metas) == 0 || metas[0].Index != 69 || metas[0].Size != int64(len(content)) {
-		t.Errorf("List() = %+v, %v, want a complete snapshot at index 69", metas, err)
-	}
+	require.NoError(t, err)
+	require.NotEmpty(t, metas)
+	require.EqualValues(t, firstIndex+snapshots-1, metas[0].Index)
+	require.EqualValues(t, len(content), metas[0].Size)
 }
 
 func TestReadOnlyDiskRejectsWrites(t *testing.T) {

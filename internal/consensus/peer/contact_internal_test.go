@@ -89,11 +89,12 @@ func TestContactWaitsBrieflyBeyondAQuorum(t *testing.T) {
 				}
 
 				began := time.Now()
-				starting, started := context.WithCancel(t.Context())
-				err := n1.Contact(starting)
-				started()
+				ctx, cancel := context.WithCancel(t.Context())
+				err := n1.Contact(ctx)
+				cancel() // a late witness must be heard even so
 				require.Equal(t, test.want, time.Since(began))
-				require.Equal(t, test.n3 <= test.want, err != nil, "Contact() = %v", err)
+				witnessWasInTime := test.n3 <= test.want
+				require.Equal(t, witnessWasInTime, err != nil, "Contact() = %v", err)
 				require.ErrorAs(t, <-expelled, new(*RolledBackError))
 				require.Equal(t, max(test.want, test.n3), time.Since(began))
 			})

@@ -24,25 +24,61 @@ func TestIdentityRejects(t *testing.T) {
 	if _, err := peer.OpenIdentity(dir, "n1"); err != nil {
 		t.Fatal(err)
 	}
+	_, err := peer.OpenIdentity(dir, "n2")
+	require.ErrorContains(t, err, `belongs to node "n1"`)
+
 	path := filepath.Join(dir, "identity.json")
-	for _, c := range []struct{ name, id, content, want string }{
-		{"another node", "n2", "", `belongs to node "n1"`},
-		{"a newer format", "n1", withChecksum(`{"format": 6, "id": "n1", "new": "x", "checksum": ""}`), "has format 6"},
-		{"corrupt newer format", "n1", strings.Replace(withChecksum(`{"format": 6, "id": "n1", "new": "x", "checksum": ""}`), "x", "y", 1), "corrupt"},
-		{"older format", "n1", withChecksum(`{"format": 1, "id": "n1", "checksum": ""}`), "has format 1"},
-		{"the format with the old keys", "n1", withChecksum(`{"format": 4, "id": "n1", "starts": 1, "boot": "b", "checksum": ""}`), "has format 4"},
-		{"other white space", "n1", withChecksum(`{"format": 5,"id": "n1", "incarnation": "x", "start_count": 1, "process_nonce": "b", "checksum": ""}`), "corrupt"},
-		{"no checksum", "n1", `{"format":2,"id":"n1","incarnation":"x","start_count":1}`, "corrupt"},
-		{"damage", "n1", `{"format":2,`, "corrupt"},
-		{"no incarnation", "n1", `{"format":2,"id":"n1"}`, "corrupt"},
+	newerFormat := withChecksum(`{"format": 6, "id": "n1", "new": "x", "checksum": ""}`)
+	for _, c := range []struct{ name, content, want string }{
+		{
+			name:    "a newer format",
+			content: newerFormat,
+			want:    "has format 6",
+		},
+		{
+			name:    "corrupt newer format",
+			content: strings.Replace(newerFormat, "x", "y", 1),
+			want:    "corrupt",
+		},
+		{
+			name:    "older format",
+			content: withChecksum(`{"format": 1, "id": "n1", "checksum": ""}`),
+			want:    "has format 1",
+		},
+		{
+			name:    "the format with the old keys",
+			content: withChecksum(`{"format": 4, "id": "n1", "starts": 1, "boot": "b", "checksum": ""}`),
+			want:    "has format 4",
+		},
+		{
+			name: "other white space",
+			content: withChecksum(
+				`{"format": 5,"id": "n1", "incarnation": "x", "start_count": 1, "process_nonce": "b", "checksum": ""}`,
+			),
+			want: "corrupt",
+		},
+		{
+			name:    "no checksum",
+			content: `{"format":2,"id":"n1","incarnation":"x","start_count":1}`,
+			want:    "corrupt",
+		},
+		{
+			name:    "damage",
+			content: `{"format":2,`,
+			want:    "corrupt",
+		},
+		{
+			name:    "no incarnation",
+			content: `{"format":2,"id":"n1"}`,
+			want:    "corrupt",
+		},
 	} {
-		if c.content != "" {
-			require.NoError(t, os.WriteFile(path, []byte(c.content), 0o600))
-		}
-		if _, err := peer.OpenIdentity(dir, c.id); err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("OpenIdentity(%s) = %v, want an error containing %q", c.name, err, c.want)
-		}
+		require.NoError(t, os.WriteFile(path, []byte(c.content), 0o600))
+		_, err := peer.OpenIdentity(dir, "n1")
+		require.ErrorContains(t, err, c.want, c.name)
 	}
+
+	// A directory that has data but no identity must not get a new one.
 	lost := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(lost, storage.LogFile), nil, 0o600))
 	if _, err := peer.OpenIdentity(lost, "n1"); err == nil {
@@ -56,38 +92,49 @@ func TestIdentityRejects(t *testing.T) {
 	}
 }
 
+// joinAlone makes n1 the only member of a cluster.
+func joinAlone(identity *peer.Identity, addr string) error {
+	table := peer.Table{{ID: "n1", Addr: addr, Incarnation: identity.Incarnation}}
+	return identity.Join(peer.InitialMembership(table), fsm.DefaultSettings())
+}
+
+// startAndStop opens the identity and the log in dir, as a starting node does, and closes them again.
+func startAndStop(t *testing.T, dir string) error {
+	identity, err := peer.OpenIdentity(dir, "n1")
+	if err != nil {
+		return err
+	}
+	if err := joinAlone(identity, "a"); err != nil {
+		return err
+	}
+	onFailure := func(err error) { t.Errorf("storage: %v", err) }
+	stores, err := storage.Open(storage.Config{
+		Dir: dir, Initialized: identity.Joined, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
+		OnFailure: onFailure, OnHang: onFailure, IsLeader: func() bool { return false },
+	})
+	if err != nil {
+		return err
+	}
+	raftStores := raftnet.Stores{Logs: stores.Logs, Stable: stores.Stable, Snapshots: stores.Snapshots}
+	err = raftnet.InitLog(identity, raftStores)
+	return errors.Join(err, stores.Close())
+}
+
+// A node restarts with its own log, but neither without one nor with that of another directory.
 func TestLostLogIsRejected(t *testing.T) {
 	dir := t.TempDir()
 	other := t.TempDir()
-	startNode := func(dir string) error {
-		identity, err := peer.OpenIdentity(dir, "n1")
-		if err != nil {
-			return err
-		}
-		if err := identity.Join(peer.InitialMembership(peer.Table{{ID: "n1", Addr: "a", Incarnation: identity.Incarnation}}), fsm.DefaultSettings()); err != nil {
-			return err
-		}
-		onFailure := func(err error) { t.Errorf("storage: %v", err) }
-		stores, err := storage.Open(storage.Config{
-			Dir: dir, Initialized: identity.Joined, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
-			OnFailure: onFailure, OnHang: onFailure, IsLeader: func() bool { return false },
-		})
-		if err != nil {
-			return err
-		}
-		return errors.Join(raftnet.InitLog(identity, raftnet.Stores{Logs: stores.Logs, Stable: stores.Stable, Snapshots: stores.Snapshots}), stores.Close())
-	}
 	for i := range 2 {
-		if err := errors.Join(startNode(dir), startNode(other)); err != nil {
+		if err := errors.Join(startAndStop(t, dir), startAndStop(t, other)); err != nil {
 			t.Fatalf("start %d: %v", i, err)
 		}
 	}
 	require.NoError(t, os.Remove(filepath.Join(dir, storage.LogFile)))
-	if err := startNode(dir); err == nil || !strings.Contains(err.Error(), "missing") {
+	if err := startAndStop(t, dir); err == nil || !strings.Contains(err.Error(), "missing") {
 		t.Errorf("start without a log = %v, want an error that it is missing", err)
 	}
 	require.NoError(t, os.Rename(filepath.Join(other, storage.LogFile), filepath.Join(dir, storage.LogFile)))
-	if err := startNode(dir); err == nil || !strings.Contains(err.Error(), "another data directory") {
+	if err := startAndStop(t, dir); err == nil || !strings.Contains(err.Error(), "another data directory") {
 		t.Errorf("start with a foreign log = %v, want an error about another data directory", err)
 	}
 }
@@ -96,7 +143,7 @@ func TestIdentityCorruptionIsDetected(t *testing.T) {
 	dir := t.TempDir()
 	identity, err := peer.OpenIdentity(dir, "n1")
 	require.NoError(t, err)
-	require.NoError(t, identity.Join(peer.InitialMembership(peer.Table{{ID: "n1", Addr: "a:1", Incarnation: identity.Incarnation}}), fsm.DefaultSettings()))
+	require.NoError(t, joinAlone(identity, "a:1"))
 	path := filepath.Join(dir, peer.IdentityFile)
 	good, err := os.ReadFile(path)
 	require.NoError(t, err)

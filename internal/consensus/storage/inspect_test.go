@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"bytes"
 	"errors"
 	"io/fs"
 	"os"
@@ -8,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
@@ -52,28 +54,28 @@ func testInspect(t *testing.T) {
 	o := newOriginal(t)
 	require.NoError(t, os.Mkdir(filepath.Join(o.dir, "snapshots", "9-99-1.tmp"), 0o700))
 	r := inspect(t, o.dir)
-	if r.Term != 9 ||
-		r.VoteTerm != 9 ||
-		r.VoteCandidate != "n2" ||
-		r.First != 21 ||
-		r.Last != 89 ||
-		r.Verified != 89 ||
-		r.VerifiedTerm != 9 ||
-		r.Covered != 50 {
-		t.Errorf("Inspect() = %+v, want the original vote and entries 21 to 89", r)
-	}
 
-	if r.LogErr != nil || r.GapErr != nil || len(r.Unfinished) != 1 || len(r.Snapshots) != 2 {
-		t.Errorf("Inspect() = %+v, want 2 snapshots, 1 unfinished and no errors", r)
-	}
+	// The report describes what newOriginal has stored: a vote, the entries 21 to 89, and two snapshots.
+	assert.EqualValues(t, 9, r.Term)
+	assert.EqualValues(t, 9, r.VoteTerm)
+	assert.EqualValues(t, "n2", r.VoteCandidate)
+
+	assert.EqualValues(t, 21, r.First)
+	assert.EqualValues(t, 89, r.Last)
+	assert.EqualValues(t, 89, r.Verified)
+	assert.EqualValues(t, 9, r.VerifiedTerm)
+	assert.EqualValues(t, 50, r.Covered)
+	assert.NoError(t, r.LogErr)
+	assert.NoError(t, r.GapErr)
+
+	assert.Len(t, r.Unfinished, 1, "the .tmp directory")
+	require.Len(t, r.Snapshots, 2)
 	newest := r.Snapshots[0]
-	if newest.Index != 50 ||
-		newest.Term != 1 ||
-		newest.Size != 3000 ||
-		newest.Corruption != nil ||
-		time.Since(newest.Created) > time.Hour {
-		t.Errorf("newest snapshot = %+v, want index 50 with 3000 bytes", newest)
-	}
+	assert.EqualValues(t, 50, newest.Index)
+	assert.EqualValues(t, 1, newest.Term)
+	assert.EqualValues(t, 3000, newest.Size)
+	assert.NoError(t, newest.Corruption)
+	assert.LessOrEqual(t, time.Since(newest.Created), time.Hour)
 }
 
 func TestInspectNamesTheFirstCorruptEntry(t *testing.T) {
@@ -81,29 +83,30 @@ func TestInspectNamesTheFirstCorruptEntry(t *testing.T) {
 	path := filepath.Join(o.dir, storage.LogFile)
 	intact, err := os.ReadFile(path)
 	require.NoError(t, err)
-	modified := false
-	for at := range intact { // corrupt every copy, including stale pages
-		if string(intact[at:min(at+15, len(intact))]) == "entry 45 of ter" {
-			intact[at] = 'E'
-			modified = true
-		}
-	}
 
-	require.NoError(t, os.WriteFile(path, intact, 0o600))
+	// Corrupt every copy of entry 45, including those in stale pages.
+	damaged := bytes.ReplaceAll(intact, []byte("entry 45 of ter"), []byte("Entry 45 of ter"))
+	require.False(t, bytes.Equal(intact, damaged), "entry 45 was not found")
+	require.NoError(t, os.WriteFile(path, damaged, 0o600))
 	r := inspect(t, o.dir)
-	corrupt, ok := errors.AsType[*storage.CorruptError](r.LogErr)
-	if !modified || !ok || corrupt.Index != 45 || r.Verified != 44 || r.Last != 89 || r.Term != 9 {
-		t.Errorf("Inspect() = %+v, want corruption at entry 45", r)
-	}
+	var corrupt *storage.CorruptError
+	require.ErrorAs(t, r.LogErr, &corrupt)
+	assert.EqualValues(t, 45, corrupt.Index)
+	assert.EqualValues(t, 44, r.Verified)
+	assert.EqualValues(t, 89, r.Last)
+	assert.EqualValues(t, 9, r.Term)
 
+	// The log begins at 21. With both snapshots corrupt, nothing covers the entries before that.
 	for _, name := range []string{r.Snapshots[0].ID, r.Snapshots[1].ID} {
 		require.NoError(t, os.WriteFile(filepath.Join(o.dir, "snapshots", name, "meta.json"), []byte("{}"), 0o600))
 	}
 	r = inspect(t, o.dir)
-	gap, ok := errors.AsType[*storage.GapError](r.GapErr)
-	if !ok || gap.From != 1 || gap.To != 20 || r.Snapshots[0].Corruption == nil || r.Snapshots[1].Corruption == nil {
-		t.Errorf("Inspect() = %+v, want corrupt snapshots and gap 1 to 20", r)
-	}
+	var gap *storage.GapError
+	require.ErrorAs(t, r.GapErr, &gap)
+	assert.EqualValues(t, 1, gap.From)
+	assert.EqualValues(t, 20, gap.To)
+	assert.Error(t, r.Snapshots[0].Corruption)
+	assert.Error(t, r.Snapshots[1].Corruption)
 }
 
 func TestInspectRequiresStoppedNode(t *testing.T) { forEachKind(t, testInspectRequiresStoppedNode) }

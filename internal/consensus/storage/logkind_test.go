@@ -5,7 +5,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/hashicorp/raft"
@@ -50,10 +49,12 @@ func testOpenRejectsLogKindMismatch(t *testing.T) {
 	cfg.Log = otherKind(t)
 	cfg.Initialized = true
 	_, err := storage.Open(cfg)
-	rejected, ok := errors.AsType[*storage.KindError](err)
-	if !ok || rejected.Kind != kindOf(t) || rejected.Wanted != otherKind(t) || filepath.Dir(rejected.Path) != o.dir || !strings.Contains(err.Error(), "use --log-store "+string(kindOf(t))) {
-		t.Fatalf("Open() = %v, want a KindError that names --log-store", err)
-	}
+	var rejected *storage.KindError
+	require.ErrorAs(t, err, &rejected)
+	require.Equal(t, kindOf(t), rejected.Kind)
+	require.Equal(t, otherKind(t), rejected.Wanted)
+	require.Equal(t, o.dir, filepath.Dir(rejected.Path))
+	require.ErrorContains(t, err, "use --log-store "+string(kindOf(t)))
 	checkUnchanged(t, o.dir, want)
 	for _, wanted := range []storage.LogKind{"", kindOf(t)} {
 		cfg := config(t, o.dir)
