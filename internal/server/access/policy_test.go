@@ -50,41 +50,105 @@ func TestCheck(t *testing.T) {
 		allowed  bool
 	}{
 		{
-			"spiffe://example.org/orders/a",
-			access.Requirement{Permission: access.Hold, Key: "orders/7", Owner: "anybody"},
-			true,
+			identity: "spiffe://example.org/orders/a",
+			need:     access.Requirement{Permission: access.Hold, Key: "orders/7", Owner: "anybody"},
+			allowed:  true,
 		},
 		{
-			"spiffe://example.org/orders/a",
-			access.Requirement{Permission: access.Read, Key: "orders/", Prefix: true},
-			true,
+			identity: "spiffe://example.org/orders/a",
+			need:     access.Requirement{Permission: access.Read, Key: "orders/", Prefix: true},
+			allowed:  true,
 		},
 		{
-			"spiffe://example.org/orders/a",
-			access.Requirement{Permission: access.Read, Key: "orders/7", Prefix: true},
-			true,
+			identity: "spiffe://example.org/orders/a",
+			need:     access.Requirement{Permission: access.Read, Key: "orders/7", Prefix: true},
+			allowed:  true,
 		},
 		{
-			"spiffe://example.org/orders/a",
-			access.Requirement{Permission: access.Read, Key: "order", Prefix: true},
-			false,
+			identity: "spiffe://example.org/orders/a",
+			need:     access.Requirement{Permission: access.Read, Key: "order", Prefix: true},
+			allowed:  false,
 		},
-		{"spiffe://example.org/orders/a", access.Requirement{Permission: access.Read, Prefix: true}, false},
-		{"spiffe://example.org/orders/a", access.Requirement{Permission: access.Forget, Key: "orders/7"}, false},
-		{"spiffe://example.org/orders/a", access.Requirement{Permission: access.Admin}, false},
-		{"spiffe://example.org/orders", access.Requirement{Permission: access.Hold, Key: "orders/7"}, false},
-		{"worker-1", access.Requirement{Permission: access.Hold, Key: "jobs/1", Owner: "worker-1/0"}, true},
-		{"worker-1", access.Requirement{Permission: access.Hold, Key: "leader", Owner: "worker-1/0"}, true},
-		{"worker-1", access.Requirement{Permission: access.Hold, Key: "leaders", Owner: "worker-1/0"}, false},
-		{"worker-1", access.Requirement{Permission: access.Hold, Key: "jobs/1", Owner: "worker-2/0"}, false},
-		{"worker-3", access.Requirement{Permission: access.Hold, Key: "jobs/1", Owner: "worker-3/0"}, false},
-		{"operator", access.Requirement{Permission: access.Admin}, true},
-		{"operator", access.Requirement{Permission: access.Read, Key: "jobs/1"}, false},
-		{"anybody", access.Requirement{Permission: access.Read, Key: "public"}, true},
-		{"anybody", access.Requirement{Permission: access.Read, Key: "public", Prefix: true}, false},
-		{"anybody", access.Requirement{}, true},
-		{"any*", access.Requirement{Permission: access.Hold, Key: "own", Owner: "any*"}, true},
-		{"any*", access.Requirement{Permission: access.Hold, Key: "own", Owner: "anybody"}, false},
+		{
+			identity: "spiffe://example.org/orders/a",
+			need:     access.Requirement{Permission: access.Read, Prefix: true},
+			allowed:  false,
+		},
+		{
+			identity: "spiffe://example.org/orders/a",
+			need:     access.Requirement{Permission: access.Forget, Key: "orders/7"},
+			allowed:  false,
+		},
+		{
+			identity: "spiffe://example.org/orders/a",
+			need:     access.Requirement{Permission: access.Admin},
+			allowed:  false,
+		},
+		{
+			identity: "spiffe://example.org/orders",
+			need:     access.Requirement{Permission: access.Hold, Key: "orders/7"},
+			allowed:  false,
+		},
+		{
+			identity: "worker-1",
+			need:     access.Requirement{Permission: access.Hold, Key: "jobs/1", Owner: "worker-1/0"},
+			allowed:  true,
+		},
+		{
+			identity: "worker-1",
+			need:     access.Requirement{Permission: access.Hold, Key: "leader", Owner: "worker-1/0"},
+			allowed:  true,
+		},
+		{
+			identity: "worker-1",
+			need:     access.Requirement{Permission: access.Hold, Key: "leaders", Owner: "worker-1/0"},
+			allowed:  false,
+		},
+		{
+			identity: "worker-1",
+			need:     access.Requirement{Permission: access.Hold, Key: "jobs/1", Owner: "worker-2/0"},
+			allowed:  false,
+		},
+		{
+			identity: "worker-3",
+			need:     access.Requirement{Permission: access.Hold, Key: "jobs/1", Owner: "worker-3/0"},
+			allowed:  false,
+		},
+		{
+			identity: "operator",
+			need:     access.Requirement{Permission: access.Admin},
+			allowed:  true,
+		},
+		{
+			identity: "operator",
+			need:     access.Requirement{Permission: access.Read, Key: "jobs/1"},
+			allowed:  false,
+		},
+		{
+			identity: "anybody",
+			need:     access.Requirement{Permission: access.Read, Key: "public"},
+			allowed:  true,
+		},
+		{
+			identity: "anybody",
+			need:     access.Requirement{Permission: access.Read, Key: "public", Prefix: true},
+			allowed:  false,
+		},
+		{
+			identity: "anybody",
+			need:     access.Requirement{},
+			allowed:  true,
+		},
+		{
+			identity: "any*",
+			need:     access.Requirement{Permission: access.Hold, Key: "own", Owner: "any*"},
+			allowed:  true,
+		},
+		{
+			identity: "any*",
+			need:     access.Requirement{Permission: access.Hold, Key: "own", Owner: "anybody"},
+			allowed:  false,
+		},
 	} {
 		err := p.Check(access.Credentials{Certificate: c.identity}, c.need)
 		if (err == nil) != c.allowed || (err != nil && lease.CodeOf(err) != lease.CodeForbidden) {

@@ -36,50 +36,69 @@ func TestWatchResumes(t *testing.T) {
 	// A response that starts a listing clears the event ID, and tells the client to reset its records.
 	const listed = "retry: 1000\nid\ndata: {\"reset\":true,"
 	for name, c := range map[string]struct {
-		url, last  string // last is the header Last-Event-ID
-		rejection  error  // the node's response to a request with a position
-		code       int
-		wantPrefix string
+		url         string
+		lastEventID string
+		rejection   error // the node's response to a request with a position
+		wantStatus  int
+		wantPrefix  string
 	}{
-		"begins with a listing": {"/v1/watch?sync=true", "", nil, http.StatusOK, listed},
-		"goes on": {
-			"/v1/watch?sync=true",
-			"c:3",
-			nil,
-			http.StatusOK,
-			"retry: 1000\nid: c:9\ndata: {\"reset\":false,",
+		"begins with a listing": {
+			url:        "/v1/watch?sync=true",
+			wantStatus: http.StatusOK,
+			wantPrefix: listed,
 		},
-		"lists again after compaction": {"/v1/watch?sync=true", "c:1", compacted, http.StatusOK, listed},
-		"lists another cluster":        {"/v1/watch?sync=true", "d:3", foreign, http.StatusOK, listed},
+		"goes on": {
+			url:         "/v1/watch?sync=true",
+			lastEventID: "c:3",
+			wantStatus:  http.StatusOK,
+			wantPrefix:  "retry: 1000\nid: c:9\ndata: {\"reset\":false,",
+		},
+		"lists again after compaction": {
+			url:         "/v1/watch?sync=true",
+			lastEventID: "c:1",
+			rejection:   compacted,
+			wantStatus:  http.StatusOK,
+			wantPrefix:  listed,
+		},
+		"lists another cluster": {
+			url:         "/v1/watch?sync=true",
+			lastEventID: "d:3",
+			rejection:   foreign,
+			wantStatus:  http.StatusOK,
+			wantPrefix:  listed,
+		},
 		"compacted without sync": {
-			"/v1/watch",
-			"c:1",
-			compacted,
-			http.StatusGone,
-			`{"error":{"reason":"COMPACTED"`,
+			url:         "/v1/watch",
+			lastEventID: "c:1",
+			rejection:   compacted,
+			wantStatus:  http.StatusGone,
+			wantPrefix:  `{"error":{"reason":"COMPACTED"`,
 		},
 		"explicit foreign position": {
-			"/v1/watch?sync=true&after=d:3",
-			"",
-			foreign,
-			http.StatusBadRequest,
-			`{"error":{"reason":"INVALID"`,
+			url:        "/v1/watch?sync=true&after=d:3",
+			rejection:  foreign,
+			wantStatus: http.StatusBadRequest,
+			wantPrefix: `{"error":{"reason":"INVALID"`,
 		},
 		"transient error is an event": {
-			"/v1/watch",
-			"c:3",
-			lease.ErrUnavailable,
-			http.StatusOK,
-			"retry: 1000\nevent: failure\ndata: {\"error\":{\"reason\":\"UNAVAILABLE\"",
+			url:         "/v1/watch",
+			lastEventID: "c:3",
+			rejection:   lease.ErrUnavailable,
+			wantStatus:  http.StatusOK,
+			wantPrefix:  "retry: 1000\nevent: failure\ndata: {\"error\":{\"reason\":\"UNAVAILABLE\"",
 		},
 		"permanent error is a status": {
-			"/v1/watch",
-			"c:3",
-			lease.ErrUnauthenticated,
-			http.StatusUnauthorized,
-			`{"error":{"reason":"UNAUTHENTICATED"`,
+			url:         "/v1/watch",
+			lastEventID: "c:3",
+			rejection:   lease.ErrUnauthenticated,
+			wantStatus:  http.StatusUnauthorized,
+			wantPrefix:  `{"error":{"reason":"UNAUTHENTICATED"`,
 		},
-		"resumes from explicit position": {"/v1/watch?after=c:3", "", nil, http.StatusOK, "retry: 1000\nid: c:9\n"},
+		"resumes from explicit position": {
+			url:        "/v1/watch?after=c:3",
+			wantStatus: http.StatusOK,
+			wantPrefix: "retry: 1000\nid: c:9\n",
+		},
 	} {
 		calls := &fakeCalls{watch: func(
 			_ context.Context, r *leasepb.WatchRequest, send func(*leasepb.WatchResponse) error,
@@ -96,12 +115,12 @@ func TestWatchResumes(t *testing.T) {
 		}}
 
 		w, _ := serve(newHandler(t, calls), c.url, "", func(r *http.Request) {
-			if c.last != "" {
-				r.Header.Set("Last-Event-ID", c.last)
+			if c.lastEventID != "" {
+				r.Header.Set("Last-Event-ID", c.lastEventID)
 			}
 		})
-		if text := w.Body.String(); w.Code != c.code || !strings.HasPrefix(text, c.wantPrefix) {
-			t.Errorf("%s: response = %d, %q, want %d with prefix %q", name, w.Code, text, c.code, c.wantPrefix)
+		if text := w.Body.String(); w.Code != c.wantStatus || !strings.HasPrefix(text, c.wantPrefix) {
+			t.Errorf("%s: response = %d, %q, want %d with prefix %q", name, w.Code, text, c.wantStatus, c.wantPrefix)
 		}
 		if c.wantPrefix == listed && !strings.HasSuffix(w.Body.String(), "\"leader\":null}\n\n") {
 			t.Errorf("%s: no failure event: %s", name, w.Body)

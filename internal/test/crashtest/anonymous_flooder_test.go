@@ -18,6 +18,7 @@ import (
 )
 
 // An attack uses a connection until the node closes it, or until a new one costs the node more.
+// It reports that it has reached the node by printing a word, such as "hellos".
 type attack func(net.Conn)
 
 // floodAnonymously attacks every port of every node without credentials. The mixed flood includes the
@@ -27,28 +28,29 @@ func (f *flooder) floodAnonymously() error {
 	if err != nil {
 		return err
 	}
+	const victimNetwork, otherNetwork = 0, 1 // the attacks come from 127.0.0.x or 127.0.1.x
 	launch := func(conns int, addr string, network byte, a attack) {
 		repeat(conns, func(i int) { a.run(net.IPv4(127, 0, network, byte(1+i%f.Addresses)), addr) })
 	}
 	hello := replayHello()
-	single := map[string]attack{"chains": present(chain), "churn": hangUp}[f.Kind]
+	single := map[string]attack{"chains": present(chain), "churn": hangUp}[f.Kind] // nil for the mixed flood
 	fmt.Println("started")
 	for _, n := range f.Nodes {
 		if single != nil {
 			for _, addr := range []string{n.APIAddr, n.MetricsAddr, n.PeerAddr} {
-				launch(200, addr, 1, single)
+				launch(200, addr, otherNetwork, single)
 			}
 			continue
 		}
-		launch(800, n.APIAddr, 0, pipeline("/v1/leases", ""))
-		launch(400, n.APIAddr, 0, pipeline("/v1/leases", "Authorization: Bearer "+f.ForgedToken+"\r\n"))
-		launch(200, n.APIAddr, 0, resetStreams("h2"))
-		launch(200, n.APIAddr, 0, resetStreams("h2", "http/1.1"))
-		launch(200, n.APIAddr, 0, hello)
-		launch(400, n.APIAddr, 0, keepSilent) // together, more than an address may open
-		launch(200, n.MetricsAddr, 0, pipeline("/readyz", ""))
-		launch(200, n.PeerAddr, 1, hello)
-		launch(400, n.PeerAddr, 1, keepSilent)
+		launch(800, n.APIAddr, victimNetwork, pipeline("/v1/leases", ""))
+		launch(400, n.APIAddr, victimNetwork, pipeline("/v1/leases", "Authorization: Bearer "+f.ForgedToken+"\r\n"))
+		launch(200, n.APIAddr, victimNetwork, resetStreams("h2"))
+		launch(200, n.APIAddr, victimNetwork, resetStreams("h2", "http/1.1"))
+		launch(200, n.APIAddr, victimNetwork, hello)
+		launch(400, n.APIAddr, victimNetwork, keepSilent) // together, more than an address may open
+		launch(200, n.MetricsAddr, victimNetwork, pipeline("/readyz", ""))
+		launch(200, n.PeerAddr, otherNetwork, hello)
+		launch(400, n.PeerAddr, otherNetwork, keepSilent)
 	}
 	return nil
 }
@@ -68,7 +70,8 @@ func keepSilent(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) }
 
 // hangUp does not wait for the node, so no delay slows it down.
 func hangUp(conn net.Conn) {
-	if _, err := conn.Write([]byte{0x16}); err == nil {
+	const tlsHandshakeRecord = 0x16 // the first byte of a TLS connection
+	if _, err := conn.Write([]byte{tlsHandshakeRecord}); err == nil {
 		fmt.Println("connections")
 	}
 }
@@ -88,6 +91,7 @@ func send(data []byte, protocols ...string) attack {
 	}
 }
 
+// pipeline sends 32 KiB of GET requests without waiting for responses.
 func pipeline(path, headers string) attack {
 	request := fmt.Appendf(nil, "GET %s HTTP/1.1\r\nHost: 127.0.0.1\r\n%s\r\n", path, headers)
 	last := "GET / HTTP/1.0\r\n\r\n" // makes the node close the connection, so that the attack repeats
@@ -96,16 +100,26 @@ func pipeline(path, headers string) attack {
 
 // resetStreams starts gRPC calls and cancels them.
 func resetStreams(protocols ...string) attack {
+	headers := []hpack.HeaderField{
+		{Name: ":method", Value: "POST"},
+		{Name: ":scheme", Value: "https"},
+		{Name: ":authority", Value: "127.0.0.1"},
+		{Name: ":path", Value: "/grpc.health.v1.Health/Check"},
+		{Name: "content-type", Value: "application/grpc"},
+	}
 	out := bytes.NewBufferString(http2.ClientPreface)
 	block := &bytes.Buffer{}
 	frames := http2.NewFramer(out, nil)
 	encoder := hpack.NewEncoder(block)
 	_ = frames.WriteSettings() // a buffer cannot fail
+
+	// A client's streams have odd IDs.
 	for id := uint32(1); id < 2000; id += 2 {
-		for _, h := range [][2]string{{":method", "POST"}, {":scheme", "https"}, {":authority", "127.0.0.1"}, {":path", "/grpc.health.v1.Health/Check"}, {"content-type", "application/grpc"}} {
-			_ = encoder.WriteField(hpack.HeaderField{Name: h[0], Value: h[1]})
+		for _, header := range headers {
+			_ = encoder.WriteField(header)
 		}
-		_ = frames.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: block.Next(block.Len()), EndHeaders: true})
+		encoded := block.Next(block.Len())
+		_ = frames.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: encoded, EndHeaders: true})
 		_ = frames.WriteRSTStream(id, http2.ErrCodeCancel)
 	}
 	return send(out.Bytes(), protocols...)

@@ -48,10 +48,12 @@ func readRecoveryCommands(t *testing.T) map[string][]string {
 		require.NoError(t, err)
 		section := ""
 		for _, found := range headingOrBlock.FindAllStringSubmatch(string(text), -1) {
-			if found[1] != "" {
-				section = file + "#" + found[1]
-			} else if found[2] != "text" && (scope == file || scope == section) {
-				blocks[section] = append(blocks[section], found[3])
+			heading, language, commands := found[1], found[2], found[3]
+			inScope := scope == file || scope == section
+			if heading != "" {
+				section = file + "#" + heading
+			} else if inScope && language != "text" {
+				blocks[section] = append(blocks[section], commands)
 			}
 		}
 	}
@@ -100,7 +102,12 @@ func (b *runbook) take(section string, n int) []string {
 	_, apiPort, _ := strings.Cut(b.scratchAPI, ":")
 	_, peerPort, _ := strings.Cut(b.scratchPeer, ":")
 	replacements := []string{
-		"/var/lib/leasenode", b.dataDir, "/backups", b.backups, "/tmp/look", b.t.TempDir(), "7291", apiPort, "7191", peerPort,
+		// What the documentation says, and what the test uses instead.
+		"/var/lib/leasenode", b.dataDir,
+		"/backups", b.backups,
+		"/tmp/look", b.t.TempDir(),
+		"7291", apiPort,
+		"7191", peerPort,
 	}
 	for k, n := range b.c.Nodes {
 		for _, network := range []string{"10.0.0", "10.1.0"} {

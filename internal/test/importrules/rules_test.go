@@ -81,20 +81,82 @@ func bans() []ban {
 		"github.com/hashicorp/go-hclog", "testing", "flag", "lease/leasetest",
 	})
 	return []ban{
-		{list{"lease", "lease/tenant", "internal/state/query"}, list{thirdParty, "lease/leasetest"}, "the domain uses only the standard library"},
-		{list{"holder/..."}, server, "applications embed it"},
-		{list{"holder/...", "node", "testcluster"}, list{"github.com/benbjohnson/...", "modernc.org/...", "github.com/aws/..."}, "only the proxy has databases"},
-		{list{"internal/tenantdb/internal/catalog"}, list{thirdParty}, "it only makes decisions"},
-		{list{"holder", "holder/client", "holder/ondemand/...", "holder/guard/...", "holder/statestore/..."}, list{"github.com/prometheus/..."}, "metrics are optional"},
-		{list{"holder", "holder/ondemand/...", "holder/guard", "holder/statestore"}, list{grpc}, "it works with any lease.Store"},
-		{list{"holder/client"}, list{"holder"}, "the client is usable without a holder"},
-		{list{"fsm", "raftnet"}, list{grpc, tracing}, "consensus does not depend on the API"},
-		{list{"internal/consensus/storage/..."}, list{"lease"}, "the log is opaque to storage"},
-		{list{"internal/consensus/peer"}, list{"fsm"}, "peer connections do not depend on the state machine"},
-		{list{"api", "internal/server/..."}, slices.Concat(consensus, list{tracing, "internal/state/eventlog"}), "the API uses the node through interfaces"},
-		{list{"node"}, list{"holder/...", "lease/leasetest"}, "the server contains no client or test double"},
-		{list{"lease/leasetest"}, list{"testing"}, "programs can run the suite against a live store"},
-		{list{"jepsen-like/internal/workload", "jepsen-like/reporter"}, consensus, "a workload is a client of the cluster"},
-		{list{"jepsen-like/internal/check"}, append(list{"holder/...", "lease/leasetest"}, consensus...), "checkers are independent of the code under test"},
+		{
+			packages:  list{"lease", "lease/tenant", "internal/state/query"},
+			forbidden: list{thirdParty, "lease/leasetest"},
+			reason:    "the domain uses only the standard library",
+		},
+		{
+			packages:  list{"holder/..."},
+			forbidden: server,
+			reason:    "applications embed it",
+		},
+		{
+			packages:  list{"holder/...", "node", "testcluster"},
+			forbidden: list{"github.com/benbjohnson/...", "modernc.org/...", "github.com/aws/..."},
+			reason:    "only the proxy has databases",
+		},
+		{
+			packages:  list{"internal/tenantdb/internal/catalog"},
+			forbidden: list{thirdParty},
+			reason:    "it only makes decisions",
+		},
+		{
+			packages: list{
+				"holder", "holder/client", "holder/ondemand/...", "holder/guard/...", "holder/statestore/...",
+			},
+			forbidden: list{"github.com/prometheus/..."},
+			reason:    "metrics are optional",
+		},
+		{
+			packages:  list{"holder", "holder/ondemand/...", "holder/guard", "holder/statestore"},
+			forbidden: list{grpc},
+			reason:    "it works with any lease.Store",
+		},
+		{
+			packages:  list{"holder/client"},
+			forbidden: list{"holder"},
+			reason:    "the client is usable without a holder",
+		},
+		{
+			packages:  list{"fsm", "raftnet"},
+			forbidden: list{grpc, tracing},
+			reason:    "consensus does not depend on the API",
+		},
+		{
+			packages:  list{"internal/consensus/storage/..."},
+			forbidden: list{"lease"},
+			reason:    "the log is opaque to storage",
+		},
+		{
+			packages:  list{"internal/consensus/peer"},
+			forbidden: list{"fsm"},
+			reason:    "peer connections do not depend on the state machine",
+		},
+		{
+			packages:  list{"api", "internal/server/..."},
+			forbidden: slices.Concat(consensus, list{tracing, "internal/state/eventlog"}),
+			reason:    "the API uses the node through interfaces",
+		},
+		{
+			packages:  list{"node"},
+			forbidden: list{"holder/...", "lease/leasetest"},
+			reason:    "the server contains no client or test double",
+		},
+		{
+			packages:  list{"lease/leasetest"},
+			forbidden: list{"testing"},
+			reason:    "programs can run the suite against a live store",
+		},
+		{
+			packages:  list{"jepsen-like/internal/workload", "jepsen-like/reporter"},
+			forbidden: consensus,
+			reason:    "a workload is a client of the cluster",
+		},
+		{
+			packages:  list{"jepsen-like/internal/check"},
+			forbidden: append(list{"holder/...", "lease/leasetest"}, consensus...),
+			reason:    "checkers are independent of the code under test",
+		},
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -21,6 +22,8 @@ func TestBootstrapRejectsMaxKeysMismatch(t *testing.T) {
 	c := newCluster(t, 3)
 	maxKeys := map[string]uint64{"n1": 5, "n2": 10, "n3": 20}
 	o := observe(c, maxKeys)
+
+	// A start blocks until the nodes agree, so each runs in the background.
 	cancelStart := make([]context.CancelFunc, 3)
 	startErrs := make([]chan error, 3)
 	start := func(i int) {
@@ -32,18 +35,9 @@ func TestBootstrapRejectsMaxKeysMismatch(t *testing.T) {
 		start(i)
 		defer func() { cancelStart[i]() }()
 	}
-	for i, want := range []string{"--max-keys is 5 at n1 and 10 at n2|--max-keys is 5 at n1 and 20 at n3", "--max-keys is 10 at n2 and 20 at n3|--max-keys is 10 at n2 and 5 at n1", "--max-keys is 20 at n3 and 10 at n2|--max-keys is 20 at n3 and 5 at n1"} {
-		client := c.dial(i)
-		c.eventually("status of "+c.Peers[i].ID+" reports the mismatches", func(ctx context.Context) bool {
-			status, err := client.Status(ctx)
-			return err == nil && strings.Join(status.Mismatches, "|") == want && status.ClusterID == "" && status.MaxKeys == 0
-		})
-		for part := range strings.SplitSeq(want, "|") {
-			if log := o.logs[c.Peers[i].ID].String(); strings.Count(log, part) != 1 {
-				t.Errorf("%q should be once in the log of %s:\n%s", part, c.Peers[i].ID, log)
-			}
-		}
-	}
+	o.expectMismatches(c, 0, "--max-keys is 5 at n1 and 10 at n2", "--max-keys is 5 at n1 and 20 at n3")
+	o.expectMismatches(c, 1, "--max-keys is 10 at n2 and 20 at n3", "--max-keys is 10 at n2 and 5 at n1")
+	o.expectMismatches(c, 2, "--max-keys is 20 at n3 and 10 at n2", "--max-keys is 20 at n3 and 5 at n1")
 	c.eventually("a request is rejected with the mismatch", func(ctx context.Context) bool {
 		_, err := c.dial(0).Get(ctx, lease.GetRequest{Key: "k"})
 		if err == nil {
@@ -66,6 +60,23 @@ func TestBootstrapRejectsMaxKeysMismatch(t *testing.T) {
 	}
 	c.leader()
 	o.expectMaxKeys(c, 20)
+}
+
+// expectMismatches checks that node i has not bootstrapped, and gives the reasons in its status and once in its log.
+func (o *telemetry) expectMismatches(c *cluster, i int, want ...string) {
+	c.t.Helper()
+	id := c.Peers[i].ID
+	client := c.dial(i)
+	c.eventually("status of "+id+" reports the mismatches", func(ctx context.Context) bool {
+		status, err := client.Status(ctx)
+		bootstrapped := status.ClusterID != "" || status.MaxKeys != 0
+		return err == nil && !bootstrapped && slices.Equal(status.Mismatches, want)
+	})
+	for _, mismatch := range want {
+		if log := o.logs[id].String(); strings.Count(log, mismatch) != 1 {
+			c.t.Errorf("%q should be once in the log of %s:\n%s", mismatch, id, log)
+		}
+	}
 }
 
 // expectMaxKeys checks the key limit in each node's status, metrics and log.

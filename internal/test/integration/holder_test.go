@@ -52,7 +52,7 @@ func TestHolderIgnoresWallClockJumpsOnRealNodes(t *testing.T) {
 		clocks[c.Peers[0].ID].years.Store(years)
 		clocks[c.Peers[1].ID].years.Store(-years)
 		holderClock.years.Store(years)
-		if i == 1 {
+		if i == 1 { // the second jump comes with a leader change
 			c.Stop(c.leader())
 			c.leader()
 		}
@@ -60,28 +60,33 @@ func TestHolderIgnoresWallClockJumpsOnRealNodes(t *testing.T) {
 			t.Errorf("Renew() = %v, want nil", err)
 		}
 		result, err := client.Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
-		if err != nil || result.Record.Epoch != 1 || result.Remaining < 50*time.Minute || result.Remaining > time.Hour {
-			t.Errorf("Get() with clocks %d years off = %+v, %v, want epoch 1 and 50 to 60 minutes remaining", years, result, err)
+		require.NoError(t, err)
+		assert.EqualValues(t, 1, result.Record.Epoch)
+		// The cluster counts from the TTL, and the holder from 80% of it. The lower bounds allow for a slow test.
+		if left := result.Remaining; left < 50*time.Minute || left > time.Hour {
+			t.Errorf("Get() with clocks %d years off has %v remaining, want 50 to 60 minutes", years, left)
 		}
 		if left := l.Remaining(); left < 40*time.Minute || left > 48*time.Minute {
 			t.Errorf("Remaining() = %v, want 40 to 48 minutes", left)
 		}
 	}
+	checkLeaseExpiresAfterTTL(t, c, client)
+	assert.Zero(t, fences.Load(), "times that the holder was fenced")
+}
+
+// checkLeaseExpiresAfterTTL lets a second owner wait for a short lease, which must expire, but not early.
+func checkLeaseExpiresAfterTTL(t *testing.T, c *cluster, store lease.Store) {
 	const short = 3 * time.Second
 	start := time.Now()
-	if _, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "short", Owner: "r1", TTL: short}); err != nil && lease.CodeOf(err) != lease.CodeLost {
-		t.Fatal(err)
+	_, err := store.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "short", Owner: "r1", TTL: short})
+	if lease.CodeOf(err) != lease.CodeLost { // a retry may find that its grant has already expired
+		require.NoError(t, err)
 	}
-	next, err := client.Acquire(c.within(2*time.Minute), lease.AcquireRequest{Key: "short", Owner: "r2", TTL: time.Hour, Wait: time.Minute})
-	if err != nil || next.Record.Epoch < 2 {
-		t.Fatalf("Acquire() after expiry = %v, %v, want the next epoch", next, err)
-	}
-	if took := time.Since(start); took < short {
-		t.Errorf("the key was granted after %v, before it expired", took)
-	}
-	if fences.Load() != 0 {
-		t.Errorf("fenced %d times, want 0", fences.Load())
-	}
+	wait := lease.AcquireRequest{Key: "short", Owner: "r2", TTL: time.Hour, Wait: time.Minute}
+	next, err := store.Acquire(c.within(2*time.Minute), wait)
+	require.NoError(t, err)
+	require.GreaterOrEqual(t, next.Record.Epoch, uint64(2), "epoch after the expiry")
+	assert.GreaterOrEqual(t, time.Since(start), short, "time until the key was granted again")
 }
 
 // The clock is paused, so the renewals do not change the expiry.

@@ -125,45 +125,57 @@ func TestJWTExpiryStopsOnlyClientsThatDoNotRotate(t *testing.T) {
 	ctx := c.within(time.Minute)
 	held, err := h.Acquire(ctx, "k")
 	require.NoError(t, err)
-	watchHandoff := func(s *client.Client) error {
-		for update, err := range s.Watch(ctx, lease.WatchRequest{Key: "k"}) {
-			for _, event := range update.Events {
-				if event.Record.Owner == "b" {
-					return nil
-				}
-			}
-			if err != nil {
-				return err
-			}
-		}
-		return nil
-	}
+
 	var running sync.WaitGroup
 	defer running.Wait()
-	expect := func(name string, want lease.Code, run func() error) {
-		running.Go(func() {
-			if err := run(); lease.CodeOf(err) != want || want == "" && err != nil {
-				t.Errorf("%s: got %v, want %q", name, err, want)
-			}
-		})
-	}
 	end := time.Now().Add(4 * lifetime)
-	keepCalling := func(s *client.Client, prefix string) (err error) {
-		for i, tick := 0, time.Tick(20*time.Millisecond); err == nil && (<-tick).Before(end); i++ {
-			_, err = s.Acquire(ctx, lease.AcquireRequest{Key: fmt.Sprint(prefix, i), Owner: "a", TTL: time.Minute})
-		}
-		return err
-	}
 	stale := c.withToken(client.WithToken(issuer.Token("client", lifetime)))
-	expect("watch with one token", lease.CodeUnauthenticated, func() error { return watchHandoff(stale) })
-	expect("call stream with one token", lease.CodeUnauthenticated, func() error { return keepCalling(stale, "stale/") })
-	expect("watch", "", func() error { return watchHandoff(worker) })
-	expect("wait", "", func() error {
-		_, err := worker.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "b", TTL: time.Minute, Wait: time.Minute})
-		return err
+	running.Go(func() {
+		err := watchUntilOwnedBy(ctx, stale, "k", "b")
+		assert.Equal(t, lease.CodeUnauthenticated, lease.CodeOf(err), "watch with one token: %v", err)
 	})
-	if err := keepCalling(worker, "rotated/"); err != nil {
-		t.Errorf("Acquire() with rotating tokens = %v, want nil", err)
-	}
+	running.Go(func() {
+		err := acquireNewKeysUntil(ctx, stale, "stale/", end)
+		assert.Equal(t, lease.CodeUnauthenticated, lease.CodeOf(err), "call stream with one token: %v", err)
+	})
+
+	// This watch and this wait stay open until the release at the end hands the key to "b".
+	running.Go(func() {
+		assert.NoError(t, watchUntilOwnedBy(ctx, worker, "k", "b"), "watch with rotating tokens")
+	})
+	running.Go(func() {
+		_, err := worker.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "b", TTL: time.Minute, Wait: time.Minute})
+		assert.NoError(t, err, "wait with rotating tokens")
+	})
+	assert.NoError(t, acquireNewKeysUntil(ctx, worker, "rotated/", end), "call stream with rotating tokens")
 	assert.NoError(t, held.Release(ctx))
+}
+
+// watchUntilOwnedBy watches key until an event shows owner, or the watch fails.
+func watchUntilOwnedBy(ctx context.Context, c *client.Client, key, owner string) error {
+	for update, err := range c.Watch(ctx, lease.WatchRequest{Key: key}) {
+		for _, event := range update.Events {
+			if event.Record.Owner == owner {
+				return nil
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// acquireNewKeysUntil acquires a key every 20 ms, until end or the first error.
+func acquireNewKeysUntil(ctx context.Context, c *client.Client, prefix string, end time.Time) error {
+	tick := time.Tick(20 * time.Millisecond)
+	for i := 0; ; i++ {
+		if now := <-tick; !now.Before(end) {
+			return nil
+		}
+		_, err := c.Acquire(ctx, lease.AcquireRequest{Key: fmt.Sprint(prefix, i), Owner: "a", TTL: time.Minute})
+		if err != nil {
+			return err
+		}
+	}
 }

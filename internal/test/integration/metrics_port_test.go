@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/certs"
@@ -50,77 +51,165 @@ func (a authority) httpGet(v httpCredentials, url string) (int, string) {
 	return result.StatusCode, string(text)
 }
 
+const (
+	metricsPagePath = "/metrics"               // needs the permission "metrics"
+	profilePagePath = "/debug/pprof/goroutine" // needs the permission "admin"
+)
+
+// prometheusPolicy continues policy, in which "reader" may only read keys, and "operator" has only "admin".
+const prometheusPolicy = `  - identities: [prometheus]
+    permissions: [metrics]
+tokens:
+  - identity: prometheus
+    sha256: %x
+`
+
 // TestMetricsPortEnforcesPermissions runs a node with TLS and a policy, then with only TLS, and
 // then with neither. The health checks never need credentials.
 func TestMetricsPortEnforcesPermissions(t *testing.T) {
 	t.Parallel()
 	a := newAuthority(t)
 	c := secureCluster(t, a, 1)
-	addr := c.Reserve()
-	path := filepath.Join(t.TempDir(), "policy.yaml")
+	withTLS := c.configure
+	port := &metricsPort{t: t, cluster: c, authority: a, addr: c.Reserve()}
+	policyPath := filepath.Join(t.TempDir(), "policy.yaml")
 	issuer := issuertest.Start(t)
-	write(t, path, []byte(issuer.Policy+policy+fmt.Sprintf("  - identities: [prometheus]\n    permissions: [metrics]\ntokens:\n  - identity: prometheus\n    sha256: %x\n", sha256.Sum256([]byte("secret")))))
-	secured := c.configure
-	restartWith := func(scheme, policy string) {
-		c.Stop(0)
-		c.configure = func(cfg *node.Config, deps *node.Deps) {
-			secured(cfg, deps)
-			cfg.MetricsAddr = addr
-			cfg.Policy = policy
-		}
-		c.startAll()
-		c.eventually("the node is ready", func(context.Context) bool {
-			code, _ := a.httpGet(httpCredentials{}, scheme+"://"+addr+"/readyz")
-			return code == http.StatusOK
-		})
-	}
-	const metrics, profile = "/metrics", "/debug/pprof/goroutine"
-	expect := func(creds httpCredentials, want map[string]int) {
-		t.Helper()
-		want["/livez"], want["/readyz"] = http.StatusOK, http.StatusOK
-		for page, code := range want {
-			if got, text := a.httpGet(creds, "https://"+addr+page); got != code {
-				t.Errorf("%+v: GET %s = %d, want %d: %.200s", creds, page, got, code, text)
-			}
-		}
-	}
+	tokenHash := sha256.Sum256([]byte("secret"))
+	write(t, policyPath, []byte(issuer.Policy+policy+fmt.Sprintf(prometheusPolicy, tokenHash)))
 
-	restartWith("https", path)
-	expect(httpCredentials{}, map[string]int{metrics: http.StatusUnauthorized, profile: http.StatusUnauthorized})
-	expect(httpCredentials{token: "other"}, map[string]int{metrics: http.StatusUnauthorized, profile: http.StatusUnauthorized})
-	expect(httpCredentials{token: "secret"}, map[string]int{metrics: http.StatusOK, profile: http.StatusForbidden})
-	if code, _ := a.httpGet(httpCredentials{token: strings.Repeat("x", 24<<10)}, "https://"+addr+"/livez"); code != http.StatusRequestHeaderFieldsTooLarge {
-		t.Errorf("24 KiB of headers: got status %d, want 431", code)
+	port.restart("https", func(cfg *node.Config, deps *node.Deps) {
+		withTLS(cfg, deps)
+		cfg.Policy = policyPath
+	})
+	port.checkStaticTokens()
+	port.checkJWTs(issuer)
+	port.checkCertificates()
+	port.checkRejectionsGiveReasons()
+
+	// Without a policy, any trusted certificate gives access.
+	port.restart("https", withTLS)
+	port.expect(httpCredentials{}, statusByPage{
+		metricsPagePath: http.StatusUnauthorized,
+		profilePagePath: http.StatusUnauthorized,
+	})
+	port.expect(httpCredentials{name: "reader"}, statusByPage{
+		metricsPagePath: http.StatusOK,
+		profilePagePath: http.StatusOK,
+	})
+
+	// Without TLS, everyone has access.
+	withoutTLS := func(*node.Config, *node.Deps) {}
+	c.options = nil // the cluster's own clients must stop using TLS too
+	port.restart("http", withoutTLS)
+	for _, page := range []string{metricsPagePath, profilePagePath, "/readyz"} {
+		code, _ := port.get(httpCredentials{}, page)
+		assert.Equal(t, http.StatusOK, code, "GET %s on a node without TLS", page)
 	}
-	c.eventually("a JWT is accepted", func(context.Context) bool {
-		code, _ := a.httpGet(httpCredentials{token: issuer.Token("prometheus", time.Hour)}, "https://"+addr+metrics)
+}
+
+// metricsPort is the metrics port of a cluster's only node.
+type metricsPort struct {
+	t            *testing.T
+	cluster      *cluster
+	authority    authority
+	scheme, addr string
+}
+
+func (p *metricsPort) checkStaticTokens() {
+	p.expect(httpCredentials{}, statusByPage{
+		metricsPagePath: http.StatusUnauthorized,
+		profilePagePath: http.StatusUnauthorized,
+	})
+	p.expect(httpCredentials{token: "other"}, statusByPage{
+		metricsPagePath: http.StatusUnauthorized,
+		profilePagePath: http.StatusUnauthorized,
+	})
+	p.expect(httpCredentials{token: "secret"}, statusByPage{
+		metricsPagePath: http.StatusOK,
+		profilePagePath: http.StatusForbidden,
+	})
+
+	code, _ := p.get(httpCredentials{token: strings.Repeat("x", 24<<10)}, "/livez")
+	assert.Equal(p.t, http.StatusRequestHeaderFieldsTooLarge, code, "24 KiB of headers")
+}
+
+func (p *metricsPort) checkJWTs(issuer *issuertest.Issuer) {
+	p.cluster.eventually("a JWT is accepted", func(context.Context) bool {
+		code, _ := p.get(httpCredentials{token: issuer.Token("prometheus", time.Hour)}, metricsPagePath)
 		return code == http.StatusOK
 	})
-	expect(httpCredentials{token: issuer.Token("prometheus", -time.Hour)}, map[string]int{metrics: http.StatusUnauthorized})
+
+	expired := issuer.Token("prometheus", -time.Hour)
+	p.expect(httpCredentials{token: expired}, statusByPage{metricsPagePath: http.StatusUnauthorized})
+
+	// The issuer signs with a new key, which the node cannot fetch. So it cannot tell whether the token is valid.
 	issuer.Hangs.Store(true)
 	issuer.Rotate()
-	expect(httpCredentials{token: issuer.Token("prometheus", time.Hour)}, map[string]int{metrics: http.StatusServiceUnavailable})
-	expect(httpCredentials{name: "prometheus"}, map[string]int{metrics: http.StatusOK, profile: http.StatusForbidden})
-	expect(httpCredentials{name: "reader"}, map[string]int{metrics: http.StatusForbidden, profile: http.StatusForbidden})
-	expect(httpCredentials{name: "reader", token: "secret"}, map[string]int{metrics: http.StatusForbidden, profile: http.StatusForbidden})
-	expect(httpCredentials{name: "operator"}, map[string]int{metrics: http.StatusForbidden, profile: http.StatusOK})
-	if _, text := a.httpGet(httpCredentials{name: "reader"}, "https://"+addr+metrics); !strings.Contains(text, `"reader"`) || !strings.Contains(text, "metrics") {
-		t.Errorf("rejection = %s, want the identity and the permission", text)
-	}
-	if code, text := a.httpGet(httpCredentials{}, "http://"+addr+metrics); code != http.StatusBadRequest || !strings.Contains(text, "HTTPS") {
-		t.Errorf("GET without TLS = %d, %s, want 400 that mentions HTTPS", code, text)
-	}
+	unverifiable := issuer.Token("prometheus", time.Hour)
+	p.expect(httpCredentials{token: unverifiable}, statusByPage{metricsPagePath: http.StatusServiceUnavailable})
+}
 
-	restartWith("https", "")
-	expect(httpCredentials{}, map[string]int{metrics: http.StatusUnauthorized, profile: http.StatusUnauthorized})
-	expect(httpCredentials{name: "reader"}, map[string]int{metrics: http.StatusOK, profile: http.StatusOK})
+func (p *metricsPort) checkCertificates() {
+	p.expect(httpCredentials{name: "prometheus"}, statusByPage{
+		metricsPagePath: http.StatusOK,
+		profilePagePath: http.StatusForbidden,
+	})
+	p.expect(httpCredentials{name: "reader"}, statusByPage{
+		metricsPagePath: http.StatusForbidden,
+		profilePagePath: http.StatusForbidden,
+	})
+	// A certificate takes precedence over a token.
+	p.expect(httpCredentials{name: "reader", token: "secret"}, statusByPage{
+		metricsPagePath: http.StatusForbidden,
+		profilePagePath: http.StatusForbidden,
+	})
+	// The permission "admin" does not include "metrics".
+	p.expect(httpCredentials{name: "operator"}, statusByPage{
+		metricsPagePath: http.StatusForbidden,
+		profilePagePath: http.StatusOK,
+	})
+}
 
-	secured = func(*node.Config, *node.Deps) {}
-	c.options = nil
-	restartWith("http", "")
-	for _, page := range []string{metrics, profile, "/readyz"} {
-		if code, _ := a.httpGet(httpCredentials{}, "http://"+addr+page); code != http.StatusOK {
-			t.Errorf("GET %s on a node without TLS = %d, want 200", page, code)
+func (p *metricsPort) checkRejectionsGiveReasons() {
+	_, text := p.get(httpCredentials{name: "reader"}, metricsPagePath)
+	assert.Contains(p.t, text, `"reader"`, "the identity")
+	assert.Contains(p.t, text, "metrics", "the missing permission")
+
+	code, text := p.authority.httpGet(httpCredentials{}, "http://"+p.addr+metricsPagePath)
+	assert.Equal(p.t, http.StatusBadRequest, code, "GET without TLS")
+	assert.Contains(p.t, text, "HTTPS")
+}
+
+// restart runs the node with another configuration, and waits until it is ready.
+func (p *metricsPort) restart(scheme string, configure func(*node.Config, *node.Deps)) {
+	p.cluster.Stop(0)
+	p.scheme = scheme
+	p.cluster.configure = func(cfg *node.Config, deps *node.Deps) {
+		configure(cfg, deps)
+		cfg.MetricsAddr = p.addr
+	}
+	p.cluster.startAll()
+	p.cluster.eventually("the node is ready", func(context.Context) bool {
+		code, _ := p.get(httpCredentials{}, "/readyz")
+		return code == http.StatusOK
+	})
+}
+
+func (p *metricsPort) get(creds httpCredentials, page string) (code int, body string) {
+	p.t.Helper()
+	return p.authority.httpGet(creds, p.scheme+"://"+p.addr+page)
+}
+
+type statusByPage map[string]int
+
+// expect checks the status of each page, and that the health checks succeed.
+func (p *metricsPort) expect(creds httpCredentials, want statusByPage) {
+	p.t.Helper()
+	want["/livez"] = http.StatusOK
+	want["/readyz"] = http.StatusOK
+	for page, code := range want {
+		if got, text := p.get(creds, page); got != code {
+			p.t.Errorf("%+v: GET %s = %d, want %d: %.200s", creds, page, got, code, text)
 		}
 	}
 }

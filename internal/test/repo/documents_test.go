@@ -127,24 +127,30 @@ func testNames(t *testing.T) map[string]bool {
 
 // A wrapped or joined table row renders incorrectly, so each line must have one cell per column.
 func TestDocsTablesAreWellFormed(t *testing.T) {
-	rule := regexp.MustCompile(`^\|( *:?-+:? *\|)+$`)
-	bar := regexp.MustCompile(`(?:^|[^\\])\|`)
+	separator := regexp.MustCompile(`^\|( *:?-+:? *\|)+$`) // the line below the header, such as | --- | --: |
+	unescapedBar := regexp.MustCompile(`(?:^|[^\\])\|`)
+	countCells := func(row string) int { return len(unescapedBar.FindAllString(row, -1)) - 1 }
 	for path, text := range documents(t) {
-		columns, before := 0, ""
+		columns := 0 // outside a table
+		previous := ""
 		for line := range strings.Lines(withoutCode(text)) {
 			line = strings.TrimSpace(line)
 			switch {
 			case line == "":
 				columns = 0
-			case rule.MatchString(line):
+			case separator.MatchString(line):
 				columns = strings.Count(line, "|") - 1
-				if got := len(bar.FindAllString(before, -1)) - 1; got != columns {
-					t.Errorf("%s: header has %d cells, want %d: %s", path, got, columns, before)
+				if got := countCells(previous); got != columns {
+					t.Errorf("%s: header has %d cells, want %d: %s", path, got, columns, previous)
 				}
-			case columns > 0 && (!strings.HasPrefix(line, "|") || !strings.HasSuffix(line, "|") || len(bar.FindAllString(strings.ReplaceAll(line, "||", "| |"), -1))-1 != columns):
-				t.Errorf("%s: want a row of %d cells: %.80s", path, columns, line)
+			case columns > 0:
+				enclosed := strings.HasPrefix(line, "|") && strings.HasSuffix(line, "|")
+				cells := countCells(strings.ReplaceAll(line, "||", "| |")) // so that both bars of an empty cell match
+				if !enclosed || cells != columns {
+					t.Errorf("%s: want a row of %d cells: %.80s", path, columns, line)
+				}
 			}
-			before = line
+			previous = line
 		}
 	}
 }

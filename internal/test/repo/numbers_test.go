@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// units maps the units of the docs and of package time to their values.
+// units maps the units of the docs and of package time to nanoseconds or bytes.
 var units = map[string]string{
 	"": "1", "ms": "1000000", "s": "1000000000", "min": "60000000000", "h": "3600000000000",
 	"Millisecond": "1000000", "Second": "1000000000", "Minute": "60000000000", "Hour": "3600000000000",
@@ -59,18 +59,22 @@ func constantIn(t *testing.T, file, name string) (found constant.Value) {
 	return found
 }
 
-// Checks table rows that end in a number and a link to its constant, such as | a poll | 10 s |
-// [`MaxPoll`](../lease/wait.go) |.
+// Checks table rows that end in a number and a link to its constant, such as:
+//
+//	| a poll | 10 s | [`MaxPoll`](../lease/wait.go) |
 func TestDocsNumbersMatchConstants(t *testing.T) {
 	row := regexp.MustCompile("(?m)\\| ([\\d,]+) ?(\\w*) \\| \\[`(\\w+)`\\]\\((\\S+\\.go)\\) \\|$")
 	seen := 0
 	for document, text := range documents(t) {
 		for _, found := range row.FindAllStringSubmatch(text, -1) {
 			seen++
-			name, file := found[3], path.Join(path.Dir(document), found[4])
-			documented := constant.BinaryOp(number(strings.ReplaceAll(found[1], ",", "")), token.MUL, number(units[found[2]]))
-			if actual := constantIn(t, file, name); actual == nil || !constant.Compare(actual, token.EQL, documented) {
-				t.Errorf("%s: %s of %s is not %s %s, but %v", document, name, file, found[1], found[2], actual)
+			digits, unit, name, link := found[1], found[2], found[3], found[4]
+			file := path.Join(path.Dir(document), link)
+			amount := number(strings.ReplaceAll(digits, ",", ""))
+			documented := constant.BinaryOp(amount, token.MUL, number(units[unit]))
+			actual := constantIn(t, file, name)
+			if actual == nil || !constant.Compare(actual, token.EQL, documented) {
+				t.Errorf("%s: %s of %s is not %s %s, but %v", document, name, file, digits, unit, actual)
 			}
 		}
 	}

@@ -14,10 +14,9 @@ import (
 func TestServiceData(t *testing.T) {
 	type requests = []history.Request
 	const ok, unknown, rejected, second = history.OK, history.Unknown, history.Unavailable, time.Second
-	// add appends a value, and read returns the given values. Each is called at the second at, and takes 1 s.
-	// An add of the value 0 stands for a read with that outcome.
-	add := func(at, value int, outcome history.Outcome) history.Request {
-		call := time.Duration(at) * second
+	// The service keeps a list of numbers for each key. add appends a value, and read returns the given values.
+	// Each request takes 1 s from its call.
+	add := func(call time.Duration, value int, outcome history.Outcome) history.Request {
 		return history.Request{
 			Replica: "h2",
 			Key:     "k",
@@ -28,69 +27,111 @@ func TestServiceData(t *testing.T) {
 			Outcome: outcome,
 		}
 	}
-	read := func(at int, values ...int) history.Request {
-		r := add(at, 0, ok)
+	const noValue = 0 // makes a request a read
+	failedRead := func(call time.Duration, outcome history.Outcome) history.Request {
+		return add(call, noValue, outcome)
+	}
+	read := func(call time.Duration, values ...int) history.Request {
+		r := add(call, noValue, ok)
 		r.Values = values
 		return r
 	}
-	otherKey := read(30, 1)
-	toTarget := add(12, 2, unknown)
+	otherKey := read(30*second, 1)
 	otherKey.Key = "other"
 	otherKey.Lease = ""
-	toTarget.Replica = "h1"
+	toTarget := add(12*second, 2, unknown)
+	toTarget.Replica = "h1" // the target of the fault
 
 	// In every case, value 1 is acknowledged at 2 s, and the fault starts at 10 s.
 	for name, tc := range map[string]struct {
 		requests requests
 		status   check.Status
-		want     string
+		want     string // a part of the report, which writes value 1 as chaos000000001
 	}{
-		"concurrent read": {requests{read(2), read(30, 1)}, check.Pass, "1 writes checked"},
+		"concurrent read": {
+			requests: requests{read(2 * second), read(30*second, 1)},
+			status:   check.Pass,
+			want:     "1 writes checked",
+		},
 		"unknown appears late": {
-			requests{add(3, 2, unknown), add(3, 3, unknown), read(20, 1), read(30, 2, 1)},
-			check.Pass,
-			"retained all 1 ",
+			requests: requests{
+				add(3*second, 2, unknown),
+				add(3*second, 3, unknown),
+				read(20*second, 1),
+				read(30*second, 2, 1),
+			},
+			status: check.Pass,
+			want:   "retained all 1 ",
 		},
 		"lost": {
-			requests{add(3, 2, ok), read(30)},
-			check.Fail,
-			"lost 2 writes (chaos000000001, chaos000000002) after kill-owner h1; owned by h1 (epoch 1), then b (epoch 2)",
+			requests: requests{add(3*second, 2, ok), read(30 * second)},
+			status:   check.Fail,
+			want: "lost 2 writes (chaos000000001, chaos000000002) after kill-owner h1; " +
+				"owned by h1 (epoch 1), then b (epoch 2)",
 		},
 		"stale, then lost": {
-			requests{read(3), read(5, 1), read(30)},
-			check.Fail,
-			"lost 1 write (chaos000000001) after kill-owner",
+			requests: requests{read(3 * second), read(5*second, 1), read(30 * second)},
+			status:   check.Fail,
+			want:     "lost 1 write (chaos000000001) after kill-owner",
 		},
 		"stale": {
-			requests{read(3), read(30, 1)},
-			check.Fail,
-			"missed 1 write (chaos000000001) before any fault",
+			requests: requests{read(3 * second), read(30*second, 1)},
+			status:   check.Fail,
+			want:     "missed 1 write (chaos000000001) before any fault",
 		},
 		"unknown disappears": {
-			requests{add(3, 2, unknown), read(5, 1, 2), read(30, 1)},
-			check.Fail,
-			"missed 1 write (chaos000000002)",
+			requests: requests{add(3*second, 2, unknown), read(5*second, 1, 2), read(30*second, 1)},
+			status:   check.Fail,
+			want:     "missed 1 write (chaos000000002)",
 		},
-		"duplicate":        {requests{read(20, 1, 1), read(30, 1, 1)}, check.Fail, "duplicated 1 write "},
-		"rejected appears": {requests{add(3, 2, rejected), read(30, 1, 2)}, check.Fail, "not executed"},
-		"never sent":       {requests{read(30, 1, 2)}, check.Fail, "no client had sent"},
+		"duplicate": {
+			requests: requests{read(20*second, 1, 1), read(30*second, 1, 1)},
+			status:   check.Fail,
+			want:     "duplicated 1 write ",
+		},
+		"rejected appears": {
+			requests: requests{add(3*second, 2, rejected), read(30*second, 1, 2)},
+			status:   check.Fail,
+			want:     "not executed",
+		},
+		"never sent": {
+			requests: requests{read(30*second, 1, 2)},
+			status:   check.Fail,
+			want:     "no client had sent",
+		},
 		"of another key": {
-			requests{otherKey},
-			check.Fail,
-			"of another key (chaos000000001) after kill-owner h1; requests through h2",
+			requests: requests{otherKey},
+			status:   check.Fail,
+			want:     "of another key (chaos000000001) after kill-owner h1; requests through h2",
 		},
-		"not read after fault":  {requests{read(5, 1)}, check.Unknown, "not read at the end: k"},
-		"not read after write":  {requests{read(20, 1), add(30, 2, ok)}, check.Unknown, "not read at the end: k"},
-		"wait ignores a target": {requests{toTarget, add(20, 3, rejected), read(30, 1)}, check.Pass, " 11.00 s\n"},
-		"abandoned at the end":  {requests{read(30, 1), add(31, 0, unknown)}, check.Pass, " 1.00 s\n"},
+		"not read after fault": {
+			requests: requests{read(5*second, 1)},
+			status:   check.Unknown,
+			want:     "not read at the end: k",
+		},
+		"not read after write": {
+			requests: requests{read(20*second, 1), add(30*second, 2, ok)},
+			status:   check.Unknown,
+			want:     "not read at the end: k",
+		},
+		"wait ignores a target": {
+			requests: requests{toTarget, add(20*second, 3, rejected), read(30*second, 1)},
+			status:   check.Pass,
+			want:     " 11.00 s\n",
+		},
+		"abandoned at the end": {
+			requests: requests{read(30*second, 1), failedRead(31*second, unknown)},
+			status:   check.Pass,
+			want:     " 1.00 s\n",
+		},
 		"endless wait": {
-			requests{add(20, 0, rejected), add(30, 0, rejected)},
-			check.Unknown,
-			`over 11.00 s: "k" was never served again`,
+			requests: requests{failedRead(20*second, rejected), failedRead(30*second, rejected)},
+			status:   check.Unknown,
+			want:     `over 11.00 s: "k" was never served again`,
 		},
 	} {
 		v := check.Run(history.Run{
-			Requests: append(tc.requests, add(1, 1, ok)),
+			Requests: append(tc.requests, add(1*second, 1, ok)),
 			Faults: []history.Fault{
 				{Kind: "kill-owner", Targets: []string{"h1"}, From: 10 * second, Until: 15 * second},
 			},
@@ -103,7 +144,10 @@ func TestServiceData(t *testing.T) {
 		assert.Equal(t, tc.status, v.Check("data").Status, name)
 		assert.Contains(t, v.Summary()+v.Data, tc.want, name)
 	}
-	faultless := check.Run(history.Run{Requests: requests{add(1, 1, ok), read(3, 1)}}, check.Options{Service: true})
+
+	// A run without a fault proves nothing.
+	writeAndRead := requests{add(1*second, 1, ok), read(3*second, 1)}
+	faultless := check.Run(history.Run{Requests: writeAndRead}, check.Options{Service: true})
 	assert.Equal(t, check.Unknown, faultless.Check("data").Status)
 }
 
@@ -112,21 +156,36 @@ func TestHeadline(t *testing.T) {
 		application, cluster check.Status
 		data, want           string
 	}{
-		{check.Fail, check.Unknown, "lost 1", "the application lost 1"},
 		{
-			check.Fail,
-			check.Fail,
-			"lost 1",
-			"the cluster failed its lease checks (c), so there is no verdict on the application",
+			application: check.Fail,
+			cluster:     check.Unknown,
+			data:        "lost 1",
+			want:        "the application lost 1",
 		},
-		{check.Unknown, check.Pass, "retained all", "the application could not be checked in full (a)"},
 		{
-			check.Pass,
-			check.Unknown,
-			"retained all",
-			"the cluster could not be checked in full (c); the application retained all",
+			application: check.Fail,
+			cluster:     check.Fail,
+			data:        "lost 1",
+			want:        "the cluster failed its lease checks (c), so there is no verdict on the application",
 		},
-		{check.Pass, check.Pass, "", "the application passed its lease checks; the application's data was not checked"},
+		{
+			application: check.Unknown,
+			cluster:     check.Pass,
+			data:        "retained all",
+			want:        "the application could not be checked in full (a)",
+		},
+		{
+			application: check.Pass,
+			cluster:     check.Unknown,
+			data:        "retained all",
+			want:        "the cluster could not be checked in full (c); the application retained all",
+		},
+		{
+			application: check.Pass,
+			cluster:     check.Pass,
+			data:        "",
+			want:        "the application passed its lease checks; the application's data was not checked",
+		},
 	} {
 		checks := []check.Check{{Name: "a", Application: true, Status: tc.application}, {Name: "c", Status: tc.cluster}}
 		assert.Equal(t, tc.want, check.Verdict{Checks: checks, Data: tc.data}.Headline())

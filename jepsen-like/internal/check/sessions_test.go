@@ -13,10 +13,30 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Indexes in the watch entries of sessionRun, whose keys are "e", "k", "l" and "m".
+const (
+	sessionWatchBegan = iota
+	sessionWatchReset
+	eAcquired
+	kAcquired
+	lAcquired
+	eAttached
+	kAttached
+	lAttached
+	eEvicted
+	eExpired
+	kExpired
+	lExpired
+	mAcquired
+	mAttached
+	sessionWatchEnded
+)
+
 // sessionRun is a valid run in which session 7 keeps keys for several TTLs. "e" is evicted, and "k"
-// and "l" expire with the session.
+// and "l" expire with the session. Later, a renewal attaches "m" to session 8.
 func sessionRun() history.Run {
-	// now and until are the time of the event and the lease's expiry, in milliseconds. Session 0 means none.
+	const noSession = 0
+	// now and until are the time of the event and the lease's expiry, in milliseconds.
 	event := func(kind lease.EventKind, key string, session lease.SessionID, now, until time.Duration) history.Watched {
 		return history.Watched{
 			Mark: history.WatchEvent, Event: kind.String(), Key: key, Owner: "a", Epoch: 1, Session: session,
@@ -30,21 +50,21 @@ func sessionRun() history.Run {
 			{Holder: "a", Key: "k", Epoch: 1, From: 20 * ms, Until: 5900 * ms},
 		},
 		Watched: []history.Watched{
-			0:  {Mark: history.WatchBegan},
-			1:  {Mark: history.WatchReset, Index: 1, At: at(0)},
-			2:  event(lease.Acquired, "e", 0, 10, 1010),
-			3:  event(lease.Acquired, "k", 0, 10, 1010),
-			4:  event(lease.Acquired, "l", 0, 10, 1010),
-			5:  event(lease.Renewed, "e", 7, 300, 1300),
-			6:  event(lease.Renewed, "k", 7, 300, 1300),
-			7:  event(lease.Renewed, "l", 7, 300, 1300),
-			8:  event(lease.Evicted, "e", 0, 3000, 3800),
-			9:  event(lease.Expired, "e", 0, 3800, 3800),
-			10: event(lease.Expired, "k", 7, 6100, 6000),
-			11: event(lease.Expired, "l", 7, 6100, 6000),
-			12: event(lease.Acquired, "m", 0, 7000, 8000),
-			13: event(lease.Renewed, "m", 8, 7300, 8300),
-			14: {Mark: history.WatchReached, Index: 7500, At: at(7500 * ms)},
+			sessionWatchBegan: {Mark: history.WatchBegan},
+			sessionWatchReset: {Mark: history.WatchReset, Index: 1, At: at(0)},
+			eAcquired:         event(lease.Acquired, "e", noSession, 10, 1010),
+			kAcquired:         event(lease.Acquired, "k", noSession, 10, 1010),
+			lAcquired:         event(lease.Acquired, "l", noSession, 10, 1010),
+			eAttached:         event(lease.Renewed, "e", 7, 300, 1300),
+			kAttached:         event(lease.Renewed, "k", 7, 300, 1300),
+			lAttached:         event(lease.Renewed, "l", 7, 300, 1300),
+			eEvicted:          event(lease.Evicted, "e", noSession, 3000, 3800),
+			eExpired:          event(lease.Expired, "e", noSession, 3800, 3800),
+			kExpired:          event(lease.Expired, "k", 7, 6100, 6000),
+			lExpired:          event(lease.Expired, "l", 7, 6100, 6000),
+			mAcquired:         event(lease.Acquired, "m", noSession, 7000, 8000),
+			mAttached:         event(lease.Renewed, "m", 8, 7300, 8300),
+			sessionWatchEnded: {Mark: history.WatchReached, Index: 7500, At: at(7500 * ms)},
 		},
 	}
 }
@@ -65,28 +85,67 @@ func TestSessionExtendsLeasesWithoutEvents(t *testing.T) {
 	}
 }
 
-// Each case edits sessionRun, whose watch entries are numbered there, and names the check that must report the
-// text.
+// Each case edits sessionRun, and names the check that must report the text.
 func TestSessionViolations(t *testing.T) {
 	for _, c := range []struct {
 		check, text string
 		edit        historyEdit
 	}{
-		{"sessions", "belongs to a", func(r *history.Run) { r.Watched[7].Owner = "b" }},
-		{"sessions", "the session had expired", func(r *history.Run) { r.Watched[13].Session = 7 }},
-		{"sessions", "only a renewal", func(r *history.Run) { r.Watched[8].Session = 7 }},
-		{"sessions", "only a renewal", func(r *history.Run) { r.Watched[12].Session = 8 }},
-		{"sessions", "was extended after", func(r *history.Run) { r.Watched[11].LeaseUntil = at(6050 * ms) }},
-		{"sessions", "no expiry event", func(r *history.Run) { r.Watched = slices.Delete(r.Watched, 11, 12) }},
-		{"watch", "no expiry event", func(r *history.Run) { r.Watched[6].Session = 0 }},
-		{"watch", "it was held until", func(r *history.Run) { r.Watched[10].LeaseUntil = at(1200 * ms) }},
-		{"local-views", "saw the lease end", func(r *history.Run) { r.LocalViews[0].Until = 5900 * ms }},
-		{"local-views", "longer than any response", func(r *history.Run) {
-			r.Ops = []history.Op{{Kind: history.EvictNow, Key: "e", Epoch: 1, Outcome: history.Unknown}}
-			r.Watched[8].LeaseUntil = r.Watched[8].At
-			r.LocalViews[0].Until = 7000 * ms
-			r.Watched = slices.Delete(r.Watched, 9, 10)
-		}},
+		{
+			check: "sessions",
+			text:  "belongs to a",
+			edit:  func(r *history.Run) { r.Watched[lAttached].Owner = "b" },
+		},
+		{
+			check: "sessions",
+			text:  "the session had expired",
+			edit:  func(r *history.Run) { r.Watched[mAttached].Session = 7 },
+		},
+		{
+			check: "sessions",
+			text:  "only a renewal",
+			edit:  func(r *history.Run) { r.Watched[eEvicted].Session = 7 },
+		},
+		{
+			check: "sessions",
+			text:  "only a renewal",
+			edit:  func(r *history.Run) { r.Watched[mAcquired].Session = 8 },
+		},
+		{
+			check: "sessions",
+			text:  "was extended after",
+			edit:  func(r *history.Run) { r.Watched[lExpired].LeaseUntil = at(6050 * ms) },
+		},
+		{
+			check: "sessions",
+			text:  "no expiry event",
+			edit:  func(r *history.Run) { r.Watched = slices.Delete(r.Watched, lExpired, lExpired+1) },
+		},
+		{
+			check: "watch",
+			text:  "no expiry event",
+			edit:  func(r *history.Run) { r.Watched[kAttached].Session = 0 },
+		},
+		{
+			check: "watch",
+			text:  "it was held until",
+			edit:  func(r *history.Run) { r.Watched[kExpired].LeaseUntil = at(1200 * ms) },
+		},
+		{
+			check: "local-views",
+			text:  "saw the lease end",
+			edit:  func(r *history.Run) { r.LocalViews[0].Until = 5900 * ms },
+		},
+		{
+			check: "local-views",
+			text:  "longer than any response",
+			edit: func(r *history.Run) {
+				r.Ops = []history.Op{{Kind: history.EvictNow, Key: "e", Epoch: 1, Outcome: history.Unknown}}
+				r.Watched[eEvicted].LeaseUntil = r.Watched[eEvicted].At
+				r.LocalViews[0].Until = 7000 * ms
+				r.Watched = slices.Delete(r.Watched, eExpired, eExpired+1)
+			},
+		},
 	} {
 		assert.Contains(t, fmt.Sprint(checkSessionRun(c.edit).Check(c.check).Violations), c.text)
 	}
@@ -96,10 +155,11 @@ func TestSessionViolations(t *testing.T) {
 // lease at 3500. No watcher has seen the evicted record, which is not a violation.
 func TestWatchThatEndsAfterDelayedReleaseMayMissEviction(t *testing.T) {
 	v := checkSessionRun(func(r *history.Run) {
-		released := r.Watched[8]
+		released := r.Watched[eEvicted]
 		released.Event = lease.Released.String()
 		released.Evicted = false
-		r.Watched = append(r.Watched[:8], released, history.Watched{Mark: history.WatchReached, Index: 3000, At: at(3000 * ms)})
+		end := history.Watched{Mark: history.WatchReached, Index: 3000, At: at(3000 * ms)}
+		r.Watched = append(r.Watched[:eEvicted], released, end)
 		r.Stored = []lease.HistoryEntry{{Index: 3500, Op: lease.OpEvict, Key: "e", Owner: "a", Epoch: 1, At: at(3500 * ms)}}
 		r.Ops = []history.Op{{
 			Kind: history.Evict, Key: "e", Epoch: 1, Call: 3500 * ms, Return: 3501 * ms, Outcome: history.OK, Now: at(3500 * ms),

@@ -15,36 +15,28 @@ import (
 // operation, without removes one, and all combines edits. at converts a time to the cluster clock, and rec
 // takes an owner, an epoch, an expiry and a floor.
 
-// editedLines returns malformed histories.
+// editedLines returns malformed histories. They are the "well-formed" cases of editedHistories, in
+// violations_test.go.
 func editedLines() map[string]historyEdit {
 	view := func(change func(*history.LocalView)) historyEdit {
 		return func(r *history.Run) { change(&r.LocalViews[firstViewOfA]) }
 	}
 	fault := func(change func(*history.Fault)) historyEdit { return func(r *history.Run) { change(&r.Faults[0]) } }
 	cases := map[string]historyEdit{
-		"duplicate operation ID":              op(bReadsStale, func(o *history.Op) { o.ID = 6 }),
+		"duplicate operation ID":              op(bReadsStale, func(o *history.Op) { o.ID = aReleases }),
 		"concurrent operations of one client": op(bReadsStale, func(o *history.Op) { o.Call = 429 * ms }),
-		"an id of another key": add(history.Op{
-			Client:    "d",
-			Kind:      history.Acquire,
-			Owner:     "c",
-			TTL:       time.Second,
-			RequestID: "c1",
-			Call:      3400 * ms,
-			Return:    3500 * ms,
-			Outcome:   history.Unavailable,
-		}),
-		"local view ends before it starts": view(func(b *history.LocalView) { b.Until = b.From }),
-		"local view with negative start":   view(func(b *history.LocalView) { b.From = -1 }),
-		"local view without an epoch":      view(func(b *history.LocalView) { b.Epoch = 0 }),
-		"local view without a holder":      view(func(b *history.LocalView) { b.Holder = "" }),
-		"fault ends before it starts":      fault(func(f *history.Fault) { f.Until = f.From - 1 }),
-		"fault with negative start":        fault(func(f *history.Fault) { f.From = -1 }),
-		"operation on an unknown node":     op(bReadsStale, func(o *history.Op) { o.Node = "n4" }),
-		"digest of an unknown node":        func(r *history.Run) { r.Digests[0].Node = "n4" },
-		"recovery of an unknown node":      func(r *history.Run) { r.Recoveries[0].Node = "n4" },
-		"watch on an unknown node":         func(r *history.Run) { r.Watched[2].Node = "n4" },
-		"duplicate recovery":               func(r *history.Run) { r.Recoveries[1].Node = "n1" },
+		"an id of another key":                reuseRequestIDForOtherKey,
+		"local view ends before it starts":    view(func(b *history.LocalView) { b.Until = b.From }),
+		"local view with negative start":      view(func(b *history.LocalView) { b.From = -1 }),
+		"local view without an epoch":         view(func(b *history.LocalView) { b.Epoch = 0 }),
+		"local view without a holder":         view(func(b *history.LocalView) { b.Holder = "" }),
+		"fault ends before it starts":         fault(func(f *history.Fault) { f.Until = f.From - 1 }),
+		"fault with negative start":           fault(func(f *history.Fault) { f.From = -1 }),
+		"operation on an unknown node":        op(bReadsStale, func(o *history.Op) { o.Node = "n4" }),
+		"digest of an unknown node":           func(r *history.Run) { r.Digests[0].Node = "n4" },
+		"recovery of an unknown node":         func(r *history.Run) { r.Recoveries[0].Node = "n4" },
+		"watch on an unknown node":            func(r *history.Run) { r.Watched[2].Node = "n4" },
+		"duplicate recovery":                  func(r *history.Run) { r.Recoveries[1].Node = "n1" },
 		"recovery before healing": func(r *history.Run) {
 			r.Recoveries[0].Served = r.Recoveries[0].Healed - 1
 		},
@@ -65,10 +57,7 @@ func editedLines() map[string]historyEdit {
 			w.Event = ""
 		}),
 	}
-	cases["an id of another key"] = all(cases["an id of another key"], func(r *history.Run) {
-		r.Ops[len(r.Ops)-1].Key = "other"
-	})
-	for what, change := range malformed() {
+	for what, change := range malformedOps() {
 		cases["an operation with "+what] = change
 	}
 
@@ -78,15 +67,33 @@ func editedLines() map[string]historyEdit {
 	return cases
 }
 
-// malformed returns edits that make one operation malformed.
-func malformed() map[string]historyEdit {
+// reuseRequestIDForOtherKey adds an acquire of the key "other" with the request ID that "c" has used for "k".
+func reuseRequestIDForOtherKey(r *history.Run) {
+	add(history.Op{
+		Client:    "d",
+		Kind:      history.Acquire,
+		Owner:     "c",
+		TTL:       time.Second,
+		RequestID: "c1",
+		Call:      3400 * ms,
+		Return:    3500 * ms,
+		Outcome:   history.Unavailable,
+	})(r)
+	r.Ops[len(r.Ops)-1].Key = "other" // add always sets "k"
+}
+
+// malformedOps returns edits that make one operation malformed. Each name continues "an operation with".
+func malformedOps() map[string]historyEdit {
 	return map[string]historyEdit{
-		"no ID":                          op(bReadsStale, func(o *history.Op) { o.ID = 0 }),
-		"no client":                      op(bReadsStale, func(o *history.Op) { o.Client = "" }),
-		"no key":                         op(bRenewalTimesOut, func(o *history.Op) { o.Key = "" }),
-		"a negative call time":           op(aAcquires, func(o *history.Op) { o.Call = -1 }),
-		"a return before its call":       op(bRenewalTimesOut, func(o *history.Op) { o.Return = o.Call - 1 }),
-		"negative attempts":              op(bRenewalTimesOut, func(o *history.Op) { o.Attempts = -1 }),
+		// Every operation says who called it, for which key, and when.
+		"no ID":                    op(bReadsStale, func(o *history.Op) { o.ID = 0 }),
+		"no client":                op(bReadsStale, func(o *history.Op) { o.Client = "" }),
+		"no key":                   op(bRenewalTimesOut, func(o *history.Op) { o.Key = "" }),
+		"a negative call time":     op(aAcquires, func(o *history.Op) { o.Call = -1 }),
+		"a return before its call": op(bRenewalTimesOut, func(o *history.Op) { o.Return = o.Call - 1 }),
+		"negative attempts":        op(bRenewalTimesOut, func(o *history.Op) { o.Attempts = -1 }),
+
+		// The fields of the response must fit the request and its outcome. A timeout has none.
 		"a response about another key":   op(bIsRejected, func(o *history.Op) { o.Record.Key = "other" }),
 		"an epoch and no response":       op(bRenewalTimesOut, func(o *history.Op) { o.Record.Epoch = 1 }),
 		"a record and no response":       op(bRenewalTimesOut, func(o *history.Op) { o.Record.Key = "k" }),
@@ -97,11 +104,13 @@ func malformed() map[string]historyEdit {
 		"a change in a rejection":        op(bIsRejected, func(o *history.Op) { o.Changed = true }),
 		"negative remaining time":        op(lastRead, func(o *history.Op) { o.Remaining = -1 }),
 		"an error in a response":         op(aRenews, func(o *history.Op) { o.Error = "why" }),
-		"an owner to read":               op(bReadsStale, func(o *history.Op) { o.Owner = "b" }),
-		"an epoch to read":               op(bReadsStale, func(o *history.Op) { o.Epoch = 1 }),
-		"a ttl to read":                  op(bReadsStale, func(o *history.Op) { o.TTL = 1 }),
-		"an id to read":                  op(bReadsStale, func(o *history.Op) { o.RequestID = "b9" }),
-		"a read that changes":            op(bReadsStale, func(o *history.Op) { o.Changed = true }),
+
+		// A read takes only a key. It changes nothing, and cannot have the outcome Lost or Exhausted.
+		"an owner to read":    op(bReadsStale, func(o *history.Op) { o.Owner = "b" }),
+		"an epoch to read":    op(bReadsStale, func(o *history.Op) { o.Epoch = 1 }),
+		"a ttl to read":       op(bReadsStale, func(o *history.Op) { o.TTL = 1 }),
+		"an id to read":       op(bReadsStale, func(o *history.Op) { o.RequestID = "b9" }),
+		"a read that changes": op(bReadsStale, func(o *history.Op) { o.Changed = true }),
 		"a read that is rejected": op(bReadsStale, func(o *history.Op) {
 			o.Outcome = history.Lost
 			o.Now = 0
@@ -113,20 +122,26 @@ func malformed() map[string]historyEdit {
 			Return:  2,
 			Outcome: history.Exhausted,
 		}),
-		"no owner to acquire":         op(bIsRejected, func(o *history.Op) { o.Owner = "" }),
-		"an epoch to acquire":         op(bIsRejected, func(o *history.Op) { o.Epoch = 1 }),
-		"no ttl to acquire":           op(bIsRejected, func(o *history.Op) { o.TTL = 0 }),
+
+		// An acquire takes an owner and a TTL, but no epoch.
+		"no owner to acquire": op(bIsRejected, func(o *history.Op) { o.Owner = "" }),
+		"an epoch to acquire": op(bIsRejected, func(o *history.Op) { o.Epoch = 1 }),
+		"no ttl to acquire":   op(bIsRejected, func(o *history.Op) { o.TTL = 0 }),
+
+		// A renewal takes an owner, an epoch and a TTL. Request IDs and the outcomes Held and Exhausted do not apply.
 		"no owner to renew":           op(bRenewalTimesOut, func(o *history.Op) { o.Owner = "" }),
 		"no epoch to renew":           op(bRenewalTimesOut, func(o *history.Op) { o.Epoch = 0 }),
 		"no ttl to renew":             op(bRenewalTimesOut, func(o *history.Op) { o.TTL = 0 }),
 		"an id to renew":              op(bRenewalTimesOut, func(o *history.Op) { o.RequestID = "b9" }),
 		"a renewal that is held":      op(aRenewsTooLate, func(o *history.Op) { o.Outcome = history.Held }),
 		"a renewal that is exhausted": op(bRenewalTimesOut, func(o *history.Op) { o.Outcome = history.Exhausted }),
-		"no owner to release":         op(bReleasesTooLate, func(o *history.Op) { o.Owner = "" }),
-		"no epoch to release":         op(bReleasesTooLate, func(o *history.Op) { o.Epoch = 0 }),
-		"a ttl to release":            op(bReleasesTooLate, func(o *history.Op) { o.TTL = 1 }),
-		"an id to release":            op(bReleasesTooLate, func(o *history.Op) { o.RequestID = "b9" }),
-		"a release that is held":      op(bReleasesTooLate, func(o *history.Op) { o.Outcome = history.Held }),
+
+		// A release is like a renewal, but takes no TTL.
+		"no owner to release":    op(bReleasesTooLate, func(o *history.Op) { o.Owner = "" }),
+		"no epoch to release":    op(bReleasesTooLate, func(o *history.Op) { o.Epoch = 0 }),
+		"a ttl to release":       op(bReleasesTooLate, func(o *history.Op) { o.TTL = 1 }),
+		"an id to release":       op(bReleasesTooLate, func(o *history.Op) { o.RequestID = "b9" }),
+		"a release that is held": op(bReleasesTooLate, func(o *history.Op) { o.Outcome = history.Held }),
 		"a release that is exhausted": op(bReleasesTooLate, func(o *history.Op) {
 			o.Outcome = history.Exhausted
 			o.Record = lease.Record{}
@@ -196,56 +211,90 @@ func watchLine(i int, change func(*history.Watched)) historyEdit {
 	return func(r *history.Run) { change(&r.Watched[i]) }
 }
 
-// overlongViews returns local views that last too long without overlapping another.
-//
-// Each ends just after a limit plus 1 ms for rounding. Watchers see the release of "a" at 515 ms, and the grant
-// to "c" at 3015. After heldAtTheEnd, "b" may have 980 ms left when the run ends at 4000, so the limit is 4980,
-// or 1710 with lateClockReading.
+// A local view is the period in which a holder considers its lease valid. These are the times by which the views
+// must have ended.
+const (
+	releaseOfASeen = 515 * ms  // watchers see that "a" has released
+	grantToCSeen   = 3015 * ms // watchers see that "c" has replaced "b"
+
+	// After heldAtTheEnd, the last response says that "b" has 980 ms left. The cluster clock may have paused from
+	// then until the run ends at 4000 ms.
+	latestExpiryOfB = 4000*ms + 980*ms
+	// lateClockReading rules that out, with a response that shows the clock past the expiry.
+	expiryOfBSeen = 1710 * ms
+)
+
+// indexOfGrantToB is the log index at which "b" acquires the key in goodRun.
+const indexOfGrantToB = 15
+
+// endViewAt moves the end of a local view.
+func endViewAt(view int, until time.Duration) historyEdit {
+	return func(r *history.Run) { r.LocalViews[view].Until = until }
+}
+
+// overlongViews returns local views that last too long without overlapping another. They are the "local-views"
+// cases of editedHistories, in violations_test.go.
 func overlongViews() map[string]historyEdit {
-	until := func(i int, until time.Duration) historyEdit {
-		return func(r *history.Run) { r.LocalViews[i].Until = until }
-	}
+	// The checker allows for rounding. Any excess over that is a violation, even of a nanosecond or two.
+	const rounding, ns = ms, time.Nanosecond
+	withoutViewOfC := func(r *history.Run) { r.LocalViews = r.LocalViews[:viewOfC] }
+	outlastExpiry := endViewAt(viewOfB, expiryOfBSeen+rounding+2*ns)
 	return map[string]historyEdit{
-		"after a release": until(firstViewOfA, 516*ms+1),
-		"after the next grant": all(until(viewOfB, 3016*ms+1), func(r *history.Run) {
-			r.LocalViews = r.LocalViews[:3]
-		}),
-		"beyond any possible response":     all(heldAtTheEnd, until(viewOfB, 4981*ms+1)),
-		"past expiry on the cluster clock": all(heldAtTheEnd, until(viewOfB, 1711*ms+2), lateClockReading),
-		"after its end, renewed": all(heldAtTheEnd, watch(bothWatchers, func(all []history.Watched) []history.Watched {
-			return slices.Insert(all, len(all)-1, history.Watched{
-				Mark:       history.WatchEvent,
-				Event:      "renewed",
-				Key:        "k",
-				Owner:      "b",
-				Epoch:      2,
-				LeaseUntil: at(1655 * ms),
-				Floor:      1,
-				Index:      15,
-				At:         at(655 * ms),
-			})
-		}), until(viewOfB, 1711*ms+2), lateClockReading),
+		"after a release":                  endViewAt(firstViewOfA, releaseOfASeen+rounding+ns),
+		"after the next grant":             all(endViewAt(viewOfB, grantToCSeen+rounding+ns), withoutViewOfC),
+		"beyond any possible response":     all(heldAtTheEnd, endViewAt(viewOfB, latestExpiryOfB+rounding+ns)),
+		"past expiry on the cluster clock": all(heldAtTheEnd, outlastExpiry, lateClockReading),
+		"after its end, renewed":           all(heldAtTheEnd, watchersSeeRenewalOfB(), outlastExpiry, lateClockReading),
 	}
 }
 
-// heldAtTheEnd ends the good run while "b" still holds. The last clock reading is 625 ms, observed
-// at 630 ms.
+// watchersSeeRenewalOfB moves the expiry of "b" to 1655 ms, which is still before lateClockReading.
+func watchersSeeRenewalOfB() historyEdit {
+	return watch(bothWatchers, func(entries []history.Watched) []history.Watched {
+		return slices.Insert(entries, len(entries)-1, history.Watched{
+			Mark:       history.WatchEvent,
+			Event:      "renewed",
+			Key:        "k",
+			Owner:      "b",
+			Epoch:      2,
+			LeaseUntil: at(1655 * ms),
+			Floor:      1,
+			Index:      indexOfGrantToB,
+			At:         at(655 * ms),
+		})
+	})
+}
+
+// watchersBeginAfterGrantToB makes the watchers learn of "b" from a listing. They may have missed events of its
+// lease, so the checker cannot know the last expiry.
+func watchersBeginAfterGrantToB() historyEdit {
+	return watch(bothWatchers, func(entries []history.Watched) []history.Watched {
+		grant := entries[eventIndex(entries, lease.Acquired, 2)]
+		return []history.Watched{
+			{Mark: history.WatchBegan},
+			{Mark: history.WatchReset, Index: indexOfGrantToB, At: at(605 * ms)},
+			{Mark: history.WatchListed, Key: "k", Owner: "b", Epoch: 2, LeaseUntil: grant.LeaseUntil, Floor: 1},
+		}
+	})
+}
+
+// heldAtTheEnd removes the expiry of "b" and everything after it, so that the run ends while "b" still holds.
 func heldAtTheEnd(r *history.Run) {
-	all(without(cAcquires), without(cReleases), without(bReleasesTooLate), without(lastRead),
-		watch(bothWatchers, func(all []history.Watched) []history.Watched {
-			return append(all[:eventIndex(all, lease.Acquired, 2)+1], history.Watched{
-				Mark:  history.WatchReached,
-				Index: 15,
-				At:    at(605 * ms),
-			})
-		}))(r)
-	r.LocalViews = r.LocalViews[:3]
-	r.Writes = r.Writes[:3]
-	r.Stored = r.Stored[:5]
+	removeLaterOps := all(without(cAcquires), without(cReleases), without(bReleasesTooLate), without(lastRead))
+	removeLaterEvents := watch(bothWatchers, func(entries []history.Watched) []history.Watched {
+		grantToB := eventIndex(entries, lease.Acquired, 2)
+		end := history.Watched{Mark: history.WatchReached, Index: indexOfGrantToB, At: at(605 * ms)}
+		return append(entries[:grantToB+1], end)
+	})
+	removeLaterOps(r)
+	removeLaterEvents(r)
+	r.LocalViews = r.LocalViews[:viewOfC]
+	r.Writes = r.Writes[:writeOfC]
+	r.Stored = r.Stored[:storedGrantC]
 	r.Records[0] = rec("b", 2, 1605*ms, 1)
 }
 
-// lateClockReading adds a clock reading past the expiry of "b", observed at 1710 ms.
+// lateClockReading adds a clock reading past the expiry of "b", in a response about another key.
 func lateClockReading(r *history.Run) {
 	r.Ops = append(r.Ops, history.Op{
 		ID:        11,
@@ -257,7 +306,7 @@ func lateClockReading(r *history.Run) {
 		RequestID: "d1",
 		Attempts:  1,
 		Call:      1700 * ms,
-		Return:    1710 * ms,
+		Return:    expiryOfBSeen,
 		Outcome:   history.OK,
 		Changed:   true,
 		Record:    lease.Record{Key: "other", Owner: "d", Epoch: 1, LeaseUntil: at(2705 * ms)},
@@ -269,32 +318,13 @@ func lateClockReading(r *history.Run) {
 // A local view may last as long as any response allows.
 func TestLocalViewMayLastUntilExpiry(t *testing.T) {
 	for name, edit := range map[string]historyEdit{
-		"a grant that has not ended": heldAtTheEnd,
-		"to the last moment": all(heldAtTheEnd, func(r *history.Run) {
-			r.LocalViews[viewOfB].Until = 4980 * ms
-		}),
-		"until the clock is seen past the expiry": all(heldAtTheEnd, lateClockReading, func(r *history.Run) {
-			r.LocalViews[viewOfB].Until = 1710 * ms
-		}),
-		"with incomplete events": all(heldAtTheEnd,
-			func(r *history.Run) { r.LocalViews[viewOfB].Until = 9 * time.Second },
-			watch(bothWatchers, func(all []history.Watched) []history.Watched {
-				i := eventIndex(all, lease.Acquired, 2)
-				return []history.Watched{
-					{Mark: history.WatchBegan},
-					{Mark: history.WatchReset, Index: 15, At: at(605 * ms)},
-					{
-						Mark:       history.WatchListed,
-						Key:        "k",
-						Owner:      "b",
-						Epoch:      2,
-						LeaseUntil: all[i].LeaseUntil,
-						Floor:      1,
-					},
-				}
-			})),
-		"until the release is observed":    func(r *history.Run) { r.LocalViews[firstViewOfA].Until = 515 * ms },
-		"until the next grant is observed": func(r *history.Run) { r.LocalViews[viewOfB].Until = 3010 * ms },
+		"a grant that has not ended":       heldAtTheEnd,
+		"to the last moment":               all(heldAtTheEnd, endViewAt(viewOfB, latestExpiryOfB)),
+		"until the expiry is observed":     all(heldAtTheEnd, lateClockReading, endViewAt(viewOfB, expiryOfBSeen)),
+		"until the release is observed":    endViewAt(firstViewOfA, releaseOfASeen),
+		"until the next grant is observed": endViewAt(viewOfB, 3010*ms), // when the acquire of "c" returns
+
+		"with incomplete events": all(heldAtTheEnd, endViewAt(viewOfB, 9*time.Second), watchersBeginAfterGrantToB()),
 	} {
 		run := goodRun()
 		edit(&run)
@@ -304,46 +334,69 @@ func TestLocalViewMayLastUntilExpiry(t *testing.T) {
 	}
 }
 
+// addSecondPhase heals faults once more. A phase is one round of faults and healing, after which the recovery of
+// each node is recorded. goodRun has one phase, healed at 1700 ms, which lacks the recovery of n3. Only the last
+// phase may lack one, because a run can be interrupted.
+func addSecondPhase(r *history.Run) {
+	r.Recoveries = append(r.Recoveries, history.Recovery{Node: "n1", Healed: 3500 * ms, Served: 3500 * ms})
+}
+
 // Missing data is neither a violation nor a pass.
 func TestIncompleteHistoryIsUnknown(t *testing.T) {
-	phase := func(r *history.Run) {
-		r.Recoveries = append(r.Recoveries, history.Recovery{Node: "n1", Healed: 3500 * ms, Served: 3500 * ms})
+	expectWellFormedStatus(t, check.Unknown, map[string]historyEdit{
+		"an operation is missing":                 without(bReadsStale),
+		"no nodes are named":                      func(r *history.Run) { r.Info.Nodes = nil },
+		"a node is missing from an earlier phase": addSecondPhase,
+	})
+}
+
+// These histories only look incomplete or malformed.
+func TestUnusualHistoryIsWellFormed(t *testing.T) {
+	const never = -1
+	unchanged := func(*history.Run) {}
+	completeFirstPhase := func(r *history.Run) {
+		r.Recoveries = append(r.Recoveries, history.Recovery{Node: "n3", Healed: 1700 * ms, Served: never})
 	}
-	for name, c := range map[string]struct {
-		edit historyEdit
-		want check.Status
-	}{
-		"an operation is missing": {without(bReadsStale), check.Unknown},
-		"no nodes are named":      {func(r *history.Run) { r.Info.Nodes = nil }, check.Unknown},
-		"no nodes and no node data": {func(r *history.Run) {
+	omitRequestID := func(o *history.Op) {
+		o.RequestID = ""
+		o.Attempts = 0
+	}
+	useOtherKey := func(o *history.Op) {
+		o.Key = "l"
+		o.Record.Key = "l"
+	}
+	expectWellFormedStatus(t, check.Pass, map[string]historyEdit{
+		"no nodes and no node data": func(r *history.Run) {
 			r.Info.Nodes = nil
 			r.Digests = nil
 			r.Recoveries = nil
-		}, check.Pass},
-		"a node is missing from an earlier phase": {phase, check.Unknown},
-		"a node is missing from the last phase":   {func(r *history.Run) {}, check.Pass},
-		"the earlier phase is complete": {all(phase, func(r *history.Run) {
-			r.Recoveries = append(r.Recoveries, history.Recovery{Node: "n3", Healed: 1700 * ms, Served: -1})
-		}), check.Pass},
-		"client-generated request IDs": {all(op(aAcquires, func(o *history.Op) {
-			o.RequestID = ""
-			o.Attempts = 0
-		}), op(bAcquires, func(o *history.Op) {
-			o.RequestID, o.Attempts, o.Key = "", 0, "l"
-			o.Record.Key = "l"
-		})), check.Pass},
-		"an invalid request": {op(bRenewalTimesOut, func(o *history.Op) {
+		},
+		"a node is missing from the last phase": unchanged, // goodRun has no recovery of n3
+		"the earlier phase is complete":         all(addSecondPhase, completeFirstPhase),
+		// Two empty IDs do not count as one ID that is used for two keys.
+		"client-generated request IDs": all(
+			op(aAcquires, omitRequestID),
+			op(bAcquires, omitRequestID),
+			op(bAcquires, useOtherKey),
+		),
+		"an invalid request": op(bRenewalTimesOut, func(o *history.Op) {
 			o.Outcome = history.Invalid
 			o.Epoch = 0
-		}), check.Pass},
-		"a position that is rejected": {watch(oneWatcher, func(all []history.Watched) []history.Watched {
-			return append(all, history.Watched{Mark: history.WatchRejected, Index: 18, Error: "of the future"})
-		}), check.Pass},
-	} {
+		}),
+		"a position that is rejected": watch(oneWatcher, func(entries []history.Watched) []history.Watched {
+			return append(entries, history.Watched{Mark: history.WatchRejected, Index: 18, Error: "of the future"})
+		}),
+	})
+}
+
+// expectWellFormedStatus applies each edit to a new goodRun, and compares the status of the "well-formed" check.
+func expectWellFormedStatus(t *testing.T, want check.Status, edits map[string]historyEdit) {
+	t.Helper()
+	for name, edit := range edits {
 		run := goodRun()
-		c.edit(&run)
-		if got := check.Run(run, check.Options{}).Check("well-formed"); got.Status != c.want {
-			t.Errorf("%s: well-formed = %s, want %s: %+v", name, got.Status, c.want, got)
+		edit(&run)
+		if got := check.Run(run, check.Options{}).Check("well-formed"); got.Status != want {
+			t.Errorf("%s: well-formed = %s, want %s: %+v", name, got.Status, want, got)
 		}
 	}
 }
