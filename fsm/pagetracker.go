@@ -8,7 +8,11 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// pageTracker derives the mirror of each commit, a tree of [pageRef]s, from that of the previous one.
+// pageTracker keeps the checksums of the state file's pages up to date.
+//
+// bbolt has no checksums for its data pages. To detect corruption, we keep them in memory, in a "mirror": a tree of
+// [pageRef]s with the same shape as bbolt's tree of pages. After each commit, the tracker builds a new mirror, which
+// shares the unchanged pages with the previous one.
 //
 // For example, a commit changes a key in page 5, and bbolt writes the pages 7, 8 and 9:
 //
@@ -22,14 +26,16 @@ import (
 // The tracker records the checksums of 9, 8 and 7, and marks 4 as kept. It then drops 2, 3 and 5.
 type pageTracker struct {
 	pageReader
-	// txID is that of the newest commit.
+	// txID is the transaction ID of the newest commit.
 	txID int
-	// byID has an element for each page of the file, which is nil unless the latest tree uses that page. bbolt
-	// writes only to unused pages. So a page that is found here after a commit has not changed.
+	// byID has the mirror's pages by page ID, and nil for the file's other pages. When [pageTracker.mirror] starts,
+	// byID still describes the previous commit. bbolt never overwrites a page that is in use, so a page of the new
+	// commit that is already listed here is unchanged, and so is everything below it.
 	byID []*pageRef
 }
 
-// mirror returns the root of the commit that tx reads. old is that of the previous commit, or nil for a new file.
+// mirror builds the mirror of the commit that tx reads, and returns its root. old is the root of the previous mirror,
+// or nil for a new file.
 func (t *pageTracker) mirror(tx *bbolt.Tx, old *pageRef) (*pageRef, error) {
 	t.txID = tx.ID()
 	filePages := int(tx.Size() / int64(t.pageSize))
@@ -46,8 +52,10 @@ func (t *pageTracker) mirror(tx *bbolt.Tx, old *pageRef) (*pageRef, error) {
 	return root, nil
 }
 
-// addRoot adds the root page, which lists the buckets, and everything below it. The list always fits on one page: the
-// state file has four buckets, and bbolt never splits a page of up to four elements.
+// addRoot adds the root page, which lists the buckets, and everything below it.
+//
+// To bbolt, the root is a leaf, so addSubtree would stop there. addRoot instead adds the buckets as its children.
+// The root is never a branch: the state file has four buckets, and bbolt never splits a page of up to four elements.
 func (t *pageTracker) addRoot(id uint64) (*pageRef, error) {
 	if unchanged := t.byID[id]; unchanged != nil {
 		unchanged.keptInTx = t.txID
@@ -73,7 +81,7 @@ func (t *pageTracker) addSubtree(id uint64) (*pageRef, error) {
 	if !content.isBranch() {
 		return r, nil
 	}
-	r.cached = slices.Clone(content)
+	r.cached = slices.Clone(content) // so that finding the leaf of a key needs no read of the file
 	return r, t.addChildren(r, r.cached)
 }
 
@@ -122,9 +130,13 @@ func (t *pageTracker) addChildren(r *pageRef, content rawPage) (err error) {
 
 // removeReplaced drops the pages of the previous tree that the commit has replaced, starting at r.
 //
-// It verifies each of them once more, because a page can become corrupt after the check that precedes a commit, but
-// before bbolt copies it. The copy's checksum is then computed from the corrupt data, so only the old page
-// reveals the problem.
+// It also verifies each dropped page, to catch this sequence:
+//
+//  1. Before the commit, [writeVerifier] finds the page intact.
+//  2. The page becomes corrupt.
+//  3. bbolt copies the corrupt data to a new page, whose checksum addPage records as correct.
+//
+// Only the old page's checksum then reveals the corruption.
 func (t *pageTracker) removeReplaced(r *pageRef) error {
 	if r == nil || r.keptInTx == t.txID {
 		return nil
@@ -135,6 +147,11 @@ func (t *pageTracker) removeReplaced(r *pageRef) error {
 			return err
 		}
 	}
+	return t.verify(r)
+}
+
+// verify reads a page only to compare it with its checksum.
+func (t *pageTracker) verify(r *pageRef) error {
 	_, err := t.read(r)
 	return err
 }

@@ -15,21 +15,38 @@ import (
 // The permanent format of a record's value, stored under its key:
 //
 //	value      = lease-until session state epoch floor owner request-id attributes ttl history renewals
-//	history    = grants operations operation...
+//	history    = grant-count operation-count operation...
 //	operation  = op moment [ by ] [ owner request-id ]                 all but renewals
-//	renewals   = count ( moment session )...
+//	renewals   = renewal-count ( moment session )...
 //	moment     = index-delta ordinal at-delta wall-delta
 //
-// An attached lease ends at lease-until or with its session, whichever is later.
+// A grant is an operation that starts an epoch: an acquire, or a restore from a backup. The fields are:
 //
-// state and op are a byte, wall-delta is a zigzag varint, the texts and attributes are as in log
-// entries, everything else is a uvarint. Deltas are relative to the previous moment of a list,
-// those of the first operation to 0, and those of the first renewal to the first operation.
+//	lease-until  uvarint        the lease's own expiry; an attached lease lasts until its session's, if later
+//	session      uvarint        the ID of the session to which the lease is attached, or 0
+//	state        byte           recordPlain or recordEvicted
+//	epoch        uvarint        the epoch of the last grant
+//	floor        uvarint        the forgotten floor: the key's data up to this epoch counts as erased
+//	owner        text           who was granted the key
+//	request-id   text           the ID of the request that acquired the key
+//	attributes   pairs of text  the owner's metadata, encoded as in log entries (see command.go)
+//	ttl          uvarint        the time left after the latest acquire or renewal
+//	*-count      uvarint        how many grants, operations (including grants) or renewals follow
+//	op           byte           a [lease.Op]
+//	by           text           who evicted the lease; written only for an evict
+//	index-delta  uvarint        the index of the operation's log entry
+//	ordinal      uvarint        the operation's position within that entry
+//	at-delta     uvarint        the cluster clock
+//	wall-delta   zigzag varint  the leader's wall time
 //
-// floor is the forgotten floor. grants and operations are counts. by is the operator of an evict.
+// A text is a length-prefixed string. A delta is the difference from an earlier moment:
 //
-// A grant is an acquire, or a restore from a backup. Only grants have an owner and a request ID. The last grant
-// omits them too, because they are those of the record.
+//   - The first operation is relative to 0.
+//   - The first renewal is relative to the first operation.
+//   - Every other operation or renewal is relative to the previous one in its list.
+//
+// In the history, owner and request-id are written for every grant but the last. The last grant's are already at the
+// start of the value.
 //
 // The epochs of operations are not written. If a record has epoch 7 and its history has 3 grants, those have
 // the epochs 5, 6 and 7. Any other operation has the epoch and the owner of the grant before it.
@@ -50,13 +67,15 @@ const (
 // change creates another.
 type stored struct {
 	record lease.Record
-	// requestID is that of the current grant; empty for none.
+	// requestID is the request ID of the current grant, or empty if it had none.
 	requestID string
 	// ttl is the time that the lease had left after its latest acquire or renewal.
 	ttl time.Duration
 	// history has the retained operations of the key other than renewals, in log order. Invariants:
-	// it begins with a grant; the last grant is the current one; each grant has the next epoch;
-	// the operations after a grant have its epoch; only the first operation can be a restore.
+	//   - The first operation is a grant. No other operation can be a restore.
+	//   - Each grant's epoch is one higher than the previous grant's.
+	//   - Every other operation has the epoch of the grant before it.
+	//   - The last grant is the current one.
 	history []operation
 	// renewals are the retained renewals, in log order. Invariant: all are later than history[0].
 	renewals []renewal
@@ -73,7 +92,7 @@ func (s *stored) session() lease.SessionID {
 // renewal is a renewal in the history of a key.
 type renewal struct {
 	moment
-	// session is that of the lease after it, or 0.
+	// session is the session to which the lease was attached after this renewal, or 0 for none.
 	session lease.SessionID
 }
 

@@ -28,6 +28,13 @@ class Connections:
     A firewall can drop established connections silently. So if a new connection responds while the
     shared ones do not, the shared pool is replaced. Long reads are then ended early, because they
     would take long to notice a dead connection.
+
+    The shared connections may also be merely slow. The order of the responses decides:
+
+        0.0 s   Request A is sent on the shared pool, and gets no response yet.
+        1.0 s   Request B is sent on a new connection.
+        1.5 s   B gets its response. If A got one since 1.0 s, the pool is only slow, and is kept.
+                If no slow request did, the pool counts as dead, and is replaced.
     """
 
     def __init__(self) -> None:
@@ -52,9 +59,13 @@ class Connections:
             yield pool
         finally:
             self._requests[pool] -= 1
-            while unused := self._find_unused():
-                del self._requests[unused]
-                await unused.close()
+            await self._close_unused_pools()
+
+    async def _close_unused_pools(self) -> None:
+        """Closes the fresh pools and the replaced shared pools whose requests have all ended."""
+        while unused := self._find_unused():
+            del self._requests[unused]
+            await unused.close()
 
     def _find_unused(self) -> aiohttp.ClientSession | None:
         """Returns a pool that has no open request and will get none."""
@@ -79,22 +90,33 @@ class Connections:
         If that shows that older connections are dead, their long reads end after grace seconds.
         """
         if fresh:
-            shared_pool_is_only_slow = self._slow_response_at >= began
-            if not shared_pool_is_only_slow:
-                self._give_up_old_connections(began, grace)
-        elif now() - began >= SLOW_RESPONSE:
-            # This shows that silence can be mere slowness. A fast response says nothing about the
-            # connections that are silent.
+            self._note_fresh_response(began, grace)
+        else:
+            self._note_shared_response(began)
+
+    def _note_shared_response(self, began: float) -> None:
+        """Records when a shared connection last responded after a silence."""
+        # Ignore fast responses: one connection of the pool can work while the others are dead.
+        if now() - began >= SLOW_RESPONSE:
             self._slow_response_at = now()
+
+    def _note_fresh_response(self, began: float, grace: float) -> None:
+        """Gives up the old connections, unless a slow one responded during the fresh request."""
+        shared_pool_is_only_slow = self._slow_response_at >= began
+        if not shared_pool_is_only_slow:
+            self._give_up_old_connections(began, grace)
 
     def _give_up_old_connections(self, began: float, grace: float) -> None:
         """Replaces the shared pool, and shortens the long reads that started before `began`.
 
-        If it is too early for another replacement, the long reads are still shortened, because no
-        further fresh request may come to do so. For example, with a grace of 1 s:
+        REPLACE_INTERVAL limits both actions. A call that comes too early skips the replacement, and
+        lets the long reads run until the interval is over. For example, with a grace of 1 s:
 
-            called at 10 s   The pool is replaced. Long reads end at 11 s.
-            called at 12 s   The pool cannot be replaced until 15 s. Long reads end at 15 s.
+            called at 10 s   The pool is replaced. Long reads end at 11 s, after the grace.
+            called at 12 s   The pool is kept. Long reads end at 15 s, when the interval is over.
+
+        Only another call, at 15 s or later, replaces the pool again. Such a call may never come,
+        which is why the call at 12 s already schedules the end of the long reads.
         """
         until_replacement = self.replaced_at + REPLACE_INTERVAL - now()
         if until_replacement <= 0:

@@ -1,12 +1,15 @@
 """The public Holder. It validates arguments, and leaves acquiring and releasing to _core.
 
-Each call uses these helpers:
+For example, `holder.run("acme", work)` takes these steps:
 
-- A Claim records the call's options and its lease. It is "scoped" if the lease is released when a
-  `with` block or a work function ends.
-- A Caller acquires and releases the claim's lease on the client's background thread.
-- A Run watches one run of the work, and raises if the lease was fenced during it. It takes the
-  current stack frame, by which a nested wait for the same key is detected.
+1. It creates a Claim, which records the call's options and, later, its lease.
+2. A Caller acquires the lease for the claim, on the client's background thread.
+3. work(lease) is called inside a Run, which raises if the lease is fenced meanwhile. The Run gets
+   the current stack frame, to detect work that waits for "acme" again and so would block itself.
+4. The Caller releases the lease.
+
+Such a claim is "scoped": its lease ends with the work. `holder.acquire("acme")` makes an unscoped
+claim. It returns after step 2, and leaves the release to the application.
 """
 
 import contextlib
@@ -29,7 +32,7 @@ from ._lease import Caller, Lease
 from ._lock import Lock
 from ._records import Record
 from ._run import Run
-from ._scheduled import Scheduled, finished
+from ._scheduled import Scheduled, require_finished
 from ._timing import Timing
 
 T = TypeVar("T")
@@ -111,11 +114,19 @@ class Holder:
     def scheduled(
         self, key: str | Callable[..., str], *, at_least: float, ttl: float | None = None
     ) -> Scheduled:
-        """Returns a decorator that runs a blocking or async function on one host per round.
+        """Returns a decorator for a job that every host starts, but only one should run.
 
-        A call runs as in a lock block, or returns None if the key is held. Set at_least above the
-        spread of the hosts' start times and below the period; 0 only prevents overlap. key may be a
-        function of the call's arguments. The job gets its lease from current_lease().
+        The job, blocking or async, runs as in a lock block, and can call current_lease(). If the
+        key is already held, the call skips the job and returns None.
+
+        Suppose that cron starts a job hourly on hosts whose clocks are up to 30 s apart. With
+        at_least=300, the first host keeps the key for five minutes even if the job takes a second.
+        The other hosts therefore skip the job, and the key is free again before the next hour.
+
+        Args:
+            key: The key, or a function that computes it from the job's arguments.
+            at_least: See acquire. With 0, runs never overlap, but a late host can repeat the job.
+            ttl: Overrides the holder's ttl.
         """
         lock = functools.partial(self.lock, wait=0, at_least=at_least, ttl=ttl)
         # Reject invalid arguments now, at import, instead of when the job first runs.
@@ -131,12 +142,22 @@ class Holder:
     def acquire(
         self, key: str, *, wait: float = 0, at_least: float = 0, ttl: float | None = None
     ) -> Lease:
-        """Acquires key, waiting in its queue for up to wait seconds, which may be math.inf.
+        """Acquires key, and returns its lease.
 
-        The key stays taken for at_least seconds after the grant, even after a release or a crash.
-        ttl overrides the holder's. Raises HeldError if the key is still held, or another LeaseError
-        up to the client's timeout later. After OUTCOME_UNKNOWN or an interruption, the holder
-        releases any grant in the background.
+        The call takes at most wait seconds plus the client's timeout. If it is interrupted, or
+        fails with OUTCOME_UNKNOWN, the key may have been granted anyway. The holder then releases
+        the key in the background.
+
+        Args:
+            key: The key to acquire.
+            wait: How many seconds to wait in the queue of a held key. It may be math.inf.
+            at_least: How many seconds the key stays taken after the grant, even if the lease is
+                released or the process crashes.
+            ttl: Overrides the holder's ttl.
+
+        Raises:
+            HeldError: The key is still held after the wait.
+            LeaseError: The request failed for another reason.
         """
         options = self._options(key, wait=wait, at_least=at_least, ttl=ttl)
         caller = Caller(self._core, Claim(options, scoped=False))
@@ -187,10 +208,12 @@ class Holder:
                 run = Run(lease)
                 try:
                     with run.checked(sys._getframe()):
-                        return finished(work(lease), lease)
+                        result = work(lease)
+                        return require_finished(result, lease)  # rejects coroutines and generators
                 except Exception:
-                    if not (reacquire and run.interruption()):
-                        raise
+                    if reacquire and run.interruption():
+                        continue  # the lease was fenced: regain it, and call work again
+                    raise
         finally:
             caller.finish()
 
@@ -220,8 +243,9 @@ class Holder:
                     async with run.cancelling(sys._getframe()):
                         return await work(lease)
                 except Exception:
-                    if not (reacquire and run.interruption()):
-                        raise
+                    if reacquire and run.interruption():
+                        continue  # the lease was fenced: regain it, and call work again
+                    raise
         finally:
             await caller.finish_async()
 
@@ -231,8 +255,8 @@ class Holder:
         Returns the grants that it could not release within timeout, including those whose work is
         still running. They are fenced, and expire. It does nothing once the client is closed.
 
-        It does not wait for a block that it is called from. That block's lease is also fenced and
-        returned, but is released when the block ends.
+        If shutdown is called inside a lock block, it does not wait for that block. The block's
+        lease is fenced and included in the result. It is released later, when the block ends.
         """
         with contextlib.suppress(ClosedError):
             core = self._core

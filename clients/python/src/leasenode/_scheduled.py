@@ -24,7 +24,7 @@ def current_lease() -> Lease:
     return _lease.get()
 
 
-def finished(result: T, lease: Lease) -> T:
+def require_finished(result: T, lease: Lease) -> T:
     """Returns the result of a blocking work function, if the work is really done.
 
     A coroutine or a generator is rejected, because it would run after the release.
@@ -62,7 +62,7 @@ class Scheduled:
             try:
                 with self._lock(*args, **kwargs) as lease:
                     context_token = _lease.set(lease)
-                    return finished(job(*args, **kwargs), lease)
+                    return require_finished(job(*args, **kwargs), lease)
             except HeldError:
                 if context_token:  # the error is from the job itself, not from its lock
                     raise

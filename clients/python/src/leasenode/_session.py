@@ -69,7 +69,10 @@ class Session(Renewable):
 
     @property
     def lapsed(self) -> bool:
-        """Whether the session has expired by the local clock. The cluster's may have paused."""
+        """Whether the session has expired by the local clock.
+
+        The session may still be active in the cluster, whose clock pauses while there is no leader.
+        """
         return now() >= self.own_deadline + self._timing.margin
 
     def grants(self) -> Iterator[Grant]:
@@ -82,9 +85,10 @@ class Session(Renewable):
             grants.append(grant)
 
     def attach(self, grant: Grant, renewal_number: int) -> bool:
-        """Records that the renewal with this number has attached a lease, unless that is outdated.
+        """Records that the renewal with this number has attached a lease.
 
-        Reports whether the session now extends the lease.
+        Does nothing and returns False if the lease is no longer a member, or was detached after
+        that renewal was sent.
         """
         if grant not in self.members.get(grant.record.key, ()):
             return False
@@ -117,11 +121,16 @@ class Session(Renewable):
         for grant in detached:
             grant.detach(at)
 
-        offered = self._timing.deadline(renewal.sent, page.remaining)
-        usable = self.detachments.offer_deadline(offered, total=page.detachments)
-        for deadline in usable:
+        # A renewal's deadline is withheld until all the detachments that it reported are processed.
+        # So this page can unblock an earlier renewal's deadline, as well as its own.
+        new_deadline = self._timing.deadline(renewal.sent, page.remaining)
+        reported_count = page.detachments  # on all pages, not only this one
+        usable_deadlines = self.detachments.offer_deadline(new_deadline, total=reported_count)
+        for deadline in usable_deadlines:
             self._extend(deadline)
 
+        # The cluster accepted this renewal, so forget any rejection of an earlier one. But the
+        # renewal is complete only if no more pages remain to be fetched.
         self.rejected = False
         if self.detachments.caught_up:
             self.renewed(renewal.sent)
@@ -136,7 +145,11 @@ class Session(Renewable):
         self.own_deadline = deadline
 
     def _resume_attached(self, deadline: float) -> None:
-        """After a missed deadline, extends the leases one by one, which tells their work of it."""
+        """Resumes the attached leases, which were fenced when the session missed its deadline.
+
+        Raising the shared deadline alone could hide the gap in ownership from the application.
+        Grant.extend first signals the lease's running work to stop, and then lets new work start.
+        """
         for grant in self.grants():
             if grant.session:
                 grant.extend(deadline)

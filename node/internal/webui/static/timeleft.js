@@ -1,4 +1,15 @@
-// How much time a lease has left, and how that is shown. A row is one lease of a Leases object.
+// How much time a lease has left, and how that is shown.
+//
+// A row is one lease of a Leases object. These fields matter here (times are in milliseconds):
+//
+//   until      The lease's own expiry. An attached lease lasts until its session's, if later.
+//   ttl        The lease's TTL, or 0 if unknown.
+//   session    The ID of the session that it is attached to, or NO_SESSION if it is standalone.
+//   isRenewed  Whether its latest event was a renewal. Renewing a session causes no event.
+//   endedAt    Set once the lease is over.
+//
+// leases.sessionOf(row) is undefined for a standalone lease, but also if the page does not know the
+// session, for example because it has expired or is newer than the latest poll of the sessions.
 import { bar, setBar } from './cells.js';
 import { h, setText } from './dom.js';
 import { duration } from './format.js';
@@ -16,15 +27,22 @@ const SOON_MS = 3000;
  */
 export function isExpiring(leases, row) {
   const session = leases.sessionOf(row);
-  // Sessions are polled, and this one may have been renewed since. So judge it by the time that it
-  // had left at the poll (atMs), and not now.
-  if (session !== undefined) {
-    return Math.max(row.until, session.until) - session.atMs < session.ttl * OVERDUE_SHARE;
-  }
+  if (session === undefined) return isExpiringByItself(leases, row);
+
+  // The session may have been renewed since it was polled. So judge it by the time that was left at
+  // the poll (atMs), and not now.
+  const expiry = Math.max(row.until, session.until);
+  const leftAtPoll = expiry - session.atMs;
+  return leftAtPoll < session.ttl * OVERDUE_SHARE;
+}
+
+/** isExpiring for a lease without a known session. */
+function isExpiringByItself(leases, row) {
   const left = leases.left(row);
   if (row.endedAt !== undefined || left === null) return false;
-  const threshold = Math.max(row.ttl * OVERDUE_SHARE, row.isRenewed ? 0 : SOON_MS);
-  return row.evicted || left < threshold;
+  const isOverdue = left < row.ttl * OVERDUE_SHARE;
+  const endsSoonUnrenewed = !row.isRenewed && left < SOON_MS;
+  return row.evicted || isOverdue || endsSoonUnrenewed;
 }
 
 /**
@@ -41,8 +59,10 @@ function statusOf(leases, row) {
   const ttl = session?.ttl ?? row.ttl;
   if (row.endedAt !== undefined) return { state: 'free', left, ttl };
 
-  const isRenewed = row.session === NO_SESSION ? row.isRenewed : session !== undefined;
-  if (isRenewed && !isExpiring(leases, row)) return { state: 'renewing', left, ttl };
+  const isStandalone = row.session === NO_SESSION;
+  const hasKnownSession = session !== undefined;
+  const isKeptAlive = isStandalone ? row.isRenewed : hasKnownSession;
+  if (isKeptAlive && !isExpiring(leases, row)) return { state: 'renewing', left, ttl };
   return { state: left === null ? 'held' : 'countdown', left, ttl };
 }
 
@@ -61,7 +81,7 @@ function drawBar(element, { state, left, ttl }, row) {
   setBar(element, state === 'renewing' ? 1 : (left ?? 0) / row.longest);
 }
 
-/** A table cell for the time left. Only the leases that are running out move. */
+/** A table cell for the time left. Its bar stays full while renewals arrive on time. */
 export const leftCell = (getLeases) => ({
   make: (cell) => cell.append(bar(), h('span', {})),
   fill(cell, row) {
