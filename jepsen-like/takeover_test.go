@@ -30,24 +30,60 @@ func TestApplicationVerdicts(t *testing.T) {
 		code             int
 		wantOutput       string
 	}{
-		{"none", "3s", "owner", exitPass, "  pass     takeover"},
-		{"slow-with-private-keys", "3s", "pause-owner", exitPass, "  pass     takeover"},
-		{"reports-only-writes", "3s", "pause-owner", exitError, `must report "held"`},
-		{"never-checks", "3s", "partition-owner", exitFail, "  fail     local-views"},
-		{"ignores-cancellation", "3s", "pause-owner", exitFail, "kept writing"},
-		{"releases-early", "20s", "terminate-owner", exitFail, "after it released"},
-		{"reuses-epoch", "3s", "partition-owner,pause-owner", exitFail, "kept writing"},
+		{bug: "none", ttl: "3s", faults: "owner", code: exitPass, wantOutput: "  pass     takeover"},
+		{
+			bug:        "slow-with-private-keys",
+			ttl:        "3s",
+			faults:     "pause-owner",
+			code:       exitPass,
+			wantOutput: "  pass     takeover",
+		},
+		{
+			bug:        "reports-only-writes",
+			ttl:        "3s",
+			faults:     "pause-owner",
+			code:       exitError,
+			wantOutput: `must report "held"`,
+		},
+		{
+			bug:        "never-checks",
+			ttl:        "3s",
+			faults:     "partition-owner",
+			code:       exitFail,
+			wantOutput: "  fail     local-views",
+		},
+		{bug: "ignores-cancellation", ttl: "3s", faults: "pause-owner", code: exitFail, wantOutput: "kept writing"},
+		{
+			bug:        "releases-early",
+			ttl:        "20s",
+			faults:     "terminate-owner",
+			code:       exitFail,
+			wantOutput: "after it released",
+		},
+		{
+			bug:        "reuses-epoch",
+			ttl:        "3s",
+			faults:     "partition-owner,pause-owner",
+			code:       exitFail,
+			wantOutput: "kept writing",
+		},
 	} {
 		t.Run(c.bug, func(t *testing.T) {
 			t.Parallel()
-			chaosWith(t, t.Context(), "--workload-command", self+" application "+c.bug+" "+c.ttl,
-				"--faults", c.faults, "--time", "1s", "--clients", "0", "--holders", "2").expect(t, c.code, c.wantOutput)
+			app := self + " application " + c.bug + " " + c.ttl
+			r := chaosWith(t, t.Context(), "--workload-command", app,
+				"--faults", c.faults, "--time", "1s", "--clients", "0", "--holders", "2")
+			r.expect(t, c.code, c.wantOutput)
 		})
 	}
+
+	// Without a fault the bug cannot show, and the harness must not call that a pass.
 	t.Run("untested", func(t *testing.T) {
 		t.Parallel()
-		chaosWith(t, t.Context(), "--workload-command", self+" application never-checks 5m", "--faults", "none", "--time", "1s", "--clients", "0").
-			expect(t, exitError, "INCONCLUSIVE", "include pause-owner in --faults")
+		app := self + " application never-checks 5m"
+		r := chaosWith(t, t.Context(), "--workload-command", app,
+			"--faults", "none", "--time", "1s", "--clients", "0")
+		r.expect(t, exitError, "INCONCLUSIVE", "include pause-owner in --faults")
 	})
 }
 
@@ -70,6 +106,7 @@ type application struct {
 	firstEpoch atomic.Uint64
 }
 
+// runApplication is the main function of this test binary if its arguments are "application BUG TTL".
 func runApplication(bug, ttlText string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
@@ -88,7 +125,7 @@ func runApplication(bug, ttlText string) error {
 	a := &application{bug: bug, report: reporter.New(os.Stdout), resource: reporter.NewFileResource(os.Getenv("LEASENODE_RESOURCE"))}
 	work := func(held context.Context, l *holder.Lease) error {
 		if bug == "never-checks" || bug == "ignores-cancellation" {
-			held = ctx
+			held = ctx // work until the process ends, instead of until the lease does
 		}
 		a.work(held, l)
 		return nil
@@ -108,6 +145,7 @@ func runApplication(bug, ttlText string) error {
 	return nil
 }
 
+// work writes to the resource until ctx ends, and keeps telling the harness how long it believes its lease to last.
 func (a *application) work(ctx context.Context, l *holder.Lease) {
 	grant := reporter.Grant{Key: l.Key(), Epoch: l.Epoch()}
 	a.firstEpoch.CompareAndSwap(0, grant.Epoch)

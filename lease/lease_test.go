@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -12,7 +14,14 @@ func TestInstantMillis(t *testing.T) {
 	for _, c := range []struct {
 		instant lease.Instant
 		want    int64
-	}{{0, 0}, {1, 0}, {999_999, 0}, {1_000_000, 1}, {1_999_999, 1}, {1_764_000_000_123_456_789, 1_764_000_000_123}} {
+	}{
+		{instant: 0, want: 0},
+		{instant: 1, want: 0},
+		{instant: 999_999, want: 0},
+		{instant: 1_000_000, want: 1},
+		{instant: 1_999_999, want: 1},
+		{instant: 1_764_000_000_123_456_789, want: 1_764_000_000_123},
+	} {
 		if got := c.instant.Millis(); got != c.want {
 			t.Errorf("Instant(%d).Millis() = %d, want %d", c.instant, got, c.want)
 		}
@@ -22,18 +31,17 @@ func TestInstantMillis(t *testing.T) {
 func TestInstantFromMillis(t *testing.T) {
 	for _, ms := range []int64{0, 1, 1_764_000_000_123} {
 		instant := lease.InstantFromMillis(ms)
-		if instant.Millis() != ms || int64(instant) != ms*1_000_000 {
-			t.Errorf("InstantFromMillis(%d) = %d ns, which converts back to %d ms; want an exact round trip", ms, instant, instant.Millis())
-		}
+		assert.Equal(t, ms*1_000_000, int64(instant), "nanoseconds")
+		assert.Equal(t, ms, instant.Millis(), "round trip")
 	}
 }
 
 func TestInstantArithmetic(t *testing.T) {
 	start := lease.InstantFromMillis(1000)
 	end := start.Add(250 * time.Millisecond)
-	if end.Millis() != 1250 || end.Sub(start) != 250*time.Millisecond || start.Sub(end) != -250*time.Millisecond {
-		t.Errorf("Add(250ms) = %d ms, Sub() = %v and %v; want 1250, 250ms and -250ms", end.Millis(), end.Sub(start), start.Sub(end))
-	}
+	assert.Equal(t, int64(1250), end.Millis())
+	assert.Equal(t, 250*time.Millisecond, end.Sub(start))
+	assert.Equal(t, -250*time.Millisecond, start.Sub(end))
 }
 
 func TestRecordExpiresAtLeaseUntil(t *testing.T) {
@@ -45,16 +53,16 @@ func TestRecordExpiresAtLeaseUntil(t *testing.T) {
 		expired   bool
 		remaining time.Duration
 	}{
-		{granted, end - 1, false, 1},
-		{granted, end.Add(-time.Second), false, time.Second},
-		{granted, end, true, 0},
-		{granted, end + 1, true, 0},
-		{lease.Record{Key: "k"}, 0, true, 0},
-		{lease.Record{Key: "k", LeaseUntil: end}, 0, true, 0},
+		{record: granted, now: end - 1, remaining: 1},
+		{record: granted, now: end.Add(-time.Second), remaining: time.Second},
+		{record: granted, now: end, expired: true, remaining: 0},
+		{record: granted, now: end + 1, expired: true, remaining: 0},
+		// A key that was never granted counts as expired, whatever its LeaseUntil.
+		{record: lease.Record{Key: "k"}, now: 0, expired: true, remaining: 0},
+		{record: lease.Record{Key: "k", LeaseUntil: end}, now: 0, expired: true, remaining: 0},
 	} {
-		if expired, remaining := c.record.ExpiredAt(c.now), c.record.RemainingAt(c.now); expired != c.expired || remaining != c.remaining {
-			t.Errorf("epoch %d until %d at %d: expired %v, remaining %v; want %v, %v", c.record.Epoch, c.record.LeaseUntil, c.now, expired, remaining, c.expired, c.remaining)
-		}
+		assert.Equal(t, c.expired, c.record.ExpiredAt(c.now), "ExpiredAt(%d) of %+v", c.now, c.record)
+		assert.Equal(t, c.remaining, c.record.RemainingAt(c.now), "RemainingAt(%d) of %+v", c.now, c.record)
 	}
 }
 
@@ -64,7 +72,11 @@ func TestOpNumbersAndNamesAreStable(t *testing.T) {
 		number uint8
 		name   string
 	}{
-		lease.OpAcquire: {1, "acquire"}, lease.OpRenew: {2, "renew"}, lease.OpRelease: {3, "release"}, lease.OpForget: {4, "forget"}, 99: {99, "op(99)"},
+		lease.OpAcquire: {number: 1, name: "acquire"},
+		lease.OpRenew:   {number: 2, name: "renew"},
+		lease.OpRelease: {number: 3, name: "release"},
+		lease.OpForget:  {number: 4, name: "forget"},
+		99:              {number: 99, name: "op(99)"},
 	} {
 		if uint8(op) != c.number || op.String() != c.name {
 			t.Errorf("op %d is %q, want %d and %q", op, op, c.number, c.name)

@@ -1,54 +1,59 @@
 package lease_test
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/lease"
 )
 
 func TestPollLimits(t *testing.T) {
-	valid := func(change func(*lease.Poll)) lease.Poll {
-		p := lease.Poll{
+	for _, c := range []struct {
+		name    string
+		change  func(*lease.Poll) // applied to a valid poll with a TTL of 8 s
+		invalid string            // the field that Validate rejects, if any
+	}{
+		{name: "valid", change: func(*lease.Poll) {}},
+		{name: "a quarter of the ttl", change: func(p *lease.Poll) { p.Wait = 2 * time.Second }},
+		{name: "more than a quarter", invalid: "wait", change: func(p *lease.Poll) {
+			p.Wait = 2*time.Second + time.Millisecond
+		}},
+		{name: "10 s", change: func(p *lease.Poll) {
+			p.Mutation.TTL = time.Hour
+			p.Wait = 10 * time.Second
+		}},
+		{name: "more than 10 s", invalid: "wait", change: func(p *lease.Poll) {
+			p.Mutation.TTL = time.Hour
+			p.Wait = 10*time.Second + 1
+		}},
+		{name: "no wait", invalid: "wait", change: func(p *lease.Poll) { p.Wait = 0 }},
+		{name: "waited without a wait", invalid: "waited", change: func(p *lease.Poll) {
+			p.Wait = 0
+			p.Waited = 1
+		}},
+		{name: "no request id", invalid: "request_id", change: func(p *lease.Poll) { p.Mutation.RequestID = "" }},
+		{name: "waited", change: func(p *lease.Poll) { p.Waited = lease.MaxWait }},
+		{name: "waited too long", invalid: "waited", change: func(p *lease.Poll) { p.Waited = lease.MaxWait + 1 }},
+		{name: "negative waited", invalid: "waited", change: func(p *lease.Poll) { p.Waited = -1 }},
+		{name: "a bad mutation", invalid: "ttl", change: func(p *lease.Poll) { p.Mutation.TTL = 0 }},
+	} {
+		poll := lease.Poll{
 			Mutation: lease.AcquireRequest{Key: "k", Owner: "o", TTL: 8 * time.Second, RequestID: "r"}.Mutation(),
 			Wait:     time.Second,
 		}
-		change(&p)
-		return p
-	}
-	for _, c := range []struct {
-		name, field string
-		poll        lease.Poll
-	}{
-		{"valid", "", valid(func(*lease.Poll) {})},
-		{"a quarter of the ttl", "", valid(func(p *lease.Poll) { p.Wait = 2 * time.Second })},
-		{"more than a quarter", "wait", valid(func(p *lease.Poll) { p.Wait = 2*time.Second + time.Millisecond })},
-		{"10 s", "", valid(func(p *lease.Poll) {
-			p.Mutation.TTL = time.Hour
-			p.Wait = 10 * time.Second
-		})},
-		{"more than 10 s", "wait", valid(func(p *lease.Poll) {
-			p.Mutation.TTL = time.Hour
-			p.Wait = 10*time.Second + 1
-		})},
-		{"no wait", "wait", valid(func(p *lease.Poll) { p.Wait = 0 })},
-		{"waited without a wait", "waited", valid(func(p *lease.Poll) {
-			p.Wait = 0
-			p.Waited = 1
-		})},
-		{"no request id", "request_id", valid(func(p *lease.Poll) { p.Mutation.RequestID = "" })},
-		{"waited", "", valid(func(p *lease.Poll) { p.Waited = lease.MaxWait })},
-		{"waited too long", "waited", valid(func(p *lease.Poll) { p.Waited = lease.MaxWait + 1 })},
-		{"negative waited", "waited", valid(func(p *lease.Poll) { p.Waited = -1 })},
-		{"a bad mutation", "ttl", valid(func(p *lease.Poll) { p.Mutation.TTL = 0 })},
-	} {
-		err := c.poll.Validate()
-		invalid, ok := errors.AsType[*lease.InvalidError](err)
-		if ok != (c.field != "") || (ok && invalid.Field != c.field) {
-			t.Errorf("Validate(%s) = %v, want invalid field %q", c.name, err, c.field)
+		c.change(&poll)
+		err := poll.Validate()
+		if c.invalid == "" {
+			assert.NoError(t, err, c.name)
+			continue
+		}
+		var invalid *lease.InvalidError
+		if assert.ErrorAs(t, err, &invalid, c.name) {
+			assert.Equal(t, c.invalid, invalid.Field, c.name)
 		}
 	}
 }
@@ -56,19 +61,16 @@ func TestPollLimits(t *testing.T) {
 func TestWaitObserverReportsOnlyChanges(t *testing.T) {
 	var positions []int
 	observe := lease.WaitObserver(func(held lease.HeldError) { positions = append(positions, held.QueuePosition) })
-	attempt := func(owner string, epoch uint64, position int, remaining time.Duration) {
-		observe(fmt.Errorf("attempt: %w", &lease.HeldError{
-			Record:        lease.Record{Owner: owner, Epoch: epoch},
-			QueuePosition: position,
-			Remaining:     remaining,
-		}))
-	}
+	attempt := func(held lease.HeldError) { observe(fmt.Errorf("attempt: %w", &held)) }
+	epoch1 := lease.Record{Owner: "o", Epoch: 1}
+	epoch2 := lease.Record{Owner: "o", Epoch: 2}
+
 	observe(lease.ErrUnavailable)
-	attempt("o", 1, 2, 0)
-	attempt("o", 1, 2, time.Second)
+	attempt(lease.HeldError{Record: epoch1, QueuePosition: 2}) // reported: the first
+	attempt(lease.HeldError{Record: epoch1, QueuePosition: 2, Remaining: time.Second})
 	observe(lease.ErrUnavailable)
-	attempt("o", 1, 1, 0)
-	attempt("o", 2, 1, 0)
+	attempt(lease.HeldError{Record: epoch1, QueuePosition: 1}) // reported: a new position
+	attempt(lease.HeldError{Record: epoch2, QueuePosition: 1}) // reported: a new epoch
 	if !slices.Equal(positions, []int{2, 1, 1}) {
 		t.Errorf("reported positions = %v, want [2 1 1]", positions)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/server/access"
@@ -22,7 +23,8 @@ func TestPolicyReloadFailsClosed(t *testing.T) {
 		oneOwner = anyOwner + "  owner: a\n"
 		removed  = ""
 	)
-	n := &Node{cfg: Config{DataDir: t.TempDir(), Policy: filepath.Join(t.TempDir(), "policy.yaml")}, deps: SystemDeps(hclog.NewNullLogger())}
+	cfg := Config{DataDir: t.TempDir(), Policy: filepath.Join(t.TempDir(), "policy.yaml")}
+	n := &Node{cfg: cfg, deps: SystemDeps(hclog.NewNullLogger())}
 	require.NoError(t, n.openIssuers(t.Context()))
 	defer n.issuers.Close()
 	write := func(text string) {
@@ -41,21 +43,21 @@ func TestPolicyReloadFailsClosed(t *testing.T) {
 		failed     float64 // the metric: 1 while the file is unusable
 		granted    bool    // whether the owner "b" is allowed
 	}{
-		{"half written", anyOwner, 1, 0, false},
-		{"invalid", anyOwner + "  owner:", 3, 1, false},
-		{"reverted", oneOwner, 2, 0, false},
-		{"removed", removed, 1, 1, false},
-		{"restored", oneOwner, 1, 0, false},
-		{"changed", anyOwner, 2, 0, true},
+		{name: "half written", text: anyOwner, polls: 1, failed: 0},
+		{name: "invalid", text: anyOwner + "  owner:", polls: 3, failed: 1},
+		{name: "reverted", text: oneOwner, polls: 2, failed: 0},
+		{name: "removed", text: removed, polls: 1, failed: 1},
+		{name: "restored", text: oneOwner, polls: 1, failed: 0},
+		{name: "changed", text: anyOwner, polls: 2, failed: 0, granted: true},
 	} {
 		write(step.text)
 		for range step.polls {
 			n.policy.poll()
 		}
-		err := control.Policy().Check(access.Credentials{Certificate: "a"}, access.Requirement{Permission: access.Hold, Key: "k", Owner: "b"})
-		if failed := reloadFailed(t, n); failed != step.failed || (err == nil) != step.granted {
-			t.Errorf("%s: reload failure metric = %v, Check(another owner) = %v, want %v and granted = %v", step.name, failed, err, step.failed, step.granted)
-		}
+		holdAsB := access.Requirement{Permission: access.Hold, Key: "k", Owner: "b"}
+		err := control.Policy().Check(access.Credentials{Certificate: "a"}, holdAsB)
+		assert.Equal(t, step.failed, reloadFailed(t, n), "%s: reload failure metric", step.name)
+		assert.Equal(t, step.granted, err == nil, "%s: Check(owner b) = %v", step.name, err)
 	}
 }
 

@@ -48,21 +48,25 @@ func writeAfterOutage(t *testing.T, fault string, outage time.Duration) {
 	logs := map[raft.ServerID]*fullLog{}
 	c := openClusterWith(t, 3, func(cfg *raftnet.Config) {
 		log := &fullLog{LogStore: cfg.Stores.Logs}
-		logs[raft.ServerID(cfg.ID)], cfg.Stores.Logs, cfg.Tuning.TrailingBytes = log, log, 1
+		logs[raft.ServerID(cfg.ID)] = log
+		cfg.Stores.Logs = log
+		cfg.Tuning.TrailingBytes = 1 // a snapshot discards the entries that a follower has missed
 	})
 	defer c.close()
 	leader := c.leader()
 	write := func(key string) {
 		began := time.Now()
-		if _, err := leader.do(acquire(key, "o", time.Second)); err != nil || time.Since(began) > 100*time.Millisecond {
-			t.Errorf("acquire %s took %v and returned %v, want nil within 100ms", key, time.Since(began), err)
-		}
+		_, err := leader.do(acquire(key, "o", time.Second))
+		assert.NoError(t, err, "acquire %s", key)
+		assert.LessOrEqual(t, time.Since(began), 100*time.Millisecond, "acquire %s", key)
 	}
 	followers := slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return m == leader })
+	faulty, healthy := followers[0], followers[1]
+
 	if fault == "full disk" {
-		logs[followers[0].id].full.Store(true)
+		logs[faulty.id].full.Store(true)
 	} else {
-		c.isolate(followers[0])
+		c.isolate(faulty)
 	}
 	for _, key := range []string{"a", "b", "c"} {
 		write(key)
@@ -71,10 +75,11 @@ func writeAfterOutage(t *testing.T, fault string, outage time.Duration) {
 		assert.NoError(t, raftnet.TakeSnapshot(leader.Node))
 	}
 	time.Sleep(outage)
+
 	c.heal()
-	logs[followers[0].id].full.Store(false)
+	logs[faulty.id].full.Store(false)
 	time.Sleep(1500 * time.Millisecond) // it responds to heartbeats again
-	c.isolate(followers[1])
+	c.isolate(healthy)
 	write("after")
 	c.heal()
 }
@@ -89,7 +94,10 @@ func TestReplicationResumesToFollowerInLaterTerm(t *testing.T) {
 		follower := c.members[(slices.Index(c.members, leader)+1)%3]
 		c.isolate(follower)
 		elect := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
-		require.NoError(t, leader.net.(*memTransport).InmemTransport.TimeoutNow(follower.id, raft.ServerAddress(follower.id), elect, &raft.TimeoutNowResponse{}))
+		direct := leader.net.(*memTransport).InmemTransport // bypasses the partition
+		err := direct.TimeoutNow(follower.id, raft.ServerAddress(follower.id), elect, &raft.TimeoutNowResponse{})
+		require.NoError(t, err)
+
 		leader.mustDo(t, acquire("k", "o", time.Second))
 		written := raftnet.Raft(leader.Node).LastIndex()
 		time.Sleep(14 * time.Second)

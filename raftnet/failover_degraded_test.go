@@ -20,29 +20,26 @@ import (
 func TestFailoverIgnoresEarlierFaults(t *testing.T) {
 	faults := []struct {
 		name   string
-		inject func(*cluster, *member) (heal func())
+		inject memberFault
 		limit  time.Duration
 	}{
-		{"stall", func(_ *cluster, m *member) func() { return m.log.hang() }, stallFailover},
-		{"pause", func(c *cluster, m *member) func() {
-			var links []link
-			for _, other := range c.others(m) {
-				links = append(links, link{m.id, other.id}, link{other.id, m.id})
-			}
-			return c.net.hold(links...)
-		}, afterSilence + afterExit},
+		{name: "stall", inject: stallDisk, limit: stallFailover},
+		{name: "pause", inject: holdAllLinks, limit: afterSilence + afterExit},
 	}
 	for _, earlier := range faults {
 		for _, last := range faults {
-			for i, victim := range []string{"leader", "follower"} {
-				t.Run(fmt.Sprintf("%s after %ss of the %s", last.name, earlier.name, victim), func(t *testing.T) {
+			for _, role := range []string{"leader", "follower"} {
+				t.Run(fmt.Sprintf("%s after %ss of the %s", last.name, earlier.name, role), func(t *testing.T) {
 					withIdleCluster(t, 3, func(_ *testing.T, c *cluster, l *member, followers []*member) {
-						for length := 250 * time.Millisecond; length < 6*time.Second; length = length * 5 / 3 {
-							time.AfterFunc(length, earlier.inject(c, []*member{l, followers[0]}[i]))
-							time.Sleep(length + 600*time.Millisecond)
+						victim := l
+						if role == "follower" {
+							victim = followers[0]
 						}
+						injectEverLonger(c, victim, earlier.inject)
+
 						l = c.leader()
-						defer last.inject(c, l)()
+						heal := last.inject(c, l)
+						defer heal()
 						c.awaitFailover(l, last.limit)
 					})
 				})
@@ -51,11 +48,36 @@ func TestFailoverIgnoresEarlierFaults(t *testing.T) {
 	}
 }
 
+// A memberFault makes a member fail until heal is called.
+type memberFault func(*cluster, *member) (heal func())
+
+func stallDisk(_ *cluster, m *member) (heal func()) { return m.log.hang() }
+
+// holdAllLinks holds back the messages from and to m, as if its process were paused.
+func holdAllLinks(c *cluster, m *member) (heal func()) {
+	var links []link
+	for _, other := range c.others(m) {
+		links = append(links, link{m.id, other.id}, link{other.id, m.id})
+	}
+	return c.net.hold(links...)
+}
+
+// injectEverLonger repeats a fault, each time for two thirds longer.
+func injectEverLonger(c *cluster, victim *member, inject memberFault) {
+	const recovery = 600 * time.Millisecond
+	for length := 250 * time.Millisecond; length < 6*time.Second; length = length * 5 / 3 {
+		heal := inject(c, victim)
+		time.AfterFunc(length, heal)
+		time.Sleep(length + recovery)
+	}
+}
+
 func TestHungLeaderIsReplacedByFollowersWithSlowDisks(t *testing.T) {
 	withIdleCluster(t, 3, func(_ *testing.T, c *cluster, l *member, followers []*member) {
 		const write = 500 * time.Millisecond
 		slowDisks(write, followers...)
-		defer l.log.hang()()
+		resume := l.log.hang()
+		defer resume()
 		c.awaitFailover(l, stallFailover+12*write)
 	})
 }
@@ -86,7 +108,11 @@ func TestElectionsDoNotPileUpAtABlockedVoter(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		term := l.Term()
 		blocked := make(chan struct{})
-		raftnet.Raft(followers[1].Node).RegisterObserver(raft.NewObserver(nil, false, func(*raft.Observation) bool { <-blocked; return false }))
+		blockMainLoop := func(*raft.Observation) bool { // raft calls an observer's filter from that loop
+			<-blocked
+			return false
+		}
+		raftnet.Raft(followers[1].Node).RegisterObserver(raft.NewObserver(nil, false, blockMainLoop))
 		c.kill(l)
 		time.Sleep(4 * time.Second)
 		close(blocked)

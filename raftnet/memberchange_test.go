@@ -2,12 +2,12 @@ package raftnet_test
 
 import (
 	"context"
-	"errors"
 	"math"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/peer"
@@ -39,23 +39,24 @@ func TestLeadershipTransferTimeoutHasUnknownOutcome(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				deliver := make(chan func() error, 1)
-				c := openClusterWith(t, 3, func(cfg *raftnet.Config) { cfg.Transport = lateTimeoutNow{cfg.Transport, result, deliver} })
+				c := openClusterWith(t, 3, func(cfg *raftnet.Config) {
+					cfg.Transport = lateTimeoutNow{Transport: cfg.Transport, result: result, deliver: deliver}
+				})
 				defer c.close()
 				leader := c.leader()
 				successor := c.others(leader)[0]
 
 				// The leader only begins with a transfer: however that ends, it is not removed.
 				err := leader.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberRemove, ID: string(leader.id)})
-				if !errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown) {
-					t.Errorf("ChangeMember(remove) = %v, want only ErrUnavailable", err)
-				}
-				<-deliver
+				assert.ErrorIs(t, err, lease.ErrUnavailable)
+				assert.NotErrorIs(t, err, lease.ErrOutcomeUnknown)
+				<-deliver // discard the TimeoutNow of that transfer
 
 				err = leader.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberTransfer, ID: string(successor.id)})
-				if !errors.Is(err, lease.ErrOutcomeUnknown) || errors.Is(err, lease.ErrUnavailable) {
-					t.Errorf("ChangeMember(transfer) = %v, want only ErrOutcomeUnknown", err)
-				}
-				require.NoError(t, (<-deliver)())
+				assert.ErrorIs(t, err, lease.ErrOutcomeUnknown)
+				assert.NotErrorIs(t, err, lease.ErrUnavailable)
+				sendLate := <-deliver
+				require.NoError(t, sendLate())
 				if got := c.leader(leader); got != successor {
 					t.Errorf("%s leads, want %s", got.id, successor.id)
 				}
@@ -108,28 +109,29 @@ func TestPartialReplacementHasUnknownOutcome(t *testing.T) {
 				lost, survivor := c.others(leader)[0], c.others(leader)[1]
 				c.isolate(lost)
 				directory.reach = func() error {
-					if len(leader.Members()) == 3 {
+					if len(leader.Members()) == 3 { // the old member is not removed yet
 						return nil
 					}
 					return injectFault(c, leader)
 				}
 				replace := lease.MemberChange{Action: lease.MemberReplace, ID: string(lost.id)}
 				err := leader.ChangeMember(t.Context(), replace)
-				if _, rejected := errors.AsType[*lease.MemberError](err); rejected || !errors.Is(err, lease.ErrOutcomeUnknown) || errors.Is(err, lease.ErrUnavailable) {
-					t.Errorf("ChangeMember(replace) = %v, want only ErrOutcomeUnknown", err)
-				}
+				assert.ErrorIs(t, err, lease.ErrOutcomeUnknown)
+				assert.NotErrorIs(t, err, lease.ErrUnavailable)
+				assert.NotErrorAs(t, err, new(*lease.MemberError), "the change must not count as rejected")
 				if got := survivor.Members(); len(got) != 2 {
 					t.Fatalf("the members are %v, want two", got)
 				}
 
+				// Without the fault, a retry adds the new member.
 				directory.reach = func() error { return nil }
 				c.heal()
 				c.isolate(lost)
 				leader = c.leader()
-				if err := leader.ChangeMember(t.Context(), replace); err != nil || len(leader.Members()) != 3 {
-					t.Errorf("retried ChangeMember(): members %v, error %v; want 3 members", leader.Members(), err)
-				}
+				assert.NoError(t, leader.ChangeMember(t.Context(), replace))
+				assert.Len(t, leader.Members(), 3)
 
+				// A further retry must not even look for the new node.
 				directory.reach = func() error {
 					t.Error("the new member, which is still listed as pending, is being replaced with itself")
 					return nil
@@ -142,7 +144,8 @@ func TestPartialReplacementHasUnknownOutcome(t *testing.T) {
 
 func TestTransferToHungVoterIsRejectedPromptly(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, _ *cluster, l *member, followers []*member) {
-		defer followers[0].log.hang()()
+		resume := followers[0].log.hang()
+		defer resume()
 		time.Sleep(4 * time.Second) // it reports this as its write latency
 		began := time.Now()
 		err := l.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberTransfer, ID: string(followers[0].id)})

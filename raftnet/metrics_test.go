@@ -10,6 +10,7 @@ import (
 	"time"
 
 	dto "github.com/prometheus/client_model/go"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/lease"
@@ -41,9 +42,10 @@ func (m *member) entries(t *testing.T, outcome string) int {
 func TestEntriesAreCountedByOutcome(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		applied := l.entries(t, "applied")
-		if applied == 0 || l.entries(t, "unknown") != 0 || l.entries(t, "not_done") != 0 {
-			t.Errorf("initial entries: %d applied, %d unknown, %d not done; want only applied entries", applied, l.entries(t, "unknown"), l.entries(t, "not_done"))
-		}
+		assert.NotZero(t, applied)
+		assert.Zero(t, l.entries(t, "unknown"))
+		assert.Zero(t, l.entries(t, "not_done"))
+
 		c.isolate(l)
 		if _, err := l.do(acquire("k", "o", time.Minute)); !errors.Is(err, lease.ErrOutcomeUnknown) {
 			t.Errorf("acquire on an isolated leader = %v, want ErrOutcomeUnknown", err)
@@ -68,9 +70,14 @@ func TestHandoffMetricExcludesUndeliveredGrants(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
 		a := l.poll("a", longPoll, noPriorWait)
 		b := l.poll("b", longPoll, noPriorWait)
+
+		// The release grants the key to a, which gives up before that grant is committed.
 		resume := l.log.hang()
 		released := make(chan error, 1)
-		go func() { _, err := l.do(release("holder", 1)); released <- err }()
+		go func() {
+			_, err := l.do(release("holder", 1))
+			released <- err
+		}()
 		synctest.Wait()
 		a.cancel()
 		<-a.result
@@ -89,10 +96,11 @@ func TestHandoffMetricExcludesUndeliveredGrants(t *testing.T) {
 // Each part of a node's memory has a metric in bytes.
 func TestMemoryIsMeasuredInBytes(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, _ *cluster, l *member, _ []*member) {
+		const attributeBytes = 4000
 		gauge := func(name string) float64 { return l.metric(t, name, "").GetGauge().GetValue() }
 		large := func(key string) lease.Mutation {
 			m := acquire(key, "o", time.Hour)
-			m.Attributes = map[string]string{"a": strings.Repeat("x", 4000)}
+			m.Attributes = map[string]string{"a": strings.Repeat("x", attributeBytes)}
 			return m
 		}
 		const keys = 30
@@ -100,14 +108,20 @@ func TestMemoryIsMeasuredInBytes(t *testing.T) {
 			l.mustDo(t, large(fmt.Sprint("k", i)))
 		}
 		synctest.Wait()
-		for _, name := range []string{"leasenode_log_cache_bytes", "leasenode_event_bytes", "leasenode_state_bytes"} {
-			if got := gauge(name); (name != "leasenode_state_bytes" && got < 4000*keys) || got == 0 || got > 1<<20 {
-				t.Errorf("%s is %.0f after %d keys of 4 kB, want it to reflect their size, up to 1 MiB", name, got, keys)
-			}
+		for name, atLeast := range map[string]float64{
+			"leasenode_log_cache_bytes": keys * attributeBytes,
+			"leasenode_event_bytes":     keys * attributeBytes,
+			"leasenode_state_bytes":     1,
+		} {
+			got := gauge(name)
+			assert.GreaterOrEqual(t, got, atLeast, name)
+			assert.LessOrEqual(t, got, float64(1<<20), name)
 		}
 		if got := gauge("leasenode_proposal_queue_bytes"); got != 0 {
 			t.Errorf("idle proposal queue has %.0f bytes, want 0", got)
 		}
+
+		// While the log hangs, at least one of five acquires stays in the queue.
 		resume := l.log.hang()
 		var acquires sync.WaitGroup
 		for i := range 5 {

@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
@@ -24,7 +23,8 @@ func TestUnsupportedOperationIsRejected(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, _ *cluster, l *member, followers []*member) {
 		settings := fsm.DefaultSettings()
 		settings.EntryVersion = fsm.EntryVersion + 1
-		_, err := l.Restore(t.Context(), fsm.EncodeRestoreStep(fsm.RestoreStep{ID: "r", Begin: &fsm.RestoreBegin{BaseEpoch: 1, Settings: settings}}))
+		begin := fsm.RestoreStep{ID: "r", Begin: &fsm.RestoreBegin{BaseEpoch: 1, Settings: settings}}
+		_, err := l.Restore(t.Context(), fsm.EncodeRestoreStep(begin))
 		if _, ok := errors.AsType[*lease.NotSupportedError](err); !ok {
 			t.Fatalf("Restore(newer version) = %v, want a NotSupportedError", err)
 		}
@@ -58,6 +58,15 @@ func TestNextEntryVersion(t *testing.T) {
 	if testing.Short() {
 		t.Skip("compiles another version of the package")
 	}
+	overlay := nextVersionOverlay(t)
+	args := []string{"test", "-overlay", overlay, "-vet=off", "-count=1", "-v", "-run=^TestNextVersion", "."}
+	out, err := exec.CommandContext(t.Context(), "go", args...).CombinedOutput()
+	require.NoError(t, err, "go test with the next entry version:\n%s", out)
+	require.Contains(t, string(out), "--- PASS")
+}
+
+// nextVersionOverlay edits copies of the source files, and returns the file for "go test -overlay".
+func nextVersionOverlay(t *testing.T) string {
 	tests, err := os.ReadFile("testdata/nextversion_test.go")
 	require.NoError(t, err)
 	self, err := os.ReadFile("version_test.go")
@@ -65,15 +74,33 @@ func TestNextEntryVersion(t *testing.T) {
 	root, err := filepath.Abs("..")
 	require.NoError(t, err)
 	const constant, lookup = "const EntryVersion = %d", "func OperationVersion(op lease.Op) uint64 {"
-	overlay, err := mutants.Mutant{Name: "next-version", Edits: []mutants.Edit{
-		{File: "fsm/command.go", Old: fmt.Sprintf(constant, fsm.EntryVersion), New: fmt.Sprintf(constant, fsm.EntryVersion+1)},
-		{File: "fsm/command.go", Old: lookup, New: lookup + "if op == lease.OpEvict { return EntryVersion }"},
-		{File: "internal/state/setting/setting.go", Old: "maxRetireAfter.Milliseconds()), MinEntryVersion", New: "maxRetireAfter.Milliseconds()), " + fmt.Sprint(fsm.EntryVersion+1)},
-		{File: "raftnet/version_test.go", Old: string(self), New: string(tests)},
-	}}.Overlay(root, t.TempDir())
+	next := mutants.Mutant{Name: "next-version", Edits: []mutants.Edit{
+		{
+			// Raise the version.
+			File: "fsm/command.go",
+			Old:  fmt.Sprintf(constant, fsm.EntryVersion),
+			New:  fmt.Sprintf(constant, fsm.EntryVersion+1),
+		},
+		{
+			// Make evict require it.
+			File: "fsm/command.go",
+			Old:  lookup,
+			New:  lookup + "if op == lease.OpEvict { return EntryVersion }",
+		},
+		{
+			// Make retire-after-ms require it.
+			File: "internal/state/setting/setting.go",
+			Old:  "maxRetireAfter.Milliseconds()), MinEntryVersion",
+			New:  "maxRetireAfter.Milliseconds()), " + fmt.Sprint(fsm.EntryVersion+1),
+		},
+		{
+			// Replace this file with the tests of that version.
+			File: "raftnet/version_test.go",
+			Old:  string(self),
+			New:  string(tests),
+		},
+	}}
+	overlay, err := next.Overlay(root, t.TempDir())
 	require.NoError(t, err)
-	out, err := exec.CommandContext(t.Context(), "go", "test", "-overlay", overlay, "-vet=off", "-count=1", "-v", "-run=^TestNextVersion", ".").CombinedOutput()
-	if err != nil || !strings.Contains(string(out), "--- PASS") {
-		t.Fatalf("go test with the next entry version = %v, want passing tests:\n%s", err, out)
-	}
+	return overlay
 }

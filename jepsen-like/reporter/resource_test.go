@@ -22,12 +22,22 @@ func TestFileResourceRejectsLowerToken(t *testing.T) {
 	for i, c := range []struct {
 		token    uint64
 		accepted bool
-	}{{2, true}, {2, true}, {5, true}, {4, false}, {5, true}, {6, true}, {5, false}} {
+	}{
+		{token: 2, accepted: true},
+		{token: 2, accepted: true},
+		{token: 5, accepted: true},
+		{token: 4, accepted: false},
+		{token: 5, accepted: true},
+		{token: 6, accepted: true},
+		{token: 5, accepted: false},
+	} {
 		// A new instance each time proves that the state is in the file.
 		w, err := reporter.NewFileResource(dir).Write(reporter.Write{Holder: "a holder", Key: "k/1", Token: c.token})
-		if err != nil || w.Seq != i+1 || w.Accepted != c.accepted || w.At == 0 || w.Holder != "a holder" {
-			t.Errorf("attempt %d: Write(token %d) = %+v, %v, want Accepted = %v and the next Seq", i, c.token, w, err, c.accepted)
-		}
+		require.NoError(t, err)
+		assert.Equal(t, i+1, w.Seq)
+		assert.Equal(t, c.accepted, w.Accepted, "acceptance of %+v", w)
+		assert.NotZero(t, w.At)
+		assert.Equal(t, "a holder", w.Holder)
 	}
 }
 
@@ -64,7 +74,7 @@ func TestFileResourceConcurrentWriters(t *testing.T) {
 // half line must not count, so token 8 is accepted.
 func TestFileResourceRecoversFromTornWrite(t *testing.T) {
 	dir := t.TempDir()
-	path := filepath.Join(dir, fmt.Sprintf("%x", sha256.Sum256([]byte("k"))))
+	path := keyFile(dir, "k")
 	require.NoError(t, os.WriteFile(path, []byte("1 7 7 accepted 12 h\n2 9 9 acc"), 0o600))
 	resource := reporter.NewFileResource(dir)
 	if w, err := resource.Write(reporter.Write{Holder: "h", Key: "k", Token: 8}); err != nil || w.Seq != 2 || !w.Accepted {
@@ -81,10 +91,14 @@ func TestFileResourceRecoversFromTornWrite(t *testing.T) {
 
 func TestFileResourceIsBusyWhileLocked(t *testing.T) {
 	dir := t.TempDir()
-	lock := flock.New(filepath.Join(dir, fmt.Sprintf("%x", sha256.Sum256([]byte("k")))+".lock"))
+	lock := flock.New(keyFile(dir, "k") + ".lock")
 	require.NoError(t, lock.Lock())
 	defer lock.Close()
-	if _, err := reporter.NewFileResource(dir).Write(reporter.Write{Holder: "h", Key: "k", Token: 8}); !errors.Is(err, reporter.ErrBusy) {
-		t.Errorf("Write() = %v, want ErrBusy", err)
-	}
+	_, err := reporter.NewFileResource(dir).Write(reporter.Write{Holder: "h", Key: "k", Token: 8})
+	assert.ErrorIs(t, err, reporter.ErrBusy)
+}
+
+// keyFile returns the file in which the resource records the writes to key.
+func keyFile(dir, key string) string {
+	return filepath.Join(dir, fmt.Sprintf("%x", sha256.Sum256([]byte(key))))
 }

@@ -19,29 +19,52 @@ func newConfig(t *testing.T, rules, args string) config {
 	return config{rulesFile: path, target: "ci", command: strings.Fields("go test -vet=off " + args)}
 }
 
+// Each case runs some tests of testdata/sample, for the target "ci".
 func TestRun(t *testing.T) {
 	for name, c := range map[string]struct {
-		rules, args, want string
-		ok                bool
+		rules string // the skips file, with lines of the form TARGET ACTION TEST REASON
+		args  string // of "go test"
+		want  string // a part of the output or the error
+		ok    bool   // whether the run succeeds
 	}{
-		"pass":           {"", "-run Pass", "ok  \t", true},
-		"failure":        {"", "-run Pass|Fail", "wrong result", false},
-		"crash":          {"", "-run Pass|Exit", "about to exit", false},
-		"build failure":  {"", "-gcflags=-lang=go1.1", "requires go1.22", false},
-		"no tests":       {"", "-run Nothing", "no tests ran", false},
-		"unlisted skip":  {"", "-short -run Slow", "too slow", false},
-		"allowed skip":   {"# comment\nci allow TestSlow/a+b the reason", "-short -run Slow", "the reason", true},
-		"another target": {"other allow TestSlow/a+b the reason", "-short -run Slow", "not listed", false},
-		"excluded":       {"ci exclude TestFail why\nci exclude TestSlow/a+b why", "-run Fail|Slow", "1 passed, 0 failed", true},
-		"missing reason": {"ci allow TestSlow", "", "skips:1", false},
-		"unknown action": {"ci ignore TestSlow why", "", "skips:1", false},
+		"pass":          {args: "-run Pass", want: "ok  \t", ok: true},
+		"failure":       {args: "-run Pass|Fail", want: "wrong result"},
+		"crash":         {args: "-run Pass|Exit", want: "about to exit"},
+		"build failure": {args: "-gcflags=-lang=go1.1", want: "requires go1.22"},
+		"no tests":      {args: "-run Nothing", want: "no tests ran"},
+		"unlisted skip": {args: "-short -run Slow", want: "too slow"},
+		"allowed skip": {
+			rules: "# comment\nci allow TestSlow/a+b the reason",
+			args:  "-short -run Slow",
+			want:  "the reason",
+			ok:    true,
+		},
+		"another target": {
+			rules: "other allow TestSlow/a+b the reason",
+			args:  "-short -run Slow",
+			want:  "not listed",
+		},
+		"excluded": {
+			rules: "ci exclude TestFail why\nci exclude TestSlow/a+b why",
+			args:  "-run Fail|Slow",
+			want:  "1 passed, 0 failed",
+			ok:    true,
+		},
+		"missing reason": {rules: "ci allow TestSlow", want: "skips:1"},
+		"unknown action": {rules: "ci ignore TestSlow why", want: "skips:1"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var out strings.Builder
 			err := run(newConfig(t, c.rules, c.args+" ./testdata/sample"), &out)
 			got := fmt.Sprintln(&out, err)
-			if (err == nil) != c.ok || !strings.Contains(got, c.want) || strings.Contains(got, "noise") {
-				t.Errorf("want success %t and %q, got:\n%s", c.ok, c.want, got)
+			if ok := err == nil; ok != c.ok {
+				t.Errorf("success = %t, want %t:\n%s", ok, c.ok, got)
+			}
+			if !strings.Contains(got, c.want) {
+				t.Errorf("output lacks %q:\n%s", c.want, got)
+			}
+			if strings.Contains(got, "noise") {
+				t.Errorf("output includes the log of a passing test:\n%s", got)
 			}
 		})
 	}

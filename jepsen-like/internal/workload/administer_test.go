@@ -2,10 +2,13 @@ package workload_test
 
 import (
 	"context"
-	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -13,22 +16,30 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// adminStore is a store whose key is held on every other read, and whose epoch is the number of reads. It
-// counts admin requests by a text with their mode, their caller, and whether the last read showed the key as
-// held.
+// adminRequest is a kind of request that an adminStore has received.
+type adminRequest struct {
+	mode any // of an eviction or a retirement; their types differ
+	by   string
+	held bool // whether the last read showed the lease as held
+}
+
+// adminStore counts admin requests. Its key is held on every other read, and its epoch is the number of reads.
+// Evictions succeed, and retirements fail.
 type adminStore struct {
 	failingStore
 	mu       sync.Mutex
 	reads    uint64
-	requests map[string]int
+	requests map[adminRequest]int
 }
+
+func (s *adminStore) held() bool { return s.reads%2 == 0 }
 
 func (s *adminStore) Get(context.Context, lease.GetRequest) (lease.Result, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.reads++
 	result := lease.Result{Record: lease.Record{Key: "k", Owner: "o", Epoch: s.reads}}
-	if s.reads%2 == 0 {
+	if s.held() {
 		result.Remaining = time.Second
 	}
 	return result, nil
@@ -37,36 +48,36 @@ func (s *adminStore) Get(context.Context, lease.GetRequest) (lease.Result, error
 func (s *adminStore) Evict(_ context.Context, req lease.EvictRequest) (lease.Result, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.requests[fmt.Sprintf("evict %d by %s, held %t", req.Mode, req.By, req.Epoch == s.reads && s.reads%2 == 0)]++
+	s.requests[adminRequest{mode: req.Mode, by: req.By, held: req.Epoch == s.reads && s.held()}]++
 	return lease.Result{Record: lease.Record{Key: req.Key, Owner: "o", Epoch: req.Epoch, Evicted: true}, Changed: true}, nil
 }
 
 func (s *adminStore) Retire(_ context.Context, req lease.RetireRequest) ([]lease.Outcome, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.requests[fmt.Sprintf("retire %d by %s, held %t", req.Mode, req.By, s.reads%2 == 0)]++
+	s.requests[adminRequest{mode: req.Mode, by: req.By, held: s.held()}]++
 	return []lease.Outcome{{Err: &lease.InUseError{Key: req.Keys[0], Problem: "it has a floor"}}}, nil
 }
 
 func TestAdministerEvictsHeldAndRetiresFreeKeys(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		store, recorder := &adminStore{requests: map[string]int{}}, history.NewRecorder(nil)
+		store := &adminStore{requests: map[adminRequest]int{}}
+		recorder := history.NewRecorder(nil)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		workload.Administer(ctx, workload.AdministerOptions{
-			Seed: 1, Keys: []string{"k"}, Endpoints: []workload.Endpoint{{Node: "n1", Store: store}}, Now: sinceNow(), Sink: recorder,
+			Seed: 1, Keys: []string{"k"}, Endpoints: []workload.Endpoint{{Node: "n1", Store: store}},
+			Now: sinceNow(), Sink: recorder,
 		})
-		for _, want := range []string{
-			fmt.Sprintf("evict %d by admin, held true", lease.EvictAtEnd), fmt.Sprintf("evict %d by admin, held true", lease.EvictNow),
-			fmt.Sprintf("retire %d by admin, held false", lease.RetireFree), fmt.Sprintf("retire %d by admin, held false", lease.RetireWithFloor),
-		} {
-			if store.requests[want] == 0 {
-				t.Errorf("no request was sent for %s", want)
-			}
+
+		want := []adminRequest{
+			{mode: lease.EvictAtEnd, by: "admin", held: true},
+			{mode: lease.EvictNow, by: "admin", held: true},
+			{mode: lease.RetireFree, by: "admin", held: false},
+			{mode: lease.RetireWithFloor, by: "admin", held: false},
 		}
-		if len(store.requests) != 4 {
-			t.Errorf("requests = %v, want 4 kinds", store.requests)
-		}
+		assert.ElementsMatch(t, want, slices.Collect(maps.Keys(store.requests)))
+
 		outcomes := map[history.Outcome]int{}
 		for _, op := range recorder.Run().Ops {
 			if !op.Kind.IsAdmin() {
@@ -74,9 +85,7 @@ func TestAdministerEvictsHeldAndRetiresFreeKeys(t *testing.T) {
 			}
 			outcomes[op.Outcome]++
 		}
-		if len(outcomes) != 2 || outcomes[history.OK] == 0 || outcomes[history.InUse] == 0 {
-			t.Errorf("outcomes = %v, want OK and InUse", outcomes)
-		}
+		assert.ElementsMatch(t, []history.Outcome{history.OK, history.InUse}, slices.Collect(maps.Keys(outcomes)))
 	})
 }
 
@@ -84,7 +93,8 @@ func TestAdministerEvictsHeldAndRetiresFreeKeys(t *testing.T) {
 func TestClientsSendAdminOperations(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		kinds := map[history.Kind]int{}
-		for _, op := range runClients(t, &adminStore{failingStore: failingStore{lease.ErrUnavailable}, requests: map[string]int{}}, 1) {
+		store := &adminStore{failingStore: failingStore{lease.ErrUnavailable}, requests: map[adminRequest]int{}}
+		for _, op := range runClients(t, store, 1) {
 			kinds[op.Kind]++
 		}
 		for _, kind := range history.Kinds() {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -19,7 +20,8 @@ import (
 )
 
 // runHolders runs three holders that contend for a key for two minutes of virtual time.
-func runHolders(t *testing.T, store func(lease.Store) lease.Store, seed uint64) history.Run {
+// wrap can add a bug to the store that they share.
+func runHolders(t *testing.T, wrap func(lease.Store) lease.Store, seed uint64) history.Run {
 	recorder := history.NewRecorder(nil)
 	now := sinceNow()
 	ledger := workload.NewLedger(0, recorder)
@@ -32,7 +34,7 @@ func runHolders(t *testing.T, store func(lease.Store) lease.Store, seed uint64) 
 		name := fmt.Sprintf("h%d", n+1)
 		wg.Go(func() {
 			err := workload.Hold(ctx, workload.HoldOptions{
-				Seed: seed + uint64(n), Name: name, Key: "a key", TTL: time.Second, Store: store(memory),
+				Seed: seed + uint64(n), Name: name, Key: "a key", TTL: time.Second, Store: wrap(memory),
 				Clock: lease.NewSystemClock(), Now: now, Resource: resource, Sink: ledger.Of(name),
 			})
 			assert.NoError(t, err)
@@ -43,7 +45,10 @@ func runHolders(t *testing.T, store func(lease.Store) lease.Store, seed uint64) 
 	return recorder.Run()
 }
 
-// overlap returns how long local views of different grants overlap.
+func correctStore(s lease.Store) lease.Store { return s }
+
+// overlap returns how long local views of different grants overlap. A local view is a time during which a holder
+// believes that it has the lease.
 func overlap(views []history.LocalView) (worst time.Duration) {
 	for i, a := range views {
 		for _, b := range views[:i] {
@@ -57,10 +62,12 @@ func overlap(views []history.LocalView) (worst time.Duration) {
 
 func TestHoldersDoNotOverlapOnCorrectStore(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		run := runHolders(t, func(s lease.Store) lease.Store { return s }, 1)
+		run := runHolders(t, correctStore, 1)
 		if worst := overlap(run.LocalViews); worst > 0 {
 			t.Errorf("local views overlap by %v, want 0", worst)
 		}
+
+		// That proves something only if the holders were busy.
 		holders := map[string]int{}
 		var held time.Duration
 		for _, b := range run.LocalViews {
@@ -73,9 +80,11 @@ func TestHoldersDoNotOverlapOnCorrectStore(t *testing.T) {
 				rejected++
 			}
 		}
-		if len(holders) != 3 || len(run.LocalViews) < 20 || held < 30*time.Second || len(run.Writes) < 200 || rejected == 0 {
-			t.Errorf("too little activity: holders %v; %d local views totaling %v; %d writes, %d rejected", holders, len(run.LocalViews), held, len(run.Writes), rejected)
-		}
+		assert.Len(t, holders, 3)
+		assert.GreaterOrEqual(t, len(run.LocalViews), 20, "local views")
+		assert.GreaterOrEqual(t, held, 30*time.Second, "total time held")
+		assert.GreaterOrEqual(t, len(run.Writes), 200, "writes")
+		assert.NotZero(t, rejected, "rejected writes")
 	})
 }
 
@@ -91,13 +100,12 @@ func TestHoldersOverlapOnBrokenStore(t *testing.T) {
 // Late writes give the resource something to reject.
 func TestResourceOrdersWrites(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		writes := runHolders(t, func(s lease.Store) lease.Store { return s }, 7).Writes
+		writes := runHolders(t, correctStore, 7).Writes
 		slices.SortFunc(writes, func(a, b history.Write) int { return a.Seq - b.Seq })
 		var highest uint64
 		for i, w := range writes {
-			if w.Seq != i+1 || w.Accepted != (w.Token >= highest) {
-				t.Fatalf("write %d = %+v, want consecutive numbers, and acceptance exactly for tokens of at least %d", i+1, w, highest)
-			}
+			require.Equal(t, i+1, w.Seq)
+			require.Equal(t, w.Token >= highest, w.Accepted, "acceptance of %+v after token %d", w, highest)
 			highest = max(highest, w.Token)
 		}
 	})
@@ -113,10 +121,10 @@ type deadlineSink struct {
 func (c deadlineSink) Held(g reporter.Grant, span reporter.Span) {
 	const untilDeadline = 800 * time.Millisecond // the TTL of 1 s, minus the default margin
 	now := c.now()
-	startsAtWrongTime := span.From > now || span.From < now-time.Millisecond
-	if startsAtWrongTime || span.Until > now+untilDeadline || span.Until <= span.From {
-		c.t.Errorf("at %v: invalid local view from %v until %v", now, span.From, span.Until)
-	}
+	assert.LessOrEqual(c.t, span.From, now, "the view starts in the future")
+	assert.GreaterOrEqual(c.t, span.From, now-time.Millisecond, "the view starts in the past")
+	assert.Greater(c.t, span.Until, span.From, "the view is empty")
+	assert.LessOrEqual(c.t, span.Until, now+untilDeadline, "the view outlasts the deadline")
 	c.HoldSink.Held(g, span)
 }
 
@@ -128,7 +136,7 @@ func TestLocalViewEndsAtDeadline(t *testing.T) {
 		ledger := workload.NewLedger(0, history.NewRecorder(nil))
 		err := workload.Hold(ctx, workload.HoldOptions{
 			Name: "h", Key: "k", TTL: time.Second, Store: leasetest.NewMemory(lease.NewSystemClock()), Clock: lease.NewSystemClock(),
-			Now: now, Resource: workload.NewMemoryResource(now), Sink: deadlineSink{ledger.Of("h"), t, now},
+			Now: now, Resource: workload.NewMemoryResource(now), Sink: deadlineSink{HoldSink: ledger.Of("h"), t: t, now: now},
 		})
 		if err != nil || ledger.Owner("k").Epoch < 5 {
 			t.Errorf("Hold() = %v with %d grants, want nil and at least 5", err, ledger.Owner("k").Epoch)

@@ -7,6 +7,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
@@ -35,9 +38,9 @@ func TestProtocolRoundTrip(t *testing.T) {
 		{Verb: "wrote", Grant: g, Seq: 9, At: 5 * ms, Accepted: true},
 		{Verb: "wrote", Grant: g, Seq: 10, At: 6 * ms},
 	}
-	if err != nil || !reflect.DeepEqual(lines, want) || w.Err() != nil {
-		t.Errorf("Scan() = %v, Err() = %v, lines = %+v of\n%s\nwant %+v", err, w.Err(), lines, out.String(), want)
-	}
+	assert.NoError(t, w.Err())
+	assert.NoError(t, err)
+	assert.Equal(t, want, lines, "lines of:\n%s", &out)
 }
 
 func TestInvalidLines(t *testing.T) {
@@ -55,8 +58,10 @@ func TestInvalidLines(t *testing.T) {
 		"leasenode-workload 1\nheld 99999999999999999999 2 3 k": "", // an unterminated line is ignored
 	} {
 		err := workload.Scan(strings.NewReader(text), func(workload.Line) {})
-		if (wantErr == "" && err != nil) || (wantErr != "" && (err == nil || !strings.Contains(err.Error(), wantErr))) {
-			t.Errorf("Scan(%q) = %v, want %q", text, err, wantErr)
+		if wantErr == "" {
+			assert.NoError(t, err, "Scan(%q)", text)
+		} else {
+			assert.ErrorContains(t, err, wantErr, "Scan(%q)", text)
 		}
 	}
 }
@@ -75,51 +80,56 @@ func FuzzScan(f *testing.F) {
 // origin is when the run began on the holders' clock. The ledger subtracts it from all times.
 const origin = 1 * ms
 
-// holderLine returns a report about epoch 1 of key k. "held" takes two times, from and until; the other verbs
-// take one.
-func holderLine(verb string, times ...time.Duration) workload.Line {
-	line := workload.Line{Verb: verb, Grant: reporter.Grant{Key: "k", Epoch: 1}, At: times[0]}
-	if verb == "held" {
-		line.Span = reporter.Span{From: times[0], Until: times[1]}
-	}
+// heldLine, releasedLine and fencedLine return a holder's reports about epoch 1 of key k.
+func heldLine(from, until time.Duration) workload.Line {
+	line := holderLine("held", from)
+	line.Span = reporter.Span{From: from, Until: until}
 	return line
 }
 
+func releasedLine(at time.Duration) workload.Line { return holderLine("released", at) }
+func fencedLine(at time.Duration) workload.Line   { return holderLine("fenced", at) }
+
+func holderLine(verb string, at time.Duration) workload.Line {
+	return workload.Line{Verb: verb, Grant: reporter.Grant{Key: "k", Epoch: 1}, At: at}
+}
+
+// The ledger joins "held" spans that overlap or touch into one local view. A release or a fence cuts the view short.
 func TestLedgerMergesAndTruncatesViews(t *testing.T) {
 	for name, c := range map[string]struct {
 		lines []workload.Line
 		want  []reporter.Span
 	}{
 		"merged": {
-			[]workload.Line{
-				holderLine("held", 1*ms, 5*ms),
-				holderLine("held", 2*ms, 6*ms),
-				holderLine("held", 6*ms, 7*ms),
+			lines: []workload.Line{
+				heldLine(1*ms, 5*ms),
+				heldLine(2*ms, 6*ms),
+				heldLine(6*ms, 7*ms),
 			},
-			[]reporter.Span{{From: 1 * ms, Until: 7 * ms}},
+			want: []reporter.Span{{From: 1 * ms, Until: 7 * ms}},
 		},
 		"within": {
-			[]workload.Line{holderLine("held", 1*ms, 9*ms), holderLine("held", 2*ms, 6*ms)},
-			[]reporter.Span{{From: 1 * ms, Until: 9 * ms}},
+			lines: []workload.Line{heldLine(1*ms, 9*ms), heldLine(2*ms, 6*ms)},
+			want:  []reporter.Span{{From: 1 * ms, Until: 9 * ms}},
 		},
 		"apart": {
-			[]workload.Line{holderLine("held", 1*ms, 5*ms), holderLine("held", 6*ms, 7*ms)},
-			[]reporter.Span{{From: 1 * ms, Until: 5 * ms}, {From: 6 * ms, Until: 7 * ms}},
+			lines: []workload.Line{heldLine(1*ms, 5*ms), heldLine(6*ms, 7*ms)},
+			want:  []reporter.Span{{From: 1 * ms, Until: 5 * ms}, {From: 6 * ms, Until: 7 * ms}},
 		},
 		"released": {
-			[]workload.Line{holderLine("held", 1*ms, 5*ms), holderLine("released", 3*ms)},
-			[]reporter.Span{{From: 1 * ms, Until: 3 * ms}},
+			lines: []workload.Line{heldLine(1*ms, 5*ms), releasedLine(3 * ms)},
+			want:  []reporter.Span{{From: 1 * ms, Until: 3 * ms}},
 		},
 		"fenced, late": {
-			[]workload.Line{holderLine("held", 1*ms, 5*ms), holderLine("fenced", 8*ms)},
-			[]reporter.Span{{From: 1 * ms, Until: 5 * ms}},
+			lines: []workload.Line{heldLine(1*ms, 5*ms), fencedLine(8 * ms)},
+			want:  []reporter.Span{{From: 1 * ms, Until: 5 * ms}},
 		},
 		"resumed": {
-			[]workload.Line{holderLine("held", 1*ms, 5*ms), holderLine("fenced", 3*ms), holderLine("held", 4*ms, 9*ms)},
-			[]reporter.Span{{From: 1 * ms, Until: 3 * ms}, {From: 4 * ms, Until: 9 * ms}},
+			lines: []workload.Line{heldLine(1*ms, 5*ms), fencedLine(3 * ms), heldLine(4*ms, 9*ms)},
+			want:  []reporter.Span{{From: 1 * ms, Until: 3 * ms}, {From: 4 * ms, Until: 9 * ms}},
 		},
-		"before it began":         {[]workload.Line{holderLine("held", 3*ms, 5*ms), holderLine("released", 2*ms)}, nil},
-		"released but never held": {[]workload.Line{holderLine("released", 2*ms)}, nil},
+		"before it began":         {lines: []workload.Line{heldLine(3*ms, 5*ms), releasedLine(2 * ms)}, want: nil},
+		"released but never held": {lines: []workload.Line{releasedLine(2 * ms)}, want: nil},
 	} {
 		recorder := history.NewRecorder(nil)
 		ledger := workload.NewLedger(origin, recorder)
@@ -148,12 +158,9 @@ func TestLedgerAssignsMissingSequenceNumbers(t *testing.T) {
 	}
 	ledger.Close()
 	run := recorder.Run()
-	for i, w := range run.Writes {
-		if w.Seq != i+1 || w.At != time.Duration(i+2)*ms {
-			t.Errorf("write %d = %+v, want writes numbered in time order", i, w)
-		}
-	}
-	if len(run.Writes) != 3 {
-		t.Errorf("%d writes, want 3", len(run.Writes))
+	require.Len(t, run.Writes, 3)
+	for i, at := range []time.Duration{3 * ms, 4 * ms, 5 * ms} { // numbered in time order
+		assert.Equal(t, i+1, run.Writes[i].Seq)
+		assert.Equal(t, at-origin, run.Writes[i].At)
 	}
 }

@@ -6,6 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
@@ -40,8 +43,9 @@ func TestProbeRequiresWrite(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		recorder := history.NewRecorder(nil)
 		memory := leasetest.NewMemory(lease.NewSystemClock())
+		store := readOnly{failingStore{lease.ErrUnavailable}, memory}
 		workload.Probe(t.Context(), workload.ProbeOptions{
-			Endpoints: []workload.Endpoint{{Node: "n1", Store: readOnly{failingStore{lease.ErrUnavailable}, memory}}},
+			Endpoints: []workload.Endpoint{{Node: "n1", Store: store}},
 			Now:       sinceNow(), Timeout: time.Second, Sink: recorder,
 		})
 		if run := recorder.Run(); len(run.Recoveries) != 1 || run.Recoveries[0].Served >= 0 {
@@ -50,6 +54,7 @@ func TestProbeRequiresWrite(t *testing.T) {
 	})
 }
 
+// readOnly serves Get from reads, and fails all other requests.
 type readOnly struct {
 	failingStore
 	reads workload.Store
@@ -64,9 +69,9 @@ func TestProbeWaitsForSlowNode(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const timeout = 20 * time.Second
 		got := probeSlowNode(t.Context(), 3*time.Second, timeout)
-		if len(got) != 1 || got[0].Served < 0 || got[0].Served > timeout {
-			t.Errorf("Recoveries = %+v, want a recovery within %v", got, timeout)
-		}
+		require.Len(t, got, 1)
+		assert.GreaterOrEqual(t, got[0].Served, time.Duration(0), "the node must recover")
+		assert.LessOrEqual(t, got[0].Served, timeout)
 	})
 }
 
@@ -75,9 +80,10 @@ func TestProbeTimesOutOnHungNode(t *testing.T) {
 		const timeout = 20 * time.Second
 		now := sinceNow()
 		got := probeSlowNode(t.Context(), time.Hour, timeout)
-		if len(got) != 1 || got[0].Served >= 0 || now() < timeout || now() > timeout+2*time.Second {
-			t.Errorf("Recoveries = %+v after %v, want a failed recovery after %v", got, now(), timeout)
-		}
+		require.Len(t, got, 1)
+		assert.Negative(t, got[0].Served, "the node must not recover")
+		assert.GreaterOrEqual(t, now(), timeout)
+		assert.LessOrEqual(t, now(), timeout+2*time.Second)
 	})
 }
 
@@ -96,13 +102,15 @@ func TestProbeStopsOnCancellation(t *testing.T) {
 // probeSlowNode probes a node whose writes take delay.
 func probeSlowNode(ctx context.Context, delay, timeout time.Duration) []history.Recovery {
 	recorder := history.NewRecorder(nil)
+	store := slowWrites{leasetest.NewMemory(lease.NewSystemClock()), delay}
 	workload.Probe(ctx, workload.ProbeOptions{
-		Endpoints: []workload.Endpoint{{Node: "n1", Store: slowWrites{leasetest.NewMemory(lease.NewSystemClock()), delay}}},
+		Endpoints: []workload.Endpoint{{Node: "n1", Store: store}},
 		Now:       sinceNow(), Timeout: timeout, Sink: recorder,
 	})
 	return recorder.Run().Recoveries
 }
 
+// slowWrites delays each Acquire.
 type slowWrites struct {
 	workload.Store
 	delay time.Duration

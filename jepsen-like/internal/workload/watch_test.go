@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
@@ -18,11 +20,15 @@ type tickingWatcher struct{ began time.Time }
 
 func (c tickingWatcher) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
 	return func(yield func(lease.WatchUpdate, error) bool) {
-		next := req.After.Index
-		if next == 0 && !yield(lease.WatchUpdate{Reset: true, Synced: true, Position: lease.Position{ClusterID: "c", Index: 1}}, nil) {
-			return
+		last := req.After.Index
+		if last == 0 { // a new watch begins with an empty listing at index 1
+			last = 1
+			listing := lease.WatchUpdate{Reset: true, Synced: true, Position: lease.Position{ClusterID: "c", Index: 1}}
+			if !yield(listing, nil) {
+				return
+			}
 		}
-		for next = max(next, 1) + 1; ; next++ {
+		for next := last + 1; ; next++ {
 			select {
 			case <-time.After(time.Until(c.began.Add(time.Duration(next) * time.Second))):
 			case <-ctx.Done():
@@ -30,8 +36,10 @@ func (c tickingWatcher) Watch(ctx context.Context, req lease.WatchRequest) iter.
 				return
 			}
 			event := lease.Event{Kind: lease.Forgotten, Index: next}
-			if !yield(lease.WatchUpdate{Events: []lease.Event{event}}, nil) ||
-				!yield(lease.WatchUpdate{Position: lease.Position{ClusterID: "c", Index: next}}, nil) {
+			if !yield(lease.WatchUpdate{Events: []lease.Event{event}}, nil) {
+				return
+			}
+			if !yield(lease.WatchUpdate{Position: lease.Position{ClusterID: "c", Index: next}}, nil) {
 				return
 			}
 		}
@@ -50,9 +58,10 @@ func TestWatchersRecordEachEventOnce(t *testing.T) {
 		})
 		time.Sleep(30 * time.Second)
 		watchers.Finish(t.Context(), 40)
-		lastIndex := map[string]uint64{}
-		seqs := map[string]int{}
-		nodes := map[string]bool{}
+
+		lastIndex := map[string]uint64{} // by watcher
+		seqs := map[string]int{}         // the number of records, by watcher
+		nodes := map[string]bool{}       // those that delivered an event
 		for _, w := range recorder.Run().Watched {
 			seqs[w.Watcher]++
 			if w.Seq != seqs[w.Watcher] {
@@ -65,7 +74,8 @@ func TestWatchersRecordEachEventOnce(t *testing.T) {
 				if w.Index != lastIndex[w.Watcher]+1 {
 					t.Fatalf("event = %+v, want the index after %d", w, lastIndex[w.Watcher])
 				}
-				lastIndex[w.Watcher], nodes[w.Node] = w.Index, true
+				lastIndex[w.Watcher] = w.Index
+				nodes[w.Node] = true
 			}
 		}
 		for watcher, last := range lastIndex {
@@ -73,8 +83,8 @@ func TestWatchersRecordEachEventOnce(t *testing.T) {
 				t.Errorf("%s reached index %d, want 40", watcher, last)
 			}
 		}
-		if len(lastIndex) != 3 || !nodes["n1"] || !nodes["n2"] {
-			t.Errorf("watchers = %v, nodes = %v, want 3 watchers and both nodes", lastIndex, nodes)
-		}
+		assert.Len(t, lastIndex, 3, "watchers")
+		assert.Contains(t, nodes, "n1")
+		assert.Contains(t, nodes, "n2")
 	})
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/node/internal/webui"
@@ -49,14 +50,20 @@ func TestFilesHaveContentTypeAndSecurityHeaders(t *testing.T) {
 		}
 
 		header := response.Header
-		for name, want := range map[string]string{"Content-Type": kinds[extension], "Cache-Control": "no-cache", "X-Content-Type-Options": "nosniff", "Referrer-Policy": "no-referrer"} {
-			if got := header.Get(name); got != want {
-				t.Errorf("%s: %s = %q, want %q", path, name, got, want)
-			}
-		}
+		assert.Equal(t, kinds[extension], header.Get("Content-Type"), path)
+		assert.Equal(t, "no-cache", header.Get("Cache-Control"), path)
+		assert.Equal(t, "nosniff", header.Get("X-Content-Type-Options"), path)
+		assert.Equal(t, "no-referrer", header.Get("Referrer-Policy"), path)
 
 		policy := header.Get("Content-Security-Policy")
-		for _, part := range []string{"default-src 'none'", "script-src 'self'", "style-src 'self'", "connect-src 'self'", "frame-ancestors 'none'", "require-trusted-types-for 'script'"} {
+		for _, part := range []string{
+			"default-src 'none'",
+			"script-src 'self'",
+			"style-src 'self'",
+			"connect-src 'self'",
+			"frame-ancestors 'none'",
+			"require-trusted-types-for 'script'",
+		} {
 			if !strings.Contains(policy, part) {
 				t.Errorf("%s: the policy lacks %s", path, part)
 			}
@@ -73,31 +80,32 @@ func TestFilesAreCachedByETag(t *testing.T) {
 	if tag == "" {
 		t.Fatal("there is no ETag")
 	}
-	if again := get(t, http.MethodGet, "/app.js", http.Header{"If-None-Match": {tag}}); again.StatusCode != http.StatusNotModified {
-		t.Errorf("GET with a matching ETag = %s, want 304", again.Status)
-	}
-	if other := get(t, http.MethodGet, "/app.js", http.Header{"If-None-Match": {`"other"`}}); other.StatusCode != http.StatusOK {
-		t.Errorf("GET with another ETag = %s, want 200", other.Status)
-	}
+	again := get(t, http.MethodGet, "/app.js", http.Header{"If-None-Match": {tag}})
+	assert.Equal(t, http.StatusNotModified, again.StatusCode)
+	other := get(t, http.MethodGet, "/app.js", http.Header{"If-None-Match": {`"other"`}})
+	assert.Equal(t, http.StatusOK, other.StatusCode)
 	if style := get(t, http.MethodGet, "/style.css", nil).Header.Get("ETag"); style == tag {
 		t.Error("two files have the same ETag")
 	}
 }
 
 func TestUnknownPathsAndMethodsAreRejected(t *testing.T) {
-	for path, want := range map[string]int{"/static/": 404, "/static/app.js": 404, "/page.go": 404, "/../page.go": 404, "/favicon.ico": 404} {
-		if response := get(t, http.MethodGet, path, nil); response.StatusCode != want {
-			t.Errorf("GET %s = %s, want %d", path, response.Status, want)
-		}
+	for _, path := range []string{"/static/", "/static/app.js", "/page.go", "/../page.go", "/favicon.ico"} {
+		assert.Equal(t, http.StatusNotFound, get(t, http.MethodGet, path, nil).StatusCode, path)
 	}
-	if response := get(t, http.MethodPost, "/", nil); response.StatusCode != http.StatusMethodNotAllowed || response.Header.Get("Allow") != "GET, HEAD" {
-		t.Errorf("POST = %s with Allow %q, want 405 with GET and HEAD", response.Status, response.Header.Get("Allow"))
-	}
+	post := get(t, http.MethodPost, "/", nil)
+	assert.Equal(t, http.StatusMethodNotAllowed, post.StatusCode)
+	assert.Equal(t, "GET, HEAD", post.Header.Get("Allow"))
 }
 
 // This checks the source. In the browser, the Content Security Policy enforces the same rules.
 func TestSourceAvoidsExternalResourcesAndHTMLParsing(t *testing.T) {
-	banned := regexp.MustCompile(`(?i)innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\(|new Function|DOMParser|setHTML|srcdoc|(src|href|url|from|import)\W{1,3}(https?:)?//|<style|\sstyle=|\son[a-z]+=`)
+	banned := regexp.MustCompile(`(?i)` + strings.Join([]string{
+		`innerHTML|outerHTML|insertAdjacentHTML|document\.write|DOMParser|setHTML|srcdoc`, // text parsed as HTML
+		`\beval\(|new Function`,                         // text run as code
+		`(src|href|url|from|import)\W{1,3}(https?:)?//`, // other hosts
+		`<style|\sstyle=|\son[a-z]+=`,                   // inline styles, handlers
+	}, "|"))
 	entries, err := os.ReadDir("static")
 	require.NoError(t, err)
 	for _, entry := range entries {

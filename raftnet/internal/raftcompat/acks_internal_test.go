@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/assert"
 )
 
 // heldTransport holds back responses until the test releases them.
@@ -16,15 +17,15 @@ type heldTransport struct {
 	votes   []error // the results of the next calls of RequestVote
 }
 
-func (g *heldTransport) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, _ *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	g.arrived <- struct{}{}
-	*resp = <-g.release
+func (held *heldTransport) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, _ *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	held.arrived <- struct{}{}
+	*resp = <-held.release
 	return nil
 }
 
-func (g *heldTransport) RequestVote(raft.ServerID, raft.ServerAddress, *raft.RequestVoteRequest, *raft.RequestVoteResponse) error {
-	err := g.votes[0]
-	g.votes = g.votes[1:]
+func (held *heldTransport) RequestVote(raft.ServerID, raft.ServerAddress, *raft.RequestVoteRequest, *raft.RequestVoteResponse) error {
+	err := held.votes[0]
+	held.votes = held.votes[1:]
 	return err
 }
 
@@ -40,11 +41,13 @@ func TestNodeWithFullDiskRequestsNoVotes(t *testing.T) {
 	}
 }
 
+// A read barrier is confirmed when a quorum has responded, in its term, to requests that were sent after it.
 // Node a leads term 7. One valid response from b completes its quorum.
 func TestAcksConfirmOnlyLaterRequestsInTerm(t *testing.T) {
 	voters := []raft.ServerID{"a", "b", "c"}
-	g := &heldTransport{arrived: make(chan struct{}), release: make(chan raft.AppendEntriesResponse)}
-	tracker := newAckTracker(g)
+	held := &heldTransport{arrived: make(chan struct{}), release: make(chan raft.AppendEntriesResponse)}
+	tracker := newAckTracker(held)
+	// startAppend sends b a request, which stays in flight until respond is called.
 	startAppend := func(term uint64) (respond func(raft.AppendEntriesResponse)) {
 		done := make(chan struct{})
 		go func() {
@@ -52,30 +55,41 @@ func TestAcksConfirmOnlyLaterRequestsInTerm(t *testing.T) {
 			var resp raft.AppendEntriesResponse
 			_ = tracker.AppendEntries("b", "b", &raft.AppendEntriesRequest{Term: term}, &resp)
 		}()
-		<-g.arrived
-		return func(r raft.AppendEntriesResponse) { g.release <- r; <-done }
+		<-held.arrived
+		return func(r raft.AppendEntriesResponse) {
+			held.release <- r
+			<-done
+		}
 	}
-	early := startAppend(7)
+
+	respond := startAppend(7)
 	barrier := ReadBarrier{Term: 7, after: tracker.sent.Load()}
-	early(raft.AppendEntriesResponse{Term: 7, Success: true})
+	respond(raft.AppendEntriesResponse{Term: 7, Success: true})
 	if tracker.Confirmed(barrier, "a", voters) {
 		t.Error("response to an older request confirmed the barrier")
 	}
-	startAppend(7)(raft.AppendEntriesResponse{Term: 8})
+
+	respond = startAppend(7)
+	respond(raft.AppendEntriesResponse{Term: 8})
 	if tracker.Confirmed(barrier, "a", voters) {
 		t.Error("response from a later term confirmed the barrier")
 	}
-	startAppend(6)(raft.AppendEntriesResponse{Term: 6, Success: true})
+
+	respond = startAppend(6)
+	respond(raft.AppendEntriesResponse{Term: 6, Success: true})
 	if tracker.Confirmed(barrier, "a", voters) {
 		t.Error("response from an older term confirmed the barrier")
 	}
-	startAppend(7)(raft.AppendEntriesResponse{Term: 7, Success: false})
+
+	respond = startAppend(7)
+	respond(raft.AppendEntriesResponse{Term: 7, Success: false})
 	if !tracker.Confirmed(barrier, "a", voters) {
 		t.Error("response to a later request in the term did not confirm the barrier")
 	}
-	if tracker.Confirmed(barrier, "a", []raft.ServerID{"a", "b", "c", "d"}) || tracker.Confirmed(barrier, "x", voters) {
-		t.Error("half of the voters count as a quorum")
-	}
+
+	// Whether b's response suffices depends on who votes.
+	assert.False(t, tracker.Confirmed(barrier, "a", []raft.ServerID{"a", "b", "c", "d"}), "two of four are no quorum")
+	assert.False(t, tracker.Confirmed(barrier, "x", voters), "a leader that is no voter must not count itself")
 	if !tracker.Confirmed(barrier, "a", []raft.ServerID{"a"}) {
 		t.Error("a quorum of one is not confirmed immediately")
 	}
@@ -101,13 +115,13 @@ func TestFastPathsAreDisabled(t *testing.T) {
 }
 
 func TestVoteRequestsAreRetriedOverStaleConnections(t *testing.T) {
-	g := &heldTransport{votes: []error{io.EOF, io.EOF, nil}}
-	if err := (voteRequester{g, neverAbstain}).RequestVote("b", "b", nil, nil); err != nil || len(g.votes) != 0 {
-		t.Errorf("RequestVote() = %v with %d attempts unused, want nil and 0", err, len(g.votes))
+	held := &heldTransport{votes: []error{io.EOF, io.EOF, nil}}
+	if err := (voteRequester{held, neverAbstain}).RequestVote("b", "b", nil, nil); err != nil || len(held.votes) != 0 {
+		t.Errorf("RequestVote() = %v with %d attempts unused, want nil and 0", err, len(held.votes))
 	}
 	rejected := errors.New("refused")
-	g = &heldTransport{votes: []error{rejected, nil}}
-	if err := (voteRequester{g, neverAbstain}).RequestVote("b", "b", nil, nil); !errors.Is(err, rejected) {
+	held = &heldTransport{votes: []error{rejected, nil}}
+	if err := (voteRequester{held, neverAbstain}).RequestVote("b", "b", nil, nil); !errors.Is(err, rejected) {
 		t.Errorf("RequestVote() = %v, want %v without a retry", err, rejected)
 	}
 }

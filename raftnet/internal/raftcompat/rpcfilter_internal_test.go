@@ -26,12 +26,17 @@ func withFilter(t *testing.T, test func(t *testing.T, in chan raft.RPC, f *rpcFi
 	bubble.Test(t, func(t *testing.T) {
 		in := make(chan raft.RPC)
 		f := newRPCFilter(&fakeInbound{in: in})
-		f.start(func(request any) any { return request }, func(rpc raft.RPC, _ *raft.InstallSnapshotRequest) { f.out <- rpc })
+		keepRequest := func(request any) any { return request }
+		forwardSnapshot := func(rpc raft.RPC, _ *raft.InstallSnapshotRequest) { f.out <- rpc }
+		f.start(keepRequest, forwardSnapshot)
 		test(t, in, f)
 		assert.NoError(t, f.Close())
 	})
 }
 
+// inject asks the filter, in the background, to give raft a TimeoutNow, which starts an election. The filter first
+// sends a "drain": an empty request, whose response proves that raft has processed all earlier ones. Then it calls
+// allowed. The result is whether TimeoutNow was injected.
 func inject(f *rpcFilter, allowed func() bool) <-chan bool {
 	result := make(chan bool, 1)
 	go func() { result <- f.injectTimeoutNow(context.Background(), 0, allowed) }()
@@ -50,8 +55,10 @@ func TestInjectionIsCheckedAfterRaftHasDrained(t *testing.T) {
 			return false
 		})
 		drain := <-f.Consumer()
-		if c, ok := drain.Command.(*raft.AppendEntriesRequest); !ok || c.Term != 0 || len(c.Entries) != 0 {
-			t.Errorf("first request to raft = %+v, want an empty AppendEntries with term 0", drain.Command)
+		request, ok := drain.Command.(*raft.AppendEntriesRequest)
+		if assert.True(t, ok, "the drain is a %T, want AppendEntries", drain.Command) {
+			assert.Zero(t, request.Term)
+			assert.Empty(t, request.Entries)
 		}
 		synctest.Wait()
 		if checked {

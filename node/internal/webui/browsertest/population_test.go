@@ -12,20 +12,55 @@ import (
 
 // services is realistic sample data: keys, and the replicas that share them.
 var services = []struct {
-	prefix, keys, replicas string
-	ttl                    time.Duration
+	prefix         string
+	keys, replicas string // separated by white space
+	ttl            time.Duration
 }{
 	{
-		"tenants/", "acme-corp aurora-health bluepeak brightwater cedar-finance contoso delta-freight evergreen fabrikam fernwood globex greenline harbor-logistics highland-bank initech ironbridge juniper-media kestrel-air lakeside-clinic lumen-energy maplewood meridian-law northwind oakridge octan orchard-foods pinnacle quartz-mining riverside-schools sable-insurance silverlake stark-industries summit-retail tailspin umbra-labs vandelay wayfarer westbrook wonka yellowstone-parks zephyr-travel",
-		"tenant-router-6f9c7-4kq2x tenant-router-6f9c7-8wz5m tenant-router-6f9c7-tn7vd", 30 * time.Second,
+		prefix: "tenants/",
+		keys: `acme-corp aurora-health bluepeak brightwater cedar-finance contoso delta-freight evergreen fabrikam
+			fernwood globex greenline harbor-logistics highland-bank initech ironbridge juniper-media
+			kestrel-air lakeside-clinic lumen-energy maplewood meridian-law northwind oakridge octan
+			orchard-foods pinnacle quartz-mining riverside-schools sable-insurance silverlake stark-industries
+			summit-retail tailspin umbra-labs vandelay wayfarer westbrook wonka yellowstone-parks zephyr-travel`,
+		replicas: "tenant-router-6f9c7-4kq2x tenant-router-6f9c7-8wz5m tenant-router-6f9c7-tn7vd",
+		ttl:      30 * time.Second,
 	},
-	{"orders/shard-", numbers(64), "orders-0 orders-1 orders-2 orders-3", 15 * time.Second},
-	{"search/partition-", numbers(96), "indexer-eu-1 indexer-eu-2 indexer-eu-3 indexer-us-1 indexer-us-2", 20 * time.Second},
-	{"cron/", "billing-export cleanup-sessions close-books compact-logs currency-rates expire-trials mail-digest nightly-report reindex-catalog renew-certificates rotate-keys sitemap sync-crm usage-rollup warm-caches", "cron-runner-a cron-runner-b", 60 * time.Second},
-	{"leader/", "billing-worker cluster-autoscaler payments-outbox scheduler webhook-dispatcher", "ctl-01 ctl-02 ctl-03", 10 * time.Second},
-	{"cameras/", numbers(120), "recorder-north recorder-south recorder-west", 45 * time.Second},
+	{
+		prefix:   "orders/shard-",
+		keys:     numbers(64),
+		replicas: "orders-0 orders-1 orders-2 orders-3",
+		ttl:      15 * time.Second,
+	},
+	{
+		prefix:   "search/partition-",
+		keys:     numbers(96),
+		replicas: "indexer-eu-1 indexer-eu-2 indexer-eu-3 indexer-us-1 indexer-us-2",
+		ttl:      20 * time.Second,
+	},
+	{
+		prefix: "cron/",
+		keys: `billing-export cleanup-sessions close-books compact-logs currency-rates expire-trials mail-digest
+			nightly-report reindex-catalog renew-certificates rotate-keys sitemap sync-crm usage-rollup
+			warm-caches`,
+		replicas: "cron-runner-a cron-runner-b",
+		ttl:      60 * time.Second,
+	},
+	{
+		prefix:   "leader/",
+		keys:     "billing-worker cluster-autoscaler payments-outbox scheduler webhook-dispatcher",
+		replicas: "ctl-01 ctl-02 ctl-03",
+		ttl:      10 * time.Second,
+	},
+	{
+		prefix:   "cameras/",
+		keys:     numbers(120),
+		replicas: "recorder-north recorder-south recorder-west",
+		ttl:      45 * time.Second,
+	},
 }
 
+// numbers returns n names: "000 001 002 ...".
 func numbers(n int) string {
 	var all strings.Builder
 	for i := range n {
@@ -46,12 +81,19 @@ func (c cluster) populate() {
 		var held []lease.RenewRequest
 		for i, name := range strings.Fields(s.keys) {
 			// The arithmetic only scatters the keys over the replicas, in the same way at each run.
-			r := lease.AcquireRequest{Key: s.prefix + name, Owner: replicas[(i*7+i/5)%len(replicas)], TTL: s.ttl, Attributes: map[string]string{
-				"addr": fmt.Sprintf("10.4.%d.%d:8443", len(replicas), 10+i%len(replicas)), "zone": "eu-west-1" + string(rune('a'+i%3)),
-			}}
+			owner := i*7 + i/5
+			r := lease.AcquireRequest{
+				Key:   s.prefix + name,
+				Owner: replicas[owner%len(replicas)],
+				TTL:   s.ttl,
+				Attributes: map[string]string{
+					"addr": fmt.Sprintf("10.4.%d.%d:8443", len(replicas), 10+i%len(replicas)),
+					"zone": "eu-west-1" + string(rune('a'+i%3)),
+				},
+			}
 			if i%9 == 4 {
 				before := r
-				before.Owner = replicas[(i*7+i/5+1)%len(replicas)]
+				before.Owner = replicas[(owner+1)%len(replicas)]
 				c.release(c.acquire(before))
 			}
 			record := c.acquire(r)

@@ -29,9 +29,9 @@ rules:
     keys: ["*"]
 `
 
-// The page prompts for a token, and then for a prefix that the token can read.
-func TestPageRespectsTokenPermissions(t *testing.T) {
-	chromium(t)
+// startWithPolicy starts a node with TLS and the policy for token. It returns the node's address, and a client that
+// may do everything.
+func startWithPolicy(t *testing.T, token string) (string, *client.Client) {
 	dir := t.TempDir()
 	if err := certs.CreateCA(dir, time.Now()); err != nil {
 		t.Fatal(err)
@@ -41,7 +41,6 @@ func TestPageRespectsTokenPermissions(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	const token = "a token that is long enough to be hard to guess"
 	file := filepath.Join(dir, "policy.yaml")
 	if err := os.WriteFile(file, fmt.Appendf(nil, policy, sha256.Sum256([]byte(token))), 0o600); err != nil {
 		t.Fatal(err)
@@ -50,7 +49,11 @@ func TestPageRespectsTokenPermissions(t *testing.T) {
 	addr, ca := c.Nodes[0].APIAddr, filepath.Join(dir, certs.CAFile)
 	cert, key := certs.Paths(dir, "n1")
 	c.Flags = func(int) []string {
-		return []string{"--policy", file, "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--peer-tls-cert", cert, "--peer-tls-key", key, "--peer-tls-ca", ca}
+		return []string{
+			"--policy", file,
+			"--tls-cert", cert, "--tls-key", key, "--tls-ca", ca,
+			"--peer-tls-cert", cert, "--peer-tls-key", key, "--peer-tls-ca", ca,
+		}
 	}
 	clientCert, clientKey := certs.Paths(dir, "test")
 	c.Options = []client.Option{client.WithTLS(client.TLSFiles{Cert: clientCert, Key: clientKey, CA: ca})}
@@ -60,6 +63,14 @@ func TestPageRespectsTokenPermissions(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = holder.Close() })
+	return addr, holder
+}
+
+// The page prompts for a token, and then for a prefix that the token can read.
+func TestPageRespectsTokenPermissions(t *testing.T) {
+	chromium(t)
+	const token = "a token that is long enough to be hard to guess"
+	addr, holder := startWithPolicy(t, token)
 	granted, err := holder.Acquire(t.Context(), lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
 	if err != nil {
 		t.Fatal(err)
@@ -73,14 +84,20 @@ func TestPageRespectsTokenPermissions(t *testing.T) {
 	p.do("look at the prefix", chromedp.Focus("#prefix"))
 	p.press("orders/\r")
 	p.awaitText(".by-key", "worker-1")
+
+	// The token and the prefix survive a reload.
 	p.do("reload", chromedp.Reload())
 	p.awaitText(".by-key", "worker-1")
+
+	// The token cannot list sessions, so the time left of an attached lease shows only in its details.
 	p.click("#views a", "Sessions")
 	p.awaitText(".count", "Cannot list sessions")
 	p.click("#views a", "Leases")
 	p.awaitText(".by-key .left", "held")
 	p.click(".by-key .key", "7")
 	p.awaitText(".now", "left")
+
+	// It cannot evict either. The error names its identity.
 	p.click("#details button", "Evict…")
 	p.click("dialog button", "Evict")
 	p.awaitText("dialog .problem", "dashboard")
