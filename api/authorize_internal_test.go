@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
@@ -23,18 +24,23 @@ import (
 func TestOversizedBatchIsNotDecoded(t *testing.T) {
 	c := newCodec()
 	for _, n := range []int{lease.MaxBatchRenew, lease.MaxBatchRenew + 1} {
-		for _, r := range []struct{ sent, received any }{
-			{&leasepb.BatchRenewRequest{Renewals: make([]*leasepb.RenewRequest, n)}, &leasepb.BatchRenewRequest{}},
-			{&leasepb.BatchReleaseRequest{Releases: make([]*leasepb.ReleaseRequest, n)}, &leasepb.BatchReleaseRequest{}},
-			{&leasepb.RenewSessionRequest{Releases: make([]*leasepb.ReleaseRequest, n)}, &leasepb.RenewSessionRequest{}},
+		for _, sent := range []proto.Message{
+			&leasepb.BatchRenewRequest{Renewals: make([]*leasepb.RenewRequest, n)},
+			&leasepb.BatchReleaseRequest{Releases: make([]*leasepb.ReleaseRequest, n)},
+			&leasepb.RenewSessionRequest{Releases: make([]*leasepb.ReleaseRequest, n)},
 		} {
-			data, err := c.Marshal(r.sent)
+			data, err := c.Marshal(sent)
 			require.NoError(t, err)
-			e := envelope{request: r.received}
-			require.NoError(t, c.Unmarshal(data, &e))
-			decoded := proto.Size(r.received.(proto.Message)) > 0
-			if fits := n <= lease.MaxBatchRenew; decoded != fits || fits != (e.err == nil) || (!fits && lease.CodeOf(e.err) != lease.CodeInvalid) {
-				t.Errorf("Unmarshal(%T of %d): decoded %v, error %v, want decoded within the limit and INVALID above it", r.sent, n, decoded, e.err)
+			received := sent.ProtoReflect().New().Interface() // an empty message of the same type
+			e := envelope{request: received}
+			require.NoError(t, c.Unmarshal(data, &e), "a rejection belongs in the envelope")
+
+			if n <= lease.MaxBatchRenew {
+				assert.NoError(t, e.err, "%T at the limit", sent)
+				assert.Positive(t, proto.Size(received), "%T at the limit", sent)
+			} else {
+				assert.Equal(t, lease.CodeInvalid, lease.CodeOf(e.err), "%T over the limit", sent)
+				assert.Zero(t, proto.Size(received), "%T over the limit", sent)
 			}
 		}
 	}
@@ -64,18 +70,16 @@ func TestOversizedBatchIsRejectedAsAWhole(t *testing.T) {
 // FuzzCertificateNames checks that no certificate name impersonates another identity, or makes a
 // denial impossible to encode.
 func FuzzCertificateNames(f *testing.F) {
-	for _, names := range [][2]string{
-		{"worker-1", ""},
-		{"worker-1", "spiffe://example.org/orders/a"},
-		{"spiffe://example.org/orders/a", ""},
-		{"wor\u202eker\u200b-1", ""},
-		{"\xff\xfe", ""},
-		{"a\x00b\n", "x:%00%ff"},
-		{"", "//\u0430lice"},
-	} {
-		f.Add(names[0], names[1])
-	}
-	policy, err := access.Parse([]byte("rules: [{identities: [\"spiffe://example.org/orders/*\", alice], permissions: [admin]}]"))
+	f.Add("worker-1", "")
+	f.Add("worker-1", "spiffe://example.org/orders/a") // the URI takes precedence
+	f.Add("spiffe://example.org/orders/a", "")         // a common name that poses as a URI
+	f.Add("wor\u202eker\u200b-1", "")                  // invisible characters
+	f.Add("\xff\xfe", "")                              // invalid UTF-8
+	f.Add("a\x00b\n", "x:%00%ff")                      // control characters
+	f.Add("", "//\u0430lice")                          // "alice" with a Cyrillic a
+
+	const rules = `rules: [{identities: ["spiffe://example.org/orders/*", alice], permissions: [admin]}]`
+	policy, err := access.Parse([]byte(rules))
 	require.NoError(f, err)
 	f.Fuzz(func(t *testing.T, commonName, uri string) {
 		certificate := &x509.Certificate{Subject: pkix.Name{CommonName: commonName}}
@@ -84,9 +88,11 @@ func FuzzCertificateNames(f *testing.F) {
 		}
 		identity := identityOf(certificate)
 		err := policy.Check(access.Credentials{Certificate: identity}, access.Requirement{Permission: access.Admin})
-		allowedByName := commonName == "alice" && len(certificate.URIs) == 0
-		allowedByURI := len(certificate.URIs) > 0 && (strings.HasPrefix(identity, "spiffe://example.org/orders/") || identity == "alice")
-		allowed := allowedByName || allowedByURI
+
+		allowed := commonName == "alice"
+		if len(certificate.URIs) > 0 { // then the common name does not count
+			allowed = strings.HasPrefix(identity, "spiffe://example.org/orders/") || identity == "alice"
+		}
 		if (err == nil) != allowed {
 			t.Errorf("name %q, URI %q: Check(%q) = %v, want allowed = %v", commonName, uri, identity, err, allowed)
 		}

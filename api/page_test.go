@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 
@@ -19,50 +20,70 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// recordBytes is roughly the size of a record that has bulkyAttributes.
+const recordBytes = 4000
+
+func bulkyAttributes() map[string]string {
+	return map[string]string{"a": strings.Repeat("x", recordBytes)}
+}
+
+// listWithoutReading requests a page, and never reads the response.
+func listWithoutReading(t *testing.T, conn *grpc.ClientConn, request *leasepb.ListRequest) {
+	t.Helper()
+	stream, err := conn.NewStream(t.Context(), &grpc.StreamDesc{}, leasepb.LeaseService_List_FullMethodName)
+	require.NoError(t, err)
+	require.NoError(t, stream.SendMsg(request))
+}
+
 // With many unread listings, the node builds only the pages that fit in the budget. An active reader
 // waits only until the stalled connections are evicted.
 func TestUnreadPagesStayWithinTheBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		const budget, connections, records = 8 << 20, 20, 20
+		const (
+			budget      = 8 << 20
+			connections = 20
+			records     = 20
+			pageBytes   = records * recordBytes
+		)
 		perConn := testsize.Pick(100, 20)
 		var built atomic.Int64
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(f *fakeNode) {
 			for i := range records {
-				f.records = append(f.records, lease.Record{Key: fmt.Sprintf("k%02d", i), Owner: "o", Epoch: 1, LeaseUntil: at(9_000_000), Attributes: map[string]string{"a": strings.Repeat("x", 4000)}})
+				f.records = append(f.records, lease.Record{
+					Key: fmt.Sprintf("k%02d", i), Owner: "o", Epoch: 1, LeaseUntil: at(9_000_000), Attributes: bulkyAttributes(),
+				})
 			}
 			f.afterList = func() { built.Add(1) }
 		})
+
+		// Stalled clients request far more pages than fit.
 		request := &leasepb.ListRequest{PageSize: records}
 		for range connections {
 			_, conn := n.client()
 			for range perConn {
-				stream, err := conn.NewStream(t.Context(), &grpc.StreamDesc{}, leasepb.LeaseService_List_FullMethodName)
-				require.NoError(t, err)
-				require.NoError(t, stream.SendMsg(request))
+				listWithoutReading(t, conn, request)
 			}
 		}
 		synctest.Wait()
 		used := gauge(t, n.testNode, pendingBytes)
-		if pages := built.Load(); used > budget || used < budget/2 || pages > budget/(4000*records) {
-			t.Errorf("%d pages were built and %.0f of %d bytes are pending, want half to all of the budget used", pages, used, budget)
-		}
+		assert.LessOrEqual(t, used, float64(budget), "pending bytes")
+		assert.GreaterOrEqual(t, used, float64(budget/2), "pending bytes")
+		assert.LessOrEqual(t, built.Load(), int64(budget/pageBytes), "pages built")
 		require.Positive(t, n.throttled()["send_budget"])
+
+		// A client that reads its pages is still served.
 		client, _ := n.client()
 		began := time.Now()
 		for range 10 {
 			page, err := client.List(testContext(t), request)
-			if err != nil || len(page.GetLeases()) != records {
-				t.Fatalf("List after %v: %d records, %v, want %d records", time.Since(began), len(page.GetLeases()), err, records)
-			}
+			require.NoError(t, err, "after %v", time.Since(began))
+			require.Len(t, page.GetLeases(), records)
 		}
-		if took := time.Since(began); took > 10*time.Second {
-			t.Errorf("it took %v to read 10 pages, want at most 10s", took)
-		}
+		assert.LessOrEqual(t, time.Since(began), 10*time.Second, "time to read 10 pages")
+
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		if used := gauge(t, n.testNode, pendingBytes); used > budget {
-			t.Errorf("%.0f bytes are pending, want at most %d", used, budget)
-		}
+		assert.LessOrEqual(t, gauge(t, n.testNode, pendingBytes), float64(budget), "pending bytes a minute later")
 	})
 }
 
@@ -70,36 +91,22 @@ func TestUnreadPagesStayWithinTheBudget(t *testing.T) {
 func TestPagesReleaseTheirBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
-			f.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, Attributes: map[string]string{"a": strings.Repeat("x", 4000)}}}
+			f.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, Attributes: bulkyAttributes()}}
 		})
 		client, conn := n.client()
 		for range 3 {
-			if _, err := client.List(testContext(t), &leasepb.ListRequest{}); err != nil {
-				t.Error(err)
-			}
-			if _, err := client.History(testContext(t), &leasepb.HistoryRequest{}); err != nil {
-				t.Error(err)
-			}
-			if _, err := client.Waiters(testContext(t), &leasepb.WaitersRequest{Key: "k"}); err != nil {
-				t.Error(err)
-			}
-			if _, err := client.List(testContext(t), &leasepb.ListRequest{PageSize: 5000}); err == nil {
-				t.Error("List(PageSize: 5000) succeeded, want a rejection")
-			}
+			assert.NoError(t, errOf(client.List(testContext(t), &leasepb.ListRequest{})))
+			assert.NoError(t, errOf(client.History(testContext(t), &leasepb.HistoryRequest{})))
+			assert.NoError(t, errOf(client.Waiters(testContext(t), &leasepb.WaitersRequest{Key: "k"})))
+			tooLarge := &leasepb.ListRequest{PageSize: 5000}
+			assert.Error(t, errOf(client.List(testContext(t), tooLarge)))
 		}
 		synctest.Wait()
-		if used := gauge(t, n.testNode, pendingBytes); used != 0 {
-			t.Errorf("%.0f bytes are still counted, want 0", used)
-		}
-		stream, err := conn.NewStream(t.Context(), &grpc.StreamDesc{}, leasepb.LeaseService_List_FullMethodName)
-		if err == nil {
-			err = stream.SendMsg(&leasepb.ListRequest{})
-		}
-		require.NoError(t, err)
+		assert.Zero(t, gauge(t, n.testNode, pendingBytes), "pending bytes after the responses were read")
+
+		listWithoutReading(t, conn, &leasepb.ListRequest{})
 		_ = conn.Close()
 		synctest.Wait()
-		if used := gauge(t, n.testNode, pendingBytes); used != 0 {
-			t.Errorf("%.0f bytes are counted after the client disconnected, want 0", used)
-		}
+		assert.Zero(t, gauge(t, n.testNode, pendingBytes), "pending bytes after the client disconnected")
 	})
 }

@@ -23,18 +23,23 @@ import (
 // the client must get, where "" is success.
 func TestRenewSessionSucceedsOnlyWithItsReleases(t *testing.T) {
 	ctx, n := startWithPolicy(t)
-	req := wire.RenewSessionToProto(lease.RenewSessionRequest{Session: 1, Owner: "o", Releases: []lease.ReleaseRequest{{Key: "orders/1", Owner: "o", Epoch: 1}}})
+	releases := []lease.ReleaseRequest{{Key: "orders/1", Owner: "o", Epoch: 1}}
+	req := wire.RenewSessionToProto(lease.RenewSessionRequest{Session: 1, Owner: "o", Releases: releases})
 	for _, c := range []struct {
 		release, renewal error
 		want             lease.Code
 	}{
-		{nil, nil, ""},
-		{&lease.LostError{}, nil, ""},
-		{lease.ErrUnavailable, nil, lease.CodeOutcomeUnknown},
-		{lease.ErrOutcomeUnknown, nil, lease.CodeOutcomeUnknown},
-		{nil, lease.ErrUnavailable, lease.CodeOutcomeUnknown},
-		{lease.ErrUnavailable, lease.ErrUnavailable, lease.CodeUnavailable},
-		{nil, &lease.SessionLostError{}, lease.CodeSessionLost},
+		{want: ""},
+		// A lost lease needs no release.
+		{release: &lease.LostError{}, want: ""},
+		// One mutation took effect, so the client must not conclude that nothing happened.
+		{release: lease.ErrUnavailable, want: lease.CodeOutcomeUnknown},
+		{release: lease.ErrOutcomeUnknown, want: lease.CodeOutcomeUnknown},
+		{renewal: lease.ErrUnavailable, want: lease.CodeOutcomeUnknown},
+		// Neither took effect.
+		{release: lease.ErrUnavailable, renewal: lease.ErrUnavailable, want: lease.CodeUnavailable},
+		// The loss of the session is final.
+		{renewal: &lease.SessionLostError{}, want: lease.CodeSessionLost},
 	} {
 		n.locked(func() {
 			n.propose = func(context.Context, []lease.Mutation) ([]lease.Outcome, error) {
@@ -42,8 +47,20 @@ func TestRenewSessionSucceedsOnlyWithItsReleases(t *testing.T) {
 			}
 		})
 		_, err := leasepb.NewLeaseServiceClient(n.public).RenewSession(ctx, req)
-		require.Equal(t, c.want, lease.CodeOf(wire.FromCall(err, wire.Mutates)), "release: %v, renewal: %v", c.release, c.renewal)
+		got := lease.CodeOf(wire.FromCall(err, wire.Mutates))
+		require.Equal(t, c.want, got, "release: %v, renewal: %v", c.release, c.renewal)
 	}
+}
+
+// sendSessionRenewal sends req on a call stream. flow is the identity that the call claims, if any.
+func sendSessionRenewal(
+	t *testing.T, stream leasepb.CallStreamService_StreamClient, req *leasepb.RenewSessionRequest, flow []byte,
+) {
+	t.Helper()
+	encoded, err := proto.Marshal(req)
+	require.NoError(t, err)
+	call := &leasepb.Call{Method: leasepb.Method_METHOD_RENEW_SESSION, Request: encoded, Flow: flow}
+	require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{call}}))
 }
 
 // A reload of the policy gives the client's token to another identity. Renewals must use the current identity,
@@ -58,28 +75,32 @@ rules: [{identities: ["*"], permissions: [hold], keys: ["*"]}]`, identity, sha25
 		return policy
 	}
 	control := access.NewControl(policyFor("first"))
-	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) { f.leads, node.Access = true, control })
-	ctx := metadata.AppendToOutgoingContext(testContext(t), "authorization", "Bearer secret", "leasenode-flow-bin", "forged")
+	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {
+		f.leads = true
+		node.Access = control
+	})
+	ctx := metadata.AppendToOutgoingContext(testContext(t), "authorization", "Bearer secret")
+	ctx = metadata.AppendToOutgoingContext(ctx, "leasenode-flow-bin", "forged")
 	client := leasepb.NewLeaseServiceClient(n.public)
 	req := &leasepb.RenewSessionRequest{Session: 1, Owner: "o"}
-	encoded, err := proto.Marshal(req)
-	require.NoError(t, err)
 	stream, err := leasepb.NewCallStreamServiceClient(n.public).Stream(ctx)
 	require.NoError(t, err)
+
 	for _, identity := range []string{"first", "second"} {
 		control.Replace(policyFor(identity))
 		response, err := client.RenewSession(ctx, req)
 		require.NoError(t, err)
 		require.Equal(t, identity, response.GetIdentity())
 
-		call := &leasepb.Call{Method: leasepb.Method_METHOD_RENEW_SESSION, Request: encoded, Flow: []byte("forged")}
-		require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{call}}))
+		sendSessionRenewal(t, stream, req, []byte("forged"))
 		replies, err := stream.Recv()
 		require.NoError(t, err)
 		require.NoError(t, proto.Unmarshal(replies.GetReplies()[0].GetResponse(), response))
 		require.Equal(t, identity, response.GetIdentity(), "on a call stream")
 	}
-	control.Replace(policyFor(strings.Repeat("x", 1025)))
+
+	const maxIdentityBytes = 1024
+	control.Replace(policyFor(strings.Repeat("x", maxIdentityBytes+1)))
 	_, err = client.RenewSession(ctx, req)
 	wantCode(t, err, wire.Mutates, lease.CodeInvalid)
 }
@@ -90,7 +111,8 @@ rules: [{identities: ["*"], permissions: [hold], keys: ["*"]}]`, identity, sha25
 func TestRenewSessionReservesOnlyLargePages(t *testing.T) {
 	proposed := make(chan struct{}, 2)
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {
-		f.leads, node.ResponseBudget = true, 2*lease.MaxDetachedBytes // one page with its overhead
+		f.leads = true
+		node.ResponseBudget = 2 * lease.MaxDetachedBytes // one page with its overhead
 		f.propose = func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
 			if ms[0].Session == backloggedSession {
 				proposed <- struct{}{}
@@ -101,16 +123,16 @@ func TestRenewSessionReservesOnlyLargePages(t *testing.T) {
 	})
 	client := leasepb.NewLeaseServiceClient(n.public)
 	large := &leasepb.RenewSessionRequest{Session: backloggedSession, Owner: "o"}
-	encoded, err := proto.Marshal(large)
-	require.NoError(t, err)
 	stream, err := leasepb.NewCallStreamServiceClient(n.public).Stream(testContext(t))
 	require.NoError(t, err)
-	require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{{Method: leasepb.Method_METHOD_RENEW_SESSION, Request: encoded}}}))
+	sendSessionRenewal(t, stream, large, nil)
 	<-proposed
 
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	require.Error(t, errOf(client.RenewSession(ctx, large)))
 	require.Empty(t, proposed, "the second page must wait for the first")
-	require.NoError(t, errOf(client.RenewSession(testContext(t), &leasepb.RenewSessionRequest{Session: 1, Owner: "o"})))
+
+	ordinary := &leasepb.RenewSessionRequest{Session: 1, Owner: "o"}
+	require.NoError(t, errOf(client.RenewSession(testContext(t), ordinary)))
 }

@@ -15,9 +15,14 @@ import (
 )
 
 // These tests check that a key does not stay taken after its caller has given up. withLiveHarness runs a test
-// in virtual time, with an in-memory store into which w.faulty injects faults. A DelayAfter of an hour means
-// that the store applies the request, but its response never arrives. WithAtLeast(time.Hour) makes the grant so
-// long that only a release can free the key.
+// in virtual time, with an in-memory store into which w.faulty injects faults.
+
+var (
+	// responseNeverArrives lets the store apply a request, but keeps the holder from learning of it.
+	responseNeverArrives = leasetest.Fault{DelayAfter: time.Hour}
+	// untilReleased makes a grant so long that only a release can free the key.
+	untilReleased = holder.WithAtLeast(time.Hour)
+)
 
 func timeout(t *testing.T, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), d)
@@ -25,19 +30,18 @@ func timeout(t *testing.T, d time.Duration) context.Context {
 	return ctx
 }
 
-// The outer table has the ways to give up on a call, and the inner one what the application does next. In every
-// combination, the key must end up free.
+// However the application gives up on a call, and whatever it does next, the key must end up free.
 func TestCanceledCallLeavesNoKeyHeld(t *testing.T) {
 	type step func(*testing.T, *harness, *holder.Holder)
-	for call, giveUp := range map[string]step{
+	waysToGiveUp := map[string]step{
 		"acquire": func(t *testing.T, w *harness, h *holder.Holder) {
-			w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
+			w.faulty.FailNext(leasetest.Acquire, responseNeverArrives)
 			w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
-			_, err := h.Acquire(timeout(t, time.Second), testKey, holder.WithAtLeast(time.Hour))
+			_, err := h.Acquire(timeout(t, time.Second), testKey, untilReleased)
 			wantCode(t, "acquire", err, lease.CodeOutcomeUnknown)
 		},
 		"await": func(t *testing.T, w *harness, h *holder.Holder) {
-			w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
+			w.faulty.FailNext(leasetest.Acquire, responseNeverArrives)
 			_, err := h.Await(timeout(t, time.Second), testKey)
 			wantCode(t, "await", err, lease.CodeOutcomeUnknown)
 		},
@@ -45,26 +49,32 @@ func TestCanceledCallLeavesNoKeyHeld(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			w.faulty.AfterAcquire(func(lease.Result) { cancel() })
-			err := h.Run(ctx, testKey, func(context.Context, *holder.Lease) error { return errWork }, holder.WithAtLeast(time.Hour))
+			err := h.Run(ctx, testKey, func(context.Context, *holder.Lease) error { return errWork }, untilReleased)
 			assert.ErrorIs(t, err, context.Canceled, "canceled")
 		},
 		"release": func(t *testing.T, _ *harness, h *holder.Holder) {
-			wantCode(t, "release", acquire(t, h, testKey).Release(timeout(t, time.Millisecond)), lease.CodeUnavailable)
+			l := acquire(t, h, testKey)
+			wantCode(t, "release", l.Release(timeout(t, time.Millisecond)), lease.CodeUnavailable)
 		},
 		"deferred release": func(t *testing.T, _ *harness, h *holder.Holder) {
-			require.NoError(t, acquire(t, h, testKey).Release(timeout(t, 0)))
+			l := acquire(t, h, testKey)
+			require.NoError(t, l.Release(timeout(t, 0)))
 		},
-	} {
-		for next, then := range map[string]step{
-			"continue": func(*testing.T, *harness, *holder.Holder) { time.Sleep(time.Second) },
-			"retry": func(t *testing.T, _ *harness, h *holder.Holder) {
-				require.NoError(t, acquire(t, h, testKey).Release(t.Context()))
-			},
-			"close":    func(_ *testing.T, _ *harness, h *holder.Holder) { h.Close() },
-			"shutdown": func(t *testing.T, _ *harness, h *holder.Holder) { require.NoError(t, h.Shutdown(timeout(t, 0))) },
-		} {
+	}
+	nextSteps := map[string]step{
+		"continue": func(*testing.T, *harness, *holder.Holder) { time.Sleep(time.Second) },
+		"retry": func(t *testing.T, _ *harness, h *holder.Holder) {
+			l := acquire(t, h, testKey)
+			require.NoError(t, l.Release(t.Context()))
+		},
+		"close":    func(_ *testing.T, _ *harness, h *holder.Holder) { h.Close() },
+		"shutdown": func(t *testing.T, _ *harness, h *holder.Holder) { require.NoError(t, h.Shutdown(timeout(t, 0))) },
+	}
+	for call, giveUp := range waysToGiveUp {
+		for next, then := range nextSteps {
 			t.Run(call+"/"+next, func(t *testing.T) {
 				withLiveHarness(t, func(t *testing.T, w *harness) {
+					// A release takes longer than the timeouts of 0 and 1 ms above.
 					w.faulty.FailAll(leasetest.Release, leasetest.Fault{DelayBefore: 100 * time.Millisecond})
 					h := w.holder("a", lease.NewSystemClock())
 					giveUp(t, w, h)
@@ -81,7 +91,7 @@ func TestShutdownReportsUnresolvedAcquire(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("a", lease.NewSystemClock())
 		w.faulty.Hang()
-		_, err := h.Acquire(timeout(t, time.Second), testKey, holder.WithAtLeast(time.Hour))
+		_, err := h.Acquire(timeout(t, time.Second), testKey, untilReleased)
 		wantCode(t, "acquire", err, lease.CodeOutcomeUnknown)
 		began := time.Now()
 		wantCode(t, "shut down", h.Shutdown(t.Context()), lease.CodeOutcomeUnknown)
@@ -94,24 +104,32 @@ func TestShutdownReportsUnresolvedAcquire(t *testing.T) {
 func TestShutdownReleasesEvictedAndUnreleasedLeases(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("a", lease.NewSystemClock())
-		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: &lease.LostError{Record: lease.Record{Epoch: 1, Evicted: true}, Remaining: ttl}})
-		wantCode(t, "renew", acquire(t, h, "evicted").Renew(t.Context()), lease.CodeLost)
+		eviction := &lease.LostError{Record: lease.Record{Epoch: 1, Evicted: true}, Remaining: ttl}
+		w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: eviction})
+		evicted := acquire(t, h, "evicted")
+		wantCode(t, "renew", evicted.Renew(t.Context()), lease.CodeLost)
+
 		w.faulty.FailNext(leasetest.Release, leasetest.Fault{Err: lease.ErrUnavailable})
-		wantCode(t, "release", acquire(t, h, "unreleased").Release(t.Context()), lease.CodeUnavailable)
+		unreleased := acquire(t, h, "unreleased")
+		wantCode(t, "release", unreleased.Release(t.Context()), lease.CodeUnavailable)
+
 		go func() {
 			_ = h.Run(t.Context(), testKey, func(ctx context.Context, l *holder.Lease) error {
-				err := l.Renew(ctx)
+				err := l.Renew(ctx) // learns of the eviction
 				time.Sleep(time.Second)
 				assert.Equal(t, 1, w.heldInStore(), "keys taken while the work runs")
 				return err
 			})
 		}()
 		synctest.Wait()
+
 		require.NoError(t, h.Shutdown(t.Context()))
 		assert.Zero(t, w.heldInStore(), "keys held")
 	})
 }
 
+// The caller gives up on an acquire that was granted. The holder must release the key in the background, even if
+// its first attempt to find or release the grant meets a fault.
 func TestAbandonedGrantIsReleasedAfterOutage(t *testing.T) {
 	for name, fail := range map[string]func(*leasetest.Faulty){
 		"release fails": func(f *leasetest.Faulty) { f.FailNext(leasetest.Release, leasetest.Fault{Err: lease.ErrUnavailable}) },
@@ -120,9 +138,10 @@ func TestAbandonedGrantIsReleasedAfterOutage(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withLiveHarness(t, func(t *testing.T, w *harness) {
-				w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
+				w.faulty.FailNext(leasetest.Acquire, responseNeverArrives)
 				fail(w.faulty)
-				_, err := w.holder("a", lease.NewSystemClock()).Acquire(timeout(t, time.Second), testKey, holder.WithAtLeast(time.Hour))
+				h := w.holder("a", lease.NewSystemClock())
+				_, err := h.Acquire(timeout(t, time.Second), testKey, untilReleased)
 				wantCode(t, "acquire", err, lease.CodeOutcomeUnknown)
 				time.Sleep(3 * ttl)
 				assert.Zero(t, w.heldInStore(), "keys held")

@@ -2,7 +2,6 @@ package inspect
 
 import (
 	"bytes"
-	"errors"
 	"os"
 	"path/filepath"
 	"testing"
@@ -24,7 +23,10 @@ func (s clusterFixture) copyAsWAL(t *testing.T) string {
 		from := openStores(t, filepath.Join(copyOf(t, s.dir), id), storage.LogBolt)
 		require.NoError(t, os.Remove(filepath.Join(dir, id, storage.LogFile)))
 		to := openStores(t, filepath.Join(dir, id), storage.LogWAL)
-		require.NoError(t, errors.Join(copyStores(to, from), from.Close(), to.Close()))
+		copyLogEntries(t, to, from)
+		copyVote(t, to, from)
+		require.NoError(t, from.Close())
+		require.NoError(t, to.Close())
 	}
 	return dir
 }
@@ -40,29 +42,29 @@ func openStores(t *testing.T, dir string, kind storage.LogKind) *storage.Stores 
 	return stores
 }
 
-// copyStores copies a log and a vote.
-func copyStores(to, from *storage.Stores) error {
-	first, err1 := from.Logs.FirstIndex()
-	last, err2 := from.Logs.LastIndex()
-	if err := errors.Join(err1, err2); err != nil {
-		return err
-	}
+func copyLogEntries(t *testing.T, to, from *storage.Stores) {
+	t.Helper()
+	first, err := from.Logs.FirstIndex()
+	require.NoError(t, err)
+	last, err := from.Logs.LastIndex()
+	require.NoError(t, err)
 	for i := first; i <= last; i++ {
 		var log raft.Log
-		if err := errors.Join(from.Logs.GetLog(i, &log), to.Logs.StoreLog(&log)); err != nil {
-			return err
-		}
+		require.NoError(t, from.Logs.GetLog(i, &log))
+		require.NoError(t, to.Logs.StoreLog(&log))
 	}
+}
+
+func copyVote(t *testing.T, to, from *storage.Stores) {
+	t.Helper()
 	for _, key := range []string{"CurrentTerm", "LastVoteTerm", "LastVoteCand"} {
 		value, err := from.Stable.Get([]byte(key))
 		if err != nil && err.Error() == "not found" {
 			continue // it has not voted
 		}
-		if err := errors.Join(err, to.Stable.Set([]byte(key), value)); err != nil {
-			return err
-		}
+		require.NoError(t, err)
+		require.NoError(t, to.Stable.Set([]byte(key), value))
 	}
-	return nil
 }
 
 // checkWAL checks that both log stores give the same result.
@@ -73,30 +75,41 @@ func (s clusterFixture) checkWAL(t *testing.T) {
 	assert.Empty(t, verdictOf(result))
 	for i, n := range result.Nodes {
 		was := intact.Nodes[i]
-		if *n.Log != *was.Log || *n.Vote != *was.Vote || n.State == nil || n.State.Digest != was.State.Digest {
-			t.Errorf("%s: got %+v, %+v, %+v; want %+v, %+v, %+v", n.ID, n.Log, n.Vote, n.State, was.Log, was.Vote, was.State)
-		}
+		assert.Equal(t, *was.Log, *n.Log, "log of %s", n.ID)
+		assert.Equal(t, *was.Vote, *n.Vote, "vote of %s", n.ID)
+		require.NotNil(t, n.State, "state of %s", n.ID)
+		assert.Equal(t, was.State.Digest, n.State.Digest, "digest of %s", n.ID)
 	}
+	checkDamagedWAL(t, filepath.Join(dir, "n1"))
+}
+
+// checkDamagedWAL damages copies of a node's directory in several ways. Each must be reported as corrupt.
+func checkDamagedWAL(t *testing.T, nodeDir string) {
 	segment := filepath.Join(storage.WALDir, "00000001.seg")
+	marker := filepath.Join(storage.WALDir, "mark")
+	alterKey := func(b []byte) []byte { return bytes.Replace(b, []byte("orders/3"), []byte("orders/X"), 1) }
+	cutInHalf := func(b []byte) []byte { return b[:len(b)/2] }
+	erase := func([]byte) []byte { return nil }
 	for name, c := range map[string]struct {
-		file   string
-		change func([]byte) []byte
-		want   Problem
+		file       string
+		change     func([]byte) []byte
+		wantBlamed string
 	}{
-		"corrupt entry":     {segment, func(b []byte) []byte { return bytes.Replace(b, []byte("orders/3"), []byte("orders/X"), 1) }, Problem{Kind: Corrupt, Part: PartLog, File: segment, Message: "move the data directory aside"}},
-		"truncated segment": {segment, func(b []byte) []byte { return b[:len(b)/2] }, Problem{Kind: Corrupt, Part: PartLog, File: segment, Message: "move the data directory aside"}},
-		"empty marker":      {filepath.Join(storage.WALDir, "mark"), func([]byte) []byte { return nil }, Problem{Kind: Corrupt, Part: PartLog, File: "mark", Message: "move the data directory aside"}},
+		"corrupt entry":     {file: segment, change: alterKey, wantBlamed: segment},
+		"truncated segment": {file: segment, change: cutInHalf, wantBlamed: segment},
+		"empty marker":      {file: marker, change: erase, wantBlamed: "mark"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			corrupt := copyOf(t, filepath.Join(dir, "n1"))
+			corrupt := copyOf(t, nodeDir)
 			editFile(t, filepath.Join(corrupt, c.file), c.change)
 			result := mustInspect(t, corrupt)
 			assert.Equal(t, Corrupt, verdictOf(result))
-			expectProblem(t, result, c.want)
+			want := Problem{Kind: Corrupt, Part: PartLog, File: c.wantBlamed, Message: "move the data directory aside"}
+			expectProblem(t, result, want)
 		})
 	}
 	t.Run("no log", func(t *testing.T) {
-		corrupt := copyOf(t, filepath.Join(dir, "n1"))
+		corrupt := copyOf(t, nodeDir)
 		remove(t, filepath.Join(corrupt, storage.WALDir))
 		result := mustInspect(t, corrupt)
 		assert.Equal(t, Corrupt, verdictOf(result))

@@ -13,6 +13,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The environment sets flags that configure a client or a server, but never the arguments of a lease operation.
 func TestEnvironment(t *testing.T) {
 	cases := []struct {
 		name string
@@ -21,23 +22,84 @@ func TestEnvironment(t *testing.T) {
 		want string // in standard output, or in standard error if the code is not 0
 		code int
 	}{
-		{"invalid value", []string{"LEASENODE_TIMEOUT=-"}, "get k", "LEASENODE_TIMEOUT=-", exitUsage},
-		{"flag takes precedence", []string{"LEASENODE_TIMEOUT=-"}, "get k --timeout 1s", `"epoch":0`, exitOK},
-		{"empty is not set", []string{"LEASENODE_TIMEOUT="}, "get k", `"epoch":0`, exitOK},
-		{"last value wins", []string{"LEASENODE_TIMEOUT=-", "LEASENODE_TIMEOUT=1s"}, "get k", `"epoch":0`, exitOK},
-		{"server flag with a dash", []string{"LEASENODE_LOG_LEVEL=loud"}, "dev", "LEASENODE_LOG_LEVEL=loud", exitUsage},
-		{"required server flag", []string{"LEASENODE_ID=N", "LEASENODE_PEER_ADDR=h:1", "LEASENODE_API_ADDR=h:2", "LEASENODE_CLUSTER=n1=h:1"}, "serve --data-dir d", `the name "N"`, exitUsage},
-		{"flag of another command", []string{"LEASENODE_NODES=many"}, "get k", `"epoch":0`, exitOK},
-		{"ignored for the owner", []string{"LEASENODE_OWNER=env"}, "acquire k", "missing required --owner", exitUsage},
-		{"ignored for the ttl", []string{"LEASENODE_TTL=1h"}, "acquire k --owner o", `"remaining_ms":10000`, exitOK},
-		{"ignored for the attributes", []string{"LEASENODE_ATTR=a=1,b=2"}, "acquire k --owner o", `"attributes":{}`, exitOK},
-		{"ignored for the request ID", []string{"LEASENODE_REQUEST_ID=" + strings.Repeat("x", 65)}, "acquire k --owner o", `"epoch":1`, exitOK},
-		{"ignored for the successor", []string{"LEASENODE_TO=x"}, "release k --owner o --epoch 1 --owner-has-stopped", "was never granted", exitLost},
+		{
+			name: "invalid value",
+			env:  []string{"LEASENODE_TIMEOUT=-"},
+			args: "get k",
+			code: exitUsage, want: "LEASENODE_TIMEOUT=-",
+		},
+		{
+			name: "flag takes precedence",
+			env:  []string{"LEASENODE_TIMEOUT=-"},
+			args: "get k --timeout 1s",
+			code: exitOK, want: `"epoch":0`,
+		},
+		{
+			name: "empty is not set",
+			env:  []string{"LEASENODE_TIMEOUT="},
+			args: "get k",
+			code: exitOK, want: `"epoch":0`,
+		},
+		{
+			name: "last value wins",
+			env:  []string{"LEASENODE_TIMEOUT=-", "LEASENODE_TIMEOUT=1s"},
+			args: "get k",
+			code: exitOK, want: `"epoch":0`,
+		},
+		{
+			name: "server flag with a dash",
+			env:  []string{"LEASENODE_LOG_LEVEL=loud"},
+			args: "dev",
+			code: exitUsage, want: "LEASENODE_LOG_LEVEL=loud",
+		},
+		{
+			name: "required server flag",
+			env:  []string{"LEASENODE_ID=N", "LEASENODE_PEER_ADDR=h:1", "LEASENODE_API_ADDR=h:2", "LEASENODE_CLUSTER=n1=h:1"},
+			args: "serve --data-dir d",
+			code: exitUsage, want: `the name "N"`,
+		},
+		{
+			name: "flag of another command",
+			env:  []string{"LEASENODE_NODES=many"},
+			args: "get k",
+			code: exitOK, want: `"epoch":0`,
+		},
+		{
+			name: "ignored for the owner",
+			env:  []string{"LEASENODE_OWNER=env"},
+			args: "acquire k",
+			code: exitUsage, want: "missing required --owner",
+		},
+		{
+			name: "ignored for the ttl",
+			env:  []string{"LEASENODE_TTL=1h"},
+			args: "acquire k --owner o",
+			code: exitOK, want: `"remaining_ms":10000`,
+		},
+		{
+			name: "ignored for the attributes",
+			env:  []string{"LEASENODE_ATTR=a=1,b=2"},
+			args: "acquire k --owner o",
+			code: exitOK, want: `"attributes":{}`,
+		},
+		{
+			name: "ignored for the request ID",
+			env:  []string{"LEASENODE_REQUEST_ID=" + strings.Repeat("x", 65)},
+			args: "acquire k --owner o",
+			code: exitOK, want: `"epoch":1`,
+		},
+		{
+			name: "ignored for the successor",
+			env:  []string{"LEASENODE_TO=x"},
+			args: "release k --owner o --epoch 1 --owner-has-stopped",
+			code: exitLost, want: "was never granted",
+		},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
 			store, _ := pausedStore()
-			got := invocation{cluster: fakeCluster{Store: store}, env: append(c.env, "LEASENODE_OUTPUT=json")}.run(strings.Fields(c.args)...)
+			cli := invocation{cluster: fakeCluster{Store: store}, env: append(c.env, "LEASENODE_OUTPUT=json")}
+			got := cli.run(strings.Fields(c.args)...)
 			assert.Equal(t, c.code, got.code, "exit code")
 			text := got.stdout
 			if c.code != 0 {
@@ -87,10 +149,27 @@ func TestHelpNamesEnvironment(t *testing.T) {
 	}
 	visit(a.rootCommand())
 	want := map[string][]string{
-		"leasenode":       {"cluster-id", "endpoints", "hedge-delay", "output", "timeout", "tls-ca", "tls-cert", "tls-key", "token-file"},
-		"leasenode dev":   {"api-port", "data-dir", "log-level", "log-store", "max-keys", "metrics-port", "nodes", "otlp-endpoint", "peer-port", "tls"},
-		"leasenode proxy": strings.Fields("advertise callback capacity client-timeout drain-timeout grace-period hang-timeout health idle-timeout key keyless listen listen-tls-ca listen-tls-cert listen-tls-key log-format log-level metrics-addr no-balance service shutdown-delay sqlite sqlite-retention sqlite-timeout ttl upstream"),
-		"leasenode serve": {"allowed-hosts", "api-addr", "api-listen", "calls-mib", "client-connections", "cluster", "data-dir", "dial", "election-timeout", "hold-version", "id", "join", "log-format", "log-level", "log-store", "log-tail-mib", "max-keys", "metrics-addr", "otlp-endpoint", "peer-addr", "peer-listen", "peer-tls-ca", "peer-tls-cert", "peer-tls-key", "peer-tls-mode", "policy", "snapshot-mib", "web-origin"},
+		"leasenode": {
+			"cluster-id", "endpoints", "hedge-delay", "output", "timeout", "tls-ca", "tls-cert", "tls-key",
+			"token-file",
+		},
+		"leasenode dev": {
+			"api-port", "data-dir", "log-level", "log-store", "max-keys", "metrics-port", "nodes",
+			"otlp-endpoint", "peer-port", "tls",
+		},
+		"leasenode proxy": {
+			"advertise", "callback", "capacity", "client-timeout", "drain-timeout", "grace-period",
+			"hang-timeout", "health", "idle-timeout", "key", "keyless", "listen", "listen-tls-ca",
+			"listen-tls-cert", "listen-tls-key", "log-format", "log-level", "metrics-addr", "no-balance",
+			"service", "shutdown-delay", "sqlite", "sqlite-retention", "sqlite-timeout", "ttl", "upstream",
+		},
+		"leasenode serve": {
+			"allowed-hosts", "api-addr", "api-listen", "calls-mib", "client-connections", "cluster", "data-dir",
+			"dial", "election-timeout", "hold-version", "id", "join", "log-format", "log-level", "log-store",
+			"log-tail-mib", "max-keys", "metrics-addr", "otlp-endpoint", "peer-addr", "peer-listen",
+			"peer-tls-ca", "peer-tls-cert", "peer-tls-key", "peer-tls-mode", "policy", "snapshot-mib",
+			"web-origin",
+		},
 	}
 	assert.Equal(t, fmt.Sprint(want), fmt.Sprint(named), "flags that name a variable")
 }
@@ -104,25 +183,35 @@ func TestCompletion(t *testing.T) {
 
 func TestRoundedDuration(t *testing.T) {
 	for in, want := range map[time.Duration]string{
-		12345 * time.Millisecond: "12.3s", 999 * time.Microsecond: "1ms", 0: "0s", 100 * time.Millisecond: "100ms",
-		61234 * time.Millisecond: "1m1s", 24 * time.Hour: "24h", 10 * time.Hour: "10h",
-		10 * time.Minute: "10m", 90 * time.Minute: "1h30m", 10 * time.Second: "10s",
+		12345 * time.Millisecond: "12.3s",
+		999 * time.Microsecond:   "1ms",
+		0:                        "0s",
+		100 * time.Millisecond:   "100ms",
+		61234 * time.Millisecond: "1m1s",
+		24 * time.Hour:           "24h",
+		10 * time.Hour:           "10h",
+		10 * time.Minute:         "10m",
+		90 * time.Minute:         "1h30m",
+		10 * time.Second:         "10s",
 	} {
 		assert.Equal(t, want, roundedDuration(in), "length")
 	}
 }
 
+// typedName recovers what the user typed from the path of the binary. Go's build directories imply "go run".
 func TestTypedName(t *testing.T) {
+	hash := strings.Repeat("0123abcd", 8)
+	notCached := "/home/u/" + hash + "-e/leasenode" // the build cache uses the suffix -d
 	const module = "go run github.com/leasenode/leasenode/cmd/leasenode"
 	for in, want := range map[string]string{
 		"leasenode":                           "leasenode",
 		"./bin/leasenode":                     "./bin/leasenode",
 		"/my bin/ln":                          "'/my bin/ln'",
 		"/tmp/go-build123/b001/exe/leasenode": module,
-		"/root/.cache/go-build/ab/abcd-d/leasenode":                 module,
-		"/other/" + strings.Repeat("0123abcd", 8) + "-d/leasenode":  module,
-		"/home/go-builder/leasenode":                                "/home/go-builder/leasenode",
-		"/home/u/" + strings.Repeat("0123abcd", 8) + "-e/leasenode": "/home/u/" + strings.Repeat("0123abcd", 8) + "-e/leasenode",
+		"/root/.cache/go-build/ab/abcd-d/leasenode": module,
+		"/other/" + hash + "-d/leasenode":           module,
+		"/home/go-builder/leasenode":                "/home/go-builder/leasenode",
+		notCached:                                   notCached,
 	} {
 		assert.Equal(t, want, typedName(in), in)
 	}

@@ -17,44 +17,70 @@ import (
 // healthByEndpoint maps endpoints to their health. Other endpoints do not respond.
 type healthByEndpoint map[string]client.Health
 
+func (h healthByEndpoint) dial(endpoints []string, _ ...client.Option) (clusterClient, error) {
+	health, ok := h[endpoints[0]]
+	if !ok || len(endpoints) != 1 { // each node must be asked on its own
+		return fakeCluster{statusErr: fmt.Errorf("health: %w (refused)", lease.ErrUnavailable)}, nil
+	}
+	return fakeCluster{health: health}, nil
+}
+
 func (h healthByEndpoint) run(args ...string) outcome {
 	var stdout, stderr bytes.Buffer
-	code := run(context.Background(), process{name: "leasenode", args: args, stdout: &stdout, stderr: &stderr, dial: func(endpoints []string, _ ...client.Option) (clusterClient, error) {
-		health, ok := h[endpoints[0]]
-		if !ok || len(endpoints) != 1 {
-			return fakeCluster{statusErr: fmt.Errorf("health: %w (refused)", lease.ErrUnavailable)}, nil
-		}
-		return fakeCluster{health: health}, nil
-	}})
+	code := run(context.Background(), process{name: "leasenode", args: args, stdout: &stdout, stderr: &stderr, dial: h.dial})
 	return outcome{code, stdout.String(), stderr.String()}
 }
 
 // A node is alive if it responds. Readiness counts only with --ready, so that a liveness probe does
 // not restart a node because its peers are down.
 func TestHealth(t *testing.T) {
-	nodes := healthByEndpoint{"ready:1": {Serving: true, Ready: true}, "behind:1": {Serving: true, Problem: "catching up"}, "alone:1": {}}
+	nodes := healthByEndpoint{
+		"ready:1":  {Serving: true, Ready: true},
+		"behind:1": {Serving: true, Problem: "catching up"},
+		"alone:1":  {},
+	}
 	for _, c := range []struct {
-		endpoints           string
-		alive, alsoReady    int    // the exit codes without and with --ready
-		aliveText, problems string // the first node's ALIVE and READY columns, and its problem in JSON
+		endpoints             string
+		code, codeWithReady   int    // the exit codes without and with --ready
+		alive, ready, problem string // what is printed for the first node
 	}{
-		{"ready:1", exitOK, exitOK, "yes yes", `""`},
-		{"behind:1", exitOK, exitUnavailable, "yes no", `"catching up"`},
-		{"alone:1", exitOK, exitUnavailable, "yes no", `"not ready"`},
-		{"down:1", exitUnavailable, exitUnavailable, "no no", `"unavailable, retry (refused)"`},
-		{"ready:1,down:1", exitUnavailable, exitUnavailable, "yes yes", `""`},
-		{"alone:1,ready:1", exitOK, exitUnavailable, "yes no", `"not ready"`},
+		{
+			endpoints: "ready:1", code: exitOK, codeWithReady: exitOK,
+			alive: "yes", ready: "yes", problem: "",
+		},
+		{
+			endpoints: "behind:1", code: exitOK, codeWithReady: exitUnavailable,
+			alive: "yes", ready: "no", problem: "catching up",
+		},
+		{
+			endpoints: "alone:1", code: exitOK, codeWithReady: exitUnavailable,
+			alive: "yes", ready: "no", problem: "not ready",
+		},
+		{
+			endpoints: "down:1", code: exitUnavailable, codeWithReady: exitUnavailable,
+			alive: "no", ready: "no", problem: "unavailable, retry (refused)",
+		},
+		{
+			endpoints: "ready:1,down:1", code: exitUnavailable, codeWithReady: exitUnavailable,
+			alive: "yes", ready: "yes", problem: "",
+		},
+		{
+			endpoints: "alone:1,ready:1", code: exitOK, codeWithReady: exitUnavailable,
+			alive: "yes", ready: "no", problem: "not ready",
+		},
 	} {
 		table := nodes.run("health", "--endpoints", c.endpoints)
-		assert.Equal(t, c.alive, table.code, c.endpoints+": alive")
+		assert.Equal(t, c.code, table.code, c.endpoints+": alive")
 		assert.Empty(t, table.stderr, c.endpoints+": standard error")
-		first := strings.Fields(strings.Split(table.stdout, "\n")[1])
-		assert.Equal(t, c.aliveText, strings.Join(first[1:3], " "), c.endpoints+": table")
+		firstRow := strings.Fields(strings.Split(table.stdout, "\n")[1])
+		assert.Equal(t, c.alive, firstRow[1], c.endpoints+": ALIVE column")
+		assert.Equal(t, c.ready, firstRow[2], c.endpoints+": READY column")
+
 		ready := nodes.run("health", "--endpoints", c.endpoints, "--ready", "-o", "json")
-		assert.Equal(t, c.alsoReady, ready.code, c.endpoints+": ready")
-		if !strings.HasPrefix(ready.stdout, `{"nodes":[{"endpoint":"`) || !strings.Contains(ready.stdout, `"problem":`+c.problems+"}") || strings.Count(ready.stdout, "\n") != 1 {
-			t.Errorf("health --ready at %s printed %s, want one JSON line with problem %s", c.endpoints, ready.stdout, c.problems)
-		}
+		assert.Equal(t, c.codeWithReady, ready.code, c.endpoints+": ready")
+		assert.Regexp(t, `^\{"nodes":\[\{"endpoint":"`, ready.stdout)
+		assert.Contains(t, ready.stdout, fmt.Sprintf(`"problem":%q}`, c.problem))
+		assert.Equal(t, 1, strings.Count(ready.stdout, "\n"), c.endpoints+": lines of JSON")
 	}
 	assert.Equal(t, exitUsage, nodes.run("health", "--endpoints", "ready").code, "no endpoint")
 }
@@ -64,7 +90,8 @@ func TestHealthTimeout(t *testing.T) {
 	for what, endpoints := range deadEndpoints(t) {
 		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 		var stdout, stderr bytes.Buffer
-		code := run(ctx, process{name: "leasenode", args: []string{"health", "--endpoints", endpoints, "--timeout", "300ms"}, stdout: &stdout, stderr: &stderr, dial: dialCluster})
+		args := []string{"health", "--endpoints", endpoints, "--timeout", "300ms"}
+		code := run(ctx, process{name: "leasenode", args: args, stdout: &stdout, stderr: &stderr, dial: dialCluster})
 		assert.Equal(t, exitUnavailable, code, what+": code")
 		assert.NoError(t, ctx.Err(), what+": exited before the test's deadline")
 		for _, endpoint := range strings.Split(endpoints, ",") {

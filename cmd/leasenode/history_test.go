@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"strings"
 	"testing"
@@ -17,45 +18,50 @@ import (
 // has UTC.
 func TestHistoryUsesLocalTimeZone(t *testing.T) {
 	store, _ := pausedStore()
-	i := invocation{cluster: fakeCluster{Store: store}, zone: time.FixedZone("ELSE", -5*3600)}
-	i.run("acquire", "k", "--owner", "o")
+	cli := invocation{cluster: fakeCluster{Store: store}, zone: time.FixedZone("ELSE", -5*3600)}
+	cli.run("acquire", "k", "--owner", "o")
 	assert.Equal(t, `INDEX  TIME                      OPERATION  KEY  OWNER  EPOCH  SESSION
 1      2030-01-01 22:04:05 ELSE  acquire    k    o      1      -
-`, i.run("history").stdout, "history")
-	if got := i.run("history", "-o", "json").stdout; !strings.Contains(got, `"wall_time":"2030-01-02T03:04:05.678Z"`) {
+`, cli.run("history").stdout, "history")
+	if got := cli.run("history", "-o", "json").stdout; !strings.Contains(got, `"wall_time":"2030-01-02T03:04:05.678Z"`) {
 		t.Errorf("history printed %s, want wall_time in UTC", got)
 	}
 }
 
+func keysInHistoryTable(table string) []string {
+	const keyColumn = 5 // after the index, three words of time, and the operation
+	var keys []string
+	for line := range strings.Lines(table) {
+		if words := strings.Fields(line); len(words) > keyColumn && words[0] != "INDEX" {
+			keys = append(keys, words[keyColumn])
+		}
+	}
+	return keys
+}
+
 func TestHistoryFilters(t *testing.T) {
 	store, _ := pausedStore()
-	i := invocation{cluster: fakeCluster{Store: store}}
+	cli := invocation{cluster: fakeCluster{Store: store}}
 	for _, key := range []string{"a/1", "b/1", "a/2"} {
-		i.run("acquire", key, "--owner", "o")
+		cli.run("acquire", key, "--owner", "o")
 	}
-	for flags, want := range map[string]string{
-		"--prefix a/":                "a/1 a/2 ",
-		"--from-index 2":             "b/1 a/2 ",
-		"--prefix a/ --from-index 2": "a/2 ",
-		"--from-index 4":             "",
+	for flags, want := range map[string][]string{
+		"--prefix a/":                {"a/1", "a/2"},
+		"--from-index 2":             {"b/1", "a/2"},
+		"--prefix a/ --from-index 2": {"a/2"},
+		"--from-index 4":             nil,
 	} {
-		got := ""
-		for _, line := range strings.Split(i.run(append([]string{"history"}, strings.Fields(flags)...)...).stdout, "\n") {
-			const keyColumn = 5 // after the index, three words of time, and the operation
-			if words := strings.Fields(line); len(words) > keyColumn && words[0] != "INDEX" {
-				got += words[keyColumn] + " "
-			}
-		}
-		assert.Equal(t, want, got, flags)
+		table := cli.run(strings.Fields("history " + flags)...).stdout
+		assert.Equal(t, want, keysInHistoryTable(table), flags)
 	}
-	got := i.run("history", "a/1", "--prefix", "a/")
+	got := cli.run("history", "a/1", "--prefix", "a/")
 	assert.Equal(t, exitUsage, got.code, "a key and a prefix: code")
 }
 
 // pagedHistory has one entry on each page, and counts the pages that were read.
 type pagedHistory struct {
 	lease.Store
-	walls []time.Time
+	walls []time.Time // when each entry was written; a page token is an index into it
 	read  *int
 }
 
@@ -67,7 +73,10 @@ func (h pagedHistory) History(_ context.Context, req lease.HistoryRequest) (leas
 		}
 	}
 	*h.read++
-	page := lease.HistoryPage{Entries: []lease.HistoryEntry{{Index: uint64(n + 1), Op: lease.OpAcquire, Key: "k", Owner: "o", Epoch: uint64(n + 1), Wall: h.walls[n]}}}
+	entry := lease.HistoryEntry{
+		Index: uint64(n + 1), Op: lease.OpAcquire, Key: "k", Owner: "o", Epoch: uint64(n + 1), Wall: h.walls[n],
+	}
+	page := lease.HistoryPage{Entries: []lease.HistoryEntry{entry}}
 	if n+1 < len(h.walls) {
 		page.NextPageToken = fmt.Sprint(n + 1)
 	}
@@ -79,30 +88,36 @@ func (h pagedHistory) History(_ context.Context, req lease.HistoryRequest) (leas
 func TestHistorySince(t *testing.T) {
 	now := time.Now()
 	hoursAgo := func(n int) time.Time { return now.Add(-time.Duration(n) * time.Hour) }
-	// Entries 1 to 4 are 6, 1, 50 and 5 hours old.
-	for since, want := range map[string]string{
-		"2h30m":                           `"index":2,`,
-		"24h":                             `"index":1,"index":2,"index":4,`,
-		hoursAgo(7).Format(time.RFC3339):  `"index":1,"index":2,"index":4,`,
-		hoursAgo(70).Format(time.RFC3339): `"index":1,"index":2,"index":3,"index":4,`,
-		"1s":                              "",
+	walls := []time.Time{hoursAgo(6), hoursAgo(1), hoursAgo(50), hoursAgo(5)} // of entries 1 to 4
+	for since, wantIndexes := range map[string][]int{
+		"2h30m":                           {2},
+		"24h":                             {1, 2, 4},
+		hoursAgo(7).Format(time.RFC3339):  {1, 2, 4},
+		hoursAgo(70).Format(time.RFC3339): {1, 2, 3, 4},
+		"1s":                              nil,
 	} {
 		read := 0
-		i := invocation{cluster: fakeCluster{Store: pagedHistory{walls: []time.Time{hoursAgo(6), hoursAgo(1), hoursAgo(50), hoursAgo(5)}, read: &read}}}
-		got := i.run("history", "--since", since, "-o", "json")
-		indexes := ""
-		for _, part := range strings.Split(got.stdout, "{")[2:] {
-			indexes += part[:strings.Index(part, ",")+1]
-		}
+		cli := invocation{cluster: fakeCluster{Store: pagedHistory{walls: walls, read: &read}}}
+		got := cli.run("history", "--since", since, "-o", "json")
 		assert.Equal(t, exitOK, got.code, since+": code")
-		assert.Equal(t, want, indexes, since)
-		assert.Equal(t, 4, read, since+": pages")
+		assert.Equal(t, wantIndexes, indexesInHistoryJSON(t, got.stdout), since)
+		assert.Equal(t, len(walls), read, since+": pages")
 	}
-	read := 0
-	i := invocation{cluster: fakeCluster{Store: pagedHistory{walls: []time.Time{hoursAgo(6)}, read: &read}}}
-	if got := i.run("history", "--since", "1h").stdout; !strings.HasPrefix(got, "no history entries since 2") || !strings.HasSuffix(got, ", as far as history goes back\n") {
-		t.Errorf("history --since 1h printed %q, want no entries", got)
+
+	onlyOld := pagedHistory{walls: []time.Time{hoursAgo(6)}, read: new(int)}
+	got := invocation{cluster: fakeCluster{Store: onlyOld}}.run("history", "--since", "1h")
+	assert.Regexp(t, `^no history entries since 2.*, as far as history goes back\n$`, got.stdout)
+}
+
+func indexesInHistoryJSON(t *testing.T, text string) []int {
+	t.Helper()
+	var history struct{ Entries []struct{ Index int } }
+	require.NoError(t, json.Unmarshal([]byte(text), &history))
+	var indexes []int
+	for _, entry := range history.Entries {
+		indexes = append(indexes, entry.Index)
 	}
+	return indexes
 }
 
 func TestParseSince(t *testing.T) {
@@ -142,17 +157,19 @@ func TestListLimit(t *testing.T) {
 		_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: fmt.Sprintf("k%04d", k), Owner: "o", TTL: time.Second})
 		require.NoError(t, err)
 	}
-	i := invocation{cluster: fakeCluster{Store: store}}
-	for limit, more := range map[int]bool{1: true, 7: true, lease.MaxPageSize: true, lease.MaxPageSize + 1: true, keys - 1: true, keys: false, keys + 1: false} {
-		got := i.run("list", "--limit", fmt.Sprint(limit), "-o", "json")
-		assert.Equal(t, exitOK, got.code, fmt.Sprint(limit, ": code"))
-		assert.Equal(t, min(limit, keys), strings.Count(got.stdout, `"key"`), fmt.Sprint(limit, ": keys"))
-		assert.Equal(t, more, strings.HasSuffix(got.stdout, `],"more":true}`+"\n"), fmt.Sprint(limit, ": more"))
-		table := i.run("list", "--limit", fmt.Sprint(limit)).stdout
-		assert.Equal(t, more, strings.HasSuffix(table, fmt.Sprintf("\noutput truncated by --limit %d\n", limit)), fmt.Sprint(limit, ": truncation notice"))
+	cli := invocation{cluster: fakeCluster{Store: store}}
+	for _, limit := range []int{1, 7, lease.MaxPageSize, lease.MaxPageSize + 1, keys - 1, keys, keys + 1} {
+		more := limit < keys
+		got := cli.run("list", "--limit", fmt.Sprint(limit), "-o", "json")
+		assert.Equal(t, exitOK, got.code, "limit %d: code", limit)
+		assert.Equal(t, min(limit, keys), strings.Count(got.stdout, `"key"`), "limit %d: keys", limit)
+		assert.Equal(t, more, strings.HasSuffix(got.stdout, `],"more":true}`+"\n"), "limit %d: more", limit)
+		table := cli.run("list", "--limit", fmt.Sprint(limit)).stdout
+		notice := fmt.Sprintf("\noutput truncated by --limit %d\n", limit)
+		assert.Equal(t, more, strings.HasSuffix(table, notice), "limit %d: truncation notice", limit)
 	}
-	assert.NotContains(t, i.run("list", "-o", "json").stdout, "more", "without a limit")
+	assert.NotContains(t, cli.run("list", "-o", "json").stdout, "more", "without a limit")
 	for _, bad := range []string{"0", "-1", "x"} {
-		assert.Equal(t, exitUsage, i.run("list", "--limit", bad).code, bad)
+		assert.Equal(t, exitUsage, cli.run("list", "--limit", bad).code, bad)
 	}
 }

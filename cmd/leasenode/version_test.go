@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -20,18 +21,33 @@ func TestVersionOf(t *testing.T) {
 		module, vcs string
 		want        string
 	}{
-		{"", "", "leasenode " + release + " (commit unknown: built without git, go1.26)"},
-		{"(devel)", "", "leasenode " + release + " (commit unknown: built without git, go1.26)"},
-		{"v0.1.0", "", "leasenode " + release + " (module v0.1.0, go1.26)"},
-		{"v0.1.1-0.20261209", "vcs.revision=abc vcs.time=2026-12-09T07:33:07Z vcs.modified=false", "leasenode " + release + " (commit abc, 2026-12-09T07:33:07Z, go1.26)"},
-		{"", "vcs.revision=abc vcs.time=2026-12-09T07:33:07Z vcs.modified=true", "leasenode " + release + " (commit abc with changes, 2026-12-09T07:33:07Z, go1.26)"},
+		{
+			want: "(commit unknown: built without git, go1.26)",
+		},
+		{
+			module: "(devel)",
+			want:   "(commit unknown: built without git, go1.26)",
+		},
+		{
+			module: "v0.1.0",
+			want:   "(module v0.1.0, go1.26)",
+		},
+		{
+			module: "v0.1.1-0.20261209",
+			vcs:    "vcs.revision=abc vcs.time=2026-12-09T07:33:07Z vcs.modified=false",
+			want:   "(commit abc, 2026-12-09T07:33:07Z, go1.26)",
+		},
+		{
+			vcs:  "vcs.revision=abc vcs.time=2026-12-09T07:33:07Z vcs.modified=true",
+			want: "(commit abc with changes, 2026-12-09T07:33:07Z, go1.26)",
+		},
 	} {
 		info := &debug.BuildInfo{GoVersion: "go1.26", Main: debug.Module{Version: c.module}}
 		for _, setting := range strings.Fields(c.vcs) {
 			key, value, _ := strings.Cut(setting, "=")
 			info.Settings = append(info.Settings, debug.BuildSetting{Key: key, Value: value})
 		}
-		assert.Equal(t, c.want, versionOf(info).text(), c.module+" "+c.vcs)
+		assert.Equal(t, "leasenode "+release+" "+c.want, versionOf(info).text(), c.module+" "+c.vcs)
 	}
 }
 
@@ -63,50 +79,69 @@ func TestMakeBuildEmbedsCommit(t *testing.T) {
 	variables := regexp.MustCompile(`(?m)^var commit, commitDate, treeState string$`).Find(source)
 	makefile, err := os.ReadFile("../../Makefile")
 	require.NoError(t, err)
-	dir := t.TempDir()
-	write := func(name, text string) {
-		t.Helper()
-		path := filepath.Join(dir, name)
-		require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o755))
-		require.NoError(t, os.WriteFile(path, []byte(text), 0o644))
+	newProject := func(dir string) stubProject {
+		p := stubProject{t: t, dir: dir}
+		p.write("Makefile", string(makefile))
+		p.write("go.mod", "module made.up\n")
+		p.write("cmd/leasenode/main.go", stubMain+string(variables))
+		return p
 	}
-	command := func(name string, args ...string) string {
-		t.Helper()
-		cmd := exec.CommandContext(t.Context(), name, args...)
-		cmd.Dir = dir
-		cmd.Env = append(os.Environ(), "GOFLAGS=-buildvcs=false", "MAKEFLAGS=", "GIT_CONFIG_GLOBAL=", "GIT_CONFIG_NOSYSTEM=1",
-			"GIT_AUTHOR_NAME=a", "GIT_AUTHOR_EMAIL=a@b", "GIT_COMMITTER_NAME=a", "GIT_COMMITTER_EMAIL=a@b",
-			"GIT_AUTHOR_DATE=2001-02-03T00:00:00Z", "GIT_COMMITTER_DATE=2002-03-04T01:06:07+02:00")
-		out, err := cmd.Output()
-		if err != nil {
-			t.Fatalf("%s %q: %v", name, args, err)
-		}
-		return strings.TrimSpace(string(out))
-	}
-	built := func() string {
-		t.Helper()
-		command("make", "build")
-		return command("bin/leasenode")
-	}
-	write("Makefile", string(makefile))
-	write("go.mod", "module made.up\n")
-	write(".gitignore", "/bin/\n")
-	write("cmd/leasenode/main.go", "package main\n\nimport \"fmt\"\n\n"+string(variables)+"\n\nfunc main() { fmt.Printf(\"%q\\n\", []string{commit, commitDate, treeState}) }\n")
 
-	assert.Equal(t, `["" "" ""]`, built(), "without git")
-	command("git", "init", "-q")
-	command("git", "add", ".")
-	command("git", "commit", "-qm", "first")
-	commit := command("git", "rev-parse", "HEAD")
-	assert.Equal(t, `["`+commit+`" "2002-03-03T23:06:07Z" ""]`, built(), "clean tree")
-	write("new.go", "package made\n")
-	assert.Equal(t, `["`+commit+`" "2002-03-03T23:06:07Z" "modified"]`, built(), "with changes")
-	outer := dir
-	dir = filepath.Join(outer, "unpacked")
-	for _, name := range []string{"Makefile", "go.mod", "cmd/leasenode/main.go"} {
-		text, err := os.ReadFile(filepath.Join(outer, name))
-		require.NoError(t, err)
-		write(name, string(text))
-	}
-	assert.Equal(t, `["" "" ""]`, built(), "inside another repository")
+	p := newProject(t.TempDir())
+	p.write(".gitignore", "/bin/\n")
+	assert.Equal(t, `["" "" ""]`, p.buildAndRun(), "without git")
+
+	p.run("git", "init", "-q")
+	p.run("git", "add", ".")
+	p.run("git", "commit", "-qm", "first")
+	commit := p.run("git", "rev-parse", "HEAD")
+	const date = "2002-03-03T23:06:07Z" // GIT_COMMITTER_DATE in UTC
+	assert.Equal(t, fmt.Sprintf(`[%q %q ""]`, commit, date), p.buildAndRun(), "clean tree")
+
+	p.write("new.go", "package made\n")
+	assert.Equal(t, fmt.Sprintf(`[%q %q "modified"]`, commit, date), p.buildAndRun(), "with changes")
+
+	nested := newProject(filepath.Join(p.dir, "unpacked"))
+	assert.Equal(t, `["" "" ""]`, nested.buildAndRun(), "inside another repository")
+}
+
+// stubMain lacks only the declaration of the variables, which comes from version.go.
+const stubMain = `package main
+
+import "fmt"
+
+func main() { fmt.Printf("%q\n", []string{commit, commitDate, treeState}) }
+`
+
+// stubProject is a directory in which the real Makefile builds stubMain.
+type stubProject struct {
+	t   *testing.T
+	dir string
+}
+
+func (p stubProject) write(name, text string) {
+	p.t.Helper()
+	path := filepath.Join(p.dir, name)
+	require.NoError(p.t, os.MkdirAll(filepath.Dir(path), 0o755))
+	require.NoError(p.t, os.WriteFile(path, []byte(text), 0o644))
+}
+
+// run returns the output of a command, which is isolated from the user's settings for make and git.
+func (p stubProject) run(name string, args ...string) string {
+	p.t.Helper()
+	cmd := exec.CommandContext(p.t.Context(), name, args...)
+	cmd.Dir = p.dir
+	cmd.Env = append(os.Environ(),
+		"GOFLAGS=-buildvcs=false", "MAKEFLAGS=", "GIT_CONFIG_GLOBAL=", "GIT_CONFIG_NOSYSTEM=1",
+		"GIT_AUTHOR_NAME=a", "GIT_AUTHOR_EMAIL=a@b", "GIT_AUTHOR_DATE=2001-02-03T00:00:00Z",
+		"GIT_COMMITTER_NAME=a", "GIT_COMMITTER_EMAIL=a@b", "GIT_COMMITTER_DATE=2002-03-04T01:06:07+02:00")
+	out, err := cmd.Output()
+	require.NoError(p.t, err, "%s %q", name, args)
+	return strings.TrimSpace(string(out))
+}
+
+func (p stubProject) buildAndRun() string {
+	p.t.Helper()
+	p.run("make", "build")
+	return p.run("bin/leasenode")
 }

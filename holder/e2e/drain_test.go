@@ -19,6 +19,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// One session has all the leases, and "leasenode evict" ends half of them. The other half must never be fenced,
+// and the cluster must keep granting new keys meanwhile.
 func TestEvictionOfHalfTheKeysDisturbsNoOthers(t *testing.T) {
 	c := startCluster(t)
 	half := testsize.Pick(100_000, 1500)
@@ -27,30 +29,40 @@ func TestEvictionOfHalfTheKeysDisturbsNoOthers(t *testing.T) {
 	evicted := c.awaitMany(h, "evicted/", half)
 	c.Eventually("all leases are attached", func(ctx context.Context) bool {
 		page, err := c.client.Sessions(ctx, lease.SessionsRequest{})
-		return err == nil && slices.ContainsFunc(page.Sessions, func(s lease.Session) bool { return s.Leases == uint64(2*half) })
+		hasAll := func(s lease.Session) bool { return s.Leases == uint64(2*half) }
+		return err == nil && slices.ContainsFunc(page.Sessions, hasAll)
 	})
-	var work []context.Context
+	var work []context.Context // each is canceled if its lease is fenced, however briefly
 	for _, l := range kept {
 		require.NoError(t, l.AwaitHeld(t.Context()))
 		work = append(work, l.Context())
 	}
 
-	stop := c.probeAcquires()
+	stopProbing := c.probeAcquires()
 	began := time.Now()
-	defer stop()
-	evict := exec.CommandContext(t.Context(), c.Binary, "evict", "--endpoints", strings.Join(c.Endpoints(), ","), "--owner", "big", "--prefix", "evicted/")
+	defer stopProbing()
+	evict := exec.CommandContext(t.Context(), c.Binary, "evict", "--endpoints", strings.Join(c.Endpoints(), ","),
+		"--owner", "big", "--prefix", "evicted/")
 	evict.Stderr = t.Output()
 	require.NoError(t, evict.Run())
 	took := time.Since(began)
-	polltest.Eventually(t, waitTimeout, "the evicted leases are fenced", func() bool { return !slices.ContainsFunc(evicted, (*holder.Lease).Held) })
+	polltest.Eventually(t, waitTimeout, "the evicted leases are fenced", func() bool {
+		return !slices.ContainsFunc(evicted, (*holder.Lease).Held)
+	})
 	c.Eventually("the last evicted lease has ended", func(ctx context.Context) bool {
 		result, err := c.client.Get(ctx, lease.GetRequest{Key: evicted[half-1].Key()})
 		return err == nil && result.Remaining == 0
 	})
-	slowest := stop()
+	slowest := stopProbing()
 
 	t.Logf("evicted %d keys in %v; the slowest acquire took %v", half, took, slowest)
-	assert.Zero(t, len(slices.DeleteFunc(work, func(ctx context.Context) bool { return ctx.Err() == nil })), "other leases that were fenced")
+	fenced := 0
+	for _, ctx := range work {
+		if ctx.Err() != nil {
+			fenced++
+		}
+	}
+	assert.Zero(t, fenced, "other leases that were fenced")
 	if !testing.Short() { // short tests share the machine
 		assert.Less(t, slowest, 2*time.Second)
 	}
@@ -92,12 +104,15 @@ func (c *cluster) probeAcquires() (stop func() time.Duration) {
 	var slowest time.Duration
 	go func() {
 		defer close(done)
-		for last, pace := time.Now(), time.Tick(20*time.Millisecond); ctx.Err() == nil; <-pace {
+		lastGrant := time.Now()
+		pace := time.Tick(20 * time.Millisecond)
+		for ctx.Err() == nil {
 			granted := acquire(ctx)
-			slowest = max(slowest, time.Since(last))
+			slowest = max(slowest, time.Since(lastGrant))
 			if granted {
-				last = time.Now()
+				lastGrant = time.Now()
 			}
+			<-pace
 		}
 	}()
 	return func() time.Duration {

@@ -45,17 +45,29 @@ func (s *service) runEvent(e event) {
 		defer s.mu.Unlock()
 		return len(s.probes) > 0 && s.probes[len(s.probes)-1].until >= ended
 	})
-	granted := 0
+
+	reacquired := 0
 	for key := range after {
 		if after[key].epoch != before[key].epoch {
-			granted++
+			reacquired++
 		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	outage := longestGap(s.probes, began, ended)
-	worst := time.Duration(0)
-	worstKey := ""
+	worst, worstKey := s.longestOwnershipGap(began, ended)
+	s.T.Logf("%-40s cluster unavailable for %5.1f s, longest ownership gap %5.1f s, %d of %d reacquired",
+		e.name, outage.Seconds(), worst.Seconds(), reacquired, len(after))
+	if worst > outage+e.lost+grace {
+		s.T.Errorf("%s: %s had no owner for %v, but the cluster was unavailable for only %v", e.name, worstKey, worst, outage)
+	}
+	if e.kept && reacquired > 0 {
+		s.T.Errorf("%s: %d tenants were reacquired, want 0", e.name, reacquired)
+	}
+}
+
+// longestOwnershipGap returns the longest time that a tenant had no owner, and its key. The caller holds s.mu.
+func (s *service) longestOwnershipGap(began, ended time.Duration) (worst time.Duration, worstKey string) {
 	for key, samples := range s.samples {
 		spans := make([]span, len(samples))
 		for i, a := range samples {
@@ -65,23 +77,19 @@ func (s *service) runEvent(e event) {
 			worst, worstKey = gap, key
 		}
 	}
-	s.T.Logf("%-40s cluster unavailable for %5.1f s, longest ownership gap %5.1f s, %d of %d reacquired", e.name, outage.Seconds(), worst.Seconds(), granted, len(after))
-	if worst > outage+e.lost+grace {
-		s.T.Errorf("%s: %s had no owner for %v, but the cluster was unavailable for only %v", e.name, worstKey, worst, outage)
-	}
-	if e.kept && granted > 0 {
-		s.T.Errorf("%s: %d tenants were reacquired, want 0", e.name, granted)
-	}
+	return worst, worstKey
 }
 
-// longestGap returns the longest gap between spans that overlaps the interval from began to ended.
+// longestGap returns the longest time between the ends of consecutive spans: 5 if they end at 1, 2 and 7.
+// Only gaps that overlap the interval from began to ended count.
 func longestGap(spans []span, began, ended time.Duration) time.Duration {
 	spans = slices.Clone(spans)
 	slices.SortFunc(spans, func(a, b span) int { return cmp.Compare(a.until, b.until) })
 	longest := time.Duration(0)
-	for i, b := range spans[1:] {
-		if a := spans[i]; b.until > began && a.until < ended {
-			longest = max(longest, b.until-a.until)
+	for i, next := range spans[1:] {
+		previous := spans[i]
+		if next.until > began && previous.until < ended {
+			longest = max(longest, next.until-previous.until)
 		}
 	}
 	return longest
@@ -96,21 +104,7 @@ func (s *service) checkExclusive() {
 	n := 0
 	for key, samples := range s.samples {
 		n += len(samples)
-		owners := map[uint64]string{}
-		slices.SortFunc(samples, func(a, b sample) int { return cmp.Compare(a.until, b.until) })
-		var highest sample
-		for _, a := range samples {
-			if other, taken := owners[a.epoch]; taken && other != a.owner {
-				s.T.Errorf("%s: epoch %d was held by both %s and %s", key, a.epoch, other, a.owner)
-			}
-			owners[a.epoch] = a.owner
-			if a.epoch < highest.epoch && a.from > highest.until {
-				s.T.Errorf("%s has two owners: %+v after %+v", key, a, highest)
-			}
-			if a.epoch >= highest.epoch {
-				highest = a
-			}
-		}
+		s.checkKeyExclusive(key, samples)
 	}
 	for _, w := range s.violations {
 		s.T.Error(w)
@@ -121,7 +115,28 @@ func (s *service) checkExclusive() {
 	s.T.Logf("%d samples", n)
 }
 
-// checkWrites checks that the resource accepted writes, in token order.
+func (s *service) checkKeyExclusive(key string, samples []sample) {
+	s.T.Helper()
+	owners := map[uint64]string{}
+	slices.SortFunc(samples, func(a, b sample) int { return cmp.Compare(a.until, b.until) })
+	var highest sample // the latest sample of the highest epoch so far
+	for _, a := range samples {
+		if other, taken := owners[a.epoch]; taken && other != a.owner {
+			s.T.Errorf("%s: epoch %d was held by both %s and %s", key, a.epoch, other, a.owner)
+		}
+		owners[a.epoch] = a.owner
+		// Checks that overlap in time can finish in either order.
+		if a.epoch < highest.epoch && a.from > highest.until {
+			s.T.Errorf("%s has two owners: %+v after %+v", key, a, highest)
+		}
+		if a.epoch >= highest.epoch {
+			highest = a
+		}
+	}
+}
+
+// checkWrites checks that the resource accepted writes, in token order. Each line of its files is one write:
+// a sequence number, the highest token, the token of the write, and the verdict.
 func (s *service) checkWrites() {
 	s.T.Helper()
 	files, err := os.ReadDir(s.dir)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
@@ -45,51 +46,54 @@ func TestBadInputIsRejectedByEveryNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.acquire("probe/held")
-	requestWith := func(change func(*leasepb.AcquireRequest)) *leasepb.AcquireRequest {
-		req := &leasepb.AcquireRequest{Key: "bad", Owner: "o", TtlMs: 1000}
-		change(req)
-		return req
-	}
+	type request = leasepb.AcquireRequest
+	validRequest := func() *request { return &request{Key: "bad", Owner: "o", TtlMs: 1000} }
 	many := map[string]string{}
 	for i := range 10_000 {
 		many[fmt.Sprint("a", i)] = "v"
 	}
 	for _, bad := range []struct {
-		name, field string
-		req         *leasepb.AcquireRequest
+		name  string
+		field string // that the error must blame
+		spoil func(*request)
 	}{
-		{"no key", "key", requestWith(func(r *leasepb.AcquireRequest) { r.Key = "" })},
-		{"a long key", "key", requestWith(func(r *leasepb.AcquireRequest) { r.Key = strings.Repeat("k", 513) })},
-		{"a NUL in the key", "key", requestWith(func(r *leasepb.AcquireRequest) { r.Key = "a\x00b" })},
-		{"a control character in the key", "key", requestWith(func(r *leasepb.AcquireRequest) { r.Key = "a\u0085b" })},
-		{"a blank owner", "owner", requestWith(func(r *leasepb.AcquireRequest) { r.Owner = " \u2003" })},
-		{"ttl 0", "ttl", requestWith(func(r *leasepb.AcquireRequest) { r.TtlMs = 0 })},
-		{"ttl -1", "ttl", requestWith(func(r *leasepb.AcquireRequest) { r.TtlMs = -1 })},
-		{"ttl 99", "ttl", requestWith(func(r *leasepb.AcquireRequest) { r.TtlMs = 99 })},
-		{"the largest ttl", "ttl", requestWith(func(r *leasepb.AcquireRequest) { r.TtlMs = 1<<31 - 1 })},
-		{"10,000 attributes", "attributes", requestWith(func(r *leasepb.AcquireRequest) { r.Attributes = many })},
-		{"a long request id", "request_id", requestWith(func(r *leasepb.AcquireRequest) { r.RequestId = strings.Repeat("r", 65) })},
+		{name: "no key", field: "key", spoil: func(r *request) { r.Key = "" }},
+		{name: "a long key", field: "key", spoil: func(r *request) { r.Key = strings.Repeat("k", 513) }},
+		{name: "a NUL in the key", field: "key", spoil: func(r *request) { r.Key = "a\x00b" }},
+		{name: "a control character in the key", field: "key", spoil: func(r *request) { r.Key = "a\u0085b" }},
+		{name: "a blank owner", field: "owner", spoil: func(r *request) { r.Owner = " \u2003" }},
+		{name: "ttl 0", field: "ttl", spoil: func(r *request) { r.TtlMs = 0 }},
+		{name: "ttl -1", field: "ttl", spoil: func(r *request) { r.TtlMs = -1 }},
+		{name: "ttl 99", field: "ttl", spoil: func(r *request) { r.TtlMs = 99 }},
+		{name: "the largest ttl", field: "ttl", spoil: func(r *request) { r.TtlMs = 1<<31 - 1 }},
+		{name: "10,000 attributes", field: "attributes", spoil: func(r *request) { r.Attributes = many }},
+		{name: "a long request id", field: "request_id", spoil: func(r *request) { r.RequestId = strings.Repeat("r", 65) }},
 	} {
-		for i := range c.Peers {
+		req := validRequest()
+		bad.spoil(req)
+		for i, peer := range c.Peers {
 			client := leasepb.NewLeaseServiceClient(c.raw(i))
-			c.eventually(fmt.Sprintf("%s is rejected by %s with a leader hint", bad.name, c.Peers[i].ID), func(context.Context) bool {
-				_, err := client.Acquire(c.within(time.Minute), bad.req)
+			what := fmt.Sprintf("%s is rejected by %s with a leader hint", bad.name, peer.ID)
+			// Every attempt must be rejected, but the hint appears only once the node knows the leader.
+			c.eventually(what, func(context.Context) bool {
+				_, err := client.Acquire(c.within(time.Minute), req)
 				code, field, leader := reason(err)
-				if status.Code(err) != codes.InvalidArgument || code != string(lease.CodeInvalid) || !strings.HasPrefix(field, bad.field) {
-					t.Errorf("%s: Acquire() on %s = %v (reason %q, field %q, leader %v), want InvalidArgument for %q", bad.name, c.Peers[i].ID, err, code, field, leader, bad.field)
-				}
+				assert.Equal(t, codes.InvalidArgument, status.Code(err), "%s: %v", what, err)
+				assert.Equal(t, string(lease.CodeInvalid), code, what)
+				assert.Regexp(t, "^"+bad.field, field, what)
 				return leader.GetId() != ""
 			})
 		}
 	}
-	_, err := leasepb.NewLeaseServiceClient(c.raw(0)).Acquire(c.within(time.Minute), requestWith(func(r *leasepb.AcquireRequest) { r.Key = strings.Repeat("k", 5<<20) }))
-	if status.Code(err) != codes.ResourceExhausted {
-		t.Errorf("Acquire() of 5 MiB = %v, want ResourceExhausted", err)
-	}
+
+	huge := validRequest()
+	huge.Key = strings.Repeat("k", 5<<20)
+	_, err := leasepb.NewLeaseServiceClient(c.raw(0)).Acquire(c.within(time.Minute), huge)
+	assert.Equal(t, codes.ResourceExhausted, status.Code(err), "a request of 5 MiB: %v", err)
+
 	result, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "bad"})
-	if err != nil || result.Record.Epoch != 0 {
-		t.Errorf("Get() = %v, %v, want a key that was never granted", result, err)
-	}
+	require.NoError(t, err)
+	assert.Zero(t, result.Record.Epoch, "the key must never have been granted")
 }
 
 // Rejections carry the hint too.
@@ -101,13 +105,14 @@ func TestLeaderHintIsInEveryResponse(t *testing.T) {
 		client := leasepb.NewLeaseServiceClient(c.raw(i))
 		req := &leasepb.AcquireRequest{Key: fmt.Sprint("k", i), Owner: "o", TtlMs: 60_000}
 		resp, err := client.Acquire(c.within(time.Minute), req)
-		if err != nil || resp.GetLeader().GetId() != c.Peers[leader].ID || resp.GetLeader().GetApiAddr() != c.APIs[leader] {
-			t.Errorf("Acquire() on %s = %v, %v, want a leader hint", c.Peers[i].ID, resp, err)
-		}
+		require.NoError(t, err, "node %d", i)
+		assert.Equal(t, c.Peers[leader].ID, resp.GetLeader().GetId(), "grant by node %d", i)
+		assert.Equal(t, c.APIs[leader], resp.GetLeader().GetApiAddr(), "grant by node %d", i)
+
 		_, err = client.Acquire(c.within(time.Minute), req)
-		if code, _, hint := reason(err); code != string(lease.CodeHeld) || hint.GetApiAddr() != c.APIs[leader] {
-			t.Errorf("Acquire() on %s: reason %q, leader %v, error %v; want LEASE_HELD with a leader hint", c.Peers[i].ID, code, hint, err)
-		}
+		code, _, hint := reason(err)
+		assert.Equal(t, string(lease.CodeHeld), code, "rejection by node %d: %v", i, err)
+		assert.Equal(t, c.APIs[leader], hint.GetApiAddr(), "rejection by node %d", i)
 	}
 }
 
@@ -115,22 +120,26 @@ func TestLeaderHintIsInEveryResponse(t *testing.T) {
 func TestHealthFollowsTheLeader(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	serving := func(i int, service string) func(ctx context.Context) bool {
-		return func(ctx context.Context) bool {
-			resp, err := healthpb.NewHealthClient(c.raw(i)).Check(ctx, &healthpb.HealthCheckRequest{Service: service})
-			return err == nil && resp.GetStatus() == healthpb.HealthCheckResponse_SERVING
-		}
+	serving := func(ctx context.Context, i int, service string) bool {
+		resp, err := healthpb.NewHealthClient(c.raw(i)).Check(ctx, &healthpb.HealthCheckRequest{Service: service})
+		return err == nil && resp.GetStatus() == healthpb.HealthCheckResponse_SERVING
 	}
 	for i := range c.Peers {
 		for _, service := range []string{"", "leasenode.v1.LeaseService", "leasenode.v1.ClusterService"} {
-			c.eventually(c.Peers[i].ID+" serves "+service, serving(i, service))
+			c.eventually(c.Peers[i].ID+" serves "+service, func(ctx context.Context) bool {
+				return serving(ctx, i, service)
+			})
 		}
 	}
+
 	survivor := c.leader()
 	client := c.dial(survivor)
-	if h, err := client.Health(c.within(time.Minute)); err != nil || !h.Serving || !h.Ready {
-		t.Errorf("Health() = %+v, %v, want serving and ready", h, err)
-	}
+	health, err := client.Health(c.within(time.Minute))
+	require.NoError(t, err)
+	assert.True(t, health.Serving)
+	assert.True(t, health.Ready)
+
+	// Without its followers, the leader steps down.
 	for i := range c.Peers {
 		if i != survivor {
 			c.Stop(i)
@@ -138,9 +147,9 @@ func TestHealthFollowsTheLeader(t *testing.T) {
 	}
 	c.eventually("the survivor reports that it is not serving", func(ctx context.Context) bool {
 		h, err := client.Health(ctx)
-		return err == nil && !h.Serving && !h.Ready && !serving(survivor, "leasenode.v1.LeaseService")(ctx)
+		return err == nil && !h.Serving && !h.Ready && !serving(ctx, survivor, "leasenode.v1.LeaseService")
 	})
-	if !serving(survivor, "leasenode.v1.ClusterService")(c.within(time.Minute)) {
+	if !serving(c.within(time.Minute), survivor, "leasenode.v1.ClusterService") {
 		t.Error("the survivor does not serve its status")
 	}
 }
