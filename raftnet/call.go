@@ -86,6 +86,7 @@ func newCall(ctx context.Context, bodies [][]byte) *call {
 		done:     make(chan struct{}),
 	}
 	for i, body := range bodies {
+		c.items[i].kind = itemMutation
 		c.items[i].call = c
 		c.items[i].body = body
 		c.items[i].outcome = &c.outcomes[i]
