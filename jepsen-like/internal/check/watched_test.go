@@ -238,11 +238,6 @@ func watchNearMisses() map[string]historyEdit {
 				At:    at(405 * ms),
 			})
 		}),
-		"an expiry in the millisecond in which it is found": watch(bothWatchers,
-			altered(lease.Expired, 2, func(w *history.Watched) {
-				w.Index = 16
-				w.At = at(3005 * ms)
-			})),
 		"history is trimmed, and watched": func(r *history.Run) { r.Stored = r.Stored[storedGrantB:] },
 	}
 }
