@@ -12,7 +12,8 @@ import (
 )
 
 const (
-	// maxAnonymousStreams and maxAnonymousBytes limit the backlog of a connection.
+	// maxAnonymousStreams and maxAnonymousBytes limit the backlog, which is the unfinished requests, of a connection
+	// that has not authenticated. Above either limit, the node stops reading from it.
 	maxAnonymousStreams = 8
 	maxAnonymousBytes   = 64 << 10
 

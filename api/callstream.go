@@ -85,7 +85,8 @@ func (s *callStreamServer) unreadOf(ctx context.Context) callstream.Unread {
 	return unreadReplies{connOf(ctx).responses}
 }
 
-// Message implements [callstream.Unread].
+// Message implements [callstream.Unread]. It returns what to pass to gRPC, so that replies count as unread until gRPC
+// has written them.
 func (u unreadReplies) Message(replies *leasepb.ReplyBatch) any {
 	m, err := u.ResponseConn.Message(replies)
 	if err != nil {
@@ -140,10 +141,12 @@ func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (prot
 	}
 
 	ctx = s.callContext(ctx, call)
-	// Free these now, because a client can make them large, and no budget counts that memory.
+	// ctx now has what it needs of these two fields. Free them, because a client can make them large, and no budget
+	// counts that memory.
 	call.ClusterId = nil
 	call.Flow = nil
 
+	// An envelope carries either the decoded request, or the reason why it could not be decoded.
 	decode := func(e *envelope) error {
 		e.err = s.decode(call, e) // serve passes this rejection through the interceptors
 		return nil

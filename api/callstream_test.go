@@ -25,7 +25,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Covers every method and outcome, on the leader and through a follower.
+// A call stream carries many calls on one gRPC stream. n.leases uses one, while a client of n.public makes unary calls.
+// Both must get the same response for each method and outcome, on the leader and through a follower.
 func TestStreamCallMatchesUnaryCall(t *testing.T) {
 	leader, follower := startPair(t)
 	record := lease.Record{Key: "k", Owner: "o", Epoch: 3, LeaseUntil: lease.InstantFromMillis(2_000_000), Attributes: map[string]string{"a": "b"}}
@@ -213,6 +214,8 @@ func await(t *testing.T, what string, from <-chan struct{}, n int) {
 	}
 }
 
+// The node runs in virtual time, so deadlines are exact. Call 1 has its own timeout. Call 2 gets the default of 30 s,
+// and must end only on a cancellation with its own ID.
 func TestCallStreamHonorsTimeoutAndCancellation(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
@@ -320,6 +323,7 @@ func TestCallStreamDisconnectCancelsCalls(t *testing.T) {
 	await(t, "ended", gate.ended, 1)
 }
 
+// A connection may have eight call streams. The ninth is rejected, and closing one makes room for another.
 func TestCallStreamsPerConnectionAreLimited(t *testing.T) {
 	n := startLeader(t)
 	call := &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)}

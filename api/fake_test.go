@@ -249,7 +249,7 @@ func (f *fakeNode) Sessions(lease.SessionsRequest) (lease.SessionsPage, error) {
 
 func (f *fakeNode) Detached(lease.SessionResult) ([]string, error) { return nil, nil }
 
-// backloggedSession is the only session with detachments.
+// backloggedSession is the only session that has lost keys without its holder having acknowledged that.
 const backloggedSession = 99
 
 func (f *fakeNode) Unacknowledged(id lease.SessionID, _ uint64) uint64 {
@@ -348,7 +348,8 @@ func startWith(t *testing.T, id string, change func(*fakeNode, *api.Config)) *te
 		Logger:  hclog.NewNullLogger(),
 		Calls:   api.NewCallBudget(1 << 30),
 	}
-	// A slow link to a non-member raises the timeout of peer queries from half a second to over eight.
+	// Queries to peers time out after half a second, unless the node has measured slow round trips. Report one to a
+	// made-up node, which raises the timeout to over 8 s.
 	node.Condition = func() api.Condition {
 		return api.Condition{RoundTrips: map[string]time.Duration{"distant": 4 * time.Second}}
 	}

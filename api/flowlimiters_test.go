@@ -27,7 +27,7 @@ import (
 
 // tenants is a leader that commits nothing, with the identities "noisy", "loud" and "quiet". Every call that
 // reaches its backend stays in progress, so a test can count how many the limits have let through. An identity
-// has 1,000 slots for each kind of call.
+// is a "flow", the unit to which limits apply. It has 1,000 slots each for acquires, polls and renewals.
 //
 // A poll is an acquire that waits for its key. It is parked when it has entered the key's queue, which frees
 // its slot.
@@ -66,7 +66,8 @@ rules: [{identities: [noisy, quiet, loud], permissions: [hold], keys: ["k*"]}]
 	return n
 }
 
-// onBothPorts runs test with direct calls, and with forwarded ones.
+// onBothPorts runs test against the API port, and then against the peer port, where the test's clients act as followers
+// that forward calls.
 func onBothPorts(t *testing.T, name string, budget uint64, test func(*testing.T, *tenants)) {
 	t.Run(name+"/direct", func(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) { test(t, startTenants(t, budget)) })
@@ -86,6 +87,7 @@ func onBothPorts(t *testing.T, name string, budget uint64, test func(*testing.T,
 
 // start sends calls from a new address, and returns how many reach the backend within 3 s.
 func (n *tenants) start(identity string, calls int, call tenantCall) int {
+	// The API port takes the identity from the token, and the peer port from flow.With.
 	ctx := metadata.AppendToOutgoingContext(flow.With(n.t.Context(), identity), "authorization", "Bearer "+identity)
 	client, _ := n.client()
 	before := len(n.begun)

@@ -293,6 +293,7 @@ func TestForwardFailureWithoutReasonIsConservative(t *testing.T) {
 	wantCode(t, err, wire.Mutates, lease.CodeOutcomeUnknown)
 }
 
+// The key of each renewal selects its outcome. Of the six, "bad" has too short a TTL, and so is never proposed.
 func TestBatchRenewHasResultPerRenewal(t *testing.T) {
 	leader, follower := startPair(t)
 	leader.locked(func() {
@@ -336,8 +337,8 @@ func TestBatchRenewHasResultPerRenewal(t *testing.T) {
 	}
 }
 
-// A batch fails as a whole only if all its outcomes have the same one of these codes. The code "" means that
-// the call succeeds, with an error in each result.
+// A batch fails as a whole only if all its outcomes are UNAVAILABLE, or all are OUTCOME_UNKNOWN. With a mix, the call
+// succeeds (the code ""), and each result has its own error.
 func TestBatchFailsAsAWholeIfUnserved(t *testing.T) {
 	leader, _ := startPair(t)
 	for want, outcomes := range map[lease.Code][]lease.Outcome{
@@ -355,6 +356,8 @@ func TestBatchFailsAsAWholeIfUnserved(t *testing.T) {
 	}
 }
 
+// Two of five releases are invalid, and are not proposed: one has no epoch, and one names a successor, which a batch
+// does not allow. got describes each result by its invalid field, its error code, or its key if it succeeded.
 func TestBatchReleaseHasResultPerRelease(t *testing.T) {
 	leader, follower := startPair(t)
 	leader.locked(func() {

@@ -29,7 +29,8 @@ func pairs(n int, name, value string) map[string]string {
 	return attributes
 }
 
-// acquires has requests on both sides of every limit. field is empty for valid ones.
+// acquires has requests on both sides of every limit. field is the one that the node must reject, or empty for a valid
+// request. Attribute bytes include the names, so "n0" adds 2 to the size of its value.
 var acquires = map[string]struct {
 	field string
 	edit  func(*leasepb.AcquireRequest)

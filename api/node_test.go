@@ -100,6 +100,8 @@ func TestStatusReportsLaggingNodeUnhealthy(t *testing.T) {
 			t.Errorf("%d and %d applied: %s, want the follower's index and healthy = %v",
 				c.leads, c.follows, formatMembers(s), c.healthy)
 		}
+		// Digests are compared at an index that all healthy nodes have. The follower has no digests, so there is such
+		// an index only if the follower is unhealthy, and thus left out.
 		if compared := s.GetDigestIndex() > 0; c.leads > c.follows && compared == c.healthy {
 			t.Errorf("%d and %d applied: digests are compared at %d, want a comparison only if the follower is unhealthy",
 				c.leads, c.follows, s.GetDigestIndex())
@@ -135,6 +137,7 @@ func TestStatusComparesOnlyHealthyDigests(t *testing.T) {
 	if s := clusterStatus(t, follower); s.GetDigestIndex() != 8 || s.GetDigests()["n1"] == s.GetDigests()["n2"] {
 		t.Errorf("divergence is not reported: %v", s)
 	}
+	// A healthy node without digests does prevent the comparison.
 	follower.locked(func() { follower.digests = nil })
 	if s := clusterStatus(t, follower); s.GetDigestIndex() != 0 || len(s.GetDigests()) != 0 {
 		t.Errorf("Status = %v, want no digests", s)
@@ -187,6 +190,7 @@ func TestRequestsAreCounted(t *testing.T) {
 	if got := requestCount(t, leader, "LeaseService/Renew", "LEASE_LOST"); got != 0 {
 		t.Errorf("the leader counted %v forwarded requests, want 0", got)
 	}
+	// A second server must not be able to use the same registry.
 	_, err := api.NewPublicServer(api.Config{}, nil, follower.registry)
 	if err == nil {
 		t.Error("the same metrics are registered twice")
@@ -277,8 +281,8 @@ func healthOf(t *testing.T, n *testNode, service string) healthpb.HealthCheckRes
 func TestHealthTracksServingState(t *testing.T) {
 	other := startLeader(t)
 	n := start(t, "n2")
-	// want waits for the status overall of the whole server and LeaseService, and the status local of
-	// ClusterService.
+	// want waits until the whole server (the service "") and LeaseService report overall, and ClusterService reports
+	// local. Only ClusterService works without a leader.
 	want := func(what string, overall, local healthpb.HealthCheckResponse_ServingStatus) {
 		t.Helper()
 		polltest.Eventually(t, 20*time.Second, what, func() bool {
@@ -301,7 +305,9 @@ func TestHealthTracksServingState(t *testing.T) {
 	n.health.Close()
 }
 
-// A restarted node forwards requests before it is ready. Rolling restarts wait for readiness.
+// A restarted node has applied 41 of the leader's 42 entries. LeaseService is up, because the node can forward
+// requests. But the whole server (the service ""), for which rolling restarts wait, is down until the node has learned
+// the leader's index and reached it.
 func TestReadinessWaitsForCatchUp(t *testing.T) {
 	leader := startLeader(t)
 	n := startWith(t, "n2", func(f *fakeNode, _ *api.Config) { f.applied = 41 })
@@ -339,6 +345,7 @@ func TestReadinessWaitsForCatchUp(t *testing.T) {
 		func() bool { return healthOf(t, n, "") == up && n.health.NotReady() == nil },
 	)
 
+	// The node has to catch up only once. After a later election, it is ready although it is far behind.
 	leader.locked(func() { leader.applied = 100_000 })
 	n.locked(func() { n.leader = api.Leader{} })
 	polltest.Eventually(t, 20*time.Second, "no leader is known", func() bool { return healthOf(t, n, "") == down })

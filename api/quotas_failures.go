@@ -20,6 +20,7 @@ func (s *leaseServer) proposeAsCaller(
 	if err := addSessionIdentity(ctx, mutations); err != nil {
 		return nil, err
 	}
+	// Without an access policy, there are no quotas. A call that was charged when it arrived is not charged again.
 	if s.node.Access == nil || wasChargedOnArrival(mutations[0].Op) {
 		return propose(ctx, mutations)
 	}
@@ -80,7 +81,8 @@ func (f failureMeter) charge() error {
 	return err
 }
 
-// isWasted reports whether m may have reached the log in vain.
+// isWasted reports whether m may have reached the log in vain: it failed, or it changed nothing. A successful renewal
+// never counts. Neither do the errors UNAVAILABLE and EXHAUSTED.
 func isWasted(m lease.Mutation, o lease.Outcome) bool {
 	if o.Err == nil {
 		isRenewal := m.Op == lease.OpRenew || m.Op == lease.OpRenewSession
@@ -120,7 +122,7 @@ func (f failureMeter) proposeInDebt(
 		return nil, err
 	}
 
-	// Put the outcomes of the admitted mutations between the rejections.
+	// The outcomes that have no error yet belong to the admitted mutations, in the same order.
 	for i := range outcomes {
 		if outcomes[i].Err == nil {
 			outcomes[i] = proposed[0]

@@ -27,6 +27,8 @@ func get(t *testing.T, n *testNode, consistency lease.Consistency) *leasepb.Resu
 	return resp
 }
 
+// until is the lease's expiry, now the log's clock, and read the leader's reading. The remaining time counts from the
+// later clock, and is rounded up to milliseconds.
 func TestReadUsesLeaderClockForRemainingTime(t *testing.T) {
 	n := startLeader(t)
 	for _, c := range []struct {
@@ -91,6 +93,7 @@ func TestReadOfUnknownKeyIsFree(t *testing.T) {
 	}
 }
 
+// By the reading, the lease has long expired. But the log's clock never advances, so the read must report it as held.
 func TestReadReportsExpiryOnlyOnceCommitted(t *testing.T) {
 	n := startLeader(t)
 	n.locked(func() {
@@ -122,6 +125,7 @@ func TestReadWithoutConfirmationIsUnavailable(t *testing.T) {
 			injectFault(n.fakeNode)
 		})
 		_, err := n.leases.Get(testContext(t), &leasepb.GetRequest{Key: "k"})
+		// The node itself must say UNAVAILABLE, even if the outcome of its tick is unknown: a read is safe to retry.
 		t.Run(name, func(t *testing.T) { wantCode(t, err, wire.Mutates, lease.CodeUnavailable) })
 	}
 }

@@ -133,7 +133,8 @@ func (c *frameClient) wantEnded(what string, code codes.Code, count int) {
 	clear(c.ended)
 }
 
-// messageHeader returns gRPC's prefix for an uncompressed message of that size.
+// messageHeader returns gRPC's prefix for a message of that size: a byte that is 0, or 1 for a compressed message, and
+// four bytes of length.
 func messageHeader(size uint32) []byte { return binary.BigEndian.AppendUint32([]byte{0}, size) }
 
 // Each method is called with headers only. The node must reject the token without waiting for the request.
@@ -155,6 +156,7 @@ func TestDenialPrecedesTheBody(t *testing.T) {
 				}
 			}
 		}
+		// All three tokens made the same calls. The metric counts the unverifiable JWT as UNAUTHENTICATED, like "".
 		counted := requestsByCode(t, n.testNode)
 		if len(counted) != 2 || counted["FORBIDDEN"] == 0 || counted["UNAUTHENTICATED"] != 2*counted["FORBIDDEN"] {
 			t.Errorf("counted %v, want a third as FORBIDDEN and the rest as UNAUTHENTICATED", counted)
@@ -177,8 +179,11 @@ func requestsByCode(t *testing.T, n *testNode) map[string]float64 {
 	return counted
 }
 
-// Each case starts one more call than the node admits, and finishes none. Exactly one must be rejected. A
-// request of 1 MiB counts twice, so one client can have four within the budget of startWithTokens.
+// Each case starts one more call than the node admits, and finishes none. Exactly one must be rejected.
+//
+// Of the 16 MiB call budget, three quarters are for calls other than renewals, and one client gets four fifths of
+// those: 9.6 MiB. A request of 1 MiB counts twice, so four fit. Health checks need no token, but are limited to 1,024
+// bytes.
 //
 // This also fails if a new version of gRPC drops the methods of messageReader.
 func TestUnfinishedRequestsAreLimited(t *testing.T) {

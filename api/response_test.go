@@ -261,6 +261,7 @@ func TestQueuedBatchesDoNotBlockOthers(t *testing.T) {
 				t.Errorf("another client's BatchRenew after %v: %v, want immediate success", time.Since(began), err)
 			}
 		}
+		// The queued batches are rejected once their client has not read for 2 s, which frees their memory.
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		if used := gauge(t, n.testNode, "leasenode_call_bytes"); used != 0 {
@@ -303,6 +304,7 @@ func TestBatchesWaitForResponseCapacity(t *testing.T) {
 			_, conn := n.client()
 			require.NoError(t, errOf(sendUnread(t, conn, leasepb.LeaseService_BatchRenew_FullMethodName, fullBatch())))
 		}
+		// Two of the five batches fit at first. Each round completes one, which lets the next begin.
 		for _, begun := range []int{2, 3, 4, 5, 5} {
 			synctest.Wait()
 			if got := len(gate.begun); got != begun {
@@ -315,6 +317,7 @@ func TestBatchesWaitForResponseCapacity(t *testing.T) {
 
 // Many clients leave 4 KiB responses unread. The slowest are disconnected, and no other client is
 // rejected.
+// Six connections with 400 responses each make almost 10 MB, for a budget of 4 MiB.
 func TestUnreadSmallResponsesStayWithinTheBudget(t *testing.T) {
 	get := &leasepb.GetRequest{Key: "k"}
 	encoded, err := proto.Marshal(get)

@@ -28,7 +28,7 @@ import (
 
 const pendingBytes = "leasenode_watch_send_pending_bytes"
 
-// largeChanges returns changes to n records of about 4 KiB each.
+// largeChanges returns grants of n keys, at the epoch round. Each record has about 4 KiB.
 func largeChanges(round, n int) (changes []eventlog.RecordChange) {
 	for i := range n {
 		c := grantChange(fmt.Sprintf("k/%03d", i), map[string]string{"a": strings.Repeat("x", 4000)})
@@ -73,7 +73,8 @@ func TestUnreadWatchesStayWithinTheBudget(t *testing.T) {
 	t.Run("one on a connection", func(t *testing.T) { unreadWatches(t, 40, 1) })
 }
 
-// unreadWatches opens perConn watches per connection. One message is a tenth of the budget.
+// unreadWatches applies an entry every 100 ms, while three watches read everything. It adds connections with perConn
+// watches each, which read nothing. One message is a tenth of the budget.
 func unreadWatches(t *testing.T, connections, perConn int) {
 	bubble.Test(t, func(t *testing.T) {
 		const budget = 1 << 20
@@ -125,6 +126,8 @@ func unreadWatches(t *testing.T, connections, perConn int) {
 		if highest > budget || highest < budget/2 {
 			t.Errorf("peak pending bytes = %.0f, want half to all of %d", highest, budget)
 		}
+		// Two unread messages exceed a connection's share, so all connections with several watches are closed. A single
+		// message fits, so up to ten of the 40 connections with one watch can stay within the budget.
 		if closed < float64(connections)*3/4 || (perConn > 1 && closed != float64(connections)) {
 			t.Errorf("%v connections of %d were closed, want all (three quarters with one watch each)",
 				closed, connections)
@@ -139,7 +142,7 @@ func unreadWatches(t *testing.T, connections, perConn int) {
 			t.Logf("highest event latency: %v", r.maxLatency)
 			r.mu.Unlock()
 		}
-		// The remaining watches block no other client.
+		// Unread watches stay open unless their connection was closed.
 		left := gauge(t, n.testNode, "leasenode_watchers") - float64(len(readers))
 		if left != (float64(connections)-closed)*float64(perConn) {
 			t.Errorf("%v unread watches are left, want %d per open connection", left, perConn)
@@ -210,6 +213,7 @@ func TestWatchBudgetIsLimitedPerConnection(t *testing.T) {
 		n.applyEntry(largeChanges(1, 24)...)
 		recvUpdate(t, otherConn)
 		synctest.Wait()
+		// The share is budget/8, which small messages may exceed by an eighth: budget/64.
 		if used := gauge(t, n.testNode, pendingBytes); used > budget/8+budget/64 || used < budget/16 {
 			t.Errorf("one connection has %v bytes of %d, want a sixteenth to about an eighth", used, budget)
 		}
@@ -225,7 +229,8 @@ func TestWatchBudgetIsLimitedPerConnection(t *testing.T) {
 	})
 }
 
-// Part of the budget is reserved for small messages.
+// Large messages may use only 7/8 of the budget. Twenty unread watches of "k/" fill that part. The watches of the key
+// "small" must still get their event without delay.
 func TestWatchSmallMessagesBypassLargeOnes(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const budget = 1 << 20
@@ -291,7 +296,8 @@ func TestUnreadListingsStayWithinTheBudget(t *testing.T) {
 	})
 }
 
-// The changes since a slow client's first page are compacted, so its next page fails.
+// A listing needs all events since its first page. The client reads that page and pauses, while 6,000 events overflow
+// an event log of 5,000. The listing must fail early, instead of first sending all 5,000 records.
 func TestWatchListingFailsAfterCompaction(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{Events: 5000}, watch.Options{}, func(*fakeNode) {})

@@ -22,7 +22,8 @@ import (
 
 // The protocol guarantees a message at least every 5 s, and an error after 4 to 8 s without a leader.
 //
-// A watch checks for a leader every 4 s. offset shifts the outages relative to those checks.
+// A watch checks for a leader every 4 s, and ends if two checks in a row find none. offset shifts the outages relative
+// to those checks.
 func TestWatchEndsWithoutALeader(t *testing.T) {
 	for offset := time.Duration(0); offset < 4*time.Second; offset += 700 * time.Millisecond {
 		t.Run(offset.String(), func(t *testing.T) {
@@ -129,8 +130,9 @@ func (l slowLeader) Invoke(ctx context.Context, _ string, _, reply any, _ ...grp
 	}
 }
 
-// Three watches start during another's query to the leader. One is canceled and returns immediately.
-// The other two share one new query.
+// On a follower, a new watch queries the leader for the index at which to start. Three more watches arrive while the
+// first one's query is open. One is canceled, and must end immediately. The other two must share one new query, so two
+// responses are enough for all.
 func TestWatchCanBeCanceledDuringLeaderQuery(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		results := make(chan uint64)
@@ -166,8 +168,9 @@ func TestWatchCanBeCanceledDuringLeaderQuery(t *testing.T) {
 	})
 }
 
-// An entry is applied just before the first message is built. The stream breaks within that entry, and
-// the client resumes from the first message.
+// Entry 2 has too many events for one message, and only its last message has a position. If the stream breaks before
+// that, the client needs an earlier position from which to resume. So the first message must be position 1 alone, even
+// if entry 2 is applied just as the watch starts.
 func TestWatchSendsPositionBeforeEvents(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const events = 25_000
@@ -178,7 +181,8 @@ func TestWatchSendsPositionBeforeEvents(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 		n.applyEntry(grantChange("before", nil))
 		synctest.Wait()
-		// A watch that began with an ordinary progress message would call Leader before it.
+		// The next call of Leader applies entry 2. A watch calls Leader before an ordinary progress message, so one
+		// that wrongly began with such a message would find the events, and send those first.
 		n.locked(func() {
 			n.onLeader = func() {
 				n.applyEntry(changes...)

@@ -80,6 +80,7 @@ func (f *fakeNode) applyEntry(changes ...eventlog.RecordChange) uint64 {
 		if !found {
 			f.records = slices.Insert(f.records, at, lease.Record{})
 		}
+		// The change of a renewal has no attributes, so the record keeps those that it had.
 		attributes := f.records[at].Attributes
 		f.records[at] = *c.After
 		if c.Op == lease.OpRenew {
@@ -195,8 +196,9 @@ func TestWatchSplitsLargeEntryWithOnePosition(t *testing.T) {
 		if len(u.Events) > 0 {
 			require.Equal(t, u.Events[0].At, u.Now, "clock of a part of the entry")
 		}
+		// Only the last part of the entry has a position.
 		if u.Position == (lease.Position{}) || (u.Position == position(0) && len(u.Events) == 0) {
-			continue // a progress message from before the entry
+			continue // an earlier part, or a progress message from before the entry
 		}
 		if u.Position != position(1) || messages < 3 || len(events) != len(changes) {
 			t.Errorf("%d messages with %d events up to %v, want at least 3 with all events up to position 1",
@@ -351,7 +353,8 @@ func TestWatchListingIsConsistent(t *testing.T) {
 	if pages < 3 || u.Position.Index <= 1 {
 		t.Fatalf("listed %d pages up to %v, want at least 3 and a position above 1", pages, u.Position)
 	}
-	// The last page does not include the change that followed it.
+	// Entry 1 created the keys, and entry p+1 follows page p. So the last page was read at the index pages, and the
+	// listing must include the changes after all pages but the last.
 	want := map[string]lease.Record{}
 	for _, c := range changes {
 		want[c.After.Key] = *c.After
@@ -367,12 +370,15 @@ func TestWatchListingIsConsistent(t *testing.T) {
 	}
 	assert.Equal(t, position(uint64(pages)), u.Position)
 	assert.Equal(t, want, records)
+	// The changes after the last page arrive as events: three new epochs, and the one new key under "k/".
 	if next := recvUpdate(t, stream); len(next.Events) != 4 || next.Events[0].Index != u.Position.Index+1 {
 		t.Errorf("update after the listing = %+v, want 4 events at the next index", next)
 	}
 }
 
-// All leases are renewed between the two pages, and one is replaced directly after the last page.
+// All leases are renewed between the two pages, so the listing sends their records again. A renewal's event has no
+// attributes, so the listing must look them up. By then, key "0" has been granted again, directly after the last page.
+// Its old lease must not get the attributes of the new one.
 func TestWatchListingCompletesRenewedRecords(t *testing.T) {
 	const keys = 100 // their attributes need several messages
 	n := startWatched(t, eventlog.Limits{}, watch.Options{ListRecords: keys - 1, ListBytes: 1 << 20})

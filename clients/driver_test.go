@@ -27,10 +27,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A language has a driver: a program that takes a driverConfig as its last argument and creates one
-// holder with default logging, connected according to the environment variables of the CLI.
-// It executes each driverRequest on stdin concurrently, prints
-// driverEvents, and exits at the end of stdin. All are JSON, one per line.
+// language is a client library under test. The same scenarios run against each library through its driver, a small
+// program that creates one holder, with default logging.
+//
+// A driver takes a driverConfig as its last argument, and connects as the CLI's environment variables say. It reads
+// driverRequests from stdin until that ends, executes them concurrently, and prints driverEvents. All three types are
+// JSON, one value per line.
 type language struct {
 	name    string
 	command func(t *testing.T) *exec.Cmd
@@ -56,8 +58,9 @@ func nodeCommand(t *testing.T, args ...string) *exec.Cmd {
 
 type driverConfig struct {
 	TTLMs int64 `json:"ttl_ms,omitempty"`
-	// Relays maps node addresses to those that the Go driver dials instead. A relay cannot replace
-	// the leader's address in gRPC errors, which are encoded.
+	// Relays maps node addresses to the relays (the test's proxies) that the Go driver dials instead. Otherwise the
+	// driver would bypass them once it learns the leader's address, which a relay cannot rewrite in gRPC's binary
+	// errors.
 	Relays map[string]string `json:"relays,omitempty"`
 	// FailReleases makes the Go driver use a releaseFailer.
 	FailReleases bool `json:"fail_releases,omitempty"`
@@ -68,15 +71,16 @@ type driverConfig struct {
 type driverRequest struct {
 	// Op is one of:
 	//   - acquire, release or shutdown
-	//   - run, a scoped call that reacquires and works until it is fenced
-	//   - job, a scoped call with default options whose work does Work and returns
+	//   - run, which works under the lease until it is fenced, and then acquires the key again
+	//   - job, which acquires the key with default options, does Work, and releases the key
 	//   - watch, which reports synced after the listing, and changed for each later event
 	//   - return, which returns from the main function without a shutdown
 	//   - cancel, which cancels all open calls, and must be the last request
 	Op        string `json:"op"`
 	Key       string `json:"key"`
 	AtLeastMs int64  `json:"at_least_ms,omitempty"`
-	// Work is empty, release, shutdown, throw, or wait for the job's own key.
+	// Work is what a job does under its lease: nothing (""), "release" the lease, "shutdown" the holder, "throw" an
+	// exception, or "wait" for the key that it already holds.
 	Work string `json:"work,omitempty"`
 }
 
@@ -182,7 +186,7 @@ func (d *driver) log() string {
 	return string(text)
 }
 
-// TestGoDriver is the main function of the Go driver.
+// TestGoDriver is not a test, but the main function of the Go driver, for which the test binary runs itself.
 func TestGoDriver(t *testing.T) {
 	if flag.NArg() == 0 {
 		t.Skip("runs as a subprocess of TestScenarios")

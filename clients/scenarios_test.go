@@ -34,6 +34,10 @@ const (
 )
 
 // TestScenarios checks that the holders of all languages behave alike on real nodes.
+//
+// Each scenario controls a driver, d: a program that runs one holder in the language l (see driver_test.go). d.do sends
+// a request, and expects the named event next. "started" and "stopped" are the events of the work that a "run" request
+// does under its lease. d.runAttached starts such work, and waits until the lease is in the holder's session.
 func TestScenarios(t *testing.T) {
 	t.Parallel()
 	for _, s := range []struct {
@@ -160,7 +164,8 @@ func scenarioAtLeast(t *testing.T, l language) {
 	}
 }
 
-// A second caller skips the round, and the key is taken for the minimum, not for the longer TTL.
+// scenarioScheduledJob runs a job with a minimum hold time of 5 min and a TTL of 10 min. A second run must find the key
+// held. After a release or a shutdown, the key must stay taken for the minimum, not for the longer TTL.
 func scenarioScheduledJob(t *testing.T, l language) {
 	const minimum = 5 * time.Minute
 	cluster := scenarioCluster(t, 1)
@@ -191,13 +196,16 @@ func scenarioDefaults(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	c := cluster.Dial()
 	d := l.start(t, driverConfig{}, cluster)
-	d.wantWorking() // so that its start is not measured
+	d.wantWorking() // makes a first call, so that the driver's startup is not measured
 	sent := time.Now()
 	left := time.Duration(d.do(driverRequest{Op: "acquire", Key: scenarioKey}, "acquired").RemainingMs) * time.Millisecond
+	// The holder may work for ttl-margin from its send, which was at most took ago. The test allows 1% of the TTL less.
 	if took := time.Since(sent); left > ttl-margin || left < ttl-margin-took-ttl/100 {
 		t.Errorf("got %v until the fence after %v, want %v in total", left, took, ttl-margin)
 	}
 	record := read(t, c, scenarioKey).Record
+	// The expiry must be one TTL after the grant or a renewal. Skip that check once the lease is in a session, which
+	// extends it without history entries.
 	if entries := history(t, c, scenarioKey); record.Session == 0 && !slices.ContainsFunc(entries, func(e lease.HistoryEntry) bool { return e.At.Add(ttl) == record.LeaseUntil }) {
 		t.Errorf("got expiry %d after %+v, want a TTL of %v", record.LeaseUntil, entries, ttl)
 	}
@@ -283,8 +291,9 @@ func scenarioWrongCluster(t *testing.T, l language) {
 	require.Zero(t, remaining(t, cluster.Dial(), scenarioKey), "remaining time")
 }
 
-// A holder with the addresses of two clusters pins the first that responds, does not use the epoch
-// that it repeats after a rollback, and follows a restore into the second.
+// scenarioRollback gives a holder the addresses of two clusters. Only old is running, so the holder binds itself to
+// old. Then old restarts from an earlier copy of its data, and would grant the same epoch again. The holder must stop
+// its work, and use neither cluster until a backup of old has been restored into other.
 func scenarioRollback(t *testing.T, l language) {
 	old := scenarioCluster(t, 1)
 	other := scenarioCluster(t, 1)
@@ -295,7 +304,7 @@ func scenarioRollback(t *testing.T, l language) {
 	old.StartAll()
 	old.AwaitServing()
 	c := old.Dial()
-	for i := range 100 { // enough that the index does not catch up during the test
+	for i := range 100 { // raises the log index so far that the earlier copy does not reach it during the test
 		_, err := c.Acquire(t.Context(), lease.AcquireRequest{Key: strconv.Itoa(i), Owner: "o", TTL: time.Hour})
 		require.NoError(t, err)
 	}
@@ -346,6 +355,7 @@ func scenarioRestoreInPlace(t *testing.T, l language) {
 	awaitAttached(cluster, 0, "0")
 
 	cluster.KillAll()
+	// The node loses its data. The restore is interrupted by a restart after its first step.
 	cluster.Nodes[0].DataDir = t.TempDir()
 	cluster.Start(0)
 	operator := cluster.Dial()
@@ -384,7 +394,9 @@ func outputIn(t *testing.T, dir string, cmd *exec.Cmd) string {
 	return string(out)
 }
 
-// The first round fills the pool with more connections than a call has attempts.
+// scenarioSilentConnections first makes 40 concurrent calls, which fill the client's pool with more connections than
+// one call has attempts. Incrementing r.generation then makes the relay drop all data on those connections. The next
+// call can succeed only by opening a new one.
 func scenarioSilentConnections(t *testing.T, l language) {
 	d, r := l.startRelayed(t, driverConfig{TTLMs: scenarioLongTTLMs}, scenarioCluster(t, 1))
 	for round, calls := range []int{40, 1} {

@@ -7,12 +7,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file implements the lease rules: acquire, renew, release and forget. They are a pure function of the
-// previous state and the log entry: no clock, randomness, map order or logging, and no I/O except state reads.
+// This file implements the lease rules: acquire, renew, release and forget. They are a pure function of the previous
+// state and the log entry: no clock, randomness, map order or logging, and no I/O except state reads.
+//
+// batch.meta is the cluster-wide state. Its now is the cluster clock, and its baseEpoch is at least as high as every
+// epoch of a record that was deleted, or lost before a restore.
 
 // step is the application of one valid mutation to the current record of its key.
 //
-// A rule modifies s.record and then stores it. It reports a rejection in the outcome: an error stops the node.
+// A rule modifies s.record and then stores it. A rejection, such as "held", goes in Outcome.Err. The separate error
+// result is for corrupt state or a bug, and stops the node.
 type step struct {
 	batch    *batchState
 	mutation lease.Mutation

@@ -15,6 +15,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests cover the encoding of log entries. batch encodes mutations as one entry, and golden compares bytes with a
+// file in testdata. fsm.Reencode decodes an entry and encodes it again, so its error is the decoder's.
+
 // A hand-written entry begins with its version and its kind. command.go describes the rest.
 const (
 	v3 = 3
@@ -109,6 +112,8 @@ func TestEntryRoundTrip(t *testing.T) {
 	}
 }
 
+// An entry can hold wall times from 1970 to 2^62 ns later. The cases are a time before that range, within it, just
+// after it, and so late that its nanoseconds overflow an int64.
 func TestOpeningAppliesDefaultsAndClampsWallTime(t *testing.T) {
 	latest := time.Unix(0, 1<<62).UTC()
 	for wall, want := range map[time.Time]time.Time{
@@ -163,6 +168,14 @@ func TestCorruptEntriesAreRejected(t *testing.T) {
 	good := batch(testStamp, acquire("key", "x", "r", time.Second))
 	// A batch continues with four uvarints: the clock reading, the term, the wall time and the number of
 	// mutations. A run of 0xff makes one of them huge.
+	//
+	// The less obvious cases are:
+	//
+	//	long number        0x80, 0 encodes the reading 0 in two bytes instead of one
+	//	reading, wall      that field is 2^63 - 1, which is above its limit
+	//	settings of 0      after the wall time, the first setting is 0
+	//	unsorted settings  two changes: setting 1 to 5, and then setting 0 to 5
+	//	... attribute(s)   one acquire (op 1) of "k" by "x", without TTL or request ID, with two empty attributes
 	corrupt := map[string][]byte{
 		"empty":               {},
 		"trailing":            append(bytes.Clone(good), 0),
@@ -208,6 +221,7 @@ func TestEncodePanicsOnInvalidEntry(t *testing.T) {
 	}
 }
 
+// Releases of 8 bytes each fill the entry exactly, and the stamp has the highest values, for the longest header.
 func TestEntryAtMaxSizeDecodes(t *testing.T) {
 	body := fsm.EncodeMutation(release("key", "x", 1))
 	bodies := make([][]byte, fsm.MaxEntryBytes/len(body))

@@ -24,6 +24,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests cover the event log, which turns applied entries into events for watchers. It runs in the background, so
+// it can lag behind the FSM.
+//
+// A machine (harness_test.go) is an FSM that the test feeds. m.do applies its arguments as one log entry at the time
+// m.since, and without arguments only advances the clock. m.index is the index of the last entry.
+
 // eventModel is a second, minimal implementation of the events of a log.
 type eventModel struct {
 	now    lease.Instant
@@ -35,6 +41,7 @@ type eventModel struct {
 func (m *eventModel) apply(index uint64, stamp fsm.Stamp, ops []lease.Mutation, outcomes []lease.Outcome) {
 	m.now = max(m.now, stamp.Reading)
 	m.expire(index, stamp)
+	// A session's renewal extends its leases without an event, and a detach has no event either.
 	for i, o := range outcomes {
 		for key, r := range m.live {
 			if o.Session != nil && r.Session == o.Session.Session.ID {
@@ -124,6 +131,8 @@ func (r *eventReader) readTo(index uint64) error {
 	deadline := time.After(20 * time.Second)
 	for {
 		batch, err := r.NextWithin(cmp.Or(r.budget, math.MaxInt))
+		// The events of one log entry are never split. If they exceed the budget, the error says how many bytes they
+		// need, and that budget must return just this entry.
 		if short, ok := errors.AsType[*query.BudgetError](err); ok {
 			batch, err = r.NextWithin(short.Bytes)
 			if err == nil && (len(batch.Events) == 0 || batch.Events[0].Index != batch.Events[len(batch.Events)-1].Index) {
@@ -165,8 +174,13 @@ func drawFilter(t *rapid.T) query.KeyFilter {
 	return s
 }
 
-// The test watches one log on three machines, one of them restored from a snapshot. Watchers start at
-// different indexes; some read continuously and others only at the end.
+// A random log is applied to three machines, whose watchers must all get the events of the model:
+//
+//	one    applies it entry by entry
+//	other  starts from a snapshot of one, taken midway
+//	late   applies it all at once, before it has any watchers
+//
+// Watchers start at different indexes. Some read along the way, and others only at the end.
 func TestEventsMatchModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		logs, batches := drawLog(rt)
@@ -235,6 +249,7 @@ func TestEventsMatchModel(t *testing.T) {
 	})
 }
 
+// applyToModel passes an entry and the FSM's response to the model. Entries that are not in batches have no events.
 func applyToModel(t *rapid.T, model *eventModel, response any, log *raft.Log, batches map[uint64][]lease.Mutation) {
 	mutations, ok := batches[log.Index]
 	if !ok {

@@ -15,6 +15,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A machine (harness_test.go) is an FSM for which the test plays raft. newMachine is empty, and openMachine has applied
+// an opening, the first entry of a leader's term. m.entry gives data the next log index, and m.log also applies it.
+// m.do applies mutations as one entry. m.stamp() has the leader's term and its clock, which the test sets with m.since.
+// instant(d) is the cluster clock at d after the start.
+
 func TestOpenStartsEmptyAndCloseLeavesNothing(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "fsm")
 	require.NoError(t, os.MkdirAll(dir, 0o700))
@@ -112,6 +117,7 @@ func TestOpeningSetsClockAndSettingsOnce(t *testing.T) {
 	}
 }
 
+// Clock's second result is the highest expiry that any lease has ever had, so the release does not lower it.
 func TestClockReportsLatestExpiry(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	m.mustApply(acquire("k", "x", "", time.Minute))
@@ -199,8 +205,8 @@ func TestBatchBeforeOpeningStopsNode(t *testing.T) {
 	checkStopped(t, m, nil)
 }
 
-// After 70 intervals of 64 entries and 20 more entries, 64 digests remain: 48 at the ends of the intervals 23
-// to 70, and those of the last 16 entries.
+// The FSM keeps 64 digests, or hashes of its state: those after the last 16 entries, and 48 older ones at multiples of
+// 64. Here the log ends at 64×70 + 20, so the older ones are at 64×23 to 64×70.
 func TestDigestRetention(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	for m.index < 64*70+20 {

@@ -12,9 +12,9 @@ import (
 
 // This file adds sessions to the [model] of model_test.go, against which the FSM is compared.
 
-// modelSession is a session of the model. Unlike a real one, it is never removed, and its renewal rewrites each
-// of its leases. detached lists every key that has left it, of which the holder has acknowledged the first
-// ones.
+// modelSession is a session of the model. Unlike a real one, it is never removed, and its renewal rewrites each of its
+// leases. detached lists every key that has left the session, in order. The holder has confirmed that it knows of
+// detached[:acknowledged].
 type modelSession struct {
 	lease.Session
 	detached     []string
@@ -64,6 +64,7 @@ func (w *model) canOpenSession(m lease.Mutation) bool {
 func (w *model) decideSession(m lease.Mutation) *lease.SessionResult {
 	s := w.usable(m)
 	if m.Op == lease.OpOpenSession && w.canOpenSession(m) {
+		// Like epochs, session IDs start above the base epoch, so that a restored cluster repeats neither.
 		w.lastSession = max(w.lastSession, lease.SessionID(w.base)) + 1
 		s = &modelSession{Session: lease.Session{ID: w.lastSession, Owner: m.Owner, Identity: m.Identity, TTL: m.TTL}}
 		w.sessions = append(w.sessions, s)
@@ -72,6 +73,7 @@ func (w *model) decideSession(m lease.Mutation) *lease.SessionResult {
 	if s == nil {
 		return nil
 	}
+	// Renew the session. This also gives one that was just opened its first expiry.
 	s.Until = w.now.Add(s.TTL)
 	s.acknowledged = max(s.acknowledged, min(int(m.Acknowledged), len(s.detached)))
 	for _, key := range w.attached(s.ID) {
@@ -89,8 +91,13 @@ func (w *model) decideSession(m lease.Mutation) *lease.SessionResult {
 
 // hasCapacity reports whether s has few enough unacknowledged detachments to take a lease.
 //
-// The backlog of s must be less than what its identity's sessions leave free of MaxKeys, so it counts twice.
-// For example, with a MaxKeys of 10 and a backlog of 4 in another session, that of s must stay below 3.
+// The backlogs of an identity's live sessions, including s, share a capacity of MaxKeys. The rule leaves room for the
+// other sessions if s is stuck:
+//
+//	free = MaxKeys - all those backlogs
+//	s has capacity if its own backlog < free
+//
+// The code tests the same as a sum: own backlog + all those backlogs < MaxKeys.
 func (w *model) hasCapacity(s *modelSession) bool {
 	used := len(s.backlog())
 	for _, other := range w.sessions {
@@ -111,14 +118,16 @@ func (w *model) detach(k *modelKey) {
 	k.Session = 0
 }
 
-// aim applies m to w, usually after changing it to name a current lease and session. Few random
-// mutations would succeed otherwise.
+// aim helps to generate a log, in which few purely random mutations would succeed. Four times out of five, it rewrites
+// m to name a live session, and an existing key at its current epoch. It then always applies m to w, so that the next
+// mutation is aimed at the resulting state.
 func (w *model) aim(t *rapid.T, m *lease.Mutation) {
 	if rapid.IntRange(0, 4).Draw(t, "aim") < 4 {
 		if live := w.live(); len(live) > 0 && m.Session != 0 {
 			m.Session = live[int(m.Session)%len(live)].ID
 		}
 		keys := slices.Sorted(maps.Keys(w.keys))
+		// The range is renew, release, forget and evict.
 		needsGrant := (m.Op > lease.OpAcquire && m.Op <= lease.OpEvict) || m.Op == lease.OpDetach
 		if needsGrant && len(keys) > 0 {
 			m.Key = rapid.SampledFrom(keys).Draw(t, "granted key")
@@ -133,7 +142,7 @@ func (w *model) aim(t *rapid.T, m *lease.Mutation) {
 	}
 }
 
-// checkSessions checks that all queries about sessions agree with the model.
+// checkSessions checks that the real FSM m answers all queries about sessions as the model w does.
 func checkSessions(t *rapid.T, m *machine, w *model) {
 	var listed []lease.Session
 	req := lease.SessionsRequest{PageSize: 2}
@@ -152,8 +161,11 @@ func checkSessions(t *rapid.T, m *machine, w *model) {
 	for _, s := range w.sessions {
 		require.Equal(t, w.attached(s.ID), m.attachedKeys(s.ID))
 		got, ok := m.Session(s.ID)
+		// The FSM must return the model's session while that is live, and must not once it has expired.
 		require.Equal(t, s.Until > w.now, ok && got == s.Session)
 		if ok {
+			// m.page looks up the detached keys that the response to a renewal would list. Given the model's counts,
+			// those must be the model's backlog.
 			page := m.page(&lease.SessionResult{
 				Session:      got,
 				Acknowledged: uint64(s.acknowledged),

@@ -21,7 +21,8 @@ import (
 // modelSettings has small limits, so that the property tests reach them.
 var modelSettings = fsm.Settings{MaxKeys: 3, MaxSessions: 3, HistoryGrants: 2, HistoryRenewals: 2, HistoryOperations: 6}
 
-// model is a second, minimal implementation of the rules.
+// model is a second, minimal implementation of the lease rules. Throughout this file, w is the model, and k is its
+// state for one key. A key that was never granted has epoch 0.
 type model struct {
 	now  lease.Instant
 	base uint64 // no retired key had a higher epoch
@@ -112,6 +113,7 @@ func (w *model) decideRenew(k *modelKey, m lease.Mutation) (verdict string, rema
 	switch {
 	case !k.ownedBy(m) || !w.held(k) || k.Evicted:
 		return "lost", w.left(k)
+	// The renewal names a live session of its caller, which the lease is not in yet and which has room: attach it.
 	case w.usable(m) != nil && k.Session != m.Session && w.hasCapacity(w.usable(m)):
 		w.detach(k)
 		w.usable(m).Leases++
@@ -180,6 +182,8 @@ func (w *model) decideEvict(k *modelKey, m lease.Mutation) (verdict string, rema
 	}
 }
 
+// decideRetire deletes the record of a free key. The "floor" is ForgottenAtEpoch, which only RetireWithFloor may
+// discard.
 func (w *model) decideRetire(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
 	usedRecently := m.Mode == lease.RetireIdle && w.now.Sub(k.LeaseUntil) < time.Minute
 	wouldLoseFloor := m.Mode != lease.RetireWithFloor && k.ForgottenAtEpoch > 0
@@ -238,6 +242,8 @@ func drawMutation(t *rapid.T) lease.Mutation {
 	if m.Op == lease.OpRenew || m.Op == lease.OpDetach || m.Op == lease.OpRenewSession {
 		m.Session = rapid.SampledFrom([]lease.SessionID{1, 2, 0, 3}).Draw(t, "session")
 	}
+	// The operations are numbered in this order: acquire, renew, release, forget, evict, retire, and later those on
+	// sessions. Only evict and retire use By.
 	if m.Op >= lease.OpEvict {
 		m.By = rapid.SampledFrom([]string{"", "ops"}).Draw(t, "by")
 	}
@@ -267,8 +273,9 @@ func drawMutation(t *rapid.T) lease.Mutation {
 	return m
 }
 
-// drawLog returns a log that starts with an opening, and its batches by index. The map omits
-// batches with a stale term.
+// drawLog returns a random log that starts with an opening, the first entry of a leader's term. It also returns the
+// mutations of each batch, by log index. That map omits "stale" batches: those stamped with an earlier term, which the
+// FSM must reject whole.
 func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]lease.Mutation) {
 	var logs []*raft.Log
 	batches := map[uint64][]lease.Mutation{}
@@ -283,7 +290,7 @@ func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]lease.Mutation) {
 		}
 		logs = append(logs, &raft.Log{Index: index, Term: term, Type: kind, Data: data})
 	}
-	// Of 20 kinds of entries, all but these are ordinary batches.
+	// Each entry draws a number from 0 to 19. These four are special, and the others mean an ordinary batch.
 	const (
 		newTerm = iota
 		configuration
@@ -307,6 +314,8 @@ func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]lease.Mutation) {
 		if entryKind == batchAfterGap {
 			index += 40 // raft-internal entries, which the FSM never sees
 		}
+		// The leader's reading sometimes steps back, which the cluster clock must not follow. The wall time runs in the
+		// opposite direction, and must affect no outcome.
 		since += time.Duration(rapid.IntRange(-300, 900).Draw(t, "step")) * time.Millisecond
 		since = max(since, 0)
 		stamp := fsm.Stamp{Reading: instant(since), Term: term, Wall: startTime.Add(-since)}
@@ -316,6 +325,7 @@ func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]lease.Mutation) {
 		} else {
 			w.now = max(w.now, stamp.Reading)
 			for i := range mutations {
+				// Make the mutation likely to succeed, by pointing it at a lease that exists by now.
 				w.aim(t, &mutations[i])
 			}
 			batches[index+1] = mutations
@@ -394,6 +404,8 @@ func checkHistories(t *rapid.T, m *machine, w *model) {
 			case lease.OpRenew:
 				renewals++
 			}
+			// If a key at epoch 5 retains two grants, its entries have epoch 4 from the first grant on, and 5 from the
+			// second.
 			if want := k.Epoch - retainedGrants + grants; e.Epoch != want {
 				t.Fatalf("history has epoch %d after %d grants of a key at epoch %d, want %d",
 					e.Epoch, grants, k.Epoch, want)

@@ -12,6 +12,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests cover the stored form of a key's record. m.do applies mutations as one log entry at the time m.since.
+// golden compares bytes with a file in testdata. fsm.ReencodeRecord decodes a record and encodes it again, so its error
+// is the decoder's. A record's "floor" is its ForgottenAtEpoch.
+
 // populated returns a machine with a key whose history has every owner operation.
 //
 // That key, "k", ends up held by x at epoch 3, with epoch 1 forgotten. x also holds "j", at epoch 1.
@@ -59,7 +63,9 @@ func TestCorruptRecordsAreRejected(t *testing.T) {
 	m := populated(t)
 	value, err := m.StoredValue("k")
 	require.NoError(t, err)
-	// A record at epoch 2 with one grant. Byte 10 is the grant count: 1 is valid, 2 is not.
+	// other is a record with one grant in its history, laid out as in the next test. Its byte 10 claims two grants. To
+	// show that nothing else is wrong with it, the test briefly corrects that byte. The remaining broken records have
+	// an extra byte, or are truncated.
 	other := []byte{0, 0, 1, 2, 0, 1, 'x', 0, 0, 0, 2, 1, 1, 1, 0, 0, 0, 0}
 	broken := [][]byte{append(bytes.Clone(value), 0), other}
 	other[10] = 1
@@ -79,6 +85,8 @@ func TestCorruptRecordsAreRejected(t *testing.T) {
 	}
 }
 
+// A record stores its renewals apart from its other operations. When both are merged, log positions must ascend and
+// times must not descend. Each case gives the log index and the time of one renewal.
 func TestRecordRejectsMisorderedRenewals(t *testing.T) {
 	for name, c := range map[string]struct {
 		index, at byte
@@ -129,6 +137,8 @@ func FuzzRecord(f *testing.F) {
 	})
 }
 
+// fsm.WriteOver bypasses the lease rules, and tries to replace the record before by after. An omitted record means that
+// the key has none. The final check before a write must reject what only a bug in the rules could produce.
 func TestWriteEnforcesInvariants(t *testing.T) {
 	before := lease.Record{Key: "k", Owner: "x", Epoch: 5, LeaseUntil: 100, ForgottenAtEpoch: 3}
 	with := func(change func(*lease.Record)) lease.Record {

@@ -18,6 +18,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A backup is restored through the log, in steps: begin, records and finish. The first sets the "base epoch", above
+// which all keys continue. After the last, acquires are still rejected for a "hold-off", in which the old cluster's
+// leases run out.
+//
+// m.do applies mutations as one log entry at the time m.since. m.restored() has nothing to do with backups: it copies
+// the machine through a raft snapshot.
+
 var listAll = query.List{Limit: 1000}
 
 // The positions of the steps in the result of restoreSteps.
@@ -69,6 +76,7 @@ func TestRestoreInSteps(t *testing.T) {
 	steps := restoreSteps()
 	m := openMachine(t, fsm.Settings{})
 	acquireNow := func(key string) error { return m.do(acquire(key, "z", "", time.Hour))[0].Err }
+	// rejected checks that acquires fail, and report the remaining hold-off. That is 0 until the restore finishes.
 	rejected := func(remaining time.Duration) {
 		t.Helper()
 		for _, key := range []string{"a", "b", "new"} {
@@ -185,6 +193,7 @@ func TestRestoreRejections(t *testing.T) {
 	used := openMachine(t, fsm.Settings{})
 	used.mustApply(acquire("a", "x", "", time.Second))
 	reject(used, steps[beginStep], "has granted leases")
+	// Even without any record left, the cluster remembers that it has used epochs.
 	used.mustApply(release("a", "x", 1))
 	used.mustApply(retire("a", lease.RetireFree, ""))
 	reject(used, steps[beginStep], "has granted leases")
@@ -251,6 +260,7 @@ func TestRestoreNeverReusesEpochs(t *testing.T) {
 		old := newMachine(t)
 		saved := rapid.IntRange(1, len(logs)).Draw(rt, "backup after")
 		var backup []byte
+		// The highest epoch that the old cluster has granted, by key.
 		tokens := map[string]uint64{}
 		for i, log := range logs {
 			outcomes, _ := old.Apply(log).([]lease.Outcome)
@@ -263,7 +273,7 @@ func TestRestoreNeverReusesEpochs(t *testing.T) {
 		}
 		b, records := readBackup(t, backup)
 		m := openMachine(t, fsm.Settings{})
-		// Each entry after the backup has at most five grants.
+		// drawLog puts at most five mutations in an entry, so each entry after the backup raised an epoch by at most 5.
 		begin := &fsm.RestoreBegin{
 			BaseEpoch: max(b.BaseEpoch, b.HighestEpoch) + 5*uint64(len(logs)-saved) + 1,
 			Keys:      b.Keys,

@@ -2,7 +2,12 @@ package fsm
 
 import "github.com/leasenode/leasenode/lease"
 
-// This file applies the operations on sessions, and expires sessions. Like the rules in apply.go, these are pure.
+// This file applies the operations on sessions, and expires sessions. Like the rules in apply.go, they depend only on
+// the previous state and the log entry.
+//
+// When a lease leaves a session, for example by an eviction, the holder must learn that the session no longer extends
+// it. So the session records a numbered notice, a "detachment", which its renewals report until the holder acknowledges
+// the number. Later log entries then delete ("trim") the notice.
 
 // maintainSessions runs at the start of an entry with that many mutations, after the clock has advanced.
 func (b *batchState) maintainSessions(mutations int) error {

@@ -17,6 +17,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A lease is "attached" to a session by a renewal that names the session. Any other change detaches it, and adds a
+// numbered "detachment" to the session. The responses to the session's renewals list those keys, a page at a time,
+// until the holder acknowledges their numbers. The unacknowledged ones are the "backlog".
+//
+// A machine (harness_test.go) is an FSM that the test feeds. m.do applies its arguments as one log entry at the time
+// m.since, even if there are none. m.restored() copies the machine through a snapshot. m.snapshot() also flushes
+// buffered records to the state file; m.Uncommitted counts those records, and m.Commits the flushes. benchKey(i) is the
+// i-th key in sort order.
+
 func openSession(owner string, ttl time.Duration) lease.Mutation {
 	return lease.OpenSessionRequest{Owner: owner, TTL: ttl}.Mutation()
 }
@@ -100,6 +109,7 @@ func TestSessionPagesDetachedKeys(t *testing.T) {
 		first := m.mustApplySession(renewSession(id, "x", 0))
 		require.EqualValues(t, full+2, first.Detachments)
 		require.Len(t, m.page(first), full)
+		// Acknowledge the first page. The next entry deletes its detachments, so a late lookup for it finds nothing.
 		second := m.mustApplySession(renewSession(id, "x", uint64(full)))
 		m.do()
 		require.Equal(t, []string{key(full), key(full + 1)}, m.page(second))
@@ -122,6 +132,7 @@ func TestSessionDeletesDetachmentsOverSeveralEntries(t *testing.T) {
 				m.do()
 				restored.do()
 				require.Equal(t, m.lastDigest(), restored.lastDigest())
+				// The page that begins after the deleted detachments is complete. One that begins one earlier is empty.
 				rest := &lease.SessionResult{Session: lease.Session{ID: id}, Acknowledged: uint64(deleted), Detachments: n}
 				require.Len(t, m.page(rest), n-deleted)
 				rest.Acknowledged--
@@ -133,6 +144,7 @@ func TestSessionDeletesDetachmentsOverSeveralEntries(t *testing.T) {
 	}
 }
 
+// The lease is detached at 1 s, and keeps the expiry of 60 s, while its session is renewed until 61 s.
 func TestSessionDetachHasOnlyAnExpiryEvent(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	id := m.fillSession(1, benchKey)
@@ -175,7 +187,9 @@ func (m *machine) attachedKeys(id lease.SessionID) (keys []string) {
 	}
 }
 
-// Some keys leave the session before the event log looks for them.
+// A session with n leases is renewed until 61 s, and then expires. The event log looks up its keys in the background.
+// By then, one has a new owner and another is retired. Watchers must still get all n expiries, followed by those two
+// events.
 func TestSessionExpiryReportsEveryKey(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	n := testsize.Pick(100_000, 3000)
@@ -201,6 +215,8 @@ func TestSessionExpiryReportsEveryKey(t *testing.T) {
 	require.Equal(t, 1, m.EventLog().Held())
 }
 
+// The heap must grow by less than one key per lease. In "tombstones", each lease has a session of its own, which
+// expires with the next entry but is kept because the record names it.
 func TestAttachedLeasesAndTombstonesStayOnDisk(t *testing.T) {
 	const n = 10_000
 	key := func(i int) string { return benchKey(i) + strings.Repeat("k", 20) }
@@ -233,10 +249,13 @@ func TestBackupIncludesSessions(t *testing.T) {
 	view, err := m.List(listAll)
 	require.NoError(t, err)
 	require.Equal(t, view.Records, records)
+	// Only k0 is held. Two sessions are live: number 2, and the new number 3.
 	require.Equal(t, []uint64{1, 2, 3}, []uint64{b.Held, b.Sessions, uint64(b.LastSession)})
 	require.Equal(t, time.Hour, b.LongestTTL)
 }
 
+// k0 was last renewed at 30 s, and its session has extended it until 140 s. The forget writes that expiry into its
+// record. The longest TTL must still be the session's minute, not those 110 s.
 func TestSessionTimeDoesNotCountAsTTL(t *testing.T) {
 	m := withSessions(t)
 	m.mustApply(forget("k0", "x", 1))
@@ -268,6 +287,8 @@ func TestRestoreNeverReusesSessionIDs(t *testing.T) {
 	require.EqualValues(t, steps[0].Begin.BaseEpoch+1, used.mustApplySession(openSession("x", time.Second)).Session.ID)
 }
 
+// The TTL limit drops to 1 s while a session of an hour is open. A new lease must not get around the limit by joining
+// that session. A lease that already had a TTL of an hour may join.
 func TestAttachingObeysLoweredMaxTTL(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	id := m.mustApplySession(openSession("x", time.Hour)).Session.ID

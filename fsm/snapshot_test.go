@@ -22,6 +22,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A machine (harness_test.go) is an FSM that the test feeds. populated returns one with the keys "j" and "k" and some
+// history, and administered adds evictions and a retired key. m.snapshot() returns the bytes of a snapshot, and
+// m.restore loads them. A digest is a hash of the whole state.
+
 // A snapshot is a header, frames and a checksum. A frame is a kind, a length and a payload. See snapshot.go.
 const (
 	versionAt   = 8 // after the magic string
@@ -79,6 +83,7 @@ func TestSnapshotCorruptionLeavesStateIntact(t *testing.T) {
 			t.Errorf("Restore(%s) reported offset %d, outside the snapshot", name, corrupt.Offset)
 		}
 	}
+	// Cut within the header, at its end, among the frames, and within the checksum.
 	for _, n := range []int{0, 5, 8, 9, 40, len(good) / 2, len(good) - 33, len(good) - 32, len(good) - 1} {
 		reject(fmt.Sprintf("cut at %d", n), good[:n])
 	}
@@ -140,6 +145,8 @@ func TestSnapshotRejectsNewerVersion(t *testing.T) {
 	}
 }
 
+// Plant stores a record without checking it, as if granted at the log index grantedAt. Writing a snapshot must then
+// detect an impossible one. The state is at index 3, so index 9 is in its future.
 func TestSnapshotRejectsInvalidRecords(t *testing.T) {
 	for name, plant := range map[string]struct {
 		record    lease.Record
@@ -169,6 +176,8 @@ func TestSnapshotRejectsInvalidRecords(t *testing.T) {
 		m := openMachine(t, fsm.Settings{})
 		m.mustApply(acquire("j", "x", "", lease.MinTTL))
 		m.mustApply(release("j", "x", 1))
+		// The grant of j has made MinTTL the latest expiry that the state knows. Shift the table's times, so that
+		// instant(0) is exactly that limit, and instant(1) a nanosecond beyond it.
 		plant.record.LeaseUntil = plant.record.LeaseUntil.Add(lease.MinTTL)
 		require.NoError(t, m.Plant(plant.record, plant.grantedAt))
 		var corrupt *fsm.CorruptStateError
@@ -232,7 +241,9 @@ func TestSnapshotWriteErrorCancelsSink(t *testing.T) {
 	}
 }
 
-// raft may call Persist only after many more entries are applied, and the state file is remapped.
+// raft may apply many entries between Snapshot and Persist. With the tiny limits here, those entries make bbolt remap
+// the state file, which would block if Snapshot had left a transaction open. The snapshot then contains 490 entries
+// more than raft knows of, which the restored machine must skip when they are replayed.
 func TestApplyDoesNotWaitForAPendingSnapshot(t *testing.T) {
 	limits := fsm.DefaultLimits()
 	limits.MmapBytes = 1
@@ -333,6 +344,7 @@ func TestSnapshotRejectsInvalidFrameSequences(t *testing.T) {
 	if !bytes.Equal(all[last], []byte{frameEnd, 4, 0, 2, 3, 2}) {
 		t.Fatalf("end frame = %x, want 060400020302", all[last])
 	}
+	// In the meta, the key count follows version, index, term and a flag, and then the clock and the latest expiry.
 	moreKeys := bytes.Clone(all[0])
 	moreKeys[2+4+9+9]++ // skip the kind, the length, four 1-byte varints and two 9-byte varints
 	for name, data := range map[string][]byte{

@@ -46,6 +46,7 @@ type storeBatch [bucketCount][]keyValue
 
 // createStore creates a file with empty buckets.
 func createStore(path string, limits Limits) (*store, error) {
+	// Nothing is synced, because the file is discarded at the next start, and rebuilt from raft's snapshot and log.
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{
 		Timeout:         time.Second,
 		NoSync:          true,

@@ -24,6 +24,8 @@ func keysOf(view query.ListView) string {
 	return strings.Join(keys, " ")
 }
 
+// Of six keys, b2 and b3 are free. A record counts as the bytes of its key and owner, so a and b1 take 6 + 7 = 13. next
+// is the last key that the page has examined, even if it was filtered out.
 func TestListPages(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	for _, key := range []string{"a", "b1", "b2", "b3", "b4", "c"} {
@@ -212,6 +214,8 @@ func TestViewsAreConsistentDuringWrites(t *testing.T) {
 	readers.Wait()
 }
 
+// checkViews checks what holds after every step of the test above: all keys have the same epoch, and a full second
+// left.
 func checkViews(f *fsm.FSM, pairs int) error {
 	if digests := f.Digests(); digests[len(digests)-1].Index > f.AppliedIndex() || f.Keys() != uint64(2*pairs) {
 		return fmt.Errorf("wrong key count %d, or a digest beyond the applied index", f.Keys())

@@ -8,8 +8,11 @@ import (
 )
 
 // This file enforces the invariants of records and sessions, independently of the rules in apply.go and
-// session_apply.go. No request can violate them unless those rules have a bug. If one does, the state machine
-// stops instead of storing the change.
+// session_apply.go. No request can violate them unless those rules have a bug. If one does, the state machine stops
+// instead of storing the change.
+//
+// In a [change], before is nil for a new key, and after is nil if the record is deleted ("retired"). Session 0 means no
+// session. The "base epoch" is the epoch above which keys without a record start.
 
 // operation returns the history item that records op on the lease r. The ordinal is the position of op within the
 // current log entry.
@@ -66,7 +69,8 @@ func (m meta) checkChange(c change) error {
 	}
 }
 
-// checkRestored checks a record from a backup. It must be new, and have exactly the base epoch.
+// checkRestored checks a record from a backup. It must be new, and have exactly the base epoch. It has no predecessor,
+// so the general checks compare it with a blank record of the same epoch and owner.
 func (m meta) checkRestored(c change) error {
 	record := c.after.record
 	if c.before != nil || record.Epoch != m.baseEpoch {
@@ -139,8 +143,9 @@ func (b *batchState) leaveSession(c change) error {
 	return nil
 }
 
-// joinSession checks that the lease may be in the session that it has after c, if any, and counts it there if it is
-// new. It reports whether the lease is in an unexpired session.
+// joinSession handles a change that leaves a lease attached to a session. Only a renewal by the session's owner may do
+// so, because every other operation detaches. A lease that is new to the session is added to its count. joinSession
+// reports whether the lease is in an unexpired session.
 func (b *batchState) joinSession(c change) (inSession bool, err error) {
 	to := c.after.session()
 	if to == 0 {

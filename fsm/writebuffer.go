@@ -10,6 +10,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A log entry takes three steps to reach the state file:
+//
+//	effectsOf     runs the lease rules, and changes no state
+//	applyEffects  puts the changes in the buffer, and "publishes" them: readers see them from then on
+//	commit        writes the changes of many entries to the file
+//
+// The "meta" is the cluster-wide state, such as the applied index and the clock. The history of all keys has two
+// buckets: one for renewals, and the "lifecycle" bucket for all other operations.
+
 // writeBuffer collects the changes of several [FSM.ApplyBatch] calls and commits them in one
 // transaction, because a transaction costs far more than a record. Each record is written once, in
 // key order. Invariant: it contains only whole log entries.

@@ -17,7 +17,9 @@ type sessionBuffer struct {
 	scratch     []byte
 }
 
-// apply stores the effects of an entry. It updates m.sum, which includes the hash of each session and detachment.
+// apply stores the effects of an entry. It also updates m.sum, the sum of hashes by which nodes compare their states:
+// the hash of a session or a detachment is added when its row is written, and subtracted when the row is replaced or
+// deleted.
 func (b *sessionBuffer) apply(e sessionEffects, m *meta) error {
 	for _, r := range e.detached {
 		b.putRow(r, &m.sum)

@@ -133,6 +133,7 @@ func (r *batchRecorder) BatchRenew(ctx context.Context, reqs []lease.RenewReques
 	return outcomes, err
 }
 
+// The store refuses sessions, so each lease needs its own renewal about every third of a TTL: at least 8 in three TTLs.
 func TestRenewalsAreBatchedWithoutASession(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		w.faulty.FailAll(leasetest.OpenSession, leasetest.Fault{Err: &lease.ExhaustedError{}})
@@ -157,7 +158,8 @@ func TestRenewalsAreBatchedWithoutASession(t *testing.T) {
 	})
 }
 
-// Each lease of a batch gets its own outcome.
+// In every batch, shard/7 is reported as lost to a newer epoch, and the outcome of shard/8 as unknown. The first must
+// be lost, the second must run into its deadline, and the other 48 must stay held.
 func TestBatchLossAffectsOnlyOneLease(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		store := &batchRecorder{Store: w.faulty, perKey: map[string]int{}}
@@ -207,6 +209,8 @@ func TestBatchWithMissingOutcomeFails(t *testing.T) {
 		leases := acquireMany(t, h, 10)
 		time.Sleep(ttl * 4 / 10) // just past the first renewal
 		for _, l := range leases {
+			// The grant alone leaves the window minus the time elapsed. Only a single Renew, which is not truncated,
+			// may have added to that.
 			if l.Remaining() > window-time.Since(start) && w.faulty.Calls(leasetest.Renew) == 0 {
 				t.Errorf("Remaining() = %v: an incomplete response extended the lease", l.Remaining())
 			}

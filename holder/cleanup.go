@@ -9,7 +9,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A cleanup is a background task that frees a key after its caller has given up on an acquire or a release.
+// Suppose that a caller gives up on an acquire or a release that got no response. The key may now be held in this
+// holder's name, and would stay blocked until it expires. A "cleanup" is a background task that frees such a key.
+//
+// Two contexts of the holder limit cleanups: openCtx ends when shutdown begins, and cleanupCtx when Close stops
+// waiting.
 
 // cleanupGrace is how long Close, or a call whose context has already ended, waits for keys to be freed.
 const cleanupGrace = time.Second

@@ -174,6 +174,8 @@ func TestFailedReleaseLeavesLeaseToExpire(t *testing.T) {
 	})
 }
 
+// The holder's clock jumps ahead between the grant and its arrival. The store's clock does not, so the key stays
+// blocked unless the holder releases it. changes records the calls of OnChange, which must never see this lease.
 func TestGrantReceivedAfterDeadlineIsReleased(t *testing.T) {
 	for _, late := range []time.Duration{window, ttl, ttl + time.Second} {
 		withHarness(t, func(t *testing.T, w *harness) {
@@ -204,6 +206,7 @@ func TestGrantWithTimeLeftIsKept(t *testing.T) {
 	})
 }
 
+// Forget declares the key's data erased up to the current epoch. That epoch is the "floor", which later owners see.
 func TestForgetNeedsAHeldLeaseAndRaisesTheFloor(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", w.replicaClock())
@@ -236,6 +239,7 @@ func TestRenewUpdatesForgottenAtEpoch(t *testing.T) {
 	})
 }
 
+// w.advance does not move this holder's clock, so the holder still sends the forget after its lease has expired.
 func TestForgetDetectsLostLease(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.hold("r1", leasetest.NewManualClock(time.Now()))

@@ -21,7 +21,11 @@ import (
 // in-memory store into which w.faulty injects faults. With withHarness, the store's clock moves only in
 // w.advance. The TTL is 10 s and the margin 2 s, which leaves a "window" of 8 s until the deadline. fence(err)
 // formats why a lease is not held, as "reason, cause".
+//
+// w.hold acquires testKey with a new holder, and w.record reads that key from the store. w.replicaClock returns a
+// manual clock, which w.advance moves too. A fault's DelayBefore delays the request, and DelayAfter the response.
 
+// A TTL of 5 s and a margin of 1 s leave 4 s. They count from the request, so the response's delay uses up a part.
 func TestSlowRenewalIsMeasuredFromRequest(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock(), ttlAndMargin(5*time.Second, time.Second))
@@ -53,8 +57,8 @@ func TestRenewalsSlowerThanTTLFenceAtDeadline(t *testing.T) {
 	})
 }
 
-// A whole window passes while a renewal is in flight. The renewal succeeds, but the time that it gives is used
-// up.
+// A whole window passes while a renewal is in flight: overlapping runs its second function once the first has blocked.
+// The renewal succeeds, but its window counts from the request, so the lease stays fenced.
 func TestRenewalResponseAfterItsDeadlineDoesNotResume(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		clock := w.replicaClock()
@@ -192,6 +196,8 @@ func TestFenceNamesTheLastRejection(t *testing.T) {
 	})
 }
 
+// At a local deadline, the cause follows from the latest renewal: "unreachable" if it has not reached the store, and
+// "expired" if it has succeeded or there was none. The reason is lease_lost only once the store has said so.
 func TestFenceCauses(t *testing.T) {
 	renew := func(w *harness, l *holder.Lease) { _ = l.Renew(w.t.Context()) }
 	for name, c := range map[string]struct {
@@ -242,7 +248,7 @@ func TestFenceCauses(t *testing.T) {
 
 // The store's clock is paused in these tests, as the cluster's is without a leader.
 //
-// Each case leaves a key taken that nobody uses. It cannot expire, so the holder must still be trying to
+// Each case leaves a lease that nobody uses. The lease cannot expire, so the holder must still be trying to
 // release it when the store returns three TTLs later.
 func TestKeysAreFreeAsSoonAsAnOutageEnds(t *testing.T) {
 	for name, giveUp := range map[string]func(*testing.T, *harness, *holder.Holder){
@@ -299,7 +305,8 @@ func TestKeysAreFreeAsSoonAsAnOutageEnds(t *testing.T) {
 	}
 }
 
-// giveUpLateGrant has a grant arrive after its deadline, in an outage.
+// giveUpLateGrant leaves testKey taken by a holder that cannot use it, and returns that holder. Just after the store
+// has granted the key, the holder's clock jumps past the deadline, and a partition prevents the release.
 func giveUpLateGrant(t *testing.T, w *harness) *holder.Holder {
 	clock := w.replicaClock()
 	h := w.holder("r1", clock)

@@ -50,6 +50,7 @@ func (h *Holder) renewLoop() {
 			h.wg.Go(func() { h.renewSession(due.Session) })
 		}
 		for _, batch := range due.Batches {
+			// These leases are "standalone": the session does not extend them.
 			h.wg.Go(func() { h.renewBatch(batch) })
 		}
 	}
@@ -85,6 +86,7 @@ func (h *Holder) renewSession(r *core.SessionRenewal) {
 	observer.finished(err)
 	h.observeRenewal(began)
 
+	// The core checks the response, and so can return an error even if the store has not.
 	h.step(func(c *core.Core) { err = c.SessionRenewed(r, result, err) })
 	if lease.CodeOf(err) == lease.CodeSessionLost {
 		h.log.Info("session lost; renewing its leases individually", "session", req.Session, "error", err)
@@ -135,7 +137,8 @@ func (h *Holder) observeRenewal(began time.Duration) {
 	h.recorder.observeRenewal(latency)
 }
 
-// logFailure logs the failure of a background request, unless Close has canceled it.
+// logFailure logs the failure of a background request, unless Close has canceled it. A rejection by the cluster is a
+// warning, at most once per rejectionWarnInterval. Everything else is logged at debug level.
 func (h *Holder) logFailure(limiter *warnLimiter, message string, err error, about ...any) {
 	if h.lifetime.Err() != nil {
 		return

@@ -21,6 +21,9 @@ import (
 // w.faulty injects faults. The TTL is 10 s and the margin 2 s, which leaves a "window" of 8 s until the
 // deadline. fence(err) formats why a lease is not held, as "reason, cause". history lists the store's
 // operations as "operation:epoch".
+//
+// w.record reads testKey from the store, and changes.states records each state that a lease enters. The "hard deadline"
+// calls a hook if work is still running halfway through the margin, or when its lease is lost.
 
 var errWork = errors.New("the work failed")
 
@@ -304,6 +307,8 @@ func TestRunResumesAfterLongOutageWithPausedClock(t *testing.T) {
 	}
 }
 
+// After a fence, Run normally waits for the lease to resume. Here the store rejects the renewals, so Run releases the
+// lease, tries to acquire the key again, and returns the error of that acquire.
 func TestRunStopsWaitingWhenRenewalsAreRejected(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
@@ -370,7 +375,8 @@ func TestRunReturnsOnCloseWhileStoreHangs(t *testing.T) {
 	})
 }
 
-// If the work returns without being canceled, no caller is waiting for a quick stop.
+// The work returns by itself, so no caller is waiting for a quick stop, and Run keeps trying to release the lease. The
+// first outage ends after 8 s, and the release succeeds. The second outlasts the lease, so Run gives up after a TTL.
 func TestRunRetriesReleaseUntilExpiry(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())

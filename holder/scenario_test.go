@@ -23,8 +23,11 @@ import (
 // withLiveHarness runs a test in virtual time, with an in-memory store into which w.faulty injects faults. With
 // withHarness, clocks move only in w.advance. The TTL is 10 s and the margin 2 s, which leaves a "window" of
 // 8 s until the deadline. fence(err) formats why a lease is not held, as "reason, cause".
+//
+// w.hold acquires testKey with a new holder, and w.record reads that key from the store. history lists the store's
+// operations as "operation:epoch".
 
-// resource rejects stale tokens.
+// resource stands for a database that checks fencing tokens: it rejects an epoch below the highest that it has seen.
 type resource struct{ seen uint64 }
 
 func (r *resource) write(token uint64) bool {
@@ -110,6 +113,7 @@ func TestLeaseIsRenewedIndefinitely(t *testing.T) {
 		require.NoError(t, l.Check())
 		require.NoError(t, work.Err(), "context")
 		assert.EqualValues(t, 1, w.record().Record.Epoch, "epoch")
+		// An hour is 360 TTLs, which makes about 1,080 renewals.
 		if n := w.faulty.Calls(leasetest.RenewSession); n < 950 || n > 1250 {
 			t.Errorf("got %d renewals in an hour, want about three per TTL", n)
 		}
@@ -137,6 +141,8 @@ func TestRetryAfterLostResponse(t *testing.T) {
 	})
 }
 
+// The store grants epoch 1, which expires while the holder waits for the response. The same request ID would only refer
+// to that grant, so the holder needs a new ID to get epoch 2.
 func TestAcquireUsesNewRequestIDAfterGrantExpired(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
@@ -147,6 +153,8 @@ func TestAcquireUsesNewRequestIDAfterGrantExpired(t *testing.T) {
 	})
 }
 
+// Both acquires time out. No attempt of the first reaches the store. One attempt of the second does, so its outcome
+// stays unknown, although all later attempts fail with ErrUnavailable.
 func TestAcquireTimeoutReportsWhetherOutcomeIsKnown(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())

@@ -27,6 +27,9 @@ import (
 //
 // withLiveHarness runs a test in virtual time, with an in-memory store into which w.faulty injects faults.
 // fence(err) formats why a lease is not held, as "reason, cause".
+//
+// The TTL is 10 s and the margin 2 s, which leaves a window of 8 s. A lease's first renewal "attaches" it to the
+// session. wantRequests(t, h, d, n) sleeps for d, and expects that h sends at most n requests meanwhile.
 
 const (
 	oneRound          = ttl * 4 / 10 // long enough for a round
@@ -112,7 +115,8 @@ func (c *jumpingClock) Monotonic() time.Duration {
 	return c.Clock.Monotonic() + time.Duration(c.ahead.Load())
 }
 
-// sessionTest is a holder whose session is kept alive by the lease other.
+// sessionTest is a holder with an open session. A session without leases expires, so the holder starts with a lease on
+// the key "other".
 type sessionTest struct {
 	*harness
 	sessions *leasetest.Faulty // for RenewSession, so that faults of other renewals spare it
@@ -154,7 +158,8 @@ func (s *sessionTest) stored(l *holder.Lease) lease.Result {
 	return result
 }
 
-// evict makes l run out after at most keep, without telling the holder.
+// evict releases l at the store without telling the holder, which detaches it from the session. With a keep of 0, the
+// key is free at once. With lease.MaxTTL, it stays taken for the time that it has left.
 func (s *sessionTest) evict(l *holder.Lease, keep time.Duration) {
 	s.t.Helper()
 	_, err := s.memory.Release(s.t.Context(), lease.ReleaseRequest{
@@ -176,7 +181,8 @@ func (s *sessionTest) loseSession() {
 	s.sessions.FailNext(leasetest.RenewSession, leasetest.Fault{Err: &lease.SessionLostError{}})
 }
 
-// wantRunsOut checks that l stays within its time at the store, and that the other lease is unaffected.
+// wantRunsOut follows l for two TTLs, in which it must expire at the store. The holder's deadline must always be a
+// margin before that expiry, and s.other must stay held.
 func (s *sessionTest) wantRunsOut(l *holder.Lease) {
 	s.t.Helper()
 	for range 20 {
@@ -265,7 +271,9 @@ func TestSessionReportsEvictionWithinARound(t *testing.T) {
 	})
 }
 
-// The renewals of the lease itself fail, so only the session's results can tell the holder.
+// A lease is evicted, and its own renewals fail. So the holder can only find out from a "report": a response to a
+// session renewal that lists the lease as detached. The store repeats the report until a later renewal acknowledges it.
+// Each case loses or reorders some of these messages.
 func TestSessionNeverExtendsADetachedLease(t *testing.T) {
 	for name, schedule := range map[string]func(s *sessionTest, evict func()){
 		"in order": func(_ *sessionTest, evict func()) { evict() },
@@ -354,6 +362,8 @@ func TestSessionDetachesEveryLeaseOfAKey(t *testing.T) {
 	})
 }
 
+// A forget detaches a lease, whether it bypasses the holder (l) or not (s.other). Both leases must be attached again,
+// which shows in the holder's return to one request per round.
 func TestSessionAttachesAgainAfterForget(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		l := s.attach(testKey)
@@ -367,7 +377,8 @@ func TestSessionAttachesAgainAfterForget(t *testing.T) {
 	})
 }
 
-// After a forget, the lease takes no time from the session's renewal that is in flight.
+// A forget detaches the lease, so the session renewal that is in flight does not extend it. Its own renewal is slow
+// here, and would come too late if it waited for the next round.
 func TestForgetDuringASessionRenewalDoesNotSkipARound(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		s.faulty.FailAll(leasetest.Renew, leasetest.Fault{DelayAfter: ttl / 4})
@@ -517,6 +528,8 @@ func TestSessionMovesTheHardDeadline(t *testing.T) {
 	})
 }
 
+// Every Release request fails. The session's renewals must then carry the release, or they would extend the abandoned
+// lease forever.
 func TestSessionFreesAKeyWhoseReleaseFailed(t *testing.T) {
 	for name, giveUp := range map[string]func(t *testing.T, s *sessionTest) *holder.Lease{
 		"release": func(t *testing.T, s *sessionTest) *holder.Lease {
@@ -571,8 +584,8 @@ func TestSessionDoesNotKeepACanceledAcquire(t *testing.T) {
 	})
 }
 
-// The minimum is five TTLs, of which attach takes two. The lease's own release fails, so the session repeats
-// it.
+// WithAtLeast keeps the key taken for five TTLs, even after a release. s.attach sleeps for two, which leaves three. The
+// lease's own release fails, and the session's renewal that repeats it must preserve the minimum.
 func TestSessionReleaseKeepsTheMinimum(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		l := s.attach(testKey, holder.WithAtLeast(5*ttl))

@@ -67,6 +67,8 @@ type shutdown struct {
 
 // shutdownOnce is the first call of Shutdown.
 func (h *Holder) shutdownOnce(ctx context.Context) error {
+	// ctx may have ended already, or belong to work that stopAccepting cancels. releaseContext then adds the extra time
+	// that Shutdown documents.
 	ctx, cancel := h.releaseContext(ctx)
 	defer cancel()
 	h.stopAccepting()
@@ -154,8 +156,8 @@ type releaseRound struct {
 	activityReturned <-chan struct{} // closed when the next of those returns
 }
 
-// beginReleaseRound permanently fences the leases without running work, which must precede their release. It skips
-// those that have failed in an earlier round.
+// beginReleaseRound selects the leases that have no running work, except those whose release has failed in an earlier
+// round. It fences them permanently (GiveUp), because a lease must be out of use before its release is sent.
 func (h *Holder) beginReleaseRound(failed map[*Lease]error) (round releaseRound) {
 	h.step(func(c *core.Core) {
 		candidates := h.releaseRetries.takeAll() // their release failed before Shutdown

@@ -23,6 +23,9 @@ import (
 // These tests cover Shutdown and Close. withLiveHarness runs a test in virtual time, with an in-memory store
 // into which w.faulty injects faults. The TTL is 10 s and the margin 2 s, which leaves a "window" of 8 s until
 // the deadline. fence(err) formats why a lease is not held, as "reason, cause".
+//
+// acquireMany acquires shard/0, shard/1 and so on. changes.states records each state that a lease enters. overlapping
+// starts each function once the previous one has blocked, and returns their errors.
 
 // heldInStore returns the number of live leases in the store.
 func (w *harness) heldInStore() int {
@@ -47,6 +50,7 @@ func TestShutdownReleasesInBatches(t *testing.T) {
 		w.faulty.FailNext(leasetest.BatchRelease, leasetest.Fault{LoseResponse: true})
 		w.faulty.FailNext(leasetest.BatchRelease, leasetest.Fault{Err: lease.ErrUnavailable})
 		require.NoError(t, h.Shutdown(t.Context()))
+		// A batch has up to 1,000 leases, and each of the two faults costs a retry.
 		const batches, retries = 3, 2
 		assert.Equal(t, batches+retries, w.faulty.Calls(leasetest.BatchRelease), "requests")
 		assert.Zero(t, w.faulty.Calls(leasetest.Release), "single releases")
@@ -95,6 +99,7 @@ func TestShutdownReportsUnreleasedLeases(t *testing.T) {
 					if l.Epoch != 1 || !strings.HasPrefix(l.Key, "shard/") || lease.CodeOf(l.Err) == "" {
 						t.Errorf("unreleased lease = %+v, want a shard at epoch 1 with an error code", l)
 					}
+					// One second has passed before Shutdown, and two during it.
 					assert.Equal(t, ttl-3*time.Second, l.Remaining, "remaining")
 				}
 
@@ -178,6 +183,7 @@ func TestShutdownWaitsForWork(t *testing.T) {
 			assert.Same(t, errWork, <-results, "run")
 		}
 		assert.Zero(t, w.heldInStore(), "held at the store")
+		// The idle leases share one request, and each worker's lease may need its own.
 		if n := w.faulty.Calls(leasetest.BatchRelease) + w.faulty.Calls(leasetest.Release); n > 1+workers {
 			t.Errorf("Shutdown sent %d release requests, want at most 1 + %d", n, workers)
 		}
@@ -388,7 +394,8 @@ func TestCloseReportsUnreleasedLeases(t *testing.T) {
 	})
 }
 
-// The holder logs the first fence and the end of the outage.
+// An outage fences many leases, but the holder logs only the first fence, and a summary at the end. The leases resume
+// if the outage ends within the margin, and are lost if it outlasts the TTL.
 func TestOutageLogsAreAggregated(t *testing.T) {
 	for name, c := range map[string]struct {
 		outage  time.Duration

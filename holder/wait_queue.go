@@ -60,8 +60,9 @@ func (s *waitQueues) awaitTurn(ctx context.Context, key string, notify func(erro
 	return leave, nil
 }
 
-// awaitFirst waits until w is first with enough time left for a grant. If that never happens, it fails when ctx ends.
-// A waiter that was removed for lack of time also stays here until then, and reports the last position that it had.
+// awaitFirst waits until w is first with enough time left for a grant. Otherwise it fails when ctx ends, with the
+// latest reason why the key was not granted. It does not return early if removeBeforeDeadline takes w out of the queue;
+// the error then has the last position that w had.
 func (s *waitQueues) awaitFirst(ctx context.Context, w *waiter) error {
 	first, why := s.status(w)
 	if first { // awaitTurn has just checked the time
@@ -167,6 +168,7 @@ func (w *waiter) adaptLocked(err error) error {
 	case errors.Is(err, lease.ErrOutcomeUnknown): // w has sent no request, so it definitely has no grant
 		return fmt.Errorf("acquire %q: %w; an earlier waiter got: %v", w.key, lease.ErrUnavailable, err)
 	case isHeld:
+		// The store knows only the first waiter. If that is third in the store's queue, the next one here is fourth.
 		positionOfFirst := max(1, held.QueuePosition) // the store may have reported none
 		own := *held
 		own.QueuePosition = positionOfFirst + w.ahead

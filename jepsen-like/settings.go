@@ -15,6 +15,10 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/service"
 )
 
+// A run tests the cluster with built-in clients and holders. It can also test a user's "application": either an HTTP
+// "service", or a workload command that replaces the holders. "Owner faults" strike that application. A "chaosnode" is
+// a node that supports additional faults and injected bugs.
+
 // settings holds the command's flags as they were given. The help texts in define explain each. resolve turns
 // them into a [runConfig].
 type settings struct {

@@ -83,7 +83,7 @@ func (inst *instance) callStop(t *tenant) {
 		if settled {
 			return
 		}
-		_ = inst.awaitRetry(backoff) // a retired instance has also ended
+		_ = inst.awaitRetry(backoff) // if the instance has retired, it has also ended, which stops the loop
 		backoff = min(2*backoff, maxStopBackoff)
 	}
 	inst.callStopAfterEnd(t, backoff)
@@ -95,6 +95,7 @@ func (inst *instance) callStop(t *tenant) {
 // The callback reaches whichever process now listens on the port. The response of a new process proves nothing about
 // the old one. That is safe, because [guardedStore] blocks the release until the old one has exited.
 func (inst *instance) callStopAfterEnd(t *tenant, backoff time.Duration) {
+	// Before each attempt, wait until the application is healthy again. Give up if it is gone.
 	for inst.app.vitals.awaitHealthy(inst.app.present) {
 		settled := inst.attemptStop(t, inst.app.upstream)
 		if settled {

@@ -78,7 +78,7 @@ func (f failure) text() string {
 func (p *proxy) respond(w http.ResponseWriter, r *http.Request, err error) {
 	f := classify(err)
 	p.record(requestOf(w).key, r, f, err)
-	// The router may have set this header for a status that classify has not chosen.
+	// The router may have set Retry-After for the status that it suggested, but f can have another status.
 	w.Header().Del("Retry-After")
 	if isGRPC(r.Header) {
 		w.Header().Set("Content-Type", grpcContentType)

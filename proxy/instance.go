@@ -43,8 +43,8 @@ type instance struct {
 	rules      *keys.Rules
 	databases  *tenantdb.Manager // nil without --sqlite
 
-	// alive is canceled when the application may have lost its state, or has hung. Its keys are no longer served, and
-	// the retirement gives them up.
+	// alive is canceled when the application may have lost its state, or has hung. The instance then stops serving its
+	// keys, and "retires": it releases their leases, or leaves them to expire.
 	alive      context.Context
 	end        context.CancelCauseFunc // cancels alive
 	retirement retirement
@@ -93,6 +93,7 @@ func (p *proxy) newInstance() (*instance, error) {
 	inst.metrics = newInstanceMetrics(inst)
 
 	p.tasks.Go(inst.retireWhenEnded)
+	// reuseLoop tests whether connections to the application's server are safe to reuse.
 	if p.app.protocol() == speaksHTTP {
 		p.tasks.Go(func() { inst.upstream.reuseLoop(inst.alive, p.app.httpCheck()) })
 	}
@@ -101,6 +102,7 @@ func (p *proxy) newInstance() (*instance, error) {
 
 // startRouting gives inst its replica, router and handler. Other replicas reach it at address.
 func (p *proxy) startRouting(inst *instance, address string) (err error) {
+	// guardedStore blocks the release of a key that a failed application may still be using.
 	inst.replica, err = ondemand.New(guardedStore{p.cluster, inst}, inst.replicaConfig(address))
 	if err != nil {
 		return err

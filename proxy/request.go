@@ -75,6 +75,7 @@ func (req *trackedRequest) identify(r *http.Request, owner string) {
 	default:
 		req.origin = fromUnverifiedPeer
 	}
+	// A gRPC call of unknown length may be a stream, whose client is not slow just because it pauses between messages.
 	canStream := r.ProtoMajor == 2 || req.origin == fromPeer // proxies forward gRPC to each other in HTTP/1.1
 	req.body.mayIdle = canStream && r.ContentLength < 0 && isGRPC(r.Header)
 }
@@ -84,7 +85,8 @@ func (req *trackedRequest) noteSent(at time.Duration) { req.sentAt.Store(int64(a
 // timeOut makes the blocked read or write fail.
 func (req *trackedRequest) timeOut() {
 	req.timedOut.Store(true)
-	// HTTP/2 would act on a deadline in the past in this goroutine, and could block it.
+	// The deadline is slightly in the future. With one in the past, net/http's HTTP/2 server would abort the stream
+	// synchronously, which could block the caller.
 	req.setDeadline(time.Now().Add(time.Millisecond))
 }
 

@@ -69,6 +69,8 @@ func TestCreatedKeyIsRevealedOnlyUnderItsLease(t *testing.T) {
 	})
 }
 
+// The application refuses keys by responding 410 to their start callbacks. Unlike other failed starts, refusals must
+// not make the replica stop accepting keys.
 func TestRefusedKeyGetsItsStatusAndHarmsNoReplica(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.Callback = "/hook"
@@ -83,6 +85,8 @@ func TestRefusedKeyGetsItsStatusAndHarmsNoReplica(t *testing.T) {
 	})
 }
 
+// Proxy-Status tells a client that an error is the proxy's own. The test obtains a real one by exceeding the capacity,
+// and has the application copy it. The copy must be removed, whether the request is direct or forwarded.
 func TestProxyStatusMarksOnlyTheResponsesOfTheProxy(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.MaxKeys = 1
@@ -113,6 +117,8 @@ func TestForwardedRequestIsNeverServedAsKeyless(t *testing.T) {
 	})
 }
 
+// A server could mistake a header with an underscore for a CGI variable. So the application must not see SCRIPT_NAME,
+// but still needs tenant_id, which holds the key.
 func TestHeadersThatCouldPassForVariablesAreDropped(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.Keys = []string{"tenant_id: {key}"}
@@ -126,6 +132,9 @@ func TestHeadersThatCouldPassForVariablesAreDropped(t *testing.T) {
 		require.Equal(s, "200 [] [k]r1", s.do(request))
 	})
 }
+
+// The proxy tests, with health checks, whether it is safe to reuse connections to the application's
+// server. If not, it sends each request with "Connection: close". The next three tests imitate such servers.
 
 // closeSilently responds like uWSGI: it closes the connection 10 ms after the response, without announcing that.
 func closeSilently(w http.ResponseWriter, _ *http.Request) {
@@ -148,6 +157,8 @@ func TestConnectionsAreReusedOnlyWhileTheServerKeepsThemOpen(t *testing.T) {
 			return !askedToClose.Load()
 		}
 		require.True(s, reuses("{}"))
+		// This body looks like a request line. A server that left it unread would parse it as a request for another
+		// key.
 		require.False(s, reuses("GET\t/t/other/\n"), "the body could become the next request")
 
 		// The server begins to close its connections, also after the health checks with which the proxy tests it.
@@ -176,6 +187,7 @@ func TestConnectionsAreNotReusedIfTheServerLeavesBodiesUnread(t *testing.T) {
 		a.handle("/", func(w http.ResponseWriter, _ *http.Request) { // like Python's http.server
 			conn, buffer, _ := http.NewResponseController(w).Hijack()
 			defer conn.Close()
+			// Respond to each request, and parse the next one without having read the body.
 			for err := error(nil); err == nil; _, err = http.ReadRequest(buffer.Reader) {
 				fmt.Fprint(conn, "HTTP/1.1 204 No Content\r\n\r\n")
 			}
@@ -187,6 +199,7 @@ func TestConnectionsAreNotReusedIfTheServerLeavesBodiesUnread(t *testing.T) {
 	})
 }
 
+// The server accepts only three connections at a time, so idle ones would lock out other requests.
 func TestConnectionsAreNotReusedIfTheyOccupyWorkers(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.workers = 3

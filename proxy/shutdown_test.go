@@ -32,6 +32,10 @@ import (
 //	0 s         The readiness check fails, but the proxy serves as before (ShutdownDelay).
 //	7 s         The drain begins. Keys move as their requests finish.
 //	up to 22 s  When no request is left, or after DrainTimeout, the rest is cut, and the application gets SIGTERM.
+//
+// To "cut" a request is to close its connection. inEveryMode runs a test three times: with a proxy that runs the
+// application, with one that also sends it start and stop callbacks, and with a "sidecar" that does neither. a.store is
+// replica a's connection to the cluster.
 
 // maxShutdownTime is what Kubernetes allows by default.
 const maxShutdownTime = 30 * time.Second
@@ -250,6 +254,7 @@ func TestShutdownWaitsForEveryStopCallback(t *testing.T) {
 	})
 }
 
+// The application exits during the stop callback, so it never confirms that it has finished with the key.
 func TestShutdownReportsKeysThatWereNotStopped(t *testing.T) {
 	for _, sidecar := range []bool{false, true} {
 		simulate(t, func(s *service) {
@@ -285,8 +290,8 @@ func TestStartupWaitsForASlowCluster(t *testing.T) {
 	})
 }
 
-// The drain waits for a report, and would cut the WebSockets when that ends at 9 s. Just before, "chat" gets a
-// request of 5 s. The shutdown must wait for that too, but not for the WebSockets, which would take until 22 s.
+// The tenant "report" has a request until 9 s, after which the drain would cut the WebSockets. Just before, "chat" gets
+// a request of 5 s. The shutdown must wait for that too, but not for the WebSockets, which would take until 22 s.
 func TestShutdownWaitsForARequestThatBeginsJustBeforeTheCut(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.start()

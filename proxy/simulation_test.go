@@ -114,6 +114,7 @@ func (s *service) use(r *replica, key string) (done func()) {
 		s.uses[key] = map[*replica]int{}
 	}
 	for other, n := range s.uses[key] {
+		// The requests of an application that has exited no longer count.
 		shared := key != "" && other != r && n > 0 && other.running.Err() == nil
 		assert.False(s, shared, "%s is in use on %s and %s", key, other.name, r.name)
 	}
@@ -268,6 +269,7 @@ func (r *replica) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 		return
 	}
 	if r.running.Err() != nil {
+		// The application has crashed meanwhile, so break the connection instead of responding.
 		panic(http.ErrAbortHandler)
 	}
 	fmt.Fprint(w, r.name)

@@ -42,6 +42,7 @@ func (inst *instance) startKey(ctx context.Context, l *holder.Lease, t *tenant) 
 	if !inst.state.load().StartsKeys() {
 		return errShuttingDown
 	}
+	// Fail if the instance has ended, or if the key is in quarantine because it has crashed an application.
 	if err := cmp.Or(context.Cause(inst.alive), inst.quarantine.check(t.key)); err != nil {
 		return err
 	}
@@ -71,7 +72,7 @@ func (inst *instance) openTenant(ctx context.Context, l *holder.Lease, t *tenant
 // stopKey returns when the application has finished with a key, so that the key can be released. It is
 // the replica's Stop hook.
 //
-// It also follows stopAtFence. That is harmless, because callStop and closeDatabase are idempotent.
+// stopAtFence may have stopped the key already. That is harmless, because callStop and closeDatabase are idempotent.
 func (inst *instance) stopKey(_ context.Context, l *holder.Lease, t *tenant) error {
 	unbind := context.AfterFunc(l.Context(), inst.noteFenceDuringStop)
 	defer unbind()
@@ -90,7 +91,8 @@ func (inst *instance) stopKey(_ context.Context, l *holder.Lease, t *tenant) err
 	return nil
 }
 
-// awaitGracePeriod gives the application time to save the key's state, if one of its connections was cut recently.
+// awaitGracePeriod delays the release of a key whose connection, such as a WebSocket, was cut recently. The application
+// may react by saving the key's state, and without callbacks it cannot say when it has finished.
 func (inst *instance) awaitGracePeriod(t *tenant) {
 	now := inst.now()
 	releaseAt := inst.state.load().ReleaseAt(t.cuts.latest(), now)

@@ -39,7 +39,7 @@ type network struct {
 	cut   map[link]bool
 	held  map[link]chan struct{}
 	delay map[link]time.Duration
-	// These carry the pings.
+	// The failure detector's pings use connections of their own, not raft's transport.
 	ports    map[raft.ServerID]*pingPort
 	conns    map[link]net.Conn
 	rejected map[link]bool

@@ -17,6 +17,11 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
+// These tests run clusters in virtual time; see bubble_test.go. c.leader() waits for a leader, and c.leader(l) for one
+// other than l. l.do proposes a mutation, and l.log.hang blocks l's log writes. testsize.Pick chooses its second value
+// in a short run. A "tick" is an entry by which an idle leader commits the cluster clock, once per second.
+
+// The leader is cut off right after each grant. If the next leader lacked the grant, it would repeat the epoch.
 func TestAcknowledgedGrantsSurviveTheLeader(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 3)
@@ -179,8 +184,8 @@ func TestStoppingCompletesPendingMutations(t *testing.T) {
 	})
 }
 
-// A mutation that is not packed when its caller gives up is never proposed. The outcome of a
-// packed one is unknown.
+// Ten acquires are canceled while the log is blocked. One that is already in a log entry may still commit, so its
+// outcome is unknown. The others are still queued, and must never be proposed.
 func TestProposeDropsCanceledMutations(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 3)
@@ -229,6 +234,9 @@ func TestProposeDropsCanceledMutations(t *testing.T) {
 
 // A lease of 30 s is not renewed, and the leader is isolated every 10 s. The lease expires, never
 // early, and late by at most the cost of each leader change.
+//
+// The test tries to acquire the key every second, so the time between two grants shows how long a lease has lasted. A
+// change costs the time without a leader, in which the cluster clock pauses, plus the time since the last tick.
 func TestLeaseIsNeverShortenedByLeaderChanges(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const ttl = 30 * time.Second
@@ -272,6 +280,8 @@ func TestClusterClockDoesNotRunAhead(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 3)
 		defer c.close()
+		// Round 0 makes a grant, saves its result and its time here, and stops the leader. Round 1 compares a grant by
+		// the next leader with them.
 		var before lease.Result
 		var sent time.Time
 		for i := range 2 {

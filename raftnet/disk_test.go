@@ -28,6 +28,8 @@ type diskCluster struct {
 	full map[raft.ServerID]*atomic.Bool
 }
 
+// withDisks runs test in virtual time. change, if not nil, adjusts the configuration of each node. A node's disk is
+// full while its flag in c.full is set.
 func withDisks(t *testing.T, change func(*raftnet.Config), test func(*testing.T, diskCluster)) {
 	bubble.Test(t, func(t *testing.T) {
 		c := diskCluster{full: map[raft.ServerID]*atomic.Bool{}}
@@ -64,13 +66,16 @@ func TestLeaderWithFullDiskStoresConfiguration(t *testing.T) {
 		c.fill(leader)
 		others := c.others(leader)
 		require.NoError(t, raftnet.Raft(leader.Node).RemoveServer(others[0].id, 0, 0).Error())
-		// raft replicates the entry before it switches quorums, so the removed node may have committed it.
+		// The removed node's acknowledgment can still commit the change, so the remaining follower may get it only
+		// after RemoveServer has returned.
 		polltest.Eventually(t, time.Second, "the follower has the leader's members", func() bool {
 			return slices.Equal(leader.Members(), others[1].Members())
 		})
 	})
 }
 
+// A follower with a full disk cannot store entries. So it must not become the leader or a voter, and the healthy
+// follower must stay a voter, or the quorum would need the full one. Demoting the full one is safe.
 func TestMemberChangesDoNotRelyOnAFullDisk(t *testing.T) {
 	withDisks(t, nil, func(t *testing.T, c diskCluster) {
 		leader := c.leader()
@@ -177,7 +182,8 @@ func TestMemberChangeAtDeposedLeaderCanBeRetried(t *testing.T) {
 	withDisks(t, nil, func(t *testing.T, c diskCluster) {
 		leader := c.leader()
 		others := c.others(leader)
-		// All nodes are healthy, and an election begins at the same time as the change.
+		// Hold back the leader's messages until another node leads, which c.leader(leader) waits for. The change thus
+		// begins while all nodes look healthy, and its leader is deposed before it can finish.
 		release := c.net.hold(link{leader.id, others[0].id}, link{leader.id, others[1].id})
 		go func() {
 			c.leader(leader)
@@ -194,7 +200,8 @@ func TestMemberChangeAtDeposedLeaderCanBeRetried(t *testing.T) {
 	})
 }
 
-// Two checks are one interval apart for each 8 MiB of the state file, but at most 120 intervals.
+// A node checks its state file less often as the file grows: it waits one interval per 8 MiB, but at least 1 and at
+// most 120. The test pads the file to each size, and counts the checks in 120 intervals.
 func TestIntegrityChecksArePacedByFileSize(t *testing.T) {
 	const interval, intervals = 10 * time.Millisecond, 120
 	bubble.Test(t, func(t *testing.T) {

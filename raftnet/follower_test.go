@@ -32,6 +32,8 @@ type follower struct {
 	failures chan error
 }
 
+// withFollower runs test in virtual time against the node n0. The other two members do not exist: f.leader sends
+// requests in the name of n1. An election timeout of an hour keeps raft from campaigning meanwhile.
 func withFollower(t *testing.T, test func(t *testing.T, f *follower)) {
 	bubble.Test(t, func(t *testing.T) {
 		f := &follower{t: t, failures: make(chan error, 1)}
@@ -78,7 +80,8 @@ func openStores(t *testing.T) (*storage.Stores, *atomic.Bool) {
 	return stores, full
 }
 
-// useStores replaces the bootstrapped stores of cfg.
+// useStores replaces the in-memory stores of cfg with real ones. It copies what the bootstrap has written: term 1, and
+// entry 1 with the initial members.
 func useStores(t *testing.T, cfg *raftnet.Config, stores *storage.Stores) {
 	var first raft.Log
 	require.NoError(t, cfg.Stores.Logs.GetLog(1, &first))
@@ -264,6 +267,8 @@ func TestSnapshotArrivingLateKeepsNewerEntries(t *testing.T) {
 	})
 }
 
+// The sender of a snapshot stalls after 10 bytes. The follower must still vote in a later term. That vote deposes the
+// sender, so the snapshot is rejected when the rest arrives.
 func TestFollowerVotesWhileTransferIsStalled(t *testing.T) {
 	withFollower(t, func(t *testing.T, f *follower) {
 		request, data := f.snapshotOf(newLeaderLog().through(9, firstTerm), 5)
@@ -308,6 +313,7 @@ func TestSnapshotWithCorruptionIsNotInstalled(t *testing.T) {
 func TestStoredSnapshotThatCannotBeRestoredStopsNode(t *testing.T) {
 	withFollower(t, func(t *testing.T, f *follower) {
 		request, data := f.snapshotOf(newLeaderLog().through(9, firstTerm), 5)
+		// With the state machine closed, the snapshot can be stored, but not restored.
 		require.NoError(t, f.fsm.Close())
 		if f.send(request, bytes.NewReader(data)) == nil || len(f.failures) != 1 {
 			t.Error("node did not report the failed restore")
@@ -315,7 +321,8 @@ func TestStoredSnapshotThatCannotBeRestoredStopsNode(t *testing.T) {
 	})
 }
 
-// Only 5 of 50 entries are committed, so the log is still over its limit after a snapshot.
+// A log of about 20 entries triggers a snapshot. Only 5 of these 50 are committed, so the log is still over that limit
+// afterward. The node must not take the same snapshot again at its next check.
 func TestUncommittedEntriesDoNotRepeatASnapshot(t *testing.T) {
 	withFollower(t, func(_ *testing.T, f *follower) {
 		f.replicate(newLeaderLog().through(50, firstTerm), appendRequest{first: 2, last: 50, commit: 5})

@@ -160,8 +160,8 @@ func (n *Node) Close() error {
 	return err
 }
 
-// drain closes the queue to new requests and waits until all earlier ones have an outcome. It
-// queues a last tick for that: when the tick is done, so is everything before it.
+// drain closes the queue to new requests and waits until all earlier ones have an outcome. To find out when, it queues
+// a tick, an item without a mutation, behind all others. It gives up if the quorum is lost, or after a timeout.
 func (n *Node) drain() {
 	ctx, cancel := context.WithTimeout(n.ctx, max(stopWait, n.monitor.handoverTimeout()))
 	defer cancel()

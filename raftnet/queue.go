@@ -28,6 +28,8 @@ const (
 //
 // Items are ordered by priority first. Within a priority, each flow (one client; see package flow) has a
 // lane, which holds its items in order of arrival. The lanes take turns at filling an entry.
+//
+// An [item] is usually one mutation, and a [call] is the items that one caller has submitted together.
 type proposalQueue struct {
 	// added is signaled when items are queued.
 	added    chan struct{}
@@ -58,6 +60,7 @@ func newProposalQueue(maxBytes int) *proposalQueue {
 // A lane may not grow larger than the queue's free space. One client can thus fill only about half of the
 // queue, a second one half of the rest, and so on, which leaves space for others.
 func (q *proposalQueue) add(c *call) error {
+	// A client's calls for sessions get a separate lane, so that they do not wait behind its other renewals.
 	name := laneName{priority: c.priority, flow: flow.Of(c.ctx), session: c.sessionCost > 0}
 	size := 0
 	for i := range c.items {
@@ -123,7 +126,8 @@ func (q *proposalQueue) size() int {
 	return q.bytes
 }
 
-// lingerLeft returns how much longer the queued items linger, and whether there are any.
+// lingerLeft returns how much longer the queued items linger, and whether there are any. An item that is not urgent
+// "lingers": it waits briefly for others with which to share a log entry.
 func (q *proposalQueue) lingerLeft() (left time.Duration, queued bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

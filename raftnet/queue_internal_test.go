@@ -17,6 +17,10 @@ import (
 
 // The proposal queue has a lane for each priority and flow. A flow is one source of requests, such as a client.
 // A call has an item for each of its mutations, and takeBatch picks the items of the next log entry.
+//
+// The wait queues (qs) hold the clients that wait for a key, and qs.plan inserts their acquires into an entry. A grant
+// is "missed" if the waiter's request has ended before it. qs.forgetIfDoneLocked then queues its release. A "plain"
+// acquire does not wait. A batcher's carryOver is the items that did not fit into the previous entry.
 
 func normalLane(name string) laneName  { return laneName{priority: priorityNormal, flow: name} }
 func renewalLane(name string) laneName { return laneName{priority: priorityRenewal, flow: name} }
@@ -45,6 +49,7 @@ func nextEntry(t *testing.T, calls ...*call) []int {
 	return counts
 }
 
+// Flow a queues more than an entry can hold. All 200 items of flow b must still be in the next entry.
 func TestFloodDelaysOtherFlowsByOneEntryAtMost(t *testing.T) {
 	for _, flood := range []priority{priorityNormal, priorityRenewal} {
 		for _, victim := range []priority{priorityNormal, priorityRenewal} {
@@ -72,6 +77,7 @@ func TestPriorities(t *testing.T) {
 	}
 }
 
+// A lane may take half of the free space, so three floods in a row get about 500, 250 and 125 calls of 1 kB.
 func TestFloodLeavesSpaceInQueue(t *testing.T) {
 	q := newProposalQueue(1 << 20)
 	for _, name := range []laneName{normalLane("a"), renewalLane("a"), normalLane("b")} {
@@ -106,6 +112,8 @@ func orderOf(t *testing.T, flows ...string) (order string) {
 	return order
 }
 
+// A client could lie about Waited, so it cannot overtake another authenticated client. Waiter 1 passes 0, which has the
+// same identity, but 2 and 3 each stay behind the other identity. Clients known only by address are trusted.
 func TestWaitedOvertakesNoOtherIdentity(t *testing.T) {
 	if got := orderOf(t, "a", "a", "b", "a"); got != "1023" {
 		t.Errorf("queue order with identities = %s, want 1023", got)
@@ -130,7 +138,8 @@ func TestUndeliveredGrantIsReleasedBeforeLaterAcquires(t *testing.T) {
 	}
 }
 
-// An acquire that was queued before its waiter existed can still follow it in the log.
+// A plain acquire is queued. Then a waiter with the same request ID appears, and misses its grant. The plain acquire
+// will return that grant to the client, so the grant must not be released.
 func TestOvertakenAcquireKeepsItsWaitersGrant(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	plain := callOf(normalLane("a"), 1, 20)
@@ -149,6 +158,9 @@ func TestOvertakenAcquireKeepsItsWaitersGrant(t *testing.T) {
 	}
 }
 
+// The table maps the cost of one entry to the item limit of the next. The limit is what can be applied in 20 ms, or in
+// the time of four log writes if that is longer: 1,000 items in 40 ms give 500. Above fullBatchItems, an entry can at
+// most double: 1,000 give 2,000. The limit always stays between minEntryItems and maxEntryItems.
 func TestEntriesShrinkWhenTheyAreSlowToApply(t *testing.T) {
 	const ms = time.Millisecond
 	for cost, want := range map[entryCost]int{
@@ -179,6 +191,7 @@ func TestWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 	qs.open(1)
 	ctx, endCalls := context.WithCancel(flow.With(t.Context(), "a"))
 	m := lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Second, RequestID: "r"}.Mutation()
+	// Send two polls of one waiter. The filler after the first keeps the second's acquire out of the next entry.
 	for range 2 {
 		if _, err := qs.join(ctx, lease.Poll{Mutation: m, Wait: time.Second}); err != nil {
 			t.Fatal(err)
@@ -188,6 +201,7 @@ func TestWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 	release := callOf(normalLane("b"), 1, 20)
 	release.items[0].mutation = &lease.Mutation{Op: lease.OpRelease, Key: "k"}
 	_ = qs.enqueue(release)
+	// Play the state machine: only the acquire that plan inserts after the release succeeds.
 	for _, it := range qs.plan(qs.takeBatch(fsm.MaxEntryBytes)) {
 		if it.cause == causeRelease {
 			it.finish(lease.Outcome{})
@@ -202,6 +216,7 @@ func TestWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 	}
 }
 
+// 4 MB of acquires are carried over. A new renewal must still come first in the next entry, and no item may be lost.
 func TestRenewalsOvertakeTheAcquiresOfWaiters(t *testing.T) {
 	p := &batcher{maxBytes: DefaultTuning().BatchBytes, queue: newProposalQueue(1 << 20), waits: &waitQueues{}}
 	waiters := callOf(laneName{}, 1000, 4000)
@@ -219,10 +234,11 @@ func TestRenewalsOvertakeTheAcquiresOfWaiters(t *testing.T) {
 func TestSessionRenewalOvertakesItsFlowsBacklog(t *testing.T) {
 	backlog := callOf(laneName{priority: priorityRenewal}, 2*maxEntryItems, 1)
 	session := callOf(laneName{priority: priorityRenewal}, 1, 1)
-	session.sessionCost = 1
+	session.sessionCost = 1 // marks a call for a session, which gets a separate lane
 	require.Equal(t, 1, nextEntry(t, backlog, session)[1])
 }
 
+// A detachment removes a key from its session before that is renewed, so classify puts it in the lane for sessions.
 func TestDetachmentsOvertakeTheirFlowsBacklog(t *testing.T) {
 	const keys = 1000
 	for _, p := range []priority{priorityNormal, priorityRenewal} {
@@ -233,6 +249,8 @@ func TestDetachmentsOvertakeTheirFlowsBacklog(t *testing.T) {
 	}
 }
 
+// All leases have expired: their deadline is 0, and the clock is at 1. Each check queues an item for at most
+// expiryBatch keys.
 func TestDueWaitersAreWokenInBatches(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	qs.clusterNow = func() (lease.Instant, bool) { return 1, true }

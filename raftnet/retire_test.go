@@ -16,11 +16,15 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
+// To retire a key is to delete its record, after which its epoch reads as 0. The leader retires free keys when they are
+// old, or when more than 75% of a key limit is used. It spares a key that has been free for less than fsm.MinIdle, and
+// one whose record has a "forget", the declaration that its data was erased. Time is virtual.
+
 // The leader retires keys that have been idle for retire-after-ms, here an hour, and no others. "used" and
 // "held" are acquired again halfway through. "floor" is exempt, because its record remembers a forget.
 func TestIdleKeysAreRetired(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		c := openCluster(t, 1) // package sim has several, whose heartbeats take long for an hour
+		c := openCluster(t, 1) // with more nodes, an hour of heartbeats would be slow to simulate
 		defer c.close()
 		l := c.leader()
 		for _, key := range []string{"idle", "floor", "used", "held"} {
@@ -57,6 +61,7 @@ func withKeyLimit(
 	for name, quota := range map[string]*lease.PrefixQuota{"max-keys": nil, "quota": {Prefix: "orders/", Keys: limit}} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
+				// Idle keys that sort before and after the quota's prefix. They must survive.
 				var outside []string
 				c := openClusterWith(t, 1, func(c *raftnet.Config) {
 					c.Tuning.RetireKeys = 4
@@ -91,7 +96,8 @@ func withKeyLimit(
 // orderKey returns names whose order is unrelated to that of the IDs.
 func orderKey(id int) string { return fmt.Sprintf("orders/%d/%d", id%7, id) }
 
-// The documented rate is 1% of the limit per second.
+// Retirement is documented to keep up with new keys at 1% of the limit per second, here one key. If it fell behind, one
+// of the 400 acquires would hit the limit, and mustDo would fail.
 func TestRetirementSustainsSingleUseKeys(t *testing.T) {
 	withKeyLimit(t, 100, func(t *testing.T, l *member, order func(int, time.Duration) lease.Mutation) {
 		for id := range 400 {
@@ -126,8 +132,8 @@ func TestRetirementTakesKeysThatWereFreeLongest(t *testing.T) {
 	})
 }
 
-// Even at the limit, a key stays for MinIdle, so that retries are recognized. Then 7 of 20 go, which leaves
-// 65%.
+// 20 leases fill the limit, and expire together. Their records must stay for MinIdle, so that a retried acquire is
+// reported as lost instead of being granted again. Then the leader retires down to 65% of the limit: 7 of 20 go.
 func TestRetirementWaitsForRetries(t *testing.T) {
 	withKeyLimit(t, 20, func(t *testing.T, l *member, order func(int, time.Duration) lease.Mutation) {
 		var burst []lease.Mutation
@@ -199,7 +205,9 @@ func TestWaitersAndOperators(t *testing.T) {
 	})
 }
 
-// With one free key in 3,000, a scan takes the credit of 30 rounds.
+// A scan for keys to retire is mostly wasted if nearly all are held. So every 5 s, the leader earns the right to
+// examine 100 keys per free key. With one free key in 3,000, a scan is due only after 150 s. The test looks at that
+// key, order 0, before and after.
 func TestRetirementRarelyScansHeldKeys(t *testing.T) {
 	withKeyLimit(t, 3000, func(t *testing.T, l *member, order func(int, time.Duration) lease.Mutation) {
 		orders := []lease.Mutation{order(0, time.Second)}

@@ -79,9 +79,11 @@ type waiter struct {
 
 	// inLine means that it has a position in queue.order.
 	inLine bool
-	// proposed means that its first acquire has passed through the proposal queue. Only then may plan try it, which
-	// bypasses that queue. The queue may still hold the release of an earlier grant to the same request ID, which the
-	// client never received. An acquire that overtook it would return a lease that is about to be released.
+	// proposed means that the waiter's first acquire has passed through the proposal queue.
+	//
+	// Suppose that a client misses its grant, the leader queues the release of that grant, and the client polls again.
+	// If the new acquire overtook the release, it would return a lease that is about to end. The acquires that plan
+	// inserts bypass the proposal queue, so plan skips a waiter until proposed is set.
 	proposed bool
 	// polls are the pending polls, the most recently sent first. A poll replaces those that were sent before it, so
 	// there are several only if they arrive out of order.
@@ -119,8 +121,8 @@ func (qs *waitQueues) open(term uint64) {
 	qs.term = term
 }
 
-// close drops all queues and fails their polls with err. A poll whose item is already in an entry
-// gets that item's outcome instead.
+// close drops all queues and fails their polls with err. A poll whose acquire is already in a log entry may still be
+// granted, so it waits for that outcome instead.
 func (qs *waitQueues) close(err error) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
@@ -145,7 +147,7 @@ func (qs *waitQueues) dropLocked(w *waiter, err error) {
 		if withdrawn := qs.withdrawLocked(p); withdrawn {
 			qs.respondLocked(p, lease.Outcome{Err: err})
 		} else {
-			p.state = pollClosing // it completes when its item has an outcome
+			p.state = pollClosing // it completes when its acquire has an outcome
 		}
 	}
 }
@@ -224,8 +226,8 @@ func (qs *waitQueues) waiterForLocked(flowName string, request lease.Poll) (*wai
 	return w, nil
 }
 
-// forgetIfDoneLocked deletes w if it has no position, poll or item left, and releases a grant that no
-// call has observed or can observe.
+// forgetIfDoneLocked deletes w if it has no position, poll or acquire left. If w was granted the key but its client
+// never received the grant, the lease is released, because nobody would use it.
 func (qs *waitQueues) forgetIfDoneLocked(w *waiter) {
 	q := w.queue
 	active := w.inLine || len(w.polls) > 0 || w.inFlight > 0

@@ -17,6 +17,9 @@ import (
 //  3. At the deadline, run adds a placeholder item, the expiry marker, to the proposal queue.
 //  4. The proposer replaces the marker with the first waiter's acquire. Until that has an outcome, q.expiring is
 //     set, and the queue has no deadline.
+//
+// To "try" a waiter means to propose its acquire. That needs an open poll, one of the successive requests by which its
+// client waits. A waiter between two polls is "absent".
 
 // scheduleLocked sets when the first waiter is tried: at the end of the lease, unless that waiter is being tried
 // already. If this is now the earliest deadline, it signals qs.recheck, so that [waitQueues.run] shortens its sleep.
@@ -39,7 +42,7 @@ func (qs *waitQueues) needsDeadlineLocked(q *waitQueue) bool {
 	if q.expiring || !q.hasRecord() {
 		return false
 	}
-	dropped := qs.keys[q.key] != q
+	dropped := qs.keys[q.key] != q // its last waiter has left, or the leadership has ended
 	return !dropped && q.firstPoll(anyOwner) != nil
 }
 

@@ -10,6 +10,10 @@ import "github.com/leasenode/leasenode/lease"
 //
 // qs.keys has a queue for each key with waiters. A waiter stays in it by sending one request after another, each a
 // [poll]. The [item] of a waiter's acquire points to its poll.
+//
+// Besides mutations, there are two kinds of items. A "tick" only commits the cluster clock. An "expiry marker" is a
+// placeholder that is queued when a lease with waiters expires, and never reaches the log. item.to is the next owner,
+// if a release names one.
 
 // grantCause is the trigger of a waiter's acquire, as a metric label.
 type grantCause string
@@ -112,7 +116,7 @@ func endsLease(it *item) bool {
 	m := it.mutation
 	switch m.Op {
 	case lease.OpRelease:
-		return it.to != "" || m.Keep == 0 // Keep delays the release
+		return it.to != "" || m.Keep == 0 // Keep delays a release, unless that names the next owner
 	case lease.OpEvict:
 		return m.Mode == lease.EvictNow
 	default:
@@ -135,6 +139,7 @@ func (pl planner) appendExpiry(planned []*item, key string) []*item {
 		}
 	}
 
+	// A waiter was tried already, or none has a poll. Drop the marker, and let q watch for the expiry again.
 	pl.queues.cancelExpiryLocked(q)
 	return planned
 }
@@ -212,6 +217,7 @@ func (qs *waitQueues) replan(items []*item) []*item {
 			released[m.Key] = true
 		case m.Op == lease.OpAcquire && released[m.Key]:
 			delete(released, m.Key)
+			// Nobody is overtaken if plan() has inserted this acquire for a waiter, or if it is the first waiter's own.
 			if p := qs.keys[m.Key].firstPoll(anyOwner); p != nil && !it.isInserted() && !it.belongsTo(p.waiter) {
 				planned = append(planned, qs.newAcquireLocked(p, causeRelease))
 			}

@@ -16,6 +16,10 @@ import (
 
 // These tests drive a queueSim (waitqueue_model_internal_test.go) through random steps. It has real wait queues
 // for one key, and simulates the clients, the network and the log. A simPoll is a poll as its client sees it.
+//
+// A client waits by sending overlapping requests, its polls. Those with one request ID form an "attempt". A poll's way
+// is: send (in transit), deliver (at the leader, as call.joined), appendEntry (its acquire is in a log entry), commit
+// (applied), and finishEntry (the queues learn the outcome). leave tells the leader that a poll was canceled.
 
 func quietMetrics() *Metrics { return NewMetrics(prometheus.NewRegistry()) }
 
@@ -38,6 +42,7 @@ func (w *queueSim) collect() {
 					call.id, call.sent)
 			}
 		case errors.As(outcome.Err, &lost) && call.client.id == call.id && call.client.holding == 0:
+			// The attempt's grant has ended before the client received it, so its request ID is used up.
 			w.newAttempt(call.client)
 		}
 	}
@@ -80,6 +85,7 @@ func (w *queueSim) checkPollsAreQueued() {
 		if waiter.queue == nil && call.joined.inFlight > 0 {
 			continue // the leadership ended, and the entry's outcome will complete it
 		}
+		// An open poll needs a way to get a response: a position in the line, or an acquire in flight.
 		if waiter.queue == nil || waiter.newestPoll() == nil || (!waiter.inLine && waiter.inFlight == 0) {
 			w.t.Fatalf("the poll of %s that was sent at %v is in no queue", call.id, call.sent)
 		}
@@ -239,6 +245,9 @@ func (w *queueSim) checkUnknownGrantIsReleased() {
 
 // grantToAll makes all clients wait, with polls that overlap and arrive in any order. Each
 // releases the key as soon as it has it.
+//
+// First, an unrelated owner tries to take the key, and the clients begin their attempts 5 ms apart, which fixes their
+// order. In each round, every waiting client then sends two polls, and all of those arrive shuffled.
 func (w *queueSim) grantToAll(t *rapid.T) {
 	w.propose(lease.AcquireRequest{Key: "k", Owner: "plain", TTL: simTTL}.Mutation(), "")
 	for _, c := range w.clients {
@@ -281,8 +290,8 @@ func (w *queueSim) grantToAll(t *rapid.T) {
 	}
 }
 
-// A poll can time out just as its call is canceled. If it was the last poll that
-// could learn of a grant, the grant is released.
+// A client has two polls, and cancels each while its acquire is in flight, so neither delivers the grant. The leader
+// sees the polls time out (advance) before it handles their cancellation (leave). It must still release the grant.
 func TestGrantIsReleasedWhenLastPollExpires(t *testing.T) {
 	w := newQueueSim(t, 1)
 	a := w.clients[0]

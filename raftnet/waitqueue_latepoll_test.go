@@ -15,6 +15,10 @@ import (
 // The polls of one client overlap, and the network can reorder them. A poll is "late" if it arrives after one
 // that was sent later. The leader tells that from the last argument of l.poll: how long the client had waited
 // when it sent the poll. In each test, "holder" has the key at epoch 1, so the next grant has epoch 2.
+//
+// l is the leader, and withHeldKey takes the number of nodes. l.poll(owner, timeout, waited) starts a poll in the
+// background. pending checks that it is still open. granted blocks until it returns the key, and wantPosition until it
+// returns "held" with that position in the line, because it has timed out or was replaced. Time is virtual.
 
 // packTogether blocks the log with as many entries in flight as are allowed. Mutations that
 // arrive until resume is called are packed into one entry.
@@ -58,8 +62,8 @@ func TestLatePollDoesNotReplaceNewer(t *testing.T) {
 	})
 }
 
-// Of two late polls, the later one by Waited replaces the other; if Waited is equal, the one that
-// arrived later does.
+// Three polls arrive late, behind newer. two replaces one, because Waited is equal and two arrives last. three replaces
+// two, because its Waited is higher. When newer is canceled, three is left to get the key.
 func TestLatePollReplacesOlderPolls(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
 		newer := l.poll("a", longPoll, time.Second)
@@ -102,8 +106,8 @@ func TestLatePollInheritsPosition(t *testing.T) {
 	}
 }
 
-// The same if the newer poll was not in an entry yet: then the attempt is not in the log, and the
-// late poll has to be proposed.
+// The newer poll is canceled while its acquire is still queued. The leader must then propose an acquire for the late
+// poll, or it would never learn that the key is held, and could not report a position.
 func TestLatePollReplacesUnproposedPoll(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
 		resume := l.packTogether(t)
@@ -118,8 +122,8 @@ func TestLatePollReplacesUnproposedPoll(t *testing.T) {
 	})
 }
 
-// A late poll finds the grant of the newer one with an entry of its own, and gets the time that
-// remains at that entry.
+// The release grants the key to the newest poll. Each late poll then repeats the acquire in an entry of its own, which
+// makes three entries. As retries, they change nothing, and return what remains of the same lease.
 func TestLatePollFindsGrant(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
 		newer := l.poll("a", longPoll, time.Second)
@@ -143,8 +147,11 @@ func TestLatePollFindsGrant(t *testing.T) {
 	})
 }
 
-// A grant for a newer poll whose call has ended is not released if a late poll can learn of it.
-// And a poll that arrived after the entry was stamped does not return that grant.
+// The entry that grants the key to the newer poll is stuck in the log for 400 ms, and that poll is canceled. The leader
+// normally releases a grant that nobody receives, but here the late poll can still deliver it. The late poll must get a
+// fresh result, with the 400 ms deducted, not that of the stuck entry.
+//
+// Each case sends the late poll before or after hang, which blocks the log and starts the release.
 func TestGrantIsNotReleasedWhileLatePollWaits(t *testing.T) {
 	for name, join := range map[string]func(l *member, hang func()) waiting{
 		"arrives before the entry": func(l *member, hang func()) waiting {
@@ -204,6 +211,8 @@ func TestLatePollsEndWithTheLeadership(t *testing.T) {
 	})
 }
 
+// Polls that arrive in reverse order replace none, and so pile up to the limit. A still older one is then rejected, but
+// a newer one is accepted, and replaces them all.
 func TestTooManyPollsOfOneAttempt(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
 		const limit = 16
@@ -244,7 +253,8 @@ func TestReplacedPollReportsOwner(t *testing.T) {
 	})
 }
 
-// The same if the key is free: the first poll gets the grant, and the second one finds it.
+// A second poll replaces the first while the key is free. The first still gets the grant, and the second returns the
+// same lease, as a retry.
 func TestReplacedPollAcquiresFreeKey(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
 		l.mustDo(t, release("holder", 1))

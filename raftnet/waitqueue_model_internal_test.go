@@ -22,6 +22,11 @@ import (
 //	w.appendEntry()             // the acquire is in an entry in flight
 //	w.commit()                  // the state machine grants the key
 //	w.finishEntry(w.entries[0]) // the poll returns, and c.holding is 1
+//
+// An "attempt" is one client's wait for the key: all polls with one request ID. Most steps end with collect
+// (waitqueue_internal_test.go), which gives the clients their responses, and checks the invariants. One invariant is
+// that no client relies on a lease (w.leases) after its end (w.ended). Another is that the leader releases a grant of
+// which no client can know (w.known and w.claimed).
 type queueSim struct {
 	t       rapid.TB
 	queues  *waitQueues
@@ -155,6 +160,7 @@ func (w *queueSim) deliver(call *simPoll) {
 	}
 	call.joined = p
 	call.end = w.now + simWait
+	// Note which polls this one replaces. Only those may return "held" before their timeout.
 	for _, o := range w.calls {
 		sameAttempt := o != call && o.id == call.id
 		if sameAttempt && o.joined != nil && o.waited <= call.waited {
@@ -213,6 +219,7 @@ func (w *queueSim) appendEntry() {
 		items = w.queues.plan(items)
 	}
 	for _, it := range items {
+		// An item with a cause is a waiter's acquire that plan has inserted.
 		if it.cause != "" && it.poll.ctx.Err() != nil {
 			w.t.Fatalf("%s was proposed after its call ended", it.mutation.RequestID)
 		}
@@ -275,6 +282,7 @@ func (w *queueSim) apply(m *lease.Mutation, e *simEntry) lease.Outcome {
 	w.end(state.record.Epoch, e.at)
 	state.record = lease.Record{Key: "k", Owner: m.Owner, Epoch: state.record.Epoch + 1, LeaseUntil: e.stamp.Add(m.TTL)}
 	state.id = m.RequestID
+	// An acquire without a request ID can never be recognized as a retry.
 	state.granted[state.id] = state.id != ""
 	w.grants = append(w.grants, m.Owner)
 	return lease.Outcome{Result: lease.Result{Record: state.record, Now: e.stamp, Remaining: m.TTL, Changed: true}}
@@ -301,6 +309,7 @@ func (w *queueSim) changeTerm(committed int) {
 		}
 		w.finishEntry(e)
 	}
+	// The queues were dropped, so the leader can no longer be expected to release an undelivered grant.
 	w.known[w.state.record.Epoch] = true
 	w.queues.open(1)
 	w.collect()

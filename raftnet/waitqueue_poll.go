@@ -18,6 +18,12 @@ import (
 // may reorder them. Each poll therefore states how long the client had waited when it was sent ([lease.Poll].Waited),
 // and the one with the highest value is the "newest". The newest poll gets the key, because clients cancel older polls
 // first. A false Waited cannot affect safety.
+//
+// waiter.polls is sorted newest first. An acquire that finds the key held leaves its poll open, and each release
+// proposes another, so one poll can have several in flight.
+//
+// withdrawLocked(p) withdraws what it can, and is safe to repeat. It returns true if p has nothing in flight afterward,
+// and so cannot be granted. That includes a poll that had nothing to withdraw.
 
 type pollState uint8
 
@@ -72,7 +78,7 @@ func (w *waiter) countNewerPolls(waited time.Duration) int {
 }
 
 // addPollLocked adds p to its waiter, and replaces the older polls: those with a smaller p.waited. It also replaces
-// those with an equal one, so that the latest poll wins if a client always reports 0.
+// those with an equal one, so that the last to arrive wins if a client always reports 0.
 //
 // For example, the pending polls have waited 9 s and 3 s, and p arrives late with 6 s. p replaces the 3 s poll, and
 // takes over when the 9 s poll finishes. If p returned immediately instead, a client that reuses a request ID would
@@ -88,13 +94,12 @@ func (qs *waitQueues) addPollLocked(p *poll) {
 	}
 }
 
-// replaceLocked ends a poll that a newer one has replaced, with the response "held". The response has to wait for the
-// outcome of the poll's acquire in two cases:
-//
-//   - The acquire is already in a log entry, and may be granted.
-//   - The key's record, which the response must include, is not cached yet. The outcome will contain it.
+// replaceLocked ends a poll that a newer one has replaced. If the poll is idle, with no acquire in flight, it gets the
+// response "held" now. Otherwise it waits for the outcome of its acquire.
 func (qs *waitQueues) replaceLocked(old *poll) {
 	idle := old.inFlight == 0
+	// Try to make the poll idle, but only if the key's record is cached. The response must include the record, which
+	// otherwise has to come from this acquire's outcome.
 	if !idle && old.waiter.queue.hasRecord() {
 		idle = qs.withdrawLocked(old) // fails if an acquire is in a log entry already
 	}
@@ -146,6 +151,7 @@ func (qs *waitQueues) heldOutcomeLocked(w *waiter) lease.Outcome {
 }
 
 // pollExpired is called when the time of p is up. It responds "held", unless an acquire of p is in flight.
+// Unlike after a cancellation, the waiter stays in line, because its client is expected to poll again.
 func (qs *waitQueues) pollExpired(p *poll) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
@@ -168,7 +174,7 @@ func (qs *waitQueues) pollCanceled(p *poll, cause error) lease.Outcome {
 		return p.outcome
 	}
 
-	// An acquire that cannot be withdrawn may still be granted.
+	// The outcome is unknown if an acquire remains in flight. If none does, the poll has certainly had no effect.
 	err := lease.ErrOutcomeUnknown
 	withdrawn := qs.withdrawLocked(p)
 	if withdrawn {

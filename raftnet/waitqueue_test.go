@@ -22,6 +22,13 @@ import (
 // In most of these tests, "holder" has the key k at epoch 1, and l is the leader. l.poll(owner, wait, waited)
 // starts a request that waits for k. The numbers passed to release and granted are epochs. The helpers are in
 // waitqueue_harness_test.go.
+//
+// withHeldKey takes the number of nodes. The holder's lease lasts for heldTTL, 40 s. A poll times out after wait, which
+// is usually longPoll, 10 s. waited is how long the client claims to have waited before, and the longest-waiting client
+// is first in line. After a timeout, a waiter keeps its position for another wait.
+//
+// granted and wantPosition block, in virtual time, until the poll returns. So wantPosition runs the clock to the poll's
+// timeout, and checks the position reported then. pending checks that the poll has not returned.
 
 // The first waiter gets the key first, in the same entry as the release.
 func TestWaitersAreServedInOrder(t *testing.T) {
@@ -49,6 +56,8 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 	})
 }
 
+// At 1 s, b times out behind a, and polls again. At 2 s, a times out. It sends no other poll, and so loses its position
+// at 4 s. When b times out again at 5 s, it is first.
 func TestPollTimeoutReportsPosition(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		began := time.Now()
@@ -70,6 +79,9 @@ func TestPollTimeoutReportsPosition(t *testing.T) {
 }
 
 // When a lease expires, the key goes immediately to the first waiter that has a poll.
+//
+// "gone" polls only in the first second. "away" and b join at 35 s, where "away" is first because it claims a minute of
+// waiting. But its poll ends at 36 s, so only b has a poll when the lease expires at 40 s.
 func TestHandoffAtExpiry(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		end := time.Now().Add(heldTTL)
@@ -86,7 +98,8 @@ func TestHandoffAtExpiry(t *testing.T) {
 	})
 }
 
-// A renewal postpones the next attempt of the first waiter.
+// The lease would expire halfway through a's poll of 10 s, but is renewed, so a keeps waiting. The log needs only the
+// renewal and 10 ticks, the entries that record the cluster clock.
 func TestRenewalKeepsWaitersWaiting(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		time.Sleep(heldTTL - 5*time.Second)
@@ -157,17 +170,20 @@ func TestPlainAcquireDoesNotOvertake(t *testing.T) {
 			}()
 			synctest.Wait()
 		}
+		// Unrelated acquires keep the proposer busy with the blocked log, so that the batch after them has to queue.
 		for _, key := range []string{"x", "y"} {
 			propose(acquire(key, "o", heldTTL))
 		}
 		propose(acquire("k", "early", heldTTL), release("holder", 1), acquire("k", "late", heldTTL))
 		resume()
+		// Of the three proposals, only the batch has more than one outcome.
 		var batchOutcomes []lease.Outcome
 		for range 3 {
 			if got := <-outcomes; len(got) > 1 {
 				batchOutcomes = got
 			}
 		}
+		// "early" (0) finds the key still with the holder, the release (1) succeeds, and "late" (2) finds it with a.
 		for i, o := range batchOutcomes {
 			if held := lease.CodeOf(o.Err) == lease.CodeHeld; held != (i%2 == 0) {
 				t.Errorf("mutation %d = %v, want a HeldError for exactly the two acquires", i, o.Err)
@@ -179,6 +195,8 @@ func TestPlainAcquireDoesNotOvertake(t *testing.T) {
 	})
 }
 
+// Four clients that do not wait try to acquire k several times per millisecond, from 20 ms before the expiry until 50
+// ms after it. The waiter must still win.
 func TestPlainAcquireDoesNotOvertakeAtExpiry(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		end := time.Now().Add(heldTTL)
@@ -302,7 +320,8 @@ func TestTooManyWaiters(t *testing.T) {
 	})
 }
 
-// The acquires of waiters do not make an entry larger than allowed.
+// One small batch releases 300 keys, each of which has a waiter with 4 kB of attributes. The waiters' acquires add 1.2
+// MB, which the leader must spread over several entries.
 func TestEntryWithWaitersIsNotTooLarge(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1)
@@ -336,7 +355,10 @@ func TestEntryWithWaitersIsNotTooLarge(t *testing.T) {
 	})
 }
 
-// A first poll is parked when its acquire has been applied, the next one immediately.
+// A poll is "parked" once it only waits, and no longer counts toward the server's limit of concurrent requests.
+//
+// A waiter's first poll proposes an acquire, and may be parked only after that entry, at index want, is applied. The
+// second poll proposes nothing, but must be parked too: otherwise parkedAt stays 0.
 func TestPollIsParkedAfterItsAcquireIsApplied(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
 		want := l.fsm.AppliedIndex() + 1

@@ -19,8 +19,8 @@ import (
 // comparison compares the states of several nodes at one log index.
 type comparison struct {
 	total int // nodes, compared or not
-	// nodes are compared at index, by name. There are none unless two have an entry in
-	// common.
+	// nodes holds, by name, the nodes that take part in the comparison. It is empty unless at least two have a log
+	// entry in common. index is the latest such entry.
 	nodes    map[string]*dataDir
 	index    uint64
 	omitted  []NotCompared
@@ -110,8 +110,8 @@ func (n *dataDir) firstRebuildable() uint64 {
 	return low
 }
 
-// lastRebuildable returns the last index at which the state of n can be rebuilt: the end of its log or of its
-// newest intact snapshot, whichever is later.
+// lastRebuildable returns the last index at which the state of n can be rebuilt: the end of its log or of its newest
+// intact snapshot, whichever is later. Snapshots are listed newest first.
 func (n *dataDir) lastRebuildable() uint64 {
 	for _, s := range n.stored.Snapshots {
 		if s.Corruption == nil {
@@ -218,7 +218,8 @@ func (c *comparison) indexFor(n *dataDir) uint64 {
 	return notCompared
 }
 
-// compareStates adds a problem to each node whose digest is not the most common one.
+// compareStates adds a problem to each node whose digest (the hash of its state) is not the most common one. On a tie,
+// all nodes get one.
 func (c *comparison) compareStates() {
 	byDigest := map[string][]string{}
 	for _, name := range slices.Sorted(maps.Keys(c.nodes)) {

@@ -21,7 +21,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// checkComparison is the subtest of TestCheck for several directories. It works on copies of a stopped cluster.
+// checkComparison is the subtest of TestCheck for several directories. It works on copies of s.dir, which holds the
+// directories n1 to n3 of a stopped cluster. verdictOf returns Corrupt for divergence too, and "" if there is no
+// problem. s.tamper opens a node's log and snapshots for changes, and passes in the last log entry.
 func (s clusterFixture) checkComparison(t *testing.T) {
 	t.Run("missing directory", func(t *testing.T) {
 		dir := copyOf(t, s.dir)
@@ -32,6 +34,7 @@ func (s clusterFixture) checkComparison(t *testing.T) {
 		expectProblem(t, result, Problem{Kind: Corrupt, Part: PartIdentity, File: "n2/identity.json", Message: "member n2 has no data"})
 		assert.Len(t, result.Comparison.Digests, 2)
 	})
+	// n9 has formed a cluster of its own, and has no log yet. It is valid alone, but not together with n1.
 	t.Run("different clusters", func(t *testing.T) {
 		other := t.TempDir()
 		foreign, err := peer.OpenIdentity(other, "n9")
@@ -69,6 +72,7 @@ func (s clusterFixture) checkComparison(t *testing.T) {
 		assert.Equal(t, result.Nodes[0].Log.LastIndex-1, result.Comparison.Index)
 	})
 	t.Run("lagging node", func(t *testing.T) { s.checkLaggingNode(t) })
+	// n1 claims fewer starts than its peers have seen, as if its directory had been replaced by an older copy.
 	t.Run("rolled-back directory", func(t *testing.T) {
 		nodes := s.inspectAll(t)
 		nodes[0].identity.StartCount = 0
@@ -97,9 +101,12 @@ func acquireBy(owner string) func(term uint64) []byte {
 	}
 }
 
-// checkLaggingNode truncates the log of one node to its newest snapshot, which is the oldest
-// of all nodes. The others are then compared at that entry, or left out if they have no
-// snapshot before it.
+// checkLaggingNode picks the node whose newest snapshot has the lowest index, and deletes its log after that index.
+// This is lag, so there must be no problem.
+//
+// The expected comparison depends on when the nodes happened to take their snapshots, of which Snapshots[0] is the
+// newest. If both other nodes have one at or before the index, all three are compared there. Otherwise the lagging node
+// is left out.
 func (s clusterFixture) checkLaggingNode(t *testing.T) {
 	dir := copyOf(t, s.dir)
 	intact := mustInspect(t, dir)
@@ -139,7 +146,11 @@ func (s clusterFixture) inspectAll(t *testing.T) []*dataDir {
 
 // checkSuperseded inspects a deposed leader that has installed its successor's snapshot, and stopped
 // before its own uncommitted entries after that snapshot were replaced.
+//
+// With L as the last index of n1 and T as its term, the snapshot is at L+1 in term T+1. The only entry left in the log
+// is L+2, in the older term T.
 func (s clusterFixture) checkSuperseded(t *testing.T) {
+	// Make the successor's snapshot by replaying a log that ends with entry L+1 of term T+1.
 	successor, err := readDataDir(t.Context(), s.withEntry(t, 1, acquireBy("b")), t.TempDir())
 	require.NoError(t, err)
 	defer func() { require.NoError(t, successor.close()) }()
@@ -162,6 +173,7 @@ func (s clusterFixture) checkSuperseded(t *testing.T) {
 	if result := mustInspect(t, dir); !result.OK {
 		t.Errorf("a healthy directory has problems: %+v", result.Problems)
 	}
+	// The second node has entry L+1 in term T. It differs from the snapshot, but was never committed.
 	if result := mustInspect(t, dir, s.withEntry(t, 0, acquireBy("a"))); !result.OK {
 		t.Errorf("an uncommitted entry contradicts another node's snapshot: %+v", result.Problems)
 	}
@@ -194,7 +206,8 @@ func newDir(t *testing.T, id string) string {
 	return dir
 }
 
-// A wiped directory has a member's ID, but a new incarnation.
+// A wiped directory has a member's ID, but a new incarnation, which is the unique ID of the directory itself. That is
+// one problem, however many peers remember the old incarnation.
 func TestCheckDetectsWipedDirectory(t *testing.T) {
 	dirs := bootstrappedWith(t, "n1", "n2", "n3")
 	wiped := newDir(t, "n2")

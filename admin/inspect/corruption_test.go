@@ -23,7 +23,7 @@ import (
 )
 
 // These are subtests of TestCheck. Each damages a copy of one node's directory from a real, stopped cluster,
-// and checks the problem that is reported.
+// and checks the problem that is reported. expectProblem matches File as a suffix, and Message as a substring.
 
 // snapshot returns the directory of one of a node's snapshots. Number 0 is the newest.
 func (s clusterFixture) snapshot(t *testing.T, dir string, which int) string {
@@ -33,6 +33,9 @@ func (s clusterFixture) snapshot(t *testing.T, dir string, which int) string {
 	return filepath.Join(dir, snapshotsDir, report.Snapshots[which].ID)
 }
 
+// checkCorruption also checks how much of the state can still be rebuilt. With a damaged log, the state is "partial",
+// because it comes from a snapshot alone. With a damaged newest snapshot, it is "complete", because the log continues
+// an older one.
 func (s clusterFixture) checkCorruption(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -244,6 +247,7 @@ func (s clusterFixture) checkContent(t *testing.T) {
 			assert.Equal(t, c.want.Kind, verdictOf(result))
 			assert.Len(t, result.Problems, 1)
 			expectProblem(t, result, c.want)
+			// A bad entry stops the replay just before it. A bad snapshot is skipped, so the whole log is applied.
 			if st := result.Nodes[0].State; st == nil || st.AppliedIndex != index || st.Complete != (c.entry == "") {
 				t.Errorf("state = %+v, want a replay up to the last valid entry", st)
 			}
@@ -279,6 +283,7 @@ type textSink struct {
 func (s *textSink) Write(b []byte) (int, error) { return s.text.Write(b) }
 
 // withValidChecksum returns the content of an identity file with a valid checksum.
+// The checksum is the SHA-256 of the file with an empty "checksum" field, and without the final newline.
 func withValidChecksum(content []byte) []byte {
 	open := regexp.MustCompile(`"checksum": "[0-9a-f]*"`)
 	empty := open.ReplaceAll(bytes.TrimSuffix(content, []byte("\n")), []byte(`"checksum": ""`))

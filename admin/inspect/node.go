@@ -33,7 +33,8 @@ type dataDir struct {
 	digestIndex uint64
 }
 
-// readDataDir reads and verifies everything in dir but the state.
+// readDataDir reads and verifies the identity, the log and the snapshots in dir. [dataDir.buildState] replays them
+// later. Corruption is added to the result's problems, and is not returned as an error.
 func readDataDir(ctx context.Context, dir, scratch string) (*dataDir, error) {
 	found, err := hasData(dir)
 	if err != nil {

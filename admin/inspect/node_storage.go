@@ -34,6 +34,8 @@ func (n *dataDir) readStorage() error {
 		n.report.Vote = &Vote{Term: stored.Term, VotedInTerm: stored.VoteTerm, VotedFor: stored.VoteCandidate}
 	}
 
+	// LogErr reports a corrupt log, and GapErr entries that are in neither the log nor a usable snapshot. An empty log
+	// is corrupt too if Joined is set, which happens once the node has stored its first entry.
 	errs := []error{stored.LogErr, stored.GapErr}
 	hadEntries := n.identity != nil && n.identity.Joined
 	if hadEntries && stored.Empty() {

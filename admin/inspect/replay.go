@@ -122,8 +122,8 @@ func (n *dataDir) newReplay(limit uint64) (*replay, error) {
 	return r, nil
 }
 
-// logContinues reports whether the log has no gap after a snapshot at index. If the log
-// cannot be used, any snapshot will do.
+// logContinues reports whether no entries are missing between a snapshot at index and the log. That is also true if the
+// log is unusable or ends by index, because the state then comes from the snapshot alone.
 func (n *dataDir) logContinues(index uint64) bool {
 	return n.log == nil || n.log.last <= index || n.log.first <= index+1
 }

@@ -17,8 +17,9 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// storeWithHeldKey returns a store in which "first" holds "k" for 10 s. In a bubble, it uses the fake
-// clock.
+// storeWithHeldKey returns a store in which "first" holds "k" for 10 s, which pass in virtual time inside bubble.Test.
+// FailNext queues a fault for one call, and FailAll sets one for the calls after those. LoseResponse and DelayAfter
+// both apply the call first, and then lose or delay its response.
 func storeWithHeldKey(t *testing.T) *leasetest.Faulty {
 	t.Helper()
 	store := leasetest.NewMemory(lease.NewSystemClock())
@@ -73,7 +74,8 @@ func TestAcquireWaitsThroughOutage(t *testing.T) {
 	})
 }
 
-// A grant that expired after its response was lost does not end the wait.
+// A grant of 100 ms loses its response, and has expired by the retry. The command then starts over with a new request
+// ID, and gets epoch 2. It cannot replace an ID that the user chose, so in that case it reports the loss.
 func TestAcquireWaitsAfterLostGrantExpires(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
@@ -136,7 +138,8 @@ func TestUnknownOutcomeSurvivesRejection(t *testing.T) {
 	})
 }
 
-// An interrupt reports an unknown outcome during a request, and the holder between attempts.
+// Each command is interrupted after 3 s. If its request may have been applied, it must report an unknown outcome. A
+// wait that is known to have got nothing reports the key's owner.
 func TestInterrupt(t *testing.T) {
 	cases := []struct {
 		name    string

@@ -17,6 +17,7 @@ import (
 )
 
 // TestJSONOutput checks the exact output of -o json, which scripts rely on.
+// The steps build on each other, while the clock stands still at 1893553445678 ms.
 func TestJSONOutput(t *testing.T) {
 	store, clock := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store, status: twoOfThree()}}
@@ -74,6 +75,8 @@ func TestStatusOfEmptyNode(t *testing.T) {
 	assert.Equal(t, `{"cluster_id":"","leader":"","term":0,"members":[],"digest_index":0,"digests":{},"now_ms":0,"keys":0,"max_keys":null,"sessions":0}`+"\n", got.stdout, "status")
 }
 
+// "o" holds k with 9 s left, and release, get, forget, list and status each fail with an injected error. Every failure
+// must print exactly one line on stderr, even the release, whose error has two.
 func TestErrorOutputAndExitCodes(t *testing.T) {
 	store, clock := pausedStore()
 	faulty := leasetest.NewFaulty(store)

@@ -152,6 +152,8 @@ func TestOutputGateHoldsEveryKindOfResponse(t *testing.T) {
 			p.proceed <- struct{}{}
 			output, _ := io.ReadAll(response.Body)
 			require.Empty(t, output)
+			// Even a read fails, because its response would reveal the note that is not stored. A new tenant cannot
+			// start without the store.
 			require.Regexp(t, "^502 .*could not be stored.*may have been executed", p.note(""), "a read has seen the commit")
 			require.Regexp(t, "^503 .*mount it", p.get(p.url+"/t/other/notes"))
 			require.Regexp(t, "sqlite_restore_failures_total [1-9]", p.get(p.metrics+"/metrics"))
@@ -206,9 +208,11 @@ func TestProxyStoresTheCommitsOfCallbacks(t *testing.T) {
 // upload, at least seven times here, until the store is back.
 func TestProxyStoresWhatTheApplicationSavesAtItsExit(t *testing.T) {
 	s := newNotesService(t)
+	// The script stands in for the application's process, and $RELAY passes its requests to p.ServeHTTP. On SIGTERM, it
+	// prints "terminated", and stays alive until the test kills it.
 	p := s.startProxy("--", "sh", "-c", "trap 'echo terminated' TERM; $RELAY & echo $$ $!; wait; exec sleep 1000")
 	defer close(p.proceed)
-	p.begin("socket") // so the key stays until the exit
+	p.begin("socket") // an open request keeps the proxy from releasing the key before the application exits
 	command, _ := p.pids()
 	p.terminate(t)
 	p.await("the application is saving", func() bool { return strings.Contains(p.stdout.String(), "terminated") })
@@ -271,8 +275,9 @@ func TestProxyRejectsTheDatabasesOfAnotherCluster(t *testing.T) {
 	require.Equal(t, "200 b", p.get(p.url+"/t/other/notes?b"))
 }
 
-// A proxy rejects an earlier copy of its store. Retiring the keys in which the cluster records the store stops the
-// running proxy, and lets the next one use that copy.
+// The cluster records which store a service uses, in the keys under tenants/sqlite/. So a proxy rejects a copy of the
+// store that was taken before the last shutdown. Retiring those keys erases that record: the running proxy exits, and
+// the next one accepts the copy.
 func TestProxyExitsUnlessItHasTheStoreOfItsService(t *testing.T) {
 	s := newNotesService(t)
 	startWith := func(store string) outcome {
@@ -293,7 +298,9 @@ func TestProxyExitsUnlessItHasTheStoreOfItsService(t *testing.T) {
 	require.Equal(t, "200 a", s.startProxy().note("a"))
 }
 
-// The tenant has epoch 1 at the proxy, 2 for the import, 3 at the proxy again, and 4 for forget.
+// The test exports the database with the note a, adds b, and imports the export, which undoes b. Then it erases the
+// tenant. Both import and forget take the key from the proxy, so the epochs are 1 for the proxy, 2 for the import, 3
+// for the proxy again, and 4 for forget.
 func TestDatabaseCommandsTakeATenantFromItsOwner(t *testing.T) {
 	s := newNotesService(t)
 	p := s.startProxy("--ttl", "5s")

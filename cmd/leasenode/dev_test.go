@@ -28,6 +28,9 @@ import (
 
 // TestDevLifecycle checks that every node serves requests, and that leases survive node failures and a
 // restart of the cluster.
+//
+// startDev runs "leasenode dev" as a real process, and d.ready is what it prints once its nodes are up.
+// launch(...).finish runs another leasenode command to its end.
 func TestDevLifecycle(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 3)
@@ -130,6 +133,7 @@ func (d *devCluster) stopsCleanly(t *testing.T, stop func(*testing.T)) {
 	}
 }
 
+// rejectsOtherLayout checks that dev does not reuse its directory with another number of nodes or other peer ports.
 func (d *devCluster) rejectsOtherLayout(t *testing.T) {
 	t.Helper()
 	for _, change := range [][]string{{"--nodes", "5"}, {"--peer-port", "1234"}} {
@@ -232,6 +236,7 @@ func TestDevRestartWithoutQuorum(t *testing.T) {
 		assert.Equal(t, exitFailed, alone.code, "exit code")
 		assert.Contains(t, alone.stderr, want)
 	}
+	// n3 is named twice, and n4 does not exist. The command fails, but must still restart n2 and n3, once each.
 	together := launch(t, "dev", "restart", "n3", "n2", "n4", "n3", "--data-dir", d.dir).finish(t)
 	assert.Equal(t, exitFailed, together.code, "exit code with an unknown node")
 	assert.Equal(t, 2, strings.Count(together.stdout, "\n"), "lines")
@@ -239,13 +244,15 @@ func TestDevRestartWithoutQuorum(t *testing.T) {
 	if !strings.HasPrefix(together.stdout, "restarted n2: process ") || !strings.Contains(together.stdout, "\nrestarted n3: process ") || !strings.Contains(together.stderr, `no node "n4": the nodes are`) {
 		t.Errorf("dev restart = %+v, want n2 and n3 restarted and n4 rejected", together)
 	}
-	// n1 was not waited for.
+	// n1 has kept running since its failed restart, and becomes healthy now that there is a quorum.
 	polltest.Eventually(t, waitTimeout, "three healthy nodes", func() bool {
 		return strings.Count(d.client(t, "status").stdout, `"healthy":true`) == 3
 	})
 	d.stopsCleanly(t, d.interrupt)
 }
 
+// Each flag gives the first of three ports, and the test occupies the second. dev must name that port and the flag, and
+// suggest other ports, with which it then starts.
 func TestDevPortInUse(t *testing.T) {
 	t.Parallel()
 	for _, flag := range []string{"api-port", "peer-port", "metrics-port"} {

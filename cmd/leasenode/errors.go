@@ -169,6 +169,7 @@ func (a *app) message(err error) string {
 	var advance *devcluster.AdvanceError
 	switch {
 	case errors.As(err, &advance):
+		// "dev advance" may have moved the test clock. Repeating a duration would then move it twice.
 		return fmt.Sprintf("%s; retry with --to %d instead of the duration", text, advance.To.Millis())
 	case errors.As(err, &dev):
 		return text

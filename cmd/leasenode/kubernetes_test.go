@@ -102,8 +102,13 @@ func (f *fakeRelease) setup(t *testing.T) *releaseSetup {
 	}
 }
 
-// TestKubernetesSetupChanges runs one attempt of the setup Job in each situation, and compares the changes that it
-// makes.
+// TestKubernetesSetupChanges runs one attempt of the Helm chart's setup Job in each situation, and compares the changes
+// that it makes.
+//
+// The Job must never create a cluster that repeats the epochs of a lost one. So before it creates one, it notes the ID
+// in a ConfigMap, the "record", under the cluster's origin: "init", "restore.FILE", or "restore-empty.ID" to replace a
+// lost cluster without a backup. Each origin may create only one cluster. Here, "old" and "second" are earlier
+// clusters, and "new" is the one on the current volumes.
 func TestKubernetesSetupChanges(t *testing.T) {
 	type record = map[string]string
 	running := client.Status{ClusterID: "new", Leader: "n-0", MaxKeys: 1, Members: []client.Member{{ID: "n-0", Healthy: true}}}
@@ -144,13 +149,16 @@ func TestKubernetesSetupChanges(t *testing.T) {
 			record: record{"restore-empty.old": "new"},
 			want:   "restore",
 		},
+		// The cluster waits for a restore that the flags no longer ask for.
 		"abandoned restore": {status: restoring, record: record{"restore.gone": "new"}, permanent: true},
+		// A Helm rollback has brought back the flags of an earlier cluster's restore.
 		"rollback in a restore": {
 			status:    restoring,
 			lost:      "old",
 			record:    record{"restore-empty.old": "second", "restore.newer": "new"},
 			permanent: true,
 		},
+		// Without a backup, epochs start at the clock or at --jump, and must exceed the lost cluster's floor.
 		"restore below the floor": {lost: "old", floor: 1 << 59, permanent: true},
 		"jump above the floor": {
 			lost:  "old",
@@ -158,6 +166,7 @@ func TestKubernetesSetupChanges(t *testing.T) {
 			jump:  1 << 60,
 			want:  "record map[jump.1152921504606846976:new], record map[restore-empty.old:new], init new restore=true",
 		},
+		// The record also notes each --jump, and a later restore needs a higher one.
 		"reused jump":           {lost: "second", jump: 7, record: record{"jump.7": "second"}, permanent: true},
 		"lower jump":            {lost: "second", jump: 6, record: record{"jump.7": "second"}, permanent: true},
 		"sync after restore":    {status: running, file: "gone", record: record{"restore.gone": "new"}},
@@ -193,7 +202,8 @@ func TestKubernetesSetupChanges(t *testing.T) {
 	}
 }
 
-// A follower can apply the first entry before the leader, which until then reports no restore.
+// The first log entry sets MaxKeys, and says whether the cluster waits for a restore. Here a follower has applied it,
+// but the leader has not. The Job must reject the leader's status, which wrongly shows no restore.
 func TestKubernetesSetupWaitsForTheLeadersFirstEntry(t *testing.T) {
 	status := client.Status{ClusterID: "new", Leader: "n-0", Members: []client.Member{{ID: "n-0", Healthy: true}}}
 	leader := &fakeRelease{fakeCluster: fakeCluster{status: status}}

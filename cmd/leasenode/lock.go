@@ -75,7 +75,7 @@ Exit codes: that of COMMAND, or 128+n for signal n; 2 usage error; 3 still held 
 	})
 
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		a.argsAccepted = true
+		a.argsAccepted = true // later errors are no longer taken for usage errors
 		r.waitsForever = !flags.Changed("wait") && r.atLeast == 0 && !r.skipIfHeld
 		r.options = r.acquireOptions(cmd)
 		var err error
@@ -83,6 +83,7 @@ Exit codes: that of COMMAND, or 128+n for signal n; 2 usage error; 3 still held 
 		if err != nil {
 			return err
 		}
+		// Queue messages from here on, so that a stalled reader of standard error cannot block lock.
 		a.queueDiagnostics(a.printDropped)
 		err = r.run(cmd.Context())
 		return r.result(err)
@@ -206,14 +207,14 @@ func (r *lockCall) runUnderLease(ctx context.Context, waiter *waitingClient) err
 
 	l, err := r.acquireUntilSignal(ctx, h, waiter)
 	if err != nil {
-		return r.abandon(ctx, h, err)
+		return r.abandon(ctx, h, err) // releases the key if the acquire was granted after all
 	}
 	r.printRoutine("acquired %q at epoch %d", l.Key(), l.Epoch())
 	started, err := r.commandFor(l).Run(l, &r.app.signals)
 	if started {
 		r.release(ctx, l)
 	} else {
-		r.releaseUnused(ctx, waiter, l)
+		r.releaseUnused(ctx, waiter, l) // disregards --at-least, so that another host can run the job
 	}
 	return err
 }

@@ -19,6 +19,10 @@ import (
 )
 
 // TestLock runs commands under lock on a real cluster, and finally kills its nodes.
+//
+// Three processes take part. "lock" renews the lease. Its child, the "guard", runs the command and enforces the
+// deadlines. The command is a shell script, which writes PIDs to files, such as its own to "self". l.pid waits for such
+// a file, and so also for the script to start.
 func TestLock(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 3)
@@ -234,7 +238,8 @@ func lockGuardKilled(t *testing.T, d *devCluster) {
 // lockStopped checks that the command of a stopped lock, which cannot renew, ends before
 // the next owner begins.
 func lockStopped(t *testing.T, d *devCluster) {
-	// The test waits for a TTL, so it uses the shortest in which this machine starts the script.
+	// The test has to wait for the lease to expire, so it wants a short TTL. Under load, a short lease can be fenced
+	// before the script starts. In that case, try again with twice the TTL.
 	var l *lockProcess
 	for ttl, started := 4*time.Second, false; !started; ttl *= 2 {
 		l = d.lock(t, "stopped/"+ttl.String(), ignoreTermScript, "--ttl", ttl.String())
@@ -290,8 +295,8 @@ func lockLost(t *testing.T, d *devCluster) {
 	assertExited(t, "the command", self)
 }
 
-// lockManualRelease shows why a release needs a confirmation: there are two owners,
-// until the first one renews.
+// lockManualRelease shows why "release" requires --owner-has-stopped. If the owner is in fact still running, it learns
+// of the release only at its next renewal. Until then, it works alongside the new owner.
 func lockManualRelease(t *testing.T, d *devCluster) {
 	l := d.lock(t, "manual", `echo $$ > script; exec sleep 300`, "--ttl", "24h")
 	l.pid(t, "script")
@@ -338,7 +343,7 @@ func (l *lockProcess) lastBeat(t *testing.T) time.Time {
 // lockLosesCluster kills all nodes under three commands: one that exits on SIGTERM,
 // one that does not, and one whose guard is stopped.
 func lockLosesCluster(t *testing.T, d *devCluster) {
-	const ttl = 8 * time.Second // of which commands have a tenth to stop, on a busy machine
+	const ttl = 8 * time.Second // a command gets a tenth of it to stop, which must be enough on a busy machine
 	graceful := d.lock(t, "graceful", `trap 'echo SIGTERM; exit 0' TERM; : >beat; echo $$ >self; `+beats, "--quiet", "--ttl", ttl.String())
 	stubborn := d.lock(t, "stubborn", ignoreTermScript, "--ttl", ttl.String())
 	unguarded := d.lock(t, "unguarded", ignoreTermScript, "--ttl", ttl.String())

@@ -22,7 +22,7 @@ func TestLockRejects(t *testing.T) {
 	store, _ := pausedStore()
 	_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "taken", Owner: "other", TTL: defaultTTL})
 	require.NoError(t, err)
-	file := t.TempDir()
+	file := t.TempDir() // replaces FILE below: a path that exists, but cannot be executed
 	cases := []struct {
 		args string
 		code int
@@ -101,6 +101,8 @@ func TestLockSkipsOnlyAHeldKey(t *testing.T) {
 	}
 }
 
+// Each call of nest acts as a lock that runs inside the previous one, by inheriting the environment of its command.
+// Waiting for the key of any enclosing lock would deadlock.
 func TestLockRejectsTheKeyOfAnEnclosingLock(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		cluster := fakeCluster{Store: storeWithHeldKey(t)}
@@ -202,7 +204,7 @@ func TestLockWithoutCluster(t *testing.T) {
 	assert.Contains(t, got.stderr, "the cluster has not responded for 200ms")
 }
 
-// The message after a failed release accounts for TTLs being paused while the cluster is down.
+// Leases do not expire while the cluster is down, so the message after a failed release says "of cluster uptime".
 func TestLockReportsFailedRelease(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))

@@ -20,7 +20,12 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
-// TestLockIsTransparent compares what a command and its caller observe with and without lock.
+// "leasenode lock KEY -- COMMAND" runs a command while it holds a lease. A helper process of lock, the "guard", starts
+// the command. startDev starts a real cluster. startScreen runs a script in a terminal, where s.enter types keys and
+// waits for some output. The functions named lockXxx are subtests, which a table in another file runs.
+
+// TestLockIsTransparent runs each scenario twice: without lock, and under it. An observe function describes in a string
+// what the command and its caller saw, and the two strings must be equal.
 func TestLockIsTransparent(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 1)
@@ -57,7 +62,7 @@ func (d *devCluster) wrapper(t *testing.T, key string, flags ...string) wrapper 
 	)
 }
 
-// behind returns a wrapper that passes w to a script as its arguments.
+// behind returns a wrapper that first runs a shell script, in which "$@" is w followed by the command.
 func (w wrapper) behind(script string) wrapper {
 	return append(wrapper{"/bin/sh", "-c", script, "sh"}, w...)
 }
@@ -108,12 +113,12 @@ func processTree(root int) (tree []int) {
 	return tree
 }
 
-// observeSignals records which signals a command and its child receive: first while running, and
-// then while stopping.
+// observeSignals records which signals a command and its child receive. targets says where to send them, given the PID
+// of the outermost process. The list "running" is sent twice: before and after signals that ask lock to stop.
 //
-// The command prints the number of each signal to standard output, and its child to standard error. After each,
-// the test sends both the signal marker, and waits for it, so that a signal that is delivered twice would be seen.
-// The signal last makes both exit.
+// The command prints the number of each signal to standard output, and its child to standard error. Two real-time
+// signals control the test. "marker" follows each signal, and the test waits until both processes have printed it, so
+// that a duplicate has time to show. "last" makes both exit.
 func observeSignals(targets func(pid int) []int) func(*testing.T, wrapper) string {
 	const realtime, marker, last = syscall.Signal(40), syscall.Signal(50), syscall.Signal(51)
 	running := []syscall.Signal{
@@ -121,6 +126,7 @@ func observeSignals(targets func(pid int) []int) func(*testing.T, wrapper) strin
 		syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU, syscall.SIGPWR, realtime,
 	}
 	signals := slices.Concat(running, []syscall.Signal{syscall.SIGTERM, syscall.SIGTERM, syscall.SIGINT, syscall.SIGQUIT}, running)
+	// Each shell gets a background sleep that ignores the signals, so that its "wait" has something to block on.
 	script := fmt.Sprintf(`signals='%s %d'
 		trap '' $signals; sleep 600 >&- 2>&- &
 		record() {
@@ -205,12 +211,15 @@ func observeJobControl(t *testing.T, w wrapper) string {
 	return fmt.Sprint(seen)
 }
 
-// lockNotifies checks what systemd receives from a service of Type=notify.
+// lockNotifies checks that lock relays the notifications of a systemd service of Type=notify. The test plays both ends:
+// it writes to the socket that lock gives the command, and reads from systemd's. The message must come from lock's own
+// PID, and without MAINPID, which would make systemd kill lock as soon as the command exits.
 func lockNotifies(t *testing.T, d *devCluster) {
 	name := fmt.Sprint("@leasenode-test/", os.Getpid())
 	manager, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: name})
 	require.NoError(t, err)
 	defer func() { _ = manager.Close() }()
+	// SO_PASSCRED makes the kernel attach the sender's PID to each message.
 	raw, _ := manager.SyscallConn()
 	_ = raw.Control(func(fd uintptr) { _ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_PASSCRED, 1) })
 	l := d.wrapper(t, "notifies", "--quiet").behind(`export NOTIFY_SOCKET=`+name+`; exec "$@"`).start(t, `echo $NOTIFY_SOCKET; exec sleep 600`)
@@ -290,7 +299,9 @@ func hangUpWhileWaiting(t *testing.T, d *devCluster) {
 	})
 }
 
-// lockDrains stops a service behind a shell script, which takes longer than a tenth of the TTL.
+// lockDrains sends SIGTERM to a shell script that dies at once, while its child needs 2 s to finish. Lock must wait for
+// the child, although it otherwise kills leftover processes after a tenth of the TTL, here 1.5 s. beats is an endless
+// loop.
 func lockDrains(t *testing.T, d *devCluster) {
 	l := d.lock(t, "drains", `(trap 'sleep 2; echo drained; exit' TERM; echo ready; `+beats+`); exit`, "--ttl", "15s")
 	l.awaitOutput(t, "ready\n")

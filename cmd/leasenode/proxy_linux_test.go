@@ -34,8 +34,11 @@ import (
 // responds with the key and its epoch, so "200 k2" means that k was served at epoch 2. It also logs requests and
 // callbacks in the same way, as in "start k1", "get k1" and "stop k1".
 
-// proxied is a real proxy, whose application is a server in the test. Its command, if any, only sleeps,
-// or runs $RELAY to listen in place of that server.
+// proxied is a real proxy process. The application behind it is an HTTP server within the test.
+//
+// A proxy can also be given a command to supervise. Most commands here only sleep, so the proxy sees that they are not
+// what listens on the upstream port. To look like the application, a command runs $RELAY, which listens there and
+// passes connections on to the test's server.
 type proxied struct {
 	*program
 	t                      *testing.T
@@ -48,7 +51,7 @@ type proxied struct {
 	status                 sync.Map       // by path or event; the default is 200
 }
 
-// hang is a status that is never sent.
+// hang, as a value in proxied.status, makes the application never respond.
 const hang = 0
 
 // startProxy returns a proxy that is ready, with the application of [proxied.listen].
@@ -98,7 +101,8 @@ func (p *proxied) awaitReady() {
 	p.await("the proxy is ready", func() bool { return p.get(p.metrics+"/readyz") == "200 ok\n" })
 }
 
-// supervised ends the flags of a proxy with a command, which prints its ID and that of a daemon.
+// supervised appends a command to the flags of a proxy. The command starts a daemon, which is a child in a session of
+// its own, and prints both PIDs for [proxied.pids].
 func supervised(flags ...string) []string {
 	return append(flags, "--", "sh", "-c", "setsid sleep 1000 & echo $$ $!; wait")
 }
@@ -211,6 +215,7 @@ func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 		"--ttl", "1h", "--callback", "/hook", "--listen-tls-cert", cert, "--listen-tls-key", key, "--listen-tls-ca", ca,
 		"--", "sh", "-c", "setsid sleep 1000 & echo $$ $!; exec $RELAY",
 	}
+	// A proxy must refuse to run if its certificate does not cover the address that it advertises.
 	misnamed := launchProxy(t, cluster, append([]string{"--advertise", "other:80"}, flags...)...)
 	misnamed.listen()
 	require.Contains(t, misnamed.finish(t).stderr, "must name the host")
@@ -226,6 +231,7 @@ func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 		forged := []string{"Leasenode-Key", "x", "Leasenode_Key", "x", "Leasenode-Epoch", "9", "Leasenode-Event", "stop", "Connection", "Upgrade, Leasenode-Epoch", "Upgrade", "h2c"}
 		require.Equal(t, "200 k1", p.get(p.url+"/t/k/get", forged...))
 		require.Equal(t, "200 ", p.get(p.url+"/other", forged...))
+		// Clients must not reach the callback's path, however they spell it.
 		require.Contains(t, p.get(p.url+"/HOOK/"), "404")
 	}
 	require.Equal(t, "start k1\nget k1\nget k1\n", a.seen.String())
@@ -243,7 +249,8 @@ func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 	require.Equal(t, "start k2\nget k2\nstop k2\n", b.seen.String())
 }
 
-// As with "docker run", the server is not a process of the command. It may still be saving after it closes its port.
+// The server does not descend from the proxy's command, as with "docker run". Neither the command's death nor the
+// closed port proves that it has finished saving, so the lease must expire instead of being released.
 func TestProxyReleasesNothingForAServerOutsideItsCommand(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, testcluster.New(t, 1), supervised("--ttl", "4s")...)
@@ -255,6 +262,8 @@ func TestProxyReleasesNothingForAServerOutsideItsCommand(t *testing.T) {
 	require.Contains(t, p.stderr.String(), "cannot tell when the application exits")
 }
 
+// A request is still running at shutdown, in a server outside the command. The proxy cannot see that server exit, so it
+// releases the key once the drain timeout and the grace period are over.
 func TestProxyDoesNotAwaitAnExitThatItCannotSee(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, testcluster.New(t, 1), supervised("--drain-timeout", "1ms", "--grace-period", "0")...)
@@ -264,6 +273,7 @@ func TestProxyDoesNotAwaitAnExitThatItCannotSee(t *testing.T) {
 	require.True(t, p.awaitFree("k"))
 }
 
+// After each fault, even the command's daemon must die. The test's server survives, so the key must be left to expire.
 func TestProxyKillsTheApplication(t *testing.T) {
 	t.Parallel()
 	for name, fault := range map[string]func(*proxied){
@@ -283,6 +293,7 @@ func TestProxyKillsTheApplication(t *testing.T) {
 	}
 }
 
+// In HTTP/1.0, closing the connection marks the end of the body. Only a reset shows that a response was broken off.
 func TestProxyResetsACutHTTP10Response(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, testcluster.New(t, 1))
@@ -305,8 +316,8 @@ func TestProxyReportsAShutdownThatASecondSignalAbandons(t *testing.T) {
 	require.Contains(t, result.stderr, "abandoned")
 }
 
-// The application responds 421, which makes the proxy stop the key. The stop callback fails at first, and the
-// proxy must keep the lease until a retry succeeds.
+// The application responds 421, which makes the proxy stop the key and tell the client 503. The stop callback fails at
+// least three times, and the proxy must keep the lease until a retry succeeds.
 func TestProxyReleasesAKeyOnlyAfterItsStopCallback(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, testcluster.New(t, 1), "--callback", "/hook", "--drain-timeout", "1s")
@@ -379,6 +390,7 @@ func TestProxyRequiresAService(t *testing.T) {
 	require.Contains(t, result.stderr, "service")
 }
 
+// The application echoes X-Forwarded-For in the header Client. Forwarding between proxies must not add an address.
 func TestProxyReportsTheClientAlikeThroughOneHopOrTwo(t *testing.T) {
 	t.Parallel()
 	cluster := testcluster.New(t, 1)
@@ -396,6 +408,7 @@ func TestProxyReportsTheClientAlikeThroughOneHopOrTwo(t *testing.T) {
 	for _, via := range []*proxied{owner, other} {
 		require.Equal(t, "192.0.2.1, 127.0.0.1", client(via, func(*http.Request) {}))
 	}
+	// A client pretends to be a forwarding proxy, but does not know the owner's name.
 	forge := func(r *http.Request) {
 		hop.Mark(r, hop.Destination{Key: "tenants/k", Address: owner.url, Owner: "guess"})
 	}

@@ -46,8 +46,10 @@ func (c viewCluster) Status(ctx context.Context) (client.Status, error) {
 	return client.Status{}, fmt.Errorf("status: %w: %w", lease.ErrUnavailable, context.Cause(ctx))
 }
 
-// clusterStatus returns the status of nodes n1 to n3, at h1:1 to h3:1. leader is "" if none is known. The
-// responding nodes have an address and the applied index 7.
+// clusterStatus returns one node's view of n1 to n3, which are at h1:1 to h3:1. leader is "" if that node knows none.
+// The responding nodes have an address and the applied index 7. The healthy ones also know a leader and can serve.
+//
+// Tests match parts of the printed table, whose columns begin with NODE, ROLE, HEALTHY and APPLIED.
 func clusterStatus(leader string, responding, healthy []string) client.Status {
 	status := client.Status{ClusterID: "c", Leader: leader}
 	for _, id := range []string{"n1", "n2", "n3"} {
@@ -62,8 +64,8 @@ func clusterStatus(leader string, responding, healthy []string) client.Status {
 	return status
 }
 
-// TestStatusPrefersLeader checks that status prefers a node that knows a leader, and
-// that an endpoint that does not respond takes at most statusTimeout.
+// Of five endpoints, only h4 knows the leader, and h3 hangs. Status must print the view of h4 without waiting for h3.
+// The test runs in virtual time, so a single such wait would show as a full statusTimeout.
 func TestStatusPrefersLeader(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
 	leaderless := clusterStatus("", all, all[1:])
@@ -120,8 +122,8 @@ func TestStatusWithoutLeader(t *testing.T) {
 	assert.Equal(t, exitOK, views{"h1:1": clusterStatus("n1", all, all[:1])}.run("status", "--endpoints", "h1:1").code, "there is a leader")
 }
 
-// TestStatusWithUnhealthyLeader checks that a named leader that is not healthy
-// does not count, for the exit code and for the choice of the node.
+// The queried node names n2 as the leader, but n2 is newly elected or unreachable. Status must exit as if there were no
+// leader, and must prefer another endpoint that knows a healthy one.
 func TestStatusWithUnhealthyLeader(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
 	elected := clusterStatus("n2", all, []string{"n1", "n3"})
@@ -145,8 +147,7 @@ func TestStatusWithUnhealthyLeader(t *testing.T) {
 	}
 }
 
-// TestStatusWithLaggingNode checks that a node that is behind after its start does
-// not count as one without a leader.
+// n3 responds, but is unhealthy. The reason shown is "catching up" only if it is behind and there is a leader.
 func TestStatusWithLaggingNode(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
 	behind := func(leader string, healthy []string) string {
@@ -193,6 +194,8 @@ func TestEndpointsAreValidated(t *testing.T) {
 // TestStatusDuringBootstrap checks that status distinguishes a node that waits for others
 // from one that is down, whichever node responds.
 func TestStatusDuringBootstrap(t *testing.T) {
+	// beforeInit returns the view of the node id before "leasenode init". It knows only its own client address, and is
+	// still waiting for the missing peers.
 	beforeInit := func(id string, missing ...string) client.Status {
 		s := clusterStatus("", []string{id}, nil)
 		s.ClusterID = ""

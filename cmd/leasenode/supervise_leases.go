@@ -15,6 +15,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// "leasenode supervise" runs a replica of a service as its child. When the replica dies, it releases the replica's
+// leases, so that the other replicas need not wait for them to expire. It recognizes those leases by a token that it
+// has given the replica.
+
 // superviseMaxBatches limits the concurrent requests that each release a page of keys.
 const superviseMaxBatches = 4
 

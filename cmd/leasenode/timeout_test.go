@@ -78,6 +78,7 @@ func timedCommands() []string {
 // TestTimeout checks that each command that waits for a cluster ends after --timeout and
 // --wait, with the exit code and a message for that.
 func TestTimeout(t *testing.T) {
+	// First make sure that no command is forgotten: each must be in timedCommands, or have a reason not to be.
 	for _, command := range (&app{output: newChoice("table", "json")}).rootCommand().Commands() {
 		known := false
 		for _, line := range timedCommands() {
@@ -127,8 +128,8 @@ func TestTimeout(t *testing.T) {
 	}
 }
 
-// TestDevRestartTimeout checks that --timeout limits the wait for a dev that does not
-// respond.
+// "leasenode dev restart" talks to a running "leasenode dev", whose address it reads from dev.json. Here that address
+// is dead. The command must give up after --timeout, and blame that process instead of --endpoints.
 func TestDevRestartTimeout(t *testing.T) {
 	for what, address := range deadEndpoints(t) {
 		if what == "both" {
@@ -152,6 +153,7 @@ func TestDevRestartTimeout(t *testing.T) {
 
 // TestDevTimeout checks that --timeout limits the wait for healthy nodes.
 func TestDevTimeout(t *testing.T) {
+	// The first of six consecutive ports: three for clients, and three for peers.
 	ports := porttest.Row(t, 6)
 	dir := filepath.Join(t.TempDir(), "d")
 	args := []string{"dev", "--data-dir", dir, "--api-port", fmt.Sprint(ports), "--peer-port", fmt.Sprint(ports + 3), "--timeout", "1ms"}
@@ -195,8 +197,8 @@ func TestBenchPrintsPartialResultsOnOutage(t *testing.T) {
 	})
 }
 
-// TestLockSharesItsTimeoutAmongTheNodes checks that without --wait, a first endpoint that hangs
-// does not use up --timeout.
+// Both endpoints hang. Lock must try the second before --timeout is over. awaitLock runs only the part of lock that
+// acquires the key, and waitsForever means that there is no --wait.
 func TestLockSharesItsTimeoutAmongTheNodes(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var dialed []string
@@ -219,8 +221,8 @@ func TestLockSharesItsTimeoutAmongTheNodes(t *testing.T) {
 	})
 }
 
-// TestLockTimeoutCoversOnlyFirstResponse checks that without --wait, --timeout limits
-// only the wait for the first response.
+// The key is held for a minute, and --timeout is 5 s. Without --wait, the timeout applies only until the cluster first
+// responds, so lock must get the key.
 func TestLockTimeoutCoversOnlyFirstResponse(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewMemory(lease.NewSystemClock())

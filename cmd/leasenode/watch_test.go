@@ -14,6 +14,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// An invocation runs the command line in this process against a fakeCluster, and returns its exit code and output. A
+// "position", such as c1:11, is a cluster ID and a log index, after which a watch can resume.
+
 // fakeWatch yields fixed updates, and records the request.
 type fakeWatch struct {
 	updates []lease.WatchUpdate
@@ -86,6 +89,8 @@ func fakeUpdates() []lease.WatchUpdate {
 	}
 }
 
+// Only the last event of a log index is printed with a position, since resuming there skips the whole index. JSON has
+// times in UTC, and the table in the local zone, here five hours behind.
 func TestWatchOutput(t *testing.T) {
 	ended := &lease.CompactedError{
 		After:  lease.Position{ClusterID: "c1", Index: 14},

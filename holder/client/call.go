@@ -182,8 +182,9 @@ func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
 	return x.route.policy.delay(ctx, max(x.rpc.hedgeFloor(), x.conns.configuredHedgeDelay))
 }
 
-// handleTimer is called when a hedge delay or a backoff is over or, after a rejection, the extra time that the other
-// attempts get.
+// handleTimer is called when the call's timer fires. Normally a hedge delay or a backoff is over, and another attempt
+// is due. But if one attempt was rejected while others were open, the timer has given those some time to succeed, and
+// the kind of rejection decides whether to wait longer.
 func (x *exchange[R]) handleTimer(ctx context.Context) nextStep {
 	switch {
 	case !x.outcome.isRejected():

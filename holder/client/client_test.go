@@ -187,6 +187,8 @@ func TestClientFailsOverFromBlackHoleWithinDeadline(t *testing.T) {
 	require.NoError(t, err)
 }
 
+// The leader hangs, so the first call moves on to the follower. Later calls must stay there, although the follower
+// keeps naming the leader.
 func TestClientAvoidsUnreachableLeader(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 2, leasetest.NewMemory(lease.NewSystemClock()))
@@ -207,6 +209,7 @@ func TestClientAvoidsUnreachableLeader(t *testing.T) {
 	})
 }
 
+// Any node can serve a stale read, so it goes to the first endpoint that works, even if the leader is known.
 func TestStaleReadsUseEndpointOrder(t *testing.T) {
 	nodes, _ := startCluster(t, 3)
 	c := dial(t, nodes[2], nodes[1], nodes[0])

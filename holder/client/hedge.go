@@ -119,8 +119,8 @@ func (p *hedgePolicy) spend(tokens float64) bool {
 	return true
 }
 
-// refund puts one token back. A waiting acquire calls it for a poll that it paid for as a hedge, but that it
-// needed anyway to stay in the key's queue.
+// refund puts one token back. A waiting acquire sends overlapping requests, called polls, to stay in the key's queue.
+// It may pay for one as a hedge, and gets the token back if the poll turns out to have been needed anyway.
 func (p *hedgePolicy) refund() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

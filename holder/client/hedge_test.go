@@ -78,8 +78,9 @@ func withWarmClient(t *testing.T, test func(*testing.T, []*backend, *client.Clie
 	})
 }
 
-// The first node responds after 4 s, and the other nodes after tc.others. The lease must count from tc.sent,
-// when the attempt that responds first was sent. A tc.wait makes the acquire send polls.
+// The first node responds after 4 s, and the others after tc.others. If they are as slow, the first attempt wins, and
+// the lease counts from 0. If they are faster, the hedge wins, and the lease counts from 100 ms. tc.sent is that time.
+// With tc.wait, the attempts are "polls": requests that may wait in the key's queue.
 func TestHedgedAcquireReportsSentAtOfWinningAttempt(t *testing.T) {
 	for name, tc := range map[string]struct{ others, wait, sent time.Duration }{
 		"slow first attempt": {others: 4 * time.Second},
@@ -100,6 +101,8 @@ func TestHedgedAcquireReportsSentAtOfWinningAttempt(t *testing.T) {
 	}
 }
 
+// Only the leader hangs. The budget covers 10 of the 100 calls, but their hedges show that another node responds. The
+// rest may then follow for free, within a second hedge delay.
 func TestFailoverFromSilentNodeIgnoresHedgeBudget(t *testing.T) {
 	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 		delayResponses(time.Hour, nodes[0])
@@ -137,6 +140,8 @@ func TestHedgeBudgetRefills(t *testing.T) {
 	})
 }
 
+// Served attempts refill the budget, but rejections for overload must not. The leader responds just before a second has
+// passed, which would add a token too. So only the initial 10 hedges are sent.
 func TestLoadSheddingEarnsNoHedges(t *testing.T) {
 	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 		delayResponses(950*time.Millisecond, nodes[0])
@@ -162,6 +167,7 @@ func TestWithHedgeDelayPostponesHedges(t *testing.T) {
 	})
 }
 
+// After one response that took 2 s, the client expects that latency, and no longer hedges.
 func TestHedgeDelayAdapts(t *testing.T) {
 	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 		delayResponses(2*time.Second, nodes...)
@@ -295,6 +301,8 @@ func TestOwnersRecoverSoonAfterStall(t *testing.T) {
 							if !applied {
 								time.Sleep(time.Until(end))
 							}
+							// Hold the response back until the stall ends, unless the request has already waited for
+							// that.
 							defer time.Sleep(time.Until(end))
 							return serve()
 						}

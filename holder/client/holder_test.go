@@ -209,13 +209,15 @@ func TestHolderUsesSessionOverGRPC(t *testing.T) {
 	})
 }
 
-// The deadline is measured from the poll that succeeded, not from a later poll in flight or from
-// the start of the wait.
+// Await sends a series of requests, called polls, for a key that another owner holds in the liveStore. That owner
+// releases it at 3 s, and the grant's response takes 600 ms. The lease must count from the poll that was granted.
+// Counted from the start of the wait, it would have expired. Counted from a later poll, it would eat into the margin.
 func TestAwaitDeadlineIsMeasuredFromSuccessfulPoll(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := liveStore(t)
 		nodes, client := startInBubble(t, 1, store, rarelyHedge())
 		const requested, late = 2 * time.Second, 600 * time.Millisecond
+		// The first grant starts one shared timer, and all grants are held back until it fires.
 		delay := sync.OnceValue(func() context.Context { return timeoutContext(t, late) })
 		nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {
 			resp, err := serve()
@@ -237,6 +239,7 @@ func TestAwaitDeadlineIsMeasuredFromSuccessfulPoll(t *testing.T) {
 	})
 }
 
+// On a liveNode, another owner holds "k". The test cancels Run as soon as it reports that it is waiting.
 func TestRunCanceledWhileWaitingReportsCauseOnce(t *testing.T) {
 	node, _ := liveNode(t)
 	errStop := errors.New("shutting down")

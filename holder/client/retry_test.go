@@ -70,11 +70,14 @@ func TestAcquireGeneratesUniqueRequestIDs(t *testing.T) {
 	if _, err := c.Acquire(timeoutContext(t, long), acquireK); lease.CodeOf(err) != lease.CodeHeld {
 		t.Errorf("second Acquire = %v, want LEASE_HELD", err)
 	}
+	// 26 is the length of a crypto/rand.Text.
 	if ids := nodes[0].ids; len(ids[0]) < 26 || ids[0] == ids[1] {
 		t.Errorf("request IDs = %q, want two distinct random IDs", ids)
 	}
 }
 
+// The response to a grant is lost, and the lease expires before the retry, which therefore gets LEASE_LOST. The client
+// starts over with a new request ID, unless the caller chose the ID.
 func TestAcquireUsesNewRequestIDAfterGrantExpired(t *testing.T) {
 	nodes, clock := startCluster(t, 1)
 	c := dial(t, nodes...)
@@ -93,6 +96,7 @@ func TestAcquireUsesNewRequestIDAfterGrantExpired(t *testing.T) {
 	}
 }
 
+// LEASE_LOST on the very first attempt cannot be about a grant that this call has missed, so it is final.
 func TestAcquireRetriesLossOnlyAfterUnknownOutcome(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
 	nodes[0].fault = func(context.Context, int, serveCall) (any, error) {
@@ -129,7 +133,8 @@ func TestRetryResolvesUnknownOutcome(t *testing.T) {
 	}
 }
 
-// operations returns a call of each store method, by name.
+// operations returns a call of each store method, by the name with which its errors begin (apart from " stale"). To get
+// only the names, pass nil.
 func operations(c *client.Client) map[string]func(context.Context) error {
 	return map[string]func(context.Context) error{
 		"acquire": func(ctx context.Context) error { _, err := c.Acquire(ctx, acquireK); return err },
@@ -275,6 +280,8 @@ func TestCanceledCallReturnsImmediately(t *testing.T) {
 	}
 }
 
+// Attempt 1 is granted without a response, and expires. Attempt 2 learns of that, and all later ones are told
+// "unavailable". The call must not end with that error, which would promise that nothing was applied.
 func TestUnknownOutcomeSurvivesNewRequestID(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		clock := leasetest.NewManualClock(time.Now())
@@ -296,6 +303,8 @@ func TestUnknownOutcomeSurvivesNewRequestID(t *testing.T) {
 	})
 }
 
+// Each outcome must be at the position of its request, even among invalid ones: a blank owner, and a TTL that is not a
+// whole number of milliseconds. An empty code means success.
 func TestBatchRenewPreservesOrder(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
 	c := dial(t, nodes...)
@@ -326,6 +335,7 @@ func TestBatchRenewPreservesOrder(t *testing.T) {
 	}
 }
 
+// As above, for releases. One that names a successor in To is invalid in a batch.
 func TestBatchReleaseRetriesAndPreservesOrder(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
 	c := dial(t, nodes...)
@@ -352,6 +362,8 @@ func TestBatchReleaseRetriesAndPreservesOrder(t *testing.T) {
 	}
 }
 
+// The node empties a grant, gives a read a negative remaining time, and drops the results of a batch. A mutation may
+// have been applied all the same, so its outcome is unknown.
 func TestMalformedResponsesAreErrors(t *testing.T) {
 	nodes, _ := startCluster(t, 1)
 	c := dial(t, nodes...)

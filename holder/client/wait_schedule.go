@@ -13,6 +13,16 @@ import (
 //
 // The leader skips a waiter that has no poll in the queue, so polls overlap: one of 2 s is followed by the next after
 // 1.5 s. The new poll replaces the old one, which returns "held".
+//
+// One timer says when the next poll is due. Each of these events resets it:
+//
+//	event                                        next poll
+//	a poll is sent                               after 3/4 of its length
+//	the first poll of a quick pair is sent       after secondPollAfter, which explains the pair
+//	a poll is put off, as the cluster is slow    after budgetInterval
+//	the newest poll returns "held"               perhaps sooner than planned; see afterHeld
+//	the newest poll is rejected for overload     when the client's pacer allows; see scheduleByPacer
+//	the newest poll fails                        after a backoff
 
 const (
 	// A wait begins with a "quick pair": two polls, secondPollAfter apart. A queued poll gets no response until it is
@@ -46,10 +56,12 @@ func newPollSchedule(c *conns) pollSchedule {
 // sendDuePoll sends a poll, and sets the timer for the next.
 func (w *wait) sendDuePoll(ctx context.Context) waitStatus {
 	length := w.nextLength(ctx)
-	// Near w.endsAt, another poll is not worth sending. The first is sent however short it is.
+	// Polls get shorter as the wait runs out of time. After the first, none is sent that is shorter than minPoll, or
+	// than the whole wait if the caller has asked for less than that.
 	tooShort := w.polls.anySent() && length < min(minPoll, w.req.Wait)
 	if tooShort || length <= 0 {
 		if w.polls.inFlight == 0 {
+			// The wait ends with one ordinary acquire, which returns either a grant or the current owner.
 			return waitStatus{phase: waitUndecided}
 		}
 		return waitStatus{phase: waitPolling} // the result of an open poll ends the wait
@@ -90,10 +102,11 @@ func (w *wait) nextLength(ctx context.Context) time.Duration {
 	return length.Truncate(time.Millisecond)
 }
 
-// scheduleNext moves the timer after the poll e has ended without a grant. Usually a newer poll is already in
-// the queue, and nothing changes.
+// scheduleNext moves the timer after the poll e has ended without a grant. The caller has already classified the result
+// of e, in w.outcome.latest.
 func (w *wait) scheduleNext(ctx context.Context, e pollEvent) {
-	// A newer poll does not help if it went to the node that has just failed to serve e.
+	// Usually a newer poll, the successor, has been sent and has set the timer, so there is nothing to do. The
+	// exception is a "stranded" successor: one that went to the same node that has just failed to serve e.
 	lastPollIsStranded := e.unservedErr != nil && e.conn.addr == w.polls.lastAddr
 	if w.polls.hasSuccessor(e.number) && !lastPollIsStranded {
 		return
@@ -111,14 +124,15 @@ func (w *wait) scheduleNext(ctx context.Context, e pollEvent) {
 	}
 }
 
-// afterHeld brings the next poll forward, if need be, after the newest has returned "held" and left the queue.
+// afterHeld is called when the newest poll has returned "held", which leaves the wait without a poll in the queue. In
+// two cases, the timer may still be far off, and is brought forward.
 func (s *pollSchedule) afterHeld(newest poll) {
 	switch {
 	case s.budget.denied: // a poll was put off because this one was open
 		s.timer.Reset(0)
 	case time.Since(newest.began) < newest.length/2:
-		// It returned early, so another request has replaced it: an older poll that arrived out of order, or a
-		// caller with the same request ID.
+		// The poll lasted less than half its length, so it did not run out. Another request has replaced it: an older
+		// poll that arrived out of order, or a caller with the same request ID.
 		s.timer.Reset(secondPollAfter)
 	}
 }

@@ -23,9 +23,12 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// These tests cover an Acquire that waits for its key. The nodes are the fakes of backend_test.go, and nodes[0]
-// is the leader. A node's fault function intercepts each call: it gets the call's number, from 1, and serve,
-// which applies the call. A node records the request ID of each poll in ids.
+// These tests cover an Acquire that waits for its key. It sends a series of "polls": requests that stay in the key's
+// queue for a limited time.
+//
+// The nodes are the fakes of backend_test.go, and nodes[0] is the leader. A node's fault function intercepts each call:
+// it gets the call's number, from 1, and serve, which applies the call. A node records the request ID of each poll in
+// ids. node.set runs a function under the node's mutex, also just to read. long is 30 s.
 
 // liveStore returns a store on the system clock, on which the owner "first" holds "k" at epoch 1.
 func liveStore(t *testing.T) lease.Store {
@@ -60,6 +63,8 @@ func TestWaitSendsOverlappingPolls(t *testing.T) {
 		nodes, c := startInBubble(t, 1, store)
 		node := nodes[0]
 		var mu sync.Mutex
+		// minInFlight is the fewest polls that remained when one returned. Only the first 3 s count, because the poll
+		// that is granted at 4 s needs no successor.
 		inFlight, minInFlight := 0, 2
 		began := time.Now()
 		node.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
@@ -124,8 +129,8 @@ func TestWaitTimeoutReturnsHeldError(t *testing.T) {
 	})
 }
 
-// A wait stops early enough before a deadline to receive the rejection. It cannot anticipate a
-// cancellation.
+// With a deadline, a wait ends its last poll in time to hear "held". A cancellation comes without warning, and cuts off
+// a poll that may have been granted, so the outcome is unknown.
 func TestWaitOutcomeWhenContextEnds(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		_, client := startInBubble(t, 1, liveStore(t))
@@ -220,6 +225,8 @@ func TestWaitSurvivesLeaderChange(t *testing.T) {
 	})
 }
 
+// The first poll hangs, and the node is unavailable until after the wait of 1 s is over. The client must then settle
+// the outcome with an ordinary acquire, instead of waiting for that poll until ctx ends.
 func TestWaitEndsOnTimeDespiteHangingPoll(t *testing.T) {
 	node, _ := liveNode(t)
 	began := time.Now()
@@ -269,7 +276,9 @@ func TestPollsDoNotBlockOtherCalls(t *testing.T) {
 	wg.Wait()
 }
 
-// Timers miss a suspend while the response is in flight, so Remaining must use the client's clock.
+// The machine is suspended for 20 s while a grant is on its way: the client's clock advances, but Go's timers do not.
+// Remaining must be 20 s shorter. The grant answers either a poll, or the ordinary acquire that ends a wait whose polls
+// have failed.
 func TestWaitMeasuresRemainingOnClientClock(t *testing.T) {
 	const slept = 20 * time.Second
 	for name, wait := range map[string]time.Duration{"poll": long, "final attempt": time.Millisecond} {

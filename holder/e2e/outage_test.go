@@ -19,9 +19,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests use three real node processes. c.signalAll signals all of them, and c.quorum returns the leader and one
+// follower. c.history lists a key's grants as "owner:epoch", so "r1:1" means that the key was granted only once.
+
 // For a longer run: go test ./holder/e2e -run Leader -args -kills 20
 var kills = flag.Int("kills", 0, "number of leader kills (default 8, or 2 with -short)")
 
+// All nodes are paused until the leases are fenced, which takes at most 8 - 5 = 3 s. The large margin leaves time to
+// renew them before they expire, so they resume at the same epoch.
 func TestHoldersAreFencedDuringOutageAndResume(t *testing.T) {
 	c := startCluster(t)
 	const ttl, margin = 8 * time.Second, 5 * time.Second
@@ -189,6 +194,7 @@ func TestRunResumesAfterOutageLongerThanTTL(t *testing.T) {
 	c := startCluster(t)
 	const ttl, margin = 12 * time.Second, 8 * time.Second
 	h := c.holder(c.Dial(), holder.Config{Owner: "r1", TTL: ttl, Margin: margin})
+	// The first run of the work causes the outage, and is fenced. The second run shows that the lease has resumed.
 	runs := 0
 	err := h.Run(c.timeoutContext(), "k", func(ctx context.Context, l *holder.Lease) error {
 		if err := l.Check(); err != nil || l.Epoch() != 1 {
@@ -236,6 +242,7 @@ func TestShutdownHandsOffKeysAndReportsUnreleased(t *testing.T) {
 	}
 	next := c.holder(c.Dial(), holder.Config{Owner: "next", TTL: time.Minute})
 	const waiting = 20
+	// Each waiter sends on granted twice: nil once it is queued, and later the result of Await.
 	granted := make(chan error, waiting)
 	for i := range waiting {
 		go func() {
@@ -262,6 +269,7 @@ func TestShutdownHandsOffKeysAndReportsUnreleased(t *testing.T) {
 		assert.NoError(t, <-granted)
 	}
 	c.signalAll(syscall.SIGSTOP)
+	// With all nodes paused, the next holder cannot release the keys that it has just received.
 	defer c.signalAll(syscall.SIGCONT)
 	c.Eventually("the signal has stopped the nodes", func(ctx context.Context) bool {
 		ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)

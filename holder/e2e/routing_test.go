@@ -31,13 +31,17 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests run replicas of a small HTTP service as processes, on a real cluster. Any replica accepts a request, and
+// forwards it to the tenant's owner. The test is both the client and the load balancer.
+
 const (
 	routedVariable = "E2E_ROUTED_ADDR"
 	routedTenants  = 1000
 	maxReplicas    = 5
 )
 
-// routedReplica numbers the requests of each tenant and epoch. It never checks its leases itself.
+// routedReplica is the main function of a replica. Its handler counts the requests of each tenant and epoch. It never
+// checks a lease, so only the router keeps a former owner from responding.
 //
 // The response "4711 2 7 1000" means that process 4711 owns the tenant at epoch 2, and that this was the seventh
 // request in that epoch, with a body of 1000 bytes. /partition cuts the replica off from the cluster until /heal.
@@ -85,7 +89,7 @@ type fleet struct {
 	addrs        [maxReplicas]string
 	processes    [maxReplicas]*exec.Cmd    // nil unless running
 	outOfService [maxReplicas]sync.RWMutex // write-locked while the replica gets no load
-	// The load balancer picks one of so many replicas, or the next that is in service.
+	// A request enters at a random replica below this index, or at the next one that is in service.
 	entries int
 	killing atomic.Bool // allows 502
 	served  atomic.Int64
@@ -137,6 +141,7 @@ func (f *fleet) startReplica(i int) {
 	require.NoError(f.T, cmd.Start())
 	f.T.Cleanup(func() { _ = cmd.Wait() })
 	f.processes[i] = cmd
+	// There is nothing to heal: this only waits until the replica responds.
 	f.control(i, "/heal")
 	f.outOfService[i].Unlock()
 }
@@ -173,6 +178,7 @@ func (f *fleet) post(addr string, tenant int, forwardedTo string) (pid int) {
 	f.mu.Lock()
 	floor := f.latest[tenant] // the response must not be from an older epoch
 	f.mu.Unlock()
+	// The largest body exceeds the 64 KiB that a forwarding replica keeps in memory.
 	size := []int{0, 10, 1000, 70_000}[rand.N(4)]
 	if forwardedTo != "" {
 		size = 0
@@ -256,6 +262,7 @@ func (f *fleet) underLoad(faults func()) {
 	f.forEachTenant(func(tenant int) { f.send(tenant) })
 }
 
+// wantTakeovers checks that the faults have really moved tenants. Every grant after a tenant's first is a takeover.
 func (f *fleet) wantTakeovers(atLeast int) {
 	takeovers := len(f.grants) - routedTenants
 	f.T.Logf("%d requests served, %d with an unknown outcome, %d takeovers",
@@ -273,6 +280,7 @@ func (f *fleet) placement() (loads []int, grants int) {
 		page, err := f.client.List(f.timeoutContext(), request)
 		require.NoError(f.T, err)
 		for _, r := range page.Results {
+			// Epochs count from 1, so a key's epoch is its number of grants.
 			grants += int(r.Record.Epoch)
 			if r.Remaining > 0 {
 				byAddress[r.Record.Attributes[ondemand.AddressAttribute]]++
@@ -307,6 +315,7 @@ func (f *fleet) settle(name string, change func()) int {
 	began := time.Now()
 	grants := before
 	var skewed, moved time.Duration // when each was last seen
+	// Poll until quietTime has passed without a move, an unowned tenant, or a replica 20 % off the mean.
 	for tick := time.Tick(500 * time.Millisecond); time.Since(began) < max(skewed, moved)+quietTime; <-tick {
 		previous := grants
 		loads, grants = f.placement()

@@ -13,6 +13,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The service in this test has two sets of 20 tenants. All replicas compete for the "contended" ones, which can end up
+// anywhere. The "listed" ones are spread evenly. Each owner keeps checking its leases, prints a line for each success,
+// and writes with its epoch to the "resource", a directory that rejects outdated epochs.
+
 // service runs three replica processes that own tenants, and records their reports.
 type service struct {
 	*cluster
@@ -27,7 +31,7 @@ type service struct {
 	violations []string
 }
 
-// tenantProcess is one replica.
+// tenantProcess is one replica. member, such as "m1", stays the same across restarts. owner, such as "m1.4", does not.
 type tenantProcess struct {
 	*process
 	owner, member string
@@ -125,6 +129,7 @@ func (s *service) waitAllOwned() {
 	s.Eventually("each tenant has an owner, and each replica its share", func(context.Context) bool {
 		loads := map[string]int{}
 		for key, a := range s.latest() {
+			// Only a sample taken since this wait began shows that the tenant has an owner now.
 			if a.from < now {
 				return false
 			}
@@ -182,6 +187,10 @@ func (s *service) sleep(d time.Duration) {
 }
 
 // Three replicas own 20 contended and 20 listed tenants while nodes and replicas fail.
+//
+// runEvent injects a fault, and checks that tenants lack an owner for little longer than the cluster is unavailable.
+// "lost" allows that much extra time, for a failed owner's leases to expire. "kept" means that every lease must
+// survive.
 func TestTenantServiceSurvivesFaults(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow; other tests cover each fault separately")
@@ -241,6 +250,7 @@ func TestTenantServiceSurvivesFaults(t *testing.T) {
 	} {
 		s.runEvent(e)
 	}
+	// Over the whole run, each epoch had one owner, and neither checks nor accepted writes went back to an older epoch.
 	s.checkExclusive()
 	s.checkWrites()
 }

@@ -10,6 +10,10 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 )
 
+// The application supplies three "hooks" for a key: Config.Start, then Config.Work in the background, and finally
+// Config.Stop. A "caller" is a request or a stream that uses the key. To "cut" callers is to cancel them. A "move"
+// hands the key to another replica, and a "drain" moves all keys before a shutdown.
+
 // activation is one epoch of a key on this replica, from its start hook to the release of its lease.
 // Its goroutine, [activation.run], serves the key until a move, the idle timeout or the loss of the lease stops it.
 type activation[T any] struct {
@@ -47,7 +51,8 @@ func (a *activation[T]) beginPeriod() {
 // that have been waiting, which marks the key as in use until that caller is done.
 func (r *Replica[T]) beginServingLocked(a *activation[T], callers int) (uses []*handover.Use) {
 	r.keys.active[a.lease.Key()] = a
-	// Clear the record of failed starts. With a work hook, servePeriod() does so once that has run for workTrial.
+	// Without a work hook, the key now counts as a success, which clears the record of failed starts. With one,
+	// servePeriod waits until the work has run for workTrial.
 	if r.config.Work == nil {
 		a.recordSuccessLocked()
 	}

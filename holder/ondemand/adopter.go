@@ -16,6 +16,9 @@ import (
 //   - The peer "assigns" a key that is free, and this replica simply acquires it.
 //
 // A message of kindEnd tells the other side to stop waiting.
+//
+// The placer is the part of a replica that decides where keys run, and exchanges these messages. A key is "reserved"
+// while this replica acquires or runs it, so that it never does so twice at once.
 
 // maxAdoptions is the number of adoptions in progress at which a replica declines offers that are only for balance.
 const maxAdoptions = 512
@@ -66,7 +69,8 @@ func (ad *adopter[T]) receiveAssignmentLocked(m group.Message) (accepted bool) {
 	case !ad.canStartLocked(m.Key):
 		return false
 	case ad.placer.hookFailures.suspect():
-		// Several starts have failed. Only a key that runs on a peer can show whether this replica is at fault.
+		// Several starts have failed here, because of either the keys or this replica. Another failure with a free key
+		// would not tell which. So take only offered keys, which are known to work on a peer.
 		return false
 	}
 	ad.beginLocked(m, ad.adoptAssignment)

@@ -7,8 +7,10 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 )
 
-// To "cut" a key is to stop it while it is in use, which cancels its requests and its streams, such as WebSockets. A
-// request is "long" once it has run for [handover.ShortRequest].
+// A "drain" moves all keys to other replicas before a shutdown. This file lets the application split it in two steps.
+//
+// A key's "callers" are its requests and its streams, such as WebSockets. To "cut" a key is to stop it while it has
+// callers, which cancels them. A request is "long" once it has run for [handover.ShortRequest].
 
 // HandOver is like [Replica.Drain], but cuts no callers. It keeps serving the keys that have a long request or a
 // stream, and those for which keep() returns true, until you call [Replica.Cut]. The keep function must not be nil,

@@ -60,6 +60,8 @@ func newListedKeys[T any](r *Replica[T]) *listedKeys[T] {
 
 func (l *listedKeys[T]) has(key string) bool { return l.keys[key] }
 
+// The replica calls keyReservedLocked and the next three methods for every key, listed or not, to keep the two counts
+// current. A key is "reserved" while it is starting, running or stopping here.
 func (l *listedKeys[T]) keyReservedLocked(key string) {
 	if l.has(key) {
 		l.reservedCount++
@@ -131,6 +133,7 @@ func (l *listedKeys[T]) reset(held map[string]lease.Record) {
 func (l *listedKeys[T]) apply(e lease.Event) {
 	l.replica.mu.Lock()
 	defer l.replica.mu.Unlock()
+	// A lease that is still valid at the time of the event means that the key has an owner.
 	if !e.Record.ExpiredAt(e.At) {
 		delete(l.free, e.Record.Key)
 		return
@@ -173,6 +176,7 @@ func (l *listedKeys[T]) takeLocked() {
 		belowShare := l.reservedCount+l.lookupCount < share
 		orphaned := now >= free.availableAt+delay
 		if belowShare || orphaned {
+			// The key stays in l.free until the watch reports an owner, so delay the next attempt.
 			l.free[key] = freeKey{availableAt: free.availableAt, nextLookupAt: now + failureInterval}
 			l.replica.startLookupLocked(key)
 		}

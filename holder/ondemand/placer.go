@@ -8,6 +8,9 @@ import (
 	"github.com/leasenode/leasenode/holder/internal/group"
 )
 
+// A key moves in three steps. Its owner "offers" it to another replica, that replica "claims" it by agreeing, and then
+// "adopts" it by acquiring its lease. A replica that is "draining" gives away all its keys, as before a shutdown.
+
 // placeInterval is the time between two ticks of the placer.
 const placeInterval = 200 * time.Millisecond
 
@@ -83,8 +86,9 @@ func (p *placer[T]) urgentWorkLocked() {
 	}
 }
 
-// tickLocked does the periodic work, and publishes a new report if this replica's status has changed, or its key count
-// by more than 2%.
+// tickLocked does the periodic work. It then publishes a new report if the last one is out of date: this replica has
+// begun or ceased to accept keys or to be "suspect" (keys keep failing on it), or its key count has changed by more
+// than 2%.
 func (p *placer[T]) tickLocked(ctx context.Context, probes *sync.WaitGroup) {
 	p.updatePeersLocked()
 	p.startProbesLocked(ctx, probes)

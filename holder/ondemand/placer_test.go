@@ -30,6 +30,10 @@ import (
 // keys five times per second. A peer has 2 s to respond to the offer of a key. A move waits for callers for 15 s.
 // Replicas send each other messages by acquiring their membership leases again, so a fault in Acquire also delays
 // or loses messages.
+//
+// A "listed" key is in Config.Keys, and starts without a request. r.store is one replica's connection to the store,
+// which a test can break. r.wantRoute(key, "epoch 2") expects that r serves key itself at that epoch, and keeps the key
+// in use until Done is called.
 
 // fleet is the replicas of one service. It checks that a key never has two workers.
 type fleet struct {
@@ -113,8 +117,8 @@ func (r *replica) visit(n int) (failed int) {
 	return failed
 }
 
-// wantBalance expects that the replicas share n keys after 30 s, and then move none. It returns the
-// starts since the last call.
+// wantBalance waits 30 s, and expects that the replicas share n keys evenly, and move none in the next 10 s. It returns
+// how often a key has started since the previous wantBalance: once for each new key, and once for each move.
 func (f *fleet) wantBalance(n int, replicas ...*replica) int {
 	f.Helper()
 	time.Sleep(30 * time.Second)
@@ -386,8 +390,8 @@ func TestDrainSkipsAReplicaThatDrainsToo(t *testing.T) {
 	})
 }
 
-// A drain offers its key while the replica is still waiting for the response to an earlier publication, which is
-// then lost. The offer must reach the peer nevertheless.
+// A replica publishes its key count. The response takes a second, and is then lost. During that second, the replica
+// drains, and offers its key to the peer. The offer must arrive nevertheless.
 func TestMembershipLosesNoMessageAfterAnUnknownOutcome(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		all := f.join(2, config{})
@@ -400,8 +404,8 @@ func TestMembershipLosesNoMessageAfterAnUnknownOutcome(t *testing.T) {
 	})
 }
 
-// The replica cannot release its membership lease, and so cannot acquire it again. It must not retry in a tight
-// loop.
+// To publish its new key count, a replica releases its membership lease and acquires it again. Here the release fails,
+// so the old lease blocks the acquire. The replica must not retry in a tight loop.
 func TestMembershipBacksOffWhileItsLostLeaseLasts(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		a := f.joinOne(config{})
@@ -442,6 +446,7 @@ func TestPlacementOutlastsASilentReplica(t *testing.T) {
 
 func TestListedKeysNeedNoWatch(t *testing.T) {
 	withService(t, func(s service) {
+		// The struct hides all methods beyond lease.Store, so the replica cannot watch and has to poll.
 		unwatchable := leasetest.NewFaulty(struct{ lease.Store }{s.memory})
 		r, err := ondemand.New(unwatchable, config{
 			Keys:   keys(3),
@@ -522,8 +527,11 @@ func TestListedKeysDoNotWaitForRequestedOnes(t *testing.T) {
 	})
 }
 
-// a offers k/0 to late, whose acquire is so slow that winner gets the key first. late stays in the key's wait
-// queue. winner's other keys have streams, so balancing offers k/0 first, and late must accept it a second time.
+// Replica a shuts down, and offers k/0 to the replica "late". The acquire of late is so slow that a third replica,
+// "winner", gets the key first, and late stays in the key's wait queue.
+//
+// winner then gets three more keys, with streams. Balancing prefers idle keys, so it offers k/0 to late, which must
+// accept the key although it is still waiting for it.
 func TestBalancingMovesAKeyToAReplicaThatLostTheRaceForIt(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		all := f.join(2, config{})
@@ -604,6 +612,9 @@ func TestAssignmentDoesNotWaitForADeadReplica(t *testing.T) {
 	}
 }
 
+// A supervisor cleans up after a crashed replica, and recognizes its leases by a token in their attributes. A lease
+// that the application acquires itself ("job") must not have the token. In the second fleet, the supervisor no longer
+// listens, so no lease may have it.
 func TestSupervisorTokenMarksOnlyKeysAndMemberships(t *testing.T) {
 	supervisor, err := lifeline.Listen()
 	require.NoError(t, err)

@@ -126,6 +126,7 @@ func (r *replica) requests() int {
 	return r.store.Calls(leasetest.Get) + int(r.Holder().Stats().Acquired)
 }
 
+// The acquire takes a second, so the first caller gives up. Fifty more must get the key from that same acquire.
 func TestCallersShareAnAcquireThatOutlivesTheFirst(t *testing.T) {
 	withService(t, func(s service) {
 		a := s.start(config{Address: "a"})
@@ -147,6 +148,8 @@ func TestCallersShareAnAcquireThatOutlivesTheFirst(t *testing.T) {
 	})
 }
 
+// b caches that a owns x and y. After MaxAddressAge, b must confirm that a's address is still in use, but one read does
+// so for all keys at that address.
 func TestRemoteOwnerIsCachedWhileItsAddressIsConfirmed(t *testing.T) {
 	withService(t, func(s service) {
 		a := s.start(config{Address: "a"})
@@ -264,6 +267,8 @@ func TestFailedStartReleasesTheKey(t *testing.T) {
 	}
 }
 
+// k becomes idle after a second, and its Stop takes three TTLs. After two, b must still find k at a. The last call
+// waits for the panic and the release, and starts k again.
 func TestKeyIsHeldUntilASlowStopHasPanicked(t *testing.T) {
 	withService(t, func(s service) {
 		panicLate := func(context.Context, *holder.Lease, *int) error {
@@ -292,6 +297,8 @@ func TestIdleTimeoutCountsFromTheLastCaller(t *testing.T) {
 	})
 }
 
+// While x and y are in use, a has no room for w, though it can still route to b. Then y becomes idle before x, so z
+// displaces y.
 func TestMaxKeysDisplacesTheLongestIdleKey(t *testing.T) {
 	withService(t, func(s service) {
 		a := s.start(config{Address: "a", MaxKeys: 2})
@@ -320,6 +327,7 @@ func TestMaxKeysDisplacesOneKeyDespiteASlowStop(t *testing.T) {
 	})
 }
 
+// A drained replica without peers still starts a key for a caller, but stops it as soon as that caller is done.
 func TestDrainedReplicaHoldsKeysOnlyForWaitingCallers(t *testing.T) {
 	withService(t, func(s service) {
 		a := s.start(config{Address: "a"})

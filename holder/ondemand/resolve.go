@@ -103,6 +103,7 @@ func (r *Replica[T]) resolve(ctx context.Context, key string, where placement) (
 			return nil, fmt.Errorf("resolve %q: %w", key, err)
 		}
 		if ctx.Err() == nil {
+			// WaitForOwner only sleeps, for longer as n grows. It returns false if ctx ends first.
 			waited := retry.WaitForOwner(ctx, n)
 			if waited {
 				continue
@@ -116,6 +117,7 @@ func (r *Replica[T]) resolve(ctx context.Context, key string, where placement) (
 // lookup at the store.
 func (r *Replica[T]) attempt(ctx context.Context, key string, where placement) (*Route[T], error) {
 	r.mu.Lock()
+	// If the key runs here and admits callers, enterLocked registers this caller, and a.route then checks the lease.
 	a, use, entered := r.enterLocked(key)
 	if entered {
 		r.mu.Unlock()
@@ -127,6 +129,7 @@ func (r *Replica[T]) attempt(ctx context.Context, key string, where placement) (
 		return remoteRoute[T](key, o)
 	}
 
+	// Callers for the same key share one lookup, which finds the owner or starts the key.
 	q, err := r.joinLookupLocked(key, where)
 	r.mu.Unlock()
 	if err != nil {
@@ -135,6 +138,7 @@ func (r *Replica[T]) attempt(ctx context.Context, key string, where placement) (
 	return q.await(ctx)
 }
 
+// remoteRoute returns the cached result of a lookup: a route to the owner, or the lookup's error.
 func remoteRoute[T any](key string, o cacheEntry) (*Route[T], error) {
 	if o.err != nil {
 		return nil, o.err

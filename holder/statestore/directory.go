@@ -116,9 +116,10 @@ func (d *Directory) write(content []byte) (path string, err error) {
 // errDirectoryGone means that a directory has disappeared during an attempt to link.
 var errDirectoryGone = errors.New("a directory has disappeared")
 
-// link links temp to path unless path exists. Its errors are those of PutIfAbsent.
+// link hard-links temp to path. It fails with ErrExists if path exists, with ErrUnavailable if no link was made, and
+// with ErrOutcomeUnknown if one may have been.
 //
-// It retries because DeletePrefix removes empty directories, even one that linkOnce has just created.
+// It retries because a concurrent DeletePrefix removes empty directories, even one that linkOnce has just created.
 func (d *Directory) link(temp, path string) error {
 	for {
 		err := d.linkOnce(temp, path)
@@ -217,6 +218,7 @@ func (d *Directory) Get(ctx context.Context, name string) ([]byte, error) {
 // on a case-insensitive file system.
 func (d *Directory) path(name string) (string, error) {
 	for part := range strings.SplitSeq(name, "/") {
+		// Trimming the valid characters leaves nothing unless there is an invalid one.
 		hasInvalidChar := strings.Trim(part, "abcdefghijklmnopqrstuvwxyz0123456789-_.") != ""
 		if part == "" || part[0] == '.' || hasInvalidChar {
 			return "", fmt.Errorf("invalid object name %.80q: "+

@@ -27,6 +27,7 @@ func TestRandomInterleavingsUnderOneLease(t *testing.T) {
 				t:     t,
 				store: &reorderingStore{inner: w.memory, rng: rand.New(rand.NewPCG(uint64(seed), 0))},
 			}
+			// Each pass is one owner: w.acquire returns a lease with the next epoch.
 			for range 2 {
 				l := w.acquire("r")
 				var workers sync.WaitGroup
@@ -57,8 +58,8 @@ func TestRandomInterleavingsUnderOneLease(t *testing.T) {
 	}
 }
 
-// interleaving records one run. Each checkpoint appends a unique change to the previous one, so the
-// ancestors of a checkpoint are its prefixes.
+// interleaving records the outcomes for one seed. Each checkpoint appends a unique change to the previous one, such as
+// "e1.w0.r2.5 " for epoch 1, worker 0, run 2 and step 5. So the ancestors of a checkpoint are its prefixes.
 type interleaving struct {
 	t     *testing.T
 	store *reorderingStore
@@ -122,7 +123,8 @@ func (r *interleaving) record(checkpoint string, err error) bool {
 	return true
 }
 
-// check verifies the three guarantees of the package against the checkpoint of the last owner.
+// check verifies final, the checkpoint that the last owner has restored. It must descend from every checkpoint that was
+// acknowledged or restored before, and from none that was reported as not published.
 func (r *interleaving) check(final string) {
 	r.wantAncestors(final, "acknowledged", r.acked)
 	r.wantAncestors(final, "restored", r.restored)

@@ -19,9 +19,12 @@ import (
 // that it restores the checkpoint want. Objects are written as epoch/number: "1/0 1/3" is the open marker of
 // epoch 1 and its third checkpoint. "1.2/0" is the marker of the second Open in epoch 1. SlowPuts runs a
 // function in the middle of an upload, of either open markers ("openings") or checkpoints.
+//
+// w.acquirePaused returns a lease whose holder's clock is frozen. After advance(ttl), the lease has expired at the
+// store, but its holder still considers it held.
 
-// The former owner's upload completes during Open. The listing decides whether this owner and all
-// later ones see it.
+// The former owner uploads "late" during the next owner's Open, which lists the objects and then writes its marker. An
+// upload before the listing is restored. One after it must be ignored, by the third owner too.
 func TestOpenRacesWithLateUpload(t *testing.T) {
 	for name, test := range map[string]struct {
 		when func(f *statestoretest.Faulty, upload func(context.Context))
@@ -105,10 +108,12 @@ func TestOpenWithStoreFaults(t *testing.T) {
 			fault: func(f *statestoretest.Faulty) { f.FailNextPut(openings) },
 			want:  statestore.ErrUnavailable,
 		},
+		// The marker is stored, but the response is lost.
 		"lost opening": {
 			fault: func(f *statestoretest.Faulty) { f.LoseNextResponse(openings, statestore.ErrOutcomeUnknown) },
 			want:  nil,
 		},
+		// The marker is stored, but the store claims that it was not.
 		"denied opening": {
 			fault: func(f *statestoretest.Faulty) { f.LoseNextResponse(openings, statestore.ErrUnavailable) },
 			want:  statestore.ErrUnavailable,
@@ -138,6 +143,8 @@ func TestOpenWithStoreFaults(t *testing.T) {
 	}
 }
 
+// The key is forgotten in the middle of an upload, which discards its state. That lease can then neither publish nor
+// open. Later owners start without a checkpoint, and what they publish is restored as usual.
 func TestForgottenStateIsNotRestored(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r1")
@@ -167,6 +174,7 @@ func TestForgottenStateIsNotRestored(t *testing.T) {
 }
 
 func TestOpenDetectsCorruption(t *testing.T) {
+	// The object of epoch 1, its first Open, and its first checkpoint. dir is the prefix of the test's key.
 	checkpoint := dir + "00000000000000000001/00000000000000000001/00000000000000000001"
 	edit := func(change func([]byte) []byte) func(*testing.T, *statestoretest.Memory) {
 		return func(t *testing.T, m *statestoretest.Memory) {
@@ -250,7 +258,8 @@ func TestOpenRejectsStateOfAnotherCluster(t *testing.T) {
 	})
 }
 
-// A CorruptError advises forgetting the state, which would discard intact data after a downgrade.
+// After a downgrade, Open finds an object in a newer format. It must not return a CorruptError, whose advice to forget
+// the state would discard intact data.
 func TestNewerFormatIsNotCorrupt(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		w.release(w.acquire("r1"))

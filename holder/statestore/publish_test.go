@@ -19,6 +19,9 @@ import (
 // In these tests, w.acquire returns a lease with the next epoch. w.open(l, want) opens the state, and checks
 // that it restores the checkpoint want. Objects are written as epoch/number: "1/0 1/3" is the open marker of
 // epoch 1 and its third checkpoint. "1.2/0" is the marker of the second Open in epoch 1.
+//
+// w.objects is the object store, with fault injection, and the pattern checkpoints limits a fault to uploads of
+// checkpoints. w.collect(s, left) collects garbage, and checks which objects are left.
 
 // wantOutcome checks a PublishError. cause may be nil.
 func wantOutcome(t *testing.T, err error, outcome statestore.Outcome, cause error) {
@@ -99,6 +102,7 @@ func uploadFaults() map[string]uploadFault {
 			fault: func(f *statestoretest.Faulty) { f.LoseNextResponse(checkpoints, statestore.ErrOutcomeUnknown) },
 			after: "b",
 		},
+		// The store keeps "b", but claims that it has not. Publish believes that, yet the next owner finds "b".
 		"lost response reported as unavailable": {
 			fault:   func(f *statestoretest.Faulty) { f.LoseNextResponse(checkpoints, statestore.ErrUnavailable) },
 			outcome: statestore.NotPublished,
@@ -158,6 +162,7 @@ func TestPublishSupersedesAbandonedUpload(t *testing.T) {
 		w.objects.BeforeNextList(func(context.Context) { t.Error("Publish listed the store") })
 		w.publish(s, "d")
 		w.objects.BeforeNextList(nil)
+		// The uploads of "a" and "b" complete only now, after "c" and "d".
 		late.arrive(t, 2)
 		if got := w.names(); got != "1/0 1/1 1/2 1/3 1/4" {
 			t.Errorf("objects = %s, want 1/0 to 1/4", got)
@@ -178,8 +183,8 @@ func TestPublishDoesNotDuplicateAfterLostResponse(t *testing.T) {
 	})
 }
 
-// A conflict may come from the store's own retry of this upload. If the object is then missing and
-// the next put fails, the outcome is unknown.
+// A put reports that the object exists, which may result from the store's own retry of this upload. Publish reads the
+// object to find out, but it is missing, and a second put fails. So Publish cannot rule out that the first was applied.
 func TestPublishUnverifiedConflictIsUnknown(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		store := &hookedStore{ObjectStore: w.objects}
@@ -250,8 +255,8 @@ func TestReopenInvalidatesOlderState(t *testing.T) {
 	})
 }
 
-// The older State has an unacknowledged upload. The newer one restores and garbage-collects it,
-// which frees its name.
+// The first State uploads "a", and never learns the outcome. A second State restores "a", and later deletes its object
+// as garbage. No object is then in the way of the first State's puts, but its Publish must still fail.
 func TestOlderStateConflictsAfterGarbageCollect(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")

@@ -170,6 +170,7 @@ func (r *randomRun) runOwner(
 	}
 	changes := strings.Fields(string(checkpoint))
 	r.checkRestored(l.Epoch(), changes)
+	// previous is from this replica's last run. The Open above has superseded it, so it must never publish again.
 	if previous != nil {
 		r.late.Go(func() {
 			r.sleepUpTo(10 * time.Second)
@@ -248,7 +249,8 @@ func (r *randomRun) checkRestored(epoch uint64, changes []string) {
 			r.t.Errorf("epoch %d restored %s, which was reported as not published", epoch, change)
 		}
 	}
-	// No acknowledged change may be lost. Only this guarantee depends on clocks.
+	// No acknowledged change may be lost. Runs with slow clocks are exempt: there, a former owner can still acknowledge
+	// a change after its successor has opened the state.
 	for change, at := range r.acked {
 		if at <= epoch && !r.slowClocks && !slices.Contains(changes, change) {
 			r.t.Errorf("epoch %d did not restore %s, which was published at epoch %d", epoch, change, at)
@@ -256,8 +258,8 @@ func (r *randomRun) checkRestored(epoch uint64, changes []string) {
 	}
 }
 
-// published records the outcome of publishing the last change, and reports whether the owner keeps
-// it.
+// published records err, the result of publishing changes, of which only the last is new. It reports whether that
+// change may have been stored, in which case the owner builds on it.
 func (r *randomRun) published(epoch uint64, changes []string, err error) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

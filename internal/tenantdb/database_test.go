@@ -54,6 +54,8 @@ func TestCommitWithoutAResponseIsStored(t *testing.T) {
 	})
 }
 
+// A Barrier is what a response waits for: it passes when all commits before it are stored. Two barriers are equal if
+// they wait for the same upload. r.objects counts the requests to the store.
 func TestWritesShareAnUploadAndReadsMakeNoRequest(t *testing.T) {
 	r := newService(t).replica()
 	o := r.start(acme).write("a")
@@ -89,8 +91,8 @@ func TestSlowUploadFailsItsResponseAndStillSucceeds(t *testing.T) {
 	r.await("the commit is stored", barrier.Passed)
 }
 
-// An upload is delayed until the next owner has started. It is either the epoch's first (a snapshot), or a later
-// one.
+// The former owner's upload is delayed until the next owner has started without it. The upload then reaches the store,
+// but a third owner must ignore it too. It is either the epoch's first upload (a snapshot), or a later one.
 func TestLateUploadIsNeverRestored(t *testing.T) {
 	for name, acknowledged := range map[string][]string{"snapshot": nil, "change": {"a"}} {
 		t.Run(name, func(t *testing.T) {
@@ -108,8 +110,8 @@ func TestLateUploadIsNeverRestored(t *testing.T) {
 	}
 }
 
-// An owner that has lost its key makes 32 more uploads, which triggers a compaction. It must not delete the merged
-// files, because its successor's version needs the first of them.
+// An owner that has lost its key makes 32 more uploads, which triggers a compaction: they are merged into one file. An
+// owner would then delete the originals. This one must not, because its successor depends on the upload of "a".
 func TestFormerOwnerDeletesNothing(t *testing.T) {
 	s := newService(t)
 	former := s.replica(withoutHistory).start(acme).write("a")
@@ -146,7 +148,9 @@ func TestSpaceFollowsTheDatabase(t *testing.T) {
 	require.Equal(t, "a"+strings.Repeat("b", 33), r.start(acme).notes())
 }
 
-// The application is like a typical one for Node.js: it has one connection, and has never needed a busy timeout.
+// The application is like a typical one for Node.js: it has one connection and no busy timeout, so it fails if a
+// checkpoint has the write lock. A checkpoint therefore waits for the requests in progress, for up to maxQuietWait.
+// Each request writes 100 kB, so the WAL would outgrow the limit below without checkpoints.
 func TestCheckpointsLimitTheWALAndNeverBlockARequest(t *testing.T) {
 	r := newService(t).replica()
 	o := r.start(acme).write("")
@@ -217,6 +221,7 @@ func TestStaleConnectionFails(t *testing.T) {
 			r.start(acme).write("a").stop()
 			o := r.start(acme)
 			o.exec(test.before)
+			// With a canceled context, Close does not wait for the open transaction to end.
 			fenced, cancel := context.WithCancel(t.Context())
 			cancel()
 			require.NoError(t, o.Close(fenced))
@@ -258,6 +263,7 @@ func TestChangeBehindSQLiteFailsTheResponse(t *testing.T) {
 	}
 }
 
+// Each round commits the initial of a checkpoint mode, and then checkpoints in that mode. No commit may be lost.
 func TestApplicationMayCheckpointAndDisconnect(t *testing.T) {
 	r := newService(t).replica()
 	o := r.start(acme)

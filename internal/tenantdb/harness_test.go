@@ -43,6 +43,7 @@ type service struct {
 	dir     string
 }
 
+// newService also marks the test as parallel.
 func newService(t *testing.T) *service {
 	t.Parallel()
 	return &service{t, leasetest.NewMemory(lease.NewSystemClock()), filepath.Join(t.TempDir(), "store")}
@@ -88,6 +89,7 @@ type replica struct {
 	objects *observedStore
 }
 
+// replica starts a replica of the service. Each of changes, such as withoutHistory, adjusts its configuration.
 func (s *service) replica(changes ...func(*Config)) *replica {
 	store := s.store(Location{s.dir, "notes"})
 	require.NoError(s.t, store.Register(s.t.Context(), s.cluster))
@@ -110,6 +112,7 @@ func withoutHistory(c *Config) { c.Retention = 0 }
 
 // acquire takes the key without telling its owner, as if that owner's clock had stopped.
 func (s *service) acquire(key string) *holder.Lease {
+	// Release the key in its owner's name. That fails harmlessly if there is no owner.
 	current, _ := s.cluster.Get(s.t.Context(), lease.GetRequest{Key: key})
 	_, _ = s.cluster.Release(s.t.Context(), lease.ReleaseRequest{
 		Key:   key,
@@ -124,6 +127,7 @@ func (s *service) acquire(key string) *holder.Lease {
 	return held
 }
 
+// startError is start for a database that is expected not to open.
 func (r *replica) startError(key string) error {
 	_, err := r.Open(r.t.Context(), r.acquire(key))
 	return err
@@ -220,6 +224,7 @@ func (s *observedStore) hold(t *testing.T) (release func()) {
 func (s *observedStore) Put(ctx context.Context, name string, content *io.SectionReader) error {
 	s.requests.Add(1)
 	if strings.HasPrefix(name, dataDir) {
+		// This blocks while hold has the write lock.
 		s.held.RLock()
 		defer s.held.RUnlock()
 	}
@@ -227,7 +232,7 @@ func (s *observedStore) Put(ctx context.Context, name string, content *io.Sectio
 }
 
 func (s *observedStore) List(ctx context.Context, dir string, visit func(objects.Object)) error {
-	if dir != stampsDir { // those are checked in the background, once
+	if dir != stampsDir { // a background check lists that directory, which would disturb the count
 		s.requests.Add(1)
 	}
 	return s.Store.List(ctx, dir, visit)

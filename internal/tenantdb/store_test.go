@@ -49,6 +49,7 @@ func TestMissingObjectFailsOnlyItsTenant(t *testing.T) {
 	require.Equal(t, "abcd", r.start(acme).notes())
 }
 
+// All uploads disappear after the owner has crashed. The next owner must not take that for a new, empty tenant.
 func TestMissingEpochIsNoticedAfterACrash(t *testing.T) {
 	r := newService(t).replica()
 	r.start(acme).write("a")
@@ -95,6 +96,7 @@ func TestMissingMountIsNotAnEmptyStore(t *testing.T) {
 	s.await("the commit is stored", o.Barrier().Passed)
 }
 
+// Register ties a store and a service to each other. Two empty directories race to become the store of "notes".
 func TestRegistrationAllowsOneStorePerService(t *testing.T) {
 	s := newService(t)
 	results := make(chan error)
@@ -105,6 +107,7 @@ func TestRegistrationAllowsOneStorePerService(t *testing.T) {
 	require.NotEqual(t, <-results == nil, <-results == nil, "exactly one of two directories is accepted")
 
 	other := s.store(Location{s.dir, "notes"})
+	// A third directory belongs to "notes" in another cluster. Neither this cluster nor another service may use it.
 	require.NoError(t, other.Register(t.Context(), leasetest.NewMemory(lease.NewSystemClock())))
 	require.ErrorIs(t, other.Register(t.Context(), s.cluster), ErrWrongStore)
 	blog := s.store(Location{s.dir, "blog"})
@@ -124,6 +127,7 @@ func TestOnlyOneCopyOfAStoreIsUsed(t *testing.T) {
 		require.NoError(t, r.config.Store.putBytes(t.Context(), stray, nil))
 	}
 	mount := s.unmount()
+	// Register often enough for the copy's oldest stamps to be deleted.
 	for range 2 * keptStamps {
 		require.NoError(t, moved.Register(t.Context(), s.cluster))
 	}
@@ -136,6 +140,8 @@ func TestOnlyOneCopyOfAStoreIsUsed(t *testing.T) {
 	require.ErrorIs(t, r.startError("notes/other"), ErrWrongStore)
 }
 
+// Forgetting a tenant erases its objects. Here another cluster, whose epochs are unrelated, tries that on this store.
+// It must notice that the objects are not its own.
 func TestForgetSparesTheHigherEpochsOfAnotherCluster(t *testing.T) {
 	r := newService(t).replica()
 	r.start(acme).write("a")
@@ -169,7 +175,7 @@ func TestForgetErasesOpenAndIdleTenants(t *testing.T) {
 	require.NoError(t, s.acquire(acme).Forget(t.Context()))
 	unerased, err := o.tenant.listForNewOwner(t.Context(), s.acquire(acme))
 	require.NoError(t, err)
-	require.Zero(t, unerased.Head())
+	require.Zero(t, unerased.Head()) // a new owner finds no version to restore
 	r = s.replica()
 	awaitEmpty()
 
@@ -202,13 +208,16 @@ func TestCleanupExpiresTheHistoryOfIdleTenants(t *testing.T) {
 	require.Equal(t, "ab", r.start(acme).notes())
 }
 
-// instant returns a time that no upload shares, at the resolution of LTX files.
+// instant returns a time that separates the uploads so far from all later ones. Their timestamps are in milliseconds,
+// so it waits for the next millisecond.
 func (s *service) instant() time.Time {
 	now := time.Now()
 	s.await("the next millisecond", func() bool { return time.Now().UnixMilli() > now.UnixMilli() })
 	return now
 }
 
+// Two owners write twice each, an import replaces the database, and a third owner writes. Each of these versions must
+// be exportable by its time.
 func TestExportFindsEarlierVersionsAcrossMovesAndImports(t *testing.T) {
 	s := newService(t)
 	r := s.replica()
@@ -231,7 +240,7 @@ func TestExportFindsEarlierVersionsAcrossMovesAndImports(t *testing.T) {
 	require.NoError(t, r.config.Store.Import(t.Context(), s.acquire(acme), snapshot))
 	times["imported"] = s.instant()
 	r.start(acme).write("!")
-	times["imported!"] = time.Time{}
+	times["imported!"] = time.Time{} // the zero time selects the current version
 
 	for want, at := range times {
 		notes, err := s.export(at)
@@ -267,6 +276,8 @@ func TestImportRejectsWhatIsNotADatabase(t *testing.T) {
 	}
 }
 
+// An export has only the application's tables, needs no WAL, and never overwrites a file. Litestream can restore the
+// same data from the store, even after most of the 40 uploads have been merged.
 func TestExportIsOrdinaryAndLitestreamReadsTheStore(t *testing.T) {
 	r := newService(t).replica(withoutHistory)
 	o := r.start(acme)

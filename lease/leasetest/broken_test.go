@@ -12,6 +12,10 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// This file tests the conformance checks themselves. Each case wraps a correct store to give it one bug, and
+// TestBrokenStoresFail runs the checks against it. The cases with CamelCase names get their wrappers from
+// [leasetest.BrokenStores]. Those of flawedStores are below: each replaces one method with a [leasetest.Override].
+
 type brokenCase struct {
 	wrap func(lease.Store) lease.Store
 	// mustFail lists the checks that detect the bug, and mustPass some unrelated ones.
@@ -360,6 +364,7 @@ func forgetsAgain(s lease.Store) lease.Store {
 	}
 }
 
+// splitsBatches accepts an oversized batch, which it should reject, by applying it in parts.
 func splitsBatches(s lease.Store) lease.Store {
 	return leasetest.Override{
 		Store: s,
@@ -500,6 +505,7 @@ func foldsCase(s lease.Store) lease.Store {
 	}
 }
 
+// sharesAttributes returns the same map from every Get, so a caller's changes to it show up in later results.
 func sharesAttributes(s lease.Store) lease.Store {
 	shared := map[string]string{}
 	return leasetest.Override{Store: s, OnGet: func(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
@@ -581,6 +587,7 @@ func ignoresFromIndex(s lease.Store) lease.Store {
 	}
 }
 
+// keepsFewGrants limits the history to RetainedGrants entries, instead of that many grants with all their entries.
 func keepsFewGrants(s lease.Store) lease.Store {
 	return leasetest.Override{
 		Store: s,

@@ -12,6 +12,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file tests the watch checks themselves. Each case wraps a correct watcher to give it one bug.
+// TestBrokenWatchersFail then expects the checks in mustFail to notice, and the unrelated ones in mustPass to pass.
+//
+// A watch yields updates. With Sync, it begins with a "listing" of the current records, from an update with Reset to
+// one with Synced. Later updates have events, each with the Index of the log entry that caused it. An update's position
+// is the point in the log after which a watch can resume, unless those events were discarded ("compacted").
+
 // brokenWatcher is a watcher with a bug, and the expected results of checks against it.
 type brokenWatcher struct {
 	wrap               func(lease.Watcher) lease.Watcher
@@ -355,6 +362,7 @@ func repeatsEvents(w lease.Watcher) lease.Watcher {
 // expiresLast moves expiries after the other events of their entry.
 func expiresLast(_ lease.WatchRequest, u *lease.WatchUpdate) {
 	slices.SortStableFunc(u.Events, func(a, b lease.Event) int {
+		// The integer division gives 1 for an expiry, and 0 for the kinds that are numbered below it.
 		return cmp.Or(cmp.Compare(a.Index, b.Index), cmp.Compare(a.Kind/lease.Expired, b.Kind/lease.Expired))
 	})
 }
@@ -388,6 +396,7 @@ func resumesEarly(req *lease.WatchRequest) {
 	}
 }
 
+// resumesLate drops the events of the first entry that a resumed watch should report.
 func resumesLate(req lease.WatchRequest, u *lease.WatchUpdate) {
 	u.Events = slices.DeleteFunc(u.Events, func(e lease.Event) bool {
 		return req.After != (lease.Position{}) && e.Index == req.After.Index+1
@@ -479,6 +488,7 @@ func addEvents(more func(lease.Event) (lease.Event, bool)) func(lease.Watcher) l
 	})
 }
 
+// expired returns an argument for addEvents, which invents an expiry after each event of the given kind.
 func expired(after lease.EventKind) func(lease.Event) (lease.Event, bool) {
 	return func(e lease.Event) (lease.Event, bool) {
 		extra := e
@@ -514,6 +524,7 @@ func otherCluster(_ lease.WatchRequest, u *lease.WatchUpdate) {
 	}
 }
 
+// reportsAllEarlierEvents makes a watch that should start now resume from index 0.
 func reportsAllEarlierEvents(w lease.Watcher) lease.Watcher {
 	return alterRequest(func(req *lease.WatchRequest) {
 		if req.After == (lease.Position{}) && !req.Sync && req.Validate() == nil {
@@ -534,6 +545,7 @@ func currentPosition(w lease.Watcher) lease.Position {
 func stallsWhenIdle(w lease.Watcher) lease.Watcher {
 	var at lease.Position
 	return alterUpdates(func(_ lease.WatchRequest, u *lease.WatchUpdate) {
+		// The cluster IDs differ at the first position, while at is still empty.
 		if len(u.Events) > 0 || u.Synced || u.Position.ClusterID != at.ClusterID {
 			at = u.Position
 		} else if u.Position != (lease.Position{}) {
@@ -618,7 +630,7 @@ type maskedError struct {
 
 func (e maskedError) Is(target error) bool { return target != e.hidden && errors.Is(e.error, target) }
 
-// hides changes the errors of watches whose context has ended.
+// hides keeps the error of a canceled watch from matching hidden.
 func hides(hidden error) func(lease.Watcher) lease.Watcher {
 	return alterError(func(err error) error {
 		if errors.Is(err, context.Canceled) {
@@ -666,6 +678,7 @@ func listsNeighbors(w lease.Watcher) lease.Watcher {
 	})(w)
 }
 
+// listsOnceMore adds a record to updates with events, although records belong only in a listing.
 func listsOnceMore(_ lease.WatchRequest, u *lease.WatchUpdate) {
 	if len(u.Events) > 0 {
 		u.Records = []lease.Record{u.Events[0].Record}
@@ -678,6 +691,7 @@ func isSilentAfterAListing(req lease.WatchRequest, u *lease.WatchUpdate) {
 	}
 }
 
+// hasPositionsInAListing gives an incomplete listing a position. A client that resumed there would miss the rest.
 func hasPositionsInAListing(w lease.Watcher) lease.Watcher {
 	return alterUpdates(func(_ lease.WatchRequest, u *lease.WatchUpdate) {
 		if u.Reset && !u.Synced {

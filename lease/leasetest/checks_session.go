@@ -18,6 +18,10 @@ import (
 //
 // Each renewal of a session reports the detached keys that the caller has not acknowledged. For example, after x, y and
 // z were detached, a request with Acknowledged = 1 gets Detachments = 3 and Detached = [y z].
+//
+// A session s holds its next renewal request, so a check can set s.Acknowledged or s.Releases. s.hold acquires a key
+// and attaches it. s.renewWantLeaseCount(n) renews the session, and expects n attached leases. s.wantAttached and
+// s.wantNotAttached try to attach a lease, and check the result.
 
 func sessionChecks() []Check {
 	return []Check{

@@ -14,6 +14,9 @@ import (
 //
 // An entry of the store's log can cause several events, which then have the same Index.
 // t.markEnd grants a free key to sentinelOwner, and w.events and w.updates read up to that grant.
+//
+// A [claimant] sends requests as one owner for one key, and the number in granted(1) is the epoch. t.keys is the prefix
+// of this check's keys, and t.all() requests all their events.
 
 func orderChecks() []Check {
 	return []Check{
@@ -46,6 +49,7 @@ func reportsExpiriesFirst(t *checkRun) {
 		}
 	}
 
+	// An expiry has the time of the entry that detects it, not that of the lease's end, so all times are equal.
 	t.wantSequence("events", t.describeEvents(events), []string{
 		"expired d o 1 @0",
 		"expired x o 1 @0",

@@ -16,6 +16,9 @@ import (
 // A position is a point in the store's log, after which a watch can resume. w.initialPosition waits for the one at
 // which a watch starts. t.markEnd grants a free key to a special owner, and w.events and w.updates read up to that
 // grant.
+//
+// A [claimant] sends requests as one owner, by default for the key k, and the number in granted(1) or release(1) is the
+// epoch. t.keys is the prefix of this check's keys, and t.all() requests all their events.
 
 func resumeChecks() []Check {
 	return []Check{
@@ -60,7 +63,8 @@ func resumesFromEachPosition(t *checkRun) {
 	}
 	equal(t, "number of events", len(all), eventCount)
 
-	// The last position is already past the end mark above, so a watch from there needs another.
+	// A watch that resumes from the last position starts after the grant of k, at which events() would stop. Give it a
+	// second such grant.
 	t.markEnd(t.key("l"))
 	for _, position := range positions {
 		req.After = position

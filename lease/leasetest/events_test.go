@@ -17,6 +17,11 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// A position is a point in the store's log, after which a watch can resume. The store "compacts" the log by discarding
+// old events. With Sync, a watch begins with a listing of the records, whose first update has Reset. acquire
+// (memory_test.go) takes a lease of one minute, and contend tries to acquire, use and release one.
+
+// Ten events too many displace those of the keys 0 to 9, so the oldest one left is that of key 10.
 func TestMemoryEventsAreBounded(t *testing.T) {
 	const kept = 10_000
 	store := leasetest.NewMemory(newClock())
@@ -39,7 +44,8 @@ func TestMemoryEventsAreBounded(t *testing.T) {
 	require.Equal(t, "10", u.Events[0].Record.Key)
 }
 
-// The latest entry is retained in full, so that a caught-up watcher can resume.
+// All leases expire in one log entry, which thus exceeds the limit of 10,000 events. The store must retain it in full,
+// or even a watcher that was up to date could not resume.
 func TestMemoryRetainsOversizedLatestEntry(t *testing.T) {
 	const numLeases = 10_500
 	clock := newClock()
@@ -108,6 +114,7 @@ func TestMemoryCompactDuringWatch(t *testing.T) {
 			}
 			require.NoError(t, err)
 			next = u.Position
+			// After the first update, cause an event, and discard it before the watcher can read it.
 			if len(got) == 0 {
 				acquire(t, store, "k")
 				store.Compact()
@@ -132,6 +139,7 @@ func TestMemoryWatchResumesAfterCompact(t *testing.T) {
 	store := leasetest.NewMemory(newClock())
 	acquire(t, store, "k")
 	at := position(t, store)
+	// A rejected acquire makes an entry without events.
 	for range 3 {
 		_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "x", TTL: time.Second})
 		if lease.CodeOf(err) != lease.CodeHeld {
@@ -199,6 +207,7 @@ func TestMemoryWatchWithConcurrentWriters(t *testing.T) {
 	for writer := range writers {
 		wg.Go(func() {
 			for round := range rounds {
+				// Each writer cycles through all keys, from a different start.
 				key := fmt.Sprint((writer*31 + round) % keys)
 				contend(t, store, lease.AcquireRequest{
 					Key:   key,
@@ -210,6 +219,7 @@ func TestMemoryWatchWithConcurrentWriters(t *testing.T) {
 		})
 	}
 	wg.Wait()
+	// Let all leases expire, and then stop the watchers with the key "end".
 	clock.Advance(time.Hour)
 	_, err := store.Acquire(ctx, lease.AcquireRequest{Key: "end", Owner: "end", TTL: time.Second})
 	require.NoError(t, err)
@@ -233,6 +243,7 @@ func watchState(t *testing.T, ctx context.Context, w lease.Watcher, req lease.Wa
 		for _, r := range append(u.Records, recordsOf(u.Events)...) {
 			state[r.Key] = r
 		}
+		// An update without a position is part of a listing that is still incomplete.
 		if _, ended := state["end"]; ended && u.Position != (lease.Position{}) {
 			return state
 		}

@@ -14,6 +14,13 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// callAll (memory_test.go) calls each method of a store once, and returns the errors by method. On a fresh store, all
+// succeed: it acquires k at epoch 1, renews it twice, forgets it and releases it. So epoch 0 shows that no acquire has
+// reached the store.
+//
+// A mutation that may have been applied fails with ErrOutcomeUnknown. A read, or a mutation that certainly had no
+// effect, fails with ErrUnavailable. In bubble.Test, time is virtual, so durations are exact.
+
 func newFaulty() *leasetest.Faulty { return leasetest.NewFaulty(leasetest.NewMemory(newClock())) }
 
 func epochOf(t *testing.T, s lease.Store, key string) uint64 {
@@ -70,6 +77,8 @@ func TestFaultyHangsUntilTheContextEnds(t *testing.T) {
 	})
 }
 
+// Three calls hang for a minute each. Heal delivers a held response, Partition fails a held request, and Heal lets a
+// held request through.
 func TestFaultyHangsUntilHealed(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		faulty := newFaulty()
@@ -267,6 +276,8 @@ func TestFaultyPartitionFailsInFlightCall(t *testing.T) {
 	}
 }
 
+// The hook must run once: not for the rejected acquire, and not after its removal. It records the epoch from its
+// argument and from the store, which shows that the grant is already applied.
 func TestFaultyAfterAcquire(t *testing.T) {
 	faulty := newFaulty()
 	var seen []uint64
@@ -298,6 +309,7 @@ func TestFaultyMaxInFlight(t *testing.T) {
 			wg.Go(func() { epochOf(t, faulty, "k") })
 		}
 		wg.Wait()
+		// The sixth Get is that of callAll.
 		if peak, calls := faulty.MaxInFlight(), faulty.Calls(leasetest.Get); peak != 5 || calls != 6 {
 			t.Errorf("MaxInFlight() = %d, Calls() = %d; want 5 and 6", peak, calls)
 		}

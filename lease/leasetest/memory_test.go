@@ -14,6 +14,7 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// The store reads the wall time only at its creation, so setting it back by a day has no effect on the store's clock.
 func TestMemoryClockStartsAtWallTime(t *testing.T) {
 	clock := newClock()
 	clock.Advance(time.Hour)
@@ -89,6 +90,7 @@ func TestMemoryGlobalHistoryIsBounded(t *testing.T) {
 		acquire(t, store, fmt.Sprintf("k%05d", i))
 	}
 	req := lease.HistoryRequest{PageSize: lease.MaxPageSize}
+	// The oldest grants were dropped, so the pages must list the keys from number 10 on.
 	for next := more; ; {
 		page, err := store.History(t.Context(), req)
 		require.NoError(t, err)
@@ -120,6 +122,7 @@ func TestMemoryHistoryTokenOutlivesItsEntry(t *testing.T) {
 	grant()
 	first, err := store.History(t.Context(), lease.HistoryRequest{Key: "k", PageSize: 1})
 	require.NoError(t, err)
+	// Push epochs 1 and 2, and with them the token's entry, out of the key's history.
 	for range leasetest.RetainedGrants {
 		grant()
 	}
@@ -202,6 +205,7 @@ func contend(t *testing.T, store lease.Store, req lease.AcquireRequest) lease.Re
 		return lease.Result{}
 	}
 	epoch := result.Record.Epoch
+	// Other goroutines advance the clock, so the lease can expire at any point.
 	var lost *lease.LostError
 	check := func(err error) {
 		if err != nil && !errors.As(err, &lost) {

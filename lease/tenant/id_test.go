@@ -155,6 +155,7 @@ func TestValidateOrganizationID(t *testing.T) {
 	}
 }
 
+// badOrganizations returns invalid IDs. The one that looks like a plain "acme" begins with a Cyrillic letter.
 func badOrganizations() []string {
 	return []string{
 		"", "Acme", "acmE", "-acme", "-", "a_b", "a/b", "/", "/acme", "acme/", `a\b`, ".", "..", "../x", "a.b", "acme/x",

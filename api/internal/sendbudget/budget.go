@@ -63,7 +63,7 @@ type Budget struct {
 	// waiting has the connections with waiters, by priority, in the order in which they are
 	// served.
 	waiting [priorities][]*Conn
-	// evictor has a token while one of the waiters evicts slow connections.
+	// evictor is a lock, taken by sending to it, so that only one waiter at a time closes slow connections.
 	evictor chan struct{}
 }
 
@@ -164,8 +164,8 @@ type fit struct{ conn, client, budget bool }
 // shares reports whether the request fits the shares of both its connection and its client.
 func (f fit) shares() bool { return f.conn && f.client }
 
-// fitsLocked returns the limits that n more bytes of c fit. A limit of which nothing is used admits any size, or a very
-// large message could never be sent.
+// fitsLocked reports, for each of the three limits, whether c may reserve n more bytes. While nothing counts against a
+// limit, any size fits. Otherwise a message larger than the limit could never be sent.
 func (c *Conn) fitsLocked(n int) fit {
 	b := c.budget
 	budgetLimit := b.bytes

@@ -30,8 +30,8 @@ func (b *Budget) evict(now time.Time) {
 	b.mu.Lock()
 	victims := b.chooseVictimsLocked(now)
 	for _, c := range victims {
-		// Closing releases the reservations. Mark them first, so that their senders do not take that for a
-		// delivery.
+		// A sender learns that its message was written when the reservation is released. Closing the connection
+		// releases reservations too, so mark them first.
 		for r := range c.reservations {
 			r.evicted.Store(true)
 		}
@@ -75,6 +75,8 @@ func (b *Budget) shortageLocked() shortage {
 	return s
 }
 
+// chooseVictimsLocked applies the three rows of the table above, in order. For a full client share or a full budget, it
+// adds victims until they hold target bytes, counting those that an earlier row has chosen.
 func (b *Budget) chooseVictimsLocked(now time.Time) victimSet {
 	short := b.shortageLocked()
 	var victims victimSet
@@ -119,7 +121,7 @@ func (v *victimSet) bytes() (sum int) {
 	return sum
 }
 
-// bytesOf returns how much of that belongs to client.
+// bytesOf returns how much closing the victims frees of client's share.
 func (v *victimSet) bytesOf(client string) (sum int) {
 	for _, c := range *v {
 		if c.client == client {

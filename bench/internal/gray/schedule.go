@@ -121,7 +121,8 @@ func (s *scheduler) prepare(ctx context.Context, j job) *child {
 	return c
 }
 
-// runBusy runs the jobs at the same time, so that all systems compete with the same spinners.
+// runBusy prepares all jobs, loads the CPUs with endless loops ("spinners"), and then finishes the jobs at the same
+// time, so that all systems compete with the same load.
 func (s *scheduler) runBusy(ctx context.Context, jobs []job) {
 	var wg sync.WaitGroup
 	children := make([]*child, len(jobs))

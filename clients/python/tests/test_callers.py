@@ -1,4 +1,10 @@
-"""Many callers, callers that give up, and the forms in which they hold keys."""
+"""Many callers, callers that give up, and the forms in which they hold keys.
+
+self.holder reaches a real node through self.proxy. self.rival (another holder) and self.direct (a
+client) bypass it. The proxy records each request in proxy.seen, and passes it to proxy.intercept,
+which returns the reply, or None to disconnect. self.gate is an Event that is set when the test
+ends, at the latest. The builtins id and print stand in for work whose content does not matter.
+"""
 
 import asyncio
 import gc
@@ -47,6 +53,8 @@ class CallerTest(Case):
         asyncio.run(main())
         self.assertEqual(order, list(range(10)))
 
+    # The proxy holds the first request until all 100 callers have arrived. They must then share
+    # responses, instead of sending a request each.
     def test_concurrent_acquires_share_a_rejection(self):
         self.rival.acquire(self.key)
         self.proxy.intercept = lambda x: self.gate.wait() and x.forward()
@@ -156,13 +164,16 @@ class CallerTest(Case):
             asyncio.run(main(wait))
             self.await_free()
 
+    # A poll is an acquire that waits in the key's queue. The proxy keeps it open after the holder
+    # has left, so it could still be granted. The shutdown must replace it with a poll of 1 ms.
     def test_abandoned_wait_displaces_a_poll_that_a_proxy_keeps_open(self):
         self.rival.acquire(self.key)
         self.threads.submit(self.holder.acquire, self.key, wait=TTL)
         eventually(lambda: len(self.proxy.seen) > 1)
         self.holder.shutdown(WAIT_TIMEOUT)
         waited = {x.body["wait_ms"]: x.body.get("waited_ms", 0) for x in self.proxy.seen}
-        # The cluster keeps the poll that has waited longest.
+        # Of two polls with one request ID, the cluster keeps the one with the higher waited_ms. So
+        # no other poll may have a higher one than the poll of 1 ms.
         self.assertEqual(waited[1], max(waited.values()))
 
     def test_shutdown_does_not_wait_for_its_own_block(self):
@@ -188,6 +199,8 @@ class CallerTest(Case):
             self.holder.shutdown(TTL)
         self.await_warning(f"1 lease(s) were not released and will expire, such as {other.key!r}")
 
+    # The task starts inside the block, but the block does not wait for it, so there is no deadlock.
+    # An eager task factory makes it request the key while the block is still open.
     def test_detached_task_is_not_nested(self):
         async def follow_up():
             async with self.holder.lock(self.key):
@@ -223,6 +236,8 @@ class CallerTest(Case):
         self.rival.acquire(self.key).release()
         asyncio.run(main())
 
+    # With RELEASE_TIMEOUT at 0, the block ends without waiting for its release. The release must
+    # continue in the background, so that shutdown reports no unreleased leases.
     def test_release_outlasts_an_outage(self):
         with mock.patch("leasenode._core.RELEASE_TIMEOUT", 0), self.holder.lock(self.key):
             self.disconnect()
@@ -248,6 +263,8 @@ class CallerTest(Case):
         async def job_async(key):
             return job(key)
 
+        # Each host is a decorator that takes the key from the job's argument. The first runs the
+        # job, and at_least keeps the key taken. So the second skips it, and returns None.
         hosts = [
             holder.scheduled(lambda key: key, at_least=TTL) for holder in (self.holder, self.rival)
         ]
@@ -263,6 +280,7 @@ class CallerTest(Case):
         self.holder.run(self.key, id, at_least=100)
         eventually(lambda: 0 < self.direct.get(self.key).remaining < 102)
 
+    # pop takes from the end, so the first call of the token function hangs at the gate.
     def test_hung_token_call_is_replaced(self):
         calls = [lambda: "new", self.gate.wait]
         token = Token(lambda: calls.pop()() if calls else "new")
@@ -274,6 +292,7 @@ class CallerTest(Case):
             self.disconnect()
             client.get(self.key)
 
+    # A garbage-collected client must keep running until its last lease is released.
     def test_dropped_client_closes(self):
         client = leasenode.Client(URL, timeout=WAIT_TIMEOUT)
         lease = leasenode.Holder(client, ttl=TTL).acquire(self.key)

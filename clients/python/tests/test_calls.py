@@ -12,6 +12,9 @@ from leasenode._identity import CLUSTER_ID, Identity
 from support import TTL, URL, Case, Exchange, Reply, eventually, rejection
 
 
+# A response on a fresh connection marks those that are older than its request as dead. A send time
+# of math.inf makes that all of them. The client then replaces its pool, at most once per
+# REPLACE_INTERVAL, and cuts short its long reads, which are waiting acquires and watches.
 class ConnectionsTest(unittest.IsolatedAsyncioTestCase):
     async def test_long_read_ends_early_even_if_the_pool_was_just_replaced(self):
         connections = Connections()
@@ -23,6 +26,10 @@ class ConnectionsTest(unittest.IsolatedAsyncioTestCase):
             )
 
 
+# self.holder and self.client reach a real node through self.proxy, which self.rival and self.direct
+# bypass. The proxy records each request in proxy.seen, and passes it to proxy.intercept, which
+# returns the reply, or None to disconnect. self.gate is an Event that is set when the test ends, at
+# the latest.
 class CallTest(Case):
     def test_lost_response_is_one_grant(self):
         def lose(exchange):
@@ -32,6 +39,8 @@ class CallTest(Case):
         self.proxy.intercept = lose
         self.assertEqual(self.holder.acquire(self.key).epoch, 1)
 
+    # The holder's clock jumps 100 s before the response arrives. That time must be subtracted from
+    # the usable part of the lease, which is the TTL minus a margin of a fifth.
     def test_lease_counts_from_the_send(self):
         def delay(exchange):
             reply = exchange.forward()
@@ -41,6 +50,7 @@ class CallTest(Case):
         self.proxy.intercept = lambda x: delay(x) if x is self.proxy.seen[0] else None
         self.assertLessEqual(self.holder.acquire(self.key).remaining, TTL * 0.8 - 100)
 
+    # The proxy never responds, so the call needs a second attempt (a hedge) at the node itself.
     def test_slow_attempt_is_hedged(self):
         self.proxy.intercept = lambda _: self.gate.wait() and None
         self.assertEqual(self.connect(self.proxy_url, URL).get(self.key).epoch, 0)
@@ -90,7 +100,12 @@ class CallTest(Case):
             self.connect("https://127.0.0.1:1", token=self.gate.wait, timeout=0.1).get(self.key)
 
     def check_abandoned(self, spoil):
-        """Two polls share a grant. One response is spoiled, and the other arrives afterwards."""
+        """Checks that a holder that has given up a grant does not use a second copy of it.
+
+        A wait sends overlapping acquires (polls) with one request ID, so two get epoch 1. spoil
+        makes the first response unusable, and the holder starts over with a new ID. Only then does
+        the second response arrive. The holder must ignore it, and use the new grant, at epoch 2.
+        """
 
         def intercept(exchange):
             first = self.proxy.seen[0]
@@ -118,6 +133,8 @@ class CallTest(Case):
     def test_lost_grant_abandons_its_request_id(self):
         self.check_abandoned(lambda _: rejection("LEASE_LOST"))
 
+    # One response has a lower log index than an earlier one, as if the cluster had lost data. Even
+    # when responses are normal again, neither a release nor an acquire may reach the node.
     def test_rollback_fences_all_leases_and_stops_mutations(self):
         def roll_back(exchange):
             reply = exchange.forward()
@@ -200,7 +217,11 @@ class IdentityTest(unittest.TestCase):
         self.identity = Identity("")
 
     def send(self, cluster_id, index):
-        """Returns a function that delivers the response."""
+        """Simulates sending a request now. Calling the result delivers its response.
+
+        A response from another cluster raises ValueError. An index below the highest one that was
+        known at the send shows a rollback, and raises LeaseError.
+        """
         pin = self.identity.pin
         floor = self.identity.pin.index
         return lambda: self.identity.verify(
@@ -221,6 +242,8 @@ class IdentityTest(unittest.TestCase):
         early()
         self.assertRaises(leasenode.LeaseError, self.send("A", 1))
 
+    # follow gets the metadata of a WRONG_CLUSTER error, and reports whether the client moves to the
+    # actual cluster. "successor" says whether that was restored from the expected one.
     def test_never_returns_to_a_replaced_cluster(self):
         self.send("A", 1)()
         late = self.send("A", 2)

@@ -1,5 +1,10 @@
 """Orderings of session responses. The tests control the clock, and respond to each request.
 
+Renewing a session extends the leases that are attached to it. The cluster can detach a lease, for
+example to evict it. Each response has the total number of detachments, and a page of the keys that
+the holder has not acknowledged yet. A detached lease needs its own renewal, in a batch.
+self.deadline is the deadline after the setup, so a lease that still has it was not extended.
+
 For example, this advances to the next round, requires exactly one request, a renewal of the
 session, and responds that the lease "a" has been detached:
 
@@ -116,6 +121,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.addAsyncCleanup(self.renewer.close)
         self.a = self.add("a")
         self.b = self.add("b")
+        # The session opens after an eighth of an interval, and no request is sent before that. The
+        # first round attaches the leases, and the second renews only the session.
         await self.serve(after=INTERVAL / 8 - 1)
         await self.serve(OPEN, after=1)
         await self.serve(SESSION, BATCH, after=INTERVAL * 7 / 8)
@@ -227,6 +234,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(self.b.deadline, last.sent + WINDOW)
         self.assertEqual((await self.expect(BATCH, after=0)).named(), [("a", 7)])
 
+    # Every 10 s, a response delivers one key and announces two more. A renewal counts once all the
+    # detachments that it announced are known, which is two responses, or 20 s, later.
     async def test_steady_stream_of_detachments_does_not_starve_the_session(self):
         renewal = await self.expect(SESSION)
         for processed in range(100):
@@ -265,6 +274,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await renewal.succeed("a")
         self.assertEqual(self.a.deadline, self.deadline)
 
+    # The fake session acts as the other thread: while its deadline is being read, it detaches a and
+    # is extended. a must not get that extension.
     async def test_detachment_while_another_thread_reads_the_deadline(self):
         def preempted(_):
             self.a.session = None
@@ -315,6 +326,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
             self.add(key)
             await self.serve(SESSION, BATCH)
         renewal = await self.expect(SESSION)
+        # From here on, each reading of the clock is a microsecond later, as on a real clock.
         ticks = itertools.count()
         self.enterContext(mock.patch("time.clock_gettime", lambda _: self.now + next(ticks) / 1e6))
         await renewal.fail("SESSION_LOST")
@@ -348,11 +360,14 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await self.serve(SESSION, after=2)
         self.assertTrue(await self.renewer.resumed(self.a))
 
+    # After a TTL without a response, the session may have expired. Session 0 means "do not attach".
     async def test_lapsed_session_gets_no_new_lease(self):
         self.add("c")
         _, batch = await self.expect(SESSION, BATCH, after=TTL)
         self.assertEqual(batch.named(), [("c", 0)])
 
+    # If a lease's own release never arrives, the session would keep extending it. So renewals of
+    # the session include ("carry") that release.
     async def test_renewals_carry_a_release_until_one_succeeds(self):
         self.a.end(RELEASED, "and the caller was interrupted")
         failed = await self.expect(SESSION)
@@ -372,6 +387,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.a.settled = True
         self.assertEqual((await self.expect(SESSION)).released(), [])
 
+    # keep_ms is at_least plus 1% for clock drift, minus the two rounds since: 1010 - 400 = 610 s.
     async def test_release_during_an_attachment_is_carried_with_its_minimum(self):
         c = self.add("c", at_least=1000)
         _, attachment = await self.expect(SESSION, BATCH)
@@ -402,6 +418,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await self.expect(after=INTERVAL - 1)
         await self.expect(SESSION, BATCH, after=1)
 
+    # Only one batch of one lease may be open. When it ends, the other lease must get its turn.
     async def test_open_batches_are_bounded_and_do_not_delay_the_session(self):
         self.enterContext(mock.patch("leasenode._standalone_renewer.MAX_OPEN_BATCHES", 1))
         self.enterContext(mock.patch("leasenode._renewals.MAX_BATCH", 1))
@@ -426,6 +443,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.add("d")
         await self.expect(OPEN, BATCH)
 
+    # A response with log index 1, after index 2 was seen, shows that the cluster has lost data.
     async def test_rollback_ends_attached_leases(self):
         self.assertRaises(
             LeaseError, self.identity.verify, {"Leasenode-Index": "1"}, self.identity.pin, 2

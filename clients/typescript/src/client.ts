@@ -68,13 +68,14 @@ export interface RenewSessionOptions extends RenewBatchOptions {
   releases?: readonly ReleaseRequest[];
 }
 
+// Option names for checkNames, which rejects all others, so that a misspelling is an error.
 const callOptions = ['signal', 'timeoutMs'] as const;
 const leaseName = ['key', 'owner', 'epoch'] as const;
 
 /**
- * A client of a leasenode cluster. Calls are retried and hedged across nodes until they time out.
- * They then throw "UNAVAILABLE" if the request was not applied, or "OUTCOME_UNKNOWN" if it may have
- * been.
+ * A client of a leasenode cluster. Until a call times out, it retries failed attempts, and also
+ * tries another node while one is slow. It then throws "UNAVAILABLE" if the request was not
+ * applied, or "OUTCOME_UNKNOWN" if it may have been.
  *
  * A Client does not renew leases automatically or track their expiry. Use a Holder for that.
  */
@@ -220,7 +221,7 @@ export class Client {
           path: '/v1/renew-session',
           body,
           mutates: true,
-          lingers: true,
+          lingers: true, // the leader may delay it on purpose, to commit many renewals together
           onDelay,
           read: convert.sessionResult,
         },

@@ -1,5 +1,8 @@
 // A lease passes through three parts of the Holder. The Acquirer obtains it, the Renewer extends it
 // until it is fenced permanently, and the Releaser frees its key. A Grant is its local state.
+//
+// A lease is "fenced" while this process must not act as its owner. After a missed deadline, a
+// renewal can still resume it. After a loss or a release, the fence is permanent.
 
 import { Acquirer, type HoldOptions, type WaitForOptions } from './acquirer.js';
 import {
@@ -194,6 +197,7 @@ export class Holder {
   /** Acquires a key, waiting in its FIFO queue if it is held. */
   async waitFor(key: string, options: WaitForOptions = {}): Promise<Lease> {
     checkNames(options, waitOptions);
+    // The list has the errors after which to wait again, here a grant that was lost before its use.
     return this.#acquirer.waitFor(key, options, [LostError]);
   }
 
@@ -218,10 +222,13 @@ export class Holder {
         'omitted',
       );
     }
+    // limit.signal is aborted by the caller's signal, or by a shutdown.
     const limit = new Limit(Infinity, options.signal, this.#cancelWork.signal);
     try {
       for (;;) {
         const lease = await this.#acquirer.waitFor(key, wait, [LostError, RolledBackError]);
+        // hold runs the work, and releases the lease. #running lets a shutdown wait for the work,
+        // and #nesting detects if the work waits for its own key.
         const start = () =>
           hold(lease, work, {
             stop: limit.signal,
@@ -304,6 +311,7 @@ export class Holder {
   /** Implements `shutdown`. Returns the leases that may still block their keys. */
   async #drain(limit: Limit): Promise<Lease[]> {
     this.#cancelWork.abort(new UnavailableError('the holder is shutting down'));
+    // Those that are being renewed, and those that have ended here but are not released yet.
     const leases = (): Grant[] => [...this.#renewer.grants, ...this.#releaser.blocking];
     if (!this.#closed.signal.aborted) {
       // Never release a key whose work is still running.

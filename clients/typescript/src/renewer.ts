@@ -24,6 +24,7 @@ export class Renewer {
   readonly #standalone = new Set<Grant>();
   /** The standalone leases whose renewal is yet to be sent. */
   readonly #queued = new RenewalQueue((batch) => this.#sendBatch(batch));
+  // Opens and keeps the holder's current session.
   readonly #slot: SessionSlot;
   readonly #ticker = new Ticker(
     () => this.#now(),
@@ -165,6 +166,7 @@ export class Renewer {
     for (const grant of grants) {
       next = Math.min(next, this.#nextTickFor(grant));
     }
+    // The ticker keeps the earliest time that was requested, and this tick has served it.
     this.#ticker.forgetRequests();
     this.#scheduleTick(next);
   }

@@ -49,6 +49,8 @@ export class Cluster {
     }
     const cluster = new Cluster();
     cluster.#flags = flags;
+    // Offsets 2 to 7 of the block are for the nodes, and those from 20 for the proxies between
+    // them.
     const ports = await cluster.#claimPorts();
     cluster.nodes = [1, 2, 3].map((k) => ({
       id: `n${k}`,
@@ -74,6 +76,7 @@ export class Cluster {
   /** Reserves a block of ports by listening on the first, like the Go package portblock. */
   async #claimPorts() {
     for (;;) {
+      // One of 150 blocks of 150 ports each.
       const port = 10_000 + 150 * Math.floor(Math.random() * 150);
       const guard = createServer().listen(port, '127.0.0.1');
       const taken = await once(guard, 'listening').then(
@@ -201,6 +204,8 @@ class Links {
     this.#sockets.forEach((socket) => socket.link.cut && socket.unpipe().pause());
   }
 
+  // Ends the partition, and closes the connections that it has stalled, so that the nodes
+  // reconnect.
   heal() {
     this.#links.forEach((link) => {
       link.cut = false;
@@ -213,6 +218,8 @@ class Links {
     this.#sockets.forEach((socket) => socket.destroy());
   }
 
+  // Relays an accepted socket to the link's target. When either side closes, so does the other. On
+  // a cut link, there is no other side, and the socket stays open without being read.
   #join(link, socket) {
     const [host, port] = link.to.peer.split(':');
     const other = link.cut ? undefined : connect(port, host);

@@ -1,4 +1,7 @@
 // Real processes that die, hang and race.
+//
+// A Network sits between a client and the nodes. While it is `down`, no request is sent. While it
+// is `deaf`, requests are executed, but their responses are lost.
 
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
@@ -42,7 +45,10 @@ function renewed(lease) {
   );
 }
 
-/** A process that runs worker.js. */
+/**
+ * A process that runs worker.js, and prints "ready". The first query makes it acquire the key, and
+ * returns "granted OWNER EPOCH" or "REASON OWNER EPOCH". Later ones return "held", or why not.
+ */
 class Worker {
   constructor(key, owner, ttlMs) {
     const args = [
@@ -184,6 +190,8 @@ test('rejected retry leaves the outcome unknown', async () => {
     afterLoss(403, rejection('FORBIDDEN')).acquire({ ...request, waitMs: testTimeoutMs }),
     unknown,
   );
+  // The limit on the TTL can change between attempts, so the first may still have been granted. A
+  // request that is INVALID for another reason was invalid the first time too.
   const tooLong = {
     error: { reason: 'INVALID', message: 'turned away', metadata: { field: 'ttl_ms' } },
   };
@@ -197,6 +205,8 @@ test('rejected retry leaves the outcome unknown', async () => {
   assert.equal(outcome.reason, 'OUTCOME_UNKNOWN');
 });
 
+// A wait is a series of overlapping requests. They reach the cluster until the waiter is queued.
+// The next one hangs, and all later ones are rejected. The hanging one might still be granted.
 test('wait that is rejected while queued has an unknown outcome', async () => {
   const request = { key: 'queued', ttlMs: 60_000, timeoutMs: testTimeoutMs };
   await cluster.client().acquire({ ...request, owner: 'first' });
@@ -311,6 +321,8 @@ test('leases, waits and watches survive a leader crash and a hung node', async (
   );
 });
 
+// `alone` knows only the leader, which is then cut off from its peers. `everywhere` can reach the
+// new leader, so it takes over the key of `alone`, and keeps its own other lease.
 test('owner behind a partitioned leader stops before the next owner starts', async () => {
   const leader = await cluster.leader();
   const alone = holderOf(new Client([`http://${leader.api}`], { fixedEndpoints: true }), {

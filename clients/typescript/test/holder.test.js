@@ -1,4 +1,7 @@
 // Tests the holder against a real cluster, with a faulty client network and manual holder clocks.
+//
+// A ManualClock moves only when the test changes `clock.ms`, while the cluster keeps real time.
+// `network.down` refuses connections, and `network.onResponse` runs before a response is delivered.
 
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
@@ -10,7 +13,7 @@ import { Cluster, ManualClock, Network, eventually, testTimeoutMs } from './clus
 
 const ttlMs = 10_000;
 const marginMs = 2000;
-const windowMs = ttlMs - marginMs;
+const windowMs = ttlMs - marginMs; // how long a grant or a renewal lets the holder work
 
 let cluster;
 const holders = [];
@@ -35,6 +38,7 @@ function replica(owner, { ttl = ttlMs, clock, ...options } = {}) {
   return { network, client, holder };
 }
 
+// Returns why the lease is not held, as "reason, cause", or undefined if it is held.
 function fenceOf(lease) {
   try {
     lease.check();
@@ -190,6 +194,8 @@ test('takeover increments the epoch, and the former owner is rejected', async ()
   );
 });
 
+// The first owner's clock stands still, so it never reaches its deadline, and both owners believe
+// that they hold the key. Only the epoch (the fencing token) protects a resource in that case.
 test('paused clock hides a takeover, but the cluster rejects the former owner', async () => {
   const a = replica('r1', { ttl: 500, clock: new ManualClock() });
   const first = await a.holder.waitFor('frozen');
@@ -319,6 +325,8 @@ test('run holds the key during the work, and then releases it', async () => {
   assert.deepEqual(await ops('run'), ['acquire 1', 'release 1', 'acquire 2', 'release 2']);
 });
 
+// The work cuts the network, and makes a renewal due. When that renewal fails, onRenewalError moves
+// the clock past the deadline, which fences the lease.
 test('run aborts the work when fenced, waits for it, and reports the fence', async () => {
   const failures = [];
   const clock = new ManualClock();
@@ -506,6 +514,9 @@ test('leases, results, events and errors can be logged as JSON', async () => {
   );
 });
 
+// Work that waits for its own key would deadlock, even from within the work of another key. Three
+// other waits are allowed, and each gets its own epoch: one from outside while the work runs, one
+// from inside with an explicit waitMs, and one that the work schedules for after its own end.
 test('nested wait fails at once, but concurrent and later waits succeed', async () => {
   const { holder } = replica('r1', { ttl });
   const signal = AbortSignal.timeout(testTimeoutMs);
@@ -543,6 +554,7 @@ test('scheduled job runs on one host, and its own errors are not mistaken for a 
   );
 });
 
+// Two processes run the README's example once, with its hourly schedule changed to every second.
 test('node-cron recipe of the README runs a job on one host', async () => {
   const [, recipe] = /```js\n(\/\/ On every host.*?)```/s.exec(
     readFileSync(new URL('../README.md', import.meta.url), 'utf8'),
@@ -599,6 +611,8 @@ test('client opens, renews and lists sessions', async () => {
   } while (pageToken);
   assert.equal(listed.get(session), 2n);
   assert.equal(listed.get(second.session), 0n);
+  // The eviction detaches a from the session, and the release detaches b. Renewals report each
+  // detachment until it is acknowledged.
   await cluster.command('evict', a.key, '--epoch', '1');
   const renewed = await client.renewSession({ session, owner: 'raw', releases: [b] });
   assert.equal(renewed.detachments, 2n);
@@ -621,6 +635,7 @@ test('session keeps its leases, except one that is evicted and those whose relea
   const [kept, evicted, released, job] = leases;
   const records = async () => (await client.list({ prefix: 'session/' })).items;
   const nextRound = async () => {
+    // A round is due after a third of the TTL, plus up to 10%. It leaves 0.8 of the TTL to work.
     clock.ms += 0.37 * ttl;
     await eventually('the lease is extended', () => kept.remainingMs > 0.7 * ttl);
   };
@@ -635,11 +650,13 @@ test('session keeps its leases, except one that is evicted and those whose relea
   await cluster.command('evict', evicted.key, '--epoch', '1');
   await nextRound();
   await eventually('the eviction is reported', () => fenceOf(evicted) === 'lease_lost, evicted');
+  // The session's renewal has repeated the failed releases, so only `kept` is still attached. The
+  // key of `evicted` stays taken until it expires, and that of `job` for its atLeastMs.
   const now = await records();
   assert.deepEqual(
     now.map(({ session, remainingMs }) => [session, remainingMs > 0]),
     [
-      [before.session, true],
+      [before.session, true], // kept
       [0n, true],
       [0n, false],
       [0n, true],
@@ -648,6 +665,7 @@ test('session keeps its leases, except one that is evicted and those whose relea
   assert.ok(now[0].leaseUntilMs > before.leaseUntilMs && now[3].remainingMs > ttl);
 });
 
+// atLeastMs makes the grant itself last 10 minutes, while the session expires after 1.5 s.
 test('lease that outlasts its session resumes in a new one', async () => {
   const { holder, client, network } = replica('outlasts', { ttl: 1500 });
   const lease = await holder.waitFor('outlasts', { atLeastMs: ttl, waitMs: Infinity });

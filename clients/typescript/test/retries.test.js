@@ -7,7 +7,11 @@
 //   await run(client.get('k')); // advances the time until the call ends
 //
 // `attempts` has the body of each attempt, with its `node` and its send time `at`. A hedge is an
-// extra attempt that is sent while a slow one is still open. A poll is an attempt of a wait.
+// extra attempt that is sent while a slow one is still open. It costs a token from a budget that
+// all calls share. A wait for a held key is a series of overlapping attempts, called polls. Its
+// second poll follows the first after 10 ms. A node is silent if it hangs while another responds.
+//
+// `client.openSession = never` keeps a holder without a session, so that it renews each lease.
 
 import assert from 'node:assert/strict';
 import test from 'node:test';
@@ -48,7 +52,7 @@ const after = (ms, body = { ...record, results: [{ lease: record, changed: true 
 test('slow attempt stays open, and the lease counts from its own send time', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(9000) : never()));
   assert.equal((await run(client.acquire(request))).sentAt, 0);
-  assert.equal(attempts.length, 8);
+  assert.equal(attempts.length, 8); // the limit on the open attempts of a call
   assert.equal(new Set(attempts.map((attempt) => attempt.request_id)).size, 1);
   assert.ok(attempts.every(({ signal }) => signal.aborted));
 });
@@ -63,6 +67,8 @@ test('hedge overtakes a silent node, which the next call avoids', async (t) => {
   );
 });
 
+// All 100 calls are slow enough for a hedge, but there are tokens for only hedgeBurst. They teach
+// the client that 900 ms is normal, so the last call, of 800 ms, is not hedged.
 test('hedges have a budget, and stop once the latency is known', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => after(n < 100 + hedgeBurst ? 900 : 800));
   await run(Promise.all(Array.from({ length: 100 }, () => client.get('k'))));
@@ -87,6 +93,9 @@ test('leaving a silent node needs no budget', async (t) => {
   await run(Promise.all(Array.from({ length: 100 }, () => client.get('k', { timeoutMs: 1000 }))));
 });
 
+// The hedge is rejected at 250 ms, while the first attempt may yet be granted. After LEASE_HELD,
+// the call waits only one more hedge delay. EXHAUSTED says nothing about the key, so the call then
+// waits until its timeout of 10 s.
 for (const { rejection, firstMs, outcome } of [
   { rejection: 'LEASE_HELD', firstMs: 300, outcome: 'granted' },
   { rejection: 'LEASE_HELD', firstMs: 5000, outcome: 'LEASE_HELD' },
@@ -146,6 +155,8 @@ test('burst of waits on a slow cluster stays within the hedge budget', async (t)
   );
 });
 
+// Without a token, the second poll has to wait until the first returns, after 250 ms. The waiter
+// then knows that it is queued, so later polls are free, and each starts before the last one ends.
 test('queued waits overlap their polls with an empty budget', async (t) => {
   const { client, attempts, run } = simulate(t, (_, { wait_ms: ms }) =>
     after(ms, failure('LEASE_HELD')),
@@ -167,6 +178,8 @@ test('one token moves all waits off a silent node', async (t) => {
   assert.ok(granted.every(({ sentAt }) => sentAt < 5000));
 });
 
+// LEASE_HELD arrives after the unknown outcome, but answers the older poll. So the newer one may
+// still have been granted.
 test('late rejection does not hide the grant of a newer poll', async (t) => {
   const { client, run } = simulate(t, (n) => {
     if (n === 0) return after(2000, failure('LEASE_HELD'));
@@ -178,6 +191,7 @@ test('late rejection does not hide the grant of a newer poll', async (t) => {
   });
 });
 
+// The latency grows from 3 s to 5 s. Two such round trips in a row would miss the deadline of 8 s.
 test('overlapping renewals keep a lease at a latency of half the TTL', async (t) => {
   const { client, run } = simulate(t, (n, { at }) =>
     after(n === 0 ? 10 : Math.min(5000, 3000 + at / 10)),
@@ -218,7 +232,7 @@ for (const [name, start] of Object.entries({
     const end = new AbortController();
     setTimeout(() => end.abort(), 19_000);
     await run(start(client, end.signal).catch(() => {}));
-    assert.equal(warnings.length, 2);
+    assert.equal(warnings.length, 2); // a fixed interval of 5 s would give three
     assert.match(warnings[0], /unavailable for [56] s.*--api-addr/);
   });
 }
@@ -233,6 +247,8 @@ test('wait pauses for the retry delay', async (t) => {
   assert.ok(attempts[1].at >= 2000 && attempts[1].at <= 3010, `retried at ${attempts[1].at}`);
 });
 
+// Only attempt 1 succeeds. It is the first wait's second poll, and is open when attempt 0 is
+// rejected. All polls of the second wait are rejected.
 test('key quota ends a wait, unless an open poll is granted', async (t) => {
   const { client, run } = simulate(t, (n) =>
     n === 1 ? after(100) : after(20, overQuota({ quota: 'keys' })),
@@ -251,12 +267,16 @@ for (const method of ['acquire', 'waitFor']) {
     );
     const holder = new Holder(client, { owner: 'o', ttlMs: 600_000, marginMs: 1000 });
     await run(Promise.all(Array.from({ length: 50 }, (_, i) => holder[method](`k${i}`))));
+    // Each of the 50 keys needs a rejected attempt and a successful one. That leaves about one
+    // retry per second of the overload, for all keys together.
     assert.ok(attempts.length <= 106, `${attempts.length} attempts`);
     assert.equal(new Set(attempts.map((attempt) => attempt.request_id)).size, 50);
     holder.close();
   });
 }
 
+// Hedging a batch of 1000 costs 9 of the 10 tokens, so there is only one hedge. Retries are free,
+// but their backoff starts at about 92 ms instead of 5 ms.
 for (const { state, respond, limit } of [
   { state: 'silent', respond: never, limit: 2 },
   { state: 'unavailable', respond: () => failure('UNAVAILABLE'), limit: 23 },
@@ -270,6 +290,8 @@ for (const { state, respond, limit } of [
   });
 }
 
+// The leader delays session renewals on purpose (they "linger"), so they are not hedged for 500 ms.
+// Nor do the 450 ms count as a latency measurement: the next call still hedges after firstHedgeMs.
 test('session renewal that lingers is not hedged, and does not delay other hedges', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => {
     if (n === 0) return after(450, failure('SESSION_LOST'));
@@ -283,6 +305,7 @@ test('session renewal that lingers is not hedged, and does not delay other hedge
   assert.equal((await run(client.get('k'))).sentAt, 450 + firstHedgeMs);
 });
 
+// Attempt 0 is the acquire. Renewal 1 is rejected, 2 reports the floor 1, and later ones report 0.
 test('rejected renewal warns, and successful ones only raise the forgotten floor', async (t) => {
   const result = (n) =>
     n === 1
@@ -298,6 +321,8 @@ test('rejected renewal warns, and successful ones only raise the forgotten floor
   holder.close();
 });
 
+// The poll's wait and the local deadline follow from the TTL of 1 s: a quarter of it, and all but
+// the margin of 200 ms. The release keeps the key for atLeastMs plus 1% for clock drift.
 test('atLeastMs lengthens the grant, but neither polls nor the local deadline', async (t) => {
   const { client, attempts, run } = simulate(t, (n) =>
     n === 0 ? never() : { ...record, remaining_ms: 60_000 },
@@ -335,6 +360,7 @@ test('undefined waitMs waits without a limit', async (t) => {
   holder.close();
 });
 
+// A TTL of 1 s leaves 800 ms to work, so every grant that takes 900 ms is useless.
 test('waitMs also limits a wait whose grants arrive too late', async (t) => {
   const { client, run } = simulate(t, () => after(900));
   for (const waitMs of [0, 5000]) {
@@ -390,6 +416,7 @@ test('burst of acquires opens a limited number of requests, and does not delay r
       client.renew({ ...request, epoch: 1n }),
     ]),
   );
+  // At most 64 acquires are open at once, and the renewal does not count.
   assert.equal(attempts.filter(({ at }) => at === 0).length, 64 + 1);
 });
 
@@ -401,11 +428,13 @@ test('release outlasts its caller, an outage and an overload, and shutdown waits
   });
   const holder = new Holder(client);
   await run(holder.run('k', () => {}));
-  assert.ok(performance.now() < 3100);
+  assert.ok(performance.now() < 3100); // run waits only 3 s for the release
   assert.deepEqual(await run(holder.shutdown()), []);
   assert.ok(performance.now() > 7000);
 });
 
+// Each success gives 8 s. So the lease is held 7 s after a renewal, and fenced after 8.5 s. The
+// second renewal resumes it, and the third is rejected.
 test('manual lease lasts only while it is renewed', async (t) => {
   const { client, attempts, run } = simulate(t, (n) =>
     n < 3 ? after(10) : { results: [failure('LEASE_LOST')] },
@@ -443,6 +472,7 @@ test('idle client discovers members, and uses them only when all endpoints fail'
     { fixedEndpoints: false },
   );
   await run(after(2000).then(() => client.get('k')));
+  // The call starts at 2 s, and tries only the three configured endpoints for 3 * 500 ms.
   assert.ok(attempts.find(({ node }) => node === 'd:1').at >= 3500);
   const before = attempts.length;
   await run(client.get('k'));
@@ -465,9 +495,11 @@ test('wait that onWaiting ends with the HeldError releases the grant of its open
     { reason: 'LEASE_HELD' },
   );
   await run(holder.shutdown());
-  assert.equal(attempts.at(-1).epoch, '1');
+  assert.equal(attempts.at(-1).epoch, '1'); // only a release names an epoch here
 });
 
+// A poll that stays open could be granted after its caller has left. The holder replaces it with
+// one of 1 ms. For that, the new poll needs the same request ID, and a waited_ms at least as high.
 test('canceled wait displaces its poll, which a proxy may keep open', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n < 2 ? never() : failure('LEASE_HELD')));
   const holder = new Holder(client);
@@ -480,6 +512,7 @@ test('canceled wait displaces its poll, which a proxy may keep open', async (t) 
   assert.ok(last.waited_ms >= poll.waited_ms);
 });
 
+// The renewal is sent at 7 s, and returns at 11 s, after the TTL of 10 s. It is valid until 15 s.
 test('manual renewal resumes a lease whose local end precedes the response', async (t) => {
   const { client, run } = simulate(t, (n) => {
     if (n === 0) return after(10); // the acquire
@@ -556,6 +589,9 @@ for (const { name, work, renewal, seconds } of [
   });
 }
 
+// A response on a fresh connection marks the older ones as dead, with `began: Infinity` all of
+// them. The pool is replaced at most every 5 s, but a long read (a poll or a watch) that starts
+// between two such responses must still be cut short.
 test('long reads end early even if the pool was just replaced', async () => {
   const connections = new Connections();
   const hedge = () => connections.served({ began: Infinity, fresh: true, graceMs: 1000 });

@@ -168,6 +168,8 @@ test('errors are UNAVAILABLE only if the request cannot have reached a node', as
   }
 });
 
+// None of these bodies is a node's. A proxy's 4xx status means that it did not forward the request,
+// except for 405, 408 and 499. With any other status, the release may have been applied.
 test('proxy responses are not mistaken for node responses', async () => {
   const outcome = async (status, text) => {
     const fetch = async () => new Response(text, { status });
@@ -197,6 +199,9 @@ test('proxy responses are not mistaken for node responses', async () => {
   }
 });
 
+// Timing takes a TTL and a margin, whose difference is the window. At least two intervals must fit
+// into it. The lease here ends at 20 s. `left` is the time until its deadline, after that until its
+// end, and after that a full window. A retry waits an eighth of `left`, from 20 ms to 1 s.
 test('renewal interval is a third of the TTL, and shrinks near the deadline', () => {
   const timing = new Timing(10_000, 2000);
   assert.equal(timing.interval, 10_000 / 3);
@@ -229,6 +234,8 @@ test('each failure has its own type and a stable reason', () => {
   );
 });
 
+// `fine` stands for performance.now(), which is precise but stops while the machine is suspended.
+// The uptime keeps counting, but in steps of 10 ms.
 test('clock counts suspended time that performance.now() omits', () => {
   let fine = 100;
   let uptime = 50_000;
@@ -264,6 +271,8 @@ test('browser clock counts only forward jumps of the wall clock as suspended tim
   assert.equal(clock() - began, 61_000);
 });
 
+// This thread blocks until its timeout of 50 ms has passed, and a server on another thread has
+// replied. The timer and the reply are then both ready, and the reply must win.
 test('response that arrives during an event loop stall is read before the timeout fires', async () => {
   const replied = new Int32Array(new SharedArrayBuffer(4));
   const server = new Worker(
@@ -343,6 +352,7 @@ test('client without endpoints reads the environment, and keeps the last valid t
     );
   const client = new Client({ fetch, onWarning() {} });
   assert.equal(client.clusterId, 'c');
+  // An empty file is invalid, so the client keeps sending "new".
   for (const token of ['new\n', '']) {
     writeFileSync(file, token);
     await eventually('the token is reloaded', () =>

@@ -1,4 +1,12 @@
-// The holder's session, with lost and reordered responses in simulated time. These tests need no cluster.
+// The holder's session, with lost and reordered responses in simulated time. These tests need no
+// cluster.
+//
+// About every 3.3 s, the holder sends a round of renewals. renewBatch renews standalone leases, and
+// attaches them to the session. renewSession extends all attached ones. The cluster can detach a
+// lease, which then needs a renewBatch again. Each result of renewSession has the total number of
+// `detachments`, how many the holder has `acknowledged`, and a page of the remaining keys.
+//
+// renewSession also repeats ("carries") failed releases, or it would keep those leases alive.
 
 import assert from 'node:assert/strict';
 import test from 'node:test';
@@ -107,7 +115,7 @@ class Script {
   /** Returns leases that only the session has extended in the latest round. */
   async attach(...keys) {
     const leases = await this.acquire(...keys);
-    await this.sleep(7500);
+    await this.sleep(7500); // two rounds: the first attaches the leases
     return leases;
   }
 
@@ -128,7 +136,7 @@ test('holder at rest sends one request per interval, and visits no lease', async
   const s = new Script(t);
   const signals = (await s.attach('a', 'b')).map(({ signal }) => signal);
   const fence = t.mock.method(Grant.prototype, 'refreshFence');
-  await s.sleep(27_500);
+  await s.sleep(27_500); // 35 s in total, which is ten rounds
   assert.equal(s.calls('openSession').length, 1);
   assert.equal(s.calls('renewBatch').length, 1);
   assert.equal(s.calls('renewSession').length, 10);
@@ -136,6 +144,7 @@ test('holder at rest sends one request per interval, and visits no lease', async
   assert.ok(signals.every(({ aborted }) => !aborted));
 });
 
+// A session opens once a lease is an eighth of an interval old, or 417 ms. These last 400 ms.
 test('short locks open no session, even if they overlap', async (t) => {
   const s = new Script(t);
   for (let i = 0, previous; i < 25; i++) {
@@ -208,6 +217,8 @@ test('attachment that arrives after its detachment does not count', async (t) =>
   await s.renewal(detachedA);
   await attach.succeed();
   assertCountsFrom(a, attach);
+  // The batch that was sent after the detachment does attach the lease. A repeated report of the
+  // same detachment must not undo that.
   await s.lastCall('renewBatch').succeed();
   assertCountsFrom(a, await s.renewal(detachedA));
 });
@@ -248,6 +259,8 @@ test('pages extend no lease until the last', async (t) => {
   assert.deepEqual(keysOf(s.lastCall('renewBatch').request), ['a']);
 });
 
+// Each response takes 100 ms, delivers one key, and announces two more. A renewal counts once all
+// the detachments that it announced are known, even if there are newer ones by then.
 test('steady stream of detachments does not starve the session', async (t) => {
   const s = new Script(t);
   const [a] = await s.attach('a');
@@ -288,6 +301,12 @@ test('detachment reaches every grant of its key', async (t) => {
   leases.forEach((lease) => assertCountsFrom(lease, before));
 });
 
+// There are three ways to lose a session. A foreign acknowledgement is one that this holder did not
+// send, so it can no longer learn which keys were detached.
+//
+// Each test first processes one detachment, to check that the new session counts from 0 again. It
+// keeps two calls open across the loss. `late` must then extend nothing, and `attach` must extend b
+// only as an ordinary renewal.
 for (const [name, end] of Object.entries({
   'lost session': (_, call) => call.fail(sessionLost),
   'session with a foreign acknowledgement': (_, call) =>
@@ -373,6 +392,7 @@ test('run with reacquire restarts its work when the session resumes', async (t) 
   let runs = 0;
   s.hang('renewSession');
   const work = (signal) =>
+    // The first run waits until it is fenced, and the second returns at once.
     runs++ ||
     new Promise((resolve) => {
       signal.addEventListener('abort', resolve);
@@ -385,6 +405,8 @@ test('run with reacquire restarts its work when the session resumes', async (t) 
   assert.equal(s.calls('acquire').length, 1);
 });
 
+// s.block moves the clock to the deadline without running timers. The response resumes the lease,
+// but the work must still learn that it was not held for a moment.
 test('gap behind a blocked event loop is reported, although the response precedes the timer', async (t) => {
   const s = new Script(t);
   const [a] = await s.attach('a');
@@ -421,10 +443,11 @@ test('release is carried with the rest of atLeastMs, even if the attachment is u
   const { request, sentAt } = await s.renewal();
   assert.deepEqual(
     request.releases.map(({ keepMs }) => keepMs),
-    [101_000 - sentAt],
+    [101_000 - sentAt], // atLeastMs plus 1% for clock drift
   );
 });
 
+// The release must not overtake the hanging forget, which needs the lease.
 test('carried release waits for a forget, until the lease ends', async (t) => {
   const s = new Script(t);
   const [a] = await s.attach('a', 'b');
@@ -446,6 +469,7 @@ test('releases that do not fit take turns, and follow a success at once', async 
   s.fail('release', unavailable);
   await Promise.allSettled(leases.map((lease) => lease.release()));
   await s.next('renewSession');
+  // That renewal carried k1 to k1000, and gets no response. The next carries k1001, and k1 to k999.
   assert.equal((await s.renewal()).request.releases[0].key, 'k1001');
   assert.deepEqual(keysOf(s.lastCall('renewSession').request.releases), ['k1000']);
 });
@@ -479,6 +503,7 @@ for (const method of ['openSession', 'renewSession']) {
   });
 }
 
+// Ten of these huge keys fill a batch, so there are 33 batches.
 test('batches fit into 1 MiB, at most 32 are open, and they do not delay the session', async (t) => {
   const s = new Script(t);
   await s.acquire(...Array.from({ length: 330 }, (_, i) => String(i).padEnd(85_000)));

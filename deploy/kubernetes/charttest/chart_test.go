@@ -22,6 +22,10 @@ import (
 	"k8s.io/pod-security-admission/policy"
 )
 
+// These tests render the chart without a cluster. render returns its files for a release name and values, and objects
+// decodes them. Both opt out of authentication unless the values mention TLS. only[T] picks the one object of type T.
+// secure() returns values with TLS, a policy, backups and monitoring.
+
 var update = flag.Bool("update", false, "write the manifests again")
 
 func TestChartPassesLint(t *testing.T) {
@@ -176,7 +180,8 @@ func TestInvalidValuesAreRejected(t *testing.T) {
 	}
 }
 
-// TestNamesFit checks that a long release name is truncated to fit its suffixes.
+// TestNamesFit checks that a long release name is cut to 45 characters, which leaves room for suffixes within the 63
+// that Kubernetes allows in a label.
 func TestNamesFit(t *testing.T) {
 	set := only[*apps.StatefulSet](t, objects(t, strings.Repeat("long.", 10)+"x", values{}))
 	if len(set.Name) > 45 || strings.Contains(set.Name, ".") {

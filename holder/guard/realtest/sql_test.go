@@ -23,6 +23,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests run the SQL guard against real databases. A token is a key and an epoch. Within a transaction,
+// dialect.Check locks the key's row in the guard's own table, and records the token's epoch there. It returns a
+// StaleError if the row has a newer one. The tables a and b stand for two processes.
+
 // table is one process's connection to the data table.
 type table struct {
 	database
@@ -83,8 +87,8 @@ func (d table) stamped(t *testing.T, key string) uint64 {
 	return epoch
 }
 
-// requireNewest checks that key was last written at epoch, and rejects the two epochs before it. The
-// second rejection shows that the first stored nothing.
+// requireNewest checks that key was last written at epoch, and that writes at epoch-2 and epoch-1 are rejected. If the
+// first of those had lowered the guard's stored epoch, the second would get through.
 func (d table) requireNewest(t *testing.T, key string, epoch uint64) {
 	t.Helper()
 	for _, older := range []uint64{epoch - 2, epoch - 1} {
@@ -146,8 +150,9 @@ func testInvalidTokenIsRejected(t *testing.T, d table) {
 	d.requireNewest(t, key, 5)
 }
 
-// An older and a newer owner arrive while a write at epoch 5 has passed its check. The older token is
-// valid on arrival, but may be stale by the time it gets the lock. Strict isolation can abort either.
+// A write at epoch 5 pauses after its check, holding the lock. Two more writes arrive meanwhile, at epochs 5 and 6.
+// Whatever their order, the value of epoch 6 must remain. The second write at epoch 5 may succeed or fail. The one at
+// epoch 6 is never stale, but strict isolation can abort it, and it is then retried.
 func testSlowWriteIsNotOvertaken(t *testing.T, slow, others table) {
 	const overtakeTime = 50 * time.Millisecond // enough for a write that does not wait
 	// In rounds 2 and 3, the key already has a row. In odd rounds, the newer owner arrives first.

@@ -20,7 +20,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// world is a core, its shell, a network and a cluster, without a goroutine.
+// world simulates all that surrounds a core, without a goroutine: the network, the cluster, and the "shell". That is
+// the code, normally package holder, that sends the core's requests and tells it the time.
 //
 // A test drives it one event at a time, and step checks the safety properties after each. The cluster is the
 // model in model_test.go. A request is applied and its response delivered in separate events, so both can be
@@ -103,7 +104,8 @@ func (w *world) step(name string, event func()) {
 		if l.view.Attached {
 			deadline = max(deadline, w.core.SessionDeadline())
 		}
-		// The cluster keeps the lease for at least a margin after the holder's deadline.
+		// The cluster keeps the lease for at least a margin after the holder's deadline. The holder cannot foresee a
+		// release by another client, so after one, the expiry from before it (grace) counts.
 		w.require(deadline+margin <= max(l.grant.end(), l.grant.grace), "DeadlineIsCovered", l)
 		// The deadline never moves back, and the lease does not end without a reason.
 		w.require(deadline >= l.deadline && l.view.Phase.Active(), "Undisturbed", l)
@@ -192,6 +194,7 @@ func (w *world) sendSession(r *core.SessionRenewal) {
 		}
 		result, err := w.renewSession(r.Request)
 		result.SentAt = w.sentAt(began)
+		// A "detachment" is the notice that a lease has left the session. Responses list them a page at a time.
 		if result.Detachments > result.Acknowledged+1 {
 			w.seen["several pages"]++
 		}
@@ -329,7 +332,9 @@ func (w *world) attach(n int) {
 	w.run(ttl)
 }
 
-// The properties are in step. After the faults, the holder must also recover.
+// Each seed runs up to 300 random events, after each of which [world.step] checks safety. Three TTLs without faults
+// follow. By then, every lease that the holder has stopped using must have ended at the cluster, and all others must be
+// held and attached to the session again.
 func TestCoreMatchesModel(t *testing.T) {
 	seen := map[string]int{}
 	for seed := range uint64(testsize.Pick(20_000, 3000)) {
@@ -357,7 +362,8 @@ func TestCoreMatchesModel(t *testing.T) {
 	}
 }
 
-// Every response reports more detachments than the holder has processed.
+// Other keys keep leaving the session, so that the holder is always 20 notices behind. It may count a renewal only once
+// it has read all notices that preceded it. It must still extend its one lease in time, for three TTLs.
 func TestSessionIsExtendedDuringAStreamOfDetachments(t *testing.T) {
 	w := newWorld(t, 1)
 	w.attach(1)

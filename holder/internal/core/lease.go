@@ -107,9 +107,10 @@ func (c *Core) Grant(l *Lease, call Acquire, result lease.Result) bool {
 
 // initialEnd returns the end of a lease whose request left at sent, and was granted for that long.
 //
-// An acquire can request more than the holder's TTL, but the lease must still be fenced within one TTL if renewals
-// fail. That limit counts from now, not from sent: a request for an hour may have waited in the key's queue for longer
-// than the holder's TTL, and its grant is still usable.
+// Normally that is sent + granted. But suppose that a holder with a TTL of 10 s requests an hour. countable deducts an
+// allowance for clock drift from such a long grant. The end is also capped at 10 s from now, so that the lease is
+// fenced as soon as any other if renewals fail. The cap counts from now because the request may have waited in the
+// key's queue for more than 10 s, and its grant is still usable.
 func (c *Core) initialEnd(sent, granted time.Duration) time.Duration {
 	return min(sent+c.config.countable(granted), c.now+c.config.TTL)
 }

@@ -9,8 +9,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file handles a lease's own renewals, as opposed to those of its session. A slow renewal is not canceled
-// when the next one starts, so each has a number, by which an outdated response is recognized.
+// This file handles a lease's own renewals, as opposed to those of its session. A slow renewal is not canceled when the
+// next one starts, so each has a number, by which an outdated response is recognized.
+//
+// A lease's ownEnd is the earliest time at which it can expire without its session. It is "active" while it is held, or
+// is fenced and can still resume. c.renewBy sets the latest time for its next renewal.
 
 // progress tracks the renewals of a lease or a session. They overlap, and end in any order.
 type progress struct {
@@ -116,8 +119,9 @@ func (c *Core) renewalSucceeded(r Renewal, result lease.Result) {
 	c.scheduleAfter(r, sent+c.config.maxInterval())
 }
 
-// scheduleAfter schedules the renewal that follows r. It keeps a time that was set after r began: by a later renewal,
-// or because the store has detached the lease from its session.
+// scheduleAfter schedules the renewal that follows r, unless r is out of date. While r was in flight, a later renewal
+// may have started, or the store may have detached the lease from its session. Either has set a newer time, which
+// stays.
 func (c *Core) scheduleAfter(r Renewal, due time.Duration) {
 	if r.lease.renewals.isLatest(r.number) && !r.predatesDetachment() {
 		c.renewBy(r.lease, due)

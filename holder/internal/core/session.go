@@ -26,7 +26,7 @@ type session struct {
 	// end is the earliest time at which the session can expire. It never decreases. Invariant: it
 	// includes only renewals whose earlier detachments have all been processed.
 	end time.Duration
-	// lapsed says that the deadline of end has passed, and the attached leases were checked.
+	// lapsed says that the session's deadline, a margin before end, had passed when checkSession last ran.
 	lapsed bool
 	// processed counts the detachments that have been applied to the leases.
 	processed uint64

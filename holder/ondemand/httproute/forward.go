@@ -190,6 +190,7 @@ func (f *forwarder) header() http.Header {
 		clients := append(slices.Clip(h["X-Forwarded-For"]), client)
 		h.Set("X-Forwarded-For", strings.Join(clients, ", "))
 	}
+	// This header says that a replica, not the client, has added Expect. A client's copy must not be passed on.
 	h.Del(continueHeader)
 	return h
 }

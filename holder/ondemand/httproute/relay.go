@@ -16,6 +16,10 @@ import (
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
+// A client has sent this replica a request for a key that another replica owns. This file passes the request to that
+// owner, and copies the response back. To "cut" a response is to end it early: its request is canceled, and its reads
+// and writes soon fail.
+
 // relay is one attempt to forward a request and to copy its response. Unlike httputil.ReverseProxy, it
 // keeps headers, flushes, and the data that a client sends ahead of an upgrade.
 type relay struct {
@@ -32,12 +36,13 @@ type relay struct {
 	silence stopwatch
 }
 
-// forward relays the response of owner, or returns an error. Unless that is ErrMaybeExecuted, the
-// request was not executed.
+// forward sends the request in f to owner, and relays the response. Any error other than [httponce.ErrMaybeExecuted]
+// means that the request was not executed.
 func (rt *Router[T]) forward(w http.ResponseWriter, f *forwarder, owner *url.URL) error {
 	r, ctx := rt.newRelay(w, f)
 
-	// Two events "cut" the response, which cancels ctx: the end of a shutdown, and the replacement of the owner.
+	// Two events can end the relay early, by canceling ctx. A shutdown of this replica ends rt.forwarding when its time
+	// is up. watchOwner gives up on an owner that has lost the key and fallen silent.
 	unbindShutdown := context.AfterFunc(rt.forwarding, func() { r.w.cut(ondemand.ErrStopping) })
 	var watcher sync.WaitGroup
 	watcher.Go(func() { rt.watchOwner(ctx, r, owner.Scheme+"://"+owner.Host) })
@@ -78,6 +83,7 @@ func (r *relay) exchange(ctx context.Context, t httponce.Transport, owner *url.U
 	return r.respond(response)
 }
 
+// endExchange takes the request's body back from the transport, and tells the forwarder whether any of it was read.
 func (r *relay) endExchange() {
 	r.beginClientWrite()                   // the end of the response, or an error, is still to be written
 	r.forwarder.consumed = r.body.Detach() // a streamed body that was read cannot be sent again
@@ -126,7 +132,8 @@ func (r *relay) beginStream() {
 	context.AfterFunc(r.streamsCtx, func() { r.w.cut(ondemand.ErrStopping) })
 }
 
-// cutIsImminent implements [source]. A relay notices a truncated response by the error of its read.
+// cutIsImminent implements [source]. It is always false, because the lease is on another replica. If that replica cuts
+// the response, the relay's read fails.
 func (r *relay) cutIsImminent() bool { return false }
 
 // send returns the final response, and relays the informational ones.
@@ -135,7 +142,8 @@ func (r *relay) send(ctx context.Context, t httponce.Transport, out *http.Reques
 		out.Header.Del("Accept-Encoding")
 	}
 
-	// After a cancellation, the transport can still call back when send has returned.
+	// After a cancellation, the transport can call Got1xxResponse even though send has returned. The gate keeps such a
+	// late call from writing to the client.
 	var callbacks gate
 	defer callbacks.close()
 	trace := &httptrace.ClientTrace{Got1xxResponse: func(status int, header textproto.MIMEHeader) error {
@@ -154,7 +162,8 @@ func (r *relay) send(ctx context.Context, t httponce.Transport, out *http.Reques
 	return response, err
 }
 
-// writeInformational sends a 1xx response, and preserves the header of the final one.
+// writeInformational sends a 1xx response. A ResponseWriter has one header map for all its responses, so the fields
+// that are already set for the final response are put aside meanwhile.
 func (r *relay) writeInformational(status int, header http.Header) {
 	final := r.w.Header().Clone()
 	replaceHeader(r.w.Header(), header)

@@ -90,7 +90,8 @@ func cors(next http.Handler) http.Handler {
 	})
 }
 
-// callTenant makes k call the tenant "far", which the other replica owns.
+// callTenant returns a handler for two tenants. For k, it readdresses the request to the tenant "far", which the other
+// replica owns, and has call send it through the local server. For "far", it reports the size of the body.
 func callTenant(call func(http.ResponseWriter, *http.Request, *http.Server)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "far" {
@@ -120,6 +121,7 @@ func scenarios(client *http.Client) map[string]scenario {
 			prepare: func(r request) { r.Method = "HEAD" },
 			want:    "Content-Length:[19]", // of "404 page not found\n"
 		},
+		// The path and the query would change if they were cleaned, or parsed and encoded again.
 		"raw target": {
 			handler: describe,
 			prepare: func(r request) {
@@ -145,6 +147,7 @@ func scenarios(client *http.Client) map[string]scenario {
 			outer: cors,
 			want:  "Origin:[*]",
 			handler: func(w writer, _ request) {
+				// nil suppresses a header: the Content-Type that net/http would detect, and the Vary of cors.
 				maps.Copy(w.Header(), http.Header{"Content-Type": nil, "Vary": nil, "Proxy-Authenticate": {"a"}})
 				fmt.Fprint(w, "<html>")
 			},
@@ -195,6 +198,8 @@ func scenarios(client *http.Client) map[string]scenario {
 				must(w.Write(make([]byte, 2e6)))
 			},
 		},
+		// The handler writes "a" only when the client has the header, and "b" only when the client has read "a". So a
+		// flush that is not relayed blocks both. Only "b" is left for the result.
 		"flushes": {
 			want: `"b"`,
 			handler: func(w writer, r request) {
@@ -213,6 +218,7 @@ func scenarios(client *http.Client) map[string]scenario {
 				step <- struct{}{}
 			},
 		},
+		// The client disconnects. Its send on step blocks until the handler has seen the cancellation.
 		"cancellation": {
 			handler: func(w writer, r request) {
 				duplex(w, r)
@@ -272,7 +278,8 @@ func scenarios(client *http.Client) map[string]scenario {
 	}
 }
 
-// result returns all that a client can observe.
+// result sends the scenario's request for k to via, and returns all that a client can observe: 1xx responses, status,
+// header, body, whether the body has failed, and trailers.
 func (s scenario) result(client *http.Client, via *replica) string {
 	var result strings.Builder
 	request := via.request("POST", "k", bytes.NewReader(make([]byte, max(s.size, -s.size))))

@@ -24,8 +24,11 @@ type responseWriter struct {
 	finished bool          // the handler has returned, so ResponseWriter must not be used
 }
 
-// responseKind is determined when the final header is written. Only an open-ended response can look complete to its
-// client after a cut, so only that kind has to be aborted.
+// responseKind says whether a response must be aborted after a cut. It is determined when the final header is written.
+//
+// Suppose that a handler is cut halfway through its body, and returns. With a Content-Length, the client sees that
+// bytes are missing. Without one, net/http would end the body normally, and half of it would pass for the whole. So an
+// openEnded response has to be aborted.
 type responseKind int
 
 const (
@@ -47,7 +50,8 @@ type source interface {
 	cutIsImminent() bool
 }
 
-// start records that the final header is about to be written. Further calls have no effect.
+// start records that the final header is about to be written. If the request is already cut, the handler gets a little
+// more time to write, and the header gets "Connection: close". Further calls have no effect.
 func (w *responseWriter) start() {
 	if w.started() {
 		return
@@ -87,7 +91,8 @@ func (w *responseWriter) Write(p []byte) (int, error) {
 // ReadFrom lets the server use sendfile.
 func (w *responseWriter) ReadFrom(r io.Reader) (int64, error) {
 	if !w.started() {
-		// Copy through Write, which starts the response only if r has data. The struct hides this method.
+		// Copy through Write, which starts the response only if r has data. The struct hides ReadFrom, which io.Copy
+		// would otherwise call again.
 		return io.Copy(struct{ io.Writer }{w}, r)
 	}
 	return io.Copy(w.ResponseWriter, r)
@@ -133,7 +138,8 @@ func (w *responseWriter) SetWriteDeadline(t time.Time) error {
 	return w.setDeadline(w.controller().SetWriteDeadline, t)
 }
 
-// setDeadline calls set with the handler's deadline t, unless that would escape a cut.
+// setDeadline calls set with the handler's deadline t. A cut makes reads and writes fail by setting deadlines of its
+// own, so a t that would postpone those is ignored.
 func (w *responseWriter) setDeadline(set func(time.Time) error, t time.Time) (err error) {
 	w.unlessFinished(func() {
 		if w.cutoff.permits(t) {

@@ -24,6 +24,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests check what a shutdown or a fence does to responses in progress. A replica that shuts down waits for them
+// for the drain timeout of 15 s, and then "cuts" them, which makes their connections fail. bubble.Test runs a test on a
+// fake clock.
+
 // service is two replicas on a network in memory, so that they can run on the fake clock.
 type service struct {
 	network  pipenet.Network
@@ -50,6 +54,7 @@ func startService(t *testing.T, handler http.HandlerFunc) *service {
 			Address: "http://" + host,
 			Holder:  holder.Config{Clock: lease.NewSystemClock()},
 		}))
+		// The first replica, ownerHost, acquires the key. The second only learns where it is.
 		must(r.Resolve(t.Context(), "/k")).Done()
 		router := must(httproute.New(r, httproute.Config{Transport: transport}))
 		server := &http.Server{
@@ -80,8 +85,9 @@ func (s *service) openSocket(host string) *websocket.Conn {
 	return conn
 }
 
-// restart shuts down one replica, and returns the longest time that a request for /k has taken meanwhile. It sends
-// those to the other replica every 200 ms for 16 s, which outlasts the drain timeout of 15 s.
+// restart shuts down the replica at host, as a rolling restart would, but starts no replacement. Meanwhile it requests
+// /k through the other replica every 200 ms for 16 s, which outlasts the drain timeout. It returns the duration of the
+// slowest request.
 func (s *service) restart(t *testing.T, host string) (longest time.Duration) {
 	via := map[string]string{ownerHost: otherHost, otherHost: ownerHost}[host]
 	var stopping sync.WaitGroup
@@ -101,7 +107,8 @@ func (s *service) restart(t *testing.T, host string) (longest time.Duration) {
 	return longest
 }
 
-// detachedSocket leaves its connection to a goroutine that knows nothing of the route.
+// detachedSocket is a WebSocket echo handler that returns immediately. It leaves the connection to a goroutine that
+// watches no context, and so does not notice when the key stops.
 func detachedSocket(w http.ResponseWriter, r *http.Request) {
 	conn := must(new(websocket.Upgrader).Upgrade(w, r, nil))
 	go func() {
@@ -114,7 +121,8 @@ func detachedSocket(w http.ResponseWriter, r *http.Request) {
 	}()
 }
 
-// flood writes until that fails, and keeps removing its deadline.
+// flood returns a handler that writes until a flush fails. It keeps removing its write deadline, which must not let it
+// escape a cut.
 func flood(contentType string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", contentType)
@@ -211,7 +219,8 @@ func TestHijackedConnectionFollowsOwnership(t *testing.T) {
 	})
 }
 
-// The handler runs until its connection closes. If the forwarding replica reused that, the second HEAD would hang.
+// The response to a HEAD is complete with its header, but this handler runs on until its connection closes. If the
+// forwarding replica reused that connection, the second HEAD would hang.
 func TestHeadOfAStreamBlocksNoOtherRequest(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := startService(t, func(w http.ResponseWriter, r *http.Request) {

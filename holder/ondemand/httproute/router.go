@@ -104,6 +104,7 @@ func New[T any](replica *ondemand.Replica[T], config Config) (*Router[T], error)
 	}
 
 	config.RouteTimeout = cmp.Or(config.RouteTimeout, 30*time.Second)
+	// Before a drain has begun, DrainTimeLeft is the whole drain timeout.
 	config.ShutdownTimeout = cmp.Or(config.ShutdownTimeout, replica.DrainTimeLeft()+10*time.Second)
 	if config.OnError == nil {
 		config.OnError = respondWithStatus
@@ -186,7 +187,8 @@ func respondWithStatus(w http.ResponseWriter, r *http.Request, status int, err e
 func (rt *Router[T]) Handler(key func(*http.Request) string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		k := key(r)
-		// The marker is the Leasenode-Forwarded header, which names the key that the sending replica has computed.
+		// A replica that forwards a request adds a "marker", the Leasenode-Forwarded header. It names the key that the
+		// sender has computed, which readMarker compares with k.
 		marker, from := rt.readMarker(r, k)
 		switch from {
 		case fromMismatchedPeer: // the replicas have different key functions
@@ -248,6 +250,7 @@ func (rt *Router[T]) Shutdown(ctx context.Context, server *http.Server) error {
 	defer rt.transport.CloseIdleConnections()
 	rt.stopServing()
 	_ = rt.replica.Drain(ctx) // the replica's Shutdown reports what is left
+	// Other replicas may forward to this one until its address has expired from their caches.
 	retry.Sleep(ctx, 2*ondemand.MaxAddressAge)
 
 	endLimits := rt.limitRequests() // because server.Shutdown waits for all of them
@@ -259,8 +262,9 @@ func (rt *Router[T]) Shutdown(ctx context.Context, server *http.Server) error {
 	return errors.Join(err, rt.replica.Shutdown(ctx))
 }
 
-// limitRequests gives the requests that are still looking for an owner half a second, and those that are being
-// forwarded the rest of the drain timeout. The caller must call end when the server has shut down.
+// limitRequests bounds the requests that remain at a shutdown. Those that are still looking for an owner get half a
+// second (handover.ShortRequest). Those that are being forwarded get the rest of the drain timeout, but at least as
+// long. The caller must call end when the server has shut down.
 func (rt *Router[T]) limitRequests() (end func()) {
 	routingTimer := time.AfterFunc(handover.ShortRequest, rt.stopRouting)
 	forwardingTimer := time.AfterFunc(max(rt.replica.DrainTimeLeft(), handover.ShortRequest), rt.stopForwarding)

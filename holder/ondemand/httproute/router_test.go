@@ -58,7 +58,8 @@ type replica struct {
 
 func newStore() ondemand.Store { return leasetest.NewMemory(lease.NewSystemClock()) }
 
-// newReplica returns a replica whose server is not started yet. It has no peers, so keys stay in place.
+// newReplica returns a replica whose server is not started yet. It is alone in a service with a random name, so
+// balancing never moves its keys.
 func newReplica(t testing.TB, store ondemand.Store, scheme string) *replica {
 	return newServiceReplica(t, store, scheme, rand.Text())
 }
@@ -171,12 +172,15 @@ func TestBodySurvivesAChangeOfOwner(t *testing.T) {
 				request.ContentLength = int64(length)
 				require.Equal(t, "200 "+body, others[0].do(request))
 				require.EqualValues(t, 1, former.received.Load())
+				// others[1] gets one request if it is the next owner, and otherwise none.
 				require.Equal(t, int64(nextOwner), others[1].received.Load())
 			}
 		}
 	}
 }
 
+// The owner drops the connection after its handler has begun. net/http would send a request with an Idempotency-Key
+// again, but the owner must see only two requests: the one that opens the connection, and the one that crashes.
 func TestExecutedRequestIsNotReplayed(t *testing.T) {
 	for _, method := range []string{"GET", "POST"} {
 		for _, body := range []string{"", "text"} {
@@ -208,6 +212,8 @@ func TestHandlerCannotForgeARejection(t *testing.T) {
 	require.EqualValues(t, 1, owner.received.Load())
 }
 
+// A client marks its own request as forwarded (hop.Mark), for a key that is owned elsewhere and for a free one. The
+// replica owns neither, so it must reject both with 421.
 func TestForgedHeaderNeitherServesNorForwards(t *testing.T) {
 	owner, other := startPair(t, echo)
 	for _, key := range []string{"k", "free"} {
@@ -312,6 +318,7 @@ func TestStreamEndsAtTheFence(t *testing.T) {
 	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 }
 
+// HTTP/1.0 has no chunks, so closing the connection normally would make the interrupted body look complete.
 func TestCutResponseFailsForAnHTTP10Client(t *testing.T) {
 	owner, other := startPair(t, func(w http.ResponseWriter, r *http.Request) {
 		flush(w)
@@ -380,6 +387,8 @@ func TestFencedHandlerCannotTruncateSilently(t *testing.T) {
 	})
 }
 
+// The handler drains its own replica, and so blocks until the drain timeout cancels the request. It then returns
+// without a response, which must become a 502 instead of an implicit 200.
 func TestDrainedHandlerDoesNotSucceedByDefault(t *testing.T) {
 	r := must(ondemand.New(newStore(), ondemand.Config[int]{
 		Address:      "http://host:80",
@@ -420,6 +429,8 @@ func TestStalledClientCannotKeepAKey(t *testing.T) {
 	require.NoError(t, owner.Drain(ctx))
 }
 
+// Other replicas cache an owner's address for MaxAddressAge, so its server must stay up for that long after the release
+// of its last key. The route busy delays that release until the test calls Done.
 func TestShutdownOutlastsTheCachesOfOtherReplicas(t *testing.T) {
 	owner, _ := startPair(t, echo)
 	busy := must(owner.Resolve(t.Context(), "k"))

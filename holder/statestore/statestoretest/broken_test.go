@@ -69,7 +69,7 @@ func replacesObjects(s statestore.ObjectStore) statestore.ObjectStore {
 	}
 }
 
-// checksThenPuts is not atomic. In a bubble, concurrent callers all check before any of them puts.
+// checksThenPuts is not atomic. On the fake clock, its sleep ends only when all concurrent callers have made the check.
 func checksThenPuts(s statestore.ObjectStore) statestore.ObjectStore {
 	return override{ObjectStore: s, put: func(ctx context.Context, name string, object []byte) error {
 		if _, err := s.Get(ctx, name); err == nil {
@@ -109,6 +109,7 @@ func hidesNotFound(s statestore.ObjectStore) statestore.ObjectStore {
 	}}
 }
 
+// keepsSlices shares memory with its callers instead of copying: Get returns the very slice that was put.
 func keepsSlices(s statestore.ObjectStore) statestore.ObjectStore {
 	var kept sync.Map
 	return override{ObjectStore: s, put: func(ctx context.Context, name string, object []byte) error {
@@ -165,12 +166,14 @@ func listsDirectories(s statestore.ObjectStore) statestore.ObjectStore {
 	}
 }
 
+// deletesDirectories deletes too much: for the prefix "a/b", everything under "a/".
 func deletesDirectories(s statestore.ObjectStore) statestore.ObjectStore {
 	return override{ObjectStore: s, remove: func(ctx context.Context, prefix string) error {
 		return s.DeletePrefix(ctx, prefix[:strings.LastIndexByte(prefix, '/')+1])
 	}}
 }
 
+// deletesOnce fails if there is nothing to delete, so a deletion cannot be repeated.
 func deletesOnce(s statestore.ObjectStore) statestore.ObjectStore {
 	return override{ObjectStore: s, remove: func(ctx context.Context, prefix string) error {
 		if names, err := s.List(ctx, prefix); err != nil || len(names) == 0 {
@@ -251,6 +254,7 @@ func TestBrokenStoresAreCaught(t *testing.T) {
 			if !slices.ContainsFunc(failures, func(f statestoretest.Failure) bool { return f.Check == broken.check }) {
 				t.Errorf("check %q passed, want it among the failures %v", broken.check, failures)
 			}
+			// The store has only one bug, so some checks must pass.
 			if len(failures) == len(statestoretest.Checks()) {
 				t.Error("all checks fail")
 			}

@@ -52,6 +52,7 @@ func (c *Conn) Trust() {
 		return
 	}
 	c.endCharges()
+	// Later connections from this address use the budget for known addresses, which strangers cannot drain.
 	c.pool.budgets.markKnown(c.meter.address)
 	c.protect()
 }
@@ -67,8 +68,8 @@ func (c *Conn) endCharges() {
 	c.meter.refund()
 }
 
-// protect exempts c from eviction. An evicted connection lingers before it is closed, and can still be saved here,
-// unless its address has reached the connection limit meanwhile. In that case c is closed.
+// protect exempts c from eviction. If the pool has already evicted c, but not yet closed it, c gets its place back. If
+// its address has no room for it any more, c is closed.
 func (c *Conn) protect() {
 	if ok := c.pool.protect(c); !ok {
 		_ = c.Close()
@@ -89,8 +90,8 @@ func (c *Conn) Admit(identity string) bool {
 	return ok
 }
 
-// Close implements [net.Conn]. It does not release the slot of a handshake, which goes on computing until its
-// next read or write fails.
+// Close implements [net.Conn]. Only a few handshakes may compute at a time, each in a "slot". Close does not free the
+// slot of c, because its handshake goes on computing until the next read or write fails.
 func (c *Conn) Close() error {
 	c.endOpen()
 	c.pool.remove(c)

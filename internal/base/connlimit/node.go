@@ -33,9 +33,9 @@ const (
 	maxUntrusted = 4096
 	// maxSmallPool limits the connections of the peer port, and those of the metrics port.
 	maxSmallPool = 4096
-	// apiCPU is the size of each budget of the API port, as a share of all processors. otherCPU is the same for
-	// the other ports. With memberCPU, the six budgets add up to 15/32, so the node keeps more than half for
-	// its real work.
+	// apiCPU is the size of each of the API port's two budgets, as a share of all processors. otherCPU is the same for
+	// the other ports. The six budgets add up to 2*apiCPU + 3*otherCPU + memberCPU = 15/32, so the node keeps more than
+	// half for its real work.
 	apiCPU   = 1.0 / 8
 	otherCPU = 1.0 / 32
 	// memberCPU replaces otherCPU for the known addresses of the peer port, which are those of the members. On
@@ -139,7 +139,8 @@ func (l *Limiter) ExpectMember(addr net.Addr) {
 	}
 }
 
-// register registers the metrics of p. port and pool are the values of the labels of those names.
+// register registers the metrics of p. The counter is labeled with port, and the gauges with pool. The two differ only
+// for the API port, whose pool is called "client".
 func (p *Pool) register(registry prometheus.Registerer, port Port, pool string) error {
 	gauge := func(name, help string, value func() int) error {
 		opts := prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: prometheus.Labels{"pool": pool}}

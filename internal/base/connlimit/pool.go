@@ -84,7 +84,8 @@ func newPool(limits limits, logger Logger) *Pool {
 	}
 }
 
-// add counts c. If that exceeds a limit, it returns the connection to close, which may be c.
+// add counts c. If that exceeds a limit, it returns the connection that must go, which may be c. That connection is
+// then in the state lingering, or closed if descriptors are scarce. Closing its socket is up to the caller.
 func (p *Pool) add(c *Conn, host string) (excess *Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -93,6 +94,7 @@ func (p *Pool) add(c *Conn, host string) (excess *Conn) {
 		p.sources[host] = &source{host: host}
 	}
 	c.source = p.sources[host]
+	// On a port without TLS, nobody can authenticate, so every connection counts as trusted.
 	if p.authenticates() {
 		p.setStateLocked(c, evictable)
 	} else {
@@ -205,8 +207,8 @@ func (p *Pool) remove(c *Conn) {
 	c.identity = ""
 }
 
-// admitIdentity counts c as a connection of identity. It reports false if c is closed, or if the identity has
-// used up its share of the address or of the pool.
+// admitIdentity counts c as a connection of identity, which is a client's authenticated name. It reports false if c is
+// closed, or if the identity already has its share (three quarters) of the limit per address or of the total.
 func (p *Pool) admitIdentity(c *Conn, identity string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -16,6 +16,13 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
+// Until a connection has authenticated (Trust), it pays for handshakes, reads and writes from a budget of CPU time, and
+// waits if that is empty. A port has two budgets: one for "known" addresses, from which a caller has authenticated
+// before, and one for all others. A budget refills steadily, can save up a "burst", and can be overdrawn. Its "slots"
+// limit how many handshakes compute at once.
+//
+// On the fake clock, a duration of zero means that a caller has not had to wait.
+
 const (
 	// testCores pays for 100 steps of a millisecond per second. One address gets 75 of them.
 	testCores = 0.1
@@ -99,7 +106,8 @@ func (p *testPort) authenticate(host string) time.Duration {
 func oneAddress(int) string      { return balancer }
 func manyAddresses(i int) string { return fmt.Sprint("10.0.1.", i) }
 
-// Each of these steps costs a millisecond.
+// transfer, handshake and denialOnTrustedConn each cost a millisecond. A transfer costs stepCost (50 µs), and as much
+// again for every stepBytes, so 20 times stepCost here.
 func transfer(c *Conn) error { return c.ChargeTransfer(19 * stepBytes) }
 
 func handshake(c *Conn) error {
@@ -109,6 +117,7 @@ func handshake(c *Conn) error {
 	})
 }
 
+// denialOnTrustedConn is a denied request on a connection that a load balancer also uses for valid callers.
 func denialOnTrustedConn(c *Conn) error {
 	c.Trust()
 	granted := c.ChargeRequest(time.Millisecond - stepCost)
@@ -149,6 +158,7 @@ func (p *testPort) checkRate(steps *atomic.Int64, perSecond int) {
 	steps.Store(0)
 	const seconds = 60
 	time.Sleep(seconds * time.Second)
+	// New connections may overdraw the budget by startingCredit, which pays for one more step per millisecond.
 	require.LessOrEqual(p, int(steps.Load()), seconds*(perSecond+2)+int(startingCredit/time.Millisecond))
 	require.Greater(p, int(steps.Load()), seconds*perSecond*2/3, "a first step also pays for its connection")
 }
@@ -293,6 +303,8 @@ func TestHandshakeHoldsSlotOnlyWhileItComputes(t *testing.T) {
 	})
 }
 
+// In each case, the fifth connection exceeds another limit. The pool must choose the address with the most untrusted
+// connections, balancer, and close the oldest of those after rejectionTime.
 func TestPoolEvictsOldestUntrustedConnection(t *testing.T) {
 	for name, c := range map[string]struct {
 		limits   limits

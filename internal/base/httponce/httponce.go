@@ -41,6 +41,8 @@ type delivery struct {
 // deliveryKey is the context key of a request's *delivery.
 type deliveryKey struct{}
 
+// gotConn is called when the request has a connection. From then on, it may have been executed, and a failure of that
+// connection must end the wait for a streamed body.
 func (d *delivery) gotConn(info httptrace.GotConnInfo) {
 	d.connected.Store(true)
 	if d.stream != nil {
@@ -66,6 +68,7 @@ func NewTransport(base *http.Transport) Transport {
 		t.DialTLSContext = dialPeer(t.DialTLSContext)
 	}
 
+	// This configures no proxy. It is only a hook that runs before each attempt.
 	t.Proxy = preventReplay
 	t.TLSHandshakeTimeout = cmp.Or(t.TLSHandshakeTimeout, 5*time.Second)
 	t.ExpectContinueTimeout = cmp.Or(t.ExpectContinueTimeout, 10*time.Second)

@@ -7,7 +7,9 @@ import (
 	"sync/atomic"
 )
 
-// connection is one TCP connection through a proxy. It has a [direction] to the target, and one back.
+// connection is one TCP connection through a proxy. It has two [direction] values: upstream from the client to the
+// target, and downstream back. Each follows the faults of its [Link]. A link that is "cut" holds back all data until it
+// heals.
 type connection struct {
 	proxy    *Proxy
 	client   *net.TCPConn
@@ -135,7 +137,8 @@ func (cn *connection) setTarget(target *net.TCPConn) bool {
 	}
 }
 
-// resetWhenReachable resets the connection after one end has failed, as soon as link can deliver the reset.
+// resetWhenReachable is called when one end has failed, with the link toward the other end. On a real network, the
+// reset could not cross a cut or half-open link, so this waits for link to heal, and then resets the connection.
 func (cn *connection) resetWhenReachable(link *Link) {
 	for {
 		state, changed := link.current()

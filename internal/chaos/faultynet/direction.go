@@ -83,6 +83,7 @@ func (d *direction) writeLoop(receiver *net.TCPConn) {
 		if !d.await(c.due, len(c.bytes)) {
 			return
 		}
+		// A half-open connection discards its data, without an error.
 		if d.conn.silent.Load() {
 			continue
 		}
@@ -109,6 +110,7 @@ func (d *direction) write(bytes []byte, receiver *net.TCPConn) bool {
 			n = min(n, max(minPieceBytes, state.BytesPerSecond/piecesPerSecond))
 		}
 		due := d.link.reserve(n) // zero if the bandwidth is unlimited
+		// The size is 0 because writeLoop has already checked the whole chunk against the link's MTU.
 		if !due.IsZero() && !d.await(due, 0) {
 			return false
 		}
@@ -123,8 +125,8 @@ func (d *direction) write(bytes []byte, receiver *net.TCPConn) bool {
 	return true
 }
 
-// await waits until due, and until the link does not block a chunk of that size. A healed link delivers delayed
-// data immediately. It returns false if the connection ends first.
+// await waits until due, and for as long as the link blocks a chunk of size bytes, by a cut or a smaller MTU. If the
+// link ceases to be slow, due no longer applies. It returns false if the connection ends first.
 func (d *direction) await(due time.Time, size int) bool {
 	for open := true; open; {
 		state, changed := d.link.current()

@@ -21,6 +21,9 @@ import (
 // Each test has a proxy in front of a target (fixture_test.go). s.pair returns both ends of a connection
 // through it. s.upstream is the link from the client to the target, and s.downstream the link back. The
 // target accepts a connection when it has read the one-byte greeting.
+//
+// s.dial retries until the proxy listens, so a call whose result is unused only waits for that. Setting an empty
+// LinkState heals a link. s.proxy.Down tells the proxy that the target has stopped.
 
 func TestHealthyLinkDeliversDataAndEOF(t *testing.T) {
 	s := newFixture(t)
@@ -237,7 +240,8 @@ func TestProxyRefusesConnectionsWhileTargetIsDown(t *testing.T) {
 	s.pair()
 }
 
-// A forked child briefly inherits the listener, but must not keep the port open.
+// Between fork and exec, a child process has a copy of the proxy's listener. Down must close the port even then, so the
+// test calls it while four goroutines keep forking.
 func TestDownClosesPortDuringFork(t *testing.T) {
 	s := newFixture(t)
 	s.stopTarget()
@@ -263,7 +267,7 @@ func TestDownClosesPortDuringFork(t *testing.T) {
 	}
 }
 
-// A rejection does not get through a cut.
+// The target stops while the link back is cut. As on a real network, the client notices nothing until the link heals.
 func TestCutHidesTargetFailure(t *testing.T) {
 	s := newFixture(t)
 	s.dial()

@@ -59,7 +59,7 @@ func (p *Port) Init(ctx context.Context, req lease.InitRequest) (lease.InitResul
 	return p.commitInit(ctx, b, req, result.ClusterID)
 }
 
-// commitInit approves the cluster with that ID, and waits until this node has stored a membership.
+// commitInit sends the decider an approval for clusterID, and waits until this node has stored a membership.
 func (p *Port) commitInit(
 	ctx context.Context, b *bootstrapper, req lease.InitRequest, clusterID string,
 ) (lease.InitResult, error) {
@@ -141,13 +141,15 @@ func (b *bootstrapper) approve(ctx context.Context, port *Port, a Approval) {
 	}
 
 	h.Bootstrap.Approval = &a
+	// The handshake itself delivers the approval. If it fails, commitInit times out and reports an unknown outcome.
 	if conn, _, err := port.dialWith(ctx, b.decider(), h); err == nil {
 		_ = conn.Close()
 	}
 }
 
-// decideLocked completes the bootstrap if the approval's cluster ID matches exactly the data directories that have
-// exchanged handshakes. Other nodes see the decision only after it is stored and [Port.Serve] is called.
+// decideLocked creates the membership if this node is the decider, no node is missing, and the nodes still have the
+// data directories from which a.ClusterID was computed. Otherwise it ignores a. Other nodes see the membership only
+// after it is stored and [Port.Serve] is called.
 func (b *bootstrapper) decideLocked(a Approval) {
 	if b.result.ended() || b.decider() != b.identity.ID || len(b.missingLocked()) > 0 {
 		return

@@ -20,6 +20,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// newPeers reserves an address for each node. ps.open(id, dir) starts the peer port of a node on a data directory:
+// memdir.New is an empty one, and reusing one is a restart.
+
 // bootstrap runs a bootstrap on all given peers, and returns the result of each. It also plays the operator,
 // who runs init on the last node as soon as that has met all others.
 func (ps *testPeers) bootstrap(ctx context.Context, nodes ...*testPeer) (members []peer.Membership, errs []error) {
@@ -105,6 +108,8 @@ func TestBootstrapWaitsForAllNodes(t *testing.T) {
 	}
 }
 
+// Two of three nodes lose their data. They would be a quorum, but n3 still has the membership, which lists other data
+// directories under their names.
 func TestWipedNodesCannotBootstrapASecondCluster(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	all := []*testPeer{ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t)), ps.open("n3", memdir.New(t))}
@@ -140,8 +145,8 @@ func TestBootstrapAdoptsMembershipAfterCrash(t *testing.T) {
 	}
 }
 
-// A cluster keeps the settings of its bootstrap, also on a node that stopped before it wrote them
-// and was restarted with others.
+// The nodes agree on a MaxKeys of 20. Joining an empty membership then resets n3, as if it had crashed before storing
+// the result. It restarts with a MaxKeys of 5, and must adopt the cluster's 20.
 func TestBootstrapSettingsOverrideLaterFlags(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	agreed := fsm.DefaultSettings()
@@ -182,10 +187,11 @@ func TestBootstrapRejectsRestartWithOtherSettings(t *testing.T) {
 		ps.startInitialMember("n3", memdir.New(t), fsm.DefaultSettings()),
 	}
 	for _, f := range all {
+		// This is part of the warning that --max-keys differs between the nodes.
 		f.awaitLog(t, "5 at n2")
 	}
-	// The error of n1 need not name the difference: a late handshake of the first start of n2 hides it
-	// until the next round.
+	// The error of n1 need not mention --max-keys. A delayed handshake from before n2's restart has the old settings,
+	// and makes n1 forget the difference until the next round.
 	if err := n1.stop(); !errors.Is(err, context.Canceled) {
 		t.Errorf("Bootstrap(n1) = %v, want Canceled", err)
 	}
@@ -227,7 +233,8 @@ func (f *initialMember) awaitLog(t *testing.T, text string) {
 	})
 }
 
-// Nodes whose lists differ do not dial each other in a busy loop, and log each difference once.
+// Nodes whose lists differ must neither dial each other in a busy loop nor keep repeating their warnings. n1 lists n1
+// and n2. Each case returns the list of n2: with an extra node, with another spelling of its address, or without n1.
 func TestBootstrapRejectsMemberListMismatch(t *testing.T) {
 	for name, others := range map[string]func(addrs map[string]string) map[string]string{
 		"one more": func(addrs map[string]string) map[string]string {

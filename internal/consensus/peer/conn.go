@@ -26,8 +26,10 @@ const (
 	fullRecordBytes, smallRecordBytes = 16 << 10, 2 << 10
 )
 
-// dialedConn is the dialing side of a connection. Its user must read whenever it has written, because only Read
-// notices the acknowledgments.
+// dialedConn is the dialing side of a connection. Its user must read whenever it has written, because only Read notices
+// the acknowledgments.
+//
+// activity.expect starts timing the peer's silence, and activity.received ends it.
 type dialedConn struct {
 	net.Conn
 	activity *activity // measures the peer's silence
@@ -82,8 +84,9 @@ func (c *dialedConn) Read(b []byte) (int, error) {
 
 // beginFrame reads the header of the next frame.
 func (c *dialedConn) beginFrame() error {
-	// Waiting for a frame counts as silence only for raft. It reads only during a request, for which the peer
-	// keeps sending signs of life (see stall.go). Other protocols also read while they are idle.
+	// Raft reads only while it awaits a response, and the peer keeps sending signs of life meanwhile (see stall.go). So
+	// for raft, waiting here counts as silence. Other protocols also read while they are idle, when the peer owes
+	// nothing.
 	if c.purpose == PurposeRaft {
 		c.activity.expect()
 	}
@@ -183,7 +186,7 @@ func (c *acceptedConn) Write(b []byte) (int, error) {
 	return max(0, n-frameHeaderBytes), err
 }
 
-// Close waits for a write in progress, which it interrupts.
+// Close closes the connection, which makes a write in progress fail, and waits for that write to return.
 func (c *acceptedConn) Close() error {
 	err := c.Conn.Close()
 	c.writing <- struct{}{}

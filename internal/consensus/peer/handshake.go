@@ -48,13 +48,16 @@ type Handshake struct {
 	Purpose Purpose `json:"purpose"`
 	APIAddr string  `json:"api_addr"`
 
-	// The sender's applied log index. If that has decreased, its directory was replaced with an older copy.
+	// The sender's applied log index. If a start has resumed below an index that the receiver saw before that start,
+	// the sender's directory was replaced with an older copy.
 	Progress uint64   `json:"progress,omitempty"` // now
 	Resumed  []uint64 `json:"resumed,omitempty"`  // at each recent start
 
-	// Vouchers prove that the sender is a member.
+	// Vouchers are signed statements by which members have admitted the sender. They prove its membership to a node
+	// that has missed the change.
 	Vouchers []Voucher `json:"vouchers,omitempty"`
-	// LastStarts is what the sender has seen of each member. The receiver checks its own directory against it.
+	// LastStarts has the latest start of each member that the sender has seen. The receiver compares its own entry with
+	// its directory, to find out whether it is running on an older copy.
 	LastStarts map[string]LastStart `json:"last_starts,omitempty"`
 
 	// Committed is the highest log index that the node knows to be committed.

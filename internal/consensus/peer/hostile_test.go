@@ -25,6 +25,12 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
+// newPeers reserves an address for each node. ps.open(id, dir) starts the peer port of a node on a data directory:
+// memdir.New is an empty one, and reusing one is a restart. ps.mustBootstrap forms a cluster.
+//
+// On the wire, a handshake is "LNP2", a length and JSON. It includes how often its sender has started, and a node
+// rejects a lower count than it has seen before.
+
 // certFromNewCA returns a node certificate from a new CA.
 func certFromNewCA(t *testing.T, name string) *peer.Security {
 	t.Helper()
@@ -75,8 +81,8 @@ func TestTLSMismatchIsReportedOnBothSides(t *testing.T) {
 	}
 }
 
-// TestHandshakeRejectsForgery poses as a member with a high start count, for each purpose, without the
-// certificate of that member. The response reveals nothing about the cluster, and the member is not locked out.
+// A forger without n2's certificate poses as n2, with a huge start count. If n1 believed that count, it would reject
+// the real n2 from then on. The response must also not reveal the cluster's ID.
 func TestHandshakeRejectsForgery(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	ca := newCA(t)
@@ -106,6 +112,7 @@ func TestHandshakeRejectsForgery(t *testing.T) {
 			peer.PurposeJoin,
 		} {
 			result := sendHandshake(t, n1.addr, config, forged)
+			// There is no response if TLS itself has failed.
 			if result != "" {
 				assert.Contains(t, result, "certificate", "%s, %s", name, forged.Purpose)
 			}
@@ -150,8 +157,8 @@ func (r recordingConn) Write(b []byte) (int, error) {
 	return r.Conn.Write(b)
 }
 
-// TestHandshakeRejectsReplay replays the first bytes of a peer after it has restarted:
-// to a node without TLS, which knows the later start, and to one with TLS.
+// The test records a handshake of n2, restarts n2, and replays the recording to n1. Without TLS, n1 rejects it for its
+// old start count. Once n1 requires TLS, it rejects it for being plain text.
 func TestHandshakeRejectsReplay(t *testing.T) {
 	sent := &logtest.Buffer{}
 	ps := newPeers(t, "n1", "n2")

@@ -24,8 +24,8 @@ type Identity struct {
 	Format int `json:"format"`
 	// ID is the node's name.
 	ID string `json:"id"`
-	// Incarnation identifies the directory. It is the hash of the public half of Key, which is
-	// generated when the directory is created, and signs a [Voucher].
+	// Incarnation identifies the directory, so a node whose disk was wiped has a new one. It is the hash of the public
+	// half of Key. Key is generated with the directory, and signs the [Voucher] of each node that this one admits.
 	Incarnation string             `json:"incarnation"`
 	Key         ed25519.PrivateKey `json:"key"`
 	// Vouchers prove the membership of a node that is not an initial member.
@@ -185,8 +185,8 @@ func (i *Identity) progress() uint64 {
 	return i.Progress
 }
 
-// checkpoint stores the progress of this node. The file is written as a whole, so that also stores the progress of the
-// members, which their handshakes have updated in LastStarts.
+// checkpoint stores this node's "progress", which is its applied log index. The file is written as a whole, so this
+// also stores the other members' progress, which their handshakes have updated in LastStarts.
 func (i *Identity) checkpoint(applied uint64) error {
 	return i.change(func() { i.Progress = max(i.Progress, applied) })
 }

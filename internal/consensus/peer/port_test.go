@@ -106,8 +106,8 @@ func (p *testPeer) dialRaft(t *testing.T, id string) (net.Conn, error) {
 	return p.port.Dial(timeoutContext(t, 10*time.Second), id, peer.PurposeRaft)
 }
 
-// An impostor takes the address of n3, with an identity that is wrong in one respect. The keys of rejections
-// are the expected reasons.
+// An impostor takes the address of n3, with an identity that is wrong in one respect: its data directory (incarnation),
+// its cluster, or its start count. In the map rejections, each key is the reason to reject that identity.
 func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	dirs := map[string]string{"n1": memdir.New(t), "n2": memdir.New(t), "n3": memdir.New(t)}
@@ -127,11 +127,13 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 	rejections := map[string]func(*peer.Identity){
 		"wiped or replaced": func(i *peer.Identity) { i.Incarnation = "other" },
 		"belongs to cluster": func(i *peer.Identity) {
+			// A cluster's ID is a hash of its initial members, so this makes it another cluster.
 			i.Membership.InitialMembers = slices.Clone(members.InitialMembers)
 			i.Membership.InitialMembers[0].Incarnation = "other"
 		},
 		"a later start": func(i *peer.Identity) { i.StartCount = 0 },
 	}
+	// Make sure that n1 has seen the start count of the real n3.
 	firstConn, err := all[0].port.Dial(timeoutContext(t, 10*time.Second), "n3", peer.PurposeCall)
 	require.NoError(t, err)
 	_ = firstConn.Close()
@@ -214,8 +216,8 @@ func TestCopyOfRunningNodeIsRejected(t *testing.T) {
 	_ = conn.Close()
 }
 
-// A node that has seen a later start of a peer rejects an older copy of the peer's directory,
-// also after its own restart. It also rejects a second process with the same start count.
+// n2's directory is copied during its first start, and n1 then sees the second start of the original. The copy starts
+// with the same count of 2, but is another process. n1 must reject it, even after a restart of its own.
 func TestOlderCopyIsRejected(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	n1 := ps.open("n1", memdir.New(t))
@@ -262,6 +264,8 @@ func TestTransportHasNoPipeline(t *testing.T) {
 	}
 }
 
+// n1 stores a membership without n2. No raft is running, so n2 can only find out through the handshakes that Contact
+// keeps exchanging in the background.
 func TestNodeWithoutEntriesLearnsOfItsRemoval(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	n1 := ps.open("n1", memdir.New(t))
@@ -277,6 +281,8 @@ func TestNodeWithoutEntriesLearnsOfItsRemoval(t *testing.T) {
 	})
 }
 
+// One request, of any kind, leaves a connection in the transport's pool. If closing the transport has closed that
+// connection, a second Close of it fails.
 func TestCloseClosesPooledConnections(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	var latest atomic.Pointer[net.Conn]

@@ -25,8 +25,7 @@ const (
 	// probeInterval is the time between the starts of two probes. They overlap, so that one that is
 	// lost in a partition does not delay the next.
 	probeInterval = 500 * time.Millisecond
-	// probeGrace, plus twice the duration of a probe, is the time that an older connection has to
-	// respond after it.
+	// After a successful probe, a silent connection still has probeGrace, plus twice the probe's duration, to respond.
 	probeGrace = 3 * ackDelay
 	// No probe starts within transferPause after a long request, such as a snapshot, has made progress. On a
 	// link that the request saturates, silence is normal, and TLS handshakes would take most of the bandwidth.
@@ -36,7 +35,8 @@ const (
 // errReplaced takes the place of the reset that the network did not send.
 var errReplaced = fmt.Errorf("peer responds only on new connections: %w", syscall.ECONNRESET)
 
-// watch tracks a connection or a dial to node id until unwatch is called.
+// watch tracks a connection or a dial to node id until unwatch is called. The caller records in the returned activity
+// when it expects and receives data. The port calls abort to end the connection or the dial.
 func (p *Port) watch(id string, abort func()) *activity {
 	a := &activity{peer: id, abort: abort, receivedAt: time.Now()}
 	p.mu.Lock()
@@ -62,8 +62,8 @@ func (p *Port) outgoingWhere(matches func(*activity) bool) (found []*activity) {
 	return found
 }
 
-// silenceLoop probes the peers that have a silent connection. It checks twice per probeInterval, and skips
-// the peers that it has probed in the previous round.
+// silenceLoop probes the peers that have a silent connection. It checks twice per probeInterval, but skips the peers
+// that it has probed in the previous check, so each gets at most one probe per interval.
 func (p *Port) silenceLoop() {
 	var justProbed map[string]bool
 	for {

@@ -21,6 +21,10 @@ import (
 // Opening another port on the same directory is a restart. checkpoint(n) stores a progress of n, and
 // checkpoint(0) only stores what the node has learned of others. A made-up LastStart with a high StartCount
 // tells a node that it was rolled back.
+//
+// "Progress" is a node's applied log index. A node is "rolled back" if it runs on an older copy of its directory, and a
+// "witness" is a member that has seen the newer state. A "voucher" is a member's signed statement that it has added a
+// node.
 
 // offlinePort returns the port of a node in dir, which can neither accept nor dial.
 func offlinePort(t *testing.T, dir, id string) *Port {
@@ -165,7 +169,8 @@ func TestCopyOfRunningNodeIsDetectedAsRollback(t *testing.T) {
 	require.NoError(t, witness.acceptHandshake(n2.newHandshake(PurposeRaft)))
 }
 
-// The start that was seen is too old to be in Resumed, but all the later ones began at progress 10.
+// Resumed has the progress at which each of the last maxResumed starts began, here always 10. The witness saw start 1,
+// which is too old to be listed. If it saw progress 11 then, the node has gone backward nevertheless.
 func TestCrashLoopDoesNotHideRollback(t *testing.T) {
 	h := Handshake{StartCount: 2 * maxResumed, Resumed: slices.Repeat([]uint64{10}, maxResumed)}
 	if h.historyConflict(LastStart{StartCount: 1, Progress: 11}) == "" {
@@ -176,6 +181,8 @@ func TestCrashLoopDoesNotHideRollback(t *testing.T) {
 	}
 }
 
+// n2 receives proof of its rollback while it cannot write its identity file. Without waiting for the disk, it must
+// close its raft connection, and reject a handshake that it has accepted before.
 func TestRolledBackNodeRejectsPeersWhileItsDiskIsSlow(t *testing.T) {
 	n1, n2 := offlinePair(t)
 	plain := n1.newHandshake(PurposeRaft)
@@ -220,6 +227,7 @@ func TestClientCertificateIsNotNode(t *testing.T) {
 	require.NoError(t, checkCertificate(certificate, "n2"))
 }
 
+// A peer's report stops n2, but is not stored. So after a restart, n2 accepts a handshake without that report.
 func TestPeerReportStopsOnlyTheCurrentProcess(t *testing.T) {
 	for name, report := range map[string]func(*Handshake){
 		"rollback":  func(h *Handshake) { h.LastStarts = map[string]LastStart{"n2": {StartCount: 9}} },
@@ -241,6 +249,8 @@ func TestPeerReportStopsOnlyTheCurrentProcess(t *testing.T) {
 	}
 }
 
+// n1 comes across a process on a copy of n2's directory, which has a higher start count. The real n2 still responds at
+// its own address, so n1 must go on accepting it.
 func TestDiscoveryIgnoresDuplicateOfRunningMember(t *testing.T) {
 	n1, n2 := offlinePair(t)
 	copied := copyOfDir(t, n2)
@@ -278,6 +288,8 @@ func TestIdentityIsReadableDuringWrite(t *testing.T) {
 	}
 }
 
+// A node with an empty directory is called by a cluster that has a member of its name. If the address matches too, its
+// bootstrap ends with an error, which is the signal to join that cluster instead.
 func TestEmptyNodeRejoinsOnlyClusterThatListsItsAddress(t *testing.T) {
 	for addr, want := range map[string]bool{"here:1": true, "elsewhere:1": false} {
 		empty := offlinePort(t, t.TempDir(), "n1")
@@ -296,6 +308,8 @@ func TestEmptyNodeRejoinsOnlyClusterThatListsItsAddress(t *testing.T) {
 	}
 }
 
+// The first handshake halts n2 by reporting a rollback. n2 must adopt the newer membership neither from that handshake
+// nor from the second, which has no report.
 func TestHaltedNodeAdoptsNoMembership(t *testing.T) {
 	n1, n2 := offlinePair(t)
 	h := n1.newHandshake(PurposeProbe) // as from a cluster of copies that has changed its members
@@ -310,7 +324,8 @@ func TestHaltedNodeAdoptsNoMembership(t *testing.T) {
 	}
 }
 
-// An outdated copy restarts so often that its history no longer reaches back to the rollback.
+// A handshake lists at most maxMarks starts. An outdated copy restarts twice as often, so that its history no longer
+// reaches back to the rollback. The witness must still reject it.
 func TestRollbackEvidenceOutlastsRestartLoop(t *testing.T) {
 	witness, n2 := offlinePair(t)
 	copied := copyOfDir(t, n2)

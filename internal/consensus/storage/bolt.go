@@ -16,13 +16,14 @@ const LogFile = "raft.db"
 
 // boltBackend is the [Backend] for raft.db. It stores entries with the library raft-boltdb, which uses bbolt.
 //
-// Every write includes a [seal], stored like an entry at metadataIndex. It has the metadata record and the
-// number of the bbolt transaction that writes it, so that the next start can tell whether the record is the
-// newest. That number is known in advance, because raft-boltdb makes exactly one transaction for each call.
+// The "metadata record" describes the log, and has the vote. If the disk loses a write, an older record could pass for
+// the current one. So every write wraps the record in a [seal], stored like an entry at metadataIndex, which adds the
+// number of the bbolt transaction. The next start compares that number with the file's newest transaction. It is known
+// in advance, because raft-boltdb makes exactly one transaction for each call.
 //
-// raft-boltdb cannot write and delete in one call, so a change that deletes entries takes two transactions. The
-// seal in the first lists those entries as "pending", which removes them from the log. The second deletes them.
-// After a crash between the two, the next start does that.
+// raft-boltdb cannot write and delete in one call, so a change that deletes entries takes two transactions. The seal in
+// the first lists those entries as "pending", so they no longer count as part of the log. The second deletes them from
+// the file. After a crash between the two, the next start deletes them.
 type boltBackend struct {
 	store boltStore
 	path  string
@@ -50,8 +51,8 @@ func boltOptions() *bbolt.Options {
 	}
 }
 
-// newBoltBackend opens the file, which has been verified, or creates it without a metadata
-// record.
+// newBoltBackend opens or creates the file. The caller must have verified an existing file, and must write the first
+// metadata record to a new one.
 func newBoltBackend(path string) (*boltBackend, error) {
 	b := &boltBackend{path: path}
 	err := catchPanic(path, func() error {

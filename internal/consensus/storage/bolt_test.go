@@ -25,6 +25,14 @@ import (
 // In raft.db, a deletion takes two transactions. The first writes a metadata record that lists the entries as
 // "pending", and the second deletes them. Many of these tests copy the directory between the two, as a crash
 // would leave it. [original.check] then opens the copy, and compares it with the expected content.
+//
+// Only two transactions write no metadata record: the second of a deletion, and the empty one that raft-boltdb makes
+// when it opens the file. A valid file ends with a metadata record and at most one of these two.
+//
+// check returns whether Open has rejected the directory as corrupt. Its error is always a test failure: wrong content,
+// or the wrong kind of rejection. newOriginal creates a directory with the entries 21 to 89. entries(first, last, term)
+// makes log entries, and takeSnapshot(s, index, term, size) stores a snapshot. crashCopy copies a directory as a
+// process crash would leave it.
 
 // openWithDeletionHook opens stores that call do between the two transactions of each deletion.
 func openWithDeletionHook(t *testing.T, dir string, do func()) *storage.Stores {
@@ -122,10 +130,13 @@ func TestBoltCrashDuringDeletion(t *testing.T) {
 	}
 }
 
-// checkRepeatedCrashes opens a crashed directory, crashes it again, and writes to it.
+// checkRepeatedCrashes checks that the crashed directory dir keeps the content of o through further crashes, and then
+// accepts entries from index next on.
 func (o *original) checkRepeatedCrashes(t *testing.T, dir string, next uint64) {
 	t.Helper()
-	for range 2 { // a crash before anything is written, and one after that
+	// Open itself writes: it completes the deletion, and adds a metadata record. The second pass checks the directory
+	// that a crash leaves after those writes.
+	for range 2 {
 		if rejected, err := o.check(t, crashCopy(t, dir)); rejected || err != nil {
 			t.Fatalf("Open() after a crash: rejected %t, %v; want the original content", rejected, err)
 		}
@@ -166,8 +177,9 @@ func TestBoltCrashDuringOpen(t *testing.T) {
 	}
 }
 
-// Either all pending entries exist or none, and only deletions and empty transactions have no
-// metadata record.
+// Each case adds a transaction without a metadata record, directly with bbolt. It starts from the directory before the
+// deletion of entries 1 to 20 (intact), or between its two transactions (between). Open may accept only the transaction
+// that deletes exactly the pending entries.
 func TestBoltRejectsTransactionWithoutMetadata(t *testing.T) {
 	dir := memdir.New(t)
 	var between string
@@ -219,7 +231,11 @@ func TestBoltRejectsTransactionWithoutMetadata(t *testing.T) {
 	}
 }
 
-// A lost write is detected even if the newest transaction has no metadata record.
+// A write that the disk has lost leaves an old version of a page. Open must detect that also in a file that ends with
+// either transaction of a deletion.
+//
+// The old versions come from states, which has the file after each transaction: the loop saves it after each random
+// operation (m.step), and the hook in the middle of each deletion.
 func TestBoltDetectsLostWriteAfterCrash(t *testing.T) {
 	dir := memdir.New(t)
 	path := filepath.Join(dir, storage.LogFile)
@@ -241,6 +257,7 @@ func TestBoltDetectsLostWriteAfterCrash(t *testing.T) {
 	closeStores(t, s)
 	deleted := readBoltFile(t, dir)
 	writeEmptyTransaction(t, path)
+	// This file has the same entries as deleted, and one more transaction. Only the last check uses it.
 	unchanged := readBoltFile(t, dir)
 	o := original{log: m.log, vote: m.vote}
 	for name, last := range map[string][]byte{"between": states[len(states)-1], "deleted": deleted} {
@@ -249,8 +266,8 @@ func TestBoltDetectsLostWriteAfterCrash(t *testing.T) {
 			t.Errorf("%s: only %d lost writes were detected, want at least one per two states", name, rejections)
 		}
 	}
-	// After a deletion raft-boltdb's transaction is not expected: the metadata record is
-	// written first.
+	// unchanged ends with two transactions without a metadata record: the deletion and the empty one. A node never
+	// leaves such a file, because it writes a record before it lets raft-boltdb open the file.
 	require.NoError(t, os.WriteFile(path, unchanged, 0o600))
 	if rejected, err := o.check(t, dir); !rejected || err != nil {
 		t.Errorf("Open(): rejected %t, %v; want rejection", rejected, err)

@@ -41,6 +41,8 @@ const (
 	endsAfterOpen                 // one empty transaction, which raft-boltdb makes whenever it opens the file
 )
 
+// endingOf compares the file's newest transaction with the one that wrote the seal. A node never makes two in a row
+// without a seal, so any case that boltEnding does not list means that the seal is stale or the file was altered.
 func endingOf(p *pages, sealed seal) boltEnding {
 	transactionsSince := p.meta.transaction - sealed.transaction
 	hasPending := sealed.pending != Range{}
@@ -184,6 +186,7 @@ func (s *boltScan) checkComplete() error {
 		return s.corrupt("bucket list", fmt.Sprintf("found %q, expected %q", s.pages.buckets, want))
 	}
 
+	// A deletion is atomic: all pending entries exist before it, and none afterward.
 	var want uint64
 	if s.ending == endsBeforeDeletion {
 		want = s.seal.pending.size()

@@ -19,6 +19,12 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
+// These tests damage a data directory. Open must reject it, or return exactly the original content if only unused bytes
+// were hit. A minimum number of rejections shows that a test has hit bytes in use.
+//
+// entries(first, last, term) makes log entries, and takeSnapshot(s, index, term, size) stores a snapshot. crashCopy
+// copies a directory as a process crash would leave it.
+
 // pageSize is bbolt's page size.
 var pageSize = os.Getpagesize()
 
@@ -196,10 +202,9 @@ func TestBoltDetectsLostWrite(t *testing.T) {
 	}
 }
 
-// A page with the entries of an earlier leader at the same indexes has valid checksums.
-//
-// The test replaces the entries of term 1 with those of term 2, and then copies old pages over their
-// successors.
+// A new leader replaces the entries of term 1 with those of term 2. If the disk loses that write, a page has the right
+// indexes and valid checksums, but the old entries. The test simulates that by copying each old page over the new page
+// that begins at the same index.
 func TestBoltRejectsEntriesOfPreviousLeader(t *testing.T) {
 	for name, n := range map[string]uint64{"in one page of many": 300, "in the only page": 20} {
 		dir := t.TempDir()
@@ -263,7 +268,8 @@ func firstKey(page []byte) []byte {
 	return page[position : position+size]
 }
 
-// Branch pages have no checksum.
+// Branch pages, the inner nodes of bbolt's tree, have no checksum. The test flips one bit at a time in their first 120
+// bytes, which begin with the header and the elements.
 func TestBoltDetectsBranchPageCorruption(t *testing.T) {
 	o := newOriginal(t)
 	path := filepath.Join(o.dir, storage.LogFile)
@@ -318,7 +324,8 @@ func TestOpenRejectsInvalidLogFile(t *testing.T) {
 	}
 }
 
-// The previous snapshot is usable because the log reaches back to it.
+// One of the three files of snapshot 50 is damaged; its directory's name begins with its term and index. Snapshot 30
+// can take its place, because the log begins at 21.
 func TestSnapshotCorruptionFallsBackToPrevious(t *testing.T) {
 	o := newOriginal(t)
 	names, err := filepath.Glob(filepath.Join(o.dir, "snapshots", "1-50-*", "*"))

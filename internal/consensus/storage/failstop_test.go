@@ -22,6 +22,12 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
+// The stores are "fail-stop": after the first I/O error, they call Config.OnFailure once, and reject all writes. The
+// type failures records those calls.
+//
+// entries(first, last, term) makes log entries, and takeSnapshot(s, index, term, size) stores a snapshot. crashCopy
+// copies a directory as a process crash would leave it. forEachKind runs a test on both kinds of log, bolt and WAL.
+
 var errInjected = errors.New("input/output error")
 
 // faulty is a backend whose write number failWrite and read number failRead fail, counted from 1.
@@ -335,6 +341,7 @@ func testFailStopCallsOnFailureFirst(t *testing.T) {
 		cfg.OnFailure = func(error) { <-unblock }
 		cfg.Wrap = func(m storage.Backend) storage.Backend {
 			inner.Backend = m
+			// The test never gets to this write, so only reads fail.
 			f.failWrite = 99
 			return f
 		}
@@ -346,6 +353,7 @@ func testFailStopCallsOnFailureFirst(t *testing.T) {
 		go func() { returned <- setTerm(s, 7) }()
 		synctest.Wait()
 		for range 2 {
+			// Makes the next read the first again, which is the one that fails.
 			f.reads.Store(0)
 			go func() { returned <- s.Logs.GetLog(3, &raft.Log{}) }()
 			synctest.Wait()
@@ -365,8 +373,11 @@ func testFailStopCallsOnFailureFirst(t *testing.T) {
 	})
 }
 
-// After a crash, any part of a transaction's data pages can be written, but its meta page only
-// if all of them are. A change that deletes entries has two transactions.
+// bbolt writes a transaction's data pages, and then commits it by writing a meta page. A crash "tears" the transaction:
+// some data sectors are written, but not the meta page.
+//
+// For each random operation, states has the file before and after it. A deletion takes two transactions, so the hook
+// adds the file in between. Transaction n leads from states[n] to states[n+1].
 func TestBoltDiscardsTornTransaction(t *testing.T) {
 	dir := memdir.New(t)
 	var states [][]byte
@@ -406,8 +417,8 @@ func TestBoltDiscardsTornTransaction(t *testing.T) {
 	}
 }
 
-// tear returns old with a random part of the sectors of written, and with its meta pages only
-// if all is set.
+// tear returns the file after a crash on the way from old to written: a random half of the data sectors are new, and
+// the meta pages are old. If all is set, everything is new.
 func tear(r *rand.Rand, old, written []byte, all bool) []byte {
 	const sector = 512
 	metas := metaPages * pageSize
@@ -421,6 +432,7 @@ func tear(r *rand.Rand, old, written []byte, all bool) []byte {
 	return state
 }
 
+// Writes to a deleted file succeed, but are lost at the next start. The sleeps let the periodic check of the files run.
 func TestDeletedLogFileStopsTheStores(t *testing.T) {
 	forEachKind(t, func(t *testing.T) {
 		for name, remove := range map[string]func(path string) error{

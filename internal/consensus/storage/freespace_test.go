@@ -19,6 +19,12 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
+// A disk counts as full when its free space, which these tests fake with cfg.Free, is below the "reserve". The
+// "ballast" is a file that is deleted to make room in an emergency.
+//
+// entries(first, last, term) makes log entries, and takeSnapshot(s, index, term, size) stores a snapshot. crashCopy
+// copies a directory as a process crash would leave it. forEachKind runs a test on both kinds of log, bolt and WAL.
+
 const (
 	kib = 1 << 10
 	mib = 1 << 20
@@ -92,7 +98,8 @@ func testFullDiskRejectsOnlyGrowth(t *testing.T) {
 	})
 }
 
-// If the replacements were rejected, raft would continue as if the deleted entries still existed.
+// raft deletes conflicting entries, and the disk fills up before it stores their replacements. That one write must
+// succeed, or raft would continue as if the deleted entries still existed.
 func TestFullDiskAcceptsReplacementEntries(t *testing.T) {
 	forEachKind(t, testFullDiskAcceptsReplacementEntries)
 }
@@ -116,7 +123,8 @@ func testFullDiskAcceptsReplacementEntries(t *testing.T) {
 	})
 }
 
-// Between two checks of the disk, written bytes are subtracted from the free space.
+// No time passes on the fake clock, so no periodic check of the disk runs. The stores must count the written bytes
+// themselves, and stop near 3 MiB: the 4 MiB of the disk, less the reserve.
 func TestReserveHoldsDuringWriteBurst(t *testing.T) { forEachKind(t, testReserveHoldsDuringWriteBurst) }
 
 func testReserveHoldsDuringWriteBurst(t *testing.T) {
@@ -189,6 +197,8 @@ func testBallastIsDeletedAndRecreated(t *testing.T) {
 	})
 }
 
+// The disk has no space while the ballast exists, and then as much as free says. In turn: deleting the ballast is
+// enough, the disk stays full, and space appears after 10 s.
 func TestWaitForSpace(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var free atomic.Uint64

@@ -15,6 +15,12 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
+// The stores retain the two newest intact snapshots. In Snapshots.Create(1, 20, 1, …), the numbers are raft's snapshot
+// version, the index and the term.
+//
+// entries(first, last, term) makes log entries, and takeSnapshot(s, index, term, size) stores a snapshot. crashCopy
+// copies a directory as a process crash would leave it. forEachKind runs a test on both kinds of log, bolt and WAL.
+
 // usable returns the indexes of the snapshots that List returns.
 func usable(t *testing.T, s *storage.Stores) []uint64 {
 	t.Helper()
@@ -132,7 +138,8 @@ func testSnapshotCancelRemovesFiles(t *testing.T) {
 	}
 }
 
-// An interrupted transfer from the leader does not count as a failure to take a snapshot.
+// A snapshot at index 90, beyond the end of the log, can only come from the leader. So its cancellation counts as a
+// failure to receive a snapshot, not to take one.
 func TestSnapshotFailuresAreCountedBySource(t *testing.T) {
 	forEachKind(t, testSnapshotFailuresAreCountedBySource)
 }
@@ -194,6 +201,9 @@ func testSnapshotOlderThanLatestIsRejected(t *testing.T) {
 	}
 }
 
+// First and Last are the range of the log. Snapshot is the index of the newest usable snapshot, and SnapshotIndex that
+// of the newest one ever finished, which is higher if that one was lost. The usable snapshot and the log must together
+// have no hole, and reach at least SnapshotIndex.
 func TestCheckGap(t *testing.T) { forEachKind(t, testCheckGap) }
 
 func testCheckGap(t *testing.T) {
@@ -249,7 +259,8 @@ func testCheckGap(t *testing.T) {
 	}
 }
 
-// Without this check, raft would continue with the older state.
+// The log begins at 21, with snapshots at 10 and 30. Losing the first is harmless. Without the second, entries up to 20
+// are missing, and Open must fail, or raft would continue with the older state.
 func TestOpenReportsLostSnapshotAsGap(t *testing.T) { forEachKind(t, testOpenReportsLostSnapshotAsGap) }
 
 func testOpenReportsLostSnapshotAsGap(t *testing.T) {

@@ -22,6 +22,12 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
+// A WAL consists of segments (*.seg), which hold records in blocks of 512 bytes, and a marker file ("mark"), which
+// names a record that is certainly durable. Two helpers are in corruption_test.go:
+//
+//	newOriginal  creates a log with the entries 21 to 89, written mostly four at a time, and a vote in term 9
+//	o.check      opens a directory; its error is nil if Open returns the original content or reports the corruption
+
 // The tests run in a subtest named "wal", because [config] takes the kind of log from the test's name.
 
 // walFiles returns the files of the WAL in dir, by name.
@@ -48,13 +54,14 @@ func writeWALFiles(t *testing.T, dir string, files map[string][]byte) {
 	}
 }
 
-// corruptWAL changes a file of a WAL randomly.
+// corruptWAL damages one of files at random, and returns a description of the damage.
 func corruptWAL(r *rand.Rand, files map[string][]byte) string {
 	names := slices.Sorted(maps.Keys(files))
 	name := names[r.IntN(len(names))]
 	b := bytes.Clone(files[name])
 	files[name] = b
 	at := r.IntN(len(b))
+	// A segment ends with unused zeros. Three times out of four, aim at the part before them.
 	if used := bytes.LastIndexFunc(b, func(c rune) bool { return c != 0 }); r.IntN(4) > 0 {
 		at = r.IntN(used + 1)
 	}
@@ -82,6 +89,8 @@ func corruptWAL(r *rand.Rand, files map[string][]byte) string {
 	}
 }
 
+// Open must reject a damaged log or return its original content, and Inspect must agree with Open. Not every seed is
+// rejected, because some damage is harmless, such as zeros written over zeros.
 func TestWALDetectsRandomCorruption(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {
 		o := newOriginal(t)
@@ -166,7 +175,10 @@ func TestInspectNamesTheFirstCorruptWALEntry(t *testing.T) {
 	})
 }
 
-// After a crash, any part of the blocks of a write can be on the disk.
+// After a crash, any subset of the blocks of a write can be on the disk. Each round applies one random operation, and
+// mixes the files from before and after it. The reopened log must have all of the operation or none of it.
+//
+// A model is the expected content of the log. Its step method applies the operation, and returns the new model.
 func TestWALDiscardsTornRecord(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {
 		dir := memdir.New(t)
@@ -229,6 +241,8 @@ func tearRecord(r *rand.Rand, old, written []byte) []byte {
 	return state
 }
 
+// Thirty entries of 60 kB fill several segments. Once all but the last entry are deleted, the early segments must
+// disappear, while that entry and the vote survive.
 func TestWALRemovesTruncatedSegments(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {
 		dir := t.TempDir()
@@ -276,7 +290,8 @@ func TestWALVerifiesLongLog(t *testing.T) {
 	})
 }
 
-// The marker has to be copied first, so that the copy has the record that it names.
+// Someone who copies a log that is in use must copy the marker first. A marker that is copied later could name a record
+// that the copied segments lack.
 func TestLogFilesListsMarkerFirst(t *testing.T) {
 	cfg := config(t, t.TempDir())
 	cfg.Log = storage.LogWAL

@@ -20,6 +20,9 @@ import (
 	"github.com/leasenode/leasenode/internal/test/memdir"
 )
 
+// The watchdog calls Config.OnHang when a single disk operation has been in progress for over a minute. These tests run
+// on the fake clock of a synctest bubble, so their sleeps take no real time.
+
 // slow is a backend whose writes are delayed, or hang until released.
 type slow struct {
 	storage.Backend
@@ -123,14 +126,15 @@ func TestWatchdogFiresAfterOneMinute(t *testing.T) {
 	}
 }
 
-// A paused process gets a single tick when it resumes. By the clock, a call in progress then lasted
-// for the whole pause.
+// The process is paused for 90 s during each of five writes. That must not look like a hung disk, so the watchdog
+// counts its own wake-ups instead of reading the clock. The test simulates a pause by sending no wake-ups. The metric
+// does use the clock, and must show 5 × 90 s.
 func TestWatchdogIgnoresProcessPause(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		wakeUps := make(chan time.Time)
 		wake := func() {
 			wakeUps <- time.Now()
-			synctest.Wait() // or the watchdog may see the next call already
+			synctest.Wait() // let the watchdog finish its check before the next write begins
 		}
 		p := openSlow(t, func(cfg *storage.Config) { cfg.Wake = wakeUps })
 		for range 5 {
@@ -159,7 +163,8 @@ func TestWatchdogIgnoresProcessPause(t *testing.T) {
 	})
 }
 
-// The logger may write to the hung disk.
+// If the log file is on the hung disk, logging blocks too, and the watchdog must still fire. Here the logger blocks on
+// a pipe that the test reads only at the end.
 func TestWatchdogFiresWithBlockedLogger(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		stuck, written := io.Pipe()
@@ -211,7 +216,7 @@ func metricValue(t *testing.T, cfg storage.Config, name, label string) float64 {
 	for _, f := range families {
 		for _, m := range f.GetMetric() {
 			if f.GetName() == name && (label == "" || m.GetLabel()[0].GetValue() == label) {
-				return m.GetGauge().GetValue() + m.GetCounter().GetValue()
+				return m.GetGauge().GetValue() + m.GetCounter().GetValue() // the absent kind reads as 0
 			}
 		}
 	}

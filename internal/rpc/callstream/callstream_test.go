@@ -21,6 +21,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A fakeServer (server_test.go) runs its stream function for each call stream: replyToAll echoes each call's key, and
+// silent never replies. s.sent() returns what the client has sent, so s.sent()[i][j] is call j of message i.
+//
+// wire.FromCall classifies a failed call: ErrUnavailable if it was certainly not executed, and ErrOutcomeUnknown if it
+// may have been.
+
 func TestRepliesMatchCalls(t *testing.T) {
 	s := &fakeServer{stream: replyToAll}
 	conn := startServer(t, s)
@@ -96,6 +102,7 @@ func TestQueuedCallsAreBatched(t *testing.T) {
 	}
 }
 
+// An error in a reply must reach the caller with all its details, as it would from a unary call.
 func TestStreamErrorMatchesUnaryError(t *testing.T) {
 	held := &lease.HeldError{Record: lease.Record{Key: "k", Owner: "o", Epoch: 7}, Remaining: time.Second}
 	want := wire.StatusOf(held, wire.Leader{ID: "n1", APIAddr: "h:1"})
@@ -159,7 +166,8 @@ func TestCallDeadline(t *testing.T) {
 	})
 }
 
-// The last call has a timeout of 3 s, and is queued for 1 s.
+// The server reads nothing for 1 s, so most of 400 large calls wait in the client's queue. Of their timeout of 3 s, the
+// server must be given only the remaining 2 s.
 func TestTimeInTheSendQueueCountsAgainstTheTimeout(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
@@ -221,6 +229,7 @@ func TestUnaryFallback(t *testing.T) {
 	}
 }
 
+// A call bypasses the stream if it waits, is large, or has a method or a gRPC option that streams do not support.
 func TestIneligibleCallsAreUnary(t *testing.T) {
 	s := &fakeServer{stream: replyToAll}
 	conn := startServer(t, s)
@@ -242,7 +251,7 @@ func TestIneligibleCallsAreUnary(t *testing.T) {
 			_, err := client.Renew(t.Context(), &leasepb.RenewRequest{}, grpc.WaitForReady(true))
 			return err
 		},
-		"an option alone": func() error {
+		"an option alone": func() error { // without the option that generated clients add to every call
 			return conn.Invoke(t.Context(), leasepb.LeaseService_Renew_FullMethodName, &leasepb.RenewRequest{},
 				&leasepb.Result{}, grpc.WaitForReady(true))
 		},
@@ -268,7 +277,7 @@ func TestMalformedRepliesAreUnknown(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			// A reply with an unknown ID is ignored.
+			// The malformed reply follows one with an unknown ID, which the client must ignore.
 			malformed := &leasepb.Reply{Id: calls[0].GetId(), Response: reply.GetResponse(), Status: reply.GetStatus()}
 			err = stream.Send(&leasepb.ReplyBatch{Replies: []*leasepb.Reply{{Id: 1 << 60}, malformed}})
 			if err != nil {

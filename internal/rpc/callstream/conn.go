@@ -74,12 +74,13 @@ func (c *Conn) Invoke(ctx context.Context, name string, request, response any, o
 	code := status.Code(err)
 	switch {
 	case code == codes.Unauthenticated:
-		// A stream keeps the token with which it was opened. A unary call sends the current one.
+		// A stream keeps the token with which it was opened, whereas a unary call sends the current one. All calls of
+		// the stream fail together, so authRetry lets one of them try the current token before the rest.
 		return s.authRetry.do(ctx, unary)
 	case errors.Is(err, errNoStreams):
 		return unary()
 	case code == codes.PermissionDenied && !wire.IsServerStatus(err):
-		// The whole stream was denied, so the error has no details. A unary call gets them.
+		// The whole stream was denied, so the error lacks leasenode's details. A unary call obtains them.
 		return unary()
 	default:
 		return err
@@ -98,8 +99,10 @@ func needsUnary(option grpc.CallOption) bool {
 // errNoStreams means that a call was not executed because the server rejected the stream.
 var errNoStreams = errors.New("the server accepts no call stream")
 
-// invokeOnStream queues a call on the current stream, and waits for its reply or for the end of ctx. It also
-// returns that stream, or nil if the call was not queued. cluster may be nil.
+// invokeOnStream queues a call on the current stream, and waits for its reply or for the end of ctx. It returns the
+// stream, or nil if the call was not queued. Errors from before the call was sent are marked with [wire.Unsent].
+//
+// Unless cluster is nil, the call carries the cluster ID that the caller expects, and records the server's.
 func (c *Conn) invokeOnStream(
 	ctx context.Context,
 	method leasepb.Method,
@@ -168,6 +171,7 @@ func (c *Conn) enqueue(call *pending) (*stream, error) {
 		}
 	}
 
+	// There is no stream, or it has just ended. A new one always accepts the call.
 	s := newStream(c.detach)
 	s.add(call)
 	c.stream = s

@@ -27,6 +27,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests run on the fake clock of a synctest bubble. A fakeServer (server_test.go) counts what it receives, and
+// with replyToAll, echoes the key of each call.
+
 // server simulates a process that can be paused: it then accepts connections and buffers data, but
 // reads nothing. It runs in a bubble.
 type server struct {
@@ -114,7 +117,8 @@ func runInBubble(t *testing.T, s *fakeServer) (*server, *callstream.Conn) {
 	return pausable, conn
 }
 
-// Calls that race with the closing of an idle stream are executed exactly once.
+// Every 5 s, a stream checks whether it has had a call since the previous check, and closes if not. Rounds of calls
+// that are 10 s apart therefore arrive just as it closes. Each call must still be executed exactly once.
 func TestCallRacesWithIdleClose(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const rounds, callers = 300, 4
@@ -176,7 +180,8 @@ func TestPausedServerOutcomes(t *testing.T) {
 	})
 }
 
-// callUntilTimeout makes many calls with a 1 s timeout, and returns their keys by outcome.
+// callUntilTimeout makes 400 calls of 4 kB with a timeout of 1 s, which is more than the connection can buffer. It
+// returns the keys of the calls that never left the client (notApplied), and of those that did (unknown).
 func callUntilTimeout(t *testing.T, conn grpc.ClientConnInterface) (notApplied, unknown []string) {
 	t.Helper()
 	began := time.Now()
@@ -211,7 +216,8 @@ func callUntilTimeout(t *testing.T, conn grpc.ClientConnInterface) (notApplied, 
 	return notApplied, unknown
 }
 
-// A call without a deadline fails when the keepalive does.
+// A call without a deadline fails when the paused server misses a keepalive ping. The client pings after 10 s of
+// silence, and waits for 3 s. The next call then needs a second stream.
 func TestPausedServerFailsKeepalive(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := &fakeServer{stream: replyToAll}
@@ -279,6 +285,7 @@ func TestIdleStreamIsClosed(t *testing.T) {
 // retries. If it succeeds, all 20 do.
 func TestUnauthenticatedCallsShareOneRejection(t *testing.T) {
 	denied := status.Error(codes.Unauthenticated, "wrong token")
+	// want is the server's response to a unary call, and unary is how many of those it must receive.
 	for want, unary := range map[error]int{denied: 1, nil: 20} {
 		bubble.Test(t, func(t *testing.T) {
 			s := &fakeServer{renewErr: want, stream: func(*fakeServer, bidi) error {

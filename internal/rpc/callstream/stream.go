@@ -38,6 +38,8 @@ var errIdle = errors.New("the stream is idle")
 
 // stream is the client's side of one call stream. A [Conn] creates it, and calls run in a goroutine. It accepts
 // calls until it fails or has been idle for a while.
+//
+// Callers queue their calls with add. sendLoop sends them in batches, and receiveLoop matches replies to calls by ID.
 type stream struct {
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -87,7 +89,7 @@ func (s *stream) add(call *pending) bool {
 // isCallDoneLocked reports whether call has had its reply, has failed, or was abandoned.
 func (s *stream) isCallDoneLocked(call *pending) bool { return s.calls[call.message.Id] != call }
 
-// abandon ends call because its caller no longer waits, unless it has ended.
+// abandon fails a call whose caller has stopped waiting. why is the error of the caller's context.
 func (s *stream) abandon(call *pending, why error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -104,7 +106,7 @@ func (s *stream) abandon(call *pending, why error) {
 		wakeup.Signal(s.wake)
 	}
 	s.failLocked(call, status.FromContextError(why).Err())
-	s.queue.compact()
+	s.queue.compact() // so that withdrawn calls do not pile up while nothing can be sent
 }
 
 // failLocked ends call with err. If the call was never sent, it marks err as [wire.Unsent]: safe to retry.
@@ -127,9 +129,9 @@ func (s *stream) run(service leasepb.CallStreamServiceClient) {
 		return
 	}
 
-	// Calling Context turns off gRPC's transparent retry, which [grpc.WithDisableRetry] leaves on. If a
-	// server refused the stream, that retry would wait for a new connection while it holds a mutex that
-	// Send needs.
+	// Context is called for its side effect: it turns off gRPC's transparent retry, which [grpc.WithDisableRetry]
+	// leaves on. Otherwise, if a server refused the stream, gRPC would wait for a new connection, and block Send
+	// meanwhile.
 	_ = grpcStream.Context()
 	var receiving sync.WaitGroup
 	receiving.Go(func() {
@@ -236,7 +238,8 @@ func (s *stream) flush(grpcStream grpc.BidiStreamingClient[leasepb.CallBatch, le
 	return nil
 }
 
-// endIfIdle ends the stream, and reports true, if it had no calls since the last check.
+// endIfIdle reports whether the stream has had no calls since the last check. If so, it rejects calls from now on, and
+// the caller must close the gRPC stream.
 func (s *stream) endIfIdle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

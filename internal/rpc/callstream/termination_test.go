@@ -25,7 +25,8 @@ import (
 // These tests end a stream in various ways, and check what its calls report. ErrUnavailable guarantees that a
 // call was not executed. Whenever that is uncertain, the error must be ErrOutcomeUnknown.
 
-// The status of a stream must not be mistaken for the result of a call.
+// The server reads a call, and ends the stream without a reply. Even a status such as "held" then describes the stream,
+// and must not be mistaken for the call's result. The next call opens a new stream.
 func TestBrokenStreamOutcomeIsUnknown(t *testing.T) {
 	held := wire.StatusOf(&lease.HeldError{Record: lease.Record{Key: "k"}}, wire.Leader{}).Err()
 	for name, end := range map[string]error{
@@ -72,8 +73,8 @@ func TestUnsentCallIsUnavailable(t *testing.T) {
 	}
 }
 
-// Once a stream has replied, a call in flight may have been applied, so it must not be resent as a
-// unary call.
+// On a new stream, each of these errors would mean that the stream was rejected, and no call executed. But a stream
+// that has replied was accepted. A call in flight may then have been applied, and must not be resent as a unary call.
 func TestNoUnaryFallbackAfterAReply(t *testing.T) {
 	for _, end := range []error{
 		status.Error(codes.Unimplemented, "from a proxy"),
@@ -120,6 +121,8 @@ func checkNoUnaryFallback(t *testing.T, end error) {
 	}
 }
 
+// The server acts as a reverse proxy that fails streams and unary calls alike, with each gRPC error code in turn. Only
+// three codes show that the call was turned away before it was executed.
 func TestProxyErrorIsUnknownUnlessItIsARejection(t *testing.T) {
 	for code := codes.Canceled; code <= codes.Unauthenticated; code++ {
 		want := lease.CodeOutcomeUnknown
@@ -146,6 +149,8 @@ func TestRejectedStreamIsUnavailable(t *testing.T) {
 	require.Equal(t, lease.CodeUnavailable, lease.CodeOf(wire.FromCall(err, wire.Mutates)))
 }
 
+// A reverse proxy responds with a plain HTTP status. If the status rejects the request for its headers, the call was
+// not executed. With any other, the proxy may already have forwarded the call.
 func TestHTTPStatusIsUnknownUnlessItRejectsTheHeaders(t *testing.T) {
 	for want, statuses := range map[lease.Code][]int{
 		lease.CodeUnavailable:    {401, 404, 415, 421, 429, 431},
@@ -188,6 +193,7 @@ func TestCloseFailsCallsInFlight(t *testing.T) {
 	}
 }
 
+// The connection closes under load. A dump of all goroutines right afterward must show none of the stream's.
 func TestCloseWaitsForGoroutines(t *testing.T) {
 	for _, serve := range []func(*fakeServer, bidi) error{silent, replyToAll} {
 		s := &fakeServer{stream: serve}

@@ -55,6 +55,7 @@ func goldenMutations() []golden {
 	delayed := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 300, Keep: lease.MaxTTL}
 	releaseTo := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 300, To: "p"}
 	forget := lease.ForgetRequest{Key: "k", Owner: "o", Epoch: 1}
+	// The decoder returns a mutation, without the To field. Rebuild the request, so that To is compared too.
 	readRelease := func(p *leasepb.ReleaseRequest) (lease.ReleaseRequest, error) {
 		m, err := wire.ReleaseFromProto(p)
 		return lease.ReleaseRequest{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch, To: p.GetTo(), Keep: m.Keep}, err
@@ -154,6 +155,7 @@ func goldenAdmin() []golden {
 	evict := lease.EvictRequest{Key: "k", Epoch: 300, Mode: lease.EvictNow, By: "ops"}
 	late := lease.EvictRequest{Key: "k", Epoch: 300, Mode: lease.EvictAtEnd}
 	retire := lease.RetireRequest{Keys: []string{"k", "j"}, Mode: lease.RetireWithFloor, By: "ops"}
+	// RetireFromProto returns a function that makes the mutation for one key. Compare that of the second key.
 	readRetire := func(p *leasepb.RetireRequest) (lease.Mutation, error) {
 		return wire.RetireFromProto(p)(p.GetKeys()[1])
 	}

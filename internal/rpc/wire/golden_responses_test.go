@@ -41,6 +41,7 @@ func goldenResponses() []golden {
 	by := wire.LeaderToProto(leader)
 	mutated.Leader = by
 	lost := &lease.LostError{Record: goldenRecord, Remaining: 1500 * time.Millisecond}
+	// A batch with one success and two failures. results, below, is its encoded form.
 	outcomes := []lease.Outcome{
 		{Result: goldenResult},
 		{Err: lost},
@@ -50,7 +51,7 @@ func goldenResponses() []golden {
 	results := []*leasepb.BatchResult{wire.BatchResultToProto(goldenResult)}
 	for _, o := range outcomes[1:] {
 		failure := wire.FailureToProto(o.Err)
-		failure.Message = "for people"
+		failure.Message = "for people" // keeps the wording of errors out of the stored bytes
 		results = append(results, &leasepb.BatchResult{Result: &leasepb.BatchResult_Error{Error: failure}})
 	}
 
@@ -72,6 +73,7 @@ func goldenResponses() []golden {
 		})
 	}
 
+	// history has an entry for each operation of a holder, and admins for each operation of an operator.
 	admins := lease.HistoryPage{}
 	for op := lease.OpEvict; op <= lease.OpRestore; op++ {
 		admins.Entries = append(admins.Entries, lease.HistoryEntry{
@@ -125,6 +127,7 @@ func resultOf(m *leasepb.Result) (fromLeader, error) {
 	return fromLeader{result, wire.LeaderFromProto(m.GetLeader())}, err
 }
 
+// goldenWatches returns an update with several kinds of event, variants of its first event, and updates without events.
 func goldenWatches() []golden {
 	events := lease.WatchUpdate{Position: goldenPosition, Now: goldenResult.Now}
 	for kind := lease.Acquired; kind <= lease.Expired; kind++ {
@@ -146,7 +149,7 @@ func goldenWatches() []golden {
 	synced := lease.WatchUpdate{Synced: true, Position: goldenPosition, Now: goldenResult.Now}
 	mark := lease.WatchUpdate{Position: goldenPosition, Now: goldenResult.Now}
 	marked := wire.UpdateToProto(mark)
-	marked.Reset_ = true
+	marked.Reset_ = true // is in the stored bytes, but the decoder must ignore it
 	return []golden{
 		message("events", wire.UpdateToProto(events), wire.UpdateFromProto, events),
 		message("an event with the time of day", wire.UpdateToProto(timed), wire.UpdateFromProto, timed),
@@ -226,7 +229,8 @@ func goldenStatuses() []golden {
 }
 
 func goldenFailures() []golden {
-	// failure is for an error with fields, which must all survive.
+	// failure is for an error with fields, which must all survive. The decoded value is itself an error, so the decoder
+	// returns (error, error).
 	failure := func(name string, err error) golden {
 		return message(
 			name,

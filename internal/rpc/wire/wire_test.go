@@ -43,6 +43,7 @@ func TestRecordsResultsAndPagesRoundTrip(t *testing.T) {
 
 		page := lease.ListPage{Now: a.Now, NextPageToken: rapid.String().Draw(t, "token")}
 		for _, item := range rapid.SliceOfN(results(), 0, 4).Draw(t, "results") {
+			// A page has one time for all its results, and a read changes nothing.
 			item.Now = page.Now
 			item.Changed = false
 			page.Results = append(page.Results, item)
@@ -137,6 +138,8 @@ func TestReadRequestsRoundTrip(t *testing.T) {
 	})
 }
 
+// The protocol has whole milliseconds, and rounds to the safe side. A holder must not think that it has more time than
+// it has, and anyone else must not think that a held key is free.
 func TestRemainingIsRoundedDownForAHolderAndUpForAReader(t *testing.T) {
 	for _, c := range []struct {
 		remaining time.Duration
@@ -192,6 +195,7 @@ func TestOverflowIsRejected(t *testing.T) {
 	wantInvalid(t, err, "page_size")
 	_, err = wire.HistoryToProto(lease.HistoryRequest{PageToken: "\xff"})
 	wantInvalid(t, err, "page_token")
+	// Responses are validated too: these lack a key, or have a time that is out of range.
 	for _, p := range []*leasepb.Result{
 		nil,
 		{},
@@ -206,6 +210,7 @@ func TestOverflowIsRejected(t *testing.T) {
 	}
 }
 
+// A newer server may report an operation that this client does not know. The rest of the entry must still decode.
 func TestUnknownOperationsAreAccepted(t *testing.T) {
 	page, err := wire.HistoryPageFromProto(&leasepb.HistoryResponse{Entries: []*leasepb.HistoryEntry{{Op: "lend", Epoch: 3}}})
 	if err != nil || page.Entries[0].Op != 0 || page.Entries[0].Epoch != 3 {

@@ -127,6 +127,7 @@ func serve(
 func TestRequestDecodingIsStrict(t *testing.T) {
 	calls := &fakeCalls{}
 	handler := newHandler(t, calls)
+	// A request may have at most 20,000 JSON values.
 	many := `{"renewals": [` + strings.TrimSuffix(strings.Repeat("{},", 30_000), ",") + `]}`
 	for _, c := range []struct{ url, body, field string }{
 		{"/v1/acquire", `{"key": "k", "requst_id": "r"}`, "requst_id"},
@@ -134,16 +135,16 @@ func TestRequestDecodingIsStrict(t *testing.T) {
 		{"/v1/acquire", `{"key": "k", "key": "l"}`, "request"},
 		{"/v1/acquire", `{"key": 7}`, "key"},
 		{"/v1/acquire", "{\"key\": \"k\xff\"}", "key"},
-		{"/v1/acquire", `{"key": "\ud800"}`, "key"},
+		{"/v1/acquire", `{"key": "\ud800"}`, "key"}, // half of a surrogate pair
 		{"/v1/acquire", `{"ttl_ms": 1.5}`, "ttl_ms"},
 		{"/v1/acquire", `{"ttl_ms": "1x"}`, "ttl_ms"},
-		{"/v1/acquire", `{"ttl_ms": 3000000000}`, "ttl_ms"},
+		{"/v1/acquire", `{"ttl_ms": 3000000000}`, "ttl_ms"}, // exceeds an int32
 		{"/v1/acquire", `{"attributes": {"a": 1}}`, "attributes"},
 		{"/v1/acquire", `{} {}`, "request"},
 		{"/v1/acquire", `[]`, "request"},
 		{"/v1/acquire", ` `, "request"},
 		{"/v1/acquire?request_id=r", `{"key": "k"}`, "request_id"},
-		{"/v1/renew", `{"epoch": 9007199254740992}`, "request"},
+		{"/v1/renew", `{"epoch": 9007199254740992}`, "request"}, // 2^53, which JavaScript may have rounded
 		{"/v1/renew", `{"epoch": "-1"}`, "epoch"},
 		{"/v1/renew", `{"epoch": 123456789012345678901234567890}`, "request"},
 		{"/v1/renew-batch", `{"renewals": [{"epoc": "1"}]}`, "renewals"},
@@ -170,6 +171,7 @@ func TestRequestDecodingIsStrict(t *testing.T) {
 	if len(calls.called) > 0 || calls.inFlight != 0 {
 		t.Errorf("invalid requests made the calls %v, want none", calls.called)
 	}
+	// Large numbers are valid inside strings. The key's escaped quote must not be taken for the end of its string.
 	_, f := serve(
 		handler,
 		"/v1/renew",
@@ -213,6 +215,7 @@ func TestFailures(t *testing.T) {
 			(f.Leader["id"] != "n1" && c.err != context.DeadlineExceeded) {
 			t.Errorf("%v: response = %d, %+v, want %d %s with leader n1", c.err, w.Code, f, c.code, c.reason)
 		}
+		// The remaining 1.5 ms are rounded up.
 		if c.reason == lease.CodeHeld &&
 			(f.Error.Record["epoch"] != "3" || f.Error.Record["remaining_ms"] != 2.0 || f.Error.Place != 4) {
 			t.Errorf("LEASE_HELD body = %+v, want epoch 3, 2 ms remaining and queue position 4", f)
@@ -223,6 +226,7 @@ func TestFailures(t *testing.T) {
 		}
 	}
 
+	// A read changes nothing, so its failure is never an unknown outcome.
 	w, f := serve(newHandler(t, &fakeCalls{err: errors.New("a bug")}), "/v1/lease?key=k", "")
 	if w.Code != http.StatusServiceUnavailable || f.Error.Reason != "UNAVAILABLE" {
 		t.Errorf("failed read: %d, %+v, want 503 UNAVAILABLE", w.Code, f)
@@ -233,6 +237,8 @@ func TestFailures(t *testing.T) {
 	}
 }
 
+// A page from another site must not be able to use the API through its visitor's browser. The handler's own host is
+// example.com, which is also the default host of a test request.
 func TestOrigins(t *testing.T) {
 	const trusted = "https://leases.example.org"
 	handler := newHandler(t, &fakeCalls{response: &leasepb.Result{}}, trusted)
@@ -279,12 +285,12 @@ func TestOrigins(t *testing.T) {
 			http.StatusOK,
 			trusted,
 		},
-		"DNS rebinding": {
+		"DNS rebinding": { // the attacker's name resolves to the node, so the browser sees the same origin
 			[]func(*http.Request){host("evil.example:7201"), header("Sec-Fetch-Site", "same-origin")},
 			http.StatusForbidden,
 			"",
 		},
-		"a client library under any name": {
+		"a client library under any name": { // a page cannot set a header that starts with Sec-
 			[]func(*http.Request){host("leases.example:7201"), header("Sec-Leasenode-Client", "python")},
 			http.StatusOK,
 			"",

@@ -11,8 +11,8 @@ import (
 // State gives read access to the state machine. Each method is safe for concurrent use and reads a
 // consistent view as of the returned index.
 type State interface {
-	// Leases calls yield for every unexpired lease. Only InSession, and the key and expiry of After, are
-	// guaranteed to be set.
+	// Leases calls yield for every unexpired lease, in the form of a change that grants it. Only the fields InSession,
+	// After.Key and After.LeaseUntil are guaranteed to be set.
 	Leases(yield func(RecordChange)) (index uint64, now lease.Instant, err error)
 	// Records returns the records of keys, in order. A missing record has epoch 0.
 	Records(keys []string) (records []lease.Record, index uint64, err error)
@@ -43,7 +43,8 @@ type Log struct {
 	rings [2]ring // the most recent events, by class
 	// head is the last entry whose events are all published.
 	head query.Head
-	// published is the end of the published events. It is beyond head while a large entry is published in parts.
+	// published is the position after the newest event that watchers can read. Usually that is the end of head. But a
+	// large entry is published in parts, so head can be entry 9 while published is halfway through entry 10.
 	published position
 	// discardedEnd is the end of the events that restartAt last discarded. A watcher that is still before it fails
 	// with [query.ErrRestored].
@@ -147,8 +148,8 @@ func (l *Log) notifyHeadLocked() {
 	}
 }
 
-// restartAt drops all events, and continues at head with that many unexpired leases. It wakes all watchers, so that
-// those which have missed events fail.
+// restartAt drops all events, after the processor has skipped ahead to head by rereading the state. held is the number
+// of unexpired leases in that state. All watchers are woken, so that those which have missed events fail.
 func (l *Log) restartAt(head query.Head, held int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -160,12 +161,12 @@ func (l *Log) restartAt(head query.Head, held int) {
 	l.moveHeadLocked(head, held)
 }
 
-// moveHeadLocked records that all events up to head are published, and that held leases are unexpired there.
+// moveHeadLocked records that all events up to head are published. held is the number of unexpired leases at head.
 func (l *Log) moveHeadLocked(head query.Head, held int) {
 	l.held = held
 	l.head = head
 	l.published = endOf(head.Index)
-	l.subscriptions.wakePartial()
+	l.subscriptions.wakePartial() // the watchers that wait for the rest of a large entry
 	l.notifyHeadLocked()
 }
 

@@ -56,7 +56,8 @@ func (u *undoLog) add(e AppliedEntry) {
 	}
 }
 
-// records returns the prior records of keys. It catches up with the current state, even if there are no keys.
+// records returns the prior records of keys: it reads the current ones, and undoes the changes from s.entry on. Even
+// without keys, it brings s.undo up to date, which visitStillAttached relies on.
 func (s *priorState) records(keys []string) ([]lease.Record, error) {
 	records, index, err := s.current.Records(keys)
 	if err != nil {
@@ -100,7 +101,8 @@ func (s *priorState) visitAttached(sessions []lease.SessionID, pageSize int, vis
 		}
 	}
 
-	// Add the leases that have left their session since. Leaving is a change, so s.undo has them.
+	// Add the leases that have left their session since. Leaving is a change, so s.undo has them. The loop above has
+	// created s.undo, by calling records at least once.
 	for _, r := range s.undo.replaced {
 		if wanted[r.Session] {
 			visit(r)
@@ -109,8 +111,10 @@ func (s *priorState) visitAttached(sessions []lease.SessionID, pageSize int, vis
 	return nil
 }
 
-// visitStillAttached visits the leases that the session has in the current state. It catches up after each page,
-// including an empty one, so that every lease that it misses is in s.undo.
+// visitStillAttached visits the leases that the session has in the current state.
+//
+// A lease can leave the session just before its page is read, and is then missed here. So s.undo is updated after each
+// page, even an empty one, and the caller finds the lease there.
 func (s *priorState) visitStillAttached(id lease.SessionID, pageSize int, visit func(lease.Record)) error {
 	after := ""
 	for {
@@ -118,7 +122,7 @@ func (s *priorState) visitStillAttached(id lease.SessionID, pageSize int, visit 
 		if err != nil {
 			return err
 		}
-		records, err := s.records(keys) // also catches up
+		records, err := s.records(keys) // also updates s.undo
 		if err != nil {
 			return err
 		}

@@ -20,7 +20,7 @@ type processor struct {
 	expiries *expiryIndex
 	// syncedIndex is the index of the state that the last resync read.
 	syncedIndex uint64
-	builders    [2]groupBuilder // reused by the publisher of each entry
+	builders    [2]groupBuilder // buffers for renewals and for other events, reused for each entry
 }
 
 // processLoop processes entries until ctx is done or the state cannot be read.
@@ -54,7 +54,7 @@ func (p *processor) drain(ctx context.Context) error {
 		}
 
 		if errors.Is(err, errInvalidated) {
-			p.queue.invalidate()
+			p.queue.invalidate() // the next round then calls resync
 		} else if err != nil {
 			return err
 		}
@@ -99,11 +99,12 @@ func (p *processor) process(e AppliedEntry) error {
 
 // expireLeases adds an event for each lease that expires with e.
 func (p *processor) expireLeases(e AppliedEntry, events *publisher) error {
+	// The state machine may be ahead of e. An event must show the record that expired, so read it as it was before e.
 	prior := priorState{current: p.state, queue: p.queue, entry: e}
 	pageSize := p.log.limits.GroupEvents
 
-	// p.expiries omits the leases of a session while it lasts, so add those of the expired ones. Most expire with this
-	// entry too, but a lease that was renewed individually can outlast its session.
+	// A lease cannot expire while its session lasts, so p.expiries does not schedule it until the session expires. The
+	// loop below then finds most of those leases due at once. One that was also renewed individually can be due later.
 	err := prior.visitAttached(e.ExpiredSessions, pageSize, func(r lease.Record) { p.expiries.schedule(&r) })
 	if err != nil {
 		return err

@@ -16,7 +16,8 @@ type AppliedEntry struct {
 	// Wall is the wall clock of its proposer, in nanoseconds since 1970. Invariant: it is
 	// set if the entry can have events.
 	Wall uint64
-	// ExpiredSessions are the sessions with leases that expire at Now, before the changes.
+	// ExpiredSessions are the sessions that expire at Now, except those without leases. They expire before Changes take
+	// effect.
 	ExpiredSessions []lease.SessionID
 	// Changes are the granted operations, in order.
 	Changes []RecordChange
@@ -27,7 +28,8 @@ type AppliedEntry struct {
 // RecordChange is one granted operation.
 type RecordChange struct {
 	Op lease.Op
-	// Before is nil for a new key. After has no attributes for a renewal. Both are read only.
+	// Before and After are the key's record around the operation, and must not be modified. Before is nil for a new
+	// key. For a renewal, After omits the attributes.
 	Before, After *lease.Record
 	// InSession is set if After is attached to an unexpired session.
 	InSession bool
@@ -69,7 +71,7 @@ func (q *queue) add(entries []AppliedEntry) {
 		q.bytes += e.Bytes
 	}
 	q.lastAdded = entries[len(entries)-1].Index
-	// If the queue is already invalidated, this resets the bytes that were just counted.
+	// A queue that is already invalidated drops these entries too. Invalidating it again sets q.bytes back to 0.
 	if q.bytes > q.maxBytes || q.invalidated {
 		q.invalidateLocked()
 	}
@@ -137,19 +139,19 @@ func (q *queue) size() int {
 	return q.bytes
 }
 
-// revalidate makes the queue valid from here on. The caller reads the state after it, so
-// that no entry is missing between the two.
+// revalidate makes the queue accept entries again. The caller must read the state afterward, so that every entry is in
+// that state, in the queue, or in both.
 func (q *queue) revalidate() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.invalidated = false
 }
 
-// entriesUpTo waits until the entry at index has been added, and returns all pending entries. It
+// entriesUpTo waits until the entry at index has been added, and returns all queued entries, including later ones. It
 // reports false if the queue is invalidated or closed. The slice is valid until the next pop.
 //
-// The caller has seen the state at index. The state machine makes an entry visible just before it adds it here,
-// so the wait is short.
+// The caller has seen the state at index. The state machine makes an entry visible just before it adds it here, so the
+// wait is short.
 func (q *queue) entriesUpTo(index uint64) (waiting []AppliedEntry, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -16,7 +16,7 @@ import (
 //   - within an entry, with More set, at a hard limit, or if the rest of that entry is not processed yet
 //   - at the head, which is the last entry that is fully processed
 //
-// The size of an entry is known only once it is read. If it takes the batch over maxBytes, it is put back.
+// An entry's size is known only once it is read. If the entry takes the batch over maxBytes, truncate puts it back.
 type batchReader struct {
 	watcher  *watcher
 	maxBytes int      // the caller's limit for this batch
@@ -67,7 +67,8 @@ func (r *batchReader) read() (query.Batch, error) {
 	return r.batch, nil
 }
 
-// readSome examines a bounded number of events. It reports whether the batch is complete.
+// readSome examines a bounded number of events, and reports whether the batch is complete. A watcher that has read
+// everything is "parked": it is on a wait list until the next event that matches its filter.
 func (r *batchReader) readSome() (done bool, err error) {
 	w, l := r.watcher, r.watcher.log
 	l.mu.Lock()
@@ -81,6 +82,7 @@ func (r *batchReader) readSome() (done bool, err error) {
 	}
 
 	if len(r.picked) == 0 {
+		// The events so far did not match, so truncate need not rewind over them.
 		r.start = w.position
 	}
 	c := w.unreadLocked()
@@ -152,8 +154,8 @@ func (r *batchReader) endAtHeadLocked() {
 		return
 	}
 	index := l.head.Index
-	// A watch can begin after an entry that this node has not processed yet. Its index must not fall back to
-	// the head then. A position in the middle of an entry does not count, because that entry is not fully read.
+	// Suppose that a client resumes after entry 12 on a node whose head is still 10. The batch must report 12, or the
+	// client's position would move backward. A watcher that is only halfway through an entry reports the head.
 	if w.position.atEntryEnd() {
 		index = max(index, w.position.index)
 	}

@@ -13,7 +13,7 @@ type watcher struct {
 	log        *Log
 	filter     query.KeyFilter
 	ready      chan struct{}
-	sameFilter *waitList // the list in which it is normally parked
+	sameFilter *waitList // shared by the watchers with this filter, which normally park there
 
 	// log.mu guards the following fields.
 	position position // how far the watcher has read; it is not updated while the watcher is parked
@@ -42,8 +42,8 @@ func (l *Log) Watch(filter query.KeyFilter, after uint64) (query.Watcher, error)
 	return w, nil
 }
 
-// evictedLocked returns the position up to which events are missing from the rings that a watcher with that
-// filter reads.
+// evictedLocked returns the position up to which a watcher with that filter can no longer read all events. A full ring
+// drops ("evicts") its oldest events, so this is the latest eviction in the rings that the watcher reads.
 func (l *Log) evictedLocked(filter query.KeyFilter) position {
 	evicted := l.rings[lifecycle].evicted
 	if renewed := l.rings[renewals].evicted; filter.Renewals && evicted.before(renewed) {
@@ -87,7 +87,7 @@ func (w *watcher) checkLocked() error {
 
 // fellBehindLocked reports whether events that w still has to read are gone.
 func (w *watcher) fellBehindLocked() bool {
-	if w.isParkedLocked() { // a matching event would have woken it
+	if w.isParkedLocked() { // its position may be old, but no event since has matched, or it would have been woken
 		return false
 	}
 	return w.position.before(w.log.evictedLocked(w.filter))
@@ -95,6 +95,7 @@ func (w *watcher) fellBehindLocked() bool {
 
 // unreadLocked returns a cursor at the first event that w has not examined.
 func (w *watcher) unreadLocked() cursor {
+	// A cursor is an array with one element for each ring, and merges their events in order.
 	c := cursor{lifecycle: w.log.rings[lifecycle].after(w.position)}
 	if w.filter.Renewals {
 		c[renewals] = w.log.rings[renewals].after(w.position)
@@ -119,8 +120,8 @@ func (w *watcher) parkLocked() {
 	default:
 	}
 	if l.midEntryLocked() {
-		// A large log entry is being published in parts. The watcher must learn when it is complete, even if no
-		// further event matches.
+		// A large log entry is being published in parts. The watcher must learn when the entry is complete, even if no
+		// further event matches. So it waits in a separate list, which is woken at the end of the entry.
 		l.subscriptions.partial.add(w)
 		return
 	}

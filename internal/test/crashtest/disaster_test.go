@@ -16,6 +16,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A runbook (runbook_test.go) has the shell commands of docs/operations, and each doc… constant names a section:
+//
+//	b.run(section)      runs the section's only command block
+//	b.take(section, n)  returns its n blocks, for b.shell to run
+//
+// After a restore, a cluster grants nothing during a "hold-off", so that the lost cluster's leases can expire. The
+// commands of docHoldOff end it early. A "token" is the epoch of a lease.
+
 // TestDisasters runs the documented recovery procedures, each after its disaster, with the commands
 // from the Markdown files. A command block that no procedure runs fails the test.
 func TestDisasters(t *testing.T) {
@@ -76,15 +84,17 @@ func recoverByRestores(c *cluster, b *runbook) {
 	r.ownAll(keys) // half of them are in no backup
 
 	c.KillAll()
+	// All disks are lost, so restore the backup.
 	steps := b.take(docAllDisks, 2)
 	b.shell(steps[0])
 	b.restore(steps[1])
 	if testing.Short() { // otherwise wait for the hold-off, this once
 		b.run(docHoldOff)
 	}
-	r.ownAll(1)
+	r.ownAll(1) // the first grant shows that the hold-off is over
 	r.ownAll(keys)
 
+	// Only one node's disk survives.
 	b.restoreFromNode(0)
 	b.run(docHoldOff)
 	r.ownAll(keys)
@@ -93,7 +103,7 @@ func recoverByRestores(c *cluster, b *runbook) {
 		c.KillAll()
 		b.restore(b.take(section, 1)[0])
 		if section == docWrong {
-			r.restart() // the new cluster does not descend from theirs
+			r.restart() // the old client would reject a cluster that is not restored from the one it last used
 		}
 		b.run(docHoldOff)
 		r.ownAll(keys)
@@ -146,7 +156,7 @@ func (b *runbook) restore(script string) {
 		}
 		return lease.CodeOf(err) == lease.CodeRestoring
 	})
-	b.pin()
+	b.pin() // later commands expect the new cluster's ID
 	b.run(docFinish)
 }
 
@@ -172,6 +182,7 @@ func startReplicas(c *cluster) *replicas {
 			// leave CPU time for the nodes
 			pace := time.NewTicker(testsize.Pick(time.Millisecond, 100*time.Millisecond))
 			defer pace.Stop()
+			// Worker w cycles through the keys w, w+workers, w+2*workers and so on, below r.keys.
 			for n := w; ctx.Err() == nil; n += workers {
 				if n >= int(r.keys.Load()) {
 					n = w
@@ -188,7 +199,7 @@ func startReplicas(c *cluster) *replicas {
 	return r
 }
 
-// restart gives the replicas a client that has not pinned a cluster.
+// restart gives the replicas a new client. Unlike the old one, it remembers no cluster ID, and accepts any cluster.
 func (r *replicas) restart() { r.client.Store(r.Dial()) }
 
 // own acquires a key, writes, and releases it.

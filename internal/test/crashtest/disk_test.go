@@ -21,6 +21,12 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// These tests run nodes as processes, under a load from cluster_test.go:
+//
+//	c.startLoad(name, n)     starts n workers that keep acquiring keys
+//	l.waitFor(n)             waits until n keys have been granted in total
+//	c.checkDurable(l.end())  stops the load, and checks that the cluster has every acknowledged grant
+
 var kills = flag.Int("kills", 0, "how often TestKilledAtRandomInstants kills a node; 0 for 60, and 6 under -short")
 
 // Nodes are repeatedly killed and restarted under load. They must converge and lose no acknowledged grant.
@@ -62,7 +68,7 @@ func TestWatchdogToleratesPausedNode(t *testing.T) {
 		return err == nil && status.Leader != "" && status.Leader != fmt.Sprintf("n%d", stopped+1)
 	})
 	rest := time.NewTimer(time.Until(began.Add(time.Duration(testsize.Pick(65, 1)) * time.Second)))
-	<-rest.C // the length of the pause is under test
+	<-rest.C // 65 s exceeds the watchdog's limit of one minute
 	c.Signal(stopped, syscall.SIGCONT)
 	c.AwaitAgreement()
 	c.checkDurable(l.end())
@@ -71,7 +77,8 @@ func TestWatchdogToleratesPausedNode(t *testing.T) {
 	}
 }
 
-// startFaulty returns a cluster with injectable disk faults (see TestMain), its load and its leader.
+// startFaulty returns a cluster, its load and its leader. Each node is this test binary, running serveFaulty: SIGUSR1
+// makes its disk hang, and SIGUSR2 makes it fail.
 func startFaulty(t *testing.T) (*cluster, *load, int) {
 	t.Helper()
 	c := newCluster(t, 3)
@@ -133,6 +140,7 @@ func TestDiskFullOnOneNode(t *testing.T) {
 	l := c.startLoad("load", 4)
 	l.waitFor(20)
 	filler := filepath.Join(small, "filler")
+	// A node reports a full disk before the space runs out. Wait for that report, and then take the last 20 MiB too.
 	fill(t, filler, 20<<20)
 	c.awaitLog(0, "full")
 	fill(t, filler, 0)

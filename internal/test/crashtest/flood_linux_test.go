@@ -30,6 +30,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Two identities share a cluster. The "flooder" is a child process (flooder_test.go) that sends requests as fast as it
+// can. The "victim", whose identity is "client", holds short leases, and must not lose any.
+
 var (
 	floodTime    = flag.Duration("flood", 0, "duration of each flood; 0 skips the floods")
 	baselineTime = flag.Duration("flood-baseline", 0, "how long to measure the victim's latency before each flood")
@@ -47,14 +50,16 @@ const (
 	rss = "rss"
 )
 
-// flood is a kind of request that the flooder sends to nodes with that --calls-mib. ttl is the victim's.
+// flood is one scenario: the kind of request that the flooder sends, the nodes' memory budget for calls (--calls-mib),
+// how long the flood lasts, and the TTL of the victim's leases.
 type flood struct {
 	kind          string
 	callsMiB      int
 	duration, ttl time.Duration
 }
 
-// memoryMiB returns the sum in docs/reference/limits.md: calls, watchers and the log, unread responses, batches.
+// memoryMiB returns the memory that a node may use: the budget for calls, 200 MiB for watchers and the log, 128 MiB for
+// unread responses, and 3 × 64 MiB for batches. docs/reference/limits.md lists the buffers.
 func (f flood) memoryMiB() int { return f.callsMiB + 200 + 128 + 3*64 }
 
 // memoryLimits returns the limits of docs/reference/limits.md in MiB, by gauge.
@@ -114,7 +119,8 @@ func testFlood(t *testing.T, f flood) {
 	measured.Wait()
 	results := stop()
 	t.Logf("the flooder's results: %v; peak MiB: %v", results, peaks)
-	// A node may serve a flood so slowly that no response is complete yet.
+	// Check that there was a flood. A node may serve it so slowly that no response is complete yet, so memory in use by
+	// calls counts as evidence too.
 	noSignOfFlood := len(results) == 0 && peaks["leasenode_call_bytes"] < f.callsMiB/16
 	rejectedEarly := results["InvalidArgument"] + results["Unauthenticated"] + results["PermissionDenied"]
 	if noSignOfFlood || rejectedEarly > 0 {
@@ -197,11 +203,11 @@ func (c sharedCluster) startFlood(f floodSpec) (stop func() map[string]int) {
 	c.Eventually("the flood starts", func(context.Context) bool { return len(lines()) > 0 })
 	return func() map[string]int {
 		kill()
-		if cmd.ProcessState.Exited() {
+		if cmd.ProcessState.Exited() { // false if it was the kill that ended it
 			c.T.Error("the flooder exited early")
 		}
 		results := map[string]int{}
-		for _, code := range lines()[1:] {
+		for _, code := range lines()[1:] { // the first line is "started"
 			results[code]++
 		}
 		return results
@@ -280,6 +286,7 @@ func checkServed(t *testing.T, store *client.Client) {
 	_, listErr := store.List(ctx, lease.ListRequest{Prefix: "victim/"})
 	_, historyErr := store.History(ctx, lease.HistoryRequest{Key: "victim/new"})
 	var watchErr error
+	// Wait only for the first update.
 	for _, watchErr = range store.Watch(ctx, lease.WatchRequest{Prefix: "victim/", Sync: true}) {
 		break
 	}

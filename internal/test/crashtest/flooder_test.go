@@ -29,6 +29,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file is the "flooder": a child process with which flood_linux_test.go overloads a cluster.
+
 const (
 	// floodEnv turns the test binary into a flooder. Its value is a floodSpec in JSON.
 	floodEnv = "CRASHTEST_FLOOD"
@@ -36,7 +38,7 @@ const (
 	floodConns, floodCalls = 16, 350
 	// floodKeys is how many leases the flooder holds before it starts.
 	floodKeys = 1000
-	// addressConns is --client-connections.
+	// addressConns is the value of the nodes' flag --client-connections.
 	addressConns = 240
 )
 
@@ -90,7 +92,8 @@ func (f *flooder) start(spec string) (err error) {
 	if err != nil {
 		return err
 	}
-	// Copying encoded fields is cheaper than encoding them for each call.
+	// Encode the batch once, and keep the bytes as the "unknown fields" of an empty message. Protobuf copies those
+	// verbatim, so each call sends the same batch without the cost of encoding it.
 	f.batch = &leasepb.BatchRenewRequest{}
 	for i := range lease.MaxBatchRenew {
 		f.batch.Renewals = append(f.batch.Renewals, floodRenewal(2*i))
@@ -119,6 +122,7 @@ func (f *flooder) start(spec string) (err error) {
 		}
 		return nil
 	}
+	// Goroutine i uses connection i%len(stubs), on which it is caller number i/len(stubs).
 	repeat(floodCalls*len(stubs), func(i int) { printCode(f.call(stubs[i%len(stubs)], i/len(stubs))) })
 	return nil
 }
@@ -191,7 +195,7 @@ func (f *flooder) acquireKeys(workers int) error {
 	return errors.Join(errs...)
 }
 
-// floodRenewal is for a lease that is held only if key is below floodKeys.
+// floodRenewal returns a renewal that succeeds if key is below floodKeys. Higher keys were never acquired.
 func floodRenewal(key int) *leasepb.RenewRequest {
 	return &leasepb.RenewRequest{Key: floodKey(key), Owner: "holder", Epoch: 1, TtlMs: int32(time.Hour.Milliseconds())}
 }
@@ -213,7 +217,9 @@ func (f *flooder) call(stub leasepb.LeaseServiceClient, caller int) (err error) 
 	switch f.Kind {
 	case "acquire":
 		_, err = stub.Acquire(ctx, acquire)
-	case "wait": // for free and held keys, with and without the claim to have waited
+	case "wait":
+		// Odd callers claim to have waited for the maximum already, which moves them up in the queue. Two of every four
+		// callers wait for a held key, and the others for a new one.
 		acquire.WaitMs = int32(lease.MaxPoll.Milliseconds())
 		acquire.WaitedMs = int32(caller%2) * int32(lease.MaxWait.Milliseconds())
 		acquire.TtlMs = lease.PollsPerTTL * acquire.WaitMs
@@ -230,7 +236,7 @@ func (f *flooder) call(stub leasepb.LeaseServiceClient, caller int) (err error) 
 	case "history":
 		_, err = stub.History(ctx, &leasepb.HistoryRequest{Prefix: prefix, PageSize: lease.MaxPageSize, Stale: stale})
 	case "watch":
-		if caller == 0 { // events for the others
+		if caller == 0 { // one caller per connection produces the events that the others watch
 			_, err = stub.Acquire(ctx, acquire)
 			break
 		}

@@ -18,6 +18,12 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// A member is identified by its name and its "incarnation", which is the ID of its data directory. A wiped node has
+// forgotten its votes and its log, so it must not count as the member that it was. "Bootstrap" is the creation of a
+// cluster from empty nodes. Node i is named n(i+1).
+//
+// startLoad acquires keys in the background. l.end() returns the acknowledged grants, for checkDurable to verify.
+
 // wipe removes the data directory of the stopped node i.
 func (c *cluster) wipe(i int) {
 	c.T.Helper()
@@ -66,6 +72,7 @@ func TestWipedAndLaggingNodesFormNoQuorum(t *testing.T) {
 	c.checkDurable(acked)
 }
 
+// Two wiped nodes are a majority, but must not start a new, empty cluster, which would repeat epochs.
 func TestWipedQuorumDoesNotBootstrap(t *testing.T) {
 	t.Parallel()
 	const firstWiped, secondWiped, intact = 0, 1, 2
@@ -219,6 +226,7 @@ func TestClonedNodeIsRejected(t *testing.T) {
 	l.waitFor(50)
 	acked := l.end()
 	c.AwaitAgreement()
+	// second only serves to launch the clone: with n3's name and a copy of its data, but at another address.
 	second := newCluster(t, 1)
 	second.Nodes[clone].DataDir = c.copyOf(original)
 	second.Peers = strings.Replace(c.Peers, "n3="+c.Nodes[original].PeerAddr, "n3="+second.Nodes[clone].PeerAddr, 1)
@@ -230,6 +238,7 @@ func TestClonedNodeIsRejected(t *testing.T) {
 }
 
 // The initial member list only applies to bootstrap, because membership can change later.
+// Two nodes restart with a list that has an unknown n4 in place of n3, and must serve all the same.
 func TestInitialMembersAreIgnoredAfterBootstrap(t *testing.T) {
 	t.Parallel()
 	const firstListed, secondListed, unlisted = 0, 1, 2

@@ -20,6 +20,13 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// TestDisasters runs each recover… function on a cluster of three. It causes a disaster, and then repairs it with the
+// commands from docs/operations:
+//
+//	b.run(docX)      runs the command block of the section that docX names
+//	b.take(docX, n)  returns the section's n blocks instead
+//	r.ownAll(n)      waits until background clients have acquired n keys again, at higher epochs than ever before
+
 // n3 is the node that fails in the documentation's examples.
 const n3 = 2
 
@@ -65,8 +72,8 @@ func recoverRolledBackMinority(c *cluster, b *runbook) {
 	c.checkDurable(acked)
 }
 
-// recoverRolledBackMajority starts n1 and n2 (indexes 0 and 1) from outdated copies. n3 is the
-// witness that has seen later entries, so they must exit, and the cluster is restored from n3.
+// recoverRolledBackMajority starts n1 and n2 (indexes 0 and 1) from outdated copies. Although they are a majority, they
+// must exit when n3, the witness, tells them that they are outdated. The cluster is then restored from n3.
 func recoverRolledBackMajority(c *cluster, b *runbook) {
 	outdated := []string{c.outdatedCopy(0, n3), c.outdatedCopy(1, n3)}
 	r := startReplicas(c)
@@ -101,6 +108,7 @@ func recoverAtNewAddresses(c *cluster, b *runbook) {
 	c.Start(1)
 	c.Start(2)
 	b.dataDir = c.Nodes[0].DataDir
+	// With exec, the node replaces the shell, so the test's signals reach it.
 	serve := b.command("exec " + b.take(docMove, 1)[0])
 	c.Command = func(int) proccluster.Command {
 		return proccluster.Command{Path: serve.Path, Args: serve.Args[1:], Env: serve.Env}
@@ -185,7 +193,9 @@ func (c *cluster) checkExit(i, code int, text string) {
 	}
 }
 
-// outdatedCopy restarts node i, and returns a copy of its directory that each witness can prove outdated.
+// outdatedCopy copies the directory of node i, and restarts the node. Nodes remember how often their peers have
+// started. It waits until each of the nodes in witnesses has seen this second start, which the copy lacks, and so can
+// tell that the copy is outdated.
 func (c *cluster) outdatedCopy(i int, witnesses ...int) (dir string) {
 	c.T.Helper()
 	c.AwaitAgreement()

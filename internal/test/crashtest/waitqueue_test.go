@@ -152,10 +152,12 @@ func (l *queueLoad) grantCounts() map[string]int {
 	return grants
 }
 
-// longestGaps returns the longest gap before any owner's first grant, and the longest after it.
+// longestGaps returns the most grants that went to others while one owner waited: before its first grant, and after it.
+// With the grants a b c a, for example, c has a first gap of 2, and a has a later gap of 2.
 func (l *queueLoad) longestGaps() (first, later gap) {
 	for _, owner := range l.owner {
 		seen, last := false, -1
+		// The appended grant ends the owner's last gap, so that starvation at the end counts too.
 		for i, granted := range append(slices.Clone(l.granted), owner) {
 			if granted != owner {
 				continue
@@ -173,7 +175,7 @@ func (l *queueLoad) longestGaps() (first, later gap) {
 	return first, later
 }
 
-// gap counts the grants to others while owner waited for the grant at index before.
+// gap is a run of grants to others while owner waited. before is the index in queueLoad.granted at which it ends.
 type gap struct {
 	grants, before int
 	owner          string
@@ -182,7 +184,7 @@ type gap struct {
 // No waiter starves while leaders are killed: each new leader orders its queue by the time already waited.
 func TestWaitQueueIsFairAcrossFailovers(t *testing.T) {
 	t.Parallel()
-	const waiters, round = 50, 4
+	const waiters, round = 50, 4 // after each round of 4 kills, every owner must have had another grant
 	c := startCluster(t, 3)
 	l := c.startQueueLoad(waiters)
 	c.Eventually("every owner has had a grant", func(context.Context) bool { return len(l.starved(nil)) == 0 })
@@ -230,6 +232,7 @@ func (l *queueLoad) check(waiters int) {
 	// Before its first grant, an owner may not have joined the queue yet.
 	first, later := l.longestGaps()
 	l.t.Logf("longest gap before a first grant: %+v; between grants: %+v", first, later)
+	// In a perfect queue, a gap is at most waiters-1 grants. The limit allows five turns of the queue.
 	if limit := 5 * waiters; later.grants > limit {
 		l.t.Errorf("%s was passed over by %d grants, more than %d", later.owner, later.grants, limit)
 	}

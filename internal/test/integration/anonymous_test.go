@@ -37,15 +37,15 @@ const (
 	anonymousAllocations = 150_000
 )
 
-// An attack repeats a request until it has sent 1,000 or 2 MiB.
+// An attack repeats a request until it has sent 1,000 requests or 2 MiB.
 type attack struct {
 	headers    [][2]string
 	body       []byte
 	unfinished bool // the request never ends
-	endless    bool // nor do its HTTP/2 headers
+	endless    bool // the request's HTTP/2 headers never end
 	reads      bool // the attacker reads the responses
-	everyRoute bool // otherwise it targets the protocol, and three routes suffice
-	// then follows each HTTP/2 request.
+	everyRoute bool // try all routes; for an attack on the protocol itself, the first three suffice
+	// then, if set, writes another frame after each HTTP/2 request.
 	then func(f *http2.Framer, stream uint32) error
 }
 
@@ -139,6 +139,7 @@ func (a attack) http2(r route) []byte {
 		for _, h := range headers {
 			_ = encoder.WriteField(hpack.HeaderField{Name: h[0], Value: h[1]})
 		}
+		// A frame holds at most 16 KiB. Longer headers go on in a CONTINUATION frame.
 		first := block.Next(16 << 10)
 		_ = f.WriteHeaders(http2.HeadersFrameParam{
 			StreamID:      id,
@@ -219,7 +220,7 @@ func (l pipeListener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	near, far := net.Pipe()
-	relay := func(to, from net.Conn) { // the bubble waits for it
+	relay := func(to, from net.Conn) { // bubble.Test waits for the goroutine to end
 		_, _ = io.Copy(to, from)
 		_ = to.Close()
 		_ = from.Close()
@@ -298,9 +299,11 @@ type attackTarget struct {
 	alpn    []string // the protocols that the TLS handshake offers
 	encode  func(attack, route) []byte
 	routes  []route
-	guarded route // one that authenticates, if any
+	guarded route // a route that requires credentials; zero if there is none
 }
 
+// attackTargets returns, in order: the HTTP API over HTTP/1.1 and over HTTP/2, gRPC with each of two ALPN offers, the
+// metrics port, and the peer port.
 func attackTargets(t *testing.T) []attackTarget {
 	web := webRoutes(t)
 	methods := grpcRoutes()
@@ -323,6 +326,7 @@ func attackTargets(t *testing.T) []attackTarget {
 }
 
 // checkAuthenticatedBurst checks that the node does not slow down a client with a valid token.
+// It borrows the attack type only to encode the burst.
 func (n *pipeNode) checkAuthenticatedBurst(target attackTarget, config *tls.Config) {
 	user := attack{
 		headers: [][2]string{{"authorization", "Bearer secret"}, {"padding", strings.Repeat("X", 5000)}},
@@ -331,7 +335,7 @@ func (n *pipeNode) checkAuthenticatedBurst(target attackTarget, config *tls.Conf
 	conn := tls.Client(n.dial(target.addr), config)
 	began := time.Now()
 	require.NoError(n.t, conn.Handshake())
-	go func() { _, _ = io.Copy(io.Discard, conn) }() // the bubble waits for it
+	go func() { _, _ = io.Copy(io.Discard, conn) }() // bubble.Test waits for the goroutine to end
 	_, err := conn.Write(target.encode(user, target.guarded))
 	require.NoError(n.t, err)
 	require.Less(n.t, time.Since(began), time.Second, "time for a burst with a token at %s %v",
@@ -390,7 +394,7 @@ func (a attack) check(t *testing.T, name string, conn net.Conn, data []byte) {
 	measure := func() (m runtime.MemStats) {
 		synctest.Wait()
 		runtime.GC()
-		runtime.GC() // empties the pools
+		runtime.GC() // a sync.Pool is empty only after two collections
 		runtime.ReadMemStats(&m)
 		return m
 	}
@@ -411,7 +415,7 @@ func (a attack) check(t *testing.T, name string, conn net.Conn, data []byte) {
 
 	time.Sleep(time.Second)
 	after := measure()
-	runtime.KeepAlive(data)
+	runtime.KeepAlive(data)     // freeing it earlier would hide some of the node's memory
 	const stackBytes = 16 << 10 // the actual size depends on the build and on earlier tests
 	memory := int(after.HeapAlloc) - int(before.HeapAlloc) + (runtime.NumGoroutine()-goroutines)*stackBytes
 	allocations := after.Mallocs - before.Mallocs

@@ -25,6 +25,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// c.within(d) is a context with a timeout. c.dial() is a client of all nodes, c.dialOnly(i) uses only node i, and
+// c.raw(i) is a plain gRPC connection to it, without retries.
+
 // A backup from any node has all acknowledged writes. The restore survives a leader change and an
 // interruption.
 func TestBackupAndRestore(t *testing.T) {
@@ -39,6 +42,7 @@ func TestBackupAndRestore(t *testing.T) {
 	require.NoError(t, err)
 
 	c := startCluster(t, 3)
+	// A restored cluster normally grants nothing until the old cluster's leases have expired. Skip that wait.
 	holdOff := time.Duration(0)
 	now := time.Now()
 	restore, err := backup.Prepare(path, backup.Options{HoldOff: &holdOff, Now: now})
@@ -47,6 +51,7 @@ func TestBackupAndRestore(t *testing.T) {
 	}
 
 	// The first attempt loses its leader before step 2, and is interrupted before step 3.
+	// A step is one request, with a part of the backup.
 	steps := 0
 	errInterrupted := errors.New("interrupted")
 	hooked := hookedClient{c.dial(), func() error {
@@ -78,7 +83,7 @@ func TestBackupAndRestore(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, progress.Finished)
 	require.EqualValues(t, keys, progress.Keys)
-	for _, key := range []string{"key-0239", "new"} {
+	for _, key := range []string{"key-0239", "new"} { // a restored key, and one that the backup lacks
 		result, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{
 			Key:   key,
 			Owner: "o",

@@ -27,6 +27,9 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// A client remembers the ID of its cluster, and the highest log index that it has seen. Another ID is WRONG_CLUSTER,
+// unless that cluster was restored from the client's. The same ID with a lower index is ROLLED_BACK.
+
 // restoreJump is how far a restore raises the epochs. A higher epoch was therefore granted after a restore.
 const restoreJump = 1000
 
@@ -127,7 +130,8 @@ func (s *site) holder(c *client.Client) (_ *holder.Holder, awaitLog func(text st
 	}
 }
 
-// run runs h for key, and returns a function that waits for it and checks that the epoch is a restored one.
+// run makes h wait for key in the background. The returned function waits for the grant, and checks that its epoch is
+// from after a restore.
 func (s *site) run(h *holder.Holder, key string) (awaitRestored func()) {
 	var running sync.WaitGroup
 	var err error
@@ -169,12 +173,15 @@ func TestClusterIDMismatchIsRejectedOnEveryTransport(t *testing.T) {
 		}
 	}
 
+	// A client with endpoints in both clusters uses only the expected cluster.
 	mixed, err := nodetest.Dial([]string{other.APIs[0], own.APIs[0]}, client.WithClusterID(want.Expected))
 	require.NoError(t, err)
 	defer mixed.Close()
 	require.NoError(t, own.acquire(mixed, "k"))
 	require.NoError(t, other.acquire(other.Client(nil), "k")) // still free there
 
+	// Over HTTP, a header has the expected ID. Every response names the actual ID, and a linearizable read also reports
+	// its log index.
 	for _, test := range []struct {
 		path, id string
 		status   int
@@ -210,6 +217,7 @@ func TestClientsFollowRestoresForwardOnly(t *testing.T) {
 	first := s.id()
 	require.NoError(t, s.acquire(c, "k"))
 	original := s.snapshot()
+	// An observer and a holder run throughout the replacement. The holder has to wait, because "k" is held.
 	observed, stop := iter.Pull2(s.Client(nil).Observe(s.ctx, "k"))
 	defer stop()
 	_, err, _ := observed()
@@ -246,11 +254,12 @@ func TestHolderFencesAllLeasesAfterARollback(t *testing.T) {
 	snapshot := s.snapshot()
 	forgotten, err := h.Acquire(s.ctx, "forgotten")
 	require.NoError(t, err)
-	for range 100 { // more entries than the ticks after the restart
+	for range 100 { // so far ahead that the reverted node's own periodic entries do not catch up
 		require.NoError(t, kept.Renew(s.ctx))
 	}
 
 	s.revert(snapshot)
+	// The first acquire reveals the rollback. The second is not even sent, so its key stays free.
 	for _, key := range []string{"forgotten", "unsent"} {
 		if _, err := h.Acquire(s.ctx, key); lease.CodeOf(err) != lease.CodeRolledBack {
 			t.Fatalf("acquire %s: got %v, want ROLLED_BACK", key, err)
@@ -281,7 +290,7 @@ func TestRollbackOutlastsAnOutageAndEndsAtAnyEndpoint(t *testing.T) {
 	held, err := h.Acquire(old.ctx, "k")
 	require.NoError(t, err)
 	snapshot := old.snapshot()
-	for range 100 { // more entries than the ticks after the restart
+	for range 100 { // so far ahead that the reverted node's own periodic entries do not catch up
 		require.NoError(t, held.Renew(old.ctx))
 	}
 	old.revert(snapshot)
@@ -289,6 +298,7 @@ func TestRollbackOutlastsAnOutageAndEndsAtAnyEndpoint(t *testing.T) {
 		t.Fatalf("Get() = %v, want ROLLED_BACK", err)
 	}
 
+	// No node can report the rollback now. The client must remember it, so that the renewal fences the lease.
 	old.Stop(0)
 	ctx, cancel := context.WithTimeout(old.ctx, 5*time.Second)
 	defer cancel()

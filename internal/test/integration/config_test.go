@@ -64,7 +64,7 @@ func TestInitRejectsEvenMemberCount(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{2, 4} {
 		c := newCluster(t, n)
-		c.startEmpty(0)
+		c.startEmpty(0) // node 0 runs, and waits for init
 		_, err := c.dial(0).Init(c.within(time.Minute), lease.InitRequest{})
 		if err == nil || !strings.Contains(err.Error(), "cluster: lists") ||
 			!strings.Contains(err.Error(), "list 1, 3 or 5") {
@@ -77,6 +77,7 @@ func TestInitRejectsEvenMemberCount(t *testing.T) {
 	}
 }
 
+// Only init rejects an even number of members. A cluster that already has two must start.
 func TestRestartAllowsEvenMemberCount(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2)
@@ -103,7 +104,7 @@ func (c *cluster) writeMembership(settings fsm.Settings) {
 	}
 }
 
-// The message is deterministic, and follows the order of the fields.
+// Every field here is invalid. Validate must report all problems in one message, always in the same order.
 func TestValidateReportsAllErrors(t *testing.T) {
 	cfg := node.Config{
 		ID:           "N1",
@@ -191,6 +192,7 @@ func TestOpenReportsAllConfigErrors(t *testing.T) {
 	if err == nil {
 		t.Fatal("Open() accepted an invalid configuration")
 	}
+	// In this second configuration, the only fault is that PeerAddr differs from the node's own entry in Cluster.
 	_, err2 := node.Open(context.Background(), node.Config{
 		ID:       "n1",
 		DataDir:  t.TempDir(),

@@ -23,6 +23,12 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
+// Each node keeps a "digest", a hash of its state, and its monitor periodically compares that with the other nodes'. A
+// node has "diverged" if a quorum agrees on another digest.
+//
+// c.acquire(key) acquires as the owner "owner", which these tests change to "thief" in one follower's log. observe
+// captures each node's logs and metrics.
+
 // monitorOften shortens the monitor interval. Call it before the nodes start.
 func (c *cluster) monitorOften() {
 	inner := c.configure
@@ -140,8 +146,8 @@ func (t *tamperingTransport) alter(rpc raft.RPC) {
 	}
 }
 
-// arm applies change to incoming commands until one differs, and then closes the returned channel. A
-// quorum may have committed that command long before.
+// arm applies change to incoming commands until it alters one, and then closes the returned channel. That can be long
+// after the client's request has returned, because the other two nodes can commit without this follower.
 func (t *tamperingTransport) arm(change func([]byte) []byte) (changed <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -191,7 +197,8 @@ func tamper(c *cluster) (*cluster, *tamperingTransport, int) {
 	return c, transports[c.Peers[follower].ID], follower
 }
 
-// The node must not skip the entry, and the other nodes keep serving.
+// A follower receives an entry that it cannot decode, as if from a newer release. It must stop instead of skipping the
+// entry, while the other nodes keep serving.
 func TestUnknownEntryStopsTheNode(t *testing.T) {
 	t.Parallel()
 	c, transport, follower := tamperedCluster(t)
@@ -243,7 +250,8 @@ func TestDivergedNodeStopsItself(t *testing.T) {
 	}
 }
 
-// Comparing digests between nodes cannot find this: the running digest is still correct.
+// A record changes on the disk. The digest is updated as entries are applied, so it stays correct, and only the node's
+// periodic check of the file can find the damage. A restart rebuilds the file.
 func TestCorruptStateFileStopsNodeUntilRestart(t *testing.T) {
 	t.Parallel()
 	const owner = "the-rightful-owner"
@@ -256,7 +264,7 @@ func TestCorruptStateFileStopsNodeUntilRestart(t *testing.T) {
 	file, err := os.OpenFile(filepath.Join(c.Config(0).DataDir, "state", "state-1.db"), os.O_RDWR, 0)
 	require.NoError(t, err)
 	defer file.Close()
-	c.eventually("the node stops", func(context.Context) bool { // the record may still be in the write buffer
+	c.eventually("the node stops", func(context.Context) bool { // repeats until the record has reached the file
 		content, _ := os.ReadFile(file.Name())
 		for _, at := range regexp.MustCompile(owner).FindAllIndex(content, -1) {
 			_, _ = file.WriteAt([]byte("T"), int64(at[0]))

@@ -67,6 +67,8 @@ func forEachGolden(t *testing.T, test func(t *testing.T, path string, want golde
 	}
 }
 
+// A node starts from each release's data directory, and must have the recorded content. mutateAll wrote that data, and
+// left only the keys whose name ends in "released" free.
 func TestGoldenDirectoriesOpen(t *testing.T) {
 	t.Parallel()
 	forEachGolden(t, func(t *testing.T, path string, want goldenContent) {
@@ -109,7 +111,7 @@ func TestGoldenBackupsRestore(t *testing.T) {
 			t.Fatal(err)
 		}
 		got := c.content()
-		base := uint64(now.UnixMicro())
+		base := uint64(now.UnixMicro()) // the base epoch is the time of the restore
 		equalJSON(t, got.Settings, want.Settings)
 		if len(got.Records) != len(want.Records) {
 			t.Fatalf("restored %d records, want %d", len(got.Records), len(want.Records))
@@ -164,6 +166,7 @@ func TestWriteGoldenDirectories(t *testing.T) {
 			cfg.LogTailMiB = 1
 		}
 		c.startAll()
+		// Put every kind of mutation both into a snapshot and into the log after it, to cover both formats.
 		c.mutateAll("snapshot/", 1000)
 		c.fillUntilSnapshot()
 		c.mutateAll("log/", 2000)
@@ -248,6 +251,7 @@ func (c *cluster) mutateAll(prefix string, maxKeys uint64) {
 			TTL:     time.Hour,
 			Session: renewal.Session,
 		}))
+		// Each round overwrites this, so only the second key is released.
 		renewal.Releases = []lease.ReleaseRequest{{Key: key, Owner: "o", Epoch: epoch}}
 	}
 	_, err = store.RenewSession(ctx, renewal)

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	holderTTL    = time.Hour // also how long a release waits for earlier requests, in real time
+	holderTTL    = time.Hour // long, because it also limits a release's real-time wait for earlier requests
 	holderMargin = 10 * time.Minute
 	holderWindow = holderTTL - holderMargin
 )
@@ -154,6 +154,7 @@ func (s *holderFixture) checkRecord(epoch uint64, left time.Duration) lease.Reco
 	return result.Record
 }
 
+// fencesBeforeExpiry checks that the holder stops after holderWindow, while the cluster still has the margin left.
 func fencesBeforeExpiry(s *holderFixture) {
 	l := s.mustAcquire("a", 1)
 	s.advance(holderWindow - time.Millisecond)
@@ -217,6 +218,8 @@ func nextOwnerHasTheNextEpoch(s *holderFixture) {
 	}
 }
 
+// frozenHolderIsRejected gives a holder a clock that s.advance does not move. The holder misses its deadline, and
+// learns of the next owner only when it renews.
 func frozenHolderIsRejected(s *holderFixture) {
 	frozen, err := s.acquire("a", leasetest.NewManualClock(time.Now()))
 	require.NoError(s, err)
@@ -227,6 +230,7 @@ func frozenHolderIsRejected(s *holderFixture) {
 	s.checkFence(frozen, lease.ReasonLost)
 }
 
+// releaseHandsOver also checks that the former owner's second release, and its renewal, leave the next lease alone.
 func releaseHandsOver(s *holderFixture) {
 	former := s.mustAcquire("a", 1)
 	s.checkCode(former.Release(s.Context()), noErrorCode)
@@ -252,6 +256,8 @@ func failedReleaseStops(s *holderFixture) {
 	s.mustAcquire("b", 2)
 }
 
+// lateGrantIsReleased lets the holder's deadline pass while the grant is on its way. The holder cannot use that lease,
+// and must release it, so that the next owner need not wait.
 func lateGrantIsReleased(s *holderFixture) {
 	slow := s.clock()
 	s.store.AfterAcquire(func(lease.Result) { slow.Advance(holderWindow) })
@@ -288,6 +294,8 @@ func oneRequestAtATime(s *holderFixture) {
 	s.checkRecord(1, 0)
 }
 
+// onlyTheOwnerForgets checks Forget, which declares the key's data up to the current epoch erased. It works only before
+// the holder's deadline, and the next owner learns that epoch.
 func onlyTheOwnerForgets(s *holderFixture) {
 	l := s.mustAcquire("a", 1)
 	s.checkCode(l.Forget(s.Context()), noErrorCode)

@@ -96,7 +96,8 @@ func (f webFailure) err(effect wire.Effect) error {
 	return wire.FailureFromProto(failure, effect)
 }
 
-// call sends a request and decodes the response into result.
+// call sends a request and decodes the response into result. effect says what a broken connection means: an unknown
+// outcome for a mutation, and ErrUnavailable for a read.
 func (s webStore) call(ctx context.Context, effect wire.Effect, method, path, body string, result any) error {
 	request, err := http.NewRequestWithContext(ctx, method, s.base+path, strings.NewReader(body))
 	if err != nil {
@@ -189,7 +190,8 @@ func (s webStore) Renew(ctx context.Context, r lease.RenewRequest) (lease.Result
 	return withSentAt(a, err, r.Clock, sentAt)
 }
 
-// batch sends the requests whose outcome has no error yet, and fills in their outcomes.
+// batch sends the items of all as the JSON array called name, and fills in outcomes, which has one element for each
+// item. An item whose outcome already has an error could not be encoded, and is left out.
 func (s webStore) batch(
 	ctx context.Context,
 	path, name string,
@@ -413,7 +415,8 @@ func (s webStore) History(ctx context.Context, r lease.HistoryRequest) (lease.Hi
 	return result, err
 }
 
-// fields is a request body. Unlike encoding/json, it preserves invalid UTF-8.
+// fields is a request body. It has its own encoder, because encoding/json would repair invalid UTF-8, which must reach
+// the node so that its rejection can be tested.
 type fields map[string]any
 
 func (f fields) json() string { return rawObject(f) }
@@ -467,8 +470,9 @@ type webPoll struct {
 	err    error
 }
 
-// wait acquires with overlapping polls, so that it keeps its place in the queue. Each poll starts halfway
-// through the previous one, until one is long enough to cover the rest of r.Wait.
+// wait acquires with a series of "polls": requests that the leader holds open for a limited time. They overlap, so that
+// the caller keeps its place in the queue. The second poll follows the first almost at once. Each later one starts
+// halfway through its predecessor, until one is long enough to cover the rest of r.Wait.
 func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Result, error) {
 	if err := r.Validate(); err != nil {
 		return lease.Result{}, err
@@ -513,6 +517,7 @@ func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Resul
 		case p := <-results:
 			inFlight--
 			switch {
+			// The wait goes on if the key is held, or if the node is unavailable, which matches no case.
 			case errors.As(p.err, &held):
 				if r.OnAttempt != nil {
 					r.OnAttempt(p.err)
@@ -520,6 +525,7 @@ func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Resul
 			case p.err != nil && lease.CodeOf(p.err) != lease.CodeUnavailable:
 				return p.result, p.err
 			case p.err == nil:
+				// A caller without a clock cannot interpret SentAt, so deduct the time since then for it.
 				if r.Clock == nil {
 					p.result.Remaining -= clock.Monotonic() - p.result.SentAt
 					p.result.SentAt = 0
@@ -619,7 +625,7 @@ func sseEvents(body io.Reader) iter.Seq2[sseEvent, error] {
 				e.id = value
 			case "data":
 				e.data = value
-			case "":
+			case "": // an empty line ends the event, whose ID carries over to the next
 				if !yield(e, nil) {
 					return
 				}
@@ -629,7 +635,7 @@ func sseEvents(body io.Reader) iter.Seq2[sseEvent, error] {
 	}
 }
 
-// Watch implements [lease.Watcher].
+// Watch implements [lease.Watcher]. Until the first update, it retries an unavailable node for up to a minute.
 func (s webStore) Watch(ctx context.Context, r lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
 	return func(yield func(lease.WatchUpdate, error) bool) {
 		served := false
@@ -671,7 +677,7 @@ func watchQuery(r lease.WatchRequest) url.Values {
 	return query
 }
 
-// follow returns nil once yield has returned false.
+// follow makes one watch request, and passes its updates to yield. It returns nil once yield has returned false.
 func (s webStore) follow(ctx context.Context, query url.Values, yield func(lease.WatchUpdate) bool) error {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, s.base+"/v1/watch?"+query.Encode(), nil)
 	if err != nil {

@@ -73,7 +73,8 @@ func httpStore(t testing.TB, addr string) webStore {
 	return webStore{"http://" + addr, &http.Client{Transport: transport}}
 }
 
-// The requests go through a follower.
+// The conformance suites of package leasetest run against a follower's HTTP API. They move the paused cluster clock
+// with Advance, and use Compact to push old watch events out of the nodes' small event logs.
 func TestConformanceOverHTTP(t *testing.T) {
 	if testing.Short() {
 		t.Skip("covered by TestHTTPLeaseLifecycle and the client tests")
@@ -105,6 +106,7 @@ func TestHTTPLeaseLifecycle(t *testing.T) {
 	addrs := c.APIs
 	c.startAll()
 	leader := c.leader()
+	// Here node 0 is the leader, and 1 and 2 are the followers.
 	nodeURL := func(i int, path string) string { return "http://" + addrs[(leader+i)%3] + path }
 	events := watchWeb(t, nodeURL(1, "/v1/watch?prefix=orders/&sync=true"))
 	first := <-events
@@ -163,6 +165,7 @@ func beginWatch(ctx context.Context, t testing.TB, client *http.Client, url stri
 			t.Fatalf("GET %s = %s, %s, want an event stream", url, result.Status, kind)
 		}
 		body := bufio.NewReader(result.Body)
+		// The first event's type precedes its JSON. Read that far, and put the text back for the caller.
 		head, err := body.ReadString('{')
 		events = io.MultiReader(strings.NewReader(head), body)
 		return err == nil && !strings.Contains(head, "event: failure")
@@ -213,6 +216,8 @@ func TestWebUIIsServedOnTheAPIPort(t *testing.T) {
 	}
 }
 
+// To prevent DNS rebinding, a node checks the Host header. It accepts its machine's name, an IP address, its advertised
+// name at any port, and AllowedHosts. An "open" page, such as the liveness probe, is served under any name.
 func TestForeignHostsAreRejected(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)

@@ -17,6 +17,9 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// Empty nodes form a cluster only when an operator calls Init. Nodes 0, 1 and 2 are named n1, n2 and n3, and c.Node(i)
+// is nil until node i has started as a member.
+
 // startEmpty starts nodes in the background, and leaves init to the test.
 func (c *cluster) startEmpty(nodes ...int) {
 	var starting sync.WaitGroup
@@ -31,6 +34,8 @@ func (c *cluster) startEmpty(nodes ...int) {
 	}
 }
 
+// Three operators call Init at once, each with another epoch floor: the number above which all epochs begin. One wins.
+// Init can then be repeated with the winner's floor, but with no other.
 func TestConcurrentInitsAgreeOnOneFloor(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
@@ -69,6 +74,8 @@ func TestConcurrentInitsAgreeOnOneFloor(t *testing.T) {
 	}
 }
 
+// A client's endpoints are an empty node and an existing cluster. In either order, Init must fail and change nothing,
+// so the last Init still finds the node empty.
 func TestInitChecksAllEndpointsFirst(t *testing.T) {
 	t.Parallel()
 	empty := newCluster(t, 1)
@@ -98,7 +105,8 @@ func TestInitChecksAllEndpointsFirst(t *testing.T) {
 	}
 }
 
-// The only initial member lists no peers, so it learns of the cluster from the members that dial it.
+// A cluster grows from n1 alone to three nodes, and n1 is wiped. Its flags still list only itself, so Init could create
+// a second cluster. n1 must learn of the existing one from the members that dial it, and refuse.
 func TestInitIsRejectedAtAWipedInitialMemberOfAGrownCluster(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
@@ -130,6 +138,8 @@ func TestInitIsRejectedAtAWipedInitialMemberOfAGrownCluster(t *testing.T) {
 	c.eventually("n1 is a member", func(context.Context) bool { return c.Node(0) != nil })
 }
 
+// n1 is a cluster of one. An empty n2 starts without --join, and with a member list that includes n1 but is otherwise
+// wrong. It must refuse Init, and ask to join: first as a new member, and after a wipe as its own replacement.
 func TestEmptyNodeJoinsWithAnyList(t *testing.T) {
 	t.Parallel()
 	for name, list := range map[string]func(peers []node.Peer) []node.Peer{
@@ -144,7 +154,7 @@ func TestEmptyNodeJoinsWithAnyList(t *testing.T) {
 			t.Parallel()
 			c := newCluster(t, 3)
 			c.InitialMembers = 1
-			c.Peers[2].Addr = "127.0.0.1:2"
+			c.Peers[2].Addr = "127.0.0.1:2" // n3 never runs
 			c.Start(0)
 			c.configure = func(cfg *node.Config, _ *node.Deps) { cfg.Cluster, cfg.Join = list(c.Peers), nil }
 			operator := c.dial(0)
@@ -183,7 +193,7 @@ func TestInitForRestoreGrantsNothingAfterAnyStep(t *testing.T) {
 		{EndHoldOff: true},
 	} {
 		ctx := c.within(time.Minute)
-		// n3 forwards the approval
+		// Init works through any node, here n3. Repeating it in later rounds changes nothing.
 		if _, err := c.dial(2).Init(ctx, lease.InitRequest{AwaitRestore: true}); err != nil {
 			t.Fatal(err)
 		}
@@ -199,6 +209,8 @@ func TestInitForRestoreGrantsNothingAfterAnyStep(t *testing.T) {
 		if lease.CodeOf(err) != lease.CodeRestoring {
 			t.Fatalf("Acquire() before step %d = %v, want CodeRestoring", i, err)
 		}
+		// A step with only an ID finishes a restore. "awaited" is the cluster's placeholder ID until the real restore
+		// begins, and must not be usable in that way.
 		if _, err := anyNode.Restore(ctx, fsm.EncodeRestoreStep(fsm.RestoreStep{ID: "awaited"})); err == nil {
 			t.Fatal("a restore finished without beginning")
 		}

@@ -24,6 +24,12 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
+// After a snapshot, a node compacts its log: it deletes the entries that the snapshot covers, except for a "tail" that
+// lets a lagging follower catch up. The tests follow that in these metrics:
+//
+//	log_entries, log_data_bytes           the whole log, including the tail
+//	log_replay_entries, log_replay_bytes  the part after the latest snapshot
+
 // countingTransport counts the snapshots that it sends.
 type countingTransport struct {
 	raftnet.Transport
@@ -98,6 +104,7 @@ func (c *logCluster) write(kib int) {
 	for w := range writers {
 		written.Go(func() {
 			key := fmt.Sprintf("key-%d", w)
+			// Each acquire adds about 4,000 bytes.
 			for range kib << 10 / 4000 / writers {
 				ctx := c.within(time.Minute)
 				a, err := client.Acquire(ctx, lease.AcquireRequest{
@@ -128,6 +135,7 @@ func (c *logCluster) awaitCatchUp(i int) {
 	})
 }
 
+// After 8 MiB of writes, each node must have a snapshot, a tail, at most 1 MiB to replay, and at most 5 MiB in all.
 func TestLogSizeIsLimited(t *testing.T) {
 	if testing.Short() {
 		t.Skip("TestMembershipSurvivesLogCompaction also covers compaction")
@@ -139,9 +147,10 @@ func TestLogSizeIsLimited(t *testing.T) {
 		c.awaitCatchUp(i)
 		c.eventually(p.ID+" compacts its log", func(context.Context) bool {
 			m := c.gather(t, p.ID)
+			// If a follower has lagged, a node's tail can be missing or too long until its next snapshot.
 			if m.count("leasenode_log_replay_entries") >= m.count("leasenode_log_entries") ||
 				m.count("leasenode_log_data_bytes") > 5<<20 {
-				c.write(128) // after a follower has lagged, the tails are normal again from the next snapshot
+				c.write(128) // toward that snapshot
 				return false
 			}
 			return m.count("leasenode_log_replay_bytes") <= 1<<20 && m.count("leasenode_snapshot_bytes") > 0
@@ -158,7 +167,7 @@ func (c *logCluster) writeToSnapshot() {
 	c.eventually("no earlier snapshot is pending", noneDue)
 	for before := 0.0; ; c.write(128) {
 		now := c.gauge(leader, replay)
-		if now < before || now >= 1<<20 { // it is taken, or due
+		if now < before || now >= 1<<20 { // a snapshot has lowered the gauge, or is due
 			break
 		}
 		before = now
@@ -197,7 +206,8 @@ func TestFollowerCatchesUpFromLogTail(t *testing.T) {
 	}
 }
 
-// All nodes restart after their configuration entry has been compacted.
+// Compaction deletes the log entry that lists the members. After all nodes restart, they must still know the members,
+// and be able to change them.
 func TestMembershipSurvivesLogCompaction(t *testing.T) {
 	// Not parallel: the load would starve other clusters into elections.
 	c := startLogCluster(t, 1)
@@ -207,7 +217,7 @@ func TestMembershipSurvivesLogCompaction(t *testing.T) {
 			return c.gauge(i, "leasenode_log_entries") < c.gauge(i, "leasenode_applied_index")
 		})
 	}
-	for i := range c.Peers { // only now: a lagging node needs a leader
+	for i := range c.Peers { // not in the loop above, where a lagging node still needs a leader
 		c.Stop(i)
 	}
 	c.startAll()
@@ -219,7 +229,8 @@ func TestMembershipSurvivesLogCompaction(t *testing.T) {
 	})
 }
 
-// The error names the right flag value, and the data is left intact.
+// A node restarts with another --log-store than its data has. The error names the right value, and the data stays
+// intact.
 func TestLogStoreMismatchFailsStartup(t *testing.T) {
 	for _, kind := range storage.LogKinds() {
 		t.Run(string(kind), func(t *testing.T) {
@@ -245,7 +256,7 @@ func TestLogStoreMismatchFailsStartup(t *testing.T) {
 					t.Fatalf("Open() as %s = %v, want a KindError", wanted, err)
 				}
 			}
-			wanted = ""
+			wanted = "" // without the flag, the node uses the kind that it finds
 			c.startAll()
 			got, err := c.dial(0).Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
 			if err != nil || got.Record.Epoch != granted.Record.Epoch {

@@ -22,6 +22,10 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// A node that asks to join is "pending". Adding it makes it a "learner", which receives the log, and promoting it makes
+// it a voter. Nodes 0, 1 and 2 are named n1, n2 and n3. c.leader() waits for a leader, so a bare call checks that the
+// cluster has a quorum.
+
 // startJoiner starts a joining node in the background. It returns the node's number and a function
 // that waits until it is a member.
 func (c *cluster) startJoiner(id string) (i int, added func()) {
@@ -82,7 +86,8 @@ func (c *cluster) awaitPending(id string) {
 	}
 }
 
-// awaitRoles waits until the members match want, in the form "voters|learners".
+// awaitRoles waits until the members match want, in the form "voters|learners", such as "n1,n2|n3". An unhealthy member
+// gets a "?", so that it does not match.
 func (c *cluster) awaitRoles(client *client.Client, want string) {
 	c.t.Helper()
 	got := ""
@@ -224,6 +229,8 @@ func TestMemberChangesAreValidated(t *testing.T) {
 	}
 }
 
+// While the cluster is down, n1 and n2 swap their peer addresses, and n3 gets a new one. Alone, n1 can only report its
+// move. With a quorum, the cluster records all three.
 func TestMemberAddressesConverge(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow; make test-long runs it")
@@ -298,7 +305,8 @@ func TestSettingsChangeOnlineAndPersist(t *testing.T) {
 	}
 }
 
-// The entry version increases once all members support it. An older binary cannot rejoin after that.
+// The entry version is the format of log entries. It increases once all members support a newer one, and none holds it
+// back with --hold-version. An older binary cannot rejoin after that.
 func TestEntryVersionUpgrade(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow; make test-long runs it")
@@ -319,6 +327,7 @@ func TestEntryVersionUpgrade(t *testing.T) {
 		require.NoError(t, err)
 		return settings["entry-version"]
 	}
+	// upgrade restarts node i as a newer binary. hold is its --hold-version, or 0 for none.
 	upgrade := func(i int, hold uint64) {
 		c.Stop(i)
 		versions[c.Peers[i].ID], held[c.Peers[i].ID] = newer, hold
@@ -424,7 +433,7 @@ func TestMembersAreAllReplacedUnderLoad(t *testing.T) {
 		began := time.Now()
 		c.changeMember(admin, lease.MemberRemove, c.Peers[i].ID)
 		t.Logf("%s is replaced by %s; its removal took %v", c.Peers[i].ID, id, time.Since(began))
-		_ = c.awaitFailure(i)
+		_ = c.awaitFailure(i) // a removed node stops itself
 		c.Stop(i)
 	}
 	stop()

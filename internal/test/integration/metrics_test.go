@@ -21,6 +21,9 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// observe, at the end of this file, returns the telemetry from which the tests read each node's metrics. A request is
+// counted under leasenode's reason (UNAVAILABLE) if it has one, and otherwise under its gRPC code (Unavailable).
+
 // count sums the series of a node's metric that have all the given label values.
 func (o *telemetry) count(t testing.TB, id, name string, values ...string) float64 {
 	t.Helper()
@@ -102,6 +105,8 @@ func TestMetricsDoNotCountDisconnectsAsErrors(t *testing.T) {
 		TTL:   time.Hour,
 	})
 	require.NoError(t, err)
+	// Each run function starts a request, and calls disconnect when the client is to go away. It passes stop, which
+	// cancels that request. The key "k" is held, so an acquire has to wait.
 	cases := map[string]struct {
 		method string
 		run    func(c *cluster, client *client.Client, disconnect func(stop context.CancelFunc))
@@ -278,6 +283,7 @@ func TestMetricsReportLeaderAndMembers(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	o := observe(c, nil)
+	// The cluster cannot form without n3, which starts only when last is closed.
 	last := make(chan struct{})
 	var started sync.WaitGroup
 	started.Go(func() { c.Start(0) })
@@ -286,6 +292,7 @@ func TestMetricsReportLeaderAndMembers(t *testing.T) {
 		<-last
 		c.Start(2)
 	})
+	// A missing metric would count as 0, so metricEquals also checks that it exists.
 	metricEquals := func(i int, name string, value float64) bool {
 		o.mu.Lock()
 		began := o.registries[c.Peers[i].ID] != nil

@@ -19,7 +19,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// calls returns every kind of client request, by name.
+// calls returns every kind of client request, by name. policy_test.go lists the names that each identity may call.
+//
+// By default, a request is for a key under orders/ and the owner worker-1. "Elsewhere" means a key outside orders/, and
+// "for another" means another owner. Only the policy's decision matters, so a request may fail afterward, as those with
+// the made-up epoch 9 do.
 func calls() map[string]func(context.Context, *client.Client) error {
 	return map[string]func(context.Context, *client.Client) error{
 		"acquire": func(ctx context.Context, s *client.Client) error {
@@ -178,6 +182,7 @@ func firstOutcome(outcomes []lease.Outcome, err error) error {
 	return outcomes[0].Err
 }
 
+// tryWatch starts a watch, and returns the error of its first update.
 func tryWatch(ctx context.Context, s *client.Client, r lease.WatchRequest) error {
 	for _, err := range s.Watch(ctx, r) {
 		return err
@@ -185,7 +190,8 @@ func tryWatch(ctx context.Context, s *client.Client, r lease.WatchRequest) error
 	return nil
 }
 
-// webCall is the HTTP form of an entry in calls.
+// webCall is an HTTP request. name is the entry of [calls] that the same identities may make, which is not always the
+// same operation: opening a session, for example, is named "renew".
 type webCall struct{ name, path, body string }
 
 func webCalls() []webCall {
@@ -252,6 +258,7 @@ func TestWebCallsHaveEveryRoute(t *testing.T) {
 	for path, methods := range spec.Paths {
 		for method := range methods {
 			if !slices.ContainsFunc(webCalls(), func(r webCall) bool {
+				// The added "?" makes this compare whole paths, with or without a query.
 				return strings.EqualFold(r.method(), method) && strings.HasPrefix(r.path+"?", path+"?")
 			}) {
 				t.Errorf("%s %s is missing from webCalls", method, path)

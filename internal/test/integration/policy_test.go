@@ -28,6 +28,7 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// policy is the initial policy of a policyCluster. "client" is the identity of c.dial().
 const policy = `
 rules:
   - identities: [client]
@@ -84,6 +85,7 @@ func newPolicyCluster(t *testing.T, nodes int) *policyCluster {
 	return c
 }
 
+// write replaces the policy file. The nodes share that file, and each reloads it in its own time.
 func (c *policyCluster) write(text string) {
 	c.t.Helper()
 	write(c.t, c.path, []byte(text))
@@ -180,6 +182,7 @@ func TestPolicyIsEnforcedForEveryRequest(t *testing.T) {
 	c.checkEvictorIdentity(leader)
 
 	// Each item of a batch is checked on its own. Only the second has a permitted key and owner.
+	// It gets past the policy, and is "lost" because there is no lease with epoch 9.
 	outcomes, err := c.as("worker-1", leader).BatchRenew(c.within(time.Minute), []lease.RenewRequest{
 		{Key: "jobs/1", Owner: "worker-1", Epoch: 1, TTL: time.Minute},
 		{Key: "orders/7", Owner: "worker-1", Epoch: 9, TTL: time.Minute},
@@ -246,8 +249,8 @@ func (c *policyCluster) checkEvictorIdentity(leader int) {
 	}
 }
 
-// The client loses its permissions while it holds, watches and waits. An invalid policy changes
-// nothing.
+// worker-1 holds a key, watches it, and waits to acquire it again. A policy with a typo must change nothing. A policy
+// without worker-1 must end the watch and the wait, and reject renewals, but leave the lease to expire.
 func TestPolicyReloadRevokesPermissions(t *testing.T) {
 	t.Parallel()
 	c := startPolicyCluster(t)
@@ -312,7 +315,7 @@ func TestPolicyReloadRevokesPermissions(t *testing.T) {
 	}
 }
 
-// Even a poll that was sent before the revocation must not be granted.
+// worker-1 is already in a key's queue when it loses its permission. When the key is released, it must not get it.
 func TestRevokingPermissionEndsAWait(t *testing.T) {
 	t.Parallel()
 	c := startPolicyCluster(t)
@@ -353,8 +356,8 @@ func TestRevokingPermissionEndsAWait(t *testing.T) {
 	}
 }
 
-// permissionRevoked reports whether a watch or a wait ended for lack of permission. An interrupted
-// poll has an unknown outcome, and its error quotes the rejection.
+// permissionRevoked reports whether a watch or a wait ended for lack of permission. If a waiting acquire was
+// interrupted, its outcome is unknown, and the rejection appears only in the error's text.
 func permissionRevoked(err error) bool {
 	code := lease.CodeOf(err)
 	if code == lease.CodeOutcomeUnknown {
@@ -363,7 +366,7 @@ func permissionRevoked(err error) bool {
 	return code == lease.CodeForbidden
 }
 
-// policies returns the policy of each node, from a status for which all have responded.
+// policies returns the hash of each node's policy. It waits until all nodes report one.
 func (c *policyCluster) policies() []string {
 	c.t.Helper()
 	client := c.dial()
@@ -431,7 +434,8 @@ func TestTokenRotation(t *testing.T) {
 	c.write(second)
 	c.eventually("all nodes have the new policy", func(context.Context) bool {
 		_, err := worker.Renew(c.within(time.Minute), renew)
-		// A node may not know the new token yet, after another has closed the connection of the first attempt.
+		// The nodes reload at different times, so the renewal can reach one that does not know the new token yet. If an
+		// earlier attempt was cut off, that rejection appears only in the error's text.
 		if err != nil && !strings.Contains(err.Error(), lease.ErrUnauthenticated.Error()) {
 			t.Errorf("Renew() during rotation = %v, want nil or a rejected token", err)
 		}

@@ -16,6 +16,12 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests use the policy in policy_test.go: "worker-1" may hold orders/*, "client" may hold any key, and "reader"
+// may read. c.as(identity, i) is a client of node i, c.write replaces the policy, and orderRequest(n) is worker-1's
+// request for orders/n.
+//
+// A renewal that names a session attaches the lease to it. A session no longer extends a lease that is "detached".
+
 // openWorkerSession opens a session of worker-1, and returns the request that renews it.
 func openWorkerSession(c *policyCluster, store lease.Store) lease.RenewSessionRequest {
 	c.t.Helper()
@@ -24,6 +30,8 @@ func openWorkerSession(c *policyCluster, store lease.Store) lease.RenewSessionRe
 	return lease.RenewSessionRequest{Session: opened.Session.ID, Owner: "worker-1"}
 }
 
+// Two identities send the same requests for worker-1's session. "client" may renew the lease, but that does not attach
+// it, and the session appears lost. For worker-1, both requests work.
 func TestSessionBelongsToOneIdentityThroughEveryNode(t *testing.T) {
 	t.Parallel()
 	c := startPolicyCluster(t)
@@ -44,7 +52,7 @@ func TestSessionBelongsToOneIdentityThroughEveryNode(t *testing.T) {
 	} {
 		for i := range 3 {
 			for _, store := range []lease.Store{c.as(caller.identity, i), c.httpStore(caller.identity, i)} {
-				// HTTP is not retried
+				// Poll, because the HTTP client does not retry by itself.
 				c.eventually("only worker-1 can use the session", func(ctx context.Context) bool {
 					renewed, renewErr := store.Renew(ctx, attach)
 					_, err := store.RenewSession(ctx, session)
@@ -94,6 +102,7 @@ func TestRevocationDetachesEveryForbiddenKey(t *testing.T) {
 	}
 	require.NoError(t, attaching.Wait())
 	narrowed := strings.Replace(policy, `["orders/*"]`, `[orders/0]`, 1)
+	// "eraser" may now hold an unrelated key, so that its attempt to renew the session gets past the policy.
 	c.write(narrowed + "  - {identities: [eraser], permissions: [hold], keys: [other]}\n")
 	for i := range 3 {
 		direct := c.httpStore("worker-1", i)
@@ -124,7 +133,9 @@ func TestRevocationDetachesEveryForbiddenKey(t *testing.T) {
 	)
 }
 
-// The other process uses only what a read shows.
+// Another process with the same identity reads a lease's record, and releases the lease through the holder's session.
+// Normally, the holder's next session renewal reports the detached key. In the second round, the other process also
+// acknowledges the detachment, so the key is never reported. The holder must find its lease lost either way.
 func TestSessionHolderLearnsOfReleaseByAnotherProcess(t *testing.T) {
 	t.Parallel()
 	c := startPolicyCluster(t)
@@ -159,6 +170,7 @@ func TestSessionHolderLearnsOfReleaseByAnotherProcess(t *testing.T) {
 	}
 }
 
+// A holder has orders/0, orders/1 and orders/2 in one session, and loses its permission for orders/1.
 func TestRevocationEndsOneLeaseOfSession(t *testing.T) {
 	t.Parallel()
 	c := startPolicyCluster(t)
@@ -220,9 +232,11 @@ func TestSessionQuotaIsClusterWide(t *testing.T) {
 		return err == nil && status.Sessions == 2
 	})
 	awaitMetric(`leasenode_quota_rejections_total{identity="worker-1",quota="sessions"}`)
-	openWorkerSession(c, c.as("client", 0))
+	openWorkerSession(c, c.as("client", 0)) // another identity is not limited
 }
 
+// Failed releases count against the rate quota, and each session renewal here carries far more than it allows. The
+// session must still be renewed, and a missing one must still be reported as lost. Opening a session is not exempt.
 func TestRateQuotaSparesSessionRenewals(t *testing.T) {
 	t.Parallel()
 	c, awaitMetric := startWithQuota(t, "{identities: [worker-1], requests_per_second: 1, burst: 10}")
@@ -246,7 +260,7 @@ func TestRateQuotaSparesSessionRenewals(t *testing.T) {
 		require.NoError(t, err)
 	}
 	awaitMetric(`leasenode_quota_rejections_total{identity="worker-1",quota="` + string(lease.QuotaRate))
-	session.Session += 1000
+	session.Session += 1000 // no such session exists
 	_, err := worker.RenewSession(ctx, session)
 	require.Equal(t, lease.CodeSessionLost, lease.CodeOf(err))
 	c.eventually("opening is limited", func(ctx context.Context) bool {

@@ -142,6 +142,8 @@ func TestPeerCertificateMustNameTheNode(t *testing.T) {
 	c.acquire("after")
 }
 
+// A cluster without TLS gets it in two rolling restarts: the first allows TLS between peers, and the second requires
+// it. The cluster must be healthy after each node's restart.
 func TestPeerTLSRollingMigration(t *testing.T) {
 	t.Parallel()
 	a := newAuthority(t)
@@ -166,7 +168,7 @@ func TestPeerTLSRollingMigration(t *testing.T) {
 				}
 				return err == nil && healthy == 3
 			})
-			c.acquire(strings.Repeat("k", 1+3*round+i))
+			c.acquire(strings.Repeat("k", 1+3*round+i)) // a new key each time
 		}
 	}
 }
@@ -213,6 +215,7 @@ func write(t testing.TB, path string, text []byte) {
 	require.NoError(t, atomicfile.Write(path, text, 0o600))
 }
 
+// One port serves HTTP/1.1, HTTP/2 and gRPC. An "offer" is the list of protocols in the client's TLS handshake (ALPN).
 func TestAPIPortServesEveryProtocolWithTLS(t *testing.T) {
 	t.Parallel()
 	a := newAuthority(t)
@@ -252,13 +255,16 @@ func TestAPIPortServesEveryProtocolWithTLS(t *testing.T) {
 	_, err := leasepb.NewLeaseServiceClient(anonymous).Renew(t.Context(), &leasepb.RenewRequest{})
 	require.ErrorIs(t, wire.FromCall(err, wire.Mutates), lease.ErrUnauthenticated)
 
+	// A browser presents its user's certificate on behalf of any page. So a request with an Origin header, which
+	// browsers add, must not be served as gRPC.
 	fromPage := metadata.AppendToOutgoingContext(t.Context(), "origin", "https://"+c.APIs[0])
 	browser := dialOffering(t, c.APIs[0], files, "h2", "http/1.1")
 	_, err = leasepb.NewClusterServiceClient(browser).Status(fromPage, &leasepb.StatusRequest{})
 	require.ErrorContains(t, err, "unexpected HTTP status", "a web page has called gRPC with its user's certificate")
 }
 
-// Traefik is built on ReverseProxy, which withholds the status of a stream while the request is open.
+// A client without a certificate opens a call stream through Go's ReverseProxy, on which Traefik is built. That proxy
+// withholds the node's rejection until the client sends again. The client must still get it, instead of a timeout.
 func TestRejectedStreamEndsThroughAReverseProxy(t *testing.T) {
 	t.Parallel()
 	a := newAuthority(t)
@@ -302,7 +308,9 @@ func dialOffering(t *testing.T, addr string, files tlsfiles.Files, protocols ...
 	return conn
 }
 
-// checkSharedConnection uses conn as a proxy does: for more clients than it may have call streams.
+// checkSharedConnection puts 12 clients on conn, as a reverse proxy would. A node allows fewer call streams on one
+// connection, so some clients must fall back to unary calls. The renewals lack an owner, so INVALID shows that they
+// have reached the handler.
 func checkSharedConnection(t *testing.T, conn *grpc.ClientConn) {
 	_, err := leasepb.NewClusterServiceClient(conn).Status(t.Context(), &leasepb.StatusRequest{})
 	require.NoError(t, err)

@@ -25,7 +25,8 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
-// sampled is the traceparent of a span that is recorded.
+// sampled is a W3C traceparent header: version, trace ID, span ID and flags. The flags 01 ask the node to record the
+// request's spans.
 const sampled = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 
 // receiver is an OTLP collector that stores spans in memory.
@@ -72,6 +73,7 @@ func (r *receiver) Export(
 	for _, from := range req.GetResourceSpans() {
 		id := ""
 		for _, a := range from.GetResource().GetAttributes() {
+			// Only a node has an instance ID such as "n1". For the client, id stays empty.
 			if a.GetKey() == "service.instance.id" && strings.HasPrefix(a.GetValue().GetStringValue(), "n") {
 				id = a.GetValue().GetStringValue()
 			}
@@ -116,7 +118,8 @@ func (r *receiver) traces() int {
 	return len(ids)
 }
 
-// The node drops its spans and logs one warning. TestMain checks that the exporter stops.
+// Nothing listens on the collector's port. The node must still serve a traced request, and log the failed export only
+// once. TestMain checks that the exporter stops.
 func TestTracingToleratesUnreachableCollector(t *testing.T) {
 	t.Parallel()
 	var log strings.Builder
@@ -141,6 +144,7 @@ func TestTracingToleratesUnreachableCollector(t *testing.T) {
 // unary calls. Unsampled requests produce no spans.
 func TestTracingFollowsForwardedAcquire(t *testing.T) {
 	t.Parallel()
+	// The client sends a plain acquire on a stream, and one that may wait as a unary call.
 	for name, wait := range map[string]time.Duration{"on a stream": 0, "waiting": time.Second} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -153,6 +157,7 @@ func TestTracingFollowsForwardedAcquire(t *testing.T) {
 			exporter, err := otlptracegrpc.New(t.Context(), otlptracegrpc.WithEndpointURL(r.endpoint))
 			require.NoError(t, err)
 			provider := sdktrace.NewTracerProvider(sdktrace.WithSyncer(exporter))
+			// This client calls only the follower, and sends the span of each request's context along.
 			client, err := nodetest.Dial([]string{c.APIs[follower]}, client.WithFixedEndpoints(), client.WithTraceparent(func(ctx context.Context) string {
 				carrier := propagation.MapCarrier{}
 				propagation.TraceContext{}.Inject(ctx, carrier)
@@ -164,6 +169,7 @@ func TestTracingFollowsForwardedAcquire(t *testing.T) {
 			_, err = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: wait})
 			span.End()
 			require.NoError(t, err)
+			// This request's context has only a timeout and no span, so it must not add a second trace.
 			_, err = client.Acquire(c.within(time.Minute), lease.AcquireRequest{
 				Key:   "untraced",
 				Owner: "o",
@@ -174,6 +180,8 @@ func TestTracingFollowsForwardedAcquire(t *testing.T) {
 			}
 			c.Close() // flushes the spans
 			require.NoError(t, provider.Shutdown(c.within(time.Minute)))
+			// The expected path is the test's own span, the call on the follower, the forwarded call on the leader, and
+			// then the leader's commit or apply.
 			call := "leasenode.v1.LeaseService/Acquire@"
 			parents := "acquire@ " + call + c.Peers[follower].ID + " " + call + c.Peers[leader].ID
 			for _, last := range []string{"commit", "apply"} {

@@ -19,9 +19,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestWatchIsIdenticalOnEveryNode records all events of ten keys from one node. Watches that resume
-// from a sample of its positions on any node, or that filter, must deliver the matching part of
-// them.
+// A watch delivers events, and positions: points in the log after which another watch can resume. The tests use these
+// helpers from other files:
+//
+//	c.dial(nodes...)   a client of those nodes, or of all
+//	c.within(d)        a context with a timeout
+//	c.mustWatchTo      watches until a log index, and returns what it received
+//	watched.take       collects the records, events and position of one update
+//	c.checkHistory     compares events with the history that the cluster stores for each key
+//	testsize.Pick      its first argument, or the second in a short test
+
+// The test first records all events of ten keys from node 0. A watch that resumes in the middle, on any node, must
+// deliver exactly the rest of those events. A watch with a filter must deliver exactly the matching ones.
 func TestWatchIsIdenticalOnEveryNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -40,8 +49,9 @@ func TestWatchIsIdenticalOnEveryNode(t *testing.T) {
 	events := eventsUpTo(unfiltered.events, end.Index)
 	c.checkHistory(events, start.Index, append(keysOf("a", keysPerPrefix), keysOf("b", keysPerPrefix)...))
 
-	// Each key is acquired, renewed, forgotten, released and acquired again, and then it expires.
-	// A renewal is the only mutation that has another event when it is retried.
+	// runLifecycles has acquired, renewed, forgotten, released and reacquired each key, which then expired. That is one
+	// renewal and five other events per key. There can be more renewals, because a retried renewal causes a second
+	// event, unlike the other mutations.
 	const keys = 2 * keysPerPrefix
 	renewals := count(events, lease.Renewed)
 	assert.Equal(t, keys, count(events, lease.Expired), "expiries")
@@ -96,7 +106,8 @@ func sameEvents(a, b []lease.Event) bool {
 	return slices.EqualFunc(a, b, func(x, y lease.Event) bool { return reflect.DeepEqual(x, y) })
 }
 
-// Watchers on every node list several pages of keys during concurrent writes.
+// A watch with Sync first lists the records, page by page, and then delivers events. Here writers change the keys
+// during the listing. Applying the events to the listed records must still give the final state.
 func TestWatchSyncReproducesState(t *testing.T) {
 	// Not parallel: the load would starve other clusters into elections.
 	c := startCluster(t, 3)
@@ -105,6 +116,7 @@ func TestWatchSyncReproducesState(t *testing.T) {
 	defer stop()
 	var writers, watchers sync.WaitGroup
 	writeCtx := c.within(2 * time.Minute) // a canceled request could be applied after the final read
+	// write acquires a key, and releases it half of the time.
 	write := func(req lease.AcquireRequest) {
 		a, err := client.Acquire(writeCtx, req)
 		if err == nil && rand.N(2) == 0 {
@@ -112,7 +124,8 @@ func TestWatchSyncReproducesState(t *testing.T) {
 		}
 	}
 
-	// Each writer creates its share of the keys, and then acquires random ones of them until it is stopped.
+	// Each writer has a shard of the keys: with 20 shards, writer 3 has the keys 3, 23, 43 and so on. It creates them,
+	// and then acquires them at random until it is stopped.
 	keys, shards := testsize.Pick(2500, 600), testsize.Pick(50, 20) // a page has 250
 	for shard := range shards {
 		writers.Go(func() {
@@ -126,6 +139,7 @@ func TestWatchSyncReproducesState(t *testing.T) {
 			}
 		})
 	}
+	// The keys are created in roughly ascending order, so wait for the last one.
 	c.eventually("more keys than fit in two pages", func(ctx context.Context) bool {
 		page, err := client.List(ctx, lease.ListRequest{Prefix: fmt.Sprintf("k/%05d", keys-1)})
 		return err == nil && len(page.Results) > 0
@@ -232,7 +246,7 @@ func TestWatchResumesAcrossFailovers(t *testing.T) {
 		writers.Go(func() { mutateAtRandom(ctx, client, fmt.Sprintf("k/%d", i)) })
 	}
 
-	// Restart two successive leaders, and then a follower.
+	// Restart two successive leaders, and then a follower. c.leader waits until the cluster serves again.
 	for n := range 3 {
 		i := c.leader()
 		if n == 2 {

@@ -42,7 +42,8 @@ type result struct {
 	err    error
 }
 
-// TestMutants compiles each mutant and checks that its test catches it.
+// TestMutants tests the tests. A mutant is a patch that puts one bug into the source. It is "caught" if the test that
+// it names then fails. Patches are applied through go build's -overlay flag, so the files stay unchanged.
 func TestMutants(t *testing.T) {
 	if testing.Short() {
 		t.Skip("compiles each mutant")
@@ -50,8 +51,11 @@ func TestMutants(t *testing.T) {
 	root, err := filepath.Abs("../../..")
 	require.NoError(t, err)
 	table := mutants.Table()
+	// To save compile time, most mutants share the overlay combined, in which an environment variable activates one of
+	// them. The mutants named in separate need an overlay of their own.
 	combined, separate, err := mutants.Combine(table, root, t.TempDir())
 	require.NoError(t, err)
+	// Each test binary is compiled once, by the first mutant that needs it.
 	type target struct{ overlay, pkg string }
 	builds := map[target]func() (string, error){}
 	results := make([]result, len(table))
@@ -105,7 +109,8 @@ func compile(t *testing.T, root, overlay, pkg string) (string, error) {
 	return binary, nil
 }
 
-// runMutant compiles a mutant and runs the test that has to catch it.
+// runMutant compiles a mutant and runs the test that has to catch it. That is an ordinary test of m.Package, a scripted
+// scenario of the simulation, or a randomized simulation that takes seeds.
 func runMutant(t *testing.T, root string, m mutants.Mutant, build func() (string, error)) (r result) {
 	r.mutant = m
 	dir := t.TempDir()
@@ -123,10 +128,11 @@ func runMutant(t *testing.T, root string, m mutants.Mutant, build func() (string
 		r.run(t, filepath.Join(root, m.Package), binary, "-test.run=^"+m.Test+"$")
 		return r
 	case m.Test != mutants.Seeds && m.Test != mutants.OperatorFaults:
-		// raft randomizes its timers, so one run of a scenario can miss its moment.
+		// A scenario. raft randomizes its timers, so a single run can miss the timing that exposes the bug.
 		r.run(t, dir, binary, "-test.run=^"+m.Test+"$", "-test.count=20", "-test.failfast")
 		return r
 	}
+	// A randomized simulation. Try a few seeds at a time, until one catches the mutant.
 	const step = 4
 	for first := 1; first <= *maxSeeds && !r.caught && r.err == nil; first += step {
 		r.run(t, dir, binary, "-test.run=^"+m.Test+"$",
@@ -136,7 +142,8 @@ func runMutant(t *testing.T, root string, m mutants.Mutant, build func() (string
 	return r
 }
 
-// hangTime returns how long simulated time may stop. Where a hang is expected, waiting is wasted.
+// hangTime returns how long, in real time, a simulation may be stuck before it reports a hang. The limit is short for a
+// mutant that is expected to hang, because its run always waits that long.
 func hangTime(m mutants.Mutant) string {
 	if m.Check == "hang" {
 		return "5s"
@@ -153,7 +160,8 @@ var (
 	failedIn = regexp.MustCompile(`(?m)^ *--- FAIL: (\S+)`)
 )
 
-// run runs binary in dir and records whether and why it failed.
+// run runs binary in dir and records whether and why it failed. If the mutant names a check, only a failure of that
+// check counts as caught. Otherwise, any reported failure does.
 func (r *result) run(t *testing.T, dir, binary string, args ...string) {
 	ctx, cancel := context.WithTimeout(t.Context(), runTimeout)
 	defer cancel()

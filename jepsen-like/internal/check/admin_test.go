@@ -13,13 +13,31 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// These tests edit adminRun, and look at the verdict. op changes one operation, without removes one, watch
-// changes watch events, and all combines edits. at converts a time to the cluster clock, and rec takes an
-// owner, an epoch, an expiry and a floor.
+// These tests edit adminRun, a valid history with admin operations, and look at the checkers' verdict.
+//
+// A graceful eviction forbids renewals, so that the lease expires. An immediate one ends the lease at once. A forget
+// sets the key's floor, the epoch up to which its data is erased. A retire deletes the record of a free key, but only
+// RetireWithFloor may delete one with a floor. A local view is the interval in which a holder believes that it owns the
+// key.
+//
+// The helpers are in fixture_test.go and watched_test.go:
+//
+//	op(id, change), without(id)           change or remove an operation
+//	all(edits...)                         combines edits
+//	watch(watchers, edit)                 edits what those watchers received
+//	dropped, altered(kind, epoch, ...)    remove or change one event
+//	at(time)                              that time on the cluster clock
+//	rec(owner, epoch, expiry, floor)      a record of key "k"
+//	entry(index, op, owner, epoch, time)  an entry of the history that the cluster stores
 
-// adminRun is a valid run with an operator, "o". It evicts "a" gracefully, evicts "b"
-// immediately during its local view, and retires the key with the floor of "c". Then "a" acquires
-// it and "b" the new key "l", both above the retired epoch.
+// adminRun is a valid run in which the operator "o" acts on key "k":
+//
+//	epoch 1  "a" is evicted gracefully, and its lease expires.
+//	epoch 2  "b" is evicted immediately. It does not know, so its local view may overlap the next one.
+//	epoch 3  "c" sets a floor and releases the key, which is then retired.
+//	epoch 4  "a" acquires the key again.
+//
+// "b" also acquires the new key "l". It gets epoch 4, because a new key starts above the highest retired epoch.
 func adminRun() history.Run {
 	run := goodRun()
 	run.Ops = adminOps()
@@ -36,6 +54,7 @@ func adminRun() history.Run {
 		{Seq: 3, Holder: "b", Key: "k", Token: 2, At: 1430 * ms},
 		{Seq: 4, Holder: "a", Key: "k", Token: 4, At: 1920 * ms, Accepted: true},
 	}
+	// The retirement has deleted the key's earlier entries from the stored history.
 	retire := entry(18, lease.OpRetire, "c", 3, 1705*ms)
 	retire.By = "o"
 	other := entry(20, lease.OpAcquire, "b", 4, 2005*ms)
@@ -208,6 +227,8 @@ func adminOps() []history.Op {
 	return ops
 }
 
+// adminWatched returns what the watchers w1 and w2 receive in adminRun. The first argument of event is the log index,
+// and the last is the event's time in milliseconds.
 func adminWatched() []history.Watched {
 	event := func(index uint64, kind lease.EventKind, r lease.Record, clock time.Duration) history.Watched {
 		return history.Watched{
@@ -243,7 +264,8 @@ func adminWatched() []history.Watched {
 	return append(receivedBy("w1", all), receivedBy("w2", all)...)
 }
 
-// readOfTheNextGrant makes "b" read the key after it is granted again, without its floor.
+// readOfTheNextGrant turns the rejected retire at 2100 ms into a read by "b". The read shows epoch 4 without a floor,
+// which is valid only because RetireWithFloor has deleted floor 3.
 func readOfTheNextGrant() historyEdit {
 	return op(retireRejectedAsHeld, func(o *history.Op) {
 		o.Client = "b"
@@ -256,6 +278,7 @@ func readOfTheNextGrant() historyEdit {
 func TestAdminRunPasses(t *testing.T) {
 	for name, edit := range map[string]historyEdit{
 		"unchanged": func(*history.Run) {},
+		// The listing shows "k", and then takes it back with an empty record.
 		"a listing retracts a concurrently retired key": watch(oneWatcher, func(all []history.Watched) []history.Watched {
 			i := eventIndex(all, lease.Acquired, 4)
 			return append([]history.Watched{
@@ -401,6 +424,8 @@ func adminResponseEdits() map[string]adminEdit {
 			),
 			"floor", "no floor prevents it",
 		},
+		// The local views of "b" and "c" overlap from 1410 ms. Only an earlier, immediate eviction of epoch 2 excuses
+		// that. The next four cases each take the excuse away.
 		"overlap after a graceful eviction": {
 			op(immediateEviction, func(o *history.Op) { o.Kind = history.Evict }),
 			"exclusion",
@@ -458,7 +483,8 @@ func adminResponseEdits() map[string]adminEdit {
 	}
 }
 
-// adminStoreEdits returns edits of the final state.
+// adminStoreEdits returns edits of the final state. Stored[0] is the retirement, Stored[1] the next grant of "k", and
+// Stored[2] the grant of "l". Records[0] is the record of "k".
 func adminStoreEdits() map[string]adminEdit {
 	return map[string]adminEdit{
 		"retired by another": {
@@ -568,13 +594,16 @@ func adminEventEdits() map[string]adminEdit {
 	}
 }
 
-// alsoRenewals enables renewals for the second watcher.
+// alsoRenewals marks all watchers as receiving renewals. By default, only w1 does. w2 then knows every change, so the
+// listing of w1 can be checked against it.
 func alsoRenewals(r *history.Run) {
 	for i := range r.Watched {
 		r.Watched[i].Renewals = true
 	}
 }
 
+// Each case generates random histories from a store in which one rule is disabled. Not every history runs into the bug,
+// so it is enough that the checkers reject one.
 func TestAdminRuleViolationsAreCaught(t *testing.T) {
 	const seeds = 12
 	for _, rule := range []historytest.Rule{

@@ -18,6 +18,8 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// The checkers must raise no false alarm. historytest.Generate runs random clients against a correct in-memory store.
+// Loss is the percentage of disturbed operations, and Attempts 0 means that the number of retries is unknown.
 func TestCorrectStorePasses(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		run := historytest.Generate(historytest.Setup{
@@ -52,7 +54,8 @@ func onlyLinearizabilityOpen(v check.Verdict) bool {
 	return true
 }
 
-// brokenStores returns the broken stores whose bugs historytest can trigger.
+// brokenStores returns wrappers that each put one bug into a store. It leaves out the bugs listed here, which the
+// clients of historytest cannot trigger.
 func brokenStores() map[string]func(lease.Store) lease.Store {
 	stores := leasetest.BrokenStores()
 	for _, other := range []string{
@@ -67,8 +70,9 @@ func brokenStores() map[string]func(lease.Store) lease.Store {
 	return stores
 }
 
+// Not every random history runs into a store's bug, so it is enough that the checkers reject one.
 func TestBrokenStoresAreCaught(t *testing.T) {
-	// Odd seeds have few clients, so they are fast to check.
+	// Odd seeds get 3 clients instead of 10. They are faster to check, so try them first.
 	seeds := []uint64{1, 3, 5, 7, 9, 11, 0, 2, 4, 6, 8, 10}
 	for name, wrap := range brokenStores() {
 		t.Run(name, func(t *testing.T) {
@@ -103,10 +107,14 @@ func TestBrokenStoresAreCaught(t *testing.T) {
 
 // nearMisses returns valid runs that resemble violations.
 //
-// The cases edit goodRun, in which "a" holds epoch 1 from 5 ms until its release at 505, "b" holds epoch 2 from
-// 605 until it expires at 1605, and "c" holds epoch 3 from 3005 until its release at 3105. op changes one
-// operation, without removes one, and all combines edits. at converts a time to the cluster clock, and rec
-// takes an owner, an epoch, an expiry and a floor.
+// The cases edit goodRun, in which "a" holds epoch 1 from 5 ms until its release at 505, "b" holds epoch 2 from 605
+// until it expires at 1605, and "c" holds epoch 3 from 3005 until its release at 3105. op changes one operation,
+// without removes one, and all combines edits. at converts a time to the cluster clock, and rec takes an owner, an
+// epoch, an expiry and a floor.
+//
+// A run reports each change several times, so an edit must keep these consistent: the responses (Ops), the cluster's
+// own history (Stored), the final Records, the intervals in which holders believed that they owned the key
+// (LocalViews), and their Writes. An "unknown" operation got no response, and may take effect at any later time.
 func nearMisses() map[string]historyEdit {
 	return map[string]historyEdit{
 		"a lease that ends in the millisecond of the next grant": grantAtExpiry(),
@@ -159,6 +167,7 @@ func nearMisses() map[string]historyEdit {
 		}),
 		"a read of a leader whose clock was lost with it": readAndRelease(
 			read{call: 3400 * ms, now: 3420 * ms}, release{call: 3495 * ms, now: 3400 * ms}),
+		// The read returns at 3310 ms, so the clock is 8 ms ahead. TestNearMissesPass allows this case a drift of 1%.
 		"a clock that is fast within the rate": func(r *history.Run) {
 			op(lastRead, func(o *history.Op) { o.Now = at(3318 * ms) })(r)
 		},
@@ -439,13 +448,15 @@ func clockLostWithLeader() historyEdit {
 	)
 }
 
-// read and release give an operation's call time and returned clock, both in harness time. Each takes 100 ms.
+// read and release describe an operation of readAndRelease. call is when it is sent, and now is the cluster clock in
+// its response, before conversion by at. The response arrives 100 ms after the call.
 type (
 	read    struct{ call, now time.Duration }
 	release struct{ call, now time.Duration }
 )
 
-// readAndRelease adds a read of the key when it is free, and a release that repeats the last.
+// readAndRelease adds two operations at the end of goodRun: a read, and a repetition of the release by "c". Neither
+// changes the key, so they only add two observations of the cluster clock.
 func readAndRelease(r read, again release) historyEdit {
 	free := rec("c", 3, 3105*ms, 1)
 	return all(
@@ -480,6 +491,7 @@ func TestWorkloadWithoutOperations(t *testing.T) {
 	if verdict.Status() != check.Pass {
 		t.Errorf("want PASS, got %s", verdict.Summary())
 	}
+	// The local view of "c" begins at 3010 ms.
 	run.LocalViews[viewOfB].Until = 3020 * ms
 	if got := check.Run(run, check.Options{}).Check("exclusion").Status; got != check.Fail {
 		t.Errorf("local views that overlap: exclusion is %s, want fail", got)
@@ -524,6 +536,9 @@ func TestNearMissesPass(t *testing.T) {
 	}
 }
 
+// Each case removes data that the named check needs. The run must then be inconclusive, unless that check is skipped.
+// "digests" loses one of the only two digests with the same index. "well-formed" and "fencing" get a gap in the
+// numbering of the operations and the writes.
 func TestMissingDataIsInconclusive(t *testing.T) {
 	for name, strip := range map[string]historyEdit{
 		"history":     func(r *history.Run) { r.Stored = nil },

@@ -11,14 +11,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file collects the observations of the cluster clock in a run, which [clock] compares.
+// This file collects the readings of the cluster clock, on which leases expire. [clock] compares them with harness
+// time, the real time since the run began, to check that the cluster clock never decreases or runs too fast.
+//
+// Each log entry carries a cluster time. "The log has reached 50 s" means that an entry with that time or a later one
+// is committed, so no leader can go back before it.
 
 // clockReading is an observation of the cluster clock.
 type clockReading struct {
 	low, high        lease.Instant // the observed cluster time, which rounding can turn into a range
 	called, returned time.Duration // the harness times between which it was observed
-	// fromRead marks a reading of the leader's clock, which may be ahead of the log. A new leader resumes from the log,
-	// so after a failover the clock may be behind such a reading.
+	// fromRead is set if the reading comes from a Get. A Get shows the leader's running clock, which may be ahead of
+	// the last log entry. A new leader resumes from the log, so it may validly show an earlier time.
 	fromRead bool
 
 	// These are for reports.
@@ -79,7 +83,8 @@ func delayedReadings(run history.Run) []clockReading {
 	return slices.Concat(endedLeaseReadings(run.Ops), eventReadings(run.Watched), grantUseReadings(run))
 }
 
-// endedLeaseReadings covers the rejections in which no time remains: the log has reached the end of the lease.
+// endedLeaseReadings returns a reading for each rejection that shows an ended lease. If the lease lasted until 50 s,
+// the log has reached at least 50 s.
 func endedLeaseReadings(ops []history.Op) []clockReading {
 	var all []clockReading
 	for _, op := range ops {
@@ -100,7 +105,8 @@ func eventReadings(watched []history.Watched) []clockReading {
 	return all
 }
 
-// grantUseReadings covers each use of an epoch by a holder: the log has reached the time of its grant.
+// grantUseReadings returns a reading for each time that a holder began to rely on a lease, or wrote under it. If that
+// lease was granted at 50 s, the log had reached at least 50 s by then.
 func grantUseReadings(run history.Run) []clockReading {
 	var all []clockReading
 	grantedAt := grantTimes(run)

@@ -13,10 +13,12 @@ import (
 
 const ms = time.Millisecond
 
-// at converts harness time to the cluster clock, assuming that no time is lost.
+// at converts harness time, the time since the run began, to the cluster clock. In these tests, the cluster clock
+// starts at 1000 s and never pauses.
 func at(moment time.Duration) lease.Instant { return lease.Instant(1_000_000 * ms).Add(moment) }
 
-// rec returns a record of key "k".
+// rec returns a record of key "k" that expires at harness time until. floor is the epoch of the latest forget, by which
+// an owner declares the key's data erased.
 func rec(owner string, epoch uint64, until time.Duration, floor uint64) lease.Record {
 	return lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: at(until), ForgottenAtEpoch: floor}
 }
@@ -39,7 +41,8 @@ const (
 	lastRead
 )
 
-// Indexes in goodRun's local views.
+// Indexes in goodRun's local views, the intervals in which a holder believed that it owned the key. "a" has one from
+// its acquire, and one from its renewal.
 const (
 	firstViewOfA = iota
 	secondViewOfA
@@ -47,7 +50,7 @@ const (
 	viewOfC
 )
 
-// Indexes in goodRun's writes.
+// Indexes in goodRun's writes. lateWriteOfA is rejected, because "b" has already written with a higher epoch.
 const (
 	writeOfA = iota
 	writeOfB
@@ -66,8 +69,11 @@ const (
 	storedReleaseC
 )
 
-// goodRun is a valid run: "a" acquires, renews, forgets and releases; "b" acquires and has an
-// indeterminate renewal; then "c" acquires.
+// goodRun is a valid run with three grants of key "k":
+//
+//	epoch 1  "a", from 5 ms. It renews, forgets, and releases at 505.
+//	epoch 2  "b", from 605 ms. Its renewal times out without effect, so the lease expires at 1605.
+//	epoch 3  "c", from 3005 ms until its release at 3105.
 //
 // Unless stated otherwise, an operation is applied 5 ms after its call, and returns after 10 ms. The TTL is 1
 // s, so the acquire at 0 lasts until 1005 ms.
@@ -131,6 +137,7 @@ func goodRun() history.Run {
 				Record:  rec("a", 1, 505*ms, 1),
 				Changed: true,
 			}),
+			// This read shows the state at 305 ms, before the forget and the release.
 			op(bReadsStale, "b", history.GetStale, 520*ms, history.Op{
 				Record:    rec("a", 1, 1305*ms, 0),
 				Now:       at(305 * ms),
@@ -192,6 +199,7 @@ func goodRun() history.Run {
 			entry(17, lease.OpRelease, "c", 3, 3105*ms),
 		},
 		Records: []lease.Record{rec("c", 3, 3105*ms, 1)},
+		// Hashes of the nodes' states. That of n3 may differ, because it is for another log index.
 		Digests: []history.Digest{
 			{Node: "n1", Index: 17, Sum: "aa"},
 			{Node: "n2", Index: 17, Sum: "aa"},
@@ -224,7 +232,7 @@ func op(id int, change func(*history.Op)) historyEdit {
 	}
 }
 
-// add appends a single-attempt operation.
+// add appends a single-attempt operation. Its default ID is well above those of goodRun.
 func add(o history.Op) historyEdit {
 	return func(run *history.Run) {
 		o.Key = "k"

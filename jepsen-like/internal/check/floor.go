@@ -16,21 +16,27 @@ import (
 func floor(s *subject, result *checkResult) {
 	checkFinalFloors(s, result)
 	for _, key := range s.fullyRecordedKeys {
-		// Compare each response with the highest floor that was certainly set before it. replayInRealTime() calls
-		// compare() for an operation after it has called remember() for all that returned before that one began. Stale
-		// reads may show an old floor, so hasFreshRecord() excludes them.
+		// Once a response has shown floor 3, every operation that starts later must show at least 3. So
+		// replayInRealTime goes through the run in time order: it calls compare when an operation starts, and remember
+		// when one returns. highest is thus the response with the highest floor so far.
+		//
+		// Stale reads may show an old floor, so hasFreshRecord excludes them.
 		var highest history.Op
 		remember := func(op history.Op) {
 			if hasFreshRecord(op) && op.Record.ForgottenAtEpoch > highest.Record.ForgottenAtEpoch {
 				highest = op
 			}
 		}
+		// compare checks four rules: a plain Retire deletes no floor, the floor does not decrease, it does not exceed
+		// the epoch, and it comes from a Forget.
 		compare := func(op history.Op) {
 			if !hasFreshRecord(op) {
 				return
 			}
 			result.Examined++
 			shownFloor := op.Record.ForgottenAtEpoch
+			// Suppose that highest showed floor 3, and op shows floor 0 at epoch 6. That is valid only if a
+			// RetireWithFloor can have deleted the record at epoch 3, 4 or 5 (epochsSince), before op returned.
 			epochsSince := epochsBetween(highest.Record.ForgottenAtEpoch, op.Record)
 			decreased := shownFloor < highest.Record.ForgottenAtEpoch
 			switch {
@@ -54,8 +60,9 @@ func floor(s *subject, result *checkResult) {
 	}
 }
 
-// checkRejectedRetires finds retires that were wrongly rejected as "in use". The store says that if the key has
-// a floor, or if clients are queued for it. The recorded clients never queue, so there must have been a forget.
+// checkRejectedRetires finds retires that were wrongly rejected as "in use". The store says that if clients are queued
+// for the key, which the recorded clients never are, or if the key has a floor. So the rejection is wrong for a
+// RetireWithFloor, which ignores floors, and for a Retire before any Forget was sent.
 func checkRejectedRetires(s *subject, key string, result *checkResult) {
 	var forgets []history.Op
 	for _, ops := range s.grants[key].forgets {
@@ -78,6 +85,8 @@ func checkFinalFloors(s *subject, result *checkResult) {
 		if !known || reported[w.Key] {
 			continue
 		}
+		// Only a lower epoch proves that the watcher's entry is older than the final record. At the same epoch, the
+		// Forget may have come after the final records were read.
 		lost := w.Epoch < r.Epoch && w.Floor > r.ForgottenAtEpoch
 		if lost && !s.grants[w.Key].retirements.mayDiscardFloor(epochRange{w.Floor, r.Epoch}, endOfTime) {
 			reported[w.Key] = true // once

@@ -11,7 +11,7 @@ import (
 // This file has the predicates that classify an operation, and [grants], the index by which the checkers find
 // out whether any operation can explain what they observe.
 
-// hasFreshRecord reports whether op returned a linearizable record, in a result or a rejection.
+// hasFreshRecord reports whether op returned a record that must be up to date. Only a stale read may return an old one.
 func hasFreshRecord(op history.Op) bool {
 	return op.Kind != history.GetStale && hasRecord(op)
 }
@@ -51,10 +51,10 @@ func indeterminate(op history.Op) bool {
 	}
 }
 
-// grants is what is known of the grants of a key.
+// grants is what is known of the grants of one key. A grant is one lease, identified by its epoch.
 type grants struct {
-	// unrecorded is set for a key that holders use. Their requests, unlike those of the harness's clients, are not in
-	// the history.
+	// unrecorded is set if the key's acquires, renewals and releases are missing from the history. That is so for keys
+	// that are used through the holder library, whose requests the harness does not record.
 	unrecorded   bool
 	highestEpoch uint64            // the highest observed epoch
 	owner        map[uint64]string // as first observed
@@ -162,15 +162,16 @@ func (g *grants) mayBeGranted(epoch uint64, owner string) bool {
 	return false
 }
 
-// evictedImmediately reports whether an immediate eviction of epoch was requested by the given time. That frees the key
-// before its holder knows, so two holders may then both consider themselves the owner without a violation.
+// evictedImmediately reports whether an immediate eviction of epoch was requested by the given time. Such an eviction
+// frees the key before its holder knows, so an overlap with the next holder is no violation.
 func (g *grants) evictedImmediately(epoch uint64, by time.Duration) bool {
 	return slices.ContainsFunc(g.evictions[epoch], func(op history.Op) bool {
 		return op.Kind == history.EvictNow && op.Call <= by
 	})
 }
 
-// allExpiriesKnown reports whether the grant of epoch and all its renewals and releases have responses.
+// allExpiriesKnown reports whether the grant of epoch and all its renewals and releases have responses. If so, those
+// responses show every expiry that the lease ever had.
 func (g *grants) allExpiriesKnown(epoch uint64) bool {
 	_, acknowledged := g.granted[epoch]
 	return acknowledged &&

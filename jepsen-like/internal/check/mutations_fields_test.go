@@ -10,10 +10,15 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// This file generates the mutations for TestHistoryMutationsAreCaught. A mutation is one small corruption of a
-// valid history file: it removes a line, repeats it, or changes one field. Each line is a JSON object with one
-// member, whose name, such as "op", is the line's kind. A mutation has a name such as "op renew/ok: epoch one
-// more".
+// This file generates the mutations for TestHistoryMutationsAreCaught. A mutation is one small corruption of a valid
+// history file: it removes a line, repeats it, or changes one field.
+//
+// Each line is a JSON object with one member, whose name is the line's kind. For example:
+//
+//	{"op": {"kind": "renew", "outcome": "ok", "epoch": 3, ...}}
+//
+// This line has the kind "op" and the variant "renew/ok", which together are its category. The mutation that changes
+// its epoch to 4 is named "op renew/ok: epoch one more".
 
 // fieldKind determines how a field is mutated.
 type fieldKind int
@@ -28,7 +33,7 @@ const (
 	boolField
 )
 
-// fieldsOf are the fields of each kind of line. Stored and records are lists.
+// fieldsOf has the fields of each kind of line. A "stored" or "records" line holds a list of objects with those fields.
 var fieldsOf = map[string]map[string]fieldKind{
 	"info": {"name": stringField, "seed": numberField, "length": harnessTimeField, "began": stringField},
 	"op": {
@@ -128,7 +133,7 @@ var enumValues = map[string][]any{
 	"watched.event": {"acquired", "renewed", "released", "forgotten", "expired", "evicted", "retired", "restored"},
 }
 
-// mutations returns all mutations of the history, named by line category and change.
+// mutations returns all mutations of the history by name. A name has one mutation for each place at which it applies.
 func (h *historyFile) mutations() map[string][]historyMutation {
 	all := map[string][]historyMutation{}
 	for i, l := range h.lines {
@@ -161,7 +166,8 @@ func (p location) objectIn(l map[string]any) map[string]any {
 	return l[p.kind].(map[string]any)
 }
 
-// mutateFields adds to all the mutations of content, the object at p.
+// mutateFields adds to all the mutations of content, the object at p. In a historyMutation, times is how often the line
+// appears afterward, and mutate edits the line.
 func (h *historyFile) mutateFields(all map[string][]historyMutation, p location, content map[string]any) {
 	category := strings.TrimSpace(p.kind + " " + variant(p.kind, content))
 	add := func(what string, m historyMutation) {
@@ -200,7 +206,7 @@ func (h *historyFile) mutateFields(all map[string][]historyMutation, p location,
 	}
 }
 
-// variant returns the subcategory of a line.
+// variant returns what sets a line apart from others of its kind, such as "renew/ok" for an operation, or "".
 func variant(kind string, content map[string]any) string {
 	switch kind {
 	case "op":
@@ -242,6 +248,7 @@ func set(content map[string]any, field string, value any) {
 // alternatives returns other values for a field, keyed by a description of the change.
 func (h *historyFile) alternatives(kind, field string, fieldType fieldKind, current any) map[string]any {
 	values := map[string]any{}
+	// An absent field fails to parse, and so counts as 0.
 	number, _ := strconv.ParseInt(fmt.Sprint(current), 10, 64)
 	steps := map[string]int64{} // what to add to a number; times are nanoseconds
 	switch fieldType {
@@ -267,6 +274,7 @@ func (h *historyFile) alternatives(kind, field string, fieldType fieldKind, curr
 	}
 	for how, step := range steps {
 		values[how] = json.Number(fmt.Sprint(max(0, number+step)))
+		// Replacing an absent field with 0 would change nothing.
 		if number == 0 && values[how] == json.Number("0") {
 			delete(values, how)
 		}
@@ -274,7 +282,8 @@ func (h *historyFile) alternatives(kind, field string, fieldType fieldKind, curr
 	return values
 }
 
-// otherValue returns the first different value that the field has in the history.
+// otherValue returns a value other than current that the field has elsewhere in the history, such as another client's
+// name, or nil.
 func (h *historyFile) otherValue(kind, field string, current any) any {
 	for _, l := range h.lines {
 		content := l[kind]

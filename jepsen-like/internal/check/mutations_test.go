@@ -48,6 +48,7 @@ func TestHistoryMutationsAreCaught(t *testing.T) {
 	if err != nil || len(paths) == 0 {
 		t.Fatal("no history found:", err)
 	}
+	// passed has the mutations that no checker noticed: for each name, the places as "file:line".
 	passed := map[string][]string{}
 	for _, path := range paths {
 		h := readHistoryFile(t, path)
@@ -67,6 +68,7 @@ func TestHistoryMutationsAreCaught(t *testing.T) {
 	if *historyPath != "" || *mutationFilter != "" || testing.Short() {
 		return
 	}
+	// All mutations were tried on the standard histories, so each exception must have been needed.
 	for _, e := range exceptions {
 		if !slices.ContainsFunc(slices.Collect(maps.Keys(passed)), e.covers) {
 			t.Errorf("exception %q is unused: its mutations were all caught", e.mutations)
@@ -74,7 +76,8 @@ func TestHistoryMutationsAreCaught(t *testing.T) {
 	}
 }
 
-// tryMutations applies each mutation at a sample of locations, and records those that pass.
+// tryMutations checks mutated copies of the history, and adds to passed the mutations that no checker notices. A kind
+// of mutation, such as "op renew/ok: epoch one more", applies to many lines, of which it tries a sample.
 func (h *historyFile) tryMutations(t *testing.T, passed map[string][]string) {
 	var mu sync.Mutex
 	var all sync.WaitGroup
@@ -120,7 +123,8 @@ func spread(all []historyMutation, n int) []historyMutation {
 	return sample
 }
 
-// historyFile is a history, line by line.
+// historyFile has each line of a history in three forms: as text (raw), as generic JSON from which mutations are
+// derived (lines), and parsed (read), so that only a mutated line has to be parsed again.
 type historyFile struct {
 	path    string
 	raw     [][]byte
@@ -242,7 +246,9 @@ const (
 	withinTolerance = "the change is within the tolerance of event order and clock drift"
 )
 
-// exceptions lists the mutations that may pass.
+// exceptions lists the mutations that may pass. A mutation's name has the form "LINE VARIANT: FIELD CHANGE". For
+// example, "op get/ok: kind get-stale" takes a successful get, and changes its kind to get-stale. A * does not match a
+// slash, so variants such as "get/ok" need */*.
 var exceptions = []exception{
 	{"info: *", informational},
 	{"fault: *", faultContext},

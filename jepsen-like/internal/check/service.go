@@ -64,6 +64,7 @@ func serviceData(s *subject, result *checkResult) string {
 	byKey := requestsByKey(s.run)
 	var unread []string
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
+		// A write counts as examined only if it was put to the test: a fault followed it, and then a read.
 		k := newServiceKey(byKey[key], appends)
 		result.Examined += k.testedWrites(s.run)
 		if !k.wasReadAtEnd(s.run) { // a loss could go unnoticed
@@ -83,8 +84,9 @@ func serviceData(s *subject, result *checkResult) string {
 // isAppend reports whether r is an append, not a read.
 func isAppend(r history.Request) bool { return r.Value != 0 }
 
-// noteOwnerFaults notes each fault that did not work as intended. One that had no effect, or after which no other owner
-// took over, makes the check inconclusive.
+// noteOwnerFaults reports, once each, the faults that were aimed at a key's owner but did not work as intended. Intact
+// data proves little after such a fault, so NoTakeover and NoEffect make the check inconclusive. Untested is the milder
+// form of NoEffect, and only adds a note.
 func noteOwnerFaults(run history.Run, result *checkResult) {
 	for _, e := range run.Events {
 		if slices.Contains(result.Notes, e.Detail) {

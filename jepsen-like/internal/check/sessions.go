@@ -16,8 +16,8 @@ const (
 // sessions checks the leases that a renewal has attached to a session, which then extends them. Sessions have no events
 // of their own, but an attached lease expires only after its session has.
 //
-// So one lease's expiry proves that its session has expired. From then on, no lease may be attached to that
-// session, and its other leases must expire too, once their own time is up.
+// Suppose that the leases A and B are attached to one session, and A expires at 50 s. Then the session had expired by
+// 50 s. No lease may be attached to it afterward. B must expire by 50 s too, unless its own last renewal lasts longer.
 //
 // Each [segment], a watcher's listing and the events that follow it, is checked in turn.
 func sessions(s *subject, result *checkResult) {
@@ -89,7 +89,8 @@ func (v sessionView) apply(w history.Watched) {
 	}
 }
 
-// examine counts w if its lease is or was attached. It then reports a wrong owner, or else the given problem.
+// examine reports problem, if there is one, as a violation by w. If w's session belongs to another owner, it reports
+// that instead. It ignores a lease that is attached neither before nor after w.
 func (v sessionView) examine(w history.Watched, problem string) {
 	if _, wasAttached := v.attached[w.Key]; w.Session == noSession && !wasAttached {
 		return
@@ -104,6 +105,7 @@ func (v sessionView) examine(w history.Watched, problem string) {
 	}
 }
 
+// problemWithRenewal checks that the renewal w does not attach its lease to an expired session.
 func (v sessionView) problemWithRenewal(w history.Watched) string {
 	before, wasAttached := v.attached[w.Key]
 	joins := !wasAttached || before.Session != w.Session
@@ -121,7 +123,8 @@ func (v sessionView) problemWithDetach(w history.Watched) string {
 	return v.problemWithLeaseUntil(w)
 }
 
-// problemWithLeaseUntil checks the expiry with which a lease leaves its session.
+// problemWithLeaseUntil checks an event by which a lease leaves its session. The event's LeaseUntil shows how far the
+// session has extended the lease, which must not be beyond mustExpireBy.
 func (v sessionView) problemWithLeaseUntil(w history.Watched) string {
 	before, wasAttached := v.attached[w.Key]
 	if !wasAttached {

@@ -14,7 +14,8 @@ import (
 // entries must be in a possible order, each must come from some operation, and each acknowledged change must
 // have one, unless the cluster may have trimmed it.
 //
-// The cluster trims the history of each key to its latest RetainedGrants grants and RetainedRenewals renewals.
+// The cluster trims the history of each key to its latest RetainedGrants grants and RetainedRenewals renewals. A
+// retirement, which deletes a key's record, also deletes the key's earlier entries.
 func storedHistory(s *subject, result *checkResult) {
 	if len(s.run.Stored) == 0 {
 		if anyChanged(s.run.Ops) || len(s.run.LocalViews) > 0 {
@@ -23,10 +24,13 @@ func storedHistory(s *subject, result *checkResult) {
 		return
 	}
 
+	// Make s.grants include the keys that appear only in the stored history.
 	for key := range s.stored {
 		s.indexKey(key)
 	}
 	s.checkFirstEpochs(result)
+	// The requests of holders are not recorded, but holders report the epochs that they use. missingGrants checks that
+	// the history has a grant for each.
 	reported := reportedGrantsByKey(s.run)
 	for _, key := range slices.Sorted(maps.Keys(s.grants)) {
 		h := historyChecker{
@@ -114,7 +118,8 @@ func (h historyChecker) checkOrder() {
 		case e.Index < previous.Index || e.At < previous.At:
 			h.report("the history is out of order: %s follows %s", entryText(e), entryText(previous))
 		case previous.Op == lease.OpRetire: // it removed all previous entries
-			// A grant comes next, unless a second retirement has removed that too.
+			// A grant comes next. But if the key was retired again, that grant's entry is deleted, and the two
+			// retirements are adjacent.
 			if e.Epoch <= previous.Epoch || (e.Op != lease.OpAcquire && e.Op != lease.OpRetire) {
 				h.report("the history goes from %s to %s: a retired key must resume with a grant at a higher epoch",
 					entryText(previous), entryText(e))
@@ -144,7 +149,7 @@ func (h historyChecker) findInvented() {
 	}
 }
 
-// mayHaveCreated reports whether an indeterminate operation could have created e.
+// mayHaveCreated reports whether e can come from a request whose response never arrived.
 func (h historyChecker) mayHaveCreated(e lease.HistoryEntry) bool {
 	return slices.ContainsFunc(h.subject.ops[h.key], func(op history.Op) bool {
 		callerMatches := !op.Kind.IsAdmin() || op.Client == e.By
@@ -217,7 +222,8 @@ func (s *subject) mayBeTrimmed(key string, c change) bool {
 	return laterRenewals >= s.options.RetainedRenewals
 }
 
-// checkFirstEpochs checks that a key without a record starts one above the highest retired epoch.
+// checkFirstEpochs checks the epoch at which a new or retired key starts. The cluster remembers only the highest epoch
+// at which it has retired any key. If that is 7, every key without a record must start at 8, so that no epoch repeats.
 func (s *subject) checkFirstEpochs(result *checkResult) {
 	var highestRetiredEpoch uint64    // the highest epoch at which any key has been retired so far
 	hasRecordNow := map[string]bool{} // the keys that have a record

@@ -13,10 +13,14 @@ import (
 
 // These tests check that each checker finds the violations that it is meant to find.
 //
-// The cases edit goodRun, in which "a" holds epoch 1 from 5 ms until its release at 505, "b" holds epoch 2 from
-// 605 until it expires at 1605, and "c" holds epoch 3 from 3005 until its release at 3105. op changes one
-// operation, without removes one, and all combines edits. at converts a time to the cluster clock, and rec
-// takes an owner, an epoch, an expiry and a floor.
+// The cases edit goodRun, in which "a" holds epoch 1 from 5 ms until its release at 505, "b" holds epoch 2 from 605
+// until it expires at 1605, and "c" holds epoch 3 from 3005 until its release at 3105. op changes one operation,
+// without removes one, and all combines edits. at converts a time to the cluster clock, and rec takes an owner, an
+// epoch, an expiry and a floor. only keeps just the given operations, add appends one, and stored(i, entry(...))
+// inserts an entry into the history that the cluster stores.
+//
+// "a" also renews at 305 ms, until 1305, and forgets at 405, which sets the key's floor (its highest erased epoch) to
+// 1. The name of a case says what is wrong after the edit.
 
 func TestValidRunPasses(t *testing.T) {
 	if v := check.Run(goodRun(), check.Options{}); v.Status() != check.Pass {
@@ -67,6 +71,8 @@ func editedHistories() map[string]map[string]historyEdit {
 	}
 }
 
+// editedStaleReads returns stale reads of a state that had never existed. Unedited, bReadsStale is sent at 520 ms, and
+// shows the state at 305: epoch 1 of "a", with 1000 ms remaining.
 func editedStaleReads() map[string]historyEdit {
 	cases := map[string]historyEdit{
 		"epoch of the future": op(bReadsStale, func(o *history.Op) { o.Record = rec("c", 3, 4005*ms, 1) }),
@@ -81,6 +87,7 @@ func editedStaleReads() map[string]historyEdit {
 			o.Record.LeaseUntil = at(1306 * ms)
 			o.Remaining = 1001 * ms
 		}),
+		// A second attempt of the renewal could have set this expiry. Only the watch events show that it did not.
 		"expiry without an event": all(
 			op(aRenews, func(o *history.Op) { o.Attempts = 2 }),
 			op(bReadsStale, func(o *history.Op) {
@@ -100,6 +107,7 @@ func editedStaleReads() map[string]historyEdit {
 	return cases
 }
 
+// editedResponses returns responses that a correct store cannot give in any order of the operations.
 func editedResponses() map[string]historyEdit {
 	return map[string]historyEdit{
 		"granted while held": op(bIsRejected, func(o *history.Op) {
@@ -137,6 +145,7 @@ func editedResponses() map[string]historyEdit {
 			}),
 		),
 		"a floor that is gone": op(lastRead, func(o *history.Op) { o.Record.ForgottenAtEpoch = 0 }),
+		// 1002 ms before the expiry at 1005, the lease had not been granted yet. Rounding explains only 1 ms.
 		"held by an older clock": all(
 			only(aAcquires, bIsRejected),
 			op(bIsRejected, func(o *history.Op) { o.Remaining = 1002 * ms }),
@@ -179,6 +188,7 @@ func editedResponses() map[string]historyEdit {
 		}),
 		"release reports no change": op(aReleases, func(o *history.Op) { o.Changed = false }),
 		"forget reports no change":  op(aForgets, func(o *history.Op) { o.Changed = false }),
+		// "a1" is the request ID with which "a" got epoch 1, so an acquire with that ID is a retry.
 		"retry granted a new epoch": op(cAcquires, func(o *history.Op) {
 			o.Owner = "a"
 			o.RequestID = "a1"
@@ -266,6 +276,9 @@ func editedEpochs() map[string]historyEdit {
 	}
 }
 
+// overlappingViews returns edits that make local views overlap. A local view is an interval in which a holder believes
+// that it owns the key. Unedited, "a" has two, 10-500 and 310-500 ms, "b" has 610-1400, and "c" has 3010-3100. The
+// names say where, or by how much, they overlap.
 func overlappingViews() map[string]historyEdit {
 	return map[string]historyEdit{
 		"a nanosecond": func(r *history.Run) { r.LocalViews[viewOfB].Until = 3010*ms + 1 },
@@ -290,6 +303,8 @@ func overlappingViews() map[string]historyEdit {
 	}
 }
 
+// editedWrites returns edits of the writes to a resource, which must reject exactly the outdated tokens (epochs).
+// Unedited, the writes 1 to 4 have the tokens 1, 2, 1 and 3, and only the third, lateWriteOfA, is rejected.
 func editedWrites() map[string]historyEdit {
 	return map[string]historyEdit{
 		"older after newer":         func(r *history.Run) { r.Writes[lateWriteOfA].Accepted = true },
@@ -449,8 +464,11 @@ func editedRecords() map[string]historyEdit {
 	}
 }
 
+// editedClocks returns edits in which the cluster clock decreases, or runs faster than real time. readAndRelease adds
+// two operations that take 100 ms each, and show the clock as now. Watched[6] is the event of the grant at 605 ms.
 func editedClocks() map[string]historyEdit {
 	return map[string]historyEdit{
+		// The first acquire was sent at 0 and showed 5 ms. So a read that returns at 3310 can show at most 3315.
 		"too fast by 2 ms": op(lastRead, func(o *history.Op) { o.Now = at(3310*ms + 7*ms) }),
 		"a read too fast after a mutation": readAndRelease(
 			read{call: 3501 * ms, now: 3620 * ms}, release{call: 3400 * ms, now: 3400 * ms}),
@@ -514,7 +532,8 @@ func TestEditedHistoriesAreCaught(t *testing.T) {
 	}
 }
 
-// Each rule within a checker must report a violation independently.
+// An edit often breaks several rules of a checker, so one rule could stop working unnoticed. This test therefore maps
+// cases of editedHistories to the message of the rule that they aim at.
 func TestEachRuleReportsViolations(t *testing.T) {
 	cases := editedHistories()
 	for name, texts := range map[string]map[string]string{
@@ -626,6 +645,7 @@ func TestHolderGrantMayBeTrimmed(t *testing.T) {
 			heldOnly,
 			func(r *history.Run) {
 				r.Stored = slices.Delete(r.Stored, storedGrantH1, storedGrantH2)
+				// The cluster retains 16 grants by default. With epochs 2 to 17 stored, epoch 1 may be gone.
 				for epoch := uint64(3); epoch <= 17; epoch++ {
 					e := entry(20+epoch, lease.OpAcquire, "h2", epoch, time.Duration(1300+epoch)*ms)
 					e.Key = "held"

@@ -52,7 +52,8 @@ type segment struct {
 
 	listed []history.Watched
 	events []history.Watched
-	// positions[i] is what untilIndex was when events[i] arrived. The event must have a higher index.
+	// positions[i] is the log index up to which the watcher had been told that it has all events, at the time when
+	// events[i] arrived. So events[i] must have a higher index.
 	positions []uint64
 }
 
@@ -64,8 +65,9 @@ func (s *segment) hasAllChangesUntil(index uint64) bool {
 // segments returns the segments of all watchers. It ignores any problems with them, which [watched] reports.
 func (s *subject) segments() []*segment { return gatherSegments(s, &checkResult{}) }
 
-// gatherSegments groups the watch entries by watcher and listing. Missing entries make the check
-// inconclusive; a rejected resume is a violation.
+// gatherSegments returns the segments of all watchers. The check is inconclusive if a watcher's recording has gaps, or
+// ends before the cluster's stored history does. It fails if the cluster refused to resume a watch from a position that
+// the cluster itself had delivered.
 func gatherSegments(s *subject, result *checkResult) []*segment {
 	byWatcher := map[string][]history.Watched{}
 	var names []string
@@ -145,7 +147,8 @@ func segmentsOf(all []history.Watched, result *checkResult) (segments []*segment
 	return segments, true
 }
 
-// compareWatchers compares two watchers' events over their common index range.
+// compareWatchers checks that two watchers received the same events in the part of the log that both segments cover. It
+// reports only the first difference.
 func compareWatchers(a, b *segment, result *checkResult) {
 	from := max(a.fromIndex, b.fromIndex)
 	until := min(a.untilIndex, b.untilIndex)

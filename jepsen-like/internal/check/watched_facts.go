@@ -99,8 +99,9 @@ func (s *segment) receivedFacts() (received []indexedFact) {
 	return received
 }
 
-// findInventedEvents finds the events that no change accounts for. If an event is not stored, someone must have
-// requested the change, and the history must have a reason to lack it.
+// findInventedEvents finds the events of changes that never happened. Normally, an event matches an entry of the stored
+// history. Without an entry, it is valid only if both of these hold: someone may have requested the change, and the
+// entry may have been trimmed, or written after the history was read.
 func (known facts) findInventedEvents(seg *segment, result *checkResult) {
 	// Each entry and each response accounts for only one event.
 	stored := maps.Clone(known.stored)
@@ -110,6 +111,7 @@ func (known facts) findInventedEvents(seg *segment, result *checkResult) {
 			known.checkExpiryEvent(seg, w, result)
 			continue
 		}
+		// The run has no stored history to compare with.
 		if len(known.stored) == 0 {
 			continue // the history checker reports this
 		}
@@ -173,8 +175,9 @@ func (known facts) findMissedEntries(seg *segment, result *checkResult) {
 	}
 }
 
-// findMissedResponses does the same for the acknowledged changes. A response has no index, so its cluster time must
-// show that it is within the segment. That is uncertain in the first and the last millisecond.
+// findMissedResponses finds the acknowledged changes in the segment's range that have no event. A response has no log
+// index, so the range is compared by cluster time. A change in the segment's first or last millisecond could be on
+// either side of the boundary, and is skipped.
 func (known facts) findMissedResponses(seg *segment, result *checkResult) {
 	received := multiset[fact]{}
 	for _, f := range seg.receivedFacts() {

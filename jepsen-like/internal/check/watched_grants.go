@@ -8,8 +8,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file works out from watch events how long each grant lasted. The responses to holders are not recorded,
-// so this is how [localViews] learns the expiry that a holder may rely on.
+// This file works out from watch events how long each grant lasted. [localViews] needs that to check that no holder
+// relied on its lease for too long, because the responses to holders are not recorded.
+//
+// A grant has "ended" once its holder may no longer use it. The key is "freed" by the event from which on others can
+// acquire it:
+//
+//	Event                       ends the grant  frees the key
+//	expired, evicted at once    yes             yes
+//	released                    yes             unless the release asks to keep the key taken for a while
+//	retired (record deleted)    yes             no: only a key that is already free can be retired
+//	evicted gracefully, others  no              no
 //
 // For example, these events give the expiry 54 s, and an end seen at 9 s. At and LeaseUntil are cluster times, whereas
 // When is harness time, the real time since the run began.
@@ -37,13 +46,14 @@ type watchedGrant struct {
 	fullyObserved bool
 }
 
-// extendBySession updates the expiry of a lease that is attached to a session. It takes two consecutive events of the
-// lease: a renewal that left it attached, and the next one. A session extends its leases without events, so only
-// next.LeaseUntil shows how far the lease was extended.
+// extendBySession accounts for the time that a session has added to a lease, which causes no events. renewal is the
+// event that left the lease attached to the session, and next is the lease's following event.
 //
-// If next is a release or an immediate eviction, it has overwritten LeaseUntil. To avoid a false violation, assume then
-// that the session was renewed at the last moment. With a TTL of 3 s and a release at 50 s, the holder may have been
-// promised 53 s.
+// Suppose that the renewal at 40 s lasted until 43 s, so the TTL is 3 s. If next is an expiry with LeaseUntil 50 s, the
+// session has extended the lease to 50 s.
+//
+// But if next is a release or an immediate eviction at 50 s, its LeaseUntil only says where the lease was cut short.
+// The session may have been renewed just before, so the holder may have been promised up to 50 + 3 = 53 s.
 func (grant *watchedGrant) extendBySession(renewal, next history.Watched) {
 	expiry := next.LeaseUntil
 	evictedImmediately := next.Event == lease.Evicted.String() && expiry <= next.At
@@ -100,6 +110,7 @@ func (all grantSummaries) addSegment(seg *segment, lastStoredIndex uint64) {
 		if all[id] == nil {
 			all[id] = &watchedGrant{}
 		}
+		// w is not in events[id] yet, so this looks at the event just before w.
 		if renewal, attached := attachingRenewal(events[id]); attached {
 			all[id].extendBySession(renewal, w)
 		}
@@ -133,7 +144,8 @@ func (s *segment) showsLastExpiry(events []history.Watched, lastStoredIndex uint
 	return s.hasAllChangesUntil(lastStoredIndex) && !attached
 }
 
-// attachingRenewal returns the last of a grant's events, and whether it is a renewal that left the lease in a session.
+// attachingRenewal reports whether a lease is attached to a session after events, and returns the last event. Only the
+// last one matters, because every event other than a renewal detaches the lease.
 func attachingRenewal(events []history.Watched) (history.Watched, bool) {
 	if len(events) == 0 {
 		return history.Watched{}, false
@@ -144,8 +156,8 @@ func attachingRenewal(events []history.Watched) (history.Watched, bool) {
 
 func isAcquireEvent(w history.Watched) bool { return w.Event == lease.Acquired.String() }
 
-// freesKey reports whether others can acquire the key after w. That can be later than the end of the grant, because a
-// release can ask to keep the key taken for a while.
+// freesKey reports whether w makes the key available to others. A graceful eviction, or a release that keeps the key
+// taken, does not: its LeaseUntil is still in the future.
 func freesKey(w history.Watched) bool {
 	switch w.Event {
 	case lease.Released.String(), lease.Evicted.String(), lease.Expired.String():

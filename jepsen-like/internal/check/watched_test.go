@@ -18,7 +18,20 @@ import (
 // operation, without removes one, and all combines edits. at converts a time to the cluster clock, and rec
 // takes an owner, an epoch, an expiry and a floor.
 
-// goodWatched returns two watchers' entries for the good run.
+// goodWatched returns what w1 and w2 receive in goodRun: an empty listing (WatchReset), the events, and a position
+// (WatchReached), which confirms that all events up to its log index have arrived. The cases refer to these indexes and
+// times:
+//
+//	index  ms    entry
+//	10     0     the listing
+//	11     5     epoch 1 acquired
+//	12     305   epoch 1 renewed (w1 only)
+//	13     405   epoch 1 forgotten, which sets the floor to 1
+//	14     505   epoch 1 released
+//	15     605   epoch 2 acquired
+//	16     3005  epoch 2 expired (it ran out at 1605), and epoch 3 acquired
+//	17     3105  epoch 3 released
+//	18     3500  the position
 func goodWatched() []history.Watched {
 	event := func(index uint64, kind lease.EventKind, r lease.Record, clock time.Duration) history.Watched {
 		return history.Watched{
@@ -52,7 +65,8 @@ func goodWatched() []history.Watched {
 	return append(receivedBy("w1", all), receivedBy("w2", quiet)...)
 }
 
-// receivedBy sets the watcher, sequence number and time of each entry.
+// receivedBy sets the watcher, sequence number and time of each entry. An entry arrives 10 ms after it happened, but
+// never before the previous one.
 func receivedBy(watcher string, all []history.Watched) []history.Watched {
 	var when time.Duration
 	entries := slices.Clone(all)
@@ -96,7 +110,7 @@ var (
 	bothWatchers = []string{"w1", "w2"}
 )
 
-// eventIndex returns the index of the event with the given kind and epoch.
+// eventIndex returns where in the slice the event with the given kind and epoch is. This is not its log index.
 func eventIndex(all []history.Watched, kind lease.EventKind, epoch uint64) int {
 	return slices.IndexFunc(all, func(w history.Watched) bool { return w.Event == kind.String() && w.Epoch == epoch })
 }
@@ -121,10 +135,11 @@ func altered(
 	}
 }
 
-// editedWatches returns edits that the watch checker must reject.
+// editedWatches returns edits that the watch checker must reject. TestEditedHistoriesAreCaught runs them, and accepts
+// any violation. TestWatchViolations, below, asks for specific ones.
 func editedWatches() map[string]historyEdit {
-	// after inserts a copy of an event behind it, with the kind of w, and with its index and time if it has
-	// them.
+	// after finds the event with that kind and epoch, and inserts a second event with the same record behind it. w
+	// gives the new event's kind, and optionally its log index and time.
 	after := func(kind lease.EventKind, epoch uint64, w history.Watched) entriesEdit {
 		return func(all []history.Watched) []history.Watched {
 			i := eventIndex(all, kind, epoch)
@@ -152,6 +167,7 @@ func editedWatches() map[string]historyEdit {
 		"out of order":                          watch(oneWatcher, swapped),
 		"an expiry is missing":                  watch(oneWatcher, dropped(lease.Expired, 2)),
 		"an expiry is missing for all watchers": watch(bothWatchers, dropped(lease.Expired, 2)),
+		// Without "c", the expiry of epoch 2 is the last event. Only the position at 3500 ms shows that it is overdue.
 		"the last expiry is missing for all watchers": all(
 			without(cAcquires),
 			without(cReleases),
@@ -208,8 +224,9 @@ func editedWatches() map[string]historyEdit {
 	}
 }
 
-// watchNearMisses returns valid watch histories that resemble violations.
+// watchNearMisses returns valid watch histories that resemble violations. TestNearMissesPass runs them.
 func watchNearMisses() map[string]historyEdit {
+	// listing makes a watcher start at index 15, with listed in place of the events up to there.
 	listing := func(listed history.Watched) entriesEdit {
 		return func(all []history.Watched) []history.Watched {
 			i := eventIndex(all, lease.Expired, 2)
@@ -259,7 +276,8 @@ func listedLate(listed ...history.Watched) historyEdit {
 	})
 }
 
-// addFullWatcher adds a watcher that receives the whole good run, with renewals.
+// addFullWatcher adds a watcher that receives the whole good run, with renewals. The checker needs it as a reference
+// for the renewals and listings of w1, because w2 sees no renewals.
 func addFullWatcher(r *history.Run) {
 	for _, w := range goodWatched() {
 		if w.Watcher == "w1" {
@@ -269,7 +287,8 @@ func addFullWatcher(r *history.Run) {
 	}
 }
 
-// Each comparison in the watch checker must report a violation independently.
+// An edit often breaks several rules, so one rule could stop working unnoticed. Each case therefore has a part of the
+// message of the rule that it aims at.
 func TestWatchViolations(t *testing.T) {
 	const watchersDisagree = " where w" // as in "w1 received X where w2 received Y"
 	held := history.Watched{Mark: history.WatchListed, Key: "k", Owner: "a", Epoch: 1, LeaseUntil: at(1305 * ms)}
@@ -303,6 +322,7 @@ func TestWatchViolations(t *testing.T) {
 		edit historyEdit
 		text string
 	}{
+		// All watchers must receive the same events.
 		"another event": {
 			differs(lease.Expired, 2, func(w *history.Watched) { w.Event = "released" }),
 			watchersDisagree,
@@ -345,6 +365,8 @@ func TestWatchViolations(t *testing.T) {
 			watchersDisagree,
 		},
 
+		// All sources must agree on the cluster time of a log index, and that time must not decrease. Each case changes
+		// it in one source. Watched[1] is the listing of w1.
 		"a position's clock": {position(func(w *history.Watched) { w.At++ }), "inconsistent cluster clock"},
 		"a position's clock decreases": {position(func(w *history.Watched) {
 			w.Index = 19
@@ -359,6 +381,7 @@ func TestWatchViolations(t *testing.T) {
 		},
 		"the stored clock": {func(r *history.Run) { r.Stored[storedReleaseC].At++ }, "the stored history"},
 
+		// A listing at index 12 must contain exactly the record held.
 		"not listed": {all(listedLate(), addFullWatcher), `lacks "k" at index 12`},
 		"listed with the wrong expiry": {
 			all(listedLate(heldWith(func(w *history.Watched) { w.LeaseUntil = at(1306 * ms) })), addFullWatcher),
@@ -370,6 +393,7 @@ func TestWatchViolations(t *testing.T) {
 		},
 		"listed but never granted": {all(listedLate(held, other), addFullWatcher), `has "l" at index 12`},
 
+		// Each event must arrive once, in order, and with a possible expiry.
 		"an expiry before the last renewal": {
 			watch(bothWatchers, altered(lease.Expired, 2, func(w *history.Watched) { w.LeaseUntil = at(1604 * ms) })),
 			"a later expiry was acknowledged",

@@ -19,8 +19,8 @@ type leaseStatus int
 const (
 	isHeld leaseStatus = iota
 	ended
-	// unclear accepts whatever may follow either of the others. It is used when rounding hides whether the
-	// lease has ended, and after a violation, so that one error is reported once.
+	// unclear means that the lease may be held or ended, so the next event is accepted if it fits either status. It is
+	// used when rounding hides whether the lease has ended, and after a violation, so that one error is reported once.
 	unclear
 )
 
@@ -31,7 +31,8 @@ type watchedKey struct {
 	endReason string // how the lease ended, for messages
 }
 
-// walk replays a segment's events and reports invalid transitions.
+// walk starts from the records that the watcher has listed, and replays the events that followed. For each event, it
+// checks the order, that no expiry event is overdue, and that the event can follow its key's state.
 func (s *segment) walk(run *subject, result *checkResult) {
 	keys := map[string]*watchedKey{}
 	for _, w := range s.listed {
@@ -95,8 +96,11 @@ func (c *transitionChecker) apply(w history.Watched) {
 	}
 }
 
-// newKey returns the view of a key without a record. After retirements, such a key starts above epoch 1. If firstEpoch
-// is a valid start, the view begins just below it, so that the usual rule for a grant applies.
+// newKey returns the view of a key without a record, whose first event has firstEpoch.
+//
+// Such a key normally starts at epoch 1. But once any key has been retired (deleted) at epoch 7, it starts at 8. If a
+// retirement explains firstEpoch in this way, the view pretends that the key was at 7, so that the grant passes the
+// usual rule that epochs increase by one.
 func (c *transitionChecker) newKey(firstEpoch uint64) *watchedKey {
 	k := &watchedKey{status: ended, endReason: "never granted"}
 	if c.subject.bases.allowsStartAt(firstEpoch) && firstEpoch > c.highestRetired {
@@ -133,7 +137,8 @@ func (s *segment) orderProblem(i int) string {
 	}
 }
 
-// knowsExpiry reports whether the lease cannot have been extended since the watcher's last entry.
+// knowsExpiry reports whether the lease cannot have been extended since the watcher's last entry. A watcher misses
+// extensions if it receives no renewals, or if a session extends the lease, which causes no events.
 func (k *watchedKey) knowsExpiry(seesRenewals bool) bool {
 	return seesRenewals && k.record.Session == 0
 }

@@ -18,6 +18,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// chaosnode is the build of the node that supports clock and disk faults. start returns a serving cluster of three real
+// processes. s.Endpoints are their addresses behind proxies that inject network faults, and s.Direct bypasses those.
+// s.acquire fails the test unless it gets the key, as "owner" for an hour. s.awaitExit returns a node's exit code and
+// last log lines, and s.recorded all events of the nodes so far.
+
 // storageExit is how the exit event begins after a failed write.
 const storageExit = "exit code 10: "
 
@@ -68,6 +73,7 @@ func TestClockDriftsAndJumps(t *testing.T) {
 	s.acquire(client, "k")
 	require.NoError(t, s.SetClock(0, faults.ClockState{Rate: tenTimesAsFast}))
 	s.assertClockIsFast(client)
+	// Return to normal speed, and jump. The upper limit allows for the real time that passes between the two reads.
 	require.NoError(t, s.SetClock(0, faults.ClockState{}))
 	began := time.Now()
 	from := s.now(client)
@@ -88,7 +94,8 @@ func TestClockDriftsAndJumps(t *testing.T) {
 	s.assertClockIsFast(client)
 }
 
-// assertClockIsFast checks that the cluster clock advances much faster than real time.
+// assertClockIsFast checks that the cluster clock advances much faster than real time. The clock is set to tenfold
+// speed, but the check accepts threefold.
 func (s *fixture) assertClockIsFast(client *client.Client) {
 	s.t.Helper()
 	from := s.now(client)
@@ -100,6 +107,7 @@ func (s *fixture) assertClockIsFast(client *client.Client) {
 	}
 }
 
+// The acquire makes the leader write to its failing disk, and so exit. It still succeeds, through the next leader.
 func TestDiskFailureStopsNode(t *testing.T) {
 	t.Parallel()
 	s := start(t, useChaosnode)
@@ -145,6 +153,7 @@ func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 	healed := (node + 1) % s.Nodes()
 	require.NoError(t, s.SetDisk(healed, faults.DiskDeadly))
 	require.NoError(t, s.SetDisk(healed, faults.DiskHealthy))
+	// died reports whether the follower has killed itself at that step: taking a snapshot, or receiving one.
 	died := func(at string) bool {
 		return slices.ContainsFunc(s.recorded(), func(e history.NodeEvent) bool {
 			return e.Node == s.Names()[node] && e.What == faults.Killed && strings.HasPrefix(e.Detail, "at a "+at)
@@ -156,7 +165,8 @@ func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 	direct := s.client(s.Direct()[node])
 	key := s.acquire(client, rand.Text()).Record.Key
 	s.eventually("the node is killed", func() bool {
-		// Write no faster than the node applies. If it lagged, it would receive a snapshot first.
+		// If the follower lagged, the leader would send it a snapshot before it takes its own. So write more only when
+		// a stale read shows that it has applied the latest key.
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 		defer cancel()
 		got, err := direct.Get(ctx, lease.GetRequest{Key: key, Consistency: lease.Stale})
@@ -206,6 +216,7 @@ func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 			return e.Node == s.Names()[node] && e.What == faults.SnapshotTaken
 		})
 	})
+	// The intended deaths are recorded as "killed". "exited" would mean that the node gave up with an error.
 	if slices.Contains(s.eventKinds(node), "exited") {
 		t.Errorf("events = %v, want no exit", s.eventKinds(node))
 	}
@@ -224,7 +235,8 @@ func TestDiskHangCausesFailover(t *testing.T) {
 	s.awaitLeaderOtherThan(leader) // another node has taken over
 }
 
-// When a disk heals, a node that is exiting is restarted, and a running one is left alone.
+// Just after a failed write, a node may still be running, but about to exit. Start must wait for that exit and restart
+// the node, or awaitReady fails. After a hang that was too brief to do harm, Start must leave the node alone.
 func TestStartAfterDiskHeals(t *testing.T) {
 	t.Parallel()
 	s := start(t, useChaosnode)

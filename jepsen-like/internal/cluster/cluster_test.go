@@ -24,6 +24,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// start returns a serving cluster of three real processes. s.Endpoints are their addresses behind proxies that inject
+// network faults, and s.Direct bypasses those. s.acquire fails the test unless it gets the key.
+//
+// The cluster's methods are named after signals: Kill sends SIGKILL, Terminate SIGTERM, Stop pauses a node, and
+// Continue resumes it.
+
 // Kill and Start are each called twice, because they must be idempotent.
 func TestNodesAreKilledAndStarted(t *testing.T) {
 	t.Parallel()
@@ -88,7 +94,8 @@ func TestLeaderPartition(t *testing.T) {
 	s.awaitReady()
 }
 
-// Clients connect through proxies, even when they follow a leader hint.
+// The link between the clients and the leader is cut. A follower must still serve them, by forwarding. Each node must
+// advertise its proxy's address, or a client that is referred to the leader would bypass the cut.
 func TestClientPartition(t *testing.T) {
 	t.Parallel()
 	s := start(t, defaults)
@@ -144,10 +151,12 @@ func processState(pid int) string {
 	if err != nil {
 		return ""
 	}
+	// The file begins with "PID (COMMAND) STATE".
 	_, rest, _ := strings.Cut(string(text), ") ")
 	return rest[:1]
 }
 
+// Clock and disk faults need chaosnode, a special build of the node. The default cluster runs plain leasenode.
 func TestUnsupportedFaults(t *testing.T) {
 	t.Parallel()
 	s := start(t, defaults)
@@ -233,6 +242,7 @@ func TestOpenRejectsInvalidConfig(t *testing.T) {
 	}
 }
 
+// Broken names a deliberate bug for chaosnode. An unknown name makes the node exit, and Ready must report why.
 func TestReadyReportsExitedNode(t *testing.T) {
 	c, err := cluster.Open(t.Context(), cluster.Config{
 		Dir: t.TempDir(), Nodes: 1, Program: cluster.Chaosnode, Binary: binaries.Chaosnode(t), Broken: "no such way",

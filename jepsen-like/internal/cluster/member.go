@@ -12,9 +12,10 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/control"
 )
 
-// member is one node, across restarts. Each run of it is a process (process.go). The cluster's
-// [faults.Target] methods call the methods here, from one goroutine at a time. Only watchExit runs in the
-// background.
+// member is one node, across restarts. Each run of it is a process (process.go). The cluster's [faults.Target] methods
+// call the methods here, from one goroutine at a time. Only watchExit runs in the background.
+//
+// A node runs either plain leasenode or chaosnode, a build that takes commands for clock and disk faults.
 type member struct {
 	cluster  *Cluster
 	index    int
@@ -26,8 +27,8 @@ type member struct {
 	// clock and disk are the current faults. Only the Target methods access them.
 	clock faults.ClockState
 	disk  faults.DiskState
-	// hadFatalDiskFault is set when a disk fault ends that makes a node exit if it writes. The node may still
-	// be about to exit, so the next start waits for that.
+	// hadFatalDiskFault is set when a fatal disk fault (see isFatal) ends. A write may just have failed, in which case
+	// the node is still running, but about to exit. So the next call of start gives it time to exit.
 	hadFatalDiskFault bool
 	// starts counts its processes.
 	starts int
@@ -89,8 +90,10 @@ func (m *member) start() error {
 	return p.sendCommand(control.Command{Clock: &m.clock, Disk: &m.disk})
 }
 
-// nextBinary returns the binary for the next start and, if there are two, a label for it. In that case the first
-// node always runs the old binary, and the others alternate, beginning with the old one.
+// nextBinary returns the binary for the next start, and a label for the "started" event.
+//
+// With an OldBinary, the run tests a cluster of mixed versions. The first node always runs the old binary. The others
+// begin with the old one, and switch at every restart.
 func (m *member) nextBinary() (binary, version string) {
 	cfg := m.cluster.cfg
 	switch {

@@ -14,12 +14,12 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/control"
 )
 
-// process is one run of a node. If it is a chaosnode, the harness sets its clock and disk faults by writing
-// commands to its standard input. The node writes responses and events to its standard output; see package
-// control.
+// process is one run of a node. The node may be a chaosnode, the build that supports clock and disk faults. The harness
+// sets those by writing commands to its standard input, and reads responses and events from its standard output; see
+// package control.
 type process struct {
 	*proccluster.Process
-	// exited is closed by [member.watch], after it has recorded the process's exit.
+	// exited is closed by [member.watchExit], after it has recorded the process's exit.
 	exited chan struct{}
 	wg     sync.WaitGroup
 
@@ -32,8 +32,8 @@ type process struct {
 	// commands and responses connect to a chaosnode. They are nil for leasenode.
 	commands  io.WriteCloser
 	responses chan control.Response
-	// outputDone is closed at the end of the output. After that, killDetail may be read. If a disk fault made
-	// the node kill itself, it says at which step of a snapshot. Otherwise it is "".
+	// outputDone is closed at the end of the node's output. Only then may killDetail be read: the step of a snapshot at
+	// which a disk fault made the node kill itself, or "" if none did.
 	outputDone chan struct{}
 	killDetail string
 	number     int // of the last command
@@ -75,7 +75,8 @@ func (p *process) launchControlled(c proccluster.Command, onEvent func(faults.Ev
 
 	p.commands = commands
 
-	// Nobody waits for the responses of a paused node, so they stay in this buffer until the next command.
+	// sendCommand does not wait for a paused node. When that node resumes, its responses pile up here until the next
+	// command. The buffer keeps them from blocking readOutput.
 	p.responses = make(chan control.Response, 1000)
 	p.outputDone = make(chan struct{})
 	p.wg.Go(func() {
@@ -100,6 +101,7 @@ func (p *process) readOutput(in io.Reader, onEvent func(faults.Event)) {
 		case response.Event == nil:
 			p.responses <- response
 		case response.Event.What == faults.Killed:
+			// [member.watchExit] records this event, once the process has exited.
 			p.killDetail = response.Event.Detail
 		default:
 			onEvent(*response.Event)

@@ -155,8 +155,8 @@ func (k Kind) IsAdmin() bool { return k.Op() == lease.OpEvict || k.Op() == lease
 
 // Op is one client operation, from call to return.
 //
-// The checkers expect one of two things for each key. For a key of the clients, the run has all mutations. For
-// a key of the holders, it has only the admin operations.
+// A key is used either by clients or by holders. For a clients' key, every mutation must be recorded as an Op. For a
+// holders' key, only the admin operations are.
 type Op struct {
 	// ID is unique within the run.
 	ID int `json:"id"`
@@ -208,8 +208,8 @@ type Request struct {
 }
 
 const (
-	// ValueFormat is how the service sees a [Request.Value]. The width is fixed, because a response may have any
-	// format, so a digit can follow the value.
+	// ValueFormat is how the service sees a [Request.Value]: 42 is "chaos000000042". The harness searches responses of
+	// any format for such values. The fixed width tells it where one ends, even if another digit follows.
 	ValueFormat = "chaos%09d"
 	// ValuePattern is a regular expression that matches such a value, and captures its number.
 	ValuePattern = `chaos(\d{9})`
@@ -288,8 +288,8 @@ type Digest struct {
 	Sum   string `json:"sum"`
 }
 
-// Recovery records when a node had served a linearizable read and a write after a phase's faults
-// healed. Served is negative after a timeout.
+// Recovery records how soon a node worked again after a phase. Healed is when the faults ended. Served is when the node
+// had served both a linearizable read and a write, or negative if it did not in time.
 type Recovery struct {
 	Node   string        `json:"node"`
 	Healed time.Duration `json:"healed"`

@@ -17,7 +17,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// fullRun returns a run with every field set.
+// fullRun returns a run for testing the file format. Its values are arbitrary, and need not make a valid history. The
+// record has characters that JSON escapes, and an expiry that a float64 cannot represent exactly.
 func fullRun() history.Run {
 	record := lease.Record{
 		Key:              "a\"<b>",
@@ -158,6 +159,7 @@ func TestRecorderRoundTrip(t *testing.T) {
 	}
 }
 
+// Each Set call appends a line to the file, and the last one counts, even if its list is empty.
 func TestRecorderReplacesListWithEmptyList(t *testing.T) {
 	var file bytes.Buffer
 	recorder := history.NewRecorder(&file)
@@ -209,6 +211,7 @@ func TestRecorderConcurrentUse(t *testing.T) {
 	}
 }
 
+// Read must report a bad line, and still return what came before it.
 func TestReadCorruptFile(t *testing.T) {
 	good := `{"op":{"id":1,"client":"c","kind":"get","key":"a","call":1,"return":2,"outcome":"ok"}}` + "\n"
 	for name, rest := range map[string]string{

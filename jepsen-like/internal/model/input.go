@@ -9,7 +9,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// input is one operation as the model sees it: the request, and the response if there was one.
+// input is one operation as the model sees it: the request, and the response if there was one. The linearizability
+// check searches for an order of a key's inputs in which a correct store would have given every response.
 type input struct {
 	op   history.Op
 	role role
@@ -20,11 +21,13 @@ type input struct {
 	id              acquireID
 	idIsPlaceholder bool
 
-	// earlierMutations is for the role completed. It counts the successful mutations with an earlier clock. The clock
-	// never decreases, so the search need not try this operation until it has ordered that many.
+	// earlierMutations speeds up the search. It counts the successful mutations whose responses show an earlier cluster
+	// time than this one. If there are 5, this operation cannot come before all 5 are placed, because the clock never
+	// decreases. It is set only for the role completed.
 	earlierMutations int
-	// epochChoice is for an indeterminate acquire. If a new key can start at epoch 9, 4 or 1, the search gets a copy of
-	// the acquire for each, with the choices 0, 1 and 2.
+	// epochChoice selects the epoch that an acquire without a response gives to a new key. New keys start above the
+	// highest epoch of any retired (deleted) key, so several epochs can be possible. If those are 9, 4 and 1, the
+	// search gets three copies of the acquire, with the choices 0, 1 and 2.
 	epochChoice int
 }
 
@@ -77,6 +80,7 @@ func responsesOf(ops []history.Op) []*input {
 
 	slices.Sort(logTimes)
 	for _, in := range responses {
+		// The position in the sorted list is the number of earlier times.
 		in.earlierMutations, _ = slices.BinarySearch(logTimes, in.clock)
 	}
 	return responses

@@ -6,24 +6,26 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// state is what the model knows of a key between two operations. It is a value: a method returns a changed
-// copy, so that the search can go back. Times are whole milliseconds of the cluster clock.
+// state is what the model knows of a key between two operations. A method returns a changed copy, so that the search
+// for a valid order of operations can backtrack. Times are whole milliseconds of the cluster clock.
 type state struct {
 	epoch   uint64 // 0 if there is no record
 	owner   string
 	floor   uint64 // the highest epoch whose data counts as erased
 	evicted bool
-	// retiredEpoch is, without a record, the epoch that the key had before it was retired.
+	// retiredEpoch is the key's last epoch before a retirement deleted its record. It is 0 while the key has a record.
 	retiredEpoch uint64
 
-	// expiry is a range, because a mutation without a response happens at an unknown time. After such a renewal for
-	// 1000, between 5400 and 5700, it is 6400..6700.
+	// expiry is a range, because a mutation without a response happens at an unknown time. If a renewal with a TTL of
+	// 1000 happened sometime between 5400 and 5700, the expiry is in 6400..6700.
 	expiry expiryRange
 	// markedEnded is set once an operation has ended the lease or found it ended, whatever the clock says.
 	markedEnded bool
-	// clock is the latest time that the log is known to have reached.
+	// clock is the latest cluster time that a committed log entry is known to have. No later operation can be before
+	// it.
 	clock int64
 
+	// grants has the request IDs of the key's grants, by which the store recognizes a retried acquire.
 	grants grantList
 }
 
@@ -44,8 +46,8 @@ func (s state) withoutRecord() state {
 	return state{retiredEpoch: s.epoch, clock: s.clock}
 }
 
-// matchesRecord reports whether a response may contain the record r in state s. The rule of each operation checks the
-// expiry.
+// matchesRecord reports whether a response may contain the record r in state s. It ignores the expiry, which the rules
+// in step.go check. The model has no sessions, so r must not be attached to one.
 func (s state) matchesRecord(r lease.Record) bool {
 	sameGrant := s.epoch == r.Epoch && s.owner == r.Owner
 	sameMarks := s.floor == r.ForgottenAtEpoch && s.evicted == r.Evicted
@@ -111,7 +113,8 @@ func (s state) advanceClock(to timeRange) (state, bool) {
 	if to.latest < s.clock {
 		return s, false
 	}
-	// An earlier mutation without a response has happened by now, which limits the expiry that it can have set.
+	// Suppose that the previous operation was a renewal for 1000 without a response, and this one is at 5700. Then the
+	// renewal happened by 5700, and cannot have set an expiry after 6700.
 	s.expiry = s.expiry.resolvedBy(to.latest)
 	s.clock = max(s.clock, to.earliest)
 	return s, true

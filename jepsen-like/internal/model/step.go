@@ -14,8 +14,8 @@ import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 //	A renews, no response                                 expires in 6400..7400
 //	a read                  5700      6550           850  expires at 6550
 //
-// As the last two rows show, the state's expiry is a range until a response narrows it. Within that range, the lease's
-// status is neither live nor ended for certain, so a rule rejects only the status that contradicts its response.
+// As the last two rows show, the state's expiry is a range until a response narrows it. While the clock is within that
+// range, the lease may be live or ended. So a rule that needs a live lease tests status != ended, not status == live.
 //
 // The remaining time is expiry minus clock, rounded down for a mutation and up for a read.
 type rules struct {
@@ -84,7 +84,8 @@ func (r *rules) applyGrant(s state, in *input) (state, bool) {
 	return s.withGrant(epoch, in.id, expiresAt(expiry)), in.expiry == expiry && in.remaining == in.ttl
 }
 
-// isNextEpoch reports whether epoch can be granted next.
+// isNextEpoch reports whether epoch can be granted next. A key without a record starts at 1 or, once records have been
+// deleted by retirements, just above the highest retired epoch of any key. r.starts has the possible values.
 func (r *rules) isNextEpoch(s state, epoch uint64) bool {
 	if s.hasRecord() {
 		return epoch == s.epoch+1
@@ -92,7 +93,8 @@ func (r *rules) isNextEpoch(s state, epoch uint64) bool {
 	return r.starts.contains(epoch) && epoch > s.retiredEpoch
 }
 
-// isRetry reports whether the store must recognize the acquire's request ID as that of an earlier grant.
+// isRetry reports whether the store must recognize the acquire's request ID as that of an earlier grant. A placeholder,
+// which stands in for an ID that was not recorded, never counts.
 func (r *rules) isRetry(s state, in *input) bool {
 	return !in.idIsPlaceholder && s.grants.isAmongLatest(in.id, r.rememberedGrants)
 }
@@ -105,7 +107,8 @@ func (r *rules) applyAcquireRetry(s state, in *input) (state, bool) {
 	return s.applyStillLive(in)
 }
 
-// applyRenew applies an acknowledged renewal. It changes nothing if the lease already lasts longer.
+// applyRenew applies an acknowledged renewal. It changes nothing if the lease already lasts longer. Either way, its
+// response must show an expiry at least a TTL away, and exactly the TTL as remaining.
 func (r *rules) applyRenew(s state, in *input) (state, bool) {
 	requestedExpiry := in.clock + in.ttl
 	renewable := namesCurrentGrant(s, in) && !s.evicted && s.status() != ended
@@ -150,7 +153,7 @@ func (r *rules) applyRead(s state, in *input) (state, bool) {
 	if in.clock < s.clock {
 		return s, false
 	}
-	// Any mutation so far happened before the read, which limits the expiry that it can have set.
+	// If a renewal for 1000 without a response precedes this read at 5700, it cannot have set an expiry after 6700.
 	s.expiry = s.expiry.resolvedBy(in.clock)
 	s, ok := s.narrowExpiry(in.expiry)
 	if !ok {

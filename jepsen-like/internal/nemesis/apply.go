@@ -7,13 +7,14 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// applyState moves the target from r.current to want, with a call for each difference. It continues after
-// errors and returns all of them.
+// applyState changes the target, the cluster under test, from the faults in r.current to those in want, with a call for
+// each difference. It continues after errors and returns all of them.
 //
 // The target's methods are named after signals: Stop pauses a process, Continue resumes it, and Terminate asks it to
 // exit.
 func (r *runner) applyState(want *targetState) error {
-	// A node that is down cannot be paused, so the state that is achieved can differ from want in that respect.
+	// achieved becomes the next r.current. It equals want, except that it records which nodes really are paused: a node
+	// that is down cannot be.
 	achieved := *want
 	achieved.paused = make([]bool, len(want.paused))
 
@@ -91,7 +92,7 @@ func (c *nodeChange) apply() {
 		c.setClock()
 	}
 
-	// A membership fault can wipe the disk, so it is applied while the node is down.
+	// A membership fault can wipe the disk. So it is applied before a node starts, or after it goes down.
 	if c.want.process == running {
 		c.applyMembership()
 		c.bringUp()
@@ -104,8 +105,8 @@ func (c *nodeChange) apply() {
 	}
 }
 
-// setClock updates the clock. A state's Jump is the sum of the active jump faults, but the target jumps again at
-// every update. So it sends only the part that is new. When a jump fault ends, the clock does not jump back.
+// setClock updates the clock. The target jumps by Jump at every call, whereas a state's Jump is the sum of all active
+// jump faults. So if that sum rises from 20 to 50 ms, setClock sends 30 ms. If it falls, the clock does not jump back.
 func (c *nodeChange) setClock() {
 	update := c.want.clock
 	update.Jump = max(0, update.Jump-c.actual.clock.Jump)
@@ -129,8 +130,9 @@ func (c *nodeChange) bringUp() {
 	}
 }
 
-// replaceProcess starts a node that was killed or terminated. If the old process got SIGTERM while it was paused, it
-// can exit only once it resumes. If the pause is not over, a real cluster's Start kills it after a timeout.
+// replaceProcess starts a node that was killed or terminated. The old process may still exist, because a paused process
+// cannot act on SIGTERM. If its pause is over, resuming it lets it exit. Otherwise, in a cluster of real processes,
+// Start kills it after a timeout.
 func (c *nodeChange) replaceProcess() {
 	c.resumeIfWanted()
 	c.noteError("start", c.target.Start(c.node))

@@ -115,8 +115,8 @@ type About struct {
 	Explicit bool
 }
 
-// Kinds returns all faults, ordered by group. In the texts, a "takeover" is when another owner acquires the
-// key.
+// Kinds returns all faults, ordered by group. In the texts, a "takeover" is when another owner acquires the key, a
+// "phase" is one round of faults and recovery, and the "store" is where the user's service keeps its data.
 func Kinds() []About {
 	return []About{
 		{Kind: Isolate, Group: Partition, Text: "partition a node from all others"},

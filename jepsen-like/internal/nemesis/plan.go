@@ -51,7 +51,8 @@ func Plan(o Options) Schedule {
 	slow := planner{Options: o, random: random, fullDeck: inGroup(o.Kinds, Slow)}
 	others := planner{Options: o, random: random, fullDeck: Without(o.Kinds, Owner, Slow)}
 
-	// The delays of the group Slow must cause no outage. To check that, they get the first phases to themselves.
+	// The delays of the group Slow must cause no outage, whereas other faults may. So the first phases have only Slow
+	// faults, and the remaining phases only the others.
 	slowPhases := countSlowPhases(o.Kinds, len(s.Phases))
 	for _, phase := range s.Phases[:slowPhases] {
 		s.Steps = append(s.Steps, slow.slowPhase(phase)...)
@@ -76,6 +77,8 @@ func divideIntoPhases(o Options) []Phase {
 	return phases
 }
 
+// timeBeforeTakeovers returns the part of o.Time that the phases get. The rest is left for the faults of the group
+// Owner.
 func timeBeforeTakeovers(o Options) time.Duration {
 	switch takeovers := len(inGroup(o.Kinds, Owner)); takeovers {
 	case 0:
@@ -124,7 +127,7 @@ func (p *planner) phase(phase Phase) []Step {
 // draw returns the next kind in the deck that fits the cluster and the steps already planned for the phase.
 // It returns false if no kind fits.
 func (p *planner) draw(planned []Step) (Kind, bool) {
-	// That is enough draws for the rest of this deck and a whole new one, so every kind is considered.
+	// The limit covers the rest of this deck and a whole new one, so every kind is considered.
 	for range 2*len(p.fullDeck) + 1 {
 		if len(p.deck) == 0 {
 			p.deck = slices.Clone(p.fullDeck)
@@ -154,7 +157,8 @@ func (p *planner) fits(kind Kind, planned []Step) bool {
 	case PauseHolder:
 		return p.Holders > 0
 	case ClockJump:
-		// Several jumps within one TTL could exceed the holder's margin.
+		// A holder stops a safety margin before its lease expires. Several jumps within one TTL could add up to more
+		// than that margin, so allow only one per phase.
 		return !slices.ContainsFunc(planned, func(s Step) bool { return s.Kind == ClockJump })
 	default:
 		return true

@@ -12,8 +12,9 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// This file executes a schedule. Whenever a step starts or ends, the runner computes the combined effect of
-// the active steps (effect.go), and moves the target, the cluster under test, to that state (apply.go).
+// This file executes a schedule. A schedule consists of phases: a time with faults, and then a time for recovery. Each
+// planned fault is a step. Whenever a step starts or ends, the runner computes the combined effect of the active steps
+// (effect.go), and applies it to the target, the cluster under test (apply.go).
 //
 // It uses two kinds of time. Harness time is the clock of the calling test, [Hooks.Now], and goes into the
 // history. Schedule time is what steps and phases refer to. It starts at 0, and falls behind when a hook
@@ -93,7 +94,8 @@ type fault struct {
 	record history.Fault
 }
 
-// isInEffect is true unless the fault is periodic. Such a fault is on for one interval, off for the next, and so on.
+// isInEffect reports whether the fault is switched on at now. A periodic fault is on for step.Every, off for as long,
+// and so on. Any other fault is always on.
 func (f *fault) isInEffect(now time.Duration) bool {
 	if f.step.Every <= 0 {
 		return true
@@ -144,6 +146,8 @@ func (r *runner) faultPhase(ctx context.Context, phase Phase) error {
 		for _, f := range r.active {
 			nextChange = min(nextChange, f.nextChange(now))
 		}
+		// The caller may prolong the current faults at both ends of the wait. Both calls pass now, because the target
+		// keeps the state that was applied then.
 		r.callProlongHook(now)
 		r.sleepUntil(ctx, nextChange)
 		r.callProlongHook(now)

@@ -85,6 +85,7 @@ func writeReport(t *testing.T, dir string, run history.Run, o check.Options) (ch
 	return verdict, string(page)
 }
 
+// visualizations returns the extra pages that porcupine, the linearizability checker, draws for failing keys.
 func visualizations(t *testing.T, dir string) []string {
 	t.Helper()
 	found, err := filepath.Glob(filepath.Join(dir, "porcupine-*.html"))
@@ -125,6 +126,7 @@ func TestReportOfFailingRun(t *testing.T) {
 		t.Fatalf("want FAIL, got %s", verdict.Summary())
 	}
 	found := visualizations(t, dir)
+	// The page must have the verdict, the first violation with its controls, and a link to a visualization.
 	for _, want := range []string{">FAIL</div>", `id="v1"`, `data-show="1"`, `href="porcupine-1.html"`} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q", want)
@@ -159,6 +161,7 @@ func TestReportSizeIsLimited(t *testing.T) {
 	}
 }
 
+// The test puts markup into the texts of a run. Its store has a bug, so that visualizations are written too.
 func TestHTMLIsEscaped(t *testing.T) {
 	const injection = `</script><img src=x onerror="boom()">'"` + "\u2028" + `{{.}}`
 	run := exampleRun(20*time.Second, 4, []string{injection}, leasetest.BrokenStores()["RenewsAfterExpiry"])
@@ -188,6 +191,7 @@ func TestHTMLIsEscaped(t *testing.T) {
 		t.Error("no visualization was written")
 	}
 	for name, text := range pages {
+		// Each page has exactly one script of its own.
 		if strings.Contains(text, "<img") || strings.Count(text, "</script>") != 1 {
 			t.Errorf("%s contains an unescaped key or owner", name)
 		}
@@ -197,10 +201,13 @@ func TestHTMLIsEscaped(t *testing.T) {
 	}
 }
 
-// stateAsMarkup matches text that porcupine's script would render as HTML through innerHTML.
+// stateAsMarkup matches a JSON string StateDescription that contains "<", which JSON writes as \u003c. porcupine's
+// script assigns that string to innerHTML, so JSON's escaping is not enough.
 var stateAsMarkup = regexp.MustCompile(`"StateDescription":"(?:[^"\\]|\\.)*?\\u003c`)
 
-// The report excludes probes from its counts, as the terminal output does.
+// Probes are the requests by which the harness measures a node's recovery, from a client such as "probe-n1". The report
+// must count them separately. That leaves 4 operations of 3 clients: 2 succeeded (50%), and with the invalid one, 3
+// have a definite result (75%).
 func TestProbesAreNotCounted(t *testing.T) {
 	run := history.Run{Info: history.Info{Seed: 1}}
 	add := func(client string, outcome history.Outcome, times int) {
@@ -231,7 +238,8 @@ func TestProbesAreNotCounted(t *testing.T) {
 	}
 }
 
-// Probe keys have no row, and only exits are drawn as exits.
+// The timeline has no row for a probe's key. The page's script must also give snapshots symbols of their own, so that
+// they do not look like a killed node.
 func TestTimelineShowsOnlyWorkloadKeys(t *testing.T) {
 	run := history.Run{Info: history.Info{Seed: 1}}
 	for _, op := range []history.Op{{Client: "c1", Key: "of-a-client"}, {Client: "probe-n1", Key: "of-a-probe"}} {
@@ -256,8 +264,9 @@ func TestTimelineShowsOnlyWorkloadKeys(t *testing.T) {
 	}
 }
 
-// The keys a and b belong to clients, and x, y and z to the workload. b and z have violations. So the
-// violations must be listed as z, b, and the timeline's rows as z, b, x, y, a.
+// Keys with violations come first, and among equals, the user's workload comes before the harness's clients. Here a and
+// b belong to clients, and x, y and z to the workload. b and z have violations. So the violations must be listed as z,
+// b, and the timeline's rows as z, b, x, y, a.
 func TestReportStartsWithViolationsAndWorkloadKeys(t *testing.T) {
 	run := history.Run{
 		Ops:        []history.Op{{Client: "c1", Key: "a"}, {Client: "c1", Key: "b"}},

@@ -116,7 +116,8 @@ func (t *tenure) addOp(op history.Op) {
 	}
 }
 
-// addEntry adds an entry of the stored history. An entry has no expiry, so its own time stands in for one.
+// addEntry adds an entry of the stored history. An entry does not say when the lease expires, so it extends the bar
+// only up to the entry's own time.
 func (t *tenure) addEntry(e lease.HistoryEntry, clock clockMap) {
 	t.observe(e.Owner, clock.toHarnessTime(e.At), e.At)
 	switch e.Op {
@@ -127,7 +128,8 @@ func (t *tenure) addEntry(e lease.HistoryEntry, clock clockMap) {
 	}
 }
 
-// addEvent adds a watch event. The responses to holders are not recorded, so their expiries come from here.
+// addEvent adds a watch event. For a lease of the holder library, whose requests the harness does not record, the
+// events show the expiries.
 func (t *tenure) addEvent(w history.Watched) {
 	t.observe(w.Owner, w.When, w.LeaseUntil)
 	switch {

@@ -37,7 +37,8 @@ const (
 type API struct {
 	Append, Read string
 	Headers      []string
-	// Adapter is the command of an HTTP server that replaces Append and Read.
+	// Adapter, if set, replaces Append and Read for a service with another protocol. It is the command of an HTTP
+	// server that translates "POST /REPLICA/KEY" to an append, and "GET /REPLICA/KEY" to a read.
 	Adapter string
 }
 
@@ -69,13 +70,13 @@ type client struct {
 	lastValue    atomic.Int64   // the value of the latest append; the first is 1
 }
 
-// append appends a new, unique value to a key. The default request is that of an adapter.
+// append appends a new, unique value to a key. With an adapter, c.Append is empty, and the request is fixed.
 func (c *client) append(ctx context.Context, to *replica, k *key) history.Request {
 	value := int(c.lastValue.Add(1))
 	return c.send(ctx, to, k, cmp.Or(c.Append, "POST /{key}"), value)
 }
 
-// read reads all values of a key. The default request is that of an adapter.
+// read reads all values of a key. With an adapter, c.Read is empty, and the request is fixed.
 func (c *client) read(ctx context.Context, to *replica, k *key) history.Request {
 	return c.send(ctx, to, k, cmp.Or(c.Read, "GET /{key}"), noValue)
 }
@@ -103,6 +104,8 @@ func (c *client) send(ctx context.Context, to *replica, k *key, template string,
 	switch {
 	case err != nil:
 		r.Error = err.Error()
+		// A refused connection means that nothing was executed, unless the transport says that it may have sent the
+		// request before.
 		if errors.Is(err, syscall.ECONNREFUSED) && !errors.Is(err, httponce.ErrMaybeExecuted) {
 			r.Outcome = history.Unavailable
 		}
@@ -113,6 +116,7 @@ func (c *client) send(ctx context.Context, to *replica, k *key, template string,
 		}
 	default:
 		r.Error = fmt.Sprintf("status %d: %.200q", status, body)
+		// 4xx and 503 count as the service's promise that it did not execute the request.
 		if status/100 == 4 || status == http.StatusServiceUnavailable {
 			r.Outcome = history.Unavailable
 		}
@@ -183,7 +187,8 @@ func (c *client) newRequest(ctx context.Context, base, template string, r histor
 	return request, nil
 }
 
-// RoundTrip implements [http.RoundTripper].
+// RoundTrip implements [http.RoundTripper] with package httponce, because net/http's own transport may repeat a
+// request.
 func (c *client) RoundTrip(r *http.Request) (*http.Response, error) {
 	return c.transport.Send(r.Context(), r)
 }

@@ -13,8 +13,13 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
-// This file has the faults that affect replicas. Most follow one pattern: interrupt the victim in the middle of
-// its writes, wait until other replicas serve its keys, and bring it back.
+// This file has the faults that affect replicas. Most follow one pattern: interrupt one replica, the victim, in the
+// middle of its writes, wait for a takeover, in which other replicas serve its keys, and bring it back.
+//
+// A replica consists of the application (appProcesses), and usually a supervisor such as leasenode proxy, which holds
+// the leases. s.burst sends many writes, and returns while most are still in flight. s.surveyLeases notes the current
+// owners for the report. A faultTimeline records a fault for the report, with separate labels for the time before and
+// after it, such as "slow-owner" for suspendMidBurst.
 
 // settleTime lets a service move keys to a replica that has joined or returned.
 const settleTime = 5 * time.Second
@@ -176,8 +181,8 @@ func (s *Service) pauseUntilTakeover(ctx context.Context, victim *replica, keys 
 
 // stopSuccessors stops all replicas but the victim, and returns them. Start them again once the victim has resumed.
 //
-// If the service lacks fencing, the victim overwrites stored data when it resumes. A running successor could hide that,
-// by saving its own copy again. After a restart, it must load what is stored, so the damage shows.
+// If the service does not reject writes with old epochs, the victim overwrites stored data when it resumes. A successor
+// that kept running could hide the damage, by saving its own copy again. A restarted one must load what is stored.
 func (s *Service) stopSuccessors(ctx context.Context, victim *replica) ([]*replica, error) {
 	successors := slices.DeleteFunc(slices.Clone(s.replicas), func(r *replica) bool { return r == victim })
 	return successors, inParallel(ctx, successors, (*replica).stop)
@@ -194,10 +199,11 @@ func (s *Service) readAfterTakeover(ctx context.Context, former *replica, keys [
 	return err
 }
 
-// isolateFromReplicas resets and then blocks the connections of other replicas. Clients and the cluster still
-// reach the victim.
+// isolateFromReplicas resets and then blocks the connections from other replicas to the victim. Clients and the cluster
+// still reach the victim.
 //
-// Replicas reach each other through peerProxy, a TCP proxy whose faults are set on peerLink.
+// Replicas reach each other through peerProxy, a TCP proxy whose faults are set on peerLink. The service gets that
+// proxy's address through the placeholder {advertise}. If it never uses the address, there is nothing to cut.
 func (s *Service) isolateFromReplicas(ctx context.Context, victim *replica) {
 	if !slices.ContainsFunc(s.all, func(r *replica) bool { return r.peerProxy.Used() }) {
 		victim.record(history.Untested,

@@ -71,7 +71,7 @@ type Service struct {
 	// adapterProcess, if set, is a user's program that translates the harness's HTTP requests, for a service with
 	// another protocol. It is started and stopped like a replica.
 	adapterProcess *replica
-	all            []*replica // registerReplica adds each of the above, so that Close finds even a half-built one
+	all            []*replica // the replicas, spares and adapter, even if their setup failed halfway
 
 	keys     []*key          // are under load for the whole run
 	owners   map[string]bool // the owner names that the history already maps to a replica
@@ -159,7 +159,8 @@ func (s *Service) warmUp(ctx context.Context) error {
 	return s.race(ctx)
 }
 
-// Finish restarts all replicas, so that the last read of each key comes from storage.
+// Finish stops the writes, restarts all replicas, and reads every key, including those created during the run. After
+// the restart, the values must come from storage, so a write that was only in memory shows up as lost.
 func (s *Service) Finish(ctx context.Context) error {
 	created := s.creator.stop()
 	s.readOnly.Store(true)

@@ -45,7 +45,8 @@ const (
 	crashAfterVote       failpoint = "crash-after-vote"
 	// Just before a write is synced, the node and a random subset of the others crash and restart.
 	powerLossInWrite failpoint = "power-loss-in-write"
-	// A leader sends entries while it writes them. This delays the write, so that the followers finish first.
+	// A leader sends entries to its followers while it is still writing them to its own disk. This failpoint delays
+	// that write, so that the followers finish first.
 	delayLeaderWrite failpoint = "delay-leader-write"
 	// During that delayed write, a follower that has stored the entries starts an election.
 	deposeAfterSend failpoint = "depose-after-send"
@@ -82,7 +83,7 @@ func drawFailpoints(random *rand.Rand) map[failpoint]float64 {
 		delete(enabled, disabled)
 	}
 
-	// At most one kind of crash is enabled. For half of the seeds, its probability is 0.
+	// At most one kind of crash is enabled. oneOf picks a random argument, so half of the seeds get the probability 0.
 	crash := oneOf(random, crashAfterSnapshot, crashAfterTruncation, crashAfterVote)
 	enabled[crash] = oneOf(random, 0, 0, 0.1, 0.4)
 	enabled[ignoreTimeoutNow] = 0.3
@@ -144,10 +145,11 @@ func (i *injector) choose(nodes []*machine) []*machine {
 	return subset(i.random, i.random.Float64(), nodes...)
 }
 
-// tryFailpoint decides whether f fires at the current operation of proc, and returns a length for the fault.
-// The caller injects the fault. If f fires, tryFailpoint records an event and briefly marks the node as faulty
-// (markFaulty with 0; a caller extends that for a lasting fault). The check that a healthy quorum keeps committing then
-// leaves this node out.
+// tryFailpoint decides whether f fires at the current operation of proc. If so, it records an event, and returns a
+// random length for the fault, which the caller injects.
+//
+// The simulation checks that a quorum of healthy nodes keeps committing. markFaulty tells that check not to count this
+// node as healthy. With 0, it does so only briefly, so the caller of a lasting fault calls it again with the length.
 func (proc *process) tryFailpoint(f failpoint) (time.Duration, bool) {
 	c := proc.machine.cluster
 	length, fires := c.injector.draw(f)
@@ -194,7 +196,8 @@ func (proc *process) maybeLosePower(f failpoint) {
 	}
 }
 
-// electionTime is enough for an election on healthy disks and links.
+// electionTime is enough for an election on healthy disks and links. It is 40 ms: maxWrite, the longest write to a
+// healthy disk, is 2 ms.
 const electionTime = 20 * maxWrite
 
 // leaderWriteFault is what failpoints do to a write of a leader. It is usually zero.

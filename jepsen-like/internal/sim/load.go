@@ -123,7 +123,8 @@ func (r *runner) runHolder(ctx context.Context, i int, ledger *workload.Ledger, 
 	name := fmt.Sprintf("h%d", i+1)
 	const ttlStream = 0x74746c00 // separates these random numbers from the others of the seed
 	random := rand.New(rand.NewPCG(r.seed, ttlStream+uint64(i)))
-	// With featureElect, the first holder of each key uses Holder.Run, and contends for two more keys.
+	// Holders 0 and 1 have different keys. With featureElect, those two use the library's leader election, Holder.Run,
+	// and also run for a key that they share, and one of their own.
 	run := workload.Hold
 	if i < holderKeys && r.profile.has(featureElect) {
 		run = func(ctx context.Context, o workload.HoldOptions) error {
@@ -189,8 +190,9 @@ func (r *runner) churn(ctx context.Context) {
 	})
 }
 
-// writeLargeEntries gives bad links something to fail on. Twice a second, the leader proposes an entry that
-// is too large to pass an MTU fault. Once a minute, it proposes a burst that takes 10 s on the slowest link.
+// writeLargeEntries adds traffic that is large enough to suffer from bad links. Twice a second, the leader proposes an
+// entry of 2 KiB, which is lost on a link that drops large messages (an MTU fault). Once a minute, it proposes a burst
+// that takes 10 s at minBandwidth, the bytes per second of the slowest link.
 func (r *runner) writeLargeEntries(ctx context.Context) {
 	const (
 		interval     = 500 * time.Millisecond
@@ -232,19 +234,21 @@ func (r *runner) varySettings(ctx context.Context) {
 			"max-sessions":       oneOf(random, 2, standard.MaxSessions, standard.MaxSessions),
 		}
 		if random.IntN(3) == 0 {
-			// 5 is a valid max-keys. With any of the other names, the cluster must reject the change.
+			// Set one value to 5. That is a valid, very low max-keys. For the two durations and the unknown name, the
+			// cluster must reject the change.
 			changes[oneOf(random, "max-keys", "max-ttl-ms", "retire-after-ms", "unknown")] = 5
 		}
 
-		// With a low max-keys, the leader deletes keys that have been free for fsm.MinIdle. No client
-		// requests that, so the checks would take those keys for lost. Stop lowering it well before any key
-		// is that old.
+		// With a low max-keys, the leader deletes keys that have been free for fsm.MinIdle. No client has requested
+		// those deletions, so the checks would report the keys as lost. So max-keys is lowered only early in the run,
+		// well before any key is that old.
 		if r.cluster.Now() > fsm.MinIdle/3 {
-			changes["max-keys"] = standard.MaxKeys // the history cannot explain keys that the leader retires
+			changes["max-keys"] = standard.MaxKeys
 		}
 		timed, cancel := context.WithTimeout(ctx, time.Second)
 
-		// The result does not matter, because the model learns from the log whether the change took effect.
+		// The result does not matter. The checks compare the nodes with a replay of the log (see [model]), which
+		// includes the change if it took effect.
 		_, _ = oneOf(random, r.nodeClients...).ChangeSettings(timed, changes)
 		cancel()
 	}

@@ -32,6 +32,8 @@ const (
 	deliveryTimeout = 2 * maxLatency
 )
 
+// withConnPair calls act with a new connPair, in simulated time. There, w.set(route{from, to}, state) sets the faults
+// of one direction, and an empty state heals them. w.down(host) acts like a crash of that host.
 func withConnPair(t *testing.T, act func(w *connPair)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
@@ -79,6 +81,7 @@ func (w *connPair) expectNothing(c net.Conn) {
 	}
 }
 
+// As with TCP, data that is sent during a cut is not lost, but arrives when the link heals.
 func TestNetworkCutBlocksOneDirection(t *testing.T) {
 	withConnPair(t, func(w *connPair) {
 		t := w.t
@@ -112,6 +115,7 @@ func TestNetworkDelayAndBandwidth(t *testing.T) {
 		if _, err := w.receive(w.b, time.Second); err != nil || time.Since(began) < 100*time.Millisecond {
 			t.Errorf("receive() took %v: %v, want at least 100ms", time.Since(began), err)
 		}
+		// The first byte arrives at once, and each of the other nine takes 100 ms.
 		w.set(route{hostA, hostB}, faults.LinkState{BytesPerSecond: 10})
 		began = time.Now()
 		w.send(w.a, "0123456789")
@@ -122,6 +126,7 @@ func TestNetworkDelayAndBandwidth(t *testing.T) {
 	})
 }
 
+// "345" exceeds the limit of 2 bytes. "6" would fit, but must wait behind it until the link heals.
 func TestMTUBlocksConnectionAtFirstLargeMessage(t *testing.T) {
 	withConnPair(t, func(w *connPair) {
 		w.set(route{hostA, hostB}, faults.LinkState{MTU: 2})
@@ -157,6 +162,8 @@ func TestNetworkResets(t *testing.T) {
 	})
 }
 
+// A half-open link accepts connections and writes, but delivers nothing. The affected connections stay silent even
+// after the link heals, including one that was dialed during the fault.
 func TestNetworkHalfOpenConnectionNeverRecovers(t *testing.T) {
 	withConnPair(t, func(w *connPair) {
 		t := w.t
@@ -205,7 +212,8 @@ func TestNetworkClose(t *testing.T) {
 	})
 }
 
-// Closing one end twice must not unregister the other end, whose reads still fail when its host dies.
+// If two closes of a counted as closing both ends, the network would forget the connection, and b would not notice that
+// its own host dies. The cut keeps the EOF from reaching b first.
 func TestNetworkDoubleClose(t *testing.T) {
 	withConnPair(t, func(w *connPair) {
 		w.set(route{hostA, hostB}, faults.LinkState{Cut: true})

@@ -25,9 +25,12 @@ import (
 // its data directory is wiped, or it is "rolled back" to an older copy of that directory. Holders compete for
 // keys throughout, and no key may get two owners.
 //
-// A rolled-back node is "exposed", and must exit, when it meets a node that remembers it with more progress.
-// If a quorum forms without any such witness, the rollback is undetectable, and a violation is the documented
-// result.
+// A rolled-back node has forgotten grants. It is "exposed", and must exit, when it meets a node that remembers it with
+// more progress. If a quorum forms without any such witness, the rollback is undetectable. Two owners are then
+// possible, as documented, so the test only logs them.
+//
+// For example, take three nodes. If one is rolled back, it exits, and the other two serve. If two are, the third
+// exposes both, and nothing is granted. But if that third node is down, the two serve undetected.
 
 const (
 	// evidenceTime is how long members may take to learn of each other's progress, which is their evidence of
@@ -45,7 +48,7 @@ type operatorRun struct {
 	operatorPlan
 	ledger ledger
 	copies map[int]string // directories, by node
-	// undetected is set once a quorum with a rolled-back node was expected to serve.
+	// undetected is set once an undetectable rollback has happened. From then on, two owners do not fail the test.
 	undetected bool
 }
 
@@ -66,8 +69,8 @@ func RunOperatorFault(t *testing.T, seed uint64) {
 	})
 }
 
-// run takes the copies while two holders compete, makes the mistake, and starts the nodes with a third
-// holder.
+// run executes the plan. The holders "old" and "rival" compete from the start, while the directories are copied. The
+// holder "new" starts after the mistake, so a grant to it shows that the cluster serves again.
 func (r *operatorRun) run() {
 	clusterID := r.status(r.awaitLeader()).ClusterID
 	stopOld := r.compete("old", anyCluster)
@@ -80,6 +83,7 @@ func (r *operatorRun) run() {
 	r.takeCopies(olderCopy)
 	r.takeCopies(newerCopy)
 
+	// Make the mistake.
 	r.each(r.Kill, restarted, wiped, olderCopy, newerCopy)
 	if r.currentStartLate {
 		r.each(r.Kill, untouched)
@@ -118,6 +122,7 @@ func (r *operatorRun) takeCopies(f fate) {
 			r.waitUntil(nodeName(i)+" stops", func() bool { return r.machines[i].running() == nil })
 		}
 	}
+	// Wait until all goroutines are blocked, so that no node writes during the copying.
 	synctest.Wait()
 	for _, i := range nodes {
 		dir, err := os.MkdirTemp(r.dir, "copy-")
@@ -130,7 +135,8 @@ func (r *operatorRun) takeCopies(f fate) {
 		r.copies[i] = dir
 	}
 
-	// Make the copies out of date: the nodes apply more grants, and their peers learn of that.
+	// Make the copies out of date: the nodes apply more grants, and their peers learn of that progress. A key named
+	// after the fate serves as a marker that each node has caught up.
 	r.each(r.Start, f)
 	r.awaitGrant("old")
 	epoch := r.acquireUntilGranted(r.awaitLeader(), string(f), "operator", time.Second).Record.Epoch
@@ -140,6 +146,7 @@ func (r *operatorRun) takeCopies(f fate) {
 	time.Sleep(evidenceTime)
 }
 
+// replaceDisks empties the directories of the wiped nodes, and gives the rolled-back nodes their copies.
 func (r *operatorRun) replaceDisks() {
 	for _, i := range r.nodes(wiped) {
 		r.wipe(i)
@@ -151,8 +158,8 @@ func (r *operatorRun) replaceDisks() {
 	}
 }
 
-// initSecondCluster makes the wiped nodes a cluster of their own, under their old names and addresses.
-// They are partitioned meanwhile, because a member that dials them would prevent it.
+// initSecondCluster makes the wiped nodes a cluster of their own, under their old names and addresses. A node refuses
+// init once a member of an existing cluster has dialed it, so the links from the running members are cut meanwhile.
 func (r *operatorRun) initSecondCluster() {
 	var peers []node.Peer
 	var endpoints []string
@@ -190,7 +197,7 @@ func (r *operatorRun) startAndCheck(fates ...fate) {
 		time.Sleep(evidenceTime)
 	case want == undetectable:
 		r.undetected = true
-		r.awaitGrant("new") // otherwise the exemption is wider than necessary
+		r.awaitGrant("new") // it must really serve, or the test would excuse violations needlessly
 	case want == serves:
 		r.awaitGrant("new")
 		r.awaitGrant("old")
@@ -221,7 +228,7 @@ func (r *operatorRun) repeatInit() {
 func (r *operatorRun) checkNode(i int, exposed bool) {
 	var last history.NodeEvent
 	for _, e := range r.options.Recorder.Run().Events {
-		if e.Node == nodeName(i) && e.What != eventDiverged { // the log oracle assumes a single history
+		if e.Node == nodeName(i) && e.What != eventDiverged { // diverging logs are expected after these mistakes
 			last = e
 		}
 	}
@@ -251,7 +258,9 @@ const (
 func (f fate) rolledBack() bool { return f == olderCopy || f == newerCopy }
 func (f fate) current() bool    { return f == untouched || f == restarted }
 
-// exposes reports whether a node with fate f has evidence that one with fate other was rolled back.
+// exposes reports whether a node with fate f has evidence that one with fate other was rolled back. A current node, one
+// with up-to-date data, has seen progress beyond both copies. The newer copy has seen progress beyond the older one. An
+// absent node was down, and has seen neither.
 func (f fate) exposes(other fate) bool {
 	return (f.current() && other.rolledBack()) || (f == newerCopy && other == olderCopy)
 }
@@ -261,7 +270,8 @@ type operatorPlan struct {
 	fates []fate
 	// stopped says which copies are taken of stopped nodes.
 	stopped map[fate]bool
-	// currentStartLate keeps the current nodes down until the others have had time to elect a leader.
+	// currentStartLate keeps the untouched and restarted nodes, which could expose a rollback, down until the others
+	// have had time to elect a leader.
 	currentStartLate bool
 	// secondCluster initializes another cluster on the wiped nodes.
 	secondCluster bool
@@ -274,6 +284,7 @@ func drawOperatorPlan(seed uint64) operatorPlan {
 	mistakes := [][]fate{{wiped}, {newerCopy}, {olderCopy, newerCopy}, {wiped, olderCopy, newerCopy}}[random.IntN(4)]
 	p := operatorPlan{fates: make([]fate, n), stopped: map[fate]bool{olderCopy: oneIn(2), newerCopy: oneIn(2)}}
 	affected := 1 + random.IntN(1+random.IntN(n+1)) // favors minorities
+	// In a random order, the first nodes get one of the mistakes, the next may be absent, and the rest keep their data.
 	for rank, i := range random.Perm(n) {
 		switch {
 		case rank < affected:
@@ -311,7 +322,7 @@ const (
 )
 
 // expect returns what docs/operations/disaster-recovery.md guarantees if only the nodes in up are started: the outcome,
-// and which nodes exit as rolled back.
+// and which nodes exit as rolled back. Exposed and wiped nodes cannot vote, and the others must be a majority.
 func (p operatorPlan) expect(up []int) (result outcome, exposed []int) {
 	result, voters := serves, 0
 	for _, i := range up {

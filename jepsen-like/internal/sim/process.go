@@ -32,12 +32,12 @@ type process struct {
 	terminate chan struct{} // simulated SIGTERM
 	stopping  atomic.Bool   // its shutdown has begun
 
-	// The storage's watchdog makes the node exit if a write hangs for too long. It looks at each tick on
-	// watchdogTicks. tickingWatchdog is set while [process.watchdogTickLoop] sends those ticks.
+	// The storage has a watchdog, which makes the node exit if a write hangs for too long. The watchdog checks whenever
+	// it receives from watchdogTicks. tickingWatchdog is set while [process.watchdogTickLoop] sends those ticks.
 	watchdogTicks   chan time.Time
 	tickingWatchdog atomic.Bool
 
-	deposal deposal // armed by the failpoint deposeAfterSend
+	deposal deposal // a request to replace this leader during its current write; see deposeAfterSend
 
 	// The simulation looks inside the node through these.
 	leads    atomic.Pointer[func() bool] // set once its storage is open
@@ -48,7 +48,8 @@ type process struct {
 // isDead reports whether the process has exited or was killed. Its goroutines may still be running.
 func (proc *process) isDead() bool { return proc.ctx.Err() != nil }
 
-// run opens the node and closes it when the process has ended.
+// run opens the node, and closes it when it is killed, fails or is terminated. In each case, [machine.kill] is what
+// disconnects the process and records its end.
 func (proc *process) run(config node.Config, deps node.Deps) {
 	config.DataDir = proc.dir
 	opened, err := node.Open(proc.ctx, config, deps)
@@ -89,7 +90,7 @@ func (proc *process) noteExit(err error) string {
 	return exitText(code) + err.Error()
 }
 
-// cleanUp removes a killed process's abandoned directory.
+// cleanUp removes an ended process's directory. [machine.kill] has copied the files to a new one for the next process.
 func (proc *process) cleanUp() {
 	c := proc.machine.cluster
 	c.mu.Lock()
@@ -117,6 +118,7 @@ func (proc *process) deps() node.Deps {
 				installations: newInstallations(),
 			}
 		},
+		// Wrap gives the simulation direct access to the node's raft and state, and adds the seed's quota of keys.
 		Wrap: func(consensus api.Consensus, state api.State) (api.Consensus, api.State) {
 			proc.backend.Store(&api.Backend{Consensus: consensus, State: state})
 			return &policyConsensus{Consensus: consensus, cluster: c, keys: drawProfile(c.seed).keyQuota}, state

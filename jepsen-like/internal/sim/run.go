@@ -84,7 +84,8 @@ func Run(o Options) (history.Run, error) {
 	return recorder.Run(), errors.Join(err, recorder.Err())
 }
 
-// runner is one cluster with its clients and its model.
+// runner executes one simulation. Its model replays the committed log, to get the state that every node must have. Its
+// profile is the seed's random choice of workloads, failpoints and settings.
 type runner struct {
 	cluster  *Cluster
 	model    *model
@@ -99,7 +100,7 @@ type runner struct {
 	closers []io.Closer // closed in reverse order
 }
 
-// newRunner returns a runner whose nodes have the limits of the seed, and are not started. The
+// newRunner returns a runner whose nodes are not started yet. Their limits are chosen at random from the seed. The
 // caller must close it.
 func newRunner(cfg Config) (*runner, error) {
 	c, err := NewCluster(cfg)
@@ -227,8 +228,8 @@ func (r *runner) startBackground(ctx context.Context, s nemesis.Schedule) *sync.
 	return &background
 }
 
-// injectFaults runs the schedule. While a fault is active, it also arms the failpoints, which are failures at chosen
-// places inside the nodes.
+// injectFaults runs the schedule. During the faults of each phase, it also arms the failpoints, which are failures at
+// chosen places inside the nodes. It disarms them before it measures the recovery.
 func (r *runner) injectFaults(ctx context.Context, s nemesis.Schedule) error {
 	c := r.cluster
 	defer c.injector.disarm()
@@ -245,7 +246,8 @@ func (r *runner) injectFaults(ctx context.Context, s nemesis.Schedule) error {
 	})
 }
 
-// runCanary holds leases, writes continuously and records any failure, for as long as s only slows the cluster down.
+// runCanary runs a workload that holds leases, writes continuously and records any failure. It covers the first part of
+// the schedule, whose faults are only delays that the cluster must tolerate.
 func (r *runner) runCanary(ctx context.Context, s nemesis.Schedule) {
 	c := r.cluster
 	workload.Canary(ctx, workload.CanaryOptions{
@@ -259,8 +261,8 @@ func (r *runner) runCanary(ctx context.Context, s nemesis.Schedule) {
 	})
 }
 
-// recordCheck counts one check, and reports whether it passed, which means that err is nil. Otherwise it
-// records event as a violation, for [Check].
+// recordCheck records the result of a check that is made during the run, and reports whether err is nil. An error goes
+// into the history under the name event, where [Check] finds it as a violation.
 func (r *runner) recordCheck(event string, err error) bool {
 	r.cluster.expect(event, err == nil, "%v", err)
 	return err == nil

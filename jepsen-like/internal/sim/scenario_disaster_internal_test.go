@@ -40,6 +40,7 @@ func TestRestorePreservesExclusionAndEpochs(t *testing.T) {
 				lost, closeClient := track(s)
 				defer closeClient()
 				d := &disaster{tracked: lost, path: filepath.Join(t.TempDir(), "backup")}
+				// This holder's leases stay valid for up to 90 s after the cluster is lost.
 				h, cleanup := s.newHolder(h1, 90*time.Second)
 				defer cleanup()
 				d.populate(h, node)
@@ -53,8 +54,9 @@ func TestRestorePreservesExclusionAndEpochs(t *testing.T) {
 	}
 }
 
-// populate grants keys before and after it saves a backup from node. If node is out of range, any node may
-// serve the backup.
+// populate grants keys before and after it saves a backup from node. If node is out of range, any node may serve the
+// backup. acquireAndRelease(key, n) uses up n epochs of a key, and hold keeps its lease. Both note the key's highest
+// epoch in d.epochs.
 func (d *disaster) populate(h *holder.Holder, node int) {
 	d.t.Helper()
 	for i := range 80 { // more than one step of a restore
@@ -75,7 +77,8 @@ func (d *disaster) populate(h *holder.Holder, node int) {
 	_, err = backup.Save(d.path, func(w io.Writer) error { return from.Backup(ctx, w) })
 	require.NoError(d.t, err)
 
-	// The backup knows nothing of what follows. To retire a key is to delete its record.
+	// The backup knows nothing of what follows. "again" reaches epoch 5, and is retired, which deletes its record. Keys
+	// without a record then start at epoch 6, so "retired" reaches 7, although the backup has it at 2.
 	d.acquireAndRelease("again", 2)
 	outcomes, err := d.client.Retire(ctx, lease.RetireRequest{
 		Keys: []string{"again", "retired"},
@@ -107,12 +110,14 @@ func (d *disaster) rebuild() {
 	d.after, closeClient = track(after)
 	defer closeClient()
 
-	// The simulated wall clocks are hours off, and a restore must come later than its backup.
+	// A restore must be dated later than its backup. The simulated nodes' wall clocks are hours off, so add a day.
 	restore, err := backup.Prepare(d.path, backup.Options{Now: time.Now().Add(24 * time.Hour)})
 	require.NoError(d.t, err)
+	// waited gets the result of a holder that starts to wait for a key in the middle of the restore.
 	var waited <-chan error
 	for steps, done := 1, false; !done; steps++ {
-		// Each attempt gets one step further before the leader crashes and the response is lost.
+		// Interrupt the first attempt after one step, the second after two, and so on, until one finishes. At each
+		// interruption, the leader crashes, and the step's response is lost.
 		interrupting := &interruptingClient{Client: d.after.client, stepsLeft: steps, interrupt: func() {
 			leader := d.after.awaitLeader()
 			_ = c.Kill(leader)
@@ -212,7 +217,8 @@ func (d *disaster) tryAcquireAll() bool {
 	return true
 }
 
-// checkRestoredEvents checks that a watcher receives one event per restored key.
+// checkRestoredEvents checks that a watcher receives one event per restored key. The interrupted attempts must not have
+// restored a key twice.
 func (d *disaster) checkRestoredEvents(keys uint64) {
 	ctx, cancel := withTimeout(time.Minute)
 	defer cancel()

@@ -24,8 +24,8 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// Scenarios construct, step by step, interleavings that random schedules reach once in thousands of runs.
-// Package mutants verifies that they fail when the rule under test is removed.
+// This file has the helpers for scenarios. A scenario scripts, step by step, an order of events that random faults
+// reach only once in thousands of runs. Package mutants verifies that it fails when the rule under test is removed.
 
 // The nodes and holders by name. Helpers take these indexes.
 const (
@@ -166,7 +166,7 @@ func (s *scenario) acquireUntilGranted(i int, key, owner string, ttl time.Durati
 	return result
 }
 
-// acquireInBackground starts an acquire on node i and ignores the result.
+// acquireInBackground starts an acquire on node i and ignores the result. It returns once all goroutines are blocked.
 func (s *scenario) acquireInBackground(i int, key string) {
 	s.wg.Go(func() { _, _ = s.acquire(i, key, "sender", time.Second) })
 	synctest.Wait()
@@ -322,7 +322,7 @@ func (s *scenario) checkVoters(want ...string) {
 	}
 }
 
-// restart kills node i, applies change, restarts it, and waits for it to contact its peers.
+// restart kills node i, applies change, restarts it, and gives it 3 s to contact its peers.
 func (s *scenario) restart(i int, change func(*machine)) {
 	_ = s.Kill(i)
 	s.mu.Lock()
@@ -332,8 +332,9 @@ func (s *scenario) restart(i int, change func(*machine)) {
 	time.Sleep(3 * time.Second)
 }
 
-// exitsAsRemoved restarts node i, and reports whether it exits because it was removed. It first clears
-// m.removed, which would make the start wipe the node's directory. Such an exit sets the flag again.
+// exitsAsRemoved restarts node i with its old data, and reports whether it exits because it was removed from the
+// cluster. The simulator sets m.removed at such an exit, and would then wipe the directory at the next start. So the
+// flag is cleared before the start, and read afterward.
 func (s *scenario) exitsAsRemoved(i int) bool {
 	s.restart(i, func(m *machine) { m.removed = false })
 	time.Sleep(5 * time.Second)
@@ -350,7 +351,7 @@ type tracked struct {
 	held   []*holder.Lease
 }
 
-// track returns s once it serves, and a function that closes its client.
+// track waits until the cluster has a leader, and wraps s in a tracked. The caller must call closeClient.
 func track(s *scenario) (k *tracked, closeClient func()) {
 	s.t.Helper()
 	s.awaitLeader()
@@ -359,7 +360,7 @@ func track(s *scenario) (k *tracked, closeClient func()) {
 	return &tracked{scenario: s, client: c, epochs: map[string]uint64{}}, func() { _ = c.Close() }
 }
 
-// acquireAndRelease grants key n times, with large attributes.
+// acquireAndRelease acquires and releases key n times. The attributes are padded, so that few keys make a large state.
 func (k *tracked) acquireAndRelease(key string, n int) {
 	k.t.Helper()
 	ctx, cancel := withTimeout(time.Minute)

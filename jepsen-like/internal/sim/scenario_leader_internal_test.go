@@ -25,7 +25,8 @@ type pause struct {
 	resume  chan struct{} // signal to resume it
 }
 
-// installPauses installs a pause on each node. release resumes all goroutines.
+// installPauses installs a pause on each node. A leader reads the wall clock between taking a timestamp and submitting
+// the entry, so the pause blocks in that read. release resumes all goroutines.
 func (s *scenario) installPauses() (all []*pause, release func()) {
 	done := make(chan struct{})
 	for _, m := range s.machines {
@@ -45,8 +46,9 @@ func (s *scenario) installPauses() (all []*pause, release func()) {
 	return all, func() { close(done) }
 }
 
-// reelect tries to return leadership to old after another leader has granted a lease. It then resumes old's
-// suspended goroutine, and checks that the lease does not expire early.
+// reelect is the second half of two scenarios. old is an isolated former leader, whose suspended goroutine has a
+// timestamp from its old term. reelect lets another leader grant a lease, tries to make old the leader again, and
+// resumes the goroutine. If the outdated timestamp advanced the clock, the lease would expire early.
 func (s *scenario) reelect(old int, paused *pause) {
 	s.t.Helper()
 	other := s.awaitLeaderOtherThan(old)
@@ -129,8 +131,8 @@ func TestClockIgnoresTimestampFromOlderTerm(t *testing.T) {
 	})
 }
 
-// A leader is deposed just before it opens its term, and is then reelected. Time before the opening entry
-// commits must not advance the cluster clock.
+// A new leader is suspended while it prepares its opening entry. It is deposed, reelected, and only then resumed. The
+// time that it spent suspended must not be added to the cluster clock.
 func TestClockIgnoresDelayedTermOpening(t *testing.T) {
 	runScenario(t, threeNodes, noSetup, func(s *scenario) {
 		paused, release := s.installPauses()
@@ -167,7 +169,8 @@ func TestClockIgnoresDelayedTermOpening(t *testing.T) {
 // Mutations that wait to be proposed are batched into one entry, with one timestamp. Here an acquire joins a
 // batch that has waited for 200 ms. If the timestamp were that old, the lease would end 200 ms early.
 func TestBatchTimestampFollowsLastMutation(t *testing.T) {
-	// With the default threshold, the sudden delay can make the followers replace the leader.
+	// MinSilence is the least time without contact after which followers replace a leader. Raise it, so that the delay
+	// of 300 ms below causes no election.
 	keepLeader := func(c *Cluster) {
 		for _, m := range c.machines {
 			m.limits.tuning.MinSilence = time.Second
@@ -180,6 +183,7 @@ func TestBatchTimestampFollowsLastMutation(t *testing.T) {
 				s.SetLink(leader, j, faults.LinkState{Delay: 300 * time.Millisecond})
 			}
 		}
+		// The leader has at most two entries in flight. x and y take those places, so z starts the batch that waits.
 		for _, key := range []string{"x", "y", "z"} { // two in flight, one queued
 			s.acquireInBackground(leader, key)
 			time.Sleep(5 * time.Millisecond)
@@ -198,7 +202,8 @@ func TestBatchTimestampFollowsLastMutation(t *testing.T) {
 	})
 }
 
-// Once a read reports a lease as expired, it cannot be renewed, even after a failover.
+// A read uses the leader's clock, which runs ahead of the log, whereas the next leader resumes from the log. Even so, a
+// lease that a read has reported as expired must not be renewable after a failover.
 func TestReadOfExpiredLeaseSurvivesFailover(t *testing.T) {
 	runScenario(t, threeNodes, noSetup, func(s *scenario) {
 		for round := range scaledRounds(8) {
@@ -233,7 +238,8 @@ func TestReadOfExpiredLeaseSurvivesFailover(t *testing.T) {
 	})
 }
 
-// A deposed leader with a hung disk must not serve a read from its local state.
+// A leader is stuck in a write to its hung disk, caused by the acquire of "x", and is cut off. Its successor grants "k"
+// to "after". A read from the old leader may fail, but must not return the previous owner from its local state.
 func TestReadFromDeposedLeaderIsNotStale(t *testing.T) {
 	runScenario(t, threeNodes, noSetup, func(s *scenario) {
 		old := s.awaitLeader()

@@ -18,6 +18,8 @@ import (
 //   - Failpoints (failpoints.go) lose responses, provoke elections, and interrupt snapshots.
 //   - Checks verify that nodes announce and acknowledge only what they have synced (durability.go), and that
 //     a leader does not send the same snapshot forever.
+//
+// A failpoint is a named place at which the simulation sometimes injects a fault. It then "fires".
 
 // message describes a raft RPC to a messageFilter.
 type message struct {
@@ -84,6 +86,7 @@ func (t *transport) afterAcknowledgment(
 		return t.maybeLoseResponse(loseAppendResponse)
 	}
 
+	// t.installations remembers a follower's latest snapshot until the follower accepts entries, as it has now.
 	followsSnapshot := t.installations.clear(id)
 	if followsSnapshot { // such requests are rare, so they have a failpoint that fires more often
 		return t.maybeLoseResponse(loseResponseAfterSnapshot)

@@ -43,6 +43,7 @@ func TestClientsSendEveryKind(t *testing.T) {
 			require.NotEqual(t, history.Unknown, op.Outcome)
 			seen[fmt.Sprint(op.Kind, " ", op.Outcome)]++
 			if op.Kind == history.Acquire && op.Outcome == history.OK && !op.Changed {
+				// An acquire that succeeds without a change has repeated the request ID of the current grant.
 				seen["retried"]++
 			}
 			if op.Kind == history.Acquire {
@@ -164,6 +165,7 @@ func TestOutcomes(t *testing.T) {
 				if op.Kind == history.Get || op.Kind == history.GetStale {
 					want = history.Unavailable
 				}
+				// Only these two errors carry the record and its remaining time, which must then be recorded too.
 				hasRecord := want == history.Held || want == history.Lost
 				if op.Outcome != want || op.Error == "" || hasRecord != (op.Record.Epoch == 3 && op.Remaining == time.Second) {
 					t.Fatalf("store error %v was recorded as %+v, want outcome %v", c.err, op, want)

@@ -19,6 +19,9 @@ const (
 )
 
 // tenure is one cycle of waiting for, holding and giving up a lease.
+//
+// Meanwhile it writes to t.Resource, which stands for a database that checks epochs ("tokens"). It tells t.Sink about
+// each write, and when it believed that it held the lease, so that the checkers can look for two owners at once.
 type tenure struct {
 	HoldOptions
 	length         time.Duration // how long to hold the lease

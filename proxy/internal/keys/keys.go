@@ -113,7 +113,8 @@ func (rules *Rules) checkCallback(path []string) error {
 	if len(rules.callback) == 0 {
 		return nil
 	}
-	// An ambiguous path, such as "//a", is harmless if no reading of it can lead to the callbacks.
+	// callback.matches fails for an ambiguous path, such as "//a". That is too strict for a path that no server could
+	// read as the callback's, because it does not even contain the callback's first segment.
 	mentionsCallback := strings.Contains(fold(strings.Join(path, "/")), fold(rules.callback[0]))
 	if !mentionsCallback {
 		return nil

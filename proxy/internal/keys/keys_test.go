@@ -17,6 +17,9 @@ import (
 
 // Most tests here are tables from a request to its expected result. A request is its target, followed by any
 // headers, each after a "|". The result is the percent-encoded key, noKey, or rejected with a part of the error.
+//
+// The application parses each request again, and must find the same tenant as the proxy. So a key must have "one
+// reading": a request that two parsers could understand differently is rejected.
 
 const (
 	noKey     = ""
@@ -157,6 +160,8 @@ func TestHostKeyHasOneReading(t *testing.T) {
 	check(t, lenient("Host: {key}"), map[string]string{"/|Host:a.org": "a.org"})
 }
 
+// A keyless pattern covers the paths below it only if it ends in a slash. A fixed name in the key's place ("new") is
+// not a key, but a wildcard there still is. All requests are GETs, so none matches "POST /mcp".
 func TestRequestWithoutAKeyMustBeListed(t *testing.T) {
 	check(t, keys.Config{
 		Keys:    []string{"/t/{key}/"},
@@ -173,6 +178,7 @@ func TestRequestWithoutAKeyMustBeListed(t *testing.T) {
 	})
 }
 
+// HTTP/2 allows spaces in the method and the target. Passed on in HTTP/1, they would make a different request line.
 func TestRequestLineCannotBeInjected(t *testing.T) {
 	rules, err := keys.Parse(lenient("?room={key}"))
 	require.NoError(t, err)
@@ -213,7 +219,7 @@ func TestResponseNamesTheKeyThatTheClientSendsNext(t *testing.T) {
 	}
 }
 
-// FuzzFind compares the rules with the parsers of net/http.
+// FuzzFind checks that, in a request that the rules accept, the standard library finds the same key or none.
 func FuzzFind(f *testing.F) {
 	f.Add("/t/a/?room=a|Cookie: x=y")
 	rules, err := keys.Parse(lenient("/t/{key}/", "?room={key}"))

@@ -8,6 +8,9 @@ import (
 
 // This file polls the other voters: their responses to this node's pings show whether they are leaderless too, and
 // would vote for it. Throughout, s is this node's status, and d.links has the latest report of each other member.
+//
+// A node is "leaderless" if it sees no working leader. This node has been so since d.verdict.leaderlessAt. A link's
+// silence is how long the response to a ping has been overdue.
 
 // slowWrite is the log write latency from which a disk counts as slow, which makes its node a worse candidate.
 const slowWrite = 50 * time.Millisecond
@@ -54,6 +57,7 @@ func (d *Detector) stanceLocked(s Status, l *link) stance {
 		}
 		return voterTakingOver
 	case !r.Leaderless || l.sentAt.Before(d.verdict.leaderlessAt):
+		// The voter still has a leader, or its report answers a ping from before this node lost its own.
 		return voterUndecided
 	default:
 		return voterLeaderless

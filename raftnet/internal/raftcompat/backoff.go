@@ -10,9 +10,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// maxReplicationFailures is the number of consecutive failures from which the limiter waits for a peer. Until
-// then, raft's own backoff is at most 80 ms. The first staleAttempts failures may only be due to pooled
-// connections that the peer has closed, and are best retried immediately.
+// maxReplicationFailures is the number of consecutive failures from which the [backoffLimiter] waits for a peer.
+//
+// A peer that has restarted leaves dead connections in the pool, and each fails one request. It can take staleAttempts
+// (4) requests to reach a new connection, so those are not delayed. raft's own backoff is at most 80 ms until then.
 const maxReplicationFailures = staleAttempts + 1
 
 // backoffLimiter wraps raft's transport, and resumes replication as soon as a peer can accept entries again.

@@ -8,6 +8,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file starts an election on demand, by "injecting" a forged TimeoutNow: the request by which a leader tells a
+// follower to campaign. The [rpcFilter] can do so because it sits between the transport and raft, and "forwards" every
+// incoming request.
+
 // injectAttempts limits how often an injection starts over because another request came in.
 const injectAttempts = 10
 
@@ -67,9 +71,11 @@ func (f *rpcFilter) injectTimeoutNow(ctx context.Context, afterTerm uint64, allo
 		if !confirmed {
 			return errNotConfirmed
 		}
-		if afterTerm > 0 { // every term is above 0
+		if afterTerm > 0 {
+			// raft campaigns for its current term plus one, so raise the current term to afterTerm first.
 			f.follow(afterTerm)
 		}
+		// Apply the same workarounds as for a TimeoutNow from the network. They include endCandidacy.
 		request := f.rewrite(&raft.TimeoutNowRequest{RPCHeader: localHeader()})
 		return f.call(raft.RPC{Command: request}).Error
 	})
@@ -77,6 +83,9 @@ func (f *rpcFilter) injectTimeoutNow(ctx context.Context, afterTerm uint64, allo
 }
 
 // confirmWhenIdle lets raft process all incoming requests, and reports whether allowed() holds after the last one.
+//
+// drain waits until raft has processed the requests that it already has. forwardPending then looks for a new one from
+// the network. A new request could change the answer of allowed(), so the check starts over.
 func (f *rpcFilter) confirmWhenIdle(ctx context.Context, allowed func() bool) bool {
 	for range injectAttempts {
 		drained := f.drain(ctx)
@@ -84,7 +93,7 @@ func (f *rpcFilter) confirmWhenIdle(ctx context.Context, allowed func() bool) bo
 			return false
 		}
 		forwarded := f.forwardPending(f.Transport.Consumer())
-		if !forwarded {
+		if !forwarded { // nothing new has arrived, so the answer stands
 			return true
 		}
 	}

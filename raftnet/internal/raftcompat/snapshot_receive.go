@@ -23,6 +23,7 @@ var errSuperseded = errors.New("a newer transfer has begun")
 // older one, so that a frozen sender cannot block a retry, or the snapshot of the next leader.
 func (n *Node) receiveSnapshot(rpc raft.RPC, request *raft.InstallSnapshotRequest) {
 	data := newInterruptibleReader()
+	// A deposed leader must not interrupt the transfer of the current one.
 	if request.Term >= n.CurrentTerm() {
 		older := n.download.Swap(data)
 		if older != nil {
@@ -104,7 +105,8 @@ func (t *snapshotTransfer) downloadAndRestore(data io.Reader) error {
 // follow the snapshot in its log (RW19).
 func (t *snapshotTransfer) catchUpFromLog() error {
 	n, request := t.node, t.request
-	// raft accepts an empty append after that entry only if it has the entry.
+	// Forge an empty append that follows the snapshot's last entry. raft accepts it only if its log has that entry, and
+	// then also commits up to there. rewriteAppend applies the workarounds that every incoming append gets.
 	probe := n.rewriteAppend(raft.AppendEntriesRequest{
 		RPCHeader:         request.RPCHeader,
 		Term:              request.Term,

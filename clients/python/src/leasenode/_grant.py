@@ -88,7 +88,8 @@ class Grant(Renewable):
         self._end_cause: Cause | None = None  # set once the lease is fenced permanently
         self._endings: list[Grant] = []  # see report_end_to
 
-        # A release leaves the key taken until this time, to honor the caller's at_least option.
+        # The at_least option keeps others from acquiring the key for that many seconds, even if the
+        # lease is released sooner. This is when those seconds end.
         self.keep_until = now() + at_least * CLOCK_DRIFT
         # Whether there is nothing left to release.
         self.settled = False
@@ -120,7 +121,8 @@ class Grant(Renewable):
         """Raises the deadline, which can resume an expired lease."""
         fence = self.fence()
         if fence:
-            # The work must learn of the gap in ownership, even if the renewer's timer is late.
+            # The lease was not held for a while, but the renewer may not have noticed yet. Stop the
+            # current work now. If the lease resumes, later work gets a new, unset signal.
             self.signal()
             if fence.fence_reason == EXPIRED and now() < deadline:
                 self.stop = Stop()
@@ -152,7 +154,8 @@ class Grant(Renewable):
 
     def lose(self, rejection: LeaseError) -> None:
         """Fences the lease permanently after LEASE_LOST."""
-        # An evicted lease blocks its key until it is released or expires.
+        # Usually the key is now free, or has another owner. But an eviction only rejects renewals:
+        # this lease still occupies the key until it is released or expires.
         blocks_key = isinstance(rejection, EvictedError) and rejection.epoch == self.record.epoch
         if not blocks_key:
             self.vacated = True

@@ -2,6 +2,10 @@
 
 This code runs on the application's threads, and reaches the Core on the client's background thread
 through runtime.call. A "block" is the body of a `with` or `async with` statement.
+
+The Core is the holder's implementation. A Claim is one caller's request for a key, and is "scoped"
+if the end of a block releases it. A Grant is the state of the resulting lease. A Run supervises the
+code in a block. A lease that is not held is "fenced", and its fence is the error that says why.
 """
 
 import asyncio
@@ -112,6 +116,7 @@ class Lease:
             await self._core.runtime.call_async(lambda: self._core.release(self._grant))
 
     def __enter__(self) -> Self:
+        # Frame 1 is that of the application's `with` statement.
         self._block = self._caller().block(sys._getframe(1), self)
         self._block.__enter__()
         return self
@@ -129,6 +134,7 @@ class Lease:
 
     def _check_renewable(self) -> None:
         fence = self._grant.fence()
+        # A missed deadline is the only fence that a renewal can undo.
         if fence and fence.fence_reason != EXPIRED:
             raise fence
 
@@ -201,7 +207,10 @@ class Caller:
             await self.finish_async()
 
     def _check_nesting(self, blocked_loop: object) -> None:
-        """Raises if an unlimited wait would deadlock. blocked_loop is the event loop it blocks."""
+        """Raises if an unlimited wait would deadlock, as it does inside a block of the same key.
+
+        blocked_loop is the application's event loop, if the wait would keep it from running.
+        """
         if self.claim.options.wait == math.inf:
             self._core.nesting.check(self.claim.options.key, blocked_loop)
 

@@ -71,6 +71,7 @@ class Renewer:
 
     def add(self, grant: Grant) -> None:
         """Starts to renew a lease and to watch its deadline."""
+        # A "round" is the periodic time at which renewals are sent together.
         if not self._grants:
             self._renewals.schedule_round()
         self._grants[grant] = now()
@@ -79,6 +80,8 @@ class Renewer:
         if not self._task:
             self._task = asyncio.create_task(self._renew_loop())
 
+        # With manual renewal, the application renews the lease, and a scan only watches its
+        # deadline.
         if self._timing.manual:
             needs_scan_at = grant.deadline
         else:
@@ -89,7 +92,8 @@ class Renewer:
     async def resumed(self, grant: Grant) -> bool:
         """Returns True once a fenced lease is held again, or False if no renewal will resume it."""
         while grant in self._grants and grant.fence():
-            # An attached lease depends on the renewals of its session, and any other on its own.
+            # Give up if nothing renews the lease in the background, or if the cluster rejects the
+            # renewals that it depends on: its session's if it is attached, and otherwise its own.
             if self._timing.manual or (grant.session or grant).rejected:
                 return False
             await self._scanned.wait()
@@ -135,6 +139,7 @@ class Renewer:
 
     async def _renew_loop(self) -> None:
         """Scans, and sleeps until something is due, for as long as there is a lease or session."""
+        # If the cluster turns out to have lost state (a "rollback"), its leases are fenced at once.
         self._transport.identity.on_rollback.add(self._wake.set)
         try:
             while self._grants or self._sessions.current:
@@ -235,7 +240,10 @@ class Renewer:
         )
 
     def _enroll(self, grants: Iterable[Grant]) -> Session | None:
-        """Adds leases to the session and returns it, if there is a usable one."""
+        """Notes that the leases' renewals will try to attach them, and returns the session.
+
+        Without a usable session, it returns None, and the leases stay standalone.
+        """
         session = self._sessions.current
         if not session or session.lapsed:
             return None

@@ -91,7 +91,8 @@ class Runtime:
         if not self._unusable():
             self._jobs.enqueue(job)
             self._wake()
-        # Check again: if the loop has ended meanwhile, nobody else will end the job.
+        # If the loop has ended, even since the check above, it will never run the job. Mark the job
+        # as done without a result, which makes job.result() raise ClosedError.
         if self._unusable():
             job.set()
         return job
@@ -227,6 +228,7 @@ class Runtime:
                 if self.closed:
                     raise
                 self._jobs.fail_queued(f"cannot start the client: {error}")
+                # This is the original time.sleep, even if gevent has patched it.
                 native("time", "sleep")(MAX_SLEEP)
 
     async def _serve(self) -> None:

@@ -1,7 +1,7 @@
 """Sends one HTTP request to one endpoint. Its callers decide when and where to make such attempts.
 
-A node "serves" an attempt if it returns a result or a definite error. UNSERVED lists the other
-errors.
+A node "serves" an attempt if it returns a result, or an error about the request itself, such as
+LEASE_HELD. UNSERVED lists the errors that say to try another node, such as UNAVAILABLE.
 
 The client is "pinned" to one cluster, and verifies that each response comes from it. If that
 cluster loses state ("rolls back"), attempts fail until a restored cluster replaces it.
@@ -105,7 +105,11 @@ class Transport:
             self.endpoints.learn(urls)
 
     async def probe(self, url: str) -> None:
-        """Tests a new connection. If it responds, polls and watches that stay silent end early."""
+        """Sends a status request on a new connection, to learn whether the older ones are dead.
+
+        The response is not needed. open() reports its arrival to connections.served, which then
+        ends the waiting acquires and watches that stay silent on older connections.
+        """
         if url in self._probing:
             return
         self._probing.add(url)
@@ -130,6 +134,8 @@ class Transport:
                 self.endpoints.failed(url, error)
             else:
                 self.endpoints.served(url)
+                # A conclusive error, such as LEASE_HELD, settles the call like a result. Others,
+                # such as a TTL above the current limit, leave the outcome of earlier attempts open.
                 if is_conclusive(error):
                     self.discover(url)
             return error
@@ -151,8 +157,9 @@ class Transport:
         pin = self.identity.pin  # the cluster's ID, and the highest log index seen from it
         index_before_send = pin.index
         if pin.rollback:
-            # Send a harmless status request instead, only to learn whether a restored cluster has
-            # replaced the rolled-back one. Either way, the attempt then fails.
+            # The caller's request must not reach a rolled-back cluster. Send a status request
+            # instead, to learn whether a restored cluster has replaced it. If so, _raise_rejection
+            # moves the pin and raises UNAVAILABLE. If not, stream.verify raises ROLLED_BACK.
             request = Request("status")
         if pin.id:
             headers[CLUSTER_ID] = pin.id
@@ -174,6 +181,10 @@ class Transport:
                     **options,
                 ) as response,
             ):
+                # If a new connection responds while the pooled ones are silent, those count as
+                # dead. connections.served then replaces the pool, and ends its long reads after
+                # grace seconds. hedges.delay is how long a call waits before it starts another
+                # attempt.
                 if not may_be_overload(response.status):
                     self.connections.served(sent, fresh=fresh, grace=max(1, self.hedges.delay))
                 verify = partial(self.identity.verify, response.headers, pin, index_before_send)

@@ -151,7 +151,8 @@ func (d *deadline) fence() {
 // kill kills all processes immediately.
 func (d *deadline) kill() { d.phase = killing }
 
-// limitOrphans gives the processes that outlive the command the grace period to exit, unless that has already begun.
+// limitOrphans starts a grace period for the "orphans", the processes that outlive the command. They are killed when it
+// ends. A second call does not extend it.
 func (d *deadline) limitOrphans(now time.Duration) {
 	if d.orphansUntil == nil {
 		d.orphansUntil = new(now + d.grace)

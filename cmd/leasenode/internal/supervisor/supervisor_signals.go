@@ -49,7 +49,8 @@ func (s *signalForwarder) poll(now time.Duration) {
 	s.probe.poll(now)
 }
 
-// end gives the terminal back to lock, together with a Ctrl-C that lock has missed.
+// end gives the terminal back to lock. If Ctrl-C has killed the command, it also tells lock, whose group was in the
+// background and so did not get the SIGINT.
 func (s *signalForwarder) end() {
 	s.terminal.reclaim()
 	if s.killedByCtrlC {
@@ -57,7 +58,9 @@ func (s *signalForwarder) end() {
 	}
 }
 
-// forward handles msgSignal and msgGroupSignal.
+// forward passes on a signal that lock has received, either alone (msgSignal) or with its process group
+// (msgGroupSignal). A service manager may instead signal every process, including the command. The guard recognizes
+// that case by its probe, an idle child that then gets the signal too.
 func (s *signalForwarder) forward(m message, now time.Duration) {
 	sig := syscall.Signal(m.number)
 	everywhere := s.probe.take(sig, now)
@@ -94,8 +97,8 @@ func (s *signalForwarder) record(sig syscall.Signal, sentTo scope) {
 	}
 }
 
-// resume continues the command, because the shell has continued lock. If lock is now in the foreground, an
-// interactive command gets that too.
+// resume continues the command, because the shell has continued lock. If the shell has also given lock the foreground,
+// as "fg" does, an interactive command takes it over.
 func (s *signalForwarder) resume(sentTo scope) {
 	s.wantsTerminal = isInteractive()
 	if s.isTerminalDue() {
@@ -153,7 +156,7 @@ func (s *signalForwarder) handleStop(sig syscall.Signal) {
 		// Ctrl-Z has reached only the command. Lock's whole process group has to stop.
 		message{kind: msgSuspend, number: ownGroup}.send(s.toLock)
 	case sig != syscall.SIGSTOP && inForeground:
-		// The command used the terminal just before it got the foreground, so it can continue.
+		// SIGTTIN or SIGTTOU: the command used the terminal just before it got the foreground. Now it may.
 		s.tree.signalGroup(syscall.SIGCONT)
 	default:
 		s.continueOrReport(sig)

@@ -8,6 +8,18 @@ import (
 	"testing"
 )
 
+// The scenarios share these helpers:
+//
+//	t.in(namespace)         creates a namespace, and returns a terminal that works in it
+//	t.await(want, script)   repeats the script until it prints want
+//	t.fails(want, script)   requires the script to fail, and to print want
+//	t.inline(text)          returns text, after checking that the guide mentions it
+//	t.unchanged(script, f)  requires the script to print the same before and after f
+//	startHolders            starts two clients that hold a lease each; "undisturbed" means never fenced
+//
+// Two scripts are used with t.unchanged. record prints the ConfigMap that identifies the initialized cluster. The
+// output of existingPods changes if one of the first three pods is replaced or restarted.
+
 const (
 	chart   = " leasenode deploy/kubernetes/chart --set image.repository=$REGISTRY/leasenode "
 	install = "helm install" + chart + "--wait --wait-for-jobs "
@@ -32,9 +44,11 @@ func TestGuide(test *testing.T) {
 	}
 	t := terminal{T: test}
 	t.guide = parseGuide(t.read("deploy/kubernetes/README.md"))
-	// These need a registry. The cluster has images of the same files instead.
+	// Count these two blocks as covered without running them: they need a registry. The cluster has images of the same
+	// files instead.
 	t.block("Deploy on Kubernetes", "docker push")
 	t.block("Deploy a service", "docker push")
+	// Create the namespace of the service account with which the holders log in.
 	t.in("orders")
 
 	t.run("disruptions", func(t terminal) { testDisruptions(t.in("default")) }) // alone, because it measures time
@@ -57,6 +71,8 @@ func TestGuide(test *testing.T) {
 	t.run("every block ran", testEveryBlockRan)
 }
 
+// testHelm installs, scales and restores a cluster. It then reinstalls on the same volumes, which must keep the epochs,
+// and finally loses the volumes.
 func testHelm(t terminal) {
 	t.follow("Deploy on Kubernetes", "helm install")
 	t.await("leasenode-2", t.block("Deploy on Kubernetes", "kubectl logs"))
@@ -134,6 +150,8 @@ func testRenderedManifests(t terminal) {
 	t.startOver()
 }
 
+// testPlainManifests checks that applying the manifests again changes nothing, even if the setup job has to recreate
+// its ConfigMap.
 func testPlainManifests(t terminal) {
 	apply := func() {
 		t.follow("Deploy on Kubernetes", "kubectl apply")
@@ -190,7 +208,7 @@ func testRecoveryWithoutBackup(t terminal) {
 	t.startOver()
 }
 
-// backUp returns the name of the file.
+// backUp runs the guide's backup job, and returns the name of the file that it wrote.
 func (t terminal) backUp() string {
 	t.Helper()
 	out := t.follow("Backups", "kubectl create job")
@@ -215,6 +233,8 @@ func (t terminal) expectVoters(n int) {
 	t.await(fmt.Sprintf("%d members, %[1]d voters", n), cli+"member list | "+count) // the node may be a lagging follower
 }
 
+// expectNoInitialization checks that, after the loss of all volumes, the setup job fails and asks for a restore. A new,
+// empty cluster would repeat epochs.
 func (t terminal) expectNoInitialization() {
 	t.Helper()
 	t.sh(awaitSetup + "failed")

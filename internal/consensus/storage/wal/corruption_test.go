@@ -23,6 +23,11 @@ import (
 //
 //	o := newOriginal(t)
 //	o.mustReject(t, o.changed(segment(1), flipBit(30, 0)), "a description for the failure")
+//
+// The type written lists the payloads that a log should have. create returns a log with one record, and w.add appends
+// one of a given size. w.scan compares a log with w, and returns the result of Scan as view. A record is "torn" if a
+// crash has left only some of its blocks. Scan tolerates that only for the last record, and only if the marker is
+// older.
 
 // original is a closed log with several segments, and short and long records. last is the
 // byte range of the last record in its file.
@@ -149,6 +154,7 @@ func TestScanDetectsBitFlipInEmptySegment(t *testing.T) {
 		o.written = w
 		o.files = contents(disk)
 	})
+	// Three offsets in the header block, one in the first unused block, and the segment's last byte.
 	for _, at := range []int{0, 3, 25, 600, 128<<10 - 1} {
 		o.mustReject(t, o.changed(segment(2), flipBit(at, 0)), "bit 0 of %d", at)
 	}
@@ -256,7 +262,7 @@ func TestScanDetectsLostWrites(t *testing.T) {
 	}
 }
 
-// The other log has the same records.
+// The other log has the same records, but another random ID, on which the checksums of its blocks depend.
 func TestScanDetectsFilesOfAnotherLog(t *testing.T) {
 	o := newOriginal(t)
 	other := newOriginal(t)
@@ -315,11 +321,12 @@ func TestScanAllowsOnlyLastRecordToBeTorn(t *testing.T) {
 	}
 }
 
-// After a crash, an incomplete record is zeroed and replaced. If the disk loses that write, the
-// old record has valid checksums.
+// After a crash, an incomplete record is zeroed and replaced. If the disk loses those writes, blocks of the old record
+// reappear, each with a valid checksum.
 //
-// The test continues one log in two ways, with records of the same numbers of blocks: block 3, and blocks 4 to
-// 6. It then copies blocks of the first version into the second.
+// The test continues one log in two ways. Block 0 is the segment's header, and blocks 1 and 2 have the common records.
+// Both versions add a short record in block 3, and a long one in blocks 4 to 6. The test then copies blocks of the
+// first version (replaced) into the second (o).
 func TestScanDetectsStaleReplacedRecord(t *testing.T) {
 	disk := newMemFS()
 	l, w := create(t, disk)

@@ -44,8 +44,8 @@ type Log struct {
 const (
 	// maxMarkerDelay is the time from a record until the marker is written.
 	maxMarkerDelay = 200 * time.Millisecond
-	// reserveBlocks is the space that [Log.Preallocate] leaves in a segment for short records
-	// that are appended without it.
+	// reserveBlocks is the extra space that [Log.Preallocate] leaves in a segment, so that short records fit without a
+	// call of Preallocate.
 	reserveBlocks  = 32
 	maxRecordBytes = 1 << 30
 	// maxReusedBuffer limits the buffer that is reused for the next record.
@@ -105,6 +105,7 @@ func Open(scanned *ScannedLog) (*Log, error) {
 		return nil, errors.Join(fmt.Errorf("sync the recovered log: %w", err), scanned.Close())
 	}
 
+	// Appends continue just after the last record. end.segment is an index into scanned.segments.
 	end := scanned.lastExtent.end() // any later segments are empty
 	segments := &segmentSet{
 		files:        scanned.files,

@@ -16,6 +16,12 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
+// A log consists of segment files, and the marker file "mark", which names a recent durable record so that its loss can
+// be detected. memFS is a simulated disk, which counts its operations and can fail them.
+//
+// create returns a log with one record, and w, the list of its expected payloads. w.add appends a record of a given
+// size, and reads it back. w.scan compares a log with w, and returns the result of Scan as view.
+
 var errInjected = errors.New("input/output error")
 
 // failAt fails each operation op.
@@ -68,6 +74,7 @@ func TestMarkerLagIsBounded(t *testing.T) {
 				m.put(name, f.written)
 			}
 			content := m.names[segment(1)].written
+			// The segment has a header block, and then one block per record.
 			end := (1 + len(w)) * sector
 			clear(content[end-records*sector : end])
 			return m
@@ -153,9 +160,11 @@ func TestTruncatedSegmentsAreDeletedInOrder(t *testing.T) {
 		names, err := disk.List()
 		require.NoError(t, err)
 		slices.Sort(names)
+		// Segment 5 is in use, and segment 6 is preallocated.
 		if want := []string{segment(4), segment(5), segment(6), "mark"}; !slices.Equal(names, want) {
 			t.Errorf("files = %v, want %v", names, want)
 		}
+		// Segments double in size, from 64 KiB.
 		if freed := before - l.Bytes(); freed != (64+128+256)<<10 {
 			t.Errorf("truncation freed %d bytes, want 448 KiB", freed)
 		}

@@ -38,8 +38,9 @@ type memFile struct {
 	owner            *memFS
 	written, durable []byte
 	closed           bool
-	// flushable simulates an earlier failed sync, whose data Linux keeps readable but never writes to the disk.
-	// If set, it is the content without that data, and Sync makes it durable instead of written.
+	// After a failed sync, Linux keeps the data readable, but never writes it to the disk. To simulate that, a test
+	// sets flushable to the content without that data. Later writes go to both written and flushable, and Sync makes
+	// only flushable durable.
 	flushable []byte
 }
 
@@ -101,6 +102,7 @@ func (f *memFile) crash(r *rand.Rand) []byte {
 		return survived
 	}
 	if len(f.written) != len(survived) && r.IntN(2) == 0 {
+		// The new size has survived: pad with zeros, or truncate.
 		survived = append(survived, make([]byte, max(0, len(f.written)-len(survived)))...)[:len(f.written)]
 	}
 	for at := 0; at < min(len(survived), len(f.written)); at += sector {
@@ -111,7 +113,8 @@ func (f *memFile) crash(r *rand.Rand) []byte {
 	return survived
 }
 
-// begin starts an operation, and takes the lock.
+// begin counts the operation op, and returns its injected error, if any. It always returns with the lock held, which
+// the caller must release.
 func (m *memFS) begin(op string) error {
 	m.mu.Lock()
 	m.count[op]++

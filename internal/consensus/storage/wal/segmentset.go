@@ -7,6 +7,9 @@ import (
 )
 
 // segmentSet holds the open segments of a [Log], and creates new ones. It is safe for concurrent use.
+//
+// A segment is one file of the log, with a fixed number of blocks. It is created empty (createNext), becomes the
+// current segment (advance), and leaves the set when its records are no longer needed (popBefore).
 type segmentSet struct {
 	files FS
 	id    uint64 // of the log
@@ -38,7 +41,7 @@ func (s *segmentSet) find(number uint32) (*segment, bool) {
 	return s.live[i], true
 }
 
-// advance switches to the next segment, which then has space for that many blocks.
+// advance switches to the next segment, after ensuring that it has space for a record of recordBlocks blocks.
 func (s *segmentSet) advance(recordBlocks uint32) error {
 	s.createMu.Lock()
 	defer s.createMu.Unlock()
@@ -59,9 +62,9 @@ func (s *segmentSet) createNext(recordBlocks uint32) error {
 	return s.createNextLocked(recordBlocks)
 }
 
-// createNextLocked ensures that there is a next segment with space for the given blocks plus a
-// reserve for short records. If the disk cannot fit the usual size, it creates the smallest
-// sufficient segment. The caller holds createMu.
+// createNextLocked ensures that there is a next segment with space for its header, a record of recordBlocks blocks, and
+// a reserve for short records. If the disk is too full for the usual size, it creates the smallest sufficient segment.
+// The caller holds createMu.
 func (s *segmentSet) createNextLocked(recordBlocks uint32) error {
 	need := firstRecordBlock + recordBlocks + reserveBlocks
 	s.mu.RLock()
@@ -96,7 +99,8 @@ func (s *segmentSet) createNextLocked(recordBlocks uint32) error {
 	return next.file.Close()
 }
 
-// popBefore takes the oldest segment out of the set, if its number is lower and it is not the current one.
+// popBefore takes the oldest segment out of the set, if it precedes the segment with the given number. The current
+// segment always stays.
 func (s *segmentSet) popBefore(number uint32) (*segment, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -9,6 +9,9 @@ import (
 	"slices"
 )
 
+// A log consists of numbered "segment" files, which hold the records, and a "marker" file, which has the log's ID and
+// the number of a record that is certainly durable.
+
 // This file has [Scan], the first step of opening a log. It opens the marker and the segments, and scan.go then
 // reads their records. Corruption does not end a scan: [scan.corrupt] notes it in the result.
 
@@ -53,7 +56,7 @@ type Visit func(ScannedRecord) error
 type ScannedLog struct {
 	// Corruption is the first corruption, or nil if there is none.
 	Corruption *CorruptError
-	// Newest means that the last visited record is certainly the newest one of the log.
+	// Newest means that no record after the last visited one can have been lost to corruption.
 	Newest bool
 
 	files      FS
@@ -64,7 +67,7 @@ type ScannedLog struct {
 	// lastRecord is the last complete record, and lastExtent its location. Both are zero if there is none.
 	lastRecord recordID
 	lastExtent extent
-	// torn is the incomplete record at the end, or nil if there is none.
+	// torn locates a last record that a crash has left incomplete. It is nil if there is none.
 	torn *extent
 }
 
@@ -139,6 +142,7 @@ func (s *scan) readMarker() error {
 	s.result.markerFile = f
 	b := make([]byte, blockBytes)
 	size, err := f.Size()
+	// A file of any other size is left unread, and reported as invalid below.
 	if err == nil && size == blockBytes {
 		_, err = f.ReadAt(b, 0)
 	}
@@ -202,6 +206,7 @@ func (s *scan) openSegment(number uint32) error {
 		return errors.Join(fmt.Errorf("read %s: %w", name, err), f.Close())
 	}
 
+	// The first block declares how many blocks the segment has.
 	blocks, ok := decodeSegment(s.result.marker.id, number, b)
 	expected := int64(blocks) * blockBytes
 	switch {

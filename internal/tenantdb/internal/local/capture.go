@@ -50,7 +50,7 @@ func (c *Copy) Capture(ctx context.Context) ([]catalog.File, error) {
 
 // capture writes the commits since c.captured to one file, if there are any, and adds it to c.pending.
 func (c *Copy) capture(ctx context.Context) error {
-	current, err := c.settledState(ctx)
+	current, err := c.settledState(ctx) // waits if a commit is updating the WAL index
 	if err != nil {
 		return err
 	}
@@ -81,6 +81,8 @@ func (c *Copy) capture(ctx context.Context) error {
 	return c.verify(c.Path(), c.walPath()) // fails if something has replaced the files that were just read
 }
 
+// hasNewCommits reports whether the WAL has changed since c.captured, other than by merely restarting. If captured
+// frames have vanished without a restart, it reports true, so that checkGrowth finds the damage.
 func (c *Copy) hasNewCommits(current State) bool {
 	if current.WALFrames() == 0 && c.cursorIn(current).frames == 0 { // the WAL is new, and still empty
 		return false
@@ -135,7 +137,8 @@ func (s *pageSource) indexFrames(cursor walCursor) (frameHeader, error) {
 	return header, nil
 }
 
-// checkGrowth fails unless the WAL still has the captured frames, and more.
+// checkGrowth checks that the WAL, which is known to have changed, was only appended to: the last captured frame is
+// still in its place, and others follow it.
 func (s *pageSource) checkGrowth(cursor walCursor) error {
 	if cursor.frames == 0 {
 		return nil
@@ -202,6 +205,7 @@ func (s *pageSource) readPage(number uint32, page []byte) error {
 
 // writeFile writes the next LTX file, with the pages of source that have changed since c.captured.
 func (c *Copy) writeFile(ctx context.Context, source pageSource) (catalog.File, error) {
+	// A file covers the transaction IDs from Min to Max. A capture takes one ID, however many commits it has.
 	f := catalog.File{Epoch: c.epoch, Min: c.lastID + 1, Max: c.lastID + 1}
 	output, err := os.Create(c.FilePath(f))
 	if err != nil {

@@ -12,6 +12,10 @@
 //
 // Closing any descriptor of a file drops all POSIX locks that the process has on it. So while a [Copy] is
 // open, nothing in this process but SQLite may open and close its database or its WAL index.
+//
+// When a copy is closed, the application may still have connections to it. [Copy.Close] makes them fail by erasing the
+// headers of the three files. The first commit of a new or restarted WAL would write new headers, and so undo the
+// erasure. This package therefore makes that commit itself, in [beginWAL].
 package local
 
 import (
@@ -43,7 +47,7 @@ type Copy struct {
 	// SQLite does not checkpoint beyond a reader, and restarts the WAL only if all of it is checkpointed. So whatever
 	// the application does, no commit leaves the WAL before it is captured. The technique is Litestream's.
 	reader *sql.DB
-	writer *sql.DB // has the write lock after BlockWriters
+	writer *sql.DB // never writes, but holds the write lock from BlockWriters to Close; nil before then
 
 	// These record how far [Copy.Capture] has got.
 	captured  State          // the state up to which LTX files have been written
@@ -68,8 +72,8 @@ func (c *Copy) open() (err error) {
 	if _, err := c.reader.Exec("PRAGMA journal_mode = WAL"); err != nil {
 		return err
 	}
-	// Begin to read before the first commit. Otherwise the application could checkpoint the whole WAL, and so
-	// restart it once the copy is closed.
+	// Begin to read before the commit of beginWAL. SQLite does not checkpoint beyond a reader, so that commit stays in
+	// the WAL, and the application's next commit cannot restart the WAL.
 	if _, err := c.reader.Exec(beginRead); err != nil {
 		return err
 	}
@@ -94,12 +98,8 @@ func (c *Copy) open() (err error) {
 	return err
 }
 
-// beginWAL makes the first commit of a WAL, by setting user_version to the value that it already has. The commit
-// also shrinks a WAL file of over 16 MiB.
-//
-// [Copy.Close] makes the application's connections fail by erasing the headers of the files. But the first commit
-// of a WAL writes new headers. If that commit were the application's, it could undo the erasure, and the
-// application could keep writing to a closed copy.
+// beginWAL makes the first commit of a WAL, so that the application does not: the package comment says why. The commit
+// sets user_version to the value that it already has. It also shrinks a WAL file of over 16 MiB.
 func beginWAL(db *sql.DB) error {
 	if _, err := db.Exec("PRAGMA journal_size_limit = 16777216; BEGIN IMMEDIATE"); err != nil {
 		return err
@@ -186,6 +186,8 @@ func (c *Copy) advanceReader() error {
 // BlockWriters waits for a write transaction in progress, and prevents others until Close.
 func (c *Copy) BlockWriters(ctx context.Context) error {
 	c.writer = connect(c.Path())
+	// lockEagerly briefly retries without sleeping, to catch the gap between two short transactions. If that fails,
+	// continue with SQLite's ordinary wait, which sleeps between attempts.
 	err := lockEagerly(c.writer)
 	for isBusy(err) && ctx.Err() == nil {
 		_, err = c.writer.Exec("BEGIN IMMEDIATE")
@@ -195,14 +197,15 @@ func (c *Copy) BlockWriters(ctx context.Context) error {
 
 // Close makes the application's connections fail, and deletes the copy.
 func (c *Copy) Close() error {
+	// 1. Erase the headers. That breaks this package's own connections too, so their errors are ignored below.
 	closeFiles, err := invalidate(c.Dir)
-	// By erasing the files' headers, invalidate() has broken this package's own connections too, so ignore their
-	// errors.
+	// 2. Close the writer, which rolls its transaction back. It must still have its lock for that. Otherwise the
+	// application could first rebuild the WAL index with fewer frames, which can crash SQLite in the rollback: see
+	// [invalidateIndex].
 	if c.writer != nil {
 		_ = c.writer.Close()
 	}
-	// The writer must roll back while it still has its lock. Otherwise the application could rebuild the index
-	// first, and so lower the number of frames; see [invalidateIndex].
+	// 3. Close the descriptors that step 1 has opened, which drops the POSIX locks, and then everything else.
 	closeFiles()
 	_ = c.reader.Close()
 	_ = c.database.Close()

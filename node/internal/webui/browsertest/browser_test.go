@@ -156,6 +156,8 @@ func (p *page) press(keys string) {
 	p.t.Helper()
 	for _, r := range keys {
 		events := kb.Encode(r)
+		// A printable key is encoded as keydown, char and keyup. A separate char event would insert its text even if
+		// the page handles the keydown, so move the text into the keydown.
 		if len(events) == 3 { // the second is the char event
 			events[0].Text = events[1].Text
 			events[0].UnmodifiedText = events[1].UnmodifiedText
@@ -170,8 +172,11 @@ func (p *page) press(keys string) {
 	}
 }
 
-// aim is a function that returns the center of an element, or null. It discards the next click if
-// that misses the element, and records the outcome in window.hit.
+// aim is a JavaScript function that prepares a click. It returns the center of the first visible element that matches
+// selector and contains text, or null.
+//
+// The page may change before the click arrives. So aim also installs a listener that sees the next click first, records
+// in window.hit whether it has hit the element, and otherwise keeps it from reaching the page.
 const aim = `((selector, text) => {
 	const find = () => [...document.querySelectorAll(selector)].find((e) => e.checkVisibility() && e.innerText.includes(text));
 	const found = find();

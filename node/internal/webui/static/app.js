@@ -63,6 +63,7 @@ class App {
   /** Renders the current route. */
   #showRoute() {
     const { view, prefix, show, key } = route();
+    // Only these two parts of the route determine which keys are watched.
     const scope = JSON.stringify([prefix, show === 'all']);
     if (scope !== this.#scope) this.#watch(scope, { prefix, withFree: show === 'all' });
     if (view !== this.#viewName) this.#openView(view);
