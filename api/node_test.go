@@ -190,7 +190,6 @@ func TestRequestsAreCounted(t *testing.T) {
 	if got := requestCount(t, leader, "LeaseService/Renew", "LEASE_LOST"); got != 0 {
 		t.Errorf("the leader counted %v forwarded requests, want 0", got)
 	}
-	// A second server must not be able to use the same registry.
 	_, err := api.NewPublicServer(api.Config{}, nil, follower.registry)
 	if err == nil {
 		t.Error("the same metrics are registered twice")

@@ -17,9 +17,9 @@ import (
 // For example, a commit changes a key in page 5, and bbolt writes the pages 7, 8 and 9:
 //
 //	           before    after
-//	root         2         9
+//	root         2         9     the directory of buckets
 //	             |         |
-//	branch       3         8
+//	branch       3         8     the top of one bucket's tree
 //	            / \       / \
 //	leaves     4   5     4   7
 //
@@ -35,7 +35,12 @@ type pageTracker struct {
 }
 
 // mirror builds the mirror of the commit that tx reads, and returns its root. old is the root of the previous mirror,
-// or nil for a new file.
+// or nil for a new file. It works by mark and sweep:
+//
+//  1. addRoot walks the new tree. It adds each new page to byID. At an unchanged page, it stops, and marks the page as
+//     kept by setting keptInTx. byID now has the pages of both commits.
+//  2. removeReplaced walks the old tree, stops at the marked pages, and drops the others. byID now has only the pages
+//     of the new commit.
 func (t *pageTracker) mirror(tx *bbolt.Tx, old *pageRef) (*pageRef, error) {
 	t.txID = tx.ID()
 	filePages := int(tx.Size() / int64(t.pageSize))
@@ -52,10 +57,11 @@ func (t *pageTracker) mirror(tx *bbolt.Tx, old *pageRef) (*pageRef, error) {
 	return root, nil
 }
 
-// addRoot adds the root page, which lists the buckets, and everything below it.
+// addRoot adds the root page, which is the directory of buckets, and everything below it.
 //
-// To bbolt, the root is a leaf, so addSubtree would stop there. addRoot instead adds the buckets as its children.
-// The root is never a branch: the state file has four buckets, and bbolt never splits a page of up to four elements.
+// bbolt stores that directory as a page of the type "leaf", whose values point to the buckets. addSubtree would stop at
+// such a page, so addRoot adds the buckets as its children. The directory is always a single page: the state file has
+// four buckets, and bbolt never splits a page of up to four elements.
 func (t *pageTracker) addRoot(id uint64) (*pageRef, error) {
 	if unchanged := t.byID[id]; unchanged != nil {
 		unchanged.keptInTx = t.txID
@@ -141,6 +147,8 @@ func (t *pageTracker) removeReplaced(r *pageRef) error {
 	if r == nil || r.keptInTx == t.txID {
 		return nil
 	}
+	// An inline bucket needs no special case. Its id is 0, which is a meta page of bbolt and never in the mirror, and
+	// verify checks the page that contains the bucket.
 	t.byID[r.id] = nil
 	for _, child := range r.children {
 		if err := t.removeReplaced(child); err != nil {

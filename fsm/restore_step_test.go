@@ -18,12 +18,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A backup is restored through the log, in steps: begin, records and finish. The first sets the "base epoch", above
-// which all keys continue. After the last, acquires are still rejected for a "hold-off", in which the old cluster's
-// leases run out.
+// A backup is restored through the log, in three kinds of step, which all carry the ID of the restore:
 //
-// m.do applies mutations as one log entry at the time m.since. m.restored() has nothing to do with backups: it copies
-// the machine through a raft snapshot.
+//	{ID, Begin}    sets the "base epoch", above which all keys continue
+//	{ID, Records}  adds keys; After is the last key of the previous step
+//	{ID}           finishes the restore
+//
+// Acquires are then still rejected for a "hold-off", in which the old cluster's leases run out.
+//
+// m is a state machine from harness_test.go. m.do applies mutations as one log entry. Each entry gets the time m.since,
+// so a test advances the clock by setting that field. m.restored() returns a copy of m, made through a raft snapshot.
 
 var listAll = query.List{Limit: 1000}
 
@@ -53,7 +57,7 @@ func restoreSteps() []fsm.RestoreStep {
 			{Key: "a", Owner: "x", Epoch: 300, ForgottenAtEpoch: 7, Attributes: map[string]string{"addr": "h:1"}},
 			{Key: "b", Owner: "y", Epoch: 4},
 		}},
-		{ID: "r"},
+		{ID: "r"}, // finish
 	}
 }
 
@@ -85,6 +89,8 @@ func TestRestoreInSteps(t *testing.T) {
 			}
 		}
 	}
+
+	// Begin, and restore only the first key, "a". Each step returns the progress so far.
 	if got, want := m.mustStep(steps[beginStep]), (lease.RestoreProgress{BaseEpoch: 1000}); got != want {
 		t.Errorf("progress after begin = %+v, want only the base epoch", got)
 	}
@@ -93,8 +99,9 @@ func TestRestoreInSteps(t *testing.T) {
 	if got, want := m.mustStep(one), (lease.RestoreProgress{LastKey: "a", Keys: 1, BaseEpoch: 1000}); got != want {
 		t.Errorf("progress after one record = %+v, want 1 key", got)
 	}
-	// Retried and premature steps change nothing, and the response says where to resume. The progress
-	// also survives a snapshot.
+
+	// Continue on a copy, to show that the progress survives a raft snapshot. Then repeat both steps, and send one that
+	// skips "b". None of them changes anything, and each response says to resume after "a".
 	m = m.restored()
 	for _, s := range []fsm.RestoreStep{
 		steps[beginStep],
@@ -105,11 +112,15 @@ func TestRestoreInSteps(t *testing.T) {
 			t.Errorf("step(%+v) = %+v, want unchanged progress", s, got)
 		}
 	}
+
+	// The restore cannot finish until it has the second key.
 	if err, _ := m.step(steps[finishStep]).(error); lease.CodeOf(err) != lease.CodeRestoreRejected {
 		t.Errorf("premature finish = %v, want a RestoreError", err)
 	}
 	m.mustStep(fsm.RestoreStep{ID: "r", After: "a", Records: steps[recordsStep].Records[1:]})
 	rejected(0)
+
+	// Finish at 1 s, which starts the hold-off. A repeated finish gets the same response. At 60 s, one second is left.
 	m.since = time.Second
 	for range 2 {
 		if got, want := m.mustStep(steps[finishStep]), (lease.RestoreProgress{LastKey: "b", Keys: 2, BaseEpoch: 1000, Finished: true, HoldOff: time.Minute}); got != want {
@@ -118,6 +129,8 @@ func TestRestoreInSteps(t *testing.T) {
 	}
 	m.since = time.Minute
 	rejected(time.Second)
+
+	// The hold-off is over. Key "a" is free, and its epoch has risen from 300 in the backup to the base epoch.
 	m.since = time.Minute + time.Second
 	a := lease.Record{
 		Key:              "a",
@@ -138,7 +151,8 @@ func TestRestoreInSteps(t *testing.T) {
 			t.Errorf("acquire(%s) granted epoch %d, want 1001", key, got)
 		}
 	}
-	// The settings came with the backup, and allow one key.
+
+	// The settings came with the backup, and allow only one key. A new key is granted once that limit is raised.
 	if err := acquireNow("new"); lease.CodeOf(err) != lease.CodeExhausted {
 		t.Errorf("acquire(new) = %v, want EXHAUSTED", err)
 	}
@@ -220,6 +234,7 @@ func TestRestoreStepValidation(t *testing.T) {
 		change(s.Begin)
 		return s
 	}
+	// Each of these steps is invalid. The "floor" is a record's ForgottenAtEpoch, which must not exceed its Epoch.
 	for name, s := range map[string]fsm.RestoreStep{
 		"no id":              {},
 		"a long id":          {ID: strings.Repeat("i", 65)},
@@ -283,7 +298,7 @@ func TestRestoreNeverReusesEpochs(t *testing.T) {
 		if len(records) > 0 {
 			m.mustStep(fsm.RestoreStep{ID: "r", Records: records})
 		}
-		m.mustStep(fsm.RestoreStep{ID: "r"})
+		m.mustStep(fsm.RestoreStep{ID: "r"}) // finish
 		m.log(fsm.EncodeChanges(map[string]uint64{"max-keys": 100}))
 		for key, token := range tokens {
 			if key == "" { // from an outcome without a record

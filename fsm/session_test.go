@@ -17,9 +17,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A lease is "attached" to a session by a renewal that names the session. Any other change detaches it, and adds a
-// numbered "detachment" to the session. The responses to the session's renewals list those keys, a page at a time,
-// until the holder acknowledges their numbers. The unacknowledged ones are the "backlog".
+// A lease is "attached" to a session by a renewal that names the session. Any change but a renewal detaches it, and
+// adds a numbered "detachment" to the session. The responses to the session's renewals list those keys, a page at a
+// time, until the holder acknowledges their numbers. The unacknowledged ones are the "backlog".
 //
 // A machine (harness_test.go) is an FSM that the test feeds. m.do applies its arguments as one log entry at the time
 // m.since, even if there are none. m.restored() copies the machine through a snapshot. m.snapshot() also flushes

@@ -196,7 +196,7 @@ func TestFenceNamesTheLastRejection(t *testing.T) {
 	})
 }
 
-// At a local deadline, the cause follows from the latest renewal: "unreachable" if it has not reached the store, and
+// At a local deadline, the cause follows from the latest renewal: "unreachable" if it got no response, and
 // "expired" if it has succeeded or there was none. The reason is lease_lost only once the store has said so.
 func TestFenceCauses(t *testing.T) {
 	renew := func(w *harness, l *holder.Lease) { _ = l.Renew(w.t.Context()) }

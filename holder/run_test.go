@@ -23,7 +23,7 @@ import (
 // operations as "operation:epoch".
 //
 // w.record reads testKey from the store, and changes.states records each state that a lease enters. The "hard deadline"
-// calls a hook if work is still running halfway through the margin, or when its lease is lost.
+// calls a hook if work is still running halfway through the margin, or when the store has ended its lease.
 
 var errWork = errors.New("the work failed")
 

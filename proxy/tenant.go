@@ -42,7 +42,7 @@ func (inst *instance) startKey(ctx context.Context, l *holder.Lease, t *tenant) 
 	if !inst.state.load().StartsKeys() {
 		return errShuttingDown
 	}
-	// Fail if the instance has ended, or if the key is in quarantine because it has crashed an application.
+	// A key is in quarantine while it is suspected of crashing or hanging the application.
 	if err := cmp.Or(context.Cause(inst.alive), inst.quarantine.check(t.key)); err != nil {
 		return err
 	}

@@ -38,22 +38,26 @@ type admission struct {
 
 // admit returns a [*lease.ExhaustedError] if an acquire of key would add a lease to a saturated cluster.
 //
-// The acquire of a held key adds no lease, and is always admitted. That matters to a client that has missed the
-// response with its grant, and retries to get it. If the first attempt is still in flight, the retry can be
-// rejected although that attempt later succeeds: see [lease.KeepUnknown].
+// The acquire of a held key adds no lease, and is admitted. So a client that has missed the response with its grant can
+// retry to get it. But while its first attempt is still in flight, the key is not yet held. The retry can then be
+// rejected, although the first attempt later succeeds: see [lease.KeepUnknown].
 func (a *admission) admit(ctx context.Context, key string) error {
 	saturation := a.load.saturationFor(flow.Of(ctx))
 	if saturation < 1 {
 		return nil
 	}
 
-	// Only the leader has a cluster clock to judge by. A key with waiters goes to one of them in any case, so a
-	// further acquire adds no lease.
+	// Whether a lease has expired depends on the cluster clock, which [replica.Reading] returns only on the leader. A
+	// key with waiters goes to one of them in any case, so a further acquire adds no lease.
 	now, isLeader := a.Reading()
 	if !isLeader || a.waits.has(key) {
 		return nil
 	}
 
+	// Admit the acquire in any of three cases:
+	//   - The key's record cannot be read, so the key is not known to be free. The content of r is then irrelevant.
+	//   - The key is still held.
+	//   - The acquire is a takeover, and the saturation is still low enough to allow takeovers.
 	view, err := a.cfg.FSM.Get(key)
 	r := view.Record
 	everGranted := r.Epoch > 0

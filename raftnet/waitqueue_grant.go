@@ -139,7 +139,7 @@ func (pl planner) appendExpiry(planned []*item, key string) []*item {
 		}
 	}
 
-	// A waiter was tried already, or none has a poll. Drop the marker, and let q watch for the expiry again.
+	// A waiter was tried already, or none can be tried now. Drop the marker, and let q watch for the expiry again.
 	pl.queues.cancelExpiryLocked(q)
 	return planned
 }

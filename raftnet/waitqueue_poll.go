@@ -19,8 +19,8 @@ import (
 // and the one with the highest value is the "newest". The newest poll gets the key, because clients cancel older polls
 // first. A false Waited cannot affect safety.
 //
-// waiter.polls is sorted newest first. An acquire that finds the key held leaves its poll open, and each release
-// proposes another, so one poll can have several in flight.
+// waiter.polls is sorted newest first. An acquire that finds the key held leaves its poll open, and a release
+// can add another before the last has an outcome, so one poll can have several in flight.
 //
 // withdrawLocked(p) withdraws what it can, and is safe to repeat. It returns true if p has nothing in flight afterward,
 // and so cannot be granted. That includes a poll that had nothing to withdraw.

@@ -176,7 +176,6 @@ func TestPlainAcquireDoesNotOvertake(t *testing.T) {
 		}
 		propose(acquire("k", "early", heldTTL), release("holder", 1), acquire("k", "late", heldTTL))
 		resume()
-		// Of the three proposals, only the batch has more than one outcome.
 		var batchOutcomes []lease.Outcome
 		for range 3 {
 			if got := <-outcomes; len(got) > 1 {

@@ -17,6 +17,10 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
+// The lock... functions in this file are subtests of TestLock, in lock_process_linux_test.go. Each runs
+// "leasenode lock KEY -- COMMAND" in a pseudo-terminal. Lock and its command are in different process groups, and only
+// the group in the terminal's "foreground" can read from it, so lock must move the foreground between the two.
+
 // The bytes that a terminal receives for these keys.
 const (
 	ctrlC = "\x03"
@@ -96,7 +100,7 @@ func startScreen(t *testing.T, script string, args ...string) *screen {
 	return s
 }
 
-// enter types keys and waits for output.
+// enter types keys, and waits until the terminal shows want. With empty keys, it only waits.
 func (s *screen) enter(t *testing.T, keys, want string) {
 	t.Helper()
 	_, err := s.keys.WriteString(keys)
@@ -139,11 +143,27 @@ func lockForeground(t *testing.T, d *devCluster) {
 	s.enter(t, ctrlC, "code 8")
 }
 
-// lockSharesTerminal runs command lines that read the terminal twice.
+// lockSharesTerminal checks that whichever process needs the terminal gets it: the command, or a pager to which lock's
+// output is piped. In each case, two prompts must each receive a typed line.
+//
+// These are the assembled scripts. LOCK is "leasenode lock ... -- sh -c", and PRINT prints empty lines until its pipe
+// is closed. The command is in quotes, and the pager in braces.
+//
+//	stdin is a pipe     echo | LOCK 'PROMPT; PROMPT'
+//	stdin is a file     LOCK 'PROMPT; PROMPT' </dev/null
+//	tostop              stty tostop; LOCK 'echo hello; PROMPT; PROMPT' </dev/null
+//	pager               LOCK 'PRINT' | { read _; PROMPT; PROMPT; }
+//	prompt, then pager  LOCK 'PROMPT; PRINT' | { read _; PROMPT; }
+//	prompt, then stty   LOCK 'PROMPT; PRINT' | { read _; stty -echo </dev/tty; PROMPT; }
+//
+// In the first three, the command needs the terminal although its stdin is something else. With tostop, even printing
+// requires the foreground. In the last three, the pager needs the terminal while the command is still running: to read
+// it, or to change its settings with stty.
 func lockSharesTerminal(t *testing.T, d *devCluster) {
 	const (
 		prompt = `read x </dev/tty; echo got $x >&2; `
-		// The command outlives the pager.
+		// paged is the middle of a script: PRINT, the command's closing quote, and the start of the pager. The pager's
+		// "read _" waits for the first line of PRINT.
 		paged = `while echo; do sleep 0.05; done' | { read _; `
 	)
 	for name, line := range map[string]string{
@@ -170,6 +190,14 @@ func lockInterruptsScript(t *testing.T, d *devCluster) {
 		t.Skip(err)
 	}
 	for _, command := range []string{`'read _; echo running; exec sleep 600'`, `'echo running; exec sleep 600' </dev/null`} {
+		// Three shells are nested. With each "$@" expanded, they run:
+		//
+		//	outer sh  trap : INT; bash -c SCRIPT bash leasenode lock ... -- sh -c; echo code $?
+		//	bash      leasenode lock ... -- sh -c COMMAND; echo continued
+		//	inner sh  COMMAND
+		//
+		// SCRIPT is what bash runs, and the "bash" after it only fills $0. The trap lets the outer shell survive
+		// Ctrl-C, and print the exit code of bash. If bash went on to "echo continued", that code would be 0.
 		s := startScreen(t, `trap : INT; bash -c "$@"; echo code $?`, `"$@" `+command+"; echo continued", "bash",
 			binaries.Leasenode(t), "lock", "script", "--endpoints", d.endpoints(), "--", "sh", "-c")
 		s.enter(t, "\n", "running")

@@ -11,8 +11,11 @@ import (
 )
 
 // Acquire implements [lease.Store]. All attempts share the request's ID, or a random one if it has
-// none. The cluster grants a key at most once per ID. If the response to a grant is lost, and the lease ends
-// before a retry finds it, a call with a random ID continues with a new one.
+// none. The cluster grants a key at most once per ID.
+//
+// Suppose that the response to a grant is lost, and that the lease ends before a retry finds it. The
+// ID is then used up, although the caller never saw the lease. If Acquire chose the ID, it starts
+// over with a new one. If the caller did, the error has the code [lease.CodeLost].
 //
 // A call with a Wait sends long polls on separate connections, so that they do not delay renewals.
 // After a leader change, it rejoins the queue at a position based on the time it has waited. If ctx
@@ -56,15 +59,19 @@ func (c *Client) acquire(ctx context.Context, a acquireCall) (lease.Result, erro
 	for {
 		result, err := mutate(ctx, c, r)
 
-		// If an attempt with this ID got no response, and its retry is answered with "lost", then the key was granted,
-		// and the lease has ended before the caller saw it.
+		// Whenever an attempt gets no response, mutate stores that attempt's error in r.unknownErr. So an attempt with
+		// the current ID got none if the field has changed since the ID was chosen. errors.Is serves as an equality
+		// test here, and is also true for two nils.
 		missedResponse := !errors.Is(unknownOfOldIDs, r.unknownErr)
+		// If the retry of such an attempt is answered with "lost", then the key was granted, and the lease has ended
+		// before the caller saw it.
 		missedGrant := missedResponse && lease.CodeOf(err) == lease.CodeLost
 		if !missedGrant || !a.generatedID {
 			return result, err
 		}
 
-		// The request ID cannot be granted again, so start over with a new one.
+		// The request ID cannot be granted again, so start over with a new one. r.do holds the pointer p, so the next
+		// mutate sends the new ID.
 		p.RequestId = rand.Text()
 		unknownOfOldIDs = r.unknownErr
 	}

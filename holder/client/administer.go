@@ -13,12 +13,12 @@ import (
 
 // administer sends a change of members or settings, or a step of a restore.
 //
-// Such a change must not be in flight twice. If "add n4" were hedged, the duplicate could arrive after a later
-// "remove n4", and undo it. So each attempt first sends a health check, which is safe to hedge. The attempts
-// that get past it then take turns to send the change.
+// [call] "hedges" a slow attempt: it starts another while the first is still open. But such a change must not be in
+// flight twice. A duplicate of "add n4" could arrive after a later "remove n4", and undo it. So the attempts take turns
+// to send the change.
 func administer[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, error) {
-	// An attempt must take the one value in turn before it sends the change. What it puts back tells the next
-	// attempt what to do:
+	// The channel turn is a lock that carries a message. An attempt locks it by taking its one value. What the attempt
+	// puts back tells the next one what to do:
 	//
 	//	nil       The change was not served, so send it again.
 	//	an error  The change was rejected, so return this error without sending.
@@ -26,15 +26,19 @@ func administer[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, err
 	turn := make(chan error, 1)
 	turn <- nil
 	exclusive := func(ctx context.Context, conn grpc.ClientConnInterface) (resp R, grpcErr error) {
+		// An attempt at a hung node must not take the turn, or it would block all others. It hangs in this health check
+		// instead. The check's result does not matter.
 		probe(ctx, conn)
 		select {
-		case grpcErr = <-turn:
+		case grpcErr = <-turn: // nil, or an earlier attempt's rejection
 		case <-ctx.Done():
 			return resp, wire.Unsent(status.FromContextError(ctx.Err()).Err())
 		}
 		if grpcErr == nil {
 			resp, grpcErr = do(ctx, conn)
 		}
+		// grpcErr is now this attempt's result, whether its own or inherited. After a success, neither branch runs, and
+		// turn stays empty.
 		if retry.Unserved(wire.FromCall(grpcErr, wire.Mutates)) {
 			turn <- nil
 		} else if grpcErr != nil {

@@ -2,12 +2,19 @@ package client
 
 import "time"
 
-// pollBudget keeps a [wait], an Acquire that waits for its key, from piling polls onto a slow cluster.
+// pollBudget keeps an Acquire that waits for its key from piling requests onto a slow cluster.
 //
-// A poll is an acquire that the leader keeps open for a while. A wait sends each before the previous one ends, so that
-// it never leaves the key's queue. That overlap is free while the polls return "held" on time. Otherwise, an
-// overlapping poll counts as a hedge: a duplicate of a request that may still get its response. It then costs a token
-// from the client's limited budget for hedges; see hedge.go.
+// Such an Acquire, a [wait], sends a series of "polls": acquires that the leader keeps in the key's queue for a while,
+// and answers with "held" if the key stays taken. The wait sends each poll before the previous one ends, so that it
+// never leaves the queue.
+//
+// Unless the cluster is known to respond on time, such an overlapping poll counts as a "hedge": a duplicate of a
+// request that may still get its response. A hedge costs one of the client's limited tokens; see hedge.go. For example:
+//
+//  1. Poll 1 is free, because no other is open.
+//  2. Poll 2 costs a token, because poll 1 is open, and nothing shows yet that the cluster keeps up.
+//  3. Poll 1 returns "held" on time, so the token is refunded.
+//  4. Poll 3 is free although poll 2 is open, because the cluster keeps up.
 //
 // The wait calls charge() before it sends a poll, noteSent() when it does, and noteResult() with each result.
 // pollBudget is not safe for concurrent use.
@@ -16,10 +23,10 @@ type pollBudget struct {
 	open  map[int]openPoll // by the poll's number, which counts from 1
 
 	newestResult   int  // the highest number of a poll with a result
-	clusterKeepsUp bool // that poll has reported on time that the key is held
+	clusterKeepsUp bool // poll number newestResult has reported on time that the key is held
 
-	refundable bool // the latest poll took a token, which has not been returned
-	denied     bool // the latest call of charge has returned false
+	refundable bool // the poll that was sent last took a token, which has not been returned
+	denied     bool // the latest call of charge has returned false; read by [pollSchedule.afterHeld]
 }
 
 // openPoll is a poll that was sent, and has not ended.
@@ -33,7 +40,8 @@ func newOpenPoll(p poll) openPoll {
 	return openPoll{addr: p.conn.addr, expectedAt: p.began.Add(p.length)}
 }
 
-// charge takes a token if the next poll is a hedge, and reports whether the wait may send that poll now.
+// charge reports whether the wait may send its next poll now. The poll is free if the cluster keeps up, if no poll is
+// open, or if all open polls are at nodes that seem dead. Otherwise it is a hedge, and must get a token.
 func (b *pollBudget) charge() (allowed bool) {
 	hedge := !b.clusterKeepsUp && b.expectsResponse()
 	if hedge {
@@ -58,9 +66,14 @@ func (b *pollBudget) expectsResponse() bool {
 	return false
 }
 
-// seemsDead reports whether the node at addr has an overdue poll, and has been silent since that response was
-// expected, although another node has responded. One such poll is enough: waiting for all polls at addr to become
-// overdue could take another 10 s, the maximum length of a poll.
+// seemsDead reports whether all of these are true:
+//
+//   - A poll at addr is overdue.
+//   - The node at addr has not responded to anything since that poll's response was expected.
+//   - Another node has responded since then, so the cluster is not just slow as a whole.
+//
+// One overdue poll is enough: waiting for all polls at addr to become overdue could take another 10 s, the maximum
+// length of a poll.
 func (b *pollBudget) seemsDead(addr string) bool {
 	for _, p := range b.open {
 		if p.addr == addr && p.overdue && b.conns.silentSince(addr, p.expectedAt) {
@@ -88,8 +101,8 @@ func (b *pollBudget) noteResult(e pollEvent) {
 	b.newestResult = e.number
 	b.clusterKeepsUp = e.reportsHeldOnTime()
 
-	// If the cluster is responding on time after all, the latest poll was no duplicate: the wait needs it to stay
-	// in the queue. So return its token.
+	// If the cluster is responding on time after all, the poll that was sent last was no duplicate: the wait needs it
+	// to stay in the queue. So return its token.
 	if b.clusterKeepsUp && b.refundable {
 		b.refundable = false
 		b.conns.hedges.refund()

@@ -268,8 +268,8 @@ func TestShutdownHandsOffKeysAndReportsUnreleased(t *testing.T) {
 	for range waiting {
 		assert.NoError(t, <-granted)
 	}
-	c.signalAll(syscall.SIGSTOP)
 	// With all nodes paused, the next holder cannot release the keys that it has just received.
+	c.signalAll(syscall.SIGSTOP)
 	defer c.signalAll(syscall.SIGCONT)
 	c.Eventually("the signal has stopped the nodes", func(ctx context.Context) bool {
 		ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)

@@ -103,7 +103,6 @@ func (r *Replica[T]) resolve(ctx context.Context, key string, where placement) (
 			return nil, fmt.Errorf("resolve %q: %w", key, err)
 		}
 		if ctx.Err() == nil {
-			// WaitForOwner only sleeps, for longer as n grows. It returns false if ctx ends first.
 			waited := retry.WaitForOwner(ctx, n)
 			if waited {
 				continue

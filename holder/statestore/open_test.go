@@ -15,18 +15,21 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// In these tests, w.acquire returns a lease with the next epoch. w.open(l, want) opens the state, and checks
-// that it restores the checkpoint want. Objects are written as epoch/number: "1/0 1/3" is the open marker of
-// epoch 1 and its third checkpoint. "1.2/0" is the marker of the second Open in epoch 1. SlowPuts runs a
-// function in the middle of an upload, of either open markers ("openings") or checkpoints.
+// In these tests, w.acquire returns a lease with the next epoch. w.open(l, want) opens the state, and checks that it
+// restores the checkpoint want. Each Open writes a marker object, which the test code calls an "opening".
+//
+// w.objects is an object store with faults. Its SlowPuts(pattern, hook) calls hook just before it stores each matching
+// object: either openings or checkpoints. A hook that must run only once removes itself with SlowPuts(nil, nil).
 //
 // w.acquirePaused returns a lease whose holder's clock is frozen. After advance(ttl), the lease has expired at the
 // store, but its holder still considers it held.
 
-// The former owner uploads "late" during the next owner's Open, which lists the objects and then writes its marker. An
+// The former owner uploads "late" during the next owner's Open, which lists the objects and then writes its opening. An
 // upload before the listing is restored. One after it must be ignored, by the third owner too.
 func TestOpenRacesWithLateUpload(t *testing.T) {
 	for name, test := range map[string]struct {
+		// when arranges for upload to run during the next Open: just before Open lists the objects, or just before its
+		// opening is stored.
 		when func(f *statestoretest.Faulty, upload func(context.Context))
 		want string
 	}{
@@ -44,6 +47,7 @@ func TestOpenRacesWithLateUpload(t *testing.T) {
 				next := w.acquire("next")
 				test.when(w.objects, func(context.Context) { w.publish(s, "late") })
 				w.open(next, test.want)
+				// names shortens each object to epoch/number, where 0 is the opening. So "a" is 1/1, and "late" is 1/2.
 				if got := w.names(); got != "1/0 1/1 1/2 2/0" {
 					t.Fatalf("objects = %s, want the late upload among them", got)
 				}
@@ -104,20 +108,22 @@ func TestOpenWithStoreFaults(t *testing.T) {
 		want  error
 	}{
 		"outage": {fault: (*statestoretest.Faulty).Partition, want: statestore.ErrUnavailable},
+		// The upload of the opening fails, and stores nothing.
 		"no opening": {
 			fault: func(f *statestoretest.Faulty) { f.FailNextPut(openings) },
 			want:  statestore.ErrUnavailable,
 		},
-		// The marker is stored, but the response is lost.
+		// The opening is stored, but the response is lost.
 		"lost opening": {
 			fault: func(f *statestoretest.Faulty) { f.LoseNextResponse(openings, statestore.ErrOutcomeUnknown) },
 			want:  nil,
 		},
-		// The marker is stored, but the store claims that it was not.
+		// The opening is stored, but the store claims that it was not.
 		"denied opening": {
 			fault: func(f *statestoretest.Faulty) { f.LoseNextResponse(openings, statestore.ErrUnavailable) },
 			want:  statestore.ErrUnavailable,
 		},
+		// The store claims that the opening exists, although it does not. Open uploads it again.
 		"conflicting opening": {fault: func(f *statestoretest.Faulty) { f.ConflictNextPut(openings) }, want: nil},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -174,7 +180,8 @@ func TestForgottenStateIsNotRestored(t *testing.T) {
 }
 
 func TestOpenDetectsCorruption(t *testing.T) {
-	// The object of epoch 1, its first Open, and its first checkpoint. dir is the prefix of the test's key.
+	// The name of the object to corrupt: the first checkpoint of the first Open in epoch 1. dir is the prefix of the
+	// test's key.
 	checkpoint := dir + "00000000000000000001/00000000000000000001/00000000000000000001"
 	edit := func(change func([]byte) []byte) func(*testing.T, *statestoretest.Memory) {
 		return func(t *testing.T, m *statestoretest.Memory) {
@@ -201,6 +208,7 @@ func TestOpenDetectsCorruption(t *testing.T) {
 			corrupt: edit(func(b []byte) []byte { return b[:len(b)-1] }),
 			want:    "it has 11 bytes instead of 12",
 		},
+		// All of the object's content is lost.
 		"all": {
 			corrupt: edit(func([]byte) []byte { return nil }),
 			want:    "header",
@@ -231,6 +239,7 @@ func TestOpenDetectsCorruption(t *testing.T) {
 				w.open(l, "a state of 1") // whose opening names the checkpoint
 				w.release(l)
 				test.corrupt(t, w.memory)
+				// From here on, checkpoint is the content that Open returns, which must be nil.
 				_, checkpoint, err := statestore.Open(t.Context(), w.objects, w.acquire("r3"))
 				corrupt, ok := errors.AsType[*statestore.CorruptError](err)
 				if !ok || !strings.Contains(corrupt.Error(), test.want) || checkpoint != nil {

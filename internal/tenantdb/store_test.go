@@ -18,7 +18,13 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// These tests use the helpers in harness_test.go, with a database that is a table of notes:
+// These tests use three types from harness_test.go:
+//
+//	s  a service: a cluster, and a store in the directory s.dir
+//	r  a replica of the service; it embeds s, so r.dir, r.store and r.files are s.dir, s.store and s.files
+//	o  an owner: a tenant's open database, which r.start returns
+//
+// The database is a table of notes:
 //
 //	start(key)  takes the key at a new epoch, without telling its previous owner, and restores the database
 //	commit("a") adds a note
@@ -33,7 +39,7 @@ func TestMissingObjectFailsOnlyItsTenant(t *testing.T) {
 	r.start(acme).write("a").stop()
 	o := r.start(acme).write("b", "c", "d")
 	o.stop()
-	epoch := o.tenant.replicaDir(2)
+	epoch := o.tenant.replicaDir(2) // the directory with the second owner's uploads
 	paths, _ := s.files(epoch)
 	require.Len(t, paths, 3)
 	// Remove in turn each file of epoch 2, the epoch's directory, and the tenant's directory.
@@ -104,6 +110,7 @@ func TestRegistrationAllowsOneStorePerService(t *testing.T) {
 		store := s.store(Location{t.TempDir(), "notes"})
 		go func() { results <- store.Register(t.Context(), s.cluster) }()
 	}
+	// Receive both results. One must be nil, and the other an error.
 	require.NotEqual(t, <-results == nil, <-results == nil, "exactly one of two directories is accepted")
 
 	other := s.store(Location{s.dir, "notes"})
@@ -126,15 +133,23 @@ func TestOnlyOneCopyOfAStoreIsUsed(t *testing.T) {
 	for _, stray := range []string{stampsDir + "/Thumbs.db", stampName(1e15)} {
 		require.NoError(t, r.config.Store.putBytes(t.Context(), stray, nil))
 	}
+
+	// The original is unmounted during the move, so the running replica's check of its store fails, and must be
+	// retried.
 	mount := s.unmount()
 	// Register often enough for the copy's oldest stamps to be deleted.
 	for range 2 * keptStamps {
 		require.NoError(t, moved.Register(t.Context(), s.cluster))
 	}
 	mount()
+
+	// The copy has the latest stamp, and keptStamps older ones. An empty registration demands no particular stamp, so
+	// checkStamps only lists them.
 	stamps, err := moved.checkStamps(t.Context(), registration{})
 	require.NoError(t, err)
 	require.Len(t, stamps, keptStamps+1)
+
+	// The original is back, but lacks the latest stamp. Both a new replica and the running one must reject it.
 	require.ErrorIs(t, s.store(Location{s.dir, "notes"}).Register(t.Context(), s.cluster), ErrWrongStore)
 	s.await("the running replica has noticed", func() bool { return o.Context().Err() != nil })
 	require.ErrorIs(t, r.startError("notes/other"), ErrWrongStore)
@@ -153,6 +168,7 @@ func TestForgetSparesTheHigherEpochsOfAnotherCluster(t *testing.T) {
 	require.Equal(t, "a", r.start(acme).notes())
 }
 
+// Forgetting a tenant must erase all its objects. The test goes through three cases, each of which ends with none left.
 func TestForgetErasesOpenAndIdleTenants(t *testing.T) {
 	s := newService(t)
 	awaitEmpty := func() {
@@ -162,6 +178,8 @@ func TestForgetErasesOpenAndIdleTenants(t *testing.T) {
 			return len(files)+len(markers) == 0
 		})
 	}
+
+	// 1. The tenant is forgotten while its database is open.
 	r := s.replica()
 	o := r.start(acme).write("a")
 	require.NoError(t, o.lease.Forget(t.Context()))
@@ -169,7 +187,8 @@ func TestForgetErasesOpenAndIdleTenants(t *testing.T) {
 	o.stop()
 	awaitEmpty()
 
-	// A tenant is forgotten while no proxy runs. Its objects are ignored, and the next proxy to start deletes them.
+	// 2. The tenant is forgotten while no proxy runs. Its objects are ignored, and the next proxy to start deletes
+	// them.
 	r.start(acme).write("b").stop()
 	require.NoError(t, r.Close()) // no proxy sees the next forget
 	require.NoError(t, s.acquire(acme).Forget(t.Context()))
@@ -179,7 +198,7 @@ func TestForgetErasesOpenAndIdleTenants(t *testing.T) {
 	r = s.replica()
 	awaitEmpty()
 
-	// An upload arrives after the erasure. The daily cleanup deletes it.
+	// 3. An upload arrives after the erasure. The daily cleanup deletes it.
 	require.NoError(t, r.config.Store.putBytes(t.Context(), o.tenant.replicaDir(1)+"/late.tmp", nil))
 	require.NoError(t, r.cleanUp(t.Context()))
 	awaitEmpty()
@@ -195,8 +214,9 @@ func TestCleanupExpiresTheHistoryOfIdleTenants(t *testing.T) {
 	o := r.start(acme).write("b")
 	o.stop()
 	require.NoError(t, r.config.Store.putBytes(t.Context(), o.tenant.replicaDir(1)+"/crashed.tmp", nil))
-	// Two tenants have two snapshots each. The first cleanup deletes only the temporary file. The second is after
-	// the retention of an hour, and also deletes the older snapshots.
+	// The store has five files: two snapshots for each of two tenants, and the temporary file. Clean up twice:
+	//   - Now, only the temporary file is deleted, which leaves 4.
+	//   - Two hours later, the retention of an hour has passed. The older snapshots are deleted, which leaves 2.
 	for _, want := range []int{4, 2} {
 		require.NoError(t, r.cleanUp(t.Context()))
 		s.await("the garbage is deleted", func() bool {

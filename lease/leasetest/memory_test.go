@@ -14,7 +14,7 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// The store reads the wall time only at its creation, so setting it back by a day has no effect on the store's clock.
+// The store's clock takes only its start from the wall time, so setting that back by a day does not move it.
 func TestMemoryClockStartsAtWallTime(t *testing.T) {
 	clock := newClock()
 	clock.Advance(time.Hour)

@@ -23,6 +23,14 @@ const renewalsPerWeight = 125;
  * A retry replaces a failed attempt. A hedge is an extra attempt while a slow one is still open.
  * Hedges cost tokens from a budget that all calls share, so that they cannot multiply the load on a
  * slow cluster. See docs/internals/client-retries.md.
+ *
+ * The call has one timer for its next step, so each plan replaces the previous one:
+ *
+ *     After                                    The next step is
+ *     an attempt starts                        `#hedge`, after a hedge delay
+ *     an attempt is not served                 `#retry`, after a backoff
+ *     a rejection such as "the key is held"    `#finish`, after a last wait for the open attempts
+ *     a rejection such as "overloaded"         none; the call only waits for the open attempts
  */
 export class Call<T> {
   readonly #transport: Transport;
@@ -77,7 +85,8 @@ export class Call<T> {
   }
 
   /**
-   * How long to wait before a hedge. It is longer for a request that the leader delays on purpose.
+   * How long to wait before a hedge. It is longer for a request that "lingers": one that the leader
+   * may delay on purpose.
    */
   get #hedgeDelay(): number {
     return this.#transport.hedges.delay(
@@ -99,6 +108,8 @@ export class Call<T> {
   /** Replaces a failed attempt. If that is not possible now, tries again after a hedge delay. */
   #retry(): void {
     const delay = this.#hedgeDelay;
+    // A retry follows a failure, so the open attempts may still be recent. Report only those that
+    // have taken a whole hedge delay as overdue.
     for (const { node, began } of this.#attempts.open) {
       if (performance.now() - began >= delay) {
         this.#transport.endpoints.overdue(node);
@@ -151,7 +162,9 @@ export class Call<T> {
         return;
       }
     }
-    // If an attempt hangs on a pooled connection, the others in the pool may be dead too.
+    // `anyBusy` means that an attempt is still open, and that the connection pool has not been
+    // replaced since it began. Its connection may be dead, and the pool's others too, so use a new
+    // one.
     this.#start({ node, began: performance.now() }, { fresh: this.#attempts.anyBusy });
   }
 
@@ -188,7 +201,10 @@ export class Call<T> {
     this.#transport.served(attempt.node);
   }
 
-  /** Records the latency of a served attempt, and which earlier attempts it has overtaken. */
+  /**
+   * Records the latency of a served attempt. Earlier attempts that are still open have been
+   * "overtaken": if their endpoints were already overdue, later calls try those last.
+   */
   #measure(attempt: Attempt): void {
     if (!this.#request.lingers) {
       this.#transport.hedges.observe(performance.now() - attempt.began);
@@ -208,8 +224,9 @@ export class Call<T> {
   }
 
   /**
-   * Handles a node's definite error. For a mutation, the call still waits for its open attempts,
-   * because one of them may have succeeded.
+   * Handles a node's definite error, which settles this attempt, but not always the call: another
+   * attempt that is still open may succeed. The rejection is "conclusive" if the node has judged
+   * the request itself ("the key is held"), and not merely turned it away ("overloaded").
    */
   #onRejection(attempt: Attempt, error: LeaseError): void {
     const overloaded = error.reason === 'EXHAUSTED';
@@ -220,6 +237,8 @@ export class Call<T> {
     }
     this.#outcome.rejected(error);
 
+    // A read changes nothing, so its other attempts do not matter. Any rejection but overload is
+    // its final answer.
     const answersRead = !this.#request.mutates && !overloaded;
     if (this.#attempts.openCount === 0 || answersRead) {
       this.#finish();
@@ -238,6 +257,8 @@ export class Call<T> {
   #onUnserved(attempt: Attempt, error: LeaseError): void {
     this.#attempts.ended(attempt);
     if (error instanceof OutcomeUnknownError) {
+      // This attempt may have been applied. Record that on the request, where `CallOutcome` looks
+      // before it reports that nothing was applied.
       this.#request.unknownError = error;
     }
     if (this.#finished.signal.aborted) {
@@ -247,8 +268,9 @@ export class Call<T> {
     this.#transport.failed(attempt.node, error);
     this.#outcome.failed(attempt.node, error);
 
-    // Give up if every endpoint belongs to another cluster. If no retry is possible for any other
-    // reason, the open attempts may still succeed.
+    // Give up if every endpoint belongs to another cluster. Otherwise retry, unless an attempt has
+    // had a rejection of either kind, or time is short. Without a retry, the open attempts may
+    // still succeed, so finish only if there are none.
     const spareMs = this.#callerLimit.leftMs - minAttemptMs;
     if (this.#outcome.allInWrongCluster) {
       this.#outcome.giveUp(error);

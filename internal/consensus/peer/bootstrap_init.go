@@ -141,7 +141,7 @@ func (b *bootstrapper) approve(ctx context.Context, port *Port, a Approval) {
 	}
 
 	h.Bootstrap.Approval = &a
-	// The handshake itself delivers the approval. If it fails, commitInit times out and reports an unknown outcome.
+	// The handshake itself delivers the approval. Even a failed one may have, so commitInit waits either way.
 	if conn, _, err := port.dialWith(ctx, b.decider(), h); err == nil {
 		_ = conn.Close()
 	}

@@ -23,8 +23,8 @@ import (
 // tells a node that it was rolled back.
 //
 // "Progress" is a node's applied log index. A node is "rolled back" if it runs on an older copy of its directory, and a
-// "witness" is a member that has seen the newer state. A "voucher" is a member's signed statement that it has added a
-// node.
+// "witness" is a member that has seen the newer state. A "voucher" is a member's signed statement that another node
+// was a member at a log index.
 
 // offlinePort returns the port of a node in dir, which can neither accept nor dial.
 func offlinePort(t *testing.T, dir, id string) *Port {

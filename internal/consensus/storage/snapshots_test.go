@@ -259,7 +259,7 @@ func testCheckGap(t *testing.T) {
 	}
 }
 
-// The log begins at 21, with snapshots at 10 and 30. Losing the first is harmless. Without the second, entries up to 20
+// The log begins at 21, with snapshots at 10 and 30. Losing the first is harmless. Without the second, entries 11 to 20
 // are missing, and Open must fail, or raft would continue with the older state.
 func TestOpenReportsLostSnapshotAsGap(t *testing.T) { forEachKind(t, testOpenReportsLostSnapshotAsGap) }
 

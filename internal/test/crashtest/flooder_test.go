@@ -122,7 +122,6 @@ func (f *flooder) start(spec string) (err error) {
 		}
 		return nil
 	}
-	// Goroutine i uses connection i%len(stubs), on which it is caller number i/len(stubs).
 	repeat(floodCalls*len(stubs), func(i int) { printCode(f.call(stubs[i%len(stubs)], i/len(stubs))) })
 	return nil
 }

@@ -13,7 +13,7 @@ import (
 
 const ms = time.Millisecond
 
-// at converts harness time, the time since the run began, to the cluster clock. In these tests, the cluster clock
+// at converts harness time, the time since the run began, to the cluster clock. It assumes that the cluster clock
 // starts at 1000 s and never pauses.
 func at(moment time.Duration) lease.Instant { return lease.Instant(1_000_000 * ms).Add(moment) }
 

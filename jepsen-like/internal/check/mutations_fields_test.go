@@ -19,8 +19,10 @@ import (
 //
 // This line has the kind "op" and the variant "renew/ok", which together are its category. The mutation that changes
 // its epoch to 4 is named "op renew/ok: epoch one more".
+//
+// In the code, a variable named kind is always the line's kind. The JSON field "kind" above is just one of its fields.
 
-// fieldKind determines how a field is mutated.
+// fieldKind is the type of a field's value, which determines how the field is mutated.
 type fieldKind int
 
 const (
@@ -155,7 +157,7 @@ func (h *historyFile) mutations() map[string][]historyMutation {
 type location struct {
 	line int
 	kind string
-	at   int // index in the list, or -1
+	at   int // the index in the list, or -1 if the line holds a single object
 }
 
 // objectIn returns the object at p in line l.
@@ -166,8 +168,9 @@ func (p location) objectIn(l map[string]any) map[string]any {
 	return l[p.kind].(map[string]any)
 }
 
-// mutateFields adds to all the mutations of content, the object at p. In a historyMutation, times is how often the line
-// appears afterward, and mutate edits the line.
+// mutateFields generates the mutations of content, the object at p, and stores them by name in the map all.
+//
+// A historyMutation applies to a whole line: mutate edits the line, and times is how often the line appears afterward.
 func (h *historyFile) mutateFields(all map[string][]historyMutation, p location, content map[string]any) {
 	category := strings.TrimSpace(p.kind + " " + variant(p.kind, content))
 	add := func(what string, m historyMutation) {
@@ -177,7 +180,8 @@ func (h *historyFile) mutateFields(all map[string][]historyMutation, p location,
 		all[name] = append(all[name], m)
 	}
 	if p.at >= 0 {
-		// resize replaces the list's element with n copies of it.
+		// The object is an element of a list. Its line must still appear once, so times is 1, and only the list
+		// changes. resize(n) returns an edit that replaces the element with n copies of it.
 		resize := func(n int) func(map[string]any) {
 			return func(l map[string]any) {
 				list := l[p.kind].([]any)
@@ -188,9 +192,11 @@ func (h *historyFile) mutateFields(all map[string][]historyMutation, p location,
 		add("removed", historyMutation{times: 1, mutate: resize(0)})
 		add("repeated", historyMutation{times: 1, mutate: resize(2)})
 	} else {
+		// The object has a line to itself, so remove or repeat that line.
 		add("removed", historyMutation{times: 0})
 		add("repeated", historyMutation{times: 2})
 	}
+	// Change each field to each of its alternatives. sort is the field's type, such as numberField.
 	for field, sort := range fieldsOf[p.kind] {
 		if strings.HasPrefix(field, "record.") && content["record"] == nil {
 			continue
@@ -261,7 +267,7 @@ func (h *historyFile) alternatives(kind, field string, fieldType fieldKind, curr
 	case numberField:
 		steps = map[string]int64{"one less": -1, "one more": 1}
 	case boolField:
-		values["inverted"] = current != true
+		values["inverted"] = current != true // an absent field is "", and so becomes true
 	case stringField:
 		values["unknown"] = "nobody"
 		if another := h.otherValue(kind, field, current); another != nil {
@@ -274,7 +280,8 @@ func (h *historyFile) alternatives(kind, field string, fieldType fieldKind, curr
 	}
 	for how, step := range steps {
 		values[how] = json.Number(fmt.Sprint(max(0, number+step)))
-		// Replacing an absent field with 0 would change nothing.
+		// Drop an alternative that leaves the number at 0. The caller skips unchanged values too, but would take an
+		// absent field and an explicit 0 for different ones.
 		if number == 0 && values[how] == json.Number("0") {
 			delete(values, how)
 		}
@@ -286,6 +293,7 @@ func (h *historyFile) alternatives(kind, field string, fieldType fieldKind, curr
 // name, or nil.
 func (h *historyFile) otherValue(kind, field string, current any) any {
 	for _, l := range h.lines {
+		// content is a list of objects, a single object, or nil for a line of another kind.
 		content := l[kind]
 		if list, isList := content.([]any); isList {
 			for _, item := range list {

@@ -12,8 +12,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// reportFindings turns findings of one kind, such as lost writes, into violations. A finding has one value, the
-// read that was wrong about it, and the witness: the earlier request that the read contradicts.
+// reportFindings turns findings of one kind, such as lost writes, into violations.
+//
+// Suppose that a client appends 7 to a key, and later reads lack the 7. The finding's value is then 7, its read is the
+// first of those reads, and its witness is the request that the read contradicts, here the append.
 //
 // Findings with the same key and the same preceding fault become one violation, such as:
 //
@@ -22,8 +24,10 @@ func reportFindings(run history.Run, found []finding, result *checkResult) {
 	slices.SortStableFunc(found, func(a, b finding) int {
 		return cmp.Or(cmp.Compare(a.read.Return, b.read.Return), a.value-b.value)
 	})
+	// Each iteration reports one group of findings, and removes that group from found.
 	for len(found) > 0 {
-		// Take the earliest finding and all that belong with it. The others remain for the next iteration.
+		// The group is the earliest finding, and all others with its key and its fault. A fault is identified by its
+		// start time, From.
 		first := found[0]
 		fault := faultBefore(run, first.read.Return)
 		followsSameFault := func(f finding) bool { return faultBefore(run, f.read.Return).From == fault.From }
@@ -40,6 +44,7 @@ func reportFindings(run history.Run, found []finding, result *checkResult) {
 		}
 		found = others
 
+		// Describe the group. If no fault had started yet, faultBefore has returned the zero Fault, which has no Kind.
 		when := "before any fault"
 		if fault.Kind != "" {
 			when = strings.TrimSpace("after " + fault.Kind + " " + strings.Join(fault.Targets, ", "))
@@ -51,7 +56,8 @@ func reportFindings(run history.Run, found []finding, result *checkResult) {
 		if owners := ownersOf(run, v.Key, min(v.From, fault.From), v.Until); len(owners) > 0 {
 			who = "owned by " + strings.Join(owners, ", then ")
 		}
-		what := fmt.Sprintf(string(first.anomaly), countWrites(len(values))) // an anomaly is a format, like "lost %s"
+		// An anomaly is a format string: "lost %s" becomes "lost 2 writes".
+		what := fmt.Sprintf(string(first.anomaly), countWrites(len(values)))
 		v.Text = fmt.Sprintf("%s (%s) %s; %s", what, firstFew(values), when, who)
 		result.violation(v)
 	}
@@ -62,6 +68,8 @@ func ownersOf(run history.Run, key string, from, until time.Duration) []string {
 	leaseKey := run.Leases()[key] // the lease that protects the service's key
 	names := map[uint64]string{}  // the owner of each epoch
 	var first uint64              // the epoch at the start of the interval
+	// Collect all grants up to the end of the interval. A watcher sees a grant either as an event, or in a listing of
+	// the current records. The latest grant up to the start of the interval is the first one to report.
 	for _, w := range run.Watched {
 		showsGrant := w.Event == lease.Acquired.String() || w.Mark == history.WatchListed
 		if w.Key == leaseKey && w.When <= until && showsGrant {
@@ -72,6 +80,7 @@ func ownersOf(run history.Run, key string, from, until time.Duration) []string {
 		}
 	}
 
+	// Leave out the owners that had been replaced before the interval.
 	var owners []string
 	for _, epoch := range slices.Sorted(maps.Keys(names)) {
 		if epoch >= first {

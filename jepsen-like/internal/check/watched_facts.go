@@ -111,7 +111,6 @@ func (known facts) findInventedEvents(seg *segment, result *checkResult) {
 			known.checkExpiryEvent(seg, w, result)
 			continue
 		}
-		// The run has no stored history to compare with.
 		if len(known.stored) == 0 {
 			continue // the history checker reports this
 		}

@@ -52,7 +52,7 @@ type watchedGrant struct {
 // Suppose that the renewal at 40 s lasted until 43 s, so the TTL is 3 s. If next is an expiry with LeaseUntil 50 s, the
 // session has extended the lease to 50 s.
 //
-// But if next is a release or an immediate eviction at 50 s, its LeaseUntil only says where the lease was cut short.
+// But if next is a release or an immediate eviction at 50 s, it has overwritten LeaseUntil.
 // The session may have been renewed just before, so the holder may have been promised up to 50 + 3 = 53 s.
 func (grant *watchedGrant) extendBySession(renewal, next history.Watched) {
 	expiry := next.LeaseUntil

@@ -138,9 +138,17 @@ func TestDiskReadOnlyStopsNode(t *testing.T) {
 	s.awaitReady()
 }
 
-// A "deadly" disk kills its node in the middle of the next snapshot. One follower dies while it takes a
-// snapshot, and again while it receives one, and must recover. Another node, whose disk has healed in time,
-// must not die.
+// A "deadly" disk kills its node in the middle of the next snapshot. The test causes snapshots by acquiring random
+// keys, which makes the log grow. Most of its s.eventually loops therefore write, as well as check.
+//
+// One follower, node, gets a deadly disk, and goes through three phases:
+//
+//  1. It dies while it takes a snapshot of its own.
+//  2. It falls behind, restarts, and dies while it receives the leader's snapshot.
+//  3. Its disk heals, and it must recover.
+//
+// The other follower, healed, shows that the fault can be withdrawn. Its disk is deadly only for a moment at the start,
+// so it must survive its snapshots.
 func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 	if testing.Short() {
 		t.Skip("writes until every node has taken several snapshots")
@@ -160,7 +168,7 @@ func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 		})
 	}
 
-	// First, write until the follower takes a snapshot of its own.
+	// Phase 1: write until the follower takes a snapshot of its own.
 	require.NoError(t, s.SetDisk(node, faults.DiskDeadly))
 	direct := s.client(s.Direct()[node])
 	key := s.acquire(client, rand.Text()).Record.Key
@@ -178,14 +186,16 @@ func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 		return died(faults.SnapshotTaken)
 	})
 
-	// Second, write while it is down, until the others have deleted the entries that it needs. After its
-	// restart, the leader must then send it a snapshot.
+	// Phase 2: write while the follower is down, until the others have deleted the entries that it needs. The leader
+	// must then send it a snapshot. A chaosnode keeps only a short log (see chaosnode.go), and deletes the rest at each
+	// snapshot. So write 200 entries, and then go on until the two others have taken five more snapshots in total.
 	for range 200 {
 		s.acquire(client, rand.Text())
 	}
 	isPeerSnapshot := func(e history.NodeEvent) bool {
 		return e.Node != s.Names()[node] && e.What == faults.SnapshotTaken
 	}
+	// peerSnapshots counts the snapshots that the two others have taken so far.
 	peerSnapshots := func() int {
 		return len(slices.DeleteFunc(s.recorded(), func(e history.NodeEvent) bool { return !isPeerSnapshot(e) }))
 	}
@@ -194,6 +204,8 @@ func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 		s.acquire(client, rand.Text())
 		return peerSnapshots() > before+4
 	})
+	// The follower's disk is still deadly. Restart the follower whenever it is down, until it dies in the leader's
+	// snapshot.
 	s.eventually("the node is killed again", func() bool {
 		_, running := s.PID(node)
 		if died(faults.SnapshotReceived) {
@@ -205,7 +217,7 @@ func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 		s.acquire(client, rand.Text())
 		return false
 	})
-	// Finally, heal its disk.
+	// Phase 3: heal the follower's disk, restart it, and write until it completes a snapshot.
 	require.NoError(t, s.SetDisk(node, faults.DiskHealthy))
 	require.NoError(t, s.Start(node))
 	s.awaitReady()
@@ -235,13 +247,15 @@ func TestDiskHangCausesFailover(t *testing.T) {
 	s.awaitLeaderOtherThan(leader) // another node has taken over
 }
 
-// Just after a failed write, a node may still be running, but about to exit. Start must wait for that exit and restart
-// the node, or awaitReady fails. After a hang that was too brief to do harm, Start must leave the node alone.
+// After a disk fault has healed, Start must restart the node only if the fault was fatal. All faults hit the node that
+// leads at the beginning. It may be a follower after its first restart, but followers write the log too.
 func TestStartAfterDiskHeals(t *testing.T) {
 	t.Parallel()
 	s := start(t, useChaosnode)
 	leader := s.awaitLeader()
 	client := s.client(s.Endpoints()...)
+	// Just after a failed write, the node may still be running, but about to exit. Start must wait for that exit and
+	// restart the node, or awaitReady fails.
 	for range 3 {
 		require.NoError(t, s.SetDisk(leader, faults.DiskFailing))
 		s.tryAcquire(client)
@@ -249,6 +263,7 @@ func TestStartAfterDiskHeals(t *testing.T) {
 		require.NoError(t, s.Start(leader))
 		s.awaitReady()
 	}
+	// After a hang that was too brief to do harm, Start must leave the process alone.
 	pid, _ := s.PID(leader)
 	require.NoError(t, s.SetDisk(leader, faults.DiskHanging))
 	require.NoError(t, s.SetDisk(leader, faults.DiskHealthy))

@@ -92,7 +92,7 @@ func (c *nodeChange) apply() {
 		c.setClock()
 	}
 
-	// A membership fault can wipe the disk. So it is applied before a node starts, or after it goes down.
+	// A membership fault can wipe the disk. So it is applied before any start, and after any kill or SIGTERM.
 	if c.want.process == running {
 		c.applyMembership()
 		c.bringUp()

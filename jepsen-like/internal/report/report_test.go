@@ -126,7 +126,6 @@ func TestReportOfFailingRun(t *testing.T) {
 		t.Fatalf("want FAIL, got %s", verdict.Summary())
 	}
 	found := visualizations(t, dir)
-	// The page must have the verdict, the first violation with its controls, and a link to a visualization.
 	for _, want := range []string{">FAIL</div>", `id="v1"`, `data-show="1"`, `href="porcupine-1.html"`} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q", want)

@@ -1,9 +1,6 @@
 """Makes a client's callers take turns at a key, so that they do not each need a connection.
 
-A "plain" acquire does not wait for a held key. An acquire is "abandoned" if its caller has left
-without learning the outcome. A background task, its "cleanup", then releases any grant. Later
-callers spend up to half of their time waiting for cleanups, and keep the rest for their request.
-Each end parameter is a deadline, as a reading of now().
+Each parameter named end is a deadline, as a reading of now().
 """
 
 import asyncio
@@ -33,8 +30,15 @@ async def locked(lock: asyncio.Lock, end: float) -> AsyncIterator[bool]:
 class KeyQueue:
     """Makes the callers of one client take turns at a key, in order of arrival.
 
-    There are three independent lines: polling() for acquires that wait, trying() for those that do
-    not, and resolving() for the cleanup of acquires whose caller has left.
+    There are three lines, each with its own lock. A caller has its turn inside one of these:
+
+    - polling() is for an acquire that waits for a held key.
+    - trying() is for a "plain" acquire, which fails if the key is held.
+    - resolving() is for a "cleanup". If a caller abandons its acquire without learning the outcome,
+      this background task repeats the acquire, and releases any grant.
+
+    Until a cleanup ends, the key may be held by a lease that nobody uses. So when an acquire gets
+    its turn, it first waits for the cleanups, for at most half of its remaining time.
     """
 
     def __init__(self) -> None:
@@ -56,13 +60,20 @@ class KeyQueue:
 
     @contextlib.asynccontextmanager
     async def trying(self, end: float) -> AsyncIterator[None]:
-        """Admits a plain acquire, or raises.
+        """Waits for the turn of a plain acquire.
 
-        Suppose that B and C arrive during A's request. B goes next, and finds the key held. B's
-        request began after C arrived, so its error is valid for C too, and C sends nothing.
+        Raises UNAVAILABLE if the deadline comes first. Unlike a caller of polling(), which falls
+        back to a plain acquire, this caller has nothing else to try.
+
+        Raises HeldError if another caller has just found the key held. Suppose that B and C arrive
+        during A's request. B goes next, and finds the key held. B's request began after C arrived,
+        so its error is valid for C too, and C sends nothing.
         """
         arrived = now()
         async with locked(self._trying, end) as admitted:
+            # Another caller's HeldError answers this caller even if its turn never came, so look
+            # for one first. Each caller gets a copy, because raising an error changes its
+            # traceback.
             if self._last_held:
                 request_began, rejection = self._last_held
                 if request_began > arrived:
@@ -85,7 +96,7 @@ class KeyQueue:
             yield admitted
 
     def defer_to(self, cleanup: asyncio.Task[None]) -> None:
-        """Delays callers, so that they do not find the key held by an abandoned acquire."""
+        """Registers a cleanup, so that polling() and trying() wait for it."""
         self._cleanups.add(cleanup)
         # The transport refers to its queues weakly. The lambda refers to self, which keeps this
         # queue alive until the cleanup ends.

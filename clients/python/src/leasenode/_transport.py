@@ -1,7 +1,7 @@
 """Sends one HTTP request to one endpoint. Its callers decide when and where to make such attempts.
 
-A node "serves" an attempt if it returns a result, or an error about the request itself, such as
-LEASE_HELD. UNSERVED lists the errors that say to try another node, such as UNAVAILABLE.
+A node "serves" an attempt if it returns a result or a rejection, such as LEASE_HELD or EXHAUSTED.
+UNSERVED lists the errors that say to try another node, such as UNAVAILABLE.
 
 The client is "pinned" to one cluster, and verifies that each response comes from it. If that
 cluster loses state ("rolls back"), attempts fail until a restored cluster replaces it.
@@ -159,7 +159,7 @@ class Transport:
         if pin.rollback:
             # The caller's request must not reach a rolled-back cluster. Send a status request
             # instead, to learn whether a restored cluster has replaced it. If so, _raise_rejection
-            # moves the pin and raises UNAVAILABLE. If not, stream.verify raises ROLLED_BACK.
+            # moves the pin and raises UNAVAILABLE. The old cluster's response raises ROLLED_BACK.
             request = Request("status")
         if pin.id:
             headers[CLUSTER_ID] = pin.id

@@ -21,7 +21,8 @@ type scan struct {
 	visit  Visit
 	// inGap means that corruption has followed the last accepted record, so the records after that may be lost.
 	inGap bool
-	// segmentsIncomplete means that a segment or a part of one is missing. It may have had the newest record.
+	// segmentsIncomplete means that a segment or a part of one is missing, which may have had the newest record. It is
+	// set while [scan.openSegments] opens the files, before any record is read.
 	segmentsIncomplete bool
 }
 
@@ -78,7 +79,10 @@ func (s *scan) readSegment(index int, c *content) error {
 // tornRecordAt returns the torn record at that position, or nil. A crash can tear only one record: the one that
 // directly follows the last complete one.
 func (s *scan) tornRecordAt(c *content, at blockPosition) *extent {
+	// Only two things can lie between the last complete record and this position: a torn record in an earlier segment,
+	// or corruption.
 	followsCompleteRecord := s.result.torn == nil && !s.inGap
+	// torn says whether the blocks from here on look like an interrupted write of the next record.
 	parts, torn := c.tornAt(at.block, s.result.lastRecord.number+1)
 	if !torn || !followsCompleteRecord {
 		return nil
@@ -117,6 +121,10 @@ func (r completeRecord) id() recordID {
 
 // addRecord reports corruption unless r continues the log. Either way, it accepts r if its number is above that of the
 // last accepted record.
+//
+// Suppose that record 9 follows record 7. The loss of 8 is corruption, but 9 itself is intact. Accepting 9 ends the
+// gap, while result.Corruption stays set. The scan can thus still reach the newest record, from which the caller learns
+// which raft entries the log should have, and so which are lost.
 func (s *scan) addRecord(r completeRecord) error {
 	expected := s.result.lastRecord.number + 1
 	if torn := s.result.torn; torn != nil { // r follows it, so it was damaged, not torn by a crash
@@ -167,12 +175,13 @@ func (s *scan) isNext(at blockPosition, record uint64) bool {
 	return at.segment == 0 && (truncated || record == 1)
 }
 
-// finish checks the end of the log. It sets result.Newest if no record after the last accepted one can have been lost.
+// finish checks that the log reaches the record that the marker names as durable. It sets the flag result.Newest if the
+// end of the log is intact: no record after the last accepted one can have been lost.
 func (s *scan) finish() {
 	last, marked := s.result.lastRecord.number, s.result.marker.newest.number
 	switch {
 	case s.result.Corruption != nil && s.result.markerFile == nil:
-		// The marker is missing, so the end cannot be checked. The corruption is already reported.
+		// Without a marker, the end cannot be checked, so Newest stays false. Corruption is already reported.
 	case !s.hasRecords():
 		s.corrupt(segmentName(1), wholeFile, "log has no records")
 	case last < marked: // durable records were lost

@@ -142,7 +142,6 @@ func (s *scan) readMarker() error {
 	s.result.markerFile = f
 	b := make([]byte, blockBytes)
 	size, err := f.Size()
-	// A file of any other size is left unread, and reported as invalid below.
 	if err == nil && size == blockBytes {
 		_, err = f.ReadAt(b, 0)
 	}
