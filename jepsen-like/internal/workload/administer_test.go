@@ -18,7 +18,7 @@ import (
 
 // adminRequest is a kind of request that an adminStore has received.
 type adminRequest struct {
-	mode any // the lease.Mode of the eviction or the retirement
+	mode lease.Mode // of an eviction or a retirement
 	by   string
 	held bool // whether the last read showed the lease as held
 }
