@@ -116,9 +116,28 @@ func queryKey(query, name string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if hidesEmptyParameter(query, name) {
+		return "", ambiguousField(syntax.kind, name)
+	}
 	key, err := url.QueryUnescape(value)
 	if err != nil {
 		return "", invalidf("the query parameter %q contains '%%'; encode it as %%25", name)
 	}
 	return key, nil
+}
+
+// hidesEmptyParameter reports whether a parser that also splits at ";" would find the name without a value, as it finds
+// "room" in "x=1;room". Cookies have no such rule, because it would reject ordinary values such as "my room".
+func hidesEmptyParameter(query, name string) bool {
+	for field := range strings.SplitSeq(query, "&") {
+		if !strings.Contains(field, ";") {
+			continue
+		}
+		for part := range strings.SplitSeq(field, ";") {
+			if !strings.Contains(part, "=") && hasSkeleton(part, skeleton(name)) {
+				return true
+			}
+		}
+	}
+	return false
 }

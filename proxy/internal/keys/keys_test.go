@@ -113,6 +113,8 @@ func TestFieldKeyHasOneReading(t *testing.T) {
 		"/?room=a&room=b": rejected("once"),
 		"/?room=a&room":   rejected("once"),
 		"/?room&room=a":   rejected("once"),
+		"/?x=1;room":      rejected("once"),
+		"/?room;x=1":      rejected("once"),
 		"/?Room=b":        rejected("once"),
 		"/?r%6Fom=b":      rejected("once"),
 		"/?room[0]=b":     rejected("once"),
