@@ -15,7 +15,7 @@
 //
 // When a copy is closed, the application may still have connections to it. [Copy.Close] makes them fail by erasing the
 // headers of the three files. The first commit of a new or restarted WAL would write new headers, and so undo the
-// erasure. This package therefore makes that commit itself, in [beginWAL].
+// erasure. This package therefore tries to make that commit itself, in [beginWAL].
 package local
 
 import (
@@ -161,7 +161,9 @@ func (c *Copy) Checkpoint(ctx context.Context) error {
 		return err
 	}
 
-	// Release the lock, and restart the WAL with a commit of our own.
+	// Release the lock, and restart the WAL with a commit of our own. If the application takes the lock first, and
+	// keeps it, the application's commit restarts the WAL instead. That loses nothing, because all is captured, but
+	// Close cannot make that one transaction fail.
 	if _, err := writer.Exec("ROLLBACK"); err != nil {
 		return err
 	}

@@ -106,9 +106,10 @@ func (c *Copy) hasBegunCheckpoint() bool {
 //   - It empties the WAL, which SQLite never maps. A checkpoint in progress could otherwise restore the database's
 //     header from it. This comes last, when queries can no longer look up frames.
 //
-// A transaction in progress escapes if its next frame begins a block of the index, as one in 4,096 does, because
-// SQLite then clears that block. Its commit repairs the index, so open connections can go on writing. Nothing captures
-// those writes, and no response acknowledges them.
+// A transaction in progress escapes if its next frame begins a block of the index, because SQLite then clears that
+// block. One frame in 4,096 begins a block, and so does the first frame after a restart of the WAL (see
+// [Copy.Checkpoint]). The commit repairs the index, so open connections can go on writing. Nothing captures those
+// writes, and no response acknowledges them.
 //
 // Closing a file drops this process's locks on it. So the files stay open until the caller calls closeFiles, which it
 // must do even after an error.
