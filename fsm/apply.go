@@ -10,8 +10,8 @@ import (
 // This file implements the lease rules: acquire, renew, release and forget. They are a pure function of the previous
 // state and the log entry: no clock, randomness, map order or logging, and no I/O except state reads.
 //
-// batch.meta is the cluster-wide state. Its now is the cluster clock, and its baseEpoch is at least as high as every
-// epoch of a record that was deleted, or lost before a restore.
+// s.batch is the log entry that is being applied. s.batch.meta is the cluster-wide state, and s.batch.meta.now is the
+// cluster clock.
 
 // step is the application of one valid mutation to the current record of its key.
 //
@@ -20,7 +20,7 @@ import (
 type step struct {
 	batch    *batchState
 	mutation lease.Mutation
-	ordinal  uint32
+	ordinal  uint32       // the mutation's position in the log entry
 	before   *stored      // the stored record, or nil if the key has none
 	record   lease.Record // copy of before.record, or only the key
 }
@@ -36,7 +36,9 @@ func (s step) acquire() (lease.Outcome, error) {
 
 	m, now := s.mutation, s.batch.meta.now
 	if s.before == nil {
-		s.record.Epoch = s.batch.meta.baseEpoch // the key may have had a record before, whose epochs must not repeat
+		// The key may have had a record that was deleted, or lost before a restore. baseEpoch is at least as high as
+		// the epochs of all such records, so none repeats.
+		s.record.Epoch = s.batch.meta.baseEpoch
 	}
 	s.record.Owner = m.Owner
 	s.record.Attributes = m.Attributes
@@ -57,7 +59,7 @@ func (s step) outcomeOfRetry() (outcome lease.Outcome, isRetry bool) {
 	switch {
 	case isLatestGrant && s.active() && !s.record.Evicted:
 		return s.unchanged(min(s.record.RemainingAt(now), m.TTL)), true
-	case s.before.isKnownRequest(m.Owner, m.RequestID):
+	case s.before.isKnownRequest(m.Owner, m.RequestID): // its grant has ended, or was evicted
 		return s.lost(), true
 	default:
 		return lease.Outcome{}, false
@@ -129,9 +131,9 @@ func (s step) release() (lease.Outcome, error) {
 		return s.lost(), nil
 	}
 	now, keep := s.batch.meta.now, s.mutation.Keep
-	// After a delayed release, only an immediate one has an effect. Otherwise a client could add any number of
-	// releases to the key's history.
-	if s.record.ExpiredAt(now) || (keep > 0 && s.released()) {
+	// A second delayed release has no effect. Otherwise a client could add any number of releases to the key's history.
+	isSecondDelayedRelease := keep > 0 && s.released()
+	if s.record.ExpiredAt(now) || isSecondDelayedRelease {
 		return s.unchanged(s.record.RemainingAt(now)), nil
 	}
 	s.record.LeaseUntil = min(s.record.LeaseUntil, now.Add(keep))

@@ -16,15 +16,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file writes and reads backups, for "leasenode backup". A backup is a compressed snapshot with an extra
-// header. Like a snapshot, it is a sequence of frames, each with a kind and a payload: the meta (the cluster-wide
-// state), then the rows of the sessions bucket, then the records, and then the history. snapshot.go describes them.
-
-// The permanent format of a backup: a gzip stream of
+// This file writes and reads backups, for "leasenode backup". A backup is a snapshot (see snapshot.go) with an extra
+// header, compressed with gzip. Its format is permanent:
 //
 //	backup = magic version info frame... sum
 //
-// info is a frame of kind 0 with a [BackupInfo] as JSON. sum is a checksum of everything before it.
+// Each frame has a kind and a payload. info is a frame with a [BackupInfo] as JSON. The frames after it have the
+// cluster-wide state ("meta"), the sessions, the records and the history, in that order. sum is a checksum of
+// everything before it.
 
 const (
 	backupMagic   = "LEASEBAK"
@@ -89,8 +88,10 @@ type Backup struct {
 	// keys started.
 	HighestEpoch, BaseEpoch uint64
 	// LongestTTL is the longest TTL that holders may still use, so a restored cluster must wait that long
-	// before it grants leases. It is the longest TTL ever granted, capped at the max-ttl-ms setting. A lease or
-	// session keeps its TTL when that setting is lowered, so the cap does not apply to unexpired ones.
+	// before it grants leases.
+	//
+	// For example, the longest TTL ever granted is 1 h, but the setting max-ttl-ms has since been lowered to 1 min.
+	// LongestTTL is 1 h while a lease or session with that TTL is unexpired, and 1 min afterward.
 	LongestTTL time.Duration
 	// HoldOff is how much longer the cluster was going to reject acquires, if it had itself just been restored.
 	HoldOff  time.Duration
@@ -147,9 +148,9 @@ type backupLoader struct {
 	backup Backup
 	now    lease.Instant // the cluster clock of the backup
 	each   func(lease.Record) error
-	// live and tombstones have the expiries of the unexpired and the expired sessions, ordered by ID. They are
-	// complete when the first record arrives.
-	live, tombstones []sessionExpiry
+	// live and expired have the expiries of the sessions, ordered by ID. They are complete when the first record
+	// arrives, because sessions precede records.
+	live, expired []sessionExpiry
 }
 
 // read reads the whole backup, and completes l.backup.
@@ -179,7 +180,9 @@ func (l *backupLoader) read(r *frameReader) error {
 	b.Keys = m.keys
 	b.BaseEpoch = m.baseEpoch
 	b.Settings = m.settings
-	b.LongestTTL = max(b.LongestTTL, min(m.longestTTL, m.settings.TTLLimit()))
+	// So far, b.LongestTTL covers only the unexpired leases and sessions.
+	longestStillAllowed := min(m.longestTTL, m.settings.TTLLimit())
+	b.LongestTTL = max(b.LongestTTL, longestStillAllowed)
 	b.Sessions = m.sessions
 	b.LastSession = m.lastSession
 	b.HoldOff, _ = m.restoring()
@@ -189,24 +192,30 @@ func (l *backupLoader) read(r *frameReader) error {
 
 // meta implements loader.
 func (l *backupLoader) meta(m meta) error {
-	if !m.opened {
+	if !m.opened { // a cluster's first leader opens it
 		return &CorruptBackupError{Problem: "the source cluster never had a leader"}
 	}
 	l.now = m.now
 	return nil
 }
 
-// put implements loader. It ignores all frames other than records, sessions and tombstones (expired sessions).
+// put implements loader. It ignores all frames other than records and sessions.
 func (l *backupLoader) put(kind byte, key, value []byte) error {
 	switch {
 	case kind == frameRecord:
 		return l.record(string(key), string(value))
-	case kind != frameSession || !holdsSession(key):
+	case kind == frameSession && holdsSession(key): // the sessions bucket has other kinds of row too
+		return l.session(string(key), value)
+	default:
 		return nil
 	}
-	s, err := decodeSession(row{string(key), value})
+}
+
+// session adds an encoded session to the summary, and notes its expiry for the leases that are attached to it.
+func (l *backupLoader) session(key string, value []byte) error {
+	s, err := decodeSession(row{key, value})
 	if s.expiredAt(l.now) {
-		l.tombstones = append(l.tombstones, sessionExpiry{s.ID, s.Until})
+		l.expired = append(l.expired, sessionExpiry{s.ID, s.Until})
 	} else {
 		l.live = append(l.live, sessionExpiry{s.ID, s.Until})
 		l.backup.LongestTTL = max(l.backup.LongestTTL, s.TTL)
@@ -224,7 +233,7 @@ func (l *backupLoader) record(key, value string) error {
 
 	// An attached lease lasts at least as long as its session.
 	compareID := func(e sessionExpiry, id lease.SessionID) int { return cmp.Compare(e.id, id) }
-	for _, sessions := range [][]sessionExpiry{l.live, l.tombstones} {
+	for _, sessions := range [][]sessionExpiry{l.live, l.expired} {
 		if i, ok := slices.BinarySearchFunc(sessions, record.Session, compareID); ok {
 			record.LeaseUntil = max(record.LeaseUntil, sessions[i].until)
 		}

@@ -12,47 +12,20 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file encodes the log entries that a leader proposes. command_read.go decodes them. An entry is an
-// opening, a batch of mutations, a change of settings, or a step of a restore from a backup.
+// This file encodes the log entries that a leader proposes. command_read.go decodes them. The format is permanent.
 //
 // A node stops at an entry that it cannot decode, and every node gets the same entries. So the functions here
 // panic instead of returning such an entry.
 //
-// The format is permanent. Below, | separates alternatives, [ ] is optional, and ... repeats. The fields are
-// those of [Opening], [Stamp] and [lease.Mutation].
+// Each entry begins with a byte for its format version, and a byte for its kind:
 //
-//	entry     = version kind ( opening | batch | changes | restore )
-//	opening   = wall setting... [ epoch-floor | await-restore ]                     kind 1
-//	batch     = reading term wall count mutation...                                 kind 2
-//	changes   = count ( number setting )...                  ascending by number    kind 3
-//	restore   = reading term wall step                       of a [RestoreStep]     kind 4
+//	version 1 wall setting... [ epoch-floor | await-restore ]   a leader's first entry: see [Opening]
+//	version 2 reading term wall count mutation...               a batch: see [Stamp] and [EncodeMutation]
+//	version 3 count ( number setting )...                       a change of settings: see [EncodeChanges]
+//	version 4 reading term wall step                            a step of a restore from a backup: see [RestoreStep]
 //
-// The fields of a mutation depend on op, its operation:
-//
-//	acquire       = [ quota ] op key owner ttl request-id attributes
-//	renew         = [ session ] op key owner epoch ttl
-//	release       = [ keep ] op key owner epoch
-//	forget        = op key owner epoch
-//	evict         = op key epoch mode by
-//	retire        = op key mode by
-//	open_session  = op owner identity ttl session-quota
-//	renew_session = op owner identity id acknowledged
-//	detach        = op owner identity id key
-//
-//	quota      = 0x80 prefix keys attribute-bytes    the limits for keys with that prefix
-//	keep       = 0x81 ttl                            the delay of the release; not 0
-//	session    = 0x82 id identity                    the session to attach the lease to; id is not 0
-//	attributes = count ( name value )...             ascending by name
-//
-// The fields are encoded as follows:
-//
-//   - version, kind, op and mode are one byte each.
-//   - ttl is a zigzag varint of nanoseconds.
-//   - key, owner, identity, request-id, name, value, prefix and by are bytes, preceded by their length.
-//   - All others are uvarints. reading and wall are in nanoseconds.
-//
-// An opening has all settings of its entry version, in the order of [Settings]. A change identifies each
-// setting by its position in that order, from 0.
+// In this notation, | separates alternatives, [ ] is optional, and ... repeats. Numbers are uvarints unless stated
+// otherwise. reading (the cluster clock) and wall (the time of day) are in nanoseconds.
 
 // EntryVersion is the highest log entry version that this binary supports. Every binary must apply
 // entries of a given version identically, so even changing a limit requires a new version.
@@ -88,7 +61,7 @@ const (
 	kindRestore  = 4
 )
 
-// Markers begin the optional parts of a mutation. No operation has these numbers.
+// A marker is the first byte of an optional part of a mutation: see [EncodeMutation]. No operation has these numbers.
 const (
 	quotaMarker   = 0x80
 	keepMarker    = 0x81
@@ -109,16 +82,16 @@ const minMutationBytes = 4
 // Opening is the first entry of a new leader's term. Applying it tells the leader where the cluster clock
 // stands. Its fields initialize a new cluster, so only those of the very first opening have an effect.
 type Opening struct {
-	// Wall is the proposer's wall time, limited to 1970 to 2116. The cluster clock starts from
-	// it if the state has no clock yet. Otherwise it is ignored.
+	// Wall is the proposer's wall time, limited to 1970 to 2116. The cluster clock starts from it.
 	Wall time.Time
-	// Settings are also used only if the state has none yet. A field of 0 means its default.
+	// Settings are the initial settings. A field of 0 means its default. The entry has all settings that exist in its
+	// version, in the order of [Settings].
 	Settings Settings
-	// EpochFloor becomes the base epoch, also only in the first opening: at most
-	// [lease.MaxEpochFloor]. It is omitted from the entry if it is 0.
+	// EpochFloor is the epoch above which new keys start: at most [lease.MaxEpochFloor]. It is omitted from the entry
+	// if it is 0.
 	EpochFloor uint64
-	// AwaitRestore, in the first opening, rejects acquires until a restore sets the base epoch and
-	// its hold-off ends. It takes the place of EpochFloor, and is encoded as the bytes 0 and 1.
+	// AwaitRestore makes the cluster reject acquires until a backup has been restored, and the leases of the old
+	// cluster have had time to expire. It takes the place of EpochFloor, and is encoded as the bytes 0 and 1.
 	AwaitRestore bool
 }
 
@@ -133,8 +106,8 @@ type Stamp struct {
 	Wall time.Time
 }
 
-// EncodeOpening returns o as a log entry. It panics if the settings do not pass
-// [Settings.Validate], zeros aside: such an entry would stop every node.
+// EncodeOpening returns o as a log entry. It panics if the settings, with defaults for those that are 0, do not pass
+// [Settings.Validate].
 func EncodeOpening(o Opening) []byte {
 	s := withDefaults(o.Settings)
 	if err := s.Validate(); err != nil {
@@ -161,8 +134,10 @@ func RaiseEntryVersion(to uint64) map[string]uint64 {
 // Later versions only add to the format.
 func SetEntryVersion(entry []byte, version uint64) { entry[0] = byte(version) }
 
-// EncodeChanges returns a log entry that changes settings by name. It panics on an unknown setting,
-// because such an entry would stop every node. Values are validated when the entry is applied.
+// EncodeChanges returns a log entry that changes settings by name. It panics on an unknown setting. Values are
+// validated when the entry is applied.
+//
+// In the entry, a setting's number is its position in [Settings], from 0. The numbers are in ascending order.
 func EncodeChanges(changes map[string]uint64) []byte {
 	b := binary.AppendUvarint([]byte{MinEntryVersion, kindSettings}, uint64(len(changes)))
 	found := 0
@@ -181,8 +156,7 @@ func EncodeChanges(changes map[string]uint64) []byte {
 
 // EncodeBatch returns a log entry with mutations that [EncodeMutation] has encoded. Without
 // any, the entry is a tick, which only advances the clock. EncodeBatch panics if the mutations
-// exceed [MaxEntryBytes] together or the reading is out of range: such an entry would stop
-// every node.
+// exceed [MaxEntryBytes] together, or if the reading is out of range.
 func EncodeBatch(s Stamp, bodies [][]byte) []byte {
 	size := 0
 	for _, body := range bodies {
@@ -210,9 +184,28 @@ func appendStamp(b []byte, s Stamp) []byte {
 	return binary.AppendUvarint(b, wallNanos(s.Wall))
 }
 
-// EncodeMutation encodes m for [EncodeBatch], without the fields that its operation does not
-// use. It panics if the operation is unknown: such an entry would stop every node. The limits
-// of m are checked when the entry is applied.
+// EncodeMutation encodes m for [EncodeBatch]. It panics if the operation is unknown. The limits of m are checked when
+// the entry is applied.
+//
+// The encoding has only the fields that the operation, op, uses:
+//
+//	acquire       = [ quota ] op key owner ttl request-id attributes
+//	renew         = [ session ] op key owner epoch ttl
+//	release       = [ keep ] op key owner epoch
+//	forget        = op key owner epoch
+//	evict         = op key epoch mode by
+//	retire        = op key mode by
+//	open_session  = op owner identity ttl session-quota
+//	renew_session = op owner identity id acknowledged
+//	detach        = op owner identity id key
+//
+//	quota      = 0x80 prefix keys attribute-bytes    the limits for keys with that prefix
+//	keep       = 0x81 ttl                            the delay of the release; not 0
+//	session    = 0x82 id identity                    the session to attach the lease to; id is not 0
+//	attributes = count ( name value )...             ascending by name
+//
+// op and mode are one byte each, and ttl is a zigzag varint of nanoseconds. The strings (key, owner, identity,
+// request-id, name, value, prefix and by) are preceded by their length. All other fields are uvarints.
 func EncodeMutation(m lease.Mutation) []byte {
 	const typicalNumberBytes = 32
 	b := make([]byte, 0, typicalNumberBytes+len(m.Key)+len(m.Owner)+len(m.RequestID)+len(m.Identity))
@@ -236,7 +229,8 @@ func EncodeMutation(m lease.Mutation) []byte {
 	return appendOperation(b, m)
 }
 
-// appendOperation appends the fields that follow the op.
+// appendOperation appends the fields that follow the op. It handles three groups of operations in turn: those on
+// sessions, an operator's operations on a key, and an owner's operations on a key.
 func appendOperation(b []byte, m lease.Mutation) []byte {
 	switch m.Op {
 	case lease.OpOpenSession:

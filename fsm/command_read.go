@@ -11,9 +11,8 @@ import (
 
 // This file decodes log entries. command.go describes their format.
 //
-// Each entry begins with the version of that format. The cluster setting EntryVersion says which version leaders
-// write. For example, an entry of version 3 that changes the setting to 4 upgrades the cluster, and only a binary
-// that supports version 4 may apply it.
+// Each entry begins with the version of that format. Decoding can fail in two ways: the entry is corrupt, or it has a
+// version, kind, operation or setting that is unknown to this binary, because a newer one has written it.
 
 // minPairBytes is the least size of two encoded values, such as an attribute's name and value.
 const minPairBytes = 2
@@ -28,8 +27,8 @@ type entry struct {
 	settings  map[string]uint64 // for kindSettings: the new values, by name
 }
 
-// PrepareEntry sets the version of an encoded entry to the one that the cluster writes, or to
-// [MinEntryVersion] while that is unknown. It returns an error if the entry does not decode at that
+// PrepareEntry readies an encoded entry for a proposal. It sets the entry's version to the cluster setting
+// EntryVersion, or to [MinEntryVersion] while that is unknown. It returns an error if the entry does not decode at that
 // version. Such an entry must not be proposed: it would stop every node, again at each restart.
 func (f *FSM) PrepareEntry(entry []byte) error {
 	settings, _ := f.Settings()
@@ -44,9 +43,10 @@ func (f *FSM) PrepareEntry(entry []byte) error {
 	return err
 }
 
-// decodeEntry is the inverse of the functions that encode entries. It returns an
-// [*UnknownEntryError] or a [*CorruptEntryError] for bytes that those could not have produced. The result shares no
-// memory with data. maxVersion is the highest supported version. The mutations reuse the array of scratch, which may be
+// decodeEntry decodes a log entry, or returns an [*UnknownEntryError] or a [*CorruptEntryError]. maxVersion is the
+// highest version that this binary supports.
+//
+// The result shares no memory with data. To save an allocation, its mutations reuse the array of scratch, which may be
 // nil.
 func decodeEntry(data []byte, maxVersion uint64, scratch []lease.Mutation) (entry, error) {
 	r := &entryReader{reader: reader{in: string(data)}, maxVersion: maxVersion}
@@ -114,13 +114,16 @@ func (r *entryReader) entry(scratch []lease.Mutation) entry {
 	return e
 }
 
-// checkVersionSetting returns an error if e gives the setting EntryVersion too high a value. An upgrade can go as far
-// as this binary supports. A complete set of settings cannot be newer than the entry that encodes it.
+// checkVersionSetting returns an error if e gives too high a value to the setting EntryVersion, which says what version
+// leaders write.
 func (r *entryReader) checkVersionSetting(e entry) error {
 	switch {
 	case e.kind == kindSettings:
+		// This is how a cluster is upgraded: an entry of version 3 changes the setting to 4. Only a binary that
+		// supports version 4 may apply it.
 		return r.checkVersionAtMost(e.settings[setting.EntryVersionName], r.maxVersion)
 	case e.kind == kindOpening:
+		// This case and the next have a complete set of settings, which cannot be newer than the entry's own format.
 		return r.checkVersionAtMost(e.opening.Settings.EntryVersion, r.version)
 	case e.kind == kindRestore && e.restore.Begin != nil:
 		return r.checkVersionAtMost(e.restore.Begin.Settings.EntryVersion, r.version)
@@ -181,7 +184,13 @@ func (r *entryReader) mutations(scratch []lease.Mutation) []lease.Mutation {
 	return mutations
 }
 
-// mutationHeader reads the operation of m, and any optional fields. Those come first, and begin with a marker.
+// mutationHeader reads the operation of m. A mutation can have one optional part, which comes before the operation. So
+// the first byte is either the operation, or a marker that says which part follows:
+//
+//	op
+//	sessionMarker  session identity             op   a renewal that attaches its lease to a session
+//	quotaMarker    prefix keys attribute-bytes  op   an acquire that is subject to a quota
+//	keepMarker     delay                        op   a delayed release
 func (r *reader) mutationHeader(m *lease.Mutation) {
 	tag := r.byte()
 	switch tag {
@@ -277,8 +286,8 @@ func (r *reader) attributes() map[string]string {
 func (r *reader) settings() Settings {
 	var s Settings
 	for _, f := range s.Fields() { // each f.Value points into s
-		// A setting is present if s.EntryVersion has it. That version is itself a setting, so it is 0 until the loop
-		// has read it. All settings up to that point exist in every version.
+		// Skip the settings that were added after version s.EntryVersion. That field is itself a setting, so it is 0
+		// until this loop has read it. The settings up to and including it exist in every version.
 		if f.Since <= max(MinEntryVersion, s.EntryVersion) {
 			*f.Value = r.uvarint()
 		}
@@ -295,11 +304,11 @@ func (r *reader) settings() Settings {
 
 func (r *reader) wall() time.Time { return wallTime(r.atMost(maxWall, "wall time")) }
 
-// opening reads the entry with which a leader opens its term. One of three things follows the settings:
+// opening reads the first entry of a leader's term. What follows the settings selects one of three forms:
 //
-//	nothing    a plain opening
-//	n > 0      EpochFloor
-//	0, true    AwaitRestore
+//	nothing    an ordinary opening
+//	n > 0      EpochFloor is n: new keys start above that epoch
+//	0, true    AwaitRestore is set: the cluster waits for a backup to be restored
 func (r *reader) opening() Opening {
 	o := Opening{Wall: r.wall(), Settings: r.settings()}
 	if r.left() <= 0 {

@@ -177,7 +177,7 @@ func (f *FSM) Apply(log *raft.Log) any { return f.ApplyBatch([]*raft.Log{log})[0
 
 // ApplyBatch applies log entries and returns one response for each:
 //
-//   - an opening entry: [Opened]
+//   - an opening entry, with which a new leader begins its term: [Opened]
 //   - a batch: one [lease.Outcome] per mutation, in a slice, or a [*TermError]
 //   - a settings change: the new [Settings] or a [*lease.InvalidError]
 //   - a restore step: [lease.RestoreProgress], a [*lease.RestoreError] or a [*TermError]
@@ -190,11 +190,12 @@ func (f *FSM) Apply(log *raft.Log) any { return f.ApplyBatch([]*raft.Log{log})[0
 // Changes go to the write buffer, which is flushed when full and before a scan.
 func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	var responses []any
-	err := f.changeState(func() (err error) {
-		err = f.failure()
-		if err == nil {
-			responses, err = f.applyBatch(logs)
+	err := f.changeState(func() error {
+		if err := f.failure(); err != nil {
+			return err
 		}
+		var err error
+		responses, err = f.applyBatch(logs)
 		return err
 	})
 	// The entries that were not applied get the error as their response.

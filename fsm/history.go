@@ -14,12 +14,11 @@ import (
 //	history     acquire                 release   acquire
 //	renewals              renew  renew                      renew
 //
-// history always begins with a grant. A renewal stores only its session and its [moment], which is its position
-// in the log and its time. Records are immutable, so a change returns a new version.
+// history always begins with a "grant", an operation that starts an epoch. A renewal stores only its session and its
+// [moment], which is its position in the log and its time. Records are immutable, so a change returns a new version.
 
-// withOperation returns the version of s that follows o, an operation other than a renewal. record is the lease
-// after o, and s is nil for a new key. If the history then has more than HistoryGrants grants, the oldest
-// are dropped with all operations of their epochs.
+// withOperation returns a copy of s with o added to its history, and with record as its lease. o is not a renewal. s is
+// nil for a new key. Only the newest HistoryGrants epochs are kept.
 func (s *stored) withOperation(record lease.Record, o operation, settings Settings) *stored {
 	next := &stored{}
 	if s != nil {
@@ -47,8 +46,8 @@ func (s *stored) withOperation(record lease.Record, o operation, settings Settin
 	return next
 }
 
-// withRenewal returns the version of s that follows a renewal at m. record is the lease after it. Only the
-// newest HistoryRenewals renewals are kept.
+// withRenewal returns a copy of s with a renewal at m added, and with record as its lease. Only the newest
+// HistoryRenewals renewals are kept.
 //
 // The append below can write to the array that s uses too. That is safe because the result replaces s, so
 // nothing else will append to the renewals of s.
@@ -102,7 +101,7 @@ func (s *stored) latest() (last operation) {
 	return last
 }
 
-// underwent reports whether the latest lease was released or evicted, depending on op.
+// underwent reports whether op, such as a release or an eviction, has happened in the current epoch.
 func (s *stored) underwent(op lease.Op) bool {
 	return slices.ContainsFunc(s.history, func(o operation) bool { return o.op == op && o.epoch == s.record.Epoch })
 }

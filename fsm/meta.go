@@ -9,22 +9,29 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The format of a [meta] in snapshots and backups. restore has the fields of [restoreState].
+// The format of a [meta] in snapshots and backups. The fields of meta and of [restoreState] are in this order:
 //
-//	meta    = version index term opened now latest-end keys sessions last-session settings
-//	          lifecycle-count renewal-count sum base-epoch longest-ttl restore
-//	restore = id last keys hold-off finished held-until [predecessors]
-//
-// version, opened and finished (0 or 1) are a byte, sum is four big-endian words, id, last and
-// predecessors are bytes with their length before them, and everything else is a uvarint. There are settings only
-// if opened is 1.
+//	version                                     byte
+//	index, term                                 uvarints
+//	opened                                      byte, 0 or 1
+//	now, latestEnd, keys, sessions, lastSession uvarints
+//	settings                                    only if opened is 1
+//	operationCounts                             two uvarints
+//	sum                                         four big-endian words of 8 bytes
+//	baseEpoch, longestTTL                       uvarints
+//	restore.id, restore.lastKey                 length-prefixed strings
+//	restore.totalKeys, restore.holdOff          uvarints
+//	restore.finished                            byte, 0 or 1
+//	restore.heldUntil                           uvarint
+//	restore.predecessors                        length-prefixed string, omitted if empty
 
 const metaVersion = 3
 
 // meta is the part of the state that belongs to no key or session. It is small, so each entry works on a copy.
 type meta struct {
 	index, term uint64 // of the last entry applied
-	// opened is set by the first opening entry. Until then the state has no clock or settings.
+	// opened is set once the cluster's first leader has committed its first ("opening") entry. Until then the state has
+	// no clock or settings.
 	opened bool
 	// now is the cluster clock. Invariant: it never decreases.
 	now lease.Instant
@@ -36,17 +43,19 @@ type meta struct {
 	sessions uint64
 	// lastSession is the highest session ID so far. Invariant: it never decreases.
 	lastSession lease.SessionID
-	// operationCounts has the sizes of the two indexes that make up the history of all keys. The second index
-	// has the renewals, and the first all other ("lifecycle") operations.
+	// operationCounts has the number of operations in the history of all keys: [1] counts the renewals, and [0] all
+	// other operations.
 	operationCounts [2]uint64
-	// sum is the sum of the hashes of all records and sessions, from which the digest is computed.
+	// sum is the sum of the hashes of all records and sessions. It goes into the digest, by which nodes compare their
+	// states.
 	sum hashSum
-	// baseEpoch is the epoch above which new keys start. No retired key had a higher one. Invariant: it
-	// never decreases.
+	// baseEpoch is the epoch above which new keys start. It is at least the last epoch of every retired (deleted) key,
+	// so that no epoch repeats. Invariant: it never decreases.
 	baseEpoch uint64
 	// longestTTL is the longest TTL that was ever granted.
 	longestTTL time.Duration
-	// restore is the progress of a restore from a backup, if there was one.
+	// restore is the progress of a restore from a backup, if there was one. It includes the "hold-off", the time after
+	// a restore in which nothing is granted.
 	restore restoreState
 }
 
@@ -80,9 +89,8 @@ func (m meta) appendRecovery(b []byte) []byte {
 	r := m.restore
 	b = appendText(b, r.id)
 	b = appendText(b, r.lastKey)
-	for _, n := range []uint64{r.totalKeys, uint64(r.holdOff)} {
-		b = binary.AppendUvarint(b, n)
-	}
+	b = binary.AppendUvarint(b, r.totalKeys)
+	b = binary.AppendUvarint(b, uint64(r.holdOff))
 	b = appendBool(b, r.finished)
 	b = binary.AppendUvarint(b, uint64(r.heldUntil))
 	return appendPredecessors(b, r.predecessors)

@@ -14,10 +14,10 @@ import (
 // attributes. The leader copies the quota from its policy file into each acquire, so all nodes decide alike
 // even if their policy files differ.
 //
-// The number of keys under a prefix is the sum of three layers: the state file, the changes in the
-// [writeBuffer], and the changes of the entry that is being applied ([batchState]). Counting needs a scan, so
-// the result is cached in a [prefixCounts] and then kept up to date. The counts are not part of snapshots or
-// digests.
+// Counting the keys under a prefix takes a scan of the state file. The result is then corrected for the changes that
+// are not in that file yet: those of earlier log entries, in the [recordBuffer], and those of the entry that is being
+// applied, in the [batchState]. Each of the two caches its counts in a [prefixCounts], and keeps them up to date. The
+// counts are not part of snapshots or digests.
 
 // overQuota returns the rejection of an acquire that exceeds its quota, or nil.
 func (s step) overQuota() error {

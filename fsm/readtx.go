@@ -5,11 +5,12 @@ import (
 	"iter"
 )
 
-// readTx is a consistent view of the state after one log entry. The embedded reader has its two sources: file,
-// a read transaction of the state file, and buffered, the session rows that are not in that file.
+// readTx is a consistent view of the state after one log entry.
 type readTx struct {
+	// sessionReader provides tx.file, a read transaction of the state file, and tx.buffered, the session rows that are
+	// not in that file yet.
 	sessionReader
-	meta meta
+	meta meta // the cluster-wide state, such as the clock and the settings
 }
 
 // records yields the keys from start on, in order, with their encoded records, which are valid for
@@ -36,8 +37,9 @@ func (f *FSM) read(view func(tx *readTx) error) (err error) {
 	defer func() { f.stopIfCorrupt(err) }()
 
 	// changeState holds writeMu, so no entry is applied between the flush and the start of the transaction.
-	// It also stops the FSM if its function returns an error. A failure to start the transaction is not necessarily
-	// fatal, so that error is passed out in beginErr.
+	//
+	// Any error that its function returns stops the FSM. That is right for a failed flush, but not for a failure to
+	// start the transaction, which is therefore passed out in beginErr.
 	var (
 		file     *stateFile
 		tx       readTx

@@ -16,14 +16,16 @@ import (
 // order of their keys, and finishes. Each step is idempotent, even across leaders. The cluster then rejects
 // acquires during a "hold-off", in which the leases that the lost cluster granted run out.
 //
+// The encoding of a step is:
+//
 //	step    = id ( begin | records | finish | end )
-//	begin   = 1 base longest-ttl keys hold-off setting... [predecessors]
-//	records = 2 after count ( key owner epoch floor attributes )...
+//	begin   = 1 base-epoch longest-ttl keys hold-off setting... [predecessors]
+//	records = 2 after count ( key owner epoch forgotten-at-epoch attributes )...
 //	finish  = 3
 //	end     = 4                  ends the hold-off; its id is empty
 //
-// 1 to 4 are a byte. Other numbers are uvarints, durations are in nanoseconds, and strings are preceded by their
-// length. base is [RestoreBegin.BaseEpoch], and floor is [lease.Record.ForgottenAtEpoch].
+// The names are the fields of [RestoreStep], [RestoreBegin] and [lease.Record]. The kind, 1 to 4, is a byte. Other
+// numbers are uvarints, durations are in nanoseconds, and strings are preceded by their length.
 
 const (
 	stepBegin      = 1
@@ -39,7 +41,8 @@ const (
 	MaxHoldOff = 30 * 24 * time.Hour
 )
 
-// RestoreStep is one step of a restore from a backup.
+// RestoreStep is one step of a restore from a backup. The fields that are set determine its kind: Begin, Records or
+// EndHoldOff. A step with only an ID finishes the restore.
 type RestoreStep struct {
 	// ID identifies the restore, in 1 to 64 bytes. A retry with the same ID resumes it.
 	ID string
@@ -51,7 +54,6 @@ type RestoreStep struct {
 	After   string
 	// EndHoldOff ends the hold-off of a finished restore. Such a step has no other field, not even ID.
 	EndHoldOff bool
-	// With only an ID, the step finishes the restore.
 }
 
 func (s RestoreStep) kind() byte {

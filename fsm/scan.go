@@ -28,11 +28,14 @@ func (f *FSM) scan(view func(tx *readTx) error) error {
 	return f.read(view)
 }
 
-// scanState passes the whole state of tx to emit(), as the frames of a snapshot. A frame is a kind and a payload. There
-// is one for the [meta], one for each key of the state file, and a last one with the number of frames of each kind.
+// scanState passes the whole state of tx to emit(), as the "frames" of a snapshot. A frame is a kind and a payload:
 //
-// Each frame first goes through the [checker] that also reads snapshots. So corruption is detected, and
-// whatever is written can be read back.
+//  1. One frameMeta, with the [meta].
+//  2. For each bucket of the state file, one frame for each of its keys. Each bucket has its own kind.
+//  3. One frameEnd, with the number of frames of each of those kinds.
+//
+// Each frame first goes through the [checker] that also verifies snapshots when they are read. So corruption is
+// detected, and whatever is written can be read back.
 func scanState(tx *readTx, emit func(kind byte, payload []byte) error) error {
 	c := &checker{
 		into: discard{},
@@ -53,13 +56,12 @@ func scanState(tx *readTx, emit func(kind byte, payload []byte) error) error {
 		return err
 	}
 
-	// Each kind between the first and the last frame corresponds to one bucket of the state file.
 	var counts, payload []byte
 	for kind := byte(frameSession); kind < frameEnd; kind++ {
 		for key, value := range tx.file.from(bucketOf(kind), "") {
 			payload = payload[:0]
-			// The keys of sessions and records vary in length. Those of the later kinds are log indexes of 8
-			// bytes.
+			// The keys of sessions and records vary in length, so they get a length prefix. The keys of the later kinds
+			// need none, because they are log indexes of 8 bytes.
 			if kind <= frameRecord {
 				payload = binary.AppendUvarint(payload, uint64(len(key)))
 			}

@@ -9,20 +9,22 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A session keeps many leases alive with one renewal. A lease that it extends is "attached" to it.
+// This file has the stored form of sessions. A session keeps many leases alive with one renewal. A lease that it
+// extends is "attached" to it. When a lease leaves the session, for example by an eviction, the session records a
+// numbered "detachment", so that the holder can learn of it.
 
 // A "row" is a key and its value in the sessions bucket of the state file. The format of the rows is permanent:
 //
 //	key       value
 //	1 id      session     an unexpired session
 //	2 id      session     a tombstone: an expired session that still has a lease or a detachment
-//	3 id key              an attachment, for each record that names the session
-//	4 id n    key         detachment number n, for trimmed < n <= last; see [detachmentLog]
+//	3 id key              an attachment: the lease on this key is attached to the session
+//	4 id n    key         detachment number n: the lease on this key has left the session
 //
 //	session = until ttl leases owner identity detachments acknowledged trimmed
 //
 // 1 to 4 are a byte, and id and n are 8 bytes, big-endian. In a session, numbers are uvarints, and strings are
-// preceded by their length.
+// preceded by their length. Its last three numbers are the fields of its [detachmentLog].
 const (
 	rowLive       = 1
 	rowTombstone  = 2
@@ -66,7 +68,7 @@ func (s session) usableBy(m lease.Mutation, now lease.Instant) bool {
 	return !s.expiredAt(now) && s.Owner == m.Owner && s.Identity == m.Identity
 }
 
-// referenced reports whether a record or the row of a detachment names s.
+// referenced reports whether s still has an attached lease, or a detachment whose row is not deleted yet.
 func (s session) referenced() bool { return s.Leases > 0 || s.detachments.trimmed < s.detachments.last }
 
 func appendSession(b []byte, s session) []byte {

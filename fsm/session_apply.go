@@ -6,10 +6,17 @@ import "github.com/leasenode/leasenode/lease"
 // the previous state and the log entry.
 //
 // When a lease leaves a session, for example by an eviction, the holder must learn that the session no longer extends
-// it. So the session records a numbered notice, a "detachment", which its renewals report until the holder acknowledges
-// the number. Later log entries then delete ("trim") the notice.
+// it. So the session stores a numbered notice, a "detachment", which has three stages:
+//
+//  1. Each response to a renewal of the session reports the detachment.
+//  2. The holder acknowledges its number in a later renewal.
+//  3. A later log entry deletes ("trims") it.
+//
+// b.meta is the cluster-wide state, such as the clock and the counters. b.sessions has the sessions with the changes of
+// the current entry, and b.sessions.prior has them as they were before the entry.
 
-// maintainSessions runs at the start of an entry with that many mutations, after the clock has advanced.
+// maintainSessions trims detachments and expires sessions. It runs at the start of each entry, after the clock has
+// advanced. mutations is the number of mutations in the entry.
 func (b *batchState) maintainSessions(mutations int) error {
 	// Each mutation can add one detachment. Trimming more than that ensures that they do not pile up.
 	if err := b.trimDetachments(trimmedPerEntry + uint64(mutations)); err != nil {
@@ -18,8 +25,9 @@ func (b *batchState) maintainSessions(mutations int) error {
 	return b.expireSessions()
 }
 
-// expireSessions stops counting the sessions whose expiry the clock has reached. It does not touch their leases.
-// [sessionBuffer.set] deletes such a session once nothing refers to it.
+// expireSessions handles the sessions whose expiry the clock has reached: they no longer count toward the limits on
+// sessions. It does not touch their leases. An expired session stays stored for as long as a lease or a detachment
+// refers to it; see [sessionBuffer.set].
 func (b *batchState) expireSessions() error {
 	for _, id := range b.sessions.prior.dueSessions(b.meta.now) {
 		before, err := b.sessions.get(id)
@@ -27,7 +35,8 @@ func (b *batchState) expireSessions() error {
 			return err
 		}
 		after := before
-		after.detachments.acknowledgeAll() // the holder no longer can, and they would never be trimmed
+		// Only acknowledged detachments are trimmed, and the holder cannot acknowledge any in an expired session.
+		after.detachments.acknowledgeAll()
 		if err := b.updateSession(before, after); err != nil {
 			return err
 		}
@@ -44,6 +53,7 @@ const trimmedPerEntry = 1024
 // trimDetachments discards up to limit detachments that were acknowledged before this entry; see [detachmentLog].
 // The limit spreads the cost of a large acknowledgement, or of an expiry, over many entries.
 func (b *batchState) trimDetachments(limit uint64) error {
+	// Visit the sessions that have something to trim, in the order of their IDs. The ID 0 stands for none.
 	prior := b.sessions.prior
 	for id := prior.nextUntrimmed(0); id != 0 && limit > 0; id = prior.nextUntrimmed(id) {
 		before, err := b.sessions.get(id)
@@ -77,8 +87,8 @@ func (b *batchState) openSession(m lease.Mutation) (lease.Outcome, error) {
 		return lease.Outcome{Err: &lease.ExhaustedError{Resource: "sessions", Limit: b.meta.settings.MaxSessions}}, nil
 	}
 
-	// A holder may still use a session ID of the cluster that this one was restored from. The restore has set
-	// the base epoch above all those IDs, so new ones start there.
+	// If this cluster was restored from a backup, a holder may still use a session ID of the old cluster, and that ID
+	// must not be given out again. The restore has set baseEpoch above all old epochs and session IDs.
 	id := max(b.meta.lastSession, lease.SessionID(b.meta.baseEpoch)) + 1
 	s := session{Session: lease.Session{
 		ID:       id,
@@ -121,9 +131,9 @@ func (s session) outcome(now lease.Instant) lease.Outcome {
 	}}
 }
 
-// applyDetach applies [lease.OpDetach], which the leader proposes when a holder has lost its permission for a
-// key. It does nothing unless the lease is attached to the named session, and adds nothing to the key's
-// history.
+// applyDetach takes a lease out of the session that the mutation names. The leader proposes this ([lease.OpDetach])
+// when a holder has lost its permission for the key. It does nothing if the lease is not attached to that session, and
+// it never adds to the key's history.
 func (s step) applyDetach() (lease.Outcome, error) {
 	m, now := s.mutation, s.batch.meta.now
 	from, err := s.batch.sessions.get(m.Session)

@@ -1,9 +1,13 @@
 package fsm
 
-// This file implements the rules by which a lease joins and leaves a session.
+// This file implements the rules by which a lease joins a session ("attaches") and leaves it ("detaches").
+//
+// A holder assumes that renewing its session extends all the leases that it has attached. So it must learn when one has
+// left, for example by an eviction. The session stores a "detachment" for each such lease, and reports it in the
+// responses to its renewals until the holder acknowledges it. The unacknowledged detachments are the "backlog".
 
-// attach moves the lease to the session that its renewal names. That session must be the caller's, unexpired and not
-// backlogged, and have a TTL for which the lease may be renewed.
+// attach moves the lease to the session that its renewal names, if any. If the session cannot take the lease, the
+// renewal still succeeds, and the lease stays where it is.
 func (s *step) attach() error {
 	if s.mutation.Session == 0 || s.mutation.Session == s.record.Session {
 		return nil
@@ -12,11 +16,12 @@ func (s *step) attach() error {
 	if err != nil {
 		return err
 	}
+	// The session must be the caller's and unexpired, and have a TTL for which the lease may be renewed.
 	if !to.usableBy(s.mutation, s.batch.meta.now) || !s.allowsTTL(to.TTL) || s.batch.backlogged(to) {
-		return nil // the renewal still succeeds
+		return nil
 	}
 
-	if err := s.detach(); err != nil {
+	if err := s.detach(); err != nil { // from its previous session, if it has one
 		return err
 	}
 	s.record.Session = to.ID
@@ -24,19 +29,22 @@ func (s *step) attach() error {
 	return nil
 }
 
-// backlogged reports whether s has too many unacknowledged detachments, its backlog, to attach more leases.
-// Without this limit, a client that never acknowledges could make the cluster store any number of them.
+// backlogged reports whether the backlog of s is too large for it to attach more leases. Without this limit, a client
+// that never acknowledges could make the cluster store any number of detachments.
 //
-// The backlogs of all sessions of an identity share a capacity, the setting MaxKeys. A session is blocked once
-// its own backlog is as large as the capacity that is still free. With a capacity of 100, one session is
-// blocked at 50, and a second one then at 25. So one stuck session does not block the others.
+// All sessions of one identity (an authenticated client) share a capacity for their backlogs, the setting MaxKeys. A
+// session is blocked once its own backlog is as large as the free capacity, so one stuck session always leaves room
+// for the others. With a capacity of 100:
+//
+//	a first session is blocked at a backlog of 50, which leaves 50 free
+//	a second session is then blocked at 25, which leaves 25 free
 func (b *batchState) backlogged(s session) bool {
 	free := int64(b.meta.settings.MaxKeys) - b.sessions.backlog(s.Identity)
 	return s.detachments.backlog() >= free
 }
 
-// detach makes the lease standalone. Its expiry does not change: s.record was extended to the session's expiry
-// when it was read, and the holder relies on that time.
+// detach takes the lease out of its session, and records a detachment. The lease keeps the time that the session has
+// given it, on which the holder relies: s.record.LeaseUntil was raised to the session's expiry when it was read.
 //
 // The detachment is recorded even for a release by the owner. Another process can send a release in the owner's
 // name, so the holder does not necessarily know of it.
@@ -49,7 +57,7 @@ func (s *step) detach() error {
 	if err != nil {
 		return err
 	}
-	if from.expiredAt(s.batch.meta.now) { // it has no more renewals that could report the key
+	if from.expiredAt(s.batch.meta.now) { // no response to a renewal could report the detachment
 		return nil
 	}
 

@@ -2,11 +2,20 @@ package fsm
 
 import "github.com/leasenode/leasenode/lease"
 
+// While a log entry is applied, its changes to sessions are collected in a [sessionBatch], on top of the stored state.
+// Later mutations of the same entry thus see the changes of earlier ones.
+//
+//   - An "identity" is the authenticated client that has opened a session. Some limits apply to all its sessions
+//     together.
+//   - A "detachment" is a lease leaving its session, for example by an eviction. It is stored as a row until the holder
+//     has acknowledged it, and is then deleted ("trimmed").
+//   - The "backlog" is the number of detachments that are not acknowledged yet.
+
 // priorSessions reads the sessions as they were before an entry.
 type priorSessions interface {
 	// session returns the session with that ID, or the zero session.
 	session(id lease.SessionID) (session, error)
-	// sessionEnd returns the expiry of a session that a record names, or 0 for ID 0.
+	// sessionEnd returns the expiry of the session to which a lease is attached, or 0 for ID 0.
 	sessionEnd(id lease.SessionID) (lease.Instant, error)
 	// dueSessions returns the unexpired sessions that expire when the clock advances to now.
 	dueSessions(now lease.Instant) []lease.SessionID
@@ -14,7 +23,7 @@ type priorSessions interface {
 	countSessions(identity string) int
 	// backlog returns the number of unacknowledged detachments in the sessions of identity.
 	backlog(identity string) int64
-	// nextUntrimmed returns the lowest session ID, above the given one, that has rows to trim, or 0 if there is none.
+	// nextUntrimmed returns the ID of the next session that has acknowledged detachments to delete, or 0 if none has.
 	nextUntrimmed(after lease.SessionID) lease.SessionID
 }
 
@@ -22,7 +31,7 @@ type priorSessions interface {
 type sessionEffects struct {
 	// changed has the final version of each changed session.
 	changed []session
-	// detached has a row for each lease that has left an unexpired session.
+	// detached has the new detachment rows, one for each lease that has left an unexpired session.
 	detached []row
 	// expired are the sessions that have leases and expire with this entry.
 	expired []lease.SessionID
@@ -33,7 +42,7 @@ type sessionBatch struct {
 	prior   priorSessions
 	effects sessionEffects
 	// The maps are never iterated, because their order would differ between nodes.
-	position     map[lease.SessionID]int // in effects.changed
+	position     map[lease.SessionID]int // by session: its index in effects.changed
 	countDelta   map[string]int          // by identity: the sessions that were opened, less those that expired
 	backlogDelta map[string]int64        // by identity: the change in unacknowledged detachments
 }
@@ -55,7 +64,7 @@ func (b *sessionBatch) get(id lease.SessionID) (session, error) {
 	return b.prior.session(id)
 }
 
-// expiry returns the expiry of a session that a record names.
+// expiry returns the expiry of the session to which a lease is attached.
 func (b *sessionBatch) expiry(id lease.SessionID) (lease.Instant, error) {
 	if i, ok := b.position[id]; ok {
 		return b.effects.changed[i].Until, nil
@@ -89,7 +98,7 @@ func (b *sessionBatch) add(s session) {
 	b.put(s)
 }
 
-// replace is like put, for a change that can affect the session's detachments.
+// replace is like put, and also accounts for the change in the session's backlog.
 func (b *sessionBatch) replace(before, after session) {
 	b.backlogDelta[after.Identity] += after.detachments.backlog() - before.detachments.backlog()
 	b.put(after)
@@ -103,7 +112,7 @@ func (b *sessionBatch) noteExpired(s session) {
 	}
 }
 
-// noteDetached records key as the latest detachment of s.
+// noteDetached adds the row for the latest detachment of s, in which key has left the session.
 func (b *sessionBatch) noteDetached(s session, key string) {
 	b.effects.detached = append(b.effects.detached, row{detachmentKey(s.ID, s.detachments.last), []byte(key)})
 }

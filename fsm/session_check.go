@@ -8,22 +8,26 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The sessions bucket of the state file has a row for each session, for each lease that is attached to one, and
-// for each detachment: a numbered notice to the holder that a lease has left its session. Old detachments are deleted
-// ("trimmed"). This file checks those rows whenever the whole state is read, as for a snapshot.
+// This file detects corruption in the sessions bucket of the state file, whenever the whole state is read, as for a
+// snapshot. The bucket has four kinds of row:
+//
+//	live        an unexpired session
+//	tombstone   an expired session that is kept because something still refers to it
+//	attachment  a lease that a session extends
+//	detachment  a numbered notice to the holder that a lease has left its session; old notices are deleted ("trimmed")
 
 // sessionChecker checks that the sessions bucket agrees with the records, and with the state's counters in [meta]. Call
 // row() for each row, record() for each record, and finally end().
 type sessionChecker struct {
 	live uint64 // the number of unexpired sessions
 
-	attachments balance // each attachment row expects a record that names the session
-	leases      balance // each session expects as many such records as it has leases
-	detachments balance // each session expects a row for each of its untrimmed detachments
+	attachments balance // for each attachment row, the key's record must name that session
+	leases      balance // a session with Leases = 3 must be named by 3 records
+	detachments balance // a session with 6 detachments, of which 4 are trimmed, must have the rows 5 and 6
 }
 
-// balance compares what is expected with what is found, in any order and in constant memory. It adds the hashes of
-// the former and subtracts those of the latter, so it ends at zero if they match.
+// balance compares two collections in constant memory, whatever their order. It adds the hash of each expected item,
+// and subtracts the hash of each item that is found, so it ends at zero if they match.
 type balance uint64
 
 func (b *balance) expect(hash uint64) { *b += balance(hash) }
@@ -31,8 +35,12 @@ func (b *balance) found(hash uint64)  { *b -= balance(hash) }
 
 func sessionHash(id lease.SessionID) uint64 { return xxhash.Sum64String(rowKey(rowLive, id, "")) }
 
-// rangeHash hashes a range of a session's detachments. It is the difference between the hashes of the two ends, so
-// adjacent ranges add up like distances: the hash of (4, 5] plus that of (5, 6] is the hash of (4, 6].
+// rangeHash hashes a range of a session's detachments, so that the hashes of adjacent ranges add up. A session can
+// then expect all its detachments with one hash, although their rows are found one by one:
+//
+//	found row 5       h(5) - h(4)
+//	found row 6       h(6) - h(5)
+//	expected 5 to 6   h(6) - h(4), which is their sum
 func rangeHash(id lease.SessionID, r detachmentRange) uint64 {
 	return xxhash.Sum64String(detachmentKey(id, r.last)) - xxhash.Sum64String(detachmentKey(id, r.after))
 }
@@ -90,13 +98,15 @@ func (c *sessionChecker) session(m *meta, r row) error {
 func checkSessionRow(m *meta, s session, r row) error {
 	expired := s.expiredAt(m.now)
 	isTombstone := r.key[0] == rowTombstone
-	// An expired session is kept only while a lease or a detachment refers to it, and has acknowledged all its
-	// detachments.
+	// An expired session must still be referenced by a lease or a detachment, or it would have been deleted. It must
+	// also have no backlog of unacknowledged detachments.
 	invalidTombstone := expired && (!s.referenced() || s.detachments.backlog() > 0)
+	// No session outlasts the latest expiry that the state has recorded, or ends more than its TTL from now.
+	maxUntil := min(m.latestEnd, m.now.Add(s.TTL))
 	switch {
 	case s.ID == 0 || s.ID > m.lastSession:
 		return s.broken("was never opened")
-	case s.Until > min(m.latestEnd, m.now.Add(s.TTL)): // after the latest expiry so far, or over a TTL from now
+	case s.Until > maxUntil:
 		return s.broken("expires too late")
 	case expired != isTombstone || invalidTombstone:
 		return s.broken("has a row that contradicts its expiry")

@@ -9,24 +9,27 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// sessionIndex answers the questions about sessions that would otherwise need a scan of the state file for each
-// entry: which are due to expire, how many an identity has, and which have rows to delete.
+// sessionIndex is an in-memory index of the stored sessions. It answers the questions that would otherwise need a scan
+// of the state file for each log entry: which sessions are due to expire, how many an identity (an authenticated
+// client) has, and which have obsolete detachments.
 //
-// The write buffer keeps it up to date, by removing the old version of a session and adding the new one. Only
-// the goroutine that applies entries uses it.
+// A detachment is a stored note that a lease has left the session. It is obsolete once the holder has acknowledged it,
+// and is then deleted, or "trimmed".
+//
+// Whenever a session changes, the [writeBuffer] removes the old version from the index, and adds the new one. Only the
+// goroutine that applies entries uses the index.
 type sessionIndex struct {
-	// byExpiry and byIdentity have the unexpired sessions, so max-sessions bounds them.
+	// byExpiry and byIdentity have only the unexpired sessions, so the setting max-sessions limits their size.
 	byExpiry   tree[sessionExpiry]
 	byIdentity map[string]sessionUsage
-	// A session stores a row for each detachment. After its holder has acknowledged the detachment, the row is
-	// deleted ("trimmed"). untrimmed has the sessions and tombstones for which that is still to be done.
+	// untrimmed has the sessions, expired or not, that still have obsolete detachments.
 	untrimmed tree[lease.SessionID]
 }
 
 // sessionUsage is the total of the unexpired sessions of an identity.
 type sessionUsage struct {
 	sessions int
-	backlog  int64 // the number of unacknowledged detachments
+	backlog  int64 // the number of detachments that are not acknowledged yet
 }
 
 type sessionExpiry struct {
@@ -43,7 +46,7 @@ func newSessionIndex() *sessionIndex {
 	}
 }
 
-// add indexes s. kind is rowLive if s is unexpired, and rowTombstone otherwise.
+// add indexes s. kind is rowLive if s is unexpired, and rowTombstone if it has expired but is still stored.
 func (x *sessionIndex) add(kind byte, s session) {
 	if s.detachments.trimmed < s.detachments.acknowledged {
 		x.untrimmed.Set(s.ID)
@@ -54,7 +57,7 @@ func (x *sessionIndex) add(kind byte, s session) {
 	x.byExpiry.Set(sessionExpiry{s.ID, s.Until})
 	used := x.byIdentity[s.Identity]
 	identity := strings.Clone(s.Identity) // the original may share the memory of a log entry
-	x.byIdentity[identity] = sessionUsage{used.sessions + 1, used.backlog + s.detachments.backlog()}
+	x.byIdentity[identity] = sessionUsage{sessions: used.sessions + 1, backlog: used.backlog + s.detachments.backlog()}
 }
 
 // remove undoes add. It does nothing if s is not in the index.
@@ -64,13 +67,16 @@ func (x *sessionIndex) remove(s session) {
 		return
 	}
 	if used := x.byIdentity[s.Identity]; used.sessions > 1 {
-		x.byIdentity[s.Identity] = sessionUsage{used.sessions - 1, used.backlog - s.detachments.backlog()}
+		x.byIdentity[s.Identity] = sessionUsage{
+			sessions: used.sessions - 1,
+			backlog:  used.backlog - s.detachments.backlog(),
+		}
 	} else {
 		delete(x.byIdentity, s.Identity)
 	}
 }
 
-// dueSessions implements [priorSessions].
+// dueSessions implements [priorSessions]. It returns the sessions whose expiry has come at now, the earliest first.
 func (x *sessionIndex) dueSessions(now lease.Instant) (ids []lease.SessionID) {
 	for e := range x.byExpiry.Scan {
 		if e.until > now {

@@ -6,15 +6,23 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file has the FSM's queries about sessions. Each runs in f.lookUp, which provides a [sessionReader] for the state
-// as of the last applied entry. That stores sessions, attachments and detachments as sorted "rows", whose keys begin
-// with the row's kind (1 byte) and the session's ID. [detachmentLog] explains detachments.
-
-// Detached returns the keys to report in the response to a session's renewal: those of its unacknowledged
-// detachments, as many as fit on a page.
+// This file has the FSM's queries about sessions. Each runs in f.lookUp, which provides a consistent view as of the
+// last applied entry. Its first argument lists the lease records to read, and these queries need none.
 //
-// It reads the current state, which may be newer than the renewal. A page must have no gaps, so it is empty if its
-// first detachment has been deleted meanwhile. Errors: [ErrClosed], [*CorruptStateError].
+// A session is stored as several sorted "rows". The key of a row begins with its kind (1 byte) and the session's ID:
+//
+//	rowLive 7             session 7 itself, while it is unexpired
+//	rowAttachment 7 "a"   the lease of key "a" is attached to the session
+//	rowDetachment 7 3     the third lease that has left the session; the value is the key of that lease
+//
+// When a lease leaves its session ("is detached"), the session no longer extends it, and the holder must learn of that.
+// So the response to each renewal reports the detachments, until the holder acknowledges them by number.
+
+// Detached returns the detached keys to report in the response to a session's renewal, as many as fit. If the renewal
+// shows 9 detachments, of which 7 are acknowledged, it returns the keys of numbers 8 and 9.
+//
+// The state may have changed since the renewal. If number 8 has been deleted meanwhile, Detached returns nothing,
+// because the result must have no gaps. Errors: [ErrClosed], [*CorruptStateError].
 func (f *FSM) Detached(renewal lease.SessionResult) (keys []string, err error) {
 	err = f.lookUp(nil, func(l lookup) error {
 		bytes := 0
@@ -36,7 +44,7 @@ func (f *FSM) Detached(renewal lease.SessionResult) (keys []string, err error) {
 func (f *FSM) Unacknowledged(id lease.SessionID, acknowledged uint64) (n uint64) {
 	_ = f.lookUp(nil, func(l lookup) error {
 		s, err := l.session(id)
-		s.detachments.acknowledge(acknowledged)
+		s.detachments.acknowledge(acknowledged) // s is a copy
 		n = uint64(s.detachments.backlog())
 		return err
 	})
@@ -46,8 +54,9 @@ func (f *FSM) Unacknowledged(id lease.SessionID, acknowledged uint64) (n uint64)
 // attached returns up to limit keys that are attached to a session, in order, starting at from.
 func (f *FSM) attached(id lease.SessionID, from string, limit int) (keys []string, err error) {
 	err = f.lookUp(nil, func(l lookup) error {
-		for r := range l.rows(sameSessionFrom(rowKey(rowAttachment, id, from))) {
-			keys = append(keys, r.key[rowPrefixBytes:])
+		start := rowKey(rowAttachment, id, from)
+		for r := range l.rows(sameSessionFrom(start)) {
+			keys = append(keys, r.key[rowPrefixBytes:]) // without the kind and the session's ID
 			if len(keys) == limit {
 				break
 			}
@@ -73,7 +82,8 @@ func (f *FSM) Sessions(req lease.SessionsRequest) (page lease.SessionsPage, err 
 	size := cmp.Or(req.PageSize, lease.DefaultPageSize)
 	err = f.lookUp(nil, func(l lookup) error {
 		page.Now = l.meta.now
-		const kindBytes = 1 // stop at the first row of another kind
+		// Read the rows of the kind rowLive, beginning after the session req.After.
+		const kindBytes = 1
 		start := keyAfter(rowKey(rowLive, req.After, ""))
 		for r := range l.rows(rowRange{prefix: start[:kindBytes], start: start}) {
 			if len(page.Sessions) == size {

@@ -11,15 +11,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file reads the sessions bucket of the state file, both for the rules and for the API. The key of each
-// row begins with a prefix of rowPrefixBytes: its kind and a session's ID. There are four kinds:
+// This file reads the sessions bucket of the state file. The key of each row begins with a prefix of rowPrefixBytes,
+// which has the row's kind and a session's ID. For session 7, the rows can be:
 //
-//   - rowLive and rowTombstone hold an unexpired and an expired session.
-//   - rowAttachment names an attached lease, whose key follows the prefix.
-//   - rowDetachment has the key of a lease that has left the session. Detachments are numbered from 1. Their
-//     rows are deleted some time after the holder has acknowledged their numbers.
+//	key                    meaning
+//	rowLive 7              the session, while it is unexpired
+//	rowTombstone 7         the session after its expiry, while something still refers to it
+//	rowAttachment 7 "a"    the lease of key "a" is attached to the session
+//	rowDetachment 7 3      the third lease has left the session; the row's value is the key of that lease
+//
+// Recent changes are in the write buffer, and not yet in the file. So every read consults both, and the buffer wins.
 
-// row is a row of the sessions bucket. A nil value means that it does not exist.
+// row is a row of the sessions bucket. A nil value means that it does not exist, or was deleted.
 type row struct {
 	key   string
 	value []byte
@@ -47,7 +50,7 @@ func (r sessionReader) get(key string) (row, error) {
 	return row{key, value}, err
 }
 
-// find returns the row of a session, or else that of its tombstone, which need not exist either.
+// find returns the row of a session, whether live or a tombstone. If there is neither, the row's value is nil.
 func (r sessionReader) find(id lease.SessionID) (row, error) {
 	live, err := r.get(rowKey(rowLive, id, ""))
 	if err != nil || live.exists() {
@@ -81,14 +84,16 @@ func (r sessionReader) sessionEnd(id lease.SessionID) (lease.Instant, error) {
 	return lease.Instant(until), nil
 }
 
-// extend raises the expiry of an attached record to that of its session.
+// extend raises the expiry of an attached record to that of its session. Renewing a session does not rewrite the
+// records of its leases, so their stored expiries are out of date.
 func (r sessionReader) extend(record *lease.Record) error {
 	until, err := r.sessionEnd(record.Session)
 	record.LeaseUntil = max(record.LeaseUntil, until)
 	return err
 }
 
-// readable decodes a record as clients see it. If value is nil, it has only the key.
+// readable decodes the stored value of a lease record as clients see it, extended by its session. A nil value, which
+// means that the key has no record, results in a record with only the key.
 func (r sessionReader) readable(key string, value []byte) (lease.Record, error) {
 	record := lease.Record{Key: key}
 	if value == nil {
@@ -101,7 +106,7 @@ func (r sessionReader) readable(key string, value []byte) (lease.Record, error) 
 	return record, err
 }
 
-// numbers is like readable, but omits the owner and the attributes.
+// numbers is a cheaper form of readable. It decodes the numeric fields, but not the owner and the attributes.
 func (r sessionReader) numbers(key string, value []byte) (lease.Record, error) {
 	record, err := decodeNumbers(key, value)
 	if err == nil {
@@ -113,7 +118,7 @@ func (r sessionReader) numbers(key string, value []byte) (lease.Record, error) {
 // rowRange selects the rows whose keys have a prefix, beginning at the key start. The zero value selects all.
 type rowRange struct{ prefix, start string }
 
-// sameSessionFrom selects the rows from the key start on that have its kind and its session.
+// sameSessionFrom selects the row with the key start, and all later rows of the same kind and session.
 func sameSessionFrom(start string) rowRange {
 	return rowRange{prefix: start[:rowPrefixBytes], start: start}
 }
@@ -168,7 +173,7 @@ func (r sessionReader) merged(start string) iter.Seq[row] {
 // detachmentRange selects the detachments with after < number <= last.
 type detachmentRange struct{ after, last uint64 }
 
-// detachments yields the rows of a range in order, and stops at the first that is missing.
+// detachments yields the detachments of session id in span, in order. It stops early if a number is missing.
 func (r sessionReader) detachments(id lease.SessionID, span detachmentRange) iter.Seq[row] {
 	return func(yield func(row) bool) {
 		n := span.after + 1

@@ -11,8 +11,10 @@ type Settings = setting.Values
 // MaxHistoryPerKey is the maximum of the settings HistoryGrants and HistoryRenewals.
 const MaxHistoryPerKey = setting.MaxHistoryPerKey
 
-// DefaultSettings returns the default settings. Their entry version is the lowest one: every
-// opening entry carries them, and a new leader proposes it before it knows the cluster's version.
+// DefaultSettings returns the default settings.
+//
+// EntryVersion, the version of the log's format, is the lowest one. A new leader puts its settings in the first entry
+// of its term, and writes that entry before it knows which version the cluster uses.
 func DefaultSettings() Settings {
 	return Settings{
 		MaxKeys:           2_000_000,

@@ -10,14 +10,19 @@ import (
 
 // This file verifies the content of a snapshot while snapshot_read.go reads it.
 //
-// A snapshot is a series of frames, whose kinds ascend: the meta (the cluster-wide state), the rows of the
-// sessions bucket, the records, the two indexes of the history (frameLifecycle and frameRenewals), and an end
-// frame with counts. Within a kind, the keys ascend.
+// A snapshot is a series of frames. Their kinds come in this order, and within a kind, the keys ascend:
+//
+//	frameMeta       the cluster-wide state, such as the clock and the number of keys; exactly one frame
+//	frameSession    a session, or an item that belongs to one
+//	frameRecord     the record of a key
+//	frameLifecycle  part of the index of all keys' history: the operations of one log entry, except renewals
+//	frameRenewals   the same for renewals
+//	frameEnd        the number of frames of each kind; exactly one frame
 
 // checker checks the frames of a snapshot in their order.
 type checker struct {
 	corrupt func(format string, args ...any) error // returns the error for a failed check
-	into    loader
+	into    loader                                 // receives the content that has passed the checks
 	meta    meta
 
 	kind        byte   // of the latest frame; 0 before the first
@@ -25,7 +30,7 @@ type checker struct {
 
 	// These are the totals so far, which end compares with those that the snapshot declares.
 	counts          [frameEnd]uint64 // frames, by kind
-	operationCounts [2]uint64        // operations in each index of the history
+	operationCounts [2]uint64        // operations in all frameLifecycle and in all frameRenewals frames
 	sum             hashSum          // of the hashes of the records and sessions
 	sessions        sessionChecker
 }
@@ -58,7 +63,7 @@ func (c *checker) take(kind byte, payload []byte) error {
 		return c.record(payload)
 	case frameEnd:
 		return c.end(payload)
-	default:
+	default: // frameLifecycle or frameRenewals
 		return c.references(payload)
 	}
 }
@@ -84,7 +89,7 @@ func (c *checker) accept(key, value []byte) error {
 	return c.into.put(c.kind, key, value)
 }
 
-// session checks a row of the sessions bucket. The payload is a length-prefixed key, followed by the value.
+// session checks a frameSession. The payload is a length-prefixed key, followed by the value.
 func (c *checker) session(payload []byte) error {
 	r := &reader{in: string(payload)}
 	key := r.text()
@@ -153,7 +158,7 @@ func (m meta) checkRecord(s *stored) error {
 	return nil
 }
 
-// references checks a frame of the history of all keys. The payload is a log index, followed by an [operationRef]
+// references checks a frameLifecycle or a frameRenewals. The payload is a log index, followed by an [operationRef]
 // to each operation of that log entry.
 func (c *checker) references(payload []byte) error {
 	const logIndexBytes = 8

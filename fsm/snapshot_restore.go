@@ -49,9 +49,9 @@ func (f *FSM) restore(source io.Reader) error {
 		return fmt.Errorf("restoring a snapshot: %w", err)
 	}
 	if m.index < f.restoredIndex {
-		// Ignore a snapshot that would move the state backward. A snapshot can contain more entries than raft knows of.
-		// Suppose that raft lists the previous snapshot at index 100, while its content reached 105. raft then
-		// considers a snapshot at 103 newer, but restoring it would undo two entries.
+		// Ignore a snapshot that would move the state backward. raft cannot tell, because a snapshot can contain more
+		// entries than raft has recorded for it. Suppose that raft lists the previous snapshot at index 100, while its
+		// content reached 105. raft considers a snapshot at 103 newer, but restoring it would undo two entries.
 		f.releaseFile(next)
 		return nil
 	}
@@ -104,12 +104,12 @@ func (b *builder) meta(meta) error { return nil }
 // put implements loader. It adds a key and its value to the next transaction. A session also goes into the
 // file's in-memory index.
 func (b *builder) put(kind byte, key, value []byte) error {
-	if kind == frameSession && holdsSession(key) {
+	if kind == frameSession && holdsSession(key) { // the sessions bucket has other kinds of row too
 		s, err := decodeSession(row{string(key), value})
 		if err != nil {
 			return err
 		}
-		rowKind := key[0]
+		rowKind := key[0] // a session, or the tombstone of an expired one
 		b.file.sessions.add(rowKind, s)
 	}
 	writes := &b.batch[bucketOf(kind)]

@@ -45,14 +45,14 @@ func (f *FSM) Verify() (Stats, error) {
 	return stats, err
 }
 
-// verifier reads the whole state. The meta has totals that are updated with each entry, such as the number of
-// keys and the sum of all hashes. The verifier recomputes them from the stored data, and compares.
+// verifier reads the whole state. The state's metadata, [meta], has totals that are updated with each log entry, such
+// as the number of keys. The verifier recomputes those totals from the stored data, and compares.
 type verifier struct {
 	tx       *readTx
 	meta     meta
 	stats    Stats
-	sum      hashSum
-	sessions sessionChecker
+	sum      hashSum        // the sum of the hashes of all records and sessions, on which the digest is based
+	sessions sessionChecker // checks that the sessions and the records agree
 }
 
 // verify checks the sessions, the records and the history of all keys, and then the totals.
@@ -70,6 +70,7 @@ func (v *verifier) verify() error {
 		}
 	}
 
+	// The history of all keys is in two buckets: one for renewals, and one for all other operations.
 	for bucket := range v.meta.operationCounts {
 		if err := v.history(bucket); err != nil {
 			return err
@@ -102,7 +103,8 @@ func (v *verifier) record(key string, value []byte) error {
 	if problem := s.contradiction(v.meta.now); problem != "" {
 		return &InvariantError{Key: s.record.Key, Problem: problem}
 	}
-	if err := v.tx.extend(&s.record); err != nil { // to the expiry of its session
+	// Renewing a session does not rewrite its leases' records, so extend the stored expiry to that of the session.
+	if err := v.tx.extend(&s.record); err != nil {
 		return err
 	}
 
@@ -121,6 +123,7 @@ func (v *verifier) record(key string, value []byte) error {
 // does not repeat the checks of decodeRecord.
 func (s *stored) contradiction(now lease.Instant) string {
 	r := s.record
+	// A "forget" declares the key's data erased up to its epoch. The record must remember the highest such epoch.
 	for _, o := range s.history {
 		if o.op == lease.OpForget && r.ForgottenAtEpoch < o.epoch {
 			return fmt.Sprintf("forgotten floor is %d, but epoch %d was forgotten", r.ForgottenAtEpoch, o.epoch)
@@ -133,7 +136,8 @@ func (s *stored) contradiction(now lease.Instant) string {
 	return cmp.Or(s.expiryProblem(), s.maxTTLProblem(now))
 }
 
-// expiryProblem returns why the latest operation cannot have left the lease with its expiry, or "".
+// expiryProblem describes a lease whose expiry is impossible after its latest operation, or returns "". For example, a
+// lease that was renewed at time 100 cannot expire at 90.
 func (s *stored) expiryProblem() string {
 	latest, until := s.latest(), s.record.LeaseUntil
 	var valid bool
@@ -160,9 +164,10 @@ func (s *stored) expiryProblem() string {
 func (s *stored) maxTTLProblem(now lease.Instant) string {
 	latest, until := s.latest(), s.record.LeaseUntil
 	extendedAt := latest.at
-	// lease.OpDetach copies the session's expiry into the record without appearing in the history. It can have
-	// happened at any time until now.
-	if detachedSinceRenewal := latest.session != 0 && s.record.Session == 0; detachedSinceRenewal {
+	// A lease that leaves its session keeps the session's expiry. lease.OpDetach does that without appearing in the
+	// history, so the lease may have been extended at any time until now.
+	detachedSinceRenewal := latest.session != 0 && s.record.Session == 0
+	if detachedSinceRenewal {
 		extendedAt = now
 	}
 	if until.Sub(extendedAt) > lease.MaxTTL {
@@ -171,8 +176,8 @@ func (s *stored) maxTTLProblem(now lease.Instant) string {
 	return ""
 }
 
-// history checks one of the two buckets that hold the history of all keys. Each operation in it must refer to a
-// key that has a record, and their number must match the meta.
+// history checks one bucket of the history. Its keys are log indexes, and each value lists the operations of that log
+// entry. Each operation must refer to a key that has a record, and their number must match the metadata.
 func (v *verifier) history(bucket int) error {
 	var counted uint64
 	for key, value := range v.tx.file.from(bucket, "") {
@@ -196,8 +201,8 @@ func (v *verifier) history(bucket int) error {
 
 // requireRecords checks that the keys of the operations at an encoded log index have records.
 func (v *verifier) requireRecords(logIndex []byte, references []operationRef) error {
-	// The operations of a retired key outlive its record. Retiring raises the base epoch, so a missing record is
-	// certain to be an error only while that is 0.
+	// Retiring a key deletes its record, but leaves its operations in the history. So skip the check if any key may
+	// have been retired. None was if the base epoch is still 0, because retiring raises it.
 	if v.meta.baseEpoch > 0 {
 		return nil
 	}

@@ -8,8 +8,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file serves reads of records: Get and List for the API, Idle for retiring unused keys, and the reads of
-// the event log. [FSM.lookUp] gives a consistent view of given keys, and [FSM.read] one of the whole state.
+// This file serves reads of records: Get and List for the API, Idle for the cleanup of unused keys, and the reads
+// of the event log, which feeds watches.
+//
+// Each runs a callback on a consistent view of the state. [FSM.lookUp] is cheap, but covers only the keys that it is
+// given. [FSM.read] can scan all keys. In both views, meta has the cluster clock (now) and the applied log index.
 
 // Get returns the record of key, without validating the key. Errors: [ErrClosed],
 // [*CorruptStateError].
@@ -42,7 +45,7 @@ func fillList(v *query.ListView, tx *readTx, q query.List) error {
 		if !strings.HasPrefix(key, q.Prefix) {
 			break
 		}
-		record, size, err := tx.selected(key, value, q.Selection)
+		record, size, err := tx.decodeIfSelected(key, value, q.Selection)
 		if err != nil {
 			return err
 		}
@@ -64,13 +67,14 @@ func fillList(v *query.ListView, tx *readTx, q query.List) error {
 // before the keys with prefix.
 func firstKeyOfPage(prefix, after string) string { return max(prefix, keyAfter(after)) }
 
-// skippedSize is the size of an item that was examined, but is not put on the page.
+// skippedSize is the size of an item that a filter excludes. Such an item is not put on the page, but counts as
+// examined. No other item has this size, because keys are never empty.
 const skippedSize = 0
 
-// selected decodes a record, and returns it with the size of its strings. If the selection excludes the record, the
-// size is skippedSize.
-func (tx *readTx) selected(key string, value []byte, selection lease.Selection) (lease.Record, int, error) {
-	if selection == lease.HeldOnly {
+// decodeIfSelected decodes a record, and returns it with the size of its strings. If the filter excludes the record,
+// the size is skippedSize.
+func (tx *readTx) decodeIfSelected(key string, value []byte, filter lease.Selection) (lease.Record, int, error) {
+	if filter == lease.HeldOnly {
 		// Most keys may be free, so check the expiry first. tx.numbers() decodes only the numeric fields, while
 		// tx.readable() adds the owner and the attributes.
 		record, err := tx.numbers(key, value)
@@ -96,31 +100,32 @@ func (tx *readTx) selected(key string, value []byte, selection lease.Selection) 
 
 // page tracks a page's usage against its limits. A limit of 0 means unlimited.
 type page struct {
-	// The limits on the number of items, on their total size, and on the number of examined items.
-	maxItems, maxBytes, maxExamined int
-	// The usage so far, in the same order.
-	items, size, seen int
+	items, maxItems int // the items on the page
+	size, maxBytes  int // their total size
+	// examined also counts the skipped items. Its limit keeps a page with few matches from scanning for long.
+	examined, maxExamined int
 }
 
 // fits reports whether an item of size bytes fits on the page. The first item may have any size.
 func (p *page) fits(size int) bool {
 	full := p.maxItems > 0 && p.items >= p.maxItems
-	examinedEnough := p.maxExamined > 0 && p.seen >= p.maxExamined
+	examinedEnough := p.maxExamined > 0 && p.examined >= p.maxExamined
 	tooLarge := p.maxBytes > 0 && p.items > 0 && p.size+size > p.maxBytes
 	return !full && !examinedEnough && !tooLarge
 }
 
 // count adds an item of size bytes to the usage. A skipped item counts only as examined.
 func (p *page) count(size int) {
-	p.seen++
+	p.examined++
 	if size != skippedSize {
 		p.items++
 		p.size += size
 	}
 }
 
-// Idle returns a page of keys that have been free for at least q.For. It omits keys on which Forget was called, whose
-// records say which epochs are erased. Errors: [ErrClosed], [*CorruptStateError].
+// Idle returns a page of keys that have been free for at least q.For, so that their records can be deleted. It omits
+// keys on which Forget was called, because only their records say which epochs are erased. Errors: [ErrClosed],
+// [*CorruptStateError].
 func (f *FSM) Idle(q query.Idle) (query.IdleView, error) {
 	view := query.IdleView{Next: q.After}
 	err := f.read(func(tx *readTx) error {
@@ -140,7 +145,8 @@ func (f *FSM) Idle(q query.Idle) (query.IdleView, error) {
 			}
 
 			view.Next = record.Key
-			if record.ExpiredAt(q.Now) && record.ForgottenAtEpoch == 0 && q.Now.Sub(record.LeaseUntil) >= q.For {
+			freeLongEnough := record.ExpiredAt(q.Now) && q.Now.Sub(record.LeaseUntil) >= q.For
+			if freeLongEnough && record.ForgottenAtEpoch == 0 {
 				view.Keys = append(view.Keys, query.IdleKey{Key: key, Since: record.LeaseUntil})
 			}
 		}
@@ -169,8 +175,9 @@ func (s eventLogState) Leases(yield func(eventlog.RecordChange)) (index uint64, 
 			if err != nil {
 				return err
 			}
-			if sessionEnd > now || !record.ExpiredAt(now) {
-				yield(eventlog.RecordChange{After: &record, InSession: sessionEnd > now})
+			inSession := sessionEnd > now
+			if inSession || !record.ExpiredAt(now) {
+				yield(eventlog.RecordChange{After: &record, InSession: inSession})
 			}
 		}
 		return nil

@@ -7,12 +7,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file enforces the invariants of records and sessions, independently of the rules in apply.go and
-// session_apply.go. No request can violate them unless those rules have a bug. If one does, the state machine stops
-// instead of storing the change.
+// This file is a safety net. The rules in apply.go and session_apply.go decide how a request changes a record or a
+// session. Every such change then passes through this file, which checks the invariants independently. Only a bug in
+// the rules can violate an invariant. The state machine then stops with an [*InvariantError], instead of storing the
+// change.
 //
-// In a [change], before is nil for a new key, and after is nil if the record is deleted ("retired"). Session 0 means no
-// session. The "base epoch" is the epoch above which keys without a record start.
+// The most important invariant is that no epoch of a key repeats, even if the key is "retired", which deletes its
+// record. So the state has a "base epoch", above which every new key starts. For example, retiring a key at epoch 7
+// raises the base epoch to at least 7. If the key is acquired again, it gets epoch 8 or higher.
 
 // operation returns the history item that records op on the lease r. The ordinal is the position of op within the
 // current log entry.
@@ -21,8 +23,8 @@ func (b *batchState) operation(op lease.Op, ordinal uint32, r lease.Record) oper
 	return operation{op: op, moment: at, epoch: r.Epoch, owner: r.Owner}
 }
 
-// write is the only function that changes a record. It rejects forbidden changes with an
-// [*InvariantError].
+// write is the only function that changes a record. It checks the change, and updates the counts that depend on it.
+// before is nil if the key is new, and c.after is nil if the key is retired.
 func (b *batchState) write(before *stored, c change) error {
 	c.before = before
 	if err := b.meta.checkChange(c); err != nil {
@@ -44,7 +46,7 @@ func (b *batchState) write(before *stored, c change) error {
 	if c.after == nil {
 		b.meta.keys--
 	} else {
-		b.meta.latestEnd = max(b.meta.latestEnd, c.after.record.LeaseUntil)
+		b.meta.latestEnd = max(b.meta.latestEnd, c.after.record.LeaseUntil) // the highest expiry so far
 	}
 
 	b.changedRecords[c.key()] = c.after
@@ -69,8 +71,8 @@ func (m meta) checkChange(c change) error {
 	}
 }
 
-// checkRestored checks a record from a backup. It must be new, and have exactly the base epoch. It has no predecessor,
-// so the general checks compare it with a blank record of the same epoch and owner.
+// checkRestored checks a record that is restored from a backup. The key must be new, and have exactly the base epoch.
+// There is no old record to pass to checkFollows, so a blank record with the same epoch and owner stands in.
 func (m meta) checkRestored(c change) error {
 	record := c.after.record
 	if c.before != nil || record.Epoch != m.baseEpoch {
@@ -79,8 +81,7 @@ func (m meta) checkRestored(c change) error {
 	return c.checkFollows(lease.Record{Epoch: record.Epoch, Owner: record.Owner})
 }
 
-// checkFirstGrant checks the record of a new key. It must continue after the base epoch, which is the highest that a
-// deleted record of the key can have had.
+// checkFirstGrant checks the record of a new key, whose epoch must be the base epoch plus one.
 func (m meta) checkFirstGrant(c change) error {
 	if epoch := c.after.record.Epoch; epoch != m.baseEpoch+1 {
 		return c.broken("epoch would change from %d to %d", m.baseEpoch, epoch)
@@ -93,12 +94,15 @@ func (c change) checkFollows(old lease.Record) error {
 	record := c.after.record
 	sameEpoch := record.Epoch == old.Epoch
 	validEpochStep := sameEpoch || record.Epoch == old.Epoch+1
+	// The floor is the epoch up to which the key's data counts as erased. It never decreases, or exceeds the epoch.
+	validFloor := record.ForgottenAtEpoch >= old.ForgottenAtEpoch && record.ForgottenAtEpoch <= record.Epoch
+	// An evicted lease must run out: it stays evicted, and its expiry does not increase.
 	undoesEviction := old.Evicted && (!record.Evicted || record.LeaseUntil > old.LeaseUntil)
 
 	switch {
 	case !validEpochStep || record.Epoch == 0:
 		return c.broken("epoch would change from %d to %d", old.Epoch, record.Epoch)
-	case record.ForgottenAtEpoch < old.ForgottenAtEpoch || record.ForgottenAtEpoch > record.Epoch:
+	case !validFloor:
 		return c.broken("forgotten floor would change from %d to %d at epoch %d",
 			old.ForgottenAtEpoch, record.ForgottenAtEpoch, record.Epoch)
 	case sameEpoch && record.Owner != old.Owner:
@@ -111,8 +115,8 @@ func (c change) checkFollows(old lease.Record) error {
 	return nil
 }
 
-// checkRemoval returns an [*InvariantError] if the record of c must stay. Only a retire removes a record, and
-// only one that has expired. The base epoch must have reached the record's, so that no epoch is reused.
+// checkRemoval checks a change that deletes a record. The operation must be a retire, the lease must have expired, and
+// the base epoch must have been raised to at least the record's epoch.
 func (m meta) checkRemoval(c change) error {
 	switch {
 	case c.before == nil:
@@ -125,7 +129,7 @@ func (m meta) checkRemoval(c change) error {
 
 // leaveSession removes the lease from the count of its old session, if c takes it out of one.
 func (b *batchState) leaveSession(c change) error {
-	from := c.before.session()
+	from := c.before.session() // 0 if the lease was in no session
 	if from == 0 || from == c.after.session() {
 		return nil
 	}
@@ -143,9 +147,8 @@ func (b *batchState) leaveSession(c change) error {
 	return nil
 }
 
-// joinSession handles a change that leaves a lease attached to a session. Only a renewal by the session's owner may do
-// so, because every other operation detaches. A lease that is new to the session is added to its count. joinSession
-// reports whether the lease is in an unexpired session.
+// joinSession checks a change after which the lease is attached to a session, and counts the lease if it is new to that
+// session. It reports whether the lease is now in an unexpired session.
 func (b *batchState) joinSession(c change) (inSession bool, err error) {
 	to := c.after.session()
 	if to == 0 {
@@ -156,6 +159,8 @@ func (b *batchState) joinSession(c change) (inSession bool, err error) {
 		return false, err
 	}
 
+	// Only a renewal by the session's owner attaches a lease, or keeps it attached. Every other operation takes the
+	// lease out of its session. No lease can join a session that has expired.
 	joins := to != c.before.session()
 	expired := s.expiredAt(b.meta.now)
 	renewedByOwner := c.op == lease.OpRenew && !c.after.record.Evicted && c.after.record.Owner == s.Owner
@@ -171,7 +176,8 @@ func (b *batchState) joinSession(c change) (inSession bool, err error) {
 
 // createSession is the only function that adds a session. It rejects a used ID with an [*InvariantError].
 func (b *batchState) createSession(s session) error {
-	// After a restore, the old cluster may have used any session ID up to the base epoch.
+	// The base epoch also applies to session IDs. If this cluster was restored from a backup, the original cluster may
+	// have used any ID up to that number.
 	if s.ID <= b.meta.lastSession || uint64(s.ID) <= b.meta.baseEpoch {
 		return s.broken("would reuse an ID")
 	}
@@ -184,7 +190,8 @@ func (b *batchState) createSession(s session) error {
 // updateSession is the only function with which the rules change a session. It rejects forbidden changes with an
 // [*InvariantError].
 func (b *batchState) updateSession(before, after session) error {
-	// Of the fields that clients see, only the expiry may change.
+	// Of the fields that clients see, only the expiry may change. The session's detachments list the leases that have
+	// left it. They must be kept until the holder has acknowledged them.
 	allowed := before.Session
 	allowed.Until = after.Until
 	switch {
@@ -195,7 +202,7 @@ func (b *batchState) updateSession(before, after session) error {
 	case after.Until < before.Until:
 		return after.broken("would expire earlier")
 	case after.Until > before.Until && before.Until <= b.meta.now:
-		return after.broken("would resume")
+		return after.broken("would resume") // it has already expired
 	}
 
 	b.meta.latestEnd = max(b.meta.latestEnd, after.Until)

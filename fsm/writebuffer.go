@@ -16,8 +16,12 @@ import (
 //	applyEffects  puts the changes in the buffer, and "publishes" them: readers see them from then on
 //	commit        writes the changes of many entries to the file
 //
-// The "meta" is the cluster-wide state, such as the applied index and the clock. The history of all keys has two
-// buckets: one for renewals, and the "lifecycle" bucket for all other operations.
+// An entry can change four things, each of which has its own field in the buffer:
+//
+//	meta      the cluster-wide state, such as the applied index and the clock
+//	records   the lease of each key
+//	sessions  the rows that describe sessions and their leases
+//	history   past operations, in two buckets: one for renewals, and the "lifecycle" bucket for all others
 
 // writeBuffer collects the changes of several [FSM.ApplyBatch] calls and commits them in one
 // transaction, because a transaction costs far more than a record. Each record is written once, in
@@ -72,7 +76,8 @@ func (f *FSM) newWriteBuffer(s *stateFile) (*writeBuffer, error) {
 // are small and adjacent.
 const rowsPerRecord = 8
 
-// full reports whether the buffer has to be flushed.
+// full reports whether the buffer has to be flushed, because it has too many changes of one kind, or takes too much
+// memory. Changes to the history are of two kinds: added operations, and old ones that were deleted ("trimmed").
 func (b *writeBuffer) full() bool {
 	trimmed := len(b.history[lifecycleBucket].removed) + len(b.history[renewalsBucket].removed)
 	added := len(b.history[lifecycleBucket].added) + len(b.history[renewalsBucket].added)
@@ -140,8 +145,8 @@ func (b *writeBuffer) applyEffects(e effects, size int) (eventlog.AppliedEntry, 
 		if err != nil {
 			return events, err
 		}
-		events.Bytes += replacedBytes // the event's strings can point into the replaced record
-		b.sessions.moveAttachment(c)
+		events.Bytes += replacedBytes // the event can keep the strings of the replaced record in memory
+		b.sessions.moveAttachment(c)  // updates the rows if the lease has joined or left a session
 	}
 
 	if err := b.sessions.apply(e.sessions, &b.meta); err != nil {
@@ -153,6 +158,7 @@ func (b *writeBuffer) applyEffects(e effects, size int) (eventlog.AppliedEntry, 
 		}
 	}
 
+	// Publish the records and rows that this entry has changed. b.meta.sum, the hash of the state, is updated too.
 	records := b.records.finishEntry(&b.meta.sum)
 	rows := b.sessions.finishEntry()
 	b.view.publish(b.meta, records, rows)

@@ -29,13 +29,13 @@ type historyBuffer struct {
 // writes returns the changes to the state file, in key order.
 func (b *historyBuffer) writes() []keyValue { return slices.Concat(b.removed, b.added) }
 
-// apply adds a row with the operations of the current log entry that belong in this bucket. Detaching a lease from its
-// session is not recorded. If the bucket then has more operations than the setting HistoryOperations allows, its oldest
-// rows are removed. The new row stays even if it alone is too large. apply updates m.operationCounts.
+// apply adds a row with the operations of the current log entry that belong in this bucket, and counts them in
+// m.operationCounts. It then removes the oldest rows that exceed the setting HistoryOperations.
 func (b *historyBuffer) apply(changes []change, m *meta) error {
 	references := b.references[:0]
 	for _, c := range changes {
-		if c.op != lease.OpDetach && historyBucketFor(c.op) == b.bucket {
+		isRecorded := c.op != lease.OpDetach // detaching a lease from its session appears in no history
+		if isRecorded && historyBucketFor(c.op) == b.bucket {
 			references = append(references, operationRef{ordinal: c.position.Ordinal, key: c.key(), retired: c.retired})
 		}
 	}
@@ -49,7 +49,8 @@ func (b *historyBuffer) apply(changes []change, m *meta) error {
 	b.added = append(b.added, keyValue{historyKey(m.index), slices.Clone(b.scratch)})
 	added := uint64(len(references))
 	m.operationCounts[b.bucket] += added
-	return b.trim(m, max(m.settings.HistoryOperations, added))
+	limit := max(m.settings.HistoryOperations, added) // the new row stays even if it alone is too large
+	return b.trim(m, limit)
 }
 
 // historyBucketFor returns the bucket that holds operations of that kind.
@@ -63,7 +64,7 @@ func historyBucketFor(op lease.Op) int {
 // trim removes the oldest rows of the bucket while it has more than limit operations.
 func (b *historyBuffer) trim(m *meta, limit uint64) error {
 	total := &m.operationCounts[b.bucket]
-	for range b.maxTrim {
+	for range b.maxTrim { // any further excess is left for the next log entries
 		if *total <= limit {
 			break
 		}

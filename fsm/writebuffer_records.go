@@ -5,21 +5,25 @@ import (
 	"slices"
 )
 
-// recordBuffer is the part of the [writeBuffer] that holds records. It implements [priorRecords].
+// recordBuffer is the part of the [writeBuffer] that holds the records of keys. It collects the changes of many log
+// entries, so that one transaction can write them all to the state file. It implements [priorRecords].
+//
+// For each log entry, the caller reads records with record, changes them with apply, and then calls finishEntry. To
+// commit, it calls writes.
 type recordBuffer struct {
 	file   *storeTx
 	counts *prefixCounts              // the number of keys under each prefix, for quotas
-	loaded map[string]*bufferedRecord // all records that entries have read or changed
+	loaded map[string]*bufferedRecord // all records that log entries have read or changed
 	// changed are the records that the current entry has changed.
 	changed []*bufferedRecord
-	bytes   int // the approximate memory of loaded
-	scratch []byte
+	bytes   int    // the approximate memory of loaded
+	scratch []byte // reused to encode a record
 }
 
 // bufferedRecord is a record that an entry has read or changed.
 type bufferedRecord struct {
 	key     string
-	current *stored // nil if there is none
+	current *stored // the decoded record, with all changes so far; nil if the key has no record
 	// value is the encoding of the record as of the last complete entry, or nil if there was no record. Readers share
 	// it, so it is replaced and never modified.
 	value  []byte
@@ -83,8 +87,11 @@ func (b *recordBuffer) apply(c change) (replacedBytes int, err error) {
 	return len(r.value), nil
 }
 
-// finishEntry encodes the records that the current entry has changed, and replaces their hashes in sum. It returns
-// them in a slice that is valid until the next entry.
+// finishEntry encodes the records that the current entry has changed, and returns them in a slice that is valid until
+// the next entry.
+//
+// It also updates sum, the sum of the hashes of all records, by which nodes compare their states: it subtracts the hash
+// of each old value, and adds that of the new one.
 func (b *recordBuffer) finishEntry(sum *hashSum) []*bufferedRecord {
 	changed := b.changed
 	b.changed = b.changed[:0]

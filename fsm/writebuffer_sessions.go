@@ -5,21 +5,28 @@ import (
 	"slices"
 )
 
-// sessionBuffer is the part of the [writeBuffer] that holds the sessions bucket. That has a row for each session, for
-// each lease that is attached to one, and for each detachment: a numbered notice that a lease has left its session.
+// sessionBuffer is the part of the [writeBuffer] that collects changes to the sessions bucket of the state file. The
+// bucket has a row (a key and a value) for:
+//
+//   - each session. After its expiry, the row is kept as a "tombstone" for as long as something refers to it.
+//   - each lease that is attached to a session.
+//   - each "detachment": a numbered notice to the holder that a lease has left its session, as after an eviction.
+//
+// For each log entry, the write buffer calls apply and moveAttachment, which add to changedRows, and then finishEntry.
+//
+// Nodes compare their states by a sum of hashes, meta.sum. So whenever a method writes or deletes the row of a session
+// or a detachment, it also adds or subtracts the row's hash.
 type sessionBuffer struct {
-	// These two implement [priorSessions]. The reader sees the rows of all complete entries.
+	// Together, the two embedded fields implement [priorSessions]: the sessions as they were before the current entry.
 	sessionReader
 	*sessionIndex
 
-	changedRows []row // by the current entry
-	bytes       int   // the approximate memory of the buffered rows
-	scratch     []byte
+	changedRows []row  // the rows that the current entry has written or deleted
+	bytes       int    // the approximate memory of the buffered rows
+	scratch     []byte // reused to encode each session
 }
 
-// apply stores the effects of an entry. It also updates m.sum, the sum of hashes by which nodes compare their states:
-// the hash of a session or a detachment is added when its row is written, and subtracted when the row is replaced or
-// deleted.
+// apply stores the detachments and the changed sessions of one log entry.
 func (b *sessionBuffer) apply(e sessionEffects, m *meta) error {
 	for _, r := range e.detached {
 		b.putRow(r, &m.sum)
@@ -33,7 +40,7 @@ func (b *sessionBuffer) apply(e sessionEffects, m *meta) error {
 }
 
 // finishEntry returns the rows that the current entry has changed, in a slice that is valid until the next entry.
-// The caller must publish them, which adds them to the reader.
+// They become visible to b.sessionReader only when the caller publishes them to the [appliedView].
 func (b *sessionBuffer) finishEntry() []row {
 	changed := b.changedRows
 	b.changedRows = b.changedRows[:0]
@@ -48,8 +55,8 @@ func (b *sessionBuffer) writes() (writes []keyValue) {
 	return writes
 }
 
-// moveAttachment updates the rows that list the leases of each session, if c moves a lease. ID 0 is no
-// session.
+// moveAttachment updates the rows that list the leases of each session, if c attaches a lease to a session or detaches
+// it from one. The session ID 0 stands for no session.
 func (b *sessionBuffer) moveAttachment(c change) {
 	from := c.before.session()
 	to := c.after.session()
@@ -76,10 +83,10 @@ func (b *sessionBuffer) putRow(r row, sum *hashSum) {
 	b.bytes += len(r.value)
 }
 
-// set stores s. An expired session stays as a "tombstone" row while a record or a detachment still refers to it,
-// and is removed after that.
+// set replaces the row of session s. If s has expired, it writes a tombstone instead, or nothing if no lease or
+// detachment refers to s any more.
 //
-// Call it at most once per session in a log entry. The reader sees only the rows of earlier entries, so a second call
+// Call it at most once per session in a log entry. It finds the old row as it was before the entry, so a second call
 // would subtract the same old hash again.
 func (b *sessionBuffer) set(s session, m *meta) error {
 	old, err := b.sessionReader.find(s.ID)
@@ -94,7 +101,7 @@ func (b *sessionBuffer) set(s session, m *meta) error {
 	key := rowKey(kind, s.ID, "")
 
 	if old.exists() {
-		if err := b.supersede(old, s, &m.sum); err != nil {
+		if err := b.dropOldVersion(old, s, &m.sum); err != nil {
 			return err
 		}
 		if old.key != key { // the session has just expired
@@ -112,9 +119,9 @@ func (b *sessionBuffer) set(s session, m *meta) error {
 	return nil
 }
 
-// supersede removes old, the previous row of s, from the index and from sum. It deletes the detachments that s has
-// discarded ("trimmed") since.
-func (b *sessionBuffer) supersede(old row, s session, sum *hashSum) error {
+// dropOldVersion removes old, the previous row of s, from the index and from sum. It also deletes the detachments that
+// s no longer needs, which are those up to number s.detachments.trimmed.
+func (b *sessionBuffer) dropOldVersion(old row, s session, sum *hashSum) error {
 	before, err := decodeSession(old)
 	if err != nil {
 		return err
@@ -127,19 +134,22 @@ func (b *sessionBuffer) supersede(old row, s session, sum *hashSum) error {
 	return nil
 }
 
-// deleteDetachments deletes the remaining detachments of s up to number last, and subtracts their hashes from sum.
+// deleteDetachments deletes the detachments of s up to number last, and subtracts their hashes from sum. For example,
+// if s.detachments.trimmed is 4 and last is 7, it deletes 5, 6 and 7. If one is missing, the state is corrupt.
 func (b *sessionBuffer) deleteDetachments(s session, last uint64, sum *hashSum) error {
 	lastDeleted := s.detachments.trimmed
-	for r := range b.sessionReader.detachments(s.ID, detachmentRange{after: s.detachments.trimmed, last: last}) {
+	span := detachmentRange{after: s.detachments.trimmed, last: last}
+	for r := range b.sessionReader.detachments(s.ID, span) {
 		sum.subtract(valueHash(r.key, r.value))
 		b.deleteRow(r.key)
 		lastDeleted++
 	}
-	if b.sessionReader.file.err == nil && lastDeleted != last {
+	readErr := b.sessionReader.file.err // a read error ends the loop early, too
+	if readErr == nil && lastDeleted != last {
 		return &CorruptStateError{
 			Where:   fmt.Sprintf("session %d", s.ID),
 			Problem: fmt.Sprintf("detachment %d is missing", lastDeleted+1),
 		}
 	}
-	return b.sessionReader.file.err
+	return readErr
 }

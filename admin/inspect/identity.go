@@ -12,9 +12,11 @@ import (
 // restored from an older copy. A node with such a directory has forgotten its votes and entries, which is
 // unsafe.
 //
-// The directory itself looks intact, so only another node, a "witness", can tell. Each node records two things
-// about the other members: their incarnation, a unique ID that a directory gets when it is created, and their
-// latest start.
+// The directory itself looks intact, so only another node, a "witness", can tell. A node's identity file records two
+// things about each other member:
+//
+//   - Its incarnation, a unique ID that a directory gets when it is created. Another ID reveals another directory.
+//   - Its latest start, and how far its log had got. A directory that does not remember these is an older copy.
 
 // reportMixedClusters reports whether the nodes belong to different clusters, and if so adds a
 // problem to each.
@@ -52,7 +54,8 @@ func compareIdentities(nodes []*dataDir) {
 			switch {
 			case n.identity != nil && n != witness:
 				cluster := n.identity.ClusterID()
-				if cluster == "" || cluster == witness.identity.ClusterID() {
+				mayBeMember := cluster == "" || cluster == witness.identity.ClusterID()
+				if mayBeMember {
 					n.compareIdentity(witness)
 				}
 			case n.empty:
@@ -67,8 +70,8 @@ func compareIdentities(nodes []*dataDir) {
 func (n *dataDir) compareIdentity(witness *dataDir) {
 	p := Problem{Kind: Diverged, Part: PartIdentity, File: n.path(peer.IdentityFile), Location: "file contents"}
 	member, isMember := witness.identity.Current().Members.Member(n.identity.ID)
-	// This is empty, unless the witness has seen something of n that n's directory does not remember.
-	rollbackEvidence := n.identity.RollbackEvidence(witness.identity.LastStarts[n.identity.ServerID()])
+	seenByWitness := witness.identity.LastStarts[n.identity.ServerID()]
+	rollbackEvidence := n.identity.RollbackEvidence(seenByWitness) // empty unless n is an older copy
 	isOtherDirectory := isMember && member.Incarnation != n.identity.Incarnation
 	switch {
 	case isOtherDirectory && n.identity.ClusterID() == "":

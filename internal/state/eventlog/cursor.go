@@ -2,8 +2,11 @@ package eventlog
 
 import "sort"
 
-// cursor merges the events of both rings in log order, for a watcher that reads a batch. It has an element for
-// each class of events, and is valid until a ring changes.
+// The event log keeps its events in two rings: one for renewals, and one for all other ("lifecycle") events. A ring is
+// a list of groups, and a group is a list of events from one Raft log entry. Events are ordered by their position: the
+// index of their entry, and then their number ("order") within it.
+
+// cursor reads the events of both rings, merged in that order. It is valid until a ring changes.
 type cursor [2]ringCursor
 
 // next returns the next event and its group. It reports false at the end.

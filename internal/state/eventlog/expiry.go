@@ -8,11 +8,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// expiryIndex orders the unexpired leases by expiry and key. An expiry changes no record, so the log needs this
-// index to know when to generate its event. It is not safe for concurrent use.
+// expiryIndex orders the unexpired leases by expiry and key. An expiry changes no record, so the event log needs this
+// index to know when to generate an "expired" event. It is not safe for concurrent use.
 //
-// A lease in an unexpired session is counted in held, but is not in ends, because every renewal of the session
-// would move it. It is scheduled only when the session expires.
+// A lease that a session extends is left out of the order, because every renewal of the session would move it. It is
+// only counted, in held. When the session expires, the caller adds the lease to the order with schedule.
 type expiryIndex struct {
 	// ends is a [*btree.BTreeG]. The interface only saves build time: with the generic type here, every
 	// importing package would compile all its methods again.

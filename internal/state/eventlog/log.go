@@ -20,17 +20,19 @@ type State interface {
 	Attached(session lease.SessionID, afterKey string, limit int) ([]string, error)
 }
 
-// Event classes. Renewals have their own ring, so that they do not evict other events.
+// The classes of events, which are also the indexes of their rings. A ring is a buffer that drops its oldest events
+// when it is full. Renewals have their own, so that they do not push out the other events.
 const (
-	lifecycle = 0
+	lifecycle = 0 // any event other than a renewal
 	renewals  = 1
 )
 
-// Log keeps the events of applied log entries. [Log.Add] and [Log.Reset] are for the
-// goroutine that applies entries; all other methods are safe for concurrent use.
+// Log turns applied Raft log entries into events, such as "acquired" or "expired", and keeps the recent ones for
+// watchers:
 //
-// Add only puts entries in a queue. A [processor] takes them out in the background, and publishes their events in the
-// rings, from which watchers read.
+//	Add --> queue --> processor (in the background) --> rings --> watchers
+//
+// [Log.Add] and [Log.Reset] are for the goroutine that applies entries. All other methods are safe for concurrent use.
 type Log struct {
 	limits Limits
 	queue  *queue
@@ -43,8 +45,8 @@ type Log struct {
 	rings [2]ring // the most recent events, by class
 	// head is the last entry whose events are all published.
 	head query.Head
-	// published is the position after the newest event that watchers can read. Usually that is the end of head. But a
-	// large entry is published in parts, so head can be entry 9 while published is halfway through entry 10.
+	// published is the position after the newest event that watchers can read. Usually that is the last event of head.
+	// But a large entry is published in parts, so head can be entry 9 while published is halfway through entry 10.
 	published position
 	// discardedEnd is the end of the events that restartAt last discarded. A watcher that is still before it fails
 	// with [query.ErrRestored].
@@ -148,8 +150,9 @@ func (l *Log) notifyHeadLocked() {
 	}
 }
 
-// restartAt drops all events, after the processor has skipped ahead to head by rereading the state. held is the number
-// of unexpired leases in that state. All watchers are woken, so that those which have missed events fail.
+// restartAt drops all events, and continues at head. The processor calls it when it has skipped entries and reread the
+// state instead, after a snapshot restore or an overflow of the queue. held is the number of unexpired leases in that
+// state. It wakes all watchers, so that those which have missed events fail.
 func (l *Log) restartAt(head query.Head, held int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -6,17 +6,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// errInvalidated means that the queue lacks entries, so the log must resynchronize.
+// The event log turns applied Raft entries into events for watchers. The state machine hands it the entries through
+// a queue, and does not wait for it. So when the event log reports an expired lease, the state may already have a
+// newer record for that key. This file reconstructs the older record.
+
+// errInvalidated means that the queue lacks entries, so the event log must resynchronize with the state.
 var errInvalidated = errors.New("the queue is invalidated")
 
-// priorState reads records as they were just before one log entry.
+// priorState reads records as they were just before one log entry. It reads the current record, and undoes any later
+// change with the help of the queued entries, whose changes include the replaced record (Before). For example:
 //
-// The state machine does not wait for the event log, so it may have changed a record since. priorState undoes such
-// changes with the help of the queued entries, which contain each record as it was before.
-//
-// For example, a lease of owner A expires with entry 10, and B acquires the key in entry 12. When entry 10 is
-// processed, the state may already name B. But entry 12 is then in the queue, and its Before has the record of
-// A.
+//  1. A's lease expires with entry 10.
+//  2. B acquires the key in entry 12, so the state names B.
+//  3. The event log processes entry 10. It finds A's record in the Before of entry 12, which is still queued.
 type priorState struct {
 	current State
 	queue   *queue
@@ -24,10 +26,10 @@ type priorState struct {
 	undo    *undoLog // created by catchUp, because most entries never need it
 }
 
-// undoLog has the prior record of each key that a run of log entries has changed.
+// undoLog covers the entries from [priorState.entry] to lastIndex.
 type undoLog struct {
-	replaced  map[string]lease.Record
-	lastIndex uint64 // where the run ends
+	replaced  map[string]lease.Record // for each key that those entries have changed, its record before them
+	lastIndex uint64
 }
 
 func newUndoLog(first AppliedEntry) *undoLog {
@@ -36,7 +38,7 @@ func newUndoLog(first AppliedEntry) *undoLog {
 	return u
 }
 
-// advanceTo extends the run to index, with entries from queued.
+// advanceTo makes u cover the entries up to index, which it takes from queued.
 func (u *undoLog) advanceTo(index uint64, queued []AppliedEntry) {
 	for _, e := range queued {
 		if e.Index > u.lastIndex && e.Index <= index {
@@ -56,8 +58,7 @@ func (u *undoLog) add(e AppliedEntry) {
 	}
 }
 
-// records returns the prior records of keys: it reads the current ones, and undoes the changes from s.entry on. Even
-// without keys, it brings s.undo up to date, which visitStillAttached relies on.
+// records returns the prior records of keys. As a side effect, it brings s.undo up to date, even if keys is empty.
 func (s *priorState) records(keys []string) ([]lease.Record, error) {
 	records, index, err := s.current.Records(keys)
 	if err != nil {
@@ -88,7 +89,11 @@ func (s *priorState) catchUp(index uint64) error {
 	return nil
 }
 
-// visitAttached calls visit, at least once, with the prior record of each lease that was in one of the sessions.
+// visitAttached calls visit with the prior record of each lease that was in one of the sessions. It may visit a lease
+// more than once.
+//
+// Such a lease is either still in its session, where the state's index lists it, or has left the session since.
+// Leaving changes its record, so it is then in s.undo.
 func (s *priorState) visitAttached(sessions []lease.SessionID, pageSize int, visit func(lease.Record)) error {
 	if len(sessions) == 0 {
 		return nil
@@ -101,8 +106,7 @@ func (s *priorState) visitAttached(sessions []lease.SessionID, pageSize int, vis
 		}
 	}
 
-	// Add the leases that have left their session since. Leaving is a change, so s.undo has them. The loop above has
-	// created s.undo, by calling records at least once.
+	// Add the leases that have left. The loop above has created s.undo, and brought it up to date.
 	for _, r := range s.undo.replaced {
 		if wanted[r.Session] {
 			visit(r)
@@ -113,8 +117,8 @@ func (s *priorState) visitAttached(sessions []lease.SessionID, pageSize int, vis
 
 // visitStillAttached visits the leases that the session has in the current state.
 //
-// A lease can leave the session just before its page is read, and is then missed here. So s.undo is updated after each
-// page, even an empty one, and the caller finds the lease there.
+// The state keeps changing meanwhile, so a lease can leave the session just before its page is read. To let the caller
+// find that lease in s.undo, the loop updates s.undo after each page, even an empty one.
 func (s *priorState) visitStillAttached(id lease.SessionID, pageSize int, visit func(lease.Record)) error {
 	after := ""
 	for {

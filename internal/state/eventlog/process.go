@@ -9,17 +9,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// processor turns the queued log entries into events. It runs on one goroutine.
+// processor turns applied log entries into events for watchers. The state machine adds each entry to a queue, without
+// waiting, and the processor takes the entries from there on its own goroutine.
+//
+// An entry lists the records that it has changed, and each change becomes an event. But an entry also advances the
+// cluster clock, and the leases that expire as a result are not listed. The processor finds those itself, by keeping
+// all leases in the order of their expiry.
 type processor struct {
 	log   *Log
 	state State
 	queue *queue
 
-	// expiries orders the leases by expiry. An entry lists the records that it has changed, but not the leases that
-	// expire because it advances the cluster clock.
-	expiries *expiryIndex
-	// syncedIndex is the index of the state that the last resync read.
-	syncedIndex uint64
+	expiries    *expiryIndex    // the unexpired leases, ordered by expiry
+	syncedIndex uint64          // the log index of the state that the last resync read
 	builders    [2]groupBuilder // buffers for renewals and for other events, reused for each entry
 }
 
@@ -39,7 +41,8 @@ func (p *processor) processLoop(ctx context.Context) {
 	}
 }
 
-// drain works until the queue is empty.
+// drain processes entries until the queue is empty. If the queue is "invalidated", it has dropped entries, and the
+// processor must start over with resync.
 func (p *processor) drain(ctx context.Context) error {
 	for ctx.Err() == nil {
 		var err error
@@ -53,7 +56,7 @@ func (p *processor) drain(ctx context.Context) error {
 			err = p.process(e)
 		}
 
-		if errors.Is(err, errInvalidated) {
+		if errors.Is(err, errInvalidated) { // process needed later entries, which the queue has dropped
 			p.queue.invalidate() // the next round then calls resync
 		} else if err != nil {
 			return err
@@ -62,7 +65,8 @@ func (p *processor) drain(ctx context.Context) error {
 	return nil
 }
 
-// resync starts over from the current state, after the queue has overflowed or the state was replaced.
+// resync rebuilds p.expiries from the current state, and restarts the event log there. That is necessary after the
+// queue has overflowed, or a snapshot has replaced the state.
 func (p *processor) resync() error {
 	// Accept entries again before reading the state, so that none falls between the two.
 	p.queue.revalidate()
@@ -99,12 +103,13 @@ func (p *processor) process(e AppliedEntry) error {
 
 // expireLeases adds an event for each lease that expires with e.
 func (p *processor) expireLeases(e AppliedEntry, events *publisher) error {
-	// The state machine may be ahead of e. An event must show the record that expired, so read it as it was before e.
+	// The state machine may be ahead of e, and have granted an expired key again. An event must show the record that
+	// expired, so prior reads the records as they were before e.
 	prior := priorState{current: p.state, queue: p.queue, entry: e}
 	pageSize := p.log.limits.GroupEvents
 
-	// A lease cannot expire while its session lasts, so p.expiries does not schedule it until the session expires. The
-	// loop below then finds most of those leases due at once. One that was also renewed individually can be due later.
+	// A lease cannot expire while it is attached to a live session, so it is not in p.expiries. Add the leases of the
+	// sessions that expire with e. Most are due immediately, but a lease that had its own renewal can last longer.
 	err := prior.visitAttached(e.ExpiredSessions, pageSize, func(r lease.Record) { p.expiries.schedule(&r) })
 	if err != nil {
 		return err

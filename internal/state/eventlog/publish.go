@@ -5,12 +5,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// publisher adds the events of one log entry to the rings of a [Log], and wakes the watchers. It publishes a small
-// entry as a whole, and a large one in parts.
+// publisher makes the events of one Raft log entry visible to watchers. Call add for each event, and then finish.
+//
+// It collects the events, and then moves them into the [Log]'s two rings, the buffers from which watchers read. One
+// ring has the class renewals, and the other all remaining events, the class lifecycle. A small entry is published as a
+// whole, and a large one in parts.
 type publisher struct {
 	log   *Log
 	entry AppliedEntry
-	order uint32 // the number of the last event in the entry, from 1
+	order uint32 // counts the entry's events so far
 
 	// pending has the events that are not published yet, by class.
 	pending       *[2]groupBuilder
@@ -18,7 +21,7 @@ type publisher struct {
 	pendingBytes  int
 }
 
-// add adds an event for c.After. It publishes the pending events once they fill a group.
+// add adds an event with the record c.After. It publishes the pending events if they reach a size limit.
 func (p *publisher) add(kind lease.EventKind, c RecordChange) {
 	class := lifecycle
 	if kind == lease.Renewed {
@@ -39,8 +42,9 @@ func (p *publisher) publishPart() {
 	p.publishLocked()
 }
 
-// finish publishes the rest and moves the head under one lock, so that no watcher reads a
-// short entry in two parts. held is the number of unexpired leases after the entry.
+// finish publishes the remaining events, and marks the entry as complete by moving the log's head to it. It does both
+// under one lock, so that no watcher reads a small entry in two parts. held is the number of unexpired leases after the
+// entry.
 func (p *publisher) finish(held int) {
 	l := p.log
 	l.mu.Lock()
@@ -49,14 +53,14 @@ func (p *publisher) finish(held int) {
 	l.moveHeadLocked(query.Head{Index: p.entry.Index, Now: p.entry.Now}, held)
 }
 
-// publishLocked moves the pending events into the rings. It wakes the watchers of their keys. wakePartial() also wakes
-// those that have read a part of this entry, and wait for the rest.
+// publishLocked moves the pending events into the rings, and wakes the watchers of their keys.
 func (p *publisher) publishLocked() {
 	if p.pendingEvents == 0 {
 		return
 	}
 	l := p.log
-	// A waiting watcher has had no matching event so far, so it can resume just before the pending events.
+	// No earlier event has matched a watcher that is still waiting. So when it is woken, it can skip to just before the
+	// pending events.
 	beforePending := position{p.entry.Index, p.order - uint32(p.pendingEvents)}
 	for class := range p.pending {
 		g := p.pending[class].take(p.entry)
@@ -70,7 +74,7 @@ func (p *publisher) publishLocked() {
 	}
 
 	l.published = position{p.entry.Index, p.order}
-	l.subscriptions.wakePartial()
+	l.subscriptions.wakePartial() // the watchers that have read a part of this entry, and wait for the rest
 	p.pendingEvents = 0
 	p.pendingBytes = 0
 }

@@ -8,20 +8,21 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// batchReader reads one batch for a watcher.
+// batchReader reads the next batch of events for a watcher.
 //
-// One Raft log entry can cause many events, and a client can resume its watch only between entries. So a batch ends:
+// One Raft log entry can cause many events, and a client can resume its watch only after a whole entry. So the reader
+// tries to end a batch between two entries. It does so in two cases:
 //
-//   - between two entries, once it has reached a soft limit
-//   - within an entry, with More set, at a hard limit, or if the rest of that entry is not processed yet
-//   - at the head, which is the last entry that is fully processed
+//   - The batch is large enough (the soft limit).
+//   - The watcher has reached the log's head, the last entry whose events are all published.
 //
-// An entry's size is known only once it is read. If the entry takes the batch over maxBytes, truncate puts it back.
+// It ends the batch within an entry, and sets More, only if the batch must not grow (the hard limit), or if the rest of
+// the entry is not published yet.
 type batchReader struct {
 	watcher  *watcher
-	maxBytes int      // the caller's limit for this batch
-	start    position // of the watcher, before the first event in picked
-	picked   []pickedEvent
+	maxBytes int           // the caller's limit for this batch
+	start    position      // the watcher's position before the first event in picked
+	picked   []pickedEvent // the events so far that match the watcher's filter
 	bytes    int           // the size of picked
 	now      lease.Instant // the cluster clock at the last event examined
 	batch    query.Batch   // the result, to which read adds the picked events
@@ -56,6 +57,7 @@ func (r *batchReader) read() (query.Batch, error) {
 			break
 		}
 	}
+	// An entry's size is known only once it is read, so the batch may have grown too large.
 	if r.bytes > r.maxBytes {
 		if err := r.truncate(); err != nil {
 			return query.Batch{}, err
@@ -67,8 +69,9 @@ func (r *batchReader) read() (query.Batch, error) {
 	return r.batch, nil
 }
 
-// readSome examines a bounded number of events, and reports whether the batch is complete. A watcher that has read
-// everything is "parked": it is on a wait list until the next event that matches its filter.
+// readSome examines a limited number of events under the log's lock, and reports whether the batch is complete. Once
+// the watcher has read everything, readSome "parks" it: it puts the watcher on a wait list until the next matching
+// event.
 func (r *batchReader) readSome() (done bool, err error) {
 	w, l := r.watcher, r.watcher.log
 	l.mu.Lock()
@@ -82,7 +85,7 @@ func (r *batchReader) readSome() (done bool, err error) {
 	}
 
 	if len(r.picked) == 0 {
-		// The events so far did not match, so truncate need not rewind over them.
+		// No event has matched so far, so a rewind by truncate need not go back further than this.
 		r.start = w.position
 	}
 	c := w.unreadLocked()
@@ -154,8 +157,9 @@ func (r *batchReader) endAtHeadLocked() {
 		return
 	}
 	index := l.head.Index
-	// Suppose that a client resumes after entry 12 on a node whose head is still 10. The batch must report 12, or the
-	// client's position would move backward. A watcher that is only halfway through an entry reports the head.
+	// The watcher can be ahead of the head: a client may resume after entry 12 on a node whose head is still 10. The
+	// batch must then report 12, or the client's position would move backward. But a position within an entry does not
+	// count, because a client cannot resume there.
 	if w.position.atEntryEnd() {
 		index = max(index, w.position.index)
 	}

@@ -10,18 +10,20 @@ import (
 // This file decides which watchers to wake for an event, so that an event costs nothing for the watchers of
 // other keys.
 //
-// A watcher that has read everything waits in a list, together with the others that have the same filter. Its
-// position stands still meanwhile. Suppose that it waits at log entry 10, and its next event is in entry 900. Entry 11
-// may be evicted by then, so the watcher would seem too slow, although it has missed nothing. Waking therefore also
-// moves it forward to resumeAt, a position just before the new event.
+// A watcher that has read all events is "caught up". It sleeps in a wait list, together with the other watchers of
+// the same key or prefix.
+//
+// Waking a watcher also moves its position forward to resumeAt, which is just before the new event. Suppose that it
+// went to sleep at log entry 10, and its next event is in entry 900. The event log may have discarded entry 11 by then.
+// Resuming from there, the watcher would fail as too slow, although it has missed nothing.
 
 // subscriptionIndex finds the watchers that match an event, with one lookup for the key and one per
 // prefix length in use. Only caught-up watchers wait in it. It is not safe for concurrent use.
 type subscriptionIndex struct {
 	lifecycleOnly filterTable // the watchers that want no renewals
 	allEvents     filterTable
-	// The events of a large log entry are published in parts. partial has the watchers that caught up between two
-	// parts. They must learn when the entry is complete, so any progress wakes them, whatever their filter.
+	// The events of a large log entry are published in several parts. partial has the watchers that caught up between
+	// two parts. They must learn when the entry is complete, so the next part wakes them even if no event matches.
 	partial waitList
 }
 

@@ -13,7 +13,7 @@ type watcher struct {
 	log        *Log
 	filter     query.KeyFilter
 	ready      chan struct{}
-	sameFilter *waitList // shared by the watchers with this filter, which normally park there
+	sameFilter *waitList // where the watchers with this filter normally park
 
 	// log.mu guards the following fields.
 	position position // how far the watcher has read; it is not updated while the watcher is parked
@@ -32,7 +32,8 @@ func (l *Log) Watch(filter query.KeyFilter, after uint64) (query.Watcher, error)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	w := &watcher{log: l, filter: filter, ready: make(chan struct{}, 1), position: endOf(after)}
-	switch evicted := l.evictedLocked(filter); {
+	evicted := l.evictedLocked(filter)
+	switch {
 	case l.err != nil:
 		return nil, l.err
 	case w.position.before(evicted):
@@ -42,8 +43,8 @@ func (l *Log) Watch(filter query.KeyFilter, after uint64) (query.Watcher, error)
 	return w, nil
 }
 
-// evictedLocked returns the position up to which a watcher with that filter can no longer read all events. A full ring
-// drops ("evicts") its oldest events, so this is the latest eviction in the rings that the watcher reads.
+// evictedLocked returns the position of the newest event that was dropped ("evicted") from the rings that a watcher
+// with that filter reads. A watcher that is still before this position has missed events.
 func (l *Log) evictedLocked(filter query.KeyFilter) position {
 	evicted := l.rings[lifecycle].evicted
 	if renewed := l.rings[renewals].evicted; filter.Renewals && evicted.before(renewed) {
@@ -87,7 +88,8 @@ func (w *watcher) checkLocked() error {
 
 // fellBehindLocked reports whether events that w still has to read are gone.
 func (w *watcher) fellBehindLocked() bool {
-	if w.isParkedLocked() { // its position may be old, but no event since has matched, or it would have been woken
+	// A parked watcher may have an old position, but has missed nothing: a matching event would have woken it.
+	if w.isParkedLocked() {
 		return false
 	}
 	return w.position.before(w.log.evictedLocked(w.filter))
