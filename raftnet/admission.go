@@ -20,8 +20,8 @@ const (
 	// A takeover is an acquire within takeoverTime after the end of the key's previous lease. It only replaces
 	// that lease, so a saturated cluster still admits it.
 	takeoverTime = 10 * time.Second
-	// From shedSaturation on, takeovers are rejected too. The cluster then has more leases than it can renew,
-	// and must lose some.
+	// At a saturation of shedSaturation or more, takeovers are rejected too. The cluster then has more leases than it
+	// can renew, and must lose some.
 	shedSaturation = 3
 	// The retries of rejected callers are scheduled retrySpacing apart, within these limits.
 	retrySpacing                 = 500 * time.Microsecond
@@ -47,23 +47,22 @@ func (a *admission) admit(ctx context.Context, key string) error {
 		return nil
 	}
 
-	// Whether a lease has expired depends on the cluster clock, which [replica.Reading] returns only on the leader. A
-	// key with waiters goes to one of them in any case, so a further acquire adds no lease.
+	// Whether a lease has expired depends on the cluster clock, which only the leader can read.
 	now, isLeader := a.Reading()
-	if !isLeader || a.waits.has(key) {
+	if !isLeader {
+		return nil
+	}
+	if a.waits.has(key) { // the key goes to one of its waiters in any case, so this acquire adds no lease
 		return nil
 	}
 
-	// Admit the acquire in any of three cases:
-	//   - The key's record cannot be read, so the key is not known to be free. The content of r is then irrelevant.
-	//   - The key is still held.
-	//   - The acquire is a takeover, and the saturation is still low enough to allow takeovers.
 	view, err := a.cfg.FSM.Get(key)
 	r := view.Record
+	knownToBeFree := err == nil && r.ExpiredAt(now)
 	everGranted := r.Epoch > 0
-	takeover := everGranted && now.Sub(r.LeaseUntil) < takeoverTime && saturation < shedSaturation
-	addsLease := err == nil && r.ExpiredAt(now) && !takeover
-	if !addsLease {
+	isTakeover := everGranted && now.Sub(r.LeaseUntil) < takeoverTime
+	admitsTakeovers := saturation < shedSaturation
+	if !knownToBeFree || (isTakeover && admitsTakeovers) {
 		return nil
 	}
 

@@ -2,10 +2,12 @@ package raftnet
 
 import "time"
 
-// batcher chooses the items of each log entry. It is not safe for concurrent use.
+// batcher chooses the mutations ("items") of each log entry that the leader proposes. It is not safe for concurrent
+// use.
 //
-// It takes a batch from the queue, and lets the wait queues insert the acquires of waiters, for example after the
-// release of their key. That can make the batch too large for one entry, so the excess is carried over.
+// It takes a batch from the queue, and lets the wait queues "plan" it: after the release of a key, for example, they
+// insert an acquire for the first client that waits for that key. That can make the batch too large for one entry. The
+// excess is then carried over to the next entries, before another batch begins.
 type batcher struct {
 	queue     *proposalQueue
 	waits     *waitQueues
@@ -13,8 +15,10 @@ type batcher struct {
 	carryOver []*item // items that have left the queue, but did not fit into the latest entry
 }
 
-// due reports whether it is time for an entry. Items that are not urgent first linger in the queue, in the hope of
-// sharing an entry with others. If there are only such items, timer fires when they are due. Otherwise it is nil.
+// due reports whether it is time to propose an entry.
+//
+// Items that are not urgent "linger": they wait briefly for others with which to share an entry. If the queue has only
+// such items, due also returns a timer that fires when their wait is over. Otherwise timer is nil.
 func (b *batcher) due() (due bool, timer <-chan time.Time) {
 	left, queued := b.queue.lingerLeft()
 	switch {
@@ -43,6 +47,7 @@ func (b *batcher) nextItems() []*item {
 
 func (b *batcher) hasCarryOver() bool { return len(b.carryOver) > 0 }
 
+// beginBatch takes a new batch from the queue, and inserts the acquires of waiting clients.
 func (b *batcher) beginBatch() []*item {
 	items := b.waits.takeBatch(b.maxBytes)
 	if !b.waits.needPlan(items) {
@@ -51,10 +56,13 @@ func (b *batcher) beginBatch() []*item {
 	return b.waits.plan(items)
 }
 
-// continueBatch returns the items that were carried over. They can fill many entries, so new renewals go first.
+// continueBatch returns the items that were carried over. They can fill many entries, so renewals that have arrived
+// meanwhile go first, in up to half of the entry.
 func (b *batcher) continueBatch() []*item {
 	items := b.queue.prependRenewals(b.carryOver, b.maxBytes/2)
-	return b.waits.replan(items) // a session's renewal can release keys that have waiters
+	// The renewal of a session can also release keys. Plan again, so that no carried-over acquire takes such a key
+	// ahead of the clients that wait for it.
+	return b.waits.replan(items)
 }
 
 func (b *batcher) failCarryOver(err error) {

@@ -20,14 +20,15 @@ type call struct {
 	outcomes []lease.Outcome
 	priority priority
 	term     uint64 // the only term in which the items may be proposed, or anyTerm
-	// sessionCost is the load of an operation on a session, counted in renewals. It is 0 for other calls.
+	// sessionCost is how many lease renewals would load the leader as much as this operation on a session does. It is 0
+	// for other calls.
 	sessionCost int
 	// arrived is when the call reached this node. ttl is the TTL of what it renews, or 0 if it renews nothing.
 	// From the two, [renewalLoad] judges whether a renewal is late.
 	arrived time.Time
 	ttl     time.Duration
-	// lingerUntil is how long the items may wait to share an entry with others before they get
-	// their own. The zero time means no waiting.
+	// lingerUntil is until when the items may wait for others to share their log entry, which saves disk writes. The
+	// zero time means no waiting.
 	lingerUntil time.Time
 	left        atomic.Int64  // the number of items without an outcome
 	done        chan struct{} // closed when all have an outcome
@@ -36,6 +37,9 @@ type call struct {
 const anyTerm = 0
 
 // item is one element of the proposal queue. Most items are a mutation of a call.
+//
+// The others serve the cluster clock, or the waiters: clients that wait in [waitQueues] for a held key. When such a key
+// may have become free, the leader inserts an acquire on behalf of its first waiter.
 type item struct {
 	call     *call
 	mutation *lease.Mutation
@@ -49,8 +53,8 @@ type item struct {
 
 	// Only an itemWaiterAcquire has the remaining fields.
 	poll           *poll      // the waiter's request
-	cause          grantCause // why the key may be free, if [waitQueues.plan] has inserted the item
-	replacesMarker bool       // it was inserted in place of an itemExpiryMarker
+	cause          grantCause // why the key may be free, if the leader has inserted the item
+	replacesMarker bool       // the item was inserted in place of an itemExpiryMarker
 }
 
 type itemKind uint8
@@ -60,16 +64,16 @@ const (
 	itemMutation itemKind = iota
 	// itemTick has no mutation. It only causes an entry, which commits the leader's clock.
 	itemTick
-	// itemWaiterAcquire is the acquire of a waiter, a client that waits for a held key. Its outcome goes to the wait
-	// queues. Nobody waits for its call, so it never reaches the state finished.
+	// itemWaiterAcquire is the acquire of a waiter. Its outcome goes to the wait queues instead of its call, so it
+	// never reaches the state finished.
 	itemWaiterAcquire
-	// itemExpiryMarker says that the lease of mutation.Key has expired. It has no body, and never reaches the log:
+	// itemExpiryMarker is a placeholder that says that the lease of mutation.Key has expired. It never reaches the log:
 	// [waitQueues.plan] replaces it with the acquire of the key's first waiter.
 	itemExpiryMarker
 )
 
-// Item states. The transition out of waiting is atomic, and determines whether the item can reach
-// the log.
+// Item states. The proposer may pack an item just as its caller gives up. Both try to change the state from waiting
+// atomically, and the winner determines whether the item can reach the log.
 const (
 	waiting  int32 = iota // in the queue
 	packed                // taken for an entry, so it may be applied

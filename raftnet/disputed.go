@@ -8,13 +8,13 @@ import (
 )
 
 // rejectIfDisputed fails all mutations among items while this node's state is disputed. It returns the items
-// that may still be proposed.
+// that may still be proposed: the "ticks", which have no mutation, and only cause a log entry.
 //
 // The nodes regularly compare digests of their states. This node's state is disputed if a voter's digest
 // differs, and no quorum has settled which is right: see [Node.SetDisputed]. A grant that is based on a wrong
 // state could give a key two owners.
 //
-// The proposer calls it after it has added the acquires of waiters to items, so that those fail too.
+// items already includes the acquires that the leader makes for clients that wait for a key, so those fail too.
 func (p *proposer) rejectIfDisputed(items []*item) []*item {
 	index := p.disputedIndex.Load()
 	if index == 0 { // no dispute
@@ -25,7 +25,7 @@ func (p *proposer) rejectIfDisputed(items []*item) []*item {
 		peer.NodeName(p.cfg.ID), index, lease.ErrUnavailable)
 	var ticks []*item
 	for _, it := range items {
-		if it.body == nil {
+		if it.body == nil { // no encoded mutation
 			ticks = append(ticks, it)
 		} else {
 			it.finish(lease.Outcome{Err: err})

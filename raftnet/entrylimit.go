@@ -6,21 +6,26 @@ import "time"
 // entry must be quick to apply. Its size in bytes does not predict that, because a small mutation can
 // rewrite a large record. The proposer therefore times each entry, and derives the limits for the next one.
 //
-// There are two limits: itemLimit for all items, and normalLimit for the "normal" ones, such as acquires, which
-// lack the priority of renewals.
+// There are two limits. itemLimit applies to all items. normalLimit applies to the "normal" items, such as acquires,
+// which lack the priority of renewals. It slows down new leases before their renewals overload the leader.
 
+// The constants of itemLimit.
 const (
-	// The limit for all items stays in this range.
-	minEntryItems, maxEntryItems = 256, 4096
-	// The limit can rise to fullBatchItems immediately, so that the largest batch of one client fits into an
-	// entry. Beyond that, an entry may have at most twice the items of the previous one.
+	// The limit stays in this range.
+	minEntryItems = 256
+	maxEntryItems = 4096
+	// fullBatchItems is enough for the largest batch of one client.
 	fullBatchItems = 1280
 	// Applying an entry should take at most applyTarget or, if that is longer, the time of applyWrites log
 	// writes.
 	applyTarget = 20 * time.Millisecond
 	applyWrites = 4
-	// The limit for normal items falls as the load rises, and reaches minNormalItems at throttleSaturation.
-	throttleSaturation, minNormalItems = 0.5, 32
+)
+
+// The constants of normalLimit, which falls as the load rises, and reaches minNormalItems at throttleSaturation.
+const (
+	minNormalItems     = 32
+	throttleSaturation = 0.5
 )
 
 // entryCost describes the latest applied entry.
@@ -29,14 +34,18 @@ type entryCost struct {
 	apply, write time.Duration // the time in the state machine, and the time to write it to the log
 }
 
-// itemLimit returns how many items the next entry may have. After a small entry, the fixed overhead makes
-// items look more expensive than they are. At worst, that splits the start of a burst into more entries.
+// itemLimit returns how many items the next entry may have.
 func (c entryCost) itemLimit() int {
-	return min(c.capacity(), max(fullBatchItems, 2*c.items))
+	// Entries grow gradually: at most twice the items of the previous one, except that a full batch need not wait.
+	growthLimit := max(fullBatchItems, 2*c.items)
+	return min(c.capacity(), growthLimit)
 }
 
 // capacity returns how many items can be applied in time, at the speed of this entry. For example, if 1,000
 // items took 40 ms, then 500 fit into the 20 ms of applyTarget.
+//
+// For a small entry, the result is too low, because the fixed overhead counts as the cost of its few items. At worst,
+// that splits the start of a burst into more entries.
 func (c entryCost) capacity() int {
 	budget := max(applyTarget, applyWrites*c.write)
 	fit := int64(c.items) * int64(budget) / int64(max(c.apply, time.Nanosecond)) // never divides by 0

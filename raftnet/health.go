@@ -31,7 +31,7 @@ type Health struct {
 // It is safe for concurrent use.
 type monitor struct {
 	*replica
-	timings    // the stopwatches writes, applies, mainLoop and commits
+	timings    // the stopwatches m.writes, m.applies, m.mainLoop and m.commits
 	detector   *failover.Detector
 	stores     timedStores
 	commitWait commitWait
@@ -63,6 +63,7 @@ func (m *monitor) health() Health {
 
 // progress returns how fast this node works. Stalled is the age of its oldest unfinished operation.
 func (m *monitor) progress() failover.Progress {
+	// Each of these four is the age of the operation in progress, or 0 if there is none.
 	writing, _ := m.writes.running()
 	applying, _ := m.applies.running()
 	mainLoopBusy, _ := m.mainLoop.running()
@@ -86,8 +87,8 @@ func (m *monitor) roundTimeout(ids ...raft.ServerID) time.Duration {
 	slowest := h.CommitLatency
 	for _, id := range ids {
 		if p := h.Peers[string(id)]; p.Responsive {
-			// A peer whose disk hangs reports an ever longer write. That must not prolong the wait for that
-			// very peer, so its write counts for no more than the time that a quorum needs.
+			// The round needs this node's write, a round trip and the peer's write. A peer whose disk hangs reports an
+			// ever longer write, which would extend its own timeout. So cap it at the time that a quorum needs.
 			peerWrite := min(p.WriteLatency, quorumLatency)
 			slowest = max(slowest, h.WriteLatency+p.RoundTrip+peerWrite)
 		}
@@ -95,8 +96,8 @@ func (m *monitor) roundTimeout(ids ...raft.ServerID) time.Duration {
 	return min(time.Second+3*slowest, 2*m.cfg.Tuning.ElectionTimeout)
 }
 
-// handoverSteps is the number of writes that a successor makes before it asks for votes: the last
-// entry, its term, and two for its own vote.
+// handoverSteps is the number of disk writes that the next leader makes in a handover, before it asks for votes: the
+// last entry, its term, and two for its own vote.
 const handoverSteps = 4
 
 // handoverTimeout returns how long a leader may hold back requests while it hands the leadership over.
@@ -143,8 +144,8 @@ func (m *monitor) Status() failover.Status {
 
 // ProbeDisk implements [failover.Node]. Only the duration of the write matters; nothing reads the value.
 func (m *monitor) ProbeDisk() error {
-	// A node abstains when its disk is too full for entries. The store reserves space for small writes such as
-	// this one, so the probe would wrongly succeed.
+	// Abstain reports that the disk is too full for log entries. The store reserves space for small writes such as
+	// this one, so the write would succeed, and the disk would look healthy.
 	if m.cfg.Abstain() {
 		return errors.New("disk is full")
 	}
@@ -161,12 +162,12 @@ func (m *monitor) LastEntry() (term, index uint64) { return m.raft.LastEntry() }
 
 const quorumPoll = 200 * time.Millisecond
 
-// quorumLoop tells waiters when this leader has lost its quorum. It closes the channel in quorumLost when no
-// quorum responds to pings, and replaces it with an open one when that is over. [Node.Wait] and [Node.Close]
-// receive from the channel.
+// quorumLoop detects when this leader has lost its quorum. A partitioned leader stays in office until the election
+// timeout, but the other nodes elect a new one much sooner. Clients that wait for a key here should move to the new
+// leader without that delay.
 //
-// A partitioned leader stays in office until the election timeout, but the other nodes elect a new one much
-// sooner. Clients that wait for a key here should move to the new leader without that delay.
+// The channel in m.quorumLost is closed while no quorum responds to pings, and is replaced with an open one afterward.
+// [Node.Wait] and [Node.Close] receive from it.
 func (m *monitor) quorumLoop() {
 	wasLost := false
 	m.repeat(quorumPoll, func() {

@@ -25,13 +25,16 @@ var errMayBeElected = errors.New("was sent a request to campaign and may still b
 //
 // A transfer has three steps:
 //
-//  1. Pause the proposer, and wait for the entries in flight, so that the log stops growing.
+//  1. Pause the proposer, which turns queued requests into log entries, and wait for the entries in flight. The log
+//     then stops growing.
 //  2. Wait until the voter has the whole log.
 //  3. Send it raft's TimeoutNow request, which makes it start an election. This node steps down when it sees
 //     the new term.
+//
+// raft's own transfer is not used: if interrupted, it can leave a leader that rejects every entry (RW26).
 type leaderTransfer struct {
 	*replica
-	monitor  *monitor
+	monitor  *monitor // knows which peers respond, and derives timeouts from measured latencies
 	proposer *proposer
 	changing chan struct{} // a semaphore that excludes membership changes; see yieldTo in slowleader.go
 	// requests are the TimeoutNow calls in progress. One to a silent voter lasts until it times out,
@@ -63,13 +66,14 @@ func (f *failedTransfers) isRecent(id string) bool {
 	return time.Since(f.at[id]) < transferBackoff
 }
 
-// transferTo transfers leadership to a voter and returns once this node has stepped down. Proposals
-// are paused so that the voter can catch up. Queued requests fail as unavailable when the leader
-// changes, or are proposed if the transfer fails. raft's own transfer is not
-// used: if interrupted, it can leave a leader that rejects every entry (RW26).
+// transferTo transfers leadership to the voter id, and returns once this node has stepped down. It fails if id is "",
+// which bestFollower returns if it finds no voter.
 //
-// id is "" if bestFollower has found no voter. The errors wrap neither [lease.ErrUnavailable] nor
-// [lease.ErrOutcomeUnknown]. The caller adds the one that is true of its own request.
+// Client requests queue up meanwhile. They fail as unavailable when the leader changes, or are proposed if the transfer
+// fails.
+//
+// The errors wrap neither [lease.ErrUnavailable] nor [lease.ErrOutcomeUnknown]. The caller adds the one that is true of
+// its own request.
 func (t *leaderTransfer) transferTo(ctx context.Context, id raft.ServerID) (err error) {
 	if id == "" {
 		return errors.New("no other voter can take over leadership")
@@ -89,6 +93,7 @@ func (t *leaderTransfer) transferTo(ctx context.Context, id raft.ServerID) (err 
 
 	ctx, cancel := context.WithTimeout(ctx, t.monitor.handoverTimeout())
 	defer cancel()
+	// matched is the last log index that the voter has stored, and Elected is whether this node still leads.
 	caughtUpOrDeposed := func() bool { return t.matched(id) >= t.raft.LastIndex() || !t.Elected() }
 	if err := t.awaitVoter(ctx, id, caughtUpOrDeposed); err != nil {
 		return fmt.Errorf("cannot transfer leadership to %q: it did not catch up (%w)", name, err)
@@ -154,9 +159,11 @@ func (t *leaderTransfer) requestCampaign(ctx context.Context, id raft.ServerID) 
 func (t *leaderTransfer) awaitVoter(ctx context.Context, id raft.ServerID, done func() bool) error {
 	began := time.Now()
 	silent := func() bool {
-		// A voter that has just started counts as unresponsive until its next ping, so give it MinSilence
-		// first.
-		return time.Since(began) >= t.cfg.Tuning.MinSilence && !t.monitor.detector.Peers()[string(id)].Responsive
+		// A voter that has just started counts as unresponsive until its next ping, so give it some time first.
+		if time.Since(began) < t.cfg.Tuning.MinSilence {
+			return false
+		}
+		return !t.monitor.detector.Peers()[string(id)].Responsive
 	}
 	err := errors.New("timed out") // the result, unless one of the cases below ends the wait
 	t.pollUntil(ctx, transferPoll, func() bool {

@@ -58,8 +58,10 @@ type membership struct {
 	changing chan struct{}
 }
 
-// run stores each committed configuration in the directory. While this node is the
-// leader, it also updates the addresses of members and the entry version, the format in which the log is written.
+// run stores each committed configuration in the directory. While this node is the leader, it also:
+//
+//   - updates the address of a member that has moved
+//   - raises the entry version, the format in which the log is written, once all members support a newer one
 func (ms *membership) run() {
 	storedIndex := uint64(0)
 	var version versionSince
@@ -89,7 +91,7 @@ func (ms *membership) run() {
 // one change at a time, so it handles only the first such member. The commit wakes run(), which calls it again for the
 // next.
 func (ms *membership) updateAddress() {
-	before, configuration := ms.raft.Committed.Get()
+	prevIndex, configuration := ms.raft.Committed.Get()
 	for _, s := range configuration.Servers {
 		addr := ms.cfg.Members.AdvertisedAddr(string(s.ID))
 		if addr == "" || addr == peer.RecordedAddr(s) {
@@ -98,7 +100,7 @@ func (ms *membership) updateAddress() {
 
 		ctx, cancel := context.WithTimeout(ms.ctx, ms.roundTimeout())
 		// AddNonvoter changes only the address of a member, even of a voter.
-		future := ms.raft.AddNonvoter(s.ID, peer.RaftAddress(s.ID, addr), before, ms.roundTimeout())
+		future := ms.raft.AddNonvoter(s.ID, peer.RaftAddress(s.ID, addr), prevIndex, ms.roundTimeout())
 		err := ms.await(ctx, future)
 		cancel()
 
@@ -113,12 +115,11 @@ func (ms *membership) updateAddress() {
 	}
 }
 
-// changeConfiguration makes one change to the committed configuration, and waits for it.
-// change() must pass before, the log index of that configuration, to raft as prevIndex. Raft then rejects the change if
-// another one came first.
-func (ms *membership) changeConfiguration(ctx context.Context, change func(before uint64) raft.IndexFuture) error {
-	before, _ := ms.raft.Committed.Get()
-	future := change(before)
+// changeConfiguration makes one change to the committed configuration, and waits for it. change() gets the log index of
+// that configuration, and must pass it on to raft, which then rejects the change if another one came first.
+func (ms *membership) changeConfiguration(ctx context.Context, change func(prevIndex uint64) raft.IndexFuture) error {
+	prevIndex, _ := ms.raft.Committed.Get()
+	future := change(prevIndex)
 	err := ms.await(ctx, future)
 	return classifyChangeError(err)
 }
@@ -188,18 +189,21 @@ func (ms *membership) responding(ctx context.Context, ids ...raft.ServerID) []st
 	return names
 }
 
-// storing appends an empty entry, and returns the names of the given members that store it. It returns as soon
-// as they are a majority of ids, or else after roundTimeout. This is a stricter test than [membership.responding]: a
-// member with a full disk responds, but cannot be part of a quorum.
+// storing tests which of the given members can store entries, and returns their names. This is a stricter test than
+// [membership.responding]: a member with a full disk responds, but cannot be part of a quorum.
+//
+// It appends an empty entry, and waits until a majority of ids has stored that entry, or until roundTimeout.
 func (ms *membership) storing(ctx context.Context, ids ...raft.ServerID) ([]string, error) {
-	l := ms.openedTerm()
-	if l == nil {
+	leading := ms.openedTerm() // the term that this node leads, if any
+	if leading == nil {
 		return nil, ms.notLeader()
 	}
 
-	before := ms.raft.LastIndex()
-	// Do not wait for the entry to commit. The cluster may lack a quorum until the operator's change is made.
-	stamp := fsm.Stamp{Reading: l.reading(ms.cfg.Clock.Monotonic()), Term: l.term, Wall: ms.cfg.Clock.Wall()}
+	previousLast := ms.raft.LastIndex() // the empty entry gets a higher index
+	// The entry has no mutations, only the leader's term and clock readings. Do not wait for it to commit, because the
+	// cluster may lack a quorum until the operator's change is made.
+	clusterNow := leading.reading(ms.cfg.Clock.Monotonic())
+	stamp := fsm.Stamp{Reading: clusterNow, Term: leading.term, Wall: ms.cfg.Clock.Wall()}
 	if _, err := ms.applyEntry(fsm.EncodeBatch(stamp, nil)); err != nil {
 		return nil, err
 	}
@@ -210,17 +214,17 @@ func (ms *membership) storing(ctx context.Context, ids ...raft.ServerID) ([]stri
 	ms.pollUntil(ctx, transferPoll, func() bool {
 		names = nil
 		for _, id := range ids {
-			acknowledged := ms.raft.Acks.Matched(id, l.term) > before
+			acknowledged := ms.raft.Acks.Matched(id, leading.term) > previousLast
 			isThisNode := string(id) == ms.cfg.ID
-			if acknowledged || (isThisNode && ms.raft.LastIndex() > before) {
+			if acknowledged || (isThisNode && ms.raft.LastIndex() > previousLast) {
 				names = append(names, peer.NodeName(string(id)))
 			}
 		}
 		return len(names) > len(ids)/2
 	})
-	// If this node's disk is full, or it was deposed, the entry may never have been sent. The result then says
-	// nothing about the members.
-	if ms.cfg.Abstain() || !ms.Elected() || ms.Term() != l.term {
+	// If this node's disk is full (Abstain), or it was deposed, the entry may never have been sent. The result then
+	// says nothing about the members.
+	if ms.cfg.Abstain() || !ms.Elected() || ms.Term() != leading.term {
 		return nil, ms.notLeader()
 	}
 	return names, nil

@@ -9,9 +9,9 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 )
 
-// This file completes a rolling upgrade. The entry version is the format in which the cluster writes its log. On
-// the leader, [membership.run] calls updateEntryVersion about once per second. ms.changing is the semaphore that
-// a membership change holds.
+// This file completes a rolling upgrade. The "entry version" is the format in which the cluster writes its log. It may
+// rise only when the binaries of all members support the newer format. On the leader, [membership.run] calls
+// updateEntryVersion about once per second.
 
 // versionSince is the latest entry version that all members support, and when this node
 // first saw that.
@@ -34,6 +34,7 @@ func (ms *membership) updateEntryVersion(since versionSince) versionSince {
 		return since
 	}
 
+	// Exclude membership changes, each of which holds the semaphore ms.changing.
 	select {
 	case ms.changing <- struct{}{}:
 		defer func() { <-ms.changing }()

@@ -29,19 +29,19 @@ type proposer struct {
 	load    *renewalLoad // receives the cost of each entry, for admission control
 	timings *timings     // stopwatches for log writes, applies and commits
 
-	// inFlight counts entries with unresolved futures. entryProgressed is signaled when one is written or
-	// resolved.
+	// inFlight counts the entries in flight. entryProgressed is signaled when one of them has been written to this
+	// node's log, or has its result.
 	inFlight        atomic.Int32
 	entryProgressed chan struct{}
 	stateChanged    chan struct{} // signaled when a term opens or ends, or a pause ends
 	pauses          atomic.Int32  // one for each leadership transfer in progress
-	// disputedIndex is not 0 while this node's state may be wrong, so that it must reject mutations; see
-	// [Node.SetDisputed].
+	// disputedIndex is normally 0. Otherwise this node's state at that log index differs from a peer's, and may be
+	// wrong, so it rejects mutations; see [Node.SetDisputed].
 	disputedIndex atomic.Uint64
 
 	// The remaining fields belong to the goroutine of [proposer.run].
 	batcher         batcher
-	lingerEnded     <-chan time.Time // fires when the queued items are due
+	lingerEnded     <-chan time.Time // fires when the queued items have waited long enough for others to join them
 	lastEntryNumber uint64           // numbers the entries, because their results can be handled out of order
 	lastBatchSize   int              // the number of items in the latest entry
 	proposedAt      time.Time        // when the latest entry was passed to raft
@@ -130,8 +130,8 @@ func (p *proposer) proposeDue() {
 	}
 }
 
-// pause stops new entries until resume is called. Requests are still queued. Pauses can overlap, because the
-// transfer at Close does not wait for another one.
+// pause stops new entries for a leadership transfer, until resume is called. Requests are still queued. Pauses can
+// overlap, because Close starts its own transfer even if another is in progress.
 func (p *proposer) pause() { p.pauses.Add(1) }
 
 func (p *proposer) resume() {
@@ -166,8 +166,9 @@ func (p *proposer) mayPipeline() bool {
 	return overflowed || p.queue.length() >= p.lastBatchSize
 }
 
-// latestEntryIsWritten reports whether raft has finished a write since the latest entry was proposed, and has
-// none in progress. raft reports only when an entry is applied, so this relies on the stopwatch around its stores.
+// latestEntryIsWritten reports whether the latest entry seems to be in this node's log. raft does not report that,
+// so it is inferred from the stopwatch that times raft's writes: a write has ended since the entry was proposed, and
+// none is in progress.
 func (p *proposer) latestEntryIsWritten() bool {
 	_, writing := p.timings.writes.running()
 	_, lastWriteEnded := p.timings.writes.last()

@@ -12,13 +12,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file handles the result of a log entry that the [proposer] has passed to raft. The entry consists of
-// items, each a mutation or a tick, and finishing an item gives its caller the outcome.
+// This file handles the result of a log entry that the [proposer] has passed to raft. An entry consists of items. Each
+// item is a client's mutation, or a "tick", which only advances the cluster clock. To finish an item is to give its
+// outcome to the caller that waits for it.
 //
 // The proposer numbers its entries, because their results can be handled out of order.
 
-// awaitEntry waits for the future of the numbered entry, completes its items, and returns the
-// entry's outcome.
+// awaitEntry waits until raft has applied an entry or failed to, finishes the entry's items, and returns what became of
+// the entry.
 func (p *proposer) awaitEntry(number uint64, items []*item, future raft.ApplyFuture) entryOutcome {
 	if err := p.await(p.ctx, future); err != nil {
 		err = classifyError(err, future)
@@ -44,8 +45,10 @@ func (p *proposer) awaitEntry(number uint64, items []*item, future raft.ApplyFut
 	}
 }
 
-// finishApplied gives the items of the numbered entry their outcomes, and updates the records that the wait
-// queues have cached. There is one outcome for each item that is not a tick.
+// finishApplied finishes the items of an applied entry. outcomes has one element for each item that is not a tick.
+//
+// It also informs the wait queues, in which clients wait for held keys. They cache the record of each such key, to know
+// when it becomes free.
 func (p *proposer) finishApplied(number uint64, items []*item, outcomes []lease.Outcome) {
 	next := 0 // the index in outcomes
 	for i, it := range items {
@@ -53,8 +56,6 @@ func (p *proposer) finishApplied(number uint64, items []*item, outcomes []lease.
 			it.finish(lease.Outcome{})
 			continue
 		}
-		// Skip a release that hands its key straight to a waiter, so that the cache never shows that key as
-		// free.
 		hasWaiters := p.waits.counts.total.Load() > 0
 		if hasWaiters && !handsOver(items[i:], outcomes[next:]) {
 			p.waits.updateRecord(number, it.mutation, outcomes[next])
@@ -64,22 +65,20 @@ func (p *proposer) finishApplied(number uint64, items []*item, outcomes []lease.
 	}
 }
 
-// classifyError returns [lease.ErrUnavailable] if the entry will never be applied, and
-// [lease.ErrOutcomeUnknown] otherwise. Only three of raft's errors are definite, and only if the
-// entry has no index, which shows that it was never appended. After lost leadership, a storage
-// error or a timeout, the entry may still commit.
+// classifyError returns [lease.ErrUnavailable] if the entry will never be applied, and [lease.ErrOutcomeUnknown]
+// otherwise. After lost leadership, a storage error or a timeout, for example, the entry may still commit.
 func classifyError(err error, future raft.ApplyFuture) error {
-	certain := errors.Is(err, raft.ErrNotLeader) ||
+	rejected := errors.Is(err, raft.ErrNotLeader) ||
 		errors.Is(err, raft.ErrLeadershipTransferInProgress) ||
 		errors.Is(err, raft.ErrEnqueueTimeout)
-	if certain && future.Index() == 0 {
+	if rejected && future.Index() == 0 { // an entry without an index was never appended to the log
 		return fmt.Errorf("%w: %w", lease.ErrUnavailable, err)
 	}
 	return fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, err)
 }
 
-// recordCost uses the measurements of an applied entry to adjust the size limit of the next entries, and to update the
-// load estimate, by which an overloaded leader rejects new leases. took is how long the entry took to commit.
+// recordCost learns from an applied entry, whose commit has lasted for took. It adjusts the size limit of the next
+// entries. It also updates the load estimate, by which an overloaded leader rejects new leases.
 func (p *proposer) recordCost(items []*item, took time.Duration) {
 	p.timings.commits.record(took)
 	cost := p.adaptEntries(len(items))
@@ -87,8 +86,10 @@ func (p *proposer) recordCost(items []*item, took time.Duration) {
 	p.load.record(items, cost.fill(), commitLatency)
 }
 
-// handsOver reports whether items[0] ends a lease, and items[1] grants the key to a waiter. If the key looked free
-// in between, [waitQueues.run] would waste an entry on trying the next waiter.
+// handsOver reports whether items[0] is a release, and items[1] has granted its key straight to a waiter.
+//
+// The wait queues are not told of such a release, only of the grant. If the key looked free in between,
+// [waitQueues.run] would waste a log entry on an acquire for the next waiter.
 func handsOver(items []*item, outcomes []lease.Outcome) bool {
 	if len(items) < 2 {
 		return false

@@ -16,20 +16,22 @@ type priority uint8
 const (
 	priorityNormal priority = iota // the default
 	priorityRenewal
-	// priorityFirst is for releasing a grant that reached no client; see [grantDelivery]. If the client's retry
-	// overtook that release, it would receive a lease that is about to end.
+	// priorityFirst is for the leader's own release of a grant whose client never received it; see [grantDelivery]. If
+	// the client's retried acquire overtook that release, the client would get a lease that is about to end.
 	priorityFirst
-	// priorityLast follows everything else, and closes the queue. A node that stops uses it for a final tick.
+	// priorityLast follows everything else, and closes the queue. A node that stops uses it for a final tick: an item
+	// without a mutation, which only advances the cluster clock.
 	priorityLast
 	priorities // the number of priorities
 )
 
 // proposalQueue holds the items that wait to be packed into a log entry. It is safe for concurrent use.
 //
-// Items are ordered by priority first. Within a priority, each flow (one client; see package flow) has a
-// lane, which holds its items in order of arrival. The lanes take turns at filling an entry.
-//
 // An [item] is usually one mutation, and a [call] is the items that one caller has submitted together.
+//
+// Items are ordered by priority first. Within a priority, each client has its own first-in, first-out "lane". The lanes
+// take turns at filling an entry, so that one client's burst does not delay the others. Package flow identifies the
+// clients.
 type proposalQueue struct {
 	// added is signaled when items are queued.
 	added    chan struct{}
@@ -37,7 +39,7 @@ type proposalQueue struct {
 
 	mu           sync.Mutex
 	lanes        roundRobin
-	lingering    lingering
+	lingering    lingering // how long the items may wait for more to arrive; see lingerLeft
 	count, bytes int
 	closed       bool
 	maxItems     int // the most items in one log entry; see [entryCost.itemLimit]
@@ -79,7 +81,7 @@ func (q *proposalQueue) add(c *call) error {
 	}
 
 	freeBytes := q.maxBytes - q.bytes
-	if size > 0 && l.bytes+size > freeBytes { // a tick (an item without a mutation) has no size, and always fits
+	if size > 0 && l.bytes+size > freeBytes { // a tick has no size, and always fits
 		return &lease.ExhaustedError{Resource: "bytes of queued requests", Limit: uint64(q.maxBytes)}
 	}
 

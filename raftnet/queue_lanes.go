@@ -2,22 +2,26 @@ package raftnet
 
 import "slices"
 
+// This file keeps a busy client from starving the others in the leader's queue of proposals. Each client's mutations
+// ("items") wait in a lane of their own, and the lanes take turns at filling the next log entry.
+
 const (
-	// Clients take turns at filling an entry. A turn ends when its items have cost turnCost, and an item costs
-	// its size in bytes plus itemCost. So a turn has at most 16 small items, or a single one of 4 KiB.
+	// A turn ends when its items have cost turnCost, and an item costs its size in bytes plus itemCost. So a turn has
+	// at most 16 small items, or a single item of 4 KiB.
 	turnCost = 4 << 10
 	itemCost = 256
 )
 
+// laneName identifies a lane.
 type laneName struct {
 	priority priority
-	flow     string
-	// session is set for operations on sessions, which thus get a lane of their own. Otherwise the one renewal on which
-	// all its leases depend could wait behind thousands of renewals of single leases.
+	flow     string // identifies the client
+	// session gives a client's operations on sessions a separate lane. Otherwise a session's renewal, on which all its
+	// leases depend, could wait behind thousands of renewals of single leases.
 	session bool
 }
 
-// lane holds the items of one flow with one priority.
+// lane holds the waiting items of one client with one priority.
 type lane struct {
 	name  laneName
 	items []*item

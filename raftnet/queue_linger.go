@@ -2,16 +2,18 @@ package raftnet
 
 import "time"
 
-// Once maxLingering items wait to share an entry, they are proposed immediately. That many are worth an
-// entry, and their calls count toward the server's limit of concurrent requests while they wait.
+// A log entry costs far more than one item in it. So an item that is not urgent, such as a timely renewal of a session,
+// "lingers": it waits in the proposal queue until a deadline, for other items with which to share an entry.
+
+// maxLingering is the number of queued items at which they are proposed without further waiting. That many are worth
+// an entry, and their calls count toward the server's limit of concurrent requests while they wait.
 const maxLingering = 128
 
-// lingering decides when the queued items are due. An item that is not urgent lingers: it waits until a deadline for
-// others with which to share a log entry.
+// lingering decides when the queued items are due to be proposed.
 type lingering struct {
-	urgentItems int
-	// deadline is the earliest of the other items. It is reset only when the queue is empty, so a client that replaces
-	// its request does not start a new wait.
+	urgentItems int // how many queued items must not wait
+	// deadline is the earliest lingerUntil of the items that linger. It is reset only when the queue is empty, so a
+	// client that replaces its request does not start a new wait.
 	deadline time.Time
 }
 

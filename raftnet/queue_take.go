@@ -2,8 +2,9 @@ package raftnet
 
 import "math"
 
-// This file takes items out of the [proposalQueue], by priority, until a log entry is full. Within a priority,
-// each client has a [lane] of items, and the lanes take turns. The priorities are, in order:
+// This file chooses the mutations ("items") for the next log entry. It takes them out of the [proposalQueue], by
+// priority, until the entry is full. Within a priority, each client has a [lane] of items, and the lanes take turns, so
+// that a busy client cannot starve the others. The priorities are, in order:
 //
 //	priorityFirst    the release of a grant that reached no client
 //	priorityRenewal  renewals
@@ -45,8 +46,8 @@ func (b *batch) fits(it *item, limit batchLimit) bool {
 	return b.count < limit.items && b.bytes+len(it.body) <= limit.bytes
 }
 
-// takeBatch removes the next items, of at most maxBytes together, and marks them packed. Items
-// whose callers have stopped waiting are dropped.
+// takeBatch removes and returns the items for one entry, of at most maxBytes together. Items whose callers have stopped
+// waiting are dropped. A lower priority is served only if the higher ones are "drained": all their items have fit.
 func (q *proposalQueue) takeBatch(maxBytes int) []*item {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -78,8 +79,8 @@ func (q *proposalQueue) fillSharedLocked(b *batch, whole batchLimit) (drained bo
 	return normalDrained && renewalsDrained
 }
 
-// prependRenewals lets queued renewals overtake leftovers, the items that did not fit into the previous entry.
-// It takes the renewals from the queue, and returns them followed by leftovers.
+// prependRenewals takes renewals from the queue, and returns them followed by leftovers. leftovers are items that were
+// already taken, but did not fit into the previous entry. Renewals are more urgent, so they overtake those items.
 func (q *proposalQueue) prependRenewals(leftovers []*item, maxBytes int) []*item {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -133,8 +134,10 @@ func (q *proposalQueue) takeTurnLocked(b *batch, l *lane, limit batchLimit) (com
 	return true
 }
 
-// claimAfter marks the item as packed, or returns false if its caller has stopped waiting. previous is the item that
-// was claimed just before, or nil. Checking a context is slow, so consecutive items of one call share a check.
+// claimAfter marks the item as packed into an entry, or returns false if its caller has stopped waiting.
+//
+// previous is the item that was claimed just before, or nil. Checking the caller's context is slow, so it is skipped if
+// previous has the same caller.
 func (it *item) claimAfter(previous *item) bool {
 	sameCall := previous != nil && previous.call == it.call
 	if !sameCall && it.call.ctx.Err() != nil {

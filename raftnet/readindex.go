@@ -86,9 +86,11 @@ func (r *readIndex) run() {
 	}
 }
 
-// runBarrier performs one round. It sets a "barrier", which marks the requests that raft has sent so far, and
-// returns nil once a quorum has responded to later ones. To have such requests sent, it wakes heartbeatLoop() through
-// the channel prompt.
+// runBarrier performs one round:
+//
+//  1. It sets a "barrier", which marks the requests that raft has sent so far.
+//  2. It signals prompt, so that heartbeatLoop makes raft send new requests.
+//  3. It returns nil once a quorum has responded to requests that were sent after the barrier.
 func (r *readIndex) runBarrier(prompt chan struct{}) error {
 	timer := time.NewTicker(barrierRecheck)
 	defer timer.Stop()
@@ -99,7 +101,9 @@ func (r *readIndex) runBarrier(prompt chan struct{}) error {
 		}
 		l := r.openedTerm()
 		switch {
-		case l == nil: // the term's first entry is not applied yet; leadershipLoop() sees to that, and signals r.wake
+		case l == nil:
+			// A new leader serves nothing until the first entry of its term is applied. Ask leadershipLoop to commit
+			// that entry. It signals r.wake afterward.
 			wakeup.Signal(r.reopenTerm)
 		case l.term != barrier.Term: // first pass or new term: only later responses count
 			barrier = r.raft.Acks.Barrier(l.term)

@@ -49,13 +49,13 @@ func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease
 	return n.proposer.propose(ctx, c)
 }
 
-// ReleaseTo commits a release, and grants the key in the same entry to the waiting owner whose name is the last
-// argument, ahead of the other waiters. If that owner does not wait for the key, it returns a [*lease.NotWaitingError],
-// and nothing was done. Otherwise it returns what [Node.Propose] does for one mutation.
-func (n *Node) ReleaseTo(ctx context.Context, m lease.Mutation, to string) (lease.Result, error) {
+// ReleaseTo commits the release m. In the same entry, it grants the key to the owner named recipient, ahead of other
+// waiters. If recipient is not waiting for the key, it releases nothing, and returns a [*lease.NotWaitingError].
+// Otherwise it returns what [Node.Propose] does for one mutation.
+func (n *Node) ReleaseTo(ctx context.Context, m lease.Mutation, recipient string) (lease.Result, error) {
 	c := newCall(ctx, [][]byte{fsm.EncodeMutation(m)})
 	c.items[0].mutation = &m
-	c.items[0].to = to
+	c.items[0].to = recipient
 	outcomes, err := n.proposer.propose(ctx, c)
 	if err != nil {
 		return lease.Result{}, err

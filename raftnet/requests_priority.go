@@ -10,9 +10,13 @@ import (
 
 // This file decides how urgent a [call], the mutations of one [Node.Propose], is in the leader's queue.
 
-// classify recognizes the calls that keep leases alive, and gives them priority. It also sets two fields by
-// which admission control measures their load: ttl, the TTL of what they renew, and sessionCost, the work for a
-// session, counted in renewals. Any other call keeps the normal priority.
+// classify gives c priority if it keeps leases alive, so that other work cannot delay it until the leases expire. Any
+// other call keeps the normal priority.
+//
+// For admission control, which measures the load of such calls, it also sets:
+//
+//   - c.ttl, the TTL of what c renews, by which a delay is judged
+//   - c.sessionCost, a fixed cost for an operation on a session, in units of one renewal
 func (n *Node) classify(c *call, mutations []lease.Mutation) {
 	c.arrived = flow.Arrival(c.ctx)
 	last := mutations[len(mutations)-1]
@@ -28,7 +32,8 @@ func (n *Node) classify(c *call, mutations []lease.Mutation) {
 		c.sessionCost = openCost
 		c.ttl = last.TTL
 	case last.Op == lease.OpDetach && allOthersAre(lease.OpDetach):
-		// Before the leader renews a session, it detaches the keys that the holder may no longer use.
+		// These calls are part of a session's renewal. The leader first removes ("detaches") the keys from the session
+		// that the holder is no longer permitted to use.
 		c.priority = priorityRenewal
 		c.sessionCost = 1
 	case last.Op == lease.OpRenewSession && allOthersAre(lease.OpRelease):
@@ -43,19 +48,21 @@ func (n *Node) classify(c *call, mutations []lease.Mutation) {
 	}
 }
 
-// A log entry costs far more than one renewal in it. So the renewal of a session waits for other items with
-// which to share an entry, for up to 1/sessionLingerShare of its TTL. maxSessionLinger stays below the 500 ms
-// after which clients send a second request.
+// A log entry costs far more than one renewal in it. So the renewal of a session can "linger": it waits in the queue
+// for other mutations with which to share an entry.
 const (
+	// sessionLingerShare limits the wait to 1/25 of the session's TTL.
 	sessionLingerShare = 25
-	maxSessionLinger   = 400 * time.Millisecond
+	// maxSessionLinger stays below the 500 ms after which clients send a second request.
+	maxSessionLinger = 400 * time.Millisecond
 )
 
-// onSchedule reports whether a renewal of s that arrives now can afford to wait for other items. With a TTL of
-// 8 s, that is so from 1 s to 4 s after the previous renewal.
+// onSchedule reports whether a renewal of s that arrives now can afford to linger. That depends on the time since the
+// previous renewal. With a TTL of 8 s:
 //
-// A later renewal is too close to the holder's deadline. An earlier one may be a retry: the holder has missed
-// the previous response, and so has less time left than the session shows.
+//	up to 1 s    no: it may be a retry after a lost response, so the holder has less time left than s shows
+//	1 s to 4 s   yes
+//	from 4 s     no: the holder's deadline is too close
 func (n *Node) onSchedule(s lease.Session) bool {
 	l := n.openedTerm()
 	if l == nil {
@@ -67,6 +74,7 @@ func (n *Node) onSchedule(s lease.Session) bool {
 	if !renewedInThisTerm {
 		return false
 	}
-	sinceRenewal := s.TTL - s.Until.Sub(l.reading(n.cfg.Clock.Monotonic()))
+	now := l.reading(n.cfg.Clock.Monotonic()) // on the cluster clock
+	sinceRenewal := s.TTL - s.Until.Sub(now)
 	return sinceRenewal > s.TTL/8 && sinceRenewal < s.TTL/2
 }

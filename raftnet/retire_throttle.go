@@ -2,13 +2,15 @@ package raftnet
 
 import "github.com/leasenode/leasenode/internal/state/query"
 
+// creditPerFreeKey is how many keys a round may examine for each key that is free.
 const creditPerFreeKey = 100
 
-// scanThrottle postpones the scans for keys to retire while few keys are free. A scan examines held keys too, so it
-// would mostly be wasted.
+// scanThrottle limits the cost of finding keys to retire. In periodic rounds, the leader scans the keys for those that
+// have long been free, and deletes ("retires") their records. A scan examines held keys too, so it is mostly wasted
+// while few keys are free.
 //
-// Each query has a token bucket. For example, a scan of 3,000 keys costs 3,000 credits. If one key is free, a round
-// earns 100, and only every 30th round scans. With 30 free keys, every round does.
+// Each query therefore has to save up for its scan. For example, a scan of 3,000 keys costs 3,000 credits. If one key
+// is free, a round earns 100, and only every 30th round scans. With 30 free keys, every round does.
 type scanThrottle struct {
 	credit map[query.Idle]int
 }

@@ -7,13 +7,16 @@ import (
 	"github.com/leasenode/leasenode/internal/base/flow"
 )
 
-// This file measures the "load": the share of the leader's capacity that renewals use. The "saturation" is the
-// load divided by its limit. From a saturation of 1 on, [admission] rejects new leases, so that the existing
-// ones can still be renewed.
+// This file tells [admission] when to reject new leases, so that the leader can still renew the existing ones.
 //
-// The load is a moving average, to which each log entry adds its weight (how long it kept the leader busy) times its
-// fill (how full it was). For example, a leader that is always busy with entries that renewals fill to 30% has a load
-// of 0.3. If renewals are delayed, their lateness counts instead of the fill, where 1 is the longest tolerable delay.
+// The "load" is the share of the leader's capacity that renewals use. It is a moving average, to which each applied log
+// entry adds its weight (how long it kept the leader busy) times its fill (how full it was). If renewals
+// are late, their lateness counts instead of the fill. saturation_entry.go has these formulas.
+//
+// The "saturation" is the recent peak of the load, divided by the limit. New leases are rejected from 1 on:
+//
+//	the leader is always busy, with entries that are 30% full   load 0.3
+//	the limit is 0.6                                            saturation 0.5
 
 const (
 	// loadWindow is the time constant of the moving average: in that time, past load fades to 1/e.
@@ -23,16 +26,22 @@ const (
 	peakWindow = 20 * time.Second
 	// loadInterval is the shortest time between two updates of the peaks.
 	loadInterval = 100 * time.Millisecond
-	// The default [Limits].SessionRate is sessionRatePerCPU for each of at most maxSessionCPUs cores, because
-	// not all of the work is parallel. A renewal takes about 180 µs of a 2 GHz core, or twice that with
-	// retries, so 1,500 per second use up to 54% of a core.
-	sessionRatePerCPU, maxSessionCPUs = 1500, 16
+)
+
+// The cost of sessions.
+const (
+	// sessionRatePerCPU is the default of [Limits].SessionRate for each core. A session renewal takes about 180 µs of a
+	// 2 GHz core, or twice that with retries, so 1,500 per second use up to 54% of a core.
+	sessionRatePerCPU = 1500
+	// maxSessionCPUs limits the cores that count toward that default, because not all of the work is parallel.
+	maxSessionCPUs = 16
 	// Opening a session counts as openCost renewals: one for the request itself, and one in advance for the renewal
 	// that will attach a lease to the session. A surge of new holders is thus noticed before their renewals arrive.
 	openCost = 2
 )
 
-// renewalLoad holds the load of each flow, which is one client's requests. It is safe for concurrent use.
+// renewalLoad tracks the load of each client. A client is called a "flow", and is identified by its authenticated
+// identity or its address. renewalLoad is safe for concurrent use.
 type renewalLoad struct {
 	limit      float64 // [Limits].RenewalLoad
 	perSession float64 // what one session renewal adds to the average
@@ -40,11 +49,11 @@ type renewalLoad struct {
 	mu      sync.Mutex
 	applied time.Time // when the latest renewal was applied
 	updated time.Time // when the averages and the peaks were last aged
-	// The current load includes attachments, the renewals that hand a new lease to its session. Its peaks fade
-	// quickly, with loadWindow.
-	current flowLoads
-	// The recurring load omits them, because they do not repeat. Its peaks fade slowly, with peakWindow.
-	recurring flowLoads
+
+	// There are two measures of the load, and the higher one counts. They differ in how they treat a lease's first
+	// renewal, which attaches it to a session and is never repeated.
+	current   flowLoads // includes those renewals; its peaks fade quickly
+	recurring flowLoads // omits them; its peaks fade slowly
 }
 
 func newRenewalLoad(limits Limits) *renewalLoad {
@@ -58,8 +67,8 @@ func newRenewalLoad(limits Limits) *renewalLoad {
 	}
 }
 
-// record adds the load of an entry that was just applied. fill is the share of its capacity that the entry
-// used, and commit is the commit latency.
+// record adds the load of a log entry that was just applied. items are its mutations, fill is how full it was, from 0
+// to 1, and commit is how long it took to commit.
 func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) {
 	renewals, totalCost := countRenewals(items)
 	if len(renewals) == 0 {
@@ -71,6 +80,7 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 	now := time.Now()
 	l.updateLocked(now)
 
+	// Divide the entry's weight among its items. totalCost counts all of them, in units of one renewal.
 	weight := entryWeight(renewals, entryTimes{applied: now, previous: l.applied, commit: commit})
 	l.applied = now
 	lateLimit := l.lateLimitLocked(weight)
@@ -80,13 +90,16 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 		perSession:    l.perSession,
 	}
 
+	// Charge each client for its renewals. A group has renewals from one call.
 	var worst worstLateness
 	for group, count := range renewals {
 		late := min(lateLimit, group.lateness(now, commit))
 		worst.include(group.kind, late)
 		l.addLocked(flow.Of(group.ctx), entry.renewalCharge(group, count, late))
 	}
-	if worst.all > 0 { // acquires count only while renewals are late
+
+	// While any renewal is late, also charge for the acquires, which compete with the renewals.
+	if worst.all > 0 {
 		l.chargeAcquiresLocked(items, entry.acquireCharge(worst))
 	}
 }
@@ -117,7 +130,7 @@ func (l *renewalLoad) lateLimitLocked(weight float64) float64 {
 
 func (l *renewalLoad) peakLocked() float64 { return max(l.current.peak, l.recurring.peak) }
 
-// updateLocked ages the averages and the peaks.
+// updateLocked lets the averages and the peaks fade for the time since the last update.
 func (l *renewalLoad) updateLocked(now time.Time) {
 	elapsed := now.Sub(l.updated)
 	if elapsed < loadInterval {

@@ -5,50 +5,53 @@ import (
 	"time"
 )
 
-// flowLoads has the average load of each flow, and the recent peak of their sum. A load is the share of the
-// leader's capacity that renewals use. [renewalLoad] adds to the averages, and a flow gets no new leases while
-// the peak is over a limit.
+// flowLoads decides which clients ("flows") get no new leases when the leader is overloaded. A flow's load is the share
+// of the leader's capacity that its renewals use, as a moving average to which [renewalLoad] adds. New leases are
+// rejected while the recent peak of the total load is over a limit.
 //
-// One flow must not saturate the cluster for the others, so there are two peaks. For example, with a limit of
-// 0.6, flow a has a load of 0.7, and b of 0.1. For a, the heaviest, the peak is 0.8, which is over the limit.
-// For all others, a counts as only half of the limit, so their peak is 0.3 + 0.1.
+// One heavy flow must not lock out all others. So for the others, the heaviest flow counts as at most half of the
+// limit. For example, with a limit of 0.6:
+//
+//	flow   own load   total that applies   new leases
+//	a      0.7        0.7 + 0.1 = 0.8      rejected
+//	b      0.1        0.3 + 0.1 = 0.4      granted
 type flowLoads struct {
 	window time.Duration      // the time constant with which the peaks fade
 	flows  map[string]float64 // the average load of each flow
 
-	peak       float64 // applies to the heaviest flow
-	sharedPeak float64 // applies to the others
+	peak       float64 // of the real total; applies to the heaviest flow
+	sharedPeak float64 // of the total in which the heaviest flow is capped; applies to the others
 	heaviest   string  // the name of the flow that is blamed for the peak
 }
 
-// age raises the peaks to the current sum of the averages, and then lets everything fade for the elapsed time:
-// the averages with the time constant loadWindow, and the peaks with l.window.
+// age updates the peaks from the current loads, and lets the loads and the peaks fade for the elapsed time.
 func (l *flowLoads) age(elapsed time.Duration, limit float64) {
+	// Sum the loads and find the heaviest, before they fade.
 	var total, heaviestLoad float64
 	var heaviest string
-	kept := decay(elapsed, loadWindow)
+	loadKept := decay(elapsed, loadWindow)
 	for name, load := range l.flows {
 		total += load
 		if load > heaviestLoad {
 			heaviestLoad, heaviest = load, name
 		}
 		const negligible = 1e-9
-		l.flows[name] = load * kept
-		if load*kept < negligible {
+		l.flows[name] = load * loadKept
+		if load*loadKept < negligible {
 			delete(l.flows, name)
 		}
 	}
 
-	// A peak remains after the flow that caused it has stopped. Another flow takes the blame only with a new
-	// peak, or if it reaches the limit alone, and not for merely being the heaviest one left.
+	// Suppose that flow a causes a peak and stops. Flow b is then the heaviest, but has not caused that peak. So b
+	// takes the blame only if there is a new peak, or if b reaches the limit alone.
 	if total >= l.peak || heaviestLoad >= limit {
 		l.heaviest = heaviest
 	}
 
-	kept = decay(elapsed, l.window)
-	l.peak = kept * max(l.peak, total)
+	peakKept := decay(elapsed, l.window)
+	l.peak = peakKept * max(l.peak, total)
 	sharedTotal := total - heaviestLoad + min(heaviestLoad, limit/2)
-	l.sharedPeak = kept * max(l.sharedPeak, sharedTotal)
+	l.sharedPeak = peakKept * max(l.sharedPeak, sharedTotal)
 }
 
 // peakFor returns the peak that applies to a flow.

@@ -6,8 +6,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file classifies the items of an applied log entry. [renewalLoad] uses that to estimate how busy renewals
-// keep the leader, and thus whether it can admit more leases.
+// The leader rejects new leases when renewals keep it so busy that the existing leases are at risk. [renewalLoad], in
+// saturation.go, estimates that load from each applied log entry. This file supplies its inputs: which of the entry's
+// mutations ("items") are renewals, whether they will repeat, and how late they were.
 
 // loadKind is what an applied item says about future load.
 type loadKind uint8
@@ -24,8 +25,7 @@ const (
 	loadRecurring
 )
 
-// loadKindOf classifies m, which is nil for a tick. A renewal that names a session asks to be attached to it,
-// and the record in the outcome shows whether that has happened.
+// loadKindOf classifies m. It is nil for a tick, an item that only advances the cluster clock.
 func loadKindOf(m *lease.Mutation, outcome lease.Outcome) loadKind {
 	if outcome.Err != nil {
 		if code := lease.CodeOf(outcome.Err); code == lease.CodeLost || code == lease.CodeSessionLost {
@@ -39,6 +39,7 @@ func loadKindOf(m *lease.Mutation, outcome lease.Outcome) loadKind {
 	case m.Op == lease.OpAcquire:
 		return loadAcquire
 	case m.Op == lease.OpRenew && m.Session != 0 && outcome.Result.Record.Session == m.Session:
+		// The renewal has asked to attach its lease to m.Session, and the resulting record shows that it is attached.
 		return loadAttachment
 	case m.Op == lease.OpRenew, m.Op == lease.OpOpenSession, m.Op == lease.OpRenewSession:
 		return loadRecurring
@@ -47,25 +48,27 @@ func loadKindOf(m *lease.Mutation, outcome lease.Outcome) loadKind {
 	}
 }
 
-// renewalGroup identifies the renewals in an entry that have the same call and the same kind.
+// renewalGroup identifies the renewals in an entry that have the same kind and the same [call], which is one caller's
+// request. They arrived together, so they are equally late.
 type renewalGroup struct {
 	*call
 	kind loadKind
 }
 
-// countRenewals returns the number of renewals among items, by group. It also returns the cost of all items, where
-// a renewal costs 1 and any other item otherCost. The function is small enough to be inlined, which keeps the map off
-// the heap.
+// countRenewals returns the number of renewals in each group, without those of kind loadNone. It also returns the cost
+// of all items, in units of one renewal: 10 renewals and 2 acquires cost 10 + 2×otherCost.
+//
+// The function is small enough to be inlined, which keeps the map off the heap.
 func countRenewals(items []*item) (groups map[renewalGroup]int, cost int) {
 	groups = map[renewalGroup]int{}
 	for _, it := range items {
 		switch {
 		case it.call.ttl == 0: // not a renewal
 			cost += otherCost
-		case it.load == loadNone: // takes time, but will not recur
+		case it.load == loadNone: // a renewal that takes time, but will not repeat
 			cost++
 		default:
-			groups[renewalGroup{it.call, it.load}]++
+			groups[renewalGroup{call: it.call, kind: it.load}]++
 			cost++
 		}
 	}
@@ -73,30 +76,32 @@ func countRenewals(items []*item) (groups map[renewalGroup]int, cost int) {
 }
 
 const (
-	// A renewal normally takes up to normalCommits commits. Any further time is its delay.
+	// A renewal normally takes up to normalCommits times as long as one commit. Any further time is its delay.
 	normalCommits = 4
 	// The tolerated delay is 1/lateShare of the TTL, but at least minLate.
 	lateShare = 20
 	minLate   = 100 * time.Millisecond
 )
 
-// lateness returns the delay of the renewals as a multiple of the tolerated delay. It is
-// negative if they took less than normalCommits commits.
+// lateness returns the delay of the renewals, as a multiple of the tolerated delay. It is negative if they were faster
+// than normal. now is when their entry was applied, and commit is how long that entry took to commit.
 //
-// For example, with a TTL of 10 s and commits of 5 ms, a latency of 20 ms is normal, and 500 ms more are
-// tolerated. A renewal that took 270 ms has a lateness of 0.5.
+// For example, with a TTL of 10 s, a commit of 5 ms and a latency of 270 ms:
+//
+//	delay      270 ms - 4 × 5 ms = 250 ms
+//	tolerated  10 s / 20         = 500 ms
+//	lateness   250 ms / 500 ms   = 0.5
 func (g renewalGroup) lateness(now time.Time, commit time.Duration) float64 {
 	delay := g.latency(now, commit) - normalCommits*commit
 	tolerated := max(g.ttl/lateShare, minLate)
 	return float64(delay) / float64(tolerated)
 }
 
-// latency returns how long the call has taken. now is when its entry was applied, and commit is how long that entry
-// took to commit.
+// latency returns how long the call has taken, without the time for which the leader has held it back on purpose.
 //
-// A call may "linger": it waits until c.lingerUntil for other items with which to share an entry. This delay is
-// deliberate, and must not look like overload, so the latency counts only from lingerUntil. If the call got into an
-// entry before then, its latency is just the duration of the commit.
+// The leader holds some calls back until c.lingerUntil, so that they can share a log entry with others. That must not
+// look like overload, so the latency counts only from lingerUntil. If the call got into an entry before then, its
+// latency is just the duration of the commit.
 func (c *call) latency(now time.Time, commit time.Duration) time.Duration {
 	total := now.Sub(c.arrived)
 	if c.lingerUntil.IsZero() {

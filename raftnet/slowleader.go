@@ -18,10 +18,10 @@ import (
 const (
 	// slowLeaderPoll is the time between two checks.
 	slowLeaderPoll = 200 * time.Millisecond
-	// A transfer needs an advantage of advantageSilences times Tuning.MinSilence, during which the leader has
-	// completed at least advantageWrites writes.
+	// advantageSilences is the advantage that a transfer needs, in multiples of Tuning.MinSilence.
 	advantageSilences = 10
-	advantageWrites   = 2
+	// advantageWrites is how many writes the leader must have completed during that time.
+	advantageWrites = 2
 	// transferBackoff is the minimum time between transfers by one node. It limits flapping if leadership itself causes
 	// the slowness. A failed transfer excludes only its target for that long.
 	transferBackoff = 30 * time.Second
@@ -57,10 +57,10 @@ func (t *leaderTransfer) slowLeaderLoop() {
 	})
 }
 
-// isProven reports whether a voter's advantage justifies a transfer. It must have reached the maximum, and both
-// nodes must have stored entries since it began. Otherwise their latencies could be old measurements.
+// isProven reports whether a voter's advantage justifies a transfer. The advantage must have reached the maximum, and
+// both nodes must have stored entries since it began. Otherwise their latencies could be old measurements.
 func (t *leaderTransfer) isProven(id string, a advantage) bool {
-	if a.total != t.maxAdvantage() {
+	if a.total != t.maxAdvantage() { // nextAdvantages never lets it exceed that
 		return false
 	}
 	ownWrites := t.monitor.writes.recent().Count() - a.writesAtStart
@@ -102,8 +102,8 @@ func (t *leaderTransfer) yieldTo(id string) bool {
 		return false
 	}
 
-	// Check again, because an operator's membership change may have held the semaphore t.changing. That change may have
-	// moved the leadership, or have failed to move it to this voter.
+	// The select above may have waited for an operator's membership change, which holds the semaphore t.changing. That
+	// change may have moved the leadership, or have failed to move it to this voter. So check again.
 	own := t.monitor.detector.Report()
 	other := t.monitor.detector.Peers()[id]
 	if !own.IsLeader || !other.Electable || t.failures.isRecent(id) {

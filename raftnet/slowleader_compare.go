@@ -6,15 +6,17 @@ import (
 	"github.com/leasenode/leasenode/raftnet/internal/failover"
 )
 
-// This file compares the leader's disk with a voter's.
+// This file compares the leader's disk with a voter's, so that a slow leader can hand over (see slowleader.go). Each
+// periodic check changes the voter's "advantage": the time for which its disk has been clearly healthier. The voter
+// takes over when that is large enough.
 
 const (
 	// A voter is clearly healthier if the leader's write takes longer than diskFactor times the voter's, plus
-	// diskMargin. Only disks are compared, because any leader has more network traffic than its followers.
+	// diskMargin: for example, over 8 ms against 1 ms. Only disks are compared, because any leader has more network
+	// traffic than its followers.
 	diskFactor = 3
 	diskMargin = 5 * time.Millisecond
-	// A write that takes diskStall is a stall. One such write makes the leader count as slow; otherwise all its recent
-	// writes must be slow.
+	// diskStall is the duration from which a write counts as a stall.
 	diskStall = 50 * time.Millisecond
 	// An advantage shrinks advantageDecay times slower than it grows, so that intermittent stalls add up.
 	advantageDecay = 10
@@ -41,10 +43,11 @@ func clearlyHealthier(p failover.Peer, ownWrite time.Duration) bool {
 	return p.Responsive && p.Electable && ownWrite > diskFactor*peerWrite+diskMargin
 }
 
-// ownWriteLatency returns the leader's fastest recent write, unless the one in progress has stalled.
+// ownWriteLatency returns the latency by which the leader's disk is judged. Normally that is its fastest recent write,
+// so the leader counts as slow only if all of them were. But a stall of the write in progress counts immediately.
 //
-// If all disks become slow at once, the leader notices its own before the voters report theirs. It must not step down
-// for one that is just as slow.
+// Taking the fastest write helps if all disks become slow at once. The leader notices its own disk before the voters
+// report theirs, and must not step down for a voter that is just as slow.
 func (t *leaderTransfer) ownWriteLatency(recent failover.Window) time.Duration {
 	if writing, _ := t.monitor.writes.running(); writing >= diskStall {
 		return max(recent.Min(), writing)

@@ -23,17 +23,16 @@ type snapshotter struct {
 	peers func() map[string]failover.Peer
 }
 
-// run takes a snapshot when the log since the last one exceeds a limit in
-// bytes; raft then truncates the log. raft has a trigger of its own, but that counts entries, which can be 512 KiB each
-// (RW06 in docs/internals/raft-workarounds.md).
+// run takes a snapshot whenever the log has grown by a certain number of bytes since the last one. raft then truncates
+// the log. raft's own trigger is not used, because it counts entries, and an entry can have 512 KiB (RW06 in
+// docs/internals/raft-workarounds.md).
 //
-// The byte limit grows with the latest snapshot (D. Ongaro, "Consensus: Bridging Theory and
-// Practice", section 5.1.3), so that a large state is not rewritten whenever the log grows a
-// little.
+// The number of bytes grows with the size of the latest snapshot, so that a large state is not rewritten whenever the
+// log grows a little (D. Ongaro, "Consensus: Bridging Theory and Practice", section 5.1.3).
 func (s *snapshotter) run() {
 	for {
 		wait := s.cfg.Tuning.SnapshotInterval
-		grown := s.raft.Log.Grown()
+		grown := s.raft.Log.Grown() // signals when the log reaches the size set with NotifyAt
 		if s.newestIsMissing() {
 			s.raft.MarkSnapshotLost()
 		}
@@ -65,8 +64,8 @@ func (s *snapshotter) run() {
 // newestIsMissing reports whether raft relies on a snapshot that the store no longer has, which shows as a size of 0.
 // Marking it as lost makes a new one due.
 func (s *snapshotter) newestIsMissing() bool {
-	size := s.cfg.Stores.SnapshotBytes
-	return size != nil && s.raft.SnapshotIndex() > 0 && size() == 0
+	newestSize := s.cfg.Stores.SnapshotBytes // an optional function
+	return newestSize != nil && s.raft.SnapshotIndex() > 0 && newestSize() == 0
 }
 
 // due reports whether a snapshot is needed: the newest one is unusable, or the log has grown enough since.
@@ -95,7 +94,7 @@ const catchUpFactor = 4
 //
 // A follower that is receiving a snapshot falls behind by what is written in the meantime. If those entries
 // were deleted, it would need another snapshot, and might never catch up. So a leader keeps a longer tail while
-// a live member lags by more than the usual one.
+// a responsive member lags by more than the usual tail. s.matched is the last entry that the member has.
 func (s *snapshotter) trailingEntries() uint64 {
 	bytes := s.scaleToSnapshot(s.cfg.Tuning.TrailingBytes)
 	usual := s.raft.Log.Tail(bytes)

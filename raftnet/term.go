@@ -62,9 +62,9 @@ func (n *Node) stepDown() {
 
 // openTerm commits the term's opening entry, and starts the cluster clock of the term.
 //
-// That clock reads base + (monotonic time - anchor), where base is the cluster time of the opening entry. The anchor
-// must be read after the commit. If it were read before, the clock would start ahead of base by the commit latency, and
-// leases could expire early.
+// The clock reads base + (monotonic time - anchor). base is the cluster time of the opening entry, and anchor is the
+// monotonic time at which the clock starts. The anchor must be read after the commit. If it were read before a commit
+// that takes 100 ms, the clock would start 100 ms ahead, and leases could expire early.
 func (n *Node) openTerm() error {
 	entry := fsm.EncodeOpening(fsm.Opening{
 		Wall:         n.cfg.Clock.Wall(),
@@ -105,8 +105,8 @@ func (n *Node) openTerm() error {
 // tickLoop commits the cluster clock every Tuning.Tick, unless another entry has done so. The next leader
 // continues from the latest time in the log, so any time that is not committed would prolong all leases.
 //
-// On a leader, the loop must call n.Reading() at every tick, even if it commits nothing. [runningClock] takes a long
-// gap between readings for a pause of the process.
+// On a leader, the loop must read the clock (n.Reading) at every tick, even if it commits nothing. Otherwise
+// [runningClock] would mistake the gap between two readings for a pause of the process, and leave that time out.
 func (n *Node) tickLoop() {
 	timer := time.NewTimer(n.cfg.Tuning.Tick)
 	defer timer.Stop()

@@ -37,9 +37,9 @@ type waitQueues struct {
 	mu               sync.Mutex // acquired before the lock of proposals
 	term             uint64     // the term that this node leads, or notLeading
 	keys             map[string]*waitQueue
-	absent           map[*waiter]time.Duration // waiters without a poll, and when they lose their position
+	absent           map[*waiter]time.Duration // waiters between two polls, and when each loses its position
 	deadlines        deadlineHeap              // the queues, ordered by when their key's lease expires
-	lastWaiterNumber uint64                    // of the latest waiter
+	lastWaiterNumber uint64                    // the [waiter.number] that was assigned last
 	// now and clusterNow read the monotonic and the cluster clock.
 	now        func() time.Duration
 	clusterNow func() (lease.Instant, bool)
@@ -52,8 +52,8 @@ type waitQueue struct {
 	key     string
 	order   []*waiter              // the line: the waiters that have a position, the longest-waiting first
 	waiters map[waiterName]*waiter // all waiters, including those that are leaving
-	// record is the latest known record of the key. recordEntryNumber is the proposer's number for the entry whose
-	// outcome contained it.
+	// record is the latest known record of the key, taken from the outcome of a log entry. Outcomes can be handled
+	// out of order, so recordEntryNumber has the proposer's number for that entry, to recognize an older one.
 	record            lease.Record
 	recordEntryNumber uint64
 	// expiring means that the first waiter is being tried because the lease has ended.
@@ -79,19 +79,20 @@ type waiter struct {
 
 	// inLine means that it has a position in queue.order.
 	inLine bool
-	// proposed means that the waiter's first acquire has passed through the proposal queue.
+	// proposed means that the waiter's first acquire has passed through the proposal queue. Until then,
+	// [waitQueues.plan] does not try the waiter, because the acquires that plan inserts jump that queue:
 	//
-	// Suppose that a client misses its grant, the leader queues the release of that grant, and the client polls again.
-	// If the new acquire overtook the release, it would return a lease that is about to end. The acquires that plan
-	// inserts bypass the proposal queue, so plan skips a waiter until proposed is set.
+	//  1. A client misses the response with its grant, so the leader queues a release of that lease.
+	//  2. The client polls again, and becomes a new waiter.
+	//  3. If its acquire overtook the release, it would return a lease that is about to end.
 	proposed bool
 	// polls are the pending polls, the most recently sent first. A poll replaces those that were sent before it, so
 	// there are several only if they arrive out of order.
 	polls    []*poll
 	inFlight int // how many of its acquires have no outcome yet
 
-	granted  bool // an acquire of the waiter has succeeded
-	delivery grantDelivery
+	granted  bool          // an acquire of the waiter has succeeded
+	delivery grantDelivery // whether the client has learned of that grant
 }
 
 // isDropped reports whether the queue of w was dropped, because this node is no longer the leader.
@@ -144,7 +145,8 @@ func (qs *waitQueues) dropLocked(w *waiter, err error) {
 	w.inLine = false
 	w.queue = nil
 	for _, p := range slices.Clone(w.polls) {
-		if withdrawn := qs.withdrawLocked(p); withdrawn {
+		withdrawn := qs.withdrawLocked(p) // false if its acquire is already in a log entry
+		if withdrawn {
 			qs.respondLocked(p, lease.Outcome{Err: err})
 		} else {
 			p.state = pollClosing // it completes when its acquire has an outcome
@@ -164,6 +166,7 @@ func (qs *waitQueues) join(ctx context.Context, request lease.Poll) (*poll, erro
 	if err != nil {
 		return nil, err
 	}
+	// This poll replaces the older ones, so only polls that were sent after it count toward the limit.
 	if w.countNewerPolls(request.Waited) >= maxPolls {
 		return nil, &lease.ExhaustedError{Resource: "polls of one attempt", Limit: maxPolls, Key: request.Mutation.Key}
 	}
@@ -185,8 +188,8 @@ func (qs *waitQueues) join(ctx context.Context, request lease.Poll) (*poll, erro
 	return p, nil
 }
 
-// parkIfIdle tells the server that the polls of w are only waiting, unless an acquire is in flight. They then
-// no longer count toward its limit of concurrent requests.
+// parkIfIdle "parks" the polls of w, unless an acquire is in flight. A parked poll is only waiting, so the API server
+// no longer counts it toward the client's limit of concurrent requests.
 func (w *waiter) parkIfIdle() {
 	if w.inFlight == 0 {
 		for _, p := range w.polls {
@@ -195,7 +198,7 @@ func (w *waiter) parkIfIdle() {
 	}
 }
 
-// waiterForLocked returns the waiter to which a poll belongs, and creates it if necessary. flowName is the poll's flow.
+// waiterForLocked returns the waiter to which a poll belongs, and creates it if necessary. flowName names the client.
 // A new waiter's position depends on how long it has already waited, for example at a previous leader.
 func (qs *waitQueues) waiterForLocked(flowName string, request lease.Poll) (*waiter, error) {
 	m := request.Mutation

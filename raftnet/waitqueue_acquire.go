@@ -6,23 +6,28 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file creates and withdraws the acquires of waiters. Each is an [item] that belongs to one [poll], and is in
-// flight until it has an outcome. It can be withdrawn only while it is in the proposal queue, before it is packed into
-// a log entry.
+// A "waiter" is a client that waits in line for a held key. It sends a series of requests, called "polls". To give it
+// the key, the leader puts an acquire into a log entry on behalf of one of those polls. This file creates such
+// acquires, each as an [item]. They reach an entry in one of two ways:
+//
+//   - The usual way: when the key becomes free, [waitQueues.plan] inserts an acquire for the first waiter in line
+//     directly into the entry. See newAcquireLocked.
+//   - Through the proposal queue, like any other mutation. See tryNextLocked. Such an acquire can be withdrawn until it
+//     is "packed" into an entry.
+//
+// Either way, the acquire is "in flight" until it has an outcome.
 
-// tryNextLocked queues an acquire for the newest poll of w, if it needs one. Most polls do not, because
-// [waitQueues.plan] inserts the acquire of the first waiter in line when the key becomes free. But plan ignores two
-// kinds of waiters:
+// tryNextLocked queues an acquire for the newest poll of w, if w is one of the waiters that [waitQueues.plan] ignores:
 //
 //   - A new waiter, whose first acquire has not been proposed yet.
 //   - A waiter that has left the line, for example because an earlier poll was granted.
 //
-// If the proposal queue rejects the acquire, that poll fails, and the next newest is tried.
+// If the proposal queue rejects the acquire, that poll fails, and the next newest poll is tried.
 func (qs *waitQueues) tryNextLocked(w *waiter) {
 	for !w.isDropped() {
 		p := w.newestPoll()
-		triedByPlan := w.proposed && w.inLine
-		if p == nil || p.inFlight > 0 || triedByPlan {
+		handledByPlan := w.proposed && w.inLine
+		if p == nil || p.inFlight > 0 || handledByPlan {
 			return
 		}
 		err := qs.proposeLocked(p)
@@ -37,7 +42,7 @@ func (qs *waitQueues) tryNextLocked(w *waiter) {
 	}
 }
 
-// proposeLocked queues an item with the acquire of p.
+// proposeLocked adds the acquire of p to the proposal queue.
 func (qs *waitQueues) proposeLocked(p *poll) error {
 	c := newCall(p.ctx, [][]byte{p.body})
 	c.lingerUntil = p.waiter.lingerDeadline()
@@ -52,22 +57,22 @@ func (qs *waitQueues) proposeLocked(p *poll) error {
 	return nil
 }
 
-// maxLinger is how long a new waiter's acquire may be delayed, so that it shares a log entry with other mutations. If
-// owners take turns at a key, each handoff would otherwise cost two entries: the release, and the acquire with which
-// the previous owner rejoins the line.
+// maxLinger is how long a new waiter's acquire may "linger" in the proposal queue, to share a log entry with other
+// mutations. Suppose that A and B take turns at a key. Without lingering, each turn would cost two entries: one for
+// A's release, and one for the acquire with which A rejoins the line.
 const maxLinger = 10 * time.Millisecond
 
-// lingerDeadline returns the time until which the next item of w may wait to share an entry, or zero if it must not
-// wait.
+// lingerDeadline returns the time until which the next acquire of w may linger, or zero if it must not.
 //
-// Only a new waiter that is behind another may wait. It is not next in line, so its acquire is not urgent: it only
-// checks whether its request ID already has a grant, for example from a previous leader.
+// Only a new waiter that is behind another waiter may linger. It is not next in line, so its acquire is not urgent: it
+// only checks whether its request ID already has a grant, for example from a previous leader.
 func (w *waiter) lingerDeadline() time.Time {
 	first := w.queue.firstPoll(anyOwner)
-	if w.proposed || first == nil || w.compare(first.waiter) < 0 {
-		return time.Time{}
+	isNew := !w.proposed
+	if isNew && first != nil && w.compare(first.waiter) >= 0 { // w is not ahead of the first waiter
+		return time.Now().Add(maxLinger)
 	}
-	return time.Now().Add(maxLinger)
+	return time.Time{}
 }
 
 // newAcquireLocked returns the acquire of p for plan to insert into an entry. The item bypasses the proposal queue, so
@@ -86,8 +91,8 @@ func (qs *waitQueues) newAcquireLocked(p *poll, cause grantCause) *item {
 	return it
 }
 
-// withdrawLocked drops the item of p unless it is already packed. It reports whether p has no item in
-// flight and can be completed.
+// withdrawLocked drops the queued acquire of p, unless it is already packed. It reports whether p has no acquire in
+// flight, and can therefore be completed.
 func (qs *waitQueues) withdrawLocked(p *poll) bool {
 	if p.queuedItem != nil {
 		if withdrawn := p.queuedItem.state.CompareAndSwap(waiting, dropped); withdrawn {

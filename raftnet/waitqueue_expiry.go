@@ -9,20 +9,20 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file gives a key to its first waiter when the current lease expires. No log entry announces an expiry,
-// so the leader has to watch for it:
+// A "waiter" is a client that waits in line for a held key, by sending one request ("poll") after another. This file
+// gives the key to the first waiter when the current lease expires. No log entry announces an expiry, so the leader has
+// to watch for it:
 //
-//  1. Each wait queue q caches its key's record, in q.record.
-//  2. scheduleLocked sets q.deadline to the end of that lease. The heap qs.deadlines orders the queues by it.
-//  3. At the deadline, run adds a placeholder item, the expiry marker, to the proposal queue.
-//  4. The proposer replaces the marker with the first waiter's acquire. Until that has an outcome, q.expiring is
-//     set, and the queue has no deadline.
+//  1. Each key with waiters has a wait queue q, which caches the key's lease in q.record.
+//  2. scheduleLocked sets q.deadline to the end of that lease. The heap qs.deadlines orders the queues by deadline.
+//  3. At the deadline, run adds a placeholder, the "expiry marker", to the proposal queue.
+//  4. When the marker's turn comes, the proposer replaces it with an acquire for the first waiter that has an open
+//     poll. This is called "trying" the waiter.
 //
-// To "try" a waiter means to propose its acquire. That needs an open poll, one of the successive requests by which its
-// client waits. A waiter between two polls is "absent".
+// From step 3 until the acquire has an outcome, q.expiring is set, and q has no deadline.
 
-// scheduleLocked sets when the first waiter is tried: at the end of the lease, unless that waiter is being tried
-// already. If this is now the earliest deadline, it signals qs.recheck, so that [waitQueues.run] shortens its sleep.
+// scheduleLocked updates the deadline of q: the end of the lease, or none if there is no waiter to try. If that is now
+// the earliest deadline, it wakes [waitQueues.run], which may be sleeping until a later one.
 func (qs *waitQueues) scheduleLocked(q *waitQueue) {
 	deadline := q.record.LeaseUntil
 	if !qs.needsDeadlineLocked(q) {
@@ -85,8 +85,8 @@ func (qs *waitQueues) checkDeadlines() (next time.Duration, needed bool) {
 	return qs.markExpiredLocked(now), true
 }
 
-// removeAbsentLocked removes the waiters that have been without a poll for too long. Unlike leases, which expire
-// on the cluster clock, absences are timed on this node's monotonic clock.
+// removeAbsentLocked removes the waiters that have been "absent", that is, without an open poll, for too long. Unlike
+// leases, which expire on the cluster clock, absences are timed on this node's monotonic clock.
 func (qs *waitQueues) removeAbsentLocked() {
 	for w, until := range qs.absent {
 		if qs.now() >= until {
@@ -107,7 +107,8 @@ func (qs *waitQueues) markExpiredLocked(now lease.Instant) time.Duration {
 			return deadline.Sub(now)
 		}
 
-		// The lease's session may have been renewed. Refreshing then moves q to its new deadline in the heap.
+		// The cached lease may be out of date, because renewing a session extends its leases without naming their keys.
+		// So reread it. If it was extended, that moves q to its new deadline in the heap.
 		qs.refreshLocked(q)
 		if q.deadline > now {
 			continue
@@ -120,8 +121,8 @@ func (qs *waitQueues) markExpiredLocked(now lease.Instant) time.Duration {
 	return waitRecheck
 }
 
-// beginExpiryLocked queues the expiry marker of q, and takes q off the heap. The marker counts toward the limits of the
-// first waiter's client.
+// beginExpiryLocked queues the expiry marker of q, and takes q off the heap. The proposal queue has limits for each
+// client ("flow"), so the marker is queued in the name of the first waiter's client.
 func (qs *waitQueues) beginExpiryLocked(q *waitQueue) error {
 	ctx := qs.nodeCtx
 	if p := q.firstPoll(anyOwner); p != nil {

@@ -2,18 +2,17 @@ package raftnet
 
 import "github.com/leasenode/leasenode/lease"
 
-// This file hands keys to their waiters. Before the proposer encodes an entry, it passes the items to plan(), which
-// inserts the acquires of waiters among them. A release and the next grant thus commit together.
+// This file hands a key to the first of its waiters, the clients that wait in line for it.
 //
-// To "try" a waiter means to insert its acquire. That needs no certainty: if the key turns out to be held, the
-// state machine rejects the acquire, and the waiter keeps waiting.
+// The leader collects pending mutations, each an [item], into one log entry. Before it encodes the entry,
+// [waitQueues.plan] inserts an acquire for a waiter wherever the key may become free. A release and the next grant thus
+// commit together.
 //
-// qs.keys has a queue for each key with waiters. A waiter stays in it by sending one request after another, each a
-// [poll]. The [item] of a waiter's acquire points to its poll.
+// Inserting the acquire is called "trying" the waiter. It is harmless if the key turns out to be held: the state
+// machine rejects the acquire, and the waiter keeps waiting.
 //
-// Besides mutations, there are two kinds of items. A "tick" only commits the cluster clock. An "expiry marker" is a
-// placeholder that is queued when a lease with waiters expires, and never reaches the log. item.to is the next owner,
-// if a release names one.
+// A waiter can be tried only while its client has a request open, a [poll], through which the grant is returned.
+// firstPoll returns the poll of the first waiter that can be tried.
 
 // grantCause is the trigger of a waiter's acquire, as a metric label.
 type grantCause string
@@ -21,7 +20,7 @@ type grantCause string
 const (
 	causeRelease grantCause = "release"
 	causeExpiry  grantCause = "expiry"
-	causeNamed   grantCause = "named"
+	causeNamed   grantCause = "named" // a release has named the waiter as the next owner, in item.to
 )
 
 // needPlan reports whether items must go through plan(): there are waiters, a release names
@@ -38,7 +37,7 @@ func (qs *waitQueues) needPlan(items []*item) bool {
 	return false
 }
 
-// plan returns packed items with the acquires of waiters added. The first waiter of a key is
+// plan returns the items of the next entry, with the acquires of waiters added. The first waiter of a key is
 // tried directly after each release of the key, and before the first acquire by another caller.
 //
 // For example, if A holds a key, and B and C wait for it in that order:
@@ -48,6 +47,8 @@ func (qs *waitQueues) needPlan(items []*item) bool {
 //	release by A to C   release by A, acquire by C
 //	acquire by D        acquire by B, acquire by D   (if the lease has expired, D must not overtake B)
 //	expiry marker       acquire by B
+//
+// An expiry marker is a placeholder that the leader queues when a lease with waiters expires. It never reaches the log.
 func (qs *waitQueues) plan(items []*item) []*item {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
@@ -69,7 +70,7 @@ type planner struct {
 // appendItem plans one item. An item that must not reach the log is left out, and gets its error here.
 func (pl planner) appendItem(planned []*item, it *item) []*item {
 	switch it.kind {
-	case itemTick:
+	case itemTick: // it has no mutation, and only commits the cluster clock
 		return append(planned, it)
 	case itemExpiryMarker:
 		return pl.appendExpiry(planned, it.mutation.Key)
@@ -80,7 +81,8 @@ func (pl planner) appendItem(planned []*item, it *item) []*item {
 	}
 }
 
-// appendWaiterAcquire drops an acquire whose poll has returned already, and otherwise treats it like any other.
+// appendWaiterAcquire plans an acquire that a waiter has queued itself, as it does when it joins the line. The acquire
+// is dropped if its poll has returned meanwhile.
 func (pl planner) appendWaiterAcquire(planned []*item, acquire *item) []*item {
 	if acquire.poll.state == pollCompleted {
 		pl.queues.setOutcomeLocked(acquire, lease.Outcome{Err: lease.ErrUnavailable}) // nobody sees this error
@@ -91,7 +93,8 @@ func (pl planner) appendWaiterAcquire(planned []*item, acquire *item) []*item {
 
 func (pl planner) appendMutation(planned []*item, it *item) []*item {
 	m := it.mutation
-	if m.Op == lease.OpRelease && it.to != "" && !pl.queues.isStaleRelease(m) {
+	namesNextOwner := m.Op == lease.OpRelease && it.to != ""
+	if namesNextOwner && !pl.queues.isStaleRelease(m) {
 		return pl.appendNamedRelease(planned, it)
 	}
 	if pl.queues.keys[m.Key] == nil { // no waiters
@@ -124,7 +127,7 @@ func endsLease(it *item) bool {
 	}
 }
 
-// appendExpiry appends the acquire of the first waiter for a key whose lease has expired.
+// appendExpiry replaces the expiry marker of a key with the acquire of the first waiter.
 func (pl planner) appendExpiry(planned []*item, key string) []*item {
 	q := pl.queues.keys[key]
 	if q == nil {
@@ -148,7 +151,7 @@ func (pl planner) appendExpiry(planned []*item, key string) []*item {
 func (pl planner) appendAcquire(planned []*item, acquire *item) []*item {
 	q := pl.queues.keys[acquire.mutation.Key]
 	if acquire.kind == itemWaiterAcquire {
-		acquire.poll.waiter.proposed = true // from now on, firstPoll considers this waiter
+		acquire.poll.waiter.proposed = true // firstPoll skips a new waiter until its own acquire has been planned
 	}
 	if !pl.tried[q.key] {
 		if first := q.firstPoll(anyOwner); first != nil && !acquire.belongsTo(first.waiter) {
@@ -194,16 +197,15 @@ func (it *item) isInserted() bool { return it.cause != "" }
 // belongsTo reports whether the item is the acquire of a poll of w.
 func (it *item) belongsTo(w *waiter) bool { return it.poll != nil && it.poll.waiter == w }
 
-// replan takes the place of plan() for items that were left over because the previous entry was full.
+// replan keeps the waiters' order among items that were planned already, but did not fit into the previous entry.
 //
-// The proposer puts new renewals ahead of those leftovers, and the renewal of a session can bring releases
-// with it. A leftover acquire would then find its key free, and overtake the waiters. So replan inserts the
-// first waiter, B:
+// The leader puts new renewals ahead of those leftover items, and the renewal of a session can include releases. A
+// leftover acquire by D would then find its key free, and overtake the waiters. So replan inserts the first waiter, B:
 //
-//	items     release by A, acquire by D
-//	planned   release by A, acquire by B, acquire by D
+//	items     new release by A, leftover acquire by D
+//	planned   new release by A, acquire by B, leftover acquire by D
 //
-// Unlike plan(), it adds nothing after a release that no acquire follows. Otherwise the leftovers could
+// Unlike plan(), it adds nothing after a release that no acquire follows. Otherwise the leftover items could
 // grow with every entry, and never be used up.
 func (qs *waitQueues) replan(items []*item) []*item {
 	qs.mu.Lock()
@@ -217,9 +219,11 @@ func (qs *waitQueues) replan(items []*item) []*item {
 			released[m.Key] = true
 		case m.Op == lease.OpAcquire && released[m.Key]:
 			delete(released, m.Key)
+			first := qs.keys[m.Key].firstPoll(anyOwner)
 			// Nobody is overtaken if plan() has inserted this acquire for a waiter, or if it is the first waiter's own.
-			if p := qs.keys[m.Key].firstPoll(anyOwner); p != nil && !it.isInserted() && !it.belongsTo(p.waiter) {
-				planned = append(planned, qs.newAcquireLocked(p, causeRelease))
+			overtakes := first != nil && !it.isInserted() && !it.belongsTo(first.waiter)
+			if overtakes {
+				planned = append(planned, qs.newAcquireLocked(first, causeRelease))
 			}
 		}
 		planned = append(planned, it)

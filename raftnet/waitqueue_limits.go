@@ -8,6 +8,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file limits the number of waiters, which are acquires that queue at the leader for a held key. There are limits
+// for each key, and for each "flow": all the traffic of one client, which is known by its identity or its address.
+
 // waiterRetryDelay is the retry delay of a waiter that is rejected for a limit.
 const waiterRetryDelay = time.Second
 
@@ -35,7 +38,8 @@ func (c *waiterCounts) reset() {
 	clear(c.byFlow)
 }
 
-// checkLimitsLocked returns a [*lease.ExhaustedError] unless the flow named from may add a waiter.
+// checkLimitsLocked returns a [*lease.ExhaustedError] unless the flow named from may add a waiter for the
+// request lp.
 func (qs *waitQueues) checkLimitsLocked(from string, lp lease.Poll) error {
 	own := qs.counts.byFlow[from]
 	q := qs.keys[lp.Mutation.Key]

@@ -9,14 +9,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file maintains q.order, the line of waiters for one key. It is sorted by w.since, the time at which each
-// began to wait, and then by w.number, the order of arrival. w.inLine says whether w is in the line.
+// This file maintains q.order, the line of the clients that wait for one key. It is sorted by w.since, the time at
+// which each began to wait, and then by w.number, the order of arrival at this leader.
 
-// joinLineLocked places w in the line, by the time since which it has waited. That lets waiters regain their order at
-// a new leader.
+// joinLineLocked places w in the line, by w.since. The client reports that time, so that waiters regain their order
+// after a change of leader.
 //
-// The time comes from the client, which could lie. So w never overtakes a waiter of another authenticated client
-// (w.flow names the client). Without authentication the time is trusted, since any client could evict the lease anyway.
+// A client could lie, to get ahead. So w never overtakes a waiter of another authenticated client: if bob has waited
+// for 5 s, and alice arrives and claims 9 s, she goes directly behind bob. w.flow is the client's identity or, without
+// authentication, its address. In that case the time is trusted, since any client could evict the lease anyway.
 func (qs *waitQueues) joinLineLocked(w *waiter) {
 	// Look at the waiters that w would overtake, from the back. Stop directly behind one that it must not.
 	for _, other := range slices.Backward(w.queue.order) {
@@ -45,9 +46,11 @@ func (w *waiter) compare(other *waiter) int {
 // anyOwner makes firstPoll consider all waiters.
 const anyOwner = ""
 
-// firstPoll returns the newest poll of the first waiter with that owner, or nil if there is none. A poll is one of the
-// successive requests by which a client waits. The search skips the waiters that cannot be given the key now: those
-// between two polls, and new ones whose first acquire has not been proposed yet.
+// firstPoll finds the waiter that is next to get the key, among those with the given owner, and returns its newest
+// poll, or nil. A client waits by sending one acquire request after another, and each is a "poll".
+//
+// It skips the waiters that cannot be given the key now: those that are between two polls, and new ones whose first
+// acquire has not been proposed yet.
 func (q *waitQueue) firstPoll(owner string) *poll {
 	for _, w := range q.order {
 		otherOwner := owner != anyOwner && w.name.owner != owner

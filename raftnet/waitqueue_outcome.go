@@ -8,9 +8,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file handles the outcome of an acquire that the leader has proposed for a waiting client. That client, the
-// waiter w, keeps its place in line by sending a series of requests, called polls. Each proposed acquire is an [item]
-// of one poll p. p.inFlight and w.inFlight count their items that have no outcome yet.
+// This file handles the outcome of an acquire that the leader has proposed for a waiter, a client that waits in line
+// for a held key. The client sends a series of requests, called polls, and each acquire is an [item] of one poll.
+//
+//	outcome      the poll                         the waiter
+//	granted      returns the grant                leaves the line
+//	still held   stays open, if it has time left  keeps its position
+//	other error  returns the error                leaves the line, unless the error is transient
 
 // setOutcome handles the outcome of an item that belongs to a poll.
 func (qs *waitQueues) setOutcome(it *item, outcome lease.Outcome) {
@@ -24,7 +28,8 @@ func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
 	w := p.waiter
 	p.acquireEnded()
 	if it.replacesMarker && !w.isDropped() {
-		// The expiry of a lease prompted this acquire. The queue may now watch for the next expiry.
+		// The leader proposed this acquire because the key's lease had expired, and stopped watching for an expiry
+		// meanwhile. Let scheduleLocked, below, watch again.
 		w.queue.expiring = false
 	}
 
@@ -34,28 +39,28 @@ func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
 		qs.deliverGrantLocked(it, outcome)
 	case p.state == pollCompleted: // the poll has its response already
 	case errors.As(outcome.Err, &held):
-		// The key is still held. The poll keeps waiting, unless it has timed out or been replaced (pollClosing), or its
-		// waiter has left the line.
-		if p.inFlight == 0 && (p.state == pollClosing || !w.inLine) {
+		// A poll that has to end responds only after its last acquire, because any of them may still be granted.
+		hasToEnd := p.state == pollClosing || !w.inLine // pollClosing: it has timed out, or a newer poll replaces it
+		if p.inFlight == 0 && hasToEnd {
 			qs.respondLocked(p, qs.heldOutcomeLocked(w))
 		}
 	default:
-		// The poll fails. After a transient error, the waiter retains its position for the client's retry.
 		qs.respondLocked(p, outcome)
-		if code := lease.CodeOf(outcome.Err); code != lease.CodeUnavailable && code != lease.CodeOutcomeUnknown {
+		code := lease.CodeOf(outcome.Err)
+		transient := code == lease.CodeUnavailable || code == lease.CodeOutcomeUnknown
+		if !transient { // otherwise the client's retry keeps the position
 			qs.leaveLineLocked(w)
 		}
 	}
 
-	if !w.isDropped() {
+	if !w.isDropped() { // all waiters are dropped when this node loses the leadership
 		qs.scheduleLocked(w.queue) // updates the timer for the expiry of the key's lease
 	}
 	qs.settleLocked(w) // queues an acquire for another poll if needed, or deletes a waiter that is done
-	w.parkIfIdle()     // polls that only wait do not count as running requests
+	w.parkIfIdle()     // a poll that only waits does not count toward the server's limit of concurrent requests
 }
 
-// deliverGrantLocked handles a successful acquire. Result.Changed is true if it has created the lease, and false if
-// it was a retry that found the lease of an earlier poll.
+// deliverGrantLocked handles a successful acquire.
 //
 // The grant goes only to the poll for which the acquire was proposed, even if the waiter has a newer one. Suppose that
 // the acquire is proposed at 5 s with a TTL of 10 s, so that the lease expires at 15 s. A client counts the TTL from
@@ -65,16 +70,19 @@ func (qs *waitQueues) deliverGrantLocked(it *item, outcome lease.Outcome) {
 	w := p.waiter
 	qs.leaveLineLocked(w)
 	w.granted = true
+
+	callerIsWaiting := p.state != pollCompleted && p.ctx.Err() == nil
+	isNewLease := outcome.Result.Changed // false for a retry that has found the lease of an earlier poll
 	switch {
-	case p.state != pollCompleted && p.ctx.Err() == nil:
-		if outcome.Result.Changed && it.isInserted() { // a handoff, and not a key that was free on arrival
+	case callerIsWaiting:
+		if isNewLease && it.isInserted() { // count handoffs, but not a key that was free when the waiter arrived
 			qs.metrics.grantedToWaiter(it.cause)
 		}
 		qs.respondLocked(p, outcome)
 		w.delivery.delivered = true
-	case outcome.Result.Changed && !w.delivery.delivered:
-		// The caller is gone, so nobody knows of the new lease. forgetIfDoneLocked releases it, unless the client's
-		// next poll claims it first.
+	case isNewLease && !w.delivery.delivered:
+		// The caller is gone, so nobody knows of the new lease. The leader releases it, unless the client's
+		// retry claims it first; see waitqueue_undelivered.go.
 		w.delivery.missed = &outcome.Result.Record
 		if p.state != pollCompleted {
 			qs.respondLocked(p, lease.Outcome{Err: fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, context.Cause(p.ctx))})

@@ -10,20 +10,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file handles the polls of a waiter: the series of requests by which a client waits for a held key. The waiters
-// of a key form a line. To give one the key, the leader proposes an acquire for its poll, which is then "in flight"
-// until it has an outcome. It can be withdrawn only until it is packed into a log entry.
+// A "waiter" is a client that waits in line for a held key. It does so with a series of requests, called "polls", each
+// of which stays open for a limited time. This file adds polls, and ends those that do not get the key.
 //
-// A client sends its next poll before the previous one ends, so that it is never without one. The network
-// may reorder them. Each poll therefore states how long the client had waited when it was sent ([lease.Poll].Waited),
-// and the one with the highest value is the "newest". The newest poll gets the key, because clients cancel older polls
-// first. A false Waited cannot affect safety.
+// A client sends its next poll before the previous one ends, so that it is never without one. The network may reorder
+// them, so each poll states how long the client had waited when it was sent. The poll with the highest value is the
+// "newest". It replaces the older ones, and gets the key. A false value cannot affect safety.
 //
-// waiter.polls is sorted newest first. An acquire that finds the key held leaves its poll open, and a release
-// can add another before the last has an outcome, so one poll can have several in flight.
-//
-// withdrawLocked(p) withdraws what it can, and is safe to repeat. It returns true if p has nothing in flight afterward,
-// and so cannot be granted. That includes a poll that had nothing to withdraw.
+// To give a waiter the key, the leader proposes an acquire for its poll. That acquire is "in flight" until it has an
+// outcome, and may be granted. So a poll cannot respond "held" while it has an acquire in flight. withdrawLocked tries
+// to take the acquire back, which is possible until it is in a log entry, and reports whether none remains in flight.
 
 type pollState uint8
 
@@ -46,7 +42,7 @@ type poll struct {
 	body     []byte         // mutation, encoded for the log
 	maxWait  time.Duration  // how long this poll may stay open
 	waited   time.Duration  // how long the waiter had waited when the poll was sent
-	inFlight int            // how many of its acquires have no outcome yet
+	inFlight int            // how many of its acquires have no outcome yet; each release of the key can add one
 	// queuedItem is the item that [waitQueues.proposeLocked] queued for this poll; nil if there was none.
 	queuedItem *item
 	state      pollState
@@ -68,7 +64,8 @@ func (w *waiter) newestPoll() *poll {
 	return nil
 }
 
-// countNewerPolls returns the number of polls of w that are newer than a poll that has waited this long.
+// countNewerPolls returns the number of polls of w that have waited longer than waited. w.polls is sorted newest first,
+// so that is also the index at which such a poll belongs.
 func (w *waiter) countNewerPolls(waited time.Duration) int {
 	at := 0
 	for at < len(w.polls) && w.polls[at].waited > waited {
@@ -77,12 +74,12 @@ func (w *waiter) countNewerPolls(waited time.Duration) int {
 	return at
 }
 
-// addPollLocked adds p to its waiter, and replaces the older polls: those with a smaller p.waited. It also replaces
-// those with an equal one, so that the last to arrive wins if a client always reports 0.
+// addPollLocked adds p to its waiter, and replaces the polls that have waited no longer than p. Among equal values, as
+// from a client that always reports 0, the last to arrive thus wins.
 //
 // For example, the pending polls have waited 9 s and 3 s, and p arrives late with 6 s. p replaces the 3 s poll, and
-// takes over when the 9 s poll finishes. If p returned immediately instead, a client that reuses a request ID would
-// retry in a busy loop.
+// takes over when the 9 s poll finishes. p is not rejected as outdated, because a client that reuses a request ID would
+// then retry in a busy loop.
 func (qs *waitQueues) addPollLocked(p *poll) {
 	w := p.waiter
 	at := w.countNewerPolls(p.waited)
@@ -98,8 +95,8 @@ func (qs *waitQueues) addPollLocked(p *poll) {
 // response "held" now. Otherwise it waits for the outcome of its acquire.
 func (qs *waitQueues) replaceLocked(old *poll) {
 	idle := old.inFlight == 0
-	// Try to make the poll idle, but only if the key's record is cached. The response must include the record, which
-	// otherwise has to come from this acquire's outcome.
+	// Try to withdraw the acquire, but only if the key's record is cached. A "held" response must include that record.
+	// Without a cached one, the poll needs the outcome of its acquire to get it.
 	if !idle && old.waiter.queue.hasRecord() {
 		idle = qs.withdrawLocked(old) // fails if an acquire is in a log entry already
 	}
@@ -192,8 +189,8 @@ func (qs *waitQueues) pollCanceled(p *poll, cause error) lease.Outcome {
 	return p.outcome
 }
 
-// settleLocked follows the end of a poll or an acquire of w. Another poll may need an acquire of its own now. Or w may
-// have no position, poll or acquire left, and is deleted.
+// settleLocked must be called after a poll or an acquire of w has ended. It queues an acquire if another poll of w now
+// needs one, and deletes w if it has no position, poll or acquire left.
 func (qs *waitQueues) settleLocked(w *waiter) {
 	qs.tryNextLocked(w)
 	qs.forgetIfDoneLocked(w)

@@ -6,21 +6,22 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file maintains the cached record of each key with waiters. It tells them who holds the key, and until when.
+// Clients can wait for a key in a queue on the leader. Each queue caches the key's record, so that it knows who holds
+// the key, and when the lease expires. This file keeps that cache current.
 
-// updateRecord caches the record from the outcome of m, if its key has waiters. number is the proposer's
-// sequence number for the entry. Outcomes can arrive out of order, and those of an older entry are ignored.
+// updateRecord caches the record in the outcome of m, if the key has a queue. number counts the log entries that this
+// node has proposed. Outcomes can arrive out of order, so an outcome is ignored if the cache is from a later entry.
 func (qs *waitQueues) updateRecord(number uint64, m *lease.Mutation, outcome lease.Outcome) {
 	record := outcome.Result.Record
 	var held *lease.HeldError
 	var lost *lease.LostError
 	switch {
-	case outcome.Err == nil:
+	case outcome.Err == nil: // the record is in the result
 	case errors.As(outcome.Err, &held):
 		record = held.Record
 	case errors.As(outcome.Err, &lost):
 		record = lost.Record
-	default:
+	default: // other errors have no record
 		return
 	}
 

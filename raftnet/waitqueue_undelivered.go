@@ -5,19 +5,25 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A client waits for a held key by sending a series of requests, called polls. Suppose that a poll is canceled just as
-// the key is granted to it. No client knows of this "undelivered" grant, so the leader releases it. Otherwise the key
-// would be blocked for a whole TTL.
+// This file releases a grant that no client has received. A client waits for a held key by sending a series of
+// requests, called polls. Suppose that a poll is canceled just as the key is granted to it. If the leader kept that
+// "undelivered" grant, the key would be blocked for a whole TTL.
 //
-// But the client may retry with the same request ID, by a poll or by a "plain" acquire, which does not wait. A retry
-// returns the existing grant, and the leader must never release a lease that a client has received. There are three
-// cases:
+// The danger is that the client retries with the same request ID, because a retry returns the existing grant:
 //
-//   - The retry comes first. It is recorded under qs.mu before it reaches the log. A poll postpones the release until
-//     its outcome is known, and a plain acquire prevents the release.
-//   - The release comes first. It is queued under qs.mu with priorityFirst, so the retry follows it in the log, and
+//  1. The leader decides to release the undelivered grant.
+//  2. The retry returns the grant, and the client starts to work.
+//  3. The release is applied, and the key goes to a second owner.
+//
+// To rule that out, the leader queues the release, and records each retry, under the same mutex, qs.mu. A retry is
+// either another poll or a "plain" acquire, which does not wait.
+//
+//   - If the retry comes first, a plain acquire prevents the release. A poll postpones the release until the poll's
+//     outcome is known.
+//   - If the release comes first, it also enters the log first, because it has the highest priority. The retry then
 //     finds the lease released.
-//   - The retry goes to another leader, unknown to this node. So the release is never proposed in a later term.
+//
+// A retry could also go to a later leader, without this node's knowledge. So the release is valid only in this term.
 
 // grantDelivery tracks whether the client of a waiter can know of its grant.
 type grantDelivery struct {
@@ -41,10 +47,9 @@ func (qs *waitQueues) releaseUndeliveredLocked(grant *lease.Record) {
 	_ = qs.proposals.add(c) // if the queue is full, the lease expires
 }
 
-// enqueue adds c to the proposal queue, after passing its items to notePlainAcquireLocked(). Calls with priorityRenewal
-// skip that, because they contain no acquires.
+// enqueue adds the call c to the queue of mutations that wait for the log. It first records any retries in c.
 func (qs *waitQueues) enqueue(c *call) error {
-	if c.priority == priorityRenewal {
+	if c.priority == priorityRenewal { // such a call contains no acquires
 		return qs.proposals.add(c)
 	}
 	qs.mu.Lock()
@@ -55,8 +60,8 @@ func (qs *waitQueues) enqueue(c *call) error {
 	return qs.proposals.add(c)
 }
 
-// takeBatch takes the items of the next entry from the proposal queue. It notes the plain acquires again,
-// because the matching waiter may have joined only after they were queued.
+// takeBatch takes the mutations for the next log entry from the queue. It looks for retries again, because a plain
+// acquire can be queued before the first poll with its request ID arrives. enqueue has then found no waiter.
 func (qs *waitQueues) takeBatch(maxBytes int) []*item {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
@@ -67,8 +72,8 @@ func (qs *waitQueues) takeBatch(maxBytes int) []*item {
 	return items
 }
 
-// notePlainAcquireLocked records a plain acquire, one that does not wait, if it has the owner and request ID of a
-// waiter.
+// notePlainAcquireLocked checks whether the item is a plain acquire with the owner and request ID of a waiter. If so,
+// it marks the waiter, whose grant is then never released as undelivered.
 func (qs *waitQueues) notePlainAcquireLocked(it *item) {
 	m := it.mutation
 	plainAcquire := it.poll == nil && m != nil && m.Op == lease.OpAcquire

@@ -66,8 +66,8 @@ func (p *Port) serveConn(conn net.Conn) {
 	_ = conn.Close()
 }
 
-// serveProbes responds to further handshakes on conn, with which a member reports its progress every
-// contactInterval. It returns when one fails or none arrives in time. The member dials again when it has
+// serveProbes serves a connection on which a member reports its applied log index, by sending another handshake every
+// contactInterval. It returns when a handshake fails, or none arrives in time. The member dials again when it has
 // something new to report.
 func (p *Port) serveProbes(conn net.Conn) {
 	for {
@@ -110,17 +110,19 @@ func (p *Port) respond(conn net.Conn) (Handshake, error) {
 	return handshake, conn.SetDeadline(time.Time{})
 }
 
-// responseTo returns this node's handshake, omitting what the sender of h does not need to know.
+// responseTo returns this node's handshake for the caller that has sent h. It omits what that caller need not know:
 //
-// LastStarts, which is what this node has seen of each member, goes only to present or former members. The
-// membership also goes to nodes that are joining or bootstrapping.
+//	The caller                     gets Membership  gets LastStarts (the latest start seen of each member)
+//	is joining or bootstrapping    yes              no
+//	is or was a member             yes              yes
+//	has never been a member        no               no
 func (p *Port) responseTo(h Handshake) Handshake {
 	response := p.newHandshake(h.Purpose)
 	switch {
 	case response.Membership == nil: // this node has no cluster yet, and nothing to hide
 	case h.Purpose == PurposeJoin:
 		response.LastStarts = nil
-		// Once the caller has been added, it gets signed proof of that, to show to members that were down.
+		// Once the caller has been added, it gets signed proof of its membership, for members that missed the change.
 		response.Issued = p.cfg.Identity.vouchFor(h, *response.Membership)
 	case h.Purpose == PurposeBootstrap:
 		response.LastStarts = nil

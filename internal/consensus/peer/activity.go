@@ -5,15 +5,19 @@ import (
 	"time"
 )
 
-// activity tracks the silence of an outgoing connection or a dial. It is safe for concurrent use.
+// activity tracks whether a peer still responds on one outgoing connection, or to one dial. silence.go uses it to find
+// and replace connections that the network has dropped without a reset.
+//
+// A connection is "silent" when the peer owes a response, and has sent nothing for silenceTimeout (400 ms). A long
+// request, such as a snapshot, gets more time: see [activity.allowanceLocked]. activity is safe for concurrent use.
 type activity struct {
-	peer  string // the raft ID
-	abort func() // must not block
+	peer  string // the peer's raft ID
+	abort func() // ends the connection or the dial; must not block
 
 	mu           sync.Mutex
-	receivedAt   time.Time
-	waitingSince time.Time // zero if nothing is expected
-	requestAge   time.Duration
+	receivedAt   time.Time     // when the peer last sent something
+	waitingSince time.Time     // since when the peer owes a response; zero if it owes none
+	requestAge   time.Duration // how long the current raft request has run; 0 if there is none
 }
 
 // expect notes that the peer owes a response. Its silence counts from the first such call.
@@ -40,26 +44,28 @@ func (a *activity) setRequestAge(age time.Duration) {
 	a.requestAge = age
 }
 
-// allowanceLocked returns the silence that does not count. It grows with the age of the request. Otherwise, a
-// snapshot on a lossy link would start over at every TCP retransmission timeout.
+// allowanceLocked returns the extra time for which the peer may send nothing, which is half the age of the current
+// request. A snapshot that has been in transfer for 10 s can thus pause for 5.4 s instead of 0.4 s. Otherwise, a
+// snapshot on a lossy link would be aborted, and start over, at every TCP retransmission timeout.
 func (a *activity) allowanceLocked() time.Duration { return a.requestAge / 2 }
 
-// isTransferring reports whether a long request is making progress.
+// isTransferring reports whether a long request is in progress, and the peer has sent something recently.
 func (a *activity) isTransferring() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	isLong := a.requestAge/2 > silenceTimeout
+	isLong := a.allowanceLocked() > silenceTimeout
 	return isLong && time.Since(a.receivedAt) < transferPause
 }
 
-// silentSince reports whether a was silent at t, and has received nothing since.
+// silentSince reports whether the connection was already silent at t, and the peer has sent nothing since.
 func (a *activity) silentSince(t time.Time) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return !a.waitingSince.IsZero() && t.Sub(a.waitingSince) >= silenceTimeout+a.allowanceLocked()
 }
 
-// receivedSince reports whether a has received anything since t, or within its allowance before t.
+// receivedSince reports whether the peer has sent anything since t. During a long request, data from shortly before t
+// counts too, by the same allowance.
 func (a *activity) receivedSince(t time.Time) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()

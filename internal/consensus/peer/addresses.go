@@ -17,9 +17,10 @@ import (
 // addressMark separates the peer address from the node's name in a raft address.
 const addressMark = "/"
 
-// RaftAddress returns the raft address of a member that has moved to addr, such as "10.0.0.2:7101/n1". The name
-// makes it unique. raft rejects duplicate addresses, and when two members swap theirs, the other one is still
-// recorded at addr.
+// RaftAddress returns the raft address of a member that has moved to addr, such as "10.0.0.2:7101/n1".
+//
+// The name makes the address unique, which raft requires. Suppose that n1 and n2 swap their addresses. The leader
+// updates n1 first, while the configuration still has n2 at the same address.
 func RaftAddress(id raft.ServerID, addr string) raft.ServerAddress {
 	return raft.ServerAddress(addr + addressMark + NodeName(string(id)))
 }
@@ -70,7 +71,9 @@ func (p *Port) otherAddrs(id string) []string {
 			addrs = append(addrs, seed.Addr)
 		}
 	}
-	// Omit this node's own address, and any that leads to the usual one once [PortConfig.AddrOf] is applied.
+
+	// Omit this node's own address, and the usual address of the member, which has already failed. [PortConfig.AddrOf]
+	// can override any address, so compare the address that would really be dialed.
 	dialed, _ := p.addrOf(id)
 	return slices.DeleteFunc(addrs, func(addr string) bool {
 		return addr == "" || addr == p.cfg.PeerAddr || p.overridden(NodeName(id), addr) == dialed

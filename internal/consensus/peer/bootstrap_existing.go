@@ -2,22 +2,29 @@ package peer
 
 import "fmt"
 
-// This file handles a bootstrap that finds an existing cluster. Normally that has just been created with this node,
-// and the bootstrap has succeeded.
+// A node with an empty data directory "bootstraps": it exchanges handshakes with the nodes in --cluster, to create a
+// cluster with them. This file handles a handshake from a node that already belongs to a cluster. There are three
+// cases:
+//
+//   - That cluster has just been created, with this node as one of its "initial members". The bootstrap has succeeded.
+//   - This node is meant for that cluster, but is new to it or has lost its disk. It must join instead.
+//   - The cluster is unrelated, and the handshake is ignored.
+//
+// An "incarnation" identifies a data directory, so a node whose disk was wiped has the same ID and a new incarnation.
 
-// adoptLocked handles a handshake whose sender already belongs to a cluster.
+// adoptLocked decides between those cases. h.Membership is not nil.
 func (b *bootstrapper) adoptLocked(h Handshake) {
 	members := *h.Membership
 	switch {
 	case h.Cluster != members.ClusterID():
 		b.warnLocked(h.ID, "peer sent the membership of another cluster")
 	case b.isFromInitialMember(h) && b.isInitialMemberOf(members):
-		if h.Bootstrap != nil { // otherwise the next round fetches the settings
+		// Only h.Bootstrap has the cluster's settings. If it is missing, the next round of handshakes fetches them.
+		if h.Bootstrap != nil {
 			b.result = bootstrapResult{members: members, settings: h.Bootstrap.Settings}
 		}
 	case b.isMeantForClusterOf(h):
-		// There is no proof that this data directory is an initial member's. For example, the disk was wiped. This node
-		// has to join, like a new one.
+		// Nothing proves that the cluster was created with this data directory, so this node has to join.
 		b.result.err = &ClusterExistsError{ID: b.identity.ID, Members: members}
 	default:
 		b.warnLocked(h.ID, "ignoring connection from a member of another cluster", "cluster", h.Cluster)
@@ -44,8 +51,8 @@ func (b *bootstrapper) isMeantForClusterOf(h Handshake) bool {
 	return isMember || wasInitial || fromListedNode
 }
 
-// ClusterExistsError means that a bootstrap has found a cluster in which no initial member can
-// confirm this data directory. The node must call [JoinMembers].
+// ClusterExistsError means that a bootstrap has found an existing cluster, and no initial member has confirmed that it
+// was created with this data directory. The node must call [JoinMembers].
 type ClusterExistsError struct {
 	ID      string
 	Members Membership

@@ -10,18 +10,22 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file implements "leasenode init", which completes a bootstrap. The operator can send it to any node.
-// That node turns it into an [Approval], and forwards it to the decider: the listed node with the lowest
-// name. The decider creates the membership, and the others adopt it from its handshakes.
+// This file implements "leasenode init", which turns the empty nodes listed in --cluster into a cluster. Those nodes
+// are waiting in [Bootstrap], and exchange handshakes. Only one of them, the "decider", may create the membership, so
+// that concurrent requests cannot give different results. For example, the operator sends init to n2:
 //
-// Meanwhile, [Bootstrap] runs on another goroutine. Once b.result is set, it stores the membership in the
-// identity file, and closes b.finished. A node is "missing" until it has met all other listed nodes.
+//  1. n2 checks that all listed nodes have met each other, and computes the ID that the cluster would have.
+//  2. n2 sends an [Approval] for that ID to the decider, n1, inside a handshake.
+//  3. n1 creates the membership, and stores it. The other nodes adopt it from n1's later handshakes.
+//  4. Once n2 has stored the membership too, it responds to the operator.
 
-// Approval is an operator's request to create one particular cluster. It is never stored. A cluster ID is a hash over
-// the initial members and their incarnations, which identify their data directories. So an approval is void once a
-// directory is replaced. The other fields are the options of [lease.InitRequest].
+// Approval is an operator's request to create one particular cluster. It is never stored.
 type Approval struct {
-	ClusterID    string `json:"cluster"`
+	// ClusterID is a hash over the initial members and the IDs ("incarnations") of their data directories. So the
+	// approval is void if a directory is replaced before the decider receives it.
+	ClusterID string `json:"cluster"`
+
+	// These are the options of [lease.InitRequest].
 	EpochFloor   uint64 `json:"epoch_floor"`
 	AwaitRestore bool   `json:"await_restore,omitempty"`
 }
@@ -67,7 +71,7 @@ func (p *Port) commitInit(
 	defer cancel()
 	b.approve(ctx, p, Approval{ClusterID: clusterID, EpochFloor: req.EpochFloor, AwaitRestore: req.AwaitRestore})
 	select {
-	case <-b.finished:
+	case <-b.finished: // Bootstrap, on another goroutine, has stored the membership or failed
 	case <-ctx.Done():
 	}
 
@@ -94,8 +98,9 @@ func checkInit(req lease.InitRequest, m Membership) error {
 	return nil
 }
 
-// preview returns the membership that the cluster will have if req is approved. If another request was approved
-// first, that is the membership which it has created.
+// preview returns the membership that the cluster will have if req is approved. If another request was approved first,
+// it returns the membership from that request. It fails while a listed node is "missing": down, configured differently,
+// or yet to meet all the other nodes.
 func (b *bootstrapper) preview(req lease.InitRequest) (Membership, error) {
 	b.mu.Lock()
 	decided := b.result.members
@@ -119,8 +124,7 @@ func (b *bootstrapper) preview(req lease.InitRequest) (Membership, error) {
 	return expected, nil
 }
 
-// decider returns the only node that acts on approvals, so that concurrent ones cannot leave the
-// initial members with different options.
+// decider returns the only node that acts on approvals: the listed node with the lowest name.
 func (b *bootstrapper) decider() string { return slices.Min(slices.Collect(maps.Keys(b.addrs))) }
 
 // approve delivers the approval to the decider. If that succeeds, the bootstrap finishes soon afterwards.
@@ -147,14 +151,15 @@ func (b *bootstrapper) approve(ctx context.Context, port *Port, a Approval) {
 	}
 }
 
-// decideLocked creates the membership if this node is the decider, no node is missing, and the nodes still have the
-// data directories from which a.ClusterID was computed. Otherwise it ignores a. Other nodes see the membership only
-// after it is stored and [Port.Serve] is called.
+// decideLocked creates the membership for the approval a, or ignores a if it does not apply. Setting b.result makes
+// [Bootstrap] store the membership. Other nodes see it only after that, once [Port.Serve] is called.
 func (b *bootstrapper) decideLocked(a Approval) {
 	if b.result.ended() || b.decider() != b.identity.ID || len(b.missingLocked()) > 0 {
 		return
 	}
-	if m := InitialMembership(b.newTable()); m.ClusterID() == a.ClusterID && a.EpochFloor <= lease.MaxEpochFloor {
+	m := InitialMembership(b.newTable())
+	sameDataDirectories := m.ClusterID() == a.ClusterID
+	if sameDataDirectories && a.EpochFloor <= lease.MaxEpochFloor {
 		m.EpochFloor = a.EpochFloor
 		m.AwaitRestore = a.AwaitRestore
 		b.result = bootstrapResult{members: m, settings: b.settings}

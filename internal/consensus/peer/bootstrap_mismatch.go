@@ -6,6 +6,9 @@ import (
 	"strings"
 )
 
+// To create ("bootstrap") a cluster, all its initial nodes must have the same member list (--cluster) and settings.
+// They compare those in their handshakes. This file describes the differences for the operator.
+
 // mismatchLocked records that node id has a different member list or settings. This blocks the
 // bootstrap, even if the node matched before it restarted.
 func (b *bootstrapper) mismatchLocked(id, difference string) {
@@ -14,7 +17,7 @@ func (b *bootstrapper) mismatchLocked(id, difference string) {
 		"mismatch", difference)
 }
 
-// describeList returns the difference between this node's list and that of the node that sent h.
+// describeList returns the difference between this node's member list and that of the node that sent h.
 func (b *bootstrapper) describeList(h Handshake) string {
 	return fmt.Sprintf("--cluster is %s at %s and %s at %s",
 		strings.Join(b.sortedList(), ","), b.identity.ID, strings.Join(h.Bootstrap.List, ","), h.ID)
@@ -43,6 +46,7 @@ func (b *bootstrapper) listMismatches() []string {
 	return all
 }
 
+// withMismatches appends the descriptions of all mismatches to text.
 func (b *bootstrapper) withMismatches(text string) string {
 	return strings.Join(append([]string{text}, b.listMismatches()...), "; ")
 }

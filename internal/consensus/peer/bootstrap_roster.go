@@ -2,10 +2,14 @@ package peer
 
 import "maps"
 
-// roster is what a bootstrap knows about the listed nodes, by name.
+// roster is what this node knows about the nodes of --cluster while they wait for "leasenode init". The cluster can be
+// created only when all of them have met each other, and agree on which data directory each one has.
+//
+// A node is "met" after an exchange of handshakes that shows the same --cluster list and settings. An "incarnation" is
+// the ID of a data directory. All maps are by node name.
 type roster struct {
-	incarnations map[string]string        // of this node, and those that it has met
-	views        map[string]BootstrapView // the latest of each other node that responds
+	incarnations map[string]string        // of this node, and of each node that it has met
+	views        map[string]BootstrapView // the latest report of each other node that responds
 	mismatches   map[string]string        // how a node's list or settings differ from this node's
 }
 
@@ -37,4 +41,5 @@ func (r *roster) recordMismatch(id, difference string) {
 	r.mismatches[id] = difference
 }
 
+// recordUnreachable discards the report of node id, which no longer agrees until it responds again.
 func (r *roster) recordUnreachable(id string) { delete(r.views, id) }

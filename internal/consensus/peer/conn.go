@@ -11,37 +11,39 @@ import (
 	"time"
 )
 
-// This file adds acknowledgments to peer connections, so that the dialing side can tell a slow peer from a
-// connection that the network has dropped. silence.go acts on that.
+// This file adds acknowledgments to peer connections, so that the dialing side can tell a slow peer from a connection
+// that the network has dropped. After the handshake, the two directions differ:
 //
-// After the handshake, the accepting side prefixes each write with its length. If it has read
-// something and writes nothing within ackDelay, it sends an empty frame. The dialing side can
-// therefore expect a response to every write, whatever protocol the connection carries.
+//	dialedConn -> acceptedConn   plain bytes
+//	dialedConn <- acceptedConn   frames: the length of the payload in 4 bytes, and the payload
+//
+// If the accepting side has read something, and writes nothing within ackDelay, it sends an empty frame. So the dialing
+// side can expect a frame after every write, whatever protocol the connection carries. If none comes, the connection is
+// "silent". The [Port] then checks whether the peer responds on a new connection, and if so, aborts the silent one; see
+// silence.go.
+
 const (
 	ackDelay         = 100 * time.Millisecond
 	frameHeaderBytes = 4
-	// TLS passes data to the reader only when a whole record has arrived. On a slow link, a full record takes
-	// so long that the acknowledgment would be overdue. So a write of fullRecordBytes or more is split into
-	// pieces of smallRecordBytes.
-	fullRecordBytes, smallRecordBytes = 16 << 10, 2 << 10
 )
 
 // dialedConn is the dialing side of a connection. Its user must read whenever it has written, because only Read notices
 // the acknowledgments.
-//
-// activity.expect starts timing the peer's silence, and activity.received ends it.
 type dialedConn struct {
 	net.Conn
-	activity *activity // measures the peer's silence
+	// activity times the silence: from a call of its method expect until the next call of received.
+	activity *activity
 	port     *Port
 	purpose  Purpose
 	aborted  atomic.Bool
 	reader   *bufio.Reader
-	unread   uint32 // bytes of the current frame
+	unread   uint32 // how many bytes of the current frame's payload are left
 }
 
-// dialWatched dials node id, and has the port watch the connection for silence. The dial itself is watched too:
-// if it hangs although the peer responds on a newer connection, the port aborts it, and it starts over.
+// dialWatched dials node id, and has the port watch the connection for silence.
+//
+// The network can drop a dial too. So the port also aborts a dial that hangs although the peer responds on a newer
+// connection, and dialWatched then dials again.
 func (p *Port) dialWatched(ctx context.Context, id string, purpose Purpose) (*dialedConn, error) {
 	for {
 		conn, aborted, err := p.dialOnce(ctx, id, purpose)
@@ -56,7 +58,7 @@ func (p *Port) dialWatched(ctx context.Context, id string, purpose Purpose) (*di
 	}
 }
 
-// dialOnce makes one attempt, and also reports whether the port has aborted it for its silence.
+// dialOnce dials node id. aborted reports whether the port has canceled the dial because it was silent.
 func (p *Port) dialOnce(ctx context.Context, id string, purpose Purpose) (conn net.Conn, aborted bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	dialing := p.watch(id, func() { cancel(errReplaced) })
@@ -75,7 +77,7 @@ func (c *dialedConn) Read(b []byte) (int, error) {
 		}
 	}
 
-	c.activity.expect()
+	c.activity.expect() // the peer owes the rest of the frame
 	n, err := c.reader.Read(b[:min(uint32(len(b)), c.unread)])
 	c.activity.received()
 	c.unread -= uint32(n)
@@ -84,9 +86,8 @@ func (c *dialedConn) Read(b []byte) (int, error) {
 
 // beginFrame reads the header of the next frame.
 func (c *dialedConn) beginFrame() error {
-	// Raft reads only while it awaits a response, and the peer keeps sending signs of life meanwhile (see stall.go). So
-	// for raft, waiting here counts as silence. Other protocols also read while they are idle, when the peer owes
-	// nothing.
+	// On a raft connection, this wait counts as silence, because raft reads only while it awaits a response, and the
+	// peer sends keepalives meanwhile (see stall.go). Other protocols also read while the connection is idle.
 	if c.purpose == PurposeRaft {
 		c.activity.expect()
 	}
@@ -100,14 +101,18 @@ func (c *dialedConn) beginFrame() error {
 	return nil
 }
 
-// Write sends b, in small pieces if TLS requires that. There are no frames in this direction.
+// Write sends b without a frame.
+//
+// TLS passes data to the peer's reader only when a whole TLS record has arrived. On a slow link, a full record takes so
+// long that the acknowledgment would be overdue. So with TLS, a large write is split into small pieces.
 func (c *dialedConn) Write(b []byte) (written int, err error) {
-	size := len(b)
-	if _, secured := c.Conn.(*tls.Conn); secured && size >= fullRecordBytes {
-		size = smallRecordBytes
+	const fullRecordBytes, smallRecordBytes = 16 << 10, 2 << 10
+	pieceBytes := len(b)
+	if _, secured := c.Conn.(*tls.Conn); secured && len(b) >= fullRecordBytes {
+		pieceBytes = smallRecordBytes
 	}
 	for written < len(b) && err == nil {
-		end := min(written+size, len(b))
+		end := min(written+pieceBytes, len(b))
 		c.activity.expect()
 		var n int
 		n, err = c.Conn.Write(b[written:end])

@@ -9,13 +9,15 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// This file keeps the other members informed about this node, by exchanging handshakes with them: once at
-// startup, and then whenever there is news. A handshake carries the node's address, identifies its
-// current start, and reports its "progress": the index up to which it has applied the log.
+// This file keeps the other members informed about this node, so that they can detect a rollback: a start on an older
+// copy of its data directory. For example:
 //
-// The members remember what they were told. If this node is later started on an older copy of its data
-// directory, their responses reveal that rollback, and the node stops: see rollback.go. The port acts on every
-// handshake as it verifies it, and keeps the latest one of each member in p.peers.
+//  1. This node reports its "progress": it has applied the log up to index 500. The members remember that.
+//  2. Its disk is restored from a copy that was taken at index 300, and the node starts again.
+//  3. The members' responses show that it had reached 500, so the node stops: see rollback.go.
+//
+// A report is an exchange of handshakes, which also carry the node's address. The port acts on every handshake as it
+// verifies it, and keeps the latest one of each member in p.peers.
 
 // contactInterval is how often a node stores its progress and reports it to the members. They take up to
 // another interval to store the report, so a rollback by less than about two intervals can go undetected.
@@ -94,8 +96,8 @@ type contacts struct {
 type memberContact struct {
 	reporting bool     // a report is running
 	reached   bool     // the latest report has succeeded
-	progress  uint64   // in that report
-	conn      net.Conn // of that report, or nil once it is closed
+	progress  uint64   // the progress that the last successful report has told the member
+	conn      net.Conn // the latest report's connection, kept for the next report; nil once it is closed
 }
 
 func (m *memberContact) knows(progress uint64) bool { return m.reached && m.progress == progress }
@@ -182,6 +184,7 @@ func (c *contacts) startExchanges(ctx context.Context) {
 // mustRepeatReports reports whether this node has to contact even the members that know its progress.
 func (p *Port) mustRepeatReports(members Membership, progress uint64) bool {
 	own, _ := members.Members.Member(p.cfg.Identity.ID)
+	// The membership still lists this node's previous address.
 	moved := p.cfg.PeerAddr != "" && own.Addr != p.cfg.PeerAddr
 
 	// A node can know a membership from log entry 100 while it has applied only 80. If it is removed before it catches

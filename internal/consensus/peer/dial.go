@@ -9,8 +9,10 @@ import (
 )
 
 // This file opens the outgoing connections of a [Port]. Each begins with an exchange of handshakes, after which
-// either node can reject the other; verify.go has those checks. An id is a raft ID, from which [NodeName]
-// extracts the node's name.
+// either node can reject the other; verify.go has those checks.
+//
+// A parameter named id is a raft ID. It contains the node's name, which [NodeName] extracts, and also distinguishes a
+// member from a later replacement with the same name.
 
 // Dial connects to a node's [Port.Listener] for a purpose. The error is a [*RejectedError] if one of the two
 // nodes rejects the other.
@@ -40,8 +42,12 @@ func (p *Port) dial(ctx context.Context, id string, purpose Purpose) (net.Conn, 
 	return p.dialWith(ctx, id, p.newHandshake(purpose))
 }
 
-// addrOf returns the dial address of node id. In order of precedence, it comes from
-// [PortConfig.AddrOf], the latest handshake, or the membership or bootstrap list.
+// addrOf returns the dial address of node id. It comes from the first of these that applies:
+//
+//  1. [PortConfig.AddrOf], which overrides addresses.
+//  2. During the bootstrap of a new cluster, the configured list of members.
+//  3. The node's latest handshake.
+//  4. The membership.
 func (p *Port) addrOf(id string) (string, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -33,6 +33,9 @@ const (
 
 // Handshake is the first message of both sides of a connection between nodes.
 //
+// It says who the sender is. Many fields serve to detect a node that runs on an older copy of its data directory, such
+// as a restored disk snapshot. Such a node has forgotten votes and log entries, so it must not take part in Raft.
+//
 // On the wire, it is handshakeMagic (4 bytes), the length of the rest (4 bytes), and this struct as JSON.
 type Handshake struct {
 	// The sender and its data directory.
@@ -40,24 +43,25 @@ type Handshake struct {
 	ID          string `json:"id"`                // the node's name
 	Incarnation string `json:"incarnation"`       // the ID of the directory
 
-	// The sender's process: one start on that directory.
-	StartCount   uint64  `json:"start_count"`       // its serial number
-	ProcessNonce string  `json:"process_nonce"`     // its random ID
-	Lineage      Lineage `json:"lineage,omitempty"` // the nonces of the recent starts
+	// The sender's process. Each start of the node gets the next number and a random ID, so two copies of a directory
+	// that both reach start 5 still have different IDs.
+	StartCount   uint64  `json:"start_count"`       // the number of this start
+	ProcessNonce string  `json:"process_nonce"`     // the random ID of this start
+	Lineage      Lineage `json:"lineage,omitempty"` // identifies the recent starts
 
 	Purpose Purpose `json:"purpose"`
 	APIAddr string  `json:"api_addr"`
 
-	// The sender's applied log index. If a start has resumed below an index that the receiver saw before that start,
-	// the sender's directory was replaced with an older copy.
+	// The sender's applied log index. If the receiver saw the sender at index 900, and a later start of the sender has
+	// resumed at 500, that start ran on an older copy.
 	Progress uint64   `json:"progress,omitempty"` // now
 	Resumed  []uint64 `json:"resumed,omitempty"`  // at each recent start
 
 	// Vouchers are signed statements by which members have admitted the sender. They prove its membership to a node
-	// that has missed the change.
+	// that was down when the sender was added.
 	Vouchers []Voucher `json:"vouchers,omitempty"`
-	// LastStarts has the latest start of each member that the sender has seen. The receiver compares its own entry with
-	// its directory, to find out whether it is running on an older copy.
+	// LastStarts has the latest start of each member that the sender has seen. The receiver looks itself up there. If
+	// it finds a start that its own directory does not know of, it is running on an older copy.
 	LastStarts map[string]LastStart `json:"last_starts,omitempty"`
 
 	// Committed is the highest log index that the node knows to be committed.

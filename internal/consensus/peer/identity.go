@@ -25,15 +25,17 @@ type Identity struct {
 	// ID is the node's name.
 	ID string `json:"id"`
 	// Incarnation identifies the directory, so a node whose disk was wiped has a new one. It is the hash of the public
-	// half of Key. Key is generated with the directory, and signs the [Voucher] of each node that this one admits.
-	Incarnation string             `json:"incarnation"`
-	Key         ed25519.PrivateKey `json:"key"`
-	// Vouchers prove the membership of a node that is not an initial member.
+	// half of Key.
+	Incarnation string `json:"incarnation"`
+	// Key is generated with the directory. When another node joins through this one, Key signs its [Voucher].
+	Key ed25519.PrivateKey `json:"key"`
+	// Vouchers are signed statements that this node is a member. They convince a member that was down when this node
+	// joined. An initial member needs none.
 	Vouchers []Voucher `json:"vouchers,omitempty"`
 
 	startHistory
 
-	// Membership is the newest one that is known; empty until the node belongs to a cluster.
+	// Membership is the newest list of members that this node knows; empty until the node belongs to a cluster.
 	Membership Membership `json:"membership,omitzero"`
 	// Settings are the cluster settings agreed at bootstrap. The first leader proposes them
 	// regardless of its flags.
@@ -185,8 +187,8 @@ func (i *Identity) progress() uint64 {
 	return i.Progress
 }
 
-// checkpoint stores this node's "progress", which is its applied log index. The file is written as a whole, so this
-// also stores the other members' progress, which their handshakes have updated in LastStarts.
+// checkpoint stores this node's applied log index as its Progress. Handshakes update LastStarts with the other members'
+// progress in memory. The file is written as a whole, so this call stores those updates too.
 func (i *Identity) checkpoint(applied uint64) error {
 	return i.change(func() { i.Progress = max(i.Progress, applied) })
 }

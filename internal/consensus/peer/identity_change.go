@@ -6,8 +6,13 @@ import (
 	"maps"
 )
 
-// change durably modifies the identity. apply sets the fields. It runs twice, and must be idempotent: first for the
-// file, and then for the readers, who thus never wait for the disk.
+// change durably modifies the identity. apply sets the fields, and must be idempotent, because it runs twice.
+//
+// Readers must neither wait for the disk, nor see a membership that a crash could still undo. So it takes three steps:
+//
+//  1. Under i.mu, preview applies the change, encodes the result, and takes the change back.
+//  2. Without i.mu, the file is written. Readers still see the old values.
+//  3. Under i.mu, the change is applied again, and stays.
 func (i *Identity) change(apply func()) error {
 	i.writing.Lock()
 	defer i.writing.Unlock()
@@ -41,7 +46,8 @@ func (i *Identity) writeIfChanged(raw []byte) error {
 	return nil
 }
 
-// preview returns the contents that the file would have after apply. It leaves the [durableView] as it was.
+// preview returns the contents that the file would have after apply. It then restores the fields that [durableView]
+// lists. Any other field that apply sets keeps its new value.
 func (i *Identity) preview(apply func()) ([]byte, error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()

@@ -1,16 +1,18 @@
 package peer
 
-// This file maintains what a node remembers of each other member's latest start. By that, it recognizes a member
-// whose data directory was replaced with an older copy.
+// A node that runs on an older copy of its data directory, such as a volume snapshot, could reissue epochs. To detect
+// that, each node remembers the latest process start that it has seen of every other member. rollback.go compares a
+// member's [Handshake] with it. For example, if start 7 of n2 was seen, and n2 now reports start 5, it runs on a copy.
 
 // LastStart identifies the latest known process start of a node.
 type LastStart struct {
+	// StartCount is the serial number of the start in the node's data directory, and ProcessNonce is its random ID.
 	StartCount   uint64 `json:"start_count"`
 	ProcessNonce string `json:"process_nonce"`
 	PeerAddr     string `json:"peer_addr,omitempty"`
-	// Progress is the highest [Identity].Progress that the node has reported in that start.
+	// Progress is the highest applied log index that the node has reported since that start.
 	Progress uint64 `json:"progress,omitempty"`
-	// Fork is the process nonce of the latest start that was found to run on an outdated copy, or "".
+	// Fork is the ProcessNonce of the latest start that was rejected because it ran on an outdated copy, or "".
 	Fork string `json:"fork,omitempty"`
 }
 
@@ -21,8 +23,8 @@ func (i *Identity) lastStart(id string) LastStart {
 	return i.LastStarts[id]
 }
 
-// setLastStart durably stores the latest start of node id, if it is new. For a start that is known already, it
-// only notes the progress in memory, and the next write of the file includes that.
+// setLastStart remembers s as the latest start of node id. A new start is written to the identity file before
+// setLastStart returns. For a start that is known already, only the progress is updated.
 func (i *Identity) setLastStart(id string, s LastStart) error {
 	if known := i.noteProgress(id, s); known {
 		return nil
@@ -37,8 +39,8 @@ func (i *Identity) setLastStart(id string, s LastStart) error {
 	})
 }
 
-// noteProgress records the progress of member id in memory, until checkpoint() writes it to disk. It reports false if s
-// is from another start than the remembered one.
+// noteProgress reports whether s is the remembered start of member id, and if so, updates its progress. The update
+// stays in memory until the next write of the identity file.
 func (i *Identity) noteProgress(id string, s LastStart) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -55,13 +57,17 @@ func (i *Identity) noteProgress(id string, s LastStart) bool {
 
 // noteFork makes sure that an outdated copy of member id stays rejected, however often it restarts.
 //
-// A history covers only the recent starts, so the one that gives the copy away would eventually drop out. Each
-// rejection therefore saves the copy's current nonce as Fork. At the copy's next start, that nonce is in its lineage,
-// which is evidence enough.
+// A handshake describes only the sender's recent starts. If the copy kept restarting, the start that gives it away
+// would drop out of that list. So each rejection saves the nonce of the rejected start as Fork:
+//
+//	start 8 of the copy is rejected    Fork = the nonce of start 8
+//	start 9 lists that nonce           it is rejected too, and Fork = the nonce of start 9
 func (i *Identity) noteFork(id string, h Handshake) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if known, ok := i.LastStarts[id]; ok && h.StartCount > known.StartCount && h.historyConflict(known) != "" {
+	known, ok := i.LastStarts[id]
+	isLaterStart := ok && h.StartCount > known.StartCount
+	if isLaterStart && h.historyConflict(known) != "" { // its history contradicts the start that was seen
 		known.Fork = h.ProcessNonce
 		i.LastStarts[id] = known
 	}

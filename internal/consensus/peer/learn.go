@@ -2,22 +2,34 @@ package peer
 
 import "github.com/leasenode/leasenode/internal/base/wakeup"
 
-// learnFrom acts on the handshake of the verified member id. It stops this node if h shows that it was rolled
-// back or removed. Otherwise it stores the sender's membership, if that is newer, and the sender's start.
+// This file processes the handshake of another member, once that member is verified. A handshake carries two kinds of
+// news:
+//
+//   - The cluster's membership, which may be newer than the one that this node has.
+//   - Process starts: the sender's current start, and the last start that the sender has seen of each member.
+//
+// Members remember each other's starts to detect a "rollback": a node that runs on an older copy of its data directory,
+// and so has forgotten its votes. For example, if a member has seen start 5 of a node that now reports start 4, that
+// node must stop. rollback.go has the rules.
+
+// learnFrom stores the membership and the start in h, the handshake of the member whose raft ID is id. If h shows that
+// this node was rolled back or removed, it stops this node instead.
 func (p *Port) learnFrom(id string, h Handshake) error {
 	// Check for a reason to stop before storing anything. The sender may belong to a second cluster that was
 	// started from copies of the directories, and its membership must not end up in this node's file.
-	if err := p.cfg.Identity.Usable(); err != nil {
+	if err := p.cfg.Identity.Usable(); err != nil { // this node is already removed or stopped
 		return err
 	}
 	if err := p.checkRollback(h); err != nil {
 		return err
 	}
-	if err := p.adopt(h.Membership); err != nil {
+	if err := p.adopt(h.Membership); err != nil { // stores it if it is newer, or stops this node if it was removed
 		return err
 	}
 
-	if !p.membership().Has(h.ID, h.Incarnation) { // the membership may just have changed
+	// The membership may just have changed, so check again that it includes the sender. h.ID is the sender's name, and
+	// h.Incarnation identifies its data directory.
+	if !p.membership().Has(h.ID, h.Incarnation) {
 		return &RejectedError{ID: h.ID, Reason: "node was removed from the cluster"}
 	}
 	if err := p.storeStart(id, h); err != nil {
@@ -27,15 +39,15 @@ func (p *Port) learnFrom(id string, h Handshake) error {
 	p.mu.Lock()
 	p.peers[id] = h
 	p.mu.Unlock()
-	wakeup.Signal(p.contacted)
+	wakeup.Signal(p.contacted) // Port.Contact may be waiting for this member
 	return nil
 }
 
-// checkRollback stops this node if h, from an authenticated member, reports that this node's directory was rolled back,
-// or that a second process runs on a copy of it.
+// checkRollback stops this node if the sender of h has seen a newer state of this node's data directory, or a second
+// process that runs on a copy of that directory.
 func (p *Port) checkRollback(h Handshake) error {
 	identity := p.cfg.Identity
-	var evidence string
+	var evidence string // for the error message; empty if nothing is wrong
 	if h.Rejection == duplicateProcess {
 		evidence = duplicateProcess
 	} else if seen, known := h.LastStarts[identity.ServerID()]; known {
@@ -47,7 +59,7 @@ func (p *Port) checkRollback(h Handshake) error {
 	return p.halt(&RolledBackError{ID: identity.ID, Witness: h.ID, Evidence: evidence})
 }
 
-// storeStart remembers the process start that member id reports in h.
+// storeStart remembers the sender's current start, so that this node can notice if the sender is rolled back later.
 func (p *Port) storeStart(id string, h Handshake) error {
 	start := LastStart{
 		StartCount:   h.StartCount,
@@ -59,7 +71,8 @@ func (p *Port) storeStart(id string, h Handshake) error {
 		return err
 	}
 
-	// Check again, because a concurrent handshake may have stored another start first.
+	// The sender was already checked for a rollback when it was verified. Check again, because a concurrent handshake
+	// may have stored another start of the same member since.
 	if reason := h.historyConflict(p.cfg.Identity.lastStart(id)); reason != "" {
 		return &RejectedError{ID: h.ID, Reason: reason}
 	}

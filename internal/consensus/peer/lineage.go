@@ -2,8 +2,14 @@ package peer
 
 import "strings"
 
-// Lineage holds a mark for each recent start of a data directory, newest last. A copy accumulates
-// different marks from the point at which it was taken, which distinguishes it from the original.
+// Lineage identifies the recent starts of a node's data directory. It lets the other members detect a node that runs
+// on an outdated copy of its directory, such as a restored disk image.
+//
+// Each start has a random nonce, and appends the nonce's first bytes, its "mark". If a directory is copied after start
+// 2, and both are started again, their third marks differ:
+//
+//	original  aaaaaaaa bbbbbbbb cccccccc
+//	copy      aaaaaaaa bbbbbbbb xxxxxxxx
 type Lineage string
 
 const (
@@ -25,8 +31,9 @@ func (l Lineage) with(nonce string) Lineage {
 // contains reports whether l includes the start with the given nonce.
 func (l Lineage) contains(nonce string) bool { return strings.Contains(string(l), mark(nonce)) }
 
-// contradicts reports whether l has another mark than expected for seen, a start that a member remembers. count
-// is the number of the last start in l. A start outside the recorded range is not a contradiction.
+// contradicts reports whether l disagrees with seen, a start of this node that another member remembers. It does if l
+// has a different mark for the start with that number. count is the number of the last start in l. If l does not cover
+// seen, there is no contradiction.
 //
 // For example, with three marks and a count of 7, l covers the starts 5, 6 and 7. If seen is start 6, its nonce
 // must match the second mark.

@@ -17,8 +17,9 @@ func (p *Port) adopt(m *Membership) error {
 		return nil
 	}
 	if own := p.cfg.Identity; !m.Has(own.ID, own.Incarnation) {
-		// Stop, but do not store m, which would make the directory unusable for good. The sender may run on a
-		// copy, so a removal is stored only when it arrives through this node's own log.
+		// m says that this node was removed. Stop, but do not store m, which would make the data directory unusable for
+		// good. The sender could be wrong, if it runs on a copy of its own directory. So a removal is stored only when
+		// it arrives through this node's own log.
 		return p.halt(&RemovedError{ID: own.ID, ClusterID: m.ClusterID(), Index: m.Index})
 	}
 	return p.SetMembership(*m)
@@ -63,8 +64,9 @@ func (p *Port) closeConnections(matches func(id string) bool) {
 	}
 }
 
-// halt stops this process because of a peer's report, and returns cause. It writes nothing to disk, because the
-// report may be wrong: the peer may be the one that runs on a copy. The next start asks the members again.
+// halt stops this process because a peer has reported that it must not run, and returns cause. It writes nothing to
+// disk, because the report may be wrong: the peer itself may be running on a copy of a data directory. The next start
+// asks the members again.
 func (p *Port) halt(cause error) error {
 	identity := p.cfg.Identity
 	identity.mu.Lock()

@@ -2,23 +2,23 @@ package peer
 
 import "fmt"
 
-// A data directory that was restored from a copy has forgotten votes and acknowledged entries. Only the other members
-// can notice. So each directory keeps a history of its starts. The node sends it in each [Handshake], once it is on
-// disk, and members remember part of the latest report in a [LastStart], called "seen" in this file.
-// A directory whose history lacks what a member has seen has gone back in time.
+// This file detects a node whose data directory was replaced with an older copy, such as a volume snapshot. That node
+// has forgotten votes and entries that it has acknowledged, and only the other members can notice.
 //
-// For example, a member has last seen start 5 of a node, with a progress (applied log index) of 900. It rejects the
-// node if that reports any of these:
+// So a data directory records each start of a process on it, and the node sends that history in each [Handshake]. A
+// start has a serial number and a random ID, its nonce. "Progress" is the node's applied log index.
 //
-//   - Start 4. The copy is from before start 5.
-//   - Start 5 with another nonce (its random ID), as the current start or an earlier one. The copy is
-//     from before start 5 too, but has been started since.
-//   - Start 6, which began with a progress of 700. The copy was made during start 5.
-//   - A history with a start that the member has already rejected, whose nonce it keeps in seen.Fork. This is the
-//     same copy again, after a restart.
+//	StartCount, ProcessNonce  the number and the nonce of the current start
+//	Lineage                   the nonces of the recent starts
+//	Resumed                   the progress with which each recent start began, oldest first
 //
-// In a handshake, Lineage identifies the recent starts by their nonces, and Resumed has the progress with which each
-// began, oldest first.
+// Every member remembers the latest start that it has seen of the node, in a [LastStart], called "seen" in this file.
+// Suppose that seen is start 5, with a progress of 900. The member then rejects these histories:
+//
+//	The node reports                    What has happened
+//	that it is at start 4               It runs on a copy from before start 5.
+//	another nonce for start 5           The same, but the copy has been started since.
+//	that start 6 began at progress 700  It runs on a copy that was made during start 5.
 
 // maxResumed is the number of recent starts whose initial progress is retained.
 const maxResumed = 100
@@ -55,13 +55,14 @@ func (h Handshake) historyConflict(seen LastStart) string {
 		return fmt.Sprintf("it had reached log index %d, and was then started on a copy from index %d",
 			seen.Progress, resumed)
 	}
-	if seen.Fork != "" && h.Lineage.contains(seen.Fork) { // see noteFork
+	// Fork is the nonce of a start that this member has rejected before. If h lists it, the same copy has restarted.
+	if seen.Fork != "" && h.Lineage.contains(seen.Fork) {
 		return "it was found to be an outdated copy at an earlier start"
 	}
 	return ""
 }
 
-// hasOtherNonceFor reports whether the start that was seen has another nonce in the history of h.
+// hasOtherNonceFor reports whether h has a start with the same number as seen, but with another nonce.
 func (h Handshake) hasOtherNonceFor(seen LastStart) bool {
 	currentDiffers := h.StartCount == seen.StartCount && h.ProcessNonce != seen.ProcessNonce
 	return currentDiffers || h.Lineage.contradicts(h.StartCount, seen)
@@ -73,15 +74,15 @@ func (h Handshake) resumedAfter(seen LastStart) uint64 {
 	laterStarts := h.StartCount - seen.StartCount // they are the last elements of h.Resumed
 	retained := uint64(len(h.Resumed))
 	if laterStarts > retained {
-		// That start is no longer listed. Use the oldest that is, whose progress is at least as high.
+		// The start after seen is no longer listed. Use the oldest listed start, whose progress is at least as high.
 		return h.Resumed[0]
 	}
 	return h.Resumed[retained-laterStarts]
 }
 
-// RollbackEvidence explains why the directory's history contradicts what a member has seen of it, or
-// returns "" if it does not. It is the check of a node's own directory, and adds one rule to
-// [Handshake.historyConflict], with which nodes check each other.
+// RollbackEvidence is a node's check of its own data directory, against what another member has seen of it. It explains
+// why the two contradict each other, or returns "" if they do not. It applies the rules of [Handshake.historyConflict],
+// and one more.
 func (i *Identity) RollbackEvidence(seen LastStart) string {
 	own := i.handshake()
 	// Within one start, progress never decreases. Only the node itself can check that: to a peer, a handshake

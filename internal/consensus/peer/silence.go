@@ -27,8 +27,8 @@ const (
 	probeInterval = 500 * time.Millisecond
 	// After a successful probe, a silent connection still has probeGrace, plus twice the probe's duration, to respond.
 	probeGrace = 3 * ackDelay
-	// No probe starts within transferPause after a long request, such as a snapshot, has made progress. On a
-	// link that the request saturates, silence is normal, and TLS handshakes would take most of the bandwidth.
+	// transferPause is how long probes are suspended after a long request, such as a snapshot, has made progress. If
+	// the request saturates the link, silence is normal, and TLS handshakes would take most of the bandwidth.
 	transferPause = 1500 * time.Millisecond
 )
 
@@ -62,8 +62,10 @@ func (p *Port) outgoingWhere(matches func(*activity) bool) (found []*activity) {
 	return found
 }
 
-// silenceLoop probes the peers that have a silent connection. It checks twice per probeInterval, but skips the peers
-// that it has probed in the previous check, so each gets at most one probe per interval.
+// silenceLoop probes the peers that have a silent connection.
+//
+// It checks twice per probeInterval. A peer that was probed in one check is skipped in the next, so that each peer gets
+// at most one probe per interval.
 func (p *Port) silenceLoop() {
 	var justProbed map[string]bool
 	for {

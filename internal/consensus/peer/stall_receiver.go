@@ -6,25 +6,30 @@ import (
 	"time"
 )
 
-// receiverConn is a connection that receives raft's requests, one at a time. Between requests it may
-// be idle indefinitely, in the sender's pool. During a request, it sends keepalive bytes to show progress.
+// receiverConn is a connection that receives raft's requests, one at a time.
+//
+// A fixed timeout cannot tell a large request on a slow link from a dead peer. So a request may take any time while it
+// makes progress. The receiver waits up to timeout for each part of the request, and sends keepalive bytes, so that the
+// [senderConn] at the other end keeps waiting too. Between requests, the connection may be idle indefinitely.
 type receiverConn struct {
 	net.Conn
 	timeout time.Duration
 	// request is nil between requests. It is atomic because Close can run while a snapshot is being
 	// read.
 	request atomic.Pointer[incomingRequest]
-	// c.reading is set during a Read. c.progressed is set if a Read has returned since the last keepalive.
-	reading, progressed atomic.Bool
-	// longTransferAt points to the port's record of when a long transfer last made progress, from which the failure
-	// detector tells a busy link from a broken one. A request counts as long after silenceTimeout.
+	began   time.Time // when the current request began
+
+	reading    atomic.Bool // a Read is in progress
+	progressed atomic.Bool // a Read has returned since sendKeepalives last checked
+
+	// longTransferAt is shared by all connections of the port. It says when data last arrived for a request that is
+	// older than silenceTimeout. The failure detector uses it to tell a busy link from a broken one.
 	longTransferAt *atomic.Pointer[time.Time]
-	began          time.Time // of the current request
 }
 
 // incomingRequest is a request that has no response yet.
 type incomingRequest struct {
-	keepalives *lazyTask
+	keepalives *lazyTask     // runs sendKeepalives, but only if the request lasts for a keepalive interval
 	stop       chan struct{} // ends the task
 }
 

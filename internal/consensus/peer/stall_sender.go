@@ -12,13 +12,14 @@ const termStopping = 0
 
 var errRequestCanceled = errors.New("request canceled: its term has ended, or this node is stopping")
 
-// senderConn is a connection that sends raft's requests, one at a time. A request may take any time, as long as
-// the receiver keeps sending keepalive bytes. It is not safe for concurrent use.
+// senderConn is a connection that sends raft's requests, one at a time. It is not safe for concurrent use.
 //
-// A request has three stages:
+// A fixed timeout would not suit both a heartbeat and a large snapshot. So while the receiver works on a request, it
+// sends a keepalive byte now and then, and finally the response. The sender waits for as long as keepalives arrive:
 //
-//  1. The first Write schedules skipKeepalives in the background, to notice a silent receiver even if a write blocks.
-//  2. Further Writes send the rest. Each keepalive that arrives extends the read deadline.
+//  1. The first Write of a request schedules skipKeepalives in the background. That reads the keepalives, and so
+//     notices a silent receiver even while a Write is blocked.
+//  2. Further Writes send the rest of the request.
 //  3. The first Read waits until skipKeepalives has reached the response, and then reads it.
 type senderConn struct {
 	net.Conn
@@ -38,6 +39,7 @@ func (c *senderConn) Write(b []byte) (int, error) {
 	if c.request == nil {
 		term := c.currentTerm()
 		_ = c.SetReadDeadline(time.Now().Add(c.timeout))
+		// The goroutine starts only when the first keepalive is due. A quicker request runs the task in endRequest.
 		c.request = startLazily(keepaliveInterval(c.timeout), func() error { return c.skipKeepalives(term) })
 	}
 	n, err := c.Conn.Write(b)
@@ -75,8 +77,8 @@ func (c *senderConn) endRequest() error {
 	return request.wait()
 }
 
-// skipKeepalives reads up to the response to a request that was sent in requestTerm. If it fails, it closes the
-// connection, which interrupts Write.
+// skipKeepalives discards keepalives until the response begins. It fails if none arrives for c.timeout, or if the term
+// in which the request was sent has ended. It then closes the connection, which interrupts Write.
 func (c *senderConn) skipKeepalives(requestTerm uint64) error {
 	defer c.reportAge(0)
 	began := time.Now()

@@ -16,18 +16,19 @@ const LogFile = "raft.db"
 
 // boltBackend is the [Backend] for raft.db. It stores entries with the library raft-boltdb, which uses bbolt.
 //
-// The "metadata record" describes the log, and has the vote. If the disk loses a write, an older record could pass for
-// the current one. So every write wraps the record in a [seal], stored like an entry at metadataIndex, which adds the
-// number of the bbolt transaction. The next start compares that number with the file's newest transaction. It is known
-// in advance, because raft-boltdb makes exactly one transaction for each call.
+// Each write also stores the metadata record, which describes the log and has the vote. The record is kept like an
+// entry, at the reserved metadataIndex. It is wrapped in a [seal], whose two extra fields solve two problems:
 //
-// raft-boltdb cannot write and delete in one call, so a change that deletes entries takes two transactions. The seal in
-// the first lists those entries as "pending", so they no longer count as part of the log. The second deletes them from
-// the file. After a crash between the two, the next start deletes them.
+//   - If the disk loses a write, an older record could pass for the current one. So the seal has the number of the
+//     bbolt transaction that wrote it, and the next start compares that number with the file's newest transaction.
+//   - A change must be atomic, but raft-boltdb cannot write and delete in one transaction. So the seal lists the
+//     entries to delete as "pending", and from then on they are not part of the log. A second transaction deletes them.
+//     After a crash between the two transactions, the next start deletes them.
 type boltBackend struct {
 	store boltStore
 	path  string
-	// transaction is the number of the newest transaction.
+	// transaction is the number of the newest bbolt transaction. The backend can count along, because raft-boltdb makes
+	// exactly one transaction for each call that writes.
 	transaction uint64
 }
 
@@ -39,9 +40,11 @@ type boltStore interface {
 	Close() error
 }
 
-// boltOptions returns the options of bbolt. The list of free pages is not written, since it grows with the
-// file: bbolt rebuilds it at each start. bbolt grows a file by doubling its size, which costs an fsync.
-// Starting at 1 MiB avoids the frequent doublings of a small file.
+// boltOptions returns the options of bbolt:
+//
+//   - NoFreelistSync avoids writing the list of free pages, which grows with the file. bbolt rebuilds it at each start.
+//   - InitialMmapSize avoids the frequent growth of a small file. bbolt doubles the size each time, at the cost of an
+//     fsync.
 func boltOptions() *bbolt.Options {
 	return &bbolt.Options{
 		Timeout:         time.Second,

@@ -12,14 +12,17 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file defines the values in raft.db.
+// This file defines the values in raft.db, a bbolt file that is written with the library raft-boltdb.
 //
-// The library raft-boltdb can store only a raft.Log, which it encodes in msgpack without a checksum. So we use
-// that type as a mere envelope, and set only its Index and Data. Data is either a log entry in our own
-// checksummed format (entry.go) or, at metadataIndex, a [seal].
+// That library can store only a raft.Log, which it encodes in msgpack without a checksum. So the raft.Log serves as a
+// mere envelope, with only Index and Data set:
+//
+//	Index          Data
+//	a log index    the log entry, in this package's checksummed format (entry.go)
+//	metadataIndex  the metadata record, which has the range of the log and raft's vote, wrapped in a [seal]
 
-// metadataIndex is the index of the metadata record. bbolt rewrites a whole leaf to change one
-// value, so the record is the last key: its leaf is the one that an append rewrites anyway.
+// metadataIndex is the key of the metadata record, which changes with every append. It is the highest possible key, so
+// the record is in the last page of the tree, which an append rewrites anyway.
 const metadataIndex uint64 = math.MaxUint64
 
 // boltLog returns the raft.Log that stores data at index.
@@ -66,13 +69,13 @@ func (c *boltCoder) decode(index uint64, value []byte) ([]byte, error) {
 	return log.Data, nil
 }
 
-// seal is the metadata record as it is stored, with the transaction that wrote it.
+// seal wraps the metadata record with what the next start needs to verify the file.
 type seal struct {
-	// transaction is the number of the transaction that wrote the seal. It shows at startup whether this record is the
-	// newest.
+	// transaction is the number of the bbolt transaction that wrote the seal. The next start compares it with the
+	// file's newest transaction. Otherwise, if the disk lost a write, an older record could pass for the current one.
 	transaction uint64
-	// raft-boltdb cannot write and delete in one transaction. So pending lists the entries that the next transaction
-	// deletes, or is the zero range. They are no longer part of the log, whether or not they still exist.
+	// pending is the entries that are no longer part of the log, but may still be in the file, or the zero range.
+	// raft-boltdb cannot write and delete in one transaction, so the transaction after the seal's deletes them.
 	pending  Range
 	metadata []byte
 }
@@ -115,8 +118,8 @@ func endsWithChecksum(b []byte) bool {
 	return crc32.Checksum(b[:end], castagnoli()) == binary.BigEndian.Uint32(b[end:])
 }
 
-// leftover returns the entries that c deletes and does not overwrite. If c deletes 5 to 9 and writes 5 and 6,
-// these are 7 to 9. It fails if they are not one range.
+// leftover returns the entries that c deletes and does not overwrite, which become [seal.pending]. If c deletes 5 to 9
+// and writes 5 and 6, these are 7 to 9. It fails if they are not one range.
 func (c LogChange) leftover() (Range, error) {
 	if c.Delete.First == 0 || len(c.Put) == 0 { // nothing is deleted, or nothing is written
 		return c.Delete, nil
@@ -124,13 +127,13 @@ func (c LogChange) leftover() (Range, error) {
 	first := c.Put[0].Index
 	last := c.Put[len(c.Put)-1].Index
 	switch {
-	case last < c.Delete.First || first > c.Delete.Last: // none is overwritten
+	case last < c.Delete.First || first > c.Delete.Last: // no deleted entry is overwritten
 		return c.Delete, nil
-	case first <= c.Delete.First && last >= c.Delete.Last: // all are
+	case first <= c.Delete.First && last >= c.Delete.Last: // all are overwritten
 		return Range{}, nil
-	case first <= c.Delete.First: // the first ones are
+	case first <= c.Delete.First: // the first ones are overwritten
 		return Range{last + 1, c.Delete.Last}, nil
-	case last >= c.Delete.Last: // the last ones are
+	case last >= c.Delete.Last: // the last ones are overwritten
 		return Range{c.Delete.First, first - 1}, nil
 	default:
 		return Range{}, fmt.Errorf("cannot write entries %d to %d into %d to %d, which are pending truncation",

@@ -14,11 +14,12 @@ import (
 // openBolt verifies and opens the file.
 //
 // To detect lost writes, each of our writes includes a [seal]: the log's metadata, with the number of the bbolt
-// transaction that wrote it. The library raft-boltdb also makes transactions that cannot include a seal, when it opens
-// the file or deletes entries. Verification tolerates one of those after the newest seal, but not two. These steps
-// keep to that limit, wherever a crash interrupts them:
+// transaction that wrote it. If the file is at transaction 12 but its seal says 10, the disk has lost a write.
 //
-//  1. ensureSealed writes a seal, unless the file ends with one.
+// A difference of one is tolerated, because the library raft-boltdb makes a transaction without a seal when it opens
+// the file or deletes entries. So two such transactions must never follow each other, even if a crash comes between:
+//
+//  1. ensureSealed writes a seal, unless the newest transaction already has one.
 //  2. raft-boltdb opens the file, which adds one transaction without a seal.
 //  3. sealAfterOpen writes a seal again.
 func openBolt(path string) (*opened, error) {
@@ -27,9 +28,9 @@ func openBolt(path string) (*opened, error) {
 		return nil, err
 	}
 
-	// After a process crash, the newest transaction may be only in the page cache. The disk then still has the
-	// previous state, whose pages bbolt now considers free. Sync before a write reuses those pages, or a power failure
-	// could leave neither state intact.
+	// After a process crash, transaction 12 may be only in the page cache, and the disk still at 11. bbolt considers
+	// the pages of 11 free, and the next write can overwrite them. Sync first, or a power failure could then leave
+	// neither transaction intact.
 	if err := syncFile(path); err != nil {
 		return nil, openFailed(path, err)
 	}
@@ -60,7 +61,8 @@ func openBolt(path string) (*opened, error) {
 	}, nil
 }
 
-// ensureSealed makes sure that the newest transaction has a seal with no deletion pending, and returns its number.
+// ensureSealed makes sure that the newest transaction has a seal, and returns its number. It also completes a deletion
+// of entries that a crash has interrupted.
 func ensureSealed(scan *boltScan) (uint64, error) {
 	if scan.ending == endsSealed {
 		return scan.pages.meta.transaction, nil

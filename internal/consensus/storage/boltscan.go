@@ -8,18 +8,25 @@ import (
 	"slices"
 )
 
-// The file contains raft-boltdb's two buckets. boltLogs has the entries and the metadata record. boltConf is
-// meant for the vote, but stays empty, because we store the vote in that record.
+// This file verifies raft.db, the log in bbolt's format, before it is opened. Besides corruption, it detects a disk
+// that has lost recent writes.
+//
+// Every write stores a "metadata record", which says which entries the log must have. The record is wrapped in a
+// [seal], which adds two things:
+//
+//   - The number of the bbolt transaction that wrote it. If the file has later transactions, the record may be stale.
+//   - The entries that are "pending" deletion. raft-boltdb cannot write and delete in one transaction, so a truncation
+//     takes two: the first writes the seal, and the second deletes the entries. A crash can come between them.
+
+// These are raft-boltdb's two buckets. boltLogs has the entries and the seal. boltConf is meant for the vote, but stays
+// empty, because the vote is in the metadata record.
 const (
 	boltLogs = "logs"
 	boltConf = "conf"
 )
 
-// boltScan reads and verifies a raft.db, one entry at a time, before the file is opened. The embedded
-// scanResult checks the entries against the metadata record. boltScan checks that this record is the newest.
-//
-// The record is wrapped in a [seal]. That adds the number of the bbolt transaction that wrote it, and the entries that
-// are "pending" deletion by the next transaction.
+// boltScan reads and verifies a raft.db, one entry at a time. The embedded scanResult checks the entries against the
+// metadata record. boltScan itself checks the seal.
 type boltScan struct {
 	*scanResult
 	pages  *pages // reads the file without bbolt
@@ -34,15 +41,15 @@ type boltScan struct {
 type boltEnding int
 
 const (
-	endsInvalid        boltEnding = iota
-	endsSealed                    // nothing, and no deletion is pending
-	endsBeforeDeletion            // nothing, so all the pending entries still exist
-	endsAfterDeletion             // one transaction, which has deleted them all
-	endsAfterOpen                 // one empty transaction, which raft-boltdb makes whenever it opens the file
+	endsInvalid        boltEnding = iota // anything not listed below: the seal is stale, or the file was altered
+	endsSealed                           // nothing, and no deletion is pending
+	endsBeforeDeletion                   // nothing, so all the pending entries still exist
+	endsAfterDeletion                    // one transaction, which has deleted them all
+	endsAfterOpen                        // one empty transaction, which raft-boltdb makes whenever it opens the file
 )
 
-// endingOf compares the file's newest transaction with the one that wrote the seal. A node never makes two in a row
-// without a seal, so any case that boltEnding does not list means that the seal is stale or the file was altered.
+// endingOf compares the file's newest transaction with the one that wrote the seal. A node never makes two transactions
+// in a row without writing a seal, so at most one can follow it.
 func endingOf(p *pages, sealed seal) boltEnding {
 	transactionsSince := p.meta.transaction - sealed.transaction
 	hasPending := sealed.pending != Range{}

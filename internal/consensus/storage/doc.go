@@ -2,32 +2,29 @@
 // handles disks that fail, hang, fill up or return wrong data. [Open] opens the stores; [Inspect]
 // reads the directory of a stopped node without changing it.
 //
-// # Terms
-//
-//   - A backend stores the log and the vote in one of two formats: the file raft.db, or the directory wal.
-//   - The metadata record is stored with every write. It has the vote, the range of the log, and the checksums
-//     at both ends of that range.
-//   - The fail-stop is a switch that all stores share. The first failure "trips" it, which stops the node.
-//   - The watchdog ends the process if a disk operation hangs.
-//   - The reserve is free disk space that ordinary writes leave untouched. The disk counts as full below it.
-//   - "raft" is the library hashicorp/raft. Tags of the form RWnn name our workarounds for its behavior, which
-//     docs/internals/raft-workarounds.md lists.
+// "raft" is the library hashicorp/raft. Tags of the form RWnn name our workarounds for its behavior, which
+// docs/internals/raft-workarounds.md lists.
 //
 // # Guarantees
 //
-// Data that is read is exactly what was written, or there is a [*CorruptError] with the file,
-// the location and what to do. After the first failed write, fsync or read, no write is
-// acknowledged any more (see [Config].OnFailure): the kernel can report the next fsync as
-// successful although pages are lost, and bbolt can show a transaction whose commit has failed.
-// A vote's term and candidate are written atomically.
+//   - Data that is read is exactly what was written. Otherwise there is a [*CorruptError] with the file, the location
+//     and what to do.
+//   - The first failed write, fsync or read stops the node, and no further write is acknowledged. This is the
+//     "fail-stop" (see [Config].OnFailure). Continuing would be unsafe: the kernel can report the next fsync as
+//     successful although pages are lost, and bbolt can show a transaction whose commit has failed.
+//   - If the disk hangs, a watchdog ends the process (see [Config].OnHang).
+//   - If the disk is full, writes that need more space are rejected before anything is changed ([*FullError]). Some
+//     free space, the "reserve", is kept for a leader's configuration entry.
+//   - A vote's term and candidate are written atomically.
 //
-// If the disk hangs, the process exits (see [Config].OnHang). If
-// it is full, writes that need more space are rejected before anything is changed
-// ([*FullError]), except for a leader's configuration entry, which uses the reserve.
+// # Formats
 //
-// There are two formats for the log and the vote, see [Config].Log. They give the same guarantees
-// with one exception, under Limitations. The format is chosen when the log is created.
-// Opening a log with the other one is an error ([*KindError]).
+// There are two formats, or "backends", for the log and the vote: the file raft.db and the directory wal. They give the
+// same guarantees with one exception, under Limitations. [Config].Log chooses one when the log is created. Opening a
+// log with the other is an error ([*KindError]).
+//
+// In both, every write includes the "metadata record". It has the vote, the range of the log, and the checksums at both
+// ends of that range.
 //
 // # The raft.db file
 //
@@ -38,9 +35,8 @@
 //     is stored as the Data of a raft.Log with its index.
 //   - Each write stores the metadata record in the same transaction as the entries, as a raft.Log at the highest
 //     possible index. The record has the checksum of the last entry, and so verifies the whole chain.
-//   - The record also has the number of its own transaction, which is known in advance because raft-boltdb makes
-//     one transaction for each call. The meta page has the number of the newest transaction. Comparing the two
-//     detects a stale page or a lost end of the log.
+//   - The record also has the number of its own transaction, and the meta page has that of the newest transaction. If
+//     the record says 10 and the meta page 12, a page is stale or the end of the log is lost.
 //   - Before bbolt opens the file, every used page is read and its structure verified without
 //     bbolt. With corrupt files, bbolt panics on its own goroutines, recurses endlessly, and
 //     reads outside of its mapping.
@@ -53,8 +49,7 @@
 //     must have removed all of it. If a crash comes between the two, the next start deletes the entries.
 //   - The empty transaction with which raft-boltdb opens the file. It must leave the root page where it was.
 //
-// At most one such transaction may follow the newest record. So if the file ends with one, a starting node writes the
-// record again before raft-boltdb opens the file. Every start also writes the record afterward.
+// At most one such transaction may follow the newest record. openBolt shows how a start keeps to that.
 //
 // # The wal directory
 //
@@ -85,9 +80,8 @@
 // it is in the same page of the system's cache as the next record. If the disk does not write
 // sectors atomically, that can corrupt acknowledged writes, which is detected.
 //
-// If a whole disk returns to an older consistent state, this package cannot detect it: the
-// start counter of the node's identity is for that. Corruption that occurs while the file is open
-// is found when the entry is read.
+// If a whole disk returns to an older consistent state, this package cannot detect it. Package peer does, by counting
+// the node's starts. Corruption that occurs while the file is open is found when the entry is read.
 //
 // Only package raftnet and programs that assemble a node import this package.
 package storage

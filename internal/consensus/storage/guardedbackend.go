@@ -21,8 +21,13 @@ const (
 	opSnapshot    = "snapshot"
 )
 
-// guardedBackend wraps the backend for the stores. The watchdog watches each call, a panic
-// becomes an error, and an error trips the fail-stop, after which nothing is written any more.
+// guardedBackend wraps the [Backend] that has the Raft log and the vote on disk, so that a node stops instead of
+// continuing with a faulty disk:
+//
+//   - If a call hangs, the watchdog terminates the process.
+//   - If a call fails, it "trips" the fail-stop, a switch that makes all later writes fail. The contents of the disk
+//     are unknown from then on.
+//   - If a call panics, that counts as a failure.
 type guardedBackend struct {
 	inner Backend
 	// preallocate allocates the disk space for a change. It is nil if the backend cannot do that.
@@ -57,8 +62,8 @@ func (g *guardedBackend) Read(index uint64) (value []byte, err error) {
 	return value, err
 }
 
-// reserveSpace allocates the disk space for c with the metadata record next, if the backend can do that.
-// It returns false, with nothing changed, if there is not enough.
+// reserveSpace allocates the disk space for c in advance, if the backend can do that. next is the metadata that will
+// be written together with c. It returns false, with nothing changed, if the disk is too full.
 func (g *guardedBackend) reserveSpace(c LogChange, next *metadata) (bool, error) {
 	if g.preallocate == nil {
 		return true, nil

@@ -15,16 +15,20 @@ type LogStore interface {
 	Append(logs []*raft.Log, accepted func()) error
 }
 
-// logStore is raft's log. Each entry is verified when it is read. The log is always one range without a gap: an append
-// or a deletion that would leave one trips the [failStop], which stops the node, since it shows a bug in raft's use of
-// the log.
+// logStore is raft's log. It verifies each entry that it reads, and never lets the log have a gap. If raft asks for an
+// append or a deletion that would leave a gap, that is a bug, and the [failStop] stops the node.
 //
-// There is one exception (RW32). If a follower has the entries 1 to 5 and installs a snapshot up to 100, raft
-// appends 101 next. The store then deletes 1 to 5 in the same change.
+// Each write stores a change of the entries together with a new [metadata] record, which has the range of the log. The
+// entries are chained: each includes the checksum of its predecessor, and the record has both ends of the chain. For a
+// log with the entries 5 to 9, the record has:
 //
-// Each write also stores an updated copy of the [metadata] record, the variable "next" below. next.first and next.last
-// are the range of the log. Each entry includes the checksum of its predecessor, and the record has both ends of that
-// chain: sumBeforeFirst and lastSum. All four are 0 if the log is empty.
+//	first           5
+//	last            9
+//	sumBeforeFirst  the checksum of entry 4, which has been deleted
+//	lastSum         the checksum of entry 9
+//
+// While the disk is nearly full, the store rejects appends, except for two kinds whose failure raft mishandles. RWnn
+// refers to docs/internals/raft-workarounds.md.
 //
 // It is safe for concurrent use. Reads do not wait for writes.
 type logStore struct {
@@ -32,9 +36,9 @@ type logStore struct {
 	guard    *guardedBackend
 	space    *freeSpace
 	isLeader func() bool
-	// replacing is set after entries were deleted at the end. The entries that replace them
-	// must not be rejected for lack of space: raft would continue as if the old ones still
-	// existed (RW33). Protected by store.writing.
+	// replacing is set from when a follower deletes the entries that conflict with the leader's log, until it has
+	// appended their replacements. That append must not be rejected for lack of space, because raft would continue as
+	// if the deleted entries still existed (RW33). Protected by store.writing.
 	replacing bool
 }
 
@@ -97,7 +101,7 @@ func (l *logStore) Append(logs []*raft.Log, accepted func()) error {
 	return nil
 }
 
-// admit returns an error if there is no disk space for c with the metadata record next.
+// admit returns an error if there is no disk space for the change c and the new metadata record next.
 func (l *logStore) admit(c LogChange, next *metadata) error {
 	size := uint64(0)
 	for _, e := range c.Put {
@@ -123,14 +127,17 @@ func (l *logStore) admit(c LogChange, next *metadata) error {
 func (l *logStore) appendLocked(logs []*raft.Log) (LogChange, *metadata, error) {
 	c := LogChange{}
 	next := *l.store.metadata()
-	if begin := logs[0].Index; next.last == 0 || begin != next.last+1 {
+	begin := logs[0].Index
+	continuesLog := next.last != 0 && begin == next.last+1
+	if !continuesLog {
 		overwrites := begin <= next.last
 		leavesGap := begin > next.snapshotIndex+1 // no snapshot has the entry before begin
 		if begin == 0 || overwrites || leavesGap {
 			return c, nil, fmt.Errorf("entry %d does not follow entry %d, and snapshots end at %d",
 				begin, next.last, next.snapshotIndex)
 		}
-		// The log is empty, or a snapshot covers the gap. Start over at begin.
+		// The log is empty, or a snapshot covers the gap, so start over at begin. For example, a follower has the
+		// entries 1 to 5, and installs a snapshot up to 100. raft appends 101 next, and 1 to 5 are deleted (RW32).
 		c.Delete = Range{next.first, next.last}
 		next.first = begin
 		next.sumBeforeFirst = 0
@@ -191,10 +198,7 @@ func (l *logStore) deleteFrontLocked(high uint64) error {
 	next := *l.store.metadata()
 	c := LogChange{Delete: Range{next.first, high}}
 	if high == next.last {
-		next.first = 0
-		next.last = 0
-		next.sumBeforeFirst = 0
-		next.lastSum = 0
+		next.clearLog()
 		return l.store.write(c, &next)
 	}
 
@@ -213,10 +217,7 @@ func (l *logStore) deleteEndLocked(low uint64) error {
 	next := *l.store.metadata()
 	c := LogChange{Delete: Range{low, next.last}}
 	if low == next.first {
-		next.first = 0
-		next.last = 0
-		next.sumBeforeFirst = 0
-		next.lastSum = 0
+		next.clearLog()
 	} else {
 		v, err := l.store.entryLocked(low - 1)
 		if err != nil {
@@ -231,4 +232,12 @@ func (l *logStore) deleteEndLocked(low uint64) error {
 	}
 	l.replacing = true
 	return nil
+}
+
+// clearLog makes m describe an empty log. m must be a copy that is not stored yet.
+func (m *metadata) clearLog() {
+	m.first = 0
+	m.last = 0
+	m.sumBeforeFirst = 0
+	m.lastSum = 0
 }

@@ -9,10 +9,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file writes one snapshot for the [snapshotStore]. Raft's own sink (inner) writes the files. The wrapper
-// checks for free space, verifies the result, and adds the checksum file without which a snapshot is not used (RW35).
+// This file writes one snapshot for the [snapshotStore]. It wraps the raft library's sink, which writes the files. The
+// wrapper checks for free space, verifies the result, and adds a checksum file. A snapshot without that file is never
+// used (RW35 in docs/internals/raft-workarounds.md).
 //
-// A disk failure trips the store's fail-stop, after which all writes fail.
+// A disk failure is permanent: tripOnDiskFailure records it in the store's failStop, and all later writes fail.
 
 // sink is a snapshot that is being written. It is not safe for concurrent use.
 type sink struct {
@@ -56,17 +57,24 @@ func (k *sink) Close() error {
 			return err
 		}
 
-		if found, ok := parseSnapshot(k.ID()); ok {
-			if info, err := os.Stat(filepath.Join(dir, stateFile)); err == nil {
-				found.Size = info.Size()
-			}
-			k.store.newest.Store(&found)
-		}
+		k.recordAsNewest(dir)
 		return nil
 	})
 }
 
-// complete verifies the snapshot in directory, and makes it usable.
+// recordAsNewest makes the finished snapshot in dir the store's newest.
+func (k *sink) recordAsNewest(dir string) {
+	snapshot, ok := parseSnapshot(k.ID())
+	if !ok {
+		return
+	}
+	if info, err := os.Stat(filepath.Join(dir, stateFile)); err == nil {
+		snapshot.Size = info.Size()
+	}
+	k.store.newest.Store(&snapshot)
+}
+
+// complete verifies the snapshot in dir, and writes the checksum file that makes it usable.
 func (s *snapshotStore) complete(dir string) error {
 	if s.verify != nil {
 		state, err := os.Open(filepath.Join(dir, stateFile))
@@ -92,8 +100,8 @@ func (k *sink) Cancel() error {
 
 var errCanceled = errors.New("snapshot canceled")
 
-// end closes or cancels the snapshot with do, only once. It then deletes the snapshot's remains after a
-// failure, or old snapshots after a success.
+// end calls do, which closes or cancels the snapshot, unless the sink has already ended. If do succeeds, end deletes
+// old snapshots. Otherwise it deletes the remains of this snapshot.
 func (k *sink) end(do func() error) error {
 	if k.ended {
 		return k.err

@@ -20,18 +20,16 @@ import (
 // snapshotStore is raft's snapshot store. It wraps a FileSnapshotStore and returns only intact
 // snapshots, so that raft uses an older one if the newest is corrupt or incomplete.
 //
-// A failed write or fsync trips the fail-stop, which rejects all further writes. If the disk is full, or the
-// process has too many open files, only the snapshot fails, since nothing depends on it before it is finished.
-// Safe for concurrent use.
-//
-// A snapshot is a directory, whose name ends in ".tmp" while it is "unfinished". [sink.Close] has
-// FileSnapshotStore rename it, and then adds a checksum file. A snapshot is "usable" if it has that file and
+// A snapshot is a directory, whose name ends in ".tmp" while it is "unfinished". To finish it, [sink.Close] renames the
+// directory through FileSnapshotStore, and then adds a checksum file. A snapshot is "usable" if it has that file and
 // passes verification.
+//
+// The store is safe for concurrent use.
 type snapshotStore struct {
 	inner    *raft.FileSnapshotStore
 	dir      string
-	log      *store // holds the metadata record, with the index of the newest snapshot
-	failStop *failStop
+	log      *store    // holds the metadata record, with the index of the newest snapshot
+	failStop *failStop // once a disk error has tripped it, all further writes are rejected
 	space    *freeSpace
 	logger   hclog.Logger
 	metrics  *metrics
@@ -190,8 +188,8 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 	return meta, state, nil
 }
 
-// tripOnDiskFailure trips the fail-stop if err comes from a system call, unless that call merely ran out of a
-// resource. It returns the error for the caller.
+// tripOnDiskFailure trips the fail-stop if err comes from a system call, and returns the error for the caller. If the
+// call merely ran out of a resource, such as disk space, only the snapshot fails: nothing depends on an unfinished one.
 func (s *snapshotStore) tripOnDiskFailure(err error) error {
 	var errno syscall.Errno
 	if !errors.As(err, &errno) {

@@ -5,11 +5,14 @@ import (
 	"time"
 )
 
-// congestion remembers the leaders that stalled while a large request kept arriving.
+// congestion prevents endless elections when all links between the nodes lack bandwidth.
 //
-// One such leader may have a bad link, so it is replaced. If maxCongestedLeaders in a row stall like that,
-// all links are slow, and another election would only restart the transfer. [suspicionBackoff] would not
-// slow these elections down: each new leader commits some small entries first, and so seems to work.
+// A leader can stall, that is, commit nothing, because a large request is still on its way to this follower. That
+// leader's own link may be bad, so the failure detector replaces it. But if maxCongestedLeaders in a row stall like
+// that, all links are slow, and another leader would only have to send the same data again.
+//
+// The usual backoff between elections, [suspicionBackoff], does not help here. Each new leader commits some small
+// entries first, which resets that backoff.
 type congestion struct {
 	leaders []string // in order, without consecutive duplicates
 	lastAt  time.Time

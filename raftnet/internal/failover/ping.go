@@ -13,27 +13,34 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// This file exchanges the pings. For each other member, a pingLoop sends one whenever [Detector.step] asks for
-// it, and stores the response in that member's [link]. acceptLoop serves the pings of the others.
+// This file exchanges the pings by which a node finds out whether its leader works, and which members would vote for a
+// new one. For each other member, a pingLoop sends a ping whenever [Detector.step] asks for it, and stores the response
+// in that member's [link]. acceptLoop responds to the pings of the other members.
 
-// Report is the response to a ping. On the wire, a ping is one byte and a report one line of JSON.
+// Report is the response to a ping, in which a node describes itself. On the wire, a ping is one byte, and a report is
+// one line of JSON.
 type Report struct {
 	Term     uint64 `json:"term"`
 	IsLeader bool   `json:"is_leader,omitempty"`
-	// Campaigning means that the node's election has not had time to finish.
+	// Campaigning means that the node has started an election, which has not had time to finish.
 	Campaigning bool `json:"campaigning,omitempty"`
-	// Leaderless means that the node has no working leader, and is ready to vote. Only then are
-	// LastTerm and LastIndex, which identify the last entry of its log, set.
-	Leaderless bool   `json:"leaderless,omitempty"`
-	LastTerm   uint64 `json:"last_term,omitempty"`
-	LastIndex  uint64 `json:"last_index,omitempty"`
+
+	// Leaderless means that the node has no working leader, and is ready to vote.
+	Leaderless bool `json:"leaderless,omitempty"`
+	// LastTerm and LastIndex identify the last entry of the node's log. They are set only if it is Leaderless.
+	LastTerm  uint64 `json:"last_term,omitempty"`
+	LastIndex uint64 `json:"last_index,omitempty"`
+
 	// Electable means that the node is a voter, and could serve as the leader.
 	Electable bool `json:"electable,omitempty"`
-	// Attempts counts the node's campaigns since a leader last worked for a whole election timeout. It is at
-	// least 1 after the node has stalled as the leader. The candidate with the fewest attempts goes first, so
-	// that a node that responds to pings but cannot lead does not try again and again.
+	// Attempts ranks the candidates: the one with the lowest count campaigns first. Otherwise a node that responds to
+	// pings but cannot lead would try again and again.
+	//
+	// It counts the node's campaigns since a leader last worked for a whole election timeout. It is at least 1 after
+	// the node has stalled as the leader.
 	Attempts int `json:"attempts,omitempty"`
-	// QuorumRoundTrip is the time in which the node reaches a quorum.
+
+	// QuorumRoundTrip is how long it typically takes until a quorum has responded to the node's pings.
 	QuorumRoundTrip time.Duration `json:"quorum_round_trip,omitempty"`
 	Progress
 }
@@ -47,8 +54,9 @@ type Progress struct {
 	WriteLatency time.Duration `json:"write_latency,omitempty"`
 	// CommitLatency is the leader's typical recent time from proposing an entry to applying it.
 	CommitLatency time.Duration `json:"commit_latency,omitempty"`
-	// Stalled is how long raft's main loop, a log write or the state machine has been busy with one
-	// operation, or a leader has had pending entries without committing any.
+	// Stalled is how long the node has made no progress. That is the time for which raft's main loop, a log write or
+	// the state machine has been busy with one operation. For a leader, it is also the time for which it has had
+	// pending entries without committing any.
 	Stalled time.Duration `json:"stalled,omitempty"`
 }
 
@@ -69,14 +77,14 @@ type link struct {
 
 	// lastPingAt is when due was last signaled.
 	lastPingAt time.Time
-	// responseDueAt is when the member's silence begins: the time at which the response to the outstanding ping
-	// is due. It is zero if no ping is outstanding. A pause of this process moves it forward.
+	// responseDueAt is when the response to the outstanding ping is expected, or zero if no ping is outstanding. After
+	// that time, the member counts as silent.
 	responseDueAt time.Time
-	failures      int // consecutive
-	roundTrips    Window
+	failures      int    // the consecutive connection failures
+	roundTrips    Window // the durations of recent pings
 
-	report Report
-	sentAt time.Time // of the ping that report responds to
+	report Report    // the latest response
+	sentAt time.Time // when the ping for that response was sent
 }
 
 // silence returns how long the response to a ping is overdue, or 0 if none is.
@@ -89,7 +97,7 @@ func (l *link) silence() time.Duration {
 
 // pingLoop sends the pings of l, and reconnects as needed.
 func (d *Detector) pingLoop(ctx context.Context, l *link) {
-	var redial <-chan time.Time
+	var redial <-chan time.Time // nil unless a quick retry is planned
 	for {
 		select {
 		case <-ctx.Done():
@@ -104,6 +112,7 @@ func (d *Detector) pingLoop(ctx context.Context, l *link) {
 		failures := l.failures
 		d.mu.Unlock()
 
+		// Retry quickly at first. Once the member counts as unreachable, reconnect only when the next ping is due.
 		redial = nil
 		if failures < maxFailures {
 			redial = time.After(redialDelay)
@@ -137,6 +146,8 @@ func (d *Detector) connectAndPing(ctx context.Context, l *link) error {
 		err := readReports(ctx, conn, reports)
 		fail(err)
 	})
+
+	// Send a ping, wait for its report, and then wait until the next ping is due.
 	for {
 		sentAt := time.Now()
 		_ = conn.SetDeadline(sentAt.Add(d.cfg.Timeout))

@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// This file polls the other voters: their responses to this node's pings show whether they are leaderless too, and
-// would vote for it. Throughout, s is this node's status, and d.links has the latest report of each other member.
+// A node is "leaderless" if it sees no working leader. Before such a node starts an election, it "polls" the other
+// voters: it reads their latest responses to its pings, the "reports", and counts those that are leaderless too and
+// would vote for it. So a node whose own connection has failed cannot depose a leader that works for the others.
 //
-// A node is "leaderless" if it sees no working leader. This node has been so since d.verdict.leaderlessAt. A link's
-// silence is how long the response to a ping has been overdue.
+// Throughout, s is this node's status, and l is the link to another member, with that member's report in l.report.
 
 // slowWrite is the log write latency from which a disk counts as slow, which makes its node a worse candidate.
 const slowWrite = 50 * time.Millisecond
@@ -39,25 +39,27 @@ func (t tally) canWin() bool { return !t.hasSuccessor && t.votes > t.voters/2 }
 type stance uint8
 
 const (
-	voterSilent     stance = iota // its report is out of date
+	voterSilent     stance = iota // it does not respond to pings, so its report is out of date
 	voterTakingOver               // it leads or campaigns
 	voterUndecided                // it is not known to be leaderless
 	voterLeaderless               // it is ready to vote
 )
 
+// stanceLocked classifies the voter of l.
 func (d *Detector) stanceLocked(s Status, l *link) stance {
 	r := l.report
-	leadsOrCampaigns := r.IsLeader || r.Campaigning
+	claimsLeadership := r.Electable && r.Term >= s.Term && (r.IsLeader || r.Campaigning)
+	pingedTooEarly := l.sentAt.Before(d.verdict.leaderlessAt) // before this node became leaderless
 	switch {
 	case !d.responsiveLocked(l):
 		return voterSilent
-	case r.Electable && r.Term >= s.Term && leadsOrCampaigns:
-		if l.silence() >= d.thresholdLocked(s, d.cfg.MinSilence) { // a leader that has failed since its report
+	case claimsLeadership:
+		// If a ping is overdue by as much as makes a leader count as failed, the claim no longer counts.
+		if l.silence() >= d.thresholdLocked(s, d.cfg.MinSilence) {
 			return voterSilent
 		}
 		return voterTakingOver
-	case !r.Leaderless || l.sentAt.Before(d.verdict.leaderlessAt):
-		// The voter still has a leader, or its report answers a ping from before this node lost its own.
+	case !r.Leaderless || pingedTooEarly:
 		return voterUndecided
 	default:
 		return voterLeaderless
@@ -97,9 +99,13 @@ func (d *Detector) tallyLocked(s Status) tally {
 	return t
 }
 
-// isBetterCandidateLocked reports whether the voter of l should campaign before this node. logOrder is
-// positive if the voter's log is ahead of this node's, and negative if it is behind. Fewer recent campaigns count
-// most, so that a node that responds to pings but cannot lead does not try again and again.
+// isBetterCandidateLocked reports whether the voter of l should campaign before this node. The better candidate has, in
+// order of importance:
+//
+//  1. Fewer recent campaigns, so that a node that responds to pings but cannot lead does not try again and again.
+//  2. The more recent log. logOrder is positive if that is the voter's, and negative if it is this node's.
+//  3. The faster disk.
+//  4. The lower ID.
 func (d *Detector) isBetterCandidateLocked(s Status, l *link, logOrder int) bool {
 	r := l.report
 	switch {

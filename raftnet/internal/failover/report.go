@@ -38,9 +38,9 @@ func (d *Detector) campaigningLocked(s Status) bool {
 	if s.State != raft.Candidate || s.Leader != "" {
 		return false
 	}
-	// A candidate may still win if it is busy, for example storing its vote, if its election has only just begun, or if
-	// the time for that election is not up.
-	termJustBegan := s.Term != d.verdict.term // the detector has not seen this term yet
+	// This node is a candidate. It may still win if it is busy, for example with storing its vote, or if the time for
+	// its election is not up. That time starts only when the detector notices the new term, and updates d.verdict.
+	termJustBegan := s.Term != d.verdict.term
 	return s.Busy || termJustBegan || d.electionHasTimeLocked(s)
 }
 

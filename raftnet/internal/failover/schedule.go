@@ -9,11 +9,11 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// This file decides when the [Detector] pings each member. It runs in rounds: slowly while the detector's verdict
-// is that the leader works, and quickly while this node is "leaderless".
+// This file decides when the [Detector] pings each member. The detector wakes up periodically, and each such "round"
+// starts the pings that are due. Rounds are slow while the leader works, and fast while this node is "leaderless",
+// which means that it sees no working leader.
 //
-// A [link] is the state of the pings to one member, which its own pingLoop sends. Its silence is how long a
-// response has been overdue.
+// A [link] is the state of the pings to one member. Its silence is how long a response has been overdue.
 
 const (
 	// The leader is pinged every leaderPingInterval, and other members every followerPingInterval. While there is no
@@ -99,8 +99,8 @@ func (p pace) roundDelay(now time.Time) time.Duration {
 
 // pingSpacingLocked returns the shortest time between two pings over l. A round that comes sooner skips l.
 func (d *Detector) pingSpacingLocked(l *link, p pace) time.Duration {
-	// Steady rounds fall on multiples of leaderPingInterval, so two can be slightly less than an interval
-	// apart. Without the slack, such a round would skip its ping.
+	// Rounds are not exactly on time. If steady rounds run at 101 ms and 200 ms, they are only 99 ms apart. Without the
+	// slack, the second round would skip its ping to the leader.
 	const slack = leaderPingInterval / 2
 	switch {
 	case p == paceSteady && l.id == d.verdict.leader:
@@ -118,15 +118,18 @@ func (d *Detector) pingSpacingLocked(l *link, p pace) time.Duration {
 func (d *Detector) startPingLocked(s Status, l *link, now time.Time) {
 	l.lastPingAt = now
 	if l.responseDueAt.IsZero() {
-		// No earlier ping is outstanding. The due time is not revised if the network recovers, because this ping
-		// would still be delayed.
+		// No earlier ping is outstanding. The due time stays fixed even if the network then gets faster, because that
+		// does not speed up a ping that is already on its way.
 		l.responseDueAt = now.Add(d.expectedRoundTripLocked(s, l))
 	}
 	wakeup.Signal(l.due)
 }
 
-// expectedRoundTripLocked returns how long a ping over l may take before it is overdue. The member gets extra time
-// only if both nodes find the network slow. If just one does, that node's own connection is the problem.
+// expectedRoundTripLocked returns how long a ping over l may take before it is overdue.
+//
+// This node and the member each measure their own round trip to a quorum, and the shorter one counts. If both measure
+// 400 ms, the whole network is slow, and the member gets that long. If one measures 400 ms and the other 2 ms, only the
+// first node's connection is slow, and the member gets 2 ms.
 func (d *Detector) expectedRoundTripLocked(s Status, l *link) time.Duration {
 	ours := d.latestQuorumRoundTripLocked(s)
 	theirs := l.report.QuorumRoundTrip

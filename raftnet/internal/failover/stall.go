@@ -6,23 +6,25 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// This file examines a leader that responds to pings, but reports that its work makes no progress.
+// This file examines a leader that is "stalled": it responds to pings, but reports that its work makes no progress.
+//
+// Replacing it helps only if another node would do better. If this node's disk is as slow as the leader's, an election
+// would only add writes. So a follower times one write to its own disk, the "probe", before it suspects the leader:
+//
+//  1. The stall reaches a threshold, 1.2 s by default. The follower starts the probe.
+//  2. The leader gets extra time of delayFactor (4) times the probe's duration: 4 ms if the probe takes 1 ms, but
+//     2 s if it takes 500 ms.
+//  3. If the stall outlasts the extra time too, the follower suspects the leader.
 
 // examineStallLocked returns leaderStalled if the leader is stalled and an election would help, and
-// otherwise noSuspicion (RW28 in docs/internals/raft-workarounds.md).
-//
-// If this node's disk is as slow as the leader's, an election would only add writes. The follower of a
-// stalled leader has nothing to write, so it starts a disk probe to find out, and decides in a later step.
-//
-// The probe is one write, and d.disk has its times. For example, with a threshold of 1.2 s, the probe starts
-// 1.2 s into the stall. If it takes 1 ms, the leader counts as stalled almost immediately. If it takes 500 ms,
-// the leader gets another 4 × 500 ms.
+// otherwise noSuspicion (RW28 in docs/internals/raft-workarounds.md). The detector calls it several times per second,
+// with this node's status s, so it never waits for the probe.
 func (d *Detector) examineStallLocked(s Status, leader *link) suspicion {
-	began, excess := d.measureStallLocked(s, leader)
-	probedDuringStall := d.disk.began.After(began)
-	ownWrite := d.disk.ended.Sub(d.disk.began)
-	if !probedDuringStall || excess < delayFactor*ownWrite {
-		if excess >= 0 { // the stall has reached the threshold
+	stallBegan, overThreshold := d.measureStallLocked(s, leader)
+	probedDuringStall := d.disk.began.After(stallBegan)
+	extraTime := delayFactor * d.disk.ended.Sub(d.disk.began)
+	if !probedDuringStall || overThreshold < extraTime {
+		if overThreshold >= 0 {
 			d.requestProbeLocked()
 		}
 		return noSuspicion
@@ -34,8 +36,8 @@ func (d *Detector) examineStallLocked(s Status, leader *link) suspicion {
 		return noSuspicion
 	}
 
-	// If a large request is still arriving, the cause is a lack of bandwidth. An election helps only if another node
-	// has a faster link; see [congestion].
+	// If a large raft request is still arriving, the leader is stalled for lack of bandwidth. Its own link may be bad,
+	// so replace it, unless several leaders in a row have stalled like that.
 	if d.cfg.Peers.Receiving(d.minStall()) {
 		d.congestion.record(s.Leader)
 		if d.congestion.affectsAllLinks() {
@@ -48,23 +50,28 @@ func (d *Detector) examineStallLocked(s Status, leader *link) suspicion {
 // measureStallLocked returns when the leader's stall began, and by how much it exceeds the threshold. The
 // excess is negative until the threshold is reached.
 func (d *Detector) measureStallLocked(s Status, leader *link) (began time.Time, excess time.Duration) {
-	// While this node was stuck itself, the leader may have been waiting for it. Count only the time from then until
-	// the ping that fetched the leader's report.
-	sinceUnblocked := leader.sentAt.Sub(d.verdict.selfStalledAt)
-	stalled := min(leader.report.Stalled, sinceUnblocked)
-	overThreshold := stalled - d.thresholdLocked(s, d.minStall())
+	reportedAt := leader.sentAt // the time of the ping that fetched leader.report
 
-	// thresholdLocked() adds time for slow links and earlier elections. If the leader is stuck in a disk write, the
-	// plain minStall() applies instead, because the disk probe shows directly whether this node would do better.
-	writing := min(stalled, leader.report.WriteLatency)
-	writeOverThreshold := writing - d.minStall()
-	return leader.sentAt.Add(-stalled), max(overThreshold, writeOverThreshold)
+	// While this node was stuck itself, the leader may have been waiting for it, so that time does not count. If the
+	// leader reports a stall of 3 s, but this node was stuck until 1 s before the report, the stall counts as 1 s.
+	sinceSelfStalled := reportedAt.Sub(d.verdict.selfStalledAt)
+	stalled := min(leader.report.Stalled, sinceSelfStalled)
+
+	// The general threshold is minStall, plus allowances for slow links and for earlier elections that did not help.
+	generalExcess := stalled - d.thresholdLocked(s, d.minStall())
+
+	// A leader that is stuck in a disk write gets no such allowances, because the probe shows directly whether this
+	// node would do better.
+	stalledInWrite := min(stalled, leader.report.WriteLatency)
+	writeExcess := stalledInWrite - d.minStall()
+
+	return reportedAt.Add(-stalled), max(generalExcess, writeExcess)
 }
 
 // diskProbe is the state of the calls of [Node.ProbeDisk].
 type diskProbe struct {
 	pending      bool
-	began, ended time.Time // of the latest that succeeded
+	began, ended time.Time // of the latest probe that succeeded
 	failedAt     time.Time
 }
 

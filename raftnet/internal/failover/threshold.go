@@ -6,7 +6,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file decides how patient this node is with the leader and the other members.
+// This file decides how long this node waits before it suspects that the leader has failed. A leader is "silent" while
+// it does not respond to pings, and "stalled" while it responds but makes no progress. A fixed threshold for either
+// would make a cluster that is slow everywhere replace one leader after another. So the threshold grows with the
+// measured round trips, and doubles while elections do not help.
 
 const (
 	// A threshold allows for delayFactor times a measured delay, such as a round trip.
@@ -29,20 +32,25 @@ func (d *Detector) thresholdLocked(s Status, base time.Duration) time.Duration {
 // minStall returns the lowest threshold for a stall.
 func (d *Detector) minStall() time.Duration { return stallFactor * d.cfg.MinSilence }
 
-// responsiveLocked reports whether the member of l responds about as fast as it usually does, so that its
-// latest report is current.
+// responsiveLocked reports whether the member behind the link l responds to pings about as fast as it usually does.
 //
-// The time allowed grows with the member's own round trips, because even a slow member's vote may be needed. In
-// contrast, [Detector.thresholdLocked] uses the round trip to a quorum, so that a leader whose own link is slow gets no
-// extra time, and is replaced.
+// The time allowed grows with the round trips to that particular member, because even a slow member's vote may be
+// needed. [Detector.thresholdLocked] uses the round trip to a quorum instead, so a leader gets no extra time if only
+// its own link is slow.
 func (d *Detector) responsiveLocked(l *link) bool {
 	return l.failures < maxFailures && l.silence() < d.cfg.MinSilence+delayFactor*l.roundTrips.Median()
 }
 
-// suspicionBackoff keeps a cluster that is slow everywhere from replacing one leader after another.
+// suspicionBackoff counts the leaders in a row that had to be replaced. For example:
+//
+//	leaderSuspected(5)  The leader of term 5 seems to have failed.
+//	leaderSeen(6)       It was replaced. The thresholds stay the same, because this election may have helped.
+//	leaderSuspected(6)  The new leader seems to have failed too.
+//	leaderSeen(7)       It was replaced too. The thresholds double.
+//	leaderWorked()      The leader of term 7 works. The thresholds return to normal.
 type suspicionBackoff struct {
-	replacedLeaders int    // how many were suspected and replaced since one last worked
-	suspectedTerm   uint64 // of a suspected leader that has no successor yet, or 0
+	replacedLeaders int    // the leaders that were suspected and replaced since a leader last worked
+	suspectedTerm   uint64 // the term of a suspected leader that has no successor yet, or 0
 }
 
 func (b *suspicionBackoff) hasSuspect() bool { return b.suspectedTerm != 0 }
@@ -65,7 +73,8 @@ func (b *suspicionBackoff) extend(base time.Duration) time.Duration {
 	return base << min(unhelpfulElections, maxDoublings)
 }
 
-// updateBackoffLocked records whether the current leader has failed, or has proven itself.
+// updateBackoffLocked tells d.backoff whether the current leader has failed, or has shown that it works. d.verdict is
+// this node's opinion of that leader.
 func (d *Detector) updateBackoffLocked(s Status, now time.Time) {
 	d.backoff.leaderSeen(s.Term)
 
@@ -74,13 +83,16 @@ func (d *Detector) updateBackoffLocked(s Status, now time.Time) {
 	if l := d.links[s.Leader]; l != nil {
 		leader, reportedAt = l.report.Progress, l.sentAt
 	}
-	// A leader proves itself in one of two ways: it works for long enough, or it commits its first entry
-	// without having been suspected.
+	failing := d.verdict.leaderless() || leader.Stalled >= d.minStall()
+
+	// A leader can show in two ways that it works. It goes for a while without being suspected or stalled. Or it
+	// commits an entry in its term (Serving) without having been suspected.
 	workedFor := reportedAt.Sub(d.verdict.workingSince) - leader.Stalled
-	committedInTime := leader.Serving && reportedAt.After(d.verdict.since) && !d.backoff.hasSuspect()
+	reportIsCurrent := reportedAt.After(d.verdict.since) // not from before this node learned of the leader
+	committedInTime := leader.Serving && reportIsCurrent && !d.backoff.hasSuspect()
 
 	switch {
-	case d.verdict.leaderless() || leader.Stalled >= d.minStall():
+	case failing:
 		d.verdict.workingSince = now
 		d.backoff.leaderSuspected(s.Term)
 		if s.State == raft.Leader { // this node is the stalled leader
@@ -88,8 +100,9 @@ func (d *Detector) updateBackoffLocked(s Status, now time.Time) {
 		}
 	case workedFor >= d.minStall() || committedInTime:
 		d.backoff.leaderWorked()
-		// Nodes with fewer recent campaigns ("attempts") campaign first. Reset the count only when the leader has
-		// worked for a whole Timeout. Otherwise two faulty nodes that each work briefly could take turns as the leader.
+		// A node counts its own campaigns ("attempts"), and the node with the fewest goes first in the next election.
+		// If the count were reset as soon as a leader works, two faulty nodes that each work briefly could take turns
+		// as the leader. So the leader must work for a whole election timeout.
 		if workedFor >= d.cfg.Timeout {
 			d.candidacy.forgetAttempts()
 		}

@@ -6,12 +6,15 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file decides whether this node has a working leader. [Detector.step] calls updateVerdictLocked several
-// times per second, with this node's status s. The evidence is in the leader's [link]: its latest report, and
-// sentAt, the time of the ping that fetched that report.
+// This file decides whether this node has a working leader, or is "leaderless" and wants an election. It does so sooner
+// than raft, by pinging the leader. [Detector.step] updates the decision, the "verdict", several times per second. For
+// example:
 //
-// For example, the leader stops responding to pings. The verdict becomes leaderSilent, and this node is "leaderless",
-// although raft still names that leader. When an election begins a new term, a new verdict starts without suspicion.
+//  1. The leader responds to pings. The verdict has noSuspicion.
+//  2. The leader stops responding. The verdict becomes leaderSilent, although raft still names that leader.
+//  3. An election begins a new term. A new verdict starts, with noSuspicion.
+//
+// Throughout, s is this node's own status, and a [link] has the results of the pings to one member.
 
 // suspicion is why this node considers itself leaderless. It is noSuspicion while nothing shows that the leader has
 // failed, and while an election may still succeed.
@@ -55,8 +58,7 @@ func (v *verdict) setReason(reason suspicion, now time.Time) {
 	v.reason = reason
 }
 
-// continues reports whether v is an update of earlier, and so concerns the same leader and term. Any change of
-// those starts a new verdict, with a new v.since.
+// continues reports whether v is an update of earlier, and not a new verdict for another term or leader.
 func (v verdict) continues(earlier verdict) bool { return v.since.Equal(earlier.since) }
 
 // appliesTo reports whether v still applies to the leader of s.
@@ -73,7 +75,9 @@ func (d *Detector) updateVerdictLocked(s Status) {
 		d.extendElectionIfBusyLocked(s, now)
 	}
 
-	selfStalled := s.Stalled >= d.cfg.MinSilence && !d.disk.pending // the detector's own disk probe does not count
+	// When the leader stalls, the detector times a test write to this node's disk, a "probe", for comparison. A stall
+	// during that write does not count as a stall of this node.
+	selfStalled := s.Stalled >= d.cfg.MinSilence && !d.disk.pending
 	if selfStalled {
 		d.verdict.selfStalledAt = now
 	}
@@ -88,31 +92,36 @@ func (d *Detector) updateVerdictLocked(s Status) {
 // resetVerdictLocked starts the verdict on a new term or a new leader.
 func (d *Detector) resetVerdictLocked(s Status, now time.Time) {
 	d.verdict = verdict{term: s.Term, leader: s.Leader, since: now, selfStalledAt: now, workingSince: now}
-	d.candidacy.quorumLost() // an earlier poll of the voters no longer counts
+	d.candidacy.quorumLost() // a quorum that was ready to vote for this node may not be any more
 
 	// The leader has just made contact, so earlier failures to reach it no longer count.
 	if l := d.links[s.Leader]; l != nil {
 		l.failures = 0
-		l.responseDueAt = time.Time{}
+		l.responseDueAt = time.Time{} // no ping is overdue
 	}
 }
 
-// examineLeaderLocked returns why this node has no working leader. It may start a disk probe.
+// examineLeaderLocked returns why this node has no working leader, or noSuspicion. It may start a disk probe.
 func (d *Detector) examineLeaderLocked(s Status) suspicion {
-	if s.State == raft.Leader || (s.Leader == "" && d.electionHasTimeLocked(s)) {
+	if s.State == raft.Leader {
 		return noSuspicion
 	}
+	if s.Leader == "" {
+		if d.electionHasTimeLocked(s) { // the latest election may still succeed
+			return noSuspicion
+		}
+		return leaderUnknown
+	}
+
 	l := d.links[s.Leader]
 	switch {
-	case s.Leader == "":
-		return leaderUnknown
 	case l == nil: // this node has not yet received the configuration that contains the leader
 		return noSuspicion
 	case l.failures >= maxFailures:
 		return leaderUnreachable
 	case l.silence() >= d.thresholdLocked(s, d.cfg.MinSilence):
 		return leaderSilent
-	case !l.sentAt.After(d.verdict.since): // the report may be from before the leader was elected
+	case !l.sentAt.After(d.verdict.since): // the leader's latest response may be from before it was elected
 		return noSuspicion
 	case !l.report.IsLeader:
 		return leaderSteppedDown

@@ -13,12 +13,15 @@ var errAddressChanged = errors.New("member address changed")
 // addressGuard wraps raft's transport, and drops responses to entries that were sent to an address
 // which the leader has changed since. raft sends the entries again.
 //
-// That avoids a data race (RW08) in raft (v1.7.3 and v1.8.0). After the leader has stored a configuration, it
-// overwrites its record of a member whose address differs (startStopReplication). Replication reads
-// that record without the lock when it processes a response (updateLastAppended, handleStaleTerm).
+// That avoids a data race in raft v1.7.3 and v1.8.0 (RW08 in docs/internals/raft-workarounds.md):
 //
-// The guard learns of a new address before the configuration is written to the log, and raft overwrites its
-// record afterwards. So the race remains only if raft takes longer than that write to process a response.
+//  1. The leader writes a configuration with a member's new address to its log.
+//  2. It then overwrites the member's address in memory (startStopReplication).
+//  3. Meanwhile, another goroutine processes a response from that member, and reads the address without the lock
+//     (updateLastAppended, handleStaleTerm).
+//
+// The guard drops responses from just before step 1. So the race remains only if the last response that it lets
+// through takes longer to process than the log write.
 type addressGuard struct {
 	Transport
 	log *configurationLog

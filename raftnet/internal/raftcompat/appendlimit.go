@@ -6,11 +6,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// probeBytes limits a request that follows a log mismatch. raft backtracks by one entry for each
-// request, and would send a full batch every time.
+// probeBytes limits the requests to a follower whose log does not match the leader's. raft then "probes" for the last
+// common entry: it goes back by one entry with each rejected request, and would send a full batch every time.
 const probeBytes = 16 << 10
 
-// appendLimiter limits the size of AppendEntries requests. raft limits only the entry count (RW05).
+// appendLimiter wraps raft's transport, and limits the bytes in an AppendEntries request. raft limits only the number
+// of entries (RW05 in docs/internals/raft-workarounds.md).
 type appendLimiter struct {
 	Transport
 	maxBytes uint64

@@ -8,26 +8,30 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file starts an election on demand, by "injecting" a forged TimeoutNow: the request by which a leader tells a
-// follower to campaign. The [rpcFilter] can do so because it sits between the transport and raft, and "forwards" every
-// incoming request.
+// This file starts an election on demand, so that a node whose leader has failed need not wait for raft's timeout.
+//
+// The raft library has no call for that. But it campaigns immediately when it receives TimeoutNow, the request with
+// which a leader transfers its leadership. So the node "injects" a forged TimeoutNow. It does so through the
+// [rpcFilter], which sits between the transport and raft, and forwards every incoming request.
+//
+// Names such as RW14 refer to the library's problems in docs/internals/raft-workarounds.md.
 
 // injectAttempts limits how often an injection starts over because another request came in.
 const injectAttempts = 10
 
 var errNotConfirmed = errors.New("campaign was not confirmed")
 
-// Campaign starts an election for a term above after, without a pre-vote, and reports whether it did. It
-// calls allowed once raft has processed all pending requests, and does nothing if that returns false.
-func (n *Node) Campaign(after uint64, allowed func() bool) bool {
-	return n.filter.injectTimeoutNow(n.ctx, after, allowed)
+// Campaign starts an election for a term above afterTerm, without a pre-vote, and reports whether it did. It first lets
+// raft process all pending requests, and then calls allowed. If that returns false, no election starts.
+func (n *Node) Campaign(afterTerm uint64, allowed func() bool) bool {
+	return n.filter.injectTimeoutNow(n.ctx, afterTerm, allowed)
 }
 
-// endCandidacy turns a candidate into a follower. A candidate ignores TimeoutNow (RW15) and would
-// retry only after the election timeout.
+// endCandidacy turns a candidate into a follower, before a TimeoutNow is passed to raft. A candidate would ignore that
+// request, and campaign again only after the election timeout (RW15).
 func (n *Node) endCandidacy() {
-	// During its pre-vote, a candidate yields to a heartbeat of the current term. One that has skipped the
-	// pre-vote yields only to a later term. So try both, in that order.
+	// A candidate in its pre-vote becomes a follower at a heartbeat of the current term. A candidate that has skipped
+	// the pre-vote does so only at a heartbeat of a later term. So try both terms, in that order.
 	for _, term := range []uint64{n.CurrentTerm(), n.CurrentTerm() + 1} {
 		if n.State() == raft.Candidate {
 			n.filter.follow(term)
@@ -37,8 +41,9 @@ func (n *Node) endCandidacy() {
 
 // LeaderWithID returns the leader that this node knows, or empty strings.
 //
-// A node that has lost its campaign learns of the winner, but remains a candidate for a while. raft forgets a silent
-// leader only as a follower, so if that node is partitioned meanwhile, raft names the winner forever (RW39).
+// It corrects raft's answer in one case (RW39). Suppose that n2 loses an election to n1. It learns that n1 leads, but
+// remains a candidate for a while, and is then partitioned. Only followers notice missing heartbeats, so raft on n2
+// would name n1 as the leader for as long as the partition lasts.
 func (n *Node) LeaderWithID() (raft.ServerAddress, raft.ServerID) {
 	if n.State() == raft.Candidate && n.leaderIsSilent() {
 		return "", ""
@@ -63,8 +68,8 @@ func (n *Node) noteLeaderContact(request any) {
 // injectTimeoutNow makes raft start an election for a term above afterTerm if allowed() returns true, and reports
 // whether it did.
 //
-// raft obeys TimeoutNow even if it has just voted for another node (RW14 in docs/internals/raft-workarounds.md), and
-// would spoil that node's election. So nothing is forwarded between the last call of allowed() and the injection.
+// raft obeys TimeoutNow even if it has just voted for another node, and would spoil that node's election (RW14). So the
+// filter forwards no request, such as one for a vote, between the last call of allowed() and the injection.
 func (f *rpcFilter) injectTimeoutNow(ctx context.Context, afterTerm uint64, allowed func() bool) bool {
 	err := f.exclusively(func() error {
 		confirmed := f.confirmWhenIdle(ctx, allowed)
@@ -82,13 +87,11 @@ func (f *rpcFilter) injectTimeoutNow(ctx context.Context, afterTerm uint64, allo
 	return err == nil
 }
 
-// confirmWhenIdle lets raft process all incoming requests, and reports whether allowed() holds after the last one.
-//
-// drain waits until raft has processed the requests that it already has. forwardPending then looks for a new one from
-// the network. A new request could change the answer of allowed(), so the check starts over.
+// confirmWhenIdle lets raft process all incoming requests, and reports whether allowed() holds after the last one. Any
+// request could change the answer, so the check starts over if another request arrives meanwhile.
 func (f *rpcFilter) confirmWhenIdle(ctx context.Context, allowed func() bool) bool {
 	for range injectAttempts {
-		drained := f.drain(ctx)
+		drained := f.drain(ctx) // waits until raft has processed the requests that it already has
 		if !drained || !allowed() {
 			return false
 		}

@@ -15,9 +15,10 @@ const repeatsPerTimeout = 20
 // repeats its commit index every CommitTimeout (RW37). Raising that timeout is no solution, because followers
 // would then also learn of new commits later.
 //
-// For a dropped request, the filter returns the follower's previous response. raft takes that for a sign of
-// life, so an isolated leader steps down up to repeatAfter later. Reads must not rely on such a response, which
-// is why the [AckTracker] is closer to the network, and never sees it.
+// For a dropped request, the filter returns the follower's previous response. raft takes that for a sign of life, so an
+// isolated leader steps down up to repeatAfter later than it otherwise would. But a read must not take a repeated
+// response as proof that this node still leads. So the [AckTracker], which collects that proof, sits between this
+// filter and the network, where it sees only real responses.
 type idleFilter struct {
 	Transport
 	repeatAfter time.Duration

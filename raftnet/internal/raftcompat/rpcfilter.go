@@ -13,10 +13,10 @@ import (
 // Between two requests it runs tasks, which can therefore talk to raft without another request interfering.
 type rpcFilter struct {
 	Transport
-	out     chan raft.RPC // raft's main loop receives from it
-	tasks   chan func()
-	rewrite func(request any) any
-	receive func(raft.RPC, *raft.InstallSnapshotRequest)
+	out     chan raft.RPC                                // raft's main loop receives from it
+	tasks   chan func()                                  // see [rpcFilter.exclusively]
+	rewrite func(request any) any                        // returns the request that raft gets instead
+	receive func(raft.RPC, *raft.InstallSnapshotRequest) // handles a snapshot instead of raft
 
 	stop    chan struct{}
 	closing sync.Once
@@ -39,8 +39,8 @@ func (f *rpcFilter) start(rewrite func(request any) any, receive func(raft.RPC, 
 // Consumer implements raft.Transport.
 func (f *rpcFilter) Consumer() <-chan raft.RPC { return f.out }
 
-// stopForwarding leaves the transport open. If a task calls it, nothing is forwarded after that task. It is
-// idempotent.
+// stopForwarding stops passing requests to raft, but leaves the transport open. If a task calls it, nothing is
+// forwarded after that task. It is idempotent.
 func (f *rpcFilter) stopForwarding() { f.closing.Do(func() { close(f.stop) }) }
 
 // Close stops the filter and closes the transport. It is idempotent.
@@ -116,8 +116,8 @@ func (f *rpcFilter) forwardPending(in <-chan raft.RPC) bool {
 }
 
 // drain returns true when raft has processed all earlier requests, and false if ctx is done first. raft
-// processes them in order, so it is enough to send one more, and wait for the response. That request has term 0, and so
-// no effect.
+// processes them in order, so it is enough to send one more, and wait for the response. That request has term 0, so
+// raft rejects it without any effect.
 func (f *rpcFilter) drain(ctx context.Context) bool {
 	response := make(chan raft.RPCResponse, 1)
 	select {

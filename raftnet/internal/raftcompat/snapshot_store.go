@@ -9,19 +9,22 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// snapshotStore wraps the snapshot store for raft. It offers raft only the newest snapshot, deletes the log
-// entries that a snapshot supersedes, and lets raft install a snapshot that [Node.receiveSnapshot] has
-// already written.
+// snapshotStore wraps the snapshot store to work around problems of hashicorp/raft. The RW numbers refer to
+// docs/internals/raft-workarounds.md.
+//
+//   - Create lets raft install a snapshot that [Node.receiveSnapshot] has already written.
+//   - List offers raft only the newest snapshot.
+//   - Open deletes the log entries that a snapshot supersedes.
 type snapshotStore struct {
 	raft.SnapshotStore
 	log       raft.LogStore
-	committed *CommittedConfiguration
+	committed *CommittedConfiguration // the latest committed membership, which Open takes from the snapshot
 	// received is the snapshot that raft is installing, or nil otherwise.
 	received atomic.Pointer[receivedSnapshot]
-	// newest is the index of the last snapshot that this process has taken or opened, or 0. s.lost is set when
-	// that snapshot turns out to be unusable, which makes the node take another: see [Node.SnapshotLost].
+	// newest is the index of the last snapshot that this process has taken or opened, or 0.
 	newest atomic.Uint64
-	lost   atomic.Bool
+	// lost is set when that snapshot turns out to be unusable. The node then takes another: see [Node.SnapshotLost].
+	lost atomic.Bool
 }
 
 // Create implements raft.SnapshotStore. While raft installs a received snapshot, it gets the sink that already has the
@@ -40,7 +43,7 @@ func (s *snapshotStore) Create(
 }
 
 // List returns only the newest usable snapshot. Given several, raft would fall back to an older one if the newest
-// failed at startup, even if the log entries in between are gone (RW23 in docs/internals/raft-workarounds.md).
+// failed at startup, even if the log entries in between are gone (RW23).
 func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	newest := s.newest.Load()
 	usable, err := s.SnapshotStore.List() // the newest first, and without corrupt ones
@@ -70,8 +73,9 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 // deleteSuperseded deletes the log up to a snapshot, unless the log has the snapshot's last entry (Raft paper,
 // figure 13).
 //
-// A log without that entry may contain entries of an old leader that were never committed. raft would keep
-// them, and send them to followers if this node became the leader (RW20).
+// For example, the snapshot ends with entry 100 of term 5, but the log's entry 100 is of term 3, or is missing. The log
+// may then contain entries of an old leader that were never committed. raft would keep them, and send them to followers
+// if this node became the leader (RW20).
 //
 // Entries after the snapshot must stay, because raft has cached the index of its last entry. It replaces them
 // like any other conflicting entries.

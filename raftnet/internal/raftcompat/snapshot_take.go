@@ -2,8 +2,10 @@ package raftcompat
 
 import "github.com/hashicorp/raft"
 
-// lockSnapshots keeps this node from taking and receiving snapshots at the same time. raft would
-// consider the one that finishes last the newest (RW21).
+// lockSnapshots keeps this node from taking a snapshot while it receives one from the leader. raft would consider
+// the one that finishes last the newest, even if its state is older (RW21 in docs/internals/raft-workarounds.md).
+//
+// n.snapshotting is a channel with room for one value, which serves as the lock.
 func (n *Node) lockSnapshots() (unlock func(), err error) {
 	select {
 	case n.snapshotting <- struct{}{}:
@@ -22,9 +24,10 @@ func (n *Node) TakeSnapshot(prepare func() error) error {
 	}
 	defer unlock()
 
-	// The caller goes by the size of the log, which includes uncommitted entries. If no entry has reached the
-	// state machine since the newest snapshot, raft would write the same snapshot again (RW34).
-	if n.delivered.Load() <= n.SnapshotIndex() && !n.snapshots.lost.Load() {
+	// The caller asks for a snapshot when the log is large. But the log can grow by uncommitted entries alone, and raft
+	// would then write the same snapshot again (RW34). That is useful only if the newest snapshot is unusable.
+	stateUnchanged := n.delivered.Load() <= n.SnapshotIndex() // no later entry has reached the state machine
+	if stateUnchanged && !n.snapshots.lost.Load() {
 		return raft.ErrNothingNewToSnapshot
 	}
 

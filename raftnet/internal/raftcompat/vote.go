@@ -6,13 +6,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// admitCandidate rewrites the vote requests of candidates that this node does not know as voters.
+// admitCandidate rewrites a vote request, so that raft considers a candidate that this node does not know as a voter.
 //
-// A node must be able to vote for them (Ongaro, "Consensus: Bridging Theory and Practice", section
-// 4.1): it may have been down when the candidate was added, and both may be needed for a quorum.
-// raft rejects such requests by their ID (RW13). It uses the ID for nothing else and records the
-// vote under Addr, so the ID is replaced with that of a known voter. That lets no stranger in,
-// because package peer accepts connections only from members.
+// Suppose that this node was down when n4 was added. It must still be able to vote for n4, because a quorum may need
+// both of them (Ongaro, "Consensus: Bridging Theory and Practice", section 4.1). But raft rejects a request whose ID is
+// not in its configuration (RW13).
+//
+// So the ID is replaced with that of a known voter. That is safe: raft uses the ID for nothing else, and records the
+// vote under the request's Addr. No stranger gets a vote, because package peer accepts connections only from members.
 func (n *Node) admitCandidate(request any) any {
 	switch r := request.(type) {
 	case *raft.RequestPreVoteRequest:

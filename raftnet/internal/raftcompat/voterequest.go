@@ -11,11 +11,11 @@ import (
 
 // voteRequester wraps raft's transport, and changes how vote requests are sent.
 //
-// It retries a request whose pooled connection is stale, because the peer has restarted or the transport has
-// found it silent. raft would not retry within the same election (RW07). Vote requests are idempotent.
+// It retries a request whose pooled connection turns out to be dead, for example because the peer has restarted. raft
+// would not retry within the same election (RW07). Vote requests are idempotent.
 //
-// It also drops the requests while the node abstains, because raft cannot stop a voter from campaigning
-// (RW36).
+// It also drops the requests while the node abstains, which means that it must not become the leader now. raft itself
+// cannot stop a voter from campaigning (RW36).
 type voteRequester struct {
 	Transport
 	abstain func() bool
@@ -52,13 +52,14 @@ const staleAttempts = 4
 func retryStale(call func() error) error {
 	var err error
 	for range staleAttempts {
+		err = call()
 		// raft's codec wraps the errors of the connection, and predates errors.Unwrap.
 		var wrapper interface{ Cause() error }
-		err = call()
 		if errors.As(err, &wrapper) {
 			err = cmp.Or(wrapper.Cause(), err)
 		}
-		if !errors.Is(err, io.EOF) && !errors.Is(err, syscall.EPIPE) && !errors.Is(err, syscall.ECONNRESET) {
+		wasClosed := errors.Is(err, io.EOF) || errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET)
+		if !wasClosed {
 			return err
 		}
 	}

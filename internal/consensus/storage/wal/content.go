@@ -1,7 +1,12 @@
 package wal
 
-// This file finds the records in the blocks of one segment, for [scan]. A record consists of consecutive
-// blocks, its "parts". The header of each says, for example, "record 8, part 0 of 3".
+// The log is stored in files called segments, each of which is an array of fixed-size blocks. This file finds the
+// records in one segment, for [scan]. A record consists of consecutive blocks, its "parts", and the header of each
+// block says which part it is. Blocks that were never written are zero. For example:
+//
+//	block   1           2           3           4           5
+//	header  record 7    record 8    record 8    record 8    (zero)
+//	        part 0 of 1 part 0 of 3 part 1 of 3 part 2 of 3
 
 // content is a segment that was read into memory. The embedded segment has its number of blocks, and the seed
 // of their checksums.
@@ -36,27 +41,34 @@ func (c *content) part(number uint32) (header blockInfo, ok bool) {
 	return header, valid && withinSegment
 }
 
-// record reads the record that begins at the given block. It returns the header of that block, the payload, and the
-// number and checksum that the previous record must have. It returns false if no complete record begins there.
-func (c *content) record(at uint32) (blockInfo, []byte, recordID, bool) {
+// record reads the record that begins at the given block, and also returns the header of that block. Each record names
+// the checksum of the one before it, so predecessor is what that record must be. complete is false if no complete
+// record begins there.
+func (c *content) record(at uint32) (header blockInfo, payload []byte, predecessor recordID, complete bool) {
 	header, ok := c.part(at)
 	if !ok || header.part != 0 {
 		return header, nil, recordID{}, false
 	}
 	joined := make([]byte, 0, int(header.parts)*contentBytes)
 	for i := range header.parts {
-		if other, ok := c.part(at + i); !ok || other != (blockInfo{header.record, i, header.parts}) {
+		want := blockInfo{record: header.record, part: i, parts: header.parts}
+		if got, ok := c.part(at + i); !ok || got != want {
 			return header, nil, recordID{}, false
 		}
 		joined = append(joined, c.block(at + i)[blockHeader:]...)
 	}
-	payload, previous, _, ok := decodeRecord(header.record, joined)
-	return header, payload, recordID{header.record - 1, previous}, ok
+	payload, previousSum, _, ok := decodeRecord(header.record, joined)
+	return header, payload, recordID{number: header.record - 1, sum: previousSum}, ok
 }
 
-// tornAt reports whether the segment ends with a "torn" record: one whose write a crash has interrupted. From the
-// given block onward, every block must be either zero or the right part of the record with that number, and at
-// least one part must be missing. tornAt also returns how many parts the record should have.
+// tornAt reports whether the segment ends with a "torn" record, one whose write a crash has interrupted. at is the
+// record's first block, and record is its number. tornAt also returns how many parts the record should have.
+//
+// A crash can lose any of the blocks, but leaves no other data in them. For a record of three parts:
+//
+//	part 0, zero,    part 2  torn
+//	part 0, part 1,  zero    torn
+//	part 0, garbage, part 2  not torn, but corrupt
 func (c *content) tornAt(at uint32, record uint64) (parts uint32, ok bool) {
 	hasHole := false
 	for i := at; i < c.used; i++ {
@@ -76,15 +88,16 @@ func (c *content) tornAt(at uint32, record uint64) (parts uint32, ok bool) {
 	return parts, hasHole || endIsMissing
 }
 
-// firstBad locates the corruption when no complete record begins at the given block. It returns the first block
-// that is not the expected part. If all are, then the record as a whole is invalid, and it returns the given block.
+// firstBad locates the corruption when no complete record begins at block at. It returns the first block that is not
+// the expected part. If every part is as expected, the record as a whole is invalid, and it returns at.
 func (c *content) firstBad(at uint32) uint32 {
 	begin, ok := c.part(at)
 	if !ok || begin.part != 0 {
 		return at
 	}
 	for i := range begin.parts {
-		if header, ok := c.part(at + i); !ok || header != (blockInfo{begin.record, i, begin.parts}) {
+		want := blockInfo{record: begin.record, part: i, parts: begin.parts}
+		if got, ok := c.part(at + i); !ok || got != want {
 			return at + i
 		}
 	}

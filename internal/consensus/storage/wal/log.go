@@ -16,8 +16,12 @@ import (
 // Log is a log that is open for writing. Call only one of Append, Preallocate and
 // TruncateBefore at a time. Read and Bytes are safe for concurrent use, also with the others.
 //
-// Two goroutines run in the background (preallocate.go). prepareLoop creates the next segment and deletes old
-// ones, and markerLoop updates the marker file, which names a record that is known to be durable.
+// The log is a series of preallocated files, the "segments", which consist of blocks of 512 bytes. Each record takes
+// whole blocks of one segment. A separate file, the "marker", names a recent record that is known to be durable, so
+// that the next start notices if the disk has lost the end of the log.
+//
+// Two goroutines run in the background (preallocate.go). prepareLoop creates the next segment and deletes old ones, and
+// markerLoop updates the marker.
 type Log struct {
 	files      FS
 	markerFile File
@@ -42,7 +46,7 @@ type Log struct {
 }
 
 const (
-	// maxMarkerDelay is the time from a record until the marker is written.
+	// maxMarkerDelay is the time from an append until the marker is updated.
 	maxMarkerDelay = 200 * time.Millisecond
 	// reserveBlocks is the extra space that [Log.Preallocate] leaves in a segment, so that short records fit without a
 	// call of Preallocate.
@@ -63,7 +67,8 @@ func Create(files FS, payload []byte) error {
 		return err
 	}
 
-	raw, sum := encodeRecord(nil, seg.seed, firstRecordBlock, recordID{}, payload) // it has no previous record
+	noPrevious := recordID{} // each record's checksum is chained to that of the previous record
+	raw, sum := encodeRecord(nil, seg.seed, firstRecordBlock, noPrevious, payload)
 	_, err = seg.file.WriteAt(raw, firstRecordBlock*blockBytes)
 	if err == nil {
 		err = seg.file.Sync()
@@ -79,7 +84,8 @@ func Create(files FS, payload []byte) error {
 		return fmt.Errorf("write the durable marker: %w", err)
 	}
 
-	_, err = f.WriteAt(durableMarker{id, recordID{number: 1, sum: sum}}.encode(), 0)
+	firstRecord := recordID{number: 1, sum: sum}
+	_, err = f.WriteAt(durableMarker{id, firstRecord}.encode(), 0)
 	if err == nil {
 		err = f.Sync()
 	}
@@ -105,8 +111,9 @@ func Open(scanned *ScannedLog) (*Log, error) {
 		return nil, errors.Join(fmt.Errorf("sync the recovered log: %w", err), scanned.Close())
 	}
 
-	// Appends continue just after the last record. end.segment is an index into scanned.segments.
-	end := scanned.lastExtent.end() // any later segments are empty
+	// Appends continue at end, just after the last record. end.segment is an index into scanned.segments. The segments
+	// after that one were preallocated, and are still empty.
+	end := scanned.lastExtent.end()
 	segments := &segmentSet{
 		files:        scanned.files,
 		id:           scanned.marker.id,
@@ -168,9 +175,9 @@ func (l *Log) Append(payload []byte) (PayloadPosition, error) {
 	}
 
 	// An offset counts only the content of blocks, not their headers. The payload follows the record's header.
-	at := PayloadPosition{seg.number, l.nextBlock*contentBytes + recordHeader}
+	at := PayloadPosition{Segment: seg.number, Offset: l.nextBlock*contentBytes + recordHeader}
 	l.nextBlock += uint32(len(raw) / blockBytes)
-	l.lastRecord.Store(&recordID{previous.number + 1, sum})
+	l.lastRecord.Store(&recordID{number: previous.number + 1, sum: sum})
 	wakeup.Signal(l.appended)
 	return at, nil
 }

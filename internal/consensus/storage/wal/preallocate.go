@@ -8,10 +8,15 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// This file keeps slow work out of [Log.Append]. In the background, it creates the next segment before the
-// current one is full, deletes the segments that are no longer needed, and writes the marker.
+// This file keeps slow work out of [Log.Append]. The log is a series of files, its segments. Two loops run in the
+// background:
+//
+//   - prepareLoop creates the next segment before the current one is full, and deletes the segments that are no longer
+//     needed.
+//   - markerLoop updates the "marker", a small file that names the newest durable record. With it, the next start can
+//     tell whether the end of the log was lost.
 
-// rotate switches to the next segment if the current one has no space for that many blocks.
+// rotate switches to the next segment if the current one has no space for a record of recordBlocks blocks.
 func (l *Log) rotate(recordBlocks uint32) error {
 	if recordBlocks <= l.segments.current().blocks-l.nextBlock {
 		return nil
@@ -74,7 +79,7 @@ func (l *Log) removeOldest() bool {
 	return err == nil
 }
 
-// markerLoop writes the marker at most maxMarkerDelay after a record.
+// markerLoop writes the marker maxMarkerDelay after an append. That one write also covers the appends in between.
 func (l *Log) markerLoop() {
 	for {
 		select {

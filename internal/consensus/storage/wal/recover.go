@@ -36,13 +36,15 @@ func (scanned *ScannedLog) repair() error {
 // crashed may be only in the page cache.
 func (scanned *ScannedLog) persist() error {
 	if scanned.lastRecord.number > scanned.marker.newest.number {
-		// The marker does not vouch for the last record, so its sync may have failed. Linux then keeps the data
-		// readable, but no later sync writes it to the disk. Writing the same bytes again fixes that.
+		// The marker file has the number of the newest record that is certainly durable. The last record is newer, so
+		// its sync may have failed. Linux then keeps the data readable, but no later sync writes it to the disk.
+		// Writing the same bytes again fixes that.
 		if err := scanned.rewrite(scanned.lastExtent); err != nil {
 			return err
 		}
 	}
 
+	// Sync the segment that has the last record, any later segments, and then the directory.
 	for _, seg := range scanned.segments[scanned.lastExtent.at.segment:] {
 		if err := seg.file.Sync(); err != nil {
 			return err

@@ -2,31 +2,31 @@ package wal
 
 import "fmt"
 
-// scan reads and verifies the segments of a log, and creates a [ScannedLog].
+// scan reads a log from its oldest segment file to its newest, and creates a [ScannedLog]. Its main job is to tell a
+// write that a crash interrupted, which is harmless, from corruption, which may have lost acknowledged data.
 //
-// A record consists of one or more blocks, its "parts". Below, 7a is the first part of record 7, and 0 is a
-// block of zeros. After a complete record 7, the scan finds one of four things:
+// Records are numbered, and each takes one or more blocks. Below, 7a is the first block of record 7, and 0 is a block
+// of zeros. After a complete record 7, the scan finds one of four things:
 //
 //	7a 7b | 8a 8b 8c ...   the next complete record
 //	7a 7b | 0  0  0  0     the unused rest of the segment
 //	7a 7b | 8a 0  8c 0     a "torn" record: a crash interrupted its write
 //	7a 7b | 8a 0  8c 9a    corruption: record 8 must have been complete before 9 was written
 //
-// A torn record is harmless only at the very end of the log. Even there, it is corruption if it was once durable: the
-// "marker" is a file that says up to which record the log is known to have been durable.
-//
-// The scan continues after corruption, and still passes the intact records that follow to s.visit().
+// Corruption does not stop the scan. It still visits the intact records that follow, because the newest record tells
+// the caller which raft entries the log should have, and so which are lost.
 type scan struct {
 	result *ScannedLog // what was found so far
 	visit  Visit
-	// inGap means that corruption has followed the last accepted record, so the records after that may be lost.
+	// inGap is set from a corruption until the next accepted record. If the scan ends in a gap, the newest records may
+	// be lost.
 	inGap bool
 	// segmentsIncomplete means that a segment or a part of one is missing, which may have had the newest record. It is
 	// set while [scan.openSegments] opens the files, before any record is read.
 	segmentsIncomplete bool
 }
 
-// corrupt begins a gap, which lasts until the next accepted record. The result has only the first corruption.
+// corrupt notes a corruption in the named file. The result reports only the first corruption of the log.
 func (s *scan) corrupt(name string, offset int64, problem string) {
 	s.inGap = true
 	if s.result.Corruption == nil {
@@ -53,7 +53,8 @@ func (s *scan) readSegments() error {
 	return nil
 }
 
-// readSegment visits the records of one segment.
+// readSegment visits the records in c, the content of one segment. The loop tests for the four cases that [scan] lists,
+// in that order.
 func (s *scan) readSegment(index int, c *content) error {
 	at := blockPosition{index, firstRecordBlock}
 	for at.block < c.blocks {
@@ -76,18 +77,17 @@ func (s *scan) readSegment(index int, c *content) error {
 	return nil
 }
 
-// tornRecordAt returns the torn record at that position, or nil. A crash can tear only one record: the one that
-// directly follows the last complete one.
+// tornRecordAt returns the blocks of the torn record that begins at the position at, or nil if there is none.
 func (s *scan) tornRecordAt(c *content, at blockPosition) *extent {
-	// Only two things can lie between the last complete record and this position: a torn record in an earlier segment,
-	// or corruption.
+	// A crash can tear only the record that directly follows the last complete one. This position does not qualify if
+	// corruption, or a torn record in an earlier segment, lies in between.
 	followsCompleteRecord := s.result.torn == nil && !s.inGap
-	// torn says whether the blocks from here on look like an interrupted write of the next record.
-	parts, torn := c.tornAt(at.block, s.result.lastRecord.number+1)
-	if !torn || !followsCompleteRecord {
+	nextNumber := s.result.lastRecord.number + 1
+	blocks, looksTorn := c.tornAt(at.block, nextNumber)
+	if !looksTorn || !followsCompleteRecord {
 		return nil
 	}
-	return &extent{at, parts}
+	return &extent{at: at, blocks: blocks}
 }
 
 // skipCorruption records the first invalid block from that position on, and returns where to look for a record next.
@@ -119,22 +119,20 @@ func (r completeRecord) id() recordID {
 	return recordID{r.number, sumRecord(r.previousSum, r.number, r.payload)}
 }
 
-// addRecord reports corruption unless r continues the log. Either way, it accepts r if its number is above that of the
-// last accepted record.
+// addRecord checks that r continues the log, and notes a corruption if it does not.
 //
-// Suppose that record 9 follows record 7. The loss of 8 is corruption, but 9 itself is intact. Accepting 9 ends the
-// gap, while result.Corruption stays set. The scan can thus still reach the newest record, from which the caller learns
-// which raft entries the log should have, and so which are lost.
+// It accepts r even then, provided that its number is higher than the last. For example, if record 9 follows record 7,
+// the loss of 8 is corruption, but 9 itself is intact.
 func (s *scan) addRecord(r completeRecord) error {
 	expected := s.result.lastRecord.number + 1
-	if torn := s.result.torn; torn != nil { // r follows it, so it was damaged, not torn by a crash
+	if torn := s.result.torn; torn != nil { // an earlier record looked torn, but a crash tears only the last one
 		s.corruptBlock(torn.at, fmt.Sprintf("record %d is incomplete, but record %d follows it", expected, r.number))
 		s.result.torn = nil
 	}
 
 	id := r.id()
 	chainBroken := s.hasRecords() && r.previousSum != s.result.lastRecord.sum
-	marked := s.result.marker.newest
+	marked := s.result.marker.newest // the number and checksum of a record that is known to have been durable
 	switch {
 	case !s.isNext(r.at, r.number):
 		s.corruptBlock(r.at, fmt.Sprintf("found record %d, expected %d", r.number, expected))
@@ -155,10 +153,10 @@ func (s *scan) accept(r completeRecord, id recordID) error {
 	s.inGap = false
 	s.result.lastRecord = id
 	s.result.lastExtent = r.extent
-	offset := r.at.block*contentBytes + recordHeader // of the payload, not counting the headers of blocks
+	payloadOffset := r.at.block*contentBytes + recordHeader // in the segment, not counting the headers of its blocks
 	return s.visit(ScannedRecord{
 		Number:  r.number,
-		At:      PayloadPosition{s.result.segments[r.at.segment].number, offset},
+		At:      PayloadPosition{s.result.segments[r.at.segment].number, payloadOffset},
 		Payload: r.payload,
 	})
 }
@@ -175,8 +173,11 @@ func (s *scan) isNext(at blockPosition, record uint64) bool {
 	return at.segment == 0 && (truncated || record == 1)
 }
 
-// finish checks that the log reaches the record that the marker names as durable. It sets the flag result.Newest if the
-// end of the log is intact: no record after the last accepted one can have been lost.
+// finish checks the end of the log. If it is intact, so that no later record can have been lost, finish sets
+// result.Newest.
+//
+// The segments alone cannot show that: a last record that was damaged later looks like a torn one. So a separate file,
+// the "marker", names a recent record that was durable. The log must reach at least that record.
 func (s *scan) finish() {
 	last, marked := s.result.lastRecord.number, s.result.marker.newest.number
 	switch {

@@ -62,10 +62,10 @@ func (s *segmentSet) createNext(recordBlocks uint32) error {
 	return s.createNextLocked(recordBlocks)
 }
 
-// createNextLocked ensures that there is a next segment with space for its header, a record of recordBlocks blocks, and
-// a reserve for short records. If the disk is too full for the usual size, it creates the smallest sufficient segment.
-// The caller holds createMu.
+// createNextLocked ensures that there is a next segment with space for a record of recordBlocks blocks. The caller
+// holds createMu.
 func (s *segmentSet) createNextLocked(recordBlocks uint32) error {
+	// The header takes the blocks before firstRecordBlock. The reserve lets short records follow without more space.
 	need := firstRecordBlock + recordBlocks + reserveBlocks
 	s.mu.RLock()
 	last := s.live[len(s.live)-1]
@@ -78,12 +78,14 @@ func (s *segmentSet) createNextLocked(recordBlocks uint32) error {
 		return nil
 	}
 
-	// A segment is usually twice as large as the previous one, within limits.
+	// A segment is usually twice as large as the previous one, within limits. If the disk is too full for that, create
+	// the smallest segment that is sufficient.
 	doubled := min(maxBlocks, max(minBlocks, 2*last.blocks))
 	usual := max(need, doubled)
 	created, err := createSegment(s.files, s.id, last.number+1, usual)
-	if least := max(need, minBlocks); errors.Is(err, syscall.ENOSPC) && least < usual {
-		created, err = createSegment(s.files, s.id, last.number+1, least)
+	smallest := max(need, minBlocks)
+	if errors.Is(err, syscall.ENOSPC) && smallest < usual {
+		created, err = createSegment(s.files, s.id, last.number+1, smallest)
 	}
 	if err != nil {
 		return err
