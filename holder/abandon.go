@@ -18,9 +18,9 @@ import (
 //   2. It releases any grant that comes back.
 
 const (
-	// finalWait is how long a cleanup waits in the key's queue, if the abandoned acquire was waiting there. It cannot
-	// be 0: the old request may still be queued at the leader and be granted later, and only a request that also waits
-	// replaces it.
+	// finalWait is the Wait of the repeated request, if the abandoned acquire was waiting for a held key. The original
+	// request may still be in the leader's queue, and be granted later. Only a request that also waits replaces it
+	// there, so finalWait is short, but not 0.
 	finalWait = 20 * time.Millisecond
 	// maxUntimedCleanups limits the cleanups that run without a timeout, which would otherwise pile up in a long
 	// outage. Cleanups beyond the limit give up after a TTL. The first ones matter most: an acquire that was in flight
@@ -37,7 +37,7 @@ const (
 	heldByOther                   // another lease has the key
 )
 
-// abandonment is the cleanup of an acquisition.
+// abandonment is the state of the cleanup of an [acquisition], which is one acquire of the holder.
 type abandonment struct {
 	unknownErr error // the "outcome unknown" error with which the acquisition has failed
 	done       <-chan struct{}
@@ -60,8 +60,8 @@ func (a *abandonment) err(key string) error {
 	}
 }
 
-// abandon undoes q in the background, after it has failed with an unknown outcome. If the holder is closed, q stays
-// unresolved.
+// abandon undoes q in the background, after q has failed with an unknown outcome. If the holder is closed, no cleanup
+// runs, and q stays unresolved.
 func (q *acquisition) abandon(unknownErr error) {
 	q.abandoned = abandonment{unknownErr: unknownErr}
 	q.abandoned.done = q.holder.startCleanup(q.req.Key, unknownErr, q.cleanupTimeout(), func(ctx context.Context) {
@@ -92,14 +92,15 @@ func (q *acquisition) undo(ctx context.Context) (_ resolution, heldErr error) {
 	}
 }
 
-// cleanupTimeout returns the timeout for the cleanup of q. There is usually none: the cluster clock pauses in an
-// outage, so a grant still blocks its key afterward, however long the outage was. The timeout is a TTL if there
-// are too many cleanups, or the key already has one.
+// cleanupTimeout returns the timeout for the cleanup of q. There is usually none. The cluster clock pauses in an
+// outage, so an unwanted grant does not expire meanwhile, and must still be released afterward.
 func (q *acquisition) cleanupTimeout() time.Duration {
 	h := q.holder
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if len(h.activities.cleanups) >= maxUntimedCleanups || h.activities.cleanups[q.req.Key] != nil {
+	tooMany := len(h.activities.cleanups) >= maxUntimedCleanups
+	keyHasCleanup := h.activities.cleanups[q.req.Key] != nil
+	if tooMany || keyHasCleanup {
 		return q.req.TTL
 	}
 	return core.Never
@@ -109,12 +110,12 @@ func (q *acquisition) cleanupTimeout() time.Duration {
 // request was granted, the result is that grant.
 func (q *acquisition) resendRequest(ctx context.Context) (lease.Result, error) {
 	h, req := q.holder, q.req
-	// If the key is free, this request causes a new grant. WithAtLeast may have raised the TTL to hours, which
-	// that unwanted grant must not get.
+	// If the original was not granted and the key is free, this request causes an unwanted grant. Give that grant
+	// the holder's normal TTL, because WithAtLeast may have raised req.TTL to hours.
 	req.TTL = h.config.TTL
 	if req.Wait > 0 {
 		req.Wait = finalWait
-		req.Waited = min(time.Since(q.beganAt), lease.MaxWait)
+		req.Waited = min(time.Since(q.beganAt), lease.MaxWait) // the leader keeps the request with the highest Waited
 	}
 	var result lease.Result
 	err := h.retryTransient(ctx, func(ctx context.Context) (err error) {
@@ -126,7 +127,7 @@ func (q *acquisition) resendRequest(ctx context.Context) (lease.Result, error) {
 	return result, err
 }
 
-// retryTransient repeats call, with a timeout of a TTL, until its result is final or ctx ends.
+// retryTransient repeats call until its result is final or ctx ends. Each attempt has a timeout of one TTL.
 func (h *Holder) retryTransient(ctx context.Context, call func(context.Context) error) error {
 	for n := 0; ; n++ {
 		bounded, cancel := context.WithTimeout(ctx, h.config.TTL)

@@ -12,10 +12,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// acquisition is the state of one Acquire or Await of one key.
+// acquisition is the state of one Acquire or Await of one key. Acquire enters at try, and Await at await. Both run
+// attemptLoop, which calls the store (the cluster) until it grants the key, and then starts to hold the lease.
 //
-// Its calls to the store share a request ID. The store grants a key at most once per ID, and returns the same grant
-// to a retry. So if a call gets no response, a retry can find out whether it was granted.
+// All those calls share a request ID. The store grants a key at most once per ID, and returns the same grant to a
+// retry. So if a call gets no response, a retry can find out whether it was granted.
 type acquisition struct {
 	holder *Holder
 	mode   acquireMode
@@ -24,9 +25,9 @@ type acquisition struct {
 	notify func(error)               // the caller's callback from [WithWaitObserver], or nil
 
 	beganAt          time.Time
-	headOfQueueSince time.Time // when it became this holder's first waiter for the key
-	retries          retryState
-	abandoned        abandonment // set when it fails with an unknown outcome
+	headOfQueueSince time.Time   // when await's turn came
+	retries          retryState  // the backoff, and whether an earlier call may have been granted
+	abandoned        abandonment // set by abandon
 }
 
 func (h *Holder) newAcquisition(key string, o acquireOptions) *acquisition {
@@ -42,7 +43,7 @@ func (h *Holder) newAcquisition(key string, o acquireOptions) *acquisition {
 		req: lease.AcquireRequest{
 			Key:        key,
 			Owner:      h.config.Owner,
-			TTL:        max(h.config.TTL, o.atLeast),
+			TTL:        max(h.config.TTL, o.atLeast), // see WithAtLeast
 			Attributes: o.attributesOr(h.config.Attributes),
 			RequestID:  rand.Text(),
 			Clock:      h.clock,
@@ -53,13 +54,15 @@ func (h *Holder) newAcquisition(key string, o acquireOptions) *acquisition {
 // try acquires the key, or fails if it is held.
 func (q *acquisition) try(ctx context.Context) (*Lease, error) {
 	q.mode = failIfHeld
+	// If this holder is still releasing an abandoned grant of the key, wait for that, or the key would seem held.
 	if err := q.holder.awaitCleanup(ctx, q.req.Key); err != nil {
 		return nil, err
 	}
 	return q.attemptLoop(ctx)
 }
 
-// await waits for the key, behind this holder's earlier waiters.
+// await waits for the key. If several callers of this holder wait for one key, they queue locally, and only the first
+// calls the store.
 func (q *acquisition) await(ctx context.Context) (*Lease, error) {
 	q.mode = waitIfHeld
 	leave, err := q.holder.waiting.awaitTurn(ctx, q.req.Key, q.notify)
@@ -71,20 +74,19 @@ func (q *acquisition) await(ctx context.Context) (*Lease, error) {
 	return q.attemptLoop(ctx)
 }
 
-// attemptLoop calls the store until the key is granted or an error is final. If the outcome is then unknown, it
-// leaves a background task that releases any grant.
+// attemptLoop calls the store until the key is granted or an error is final.
 func (q *acquisition) attemptLoop(ctx context.Context) (*Lease, error) {
 	for {
 		l, err := q.attempt(ctx)
 		if err == nil {
 			return l, nil
 		}
-		if ctx.Err() == nil && retry.Unserved(err) {
+		if ctx.Err() == nil && retry.Unserved(err) { // no node has given a definite response
 			q.reportAttempt(err)
 		}
 		if err := q.awaitRetry(ctx, err); err != nil {
 			if errors.Is(err, lease.ErrOutcomeUnknown) {
-				q.abandon(err)
+				q.abandon(err) // the key may have been granted, so a background task finds out and releases it
 			}
 			return nil, err
 		}
@@ -113,13 +115,13 @@ func (q *acquisition) attempt(ctx context.Context) (*Lease, error) {
 
 	g, err := q.callStore(ctx)
 	if err == nil || lease.CodeOf(err) == lease.CodeHeld {
-		q.retries.noteAdmitted(h.pacer)
+		q.retries.noteAdmitted(h.pacer) // the store is not overloaded, so other acquires may retry sooner
 	}
 	if err != nil {
 		return nil, err
 	}
 
-	q.retries.resolveUnknown()
+	q.retries.resolveUnknown() // if an earlier call was granted, this is the same grant
 	if q.req.Wait > 0 {
 		h.detectMissingSentAt(g.result)
 	}
@@ -151,15 +153,16 @@ func (q *acquisition) callStore(ctx context.Context) (grant, error) {
 
 // grant is a successful acquire.
 type grant struct {
-	call   core.Acquire
+	call   core.Acquire // when the call began, and the TTL that it requested
 	result lease.Result
 }
 
 // maxWait returns how long one call may wait.
 //
-// A lease counts from when the granted request was sent, which the store reports as SentAt. If it does not, the
-// lease must count from the start of the call. A grant after a long wait would then be expired on arrival, so
-// each call waits for only a fraction of the TTL.
+// A waiting call sends one request after another, and its lease counts from when the granted request was sent. The
+// store normally reports that time as SentAt. If it does not, the lease must count from the start of the call. With a
+// TTL of 10 s, a grant after a wait of 20 s would then be expired on arrival. So at such a store, each call waits for
+// at most a quarter of the TTL.
 func (h *Holder) maxWait() time.Duration {
 	if h.storeOmitsSentAt.Load() {
 		return lease.MaxPollFor(h.config.TTL)
@@ -192,12 +195,14 @@ var errTooLate = errors.New("the grant arrived too late to be used and was relea
 
 // addHeld starts to hold and renew l, which the store has granted. It fails if the holder is shutting down, or
 // if the lease is already past its deadline.
+//
+// The core is the holder's state machine, and h.step gives access to it under the holder's mutex.
 func (h *Holder) addHeld(l *Lease, g grant) (err error) {
 	h.step(func(c *core.Core) {
 		held := c.Grant(&l.state, g.call, g.result)
 		switch {
-		case held:
-		case c.Draining():
+		case held: // err stays nil
+		case c.Draining(): // Shutdown or Close has begun
 			err = fmt.Errorf("%w: %w", errClosed, lease.ErrUnavailable)
 		default:
 			record := lease.Record{

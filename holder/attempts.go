@@ -36,9 +36,9 @@ func (o *attemptObserver) onAttempt(err error) {
 
 // finished observes the end of the call. The caller must hold no mutex.
 func (o *attemptObserver) finished(err error) {
-	// Any call can reveal a rollback: the cluster has lost state, and may grant the same epochs again. All
-	// leases then end, and pending releases are dropped, because a late release of epoch 7 could end a new lease
-	// that got epoch 7 again.
+	// Any call can reveal a rollback: the cluster has lost state, and may grant the same epochs again. So end all
+	// leases, and drop the releases that wait for a retry. A late release of epoch 7 could otherwise end a new lease
+	// that has also got epoch 7.
 	if lease.CodeOf(err) == lease.CodeRolledBack {
 		o.holder.step(func(c *core.Core) {
 			c.RolledBack()
@@ -46,7 +46,8 @@ func (o *attemptObserver) finished(err error) {
 		})
 	}
 
-	alreadyCounted := o.reported && retry.Unserved(err) // by onAttempt
+	// If the call has failed because its attempts were unserved, onAttempt has counted those.
+	alreadyCounted := o.reported && retry.Unserved(err)
 	if !alreadyCounted {
 		o.count(err)
 	}
@@ -57,8 +58,8 @@ func (o *attemptObserver) count(err error) {
 	switch {
 	case !retry.Unserved(err):
 		o.holder.availability.Served()
-	case errors.Is(err, context.Canceled): // canceled by the caller
-	default:
+	case errors.Is(err, context.Canceled): // the caller has given up, which says nothing about the cluster
+	default: // unserved
 		var addr string
 		if attempt, ok := errors.AsType[*retry.AttemptError](err); ok {
 			addr = attempt.Addr

@@ -14,9 +14,11 @@ const maxChanges = 10_000
 // changeQueue delivers the state changes of leases to [Config.OnChange], in order, on its own goroutine. A slow
 // callback thus never blocks the holder.
 //
-// The queue keeps two flags in each [Lease], under its own mutex. reported means that the callback has been
-// given a change of that lease. suppressed means that the lease began and ended unreported, and that all its
-// changes are dropped.
+// If the callback falls far behind, the queue is compacted. A lease that began and ended in the meantime is then never
+// reported at all. For that, the queue keeps two flags in each [Lease], guarded by the queue's mutex:
+//
+//	reported    The callback has been given a change of this lease, so it must also learn of the lease's end.
+//	suppressed  The lease ended without being reported, so its later changes are dropped too.
 type changeQueue struct {
 	deliver func(Change)
 	wg      sync.WaitGroup
@@ -60,7 +62,7 @@ func (c *changeQueue) compactLocked() {
 	var latest []Change
 	for _, change := range slices.Backward(c.queue) {
 		l := change.Lease
-		ended := change.State != StateHeld && change.State != StateFenced
+		ended := change.State != StateHeld && change.State != StateFenced // a fenced lease can still resume
 		switch {
 		case seen[l]:
 			continue

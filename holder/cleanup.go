@@ -84,7 +84,7 @@ func (h *Holder) startCleanup(
 // when Close stops waiting, whichever comes first.
 func (h *Holder) withCleanupTimeout(timeout time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(h.cleanupCtx, timeout)
-	unbind := context.AfterFunc(h.openCtx, func() {
+	unbind := context.AfterFunc(h.openCtx, func() { // runs when shutdown begins
 		retry.Sleep(ctx, h.config.TTL)
 		cancel()
 	})
@@ -94,8 +94,8 @@ func (h *Holder) withCleanupTimeout(timeout time.Duration) (context.Context, con
 	}
 }
 
-// awaitCleanup waits for the cleanups of key, so that a retry is not rejected because of the grant
-// that it has just abandoned.
+// awaitCleanup waits for the cleanups of key. Otherwise, a caller that gives up on an acquire and tries again could
+// find the key held by its own abandoned grant.
 func (h *Holder) awaitCleanup(ctx context.Context, key string) error {
 	h.mu.Lock()
 	c := h.activities.cleanups[key]

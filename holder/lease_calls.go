@@ -35,8 +35,9 @@ func (l *Lease) Renew(ctx context.Context) error {
 	})
 }
 
-// Forget raises the key's forgotten floor to this lease's epoch, so that later owners treat all
-// state written so far as erased. Like [Lease.Renew], it calls the store once and is safe to retry.
+// Forget tells later owners to treat all state written for the key so far as erased. It raises the
+// key's "forgotten floor", the highest epoch whose state is erased, to this lease's epoch. Like
+// [Lease.Renew], it calls the store once and is safe to retry.
 //
 // It returns a [*lease.FencedError] if the lease is not held, and otherwise the errors of Renew. If
 // the outcome is unknown, retry or call Renew before you write anything else for the key.
@@ -99,17 +100,15 @@ func (l *Lease) Release(ctx context.Context) error {
 	ctx, cancel := l.holder.releaseContext(ctx)
 	defer cancel()
 	err := l.release(ctx)
-	ranOutOfTime := err != nil && (ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt)
-
-	// If only the caller's time ran out, the store may be healthy, so try again immediately, in the background.
-	// releaseEventually retries periodically after an outage or overload, and does nothing if err is nil.
-	if ranOutOfTime {
+	callerRanOutOfTime := err != nil && (ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt)
+	if callerRanOutOfTime {
+		// The store may be healthy, so make the next attempt immediately, in the background.
 		l.holder.startCleanup(l.Key(), err, l.holder.config.TTL, func(ctx context.Context) {
 			err := l.release(ctx)
 			l.holder.releaseEventually(l, err)
 		})
 	} else {
-		l.holder.releaseEventually(l, err)
+		l.holder.releaseEventually(l, err) // retries periodically if err is an outage or an overload
 	}
 	return err
 }

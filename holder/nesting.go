@@ -17,9 +17,9 @@ import (
 //		return err
 //	})
 //
-// It can also call Shutdown, which waits for all work. To detect both, the context of the work records the
-// leases that "enclose" it, here that of "a". A call with such a context fails or times out. A call with an
-// unrelated context cannot be recognized, so the holder only warns when it has waited for long.
+// Work also deadlocks if it calls Shutdown, which waits for all work. To detect both cases, the work's context records
+// the "enclosing" leases under which the work runs, here the lease on "a". A call with that context fails or times out
+// instead of blocking forever. If the work passes an unrelated context, the holder can only warn after a long wait.
 
 const (
 	// selfWaitWarnDelay is long enough that goroutines which take turns at a key cause no warning.
@@ -61,12 +61,12 @@ func (h *Holder) checkNesting(ctx context.Context, key string, o acquireOptions)
 	}
 }
 
-// releaseContext returns the context that limits a call of Release or Shutdown with ctx.
+// releaseContext returns the context under which Release or Shutdown runs, given the caller's ctx:
 //
-// If ctx is the context of a lease or its work, the call itself cancels ctx, and would abort before it has
-// released anything. The result therefore lasts for releaseGrace after that cancellation, though not beyond the
-// deadline of ctx. Any other ctx is used as it is, unless it has already ended; the call then gets a short
-// timeout.
+//   - If ctx has already ended, the call still gets a short time.
+//   - If ctx belongs to a lease or its work, the call itself cancels ctx, and so would abort before it has released
+//     anything. The result therefore outlasts that cancellation by releaseGrace, but keeps the deadline of ctx.
+//   - Any other ctx is used as it is.
 func (h *Holder) releaseContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	if ctx.Err() != nil || ctx.Value(enclosingKey{h}) == nil {
 		return graceIfEnded(ctx)

@@ -5,10 +5,15 @@ import (
 	"time"
 )
 
-// WithHardDeadline calls overdue if the work is still running half a margin after the lease's
-// deadline, or when the store has ended the lease. An evicted lease keeps its deadline. This is the
-// last chance to stop the work by force, for example by exiting the process. The hard deadline
-// precedes the next grant if clock rates differ by less than half of margin / TTL.
+// WithHardDeadline calls overdue if the work is still running at the hard deadline. That is the last chance to stop
+// the work by force, for example by exiting the process.
+//
+// The hard deadline is half a margin after the lease's deadline. With a TTL of 10 s and a margin of 2 s, the work is
+// canceled 8 s after the last successful renewal was sent, and overdue is called at 9 s. That precedes the next grant
+// if clock rates differ by less than half of margin / TTL, here 10%.
+//
+// If the store reports that the lease has already ended, overdue is called immediately. An eviction does not cause
+// that, because it only prevents renewals.
 //
 // overdue is called at most once per run of the work, on its own goroutine, and [Holder.Run] waits
 // for it.

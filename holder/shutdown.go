@@ -65,10 +65,11 @@ type shutdown struct {
 	err  error
 }
 
-// shutdownOnce is the first call of Shutdown.
+// shutdownOnce is the first call of Shutdown. It cancels all work, releases the leases as their work returns, and then
+// closes the holder.
 func (h *Holder) shutdownOnce(ctx context.Context) error {
-	// ctx may have ended already, or belong to work that stopAccepting cancels. releaseContext then adds the extra time
-	// that Shutdown documents.
+	// The releases need some time even if ctx has already ended, or if it belongs to work that stopAccepting is about
+	// to cancel. In those cases, releaseContext returns a context that lasts a little longer.
 	ctx, cancel := h.releaseContext(ctx)
 	defer cancel()
 	h.stopAccepting()
@@ -112,6 +113,9 @@ func (r shutdownReport) conclude(log logqueue.Logger) error {
 
 // releaseAsWorkReturns releases each lease once no work runs under it, until nothing is in progress or ctx
 // ends. It returns the number of released leases, and the error of each release that has failed.
+//
+// It works in rounds. Each round releases all leases that are idle by then. If there are none, it waits until another
+// work function or acquire returns.
 func (h *Holder) releaseAsWorkReturns(ctx context.Context) (released int, failed map[*Lease]error) {
 	failed = map[*Lease]error{}
 	for {
@@ -150,7 +154,7 @@ func (h *Holder) stopAccepting() {
 // releaseRound is what Shutdown can release now, and what it must still wait for.
 type releaseRound struct {
 	leases  []*Lease
-	timeout time.Duration // until the last of them would expire anyway
+	timeout time.Duration // for their release: until the last of them would expire anyway
 
 	moreToCome       bool            // work, an acquire or a cleanup is in progress
 	activityReturned <-chan struct{} // closed when the next of those returns
@@ -160,7 +164,8 @@ type releaseRound struct {
 // round. It fences them permanently (GiveUp), because a lease must be out of use before its release is sent.
 func (h *Holder) beginReleaseRound(failed map[*Lease]error) (round releaseRound) {
 	h.step(func(c *core.Core) {
-		candidates := h.releaseRetries.takeAll() // their release failed before Shutdown
+		// The candidates are the leases whose release has failed before Shutdown, plus all current leases.
+		candidates := h.releaseRetries.takeAll()
 		for _, state := range c.Leases() {
 			candidates[leaseOf(state)] = struct{}{}
 		}
@@ -184,7 +189,7 @@ func (h *Holder) beginReleaseRound(failed map[*Lease]error) (round releaseRound)
 func (h *Holder) stillTaken(ctx context.Context, failed map[*Lease]error) map[*Lease]error {
 	notReleased := maps.Clone(failed)
 	h.step(func(c *core.Core) {
-		maps.Copy(notReleased, h.leftovers.lateGrants)
+		maps.Copy(notReleased, h.leftovers.lateGrants) // granted during Shutdown
 		for _, state := range c.Leases() {
 			l := leaseOf(state)
 			if h.activities.hasWork(l) {

@@ -9,26 +9,26 @@ import (
 )
 
 // The store can grant a key when its caller can no longer use it: the caller has given up, the lease is already past
-// its deadline, or the holder is shutting down. This file releases such "late grants". It also tracks the acquires and
-// releases that are unfinished, so that [Holder.Shutdown] can report which keys may still be taken. h.core.Draining()
-// is true once Shutdown or Close has begun.
+// its deadline, or the holder is shutting down. This file releases such "late grants".
+//
+// It also tracks the unfinished acquires and releases, so that [Holder.Shutdown] can report which keys may still be
+// taken. That tracking starts when Shutdown or Close begins, which makes h.core.Draining() true.
 
 // leftovers is what acquires leave behind during Shutdown. The holder's mutex guards it.
 type leftovers struct {
 	lateGrants map[*Lease]error // why each is not released yet
-	unresolved int              // the acquires for which a cleanup could not learn whether they were granted
+	unresolved int              // how many canceled acquires may or may not have been granted
 }
 
 // errReleasing marks a lease that was granted during Shutdown and is being released.
 var errReleasing = fmt.Errorf("it was granted during shutdown, and its release is in flight: %w", lease.ErrUnavailable)
 
-// releaseLate releases the late grant l, and reports success. It retries until ctx ends. If the store is still
-// unreachable then, releaseEventually() continues in the background, except during a shutdown.
+// releaseLate releases the late grant l, retrying until ctx ends, and reports whether that has succeeded.
 func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 	h.noteLate(l, errReleasing)
 	err := h.retryTransient(ctx, l.sendRelease)
 	h.noteLate(l, err)
-	h.releaseEventually(l, err)
+	h.releaseEventually(l, err) // if the store was unreachable, keeps trying in the background, except in a shutdown
 	if err != nil {
 		h.log.Warn("cannot release a lease that was granted too late; "+
 			"the key stays taken until a retry succeeds or it expires",
@@ -62,9 +62,11 @@ func (h *Holder) noteUnresolved() {
 func (h *Holder) pendingAcquiresError(ctx context.Context) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	// Count the acquires that are in flight, or were canceled without a known outcome.
 	pending := h.activities.requests() + h.leftovers.unresolved
 
-	// Some of those are only releasing a late grant. Shutdown lists that lease separately, so do not count it twice.
+	// An acquire that is releasing its late grant is still in flight. But Shutdown reports that lease separately, so do
+	// not count it twice.
 	for _, why := range h.leftovers.lateGrants {
 		if errors.Is(why, errReleasing) {
 			pending--

@@ -37,10 +37,10 @@ type waiter struct {
 	key   string
 	queue *waitQueue
 	ahead int // how many waiters precede it; no longer updated once it is removed
-	// Every waiter is woken when it becomes the first. If it has notify, it is also woken for each error from the
-	// store.
+	// notify, if not nil, tells the caller why it does not have the key yet.
 	notify func(error)
-	wake   chan struct{}
+	// wake is signaled when the waiter becomes the first and, if it has notify, for each error from the store.
+	wake chan struct{}
 }
 
 // awaitTurn waits until the caller is the first waiter for key. Meanwhile it tells notify, which may be nil, why the
@@ -61,8 +61,7 @@ func (s *waitQueues) awaitTurn(ctx context.Context, key string, notify func(erro
 }
 
 // awaitFirst waits until w is first with enough time left for a grant. Otherwise it fails when ctx ends, with the
-// latest reason why the key was not granted. It does not return early if removeBeforeDeadline takes w out of the queue;
-// the error then has the last position that w had.
+// latest reason why the key was not granted.
 func (s *waitQueues) awaitFirst(ctx context.Context, w *waiter) error {
 	first, why := s.status(w)
 	if first { // awaitTurn has just checked the time
@@ -77,6 +76,7 @@ func (s *waitQueues) awaitFirst(ctx context.Context, w *waiter) error {
 		case <-ctx.Done():
 		}
 		first, why = s.status(w)
+		// Once time is short, removeBeforeDeadline takes w out of the queue, and this loop only waits for ctx to end.
 		if first && hasTimeToWait(ctx) {
 			return nil
 		}
@@ -90,8 +90,9 @@ func hasTimeToWait(ctx context.Context) bool {
 
 // removeBeforeDeadline removes w as soon as too little of ctx remains for a grant, or when removeNow is called.
 //
-// Suppose that callers arrive every 10 ms, each with a timeout of 1 s. If each stayed until its deadline, the next
-// would become the first with only 10 ms left, and none would ever get the key.
+// Suppose that callers arrive every 10 ms, each with a timeout of 1 s. If each stayed in the queue until its deadline,
+// its successor would become the first with only 10 ms left. That is too short for a request, so no caller would
+// ever get the key.
 func (s *waitQueues) removeBeforeDeadline(ctx context.Context, w *waiter) (removeNow func()) {
 	remove := sync.OnceFunc(func() { s.remove(w) })
 	deadline, hasDeadline := ctx.Deadline()
@@ -156,11 +157,11 @@ func (s *waitQueues) report(key string, err error) {
 func (s *waitQueues) status(w *waiter) (first bool, why error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return w.ahead == 0, w.adaptLocked(w.queue.lastErr)
+	return w.ahead == 0, w.ownErrorLocked(w.queue.lastErr)
 }
 
-// adaptLocked turns err, which the first waiter got from the store, into the error for w.
-func (w *waiter) adaptLocked(err error) error {
+// ownErrorLocked turns err, which the first waiter got from the store, into the error for w.
+func (w *waiter) ownErrorLocked(err error) error {
 	held, isHeld := errors.AsType[*lease.HeldError](err)
 	switch {
 	case err == nil:

@@ -11,7 +11,7 @@ type EvictRequest struct {
 	Key string
 	// Epoch identifies the lease to evict. A later lease of the key is not affected.
 	Epoch uint64
-	// Mode is [EvictAtEnd] or [EvictNow].
+	// Mode is [EvictAtEnd], which rejects renewals until the lease expires, or [EvictNow], which ends it immediately.
 	Mode Mode
 	// By names the operator for the history, in at most [MaxOwnerBytes]. A cluster that
 	// authenticates clients replaces it with the client's identity.
@@ -27,7 +27,8 @@ func (r EvictRequest) Mutation() Mutation {
 type RetireRequest struct {
 	// Keys lists at most [MaxBatchRetire] keys.
 	Keys []string
-	// Mode is [RetireFree] or [RetireWithFloor].
+	// Mode is [RetireFree] or [RetireWithFloor]. Only the latter retires a key on which [Store.Forget] was called,
+	// whose record says which of the key's data is erased.
 	Mode Mode
 	// By names the operator; see [EvictRequest.By].
 	By string
@@ -91,11 +92,11 @@ func (e *NotSupportedError) Error() string {
 // Code returns [CodeNotSupported].
 func (e *NotSupportedError) Code() Code { return CodeNotSupported }
 
-// RestoringError rejects an acquire during a restore from a backup, and during the hold-off that
-// follows, in which the old cluster's leases expire. It also rejects a backup of a partially
-// restored cluster. Nothing was changed.
+// RestoringError rejects an acquire during a restore from a backup. It also does so for a while afterward, the
+// "hold-off", so that the old cluster's leases can expire. A partially restored cluster also rejects a backup or a new
+// session with this error. Nothing was changed.
 type RestoringError struct {
-	// Key is empty for a backup.
+	// Key is empty for a backup or a session.
 	Key string
 	// Remaining is the rest of the hold-off, or 0 while the backup is still loading.
 	Remaining time.Duration

@@ -17,11 +17,12 @@ import (
 // ID is then used up, although the caller never saw the lease. If Acquire chose the ID, it starts
 // over with a new one. If the caller did, the error has the code [lease.CodeLost].
 //
-// A call with a Wait sends long polls on separate connections, so that they do not delay renewals.
-// After a leader change, it rejoins the queue at a position based on the time it has waited. If ctx
-// is canceled during the wait, the error is [lease.ErrOutcomeUnknown]; a lease granted at that
-// moment is released by the cluster, or expires. A context deadline shortens the wait instead, so
-// the outcome is known as long as the cluster responds.
+// With a Wait, the call queues for a held key. It sends long polls on separate connections, so that they do not delay
+// renewals. After a leader change, it rejoins the queue at a position based on the time it has waited.
+//
+// A context deadline shortens the wait, so the outcome is known as long as the cluster responds. If ctx is canceled
+// instead, the error is [lease.ErrOutcomeUnknown]. A lease that is granted at that moment is released by the cluster,
+// or expires.
 func (c *Client) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	a := acquireCall{req: req, generatedID: req.RequestID == ""}
 	if a.generatedID {
@@ -40,7 +41,11 @@ type acquireCall struct {
 	unknownErr  error // error of an attempt that may have been granted, or nil
 }
 
-// acquire is Acquire without a wait.
+// acquire is Acquire without a wait. mutate does the ordinary retries. The loop here repeats only in this case:
+//
+//  1. An attempt is granted, but its response is lost.
+//  2. The lease expires.
+//  3. A retry with the same request ID is rejected with CodeLost, and so would every further one be.
 func (c *Client) acquire(ctx context.Context, a acquireCall) (lease.Result, error) {
 	req := a.req
 	p, err := wire.AcquireToProto(req)
@@ -55,23 +60,18 @@ func (c *Client) acquire(ctx context.Context, a acquireCall) (lease.Result, erro
 		do:         method(service.Acquire, p),
 		clock:      req.Clock,
 	}
-	var unknownOfOldIDs error // r.unknownErr when the request ID was last replaced
+	// mutate stores a new error in r.unknownErr for each attempt that gets no response.
+	var unknownOfOldIDs error // its value when the request ID was last replaced
 	for {
 		result, err := mutate(ctx, c, r)
 
-		// Whenever an attempt gets no response, mutate stores that attempt's error in r.unknownErr. So an attempt with
-		// the current ID got none if the field has changed since the ID was chosen. errors.Is serves as an equality
-		// test here, and is also true for two nils.
-		missedResponse := !errors.Is(unknownOfOldIDs, r.unknownErr)
-		// If the retry of such an attempt is answered with "lost", then the key was granted, and the lease has ended
-		// before the caller saw it.
+		missedResponse := !errors.Is(unknownOfOldIDs, r.unknownErr) // r.unknownErr has changed
 		missedGrant := missedResponse && lease.CodeOf(err) == lease.CodeLost
 		if !missedGrant || !a.generatedID {
 			return result, err
 		}
 
-		// The request ID cannot be granted again, so start over with a new one. r.do holds the pointer p, so the next
-		// mutate sends the new ID.
+		// Start over with a new ID. p is the message that r sends.
 		p.RequestId = rand.Text()
 		unknownOfOldIDs = r.unknownErr
 	}

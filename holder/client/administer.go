@@ -13,40 +13,54 @@ import (
 
 // administer sends a change of members or settings, or a step of a restore.
 //
-// [call] "hedges" a slow attempt: it starts another while the first is still open. But such a change must not be in
-// flight twice. A duplicate of "add n4" could arrive after a later "remove n4", and undo it. So the attempts take turns
-// to send the change.
+// Such a change must not be in flight twice: a duplicate of "add n4" could arrive after a later "remove n4", and undo
+// it. But if an attempt is slow, [call] starts another while the first is still open. So the attempts take turns to
+// send the change.
 func administer[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, error) {
-	// The channel turn is a lock that carries a message. An attempt locks it by taking its one value. What the attempt
-	// puts back tells the next one what to do:
-	//
-	//	nil       The change was not served, so send it again.
-	//	an error  The change was rejected, so return this error without sending.
-	//	nothing   The change has succeeded. The other attempts block until the call cancels them.
-	turn := make(chan error, 1)
-	turn <- nil
-	exclusive := func(ctx context.Context, conn grpc.ClientConnInterface) (resp R, grpcErr error) {
-		// An attempt at a hung node must not take the turn, or it would block all others. It hangs in this health check
-		// instead. The check's result does not matter.
+	turn := newSendTurn()
+	exclusive := func(ctx context.Context, conn grpc.ClientConnInterface) (R, error) {
+		var none R
+		// An attempt at a hung node must not take the turn, or it would block all other attempts. It hangs in this
+		// health check instead. The check's result does not matter.
 		probe(ctx, conn)
+
 		select {
-		case grpcErr = <-turn: // nil, or an earlier attempt's rejection
+		case earlierRejection := <-turn:
+			if earlierRejection != nil {
+				turn.pass(earlierRejection)
+				return none, earlierRejection
+			}
 		case <-ctx.Done():
-			return resp, wire.Unsent(status.FromContextError(ctx.Err()).Err())
+			return none, wire.Unsent(status.FromContextError(ctx.Err()).Err())
 		}
-		if grpcErr == nil {
-			resp, grpcErr = do(ctx, conn)
-		}
-		// grpcErr is now this attempt's result, whether its own or inherited. After a success, neither branch runs, and
-		// turn stays empty.
-		if retry.Unserved(wire.FromCall(grpcErr, wire.Mutates)) {
-			turn <- nil
-		} else if grpcErr != nil {
-			turn <- grpcErr
-		}
+
+		resp, grpcErr := do(ctx, conn)
+		turn.pass(grpcErr)
 		return resp, grpcErr
 	}
 	return call(ctx, c, &rpc[R]{effect: wire.Mutates, targets: c.addresses, do: exclusive})
+}
+
+// sendTurn lets one attempt at a time send a change. An attempt takes the turn by receiving the channel's one value.
+// That is nil if the attempt may send, and otherwise the error with which the cluster has rejected an earlier attempt.
+type sendTurn chan error
+
+func newSendTurn() sendTurn {
+	turn := make(sendTurn, 1)
+	turn <- nil
+	return turn
+}
+
+// pass ends the turn of an attempt whose result is grpcErr.
+func (t sendTurn) pass(grpcErr error) {
+	switch {
+	case retry.Unserved(wire.FromCall(grpcErr, wire.Mutates)):
+		t <- nil // no node has given a definite response, so the next attempt sends the change again
+	case grpcErr != nil:
+		t <- grpcErr // the next attempt returns this rejection without sending
+	default:
+		// The change has succeeded. Nobody gets the turn, so the other attempts block until the call cancels them.
+	}
 }
 
 // probe sends a health check, and returns when it has ended in any way.

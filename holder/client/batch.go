@@ -8,6 +8,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// In a batch, one invalid request must not fail the others. So the client records its validation error in a slice
+// called invalid, and sends an empty placeholder instead, which keeps the indexes of requests and outcomes aligned.
+
 // BatchRenew implements [lease.Store]. It retries only if the whole call fails; the caller handles
 // failures of individual renewals.
 func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
@@ -16,7 +19,7 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 	for i, req := range reqs {
 		p.Renewals[i], invalid[i] = wire.RenewToProto(req)
 		if invalid[i] != nil {
-			p.Renewals[i] = &leasepb.RenewRequest{} // a placeholder, whose outcome will be invalid[i]
+			p.Renewals[i] = &leasepb.RenewRequest{} // a placeholder
 		}
 	}
 
@@ -25,7 +28,7 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 		do:        method(service.BatchRenew, p),
 		renewals:  reqs,
 		class:     batchRenewCall,
-		weight:    len(reqs) / renewalsPerWeight, // a larger batch is repeated less often
+		weight:    len(reqs) / renewalsPerWeight, // a larger batch is retried and hedged less often
 		onAttempt: func(err error) {
 			for _, req := range reqs {
 				if req.OnAttempt != nil {
@@ -44,7 +47,7 @@ func (c *Client) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 		p.Releases[i] = wire.ReleaseToProto(req)
 		invalid[i] = req.ValidateInBatch()
 		if invalid[i] != nil {
-			p.Releases[i] = &leasepb.ReleaseRequest{} // a placeholder, as in BatchRenew
+			p.Releases[i] = &leasepb.ReleaseRequest{} // a placeholder
 		}
 	}
 	return mutateBatch(ctx, c, &rpc[*leasepb.BatchResponse]{
@@ -53,10 +56,8 @@ func (c *Client) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 	}, invalid)
 }
 
-// mutateBatch sends a batch, and returns an outcome for each of its mutations.
-//
-// invalid has the validation error of each mutation, or nil. The request keeps a placeholder for an invalid one, so
-// that the indexes match, and its outcome is that validation error.
+// mutateBatch sends the batch that r describes, with retries, and returns an outcome for each of its mutations. If
+// invalid[i] is not nil, mutation i is a placeholder, and its outcome is that error.
 func mutateBatch(
 	ctx context.Context, c *Client, r *rpc[*leasepb.BatchResponse], invalid []error,
 ) ([]lease.Outcome, error) {
@@ -71,9 +72,11 @@ func mutateBatch(
 		switch {
 		case invalid[i] != nil:
 			*o = lease.Outcome{Err: invalid[i]}
-		case o.Err != nil: // another attempt of the batch may still have applied this mutation
+		case o.Err != nil:
+			// If another attempt of the batch got no response, it may have applied this mutation. The outcome then
+			// stays unknown, unless this error settles it.
 			o.Err = lease.KeepUnknown(r.unknownErr, o.Err)
-		case r.class == batchRenewCall:
+		case r.class == batchRenewCall: // the renewed lease counts from when the successful attempt was sent
 			o.Result.SentAt = reply.renewalsSentAt[i]
 		}
 	}

@@ -28,7 +28,7 @@ type attempt struct {
 	link            *link // the connection that it uses
 	began           time.Time
 	ageAtLastReport time.Duration // its age when its silence was last reported
-	overdue         bool          // it has had no response for a hedge delay
+	overdue         bool          // it has had no response for so long that another attempt is due
 }
 
 // attemptResult is how an attempt ended.
@@ -56,7 +56,7 @@ type exchange[R any] struct {
 
 	cancel   context.CancelFunc // ends all attempts
 	results  chan attemptResult[R]
-	takeover sync.WaitGroup // counts the hedge timer of the first attempt, until it is stopped or has ended the call
+	takeover sync.WaitGroup // lets the caller wait for a goroutine that has taken over the call; see [exchange.run]
 }
 
 // newExchange returns the initial state of the call r.
@@ -101,8 +101,12 @@ func callTimed[R any](ctx context.Context, c *conns, r *rpc[R]) (reply[R], error
 
 // run sends the first attempt, and returns when the call is over.
 //
-// Most calls need only one attempt, so the first runs on the caller's goroutine. If it is slow, that goroutine is
-// blocked, so the timer's goroutine takes over and runs the event loop.
+// Most calls need only one attempt, so the first runs on the caller's goroutine. Who runs the event loop depends on
+// what happens first:
+//
+//   - The attempt ends. The caller's goroutine stops the hedge timer, and runs the loop.
+//   - The hedge timer fires. The caller's goroutine is still blocked, so the timer's goroutine takes over and runs the
+//     loop. The caller's goroutine passes its result to the loop like any other attempt, and waits for the end.
 func (x *exchange[R]) run(ctx context.Context, first *attempt) {
 	x.takeover.Add(1)
 	hedgeTimer := time.AfterFunc(x.hedgeDelay(ctx), func() {
@@ -183,15 +187,17 @@ func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
 }
 
 // handleTimer is called when the call's timer fires. Normally a hedge delay or a backoff is over, and another attempt
-// is due. But if one attempt was rejected while others were open, the timer has given those some time to succeed, and
-// the kind of rejection decides whether to wait longer.
+// is due. The timer has one other use: after a node has rejected an attempt, it gives the attempts that are still open
+// some time to succeed.
 func (x *exchange[R]) handleTimer(ctx context.Context) nextStep {
 	switch {
 	case !x.outcome.isRejected():
 		return x.startAttempt(ctx)
-	case inconclusive(x.outcome.rejection): // such as "overloaded": an open attempt may be applied all the same
+	case inconclusive(x.outcome.rejection):
+		// A rejection such as "overloaded" says nothing about the open attempts, which may yet be applied.
 		return nextStep{action: keepWaiting}
-	default: // such as "held", which is the result of the call
+	default:
+		// A rejection such as "held" is the result of the call.
 		return nextStep{action: finishCall}
 	}
 }

@@ -9,15 +9,22 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// reply is the response to an attempt, and the time at which that attempt was sent. A lease counts from then.
+// A call can make several attempts, even at the same time: the client retries an attempt that fails, and duplicates one
+// that is slow. This file combines what they return into the one result of the call.
+
+// reply is the response to an attempt, and the time at which that attempt was sent. A holder counts the remaining time
+// of a lease from then.
 type reply[R any] struct {
 	resp           R
-	sentAt         time.Duration   // on the clock of the [rpc]
-	renewalsSentAt []time.Duration // for a batch of renewals, on the clock of each
+	sentAt         time.Duration   // a reading of the caller's clock, rpc.clock
+	renewalsSentAt []time.Duration // for a batch of renewals: a reading of each request's own clock
 }
 
-// callOutcome combines what the attempts of a call have returned. A success takes precedence over a rejection, and
-// that over attempts that no node has served.
+// callOutcome collects what the attempts of a call have returned. Its result is the first of these that exists:
+//
+//  1. A success.
+//  2. A rejection, which is a definite error from a node, such as "held".
+//  3. The error of an attempt that no node has served, such as a timeout.
 type callOutcome[R any] struct {
 	succeeded bool
 	reply     reply[R]  // of the first success
@@ -33,7 +40,7 @@ func (o *callOutcome[R]) noteSuccess(r reply[R]) {
 	o.reply = r
 }
 
-// noteRejection records a definite error. An inconclusive one does not replace an earlier one.
+// noteRejection records a rejection. It replaces an earlier rejection, unless it is inconclusive.
 func (o *callOutcome[R]) noteRejection(err error) {
 	if o.rejection == nil || !inconclusive(err) {
 		o.rejection = err
@@ -61,8 +68,8 @@ func (o *callOutcome[R]) result(ctx context.Context) (reply[R], error) {
 
 // inconclusive reports whether a rejection says nothing about the other attempts of its call.
 //
-// For example, one node can reject an attempt for overload while another applies it. These are the rejections
-// after which [lease.KeepUnknown] leaves an outcome unknown.
+// For example, one node can reject an attempt for overload while another applies it. [lease.KeepUnknown] has the list
+// of such errors: it leaves an unknown outcome unknown exactly if the error that follows is one of them.
 func inconclusive(rejection error) bool {
 	return errors.Is(lease.KeepUnknown(lease.ErrOutcomeUnknown, rejection), lease.ErrOutcomeUnknown)
 }

@@ -11,8 +11,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// handleResult handles the end of an attempt, which is one request of a call to one node. A slow attempt is duplicated
-// ("hedged") at another node, so others may still be open, or may already have decided the outcome.
+// This file decides what a call does when one of its attempts ends. An attempt is one request to one node. A slow
+// attempt is duplicated ("hedged") at another node, so several attempts can be open at once. An attempt ends in one of
+// four ways:
+//
+//	success    The call returns the response.
+//	rejection  A definite error, such as "held". A mutation first waits for its other attempts, which may succeed.
+//	overload   A rejection for lack of capacity. Any call first waits for its other attempts.
+//	unserved   The node was unavailable, or did not respond. The call retries.
+//
+// x.outcome collects the results for the caller. x.conns, which all calls share, learns which nodes work.
+
+// handleResult handles the end of an attempt, and returns what the call does next.
 func (x *exchange[R]) handleResult(ctx context.Context, r attemptResult[R]) nextStep {
 	defer x.conns.release(r.link)
 	x.route.removeAttempt(r.attempt)
@@ -36,7 +46,7 @@ func (x *exchange[R]) handleResult(ctx context.Context, r attemptResult[R]) next
 	}
 }
 
-// handleSuccess makes the first response the result of the call.
+// handleSuccess makes the first successful response the result of the call.
 func (x *exchange[R]) handleSuccess(r attemptResult[R]) {
 	if !x.outcome.succeeded {
 		x.outcome.noteSuccess(r.reply)
@@ -44,8 +54,8 @@ func (x *exchange[R]) handleSuccess(r attemptResult[R]) {
 		return
 	}
 	if x.rpc.effect == wire.Mutates && x.outcome.unknownErr == nil {
-		// A second attempt was applied too. The caller never sees its response, so record the same unknown
-		// outcome as for an attempt that got none.
+		// Two attempts of this mutation were applied, but the caller gets only the first response. For the caller, this
+		// attempt is like one that was applied and never got a response, so record it as such.
 		lostResponse := x.rpc.explain(x.conns, r.link.addr, errOverdue)
 		x.outcome.noteUnknown(lostResponse)
 	}
@@ -58,20 +68,22 @@ func (x *exchange[R]) handleRejection(ctx context.Context, r attemptResult[R], e
 	if x.rpc.effect == wire.Reads {
 		return nextStep{action: finishCall}
 	}
-	return x.waitForOthers(ctx, r.attempt) // another attempt may have been applied, and caused this error
+	// Another attempt of this same mutation may have been applied first, and so have caused the rejection.
+	return x.waitForOthers(ctx, r.attempt)
 }
 
-// handleOverload handles a rejection for lack of capacity. Unlike handleRejection, it records only who the leader is,
-// and not the latency. An overloaded node rejects quickly, so its latency would cause earlier hedges, and more load.
+// handleOverload handles a rejection for lack of capacity. Unlike handleRejection, it does not record the latency. An
+// overloaded node rejects quickly, and a low latency would make the client hedge sooner, which adds to the load.
 func (x *exchange[R]) handleOverload(ctx context.Context, r attemptResult[R], err error) nextStep {
-	if x.route.toLeader() {
+	if x.route.toLeader() { // the call needs the leader, so remember which node that is
 		x.conns.noteResponse(r.link.addr, wire.LeaderOf(r.grpcErr))
 	}
 	x.outcome.noteRejection(err)
 	return x.waitForOthers(ctx, r.attempt) // another attempt may still be served
 }
 
-// waitForOthers returns the step that gives any open attempts as long as the rejected one took, plus a hedge delay.
+// waitForOthers delays the end of a rejected call while other attempts are open. They get as much time as the rejected
+// attempt took, plus the delay after which an attempt counts as slow.
 func (x *exchange[R]) waitForOthers(ctx context.Context, rejected *attempt) nextStep {
 	if len(x.route.openAttempts) == 0 {
 		return nextStep{action: finishCall}
@@ -106,8 +118,8 @@ func (x *exchange[R]) scheduleRetry(ctx context.Context, r attemptResult[R], err
 		}
 	}
 
-	// Remember the error for the caller. Stop if no address is worth a retry, as when all belong to another
-	// cluster.
+	// Remember the error for the caller. Stop if every address is a "dead end" that is not worth a retry, for example
+	// because it belongs to another cluster.
 	x.outcome.lastErr.add(ctx, r.grpcErr, err)
 	x.outcome.lastErr.noteIfDeadEnd(x.conns, r.link.addr, r.grpcErr)
 	if x.outcome.lastErr.onlyDeadEnds(x.conns) {

@@ -31,14 +31,16 @@ type conns struct {
 	configuredHedgeDelay time.Duration                    // see WithHedgeDelay
 
 	// State that is safe for concurrent use.
-	pin           pin                // the cluster that this client is bound to
-	availability  retry.Availability // logs outages, and has the client's logger
-	failFast      atomic.Bool        // see WithFailFast
-	hedges        hedgePolicy        // for ordinary calls
-	batchHedges   hedgePolicy        // for batches of renewals
-	sessionHedges hedgePolicy        // for sessions
-	pacer         *retry.Pacer       // spaces the polls that an overloaded cluster has rejected
-	waits         atomic.Int64       // waiting acquires in progress
+	pin          pin                // the cluster that this client is bound to
+	availability retry.Availability // logs outages, and has the client's logger
+	failFast     atomic.Bool        // see WithFailFast
+	waits        atomic.Int64       // counts the acquires that are waiting for their keys
+	pacer        *retry.Pacer       // spaces the requests ("polls") of those acquires while the cluster is overloaded
+
+	// To "hedge" a call is to send it to a second node if the first is slow. Each kind of call has its own policy.
+	hedges        hedgePolicy // for ordinary calls
+	batchHedges   hedgePolicy // for batches of renewals
+	sessionHedges hedgePolicy // for sessions
 
 	lifetime   context.Context // ends with close
 	end        context.CancelFunc
@@ -48,8 +50,8 @@ type conns struct {
 	closed       bool
 	members      memberList
 	leader       leaderSearch
-	currentLinks map[string]*link       // by address, the connection that new short calls use
-	links        map[*link]struct{}     // those, and others that still have attempts
+	currentLinks map[string]*link       // by address, the connection for calls other than polls and watches
+	links        map[*link]struct{}     // currentLinks, plus any other link with a call in progress
 	longConns    map[string][]*longConn // by address, the connections for polls and watches
 	checking     map[string]bool        // the addresses whose connections are being checked
 }
@@ -168,8 +170,8 @@ func (c *conns) close() error {
 	return err
 }
 
-// noteAttempt reports an attempt to the outage log. It returns true if the attempt was neither
-// served nor canceled.
+// noteAttempt passes the result of one request to c.availability, which logs outages. It returns true if the node did
+// not respond or was unavailable, unless the caller has canceled the request.
 func (c *conns) noteAttempt(ctx context.Context, addr string, grpcErr error) (unserved bool) {
 	if grpcErr != nil && errors.Is(ctx.Err(), context.Canceled) { // canceled by the caller
 		return false

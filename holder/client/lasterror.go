@@ -10,16 +10,20 @@ import (
 // A call can fail at several nodes before it gives up. This file chooses which of those errors it returns, and
 // recognizes when further attempts are pointless. grpcErr is always an attempt's error as gRPC returned it.
 
-// lastError tracks the most useful error of several attempts, normally the latest. A node's
-// response takes precedence over a transport failure, and both over a canceled attempt.
+// lastError keeps the most useful error of a call's attempts, and among equally useful errors the latest. From most to
+// least useful, they are:
+//
+//  1. A node's response, such as "no leader".
+//  2. A transport failure, such as a refused connection.
+//  3. Any error after the call's context has ended.
 type lastError struct {
 	err        error
 	fromServer bool
 	deadEnds   []string // addresses that are not worth a retry
 }
 
-// noteIfDeadEnd records whether addr is a dead end after grpcErr. It is if it leads to another
-// cluster or, with [WithFailFast], to none.
+// noteIfDeadEnd records whether grpcErr shows that addr is not worth a retry. That is so if the node at addr belongs to
+// another cluster. With [WithFailFast], it is also so if no cluster runs at addr.
 func (t *lastError) noteIfDeadEnd(c *conns, addr string, grpcErr error) {
 	t.deadEnds = slices.DeleteFunc(t.deadEnds, func(a string) bool { return a == addr })
 	if wrongCluster(grpcErr) != nil || (c.failFast.Load() && wire.IsNoCluster(grpcErr)) {
@@ -37,11 +41,11 @@ func (t *lastError) onlyDeadEnds(c *conns) bool {
 	return true
 }
 
-// add stores err, the caller's form of grpcErr, unless the stored error is more useful.
+// add stores err, unless the stored error is more useful. err is grpcErr, translated for the caller.
 func (t *lastError) add(ctx context.Context, grpcErr, err error) {
 	fromServer := wire.IsServerStatus(grpcErr)
-	asUseful := fromServer || !t.fromServer
-	if t.err == nil || (ctx.Err() == nil && asUseful) {
+	hidesResponse := t.fromServer && !fromServer
+	if t.err == nil || (ctx.Err() == nil && !hidesResponse) {
 		t.err = err
 		t.fromServer = fromServer
 	}

@@ -58,19 +58,19 @@ func (c *conns) endpointLocked() string {
 
 // noteResponse records a response from a node, and its leader hint.
 func (c *conns) noteResponse(from string, leader wire.Leader) {
-	defer c.refreshMembersIfDue(from) // refreshes the list of nodes if that is due, after the unlock
+	defer c.refreshMembersIfDue(from) // runs after the unlock
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.leader.backoffs, from)
 	c.leader.respondedAt[from] = time.Now()
-	c.leader.addr = from // it serves, so stay with it unless its hint can be used
+	c.leader.addr = from // this node works, so keep using it unless the hint below names a usable leader
 	if !c.endpointsOnly {
 		c.followHintLocked(leader.APIAddr)
 	}
 }
 
-// silentSince reports whether addr has not responded since t, while the address for new calls has. That
-// distinguishes one silent node from a cluster that is slow as a whole.
+// silentSince reports whether addr has not responded since t, although the address at which new calls start has
+// responded. The second condition distinguishes one dead node from a cluster that is slow as a whole.
 func (c *conns) silentSince(addr string, t time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -83,16 +83,17 @@ func (c *conns) silentSince(addr string, t time.Time) bool {
 func (c *conns) noteFailure(from string, grpcErr error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	ownNodeResponded := wire.IsServerStatus(grpcErr) && wrongCluster(grpcErr) == nil
-	if ownNodeResponded {
+	ourClusterResponded := wire.IsServerStatus(grpcErr) && wrongCluster(grpcErr) == nil
+	if ourClusterResponded {
 		delete(c.leader.backoffs, from)
 	} else {
 		c.avoidLocked(from)
 	}
+
+	// Move on from this node: to the leader that it has named, or else to the next known address.
 	if i := slices.Index(c.addressesLocked(), from); i >= 0 {
 		c.leader.nextEndpoint = i + 1
 	}
-
 	if c.leader.addr == from {
 		c.leader.addr = ""
 	}

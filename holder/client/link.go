@@ -9,12 +9,15 @@ import (
 // redialInterval is the average time between a client's redials; see redialAfterLocked.
 const redialInterval = 500 * time.Millisecond
 
-// link is a connection for short calls, as opposed to polls and watches. The mutex of conns guards the mutable
-// fields.
+// link is a connection for short calls, as opposed to the long ones that wait for a key or watch. The mutex of conns
+// guards the mutable fields.
 //
-// Each address has one current link. If that stays suspected for a while, a call "redials": it tries a new link to the
-// same address, which behind a load balancer or a DNS name may reach another node. If the new link works, it becomes
-// the current one. Otherwise it is closed when its attempt ends.
+// Each address has one current link. Behind a load balancer or a DNS name, that link may be stuck with a failed node,
+// while a new connection would reach a healthy one. So the client replaces links that do not work:
+//
+//  1. An attempt on the link fails or is overdue. The link is now "suspected".
+//  2. If it stays suspected for a while, a call "redials": it makes an attempt on a new link to the same address.
+//  3. If the new link works, it becomes the current one. Otherwise it is closed when that attempt ends.
 type link struct {
 	addr    string
 	channel *channel         // the gRPC connection
@@ -23,8 +26,8 @@ type link struct {
 	attempts        int       // in progress
 	suspected       bool      // an attempt has failed or was overdue, and none has reached the leader since
 	redialWaitBegan time.Time // when it became suspected, or was last redialed
-	// silent means that the link seems dead, not just slow: another link has served a call that went to this
-	// one first, or a check in silence.go has failed.
+	// silent means that the link seems dead, not just slow. Either it left a call unanswered that another link then
+	// served, or it failed a health check in silence.go.
 	silent bool
 }
 

@@ -11,12 +11,12 @@ import (
 // maxLongCalls limits the polls and watches per connection. A node accepts 1,000.
 const maxLongCalls = 400
 
-// longConn is a connection for long calls, such as watches and polls (acquires that wait in a key's queue). A server
-// serves a limited number of calls on a connection at a time, and the others wait. So long calls do not share a
-// connection with renewals.
+// longConn is a connection for long calls: watches, and "polls", which are acquires that wait in a key's queue. A node
+// serves a limited number of calls on a connection at a time. Long calls could use them up and block renewals, so they
+// get connections of their own.
 //
-// A longConn is opened when no other to its address can take a call. It can be "retired" after a call on it has failed,
-// and then takes no new calls. It is closed when its last call ends, except that one "spare" per address stays open.
+// A longConn is opened when no other to its address can take a call. It is closed when its last call ends, except that
+// one "spare" per address stays open. If it seems dead, it is "retired", and takes no new calls.
 //
 // The mutex of conns guards conns.longConns and the mutable fields.
 type longConn struct {
@@ -87,8 +87,10 @@ func (c *conns) isSpareLocked(l *longConn) bool {
 }
 
 // retireIfOld is called after a call on l got no definite response. It makes later calls use a new connection, which
-// behind a load balancer may reach another node. A connection younger than the redial interval (1.5 s with three
-// addresses) stays in use, so that an outage does not cause a new connection for every failure.
+// behind a load balancer may reach another node.
+//
+// A young connection stays in use, so that an outage does not cause a new connection for every failure. With three
+// addresses, a connection is young for 1.5 s.
 func (c *conns) retireIfOld(l *longConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

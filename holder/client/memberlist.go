@@ -10,11 +10,14 @@ import (
 // maxLearned limits the discovered addresses. It exceeds the size of any cluster.
 const maxLearned = 16
 
-// memberList has the addresses of the cluster's nodes. The mutex of conns guards it.
+// memberList has the addresses of the cluster's nodes. The client starts with the "endpoints" that it was given, and
+// discovers the other members by asking the cluster periodically. The mutex of conns guards the list.
 type memberList struct {
 	// addrs lists the endpoints and the discovered addresses, and is nil before discovery. It is copy-on-write.
-	addrs       []string
-	addrByID    map[string]string
+	addrs []string
+	// addrByID has the last known address of each member.
+	addrByID map[string]string
+	// postponedAt is the time of the latest postponeRefresh.
 	postponedAt time.Time
 }
 

@@ -14,13 +14,14 @@ import (
 )
 
 // pinnedConn is a connection that returns only responses of the one cluster to which the client is bound, or
-// "pinned". All calls go through one, so the client never learns a leader or a member from another cluster.
+// "pinned". All calls go through a pinnedConn, so the client never learns a leader or a member from another cluster.
+// The client's [pin] has that cluster's ID, and the highest log index seen from it.
 //
-// If the cluster loses state (a "rollback"), it could repeat epochs. Lease operations then fail until an operator
-// restores it from a backup, and the [pin] moves to the restored cluster.
+// If the index decreases, the cluster has lost state (a "rollback"), and could repeat epochs. Lease operations then
+// fail until an operator restores the cluster from a backup, and the pin moves to the restored cluster.
 type pinnedConn struct {
 	conn  grpc.ClientConnInterface
-	conns *conns
+	conns *conns // the client's shared state, including the pin
 }
 
 // pinned wraps conn so that it accepts responses only from this client's cluster.
@@ -40,8 +41,8 @@ func isLeaseOperation(method string) bool {
 	return strings.HasPrefix(method, "/"+leasepb.LeaseService_ServiceDesc.ServiceName+"/")
 }
 
-// admit returns an error if a rollback prohibits method. Before it does, it asks the nodes whether the cluster has
-// been restored, in which case the call may proceed.
+// admit returns an error if a rollback prohibits method. It first asks the nodes whether the cluster has been restored
+// meanwhile, in which case the call may proceed.
 //
 // If no node responds, the error is still the rollback, and not "unavailable". Several holders may share the client,
 // and each needs that error in order to fence its leases.
@@ -53,8 +54,8 @@ func (c pinnedConn) admit(ctx context.Context, method string) error {
 	return c.rollbackError(method)
 }
 
-// refreshPin sends a health check, which is harmless after a rollback, to every address. The responses pass through
-// checkResponse like any other, so one from a restored cluster moves the pin.
+// refreshPin sends a health check, which is harmless after a rollback, to every address. It ignores the results:
+// each response passes through checkResponse, which moves the pin if the response is from a restored cluster.
 func (c *conns) refreshPin(ctx context.Context) {
 	usualResponseTime := c.hedges.delay(ctx, slowHedgeDelay)
 	ctx, cancel := context.WithTimeout(ctx, usualResponseTime) // leaves time for the caller's own request
@@ -81,7 +82,8 @@ func (c pinnedConn) Invoke(
 	sent := sentRequest{method: method, pin: c.conns.pin.current()}
 	cluster := &callstream.ClusterOption{Expected: sent.pin.id} // the call fills in cluster.Actual
 	err := c.conn.Invoke(ctx, method, request, response, append(options, cluster)...)
-	return c.checkResponse(sent, stamp{clusterID: cluster.Actual, index: wire.AppliedIndex(response)}, err)
+	got := stamp{clusterID: cluster.Actual, index: wire.AppliedIndex(response)}
+	return c.checkResponse(sent, got, err)
 }
 
 // sentRequest is a request's method, and the state of the pin when it was sent.
@@ -90,8 +92,8 @@ type sentRequest struct {
 	pin    pinState
 }
 
-// checkResponse updates the pin from a response. It returns grpcErr, unless the response must not be used: it is from
-// another cluster, or a rollback is known by now.
+// checkResponse updates the pin from got, the cluster ID and log index in a response. It returns an error if the
+// response is from another cluster, or if a rollback is known by now. Otherwise it returns grpcErr, which may be nil.
 func (c pinnedConn) checkResponse(sent sentRequest, got stamp, grpcErr error) error {
 	err := c.conns.pin.receive(sent.pin, got, grpcErr)
 	return cmp.Or(c.rollbackError(sent.method), err)

@@ -10,8 +10,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A poll times out one TTL after its response was due, because a later grant would have expired on arrival.
-// These constants bound that extra time.
+// A [wait] is an Acquire that waits for its key, by sending a series of "polls". This file runs one poll on its own
+// goroutine, and reports the result to the wait as an event.
+
+// A poll times out one TTL after its response was due, because a later grant would have expired on arrival. These
+// constants are the limits of that extra time.
 const (
 	minPollTimeout = 2 * time.Second
 	maxPollTimeout = 30 * time.Second
@@ -34,8 +37,8 @@ type poll struct {
 type pollEventKind int
 
 const (
-	pollEnded      pollEventKind = iota // in time, with any result
-	pollOverdue                         // it stays open
+	pollEnded      pollEventKind = iota // the poll has ended in time, with any result
+	pollOverdue                         // its response is late, but the request stays open
 	pollServedLate                      // an overdue poll got a grant or a rejection
 	pollFailedLate                      // an overdue poll got neither
 )
@@ -59,10 +62,12 @@ func (e pollEvent) reportsHeldOnTime() bool {
 // runPoll connects, sends a poll and delivers its events.
 func (w *wait) runPoll(ctx context.Context, p poll, request *leasepb.AcquireRequest, timeout time.Duration) {
 	c := w.client.conns
+	// If connecting takes longer than a node normally needs to respond, the poll fails, and the wait tries another
+	// node.
 	dialEnded := c.awaitDialBriefly(ctx, p.conn)
 	if !dialEnded {
 		w.recordAndDeliver(ctx, pollEvent{poll: p, kind: pollEnded, grpcErr: wire.Unsent(errOverdue)})
-		c.reinstateOnceConnected(ctx, p.conn) // too late for this poll, but later ones can use it
+		c.reinstateOnceConnected(ctx, p.conn) // if the dial succeeds after all, later polls can use the connection
 		return
 	}
 
@@ -77,7 +82,7 @@ func (w *wait) runPoll(ctx context.Context, p poll, request *leasepb.AcquireRequ
 	case !wasOverdue:
 		e.kind = pollEnded
 		w.recordAndDeliver(ctx, e)
-	case retry.Unserved(wire.FromCall(e.grpcErr, wire.Mutates)):
+	case retry.Unserved(wire.FromCall(e.grpcErr, wire.Mutates)): // neither a grant nor a rejection
 		e.kind = pollFailedLate
 		w.deliver(ctx, e) // the failure was recorded when the poll became overdue
 	default:
@@ -89,8 +94,10 @@ func (w *wait) runPoll(ctx context.Context, p poll, request *leasepb.AcquireRequ
 	}
 }
 
-// startOverdueTimer delivers pollOverdue once the response to p is late by the hedge delay, which follows recent
-// latencies. If the timer has fired, stop waits for that delivery, so that the poll's events stay in order.
+// startOverdueTimer delivers pollOverdue if the response to p is late. The tolerance is the client's "hedge delay": how
+// long it waits for a node before it tries another, based on recent latencies.
+//
+// If the timer has fired, stop() waits until pollOverdue is delivered, so that the poll's events stay in order.
 func (w *wait) startOverdueTimer(ctx context.Context, p poll) (stop func() (fired bool)) {
 	delivered := make(chan struct{})
 	timer := time.AfterFunc(p.length+w.client.conns.hedges.delay(ctx, slowHedgeDelay), func() {
@@ -106,8 +113,8 @@ func (w *wait) startOverdueTimer(ctx context.Context, p poll) (stop func() (fire
 	}
 }
 
-// recordAndDeliver records whether the node has served the poll, and then delivers e. The poll's goroutine does the
-// recording, because it is needed even if the wait has ended and receives no more events.
+// recordAndDeliver records whether the node has served the poll, and then delivers e. The recording is not left to the
+// receiver of e, because it is needed even if the wait has ended and receives no more events.
 func (w *wait) recordAndDeliver(ctx context.Context, e pollEvent) {
 	c := w.client.conns
 	unserved := c.noteAttempt(ctx, e.conn.addr, e.grpcErr) // for the log of outages

@@ -4,14 +4,14 @@ import "time"
 
 // pollBudget keeps an Acquire that waits for its key from piling requests onto a slow cluster.
 //
-// Such an Acquire, a [wait], sends a series of "polls": acquires that the leader keeps in the key's queue for a while,
-// and answers with "held" if the key stays taken. The wait sends each poll before the previous one ends, so that it
-// never leaves the queue.
+// Such an Acquire, a [wait], sends a series of "polls": acquires that the leader keeps in the key's queue for a while.
+// It sends each poll before the previous poll ends, so that it never leaves the queue. A healthy leader then ends the
+// previous poll with "held". A slow leader does not, and without a limit the open polls would add to its load.
 //
-// Unless the cluster is known to respond on time, such an overlapping poll counts as a "hedge": a duplicate of a
-// request that may still get its response. A hedge costs one of the client's limited tokens; see hedge.go. For example:
+// So until the cluster has shown that it keeps up, an overlapping poll costs a token. The tokens are those that limit
+// all of the client's duplicate requests, or "hedges"; see hedge.go. For example:
 //
-//  1. Poll 1 is free, because no other is open.
+//  1. Poll 1 is free, because no other poll is open.
 //  2. Poll 2 costs a token, because poll 1 is open, and nothing shows yet that the cluster keeps up.
 //  3. Poll 1 returns "held" on time, so the token is refunded.
 //  4. Poll 3 is free although poll 2 is open, because the cluster keeps up.
@@ -22,11 +22,11 @@ type pollBudget struct {
 	conns *conns
 	open  map[int]openPoll // by the poll's number, which counts from 1
 
-	newestResult   int  // the highest number of a poll with a result
-	clusterKeepsUp bool // poll number newestResult has reported on time that the key is held
+	newestResult   int  // the number of the newest poll that has ended or become overdue
+	clusterKeepsUp bool // that poll has returned "held" on time
 
-	refundable bool // the poll that was sent last took a token, which has not been returned
-	denied     bool // the latest call of charge has returned false; read by [pollSchedule.afterHeld]
+	refundable bool // the poll that was sent last took a token, which has not been refunded
+	denied     bool // the wait is holding back a poll for lack of a token
 }
 
 // openPoll is a poll that was sent, and has not ended.
@@ -40,8 +40,7 @@ func newOpenPoll(p poll) openPoll {
 	return openPoll{addr: p.conn.addr, expectedAt: p.began.Add(p.length)}
 }
 
-// charge reports whether the wait may send its next poll now. The poll is free if the cluster keeps up, if no poll is
-// open, or if all open polls are at nodes that seem dead. Otherwise it is a hedge, and must get a token.
+// charge reports whether the wait may send its next poll now, and takes a token if that poll needs one.
 func (b *pollBudget) charge() (allowed bool) {
 	hedge := !b.clusterKeepsUp && b.expectsResponse()
 	if hedge {
@@ -56,7 +55,8 @@ func (b *pollBudget) charge() (allowed bool) {
 	return true
 }
 
-// expectsResponse reports whether a poll is open at a node that may be working on it.
+// expectsResponse reports whether a poll is open at a node that may be working on it. A poll at a dead node does not
+// count, so that failing over to another node is free.
 func (b *pollBudget) expectsResponse() bool {
 	for _, p := range b.open {
 		if !b.seemsDead(p.addr) {
@@ -72,8 +72,7 @@ func (b *pollBudget) expectsResponse() bool {
 //   - The node at addr has not responded to anything since that poll's response was expected.
 //   - Another node has responded since then, so the cluster is not just slow as a whole.
 //
-// One overdue poll is enough: waiting for all polls at addr to become overdue could take another 10 s, the maximum
-// length of a poll.
+// It does not wait for all polls at addr to become overdue, because the newest can have 10 s left to run.
 func (b *pollBudget) seemsDead(addr string) bool {
 	for _, p := range b.open {
 		if p.addr == addr && p.overdue && b.conns.silentSince(addr, p.expectedAt) {

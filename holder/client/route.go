@@ -8,25 +8,23 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
-// route is where one call has sent its attempts. It determines the address and the connection, or [link], for the
-// next. That is either a retry, which replaces a failed attempt, or a hedge, which duplicates a slow one.
+// route records the attempts of one call, and chooses the address and the connection ([link]) for its next attempt.
+// That attempt is either a retry, which replaces a failed one, or a hedge, which duplicates a slow one. For example:
 //
-// Three terms describe a link that does not work:
-//
-//   - "Suspected": an attempt on it has failed or is slow. That could be the fault of the whole cluster.
-//   - "Silent": another link has then served the same call, so this one is at fault. Calls avoid its address for a
-//     while.
-//   - "Redialed": it has been suspected for so long that a call opens a new connection to the same address. Behind a
-//     load balancer, that may reach another node.
+//  1. The first attempt goes to node A, which hangs. The link to A becomes "suspected": either A or the whole cluster
+//     has a problem.
+//  2. A hedge goes to node B, which responds. So the cluster works, and the link to A is marked "silent".
+//  3. For a while, new calls avoid A: they try other addresses first.
 type route struct {
 	targets      func() []string // the addresses to try, or nil for a call to the leader
 	began        time.Time
-	openAttempts []*attempt     // in flight
-	triedAddrs   []string       // addresses, the most recent last
-	trigger      attemptTrigger // of the next attempt
-	delay        time.Duration  // the hedge delay: how long an attempt may take before it is duplicated
-	policy       *hedgePolicy   // has the budget of tokens that limits hedges
-	hedgeCost    float64        // the tokens that one hedge takes from that budget
+	openAttempts []*attempt     // the attempts in flight
+	triedAddrs   []string       // the most recent last
+	trigger      attemptTrigger // why the next attempt is made
+
+	delay     time.Duration // how long an attempt may take before it is hedged
+	policy    *hedgePolicy  // limits hedges with a budget of tokens
+	hedgeCost float64       // the tokens that one hedge takes from that budget
 }
 
 // attemptTrigger is why a call makes a further attempt.
@@ -67,7 +65,8 @@ func (c *conns) beginAttempt(r *route) (*attempt, error) {
 	return r.addAttempt(l), nil
 }
 
-// chooseLinkLocked returns the first link to one of addrs that r is not using, or that is due to be redialed.
+// chooseLinkLocked returns the link to the first of addrs at which r has no open attempt. It also accepts a link that
+// has one, if the caller is to "redial" it, which means to open a new connection to the same address.
 func (c *conns) chooseLinkLocked(r *route, addrs []string) (l *link, needsRedial bool, err error) {
 	for _, addr := range addrs {
 		l, err = c.linkLocked(addr)
@@ -82,8 +81,9 @@ func (c *conns) chooseLinkLocked(r *route, addrs []string) (l *link, needsRedial
 	return nil, false, errNoAttemptNow
 }
 
-// needsRedialLocked reports whether r should open a new connection instead of using l. It should if it has already
-// tried that address, and l has been failing for long enough.
+// needsRedialLocked reports whether r should open a new connection instead of using l. Behind a load balancer, a new
+// connection to the same address may reach a node that works. A redial is due if r has already tried the address, and
+// l has been suspected for long enough.
 func (c *conns) needsRedialLocked(r *route, l *link) bool {
 	if !slices.Contains(r.triedAddrs, l.addr) || !l.suspected {
 		return false
@@ -95,8 +95,8 @@ func (r *route) hasOpenAttempt(l *link) bool {
 	return slices.ContainsFunc(r.openAttempts, func(a *attempt) bool { return a.link == l })
 }
 
-// nextIsHedge reports whether the next attempt duplicates an open one, and so costs tokens. If all open attempts are
-// on silent links, no working node has the request, so the next is free. The caller holds the mutex of conns.
+// nextIsHedge reports whether the next attempt duplicates an open one, and so costs tokens. An attempt on a silent link
+// does not count, because no working node has received it. The caller holds the mutex of conns.
 func (r *route) nextIsHedge() bool {
 	if r.trigger == afterFailure {
 		return false
@@ -146,9 +146,9 @@ func (c *conns) candidates(r *route) []string {
 	addrs := r.leastRecentlyTried(c.addressesLocked())
 	isEarlyRetry := r.trigger == afterFailure && time.Since(r.began) < c.redialAfterLocked()
 	if isEarlyRetry {
-		// An address is "avoided" if it has recently failed to respond. Early in a call, try such addresses last,
-		// because a dead node would stall the call until the next hedge. In a longer outage, treat all alike, because
-		// an avoided node may be the only one that has recovered.
+		// Early in a call, the addresses that have recently failed to respond go last: a dead node would stall the
+		// call until the next hedge. In a longer outage, keep the order, because such a node may be the only one that
+		// has recovered.
 		addrs = c.unavoidedFirstLocked(addrs)
 	}
 	if c.leader.addr != "" && !r.awaitsResponseFrom(c.leader.addr) {
@@ -170,8 +170,9 @@ func (c *conns) unavoidedFirstLocked(addrs []string) []string {
 	return append(preferred, avoided...)
 }
 
-// learnFromResponse records that the attempt a of r got a result or a rejection: its link works, its latency adapts the
-// hedge delay, and the next call starts at the leader that it named.
+// learnFromResponse records that a node has responded to the attempt a, with a result or a rejection. The link of a
+// counts as healthy again, and its latency adjusts the hedge delay. leader is the leader that the response names, at
+// which the next call starts.
 func (c *conns) learnFromResponse(r *route, a *attempt, leader wire.Leader) {
 	c.mu.Lock()
 	c.replaceSuspectedLocked(a.link) // after a redial, later calls use the new link
@@ -189,8 +190,8 @@ func (c *conns) learnFromResponse(r *route, a *attempt, leader wire.Leader) {
 	c.noteResponse(a.link.addr, leader)
 }
 
-// avoidOvertakenLocked steers calls away from the suspected links that got this call before the winner did, and still
-// have no response. The cluster works, so they are at fault.
+// avoidOvertakenLocked marks the suspected links as silent if they got this call before winner did, and still have no
+// response. winner, the attempt that got a response, shows that the cluster works, so those links are at fault.
 func (c *conns) avoidOvertakenLocked(r *route, winner *attempt) {
 	for _, a := range r.openAttempts {
 		if a.began.Before(winner.began) && a.link.suspected {

@@ -25,8 +25,8 @@ func method[P, R any](m func(service, context.Context, P, ...grpc.CallOption) (R
 	}
 }
 
-// rpc describes one call of a method. The method must be idempotent, because [call] may make several attempts: it
-// retries one that fails, and duplicates ("hedges") one that is slow.
+// rpc describes one call of a method, for [call] to run. The method must be idempotent, because there may be several
+// attempts. A failed attempt is retried. A slow one is "hedged": a duplicate is sent while it is still open.
 //
 // Most calls go to the leader, and set only the first three fields. The others are optional.
 type rpc[R any] struct {
@@ -37,22 +37,22 @@ type rpc[R any] struct {
 	// Where and when attempts are sent.
 	targets func() []string // the addresses to try, in order, instead of the leader
 	class   callClass       // decides when an attempt counts as slow
-	weight  int             // how expensive the call is to repeat: 0 normally, up to 8 for a batch of renewals
+	weight  int             // how expensive the call is to repeat: 0 normally, 8 for a full batch of renewals
 
-	// The clocks to read when an attempt is sent, for [lease.Result.SentAt].
+	// The clocks to read when an attempt is sent. A holder computes its deadline from that time, [lease.Result.SentAt].
 	clock    lease.Clock
 	renewals []lease.RenewRequest // for a batch, in which each request has its own Clock
 
 	// How attempts that fail or get no response are reported.
-	onAttempt func(error)
-	quiet     bool // do not report them, even to the client's log
+	onAttempt func(error) // optional
+	quiet     bool        // do not report them, even to the client's log
 
-	// unknownErr is the error of the latest attempt that may have been applied, or nil. [call] updates it, so that
-	// the doubt carries over if the rpc is sent again.
+	// unknownErr is the error of the latest attempt that may have been applied, or nil. [call] updates it. If the rpc
+	// is run again and fails, it thus still reports an unknown outcome, instead of claiming that nothing was applied.
 	unknownErr error
 }
 
-// hedgeCost returns how many tokens a hedge takes from the client's budget for hedges.
+// hedgeCost returns how many tokens a hedge takes from the token bucket that limits the client's hedges.
 func (r *rpc[R]) hedgeCost() float64 { return float64(1 + r.weight) }
 
 // firstBackoffStep returns how many of the shortest retry delays to skip, so that a large batch is retried slowly.
@@ -76,7 +76,8 @@ func operationOf(op lease.Op, key string) wire.OperationName {
 	return wire.OperationName{Name: op.String(), Key: key}
 }
 
-// malformed wraps an error from decoding a response. It returns nil for nil.
+// malformed wraps an error from decoding a response, or returns nil for nil. A mutation may have been applied although
+// its response is unreadable, so its outcome is unknown.
 func (r *rpc[R]) malformed(err error) error {
 	switch {
 	case err == nil:
@@ -94,13 +95,13 @@ func (r *rpc[R]) explain(c *conns, addr string, grpcErr error) error {
 	err := wire.FromCall(grpcErr, r.effect)
 	addr = c.dialer.describe(addr)
 	fromNode := wire.IsServerStatus(grpcErr)
-	fromThisClient := lease.CodeOf(grpcErr) != ""
+	fromThisClient := lease.CodeOf(grpcErr) != "" // it was an error of package lease already
 	switch {
 	case fromNode: // its message already names the operation
 		return err
 	case !r.toLeader():
 		return r.explainNoResponse(c, addr, err)
-	case fromThisClient: // such as a detected rollback
+	case fromThisClient: // for example, the client has noticed that the cluster has lost data
 		return err
 	default: // from the transport
 		return fmt.Errorf("%s at %s: %w", r.operation, addr, err)

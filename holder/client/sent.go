@@ -7,6 +7,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A holder computes a lease's deadline from the time at which the successful request was sent. A request can therefore
+// carry the holder's clock, which the client reads before each attempt.
+
 // reading returns the time of clock, or 0 if it is nil.
 func reading(clock lease.Clock) time.Duration {
 	if clock == nil {
@@ -15,11 +18,11 @@ func reading(clock lease.Clock) time.Duration {
 	return clock.Monotonic()
 }
 
-// readings returns the current time on each request's clock, as the send times of a batch. The requests usually
-// all have the same clock, so adjacent ones share a reading.
+// readings returns the current time on each request's clock. The requests of a batch usually all have the same clock,
+// so a request reuses the previous request's reading if it can.
 func readings(reqs []lease.RenewRequest) []time.Duration {
 	all := make([]time.Duration, len(reqs))
-	// shared is the previous request's clock. It is nil if that clock is not comparable, because == would panic.
+	// shared is the previous request's clock, or nil if its type is not comparable, because == would then panic.
 	var shared lease.Clock
 	for i, req := range reqs {
 		if shared != nil && req.Clock == shared {

@@ -15,8 +15,10 @@ import (
 // up to 20 s to notice, which is longer than many TTLs. This file finds such connections sooner: they
 // receive nothing, while a new connection to the same address works.
 //
-// A check starts when an attempt fails or a response is overdue. It tests gRPC connections, or [channel]s. For each
-// address, a client has one for short calls, in a [link], and some for polls and watches, each in a [longConn].
+// A check starts when an attempt fails or a response is overdue. Start reading at [conns.areDead].
+//
+// A [channel] is one gRPC connection. For each address, a client has a [link], whose channel carries the short calls,
+// and some [longConn]s, whose channels carry the watches and the acquires that wait ("polls").
 
 const (
 	// silenceThreshold is the least time that connections get to respond to a health check.
@@ -93,7 +95,8 @@ func (c *conns) areDead(addr string, old []*channel) bool {
 	}
 
 	hasResponded := func(ch *channel) bool { return ch.bytesReceived() != before[ch] }
-	waited := retry.Sleep(ctx, c.hedges.delay(ctx, silenceThreshold))
+	patience := c.hedges.delay(ctx, silenceThreshold) // longer if this client's responses are usually slow
+	waited := retry.Sleep(ctx, patience)
 	if !waited || slices.ContainsFunc(old, hasResponded) {
 		return false
 	}

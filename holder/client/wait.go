@@ -11,23 +11,25 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// wait is one Acquire that waits for its key. It sends a series of polls: acquire requests that the leader
-// keeps in the key's queue for a limited time. All have one request ID, and each is sent before the
-// previous one ends, so the caller keeps its place.
+// wait is one Acquire that waits for its key.
 //
-// One long request would not do. The client cannot know when the leader granted a request, so it counts the TTL from
-// when it sent it. A lease of 8 s that is granted after a minute in the queue would seem to have expired.
+// It cannot simply send one long request. The client does not know when the leader granted a request, so it counts the
+// TTL from when it sent the request. A lease of 8 s that is granted after a minute would seem to have expired.
 //
-// For example, with a TTL of 8 s a poll lasts up to 2 s, and the next follows after three quarters of that:
+// So a wait sends a series of "polls": acquires that the leader keeps in the key's queue for a short time. Each poll is
+// sent before the previous poll ends, with the same request ID, and takes over its place in the queue. For example,
+// with polls of 2 s:
 //
 //	   0 ms  Poll 1 joins the queue.
-//	  10 ms  Poll 2 replaces it. Poll 1 returns "held", with the current owner.
+//	  10 ms  Poll 2 replaces poll 1, which returns "held". So the caller learns early who has the key.
 //	1510 ms  Poll 3 replaces poll 2, which returns "held".
 //	1900 ms  The owner releases the key, and poll 3 is granted. The lease counts from 1510 ms.
+//
+// Each poll runs on its own goroutine, and reports to the event loop in runPolls. Start reading at acquireWaiting.
 type wait struct {
 	client      *Client
 	req         lease.AcquireRequest
-	generatedID bool        // the client chose req.RequestID, and can replace it
+	generatedID bool        // the caller gave no req.RequestID, so the wait may switch to a new one
 	clock       lease.Clock // for the sending times of polls
 	began       time.Time   // when the caller began to wait, including its earlier calls (req.Waited)
 	endsAt      time.Time   // when to stop waiting
@@ -63,13 +65,13 @@ func (c *Client) acquireWaiting(ctx context.Context, a acquireCall) (lease.Resul
 		w.clock = c.conns.clock
 	}
 
-	c.conns.waits.Add(1)
+	c.conns.waits.Add(1) // the more waits are in progress, the longer each backs off after a failure
 	end := w.runPolls(ctx)
 	c.conns.waits.Add(-1)
 	result, err := w.conclude(ctx, end)
 	if err == nil && a.req.Clock == nil {
-		// result.Remaining counts from result.SentAt, a reading of w.clock. This caller has supplied no clock, so that
-		// reading means nothing to it. Give it the time that is left now instead.
+		// result.Remaining counts from result.SentAt, a reading of w.clock. A caller that has supplied no clock cannot
+		// interpret that reading, so make result.Remaining count from now instead.
 		elapsed := w.clock.Monotonic() - result.SentAt
 		result.Remaining = max(0, result.Remaining-elapsed)
 		result.SentAt = 0
@@ -88,10 +90,10 @@ type waitStatus struct {
 type waitPhase int
 
 const (
-	waitPolling   waitPhase = iota
-	waitDecided             // it has a grant or a final error
-	waitUndecided           // the time is up, and the polls have not settled who has the key
-	waitCanceled            // the caller's context has ended
+	waitPolling   waitPhase = iota // the wait continues
+	waitDecided                    // it has a grant or a final error
+	waitUndecided                  // time is up, and it is unclear whether a poll was granted
+	waitCanceled                   // the caller's context has ended
 )
 
 func waitFailed(err error) waitStatus { return waitStatus{phase: waitDecided, err: err} }
@@ -108,8 +110,8 @@ func (w *wait) conclude(ctx context.Context, end waitStatus) (lease.Result, erro
 	}
 }
 
-// finalAcquire finds out whether the key was granted, if the time has run out and the polls have left that unclear. It
-// sends an ordinary acquire with their request ID, which returns either the grant or the current owner.
+// finalAcquire ends a wait that is undecided, for example because the response to its last poll was lost. It sends an
+// ordinary acquire with the request ID of the polls, which returns either the grant or the current owner.
 func (w *wait) finalAcquire(ctx context.Context) (lease.Result, error) {
 	req := w.req
 	req.Wait = 0
@@ -147,14 +149,15 @@ func (w *wait) runPolls(ctx context.Context) waitStatus {
 	return status
 }
 
-// handleEvent handles the result of a poll, or the news that it is overdue.
+// handleEvent handles the result of a poll, or the news that a poll is "overdue": its response is so late that the wait
+// counts it as failed. An overdue poll stays open, and causes a second event when it ends.
 func (w *wait) handleEvent(ctx context.Context, e pollEvent) waitStatus {
 	w.schedule.budget.noteResult(e)
 	w.polls.noteEvent(e.kind)
 	switch {
 	case e.kind == pollFailedLate: // it already counted as failed when it became overdue
 		return waitStatus{phase: waitPolling}
-	case !w.polls.hasCurrentID(e.number): // its request ID has been replaced, so its result no longer matters
+	case !w.polls.hasCurrentID(e.number): // the wait has moved on to a new request ID; see [wait.recoverFrom]
 		return w.statusWithoutGrant()
 	case e.grpcErr == nil:
 		result, err := w.handleGrant(e)
@@ -164,7 +167,8 @@ func (w *wait) handleEvent(ctx context.Context, e pollEvent) waitStatus {
 	}
 }
 
-// statusWithoutGrant lets the wait continue while a poll is in flight, or there is time for another.
+// statusWithoutGrant returns the status after a poll has ended without a grant. The wait continues while a poll is in
+// flight, or while there is time for another poll.
 func (w *wait) statusWithoutGrant() waitStatus {
 	switch {
 	case w.polls.inFlight != 0 || time.Until(w.endsAt) >= minPoll:
@@ -206,8 +210,9 @@ func (w *wait) sendPoll(ctx context.Context, length time.Duration) error {
 	return nil
 }
 
-// restartIfTurnedAway resets the time waited to 0 if an overload has so far kept the wait out of the queue. An
-// overloaded node favors callers that are already in a queue, and recognizes them by that time.
+// restartIfTurnedAway resets the time waited to 0 if an overloaded node has so far kept the wait out of the queue. Each
+// poll reports how long its caller has waited, and such a node favors the callers that have waited, because it assumes
+// that they are already queued. A wait that never got in must not be favored.
 func (w *wait) restartIfTurnedAway(now time.Time) {
 	if w.outcome.latest == resultThrottled && !w.outcome.wasQueued() {
 		w.began = now

@@ -11,7 +11,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// pollVerdict is the reason why a poll, one of the overlapping requests of a [wait], was not granted.
+// A caller that waits for a held key sends a series of overlapping acquire requests, its "polls"; see [wait]. They
+// share one request ID, which keeps the caller's place in the key's queue at the leader. This file handles a poll that
+// returns without the key. Most such errors do not end the wait.
+
+// pollVerdict is the reason why a poll was not granted.
 type pollVerdict int
 
 const (
@@ -35,13 +39,15 @@ func (w *wait) classify(p poll, err error) pollVerdict {
 	switch {
 	case held:
 		return verdictHeld
-	case lost && w.generatedID: // recovery needs a new request ID, and one from the caller cannot be replaced
+	case lost && w.generatedID:
+		// This request ID was granted before, and cannot be granted again. The wait can go on under a new ID, unless
+		// the caller has chosen the ID.
 		return verdictMissedGrant
 	case exhausted && limit.RetryAfter > 0:
 		return verdictThrottled
 	case exhausted && limit.Quota != "":
 		return verdictOverQuota
-	case exhausted && w.polls.hasPredecessor(p.number): // without an earlier poll, a full queue is final
+	case exhausted && w.polls.hasPredecessor(p.number): // for a first poll, a full queue is verdictRejected
 		return verdictQueueFull
 	case restoring:
 		return verdictRestoring
@@ -54,9 +60,11 @@ func (w *wait) classify(p poll, err error) pollVerdict {
 	}
 }
 
-// handleFailure handles a poll that was not granted. Unless its error is final, it schedules the next.
+// handleFailure handles a poll that was not granted. A verdictRejected ends the wait. After any other verdict, it
+// schedules the next poll.
 func (w *wait) handleFailure(ctx context.Context, e pollEvent) waitStatus {
-	err := w.rpc().explain(w.client.conns, e.conn.addr, e.grpcErr)
+	err := w.rpc().explain(w.client.conns, e.conn.addr, e.grpcErr) // the gRPC error, translated for the caller
+
 	if e.unservedErr != nil { // the node was unavailable, or did not respond
 		w.notify(&retry.AttemptError{Addr: e.conn.addr, Err: e.unservedErr})
 	}
@@ -83,7 +91,7 @@ func (w *wait) recoverFrom(e pollEvent, verdict pollVerdict, err error) {
 		w.polls.beginNewID()
 	case verdictThrottled, verdictRestoring:
 		w.notify(err)
-	case verdictOverQuota: // not final, because a poll in flight may still be granted
+	case verdictOverQuota: // more polls are pointless, but a poll in flight may still be granted
 		w.stopSending()
 	case verdictUnknown, verdictUnavailable:
 		w.client.conns.noteFailure(e.conn.addr, e.grpcErr) // steers the next poll to another node
@@ -94,6 +102,7 @@ func (w *wait) recoverFrom(e pollEvent, verdict pollVerdict, err error) {
 // flight, or else from [wait.finalAcquire].
 func (w *wait) stopSending() { w.endsAt = time.Now() }
 
+// handleHeld handles the normal result of a poll: another owner still holds the key.
 func (w *wait) handleHeld(e pollEvent, err error) {
 	held, _ := errors.AsType[*lease.HeldError](err)
 	w.client.conns.noteResponse(e.conn.addr, wire.LeaderOf(e.grpcErr))
@@ -102,12 +111,13 @@ func (w *wait) handleHeld(e pollEvent, err error) {
 	w.notify(held)
 }
 
-// handleRejection returns the error that ends the wait. If the wait has reached the queue, another of its polls may
-// still be granted, so the error must not claim that nothing was applied.
+// handleRejection returns the error that ends the wait after the rejection err. If the wait has reached the key's
+// queue, another of its polls may still be granted there. The error then says that the outcome is unknown, because err
+// would claim that nothing was applied.
 func (w *wait) handleRejection(e pollEvent, err error) error {
 	w.client.conns.noteResponse(e.conn.addr, wire.LeaderOf(e.grpcErr))
 	if w.outcome.wasQueued() {
-		w.outcome.noteAbandoned(w.polls.inFlight)
+		w.outcome.noteAbandoned(w.polls.inFlight) // sets unknownErr if any poll is in flight
 	}
 	return lease.KeepUnknown(w.outcome.unknownErr, err)
 }

@@ -22,12 +22,13 @@ const (
 )
 
 // waitOutcome collects what the polls of a [wait] have returned, and builds the error of a wait that ends without the
-// key. That error says that the key was not granted only if this is certain.
+// key. A poll whose response was lost may have been granted. Unless a later poll has ruled that out, the error is
+// [lease.ErrOutcomeUnknown], so that the caller knows that the key may be taken in its name.
 type waitOutcome struct {
 	operation wire.OperationName
 
 	latest          pollResult
-	failures        int              // results in a row other than resultHeld, for the backoff
+	failures        int              // how many polls have failed since the latest resultHeld, for the backoff
 	lastHeldErr     *lease.HeldError // of the latest resultHeld, or nil
 	lastThrottleErr error            // of the latest resultThrottled, or nil
 
@@ -55,7 +56,8 @@ func (o *waitOutcome) noteFailed(pollNumber int, verdict pollVerdict, err error)
 		o.latest = resultFailed
 		o.unknownErr = err
 		o.lastUnknownPoll = max(o.lastUnknownPoll, pollNumber)
-	case verdictMissedGrant: // a poll without a response was granted, and its lease has ended, so no doubt remains
+	case verdictMissedGrant:
+		// An earlier poll, whose response was lost, was indeed granted. That lease has ended, so no doubt remains.
 		o.latest = resultFailed
 		o.unknownErr = nil
 	default:

@@ -8,36 +8,32 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A [wait] is an Acquire that waits for its key. It sends a series of requests, called polls, each of which the leader
-// keeps in the key's queue for the poll's "length". This file decides when to send the next, and its length.
+// A [wait] is an Acquire that waits for its key. It sends a series of requests, called polls. The leader keeps each
+// poll in the key's queue for a limited time, the poll's "length". This file decides when to send the next poll, and
+// its length.
 //
-// The leader skips a waiter that has no poll in the queue, so polls overlap: one of 2 s is followed by the next after
-// 1.5 s. The new poll replaces the old one, which returns "held".
+// The leader skips a waiter that has no poll in the queue, so polls overlap. Each replaces the previous one, which then
+// returns "held", with the key's current owner. The first two polls are a "quick pair", so that the caller learns the
+// owner right away. With a TTL of 8 s:
 //
-// One timer says when the next poll is due. Each of these events resets it:
+//	   0 ms  Poll 1 is sent, with a length of 250 ms.
+//	  10 ms  Poll 2 is sent, with a length of 2 s. Poll 1 returns "held".
+//	1510 ms  Poll 3 is sent, after 3/4 of that length. Poll 2 returns "held".
 //
-//	event                                        next poll
-//	a poll is sent                               after 3/4 of its length
-//	the first poll of a quick pair is sent       after secondPollAfter, which explains the pair
-//	a poll is put off, as the cluster is slow    after budgetInterval
-//	the newest poll returns "held"               perhaps sooner than planned; see afterHeld
-//	the newest poll is rejected for overload     when the client's pacer allows; see scheduleByPacer
-//	the newest poll fails                        after a backoff
+// One timer says when the next poll is due. sendDuePoll sets it for this normal rhythm, and scheduleNext changes it if
+// a poll ends unexpectedly.
 
 const (
-	// A wait begins with a "quick pair": two polls, secondPollAfter apart. A queued poll gets no response until it is
-	// granted, runs out or is replaced. The second poll replaces the first, so the caller learns who holds the key
-	// after 10 ms instead of seconds. A failure is followed by another quick pair, to show the recovery as promptly.
+	// secondPollAfter is the time between the polls of a quick pair.
 	secondPollAfter = 10 * time.Millisecond
-	// firstPollWait is how long the first poll of a quick pair may stay in the queue. It is much longer than
-	// secondPollAfter in case the second poll is delayed: the leader skips a waiter that has no poll in the queue.
+	// firstPollWait is the length of the first poll of a quick pair. It is much longer than secondPollAfter, so that
+	// the wait stays in the queue even if the second poll is delayed.
 	firstPollWait = 250 * time.Millisecond
 	// minPoll is the shortest poll that is worth sending. With less time left, the wait is over.
 	minPoll = 5 * time.Millisecond
 	// budgetInterval is how long a poll is put off if the [pollBudget] denies it because the cluster is slow.
 	budgetInterval = 250 * time.Millisecond
-	// backoffPerWait keeps many waits from flooding a failing cluster with retries. For example, if a client has 400
-	// waits, each backs off for up to 400 × 5 ms = 2 s; see [wait.backoff].
+	// backoffPerWait is how much each wait of the client adds to the longest backoff; see [wait.backoff].
 	backoffPerWait = 5 * time.Millisecond
 )
 
@@ -45,7 +41,7 @@ const (
 type pollSchedule struct {
 	timer           *time.Timer // fires when the next poll is due
 	budget          pollBudget  // limits the polls while the cluster is slow
-	beginsQuickPair bool        // the next poll is the first of a quick pair; see secondPollAfter
+	beginsQuickPair bool        // the next poll is the first of a quick pair
 	awaitsAdmission bool        // a poll was rejected for overload, and none has been queued or granted since
 }
 
@@ -56,8 +52,8 @@ func newPollSchedule(c *conns) pollSchedule {
 // sendDuePoll sends a poll, and sets the timer for the next.
 func (w *wait) sendDuePoll(ctx context.Context) waitStatus {
 	length := w.nextLength(ctx)
-	// Polls get shorter as the wait runs out of time. After the first, none is sent that is shorter than minPoll, or
-	// than the whole wait if the caller has asked for less than that.
+	// Polls get shorter as the wait runs out of time, until another is not worth sending. If the caller's whole wait is
+	// shorter than minPoll, that wait is the minimum instead.
 	tooShort := w.polls.anySent() && length < min(minPoll, w.req.Wait)
 	if tooShort || length <= 0 {
 		if w.polls.inFlight == 0 {
@@ -67,15 +63,14 @@ func (w *wait) sendDuePoll(ctx context.Context) waitStatus {
 		return waitStatus{phase: waitPolling} // the result of an open poll ends the wait
 	}
 
-	// Do not pile polls onto a slow cluster. Unless responses arrive on time, an overlapping poll costs a token (see
-	// [pollBudget]). If there is none, try again later.
+	// Do not pile polls onto a slow cluster. If the budget denies this poll, try again later.
 	allowed := w.schedule.budget.charge()
 	if !allowed {
 		w.schedule.timer.Reset(budgetInterval)
 		return waitStatus{phase: waitPolling}
 	}
 	if err := w.sendPoll(ctx, length); err != nil {
-		w.outcome.noteAbandoned(w.polls.inFlight)
+		w.outcome.noteAbandoned(w.polls.inFlight) // the open polls may still be granted
 		return waitFailed(retry.GiveUp(ctx, err, w.outcome.unknownErr))
 	}
 
@@ -90,8 +85,8 @@ func (w *wait) sendDuePoll(ctx context.Context) waitStatus {
 
 // nextLength returns how long the next poll stays in the queue.
 //
-// A node that hangs is noticed only when its poll is overdue. To leave time for other nodes, a long poll takes
-// at most a third of the time until the deadline of ctx.
+// A node that hangs is noticed only when its poll fails to return. To leave time to try other nodes, a poll takes at
+// most a third of the time until the deadline of ctx. That rule never shortens it below firstPollWait.
 func (w *wait) nextLength(ctx context.Context) time.Duration {
 	length := min(lease.MaxPollFor(w.req.TTL), time.Until(w.endsAt))
 	if w.schedule.beginsQuickPair {
@@ -102,20 +97,20 @@ func (w *wait) nextLength(ctx context.Context) time.Duration {
 	return length.Truncate(time.Millisecond)
 }
 
-// scheduleNext moves the timer after the poll e has ended without a grant. The caller has already classified the result
-// of e, in w.outcome.latest.
+// scheduleNext moves the timer after a poll has ended without a grant. e is the poll's event, and w.outcome.latest says
+// how it has ended. After an error, the wait starts over with a quick pair, to show the recovery promptly.
 func (w *wait) scheduleNext(ctx context.Context, e pollEvent) {
-	// Usually a newer poll, the successor, has been sent and has set the timer, so there is nothing to do. The
-	// exception is a "stranded" successor: one that went to the same node that has just failed to serve e.
-	lastPollIsStranded := e.unservedErr != nil && e.conn.addr == w.polls.lastAddr
-	if w.polls.hasSuccessor(e.number) && !lastPollIsStranded {
+	// Usually a newer poll has been sent and has set the timer, so there is nothing to do. But the wait cannot rely on
+	// that poll if it went to the node that has just failed.
+	newestWentToFailedNode := e.unservedErr != nil && e.conn.addr == w.polls.lastAddr
+	if w.polls.hasSuccessor(e.number) && !newestWentToFailedNode {
 		return
 	}
 
 	switch w.outcome.latest {
 	case resultHeld:
 		w.schedule.afterHeld(e.poll)
-	case resultThrottled:
+	case resultThrottled: // the cluster is overloaded, and has asked for a delay
 		w.schedule.beginsQuickPair = true
 		w.scheduleByPacer(ctx, w.outcome.lastThrottleErr)
 	case resultFailed:
@@ -137,8 +132,8 @@ func (s *pollSchedule) afterHeld(newest poll) {
 	}
 }
 
-// scheduleByPacer leaves the time of the next poll to the client's pacer, which spaces the retries of all waits after
-// the cluster has asked for a delay. The pacer blocks, so it gets a goroutine: the wait must stay free to receive the
+// scheduleByPacer makes the next poll due when the client's pacer allows it. The pacer spaces the retries of all waits
+// while the cluster is overloaded. It blocks, so it runs on another goroutine: the wait must stay free to receive the
 // grant of an older poll.
 func (w *wait) scheduleByPacer(ctx context.Context, rejection error) {
 	w.schedule.awaitsAdmission = true
@@ -162,8 +157,8 @@ func (w *wait) backoff() time.Duration {
 	return retry.Doubling(retry.InitialDelay, max(retry.MaxDelay, scaledLimit)).Delay(w.outcome.failures)
 }
 
-// noteAdmitted is called when a poll was granted or queued. If an earlier poll was rejected for overload, it
-// tells the client's pacer, which spaces the retries of all waits, that they can speed up again.
+// noteAdmitted is called when a poll was granted or queued. If an earlier poll was rejected for overload, it tells the
+// pacer that retries can speed up again.
 func (w *wait) noteAdmitted() {
 	if w.schedule.awaitsAdmission {
 		w.schedule.awaitsAdmission = false

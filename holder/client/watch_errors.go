@@ -11,17 +11,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// When the stream of a watch fails, the watch continues at the next node, from the same position. This file has the
-// exceptions, in which a handler returns a final error.
+// A watch receives events over a stream from one node. If that stream fails, the watch normally continues at the next
+// node, from the position of the last event. This file decides when the watch gives up instead: each handle method
+// returns the watch's final error, or nil to continue.
 //
-// A watch with Sync begins with a listing of all records. If its position has become useless, it can therefore start
-// over instead of giving up.
+// A watch with the option Sync begins with a listing of all records. If no node can continue from its position, such a
+// watch need not give up: w.cursor.reset() makes it start over with a new listing.
 
 // watchFailures describes the streams that have failed in a row.
 type watchFailures struct {
 	count     int
-	lastErr   lastError
-	rejection error // a node's rejection of the watch, which another node may still accept
+	lastErr   lastError // the most useful error so far, and the addresses that do not lead to our cluster
+	rejection error     // a node's rejection of the watch, which another node may still accept
 }
 
 // streamFailure is why a stream from addr has ended.
@@ -32,7 +33,7 @@ type streamFailure struct {
 }
 
 // noteAddress records whether the address of f is a "dead end": one that does not lead to our cluster. It reports
-// whether all addresses now are.
+// whether all addresses are now known to be dead ends.
 func (fs *watchFailures) noteAddress(c *conns, f streamFailure) (onlyDeadEnds bool) {
 	fs.lastErr.noteIfDeadEnd(c, f.addr, f.grpcErr)
 	return fs.lastErr.onlyDeadEnds(c)
@@ -90,8 +91,8 @@ func (w *watch) handleTransient(f streamFailure) (finalErr error) {
 
 // handleWrongCluster gives up if every address leads to another cluster.
 //
-// The exception is a watch with Sync that has been served before. An operator may have replaced our cluster with a
-// new one, and be about to restore a backup into it. Such a watch can then start over, so it keeps trying.
+// But an operator may have replaced our cluster with a new one, and be about to restore a backup into it. A watch with
+// Sync can start over after that restore. So such a watch keeps trying, provided that a node has served it before.
 func (w *watch) handleWrongCluster(f streamFailure) (finalErr error) {
 	awaitsRestore := w.wasEverServed() && w.request.Sync
 	onlyDeadEnds := w.failures.noteAddress(w.conns, f)
@@ -101,8 +102,8 @@ func (w *watch) handleWrongCluster(f streamFailure) (finalErr error) {
 	return nil
 }
 
-// handleInvalid normally gives up. But a position also becomes invalid when its cluster is replaced by a restore, and
-// a watch with Sync then starts over.
+// handleInvalid gives up, unless the request is invalid because its position is from a cluster that a restore has
+// replaced. A watch with Sync then starts over.
 func (w *watch) handleInvalid(f streamFailure) (finalErr error) {
 	if w.request.Sync && w.conns.pin.hasReplaced(w.cursor.position.ClusterID) {
 		w.cursor.reset()
@@ -111,8 +112,9 @@ func (w *watch) handleInvalid(f streamFailure) (finalErr error) {
 	return f.err
 }
 
-// handleFailedRound is called once every node has failed, and ends the watch if one has rejected it. The exception is
-// a watch with Sync whose next events have been discarded (compacted): it starts over.
+// handleFailedRound is called once every node has failed. If any node has rejected the watch, that rejection is the
+// final error. But if the reason is that the next events have been discarded ("compacted"), a watch with Sync starts
+// over.
 func (w *watch) handleFailedRound() (finalErr error) {
 	if w.request.Sync && lease.CodeOf(w.failures.rejection) == lease.CodeCompacted {
 		w.cursor.reset()

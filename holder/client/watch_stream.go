@@ -12,8 +12,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// read opens a stream to the node at addr, and yields its updates until an error occurs. It reports whether any message
-// arrived. firstTimeout limits the wait for the first message, and idleTimeout that for each later one.
+// read runs one stream of a watch: it connects to the node at addr, and yields its updates until an error occurs. It
+// reports whether any message arrived.
+//
+// Even without events, a node sends a message every few seconds. So read cancels a silent stream, with errIdle: after
+// firstTimeout for the first message, and after idleTimeout for each later message.
 func (w *watch) read(
 	ctx context.Context, addr string, firstTimeout time.Duration, yield func(lease.WatchUpdate, error) bool,
 ) (gotMessage bool, grpcErr error) {
@@ -29,7 +32,8 @@ func (w *watch) read(
 	defer idleTimer.Stop()
 
 	gotMessage, grpcErr = w.yieldUpdates(ctx, conn, idleTimer, yield)
-	if errors.Is(grpcErr, errStopped) { // even if idleTimer has fired too: yield must not be called again
+	if errors.Is(grpcErr, errStopped) {
+		// yield has returned false. Report that even if idleTimer has fired too, so that the watch does not resume.
 		return gotMessage, grpcErr
 	}
 	if errors.Is(context.Cause(ctx), errIdle) { // gRPC reports only a cancellation
@@ -69,7 +73,8 @@ func (w *watch) yieldUpdates(
 
 		w.conns.noteAttempt(ctx, conn.addr, nil) // tells the outage log that the cluster is available
 		w.conns.refreshMembersIfDue(conn.addr)
-		u.Reset = req.Sync && !gotMessage // the first message starts the listing
+		// With Sync, the stream begins with a listing of all records, which replaces what the caller knows.
+		u.Reset = req.Sync && !gotMessage
 		gotMessage = true
 		u = w.cursor.advance(u)
 		if !yield(u, nil) {
@@ -79,7 +84,7 @@ func (w *watch) yieldUpdates(
 	}
 }
 
-// receive returns the next update. Even an idle node sends one every few seconds, so if it is overdue, conn is checked.
+// receive returns the next update. If the update is late, it starts a background check of whether conn is dead.
 func (w *watch) receive(conn *longConn, stream leasepb.LeaseService_WatchClient) (lease.WatchUpdate, error) {
 	overdue := time.AfterFunc(overdueAfter, func() { w.conns.checkLongConn(conn) })
 	defer overdue.Stop()

@@ -1,14 +1,20 @@
 package ondemand
 
-// Mode is the part that a replica takes in placement. In every mode, it serves the keys that it has,
-// and starts a free key that no other replica takes.
+// This file decides whether a replica takes more keys, and why it gives keys away. The [placer] is the part of a
+// replica that moves keys to and from the other replicas of the service, its peers.
+
+// Mode says whether a replica takes keys from its peers, or gives keys to them. In every mode, it serves the keys that
+// it has, and starts a key without an owner if no other replica does.
 type Mode uint8
 
 // The modes.
 const (
-	ModeNormal     Mode = iota
-	ModeCordoned        // it attracts no keys, and moves none for balance
-	ModeEvacuating      // it also moves its keys to replicas in normal mode, at the pace of balancing
+	// ModeNormal takes keys from peers and gives keys to them, to balance the load.
+	ModeNormal Mode = iota
+	// ModeCordoned takes no keys from peers, and gives none away for balance.
+	ModeCordoned
+	// ModeEvacuating takes no keys from peers, and moves its own to replicas in normal mode, at the pace of balancing.
+	ModeEvacuating
 )
 
 // SetMode changes the mode, for example before a shutdown or while a dependency fails. Unlike a drain,
@@ -27,17 +33,23 @@ func (p *placer[T]) acceptingLocked() bool {
 	return willing && able
 }
 
-// mayStartKeyLocked reports whether recent failed starts allow another. A replica that is suspected of causing them
-// tries one key at a time.
+// mayStartKeyLocked reports whether recent failures of the start hook allow this replica to take another key.
+//
+// If several different keys have failed in a row, the fault is probably the replica's, as with a full disk. The replica
+// is then "suspect": it takes one key at a time from its peers, and waits until retryAt after each failure.
 func (p *placer[T]) mayStartKeyLocked() bool {
-	onTrial := p.hookFailures.suspect() && len(p.adopter.adoptions) > 0
-	return !onTrial && p.now() >= p.hookFailures.retryAt
+	takingKey := len(p.adopter.adoptions) > 0 // it is acquiring or starting a key for a peer
+	if p.hookFailures.suspect() && takingKey {
+		return false
+	}
+	return p.now() >= p.hookFailures.retryAt
 }
 
 // unreachableLocked reports whether all peers say that they cannot reach this replica.
 func (p *placer[T]) unreachableLocked() bool { return p.peers.allComplain(p.now()) }
 
-// wantsFreeKeysLocked reports whether this replica is a good place for a key that runs nowhere.
+// wantsFreeKeysLocked reports whether this replica is a good place for a key without an owner. A suspect replica is
+// not: it takes only keys that run on a peer, and so are known to work.
 func (p *placer[T]) wantsFreeKeysLocked() bool {
 	return p.acceptingLocked() && !p.hookFailures.suspect()
 }

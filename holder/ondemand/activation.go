@@ -10,12 +10,15 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 )
 
-// The application supplies three "hooks" for a key: Config.Start, then Config.Work in the background, and finally
-// Config.Stop. A "caller" is a request or a stream that uses the key. To "cut" callers is to cancel them. A "move"
-// hands the key to another replica, and a "drain" moves all keys before a shutdown.
+// This file has the life of a key on this replica. The application supplies three "hooks" for it:
+//
+//  1. Config.Start has succeeded, and beginServingLocked admits the "callers": the requests and streams of the key.
+//  2. The key is served, while Config.Work runs in the background.
+//  3. The key must stop, because it moves to another replica, is idle, or has lost its lease.
+//  4. The remaining callers are canceled ("cut"), Config.Stop runs, and the lease is released.
 
-// activation is one epoch of a key on this replica, from its start hook to the release of its lease.
-// Its goroutine, [activation.run], serves the key until a move, the idle timeout or the loss of the lease stops it.
+// activation is one epoch of a key on this replica, from its start hook to the release of its lease. Its goroutine,
+// [activation.run], performs steps 2 to 4.
 type activation[T any] struct {
 	replica *Replica[T]
 	lease   *holder.Lease
@@ -34,9 +37,11 @@ type activation[T any] struct {
 	workErr   error // set if the work hook has ended the activation
 }
 
-// period is a span of time in which the lease is held without interruption. A fence ends it. If a late renewal then
-// succeeds, the lease "resumes" at the same epoch, and a new period begins. The callers and the work hook get the
-// context of the current period.
+// period is a span of time in which the lease is held without interruption. The callers and the work hook get its
+// context.
+//
+// There is usually only one. But suppose that renewals fail until the lease is fenced, which ends the period. If a
+// renewal then succeeds before the lease has expired, the lease "resumes" at the same epoch, and a new period begins.
 type period struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
@@ -51,18 +56,18 @@ func (a *activation[T]) beginPeriod() {
 // that have been waiting, which marks the key as in use until that caller is done.
 func (r *Replica[T]) beginServingLocked(a *activation[T], callers int) (uses []*handover.Use) {
 	r.keys.active[a.lease.Key()] = a
-	// Without a work hook, the key now counts as a success, which clears the record of failed starts. With one,
-	// servePeriod waits until the work has run for workTrial.
+	// A replica on which keys keep failing is given fewer keys, until one succeeds. Without a work hook, this key has
+	// succeeded now. With a work hook, servePeriod records the success once the work has run for workTrial.
 	if r.config.Work == nil {
 		a.recordSuccessLocked()
 	}
-	r.cache.forget(a.lease.Key())
+	r.cache.forget(a.lease.Key()) // the cached owner or error is out of date
 	now := r.clock.Monotonic()
 	for range callers {
 		uses = append(uses, a.usage.Begin(now))
 	}
 	a.usageChangedLocked()
-	if r.draining() { // serve the waiting callers, and then give the key up again
+	if r.draining() { // the replica is giving up all keys, so serve the waiting callers, and then give this one up too
 		a.moveLocked(ReasonDrain, r.drain.moveFromNow(a, now))
 	}
 	r.wg.Go(a.run)
@@ -139,8 +144,9 @@ func (a *activation[T]) servePeriod() {
 
 // awaitResumption waits for a fenced lease to resume, and reports whether it has.
 //
-// A replica that cannot reach the store never learns that it has lost the key, so the wait ends after one TTL. A
-// key of [Config.Keys] has no such limit: if it were stopped, this replica would only try to start it again.
+// A replica that cannot reach the cluster never learns that it has lost the key, so the wait ends after one TTL. The
+// keys that are listed in [Config.Keys] must always run, so they have no such limit: if one were stopped, this replica
+// would only try to start it again.
 func (a *activation[T]) awaitResumption() bool {
 	if a.replica.listed.has(a.lease.Key()) {
 		return a.lease.AwaitHeld(a.untilStop) == nil

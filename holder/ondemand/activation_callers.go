@@ -9,6 +9,9 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
+// This file admits callers to a key, and notices when they leave. A caller is code that uses the key, from
+// [Replica.Resolve] until [Route.Done]. An [activation] is a key that is running on this replica.
+
 // enterLocked adds a caller to key, if the key runs on this replica and admits callers now.
 func (r *Replica[T]) enterLocked(key string) (a *activation[T], use *handover.Use, ok bool) {
 	a = r.keys.active[key]
@@ -20,6 +23,8 @@ func (r *Replica[T]) enterLocked(key string) (a *activation[T], use *handover.Us
 	return a, use, true
 }
 
+// admitsLocked reports whether a new caller may enter. It may not while a drain holds back the callers of all keys,
+// while this key holds them back to move or stop, or while its lease is fenced.
 func (a *activation[T]) admitsLocked() bool {
 	return !a.replica.drain.holdingBack && a.usage.Admits() && !a.fenced()
 }
@@ -39,12 +44,13 @@ func (a *activation[T]) route(use *handover.Use) (*Route[T], error) {
 // usageChangedLocked must be called when a caller has entered or left.
 func (a *activation[T]) usageChangedLocked() {
 	a.replica.keys.idle.remove(a)
-	a.advanceLocked()
+	a.advanceLocked() // a move may have been waiting for this
 	if !a.usage.InUse() {
 		a.noteUnusedLocked()
 	}
 }
 
+// noteUnusedLocked starts the idle time of a key that has no callers, and lets a stop of that key proceed.
 func (a *activation[T]) noteUnusedLocked() {
 	r := a.replica
 	if !r.listed.has(a.lease.Key()) { // the keys of Config.Keys run even without callers

@@ -6,12 +6,24 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 )
 
-// moveState is what an [activation] needs to leave this replica. Its [handover.Key], a.usage, decides when the callers
-// allow that, and the methods below carry the decision out.
+// This file moves a key off this replica, for example for balance or at a shutdown. An [activation] is a key that runs
+// here, and its callers are the requests and streams that use it.
+//
+// A move gives the callers time to finish. a.usage, a [handover.Key], tracks them and decides the move's phase:
+//
+//	Serving  There is no move.
+//	Waiting  The key has to move, but serves until its long requests have finished.
+//	Holding  New requests are held back, while the short ones finish.
+//	Stopped  The remaining callers are canceled ("cut"), and the key stops.
+//
+// a.usage has no clock or timer, so the methods below drive it. The Locked methods require the replica's mutex.
+
+// moveState is the part of an [activation] that concerns its moves.
 type moveState struct {
-	reason    Reason
-	timer     *time.Timer   // fires at the next step of the move, or is nil
-	restUntil time.Duration // until then balancing skips the key, because a peer has declined it
+	reason Reason
+	timer  *time.Timer // calls advance when the phase can next change, or is nil
+	// restUntil is the time until which balancing skips the key, because another replica has declined to take it.
+	restUntil time.Duration
 }
 
 // movableLocked reports whether the key is neither moving, stopping nor fenced.
@@ -19,14 +31,15 @@ func (a *activation[T]) movableLocked() bool {
 	return a.usage.Phase() == handover.Serving && !a.fenced()
 }
 
-// moveLocked stops the key as soon as its callers allow.
+// moveLocked begins a move. m says how long it waits for the callers.
 func (a *activation[T]) moveLocked(reason Reason, m handover.Move) {
 	a.move.reason = reason
 	a.usage.Move(m)
 	a.advanceLocked()
 }
 
-// stayLocked cancels any move, and exempts the key from balancing for restTime.
+// stayLocked is called when another replica has declined to take the key. It cancels any move, and exempts the key from
+// balancing for restTime.
 func (a *activation[T]) stayLocked() {
 	a.usage.Stay()
 	a.move.restUntil = a.replica.clock.Monotonic() + restTime
@@ -42,11 +55,11 @@ func (a *activation[T]) advanceLocked() {
 		return
 	}
 	now := a.replica.clock.Monotonic()
-	next := a.usage.Advance(now)
+	nextStepAt := a.usage.Advance(now)
 	if a.usage.Phase() == handover.Stopped {
 		a.stopLocked(a.move.reason)
-	} else if next != handover.Never {
-		a.move.timer = time.AfterFunc(next-now, a.advance)
+	} else if nextStepAt != handover.Never {
+		a.move.timer = time.AfterFunc(nextStepAt-now, a.advance)
 	}
 }
 
@@ -56,7 +69,8 @@ func (a *activation[T]) advance() {
 	a.advanceLocked()
 }
 
-// stopLocked makes [activation.run] cut the callers and stop the key. Further calls have no effect.
+// stopLocked signals the key's goroutine, [activation.run], to cut the callers and stop the key. Further calls have no
+// effect.
 func (a *activation[T]) stopLocked(reason Reason) {
 	r := a.replica
 	if a.stopping() {

@@ -9,24 +9,24 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// To adopt a key is to acquire and start it because a peer has asked for that. There are two ways:
+// To adopt a key is to acquire and start it because a peer, another replica of the service, has asked for that. If the
+// key is running on the peer, the peer offers it:
 //
-//   - The peer "offers" a key that it runs. This replica joins the key's wait queue at the cluster, and says so with
-//     a "claim". The peer then releases the lease, which the cluster grants to this replica.
-//   - The peer "assigns" a key that is free, and this replica simply acquires it.
+//	peer                               this replica
+//	sends kindOffer              ->    joins the key's wait queue at the cluster
+//	stops and releases the key   <-    sends kindClaim
+//	                                   is granted the lease, and starts the key
 //
-// A message of kindEnd tells the other side to stop waiting.
-//
-// The placer is the part of a replica that decides where keys run, and exchanges these messages. A key is "reserved"
-// while this replica acquires or runs it, so that it never does so twice at once.
+// If the key is free, the peer assigns it (kindAssign), and this replica simply acquires it. Either side can send
+// kindEnd, which tells the other to stop waiting.
 
-// maxAdoptions is the number of adoptions in progress at which a replica declines offers that are only for balance.
+// maxAdoptions is the number of adoptions in progress at which a replica is too busy to help balance the load.
 const maxAdoptions = 512
 
 // adopter tracks the adoptions of a replica. The replica's mutex guards it.
 type adopter[T any] struct {
 	replica *Replica[T]
-	placer  *placer[T]
+	placer  *placer[T] // decides where keys run, and exchanges the messages with peers
 
 	adoptions map[string]adoption // in progress, by key
 	starting  int                 // adoptions that have their lease, and are running the start hook
@@ -53,7 +53,8 @@ func (ad *adopter[T]) receiveOfferLocked(m group.Message) (accepted bool) {
 		return false
 	case !ad.canStartLocked(m.Key):
 		return false
-	case isForBalance(m) && ad.hasEnoughLocked(m.Limit): // any other key has to go somewhere, as in a drain
+	case isForBalance(m) && ad.hasEnoughLocked(m.Limit):
+		// The key can stay where it is. Other offers, such as those of a peer that shuts down, have no such limit.
 		return false
 	}
 	ad.beginLocked(m, ad.adoptOffer)
@@ -69,8 +70,8 @@ func (ad *adopter[T]) receiveAssignmentLocked(m group.Message) (accepted bool) {
 	case !ad.canStartLocked(m.Key):
 		return false
 	case ad.placer.hookFailures.suspect():
-		// Several starts have failed here, because of either the keys or this replica. Another failure with a free key
-		// would not tell which. So take only offered keys, which are known to work on a peer.
+		// Several keys have failed to start here, and it is unclear whether they or this replica are at fault. An
+		// offered key can settle that, because it is known to work on a peer. A free key cannot.
 		return false
 	}
 	ad.beginLocked(m, ad.adoptAssignment)
@@ -88,6 +89,8 @@ func (ad *adopter[T]) sendUnlisted(peer string) {
 	ad.placer.group.Send(group.Message{Peer: peer, Kind: kindUnlisted})
 }
 
+// canStartLocked reports whether this replica takes keys, and has not reserved key. A key is reserved while this
+// replica acquires or runs it, so that it never does so twice at once.
 func (ad *adopter[T]) canStartLocked(key string) bool {
 	return ad.placer.acceptingLocked() && ad.replica.keys.reserved[key] == nil
 }
@@ -102,12 +105,12 @@ func (ad *adopter[T]) hasEnoughLocked(share int) bool {
 func (ad *adopter[T]) beginLocked(m group.Message, adopt func(context.Context, group.Message)) {
 	r := ad.replica
 	r.reserveLocked(m.Key)
-	// Give a sign of life now, by publishing this replica's key count. Starting the key may take longer than
-	// offerTimeout, after which the peer would avoid this replica as unresponsive.
+	// Publish this replica's key count now, as a sign of life. Starting the key may take longer than offerTimeout,
+	// and a peer that has heard nothing by then avoids this replica as unresponsive.
 	ad.placer.group.Publish()
 
-	// Before the owner releases the key, it waits for its callers, and then runs its stop hook. Either timeout may
-	// be configured as practically infinite, so each is capped to keep the sum from overflowing.
+	// Allow the owner enough time to finish the key's requests (DrainTimeout) and to stop the key (HookTimeout). The
+	// limit of MaxTTL only keeps the sum from overflowing.
 	moveTime := min(r.config.DrainTimeout, lease.MaxTTL) + min(r.config.HookTimeout, lease.MaxTTL)
 	ctx, cancel := context.WithTimeout(r.untilDrain, lookupTimeout+moveTime)
 	ad.adoptions[m.Key] = adoption{from: m.Peer, cancel: cancel}
@@ -158,7 +161,7 @@ func (ad *adopter[T]) adoptOffer(ctx context.Context, m group.Message) {
 	defer r.mu.Unlock()
 	if started == nil {
 		ad.abortLocked(m.Key)
-		// The peer could run the key, so this replica is at fault, even if the hook returned ErrRefused.
+		// The key worked on the peer, so this replica is at fault, even if its start hook returned ErrRefused.
 		p.hookFailures.fail(m.Key, p.now())
 		p.hookFailures.backOff(p.now())
 		return

@@ -8,14 +8,17 @@ import (
 // settleTime is how long an imbalance must last, so that replicas that start together cause one rebalance.
 const settleTime = 3 * time.Second
 
-// balancer offers keys to peers while this replica has more than its share. The [placer] calls it at every tick.
+// balancer moves keys away while this replica has more than its share. It does so by "offering" them to other
+// replicas, its peers, which may decline. The [placer] calls it at every tick. The replica's mutex guards it.
 //
-// It compares this replica with the peer that has the fewest keys. With a mean of 100 keys per replica, balancing
-// starts when this one has had over 15 more than that peer for settleTime (startsBalancing). It continues until the
-// difference is down to 5 (continuesBalancing).
+// It compares this replica with the peer that has the fewest keys. There are two thresholds, so that a few new keys do
+// not start it again. With a mean of 100 keys per replica:
+//
+//   - Balancing starts when this replica has had over 15 more keys than that peer for settleTime (startsBalancing).
+//   - It continues until the difference is down to 5 (continuesBalancing).
 //
 // The balancer also "evacuates" a replica that is unreachable or in [ModeEvacuating]: it then offers all keys, at
-// the same pace. The replica's mutex guards the balancer.
+// the same pace.
 type balancer[T any] struct {
 	replica *Replica[T]
 	placer  *placer[T]
@@ -26,8 +29,7 @@ type balancer[T any] struct {
 // tickLocked offers the keys that should move in one placeInterval.
 func (b *balancer[T]) tickLocked() {
 	p := b.placer
-	// Include the peers whose latest starts have failed, because they need a key to show that they have recovered.
-	loads := p.loadsWithSuspectsLocked()
+	loads := p.loadsWithSuspectsLocked() // the key counts of this replica and its peers
 	b.trackImbalanceLocked(loads)
 
 	evacuating := p.reasonLocked() != ReasonBalance
@@ -36,8 +38,8 @@ func (b *balancer[T]) tickLocked() {
 		return
 	}
 
-	// Two limits apply: the moves per tick, and the keys that are stopping at once, since those are unavailable.
-	// Earlier offers that still await a response count against both.
+	// Two limits apply: the moves per tick (pace), and the keys that are stopping at once, since those are unavailable.
+	// Earlier offers that no peer has claimed yet count against both.
 	freeStopSlots := maxKeyOperations - b.replica.keys.stopping
 	maxOffers := min(loads.pace(), freeStopSlots) - p.offers.unclaimed
 
@@ -49,11 +51,12 @@ func (b *balancer[T]) tickLocked() {
 	for i, a := range slices.Concat(cheap, costly) {
 		loads = p.loadsWithSuspectsLocked() // each offer changes them
 		isCheap := i < len(cheap)
+		// A small imbalance justifies moving a cheap key, but only a large one justifies moving a costly key.
+		worthMoving := loads.startsBalancing() || (isCheap && loads.continuesBalancing())
 		switch {
 		case evacuating:
-			p.offerLocked(a, loads.least().name, noLimit)
-		case loads.startsBalancing() || (isCheap && loads.continuesBalancing()):
-			// Only a large imbalance justifies cutting the callers of a costly key.
+			p.offerLocked(a, loads.least().name, noLimit) // the peer accepts however many keys it has
+		case worthMoving:
 			p.offerLocked(a, loads.least().name, loads.share()) // the peer declines if it already has its share
 		}
 	}
@@ -77,8 +80,8 @@ func (b *balancer[T]) isDueLocked() bool {
 	return lasted && b.replica.mode == ModeNormal && !b.replica.config.NoBalance
 }
 
-// loadsLocked returns the key counts as they will be if all open offers succeed. It leaves out the
-// suspect peers, whose latest starts have failed; see [failureRecord].
+// loadsLocked returns the key counts as they will be if all open offers succeed. It leaves out the "suspect" peers:
+// those on which several keys in a row have failed to start.
 func (p *placer[T]) loadsLocked() loads {
 	trusted, _ := p.peers.available(p.now())
 	return loads{own: p.keyCountLocked() - p.offers.unclaimed, peers: trusted}

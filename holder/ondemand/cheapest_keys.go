@@ -6,8 +6,13 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 )
 
-// cheapestKeysLocked chooses up to n keys to offer, in the order of their [handover.Cost]. Moving a cheap key at most
-// delays its callers, while moving a costly one may cut them. It chooses none if n is 0 or less.
+// When a replica has too many keys, it offers some to other replicas. This file chooses the keys whose move disturbs
+// their users least. The [handover.Cost] of a move is one of these, from lowest to highest:
+//
+//	Free, Delays                      "cheap": the move at most delays requests
+//	Waits, CutsStreams, CutsRequests  "costly": the move may have to cancel ("cut") long requests or streams
+
+// cheapestKeysLocked chooses up to n keys to offer, the lowest cost first. It chooses none if n is 0 or less.
 func (p *placer[T]) cheapestKeysLocked(n int) (cheap, costly []*activation[T]) {
 	r := p.replica
 	now := p.now()
@@ -23,7 +28,8 @@ func (p *placer[T]) cheapestKeysLocked(n int) (cheap, costly []*activation[T]) {
 		cost := a.usage.Cost(now, r.config.DrainTimeout)
 		recentlyDeclined := now < a.move.restUntil && !r.draining()
 		if recentlyDeclined {
-			// Waiting until this key can be offered again is better than cutting the callers of a costlier one.
+			// Another replica has just declined this key, so it cannot be offered for a while. Waiting for it is
+			// better than cutting the requests of a costlier key in its place.
 			found.excludeAbove(cost)
 		} else {
 			found.add(a, cost)
@@ -34,8 +40,8 @@ func (p *placer[T]) cheapestKeysLocked(n int) (cheap, costly []*activation[T]) {
 
 // candidates groups keys by the cost of moving them.
 type candidates[T any] struct {
-	byCost  [handover.Costs][]*activation[T]
-	maxCost handover.Cost // keys that cost more are not chosen
+	byCost  [handover.Costs][]*activation[T] // an activation is a key that runs on this replica
+	maxCost handover.Cost                    // keys that cost more are not chosen
 }
 
 func (c *candidates[T]) add(a *activation[T], cost handover.Cost) {
@@ -48,11 +54,14 @@ func (c *candidates[T]) excludeAbove(limit handover.Cost) {
 	c.maxCost = min(c.maxCost, limit)
 }
 
-// cheapest returns up to n keys in all.
+// cheapest returns the n keys with the lowest costs, or all allowed keys if there are fewer.
 func (c *candidates[T]) cheapest(n int) (cheap, costly []*activation[T]) {
-	chosen := firstN(slices.Concat(c.byCost[:c.maxCost+1]...), n)
-	cheap = firstN(chosen, len(c.byCost[handover.Free])+len(c.byCost[handover.Delays]))
-	return cheap, chosen[len(cheap):]
+	allowed := slices.Concat(c.byCost[:c.maxCost+1]...) // sorted by cost, so the cheap keys come first
+	chosen := firstN(allowed, n)
+	cheapCount := len(c.byCost[handover.Free]) + len(c.byCost[handover.Delays])
+	cheap = firstN(chosen, cheapCount)
+	costly = chosen[len(cheap):]
+	return cheap, costly
 }
 
 // firstN returns the first n elements of s, or all if there are fewer.

@@ -53,8 +53,8 @@ type Store interface {
 }
 
 // Hook starts, works on or stops the state of a key for one epoch. Hooks of different keys run
-// concurrently. ctx ends at the fence, at the hook's timeout if it has one, or when the hook returns.
-// Errors are logged, and a panic counts as an error.
+// concurrently. ctx ends when the lease is no longer held, at the hook's timeout if it has one, or when
+// the hook returns. Errors are logged, and a panic counts as an error.
 type Hook[T any] func(ctx context.Context, l *holder.Lease, state *T) error
 
 // Config configures a [Replica] that keeps a T for each key that it owns. It needs Address or Keys.
@@ -76,19 +76,19 @@ type Config[T any] struct {
 	// the lease is released without a call to Stop, and callers get its error for the next second.
 	// If the key is at fault rather than the replica, wrap [ErrRefused].
 	Start Hook[T]
-	// Work runs in the background while a started key is held, and again if its lease resumes. It has no
-	// timeout. It must return when ctx ends, at the fence or with [ErrStopping]. If it returns earlier, the
-	// key is stopped and released, and this replica backs off for at least a second.
+	// Work runs in the background after Start, without a timeout. It must return when ctx ends: when the lease
+	// is no longer held, or with [ErrStopping]. If a late renewal resumes the lease, Work runs again. If it
+	// returns before ctx ends, the key is stopped and released, and this replica backs off for at least a second.
 	Work Hook[T]
 	// Stop runs once after each successful start, when the last caller is done and before the lease is
 	// released. If the lease was lost, ctx has already ended, and the key may have another owner.
 	Stop Hook[T]
 	// HookTimeout limits the contexts of Start and Stop. Zero means 30 s.
 	HookTimeout time.Duration
-	// IdleTimeout is how long an unlisted key is kept without a caller. Zero means 5 min, or no limit
-	// with NoBalance, because the next caller could start the key on another replica.
+	// IdleTimeout is how long a key is kept without a caller, unless it is in Keys. Zero means 5 min. With
+	// NoBalance, zero means no limit, because the next caller could start the key on another replica.
 	IdleTimeout time.Duration
-	// DrainTimeout is how long a move waits for the callers of a key, before it cancels their
+	// DrainTimeout is how long a key that moves to another replica waits for its callers, before it cancels their
 	// [Route.Context]. The key admits new callers meanwhile. Zero means [DefaultDrainTimeout].
 	DrainTimeout time.Duration
 	// MaxKeys limits the keys that the replica holds, including those that are starting or stopping.

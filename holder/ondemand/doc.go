@@ -26,15 +26,16 @@
 //
 // # Moves
 //
-// A caller is "long" once it has run for 500 ms. A key moves in three steps:
+// A move tries to stop a key at a moment when that interrupts no caller, without making new callers wait for long. A
+// caller is "long" once it has run for 500 ms. There are three steps:
 //
-//  1. It keeps serving until it has no long caller, for up to [Config.DrainTimeout].
-//  2. New callers wait for up to 500 ms, while the current ones finish. If one of those becomes long before the
-//     timeout, the move returns to step 1.
+//  1. The key keeps serving until it has no long caller, for up to [Config.DrainTimeout].
+//  2. New callers wait for up to 500 ms, while the current ones finish. If a current caller becomes long, and
+//     DrainTimeout has not passed, the move returns to step 1.
 //  3. The key stops. The remaining callers are "cut": their [Route.Context] ends.
 //
-// A busy key whose callers each take 1.2 s may always have a long one, so step 1 times out. To let such callers
-// finish, step 2 can then last up to 3 s, unless the key's callers have taken even longer.
+// Suppose that a busy key's callers each take 1.2 s. It may then always have a long caller, so step 1 times out. To
+// let such callers finish, step 2 lasts longer, up to 3 s. That does not apply if callers take more than 3 s.
 //
 // A move does not wait for a stream, which is a caller that has called [Route.Stream].
 //

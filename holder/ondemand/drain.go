@@ -10,11 +10,13 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 )
 
-// A drain gives up all keys of a replica. The methods here record a [drainPlan], and wait. The [placer] meanwhile
-// offers the keys to peers, and gives each a [handover.Move], which says how long it may wait for its requests.
+// A drain gives up all keys of a replica, usually before a shutdown. For example, with a DrainTimeout of 15 s, an idle
+// key moves as soon as another replica, a "peer", takes it. A key with a long download keeps serving until the download
+// ends. After 15 s, the download is canceled, or "cut".
 //
-// For example, with a DrainTimeout of 15 s, an idle key moves as soon as a peer takes it. A key with a long download
-// keeps serving until that ends. After 15 s, the download is canceled, or "cut".
+// The methods here only set the time limits, in a [drainPlan], and wait. The work is done by the [placer], which offers
+// the keys to peers. It gives each key a "move" from the plan: a [handover.Move], which says how long the key may wait
+// for its requests before it stops.
 
 // drainPlan says how a draining replica gives up its keys. Its deadlines are readings of the replica's monotonic
 // clock. The replica's mutex guards it.
@@ -23,18 +25,20 @@ type drainPlan[T any] struct {
 	peerSearchDeadline time.Duration
 	// deadline is when keys stop waiting for their long requests.
 	deadline time.Duration
-	// lateKeyTimeout is how long a "late" key waits for its long requests. Such a key starts here during the drain,
-	// because it has callers and no peer takes it. If it starts 14 s into a drain of 15 s, the deadline above would
-	// leave its requests only 1 s, so this timeout counts from the key's own start.
+	// lateKeyTimeout replaces deadline for a key that starts here during the drain, because it has requests and no peer
+	// takes it. It counts from the key's own start. Otherwise a key that starts 14 s into a drain of 15 s would leave
+	// its requests only 1 s.
 	lateKeyTimeout time.Duration
-	// keep is the function that was passed to [Replica.HandOver], and becomes the Keep of each move. It is nil except
-	// between HandOver and Cut.
+
+	// The remaining fields are for a drain in two steps, [Replica.HandOver] and [Replica.Cut]; see drain_cut.go.
+
+	// keep reports whether a key must keep serving until Cut. It is the argument of HandOver, and nil at other times.
 	keep func(*T) bool
-	// holdingBack makes all keys hold back new callers, while [Replica.Cut] looks for a moment without requests.
+	// holdingBack makes new requests to all keys wait, while Cut looks for a moment with none in progress.
 	holdingBack bool
 }
 
-// moveFor returns the move for a key that the replica had when the drain began.
+// moveFor returns the move for a, the state of a key that the replica had when the drain began.
 func (d drainPlan[T]) moveFor(a *activation[T]) handover.Move {
 	m := handover.Move{Deadline: d.deadline}
 	if d.keep != nil {
@@ -43,7 +47,7 @@ func (d drainPlan[T]) moveFor(a *activation[T]) handover.Move {
 	return m
 }
 
-// moveFromNow returns a move whose timeout counts from now, and not from the beginning of the drain.
+// moveFromNow is like moveFor, but the key gets lateKeyTimeout from now, instead of the drain's deadline.
 func (d drainPlan[T]) moveFromNow(a *activation[T], now time.Duration) handover.Move {
 	m := d.moveFor(a)
 	m.Deadline = now + d.lateKeyTimeout
@@ -65,8 +69,8 @@ func (r *Replica[T]) ensureDrainingLocked(ctx context.Context) {
 	r.markDraining() // cancels r.untilDrain
 }
 
-// setKeepLocked replaces the plan's keep function, also for the keys that are already moving. Those gain no time,
-// because the earlier of two deadlines applies.
+// setKeepLocked replaces the plan's keep function. A key that is already moving gets a new move with that function.
+// That gives it no more time, because a key keeps the earlier of its old and its new deadline.
 func (r *Replica[T]) setKeepLocked(keep func(*T) bool) {
 	r.drain.keep = keep
 	for _, a := range r.keys.active {
@@ -77,12 +81,12 @@ func (r *Replica[T]) setKeepLocked(keep func(*T) bool) {
 	}
 }
 
-// Drain hands each key to the replica with the fewest, or releases it if none takes it. A key is served
-// until it moves, and callers that outlast [Config.DrainTimeout] are cut. Drain returns when all keys
-// are released, or with the cause of ctx, in which case draining continues.
+// Drain hands each key to the replica with the fewest keys, or releases it if no replica takes it. A key is
+// served until it moves, and callers that outlast [Config.DrainTimeout] are canceled. Drain returns when all
+// keys are released. If ctx ends first, it returns the cause, and draining continues.
 //
 // [Replica.Resolve] keeps working, so that requests that still arrive do not fail. From now on, it starts a free key
-// here only if no other replica takes it, and gives it up again after serving the callers that were waiting.
+// here only if no other replica takes it, and gives the key up again after serving the callers that were waiting.
 func (r *Replica[T]) Drain(ctx context.Context) error {
 	r.mu.Lock()
 	r.ensureDrainingLocked(ctx)
@@ -90,17 +94,19 @@ func (r *Replica[T]) Drain(ctx context.Context) error {
 	r.placer.drainNowLocked()
 	lookups := maps.Clone(r.lookups)
 	r.mu.Unlock()
-	// A lookup, by which Resolve finds a key's owner, may end by starting the key here, so wait for those first.
+
+	// Resolve may be looking up the owners of some keys. A lookup can end by starting its key here, so wait for the
+	// lookups first.
 	for key, q := range lookups {
 		if err := await(ctx, q.done); err != nil {
 			return fmt.Errorf("drain: %q is still starting: %w", key, err)
 		}
 	}
 
+	// Then wait for the release of each key that is starting, running or stopping.
 	r.mu.Lock()
 	reserved := maps.Clone(r.keys.reserved)
 	r.mu.Unlock()
-	// Each key that is starting, running or stopping has a channel, which is closed after its release.
 	for key, released := range reserved {
 		if err := await(ctx, released); err != nil {
 			return fmt.Errorf("drain: %q is still stopping: %w", key, err)

@@ -7,25 +7,27 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 )
 
-// A "drain" moves all keys to other replicas before a shutdown. This file lets the application split it in two steps.
+// A "drain" moves all keys to other replicas before a shutdown. This file lets the application split it in two steps:
+// HandOver moves the keys that can move without disturbing anyone, and Cut stops the rest together.
 //
 // A key's "callers" are its requests and its streams, such as WebSockets. To "cut" a key is to stop it while it has
-// callers, which cancels them. A request is "long" once it has run for [handover.ShortRequest].
+// callers, which cancels them. A request is "long" once it has run for [handover.ShortRequest], half a second.
 
-// HandOver is like [Replica.Drain], but cuts no callers. It keeps serving the keys that have a long request or a
-// stream, and those for which keep() returns true, until you call [Replica.Cut]. The keep function must not be nil,
-// block or use the replica.
+// HandOver is like [Replica.Drain], but cuts no callers. These keys keep serving until you call [Replica.Cut]:
 //
-// Use the pair if cutting a key early would only make it unavailable for longer. For example, the application behind
-// "leasenode proxy" may save a document when its WebSocket is cut, and only its exit proves that it has finished. So
-// the proxy shuts down like this:
+//   - Keys that have a stream.
+//   - Keys for which keep returns true. keep must not be nil, block or use the replica.
+//   - Keys that have a long request. HandOver waits for such requests, up to [Config.DrainTimeout].
+//
+// Use HandOver and Cut if cutting a key early would only make it unavailable for longer. For example, the application
+// behind "leasenode proxy" may save a document when its WebSocket is cut, and only its exit proves that it has
+// finished. So the proxy shuts down like this:
 //
 //  1. HandOver moves the keys that need no cut. Those with a WebSocket keep serving.
 //  2. Cut ends all the WebSockets together.
 //  3. The proxy sends SIGTERM to the application, and releases the remaining keys when it has exited.
 //
-// HandOver returns when only kept keys are still serving and none of them has a long request, at [Config.DrainTimeout],
-// or with the cause of ctx.
+// If ctx ends during the wait, HandOver returns its cause.
 func (r *Replica[T]) HandOver(ctx context.Context, keep func(state *T) bool) error {
 	r.mu.Lock()
 	r.ensureDrainingLocked(ctx)
@@ -35,8 +37,10 @@ func (r *Replica[T]) HandOver(ctx context.Context, keep func(state *T) bool) err
 	return r.awaitSettled(ctx)
 }
 
-// awaitSettled waits until the drain's deadline, or until every key is "settled": it has stopped, or serves on only
-// because of a stream or keep(). Such a key has no long request, but still takes new requests.
+// awaitSettled waits until the drain's deadline, or until every key is "settled", which means one of two things:
+//
+//   - The key has stopped.
+//   - The key has no long request, and is still serving only because of a stream or the keep function.
 func (r *Replica[T]) awaitSettled(ctx context.Context) error {
 	return r.awaitAll(ctx, func(a *activation[T]) bool {
 		now := r.clock.Monotonic()
@@ -56,19 +60,19 @@ func (r *Replica[T]) Cut(ctx context.Context) error {
 	return r.awaitAll(ctx, func(a *activation[T]) bool { return !a.usage.InUse() })
 }
 
-// cutAllLocked makes all keys stop without waiting for long requests, including those that start later.
+// cutAllLocked makes all keys stop without waiting for their long requests.
 func (r *Replica[T]) cutAllLocked(ctx context.Context) {
 	r.ensureDrainingLocked(ctx)
-	r.drain.lateKeyTimeout = 0
+	r.drain.lateKeyTimeout = 0 // for the keys that start later
 	for _, a := range r.keys.active {
 		a.moveLocked(ReasonDrain, handover.Immediately())
 	}
-	r.setKeepLocked(nil)
+	r.setKeepLocked(nil) // ends the exemptions of HandOver
 	r.placer.drainNowLocked()
 }
 
-// pauseRequests brings the replica to a state in which a cut fails no request: none is in progress, and new callers
-// have to wait. It gives up at the deadline of the drain, or when ctx ends.
+// pauseRequests creates a moment at which a cut fails no request. It waits for the long requests, makes new callers
+// wait, and lets the short requests finish. It gives up at the deadline of the drain, or when ctx ends.
 func (r *Replica[T]) pauseRequests(ctx context.Context) {
 	for {
 		err := r.awaitSettled(ctx)
@@ -78,7 +82,7 @@ func (r *Replica[T]) pauseRequests(ctx context.Context) {
 		r.holdBackCallers()
 		err = r.awaitShortRequests(ctx)
 		if err == nil {
-			return
+			return // no request is in progress, and new callers stay held back
 		}
 
 		// A request has turned out to be long. Serve the waiting callers before the next attempt.

@@ -13,11 +13,12 @@ import (
 
 // This file calls the user's hooks for an [activation], which is one epoch of a key on this replica.
 //
-// A hook can fail because of the replica, as with a full disk, or because of the key. So failures are recorded twice:
+// When a hook fails, the cause may be the replica, as with a full disk, or the key. So a failure is blamed on both:
 //
-//   - In placer.hookFailures, for the replica. After several different keys have failed in a row, it pauses before it
-//     takes another key.
-//   - In replica.listed, for the key. If that is one of [Config.Keys], the replica delays its next attempt at it.
+//   - The replica (placer.hookFailures). After several different keys have failed in a row, the replica pauses before
+//     it takes another key.
+//   - The key (replica.listed). This matters only for the keys in [Config.Keys], which replicas start without being
+//     asked. The replica delays its next attempt to start the key.
 
 // activate runs the start hook of a key that has just been acquired, and releases the lease if the hook fails. A
 // fence or a shutdown cancels the hook.
@@ -89,14 +90,16 @@ func (a *activation[T]) abandon(err error) {
 	r := a.replica
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	a.workErr = fmt.Errorf("%w: %v", errPending, err) // on errPending, callers wait for the key to start again
+	// errPending marks an error as temporary, so the key's callers wait for the key to start again.
+	a.workErr = fmt.Errorf("%w: %v", errPending, err)
 
-	// The key may be on offer to a peer. If that peer declined, the move below would be canceled, and the key would
-	// keep serving without its work. So withdraw the offer first.
+	// Stop the key. If it is being offered to another replica, withdraw the offer first. A declined offer would cancel
+	// the stop, and the key would keep serving without its work.
 	r.placer.offers.withdraw(a)
 	a.moveLocked(ReasonFailed, handover.Immediately())
+
 	a.recordFailureLocked()
-	if a.ranOnPeer { // the key has worked elsewhere, so this replica is at fault
+	if a.ranOnPeer { // the key has worked elsewhere, so this replica is probably at fault
 		r.placer.hookFailures.backOff(r.placer.now())
 	}
 }

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// idleKeys has the keys without callers, which stop after IdleTimeout or when the replica needs their capacity. The
-// replica's mutex guards it.
+// idleKeys has the keys that run on this replica, its "activations", but currently have no callers. Such a key stops
+// after IdleTimeout, or earlier if the replica is full and needs room for another. The replica's mutex guards it.
 type idleKeys[T any] struct {
 	order list.List // of *activation[T], longest idle first
 }
@@ -31,7 +31,8 @@ func (k *idleKeys[T]) remove(a *activation[T]) {
 	}
 }
 
-// takeOldest returns the key that has been idle longest. The key remains idle, but is not returned again.
+// takeOldest removes the key that has been idle longest from the list, and returns it for the caller to stop. It
+// leaves the key's idleState as it is.
 func (k *idleKeys[T]) takeOldest() *activation[T] {
 	return k.order.Remove(k.order.Front()).(*activation[T])
 }

@@ -34,7 +34,7 @@ func (r *Replica[T]) hasCapacityLocked() bool { return len(r.keys.reserved) < r.
 
 func (r *Replica[T]) reserveLocked(key string) {
 	r.keys.reserved[key] = make(chan struct{})
-	r.listed.keyReservedLocked(key)
+	r.listed.keyReservedLocked(key) // counts the key if it is in Config.Keys
 }
 
 func (r *Replica[T]) unreserveLocked(key string) {
@@ -60,10 +60,10 @@ func (r *Replica[T]) removeLocked(a *activation[T]) {
 }
 
 // reserve counts key toward MaxKeys. If the replica is full, it makes room: it stops ("displaces") the key that has
-// been idle the longest, and waits for that key's release.
+// been idle the longest, and waits for that key's release. errPending means that the caller should try again.
 //
-// The timeout is long enough for a slow stop hook. If reserve gave up sooner, the caller's retry would find the
-// replica still full, and displace a second key.
+// The wait is long enough for the application's stop hook to finish. If reserve gave up sooner, the caller's retry
+// would find the replica still full, and displace a second key.
 func (r *Replica[T]) reserve(key string) error {
 	ctx, cancel := context.WithTimeout(r.untilShutdown, max(r.config.HookTimeout, lookupTimeout))
 	defer cancel()

@@ -7,10 +7,12 @@ import (
 
 // lifecycle stops and joins the goroutines of a replica. Its contexts are canceled under the replica's mutex.
 type lifecycle struct {
-	untilShutdown context.Context // for lookups and start hooks
+	// untilShutdown is the context for looking up the owners of keys, and for the application's start hooks.
+	untilShutdown context.Context
 	markShutDown  context.CancelFunc
-	untilDrain    context.Context // for taking more keys; also ends at a shutdown
-	markDraining  context.CancelFunc
+	// untilDrain is the context for taking more keys. It ends when the replica begins to drain or to shut down.
+	untilDrain   context.Context
+	markDraining context.CancelFunc
 
 	wg          sync.WaitGroup // the goroutines that each work on one key
 	placing     sync.WaitGroup // the loops of startPlacing
@@ -25,20 +27,23 @@ func (lc *lifecycle) begin() {
 // draining reports whether the replica has begun to give up all its keys.
 func (lc *lifecycle) draining() bool { return lc.untilDrain.Err() != nil }
 
+// startPlacing starts the background loops that decide which keys run on this replica.
 func (r *Replica[T]) startPlacing() {
 	ctx, cancel := context.WithCancel(context.Background())
 	r.stopPlacing = cancel
-	r.placing.Go(func() { r.placer.group.Run(ctx) })
-	r.placing.Go(func() { r.placer.run(ctx) })
-	r.placing.Go(func() { r.listed.watch(r.untilDrain) })
+	r.placing.Go(func() { r.placer.group.Run(ctx) })      // exchanges reports and messages with the other replicas
+	r.placing.Go(func() { r.placer.run(ctx) })            // balances the keys among the replicas
+	r.placing.Go(func() { r.listed.watch(r.untilDrain) }) // keeps Config.Keys active
 }
 
 // Shutdown rejects new callers, cancels acquires and start hooks, drains the replica, and shuts down
 // its holder. It returns the error of [Replica.Drain] or [holder.Holder.Shutdown].
 //
-// If ctx ends first, the remaining leases are fenced. Each is still stopped and released when its callers are done, or
-// expires. A ctx that has ended before the call counts as a timeout of 3 s. If the store is unreachable, releasing the
-// lease that announces this replica to its peers takes up to a second longer.
+// If ctx ends first, the remaining leases are fenced. Each of their keys is still stopped and released when its callers
+// are done, or else its lease expires. If ctx has already ended at the call, Shutdown uses a timeout of 3 s instead.
+//
+// If the cluster is unreachable, Shutdown can take a second longer than ctx allows. In that time, it tries to release
+// the lease that announces this replica to the others.
 func (r *Replica[T]) Shutdown(ctx context.Context) error {
 	if ctx.Err() != nil {
 		var cancel context.CancelFunc

@@ -19,13 +19,13 @@ const (
 	maxExamined = 1000
 )
 
-// listedKeys keeps the keys of [Config.Keys] active, even if they get no requests. It watches the store for
-// those that are free, and takes this replica's share of them. To take a key, it starts a [lookup], as a
-// request for that key would.
+// listedKeys keeps the keys of [Config.Keys], the "listed" keys, running even if they get no requests. It watches the
+// store for listed keys that are free (have no owner), and takes this replica's share of them. To take a key, it starts
+// a [lookup], which acquires the key as it would for a request.
 //
-// For example, with 10 keys and 3 replicas, the share is 4. A replica that has fewer takes a free key
-// immediately. One that already has 4 leaves it to its peers, and takes it only if it is still free after
-// orphanDelay.
+// For example, with 10 keys and 3 replicas, the share is 4. A replica that has fewer than 4 takes a free key
+// immediately. A replica that already has 4 leaves the key to the other replicas, its peers, and takes it only if it is
+// still free after orphanDelay. Start reading at [listedKeys.takeLocked].
 //
 // The replica's mutex guards all fields but keys, which is constant.
 type listedKeys[T any] struct {
@@ -35,16 +35,19 @@ type listedKeys[T any] struct {
 	failed  map[string]failedKey
 
 	reservedCount int // how many listed keys are starting, running or stopping on this replica
-	lookupCount   int // how many it is looking up
+	lookupCount   int // how many listed keys have a lookup in progress
 }
 
 // freeKey is a listed key that may have no owner. Times are on the replica's monotonic clock.
 type freeKey struct {
-	availableAt  time.Duration // when it became free, or joinDelay after the start of a watch found it free
+	// availableAt is when the key became free. For a key that was free when the watch started, it is joinDelay after
+	// that start.
+	availableAt time.Duration
+	// nextLookupAt is the earliest time at which this replica tries to take the key.
 	nextLookupAt time.Duration
 }
 
-// failedKey is a listed key whose hook has failed on this replica.
+// failedKey is a listed key for which one of the application's hooks has failed on this replica.
 type failedKey struct {
 	backoff time.Duration // the latest delay
 	retryAt time.Duration // the end of that delay
@@ -60,8 +63,9 @@ func newListedKeys[T any](r *Replica[T]) *listedKeys[T] {
 
 func (l *listedKeys[T]) has(key string) bool { return l.keys[key] }
 
-// The replica calls keyReservedLocked and the next three methods for every key, listed or not, to keep the two counts
-// current. A key is "reserved" while it is starting, running or stopping here.
+// The replica calls the next four methods for every key, listed or not, to keep reservedCount and lookupCount current.
+// A key is "reserved" while it is starting, running or stopping here.
+
 func (l *listedKeys[T]) keyReservedLocked(key string) {
 	if l.has(key) {
 		l.reservedCount++
@@ -83,7 +87,7 @@ func (l *listedKeys[T]) lookupStartedLocked(key string) {
 func (l *listedKeys[T]) lookupEndedLocked(key string) {
 	if l.has(key) {
 		l.lookupCount--
-		wakeup.Signal(l.replica.placer.wake) // so that takeLocked can start the next
+		wakeup.Signal(l.replica.placer.wake) // so that takeLocked can start another lookup
 	}
 }
 
@@ -154,15 +158,16 @@ func (l *listedKeys[T]) failLocked(key string) {
 // succeedLocked forgets the failures of key.
 func (l *listedKeys[T]) succeedLocked(key string) { delete(l.failed, key) }
 
-// takeLocked starts lookups of free keys: immediately up to this replica's share, and later beyond it.
+// takeLocked starts a lookup for each free key that this replica should take: while the replica has less than its
+// share, or if the key has been free for so long that no peer seems to take it.
 //
-// The replica's [placer] calls it at every tick, and whenever its wake channel is signaled.
+// The [placer], which spreads keys over the replicas, calls it at every tick, and when its wake channel is signaled.
 func (l *listedKeys[T]) takeLocked() {
 	if len(l.free) == 0 {
 		return
 	}
 	now := l.replica.clock.Monotonic()
-	share, delay := l.shareLocked()
+	share, waitForPeers := l.shareLocked()
 
 	examined := 0
 	for key, free := range l.free {
@@ -174,7 +179,7 @@ func (l *listedKeys[T]) takeLocked() {
 			continue
 		}
 		belowShare := l.reservedCount+l.lookupCount < share
-		orphaned := now >= free.availableAt+delay
+		orphaned := now >= free.availableAt+waitForPeers
 		if belowShare || orphaned {
 			// The key stays in l.free until the watch reports an owner, so delay the next attempt.
 			l.free[key] = freeKey{availableAt: free.availableAt, nextLookupAt: now + failureInterval}
@@ -185,7 +190,7 @@ func (l *listedKeys[T]) takeLocked() {
 
 // shareLocked returns how many listed keys this replica should have, and how long it leaves any further
 // key to its peers.
-func (l *listedKeys[T]) shareLocked() (share int, delay time.Duration) {
+func (l *listedKeys[T]) shareLocked() (share int, waitForPeers time.Duration) {
 	p := l.replica.placer
 	replicas := len(p.loadsLocked().peers) + 1
 	switch {
@@ -194,7 +199,7 @@ func (l *listedKeys[T]) shareLocked() (share int, delay time.Duration) {
 	case replicas > 1:
 		// This replica accepts no keys, or its latest starts have failed. Its peers get a long head start.
 		return 0, l.replica.config.Holder.TTL
-	default: // likewise, but there is no peer to wait for
+	default: // this replica would rather take no keys, but it has no peers
 		return 0, orphanDelay
 	}
 }
@@ -206,10 +211,10 @@ func (l *listedKeys[T]) isBackingOffLocked(key string, now time.Duration) bool {
 		return true
 	case now < l.failed[key].retryAt: // its hook has failed
 		return true
-	default: // a request's lookup may have just failed
-		latest, cached := l.replica.cache.get(key, now)
-		return cached && latest.err != nil
 	}
+	// The cache has the result of the key's latest lookup, which a request may have started.
+	latest, cached := l.replica.cache.get(key, now)
+	return cached && latest.err != nil
 }
 
 // isInProgressLocked reports whether this replica already has key, or is looking it up.

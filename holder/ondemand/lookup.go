@@ -12,6 +12,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file finds out where to serve a key that is neither running on this replica nor in its cache of owners. A
+// "lookup" asks the store (the cluster) for the owner. If there is none, it starts the key here or on another replica,
+// a "peer". To start a key is to acquire its lease and to run [Config.Start], which creates an [activation].
+//
+// All callers that ask for the key meanwhile share that one lookup:
+//
+//	each caller             joinLookupLocked, and then await
+//	the lookup's goroutine  run, and then finish, which caches the result and wakes the callers
+
 const (
 	// A lookup continues even if all its callers give up. maxLookups and lookupTimeout keep such lookups from
 	// piling up while the store is unreachable.
@@ -47,15 +56,16 @@ type lookup[T any] struct {
 	waiters int
 	where   placement
 	result  lookupResult[T]
-	// A "use" registers a caller with a running key. If the key has started here, finish creates one for each waiter,
-	// so that the key cannot stop before the waiters have woken up. Each takes its use in leave.
+	// uses is set if the key has started here. A "use" registers one caller with a running key, which stays until its
+	// callers are done. finish creates a use for each waiter, so that the key cannot stop before the waiters have woken
+	// up. Each waiter takes its use in leave.
 	uses []*handover.Use
 }
 
 // lookupResult says where a key is served.
 type lookupResult[T any] struct {
 	local *activation[T] // set if the key has started on this replica
-	entry cacheEntry     // otherwise, its owner or an error
+	entry cacheEntry     // otherwise, the key's owner or an error, and for how long to cache that
 }
 
 // joinLookupLocked adds a waiter to the lookup of key, which it starts if necessary. The waiter must
@@ -84,7 +94,7 @@ func (r *Replica[T]) joinLookupLocked(key string, where placement) (*lookup[T], 
 func (r *Replica[T]) startLookupLocked(key string) *lookup[T] {
 	q := &lookup[T]{replica: r, key: key, began: r.clock.Monotonic(), done: make(chan struct{})}
 	r.lookups[key] = q
-	r.listed.lookupStartedLocked(key)
+	r.listed.lookupStartedLocked(key) // r.listed looks after the keys of Config.Keys
 	r.wg.Go(func() {
 		result := q.run()
 		q.finish(result)
@@ -145,7 +155,7 @@ func (q *lookup[T]) run() lookupResult[T] {
 // startHere starts the key on this replica, if there is capacity.
 func (q *lookup[T]) startHere() lookupResult[T] {
 	r := q.replica
-	if err := r.reserve(q.key); err != nil {
+	if err := r.reserve(q.key); err != nil { // counts the key toward Config.MaxKeys
 		return lookupResult[T]{entry: r.errorEntry(err, pollInterval)}
 	}
 	result := q.activate()
@@ -169,13 +179,14 @@ func (q *lookup[T]) readKey() (entry cacheEntry, free bool) {
 		return cacheEntry{}, true
 	case q.canRouteTo(current.Record):
 		return q.ownerEntry(current.Record, current.Remaining), false
-	default: // callers have to wait for another owner
+	default: // the key is held, but its owner cannot serve requests, so callers have to wait for the next owner
 		return q.storeErrorEntry(&lease.HeldError{Record: current.Record, Remaining: current.Remaining}), false
 	}
 }
 
-// assignToPeer asks a peer to start the key if that is better for balance. It returns true when the peer has finished
-// or is overdue, so the key may or may not have started. It returns false if no peer was asked, or at a shutdown.
+// assignToPeer asks a peer to start the key, if that is better for balance, and waits until the peer has responded or
+// timed out. It then returns true, whether or not the key has started. It returns false if no peer was asked, or if
+// this replica shuts down.
 func (q *lookup[T]) assignToPeer() bool {
 	ended, sent := q.sendAssignment()
 	if !sent {
@@ -194,12 +205,12 @@ func (q *lookup[T]) sendAssignment() (ended <-chan struct{}, sent bool) {
 	return q.replica.placer.assignLocked(q.key)
 }
 
-// mayAssignLocked reports whether a peer may be asked to start the key. A key of [Config.Keys] is assigned only
-// if callers wait for it, because peers take those keys on their own.
+// mayAssignLocked reports whether a peer may be asked to start the key.
 func (q *lookup[T]) mayAssignLocked() bool {
 	if q.where != onAnyReplica {
 		return false
 	}
+	// Peers start the keys of Config.Keys on their own. Ask for such a key only if a caller is waiting for it.
 	return q.waiters > 0 || !q.replica.listed.has(q.key)
 }
 
@@ -228,7 +239,7 @@ func (q *lookup[T]) canRouteTo(record lease.Record) bool {
 	return address != "" && address != q.replica.config.Address && len(address) <= maxAddressBytes
 }
 
-// ownerEntry sends callers to the owner of a lease, until that lease may have expired.
+// ownerEntry returns a cache entry that sends callers to the owner of a lease, until that lease may have expired.
 func (q *lookup[T]) ownerEntry(record lease.Record, remaining time.Duration) cacheEntry {
 	return cacheEntry{
 		address: record.Attributes[AddressAttribute],
@@ -238,13 +249,15 @@ func (q *lookup[T]) ownerEntry(record lease.Record, remaining time.Duration) cac
 	}
 }
 
-// storeErrorEntry passes an error of the store to the callers.
+// storeErrorEntry returns the cache entry for an error of the store. A temporary error becomes errPending, on which
+// callers wait and retry. Any other error is returned to the callers.
 func (q *lookup[T]) storeErrorEntry(err error) cacheEntry {
-	// With errPending, callers wait and retry. Use it if the store was unreachable, the owner has no usable address
-	// (CodeHeld), the new lease has already ended (CodeLost), or the cluster is being restored.
 	code := lease.CodeOf(err)
-	temporary := code == lease.CodeHeld || code == lease.CodeLost || code == lease.CodeRestoring
-	if retry.Unserved(err) || temporary {
+	temporary := retry.Unserved(err) || // the store was unreachable
+		code == lease.CodeHeld || // the owner has no usable address
+		code == lease.CodeLost || // the new lease has already ended
+		code == lease.CodeRestoring // the cluster is being restored from a backup
+	if temporary {
 		return q.replica.errorEntry(fmt.Errorf("%w: %v", errPending, err), pollInterval)
 	}
 	return q.replica.errorEntry(err, failureInterval)

@@ -2,11 +2,15 @@ package ondemand
 
 import "time"
 
-// This file keeps track of the keys that this replica has asked peers to take. offers.go sends the requests.
+// This file keeps track of the keys that this replica has asked other replicas, its peers, to take. Each such request
+// is an "offer". offers.go sends them. There are two kinds:
 //
-// A peer accepts the offer of a running key with a "claim", which says that it is waiting for the key's lease. From
-// then on, the key count that the peer publishes includes the key. Until then, this replica adds the key to that
-// count itself, in peer.offered, so that it does not send all its keys to the same peer.
+//   - The key is free. It is "assigned": the peer only has to start it.
+//   - The key is running here. The peer accepts with a "claim", which says that it is waiting for the key's lease.
+//
+// New offers go to the peers that report the fewest keys, but a report does not include an offer that the peer has yet
+// to accept. So this replica counts those offers itself, in peer.offered. Otherwise it would send all its keys to the
+// same peer.
 
 // offerState is the state of an open offer. The only transition is from offerUnclaimed to offerClaimed.
 type offerState uint8
@@ -23,8 +27,8 @@ type offer[T any] struct {
 	state offerState
 	local *activation[T] // the running key; nil in the state offerAssigned
 	to    *peer
-	// peerEpoch is the epoch of the peer's membership lease when the offer was made. That epoch increases whenever
-	// the peer publishes anything. If it is unchanged at the deadline, the peer has not reacted at all.
+	// peerEpoch shows whether the peer is alive. A peer publishes its reports through its membership lease, whose epoch
+	// increases with each report. peerEpoch is that epoch at the time of the offer; see peerSilent.
 	peerEpoch uint64
 	deadline  time.Duration // when the offer expires, unless it is claimed
 	ended     chan struct{} // closed when the offer ends, whatever the result
@@ -81,7 +85,7 @@ func (b *offerBook[T]) close(o *offer[T]) {
 	close(o.ended)
 }
 
-// withdraw closes the offer of a, if there is one.
+// withdraw closes the offer of the running key a, if there is one.
 func (b *offerBook[T]) withdraw(a *activation[T]) {
 	if o := b.byKey[a.lease.Key()]; o != nil && o.local == a {
 		b.close(o)
@@ -96,7 +100,7 @@ func (b *offerBook[T]) addToCounts(o *offer[T], n int) {
 	case offerUnclaimed:
 		o.to.offered += n
 		b.unclaimed += n
-	case offerClaimed: // the peer's own report now includes the key
+	case offerClaimed: // the peer's own report now includes the key, so o.to.offered must not
 		b.claimed += n
 	}
 }

@@ -13,10 +13,10 @@ import (
 //	receiveClaimLocked  The peer "claims" the key: it is now in the key's wait queue at the store.
 //	beginMoveLocked     The key stops when its callers allow. Its release grants the lease to the peer.
 //
-// A free key needs none of that. It is "assigned": the peer is simply asked to start it.
+// An offer is "abandoned" if the peer declines it, disappears or does not respond.
 //
-// p.offers holds both offers and assignments until they end. An offer is "abandoned" if the peer declines it,
-// disappears or does not respond.
+// A key without an owner needs no move. It is "assigned": the peer is simply asked to start it. p.offers tracks an
+// assignment as an offer in the state offerAssigned. For a real offer o, o.local is the running key.
 
 const (
 	// offerTimeout is how long a peer has to claim an offered key, or to start an assigned one.
@@ -39,7 +39,8 @@ func (p *placer[T]) assignLocked(key string) (ended <-chan struct{}, sent bool) 
 	if len(loads.peers) == 0 || p.offers.has(key) {
 		return nil, false
 	}
-	if p.wantsFreeKeysLocked() && !loads.assignsNewKeys() { // this replica is healthy, and not far ahead
+	// Start the key here if this replica is healthy, and does not have many more keys than its peers.
+	if p.wantsFreeKeysLocked() && !loads.assignsNewKeys() {
 		return nil, false
 	}
 
@@ -82,8 +83,8 @@ func (p *placer[T]) beginMoveLocked(a *activation[T]) {
 		a.moveLocked(ReasonDrain, r.drain.moveFor(a))
 		return
 	}
-	// At the deadline, long requests are cut. Unlike a drain, this move is not urgent, so the timeout starts over
-	// whenever the key's only long request ends.
+	// The key waits for its long requests until the deadline, and then cancels them. Unlike a drain, this move is not
+	// urgent, so Extension restarts the timeout whenever the key's only long request ends.
 	timeout := r.config.DrainTimeout
 	a.moveLocked(p.reasonLocked(), handover.Move{Deadline: p.now() + timeout, Extension: timeout})
 }
@@ -98,9 +99,9 @@ func (p *placer[T]) abandonOfferLocked(o *offer[T]) {
 		o.local.stayLocked() // cancels any move; balancing skips the key for restTime
 		return
 	}
-	// This replica is draining, so the key has to go. If the peer has stopped accepting keys, the drain's next round
-	// chooses another. But a peer that still reports Accepting could be chosen, and decline, in every round. In that
-	// case, release the key without a successor.
+	// This replica is draining, so the key has to go. Normally the peer has declined because it no longer accepts keys,
+	// and the drain offers the key to another. But a peer that still reports Accepting could get the same offer
+	// forever. In that case, release the key without a successor.
 	if o.to.Accepting {
 		p.beginMoveLocked(o.local)
 	}
@@ -118,7 +119,8 @@ func (p *placer[T]) expireOffersLocked() {
 			p.abandonOfferLocked(o)
 
 		case o.state != offerClaimed && p.now() >= o.deadline:
-			if o.peerSilent() { // it may be dead, so give it no keys for a while
+			// A peer that has published no report since the offer may be dead, so give it no keys for a while.
+			if o.peerSilent() {
 				o.to.ignoredUntil = p.now() + badNewsLifetime
 			}
 			p.abandonOfferLocked(o)

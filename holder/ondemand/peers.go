@@ -12,8 +12,8 @@ import (
 //
 // Times are readings of the replica's monotonic clock.
 
-// badNewsLifetime is how long a replica acts on bad news from or about a peer: a complaint, an ignored
-// offer, or an offer of a key that the peer does not list.
+// badNewsLifetime is how long a replica remembers a problem with a peer: the peer cannot reach this replica, has
+// ignored an offer, or was offered a key that it does not run.
 const badNewsLifetime = 10 * time.Second
 
 // peer is what this replica knows about another.
@@ -30,14 +30,14 @@ type peer struct {
 
 	// The peer gets no keys before ignoredUntil, because it has ignored an offer. A new report resets that.
 	ignoredUntil time.Duration
-	// The peer gets no keys before unlistedUntil, because it does not list a key that it was offered.
+	// The peer gets no keys before unlistedUntil, because it runs only its [Config.Keys], and was offered another key.
 	unlistedUntil time.Duration
 	// complainsUntil is the end of the peer's latest complaint that it cannot reach this replica.
 	complainsUntil time.Duration
 }
 
-// needsProbe reports whether a probe is due. While a peer has offers to respond to, it always is, so that those
-// keys do not wait for a peer that has died.
+// needsProbe reports whether a probe is due. A peer with unanswered offers is probed continually, so that those keys
+// do not wait for a peer that has died.
 func (p *peer) needsProbe(now time.Duration) bool {
 	due := now >= p.probeAt || p.offered > 0
 	return due && p.Address != "" && !p.probing

@@ -8,27 +8,30 @@ import (
 	"github.com/leasenode/leasenode/holder/internal/group"
 )
 
-// A key moves in three steps. Its owner "offers" it to another replica, that replica "claims" it by agreeing, and then
-// "adopts" it by acquiring its lease. A replica that is "draining" gives away all its keys, as before a shutdown.
+// This file has the loop that spreads a service's keys evenly over its replicas. There is no coordinator. Each replica
+// publishes a report with its key count, reads the reports of the other replicas, its "peers", and decides which of its
+// own keys to give away. For example, replica A has 10 keys, and B has 2:
+//
+//  1. A "offers" a key to B.
+//  2. B agrees, which "claims" the key. From now on, the key counts in B's report instead of A's.
+//  3. A stops the key and releases its lease. B "adopts" the key by acquiring the lease.
+//
+// A replica that is "draining", as before a shutdown, gives away all its keys.
 
 // placeInterval is the time between two ticks of the placer.
 const placeInterval = 200 * time.Millisecond
 
-// placer is a replica's part in spreading keys over its service. There is no coordinator: each replica
-// publishes a report with its key count, reads those of the other replicas, its peers, and decides
-// which of its own keys to give away.
-//
-// The replica's mutex guards the placer.
+// placer is the state of that loop on one replica. The replica's mutex guards it.
 type placer[T any] struct {
 	replica *Replica[T]
-	group   *group.Group  // carries the reports and messages
+	group   *group.Group  // lists the peers, and carries the reports and the offers
 	wake    chan struct{} // signaled when there may be work before the next tick
-	// probe is the function of [Replica.SetProbe], or nil.
+	// probe tests whether a peer is reachable at its address. It is nil unless [Replica.SetProbe] was called.
 	probe func(ctx context.Context, address string) error
 
 	peers        peers
 	hookFailures failureRecord // says whether keys keep failing on this replica
-	offers       offerBook[T]  // those that this replica has made
+	offers       offerBook[T]  // the offers that this replica has made
 	adopter      adopter[T]    // takes keys from peers
 	balancer     balancer[T]   // decides when to give keys away
 }
@@ -43,7 +46,7 @@ func newPlacer[T any](r *Replica[T]) *placer[T] {
 		Prefix:     MemberPrefix + r.config.Service + "/",
 		Owner:      r.holder.Owner(),
 		TTL:        r.config.Holder.TTL,
-		Attributes: r.token.mark(nil), // lets a supervisor end the membership after a crash
+		Attributes: r.token.mark(nil), // lets a supervising process remove this replica from the group if it crashes
 		Report:     p.report,
 		Receive:    p.receive,
 		Log:        r.log,
@@ -82,27 +85,26 @@ func (p *placer[T]) urgentWorkLocked() {
 	if p.replica.draining() {
 		p.drainLocked() // offers the next keys to peers
 	} else {
-		p.replica.listed.takeLocked() // acquires its share of the free Config.Keys
+		p.replica.listed.takeLocked() // acquires this replica's share of the keys in Config.Keys that have no owner
 	}
 }
 
-// tickLocked does the periodic work. It then publishes a new report if the last one is out of date: this replica has
-// begun or ceased to accept keys or to be "suspect" (keys keep failing on it), or its key count has changed by more
-// than 2%.
+// tickLocked does the periodic work, and then publishes a new report if the last report is out of date.
 func (p *placer[T]) tickLocked(ctx context.Context, probes *sync.WaitGroup) {
 	p.updatePeersLocked()
 	p.startProbesLocked(ctx, probes)
 	p.expireOffersLocked()
 	if p.replica.draining() {
-		p.drainBusyKeysLocked()
+		p.drainBusyKeysLocked() // begins to move the keys that have long requests
 	} else {
-		p.balancer.tickLocked()
+		p.balancer.tickLocked() // offers keys to peers that have fewer
 	}
 
 	published := p.group.Published()
 	current := p.reportLocked()
 	statusChanged := published.Accepting != current.Accepting || published.Suspect != current.Suspect
-	if statusChanged || isStale(published.Keys, current.Keys) {
+	keyCountChanged := isStale(published.Keys, current.Keys) // by more than 2%
+	if statusChanged || keyCountChanged {
 		p.group.Publish()
 	}
 }
@@ -129,10 +131,10 @@ func (p *placer[T]) reportLocked() group.Report {
 		Address:   p.replica.config.Address,
 		Keys:      p.keyCountLocked(),
 		Accepting: p.acceptingLocked(),
-		Suspect:   p.hookFailures.suspect(),
+		Suspect:   p.hookFailures.suspect(), // keys keep failing on this replica
 	}
 }
 
-// keyCountLocked returns the key count for this replica's report. It leaves out the keys that a peer has agreed to
-// take, because that peer already counts them.
+// keyCountLocked returns the key count for this replica's report: the keys that are starting or running here, less
+// those that a peer has claimed, and therefore already counts.
 func (p *placer[T]) keyCountLocked() int { return p.replica.keys.staying() - p.offers.claimed }

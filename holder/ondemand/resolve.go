@@ -11,8 +11,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file tells a caller where a key is served. A key that runs on this replica has an [activation], in
-// r.keys.active. Each of its callers holds a [handover.Use], which keeps the key here until the caller is done.
+// This file tells a caller where a key is served: on this replica, or at the address of another.
+//
+// A key that runs on this replica has an [activation]. Each caller of such a key is registered there as a
+// [handover.Use] until it calls [Route.Done], so that the key is not released in the middle of a request.
 
 // Route says where a key is served: locally if Lease is not nil, and otherwise at Address.
 type Route[T any] struct {
@@ -28,17 +30,17 @@ type Route[T any] struct {
 	// Owner is the name of the remote owner.
 	Owner string
 
-	// A remote route has these, for [Replica.Invalidate].
+	// key and epoch identify the cache entry of a remote route, for [Replica.Invalidate].
 	key   string
 	epoch uint64
 
-	// A local route has these. The key is not released until [Route.Done] has ended the [handover.Use].
+	// local and use are set only for a local route.
 	local *activation[T]
 	use   *handover.Use // nil after Done; the replica's mutex guards it
 }
 
-// Done ends the use of a local key, which is not stopped or released before. It has no effect on a
-// remote route, or if it was called before.
+// Done ends the use of a local key. The replica does not stop or release a key until all its routes are done. Done has
+// no effect on a remote route, or if it was called before.
 func (r *Route[T]) Done() {
 	a := r.local
 	if a == nil {
@@ -73,8 +75,9 @@ func (r *Route[T]) Stream() {
 // share one acquire and start, which continue even if ctx ends.
 //
 // Resolve waits while the store is unreachable, the local lease is fenced or stopping, or the owner
-// has no usable address. That includes a previous process at this address: it may still be running,
-// so its leases must expire. If ctx ends, the error is [lease.ErrUnavailable] and the cause of ctx.
+// has no usable address. It also waits if the owner is a previous process at this replica's address.
+// That process may still be running, so its leases must expire first. If ctx ends, the error is
+// [lease.ErrUnavailable] and the cause of ctx.
 //
 // Other errors are [*lease.InvalidError], [*lease.ExhaustedError] if [Config.MaxKeys] keys are in
 // use or 10,000 are being resolved, [ErrClosed], rejections by the store, and those of [Config.Start].
@@ -94,7 +97,7 @@ func (r *Replica[T]) resolve(ctx context.Context, key string, where placement) (
 	if err := lease.ValidateKey(key); err != nil {
 		return nil, fmt.Errorf("resolve: %w", err)
 	}
-	for n := 0; ; n++ {
+	for retries := 0; ; retries++ {
 		route, err := r.attempt(ctx, key, where)
 		switch {
 		case err == nil:
@@ -103,7 +106,7 @@ func (r *Replica[T]) resolve(ctx context.Context, key string, where placement) (
 			return nil, fmt.Errorf("resolve %q: %w", key, err)
 		}
 		if ctx.Err() == nil {
-			waited := retry.WaitForOwner(ctx, n)
+			waited := retry.WaitForOwner(ctx, retries)
 			if waited {
 				continue
 			}
@@ -123,26 +126,26 @@ func (r *Replica[T]) attempt(ctx context.Context, key string, where placement) (
 		return a.route(use)
 	}
 	// After a shutdown, skip the cache, so that joinLookupLocked() rejects the caller.
-	if o, ok := r.cache.get(key, r.clock.Monotonic()); ok && r.untilShutdown.Err() == nil {
+	if cached, ok := r.cache.get(key, r.clock.Monotonic()); ok && r.untilShutdown.Err() == nil {
 		r.mu.Unlock()
-		return remoteRoute[T](key, o)
+		return remoteRoute[T](key, cached)
 	}
 
 	// Callers for the same key share one lookup, which finds the owner or starts the key.
-	q, err := r.joinLookupLocked(key, where)
+	shared, err := r.joinLookupLocked(key, where)
 	r.mu.Unlock()
 	if err != nil {
 		return nil, err
 	}
-	return q.await(ctx)
+	return shared.await(ctx)
 }
 
 // remoteRoute returns the cached result of a lookup: a route to the owner, or the lookup's error.
-func remoteRoute[T any](key string, o cacheEntry) (*Route[T], error) {
-	if o.err != nil {
-		return nil, o.err
+func remoteRoute[T any](key string, cached cacheEntry) (*Route[T], error) {
+	if cached.err != nil {
+		return nil, cached.err
 	}
-	return &Route[T]{Address: o.address, Owner: o.owner, key: key, epoch: o.epoch}, nil
+	return &Route[T]{Address: cached.address, Owner: cached.owner, key: key, epoch: cached.epoch}, nil
 }
 
 // Local is like [Replica.Resolve] if this replica can serve key now, and otherwise returns false. It

@@ -41,8 +41,8 @@ func (s *State) GarbageCollect(ctx context.Context) error {
 // by epoch/generation/number. newest is the newest checkpoint, which is a previous owner's if this State has
 // published none.
 //
-// The needed objects are newest, this State's open marker, and everything after both, including objects that do
-// not exist yet. For example:
+// Each [Open] begins a generation, and stores a "marker" as its object number 0. The needed objects are newest, this
+// State's marker, and everything that sorts after both, including objects that do not exist yet. For example:
 //
 //	3/1/0  a previous owner's marker  garbage
 //	3/1/1  its checkpoint             garbage
@@ -51,7 +51,7 @@ func (s *State) GarbageCollect(ctx context.Context) error {
 //	4/1/2  newest                     needed
 func (s *State) garbagePrefixes(refs []ref, newest ref) []string {
 	epoch := s.lease.Epoch()
-	kept := []ref{newest, s.marker}
+	kept := []ref{newest, s.marker} // no prefix may match these
 	needed := func(r ref) bool {
 		return slices.Contains(kept, r) || (s.marker.before(r) && newest.before(r))
 	}

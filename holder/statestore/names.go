@@ -38,8 +38,11 @@ func keyDir(key string) string {
 	return dir[:keptBytes] + "__" + hex.EncodeToString(hash[:])
 }
 
-// ref identifies an object of a key. Each Open has its own generation within the epoch. Number 0 is
-// the generation's open marker, followed by its checkpoints.
+// ref identifies an object of a key. It is the rest of the object's name: EPOCH/GENERATION/NUMBER.
+//
+// An owner can call [Open] several times under one lease, and generation numbers those calls. Each Open first writes
+// object number 0, its "open marker", which says what it has restored. The states that it then publishes, its
+// "checkpoints", have the numbers 1, 2 and so on.
 type ref struct{ epoch, generation, number uint64 }
 
 // none refers to no object, since epochs start at 1.

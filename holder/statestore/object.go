@@ -18,9 +18,10 @@ type header struct {
 	// Key and Owner identify the writer's lease.
 	Key   string `json:"key"`
 	Owner string `json:"owner"`
-	// Attempt is a unique ID of the call that wrote the object.
+	// Attempt is a random ID of the upload. It lets a retry recognize an object that the same upload has stored.
 	Attempt string `json:"attempt"`
-	// From, in an open marker, names the restored checkpoint, if any.
+	// From is set only in an open marker, the object that a new owner writes first. It names the checkpoint that the
+	// owner has restored, if there was one.
 	From string `json:"from,omitempty"`
 	// Bytes and SHA256 describe the payload.
 	Bytes  int    `json:"bytes"`

@@ -9,14 +9,17 @@ import (
 	"github.com/leasenode/leasenode/holder"
 )
 
-// In this file, a [ref] identifies an object of the key by epoch/generation/number, and refs sort in that
-// order. Number 0 is an open marker, and higher numbers are checkpoints. The ref "none" stands for no object.
+// This file restores the state of a key for a new owner. The key's objects are named EPOCH/GENERATION/NUMBER, such as
+// 4/1/0, and sort in that order. A [ref] is such a name, and the ref "none" stands for no object.
 //
-// A "successor" of a State is a later owner, or a later Open under the same lease. State is "forgotten" if
-// [holder.Lease.Forget] has declared its epoch erased.
+//	EPOCH       the epoch of the owner that has stored the object
+//	GENERATION  counts that owner's calls of Open
+//	NUMBER      0 for the "open marker" that Open stores, and 1, 2, ... for the checkpoints that follow it
+//
+// A "successor" of a State is a later owner, or a later Open under the same lease.
 
 // Open returns a [State] for publishing checkpoints of l's key, and the newest checkpoint. The
-// checkpoint is nil if none was published or the state was forgotten.
+// checkpoint is nil if none was published, or if [holder.Lease.Forget] has declared the state erased.
 //
 // Call it after acquiring the lease and before doing any work. It renews the lease once, so that
 // its result is correct even after an undetected clock pause.
@@ -74,7 +77,7 @@ func (s *State) open(ctx context.Context) ([]byte, error) {
 		return nil, err
 	}
 
-	// Store the marker, which is a header without a checkpoint. put takes the name from s.lastUpload.
+	// Store the marker, which is a header without a checkpoint. Publish numbers its uploads on from s.lastUpload.
 	h := s.header()
 	if from != none {
 		h.From = from.String()
@@ -96,8 +99,10 @@ func (s *State) confirm(ctx context.Context) error {
 	return s.checkGeneration()
 }
 
-// latest returns the last object that is not forgotten, or none. If that does not sort before the marker that
-// this State is about to store, another owner has written it, and latest returns a [*SupersededError].
+// latest returns the key's last object, or none. It ignores the epochs that [holder.Lease.Forget] has declared erased.
+//
+// That object must sort before s.marker, which this State is about to store. Otherwise a successor has written it, and
+// latest returns a [*SupersededError].
 func (s *State) latest(ctx context.Context) (ref, error) {
 	refs, err := s.list(ctx)
 	if err != nil {

@@ -13,11 +13,15 @@ import (
 
 // State publishes checkpoints of a key under one lease. Create it with [Open]. It is safe for
 // concurrent use.
+//
+// A State becomes unusable when its lease ends, and in two more cases. [holder.Lease.Forget] declares the state of the
+// lease's epoch erased. And another Open under the same lease supersedes the State, by incrementing the lease's
+// generation.
 type State struct {
 	objects ObjectStore
 	lease   *holder.Lease
 	dir     string // prefix of all object names
-	marker  ref    // names the object that Open stored; has this State's epoch and generation
+	marker  ref    // the epoch and generation of this State, which also name the object that Open stored
 
 	sem chan struct{} // cancelable mutex for the fields below
 	// newest is the newest checkpoint known to be stored, or none.
@@ -61,9 +65,9 @@ func (s *State) Publish(ctx context.Context, checkpoint []byte) error {
 func (s *State) checkAfterUpload() error {
 	leaseErr := s.checkLease()
 
-	// Suppose that another Open restores this checkpoint, and the state is then forgotten. The outcome must not be
-	// NotPublished, which guarantees that nobody ever restores it. So a conflict takes precedence over leaseErr. The
-	// generation is read second, so that it shows every Open that preceded the forget.
+	// A conflict takes precedence over leaseErr. Suppose that another Open restores this checkpoint, and Forget is
+	// called next. ErrForgotten would give the outcome NotPublished, which wrongly promises that nobody ever restores
+	// the checkpoint. The generation is read after the lease, so it shows every Open that came before such a Forget.
 	if conflict := s.checkGeneration(); conflict != nil {
 		return s.publishError(Unknown, conflict)
 	}
@@ -103,7 +107,7 @@ func (s *State) put(ctx context.Context, r ref, h header, checkpoint []byte) (ma
 
 		if errors.Is(err, ErrExists) {
 			checkErr := s.checkExisting(ctx, r, object)
-			if !errors.Is(checkErr, ErrNotFound) {
+			if !errors.Is(checkErr, ErrNotFound) { // including nil, if an earlier attempt has succeeded
 				return maybeStored, checkErr
 			}
 			err = fmt.Errorf("%s existed and is now missing: %w", name, ErrOutcomeUnknown)
@@ -129,8 +133,7 @@ func (s *State) header() header {
 	return header{Key: s.lease.Key(), Owner: s.lease.Owner(), Attempt: rand.Text()}
 }
 
-// checkGeneration returns a [*ConflictError] if a later [Open] under the same lease has superseded s. Each Open
-// increments the lease's generation.
+// checkGeneration returns a [*ConflictError] if a later [Open] under the same lease has superseded s.
 func (s *State) checkGeneration() error {
 	if newer := s.lease.Generation(); newer != s.marker.generation {
 		return &ConflictError{Generation: s.marker.generation, Newer: newer}

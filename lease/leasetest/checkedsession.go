@@ -9,8 +9,10 @@ import (
 // noSession is the session of a lease that is not attached.
 const noSession lease.SessionID = 0
 
-// checkedSession sends requests for one session. It embeds the request for its next renewal, so a check can change
-// that by setting s.Owner, s.Acknowledged or s.Releases.
+// checkedSession sends requests for one session, and checks the responses. It embeds the request for its next renewal,
+// so a check can change that by setting s.Owner, s.Acknowledged or s.Releases.
+//
+// A claimant sends requests for one owner and key. do() runs a request as a named step of the check.
 type checkedSession struct {
 	t *checkRun
 	lease.RenewSessionRequest
@@ -29,7 +31,7 @@ func (c claimant) openSession() checkedSession {
 }
 
 func (s checkedSession) renew() (lease.SessionResult, error) {
-	s.t.mayRenewTwice()
+	s.t.mayRenewTwice() // a client can resend a renewal, which makes the check sensitive to timing
 	return do(s.t, fmt.Sprintf("renew session %d by %q", s.Session, s.Owner), func() (lease.SessionResult, error) {
 		return s.t.subject.Store.RenewSession(s.t.ctx, s.RenewSessionRequest)
 	})
@@ -71,7 +73,9 @@ func (s checkedSession) wantNotAttached(c claimant) {
 	equal(s.t, "session", s.attach(c), noSession)
 }
 
-// wantDetachedPage expects result to report the keys that s has not acknowledged, out of all detached ones.
+// wantDetachedPage checks how a renewal reports the keys whose leases have left the session. all has every such key,
+// oldest first. The result must omit those that s has acknowledged: if all is [a, b, c] and s.Acknowledged is 1, it
+// must list [b, c], or just [b].
 func (s checkedSession) wantDetachedPage(result lease.SessionResult, all []string) {
 	equal(s.t, "detachments", result.Detachments, uint64(len(all)))
 	equal(s.t, "acknowledged", result.Acknowledged, s.Acknowledged)

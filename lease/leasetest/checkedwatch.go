@@ -20,17 +20,20 @@ var errSilence = fmt.Errorf("no matching update within %v", maxSilence)
 
 // checkedWatch is an open watch that checks the invariants of every update that it receives.
 //
-// A check reads from it by calling initialPosition(), listing(), updates() or events(). It reports violations to its
-// [checkRun], and does nothing once that run has failed.
+// A "check" is one test of this package's conformance suite, and a [checkRun] is one execution of it. A check reads
+// from the watch with one of these methods:
 //
-// An event belongs to an entry of the store's log, and has that entry's index. A position is the index up to which
-// a watch has delivered everything. A listing is the current records, which a watch can send before any events.
+//	initialPosition()    the log index at which an idle watch has started
+//	listing()            the current records, which a watch can send before any events
+//	updates(), events()  everything up to the grant that the check has made with [checkRun.markEnd]
+//
+// The watch reports violations to its run, and does nothing once that run has failed.
 type checkedWatch struct {
 	t    *checkRun
 	pull func() (lease.WatchUpdate, error, bool) // returns the next element of the watch
 	end  context.CancelCauseFunc                 // cancels the watch
 
-	order updateChecker
+	order updateChecker // checks each update against the earlier ones
 }
 
 // watch starts a watch that lasts until the end of the run.
@@ -120,7 +123,9 @@ func (w *checkedWatch) updates() (updates []lease.WatchUpdate) {
 		}
 		updates = append(updates, u)
 	}
-	w.t.noteRenewals(renewals) // a resent renewal adds an unexpected event, for which the store is not to blame
+	// If the client has resent a renewal, the store rightly reports it twice. Let the run know, so that it does not
+	// blame the store for the unexpected event.
+	w.t.noteRenewals(renewals)
 	return updates
 }
 

@@ -7,7 +7,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
+// Each check below is listed with the rule that it verifies. The package comment explains how to read one. In short,
+// a.granted(1) acquires a key as owner "a" and expects epoch 1, and a.renewal(1) only builds a request for epoch 1.
 
 func batchChecks() []Check {
 	return []Check{
@@ -78,7 +79,12 @@ func batchOfOneKey(t *checkRun) {
 	a := t.claimant("a")
 	a.granted(1)
 	t.advance(time.Second)
-	out := t.batch(a.renewal(1), a.forTTL(time.Minute).renewal(1), a.renewal(2), a.forTTL(time.Minute).renewal(1))
+	out := t.batch(
+		a.renewal(1),
+		a.forTTL(time.Minute).renewal(1), // extends the lease further
+		a.renewal(2),                     // wrong epoch
+		a.forTTL(time.Minute).renewal(1), // changes nothing
+	)
 	t.wantRenewed(out[0], a.key, ttl)
 	t.wantRenewed(out[1], a.key, time.Minute)
 	t.wantLost(out[2].Result, out[2].Err)

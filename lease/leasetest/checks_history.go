@@ -30,8 +30,8 @@ func historyChecks() []Check {
 // history reads all pages and returns the entries of this run's keys.
 func (t *checkRun) history(req lease.HistoryRequest) []lease.HistoryEntry {
 	var entries []lease.HistoryEntry
-	// A store that retries requests may legitimately apply a renewal twice, which adds an unexpected entry.
-	// noteRenewals() detects that, so that a failed check is repeated.
+	// A store that retries requests may legitimately apply a renewal twice, which adds an unexpected entry. So before
+	// returning, look for duplicates. If there is one, a failed check is repeated instead of reported.
 	defer func() {
 		var reported []renewal
 		for _, e := range entries {
@@ -159,6 +159,8 @@ func (t *checkRun) mutateWithNoOps() claimant {
 	return a
 }
 
+// historyOfAllKeys interleaves operations on two keys. The history of all keys must have them in that order, and each
+// key's own history must be the matching part of it.
 func historyOfAllKeys(t *checkRun) {
 	one := t.claimant("a").forKey(t.key("one"))
 	two := t.claimant("b").forKey(t.key("two"))
@@ -191,6 +193,8 @@ func historyOfAllKeys(t *checkRun) {
 	}
 }
 
+// historyByBytes acquires keys with similar names. A filter must match bytewise, with no special meaning for "/", and
+// return the entries in the order of the grants.
 func historyByBytes(t *checkRun) {
 	names := []string{"b", "ab", "a/b", "a/", "a", "A"}
 	for _, name := range names {
@@ -243,6 +247,7 @@ func historyFromIndex(t *checkRun) {
 	t.wantSequence("history from the future", t.describeEntries(future), nil)
 }
 
+// historyPages reads twelve entries with different page sizes, and expects the same entries each time.
 func historyPages(t *checkRun) {
 	a := t.claimant("a")
 	var want []string

@@ -8,20 +8,20 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. A [claimant] sends requests as one owner for one key, and
-// the number in granted(1), renew(1) or release(1) is the epoch. Leases and sessions last for ttl, 10 s, on a clock
-// that only t.advance() moves. In an expectedRecord, the field left is the remaining time; without it, the lease must
-// have ended.
+// A renewal that names a session "attaches" the lease to it. The lease is "detached" when it is released, when it moves
+// to another session, or when its owner calls Forget to declare the key's data erased. Each renewal of a session
+// reports the detached keys that the caller has not acknowledged. For example, after x, y and z were detached, a
+// request with Acknowledged = 1 gets Detachments = 3 and Detached = [y z].
 //
-// A renewal that names a session attaches the lease to it. A lease is detached when it is released, when it moves to
-// another session, or when its owner calls Forget to declare the key's data erased.
+// Leases and sessions last for ttl, 10 s, on a clock that only t.advance moves. The checks use these helpers:
 //
-// Each renewal of a session reports the detached keys that the caller has not acknowledged. For example, after x, y and
-// z were detached, a request with Acknowledged = 1 gets Detachments = 3 and Detached = [y z].
-//
-// A session s holds its next renewal request, so a check can set s.Acknowledged or s.Releases. s.hold acquires a key
-// and attaches it. s.renewWantLeaseCount(n) renews the session, and expects n attached leases. s.wantAttached and
-// s.wantNotAttached try to attach a lease, and check the result.
+//	a := t.claimant("a")        sends requests as owner "a", for one key
+//	a.granted(1)                acquires the key, and expects epoch 1; renew(1) and release(1) also name the epoch
+//	s := a.openSession()        s embeds its next renewal request, so a check can set s.Acknowledged or s.Releases
+//	s.hold("k")                 acquires k and attaches it, and returns a claimant for k
+//	s.renewWantLeaseCount(2)    renews the session, and expects 2 attached leases
+//	s.wantAttached(a)           tries to attach the lease of a, and expects that to succeed
+//	t.wantState(result, want)   want.left is the remaining time; without it, the lease must have ended
 
 func sessionChecks() []Check {
 	return []Check{

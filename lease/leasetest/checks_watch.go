@@ -10,8 +10,13 @@ import (
 // Each check below is listed with the rule that it verifies. The package comment explains how to read one.
 // An expected entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
 //
-// w.awaitStart waits until a watch has started. t.markEnd grants a free key to a special owner, and w.events
-// returns the events that precede that grant.
+// A check cannot wait for events that never come, so it ends the stream with a known event:
+//
+//	w := t.watch(t.all())  // starts a watch
+//	w.awaitStart()         // waits until the watch is running
+//	a.granted(1)           // causes events
+//	t.markEnd(key)         // grants a free key to a special owner
+//	w.events()             // returns all events before that grant
 
 func eventChecks() []Check {
 	return []Check{
@@ -49,8 +54,9 @@ func reportsChanges(t *checkRun) {
 	expectEvent(granted)
 
 	t.advance(ttl)
-	granted.Now = granted.Record.LeaseUntil
-	expectEvent(granted) // the expiry event has the same record
+	expired := granted // the expiry event has the same record, at the time of its expiry
+	expired.Now = granted.Record.LeaseUntil
+	expectEvent(expired)
 	t.markEnd(a.key)
 	got := w.events()
 	t.wantSequence("events", t.describeEvents(got), []string{
@@ -123,6 +129,7 @@ func reportsRenewalsOnRequest(t *checkRun) {
 	})
 }
 
+// watchesByBytes grants keys with similar names, and then replays those grants through watches with different filters.
 func watchesByBytes(t *checkRun) {
 	start := t.watch(lease.WatchRequest{Prefix: t.keys}).initialPosition()
 	names := []string{"b", "ab", "a/b", "a/", "a", "A", "è", "é"}
@@ -130,8 +137,8 @@ func watchesByBytes(t *checkRun) {
 		t.claimant("o").forKey(t.key(name)).granted(1)
 	}
 
-	// Each of the watches below needs an end mark on a key that it selects. All these keys but "c" have to be
-	// released first.
+	// Each watch below needs a markEnd on a key that it selects. markEnd needs a free key, so first release the keys
+	// that were granted above.
 	for _, name := range []string{"a", "a/", "é", "c"} {
 		c := t.claimant("o").forKey(t.key(name))
 		if name != "c" {

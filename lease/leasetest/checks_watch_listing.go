@@ -7,11 +7,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each check below is listed with the rule that it verifies. The package comment explains how to read one.
-// An expected entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
+// A watch with Sync begins with a listing of the current records, and continues with events. Each check below is listed
+// with the rule that it verifies. The package comment explains how to read one. These checks also use:
 //
-// A watch with Sync begins with a listing of the current records, which w.listing reads. t.markEnd grants a free key
-// to a special owner, and w.events returns the events that precede that grant.
+//	w.listing()     reads the listing of the watch w; its field at is the position from which to resume
+//	t.markEnd(key)  grants a free key to a special owner, which marks the end of the events to read
+//	w.events()      returns the events before that mark
+//
+// An expected event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
 
 func listingChecks() []Check {
 	return []Check{
@@ -75,6 +78,7 @@ func (t *checkRun) populate() {
 	t.advance(2 * time.Second)
 }
 
+// listsTheState expects the listing of a watch to equal that of List, and no event to repeat a listed change.
 func listsTheState(t *checkRun) {
 	t.populate()
 	w := t.watch(lease.WatchRequest{Prefix: t.keys, Sync: true})
@@ -83,6 +87,8 @@ func listsTheState(t *checkRun) {
 	equal(t, "number of records", len(want.records), 6)
 	t.sameRecords(got, want)
 	equal(t, "time of the listing (ms)", got.now.Millis(), want.now.Millis())
+
+	// No events follow the listing, neither in this watch nor in one that resumes at its position.
 	t.markEnd(t.key("k"))
 	t.wantSequence("events", t.describeEvents(w.events()), nil)
 	resumed := t.watch(lease.WatchRequest{Prefix: t.keys, After: got.at})
@@ -99,15 +105,18 @@ func followsTheListing(t *checkRun) {
 	w := t.watch(lease.WatchRequest{Prefix: t.keys, Sync: true, Renewals: true})
 	l := w.listing()
 	equal(t, "number of listed records", len(l.records), many)
+
+	// Add keys, and change some of the listed ones: renew one, and release and reacquire its neighbor.
 	t.populate()
 	for _, i := range []int{0, 7, many - 2} {
-		renews := t.claimant("o").forKey(t.key(fmt.Sprint(i)))
-		again := t.claimant("o").forKey(t.key(fmt.Sprint(i + 1)))
-		t.wantSuccess(renews.renew(1))
-		t.wantSuccess(again.release(1))
-		again.granted(2)
+		renewed := t.claimant("o").forKey(t.key(fmt.Sprint(i)))
+		reacquired := t.claimant("o").forKey(t.key(fmt.Sprint(i + 1)))
+		t.wantSuccess(renewed.renew(1))
+		t.wantSuccess(reacquired.release(1))
+		reacquired.granted(2)
 	}
 
+	// Applying the events to the old listing must give the current records.
 	want := t.readWithList(lease.AllRecords)
 	t.markEnd(t.key("k"))
 	for _, e := range w.events() {
@@ -120,12 +129,15 @@ func followsTheListing(t *checkRun) {
 	t.sameRecords(l, want)
 }
 
+// listsWhatIsHeld expects HeldOnly to filter the listing, but not the events after it.
 func listsWhatIsHeld(t *checkRun) {
 	t.populate()
 	w := t.watch(lease.WatchRequest{Prefix: t.keys, Sync: true, Selection: lease.HeldOnly})
 	want := t.readWithList(lease.HeldOnly)
 	equal(t, "number of records", len(want.records), 4)
 	t.sameRecords(w.listing(), want)
+
+	// "ab" was free, and so not listed, but its events arrive.
 	ab := t.claimant("p").forKey(t.key("ab"))
 	t.wantSuccess(ab.acquire())
 	t.wantSuccess(ab.release(2))
@@ -146,6 +158,8 @@ func listsOneKey(t *checkRun) {
 	}
 }
 
+// listsNothingIfItIsKept resumes a watch with Sync at a position from before a release. The store still has the events
+// since then, so it must send the release instead of a new listing.
 func listsNothingIfItIsKept(t *checkRun) {
 	a := t.claimant("a")
 	a.granted(1)

@@ -13,12 +13,14 @@ import (
 // Each check below is listed with the rule that it verifies. The package comment explains how to read one.
 // An expected entry or event has the form "KIND KEY OWNER EPOCH @MILLISECONDS".
 //
-// A position is a point in the store's log, after which a watch can resume. w.initialPosition waits for the one at
-// which a watch starts. t.markEnd grants a free key to a special owner, and w.events and w.updates read up to that
-// grant.
+// A position is a point in the store's log, after which a watch can resume. The checks use these helpers:
 //
-// A [claimant] sends requests as one owner, by default for the key k, and the number in granted(1) or release(1) is the
-// epoch. t.keys is the prefix of this check's keys, and t.all() requests all their events.
+//	t.claimant("a")      An owner named a. Its requests are for the key k, unless forKey changes that.
+//	a.granted(1)         Acquires the key, and expects epoch 1. In a.release(1), the number is the epoch too.
+//	t.all()              A request to watch all of this check's keys, which have the prefix t.keys.
+//	w.initialPosition()  Waits for the position at which the watch w starts.
+//	t.markEnd(key)       Grants a free key to a special owner, to mark the end of the expected events.
+//	w.events()           Reads the events up to that mark. w.updates() does the same for whole updates.
 
 func resumeChecks() []Check {
 	return []Check{
@@ -63,8 +65,7 @@ func resumesFromEachPosition(t *checkRun) {
 	}
 	equal(t, "number of events", len(all), eventCount)
 
-	// A watch that resumes from the last position starts after the grant of k, at which events() would stop. Give it a
-	// second such grant.
+	// The last position is after the first end mark. A watch that resumes there needs a second mark to stop at.
 	t.markEnd(t.key("l"))
 	for _, position := range positions {
 		req.After = position

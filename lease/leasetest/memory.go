@@ -160,18 +160,18 @@ func (m *Memory) apply(ctx context.Context, batch []lease.Mutation) ([]lease.Out
 	for _, mutation := range batch {
 		m.grantIfFreeLocked(mutation.Key)
 	}
-	s := m.beginEntryLocked()
+	at := m.beginEntryLocked()
 	outcomes := make([]lease.Outcome, len(batch))
 	for i, mutation := range batch {
-		outcomes[i] = m.decideLocked(s, mutation)
+		outcomes[i] = m.decideLocked(at, mutation)
 
-		// A release passes the key to the first waiter in the same entry, unless the release is delayed.
+		// A release passes the key to the first waiter in the same entry, unless it keeps the key taken for a while.
 		released := mutation.Op == lease.OpRelease && outcomes[i].Err == nil
 		if !released || outcomes[i].Result.Remaining > 0 {
 			continue
 		}
 		if w := m.firstWaiterLocked(mutation.Key, anyOwner); w != nil {
-			m.grantLocked(s, w)
+			m.grantLocked(at, w)
 		}
 	}
 	return outcomes, nil
@@ -184,37 +184,37 @@ type entryTime struct {
 }
 
 // decideLocked applies one mutation by the rules of [decide], and updates the sessions, history and events.
-func (m *Memory) decideLocked(s entryTime, mutation lease.Mutation) lease.Outcome {
+func (m *Memory) decideLocked(at entryTime, mutation lease.Mutation) lease.Outcome {
 	if err := mutation.Validate(); err != nil {
 		return lease.Outcome{Err: err}
 	}
-	m.expireLocked(s)
+	m.expireLocked(at)
 	before := keyState{record: lease.Record{Key: mutation.Key}}
 	if state, known := m.keys[mutation.Key]; known {
 		before = *state
 	}
 
-	after, changed, err := decide(before, mutation, s.now)
+	after, changed, err := decide(before, mutation, at.now)
 	if err != nil {
 		return lease.Outcome{Err: err}
 	}
 	// A renewal can attach the lease to a session. Any other change takes the lease out of its session.
 	if mutation.Op == lease.OpRenew {
-		attached := m.sessions.attach(&after.record, mutation, s.now)
+		attached := m.sessions.attach(&after.record, mutation, at.now)
 		changed = changed || attached
 	} else if changed {
 		m.sessions.detach(&after.record)
 	}
 
 	if changed || mutation.Op == lease.OpRenew { // the history includes no-op renewals
-		entry := m.logLocked(s, after.record, mutation)
+		entry := m.logLocked(at, after.record, mutation)
 		after.history = before.history.with(entry)
 		m.keys[mutation.Key] = &after
-		m.events.recordChange(s, m.index, mutation.Op, before.record, after.record)
+		m.events.recordChange(at, m.index, mutation.Op, before.record, after.record)
 	}
 
 	// As in a cluster, the result of a renewal omits the attributes, and Remaining is at most the requested TTL.
-	result := resultAt(after.record, s.now)
+	result := resultAt(after.record, at.now)
 	if mutation.Op == lease.OpRenew {
 		result.Record.Attributes = nil
 	}

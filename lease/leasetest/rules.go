@@ -28,9 +28,10 @@ func decide(before keyState, m lease.Mutation, now lease.Instant) (after keyStat
 	case lease.OpRenew:
 		after.record.LeaseUntil = max(r.LeaseUntil, now.Add(m.TTL))
 	case lease.OpRelease:
-		// A release with Keep leaves the key taken for that long. Repeating it changes nothing, but a release
-		// without Keep can still free the key.
-		if !expired && (m.Keep == 0 || !before.released) {
+		// A release with Keep leaves the key taken for that long. After that release, another with Keep changes
+		// nothing, but one without Keep still frees the key.
+		isRepeat := before.released && m.Keep != 0
+		if !expired && !isRepeat {
 			after.record.LeaseUntil = min(r.LeaseUntil, now.Add(m.Keep))
 			after.released = true
 			return after, true, nil

@@ -32,8 +32,8 @@ type Core struct {
 	// leases has the active leases, which are held or can resume, and the inactive ones that may need a release.
 	leases leaseSet
 	active int // the number of active leases
-	// checks has the times at which to call [Core.timerFired]. Invariant: each held lease has an entry at or before
-	// its deadline, unless it shares the session's deadline, which checkSession watches.
+	// checks has the timers of the leases; see [Core.timerFired]. Invariant: each held lease is checked by its
+	// deadline, either by a timer here or, if it shares the session's deadline, by [Core.checkSession].
 	checks   timerheap.Heap[time.Duration, *Lease]
 	session  *session // nil if there is none
 	schedule schedule // when to send which request
@@ -67,7 +67,8 @@ func (c *Core) Advance(now time.Duration) {
 	}
 }
 
-// timerFired handles the deadline of an active lease, or the end of [Core.retainForRelease] for an inactive one.
+// timerFired handles the timer of l. An active lease has reached its deadline, unless it was extended meanwhile. An
+// inactive lease has been kept long enough; see [Core.retainForRelease].
 func (c *Core) timerFired(l *Lease) {
 	if l.phase.Active() {
 		c.fenceOrResume(l)
@@ -76,8 +77,8 @@ func (c *Core) timerFired(l *Lease) {
 	}
 }
 
-// retainForRelease keeps l, which is no longer active, in [Core.Leases] for one more TTL. If its release still fails
-// after that, package holder retries it on its own.
+// retainForRelease keeps l, which is no longer active, in [Core.Leases] for one more TTL, because it may still need a
+// release. After that, the core forgets l, and any further retries of the release are up to package holder.
 func (c *Core) retainForRelease(l *Lease) { c.checks.Set(&l.checkTimer, l, c.now+c.config.TTL) }
 
 // Active returns the number of leases that are held or fenced.

@@ -17,7 +17,7 @@ import (
 // because the holder cannot know how long the response took. At the "deadline", the lease is fenced: its work
 // must stop. Each renewal moves both.
 //
-// Names in parentheses, such as CountFromSend, are rules of the models in docs/spec.
+// The "store" is the cluster, as the holder sees it. A fenced lease can resume if a renewal still succeeds.
 
 // Lease is the holder's state of one grant. Set the exported fields before [Core.Grant], and do not
 // change or copy it afterwards.
@@ -27,31 +27,31 @@ type Lease struct {
 	// Handle is the caller's own value for this lease. The core does not use it.
 	Handle any
 
-	// phase says whether the lease may be used. It is "active" while it is held, or is fenced and can resume.
+	// phase says whether the lease may be used. The lease is "active" while it is held, or is fenced and can resume.
 	phase Phase
 	// upkeep says what extends the lease: its own renewals, the session to which it is attached, or nothing.
-	// Invariant: nothing extends a lease that is not active, and an attached one has the current session.
+	// Invariants: nothing extends a lease that is not active, and a lease is attached only to the current session.
 	upkeep upkeep
 	// calls counts the user's calls on this lease that are queued or in flight; see [Core.BeginCall].
 	calls int32
-	// fence says why the lease is not held. Invariant: it is final once the lease is not active.
+	// fence says why the lease is not held, or is nil. Invariant: it is final once the lease is not active.
 	fence *lease.FencedError
-	floor uint64 // the forgotten floor: the key's state up to this epoch counts as erased
+	floor uint64 // see [View.Floor]
 
-	// ownEnd is the earliest time at which the lease can expire without its session. It never decreases.
+	// ownEnd is the end of the lease, not counting the time that its current session adds. It never decreases.
 	ownEnd time.Duration
 	// keepUntil is the earliest time at which a release may free the key, or 0; see [Core.KeepFor].
 	keepUntil time.Duration
 
-	renewals   progress   // of the lease's own renewals, which are numbered from 1
-	attachment attachment // its request to join a session, which the store may not have confirmed
+	renewals   progress   // how the lease's own renewals have fared
+	attachment attachment // the lease's request to join a session, which the store may not have confirmed
 
 	sameKey    *Lease                                 // the next lease of this key in the [leaseSet]
-	checkTimer timerheap.Timer[time.Duration, *Lease] // the entry in Core.checks
-	dueTimer   timerheap.Timer[time.Duration, *Lease] // the entry in schedule.due
+	checkTimer timerheap.Timer[time.Duration, *Lease] // when to check the deadline; an entry in Core.checks
+	dueTimer   timerheap.Timer[time.Duration, *Lease] // when to send a renewal; an entry in schedule.due
 }
 
-// View is what the user needs to know of a lease between two updates.
+// View is a copy of the state of a lease, from which the caller can tell whether it is held without asking the core.
 type View struct {
 	Phase Phase
 	// Fence says why the lease is not held. If it is nil, the lease is held until Deadline or, if it is
@@ -59,7 +59,7 @@ type View struct {
 	Fence    *lease.FencedError
 	Deadline time.Duration
 	Attached bool
-	// Floor is the forgotten floor: the key's state up to this epoch counts as erased.
+	// Floor is the key's ForgottenAtEpoch: an owner has declared the key's data up to this epoch erased.
 	Floor uint64
 }
 
@@ -87,7 +87,7 @@ func (c *Core) pastDeadline(l *Lease) bool { return c.now >= c.config.deadline(l
 
 // Acquire describes the call that has returned a grant.
 type Acquire struct {
-	Began time.Duration
+	Began time.Duration // when the call started, before its first attempt
 	TTL   time.Duration // as requested
 }
 
@@ -105,12 +105,14 @@ func (c *Core) Grant(l *Lease, call Acquire, result lease.Result) bool {
 	return true
 }
 
-// initialEnd returns the end of a lease whose request left at sent, and was granted for that long.
+// initialEnd returns the end of a new lease. Normally that is sent + granted: the time of the request, plus the
+// duration that the store has granted.
 //
-// Normally that is sent + granted. But suppose that a holder with a TTL of 10 s requests an hour. countable deducts an
-// allowance for clock drift from such a long grant. The end is also capped at 10 s from now, so that the lease is
-// fenced as soon as any other if renewals fail. The cap counts from now because the request may have waited in the
-// key's queue for more than 10 s, and its grant is still usable.
+// A caller can also request more than the holder's TTL, say an hour instead of 10 s. Two limits then apply:
+//
+//   - countable deducts an allowance for clock drift, because the margin covers the drift of only one TTL.
+//   - The end is at most 10 s away, so that the lease is fenced as early as any other if renewals fail. The 10 s count
+//     from now, because the request may have waited in the key's queue for longer, and its grant is still usable.
 func (c *Core) initialEnd(sent, granted time.Duration) time.Duration {
 	return min(sent+c.config.countable(granted), c.now+c.config.TTL)
 }
@@ -126,13 +128,13 @@ func (c *Core) hold(l *Lease, sent time.Duration) {
 	c.watchDeadline(l)
 	if !c.config.Manual {
 		firstRenewalBy := sent + c.config.maxInterval()
-		c.manage(l, firstRenewalBy)
+		c.manage(l, firstRenewalBy) // renews l automatically from then on
 	}
 }
 
-// sentAt returns when the successful attempt of a call was sent. The remaining time in its response
-// counts from then (CountFromSend, CountRemaining): the store read the cluster clock later, and that
-// clock never runs faster than real time.
+// sentAt returns when the successful attempt of a call was sent. It is safe to count the remaining time in the response
+// from then, because the store read the cluster clock later, and that clock never runs faster than real time. These are
+// the rules CountFromSend and CountRemaining of the models in docs/spec.
 //
 // reported is the send time according to the store's client, or 0 if it reports none. If it is 0 or in the
 // future, sentAt returns began, the start of the whole call. The holder may then stop early, but never late.

@@ -7,23 +7,22 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file handles the three calls that the user can make on a lease. Package holder uses its methods in these
-// orders:
+// This file updates a lease's state for the three calls that the user can make on it: renew, release, and forget,
+// which declares the key's data erased. The core does no I/O. Package holder sends the request to the store, and
+// calls these methods around it:
 //
-//	renew    BeginCall, CheckCall, Renew, Renewed, EndCall
-//	forget   BeginCall, CheckCall, Forgotten, EndCall
-//	release  GiveUp, and then ReleaseRequest and Released for each attempt
+//	renew    BeginCall, (wait), CheckCall, Renew, (send), Renewed, EndCall
+//	forget   BeginCall, (wait), CheckCall, (send), Forgotten, EndCall
+//	release  GiveUp, (wait), ReleaseRequest, (send), Released
 //
-// It sends the calls on one lease one at a time, so a call can wait in a queue between BeginCall and
-// CheckCall. If a call is not allowed, they return l.fence, the error that says why the lease is not held.
+// The wait is for the earlier calls on the same lease, which are sent one at a time.
 //
-// A forget declares the key's state erased. It raises the key's "floor", the highest epoch whose state counts
-// as erased, to the lease's epoch.
+// A lease's "end" is the earliest time at which the store can let it expire.
 
-// BeginCall registers a renewal or forget that the user queues, or returns why it is not allowed. A forget
-// requires a held lease. A renewal is also allowed for a fenced lease, which it can resume.
+// BeginCall counts a renewal or a forget as pending. If the call is not allowed, it returns l.fence, the error that
+// says why the lease is not held.
 func (c *Core) BeginCall(l *Lease, op lease.Op) error {
-	allowed := l.phase.Active() // held, or fenced and able to resume
+	allowed := l.phase.Active() // held, or fenced but not lost, in which case a renewal can resume it
 	if op == lease.OpForget {
 		allowed = l.phase == Held
 	}
@@ -37,7 +36,7 @@ func (c *Core) BeginCall(l *Lease, op lease.Op) error {
 // CheckCall returns nil if a queued call may be sent now. Unlike BeginCall, it allows a lease that the user has
 // begun to release, because the call was queued before that release.
 func (c *Core) CheckCall(l *Lease, op lease.Op) error {
-	// A lease that is being released is no longer in the phase Held, so a forget goes by its deadline.
+	// A lease that is being released is no longer in the phase Held, so check its deadline instead.
 	tooLateToForget := op == lease.OpForget && c.pastDeadline(l)
 	if l.phase.Ended() || tooLateToForget {
 		return l.fence
@@ -53,34 +52,34 @@ func (c *Core) Forgotten(l *Lease, outcome lease.Outcome) {
 	lost, isLost := errors.AsType[*lease.LostError](outcome.Err)
 	switch {
 	case outcome.Err == nil:
-		l.floor = max(l.floor, outcome.Result.Record.ForgottenAtEpoch)
+		l.floor = max(l.floor, outcome.Result.Record.ForgottenAtEpoch) // data up to this epoch counts as erased
 		c.publish(l)
-		// A forget makes the store detach the lease from its session, so it needs a renewal of its own again.
-		// That is due one interval after the last renewal that is known to have extended it.
+		// After a forget, the store takes the lease out of its session. So the lease needs a renewal of its own, one
+		// interval after it was last extended.
 		lastRenewed := l.end() - c.config.TTL // each renewal sets the end about one TTL ahead
 		c.detach(l, lastRenewed+c.config.maxInterval())
 	case isLost:
 		c.lose(l, lost)
 	case errors.Is(outcome.Err, lease.ErrOutcomeUnknown):
-		// The forget may have been applied. Renew immediately, because the response has the current floor.
+		// The forget may have been applied. Renew immediately: ForgottenAtEpoch in the response shows whether it was.
 		c.detach(l, c.now)
 	}
 }
 
-// KeepFor delays any release of l until d has passed, plus 1% for clock drift.
+// KeepFor keeps the key of l taken until d has passed, plus 1% for clock drift, even if l is released before then.
 func (c *Core) KeepFor(l *Lease, d time.Duration) { l.keepUntil = c.now + d + d/100 }
 
-// GiveUp ends l locally, which must precede its release (StopBeforeRelease). It returns how long to
-// try to release it.
+// GiveUp stops holding l, and returns the timeout for its release. It must come before the release is sent, because
+// the next owner can start as soon as the store has applied that (the rule StopBeforeRelease in docs/spec).
 func (c *Core) GiveUp(l *Lease) time.Duration {
 	if l.phase.Active() {
-		c.carryRelease(l) // the session's renewals repeat the release, in case it fails
+		c.carryRelease(l) // adds the release to the session's renewals, in case the direct request fails
 		c.deactivate(l, Releasing, lease.CauseReleased)
 	}
 	return c.config.releaseTimeout(l.ownEnd, c.now)
 }
 
-// ReleaseRequest returns the request that releases l, which is not active.
+// ReleaseRequest returns the request that releases l. It follows [Core.GiveUp].
 func (c *Core) ReleaseRequest(l *Lease) lease.ReleaseRequest {
 	req := lease.ReleaseRequest{Key: l.Key, Owner: c.config.Owner, Epoch: l.Epoch}
 	if l.keepUntil != 0 { // KeepFor was called, so the store must keep the key taken for the rest of that time
@@ -91,7 +90,8 @@ func (c *Core) ReleaseRequest(l *Lease) lease.ReleaseRequest {
 
 // Released handles the outcome of a release. It returns nil if there is nothing left to release.
 func (c *Core) Released(l *Lease, err error) error {
-	if _, lost := errors.AsType[*lease.LostError](err); err != nil && !lost {
+	_, alreadyEnded := errors.AsType[*lease.LostError](err)
+	if err != nil && !alreadyEnded {
 		return err
 	}
 	c.ended(l)
@@ -104,14 +104,19 @@ func (c *Core) ExpiresWithin(l *Lease) time.Duration {
 		return c.config.TTL
 	}
 	end := l.ownEnd
-	if s := l.attachment.requested; s != nil {
+	if s := l.attachment.requested; s != nil { // l has asked to join session s, which may be extending it
 		end = max(end, s.end)
 	}
 	return max(0, end-c.now)
 }
 
-// mayHaveUncountedRenewal reports whether the store may have extended l or its session beyond the end that the holder
-// knows, for example by a renewal without a response.
+// mayHaveUncountedRenewal reports whether the store may have extended l beyond the end that the holder knows. That is
+// possible in three cases:
+//
+//   - A renewal of l or of its session is in flight, or has failed and may still have been applied.
+//   - A call of the user is pending, and may be a renewal.
+//   - The session was renewed, but the holder does not count the extension yet, because it has received only part of
+//     the list of leases that have left the session (awaitsDetachments).
 func (l *Lease) mayHaveUncountedRenewal() bool {
 	if l.renewals.unconfirmed() || l.calls > 0 {
 		return true

@@ -11,6 +11,9 @@ import (
 //	Held or Fenced → Evicted → Lost
 //	Held or Fenced → Releasing → Released
 //	Held or Fenced → Closed → Released
+//
+// The "store" is the cluster. A lease's "end" is the earliest time at which the store can let it expire, and its
+// "deadline", a margin earlier, is when the holder stops using it.
 type Phase uint8
 
 // The phases.
@@ -31,7 +34,7 @@ func (p Phase) Active() bool { return p == Held || p == Fenced }
 // Ended reports whether p is a final phase, in which there is nothing left to release.
 func (p Phase) Ended() bool { return p == Lost || p == Released }
 
-// enter is the only function that changes a phase.
+// enter moves l to phase, and reports that to [Config.Emit]. No other function changes a phase.
 func (c *Core) enter(l *Lease, phase Phase) {
 	from := l.phase
 	l.phase = phase
@@ -62,8 +65,10 @@ func (c *Core) fenceOrResume(l *Lease) {
 	c.watchDeadline(l)
 }
 
-// watchDeadline sets the timer that fences l at its deadline. If l is attached to a session that lasts at least as
-// long as its own renewals do, it needs no timer: checkSession fences all such leases together.
+// watchDeadline sets the timer that fences l at its deadline, or removes the timer if l needs none.
+//
+// l.ownEnd is the end that l has without its session. Usually, an attached lease's session ends later than that. The
+// lease then shares the session's deadline, and [Core.checkSession] fences all such leases together.
 func (c *Core) watchDeadline(l *Lease) {
 	endsWithSession := l.upkeep == attached && l.ownEnd <= l.attachment.requested.end
 	if l.phase == Held && !endsWithSession {
@@ -75,17 +80,20 @@ func (c *Core) watchDeadline(l *Lease) {
 
 // fenceCause says why l has reached its deadline.
 func (l *Lease) fenceCause() lease.FenceCause {
+	unconfirmed := l.progress().unconfirmed() // a renewal of l, or of its session, has failed or is in flight
+	waitsToBeSent := l.upkeep == queued
+	userCallPending := l.calls > 0
 	switch {
 	case l.Rejection() != nil:
 		return lease.CauseRejected
-	case l.progress().unconfirmed() || l.upkeep == queued || l.calls > 0:
-		return lease.CauseUnreachable // a request has failed, is in flight, or waits to be sent
+	case unconfirmed || waitsToBeSent || userCallPending:
+		return lease.CauseUnreachable
 	default:
 		return lease.CauseExpired // nobody has tried to renew it
 	}
 }
 
-// deactivate fences l permanently and stops its renewals, if it is active.
+// deactivate fences l permanently, stops its renewals, and moves it to phase. It does nothing unless l is active.
 func (c *Core) deactivate(l *Lease, phase Phase, cause lease.FenceCause) {
 	if !l.phase.Active() {
 		return

@@ -9,11 +9,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file handles a lease's own renewals, as opposed to those of its session. A slow renewal is not canceled when the
-// next one starts, so each has a number, by which an outdated response is recognized.
+// This file handles the renewals of a single lease, as opposed to those of its session. They are needed until the lease
+// is attached to the session, which each of them asks the cluster ("the store") to do.
 //
-// A lease's ownEnd is the earliest time at which it can expire without its session. It is "active" while it is held, or
-// is fenced and can still resume. c.renewBy sets the latest time for its next renewal.
+// A slow renewal is not canceled when the next one starts, so responses can arrive in any order. Each renewal therefore
+// has a number, by which an outdated response is recognized.
+//
+// Three names from other files:
+//
+//   - l.ownEnd is the earliest time at which the lease l can expire, not counting its session.
+//   - l.phase.Active() is true while l is held, or is fenced but can still resume.
+//   - c.renewBy(l, t) makes the next renewal of l start at t or earlier.
 
 // progress tracks the renewals of a lease or a session. They overlap, and end in any order.
 type progress struct {
@@ -99,7 +105,7 @@ func (c *Core) Renewed(r Renewal, outcome lease.Outcome) error {
 	case isLost:
 		c.lose(l, lost)
 		return err
-	default:
+	default: // any other failure is retried
 		c.scheduleAfter(r, c.config.retryAt(l.ownEnd, c.now, r.batchSize))
 	}
 	if l.phase.Active() {
@@ -112,23 +118,25 @@ func (c *Core) Renewed(r Renewal, outcome lease.Outcome) error {
 // renewalSucceeded extends the lease of r. It never shortens it, because responses can arrive out of order.
 func (c *Core) renewalSucceeded(r Renewal, result lease.Result) {
 	l := r.lease
-	sent := c.sentAt(r.began, result.SentAt)
+	sent := c.sentAt(r.began, result.SentAt) // the remaining time counts from when the request was sent
 	l.ownEnd = max(l.ownEnd, c.config.end(sent, result.Remaining))
-	l.floor = max(l.floor, result.Record.ForgottenAtEpoch) // in case the response to a forget was lost
-	c.attach(r, result.Record.Session)
+	// The floor is the epoch up to which the key's data was declared erased. The response to that request may have been
+	// lost, so learn it from renewals too.
+	l.floor = max(l.floor, result.Record.ForgottenAtEpoch)
+	c.attach(r, result.Record.Session) // notes whether the store has attached l to the session
 	c.scheduleAfter(r, sent+c.config.maxInterval())
 }
 
-// scheduleAfter schedules the renewal that follows r, unless r is out of date. While r was in flight, a later renewal
-// may have started, or the store may have detached the lease from its session. Either has set a newer time, which
-// stays.
+// scheduleAfter schedules the renewal that follows r, unless r is out of date. It is out of date if, while it was in
+// flight, a later renewal started, or the store took the lease out of its session. Both events have scheduled the next
+// renewal themselves.
 func (c *Core) scheduleAfter(r Renewal, due time.Duration) {
 	if r.lease.renewals.isLatest(r.number) && !r.predatesDetachment() {
 		c.renewBy(r.lease, due)
 	}
 }
 
-// lose handles the store's response that l can no longer be renewed.
+// lose handles the store's response that l can no longer be renewed. An active lease is fenced for good.
 func (c *Core) lose(l *Lease, lost *lease.LostError) {
 	cause := causeOfLoss(l, lost.Record)
 	// An evicted lease blocks its key until it expires, so it is still worth releasing.

@@ -4,14 +4,19 @@ import (
 	"time"
 )
 
-// upkeep says what keeps a lease alive. It is separate from the phase, because fenced leases are renewed too.
+// A lease is kept alive either by renewals of its own, or by the holder's session, whose renewals extend all attached
+// leases at once. This file tracks which of the two applies, and computes the lease's "end": the earliest time at which
+// the cluster can let it expire.
+
+// upkeep says what keeps a lease alive. It is separate from the lease's phase (held, fenced, and so on), because a
+// fenced lease is still renewed, and can resume.
 type upkeep uint8
 
 const (
-	unmanaged upkeep = iota // nothing automatic: renewals are manual, or the lease is not active
-	scheduled               // its own renewals; the next waits for its time, in schedule.due
-	queued                  // its own renewals; the next waits to be sent, in schedule.queue
-	attached                // the session
+	unmanaged upkeep = iota // the holder does not renew it: the user does (Config.Manual), or the lease is over
+	scheduled               // it has its own renewals, and the next one waits for its time in Core.schedule.due
+	queued                  // it has its own renewals, and the next one waits to be sent in Core.schedule.queue
+	attached                // the session's renewals extend it
 )
 
 // setUpkeep changes what keeps l alive, and cancels its scheduled renewal. If l may be attached, call
@@ -21,8 +26,11 @@ func (c *Core) setUpkeep(l *Lease, u upkeep) {
 	c.schedule.due.Remove(&l.dueTimer)
 }
 
-// freezeEnd lets a lease that is about to leave its session keep the time that the session's renewals have given
-// it so far (FreezeEnd in docs/spec/session.pml). It has no effect on a lease that is not attached.
+// freezeEnd copies the session's end and renewal error to a lease that is about to leave the session. It has no effect
+// on a lease that is not attached. docs/spec/session.pml calls this rule FreezeEnd.
+//
+// For example, a lease was last renewed by itself until 10 s, and its session has since been renewed until 60 s.
+// Without the copy, leaving the session would move the lease's end back to 10 s.
 func (l *Lease) freezeEnd() {
 	l.ownEnd = l.end()
 	l.renewals.rejection = l.Rejection()
@@ -31,12 +39,13 @@ func (l *Lease) freezeEnd() {
 // end returns the earliest time at which the lease can expire. It never decreases.
 func (l *Lease) end() time.Duration {
 	if l.upkeep == attached {
-		return max(l.ownEnd, l.attachment.requested.end)
+		session := l.attachment.requested
+		return max(l.ownEnd, session.end)
 	}
 	return l.ownEnd
 }
 
-// progress returns the renewals on which l depends: its session's if it is attached, and otherwise its own.
+// progress returns the status of the session's renewals if l is attached, and otherwise that of l's own renewals.
 func (l *Lease) progress() progress {
 	if l.upkeep == attached {
 		return l.attachment.requested.renewals
@@ -44,7 +53,7 @@ func (l *Lease) progress() progress {
 	return l.renewals
 }
 
-// Rejection returns the error with which the store rejects the renewals that l depends on, or nil.
+// Rejection returns the error with which the cluster rejects the renewals that l depends on, or nil.
 func (l *Lease) Rejection() error { return l.progress().rejection }
 
 // manage starts to renew l automatically, first at due.
@@ -53,15 +62,17 @@ func (c *Core) manage(l *Lease, due time.Duration) {
 	c.renewBy(l, due)
 }
 
-// renewBy sets the latest time for the next renewal of l, if it needs one of its own.
+// renewBy sets the latest time for the next renewal of l, if its upkeep is "scheduled".
 func (c *Core) renewBy(l *Lease, at time.Duration) {
 	if l.upkeep == scheduled {
 		c.schedule.due.Set(&l.dueTimer, l, at)
 	}
 }
 
-// BeginRescue renews l automatically, starting now, even if renewals are manual. The shell uses it for a
-// fenced lease whose work has stopped, and so cannot renew it.
+// BeginRescue turns on automatic renewals for l, starting now, if renewals are otherwise manual.
+//
+// With manual renewals, the user's work renews its own lease. When the lease is fenced, that work stops, so no renewal
+// would ever resume the lease. Package holder therefore calls BeginRescue while it waits to restart the work.
 func (c *Core) BeginRescue(l *Lease) {
 	if c.config.Manual && l.phase.Active() {
 		c.manage(l, c.now)

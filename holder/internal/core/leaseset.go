@@ -1,7 +1,9 @@
 package core
 
-// leaseSet is a set of leases, indexed by key. A key has several, linked through Lease.sameKey, if it
-// is granted again before the holder learns that the earlier lease has ended.
+// leaseSet is a set of leases, indexed by key.
+//
+// A key usually has one lease. It has several if it is granted again before the holder learns that the earlier lease
+// has ended. So each value is the head of a list, newest first, that is linked through Lease.sameKey.
 type leaseSet map[string]*Lease
 
 func (s leaseSet) add(l *Lease) {
@@ -13,7 +15,8 @@ func (s leaseSet) add(l *Lease) {
 // which [leaseSet.all] returns them.
 func (s leaseSet) remove(l *Lease) {
 	first := s[l.Key]
-	// link points to the pointer that leads to the current lease: first, or the previous lease's sameKey.
+	// link is the address of the pointer to the lease being examined: of first, and then of each lease's sameKey.
+	// Assigning to *link thus unlinks that lease, whether or not it is the head.
 	for link := &first; *link != nil; link = &(*link).sameKey {
 		if *link == l {
 			*link = l.sameKey

@@ -8,11 +8,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file decides when the holder sends which request. The "shell", package holder, does the sending.
+// This file decides when the holder sends which request. Package holder does the sending: it sleeps until [Core.Next],
+// and then sends what [Core.TakeRequests] returns.
 //
-// Renewals are sent in "rounds", by default about every third of the TTL. A round renews the session and every
-// "standalone" lease, which is one that is not attached to the session. Between rounds, a renewal is sent only if it
-// has an earlier due time of its own, as a retry does.
+// Renewals are sent in periodic "rounds". A round renews the session, and every lease that is not attached to it. With
+// the default interval and a TTL of 10 s:
+//
+//	0.0 s   The first lease is acquired.
+//	0.4 s   A session is opened.
+//	3.3 s   A round renews the lease, which attaches it to the session.
+//	6.7 s   A round renews only the session.
+//
+// Between rounds, a renewal is sent only if it has an earlier due time of its own, as a retry does.
 
 // Never is a time in the infinite future.
 const Never = time.Duration(math.MaxInt64)
@@ -33,7 +40,7 @@ type schedule struct {
 	batchSchedule // for standalone leases
 }
 
-// Requests is what the shell must send.
+// Requests is what the holder must send.
 type Requests struct {
 	Open    *Opening        // or nil; see [Core.Opened]
 	Session *SessionRenewal // or nil; see [Core.SessionRenewed]
@@ -50,7 +57,7 @@ func (c *Core) Next() time.Duration {
 	if c.session != nil && !c.session.lapsed { // its deadline is still ahead
 		next = min(next, c.SessionDeadline())
 	}
-	if c.active > 0 {
+	if c.active > 0 { // some lease is held, or can resume
 		next = min(next, s.nextRound, s.openDue, s.sessionDue, earliest(&s.due))
 	}
 	return next
@@ -106,11 +113,11 @@ func (c *Core) takeSessionRenewal() *SessionRenewal {
 	return c.startSessionRenewal()
 }
 
-// startRounds plans the first round when a holder without leases is granted one. sent is when it requested that
-// grant. A session that is left from earlier leases is reused, unless it could reach its deadline before that
-// round.
+// startRounds plans the first round when a holder without leases is granted one. sent is when it requested that grant.
 func (c *Core) startRounds(sent time.Duration) {
-	if c.session != nil && c.SessionDeadline() <= sent+c.config.maxInterval() {
+	// A session may be left from earlier leases. It is reused only if it is certain to last until the first round.
+	latestFirstRound := sent + c.config.maxInterval()
+	if c.session != nil && c.SessionDeadline() <= latestFirstRound {
 		c.dropSession()
 	}
 	c.schedule.sessionDue = Never
@@ -119,9 +126,9 @@ func (c *Core) startRounds(sent time.Duration) {
 
 // planRound schedules the next round for about one interval after from.
 //
-// If there is no session, it also plans to open one after an eighth of the interval, which is about 0.4 s with
-// a TTL of 10 s. Waiting that long saves the request if the lease is released sooner. Waiting no longer lets
-// the leader see a surge of new holders, and throttle it, before their renewals begin.
+// If there is no session, it also plans to open one after an eighth of the interval. Any sooner would waste a request
+// on a lease that is held only briefly. Any later, and the leader would not see a surge of new holders in time to
+// throttle it before their renewals begin.
 func (c *Core) planRound(from time.Duration) {
 	s := &c.schedule
 	interval := c.config.interval()

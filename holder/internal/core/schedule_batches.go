@@ -9,16 +9,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// maxBatches limits the open requests that renew standalone leases, and so a holder's share of a
-// node's memory for calls: about 8 MiB with short keys.
+// maxBatches limits the batches of renewals that are in flight. That limits the memory that one holder's requests take
+// on a node, to about 8 MiB with short keys.
 const maxBatches = 32
 
 // batchSchedule groups the renewals of standalone leases, which no session extends, into batches of one request each.
-// A lease cycles through these steps, and its field upkeep says where it is:
+// A lease cycles through these steps:
 //
-//  1. It waits in due (upkeep is scheduled) until its own time, or until the next "round": the periodic renewal of
-//     all leases together.
-//  2. It waits in queue (upkeep is queued) until fewer than maxBatches requests are in flight.
+//  1. It waits in the heap due, with Lease.upkeep set to scheduled. It leaves when its renewal is due, or at the next
+//     "round", the periodic time at which all leases are renewed together.
+//  2. It waits in queue, with Lease.upkeep set to queued, until fewer than maxBatches requests are in flight.
 //  3. Its renewal is sent. It returns to step 1 immediately, so that it is renewed again even if no response arrives.
 type batchSchedule struct {
 	// due says when to renew each standalone lease if no round comes first.
@@ -51,15 +51,15 @@ func (c *Core) enqueueDue() {
 	}
 }
 
-// enqueueEarliest queues the leases that share the earliest due time. They go in key order, so that each batch
-// rewrites few pages of the store.
+// enqueueEarliest queues the leases that share the earliest due time. It sorts them by key, because neighboring keys
+// share pages in the cluster's database, so each batch rewrites few pages.
 func (c *Core) enqueueEarliest() {
 	s := &c.schedule
 	at := earliest(&s.due)
 	start := len(s.queue)
 	for earliest(&s.due) == at {
 		l, _, _ := s.due.First()
-		c.setUpkeep(l, queued)
+		c.setUpkeep(l, queued) // also removes l from s.due
 		s.queue = append(s.queue, l)
 	}
 	slices.SortFunc(s.queue[start:], func(a, b *Lease) int { return strings.Compare(a.Key, b.Key) })

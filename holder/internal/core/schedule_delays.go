@@ -25,7 +25,8 @@ func (t Timing) interval() time.Duration {
 func (t Timing) maxInterval() time.Duration { return t.interval() + t.interval()/10 }
 
 // batchShare returns a delay that is proportional to the size of a request: from 3.7 ms for one renewal, to
-// maxInterval for a full batch of 1,000. Repeating large requests quickly would amplify an overload.
+// maxInterval for a full batch of 1,000. overlap and retryAt use it to repeat large requests less often, because those
+// would amplify an overload.
 func (t Timing) batchShare(batchSize int) time.Duration {
 	return t.maxInterval() * time.Duration(batchSize) / lease.MaxBatchRenew
 }
@@ -40,7 +41,8 @@ func (t Timing) overlap(batchSize int) time.Duration {
 	return max(halfRoundedUp, t.batchShare(batchSize))
 }
 
-// timeToSave returns how much time is left to save a lease whose renewal has failed.
+// timeToSave returns how much time is left to save a lease whose renewal has failed. The less there is, the sooner the
+// renewal is retried.
 func (t Timing) timeToSave(end, now instant) time.Duration {
 	switch {
 	case now < t.deadline(end): // in time to prevent the fence

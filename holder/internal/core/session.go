@@ -20,36 +20,35 @@ import (
 //	3 s  The next renewal is sent, and its response lists b. The holder first detaches b, which keeps
 //	     its end of 10 s. Only then does it move the session's end, and with it that of a, to 13 s.
 //
-// Names such as AwaitAllPages are rules of the model in docs/spec/session.pml.
+// Names in parentheses, such as (AwaitAllPages), refer to the rules of the model in docs/spec/session.pml.
 type session struct {
 	id lease.SessionID
-	// end is the earliest time at which the session can expire. It never decreases. Invariant: it
-	// includes only renewals whose earlier detachments have all been processed.
+	// end is the earliest time at which the session can expire. It never decreases. Only extend moves it.
 	end time.Duration
 	// lapsed says that the session's deadline, a margin before end, had passed when checkSession last ran.
 	lapsed bool
 	// processed counts the detachments that have been applied to the leases.
 	processed uint64
-	// deferred is a successful renewal that end does not include yet, because the holder has not received all
-	// detachments that preceded it. It is nil if there is none; see [session.extend].
+	// deferred is a new end that has to wait for further pages of detachments, or nil.
 	deferred *extension
+	// renewals tracks the session's own renewal requests.
 	renewals progress
-	// givenUp is a queue of the leases that were released locally and may still be attached.
+	// givenUp has the leases that the holder has released locally, but that may still be attached at the store.
 	givenUp releaseQueue
 }
 
 // extension is the new end that one successful renewal gives to the session.
 type extension struct {
 	end         time.Duration
-	detachments uint64 // how many the session had by then; all must be processed before end counts
+	detachments uint64 // the session's total at that renewal; all must be processed before end counts
 }
 
 // extend moves the session's end to e.end, once all detachments up to that renewal are processed. Until then, e waits
-// in s.deferred (AwaitAllPages, AwaitDeferredPages).
+// in s.deferred (AwaitAllPages, AwaitDeferredPages). For example:
 //
-// For example, a response says that there have been 300 detachments, but its page ends with number 200. Its extension
-// is deferred until a later response has brought the other 100. It then takes effect, even if that response announces
-// further detachments, and so has to be deferred itself.
+//	renewal  detachments  processed  effect
+//	1        300          200        Its end is deferred.
+//	2        450          400        The end of renewal 1 takes effect, and that of renewal 2 is deferred.
 //
 // Only the oldest waiting extension is kept. If each replaced the previous one, a steady stream of detachments would
 // keep all of them from taking effect.
@@ -73,7 +72,8 @@ func (c *Core) SessionDeadline() time.Duration {
 	return c.config.deadline(c.session.end)
 }
 
-// checkSession fences or resumes the attached leases if the session has crossed its deadline.
+// checkSession fences the attached leases when the session's deadline passes. If a late renewal then moves the deadline
+// into the future again, it resumes them.
 func (c *Core) checkSession() {
 	if c.session == nil {
 		return
@@ -92,7 +92,7 @@ func (c *Core) checkSession() {
 
 func (c *Core) eachAttached(f func(*Lease)) {
 	for _, l := range c.Leases() {
-		if l.upkeep == attached {
+		if l.upkeep == attached { // upkeep says how a lease is kept alive
 			f(l)
 		}
 	}

@@ -7,31 +7,34 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A renewal of the [session] extends all leases that are attached to it. It has two more jobs:
+// This file sends the renewals of the [session], and handles their responses. One renewal extends all attached leases.
+// It also keeps the holder and the store (the cluster) in agreement about which leases those are:
 //
-//   - Its request "carries" the releases that the store has not confirmed yet.
-//   - Its response lists "detachments", a page at a time: the keys that the store has removed from the session.
+//	request   repeats ("carries") the releases that the store has not confirmed yet; see session_releases.go
+//	response  lists the "detachments": the keys that the store has taken out of the session, as in an eviction
 //
-// The store has not extended a detached lease, so the holder must know all earlier detachments before it extends any.
-// If a response says that there are 1,500 but lists 1,000, [session.extend] defers the extension, and the holder
-// renews again immediately to get the rest.
+// A detached lease was not extended. So the holder must learn of every detachment before it counts the extension, or it
+// would use that lease for too long. The list comes in pages:
 //
-// Names such as DropOnGap are rules of the model in docs/spec/session.pml.
+//	response 1  reports 1,500 detachments, and lists 1,000. The holder defers the extension, and renews again at once.
+//	response 2  lists the other 500. The extension now takes effect for the leases that are still attached.
+//
+// Names in parentheses, such as (DropOnGap), are rules of the model in docs/spec/session.pml.
 
-// sessionBatchSize is the batch size with which [Timing] computes the delays of a session's renewal. It is as
-// cheap as the renewal of one lease.
+// sessionBatchSize is the argument for the delays of [Timing], which depend on how many leases a request renews. A
+// session's renewal is as cheap as the renewal of one lease.
 const sessionBatchSize = 1
 
 // SessionRenewal is a renewal of the session that is in flight.
 type SessionRenewal struct {
 	Request lease.RenewSessionRequest
 	session *session
-	carried []*Lease // those of Request.Releases
-	number  uint64
+	carried []*Lease // the leases in Request.Releases
+	number  uint64   // orders the renewals, which can overlap
 	began   time.Duration
 }
 
-// startSessionRenewal numbers a renewal, and schedules the next in case this one is slow.
+// startSessionRenewal returns a new renewal to send. It also schedules another renewal, in case this one is slow.
 func (c *Core) startSessionRenewal() *SessionRenewal {
 	s := c.session
 	number := s.renewals.start()
@@ -62,13 +65,15 @@ func (c *Core) SessionRenewed(r *SessionRenewal, result lease.SessionResult, err
 		return err
 	}
 
-	for _, l := range r.carried { // releases that were queued since are still open (ConfirmOnlyCarried)
+	for _, l := range r.carried { // a release that was queued after r stays unconfirmed (ConfirmOnlyCarried)
 		l.confirmRelease(s)
 	}
+
+	// Detach first, so that the detached leases do not get the extension (DetachBeforeTime).
 	sent := c.sentAt(r.began, result.SentAt)
-	c.applyDetachments(keys) // before the extension, which the detached leases must not get (DetachBeforeTime)
+	c.applyDetachments(keys)
 	s.extend(extension{end: c.config.end(sent, result.Remaining), detachments: result.Detachments})
-	c.checkSession() // resumes the attached leases if they were fenced, and now have time again
+	c.checkSession() // if the attached leases were fenced, the extension may resume them
 
 	s.renewals.record(r.number, nil)
 	c.schedule.sessionDue = c.sessionDueAfter(r, sent, keys)
@@ -81,7 +86,9 @@ func (s *session) newDetachments(result lease.SessionResult) ([]string, error) {
 	switch {
 	case result.Session.ID != s.id:
 		return nil, fmt.Errorf("response is for another session: %w", lease.ErrOutcomeUnknown)
-	case !contiguous: // some detachments were skipped, so any lease might be detached (DropOnGap)
+	case !contiguous:
+		// The store no longer lists some detachments that this holder has never seen. Any lease might be among them,
+		// so the session is unusable (DropOnGap).
 		lost := &lease.SessionLostError{Session: s.id}
 		return nil, fmt.Errorf("another client has acknowledged its detachments: %w", lost)
 	}
@@ -95,22 +102,23 @@ func (s *session) awaitsDetachments() bool { return s.deferred != nil }
 // response.
 func (c *Core) sessionDueAfter(r *SessionRenewal, sent time.Duration, keys []string) time.Duration {
 	s := r.session
-	isLatest := s.renewals.isLatest(r.number)
+	isLatest := s.renewals.isLatest(r.number) // no other renewal has started since r
 	morePages := s.awaitsDetachments() && len(keys) > 0
-	moreReleases := len(r.carried) == lease.MaxBatchRelease && isLatest // r was full, so others may be waiting
+	moreReleases := len(r.carried) == lease.MaxBatchRelease && isLatest // r was full, so more releases may be queued
 	switch {
 	case morePages || moreReleases:
 		return c.now
-	case s.awaitsDetachments(): // some are missing, yet r has brought none: retry as after a failure
+	case s.awaitsDetachments(): // detachments are missing, but r has listed no new ones: retry as after a failure
 		return min(c.schedule.sessionDue, c.config.retryAt(s.end, c.now, sessionBatchSize))
-	case isLatest:
+	case isLatest: // the normal case
 		return sent + c.config.maxInterval()
-	default: // a later renewal has set the time
+	default: // a later renewal has already scheduled the next one
 		return c.schedule.sessionDue
 	}
 }
 
-// applyDetachments applies the next detachments. They name no epoch, so they apply to every lease of a key.
+// applyDetachments takes the leases of keys out of the session. The holder can have leases of several epochs for one
+// key. A detachment names no epoch, so it applies to each of them that has asked to join this session.
 func (c *Core) applyDetachments(keys []string) {
 	for _, key := range keys {
 		for _, l := range c.leases.of(key) {
@@ -139,8 +147,9 @@ func (c *Core) sessionFailed(r *SessionRenewal, err error) {
 		c.schedule.sessionDue = c.config.retryAt(s.end, c.now, sessionBatchSize)
 	}
 
-	// If the session is past its deadline (lapsed), the user may be waiting for its fenced leases to resume. A
-	// rejection, such as a missing permission, makes that wait pointless, so report it for each lease.
+	// If the session is past its deadline (lapsed), its leases are fenced, and the user may be waiting for them to
+	// resume. That wait is pointless once the store rejects the renewals, as for a missing permission. So publish an
+	// update for each lease, from which the user learns of the rejection.
 	newlyRejected := !wasRejected && s.renewals.rejection != nil
 	if s.lapsed && newlyRejected {
 		c.eachAttached(c.publish)

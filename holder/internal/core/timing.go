@@ -31,8 +31,12 @@ func (t Timing) end(sent instant, remaining time.Duration) instant {
 }
 
 // countable returns how much of a grant's remaining time the holder can count on. A grant can be longer than the TTL,
-// but the margin covers the clock drift of only one TTL. So any time beyond the TTL is reduced in the same proportion,
-// here by a fifth: of a grant of 30 s, the 20 s beyond the TTL lose 4 s, which leaves 26 s.
+// but the margin covers the clock drift of only one TTL. So the time beyond the TTL gets a margin of its own, in the
+// same proportion. For a grant of 30 s:
+//
+//	the first 10 s     count in full; [Timing.deadline] subtracts their margin
+//	the other 20 s     lose a fifth, as 2 s is a fifth of 10 s
+//	the result         10 s + 16 s = 26 s
 func (t Timing) countable(remaining time.Duration) time.Duration {
 	excess := max(0, remaining-t.TTL)
 	driftRate := float64(t.Margin) / float64(t.TTL)

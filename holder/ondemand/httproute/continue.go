@@ -11,18 +11,18 @@ import (
 )
 
 // A replica that forwards a large or streamed body adds "Expect: 100-continue", and withholds the body until the
-// owner responds with 100 Continue. This file sends that status on the owner. There are two ways to do so:
+// owner responds with 100 Continue. This file makes the owner send that status before its handler runs.
 //
-//   - Call WriteHeader(100).
-//   - Read ("peek" at) the first byte of the body, which makes net/http send the status.
+// That cannot be left to net/http, which sends the status when the handler first reads the body. If a handler writes
+// before it reads, an HTTP/1 server never sends the status, so the body never arrives. An HTTP/2 server sends it in the
+// middle of the response, which corrupts the response.
 
 // firstByteTimeout limits the wait for the first byte of an HTTP/2 body. In a bidirectional stream, the client
 // may send nothing until the handler has written something.
 const firstByteTimeout = 250 * time.Millisecond
 
-// sendContinue sends 100 Continue before it calls next. Left to itself, the HTTP/1 server sends the status at the
-// handler's first read, and only if the response has not begun. A handler that writes before it reads would never get
-// the body.
+// sendContinue sends 100 Continue before it calls next. Where it can, it writes the status directly. Otherwise it reads
+// ("peeks" at) the first byte of the body, which makes net/http send the status.
 func sendContinue(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body := newPeekableBody(r.Body)
@@ -30,20 +30,19 @@ func sendContinue(next http.Handler) http.Handler {
 		inner := innermost(w)
 		switch {
 		case r.ProtoMajor > 1:
-			// The HTTP/2 server sends the status at the first read even if the response has begun, which corrupts the
-			// response. So read before the handler runs. The first byte may never come, so do that in a goroutine.
+			// HTTP/2 always needs the peek. The first byte may never come, so wait for it only briefly.
 			go body.peek()
 			defer body.stopPeeking()
 			body.awaitPeek(firstByteTimeout)
-		case isServerWriter(inner):
+		case isServerWriter(inner): // HTTP/1, and net/http's own ResponseWriter is accessible
 			inner.WriteHeader(http.StatusContinue)
 			body.allowReads()
-		default: // middleware hides the server's writer, and might take WriteHeader(100) for the final status
+		default: // HTTP/1 behind middleware, which might take WriteHeader(100) for the final status
 			body.peek()
 		}
 
 		next.ServeHTTP(w, r)
-		if !body.source.Complete() {
+		if !body.source.Complete() { // the handler has left a part of the body unread
 			lingerOnClose(inner)
 		}
 	})

@@ -38,6 +38,7 @@ func (rt *Router[T]) dispatch(w http.ResponseWriter, r *http.Request, key string
 	case route != nil:
 		defer route.Done()
 		rt.serveLocal(w, f.request(), route, next)
+	default: // reachOwner has relayed the response of another replica
 	}
 }
 
@@ -77,10 +78,11 @@ func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string)
 			return nil, nil
 		}
 
-		rt.replica.Invalidate(route)
-		// Do not retry if the request may have run, if the owner would compute another key again, or if a part of a
-		// streamed body is gone.
-		final := errors.Is(err, httponce.ErrMaybeExecuted) || errors.Is(err, errKeyMismatch) || f.consumed
+		rt.replica.Invalidate(route) // so that the next Resolve does not return this owner from the cache
+
+		final := errors.Is(err, httponce.ErrMaybeExecuted) || // a retry could run the request twice
+			errors.Is(err, errKeyMismatch) || // the owner derives another key from the request, and would do so again
+			f.consumed // a part of a streamed body is gone
 		if !final {
 			waitedForRetry := retry.WaitForOwner(ctx, n)
 			if waitedForRetry {

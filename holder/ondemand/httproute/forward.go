@@ -21,8 +21,9 @@ import (
 // This file builds the request that a replica sends to the owner of a key. relay.go sends it.
 //
 // The supposed owner may have just given up the key. It then rejects the request, which must go to the next owner
-// with its body intact. So a small body is kept in memory. Any other is sent with "Expect: 100-continue", and is
-// not read from the client until the owner has accepted the request. That costs a round trip.
+// with its body intact. So a small body is kept in memory. A large body, or one of unknown length, is sent with
+// "Expect: 100-continue", and is not read from the client until the owner has accepted the request. That costs a round
+// trip.
 
 // maxBufferedBytes limits the bodies that are kept in memory.
 const maxBufferedBytes = 64 << 10
@@ -34,20 +35,22 @@ var (
 	errOwnerReplaced = errors.New("the owner lost the key without responding")
 )
 
-// isBuffered reports whether the body of r is kept in memory. If the client itself waits for 100 Continue, it is
-// not, because the owner's handler must decide whether to ask for the body.
+// isBuffered reports whether the body of r is kept in memory. It is never kept if the client itself waits for
+// 100 Continue, because the owner's handler must decide whether to ask for the body.
 func isBuffered(r *http.Request) bool {
 	return r.ContentLength > 0 && r.ContentLength <= maxBufferedBytes && r.Header.Get("Expect") == ""
 }
 
 // forwarder keeps an incoming request between the attempts to forward it to the owner of its key, and
 // builds the outgoing request for each attempt.
+//
+// The incoming request normally comes from a client. But in a "nested call", the application has built it: the handler
+// of key acme creates a request for key globex, and passes it directly to the router's ServeHTTP.
 type forwarder struct {
 	in        *http.Request
 	key       string
 	ownerName string // of the owner that gets the current attempt
-	// outerRequest is nil unless this is a "nested call": the handler of one key has built a request for another, and
-	// has passed it directly to the router's ServeHTTP. It is then the client's request that began it all.
+	// outerRequest is the client's request, for acme, if this is a nested call. Otherwise it is nil.
 	outerRequest *http.Request
 	buffered     []byte // the body, if it is small enough to keep
 	consumed     bool   // a failed attempt has read from a body that is not buffered
@@ -113,7 +116,7 @@ func (f *forwarder) outgoing(owner *url.URL) *http.Request {
 
 // httpVersion returns the major version of HTTP for [httponce.Transport] to use, which is normally the client's.
 func (f *forwarder) httpVersion() int {
-	if f.in.Method == http.MethodHead { // it needs a connection of its own
+	if f.in.Method == http.MethodHead { // it needs a connection of its own, but HTTP/2 shares connections
 		return 1
 	}
 	return max(1, f.in.ProtoMajor) // a request that the application has built may have 0
@@ -137,9 +140,10 @@ func (f *forwarder) target() *url.URL {
 	return f.nestedTarget()
 }
 
-// clientURL returns the URL that the server has received. There is none if the application has built the request.
+// clientURL returns the URL that the server has received from the client. There is none if the application has built
+// the request, either with http.NewRequest or by cloning the outer request.
 func (f *forwarder) clientURL() (u *url.URL, fromClient bool) {
-	// Only a server sets RequestURI. http.NewRequest leaves it empty, and Request.Clone copies that of the original.
+	// A clone has the RequestURI of the outer request, even if the application has changed its URL.
 	isClone := f.outerRequest != nil && f.outerRequest.RequestURI == f.in.RequestURI
 	if f.isFromNewRequest() || isClone {
 		return nil, false
@@ -152,10 +156,15 @@ func (f *forwarder) clientURL() (u *url.URL, fromClient bool) {
 	return u, true
 }
 
+// isFromNewRequest reports whether the request comes from http.NewRequest. Only a server sets RequestURI.
 func (f *forwarder) isFromNewRequest() bool { return f.in.RequestURI == "" }
 
-// nestedTarget returns the URL that a client would have sent for a request that the application has built. If /api was
-// stripped from the outer request, /globex becomes /api/globex.
+// nestedTarget returns the URL that a client would have sent for a request that the application has built:
+//
+//	the client has sent            /api/acme
+//	the handler of acme has seen   /acme        so middleware has stripped /api
+//	that handler requests          /globex
+//	the owner of globex must get   /api/globex
 func (f *forwarder) nestedTarget() *url.URL {
 	u := new(*f.in.URL)
 	if prefix := f.strippedPrefix(); prefix != "" {
@@ -190,7 +199,7 @@ func (f *forwarder) header() http.Header {
 		clients := append(slices.Clip(h["X-Forwarded-For"]), client)
 		h.Set("X-Forwarded-For", strings.Join(clients, ", "))
 	}
-	// This header says that a replica, not the client, has added Expect. A client's copy must not be passed on.
+	// continueHeader tells the owner that a replica has added Expect, so a client must not be able to set it.
 	h.Del(continueHeader)
 	return h
 }

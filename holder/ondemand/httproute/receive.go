@@ -7,14 +7,14 @@ import (
 	"github.com/leasenode/leasenode/internal/base/hop"
 )
 
-// This file is the owner's side of forwarding.
+// This file receives the requests that other replicas forward to this one, which they take for the key's owner.
 //
 // A forwarded request has a "marker": a header that names the key and the intended owner, with a random nonce (see
 // package hop). If this replica is not serving the key, it "rejects" the request, with a 421 response that repeats
 // the marker. The sender then knows that the request has not run, and can send it elsewhere.
 //
-// For that, the sender must still have the body. It keeps a small one in memory. With any other, it adds "Expect:
-// 100-continue", and waits until this replica accepts the request by sending 100 Continue.
+// To send it again, the sender must still have the body. It keeps a small body in memory. It withholds a large or
+// streamed body, with "Expect: 100-continue", until this replica accepts the request by sending 100 Continue.
 
 const (
 	// mismatchHeader marks a rejection by a replica that computes another key than the sender.
@@ -32,7 +32,8 @@ const (
 	fromMismatchedPeer        // the same, but that replica computes another key for it
 )
 
-// readMarker returns the marker of r, and what it shows. key is what this replica has computed for r.
+// readMarker returns the marker of r, and where r comes from. key is the key that this replica has found in r, which
+// should equal the key in the marker.
 func (rt *Router[T]) readMarker(r *http.Request, key string) (hop.Marker, origin) {
 	marker, ok := hop.Read(r)
 	switch {
@@ -47,9 +48,11 @@ func (rt *Router[T]) readMarker(r *http.Request, key string) (hop.Marker, origin
 	}
 }
 
-// isLeftover reports whether marker belongs to another request. That happens if the application, while it serves a
-// forwarded request, copies all its headers into a request for another key.
+// isLeftover reports whether marker was copied from another request. Suppose that the application serves a forwarded
+// request for acme, and copies all its headers into a request of its own for globex. That request carries acme's
+// marker, but has not been forwarded.
 func (rt *Router[T]) isLeftover(marker hop.Marker) bool {
+	// The original request is either still being served here, or was addressed to another replica.
 	_, originalIsHere := rt.receiving.Load(marker.Nonce)
 	originalIsAtPeer := marker.Address != rt.replica.Address() && rt.replica.IsPeer(marker.Address)
 	return originalIsHere || originalIsAtPeer
@@ -91,11 +94,16 @@ func (rt *Router[T]) receive(w http.ResponseWriter, r *http.Request, marker hop.
 
 // reject tells the forwarding replica that r was not executed, by repeating its marker.
 func reject(w http.ResponseWriter, r *http.Request) {
+	// First deal with the unread body.
 	switch {
-	case r.ProtoMajor > 1: // an unread body does not affect an HTTP/2 connection
-	case isBuffered(r): // closing a connection with unread data resets it, which can lose the response
+	case r.ProtoMajor > 1:
+		// It does not affect an HTTP/2 connection.
+	case isBuffered(r):
+		// The sender has sent a small body along. Read it, because closing a connection with unread data resets the
+		// connection, which can lose the response.
 		_, _ = io.Copy(io.Discard, r.Body)
-	case r.ContentLength != 0: // the sender is waiting for 100 Continue, and must not send the body after all
+	case r.ContentLength != 0:
+		// The sender is waiting for 100 Continue. Make sure that it does not send the body after all.
 		w.Header().Set("Connection", "close")
 	}
 	w.Header().Set(hop.Header, r.Header.Get(hop.Header))

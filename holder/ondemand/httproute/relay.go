@@ -29,10 +29,11 @@ type relay struct {
 	streamsCtx   context.Context // ends when a relayed WebSocket must be cut: at a shutdown or a change of owner
 	endStreams   func()          // cancels streamsCtx
 	writeTimeout time.Duration   // the WriteTimeout of this replica's server, or 0
-	// outerCompression means that outer middleware compresses whatever is written, so the owner must not.
+	// outerCompression is set if middleware around the router compresses whatever the relay writes. The owner must then
+	// not compress the response too.
 	outerCompression bool
-	// silence is how long the relay has been waiting for the owner. Time spent writing to the client does not count, so
-	// that a slow client still gets a finished response.
+	// silence is how long the relay has been waiting for data from the owner. [Router.watchOwner] uses it to give up on
+	// an owner that hangs. Time spent writing to the client does not count, so a slow client does not cause that.
 	silence stopwatch
 }
 
@@ -41,8 +42,9 @@ type relay struct {
 func (rt *Router[T]) forward(w http.ResponseWriter, f *forwarder, owner *url.URL) error {
 	r, ctx := rt.newRelay(w, f)
 
-	// Two events can end the relay early, by canceling ctx. A shutdown of this replica ends rt.forwarding when its time
-	// is up. watchOwner gives up on an owner that has lost the key and fallen silent.
+	// Two events can end the relay early, by canceling ctx:
+	//   - This replica is shutting down, and the time for forwarded requests is up. That ends rt.forwarding.
+	//   - watchOwner finds that the owner has lost the key, and has stopped sending.
 	unbindShutdown := context.AfterFunc(rt.forwarding, func() { r.w.cut(ondemand.ErrStopping) })
 	var watcher sync.WaitGroup
 	watcher.Go(func() { rt.watchOwner(ctx, r, owner.Scheme+"://"+owner.Host) })
@@ -60,7 +62,8 @@ func (rt *Router[T]) forward(w http.ResponseWriter, f *forwarder, owner *url.URL
 func (rt *Router[T]) newRelay(w http.ResponseWriter, f *forwarder) (*relay, context.Context) {
 	ctx, cancel := context.WithCancelCause(f.in.Context())
 	r := &relay{forwarder: f, outerCompression: w.Header().Get("Content-Encoding") != ""}
-	r.streamsCtx, r.endStreams = context.WithCancel(rt.routing) // a shutdown ends streams before other requests
+	// A shutdown ends rt.routing before rt.forwarding, so it cuts streams sooner than other requests.
+	r.streamsCtx, r.endStreams = context.WithCancel(rt.routing)
 	r.w = responseWriter{ResponseWriter: w, source: r, cancel: cancel}
 	if server, ok := ctx.Value(http.ServerContextKey).(*http.Server); ok {
 		r.writeTimeout = server.WriteTimeout
@@ -93,9 +96,9 @@ func (r *relay) endExchange() {
 func (r *relay) newRequest(owner *url.URL) *http.Request {
 	out := r.forwarder.outgoing(owner)
 	switch {
-	case r.forwarder.buffered != nil:
+	case r.forwarder.buffered != nil: // a small body, which is in memory
 		out.Body = r.forwarder.request().Body
-	case out.ContentLength != 0:
+	case out.ContentLength != 0: // any other body is streamed from the client
 		r.body.Source = r.forwarder.in.Body
 		out.Body = io.NopCloser(&r.body)
 		// A streamed body can be sent only once, so withhold it until the receiver confirms that it owns the key.
@@ -147,7 +150,7 @@ func (r *relay) send(ctx context.Context, t httponce.Transport, out *http.Reques
 	var callbacks gate
 	defer callbacks.close()
 	trace := &httptrace.ClientTrace{Got1xxResponse: func(status int, header textproto.MIMEHeader) error {
-		if status == http.StatusContinue { // reading the body sends the client a 100
+		if status == http.StatusContinue { // net/http sends the client its own 100 when the body is read
 			return nil
 		}
 		callbacks.do(func() { r.writeInformational(status, http.Header(header)) })

@@ -13,9 +13,9 @@ import (
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
-// This file is the second half of a [relay]: it copies the response of a key's owner to the client.
-// r.forwarder.in is the client's request, and r.w writes to the client. The client should see the same response as
-// if it had connected to the owner itself.
+// A client has sent this replica a request for a key that another replica owns, and a [relay] has forwarded it
+// (relay.go). This file copies the owner's response back, so that the client sees the same response as if it had
+// connected to the owner itself. r.forwarder.in is the client's request, and r.w writes to the client.
 //
 // The relay gives up on an owner that has lost the key and stays silent. beginOwnerRead starts the clock for that
 // silence, and beginClientWrite stops it, so that a slow client is not blamed on the owner.
@@ -23,14 +23,14 @@ import (
 // copyBufferBytes is the largest buffer for a response body, as in io.Copy.
 const copyBufferBytes = 32 << 10
 
-// headerDelay is how long a header waits to share a packet with a body of known length.
+// headerDelay is how long a response's header waits for the body, so that both can be sent in one packet.
 const headerDelay = 10 * time.Millisecond
 
-// respond copies the owner's response to the client.
-//
-// A replica that does not serve the key rejects the request with a 421 that repeats its hop.Header. Handlers never
-// see that header, so their own 421 cannot match. For a rejection, respond writes nothing, and returns the reason.
+// respond copies the owner's response to the client. If the other replica has rejected the request, because it does not
+// serve the key, respond writes nothing and returns the reason.
 func (r *relay) respond(response *http.Response) error {
+	// A rejection has the status 421, and echoes the request's hop.Header, which marks a request as forwarded. The
+	// application never sees that header, so its own 421 responses cannot be mistaken for rejections.
 	rejected := response.StatusCode == http.StatusMisdirectedRequest &&
 		response.Header.Get(hop.Header) == response.Request.Header.Get(hop.Header)
 	if rejected {
@@ -61,14 +61,7 @@ func (r *relay) respond(response *http.Response) error {
 func (r *relay) writeHeader(response *http.Response) {
 	h := r.w.Header()
 	if r.forwarder.outerRequest == nil { // the request is from a client, not from a handler in this process
-		// Middleware around the router may have set headers here, as for CORS. It has also run on the owner, so the
-		// response already has them, unless the handler has removed them on purpose. Drop the local ones.
-		maps.DeleteFunc(h, func(name string, _ []string) bool {
-			return name != "Connection" && name != "Content-Encoding"
-		})
-		// A nil value keeps net/http from adding its default.
-		h["Content-Type"] = nil
-		h["Date"] = nil
+		dropLocalHeaders(h)
 	}
 
 	response.Header.Del("Connection")
@@ -80,12 +73,26 @@ func (r *relay) writeHeader(response *http.Response) {
 	for name := range response.Trailer {
 		h.Add("Trailer", name)
 	}
+	// The owner may respond while an HTTP/1 client is still sending the request's body.
 	uploading := r.forwarder.in.ProtoMajor == 1 && r.body.Source != nil && !r.body.Complete()
 	if uploading {
 		_ = r.w.controller().EnableFullDuplex() // or the server would discard part of the upload
 		h.Set("Connection", "close")            // the owner may never read the rest
 	}
 	r.w.WriteHeader(response.StatusCode)
+}
+
+// dropLocalHeaders removes the response headers that this replica would add to those of the owner.
+//
+// Middleware around the router may have set headers, as for CORS. The same middleware has run on the owner, so the
+// owner's response already has them, unless the application has removed them on purpose.
+func dropLocalHeaders(h http.Header) {
+	maps.DeleteFunc(h, func(name string, _ []string) bool {
+		return name != "Connection" && name != "Content-Encoding"
+	})
+	// A nil value keeps net/http from adding its default.
+	h["Content-Type"] = nil
+	h["Date"] = nil
 }
 
 // copyBody copies the body, and flushes after each read, because the response may be a stream of events.
@@ -172,6 +179,6 @@ func (r *relay) tunnel(response *http.Response, owner io.ReadWriteCloser) error 
 			_, _ = io.Copy(client, owner)
 		}
 	})
-	<-r.w.hijacked.closed // until client is closed, by one of the goroutines or by a cut
+	<-r.w.hijacked.closed // until client is closed: by one of the goroutines, or because the relay is ended early
 	return nil
 }

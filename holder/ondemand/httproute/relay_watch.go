@@ -9,16 +9,19 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand"
 )
 
+// A [relay] forwards a request to the replica that owns its key. This file decides when to stop waiting for the
+// response.
+//
 // A handler may take any time, so there is no fixed timeout. But if the owner's host is lost, no response or error
 // ever arrives. The lease tells the two cases apart: the relay waits for as long as that replica owns the key. Once
-// it is a "former owner", the relay gives up if it stays silent.
+// the replica has lost the key, the relay gives up if the replica stays silent.
 
 // How long a former owner may be silent.
 const (
-	// peerSilence applies if it is still a member of the service. It has then handed the key over, and its response
-	// may be on the way. The time counts from when the relay has noticed the change of owner.
+	// peerSilence applies if the former owner is still a member of the service. It has then handed the key over, and
+	// its response may be on the way. The time counts from when the relay has noticed the change of owner.
 	peerSilence = 5 * time.Second
-	// lostHostSilence applies if its membership has ended too.
+	// lostHostSilence applies if the former owner is no longer a member of the service.
 	lostHostSilence = time.Second
 )
 
@@ -31,7 +34,7 @@ func (rt *Router[T]) watchOwner(ctx context.Context, r *relay, address string) {
 	if !replaced {
 		return
 	}
-	r.endStreams()
+	r.endStreams() // closes a relayed WebSocket
 
 	replacedAt := time.Now()
 	for retry.Sleep(ctx, minOwnerCheck) {

@@ -10,8 +10,9 @@ import (
 	"time"
 )
 
-// responseWriter wraps the ResponseWriter of a local or relayed request, so that the router can "cut" the
-// request when its key stops or loses its lease. A cut cancels the request, and soon makes its reads and writes fail.
+// responseWriter wraps the ResponseWriter of a request that this replica serves or forwards, so that the router can end
+// the request early when its key stops or loses its lease. That is called a "cut". It cancels the request's context,
+// and sets deadlines that soon make its reads and writes fail.
 type responseWriter struct {
 	http.ResponseWriter
 	source source
@@ -32,11 +33,17 @@ type responseWriter struct {
 type responseKind int
 
 const (
-	notStarted    responseKind = iota
-	fixedLength                // it has a Content-Length
-	openEnded                  // it has none
-	reactionToCut              // it has none, but began in reaction to a cut, so it is probably an error message
-	rawConnection              // the handler has hijacked the connection
+	// notStarted means that the final header has not been written.
+	notStarted responseKind = iota
+	// A fixedLength response has a Content-Length.
+	fixedLength
+	// An openEnded response has no Content-Length, and began before any cut.
+	openEnded
+	// A reactionToCut has no Content-Length either, but began when the cut had happened or was imminent. It is probably
+	// the handler's error message, and not half of a regular response.
+	reactionToCut
+	// rawConnection means that the handler has hijacked the connection.
+	rawConnection
 )
 
 func (w *responseWriter) started() bool { return w.kind != notStarted }

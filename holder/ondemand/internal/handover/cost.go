@@ -4,6 +4,10 @@ import (
 	"time"
 )
 
+// When a replica has to give up some of its keys, it picks those whose move disturbs their users least. A move waits
+// for a key's requests to finish, up to a timeout, and then cancels ("cuts") what is still open. A request is "long"
+// once it has run for [ShortRequest]. A "stream", such as a WebSocket, never finishes on its own.
+
 // overlapMemory is how long [Key.Cost] remembers that two long requests of a key have overlapped, and expects
 // that to happen again. It spans two long polls of the usual 30 s.
 const overlapMemory = time.Minute
@@ -14,27 +18,28 @@ type Cost uint8
 // The costs.
 const (
 	Free         Cost = iota // the key is unused
-	Delays                   // it has only short requests
-	Waits                    // it has one long request, which may end in time
-	CutsStreams              // it has a stream, or a request that has lasted like one
-	CutsRequests             // its long requests overlap, so one is always in progress
+	Delays                   // the key has only short requests, so new requests are delayed briefly
+	Waits                    // the key has one long request, which may end before the timeout
+	CutsStreams              // the key has a stream, or a request that is already older than the timeout
+	CutsRequests             // the key's long requests overlap, so waiting never finds a moment without one
 	Costs                    // the number of costs
 )
 
 // Cost returns the cost of a move that would wait for up to timeout.
 func (k *Key) Cost(now, timeout time.Duration) Cost {
 	oldest := k.requests.Front()
-	// If the second oldest request is long, so is the oldest, and the two overlap.
-	overlapping := oldest != nil && (now < k.overlapsUntil || isLong(oldest.Next(), now))
-	endless := oldest != nil && now-useOf(oldest).began >= timeout
+	hasRequest := oldest != nil
+	overlappedRecently := hasRequest && now < k.overlapsUntil
+	overlapsNow := hasRequest && isLong(oldest.Next(), now) // if the second oldest is long, so is the oldest
+	endless := hasRequest && now-useOf(oldest).began >= timeout
 	switch {
-	case overlapping:
+	case overlappedRecently || overlapsNow:
 		return CutsRequests
 	case k.streams > 0 || endless:
 		return CutsStreams
 	case k.hasLongRequest(now):
 		return Waits
-	case oldest != nil:
+	case hasRequest:
 		return Delays
 	default:
 		return Free

@@ -1,17 +1,21 @@
 // Package handover decides when a key that is in use can leave its replica. It has no locks, clocks
 // or I/O: package ondemand tells a [Key] what happens, and acts on its [Phase].
 //
-// A key is used by requests, which end on their own, and by streams, which do not. A request is
-// short until it has run for [ShortRequest], and long after that. The steps of a move are:
+// The aim is to move the key without failing a request, and without making new requests wait for long. A key has two
+// kinds of "use": requests, which end on their own, and streams such as WebSockets, which do not. A request is "short"
+// until it has run for [ShortRequest], and "long" after that. A move has three phases:
 //
-//  1. While a long request is in progress, the key keeps serving, until the move's deadline.
-//  2. New requests are then held back until the short ones have finished. Without that, a key with
-//     steady traffic would never be unused. If one turns out to be long, the move returns to step 1.
-//  3. The key stops, which cuts whatever is still open.
+//  1. [Waiting]: while a long request is in progress, the key keeps serving, until the move's deadline.
+//  2. [Holding]: new requests are held back until the short ones have finished. Without this "hold", a key with steady
+//     traffic would never be unused. If a short request turns out to be long, the move returns to phase 1.
+//  3. [Stopped]: whatever is still open is "cut", which means canceled.
 //
-// Step 2 is called a "hold", and normally takes at most ShortRequest. But suppose that a busy key's requests each
-// take 1.2 s. One of them is always long, so the key stays in step 1 until the deadline, and a normal hold would then
-// be too short for them. The hold at the deadline can therefore take up to [maxHold].
+// For example:
+//
+//	0.0 s  The move begins. Request A is long, so the key keeps serving.
+//	2.9 s  Request B begins.
+//	3.0 s  A ends. Only the short request B remains, so the hold begins.
+//	3.2 s  B ends, and the key stops.
 //
 // All times are readings of one monotonic clock.
 package handover
@@ -23,12 +27,11 @@ import (
 )
 
 const (
-	// ShortRequest is the age at which a request becomes long. It is also the usual limit on a "hold", the time for
-	// which new requests are held back. A move should delay a request by at most a second: half for the hold, and
-	// half for passing the lease to the next owner.
+	// ShortRequest is the age at which a request becomes long, and so the usual limit on a hold. A move should delay a
+	// request by at most a second: half for the hold, and half for passing the lease to the next owner.
 	ShortRequest = 500 * time.Millisecond
-	// maxHold limits the hold at a move's deadline, so that a shutdown still fits in the 30 s that Kubernetes
-	// allows.
+	// maxHold limits the longer hold that is possible after a move's deadline (see [Key.cutAge]), so that a shutdown
+	// still fits in the 30 s that Kubernetes allows.
 	maxHold = 3 * time.Second
 	// Never is a time in the infinite future.
 	Never = time.Duration(math.MaxInt64)
@@ -53,16 +56,15 @@ type Key struct {
 	phase    Phase
 	requests list.List // of *Use, oldest first
 	streams  int
-	// Until overlapsUntil, [Key.Cost] assumes that the key has several long requests at once, because it recently
-	// had.
+	// overlapsUntil is in the future if the key has recently had several long requests at once. Only [Key.Cost] reads
+	// it.
 	overlapsUntil time.Duration
 
 	move Move
 	// slowestRequest is the duration of the longest long request that has ended during the move, or 0 if none has.
 	slowestRequest time.Duration
-	// cooldownEnds is the earliest time for another hold, after one that has failed to stop the key. The pause lets
-	// the requests that were held back get in: they retry only at intervals, and would otherwise wait through both
-	// holds.
+	// cooldownEnds is the earliest time for a second hold, after the first has returned to Waiting. Requests that were
+	// held back retry only at intervals, so without this pause they could miss the gap, and wait through both holds.
 	cooldownEnds time.Duration
 }
 
@@ -76,12 +78,12 @@ func (k *Key) Admits() bool { return k.phase == Serving || k.phase == Waiting }
 type Move struct {
 	// Deadline is when the key stops waiting for long requests.
 	Deadline time.Duration
-	// Extension lets a move wait for a client that sends long requests one after another. The key could stop between
-	// two of them, but may miss that gap. So whenever the key's only long request ends, Deadline becomes now +
-	// Extension, and the next request has time to finish too. With 0, the deadline is fixed.
+	// Extension, if not 0, postpones the deadline: whenever the key's only long request ends, Deadline becomes now +
+	// Extension. This suits a client that sends long requests one after another. If the key fails to stop between two
+	// of them, the second has time to finish too.
 	Extension time.Duration
-	// Keep, if not nil, forbids cuts until another move replaces this one. Even past Deadline, the key then serves
-	// while it has a long request or a stream, or while Keep() returns true.
+	// Keep, if not nil, forbids cutting any use, until another move replaces this one. Even past Deadline, the key then
+	// serves while it has a long request or a stream, or while Keep() returns true.
 	Keep func() bool
 }
 
@@ -134,7 +136,7 @@ func (k *Key) nextStepAt(now time.Duration) time.Duration {
 	}
 }
 
-// mayHold reports whether a hold can begin.
+// mayHold reports whether the cooldown allows a hold to begin.
 func (k *Key) mayHold(now time.Duration) bool {
 	if now < k.cooldownEnds {
 		return k.isHoldOver(now) // a hold that ends immediately delays nobody
@@ -148,7 +150,7 @@ func (k *Key) isHoldOver(now time.Duration) bool { return now >= k.holdEndsAt(no
 func (k *Key) holdEndsAt(now time.Duration) time.Duration {
 	youngest := k.requests.Back()
 	switch {
-	case youngest == nil:
+	case youngest == nil: // no request is in progress
 		return now
 	case now < k.move.Deadline:
 		return useOf(youngest).becomesLongAt() // no short request is left then
@@ -157,8 +159,11 @@ func (k *Key) holdEndsAt(now time.Duration) time.Duration {
 	}
 }
 
-// cutAge returns the age at which a request is cut once the deadline has passed. If the key's requests are
-// only a little long, that is twice the slowest so far: 2.4 s if they take 1.2 s.
+// cutAge returns the age at which a request is cut once the deadline has passed. Normally that is ShortRequest.
+//
+// But suppose that a busy key's requests each take 1.2 s. One of them is always long, so the key waits until the
+// deadline, and a hold of 0.5 s would then cut several. So if requests are only a little long, they get twice the
+// duration of the slowest so far, here 2.4 s.
 func (k *Key) cutAge() time.Duration {
 	onlyALittleLong := ShortRequest <= k.slowestRequest && k.slowestRequest <= maxHold
 	if onlyALittleLong {

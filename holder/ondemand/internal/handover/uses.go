@@ -5,10 +5,13 @@ import (
 	"time"
 )
 
+// This file tracks what is using a key, so that a move can choose a moment at which it interrupts little. A request is
+// "long" once it has run for [ShortRequest]. A stream, such as a WebSocket, begins as a request, and may never end.
+
 // Use is a request or a stream.
 type Use struct {
 	began   time.Duration
-	request *list.Element // nil for a stream
+	request *list.Element // its place in Key.requests; nil for a stream
 }
 
 func (u *Use) becomesLongAt() time.Duration { return u.began + ShortRequest }
@@ -54,14 +57,17 @@ func (k *Key) End(u *Use, now time.Duration) {
 	}
 }
 
-// longRequestEnded records that u has overlapped with another long request, or else applies [Move.Extension].
+// longRequestEnded updates what the key knows of its long requests, after u has ended.
 func (k *Key) longRequestEnded(u *Use, now time.Duration) {
 	k.slowestRequest = max(k.slowestRequest, now-u.began)
 	if k.hasLongRequest(now) {
+		// Another long request is still running, so this key's long requests overlap. That makes it costly to move.
 		k.overlapsUntil = now + overlapMemory
 	} else if k.move.Extension > 0 {
+		// It was the only one. If the client sends another right away, give that request time to finish too.
 		k.move.Deadline = now + k.move.Extension
 	}
 }
 
+// hasLongRequest reports whether any request is long. It only has to check the oldest.
 func (k *Key) hasLongRequest(now time.Duration) bool { return isLong(k.requests.Front(), now) }
