@@ -21,17 +21,16 @@ const (
 	speaksGRPC
 )
 
-// application is the user's program behind the proxy. If the proxy was given a "command", as in "leasenode proxy --
-// python app.py", it runs that. Otherwise someone else does. This type also sends the proxy's own requests: health
-// checks, and the callbacks that start and stop keys.
+// application is the user's program behind the proxy. It sends the proxy's own requests to that program: health checks,
+// and the callbacks that start and stop keys. It is safe for concurrent use.
 //
-// A proxy has one application, however often that restarts. Each life of it is an [instance]. An application is safe
-// for concurrent use.
+// If the proxy was given a "command", as in "leasenode proxy -- python app.py", it also runs the program. Otherwise
+// someone else does, and may restart it. A proxy has one application, and a new [instance] after each restart.
 type application struct {
 	*Config
 
-	// The context a.present is canceled when the command has exited or, without a command, when the proxy has finished
-	// with the application. Nothing is sent to the application after that.
+	// present is canceled when the command exits. Without a command, stop cancels it. Nothing is sent to the
+	// application after that.
 	present  context.Context
 	markGone context.CancelFunc // cancels present
 
@@ -40,9 +39,12 @@ type application struct {
 	upstream      *upstream
 	knownProtocol atomic.Int32 // see [application.protocol]
 
-	vitals         *vitals      // its signs of life
-	server         *serverWatch // learns when the process that listens on the port exits
-	abandonedSlots semaphore    // one for each [upstreamConn] that awaits a response after its client has left
+	vitals *vitals      // its signs of life
+	server *serverWatch // learns when the process that listens on the port exits
+
+	// When a client gives up on a request, the proxy keeps listening for the application's response, which is a sign of
+	// life. abandonedSlots limits the connections that stay open for that; see [upstreamConn].
+	abandonedSlots semaphore
 
 	running    *runningCommand // nil without a command
 	commandErr error           // the command's result; set before present is canceled

@@ -16,9 +16,14 @@ import (
 
 // With --callback, the proxy tells the application by a POST request, called a callback, that a key starts or stops.
 //
-// The application can fail meanwhile. Suppose that it hangs. Its [instance] then "ends", and serves no more keys. A
-// little later, the instance has "retired": its leases are released, or left to expire. The application is "gone" only
-// when it has exited. Until then it may wake up and use its keys, so it still needs its stop callbacks.
+// The application can fail meanwhile. An [instance] is one healthy run of it. If the application hangs, for example,
+// these things happen:
+//
+//	The instance has ended     It serves no more requests for its keys.
+//	The instance has retired   A little later, its leases are released, or left to expire.
+//	The application is gone    Its process has exited, and the context app.present is done.
+//
+// Until the application is gone, it may wake up and use its keys, so it still needs its stop callbacks.
 
 const (
 	// maxCallbacks limits the concurrent start callbacks, and separately the stop callbacks.
@@ -55,8 +60,8 @@ func (inst *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant)
 	if err == nil || errors.Is(err, ondemand.ErrRefused) {
 		return err
 	}
-	// Use %v, because err may be ErrMaybeExecuted. That is true of the callback, but if it were wrapped, the client
-	// would be told that its own request may have been executed.
+	// Use %v instead of %w. If the result matched ErrMaybeExecuted, the client would be told that its request may have
+	// been executed, although only the callback was sent.
 	return fmt.Errorf("%w: %v", errStartFailed, err)
 }
 
@@ -64,8 +69,10 @@ func (inst *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant)
 // replica too.
 func (inst *instance) ensureQuarantined(ctx context.Context, t *tenant) {
 	if inst.ended() {
-		<-inst.retirement.prepared // by then, the keys in inst.starting are in quarantine
-	} else { // only one of the application's workers has crashed
+		// [instance.prepareRelease] quarantines all the keys in inst.starting. Wait for it.
+		<-inst.retirement.prepared
+	} else {
+		// The application is still running, so only one of its workers has crashed.
 		inst.quarantine.impose(ctx, []string{t.key})
 	}
 }
@@ -92,8 +99,8 @@ func (inst *instance) callStop(t *tenant) {
 // callStopAfterEnd sends the stop callback of an instance that has ended, because the application may only have hung,
 // and still have the key. It stops retrying when the instance has retired, which leaves the lease to expire.
 //
-// The callback reaches whichever process now listens on the port. The response of a new process proves nothing about
-// the old one. That is safe, because [guardedStore] blocks the release until the old one has exited.
+// The callback reaches whichever process now listens on the port, so a restarted application may acknowledge it while
+// the old process still uses the key. That is safe: [guardedStore] blocks the release until the old process has exited.
 func (inst *instance) callStopAfterEnd(t *tenant, backoff time.Duration) {
 	// Before each attempt, wait until the application is healthy again. Give up if it is gone.
 	for inst.app.vitals.awaitHealthy(inst.app.present) {

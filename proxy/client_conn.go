@@ -31,12 +31,11 @@ const (
 	deliverOnClose = -1
 )
 
-// setLinger chooses whether closing an HTTP/1.0 connection resets it. It does nothing for later
-// versions.
+// setLinger chooses whether closing an HTTP/1.0 connection resets it (SO_LINGER). It does nothing for later versions.
 //
-// nginx sends HTTP/1.0 by default. There, an ordinary close can mark the end of a response, so only a
-// reset shows the client that a response is incomplete. The kernel sends it even if this process is
-// killed.
+// In HTTP/1.0, which nginx sends by default, an ordinary close can mark the end of a response. The client would then
+// take a truncated response for a complete one. So the handler selects resetOnClose until the response is complete.
+// The kernel sends the reset even if this process is killed.
 func setLinger(r *http.Request, linger int) {
 	if tcp, ok := r.Context().Value(connKey{}).(*net.TCPConn); ok && !r.ProtoAtLeast(1, 1) {
 		_ = tcp.SetLinger(linger) // it fails only if the connection is closed

@@ -4,22 +4,24 @@
 // Packages ondemand and httproute place, move and route the keys. This package connects them to the
 // application.
 //
-// # Terms
+// # The path of a request
 //
-//   - The application is the user's server. The command is what the proxy runs to start it. There is
-//     no command if something else runs the application.
-//   - The upstream is the application's address, or the proxy's connections to that address.
-//   - An instance is one life of the application: from a passed health check until it exits, restarts
-//     or hangs. Keys belong to an instance, because the application loses their state with it.
-//   - The application is present until the command exits or the proxy has finished with it. An
-//     instance is alive until it ends. Each is a context with that name.
-//   - A replica holds a key, or owns it, while it has a valid lease on it.
-//   - A tenant is one key, for as long as this replica holds its lease at one epoch.
-//   - An exchange is one request to the application, with its response.
-//   - A callback is a request that tells the application that a key starts or stops (--callback).
-//   - To cut a request is to close its connection before the response is complete.
-//   - A key is fenced when its lease can no longer be relied on, as when a renewal is late.
-//   - A tick happens once per second. The hang and client timeouts count ticks.
+// The application is the user's server. The proxy usually starts it, by running a command.
+//
+// The router (package httproute) forwards each request to the replica that owns its key. There, an exchange sends the
+// request to the application, whose address is called the upstream. Each part of the response then passes a gate,
+// which waits until the key's commits are stored, and checks the lease.
+//
+// If the key has to move and a request takes too long, the proxy cuts the request: it closes the connection before
+// the response is complete.
+//
+// # The life of a key
+//
+// An instance is one life of the application: from a passed health check until it exits, restarts or hangs. Keys
+// belong to an instance, because the application loses their state with it.
+//
+// In the code, a tenant is one key, for as long as this replica holds its lease at one epoch. With --callback, the
+// proxy sends the application a request, called a callback, when a tenant starts or stops.
 //
 // # Rules
 //
@@ -41,12 +43,12 @@
 //	output.go       the gate that its response must pass
 //	database.go     when the database of a key is opened and closed
 //	upstream.go     when connections to the application are reused
-//	pool.go         those connections
+//	pool.go         the pool of those connections
 //	grpc.go         what differs for gRPC
 //	errors.go       the proxy's own responses
 //	clients.go      clients that are too slow
 //	tenant.go       starting and stopping a key
-//	callbacks.go    telling the application about that
+//	callbacks.go    telling the application that a key starts or stops
 //	quarantine.go   keys that crash or hang the application
 //	health_check.go health checks
 //	health.go       hangs and readiness

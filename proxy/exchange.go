@@ -30,11 +30,11 @@ type exchange struct {
 	instance *instance           // of the application
 	w        http.ResponseWriter // to the client
 	buffers  httputil.BufferPool
-	// ctx is the request's context. It ends when the client leaves, when the key is fenced, or when a move
-	// stops waiting for the request.
+	// ctx is the request's context. It ends when the client leaves, when the key is fenced, or when the key is moving
+	// to another replica and cannot wait for the request any longer.
 	ctx context.Context
 
-	keys heldKeys
+	keys heldKeys // the request's key, and the one that the response creates, if any
 
 	upload httponce.Body // the request's body, if it is streamed
 
@@ -112,10 +112,9 @@ func (e *exchange) stillUploading() bool { return e.upload.Source != nil && !e.u
 
 // prepareBody buffers a small body, and streams any other.
 //
-// It also prevents request smuggling. If a handler does not read its body, some servers parse that body as the next
-// request on the connection, and the proxy has never checked the key of that request. So prepareBody sets r.Close,
-// which ends the connection after this request, for any body that could contain a request: one that has a line
-// break, or that is streamed and so cannot be inspected.
+// It also prevents request smuggling. A client could send a request for key A whose body is a request for key B. If the
+// handler does not read that body, some servers parse it as the next request, although this replica may not own B.
+// So r.Close ends the connection after any body that has a line break, or that is streamed and cannot be inspected.
 func (e *exchange) prepareBody(r *http.Request) error {
 	switch {
 	case r.Body == nil:
@@ -143,21 +142,21 @@ func (e *exchange) fetchResponse(r *http.Request) (*http.Response, error) {
 	e.setResponse(appResponse)
 	response := e.clientResponse
 
-	// A response can create a key, as a login creates a session ID.
+	// A response can create a key, as a login creates a session ID. This replica must then become that key's owner.
 	if err := e.claimCreatedKey(r.Context(), response); err != nil {
 		return nil, notPlacedError{cause: err, message: classify(err).message}
 	}
 
-	// Even the header can acknowledge a write, so it waits until the commits so far are stored. Meanwhile the
-	// body is read ahead.
+	// Even the header can acknowledge a write, so it waits until the application's commits so far are in the store. A
+	// barrier stands for those commits of one key. Meanwhile the body is read into a buffer.
 	commitBarriers := e.currentBarriers()
 	e.readAheadIfWaiting(commitBarriers)
 	if err := e.gate(commitBarriers); err != nil {
 		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
 	}
 
-	// The signal makes [instance.watchKey] release the key. The key then starts anew, with another start callback.
 	if e.appHasForgottenKey(response) {
+		// Make [instance.watchKey] release the key, so that it starts anew, with another start callback.
 		wakeup.Signal(e.tenant().unknownToApp)
 		return nil, errUnknownKey
 	}
@@ -218,8 +217,9 @@ func (e *exchange) noteAnswered() {
 	e.instance.app.vitals.noteResponse()
 }
 
-// upstream returns where to send the request. Once the application has restarted or hung, the instance's own upstream
-// refuses to connect. But a request without a key needs no lease, so it can go to whichever process is listening now.
+// upstream returns the connections on which to send the request. Those of the instance reach only the process that has
+// its keys, and fail once that process has restarted or hung. A request without a key needs no lease, so it can then go
+// to whichever process is listening.
 func (e *exchange) upstream() *upstream {
 	if !e.hasKey() && e.instance.ended() {
 		return e.instance.app.upstream
@@ -242,7 +242,8 @@ func (e *exchange) finish() {
 		ahead.stop()
 	}
 	if e.responsePending {
-		// The application may react to the closed connection by saving state, so its keys get a grace period.
+		// The response is cut short. The application may react to the closed connection by saving state, so noteCut
+		// gives it a grace period before it loses these keys.
 		e.noteCut(e.keys.requested)
 		e.noteCut(e.keys.created)
 	}

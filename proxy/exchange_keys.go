@@ -8,18 +8,19 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand"
 )
 
-// heldKeys has the keys that an exchange uses. There can be two, because a response can create one, as a login creates
-// a session ID.
+// heldKeys has the keys that an exchange, one request with its response, depends on. Usually that is only the key in
+// the request. But a response can also create a key. For example, if the keys are session cookies, the response to a
+// login sets a new one. The application already has that key's state, so this replica must become its owner.
 //
-// An [ondemand.Route] keeps its key on this replica until Done is called. Its Context ends when the key must no longer
-// be used.
+// Each key is held through an [ondemand.Route], which keeps the key on this replica until its Done method is called.
+// The route's Context ends when the key must no longer be used.
 type heldKeys struct {
 	requested     *ondemand.Route[tenant] // nil for a request without a key; the router calls Done
 	created       *ondemand.Route[tenant] // usually nil
 	unbindCreated func() bool             // stops watching the context of created
 }
 
-// doneWithCreated lets the created key move, if there is one.
+// doneWithCreated ends the exchange's hold on the created key, if there is one, so that the key can move again.
 func (k *heldKeys) doneWithCreated() {
 	if k.created != nil {
 		k.unbindCreated()
@@ -27,11 +28,10 @@ func (k *heldKeys) doneWithCreated() {
 	}
 }
 
-// claimCreatedKey makes this replica the owner of a key that the response creates, such as a session ID
-// in a Set-Cookie header. The rest of the response then needs that key's lease too. If the key already
-// has an owner elsewhere, nothing changes.
+// claimCreatedKey makes this replica the owner of the key that response creates, if any. The rest of the response is
+// then sent only while that key's lease is held too. If another replica already owns the key, nothing changes.
 func (e *exchange) claimCreatedKey(ctx context.Context, response *http.Response) error {
-	key, err := e.instance.rules.Named(response)
+	key, err := e.instance.rules.Named(response) // from a Set-Cookie header, for example
 	if err != nil {
 		return err
 	}
@@ -53,7 +53,8 @@ func (e *exchange) claimCreatedKey(ctx context.Context, response *http.Response)
 	return nil
 }
 
-// holdCreatedKey keeps the created key here until the exchange or the route ends. Both call Done, which is idempotent.
+// holdCreatedKey keeps the created key on this replica until the exchange ends, or the route's Context does. Both
+// events call route.Done, which is idempotent.
 func (e *exchange) holdCreatedKey(route *ondemand.Route[tenant]) {
 	e.keys.created = route
 	if e.upgraded() {
@@ -62,8 +63,8 @@ func (e *exchange) holdCreatedKey(route *ondemand.Route[tenant]) {
 	// End the response if the created key is fenced or has to move.
 	e.keys.unbindCreated = context.AfterFunc(route.Context, func() {
 		_ = e.appBody.Close()
-		e.noteCut(route)
-		route.Done() // without waiting for a slow client
+		e.noteCut(route) // gives the application time to save the key's state before a release
+		route.Done()     // without waiting for a slow client
 	})
 }
 
@@ -78,8 +79,8 @@ func (e *exchange) checkRoute(route *ondemand.Route[tenant]) error {
 	switch {
 	case route == nil:
 		return nil
-	// When a lease is fenced, the application is told to stop the key. A late renewal can make the lease valid again,
-	// but the key stays stopped, so checking the lease is not enough.
+	// Checking the lease alone is not enough. If it misses its deadline, the application is told to stop the key. A
+	// late renewal can then make the lease valid again, but the key stays stopped.
 	case route.State.stopped.Load():
 		return ondemand.ErrStopping
 	default:

@@ -6,7 +6,11 @@ import (
 	"net/http"
 )
 
-// gatedBody is the body of the response for the client. After an upgrade to a WebSocket, it carries both directions.
+// gatedBody is the body of the response for the client. It passes the application's body through [exchange.gate],
+// which waits until the tenant's commits are stored, and then checks the lease. So a client never sees data that the
+// next owner would lack.
+//
+// After an upgrade to a WebSocket, it carries both directions.
 type gatedBody struct{ *exchange }
 
 // newClientResponse returns a copy of the application's response, with a [gatedBody].
@@ -14,23 +18,26 @@ func (e *exchange) newClientResponse() *http.Response {
 	response := new(*e.appResponse)
 	response.Trailer = response.Trailer.Clone()
 	response.Body = gatedBody{e}
-	removeProxyStatus(response.Header)
+	removeProxyStatus(response.Header) // the application's response must not pass for one of the proxy's own
 	allowGRPCTrailers(response)
 	return response
 }
 
-// Read reads the body of the response. Each part, and also the end, must first pass [exchange.gate].
+// Read reads the next part of the application's body into p. It returns that part, or the end of the body, only
+// after it has passed the gate.
 func (b gatedBody) Read(p []byte) (int, error) {
-	c := b.nextChunk(p)
-	if !b.upgraded() && errors.Is(c.err, io.EOF) {
+	part := b.nextChunk(p)
+	complete := !b.upgraded() && errors.Is(part.err, io.EOF)
+	if complete { // the trailers have now arrived too
 		b.responsePending = false
 		b.clientResponse.Trailer = b.appResponse.Trailer
 		removeProxyStatus(b.clientResponse.Trailer)
 	}
-	if err := b.gate(c.waitsFor); err != nil {
+	// part.waitsFor marks the commits that the application had made when it sent this part.
+	if err := b.gate(part.waitsFor); err != nil {
 		return 0, err
 	}
-	return len(c.data), c.err
+	return len(part.data), part.err
 }
 
 // Write sends a WebSocket client's data to the application, if the lease is still held.

@@ -38,9 +38,6 @@ func isWebSocket(r *http.Request) bool {
 
 // rewrite turns the client's request into the one for the application. It changes as little as
 // possible, but removes the headers with which a client could mislead the application.
-//
-// The last address in X-Forwarded-For is that of whoever connected to the first proxy, whether or not
-// that proxy has forwarded the request to another.
 func (e *exchange) rewrite(r *httputil.ProxyRequest) {
 	r.Out.URL.Scheme = "http"
 	r.Out.URL.Host = e.instance.Upstream
@@ -49,33 +46,41 @@ func (e *exchange) rewrite(r *httputil.ProxyRequest) {
 	r.Out.Trailer = nil
 
 	// ReverseProxy has copied the client's headers to r.Out, except for the forwarding headers. Restore
-	// X-Forwarded-For, to which SetXForwarded appends the sender's address. The loop then makes the exceptions.
+	// X-Forwarded-For, to which SetXForwarded appends the sender's address.
 	h := r.Out.Header
 	h["X-Forwarded-For"] = r.In.Header["X-Forwarded-For"]
 	r.SetXForwarded()
+
 	for name, values := range r.In.Header {
 		switch {
 		case name == "Forwarded", name == "X-Forwarded-Host", name == "X-Forwarded-Proto":
 			h[name] = values // keep what the load balancer has reported
 		case name == "X-Forwarded-For" && requestOf(e.w).origin == fromPeer:
-			h[name] = values // the sender is another proxy, which has already appended the client's address
-		case name == "Expect", isReserved(name):
+			// Another replica's proxy has forwarded the request, and has already appended the client's address. Undo
+			// SetXForwarded, so that the application sees the same addresses whichever replica the client has reached.
+			h[name] = values
+		case name == "Expect", isReserved(name), e.couldBeMisread(name, h):
 			delete(h, name)
-		case !isPlainName(name) && !isGRPC(h) && !e.instance.rules.ReadsHeader(name): // unless --key names it
-			delete(h, name)
-		case name == "Upgrade" && !isWebSocket(r.In): // after an upgrade to HTTP/2, requests would pass unchecked
+		case name == "Upgrade" && !isWebSocket(r.In):
+			// After an upgrade to HTTP/2, further requests on the connection would pass unchecked.
 			delete(h, name)
 			delete(h, "Connection")
 		}
 	}
 }
 
+// couldBeMisread reports whether the application could take the header name for another one. WSGI and CGI servers
+// read Leasenode_Key as Leasenode-Key, for example, and can take SCRIPT_NAME for their own variable. Like nginx, the
+// proxy drops such headers. It keeps them in a gRPC request, and if --key names them.
+func (e *exchange) couldBeMisread(name string, h http.Header) bool {
+	return !isPlainName(name) && !isGRPC(h) && !e.instance.rules.ReadsHeader(name)
+}
+
 func isReserved(name string) bool {
 	return len(name) >= len(reservedPrefix) && strings.EqualFold(name[:len(reservedPrefix)], reservedPrefix)
 }
 
-// isPlainName reports whether a header has only letters, digits and hyphens. Like nginx, the proxy drops
-// the others: WSGI and CGI servers can take them for another header, or for a variable such as SCRIPT_NAME.
+// isPlainName reports whether a header's name has only letters, digits and hyphens.
 func isPlainName(name string) bool {
 	return !strings.ContainsFunc(name, func(c rune) bool {
 		return c != '-' && !unicode.IsLetter(c) && !unicode.IsDigit(c)

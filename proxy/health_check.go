@@ -60,7 +60,7 @@ func (p *proxy) awaitNextCheck(ctx context.Context, interval time.Duration) {
 	select {
 	case <-ctx.Done():
 	case <-time.After(interval):
-	case <-p.app.vitals.checkWanted:
+	case <-p.app.vitals.checkWanted: // another goroutine wants a check now
 	}
 }
 
@@ -86,7 +86,7 @@ func (p *proxy) checkHealth(ctx context.Context) error {
 		return err
 	case err != nil:
 		return err
-	case p.Health != "" && status >= http.StatusBadRequest:
+	case p.Health != "" && status >= http.StatusBadRequest: // without --health, any response passes
 		p.updateState((*core.Core).CheckFailed)
 		return fmt.Errorf("%w: %s: status %d", errUnhealthy, p.Health, status)
 	}
@@ -96,7 +96,8 @@ func (p *proxy) checkHealth(ctx context.Context) error {
 	return nil
 }
 
-// upstreamForCheck prefers the connections of a live instance, because dialing those detects a restart.
+// upstreamForCheck returns the connections on which to send a check. It prefers those of the current [instance], which
+// is one life of the application, because dialing through them detects that the application has restarted.
 func (p *proxy) upstreamForCheck() *upstream {
 	if inst := p.current.Load(); inst != nil && inst.alive.Err() == nil {
 		return inst.upstream

@@ -44,21 +44,21 @@ type instance struct {
 	databases  *tenantdb.Manager // nil without --sqlite
 
 	// alive is canceled when the application may have lost its state, or has hung. The instance then stops serving its
-	// keys, and "retires": it releases their leases, or leaves them to expire.
+	// keys, and releases their leases or leaves them to expire. retirement tracks that cleanup.
 	alive      context.Context
 	end        context.CancelCauseFunc // cancels alive
 	retirement retirement
 
 	upstream   *upstream      // connects only to this life of the application
 	listener   pinnedListener // recognizes a restart by the new listening socket
-	startSlots semaphore      // for start callbacks
-	stopSlots  semaphore      // for stop callbacks
+	startSlots semaphore      // limits the concurrent requests that tell the application to start a key
+	stopSlots  semaphore      // the same, for requests to stop a key
 
 	// These show which keys may have caused a crash or a hang; see [instance.suspects].
 	starting   sync.Map   // the set of *tenant whose start callback is in progress
 	unanswered unanswered // the requests to which the application has not responded
 
-	tally tally // for the report of a shutdown
+	tally tally // counts the keys, so that a shutdown can report those that it has lost
 
 	replica *ondemand.Replica[tenant] // acquires, moves and releases the keys
 	router  *httproute.Router[tenant] // takes each request to the owner of its key
@@ -116,7 +116,8 @@ func (p *proxy) startRouting(inst *instance, address string) (err error) {
 		return errors.Join(err, inst.replica.Shutdown(p.serving))
 	}
 	inst.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		p.pass(w, r, &exchange{instance: inst, keys: heldKeys{requested: inst.router.Route(r.Context())}})
+		route := inst.router.Route(r.Context()) // has the lease of the request's key
+		p.pass(w, r, &exchange{instance: inst, keys: heldKeys{requested: route}})
 	})
 	return nil
 }
@@ -146,9 +147,10 @@ func (inst *instance) replicaConfig(address string) ondemand.Config[tenant] {
 
 func (inst *instance) routeTimeout() time.Duration { return max(minRouteTimeout, 2*inst.TTL) }
 
-// ended reports whether the instance is over. alive derives from app.present, and a parent context is canceled a
-// moment before its children. Checking both keeps a caller that has seen the application exit from finding the
-// instance still alive.
+// ended reports whether the instance is over.
+//
+// The application's exit also cancels alive, but a moment later, because alive is a child of the context app.present.
+// So ended checks both. Otherwise a caller that has just seen the exit could find the instance still alive.
 func (inst *instance) ended() bool { return inst.app.isGone() || inst.alive.Err() != nil }
 
 // dial connects to the application, and verifies that it is still the same instance. It ends the

@@ -6,10 +6,10 @@ import (
 	"sync/atomic"
 )
 
-// keylessRequests lets a shutdown wait for the requests without a key, and then cut them. Package ondemand does that
-// only for those with a key.
+// keylessRequests tracks the requests that name no tenant, such as /login. A shutdown waits for them, and then cancels
+// any that remain. Package ondemand does the same for the requests that have a key.
 type keylessRequests struct {
-	allowed context.Context
+	allowed context.Context    // ends when the requests must stop
 	cut     context.CancelFunc // cancels allowed
 	count   atomic.Int64
 }

@@ -18,17 +18,19 @@ import (
 // quarantineNotice is how long other replicas have to see a quarantine before its key is released.
 const quarantineNotice = 100 * time.Millisecond
 
-// maxSuspects is the most keys that are quarantined together. Among more, any one key is unlikely to be at fault.
-// It equals the limit of concurrent callbacks, so a crash while tenants are starting never has too many suspects.
+// maxSuspects is the most keys that are quarantined together. If there are more, none is quarantined, because any one
+// of them is unlikely to be at fault. At most maxCallbacks keys start at once, so a crash never has too many suspects.
 const maxSuspects = maxCallbacks
 
 var errQuarantined = errors.New("the key is in quarantine, because an application has crashed or hung on it")
 
 // quarantine keeps a key that crashes or hangs the application from doing so to all replicas in turn.
 //
-// Before the owner releases such a key, called a suspect, it acquires a separate lease as a marker.
-// All replicas watch the markers, and reject the key's requests until its marker has expired. This
-// only protects availability: a key has one owner even if a marker is missed.
+// Suppose that the application crashes while it starts the key "acme" of the service "notes", which makes that key a
+// suspect. Before the owner releases it, the owner acquires the lease replicas/notes/quarantine/acme as a marker. All
+// replicas watch the markers, and reject the requests for "acme" until its marker has expired.
+//
+// This only protects availability: a key has one owner even if a marker is missed.
 //
 // It is safe for concurrent use.
 type quarantine struct {
@@ -173,7 +175,7 @@ func (u *unanswered) remove(e *exchange) {
 }
 
 // prune forgets the requests that were sent too early to have caused a hang (the application kept responding
-// afterwards) or too late (it was already silent). It must be called at every tick of c.
+// afterwards) or too late (it was already silent). Call it at every tick of c, which detects the hangs.
 func (u *unanswered) prune(c core.Core) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

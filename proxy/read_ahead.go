@@ -10,12 +10,14 @@ import (
 // to 32 KiB, so that is 512 KiB.
 const maxChunksAhead = 16
 
-// readAhead keeps reading a response while an earlier part of it waits at [exchange.gate] for commits to be uploaded.
-// Each part thus gets its [barriers], which mark the commits that it has to wait for, when it arrives.
+// readAhead keeps reading a response from the application while an earlier part of that response is held back.
 //
-// Suppose that an upload takes 30 ms, and other requests keep committing. The header waits for one upload. If the
-// body were read only then, its barrier would include the commits of those 30 ms, which the body does not depend
-// on, and it would wait for a second upload. The end of the response would wait for a third.
+// With --sqlite, each part of a response ("chunk") is held back until the commits before it are uploaded. The chunk's
+// [barriers] name those commits, and are set when the proxy reads it. So a chunk that is read later waits for more.
+//
+// Suppose that an upload takes 30 ms, and other requests keep committing. The header waits for one upload. If the body
+// were read only then, it would also wait for the commits of those 30 ms, which it does not depend on. That takes a
+// second upload, and the end of the response would take a third. With readAhead, all three wait for the same upload.
 type readAhead struct {
 	chunks    chan chunk
 	rest      chunk // what next has not yet returned of the current chunk

@@ -22,8 +22,8 @@ type trackedRequest struct {
 	origin        origin
 	requestsAhead int // how many were in progress when this one arrived; [proxy.route] limits that
 
-	// sentAt is when the request was sent to this proxy's application, or [core.Never] before that. From then on, a
-	// slow client can make the application look hung.
+	// sentAt is when the request was sent to this proxy's application, or [core.Never] before that. From then on, the
+	// application may be waiting for a slow client, which must not be mistaken for a hang.
 	sentAt           atomic.Int64
 	responseComplete bool        // the whole response has been written
 	timedOut         atomic.Bool // it has exceeded --client-timeout
@@ -63,8 +63,9 @@ func requestOf(w http.ResponseWriter) *trackedRequest {
 
 // identify records whether r comes from another proxy, and whether it is a gRPC stream.
 //
-// A proxy that forwards a request adds a "marker" header, which it signs with the owner name in the key's lease.
-// Ordinary clients cannot read leases, so they cannot forge that. owner is the name in this replica's leases.
+// A proxy that forwards a request adds a header, the "marker". It signs that with the receiver's owner name, which it
+// has read from the key's lease. Ordinary clients cannot read leases, so they cannot forge the marker. owner is this
+// replica's owner name.
 func (req *trackedRequest) identify(r *http.Request, owner string) {
 	marker, forwarded := hop.Read(r)
 	switch {
@@ -90,8 +91,10 @@ func (req *trackedRequest) timeOut() {
 	req.setDeadline(time.Now().Add(time.Millisecond))
 }
 
-// needsOnlyFlush reports whether a flush leaves net/http nothing to read or write after the handler has returned.
-// Otherwise, a slow client could stall that remainder, so it needs a deadline.
+// needsOnlyFlush reports whether a flush would finish the request.
+//
+// Otherwise, net/http has more to do after the handler returns: it ends the response, and discards the unread part of
+// the request. The tracker no longer watches the request then, so the caller must set a deadline against slow clients.
 func (req *trackedRequest) needsOnlyFlush(r *http.Request) bool {
 	// An HTTP/1 response with a Content-Length needs no final chunk or frame after its body.
 	endsWithBody := r.ProtoMajor == 1 && r.Header["Upgrade"] == nil && req.Header()["Content-Length"] != nil

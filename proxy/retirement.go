@@ -6,20 +6,26 @@ import (
 	"time"
 )
 
-// maxRetireTime limits the wait for the exit of an application whose port has closed, and for the
-// release of its keys. A restarted application gets no keys before that.
+// An [instance] is one run of the application, and ends when the application exits, restarts or hangs. The instance
+// then "retires": it gives up all its keys, in one of two ways.
+//
+//   - If the application is known to have exited, the leases are released, so other replicas take over quickly.
+//   - Otherwise the application may still be writing, so the leases are left to expire.
+//
+// Meanwhile, the proxy keeps forwarding the requests for the keys of other replicas.
+
+// maxRetireTime limits the wait for the application's exit and the release of its keys together. A restarted
+// application gets no keys during that wait.
 const maxRetireTime = 5 * time.Second
 
-// retirement is the progress of an instance that has ended, and gives up its keys.
+// retirement is the progress of a retiring instance.
 type retirement struct {
 	prepared   chan struct{} // closed when [instance.prepareRelease] has finished
 	done       chan struct{} // closed when the keys are released or left to expire, and another instance may begin
 	releaseErr error         // why the release failed; set before done is closed
 }
 
-// retireWhenEnded waits for the instance to end, and then gives up all its keys. They are released if the
-// application is known to have exited, and otherwise left to expire. Requests for the keys of other
-// replicas are still forwarded.
+// retireWhenEnded waits for the instance to end, and then gives up all its keys.
 func (inst *instance) retireWhenEnded() {
 	defer close(inst.retirement.done)
 	defer inst.upstream.closeIdleConnections()
@@ -35,29 +41,34 @@ func (inst *instance) retireWhenEnded() {
 	releaseCtx, cancelRelease := context.WithTimeout(ctx, maxRetireTime)
 	defer cancelRelease()
 
+	// These two run concurrently, but no key is released early: the holder's cluster client, a guardedStore, delays
+	// each release until prepareRelease has finished and the application is known to have exited.
 	var preparing sync.WaitGroup
 	defer preparing.Wait()
 	preparing.Go(func() { inst.prepareRelease(releaseCtx) })
 	inst.giveUpLeases(releaseCtx)
 
-	// Wait for the stop callbacks, but not forever. One that arrives later carries its old epoch, so the
-	// application can distinguish it from those of the next instance.
+	// Wait for the stop callbacks, the requests that tell the application that it has lost a key. A callback that
+	// arrives after the timeout carries its old epoch, so the application can tell it from those of the next instance.
 	_ = inst.replica.Drain(ctx)
 }
 
-// prepareRelease tries to quarantine the keys that may have crashed or hung the application, so that no replica
-// serves them for a while, and to upload the last commits.
+// prepareRelease tries to do two things before other replicas get the keys:
+//
+//   - Quarantine the suspects, the keys that may have crashed or hung the application. No replica serves a quarantined
+//     key for a while.
+//   - Upload the last commits of the databases.
 func (inst *instance) prepareRelease(ctx context.Context) {
 	defer close(inst.retirement.prepared)
 	inst.quarantine.impose(ctx, inst.suspects())
 	inst.flushAfterCrash(ctx)
 }
 
-// giveUpLeases releases the leases, or leaves them to expire. [guardedStore] delays each release until prepareRelease
-// has finished and the application is known to have exited. After a crash, that takes only a moment.
+// giveUpLeases releases the leases if it can, and leaves the rest to expire.
 func (inst *instance) giveUpLeases(ctx context.Context) {
-	if inst.Command != nil { // otherwise the exit is never known
+	// The proxy can know of the application's exit only if it has started the application itself.
+	if inst.Command != nil {
 		inst.retirement.releaseErr = inst.replica.Holder().Shutdown(ctx)
 	}
-	inst.replica.Holder().Close()
+	inst.replica.Holder().Close() // stops the renewals, and releases nothing
 }

@@ -7,17 +7,21 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
+// This file has the proxy's main loop. An "instance" is one life of the application: from a passed health check until
+// it exits, restarts or hangs. A restarted application has forgotten its keys, so each instance has its own leases.
+
 // run starts the application, serves until the proxy must stop, and then shuts down.
 func (p *proxy) run() error {
 	p.app = startApplication(p.Config)
 	running, stop := context.WithCancel(context.Background())
 	defer stop()
+	// The context p.app.present ends when the application is gone for good.
 	checking, stopChecks := context.WithCancel(p.app.present)
 	p.stopChecks = stopChecks
-	p.tasks.Go(func() { p.checkLoop(checking) })
-	p.tasks.Go(func() { p.tickLoop(running) })
-	p.tasks.Go(func() { p.reloadLoop(running) })
-	p.tasks.Go(func() { p.quarantine.watchLoop(running) })
+	p.tasks.Go(func() { p.checkLoop(checking) })           // checks the application's health
+	p.tasks.Go(func() { p.tickLoop(running) })             // enforces timeouts
+	p.tasks.Go(func() { p.reloadLoop(running) })           // reloads certificates
+	p.tasks.Go(func() { p.quarantine.watchLoop(running) }) // learns which keys have crashed other replicas
 
 	p.serveInstances()
 	if p.app.isGone() {
@@ -32,6 +36,7 @@ func (p *proxy) run() error {
 // serveInstances begins an instance when the application is healthy, and another after each restart,
 // until the proxy must shut down.
 func (p *proxy) serveInstances() {
+	// p.stopServing cancels p.serving, which ends the loop below. Do that too when the application is gone.
 	unbind := context.AfterFunc(p.app.present, func() { p.stopServing(nil) })
 	defer unbind()
 
@@ -52,6 +57,7 @@ func (p *proxy) serveInstances() {
 
 // beginInstance begins to serve an application that has just passed a health check.
 func (p *proxy) beginInstance() (*instance, error) {
+	// Find the process that listens on the application's port. Once that has exited, its keys can be released safely.
 	if err := p.app.server.identify(); err != nil {
 		p.Log.Warn("cannot tell when the application exits, so its keys will then have to expire", "reason", err)
 		p.updateState((*core.Core).LoseSupervision)
@@ -81,7 +87,8 @@ func (p *proxy) switchTo(inst *instance) error {
 	if old == nil {
 		return p.listen(p.server, p.limits.Clients)
 	}
-	// A router also shuts down the server that it is given, but p.server must stay open for the new instance.
+	// Shut down the old instance's router. Shutdown also closes the server that it is given, so pass a dummy: p.server
+	// must stay open for the new instance.
 	unusedServer := &http.Server{}
 	p.tasks.Go(func() { _ = old.router.Shutdown(context.Background(), unusedServer) })
 	return nil

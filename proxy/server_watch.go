@@ -9,11 +9,11 @@ import (
 	"time"
 )
 
-// serverWatch proves that the server has exited, so that its keys can be released. The server is the processes that
-// listen on the application's port. The command may be only a wrapper that starts them.
+// serverWatch proves that the application has exited, so that its keys can be released instead of left to expire.
 //
-// The exit of the command alone proves nothing, because the server may run elsewhere, as with "docker run". Nor does
-// a closed port, because the server may still be saving.
+// The "command" is what the proxy runs, and the "server" is the processes that listen on the application's port. They
+// can differ: the command "docker run" may exit while its server keeps running. A closed port is no proof either,
+// because the server may still be saving its state.
 type serverWatch struct {
 	*Config
 	dial      dialFunc
@@ -22,9 +22,11 @@ type serverWatch struct {
 	exited chan struct{}
 }
 
+// serverProcesses stands for the processes that identify has found.
 type serverProcesses struct{ haveExited func() bool }
 
-// identify finds the server among the command's processes. Call it before an instance gets its first key.
+// identify finds the server among the command's processes. Call it after each start of the application, before that
+// gets its first key.
 func (w *serverWatch) identify() error {
 	if w.Command == nil {
 		return nil

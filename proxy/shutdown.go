@@ -11,41 +11,40 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
-// This file has the shutdown of the proxy. An [instance] is one life of the application, with its keys. The "command"
-// is the application's process if the proxy has started it, and "callbacks" (--callback) are requests that tell the
-// application to start or stop a key. To "cut" is to close a connection that is still in use, such as a WebSocket.
+// This file shuts the proxy down without losing what the application has not saved yet. An [instance] is one life of
+// the application, with its keys. To "cut" is to close a connection that is still in use, such as a WebSocket.
 //
-// When a key can be released depends on how the proxy learns that the application has finished saving it:
+// The application may react to a cut by saving the tenant's state, so the key must not be released until it has
+// finished. How the proxy knows that depends on its configuration:
 //
-//   - With callbacks, a key is released when its stop callback has succeeded.
-//   - With neither callbacks nor a command, there is no proof, so a key is released after a grace period.
-//   - With a command but no callbacks, the only proof is that the application has exited. Keys whose connections have
-//     to be cut are then served for as long as possible, cut together just before SIGTERM, and released at the exit.
-//     [core.Core.CutsLast] is true only in this case.
+//   - With --callback, it sends the application a request to stop the key, and waits until that has succeeded.
+//   - Without callbacks, if the proxy has started the application, the only proof is that the application has exited.
+//     Cutting a key early would gain nothing. So the proxy serves such keys for as long as possible, cuts them all just
+//     before SIGTERM, and releases them at the exit. The code calls this case CutsLast.
+//   - Otherwise there is no proof, and the proxy releases the key after a grace period.
 
-// minCloseTime is the least time before closeServer() disconnects the remaining clients. Other replicas cache this
-// one's address for MaxAddressAge. The router therefore keeps serving for 2 × MaxAddressAge, and its last requests get
-// another 2 × MaxAddressAge to finish.
+// minCloseTime is the least time that closeServer waits before it disconnects the remaining clients. Other replicas
+// keep forwarding to this one for MaxAddressAge (1 s), because they cache its address. So the router keeps serving for
+// 2 s, and its last requests get another 2 s to finish.
 const minCloseTime = 4 * ondemand.MaxAddressAge
 
-// shutDown stops the proxy in four phases. It skips the waits that are pointless because the
-// application has ended. The error includes that of the command, and says what could not be handed
-// over.
+// shutDown stops the proxy in four phases. If the application has already ended, it skips the waits. The error includes
+// that of the application's process, and says which keys could not be handed over.
 func (p *proxy) shutDown(inst *instance) error {
 	planned := !inst.ended() // false if the application has already crashed or hung
 
-	// Fail the readiness check, but keep serving.
+	// 1. Fail the readiness check, but keep serving.
 	p.enter(core.Leaving)
 	if !p.app.isGone() {
 		p.Log.Info("stopping; serving until load balancers have noticed", "shutdown_delay", p.ShutdownDelay)
-		await(p.app.present, time.After(p.ShutdownDelay))
+		await(p.app.present, time.After(p.ShutdownDelay)) // returns early if the application exits
 	}
 
-	// Hand the keys to other replicas as their requests finish.
+	// 2. Hand the keys to other replicas as their requests finish.
 	p.enter(core.Draining)
 	p.drain(inst)
 
-	// Close the connections that are still open.
+	// 3. Close the connections that are still open. Release the leases, unless that must wait for the exit.
 	p.enter(core.Cutting)
 	p.cut(inst)
 	var report shutdownReport
@@ -54,7 +53,7 @@ func (p *proxy) shutDown(inst *instance) error {
 	}
 	report.unstoppedErr = inst.unstoppedKeys()
 
-	// Terminate the application. Its exit releases any keys that are left.
+	// 4. Terminate the application. Its exit releases any keys that are left.
 	p.enter(core.Exiting)
 	exitErr := p.stopApplication()
 	<-inst.retirement.done // closed when the leases have been released, or left to expire
@@ -104,12 +103,12 @@ func (p *proxy) drain(inst *instance) {
 	}
 	p.Log.Info("handing over the keys", "keys", inst.tally.open(), "drain_timeout", p.DrainTimeout)
 	if state := p.state.load(); state.CutsLast() {
-		// Unlike Drain(), HandOver() cuts nothing. It keeps serving the keys that cannot be released before the
-		// application exits: those with a long request or a stream, and those that the application may still be saving
-		// because a WebSocket has just closed.
-		_ = inst.replica.HandOver(inst.alive, func(t *tenant) bool { return state.MayBeSaving(t.cuts.latest()) })
+		// HandOver moves only the keys that need no cut. It keeps serving those with a long request or a stream, and
+		// those that keep selects: a WebSocket has just closed, so the application may still be saving them.
+		keep := func(t *tenant) bool { return state.MayBeSaving(t.cuts.latest()) }
+		_ = inst.replica.HandOver(inst.alive, keep)
 	} else {
-		_ = inst.replica.Drain(inst.alive)
+		_ = inst.replica.Drain(inst.alive) // moves all keys, and cuts the requests that outlast the drain timeout
 	}
 	p.awaitKeyless(inst)
 }
@@ -135,8 +134,8 @@ func (p *proxy) cut(inst *instance) {
 // releaseBeforeExit waits until the keys that were just cut have stopped, and releases all leases.
 func (inst *instance) releaseBeforeExit() error {
 	_ = inst.replica.Drain(inst.alive) // the drain has already begun, so this waits for its end
-	if inst.alive.Err() != nil {       // [instance.retireWhenEnded] deals with the leases
-		return nil
+	if inst.alive.Err() != nil {
+		return nil // the application has crashed or hung, so [instance.retireWhenEnded] deals with the leases
 	}
 	return inst.replica.Holder().Shutdown(inst.alive)
 }

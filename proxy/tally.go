@@ -6,9 +6,10 @@ import (
 	"sync/atomic"
 )
 
-// tally counts what a shutdown has to report as abandoned. The zero value is ready, and safe for concurrent use.
+// tally counts the keys and commits that a shutdown has failed to hand over cleanly, so that it can report them in its
+// error. The zero value is ready, and safe for concurrent use.
 type tally struct {
-	openKeys         atomic.Int64 // keys that were started, and not stopped while the instance was alive
+	openKeys         atomic.Int64 // keys that were started, and that the application has not stopped
 	fencedKeys       atomic.Int64 // keys that lost their lease while the shutdown was stopping them
 	discardedCommits atomic.Bool  // the shutdown has failed to store a database
 }

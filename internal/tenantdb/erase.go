@@ -9,13 +9,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file erases the databases of forgotten tenants. To forget a key is to raise its forgotten floor in the
-// cluster: all state of the epochs up to that floor counts as erased.
+// This file erases the databases of "forgotten" tenants. An owner forgets a key to declare its data erased. The cluster
+// then records the key's "floor": with a floor of 4, everything that was written in the epochs 1 to 4 must be deleted.
+// The floor disappears if an operator "retires" the key, which removes its record from the cluster.
 //
-// Every process runs two goroutines for that. watchLoop follows the floors, and queues each key whose floor has
-// risen. eraseLoop takes keys from the queue, and deletes their objects from the store.
-//
-// An operator can also "retire" a key, which removes its record from the cluster, and its floor with it.
+// Every process runs two goroutines to do the deleting. watchLoop follows the floors, and queues each key whose floor
+// has risen. eraseLoop takes keys from the queue, and deletes their objects from the store.
 
 // forgotten holds the forgotten floors of a service's tenants. It is safe for concurrent use.
 type forgotten struct {
@@ -23,9 +22,8 @@ type forgotten struct {
 
 	mu     sync.Mutex
 	floors map[string]uint64 // by key
-	// unerased has the keys that may have objects to delete. A process that starts queues every key that has a
-	// floor, most of which were erased long ago. The newest entry is taken first, so that it does not wait for
-	// those.
+	// unerased has the keys that may have objects to delete. It is a stack: at startup it fills with every key that has
+	// a floor, most of them erased long ago, and a key that is forgotten afterward should not wait for all those.
 	unerased []string
 }
 
@@ -42,8 +40,8 @@ func (f *forgotten) setFloor(key string, floor uint64) (raised bool) {
 	return raised
 }
 
-// eraseIfForgotten is for a caller that knows that the store may have objects of key from epoch. It queues the key
-// for erasure if that epoch is forgotten.
+// eraseIfForgotten queues key for erasure if epoch is at or below its floor. Call it when the store may have objects
+// that were written in that epoch.
 func (f *forgotten) eraseIfForgotten(key string, epoch uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -81,8 +79,8 @@ func (m *Manager) watchLoop(ctx context.Context) {
 			for _, e := range update.Events {
 				m.noteEvent(e)
 			}
-			// The same watch covers the key that records which store the service uses; see registration.go. Wake
-			// checkStoreLoop if that key has changed, or may have changed before this watch began.
+			// This watch has a second use. One of the service's keys, its registration, records which store the service
+			// uses. Wake checkStoreLoop if that key has changed, or may have changed before this watch began.
 			if update.Synced || slices.ContainsFunc(update.Events, m.changesRegistration) {
 				wakeup.Signal(m.recheckStore)
 			}

@@ -64,11 +64,13 @@ func (s *Snapshot) Close() {
 	_ = s.workspace.Close()
 }
 
-// Import replaces a tenant's database with a snapshot. The lease must be newly acquired, so that its epoch has no
-// uploads yet. The previous database becomes history, and is not read, so an import also works if that is corrupt. Call
-// [Store.Register] first.
+// Import replaces a tenant's database with a snapshot. It does not read the previous database, so it also works if that
+// is corrupt. The previous database becomes part of the tenant's history.
 //
-// After [lease.ErrOutcomeUnknown], the tenant has either database, and it is safe to retry with a new lease.
+// Call [Store.Register] first. held must be a newly acquired lease, so that its epoch has no uploads yet.
+//
+// After [lease.ErrOutcomeUnknown], the tenant may have the old or the new database. It is safe to retry with a new
+// lease.
 func (s *Store) Import(ctx context.Context, held *holder.Lease, snapshot *Snapshot) error {
 	t := s.tenant(held.Key())
 	// Check that the lease's epoch is above all those in the store.
@@ -79,7 +81,8 @@ func (s *Store) Import(ctx context.Context, held *holder.Lease, snapshot *Snapsh
 	f.Epoch = held.Epoch()
 	err := t.upload(ctx, snapshot.copy.Dir, f)
 	if err == nil {
-		// A marker records that this version exists, so that later owners notice if its file is missing.
+		// Also store a marker: an empty object whose name says that this version exists. It lets later owners notice if
+		// the uploaded file is missing.
 		err = t.putMarker(ctx, t.marker(held, f.Version()))
 	}
 

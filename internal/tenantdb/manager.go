@@ -92,11 +92,11 @@ func NewManager(c Config) (*Manager, error) {
 		closing:      semaphore.NewWeighted(maxTransitions),
 		forgotten:    forgotten{floors: map[string]uint64{}, wake: make(chan struct{}, 1)},
 	}
-	m.tasks.Go(func() { m.pollLoop(ctx) })
-	m.tasks.Go(func() { m.watchLoop(ctx) })
-	m.tasks.Go(func() { m.checkStoreLoop(ctx) })
-	m.tasks.Go(func() { m.eraseLoop(ctx) })
-	m.tasks.Go(func() { m.cleanupLoop(ctx) })
+	m.tasks.Go(func() { m.pollLoop(ctx) })       // uploads the commits that no response waits for
+	m.tasks.Go(func() { m.watchLoop(ctx) })      // learns from the cluster which tenants must be erased
+	m.tasks.Go(func() { m.checkStoreLoop(ctx) }) // stops the manager if the service changes to another store
+	m.tasks.Go(func() { m.eraseLoop(ctx) })      // deletes the objects of the tenants that must be erased
+	m.tasks.Go(func() { m.cleanupLoop(ctx) })    // deletes old versions, once a day
 	return m, nil
 }
 
@@ -140,9 +140,12 @@ func (m *Manager) Open(ctx context.Context, held *holder.Lease) (*Database, erro
 	return d, nil
 }
 
-// restore downloads the current version of a database, stores a marker that names it as the version from which this
-// epoch starts, and opens the local copy. If an object is missing, withRelisting() repeats the listing and the
-// download.
+// restore opens a database in three steps:
+//
+//  1. It downloads the current version. If an object is missing, withRelisting lists the store and downloads again.
+//  2. It stores a "marker", which names that version as the one from which this epoch starts. Later owners then ignore
+//     any upload that the previous owner completes too late.
+//  3. It opens the local copy.
 func (m *Manager) restore(ctx context.Context, held *holder.Lease) (*Database, error) {
 	if err := context.Cause(m.running); err != nil {
 		return nil, err

@@ -15,23 +15,22 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file makes sure that all replicas of a service use the same store. Without it, a directory that is not
-// mounted would look like a new service, and yesterday's copy of the store like the store itself.
+// This file makes sure that all replicas of a service use the same store. It detects two mistakes:
 //
-// Each store has a random ID in its manifest, leasenode.json. The cluster remembers that ID in the name of a
-// key, the store's "registration": SERVICE/sqlite/STORE_ID/CLUSTER_ID.
-//
-// A copy has the same ID, so proxies also "stamp" the store when they start and stop: they write a growing number to
-// both the store and the registration. A copy lacks the latest stamp.
+//   - Another store, such as a directory that is not mounted, which would look like a new service. Each store has a
+//     random ID in its manifest, leasenode.json. The cluster remembers that ID in the name of a key, the store's
+//     "registration": SERVICE/sqlite/STORE_ID/CLUSTER_ID.
+//   - An old copy of the right store, which has the same ID. Proxies "stamp" the store when they start and stop: they
+//     write a growing number to both the store and the registration. A copy lacks the latest stamp; see stamps.go.
 
 // registration is what the cluster's record of the registration key says.
 //
-// To stamp, a proxy acquires the key, and uses the lease's epoch as the stamp. It then calls [holder.Lease.Forget],
-// which copies the epoch to the record's ForgottenAtEpoch. No data is erased here. That field is borrowed because it
-// survives a restore from a backup, and keeps the cluster from deleting ("retiring") the unused key automatically.
+// A stamp is the epoch of a lease on that key. The latest stamp is kept in the record's field ForgottenAtEpoch,
+// although no data is forgotten here. That field is borrowed because it survives a restore from a backup, and keeps
+// the cluster from deleting ("retiring") the unused key automatically.
 type registration struct {
-	epoch       uint64
-	latestStamp uint64
+	epoch       uint64 // of the latest lease on the key
+	latestStamp uint64 // 0 if there is none
 }
 
 func registrationOf(r lease.Record) registration {
@@ -45,12 +44,13 @@ func heldRegistration(held *holder.Lease) registration {
 // exists is false if the store has never been stamped, or if an operator has retired the key.
 func (r registration) exists() bool { return r.latestStamp > 0 }
 
-// registerStamp makes the epoch of held the registration's latest stamp.
+// registerStamp makes the epoch of held the registration's latest stamp. [holder.Lease.Forget] copies the epoch to
+// ForgottenAtEpoch.
 func registerStamp(ctx context.Context, held *holder.Lease) error { return held.Forget(ctx) }
 
-// Register checks that this is the store of the service, and stamps it. If the service has never had one, it creates
-// the store as needed. It is safe to retry. If the service uses another store, the error is [ErrMissingStore] or
-// [ErrWrongStore].
+// Register checks that this is the store of the service, and stamps it. If the service has no store yet, Register
+// adopts this one, and creates its manifest as needed. It is safe to retry. If the service uses another store, the
+// error is [ErrMissingStore] or [ErrWrongStore].
 func (s *Store) Register(ctx context.Context, cluster Cluster) error {
 	h, err := newHolder(cluster)
 	if err != nil {
@@ -74,7 +74,8 @@ func (s *Store) Register(ctx context.Context, cluster Cluster) error {
 	return err
 }
 
-// keyPrefix returns the prefix of the store's own keys. No tenant's key has it, because those have only one slash.
+// keyPrefix returns the prefix of the lock and the registration in the cluster. It cannot collide with a tenant's key,
+// SERVICE/KEY, which has only one slash.
 func (s *Store) keyPrefix() string { return s.service + "/sqlite/" }
 
 func (s *Store) registrationKey() string { return s.keyPrefix() + s.id + "/" + s.clusterID }
@@ -86,7 +87,7 @@ func (s *Store) openOrCreate(ctx context.Context, cluster Cluster) error {
 	if err != nil {
 		return err
 	}
-	if found {
+	if found { // key ends with STORE_ID/CLUSTER_ID
 		s.id, s.clusterID, _ = strings.Cut(strings.TrimPrefix(key, s.keyPrefix()), "/")
 		return s.checkManifest(ctx)
 	}

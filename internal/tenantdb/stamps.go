@@ -18,8 +18,8 @@ import (
 
 const (
 	stampsDir = "stamps"
-	// keptStamps is how many old stamps remain. A listing can miss both an object that is added meanwhile and one
-	// that is deleted meanwhile. If only the latest stamp were kept, a listing could therefore find none.
+	// keptStamps is how many old stamps remain. Keeping only the latest is not enough: if another proxy adds stamp 8
+	// and deletes stamp 7 while the store is being listed, the listing can miss both.
 	keptStamps = 16
 )
 
@@ -57,12 +57,15 @@ func (s *Store) stamp(ctx context.Context, held *holder.Lease) error {
 	return s.objects.Delete(ctx, stamps[:surplus])
 }
 
-// checkStamps returns the names of this cluster's stamps in order, or an error if the store lacks the latest.
+// checkStamps returns the names of this cluster's stamps in order. It fails if the store has neither the stamp that
+// the cluster has recorded last nor a later one.
 func (s *Store) checkStamps(ctx context.Context, registered registration) (names []string, err error) {
 	err = s.objects.List(ctx, stampsDir, func(o objects.Object) {
 		epoch, err := strconv.ParseUint(strings.TrimPrefix(o.Name, stampsDir+"/"), 10, 64)
-		// A stamp that is far above the record's epoch is from another cluster, and proves nothing to this one.
-		if err == nil && epoch < registered.epoch+catalog.ClusterGap {
+		// A cluster that is restored from a backup continues with far higher epochs. If such a cluster has stamped the
+		// store too, its stamps say nothing about whether the store has this cluster's latest one.
+		fromOtherCluster := epoch >= registered.epoch+catalog.ClusterGap
+		if err == nil && !fromOtherCluster {
 			names = append(names, o.Name)
 		}
 	})

@@ -18,15 +18,21 @@ import (
 	"github.com/leasenode/leasenode/internal/tenantdb/internal/objects"
 )
 
-// This file reads and writes the objects of one tenant. Package catalog decides which objects are needed, and this
-// file translates between its values and the names in the store. With the leading zeros left out:
+// This file reads and writes the objects of one tenant in the store. Package catalog decides which objects are needed,
+// and this file translates between its values and the objects' names. There are two kinds of object. The examples
+// omit leading zeros.
 //
-//	data/acme/7/LEVEL/3-5.ltx     the file with uploads 3 to 5 of epoch 7; LEVEL is where Litestream expects it
-//	markers/acme/8-7-5-CLUSTER    the marker by which epoch 8 says that it has restored upload 5 of epoch 7
+// A file has commits that an owner has uploaded. Each epoch numbers its uploads from 1. This file has uploads 3 to 5
+// of epoch 7, in the directory LEVEL, where Litestream expects it:
 //
-// A marker is an empty object. This one tells later owners that upload 5 must exist, and that an upload 6 of epoch 7
-// arrived after the takeover, and does not count. A key's "forgotten floor" is the epoch at or below which its data
-// counts as erased.
+//	data/acme/7/LEVEL/3-5.ltx
+//
+// A marker is an empty object whose name says which version of the database an owner has had. With this marker, the
+// owner of epoch 8 says that it has restored upload 5 of epoch 7:
+//
+//	markers/acme/8-7-5-CLUSTER_ID
+//
+// If the former owner's upload 6 reaches the store after the takeover, the marker tells later owners to ignore it.
 
 const (
 	dataDir    = "data"
@@ -89,40 +95,46 @@ func parseName(name string) (dir string, epoch uint64) {
 // listing is what the store has for a tenant.
 type listing struct {
 	catalog.Catalog
-	// debris names the temporary files that former owners have left, by crashing during an upload.
-	debris []string
+	// tempFiles names the temporary files that former owners have left, by crashing during an upload.
+	tempFiles []string
 }
 
-// add records o as a file, a marker or debris. It ignores an object that no proxy has stored.
+// add records o as a temporary file, a file or a marker. It ignores an object that no proxy has stored.
 func (l *listing) add(t tenant, o objects.Object) {
-	_, epoch := parseName(o.Name)
-	f, isFile := local.ParseFileName(path.Base(o.Name))
-	f.Epoch = epoch
-	f.Size = o.Size
-	f.Time = o.Time
-
-	// The object is a file or a marker only if formatting the parsed value gives its name back.
-	var m catalog.Marker
-	_, _ = fmt.Sscanf(path.Base(o.Name), "%d-%d-%d-%s", &m.Epoch, &m.Version.Epoch, &m.Version.TXID, &m.Cluster)
-	switch {
-	case strings.HasSuffix(o.Name, objects.TempSuffix):
-		l.debris = append(l.debris, o.Name)
-	case isFile && o.Name == t.fileName(f):
+	if strings.HasSuffix(o.Name, objects.TempSuffix) {
+		l.tempFiles = append(l.tempFiles, o.Name)
+	} else if f, isFile := t.parseFile(o); isFile {
 		l.Files = append(l.Files, f)
-	case o.Name == t.markerName(m):
+	} else if m, isMarker := t.parseMarker(o); isMarker {
 		l.Markers = append(l.Markers, m)
 	}
 }
 
-// list returns the objects of the epochs above a forgotten floor.
+// parseFile is the inverse of [tenant.fileName]. It accepts only a name that fileName would produce.
+func (t tenant) parseFile(o objects.Object) (f catalog.File, ok bool) {
+	f, ok = local.ParseFileName(path.Base(o.Name))
+	_, f.Epoch = parseName(o.Name)
+	f.Size = o.Size
+	f.Time = o.Time
+	return f, ok && o.Name == t.fileName(f)
+}
+
+// parseMarker is the inverse of [tenant.markerName]. It accepts only a name that markerName would produce.
+func (t tenant) parseMarker(o objects.Object) (m catalog.Marker, ok bool) {
+	_, _ = fmt.Sscanf(path.Base(o.Name), "%d-%d-%d-%s", &m.Epoch, &m.Version.Epoch, &m.Version.TXID, &m.Cluster)
+	return m, o.Name == t.markerName(m)
+}
+
+// list returns the objects of the epochs above forgottenAt. The data up to that epoch counts as erased: see
+// [holder.Lease.Forget].
 //
 // An owner may be uploading meanwhile, and stores each file before the marker that names it. Listing the markers
 // first ensures that the result has no marker whose file was too new to be listed.
-func (t tenant) list(ctx context.Context, floor uint64) (listing, error) {
+func (t tenant) list(ctx context.Context, forgottenAt uint64) (listing, error) {
 	var l listing
 	for _, dir := range []string{markersDir, dataDir} {
 		err := t.store.objects.List(ctx, dir+"/"+t.dir, func(o objects.Object) {
-			if _, epoch := parseName(o.Name); epoch > floor {
+			if _, epoch := parseName(o.Name); epoch > forgottenAt {
 				l.add(t, o)
 			}
 		})
@@ -136,8 +148,8 @@ func (t tenant) list(ctx context.Context, floor uint64) (listing, error) {
 	return l, nil
 }
 
-// listForNewOwner lists the objects for a new owner, and checks that it may continue the database. Its epoch must
-// be above all those in the store; see [catalog.Catalog.Admits].
+// listForNewOwner lists the objects for a new owner. It fails if the store has an epoch that is not below the
+// owner's, or if another cluster is using the store: see [catalog.Catalog.Admits].
 func (t tenant) listForNewOwner(ctx context.Context, held *holder.Lease) (listing, error) {
 	l, err := t.list(ctx, held.ForgottenAtEpoch())
 	if err != nil {
@@ -147,7 +159,8 @@ func (t tenant) listForNewOwner(ctx context.Context, held *holder.Lease) (listin
 		return l, nil
 	}
 
-	// If the lease was lost, the objects can be from a later owner. Otherwise they must be from another cluster.
+	// Find the cause. If the lease was lost, a later owner may have stored the objects. If it is still held, only
+	// another cluster can have stored them.
 	if err := held.Check(); err != nil {
 		return l, err
 	}
@@ -166,9 +179,10 @@ func withRelisting(listAndRestore func() error) (err error) {
 	return corruptError(err)
 }
 
-// gapError says which object is missing.
+// gapError means that an object which a restore needs is missing.
 type gapError struct{ error }
 
+// fetch opens a stored file.
 func (t tenant) fetch(ctx context.Context, f catalog.File) (io.ReadCloser, error) {
 	content, err := t.store.objects.Get(ctx, t.fileName(f))
 	if errors.Is(err, objects.ErrNotFound) {
@@ -179,7 +193,7 @@ func (t tenant) fetch(ctx context.Context, f catalog.File) (io.ReadCloser, error
 
 // restore writes version v of the database to dir.
 func (t tenant) restore(ctx context.Context, c catalog.Catalog, v catalog.Version, dir local.Dir) error {
-	chain, err := c.Chain(v)
+	chain, err := c.Chain(v) // a file with the whole database, and the files with the changes since then
 	if err != nil {
 		return gapError{err}
 	}
@@ -193,7 +207,7 @@ func explainCorruption(err error) error {
 	return err
 }
 
-// marker returns the marker by which the holder of a lease says that it has a version.
+// marker returns the marker that says that the owner of held has had version v of the database.
 func (t tenant) marker(held *holder.Lease, v catalog.Version) catalog.Marker {
 	return catalog.Marker{Epoch: held.Epoch(), Version: v, Cluster: t.store.clusterID}
 }
@@ -218,8 +232,9 @@ const minGarbageMarkers = 16
 
 // garbage returns the objects to delete, and whether that is worth a request.
 func (l listing) garbage(now time.Time, retention time.Duration) (garbage listing, due bool) {
-	garbage = listing{Catalog: l.Garbage(now, retention), debris: l.debris}
-	return garbage, len(garbage.Files) > 0 || len(garbage.debris) > 0 || len(garbage.Markers) >= minGarbageMarkers
+	garbage = listing{Catalog: l.Garbage(now, retention), tempFiles: l.tempFiles}
+	due = len(garbage.Files) > 0 || len(garbage.tempFiles) > 0 || len(garbage.Markers) >= minGarbageMarkers
+	return garbage, due
 }
 
 // deleteGarbage deletes objects that are no longer needed. Their replacements, such as a compacted file, must already
@@ -239,16 +254,16 @@ func (t tenant) deleteGarbage(ctx context.Context, held *holder.Lease, garbage l
 	for _, m := range garbage.Markers {
 		names = append(names, t.markerName(m))
 	}
-	return t.store.objects.Delete(ctx, append(names, garbage.debris...))
+	return t.store.objects.Delete(ctx, append(names, garbage.tempFiles...))
 }
 
-// eraseForgotten deletes every object up to a forgotten floor. It needs no lease, because no owner reads those.
-func (t tenant) eraseForgotten(ctx context.Context, floor uint64) (erased int, err error) {
-	l, err := t.list(ctx, floor)
+// eraseForgotten deletes the objects of all epochs up to forgottenAt. It needs no lease, because no owner reads them.
+func (t tenant) eraseForgotten(ctx context.Context, forgottenAt uint64) (erased int, err error) {
+	l, err := t.list(ctx, forgottenAt)
 	if err != nil {
 		return 0, err
 	}
-	// If another cluster has written the latest epoch, this cluster's floor says nothing about the data.
+	// If another cluster has written the latest epoch, the epochs of this cluster say nothing about the data.
 	if l.IsForeign(t.store.clusterID) {
 		return 0, foreignError(l.Catalog)
 	}
@@ -256,7 +271,7 @@ func (t tenant) eraseForgotten(ctx context.Context, floor uint64) (erased int, e
 	for _, dir := range []string{dataDir, markersDir} {
 		var names []string
 		err := t.store.objects.List(ctx, dir+"/"+t.dir, func(o objects.Object) {
-			if _, epoch := parseName(o.Name); 0 < epoch && epoch <= floor {
+			if _, epoch := parseName(o.Name); 0 < epoch && epoch <= forgottenAt {
 				names = append(names, o.Name)
 			}
 		})

@@ -13,9 +13,14 @@ import (
 
 // This file has the goroutine that copies the commits of an open database to the store.
 //
-// [Database.requestUpload] wakes it through d.uploadDue. An HTTP response whose commits are not stored yet waits for
-// d.nextUpload. The goroutine makes that the current upload, writes the new commits to LTX files (Litestream's format
-// for changed pages), and stores those. It runs until d.usable ends, when the database is closed or has failed.
+// An HTTP response whose commits are not stored yet wakes the goroutine, and waits for d.nextUpload. The goroutine
+// then:
+//
+//  1. Makes d.nextUpload the current upload. Responses with later commits wait for a new d.nextUpload.
+//  2. Writes the new commits to LTX files, Litestream's format for changed pages, and stores those files.
+//  3. Wakes the responses that wait for the current upload.
+//
+// It runs until the context d.usable ends, when the database is closed or has failed.
 //
 // SQLite appends each changed page to its write-ahead log (WAL), as a "frame". To keep the WAL small, the goroutine
 // also runs "checkpoints", which move the frames into the database file.
@@ -31,7 +36,7 @@ const (
 	maxRetryDelay = time.Second
 )
 
-// upload stores all commits that precede its beginning.
+// upload is one pass through those steps. It stores all commits that were made before it began.
 type upload struct {
 	state local.State   // identifies the copy's latest commit when the upload began
 	done  chan struct{} // closed when the commits are stored
@@ -75,8 +80,8 @@ func (d *Database) uploadCommits() (local.State, error) {
 	for _, f := range files {
 		err := d.store(f)
 		if err == nil && f.IsSnapshot() {
-			// This is the epoch's first upload. Mark it, so that if the epoch's files are ever lost, the next owner
-			// fails instead of silently restoring an older version.
+			// A snapshot, with all pages, is the epoch's first upload. Record that it has existed, so that if the
+			// epoch's files are ever lost, the next owner fails instead of silently restoring an older version.
 			err = d.retry(func() error { return d.markHead(d.usable) })
 		}
 		if err != nil {
@@ -97,7 +102,7 @@ func (d *Database) beginUpload() (u *upload, err error) {
 }
 
 // finishUpload wakes those who wait for u. It also wakes the maintenance goroutine if there are enough files to
-// merge, or if a snapshot may have turned the files of earlier epochs into garbage.
+// merge, or if a snapshot may have made the files of earlier epochs unnecessary.
 func (d *Database) finishUpload(u *upload, files []catalog.File) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -109,8 +114,11 @@ func (d *Database) finishUpload(u *upload, files []catalog.File) {
 	}
 }
 
-// store uploads a local LTX file, and records it in d.objects, the list of all that is stored, and in d.chain, the
-// files that restore the current version. If it is the result of a merge, it replaces its inputs in the chain.
+// store uploads a local LTX file, and adds it to two lists:
+//
+//   - d.objects has everything that is in the store.
+//   - d.chain has only the files that are needed to restore the current version. If f was merged from several files, it
+//     replaces them there.
 func (d *Database) store(f catalog.File) error {
 	if err := d.retry(func() error { return d.tenant.upload(d.usable, d.copy.Dir, f) }); err != nil {
 		return err
@@ -142,8 +150,8 @@ func (d *Database) markHead(ctx context.Context) error {
 	return nil
 }
 
-// retry repeats a request to the store for as long as the database is usable. A name always gets the same
-// content, so an earlier attempt that arrives late changes nothing.
+// retry repeats a request to the store for as long as the database is usable. Every attempt writes the same
+// content to the same name, so an earlier attempt that arrives late changes nothing.
 func (d *Database) retry(put func() error) error {
 	for delay := minRetryDelay; ; delay = min(2*delay, maxRetryDelay) {
 		err := put()

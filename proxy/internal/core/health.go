@@ -4,9 +4,12 @@ import (
 	"time"
 )
 
-// silenceOnset is how close to the application's latest response a request must have been sent to count as a
-// possible cause of the silence that followed. The proxy knows only roughly when a silence began: it sends a health
-// check once per tick, and notices the response at the next tick.
+// This file decides whether the application is healthy. The proxy sends it a health check at every tick. The
+// application is "silent" while it sends nothing at all, on any connection, and has hung if that lasts too long.
+
+// silenceOnset is how precisely the proxy knows when a silence began: it sends a health check once per tick, and
+// notices the response at the next tick. A request that was sent this close to the application's latest response is a
+// possible cause of the silence.
 const silenceOnset = 2 * TickInterval
 
 // Health is what the proxy knows about its application.
@@ -53,11 +56,12 @@ func (m *monitor) CheckFailed() {
 type Activity struct {
 	// Responded means that it has sent anything, on any connection.
 	Responded bool
-	// OldestBlocked considers the requests that are waiting for a slow client. It is when the oldest of
-	// them was sent to the application, or Never if there is none.
+	// OldestBlocked is when the oldest blocked request was sent to the application, or Never if there is none. A
+	// request is blocked while it waits for a slow client.
 	OldestBlocked time.Duration
 }
 
+// tick updates the health once per TickInterval. Time in which a slow client explains the silence does not count.
 func (m *monitor) tick(now time.Duration, a Activity) {
 	if m.health == Starting {
 		return

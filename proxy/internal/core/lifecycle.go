@@ -4,10 +4,16 @@ import (
 	"time"
 )
 
-// To "cut" is to close a connection to the application that is still in use, such as a WebSocket. The application
-// may react by saving the key's state, and the key must not be released before it has finished. With callbacks, the
-// application confirms that. Without them, the proxy waits for a grace period, or for the application to exit. It can
-// see the exit only if it runs the application itself (Config.Supervised).
+// This file tracks the proxy's shutdown, and decides when the lease of a stopped key can be released.
+//
+// The difficulty is a "cut": the proxy closes a connection to the application that is still in use, such as a
+// WebSocket. The application may react by saving the key's state, and the next owner must not start before it has
+// finished. The proxy has three ways to tell that it has:
+//
+//  1. With Config.Callbacks, the application confirms that it has stopped the key.
+//  2. Otherwise, in a shutdown, the proxy waits for the application to exit. That needs Config.Supervised: the proxy
+//     runs the application as its child process.
+//  3. In all other cases, the proxy assumes so after Config.GracePeriod.
 
 // Phase is a stage in the life of a proxy. It passes through them in order.
 type Phase uint8
@@ -15,7 +21,7 @@ type Phase uint8
 // The phases.
 const (
 	Serving  Phase = iota
-	Leaving        // it is not ready, and serves until load balancers have noticed
+	Leaving        // it reports that it is not ready, and serves until load balancers have noticed
 	Draining       // it hands over its keys as their requests finish
 	Cutting        // it starts no more keys, and cuts what is still open
 	Exiting        // it waits for the application to exit
@@ -42,15 +48,16 @@ func (l *lifecycle) Enter(phase Phase, now time.Duration) {
 // StartsKeys reports whether the application can still be given a key.
 func (l lifecycle) StartsKeys() bool { return l.phase < Cutting }
 
-// AwaitsExit reports whether the proxy is shutting down, and will see the application exit. The application may then
-// close its port while it is still saving, so it keeps its keys. At other times, a closed port means that the
-// application has lost its state.
+// AwaitsExit reports whether the proxy is shutting down, and will see the application exit.
+//
+// Normally, an application that closes its port has lost its state, and its keys are released. But in a shutdown it may
+// close the port while it is still saving. So if AwaitsExit is true, a closed port releases nothing.
 func (l lifecycle) AwaitsExit() bool { return l.config.Supervised && l.phase != Serving }
 
 // CutsLast reports whether a shutdown postpones all cuts until just before it terminates the application.
 //
-// Without callbacks, only the application's exit proves that it has finished saving, so a key that was cut is not
-// released before then. Cutting the key early would only make it unavailable for longer.
+// It does so if it relies on the application's exit (way 2 above). A key that was cut is then not released before the
+// exit, so cutting it early would only make it unavailable for longer.
 func (l lifecycle) CutsLast() bool { return l.config.Supervised && !l.config.Callbacks }
 
 // LoseSupervision records that the proxy will not learn when the application exits, although it has started it.
@@ -63,10 +70,12 @@ type Cuts struct {
 	WebSocket time.Duration // the latest end of a WebSocket
 }
 
-// MayBeSaving reports whether a shutdown must keep a key until the application exits, even though the key has no
-// connections left. That is so if one of its WebSockets closed during the shutdown, or less than a grace period
-// before it. In a shutdown, many WebSockets close together, so the application has many keys to save, and can need
-// more than the grace period.
+// MayBeSaving reports whether a shutdown must keep a key until the application exits, because one of the key's
+// WebSockets has closed recently. In a shutdown, many WebSockets close together, so the application has many keys to
+// save, and can need more than the grace period.
+//
+// For example, with a grace period of 2 s and a shutdown that begins at 10 s, it is true if a WebSocket of the key has
+// closed at any time after 8 s.
 func (l lifecycle) MayBeSaving(cuts Cuts) bool {
 	shuttingDown := l.phase != Serving
 	graceOverlapsShutdown := cuts.WebSocket+l.config.GracePeriod > l.shutdownBeganAt
@@ -78,14 +87,14 @@ func (l lifecycle) MayBeSaving(cuts Cuts) bool {
 // is released only when the application exits.
 func (l lifecycle) ReleaseAt(cuts Cuts, now time.Duration) time.Duration {
 	graceEnds := cuts.Any + l.config.GracePeriod
-	switch {
-	case !l.CutsLast() || l.phase < Draining: // no key waits for the exit
-		return graceEnds
-	case l.MayBeSaving(cuts):
-		return Never
-	case l.phase >= Cutting && now < graceEnds: // the shutdown has just cut the key
-		return Never
-	default:
+	reliesOnExit := l.CutsLast() && l.phase >= Draining
+	if !reliesOnExit {
 		return graceEnds
 	}
+
+	cutByShutdown := l.phase >= Cutting && now < graceEnds
+	if l.MayBeSaving(cuts) || cutByShutdown {
+		return Never
+	}
+	return graceEnds
 }

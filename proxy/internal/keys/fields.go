@@ -94,13 +94,14 @@ func (l fieldList) resembles(field, want string) bool {
 // field with the name "a". A lenient parser also finds "room".
 func (l fieldList) possibleNames(field string) iter.Seq[string] {
 	return func(yield func(string) bool) {
+		// A name can be in any part that "=" follows: here in "a" and in "1;room".
 		parts := strings.Split(field, "=")
 		for i, beforeEquals := range parts[:len(parts)-1] {
 			beforeEquals = strings.TrimSpace(beforeEquals)
 			if i == 0 && !yield(beforeEquals) {
 				return
 			}
-			// The name keeps its separator, as in ";room". Skeletons have no punctuation.
+			// This yields ";room". The separator does no harm, because names are compared without punctuation.
 			separatorAt := strings.LastIndexAny(beforeEquals, l.otherSeparators)
 			if separatorAt >= 0 && !yield(beforeEquals[separatorAt:]) {
 				return

@@ -3,7 +3,7 @@
 // An unmodified application finds the tenant by its own parser. If that disagreed with this package, a
 // replica would serve a tenant that it does not own. Three rules prevent that, for any framework:
 //
-//  1. A request needs a key, unless it is listed, which means that it matches a --keyless pattern.
+//  1. A request needs a key, unless it matches a --keyless pattern.
 //  2. Wherever a key could be, the request must be written so plainly that it has only one reading.
 //  3. All keys in a request must be equal.
 //
@@ -113,8 +113,8 @@ func (rules *Rules) checkCallback(path []string) error {
 	if len(rules.callback) == 0 {
 		return nil
 	}
-	// callback.matches fails for an ambiguous path, such as "//a". That is too strict for a path that no server could
-	// read as the callback's, because it does not even contain the callback's first segment.
+	// callback.matches below rejects every ambiguous path, such as "//a". So first let through the paths that no server
+	// could read as the callback's, because they do not even contain its first segment, ignoring case.
 	mentionsCallback := strings.Contains(fold(strings.Join(path, "/")), fold(rules.callback[0]))
 	if !mentionsCallback {
 		return nil

@@ -6,6 +6,10 @@ import (
 	"unicode"
 )
 
+// This file compares names loosely, because applications parse them loosely. The proxy routes a request by one name,
+// such as the query parameter room_id. If the request also has "Room-ID" or "room_id[0]", the application might read
+// its key from there, and work on another tenant than the one that the proxy has routed.
+
 // fold removes differences of case. Going through upper case also maps letters such as 'ſ' to 's'.
 func fold(s string) string { return strings.ToLower(strings.ToUpper(s)) }
 

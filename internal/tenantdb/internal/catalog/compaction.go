@@ -14,11 +14,14 @@ const (
 	negligibleBytes = 1 << 20
 )
 
-// Compaction returns the consecutive files of a chain that should be merged now, or nil.
+// Compaction returns the consecutive files of a chain that should be merged into one now, or nil.
 //
-// This is size-tiered compaction: recent uploads are merged with every older file that is at most twice
-// as large as what follows it. Apart from those uploads, a chain therefore has a logarithmic number of
-// files, and a page is rewritten a logarithmic number of times.
+// A chain is the files that restore a database: a snapshot, followed by files with the changed pages. A file covers the
+// uploads from Min to Max. Each upload adds a file, so without merging, restores would become ever slower.
+//
+// This is size-tiered compaction: the recent uploads are merged with every older file that is at most twice as large as
+// all that follows it. Apart from those uploads, a chain therefore has a logarithmic number of files, and a page is
+// rewritten a logarithmic number of times.
 func Compaction(chain []File, databaseBytes int64) []File {
 	if len(chain) < 2 {
 		return nil

@@ -5,15 +5,23 @@ import (
 	"slices"
 )
 
-// History returns the versions that an operator can export, oldest first, each as the last file of its chain. They
-// are the head, which is the current version, and its ancestors whose files all still exist.
+// History returns the versions of the database that an operator can export, oldest first: the current version and its
+// ancestors, as far as their files still exist. Each version is represented by the file that ends with it.
 //
-// Not every older version is an ancestor. If epoch 8 has started from upload 5 of epoch 7, then upload 6 of epoch 7
-// arrived after its owner had lost the lease, and no client has seen it.
+// Not every older version is an ancestor. Each owner numbers its uploads from 1, under its own epoch:
+//
+//	epoch 7   1 - 2 - 3 - 4
+//	                  |
+//	epoch 8           1 - 2   (the current version)
+//
+// Here, epoch 8 has started from upload 3 of epoch 7. So upload 4 arrived after its owner had lost the lease, no client
+// has seen it, and History leaves it out.
 func (c Catalog) History() []File {
 	origins := c.origins()
 	var history []File
-	newestAncestor := c.Head() // of the versions that are still to be visited
+	// Walk from the newest version to the oldest. At the beginning of an epoch, continue with the version from which
+	// that epoch has started, and skip any that are newer.
+	newestAncestor := c.Head()
 	for _, f := range slices.Backward(c.restorable()) {
 		if f.Version().Compare(newestAncestor) > 0 {
 			continue
@@ -28,7 +36,8 @@ func (c Catalog) History() []File {
 	return history
 }
 
-// origins returns the version from which each epoch has started, if its owner has recorded that in a marker.
+// origins returns the version from which each epoch has started, by epoch. An owner records that version in a [Marker].
+// It also writes markers for its own uploads, which are skipped here.
 func (c Catalog) origins() map[uint64]Version {
 	origins := map[uint64]Version{}
 	for _, m := range c.Markers {
@@ -39,21 +48,25 @@ func (c Catalog) origins() map[uint64]Version {
 	return origins
 }
 
-// isOldestOfEpoch reports whether f is the oldest version of its epoch that can be restored. Every chain begins
-// with a snapshot, so that is the epoch's oldest snapshot.
+// isOldestOfEpoch reports whether f is the oldest version of its epoch that can be restored. A restore begins with a
+// snapshot, a file with all pages of the database, so that version is the epoch's oldest snapshot.
 func (c Catalog) isOldestOfEpoch(f File) bool {
 	isOlder := func(g File) bool { return g.IsSnapshot() && g.Epoch == f.Epoch && g.Max < f.Max }
 	return f.IsSnapshot() && !slices.ContainsFunc(c.Files, isOlder)
 }
 
-// restorable returns the last file of each complete chain, oldest first.
+// restorable returns a file for each version that can be restored, oldest first.
+//
+// A file has the changes since another version, its base. So the file of uploads 41-50 makes version 50 restorable if
+// version 40 is. The base of a snapshot is the empty database.
 func (c Catalog) restorable() []File {
-	lastFiles := c.widest()                // for each version, the file that covers the most uploads up to it
-	complete := map[Version]bool{{}: true} // the empty database needs no file
+	lastFiles := c.widest() // for each version, the file that ends with it and covers the most uploads
+	emptyDatabase := Version{}
+	isRestorable := map[Version]bool{emptyDatabase: true}
 	var files []File
 	for _, v := range slices.SortedFunc(maps.Keys(lastFiles), Version.Compare) {
-		if f := lastFiles[v]; complete[f.base()] {
-			complete[v] = true
+		if f := lastFiles[v]; isRestorable[f.base()] {
+			isRestorable[v] = true
 			files = append(files, f)
 		}
 	}

@@ -7,7 +7,10 @@ import (
 	"time"
 )
 
-// A version is kept for the retention time after it was replaced. If that takes too much space, the history is
+// This file decides which stored files of a tenant's database to keep. Each file produces one version of the database,
+// usually as changes to an earlier version, its base. The "head" is the current version.
+//
+// An older version is kept for the retention time after it was replaced. If that takes too much space, the history is
 // "thinned": recent versions stay close together, and older ones are kept at growing intervals.
 
 // History is thinned while a tenant has more than maxFiles files, or more than maxCopies times the bytes
@@ -25,8 +28,8 @@ type density int
 // everyVersion stands for no thinning at all.
 const everyVersion density = math.MaxInt
 
-// retainedFiles returns the files of the head, and of the densest history that fits maxFiles and maxCopies.
-// If none fits, it uses the lowest density.
+// retainedFiles returns the files to keep: those of the densest history that fits maxFiles and maxCopies, or of the
+// least dense one if none fits. headChain is the files that restore the head, which are always kept.
 func (c Catalog) retainedFiles(headChain []File, now time.Time, retention time.Duration) (files []File) {
 	history := c.History()
 	// Allow for the largest size that the database has had. If somebody deletes all its data by mistake, the limit
@@ -87,7 +90,7 @@ func (t thinning) lifetimes(history []File) []lifetime {
 	return lifetimes
 }
 
-// retains reports whether to keep a version for its own sake.
+// retains reports whether to keep the version with the lifetime l, even if no other version needs it as a base.
 //
 // Think of sampling the database at every multiple of some interval. A version is kept if it was current at one of
 // those times. With an interval of 8, a version that was current from 14 to 17 is kept, for the sample at 16. One

@@ -13,9 +13,7 @@
 // Closing any descriptor of a file drops all POSIX locks that the process has on it. So while a [Copy] is
 // open, nothing in this process but SQLite may open and close its database or its WAL index.
 //
-// When a copy is closed, the application may still have connections to it. [Copy.Close] makes them fail by erasing the
-// headers of the three files. The first commit of a new or restarted WAL would write new headers, and so undo the
-// erasure. This package therefore tries to make that commit itself, in [beginWAL].
+// When a copy is closed, the application may still have connections to it. [Copy.Close] makes them fail.
 package local
 
 import (
@@ -43,9 +41,9 @@ type Copy struct {
 	epoch           uint64
 	database, index *os.File // db.sqlite and db.sqlite-shm, for reading them without SQLite
 
-	// The reader connection always has a read transaction, which began before any commit that has not been captured.
-	// SQLite does not checkpoint beyond a reader, and restarts the WAL only if all of it is checkpointed. So whatever
-	// the application does, no commit leaves the WAL before it is captured. The technique is Litestream's.
+	// reader keeps commits in the WAL until they are captured, whatever the application does. It always has a read
+	// transaction open, which began before those commits. SQLite does not checkpoint beyond a reader, and restarts the
+	// WAL only if all of it is checkpointed. The technique is Litestream's.
 	reader *sql.DB
 	writer *sql.DB // never writes, but holds the write lock from BlockWriters to Close; nil before then
 
@@ -72,8 +70,8 @@ func (c *Copy) open() (err error) {
 	if _, err := c.reader.Exec("PRAGMA journal_mode = WAL"); err != nil {
 		return err
 	}
-	// Begin to read before the commit of beginWAL. SQLite does not checkpoint beyond a reader, so that commit stays in
-	// the WAL, and the application's next commit cannot restart the WAL.
+	// Begin to read before beginWAL commits. The reader then keeps that commit in the WAL, so the application's first
+	// commit is appended to it, and does not restart the WAL.
 	if _, err := c.reader.Exec(beginRead); err != nil {
 		return err
 	}
@@ -98,8 +96,11 @@ func (c *Copy) open() (err error) {
 	return err
 }
 
-// beginWAL makes the first commit of a WAL, so that the application does not: the package comment says why. The commit
-// sets user_version to the value that it already has. It also shrinks a WAL file of over 16 MiB.
+// beginWAL makes the first commit of a new or restarted WAL, so that the application does not. Such a commit writes new
+// headers. If the application made it during [Copy.Close], it would undo the erasure of the headers by which Close
+// locks the application out.
+//
+// The commit sets user_version to the value that it already has. It also shrinks a WAL file of over 16 MiB.
 func beginWAL(db *sql.DB) error {
 	if _, err := db.Exec("PRAGMA journal_size_limit = 16777216; BEGIN IMMEDIATE"); err != nil {
 		return err
@@ -161,9 +162,9 @@ func (c *Copy) Checkpoint(ctx context.Context) error {
 		return err
 	}
 
-	// Release the lock, and restart the WAL with a commit of our own. If the application takes the lock first, and
-	// keeps it, the application's commit restarts the WAL instead. That loses nothing, because all is captured, but
-	// Close cannot make that one transaction fail.
+	// Release the lock, and restart the WAL with beginWAL. If the application takes the lock in between, its commit
+	// restarts the WAL instead. That loses nothing, because all is captured. But Close cannot make that one transaction
+	// fail.
 	if _, err := writer.Exec("ROLLBACK"); err != nil {
 		return err
 	}
@@ -201,9 +202,9 @@ func (c *Copy) BlockWriters(ctx context.Context) error {
 func (c *Copy) Close() error {
 	// 1. Erase the headers. That breaks this package's own connections too, so their errors are ignored below.
 	closeFiles, err := invalidate(c.Dir)
-	// 2. Close the writer, which rolls its transaction back. It must still have its lock for that. Otherwise the
-	// application could first rebuild the WAL index with fewer frames, which can crash SQLite in the rollback: see
-	// [invalidateIndex].
+	// 2. Close the writer, which rolls its transaction back. This must precede step 3, which drops the writer's lock.
+	// Without that lock, the application could rebuild the WAL index with fewer frames, and SQLite could then crash in
+	// the rollback: see [invalidateIndex].
 	if c.writer != nil {
 		_ = c.writer.Close()
 	}

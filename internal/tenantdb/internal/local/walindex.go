@@ -10,8 +10,11 @@ import (
 	"os"
 )
 
-// This file accesses the WAL index directly, without SQLite. It reads the index to notice commits cheaply, and
-// destroys it to lock the application out of a closed copy. A "frame" is one changed page in the WAL.
+// SQLite commits by appending "frames", each with one changed page, to its write-ahead log (WAL). The WAL index says
+// how many frames are committed. This file accesses that index directly, without SQLite, for two purposes:
+//
+//   - [State] reads its header, to notice commits cheaply.
+//   - [invalidate] destroys it, to lock the application out of a database that this replica has given up.
 
 // The WAL index is the "-shm" file that all connections share. Different versions of SQLite can use it at the
 // same time, so its format is stable: https://sqlite.org/walformat.html#the_wal_index_file_format.
@@ -96,23 +99,17 @@ func (c *Copy) hasBegunCheckpoint() bool {
 	return frames != [4]byte{}
 }
 
-// invalidate makes every connection to a database fail, so that an application cannot continue to use a copy
-// that is no longer captured. Deleting the files is not enough, because SQLite would accept writes to a deleted
-// file. Truncating the database or the index would crash an application that has mapped them. So it does three things:
+// invalidate makes every connection to a database fail, so that an application cannot continue to write to a copy
+// whose commits are no longer stored. Deleting the files is not enough, because SQLite would accept writes to a deleted
+// file. Truncating the database or the index would crash an application that has mapped them.
 //
-//   - It erases the headers of all three files. The next transaction finds that the file is not a database.
-//   - It fills the hash tables of the WAL index. A transaction in progress does not read the headers again, but
-//     it fails when it finds no free slot for its frames.
-//   - It empties the WAL, which SQLite never maps. A checkpoint in progress could otherwise restore the database's
-//     header from it. This comes last, when queries can no longer look up frames.
+// The caller must call closeFiles, even after an error. The files stay open until then, because closing a file drops
+// this process's locks on it.
 //
-// A transaction in progress escapes if its next frame begins a block of the index, because SQLite then clears that
-// block. One frame in 4,096 begins a block, and so does the first frame after a restart of the WAL (see
-// [Copy.Checkpoint]). The commit repairs the index, so open connections can go on writing. Nothing captures those
-// writes, and no response acknowledges them.
-//
-// Closing a file drops this process's locks on it. So the files stay open until the caller calls closeFiles, which it
-// must do even after an error.
+// Limitation: a transaction in progress escapes if its next frame begins a block of the index, because SQLite then
+// clears that block. That is one frame in 4,096, and the first frame after a restart of the WAL (see
+// [Copy.Checkpoint]). Its commit repairs the index, so open connections can go on writing. Those writes are never
+// stored, and no response acknowledges them.
 func invalidate(dir Dir) (closeFiles func(), err error) {
 	var files []*os.File
 	closeFiles = func() {
@@ -121,6 +118,7 @@ func invalidate(dir Dir) (closeFiles func(), err error) {
 		}
 	}
 
+	// Erase the headers of all three files. The next transaction then finds that the file is not a database.
 	var failures []error
 	for _, path := range []string{dir.walPath(), dir.Path(), dir.indexPath()} {
 		file, err := os.OpenFile(path, os.O_WRONLY, 0)
@@ -139,16 +137,20 @@ func invalidate(dir Dir) (closeFiles func(), err error) {
 		}
 		failures = append(failures, err)
 	}
+
+	// Empty the WAL, which SQLite never maps. A checkpoint in progress could otherwise restore the database's header
+	// from it. This comes last, when queries can no longer look up frames.
 	if err := os.Truncate(dir.walPath(), 0); !errors.Is(err, fs.ErrNotExist) {
 		failures = append(failures, err)
 	}
 	return closeFiles, errors.Join(failures...)
 }
 
-// invalidateIndex fills the hash tables, and erases the part of the header that follows the number of frames.
+// invalidateIndex fills the hash tables, and erases the header. A transaction in progress does not read the header
+// again, but it fails when it finds no free slot for its frames.
 //
-// That number must stay. To roll a transaction back, SQLite visits every frame above it, and assumes that it has
-// already mapped their blocks of the index. With a lower number, it would crash on a block that it has not.
+// The erasure begins after the number of frames, which must stay. A rollback visits every frame above that number, and
+// assumes that its block of the index is mapped. With a lower number, SQLite would crash on an unmapped block.
 func invalidateIndex(index *os.File) error {
 	fillErr := fillHashTables(index)
 	_, eraseErr := index.WriteAt(make([]byte, headerBytes-pagesOffset), pagesOffset)
