@@ -11,6 +11,11 @@ import (
 	"golang.org/x/net/http2"
 )
 
+// A client without credentials must not be able to fill the node's memory by sending requests faster than the node
+// responds. So until a connection has authenticated, an [anonymousConn] wraps it, and stops reading while too many
+// requests are unfinished. This file does the counting. The anonymousConn calls awaitCapacity and noteRead around each
+// read, and beginWrite and endWrite around each write.
+
 const (
 	// maxAnonymousStreams and maxAnonymousBytes limit the backlog, which is the unfinished requests, of a connection
 	// that has not authenticated. Above either limit, the node stops reading from it.
@@ -36,15 +41,15 @@ const (
 // follows the HTTP/2 frames in both directions: a request joins the backlog with its HEADERS frame, and leaves with
 // the frame that ends or resets its stream. It is safe for concurrent use.
 type http2Backlog struct {
-	writeEnded chan struct{}
+	writeEnded chan struct{} // wakes awaitCapacity
 
 	mu            sync.Mutex
 	protocol      connProtocol
-	unreadPreface string
-	in, out       frameScanner
+	unreadPreface string         // the part of the HTTP/2 preface that has not arrived yet
+	in, out       frameScanner   // for the frames from and to the client
 	streams       map[uint32]int // the bytes received for each unfinished request, by stream ID
-	// writing pauses reads. Otherwise a client that reads nothing could keep sending frames whose responses pile up in
-	// the server.
+	// writing is set during a write, and pauses reads. Otherwise a client that reads nothing could keep sending frames
+	// whose responses pile up in the server.
 	writing bool
 }
 

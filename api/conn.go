@@ -64,8 +64,12 @@ type connInfo struct {
 }
 
 // ServerHandshake implements [credentials.TransportCredentials]. It performs the TLS handshake, if the node
-// uses TLS, and wraps the result in these layers, from the inside out: [anonymousConn] (only with a policy),
-// [sendbudget.ResponseConn], [sendbudget.Conn] and [clientConn].
+// uses TLS, and wraps the result in these layers, from the inside out:
+//
+//   - [anonymousConn] throttles the connection until it is authenticated. It exists only with an access policy.
+//   - [sendbudget.ResponseConn] counts the ordinary responses that the client has not read.
+//   - [sendbudget.Conn] does the same for the pages of listings and the messages of watches.
+//   - [clientConn] paces the reads.
 func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	var conn net.Conn
 	var info credentials.AuthInfo
@@ -100,7 +104,7 @@ func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	}
 
 	client.owner = &connOwner{raw: raw, metered: client.Conn}
-	client.owner.identify(name)
+	client.owner.identify(name) // from now on, the connection counts against this client's limits
 	return client, connInfo{info, client}, nil
 }
 

@@ -10,18 +10,19 @@ import (
 	"github.com/leasenode/leasenode/internal/base/flow"
 )
 
-// connOwner attributes a connection to the first identity that authenticates on it. With a token, or
-// over HTTP, that is known only at the first call.
+// connOwner makes a connection count toward the limits of the client that uses it. The connection belongs to the first
+// identity, or authenticated name, that appears on it. With a token, or over HTTP, that is known only at the first
+// call.
 type connOwner struct {
 	raw     net.Conn
-	metered *sendbudget.Conn
+	metered *sendbudget.Conn // raw, wrapped so that its unsent messages count against the client's budget
 	once    sync.Once
-	// clientStreams counts against [maxClientStreams].
+	// clientStreams is the number of open streams on which the client sends, which [maxClientStreams] limits.
 	clientStreams atomic.Int32
 }
 
-// identify counts the connection against the client of that name, and closes it if that client has
-// too many. It ignores a name that is only an address, and every identity after the first.
+// identify assigns the connection to the client of that name, and closes it if that client has too many connections.
+// Only the first identity has an effect. The name of an unauthenticated client, which is its address, has none.
 func (o *connOwner) identify(name string) {
 	if !flow.IsIdentity(name) {
 		return

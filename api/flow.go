@@ -17,8 +17,8 @@ import (
 
 // This file authenticates a call, and assigns it to a "flow": the client against whose limits the call counts.
 //
-// A failed authentication is called a denial. It is stored in the context, and the call still passes through
-// the interceptors, without its request, so that they count and log it like any other failure.
+// A call that fails authentication is not rejected here. Its error, the "denial", is stored in the context, and its
+// request is left unread. The call still passes through the interceptors, which count and log it as a failure.
 
 // authenticate decides from the headers of a call whether its request may be read.
 //
@@ -38,26 +38,27 @@ func (n Config) authenticate(ctx context.Context) (context.Context, error) {
 	if err != nil {
 		// Verifying a token takes CPU time. Charge that to the client's address, which slows down a flood of
 		// invalid tokens.
-		connlimit.Of(conn.owner.raw).ChargeRequest(time.Since(began))
+		limited := connlimit.Of(conn.owner.raw)
+		limited.ChargeRequest(time.Since(began))
 		return context.WithValue(ctx, denialKey{}, err), err
 	}
 	return flow.With(ctx, name), nil
 }
 
-// flowOf authenticates the caller and returns the name of its flow. n.Access is nil if the node has no access policy.
-// On success, admit() lifts the limits for unauthenticated connections from conn, and identify() counts conn toward the
-// connection limit of the caller's identity.
+// flowOf authenticates the caller, and returns the name of its flow. On success, it lifts the limits for
+// unauthenticated connections from conn.
 func (n Config) flowOf(ctx context.Context, conn *clientConn) (string, error) {
-	switch {
-	case n.Access == nil && conn.uncertified: // HTTPS without a client certificate, and no policy to accept a token
-		return "", lease.ErrUnauthenticated
-	case n.Access == nil:
+	if n.Access == nil { // the node has no access policy
+		if conn.uncertified { // HTTPS without a client certificate; only a policy could accept a token instead
+			return "", lease.ErrUnauthenticated
+		}
 		conn.anonymous.admit()
 		return conn.client, nil
 	}
+
 	identity, err := n.Access.Policy().Admit(clientOf(ctx))
 	if err == nil {
-		conn.owner.identify(identity)
+		conn.owner.identify(identity) // counts conn toward the identity's limit on connections
 		conn.anonymous.admit()
 	}
 	return identity, err
@@ -75,18 +76,18 @@ func denialOf(ctx context.Context) error {
 // in the context. [Config.decodeStream] rejects the stream later, so that the interceptors in
 // between can count and convert the error.
 func (n Config) authenticateStream() grpc.StreamServerInterceptor {
-	a := newAuthorizer(n)
+	auditor := newAuthorizer(n) // nil without a policy
 	return func(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 		ctx, err := n.authenticate(stream.Context())
-		// Write the denial to the audit log, which exists (a != nil) only with a policy. Skip a health watch, because
-		// it is served despite the denial.
-		if err != nil && a != nil && info.FullMethod != healthpb.Health_Watch_FullMethodName {
-			a.logRejection(err)
+		servedAnyway := info.FullMethod == healthpb.Health_Watch_FullMethodName // health needs no credentials
+		if err != nil && auditor != nil && !servedAnyway {
+			auditor.logRejection(err)
 		}
 		return handle(service, streamInFlow{stream, ctx})
 	}
 }
 
+// streamInFlow is a stream with the context from [Config.authenticate].
 type streamInFlow struct {
 	grpc.ServerStream
 	ctx context.Context

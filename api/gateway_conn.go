@@ -17,21 +17,26 @@ import (
 // This file sets up the connections of the HTTP API. The [Port] peeks at the first bytes of each connection, and
 // passes those for the HTTP server to [Gateway.open].
 //
-// They get the same wrappers as gRPC connections: two that count their memory against the node's budgets and,
-// with TLS, an [anonymousConn], which limits a client until it has authenticated.
+// They get the same limits as gRPC connections. Each limit is a wrapper around the socket, listed here from the inside
+// out:
+//
+//	peekedConn               the socket, with the bytes that the Port has peeked at
+//	sendbudget.ResponseConn  limits the memory of ordinary responses that the client has not read
+//	sendbudget.Conn          the same, for the pages of listings and for watch messages
+//	tls.Conn                 only with TLS
+//	anonymousConn            only with TLS; throttles the client until one of its requests is authenticated
 
-// gatewayConn is an HTTP connection. [Gateway.Begin] builds a [clientConn] from it for each request, because
-// that is what the interceptors expect.
+// gatewayConn is an HTTP connection. The embedded Conn is its outermost wrapper.
 type gatewayConn struct {
 	net.Conn
 	responses *sendbudget.ResponseConn
-	owner     *connOwner
+	owner     *connOwner // charges the connection to an identity, once that is known; has the sendbudget.Conn
 	// Both are nil without TLS.
 	anonymous *anonymousConn
 	tls       *tls.ConnectionState
 }
 
-// senderOf describes the sender of r in the form that the interceptors expect.
+// senderOf describes the sender of r as a [clientConn], because HTTP requests pass through the gRPC interceptors.
 func (g *Gateway) senderOf(conn *gatewayConn, r *http.Request) *clientConn {
 	caller := &clientConn{
 		Conn:      conn.owner.metered,
@@ -55,8 +60,8 @@ const sendBufferBytes = 128 << 10
 
 // open returns raw as a connection for the HTTP server. It runs the TLS handshake unless config is nil.
 //
-// The result is normally a [*gatewayConn]. After a failed handshake, it is the [*tls.Conn]. The HTTP server then
-// repeats the handshake, which fails again, and tells a plaintext client to use HTTPS.
+// The result is normally a [*gatewayConn]. After a failed handshake, it is the [*tls.Conn], so that net/http handles
+// the failure: net/http repeats the handshake, which fails again, and tells a plaintext client to use HTTPS.
 func (g *Gateway) open(raw *peekedConn, config *tls.Config) net.Conn {
 	conn := g.meter(raw)
 	if config == nil {
@@ -84,14 +89,13 @@ func (g *Gateway) meter(raw *peekedConn) *gatewayConn {
 	return &gatewayConn{Conn: metered, responses: responses, owner: &connOwner{raw: raw, metered: metered}}
 }
 
-// abandonHandshake discards the input of a connection whose TLS handshake has failed with err. It reads nothing more
-// from a client that spoke plaintext, which the HTTP server will tell to use HTTPS.
+// abandonHandshake discards the input of a connection whose TLS handshake has failed with err.
 func abandonHandshake(raw *peekedConn, err error) {
-	// Drop the ClientHello that the Port has peeked at. It is still unread if the port's CPU limit has rejected the
-	// handshake, and the HTTP server would then use it to compute the handshake after all.
+	// The port limits the CPU time of handshakes. If that limit has rejected this one, the peeked ClientHello is still
+	// unread. Drop it, or net/http would perform the handshake after all.
 	raw.first = nil
 	if _, plaintext := errors.AsType[tls.RecordHeaderError](err); plaintext {
-		return
+		return // net/http tells this client to use HTTPS
 	}
 
 	// Closing a socket with unread input resets the connection. That could hide the TLS alert, which

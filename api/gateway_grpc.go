@@ -17,14 +17,14 @@ import (
 // the gRPC server. But a reverse proxy can send gRPC and JSON requests on one connection, which goes to the
 // HTTP server.
 
-// httpStreamWindow is how many unread request bytes the HTTP server accepts for one HTTP/2 stream. All streams
-// of a connection share 1 MiB. Even if the node has stopped reading the maximum number of call streams, one
-// share remains for other requests.
+// httpStreamWindow is how many unread request bytes the HTTP server accepts for one HTTP/2 stream. All streams of a
+// connection share 1 MiB. A client can have maxClientStreams long-lived streams, and the node may stop reading them
+// all. Even then, one share remains for the connection's other requests.
 const httpStreamWindow = (1 << 20) / (maxClientStreams + 1)
 
-// isGRPC reports whether r is a gRPC call. Requests from web pages do not count, because a page
-// could then use the browser's client certificate for the administrative methods that the HTTP API
-// omits. Browsers send Origin with every POST.
+// isGRPC reports whether r is a gRPC call. Requests from web pages, which have an Origin header, do not count. gRPC has
+// administrative methods that the HTTP API omits, and a page could otherwise call them with the browser's client
+// certificate.
 func isGRPC(r *http.Request) bool {
 	hasGRPCType := strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc")
 	fromWebPage := r.Header["Origin"] != nil

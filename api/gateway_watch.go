@@ -11,9 +11,11 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 )
 
-// This file serves a watch of the HTTP API, by running the gRPC handler and its interceptors on an imitated
-// stream. They receive the request in an [envelope], which accounts for its memory, and send responses that are
-// already encoded.
+// This file serves a watch of the HTTP API. To apply the same checks as over gRPC, it runs the gRPC handler and its
+// interceptors on an imitated stream, [gatewayStream]:
+//
+//	request     the stream's RecvMsg copies it into an [envelope], which reserves memory for it
+//	responses   the handler encodes them for gRPC, so SendMsg decodes them again for the HTTP server
 
 // Watch calls send for each message until ctx is done, the node ends the watch, or send fails. ctx
 // must come from [Gateway.Begin]. A message counts as unread until send returns, so send must write
@@ -26,14 +28,17 @@ func (g *Gateway) Watch(
 	call := callOf(ctx)
 	stream := &gatewayStream{ctx: call.context(ctx), request: request, send: send}
 	info := &grpc.StreamServerInfo{FullMethod: leasepb.LeaseService_Watch_FullMethodName, IsServerStream: true}
-	return g.intercept.stream(g.leases, stream, info, func(_ any, stream grpc.ServerStream) error {
+
+	// handle runs after the interceptors, which may have wrapped the stream.
+	handle := func(_ any, stream grpc.ServerStream) error {
 		typed := &grpc.GenericServerStream[leasepb.WatchRequest, leasepb.WatchResponse]{ServerStream: stream}
 		r := &leasepb.WatchRequest{}
 		if err := stream.RecvMsg(r); err != nil {
 			return err
 		}
 		return g.leases.Watch(r, typed)
-	})
+	}
+	return g.intercept.stream(g.leases, stream, info, handle)
 }
 
 // gatewayStream imitates a gRPC stream for the handler of a watch. It yields the one request, and passes each

@@ -6,12 +6,18 @@ import (
 	"github.com/leasenode/leasenode/api/internal/admission"
 )
 
-// This file fixes the order of the stages through which a call passes. A "flow" is all the traffic of one client, and
-// a "page" is one response of a listing.
+// This file fixes the order of the stages through which a call passes. A call arrives in one of three ways:
+//
+//   - On a "call stream" (CallStreamService), a gRPC stream that carries many small calls to save overhead.
+//   - As an ordinary unary RPC.
+//   - As a streaming RPC, such as a watch.
+//
+// Most stages keep one client from using up the node. The limits apply to a "flow": all the requests of one
+// authenticated identity or, without authentication, of one address.
 
 // interceptors holds the interceptor chains of a server.
 type interceptors struct {
-	call   grpc.UnaryServerInterceptor  // for each of the small calls that a CallStreamService stream carries
+	call   grpc.UnaryServerInterceptor  // for each call on a call stream
 	unary  grpc.UnaryServerInterceptor  // for a unary RPC; it begins with the stages of call
 	stream grpc.StreamServerInterceptor // for a streaming RPC as a whole
 }
@@ -28,27 +34,28 @@ func publicInterceptors(
 	errs := errorGuard{node: n}
 	cluster := clusterGuard{node: n}
 	call := chainUnary(
-		n.Trace,                 // first, so that the span includes queuing
-		observe.unary,           // sees the status that the client gets
-		errs.status,             // converts the errors of all later stages
-		cluster.unary,           // a call for another cluster costs no quota
-		n.Calls.LimitNewWaiters, // before the quota, so that a rejected waiter is not charged
-		quotas.unary,            // rejects before a call is queued
-		limiters.Unary,          // queues the call if its client has too many in progress
-		authorize.unary,         // after queuing, so that the current policy applies
-		defaultDeadline,         // limits the next stage and the handler
-		n.reserveResponse,       // last, so that queued calls hold no response capacity
+		n.Trace,                 // starts the span; first, so that the span includes queuing
+		observe.unary,           // records the status that the client gets
+		errs.status,             // converts the errors of all later stages to gRPC statuses
+		cluster.unary,           // rejects a call that is meant for another cluster, before it costs quota
+		n.Calls.LimitNewWaiters, // rejects a new wait for a key if the flow is short of memory, before it costs quota
+		quotas.unary,            // rejects a call that exceeds its quota, before it is queued
+		limiters.Unary,          // queues the call if its flow has too many in progress
+		authorize.unary,         // checks permissions; after queuing, so that the current policy applies
+		defaultDeadline,         // limits the time of the next stage and the handler
+		n.reserveResponse,       // reserves memory for a large response; last, so that queued calls hold none
 	)
 
 	return interceptors{
 		call: call,
 		unary: chainUnary(
 			call,
-			countResponses, // a call stream counts its own replies
-			budgetPages,    // gets the response first, and encodes a page, which countResponses then skips
+			// These two limit the memory of responses that the client has not read. A call stream does that itself.
+			countResponses, // for ordinary responses
+			budgetPages,    // for the pages of listings; it encodes them, so countResponses skips them
 		),
 		stream: chainStream(
-			n.authenticateStream(), // sets the flow, or records that authentication has failed
+			n.authenticateStream(), // finds the client's flow, or records that authentication has failed
 			observe.stream,         // sees the status that the client gets
 			errs.statusStream,      // converts the errors of all later stages
 			cluster.stream,         // rejects before a message is read
@@ -57,8 +64,9 @@ func publicInterceptors(
 	}
 }
 
-// peerInterceptors is [publicInterceptors] for the peer port. The forwarding node has already counted
-// and authorized a call, and peers are trusted to read their responses.
+// peerInterceptors is [publicInterceptors] for the peer port, where the leader receives the calls that followers
+// forward. It has fewer stages, because the follower has already counted and authorized the call, and because peers are
+// trusted to read their responses.
 func peerInterceptors(n Config, limiters *admission.FlowLimiters) interceptors {
 	errs := errorGuard{node: n}
 	cluster := clusterGuard{node: n}
@@ -66,7 +74,7 @@ func peerInterceptors(n Config, limiters *admission.FlowLimiters) interceptors {
 	call := chainUnary(
 		n.Trace,                 // first, so that the span includes queuing
 		errs.status,             // converts the errors of all later stages
-		cluster.unary,           // a call for another cluster is not queued
+		cluster.unary,           // rejects a call for another cluster, before it is queued
 		n.Calls.LimitNewWaiters, // rejects before a call is queued
 		limiters.Unary,          // queues a flow's calls from all followers together
 		audit.unary,             // logs only calls that reach the handler
@@ -76,7 +84,7 @@ func peerInterceptors(n Config, limiters *admission.FlowLimiters) interceptors {
 		call:  call,
 		unary: call,
 		stream: chainStream(
-			n.authenticateStream(), // sets the forwarded flow
+			n.authenticateStream(), // takes over the flow that the follower has named
 			errs.statusStream,      // converts the errors of all later stages
 			cluster.stream,         // rejects before a message is read
 			n.decodeStream,         // limits messages

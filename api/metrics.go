@@ -72,17 +72,20 @@ func methodName(full string) string { return full[strings.LastIndexByte(full, '.
 // call, which is no fault of the cluster. So codeOf finds out who has ended the call.
 func (o observer) codeOf(ctx context.Context, began time.Time, err error) string {
 	code := codeName(err)
-	switch {
-	case err != nil && denialOf(ctx) != nil:
+	if err != nil && denialOf(ctx) != nil {
 		// Authentication has failed. That can yield UNAVAILABLE too, for a token with an unknown signing key,
 		// but a stranger must not be able to raise alerts.
 		if lease.CodeOf(denialOf(ctx)) == lease.CodeForbidden {
 			return string(lease.CodeForbidden)
 		}
 		return string(lease.CodeUnauthenticated)
-	case err == nil || !errors.Is(ctx.Err(), context.Canceled) || isDecided(err):
-		// No cancellation has affected the result. In all cases below, the call failed because it was canceled.
+	}
+
+	endedByCancellation := err != nil && errors.Is(ctx.Err(), context.Canceled) && !isDecided(err)
+	if !endedByCancellation {
 		return code
+	}
+	switch {
 	case o.isStopping() || connOf(ctx).isEvicted(): // this node has closed the connection
 		return string(lease.CodeUnavailable)
 	case isTimedOut(ctx, began): // the client gave up because the node was too slow
@@ -105,10 +108,11 @@ func isDecided(err error) bool {
 	}
 }
 
-// isTimedOut reports whether the deadline of a call has passed or is imminent. The client starts its timer
-// before the request travels to the node, so its timeout can arrive here as a cancellation shortly before the
-// deadline. Imminent means within [replyReserve] (50 ms), or within a tenth of the call's timeout if that is
-// less.
+// isTimedOut reports whether the deadline of a call has passed or is imminent.
+//
+// The client starts its timer before the request travels to the node. Its timeout can therefore arrive here as a
+// cancellation, shortly before the node's own deadline. "Shortly" is [replyReserve] (50 ms), or a tenth of the call's
+// timeout if that is less.
 func isTimedOut(ctx context.Context, began time.Time) bool {
 	deadline, ok := ctx.Deadline()
 	return ok && time.Until(deadline) <= min(replyReserve, deadline.Sub(began)/10)

@@ -13,9 +13,9 @@ import (
 // Each handler here validates its request and passes it to [route], which calls local() if this node can serve it, and
 // otherwise forwards it to the leader with remote().
 //
-// Local reads go through [readConsistently]. Its callback returns the data, and its "expirables": the leases and
-// sessions in that data, with the time of the last applied log entry. If one has expired since then, a linearizable
-// read first writes the current time to the log, and reads again. asOf is the time at which the result holds.
+// Local reads go through [readConsistently], because a linearizable read must not show a lease as expired before the
+// log has reached that time. Its callback therefore returns the data, and the leases in that data ([expirables]).
+// It returns asOf, the cluster time from which their remaining times count.
 //
 // A page token says where the next page starts. It is "sealed" for one request, and "opening" it for another fails.
 

@@ -55,9 +55,10 @@ func countResponses(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handl
 	return conn.responses.Message(m)
 }
 
-// reserveResponse is an interceptor that delays a call with a large response until the budget has room for the largest
-// size that it can have. The reservation covers only the time in which the handler builds the response. Afterwards, the
-// actual size is counted, as for any response.
+// reserveResponse is an interceptor that delays a call with a large response until the budget has room for it.
+//
+// It reserves the largest possible size, for as long as the handler builds the response. Afterwards, countResponses
+// counts the actual size.
 func (n Config) reserveResponse(
 	ctx context.Context,
 	req any,
@@ -68,12 +69,13 @@ func (n Config) reserveResponse(
 	bytes := admission.BatchSize(req) * (maxRecordBytes + recordOverhead) // 0 unless req is a batch
 	queueCtx := ctx
 	if r, ok := req.(*leasepb.RenewSessionRequest); ok {
-		// Replace the estimate above. BatchSize() counts the releases that a session renewal can carry, but its
-		// response has no records for them, only detached keys.
+		// The estimate above is wrong for this request. It counts the releases that a session's renewal can carry, but
+		// the response has no records for them, only detached keys.
 		bytes = n.detachedBytes(r)
-		// A client with many detached keys renews them in batches, and its session's renewal must not wait behind
-		// those. Reserve() is fair between "flows", normally one per client, so give the renewal a separate flow.
-		// The NUL keeps the name of that flow apart from those of clients.
+
+		// Reserve serves clients ("flows") in turn, so a call waits behind the earlier calls of its own flow. A client
+		// with many detached keys sends large batches to renew them, which must not delay its session's renewal. So
+		// queue that under a flow of its own. The NUL keeps the name apart from those of clients.
 		queueCtx = flow.With(ctx, flow.Of(ctx)+"\x00sessions")
 	}
 	if bytes == 0 || conn == nil {
@@ -89,8 +91,9 @@ func (n Config) reserveResponse(
 }
 
 // detachedBytes returns how much to reserve for the page of detached keys in the response to r, or 0 for a small page.
-// A node that lags behind the leader may not know all those keys, and reserves too little. The response's full size is
-// still counted once it is built.
+//
+// It is an estimate: a follower that lags may not know all those keys yet, and then reserves too little. The response's
+// full size is still counted once it is built.
 func (n Config) detachedBytes(r *leasepb.RenewSessionRequest) int {
 	unacknowledged := n.Backend().Unacknowledged(lease.SessionID(r.GetSession()), r.GetAcknowledged())
 	keys := int(min(unacknowledged, lease.MaxDetachedKeys))

@@ -16,10 +16,11 @@ import (
 
 // This file has the handlers for sessions, with which a client renews many leases in one call.
 //
-// A key is attached to a session while the session's renewals extend its lease. A release, an eviction or a
-// revoked permission detaches it. The client must learn of that, so the session counts its detachments, and
-// each response lists the detached keys until the client has acknowledged them. A renewal can also carry
-// releases.
+// A key is "attached" to a session while the session's renewals extend its lease. A release, an eviction or a revoked
+// permission "detaches" the key. The client must learn of that, or it would assume that the lease is still being
+// renewed. So each response lists the detached keys, until the client has acknowledged them.
+//
+// A renewal can also carry releases of the session's keys.
 //
 // Each handler gives [route] a function local, which runs on the leader, and a function remote, which forwards
 // the call there.
@@ -130,8 +131,9 @@ func (s *leaseServer) renewSession(ctx context.Context, r lease.RenewSessionRequ
 	return s.sessionResponse(renewal)
 }
 
-// partialFailure returns an unknown outcome if a renewal or one of its releases has failed. The response has one result
-// for all of them, and the others may have been applied. Releasing a lease that is already lost is no failure.
+// partialFailure returns [lease.ErrOutcomeUnknown] if the renewal or any of its releases has failed. The client gets
+// one result for the whole request, and cannot be told which parts were applied. Releasing a lease that is already lost
+// is no failure.
 func partialFailure(outcomes []lease.Outcome) error {
 	for _, o := range outcomes {
 		if o.Err != nil && !isLost(o.Err) {
@@ -143,8 +145,8 @@ func partialFailure(outcomes []lease.Outcome) error {
 
 // isLost reports whether a mutation failed because the caller has no such lease or session.
 //
-// A rejection by the rate quota also counts as lost. [leaseServer.proposeAsCaller] charges a renewal or a release to
-// that quota only if its lease or session has already ended.
+// A rejection by the rate quota means the same. The renewal or release of a valid lease or session is free of charge,
+// so the quota can reject only one whose lease or session has ended; see [leaseServer.proposeAsCaller].
 func isLost(err error) bool {
 	if exhausted, ok := errors.AsType[*lease.ExhaustedError](err); ok {
 		return exhausted.Quota == lease.QuotaRate
@@ -152,13 +154,15 @@ func isLost(err error) bool {
 	return lease.CodeOf(err) == lease.CodeLost || lease.CodeOf(err) == lease.CodeSessionLost
 }
 
-// applyPolicy keeps a session from renewing keys that the policy no longer lets the caller hold. A renewal
-// names no keys, so the usual check of permissions cannot do that. applyPolicy detaches those keys, whose
-// leases then expire. It also removes their releases from r, because the caller may not release them either.
+// applyPolicy keeps a session from renewing keys that the access policy no longer lets the caller hold. The usual check
+// of permissions cannot do that, because a session's renewal names no keys. There are two steps:
 //
-// This runs on the leader, because a follower may not know all keys of the session. Both steps must also use the same
-// policy. During a reload, a follower with a stricter policy could drop the release of a key that the leader would
-// then keep renewing.
+//  1. Remove the releases of the forbidden keys from r, because the caller may not release them either.
+//  2. Detach the forbidden keys from the session, so that their leases expire.
+//
+// Step 2 must run on the leader, because a follower may not know all keys of the session. Step 1 runs there too, to use
+// the same policy. Otherwise, during a reload, a follower with a stricter policy could drop the release of a key that
+// the leader then keeps renewing.
 func (s *leaseServer) applyPolicy(ctx context.Context, r *lease.RenewSessionRequest) error {
 	backend := s.node.Backend()
 	identity := callerOf(ctx)
@@ -169,7 +173,7 @@ func (s *leaseServer) applyPolicy(ctx context.Context, r *lease.RenewSessionRequ
 	}
 	// A node that has just been elected may not know all keys yet. IsLeader is false until it does, and
 	// ConfirmLeadership waits for that.
-	if caughtUp := backend.IsLeader(); !caughtUp {
+	if !backend.IsLeader() {
 		if err := backend.ConfirmLeadership(ctx); err != nil {
 			return err
 		}
@@ -198,9 +202,11 @@ func (s *leaseServer) detachForbidden(ctx context.Context, policy *access.Policy
 		return nil
 	}
 
+	// Walk through the session's keys, and collect those that are outside the permitted set.
 	nextAttached := func(from string) (string, bool, error) { return backend.NextAttached(r.Session, from) }
 	for {
-		forbidden, err := policy.Holdable(identity, r.Owner).Outside(detachBatch, nextAttached)
+		permitted := policy.Holdable(identity, r.Owner)
+		forbidden, err := permitted.Outside(detachBatch, nextAttached)
 		if err != nil {
 			return fmt.Errorf("%w (%w)", lease.ErrUnavailable, err)
 		}

@@ -31,12 +31,13 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 		return fmt.Errorf("watch: node %q does not serve watches on this port: %w", s.node.ID, lease.ErrUnavailable)
 	}
 
-	// If the node has no event log because its cluster has not been created yet, tell the client what the node is
-	// waiting for, such as "leasenode init". noLeaderReason has that explanation, and wraps ErrUninitialized in that
-	// case.
-	if why := s.node.noLeaderReason(); s.node.Backend().EventLog() == nil && errors.Is(why, wire.ErrUninitialized) {
+	// Until the cluster has been created, tell the client what the node is waiting for, such as "leasenode init".
+	why := s.node.noLeaderReason()
+	awaitsInit := s.node.Backend().EventLog() == nil && errors.Is(why, wire.ErrUninitialized)
+	if awaitsInit {
 		return fmt.Errorf("watch: %w: %w", why, lease.ErrUnavailable)
 	}
+
 	// Until the watch ends, it counts against the client's quota of watches, and against the node's memory for calls.
 	done, err := s.quotas.watch(stream.Context())
 	if err != nil {
@@ -53,10 +54,10 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 	// The authorizer checks that the client may read the keys, and then calls the function below. The function's stream
 	// is the same as the outer one, except that it is also canceled if the client loses that permission.
 	return s.authorizer.watch(r, stream, func(stream grpc.ServerStreamingServer[leasepb.WatchResponse]) error {
-		// Building a watch message counts against the same concurrency limit as building a page of a listing. ctx
-		// limits the wait for a slot. The stream's context only tells which client is waiting.
+		// A client can have only a few watch messages and pages of listings built at once. Each takes a "slot".
 		acquireSlot := func(ctx context.Context) (func(), error) {
-			return s.limiters.AcquirePage(ctx, flow.Of(stream.Context()))
+			client := flow.Of(stream.Context())
+			return s.limiters.AcquirePage(ctx, client)
 		}
 		// Send the changes until the watch ends.
 		return s.watches.Watch(r, stream, watch.Caller{Conn: conn.Conn, AcquireSlot: acquireSlot})

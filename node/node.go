@@ -24,8 +24,8 @@ import (
 
 // Node is a running node. Its methods are safe for concurrent use.
 //
-// The steps that [Start] and [Node.Enter] list fill in the fields. The servers start before raft, so the fields
-// that change under them are atomic.
+// [Start] and [Node.Enter] fill in the fields, step by step. The servers already handle requests before raft starts, so
+// the fields that are set or changed after that point are atomic.
 type Node struct {
 	cfg  Config
 	deps Deps
@@ -47,13 +47,15 @@ type Node struct {
 	tracer    *tracing.Tracer
 	policy    *policyFile      // nil without a policy
 	issuers   *jwtauth.Issuers // the keys that verify the JWTs of clients
-	blocked   atomic.Bool      // an operation hangs; progress cannot see that in a leader, as no node is ahead
-	progress  progress         // notices if this node does not keep up with the log
 
-	// disputed is set while this node's digest differs from a voter's, and no quorum shows which is right.
+	// progress notices if this node stays behind the others in applying the log.
+	progress progress
+	// blocked is set while an operation such as a log write hangs. It also covers a leader, which is never behind.
+	blocked atomic.Bool
+	// disputed is set while the hash of this node's state differs from a voter's, and no quorum shows which is right.
 	disputed atomic.Bool
-	// leaderChanged is how raft tells the API servers of a new leader. It is created here because they start
-	// first.
+	// leaderChanged is how raft tells the API servers of a new leader. The node creates the channel, because the
+	// servers start before raft.
 	leaderChanged chan struct{}
 	// cannotInit is set while the node waits to be added to a cluster, and says why.
 	cannotInit atomic.Pointer[lease.InitError]
@@ -187,8 +189,8 @@ func (n *Node) shutDown() error {
 		errs = append(errs, r.Close())
 	}
 
-	// Stopping a gRPC server waits for its calls, and a call that came through the web server may be blocked until
-	// that has closed its connection. So they are stopped concurrently.
+	// Stop the gRPC servers concurrently with the web server. A gRPC server's Stop waits for its calls, and a call that
+	// came through the web server may be blocked until the web server has closed the connection.
 	var stopping sync.WaitGroup
 	for _, s := range n.servers {
 		stopping.Go(s.Stop)

@@ -6,22 +6,26 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A node is "stalled" if it is behind its peers, and applies nothing, for stallRounds checks ("rounds") in a row.
-// Counting rounds instead of time gives a process that was paused a chance to catch up.
-const stallRounds = 5
+// This file detects whether the node keeps up with the log. Once per "round", by default every second, monitorLoop
+// compares the node's applied index with the highest among its peers. The node can fall behind in two ways:
+//
+//	stalled  It is behind, and has applied nothing, for stallRounds rounds in a row.
+//	lagging  It may be applying entries, but is far behind where its peers were lagRounds rounds ago.
 
-// A node is "lagging" if it is far behind where its peers were lagRounds rounds ago. Their current position would be
-// too strict a measure: under heavy load, even a node that is a moment late is thousands of entries behind.
-const lagRounds = 10
+const (
+	// A stall is counted in rounds instead of time, so that a process that was paused gets a chance to catch up.
+	stallRounds = 5
+	// The peers' current index would be too strict a measure of lag: under heavy load, even a node that is a moment
+	// late is thousands of entries behind.
+	lagRounds = 10
+)
 
-// progress detects whether this node keeps up with the log. monitorLoop calls check once per "round", by default
-// every second. stalled and lagging are safe for concurrent use.
+// progress is the state of that check. stalled and lagging are safe for concurrent use.
 type progress struct {
 	applied   func() uint64 // returns the index of the last log entry that this node has applied
 	committed commitWindow
 	stall     stallDetector
-	// lagging is set while the node is far behind where the others were lagRounds ago, even if it makes progress.
-	lagging atomic.Bool
+	lagging   atomic.Bool
 }
 
 // check runs one round. furthest is the highest index that a peer has applied.
@@ -30,7 +34,7 @@ func (p *progress) check(furthest uint64) {
 	p.stall.advanceTo(applied)
 	p.lagging.Store(lease.Lagging(applied, p.committed.oldest()))
 	p.committed.push(furthest)
-	if applied < p.committed.newest() { // one entry is enough, since it can be a change of owner
+	if applied < p.committed.newest() { // even one missing entry counts, since it can be a change of owner
 		p.stall.countRoundBehind()
 	}
 }
@@ -42,7 +46,8 @@ func (p *progress) stalled() bool {
 	return ok && index == p.applied()
 }
 
-// commitWindow has the highest index known to be committed in each recent round, oldest first.
+// commitWindow has the highest index known to be committed in each recent round, oldest first. An index that a peer has
+// applied is committed.
 type commitWindow [lagRounds]uint64
 
 func (w *commitWindow) oldest() uint64 { return w[0] }

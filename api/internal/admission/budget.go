@@ -14,6 +14,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// In this file, a "flow" is one client, which is known by its authenticated identity or else by its address.
+
 const (
 	// callOverhead is the approximate memory of a call without its request: a goroutine with its
 	// stack, and gRPC's data.
@@ -30,9 +32,8 @@ const (
 	// 4, and so on. So the largest flow is rejected first, and a small one still finds memory. Network switches
 	// share their buffers like this: Choudhury and Hahne, "Dynamic queue length thresholds".
 	flowFactor = 4
-	// busyRetryAfter is the retry delay in a rejection for overload. It tells a holder that the rejection is
-	// temporary. Otherwise the holders that all acquire again after an outage would give up. A rejected renewal
-	// gets no delay, because its lease could expire meanwhile.
+	// busyRetryAfter is the retry delay in a rejection for overload. Without a delay, a holder would take the rejection
+	// of an acquire as permanent, and give up. Renewals get no delay, because their leases could expire meanwhile.
 	busyRetryAfter = time.Second
 )
 
@@ -181,12 +182,14 @@ func (s *budgetShare) usedBy(name string) int64 {
 	return s.flows[name]
 }
 
-// LimitNewWaiters is an interceptor that rejects the first poll of a waiter once its flow uses half of the
-// memory that it could. The other half is for the flow's existing waiters. Their polls overlap, so each briefly
-// needs memory for two, and loses its position in the queue if the second is rejected.
+// LimitNewWaiters is an interceptor that rejects a new waiter once its flow uses half of the memory that it could.
 //
-// A first poll is one that has not waited yet: its waited_ms is 0. A client can lie about that, but gains
-// nothing over other flows, because this limit only protects a flow from itself.
+// A waiter is a client that waits for a held key. It sends a series of acquires ("polls"), each shortly before the
+// previous one ends, and loses its position in the queue if one is rejected. So existing waiters briefly need memory
+// for two polls each, and the other half is kept for them.
+//
+// A waiter is new if its waited_ms is 0. A client can lie about that, but gains nothing over other flows, because this
+// limit only protects a flow from itself.
 func (b *CallBudget) LimitNewWaiters(
 	ctx context.Context,
 	req any,

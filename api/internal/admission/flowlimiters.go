@@ -15,46 +15,40 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-const (
-	// clientCalls is how many slots a flow has for each kind of call. An ordinary call takes one. The number is
-	// large, so that many calls can share one commit on a slow disk. They do not delay other flows there,
-	// because the leader's queue of proposals is fair.
-	clientCalls = 1000
-	// clientListings is the same for calls that return a page.
-	clientListings = 32
-	// clientWaiting is how many more calls may be queued, if the [CallBudget] allows.
-	clientWaiting = 32_000
-	// A batch takes one more slot for every renewalsPerCall requests. A full batch of 1,000 takes 126 slots, so
-	// a flow can have 7 in progress. Each can have 5 MiB of results, and for forwarded batches, nothing else
-	// limits that memory.
-	renewalsPerCall = 8
-	// An acquire takes one more slot for every acquireBytesPerCall bytes: 32 slots for 4,000 bytes. Otherwise
-	// large acquires would fill every log entry, and renewals would wait for those entries to be written.
-	acquireBytesPerCall = 128
-)
-
-// FlowLimiters limits how many calls each flow (one client) has in progress on a port, so that no
-// flow delays the others. A call takes one or more slots of the limiter for its kind, and queues if
-// they are in use.
+// FlowLimiters limits how many calls each client has in progress on a port, so that no client delays the others. A
+// client is called a "flow", and is identified by its credentials or its address.
+//
+// There is a limiter for each kind of call, in which each flow has a number of slots. A call takes one or more of its
+// flow's slots, and queues if they are in use. The kinds are separate so that they cannot block each other.
 type FlowLimiters struct {
-	// The renewals limiter is for renewing, releasing and opening sessions (see [IsRenewal]). The calls limiter is for
-	// everything that has no other.
-	calls, renewals *limiter
-	// This limiter is for renewals of sessions. All leases of a holder depend on one, so it must not wait behind
+	// sessions is for renewals of sessions. All leases of a holder depend on such a renewal, so it must not wait behind
 	// batches or releases.
 	sessions *limiter
-	// This one is for "polls": acquires that wait for a held key. A poll returns its slots early, once it only waits in
-	// the queue of its key.
+	// renewals is for renewing and releasing leases, and for opening sessions; see [IsRenewal].
+	renewals *limiter
+	// polls is for acquires that wait for a held key. A poll frees its slots once it has entered the key's wait queue.
 	polls *limiter
-	// This one is held only while a page of a listing, history or watch is built, which is CPU-heavy.
-	pages *limiter
-	// This one is held for the whole of a paged call, which may wait for the client to read. In a shared limiter, such
-	// calls would block the flow's other calls.
+	// listings is for calls that return a page. They can take long, because they may wait for the client to read.
 	listings *limiter
-	// This one is for reading from the network; see [FlowLimiters.PacedRead].
-	reads   *limiter
+	// calls is for all other calls.
+	calls *limiter
+
+	// The last two limiters are not for whole calls, but for steps that need much CPU.
+	pages *limiter // building a page of a listing, history or watch
+	reads *limiter // reading from the network; see [FlowLimiters.PacedRead]
+
 	gosched func() // runtime.Gosched; tests replace it to simulate a busy node
 }
+
+const (
+	// clientCalls is how many slots a flow has in most limiters. The number is large, so that many calls can share one
+	// commit on a slow disk. They do not delay the commits of other flows, because the leader's queue is fair.
+	clientCalls = 1000
+	// clientListings is how many slots a flow has in the listings limiter.
+	clientListings = 32
+	// clientWaiting is how many calls of a flow may queue in each limiter, if the [CallBudget] has memory for them.
+	clientWaiting = 32_000
+)
 
 // NewFlowLimiters returns idle limiters, which are safe for concurrent use. They count their queued
 // calls in throttled, which is from [NewThrottledCalls].
@@ -125,7 +119,17 @@ func (c *FlowLimiters) Unary(
 	return handle(ctx, req)
 }
 
-// weightOf returns how many slots req takes.
+const (
+	// A batch takes one more slot for every renewalsPerCall requests. A full batch of 1,000 takes 126 slots, so a flow
+	// can have 7 in progress. That limits memory: a batch can have 5 MiB of results, and nothing else limits those of
+	// forwarded batches.
+	renewalsPerCall = 8
+	// An acquire takes one more slot for every acquireBytesPerCall bytes: 32 slots for 4,000 bytes. Otherwise
+	// large acquires would fill every log entry, and renewals would wait for those entries to be written.
+	acquireBytesPerCall = 128
+)
+
+// weightOf returns how many slots req takes. An ordinary call takes one.
 func weightOf(req any) int {
 	if r, ok := req.(*leasepb.AcquireRequest); ok {
 		return 1 + proto.Size(r)/acquireBytesPerCall

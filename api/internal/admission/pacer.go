@@ -6,14 +6,19 @@ import (
 	"time"
 )
 
-// This file slows down the reading of client connections when the node is short of CPU. The other limits come
-// too late for that, because they apply only once gRPC has started a goroutine for a call.
+// This file slows down the reading of client connections when the node is short of CPU.
 //
-// To yield is to let the other runnable goroutines go first, with runtime.Gosched. The time that a yield takes
-// also shows how long Go's run queue is.
+// gRPC starts a goroutine for each call that it reads, and the Go scheduler treats all goroutines alike. So a burst
+// from one client could put thousands of goroutines ahead of Raft and of other clients' renewals. The package's other
+// limits cannot prevent that, because they apply only inside those goroutines. There are two remedies:
+//
+//  1. After each large read, the connection yields: it lets the runnable goroutines go first, with runtime.Gosched.
+//  2. If that yield was slow, Go's run queue is long. A busy client then also pauses while others are renewing.
+//
+// A "flow" is all connections and calls of one client.
 
 const (
-	// pacedBytes is how much a flow reads before it yields.
+	// pacedBytes is the most that a connection reads before it yields.
 	pacedBytes = 4 << 10
 	// smallReadBytes is the largest read that does not yield.
 	smallReadBytes = 1 << 10
@@ -42,12 +47,8 @@ func (c *FlowLimiters) PacedRead(conn Conn, b []byte) (int, error) {
 	return n, err
 }
 
-// yield lets other goroutines run before a connection of the named flow (one client) starts more
-// calls. On an idle node, it returns immediately.
-//
-// gRPC starts a goroutine for each call that it reads, and the Go scheduler treats all goroutines
-// alike. Without a yield, one client's burst on many connections would put thousands of them ahead
-// of Raft and of other clients.
+// yield lets other goroutines run before a connection of the named flow starts more calls. On an idle node, it returns
+// immediately.
 func (c *FlowLimiters) yield(name string) {
 	// Only a few connections of a flow yield at a time, and the others queue here. So opening more connections
 	// does not let a flow read faster.
@@ -61,12 +62,10 @@ func (c *FlowLimiters) yield(name string) {
 		return
 	}
 
-	// The node is saturated, and one yield is not enough. Another client's renewal passes through many
-	// goroutines, and each of them waits in the run queue again. So this flow pauses, to keep that queue short:
-	// for example, for up to 40 ms after a yield of 10 ms.
+	// The node is saturated, and one yield is not enough: another client's renewal passes through many goroutines, and
+	// waits in the run queue for each. So pause to keep that queue short, for up to 40 ms after a yield of 10 ms.
 	//
-	// The pause also delays the flow's own renewals, which are behind its other calls in the socket. So it ends
-	// as soon as no other flow waits for a renewal.
+	// Stop pausing as soon as no other flow is renewing, because this flow's own renewals wait in the socket meanwhile.
 	pause := min(pauseFactor*waited, maxPause)
 	end := time.Now().Add(pause)
 	for c.delaysOthers(name) && time.Now().Before(end) {
@@ -74,9 +73,11 @@ func (c *FlowLimiters) yield(name string) {
 	}
 }
 
-// delaysOthers reports whether the named flow is busy while another flow has a renewal ([IsRenewal]) in
-// progress. It misses the renewals that other nodes forward, which have separate limiters. Those are rare,
-// because holders call the leader directly.
+// delaysOthers reports whether the named flow is busy while another flow has a renewal ([IsRenewal]) in progress. c has
+// a limiter for each kind of call, and those limiters know the calls in progress.
+//
+// Renewals that other nodes forward have separate limiters, and do not count. They are rare, because holders call the
+// leader directly.
 func (c *FlowLimiters) delaysOthers(name string) bool {
 	othersRenew := c.sessions.hasOtherFlow(name) || c.renewals.hasOtherFlow(name)
 	if !othersRenew {

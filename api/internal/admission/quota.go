@@ -15,7 +15,7 @@ const (
 	// retryDelay is how long a client is told to wait after a rejected watch. A request over the rate limit is told to
 	// wait at most this long.
 	retryDelay = time.Second
-	// pollInterval and pollBurst limit how often one waiter may poll free of charge. A correct client stays
+	// pollInterval and pollBurst limit how often a [Waiter] may poll without being charged. A correct client stays
 	// below that, because even at the shortest TTL, it polls only every 18 ms.
 	pollInterval = 10 * time.Millisecond
 	pollBurst    = 4
@@ -27,17 +27,14 @@ const (
 	unlimited = 0
 )
 
-// Quotas enforces the per-node quotas of identities: request rate and watches. The leader's wait
-// queues enforce the waiter quota, and the state machine enforces prefix quotas. It is safe for
-// concurrent use. Its methods do not block, and fail only with a [*lease.ExhaustedError].
+// Quotas limits the request rate and the open watches of each identity (authenticated client) on this node. It is safe
+// for concurrent use. Its methods do not block, and fail only with a [*lease.ExhaustedError].
 //
-// Each identity has a token bucket. To charge a request is to take a token, or to reject the request if there
-// is none.
+// Each identity has a token bucket. To "charge" a request is to take a token, or to reject the request if there is
+// none. Renewals and releases are normally not charged, so that a quota never costs a client its leases. [Quotas.Owe]
+// keeps a client from abusing that.
 //
-// Renewals and releases are normally free, so that a quota never costs a client its leases. To keep a client from
-// flooding the cluster with ones that fail, package api reports failures to [Quotas.Owe], which puts the identity "in
-// debt" for a while. During that time, package api first looks up the lease of each renewal or release, and charges the
-// request if it cannot succeed.
+// The other quotas are enforced elsewhere: waiters by the leader's wait queues, and prefixes by the state machine.
 type Quotas struct {
 	quotaOf func(identity string) access.IdentityQuota
 	*metrics
@@ -87,8 +84,12 @@ func (l *Quotas) Request(identity string) error {
 	return l.chargeLocked(identity, q)
 }
 
-// Owe records that n mutations, which were admitted free of charge, have failed. It extends the identity's debt
-// by the time that its quota takes to admit n requests. At 10 requests per second, 50 failures add 5 s.
+// Owe records that n renewals or releases, which were not charged, have failed. Otherwise a client could flood the
+// cluster with failing requests for free.
+//
+// The failures put the identity "in debt" for as long as its quota takes to admit n requests. At 10 requests per
+// second, 50 failures add 5 s. During that time, package api first looks up the lease of each renewal or release, and
+// charges the request if it cannot succeed.
 func (l *Quotas) Owe(identity string, n int) {
 	q := l.quotaOf(identity)
 	if q.RequestsPerSecond == unlimited {

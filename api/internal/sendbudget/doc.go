@@ -1,16 +1,17 @@
-// Package sendbudget limits the memory of messages that clients have not read. [Budget] covers
-// watch updates and pages, which can wait. [ResponseBudget] covers all other responses, which must
-// not wait for other clients.
+// Package sendbudget limits the memory of messages that clients have not read.
 //
-// A message counts from before it is built until gRPC has written it to the connection. When a
-// Budget is exhausted, new messages wait. Each connection is limited to a share, and part of the
-// budget is reserved for small messages.
+// gRPC keeps a message in memory until it can write it to the connection, even after the message's stream has ended.
+// So a client that sends requests and never reads could exhaust a node's memory. Only closing its connection frees
+// those messages.
 //
-// gRPC holds an unread message even after its stream has ended; only closing the connection frees
-// it. So while requests wait, a Budget closes connections that have held messages for over a
-// second, largest and oldest first. It never closes a connection that reads everything within a
-// second.
+// There are two budgets, because only some messages can afford to wait:
 //
-// Package api tests it with real servers. Start reading at [Conn.Reserve] and
-// [ResponseConn.Message].
+//   - [Budget] covers watch updates, and the pages of listings. A sender reserves the bytes before it builds the
+//     message, and waits while the budget is used up. Meanwhile, the Budget closes connections that have left messages
+//     unread for over a second. Start reading at [Conn.Reserve].
+//   - [ResponseBudget] covers all other responses. A renewal, for example, must never wait for another client to read.
+//     So when this budget is exceeded, it closes the slowest connections instead of blocking. Start reading at
+//     [ResponseConn.Message].
+//
+// Package api tests both with real servers.
 package sendbudget

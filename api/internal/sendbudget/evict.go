@@ -6,15 +6,17 @@ import (
 	"time"
 )
 
-// This file closes (evicts) the connections whose unread messages keep others waiting for a [Budget]. While any
-// request waits, [Budget.await] calls evict periodically.
+// A [Budget] limits the memory of the messages that clients have not read. A client that stops reading never frees its
+// part, so other senders could wait forever. This file closes ("evicts") the connections of such clients. While any
+// request for memory waits, [Budget.await] calls evict periodically.
 //
-// Only slow connections are closed: those with a message that has been unread for slowAfter. Which of them
-// depends on the limit that a waiting request exceeds:
+// Only slow connections are closed: those with a message that has been unread for slowAfter. A request must fit three
+// limits, and the limit that it exceeds decides which slow connections are closed:
 //
-//	the share of its connection  that connection
-//	the share of its client      that connection, and the slowest connections of that client
-//	the whole budget             the slowest connections of all
+//	exceeded limit                  closed, if slow
+//	the share of one connection     the request's connection
+//	the share of one client         the request's connection, and the slowest connections of the same client
+//	the whole budget                the slowest connections of any client
 
 const (
 	// slowAfter is how long a connection may hold a message while others wait.
@@ -30,8 +32,8 @@ func (b *Budget) evict(now time.Time) {
 	b.mu.Lock()
 	victims := b.chooseVictimsLocked(now)
 	for _, c := range victims {
-		// A sender learns that its message was written when the reservation is released. Closing the connection
-		// releases reservations too, so mark them first.
+		// Each unread message holds a reservation. When that is released, the sender assumes that the message was
+		// written. Closing the connection releases it too, so mark it first, to let the sender tell the difference.
 		for r := range c.reservations {
 			r.evicted.Store(true)
 		}
@@ -49,8 +51,8 @@ func (b *Budget) evict(now time.Time) {
 
 // shortage describes the limits that keep requests waiting.
 type shortage struct {
-	conns      []*Conn         // their next request exceeds their own share or their client's
-	clients    map[string]bool // their share is full
+	conns      []*Conn         // the connections whose next request exceeds their own share or their client's
+	clients    map[string]bool // the clients whose share is full
 	budgetFull bool
 }
 
@@ -75,8 +77,7 @@ func (b *Budget) shortageLocked() shortage {
 	return s
 }
 
-// chooseVictimsLocked applies the three rows of the table above, in order. For a full client share or a full budget, it
-// adds victims until they hold target bytes, counting those that an earlier row has chosen.
+// chooseVictimsLocked returns the connections to close, according to the table above.
 func (b *Budget) chooseVictimsLocked(now time.Time) victimSet {
 	short := b.shortageLocked()
 	var victims victimSet
@@ -86,6 +87,8 @@ func (b *Budget) chooseVictimsLocked(now time.Time) victimSet {
 		}
 	}
 
+	// For a full client share or a full budget, add the slowest connections until closing them frees target bytes. The
+	// victims that are already chosen count toward that.
 	target := b.bytes / evictDivisor
 	for client := range short.clients {
 		ofOtherClient := func(c *Conn) bool { return c.client != client }

@@ -7,18 +7,21 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// A response uses memory until gRPC has written it, and must count against its budget for that long. gRPC has no
+// callback for the write, but it then returns the buffer to the buffer's pool. So each [Message] has a pool of its own,
+// whose Put method tells the budget that the message is gone.
+
 const (
 	// OverheadBytes is the approximate memory of a pending message in addition to its bytes.
 	OverheadBytes = 512
-	// minPooledBytes is the smallest buffer that gRPC returns to its pool after writing it. That is how a
-	// budget learns of the write, so no buffer may be smaller.
+	// minPooledBytes is the minimum capacity of a message's buffer. gRPC does not return a smaller one to its pool.
 	minPooledBytes = 1<<10 + 1
 )
 
-// Message is an encoded message that counts until gRPC has written it.
+// Message is an encoded response that counts against a budget until gRPC has written it.
 type Message struct {
 	data []byte
-	pool mem.BufferPool // learns that gRPC has written it
+	pool mem.BufferPool // gRPC calls its Put after the write
 }
 
 // Encode marshals m into a new buffer, for [Reservation.Message].

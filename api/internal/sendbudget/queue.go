@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// This file has the requests that wait for a [Budget].
+// A [Budget] limits the memory of messages that clients have not read yet. This file queues the requests for memory
+// that do not fit, the "waiters", and grants them as memory is freed.
 //
 // There are two priorities. [Reader] goes first: it is for connections that are known to read their messages, and so
 // free the memory soon. [Unproven] is for all others. Each priority has two levels of queues:
@@ -43,9 +44,9 @@ func (c *Conn) enqueueLocked(r Request) *pendingRequest {
 
 // await returns the reservation for w, or nil if ctx ends before.
 //
-// While requests wait, somebody must free memory by closing the connections that do not read, with b.evict(). The
-// budget has no goroutine for that, so one waiter does it periodically: the one that has put a token into b.evictor.
-// When it returns, another takes over.
+// While requests wait, b.evict() must run periodically, to free memory by closing the connections that do not read. The
+// budget has no goroutine of its own, so one of the waiters does that: the "evictor". The channel b.evictor is the lock
+// for this role. When the evictor stops waiting, another waiter takes over.
 func (b *Budget) await(ctx context.Context, w *pendingRequest) *Reservation {
 	b.throttled.Inc()
 	defer b.throttled.Dec()
@@ -54,7 +55,7 @@ func (b *Budget) await(ctx context.Context, w *pendingRequest) *Reservation {
 		return r
 	case <-ctx.Done():
 		return nil
-	case b.evictor <- struct{}{}: // the channel has room for one token
+	case b.evictor <- struct{}{}: // this waiter has become the evictor
 		defer func() { <-b.evictor }()
 		return b.awaitAsEvictor(ctx, w)
 	}
@@ -106,7 +107,7 @@ func (b *Budget) serveLocked() {
 			c := b.waiting[p][0]
 			w := c.waiters[p][0]
 			switch fits := c.fitsLocked(w.MinBytes); {
-			case !fits.shares(): // this connection or its client has used up its share, but others may not have
+			case !fits.shares(): // this connection or its client has used up its share of the budget; try the next
 				turnsWithoutGrant++
 			case !fits.budget: // the budget is full; serve nobody else, or smaller requests could overtake w forever
 				return

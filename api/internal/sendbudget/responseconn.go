@@ -6,21 +6,22 @@ import (
 	"time"
 )
 
-// ResponseConn is a client connection whose responses count against a [ResponseBudget]. A response passes
-// through up to three steps:
+// ResponseConn is a client connection that counts its unread responses against a [ResponseBudget]. A response stays in
+// the node's memory until the client reads it, so a client that stops reading could otherwise exhaust that memory.
 //
-//   - If it can be large, its call first waits in Reserve until there is memory to build it.
-//   - Message encodes it. From then on, it counts as unread.
-//   - gRPC writes it to the connection, which is possible only as fast as the client reads. It then stops
-//     counting: see [unreadResponse].
+// A response passes through up to three steps:
+//
+//  1. If the response can be large, its call first waits in [ResponseConn.Reserve] until there is memory to build it.
+//  2. [ResponseConn.Message] encodes the response, which then counts as unread.
+//  3. gRPC writes the response to the connection, as fast as the client reads. The response then stops counting.
 type ResponseConn struct {
 	net.Conn
 	budget  *ResponseBudget
 	evicted atomic.Bool
 
 	// budget.mu guards the fields below.
-	unread int // bytes; addLocked keeps the total of the budget, and capacity, in step with it
-	// capacity is the semaphore on which Reserve waits. Both unread and reserved responses occupy it.
+	unread int // the bytes of this connection's unread responses; they also count in budget.unread and in capacity
+	// capacity is this connection's memory for responses, both unread and being built. Reserve waits for room in it.
 	capacity semaphore
 	// readAt is when the client last read a response, or when unread became positive.
 	readAt time.Time

@@ -10,9 +10,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A "position" is the point in the log from which a client can resume its watch. One log entry can have more events
-// than fit into a message (batch.More). A message that ends within an entry has no position, because a client that
-// resumed after that entry would miss the rest of it. A progress message has a position and no events.
+// This file sends the events of a watch to its client.
+//
+// A message normally has a "position": the log index after which the client can resume the watch. But the events of one
+// log entry can span several messages. A message that ends within an entry has no position, because a client that
+// resumed after that entry would miss the rest of it:
+//
+//	message  events                     position
+//	1        entry 7, half of entry 8   none      w.unfinishedEntry becomes 8
+//	2        the rest of entry 8        8
+//	3        none                       12        a "progress message": entries 9 to 12 had no events for this watch
+//
+// Before a message is built, it needs a "reservation" of memory from package sendbudget, which limits how much the node
+// buffers for clients that read slowly.
 
 // sentMessage is the kind of message that was sent.
 type sentMessage uint8
@@ -34,8 +44,8 @@ func (w *watch) sendNext(ctx context.Context, feed query.Watcher, progress *prog
 		return sentEvents, w.sendBatch(ctx, r, batch)
 	}
 
-	// A position can be sent only between log entries. Send one if it is due, or if the client still
-	// waits for the end of an entry.
+	// There are no events. Send a progress message if one is due, or if the last message had no position. But wait if
+	// the feed is still within a log entry, where there is no position to send.
 	betweenEntries := !batch.More && batch.Index >= w.unfinishedEntry
 	awaitsEndOfEntry := w.unfinishedEntry != noEntry
 	needsPosition := progressDue || awaitsEndOfEntry
@@ -53,9 +63,9 @@ func (w *watch) sendNext(ctx context.Context, feed query.Watcher, progress *prog
 // readAndReserve reads the next events of feed, and returns them with a reservation for their message. The
 // reservation is nil if there are no events.
 //
-// It first reads with a limit of 0 bytes. If there are events, that fails with their size, so it
-// reserves that much and reads again. A watch that waits for the send budget therefore holds no
-// events in memory.
+// A watch must hold no events in memory while it waits for a reservation. So the first read has a limit of 0 bytes. If
+// there are events, that read fails with a [query.BudgetError], which has their size. readAndReserve then reserves that
+// size, and reads again.
 func (w *watch) readAndReserve(ctx context.Context, feed query.Watcher) (*reservation, query.Batch, error) {
 	batch, readErr := feed.NextWithin(0)
 	for readErr != nil {
@@ -72,7 +82,7 @@ func (w *watch) readAndReserve(ctx context.Context, feed query.Watcher) (*reserv
 		if readErr == nil && len(batch.Events) > 0 {
 			return r, batch, nil
 		}
-		r.cancel()
+		r.cancel() // the read has failed again, or has found no events after all
 	}
 	return nil, batch, nil
 }

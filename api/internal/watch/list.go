@@ -27,20 +27,17 @@ type listing struct {
 
 // list sends the selected records and returns the log index of their state.
 //
-// The client may read slowly, so each page comes from a later state than the one before. To bring the keys listed so
-// far up to date, each page is followed by their changes, taken from the event log:
+// The client may read slowly, and only one page is in memory at a time. So each page comes from a later state than the
+// one before. To bring the keys listed so far up to date, each page is followed by their changes, taken from the event
+// log:
 //
 //	page 1   keys a to m, at index 100
 //	page 2   keys n to z, at index 107
 //	change   key c again, because it was released at index 103
 //	synced   the client now has all keys as of index 107
 //
-// The changes cannot all be sent at the end, because the event log of a large cluster covers only a few seconds. If a
-// client is so slow that they are dropped between two pages, the listing fails. There is no limit on its total time,
-// since only one page is in memory at once.
-//
-// Before a message is built, it needs a [reservation]. That consists of memory, and one of a few "slots", which limit
-// how many messages are built at once. Sending the message frees both; otherwise the reservation must be canceled.
+// The changes cannot all wait until the end, because the event log of a large cluster covers only a few seconds. The
+// listing has no time limit, but it fails if the event log drops needed changes between two pages.
 func (w *watch) list(ctx context.Context) (uint64, error) {
 	l := newListing(w)
 	defer l.close()
@@ -78,7 +75,8 @@ func newListing(w *watch) *listing {
 		MaxBytes:    o.ListBytes,
 		MaxExamined: o.ListExamined,
 	}
-	if w.request.Key != "" { // if the key exists, it is the first one with itself as the prefix
+	if w.request.Key != "" {
+		// To find one key, use it as the prefix and read one record. If the key exists, it sorts first.
 		l.query.Prefix = w.request.Key
 		l.query.Limit = 1
 		l.query.MaxBytes = maxRecordBytes
@@ -103,7 +101,11 @@ type pageEnd struct {
 // pageBuilder returns the message for a page. It neither sends nor cancels the reservation.
 type pageBuilder func(context.Context, *reservation) (lease.WatchUpdate, pageEnd, error)
 
-// sendPage reserves for a page, builds it and sends it.
+// sendPage builds a page and sends it.
+//
+// Every message first needs a [reservation], which limits the node's memory. It consists of bytes from the send budget,
+// and one of a few "slots", which limit how many messages are built at once. Sending the message frees both. If the
+// message is not sent, the reservation must be canceled.
 func (l *listing) sendPage(ctx context.Context, build pageBuilder) (pageEnd, error) {
 	r, err := l.reservePage(ctx)
 	if err != nil {
@@ -142,7 +144,7 @@ func (l *listing) buildFirstPage(ctx context.Context, r *reservation) (lease.Wat
 // subscribe starts to collect the changes after index.
 func (l *listing) subscribe(index uint64) (err error) {
 	filter := l.watch.selection
-	filter.Renewals = true // they change the listed records, even if the client does not want their events
+	filter.Renewals = true // renewals change the listed records, even if the client has not asked for them
 	l.changes, err = l.watch.eventLog.Watch(filter, index)
 	return err
 }
@@ -181,8 +183,8 @@ func (l *listing) nextPage() (lease.WatchUpdate, pageEnd, error) {
 
 // listed returns r as a listing shows it: without its session if the lease has expired.
 //
-// A session extends its leases without events. So a client must treat a record with a session as held, even
-// after its LeaseUntil. Removing the session from an expired lease keeps the client from doing that.
+// A session extends its leases without events, so a client treats any record with a session as held, even after its
+// LeaseUntil. With its session, an expired lease would therefore look held.
 func listed(r lease.Record, now lease.Instant) lease.Record {
 	if r.ExpiredAt(now) {
 		r.Session = 0

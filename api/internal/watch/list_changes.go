@@ -8,27 +8,24 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A listing reads each page from a later state than the one before. If key c was listed at index 100, and the next page
-// is read at 107, a release of c at 103 is in neither. So after each page, the listing "catches up": it reads the event
-// log, and sends the whole record of each changed key again.
+// A watch can begin with a "listing" of all current records, which is sent in pages. The state keeps changing
+// meanwhile, so the earlier pages go out of date. After each page, the listing therefore "catches up": it reads the
+// changes from the event log, and sends the record of each changed key again. For example:
+//
+//	log index 100  Page 1 is read, and lists key c as held.
+//	log index 103  c is released.
+//	log index 107  Page 2 is read, and does not include c. The catch-up sends c again, as released.
 
 // catchUpListedKeys runs after each page but the last. It brings the keys listed so far up to at least page.index.
 func (l *listing) catchUpListedKeys(ctx context.Context, page pageEnd) error {
-	c := catchUp{watch: l.watch, changes: l.changes, target: page}
-	c.skip = func(e lease.Event) bool { return e.Record.Key > l.query.After } // a later page has that key
-	c.postponeEnd = func(uint64, lease.Instant) {}                            // the next page is later anyway
+	c := catchUp{watch: l.watch, changes: l.changes, target: page, lastListedKey: l.query.After}
 	return c.run(ctx)
 }
 
-// catchUpAllKeys runs after the last page. It brings all keys to exactly one log index, and returns that state. The
-// index is page.index, unless [catchUp.buildUpdate] has to postpone the end of the listing.
+// catchUpAllKeys runs after the last page. It brings all keys to exactly one log index, at which the listing ends, and
+// returns that index and its time. The index is page.index, unless [catchUp.postponeEnd] moves it.
 func (l *listing) catchUpAllKeys(ctx context.Context, page pageEnd) (pageEnd, error) {
-	c := catchUp{watch: l.watch, changes: l.changes, target: page}
-	c.skip = func(e lease.Event) bool { return e.Index > c.target.index } // sent as an event after the listing
-	c.postponeEnd = func(index uint64, now lease.Instant) {
-		c.target.index = index
-		c.target.now = now
-	}
+	c := catchUp{watch: l.watch, changes: l.changes, target: page, afterLastPage: true}
 	err := c.run(ctx)
 	return c.target, err
 }
@@ -36,29 +33,46 @@ func (l *listing) catchUpAllKeys(ctx context.Context, page pageEnd) (pageEnd, er
 // catchUp sends the changes that follow one page of a listing.
 type catchUp struct {
 	watch   *watch
-	changes query.Watcher
-	target  pageEnd // the state to reach
+	changes query.Watcher // reads the event log
+	target  pageEnd       // has the log index to reach
 
-	// skip reports whether the client gets a change in another way.
-	skip func(lease.Event) bool
-	// postponeEnd makes sure that the listing does not end before the given index.
-	postponeEnd func(index uint64, now lease.Instant)
+	afterLastPage bool
+	lastListedKey string // where the next page continues; unused after the last page
 }
 
+// isSentLater reports whether the catch-up can skip e, because the client learns of that change later anyway.
+func (c *catchUp) isSentLater(e lease.Event) bool {
+	if c.afterLastPage {
+		return e.Index > c.target.index // the watch sends it as an ordinary event, after the listing
+	}
+	return e.Record.Key > c.lastListedKey // a later page has that key
+}
+
+// postponeEnd makes sure that the listing does not end before index, a log index that has already been applied. If
+// another page follows, that page is read at index or later, so there is nothing to do.
+func (c *catchUp) postponeEnd(index uint64, now lease.Instant) {
+	if c.afterLastPage {
+		c.target.index = index
+		c.target.now = now
+	}
+}
+
+// run sends changes until it has reached c.target.index.
 func (c *catchUp) run(ctx context.Context) error {
 	for {
 		// The event log can lag behind the state from which the page was read, so wait for it.
 		if err := c.watch.await(ctx, c.target.index); err != nil {
 			return err
 		}
-		r, batch, err := c.watch.readAndReserve(ctx, c.changes) // r is nil if there are no events
+		// r reserves memory for the message that sends the batch. It is nil if there are no events.
+		r, batch, err := c.watch.readAndReserve(ctx, c.changes)
 		if err != nil {
 			return err
 		}
 
 		// Copy these, so that the events can be freed while sendEvents waits for the client.
 		index := batch.Index
-		entryContinues := batch.More
+		entryContinues := batch.More // the next batch has more events of the same log entry
 		if len(batch.Events) > 0 {
 			if err := c.sendEvents(ctx, r, batch.Events); err != nil {
 				return err
@@ -70,8 +84,9 @@ func (c *catchUp) run(ctx context.Context) error {
 	}
 }
 
-// sendEvents sends the complete record of each event. r is the memory for the first message. More may be needed,
-// because r was sized for the events, and the event of a renewal lacks the record's attributes.
+// sendEvents sends the complete record for each event. r reserves enough memory for the events, but the records can be
+// larger, because the event of a renewal omits the lease's attributes. The records that do not fit go into further
+// messages, each with a new reservation.
 func (c *catchUp) sendEvents(ctx context.Context, r *reservation, events []lease.Event) error {
 	for {
 		update, rest, err := c.buildUpdate(events, r.eventBytes())
@@ -99,7 +114,7 @@ func (c *catchUp) buildUpdate(
 	events []lease.Event, bytesLeft int,
 ) (u lease.WatchUpdate, rest []lease.Event, err error) {
 	for i, e := range events {
-		if c.skip(e) {
+		if c.isSentLater(e) {
 			continue
 		}
 
@@ -113,8 +128,8 @@ func (c *catchUp) buildUpdate(
 				return lease.WatchUpdate{}, nil, fmt.Errorf("%w: %w", err, lease.ErrUnavailable)
 			}
 			if current.Record.Epoch != record.Epoch {
-				// The renewed lease has been replaced since, so its attributes are gone. Skip the renewal, and let
-				// the listing continue until it includes the event with the key's new record.
+				// The key has changed again since, so the renewed lease's attributes are gone. Skip the renewal, and
+				// extend the listing to the current state, which includes the event of that later change.
 				c.postponeEnd(current.Index, current.Now)
 				continue
 			}
@@ -125,8 +140,8 @@ func (c *catchUp) buildUpdate(
 		if bytesLeft < 0 {
 			return u, events[i:], nil
 		}
-		// The record of an expiry is sent too. A session extends its leases without events, so the client cannot
-		// work out when they expire.
+		// This includes the events of expiries. The client cannot work out by itself when a lease expires, because a
+		// session extends its leases without events.
 		u.Records = append(u.Records, listed(record, e.At))
 		u.Now = e.At
 	}

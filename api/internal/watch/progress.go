@@ -8,14 +8,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// progressTimer decides when a watch without events sends a progress message, and when it fails because its node has
-// lost the leader.
+// progressTimer decides when a watch without events sends a progress message, which has only the watch's position. It
+// tells the client that the watch still works, and that there were no events.
+//
+// A node without a leader may be missing events, so the timer also fails the watch if that lasts.
 type progressTimer struct {
-	node     *Config
+	node     *Config // node.Serving reports whether this node knows a leader
 	interval time.Duration
 	timer    *time.Timer
 
-	hasSent             bool // false only at the start of a resumed watch
+	hasSent             bool // the watch has sent a message
 	lastSentAt          time.Time
 	leaderlessIntervals int // intervals in a row that ended without a known leader
 }
@@ -66,8 +68,8 @@ func (p *progressTimer) wait(ctx context.Context, eventsReady <-chan struct{}) e
 	}
 }
 
-// endInterval fails if two intervals in a row have ended without a known leader. One may be an election, but after two,
-// this node may be partitioned and missing events.
+// endInterval fails if two intervals in a row have ended without a known leader. A single such interval may be due to
+// an election. After two, this node may be partitioned.
 func (p *progressTimer) endInterval() error {
 	if p.node.Serving() {
 		p.leaderlessIntervals = 0

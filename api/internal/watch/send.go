@@ -16,8 +16,8 @@ const (
 	// envelopeBytes is the largest size of a message without its records and events: the
 	// position and the clock.
 	envelopeBytes = 1 << 10
-	// readerBytes is how much a watch must have written to prove that its client reads, which gives it priority
-	// in the send budget. gRPC's default flow control accepts 64 KiB even from a watch whose client reads
+	// The send budget prefers clients that are known to read their messages. readerBytes is how much a watch must have
+	// written to prove that. It exceeds the 64 KiB that gRPC's default flow control accepts even if the client reads
 	// nothing.
 	readerBytes = 128 << 10
 )
@@ -70,24 +70,24 @@ func (w *watch) reserve(ctx context.Context, minBytes, maxBytes int) (*reservati
 		return nil, err
 	}
 
-	// Wait for the client's own concurrency limit, and then for that of the whole node.
-	done, err := w.client.AcquireSlot(ctx)
+	// A slot has two parts. Wait for the client's own concurrency limit, and then for that of the whole node.
+	releaseClientSlot, err := w.client.AcquireSlot(ctx)
 	if err != nil {
 		granted.Release()
 		return nil, err
 	}
 
-	w.node.Throttled.Inc()
+	w.node.Throttled.Inc() // the metric of waiting watches
 	defer w.node.Throttled.Dec()
 	select {
-	case w.server.encoding <- struct{}{}:
+	case w.server.encoding <- struct{}{}: // the node's semaphore
 		releaseSlot := func() {
 			<-w.server.encoding
-			done()
+			releaseClientSlot()
 		}
 		return &reservation{Reservation: granted, bytes: granted.Bytes(), done: releaseSlot}, nil
 	case <-ctx.Done():
-		done()
+		releaseClientSlot()
 		granted.Release()
 		return nil, ctx.Err()
 	}

@@ -4,23 +4,28 @@ import (
 	"time"
 )
 
+// A [budget] limits the CPU time that unauthenticated connections can use, both in total and for each remote address.
+// This file has the part for one address.
+
+// An address is "quiet" while it uses as little CPU time as a health probe does: less than quietCores (2 ms per
+// second), with bursts of up to quietBurst. A quiet address may overdraw the budget's total. Otherwise a few expensive
+// handshakes from other addresses would make a probe wait for seconds.
 const (
-	// An address is quiet while it uses less than quietCores of CPU, with bursts of up to quietBurst.
-	// That is enough for health probes. A quiet address may overdraw the total, so that a few expensive
-	// handshakes of others do not make it wait for seconds.
 	quietCores = 0.002
 	quietBurst = 50 * time.Millisecond
 )
 
 // account is the part of a budget for one address.
 type account struct {
-	bucket
-	quiet       bucket // has a positive balance while the address is quiet
-	urgentQueue queue  // for starting connections
-	normalQueue queue  // for all others
+	bucket        // the CPU time that the address may still use
+	quiet  bucket // is charged too, but refills slowly; its balance is positive while the address is quiet
+
+	// Work that cannot be paid for yet waits in one of these.
+	urgentQueue queue // for connections in the first steps of their handshake
+	normalQueue queue // for all others
 }
 
-// newAccount returns a full account in a budget of that many cores.
+// newAccount returns a full account. It gets three quarters (shareOf) of the budget's rate, and of its burst.
 func newAccount(budgetCores float64) *account {
 	a := &account{
 		bucket: newBucket(shareOf(budgetCores), shareOf(burst)),
@@ -34,7 +39,8 @@ func newAccount(budgetCores float64) *account {
 func (a *account) charge(now time.Time, cost time.Duration) {
 	a.take(now, cost)
 	a.quiet.take(now, cost)
-	// Limit the debt of this bucket, so that an address is quiet again 250 s (burst/quietCores) after a flood.
+	// A flood puts the quiet bucket deep into debt. Limit that to burst (500 ms), which takes 250 s to earn back at
+	// 2 ms per second. The address then counts as quiet again.
 	a.quiet.balance = max(a.quiet.balance, -burst)
 }
 

@@ -11,9 +11,9 @@ import (
 const (
 	// burst is the CPU time that an idle budget saves up: enough for a few hundred handshakes.
 	burst = 500 * time.Millisecond
-	// startingCredit is how far connections in the stage [starting] may overdraw a budget. On a slow
-	// node, the first step of a handshake can empty the budget. Without credit, the next step would
-	// wait until the connection times out, and so would every retry.
+	// startingCredit is how far a connection in its first few steps (the stage [starting]) may overdraw a budget. On a
+	// slow node, the first step of a handshake can empty the budget. Without credit, the next step would wait until
+	// the connection times out, and so would every retry.
 	startingCredit = maxMeasuredCost
 	// refillInterval is how often an exhausted budget serves its queues.
 	refillInterval = 5 * time.Millisecond
@@ -22,10 +22,10 @@ const (
 	maxAddresses = 16384
 )
 
-// work is something that a connection has to pay for.
+// work is one step of a connection that costs CPU time, such as a read.
 type work struct {
 	address string
-	stage   stage
+	stage   stage // how far the connection has come
 	cost    time.Duration
 	// needsSlot is set for a step of a TLS handshake. Its cost is known only afterward, because the remote side
 	// chooses the algorithms and the certificates. To limit the debt, only a few such steps run at once, each in a
@@ -50,9 +50,8 @@ type budget struct {
 
 	mu    sync.Mutex
 	total bucket
-	// quietCredit is how far quiet addresses may overdraw the total. So that other addresses cannot lock them out, it
-	// equals the deepest debt that those can cause. That debt arises if they use up startingCredit, and then the
-	// handshake in each slot and one more piece of work all cost the maximum.
+	// quietCredit is how far quiet addresses may overdraw the total. It equals the deepest debt that other addresses
+	// can cause, so that they cannot lock out a health probe.
 	quietCredit time.Duration
 	// accounts are by address. They outlive connections, so that reconnecting gains nothing.
 	accounts *simplelru.LRU[string, *account]
@@ -68,10 +67,13 @@ type budget struct {
 // newBudget returns a budget that earns the CPU time of that many cores, and lets that many handshakes compute
 // at once.
 func newBudget(cores float64, slots int) *budget {
+	// In the worst case, startingCredit is used up, and then the work in each slot and one more piece of work all cost
+	// the maximum.
+	deepestDebt := startingCredit + time.Duration(slots+1)*maxMeasuredCost
 	b := &budget{
 		cpuTime:     processCPUTime,
 		total:       newBucket(cores, burst),
-		quietCredit: startingCredit + time.Duration(slots+1)*maxMeasuredCost,
+		quietCredit: deepestDebt,
 		freeSlots:   slots,
 	}
 	b.accounts, _ = simplelru.NewLRU[string, *account](maxAddresses, nil) // fails only for a size below 1
@@ -159,7 +161,8 @@ func (b *budget) chargeLocked(a *account, cost time.Duration) {
 
 func (b *budget) waitingLocked() int { return b.urgent.waiting + b.normal.waiting }
 
-// enqueueLocked queues w according to its stage, and returns where it waits.
+// enqueueLocked adds w to a queue of its address. It returns the round robin in which that queue takes turns with those
+// of other addresses.
 func (b *budget) enqueueLocked(w *waiter) *roundRobin {
 	a := b.accountLocked(w.address)
 	if w.stage == starting {
@@ -194,6 +197,7 @@ func (b *budget) popLocked(now time.Time) *waiter {
 	if total <= -b.quietCredit { // too low even for a quiet address
 		return nil
 	}
+	// credit is how far below zero the balances may be.
 	canPay := func(a *account, credit time.Duration) bool {
 		accountSuffices := a.balanceAt(now) > -credit
 		totalSuffices := total > -credit

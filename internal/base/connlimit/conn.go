@@ -8,8 +8,9 @@ import (
 	"sync/atomic"
 )
 
-// Conn is a connection in a [Pool]. It starts out untrusted: its handshake and its traffic are
-// charged to a [budget] of CPU time, and the pool may evict it. [Conn.Trust] ends both.
+// Conn is a connection in a [Pool]. Until its caller has authenticated, it is "untrusted", which has two consequences:
+// the CPU time for its TLS handshake and its traffic is charged to a limited [budget], and the pool may close it to
+// make room. The server calls [Conn.Trust] to end both.
 //
 // A Conn is safe for concurrent use. A nil Conn has no limits: Trust, Admit, Handshake and the Charge methods
 // work on it, so callers need not check the result of [Of].
@@ -68,8 +69,8 @@ func (c *Conn) endCharges() {
 	c.meter.refund()
 }
 
-// protect exempts c from eviction. If the pool has already evicted c, but not yet closed it, c gets its place back. If
-// its address has no room for it any more, c is closed.
+// protect exempts c from eviction. An evicted connection stays open for a few seconds, so c may have been evicted
+// already. It then gets its place back if its address still has room, and is closed otherwise.
 func (c *Conn) protect() {
 	if ok := c.pool.protect(c); !ok {
 		_ = c.Close()
@@ -90,8 +91,10 @@ func (c *Conn) Admit(identity string) bool {
 	return ok
 }
 
-// Close implements [net.Conn]. Only a few handshakes may compute at a time, each in a "slot". Close does not free the
-// slot of c, because its handshake goes on computing until the next read or write fails.
+// Close implements [net.Conn].
+//
+// A handshake in progress keeps counting against the limit on concurrent handshakes, because it goes on using the CPU
+// until its next read or write fails.
 func (c *Conn) Close() error {
 	c.endOpen()
 	c.pool.remove(c)

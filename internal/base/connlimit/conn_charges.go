@@ -7,14 +7,17 @@ import (
 	"time"
 )
 
-// Until it is trusted, a connection pays for the CPU time that it causes. Bytes have a fixed price. A TLS handshake is
-// measured instead, by the timer c.handshake, which runs only while the handshake computes:
+// This file keeps a flood of unauthenticated connections from taking the CPU. Until its caller has authenticated, a
+// connection is untrusted. It pays for its work from a shared budget of CPU time, and waits while that is used up.
 //
-//	in progress   |-----------------------------------------------------|
-//	running         |- compute -|       |- compute -|      |- compute -|
-//	                              Write               Read
+// Bytes have a fixed price. The cost of a TLS handshake depends on the client, so the timer c.handshake measures it.
+// The timer must run only while the handshake computes, so Read and Write pause it:
 //
-// That time can be charged only afterward. To limit the debt, a running timer occupies one of the budget's few "slots".
+//	handshake   | compute | Write | compute | Read | compute |
+//	timer         running   paused  running  paused  running
+//
+// The measured time can be charged only afterward. To limit such unpaid work, only a few handshakes may compute at
+// once: the timer needs one of the budget's "slots" to run, and frees it when it pauses.
 
 // hasBudget reports whether the port of c limits CPU time.
 func (c *Conn) hasBudget() bool { return c != nil && c.meter.budget != nil }
@@ -62,12 +65,11 @@ func (c *Conn) ChargeTransfer(bytes int) error {
 	return c.spendOrClose(work{cost: transferCost(bytes)})
 }
 
-// ChargeRequest charges for a request that has failed to authenticate, and waits until the budget
-// allows it. cost is the request's measured CPU time, which is capped and added to the fixed stepCost. It reports false
-// if it has given up waiting.
+// ChargeRequest charges for a request that has failed to authenticate, and waits until the budget allows that. It
+// reports false if it has given up waiting. cost is the request's measured CPU time.
 //
-// It also applies to a trusted connection, because a load balancer may send the requests of valid and invalid
-// clients on the same one. It ignores the request's context, or a client could avoid the charge by canceling.
+// Even a trusted connection pays, because a load balancer may send the requests of valid and invalid clients on the
+// same one. The wait does not end with the request's context, or a client could avoid the charge by canceling.
 func (c *Conn) ChargeRequest(cost time.Duration) bool {
 	if !c.hasBudget() {
 		return true
@@ -76,8 +78,8 @@ func (c *Conn) ChargeRequest(cost time.Duration) bool {
 	return c.meter.spend(c.whileOpen, work{cost: stepCost + min(cost, maxMeasuredCost)})
 }
 
-// spendOrClose waits until the budget allows w, or c becomes trusted. If it gives up, it closes c. If w is
-// granted a slot, the timer of the handshake runs in it.
+// spendOrClose waits until the budget allows w, or c becomes trusted. If it gives up waiting, it closes c. If w needs a
+// slot and gets one, spendOrClose resumes the handshake's timer.
 func (c *Conn) spendOrClose(w work) error {
 	c.handshake.pause() // waiting is not computing
 	granted := c.meter.spend(c.whileUntrusted, w)
@@ -101,7 +103,9 @@ func (c *Conn) Read(b []byte) (int, error) {
 	if n == 0 {
 		return 0, err
 	}
-	if err := c.spendOrClose(work{cost: transferCost(n), needsSlot: c.handshake.isInProgress()}); err != nil {
+	// During a handshake, these bytes start its next computation, which needs a slot.
+	received := work{cost: transferCost(n), needsSlot: c.handshake.isInProgress()}
+	if err := c.spendOrClose(received); err != nil {
 		return 0, err
 	}
 	return n, err

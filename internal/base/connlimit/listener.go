@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// rejectionTime is how long a rejected or evicted connection lingers, that is, stays open. If it were closed
+// rejectionTime is how long a connection stays open ("lingers") after the pool has given it up. If it were closed
 // immediately, a client that reconnects in a tight loop could saturate a CPU.
 const rejectionTime = 3 * time.Second
 
@@ -47,9 +47,8 @@ func (l *listener) Accept() (net.Conn, error) {
 		}
 
 		c := l.newConn(conn, networkOf(host))
-		// If c exceeds a limit, the pool chooses a connection to give up. That is an older one if possible, whose
-		// caller has not proved to be valid; see [Conn.Trust]. Otherwise it is c itself, which the server then never
-		// sees.
+		// If c exceeds a limit, the pool gives up one connection. It prefers an older one whose caller has not
+		// authenticated. Otherwise it gives up c itself, and the server never sees c.
 		excess := l.pool.add(c, host)
 		if excess != nil {
 			l.reject(excess)
@@ -68,13 +67,13 @@ func (l *listener) newConn(conn net.Conn, address string) *Conn {
 	return c
 }
 
-// reject closes a connection that the pool has rejected or evicted. If the pool lets it linger,
-// that happens after rejectionTime, unless the connection has become trusted by then.
+// reject closes a connection that the pool has given up, normally after rejectionTime. If its caller authenticates
+// meanwhile, the connection can get its place back, and then stays open.
 func (l *listener) reject(c *Conn) {
 	p := l.pool
 	p.reportRejection("per-address or total limit reached", "address", c.meter.address,
 		"limit", p.perAddress, "total_limit", p.total, "listen_addr", l.Addr().String())
-	if p.stateOf(c) == closed { // the pool has no file descriptor to spare for lingering
+	if p.stateOf(c) == closed { // the pool has no file descriptor to spare for the delay
 		_ = c.Close()
 		return
 	}

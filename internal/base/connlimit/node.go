@@ -33,14 +33,20 @@ const (
 	maxUntrusted = 4096
 	// maxSmallPool limits the connections of the peer port, and those of the metrics port.
 	maxSmallPool = 4096
-	// apiCPU is the size of each of the API port's two budgets, as a share of all processors. otherCPU is the same for
-	// the other ports. The six budgets add up to 2*apiCPU + 3*otherCPU + memberCPU = 15/32, so the node keeps more than
-	// half for its real work.
+)
+
+// These are the sizes of the CPU budgets, as shares of all processors. They add up to 15/32, so the node keeps more
+// than half of its CPU time for its real work:
+//
+//	port     known addresses  other addresses
+//	API      apiCPU           apiCPU
+//	peer     memberCPU        otherCPU
+//	metrics  otherCPU         otherCPU
+const (
 	apiCPU   = 1.0 / 8
 	otherCPU = 1.0 / 32
-	// memberCPU replaces otherCPU for the known addresses of the peer port, which are those of the members. On
-	// a slow node, their handshakes can time out and be retried. If the failed attempts used up the budget, no
-	// member could connect, and no leader could be elected.
+	// memberCPU is larger than otherCPU because, on a slow node, the handshakes of members can time out and be retried.
+	// If the failed attempts used up the budget, no member could connect, and no leader could be elected.
 	memberCPU = 1.0 / 8
 )
 

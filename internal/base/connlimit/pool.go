@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// maxLingering limits the lingering connections of a pool: see [state].
+	// maxLingering limits the connections that a pool has given up, but not closed yet; see [state].
 	maxLingering = 2048
 	// evictionSamples is how many addresses an eviction compares. Comparing all would make a flood more expensive.
 	evictionSamples = 8
@@ -21,11 +21,14 @@ type Logger interface {
 	Warn(message string, args ...any)
 }
 
-// state is how a connection counts in its pool.
+// state is how a connection counts in its pool. The usual transitions are:
 //
-// A connection starts out evictable, and becomes protected when it is "trusted", that is, when its caller has
-// authenticated. A connection that the pool gives up lingers: it stays open for [rejectionTime], so that its client
-// cannot reconnect in a tight loop. If it becomes trusted in that time, it can still get a place.
+//	evictable -> protected  The caller has authenticated, so the connection is "trusted".
+//	evictable -> lingering  The pool is over a limit, and gives up the connection.
+//	lingering -> closed     [rejectionTime] has passed.
+//	lingering -> protected  The caller has authenticated after all, and its address has room.
+//
+// A connection lingers, instead of being closed immediately, so that its client cannot reconnect in a tight loop.
 type state int
 
 const (
@@ -38,9 +41,11 @@ const (
 // counts has the number of connections in each state. The element for closed is meaningless.
 type counts [lingering + 1]int
 
-// Lingering connections are open, but no longer admitted.
+// admitted counts the connections that the pool has not given up.
 func (n *counts) admitted() int { return n[evictable] + n[protected] }
-func (n *counts) open() int     { return n.admitted() + n[lingering] }
+
+// open counts the connections that use a file descriptor.
+func (n *counts) open() int { return n.admitted() + n[lingering] }
 
 func (n *counts) move(from, to state) {
 	n[from]--
@@ -54,9 +59,11 @@ type source struct {
 	evictable list.List // of *Conn, oldest first
 }
 
-// Pool limits the incoming connections of a port, in total and for each address. When a new
-// connection exceeds a limit, the pool evicts an old one that is not trusted. It rejects the new
-// one only if it finds none. It is safe for concurrent use.
+// Pool limits the incoming connections of a port, in total and for each address. It is safe for concurrent use.
+//
+// If a full pool simply rejected new connections, idle connections from an attacker could lock out valid callers. So
+// the pool instead evicts an old connection that has not authenticated. It rejects the new connection only if it finds
+// nothing to evict.
 type Pool struct {
 	limits
 	budgets cpuBudgets
@@ -66,9 +73,9 @@ type Pool struct {
 	warn     rate.Sometimes
 
 	mu               sync.Mutex
-	counts           counts               // Invariant: at most total are open.
-	sources          map[string]*source   // those with open connections
-	evictableSources map[*source]struct{} // those with evictable connections
+	counts           counts               // Invariant: counts.open() <= limits.total.
+	sources          map[string]*source   // the addresses with open connections
+	evictableSources map[*source]struct{} // the addresses with evictable connections
 	identities       identityCounts
 }
 
@@ -84,8 +91,8 @@ func newPool(limits limits, logger Logger) *Pool {
 	}
 }
 
-// add counts c. If that exceeds a limit, it returns the connection that must go, which may be c. That connection is
-// then in the state lingering, or closed if descriptors are scarce. Closing its socket is up to the caller.
+// add counts the new connection c. If that exceeds a limit, add gives up one connection, possibly c itself, and returns
+// it. The caller must close its socket: after a delay if its state is lingering, and immediately if it is closed.
 func (p *Pool) add(c *Conn, host string) (excess *Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -113,8 +120,8 @@ func (p *Pool) add(c *Conn, host string) (excess *Conn) {
 	return excess
 }
 
-// excessLocked returns the connection to close after newcomer was added, or nil if no limit is
-// exceeded. It prefers the oldest evictable connection of an address that has many.
+// excessLocked returns the connection to give up after newcomer was added, or nil if no limit is exceeded. It picks an
+// address, and then the oldest evictable connection of that address.
 func (p *Pool) excessLocked(newcomer *Conn) *Conn {
 	from := newcomer.source
 	addressExceeded := from.counts.admitted() > p.perAddress
@@ -122,8 +129,8 @@ func (p *Pool) excessLocked(newcomer *Conn) *Conn {
 	if !addressExceeded && !poolExceeded {
 		return nil
 	}
-	// An address over its own limit gives up one of its own connections. If only the pool is full, an address with
-	// many evictable connections gives up one.
+	// An address over its own limit pays for that itself. If only the pool is full, pick an address that has many
+	// evictable connections, as the source of a flood does.
 	if !addressExceeded {
 		from = p.mostEvictableLocked(from)
 	}
@@ -207,8 +214,9 @@ func (p *Pool) remove(c *Conn) {
 	c.identity = ""
 }
 
-// admitIdentity counts c as a connection of identity, which is a client's authenticated name. It reports false if c is
-// closed, or if the identity already has its share (three quarters) of the limit per address or of the total.
+// admitIdentity counts c as a connection of identity, which is a client's authenticated name. So that one client cannot
+// lock out all others, it may use only three quarters ([shareOf]) of the limit per address, and of the total limit.
+// admitIdentity reports false if the client has no room left, or if c is closed.
 func (p *Pool) admitIdentity(c *Conn, identity string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

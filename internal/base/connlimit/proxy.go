@@ -19,16 +19,16 @@ type ProxyConfig struct {
 	Logger      Logger
 }
 
-// Proxy has the limits of "leasenode proxy": a pool for the port of the application's clients, and one for the
-// metrics port.
+// Proxy has the limits of "leasenode proxy": one [Pool] of connections for the port of the application's clients, and
+// one for the metrics port.
 //
 // Unlike a node, a proxy authenticates nobody, and all its traffic may come from one load balancer. So the pool
 // [Proxy.Clients] limits neither the connections of an address nor the rate of requests.
 type Proxy struct {
 	// The HTTP server on the Clients pool must use [TrackRequests].
 	Clients, Metrics *Pool
-	// Requests limits the requests in progress. Each needs an outgoing connection, and one HTTP/2
-	// connection carries hundreds.
+	// Requests limits the requests in progress. A limit on connections is not enough: each request needs an outgoing
+	// connection, and one incoming HTTP/2 connection can carry hundreds of requests.
 	Requests int
 }
 
@@ -36,20 +36,19 @@ type Proxy struct {
 //
 //	7/16      connections from clients
 //	7/16      outgoing connections, one for each request in progress
-//	1/32      connections to the metrics port, up to maxUntrusted
+//	1/32      connections to the metrics port, but at most maxUntrusted (4,096)
 //	the rest  files, the cluster, callbacks and health checks
 func NewProxy(cfg ProxyConfig) Proxy {
-	limit := cmp.Or(cfg.Descriptors, maxDescriptors)
-	clients := limit / 16 * 7
-	metrics := min(limit/32, maxUntrusted)
+	descriptors := cmp.Or(cfg.Descriptors, maxDescriptors)
+	clients := descriptors / 16 * 7
+	metrics := min(descriptors/32, maxUntrusted)
 
-	// maxUntrusted limits the connections that the pool may close to make room. Here those are the idle ones, and all
-	// may be idle at once; see [TrackRequests].
+	// On this port, the idle connections count as "untrusted"; see [TrackRequests]. All may be idle at once.
 	forClients := limits{total: clients, perAddress: clients, maxUntrusted: clients}
 	if cfg.TLS {
-		// A pool limits concurrent TLS handshakes only if it has a CPU budget. To get that limit, give it a budget
-		// that hardly ever runs out.
-		const allProcessors = 1
+		// Limit the concurrent TLS handshakes. A pool does that only if it also limits CPU time, so give it a CPU limit
+		// that is hardly ever reached.
+		const allProcessors = 1 // limits.cpu is a share of all processors
 		forClients.cpu = allProcessors
 	}
 
@@ -62,12 +61,11 @@ func NewProxy(cfg ProxyConfig) Proxy {
 	return Proxy{Clients: newPool(forClients, cfg.Logger), Metrics: newPool(forMetrics, cfg.Logger), Requests: clients}
 }
 
-// TrackRequests is the ConnState of an [http.Server] without authentication. A new connection's CPU time counts against
-// the pool's budget until its first request.
+// TrackRequests lets a full pool close idle connections to admit new ones, but not those with a request in progress.
+// Use it as the ConnState of an [http.Server].
 //
-// A full pool evicts (closes) a connection to admit a new one, but never a "protected" one. A node protects a
-// connection when its caller has authenticated. Here nobody does, so a connection is protected while a request is in
-// progress, and idle connections make room for new ones.
+// A pool may close, or "evict", its untrusted connections. At a node, a connection is untrusted until its caller has
+// authenticated. A proxy authenticates nobody, so TrackRequests uses the connection's activity instead.
 func TrackRequests(conn net.Conn, state http.ConnState) {
 	TrackHandshake(conn, state)
 	c := Of(conn)
@@ -76,13 +74,14 @@ func TrackRequests(conn net.Conn, state http.ConnState) {
 	}
 	switch state {
 	case http.StateActive:
-		c.endCharges()
-		c.protect()
+		c.endCharges() // a connection counts toward the pool's CPU limit only until its first request
+		c.protect()    // from eviction
 	case http.StateIdle:
 		c.pool.unprotect(c)
 	}
 }
 
+// unprotect lets the pool evict c again.
 func (p *Pool) unprotect(c *Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

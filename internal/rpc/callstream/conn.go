@@ -21,8 +21,9 @@ import (
 // reverse proxy that routes only LeaseService, or that puts too many streams on one connection.
 const unaryPeriod = time.Minute
 
-// Conn is a connection to one server. It sends calls on a shared call stream where it can, and as
-// ordinary unary calls otherwise. It is safe for concurrent use.
+// Conn is a connection to one server. Where it can, it sends calls on a "call stream": one gRPC stream that carries
+// many concurrent calls, which is cheaper than a unary RPC for each. Otherwise it sends ordinary unary calls. It is
+// safe for concurrent use.
 type Conn struct {
 	conn *grpc.ClientConn
 	// streams counts the streams that have not ended.
@@ -74,22 +75,25 @@ func (c *Conn) Invoke(ctx context.Context, name string, request, response any, o
 	code := status.Code(err)
 	switch {
 	case code == codes.Unauthenticated:
-		// A stream keeps the token with which it was opened, whereas a unary call sends the current one. All calls of
-		// the stream fail together, so authRetry lets one of them try the current token before the rest.
+		// A stream keeps the bearer token with which it was opened, which may have expired. A unary call sends the
+		// current token. All calls of the stream fail together, so authRetry lets one of them try before the rest.
 		return s.authRetry.do(ctx, unary)
 	case errors.Is(err, errNoStreams):
 		return unary()
 	case code == codes.PermissionDenied && !wire.IsServerStatus(err):
-		// The whole stream was denied, so the error lacks leasenode's details. A unary call obtains them.
+		// The stream as a whole was denied, and that error lacks the details that leasenode adds for a call. Repeat the
+		// call to get them.
 		return unary()
 	default:
 		return err
 	}
 }
 
-// needsUnary reports whether a call with option must be unary, because a call stream would ignore the option.
-// There are two exceptions: streams implement [ClusterOption], and StaticMethodCallOption, which generated
-// clients add to every call, does not affect the call.
+// needsUnary reports whether a call with option must be unary. A call stream ignores gRPC options, so only two are
+// allowed on it:
+//
+//   - [ClusterOption], which invokeOnStream implements.
+//   - StaticMethodCallOption, which generated clients add to every call, and which does not affect the call.
 func needsUnary(option grpc.CallOption) bool {
 	_, static := option.(grpc.StaticMethodCallOption)
 	_, cluster := option.(*ClusterOption)
@@ -100,9 +104,10 @@ func needsUnary(option grpc.CallOption) bool {
 var errNoStreams = errors.New("the server accepts no call stream")
 
 // invokeOnStream queues a call on the current stream, and waits for its reply or for the end of ctx. It returns the
-// stream, or nil if the call was not queued. Errors from before the call was sent are marked with [wire.Unsent].
+// stream, or nil if the call was not queued. If the call was never sent, the error is marked with [wire.Unsent], which
+// tells the caller that a retry is safe.
 //
-// Unless cluster is nil, the call carries the cluster ID that the caller expects, and records the server's.
+// Unless cluster is nil, the call carries cluster.Expected, and the server's cluster ID is stored in cluster.Actual.
 func (c *Conn) invokeOnStream(
 	ctx context.Context,
 	method leasepb.Method,

@@ -9,10 +9,14 @@ import (
 	"github.com/leasenode/leasenode/internal/base/flow"
 )
 
-// flowHeader names the client (see package flow) on whose behalf a node forwards a unary call.
+// A node shares its capacity fairly among its clients, and calls each client a "flow". When a follower forwards a
+// client's call to the leader, the leader must count it for that client, not for the follower. So the call carries the
+// flow's name.
+
+// flowHeader is the header with the flow's name in a forwarded unary call.
 const flowHeader = "leasenode-flow-bin"
 
-// sendFlow is a client interceptor. Only the contexts of forwarded calls have a flow.
+// sendFlow is a client interceptor that adds flowHeader if ctx has a flow, which is the case only for forwarded calls.
 func sendFlow(
 	ctx context.Context,
 	method string,
@@ -27,7 +31,8 @@ func sendFlow(
 	return invoke(ctx, method, req, reply, conn, opts...)
 }
 
-// ReceivedFlow returns the flow that the sender of a unary call claims. Trust it only from a node.
+// ReceivedFlow returns the flow in the header of an incoming unary call, or "". Any client can set that header, so
+// trust it only if the sender is a node.
 func ReceivedFlow(ctx context.Context) string {
 	if names := metadata.ValueFromIncomingContext(ctx, flowHeader); len(names) == 1 {
 		return names[0]

@@ -7,8 +7,9 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
-// methodOf returns the method and the message for a call on a stream. It reports false if the call
-// must be unary.
+// methodOf decides whether a call may share a call stream, one long-lived gRPC stream that carries many small calls. If
+// so, it returns the stream's code for the gRPC method name, and the request as a message. It reports false for a call
+// that must be an ordinary unary one: a large request, an acquire that waits, or any method that is not listed here.
 func methodOf(name string, request any) (leasepb.Method, proto.Message, bool) {
 	m, ok := request.(proto.Message)
 	if !ok || proto.Size(m) > wire.MaxStreamCallBytes {

@@ -11,14 +11,14 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 )
 
-// pending is a call that awaits its reply.
+// pending is a call on a client's [stream] that awaits its reply. It first waits in the stream's send queue.
 type pending struct {
-	deadline time.Time // zero for none; it becomes a timeout when the call is sent
+	deadline time.Time // zero for none; when the call is sent, the time that is left goes into message.TimeoutMs
 	message  leasepb.Call
 
-	// The mutex of its stream guards these.
-	sent      bool // it was handed to gRPC
-	withdrawn bool // it has ended before that
+	// The mutex of the stream guards these two fields.
+	sent      bool // the call was handed to gRPC
+	withdrawn bool // the call has ended before it was sent, so the send queue skips it
 
 	// done is closed when the call completes. The fields below are then immutable.
 	done  chan struct{}
@@ -26,7 +26,7 @@ type pending struct {
 	err   error // set instead of reply
 }
 
-// result returns the result of a call that has ended.
+// result decodes the reply of a completed call into response, or returns the call's error.
 func (p *pending) result(response proto.Message) error {
 	switch {
 	case p.err != nil:

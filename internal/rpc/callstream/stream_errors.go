@@ -12,31 +12,32 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file decides what happens to the calls of a client's [stream] when the stream fails, or its token is
-// rejected. The error errNoStreams makes the client send them as ordinary unary calls instead.
+// A client sends many calls over one gRPC [stream]. This file decides what happens to the pending calls when that
+// stream fails, or the server rejects its bearer token.
 
 // errorForCalls converts the error that has ended the stream to the error of its pending calls.
 //
 // It must decide whether those calls may have been executed. There are three results:
 //
-//   - errNoStreams: not executed, because the server supports no streams, or has too many.
+//   - errNoStreams: not executed, because the server supports no streams, or has too many. The client then sends the
+//     calls as ordinary unary calls.
 //   - An error marked as [wire.Unsent]: not executed, because the server or a reverse proxy has rejected the stream.
 //   - Any other error: the outcome is unknown. That is always the case after the stream's first reply.
-//
-// It drops the details of the stream's status, which must not be mistaken for the result of a call.
 func (s *stream) errorForCalls(streamErr error) error {
 	replied := s.hasReplied()
 	st := status.Convert(streamErr)
+	// Drop the details of the stream's status, which must not be mistaken for the result of a call.
 	err := status.Error(st.Code(), st.Message())
 	if replied {
-		// The server has executed calls, so the error must not look like a rejection of the whole stream.
+		// The server has executed calls. A code such as Unauthenticated would suggest that a reverse proxy has rejected
+		// the whole stream, and nothing was executed, so replace it.
 		if isProxyRejection(err) {
 			return status.Error(codes.Unavailable, "the call stream ended: "+st.Message())
 		}
 		return err
 	}
 
-	reason := wire.FromCall(streamErr, wire.Mutates)
+	reason := wire.FromCall(streamErr, wire.Mutates) // the status with its details, as an error of package lease
 	exhausted, _ := errors.AsType[*lease.ExhaustedError](reason)
 	tooManyStreams := exhausted != nil && exhausted.Resource == StreamsResource
 	switch {

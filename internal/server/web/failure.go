@@ -45,8 +45,8 @@ func failureOf(r *http.Request, err error) *leasepb.ErrorResponse {
 		effect = wire.Reads
 	}
 	leader := wire.LeaderOf(err)
-	// If the body could not be decoded, err has only the text of that error. The decoder has left the original
-	// in the body.
+	// If the request's body could not be decoded, grpc-gateway passes on only the text of that error. Our decoder has
+	// therefore saved the original error, with its code, in r.Body.
 	if b, ok := r.Body.(*body); ok && b.rejection != nil {
 		err = b.rejection
 	}

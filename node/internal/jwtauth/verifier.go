@@ -97,10 +97,10 @@ func (v *verifier) Verify(token string, digest [sha256.Size]byte) (string, error
 	}
 
 	s := v.sources[issuer.KeySource]
-	// Read the number first. The keys are then from that refresh or a later one.
+	// Read the number of the refresh before the keys, so that the keys are at least as new as that number says.
 	lastSucceededRefresh := s.lastSucceeded.Load()
 	set := s.keys.Load()
-	var candidates oidc.StaticKeySet
+	var candidates oidc.StaticKeySet // the key that the token names or, if it names none, all keys
 	for _, key := range set.keys {
 		if header.KeyID == "" || key.KeyID == header.KeyID {
 			candidates.PublicKeys = append(candidates.PublicKeys, key.Key)
@@ -165,9 +165,11 @@ func (v *verifier) screen(token string) (issuer access.Issuer, header jose.Heade
 	return issuer, header, err
 }
 
-// validSubject reports whether a token's subject can serve as an identity. Clients are also identified by the URI
-// in their certificate, or else by their address, as in "@10.0.0.1/32". An issuer must not be able to impersonate
-// those, so a subject of either form needs a prefix. flow.IsIdentity rejects the second form.
+// validSubject reports whether a token's subject can serve as an identity. An issuer must not be able to impersonate
+// the clients that are identified in other ways. So without an IdentityPrefix, these subjects are rejected:
+//
+//	spiffe://example/app   looks like the URI in a certificate
+//	@10.0.0.1/32           looks like the address of a client without credentials (see flow.IsIdentity)
 func validSubject(subject string, issuer access.Issuer) bool {
 	if issuer.IdentityPrefix == "" && strings.Contains(subject, "://") {
 		return false

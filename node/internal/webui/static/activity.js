@@ -10,6 +10,8 @@ import { Table } from './table.js';
 /** The events that are shown under another name than in the API. */
 const names = { acquired: 'granted', forgotten: 'state erased' };
 
+// For a handoff, events.js sets event.from to the previous owner, event.how to how that owner's
+// lease ended, and event.gap to the time in between, if it is known.
 const isHandoff = (event) => event.from !== null;
 
 function eventText(event) {

@@ -42,6 +42,8 @@ export class Events {
       gap: null, // how long the key had no owner
     };
 
+    // For a handoff, prefer the event that ended the previous lease, which also says how and when.
+    // The page may not have seen that event, and then knows only the previous owner.
     const ending = this.#lastEnding.get(record.key);
     if (kind === 'acquired') {
       if (ending !== undefined && ending.owner !== record.owner) {
@@ -53,8 +55,8 @@ export class Events {
       }
     }
 
-    // A release can take effect later, if the lease has a minimum hold time. A second event then
-    // reports the real end, but the lease should still be shown as released.
+    // Remember how the lease has ended. A release can be delayed, if the lease has a minimum hold
+    // time. A second event then reports the real end. Ignore that, to show the lease as released.
     const followsRelease = ending?.kind === 'released' && ending.until === record.lease_until_ms;
     if (ENDINGS.includes(kind) && !followsRelease) {
       this.#lastEnding.set(record.key, {

@@ -15,10 +15,12 @@ export class LeaseRows extends Rows {
     return this.size >= MAX_LEASES;
   }
 
+  /** Stores a record from a listing of the current leases. */
   putListed(record) {
     this.#put(record, fieldsOfRecord(record, this.get(record.key)));
   }
 
+  /** Applies an event from a watch. "retired" means that the cluster has deleted the key. */
   applyEvent(event) {
     const { record } = event;
     if (event.event === 'retired') {
@@ -28,6 +30,7 @@ export class LeaseRows extends Rows {
     }
   }
 
+  /** Marks a lease that had already ended when it was listed. */
   markListedAsOver(key) {
     const row = this.get(key);
     if (row !== undefined) row.endedAt = LONG_AGO;
@@ -71,9 +74,9 @@ function fieldsOfRecord(record, old) {
     endedAt: undefined, // set once the lease is over
     grantedAt: old?.grantedAt,
 
-    // The views cache these: the time that a full bar stands for, and the text to search.
-    longest: undefined,
-    text: undefined,
+    // The views compute these when they need them.
+    longest: undefined, // the time that a full bar stands for, in the display of the time left
+    text: undefined, // the text to search
   };
 }
 

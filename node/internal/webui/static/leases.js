@@ -20,17 +20,18 @@ const LINGER_MS = 5000;
  * "listing" of the existing leases, from a message with `reset` to one with `synced`. After that,
  * it sends an event for each change. If it has missed events, it sends a new listing.
  *
- * Above LARGE_MODE_LEASES, the class switches to "large mode". It then watches without renewals,
- * and gets the listing from ordinary paged requests.
+ * With more than LARGE_MODE_LEASES leases, the class switches to "large mode". Its watch then has
+ * neither renewals nor a listing. The listing comes from ordinary paged requests instead.
  *
- * It calls handlers.onEvents(events) for new events, to which it adds the previous owner as
- * `before`, and handlers.onChange() after any change.
+ * The class calls handlers.onChange() after any change, and handlers.onEvents(events) for new
+ * events. It adds the key's previous owner to each event, as `before`.
  */
 export class Leases {
+  /** The cluster clock, on which leases expire. The watch's messages set it. */
   clock = new ClusterClock();
-  /** Whether there was a complete listing. */
+  /** Whether the first listing is complete. */
   isListed = false;
-  /** Whether renewals are watched. If not, a lease counts as held until an event ends it. */
+  /** False in large mode, where a lease counts as held until an event ends it. */
   hasRenewals = true;
   /** Whether the watch works, or why not. */
   watchState = WORKING;
@@ -61,6 +62,7 @@ export class Leases {
     );
   }
 
+  /** Whether the copy has reached its limit on rows, and so may lack some leases. */
   get isFull() {
     return this.#rows.isFull;
   }
@@ -147,7 +149,7 @@ export class Leases {
     this.#handlers.onChange();
   }
 
-  /** The rows to which changes apply. */
+  /** The rows to which changes apply: those of the listing in progress, if there is one. */
   get #latestRows() {
     return this.#newRows ?? this.#rows;
   }
@@ -201,15 +203,16 @@ export class Leases {
   /** The time left on a lease in milliseconds; null if unknown. */
   left(row) {
     if (row.endedAt !== undefined) return 0;
-    if (!this.hasRenewals && !row.evicted) return null; // it may have been renewed
+    if (!this.hasRenewals && !row.evicted) return null; // it may have been renewed unseen
     if (this.clock.age === Infinity) return null; // the clock arrives with the end of the listing
 
-    // The latest poll may lack the row's session for two reasons. If the poll is older than the
-    // row, the session may be new, and the time left is unknown. Otherwise, the session has
-    // expired.
+    // A session extends its leases without events, so the later of the two expiries counts. If the
+    // latest poll of the sessions lacks the row's session, that session has expired, unless it is
+    // newer than the poll.
     const session = this.sessionOf(row);
     const isSessionMissing = row.session !== NO_SESSION && session === undefined;
-    if (isSessionMissing && this.sessions.polledAt < row.seenAt) return null;
+    const mayBeNewSession = this.sessions.polledAt < row.seenAt;
+    if (isSessionMissing && mayBeNewSession) return null;
 
     const until = Math.max(row.until, session?.until ?? 0);
     return Math.max(until - this.clock.now(), 0);

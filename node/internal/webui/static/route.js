@@ -1,6 +1,16 @@
 // The view state is in the URL fragment, so it survives a reload and can be shared.
 
-/** Returns {view, prefix, find, by, show, key, events}. Missing parameters are ''. */
+/**
+ * Returns the view state. Missing parameters are ''.
+ *
+ *     view    the page, 'leases' by default
+ *     prefix  restricts the keys
+ *     find    the search text
+ *     by      how leases are grouped
+ *     show    which leases are listed: held, expiring or all
+ *     key     the key whose details are open
+ *     events  which events the activity view lists
+ */
 export function route() {
   // The fragment is "#/VIEW?PARAMETERS". Split it at the first "?".
   const [path, search = ''] = location.hash.replace(/^#\/?/, '').split(/\?(.*)/s);
