@@ -10,10 +10,12 @@ import (
 
 // This file has the step of the Helm chart's setup Job, [releaseSetup], that creates a cluster.
 //
-// The "record" is a ConfigMap in which the Job notes every cluster of the release, so that a new one never
-// repeats the epochs of a lost one. It maps a cluster's "origin", which says how it was created, to its ID. The
-// origin follows from the chart's values: "init" for the first installation, or a name such as "restore.FILE" for
-// a restore.
+// Empty volumes can mean a first installation, but also a cluster that has lost its data. A new cluster would then
+// repeat the epochs of the lost one. So the Job notes every cluster of the Helm release in a ConfigMap, the "record".
+// Each entry maps an "origin", which follows from the chart's values, to the ID of the cluster:
+//
+//	init           the first installation
+//	restore.FILE   a restore from that backup
 
 // initialize creates a cluster on empty volumes, if the record allows it.
 func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
@@ -38,8 +40,7 @@ func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 
 	recordedID := clusters[origin]
 	switch {
-	case recordedID == proposed.ClusterID:
-	// An interrupted attempt has recorded this very cluster.
+	case recordedID == proposed.ClusterID: // an interrupted attempt has recorded this very cluster, so continue
 	case origin == originInit && recordExists:
 		return permanentf("the volumes are empty, but ConfigMap %s records an earlier cluster, "+
 			"whose epochs a new one would reuse: set backup.restore or backup.restoreEmpty",
@@ -77,12 +78,12 @@ func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 	return err
 }
 
-// recordJump notes that the cluster with that id is restored with --jump N, which makes its epochs start at least
-// N above the backup's highest epoch. The note is an additional entry in the record, next to the origins: it maps
-// "jump.N" to the ID.
+// recordJump checks and records the option --jump N of a restore, which makes the new cluster's epochs start at least N
+// above the backup's highest epoch.
 //
-// A jump can be left over in the chart's values from an earlier restore, and would then repeat the epochs of the
-// cluster that was restored with it. So recordJump fails unless the jump exceeds those of all other clusters.
+// The option may be left over in the chart's values from an earlier restore. The new cluster would then repeat the
+// epochs of the cluster from that restore. So the record also has an entry "jump.N" for each cluster with a jump, and
+// recordJump fails unless N exceeds the jumps of all other clusters.
 func (s *releaseSetup) recordJump(ctx context.Context, clusters map[string]string, id string) error {
 	if s.options.Jump == 0 {
 		return nil

@@ -88,19 +88,21 @@ func (r *lockCall) waitWithLimit(ctx context.Context, h *holder.Holder) (*holder
 	return l, r.finalError(waitErr, retryErr)
 }
 
-// finalError returns the result of a failed wait and its retry. That is retryErr, unless it would hide that the
-// wait's outcome is unknown.
+// finalError chooses the error to report after a failed wait and its retry. That is normally retryErr. But if the wait
+// may have been granted, its unknown outcome must not be hidden.
 func (r *lockCall) finalError(waitErr, retryErr error) error {
 	if r.mayBeHeldBySelf(retryErr) && lease.CodeOf(waitErr) == lease.CodeOutcomeUnknown {
-		// The wait may have been granted, and its response lost. Reporting "held" would make --skip-if-held skip
-		// a job that nobody runs.
+		// The wait may have been granted, and its response lost. The retry would then have been rejected because of
+		// this process's own lease. Reporting "held" would make --skip-if-held skip a job that nobody runs.
 		return waitErr
 	}
 	return lease.KeepUnknown(waitErr, retryErr)
 }
 
-// mayBeHeldBySelf reports whether err says that the key is held, possibly by this process. With --slots, the error
-// names the owner of only one of the keys, and any other could be ours.
+// mayBeHeldBySelf reports whether err says that the key is held, possibly by this process.
+//
+// With --slots N, lock takes any one of N keys. The error names the owner of only one of them, so this process could
+// hold any of the others.
 func (r *lockCall) mayBeHeldBySelf(err error) bool {
 	held, isHeld := errors.AsType[*lease.HeldError](err)
 	usesSlots := r.slots > 0
@@ -115,7 +117,8 @@ func (r *lockCall) isHeldByEnclosingLock(err error) bool {
 	if !isHeld || hasOtherSlots {
 		return false
 	}
-	return strings.Contains(r.enclosingLocks(), lockID(held.Record.Key, held.Record.Owner, held.Record.Epoch))
+	id := lockID(held.Record.Key, held.Record.Owner, held.Record.Epoch)
+	return strings.Contains(r.enclosingLocks(), id)
 }
 
 // isWorthWaiting reports whether an acquire was rejected for a reason that passes with time.

@@ -85,29 +85,28 @@ type learnerProgress struct {
 }
 
 // observe records a status, and prints progress periodically. It returns true when it is time to request the promotion,
-// because the learner has been caught up for long enough. It also does if someone else has promoted or removed the
-// learner, since there is then nothing to wait for.
+// normally because the learner has been caught up for caughtUpTime.
 func (p *learnerProgress) observe(s client.Status) (shouldPromote bool) {
-	latest := uint64(0)
-	applied := uint64(0)
-	voter := false
-	member := false
+	var latest uint64  // the highest applied index of any member
+	var applied uint64 // the learner's applied index
+	var isMember, isVoter bool
 	for _, m := range s.Members {
 		latest = max(latest, m.AppliedIndex)
 		if m.ID == p.id {
 			applied = m.AppliedIndex
-			voter = m.Role != "learner"
-			member = true
+			isVoter = m.Role != "learner"
+			isMember = true
 			p.wasMember = true
 		}
 	}
 
-	removed := p.wasMember && !member
-	behind := latest - applied
+	wasRemoved := p.wasMember && !isMember
+	isLagging := applied == 0 || latest-applied > caughtUpEntries
 	switch {
-	case voter || removed:
+	case isVoter || wasRemoved:
+		// Someone else has promoted or removed the learner, so there is nothing to wait for.
 		return true
-	case applied == 0 || behind > caughtUpEntries:
+	case isLagging:
 		p.caughtUpSince = time.Time{}
 		if time.Since(p.reportedAt) > memberReportInterval {
 			p.reportedAt = time.Now()

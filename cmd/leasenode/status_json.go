@@ -21,7 +21,8 @@ type statusJSON struct {
 	// EntryVersion is omitted until the node knows it.
 	EntryVersion uint64 `json:"entry_version,omitempty"`
 	TestClock    bool   `json:"test_clock,omitempty"`
-	// Restoring is set during a restore and its hold-off, HoldOffMS only during the hold-off.
+	// Restoring is set while acquires are rejected because of a restore from a backup. Once the backup is loaded,
+	// HoldOffMS says how much longer that lasts.
 	Restoring bool  `json:"restoring,omitempty"`
 	HoldOffMS int64 `json:"hold_off_ms,omitempty"`
 	// CommitLatencyMS and SafeTTLMS are omitted if unknown. Slow lists slow disks and links.

@@ -64,7 +64,7 @@ func (a *app) queryCluster(ctx context.Context, c clusterClient) (view, error) {
 			if err != nil {
 				return
 			}
-			v := view{status, endpoint}
+			v := view{Status: status, from: endpoint}
 			if v.hasLeader() {
 				cancel() // the other views are not needed
 			}
@@ -77,18 +77,19 @@ func (a *app) queryCluster(ctx context.Context, c clusterClient) (view, error) {
 		if v.hasLeader() {
 			return v, nil
 		}
-		// The client does not say which endpoint sent the first view. Prefer one whose endpoint is known, so that
-		// messages can name its node. Before bootstrap, keep the first view, and complete it from the others.
+		// Without a leader, choose between the views. The client does not say which endpoint sent the first one, so
+		// replace it with a view whose endpoint messages can name.
 		if best.from == "" && !awaitsInit(best.Status) {
 			best = v
 		}
+		// Before bootstrap, the first view is kept instead, and completed from the others.
 		best.addAddresses(v)
 	}
 	return best, nil
 }
 
 // addAddresses copies the members' client addresses from other, if both views are from before bootstrap. At that
-// time, a node knows only its own, so the other nodes would appear unreachable.
+// time, a node knows only its own address, so the other nodes would appear unreachable.
 func (v *view) addAddresses(other view) {
 	if !awaitsInit(v.Status) || !awaitsInit(other.Status) {
 		return
@@ -130,8 +131,8 @@ func countVoters(members []client.Member) voterCount {
 	return count
 }
 
-// isReachable reports whether the member has responded to the queried node. A status has the client address of
-// only those members.
+// isReachable reports whether m has responded to the queried node. A status has a client address only for the members
+// that have.
 func isReachable(m client.Member) bool { return m.Healthy || m.APIAddr != "" }
 
 // healthText returns "yes", or the reason why m is unhealthy.

@@ -11,9 +11,11 @@ import (
 
 // This file implements "leasenode dev advance", for a cluster whose clock moves only on request (--test-clock).
 //
-// Advance and AdvanceTo run in that command's process, and use sendControl to reach the process that runs the
-// cluster, where moveClock responds. An advance takes two requests. Move sets the "target", the time that all
-// nodes are to reach, and Await waits until they have reached it.
+// Advance and AdvanceTo run in that command's process. They use sendControl to reach the process that runs the
+// cluster, where moveClock responds. AdvanceTo sends two requests:
+//
+//  1. Move sets the "target", the time that all nodes are to reach. It returns the target that is now in effect.
+//  2. Await waits until the nodes have reached it.
 
 // AdvanceTimeout is a suitable timeout for [Advance] and [AdvanceTo]. It exceeds the time that the nodes get.
 const AdvanceTimeout = advanceTimeout + 5*time.Second
@@ -53,10 +55,12 @@ func Advance(ctx context.Context, dir string, by, timeout time.Duration) (lease.
 			Limit:   fmt.Sprintf("a whole number of milliseconds from 0 to %v", MaxAdvance),
 		}
 	}
+
+	// Read the clock, and then advance to an absolute time, so that a delayed request cannot advance it twice.
 	now, err := AdvanceTo(ctx, dir, readOnly, timeout)
 	if advanceErr, ok := errors.AsType[*AdvanceError](err); ok {
-		// The nodes have not confirmed the current target. The caller retries with To, so that must include this
-		// advance.
+		// The clock was read, but the nodes have not confirmed that time, so To is only the starting point. The caller
+		// retries with AdvanceTo(To), so add the requested advance.
 		advanceErr.To = advanceErr.To.Add(by)
 	}
 	if err != nil {
@@ -65,14 +69,16 @@ func Advance(ctx context.Context, dir string, by, timeout time.Duration) (lease.
 	if by == 0 {
 		return now, nil
 	}
-	return AdvanceTo(ctx, dir, now.Add(by), timeout) // absolute, so a delayed request cannot advance twice
+	return AdvanceTo(ctx, dir, now.Add(by), timeout)
 }
 
 // AdvanceTo is like [Advance] but takes an absolute time. It is idempotent and ignores past
 // instants.
 func AdvanceTo(ctx context.Context, dir string, to lease.Instant, timeout time.Duration) (lease.Instant, error) {
 	reply, err := sendControl(ctx, dir, controlRequest{Move: &clockMove{To: to.Millis()}}, timeout)
-	if _, unavailable := errors.AsType[*UnavailableError](err); unavailable && to > readOnly {
+	_, unavailable := errors.AsType[*UnavailableError](err)
+	mayHaveMoved := unavailable && to > readOnly
+	if mayHaveMoved {
 		return 0, &AdvanceError{To: to, err: err}
 	}
 	if err != nil {

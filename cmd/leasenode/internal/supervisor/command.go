@@ -11,6 +11,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A command runs as a grandchild of this process, which is normally "leasenode lock", or "lock" for short. The process
+// in between, the "guard", keeps asking lock how long the lease remains held, and stops the command when that time is
+// up. So the command stops in time even if lock is paused or killed.
+
 // Exit codes, following shell conventions.
 const (
 	ExitNotExecutable = 126 // the command cannot be executed
@@ -28,12 +32,12 @@ type Lease interface {
 	Ended() bool
 }
 
-// Supervise runs a command under a guard, like [Command.Run], but without a lease. "leasenode proxy" and
-// "leasenode supervise" use it, whose programs work on many keys. The command is killed when ctx ends, and stopped
-// if this process does not respond to the guard for maxPause. It does not use Print.
+// Supervise is like [Command.Run], but without a lease. It is for "leasenode proxy" and "leasenode supervise", whose
+// commands work on many keys. The command is killed when ctx ends, and stopped if this process does not respond to the
+// guard for maxPause. Supervise does not use c.Print.
 func (c Command) Supervise(ctx context.Context, maxPause time.Duration, signals *Signals) error {
 	c.Print = func(string, ...any) {} // its messages are about a lease
-	_, err := c.Run(watchdog{ctx, c.Args[0], maxPause}, signals)
+	_, err := c.Run(watchdog{ctx: ctx, name: c.Args[0], maxPause: maxPause}, signals)
 	if _, stopped := errors.AsType[*StoppedError](err); stopped {
 		cause := context.Cause(ctx)
 		if cause == nil {
@@ -92,7 +96,7 @@ type ExitError struct {
 	Signal syscall.Signal
 }
 
-// SignalError returns the result of a lock that sig has ended. err may be nil.
+// SignalError returns the error that makes lock die from sig. err may be nil.
 func SignalError(sig syscall.Signal, err error) *ExitError {
 	return &ExitError{Code: SignalCode(sig), Err: err, Signal: sig}
 }

@@ -2,12 +2,11 @@ package supervisor
 
 import "time"
 
-// deadline decides when to stop and kill the user's command under "leasenode lock". It does no I/O. Two processes take
-// part: "lock" holds the lease, and its child, the "guard", runs the command and uses this type. The guard polls lock
-// for the remaining lease time, and counts each response from when the poll was sent. A late or missing response
-// therefore stops the command early, never late.
+// deadline decides when to stop and kill the user's command under "leasenode lock". It does no I/O.
 //
-// Times are readings of the guard's clock.
+// Two processes take part. The "lock" process holds the lease. Its child, the "guard", runs the command and uses this
+// type, with readings of its own clock. The guard polls the lock process for the remaining lease time, and counts each
+// response from when the poll was sent. A late or missing response therefore stops the command early, never late.
 //
 // For example, a poll is sent at 10 s, and the response says that 4 s remain. If no other response arrives, the
 // command gets SIGTERM at 14 s and, with a grace of 1 s, SIGKILL at 15 s.
@@ -21,7 +20,9 @@ type deadline struct {
 	// plus the remaining time in its response.
 	heldUntil time.Duration
 
-	orphansUntil *time.Duration // when to kill the processes that outlive the command; nil for no limit of their own
+	// orphansUntil is when to kill the "orphans": the processes that outlive the command. If it is nil, they may run
+	// for as long as the lease is held.
+	orphansUntil *time.Duration
 }
 
 // phase is how far a [deadline] has got. It can skip phases, but never goes back.
@@ -33,7 +34,7 @@ const (
 	running                    // next has returned doStart
 	fenceDue                   // the lease is no longer known to be held
 	stopping                   // next has returned doFence, and the command has the grace period to exit
-	killing
+	killing                    // next returns doKill from now on
 )
 
 // action is what the guard has to do next.
@@ -80,7 +81,7 @@ func (d *deadline) next(now time.Duration) (do action, delay time.Duration) {
 // expire advances the phase if the lease or a grace period has run out.
 func (d *deadline) expire(now time.Duration) {
 	switch {
-	case d.phase == awaitingLease:
+	case d.phase == awaitingLease: // there is no deadline yet
 	case now >= d.killAt():
 		d.kill()
 	case now >= d.heldUntil:
@@ -151,13 +152,12 @@ func (d *deadline) fence() {
 // kill kills all processes immediately.
 func (d *deadline) kill() { d.phase = killing }
 
-// limitOrphans starts a grace period for the "orphans", the processes that outlive the command. They are killed when it
-// ends. A second call does not extend it.
+// limitOrphans starts a grace period, after which the orphans are killed. A second call does not extend it.
 func (d *deadline) limitOrphans(now time.Duration) {
 	if d.orphansUntil == nil {
 		d.orphansUntil = new(now + d.grace)
 	}
 }
 
-// allowOrphans undoes limitOrphans. They may then run for as long as the lease is held.
+// allowOrphans undoes limitOrphans.
 func (d *deadline) allowOrphans() { d.orphansUntil = nil }

@@ -10,13 +10,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// When the lease is fenced, "lock", the process that holds it, tells its child, the "guard", to end the command. If the
-// guard hangs or dies, lock ends the command itself.
+// This file is what "lock", the process that holds the lease, does when that lease is fenced. The user's command runs
+// under a child of lock, the "guard", and a [guardProcess] is lock's handle on that child. Lock escalates in steps:
+//
+//  1. sendFence tells the guard to end the command.
+//  2. killOverdue kills the guard, if it has not done so in time.
+//  3. takeOver kills the command, once the guard has died for that or any other reason.
 
 // sendFence tells the guard that the lease is fenced, and returns how long the guard has to end the command.
 //
 // Normally, the lease is still valid for the margin, so the command gets SIGTERM and time to exit. But if the
 // cluster has already ended the lease, another owner may be running. The command is then killed immediately.
+// g.backstop computes the guard's time in either case.
 func (g *guardProcess) sendFence() time.Duration {
 	now := g.clock.Monotonic()
 	if g.fenceReason().Reason == lease.ReasonLost && g.lease.Ended() {
@@ -73,7 +78,7 @@ func (g *guardProcess) killOverdue() {
 // fenced, and otherwise an error about the guard.
 func (g *guardProcess) takeOver() error {
 	_ = g.cmd.Wait()
-	g.relay.probe.stop()
+	g.relay.probe.stop() // lock's other child, which must not count as one of the command's processes
 	hadChildren := killAll(g.group)
 	// g.group is the command's process group. It is 0 if the guard died before reporting it.
 	started := hadChildren || g.group != 0

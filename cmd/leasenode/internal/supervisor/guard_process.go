@@ -15,8 +15,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file runs in "lock", the process that holds the lease. Lock starts a second process, the guard, which
-// starts the command. The two exchange messages over pipes:
+// This file runs in the process of "leasenode lock", called "lock" below, which runs a command while it holds a lease.
+// The command must stop in time even if lock itself hangs or dies. So lock starts a second process, the guard, which
+// starts the command and watches the deadline too. The two exchange messages over pipes:
 //
 //	guard: msgPoll       How long is the lease still held? It repeats this throughout.
 //	lock:  msgRemaining  The first positive response lets the guard start the command.
@@ -24,7 +25,7 @@ import (
 //	lock:  msgFence      Only if the lease is fenced. The guard then stops the command.
 //	guard: msgEnded      All of the command's processes have exited.
 //
-// If lock hangs or dies, the guard ends the command. If the guard hangs or dies, lock does.
+// If the guard hangs or dies, lock ends the command itself.
 
 // guardProcess is lock's handle to the guard.
 type guardProcess struct {
@@ -69,7 +70,7 @@ func (g *guardProcess) handle(m message) (done bool, err error) {
 	case msgStopped:
 		g.command.Print("%s was stopped by %s; %q stays held until it continues and exits",
 			name, unix.SignalName(syscall.Signal(m.number)), g.lease.Key())
-	case msgSuspend:
+	case msgSuspend: // the command was suspended, as by Ctrl-Z, so lock suspends too
 		suspend(int(m.number)) // returns when the shell continues lock
 		g.forward(syscall.SIGCONT)
 	case msgOrphansKilled:

@@ -14,8 +14,9 @@ import (
 )
 
 // A systemd service reports its state, such as "READY=1", in datagrams to the Unix socket that NOTIFY_SOCKET names
-// (sd_notify). By default, systemd accepts them only from the service's main process, which is lock and not the
-// command. So lock gives the command a socket of its own, and resends what arrives there.
+// (sd_notify). By default, systemd accepts them only from the service's main process. In a service that runs
+// "leasenode lock KEY -- COMMAND", that is the lock process, and not the command. So the lock process gives the command
+// another socket, and resends to systemd what arrives there.
 
 const (
 	notifyVariable = "NOTIFY_SOCKET="
@@ -91,8 +92,8 @@ func resendNotification(conn *net.UnixConn, systemd *net.UnixAddr) bool {
 	}
 
 	if trusted {
-		// With MAINPID, the command could declare itself the main process. systemd would then kill lock when the
-		// command exits, before the key is released. So that line is dropped.
+		// With MAINPID, the command could declare itself the main process. systemd would then kill the lock process
+		// when the command exits, before the key is released. So that line is dropped.
 		lines := strings.Split(string(text[:n]), "\n")
 		lines = slices.DeleteFunc(lines, func(line string) bool { return strings.HasPrefix(line, "MAINPID") })
 		_ = conn.SetWriteDeadline(time.Now().Add(notifyTimeout))

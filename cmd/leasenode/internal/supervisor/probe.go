@@ -8,8 +8,12 @@ import (
 	"time"
 )
 
-// probeMemory is how long a signal that a probe has received is remembered. Within that time, the same signal
-// at lock is taken to be from the same sender.
+// "leasenode lock" forwards signals to its command, and must not forward one that the command has already received. But
+// a process cannot tell whether a signal was sent only to it, or to a whole group of processes. A probe reveals that:
+// if the probe has received the signal too, it was sent to a group.
+
+// probeMemory is how long a signal that a probe has received is remembered. If the lock process receives the same
+// signal within that time, both count as one.
 const probeMemory = 5 * time.Second
 
 // probe is an idle child process, in its parent's process group. It blocks all signals, so any that it receives
@@ -31,7 +35,7 @@ func (p *probe) is(pid int) bool { return p.process != nil && p.process.Pid == p
 func (p *probe) stop() {
 	if p.process != nil {
 		_ = p.process.Kill()
-		_, _ = p.process.Wait() // fails if the guard's loop has already reaped it
+		_, _ = p.process.Wait() // fails if the process was already reaped
 		p.process = nil
 	}
 }

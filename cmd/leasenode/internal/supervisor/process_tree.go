@@ -6,14 +6,14 @@ import (
 	"syscall"
 )
 
-// processTree is the guard's view of the user's command, and of the processes that it starts. Those that outlive the
-// command are its orphans.
+// processTree tracks the user's command, and the processes that it starts. It belongs to the guard, the helper process
+// through which "leasenode lock" runs the command. Processes that outlive the command are its orphans.
 type processTree struct {
 	state    treeState
 	group    int       // the command's process ID and process group; 0 before its start
 	exitCode int       // the command's exit code, or the negated signal that killed it
 	shutdown *shutdown // nil unless the command was told to stop
-	// statuses has the changes of the guard's children. It is nil before watch, and when no child is left.
+	// statuses delivers each exit or stop of a child of the guard. It is nil before watch, and when no child is left.
 	statuses chan childStatus
 }
 
@@ -67,7 +67,7 @@ func (t *processTree) noteStopRequest(sig syscall.Signal, to scope) {
 	t.shutdown = newShutdown(sig, to)
 }
 
-// noteNoChildren must follow the close of t.statuses.
+// noteNoChildren records that the guard has no child left. Call it when t.statuses has been closed.
 func (t *processTree) noteNoChildren() {
 	t.statuses = nil
 	t.refreshGroup()

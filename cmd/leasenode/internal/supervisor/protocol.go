@@ -27,13 +27,13 @@ const (
 	// msgFailed reports that the command cannot be started. The number is the exit code, and the text the
 	// reason.
 	msgFailed messageKind = "failed"
-	// msgStopped reports that the signal with that number has paused the command, and that it stays paused. For
-	// example, it has read from the terminal while in the background.
+	// msgStopped reports that the command is suspended and stays so, for example because it has read from the terminal
+	// while in the background. The number is the signal that suspended it.
 	msgStopped messageKind = "stopped"
-	// msgSuspend tells lock to suspend itself, as the command has after Ctrl-Z. The number is lock's process ID, or 0
-	// for its whole group.
+	// msgSuspend tells lock to suspend itself, because Ctrl-Z has suspended the command. The number is lock's process
+	// ID, or 0 to suspend lock's whole process group.
 	msgSuspend messageKind = "suspend"
-	// msgFenced reports that the command was sent SIGTERM.
+	// msgFenced reports that the guard has interrupted the command's work, because the lease is no longer held.
 	msgFenced messageKind = "fenced"
 	// msgKilled reports that the command was killed.
 	msgKilled messageKind = "killed"
@@ -53,7 +53,7 @@ const (
 	msgKill        messageKind = "kill"      // kill the command
 	msgIgnore      messageKind = "ignore"    // number: the set of signals that the command inherits as ignored
 	msgSignal      messageKind = "signal"    // forward the signal with that number
-	msgGroupSignal messageKind = "group"     // like msgSignal, but the process group of lock has received it
+	msgGroupSignal messageKind = "group"     // like msgSignal, for a signal to lock's whole process group
 )
 
 // send writes m. It ignores errors: they mean that the peer has exited, which the reader detects.

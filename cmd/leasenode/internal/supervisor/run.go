@@ -7,13 +7,19 @@ import (
 	"time"
 )
 
-// This file is the event loop of "lock", the process that holds the lease. Its child, the "guard", runs the command.
+// "leasenode lock" consists of three processes, and this file is the event loop of the first:
+//
+//	lock (holds the lease) -> guard (enforces the lease's deadline) -> command (the user's program)
+//
+// A [guardProcess] is lock's handle on the guard. The two exchange messages over pipes: the guard asks how long the
+// lease lasts and reports on the command, and lock sends signals to forward, and says when the lease is fenced.
 
 // Run runs the command while l is held, forwards signals, and returns when all of its processes
 // have exited. It returns an [*ExitError] for a nonzero exit status, and a [*StoppedError] if the
 // command was fenced. started is false if the command certainly did not run.
 func (c Command) Run(l Lease, signals *Signals) (started bool, err error) {
-	adoptOrphans() // in case the guard is killed
+	// If the guard is killed, the command's processes become children of lock, which can then kill them.
+	adoptOrphans()
 	// Under systemd, lock passes on the command's status messages.
 	var stopNotifications func()
 	c.Env, stopNotifications = proxyNotifications(c.Env)
@@ -23,7 +29,7 @@ func (c Command) Run(l Lease, signals *Signals) (started bool, err error) {
 		return false, err
 	}
 	defer g.join()
-	// The command inherits the signals that were ignored when lock started, as under nohup.
+	// If signals were ignored when lock started, as under nohup, the command must ignore them too.
 	message{kind: msgIgnore, number: int64(signals.ignored)}.send(g.toGuard)
 	err = g.run(signals)
 	return g.mayHaveStarted(), err
@@ -36,14 +42,15 @@ func (g *guardProcess) run(signals *Signals) error {
 	jobs := startJobControl(signals)
 	defer jobs.close()
 
-	// The probe is an idle child process. If it receives a signal too, that was sent to lock's whole process group.
+	// g.relay forwards signals to the guard. It must know whether a signal was sent to lock alone, or to lock's whole
+	// process group. So it keeps an idle child in that group, the probe, and looks at whether that gets the signal too.
 	g.relay.probe.start()
 	defer g.relay.probe.stop()
 
 	var overdue <-chan time.Time // fires if the guard takes too long to end a fenced command
 	fenced := g.lease.Context().Done()
 	for {
-		// Signals are held back briefly before they are forwarded; see [relay]. Send those that are due.
+		// The relay holds each signal back briefly, so that it has time to reach the probe. Send those that are due.
 		nextFlush := g.relay.flush(g.clock.Monotonic(), jobs.terminal, g.toGuard)
 		select {
 		case <-time.After(nextFlush):
@@ -51,25 +58,25 @@ func (g *guardProcess) run(signals *Signals) error {
 			if err := g.checkInterrupt(signals); err != nil {
 				return err
 			}
-			if !ok { // the guard has died
+			if !ok { // the guard has died, so lock has to kill the command
 				return g.takeOver()
 			}
 			done, err := g.handle(m)
 			if done {
 				return err
 			}
-			jobs.listen() // catch SIGTTOU again, if the next case has paused that
+			jobs.listen() // undoes jobs.pause below
 			// As process 1 of a container, lock inherits unrelated processes, and must reap those that exit.
 			reapStrays(g.cmd.Process.Pid)
 		case received := <-jobs.signals: // from the terminal, such as Ctrl-Z
-			// Printing from the background can raise SIGTTOU. While lock catches the signal, the write is retried and
-			// raises it again, endlessly. So ignore SIGTTOU until the guard's next message.
+			// The signal may be a SIGTTOU that lock has raised itself, by printing from the background. That write is
+			// retried, and raises the signal again for as long as lock catches it. So ignore SIGTTOU for now.
 			jobs.pause()
 			g.forward(signalNumber(received))
-		case received := <-signals.received:
+		case received := <-signals.received: // any other signal, such as SIGTERM
 			sig := signalNumber(received)
 			if !g.mayHaveStarted() && signals.endsWait(sig) {
-				return SignalError(sig, nil)
+				return SignalError(sig, nil) // the user has asked lock to stop before the command has started
 			}
 			g.forward(sig)
 		case <-fenced:

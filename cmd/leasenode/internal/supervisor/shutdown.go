@@ -8,12 +8,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// shutdown is the guard's note that the command was asked to stop. Suppose that the command is a shell script that
-// runs a server. SIGTERM kills the script, and leaves the server behind as an orphan that knows nothing of the
-// request. The guard then passes the signal on to it.
+// shutdown passes a stop signal on to the processes that the user's command leaves behind, its "orphans".
+//
+// Suppose that the command is a shell script that runs a server. SIGTERM kills the script, but the server knows nothing
+// of it, and keeps running. So the guard, the process that supervises the command, sends the server SIGTERM too.
 type shutdown struct {
 	signal syscall.Signal
-	scope  scope
+	scope  scope        // who got the original signal: the command alone, its process group, or every process
 	told   map[int]bool // the processes that tell() has handled
 }
 

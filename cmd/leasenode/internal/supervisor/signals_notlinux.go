@@ -9,6 +9,8 @@ import (
 	"time"
 )
 
+// This file has the fallbacks for Unix systems other than Linux. signals_linux.go has the full versions.
+
 // Raise kills this process with sig if the Go runtime permits that, and otherwise returns.
 func Raise(sig syscall.Signal) {
 	switch sig {
@@ -19,11 +21,13 @@ func Raise(sig syscall.Signal) {
 	}
 }
 
-// suspend does nothing: os/signal cannot restore the default action of SIGTSTP.
+// suspend would stop this process, as Ctrl-Z does. Here it does nothing, because
+// os/signal cannot restore the default action of SIGTSTP.
 func suspend(int) {}
 
-// readSignals returns the empty set: there is no /proc.
+// readSignals would read a set of signals from /proc/PID/status. Here it returns the empty set, as there is no /proc.
 func readSignals(int, string) signalSet { return 0 }
 
-// startIdle returns nil: the pending signals of another process cannot be read.
+// startIdle would start an idle child, whose pending signals show whether a signal was sent to more than one process.
+// Here it returns nil, because the pending signals of another process cannot be read.
 func startIdle() *os.Process { return nil }

@@ -15,8 +15,19 @@ import (
 	"github.com/leasenode/leasenode/internal/base/parentpipe"
 )
 
-// Run supervises the command and reports its state to the parent process, "leasenode lock". It returns when all of
-// the command's processes have exited, or if it cannot be started.
+// "leasenode lock" runs the user's command through a chain of three processes:
+//
+//	lock (holds the lease)  ->  guard (this file)  ->  command
+//
+// The guard ensures that none of the command's processes outlives the lease, even if lock is paused or killed. The
+// command can end in these ways:
+//
+//	it exits               Any processes that it leaves behind, its "orphans", get a grace period.
+//	the lease is fenced    It gets SIGTERM, and SIGKILL if it does not exit in time.
+//	lock sends msgKill     It gets SIGKILL immediately. The same happens if lock dies.
+
+// Run supervises the command and reports its state to lock. It returns when all of the command's processes have exited,
+// or if the command cannot be started.
 func (g Guard) Run() error {
 	in, inErr := inherit(g.In)
 	out, outErr := inherit(g.Out)
@@ -41,26 +52,16 @@ func inherit(fd uintptr) (*os.File, error) {
 	return parentpipe.Open(fd)
 }
 
-// supervisor is the state of the guard process. It starts the command, and ensures that none of the
-// command's processes outlives the lease or the guard's parent, "leasenode lock". In this file, "lock" always
-// means that parent process.
-//
-// Its event loop, [supervisor.run], records messages from lock and changes of its children, and then does whatever
-// [deadline] says is due. Only that goroutine accesses the fields.
-//
-// The command can end in these ways:
-//
-//	it exits               Any processes that it leaves behind, its orphans, get a grace period.
-//	the lease is fenced    It gets SIGTERM, and SIGKILL if it does not exit in time.
-//	lock sends msgKill     It gets SIGKILL immediately. The same happens if lock dies.
+// supervisor is the state of the guard. Its event loop, [supervisor.run], records messages from lock and changes of its
+// children, and then does whatever [deadline] says is due. Only that goroutine accesses the fields.
 type supervisor struct {
 	fromLock, toLock *os.File // the pipes from and to lock
-	deadline         deadline
+	deadline         deadline // decides when to start, fence and kill the command
 	clock            interface{ Monotonic() time.Duration }
 	args, env        []string
 
-	tree    processTree
-	signals signalForwarder // has no part in fencing
+	tree    processTree     // the command and its descendants
+	signals signalForwarder // passes the user's signals on to the command; has no part in fencing
 
 	lastStop action // doFence or doKill, whichever was done last; doNothing before either
 	ended    bool   // the result has been sent to lock
@@ -95,7 +96,7 @@ func (s *supervisor) run() {
 		case c, ok := <-s.tree.statuses:
 			if ok {
 				s.handleChild(c)
-			} else {
+			} else { // the guard has no children left
 				s.tree.noteNoChildren()
 			}
 		case <-timer.C:
@@ -172,7 +173,7 @@ func (s *supervisor) handleOrphans(now time.Duration) {
 	}
 	remaining := s.withoutProbe(orphans(s.tree.group))
 	if len(remaining) == 0 {
-		s.signals.probe.stop() // the guard cannot end while it has any child
+		s.signals.probe.stop() // the guard cannot end while it has any child, even its own helper
 	}
 	if s.tree.wasToldToStop() {
 		s.deadline.allowOrphans()
@@ -182,8 +183,8 @@ func (s *supervisor) handleOrphans(now time.Duration) {
 	}
 }
 
-// withoutProbe removes the probe from pids. That is an idle child with which the guard observes signals, and so is
-// none of the command's processes.
+// withoutProbe removes the "probe" from pids. The probe is the guard's own helper, an idle child with which it observes
+// signals (see relay.go). It does not belong to the command.
 func (s *supervisor) withoutProbe(pids []int) []int {
 	return slices.DeleteFunc(pids, s.signals.probe.is)
 }
@@ -196,7 +197,7 @@ func (s *supervisor) fence() {
 	if !finishedOnItsOwn {
 		s.report(msgFenced) // work was interrupted
 	}
-	s.tree.noteStopRequest(syscall.SIGTERM, scopeGroup)
+	s.tree.noteStopRequest(syscall.SIGTERM, scopeGroup) // from now on, wasToldToStop is true
 	s.lastStop = doFence
 }
 
@@ -214,8 +215,8 @@ func (s *supervisor) kill() {
 	s.signals.probe.stop() // otherwise the killed probe would be replaced by a new child
 }
 
-// reportKill tells lock what is about to be killed. A kill can come without a fence, so it also reports with
-// msgFenced that work was interrupted.
+// reportKill tells lock what is about to be killed: the command (msgKilled), or only its orphans (msgOrphansKilled). If
+// the kill interrupts work, lock also needs msgFenced, and fence() may never have run to send that.
 func (s *supervisor) reportKill() {
 	switch {
 	case s.lastStop == doKill: // already reported

@@ -8,28 +8,33 @@ import (
 	"time"
 )
 
-// This file makes signals and job control work for the command as if the shell had started it directly. In fact, the
-// shell starts "lock" (the process of leasenode lock), which starts the "guard" (this process), which starts the user's
-// command.
+// This file makes signals and job control work for the user's command as if the shell had started it directly. In
+// fact, two processes stand between them:
 //
-// Lock and the command are in different process groups, and only one group at a time is in the terminal's
-// "foreground". That group receives Ctrl-C (SIGINT) and Ctrl-Z (SIGTSTP). A process of any other group is
-// stopped with SIGTTIN or SIGTTOU when it needs the terminal. So the guard passes the foreground between the
-// two groups.
+//	shell -> lock ("leasenode lock") -> guard (this process) -> command
+//
+// The shell knows only lock. So the guard has two jobs:
+//
+//   - It forwards the signals that lock receives. Start reading at [signalForwarder.forward].
+//   - It passes the terminal between the process groups of lock and of the command. Only the group that is in the
+//     terminal's foreground receives Ctrl-C (SIGINT) and Ctrl-Z (SIGTSTP). A process of any other group is stopped with
+//     SIGTTIN or SIGTTOU when it needs the terminal.
 
 // signalForwarder passes signals and the terminal to the command. Only the guard's event loop uses it.
 type signalForwarder struct {
-	tree   *processTree
-	toLock *os.File
+	tree   *processTree // the command and its descendants
+	toLock *os.File     // carries messages to lock
 
 	terminal      terminal
 	wantsTerminal bool           // the command gets the foreground as soon as lock has it
 	reportedStop  syscall.Signal // the last signal reported as suspending the command; repeats are not reported
 	killedByCtrlC bool           // Ctrl-C has killed the command without reaching the group of lock
 
-	probe          probe // an idle child that shows whether a signal was sent to every process
-	lockGotSIGINT  bool  // at any time since the start
-	suspendPending bool  // lock has received SIGTSTP, and the command has not stopped yet
+	// probe is an idle child process outside lock's group. If the probe gets a signal, the sender has signaled every
+	// process, as systemd does.
+	probe          probe
+	lockGotSIGINT  bool // at any time since the start
+	suspendPending bool // lock has received SIGTSTP, and the command has not stopped yet
 }
 
 // begin must follow the start of the command.
@@ -43,8 +48,8 @@ func (s *signalForwarder) begin() {
 
 // poll must be called in every round of the event loop.
 func (s *signalForwarder) poll(now time.Duration) {
-	// The user may have moved lock to the foreground, which the command should then get. No signal announces that
-	// for a running job in bash.
+	// If the user brings a running job to the foreground with "fg", bash sends it no signal. Only polling shows that
+	// lock now has the terminal.
 	s.offerTerminal()
 	s.probe.poll(now)
 }
@@ -58,22 +63,20 @@ func (s *signalForwarder) end() {
 	}
 }
 
-// forward passes on a signal that lock has received, either alone (msgSignal) or with its process group
-// (msgGroupSignal). A service manager may instead signal every process, including the command. The guard recognizes
-// that case by its probe, an idle child that then gets the signal too.
+// forward passes on the signal that lock reports in m. The command gets the signal in the same way as lock did, and
+// does not get it twice.
 func (s *signalForwarder) forward(m message, now time.Duration) {
 	sig := syscall.Signal(m.number)
-	everywhere := s.probe.take(sig, now)
+	reachedProbe := s.probe.take(sig, now)
 
-	// Find out who has the signal already, so that no process gets it twice.
 	var sentTo scope
 	switch {
 	case m.kind == msgSignal:
-		sentTo = scopeProcess // only lock
-	case everywhere:
-		sentTo = scopeAll // even the probe, which is outside lock's group
+		sentTo = scopeProcess // lock alone, as with "kill PID"
+	case reachedProbe:
+		sentTo = scopeAll // every process, including the command
 	default:
-		sentTo = scopeGroup // lock's process group
+		sentTo = scopeGroup // lock's process group, as from a terminal
 	}
 
 	s.record(sig, sentTo)
@@ -134,8 +137,8 @@ func isTerminalAccess(sig syscall.Signal) bool {
 	return sig == syscall.SIGTTIN || sig == syscall.SIGTTOU
 }
 
-// handleDeath handles a command that sig has killed. A SIGINT that lock did not forward, while the command had the
-// terminal, is taken for Ctrl-C.
+// handleDeath handles a command that sig has killed. If the command had the terminal, and died of a SIGINT that did not
+// come through lock, the guard assumes that the user has pressed Ctrl-C.
 func (s *signalForwarder) handleDeath(sig syscall.Signal) {
 	s.killedByCtrlC = sig == syscall.SIGINT && !s.lockGotSIGINT && s.commandIsInForeground()
 	if s.killedByCtrlC {
@@ -149,9 +152,10 @@ func (s *signalForwarder) handleStop(sig syscall.Signal) {
 	inForeground := s.commandIsInForeground()
 	switch {
 	case sig == syscall.SIGTSTP && s.suspendPending:
-		// The signal came through lock, which has caught it. Now lock alone has to stop.
+		// Lock has caught the signal and forwarded it. Now that the command has stopped, lock alone has to follow.
 		s.suspendPending = false
-		message{kind: msgSuspend, number: int64(os.Getppid())}.send(s.toLock)
+		lockPID := os.Getppid()
+		message{kind: msgSuspend, number: int64(lockPID)}.send(s.toLock)
 	case sig == syscall.SIGTSTP && inForeground:
 		// Ctrl-Z has reached only the command. Lock's whole process group has to stop.
 		message{kind: msgSuspend, number: ownGroup}.send(s.toLock)
@@ -175,6 +179,7 @@ func (s *signalForwarder) continueOrReport(sig syscall.Signal) {
 	}
 }
 
+// offerTerminal moves the foreground from lock to the command, if the command is waiting for it.
 func (s *signalForwarder) offerTerminal() {
 	if s.isTerminalDue() {
 		s.continueInForeground()

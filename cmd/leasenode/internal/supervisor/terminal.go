@@ -10,12 +10,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file has the operations with which lock and the guard share a terminal with the command.
+// This file lets the user's command use the terminal under "leasenode lock". Three processes take part:
+//
+//	lock (holds the lease) -> guard (enforces its deadline) -> command (the user's program)
 //
 // One process group at a time is in a terminal's "foreground". It can read the terminal, and receives Ctrl-C
 // (SIGINT) and Ctrl-Z (SIGTSTP). Any other group is suspended with SIGTTIN if it reads, and with SIGTTOU if it
-// changes the terminal's settings. The shell gives the foreground to lock's group, which includes the rest of a
-// pipeline or a calling script. The command has a group of its own, so the foreground must move between the two.
+// changes the terminal's settings.
+//
+// The shell gives the foreground to lock's group. The command runs in a group of its own, so the foreground must move
+// to the command and back.
 
 // ownGroup is the process ID with which kill(2) signals the caller's own process group.
 const ownGroup = 0
@@ -58,12 +62,12 @@ func (t terminal) foreground() int {
 	return group
 }
 
-// canSend reports whether sig may have come from the terminal, which signals a whole process group.
+// canSend reports whether the terminal can have sent sig to lock's process group.
 func (t terminal) canSend(sig syscall.Signal) bool {
 	switch sig {
-	case syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTSTP, syscall.SIGWINCH:
+	case syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTSTP, syscall.SIGWINCH: // sent to the foreground
 		return t.foreground() == t.lockGroup
-	case syscall.SIGTTIN, syscall.SIGTTOU:
+	case syscall.SIGTTIN, syscall.SIGTTOU: // sent to the background
 		return t.exists() && t.foreground() != t.lockGroup
 	}
 	return false
@@ -72,17 +76,18 @@ func (t terminal) canSend(sig syscall.Signal) bool {
 // give moves the foreground to a process group. It also sends the group SIGCONT, in case it was suspended for
 // using the terminal too early.
 //
-// The caller may be in the background, where this change would suspend it with SIGTTOU. So give ignores that
-// signal from now on. A child would inherit that, so call give only after the child has started.
+// Call give only after the caller's child has started. It makes the caller ignore SIGTTOU from now on, and a new child
+// would inherit that.
 func (t terminal) give(group int) {
-	signal.Ignore(syscall.SIGTTOU)
+	signal.Ignore(syscall.SIGTTOU) // otherwise the next line would suspend a caller that is in the background
 	if err := unix.IoctlSetPointerInt(t.fd, unix.TIOCSPGRP, group); err != nil {
-		return // it has hung up
+		return // the terminal has hung up
 	}
 	if own, _ := unix.Getpgid(0); group == own {
 		_ = syscall.Kill(ownGroup, syscall.SIGCONT)
 	} else if group > 1 {
-		// A negative ID names a group, except that -1 means every process. Lock can be in group 1 in a container.
+		// kill(2) takes a group as a negative ID. That does not work for group 1, which lock can have in a container,
+		// because -1 means every process.
 		_ = syscall.Kill(-group, syscall.SIGCONT)
 	}
 }
@@ -110,11 +115,11 @@ func isInteractive() bool {
 // lock, which would stop renewing the lease while the command keeps working.
 type jobControl struct {
 	terminal terminal
-	signals  chan os.Signal // nil without a terminal, where [Signals] catches them like any other
+	signals  chan os.Signal // nil without a terminal; [Signals] then catches these signals like any other
 }
 
-// startJobControl starts to catch the signals. Call it after the guard has started, so that the guard does not
-// inherit those that pause and close ignore.
+// startJobControl starts to catch the signals. Call it after the guard has started: the methods pause and close make
+// this process ignore some signals, and a guard that started later would inherit that.
 func startJobControl(s *Signals) jobControl {
 	j := jobControl{terminal: openTerminal(os.Getpid())}
 	if s.hadTerminal {
@@ -132,8 +137,8 @@ func (j jobControl) listen() {
 
 // pause ignores SIGTTOU until the next call of listen, and discards a signal that is already queued.
 //
-// With "stty tostop", printing from the background raises SIGTTOU too. If lock catches the signal, its write is
-// retried and raises it again, endlessly. If lock ignores the signal, the write succeeds.
+// This breaks an endless loop. With "stty tostop", printing from the background raises SIGTTOU. While lock catches the
+// signal, its write is retried, and raises the signal again. Once lock ignores the signal, the write succeeds.
 func (j jobControl) pause() {
 	signal.Ignore(syscall.SIGTTOU)
 	select {
