@@ -38,12 +38,16 @@ export interface AcquireOptions extends CallOptions {
 /** Sends an acquire again under the same request ID, which reveals whether it was granted. */
 export type RepeatAcquire = (options: CallOptions) => Promise<Result>;
 
-/**
- * A "poll" is an acquire that stays in the key's queue for a time. With 0 ms, it would not queue.
- */
+/** The shortest wait with which an acquire still joins the key's queue in the cluster. */
 const shortestPollMs = 1;
 
-/** Acquire is one call of Client.acquire. Call one of its two `run` methods. */
+/**
+ * Acquire is one call of Client.acquire. Call one of its two `run` methods.
+ *
+ * To wait for a held key, it sends a series of "polls": acquires that the cluster keeps open in the
+ * key's queue for a time. All polls and retries have the same request ID, so the cluster grants the
+ * key at most once.
+ */
 export class Acquire {
   readonly #caller: Caller;
   readonly #request: AcquireRequest;
@@ -80,7 +84,7 @@ export class Acquire {
     const wait = new Wait(this.#caller.transport, this.#request, {
       ttlMs: this.#ttlMs,
       waitMs: this.#waitMs,
-      onPoll: turn.share,
+      onPoll: turn.share, // tells the client's other waits for this key who holds it
       signal: turn.canceled,
     });
     return wait
@@ -120,8 +124,10 @@ export class Acquire {
   async #sendPaced(limit: Limit): Promise<Result> {
     const { pacer } = this.#caller.transport;
     for (let retried = false; ; retried = true) {
+      // allSettled turns a failure into a value, so that both outcomes can be examined together.
       const [outcome] = await Promise.allSettled([this.#send(limit)]);
-      // The pacer spaces the retries of all calls. Tell it when the cluster has admitted one.
+      // The pacer spaces the retries of all calls. Tell it when a retry has got through, which it
+      // has if the cluster granted the key or found it held.
       if (retried && (outcome.status === 'fulfilled' || outcome.reason instanceof HeldError)) {
         pacer.admitted();
       }
@@ -140,12 +146,14 @@ export class Acquire {
     }
   }
 
-  /** Throws `error`. If the key may be granted, lets the Holder find out and release it. */
+  /**
+   * Throws `error`. The cluster may have granted the key although no response said so. In that
+   * case, this first gives the Holder a way to repeat the acquire, to find and release the grant.
+   */
   #fail(error: unknown): never {
     if (this.#request.mayBeGranted && !(error instanceof HeldError)) {
-      // A canceled poll can remain in the key's queue, if a proxy keeps its connection open. Only a
-      // newer poll removes it from there, so after a wait, the repeated request is a very short
-      // poll.
+      // After a wait, repeat it as a very short poll. The canceled poll can still be in the key's
+      // queue, if a proxy keeps its connection open, and only a newer poll removes it from there.
       const body = this.#waitMs === 0 ? this.#request.body : this.#request.pollBody(shortestPollMs);
       const repeat: RepeatAcquire = (options) =>
         this.#caller.call({ ...this.#request, body }, options);

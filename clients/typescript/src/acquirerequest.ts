@@ -13,12 +13,14 @@ import { randomHex } from './hex.js';
 import type { Request } from './transport.js';
 import type { Result } from './types.js';
 
+/** The highest `waited_ms` that the cluster accepts. */
 const maxWaitedMs = 600_000;
 
 interface AcquireFields {
   key: string;
   owner: string;
   ttlMs: number;
+  /** How long the key stays taken at least. If that exceeds ttlMs, it becomes the grant's TTL. */
   atLeastMs?: number;
   requestId?: string;
   attributes?: Record<string, string>;
@@ -32,12 +34,14 @@ export class AcquireRequest implements Request<Result> {
   readonly operation: string;
   readonly path = '/v1/acquire';
   readonly mutates = true;
+  /** Parses the response. */
   readonly read = result;
   readonly body: { owner: string; request_id: string; [field: string]: unknown };
-  /** The error of the latest attempt that may have been granted without a response. */
+  /** The error of the latest attempt whose outcome is unknown, and which may have been granted. */
   unknownError: LeaseError | undefined;
   /** False if the caller has chosen the ID. */
   readonly canReplaceId: boolean;
+  /** When the request was created, from `performance.now()`. */
   readonly began: number;
 
   /** Throws an InvalidError if a field is invalid. */
@@ -65,8 +69,11 @@ export class AcquireRequest implements Request<Result> {
   }
 
   /**
-   * Returns the body of a poll: an acquire that stays in the key's queue for `ms`. Among polls with
-   * one ID, the leader keeps the one with the highest `waited_ms`, which is the newest.
+   * Returns the body of a poll: an acquire that waits in the queue of a held key for up to `ms`.
+   *
+   * A longer wait is a series of overlapping polls with the same ID. They can arrive out of order,
+   * so each states how long the caller has waited in total. The leader keeps the poll with the
+   * highest `waited_ms`, which is the newest.
    */
   pollBody(ms: number): Record<string, unknown> {
     const waitedMs = Math.min(maxWaitedMs, Math.floor(performance.now() - this.began));

@@ -10,8 +10,9 @@ export interface Attempt {
 }
 
 /**
- * Attempts records where a call has sent its request, and chooses where it goes next. It avoids two
- * kinds of endpoint:
+ * Attempts records where a call has sent its request, and chooses where it goes next. A call can
+ * have several attempts open, because it sends another if one takes longer than the "hedge delay".
+ * It avoids two kinds of endpoint:
  *
  * - A "busy" endpoint already has an open attempt of this call.
  * - A "silent" endpoint has left a request unanswered that another endpoint then served.
@@ -49,8 +50,8 @@ export class Attempts {
   }
 
   /**
-   * Attempts from before the connection pool was replaced do not count: their connections are
-   * presumed dead.
+   * The busy endpoints. The client replaces its connection pool when the connections seem dead, so
+   * an attempt from before that makes no endpoint busy.
    */
   get #busyNodes(): string[] {
     return [...this.#open.keys()]

@@ -16,13 +16,13 @@ interface OpenPoll {
  * PollBudget keeps a wait from piling up polls at a slow leader.
  *
  * If 1,000 waits kept polling on schedule while the leader is slow, its backlog would multiply. So
- * a poll counts as a duplicate, or "hedge", and takes a token from a bucket that all calls of the
- * client share. It is free in three cases:
+ * a poll that may only duplicate an open poll, a "hedge", takes a token from a bucket that all
+ * calls of the client share. For a new wait:
  *
- * - The leader has confirmed that the wait is queued, by responding "held" on time. This is the
- *   normal case.
- * - No other poll of the wait is open.
- * - All its open polls are at nodes that have stopped responding, while another node responds.
+ * 1. Poll 1 is free, because no other poll is open.
+ * 2. Poll 2 takes a token, because nothing shows yet that the leader has handled poll 1.
+ * 3. Poll 1 returns "held" on time, which confirms that the wait is queued. The token is refunded.
+ * 4. Further polls are free, until one fails or is overdue.
  *
  * For each poll, call `charge`. Unless it is `denied`, call `sent`, then `overdue` if the response
  * is late, and finally `ended`. See "Waiters" in docs/internals/client-retries.md.
@@ -31,10 +31,10 @@ export class PollBudget {
   readonly #transport: Transport;
   /** The open polls by their number, including overdue ones. */
   readonly #open = new Map<number, OpenPoll>();
-  /** The highest number of a poll that has ended or is overdue. */
-  #newestReportedPoll = 0;
-  /** The `#newestReportedPoll` has returned "held" on time, so the leader has queued the wait. */
+  /** The wait is known to be queued: the newest poll with an outcome returned "held" on time. */
   #confirmedQueued = false;
+  /** The number of that poll. Being overdue counts as an outcome. */
+  #newestReportedPoll = 0;
   /** The latest poll took a token. */
   #latestPollPaid = false;
   #denied = false;
@@ -66,8 +66,9 @@ export class PollBudget {
     if (this.#confirmedQueued) {
       return false;
     }
-    // A node lags if it has served nothing since its poll should have ended, while another
-    // has. If all open polls are at lagging nodes, a new poll duplicates no work, so it is free.
+    // A node "lags" if it has served nothing since its poll should have ended, while another node
+    // has. Such a node is probably not working on that poll. So a new poll is a duplicate only if
+    // some poll is open at a node that does not lag.
     const open = [...this.#open.values()];
     const lagging = new Set<string>();
     for (const { node, endsAt, overdue } of open) {
@@ -96,7 +97,8 @@ export class PollBudget {
   }
 
   ended(number: number, { held }: { held: boolean }): void {
-    this.#updateQueued(number, { queued: held && !this.#open.get(number)!.overdue });
+    const heldOnTime = held && !this.#open.get(number)!.overdue;
+    this.#updateQueued(number, { queued: heldOnTime });
     this.#open.delete(number);
   }
 

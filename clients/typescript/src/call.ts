@@ -9,28 +9,27 @@ import { noResponseError } from './unanswered.js';
 const maxOpenAttempts = 8;
 /** The maximum interval between reports of a delayed call. */
 const maxReportMs = 2000;
+/** See `#weight`. */
 const renewalsPerWeight = 125;
 
 /**
- * Call runs the attempts of one request. They have no individual timeout, and the first success
- * wins. An attempt ends in one of three ways. In the first two, the node has "served" it.
+ * Call sends one request to the cluster, if necessary to several nodes, and returns the first
+ * success. Each sending is an "attempt", which is "open" until it ends. An attempt has no timeout
+ * of its own. Instead, the call adds attempts in two ways:
  *
- * - `#onSuccess`: the call ends, and cancels its other attempts.
- * - `#onRejection`: the node has sent a definite error, such as that the key is held. No further
- *   attempt starts, but an open one can still succeed.
- * - `#onUnserved`: the node is unavailable, or the outcome is unknown. The attempt is retried.
+ * - A retry replaces an attempt that has failed.
+ * - A hedge is an extra attempt while a slow one is still open.
  *
- * A retry replaces a failed attempt. A hedge is an extra attempt while a slow one is still open.
- * Hedges cost tokens from a budget that all calls share, so that they cannot multiply the load on a
- * slow cluster. See docs/internals/client-retries.md.
+ * For example, with a hedge delay of 100 ms:
  *
- * The call has one timer for its next step, so each plan replaces the previous one:
+ *       0 ms  `run` sends the request to node A, which hangs.
+ *     100 ms  `#hedge` also sends it to node B.
+ *     105 ms  B responds that it is unavailable. `#onUnserved` plans a retry, after a backoff.
+ *     110 ms  `#retry` sends the request to node C.
+ *     115 ms  C responds. `#onSuccess` ends the call, which cancels the attempt at A.
  *
- *     After                                    The next step is
- *     an attempt starts                        `#hedge`, after a hedge delay
- *     an attempt is not served                 `#retry`, after a backoff
- *     a rejection such as "the key is held"    `#finish`, after a last wait for the open attempts
- *     a rejection such as "overloaded"         none; the call only waits for the open attempts
+ * A node has "served" an attempt if it has returned a result, or a definite error such as that the
+ * key is held (`#onRejection`). See docs/internals/client-retries.md.
  */
 export class Call<T> {
   readonly #transport: Transport;
@@ -44,6 +43,7 @@ export class Call<T> {
   readonly #attemptsLimit: Limit;
   readonly #attempts: Attempts;
   readonly #outcome: CallOutcome<T>;
+  /** Runs the call's next step: a hedge, a retry or the finish. Only one step is ever planned. */
   #timer: ReturnType<typeof setTimeout> | undefined;
   #failures = 0;
 
@@ -85,8 +85,8 @@ export class Call<T> {
   }
 
   /**
-   * How long to wait before a hedge. It is longer for a request that "lingers": one that the leader
-   * may delay on purpose.
+   * How long to wait before a hedge, based on recent latencies. It is longer for a request that
+   * "lingers": one that the leader may delay on purpose, to commit it together with others.
    */
   get #hedgeDelay(): number {
     return this.#transport.hedges.delay(
@@ -128,9 +128,9 @@ export class Call<T> {
   }
 
   #endpointForRetry(hedgeDelayMs: number): string | undefined {
-    // An endpoint is "silent" if it has left a request unanswered that another then served. Early
-    // in the call, a retry there would waste a hedge delay. Later, it may be the only one that
-    // works.
+    // An endpoint is "silent" if it has left a request unanswered that another endpoint then
+    // served. Early in the call, a retry there would probably waste a hedge delay. Later, it may be
+    // the only endpoint that works.
     return this.#isEarlyInCall(performance.now())
       ? this.#attempts.nextEndpointAvoidingSilent(hedgeDelayMs)
       : this.#attempts.nextEndpoint(hedgeDelayMs);
@@ -155,6 +155,10 @@ export class Call<T> {
     this.#schedule(delay, () => this.#hedge());
   }
 
+  /**
+   * Starts a hedge at `node`. A hedge that repeats work in progress costs tokens from a budget that
+   * all calls share, so that hedges cannot multiply the load on a slow cluster.
+   */
   #hedgeWithinBudget(node: string): void {
     if (this.#attempts.wouldDuplicateWork(node)) {
       const paid = this.#transport.hedges.spend(1 + this.#weight);
@@ -162,10 +166,10 @@ export class Call<T> {
         return;
       }
     }
-    // `anyBusy` means that an attempt is still open, and that the connection pool has not been
-    // replaced since it began. Its connection may be dead, and the pool's others too, so use a new
-    // one.
-    this.#start({ node, began: performance.now() }, { fresh: this.#attempts.anyBusy });
+    // If an attempt on the current connection pool is still open, its connection may be dead, and
+    // the pool's other connections too. So use a new connection.
+    const poolIsSuspect = this.#attempts.anyBusy;
+    this.#start({ node, began: performance.now() }, { fresh: poolIsSuspect });
   }
 
   /** Whether the limits on time and open attempts allow another attempt. */
@@ -202,8 +206,8 @@ export class Call<T> {
   }
 
   /**
-   * Records the latency of a served attempt. Earlier attempts that are still open have been
-   * "overtaken": if their endpoints were already overdue, later calls try those last.
+   * Learns from a served attempt. Its latency adjusts the hedge delay. And if it has overtaken an
+   * earlier attempt whose endpoint was already overdue, later calls try that endpoint last.
    */
   #measure(attempt: Attempt): void {
     if (!this.#request.lingers) {
@@ -224,9 +228,11 @@ export class Call<T> {
   }
 
   /**
-   * Handles a node's definite error, which settles this attempt, but not always the call: another
-   * attempt that is still open may succeed. The rejection is "conclusive" if the node has judged
-   * the request itself ("the key is held"), and not merely turned it away ("overloaded").
+   * Handles a node's definite error. No further attempt starts, but an open one may still succeed.
+   * How long the call waits for that depends on the error:
+   *
+   * - "The key is held" is conclusive: the node has judged the request itself. Wait only briefly.
+   * - "Overloaded" says nothing about the open attempts. Wait for them until the caller's limit.
    */
   #onRejection(attempt: Attempt, error: LeaseError): void {
     const overloaded = error.reason === 'EXHAUSTED';
@@ -243,9 +249,7 @@ export class Call<T> {
     if (this.#attempts.openCount === 0 || answersRead) {
       this.#finish();
     } else if (!this.#outcome.isConclusivelyRejected) {
-      // A rejection such as "overloaded" says nothing about the open attempts. Start no more, and
-      // wait for them until the caller's limit.
-      clearTimeout(this.#timer);
+      clearTimeout(this.#timer); // cancels the planned hedge or retry
     } else {
       // Give the open attempts as much time as this one took, plus a hedge delay.
       const latency = performance.now() - attempt.began;
@@ -253,7 +257,7 @@ export class Call<T> {
     }
   }
 
-  /** Handles an attempt that no node has served, and plans a retry if there is time for one. */
+  /** Handles an attempt whose node was unavailable, or whose outcome is unknown. */
   #onUnserved(attempt: Attempt, error: LeaseError): void {
     this.#attempts.ended(attempt);
     if (error instanceof OutcomeUnknownError) {
@@ -268,18 +272,18 @@ export class Call<T> {
     this.#transport.failed(attempt.node, error);
     this.#outcome.failed(attempt.node, error);
 
-    // Give up if every endpoint belongs to another cluster. Otherwise retry, unless an attempt has
-    // had a rejection of either kind, or time is short. Without a retry, the open attempts may
-    // still succeed, so finish only if there are none.
     const spareMs = this.#callerLimit.leftMs - minAttemptMs;
+    const mayRetry = !this.#outcome.isRejected && spareMs > 0;
     if (this.#outcome.allInWrongCluster) {
+      // Every endpoint belongs to another cluster, so no retry can help.
       this.#outcome.giveUp(error);
       this.#finish();
-    } else if (!this.#outcome.isRejected && spareMs > 0) {
+    } else if (mayRetry) {
       const delay = backoff(this.#failures + 2 * this.#weight);
       this.#failures++;
       this.#schedule(Math.min(spareMs, delay), () => this.#retry());
     } else if (this.#attempts.openCount === 0) {
+      // There is no retry, and no open attempt that could still succeed.
       this.#finish();
     }
   }

@@ -5,16 +5,19 @@ import type { Request, Transport } from './transport.js';
 import { noResponseError } from './unanswered.js';
 
 /**
- * CallOutcome combines the outcomes of a call's attempts, each of which is one HTTP request. The
- * caller gets the first of these that any attempt has had:
+ * CallOutcome decides what a call returns or throws. A call can send its request several times,
+ * even concurrently, and each of these attempts can end differently. In order of precedence:
  *
  * 1. A success.
- * 2. A rejection, which is a node's definite error.
+ * 2. A rejection: a node's definite error. It is "conclusive" if the node has judged the request
+ *    ("the key is held"), and "inconclusive" if it has only turned the request away ("overloaded").
  * 3. A failure to get either, such as a timeout.
  *
- * Suppose that the response to one attempt is lost, which sets `request.unknownError`, and that the
- * next is rejected for overload. That rejection is "inconclusive": the first attempt may still have
- * been applied. `keepUnknown` then turns the rejection into an OutcomeUnknownError.
+ * An inconclusive rejection must not hide that an earlier attempt may have been applied:
+ *
+ *     attempt 1  The response is lost. The call stores that error in `request.unknownError`.
+ *     attempt 2  The node is overloaded, and rejects the request.
+ *     result     An OutcomeUnknownError, which `keepUnknown` builds from the two errors.
  */
 export class CallOutcome<T> {
   readonly #transport: Transport;
@@ -22,7 +25,11 @@ export class CallOutcome<T> {
   #success: { value: T } | undefined;
   #rejection: LeaseError | undefined;
   #latestError: LeaseError | undefined;
-  /** The endpoints that belong to another cluster. */
+  /**
+   * The nodes that belong to another cluster than the client does. Each error has the cluster ID
+   * that the client `expected`. That ID changes if the client moves to a restored cluster, and
+   * errors with the old ID then no longer count.
+   */
   readonly #wrongCluster = new Map<string, WrongClusterError>();
 
   constructor(transport: Transport, request: Request<T>) {
@@ -30,10 +37,11 @@ export class CallOutcome<T> {
     this.#request = request;
   }
 
+  /** Records a successful attempt. The caller gets the value of the first success. */
   succeeded(node: string, value: T): void {
     if (this.#success && this.#request.mutates) {
-      // This second success is discarded, but may have applied items of a batch that the first did
-      // not.
+      // This is a second success, so its value is discarded. In a batch, it may have applied items
+      // for which the first success reports an error. So record that the outcome is uncertain.
       this.#request.unknownError ??= noResponseError(
         this.#request,
         node,
@@ -69,11 +77,11 @@ export class CallOutcome<T> {
     return this.#rejection !== undefined;
   }
 
-  /** Whether a node has judged the request itself, and was not merely overloaded, for example. */
   get isConclusivelyRejected(): boolean {
     return this.#rejection !== undefined && !isInconclusive(this.#rejection);
   }
 
+  /** Whether every configured node belongs to another cluster, so that retries are pointless. */
   get allInWrongCluster(): boolean {
     const { endpoints, identity } = this.#transport;
     return endpoints.configured.every(
@@ -83,8 +91,7 @@ export class CallOutcome<T> {
 
   /** The most informative error of the failed attempts. */
   get bestError(): LeaseError | undefined {
-    // A wrong cluster needs an operator, so it comes first. If the client has since moved to a
-    // restored cluster, an error that `expected` the old ID is out of date.
+    // A node in another cluster needs an operator's attention, so that error comes first.
     const mismatch = [...this.#wrongCluster.values()].find(
       ({ expected }) => expected === this.#transport.identity.id,
     );

@@ -31,12 +31,15 @@ export function systemClock(): Clock {
  * Combines `fine`, which is precise but stops in a suspend, with `uptime`, which is coarse but does
  * not. The result follows `fine`, and jumps ahead whenever `uptime` gains on it. The error after a
  * suspend is at most the resolution of `uptime`, 10 ms on Linux.
+ *
+ * For example, `uptime` is 5,000 ms ahead of `fine`. After a suspend of a minute, it is 65,000 ms
+ * ahead, so the result jumps by 60,000 ms.
  */
 export function withUptime(fine: Clock, uptime: Clock): Clock {
-  let ahead = -Infinity;
+  let ahead = -Infinity; // the largest lead of `uptime` over `fine` so far
   return () => {
-    // Order matters: a pause between the reads underestimates the offset, which the next reading
-    // corrects. An overestimate would hide a later suspend.
+    // Read `uptime` first. A pause between the reads then makes its lead look too small, which the
+    // next reading corrects. A lead that is too large would stay, and hide a later suspend.
     const up = uptime();
     const now = fine();
     ahead = Math.max(ahead, up - now);

@@ -1,7 +1,3 @@
-// The Transport sends every request through `fetch`, and reports responses to `served`. A "fresh"
-// request bypasses the pool, typically because an earlier one is getting no response. A "poll" is
-// an acquire that the leader keeps open while the key is held. A Limit is the timeout of a request.
-
 import type { Limit } from './limit.js';
 import { builtin, type IncomingMessage } from './node.js';
 
@@ -19,25 +15,34 @@ const replaceIntervalMs = 5000;
 const slowResponseMs = 100;
 
 /**
- * Connections has the client's pools of HTTP connections.
+ * Connections has the client's pools of HTTP connections, and replaces them if they go silent.
  *
- * A firewall can drop established connections silently. So if a new connection responds while the
- * pooled ones do not, the pools are replaced. Polls and watches, the "long reads", are then ended
- * early. See "Silent connections" in docs/internals/client-retries.md.
+ * A firewall can drop established connections without telling either side. For example:
+ *
+ * 1. A request on a pooled connection gets no response.
+ * 2. The Transport repeats it as a "fresh" request, which `fetch` sends on a new connection.
+ * 3. That request gets a response, which the Transport reports to `served`.
+ * 4. `served` concludes that the pooled connections are dead, and replaces the pools.
+ *
+ * A "long read" is a request that is normally silent for a while: a watch, or an acquire that waits
+ * for a held key. It would be slow to notice a dead connection, so step 4 also shortens its
+ * timeout. See "Silent connections" in docs/internals/client-retries.md.
  */
 export class Connections {
   /** When the pools were last replaced. */
   replacedAt = -Infinity;
-  /** When the pool last proved to be slow rather than dead. */
+  /** When a pooled connection last delivered a slow response, and so proved to be alive. */
   #slowResponseAt = -Infinity;
-  /** The start time of each long read. */
+  /** The start time of each long read in progress, by its timeout. */
   readonly #longReads = new Map<Limit, number>();
   /**
    * One pool each for node:http and node:https. Dropping a pool leaves its requests open, and its
    * idle connections to expire.
    */
   readonly #pools = new Map<object, { agent: object; secureContext: object | undefined }>();
+  /** Used instead of the pools if the user has passed a `fetch`, or if this is not Node.js. */
   readonly #fetch: Fetch | undefined;
+  /** Returns the TLS settings. The result is a new object after the certificates have changed. */
   readonly #secureContext: (() => Promise<object>) | undefined;
 
   constructor(custom: Fetch | undefined, secureContext?: () => Promise<object>) {
@@ -51,8 +56,8 @@ export class Connections {
   /** Sends a request, on a new connection if `fresh` is set. */
   async fetch(url: string, init: RequestInit, { fresh }: { fresh: boolean }): Promise<Response> {
     if (this.#fetch) {
-      // fetch cannot ask for a new connection, only close the one it uses. Browsers ignore the
-      // header.
+      // The fetch API cannot ask for a new connection. It can only close the connection after use,
+      // so that the next request does not get it. Browsers ignore the header.
       return this.#fetch(
         url,
         fresh ? { ...init, headers: { ...init.headers, connection: 'close' } } : init,
@@ -84,8 +89,8 @@ export class Connections {
   }
 
   /**
-   * Awaits a poll or a read of a watch, and then ends `limit`, its timeout. Meanwhile, `served()`
-   * shortens that timeout if the connection seems dead.
+   * Awaits a long read, and then stops the timer of `limit`, its timeout. Meanwhile, `served` can
+   * shorten that timeout.
    */
   async longRead<T>(limit: Limit, reading: Promise<T>): Promise<T> {
     this.#longReads.set(limit, performance.now());
@@ -98,28 +103,30 @@ export class Connections {
   }
 
   /**
-   * Records a response. If it shows that older connections are dead, their long reads end after
-   * `graceMs`.
+   * Records the response to a request that was sent at `began`. If that shows the pooled
+   * connections to be dead, the long reads from before `began` time out after `graceMs`.
    */
   served({ began, fresh, graceMs }: { began: number; fresh: boolean; graceMs: number }): void {
     const now = performance.now();
     if (!fresh && now - began >= slowResponseMs) {
       this.#slowResponseAt = now;
     }
-    // If a new connection has responded, and no slow pooled one has meanwhile, assume that the
-    // pooled connections are dead.
-    if (fresh && this.#slowResponseAt < began) {
-      const untilReplacementMs = this.replacedAt + replaceIntervalMs - now;
-      if (untilReplacementMs <= 0) {
-        this.replacedAt = now;
-        this.#pools.clear();
-      }
-      // Make older long reads reconnect. If the pools cannot be replaced yet, schedule that for
-      // when they can: no later fresh request may come along to do it.
-      for (const [limit, started] of this.#longReads) {
-        if (started < began) {
-          limit.shorten(Math.max(graceMs, untilReplacementMs));
-        }
+    // If a slow pooled response has arrived during the fresh request, the pool is slow, not dead.
+    const poolSeemsDead = fresh && this.#slowResponseAt < began;
+    if (!poolSeemsDead) {
+      return;
+    }
+
+    const untilReplacementMs = this.replacedAt + replaceIntervalMs - now;
+    if (untilReplacementMs <= 0) {
+      this.replacedAt = now;
+      this.#pools.clear();
+    }
+    // If it is too soon to replace the pools, the long reads still get a timeout, for when that
+    // becomes possible. There may be no later fresh request that would end them.
+    for (const [limit, started] of this.#longReads) {
+      if (started < began) {
+        limit.shorten(Math.max(graceMs, untilReplacementMs));
       }
     }
   }

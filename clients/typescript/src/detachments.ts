@@ -1,14 +1,20 @@
 import type { SessionResult } from './types.js';
 
 /**
- * Detachments decides when a renewal of a session may extend its leases.
+ * Detachments decides when a renewal of a session may extend the session's leases.
  *
- * A lease can leave the session at any time, for example when it is evicted. The cluster numbers
- * these "detachments", and each renewal returns a page of their keys. A renewal does not extend a
- * detached lease, so its new end is safe to use only once every lease that had left by then is
- * known. docs/reference/write-a-client.md has examples.
+ * A lease can leave its session at any time, for example when it is evicted. The session then no
+ * longer extends it. The cluster numbers these "detachments", and the response to each renewal has
+ * their total and a page of their keys.
+ *
+ * A renewal gives the session a new "end", or expiry time. That end is safe to use only when the
+ * holder knows all the leases that had left by then. For example:
+ *
+ *     response 1  300 detachments, with keys 1 to 200. Its end is deferred.
+ *     response 2  300 detachments, with keys 201 to 300. The ends of both renewals are now safe.
  */
 export class Detachments {
+  /** How many detached keys `takeNewKeys` has returned. The next renewal acknowledges them. */
   #processed = 0n;
   /**
    * The end from a renewal whose detachments are not all processed yet. The oldest such renewal is
@@ -26,8 +32,9 @@ export class Detachments {
   }
 
   /**
-   * Returns the keys that no earlier page had. For example, with 5 detachments processed, a page
-   * [a, b] after 4 acknowledged ones holds numbers 5 and 6, so only b is new.
+   * Returns the detached keys that no earlier page had. A page begins after the detachments that
+   * its request has acknowledged, so pages can overlap. If 4 were acknowledged, the page [a, b] has
+   * numbers 5 and 6. If 5 are processed by now, only b is new.
    */
   takeNewKeys(result: SessionResult): string[] {
     const alreadyProcessed = Number(this.#processed - result.acknowledged);

@@ -2,38 +2,35 @@ import { Health } from './health.js';
 
 /** Multiplied by the number of configured endpoints, this gives `redialMs`: 1.5 s for three. */
 const redialIntervalMs = 500;
-/** Exceeds the size of any cluster. */
+/** Limits the discovered members. It exceeds the size of any cluster. */
 const maxMembers = 32;
 
 /**
- * Endpoints keeps the cluster's URLs in order of preference. An endpoint is a URL, not a node:
- * behind a load balancer or a DNS name, a new connection may reach another node.
+ * Endpoints keeps the cluster's URLs in order of preference, so that requests avoid nodes that are
+ * down or slow. An endpoint is a URL, not a node: behind a load balancer or a DNS name, a new
+ * connection may reach another node.
  *
- * Callers report how each attempt (one HTTP request) went, which changes its endpoint:
+ * Four methods report how an attempt (one HTTP request) at an endpoint has gone:
  *
- *     Report     The attempt                               Health becomes  Place in the order
+ *     Method     The attempt                               Health becomes  Place in the order
  *     served     got a result or a definite error          healthy         unchanged
  *     overdue    is still open, and taking too long        suspect         unchanged
  *     failed     ended without being served                suspect         last
  *     overtaken  is open, but a later attempt was served   silent          last
  *
- * Only a suspect endpoint can become silent, and it then stays silent until it serves.
- *
- * The client also discovers the addresses of the cluster's members. They are a last resort, because
- * they may be unreachable from here. Once every endpoint has been unhealthy for `redialMs`, the
- * members go to the front of the order, "on trial". The trial ends when any endpoint serves: that
- * endpoint stays, and the remaining members on trial are removed from the order.
+ * The order starts with the configured endpoints. If all of them keep failing, the client also
+ * tries the addresses that it has discovered from the cluster; see `#putMembersOnTrial`.
  */
 export class Endpoints {
   readonly configured: readonly string[];
-  /** After this time without success, an endpoint is tried on another connection. */
+  /** How long an endpoint can be unhealthy before the client tries it on a new connection. */
   readonly redialMs: number;
   readonly #health = new Map<string, Health>();
   /** The preferred endpoint first, and the one that failed most recently last. */
   #order: string[];
   /** The URLs of the discovered members, by ID. */
   #members = new Map<string, string>();
-  /** The discovered members in `#order` that have not served yet. */
+  /** The discovered members that were added to `#order`, and have not served an attempt yet. */
   readonly #onTrial = new Set<string>();
 
   constructor(endpoints: readonly string[]) {
@@ -74,7 +71,10 @@ export class Endpoints {
     this.#drop(this.#order.filter((url) => !known.includes(url)));
   }
 
-  /** Records that `url` has served an attempt. Other members on trial are no longer needed. */
+  /**
+   * Records that `url` has served an attempt. If discovered members are on trial, that ends the
+   * trial: `url` stays in the order, and the other members on trial are removed.
+   */
   served(url: string): void {
     this.#healthOf(url).served();
     this.#onTrial.delete(url);
@@ -101,7 +101,10 @@ export class Endpoints {
     }
   }
 
-  /** Records that `winner` has served a call while an earlier attempt at `url` was open. */
+  /**
+   * Records that `winner` has served a call while an earlier attempt at `url` was open. Unless
+   * `url` is healthy, it becomes silent, and stays so until it serves an attempt.
+   */
   overtaken(url: string, winner: string): void {
     const health = this.#health.get(url);
     if (health && health.state !== 'healthy') {
@@ -111,6 +114,7 @@ export class Endpoints {
     }
   }
 
+  /** Reports whether `url` was overtaken, and so is probably not working on its attempts. */
   isSilent(url: string): boolean {
     return this.#health.get(url)?.state === 'silent';
   }
@@ -133,7 +137,10 @@ export class Endpoints {
     return health;
   }
 
-  /** Prefers the members that are not in use, until any endpoint serves. */
+  /**
+   * Puts the discovered members that are not in the order at its front, "on trial", until any
+   * endpoint serves. They are a last resort, because their addresses may be unreachable from here.
+   */
   #putMembersOnTrial(): void {
     const untried = [...this.#members.values()].filter((member) => !this.#order.includes(member));
     untried.forEach((member) => this.#onTrial.add(member));

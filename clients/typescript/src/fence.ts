@@ -6,6 +6,7 @@ export class Fence {
   #error: FencedError | undefined;
   /** An abort cannot be undone, so a lease that resumes gets a new controller. */
   #controller: AbortController | undefined;
+  /** Called when the lease is fenced, and after each outcome of a renewal. */
   #observer: (() => void) | undefined;
 
   /** Why the lease is not held; undefined while it is. */
@@ -21,6 +22,7 @@ export class Fence {
     return this.#error.fenceReason === 'lease_expired_locally' ? 'temporary' : 'final';
   }
 
+  /** A signal that is aborted when the lease is fenced. It is created on first use. */
   get signal(): AbortSignal {
     const resumed = !this.#error && this.#controller?.signal.aborted;
     if (!this.#controller || resumed) {
@@ -32,6 +34,7 @@ export class Fence {
     return this.#controller.signal;
   }
 
+  /** Fences the lease. It logs a warning, unless the application has ended the lease itself. */
   raise(error: FencedError, warnings: Warnings): void {
     this.#error = error;
     if (error.fenceReason === 'lease_expired_locally' || error.fenceReason === 'lease_lost') {
@@ -41,6 +44,7 @@ export class Fence {
     this.#controller?.abort(this.#error);
   }
 
+  /** Resumes the lease after a temporary fence. */
   lift(): void {
     this.#error = undefined;
   }

@@ -27,12 +27,12 @@ const maxDrift = 0.01;
 const immediately = -Infinity;
 const never = Infinity;
 
-/** A grant's view of its holder. */
+/** What a Grant needs from the Holder that owns it. */
 export interface GrantHost {
   readonly client: Client;
   readonly owner: string;
   readonly timing: Timing;
-  /** Only `renew` renews the leases. */
+  /** There are no automatic renewals: the application calls `renew` itself. */
   readonly manual: boolean;
   /** Renews leases now, and returns the error of each, if any. */
   renew(grants: Grant[], options: CallOptions): Promise<(LeaseError | undefined)[]>;
@@ -44,7 +44,7 @@ export interface GrantHost {
   release(grant: Grant): Promise<void>;
 }
 
-/** A grant's view of a session. */
+/** What a Grant needs from the holder's session, whose renewals extend all attached leases. */
 export interface GrantSession extends SessionTerm {
   readonly id: bigint;
   /** Records that a renewal which may attach `grant` is about to be sent. */
@@ -94,17 +94,18 @@ export class Grant implements Lease {
   readonly renewals: Renewals;
   readonly #host: GrantHost;
 
-  /** When the cluster may expire the lease, given its own renewals and its session's. */
+  /** `#term.end` is when the cluster may expire the lease, given all renewals so far. */
   readonly #term: Term;
+  /** Has the FencedError while the lease is not held, and the signal that stops the work. */
   readonly #fence = new Fence();
-  /** The calls of `renew` and `forget`. Automatic renewals neither wait for them nor delay them. */
+  /** Runs the application's calls of `renew` and `forget` in turn. Automatic renewals bypass it. */
   readonly #calls: CallQueue;
   /** The session to which a renewal has most recently tried to attach the lease. */
   #requestedSession: GrantSession | undefined;
 
-  // The acquire option `atLeastMs` keeps others from acquiring the key for a minimum time, say 60
-  // s, even if the lease is released after 5 s. The next two fields serve only the release, and
-  // never extend a deadline.
+  // The next two fields are for the acquire option `atLeastMs`, which keeps the key taken for a
+  // minimum time. With 60 s, a release after 5 s asks the cluster to keep the key for 55 s more.
+  // Neither field ever extends a deadline.
 
   /** The expiry that the acquire obtained, which includes `atLeastMs`. */
   readonly #initialExpiry: number;
@@ -178,9 +179,9 @@ export class Grant implements Lease {
     checkNames(options, ['signal', 'timeoutMs']);
     this.check();
     await this.#calls.run(async () => {
-      // The deadline may have passed while this call waited for its turn. Do not call `check()`
-      // unconditionally: after `forget(); release();` without an await, the release has already
-      // fenced the lease, but the forget must still be sent.
+      // The deadline may have passed while this call waited for its turn. No other fence may stop
+      // it here: if the application calls `forget()` and then `release()` without an await, the
+      // release has already fenced the lease, but the forget must still be sent.
       if (this.#now() >= this.#deadline) {
         this.check();
       }
@@ -200,15 +201,15 @@ export class Grant implements Lease {
     const limit = new Limit(timeoutMs, options.signal);
     this.stop('lease_released', 'released');
     const released = this.#host.release(this);
-    const done = await settled(released, limit.signal);
+    const endedInTime = await settled(released, limit.signal);
     limit.end();
-    if (!done && !this.gone) {
+    if (!endedInTime && !this.gone) {
       throw new OutcomeUnknownError(
         `release ${JSON.stringify(this.key)}: not confirmed yet; it continues in the background`,
         limit.signal.reason,
       );
     }
-    await released;
+    await released; // throws if the release has failed
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -258,7 +259,10 @@ export class Grant implements Lease {
     return this.#clusterState === 'renewable';
   }
 
-  /** A release waits for earlier calls, such as a forget, but not beyond the end of the lease. */
+  /**
+   * Whether the release may be sent now. It waits for the application's earlier calls, such as a
+   * forget, but not beyond the end of the lease.
+   */
   get releasable(): boolean {
     return this.#calls.empty || this.#now() >= this.#term.end;
   }
@@ -303,8 +307,8 @@ export class Grant implements Lease {
   }
 
   /**
-   * Reads the clock, fences the lease after a rollback or its deadline, and returns why it is not
-   * held.
+   * Returns why the lease is not held, or undefined if it is. It first fences the lease if the
+   * deadline has passed, or if the cluster has lost state.
    */
   refreshFence(): FencedError | undefined {
     // A cluster that was rolled back to older data can grant this epoch again. A release could end
@@ -313,11 +317,8 @@ export class Grant implements Lease {
       this.#clusterState = 'gone';
       this.#setFinalFence('lease_lost', 'rolled_back', this.#rolledBack.reason);
     } else if (!this.#fence.error && this.#now() >= this.#deadline) {
-      this.#setFence(
-        'lease_expired_locally',
-        this.#term.renewals.fenceCause,
-        this.#term.renewals.failure,
-      );
+      const { renewals } = this.#term; // the session's if the lease is attached, or else its own
+      this.#setFence('lease_expired_locally', renewals.fenceCause, renewals.failure);
     }
     return this.#fence.error;
   }
@@ -358,8 +359,8 @@ export class Grant implements Lease {
   }
 
   /**
-   * Returns the request of a renewal that is about to be sent, and that attaches the lease to
-   * `session`.
+   * Returns the request for a renewal that is about to be sent. With a `session`, the request also
+   * attaches the lease to that session.
    */
   prepareRenewal(session: GrantSession | undefined): RenewRequest {
     if (session && session !== this.#requestedSession) {
@@ -413,12 +414,11 @@ export class Grant implements Lease {
     return this.#host.client.clock();
   }
 
-  /**
-   * When to call `onHardDeadline`. That is immediately if the key may have another owner, and never
-   * if the work has released the lease.
-   */
+  /** When to call `onHardDeadline`. That is normally halfway between the deadline and the end. */
   get #hardDeadline(): number {
     if (this.gone) {
+      // If the lease was lost, the key may already have another owner. Otherwise the work has
+      // released the lease itself, and may go on.
       return this.#fence.error?.fenceReason === 'lease_lost' ? immediately : never;
     }
     return this.#host.timing.hardDeadline(this.#term.end);
@@ -436,7 +436,7 @@ export class Grant implements Lease {
     if (this.#fence.state !== 'final') {
       this.#stopWatchingRollback();
       this.detach();
-      this.#requestedSession?.giveUp(this);
+      this.#requestedSession?.giveUp(this); // or the session would keep the lease alive
       this.#setFence(reason, fenceCause, sourceError);
       this.#host.stopped(this);
     }

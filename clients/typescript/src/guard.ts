@@ -9,6 +9,7 @@ import type { Expectation, Identity } from './identity.js';
 import type { Warnings } from './warnings.js';
 
 export interface GuardOptions {
+  /** Remembers the cluster's ID and its highest log index, and compares responses with them. */
   identity: Identity;
   warnings: Warnings;
   onClusterError: (error: WrongClusterError | RolledBackError, node: string) => void;
@@ -49,6 +50,7 @@ export class ClusterGuard {
       return;
     }
     this.report(error, node);
+    // The other cluster may have applied the request.
     if (error instanceof WrongClusterError && request.mutates) {
       const message = `${request.operation} at ${node}: discarded the response: ${error.message}`;
       throw new OutcomeUnknownError(message, error);
@@ -56,7 +58,10 @@ export class ClusterGuard {
     throw error;
   }
 
-  /** Switches to the node's cluster if it is a successor, and then returns a retryable error. */
+  /**
+   * Handles a node that has rejected the client's cluster ID, and returns the error to throw. If
+   * the node belongs to a successor, the client switches to that, and the error is retryable.
+   */
   handleWrongCluster(rejection: WrongClusterError, operation: string, node: string): LeaseError {
     const followed = this.#identity.follow(rejection);
     if (!followed) {

@@ -1,7 +1,10 @@
 /**
- * - 'healthy': no attempt has failed or been overdue since the endpoint last served one.
- * - 'suspect': one has.
- * - 'silent': in addition, another endpoint has served a call that this one received first.
+ * How well an endpoint responds. An "attempt" is one request to one endpoint. The endpoint "serves"
+ * it by returning a result or a definite error, which makes the endpoint healthy again.
+ *
+ * - 'healthy': nothing has gone wrong since the endpoint last served an attempt.
+ * - 'suspect': an attempt has failed, or has taken too long.
+ * - 'silent': a call went to this endpoint first, and another endpoint has served it instead.
  */
 type State = 'healthy' | 'suspect' | 'silent';
 
@@ -29,6 +32,7 @@ export class Health {
     this.#servedAt = performance.now();
   }
 
+  /** Records that an attempt has failed, or has taken too long. */
   suspect(): void {
     if (this.#state === 'healthy') {
       this.#state = 'suspect';
@@ -36,6 +40,7 @@ export class Health {
     }
   }
 
+  /** Records that another endpoint has served a call that this one received first. */
   overtaken(): void {
     this.#state = 'silent';
   }

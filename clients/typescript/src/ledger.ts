@@ -1,7 +1,11 @@
 import type { AcquireRequest } from './acquirerequest.js';
 import { OutcomeUnknownError, UnavailableError, isUnserved, type LeaseError } from './errors.js';
 
-/** A poll that has ended, or is "overdue": still without a response well after it should end. */
+/**
+ * A poll is an acquire request that the leader keeps in the key's queue for a short time. A client
+ * waits for a key by sending one poll after another. This describes a poll that has ended, or is
+ * "overdue": still without a response well after it should have ended.
+ */
 export interface Poll {
   number: number;
   node: string;
@@ -12,9 +16,8 @@ export interface Poll {
 /**
  * PollLedger numbers the polls of a wait, and tracks whether one may have been granted unnoticed.
  *
- * A poll is an acquire that the leader keeps in the key's queue for a short time. The polls of a
- * wait overlap, and end in any order. They share a request ID, so once one is granted, later ones
- * return the same grant. For example:
+ * The polls of a wait overlap, and end in any order. They share a request ID, so once one is
+ * granted, later ones return the same grant. For example:
  *
  * 1. Poll 3 gets no response. It may have been granted, so `request.unknownError` is set.
  * 2. Poll 2 returns "held". It is older than poll 3, so the doubt remains.
@@ -58,7 +61,10 @@ export class PollLedger {
     this.#expected.delete(number);
   }
 
-  /** Gives all further polls a new request ID. */
+  /**
+   * Gives all further polls a new request ID. That is needed if a poll was granted unnoticed and
+   * its lease has expired, because polls with the old ID then fail.
+   */
   replaceId(): void {
     this.#request.replaceId();
     this.#firstWithCurrentId = this.#newest.number + 1;
@@ -73,13 +79,17 @@ export class PollLedger {
     return poll.number > this.#firstWithCurrentId;
   }
 
-  /** Whether a newer poll keeps the place in the queue, now that `poll` has ended with `error`. */
+  /**
+   * Whether a newer poll keeps the place in the queue, now that `poll` has ended with `error`. The
+   * newest poll does not count if it went to the same node, and that node has failed to serve.
+   */
   isStillQueued(poll: Poll, error: LeaseError): boolean {
     const hasSuccessor = poll.number < this.#newest.number && this.hasCurrentId(this.#newest);
     const newestIsAtFailedNode = isUnserved(error) && poll.node === this.#newest.node;
     return hasSuccessor && !newestIsAtFailedNode;
   }
 
+  /** Records that `poll` got no response, and so may have been granted. */
   noteUnknown(poll: Poll, error: OutcomeUnknownError): void {
     this.#request.unknownError = error;
     this.#newestUnknown = Math.max(this.#newestUnknown, poll.number);

@@ -8,8 +8,11 @@ export interface ReleaseBatch {
 }
 
 /**
- * PendingReleases has the leases of a session that the holder has given up. Each renewal of the
- * session carries their releases, because it would otherwise keep a key whose release was lost.
+ * PendingReleases has the leases of a session that the holder has given up, but whose release the
+ * cluster has not confirmed.
+ *
+ * If a release request were lost, the session would keep extending the lease, and nobody else could
+ * get the key. So each renewal of the session also includes these releases, until one succeeds.
  */
 export class PendingReleases {
   readonly #givenUp = new Set<Grant>();
@@ -20,20 +23,26 @@ export class PendingReleases {
 
   /** Returns the releases for one renewal. They stay pending until `confirm`. */
   nextBatch(): ReleaseBatch {
-    const [grants = [], more] = batches(this.#unreleased());
-    // Move them to the end of the line, so that the others go next even if the response is lost.
+    const [grants = [], secondBatch] = batches(this.#unreleased());
+    // A Set keeps insertion order. Move this batch to its end, so that the next renewal includes
+    // the remaining releases even if the response to this one is lost.
     for (const grant of grants) {
       this.#givenUp.delete(grant);
       this.#givenUp.add(grant);
     }
-    return { grants, hasMore: more !== undefined };
+    return { grants, hasMore: secondBatch !== undefined };
   }
 
+  /** Removes the releases of a renewal that has succeeded. */
   confirm(batch: ReleaseBatch): void {
     batch.grants.forEach((grant) => this.#givenUp.delete(grant));
   }
 
-  /** Yields the leases that can be released now, and drops those that the cluster cannot extend. */
+  /**
+   * Yields the leases to release now. A lease that is not `renewable` is dropped, because the
+   * session can no longer extend it. One that is not `releasable` is skipped for now, because an
+   * earlier call on it must finish first.
+   */
   *#unreleased(): Generator<Grant> {
     for (const grant of this.#givenUp) {
       if (!grant.renewable) {

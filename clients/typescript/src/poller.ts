@@ -19,7 +19,7 @@ interface PollerOptions {
   ttlMs: number;
   /** Tracks the open polls, to limit how many pile up at a slow leader. */
   budget: PollBudget;
-  /** Numbers the polls. It "expects" each until its first outcome has been delivered. */
+  /** Numbers the polls, and knows which are "expected": not yet passed to `onOutcome`. */
   ledger: PollLedger;
   /** Cancels the open polls. */
   signal: AbortSignal;
@@ -33,8 +33,10 @@ interface PollerOptions {
  *
  *      0 s  It is sent.
  *      2 s  Its time in the queue is over, so the leader should respond.
- *      3 s  It is "overdue", and reported as failed. This is later if responses are usually slow.
+ *      3 s  It is "overdue", and reported as failed. It stays open, because a grant may still come.
  *     10 s  It is canceled.
+ *
+ * If responses are usually slow, a poll becomes overdue later than in this example.
  */
 export class Poller {
   readonly #transport: Transport;
@@ -66,8 +68,7 @@ export class Poller {
       onOutcome(outcome, { number, node, endedEarly });
     };
 
-    // An overdue poll counts as failed, so that the next goes elsewhere. It stays open: it may
-    // carry the grant.
+    // Report an overdue poll as failed, so that the wait sends its next poll to another node.
     const overdueMs = queueMs + Math.max(pollHedgeMs, hedges.delay());
     const overdueTimer = setTimeout(() => {
       budget.overdue(number);
@@ -81,12 +82,12 @@ export class Poller {
 
     clearTimeout(overdueTimer);
     budget.ended(number, { held: outcome instanceof HeldError });
-    const wasOverdue = !ledger.isExpected(number);
+    const wasOverdue = !ledger.isExpected(number); // the timer has already called deliver()
     if (!wasOverdue) {
       deliver(outcome);
     } else if (!isUnserved(outcome)) {
-      // The poll was counted as failed, but its node was only slow. Record the latency, from which
-      // `hedges.delay()` derives when later polls are overdue.
+      // The node has responded after all, so it was only slow. Record its latency, which raises
+      // `hedges.delay()`, so that later polls get more time before they are overdue.
       hedges.observe(performance.now() - began - queueMs);
       deliver(outcome);
     }

@@ -1,4 +1,9 @@
-// Queues inside the client keep its connections from growing with the number of waiting callers.
+// A caller waits for a held key by sending the cluster a series of long requests, or "polls". If
+// 100 callers in one process waited for the same key that way, they would need 100 connections.
+//
+// So the callers that wait for the same key as the same owner form a queue inside the client. Only
+// the first has the "turn", and polls. The others learn from it who holds the key, and get the turn
+// in order.
 
 import { HeldError, UnavailableError, type LeaseError } from './errors.js';
 import { Semaphore } from './semaphore.js';
@@ -13,20 +18,25 @@ const afterCancelMs = 20;
 /** The queue position of the waiter that gets the key next. */
 const nextInQueue = 1;
 
-/** What the first wait in a queue gets, to poll the cluster on behalf of all. */
+/** Turn is given to the first caller in a queue, which polls the cluster on behalf of all. */
 export interface Turn {
+  /** Aborted when that caller's wait is canceled. */
   canceled: AbortSignal;
   /** Passes the error of a poll, usually a HeldError, to all waits in the queue. */
   share: (error: LeaseError) => void;
 }
 
+/** Polls the cluster until the key is granted, or throws. */
 type UseTurn = (turn: Turn) => Promise<Result>;
 
 /** LocalQueues has a client's queues. Each exists only while it has waiters. */
 export class LocalQueues {
   readonly #queues = new Map<string, LocalQueue>();
 
-  /** Calls `acquire` after the earlier waits of `operation`, which names a key and an owner. */
+  /**
+   * Joins the queue named `operation`, a text that identifies the key and the owner. Calls
+   * `acquire` when the earlier waits in that queue have ended.
+   */
   async wait(operation: string, options: QueueOptions, acquire: UseTurn): Promise<Result> {
     const queue = this.#queues.get(operation) ?? new LocalQueue(operation);
     this.#queues.set(operation, queue);
@@ -40,10 +50,7 @@ export class LocalQueues {
   }
 }
 
-/**
- * LocalQueue has the waits of one owner for one key. Only the first polls the cluster, and the
- * others share what it learns, so they need no connections.
- */
+/** LocalQueue has the waits of one owner for one key. */
 class LocalQueue {
   readonly #turn = new Semaphore(1);
   readonly #waiters = new Set<LocalWaiter>();
@@ -61,9 +68,11 @@ class LocalQueue {
     const waiter = new LocalWaiter(options);
     this.#waiters.add(waiter);
     try {
+      // Get in line, and meanwhile tell the new waiter what the queue already knows.
       const entering = this.#turn.enter(waiter.gaveUp);
       if (this.#latestError) {
-        waiter.notify(this.#latestError, this.#waiters.size - 1);
+        const ahead = this.#waiters.size - 1;
+        waiter.notify(this.#latestError, ahead);
       }
       const hasTurn = await entering;
       if (!hasTurn) {

@@ -4,7 +4,7 @@ import { backoff, requestedDelay } from './retry.js';
 import { releaseGraceMs, type Timing } from './timing.js';
 import type { CallOptions } from './types.js';
 
-/** Overdue releases are retried in rounds. The process can exit in the pause before each. */
+/** Releases that have timed out are retried in rounds, with a pause before each. */
 const roundMs = 5000;
 const pauseMs = 250;
 
@@ -15,9 +15,12 @@ interface Overdue {
 }
 
 /**
- * ReleaseRetrier retries releases in two stages. `retryWhileOverloaded` keeps the process alive for
- * a limited time. If an outage lasts longer, the release is "overdue", and `runOverdueLoop`
- * continues without preventing an exit.
+ * ReleaseRetrier retries releases, so that a key does not stay held until its lease expires. But an
+ * outage must not keep the process from exiting, so there are two stages:
+ *
+ * 1. `retryWhileOverloaded` keeps the process alive, for a limited time.
+ * 2. After that time, the release is "overdue". `runOverdueLoop` goes on retrying it, but lets the
+ *    process exit in its pauses.
  */
 export class ReleaseRetrier {
   #overdueLoopRunning = false;
@@ -71,8 +74,8 @@ export class ReleaseRetrier {
       await new Promise((resolve) => {
         configureTimer(setTimeout(resolve, pauseMs), { keepAlive: false });
       });
-      // An open request keeps Node.js running, so the process can exit only while all its holders
-      // pause at once. To align their pauses, each round ends at a multiple of `roundMs`.
+      // An open request keeps Node.js running. If a process has several holders, it can exit only
+      // while all of them pause. To align their pauses, each round ends at a multiple of `roundMs`.
       const options = {
         timeoutMs: Math.ceil(roundMs - (performance.now() % roundMs)),
         signal: this.closed,

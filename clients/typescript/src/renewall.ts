@@ -3,8 +3,8 @@ import type { Grant, GrantHost, GrantSession } from './grant.js';
 import type { CallOptions } from './types.js';
 
 /**
- * Receives an error or a delay of renewals, unless the leases are lost or a later renewal has
- * succeeded.
+ * Tells the application that the renewals of `grants` have failed, or are slow. It is not called
+ * for leases that are lost, or that a later renewal has extended.
  */
 export type Report = (error: LeaseError, grants: Grant[]) => void;
 
@@ -32,7 +32,8 @@ export async function renewAll(
     batch.push({ grant, number });
   }
 
-  // If the whole request fails or is slow, that is the error of each lease.
+  // A batch has one outcome for each lease. If the whole request fails, or is slow (onDelay), every
+  // lease gets that same error.
   const requests = grants.map((grant) => grant.prepareRenewal(session));
   const outcomes = await host.client
     .renewBatch(requests, {
@@ -62,7 +63,7 @@ function reportErrors(batch: Renewal[], report: Report | undefined): void {
     }
     const recorded = grant.renewals.note(number, error); // false if a later renewal has succeeded
     if (recorded) {
-      grant.afterRenewal();
+      grant.afterRenewal(); // lets the work under the lease see the error
       const affected = grantsByError.get(error) ?? [];
       affected.push(grant);
       grantsByError.set(error, affected);

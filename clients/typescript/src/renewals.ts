@@ -1,7 +1,9 @@
-// A slow renewal is not canceled. Another is sent after `timing.overlap`, so several can be open,
-// and only the newest changes the schedule. The Renewer reads `dueAt` to decide when to send one.
-// `timing.maxInterval` is the longest regular time between renewals, and an `end` is when the
-// cluster may expire the lease or session.
+// A slow renewal is not canceled. Another is sent alongside it, so several can be open, and only
+// the newest changes the schedule. With the default interval and a TTL of 10 s, the next is due:
+//
+//   after a success      3.7 s after that renewal was sent (`timing.maxInterval`)
+//   without a response   1.8 s after that renewal was sent (`timing.overlap`)
+//   after a failure      in a fraction of the time that is left
 
 import { maxBatch } from './batch.js';
 import { isUnserved, type FenceCause, type LeaseError } from './errors.js';
@@ -84,7 +86,8 @@ export class Renewals {
 
   /**
    * Plans a retry. Its delay is a fraction of the time left, so retries speed up toward the
-   * deadline. For a large batch, `#batchDelayMs` limits how short the delay gets.
+   * deadline. For a large batch, `#batchDelayMs` limits how short the delay gets. `end` is when the
+   * cluster may expire the lease or session.
    */
   failed(number: number, { end, now }: { end: number; now: number }): void {
     if (number === this.#lastStarted) {

@@ -19,13 +19,15 @@ import { Ticker } from './ticker.js';
  * docs/internals/client-retries.md.
  */
 export class Renewer {
+  /** All leases, whether attached or not. */
   readonly #grants = new Set<Grant>();
   /** The leases that are not known to be attached. */
   readonly #standalone = new Set<Grant>();
   /** The standalone leases whose renewal is yet to be sent. */
   readonly #queued = new RenewalQueue((batch) => this.#sendBatch(batch));
-  // Opens and keeps the holder's current session.
+  /** Opens and keeps the holder's current session, `#slot.session`. */
   readonly #slot: SessionSlot;
+  /** The timer. It calls `#tick` at the earliest time that has been requested. */
   readonly #ticker = new Ticker(
     () => this.#now(),
     () => this.#tick(),
@@ -63,7 +65,7 @@ export class Renewer {
     this.#ticker.keepAlive = keepAlive;
   }
 
-  /** Adds a lease. The first starts the rounds. */
+  /** Adds a lease. The first starts the rounds, unless the application renews manually. */
   add(grant: Grant): void {
     if (this.#grants.size === 0 && !this.host.manual) {
       this.#planRound(grant.sentAt);
@@ -138,7 +140,8 @@ export class Renewer {
       this.#dropSession(this.#slot.session);
     }
 
-    // No attached lease expires before the session, so until then only the others need a check.
+    // Fence the leases that have reached their deadlines. No attached lease does so before the
+    // session, so until the session's deadline only the standalone leases need a check.
     const deadline = this.#slot.session?.deadline ?? Infinity;
     const now = this.#now(); // shared by all leases, because each reading is a system call
     const sessionOverdue = now >= deadline;
@@ -150,7 +153,8 @@ export class Renewer {
     }
 
     this.#sendDueRequests(this.#now());
-    this.#planNextTick(grantsToCheck, sessionOverdue ? Infinity : deadline);
+    const upcomingDeadline = sessionOverdue ? Infinity : deadline; // a past one needs no timer
+    this.#planNextTick(grantsToCheck, upcomingDeadline);
   }
 
   /** Gives up a session. Its leases become standalone again. */
@@ -160,13 +164,14 @@ export class Renewer {
     this.#queueDetached(members);
   }
 
+  /** Sets the timer to the next time at which a round, the session or one of `grants` needs it. */
   #planNextTick(grants: Iterable<Grant>, sessionDeadline: number): void {
     const sessionDueAt = this.#sessionToRenew?.renewals.dueAt ?? Infinity;
     let next = Math.min(this.#nextRoundAt, this.#openSessionAt, sessionDueAt, sessionDeadline);
     for (const grant of grants) {
       next = Math.min(next, this.#nextTickFor(grant));
     }
-    // The ticker keeps the earliest time that was requested, and this tick has served it.
+    // Otherwise the ticker would keep the earlier time that has caused this tick.
     this.#ticker.forgetRequests();
     this.#scheduleTick(next);
   }

@@ -22,7 +22,9 @@ export interface SessionHost {
 }
 
 interface SentRenewal {
+  /** Counts the session's renewals, whose responses can arrive in any order. */
   number: number;
+  /** The releases that the request has included. */
   releases: ReleaseBatch;
   signal: AbortSignal;
 }
@@ -31,15 +33,18 @@ interface SentRenewal {
  * Session extends all attached leases with one renewal. They read their end from the session, so a
  * timely renewal takes the same work for any number of leases.
  *
- * A lease can leave the session in two ways, and a renewal deals with both:
+ * The cluster can "detach" a lease from the session, for example to evict it. The session no longer
+ * extends that lease, so the holder must learn of each detachment before it uses a new end. The
+ * responses to renewals list the detached keys, a page at a time. With a TTL of 10 s:
  *
- * - The holder gives it up. The request includes its release, so that the session does not keep the
- *   key if the lease's own release was lost.
- * - The cluster "detaches" it, for example to evict it. The response lists its key. The renewal has
- *   not extended that lease, so the new end applies only once all such keys have been fetched.
+ *     0 s  A renewal succeeds. The session, and its leases a and b, end at 10 s.
+ *     2 s  An operator evicts b, and the cluster detaches it.
+ *     3 s  The next renewal lists b. First b leaves the session, and keeps its end of 10 s. Only
+ *          then does the end of the session, and so of a, move to 13 s.
  */
 export class Session implements GrantSession {
   readonly id: bigint;
+  /** Tracks the outcomes of renewals, and when the next one is due. */
   readonly renewals: Renewals;
   readonly #host: SessionHost;
   readonly #owner: string;
@@ -50,6 +55,7 @@ export class Session implements GrantSession {
    */
   readonly #members = new Map<string, Grant[]>();
   readonly #releases = new PendingReleases();
+  /** Tracks which of the cluster's detachments have been processed here. */
   readonly #detachments = new Detachments();
   #end: number;
   #lost = false;
@@ -96,7 +102,10 @@ export class Session implements GrantSession {
     this.#members.set(grant.key, [...this.#othersWithSameKey(grant), grant]);
   }
 
-  /** Removes a lease that has ended locally, and queues its release for the next renewal. */
+  /**
+   * Removes a lease that has ended locally, and adds its release to the next renewal. Otherwise the
+   * session would keep the key if the lease's own release request were lost.
+   */
   giveUp(grant: Grant): void {
     const others = this.#othersWithSameKey(grant);
     if (others.length > 0) {
@@ -107,7 +116,7 @@ export class Session implements GrantSession {
     this.#releases.add(grant);
   }
 
-  /** Renews the session, and again at once if its releases or detachments did not fit. */
+  /** Renews the session. If more releases or detachments remain, another renewal follows. */
   async renew(signal: AbortSignal): Promise<void> {
     const { client, timing } = this.#host;
     const number = this.renewals.start(client.clock());
@@ -116,7 +125,7 @@ export class Session implements GrantSession {
       .renewSession({
         session: this.id,
         owner: this.#owner,
-        acknowledged: this.#detachments.processed,
+        acknowledged: this.#detachments.processed, // the cluster need not list these again
         releases: releases.grants.map((grant) => grant.releaseRequest),
         timeoutMs: Math.ceil(timing.window),
         signal,
@@ -160,13 +169,14 @@ export class Session implements GrantSession {
     this.renewals.failed(number, { end: this.#end, now: this.#host.client.clock() });
   }
 
+  /** Reports whether a renewal shows that the session can no longer be used. */
   #showsLoss(outcome: SessionResult | LeaseError): boolean {
     if (outcome instanceof LeaseError) {
       return outcome.reason === 'SESSION_LOST';
     }
-    // A renewal acknowledges the detachments processed so far, and the cluster then drops them. If
-    // it has dropped more than this process has seen, another process has renewed the session, and
-    // there is no way to learn which leases have left.
+    // Suppose that this process has seen 3 detachments, but the cluster says that 5 have been
+    // acknowledged. Another process must have renewed the session. The cluster has discarded the
+    // keys of all 5, so there is no way to learn which leases have left.
     return outcome.acknowledged > this.#detachments.processed;
   }
 
@@ -190,8 +200,8 @@ export class Session implements GrantSession {
     const detached = keys.flatMap((key) => this.#members.get(key) ?? []);
     detached.forEach((grant) => grant.detach());
 
-    // While pages of detachments are missing, the new end is held back. So this returns the end of
-    // this renewal, that of an earlier one, both or neither.
+    // A renewal's end is safe to use only when all detachments up to that renewal are processed. So
+    // this renewal's end may have to wait for further pages, and an earlier one may be safe by now.
     const safeEnds = this.#detachments.takeSafeEnds(result, this.#host.timing.end(result));
     safeEnds.forEach((end) => this.#extend(end));
     return detached;
@@ -211,8 +221,8 @@ export class Session implements GrantSession {
     if (this.#lostOrClusterChanged) {
       return;
     }
-    const recorded = this.renewals.note(number, error);
-    if (recorded) {
+    const isCurrent = this.renewals.note(number, error); // false if a success has superseded it
+    if (isCurrent) {
       const attached = this.members.filter((grant) => grant.attached);
       attached.forEach((grant) => grant.afterRenewal());
       this.#host.report(error, attached);

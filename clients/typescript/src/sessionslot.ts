@@ -1,13 +1,17 @@
 import { isUnserved, type LeaseError } from './errors.js';
 import { Session, type SessionHost } from './session.js';
 
+/** What a SessionSlot needs from the holder's renewer. */
 interface SlotHost extends SessionHost {
   readonly owner: string;
-  /** An attempt to open a session has succeeded or failed. */
+  /** Called when an attempt to open a session has succeeded or failed. */
   openEnded(): void;
 }
 
-/** SessionSlot has a holder's current session. It opens at most one per renewal interval. */
+/**
+ * SessionSlot keeps a holder's current session, if it has one. `mayOpenAt` limits the attempts to
+ * open a session to one per renewal interval.
+ */
 export class SessionSlot {
   #state: 'none' | 'opening' | Session = 'none';
   #lastAttemptAt = -Infinity;
@@ -37,6 +41,7 @@ export class SessionSlot {
       });
       this.#state = new Session(this.host, opened);
     } catch (error) {
+      // Warn only if the cluster has rejected the request. An outage has a warning of its own.
       if (!isUnserved(error)) {
         client.warnings.noSession(error as LeaseError);
       }
@@ -45,6 +50,7 @@ export class SessionSlot {
     this.host.openEnded();
   }
 
+  /** Forgets the session, so that another can be opened. */
   clear(): void {
     this.#state = 'none';
   }

@@ -1,9 +1,9 @@
-// An "attempt" is one HTTP request to one node. A node "serves" it by returning a result or a
-// definite error, such as that the key is held.
+// Sends single HTTP requests to the nodes. Each is an "attempt": call.ts and wait.ts decide when
+// to retry, and at which node. A node "serves" an attempt if it returns a result or a definite
+// error, such as that the key is held.
 //
-// A "rollback" means that the cluster has gone back to older data, and could grant an epoch twice.
-// The ClusterGuard detects it from the responses. All attempts then fail until the client finds a
-// "successor": a cluster with a new ID that an operator has restored from a backup.
+// Every attempt goes through `#exchange`. It adds the token and the cluster's ID, chooses a
+// connection, and lets the ClusterGuard check that the response can be trusted.
 
 import type { Clock } from './clock.js';
 import type { Connections } from './connections.js';
@@ -23,18 +23,18 @@ import type { Warnings } from './warnings.js';
 export interface Request<T> {
   /** For messages: `acquire "orders/7"`. */
   operation: string;
-  /** With a body it is a POST. */
   path: string;
+  /** A request with a body is a POST, and one without is a GET. */
   body?: Record<string, unknown>;
-  /** Whether a missing response makes the outcome unknown. */
+  /** The request changes state, so without a response its outcome is unknown. */
   mutates: boolean;
-  /** The leader may delay the request on purpose, so its latency says nothing about the node. */
+  /** The leader may delay the request to batch it, so its latency says nothing about the node. */
   lingers?: boolean;
   /** Bypasses the pooled connections, which may be dead. */
   fresh?: boolean;
-  /** Called at least every 2 s until a node has served the call. */
+  /** Reports why the request is taking long, at least every 2 s until a node has served it. */
   onDelay?: (error: LeaseError) => void;
-  /** Set by the sender to the error of the latest attempt with an unknown outcome. */
+  /** The retry loop stores here the error of the latest attempt that may have been applied. */
   unknownError?: LeaseError | undefined;
   /** Decodes a response. May be called more than once. */
   read: (response: Fields, sentAt: number) => T;
@@ -43,9 +43,9 @@ export interface Request<T> {
 /**
  * The connection of an attempt:
  *
- * - 'pooled': any from the pool.
- * - 'requested': a new one, because the sender suspects that the pooled ones are dead.
- * - 'redialed': a new one, because the endpoint has been failing for a while.
+ * - 'pooled': a connection from the pool.
+ * - 'requested': a new connection, because the request has `fresh` set.
+ * - 'redialed': a new connection, because the node has been failing for a while.
  */
 type ConnectionKind = 'pooled' | 'requested' | 'redialed';
 
@@ -61,8 +61,8 @@ interface Accepted {
   response: Response;
   sentAt: number;
   /**
-   * Throws if the response must be discarded. Call it after each read: the cluster may have been
-   * replaced meanwhile.
+   * Throws if the response is from another cluster, or from one that has lost data. Call it after
+   * each read of the body, because another request may have found that out during the read.
    */
   verify: () => void;
 }
@@ -81,7 +81,7 @@ export class Transport {
   readonly #guard: ClusterGuard;
   readonly #getToken: () => string | Promise<string>;
   readonly #discovery: Discovery | undefined;
-  /** The nodes with an open probe. */
+  /** The nodes for which a call of `probe` is in progress. */
   readonly #probing = new Set<string>();
 
   constructor(endpoints: readonly string[], options: TransportOptions) {
@@ -118,14 +118,12 @@ export class Transport {
   async send<T>(node: string, request: Request<T>, signal: AbortSignal): Promise<T> {
     try {
       if (this.#guard.rollback) {
-        await this.#requireSuccessor(node, signal);
+        await this.#requireRestoredCluster(node, signal);
       }
-      const { response, sentAt, verify } = await this.#exchange(
-        node,
-        request,
-        request.body ? { 'content-type': 'application/json' } : {},
-        signal,
-      );
+      const headers: Record<string, string> = request.body
+        ? { 'content-type': 'application/json' }
+        : {};
+      const { response, sentAt, verify } = await this.#exchange(node, request, headers, signal);
       const body = await unlessAborted(bodyOf(response), signal);
       verify();
       return request.read(body, sentAt);
@@ -134,19 +132,20 @@ export class Transport {
     }
   }
 
-  /** Whether `error` says what has become of the request. */
+  /** Whether `error` says what has become of this request, so that `send` can throw it as it is. */
   #describesOutcome(error: unknown, signal: AbortSignal): boolean {
     if (!(error instanceof LeaseError)) {
       return false;
     }
-    // A caller can abort with any reason, even another request's LeaseError. Of those reasons, only
-    // a rollback applies to this request too.
-    return error !== signal.reason || error === this.#guard.rollback;
+    // A caller can abort `signal` with the LeaseError of another request, which says nothing about
+    // this request. The exception is a rollback of the cluster, which fails all requests.
+    const isAbortReason = error === signal.reason;
+    return !isAbortReason || error === this.#guard.rollback;
   }
 
   /**
-   * Sends a request on a new connection, to learn whether the pooled ones are dead.
-   * `#recordConnection` acts on the response.
+   * Sends a status request on a new connection, for a watch that has gone silent. If the node
+   * responds, `#recordConnection` concludes that the pooled connections may be dead.
    */
   async probe(node: string, signal: AbortSignal): Promise<void> {
     if (!this.#probing.has(node)) {
@@ -165,7 +164,7 @@ export class Transport {
     signal: AbortSignal,
   ): Promise<{ body: ReadableStream<Uint8Array>; verify: Accepted['verify'] }> {
     if (this.#guard.rollback) {
-      await this.#requireSuccessor(node, signal);
+      await this.#requireRestoredCluster(node, signal);
     }
     const request = { operation: 'watch', path, mutates: false };
     const { response, verify } = await this.#exchange(node, request, headers, signal);
@@ -177,11 +176,14 @@ export class Transport {
   }
 
   /**
-   * Throws the rollback error unless `node` belongs to a successor. To find out, it sends a status
-   * request with the old cluster ID. A successor rejects that ID, which makes the guard adopt the
-   * new one and clear `rollback`.
+   * Runs before each attempt after a "rollback": the cluster has gone back to older data, and could
+   * grant an epoch twice. It throws the rollback error, unless an operator has since restored a
+   * backup into a new cluster, and `node` belongs to that one.
+   *
+   * To find out, it sends a status request with the old cluster ID. A restored cluster rejects that
+   * ID, which makes the guard adopt the new ID and clear `rollback`.
    */
-  async #requireSuccessor(node: string, signal: AbortSignal): Promise<void> {
+  async #requireRestoredCluster(node: string, signal: AbortSignal): Promise<void> {
     await this.#exchange(node, statusRequest, {}, signal)
       .then(({ response }) => unlessAborted(response.text(), signal))
       .catch(() => {}); // only the effect on the guard matters
@@ -197,7 +199,7 @@ export class Transport {
   async #exchange(
     node: string,
     request: Omit<Request<never>, 'read'>,
-    extra: Record<string, string>,
+    extraHeaders: Record<string, string>,
     signal: AbortSignal,
   ): Promise<Accepted> {
     const body = request.body ? JSON.stringify(request.body) : null;
@@ -205,7 +207,7 @@ export class Transport {
     // To keep web pages out, a node can reject unknown host names. A page cannot send a Sec-
     // header, so this one exempts the request from that check.
     const headers = await this.#withAuthorization(
-      { ...extra, 'sec-leasenode-client': 'typescript' },
+      { ...extraHeaders, 'sec-leasenode-client': 'typescript' },
       signal,
     );
     if (signal.aborted) {
@@ -218,7 +220,7 @@ export class Transport {
       throw this.#guard.rollback; // detected while waiting for the token
     }
 
-    const expected = this.identity.expectation;
+    const expected = this.identity.expectation; // the cluster ID and log index known so far
     const sentAt = this.clock(); // read before sending: the lease counts from here
     const began = performance.now();
     const init: RequestInit = {
@@ -256,18 +258,23 @@ export class Transport {
     return this.endpoints.needsRedial(node) ? 'redialed' : 'pooled';
   }
 
-  /** Tells the pool that a connection works. */
+  /**
+   * Tells `Connections` that a connection works. If a new connection works while the pooled ones
+   * are silent, a firewall has probably dropped those, and `Connections` replaces them.
+   */
   #recordConnection(response: Response, connection: ConnectionKind, began: number): void {
-    // If a new connection responds while the pooled ones do not, those are presumed dead, and the
-    // waits and watches on them reconnect after `graceMs`. 429 and 5xx do not count: an overloaded
-    // node rejects quickly, even while it is still working on the pooled requests.
-    if (response.status < 500 && response.status !== 429) {
-      // A 'redialed' connection must not make them reconnect, or there would be a loop: an
-      // interrupted watch counts as a failure, so it redials too, which interrupts other watches.
-      const graceMs =
-        connection === 'requested' ? Math.max(pollHedgeMs, this.hedges.delay()) : Infinity;
-      this.connections.served({ began, fresh: connection !== 'pooled', graceMs });
+    // A quick 429 or 5xx proves nothing about the pooled connections: an overloaded node rejects
+    // new requests while it is still working on the pooled ones.
+    const overloaded = response.status >= 500 || response.status === 429;
+    if (overloaded) {
+      return;
     }
+    // Waits and watches on the dead connections reconnect after `graceMs`. A 'redialed' connection
+    // must not cause that, or there would be a loop: an interrupted watch counts as a failure, so
+    // it redials too, which interrupts other watches.
+    const graceMs =
+      connection === 'requested' ? Math.max(pollHedgeMs, this.hedges.delay()) : Infinity;
+    this.connections.served({ began, fresh: connection !== 'pooled', graceMs });
   }
 
   async #withAuthorization(

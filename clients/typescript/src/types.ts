@@ -79,13 +79,19 @@ export interface SessionRecord {
   leases: bigint;
 }
 
-/** The result of opening or renewing a session. */
+/**
+ * The result of opening or renewing a session.
+ *
+ * A lease can leave its session, for example when it is evicted. Renewing the session then no
+ * longer extends it. The cluster numbers these "detachments" from 1, and reports each until you
+ * acknowledge it. See "Process detachments" in docs/reference/write-a-client.md.
+ */
 export interface SessionResult extends SessionRecord, Pick<Result, 'sentAt'> {
   /** The time left on the session and the leases that are still attached. */
   remainingMs: number;
   /**
    * The number of detachments since the session was opened. Apply `remainingMs` only once you have
-   * processed as many.
+   * processed them all.
    */
   detachments: bigint;
   /**
@@ -94,8 +100,8 @@ export interface SessionResult extends SessionRecord, Pick<Result, 'sentAt'> {
    */
   acknowledged: bigint;
   /**
-   * The keys of the next detachments, oldest first. If they end before `detachments`, acknowledge
-   * them to get more. The session does not extend such a lease until you attach it again.
+   * The keys of the detachments from number `acknowledged` + 1 on. If the list ends before number
+   * `detachments`, acknowledge it in another renewal to get the rest.
    */
   detached: string[];
 }
@@ -132,7 +138,7 @@ export interface Waiter {
   position: number;
   owner: string;
   waitedMs: number;
-  /** The waiter has no open poll: it is between polls or has disconnected. */
+  /** The waiter has no request open: it is between two requests, or has disconnected. */
   absent: boolean;
 }
 

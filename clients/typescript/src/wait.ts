@@ -32,7 +32,10 @@ function isHardQuota(error: LeaseError): boolean {
   return Boolean(error.metadata['quota']) && error.retryAfterMs === 0;
 }
 
-/** A grant, or 'inconclusive' if the time is up and it is not certain that the key is held. */
+/**
+ * The result of the granted poll. It is 'inconclusive' if the time is up, and the latest polls have
+ * failed or got no response, so that the caller has to ask once more.
+ */
 type WaitOutcome = Result | 'inconclusive';
 
 interface WaitOptions {
@@ -65,10 +68,11 @@ export class Wait {
   readonly #transport: Transport;
   readonly #request: AcquireRequest;
   readonly #options: WaitOptions;
-  /** Limits the polls that pile up at a slow cluster, by charging tokens for them. */
+  /** May hold a poll back while earlier ones have no response, to spare a slow cluster. */
   readonly #budget: PollBudget;
   /** Numbers the polls, and tracks whether one may have been granted without a response. */
   readonly #ledger: PollLedger;
+  /** Sends each poll, and passes its outcome to `#receive`. */
   readonly #poller: Poller;
   readonly #createdAt = performance.now();
   /** Cancels the open polls when the wait is over. */
@@ -79,7 +83,7 @@ export class Wait {
     | { resolve: (outcome: WaitOutcome) => void; reject: (error: unknown) => void }
     | undefined;
 
-  /** The next poll is the first, or follows a failure. */
+  /** The wait has no place in the queue: the next poll is the first, or follows a failure. */
   #joiningQueue = true;
   /** The number of failures since the key was last reported as held. */
   #failures = 0;
@@ -160,11 +164,12 @@ export class Wait {
 
     void this.#poller.send(ms);
 
-    const nextMs = (ms * 3) / 4;
+    const nextMs = (ms * 3) / 4; // before this poll ends, so that the wait keeps its place
     this.#scheduleNextPoll(this.#joiningQueue ? Math.min(secondPollMs, nextMs) : nextMs);
     this.#joiningQueue = false;
   }
 
+  /** Handles the outcome of a poll. A grant ends the wait. */
   #receive(outcome: Result | LeaseError, poll: Poll): void {
     const waiting = this.#running && !this.#options.signal?.aborted;
     // Polls with an earlier request ID are ignored. Any grant that they carry has already ended.
@@ -216,6 +221,7 @@ export class Wait {
       this.#giveUp(error);
       return;
     }
+    // Normally a newer poll has already taken this one's place, and the schedule stands.
     if (!this.#ledger.isStillQueued(poll, error)) {
       this.#reschedule(poll, error);
     }
@@ -258,7 +264,8 @@ export class Wait {
   /** Ends the wait with `error`, or with an unknown outcome if a poll may have been granted. */
   #giveUp(error: LeaseError): void {
     if (this.#lastHeldError) {
-      // The wait has been in the queue, so a poll that is still open may yet be granted.
+      // The wait has been in the queue, so a poll that is still open may yet be granted. If there
+      // is one, this makes the outcome unknown.
       this.#ledger.abandon();
     }
     this.#settle?.reject(keepUnknown(this.#request, error));
@@ -269,11 +276,11 @@ export class Wait {
     if (error.retryAfterMs > 0) {
       void this.#delayForOverload(error);
     } else if (!(error instanceof HeldError)) {
+      // The poll has failed. Join the queue anew, after a backoff.
       this.#joiningQueue = true;
       this.#scheduleNextPoll(backoff(this.#failures - 1));
     } else if (this.#budget.denied) {
-      // The budget has held the next poll back, because it would have overlapped `poll`. Now that
-      // `poll` has ended, the next may be free.
+      // The budget has held the next poll back while `poll` was open. Try it again now.
       this.#scheduleNextPoll(0);
     } else if (poll.endedEarly) {
       // `poll` was the newest, and has left the queue long before the next is due. Rejoin soon.

@@ -8,11 +8,12 @@ export interface QueueOptions {
 }
 
 /**
- * LocalWaiter is one caller that waits for a key. A client's waits for the same key and owner form
- * a LocalQueue. Only the first sends requests ("polls") to the cluster, and `notify` passes their
- * errors to all.
+ * LocalWaiter is one caller that waits for a key. It tracks when that wait must end, and reports
+ * the caller's queue position to its `onWaiting` callback.
  *
- * A Limit without a timeout, as used here, is aborted when any of the signals given to it is.
+ * To save connections, a client's waits for the same key and owner form a LocalQueue. Only the
+ * first sends requests ("polls") to the cluster. The queue passes the error of each poll, usually
+ * "the key is held", to `notify` of every waiter.
  */
 export class LocalWaiter {
   readonly #callbackFailed = new AbortController();
@@ -28,6 +29,7 @@ export class LocalWaiter {
   #lastReported = '';
 
   constructor({ waitMs, signal, onWaiting }: QueueOptions) {
+    // A Limit without a timeout just combines signals: it is aborted when any of them is.
     this.#canceled = new Limit(Infinity, signal, this.#callbackFailed.signal);
     this.#gaveUp = new Limit(Infinity, this.#canceled.signal, this.#expired.signal);
     this.#deadline = performance.now() + waitMs;
@@ -51,8 +53,8 @@ export class LocalWaiter {
   /** Receives the outcome of a poll, and calls `onWaiting` if the owner or position has changed. */
   notify(error: LeaseError, ahead: number): void {
     this.#ahead = ahead;
-    // A wait that times out reports the latest error, such as who holds the key. So the timer is
-    // set only once there is an error, although `waitMs` counts from the start.
+    // A wait that times out throws the latest error, which says who holds the key. So it must not
+    // time out before there is an error. The deadline itself still counts from the start.
     this.#startTimeout();
     if (error instanceof HeldError) {
       this.#reportIfChanged(error);

@@ -79,9 +79,10 @@ async function workOnce<T>(
   lease.refreshFence(); // aborts the signal if the deadline has passed and its timer is late
   const fence = fenceSignal.reason as FencedError | undefined;
   const thrown: unknown = outcome.status === 'rejected' ? outcome.reason : undefined;
-  // A fence overrides the work's outcome, unless the application released the lease itself. An
-  // error from the work becomes the cause, unless the work only rethrew the fence.
+  // If the lease was fenced, report that even if the work has succeeded. The exception is work that
+  // has released its own lease.
   if (fence && fence.fenceCause !== 'released') {
+    // The work's error becomes the cause, unless the work has only rethrown the fence.
     const ownError = thrown === fence ? undefined : thrown;
     const cause = ownError ?? fence.cause;
     return new FencedError(lease.key, lease.epoch, fence.fenceReason, fence.fenceCause, cause);

@@ -1,7 +1,10 @@
 """Frees the key of an "abandoned" acquire: one that may be granted although its caller has left.
 
-An acquire is idempotent. Repeating it with the same request ID returns the same grant, which can
-then be released.
+For example, a caller is cancelled while its acquire is in flight. If the cluster grants the key,
+nobody uses or releases the lease, and the key stays taken until the lease expires.
+
+A release needs the epoch, which only the lost response had. But an acquire is idempotent: repeating
+it with the same request ID returns the same grant, which can then be released.
 """
 
 import asyncio
@@ -27,8 +30,9 @@ SHORTEST_POLL = 0.001
 class AbandonedAcquires:
     """Repeats each abandoned acquire, and releases its grant, in up to two stages.
 
-    1. A "cleanup" tries for a limited time. A shutdown and the key's next callers wait for it.
-    2. If the cluster is still unavailable, a retry loop continues, for which nobody waits.
+    1. _repeat_and_release tries for a limited time. It runs as a "cleanup": a background task for
+       which a shutdown waits. So do this process's next acquires of the key.
+    2. If the cluster is still unavailable, _retry_loop continues. Nobody waits for that.
     """
 
     def __init__(self, transport: Transport, cleanups: Cleanups, timeout: float) -> None:
@@ -45,17 +49,18 @@ class AbandonedAcquires:
 
     @contextlib.contextmanager
     def watching(self, request: Request, options: Options, began: float) -> Iterator[None]:
-        """Starts a cleanup if the block ends without learning whether request was granted."""
+        """Wraps the sending of an acquire, and starts a cleanup if its outcome remains unknown."""
         try:
             yield
         except (LeaseError, asyncio.CancelledError) as error:
+            # A conclusive error, such as "the key is held", proves that there is no grant to free.
             rejected = isinstance(error, LeaseError) and is_conclusive(error)
             if request.maybe_applied and not rejected:
-                queue = self._transport.queue(options.key)
+                queue = self._transport.queue(options.key)  # this process's callers for the key
                 cleanup = self._cleanups.start(
                     self._repeat_and_release(request, options, began), grants=[]
                 )
-                queue.defer_to(cleanup)
+                queue.defer_to(cleanup)  # makes those callers wait for the cleanup
             raise
 
     async def _repeat_and_release(self, request: Request, options: Options, began: float) -> None:
@@ -63,14 +68,14 @@ class AbandonedAcquires:
         key = options.key
         timeout = max(self._timeout, options.duration)  # at least as long as a grant would last
         if options.wait:
-            # A waiting acquire is sent as "polls", which the leader keeps in the key's queue. The
-            # cancelled one may still be there, if a proxy or a forked child keeps its connection
-            # open. Only a newer poll removes it, so repeat the acquire as a poll.
+            # An acquire that waits is a series of short requests, "polls", which the leader keeps
+            # in the key's wait queue. The cancelled poll may still be queued there, if a proxy or a
+            # forked child keeps its connection open. Only a newer poll replaces it, so send one.
             retry = poll_request(request, SHORTEST_POLL, began)
         else:
             retry = Request("acquire", request.body)
 
-        # The cleanups of one key take turns.
+        # The cleanups of one key take turns. admitted is false if this one's turn comes too late.
         async with self._transport.queue(key).resolving(now() + timeout) as admitted:
             if not admitted:
                 return
@@ -87,6 +92,7 @@ class AbandonedAcquires:
         already_retrying = options.key in loops
         if not already_retrying and len(loops) < MAX_UNRESOLVED and not self._retries_stopped:
             loops[options.key] = asyncio.create_task(self._retry_loop(retry, options))
+            # The loop needs the holder's state, even if the application drops the holder.
             self._cleanups.keep_core_alive(loops[options.key])
 
     async def _retry_loop(self, retry: Request, options: Options) -> None:
@@ -105,6 +111,7 @@ class AbandonedAcquires:
             return
 
     def _release(self, response: Response, options: Options) -> asyncio.Task[None]:
+        """Starts to release the grant in response. The task runs even if it is not awaited."""
         grant = Grant(self._transport.runtime, response, options.timing, at_least=0)
         grant.end(RELEASED, "it was released")
         return self._cleanups.start_release([grant], self._timeout)

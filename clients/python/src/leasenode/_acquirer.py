@@ -25,7 +25,11 @@ class Acquirer:
         self._timeout = timeout
 
     async def request(self, options: Options, began: float) -> Response:
-        """Acquires under one request ID."""
+        """Acquires the key, with one request ID for all attempts.
+
+        This client's callers for a key take turns in `queue`. If the outcome stays unknown,
+        `_abandoned.watching` starts to free the grant that the acquire may have left.
+        """
         body = {
             "key": options.key,
             "ttl_ms": math.ceil(options.duration * 1000),
@@ -35,7 +39,7 @@ class Acquirer:
         queue = self._transport.queue(options.key)
 
         end = began + options.wait
-        if now() < end:
+        if now() < end:  # the caller wants to wait for a held key
             async with queue.polling(end) as admitted:
                 if admitted:
                     with self._abandoned.watching(request, options, began):
@@ -49,7 +53,8 @@ class Acquirer:
 
     async def _poll(self, request: Request, options: Options, began: float) -> Response:
         """Waits in the cluster's queue. When the time is up, asks once more without waiting."""
-        # A lease counts from when the granted poll was sent, so long polls would use up its TTL.
+        # The wait is a series of acquires, called polls. A lease counts from when the granted poll
+        # was sent, so long polls would use up its TTL.
         longest_poll = min(options.timing.ttl / 4, options.timing.interval)
         wait = Wait(self._transport, request, longest_poll)
         response = await wait.run(began=began, end=began + options.wait)

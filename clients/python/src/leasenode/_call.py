@@ -1,10 +1,15 @@
 """Sends a request until a node serves it.
 
-A call consists of attempts. A retry is an attempt that replaces a failed one. A hedge is an extra
-attempt that is sent while a slow one is still open. See docs/internals/client-retries.md.
+A call consists of attempts, each an HTTP request to one endpoint. A retry is an attempt that
+replaces a failed one. A hedge is an extra attempt that is sent while a slow one is still open:
 
-An endpoint is "busy" while this call has an open attempt there. If a later attempt gets a result
-elsewhere first, the busy endpoint is marked as "silent", and other calls avoid it too.
+    0.00 s  The first attempt goes to A, and gets no response yet. A is "busy" for this call.
+    0.25 s  A hedge goes to B.
+    0.26 s  B returns a result, which ends the call. The attempt at A is cancelled.
+            A is marked as "silent", so that other calls avoid it too.
+
+A call also ends when its time is up, or after a "rejection": an error that a retry would only
+repeat, such as LEASE_HELD. See docs/internals/client-retries.md.
 """
 
 import asyncio
@@ -51,6 +56,7 @@ def abandon(tasks: Collection[Task]) -> None:
 
 
 def no_auth_token_error() -> LeaseError:
+    """Returns the error for attempts that still wait for the application to supply a token."""
     return LeaseError("UNAVAILABLE", "nothing was sent: the token function has not returned")
 
 
@@ -71,7 +77,7 @@ class Failures:
 
     def __init__(self, endpoints: Endpoints, initial: LeaseError) -> None:
         self.latest = initial
-        self.rejection: LeaseError | None = None  # an error that a retry would only repeat
+        self.rejection: LeaseError | None = None
         self._endpoints = endpoints
         self._wrong_cluster_urls: set[str] = set()
 
@@ -83,11 +89,13 @@ class Failures:
             self._wrong_cluster_urls.discard(url)
 
         all_wrong_cluster = self._wrong_cluster_urls.issuperset(self._endpoints.order)
-        # A conclusive error, such as LEASE_HELD, also settles the outcome of earlier attempts. So
-        # it replaces a rejection that does not, such as FORBIDDEN.
+        worth_retrying = error.reason in UNSERVED and not all_wrong_cluster
+        # A "conclusive" rejection, such as LEASE_HELD, also proves that no earlier attempt holds
+        # the key. FORBIDDEN, for example, does not. So the caller gets a conclusive one if there is
+        # any, and otherwise the first.
         if is_conclusive(error):
             self.rejection = error
-        elif error.reason not in UNSERVED or all_wrong_cluster:
+        elif not worth_retrying:
             self.rejection = self.rejection or error
 
 
@@ -103,8 +111,8 @@ class Call:
         self._next_attempt_at = self._began
         self._open_attempts: dict[Task, Attempt] = {}
         self._tried_at: dict[str, float] = {}  # by endpoint
-        # The weight is 1 per 125 renewals in a batch, and 0 for other requests. A large batch is
-        # expensive to repeat, so it starts with a longer backoff, and its hedges cost more.
+        # A large batch of renewals is expensive to repeat, so it starts with a longer backoff. The
+        # weight is 0 for most requests, and 8 for a batch of 1,000.
         self._backoff_step = 2 * request.weight
         self._next_kind = AttemptKind.FIRST
         no_response = request.unanswered(self._endpoints.order[0], "no response")
@@ -122,6 +130,7 @@ class Call:
             if self._open_attempts and not self._request.maybe_sent:
                 raise no_auth_token_error()
             self._note_unanswered_attempts()
+            # outcome() reports OUTCOME_UNKNOWN instead if an attempt may have been applied.
             raise self._request.outcome(self._failures.rejection or self._failures.latest)
         except asyncio.CancelledError:
             self._note_unanswered_attempts()
@@ -160,6 +169,7 @@ class Call:
         return None
 
     def _note_unanswered_attempts(self) -> None:
+        """Records that the attempts that are still open may be applied after the call has ended."""
         if self._request.maybe_sent and self._open_attempts:
             self._request.maybe_applied = True
 
@@ -184,13 +194,14 @@ class Call:
             self._start_attempt(url, self._transport.send(url, self._request, fresh=False))
 
     def _hedge(self, url: str) -> None:
-        """Starts a hedge, if it is free or the budget that all calls share can pay for it."""
+        """Starts a hedge, if the budget that limits the hedges of all calls can pay for it."""
         busy = self._busy_urls()
-        # The hedge is free if all open attempts are at other endpoints, and those are silent. They
-        # are probably not working on the request, so no work is duplicated.
+        # A hedge is free if it duplicates no work: all open attempts are at other endpoints, which
+        # are silent, and so are probably not working on the request.
         free = all(other != url and other in self._endpoints.silent for other in busy)
         if not free:
-            paid = self._transport.hedges.spend(1 + self._request.weight)
+            cost = 1 + self._request.weight
+            paid = self._transport.hedges.spend(cost)
             if not paid:
                 return
         # If an attempt is still open, its connection may be dead, so use a new one.
@@ -216,7 +227,11 @@ class Call:
             self._endpoints.failed(attempt.url, error)
 
     def _busy_urls(self) -> set[str]:
-        """Returns the endpoints with an open attempt on a connection that has not been replaced."""
+        """Returns the endpoints at which this call has an open attempt.
+
+        Attempts from before the connection pool was replaced do not count, because their
+        connections are presumed dead.
+        """
         replaced = self._transport.connections.replaced_at
         return {
             attempt.url for attempt in self._open_attempts.values() if attempt.began >= replaced
@@ -224,17 +239,18 @@ class Call:
 
     def _choose_endpoint(self) -> str | None:
         """Returns the endpoint that was tried least recently, or None if all are busy."""
-        redial_after = self._endpoints.redial  # in seconds
+        redial_after = self._endpoints.redial  # half a second for each endpoint
         busy = self._busy_urls()
-        # At first, silent endpoints come last. Later, one of them may be the only one that works.
+        # Silent endpoints come last, but only early in the call. If it takes longer, one of them
+        # may be the only endpoint that works.
         avoided = self._endpoints.silent if now() - self._began < redial_after else set()
 
         def rank(url: str) -> tuple[bool, float]:
             return url in avoided, self._tried_at.get(url, -math.inf)
 
         for url in sorted(self._endpoints.order, key=rank):
-            # A busy endpoint gets another attempt after a while. That takes another connection,
-            # which may reach another node.
+            # A busy endpoint gets another attempt after a while. It may be a load balancer, through
+            # which a new connection reaches another node.
             if url not in busy or now() - self._tried_at[url] >= redial_after:
                 return url
         return None
@@ -247,7 +263,7 @@ class Call:
         self._open_attempts[task] = attempt
 
     def _measure(self, winner: Attempt) -> None:
-        """Records the latency of a served attempt. The endpoints that it overtook are silent."""
+        """Records the winner's latency, and marks the endpoints that it has overtaken as silent."""
         if not self._request.lingers:
             self._transport.hedges.observe(now() - winner.began)
         for attempt in self._open_attempts.values():

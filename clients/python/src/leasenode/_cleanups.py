@@ -1,4 +1,8 @@
-"""Runs "cleanups": background tasks that free keys, even if no caller waits for them."""
+"""Runs "cleanups": background tasks that free keys, even if no caller waits for them.
+
+For example, a caller leaves its lock, and is canceled while the release is in flight. The release
+must go on, or the key would stay taken until the lease expires. A Grant is the state of one lease.
+"""
 
 import asyncio
 import weakref
@@ -14,22 +18,25 @@ RELEASE_RETRY_DELAY = 0.25  # between calls, each of which retries until its tim
 
 
 class Cleanups:
-    """The running cleanups of one holder, for which a shutdown or an exit waits.
+    """The cleanups of one holder. A release goes through up to two stages:
 
-    A release that times out in an outage is "overdue". A retry loop then takes over, for which an
-    exit does not wait.
+    1. It is a running cleanup, until it succeeds or fails. A shutdown or an exit waits for it.
+    2. If it has timed out in an outage, its leases are "overdue". _release_loop keeps retrying
+       them, but an exit does not wait for that.
     """
 
     def __init__(
         self, transport: Transport, timeout: float, *, core: object, on_ended: Callable[[], None]
     ) -> None:
+        """core is the holder's state, which owns this object. on_ended runs after each cleanup."""
         self._transport = transport
         self._timeout = timeout
-        # The Core owns this object. A reference cycle could delay its garbage collection, and so
-        # the closing of a client that the application no longer uses.
+        # The reference is weak, because a cycle could delay the garbage collection of the core, and
+        # so the closing of a client that the application no longer uses.
         self._core = weakref.ref(core)
         self._on_ended = on_ended
-        self._running: dict[asyncio.Task[None], list[Grant]] = {}  # with the leases they release
+        # Each running cleanup, with the leases that it releases.
+        self._running: dict[asyncio.Task[None], list[Grant]] = {}
         self._overdue: set[Grant] = set()
         self._release_loop_task: asyncio.Task[None] | None = None
         self._retries_stopped = False
@@ -42,6 +49,7 @@ class Cleanups:
         return [grant for grants in self._running.values() for grant in grants]
 
     def retry_overdue_now(self) -> None:
+        """Starts a cleanup for the overdue leases, so that a shutdown waits for one more try."""
         self.start_release(list(self._overdue), self._timeout)
 
     def stop_retries(self) -> None:
@@ -64,10 +72,12 @@ class Cleanups:
         return task
 
     def keep_core_alive(self, task: asyncio.Task[None]) -> None:
-        """Keeps the Core (the holder's state) from being garbage-collected while task runs.
+        """Keeps the holder's state from being garbage-collected while task runs.
 
-        The runtime refers to the Core only weakly, but must find it at a close or an exit. Call
-        this after adding the task's other callbacks, so that the Core outlives them too.
+        When the client is closed or the process exits, it waits for the cleanups of its holders. It
+        refers to them only weakly, so it would miss a holder that the application has dropped.
+
+        Call this after adding the task's other callbacks, so that the state outlives them too.
         """
         core = self._core()
         task.add_done_callback(lambda _: core)  # does nothing but hold a reference

@@ -87,7 +87,8 @@ class Connections:
     def served(self, began: float, *, fresh: bool, grace: float) -> None:
         """Notes the response to a request that was sent at began, on a new connection if fresh.
 
-        If that shows that older connections are dead, their long reads end after grace seconds.
+        If the response shows that the older connections are dead, their long reads time out early,
+        but get at least another grace seconds.
         """
         if fresh:
             self._note_fresh_response(began, grace)
@@ -109,20 +110,17 @@ class Connections:
     def _give_up_old_connections(self, began: float, grace: float) -> None:
         """Replaces the shared pool, and shortens the long reads that started before `began`.
 
-        REPLACE_INTERVAL limits both actions. A call that comes too early skips the replacement, and
-        lets the long reads run until the interval is over. For example, with a grace of 1 s:
+        The pool is replaced at most once per REPLACE_INTERVAL. For example, with a grace of 1 s:
 
             called at 10 s   The pool is replaced. Long reads end at 11 s, after the grace.
             called at 12 s   The pool is kept. Long reads end at 15 s, when the interval is over.
-
-        Only another call, at 15 s or later, replaces the pool again. Such a call may never come,
-        which is why the call at 12 s already schedules the end of the long reads.
         """
         until_replacement = self.replaced_at + REPLACE_INTERVAL - now()
         if until_replacement <= 0:
             self._shared = None
             self.replaced_at = now()
 
+        # Shorten the long reads even if the pool is kept, because no later call may come.
         end = asyncio.get_running_loop().time() + max(grace, until_replacement)
         for timeout, started in self._long_reads.items():
             expires = timeout.when()

@@ -1,7 +1,15 @@
 """Tracks a Holder's leases from acquire to release, for its blocking and its asyncio methods.
 
-A Claim records one caller's interest in a key. A Grant is the local state of the lease it gets.
-A "cleanup" is a background task that frees a key. A "block" is the body of a `with` statement.
+A Claim is one caller's request for a key, and a Grant is the local state of the lease that it gets.
+For `with holder.lock("a"):`, the steps are:
+
+1. acquire(claim) requests the key, stores the Grant in claim.grant, and has a Renewer renew it.
+2. The caller hands the lease to the application, and sets claim.delivered. If the caller is
+   interrupted before that, the lease is released without having been used.
+3. The body of the `with` statement, the "block", runs.
+4. finish(claim) starts a "cleanup": a background task that releases the lease.
+
+A lease from Holder.acquire has no block that would release it, so its claim.scoped is False.
 """
 
 import asyncio
@@ -27,30 +35,28 @@ from ._transport import Transport
 
 
 class Core:
-    """The state of a Holder in one process. Its methods run on the client's loop.
-
-    A caller creates a Claim, passes it to acquire(), and last to finish(). In between, a Renewer
-    renews the lease. A claim is "delivered" once the application has seen its grant. It is "scoped"
-    if it belongs to a block or function, which releases the lease when it ends.
-    """
+    """The state of a Holder in one process. Its methods run on the client's event loop."""
 
     def __init__(self, transport: Transport, fields: JSON, timeout: float) -> None:
         self.runtime = transport.runtime
         self.fields = fields  # the owner and attributes, which every acquire sends
         self.stopping = False
-        self.nesting = Nesting()  # used on the application's threads
+        # Detects a block that waits for its own key. The application's threads use it.
+        self.nesting = Nesting()
         self._transport = transport
         self._timeout = timeout
         self._renewers: weakref.WeakValueDictionary[Timing, Renewer] = weakref.WeakValueDictionary()
 
         # The claims that are not finished.
         self._claims: set[Claim] = set()
-        # The leases that are not released. That includes lost ones, which can still block a key.
+        # The leases that are not released. That includes lost leases, because an evicted lease
+        # occupies its key until it is released or expires.
         self._grants: dict[Grant, Claim] = {}
         # Set whenever an acquire, a claim or a cleanup ends.
         self._changed = asyncio.Event()
 
         self._cleanups = Cleanups(transport, timeout, core=self, on_ended=self._changed.set)
+        # Frees the key of an acquire that may be granted after its caller has left.
         self._abandoned = AbandonedAcquires(transport, self._cleanups, timeout)
         self._acquirer = Acquirer(transport, fields, self._abandoned, timeout)
 
@@ -62,9 +68,10 @@ class Core:
         """Acquires the key, or resumes the claim's fenced lease. On failure, call finish()."""
         if self.stopping:
             raise ClosedError("the holder is shut down")
-        self.runtime.dependents.add(self)
+        self.runtime.dependents.add(self)  # so that the runtime calls drain() before it ends
         self._claims.add(claim)
 
+        # The acquire runs in a task of its own, which finish() and _stop() can cancel.
         task = asyncio.create_task(self._resume_or_acquire(claim))
         claim.task = task
         await asyncio.wait([task])
@@ -80,7 +87,7 @@ class Core:
 
     async def finish(self, claim: Claim) -> None:
         """Stops acquiring, and releases the lease. A slow release continues in the background."""
-        claim.finalizer = None
+        claim.finalizer = None  # it would call finish() again when the caller is garbage collected
         if claim.task:
             claim.task.cancel()
             await asyncio.wait([claim.task])
@@ -107,11 +114,16 @@ class Core:
     # Shutting down.
 
     async def shutdown(self, timeout: float, enclosing: set[Grant]) -> list[Record]:
-        """Implements Holder.shutdown. enclosing has the leases of the blocks that called it."""
-        self._cleanups.retry_overdue_now()
+        """Implements Holder.shutdown, and returns the records of the leases that remain unreleased.
+
+        The application may call it from inside blocks, whose leases are in enclosing. It does not
+        wait for those blocks, because they cannot end until it returns.
+        """
+        self._cleanups.retry_overdue_now()  # the releases that have timed out in an outage
         grants = {*self._grants, *self._cleanups.releasing()}
 
-        # A block releases its own lease when it ends.
+        # Release only the leases that have no block. Each block is told to stop, and releases its
+        # own lease when it ends.
         self._stop(releasable=lambda claim: not claim.scoped)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
@@ -119,8 +131,8 @@ class Core:
         for renewer in list(self._renewers.values()):
             await renewer.close()
 
-        unreleased = [grant for grant in grants if not grant.settled]
-        # The calling blocks release their leases after this returns, so they need no warning.
+        unreleased = [grant for grant in grants if not grant.settled]  # settled: nothing to release
+        # The enclosing blocks release their leases after this returns, so they need no warning.
         keys = [grant.record.key for grant in unreleased if grant not in enclosing]
         if keys:
             self.runtime.warn(
@@ -142,7 +154,7 @@ class Core:
         await self._wait_until_idle(awaited=lambda claim: claim.acquiring)
 
     def _stop(self, releasable: Callable[[Claim], bool]) -> None:
-        """Cancels acquires and retry loops, releases what it may, and tells other work to stop."""
+        """Stops acquiring, releases the releasable leases, and tells all other work to stop."""
         self.stopping = True
         self._abandoned.stop_retries()
         self._cleanups.stop_retries()
@@ -198,7 +210,8 @@ class Core:
         grant = Grant(self.runtime, response, options.timing, options.at_least)
         claim.grant = grant
         self._grants[grant] = claim
-        if not grant.fence():
+        too_late = grant.fence()  # the reason why the lease is not held, or None
+        if not too_late:
             renewer.add(grant)
             return grant
 
@@ -224,10 +237,7 @@ class Core:
         if not grant:
             return None
         if claim.delivered:
-            fence = grant.fence()
-            if fence and fence.fence_reason == EXPIRED and not grant.stop.done:
-                # The renewer usually gives this warning, but has not noticed the expiry yet.
-                self.runtime.warn(str(fence))
+            self._warn_of_unnoticed_expiry(grant)
 
         releasing = self._start_release([grant])
         if not claim.delivered:
@@ -235,6 +245,12 @@ class Core:
             # by a lease that nobody has used.
             self._transport.queue(claim.options.key).defer_to(releasing)
         return releasing
+
+    def _warn_of_unnoticed_expiry(self, grant: Grant) -> None:
+        """Warns if a lease is past its deadline, and the renewer has not reported that yet."""
+        fence = grant.fence()
+        if fence and fence.fence_reason == EXPIRED and not grant.stop.done:
+            self.runtime.warn(str(fence))
 
     def _start_release(self, grants: list[Grant]) -> asyncio.Task[None]:
         """Fences the leases, and starts a cleanup that tries to release them until they expire."""
@@ -244,7 +260,9 @@ class Core:
             if claim := self._grants.get(grant):
                 timeout = max(timeout, claim.options.duration)
                 if not claim.delivered:
-                    grant.keep_until = -math.inf  # no work has run, so at_least does not apply
+                    # The at_least option keeps a key taken for a minimum time, even after a
+                    # release. No work has run under this lease, so free the key now.
+                    grant.keep_until = -math.inf
                 self._renewer(claim.options.timing).drop(grant)
                 self._untrack(grant)
         return self._cleanups.start_release(grants, timeout)
@@ -255,7 +273,7 @@ class Core:
             asyncio.get_running_loop().call_later(claim.options.duration, self._untrack, grant)
 
     def _untrack(self, grant: Grant) -> None:
-        """Stops tracking a lease. Its claim goes too, unless a block or an acquire uses it."""
+        """Stops tracking a lease, and also its claim unless a block or an acquire still uses it."""
         claim = self._grants.pop(grant, None)
         if claim and not claim.scoped and not claim.acquiring:
             self._claims.discard(claim)

@@ -11,7 +11,7 @@ from ._errors import LeaseError, require
 
 Path = str | os.PathLike[str]
 
-TOKEN_SHARING = 1.0  # about how long attempts share a call of the token function
+TOKEN_WAIT = 1.0  # seconds to wait for the token function, before considering another call
 
 
 class TLS:
@@ -28,9 +28,11 @@ class TLS:
             self._reload()
         except OSError as error:
             require(False, "ca_file, cert_file and key_file", f"readable PEM files: {error}")
+        # Whether the application has given a context or files. Otherwise the defaults apply.
         self.configured = self._context is not None
 
     def context(self, warn: Callable[[str], None]) -> ssl.SSLContext:
+        """Returns the current context, after reloading any files that have changed."""
         try:
             self._reload()
         except OSError as error:
@@ -62,10 +64,11 @@ def file_version(path: str) -> tuple[int, ...]:
 
 
 def adapt_unpatched(context: ssl.SSLContext) -> ssl.SSLContext:
-    """Wraps a context that is no ssl.SSLContext, because gevent or eventlet replaced that class.
+    """Wraps a context that was created before gevent or eventlet replaced ssl.SSLContext.
 
-    aiohttp would not recognize such a context, and would take it to mean "do not verify". The
-    wrapper has the current class, and leaves each connection to the original context.
+    Such a context is not an instance of the new class. aiohttp would not recognize it, and would
+    take it to mean "do not verify". The wrapper is an instance of the new class, and delegates
+    wrap_bio, which sets up each connection, to the original context.
     """
     wrapper_class = type("Context", (ssl.SSLContext,), {"wrap_bio": context.wrap_bio})
     wrapper: ssl.SSLContext = wrapper_class(ssl.PROTOCOL_TLS_CLIENT)
@@ -75,8 +78,8 @@ def adapt_unpatched(context: ssl.SSLContext) -> ssl.SSLContext:
 class Token:
     """Provides the bearer token, from a string or from the application's function.
 
-    The function may hang, so it runs on other threads. Concurrent attempts share a call of it, and
-    another call starts if that one takes long.
+    Each request needs a token. The function may hang, so it runs on a separate thread. Concurrent
+    requests share one call. If that call takes long, another starts, and the first result wins.
     """
 
     def __init__(self, source: str | Callable[[], str]) -> None:
@@ -100,16 +103,22 @@ class Token:
         while True:
             latest_returned = not self._calls or self._calls[-1].done()
             self._calls = [call for call in self._calls if not call.done()]
-            # Each hung call occupies a thread, so new calls become rarer as they pile up: the
-            # interval is 1 s with 4 open calls, 2 s with 8, and 4 s with 12.
-            interval = TOKEN_SHARING * 2 ** (len(self._calls) / 4 - 1)
-            if latest_returned or now() - self._began >= interval:
+            if latest_returned or now() - self._began >= self._call_interval():
                 self._began = now()
                 started = asyncio.get_running_loop().run_in_executor(None, function)
                 self._calls.append(started)
 
             done, _ = await asyncio.wait(
-                self._calls, timeout=TOKEN_SHARING, return_when=asyncio.FIRST_COMPLETED
+                self._calls, timeout=TOKEN_WAIT, return_when=asyncio.FIRST_COMPLETED
             )
             if done:
                 return done.pop().result()
+
+    def _call_interval(self) -> float:
+        """Returns how long the latest call may run before another starts.
+
+        Each hung call occupies a thread, so the interval doubles with every four open calls. It is
+        1 s with 4 open calls, 2 s with 8, and 4 s with 12.
+        """
+        interval: float = TOKEN_WAIT * 2 ** (len(self._calls) / 4 - 1)
+        return interval

@@ -1,4 +1,13 @@
-"""Reads the list of keys that the cluster has detached from a session, a page per renewal."""
+"""Reads the list of keys that the cluster has detached from a session, a page per renewal.
+
+A renewal of a session does not extend a lease that has left it, for example by an eviction. So the
+holder may use a renewal's new deadline only when it knows all such leases. The cluster numbers
+these "detachments" from 1, and the response to each renewal has:
+
+    detachments    how many there have been in all
+    acknowledged   how many precede this page
+    detached       the keys on this page
+"""
 
 from typing import NamedTuple
 
@@ -14,13 +23,14 @@ class DetachmentCursor:
     """Counts the processed detachments, and withholds a renewal's deadline while any is missing.
 
     For example, 5 detachments are processed, and a response has acknowledged=4, detached=[a, b]
-    and detachments=7. Its page holds numbers 5 and 6, so only b is new. Number 7 could be any
+    and detachments=7. So a is number 5, and b is number 6, which is new. Number 7 could be any
     lease, so the new deadline is deferred until a later response has named it.
     """
 
     def __init__(self) -> None:
         self.processed = 0
-        # The oldest is retained, so that a stream of new detachments cannot postpone it forever.
+        # The oldest deadline that is withheld. If each newer one replaced it, a steady stream of
+        # detachments could keep any from becoming usable.
         self._deferred: DeferredDeadline | None = None
 
     @property

@@ -82,12 +82,14 @@ def parse_error(data: JSON) -> LeaseError:
 
 
 def is_conclusive(error: LeaseError) -> bool:
-    """Reports whether error may replace the OUTCOME_UNKNOWN of an earlier attempt.
+    """Reports whether the error of a retry also settles an earlier attempt that got no response.
 
-    For example, if a retried acquire gets LEASE_HELD, the first attempt does not hold the key.
+    For example, if a retried acquire gets LEASE_HELD, the first attempt does not hold the key. The
+    caller then gets that error instead of OUTCOME_UNKNOWN.
     """
     if error.reason == "INVALID":
-        # The limit on the TTL is a setting, which may have changed since an earlier attempt.
+        # The earlier attempt was just as invalid, unless the problem is the TTL: its limit is a
+        # setting, which may have changed in between.
         return error.metadata.get("field") != "ttl_ms"
     return error.reason in ("LEASE_HELD", "LEASE_LOST", "SESSION_LOST", "RESTORING", "ROLLED_BACK")
 

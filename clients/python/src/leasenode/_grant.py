@@ -1,7 +1,13 @@
 """The state of one lease, and the rule that decides whether it is held.
 
-A lease that is not held is "fenced", and its "fence" is the FencedError that says why. The "work"
-is the application code that runs under the lease. All times are readings of now().
+A lease is held until its deadline, which each renewal raises. Otherwise it is "fenced", and its
+"fence" is the FencedError that says why. The "work" is the application code that runs under the
+lease. All times are readings of now(). For example:
+
+     0 s   The lease is granted, with a deadline of 8 s.
+     8 s   No renewal has succeeded. The lease is fenced as EXPIRED, and the work must stop.
+     9 s   A late renewal succeeds. The lease "resumes", and new work can start.
+    12 s   The application releases the lease. It is fenced as RELEASED, which is permanent.
 """
 
 import math
@@ -42,9 +48,11 @@ class Stop(Flag):
 
 
 class RenewalOrder:
-    """Numbers a lease's renewals, to recognize those that were sent before its latest detachment.
+    """Numbers a lease's renewals, to recognize an outdated response. For example:
 
-    A late response to such a renewal may say "attached" although that is no longer true.
+    1. Renewal 1 attaches the lease to the session, but its response is delayed.
+    2. The cluster "detaches" the lease: it removes it from the session, and the client learns that.
+    3. The response to renewal 1 arrives, and says "attached". That is no longer true.
     """
 
     def __init__(self) -> None:
@@ -83,7 +91,7 @@ class Grant(Renewable):
 
         # Tells the work to stop. It is replaced when the lease resumes.
         self.stop = Stop()
-        # The fence of the latest missed deadline. It remains after the lease has resumed.
+        # The error for the latest missed deadline. It remains after the lease has resumed.
         self.last_expiry: FencedError | None = None
         self._end_cause: Cause | None = None  # set once the lease is fenced permanently
         self._endings: list[Grant] = []  # see report_end_to
@@ -91,7 +99,7 @@ class Grant(Renewable):
         # The at_least option keeps others from acquiring the key for that many seconds, even if the
         # lease is released sooner. This is when those seconds end.
         self.keep_until = now() + at_least * CLOCK_DRIFT
-        # Whether there is nothing left to release.
+        # Whether there is nothing left to release, for example because a release has succeeded.
         self.settled = False
         # Whether the cluster has ended the lease, so that the key may have another owner.
         self.vacated = False
@@ -108,12 +116,11 @@ class Grant(Renewable):
     @property
     def deadline(self) -> float:
         """The lease's own deadline or that of its session, whichever is later."""
-        # There is no lock, so read self.session twice to detect a change by another thread.
+        # There is no lock. Between the next two lines, the client's loop can detach the lease and
+        # then extend the session. That extra time is not for this lease, so check for a change.
         session = self.session
         session_deadline = session.own_deadline if session else -math.inf
         if self.session is not session:
-            # The client's loop has just detached the lease. It may also have extended the session,
-            # with time that does not apply to this lease.
             return self.own_deadline
         return max(session_deadline, self.own_deadline)
 
@@ -141,15 +148,18 @@ class Grant(Renewable):
         self.require_renewal(at)
 
     def report_end_to(self, endings: list["Grant"]) -> None:
-        """Makes end() add the lease to endings, so that a renewer need not check each lease."""
+        """Makes end() append the lease to endings.
+
+        The renewer thus finds the leases that have ended without checking all of its leases.
+        """
         self._endings = endings
 
     def end(self, reason: str, detail: str) -> None:
         """Fences the lease permanently."""
         if not self._end_cause:
             self._end_cause = reason, detail
-            # A signal handler that raised here would leave the lease ended, but not listed. Python
-            # can run a handler around a call such as append, but not around +=.
+            # Do not use append(). Python can run a signal handler around a call, but not around +=.
+            # If the handler raised, the lease would be ended, but missing from the list.
             self._endings += [self]
 
     def lose(self, rejection: LeaseError) -> None:

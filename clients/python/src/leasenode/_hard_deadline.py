@@ -1,8 +1,12 @@
 """Implements Holder's on_hard_deadline, the last chance to stop work by force.
 
-Work is told to stop at its lease's deadline, one margin before the cluster may expire the lease.
-The hard deadline is half a margin later. It comes immediately if the key may already have another
-owner: the cluster has ended the lease (grant.vacated), or has lost data (grant.pin.rollback).
+With a TTL of 10 s and a margin of 2 s, counted from the last successful renewal:
+
+     8 s  the deadline: the lease is fenced, and the work is told to stop
+     9 s  the hard deadline: if the work is still running, the callback is called
+    10 s  the cluster may give the key to another owner
+
+If the key may already have another owner, the hard deadline comes immediately.
 """
 
 import asyncio
@@ -15,12 +19,16 @@ from ._host import spawn
 from ._runtime import Runtime
 from ._timing import Timing
 
-# A lease signals its work only once. To notice a loss after that, check it this often.
+# How often to check a lease whose work has been told to stop. The stop signal is set only once, so
+# nothing wakes the watcher if the lease is lost after that.
 FENCED_SLEEP = 0.05
 
 
 class HardDeadline:
-    """Calls overdue on a new OS thread, at most once, if a block outlasts its lease."""
+    """Watches one lease, whose local state is grant, while work runs under it.
+
+    If the work is still running at the hard deadline, it calls overdue once, on a new OS thread.
+    """
 
     def __init__(self, grant: Grant, timing: Timing, overdue: Callable[[], object]) -> None:
         self._grant = grant
@@ -30,6 +38,7 @@ class HardDeadline:
 
     @contextlib.contextmanager
     def watching(self, runtime: Runtime) -> Iterator[None]:
+        """Watches from the client's event loop for as long as the with block, the work, runs."""
         job = runtime.submit(self._watch)
         try:
             yield
@@ -38,23 +47,32 @@ class HardDeadline:
             runtime.cancel(job)
 
     async def _watch(self) -> None:
-        grant = self._grant
         while not self._release_completed():
-            left = grant.deadline + self._timing.margin / 2 - now()
-            if left <= 0 or grant.vacated or grant.pin.rollback:
+            hard_deadline = self._grant.deadline + self._timing.margin / 2
+            left = hard_deadline - now()
+            if left <= 0 or self._may_have_other_owner():
                 spawn(self._notify)
                 return
+            await self._wait_for_change(min(left, MAX_SLEEP))
 
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(min(left, MAX_SLEEP)):
-                    if grant.stop.done:
-                        await asyncio.sleep(FENCED_SLEEP)
-                    else:
-                        await grant.stop.wait_async()
+    def _may_have_other_owner(self) -> bool:
+        """Reports whether the cluster has ended the lease, or was rolled back to older data."""
+        return self._grant.vacated or bool(self._grant.pin.rollback)
+
+    async def _wait_for_change(self, timeout: float) -> None:
+        """Waits until the lease should be checked again, for at most timeout seconds."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                if self._grant.stop.done:
+                    await asyncio.sleep(FENCED_SLEEP)
+                else:
+                    await self._grant.stop.wait_async()
 
     def _release_completed(self) -> bool:
         """Reports whether the work has released its own lease, after which it may keep running."""
-        return self._grant.released and (self._grant.settled or self._grant.vacated)
+        grant = self._grant
+        # settled means that there is nothing left to release, and vacated that the lease has ended.
+        return grant.released and (grant.settled or grant.vacated)
 
     def _notify(self) -> None:
         if self._running:

@@ -35,7 +35,7 @@ class Identity:
     def __init__(self, cluster_id: str) -> None:
         self.pin = Pin(cluster_id)
         self.on_rollback: set[Callable[[], None]] = set()
-        self._replaced: set[str] = set()  # the IDs of earlier pins, to which it never returns
+        self._replaced: set[str] = set()  # the IDs of earlier clusters, never followed again
 
     def inherit(self, parent: "Identity") -> None:
         """Copies what the parent process knew at the fork."""
@@ -45,6 +45,7 @@ class Identity:
     def follow(self, mismatch: Mapping[str, str]) -> bool:
         """Moves to a restored cluster, if the metadata of a WRONG_CLUSTER error announces one.
 
+        mismatch["expected"] is the ID that the request named, and mismatch["actual"] is the node's.
         Reports whether the node that sent the error is now in the pinned cluster.
         """
         actual = mismatch["actual"]
@@ -54,23 +55,26 @@ class Identity:
             self.pin = Pin(actual)
         return actual == self.pin.id
 
-    def verify(self, headers: Mapping[str, str], pin: Pin, floor: int) -> None:
+    def verify(self, headers: Mapping[str, str], pin: Pin, index_before_send: int) -> None:
         """Records the headers of a response, and raises if it must be discarded.
 
-        pin and floor are the pin and its index from before the request was sent. A later index
-        would prove nothing, because responses can arrive in any order.
+        pin and index_before_send are self.pin and its index from before the request was sent. A
+        response with a lower index than that proves a rollback. A comparison with the current
+        pin.index would prove nothing, because responses can arrive in any order.
         """
         actual = headers.get(CLUSTER_ID, "")
         if not pin.id:
             pin.id = actual
-        if pin is not self.pin or actual not in ("", pin.id):
+        moved_since_send = pin is not self.pin
+        if moved_since_send or actual not in ("", pin.id):
             raise ValueError(f"discarded a response from cluster {actual}: expected {self.pin.id}")
 
         # 0 means that the response has no index.
         index = int(headers.get("Leasenode-Index", 0))
-        if 0 < index < floor and not pin.rollback:
+        if 0 < index < index_before_send and not pin.rollback:
             pin.rollback = (
-                f"cluster {pin.id} was rolled back from log index {floor} to {index}: restore it"
+                f"cluster {pin.id} was rolled back from log index {index_before_send} to {index}: "
+                "restore it"
             )
             for notify in self.on_rollback:
                 notify()

@@ -30,15 +30,17 @@ async def locked(lock: asyncio.Lock, end: float) -> AsyncIterator[bool]:
 class KeyQueue:
     """Makes the callers of one client take turns at a key, in order of arrival.
 
-    There are three lines, each with its own lock. A caller has its turn inside one of these:
+    There are three kinds of callers. Each kind has its own line, which is a lock, and its own
+    context manager, inside which a caller has its turn:
 
-    - polling() is for an acquire that waits for a held key.
-    - trying() is for a "plain" acquire, which fails if the key is held.
-    - resolving() is for a "cleanup". If a caller abandons its acquire without learning the outcome,
-      this background task repeats the acquire, and releases any grant.
+    - polling(): an acquire that waits for a held key.
+    - trying(): a "plain" acquire, which fails if the key is held.
+    - resolving(): a "cleanup".
 
-    Until a cleanup ends, the key may be held by a lease that nobody uses. So when an acquire gets
-    its turn, it first waits for the cleanups, for at most half of its remaining time.
+    A cleanup is a background task for an acquire that was abandoned, for example after a timeout.
+    The cluster may have granted that acquire, so the key may be held by a lease that nobody uses.
+    The cleanup repeats the acquire to find out, and releases any grant. A new acquire would find
+    the key held until then, so it first waits for the cleanups, for at most half of its own time.
     """
 
     def __init__(self) -> None:
@@ -62,18 +64,18 @@ class KeyQueue:
     async def trying(self, end: float) -> AsyncIterator[None]:
         """Waits for the turn of a plain acquire.
 
-        Raises UNAVAILABLE if the deadline comes first. Unlike a caller of polling(), which falls
-        back to a plain acquire, this caller has nothing else to try.
+        Raises UNAVAILABLE if the deadline comes first.
 
-        Raises HeldError if another caller has just found the key held. Suppose that B and C arrive
-        during A's request. B goes next, and finds the key held. B's request began after C arrived,
-        so its error is valid for C too, and C sends nothing.
+        Raises HeldError if another caller has just found the key held, which saves a request:
+
+        1. While A's request runs, B and C arrive.
+        2. B gets its turn, and finds the key held.
+        3. B's request began after C arrived, so its result is valid for C too. C sends nothing.
         """
         arrived = now()
         async with locked(self._trying, end) as admitted:
-            # Another caller's HeldError answers this caller even if its turn never came, so look
-            # for one first. Each caller gets a copy, because raising an error changes its
-            # traceback.
+            # This is step 3, which applies even if the deadline has passed. Each caller gets a copy
+            # of the error, because raising an error changes its traceback.
             if self._last_held:
                 request_began, rejection = self._last_held
                 if request_began > arrived:

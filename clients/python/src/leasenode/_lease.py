@@ -1,11 +1,14 @@
 """The public Lease, and the Caller that obtains it and releases it.
 
-This code runs on the application's threads, and reaches the Core on the client's background thread
-through runtime.call. A "block" is the body of a `with` or `async with` statement.
+This code runs on the application's threads. The real work happens in the Core, on the client's
+background thread, and runtime.call runs a function there. A `with` statement takes these steps:
 
-The Core is the holder's implementation. A Claim is one caller's request for a key, and is "scoped"
-if the end of a block releases it. A Grant is the state of the resulting lease. A Run supervises the
-code in a block. A lease that is not held is "fenced", and its fence is the error that says why.
+    caller.acquire()   passes the Claim (the request for a key) to the Core, which returns a Grant
+    Lease(...)         wraps the Grant, the state of the lease, for the application
+    Run(lease)         watches for the loss of the lease while the body (the "block") runs
+    caller.finish()    releases the key
+
+grant.fence() returns None while the lease is held, and otherwise the error that says why it is not.
 """
 
 import asyncio
@@ -116,8 +119,9 @@ class Lease:
             await self._core.runtime.call_async(lambda: self._core.release(self._grant))
 
     def __enter__(self) -> Self:
-        # Frame 1 is that of the application's `with` statement.
-        self._block = self._caller().block(sys._getframe(1), self)
+        # Frame 1 is that of the application's `with` statement. It serves to detect a nested wait
+        # for the same key.
+        self._block = self._caller_for_block().block(sys._getframe(1), self)
         self._block.__enter__()
         return self
 
@@ -125,7 +129,7 @@ class Lease:
         self._block.__exit__(*error)
 
     async def __aenter__(self) -> Self:
-        self._block_async = self._caller().block_async(sys._getframe(1), self)
+        self._block_async = self._caller_for_block().block_async(sys._getframe(1), self)
         await self._block_async.__aenter__()
         return self
 
@@ -138,21 +142,22 @@ class Lease:
         if fence and fence.fence_reason != EXPIRED:
             raise fence
 
-    def _caller(self) -> "Caller":
-        """Gives the lease to a block.
+    def _caller_for_block(self) -> "Caller":
+        """Returns a Caller that releases this lease at the end of a block.
 
         A second block is rejected, because its end would release the key while the first runs.
         """
-        # One statement without a call, so that no other thread runs between the read and the write.
+        # claim.scoped means that a block releases the lease. Test and set it in one statement
+        # without a call, so that no other thread runs between the read and the write.
         already_used, self._claim.scoped = self._claim.scoped, True
         if already_used:
-            self.check()
+            self.check()  # raises FencedError if the first block has already released the lease
         require(not already_used, "lease", "used in only one block")
         return Caller(self._core, self._claim)
 
 
 class Caller:
-    """Acquires one Claim's key, and gives it up in finish(). Both wait for the client's loop."""
+    """Acquires the key of one Claim, and gives it up in finish(). Both steps wait for the Core."""
 
     def __init__(self, core: Core, claim: Claim) -> None:
         self._core = core
@@ -209,7 +214,8 @@ class Caller:
     def _check_nesting(self, blocked_loop: object) -> None:
         """Raises if an unlimited wait would deadlock, as it does inside a block of the same key.
 
-        blocked_loop is the application's event loop, if the wait would keep it from running.
+        A synchronous wait inside async code also blocks that thread's event loop, and so any task
+        on it that holds the key. blocked_loop is that loop, or None.
         """
         if self.claim.options.wait == math.inf:
             self._core.nesting.check(self.claim.options.key, blocked_loop)
@@ -219,5 +225,6 @@ class Caller:
         lease = Lease(self._core, self.claim, grant)
         self.claim.delivered = True
         if not self.claim.scoped:
-            self.claim.finalizer = None  # the lease outlives this Caller
+            # No block releases this lease, so it must survive the garbage collection of the Caller.
+            self.claim.finalizer = None
         return lease

@@ -39,6 +39,7 @@ class Lock:
         self._core = core
         # There can be several open blocks, because a block that has lost its lease may still be
         # running when another thread acquires the key.
+        # A forked child starts with an empty list: get(list) creates one for each process.
         self._blocks: PerProcess[list[Block]] = PerProcess()
 
     def __enter__(self) -> Lease:
@@ -47,7 +48,7 @@ class Lock:
         return self._opened(Block(manager, lease, sys._getframe(1)))
 
     def __exit__(self, *error: Any) -> None:
-        block = self._pop_block(sys._getframe(1), None)
+        block = self._pop_block(sys._getframe(1), task=None)
         if block:
             block.manager.__exit__(*error)
 
@@ -57,14 +58,16 @@ class Lock:
         return self._opened(Block(manager, lease, sys._getframe(1), asyncio.current_task()))
 
     async def __aexit__(self, *error: Any) -> None:
-        block = self._pop_block(sys._getframe(1), asyncio.current_task())
+        block = self._pop_block(sys._getframe(1), task=asyncio.current_task())
         if block:
             await block.manager.__aexit__(*error)
 
     def _caller(self) -> Caller:
+        """Returns the object that acquires and releases the key for one block."""
         return Caller(self._core(), Claim(self._options, scoped=True))
 
     def _opened(self, block: Block) -> Lease:
+        """Records a block that has acquired the key, and returns its lease."""
         blocks = self._blocks.get(list)
         # Do not use append(): Python can run a signal handler after a call, but not after +=. A
         # KeyboardInterrupt here would skip __exit__, and leave the block in the list forever.
@@ -85,13 +88,14 @@ class Lock:
 
 def find_block(blocks: list[Block], frame: FrameType, task: object) -> Block:
     """Returns the block that the frame or task has entered. blocks has the oldest first."""
-    # The frame is the best evidence: generators share threads and tasks, and move between them.
+    # Prefer the frame to the task. A generator keeps its frame, but can enter a block in one task
+    # and leave it in another.
     for block in reversed(blocks):
         if block.frame is frame:
             return block
     for block in blocks:
         if block.task is task:
             return block
-    # If in doubt, pick the oldest, because only the newest can still hold the key, and releasing
-    # that one by mistake would end a lease that is in use.
+    # If in doubt, pick the oldest block. Only the newest can still hold the key, so a wrong guess
+    # does not end a lease that is in use.
     return blocks[0]

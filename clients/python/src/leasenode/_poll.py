@@ -1,7 +1,14 @@
 """Decides when a wait sends its next poll.
 
-A "poll" is an acquire that the leader keeps in the key's queue for a short time. It is "overdue" if
-it has no response well after that time.
+A "wait" is an acquire that waits for a held key. It sends a series of "polls": requests that the
+leader keeps in the key's queue for a short time, and then answers with LEASE_HELD. Each is sent
+before the previous one ends, so that the wait never loses its place:
+
+    poll 1  |--------|
+    poll 2        |--------|
+    poll 3              |--------|
+
+A poll is "overdue" if it has no response well after it should have ended.
 """
 
 import math
@@ -17,7 +24,7 @@ MIN_POLL = 0.01
 MAX_POLL = 10.0
 FIRST_POLL = 0.25  # the length of the first poll, and of the first after a failure
 NEXT_POLL_SHARE = 0.75  # the next poll is sent after this share of a poll's length
-BUDGET_INTERVAL = 0.25  # how often a wait that lacks a hedge token checks again
+BUDGET_INTERVAL = 0.25  # how soon a wait asks the PollBudget again after a denial
 
 
 @dataclass
@@ -32,11 +39,12 @@ class Poll:
 class PollBudget:
     """Keeps a wait from piling up polls at a slow leader.
 
-    A "hedge" is a duplicate of a request that has no response yet. It costs a token from a bucket
-    that all calls share. A poll counts as a hedge, except in three cases:
+    If the leader is slow, a further poll only adds to its load. Such a poll is a "hedge", a
+    duplicate of a request that has no response yet. It costs a token from a bucket that all calls
+    share, and is denied if the bucket is empty. A poll is free in three cases:
 
     - No other poll of the wait is open.
-    - The wait is known to be queued, because a poll has returned LEASE_HELD on time.
+    - The leader has shown that it keeps up, because the last poll returned LEASE_HELD on time.
     - All open polls are at "silent" endpoints, which have stopped responding while another works.
 
     For example, a new wait pays for its second poll, because the first is still open. The first
@@ -47,9 +55,9 @@ class PollBudget:
     def __init__(self, transport: Transport) -> None:
         self._endpoints = transport.endpoints
         self._hedges = transport.hedges
-        # The start of the newest poll that has ended or is overdue.
+        # When the newest poll that note() has seen began, and whether it got LEASE_HELD on time.
         self._last_noted_began = -math.inf
-        self._confirmed_queued = False  # that poll reported on time that the key is held
+        self._confirmed_queued = False
         self._refundable = False  # the latest poll took a token
 
     def charge(self, open_polls: Collection[Poll]) -> bool:
@@ -65,7 +73,7 @@ class PollBudget:
     def _is_hedge(self, open_polls: Collection[Poll]) -> bool:
         if self._confirmed_queued:
             return False
-        silent = set()
+        silent = set()  # the URLs of the silent endpoints
         for poll in open_polls:
             expected_end = poll.began + poll.length
             if poll.overdue and self._endpoints.is_silent_since(poll.url, expected_end):

@@ -18,7 +18,9 @@ class Record:
     remaining: float
     """Seconds until the lease ends; 0 if the key is free."""
     forgotten_at_epoch: int
+    """Data that was written for the key at this epoch or earlier counts as erased."""
     evicted: bool
+    """The lease was revoked, so the cluster rejects its renewals."""
     attributes: Mapping[str, str]
     """Empty in renewal events."""
     session: int
@@ -31,13 +33,19 @@ class Record:
 
 @dataclass(frozen=True)
 class SessionResult:
-    """The result of opening or renewing a session. _session explains detachments."""
+    """The result of opening or renewing a session.
+
+    A lease can leave its session, for example by an eviction. The cluster numbers these
+    "detachments" from 1, and reports their keys until the holder acknowledges them. With
+    detachments=9, acknowledged=5 and two keys in detached, those keys are numbers 6 and 7.
+    Numbers 8 and 9 follow in a later response.
+    """
 
     id: int
-    remaining: float
-    detachments: int  # since the session was opened
-    acknowledged: int  # the number of those that precede the page
-    detached: list[str]  # a page of keys, oldest first; it may end before the latest detachment
+    remaining: float  # seconds until the session expires
+    detachments: int  # how many there have been since the session was opened
+    acknowledged: int  # how many of those the holder has acknowledged
+    detached: list[str]  # the keys of the next ones, oldest first
 
 
 @dataclass(frozen=True)
@@ -51,7 +59,10 @@ class Event:
 
 @dataclass(frozen=True)
 class WatchMessage:
-    """Part of a listing, events, or a heartbeat with neither."""
+    """One message of a watch.
+
+    It has events, or part of a "listing" of the current records. A heartbeat has neither.
+    """
 
     reset: bool
     """A listing begins: discard all previously received state."""
@@ -62,7 +73,7 @@ class WatchMessage:
 
 
 def parse_record(data: JSON, now_ms: int | None = None) -> Record:
-    """Watches send now_ms instead of each record's remaining_ms."""
+    """Reads a record. In a watch, records have no remaining_ms, so pass the message's now_ms."""
     remaining_ms = data["remaining_ms"] if now_ms is None else data["lease_until_ms"] - now_ms
     return Record(
         key=data["key"],

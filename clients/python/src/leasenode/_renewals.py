@@ -26,10 +26,11 @@ MAX_JITTER = 1.1
 
 
 class Renewals:
-    """Times and runs the requests of one Renewer.
+    """Decides when the Renewer sends each renewal, and runs those requests.
 
-    Once per interval there is a "round", in which everything is due. A renewal that is slow or has
-    failed is repeated before the next round.
+    An "item" is what gets renewed: a single lease, or the session. Once per renewal interval there
+    is a "round", in which all items are due. An item whose renewal is slow or has failed does not
+    wait for the next round: its retry_at says when to send another renewal.
     """
 
     def __init__(
@@ -50,18 +51,23 @@ class Renewals:
         """Returns when to renew a lease or the session: in the next round, or sooner if needed."""
         if item.retry_at:
             return min(self.next_round_at, item.retry_at)
-        # deadline = send time of the last successful renewal + window (the TTL minus the margin)
+        # The window, which is the TTL minus the margin, runs from the send time of the last
+        # successful renewal to the item's deadline.
         last_renewed = item.own_deadline - self._timing.window
-        return min(self.next_round_at, last_renewed + MAX_JITTER * self._timing.interval)
+        longest_interval = MAX_JITTER * self._timing.interval
+        return min(self.next_round_at, last_renewed + longest_interval)
 
     def start(
         self, request: Coroutine[Any, Any, None], items: Collection[Renewable], at: float
     ) -> asyncio.Task[None]:
-        """Starts a request that renews items, and plans another in case this one is slow."""
-        # A small request is repeated after about half an interval. A full batch is expensive, so
-        # it waits for the next round.
-        share = max(0.5, len(items) / MAX_BATCH)
-        repeat_after = MAX_JITTER * self._timing.interval * share
+        """Starts a request that renews items, and plans another in case this one is slow.
+
+        `at` is the current time.
+        """
+        # A small request is repeated after about half an interval. A larger one is expensive, so it
+        # gets more time: a full batch gets a whole interval.
+        intervals = max(0.5, len(items) / MAX_BATCH)
+        repeat_after = MAX_JITTER * self._timing.interval * intervals
         for item in items:
             item.renewal_started(at, repeat_at=at + repeat_after)
 
@@ -71,19 +77,21 @@ class Renewals:
         return task
 
     async def call(self, request: Request) -> Response:
+        """Sends a renewal request, and then wakes the Renewer to act on the outcome."""
         try:
             return await Call(self._transport, request, self._timing.window).run()
         finally:
-            # This only schedules the Renewer, so the caller handles the outcome before it runs.
+            # The Renewer runs only at the caller's next await, so it sees the handled outcome.
             self._wake.set()
 
     def plan_retry(self, item: Renewable, affected: Grant, error: LeaseError, began: float) -> None:
         """Plans the retry of a failed renewal of item, which is a lease or the session.
 
-        `affected` is that lease, or any lease of that session. The warning names its key.
+        `affected` is that lease, or any lease of that session. The warning names its key. `began`
+        is when the failed renewal started.
         """
         lease_ended = affected not in self._grants
-        later_renewal_succeeded = not item.retry_at
+        later_renewal_succeeded = not item.retry_at  # start() sets it, and a success clears it
         if lease_ended or later_renewal_succeeded:
             return
         # Renewals overlap, and only the newest plans a retry.
@@ -92,6 +100,7 @@ class Renewals:
             earliest = now() + max(delay, error.retry_after)
             # Round up to a multiple of the delay, so that leases that fail together retry together.
             item.retry_at = math.ceil(earliest / delay) * delay
+            # UNSERVED has the errors of an outage. Any other is a refusal by the cluster.
             item.rejected = error.reason not in UNSERVED
         self._warn_failed(f"cannot renew {affected.record.key!r}: {error}")
 

@@ -24,13 +24,10 @@ MAX_SCAN_SHARE = 0.2
 
 
 class Renewer:
-    """Renews a holder's leases of one TTL, and tells their work to stop when they are fenced.
+    """Renews a holder's leases of one TTL, and stops the application's work when one is not held.
 
     A new lease is "standalone": it needs its own renewal. That renewal also attaches it to the
-    Session, after which renewing the session extends it. Once all leases are attached, the
-    renewer's work does not depend on their number.
-
-    For example, with an interval of 4 s, and without jitter:
+    Session, after which renewing the session extends it. For example, with an interval of 4 s:
 
         0.0 s   Leases a and b are added.
         0.5 s   They are still held, so a session is opened.
@@ -38,9 +35,12 @@ class Renewer:
         8.0 s   Only the session is renewed. Its response says that the cluster has detached b,
                 perhaps to evict it. So b is standalone again, and gets a renewal of its own.
 
-    Start reading at _renew_loop. Each of its passes is a "scan", which tells the work of fenced
-    leases to stop, and starts the requests that are due. All of this runs on the client's loop.
-    Times are readings of now(), in seconds, and math.inf means never.
+    A Grant is the state of one lease. grant.fence() returns why the lease is not held ("fenced"),
+    or None, and grant.signal() tells the code that runs under the lease to stop.
+
+    Start reading at _renew_loop. Each of its passes is a "scan", which signals the fenced leases,
+    and starts the requests that are due. All of this runs on the client's event loop. Times are
+    readings of now(), in seconds, and math.inf means never.
     """
 
     def __init__(
@@ -59,6 +59,7 @@ class Renewer:
         self._wake = asyncio.Event()  # starts the next scan early
         self._scanned = asyncio.Event()  # wakes the callers of resumed()
 
+        # These send the requests. Renewals decides when a lease or the session is due.
         self._renewals = Renewals(transport, timing, self._grants.keys(), self._wake)
         self._standalone = StandaloneRenewer(timing, self._renewals)
         self._sessions = SessionRenewer(
@@ -80,8 +81,8 @@ class Renewer:
         if not self._task:
             self._task = asyncio.create_task(self._renew_loop())
 
-        # With manual renewal, the application renews the lease, and a scan only watches its
-        # deadline.
+        # Wake the loop if this lease needs a scan before the next planned one. With manual renewal,
+        # the application renews the lease, and a scan only watches its deadline.
         if self._timing.manual:
             needs_scan_at = grant.deadline
         else:
@@ -92,9 +93,10 @@ class Renewer:
     async def resumed(self, grant: Grant) -> bool:
         """Returns True once a fenced lease is held again, or False if no renewal will resume it."""
         while grant in self._grants and grant.fence():
-            # Give up if nothing renews the lease in the background, or if the cluster rejects the
-            # renewals that it depends on: its session's if it is attached, and otherwise its own.
-            if self._timing.manual or (grant.session or grant).rejected:
+            # An attached lease depends on its session's renewals, and a standalone one on its own.
+            # Give up if nobody sends those in the background, or if the cluster rejects them.
+            renewed_through = grant.session or grant
+            if self._timing.manual or renewed_through.rejected:
                 return False
             await self._scanned.wait()
         return grant in self._grants
@@ -104,6 +106,7 @@ class Renewer:
         request = self._standalone.batch_request([grant], session_id=NO_SESSION)
         response = await Call(self._transport, request, self._timing.window).run()
         error = self._standalone.apply_result(grant, response.results[0], response.sent)
+        # The next scan must notice a lost lease at once, and must not come after the deadline.
         if error or grant.deadline < self._next_scan_at:
             self._wake.set()
         if error:
@@ -163,8 +166,8 @@ class Renewer:
             await self._renewals.cancel()
 
     async def _rest_if_slow(self, began: float) -> None:
-        # Every response causes a scan. With many leases, the scans could use all of the
-        # loop's time and delay the session's renewals, so rest after a slow one.
+        # Every response causes a scan. With many leases, the scans could use all of the loop's time
+        # and delay the session's renewals. So after a scan of 20 ms, for example, rest for 80 ms.
         took = now() - began
         if took > SLOW_SCAN:
             rest_until = min(began + took / MAX_SCAN_SHARE, self._next_scan_at)
@@ -200,16 +203,20 @@ class Renewer:
         return deadline
 
     def _possibly_fenced(self) -> tuple[set[Grant], float]:
-        """Returns the leases that need a check, and the next deadline of the others."""
+        """Returns the leases that may be fenced, and the next deadline of the others.
+
+        While the session is valid, this skips the attached leases, however many there are.
+        """
         at = now()
         session = self._sessions.current
         if not session or at >= session.own_deadline:
             return set(self._grants), math.inf
 
-        # No attached lease expires before the session does.
+        # No attached lease expires before the session does, so check only the standalone ones.
         grants = set()
         deadline = session.own_deadline
         for grant in self._standalone.grants:
+            # pin.rollback is set if the cluster that granted the lease has since lost state.
             if at >= grant.own_deadline or grant.pin.rollback:
                 grants.add(grant)
             if at < grant.own_deadline < deadline:
@@ -240,9 +247,10 @@ class Renewer:
         )
 
     def _enroll(self, grants: Iterable[Grant]) -> Session | None:
-        """Notes that the leases' renewals will try to attach them, and returns the session.
+        """Returns the session to which the leases' renewals are to attach them.
 
-        Without a usable session, it returns None, and the leases stay standalone.
+        It registers the leases with that session first. If there is no session, or it has expired
+        ("lapsed"), it returns None, and the leases stay standalone.
         """
         session = self._sessions.current
         if not session or session.lapsed:

@@ -25,15 +25,15 @@ class Request:
     query: dict[str, str] = field(default_factory=dict)
     headers: dict[str, str] = field(default_factory=dict)
     parse: Callable[[JSON], Results | SessionResult] = parse_single
-    lingers: bool = False  # the leader may delay it to share a log entry
-    maybe_sent: bool = False  # an attempt has obtained its bearer token
+    lingers: bool = False  # the leader may delay it, so that it shares a log entry with others
+    maybe_sent: bool = False  # an attempt has got past the wait for its bearer token
     maybe_applied: bool = False  # an attempt may have been applied
 
     @property
     def weight(self) -> int:
         """How expensive the request is to repeat: from 0 for most, to 8 for 1,000 renewals.
 
-        Call retries and hedges a heavier request less often.
+        A heavier request is retried less often, and duplicated less often when it is slow.
         """
         if not self.body:
             return 0
@@ -45,7 +45,10 @@ class Request:
         return LeaseError(reason, f"{self.path} at {url}: {problem}")
 
     def outcome(self, error: LeaseError) -> LeaseError:
-        """Returns the error for the caller, given that of the last attempt."""
+        """Returns the error for the caller, given the error of the last attempt.
+
+        The outcome is unknown if an earlier attempt may have been applied, unless error settles it.
+        """
         may_be_applied = self.body and self.maybe_applied
         if not may_be_applied or error.reason == "OUTCOME_UNKNOWN" or is_conclusive(error):
             return error

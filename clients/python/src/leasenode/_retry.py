@@ -20,10 +20,10 @@ MAX_BACKOFF_STEP = 30  # enough to reach MAX_BACKOFF; an unlimited exponent woul
 FIRST_HEDGE_DELAY = 0.25  # until a latency has been measured
 MIN_HEDGE_DELAY = 0.1
 MAX_HEDGE_DELAY = 5.0
-MAX_TOKENS = 10.0
-TOKENS_PER_CALL = 0.1
+MAX_TOKENS = 10.0  # the size of the token bucket that pays for hedges
+TOKENS_PER_CALL = 0.1  # each served attempt adds this to the bucket
 
-REDIAL_PER_ENDPOINT = 0.5
+REDIAL_PER_ENDPOINT = 0.5  # see Endpoints.redial
 FIRST_OUTAGE_WARNING = 5.0
 MAX_WARNING_INTERVAL = 600.0
 OUTAGE_MEMORY = 60.0  # failures that are further apart belong to different outages
@@ -101,8 +101,9 @@ class Endpoints:
         # All endpoints, without duplicates. The preferred one is first, the latest to fail last.
         self.order = list(dict.fromkeys(url.rstrip("/") for url in urls))
         self.members: dict[str, str] = {}  # discovered URLs by node ID
-        self._given = self.order.copy()
-        # The endpoints that had not responded when a later attempt was served elsewhere.
+        self._given = self.order.copy()  # the configured endpoints, which are never removed
+        # The endpoints that seem dead: a call sent an attempt there, and had no response yet when
+        # its next attempt was served elsewhere. Calls add to this set, and try these last.
         self.silent: set[str] = set()
         self._failing_since: dict[str, float] = {}
         self._served_at: dict[str, float] = {}
@@ -112,6 +113,7 @@ class Endpoints:
             "WRONG_CLUSTER": Throttle(warn, MAX_WARNING_INTERVAL),
             "ROLLED_BACK": Throttle(warn, MAX_WARNING_INTERVAL),
         }
+        # An outage is a series of failures with no served attempt in between.
         self._outage_began = self._last_failure = self._next_warning = -math.inf
 
     @property
@@ -134,7 +136,10 @@ class Endpoints:
         return now() - self._failing_since.get(url, math.inf) >= self.redial
 
     def is_silent_since(self, url: str, at: float) -> bool:
-        """Reports whether url has served nothing since then, while the preferred endpoint has."""
+        """Reports whether url has served nothing since `at`, while the preferred endpoint has.
+
+        The problem is then with url, and not with the whole cluster.
+        """
         served_at = self._served_at.get(url, -math.inf)
         preferred_served_at = self._served_at.get(self.order[0], -math.inf)
         return served_at < at < preferred_served_at

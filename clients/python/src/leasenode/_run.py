@@ -1,7 +1,13 @@
-"""Watches application code for the loss of its lease. It runs on the application's threads.
+"""Makes a `with` block or a work function fail if its lease was not held the whole time.
 
-A "fence" is the error that says why a lease is not held. A frame is that of the application's
-`with` statement, by which a nested wait for the same key is detected.
+A check at the end is not enough, because a lease can miss its deadline and then resume:
+
+    0 s  The block starts.
+    8 s  The deadline passes without a renewal, so the lease is fenced.
+    9 s  A late renewal succeeds, and the lease is held again.
+   10 s  The block ends. It must still raise FencedError.
+
+In this module, a "fence" is such a FencedError. The code runs on the application's threads.
 """
 
 import asyncio
@@ -20,19 +26,22 @@ if TYPE_CHECKING:
 
 
 class Run:
-    """One run of a block or a work function. It fails if the lease is fenced at any time in it."""
+    """One run of a block or a work function. Use either checked() or cancelling() around it."""
 
     def __init__(self, lease: "Lease") -> None:
         self._lease = lease
-        self._grant = lease._grant
+        self._grant = lease._grant  # the state of the lease
         self._runtime = lease._core.runtime
-        self._nesting = lease._core.nesting
-        self._earlier_expiry = self._grant.last_expiry  # from before this run, so it does not count
+        self._nesting = lease._core.nesting  # detects a block that waits for its own key
+        # last_expiry is the fence of the latest missed deadline, or None.
+        self._expiry_before_run = self._grant.last_expiry
+        # The signal that tells this run to stop, at a fence or a shutdown. A lease that resumes
+        # gets a new signal, so this one still shows what has happened during the run.
         self._stop = self._grant.stop
 
     def interruption(self) -> FencedError | None:
         """Returns the fence that interrupted the run, even if the lease has since resumed."""
-        if self._runtime.forked:
+        if self._runtime.forked:  # this is a child process, and the lease belongs to its parent
             return None
         fence = self._stop.fence or self._grant.fence()
         if fence and fence.fence_reason != RELEASED:  # work may release its own lease
@@ -40,21 +49,25 @@ class Run:
         return self._missed_deadline()
 
     def _missed_deadline(self) -> FencedError | None:
-        """Returns the fence of a deadline that any thread has seen pass during this run."""
-        if self._grant.last_expiry is self._earlier_expiry:
+        """Returns the fence of a deadline that was missed during this run, if any."""
+        if self._grant.last_expiry is self._expiry_before_run:
             return None
         return self._grant.last_expiry
 
     @contextlib.contextmanager
     def checked(self, frame: FrameType) -> Iterator[None]:
-        """Raises FencedError before or after the block if the lease was fenced."""
+        """Raises FencedError before or after the block if the lease was fenced.
+
+        frame is the stack frame that runs the block, by which _nesting recognizes calls from it.
+        """
         self._raise_if_interrupted()
-        self._lease.check()  # a release is no interruption, but work must not begin after one
+        self._lease.check()  # unlike the line above, this also raises for a released lease
         with self._nesting.scope(self._grant, frame), self._hard_deadline():
             yield
         self._raise_if_interrupted()
 
     def _hard_deadline(self) -> contextlib.AbstractContextManager[None]:
+        """Calls the user's on_hard_deadline if the block keeps running too long after a fence."""
         options = self._lease._claim.options
         if not options.on_hard_deadline:
             return contextlib.nullcontext()
@@ -71,12 +84,12 @@ class Run:
         loop = asyncio.get_running_loop()
         # This timeout has no deadline. Moving its deadline to the present cancels the block.
         scope = asyncio.timeout(None)
-        active = True
+        active = True  # cancel() can be called late, after the block has ended
 
         def cancel() -> None:
             if not active or scope.expired():
                 return
-            # A release by the work itself cancels nothing.
+            # The signal is also set if the block releases its own lease. That cancels nothing.
             if self.interruption() or self._stop.shutdown_only:
                 scope.reschedule(loop.time())
 

@@ -40,8 +40,8 @@ async def cancel_all(tasks: Iterable[asyncio.Task[Any]]) -> None:
 class Dependent(Protocol):
     """A holder, as the runtime sees it."""
 
-    def busy(self) -> bool: ...
-    async def drain(self, *, release_all: bool) -> None: ...
+    def busy(self) -> bool: ...  # while true, a client that the application has dropped stays open
+    async def drain(self, *, release_all: bool) -> None: ...  # see Runtime.drain
 
 
 class Ticket:
@@ -171,9 +171,9 @@ class Runtime:
 
     def _wait(self, flag: Flag) -> bool:
         """Waits until the loop sets flag. Returns False if that could never happen."""
-        # Garbage collection can run on the loop's own thread. If it finalizes a generator that is
-        # suspended inside `with holder.lock(...)`, the release gets here on that thread, which must
-        # not wait for itself.
+        # The loop's own thread must not wait for itself. It can get here through garbage
+        # collection: finalizing a generator that is suspended inside `with holder.lock(...)`
+        # releases the lock, on whichever thread happens to collect it.
         while not (flag.done or self.forked or thread_id() == self._loop_thread_id):
             flag.wait()
         return flag.done

@@ -31,7 +31,9 @@ def require_finished(result: T, lease: Lease) -> T:
     """
     if inspect.iscoroutine(result):
         result.close()
-        lease._grant.keep_until = -math.inf  # the job never started, so at_least does not apply
+        # The at_least option keeps the key held for a minimum time, so that the job does not run
+        # twice. This job never started, so let the key be released at once.
+        lease._grant.keep_until = -math.inf
     deferred = (
         inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result)
     )
@@ -47,7 +49,7 @@ class Scheduled:
     """The decorator that Holder.scheduled returns. It skips the job if its key is held."""
 
     def __init__(self, lock: Callable[..., Lock]) -> None:
-        self._lock = lock
+        self._lock = lock  # takes the job's arguments, and returns the lock for that run
 
     @overload
     def __call__(  # type: ignore

@@ -42,13 +42,16 @@ class PendingReleases:
 class Session(Renewable):
     """A session, whose renewal extends all the leases that are attached to it.
 
-    A lease can leave the session at any time, for example when it is evicted. The cluster numbers
-    these "detachments", and each renewal returns a page of their keys. A renewal does not extend a
-    detached lease, so the session's deadline is raised only after all reported detachments have
-    been processed.
+    A lease goes through these steps:
 
-    A lease becomes a "member" with enroll(), before the request that attaches it is sent. It shares
-    the session's deadline only after attach(), when that request has succeeded.
+        enroll()   It becomes a "member", before the request that attaches it is sent.
+        attach()   That request has succeeded. The lease now shares the session's deadline.
+        apply()    A renewal of the session reports that the cluster has detached the lease, for
+                   example because it was evicted. It no longer shares the deadline.
+        remove()   The holder is done with it.
+
+    The order in apply() matters for safety. If the deadline were raised before a detachment is
+    processed, the holder would count on a lease that the cluster has not extended.
 
     docs/reference/write-a-client.md has examples, and docs/spec/session.pml a model.
     """
@@ -62,8 +65,8 @@ class Session(Renewable):
         self.dropped = False  # the holder has stopped using it, and ignores late responses
         # Counts the processed detachments, and withholds a new deadline while any is missing.
         self.detachments = DetachmentCursor()
-        # The leases that are or may be attached, by key. A key can have several, because a fenced
-        # lease can share it with a later grant.
+        # The leases that are or may be attached, by key. A key can have several: an old lease that
+        # is fenced, and a later one.
         self.members: dict[str, list[Grant]] = {}
         self.releases = PendingReleases()
 
@@ -102,7 +105,7 @@ class Session(Renewable):
         if grant not in grants:
             return
         grants.remove(grant)
-        # Only members learn of detachments, so the lease must take no more time from the session.
+        # The lease would no longer learn of a detachment, so it must stop sharing the deadline.
         grant.detach(now())
         if not grants:
             del self.members[grant.record.key]
@@ -112,7 +115,8 @@ class Session(Renewable):
     def apply(self, renewal: Response) -> list[Grant]:
         """Processes a renewal's detachments, and only then extends the other leases.
 
-        Returns the detached leases. The caller must have checked detachments.has_gap_before().
+        Returns the detached leases. The caller must have checked with detachments.has_gap_before()
+        that no detachment was missed.
         """
         page = renewal.session
         at = now()
@@ -121,7 +125,8 @@ class Session(Renewable):
         for grant in detached:
             grant.detach(at)
 
-        # A renewal's deadline is withheld until all the detachments that it reported are processed.
+        # A response lists only one page of the detached keys. If it counts 7 detachments but lists
+        # them only up to number 6, its deadline is withheld until a later response lists number 7.
         # So this page can unblock an earlier renewal's deadline, as well as its own.
         new_deadline = self._timing.deadline(renewal.sent, page.remaining)
         reported_count = page.detachments  # on all pages, not only this one
@@ -147,8 +152,8 @@ class Session(Renewable):
     def _resume_attached(self, deadline: float) -> None:
         """Resumes the attached leases, which were fenced when the session missed its deadline.
 
-        Raising the shared deadline alone could hide the gap in ownership from the application.
-        Grant.extend first signals the lease's running work to stop, and then lets new work start.
+        Work that was running must still learn that its lease had a gap, which raising the shared
+        deadline alone could hide. Grant.extend tells that work to stop, then lets new work start.
         """
         for grant in self.grants():
             if grant.session:

@@ -3,7 +3,11 @@
 Renewing a session extends all the leases that are attached to it. The cluster can "detach" a lease,
 for example to evict it. The lease is then "standalone", and needs renewals of its own.
 
-Times, such as `at` (the present) and `began` (the start of a request), are readings of now().
+The response to a session's renewal lists the leases that were detached, one page at a time. If
+there are more pages, further renewals fetch them.
+
+Times, such as `at` (the present) and `began` (the start of a request), are readings of now(). The
+"interval" is the time between two renewals, normally a third of the TTL.
 """
 
 import math
@@ -39,7 +43,7 @@ class SessionRenewer:
         self._transport = transport
         self._owner = owner
         self._timing = timing
-        self._renewals = renewals
+        self._renewals = renewals  # times the requests, and runs them in the background
         self._standalone = standalone
         self._opening = False
         self._open_not_before = -math.inf
@@ -59,7 +63,7 @@ class SessionRenewer:
 
     def start_opening(self, at: float) -> None:
         self._opening = True
-        self._renewals.start(self._open_session(at), [], at)
+        self._renewals.start(self._open_session(at), items=[], at=at)  # it renews no items
 
     def reset_opening(self) -> None:
         """Forgets earlier attempts to open a session. The caller cancels any that still runs."""
@@ -73,7 +77,7 @@ class SessionRenewer:
             response = await self._renewals.call(Request("open-session", body, parse=parse_session))
             self.current = Session(response, self._timing)
         except LeaseError as error:
-            if error.reason not in UNSERVED:
+            if error.reason not in UNSERVED:  # the cluster has responded with a rejection
                 self._warn_standalone(
                     f"cannot open a session, so each lease is renewed separately: {error}"
                 )
@@ -84,7 +88,7 @@ class SessionRenewer:
 
     def renewal_due_at(self) -> float:
         """Returns when to renew the session, or math.inf if no lease needs it."""
-        if self.current and self.current.members:
+        if self.current and self.current.members:  # the leases that are, or may be, attached
             return self._renewals.due_at(self.current)
         return math.inf
 
@@ -98,14 +102,14 @@ class SessionRenewer:
     async def _renew_session(self, session: Session, began: float) -> None:
         """Renews the session.
 
-        The request also carries the unconfirmed releases. If one of them was lost, the session
-        would otherwise keep extending that lease.
+        The request also repeats the releases that the cluster has not confirmed. If a release was
+        lost, the session would otherwise keep extending the released lease.
         """
         releases, remaining_releases = session.releases.next_batch()
         body: JSON = {
             "session": str(session.id),
             "owner": self._owner,
-            "acknowledged": str(session.detachments.processed),
+            "acknowledged": str(session.detachments.processed),  # only later ones are listed
             "releases": [release_item(grant) for grant in releases],
         }
         # `lingers` means that the leader may delay the request, to share a log entry with others.
@@ -121,14 +125,15 @@ class SessionRenewer:
 
         session.releases.confirm(releases)
         self._on_renewed(session, response, began)
-        if remaining_releases:
+        if remaining_releases:  # they did not fit into this request, so renew again now
             session.retry_at = now()
 
     def _on_failed(self, session: Session, error: LeaseError, began: float) -> None:
         if error.reason == "SESSION_LOST":
             self.drop()
         elif session.members:
-            self._renewals.plan_retry(session, next(session.grants()), error, began)
+            any_lease = next(session.grants())  # the warning names its key
+            self._renewals.plan_retry(session, affected=any_lease, error=error, began=began)
 
     def _on_renewed(self, session: Session, response: Response, began: float) -> None:
         """Applies a response, which lists one page of the leases that the cluster has detached."""
@@ -144,7 +149,8 @@ class SessionRenewer:
         if session.detachments.caught_up:
             return
 
-        # There are more detachments to fetch. Do that immediately if this page had new ones.
+        # There are more pages. If this page had new detachments, fetch the next immediately.
+        # Otherwise try again after a delay, unless a newer renewal has been sent already.
         if session.detachments.processed > processed_before:
             self._start_renewal(session, now())
         elif session.is_newest_renewal(began):
@@ -158,10 +164,11 @@ class SessionRenewer:
 
     def _is_obsolete(self, session: Session) -> bool:
         """Reports whether the session is of no further use."""
-        # The pin identifies the cluster that opened the session. That cluster has lost state, or
-        # the client has moved to another.
-        if session.pin.rollback or session.pin is not self._transport.identity.pin:
+        # A pin is what the client knows about a cluster. session.pin is the session's cluster.
+        cluster_lost_state = session.pin.rollback
+        if cluster_lost_state or session.pin is not self._transport.identity.pin:
             return True
+        # A session has "lapsed" when it has expired by the local clock.
         return self._transport.runtime.closed or (session.lapsed and not session.members)
 
     def drop(self) -> None:

@@ -1,4 +1,10 @@
-"""Renews the leases that no session is known to extend."""
+"""Renews the "standalone" leases: those that no session is known to extend.
+
+A Grant is the local state of one lease. Each renewal also asks to attach its lease to the holder's
+session, if there is one. After that, the lease needs no more renewals of its own.
+
+Times, such as `at` (the present) and `began` (the start of a request), are readings of now().
+"""
 
 import asyncio
 import itertools
@@ -63,8 +69,8 @@ class StandaloneRenewer:
         self._open_batches.add(task)
 
     async def _renew_batch(self, batch: list[Grant], session: Session | None, began: float) -> None:
-        # A lease can be detached while this request is open. The number of its renewal lets
-        # session.attach() recognize that the response is outdated.
+        # The cluster can attach a lease and detach it again before this response arrives. Number
+        # each lease's renewal, so that session.attach() can recognize such an outdated response.
         numbers = [grant.renewal_order.next_number() for grant in batch]
         try:
             response = await self._renewals.call(

@@ -3,8 +3,11 @@
 A node "serves" an attempt if it returns a result or a rejection, such as LEASE_HELD or EXHAUSTED.
 UNSERVED lists the errors that say to try another node, such as UNAVAILABLE.
 
-The client is "pinned" to one cluster, and verifies that each response comes from it. If that
-cluster loses state ("rolls back"), attempts fail until a restored cluster replaces it.
+Besides sending, Transport.open does two things for every request:
+
+- It checks that the response comes from the right cluster, and that the cluster has not lost state
+  ("rolled back"). Either mistake could repeat an epoch. _identity.py has the rules.
+- It reports the response to _connections.py, which detects pooled connections that have died.
 """
 
 import asyncio
@@ -71,7 +74,7 @@ class Transport:
     fixed_endpoints: bool
 
     def __post_init__(self) -> None:
-        self.hedges = Hedges()
+        self.hedges = Hedges()  # decides when a slow attempt gets a second one in parallel
         self._queues: weakref.WeakValueDictionary[str, KeyQueue] = weakref.WeakValueDictionary()
         self.connections = Connections()
         self.runtime.resources.push_async_callback(self.connections.close)
@@ -107,8 +110,9 @@ class Transport:
     async def probe(self, url: str) -> None:
         """Sends a status request on a new connection, to learn whether the older ones are dead.
 
-        The response is not needed. open() reports its arrival to connections.served, which then
-        ends the waiting acquires and watches that stay silent on older connections.
+        A watch or a waiting acquire is normally silent, so it cannot tell that its connection has
+        died. If the new connection gets a response while the older ones get none, open() has them
+        replaced. The content of the response does not matter.
         """
         if url in self._probing:
             return
@@ -134,9 +138,7 @@ class Transport:
                 self.endpoints.failed(url, error)
             else:
                 self.endpoints.served(url)
-                # A conclusive error, such as LEASE_HELD, settles the call like a result. Others,
-                # such as a TTL above the current limit, leave the outcome of earlier attempts open.
-                if is_conclusive(error):
+                if is_conclusive(error):  # as final as a result, such as LEASE_HELD
                     self.discover(url)
             return error
         self.endpoints.served(url)
@@ -154,15 +156,18 @@ class Transport:
         headers = await self._headers(request)
         request.maybe_sent = True
 
-        pin = self.identity.pin  # the cluster's ID, and the highest log index seen from it
+        # The "pin" is the cluster to which the client is bound: its ID, and the highest log index
+        # seen from it. A response with a lower index than index_before_send proves a rollback.
+        pin = self.identity.pin
         index_before_send = pin.index
         if pin.rollback:
-            # The caller's request must not reach a rolled-back cluster. Send a status request
-            # instead, to learn whether a restored cluster has replaced it. If so, _raise_rejection
-            # moves the pin and raises UNAVAILABLE. The old cluster's response raises ROLLED_BACK.
+            # The caller's request must not reach a rolled-back cluster. Send a harmless one
+            # instead, to learn whether an operator has restored the cluster. This attempt fails
+            # either way: with ROLLED_BACK, or with UNAVAILABLE after a restore, so that it is
+            # retried.
             request = Request("status")
         if pin.id:
-            headers[CLUSTER_ID] = pin.id
+            headers[CLUSTER_ID] = pin.id  # any other cluster rejects the request
         # Bypass the pooled connections of an endpoint that has been failing for a while.
         fresh = fresh or self.endpoints.is_stale(url)
         sent = now()
@@ -181,12 +186,7 @@ class Transport:
                     **options,
                 ) as response,
             ):
-                # If a new connection responds while the pooled ones are silent, those count as
-                # dead. connections.served then replaces the pool, and ends its long reads after
-                # grace seconds. hedges.delay is how long a call waits before it starts another
-                # attempt.
-                if not may_be_overload(response.status):
-                    self.connections.served(sent, fresh=fresh, grace=max(1, self.hedges.delay))
+                self._note_response(response.status, sent, fresh=fresh)
                 verify = partial(self.identity.verify, response.headers, pin, index_before_send)
                 stream = Stream(response.content, sent, verify)
                 if response.status != 200:
@@ -197,6 +197,15 @@ class Transport:
             raise
         except Exception as error:
             raise translate_error(error, request, url) from error
+
+    def _note_response(self, status: int, sent: float, *, fresh: bool) -> None:
+        """Tells the connection pool that a request, which was sent at that time, has a response.
+
+        If a new connection responds while the pooled ones are silent, the pool is replaced. Watches
+        and waiting acquires on the old connections then get a grace period, and are ended.
+        """
+        if not may_be_overload(status):
+            self.connections.served(sent, fresh=fresh, grace=max(1, self.hedges.delay))
 
     async def _headers(self, request: Request) -> dict[str, str]:
         headers = request.headers | await self.token.header()
@@ -221,6 +230,7 @@ class Transport:
         if error.reason != "WRONG_CLUSTER":
             stream.verify()
             raise error
+        # A cluster that was restored from a backup has a new ID, and says so in its rejection.
         moved_to_restored_cluster = self.identity.follow(error.metadata)
         if moved_to_restored_cluster:
             raise LeaseError("UNAVAILABLE", "a restore has replaced the cluster")

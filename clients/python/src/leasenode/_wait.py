@@ -1,18 +1,15 @@
-"""Waits for a held key.
+"""Waits for a held key, by sending a series of "polls".
 
-A "poll" is an acquire that the leader keeps in the key's queue for a short time. The leader skips a
-waiter that has no open poll, so each poll is sent before the previous one ends. See "Waiting for a
-key" in docs/reference/write-a-client.md.
-
-All polls have the same request ID, so each takes over the previous one's place in the queue. For
-example, with polls that are 2 s long:
+A poll is an acquire that the leader keeps in the key's queue for a short time, the poll's "length".
+The leader skips a waiter that has no open poll, so each poll is sent before the previous one ends.
+All polls have the same request ID, so each takes over the previous poll's place in the queue.
+For example, with a length of 2 s:
 
     0.0 s   Poll A is sent.
     1.5 s   Poll B is sent, and replaces A in the queue. A returns LEASE_HELD.
     3.0 s   If A still has no response, it is "overdue", and the wait tries another endpoint.
 
-If a poll may have been granted without a response, Wait sets request.maybe_applied. Its caller
-then finds out, and releases an unwanted grant.
+See "Waiting for a key" in docs/reference/write-a-client.md.
 """
 
 import asyncio
@@ -27,18 +24,19 @@ from ._transport import Transport
 
 MAX_WAITED = 600.0  # the limit on waited_ms, which tells the leader how long the caller has waited
 MIN_OVERDUE_DELAY = 1.0  # a response is overdue no sooner than this after the poll's length
-# An overdue poll stays open for about a TTL, within these limits. A later grant would have expired.
+# These limit how long a poll stays open after its length; see Wait._poll_timeout.
 MIN_POLL_TIMEOUT = 2.0
 MAX_POLL_TIMEOUT = 30.0
 # A wait for a key that the same owner holds may be a deadlock, and causes a warning after this
 # long. Shorter waits are normal when callers take turns at a key.
 SELF_WAIT_WARNING = 10.0
 
-# A wait continues after these errors.
+# A wait continues after these errors. UNSERVED has those that mean that no node served the request.
 RETRIED = UNSERVED | {"RESTORING", "ROLLED_BACK", "EXHAUSTED"}
 
 
 def ends_wait(error: LeaseError) -> bool:
+    """Reports whether further polls are pointless after an error other than LEASE_HELD."""
     over_quota = "quota" in error.metadata and not error.retry_after
     return over_quota or error.reason not in RETRIED
 
@@ -51,36 +49,38 @@ def poll_request(request: Request, length: float, wait_began: float) -> Request:
 
 
 class Wait:
-    """The polls of one request ID. run() cancels any that are still open when it returns."""
+    """Sends the polls of one acquire request.
+
+    A poll can be granted although its response is lost. Whenever that may have happened, Wait sets
+    request.maybe_applied, so that the caller looks for such a grant, and releases it if unwanted.
+    """
 
     def __init__(self, transport: Transport, request: Request, longest_poll: float) -> None:
         self._transport = transport
         self._request = request
         self._longest_poll = max(MIN_POLL, min(MAX_POLL, longest_poll))
-        self._polls: dict[Task, Poll] = {}
+        self._polls: dict[Task, Poll] = {}  # the open polls, by the task that sends each
         self._created = now()
-        self._schedule = PollSchedule(self._created)
-        self._newest_url = ""  # of the newest poll
-        self._budget = PollBudget(transport)
+        self._schedule = PollSchedule(self._created)  # says when the next poll is due
+        self._newest_url = ""  # the endpoint of the newest poll
+        self._budget = PollBudget(transport)  # keeps polls from piling up at a slow leader
 
     async def run(self, *, began: float, end: float) -> Response | None:
         """Polls until the deadline `end`, and returns the grant or None.
 
-        After None, the caller must repeat the acquire without waiting, which also returns a grant
-        whose response was lost.
+        `began` is when the caller began to wait. After None, the caller must repeat the acquire
+        without waiting, which also returns a grant whose response was lost.
         """
         try:
             while True:
-                # Send a poll if one is due. Once there is no time for another, wait only for the
-                # open polls that are not overdue.
                 on_time = [poll for poll in self._polls.values() if not poll.overdue]
                 wake_at = min((poll.overdue_at for poll in on_time), default=math.inf)
                 left = end - now()
-                if left >= MIN_POLL:
+                if left >= MIN_POLL:  # there is time for another poll
                     if now() >= self._schedule.next_at:
                         self._start_poll(left, began)
                     wake_at = min(wake_at, self._schedule.next_at, end)
-                elif not on_time:
+                elif not on_time:  # time is up, and overdue polls are not worth waiting for
                     return None
 
                 # Sleep until a poll ends, becomes overdue, or is due to be sent.
@@ -102,12 +102,11 @@ class Wait:
             return
 
         length = min(time_left, self._longest_poll, self._schedule.max_length)
-        # The longest poll is at most a quarter of the TTL, so four of them approximate the TTL.
-        approximate_ttl = 4 * self._longest_poll
-        timeout = length + min(MAX_POLL_TIMEOUT, max(MIN_POLL_TIMEOUT, approximate_ttl))
+        timeout = self._poll_timeout(length)
+        # hedges.delay is how long a response may normally take, judging by recent latencies.
         overdue_delay = max(MIN_OVERDUE_DELAY, self._transport.hedges.delay)
         request = poll_request(self._request, length, wait_began)
-        self._newest_url = self._transport.endpoints.order[0]
+        self._newest_url = self._transport.endpoints.order[0]  # the preferred endpoint
         task = asyncio.create_task(self._send(self._newest_url, request, timeout))
         self._polls[task] = Poll(
             self._newest_url, now(), length, overdue_at=now() + length + overdue_delay
@@ -116,10 +115,18 @@ class Wait:
         self._schedule.on_sent(length)
         self._request.maybe_sent = True
 
+    def _poll_timeout(self, length: float) -> float:
+        """Returns how long to keep a poll open: for its length, plus about one TTL.
+
+        A grant that arrived any later would already have expired.
+        """
+        approximate_ttl = 4 * self._longest_poll  # the longest poll is at most a quarter of the TTL
+        return length + min(MAX_POLL_TIMEOUT, max(MIN_POLL_TIMEOUT, approximate_ttl))
+
     async def _send(self, url: str, request: Request, timeout: float) -> Response | LeaseError:
         connections = self._transport.connections
-        # Ask for fresh connections if a poll is overdue, because the pooled ones may be dead. A
-        # poll from before the pool was last replaced says nothing about them.
+        # If a poll that was sent through the current connection pool is overdue, the pool's
+        # connections may be dead. Ask for fresh connections then.
         fresh = any(
             poll.overdue and poll.began >= connections.replaced_at for poll in self._polls.values()
         )
@@ -130,7 +137,7 @@ class Wait:
             return request.unanswered(url, "no response")
 
     async def _receive(self, until: float) -> Response | None:
-        """Handles the next polls that end, and returns the first grant among them."""
+        """Waits for polls to end, until the given time. Returns the first grant, or None."""
         finished = await completed(self._polls, until)
         for task in finished:
             poll = self._polls.pop(task)
@@ -171,12 +178,14 @@ class Wait:
         self._count_failure(poll, error)
 
     def _note_no_grant(self, poll: Poll, error: LeaseError) -> None:
+        """Records that a poll has failed, has found the key held, or is overdue."""
         if error.reason == "OUTCOME_UNKNOWN":
             self._request.maybe_applied = True
         self._budget.note(poll, error)
 
     def _count_failure(self, poll: Poll, error: LeaseError) -> None:
-        # If the endpoint of the newest poll has failed, the wait is probably not queued.
+        """Plans to join the queue again after a backoff, if the wait has probably dropped out."""
+        # If the newest poll went to another endpoint, that poll may still be in the queue.
         if poll.url == self._newest_url:
             self._schedule.on_failed(error)
 
