@@ -18,9 +18,13 @@ import (
 // key, waits until another instance takes over, and then lets the former owner run again, to see whether it
 // still writes.
 //
-// Package service does that for a service. For a workload, the code is here. It learns who owns a key from
-// t.ledger, which collects the instances' reports. t.recovery, the value of --recovery, is the allowance in
-// every wait.
+// A user can supply two kinds of program:
+//
+//   - A service, which the harness tests from outside. Package service injects its owner faults.
+//   - A workload, whose instances report their leases and writes. t.ledger collects those reports, and so knows who
+//     owns a key. The owner faults of a workload are in this file.
+//
+// t.recovery is the value of --recovery, the extra time that every wait allows.
 
 const (
 	// After a takeover, the former owner is observed for at least observeTime. A slow application needs longer,
@@ -164,7 +168,8 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 	poll(ctx, observeTime+t.recovery, func() bool {
 		rounds := t.ledger.Owner(owner.Key).Rounds
 		reportsNoWrites := rounds == 0
-		return t.now() >= fault.Until+observeTime && (reportsNoWrites || rounds >= roundsBefore+observeRounds)
+		enoughRounds := reportsNoWrites || rounds >= roundsBefore+observeRounds
+		return t.now() >= fault.Until+observeTime && enoughRounds
 	})
 	return t.ledger.Released(owner.Grant), nil
 }

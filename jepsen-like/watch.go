@@ -19,19 +19,22 @@ func (t *chaosRun) startWatchers(endpoints []string) (closeAll func(), err error
 		}
 	}
 
-	// A failed dial sets err, which is checked after the last one.
-	dial := func(endpoints ...string) *client.Client {
-		client, dialErr := client.Dial(endpoints, client.WithFixedEndpoints())
+	dial := func(endpoints ...string) (*client.Client, error) {
+		c, err := client.Dial(endpoints, client.WithFixedEndpoints())
+		if err == nil {
+			clients = append(clients, c)
+		}
+		return c, err
+	}
+
+	anyNode, err := dial(endpoints...)
+	o := workload.WatchOptions{Seed: t.seed, Any: anyNode, Now: t.now, Sink: t.recorder}
+	for i, endpoint := range endpoints {
+		oneNode, dialErr := dial(endpoint)
 		if dialErr != nil {
 			err = dialErr
-			return nil
 		}
-		clients = append(clients, client)
-		return client
-	}
-	o := workload.WatchOptions{Seed: t.seed, Any: dial(endpoints...), Now: t.now, Sink: t.recorder}
-	for i, endpoint := range endpoints {
-		o.Endpoints = append(o.Endpoints, workload.WatchEndpoint{Node: t.nodeClients[i].Node, Watcher: dial(endpoint)})
+		o.Endpoints = append(o.Endpoints, workload.WatchEndpoint{Node: t.nodeClients[i].Node, Watcher: oneNode})
 	}
 	if err != nil {
 		closeAll()

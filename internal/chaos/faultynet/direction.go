@@ -83,7 +83,7 @@ func (d *direction) writeLoop(receiver *net.TCPConn) {
 		if !d.await(c.due, len(c.bytes)) {
 			return
 		}
-		// A half-open connection discards its data, without an error.
+		// A "silent" connection is half-open: it looks intact to both ends, but discards all data.
 		if d.conn.silent.Load() {
 			continue
 		}
@@ -110,11 +110,11 @@ func (d *direction) write(bytes []byte, receiver *net.TCPConn) bool {
 			n = min(n, max(minPieceBytes, state.BytesPerSecond/piecesPerSecond))
 		}
 		due := d.link.reserve(n) // zero if the bandwidth is unlimited
-		// The size is 0 because writeLoop has already checked the whole chunk against the link's MTU.
-		if !due.IsZero() && !d.await(due, 0) {
+		const ignoreMTU = 0      // writeLoop has already checked the size of the whole chunk
+		if !due.IsZero() && !d.await(due, ignoreMTU) {
 			return false
 		}
-		if d.conn.silent.Load() {
+		if d.conn.silent.Load() { // it has become half-open, so discard the rest
 			return true
 		}
 		if _, err := receiver.Write(bytes[:n]); err != nil {
@@ -125,8 +125,10 @@ func (d *direction) write(bytes []byte, receiver *net.TCPConn) bool {
 	return true
 }
 
-// await waits until due, and for as long as the link blocks a chunk of size bytes, by a cut or a smaller MTU. If the
-// link ceases to be slow, due no longer applies. It returns false if the connection ends first.
+// await waits until the link can deliver a chunk of size bytes. It returns false if the connection ends first.
+//
+// It waits for as long as the link is cut, or its MTU is below size. It also waits until due, but only while the link
+// still has a delay or a limited bandwidth, so that healing the link takes effect at once.
 func (d *direction) await(due time.Time, size int) bool {
 	for open := true; open; {
 		state, changed := d.link.current()

@@ -13,8 +13,10 @@ import (
 // clock compares the cluster clock, on which leases expire, with the harness clock, which stands for
 // real time. The cluster clock may fall behind, but must never decrease or run too fast.
 //
-// A current reading of the cluster clock was taken between an operation's call and its return. A delayed one, such as
-// a watch event, may be arbitrarily old, so a high value can prove a violation, but a low one cannot.
+// Responses and watch events contain readings of the cluster clock, which are of two kinds:
+//
+//   - A "current" reading was taken between an operation's call and its return. It can be too high or too low.
+//   - A "delayed" reading, such as that of a watch event, may be arbitrarily old. So it can only be too high.
 func clock(s *subject, result *checkResult) {
 	current := currentReadings(s.run.Ops)
 	all := slices.Concat(current, delayedReadings(s.run))
@@ -29,15 +31,15 @@ func clock(s *subject, result *checkResult) {
 // roundingError is the error caused by millisecond precision.
 const roundingError = time.Millisecond
 
-// checkNeverDecreases finds a response whose clock is behind that of a mutation or event, on any key, that
-// was observed before the call.
+// checkNeverDecreases finds an operation that shows an earlier cluster time than a mutation or event, on any key, had
+// shown before that operation was called. Rounding makes each reading a range, from low to high.
 func checkNeverDecreases(current, all []clockReading, result *checkResult) {
 	// highest is the highest of the readings that returned before this one was called. The clock starts at 0.
 	highest := opReading(history.Op{}, 0)
 	returns := inReturnOrder(all)
 	for _, reading := range inCallOrder(current) {
 		for len(returns) > 0 && returns[0].returned < reading.called {
-			// A read reports the leader's clock, which can be lost in a failover.
+			// Skip reads. They show the leader's running clock, and a new leader may resume from an earlier time.
 			if !returns[0].fromRead && returns[0].low > highest.low {
 				highest = returns[0]
 			}

@@ -15,9 +15,10 @@ import (
 // watchers received, and the responses to clients.
 //
 // For example, if a client was granted epoch 7, the key's final record must have at least that epoch, unless
-// the key may have been retired since.
+// an operator may have retired the key since, which deletes its record.
 func durability(s *subject, result *checkResult) {
-	if s.run.Records == nil { // empty but non-nil if all keys were retired
+	// Records is nil if the final read is missing. If that read found no keys, Records is empty but not nil.
+	if s.run.Records == nil {
 		if anyChanged(s.run.Ops) || len(s.run.LocalViews) > 0 {
 			result.inconclusive("the run has no final records")
 		}
@@ -31,6 +32,11 @@ func durability(s *subject, result *checkResult) {
 	}
 	compareFinalGrants(s, records, result)
 	compareFinalEvents(s, records, result)
+	compareFinalResponses(s, records, result)
+}
+
+// compareFinalResponses finds final records that lack a change which the cluster had acknowledged to a client.
+func compareFinalResponses(s *subject, records map[string]lease.Record, result *checkResult) {
 	for _, key := range s.fullyRecordedKeys {
 		for _, op := range s.ops[key] {
 			if isAckedChange(op) && missingFrom(records[key], op, s.grants[key]) {
@@ -47,41 +53,41 @@ func durability(s *subject, result *checkResult) {
 	}
 }
 
-// missingFrom reports whether the final record r lacks the effect of op, an acknowledged change. The epoch of r
-// is 0 if the key has no record.
-//
-// g has the key's retirements and releases, including those without a response.
-func missingFrom(r lease.Record, op history.Op, g *grants) bool {
-	epochsSince := epochsBetween(op.Record.Epoch, r)
+// missingFrom reports whether a key's final record lacks the effect of op, an acknowledged change. The final epoch is 0
+// if the key has no record. g has the key's retirements and releases, including those without a response.
+func missingFrom(final lease.Record, op history.Op, g *grants) bool {
+	acked := op.Record // the record in the response to op
+	epochsSince := epochsBetween(acked.Epoch, final)
 	switch {
 	case op.Kind.Op() == lease.OpRetire:
 		// A retired key must have no record, or one from a later grant.
-		return r.Epoch > 0 && r.Epoch <= op.Record.Epoch
+		return final.Epoch > 0 && final.Epoch <= acked.Epoch
 	case g.retirements.possibleIn(epochsSince, endOfTime):
-		// A retirement may have deleted the record that op changed.
+		// A later retirement may have deleted the record that op changed.
 		return false
-	case r.Epoch < op.Record.Epoch || r.ForgottenAtEpoch < op.Record.ForgottenAtEpoch:
+	case final.Epoch < acked.Epoch || final.ForgottenAtEpoch < acked.ForgottenAtEpoch:
+		// Neither number may decrease.
 		return true
 	}
 
 	// Within an epoch, only a release can make the expiry earlier.
-	mayBeReleased := op.Kind == history.Release || len(g.releases[r.Epoch]) > 0
-	expiresEarlier := r.LeaseUntil.Millis() < op.Record.LeaseUntil.Millis()
-	return r.Epoch == op.Record.Epoch && expiresEarlier && !mayBeReleased
+	mayBeReleased := op.Kind == history.Release || len(g.releases[final.Epoch]) > 0
+	expiresEarlier := final.LeaseUntil.Millis() < acked.LeaseUntil.Millis()
+	return final.Epoch == acked.Epoch && expiresEarlier && !mayBeReleased
 }
 
 // compareFinalGrants finds final records that are older than a grant that a holder reported.
 func compareFinalGrants(s *subject, records map[string]lease.Record, result *checkResult) {
-	byKey := reportedGrantsByKey(s.run) // key, then grant, to the time of its first use
-	for _, key := range slices.Sorted(maps.Keys(byKey)) {
-		latest := slices.MaxFunc(slices.Collect(maps.Keys(byKey[key])), reportedGrant.compare)
+	firstUsed := reportedGrantsByKey(s.run) // firstUsed[key][grant] is when a holder first used that grant
+	for _, key := range slices.Sorted(maps.Keys(firstUsed)) {
+		latest := slices.MaxFunc(slices.Collect(maps.Keys(firstUsed[key])), reportedGrant.compare)
 		r := records[key]
 		retired := r.Epoch == 0 && s.grants[key].retirements.possibleIn(epochsFrom(latest.epoch), endOfTime)
 		if r.Epoch < latest.epoch && !retired {
 			result.violation(Violation{
 				Key:   key,
-				From:  byKey[key][latest],
-				Until: max(byKey[key][latest], s.run.Info.Length),
+				From:  firstUsed[key][latest],
+				Until: max(firstUsed[key][latest], s.run.Info.Length),
 				Text: fmt.Sprintf(
 					"%q held epoch %d, but the final record has epoch %d",
 					latest.holder, latest.epoch, records[key].Epoch),

@@ -8,10 +8,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// compareFinalEvents compares the final records with what watchers saw.
+// compareFinalEvents checks that the cluster has not lost a change that it has reported to a watcher. records has the
+// final record of each key, as read at the end of the run.
 //
-// A watcher that reached the end of the cluster's stored history has seen every change until then, so each final record
-// should be a state that was watched. The only excuse is a [lateChange].
+// It uses the watchers that were caught up: they reached the last entry of the cluster's stored history, and so have
+// seen every change until then. Each final record must be a state that some watcher saw. The only excuse is a
+// [lateChange]: a request that was still in flight, and took effect after the watcher stopped.
 func compareFinalEvents(s *subject, records map[string]lease.Record, result *checkResult) {
 	c := finalRecordChecker{
 		checkResult: result,
@@ -20,21 +22,22 @@ func compareFinalEvents(s *subject, records map[string]lease.Record, result *che
 		watched:     map[string][]lease.Record{},
 		progress:    gatherClockProgress(s.run),
 	}
-	segments := s.segments()
+	segments := s.segments() // the uninterrupted parts of all watches
 	for _, seg := range segments {
 		for _, w := range slices.Concat(seg.listed, seg.events) {
 			c.watched[w.Key] = append(c.watched[w.Key], recordOf(w))
 		}
 	}
 	for _, seg := range segments {
-		if seg.hasAllChangesUntil(c.progress.lastStoredIndex) {
+		caughtUp := seg.hasAllChangesUntil(c.progress.lastStoredIndex)
+		if caughtUp {
 			c.checkRetiredKeys(seg)
 			c.checkRemainingKeys(seg)
 		}
 	}
 }
 
-// finalRecordChecker compares the final records with a segment, an uninterrupted part of one watcher's stream.
+// finalRecordChecker compares the final records with the segment of a watcher that was caught up.
 type finalRecordChecker struct {
 	*checkResult
 	subject  *subject
@@ -43,7 +46,8 @@ type finalRecordChecker struct {
 	progress clockProgress
 }
 
-// checkRetiredKeys checks that no record is back that the watcher saw retired.
+// checkRetiredKeys checks that no deleted record has come back. If the watcher saw a key deleted ("retired") at epoch
+// 5, the key must end without a record, which shows as epoch 0, or with an epoch above 5.
 func (c finalRecordChecker) checkRetiredKeys(seg *segment) {
 	for key, epoch := range seg.retiredKeysAt(seg.untilIndex) {
 		if r := c.records[key]; r.Epoch > 0 && r.Epoch <= epoch {
@@ -55,7 +59,7 @@ func (c finalRecordChecker) checkRetiredKeys(seg *segment) {
 
 // checkRemainingKeys checks that every other key ends in a state that was watched, or that a late change explains.
 func (c finalRecordChecker) checkRemainingKeys(seg *segment) {
-	last := seg.stateAt(seg.untilIndex)
+	last := seg.stateAt(seg.untilIndex) // by key: the last state that this watcher saw
 	for _, key := range slices.Sorted(maps.Keys(last)) {
 		r := c.records[key]
 		r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis()) // events have whole milliseconds

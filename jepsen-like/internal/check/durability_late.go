@@ -8,8 +8,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// lateChange is a possible explanation for a final record that matches none of a watcher's events: the key has changed
-// after the watcher stopped. A request can still be in flight then, if it has timed out or comes from a holder.
+// At the end of a run, the harness reads the final record of each key. That should match what the watchers saw last, or
+// a change was lost. But the watchers stop first, and a request can still be in flight then, because it has timed out
+// or comes from a holder. This file decides whether such a late request can explain a mismatch.
+
+// lateChange is a difference between a watcher's last view of a key and the key's final record.
 type lateChange struct {
 	subject *subject
 	watched *segment      // what the watcher received
@@ -18,10 +21,11 @@ type lateChange struct {
 	to      lease.Record  // the final record; empty if the key has none
 }
 
-// isPossible reports whether such a request can have turned c.from into c.to.
+// isPossible reports whether a late request can have turned c.from into c.to.
 func (c lateChange) isPossible() bool {
-	if c.to.Key == "" { // only a retirement deletes a record
-		return slices.ContainsFunc(c.subject.grants[c.from.Key].retirements.requests, indeterminate)
+	if c.to.Key == "" { // the record is gone, which takes a request to retire the key whose outcome is unknown
+		retirements := c.subject.grants[c.from.Key].retirements.requests
+		return slices.ContainsFunc(retirements, indeterminate)
 	}
 	validRecord := c.validExpiry() && c.validGrant() && c.validFloor() && c.validEviction()
 	return validRecord && c.mayBeRequested()
@@ -44,6 +48,7 @@ func (c lateChange) unwatchedTime() time.Duration {
 	return c.runEnd - events[len(events)-1].When
 }
 
+// longestTTL returns the most time that any event shows as left on the key's lease.
 func (c lateChange) longestTTL() time.Duration {
 	var longest time.Duration
 	for _, w := range c.watched.events {
@@ -73,12 +78,13 @@ func (c lateChange) validFloor() bool {
 func (c lateChange) validEviction() bool {
 	if c.to.Evicted {
 		alreadyEvicted := c.from.Evicted && c.to.Epoch == c.from.Epoch
-		return alreadyEvicted || len(c.subject.grants[c.to.Key].evictions[c.to.Epoch]) > 0
+		return alreadyEvicted || len(c.subject.grants[c.to.Key].evictions[c.to.Epoch]) > 0 // or one was requested
 	}
 	return !c.from.Evicted || c.to.Epoch > c.from.Epoch
 }
 
-// mayBeRequested reports whether a request can have made the change without an acknowledgment.
+// mayBeRequested reports whether there was a matching request that is "indeterminate": it may have taken effect
+// without an acknowledgment.
 func (c lateChange) mayBeRequested() bool {
 	if !c.subject.fullyRecorded(c.from.Key) {
 		return true // the requests of holders are not recorded

@@ -11,7 +11,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// reportedGrant is a grant that a holder reported in a local view or a write.
+// reportedGrant is a grant that a holder has used: it has reported that it held that epoch (a "local view"), or that it
+// wrote under it.
 type reportedGrant struct {
 	holder string
 	epoch  uint64
@@ -43,11 +44,12 @@ func reportedGrantsByKey(run history.Run) map[string]map[reportedGrant]time.Dura
 
 // missingGrants checks that h.entries, the stored history of one key, has each grant that a holder reported.
 //
-// The cluster may have deleted a grant for two reasons: it retains only a key's latest grants, and a retirement
-// deletes the key's earlier entries.
+// A grant may be missing only if the cluster has deleted it. If the history is at its size limit and begins at epoch 5,
+// epochs 1 to 4 were trimmed. If the key's record was deleted ("retired") at epoch 5, those epochs went with it.
 func (h historyChecker) missingGrants(firstUse map[reportedGrant]time.Duration) {
-	owners := map[uint64]string{}
-	var oldestRetained, retiredEpoch uint64
+	owners := map[uint64]string{} // of the stored grants, by epoch
+	var oldestRetained uint64     // the lowest epoch that has an acquire entry
+	var retiredEpoch uint64       // the epoch at which the key was last retired
 	for _, e := range h.entries {
 		if e.Op == lease.OpRetire { // its entry names the last grant before it
 			retiredEpoch = e.Epoch

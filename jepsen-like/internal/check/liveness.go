@@ -8,9 +8,11 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// liveness checks that each node served requests again soon after faults were healed. For each node and healing, the
-// harness records r.Healed, and r.Served, by when the node had served a read and a write. r.Served is negative if it
-// never did.
+// liveness checks that each node served requests again soon after faults were healed. The run has a [history.Recovery]
+// for each node and each healing:
+//
+//	Healed  when the faults ended
+//	Served  when the node had served both a read and a write since then; negative if it never did
 func liveness(s *subject, result *checkResult) {
 	var took []time.Duration
 	for _, r := range s.run.Recoveries {
@@ -52,7 +54,7 @@ func liveness(s *subject, result *checkResult) {
 	}
 }
 
-// servedBy double-checks r against the recorded operations: the node must have served a read and a write between
+// servedBy confirms r from the recorded operations: the node must have served a read and a write between
 // r.Healed and r.Served. If the run does not record which node served what, it returns true.
 func servedBy(ops []history.Op, r history.Recovery) bool {
 	var anyNodeNamed, read, written bool
@@ -61,7 +63,8 @@ func servedBy(ops []history.Op, r history.Recovery) bool {
 			anyNodeNamed = true
 		}
 		duringRecovery := op.Call >= r.Healed && op.Return <= r.Served
-		if op.Node != r.Node || !hasFreshRecord(op) || !duringRecovery {
+		served := op.Node == r.Node && hasFreshRecord(op) // a result or a rejection, but not a stale read
+		if !served || !duringRecovery {
 			continue
 		}
 		if op.Kind == history.Get {

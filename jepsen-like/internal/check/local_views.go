@@ -8,18 +8,21 @@ import (
 )
 
 // localViews finds holders that considered a lease valid for too long, even if no other holder took over. A "view" is
-// the period in which a holder did so. It is measured in harness time, the real time since the run began, whereas
-// leases expire in cluster time.
+// the period in which a holder considered one lease valid. Its times are harness times: real time since the run began.
 //
-// Responses to holders are not recorded, so the limits come from watch events. A grant is "fully observed" if one
-// watcher received all its events. Only then is its last expiry known.
+// The harness does not record the responses to holders, so it learns when a lease ended from the events that its
+// watchers received. A view must pass two checks:
+//
+//  1. It ends by the time that a watcher saw the lease end.
+//  2. It ends by the time that the cluster clock reached the lease's expiry. This needs a "fully observed" lease, of
+//     which one watcher received all events. Otherwise a missed renewal may have moved the expiry.
 func localViews(s *subject, result *checkResult) {
 	progress := gatherClockProgress(s.run)
 	summaries := watchedGrants(s, progress)
 	fullyObserved := 0
 	for _, view := range s.run.LocalViews {
 		grant := summaries[grantID{view.Key, view.Epoch}]
-		if grant == nil {
+		if grant == nil { // no watcher received an event of this lease
 			continue
 		}
 		switch {
@@ -33,14 +36,14 @@ func localViews(s *subject, result *checkResult) {
 				result.violation(v)
 			}
 		case grant.endWasSeen():
-			result.Examined++ // it passed the only check that applies
+			result.Examined++ // it has passed check 1, and check 2 does not apply
 		}
 	}
 	result.note("%d with a fully observed lease", fullyObserved)
 }
 
-// outlastsSeenEnd reports whether view continued after a watcher saw its lease end. An immediate eviction excuses that,
-// because the holder may not know of it.
+// outlastsSeenEnd reports whether view fails check 1. A lease that an operator ended with an immediate eviction is
+// exempt, because its holder may not know of that.
 func outlastsSeenEnd(s *subject, view history.LocalView, grant *watchedGrant) bool {
 	outlasts := grant.endWasSeen() && view.Until > grant.endSeenAt+roundingError
 	return outlasts && !s.grants[view.Key].evictedImmediately(view.Epoch, grant.endSeenAt)
@@ -52,10 +55,11 @@ func seenEndViolation(view history.LocalView, endSeenAt time.Duration) Violation
 	return Violation{Key: view.Key, From: endSeenAt, Until: view.Until, Text: text}
 }
 
-// expiryViolation returns a violation if view continued after the cluster clock had reached the lease's last expiry.
+// expiryViolation returns a violation if view fails check 2. progress converts cluster time to harness time.
 func expiryViolation(view history.LocalView, grant *watchedGrant, progress clockProgress) (v Violation, found bool) {
 	limit, reached := progress.firstReached(grant.expiry)
-	if !reached { // the run ended first
+	if !reached {
+		// The run ended before the expiry. Use the latest time until which any response can have promised the lease.
 		limit = progress.latestPromise(grant)
 	}
 	if view.Until <= limit+roundingError {

@@ -8,8 +8,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// freshReads checks that a linearizable read reflects every change that was acknowledged before its call. It
-// replays each key's operations, and adds a change to an [acknowledgedState] when its response arrives.
+// freshReads checks that a linearizable read reflects every change that was acknowledged before its call. For example,
+// once an acquire has returned epoch 5, a read that begins later must not show epoch 4.
+//
+// It replays each key's operations in real time. A change enters the [acknowledgedState] when its response arrives, and
+// a read is compared with that state when it is called.
 func freshReads(s *subject, result *checkResult) {
 	for _, key := range s.fullyRecordedKeys {
 		acked := acknowledgedState{}
@@ -31,11 +34,14 @@ func freshReads(s *subject, result *checkResult) {
 //
 // A field is the zero Op, with ID and epoch 0, if there is no such change.
 type acknowledgedState struct {
-	grant     history.Op // has the highest epoch
-	floor     history.Op // has the highest floor, the epoch up to which the key's data counts as erased
-	extension history.Op // has the latest expiry of the highest epoch
-	release   history.Op // released the highest epoch
-	retired   history.Op // is the last retirement
+	grant     history.Op // the change with the highest epoch
+	extension history.Op // the change that gave that epoch its latest expiry
+	release   history.Op // the change that ended that epoch
+	// floor is the change with the highest floor. The floor, Record.ForgottenAtEpoch, is the epoch up to which an owner
+	// has declared the key's data erased.
+	floor history.Op
+	// retired is the last retirement. To retire a key is to delete its record.
+	retired history.Op
 }
 
 // addOp adds op if it is an acknowledged change. Responses can arrive out of order, so op may be older than
@@ -73,33 +79,37 @@ func (acked *acknowledgedState) addOp(op history.Op) {
 // there is none. g has all operations that may have changed the key, even those without a response.
 func (acked *acknowledgedState) missedBy(read history.Op, g *grants) (what string, change history.Op) {
 	r := read.Record
-
-	// A retirement deletes the record, so a later read rightly lacks the earlier changes. Suppose that floor 3 and then
-	// epoch 5 were acknowledged:
-	//
-	//	the read finds           which is correct after
-	//	no record                any retirement at epoch 5 or later (sinceGrant)
-	//	epoch 5 without a floor  a RetireWithFloor at epoch 3 or 4 (sinceFloor)
-	sinceGrant := epochsBetween(acked.grant.Record.Epoch, r)
-	sinceFloor := epochRange{from: acked.floor.Record.ForgottenAtEpoch, until: sinceGrant.until}
-	floorDecreased := r.ForgottenAtEpoch < acked.floor.Record.ForgottenAtEpoch
-	switch {
-	case r.Epoch > 0 && r.Epoch <= acked.retired.Record.Epoch:
+	if r.Epoch > 0 && r.Epoch <= acked.retired.Record.Epoch { // the read shows a record that was deleted
 		return "a retirement", acked.retired
-	case g.retirements.possibleIn(sinceGrant, read.Return):
-		return "", history.Op{}
-	case r.Epoch < acked.grant.Record.Epoch:
-		return "a grant", acked.grant
-	case floorDecreased && !g.retirements.mayDiscardFloor(sinceFloor, read.Return):
-		return "a floor", acked.floor
-	case r.Epoch != acked.grant.Record.Epoch: // a newer grant has replaced the lease
-		return "", history.Op{}
-	case acked.release.ID != 0 && read.Remaining > 0:
-		return "a release", acked.release
-	case !anyCalledBeforeReturn(g.releases[r.Epoch], read) && r.LeaseUntil < acked.extension.Record.LeaseUntil:
-		// Only a release can make the expiry earlier, and none was requested.
-		return "a renewal", acked.extension
-	default:
+	}
+
+	// If the key may have been retired since the grant, the read rightly lacks all earlier changes.
+	sinceGrant := epochsBetween(acked.grant.Record.Epoch, r)
+	if g.retirements.possibleIn(sinceGrant, read.Return) {
 		return "", history.Op{}
 	}
+	if r.Epoch < acked.grant.Record.Epoch {
+		return "a grant", acked.grant
+	}
+
+	// The floor outlasts grants, and only a RetireWithFloor discards it. If floor 3 and then epoch 5 were acknowledged,
+	// a read of epoch 5 without a floor is correct only after such a retirement at epoch 3 or 4.
+	sinceFloor := epochRange{from: acked.floor.Record.ForgottenAtEpoch, until: sinceGrant.until}
+	floorDecreased := r.ForgottenAtEpoch < acked.floor.Record.ForgottenAtEpoch
+	if floorDecreased && !g.retirements.mayDiscardFloor(sinceFloor, read.Return) {
+		return "a floor", acked.floor
+	}
+
+	// The release and the renewal matter only if the read shows their lease, and not a newer grant.
+	if r.Epoch != acked.grant.Record.Epoch {
+		return "", history.Op{}
+	}
+	if acked.release.ID != 0 && read.Remaining > 0 {
+		return "a release", acked.release
+	}
+	mayBeReleased := anyCalledBeforeReturn(g.releases[r.Epoch], read) // only a release can make the expiry earlier
+	if !mayBeReleased && r.LeaseUntil < acked.extension.Record.LeaseUntil {
+		return "a renewal", acked.extension
+	}
+	return "", history.Op{}
 }

@@ -34,19 +34,20 @@ func epochsBetween(from uint64, later lease.Record) epochRange {
 
 // retirements is the evidence that one key was retired.
 type retirements struct {
-	requests     []history.Op // that succeeded or may have
-	storedEpochs []uint64     // of the retirements in the cluster's own history
+	requests     []history.Op // the requests to retire the key that succeeded, or may have
+	storedEpochs []uint64     // the epochs at which the cluster's own history shows a retirement
 }
 
-// possibleIn reports whether the key may have been retired at one of epochs, by the given time. A stored retirement
-// counts at any time, because it does not say when it was requested.
+// possibleIn reports whether the key may have been retired while its epoch was in the range, no later than the time by.
+// The cluster's history does not say when a retirement was requested, so r.storedEpochs count regardless of by.
 func (r retirements) possibleIn(epochs epochRange, by time.Duration) bool {
 	requested := slices.ContainsFunc(r.requests, func(op history.Op) bool { return mayHaveRetired(op, epochs, by) })
 	return requested || slices.ContainsFunc(r.storedEpochs, epochs.contains)
 }
 
-// mayDiscardFloor reports whether such a retirement may also have deleted the key's floor, the epoch up to which an
-// owner has declared its data erased. That takes a special kind of request, and the stored history has no kinds.
+// mayDiscardFloor is like possibleIn, but counts only the requests of kind RetireWithFloor. Only those can delete a
+// record that has a floor, the epoch up to which an owner has declared the key's data erased. It ignores
+// r.storedEpochs, because the cluster's history does not say which kind of request caused a retirement.
 func (r retirements) mayDiscardFloor(epochs epochRange, by time.Duration) bool {
 	return slices.ContainsFunc(r.requests, func(op history.Op) bool {
 		return op.Kind == history.RetireWithFloor && mayHaveRetired(op, epochs, by)

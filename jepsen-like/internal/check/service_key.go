@@ -25,7 +25,8 @@ func newServiceKey(requests []history.Request, appends map[int]history.Request) 
 	return serviceKey{succeeded: succeeded, reads: reads, appends: appends}
 }
 
-// testedWrites counts the acknowledged writes that were followed by a fault, and then by a read.
+// testedWrites counts the acknowledged writes that were followed by a fault, and then by a read. Only those show that
+// data survives a fault.
 func (k serviceKey) testedWrites(run history.Run) int {
 	if len(k.reads) == 0 {
 		return 0
@@ -41,7 +42,8 @@ func (k serviceKey) testedWrites(run history.Run) int {
 	return tested
 }
 
-// wasReadAtEnd reports whether a read followed all acknowledged writes, and the start of the run's last fault.
+// wasReadAtEnd reports whether the key's last read began after the run's last fault had started, and after all writes
+// had been acknowledged. Otherwise a lost write could go unnoticed.
 func (k serviceKey) wasReadAtEnd(run history.Run) bool {
 	if len(k.reads) == 0 {
 		return false

@@ -13,13 +13,19 @@ const (
 	noProblem                 = ""
 )
 
-// sessions checks the leases that a renewal has attached to a session, which then extends them. Sessions have no events
-// of their own, but an attached lease expires only after its session has.
+// sessions checks that a session stops extending its leases once it has expired.
 //
-// Suppose that the leases A and B are attached to one session, and A expires at 50 s. Then the session had expired by
-// 50 s. No lease may be attached to it afterward. B must expire by 50 s too, unless its own last renewal lasts longer.
+// The evidence is the events that watchers received. Sessions have no events of their own, but a lease that is attached
+// to a session expires only after that session has. For example, the leases A and B are attached to one session, and A
+// expires at 50 s. So the session had expired by 50 s, and it is a violation if:
 //
-// Each [segment], a watcher's listing and the events that follow it, is checked in turn.
+//   - a later renewal attaches a lease to the session;
+//   - B lasts beyond 50 s, unless B's own last renewal lasts that long.
+//
+// It also checks that all leases of a session have one owner, and that only a renewal leaves a lease attached.
+//
+// It replays each [segment] separately. A segment is an uninterrupted part of a watch: a listing of all records, and
+// the events that follow. Below, w is one listed record or event.
 func sessions(s *subject, result *checkResult) {
 	owners := map[lease.SessionID]string{}
 	for _, segment := range s.segments() {
@@ -39,7 +45,8 @@ func sessions(s *subject, result *checkResult) {
 		// The leases that are still attached at the end have had no expiry event. That is a violation if one was due.
 		for _, key := range slices.Sorted(maps.Keys(v.attached)) {
 			w := v.attached[key]
-			if end, known := v.mustExpireBy(w); known && end.Millis() < segment.endClock.Millis() {
+			end, sessionExpired := v.mustExpireBy(w)
+			if sessionExpired && end.Millis() < segment.endClock.Millis() {
 				result.violation(watchViolation(w,
 					"%s received no expiry event for epoch %d, although session %d has expired",
 					w.Watcher, w.Epoch, w.Session))
@@ -57,7 +64,7 @@ func sessions(s *subject, result *checkResult) {
 type sessionView struct {
 	*checkResult
 	owners    map[lease.SessionID]string        // the owner of each session; shared by all segments
-	attached  map[string]history.Watched        // by key: the latest entry of each attached lease
+	attached  map[string]history.Watched        // by key: the latest record or event of each attached lease
 	expiredBy map[lease.SessionID]lease.Instant // a cluster time by which the session had expired
 }
 
@@ -68,10 +75,11 @@ func (v sessionView) mustExpireBy(w history.Watched) (end lease.Instant, known b
 	return max(end, w.LeaseUntil), known
 }
 
-// apply checks the watcher's next entry, and adds it to the view.
+// apply checks the watcher's next record or event, and adds it to the view. Each problemWith method returns what is
+// wrong with w, or noProblem.
 func (v sessionView) apply(w history.Watched) {
 	switch {
-	case w.Event == lease.Retired.String():
+	case w.Event == lease.Retired.String(): // the key's record is deleted
 		delete(v.attached, w.Key)
 	case w.Event == lease.Expired.String():
 		v.examine(w, v.problemWithLeaseUntil(w))
@@ -81,7 +89,7 @@ func (v sessionView) apply(w history.Watched) {
 		v.examine(w, v.problemWithRenewal(w))
 		v.track(w)
 	case w.Mark == history.WatchListed:
-		v.examine(w, noProblem)
+		v.examine(w, noProblem) // only the owner can be checked
 		v.track(w)
 	default: // an acquire, a release, an eviction or a forget
 		v.examine(w, v.problemWithDetach(w))
@@ -89,10 +97,11 @@ func (v sessionView) apply(w history.Watched) {
 	}
 }
 
-// examine reports problem, if there is one, as a violation by w. If w's session belongs to another owner, it reports
-// that instead. It ignores a lease that is attached neither before nor after w.
+// examine counts w as examined, and reports a violation if the caller has found a problem, or if the session of w
+// belongs to another owner. It ignores w if no session is involved.
 func (v sessionView) examine(w history.Watched, problem string) {
-	if _, wasAttached := v.attached[w.Key]; w.Session == noSession && !wasAttached {
+	_, wasAttached := v.attached[w.Key]
+	if !wasAttached && w.Session == noSession {
 		return
 	}
 	v.Examined++
@@ -115,7 +124,7 @@ func (v sessionView) problemWithRenewal(w history.Watched) string {
 	return noProblem
 }
 
-// problemWithDetach checks an event that must leave its lease without a session.
+// problemWithDetach checks an event, such as a release, after which the lease must not be in a session.
 func (v sessionView) problemWithDetach(w history.Watched) string {
 	if w.Session != noSession {
 		return "only a renewal leaves a lease attached"
@@ -123,8 +132,8 @@ func (v sessionView) problemWithDetach(w history.Watched) string {
 	return v.problemWithLeaseUntil(w)
 }
 
-// problemWithLeaseUntil checks an event by which a lease leaves its session. The event's LeaseUntil shows how far the
-// session has extended the lease, which must not be beyond mustExpireBy.
+// problemWithLeaseUntil checks an event by which a lease leaves its session, including an expiry. Such an event's
+// LeaseUntil shows how far the session has extended the lease. That must not be beyond [sessionView.mustExpireBy].
 func (v sessionView) problemWithLeaseUntil(w history.Watched) string {
 	before, wasAttached := v.attached[w.Key]
 	if !wasAttached {
@@ -146,7 +155,8 @@ func (v sessionView) track(w history.Watched) {
 	v.owners[w.Session] = w.Owner
 }
 
-// noteSessionExpiry takes the first of a session's leases to expire as proof of when the session had expired.
+// noteSessionExpiry records that if an attached lease has expired, so has its session. The first such lease gives the
+// earliest time.
 func (v sessionView) noteSessionExpiry(expiry history.Watched) {
 	before, wasAttached := v.attached[expiry.Key]
 	if !wasAttached {

@@ -36,8 +36,8 @@ func staleReads(s *subject, result *checkResult) {
 type staleRead struct {
 	op      history.Op
 	keyOps  []history.Op // all operations on the key
-	grants  *grants      // indexes, by epoch, those that took effect or may have
-	watched grantStates
+	grants  *grants      // the operations that took effect or may have, by epoch
+	watched grantStates  // the records that watchers saw, for each lease of which they missed no event
 }
 
 func (r staleRead) firstProblem() string {
@@ -65,6 +65,8 @@ func (r staleRead) grantProblem() string {
 	return ""
 }
 
+// floorProblem checks the record's floor, the epoch up to which its data counts as erased. Only a forget by the owner
+// of that epoch sets it.
 func (r staleRead) floorProblem() string {
 	floor := r.op.Record.ForgottenAtEpoch
 	if floor == 0 {
@@ -84,6 +86,8 @@ func (r staleRead) evictionProblem() string {
 	return ""
 }
 
+// expiryProblem checks that an operation other than a stale read has returned the same expiry. It can do so only if
+// every acquire, renewal and release of that epoch got a response.
 func (r staleRead) expiryProblem() string {
 	record := r.op.Record
 	showsExpiry := func(op history.Op) bool {

@@ -10,12 +10,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// storedHistory compares the history that the cluster stores for each key with the responses to clients. The
-// entries must be in a possible order, each must come from some operation, and each acknowledged change must
-// have one, unless the cluster may have trimmed it.
+// storedHistory compares the history that the cluster stores for each key with what the clients have observed:
 //
-// The cluster trims the history of each key to its latest RetainedGrants grants and RetainedRenewals renewals. A
-// retirement, which deletes a key's record, also deletes the key's earlier entries.
+//	checkFirstEpochs, checkOrder   The entries are in a possible order, with the right epochs.
+//	findInvented                   Each entry comes from some operation.
+//	findMissing, missingGrants     Each acknowledged change, and each grant that a holder has used, has an entry.
+//
+// An entry may be missing for two reasons. The cluster trims the history of each key to its latest RetainedGrants
+// grants and RetainedRenewals renewals. And a retirement, which deletes a key's record, deletes its earlier entries.
 func storedHistory(s *subject, result *checkResult) {
 	if len(s.run.Stored) == 0 {
 		if anyChanged(s.run.Ops) || len(s.run.LocalViews) > 0 {
@@ -29,8 +31,7 @@ func storedHistory(s *subject, result *checkResult) {
 		s.indexKey(key)
 	}
 	s.checkFirstEpochs(result)
-	// The requests of holders are not recorded, but holders report the epochs that they use. missingGrants checks that
-	// the history has a grant for each.
+	// The requests of holders are not recorded, but holders report the epochs that they use.
 	reported := reportedGrantsByKey(s.run)
 	for _, key := range slices.Sorted(maps.Keys(s.grants)) {
 		h := historyChecker{
@@ -96,7 +97,7 @@ type historyChecker struct {
 	subject      *subject
 	key          string
 	entries      []lease.HistoryEntry
-	acknowledged map[change][]history.Op
+	acknowledged map[change][]history.Op // the operations whose responses report each change
 }
 
 // report adds a violation. It is dated at the end of the run, when the history was read.
@@ -108,38 +109,43 @@ func (h historyChecker) report(format string, args ...any) {
 // checkOrder compares each entry with its predecessor.
 func (h historyChecker) checkOrder() {
 	for _, e := range h.entries {
-		if e.By != "" && e.Op != lease.OpEvict && e.Op != lease.OpRetire {
+		if e.By != "" && !isAdminEntry(e) {
 			h.report("history entry %s names caller %q, but is not an admin operation", entryText(e), e.By)
 		}
 	}
 	for i := 1; i < len(h.entries); i++ {
 		previous, e := h.entries[i-1], h.entries[i]
+		renewalsAreOver := previous.Op == lease.OpEvict || previous.Op == lease.OpRelease
+		sameGrant := e.Epoch == previous.Epoch && e.Owner == previous.Owner
 		switch {
 		case e.Index < previous.Index || e.At < previous.At:
 			h.report("the history is out of order: %s follows %s", entryText(e), entryText(previous))
-		case previous.Op == lease.OpRetire: // it removed all previous entries
-			// A grant comes next. But if the key was retired again, that grant's entry is deleted, and the two
-			// retirements are adjacent.
+		case previous.Op == lease.OpRetire:
+			// Normally a grant comes next. But "retire, acquire, retire" is stored as "retire, retire", because the
+			// second retirement deletes the grant's entry.
 			if e.Epoch <= previous.Epoch || (e.Op != lease.OpAcquire && e.Op != lease.OpRetire) {
 				h.report("the history goes from %s to %s: a retired key must resume with a grant at a higher epoch",
 					entryText(previous), entryText(e))
 			}
-		case (previous.Op == lease.OpEvict || previous.Op == lease.OpRelease) && e.Op == lease.OpRenew:
+		case renewalsAreOver && e.Op == lease.OpRenew:
 			h.report("the history has %s after %s", entryText(e), entryText(previous))
 		case e.Op == lease.OpAcquire && e.Epoch != previous.Epoch+1:
 			h.report("the history goes from %s to %s: the epoch must increase by one", entryText(previous), entryText(e))
-		case e.Op != lease.OpAcquire && (e.Epoch != previous.Epoch || e.Owner != previous.Owner):
+		case e.Op != lease.OpAcquire && !sameGrant:
 			h.report("the history has %s within a different grant, %s", entryText(e), entryText(previous))
 		}
 	}
 }
 
+// isAdminEntry reports whether e comes from an administrator's operation.
+func isAdminEntry(e lease.HistoryEntry) bool { return e.Op == lease.OpEvict || e.Op == lease.OpRetire }
+
 // findInvented finds entries that no operation accounts for.
 func (h historyChecker) findInvented() {
 	entriesSeen := map[change]int{}
 	for _, e := range h.entries {
-		if h.subject.grants[h.key].unrecorded && e.Op != lease.OpEvict && e.Op != lease.OpRetire {
-			continue // no operations to compare with
+		if h.subject.grants[h.key].unrecorded && !isAdminEntry(e) {
+			continue // holders use this key, and their requests are not recorded
 		}
 		c := changeOfEntry(e)
 		entriesSeen[c]++
@@ -212,7 +218,7 @@ func (s *subject) mayBeTrimmed(key string, c change) bool {
 		return false
 	}
 
-	// Renewals have a limit of their own.
+	// A renewal is trimmed once enough later renewals are stored.
 	laterRenewals := 0
 	for _, e := range s.stored[key] {
 		if e.Op == lease.OpRenew && e.At.Millis() >= c.at {
@@ -227,10 +233,10 @@ func (s *subject) mayBeTrimmed(key string, c change) bool {
 func (s *subject) checkFirstEpochs(result *checkResult) {
 	var highestRetiredEpoch uint64    // the highest epoch at which any key has been retired so far
 	hasRecordNow := map[string]bool{} // the keys that have a record
-	grants := map[string]int{}
+	grantCounts := map[string]int{}
 	for _, e := range s.run.Stored {
 		if e.Op == lease.OpAcquire {
-			grants[e.Key]++
+			grantCounts[e.Key]++
 		}
 	}
 
@@ -240,7 +246,8 @@ func (s *subject) checkFirstEpochs(result *checkResult) {
 			hasRecordNow[e.Key] = false
 			continue
 		}
-		noneTrimmed := grants[e.Key] < s.options.RetainedGrants // otherwise its first grant may be trimmed
+		// If the history was trimmed, its oldest grant need not be the key's first.
+		noneTrimmed := grantCounts[e.Key] < s.options.RetainedGrants
 		createsRecord := e.Op == lease.OpAcquire && !hasRecordNow[e.Key]
 		if createsRecord && noneTrimmed && e.Epoch != highestRetiredEpoch+1 {
 			result.violation(Violation{

@@ -17,7 +17,7 @@ type subject struct {
 	ops               map[string][]history.Op         // by key, in call order
 	stored            map[string][]lease.HistoryEntry // by key, in log order
 	grants            map[string]*grants              // what is known of each key's epochs
-	bases             baseEpochs                      // where a new key can start
+	bases             baseEpochs                      // the epochs after which a key without a record can start
 }
 
 func newSubject(run history.Run, o Options) *subject {
@@ -57,9 +57,10 @@ func newSubject(run history.Run, o Options) *subject {
 	return s
 }
 
-// fullyRecorded reports whether all operations on key are recorded. The requests of holders are not, so their keys
-// have only admin operations, such as evictions. Any other operation shows that the key belongs to the harness's
-// clients, which record everything.
+// fullyRecorded reports whether all operations on key are recorded. There are two kinds of keys:
+//
+//   - The harness's own clients record every request to their keys.
+//   - The holder library's requests are not recorded. Its keys show only admin operations, such as evictions.
 func (s *subject) fullyRecorded(key string) bool {
 	return slices.ContainsFunc(s.ops[key], func(op history.Op) bool { return !op.Kind.IsAdmin() })
 }

@@ -10,11 +10,13 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// This file checks that a user's program stops writing once it has lost a lease. A takeover is the first use of
-// a later epoch of the key.
+// This file checks that a user's program stops writing once it has lost a lease. A "grant" is one holder's lease at one
+// epoch. It is "taken over" when a later epoch of the key is first used, and any write with the old epoch is then late.
+//
+// Even a correct program can have a burst of writes in flight when it loses its lease. So the check counts "rounds",
+// which are separate bursts of late writes, instead of the writes themselves.
 
-// maxLateRounds is how many rounds of writes a former owner may make after a takeover. Even a correct program can have
-// a burst of writes in flight when it loses its lease, so the check counts rounds (separate bursts), not writes.
+// maxLateRounds is how many rounds of writes a former owner may make after a takeover.
 const maxLateRounds = 5
 
 // takeover checks that an application stops working when it releases or loses a lease.
@@ -29,8 +31,8 @@ func takeover(s *subject, result *checkResult) {
 		k.findWritesAfterRelease(result)
 		for _, grant := range slices.SortedFunc(maps.Keys(k.firstUse), reportedGrant.compare) {
 			k.findContinuedWrites(grant, result)
-			// A grant shows that the program stops only if the lease was lost, and the former owner then ran for long
-			// enough to have written more, which wasTested checks.
+			// Count the grant as evidence only if the program had a chance to misbehave: it lost the lease, and then
+			// kept running for long enough to write more.
 			lost := !released[grantID{k.key, grant.epoch}]
 			if lost && k.wasTested(grant, s.run) {
 				result.Examined++
@@ -176,8 +178,7 @@ func (k keyUse) lateWritesOf(grant reportedGrant, takenOver takeoverTimes) lateW
 	return late
 }
 
-// roundCounter counts writes in rounds: all those within one [history.RoundInterval] count as one. A burst of late
-// writes proves nothing, because they may have been in flight.
+// roundCounter counts rounds. All writes within one [history.RoundInterval] belong to the same round.
 type roundCounter struct {
 	count  int
 	nextAt time.Duration // when the next round can start

@@ -8,10 +8,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file decides which lost leases have really tested a program, and so count as evidence for [takeover].
+// The check [takeover] fails a program that keeps writing after another holder has taken its key over. It counts the
+// writes in "rounds", which are separate bursts, and allows maxLateRounds of them.
+//
+// A former owner that is killed soon after a takeover has had no time to exceed that limit, even if it is faulty. This
+// file decides which lost leases have really tested the program, and so count as evidence.
 
-// A former owner that is killed soon after a takeover has had no time to exceed maxLateRounds, even if it is
-// faulty. So it counts as evidence only if it runs for another minObserved, and until the new owners have made
+// After a takeover, the former owner must run for at least minObserved, and until the new owners have made
 // minObservedRounds rounds of writes.
 const (
 	minObserved       = time.Second

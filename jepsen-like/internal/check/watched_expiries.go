@@ -8,10 +8,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// expiryChecker finds the leases that ran out without an expiry event, while a segment is replayed.
+// expiryChecker checks that a watcher receives an Expired event for each lease that runs out. For example, a lease
+// lasts until 50 s. If an event with the cluster time 51 s arrives before that lease's Expired event, one is missing.
+// The checker follows the events of one [segment], an uninterrupted part of a watch.
 //
-// It needs to know each expiry. So it skips watchers without renewal events, which [compareWatchers] covers,
-// and attached leases, which [sessions] covers.
+// That works only if the watcher sees every extension of a lease. So it skips watchers that receive no renewal events,
+// which [compareWatchers] covers, and leases that a session extends, which [sessions] covers.
 type expiryChecker struct {
 	*checkResult
 	segment *segment
@@ -23,10 +25,11 @@ type expiryChecker struct {
 // expect notes an expiry that an event has set.
 func (c *expiryChecker) expect(expiry lease.Instant) { c.noneBefore = min(c.noneBefore, expiry) }
 
-// checkBefore reports the leases whose expiry event should have preceded w.
+// checkBefore reports the leases whose expiry event should have preceded the event w.
 func (c *expiryChecker) checkBefore(w history.Watched) {
 	overdue := func(expiry lease.Instant) bool {
-		// While w is itself an expiry event, those of leases that expired no earlier may follow it.
+		// One log entry can expire several leases. Their events have the same time, and arrive in order of expiry. So
+		// if w is the event of a lease that expired at 49 s, that of a lease that expired at 50 s may still come.
 		mayStillCome := w.Event == lease.Expired.String() && expiry >= w.LeaseUntil
 		return expiry.Millis() < w.At.Millis() && !mayStillCome
 	}
@@ -42,6 +45,7 @@ func (c *expiryChecker) checkAtEnd() {
 	c.report(end, func(expiry lease.Instant) bool { return expiry.Millis() < end.Millis() })
 }
 
+// report records a violation for each held lease whose expiry is overdue. now is only for the message.
 func (c *expiryChecker) report(now lease.Instant, overdue func(expiry lease.Instant) bool) {
 	var late []string
 	for key, k := range c.keys {
@@ -69,6 +73,7 @@ func (c *expiryChecker) earliestExpiry() lease.Instant {
 	return earliest
 }
 
+// awaitsExpiry reports whether the watcher considers k held, and knows when its lease expires.
 func (c *expiryChecker) awaitsExpiry(k *watchedKey) bool {
 	return k.status == isHeld && k.knowsExpiry(c.segment.seesRenewals)
 }

@@ -9,9 +9,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// fact identifies one change of a key. A run can have three reports of it: a watch event, an entry of the
-// stored history, and the response that acknowledged it. This file converts all three to facts, and counts
-// them, to find events that a watcher has missed or should not have received.
+// This file checks that a watcher receives exactly one event for each change: none is missed, and none is invented.
+// A run can have three reports of the same change, such as a release:
+//
+//   - The event that the watcher has received.
+//   - An entry of the "stored history", the cluster's own list of changes, which is read at the end of the run. The
+//     cluster trims old entries from it.
+//   - The response that acknowledged the change to a client. It may have been lost.
+//
+// All three are converted to a [fact], so that they can be compared. The check covers one [segment] at a time, which is
+// an uninterrupted part of one watcher's stream.
+
+// fact identifies one change of a key.
 type fact struct {
 	key    string
 	change change // the operation, owner, epoch and cluster time
@@ -81,8 +90,8 @@ func gatherFacts(s *subject) facts {
 	return known
 }
 
-// compare checks that a segment, an uninterrupted part of one watcher's stream, has exactly one event for each
-// change. An expiry is neither stored nor acknowledged, so [segment.walk] finds the missing expiry events.
+// compare checks that seg has exactly one event for each change. An expiry is neither stored nor acknowledged, so
+// missing expiry events are found elsewhere, by [segment.walk].
 func (known facts) compare(seg *segment, result *checkResult) {
 	known.findInventedEvents(seg, result)
 	known.findMissedEntries(seg, result)
@@ -100,8 +109,10 @@ func (s *segment) receivedFacts() (received []indexedFact) {
 }
 
 // findInventedEvents finds the events of changes that never happened. Normally, an event matches an entry of the stored
-// history. Without an entry, it is valid only if both of these hold: someone may have requested the change, and the
-// entry may have been trimmed, or written after the history was read.
+// history. An event without an entry is valid only if both of these hold:
+//
+//   - Someone may have requested the change.
+//   - The entry may have been trimmed, or written after the history was read.
 func (known facts) findInventedEvents(seg *segment, result *checkResult) {
 	// Each entry and each response accounts for only one event.
 	stored := maps.Clone(known.stored)
@@ -133,10 +144,11 @@ func (known facts) findInventedEvents(seg *segment, result *checkResult) {
 func (known facts) mayBeUnacknowledged(f fact) bool {
 	byOperator := f.change.op == lease.OpEvict || f.change.op == lease.OpRetire
 	if !byOperator && !known.subject.fullyRecorded(f.key) {
-		return true // the requests of holders are not recorded
+		return true // the key belongs to the holder library, whose requests the harness does not record
 	}
 	return slices.ContainsFunc(known.subject.ops[f.key], func(op history.Op) bool {
-		return indeterminate(op) && requestsChange(op, f.change)
+		mayHaveUnseenEffect := indeterminate(op)
+		return mayHaveUnseenEffect && requestsChange(op, f.change)
 	})
 }
 
@@ -163,11 +175,11 @@ func (known facts) findMissedEntries(seg *segment, result *checkResult) {
 		}
 		hasEvent := received.take(factOfEntry(e))
 		if !hasEvent {
-			last := known.subject.run.Info.Length
+			endOfRun := known.subject.run.Info.Length
 			result.violation(Violation{
 				Key:   e.Key,
-				From:  last,
-				Until: last,
+				From:  endOfRun,
+				Until: endOfRun,
 				Text:  seg.watcher + " missed an entry of the stored history: " + entryText(e),
 			})
 		}

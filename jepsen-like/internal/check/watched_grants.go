@@ -11,22 +11,13 @@ import (
 // This file works out from watch events how long each grant lasted. [localViews] needs that to check that no holder
 // relied on its lease for too long, because the responses to holders are not recorded.
 //
-// A grant has "ended" once its holder may no longer use it. The key is "freed" by the event from which on others can
-// acquire it:
+// An event is a [history.Watched], and has three times. At, when it happened, and LeaseUntil, the lease's expiry after
+// it, are on the cluster clock. When is on the harness's clock, and says when the watcher received it. For example:
 //
-//	Event                       ends the grant  frees the key
-//	expired, evicted at once    yes             yes
-//	released                    yes             unless the release asks to keep the key taken for a while
-//	retired (record deleted)    yes             no: only a key that is already free can be retired
-//	evicted gracefully, others  no              no
-//
-// For example, these events give the expiry 54 s, and an end seen at 9 s. At and LeaseUntil are cluster times, whereas
-// When is harness time, the real time since the run began.
-//
-//	Event     At    LeaseUntil  When (received)
-//	acquired  50 s  53 s        7 s
-//	renewed   51 s  54 s        8 s
-//	released  52 s  52 s        9 s
+//	Event     At    LeaseUntil  When  effect on the [watchedGrant]
+//	acquired  50 s  53 s        7 s   extendedAt = 50 s, expiry = 53 s
+//	renewed   51 s  54 s        8 s   extendedAt = 51 s, expiry = 54 s
+//	released  52 s  52 s        9 s   endSeenAt = 9 s; expiry stays 54 s
 
 // grantID identifies a grant.
 type grantID struct {
@@ -36,7 +27,7 @@ type grantID struct {
 
 // watchedGrant summarizes the watch events of a grant.
 type watchedGrant struct {
-	// endSeenAt is the harness time at which a watcher first saw that the grant had ended, or 0 if none did.
+	// endSeenAt is the harness time at which a watcher first saw that the holder may no longer use the lease, or 0.
 	endSeenAt time.Duration
 	// extendedAt is the cluster time of the last acquire or renewal that extended the lease.
 	extendedAt lease.Instant
@@ -47,16 +38,13 @@ type watchedGrant struct {
 }
 
 // extendBySession accounts for the time that a session has added to a lease, which causes no events. renewal is the
-// event that left the lease attached to the session, and next is the lease's following event.
-//
-// Suppose that the renewal at 40 s lasted until 43 s, so the TTL is 3 s. If next is an expiry with LeaseUntil 50 s, the
-// session has extended the lease to 50 s.
-//
-// But if next is a release or an immediate eviction at 50 s, it has overwritten LeaseUntil.
-// The session may have been renewed just before, so the holder may have been promised up to 50 + 3 = 53 s.
+// event that attached the lease to the session, and next is the lease's following event.
 func (grant *watchedGrant) extendBySession(renewal, next history.Watched) {
-	expiry := next.LeaseUntil
-	evictedImmediately := next.Event == lease.Evicted.String() && expiry <= next.At
+	expiry := next.LeaseUntil // normally includes the session's extensions
+
+	// A release or an immediate eviction overwrites LeaseUntil, so assume that the session was renewed just before.
+	// With a TTL of 3 s and a release at 50 s, the holder may have been promised the lease until 53 s.
+	evictedImmediately := next.Event == lease.Evicted.String() && freesKey(next)
 	if next.Event == lease.Released.String() || evictedImmediately {
 		ttl := renewal.LeaseUntil.Sub(renewal.At)
 		expiry = next.At.Add(ttl)
@@ -76,13 +64,13 @@ func (grant *watchedGrant) markEnded(w history.Watched) {
 // addEvent updates the summary with one of the grant's events.
 func (grant *watchedGrant) addEvent(w history.Watched) {
 	switch w.Event {
-	case lease.Released.String(), lease.Expired.String(), lease.Retired.String():
+	case lease.Released.String(), lease.Expired.String(), lease.Retired.String(): // retired: the record was deleted
 		grant.markEnded(w)
 	case lease.Evicted.String():
-		if freesKey(w) { // a graceful eviction lets the owner continue
+		if freesKey(w) { // a graceful eviction lets the owner continue until the expiry
 			grant.markEnded(w)
 		}
-	case lease.Forgotten.String(): // the expiry is unchanged
+	case lease.Forgotten.String(): // it declares the key's data erased, and leaves the expiry unchanged
 	default: // an acquire or a renewal
 		if w.LeaseUntil > grant.expiry {
 			grant.extendedAt = w.At
@@ -104,26 +92,25 @@ type grantSummaries map[grantID]*watchedGrant
 
 // addSegment adds the events of seg, an uninterrupted part of one watcher's stream.
 func (all grantSummaries) addSegment(seg *segment, lastStoredIndex uint64) {
-	events := map[grantID][]history.Watched{}
+	eventsSoFar := map[grantID][]history.Watched{}
 	for _, w := range seg.events {
 		id := grantID{w.Key, w.Epoch}
 		if all[id] == nil {
 			all[id] = &watchedGrant{}
 		}
-		// w is not in events[id] yet, so this looks at the event just before w.
-		if renewal, attached := attachingRenewal(events[id]); attached {
+		if renewal, attached := attachingRenewal(eventsSoFar[id]); attached { // the lease was in a session until w
 			all[id].extendBySession(renewal, w)
 		}
 		all[id].addEvent(w)
-		events[id] = append(events[id], w)
+		eventsSoFar[id] = append(eventsSoFar[id], w)
 
 		// An acquire also proves that the key's previous grant has ended.
 		if previous := all[grantID{w.Key, w.Epoch - 1}]; previous != nil && isAcquireEvent(w) {
 			previous.markEnded(w)
 		}
 	}
-	for id, ofGrant := range events {
-		if seg.showsLastExpiry(ofGrant, lastStoredIndex) {
+	for id, events := range eventsSoFar {
+		if seg.showsLastExpiry(events, lastStoredIndex) {
 			all[id].fullyObserved = true
 		}
 	}
@@ -133,10 +120,10 @@ func (all grantSummaries) addSegment(seg *segment, lastStoredIndex uint64) {
 // events of that grant. lastStoredIndex is the log index at which the cluster's stored history ends.
 func (s *segment) showsLastExpiry(events []history.Watched, lastStoredIndex uint64) bool {
 	acquire := slices.IndexFunc(events, isAcquireEvent)
-	if acquire < 0 || !s.seesRenewals {
+	if acquire < 0 || !s.seesRenewals { // the watcher began too late, or did not ask for renewals
 		return false
 	}
-	if slices.ContainsFunc(events[acquire:], freesKey) {
+	if slices.ContainsFunc(events[acquire:], freesKey) { // it saw the lease from beginning to end
 		return true
 	}
 	// The key is still taken. The watcher must have kept up until the end, and no session may be extending the lease.
@@ -144,8 +131,8 @@ func (s *segment) showsLastExpiry(events []history.Watched, lastStoredIndex uint
 	return s.hasAllChangesUntil(lastStoredIndex) && !attached
 }
 
-// attachingRenewal reports whether a lease is attached to a session after events, and returns the last event. Only the
-// last one matters, because every event other than a renewal detaches the lease.
+// attachingRenewal returns the last of a lease's events, and reports whether it is a renewal that left the lease
+// attached to a session. Earlier events do not matter, because any other kind of event detaches the lease.
 func attachingRenewal(events []history.Watched) (history.Watched, bool) {
 	if len(events) == 0 {
 		return history.Watched{}, false

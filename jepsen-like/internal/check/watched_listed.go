@@ -8,8 +8,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// checkListing compares the listing with which s begins with what other watchers received. A [segment] is a listing of
-// all records, and the events after it.
+// A watcher first gets a listing of all records, and then the events that change them. A [segment] is one such listing
+// with its events. This file checks listings against the events that other watchers have received.
+
+// checkListing compares the listing of s with the other segments.
 //
 // Suppose that s was listed at log index 50, and another segment runs from 20 to 80. Replaying the other segment up to
 // 50 must give the records that s has listed. Segments without renewal events are skipped, because replaying them gives
@@ -47,13 +49,15 @@ func (s *segment) checkListing(others []*segment, result *checkResult) {
 
 // matchesListed reports whether a listed record agrees with another watcher's entry.
 //
-// The two must be equal, except that a session extends its leases without events. So a listed record may have a later
-// expiry than the other entry, which matchesEvent allows for its first argument. If both entries come from listings,
-// either may have the later expiry.
+// The two must be equal, except that a session extends its leases without events. So a record from a listing may have
+// a later expiry than the other entry.
 func matchesListed(listed, other history.Watched) bool {
-	a := recordOf(listed)
-	b := recordOf(other)
-	return matchesEvent(a, b) || (other.Mark == history.WatchListed && matchesEvent(b, a))
+	// matchesEvent allows its first argument to have the later expiry.
+	if matchesEvent(recordOf(listed), recordOf(other)) {
+		return true
+	}
+	otherIsListed := other.Mark == history.WatchListed
+	return otherIsListed && matchesEvent(recordOf(other), recordOf(listed))
 }
 
 // stateAt replays s up to a log index. It returns each existing key's latest event, or else its listed record.

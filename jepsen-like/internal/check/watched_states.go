@@ -8,8 +8,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// grantStates holds every record that a grant has had, for the "fully observed" grants: those of which one watcher has
-// received all events.
+// This file uses watchers to check the evictions and retirements of keys that holders use. The linearizability checker
+// skips those keys, because holders' requests are not recorded. But if one watcher has received all events of a grant,
+// that grant is "fully observed": the record in any response must match one of those events.
+
+// grantStates holds every record that each fully observed grant has had.
 type grantStates map[grantID][]lease.Record
 
 // watchedStates collects the record of each event, for the grants whose events are all known.
@@ -47,9 +50,7 @@ func matchesEvent(r, seen lease.Record) bool {
 	return sameGrant && sameState
 }
 
-// checkAdminResults checks the responses to admin operations on holders' keys. The linearizability checker skips those
-// keys, because holders' requests are not recorded. Watchers serve as the reference instead: if one received all events
-// of a grant, the record in such a response must match one of those events.
+// checkAdminResults reports each response for a holder's key whose record the watchers' events rule out.
 func checkAdminResults(s *subject, result *checkResult) {
 	states := watchedStates(s)
 	for _, op := range s.run.Ops {

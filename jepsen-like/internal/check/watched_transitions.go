@@ -15,11 +15,15 @@ import (
 //	free  -- Retired -->                        no record
 //
 // A graceful eviction leaves the lease held until it expires. So does a delayed release, which asks to keep
-// the key taken for a while.
+// the key taken for a while. A Forgotten event only raises the key's floor, the highest epoch whose data is erased.
 //
-// [segment.walk] keeps a watchedKey for each key, with its previous entry (record) and whether its lease is
-// held (status). For each event w, it calls problemWith and then update. In w, At is the cluster time of the
-// event, and LeaseUntil the expiry after it. A problem completes the sentence "The watcher received w, but...".
+// For each event w, [segment.walk] calls problemWith and then update. The methods compare:
+//
+//	k.record   the key's previous event, or its listed record
+//	k.status   whether its lease is held, according to the events so far
+//	w          the new event; At is its cluster time, and LeaseUntil the expiry after it
+//
+// A problem completes the sentence "The watcher received w, but...".
 
 // problemWith returns why w cannot be the key's next event, or "".
 // seesRenewals says whether the watcher receives renewal events.
@@ -33,6 +37,8 @@ func (k *watchedKey) problemWith(w history.Watched, seesRenewals bool) string {
 		return "no backup was restored"
 	case kind == lease.Acquired:
 		return k.problemWithAcquire(w)
+
+	// All other events must be about the latest grant. Only Evicted sets the flag, and only Forgotten moves the floor.
 	case w.Epoch != before.Epoch || w.Owner != before.Owner:
 		return fmt.Sprintf("the latest grant was epoch %d of %q", before.Epoch, before.Owner)
 	case kind != lease.Evicted && w.Evicted != before.Evicted:
@@ -44,6 +50,8 @@ func (k *watchedKey) problemWith(w history.Watched, seesRenewals bool) string {
 		return ""
 	case w.Floor != before.Floor:
 		return fmt.Sprintf("the floor was %d", before.Floor)
+
+	// Retired needs a lease that has ended, and the remaining events one that has not.
 	case kind == lease.Retired && k.status == isHeld:
 		return "no event ended the lease"
 	case kind == lease.Retired:
@@ -52,7 +60,6 @@ func (k *watchedKey) problemWith(w history.Watched, seesRenewals bool) string {
 		return "the lease was " + k.endReason
 	}
 
-	// The remaining events change a lease that is held.
 	expiryKnown := k.knowsExpiry(seesRenewals)
 	switch kind {
 	case lease.Renewed:
@@ -144,38 +151,37 @@ func (k *watchedKey) expiryMoved(w history.Watched, expiryKnown bool) bool {
 }
 
 // update makes w the key's latest entry, and sets the status.
-//
-// Times are rounded to milliseconds, so a release at 6000 that shows the expiry 6000 is ambiguous. If the
-// expiry was 7000 before, the release has ended the lease. If it was 6000 already, or is unknown, the release
-// may be a delayed one, which an expiry event will follow. The status is then unclear. The same goes for
-// evictions.
 func (k *watchedKey) update(w history.Watched, seesRenewals bool) {
-	previousExpiry := k.record.LeaseUntil
-	expiryKnown := k.knowsExpiry(seesRenewals)
-	k.record = w
 	switch w.Event {
 	case lease.Acquired.String():
 		k.status = isHeld
 	case lease.Released.String():
-		switch {
-		case w.LeaseUntil > w.At: // delayed
-		case w.LeaseUntil == previousExpiry || !expiryKnown: // possibly delayed, expiring within this millisecond
-			k.status = unclear
-		default:
-			k.status = ended
-			k.endReason = "released"
-		}
+		k.endUnlessDelayed(w, seesRenewals, "released")
 	case lease.Evicted.String():
-		switch {
-		case w.LeaseUntil > w.At: // graceful
-		case w.LeaseUntil == previousExpiry || !expiryKnown: // possibly graceful, expiring within this millisecond
-			k.status = unclear
-		default:
-			k.status = ended
-			k.endReason = "ended by an eviction"
-		}
+		k.endUnlessDelayed(w, seesRenewals, "ended by an eviction")
 	case lease.Expired.String():
 		k.status = ended
 		k.endReason = "already expired"
 	}
+	k.record = w
+}
+
+// endUnlessDelayed sets the status after w, a release or an eviction. k.record must still be the previous entry.
+//
+// Times are rounded to milliseconds, so it is not always clear whether w has ended the lease. For an event at 6000:
+//
+//	expiry before     expiry after   status
+//	7000              7000           unchanged: the lease lasts until it expires
+//	7000              6000           ended
+//	6000 or unknown   6000           unclear: it may last into this millisecond, and get an expiry event
+func (k *watchedKey) endUnlessDelayed(w history.Watched, seesRenewals bool, reason string) {
+	if w.LeaseUntil > w.At {
+		return
+	}
+	if w.LeaseUntil == k.record.LeaseUntil || !k.knowsExpiry(seesRenewals) {
+		k.status = unclear
+		return
+	}
+	k.status = ended
+	k.endReason = reason
 }

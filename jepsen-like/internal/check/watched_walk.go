@@ -31,13 +31,13 @@ type watchedKey struct {
 	endReason string // how the lease ended, for messages
 }
 
-// walk starts from the records that the watcher has listed, and replays the events that followed. For each event, it
-// checks the order, that no expiry event is overdue, and that the event can follow its key's state.
+// walk checks a segment: one listing of the records that a watcher has received, and the events that followed. For each
+// event, it checks the order, that no expiry event is overdue, and that the event can follow its key's state.
 func (s *segment) walk(run *subject, result *checkResult) {
 	keys := map[string]*watchedKey{}
 	for _, w := range s.listed {
 		keys[w.Key] = listedKey(w, s.startClock)
-		if w.Epoch == 0 { // retired during the listing
+		if w.Epoch == 0 { // the key was retired, which deletes its record, during the listing
 			delete(keys, w.Key)
 		}
 	}
@@ -49,7 +49,7 @@ func (s *segment) walk(run *subject, result *checkResult) {
 			result.violation(watchViolation(w, "%s received %s %s", s.watcher, eventText(w), problem))
 			continue
 		}
-		expiries.checkBefore(w)
+		expiries.checkBefore(w) // every lease that ran out before w must have had its expiry event
 		transitions.apply(w)
 		expiries.expect(w.LeaseUntil)
 	}
@@ -98,9 +98,9 @@ func (c *transitionChecker) apply(w history.Watched) {
 
 // newKey returns the view of a key without a record, whose first event has firstEpoch.
 //
-// Such a key normally starts at epoch 1. But once any key has been retired (deleted) at epoch 7, it starts at 8. If a
-// retirement explains firstEpoch in this way, the view pretends that the key was at 7, so that the grant passes the
-// usual rule that epochs increase by one.
+// A grant must raise its key's epoch by one, so the view starts one below the key's first epoch. That is normally 0.
+// But after any key was retired at epoch 7, new keys start at 8, so that no epoch repeats. If a retirement explains
+// firstEpoch in this way, the view starts at 7.
 func (c *transitionChecker) newKey(firstEpoch uint64) *watchedKey {
 	k := &watchedKey{status: ended, endReason: "never granted"}
 	if c.subject.bases.allowsStartAt(firstEpoch) && firstEpoch > c.highestRetired {
@@ -109,11 +109,10 @@ func (c *transitionChecker) newKey(firstEpoch uint64) *watchedKey {
 	return k
 }
 
-// orderProblem returns why event i is out of order, or "". s.positions[i] is the index up to which the watcher
-// had already been told that it has all events.
+// orderProblem returns why event i is out of order, or "".
 func (s *segment) orderProblem(i int) string {
 	w := s.events[i]
-	if w.Index <= s.positions[i] {
+	if w.Index <= s.positions[i] { // the watcher had been told that it has all events up to that index
 		return fmt.Sprintf("after reaching index %d", s.positions[i])
 	}
 	if i == 0 {
@@ -123,14 +122,16 @@ func (s *segment) orderProblem(i int) string {
 	before := s.events[i-1]
 	isExpiry := w.Event == lease.Expired.String()
 	followsExpiry := before.Event == lease.Expired.String()
+	sameEntry := w.Index == before.Index
+	goesBack := w.Index < before.Index || w.At < before.At
 	switch {
-	case w.Index < before.Index, w.At < before.At, w.Index == before.Index && w.At != before.At:
+	case goesBack, sameEntry && w.At != before.At:
 		return "out of order, after " + eventText(before)
 	case sameEvent(w, before) && w.Event != lease.Renewed.String(): // one entry can renew a lease twice
 		return "twice"
-	case w.Index == before.Index && isExpiry && !followsExpiry:
+	case sameEntry && isExpiry && !followsExpiry:
 		return "after a change in the same entry, " + eventText(before)
-	case w.Index == before.Index && isExpiry && w.LeaseUntil < before.LeaseUntil:
+	case sameEntry && isExpiry && w.LeaseUntil < before.LeaseUntil:
 		return "out of expiry order, after " + eventText(before)
 	default:
 		return ""

@@ -10,12 +10,14 @@ import (
 // exitTimeout is the grace period between SIGTERM and SIGKILL.
 const exitTimeout = 15 * time.Second
 
-// diskExitTimeout is how long to wait for an exit after a fatal disk fault if the node has not
+// diskExitTimeout is how long to wait for a node that may exit: its disk was made to fail, but the node has not
 // reported a failed write.
 const diskExitTimeout = time.Second
 
-// settleExit gives the node time to exit if it has a reason to, and reports whether it is still running. Otherwise
-// start would leave a dying node alone, and the node would stay down.
+// settleExit gives the node time to exit if it has a reason to, and reports whether it is still running.
+//
+// [member.start] does nothing for a running node. Without this wait, a node that is about to exit, after SIGTERM or a
+// failed write, would not be restarted, and would stay down.
 func (m *member) settleExit() (stillRunning bool, err error) {
 	p := m.running()
 	if p == nil {
@@ -32,7 +34,7 @@ func (m *member) settleExit() (stillRunning bool, err error) {
 		return false, nil
 	case <-time.After(wait):
 	}
-	if p.terminating {
+	if p.terminating { // it has ignored SIGTERM for too long
 		return false, p.kill()
 	}
 	return true, nil
@@ -43,11 +45,11 @@ func (m *member) timeToExit(p *process) time.Duration {
 	switch {
 	case p.terminating:
 		return exitTimeout
-	case p.paused: // it cannot react to its disk
+	case p.paused: // it cannot notice a disk fault
 		return 0
-	case p.writeFailed: // it will exit
+	case p.writeFailed: // it has reported a failed write, so it will exit
 		return exitTimeout
-	case m.hadFatalDiskFault: // it may exit
+	case m.hadFatalDiskFault: // it exits only if it has tried to write
 		return diskExitTimeout
 	default:
 		return 0
@@ -58,7 +60,7 @@ func (m *member) timeToExit(p *process) time.Duration {
 func (m *member) watchExit(p *process) {
 	<-p.Done()
 	m.cluster.network.down(m.index)
-	killDetail := p.awaitOutput()
+	killDetail := p.awaitOutput() // the node's report that it has killed itself, or ""
 	switch {
 	case p.wasKilled(): // member.kill records that event
 	case killDetail != "": // a disk fault made the node kill itself during a snapshot

@@ -11,8 +11,9 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
 
-// This file injects membership faults. The operator makes the changes through the API, as an administrator
-// would. It skips one that is unsafe, such as wiping a second disk before the first node has recovered.
+// This file injects membership faults. A [workload.Operator], the harness's stand-in for an administrator, makes the
+// changes through the cluster's API. It skips a change that is unsafe, such as wiping a second disk before the node
+// with the first wiped disk has recovered.
 
 // exitRemoved is the exit code of a node that was removed from its cluster.
 const exitRemoved = 14

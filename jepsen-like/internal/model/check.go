@@ -19,8 +19,8 @@ type Options struct {
 	// RememberedGrants is how many request IDs the store remembers per key, to recognize a retried acquire. They are
 	// those of the latest grants. 0 means all.
 	RememberedGrants int
-	// Bases holds the epochs at which any key was retired. A key without a record starts at 1, or one above such a
-	// "base": after a retirement at epoch 8, it can start at 9.
+	// Bases holds the epochs at which any key was retired, which deletes its record. So that no epoch repeats, the
+	// cluster then starts new keys above that epoch. With Bases of [8], a key's first grant can have epoch 1 or 9.
 	Bases []uint64
 }
 
@@ -57,31 +57,32 @@ func Split(ops []history.Op) map[string][]history.Op {
 	return keys
 }
 
-// Check tests whether ops, which must all be on key, are linearizable. It takes at most about three
-// times Timeout.
+// Check tests whether ops, which must all be on key, are linearizable. It runs up to three searches for a valid order,
+// so it takes at most about three times Timeout.
 //
-// It converts the operations to porcupine's form, and searches for a valid order. If there is none, it searches
-// once more to find out where the history goes wrong.
+// An attempt that got no response may or may not have taken effect. Each such attempt enters the search as a possible
+// "effect", which the search can use or leave out.
 func Check(key string, ops []history.Op, o Options) Result {
 	began := time.Now()
 	responses := responsesOf(ops)
-	// unacked has the operations that may have taken effect without a response.
-	unacked := slices.DeleteFunc(slices.Clone(ops), func(op history.Op) bool { return maxUnackedEffects(op) == 0 })
-	ev := gatherEvidence(ops, responses)
-	starts := newStartingEpochs(o.Bases, ev)
+	unacked := unacknowledged(ops)
+	ev := gatherEvidence(ops, responses)     // facts from all responses, which rule out hopeless orders early
+	starts := newStartingEpochs(o.Bases, ev) // the epochs that the key's first grant can have had
 	r := &rules{rememberedGrants: cmp.Or(o.RememberedGrants, math.MaxInt), starts: starts, evidence: ev}
 	model := porcupineModel(r.stepWithLookahead)
 
-	// If the response to the key's first grant was lost, its epoch is unknown. Suppose that keys can start at 1 or 9,
-	// and the lowest epoch in any response is 10. To keep the search small, assume at first the highest start that
-	// fits, 9.
+	// Search 1 is the fast one. If the response to the key's first grant was lost, that grant's epoch is unknown, and
+	// trying every possibility is slow. So assume the highest that fits. For example, if keys can start at 1 or 9, and
+	// the lowest epoch in any response is 10, assume 9.
 	effects := assumingHighestStart(ev, starts).effectsToTry(unacked)
 	operations := porcupineOperations(responses, effects)
 	status := porcupine.CheckOperationsTimeout(model, operations, o.Timeout)
 
-	// The assumption can leave too few epochs. If the retry of an acquire was rejected as lost, an earlier attempt must
-	// have been granted, possibly below the assumed start. In that case, search again with every start, which is slow.
-	if status == porcupine.Illegal && starts.count() > 1 && slices.ContainsFunc(unacked, ev.provesGranted) {
+	// Search 2 drops that assumption if it may have caused the failure. In the example, it leaves room for only one
+	// unseen grant, epoch 9. But the responses can prove that there were more: a retried acquire is rejected as lost
+	// only if an earlier attempt was granted.
+	mayHaveStartedLower := status == porcupine.Illegal && starts.count() > 1
+	if mayHaveStartedLower && slices.ContainsFunc(unacked, ev.provesGranted) {
 		effects = assumingAnyStart(ev, starts).effectsToTry(unacked)
 		operations = porcupineOperations(responses, effects)
 		status = porcupine.CheckOperationsTimeout(model, operations, o.Timeout)
@@ -89,10 +90,15 @@ func Check(key string, ops []history.Op, o Options) Result {
 
 	result := Result{Key: key, Status: status, Checked: len(responses), Possible: len(effects)}
 	if status == porcupine.Illegal {
-		result.explain(r, operations, o.Timeout)
+		result.explain(r, operations, o.Timeout) // search 3 finds out where the history goes wrong
 	}
 	result.Took = time.Since(began)
 	return result
+}
+
+// unacknowledged returns the operations with an attempt that may have taken effect without a response.
+func unacknowledged(ops []history.Op) []history.Op {
+	return slices.DeleteFunc(slices.Clone(ops), func(op history.Op) bool { return maxUnackedEffects(op) == 0 })
 }
 
 // Visualize writes porcupine's HTML visualization to path.

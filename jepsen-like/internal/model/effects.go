@@ -2,18 +2,23 @@ package model
 
 import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 
-// effectPlan decides what the search tries for the operations without a response.
+// effectPlan decides what the linearizability search tries for the operations that got no response. Such an operation
+// is "indeterminate": it may have taken effect never, once, or several times if the client retried it. The search gets
+// one copy of the operation, called an effect, for each possibility.
 //
-// Once keys have been retired, a new key can start at several epochs, such as 1, 4 or 9. If the response to its first
-// grant is lost, the search has to guess which. Trying them all is slow, so there is a quick plan and a thorough one.
+// An acquire may also need a copy for each epoch. A new key starts above the epochs of all keys that an operator has
+// deleted ("retired"), so its first epoch could be 1, 4 or 9, for example. If the response to the first grant is lost,
+// the search has to guess. Trying every epoch is slow, so [Check] begins with the quick plan, [assumingHighestStart].
+// It uses the thorough plan, [assumingAnyStart], only if the quick one may have failed because of its assumption.
 type effectPlan struct {
-	pruner pruner
-	starts startingEpochs
+	pruner pruner         // leaves out the effects on which no response could depend
+	starts startingEpochs // the epochs at which the key can have started
 	// triesEveryStart selects the acquires to try with every starting epoch. The others get only the highest.
 	triesEveryStart func(history.Op) bool
 }
 
-// assumingHighestStart assumes that the key started at the highest epoch that fits the responses.
+// assumingHighestStart assumes that the key started at the highest epoch that fits the responses. ev is a summary of
+// those responses. The plan tries the other epochs only for an acquire that ev proves to have been granted.
 func assumingHighestStart(ev *evidence, starts startingEpochs) effectPlan {
 	return effectPlan{
 		pruner:          pruner{evidence: ev, firstEpoch: starts.highestForNewKey()},
@@ -31,8 +36,8 @@ func assumingAnyStart(ev *evidence, starts startingEpochs) effectPlan {
 	}
 }
 
-// effectsToTry returns a copy of each indeterminate operation for each time that it may take effect, and for each epoch
-// at which it may start the key. Copies of an acquire share a request ID, so at most one of them is granted.
+// effectsToTry returns the copies of the indeterminate operations ops. An acquire that may take effect twice, at any of
+// 3 starting epochs, has 6 copies. They share a request ID, so the search can grant at most one of them.
 func (p effectPlan) effectsToTry(ops []history.Op) []*input {
 	var effects []*input
 	for _, op := range ops {
@@ -40,7 +45,9 @@ func (p effectPlan) effectsToTry(ops []history.Op) []*input {
 		if p.triesEveryStart(op) {
 			epochChoices = p.starts.count()
 		}
-		for range min(maxUnackedEffects(op), p.pruner.observableEffects(op)) {
+		possible := maxUnackedEffects(op)        // the attempts that may have taken effect without a response
+		useful := p.pruner.observableEffects(op) // how many of them could explain some other response
+		for range min(possible, useful) {
 			for choice := range epochChoices {
 				in := newInput(op, indeterminate)
 				in.epochChoice = choice

@@ -7,11 +7,18 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// epochEvidence compares what the responses show of one epoch with the changes that they acknowledge. Any difference is
-// "unexplained", and must be the work of an operation without a response. For example, a grant is acknowledged with the
-// expiry 6000, and a read shows 6550. If no renewal was acknowledged, one without a response has taken effect.
+// An operation without a response may or may not have taken effect, and trying both cases makes the search for a valid
+// order slow. This file finds out which of those operations can matter, so that pruning.go can drop the others.
 //
-// Times are milliseconds of the cluster clock.
+// For example, a grant is acknowledged with the expiry 6000, and no renewal is acknowledged:
+//
+//   - If a read shows the expiry 6550, that is "unexplained". A renewal without a response must have taken effect.
+//   - If nothing is unexplained, the search can ignore such renewals.
+//
+// Times are milliseconds of the cluster clock. An eviction is "graceful" if it only stops the owner's renewals, and
+// "immediate" if it also ends the lease. Both mark the record as evicted.
+
+// epochEvidence compares what the responses show of one epoch with the changes that they acknowledge.
 type epochEvidence struct {
 	shown shownRecords
 	acked ackedChanges
@@ -20,7 +27,7 @@ type epochEvidence struct {
 	hasUnexplainedExpiry bool
 }
 
-// shownRecords summarizes the records in the responses.
+// shownRecords summarizes the key's record, as the responses show it. Even rejections include the record.
 type shownRecords struct {
 	owner         string
 	evicted       bool
@@ -34,7 +41,7 @@ type ackedChanges struct {
 	grantedAt        int64
 	end              bool // a release or an immediate eviction
 	gracefulEviction bool
-	forget           bool
+	forget           bool     // the owner has declared the key's data erased
 	expiries         []int64  // that these changes have set
 	livePeriods      []period // one for each grant, renewal and end, in time order
 }
@@ -123,8 +130,9 @@ func (e *epochEvidence) showsUnackedExpiry() bool {
 
 // hasUnexplainedEviction reports whether an eviction without a response may have marked the record as evicted.
 //
-// If an acknowledged graceful eviction changed the record, the record was unmarked until then, so the mark is
-// explained. An acknowledged immediate eviction is no such proof, because it also succeeds on a marked record.
+// The mark is explained if an acknowledged graceful eviction has changed the record, because setting the mark is its
+// only effect. An acknowledged immediate eviction proves nothing: it changes the record even if the mark is already
+// set.
 func (e *epochEvidence) hasUnexplainedEviction() bool {
 	return e.shown.evicted && !e.acked.gracefulEviction
 }

@@ -10,10 +10,14 @@ import (
 
 // evidence holds the facts about a key that are true in every order of its operations. [Check] gathers them first, to
 // shorten its search for a valid order.
+//
+// For example, an acquire by A has got no response, so the search would try granting it an epoch at every place in the
+// order. But if some response shows that epoch 5 belongs to B, the search need not try giving 5 to A.
 type evidence struct {
 	epochs       map[uint64]*epochEvidence // has each epoch that a response shows
 	highestEpoch uint64                    // the highest of those
-	floors       map[uint64]bool           // the values of ForgottenAtEpoch that responses show
+	// floors has the values of ForgottenAtEpoch that responses show. Each is an epoch whose owner has erased its data.
+	floors map[uint64]bool
 	// provenGrants has the acquires that were rejected as lost. The store says that only to the retry of an
 	// acquire that it has granted, so an earlier attempt must have succeeded.
 	provenGrants map[acquireID]bool
@@ -56,7 +60,7 @@ func (ev *evidence) provesGranted(op history.Op) bool {
 	return op.Kind == history.Acquire && ev.provenGrants[acquireIDOf(op)]
 }
 
-// responseCount counts the responses with epoch.
+// responseCount counts the responses that show the lease of epoch, whether live or ended.
 func (ev *evidence) responseCount(epoch uint64) int {
 	if e := ev.epochs[epoch]; e != nil {
 		return len(e.shown.liveExpiries) + len(e.shown.endedExpiries)
@@ -80,9 +84,12 @@ func (ev *evidence) allowsGrant(epoch uint64, owner string) bool {
 	return ev.mayBeUnackedGrant(epoch, owner)
 }
 
-// mayBeUnackedGrant reports whether epoch can have gone to an acquire by owner that got no response. Either
-// nobody has seen the epoch, or it is that owner's and no response acknowledged its grant.
+// mayBeUnackedGrant reports whether epoch can have gone to an acquire by owner that got no response.
 func (ev *evidence) mayBeUnackedGrant(epoch uint64, owner string) bool {
 	e := ev.epochs[epoch]
-	return e == nil || (!e.acked.grant && e.shown.owner == owner)
+	if e == nil { // no response shows the epoch, so it may have been anybody's
+		return true
+	}
+	// If the epoch's grant was acknowledged, it went to an acquire that did get a response.
+	return !e.acked.grant && e.shown.owner == owner
 }

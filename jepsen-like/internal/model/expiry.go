@@ -8,17 +8,18 @@ import (
 // farFuture is later than any time in a history, and small enough that adding to it does not overflow.
 const farFuture = math.MaxInt64 / 4
 
-// expiryRange is when a lease may expire, in milliseconds of the cluster clock. It is a single value until a mutation
-// gets no response, and so takes effect at an unknown time. For example:
+// expiryRange is when a lease may expire, in milliseconds of the cluster clock. It is a single value, until the model
+// assumes that a mutation without a response has taken effect. The time of that mutation is unknown. For example:
 //
 //  1. The clock is at 5400, and the lease expires at 6000.
-//  2. A renewal for 1000 gets no response. If it took effect, it did so between 5400 and 6000, so the range is
-//     6400..7000. The renewal is now "pending".
+//  2. A renewal for 1000 gets no response. It took effect between 5400 and 6000, so the range is 6400..7000. The
+//     renewal is now "pending", with happenedBy = 6000.
 //  3. The next response has the clock 5700. The renewal happened by then, so the range shrinks to 6400..6700. The
 //     renewal is now "resolved".
 //  4. That response also shows the expiry, 6550, so the range is a single value again.
 //
-// The upper end of the range is max(latestWithoutPending, pending.happenedBy + pending.ttl).
+// The range is from earliest to [expiryRange.latest]. The pending mutation is stored apart, so that step 3 can lower
+// the upper end.
 type expiryRange struct {
 	earliest             int64
 	latestWithoutPending int64
@@ -57,7 +58,8 @@ func (e expiryRange) renewedSince(now, ttl int64) expiryRange {
 	return e
 }
 
-// releasedSince returns the range after a release at some time between now and the expiry.
+// releasedSince returns the range after a release at some time between now and the expiry. A release sets the expiry to
+// its own time, which is like a TTL of 0.
 func (e expiryRange) releasedSince(now int64) expiryRange {
 	released := expiresAt(now)
 	released.pending = pendingMutation{exists: true, happenedBy: e.latest(), ttl: 0}

@@ -10,10 +10,12 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// explain repeats a failed search, to find the longest order that is valid. It sets r.After to the state at the
-// end of that order, and r.Stuck to the responses that the order lacks.
+// explain finds out where a history that is not linearizable goes wrong. It repeats the failed search, to get the
+// longest valid order of some of the operations. It sets r.After to the key's state at the end of that order, and
+// r.Stuck to the responses that could not be added to it.
 func (r *Result) explain(rules *rules, operations []porcupine.Operation, timeout time.Duration) {
-	// With lookahead, the search would give up before the invalid response, and blame the wrong operation.
+	// Use step instead of stepWithLookahead, which abandons an order as soon as it foresees a problem. The order would
+	// then end before the invalid response, and the wrong operation would get the blame.
 	r.model = porcupineModel(rules.step)
 	_, r.info = porcupine.CheckOperationsVerbose(r.model, operations, timeout)
 	var longest []porcupine.Operation
@@ -27,7 +29,7 @@ func (r *Result) explain(rules *rules, operations []porcupine.Operation, timeout
 
 	// Replay the order to get its final state.
 	placed := map[*input]bool{}
-	var p position
+	var p position // p.key is the key's state
 	for _, op := range longest {
 		in := op.Input.(*input)
 		placed[in] = true
@@ -36,7 +38,9 @@ func (r *Result) explain(rules *rules, operations []porcupine.Operation, timeout
 
 	r.After = p.key.String()
 	for _, op := range operations {
-		if in := op.Input.(*input); in.role == completed && !placed[in] {
+		in := op.Input.(*input)
+		hasResponse := in.role == completed
+		if hasResponse && !placed[in] {
 			r.Stuck = append(r.Stuck, in.op)
 		}
 	}

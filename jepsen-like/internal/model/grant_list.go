@@ -5,8 +5,9 @@ import (
 	"math"
 )
 
-// grantList has the acquires that a key has granted, by which the store recognizes a retry. It is immutable, so states
-// can share it.
+// grantList has the successful acquires of a key, newest first. The model needs them because the store responds
+// differently to the retry of an acquire that it has already granted. It is an immutable linked list, so that the many
+// states of a search can share it.
 type grantList struct {
 	latest *grant
 	hash   uint64 // of all grants

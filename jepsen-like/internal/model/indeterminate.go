@@ -2,12 +2,15 @@ package model
 
 import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 
-// assumeEffect returns the state that results if an operation without a response takes effect right after state s. It
-// returns false if the effect is impossible or would change nothing. The search for a valid order of operations then
-// tries this operation later in the order.
+// An operation without a response may or may not have taken effect. The linearizability check searches for an order of
+// a key's operations that explains all responses, so it tries such an operation at different places in that order. This
+// file computes what the operation would have done at a given place.
+
+// assumeEffect returns the state that results if the operation in takes effect right after state s. It returns false if
+// the effect is impossible there, or would change nothing.
 //
-// The time of the effect is unknown, except that it is no earlier than s.clock, the latest time that the log is known
-// to have reached. So the new expiry is an [expiryRange].
+// The time of the effect is unknown, except that it is no earlier than s.clock. So the new expiry is an [expiryRange].
+// For example, if the clock is at 5400 and the lease expires at 6000, a renewal for 1000 makes it expire in 6400..7000.
 func (r *rules) assumeEffect(s state, in *input) (state, bool) {
 	switch in.op.Kind {
 	case history.Acquire:
@@ -33,9 +36,10 @@ func (r *rules) assumeAcquire(s state, in *input) (state, bool) {
 	if !ok {
 		return s, false
 	}
-	// The grant may be arbitrarily late, so the key only has to become free eventually. The grant must not contradict
-	// any response, or reuse a request ID.
-	if s.isHeldAt(farFuture) || !r.evidence.allowsGrant(epoch, in.op.Owner) || r.isRetry(s, in) {
+	// The grant may be arbitrarily late, so the key only has to become free eventually.
+	neverFree := s.isHeldAt(farFuture)
+	// The responses to other operations may rule the grant out, and a request ID is granted only once.
+	if neverFree || !r.evidence.allowsGrant(epoch, in.op.Owner) || r.isRetry(s, in) {
 		return s, false
 	}
 	s = s.advanceUntilFree()
@@ -44,8 +48,9 @@ func (r *rules) assumeAcquire(s state, in *input) (state, bool) {
 
 // assumedEpoch returns the epoch to grant to an acquire without a response.
 //
-// A key without a record may have several possible starting epochs, such as 9, 4 and 1. The search then gets a copy of
-// the acquire for each, with in.epochChoice 0, 1 and 2. The result is false if there is no epoch for this copy.
+// A key without a record starts above the highest epoch of any key that has been retired (deleted) by then. That can
+// leave several possibilities, such as 9, 4 and 1. The search then gets a copy of the acquire for each, with
+// in.epochChoice 0, 1 and 2. The result is false if there is no epoch for this copy.
 func (r *rules) assumedEpoch(s state, in *input) (uint64, bool) {
 	if !s.hasRecord() {
 		return r.starts.nthHighest(in.epochChoice, s.retiredEpoch)

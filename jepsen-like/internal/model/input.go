@@ -12,22 +12,22 @@ import (
 // input is one operation as the model sees it: the request, and the response if there was one. The linearizability
 // check searches for an order of a key's inputs in which a correct store would have given every response.
 type input struct {
-	op   history.Op
-	role role
-	times
+	op    history.Op
+	role  role
+	times // those of op, in milliseconds
 
-	// id identifies an acquire. If the client library chose the request ID, the history does not have it, so the model
-	// makes up a unique placeholder.
+	// id is the owner and request ID of an acquire, by which the store recognizes a retry. If the client library chose
+	// the request ID, the history does not have it, so the model makes up a unique placeholder.
 	id              acquireID
 	idIsPlaceholder bool
 
-	// earlierMutations speeds up the search. It counts the successful mutations whose responses show an earlier cluster
-	// time than this one. If there are 5, this operation cannot come before all 5 are placed, because the clock never
-	// decreases. It is set only for the role completed.
+	// earlierMutations lets the search discard impossible orders early. The cluster clock never decreases, so if 5
+	// successful mutations have an earlier cluster time than this operation, all 5 must come before it. Only the role
+	// completed has this count.
 	earlierMutations int
-	// epochChoice selects the epoch that an acquire without a response gives to a new key. New keys start above the
-	// highest epoch of any retired (deleted) key, so several epochs can be possible. If those are 9, 4 and 1, the
-	// search gets three copies of the acquire, with the choices 0, 1 and 2.
+	// epochChoice is for an acquire without a response. If its key has no record, the epoch of its grant is uncertain:
+	// a new key starts above the epochs of all deleted ("retired") keys. If 9, 4 and 1 are possible, the search gets
+	// three copies of the acquire, with the choices 0, 1 and 2.
 	epochChoice int
 }
 
@@ -66,7 +66,7 @@ func acquireIDOf(op history.Op) acquireID { return acquireID{op.Owner, op.Reques
 // responsesOf returns the operations whose responses must be checked.
 func responsesOf(ops []history.Op) []*input {
 	var responses []*input
-	var logTimes []int64
+	var logTimes []int64 // the cluster times of the successful mutations
 	for _, op := range ops {
 		if !hasCheckedResponse(op) {
 			continue
@@ -96,7 +96,8 @@ func hasCheckedResponse(op history.Op) bool {
 	}
 }
 
-// maxUnackedEffects returns how many attempts of op may have taken effect without a response.
+// maxUnackedEffects returns how many attempts of op may have taken effect without a response. For a renewal that was
+// sent 3 times, that is 3 if it never got a response, and 2 if it did.
 func maxUnackedEffects(op history.Op) int {
 	switch op.Outcome {
 	case history.Unavailable, history.Invalid, history.Exhausted, history.InUse: // definitely not applied

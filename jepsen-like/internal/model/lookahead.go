@@ -6,32 +6,38 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// lookahead lets the search abandon a hopeless order of operations early. The search builds an order by "placing" one
-// operation after another. If five responses show epoch 1 and only three have been placed, for example, epoch 2 cannot
-// be granted yet: the other two could never follow.
+// lookahead speeds up the search for a valid order of one key's operations. The search builds an order by appending
+// ("placing") one operation after another. lookahead rejects an operation if some remaining response could never
+// follow it. Three things about a key cannot be undone, so there are three rules:
+//
+//   - The clock never decreases. A mutation at 5000 ms must be placed before a mutation at 5100 ms.
+//   - An epoch never returns. If five responses show epoch 1, all five must be placed before epoch 2 is granted.
+//   - A lease never revives. Every response that shows the lease as live must be placed before its release.
+//
+// To apply a rule, lookahead compares the number of such responses in the whole history with the number placed so far.
 type lookahead struct {
-	evidence *evidence    // what all responses show, placed or not
-	placed   placedCounts // the order so far
-	key      state        // the state after that order
+	evidence *evidence    // counts the responses in the whole history
+	placed   placedCounts // counts the responses placed so far
+	key      state        // the key's state after the placed operations
 }
 
-// placedCounts counts the responses in an order.
+// placedCounts counts the responses that have been placed.
 type placedCounts struct {
-	mutations     int // successful ones
-	responses     int // that show the current epoch
-	liveResponses int // that also show its lease as live
+	mutations     int // successful mutations, in any epoch
+	responses     int // responses that show the key's current epoch
+	liveResponses int // responses that show the current epoch, and its lease as live
 }
 
-// inNewEpoch returns the counts after a grant or a retirement.
+// inNewEpoch returns the counts after the key's epoch has changed, which restarts the two counts that are per epoch.
 func (c placedCounts) inNewEpoch() placedCounts { return placedCounts{mutations: c.mutations} }
 
-// with returns the counts after the response to op.
+// with returns the counts after op and its response are placed.
 func (c placedCounts) with(op history.Op) placedCounts {
-	if hasLogTime(op) {
+	if hasLogTime(op) { // op is a successful mutation
 		c.mutations++
 	}
 	if deletedRecord(op) {
-		return c // a retirement's response shows the deleted record, whose epoch is no longer current
+		return c // the response shows the record that op has deleted, whose epoch is no longer current
 	}
 	c.responses++
 	if showsLiveLease(op) {
@@ -45,8 +51,13 @@ func (l *lookahead) allows(in *input) bool {
 	if in.role == indeterminate {
 		return l.allowsAssumedEffect(in)
 	}
-	return !hasLogTime(in.op) || l.allowsMutation(in)
+	if hasLogTime(in.op) {
+		return l.allowsMutation(in)
+	}
+	return true // a read or a rejection changes nothing
 }
+
+// allowsMutation handles a mutation whose response reports success.
 
 func (l *lookahead) allowsMutation(in *input) bool {
 	if l.placed.mutations < in.earlierMutations {
@@ -58,8 +69,8 @@ func (l *lookahead) allowsMutation(in *input) bool {
 	switch in.op.Kind {
 	case history.Acquire:
 		return l.responsesDue() == 0
-	case history.Retire, history.RetireWithFloor:
-		return l.responsesDue() <= 1 // its own response shows the current epoch too
+	case history.Retire, history.RetireWithFloor: // these delete the key's record, which ends its epoch
+		return l.responsesDue() <= 1 // the one response that may remain is that of the retirement itself
 	case history.Release, history.EvictNow:
 		return l.mayEndLease()
 	default:
@@ -67,7 +78,8 @@ func (l *lookahead) allowsMutation(in *input) bool {
 	}
 }
 
-// allowsAssumedEffect handles an operation without a response, which the search assumes to take effect here.
+// allowsAssumedEffect handles an operation that got no response. The search is trying the assumption that the operation
+// took effect at this point.
 func (l *lookahead) allowsAssumedEffect(in *input) bool {
 	switch in.op.Kind {
 	case history.Acquire, history.Retire, history.RetireWithFloor:
@@ -75,7 +87,9 @@ func (l *lookahead) allowsAssumedEffect(in *input) bool {
 	case history.Release, history.EvictNow:
 		return l.mayEndLease()
 	case history.Renew:
-		return l.mayExtendTo(l.key.expiry.renewedSince(l.key.clock, in.ttl).earliest)
+		// The exact time of the renewal is unknown, so the new expiry is a range.
+		newExpiry := l.key.expiry.renewedSince(l.key.clock, in.ttl)
+		return l.mayExtendTo(newExpiry.earliest)
 	default:
 		return true
 	}
@@ -84,7 +98,8 @@ func (l *lookahead) allowsAssumedEffect(in *input) bool {
 // responsesDue returns how many more responses must be placed before the key leaves its current epoch.
 func (l *lookahead) responsesDue() int {
 	if !l.key.hasRecord() && l.evidence.mayBeRetired {
-		return 0 // responses that show no record can also be placed after a later retirement
+		// "No record" is the one state that can return. The responses that show it may belong after a later retirement.
+		return 0
 	}
 	return max(0, l.evidence.responseCount(l.key.epoch)-l.placed.responses)
 }

@@ -4,27 +4,37 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
+// The checker searches for an order of a key's operations that explains all responses. An operation that got no
+// response makes this search expensive: it may have taken effect at any later time, or never, or several times if it
+// was retried. This file finds the effects that no response could depend on, so that the search can leave them out.
+//
+// For example, the release of epoch 4 times out, and that lease would have expired at 6000 ms:
+//
+//   - If epoch 5 was granted at 5500 ms, only the release can explain that, so the search must try it.
+//   - If epoch 5 was granted at 7000 ms, the expiry explains it just as well, so the release is left out.
+//
+// Throughout, op is an operation without a response, and e is the [epochEvidence] for its epoch:
+//
+//	e.shown      what the records in all responses say about that lease, such as its owner
+//	e.acked      which changes to that lease a successful response has acknowledged
+//	unexplained  shown, but not acknowledged, and therefore the work of an operation without a response
+
 // maxEffects is the most times that a retried operation is assumed to take effect without a response.
 const maxEffects = 2
 
-// pruner keeps the search small. An operation without a response is "indeterminate": it may have taken
-// effect at any later time, or never, or several times if it was retried. Each possible effect multiplies the
-// orders to try. So the search leaves out those that no response could depend on.
-//
-// For example, the release of epoch 4 times out, and that lease would have expired at 6000 ms. If epoch 5 was
-// granted at 5500 ms, only the release can explain that, so it must be tried. If epoch 5 was granted at 7000
-// ms, the expiry explains it just as well.
+// pruner decides which operations without a response the search must try.
 type pruner struct {
 	evidence   *evidence // a summary of all responses
 	firstEpoch uint64    // the lowest epoch that the key is assumed to have had
 }
 
-// observableEffects returns how many effects of op could make a difference to some response. Too low a result would
-// reject a valid history.
+// observableEffects returns how many times the search must let op take effect, from 0 to maxEffects. Too high a result
+// only costs time, but too low a result would reject a valid history.
 func (p pruner) observableEffects(op history.Op) int {
 	switch op.Kind {
 	case history.Acquire:
-		if p.evidence.provesGranted(op) { // a retry was rejected as lost, so an earlier attempt was granted
+		// The cluster responds "lost" only to the retry of an acquire that it has granted, so that proves a grant.
+		if p.evidence.provesGranted(op) {
 			return maxEffects
 		}
 		return p.observableGrants(op.Owner)
@@ -62,50 +72,57 @@ func (p pruner) observableRenewals(op history.Op) int {
 	return maxEffects
 }
 
-// matters reports whether op, an indeterminate release, eviction or forget, may be needed to explain some response.
+// matters reports whether op, a release, an eviction or a forget, may be needed to explain some response.
 func (p pruner) matters(op history.Op) bool {
 	e, seen := p.evidence.epochs[op.Epoch]
 	if !seen {
 		return p.mattersInUnseenEpoch(op)
 	}
+	byOwner := e.shown.owner == op.Owner // a release or a forget by anyone else has no effect
 	switch op.Kind {
-	case history.Evict:
+	case history.Evict: // marks the record as evicted
 		return e.hasUnexplainedEviction()
-	case history.EvictNow:
+	case history.EvictNow: // also ends the lease
 		return e.hasUnexplainedEviction() || p.earlyEndMatters(op.Epoch)
 	case history.Release:
-		return e.shown.owner == op.Owner && p.earlyEndMatters(op.Epoch)
-	case history.Forget: // later records show its epoch as their "floor"
-		return e.shown.owner == op.Owner && !e.acked.forget && p.evidence.floors[op.Epoch]
+		return byOwner && p.earlyEndMatters(op.Epoch)
+	case history.Forget:
+		return byOwner && !e.acked.forget && p.isShownAsForgotten(op.Epoch)
 	default:
 		return false
 	}
 }
+
+// isShownAsForgotten reports whether a response has a record whose ForgottenAtEpoch is epoch. Only a forget sets that.
+func (p pruner) isShownAsForgotten(epoch uint64) bool { return p.evidence.floors[epoch] }
 
 // mattersInUnseenEpoch is like matters, for an epoch that no response shows.
 func (p pruner) mattersInUnseenEpoch(op history.Op) bool {
 	switch op.Kind {
 	case history.Release, history.EvictNow: // it may have freed the key for a later grant
 		return op.Epoch <= p.evidence.highestEpoch
-	case history.Forget: // it leaves a floor that later records show
-		return p.evidence.floors[op.Epoch]
+	case history.Forget:
+		return p.isShownAsForgotten(op.Epoch)
 	default:
 		return false
 	}
 }
 
-// earlyEndMatters reports whether the search must try ending the lease of epoch before its expiry, with an
-// indeterminate release or eviction.
+// earlyEndMatters reports whether the search must try ending the lease of epoch before its expiry, with a
+// release or an eviction that got no response.
 func (p pruner) earlyEndMatters(epoch uint64) bool {
 	e := p.evidence.epochs[epoch]
 	if e.acked.end {
 		return false // a lease ends only once
 	}
-	// Three things can depend on an early end: a retirement, which needs a free key, a response that shows the ended
-	// lease, and the next grant.
+	// Three things can depend on an early end:
+	//   - A retire, which deletes the key's record, and succeeds only if the key is free.
+	//   - A response that shows the lease as released.
+	//   - The next grant.
 	return p.evidence.mayBeRetired || e.mayShowRelease() || p.nextGrantMayPrecedeExpiry(epoch)
 }
 
+// nextGrantMayPrecedeExpiry reports whether epoch+1 may have been granted before the lease of epoch would have expired.
 func (p pruner) nextGrantMayPrecedeExpiry(epoch uint64) bool {
 	if next, seen := p.evidence.epochs[epoch+1]; seen && next.acked.grant {
 		return next.acked.grantedAt < p.evidence.epochs[epoch].latestExpiry()

@@ -2,25 +2,33 @@ package model
 
 import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 
-// This file has the [rules] for operations that the store has rejected. A rejection changes no record, but it contains
-// the current one, which the model learns from. After a renewal without a response, for example, the model knows only a
-// range for the expiry. narrowExpiry() checks that the reported expiry is in that range, and adopts it.
+// This file has the [rules] for operations that the store has rejected. There are two rejections: "held" says that the
+// key has a live lease, and "lost" says that the caller's own lease is no longer valid.
 //
-// Each apply method gets the key's state s and an operation, the parameter "in". It returns the next state, and whether
-// a correct store could have given that rejection. Times are milliseconds of the cluster clock.
+// Each apply method gets the key's state s and the rejected operation, in. It returns the next state, and whether a
+// correct store could have given that rejection.
+//
+// A rejection does not change the key, but the model learns from it, because it shows the lease's expiry (in.expiry)
+// and remaining time (in.remaining). For example, after a renewal without a response, the model may know only that the
+// expiry is in 6400..6700. A rejection that shows 6500 narrows that range to 6500, and one that shows 6800 is invalid.
+// Times are milliseconds of the cluster clock.
 
 // applyHeld applies an operation that was rejected because the key is held.
 func (r *rules) applyHeld(s state, in *input) (state, bool) {
-	// The lease must be live. The retry of a granted acquire never gets this rejection.
-	free := s.markedEnded || !s.hasRecord()
-	if free || in.remaining < 1 || r.isRetry(s, in) {
+	if s.isKnownFree() || in.remaining < 1 {
+		return s, false
+	}
+	if r.isRetry(s, in) { // the retry of a granted acquire must get its grant again, or be rejected as lost
 		return s, false
 	}
 	return s.applyLiveRejection(in)
 }
 
-// applyLiveRejection applies a rejection that shows a live lease. A rejection has no clock reading, but its expiry
-// minus its remaining time gives one, to within a millisecond.
+// isKnownFree reports whether the key has no lease, or an earlier operation has shown that its lease has ended.
+func (s state) isKnownFree() bool { return s.markedEnded || !s.hasRecord() }
+
+// applyLiveRejection applies a rejection that shows a live lease. A rejection does not say when it happened, but that
+// follows from it: with an expiry of 6500 and 400 remaining, the time was 6100, to within a millisecond.
 func (s state) applyLiveRejection(in *input) (state, bool) {
 	clock := in.expiry - in.remaining
 	s, ok := s.advanceClock(timeRange{earliest: clock, latest: clock + 1})
@@ -30,22 +38,23 @@ func (s state) applyLiveRejection(in *input) (state, bool) {
 	return s.narrowExpiry(in.expiry)
 }
 
-// applyLost applies an operation that was rejected because its grant is not the live one.
+// applyLost applies an operation that was rejected as lost. The rejection shows the key's latest lease, which can be
+// another owner's.
 func (r *rules) applyLost(s state, in *input) (state, bool) {
 	if in.remaining > 0 {
-		if s.markedEnded || !s.hasRecord() || !r.lostWhileAlive(s, in) {
+		if s.isKnownFree() || !r.lostWhileAlive(s, in) {
 			return s, false
 		}
 		return s.applyLiveRejection(in)
 	}
 
-	// No time remains, so the lease has ended. The response does not say how long ago, so the time of the rejection has
-	// no upper bound, which farFuture stands for.
+	// No time remains, so that lease has ended.
 	if !r.lostAfterEnd(s, in) {
 		return s, false
 	}
-	// Widen the range of expiries by what a mutation without a response may have added. The reported expiry must be in
-	// that range.
+	// The response does not say how long ago, so the rejection can have happened at any time up to farFuture. An
+	// earlier renewal without a response can have happened just as late. resolvedBy widens the range of expiries by
+	// those that it may have set.
 	s.expiry = s.expiry.resolvedBy(farFuture)
 	s, ok := s.narrowExpiry(in.expiry)
 	if !ok {
@@ -60,9 +69,11 @@ func (r *rules) lostWhileAlive(s state, in *input) bool {
 	case history.Acquire:
 		// Only a retry is rejected as lost: there must be a grant with its owner and request ID. That grant
 		// must also have been evicted, or replaced by a later one.
-		return (s.evicted || !s.grants.isLatest(in.id)) && s.grants.contains(in.id)
+		wasGranted := s.grants.contains(in.id)
+		wasReplaced := !s.grants.isLatest(in.id)
+		return wasGranted && (s.evicted || wasReplaced)
 	case history.Renew:
-		return s.evicted || !namesCurrentGrant(s, in)
+		return s.evicted || !namesCurrentGrant(s, in) // the request has another owner or epoch than the lease
 	case history.Evict, history.EvictNow:
 		return s.epoch != in.op.Epoch
 	default:
@@ -73,13 +84,13 @@ func (r *rules) lostWhileAlive(s state, in *input) bool {
 // lostAfterEnd reports whether the store may reject the operation as lost after the key's lease has ended.
 func (r *rules) lostAfterEnd(s state, in *input) bool {
 	switch in.op.Kind {
-	case history.Acquire:
+	case history.Acquire: // it must be the retry of a granted acquire
 		return s.grants.contains(in.id)
 	case history.Release: // releasing one's own ended lease succeeds
 		return !namesCurrentGrant(s, in)
 	case history.Evict, history.EvictNow:
 		return s.epoch != in.op.Epoch
-	default:
+	default: // an ended lease cannot be renewed or used, not even by its owner
 		return true
 	}
 }

@@ -10,14 +10,21 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// This file adapts the [rules] to porcupine, which searches for a valid order by placing one operation after another.
+// This file adapts the [rules] of one key to porcupine, a linearizability checker. Porcupine searches for a valid order
+// of the operations by "placing" one after another, and backtracks when the rules allow none to come next.
 //
-// Porcupine must place every operation, but an indeterminate one (without a response) may have had no effect. So it
-// gets a return at the end of time, and a marker follows the last response. Whatever is placed after that marker has no
-// effect.
+// Porcupine must place every operation. But an "indeterminate" operation, one without a response, may have had no
+// effect. To allow for that, the input has an extra operation, endOfHistory, which starts after the last response:
+//
+//	acquire, with a response   |-----|
+//	renew, indeterminate          |------------------->   it never returns, so it can be placed at any later point
+//	read, with a response               |----|
+//	endOfHistory                              |------->
+//
+// If the search places the renewal before endOfHistory, it takes effect. After endOfHistory, it has none.
 
-// porcupineOperations builds porcupine's input from the responses, and the possible effects of indeterminate
-// operations.
+// porcupineOperations builds porcupine's input. responses are the operations with a response, and effects are the
+// possible effects of the indeterminate ones.
 func porcupineOperations(responses, effects []*input) []porcupine.Operation {
 	clients := map[string]int{}
 	clientID := func(name string) int {
@@ -56,6 +63,7 @@ func porcupineOperations(responses, effects []*input) []porcupine.Operation {
 	})
 }
 
+// porcupineModel wraps step, which is [rules.step] or [rules.stepWithLookahead], in porcupine's untyped interface.
 func porcupineModel(step func(position, *input) (position, bool)) porcupine.Model {
 	return porcupine.Model{
 		Init: func() any { return position{} },
@@ -73,18 +81,19 @@ func porcupineModel(step func(position, *input) (position, bool)) porcupine.Mode
 
 // position is where the search stands after it has placed some operations.
 type position struct {
-	key          state
-	placed       placedCounts
-	historyEnded bool // the marker has been placed
+	key          state        // the key's state after those operations
+	placed       placedCounts // how many responses they include, for the [lookahead]
+	historyEnded bool         // endOfHistory is among them
 }
 
-// identity returns the value by which porcupine recognizes a position that it has visited.
+// identity returns the value by which porcupine recognizes a position that it has visited. The key's grants are a
+// linked list, which == would compare by address, so only the hash of that list is kept.
 func (p position) identity() position {
 	p.key.grants = p.key.grants.hashOnly()
 	return p
 }
 
-// withKey returns p with the key's next state.
+// withKey returns p with the key's next state. If the epoch changes, the counts that are per epoch start over.
 func (p position) withKey(next state) position {
 	if next.epoch != p.key.epoch {
 		p.placed = p.placed.inNewEpoch()
@@ -105,7 +114,7 @@ func (r *rules) step(p position, in *input) (position, bool) {
 		}
 		next, ok := r.assumeEffect(p.key, in)
 		return p.withKey(next), ok
-	default:
+	default: // the operation has a response
 		next, ok := r.applyResponse(p.key, in)
 		p = p.withKey(next)
 		p.placed = p.placed.with(in.op)
@@ -113,7 +122,8 @@ func (r *rules) step(p position, in *input) (position, bool) {
 	}
 }
 
-// stepWithLookahead is like step, but also rejects an operation that would leave some response without a valid place.
+// stepWithLookahead is like step, but speeds up the search: it also rejects an operation after which some remaining
+// response could never be placed, such as the grant of epoch 2 while responses with epoch 1 remain.
 func (r *rules) stepWithLookahead(p position, in *input) (position, bool) {
 	ahead := lookahead{evidence: r.evidence, placed: p.placed, key: p.key}
 	if !p.historyEnded && !ahead.allows(in) {

@@ -2,32 +2,34 @@ package model
 
 import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 
-// rules is the model of one key. Each apply method gets the key's state and an operation with its response. It returns
-// the next state, and whether a correct store could have given that response.
+// rules is the model of one key: it says which responses a correct store, that is, a leasenode cluster, can give. Each
+// apply method gets the key's state s, and an operation with its response, in. It returns the next state, and whether
+// the response is valid.
 //
-// For example, these responses are valid in this order. Times are milliseconds of the cluster clock:
+// Every response shows three times, in milliseconds: the cluster clock, the lease's expiry, and the remaining time.
+// For example, these responses are valid in this order:
 //
-//	operation           in.clock in.expiry  in.remaining  state afterwards
-//	A acquires for 1000     5000      6000          1000  epoch 1 of A, expires at 6000
-//	B is rejected: held               6000           700  the same, and the clock has reached 5300
-//	A renews for 1000       5400      6400          1000  expires at 6400
-//	A renews, no response                                 expires in 6400..7400
-//	a read                  5700      6550           850  expires at 6550
+//	operation            in.clock  in.expiry  in.remaining  state afterwards
+//	A acquires for 1000      5000       6000          1000  epoch 1 of A, expires at 6000
+//	A renews for 1000        5400       6400          1000  expires at 6400
+//	A renews, no response                                   expires at 6400 or later
+//	a read                   5700       6550           850  expires at 6550
 //
 // As the last two rows show, the state's expiry is a range until a response narrows it. While the clock is within that
-// range, the lease may be live or ended. So a rule that needs a live lease tests status != ended, not status == live.
+// range, the lease may be live or ended. So a rule that needs a live lease only requires that it is not known to have
+// ended.
 //
-// The remaining time is expiry minus clock, rounded down for a mutation and up for a read.
+// in.op.Changed says whether the store reports that the operation changed the record.
 type rules struct {
 	// rememberedGrants is the number of a key's latest grants whose request IDs the store must recognize.
 	rememberedGrants int
-	starts           startingEpochs
-	evidence         *evidence // limits the grants to assume for acquires without a response
+	starts           startingEpochs // the epochs at which a key without a record can start
+	evidence         *evidence      // limits the grants to assume for acquires without a response
 }
 
 // applyResponse applies an operation that has a result or a rejection, and checks the record in it.
 func (r *rules) applyResponse(s state, in *input) (state, bool) {
-	// A retirement is the only operation that returns the record from before its effect.
+	// Retiring a key deletes its record. That is the only operation that returns the record from before its effect.
 	if deletedRecord(in.op) {
 		return r.applyRetire(s, in)
 	}
@@ -37,9 +39,9 @@ func (r *rules) applyResponse(s state, in *input) (state, bool) {
 
 func (r *rules) applyByKind(s state, in *input) (state, bool) {
 	switch in.op.Outcome {
-	case history.Held:
+	case history.Held: // rejected, because the key has an owner
 		return r.applyHeld(s, in)
-	case history.Lost:
+	case history.Lost: // rejected, because the caller no longer has the lease
 		return r.applyLost(s, in)
 	}
 
@@ -47,7 +49,7 @@ func (r *rules) applyByKind(s state, in *input) (state, bool) {
 		return r.applyRead(s, in)
 	}
 
-	// A successful mutation advances the log's clock to its own time.
+	// What remains is a successful mutation. It is in the Raft log, so no later operation can show an earlier time.
 	s, ok := s.advanceClock(exactly(in.clock))
 	if !ok {
 		return s, false
@@ -81,11 +83,12 @@ func (r *rules) applyGrant(s state, in *input) (state, bool) {
 		return s, false
 	}
 	expiry := in.clock + in.ttl
-	return s.withGrant(epoch, in.id, expiresAt(expiry)), in.expiry == expiry && in.remaining == in.ttl
+	lastsItsTTL := in.expiry == expiry && in.remaining == in.ttl
+	return s.withGrant(epoch, in.id, expiresAt(expiry)), lastsItsTTL
 }
 
-// isNextEpoch reports whether epoch can be granted next. A key without a record starts at 1 or, once records have been
-// deleted by retirements, just above the highest retired epoch of any key. r.starts has the possible values.
+// isNextEpoch reports whether epoch can be granted next. A key without a record starts at 1, unless keys have been
+// retired: once any key is retired at epoch 7, new keys start at 8.
 func (r *rules) isNextEpoch(s state, epoch uint64) bool {
 	if s.hasRecord() {
 		return epoch == s.epoch+1
@@ -93,8 +96,8 @@ func (r *rules) isNextEpoch(s state, epoch uint64) bool {
 	return r.starts.contains(epoch) && epoch > s.retiredEpoch
 }
 
-// isRetry reports whether the store must recognize the acquire's request ID as that of an earlier grant. A placeholder,
-// which stands in for an ID that was not recorded, never counts.
+// isRetry reports whether the store must recognize the acquire's request ID as that of an earlier grant. If the history
+// lacks the ID, in.id is a made-up placeholder, which never counts as a retry.
 func (r *rules) isRetry(s state, in *input) bool {
 	return !in.idIsPlaceholder && s.grants.isAmongLatest(in.id, r.rememberedGrants)
 }
@@ -107,17 +110,19 @@ func (r *rules) applyAcquireRetry(s state, in *input) (state, bool) {
 	return s.applyStillLive(in)
 }
 
-// applyRenew applies an acknowledged renewal. It changes nothing if the lease already lasts longer. Either way, its
-// response must show an expiry at least a TTL away, and exactly the TTL as remaining.
+// applyRenew applies an acknowledged renewal. Its response must show an expiry at least a TTL away, and exactly the TTL
+// as remaining.
 func (r *rules) applyRenew(s state, in *input) (state, bool) {
 	requestedExpiry := in.clock + in.ttl
 	renewable := namesCurrentGrant(s, in) && !s.evicted && s.status() != ended
 	if !renewable || in.expiry < requestedExpiry || in.remaining != in.ttl {
 		return s, false
 	}
-	if !in.op.Changed {
+	if !in.op.Changed { // the lease already lasted long enough
 		return s.applyStillLive(in)
 	}
+
+	// The renewal has set the expiry. It must be exactly the requested one, and not before the old one.
 	shortensLease := requestedExpiry < max(s.expiry.earliest, in.clock)
 	if shortensLease || in.expiry != requestedExpiry {
 		return s, false
@@ -153,7 +158,8 @@ func (r *rules) applyRead(s state, in *input) (state, bool) {
 	if in.clock < s.clock {
 		return s, false
 	}
-	// If a renewal for 1000 without a response precedes this read at 5700, it cannot have set an expiry after 6700.
+	// Narrow the range of the expiry. If a renewal for 1000 without a response precedes this read at 5700, it cannot
+	// have set an expiry after 6700. The expiry that the read shows must be within what is left of the range.
 	s.expiry = s.expiry.resolvedBy(in.clock)
 	s, ok := s.narrowExpiry(in.expiry)
 	if !ok {
@@ -162,6 +168,7 @@ func (r *rules) applyRead(s state, in *input) (state, bool) {
 	if in.remaining == 0 {
 		return s.observeFreeAt(in.clock)
 	}
+	// The read shows a live lease, so no earlier operation may have ended it or found it ended.
 	return s, !s.markedEnded && in.remainingIsRoundedUp()
 }
 

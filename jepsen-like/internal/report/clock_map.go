@@ -9,8 +9,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// clockMap converts cluster time to harness time. The cluster clock pauses while there is no leader, so no
-// single offset fits. The map has a sample from each response, sorted by cluster time.
+// clockMap converts cluster time, in which leases expire, to harness time, in which the test records its operations.
+// The cluster clock pauses while there is no leader, so no single offset fits. The map has a sample from each response,
+// sorted by cluster time.
 type clockMap []sample
 
 // sample is the cluster time in a response, and the harness time at which the response arrived.
@@ -37,8 +38,8 @@ func newClockMap(ops []history.Op) clockMap {
 
 // toHarnessTime returns the harness time at which the cluster clock showed clusterTime.
 //
-// For example, if a response with the cluster time 50 s arrived at 2 s, then 50.3 s maps to 2.3 s, or to the
-// arrival of the next sample if that is earlier.
+// For example, if a response with the cluster time 50 s arrived at 2 s, then 50.3 s maps to 2.3 s. But if another
+// response with 50.4 s had already arrived at 2.2 s, then 50.3 s maps to 2.2 s.
 func (c clockMap) toHarnessTime(clusterTime lease.Instant) time.Duration {
 	if len(c) == 0 {
 		return 0
@@ -56,7 +57,8 @@ func (c clockMap) toHarnessTime(clusterTime lease.Instant) time.Duration {
 	case i == len(c): // after all samples
 		harnessTime = c[i-1].extrapolate(clusterTime)
 	default:
-		// The cluster clock had reached clusterTime when both neighbors had arrived, which can be in either order.
+		// Between two samples, count on from the earlier one. But the cluster clock had certainly passed clusterTime
+		// once both responses had arrived, so that is an upper limit. They can arrive in either order.
 		before, after := c[i-1], c[i]
 		bothArrived := max(before.harnessTime, after.harnessTime)
 		harnessTime = min(before.extrapolate(clusterTime), bothArrived)

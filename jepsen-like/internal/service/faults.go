@@ -17,9 +17,11 @@ import (
 // middle of its writes, wait for a takeover, in which other replicas serve its keys, and bring it back.
 //
 // A replica consists of the application (appProcesses), and usually a supervisor such as leasenode proxy, which holds
-// the leases. s.burst sends many writes, and returns while most are still in flight. s.surveyLeases notes the current
-// owners for the report. A faultTimeline records a fault for the report, with separate labels for the time before and
-// after it, such as "slow-owner" for suspendMidBurst.
+// the leases. The faults share these helpers:
+//
+//	s.burst          sends many writes to a replica, and returns while most are still in flight
+//	s.surveyLeases   notes the current owners, for the report
+//	timeline         records the fault for the report, and the time before and after it under separate labels
 
 // settleTime lets a service move keys to a replica that has joined or returned.
 const settleTime = 5 * time.Second
@@ -181,8 +183,9 @@ func (s *Service) pauseUntilTakeover(ctx context.Context, victim *replica, keys 
 
 // stopSuccessors stops all replicas but the victim, and returns them. Start them again once the victim has resumed.
 //
-// If the service does not reject writes with old epochs, the victim overwrites stored data when it resumes. A successor
-// that kept running could hide the damage, by saving its own copy again. A restarted one must load what is stored.
+// If the service does not reject writes with old epochs, the victim overwrites stored data when it resumes. A replica
+// that has taken over its keys could hide that damage, by saving its own copy again. After a restart, that replica must
+// load what is stored, which exposes the damage.
 func (s *Service) stopSuccessors(ctx context.Context, victim *replica) ([]*replica, error) {
 	successors := slices.DeleteFunc(slices.Clone(s.replicas), func(r *replica) bool { return r == victim })
 	return successors, inParallel(ctx, successors, (*replica).stop)

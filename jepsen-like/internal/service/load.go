@@ -21,11 +21,11 @@ const (
 	raceWrites = 3
 	// raceTime is how long the harness looks for races. If they showed only later, a fault would get the blame.
 	raceTime = 3 * time.Second
-	// A burst sends burstWrites writes per key, and waits at most burstTimeout for the first of them.
+	// burstWrites is how many writes a burst sends for each key, and burstTimeout limits its wait.
 	burstWrites  = 6
 	burstTimeout = 2 * time.Second
-	// busyKeyPause limits the pause for the first key. That key gets dozens of writes between two faults, so
-	// that a service that compacts its data after many writes does so during the test.
+	// busyKeyPause limits the mean pause between requests for the first key, so that it gets dozens of writes
+	// between two faults. If the service compacts its data after many writes, that then happens during the test.
 	busyKeyPause = 200 * time.Millisecond
 )
 
@@ -34,7 +34,7 @@ const (
 func (s *Service) startLoad() {
 	s.creator.start(s)
 
-	for _, r := range slices.Concat(s.replicas, s.spares) {
+	for _, r := range slices.Concat(s.replicas, s.spares) { // a spare replica runs only during a scale-out
 		for _, k := range s.keys {
 			random := rand.New(rand.NewPCG(s.random.Uint64(), 0))
 			s.requests.Go(func() { s.requestLoop(r, k, random) })
@@ -64,7 +64,8 @@ func (s *Service) race(ctx context.Context) error {
 	return s.awaitReadable(ctx, s.keys)
 }
 
-// writeConcurrently sends a write through each replica that is in rotation, and waits for them or the recovery time.
+// writeConcurrently sends a write through each replica that is in rotation. It waits for the responses, but at most for
+// s.Recovery.
 func (s *Service) writeConcurrently(ctx context.Context, k *key, replicas []*replica) {
 	ctx, cancel := context.WithTimeout(ctx, s.Recovery)
 	defer cancel()
@@ -101,8 +102,9 @@ func (s *Service) requestLoop(target *replica, k *key, random *rand.Rand) {
 	}
 }
 
-// burst sends burstWrites writes per key at once. It returns when as many have finished as there are keys, so
-// that the replica is at work, and most are still in flight.
+// burst gives a fault some writes to interrupt. It sends burstWrites writes per key at once, and returns while most are
+// still in flight. With 4 keys, for example, it sends 24 writes, and returns when any 4 have finished, which shows that
+// the replica is working on them.
 func (s *Service) burst(ctx context.Context, target *replica, keys []*key) {
 	writes := slices.Repeat(keys, burstWrites)
 	done := make(chan struct{}, len(writes))

@@ -13,6 +13,10 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
+// This file and its two companions, store_directory.go and store_s3.go, inject faults into the store: the shared
+// directory or S3 bucket in which the service under test keeps its data. Each fault also disrupts one replica, the
+// "victim", so that other replicas have to load its keys from the store.
+
 // outageTime is how long a fault of the store lasts before keys move, and again afterwards. It gives the
 // service time for a few retries.
 const outageTime = 2 * time.Second
@@ -21,7 +25,7 @@ const outageTime = 2 * time.Second
 // harness must leave it alone.
 type DataStore string
 
-// Directory means that the data is in {dir}.
+// Directory means that the data is in the shared directory, which a replica's command gets as the placeholder {dir}.
 const Directory DataStore = "dir"
 
 // Validate returns an error that names the flag.
@@ -78,35 +82,42 @@ func (s *Service) failStore(ctx context.Context, victim *replica, timeline *faul
 	return s.failS3(ctx, victim, timeline)
 }
 
-// lateUploadsWhilePaused pauses the victim with writes to the store in flight. So it cannot cancel them when its
-// leases expire, and resumes after a takeover to find that they have succeeded.
+// lateUploadsWhilePaused tests that a former owner's writes to the store cannot overwrite its successors' data.
+// Because the victim is paused, it cannot cancel those writes when its leases expire.
 func (s *Service) lateUploadsWhilePaused(
 	ctx context.Context,
 	victim *replica,
 	keys []*key,
 	timeline *faultTimeline,
 ) error {
+	// Pause the victim with writes in flight. Only the proxy in front of S3 can hold them back.
 	canHoldUploads := s.DataStore != Directory
 	if canHoldUploads {
 		s.holdUploads(ctx, victim, keys)
 	} else {
-		s.burst(ctx, victim, keys) // rely on the pause to interrupt a write
+		s.burst(ctx, victim, keys) // sends many writes, of which the pause may interrupt one
 	}
 	signal(victim.allProcesses, suspend)
-	sleep(ctx, s.leaseTTL) // its leases expire
+
+	// Its leases expire. Other replicas take over its keys, and write to them.
+	sleep(ctx, s.leaseTTL)
 	err := s.readAfterTakeover(ctx, victim, keys)
 
-	timeline.beginAftermath("resume-owner")
+	// Let the victim's writes complete while its successors are stopped. A running successor could hide any damage, by
+	// saving its own copy again.
+	timeline.beginAftermath("resume-owner") // the history records the remaining steps under this name
 	successors, stopErr := s.stopSuccessors(ctx, victim)
 	if canHoldUploads {
-		s.healS3(timeline)
+		s.healS3(timeline) // delivers the uploads
 	}
 	signal(victim.allProcesses, resume)
+
+	// The successors must now load whatever the store has.
 	startErr := inParallel(ctx, successors, (*replica).start)
 	return errors.Join(err, stopErr, startErr)
 }
 
-// recordNoEffect makes the run inconclusive.
+// recordNoEffect records that a fault has missed the service, and so tested nothing. That makes the run inconclusive.
 func (s *Service) recordNoEffect(reason string) {
 	detail := "a fault of the store had no effect: " + reason + "; check --store"
 	s.Recorder.AddEvent(history.NodeEvent{Node: "workload", What: history.NoEffect, At: s.Now(), Detail: detail})

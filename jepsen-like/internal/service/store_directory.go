@@ -10,8 +10,12 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// disturbMounts calls disturb() to cut every replica off from the directory, and then moves the victim's keys. A
-// graceful shutdown would need the directory, so it kills the victim.
+// disturbMounts tests a change of owner while the service cannot reach its data. It is for a service that keeps the
+// data in a shared directory, which each replica reaches through its own simulated mount.
+//
+//  1. disturb() breaks or unmounts the mount of every replica.
+//  2. One replica, the victim, is killed, so that its keys move. A graceful shutdown would need the directory.
+//  3. After the victim's leases have expired, the mounts are repaired, and the victim is restarted.
 func (s *Service) disturbMounts(
 	ctx context.Context,
 	victim *replica,
@@ -24,12 +28,14 @@ func (s *Service) disturbMounts(
 	// Writes should fail now. If one succeeds, the service may keep its data elsewhere, and then this fault
 	// tests nothing.
 	disturbedAt := s.Now()
-	s.burst(ctx, victim, s.keys)
+	s.burst(ctx, victim, s.keys) // sends several writes for each key
 	if s.acknowledgedSince(disturbedAt) {
-		s.recordNoEffect("the service acknowledged writes without {dir}")
+		s.recordNoEffect("the service acknowledged writes without {dir}") // makes the run inconclusive
 	}
+
 	err = errors.Join(err, victim.kill(ctx))
-	sleep(ctx, s.leaseTTL+outageTime)
+	sleep(ctx, s.leaseTTL+outageTime) // the new owners get outageTime for a few retries
+
 	for _, r := range s.replicas {
 		err = errors.Join(err, r.mount.Attach())
 	}

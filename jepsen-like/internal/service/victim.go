@@ -5,10 +5,13 @@ import (
 	"slices"
 )
 
-// chooseVictim returns the replica to aim a fault at, and its keys under load. If it has none that can be
-// identified, it returns all keys under load.
+// The harness sends requests for a few keys all the time. Those are "under load", and are listed in s.keys. It also
+// creates many keys that then stay idle. A fault tests most if it hits a replica that owns keys under load.
+
+// chooseVictim returns the replica to aim a fault at, and the keys under load that it owns. If it is not known to own
+// any, the result has all keys under load.
 func (s *Service) chooseVictim(ctx context.Context) (*replica, []*key) {
-	ownerOf := s.surveyLeases(ctx)
+	ownerOf := s.surveyLeases(ctx) // by the key of the lease
 	victim := s.busiestReplica(ownerOf)
 	var owned []*key
 	for _, k := range s.keys {

@@ -15,33 +15,34 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
-// This file simulates a node's disk. The files are real, and a write to the log reaches them in two steps.
-// First, a wrapper in stores.go calls [drive.writeInTurn], which admits one writer at a time and adds the disk's
-// latency. Inside that, the real log store calls [driveBackend.Write], which may hang, fail or kill the node.
+// This file simulates a node's disk. The files are real, and a write to the Raft log reaches them like this:
 //
-// Goroutines cannot be killed, so a dead process may go on writing. To make those writes count as lost, a
-// crash copies the files ([drive.copyTo]), and the node's next process starts from the copy.
+//	drive.writeInTurn             admits one writer at a time, and adds the disk's latency
+//	  the real log store          encodes the write
+//	    driveBackend.Write        hangs or fails if a fault says so (disk_log.go)
+//	      drive.commit            writes to the files, and crashes the node if the disk is failing
+//
+// A simulated process consists of goroutines, which cannot be killed, so it may go on writing after its crash. To make
+// those writes count as lost, a crash copies the files ([drive.copyTo]), and the node's next process uses the copy.
 
-// drive is the disk of one process of a node. The files are real; the drive adds simulated delays and
-// faults to their writes.
+// drive is the disk of one process of a node. A restarted node gets a new drive.
 type drive struct {
 	// killProcess simulates the exit of the node after a disk error. It returns to its caller.
 	killProcess func()
 
 	mu        sync.Mutex
 	random    *rand.Rand
-	state     faults.DiskState
-	changed   chan struct{} // closed, and replaced, when state changes
-	turn      chan struct{} // a semaphore, which the current writer holds
-	ended     bool          // the process has exited, so nothing blocks
-	fullUntil time.Time     // a failpoint keeps the disk full until then, whatever state says
+	state     faults.DiskState // healthy, slow, hanging, failing or full
+	changed   chan struct{}    // closed, and replaced, when state changes
+	turn      chan struct{}    // a semaphore, which the current writer holds
+	ended     bool             // the process has exited, so nothing blocks
+	fullUntil time.Time        // fillFor keeps the disk full until then, whatever state says
 
 	// filesMu is held while the files of the log change, so that copyTo never sees half a write.
 	filesMu sync.Mutex
 }
 
-// A healthy disk takes from minWrite to maxWrite for a write, a slow one up to
-// slowWrite more.
+// A write takes from minWrite to maxWrite. On a slow disk, it takes up to slowWrite more.
 const (
 	minWrite  = 100 * time.Microsecond
 	maxWrite  = 2 * time.Millisecond
@@ -94,9 +95,11 @@ func (d *drive) hasEnded() bool {
 	return d.ended
 }
 
-// writeInTurn calls write() with a simulated delay before and after it, so a crash can leave an unacknowledged write
-// either durable or lost. Writers queue on a channel here, because simulated time cannot advance while a goroutine
-// waits for a mutex, such as the storage's own.
+// writeInTurn calls write() with a simulated delay before and after it. A crash during the first delay loses the write.
+// A crash during the second leaves it durable, although the node never learns that.
+//
+// Writers queue on a channel here. They must not queue on the log store's own mutex, because simulated time cannot
+// advance while a goroutine waits for a mutex.
 func (d *drive) writeInTurn(write func() error) error {
 	return d.writeInTurnWithDelay(func(delay time.Duration) error {
 		time.Sleep(delay)
@@ -144,10 +147,8 @@ func (d *drive) waitWhileHanging() {
 	}
 }
 
-// commit calls write(). On a failing disk, the process is killed just before or just after it, at random.
-//
-// write() runs in both cases, because a simulated kill does not stop this goroutine. The kill copies the files for the
-// next process, so a write that follows it changes only the abandoned files, and is lost.
+// commit calls write(). On a failing disk, it also kills the process, at random either just before or just after the
+// write. write() runs in both cases, but after a kill it changes only the abandoned files, and so is lost.
 func (d *drive) commit(write func() error) error {
 	d.mu.Lock()
 	failing := d.state == faults.DiskFailing && !d.ended
@@ -170,7 +171,8 @@ func (d *drive) commit(write func() error) error {
 func (d *drive) free(string) (uint64, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if (d.state == faults.DiskFull || time.Now().Before(d.fullUntil)) && !d.ended {
+	full := d.state == faults.DiskFull || time.Now().Before(d.fullUntil)
+	if full && !d.ended {
 		return freeWhenFull, nil
 	}
 	return freeWhenHealthy, nil

@@ -6,12 +6,13 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
-// A node's storage has a watchdog, which makes the node exit if a write hangs for too long. In production, a
-// timer ticks it all the time. The simulation ticks it only from when the disk hangs until just after it
-// heals.
+// A node's storage has a watchdog, which makes the node exit if a write hangs for a minute. The watchdog measures that
+// time by counting ticks. In production, a timer sends them all the time. In the simulation, this file sends them, and
+// only while the disk hangs.
+
 const (
-	watchdogInterval = 100 * time.Millisecond
-	minWatchdogTicks = 2
+	watchdogInterval = 100 * time.Millisecond // between ticks, as in production
+	minWatchdogTicks = 2                      // for each hang, even if the disk heals sooner
 )
 
 // watchdogTickLoop ticks proc's watchdog until shortly after the disk has healed. [machine.applyDiskLocked] starts it

@@ -13,8 +13,11 @@ import (
 // wrong, because a leader sends an entry to its followers while it is still writing it. The followers can
 // thus have an entry that the leader may yet lose.
 //
-// The simulated disk records each completed write in the machine's syncHistory, m.synced. The log wrapper
-// (stores.go) and the transport (transport.go) call the checks.
+// The simulated disk records each completed write in its machine's [syncHistory]. The simulated log (logwrite.go) and
+// transport (transport.go) call the checks below. Each check ends in [Cluster.expect], which records a violation if
+// its condition is false.
+//
+// A machine is a simulated host, and a process is one run of the node on that machine.
 
 // syncHistory records what a node has ever made durable. It keeps entries that the node has deleted since,
 // because an acknowledgment of them may still be on its way to the leader. It is safe for concurrent use.
@@ -59,31 +62,32 @@ func (h *syncHistory) lastIndex() uint64 {
 // checkLeaderWrite is called when a leader's write of log entries has succeeded or failed, but before the node learns
 // the result. first is the position of the first entry. At this moment:
 //
-//   - The node must not have applied the entries yet.
+//   - The node must not have applied the entries yet, even if a follower has acknowledged them.
 //   - If the node has stepped down during the write, it must not have entered a later term yet.
-//
-// c.expect() records its event as a violation if its condition is false.
 func (proc *process) checkLeaderWrite(first logPosition) {
 	m := proc.machine
 	c := proc.machine.cluster
-	b := proc.backend.Load()
-	replicated := slices.ContainsFunc(c.machines, func(other *machine) bool {
+	node := proc.backend.Load()
+	followerHasEntry := slices.ContainsFunc(c.machines, func(other *machine) bool {
 		return other != m && other.synced.has(first)
 	})
-	if b == nil { // raft is not running yet
+	if node == nil { // raft is not running yet
 		return
 	}
-	if !replicated && c.Nodes() > 1 { // no follower has the entry, so the leader cannot mistake it for committed
+	if !followerHasEntry && c.Nodes() > 1 { // the leader cannot mistake the entry for committed
 		return
 	}
 
-	event := eventEarlyApply
+	violation := eventEarlyApply
 	if !m.synced.has(first) { // the write failed, or was lost in a crash
-		event = eventAppliedLost
+		violation = eventAppliedLost
 	}
-	c.expect(event, b.AppliedIndex() < first.index, "%s applied %+v, which it had not synced", m.config.ID, first)
-	if !proc.isLeader() && !proc.isDead() {
-		c.expect(eventEarlyTerm, b.Term() <= first.term, "%s entered a later term before it synced %+v",
+	notApplied := node.AppliedIndex() < first.index
+	c.expect(violation, notApplied, "%s applied %+v, which it had not synced", m.config.ID, first)
+
+	steppedDown := !proc.isLeader() && !proc.isDead()
+	if steppedDown {
+		c.expect(eventEarlyTerm, node.Term() <= first.term, "%s entered a later term before it synced %+v",
 			m.config.ID, first)
 	}
 }
@@ -92,16 +96,17 @@ func (proc *process) checkLeaderWrite(first logPosition) {
 // the commit index 0, which announces nothing.
 func (proc *process) checkCommitIndex(request *raft.AppendEntriesRequest) {
 	m, commit := proc.machine, request.LeaderCommitIndex
-	if last := m.synced.lastIndex(); commit > 0 && !proc.isDead() {
+	last := m.synced.lastIndex()
+	if commit > 0 && !proc.isDead() {
 		m.cluster.expect(eventEarlyCommit, commit <= last, "%s sent commit index %d, but has synced only %d",
 			m.config.ID, commit, last)
 	}
 }
 
-// checkAcknowledgment checks that a follower that has accepted a request has synced the request's last entry.
-// By accepting a request without entries, a follower acknowledges the entry PrevLogEntry. A heartbeat has 0
-// there, and acknowledges nothing.
+// checkAcknowledgment is called when a follower has accepted a request. That tells the leader that the follower's log
+// reaches up to the request's last entry, so the follower must have synced that entry.
 func (c *Cluster) checkAcknowledgment(follower raft.ServerID, request *raft.AppendEntriesRequest) {
+	// A request without entries ends at PrevLogEntry. In a heartbeat that is 0, and there is nothing to check.
 	last := logPosition{request.PrevLogEntry, request.PrevLogTerm}
 	if n := len(request.Entries); n > 0 {
 		last = logPosition{request.Entries[n-1].Index, request.Entries[n-1].Term}

@@ -83,7 +83,7 @@ func drawFailpoints(random *rand.Rand) map[failpoint]float64 {
 		delete(enabled, disabled)
 	}
 
-	// At most one kind of crash is enabled. oneOf picks a random argument, so half of the seeds get the probability 0.
+	// Pick one kind of crash, and one of four probabilities for it. For half of the seeds, that is 0.
 	crash := oneOf(random, crashAfterSnapshot, crashAfterTruncation, crashAfterVote)
 	enabled[crash] = oneOf(random, 0, 0, 0.1, 0.4)
 	enabled[ignoreTimeoutNow] = 0.3
@@ -148,8 +148,8 @@ func (i *injector) choose(nodes []*machine) []*machine {
 // tryFailpoint decides whether f fires at the current operation of proc. If so, it records an event, and returns a
 // random length for the fault, which the caller injects.
 //
-// The simulation checks that a quorum of healthy nodes keeps committing. markFaulty tells that check not to count this
-// node as healthy. With 0, it does so only briefly, so the caller of a lasting fault calls it again with the length.
+// The simulation checks that a quorum of healthy nodes keeps committing, so a node with a fault must not count as
+// healthy. markFaulty(0) excludes the node briefly. If the fault lasts, the caller calls markFaulty with its length.
 func (proc *process) tryFailpoint(f failpoint) (time.Duration, bool) {
 	c := proc.machine.cluster
 	length, fires := c.injector.draw(f)

@@ -10,7 +10,7 @@ import (
 
 // This file plans "gray" failures, in which a node is unreliable but not dead. The nodes' failure detector
 // adapts its timeout to the delays that it sees. Repeated short faults could teach it to wait so long that it
-// misses a real failure, and the progress check would catch that.
+// misses a real failure. The progress check would catch that, because a healthy quorum must commit within commitBound.
 
 // planGray returns a schedule that could mislead a failure detector. In each phase, one node has a
 // recurring fault, and then the leader or all connections fail. Faults do not overlap, so a quorum
@@ -44,14 +44,16 @@ type grayPlanner struct {
 	until  time.Duration // the end of the current phase
 }
 
-// finalFaultTime is how long the leader fails at the end of a phase. A healthy quorum must commit within
-// commitBound, so a cluster that just waits for this fault to end fails the progress check.
+// finalFaultTime is how long the leader fails at the end of a phase. It exceeds commitBound, so that a cluster cannot
+// pass the progress check just by waiting for the fault to end.
 const finalFaultTime = commitBound + 2*time.Second
 
-// addPhase adds the steps of one phase. A step with Leader set hits whichever node leads when it starts, and
-// uses its Nodes only if none does.
+// addPhase adds the steps of one phase.
+//
+// oneOf picks one of its arguments at random, so repeating an argument makes it more likely. A step with Leader set
+// hits whichever node leads when it starts, and uses its Nodes only if none does.
 func (p *grayPlanner) addPhase() {
-	// Let every node lead once, so that each has the idle connections of a former leader.
+	// 1. Let every node lead once, so that each has the idle connections of a former leader.
 	order := p.random.Perm(p.Nodes)
 	for _, node := range order {
 		p.add(nemesis.Step{Kind: nemesis.TransferMember, Nodes: []int{node}, For: 300 * time.Millisecond})
@@ -64,23 +66,25 @@ func (p *grayPlanner) addPhase() {
 	isolate := nemesis.Step{Kind: nemesis.Isolate}
 	delay := nemesis.Step{Kind: nemesis.Latency}
 
-	// A recurring fault comes first. Stalls and pauses are listed twice to make them more likely.
+	// 2. One node has a short fault, again and again, to which the detector may adapt.
 	recurring := oneOf(p.random, stall, stall, pause, pause, isolate, delay)
 	recurring.Nodes = oneOf(p.random, follower, leader)
 	recurring.Leader = p.random.IntN(4) == 0
 	p.addRecurring(recurring)
 
-	// Then the leader fails, often in the same way.
-	final := oneOf(p.random, recurring, oneOf(p.random, stall, pause, isolate, nemesis.Step{Kind: nemesis.KillNode}))
+	// 3. The leader fails for longer: with the same fault as in step 2, or with a new one.
+	newFault := oneOf(p.random, stall, pause, isolate, nemesis.Step{Kind: nemesis.KillNode})
+	final := oneOf(p.random, recurring, newFault)
 	final.Nodes = leader
 	final.Leader = true
 	final.For = finalFaultTime
-	// In a quarter of the phases, the established connections of all nodes (nil) or of the leader are
-	// silently dropped instead. A moment of HalfOpen is enough: those connections stay silent, while new ones
-	// work.
+
+	// In a quarter of the phases, connections are silently dropped instead. A moment of HalfOpen is enough: the
+	// established connections stay silent afterward, while new ones work.
+	var allNodes []int // an empty list means all
 	drop := nemesis.Step{
 		Kind:  nemesis.HalfOpen,
-		Nodes: oneOf(p.random, nil, leader),
+		Nodes: oneOf(p.random, allNodes, leader),
 		Link:  faults.LinkState{HalfOpen: true},
 		For:   time.Millisecond,
 	}
@@ -88,7 +92,7 @@ func (p *grayPlanner) addPhase() {
 	failedAt := p.now
 	p.add(final)
 
-	// Sometimes a follower restarts while the former leader is still silent.
+	// 4. Sometimes a follower restarts while the former leader is still silent.
 	silent := final.Kind == nemesis.PauseNode || final.Kind == nemesis.Isolate
 	if silent && p.random.IntN(2) == 0 {
 		p.now = failedAt + time.Second // after the failover

@@ -18,7 +18,7 @@ import (
 // churnPrefix starts the keys of the workload that creates and deletes many keys.
 const churnPrefix = "b/"
 
-// impostorEvery is how many session renewals a node proposes for each one with a wrong identity.
+// One in impostorEvery session renewals gets a wrong identity, which the cluster must reject.
 const impostorEvery = 25
 
 // sessionPolicy restricts the sessions of a cluster. The zero value does not.
@@ -27,9 +27,11 @@ type sessionPolicy struct {
 	impostors    bool   // some renewals get a wrong identity, so their holders must change sessions
 }
 
-// policyConsensus wraps a node's consensus. It limits the number of keys under churnPrefix, and uses each
-// owner's name as its identity. If a node miscounts keys or sessions after a snapshot or a restart, it
-// applies a quota differently from the model, and the comparison of their states fails.
+// policyConsensus wraps a node's consensus. It limits the number of keys under churnPrefix, and uses each owner's name
+// as its identity.
+//
+// The quotas reveal a node that miscounts keys or sessions, for example after a snapshot or a restart. Such a node
+// accepts or rejects the wrong mutations, and its state then differs from that of the simulation's reference model.
 type policyConsensus struct {
 	api.Consensus
 	cluster  *Cluster

@@ -10,9 +10,13 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// This file checks liveness: a cluster that never commits anything would pass every safety check. quorums.go
-// works out which quorums are healthy, meaning that their nodes have no fault and can reach each other. It
-// can count only links without any fault (isNormal), or slow links too (isLossless).
+// This file checks liveness: a cluster that never commits anything would pass every safety check. So whenever a quorum
+// is "healthy", meaning that its nodes have no fault and can reach each other, it must commit in time:
+//
+//   - Within commitBound if its links are normal (isNormal).
+//   - Within slowCommitBound if its links may be slow, but lose nothing (isLossless).
+//
+// quorums.go works out which quorums are healthy.
 
 const (
 	// commitBound is the time in which a healthy quorum must commit a new entry. It is well below the outage
@@ -74,7 +78,7 @@ type quorumWait struct {
 	longest time.Duration            // for how long
 }
 
-// observe records which quorums are healthy now. Any other starts from zero when it is healthy again.
+// observe records which quorums are healthy now. A quorum that is not starts from zero when it is healthy again.
 func (w *quorumWait) observe(healthy []string, now time.Duration) {
 	since := map[string]time.Duration{}
 	for _, quorum := range healthy {
@@ -101,12 +105,12 @@ func (w quorumWait) String() string { return fmt.Sprintf("[%s] (for %v)", w.quor
 // The schedule calls it while faults are active, and is suspended until it returns.
 func (r *runner) prolongFaults(random *rand.Rand) {
 	switch kindOfSeed(r.seed) {
-	case slowSeed, graySeed: // their faults must have the planned length
-	case linkSeed:
+	case slowSeed, graySeed: // these test delays and the failure detector, so their faults must have the planned length
+	case linkSeed: // tests replication over bad links
 		r.prolongUntilCommit(isLossless)
-	case mixedSeed:
-		// Usually go on, so that faults also hit a cluster that has not recovered. Do not count on slow links: these
-		// seeds replicate in tiny batches, so such a follower may never catch up.
+	case mixedSeed: // has a random mix of faults
+		// Prolong only one fault in four, so that faults also hit a cluster that has not recovered. Do not wait for a
+		// quorum with a slow link: these seeds replicate in tiny batches, so its follower may never catch up.
 		if random.IntN(4) == 0 {
 			r.prolongUntilCommit(isNormal)
 		}

@@ -113,9 +113,10 @@ func (l *Ledger) closeLocked(key viewKey) {
 	}
 }
 
-// numberLocked assigns the missing sequence numbers in time order.
+// numberLocked records the writes that were reported without a sequence number, which says in what order the resource
+// received the writes of a key. It numbers them by their times.
 func (l *Ledger) numberLocked() {
-	slices.SortStableFunc(l.unnumbered, func(a, view history.Write) int { return cmp.Compare(a.At, view.At) })
+	slices.SortStableFunc(l.unnumbered, func(a, b history.Write) int { return cmp.Compare(a.At, b.At) })
 	seqs := map[string]int{}
 	for _, w := range l.unnumbered {
 		seqs[w.Key]++

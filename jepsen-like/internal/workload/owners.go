@@ -14,8 +14,8 @@ import (
 type Owner struct {
 	reporter.Grant
 	Holder string
-	// Rounds measures the progress of the key's owners, past and present. It counts their writes, but those
-	// within one [history.RoundInterval] count as one. Late writes of former owners do not count.
+	// Rounds counts the writes to the key, across all its owners, to show that work continues. Writes within one
+	// [history.RoundInterval] count as one round. A write does not count if a newer owner has already reported.
 	Rounds int
 
 	nextRound time.Duration // the earliest time at which a write counts again
@@ -28,8 +28,8 @@ func (l *Ledger) Owner(key string) Owner {
 	return l.owners[key]
 }
 
-// Victim returns the owner of the preferred key or, if nobody has used that, of the key with the
-// highest epoch. Its lease may have ended.
+// Victim returns the owner to aim a fault at: the owner of the preferred key. If no holder has reported that key, it
+// returns the owner with the highest epoch of any key. The owner's lease may have ended.
 func (l *Ledger) Victim(preferred string) (victim Owner) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -53,6 +53,7 @@ func (l *Ledger) noteOwnerLocked(holder string, g reporter.Grant) {
 	}
 }
 
+// countRoundLocked adds w to [Owner.Rounds], if it is the current owner's write and begins a new round.
 func (l *Ledger) countRoundLocked(w reporter.Write) {
 	if o := l.owners[w.Key]; w.Token == o.Epoch && w.At >= o.nextRound {
 		o.Rounds++
