@@ -18,11 +18,12 @@ import (
 
 // This file has the steps of the scenarios that disrupt a loaded cluster: disturb, killHolder and suspendQuorum.
 //
-// Meanwhile, t.fleet, the load generator, tries to hold a number of keys ("offered"). It is "full" when it holds
-// them all, and counts a "fence" whenever a key stops being held.
+// Meanwhile, the load generator, t.fleet, tries to hold t.fleet.offered keys. It is "full" when it holds them all, and
+// counts a "fence" whenever a key stops being held. The steps use these helpers:
 //
-// t.hold waits, and fails if there are too many fences. t.note adds a remark to the report. await polls a
-// condition, and reports whether it became true within a timeout.
+//	t.hold(ctx, d)       lets the load run for d, and fails if there are too many fences
+//	t.note(format, ...)  adds a remark to the report
+//	await(ctx, d, f)     polls f for up to d, and reports whether it became true
 
 // disturb forces a snapshot, lists all leases, kills the leader and restarts it.
 func (t *trial) disturb(ctx context.Context) error {
@@ -80,6 +81,7 @@ func (t *trial) snapshot(ctx context.Context) error {
 		})
 	}
 
+	// A snapshot is new if it is younger than this call.
 	var size float64
 	for i, url := range t.cluster.Metrics() {
 		tookSnapshot := await(ctx, disturbance, func() bool {
@@ -116,9 +118,12 @@ func (t *trial) checkLive(ctx context.Context, prefix string, want int64) error 
 	return nil
 }
 
-// killHolder measures how soon the keys of a dead holder become available. It adds a holder with as many keys as
-// all others together, and stops it without a release. It then waits to acquire up to 100 of those keys, evenly
-// spaced. Once it has them, a listing must show all the other keys as free.
+// killHolder measures how soon the keys of a dead holder become available:
+//
+//  1. A new holder, the victim, acquires as many keys as all other holders together. It then stops without a release.
+//  2. A successor waits to acquire a sample of the victim's keys: up to 100, evenly spaced.
+//  3. A listing must show that only the sample is held, and so that the victim's other keys are free too.
+//  4. The load runs on for the time afterward.
 func (t *trial) killHolder(ctx context.Context, afterward time.Duration) error {
 	victim := &fleet{prefix: "victim/"}
 	victim.offered.Store(t.fleet.offered.Load())
@@ -209,7 +214,7 @@ func (t *trial) leader(ctx context.Context) (node int, err error) {
 
 // suspendQuorum stops the leader and a follower for 1.5 TTLs. Unlike killed nodes, they resume with
 // a backlog of requests. The fleet has recovered once it holds all leases and keeps them for the
-// given time.
+// time stable.
 func (t *trial) suspendQuorum(ctx context.Context, stable time.Duration) error {
 	leader, err := t.leader(ctx)
 	if err != nil {
@@ -227,6 +232,8 @@ func (t *trial) suspendQuorum(ctx context.Context, stable time.Duration) error {
 	if err := signal(syscall.SIGCONT); err != nil {
 		return err
 	}
+
+	// Wait until the fleet is full. If it then loses a lease within the time stable, start over.
 	const limit = time.Minute
 	resumed := time.Now()
 	for time.Since(resumed) < limit {

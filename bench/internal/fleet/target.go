@@ -21,8 +21,7 @@ func (all results) find(scenario, system string) *result {
 	return nil
 }
 
-// target is the range in which one figure of leasenode must lie, in one scenario. Some figures are relative to
-// another trial, the reference. They are NaN if that trial failed or was not run.
+// target is the range in which one measured figure of leasenode must lie, in one scenario.
 type target struct {
 	scenario, text string
 	figure         func(*result) float64
@@ -32,6 +31,7 @@ type target struct {
 // targets lists the performance targets. In a result, samples covers the whole trial, and window only the part
 // that is measured after the preparation.
 func targets(all results, ttl time.Duration) []target {
+	// cpuRatio is the CPU usage relative to another trial. It is NaN if that trial failed or was not run.
 	cpuRatio := func(reference *result) func(*result) float64 {
 		return func(r *result) float64 {
 			if reference == nil || reference.err != nil {
@@ -43,13 +43,16 @@ func targets(all results, ttl time.Duration) []target {
 	written := func(r *result) float64 { return r.window.summary().written }
 	memory := func(r *result) float64 { return float64(r.samples.summary().memory.Peak) / mib }
 	fences := func(r *result) float64 { return float64(r.samples.summary().fences) }
+	// The counter of rejections is cumulative, so subtract its value at the start of the window.
 	rejections := func(r *result) float64 { return float64(r.window.summary().rejections - r.window[0].rejections) }
 	recovery := func(r *result) float64 { return r.recovery.Seconds() }
 	memoryGrowth := func(r *result) float64 {
 		half := len(r.window) / 2
 		return float64(r.window[half:].summary().memory.Resident) / float64(r.window[:half].summary().memory.Resident)
 	}
-	// The columns are the scenario (see scenario.go), the description, the figure, its minimum and its maximum.
+
+	// The columns are the scenario, the description, the figure, its minimum and its maximum. scenario.go describes the
+	// scenarios. A "fence" is a holder giving up a lease that it could not renew in time.
 	return []target{
 		{small, "CPU, relative to etcd with a lease per key", cpuRatio(all.find(small, etcdPerKey)), 0, 0.5},
 		{padded, "CPU, relative to leases without attributes", cpuRatio(all.find(small, leasenode)), 0, 1.3},

@@ -50,16 +50,16 @@ func (c *Suite) Flags(flags *flag.FlagSet) {
 	suite.SubsetFlag(flags, "only", &c.only)
 }
 
-// Validate implements [suite.Suite].
+// Validate implements [suite.Suite]. It rejects nothing, and only chooses the length of the run.
 func (c *Suite) Validate() error {
 	const ms = time.Millisecond
 	c.plan = workloads.Plan{
 		Rounds:    5,
-		WarmUp:    750 * ms,
-		JVMWarmUp: 12 * time.Second,
-		Warm:      200 * ms,
-		Window:    2 * time.Second,
-		Kills:     20,
+		WarmUp:    750 * ms,         // once per system
+		JVMWarmUp: 12 * time.Second, // the same for ZooKeeper
+		Warm:      200 * ms,         // before each measurement
+		Window:    2 * time.Second,  // each measurement
+		Kills:     20,               // of the leader
 	}
 	if c.quick {
 		c.plan = workloads.Plan{

@@ -8,9 +8,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sleep waits for d, or until ctx is done. An idle Go process rounds its timers up to a millisecond,
-// the resolution of epoll_wait, so a timerfd wakes the poller when the timer is due. If that fails,
-// sleep is only less precise, which [Probe] shows.
+// sleep waits for d, or until ctx is done, more precisely than a Go timer alone.
+//
+// An idle Go process waits for its timers in epoll_wait, which rounds up to a whole millisecond. So sleep also sets a
+// timerfd for the same time. Nothing reads the timerfd: it only interrupts epoll_wait, and the runtime then notices
+// that the Go timer is due. If the timerfd fails, sleep is only less precise, which [Probe] shows.
 func sleep(ctx context.Context, d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

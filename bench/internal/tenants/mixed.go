@@ -9,9 +9,9 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
-// This file is the mixed phase. While clients send requests of every kind (see [load]), it restarts each replica
-// of a service, and then adds one. Both make tenants move. A long request or a WebSocket that fails is called a
-// cut.
+// This file is the mixed phase of the benchmark, which measures what a deployment does to requests. While clients send
+// requests of every kind (see [load]), it restarts each replica of a service, and then adds a replica. Both make
+// tenants move. A proxy waits only so long for a moving tenant's requests, and then "cuts" them, so that they fail.
 //
 // Two services run side by side. In one, the proxy tells the application to stop a tenant with a callback. The
 // other has no callbacks, so after a cut the proxy gives the application a grace period before the tenant moves.
@@ -142,8 +142,8 @@ func (d *deployment) checkCuts(r *results) {
 	r.check(d.figure("truncated responses that ended cleanly"), truncated, atMost(0))
 }
 
-// checkDelays reports the slowest short request. Without callbacks, those that coincide with a cut of their tenant
-// are reported separately.
+// checkDelays reports the slowest short request. Without callbacks, a cut makes the tenant's other requests wait for
+// the grace period. So the short requests around a cut are reported separately, with a more generous target.
 func (d *deployment) checkDelays(r *results) {
 	requests := d.history.of(short)
 	if d.service.mode == withoutCallbacks {
@@ -155,7 +155,7 @@ func (d *deployment) checkDelays(r *results) {
 	r.checkLongest(d.figure("longest short request, seconds"), requests, delayMax)
 }
 
-// checkLongest sets a target for the longest of some requests. It is missed if there are none.
+// checkLongest reports the longest of the requests, with bound as its target. No requests count as a missed target.
 func (r *results) checkLongest(name string, requests history, bound time.Duration) {
 	if len(requests) > 0 {
 		r.record(name, requests.longestSeconds())

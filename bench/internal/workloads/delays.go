@@ -7,9 +7,11 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/slow"
 )
 
-// NewDelayedLoad is [NewLoad] for clusters with artificial delays. With only slow disk syncs, it measures the latency
-// of one client's acquires, and has goals for it, such as at most 0.75 of etcd's. With slow network round trips too, it
-// also measures the throughput of many clients, and has no goals.
+// NewDelayedLoad is [NewLoad] for clusters with artificial delays. What it measures depends on the delays:
+//
+//   - With only slow disk syncs, it measures the latency of one client's acquires. The report checks that latency
+//     against goals, such as at most 0.75 of etcd's.
+//   - With slow network round trips too, it also measures the throughput of many clients, and has no goals.
 func NewDelayedLoad(clusters Clusters, delays slow.Delays, progress Progress) *Load {
 	l := &Load{clusters: clusters, opened: &closers{}, progress: progress}
 	l.warmUpWorkload = l.delayedWorkload(delays, manyCallers) // runs before the measurements
@@ -21,9 +23,10 @@ func NewDelayedLoad(clusters Clusters, delays slow.Delays, progress Progress) *L
 	return l
 }
 
-// delayedWorkload returns the acquire workload for a number of callers, with the rows that it adds to the report. etcd
-// appears in two variants: with a lease for each key ("own"), and with one lease for many keys ("shared"). A row's
-// walGoals apply only to leasenode with the wal log store.
+// delayedWorkload returns the acquire workload for a number of callers, with the rows that it adds to the report.
+//
+// Each row compares the systems by one value. etcd runs in two variants, and a row's columns select one: ownLease has
+// an etcd lease for each key, and sharedLease has one etcd lease for many keys.
 func (l *Load) delayedWorkload(delays slow.Delays, callers int) workload {
 	label := fmt.Sprintf("+%v ms per sync", milliseconds(delays.Sync))
 	if delays.RoundTrip > 0 {
@@ -64,6 +67,7 @@ func (l *Load) delayedWorkload(delays slow.Delays, callers int) workload {
 	}
 	if delays.RoundTrip == 0 {
 		own.goals = []report.Goal{atMost(report.Etcd, 0.75)}
+		// walGoals apply only if leasenode runs with the wal log store.
 		own.walGoals = []report.Goal{atMost(report.ZooKeeper, 1)}
 		shared.walGoals = []report.Goal{atMost(report.Etcd, 1)}
 	}

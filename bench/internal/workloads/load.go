@@ -12,7 +12,11 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
-// This file runs the workloads, which table.go defines, and turns their samples into rows of the report.
+// This file runs the workloads, which table.go defines, and turns their measurements into rows of the report.
+//
+// A workload is one operation with a number of clients, such as acquires from 128 clients. It runs on several systems,
+// such as leasenode and etcd. In each round, every system is measured once, which yields one sample. A row shows one
+// statistic of those samples, such as the rate or the p99 latency, with a column for each system.
 
 // Plan sets the length of a run.
 type Plan struct {
@@ -176,9 +180,15 @@ func (l *Load) measure(ctx context.Context, p Plan, w workload, sys system, call
 	if err != nil {
 		return sample{}, err
 	}
-	// The meter reads the processes' resource usage at both edges of the window.
 	m := &meter{cluster: cluster, leader: leader}
-	load := measure.Load{Clients: w.clients, Warm: p.Warm, Window: p.Window, Units: sys.units, End: w.end, AtEdge: m.read}
+	load := measure.Load{
+		Clients: w.clients,
+		Warm:    p.Warm,
+		Window:  p.Window,
+		Units:   sys.units, // the operations in one call
+		End:     w.end,     // what happens to the calls in progress when the window ends
+		AtEdge:  m.read,    // reads the processes' resource usage at the start and the end of the window
+	}
 	if sys.clients > 0 {
 		load.Clients = sys.clients
 	}
@@ -187,7 +197,8 @@ func (l *Load) measure(ctx context.Context, p Plan, w workload, sys system, call
 	if err != nil {
 		return sample{}, err
 	}
-	// With LetFinish, the window stays open until a call returns. So if nothing was counted, the calls failed.
+	// With LetFinish, the window stays open until a call has returned. So if no operation was counted, the calls have
+	// failed, and were not merely slow.
 	if result.Units == 0 && w.end == measure.LetFinish {
 		return sample{}, errors.Join(errors.New("no call succeeded"), result.FirstFailure)
 	}
@@ -225,8 +236,8 @@ func (o *outcome) results(clusters Clusters) Results {
 	}
 	for _, plan := range o.workload.resourceRows {
 		row := o.row(plan, clusters)
-		// The kernel counts CPU time in steps that are too coarse for one round. So replace the figures of the
-		// rounds with a single one for all rounds together.
+		// The kernel counts CPU time in steps that are too coarse for one round. So show a single figure, computed from
+		// the sum of all rounds.
 		for column, source := range plan.columns {
 			if samples := o.samples[source]; len(samples) > 0 {
 				row.Figures[column] = []float64{plan.value(sum(samples))}

@@ -56,7 +56,7 @@ func openDatabase(ctx context.Context, dir string, checkpoint []byte) (*database
 // checkpoint returns the database file. Call it only between transactions.
 func (d *database) checkpoint() ([]byte, error) { return os.ReadFile(d.path) }
 
-// add writes a note, unless there is one of that name, and reports whether it did.
+// add writes a note, unless one with that name exists. It reports whether the database may have changed.
 func (d *database) add(ctx context.Context, n Note) (bool, error) {
 	const insert = `INSERT INTO notes (epoch, name, text) VALUES (?, ?, ?) ON CONFLICT DO NOTHING`
 	result, err := d.ExecContext(ctx, insert, n.Epoch, n.Name, n.Text)
