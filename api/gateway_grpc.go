@@ -18,8 +18,8 @@ import (
 // HTTP server.
 
 // httpStreamWindow is how many unread request bytes the HTTP server accepts for one HTTP/2 stream. All streams of a
-// connection share 1 MiB. A client can have maxClientStreams long-lived streams, and the node may stop reading them
-// all. Even then, one share remains for the connection's other requests.
+// connection share 1 MiB. Up to maxClientStreams of them can be streams on which the client keeps sending, and the node
+// may stop reading them all. Even then, one share remains for the connection's other requests.
 const httpStreamWindow = (1 << 20) / (maxClientStreams + 1)
 
 // isGRPC reports whether r is a gRPC call. Requests from web pages, which have an Origin header, do not count. gRPC has

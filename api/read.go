@@ -14,8 +14,8 @@ import (
 // otherwise forwards it to the leader with remote().
 //
 // Local reads go through [readConsistently], because a linearizable read must not show a lease as expired before the
-// log has reached that time. Its callback therefore returns the data, and the leases in that data ([expirables]).
-// It returns asOf, the cluster time from which their remaining times count.
+// log has reached that time. Its callback therefore returns the data, and the leases and sessions in that data
+// ([expirables]). readConsistently returns the data and asOf, the cluster time from which the remaining times count.
 //
 // A page token says where the next page starts. It is "sealed" for one request, and "opening" it for another fails.
 

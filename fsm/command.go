@@ -17,12 +17,12 @@ import (
 // A node stops at an entry that it cannot decode, and every node gets the same entries. So the functions here
 // panic instead of returning such an entry.
 //
-// Each entry begins with a byte for its format version, and a byte for its kind:
+// Each entry begins with a byte for its format version, and a byte for its kind. The rest depends on the kind:
 //
-//	version 1 wall setting... [ epoch-floor | await-restore ]   a leader's first entry: see [Opening]
-//	version 2 reading term wall count mutation...               a batch: see [Stamp] and [EncodeMutation]
-//	version 3 count ( number setting )...                       a change of settings: see [EncodeChanges]
-//	version 4 reading term wall step                            a step of a restore from a backup: see [RestoreStep]
+//	kind 1:  wall setting... [ epoch-floor | await-restore ]   a leader's first entry: see [Opening]
+//	kind 2:  reading term wall count mutation...               a batch: see [Stamp] and [EncodeMutation]
+//	kind 3:  count ( number setting )...                       a change of settings: see [EncodeChanges]
+//	kind 4:  reading term wall step                            a step of a restore from a backup: see [RestoreStep]
 //
 // In this notation, | separates alternatives, [ ] is optional, and ... repeats. Numbers are uvarints unless stated
 // otherwise. reading (the cluster clock) and wall (the time of day) are in nanoseconds.

@@ -15,8 +15,8 @@ import "github.com/leasenode/leasenode/lease"
 // b.meta is the cluster-wide state, such as the clock and the counters. b.sessions has the sessions with the changes of
 // the current entry, and b.sessions.prior has them as they were before the entry.
 
-// maintainSessions trims detachments and expires sessions. It runs at the start of each entry, after the clock has
-// advanced. mutations is the number of mutations in the entry.
+// maintainSessions trims detachments and expires sessions. It runs at the start of each batch or restore step, after
+// the clock has advanced. mutations is the number of mutations in the entry.
 func (b *batchState) maintainSessions(mutations int) error {
 	// Each mutation can add one detachment. Trimming more than that ensures that they do not pile up.
 	if err := b.trimDetachments(trimmedPerEntry + uint64(mutations)); err != nil {

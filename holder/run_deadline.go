@@ -12,8 +12,8 @@ import (
 // canceled 8 s after the last successful renewal was sent, and overdue is called at 9 s. That precedes the next grant
 // if clock rates differ by less than half of margin / TTL, here 10%.
 //
-// If the store reports that the lease has already ended, overdue is called immediately. An eviction does not cause
-// that, because it only prevents renewals.
+// If the store reports that the lease has already ended, overdue is called immediately. A plain eviction does not
+// cause that, because it only prevents renewals.
 //
 // overdue is called at most once per run of the work, on its own goroutine, and [Holder.Run] waits
 // for it.

@@ -9,7 +9,7 @@ import (
 // tally counts the keys and commits that a shutdown has failed to hand over cleanly, so that it can report them in its
 // error. The zero value is ready, and safe for concurrent use.
 type tally struct {
-	openKeys         atomic.Int64 // keys that were started, and that the application has not stopped
+	openKeys         atomic.Int64 // keys that were started, and did not stop before the application ended
 	fencedKeys       atomic.Int64 // keys that lost their lease while the shutdown was stopping them
 	discardedCommits atomic.Bool  // the shutdown has failed to store a database
 }

@@ -47,7 +47,10 @@ func (b *batch) fits(it *item, limit batchLimit) bool {
 }
 
 // takeBatch removes and returns the items for one entry, of at most maxBytes together. Items whose callers have stopped
-// waiting are dropped. A lower priority is served only if the higher ones are "drained": all their items have fit.
+// waiting are dropped.
+//
+// Renewals and normal items share the entry, and are served only once priorityFirst is "drained": all its items have
+// fit. priorityLast is served only once all other priorities are drained.
 func (q *proposalQueue) takeBatch(maxBytes int) []*item {
 	q.mu.Lock()
 	defer q.mu.Unlock()

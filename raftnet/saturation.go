@@ -10,8 +10,8 @@ import (
 // This file tells [admission] when to reject new leases, so that the leader can still renew the existing ones.
 //
 // The "load" is the share of the leader's capacity that renewals use. It is a moving average, to which each applied log
-// entry adds its weight (how long it kept the leader busy) times its fill (how full it was). If renewals
-// are late, their lateness counts instead of the fill. saturation_entry.go has these formulas.
+// entry adds its weight (how long it kept the leader busy) times its fill (how full it was). If the renewals' lateness
+// is higher than the fill, it counts instead. saturation_entry.go has these formulas.
 //
 // The "saturation" is the recent peak of the load, divided by the limit. New leases are rejected from 1 on:
 //
@@ -68,7 +68,7 @@ func newRenewalLoad(limits Limits) *renewalLoad {
 }
 
 // record adds the load of a log entry that was just applied. items are its mutations, fill is how full it was, from 0
-// to 1, and commit is how long it took to commit.
+// to 1, and commit is the commit latency: that of this entry, or the recent median if that is higher.
 func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) {
 	renewals, totalCost := countRenewals(items)
 	if len(renewals) == 0 {

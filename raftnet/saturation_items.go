@@ -84,7 +84,7 @@ const (
 )
 
 // lateness returns the delay of the renewals, as a multiple of the tolerated delay. It is negative if they were faster
-// than normal. now is when their entry was applied, and commit is how long that entry took to commit.
+// than normal. now is when their entry was applied, and commit is the commit latency.
 //
 // For example, with a TTL of 10 s, a commit of 5 ms and a latency of 270 ms:
 //

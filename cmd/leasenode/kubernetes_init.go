@@ -14,8 +14,9 @@ import (
 // repeat the epochs of the lost one. So the Job notes every cluster of the Helm release in a ConfigMap, the "record".
 // Each entry maps an "origin", which follows from the chart's values, to the ID of the cluster:
 //
-//	init           the first installation
-//	restore.FILE   a restore from that backup
+//	init               the first installation
+//	restore.FILE       a restore from that backup
+//	restore-empty.ID   the replacement for that lost cluster, which had no backup
 
 // initialize creates a cluster on empty volumes, if the record allows it.
 func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {

@@ -10,7 +10,8 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 )
 
-// This file has the life of a key on this replica. The application supplies three "hooks" for it:
+// This file has the life of a key on this replica. The application supplies three "hooks": Config.Start, Config.Work
+// and Config.Stop. A key goes through four steps:
 //
 //  1. Config.Start has succeeded, and beginServingLocked admits the "callers": the requests and streams of the key.
 //  2. The key is served, while Config.Work runs in the background.

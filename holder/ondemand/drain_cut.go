@@ -17,7 +17,7 @@ import (
 //
 //   - Keys that have a stream.
 //   - Keys for which keep returns true. keep must not be nil, block or use the replica.
-//   - Keys that have a long request. HandOver waits for such requests, up to [Config.DrainTimeout].
+//   - Keys that still have a long request after [Config.DrainTimeout].
 //
 // Use HandOver and Cut if cutting a key early would only make it unavailable for longer. For example, the application
 // behind "leasenode proxy" may save a document when its WebSocket is cut, and only its exit proves that it has
@@ -27,7 +27,8 @@ import (
 //  2. Cut ends all the WebSockets together.
 //  3. The proxy sends SIGTERM to the application, and releases the remaining keys when it has exited.
 //
-// If ctx ends during the wait, HandOver returns its cause.
+// HandOver returns when only the first two kinds of key are still serving and none has a long request, or else at
+// DrainTimeout. If ctx ends first, it returns the cause.
 func (r *Replica[T]) HandOver(ctx context.Context, keep func(state *T) bool) error {
 	r.mu.Lock()
 	r.ensureDrainingLocked(ctx)

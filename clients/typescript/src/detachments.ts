@@ -10,8 +10,8 @@ import type { SessionResult } from './types.js';
  * A renewal gives the session a new "end", or expiry time. That end is safe to use only when the
  * holder knows all the leases that had left by then. For example:
  *
- *     response 1  300 detachments, with keys 1 to 200. Its end is deferred.
- *     response 2  300 detachments, with keys 201 to 300. The ends of both renewals are now safe.
+ *     response 1  15,000 detachments, with keys 1 to 10,000. Its end is deferred.
+ *     response 2  15,000 detachments, with the other 5,000 keys. Both ends are now safe.
  */
 export class Detachments {
   /** How many detached keys `takeNewKeys` has returned. The next renewal acknowledges them. */

@@ -4,7 +4,7 @@
  *
  * - 'healthy': nothing has gone wrong since the endpoint last served an attempt.
  * - 'suspect': an attempt has failed, or has taken too long.
- * - 'silent': a call went to this endpoint first, and another endpoint has served it instead.
+ * - 'silent': it was suspect, and then another endpoint served a call that this one got first.
  */
 type State = 'healthy' | 'suspect' | 'silent';
 

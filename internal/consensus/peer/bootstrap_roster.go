@@ -41,5 +41,5 @@ func (r *roster) recordMismatch(id, difference string) {
 	r.mismatches[id] = difference
 }
 
-// recordUnreachable discards the report of node id, which no longer agrees until it responds again.
+// recordUnreachable discards the report of node id. The node does not count as agreeing until it responds again.
 func (r *roster) recordUnreachable(id string) { delete(r.views, id) }

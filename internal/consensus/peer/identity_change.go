@@ -11,7 +11,7 @@ import (
 // Readers must neither wait for the disk, nor see a membership that a crash could still undo. So it takes three steps:
 //
 //  1. Under i.mu, preview applies the change, encodes the result, and takes the change back.
-//  2. Without i.mu, the file is written. Readers still see the old values.
+//  2. Without i.mu, the file is written. Readers still see the old values of the fields in [durableView].
 //  3. Under i.mu, the change is applied again, and stays.
 func (i *Identity) change(apply func()) error {
 	i.writing.Lock()

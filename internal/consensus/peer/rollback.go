@@ -5,11 +5,11 @@ import "fmt"
 // This file detects a node whose data directory was replaced with an older copy, such as a volume snapshot. That node
 // has forgotten votes and entries that it has acknowledged, and only the other members can notice.
 //
-// So a data directory records each start of a process on it, and the node sends that history in each [Handshake]. A
-// start has a serial number and a random ID, its nonce. "Progress" is the node's applied log index.
+// So a data directory records each start of a process on it. Once that history is on disk, the node sends it in each
+// [Handshake]. A start has a serial number and a random ID, its nonce. "Progress" is the node's applied log index.
 //
 //	StartCount, ProcessNonce  the number and the nonce of the current start
-//	Lineage                   the nonces of the recent starts
+//	Lineage                   the first bytes of the nonces of the recent starts
 //	Resumed                   the progress with which each recent start began, oldest first
 //
 // Every member remembers the latest start that it has seen of the node, in a [LastStart], called "seen" in this file.

@@ -29,7 +29,7 @@ type receiverConn struct {
 
 // incomingRequest is a request that has no response yet.
 type incomingRequest struct {
-	keepalives *lazyTask     // runs sendKeepalives, but only if the request lasts for a keepalive interval
+	keepalives *lazyTask     // runs sendKeepalives; a request that ends within one interval gets no keepalive
 	stop       chan struct{} // ends the task
 }
 

@@ -23,7 +23,8 @@ type subscriptionIndex struct {
 	lifecycleOnly filterTable // the watchers that want no renewals
 	allEvents     filterTable
 	// The events of a large log entry are published in several parts. partial has the watchers that caught up between
-	// two parts. They must learn when the entry is complete, so the next part wakes them even if no event matches.
+	// two parts. They must learn when the entry is complete, so each further part wakes them, and so does the end of
+	// the entry, even if no event matches.
 	partial waitList
 }
 

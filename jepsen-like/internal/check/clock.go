@@ -15,8 +15,9 @@ import (
 //
 // Responses and watch events contain readings of the cluster clock, which are of two kinds:
 //
-//   - A "current" reading was taken between an operation's call and its return. It can be too high or too low.
-//   - A "delayed" reading, such as that of a watch event, may be arbitrarily old. So it can only be too high.
+//   - A "current" reading was taken between an operation's call and its return. Both a high and a low value can prove a
+//     violation.
+//   - A "delayed" reading, such as that of a watch event, may be arbitrarily old. So only a high value can prove one.
 func clock(s *subject, result *checkResult) {
 	current := currentReadings(s.run.Ops)
 	all := slices.Concat(current, delayedReadings(s.run))

@@ -58,7 +58,6 @@ func (l *lookahead) allows(in *input) bool {
 }
 
 // allowsMutation handles a mutation whose response reports success.
-
 func (l *lookahead) allowsMutation(in *input) bool {
 	if l.placed.mutations < in.earlierMutations {
 		return false // the mutations with an earlier cluster time must be placed first

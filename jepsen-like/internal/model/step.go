@@ -6,8 +6,8 @@ import "github.com/leasenode/leasenode/jepsen-like/internal/history"
 // apply method gets the key's state s, and an operation with its response, in. It returns the next state, and whether
 // the response is valid.
 //
-// Every response shows three times, in milliseconds: the cluster clock, the lease's expiry, and the remaining time.
-// For example, these responses are valid in this order:
+// A successful response shows three times, in milliseconds: the cluster clock, the lease's expiry, and the remaining
+// time. A rejection shows only the last two. For example, these responses are valid in this order:
 //
 //	operation            in.clock  in.expiry  in.remaining  state afterwards
 //	A acquires for 1000      5000       6000          1000  epoch 1 of A, expires at 6000

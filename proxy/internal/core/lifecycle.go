@@ -50,8 +50,8 @@ func (l lifecycle) StartsKeys() bool { return l.phase < Cutting }
 
 // AwaitsExit reports whether the proxy is shutting down, and will see the application exit.
 //
-// Normally, an application that closes its port has lost its state, and its keys are released. But in a shutdown it may
-// close the port while it is still saving. So if AwaitsExit is true, a closed port releases nothing.
+// Normally, an application that closes its port counts as failed, and the proxy stops serving its keys. But in a
+// shutdown it may close the port while it is still saving. So if AwaitsExit is true, the application keeps its keys.
 func (l lifecycle) AwaitsExit() bool { return l.config.Supervised && l.phase != Serving }
 
 // CutsLast reports whether a shutdown postpones all cuts until just before it terminates the application.

@@ -7,7 +7,7 @@
  *     prefix  restricts the keys
  *     find    the search text
  *     by      how leases are grouped
- *     show    which leases are listed: held, expiring or all
+ *     show    which leases are listed: '' (held), 'soon' (expiring) or 'all'
  *     key     the key whose details are open
  *     events  which events the activity view lists
  */
