@@ -25,12 +25,16 @@ rules:
   - {identities: [worker], permissions: [hold], keys: ["orders/*"]}
   - {identities: [worker], permissions: [read], keys: ["jobs/*"]}`, sha256.Sum256([]byte("secret"))))
 	require.NoError(t, err)
-	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) { f.leads, node.Access = true, access.NewControl(policy) })
+	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {
+		f.leads = true
+		node.Access = access.NewControl(policy)
+	})
 	return metadata.AppendToOutgoingContext(testContext(t), "authorization", "Bearer secret"), n
 }
 
-// The first request of each batch is for jobs/1, which the client may not hold. The response to 100 requests is
-// large enough to be encoded early, for the response budget, and must still include that denial.
+// The first request of each batch is for jobs/1, which the client may not hold. The response must have that denial, and
+// a result for each other request. A batch of 100 takes another path: its response is so large that the node encodes
+// it early, to count its size against the memory limit for responses.
 func TestBatchPartlyForbiddenHasAllResults(t *testing.T) {
 	ctx, n := startWithPolicy(t)
 	client := leasepb.NewLeaseServiceClient(n.public)

@@ -25,26 +25,56 @@ import (
 // This file starts nodes for tests that run in a bubble of testing/synctest. Time is virtual there, and
 // advances only when all goroutines are blocked, so the connections must be in memory.
 
-// startInBubble runs a leader with an event log and in-memory connections. Call it in a bubble. It
-// calls change before starting the server.
+// startInBubble runs a leader with in-memory connections: a real gRPC server on a fakeNode, which stands in for Raft
+// and the state. limits and options configure its event log and its watches, and change can adjust the fakeNode before
+// the server starts. Call it in a bubble.
 func startInBubble(t *testing.T, limits eventlog.Limits, options watch.Options, change func(*fakeNode)) *bubbleNode {
 	t.Helper()
-	f := &fakeNode{id: "n1", now: lease.InstantFromMillis(1_000_000), reading: lease.InstantFromMillis(1_000_000), leads: true, leader: api.Leader{ID: "n1", APIAddr: "n1:7201"}, peers: map[string]grpc.ClientConnInterface{}}
+	f := &fakeNode{
+		id:      "n1",
+		now:     lease.InstantFromMillis(1_000_000),
+		reading: lease.InstantFromMillis(1_000_000),
+		leads:   true,
+		leader:  api.Leader{ID: "n1", APIAddr: "n1:7201"},
+		peers:   map[string]grpc.ClientConnInterface{},
+	}
 	f.eventLog = eventlog.Open(eventLogState{f}, limits)
 	change(f)
-	node := api.Config{ID: f.id, APIAddr: "n1:7201", Backend: f.backend, Peers: f, Logger: hclog.NewNullLogger(), Calls: api.NewCallBudget(cmp.Or(f.callBudget, 1<<30)), Watch: options, ResponseBudget: f.responseBudget}
-	node.Access = f.access
-	n := &bubbleNode{node: node, testNode: &testNode{fakeNode: f, registry: prometheus.NewRegistry()}, t: t, listener: bufconn.Listen(256 << 10)}
+
+	node := api.Config{
+		ID:             f.id,
+		APIAddr:        "n1:7201",
+		Backend:        f.backend,
+		Peers:          f,
+		Logger:         hclog.NewNullLogger(),
+		Calls:          api.NewCallBudget(cmp.Or(f.callBudget, 1<<30)),
+		Watch:          options,
+		ResponseBudget: f.responseBudget,
+		Access:         f.access,
+	}
+	n := &bubbleNode{
+		testNode: &testNode{fakeNode: f, registry: prometheus.NewRegistry()},
+		node:     node,
+		t:        t,
+		listener: bufconn.Listen(256 << 10),
+	}
 	server, err := api.NewPublicServer(node, api.NewHealth(node), n.registry)
 	require.NoError(t, err)
 	n.server = server
 	served := make(chan struct{})
-	go func() { defer close(served); _ = server.Serve(&addressedListener{Listener: n.listener}) }()
-	t.Cleanup(func() { server.Stop(); <-served; f.eventLog.Close() })
+	go func() {
+		defer close(served)
+		_ = server.Serve(&addressedListener{Listener: n.listener})
+	}()
+	t.Cleanup(func() {
+		server.Stop()
+		<-served
+		f.eventLog.Close()
+	})
 	return n
 }
 
-// startPairInBubble is startPair with in-memory connections. Call it in a bubble.
+// startPairInBubble runs a leader, n1, and a follower, n2, with in-memory connections. Call it in a bubble.
 func startPairInBubble(t *testing.T) (leader, follower *testNode) {
 	t.Helper()
 	hint := api.Leader{ID: "n1", APIAddr: "n1:7201"}
@@ -54,7 +84,9 @@ func startPairInBubble(t *testing.T) (leader, follower *testNode) {
 		f.leads = true
 	})
 	follower = startWith(t, "n2", func(f *fakeNode, _ *api.Config) {
-		f.network, f.leader, f.peers["n1"] = leader.network, hint, leader.streamed(t, leader.peer)
+		f.network = leader.network
+		f.leader = hint
+		f.peers["n1"] = leader.streamed(t, leader.peer) // for forwarding calls to the leader
 	})
 	awaitReady(t, follower)
 	return leader, follower
@@ -84,8 +116,8 @@ func (m memoryNetwork) connect(t *testing.T, addr string) *grpc.ClientConn {
 	return connect(t, addr, grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }))
 }
 
-// addressedListener gives each connection a distinct source address. Without a policy, the node therefore
-// treats each connection as a separate client.
+// addressedListener gives each connection a distinct source address. A node without an access policy tells clients
+// apart by their address, so each connection counts as a separate client.
 type addressedListener struct {
 	net.Listener
 	accepted byte

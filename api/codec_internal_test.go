@@ -17,6 +17,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A request that is small on the wire can take much memory once it is decoded, for example if it has many empty
+// elements. So the codec checks a request before it decodes it. It decodes into an envelope, and reports a rejection in
+// the envelope's field err, instead of returning it.
+
 // This visits every repeated field of every request, so it fails if a new one is missing from repeatedFieldOf.
 func TestRepeatedFieldsAreLimitedBeforeDecoding(t *testing.T) {
 	for _, file := range []protoreflect.FileDescriptor{leasepb.File_api_leasepb_lease_proto, peerpb.File_internal_rpc_peerpb_peer_proto} {
@@ -40,12 +44,14 @@ func checkLimited(t *testing.T, field protoreflect.FieldDescriptor) {
 	t.Helper()
 	kind, err := protoregistry.GlobalTypes.FindMessageByName(field.ContainingMessage().FullName())
 	require.NoError(t, err)
-	many := bytes.Repeat(append(protowire.AppendTag(nil, field.Number(), protowire.BytesType), 0), 1001)
+	emptyElement := append(protowire.AppendTag(nil, field.Number(), protowire.BytesType), 0) // a tag and length 0
+	many := bytes.Repeat(emptyElement, 1001)
 	for name, data := range map[string][]byte{"well-formed": many, "malformed at the end": append(many, 0xff)} {
 		request := kind.New().Interface()
 		e := envelope{request: request}
 		require.NoError(t, newCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(data)}, &e))
-		if invalid, ok := errors.AsType[*lease.InvalidError](e.err); !ok || invalid.Field != string(field.Name()) || proto.Size(request) > 0 {
+		invalid, ok := errors.AsType[*lease.InvalidError](e.err)
+		if !ok || invalid.Field != string(field.Name()) || proto.Size(request) > 0 {
 			t.Errorf("%s, %s: %d bytes decoded, %v, want none and an InvalidError for the field", field.FullName(), name, proto.Size(request), e.err)
 		}
 	}

@@ -24,22 +24,32 @@ func (c distantConn) Invoke(ctx context.Context, method string, req, resp any, o
 	return c.ClientConnInterface.Invoke(ctx, method, req, resp, options...)
 }
 
-// The leader is further away than the minimum timeout of 500 ms, so the follower must adapt its timeouts.
+// A round trip to the leader takes longer than the minimum timeout of 500 ms. The follower must adapt its timeouts and
+// become ready. Its status must name the slow link and disk, and the shortest TTL that is safe on such a cluster:
 //
-// For the safe TTL, a call can take two commits and a failover, or 8 s. Two calls are 4/5 of 20 s, and the next
-// multiple of 100 ms is 20.1 s.
+//	one call                       two commits of 3 s and a failover of 2 s   8 s
+//	an acquire and a renewal       two calls                                  16 s
+//	a TTL whose deadline is then   16 s is 4/5 of it                          20 s
+//	the safe TTL                   the next multiple of 100 ms                20.1 s
 func TestSlowClusterIsReadyAndReportsCause(t *testing.T) {
 	const roundTrip = 1500 * time.Millisecond
 	leader := startLeader(t)
 	follower := startWith(t, "n2", func(f *fakeNode, n *api.Config) {
-		f.leader, f.peers["n1"] = api.Leader{ID: "n1"}, distantConn{leader.peer, roundTrip}
+		f.leader = api.Leader{ID: "n1"}
+		f.peers["n1"] = distantConn{leader.peer, roundTrip}
 		n.Condition = func() api.Condition {
-			return api.Condition{WriteLatency: time.Second, CommitLatency: 3 * time.Second, Failover: 2 * time.Second, RoundTrips: map[string]time.Duration{"n1": roundTrip}}
+			return api.Condition{
+				WriteLatency:  time.Second,
+				CommitLatency: 3 * time.Second,
+				Failover:      2 * time.Second,
+				RoundTrips:    map[string]time.Duration{"n1": roundTrip},
+			}
 		}
 	})
 	awaitReady(t, follower)
 	s := clusterStatus(t, follower)
-	if !s.GetMembers()[0].GetHealthy() || !s.GetMembers()[1].GetHealthy() || s.GetCommitLatencyMs() != 3000 || s.GetSafeTtlMs() != 20_100 {
+	bothHealthy := s.GetMembers()[0].GetHealthy() && s.GetMembers()[1].GetHealthy()
+	if !bothHealthy || s.GetCommitLatencyMs() != 3000 || s.GetSafeTtlMs() != 20_100 {
 		t.Errorf("Status = %v, want n1 and n2 healthy, commit latency 3000 ms and safe TTL 20100 ms", s)
 	}
 	want := []string{"link between n1 and n2: a round trip takes 1500 ms", "disk of n2: a log write takes 1000 ms"}

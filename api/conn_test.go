@@ -42,14 +42,13 @@ func TestTLSHandshakeFailureIsLogged(t *testing.T) {
 	source := nodeCertificate(t)
 	log := &logtest.Buffer{}
 	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) {
-		n.Credentials, n.Logger = credentials.NewTLS(source.Server(
-			nil,
-			"h2",
-		)), hclog.New(&hclog.LoggerOptions{Output: log})
+		n.Credentials = credentials.NewTLS(source.Server(nil, "h2"))
+		n.Logger = hclog.New(&hclog.LoggerOptions{Output: log})
 	})
 
 	foreign := nodeCertificate(t).Client()
-	foreign.RootCAs, foreign.NextProtos = source.Client().RootCAs, []string{"h2"}
+	foreign.RootCAs = source.Client().RootCAs
+	foreign.NextProtos = []string{"h2"}
 	conn, err := tls.Dial("tcp", strings.TrimPrefix(n.public.Target(), "passthrough:///"), foreign)
 	if err != nil { // with TLS 1.3, the client is done before the node has seen its certificate
 		t.Fatal(err)
@@ -64,19 +63,21 @@ func TestTLSHandshakeFailureIsLogged(t *testing.T) {
 	)
 }
 
+// A client with TLS connects to a node without it, and the other way around. The node must log the cause.
 func TestTLSMismatchIsLogged(t *testing.T) {
 	source := nodeCertificate(t)
-	for want, secured := range map[string]credentials.TransportCredentials{
+	for want, nodeTLS := range map[string]credentials.TransportCredentials{
 		"client uses TLS, but this node has no certificate": nil,
 		"client does not use TLS, which this node requires": credentials.NewTLS(source.Server(nil, "h2")),
 	} {
 		log := &logtest.Buffer{}
 		n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) {
-			n.Credentials, n.Logger = secured, hclog.New(&hclog.LoggerOptions{Output: log})
+			n.Credentials = nodeTLS
+			n.Logger = hclog.New(&hclog.LoggerOptions{Output: log})
 		})
 
 		addr := strings.TrimPrefix(n.public.Target(), "passthrough:///")
-		if secured == nil {
+		if nodeTLS == nil {
 			_, err := tls.Dial("tcp", addr, &tls.Config{RootCAs: x509.NewCertPool(), NextProtos: []string{"h2"}})
 			if _, plain := errors.AsType[tls.RecordHeaderError](err); !plain {
 				t.Errorf("error does not show that the node has no TLS: %v", err)

@@ -25,15 +25,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// tenants is a leader that commits nothing, with the identities "noisy", "loud" and "quiet". Every call that
-// reaches its backend stays in progress, so a test can count how many the limits have let through. An identity
-// is a "flow", the unit to which limits apply. It has 1,000 slots each for acquires, polls and renewals.
-//
-// A poll is an acquire that waits for its key. It is parked when it has entered the key's queue, which frees
-// its slot.
+// These tests check that a client that floods a node delays only itself. The node applies its limits to each "flow":
+// the calls of one identity, or of one address if there are no identities. A flow has 1,000 slots for each kind of call
+// in progress, and further calls wait. The three kinds are acquires, renewals, and "polls", which are acquires that
+// wait for their key. A poll frees its slot early, when it is "parked" in the key's queue.
+
+// tenants is a leader with the identities "noisy", "loud" and "quiet". It commits nothing, so every call that reaches
+// its backend stays in progress, and a test can count how many the limits have let through.
 type tenants struct {
 	*bubbleNode
-	*proposalGate
+	*proposalGate // its channel begun gets a value for each call that reaches the backend
+
 	park     chan struct{} // each value parks a poll
 	rejected atomic.Int64
 }
@@ -50,7 +52,8 @@ rules: [{identities: [noisy, quiet, loud], permissions: [hold], keys: ["k*"]}]
 	require.NoError(t, err)
 	n := &tenants{park: make(chan struct{})}
 	n.bubbleNode = startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
-		f.callBudget, f.access = budget, access.NewControl(policy)
+		f.callBudget = budget
+		f.access = access.NewControl(policy)
 		f.wait = func(ctx context.Context, _ lease.Poll) (lease.Result, error) {
 			n.begun <- struct{}{}
 			select {
@@ -75,7 +78,8 @@ func onBothPorts(t *testing.T, name string, budget uint64, test func(*testing.T,
 	t.Run(name+"/forwarded", func(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			n := startTenants(t, budget)
-			synctest.Wait() // the public server has read n.listener
+			// Point new clients at a peer server. First wait until the API server has read n.listener.
+			synctest.Wait()
 			n.listener = bufconn.Listen(256 << 10)
 			server := api.NewPeerServer(n.node, n.server)
 			go func() { _ = server.Serve(n.listener) }()
@@ -85,7 +89,8 @@ func onBothPorts(t *testing.T, name string, budget uint64, test func(*testing.T,
 	})
 }
 
-// start sends calls from a new address, and returns how many reach the backend within 3 s.
+// start sends that many concurrent calls as identity, on a new connection. It returns how many reach the backend within
+// 3 s.
 func (n *tenants) start(identity string, calls int, call tenantCall) int {
 	// The API port takes the identity from the token, and the peer port from flow.With.
 	ctx := metadata.AppendToOutgoingContext(flow.With(n.t.Context(), identity), "authorization", "Bearer "+identity)
@@ -109,7 +114,7 @@ func acquireCall(ctx context.Context, c leasepb.LeaseServiceClient) error {
 	return errOf(c.Acquire(ctx, paddedAcquire(0)))
 }
 
-// pollCall claims to have waited already, so that the stricter memory limit for new waiters does not apply.
+// pollCall sends a poll. It claims to have waited already, because a node has a stricter memory limit for new waiters.
 func pollCall(ctx context.Context, c leasepb.LeaseServiceClient) error {
 	return errOf(c.Acquire(ctx, &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 10_000, RequestId: "r", WaitMs: 100, WaitedMs: 600_000}))
 }
@@ -152,8 +157,8 @@ func TestPollHoldsSlotUntilParked(t *testing.T) {
 	})
 }
 
-// The response budget has room for 13 full batches, so two flooding identities exhaust it. The small batch of a
-// third identity must overtake their queued ones.
+// A batch reserves memory for its response, from a budget that all flows share. That has room for 13 full batches, so
+// two flooding identities exhaust it. The small batch of a third identity must overtake their waiting batches.
 func TestBatchesDoNotQueueBehindOtherFlows(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		batch := func(size int) tenantCall {
@@ -162,13 +167,16 @@ func TestBatchesDoNotQueueBehindOtherFlows(t *testing.T) {
 			}
 		}
 		n := startTenants(t, ampleBudget)
-		if noisy, quiet := n.start("noisy", 20, batch(1000))+n.start("loud", 20, batch(1000)), n.start("quiet", 1, batch(50)); noisy != 13 || quiet != 1 {
+		noisy := n.start("noisy", 20, batch(1000)) + n.start("loud", 20, batch(1000))
+		quiet := n.start("quiet", 1, batch(50))
+		if noisy != 13 || quiet != 1 {
 			t.Errorf("%d and %d batches are in progress, want 13 and 1", noisy, quiet)
 		}
 	})
 }
 
-// The client claims the flow "forged". The leader must see its real one, which is "@" followed by its address.
+// The client claims to be the flow "forged". The leader must see the client's real flow, which is "@" followed by its
+// address, even if a follower has forwarded the call.
 func TestFlowIsForwardedAndCannotBeForged(t *testing.T) {
 	leader, follower := startPair(t)
 	flows := make(chan string, 1)

@@ -20,6 +20,9 @@ import (
 // These tests run real servers around fake nodes: see fake_test.go. Most check the code of a failure.
 // UNAVAILABLE guarantees that a call had no effect, so a mutation that may have reached the leader must be
 // OUTCOME_UNKNOWN.
+//
+// startPair returns the leader n1 and its follower n2. n.leases is a client of node n. Inside n.locked, a test sets
+// what the fake node believes (leads, leader), and how it handles mutations (propose) and reads (confirm).
 
 func TestForwardAllMethods(t *testing.T) {
 	leader, follower := startPair(t)
@@ -91,7 +94,12 @@ func effectOf(method string) wire.Effect {
 
 func TestForwardPreservesRejection(t *testing.T) {
 	leader, follower := startPair(t)
-	held := &lease.HeldError{Record: lease.Record{Key: "k", Owner: "x", Epoch: 3, LeaseUntil: at(1_000_500), Attributes: map[string]string{"at": "h:1"}}, Remaining: 500 * time.Millisecond}
+	held := &lease.HeldError{
+		Record: lease.Record{
+			Key: "k", Owner: "x", Epoch: 3, LeaseUntil: at(1_000_500), Attributes: map[string]string{"at": "h:1"},
+		},
+		Remaining: 500 * time.Millisecond,
+	}
 	leader.locked(func() {
 		leader.propose = func(context.Context, []lease.Mutation) ([]lease.Outcome, error) {
 			return []lease.Outcome{{Err: held}}, nil
@@ -160,8 +168,14 @@ func TestNewLeaderQueuesCallsUntilTermOpens(t *testing.T) {
 func TestForwardDoesNotLoop(t *testing.T) {
 	a := start(t, "n1")
 	b := start(t, "n2")
-	a.locked(func() { a.leader, a.peers["n2"] = api.Leader{ID: "n2"}, b.peer })
-	b.locked(func() { b.leader, b.peers["n1"] = api.Leader{ID: "n1"}, a.peer })
+	a.locked(func() {
+		a.leader = api.Leader{ID: "n2"}
+		a.peers["n2"] = b.peer
+	})
+	b.locked(func() {
+		b.leader = api.Leader{ID: "n1"}
+		b.peers["n1"] = a.peer
+	})
 	for method, call := range callsByMethod() {
 		_, err := call(testContext(t), a.leases)
 		wantCode(t, err, effectOf(method), lease.CodeUnavailable)
@@ -171,6 +185,7 @@ func TestForwardDoesNotLoop(t *testing.T) {
 	}
 }
 
+// The leader is deposed just as it gets a mutation, and proposes nothing. The error must name its successor.
 func TestForwardToDeposedLeaderIsUnavailable(t *testing.T) {
 	n := startLeader(t)
 	n.locked(func() {
@@ -316,7 +331,9 @@ func TestBatchRenewHasResultPerRenewal(t *testing.T) {
 	})
 	invalid := renewal("bad")
 	invalid.TtlMs = 1
-	req := &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("a"), invalid, renewal("lost"), renewal("unknown"), renewal("unavailable"), renewal("b")}}
+	req := &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{
+		renewal("a"), invalid, renewal("lost"), renewal("unknown"), renewal("unavailable"), renewal("b"),
+	}}
 	for _, client := range []leasepb.LeaseServiceClient{leader.leases, follower.leases} {
 		resp, err := client.BatchRenew(testContext(t), req)
 		require.NoError(t, err)
@@ -380,7 +397,9 @@ func TestBatchReleaseHasResultPerRelease(t *testing.T) {
 	noEpoch.Epoch = 0
 	withSuccessor.To = "b"
 	for _, client := range []leasepb.LeaseServiceClient{leader.leases, follower.leases} {
-		resp, err := client.BatchRelease(testContext(t), &leasepb.BatchReleaseRequest{Releases: []*leasepb.ReleaseRequest{release("a"), noEpoch, release("unknown"), withSuccessor, release("b")}})
+		resp, err := client.BatchRelease(testContext(t), &leasepb.BatchReleaseRequest{
+			Releases: []*leasepb.ReleaseRequest{release("a"), noEpoch, release("unknown"), withSuccessor, release("b")},
+		})
 		require.NoError(t, err)
 		outcomes, err := wire.OutcomesFromProto(resp, 5)
 		require.NoError(t, err)

@@ -24,6 +24,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The gateway lets a node serve its API over HTTP. These tests check that HTTP calls get the same limits, forwarding
+// and authorization as gRPC calls. startWith starts the API on a fake node, and gauge reads one of its metrics.
+
 // serveHTTP serves the HTTP API of n until the test ends, and returns its address.
 func serveHTTP(t *testing.T, n *testNode) string {
 	t.Helper()
@@ -46,7 +49,8 @@ func serveHTTP(t *testing.T, n *testNode) string {
 	return listener.Addr().String()
 }
 
-// requestUnread sends a request to addr without reading the response.
+// requestUnread sends a request to addr without reading the response. head is its method and path. A small receive
+// buffer makes a large response back up at the node.
 func requestUnread(t *testing.T, addr, head, body string) net.Conn {
 	t.Helper()
 	conn, err := (&net.Dialer{}).DialContext(testContext(t), "tcp", addr)
@@ -68,7 +72,8 @@ func fullPageOfLargeRecords() (records []lease.Record) {
 	return records
 }
 
-// Unread pages and batches count against the same budgets as with gRPC, until the client disconnects.
+// A client requests a large response, and never reads it. That response occupies the node's memory, so it must count
+// against the same budget as with gRPC, until the client disconnects.
 func TestHTTPUnreadResponsesAreCounted(t *testing.T) {
 	n := startWith(t, "n1", func(f *fakeNode, _ *api.Config) {
 		f.leads = true
@@ -145,7 +150,8 @@ func TestHTTPPropagatesTraceContext(t *testing.T) {
 	}
 }
 
-// The body is not JSON. It gets 429 if there is no memory to read it, and 400 if it reaches the decoder.
+// A node must reserve memory for a request's body before it decodes it. This body is not JSON, so the status shows how
+// far it got: 429 if there was no memory to read it, and 400 if it reached the decoder.
 func TestHTTPBodyCountsBeforeDecoding(t *testing.T) {
 	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) { n.Calls = api.NewCallBudget(256 << 10) })
 	addr := serveHTTP(t, n)

@@ -21,7 +21,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// One client opens watches until it is rejected. Each counts as 16 KiB, so 64 would fill the whole budget.
+// These tests check that one client cannot lock out the others. A node calls all the requests of one client a "flow".
+
+// The node has 1 MiB of memory for calls, and each watch counts as 16 KiB, so 64 watches would take all of it. The
+// flooder must be rejected before that. Another client can then still watch, and so can the flooder after closing one.
 func TestWatchesAreLimitedPerFlow(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 1 << 20 })

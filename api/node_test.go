@@ -25,11 +25,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// These tests cover a node's status, metrics and health. Unless a test changes them, the nodes have the values
-// that [start] describes, such as 42 applied entries.
+// These tests cover a node's status, metrics and health. Each node is a real API server in front of a fake Raft node,
+// whose fields a test changes inside n.locked. By default, it has applied 42 entries in term 7, and its members are the
+// voters n1 and n2 and the learner n3. startPair returns the leader n1 and the follower n2. n.public and n.peer are
+// connections to a node's API port and peer port.
 
-// digests builds state hashes from pairs of a log index and a hash. digests(8, 1, 16, 2) has the hash 1 at
-// index 8, and the hash 2 at index 16.
+// digests builds a node's digests: the hashes of its state at some log indexes, by which the status detects nodes that
+// have diverged. digests(8, 1, 16, 2) has the hash 1 at index 8, and the hash 2 at index 16.
 func digests(pairs ...byte) []query.Digest {
 	var list []query.Digest
 	for i := 0; i < len(pairs); i += 2 {
@@ -81,30 +83,31 @@ func TestStatusOfHealthyCluster(t *testing.T) {
 // others show that it lags.
 func TestStatusReportsLaggingNodeUnhealthy(t *testing.T) {
 	for _, c := range []struct {
-		leads, follows uint64 // the applied indexes of the leader and the follower
-		healthy        bool
+		leaderIndex, followerIndex uint64 // applied
+		healthy                    bool
 	}{
-		{leads: 42, follows: 0}, // the follower has applied nothing
-		{leads: 42, follows: 1, healthy: true},
-		{leads: 0, follows: 0, healthy: true},
-		{leads: 2000, follows: 1000, healthy: true}, // it may be up to 1,000 entries behind
-		{leads: 2000, follows: 999},
-		{leads: 999, follows: 2000}, // a leader that has not opened its term
+		{leaderIndex: 42, followerIndex: 0}, // the follower has applied nothing
+		{leaderIndex: 42, followerIndex: 1, healthy: true},
+		{leaderIndex: 0, followerIndex: 0, healthy: true},
+		{leaderIndex: 2000, followerIndex: 1000, healthy: true}, // it may be up to 1,000 entries behind
+		{leaderIndex: 2000, followerIndex: 999},
+		{leaderIndex: 999, followerIndex: 2000}, // a leader that has not opened its term
 	} {
 		leader, follower := startPair(t)
-		leader.locked(func() { leader.applied, leader.digests = c.leads, digests(8, 1, 16, 2) })
-		follower.locked(func() { follower.applied, follower.digests = c.follows, nil })
+		leader.locked(func() { leader.applied, leader.digests = c.leaderIndex, digests(8, 1, 16, 2) })
+		follower.locked(func() { follower.applied, follower.digests = c.followerIndex, nil })
 		s := clusterStatus(t, follower)
 		healthy := s.GetMembers()[0].GetHealthy() && s.GetMembers()[1].GetHealthy()
-		if healthy != c.healthy || s.GetMembers()[1].GetAppliedIndex() != c.follows {
+		if healthy != c.healthy || s.GetMembers()[1].GetAppliedIndex() != c.followerIndex {
 			t.Errorf("%d and %d applied: %s, want the follower's index and healthy = %v",
-				c.leads, c.follows, formatMembers(s), c.healthy)
+				c.leaderIndex, c.followerIndex, formatMembers(s), c.healthy)
 		}
 		// Digests are compared at an index that all healthy nodes have. The follower has no digests, so there is such
 		// an index only if the follower is unhealthy, and thus left out.
-		if compared := s.GetDigestIndex() > 0; c.leads > c.follows && compared == c.healthy {
+		compared, wantCompared := s.GetDigestIndex() > 0, !c.healthy
+		if c.leaderIndex > c.followerIndex && compared != wantCompared {
 			t.Errorf("%d and %d applied: digests are compared at %d, want a comparison only if the follower is unhealthy",
-				c.leads, c.follows, s.GetDigestIndex())
+				c.leaderIndex, c.followerIndex, s.GetDigestIndex())
 		}
 	}
 }

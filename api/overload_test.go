@@ -19,10 +19,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// After a failover, all renewals of a fleet behind one address arrive at once.
+// startInBubble runs a real API server in virtual time. Behind it is a fake node f, whose propose function stands in
+// for committing mutations. n.client() opens a connection to it.
+
+// After a failover, all renewals of a fleet behind one address arrive at once. They must wait for their turn, instead
+// of being rejected. A client may have 7 batches of 1,000 in progress, so with commits of 50 ms, it can reach 140,000
+// renewals per second.
 //
-// A client may have 7 full batches in progress, so with commits of 50 ms, it can reach 140,000 renewals per
-// second. The backend must also see each batch's true arrival time, from before it was queued.
+// The leader detects overload by how late renewals are. So it must see each batch's true arrival time, from before the
+// batch was queued.
 func TestRenewalBurstIsQueuedNotRejected(t *testing.T) {
 	batches := 200
 	if testing.Short() {
@@ -57,8 +62,10 @@ func TestRenewalBurstIsQueuedNotRejected(t *testing.T) {
 	})
 }
 
-// Acquires share 96 KiB, and each counts as 16 KiB plus twice its size. The one of 50 KiB does not fit at all.
-// The one of 20 KiB fits, but exceeds the lower limit for an acquire that begins to wait.
+// Of a memory budget of 128 KiB for calls, acquires may use 96 KiB. A call counts as 16 KiB plus twice its size:
+//
+//   - An acquire of 50 KiB counts as 116 KiB, and does not fit.
+//   - An acquire of 20 KiB counts as 56 KiB. That fits, but one that begins to wait for a key has a stricter limit.
 func TestCallBudgetRejectsAcquireWithRetryDelay(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		client, _ := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 128 << 10 }).client()
@@ -72,8 +79,8 @@ func TestCallBudgetRejectsAcquireWithRetryDelay(t *testing.T) {
 	})
 }
 
-// 1,000 calls fill the stream until they time out. Ten more have the same timeout and wait behind them, so they
-// must fail without being proposed.
+// A call stream runs at most 1,000 calls at once, and the first 1,000 here hang until they time out. Ten more have the
+// same timeout and wait behind them, so they must fail without being proposed.
 func TestCallStreamDropsCallsThatExpireInQueue(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
@@ -89,7 +96,7 @@ func TestCallStreamDropsCallsThatExpireInQueue(t *testing.T) {
 			require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: slices.Repeat([]*leasepb.Call{call}, count)}))
 			synctest.Wait()
 		}
-		require.Equal(t, map[string]int{"call_stream": 1}, n.throttled())
+		require.Equal(t, map[string]int{"call_stream": 1}, n.throttled()) // one stream has waiting calls
 		for replies := 0; replies < 1010; {
 			batch, err := stream.Recv()
 			require.NoError(t, err)

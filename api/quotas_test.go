@@ -14,16 +14,25 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// bob may send one request per second. Releases are exempt from that until they fail, which all of them do
-// here, in one of three ways. Each failure puts bob in debt for one more second. While he is in debt, a release
-// that cannot succeed counts against his rate.
+// bob has a quota of one request per second. Releases are exempt from it, but he must not be able to flood the log with
+// releases that fail. So each failure puts him "in debt" for one more second. While he is in debt, the leader looks up
+// the lease of each release first, and counts the release against his rate if it cannot succeed.
+//
+// Here every release that is proposed fails, in one of three ways.
 func TestQuotaDebt(t *testing.T) {
-	for name, outcome := range map[string]lease.Outcome{"lost": {Err: &lease.LostError{}}, "unknown": {Err: lease.ErrOutcomeUnknown}, "unchanged": {}} {
+	for name, outcome := range map[string]lease.Outcome{
+		"lost":      {Err: &lease.LostError{}},
+		"unknown":   {Err: lease.ErrOutcomeUnknown},
+		"unchanged": {},
+	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				n := startWithTokens(t)
 				n.locked(func() {
-					n.records = []lease.Record{{Key: "ended", Owner: "o", Epoch: 1}, {Key: "held", Owner: "o", Epoch: 1, LeaseUntil: n.now.Add(time.Hour)}}
+					n.records = []lease.Record{
+						{Key: "ended", Owner: "o", Epoch: 1},
+						{Key: "held", Owner: "o", Epoch: 1, LeaseUntil: n.now.Add(time.Hour)},
+					}
 					n.propose = func(_ context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
 						return slices.Repeat([]lease.Outcome{outcome}, len(ms)), nil
 					}
@@ -37,25 +46,36 @@ func TestQuotaDebt(t *testing.T) {
 					_, err := client.BatchRelease(ctx, &leasepb.BatchReleaseRequest{Releases: releases})
 					n.locked(func() {
 						if len(n.proposed) != want {
-							t.Errorf("release %s at epoch %d: proposed %d (%v), want %d", key, epoch, len(n.proposed), err, want)
+							t.Errorf("release %s at epoch %d: proposed %d (%v), want %d",
+								key, epoch, len(n.proposed), err, want)
 						}
 						n.proposed = nil
 					})
 				}
-				wantProposed(10, "absent", 1) // no debt yet
-				wantProposed(1, "absent", 1)  // the rate allows one
-				wantProposed(0, "ended", 1)   // the lease has expired
-				wantProposed(0, "held", 2)    // the epoch is wrong
-				wantProposed(10, "held", 1)   // a valid lease is always exempt
+
+				// Without a debt, all ten are proposed. They fail, so bob is now in debt.
+				wantProposed(10, "absent", 1)
+
+				// Releases that cannot succeed now count against his rate, which allows one.
+				wantProposed(1, "absent", 1)
+				wantProposed(0, "ended", 1) // the lease has expired
+				wantProposed(0, "held", 2)  // the epoch is wrong
+
+				// The release of a valid lease stays exempt.
+				wantProposed(10, "held", 1)
+
+				// A release that hands the key to a waiter counts too, here because the owner is wrong.
 				_, err := client.Release(ctx, &leasepb.ReleaseRequest{Key: "held", Owner: "other", Epoch: 1, To: "next"})
 				wantCode(t, err, wire.Mutates, lease.CodeExhausted)
 
-				// A deposed leader may not know a valid lease, so it must not blame the quota.
+				// A leader that was deposed may not know of a valid lease. So if it cannot confirm that it still leads,
+				// it must report UNAVAILABLE, and not blame the quota.
 				n.locked(func() { n.confirm = func(context.Context) error { return lease.ErrUnavailable } })
 				_, err = client.Renew(ctx, renewal("granted by a new leader"))
 				wantCode(t, err, wire.Mutates, lease.CodeUnavailable)
 
-				time.Sleep(21 * time.Second) // the debt for 10 + 1 + 10 failures
+				// 10 + 1 + 10 releases were proposed and have failed, so the debt ends after 21 s.
+				time.Sleep(21 * time.Second)
 				wantProposed(10, "absent", 1)
 			})
 		})

@@ -27,7 +27,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// unfetchedKeys is a verifier that has no keys yet.
+// These tests begin requests and never finish them. A node must check the token before it reads a request, and must
+// limit the memory and the time that an unfinished request can take.
+
+// unfetchedKeys is a JWT verifier that has no keys yet.
 type unfetchedKeys struct{}
 
 func (unfetchedKeys) Verify(string, [sha256.Size]byte) (string, error) {
@@ -181,11 +184,16 @@ func requestsByCode(t *testing.T, n *testNode) map[string]float64 {
 
 // Each case starts one more call than the node admits, and finishes none. Exactly one must be rejected.
 //
-// Of the 16 MiB call budget, three quarters are for calls other than renewals, and one client gets four fifths of
-// those: 9.6 MiB. A request of 1 MiB counts twice, so four fit. Health checks need no token, but are limited to 1,024
-// bytes.
+// The call budget limits the memory of requests in progress. It admits four requests of 1 MiB:
 //
-// This also fails if a new version of gRPC drops the methods of messageReader.
+//	16 MiB   the budget
+//	12 MiB   the three quarters of it that are for calls other than renewals
+//	9.6 MiB  the four fifths of those that one client can use; each request counts twice its size
+//
+// Health checks need no token, but are limited to 1,024 bytes.
+//
+// The node reads a request's size through internal methods of gRPC (see messageReader), so this test also fails if a
+// new version of gRPC drops them.
 func TestUnfinishedRequestsAreLimited(t *testing.T) {
 	const acquire, check = leasepb.LeaseService_Acquire_FullMethodName, healthpb.Health_Check_FullMethodName
 	for name, test := range map[string]struct {
@@ -211,7 +219,7 @@ func TestUnfinishedRequestsAreLimited(t *testing.T) {
 		"reflection": {
 			token:    "bob",
 			method:   "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
-			admitted: 8,
+			admitted: 8, // the limit of such streams on one connection
 			want:     codes.ResourceExhausted,
 		},
 		"too large": {

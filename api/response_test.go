@@ -26,8 +26,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// These tests cover the response budget, which limits the memory of responses that clients have not read. A
-// full batch reserves almost 5 MiB for its response, so a budget of 10 MiB has room for two.
+// A client that sends requests and never reads the responses could exhaust a node's memory. These tests cover the two
+// limits that prevent this:
+//
+//   - The response budget limits the responses that clients have not read. A full batch of renewals reserves almost
+//     5 MiB for its response, so a budget of 10 MiB has room for two batches. Further batches wait.
+//   - The call budget limits the requests in progress, including those that wait.
+//
+// The node is a real gRPC server on a fakeNode, whose function propose stands in for Raft. n.client() opens a new
+// connection, which the node treats as a separate client. gauge reads one of the node's metrics.
 
 const (
 	unreadBytes  = "leasenode_unread_response_bytes"
@@ -104,7 +111,7 @@ func (c *pausedConn) Close() error {
 func connectPausing(t *testing.T, dial func(ctx context.Context) (net.Conn, error)) (conn *grpc.ClientConn, pause func()) {
 	t.Helper()
 	paused := make(chan struct{})
-	conn = connect(t, "n1", grpc.WithInitialWindowSize(64<<10), grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+	dialUnlessPaused := func(ctx context.Context, _ string) (net.Conn, error) {
 		select {
 		case <-paused:
 			return nil, net.ErrClosed
@@ -112,7 +119,9 @@ func connectPausing(t *testing.T, dial func(ctx context.Context) (net.Conn, erro
 		}
 		raw, err := dial(ctx)
 		return &pausedConn{Conn: raw, paused: paused, closed: make(chan struct{})}, err
-	}))
+	}
+	conn = connect(t, "n1", grpc.WithInitialWindowSize(64<<10), grpc.WithContextDialer(dialUnlessPaused))
+	// gRPC connects only for the first call.
 	require.NoError(t, errOf(leasepb.NewLeaseServiceClient(conn).Renew(testContext(t), renewal("small"))))
 	return conn, func() { close(paused) }
 }
@@ -141,6 +150,8 @@ func TestUnreadBatchesUseBoundedMemory(t *testing.T) {
 	dial := func(ctx context.Context) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "tcp", strings.TrimPrefix(n.public.Target(), "passthrough:///"))
 	}
+
+	// Send the batches. Every second connection does not even read its socket.
 	var sending sync.WaitGroup
 	t.Cleanup(sending.Wait)
 	before := heap()
@@ -156,6 +167,8 @@ func TestUnreadBatchesUseBoundedMemory(t *testing.T) {
 			})
 		}
 	}
+
+	// Meanwhile, a client that does read keeps renewing.
 	own := &leasepb.BatchRenewRequest{Renewals: manyRenewals(100)}
 	peakUnread := 0.0
 	slowest := time.Duration(0)
@@ -171,6 +184,7 @@ func TestUnreadBatchesUseBoundedMemory(t *testing.T) {
 	if peakUnread < budget/4 || peakUnread > 2*budget {
 		t.Errorf("peak unread bytes = %.0f, want 0.25 to 2 times %d", peakUnread, budget)
 	}
+
 	var heapGrowth int // includes the clients, which run in this process
 	polltest.Eventually(t, 20*time.Second, "the heap is within its limit", func() bool {
 		heapGrowth = heap() - before
@@ -180,12 +194,13 @@ func TestUnreadBatchesUseBoundedMemory(t *testing.T) {
 		heapGrowth>>20, peakUnread/(1<<20), gauge(t, n, unreadClosed), slowest)
 }
 
-// At its limit of unread responses, a client's next batch waits while the client reads, and is
-// otherwise rejected without being proposed. Other clients are unaffected.
+// A client's unread responses fill the response budget, so its next batch waits. The batch proceeds if the client reads
+// a response, and is rejected without effect if the client stops reading. Other clients never wait.
 func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
-			f.propose, f.responseBudget = grantLarge, 10<<20 // enough for two responses
+			f.propose = grantLarge
+			f.responseBudget = 10 << 20 // enough for two responses
 		})
 		proposed := func() int {
 			synctest.Wait()
@@ -193,6 +208,8 @@ func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
 			defer n.mu.Unlock()
 			return len(n.proposed)
 		}
+
+		// The client sends three batches, and the third waits.
 		large := fullBatch()
 		_, conn := n.client()
 		var streams []grpc.ClientStream
@@ -206,17 +223,23 @@ func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
 			t.Errorf("%d renewals were proposed, want the third batch to wait", got)
 		}
 		require.Equal(t, map[string]int{"response_budget": 1}, n.throttled())
+
+		// The batch of another client proceeds immediately.
 		other, _ := n.client()
+		releases := &leasepb.BatchReleaseRequest{Releases: manyReleases(lease.MaxBatchRelease)}
 		began := time.Now()
-		if _, err := other.BatchRelease(testContext(t), &leasepb.BatchReleaseRequest{Releases: manyReleases(lease.MaxBatchRelease)}); err != nil || time.Since(began) > 0 {
+		if _, err := other.BatchRelease(testContext(t), releases); err != nil || time.Since(began) > 0 {
 			t.Errorf("another client waited for %v: %v", time.Since(began), err)
 		}
+
+		// The first client reads one response, which makes room for its third batch.
 		time.Sleep(time.Second)
 		require.NoError(t, streams[0].RecvMsg(&leasepb.BatchResponse{}))
 		if got := proposed(); got != 4*lease.MaxBatchRenew { // including the other client's batch
 			t.Errorf("%d renewals were proposed, want the third batch to proceed after a read", got)
 		}
 		require.Empty(t, n.throttled())
+
 		// The client reads nothing more. Its next batch is rejected after 2 s, and any later one immediately.
 		for _, wait := range []time.Duration{2 * time.Second, 0} {
 			began := time.Now()
@@ -230,6 +253,8 @@ func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
 		if _, err := leasepb.NewLeaseServiceClient(conn).Renew(testContext(t), renewal("k")); err != nil {
 			t.Errorf("a single renewal of that client: %v", err)
 		}
+
+		// Closing the connection frees the unread responses.
 		_ = conn.Close()
 		synctest.Wait()
 		if left := gauge(t, n.testNode, unreadBytes); left != 0 {
@@ -238,7 +263,8 @@ func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
 	})
 }
 
-// The queued batches of a stalled client must leave memory for other clients' renewals.
+// A client sends more batches than the call budget allows, and reads no response. Its waiting batches must leave enough
+// of the call budget for the renewals of another client.
 func TestQueuedBatchesDoNotBlockOthers(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
@@ -270,7 +296,7 @@ func TestQueuedBatchesDoNotBlockOthers(t *testing.T) {
 	})
 }
 
-// A client requests more pages than the call budget allows, and reads none.
+// A client requests more pages than the call budget allows, and reads none. Another client must still be able to renew.
 func TestQueuedListingsDoNotBlockOthers(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
@@ -281,7 +307,8 @@ func TestQueuedListingsDoNotBlockOthers(t *testing.T) {
 		})
 		_, conn := n.client()
 		for range 600 { // each counts as 16 KiB
-			require.NoError(t, errOf(sendUnread(t, conn, leasepb.LeaseService_List_FullMethodName, &leasepb.ListRequest{PageSize: lease.MaxPageSize})))
+			list := &leasepb.ListRequest{PageSize: lease.MaxPageSize}
+			require.NoError(t, errOf(sendUnread(t, conn, leasepb.LeaseService_List_FullMethodName, list)))
 		}
 		synctest.Wait()
 		if used := gauge(t, n.testNode, "leasenode_call_bytes"); used > 3<<20 {
@@ -294,8 +321,9 @@ func TestQueuedListingsDoNotBlockOthers(t *testing.T) {
 	})
 }
 
-// When response capacity is exhausted, the next batch starts as soon as one completes, even if its
-// response is unread.
+// Five clients send one batch each, and the response budget has room for two batches in progress. Whenever one
+// completes, the next must start, even though the response is unread. The test holds each batch until it sends on
+// gate.unblock.
 func TestBatchesWaitForResponseCapacity(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.responseBudget = 10 << 20 })
@@ -315,15 +343,14 @@ func TestBatchesWaitForResponseCapacity(t *testing.T) {
 	})
 }
 
-// Many clients leave 4 KiB responses unread. The slowest are disconnected, and no other client is
-// rejected.
-// Six connections with 400 responses each make almost 10 MB, for a budget of 4 MiB.
+// Six clients each leave 400 responses of 4 KiB unread. That is almost 10 MB, and the budget is 4 MiB. The node must
+// disconnect some of the six, but not all, and must keep serving a client that reads.
 func TestUnreadSmallResponsesStayWithinTheBudget(t *testing.T) {
 	get := &leasepb.GetRequest{Key: "k"}
 	encoded, err := proto.Marshal(get)
 	require.NoError(t, err)
 	const calls = 400 // per connection
-	// The node may close the connection while they send.
+	// These functions ignore errors, because the node may close the connection while they send.
 	for name, send := range map[string]func(t *testing.T, conn *grpc.ClientConn){
 		"unary": func(t *testing.T, conn *grpc.ClientConn) {
 			for range calls {
@@ -367,7 +394,9 @@ func TestUnreadSmallResponsesStayWithinTheBudget(t *testing.T) {
 				synctest.Wait()
 				unread := gauge(t, n.testNode, unreadBytes)
 				closed := gauge(t, n.testNode, unreadClosed)
-				if unread > budget || unread < budget/4 || closed == 0 || closed == connections {
+				unreadInRange := budget/4 <= unread && unread <= budget
+				onlySomeClosed := closed != 0 && closed != connections
+				if !unreadInRange || !onlySomeClosed {
 					t.Errorf("%.0f bytes are unread, want 0.25 to 1 times %d; %.0f of %d connections were closed, want only some",
 						unread, budget, closed, connections)
 				}

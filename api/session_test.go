@@ -19,8 +19,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A session's renewal carries one release. Each case gives the outcomes of the two mutations, and the code that
-// the client must get, where "" is success.
+// A request that renews a session can also release leases. Here it releases one, so the node proposes two mutations:
+// the release and the renewal. Each case gives their outcomes, and the code that the client must get ("" is success).
 func TestRenewSessionSucceedsOnlyWithItsReleases(t *testing.T) {
 	ctx, n := startWithPolicy(t)
 	releases := []lease.ReleaseRequest{{Key: "orders/1", Owner: "o", Epoch: 1}}
@@ -52,7 +52,8 @@ func TestRenewSessionSucceedsOnlyWithItsReleases(t *testing.T) {
 	}
 }
 
-// sendSessionRenewal sends req on a call stream. flow is the identity that the call claims, if any.
+// sendSessionRenewal sends req on a call stream, a gRPC stream that carries many calls. flow is the client identity
+// that the call claims, if any.
 func sendSessionRenewal(
 	t *testing.T, stream leasepb.CallStreamService_StreamClient, req *leasepb.RenewSessionRequest, flow []byte,
 ) {
@@ -105,9 +106,9 @@ rules: [{identities: ["*"], permissions: [hold], keys: ["*"]}]`, identity, sha25
 	wantCode(t, err, wire.Mutates, lease.CodeInvalid)
 }
 
-// The response for backloggedSession has a full page of detached keys, and the budget has room for one such
-// page. While the first renewal of that session hangs, a second must wait, but that of an ordinary session must
-// not.
+// The response to a session's renewal lists the keys that have left the session, up to one page of them. The node
+// reserves memory for a large response before it proposes the renewal. Here it has room for only one full page, which
+// is what each renewal of backloggedSession needs.
 func TestRenewSessionReservesOnlyLargePages(t *testing.T) {
 	proposed := make(chan struct{}, 2)
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {
@@ -125,14 +126,18 @@ func TestRenewSessionReservesOnlyLargePages(t *testing.T) {
 	large := &leasepb.RenewSessionRequest{Session: backloggedSession, Owner: "o"}
 	stream, err := leasepb.NewCallStreamServiceClient(n.public).Stream(testContext(t))
 	require.NoError(t, err)
+
+	// The first renewal reserves the memory, and hangs in propose.
 	sendSessionRenewal(t, stream, large, nil)
 	<-proposed
 
+	// The second times out while it waits for memory.
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	require.Error(t, errOf(client.RenewSession(ctx, large)))
 	require.Empty(t, proposed, "the second page must wait for the first")
 
+	// The renewal of an ordinary session does not have to wait.
 	ordinary := &leasepb.RenewSessionRequest{Session: 1, Owner: "o"}
 	require.NoError(t, errOf(client.RenewSession(testContext(t), ordinary)))
 }

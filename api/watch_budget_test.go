@@ -20,19 +20,31 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// These tests cover the send budget, which limits the memory of watch messages that clients have not read. One
-// connection may use an eighth of it. While others wait, a connection that has not read for a second is closed.
+// A client that never reads its watches must not exhaust a node's memory. So a watch reserves each message in the "send
+// budget" before it builds it, and the bytes are "pending" until gRPC has sent them. These tests cover the rules:
 //
-// Most tests apply entries of 24 large changes. That makes a message of about 100 KB, more than the 64 KiB that
-// a stream accepts without being read, so it stays in the node's memory.
+//   - One connection may use an eighth of the budget, its "share".
+//   - While a watch waits for the budget, connections that have left a message unread for a second are closed.
+//
+// Most tests apply log entries of 24 large changes. That makes a message of about 100 KB. A client's stream accepts
+// only 64 KiB without being read, so such a message stays pending.
+//
+// n.client() opens a new connection. n.startWatch starts a watch, which is unread unless the test receives from it.
 
 const pendingBytes = "leasenode_watch_send_pending_bytes"
 
-// largeChanges returns grants of n keys, at the epoch round. Each record has about 4 KiB.
-func largeChanges(round, n int) (changes []eventlog.RecordChange) {
+// startWithSendBudget starts a node with a send budget of that many bytes. Call it in a bubble.
+func startWithSendBudget(t *testing.T, budget int) *bubbleNode {
+	t.Helper()
+	return startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
+}
+
+// largeChanges returns grants of n keys under "k/", at the given epoch. Each record has about 4 KiB.
+func largeChanges(epoch, n int) (changes []eventlog.RecordChange) {
 	for i := range n {
 		c := grantChange(fmt.Sprintf("k/%03d", i), map[string]string{"a": strings.Repeat("x", 4000)})
-		c.Before, c.After.Epoch = new(*c.After), uint64(round)
+		c.Before = new(*c.After)
+		c.After.Epoch = uint64(epoch)
 		changes = append(changes, c)
 	}
 	return changes
@@ -79,8 +91,10 @@ func unreadWatches(t *testing.T, connections, perConn int) {
 	bubble.Test(t, func(t *testing.T) {
 		const budget = 1 << 20
 		entries := testsize.Pick(60, 40)
-		n := startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
-		var writtenAt sync.Map
+		n := startWithSendBudget(t, budget)
+
+		// Start the readers, each on its own connection.
+		var writtenAt sync.Map // the time of each log entry, by index
 		var readers [3]watchReader
 		var reads sync.WaitGroup
 		var cancels []func()
@@ -97,9 +111,12 @@ func unreadWatches(t *testing.T, connections, perConn int) {
 			cancels = append(cancels, cancel)
 		}
 		synctest.Wait()
+
+		// Apply the entries, and sample the pending bytes every 25 ms.
 		highest := 0.0
 		for round := range entries {
-			if round == 3 { // by now, the readers have read enough to get priority; add the watches that never read
+			// Add the unread watches only after three entries. The budget prefers watches that are known to read.
+			if round == 3 {
 				for range connections {
 					client, _ := n.client()
 					for range perConn {
@@ -121,17 +138,24 @@ func unreadWatches(t *testing.T, connections, perConn int) {
 		}
 		time.Sleep(5 * time.Second)
 		synctest.Wait()
+
+		// The budget was used, but never exceeded.
 		closed := gauge(t, n.testNode, "leasenode_slow_watch_connections_closed_total")
 		t.Logf("at most %.0f of %d bytes were pending; %v connections were closed", highest, budget, closed)
 		if highest > budget || highest < budget/2 {
 			t.Errorf("peak pending bytes = %.0f, want half to all of %d", highest, budget)
 		}
+
 		// Two unread messages exceed a connection's share, so all connections with several watches are closed. A single
-		// message fits, so up to ten of the 40 connections with one watch can stay within the budget.
-		if closed < float64(connections)*3/4 || (perConn > 1 && closed != float64(connections)) {
+		// message fits, and the budget has room for ten, so up to ten of the 40 connections with one watch may stay.
+		mostClosed := closed >= float64(connections)*3/4
+		allClosed := closed == float64(connections)
+		if !mostClosed || (perConn > 1 && !allClosed) {
 			t.Errorf("%v connections of %d were closed, want all (three quarters with one watch each)",
 				closed, connections)
 		}
+
+		// The readers have received everything in time.
 		for i := range readers {
 			r := &readers[i]
 			r.mu.Lock()
@@ -142,6 +166,7 @@ func unreadWatches(t *testing.T, connections, perConn int) {
 			t.Logf("highest event latency: %v", r.maxLatency)
 			r.mu.Unlock()
 		}
+
 		// Unread watches stay open unless their connection was closed.
 		left := gauge(t, n.testNode, "leasenode_watchers") - float64(len(readers))
 		if left != (float64(connections)-closed)*float64(perConn) {
@@ -150,9 +175,8 @@ func unreadWatches(t *testing.T, connections, perConn int) {
 	})
 }
 
-// A message counts for exactly as long as gRPC retains it, even after its watch is canceled.
-//
-// The node cancels a watch whose message is unread for 30 s, so the test looks after 20 s and after 40 s.
+// The node cancels a watch whose message is unread for 30 s, so the test looks after 20 s and after 40 s. gRPC retains
+// the message even then. It must stay pending until the client reads it, cancels its stream or closes the connection.
 func TestWatchMessageCountsUntilReadOrClosed(t *testing.T) {
 	for name, release := range map[string]func(stream watchStream, cancel func(), conn *grpc.ClientConn){
 		"by reading": func(stream watchStream, _ func(), _ *grpc.ClientConn) {
@@ -180,7 +204,9 @@ func TestWatchMessageCountsUntilReadOrClosed(t *testing.T) {
 				time.Sleep(20 * time.Second)
 				canceled := gauge(t, n.testNode, "leasenode_slow_watchers_total")
 				left := gauge(t, n.testNode, "leasenode_watchers")
-				if pending := gauge(t, n.testNode, pendingBytes); canceled != 1 || left != 0 || pending < 90_000 || pending > 110_000 {
+				pending := gauge(t, n.testNode, pendingBytes)
+				isOneMessage := pending >= 90_000 && pending <= 110_000
+				if canceled != 1 || left != 0 || !isOneMessage {
 					t.Errorf("%v watches canceled, %v open, %v bytes pending, want 1, 0 and about 100000",
 						canceled, left, pending)
 				}
@@ -194,12 +220,13 @@ func TestWatchMessageCountsUntilReadOrClosed(t *testing.T) {
 	}
 }
 
-// Unread watches exhaust the share of their connection. It is closed, so that an active watch on it
-// can resume elsewhere. Other connections are unaffected.
+// Twenty unread watches use up the share of their connection, and so block the watch sameConn, which shares it. The
+// node closes that connection after a second, so that sameConn can resume elsewhere. The watch otherConn, on another
+// connection, is unaffected.
 func TestWatchBudgetIsLimitedPerConnection(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		const budget = 8 << 20 // and a share of 1 MiB
-		n := startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
+		const budget = 8 << 20
+		n := startWithSendBudget(t, budget)
 		client, _ := n.client()
 		for range 20 {
 			n.startWatch(client, &leasepb.WatchRequest{Prefix: "k/"})
@@ -213,8 +240,9 @@ func TestWatchBudgetIsLimitedPerConnection(t *testing.T) {
 		n.applyEntry(largeChanges(1, 24)...)
 		recvUpdate(t, otherConn)
 		synctest.Wait()
-		// The share is budget/8, which small messages may exceed by an eighth: budget/64.
-		if used := gauge(t, n.testNode, pendingBytes); used > budget/8+budget/64 || used < budget/16 {
+		const share = budget / 8
+		const extraForSmallMessages = share / 8
+		if used := gauge(t, n.testNode, pendingBytes); used > share+extraForSmallMessages || used < share/2 {
 			t.Errorf("one connection has %v bytes of %d, want a sixteenth to about an eighth", used, budget)
 		}
 		began := time.Now()
@@ -234,7 +262,7 @@ func TestWatchBudgetIsLimitedPerConnection(t *testing.T) {
 func TestWatchSmallMessagesBypassLargeOnes(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const budget = 1 << 20
-		n := startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
+		n := startWithSendBudget(t, budget)
 		var small []watchStream
 		for range 20 {
 			client, _ := n.client()
@@ -245,7 +273,7 @@ func TestWatchSmallMessagesBypassLargeOnes(t *testing.T) {
 			small = append(small, stream)
 		}
 		synctest.Wait()
-		n.applyEntry(largeChanges(1, 22)...) // nine of these nearly exhaust the share of large messages
+		n.applyEntry(largeChanges(1, 22)...) // nine such messages nearly fill 7/8 of the budget
 		synctest.Wait()
 		if used := gauge(t, n.testNode, pendingBytes); used < budget*5/8 || used > budget*7/8 {
 			t.Errorf("large messages use %v of %d bytes, want 5/8 to 7/8", used, budget)
@@ -260,12 +288,13 @@ func TestWatchSmallMessagesBypassLargeOnes(t *testing.T) {
 	})
 }
 
-// Unread initial listings must not block a client that reads its own.
+// A watch with Sync begins with a listing of all records. Many clients leave theirs unread, which must not keep another
+// client from reading its own.
 func TestUnreadListingsStayWithinTheBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const budget, connections, records = 1 << 20, 10, 3000
 		perConn := testsize.Pick(20, 8)
-		n := startInBubble(t, eventlog.Limits{}, watch.Options{SendBudget: budget}, func(*fakeNode) {})
+		n := startWithSendBudget(t, budget)
 		var changes []eventlog.RecordChange
 		for i := range records {
 			changes = append(changes, grantChange(fmt.Sprintf("k/%05d", i), map[string]string{"addr": strings.Repeat("x", 100)}))
@@ -281,7 +310,8 @@ func TestUnreadListingsStayWithinTheBudget(t *testing.T) {
 		stream, _ := n.startWatch(client, &leasepb.WatchRequest{Sync: true})
 		began := time.Now()
 		seen := 0
-		for u := recvUpdate(t, stream); ; u = recvUpdate(t, stream) {
+		for {
+			u := recvUpdate(t, stream)
 			if used := gauge(t, n.testNode, pendingBytes); used > budget {
 				t.Errorf("%v bytes were pending, want at most %d", used, budget)
 			}

@@ -20,6 +20,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A watch delivers events, and positions: points in the log after which another watch can resume. startInBubble runs a
+// fake node n, the leader by default, in virtual time. n.applyEntry(grantChange(key, nil)) appends a log entry that
+// grants key, and position(i) is the position after entry i.
+
 // The protocol guarantees a message at least every 5 s, and an error after 4 to 8 s without a leader.
 //
 // A watch checks for a leader every 4 s, and ends if two checks in a row find none. offset shifts the outages relative
@@ -31,6 +35,8 @@ func TestWatchEndsWithoutALeader(t *testing.T) {
 				n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 				client, _ := n.client()
 				stream, _ := n.startWatch(client, &leasepb.WatchRequest{})
+
+				// Read the watch in the background, and report when it ends.
 				ended := make(chan time.Time, 1)
 				go func() {
 					last := time.Now()
@@ -49,9 +55,10 @@ func TestWatchEndsWithoutALeader(t *testing.T) {
 						}
 					}
 				}()
-				leads := func(isLeader bool) {
+				setLeading := func(isLeader bool) {
 					n.locked(func() {
-						n.leads, n.leader = isLeader, (api.Leader{})
+						n.leads = isLeader
+						n.leader = api.Leader{}
 						if isLeader {
 							n.leader = api.Leader{ID: "n1"}
 						}
@@ -60,23 +67,25 @@ func TestWatchEndsWithoutALeader(t *testing.T) {
 				// The watch survives two short outages, with events in between.
 				const shortOutage = 3900 * time.Millisecond // only one check can fall into it
 				time.Sleep(3*time.Second + offset/2)
-				leads(false)
+				setLeading(false)
 				time.Sleep(shortOutage)
-				leads(true)
+				setLeading(true)
 				for i := range 20 {
 					n.applyEntry(grantChange(fmt.Sprint(i), nil))
 					time.Sleep(900 * time.Millisecond)
 				}
-				leads(false)
+				setLeading(false)
 				time.Sleep(shortOutage)
-				leads(true)
+				setLeading(true)
 				time.Sleep(6*time.Second + offset)
 				select {
 				case <-ended:
 					t.Fatal("watch ended although the node has a leader")
 				default:
 				}
-				leads(false)
+
+				// A lasting outage ends the watch.
+				setLeading(false)
 				lost := time.Now()
 				if took := (<-ended).Sub(lost); took < 4*time.Second || took > 8*time.Second {
 					t.Errorf("watch ended %v after the leader was lost, want 4s to 8s", took)
@@ -181,8 +190,8 @@ func TestWatchSendsPositionBeforeEvents(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 		n.applyEntry(grantChange("before", nil))
 		synctest.Wait()
-		// The next call of Leader applies entry 2. A watch calls Leader before an ordinary progress message, so one
-		// that wrongly began with such a message would find the events, and send those first.
+		// Set a trap: the next call of n.Leader applies entry 2. A watch calls Leader before each periodic progress
+		// message. So if it wrongly relied on such a message for its first position, it would send the events first.
 		n.locked(func() {
 			n.onLeader = func() {
 				n.applyEntry(changes...)
@@ -204,6 +213,8 @@ func TestWatchSendsPositionBeforeEvents(t *testing.T) {
 			t.Fatalf("the second message is at %v and has %d events, want part of the entry and no position",
 				part.Position, len(part.Events))
 		}
+
+		// Break the stream in the middle of the entry. A watch that resumes at position 1 must get all its events.
 		cancel()
 		resumed, _ := n.startWatch(client, &leasepb.WatchRequest{After: first.Position.String()})
 		for seen := 0; ; {

@@ -153,21 +153,31 @@ func TestWatchSendsPositionAtStartAndWhenIdle(t *testing.T) {
 func testWatchSendsPositionAtStartAndWhenIdle(t *testing.T) {
 	n := startInBubble(t, eventlog.Limits{}, watch.Options{ProgressInterval: 50 * time.Millisecond}, func(*fakeNode) {})
 	n.leases, _ = n.client()
+
+	// A new watch starts at the current position, without the earlier event.
 	n.applyEntry(grantChange("before", nil))
 	stream := n.watch(t, &leasepb.WatchRequest{})
 	if u := recvUpdate(t, stream); u.Position != position(1) || len(u.Events) > 0 || u.Now != at(1_000_000) {
 		t.Errorf("first update = %+v, want position 1 at time 1000000 without events", u)
 	}
+
+	// An event arrives with its position.
 	n.applyEntry(grantChange("k", map[string]string{"a": "b"}))
-	if u := recvUpdate(t, stream); u.Position != position(2) || len(u.Events) != 1 || !reflect.DeepEqual(u.Events[0].Record, *grantChange("k", map[string]string{"a": "b"}).After) {
+	want := *grantChange("k", map[string]string{"a": "b"}).After
+	u := recvUpdate(t, stream)
+	if u.Position != position(2) || len(u.Events) != 1 || !reflect.DeepEqual(u.Events[0].Record, want) {
 		t.Errorf("update = %+v, want the grant of k at position 2", u)
 	}
+
+	// After an entry without events, the periodic update reports the new position.
 	n.applyEntry()
 	for u := recvUpdate(t, stream); u.Position != position(3); u = recvUpdate(t, stream) {
 		if u.Position != position(2) || len(u.Events) > 0 {
 			t.Fatalf("idle update = %+v, want position 2 without events", u)
 		}
 	}
+
+	// Without a leader, watches fail. Only the events that the node already has can still be read.
 	n.locked(func() { n.leads, n.leader = false, api.Leader{} })
 	if _, err := drain(stream); !errors.Is(err, lease.ErrUnavailable) || errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("watch without a leader: %v, want ErrUnavailable", err)
@@ -180,6 +190,8 @@ func testWatchSendsPositionAtStartAndWhenIdle(t *testing.T) {
 	}
 }
 
+// One entry has 25,000 events, which need several messages. Only the last message may have a position, because a client
+// that resumes from there must not miss any of the events.
 func TestWatchSplitsLargeEntryWithOnePosition(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{}, watch.Options{})
 	stream := n.watch(t, &leasepb.WatchRequest{})
@@ -196,9 +208,10 @@ func TestWatchSplitsLargeEntryWithOnePosition(t *testing.T) {
 		if len(u.Events) > 0 {
 			require.Equal(t, u.Events[0].At, u.Now, "clock of a part of the entry")
 		}
-		// Only the last part of the entry has a position.
-		if u.Position == (lease.Position{}) || (u.Position == position(0) && len(u.Events) == 0) {
-			continue // an earlier part, or a progress message from before the entry
+		isEarlierPart := u.Position == (lease.Position{})
+		isFromBeforeEntry := u.Position == position(0) && len(u.Events) == 0
+		if isEarlierPart || isFromBeforeEntry {
+			continue
 		}
 		if u.Position != position(1) || messages < 3 || len(events) != len(changes) {
 			t.Errorf("%d messages with %d events up to %v, want at least 3 with all events up to position 1",
@@ -321,8 +334,9 @@ func changesAfterPage(page int) []eventlog.RecordChange {
 	return changes
 }
 
-// Records before, at and after the cursor change between pages. The event log retains the changes of
-// only a few pages.
+// A listing of 2,500 keys takes several pages, and the state changes after each page. Some of the changed keys have
+// been listed already, and others have not. The listing must still add up to the state at one position, from which the
+// events continue. The event log retains the changes of only a few pages.
 func TestWatchListingIsConsistent(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{Events: 16}, watch.Options{})
 	var changes []eventlog.RecordChange
@@ -376,9 +390,14 @@ func TestWatchListingIsConsistent(t *testing.T) {
 	}
 }
 
-// All leases are renewed between the two pages, so the listing sends their records again. A renewal's event has no
-// attributes, so the listing must look them up. By then, key "0" has been granted again, directly after the last page.
-// Its old lease must not get the attributes of the new one.
+// A listing sends a record again if it changes after it was listed. A renewal's event has no attributes, so the listing
+// must look them up, and the key may have a newer lease by then:
+//
+//	entry 1  100 keys are granted, with attributes.
+//	entry 2  After the first page, all are renewed.
+//	entry 3  After the second and last page, key "0" is granted again, with other attributes.
+//
+// Every record must end up with its own attributes. In particular, the old lease of "0" must not get the new ones.
 func TestWatchListingCompletesRenewedRecords(t *testing.T) {
 	const keys = 100 // their attributes need several messages
 	n := startWatched(t, eventlog.Limits{}, watch.Options{ListRecords: keys - 1, ListBytes: 1 << 20})
@@ -386,8 +405,10 @@ func TestWatchListingCompletesRenewedRecords(t *testing.T) {
 	var grants, renewals []eventlog.RecordChange
 	for i := range keys {
 		renewal := grantChange(fmt.Sprint(i), nil)
-		renewal.Op, renewal.After.LeaseUntil = lease.OpRenew, at(2_000_000_000)
-		grants, renewals = append(grants, grantChange(fmt.Sprint(i), attributes)), append(renewals, renewal)
+		renewal.Op = lease.OpRenew
+		renewal.After.LeaseUntil = at(2_000_000_000)
+		renewals = append(renewals, renewal)
+		grants = append(grants, grantChange(fmt.Sprint(i), attributes))
 	}
 	replacement := grantChange("0", map[string]string{"a": "next"})
 	replacement.After.Epoch = 2
@@ -421,9 +442,24 @@ func TestWatchListingCompletesRenewedRecords(t *testing.T) {
 	}
 }
 
-// Three leases name the sessions 1 to 3, of which only 2 is alive. After the first page, the clock passes the
-// leases' own expiry. The client must end up without a session for "early", which was already listed, and for
-// "late".
+// listedSessions reads a listing to its end, and returns the session in the last record of each key.
+func listedSessions(t *testing.T, stream watchStream) map[string]lease.SessionID {
+	t.Helper()
+	sessions := map[string]lease.SessionID{}
+	for {
+		u := recvUpdate(t, stream)
+		for _, r := range u.Records {
+			sessions[r.Key] = r.Session
+		}
+		if u.Synced {
+			return sessions
+		}
+	}
+}
+
+// A listing must show a session only for a lease that is still held. "early", "held" and "late" are attached to the
+// sessions 1 to 3, of which only 2 is alive. After the first page, the clock passes the expiry of all three leases, so
+// only "held" lives on. "late" must be listed without its session, and "early", from the first page, must be corrected.
 func TestWatchListingHasSessionsOnlyOfHeldLeases(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{}, watch.Options{ListRecords: 2})
 	changes := []eventlog.RecordChange{grantChange("early", nil), grantChange("held", nil), grantChange("late", nil)}
@@ -439,14 +475,7 @@ func TestWatchListingHasSessionsOnlyOfHeldLeases(t *testing.T) {
 		}
 	})
 	stream := n.watch(t, &leasepb.WatchRequest{Sync: true})
-	got := map[string]lease.SessionID{}
-	for u := (lease.WatchUpdate{}); !u.Synced; {
-		u = recvUpdate(t, stream)
-		for _, r := range u.Records {
-			got[r.Key] = r.Session
-		}
-	}
-	require.Equal(t, map[string]lease.SessionID{"early": 0, "held": 2, "late": 0}, got)
+	require.Equal(t, map[string]lease.SessionID{"early": 0, "held": 2, "late": 0}, listedSessions(t, stream))
 }
 
 // "a" is listed with its session. Before the next page, it leaves the session and expires. The listing must
@@ -454,7 +483,8 @@ func TestWatchListingHasSessionsOnlyOfHeldLeases(t *testing.T) {
 func TestWatchListingEndsLeaseThatIsDetachedMeanwhile(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{}, watch.Options{ListRecords: 1})
 	attached := grantChange("a", nil)
-	detached := eventlog.RecordChange{Op: lease.OpDetach, Before: attached.After, After: new(*attached.After)}
+	withoutSession := *attached.After
+	detached := eventlog.RecordChange{Op: lease.OpDetach, Before: attached.After, After: &withoutSession}
 	attached.After.Session = 1
 	attached.InSession = true
 	n.applyEntry(attached, grantChange("b", nil))
@@ -466,14 +496,7 @@ func TestWatchListingEndsLeaseThatIsDetachedMeanwhile(t *testing.T) {
 		}
 	})
 	stream := n.watch(t, &leasepb.WatchRequest{Sync: true})
-	got := map[string]lease.SessionID{}
-	for u := (lease.WatchUpdate{}); !u.Synced; {
-		u = recvUpdate(t, stream)
-		for _, r := range u.Records {
-			got[r.Key] = r.Session
-		}
-	}
-	require.Equal(t, map[string]lease.SessionID{"a": 0, "b": 0}, got)
+	require.Equal(t, map[string]lease.SessionID{"a": 0, "b": 0}, listedSessions(t, stream))
 }
 
 // The event log retains the last 10 of 30 entries, so the valid positions are "c-1:20" to "c-1:30". The peer

@@ -14,7 +14,12 @@ import (
 	"github.com/leasenode/leasenode/internal/test/clustertest"
 )
 
-// These scenarios check docs/reference/client-mistakes.md.
+// These scenarios check how each client library copes with the mistakes in docs/reference/client-mistakes.md.
+// TestScenarios runs them for each language l.
+//
+// A scenario controls a driver d, a program that runs one holder in that language (see driver_test.go). d.send sends it
+// a request, and d.do also expects the named event next. A "job" request runs work under a lease, and its Work says
+// what that work does.
 
 func (d *driver) awaitWarning(cluster *clustertest.Cluster, text string) {
 	d.t.Helper()
@@ -34,6 +39,7 @@ func scenarioMistakesInWork(t *testing.T, l language) {
 	}
 }
 
+// scenarioShutdownInWork runs work that shuts down its own holder. That must not deadlock, and must free all keys.
 func scenarioShutdownInWork(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	d := l.start(t, driverConfig{TTLMs: scenarioLongTTLMs}, cluster)
@@ -44,7 +50,8 @@ func scenarioShutdownInWork(t *testing.T, l language) {
 	d.do(driverRequest{Op: "job", Key: "after the shutdown"}, "error")
 }
 
-// The holder cannot know whether another task will release the key, so the wait continues.
+// scenarioForgottenRelease waits for a key that the same holder already holds. The holder cannot know whether another
+// task will release the key, so it logs a warning, and keeps waiting.
 func scenarioForgottenRelease(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	d := l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
@@ -64,6 +71,7 @@ func (d *driver) wantExit() {
 	require.NoError(d.t, err, "wait for the exit")
 }
 
+// scenarioReturnWithLease returns from main without releasing a lease. The renewals must not keep the process alive.
 func scenarioReturnWithLease(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	d := l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
@@ -72,8 +80,8 @@ func scenarioReturnWithLease(t *testing.T, l language) {
 	awaitFree(cluster, scenarioKey)
 }
 
-// failRelease returns a driver that has failed to release scenarioKey for longer than its TTL, and
-// the cluster, which is down. The lease will not expire there.
+// failRelease stops the cluster, and makes a driver fail to release scenarioKey. It returns once the lease has expired
+// by the driver's clock. In the cluster, the lease was extended by an hour, so only a release can free the key.
 func failRelease(t *testing.T, l language) (*driver, *clustertest.Cluster) {
 	t.Helper()
 	cluster := scenarioCluster(t, 1)
@@ -87,6 +95,7 @@ func failRelease(t *testing.T, l language) (*driver, *clustertest.Cluster) {
 	return d, cluster
 }
 
+// scenarioReleaseAfterOutage checks that the holder retries a failed release until the cluster is back.
 func scenarioReleaseAfterOutage(t *testing.T, l language) {
 	_, cluster := failRelease(t, l)
 	cluster.StartAll()
@@ -94,9 +103,9 @@ func scenarioReleaseAfterOutage(t *testing.T, l language) {
 	awaitFree(cluster, scenarioKey)
 }
 
-// scenarioLostGrantBeforeOutage loses the responses to an acquire until the driver would consider
-// the grant expired. The test extends the lease, as an outage would, so the driver must still
-// release it.
+// scenarioLostGrantBeforeOutage grants a key to the driver, but a relay r loses the responses for more than a
+// TTL. The holder must not assume that the grant has expired, because the cluster clock pauses in an outage. The test
+// imitates such a pause by extending the lease. Once responses arrive again, the holder must release the key.
 func scenarioLostGrantBeforeOutage(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	d, r := l.startRelayed(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
@@ -113,6 +122,7 @@ func scenarioLostGrantBeforeOutage(t *testing.T, l language) {
 	awaitFree(cluster, scenarioKey)
 }
 
+// scenarioReturnInOutage checks that the retries of a failed release do not keep the process alive.
 func scenarioReturnInOutage(t *testing.T, l language) {
 	d, _ := failRelease(t, l)
 	d.wantExit()

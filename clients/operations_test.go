@@ -22,7 +22,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// These scenarios follow the procedures in docs/operations while a holder works.
+// These scenarios follow the procedures in docs/operations while a holder works. Each runs once for every client
+// library l, through its driver d: a small program that executes requests and reports events (see driver_test.go). The
+// request "run" works under a lease until that is fenced. A fence would show up as an unexpected event, and fail the
+// test.
 
 // procedureTTLMs outlasts the restart of a node on a busy machine.
 const procedureTTLMs = 30_000
@@ -65,6 +68,7 @@ func scenarioMaintenance(t *testing.T, l language) {
 		cluster.Restart(node)
 		d.wantWorking()
 	}
+
 	next := (cluster.Leader() + 1) % len(cluster.Nodes)
 	changeMember(cluster, lease.MemberTransfer, next)
 	d.wantWorking()
@@ -78,7 +82,8 @@ func scenarioMaintenance(t *testing.T, l language) {
 	d.wantRenewing(cluster)
 }
 
-// A node is added and moves to another address. Then the only configured endpoint is removed.
+// The driver knows only the first node, through the relay r, a proxy that records the traffic. A second node is added,
+// and moves to another address. Then the first is removed, so the driver must have discovered the second.
 func scenarioMembership(t *testing.T, l language) {
 	cluster := stoppedCluster(t, 2)
 	cluster.Peers = proccluster.ClusterFlag(cluster.Nodes[:1])
@@ -88,7 +93,8 @@ func scenarioMembership(t *testing.T, l language) {
 	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
 
 	if l.name != "Go" {
-		r.await(requests, "sec-leasenode-client") // so that the relay may have any host name
+		// HTTP clients must send this header, or a node would reject host names that it does not know.
+		r.await(requests, "sec-leasenode-client")
 	}
 
 	added := &cluster.Nodes[1]
@@ -99,7 +105,7 @@ func scenarioMembership(t *testing.T, l language) {
 	changeMember(cluster, lease.MemberAdd, 1)
 	added.APIAddr = cluster.FreeAddr()
 	cluster.Restart(1)
-	r.await(responses, added.APIAddr)
+	r.await(responses, added.APIAddr) // the driver has been told the new address
 	changeMember(cluster, lease.MemberPromote, 1)
 	changeMember(cluster, lease.MemberRemove, 0)
 	cluster.Kill(0)
@@ -143,6 +149,7 @@ func scenarioCARotation(t *testing.T, l language) {
 	cluster, files := secureCluster(t, dir)
 	d := l.start(t, driverConfig{TTLMs: procedureTTLMs, env: tlsEnv(files)}, cluster)
 	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
+	// install replaces the file name in dir with the concatenation of its versions in the source directories.
 	install := func(name string, sources ...string) {
 		var content []byte
 		for _, source := range sources {
@@ -153,6 +160,8 @@ func scenarioCARotation(t *testing.T, l language) {
 		require.NoError(t, atomicfile.Write(filepath.Join(dir, name), content, 0o600))
 		d.wantWorking()
 	}
+
+	// Trust both CAs, replace the certificates, and then trust only the new CA.
 	install(certs.CAFile, dir, next)
 	for _, name := range []string{"n1", "worker"} {
 		cert, key := certs.Paths("", name)

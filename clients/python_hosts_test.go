@@ -21,12 +21,15 @@ import (
 	"github.com/leasenode/leasenode/internal/test/clustertest"
 )
 
+// gevent and eventlet replace Python's threads and sockets with cooperative ones. The client must work over TLS whether
+// they do so before its import, before its first use, or later. python/tests/green.py has the checks. One of them needs
+// a CA that has not signed the node's certificate.
 func TestPythonUnderMonkeyPatching(t *testing.T) {
 	longParallel(t)
 	trusted := t.TempDir()
-	other := t.TempDir()
+	untrusted := t.TempDir()
 	require.NoError(t, certs.CreateCA(trusted, time.Now()))
-	require.NoError(t, certs.CreateCA(other, time.Now()))
+	require.NoError(t, certs.CreateCA(untrusted, time.Now()))
 	require.NoError(t, certs.Issue(trusted, certs.Request{Name: "n1", Hosts: []string{"127.0.0.1", "localhost"}}, time.Now()))
 	ca := filepath.Join(trusted, certs.CAFile)
 	cert, key := certs.Paths(trusted, "n1")
@@ -40,7 +43,7 @@ func TestPythonUnderMonkeyPatching(t *testing.T) {
 	for _, library := range []string{"gevent", "eventlet"} {
 		for _, stage := range []string{"import", "use", "rest"} {
 			t.Run(library+" before "+stage, func(t *testing.T) {
-				cmd := python(t, []string{library}, "python/tests/green.py", library, stage, filepath.Join(other, certs.CAFile))
+				cmd := python(t, []string{library}, "python/tests/green.py", library, stage, filepath.Join(untrusted, certs.CAFile))
 				cmd.Env = append(cmd.Env, "LEASENODE_ENDPOINTS="+endpoint,
 					"LEASENODE_TLS_CA="+ca, "LEASENODE_TLS_CERT="+cert, "LEASENODE_TLS_KEY="+key)
 				outputIn(t, ".", cmd)
@@ -49,6 +52,11 @@ func TestPythonUnderMonkeyPatching(t *testing.T) {
 	}
 }
 
+// Three kinds of gunicorn workers and a Celery worker each run a job that holds a lock. Then the cluster's leader dies,
+// and the servers reload. Each job must keep its lock until it is done, and the new workers must be able to take locks.
+//
+// A job (python/tests/hosted.py) talks to the test through files. It creates KEY.held once it has the lock. When the
+// test creates KEY.stop, the job waits for one more renewal, releases the lock, and creates KEY.done.
 func TestPythonServersHoldLocksThroughFailoverAndReload(t *testing.T) {
 	longParallel(t)
 	h := newPythonHost(t)
@@ -66,11 +74,13 @@ func TestPythonServersHoldLocksThroughFailoverAndReload(t *testing.T) {
 	for _, s := range servers {
 		h.await(s.name + ".done")
 		h.cluster.Eventually(s.name+" releases its key and reloads", func(context.Context) bool {
-			return remaining(t, c, s.name) == 0 && strings.Count(h.log(s.name), s.started) > 1 && strings.Contains(h.log(s.name), s.stopped)
+			return remaining(t, c, s.name) == 0 && h.hasReloaded(s)
 		})
 		s.submit(s.name + "-reloaded")
 		h.await(s.name + "-reloaded.held")
 	}
+
+	// Each of the two submissions to Celery has also queued the scheduled task, which must do its work only once.
 	h.cluster.Eventually("both scheduled tasks end", func(context.Context) bool {
 		return len(regexp.MustCompile(`send_report\S+ succeeded`).FindAllString(h.log("celery"), -1)) >= 2 // a reload can redeliver
 	})
@@ -84,10 +94,11 @@ type pythonHost struct {
 	dir     string
 }
 
+// pythonServer is a running gunicorn or Celery. Its name is also the key of its first job.
 type pythonServer struct {
 	name             string
 	process          *os.Process
-	started, stopped string           // what it logs about its workers
+	started, stopped string           // what it logs when a worker starts, and when one stops
 	submit           func(key string) // starts a job that holds key
 }
 
@@ -166,6 +177,13 @@ func (h pythonHost) log(name string) string {
 	return string(text)
 }
 
+// hasReloaded reports whether the server's log shows that it has stopped a worker, and started a second one.
+func (h pythonHost) hasReloaded(s pythonServer) bool {
+	log := h.log(s.name)
+	return strings.Count(log, s.started) > 1 && strings.Contains(log, s.stopped)
+}
+
+// await waits until a job has created the named file.
 func (h pythonHost) await(name string) {
 	h.cluster.Eventually(name+" exists", func(context.Context) bool {
 		_, err := os.Stat(filepath.Join(h.dir, name))

@@ -22,9 +22,10 @@ const (
 	responses
 )
 
-// relay is a TCP proxy between a driver and a node. It finds messages by their keys, which are plain
-// text in both JSON and protobuf. It replaces the node's address by its own in responses, so that
-// discovery does not bypass it.
+// relay is a TCP proxy between a client library's driver program and a node. With it, a test can await or lose a
+// message that contains some text, such as a key, which is plain text in both JSON and protobuf. The relay also
+// replaces the node's address by its own in responses. Otherwise the client would discover the node, and bypass the
+// relay.
 type relay struct {
 	cluster      *clustertest.Cluster
 	addr, target string
@@ -59,7 +60,8 @@ func (l language) startRelayed(t *testing.T, config driverConfig, cluster *clust
 			running.Go(func() { r.serve(conn) })
 		}
 	})
-	config.endpoints, config.Relays = []string{r.addr}, map[string]string{r.target: r.addr}
+	config.endpoints = []string{r.addr}
+	config.Relays = map[string]string{r.target: r.addr}
 	return l.start(t, config), r
 }
 
@@ -117,11 +119,13 @@ func (r *relay) peakConnections() int {
 	return r.peak
 }
 
-// lose closes each connection instead of forwarding a message with text.
+// lose makes the relay close a connection instead of forwarding any message that contains text. An empty text ends
+// that.
 func (r *relay) lose(d direction, text string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.loseText[d], r.seen[d] = text, nil
+	r.loseText[d] = text
+	r.seen[d] = nil
 }
 
 func (r *relay) heal() {

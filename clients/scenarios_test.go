@@ -37,7 +37,10 @@ const (
 //
 // Each scenario controls a driver, d: a program that runs one holder in the language l (see driver_test.go). d.do sends
 // a request, and expects the named event next. "started" and "stopped" are the events of the work that a "run" request
-// does under its lease. d.runAttached starts such work, and waits until the lease is in the holder's session.
+// does under its lease. d.runAttached starts such work, and waits until the lease is in the holder's session. A "job"
+// request runs work that returns at once, and d.wantWorking checks that the driver can still make a call.
+//
+// l.startRelayed also returns a relay, r: a TCP proxy between the driver and the node, which can inject faults.
 func TestScenarios(t *testing.T) {
 	t.Parallel()
 	for _, s := range []struct {
@@ -139,8 +142,8 @@ func scenarioShutdown(t *testing.T, l language) {
 	}
 }
 
-// scenarioAtLeast checks the minimum hold time. After it, a release frees the key. Before it,
-// neither a release nor a shutdown does.
+// scenarioAtLeast checks the option that keeps a key taken for a minimum time after its grant. Once that minimum has
+// passed, a release frees the key. Until then, neither a release nor a shutdown does.
 func scenarioAtLeast(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	c := cluster.Dial()
@@ -177,7 +180,9 @@ func scenarioScheduledJob(t *testing.T, l language) {
 	d.do(driverRequest{Op: "acquire", Key: "shut-down", AtLeastMs: job.AtLeastMs}, "acquired")
 	d.do(driverRequest{Op: "shutdown"}, "shutdown")
 	for _, key := range []string{"job", "shut-down"} {
-		if taken := read(t, c, key).Record.LeaseUntil.Sub(history(t, c, key)[0].At); taken < minimum || taken > minimum+time.Minute {
+		expiry := read(t, c, key).Record.LeaseUntil
+		grantedAt := history(t, c, key)[0].At
+		if taken := expiry.Sub(grantedAt); taken < minimum || taken > minimum+time.Minute {
 			t.Errorf("%s is taken for %v, want %v", key, taken, minimum)
 		}
 	}
@@ -198,17 +203,23 @@ func scenarioDefaults(t *testing.T, l language) {
 	d := l.start(t, driverConfig{}, cluster)
 	d.wantWorking() // makes a first call, so that the driver's startup is not measured
 	sent := time.Now()
-	left := time.Duration(d.do(driverRequest{Op: "acquire", Key: scenarioKey}, "acquired").RemainingMs) * time.Millisecond
-	// The holder may work for ttl-margin from its send, which was at most took ago. The test allows 1% of the TTL less.
+	acquired := d.do(driverRequest{Op: "acquire", Key: scenarioKey}, "acquired")
+	left := time.Duration(acquired.RemainingMs) * time.Millisecond
+	// The holder may work for 8 s from when it sent the request. If the call took 0.3 s, between 7.7 s and 8 s are
+	// left. The lower bound has a tolerance of 1% of the TTL.
 	if took := time.Since(sent); left > ttl-margin || left < ttl-margin-took-ttl/100 {
 		t.Errorf("got %v until the fence after %v, want %v in total", left, took, ttl-margin)
 	}
-	record := read(t, c, scenarioKey).Record
+
 	// The expiry must be one TTL after the grant or a renewal. Skip that check once the lease is in a session, which
 	// extends it without history entries.
-	if entries := history(t, c, scenarioKey); record.Session == 0 && !slices.ContainsFunc(entries, func(e lease.HistoryEntry) bool { return e.At.Add(ttl) == record.LeaseUntil }) {
+	record := read(t, c, scenarioKey).Record
+	entries := history(t, c, scenarioKey)
+	setTheExpiry := func(e lease.HistoryEntry) bool { return e.At.Add(ttl) == record.LeaseUntil }
+	if record.Session == 0 && !slices.ContainsFunc(entries, setTheExpiry) {
 		t.Errorf("got expiry %d after %+v, want a TTL of %v", record.LeaseUntil, entries, ttl)
 	}
+
 	host, err := os.Hostname()
 	require.NoError(t, err)
 	if random, ok := strings.CutPrefix(record.Owner, fmt.Sprintf("%s:%d:", host, d.process.Pid)); !ok || len(random) < 8 {
@@ -254,7 +265,8 @@ func scenarioFrozenHolder(t *testing.T, l language) {
 	require.Equal(t, uint64(3), first.expect("started").Epoch, "epoch after reacquiring")
 }
 
-// The cluster clock stops during an outage, so the lease is resumed.
+// scenarioOutage kills the only node, so the work must stop. The cluster clock stands still meanwhile, so after the
+// restart the work must resume at the same epoch.
 func scenarioOutage(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	d := l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
@@ -268,7 +280,8 @@ func scenarioOutage(t *testing.T, l language) {
 	require.Equal(t, uint64(1), d.expect("started").Epoch, "epoch after the outage")
 }
 
-// Each node is frozen in turn, so the client has to leave the one it uses within a call.
+// scenarioFrozenNodes pauses each node in turn, and so at some point the one that the client uses. An acquire must
+// succeed every time, by moving on to another node.
 func scenarioFrozenNodes(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 3)
 	d := l.start(t, driverConfig{TTLMs: scenarioLongTTLMs}, cluster)
@@ -281,6 +294,7 @@ func scenarioFrozenNodes(t *testing.T, l language) {
 	}
 }
 
+// scenarioWrongCluster configures a holder with the ID of another cluster. It must warn, and acquire nothing.
 func scenarioWrongCluster(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	d := l.start(t, driverConfig{TTLMs: scenarioLongTTLMs, env: []string{"LEASENODE_CLUSTER_ID=OTHER"}}, cluster)
@@ -297,6 +311,8 @@ func scenarioWrongCluster(t *testing.T, l language) {
 func scenarioRollback(t *testing.T, l language) {
 	old := scenarioCluster(t, 1)
 	other := scenarioCluster(t, 1)
+
+	// Copy the data of old. Then advance it, and let the holder work under one of its leases.
 	snapshot := t.TempDir()
 	other.KillAll()
 	old.KillAll()
@@ -311,6 +327,7 @@ func scenarioRollback(t *testing.T, l language) {
 	d := l.start(t, driverConfig{TTLMs: scenarioTTLMs}, old, other)
 	d.runAttached(old, scenarioKey)
 
+	// Roll old back to the copy.
 	other.StartAll()
 	other.AwaitServing()
 	old.KillAll()
@@ -322,6 +339,7 @@ func scenarioRollback(t *testing.T, l language) {
 		return strings.Contains(d.log(), "rolled")
 	})
 
+	// Restore old into other, which the holder must then follow.
 	backup := filepath.Join(t.TempDir(), "backup")
 	for _, args := range [][]string{
 		{"backup", "save", backup, "--endpoints", old.Nodes[0].APIAddr},
@@ -335,8 +353,9 @@ func scenarioRollback(t *testing.T, l language) {
 	}
 }
 
-// Holders resume after an interrupted restore at their usual address, whether they have learned the
-// cluster ID, were configured with it, or start during the restore.
+// scenarioRestoreInPlace restores a backup into a new cluster at the old address. Three holders must end up working in
+// it: one that has learned the old cluster's ID, one that was configured with it, and one that starts during the
+// restore.
 func scenarioRestoreInPlace(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	status, err := cluster.Dial().Status(t.Context())

@@ -19,8 +19,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These scenarios check how each client library uses its session. TestScenarios runs them for each language l.
+//
+// A scenario controls a driver d, a program that runs one holder in that language (see driver_test.go). d.do sends it a
+// request, and expects the named event next. A "run" request starts work under a lease, which reports "started" and
+// "stopped", and reacquires its key after a loss. d.wantRenewing checks that the work goes on past another renewal.
+
 // otherKey shares a session with scenarioKey.
 const otherKey = "other"
+
+// noFormerSession makes awaitAttached accept any session.
+const noFormerSession = 0
 
 // runAttached starts work on each key, and returns the session to which the holder attaches them.
 func (d *driver) runAttached(cluster *clustertest.Cluster, keys ...string) lease.SessionID {
@@ -28,7 +37,7 @@ func (d *driver) runAttached(cluster *clustertest.Cluster, keys ...string) lease
 	for _, key := range keys {
 		d.do(driverRequest{Op: "run", Key: key}, "started")
 	}
-	return awaitAttached(cluster, 0, keys...)
+	return awaitAttached(cluster, noFormerSession, keys...)
 }
 
 // awaitAttached waits until the keys share a session other than former, and returns it.
@@ -37,10 +46,8 @@ func awaitAttached(cluster *clustertest.Cluster, former lease.SessionID, keys ..
 	c := cluster.Dial()
 	cluster.Eventually("the keys share a new session", func(context.Context) bool {
 		session = read(cluster.T, c, keys[0]).Record.Session
-		return session != 0 && session != former &&
-			!slices.ContainsFunc(keys, func(key string) bool {
-				return read(cluster.T, c, key).Record.Session != session
-			})
+		isElsewhere := func(key string) bool { return read(cluster.T, c, key).Record.Session != session }
+		return session != 0 && session != former && !slices.ContainsFunc(keys, isElsewhere)
 	})
 	return session
 }
@@ -53,13 +60,13 @@ func scenarioAtRest(t *testing.T, l language) {
 	d := l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
 	session := d.runAttached(cluster, scenarioKey, otherKey)
 	cluster.Eventually("only the session is renewed for a TTL", func(context.Context) bool {
-		now, entries := read(t, c, scenarioKey).Now, append(history(t, c, scenarioKey), history(t, c, otherKey)...)
-		return !slices.ContainsFunc(entries, func(e lease.HistoryEntry) bool {
-			return now.Sub(e.At) <= scenarioTTLMs*time.Millisecond
-		})
+		now := read(t, c, scenarioKey).Now
+		entries := append(history(t, c, scenarioKey), history(t, c, otherKey)...)
+		withinLastTTL := func(e lease.HistoryEntry) bool { return now.Sub(e.At) <= scenarioTTLMs*time.Millisecond }
+		return !slices.ContainsFunc(entries, withinLastTTL)
 	})
 	d.wantRenewing(cluster)
-	require.Equal(t, session, awaitAttached(cluster, 0, scenarioKey, otherKey), "session")
+	require.Equal(t, session, awaitAttached(cluster, noFormerSession, scenarioKey, otherKey), "session")
 }
 
 // The holder releases an evicted lease once the work has stopped, and its other work continues.
@@ -71,7 +78,7 @@ func scenarioEviction(t *testing.T, l language) {
 	evict(t, c)
 	require.Equal(t, scenarioKey, d.expect("stopped").Key, "key")
 	require.Equal(t, uint64(2), d.expect("started").Epoch, "epoch after reacquiring")
-	require.Equal(t, session, awaitAttached(cluster, 0, scenarioKey, otherKey), "session")
+	require.Equal(t, session, awaitAttached(cluster, noFormerSession, scenarioKey, otherKey), "session")
 	d.wantRenewing(cluster)
 }
 
@@ -86,11 +93,12 @@ func scenarioForeignRelease(t *testing.T, l language) {
 	require.NoError(t, err)
 	require.Equal(t, scenarioKey, d.expect("stopped").Key, "key")
 	require.Equal(t, uint64(2), d.expect("started").Epoch, "epoch after reacquiring")
-	require.Equal(t, session, awaitAttached(cluster, 0, scenarioKey, otherKey), "session")
+	require.Equal(t, session, awaitAttached(cluster, noFormerSession, scenarioKey, otherKey), "session")
 	d.wantRenewing(cluster)
 }
 
-// Another process cannot hide its release by acknowledging the detachment.
+// A session's renewals report a released key until somebody acknowledges the report. Here another process releases the
+// key and acknowledges that itself, while the holder is paused. The holder must still stop the work on that key.
 func scenarioForeignAcknowledgement(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	c := cluster.Dial()
@@ -105,7 +113,7 @@ func scenarioForeignAcknowledgement(t *testing.T, l language) {
 	require.NoError(t, d.process.Signal(syscall.SIGCONT))
 	require.Equal(t, scenarioKey, d.expect("stopped").Key, "key")
 	require.Equal(t, uint64(2), d.expect("started").Epoch, "epoch after reacquiring")
-	awaitAttached(cluster, 0, scenarioKey, otherKey)
+	awaitAttached(cluster, noFormerSession, scenarioKey, otherKey)
 	d.wantRenewing(cluster)
 }
 
@@ -129,7 +137,7 @@ func scenarioFailedRelease(t *testing.T, l language) {
 	r.lose(requests, "/v1/release")
 	d.do(driverRequest{Op: "acquire", Key: otherKey}, "acquired")
 	session := d.runAttached(cluster, scenarioKey)
-	awaitAttached(cluster, 0, scenarioKey, otherKey)
+	awaitAttached(cluster, noFormerSession, scenarioKey, otherKey)
 	givenUp := read(t, c, otherKey).Now
 	d.send(driverRequest{Op: "release", Key: otherKey})
 	awaitFree(cluster, otherKey)
@@ -140,7 +148,8 @@ func scenarioFailedRelease(t *testing.T, l language) {
 	d.do(driverRequest{Op: "acquire", Key: otherKey}, "acquired") // and no work has stopped
 }
 
-// A lease that outlasts its session resumes in a new one. The other is acquired again.
+// The holder is paused until its session has expired. The test has extended scenarioKey by an hour, so that lease must
+// resume at epoch 1, in a new session. otherKey has expired, and must be acquired again.
 func scenarioExpiredSession(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	c := cluster.Dial()
@@ -159,7 +168,8 @@ func scenarioExpiredSession(t *testing.T, l language) {
 	awaitAttached(cluster, session, scenarioKey, otherKey)
 }
 
-// Revoking one key detaches it. The other key stays in the session, without a fence.
+// A new policy forbids otherKey, so the cluster takes that key out of the session, and lets it expire. scenarioKey must
+// stay in the session, without a fence.
 func scenarioRevokedKey(t *testing.T, l language) {
 	dir := newAuthority(t)
 	policy := filepath.Join(dir, "policy.yaml")
@@ -172,9 +182,9 @@ func scenarioRevokedKey(t *testing.T, l language) {
 	d := l.start(t, driverConfig{TTLMs: scenarioTTLMs, env: tlsEnv(files)}, cluster)
 	d.do(driverRequest{Op: "acquire", Key: otherKey}, "acquired")
 	d.runAttached(cluster, scenarioKey)
-	session := awaitAttached(cluster, 0, scenarioKey, otherKey)
+	session := awaitAttached(cluster, noFormerSession, scenarioKey, otherKey)
 	permit("jobs/*")
 	awaitFree(cluster, otherKey)
-	require.Equal(t, session, awaitAttached(cluster, 0, scenarioKey), "session")
+	require.Equal(t, session, awaitAttached(cluster, noFormerSession, scenarioKey), "session")
 	d.do(driverRequest{Op: "job", Key: "jobs/probe"}, "finished") // and no work has stopped
 }

@@ -21,9 +21,15 @@ const typeScriptCalls = `
 import { readFile } from 'node:fs/promises';
 import { Client } from './typescript/dist/index.js';
 const client = new Client([process.argv[1]], { token: () => readFile(process.env.LEASENODE_TOKEN_FILE, 'utf8') });
-(async () => { for await (const _ of client.watch({ prefix: 'jobs/' })); process.exit(1); })();
-for (const end = Date.now() + 1000 * process.argv[2]; Date.now() < end; await new Promise((next) => setTimeout(next, 100))) {
+async function watchForever() {
+  for await (const _ of client.watch({ prefix: 'jobs/' })) {}
+  process.exit(1);
+}
+watchForever();
+const end = Date.now() + 1000 * process.argv[2];
+while (Date.now() < end) {
   await client.list();
+  await new Promise((resolve) => setTimeout(resolve, 100));
 }
 process.exit(0);
 `
@@ -38,6 +44,8 @@ with leasenode.Client(sys.argv[1:2], ssl=tls, token=token) as client:
         lease.wait(float(sys.argv[2]))
 `
 
+// Each client runs for three lifetimes of a token, while issuer.Project keeps replacing its token file. It succeeds
+// only if it reads the file again.
 func TestClientsRereadTheirToken(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for several tokens to expire")
@@ -47,7 +55,7 @@ func TestClientsRereadTheirToken(t *testing.T) {
 	policy := filepath.Join(dir, "policy.yaml")
 	require.NoError(t, os.WriteFile(policy, []byte("rules: [{identities: [w1], permissions: [hold, read], keys: ['*']}]\n"+issuer.Policy), 0o600))
 	// run starts a node and runs a client for three token lifetimes.
-	run := func(name string, command func(t *testing.T, web, seconds string) *exec.Cmd) {
+	run := func(name string, command func(t *testing.T, url, seconds string) *exec.Cmd) {
 		t.Run(name, func(t *testing.T) {
 			cluster, files := secureCluster(t, dir, "--policy", policy)
 			t.Setenv("LEASENODE_TLS_CA", files.CA)
@@ -66,10 +74,10 @@ func TestClientsRereadTheirToken(t *testing.T) {
 			}
 		})
 	}
-	run("Python", func(t *testing.T, web, seconds string) *exec.Cmd {
-		return python(t, nil, "-c", pythonHolds, web, seconds)
+	run("Python", func(t *testing.T, url, seconds string) *exec.Cmd {
+		return python(t, nil, "-c", pythonHolds, url, seconds)
 	})
-	run("TypeScript", func(t *testing.T, web, seconds string) *exec.Cmd {
-		return nodeCommand(t, "--input-type=module", "--eval", typeScriptCalls, web, seconds)
+	run("TypeScript", func(t *testing.T, url, seconds string) *exec.Cmd {
+		return nodeCommand(t, "--input-type=module", "--eval", typeScriptCalls, url, seconds)
 	})
 }

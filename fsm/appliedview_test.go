@@ -14,8 +14,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each kind of read must see a grant that is still in the write buffer. Uncommitted counts the records there:
-// Get leaves them, while the reads that scan flush them first.
+// The state machine keeps changed records in a write buffer, and later flushes ("commits") them to its state file. m is
+// a machine (harness_test.go), and m.do applies one log entry. m.Uncommitted counts the records in the buffer.
+
+// Each kind of read must see a grant that is still in the write buffer. Get leaves the buffer alone, while the reads
+// that scan flush it first.
 func TestReadsSeeUnflushedWrites(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	m.do(acquire("a", "x", "", time.Minute))
@@ -74,8 +77,8 @@ func (m *machine) mustGet(key string) lease.Record {
 	return view.Record
 }
 
-// The buffer is flushed when it has 1,024 records. It is also flushed when few records have kept 8 MiB of log
-// entries alive.
+// The buffer is flushed when it has 1,024 records. Buffered records can keep log entries in memory, so it is also
+// flushed after 8 MiB of entries, however few records they have changed.
 func TestWriteBufferIsBounded(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	highest := 0
@@ -86,6 +89,8 @@ func TestWriteBufferIsBounded(t *testing.T) {
 	if highest < 500 || highest > 1024 {
 		t.Errorf("peak Uncommitted() = %d, want 500 to 1024", highest)
 	}
+
+	// Send large entries for only ten keys.
 	long := map[string]string{"a": string(make([]byte, 1000))}
 	for i := range 20_000 {
 		r := acquire(fmt.Sprint("k", i%10), "y", "", time.Minute)
@@ -93,12 +98,13 @@ func TestWriteBufferIsBounded(t *testing.T) {
 		m.do(r) // rejected, but its size counts
 		m.do(release(fmt.Sprint("k", i%10), "x", 1))
 		if m.Uncommitted() == 0 && i > 10 {
-			return
+			return // the buffer was flushed
 		}
 	}
 	t.Error("no flush after 20 MB of entries for ten records")
 }
 
+// Each of these reads flushes the buffer. If that fails, the read must fail, and so must later reads and entries.
 func TestCommitFailureStopsNode(t *testing.T) {
 	for name, read := range map[string]func(m *machine) error{
 		"list":     func(m *machine) error { _, err := m.List(query.List{}); return err },

@@ -38,6 +38,7 @@ func readBackup(t testing.TB, data []byte) (fsm.Backup, []lease.Record) {
 	return b, records
 }
 
+// administered returns a machine with a fixed sequence of operations, from which the numbers in want follow.
 func TestBackupContainsFullState(t *testing.T) {
 	m := administered(t)
 	b, records := readBackup(t, m.backup())
@@ -129,6 +130,9 @@ func checkFlipsInCompressedData(t *testing.T, good []byte, stride int) {
 	}
 }
 
+// A restored cluster waits for the backup's LongestTTL before it grants anything, so that the old leases have expired.
+// That is the longest TTL ever granted. If the setting max-ttl-ms is lower, it is that limit instead, unless a lease
+// with a longer TTL is still held.
 func TestLongestTTLFollowsTheLimitAndHeldLeases(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	checkLongestTTL := func(when string, want time.Duration) {

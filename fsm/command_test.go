@@ -18,7 +18,8 @@ import (
 // These tests cover the encoding of log entries. batch encodes mutations as one entry, and golden compares bytes with a
 // file in testdata. fsm.Reencode decodes an entry and encodes it again, so its error is the decoder's.
 
-// A hand-written entry begins with its version and its kind. command.go describes the rest.
+// A hand-written entry begins with its version and its kind. command.go describes the rest. An opening is the first
+// entry of a leader's term, and a batch has mutations and a stamp with the leader's time and term.
 const (
 	v3 = 3
 
@@ -72,6 +73,7 @@ func TestEntryEncodingIsStable(t *testing.T) {
 	}
 }
 
+// Decoding returns what was encoded, even for mutations that the lease rules would reject, such as an empty key.
 func TestEntryRoundTrip(t *testing.T) {
 	opening := fsm.Opening{Wall: startTime, Settings: fsm.Settings{
 		MaxKeys:           1,
@@ -166,30 +168,37 @@ func TestPreReleaseEntriesAreRejected(t *testing.T) {
 
 func TestCorruptEntriesAreRejected(t *testing.T) {
 	good := batch(testStamp, acquire("key", "x", "r", time.Second))
-	// A batch continues with four uvarints: the clock reading, the term, the wall time and the number of
-	// mutations. A run of 0xff makes one of them huge.
-	//
-	// The less obvious cases are:
-	//
-	//	long number        0x80, 0 encodes the reading 0 in two bytes instead of one
-	//	reading, wall      that field is 2^63 - 1, which is above its limit
-	//	settings of 0      after the wall time, the first setting is 0
-	//	unsorted settings  two changes: setting 1 to 5, and then setting 0 to 5
-	//	... attribute(s)   one acquire (op 1) of "k" by "x", without TTL or request ID, with two empty attributes
+	// After its version and kind, a batch has four uvarints: the clock reading, the term, the wall time and the number
+	// of mutations.
+	batchOf := func(parts ...[]byte) []byte { return append([]byte{v3, kindBatch}, bytes.Join(parts, nil)...) }
+	maxInt64 := []byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f}
+	oneMutation := []byte{0, 0, 0, 1}
+	// An acquire of "k" by "x", without a TTL or a request ID. Its attributes follow: their number, and then each name
+	// and value. Every string is preceded by its length.
+	acquireK := []byte{byte(lease.OpAcquire), 1, 'k', 1, 'x', 0, 0}
+
 	corrupt := map[string][]byte{
-		"empty":               {},
-		"trailing":            append(bytes.Clone(good), 0),
-		"too long":            append([]byte{v3, kindBatch, 0, 0, 0, 1}, make([]byte, fsm.MaxEntryBytes+1)...),
-		"many mutations":      {v3, kindBatch, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f},
-		"long number":         {v3, kindBatch, 0x80, 0, 0, 0, 0},
-		"number of 65 bits":   {v3, kindBatch, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2, 0, 0},
-		"overlong number":     append([]byte{v3, kindBatch}, bytes.Repeat([]byte{0xff}, 11)...),
-		"reading":             append([]byte{v3, kindBatch}, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0, 0, 0),
-		"wall":                append([]byte{v3, kindBatch, 0, 0}, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0),
-		"settings of 0":       {v3, kindOpening, 0, 0, 1, 1, 1, 100, 3, 0},
-		"unsorted settings":   {v3, kindSettings, 2, 1, 5, 0, 5},
-		"unsorted attributes": {v3, kindBatch, 0, 0, 0, 1, 1, 1, 'k', 1, 'x', 0, 0, 2, 1, 'b', 0, 1, 'a', 0},
-		"duplicate attribute": {v3, kindBatch, 0, 0, 0, 1, 1, 1, 'k', 1, 'x', 0, 0, 2, 1, 'a', 0, 1, 'a', 0},
+		"empty":          {},
+		"trailing":       append(bytes.Clone(good), 0),
+		"too long":       batchOf(oneMutation, make([]byte, fsm.MaxEntryBytes+1)),
+		"many mutations": {v3, kindBatch, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f},
+
+		// Malformed uvarints. In the first, 0x80, 0 encodes the reading 0 in two bytes instead of one.
+		"long number":       {v3, kindBatch, 0x80, 0, 0, 0, 0},
+		"number of 65 bits": {v3, kindBatch, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2, 0, 0},
+		"overlong number":   batchOf(bytes.Repeat([]byte{0xff}, 11)),
+
+		// Times above their limit.
+		"reading": batchOf(maxInt64, []byte{0, 0, 0}),
+		"wall":    batchOf([]byte{0, 0}, maxInt64, []byte{0}),
+
+		// After the wall time, the first setting is 0.
+		"settings of 0": {v3, kindOpening, 0, 0, 1, 1, 1, 100, 3, 0},
+		// Two changes: setting 1 to 5, and then setting 0 to 5.
+		"unsorted settings": {v3, kindSettings, 2, 1, 5, 0, 5},
+
+		"unsorted attributes": batchOf(oneMutation, acquireK, []byte{2, 1, 'b', 0, 1, 'a', 0}),
+		"duplicate attribute": batchOf(oneMutation, acquireK, []byte{2, 1, 'a', 0, 1, 'a', 0}),
 	}
 	for n := range good {
 		corrupt["cut at "+string(rune('a'+n))] = good[:n]

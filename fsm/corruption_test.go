@@ -16,15 +16,22 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// These tests flip one bit in the state file while a machine serves a random series of calls. The "flip"
-// helpers build that machine and those calls.
+// A disk or memory error can change the state file, a bbolt database, while a node runs. The state machine must then
+// stop rather than give a wrong response. TestBitFlipsNeverAffectResponses checks that in three steps:
+//
+//  1. flipCalls draws a series of calls, and an intact machine provides the right responses.
+//  2. runWithFlip makes the same calls on an identical machine, and flips one bit of its file early in the series.
+//  3. Each call must return the right response, or a CorruptStateError.
+//
+// A machine is a state machine from harness_test.go. m.log applies a log entry, and m.do one that has mutations.
 
 const flipKeys = 120
 
 // flipKey is long, so that few keys make a tree of three levels.
 func flipKey(i int) string { return fmt.Sprintf("t%d/%0300d", i%3, i) }
 
-// flipMachine returns a machine with held and free keys, both indexes, and changes in both buffers.
+// flipMachine returns a machine with flipKeys keys, of which half are held, and a history of acquires, renewals and
+// releases. Its write buffer is small, so most of that is in the state file.
 func flipMachine(t *testing.T) *machine {
 	limits := fsm.DefaultLimits()
 	limits.BufferRecords = 32
@@ -44,9 +51,11 @@ type flipCall struct {
 	do   func(*machine) (any, error)
 }
 
-// flipCalls returns calls of every kind that reads the state file. The last one reads all leaves.
+// flipCalls returns calls of every kind that reads the state file, in random order. The last is a snapshot, which reads
+// all leaf pages, and so finds a flip that the others have missed.
 func flipCalls(r *rand.Rand) (calls []flipCall) {
-	key := func() string { return flipKey(r.IntN(flipKeys + 20)) }
+	key := func() string { return flipKey(r.IntN(flipKeys + 20)) } // some of these keys do not exist
+	// apply returns a call that applies a log entry with six mutations.
 	apply := func(mutationAt func(int) lease.Mutation) flipCall {
 		mutations := mutationsFor(6, mutationAt)
 		return flipCall{"apply", func(m *machine) (any, error) {
@@ -60,23 +69,23 @@ func flipCalls(r *rand.Rand) (calls []flipCall) {
 			key := key()
 			calls = append(calls, flipCall{"get", func(m *machine) (any, error) { return m.Get(key) }})
 		}
-		a := key()
-		b := key()
-		c := key()
+		stem := key() // of new keys
+		listAfter := key()
+		queried := key()
 		calls = append(calls,
 			apply(func(int) lease.Mutation { return acquire(key(), "y", "", time.Hour) }),
 			apply(func(int) lease.Mutation { return renew(key(), "x", 1, time.Hour) }),
 			apply(func(int) lease.Mutation { return retire(key(), lease.RetireFree, "admin") }),
-			apply(func(i int) lease.Mutation {
-				m := acquire(fmt.Sprint(a, i), "y", "", time.Hour)
-				m.Quota = &lease.PrefixQuota{Prefix: a[:3], Keys: flipKeys/3 + 2}
+			apply(func(i int) lease.Mutation { // a quota makes the machine count the keys of a prefix, such as "t1/"
+				m := acquire(fmt.Sprint(stem, i), "y", "", time.Hour)
+				m.Quota = &lease.PrefixQuota{Prefix: stem[:3], Keys: flipKeys/3 + 2}
 				return m
 			}),
-			flipCall{"list", func(m *machine) (any, error) { return m.List(query.List{After: b, Limit: 40}) }},
+			flipCall{"list", func(m *machine) (any, error) { return m.List(query.List{After: listAfter, Limit: 40}) }},
 			flipCall{"idle", func(m *machine) (any, error) {
-				return m.Idle(query.Idle{After: c, Now: instant(time.Minute), MaxExamined: 40})
+				return m.Idle(query.Idle{After: queried, Now: instant(time.Minute), MaxExamined: 40})
 			}},
-			flipCall{"history", func(m *machine) (any, error) { return m.History(query.History{Key: c}) }},
+			flipCall{"history", func(m *machine) (any, error) { return m.History(query.History{Key: queried}) }},
 			flipCall{"history", func(m *machine) (any, error) { return m.History(query.History{Limit: 50}) }},
 		)
 	}
@@ -88,13 +97,17 @@ func flipCalls(r *rand.Rand) (calls []flipCall) {
 	}})
 }
 
-// flipBit flips a bit in a page that is in use. Half of the flips hit the header or the first elements,
-// which direct bbolt.
+// flipBit flips a bit in a page that is in use. Half of the flips hit the first 64 bytes of the page, which tell bbolt
+// where to find the rest.
 func flipBit(t *testing.T, m *machine, r *rand.Rand) {
 	path, pages, err := m.UsedPages()
 	require.NoError(t, err)
 	page := pages[r.IntN(len(pages))]
-	at := int64(page.Offset + r.IntN([]int{64, page.Size}[r.IntN(2)]))
+	span := page.Size
+	if r.IntN(2) == 0 {
+		span = 64
+	}
+	at := int64(page.Offset + r.IntN(span))
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	require.NoError(t, err)
 	var b [1]byte
@@ -135,8 +148,8 @@ func TestBitFlipsNeverAffectResponses(t *testing.T) {
 	}
 	flips := seeds * flipsPerSeed
 	t.Logf("%d of %d flips were detected, by %v", detected, flips, detectedByCall)
-	// A flip in a meta page or a branch is harmless until bbolt uses it. About 5% are, and the number
-	// varies, because bbolt allocates pages in map order.
+	// About 5% of the flips go unnoticed, because they hit a part of a meta or branch page that bbolt never uses. The
+	// number varies between runs, because bbolt allocates pages in map order.
 	if detected < flips*3/4 {
 		t.Errorf("%d of %d flips were detected, want at least 75%%", detected, flips)
 	}
@@ -146,7 +159,7 @@ func TestBitFlipsNeverAffectResponses(t *testing.T) {
 func runWithFlip(t *testing.T, r *rand.Rand, calls []flipCall, want []any) (detectedBy string) {
 	m := flipMachine(t)
 	flipAt := r.IntN(len(calls) / 3)
-	behind := false // an entry was not applied, so the intact machine has another state
+	missedEntry := false // an apply has failed, so the responses of the intact machine no longer hold
 	for i, call := range calls {
 		if i == flipAt {
 			flipBit(t, m, r)
@@ -157,8 +170,11 @@ func runWithFlip(t *testing.T, r *rand.Rand, calls []flipCall, want []any) (dete
 				detectedBy = call.name
 				checkStopped(t, m, nil)
 			}
-			behind = behind || call.name == "apply"
-		} else if err != nil || (!behind && !reflect.DeepEqual(got, want[i])) {
+			missedEntry = missedEntry || call.name == "apply"
+			continue
+		}
+		wrongResponse := !missedEntry && !reflect.DeepEqual(got, want[i])
+		if err != nil || wrongResponse {
 			t.Fatalf("call %d (%s) = %.20v, %v; want %.20v", i, call.name, got, err, want[i])
 		}
 	}

@@ -17,8 +17,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The test applies a log entry by entry, and again in random batches with a snapshot restore in
-// between.
+// All nodes must reach the same state from the same log. They check that by comparing digests, which are hashes of the
+// state at a log index. These tests use the helpers of harness_test.go:
+//
+//	m.do(mutations...)    applies one log entry at the time m.since; m.mustApply also requires success
+//	m.restored()          returns a new machine, restored from a snapshot of m
+//	m.history(key, n)     reads the history of key, or of all keys for "", in pages of n entries
+//	acquire(key, owner, requestID, ttl) and renew(key, owner, epoch, ttl) return mutations
+
+// One machine applies a random log entry by entry. The other applies it in random batches, and is restored from its own
+// snapshot once on the way. Their responses and states must be the same.
 func TestStateIsIndependentOfBatchingAndSnapshots(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		logs, _ := drawLog(rt)
@@ -29,11 +37,12 @@ func TestStateIsIndependentOfBatchingAndSnapshots(t *testing.T) {
 			want = append(want, one.Apply(log))
 		}
 		snapshotAt := rapid.IntRange(0, len(logs)).Draw(rt, "snapshot after")
+		wasRestored := false
 		for len(got) < len(logs) {
 			n := rapid.IntRange(1, len(logs)-len(got)).Draw(rt, "batch")
 			got = append(got, other.ApplyBatch(logs[len(got):len(got)+n])...)
-			if snapshotAt >= 0 && len(got) >= snapshotAt {
-				snapshotAt = -1 // restore only once
+			if !wasRestored && len(got) >= snapshotAt {
+				wasRestored = true
 				before := other
 				other = before.restored()
 				if !reflect.DeepEqual(other.lastDigest(), before.lastDigest()) {
@@ -71,13 +80,16 @@ func compareMachines(t *rapid.T, one, other *machine) {
 	}
 }
 
+// A machine retains the digests of its last 16 entries, and of every 64th. It must have all of those even if it applies
+// the log in batches of 130 entries, so that most of them fall inside a batch.
 func TestDigestsDoNotDependOnBatching(t *testing.T) {
 	one := openMachine(t, fsm.Settings{})
 	other := openMachine(t, fsm.Settings{})
 	var logs []*raft.Log
 	for one.index < 300 {
 		one.since += time.Millisecond
-		logs = append(logs, one.entry(batch(one.stamp(), acquire("k", "x", "", lease.MinTTL), renew("k", "x", one.index/100, time.Second))))
+		data := batch(one.stamp(), acquire("k", "x", "", lease.MinTTL), renew("k", "x", one.index/100, time.Second))
+		logs = append(logs, one.entry(data))
 	}
 	want := map[uint64]query.Digest{}
 	for _, log := range logs {
@@ -100,8 +112,8 @@ func TestDigestsDoNotDependOnBatching(t *testing.T) {
 	}
 }
 
-// Each case builds a state that differs from the others in one respect. Empty batches bring them to the same
-// index, because the index alone would change the digest.
+// Each case builds a state that differs from the others in one respect, and so must have a different hash. The index is
+// part of that hash, so empty entries bring all machines to index 5. Only the case "another index" goes one further.
 func TestDigestsDistinguishStates(t *testing.T) {
 	seen := map[query.Digest]string{}
 	for name, act := range map[string]func(m *machine){
@@ -127,12 +139,14 @@ func TestDigestsDistinguishStates(t *testing.T) {
 			m.do()
 		}
 		digest := m.lastDigest()
-		digest.Index = 0
+		digest.Index = 0 // compare only the hash
 		if other, ok := seen[digest]; ok {
 			t.Errorf("%q and %q have the same digest", name, other)
 		}
 		seen[digest] = name
 	}
+
+	// The settings are part of the state too.
 	m := openMachine(t, fsm.Settings{MaxKeys: 1})
 	for m.index < 5 {
 		m.do()
@@ -162,10 +176,16 @@ func TestGlobalHistoryIsBounded(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("global history = %q, want %q", got, want)
 	}
-	// Trimming removes whole entries, and retains the latest even if it exceeds the limit.
-	m.do(acquire("c", "x", "", time.Second), acquire("d", "x", "", time.Second), acquire("e", "x", "", time.Second), acquire("f", "x", "", time.Second))
+
+	// Trimming removes whole log entries, and retains the latest even if its four acquires exceed the limit.
+	m.do(
+		acquire("c", "x", "", time.Second),
+		acquire("d", "x", "", time.Second),
+		acquire("e", "x", "", time.Second),
+		acquire("f", "x", "", time.Second),
+	)
 	var keys string
-	for _, e := range m.history("", 1000)[3:] {
+	for _, e := range m.history("", 1000)[3:] { // after the three renewals
 		keys += e.Key
 	}
 	if keys != "cdef" {
@@ -173,6 +193,8 @@ func TestGlobalHistoryIsBounded(t *testing.T) {
 	}
 }
 
+// A key can reach the highest epoch, and that lease works as usual. After it, the key can never be granted again, even
+// after a restore from a snapshot. Plant inserts a record that is one grant short of that epoch.
 func TestAcquireFailsAtMaxEpoch(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	require.NoError(t, m.Plant(lease.Record{Key: "k", Owner: "x", Epoch: lease.MaxEpoch - 1}, 1))
@@ -187,7 +209,8 @@ func TestAcquireFailsAtMaxEpoch(t *testing.T) {
 	m.mustApply(release("k", "x", lease.MaxEpoch))
 	for range 2 {
 		got := m.do(acquire("k", "y", "r2", time.Second))[0].Err
-		if want := (&lease.ExhaustedError{Resource: "epochs", Limit: lease.MaxEpoch, Key: "k"}); !reflect.DeepEqual(got, want) {
+		want := &lease.ExhaustedError{Resource: "epochs", Limit: lease.MaxEpoch, Key: "k"}
+		if !reflect.DeepEqual(got, want) {
 			t.Errorf("acquire after MaxEpoch = %v, want %v", got, want)
 		}
 		m = m.restored()

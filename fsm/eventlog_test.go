@@ -41,19 +41,22 @@ type eventModel struct {
 func (m *eventModel) apply(index uint64, stamp fsm.Stamp, ops []lease.Mutation, outcomes []lease.Outcome) {
 	m.now = max(m.now, stamp.Reading)
 	m.expire(index, stamp)
-	// A session's renewal extends its leases without an event, and a detach has no event either.
 	for i, o := range outcomes {
+		// A session's renewal extends its leases, without an event.
 		for key, r := range m.live {
 			if o.Session != nil && r.Session == o.Session.Session.ID {
 				r.LeaseUntil = max(r.LeaseUntil, o.Session.Session.Until)
 				m.live[key] = r
 			}
 		}
-		if o.Err != nil || (!o.Result.Changed && ops[i].Op != lease.OpRenew) { // every successful renewal is an event
+
+		// An operation counts if it has changed a record. The renewal of a lease counts even if it has not.
+		counts := o.Err == nil && (o.Result.Changed || ops[i].Op == lease.OpRenew)
+		if !counts {
 			continue
 		}
 		r := o.Result.Record
-		if ops[i].Op != lease.OpDetach {
+		if ops[i].Op != lease.OpDetach { // a lease leaves its session without an event
 			m.events = append(m.events, lease.Event{
 				Kind:   lease.EventKindOf(ops[i].Op),
 				Record: r,
@@ -135,7 +138,8 @@ func (r *eventReader) readTo(index uint64) error {
 		// need, and that budget must return just this entry.
 		if short, ok := errors.AsType[*query.BudgetError](err); ok {
 			batch, err = r.NextWithin(short.Bytes)
-			if err == nil && (len(batch.Events) == 0 || batch.Events[0].Index != batch.Events[len(batch.Events)-1].Index) {
+			isOneEntry := len(batch.Events) > 0 && batch.Events[0].Index == batch.Events[len(batch.Events)-1].Index
+			if err == nil && !isOneEntry {
 				return fmt.Errorf("NextWithin(%d) = %+v, want exactly one entry", short.Bytes, batch)
 			}
 		}
@@ -306,9 +310,12 @@ func TestEventLogMassExpiry(t *testing.T) {
 	}
 }
 
-// The log retains 100 renewals and 100 other events. 300 renewals overrun only the watcher that wants renewals.
-// 300 releases and acquires then overrun the slow one too, but not the watcher of a key without events. A new
-// watch from the oldest index gets all retained events.
+// The event log retains 100 renewals and, separately, 100 other events. A watcher must fail with ErrTooSlow exactly if
+// an event that it wants is dropped before it has read it. Three watchers fall behind:
+//
+//	renewed  wants all events
+//	slow     wants all events except renewals
+//	idle     watches a key that has no events
 func TestWatcherFailsWhenTooSlow(t *testing.T) {
 	f, err := fsm.Open(fsm.Config{Dir: t.TempDir(), EventLog: eventlog.Limits{Events: 100}})
 	require.NoError(t, err)
@@ -319,6 +326,8 @@ func TestWatcherFailsWhenTooSlow(t *testing.T) {
 	idle := watchEvents(t, m, query.KeyFilter{Key: "quiet"}, 1)
 	renewed := watchEvents(t, m, query.KeyFilter{Renewals: true}, 1)
 	require.NoError(t, errors.Join(idle.readTo(1), slow.readTo(1), renewed.readTo(1)))
+
+	// 300 renewals overrun only renewed.
 	m.mustApply(acquire("k", "o", "", time.Minute))
 	for range 300 {
 		m.since += time.Millisecond
@@ -331,6 +340,8 @@ func TestWatcherFailsWhenTooSlow(t *testing.T) {
 	if err := renewed.readTo(m.index); !errors.Is(err, query.ErrTooSlow) {
 		t.Errorf("lagging watcher with renewals: got %v, want ErrTooSlow", err)
 	}
+
+	// 300 other events overrun slow too, but not idle.
 	for range 150 {
 		m.mustApply(release("k", "o", m.get("k").Record.Epoch))
 		m.mustApply(acquire("k", "o", "", time.Minute))
@@ -345,6 +356,8 @@ func TestWatcherFailsWhenTooSlow(t *testing.T) {
 	if err := idle.readTo(m.index); err != nil || len(idle.events) > 0 {
 		t.Errorf("idle watcher read %v, %v; want no events", idle.events, err)
 	}
+
+	// A new watch cannot start among the dropped events. From the oldest index, it gets all that are retained.
 	_, err = f.EventLog().Watch(query.KeyFilter{}, 1)
 	gone, ok := errors.AsType[*query.GoneError](err)
 	if !ok || gone.Oldest != m.index-100 {
@@ -356,8 +369,9 @@ func TestWatcherFailsWhenTooSlow(t *testing.T) {
 	}
 }
 
-// A restored snapshot or a full queue makes the event log start over from the state. A watcher fails if it has
-// missed events. Leases that were granted before must still be reported when they expire.
+// The event log starts over from the current state in two cases: when the FSM restores a snapshot, and when its queue
+// of unprocessed entries overflows. A watcher must then fail if it has missed events. Leases that were granted before
+// must still be reported when they expire.
 func TestWatcherFailsAfterRestoreOrOverflow(t *testing.T) {
 	for name, lose := range map[string]func(m *machine) error{
 		"restore": func(m *machine) error { return m.restore(m.snapshot()) },

@@ -19,21 +19,22 @@ func Reencode(data []byte) ([]byte, error) {
 	}
 	switch e.kind {
 	case kindOpening:
-		return versioned(EncodeOpening(e.opening), data), nil
+		return withVersionOf(EncodeOpening(e.opening), data), nil
 	case kindSettings:
-		return versioned(EncodeChanges(e.settings), data), nil
+		return withVersionOf(EncodeChanges(e.settings), data), nil
 	case kindRestore:
-		return versioned(EncodeRestore(e.stamp, EncodeRestoreStep(e.restore)), data), nil
+		return withVersionOf(EncodeRestore(e.stamp, EncodeRestoreStep(e.restore)), data), nil
 	}
 	bodies := make([][]byte, len(e.mutations))
 	for i, m := range e.mutations {
 		bodies[i] = EncodeMutation(m)
 	}
-	return versioned(EncodeBatch(e.stamp, bodies), data), nil
+	return withVersionOf(EncodeBatch(e.stamp, bodies), data), nil
 }
 
-func versioned(entry, as []byte) []byte {
-	SetEntryVersion(entry, uint64(as[0]))
+// withVersionOf gives entry the format version of original, which is its first byte.
+func withVersionOf(entry, original []byte) []byte {
+	SetEntryVersion(entry, uint64(original[0]))
 	return entry
 }
 
@@ -75,7 +76,7 @@ func (f *FSM) BreakStateFile() error {
 	return f.file.store.db.Close()
 }
 
-// BreakCommit makes the next flush of the write buffer fail.
+// BreakCommit makes the next flush of the write buffer fail, by adding a key that is too long for bbolt.
 func (f *FSM) BreakCommit() error {
 	return f.changeState(func() error {
 		b, err := f.openBuffer()
@@ -94,14 +95,20 @@ func (f *FSM) Uncommitted() int {
 	return len(f.applied.values)
 }
 
-// Plant inserts a record with one grant in its history, bypassing the lease rules.
+// Plant inserts a record with one grant in its history, at the log index grantedAt. It bypasses the lease rules, but
+// keeps the state's checksum and its count of keys correct.
 func (f *FSM) Plant(record lease.Record, grantedAt uint64) error {
 	if err := f.changeState(f.flushLocked); err != nil {
 		return err
 	}
 	m := f.applied.latest()
 	s := &stored{record: record}
-	s.history = []operation{{op: lease.OpAcquire, moment: moment{position: query.OpPosition{Index: grantedAt}}, epoch: record.Epoch, owner: record.Owner}}
+	s.history = []operation{{
+		op:     lease.OpAcquire,
+		moment: moment{position: query.OpPosition{Index: grantedAt}},
+		epoch:  record.Epoch,
+		owner:  record.Owner,
+	}}
 	value := appendRecord(nil, s)
 	m.sum.add(valueHash(record.Key, value))
 	m.keys++

@@ -45,8 +45,11 @@ func retireAll(m *machine, keys []string) {
 	}
 }
 
+// Retiring a key deletes its record. The test adds and retires 20 MiB of keys three times. The state file must reuse
+// that space instead of growing, and must shrink when it is rebuilt from a snapshot.
 func TestStateFileReclaimsSpaceOfRetiredKeys(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
+	// churn adds and retires keys, and returns the size of the state file.
 	churn := func(prefix string) int64 {
 		keys := fillLarge(m, prefix)
 		m.since += time.Minute

@@ -10,15 +10,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file adds sessions to the [model] of model_test.go, against which the FSM is compared.
+// This file adds sessions to the [model] of model_test.go: a simple second implementation of the lease rules, against
+// which the FSM is compared. w is the model, and an "identity" is the authenticated name of a caller.
 
 // modelSession is a session of the model. Unlike a real one, it is never removed, and its renewal rewrites each of its
-// leases. detached lists every key that has left the session, in order. The holder has confirmed that it knows of
-// detached[:acknowledged].
+// leases.
 type modelSession struct {
 	lease.Session
-	detached     []string
-	acknowledged int
+	detached     []string // every key that has left the session, in order
+	acknowledged int      // how many of those keys the holder has confirmed that it knows of
 }
 
 // backlog returns the detached keys that the holder has not acknowledged.
@@ -64,7 +64,7 @@ func (w *model) canOpenSession(m lease.Mutation) bool {
 func (w *model) decideSession(m lease.Mutation) *lease.SessionResult {
 	s := w.usable(m)
 	if m.Op == lease.OpOpenSession && w.canOpenSession(m) {
-		// Like epochs, session IDs start above the base epoch, so that a restored cluster repeats neither.
+		// Like the epochs of new keys, session IDs start above w.base, so that a restored cluster repeats neither.
 		w.lastSession = max(w.lastSession, lease.SessionID(w.base)) + 1
 		s = &modelSession{Session: lease.Session{ID: w.lastSession, Owner: m.Owner, Identity: m.Identity, TTL: m.TTL}}
 		w.sessions = append(w.sessions, s)
@@ -89,23 +89,19 @@ func (w *model) decideSession(m lease.Mutation) *lease.SessionResult {
 	}
 }
 
-// hasCapacity reports whether s has few enough unacknowledged detachments to take a lease.
+// hasCapacity reports whether a lease may be attached to s.
 //
-// The backlogs of an identity's live sessions, including s, share a capacity of MaxKeys. The rule leaves room for the
-// other sessions if s is stuck:
-//
-//	free = MaxKeys - all those backlogs
-//	s has capacity if its own backlog < free
-//
-// The code tests the same as a sum: own backlog + all those backlogs < MaxKeys.
+// The cluster must remember each detached key until the holder acknowledges it. To limit that memory, the backlogs of
+// an identity's live sessions share room for MaxKeys keys. A session takes no more leases once its own backlog is as
+// large as the room that is left. So a session that never acknowledges leaves room for the others.
 func (w *model) hasCapacity(s *modelSession) bool {
-	used := len(s.backlog())
-	for _, other := range w.sessions {
+	room := int(modelSettings.MaxKeys)
+	for _, other := range w.sessions { // including s
 		if other.Until > w.now && other.Identity == s.Identity {
-			used += len(other.backlog())
+			room -= len(other.backlog())
 		}
 	}
-	return used < int(modelSettings.MaxKeys)
+	return len(s.backlog()) < room
 }
 
 func (w *model) detach(k *modelKey) {
@@ -127,9 +123,8 @@ func (w *model) aim(t *rapid.T, m *lease.Mutation) {
 			m.Session = live[int(m.Session)%len(live)].ID
 		}
 		keys := slices.Sorted(maps.Keys(w.keys))
-		// The range is renew, release, forget and evict.
-		needsGrant := (m.Op > lease.OpAcquire && m.Op <= lease.OpEvict) || m.Op == lease.OpDetach
-		if needsGrant && len(keys) > 0 {
+		needGrant := []lease.Op{lease.OpRenew, lease.OpRelease, lease.OpForget, lease.OpEvict, lease.OpDetach}
+		if slices.Contains(needGrant, m.Op) && len(keys) > 0 {
 			m.Key = rapid.SampledFrom(keys).Draw(t, "granted key")
 			m.Epoch = w.keys[m.Key].Epoch
 		}
@@ -162,7 +157,8 @@ func checkSessions(t *rapid.T, m *machine, w *model) {
 		require.Equal(t, w.attached(s.ID), m.attachedKeys(s.ID))
 		got, ok := m.Session(s.ID)
 		// The FSM must return the model's session while that is live, and must not once it has expired.
-		require.Equal(t, s.Until > w.now, ok && got == s.Session)
+		isLive := s.Until > w.now
+		require.Equal(t, isLive, ok && got == s.Session)
 		if ok {
 			// m.page looks up the detached keys that the response to a renewal would list. Given the model's counts,
 			// those must be the model's backlog.

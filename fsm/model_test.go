@@ -25,7 +25,7 @@ var modelSettings = fsm.Settings{MaxKeys: 3, MaxSessions: 3, HistoryGrants: 2, H
 // state for one key. A key that was never granted has epoch 0.
 type model struct {
 	now  lease.Instant
-	base uint64 // no retired key had a higher epoch
+	base uint64 // the highest epoch of a retired (deleted) key; new keys start above it
 	keys map[string]*modelKey
 
 	sessions    []*modelSession
@@ -110,15 +110,17 @@ func (w *model) decideAcquire(k *modelKey, m lease.Mutation) (verdict string, re
 }
 
 func (w *model) decideRenew(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
+	// A renewal attaches its lease if it names a live session of its caller, which has room and lacks the lease so far.
+	session := w.usable(m)
+	attaches := session != nil && k.Session != m.Session && w.hasCapacity(session)
 	switch {
 	case !k.ownedBy(m) || !w.held(k) || k.Evicted:
 		return "lost", w.left(k)
-	// The renewal names a live session of its caller, which the lease is not in yet and which has room: attach it.
-	case w.usable(m) != nil && k.Session != m.Session && w.hasCapacity(w.usable(m)):
+	case attaches:
 		w.detach(k)
-		w.usable(m).Leases++
+		session.Leases++
 		k.Session = m.Session
-		k.LeaseUntil = max(k.LeaseUntil, w.now.Add(m.TTL), w.usable(m).Until)
+		k.LeaseUntil = max(k.LeaseUntil, w.now.Add(m.TTL), session.Until)
 		return "done", m.TTL
 	case w.now.Add(m.TTL) > k.LeaseUntil:
 		k.LeaseUntil = w.now.Add(m.TTL)
@@ -141,6 +143,7 @@ func (w *model) decideRelease(k *modelKey, m lease.Mutation) (verdict string, re
 	}
 }
 
+// decideForget declares that all state written up to the current epoch is erased.
 func (w *model) decideForget(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
 	switch {
 	case !k.ownedBy(m) || !w.held(k):
@@ -182,8 +185,8 @@ func (w *model) decideEvict(k *modelKey, m lease.Mutation) (verdict string, rema
 	}
 }
 
-// decideRetire deletes the record of a free key. The "floor" is ForgottenAtEpoch, which only RetireWithFloor may
-// discard.
+// decideRetire deletes the record of a free key. That would also lose its ForgottenAtEpoch, or "floor", so a key that
+// has one needs the mode RetireWithFloor.
 func (w *model) decideRetire(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
 	usedRecently := m.Mode == lease.RetireIdle && w.now.Sub(k.LeaseUntil) < time.Minute
 	wouldLoseFloor := m.Mode != lease.RetireWithFloor && k.ForgottenAtEpoch > 0
@@ -242,9 +245,8 @@ func drawMutation(t *rapid.T) lease.Mutation {
 	if m.Op == lease.OpRenew || m.Op == lease.OpDetach || m.Op == lease.OpRenewSession {
 		m.Session = rapid.SampledFrom([]lease.SessionID{1, 2, 0, 3}).Draw(t, "session")
 	}
-	// The operations are numbered in this order: acquire, renew, release, forget, evict, retire, and later those on
-	// sessions. Only evict and retire use By.
-	if m.Op >= lease.OpEvict {
+	switch m.Op {
+	case lease.OpEvict, lease.OpRetire, lease.OpOpenSession, lease.OpRenewSession, lease.OpDetach:
 		m.By = rapid.SampledFrom([]string{"", "ops"}).Draw(t, "by")
 	}
 	switch m.Op {
@@ -267,7 +269,7 @@ func drawMutation(t *rapid.T) lease.Mutation {
 	} else {
 		m.Epoch = rapid.Uint64Range(0, 4).Draw(t, "epoch")
 	}
-	if m.Op <= lease.OpRenew || m.Op == lease.OpOpenSession {
+	if m.Op == lease.OpAcquire || m.Op == lease.OpRenew || m.Op == lease.OpOpenSession {
 		m.TTL = rapid.SampledFrom([]time.Duration{500, 1000, 100, 99}).Draw(t, "ttl") * time.Millisecond // 99 is too short
 	}
 	return m
@@ -281,7 +283,7 @@ func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]lease.Mutation) {
 	batches := map[uint64][]lease.Mutation{}
 	index := uint64(0)
 	term := uint64(0)
-	since := time.Duration(0)
+	since := time.Duration(0) // the leader's clock, from the start
 	w := &model{keys: map[string]*modelKey{}}
 	add := func(kind raft.LogType, data []byte) {
 		index++

@@ -14,7 +14,7 @@ import (
 
 // These tests cover the stored form of a key's record. m.do applies mutations as one log entry at the time m.since.
 // golden compares bytes with a file in testdata. fsm.ReencodeRecord decodes a record and encodes it again, so its error
-// is the decoder's. A record's "floor" is its ForgottenAtEpoch.
+// is the decoder's. A record's "floor" is its ForgottenAtEpoch. record.go describes the format.
 
 // populated returns a machine with a key whose history has every owner operation.
 //
@@ -63,15 +63,22 @@ func TestCorruptRecordsAreRejected(t *testing.T) {
 	m := populated(t)
 	value, err := m.StoredValue("k")
 	require.NoError(t, err)
-	// other is a record with one grant in its history, laid out as in the next test. Its byte 10 claims two grants. To
-	// show that nothing else is wrong with it, the test briefly corrects that byte. The remaining broken records have
-	// an extra byte, or are truncated.
-	other := []byte{0, 0, 1, 2, 0, 1, 'x', 0, 0, 0, 2, 1, 1, 1, 0, 0, 0, 0}
-	broken := [][]byte{append(bytes.Clone(value), 0), other}
-	other[10] = 1
-	_, err = fsm.ReencodeRecord("k", string(other))
+
+	// withGrantCount returns a record with one grant in its history, which claims to have count grants.
+	withGrantCount := func(count byte) []byte {
+		return []byte{
+			0, 0, 1, 2, 0, // expiry, session, state, epoch and floor
+			1, 'x', 0, 0, 0, // the owner; no request ID, attributes or TTL
+			count, 1, // the grants among one operation
+			byte(lease.OpAcquire), 1, 0, 0, 0, // index, ordinal, time and wall time
+			0, // no renewals
+		}
+	}
+	_, err = fsm.ReencodeRecord("k", string(withGrantCount(1)))
 	require.NoError(t, err)
-	other[10] = 2
+
+	// The broken records have an extra byte, have a wrong count, or are truncated.
+	broken := [][]byte{append(bytes.Clone(value), 0), withGrantCount(2)}
 	for n := range value {
 		broken = append(broken, value[:n])
 	}

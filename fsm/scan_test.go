@@ -14,7 +14,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Every full scan detects records that do not match the digest.
+// The test changes the state file behind the state machine's back, so that its records no longer match the hash of
+// the state. Every operation that reads all records must notice that, and stop the node.
 func TestScanStopsNodeOnCorruption(t *testing.T) {
 	faults := map[string]func(*machine) error{
 		"lost record": func(m *machine) error { return m.Overwrite(fsm.Records, "k", nil) },
@@ -53,7 +54,9 @@ func TestScanStopsNodeOnCorruption(t *testing.T) {
 	}
 }
 
-// The index value of an entry has the owner of each key that it retires.
+// Retiring a key deletes its record, so the history stores the key's last owner instead. One log entry that retires
+// 9,000 keys with the longest owner name thus makes a history value of over 2 MB, which a snapshot must be able to
+// hold.
 func TestSnapshotRestoresLargeRetireEntry(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	var keys []string

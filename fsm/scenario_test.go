@@ -61,10 +61,11 @@ func runScenario(t *testing.T, text string) string {
 	return s.out.String()
 }
 
+// scenario runs the commands of one file on a machine, an FSM for which the test plays raft.
 type scenario struct {
 	*machine
 	out     strings.Builder
-	waiting []lease.Mutation
+	waiting []lease.Mutation // for the next entry
 }
 
 func (s *scenario) printf(format string, args ...any) { fmt.Fprintf(&s.out, "= "+format+"\n", args...) }
@@ -85,9 +86,12 @@ func (s *scenario) flush() {
 
 // run executes one command. A mutation is only queued for flush, because the next line may add to its entry.
 func (s *scenario) run(words []string) {
-	argument := append(words, "", "", "")[1] // empty if there is none
+	argument := ""
+	if len(words) > 1 {
+		argument = words[1]
+	}
 	switch words[0] {
-	case "at":
+	case "at": // sets the leader's clock
 		since, err := time.ParseDuration(argument)
 		require.NoError(s.t, err)
 		s.since = since
@@ -97,7 +101,7 @@ func (s *scenario) run(words []string) {
 		s.waiting = append(s.waiting, s.parse(slices.Insert(words, 1, ""))) // these have no key
 	case "evict", "retire":
 		s.waiting = append(s.waiting, s.parseAdmin(words))
-	case "set":
+	case "set": // changes a cluster setting
 		name, text, _ := strings.Cut(argument, "=")
 		value, err := strconv.ParseUint(text, 10, 64)
 		require.NoError(s.t, err)
@@ -119,17 +123,17 @@ func (s *scenario) run(words []string) {
 			}
 			s.printf("%d %v %s of %s epoch %d at %v%s", e.Index, e.Op, e.Key, e.Owner, e.Epoch, sinceStart(e.At), by)
 		}
-	case "tick":
+	case "tick": // an entry without mutations, which only advances the cluster clock
 		s.printf("%v", s.log(batch(s.stamp())))
-	case "open":
+	case "open": // the first entry of a new leader
 		s.term++
 		opened := s.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime.Add(s.since)})).(fsm.Opened)
 		s.printf("term %d at %v", opened.Term, sinceStart(opened.Now))
-	case "stale-tick":
+	case "stale-tick": // a tick that was stamped in the previous term
 		stamp := s.stamp()
 		stamp.Term--
 		s.printf("%v", s.log(batch(stamp)))
-	case "reinstall":
+	case "reinstall": // continues with an FSM that is restored from a snapshot
 		s.machine = s.restored()
 	default:
 		s.t.Fatalf("unknown command %q", words)

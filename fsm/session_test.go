@@ -17,14 +17,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A lease is "attached" to a session by a renewal that names the session. Any change but a renewal detaches it, and
-// adds a numbered "detachment" to the session. The responses to the session's renewals list those keys, a page at a
-// time, until the holder acknowledges their numbers. The unacknowledged ones are the "backlog".
+// A renewal that names a session attaches its lease to that session. Any other change, such as an eviction, detaches
+// the lease again, and the holder must learn of that "detachment". So the responses to the session's renewals list the
+// detached keys, a page at a time, until the holder acknowledges how many it has seen.
 //
-// A machine (harness_test.go) is an FSM that the test feeds. m.do applies its arguments as one log entry at the time
-// m.since, even if there are none. m.restored() copies the machine through a snapshot. m.snapshot() also flushes
-// buffered records to the state file; m.Uncommitted counts those records, and m.Commits the flushes. benchKey(i) is the
-// i-th key in sort order.
+// The tests feed log entries to a machine m, which wraps an FSM. They use these helpers from other files:
+//
+//	m.do(mutations...)             applies one log entry at the time m.since, even without mutations
+//	m.restored()                   a copy of m, made through a snapshot
+//	acquire(key, owner, id, ttl)   a mutation; id is the request ID
+//	renew(key, owner, epoch, ttl)  a mutation
+//	mutationsFor(n, f)             the mutations f(0) to f(n-1)
+//	benchKey(i)                    the i-th key in sort order
 
 func openSession(owner string, ttl time.Duration) lease.Mutation {
 	return lease.OpenSessionRequest{Owner: owner, TTL: ttl}.Mutation()
@@ -62,9 +66,11 @@ func (m *machine) fillSession(n int, key func(int) string) lease.SessionID {
 	return id
 }
 
-// withSessions returns a machine at 100 s, with two sessions. Session 1 expired at 90 s, and remains as a
-// tombstone because the key "expired" names it. Session 2 lasts until 140 s. It has the lease k0, and k1 was
-// detached from it.
+// withSessions returns a machine at 100 s, with two sessions:
+//
+//   - Session 1 has expired at 90 s. The record of the key "expired" still names it, so the session is not deleted, but
+//     kept as a "tombstone".
+//   - Session 2 lasts until 140 s. The lease k0 is attached to it, and k1 was detached by its release.
 func withSessions(t testing.TB) *machine {
 	m := openMachine(t, fsm.Settings{})
 	m.fillSession(1, func(int) string { return "expired" })
@@ -89,11 +95,12 @@ func (m *machine) page(renewal *lease.SessionResult) []string {
 	return keys
 }
 
-// fillBacklog opens a session of x with n detachments.
+// fillBacklog opens a session of owner x with n unacknowledged detachments. It attaches n leases, and evicts them.
 func (m *machine) fillBacklog(n int, key func(int) string) lease.SessionID {
 	id := m.fillSession(n, key)
-	for evictions := range slices.Chunk(mutationsFor(n, func(i int) lease.Mutation { return evict(key(i), 1, lease.EvictNow, "") }), 500) {
-		m.do(evictions...)
+	evictions := mutationsFor(n, func(i int) lease.Mutation { return evict(key(i), 1, lease.EvictNow, "") })
+	for chunk := range slices.Chunk(evictions, 500) {
+		m.do(chunk...)
 	}
 	return id
 }
@@ -101,24 +108,24 @@ func (m *machine) fillBacklog(n int, key func(int) string) lease.SessionID {
 // A session has two more detachments than fit on a page. Short keys reach the limit on their number, and long
 // keys the limit on bytes.
 func TestSessionPagesDetachedKeys(t *testing.T) {
-	for keyBytes, full := range map[int]int{8: lease.MaxDetachedKeys, 512: lease.MaxDetachedBytes / 512} {
+	for keyBytes, pageSize := range map[int]int{8: lease.MaxDetachedKeys, 512: lease.MaxDetachedBytes / 512} {
 		m := openMachine(t, fsm.Settings{})
 		key := func(i int) string { return fmt.Sprintf("%0*d", keyBytes, i) }
-		id := m.fillBacklog(full+2, key)
+		id := m.fillBacklog(pageSize+2, key)
 		m = m.restored()
 		first := m.mustApplySession(renewSession(id, "x", 0))
-		require.EqualValues(t, full+2, first.Detachments)
-		require.Len(t, m.page(first), full)
+		require.EqualValues(t, pageSize+2, first.Detachments)
+		require.Len(t, m.page(first), pageSize)
 		// Acknowledge the first page. The next entry deletes its detachments, so a late lookup for it finds nothing.
-		second := m.mustApplySession(renewSession(id, "x", uint64(full)))
+		second := m.mustApplySession(renewSession(id, "x", uint64(pageSize)))
 		m.do()
-		require.Equal(t, []string{key(full), key(full + 1)}, m.page(second))
+		require.Equal(t, []string{key(pageSize), key(pageSize + 1)}, m.page(second))
 		require.Empty(t, m.page(first), "an overtaken renewal must not get later keys under its own numbers")
 	}
 }
 
-// Once 2,500 detachments are acknowledged or their session expires, each entry deletes 1,024 of them. A page is
-// empty if its first detachment is deleted, which shows exactly how far the deletion has come.
+// 2,500 detachments become obsolete at once, because they are acknowledged or their session expires. Each following
+// log entry must delete 1,024 of them, and a machine that is restored from a snapshot in between must do the same.
 func TestSessionDeletesDetachmentsOverSeveralEntries(t *testing.T) {
 	const n = 2500
 	for name, since := range map[string]time.Duration{"acknowledged": 0, "expired": time.Hour} {
@@ -132,7 +139,8 @@ func TestSessionDeletesDetachmentsOverSeveralEntries(t *testing.T) {
 				m.do()
 				restored.do()
 				require.Equal(t, m.lastDigest(), restored.lastDigest())
-				// The page that begins after the deleted detachments is complete. One that begins one earlier is empty.
+				// A page is empty if its first detachment is deleted. So the deletion has come exactly this far if the
+				// page that begins here is complete, and the page that begins one detachment earlier is empty.
 				rest := &lease.SessionResult{Session: lease.Session{ID: id}, Acknowledged: uint64(deleted), Detachments: n}
 				require.Len(t, m.page(rest), n-deleted)
 				rest.Acknowledged--
@@ -158,10 +166,12 @@ func TestSessionDetachHasOnlyAnExpiryEvent(t *testing.T) {
 	require.Equal(t, lease.Expired, w.events[0].Kind)
 }
 
+// Changed records are buffered, and then flushed to the state file. m.Uncommitted counts the buffered records, and
+// m.Commits the flushes. Renewing a session must extend its leases without adding to either count.
 func TestSessionRenewalsAndLookupsWriteNothing(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	id := m.fillSession(10, benchKey)
-	m.snapshot()
+	m.snapshot() // flushes the buffered records
 	commits := m.Commits()
 	for range 2 * fsm.DefaultLimits().BufferRecords {
 		m.since += time.Second
@@ -187,16 +197,16 @@ func (m *machine) attachedKeys(id lease.SessionID) (keys []string) {
 	}
 }
 
-// A session with n leases is renewed until 61 s, and then expires. The event log looks up its keys in the background.
-// By then, one has a new owner and another is retired. Watchers must still get all n expiries, followed by those two
-// events.
+// A session with n leases is renewed until 61 s, and then expires. The expiry events are built in the background. By
+// that time, one key has a new owner, and another is retired, which deletes its record. Watchers must still get all n
+// expiries, followed by the acquire and the retirement.
 func TestSessionExpiryReportsEveryKey(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	n := testsize.Pick(100_000, 3000)
 	id := m.fillSession(n, benchKey)
 	m.since = time.Second
 	m.mustApplySession(renewSession(id, "x", 0))
-	m.snapshot()
+	m.snapshot() // flushes the buffered records
 	w := watchEvents(t, m, query.KeyFilter{}, m.index)
 	commits := m.Commits()
 	m.since = time.Hour
@@ -208,15 +218,16 @@ func TestSessionExpiryReportsEveryKey(t *testing.T) {
 	require.NoError(t, w.readTo(m.index))
 	require.Len(t, w.events, n+2)
 	for i, e := range w.events[:n] {
-		if r := e.Record; e.Kind != lease.Expired || r.Key != benchKey(i) || r.Session != id || r.LeaseUntil != instant(61*time.Second) {
+		endsWithSession := e.Record.Session == id && e.Record.LeaseUntil == instant(61*time.Second)
+		if e.Kind != lease.Expired || e.Record.Key != benchKey(i) || !endsWithSession {
 			t.Fatalf("event %d = %+v, want an expiry with the session, in key order", i, e)
 		}
 	}
 	require.Equal(t, 1, m.EventLog().Held())
 }
 
-// The heap must grow by less than one key per lease. In "tombstones", each lease has a session of its own, which
-// expires with the next entry but is kept because the record names it.
+// The heap must grow by fewer bytes per lease than a key has. In "tombstones", each lease has a session of its own,
+// which expires with the next entry but is kept because the lease's record names it.
 func TestAttachedLeasesAndTombstonesStayOnDisk(t *testing.T) {
 	const n = 10_000
 	key := func(i int) string { return benchKey(i) + strings.Repeat("k", 20) }
@@ -225,7 +236,11 @@ func TestAttachedLeasesAndTombstonesStayOnDisk(t *testing.T) {
 		"tombstones": func(m *machine) {
 			for i := range n {
 				m.since += time.Second
-				m.do(openSession("x", time.Second), acquire(key(i), "x", "", time.Second), inSession(lease.SessionID(i+1), renew(key(i), "x", 1, time.Second)))
+				m.do(
+					openSession("x", time.Second),
+					acquire(key(i), "x", "", time.Second),
+					inSession(lease.SessionID(i+1), renew(key(i), "x", 1, time.Second)),
+				)
 				await(m.t, m, m.index)
 			}
 		},
@@ -254,8 +269,8 @@ func TestBackupIncludesSessions(t *testing.T) {
 	require.Equal(t, time.Hour, b.LongestTTL)
 }
 
-// k0 was last renewed at 30 s, and its session has extended it until 140 s. The forget writes that expiry into its
-// record. The longest TTL must still be the session's minute, not those 110 s.
+// k0 was last renewed at 30 s, and its session has extended it until 140 s. A forget detaches k0, which writes that
+// expiry into its record. The longest TTL in a backup must still be the session's minute, not those 110 s.
 func TestSessionTimeDoesNotCountAsTTL(t *testing.T) {
 	m := withSessions(t)
 	m.mustApply(forget("k0", "x", 1))
@@ -263,10 +278,14 @@ func TestSessionTimeDoesNotCountAsTTL(t *testing.T) {
 	require.Equal(t, time.Minute, b.LongestTTL)
 }
 
+// After the restore of a backup, session IDs must start above the restore's base epoch, as epochs do. A restore takes
+// several log entries, its steps.
 func TestRestoreNeverReusesSessionIDs(t *testing.T) {
 	apply := func(m *machine, s fsm.RestoreStep) any {
 		return m.log(fsm.EncodeRestore(m.stamp(), fsm.EncodeRestoreStep(s)))
 	}
+
+	// A new cluster that awaits a restore opens no session until the last step.
 	m := newMachine(t)
 	steps := restoreSteps()
 	m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime, AwaitRestore: true}))
@@ -276,6 +295,7 @@ func TestRestoreNeverReusesSessionIDs(t *testing.T) {
 	}
 	require.EqualValues(t, steps[0].Begin.BaseEpoch+1, m.mustApplySession(openSession("x", time.Second)).Session.ID)
 
+	// A cluster that already has a session accepts the restore only once that session has expired.
 	used := openMachine(t, fsm.Settings{})
 	used.mustApplySession(openSession("x", time.Second))
 	require.IsType(t, &lease.RestoreError{}, apply(used, steps[0]))
@@ -303,11 +323,13 @@ func TestAttachingObeysLoweredMaxTTL(t *testing.T) {
 	require.Equal(t, id, m.mustApply(inSession(id, renew("old", "x", 1, time.Hour))).Record.Session, "a lease keeps its TTL")
 }
 
+// Each case deletes or adds one row of the sessions in the state file. The integrity checks must notice.
 func TestSessionCorruptionIsDetected(t *testing.T) {
 	// The key of a row is its kind, a session's ID, and for some kinds a lease's key or a number.
 	const (
 		live, tombstone, attachment, detachment, unknownKind = "\x01", "\x02", "\x03", "\x04", "\x09"
 
+		// The numbers 1 and 2, in big-endian order.
 		one = "\x00\x00\x00\x00\x00\x00\x00\x01"
 		two = "\x00\x00\x00\x00\x00\x00\x00\x02"
 	)

@@ -12,8 +12,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Bootstrap compares every setting, and every setting has limits. This test fails if a new setting
-// lacks either.
+// Every field of Settings must be covered by Differences, which compares the settings of two nodes, and by Validate.
+// This test fails if a new setting is missing from either.
 func TestSettingsAreComparedAndValidated(t *testing.T) {
 	own := fsm.DefaultSettings()
 	if d := own.Differences(own); d != nil {
@@ -139,9 +139,12 @@ func TestHeldLeaseKeepsItsTTLUnderALowerLimit(t *testing.T) {
 			t.Errorf("%+v: got %v, want %s", mutation, err, want)
 		}
 	}
+
+	// A lease that was shorter than the new limit cannot grow beyond it.
 	rejected(renew("short", "o", 1, time.Hour), lease.CodeInvalid)
 	m.mustApply(renew("short", "o", 1, time.Minute))
 
+	// k keeps its TTL of an hour, through a forget, snapshots, and renewals that displace each other from the history.
 	m.since += time.Minute
 	m.mustApply(forget("k", "o", 1))
 	for range 3 {
@@ -156,6 +159,7 @@ func TestHeldLeaseKeepsItsTTLUnderALowerLimit(t *testing.T) {
 		}
 	}
 
+	// The exemption ends with the lease.
 	m.mustApply(release("k", "o", 1))
 	rejected(first, lease.CodeLost)
 	rejected(renew("k", "o", 1, time.Hour), lease.CodeLost)

@@ -145,43 +145,44 @@ func TestSnapshotRejectsNewerVersion(t *testing.T) {
 	}
 }
 
-// Plant stores a record without checking it, as if granted at the log index grantedAt. Writing a snapshot must then
-// detect an impossible one. The state is at index 3, so index 9 is in its future.
+// Each case stores a record with Plant, which checks nothing. Writing a snapshot must then detect the records that are
+// impossible. grantedAt is the log index of the record's grant. The state is at index 3, so index 9 is in its future.
 func TestSnapshotRejectsInvalidRecords(t *testing.T) {
+	// The state knows the latest expiry that it has ever granted. Here that is the expiry of "j".
+	latestExpiry := instant(0).Add(lease.MinTTL)
+	tooLate := instant(1).Add(lease.MinTTL)
 	for name, plant := range map[string]struct {
 		record    lease.Record
 		grantedAt uint64
 	}{
 		"valid": {
-			record:    lease.Record{Key: "k", Owner: "x", Epoch: 7, LeaseUntil: instant(0)},
+			record:    lease.Record{Key: "k", Owner: "x", Epoch: 7, LeaseUntil: latestExpiry},
 			grantedAt: 1,
 		},
 		"after the latest expiry": {
-			record:    lease.Record{Key: "k", Owner: "x", Epoch: 7, LeaseUntil: instant(1)},
+			record:    lease.Record{Key: "k", Owner: "x", Epoch: 7, LeaseUntil: tooLate},
 			grantedAt: 1,
 		},
 		"granted after the state": {
-			record:    lease.Record{Key: "k", Owner: "x", Epoch: 7, LeaseUntil: instant(0)},
+			record:    lease.Record{Key: "k", Owner: "x", Epoch: 7, LeaseUntil: latestExpiry},
 			grantedAt: 9,
 		},
 		"invalid owner": {
-			record:    lease.Record{Key: "k", Owner: " ", Epoch: 7, LeaseUntil: instant(0)},
+			record:    lease.Record{Key: "k", Owner: " ", Epoch: 7, LeaseUntil: latestExpiry},
 			grantedAt: 1,
 		},
 		"invalid key": {
-			record:    lease.Record{Key: "k\n", Owner: "x", Epoch: 7, LeaseUntil: instant(0)},
+			record:    lease.Record{Key: "k\n", Owner: "x", Epoch: 7, LeaseUntil: latestExpiry},
 			grantedAt: 1,
 		},
 	} {
 		m := openMachine(t, fsm.Settings{})
 		m.mustApply(acquire("j", "x", "", lease.MinTTL))
 		m.mustApply(release("j", "x", 1))
-		// The grant of j has made MinTTL the latest expiry that the state knows. Shift the table's times, so that
-		// instant(0) is exactly that limit, and instant(1) a nanosecond beyond it.
-		plant.record.LeaseUntil = plant.record.LeaseUntil.Add(lease.MinTTL)
 		require.NoError(t, m.Plant(plant.record, plant.grantedAt))
 		var corrupt *fsm.CorruptStateError
-		if err := m.persist(&sink{}); errors.As(err, &corrupt) == (name == "valid") {
+		wantCorrupt := name != "valid"
+		if err := m.persist(&sink{}); errors.As(err, &corrupt) != wantCorrupt {
 			t.Errorf("Persist(%s) = %v, want a CorruptStateError only for an invalid record", name, err)
 		}
 	}
@@ -241,9 +242,12 @@ func TestSnapshotWriteErrorCancelsSink(t *testing.T) {
 	}
 }
 
-// raft may apply many entries between Snapshot and Persist. With the tiny limits here, those entries make bbolt remap
-// the state file, which would block if Snapshot had left a transaction open. The snapshot then contains 490 entries
-// more than raft knows of, which the restored machine must skip when they are replayed.
+// raft may apply many entries between Snapshot and Persist, here 490. That has two risks:
+//
+//   - With the tiny limits here, those entries make bbolt remap the state file. That would block if Snapshot had left a
+//     transaction open.
+//   - The snapshot contains 490 entries more than raft knows of. The restored machine must skip them when raft replays
+//     them.
 func TestApplyDoesNotWaitForAPendingSnapshot(t *testing.T) {
 	limits := fsm.DefaultLimits()
 	limits.MmapBytes = 1
@@ -328,11 +332,16 @@ func frames(t *testing.T, snapshot []byte) [][]byte {
 	return all
 }
 
+// Each case rearranges the frames of a valid snapshot, and fixes the checksum. CheckSnapshot must still reject it.
 func TestSnapshotRejectsInvalidFrameSequences(t *testing.T) {
 	good := populated(t).snapshot()
 	header := good[:headerBytes]
-	// Frame 0 is the meta, 1 and 2 are records, and the history begins at 3. The last frame has four counts: no
-	// sessions, two records, three frames of other operations, and two of renewals.
+	// The frames are:
+	//
+	//	0       the metadata ("meta")
+	//	1, 2    the records
+	//	from 3  the history: three frames of operations other than renewals, and two frames of renewals
+	//	last    the end frame, whose four bytes count the sessions (0), records (2) and history frames (3 and 2)
 	all := frames(t, good)
 	join := func(frames ...[]byte) []byte {
 		content := slices.Concat(append([][]byte{header}, frames...)...)
@@ -347,6 +356,8 @@ func TestSnapshotRejectsInvalidFrameSequences(t *testing.T) {
 	// In the meta, the key count follows version, index, term and a flag, and then the clock and the latest expiry.
 	moreKeys := bytes.Clone(all[0])
 	moreKeys[2+4+9+9]++ // skip the kind, the length, four 1-byte varints and two 9-byte varints
+
+	adjustedEnd := []byte{frameEnd, 4, 0, 2, 2, 2} // counts one frame of operations less
 	for name, data := range map[string][]byte{
 		"no meta":                         join(all[1:]...),
 		"meta twice":                      insertAt(0, all[0]),
@@ -358,7 +369,7 @@ func TestSnapshotRejectsInvalidFrameSequences(t *testing.T) {
 		"end twice":                       join(append(slices.Clone(all), all[last])...),
 		"unknown frame kind":              insertAt(last, []byte{frameUnknown, 0}),
 		"oversized frame":                 insertAt(last, []byte{frameRenewals, 0xff, 0xff, 0xff, 0x7f}),
-		"missing operation, adjusted end": join(slices.Concat(all[:3], all[4:last], [][]byte{{frameEnd, 4, 0, 2, 2, 2}})...),
+		"missing operation, adjusted end": join(slices.Concat(all[:3], all[4:last], [][]byte{adjustedEnd})...),
 		"wrong key count":                 join(slices.Insert(slices.Clone(all[1:]), 0, moreKeys)...),
 		"an empty operation":              insertAt(last, []byte{frameRenewals, 0}),
 	} {

@@ -21,7 +21,9 @@ func newTestStore(t *testing.T) *store {
 	return s
 }
 
-// The tree grows to several levels and shrinks to an inline bucket, while readers keep older versions.
+// The store is a bbolt file with its own code for reading, which verifies checksums. This test applies random writes to
+// both a store and a map, and compares them. The writes make bbolt's tree grow to several levels, and shrink until it
+// has no page of its own. A read that began before a write must not see that write.
 func TestStoreAgreesWithAMap(t *testing.T) {
 	const keys = 300
 	s := newTestStore(t)
@@ -80,22 +82,27 @@ func TestStoreAgreesWithAMap(t *testing.T) {
 	}
 }
 
-// A page becomes corrupt after the store has verified it, but before bbolt reads it. Byte 3 is in the page's
-// ID, which bbolt checks. Byte 1000 is in a value, which it copies unchecked.
+// Before a write, the store verifies the pages that bbolt will read. Here a page becomes corrupt just after that, and
+// the write must still fail. Byte 3 is in the page's ID, which bbolt checks. Byte 1000 is in a value, which bbolt
+// copies unchecked.
 func TestStoreDetectsCorruptionDuringACommit(t *testing.T) {
 	for name, offset := range map[string]int64{"bbolt panics": 3, "bbolt copies it": 1000} {
 		t.Run(name, func(t *testing.T) {
 			s := newTestStore(t)
 			put := func(key string) error {
-				return s.write(storeBatch{recordsBucket: {{[]byte(key), make([]byte, s.pageSize/2)}}}, randomFill)
+				w := keyValue{key: []byte(key), value: make([]byte, s.pageSize/2)}
+				return s.write(storeBatch{recordsBucket: {w}}, randomFill)
 			}
 			require.NoError(t, put("a"))
+
+			// Mark the page of "a" as already verified by the next transaction, and then overwrite one of its bytes.
 			leaf := s.latest.Load().root.children[recordsBucket]
-			leaf.verifiedInTx = s.tracker.txID + 1 // the next write has already checked it
+			leaf.verifiedInTx = s.tracker.txID + 1
 			file, err := os.OpenFile(s.file.Name(), os.O_WRONLY, 0)
 			require.NoError(t, err)
 			_, err = file.WriteAt([]byte{1}, int64(leaf.id)*int64(s.pageSize)+offset)
 			require.NoError(t, errors.Join(err, file.Close()))
+
 			if err := put("b"); !errors.As(err, new(*CorruptStateError)) {
 				t.Errorf("write = %v, want a CorruptStateError", err)
 			}

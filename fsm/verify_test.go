@@ -14,6 +14,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Verify reads a machine's whole state, checks its invariants, and returns statistics. It must accept every state that
+// the machine can reach, and reject corrupt ones.
+//
+// In the machine that populated returns, x holds "j" at epoch 1 and "k" at epoch 3. Epoch 1 of "k" was forgotten, which
+// set its "floor" (ForgottenAtEpoch). Setting m.since advances the clock, and m.restored() copies m through a snapshot.
+
 func TestVerifyCounts(t *testing.T) {
 	m := newMachine(t)
 	if stats, err := m.Verify(); err != nil || stats.Keys != 0 {
@@ -29,6 +35,8 @@ func TestVerifyCounts(t *testing.T) {
 			t.Errorf("Verify() = %+v, want %+v", stats, want)
 		}
 	}
+
+	// Both leases expire, and only "k" is acquired again.
 	m.since = 48 * time.Hour
 	m.mustApply(acquire("k", "z", "", time.Minute))
 	if stats, err := m.Verify(); err != nil || stats.Held != 1 || stats.HighestEpoch != 4 {
@@ -63,6 +71,8 @@ func TestVerifyAcceptsReachableStates(t *testing.T) {
 	}
 }
 
+// A session extends a lease for longer than the maximum TTL, without any renewal in the lease's own history. When the
+// lease is detached, its record gets that late expiry, which Verify must not take for corruption.
 func TestVerifyAcceptsLeaseDetachedLongAfterItsRenewal(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	id := m.fillSession(1, func(int) string { return "k" })
@@ -75,6 +85,7 @@ func TestVerifyAcceptsLeaseDetachedLongAfterItsRenewal(t *testing.T) {
 	require.NoError(t, err)
 }
 
+// Each case corrupts the stored record of "k" or the history, and expects a part of Verify's error.
 func TestVerifyDetectsCorruption(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -101,7 +112,9 @@ func TestVerifyDetectsCorruption(t *testing.T) {
 	t.Run("missing record", func(t *testing.T) { checkVerifyFails(t, populated(t), fsm.Records, "k", nil, "no record") })
 	t.Run("bytes", func(t *testing.T) { checkVerifyFails(t, populated(t), fsm.Records, "k", []byte{9}, "corrupt") })
 	t.Run("extra operation", func(t *testing.T) {
-		checkVerifyFails(t, populated(t), fsm.Lifecycle, "\xff\xff\xff\xff\xff\xff\xff\xff", []byte{1, 0, 1, 'k'}, "the count is")
+		// The bucket Lifecycle lists the operations in the history. Add one that the stored count does not include.
+		const lastKey = "\xff\xff\xff\xff\xff\xff\xff\xff"
+		checkVerifyFails(t, populated(t), fsm.Lifecycle, lastKey, []byte{1, 0, 1, 'k'}, "the count is")
 	})
 	t.Run("expiry before release", func(t *testing.T) {
 		m := populated(t)

@@ -16,6 +16,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// m is an FSM for which the test plays raft. m.do and m.mustApply apply mutations as one log entry, at the time
+// m.since. m.history(key, pageSize) reads all pages of a key's history, or with an empty key, of the history of all
+// keys.
+
 func keysOf(view query.ListView) string {
 	var keys []string
 	for _, r := range view.Records {
@@ -24,8 +28,9 @@ func keysOf(view query.ListView) string {
 	return strings.Join(keys, " ")
 }
 
-// Of six keys, b2 and b3 are free. A record counts as the bytes of its key and owner, so a and b1 take 6 + 7 = 13. next
-// is the last key that the page has examined, even if it was filtered out.
+// Of six keys, b2 and b3 are free. Each case expects the keys of one page, and the last key that the page has examined
+// (next), even if that key was filtered out. For MaxBytes, a record counts as its key and owner, so a and b1 take
+// 6 + 7 = 13 bytes.
 func TestListPages(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	for _, key := range []string{"a", "b1", "b2", "b3", "b4", "c"} {
@@ -80,8 +85,8 @@ func TestListPages(t *testing.T) {
 	}
 }
 
-// All four operations are in log entry 2, with the ordinals 0 to 3. Each counts as 6 bytes, its key and owner.
-// next is the ordinal of the last operation that the page has examined.
+// All four operations are in log entry 2, where their positions ("ordinals") are 0 to 3. next is the ordinal of the
+// last operation that the page has examined. For MaxBytes, each operation counts as 6 bytes, its key and owner.
 func TestHistoryPages(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	m.do(
@@ -151,8 +156,9 @@ func TestHistoryPages(t *testing.T) {
 	}
 }
 
-// The history of all keys refers to 9,000 renewals, of which the record retains only the last. A page must end
-// after a limited number of such dead references, even though it is almost empty.
+// The history of all keys only refers to operations, which are stored in the keys' records. Here it refers to 9,000
+// renewals, of which the record retains only the last. A page must end after a limited number of such dead references,
+// even though it is almost empty.
 func TestHistoryPageLimitsScanOfTrimmedOperations(t *testing.T) {
 	m := openMachine(t, fsm.Settings{HistoryRenewals: 1})
 	m.mustApply(acquire("k", "x", "", time.Second))
@@ -160,7 +166,8 @@ func TestHistoryPageLimitsScanOfTrimmedOperations(t *testing.T) {
 	for range 9 {
 		for i := range renewals {
 			// Each renewal extends the lease slightly.
-			renewals[i] = renew("k", "x", 1, time.Second+time.Duration(m.index)*time.Second+time.Duration(i)*time.Millisecond)
+			ttl := time.Second + time.Duration(m.index)*time.Second + time.Duration(i)*time.Millisecond
+			renewals[i] = renew("k", "x", 1, ttl)
 		}
 		m.do(renewals...)
 	}

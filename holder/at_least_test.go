@@ -73,6 +73,8 @@ func (s longPoll) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.
 	return s.Store.Acquire(ctx, req)
 }
 
+// The holder counts a lease from its request, so a grant of one TTL would be over on arrival. This grant lasts an hour,
+// so the holder must accept it, with a whole window.
 func TestAtLeastAcceptsTheGrantOfALongPoll(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := newHolder(t, longPoll{w.memory}, holder.Config{Owner: "a", TTL: ttl, Clock: lease.NewSystemClock()})
@@ -84,6 +86,8 @@ func TestAtLeastAcceptsTheGrantOfALongPoll(t *testing.T) {
 	})
 }
 
+// WithAtLeast is for a job that runs once per round. While the key is taken, Run must skip the job, and the ways of
+// waiting are invalid. Only WithWaitForNextRound lets the caller wait.
 func TestAtLeastWaitsOnlyOnRequest(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("a", lease.NewSystemClock())

@@ -12,6 +12,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A store reports in Result.SentAt when it sent the request that succeeded, and the holder counts the lease from then.
+// These tests cover stores that report that time wrongly or not at all. window is the TTL less the margin.
+
 // noSentAtStore does not report Result.SentAt.
 type noSentAtStore struct{ lease.Store }
 
@@ -34,6 +37,7 @@ func (s futureSentAtStore) Acquire(ctx context.Context, req lease.AcquireRequest
 	return result, err
 }
 
+// A SentAt in the future must not lengthen the lease.
 func TestFutureSentAtIsIgnored(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		h := newHolder(t, futureSentAtStore{w.memory}, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: w.replicaClock()})
@@ -41,10 +45,11 @@ func TestFutureSentAtIsIgnored(t *testing.T) {
 	})
 }
 
-// Without SentAt, a grant is measured from the start of the call, so a long wait consumes it. The
-// holder releases that grant and shortens later waits.
+// Without SentAt, the holder must count a lease from the start of its call. It waits a minute for each of two keys:
 //
-// So the first key is held at epoch 3, after epoch 2 was wasted, and the second at epoch 2.
+//   - The first key is granted at epoch 2, but a minute is longer than the TTL. The holder releases that useless grant,
+//     and acquires epoch 3. From then on, it waits in short calls.
+//   - The second key is therefore usable at once, at epoch 2.
 func TestAwaitShortensWaitsWithoutSentAt(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := newHolder(t, noSentAtStore{w.memory}, holder.Config{Owner: "r2", TTL: ttl, Margin: margin, Clock: lease.NewSystemClock()})

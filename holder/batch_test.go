@@ -42,16 +42,21 @@ func TestManyLeasesUseFewResources(t *testing.T) {
 		h := w.holder("r1", lease.NewSystemClock())
 		before := heapInUse()
 		goroutines := runtime.NumGoroutine()
-		stored := leasetest.NewMemory(lease.NewSystemClock()) // to subtract the store's own memory
+		storeAlone := leasetest.NewMemory(lease.NewSystemClock())
 		leases := acquireMany(t, h, n)
 		after := heapInUse()
+
+		// The heap has grown by the memory of both the holder and its store. To subtract the store's part, put the same
+		// leases in a store without a holder.
 		for _, l := range leases {
-			_, err := stored.Acquire(t.Context(), lease.AcquireRequest{Key: l.Key(), Owner: "r1", TTL: ttl, RequestID: l.Key()})
+			req := lease.AcquireRequest{Key: l.Key(), Owner: "r1", TTL: ttl, RequestID: l.Key()}
+			_, err := storeAlone.Acquire(t.Context(), req)
 			require.NoError(t, err, "acquire")
 		}
-		// The first growth of the heap is that of holder and store together, and the second that of a store
-		// alone.
-		bytesPerLease := (int(after-before) - int(heapInUse()-after)) / n
+		holderAndStoreBytes := int(after - before)
+		storeBytes := int(heapInUse() - after)
+		bytesPerLease := (holderAndStoreBytes - storeBytes) / n
+
 		extraGoroutines := runtime.NumGoroutine() - goroutines
 		requests := h.Stats().Requests
 		time.Sleep(seconds * time.Second)
@@ -64,7 +69,7 @@ func TestManyLeasesUseFewResources(t *testing.T) {
 		for _, l := range leases {
 			require.NoError(t, l.Check())
 		}
-		runtime.KeepAlive(stored)
+		runtime.KeepAlive(storeAlone)
 	})
 }
 
@@ -100,9 +105,9 @@ func TestManyLeasesSurviveOutage(t *testing.T) {
 type batchRecorder struct {
 	lease.Store
 	mu      sync.Mutex
-	sizes   []int          // of successful batches
-	perKey  map[string]int // requests in flight
-	overlap bool
+	sizes   []int                          // of successful batches
+	perKey  map[string]int                 // requests in flight
+	overlap bool                           // a key has been in two requests at once
 	respond func(lease.RenewRequest) error // optionally fails a renewal
 }
 
@@ -159,7 +164,8 @@ func TestRenewalsAreBatchedWithoutASession(t *testing.T) {
 }
 
 // In every batch, shard/7 is reported as lost to a newer epoch, and the outcome of shard/8 as unknown. The first must
-// be lost, the second must run into its deadline, and the other 48 must stay held.
+// be lost. The second must run into its deadline, unless a renewal outside a batch saves it. The other 48 must stay
+// held.
 func TestBatchLossAffectsOnlyOneLease(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		store := &batchRecorder{Store: w.faulty, perKey: map[string]int{}}
@@ -202,6 +208,7 @@ func (f truncatingStore) BatchRenew(ctx context.Context, reqs []lease.RenewReque
 	return outcomes[1:], err
 }
 
+// A response with too few outcomes cannot be matched to its requests, so it must extend none of the leases.
 func TestBatchWithMissingOutcomeFails(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := newHolder(t, truncatingStore{w.faulty}, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: lease.NewSystemClock()})

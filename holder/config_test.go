@@ -14,6 +14,10 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// withHarness runs a test with an in-memory store, into which w.faulty injects faults. Its clock, and each
+// w.replicaClock(), move only in w.advance. w.holder returns a holder for an owner, with a TTL of 10 s and a margin of
+// 2 s. w.hold acquires testKey with a new holder, and w.record reads that key from the store.
+
 func TestInvalidInputIsRejectedLocally(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		for name, c := range map[string]struct {

@@ -14,6 +14,10 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// With manual renewal, the holder renews a lease only when its work calls Renew. In these tests, window is how long a
+// lease is held without a renewal: the TTL less the margin. fence formats a FencedError as "reason, cause", and
+// w.faulty is the store, which counts calls and can fail them.
+
 func manual(c *holder.Config) { c.Renewal = holder.Manual }
 
 // Work that hangs is fenced at the deadline, even though its process is alive.
@@ -27,11 +31,15 @@ func TestManualLeaseLastsAsLongAsItIsRenewed(t *testing.T) {
 			require.NoError(t, l.Renew(t.Context()))
 		}
 		assert.Equal(t, 10, w.faulty.Calls(leasetest.Renew), "only the owner renews")
+
+		// The work stops renewing, and the lease is fenced exactly at its deadline.
 		time.Sleep(window - time.Nanosecond)
 		require.NoError(t, l.Check(), "just before the deadline")
 		time.Sleep(time.Nanosecond)
 		assert.False(t, l.Held(), "held at the deadline")
 		assert.Equal(t, "lease_expired_locally, expired", fence(context.Cause(work)), "at the deadline")
+
+		// A renewal within the margin resumes the lease. One after the expiry finds it lost.
 		require.NoError(t, l.Renew(t.Context()), "renew before expiry")
 		require.NoError(t, l.Check(), "check after resuming")
 		time.Sleep(ttl)
@@ -56,7 +64,8 @@ func TestManualRenewalIsNotRetried(t *testing.T) {
 	})
 }
 
-// Run resumes a lease that the work failed to renew, but never renews while the work runs.
+// The first two runs of the work never renew, and so are fenced. Run must renew the lease between the runs, which
+// resumes it at the same epoch, but never while the work runs.
 func TestRunWithManualRenewals(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock(), manual)

@@ -11,6 +11,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests cover work that calls back into its own holder from inside Run, and so could wait for itself.
+// withLiveHarness runs a test in virtual time, with an in-memory store into which w.faulty injects faults.
+
+// Locks are not reentrant. A nested Run that waits for a key of the enclosing work would deadlock, so it fails with
+// INVALID. It must not fail if anything can end the wait: a free slot (WithSlots makes the key a semaphore), a
+// deadline, or an earlier release.
 func TestNestedWaitFailsOnlyIfItCannotEnd(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
@@ -20,7 +26,8 @@ func TestNestedWaitFailsOnlyIfItCannotEnd(t *testing.T) {
 			if len(keys) == 0 {
 				return nil
 			}
-			return h.Run(ctx, keys[0], func(ctx context.Context, _ *holder.Lease) error { return nest(ctx, keys[1:], options...) }, options...)
+			work := func(ctx context.Context, _ *holder.Lease) error { return nest(ctx, keys[1:], options...) }
+			return h.Run(ctx, keys[0], work, options...)
 		}
 		ctx := t.Context()
 		wantCode(t, "own key", nest(ctx, []string{"a", "b", "a"}), lease.CodeInvalid)
@@ -48,6 +55,7 @@ func (s slowReleaser) Release(ctx context.Context, req lease.ReleaseRequest) (le
 	return s.Store.Release(ctx, req)
 }
 
+// Release cancels the lease's context. If the caller passes that very context, the release must still reach the store.
 func TestReleaseOutlastsTheContextThatItCancels(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := newHolder(t, slowReleaser{w.memory}, holder.Config{Clock: lease.NewSystemClock()})
@@ -74,8 +82,8 @@ func TestShutdownInWorkReleasesAllLeases(t *testing.T) {
 	})
 }
 
-// The work waits for itself with a context that is not derived from its own. The holder cannot detect that, so
-// it only warns.
+// The work waits for its own key, and then for a shutdown. The holder recognizes nested calls by their context, but
+// these use an unrelated one. So it cannot reject them, and only warns when they take long.
 func TestHolderWarnsOfCallersThatMayWaitForThemselves(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		logged := captureDefaultLog(t)

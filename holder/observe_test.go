@@ -15,6 +15,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests cover what a holder reports: its log, OnChange and Stats. withLiveHarness runs a test in virtual time,
+// with an in-memory store into which w.faulty injects faults. The TTL is 10 s and the margin 2 s, which leaves a
+// "window" of 8 s until the deadline.
+
 func TestFencesAndFailuresAreLogged(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		var log bytes.Buffer
@@ -25,7 +29,14 @@ func TestFencesAndFailuresAreLogged(t *testing.T) {
 		w.faulty.Partition()
 		time.Sleep(ttl)
 		h.Close()
-		for _, part := range []string{"msg=held key=" + testKey + " epoch=1", "level=WARN msg=fenced key=" + testKey + " epoch=1 cause=unreachable", "renewals failed", "injected outage", "msg=closed", "closed without releasing leases"} {
+		for _, part := range []string{
+			"msg=held key=" + testKey + " epoch=1",
+			"level=WARN msg=fenced key=" + testKey + " epoch=1 cause=unreachable",
+			"renewals failed",
+			"injected outage",
+			"msg=closed",
+			"closed without releasing leases",
+		} {
 			if !strings.Contains(log.String(), part) {
 				t.Errorf("log does not contain %q: %s", part, &log)
 			}
@@ -49,19 +60,20 @@ func TestOnChangeCanCallLeaseMethods(t *testing.T) {
 	})
 }
 
-// After blocking, the callback receives the latest state of each lease that it has seen or that is
-// held, and a limited number of other changes.
+// OnChange blocks while 15,000 changes pile up, so the holder drops some of them. The callback must still receive the
+// latest state of a lease that it had already seen ("known"), and of a lease that is still held. Of a short-lived
+// lease, it must receive all states or none.
 func TestOnChangeCoalescesWhileBlocked(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		const churn = 5_000 // leases, of three changes each
 		unblock := make(chan struct{})
 		calls := 0
-		latest := map[*holder.Lease]string{}
+		statesOf := map[*holder.Lease]string{}
 		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) {
 			c.OnChange = func(change holder.Change) {
 				<-unblock
 				calls++
-				latest[change.Lease] += string(change.State) + " "
+				statesOf[change.Lease] += string(change.State) + " "
 			}
 		})
 		known := acquire(t, h, "known")
@@ -73,12 +85,12 @@ func TestOnChangeCoalescesWhileBlocked(t *testing.T) {
 		}
 		close(unblock)
 		synctest.Wait()
-		assert.Equal(t, "held released ", latest[known], "states of the known lease")
-		assert.Equal(t, "held ", latest[held], "states of the held lease")
+		assert.Equal(t, "held released ", statesOf[known], "states of the known lease")
+		assert.Equal(t, "held ", statesOf[held], "states of the held lease")
 		if calls > 11_000 {
 			t.Errorf("got %d changes, want at most 11000", calls)
 		}
-		for l, states := range latest {
+		for l, states := range statesOf {
 			if l != known && l != held && states != "held releasing released " {
 				t.Fatalf("states of a short-lived lease = %q, want all three", states)
 			}

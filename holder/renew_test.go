@@ -27,8 +27,9 @@ func TestSlowRequestDoesNotDelayRenewals(t *testing.T) {
 	})
 }
 
-// A renewal is sent at most 3.7 s after the previous one, so a sudden latency of 4.3 s still fits into the
-// window of 8 s. Once renewals overlap, they are sent twice as often, and even 6 s fits.
+// The lease must stay held while responses become slow. Its deadline is 8 s after the previous renewal was sent, and
+// the next renewal is sent at most 3.7 s after that one. So a sudden latency of 4.3 s just fits. Once renewals overlap,
+// the holder sends them twice as often, and even 6 s fits.
 func TestSlowRenewalsOverlap(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		held := w.hold("r1", lease.NewSystemClock()).Context()
@@ -40,6 +41,8 @@ func TestSlowRenewalsOverlap(t *testing.T) {
 	})
 }
 
+// The lease is released while the request or the response of a renewal is delayed. Release must not wait for that
+// renewal, and the lease must stay released when it completes.
 func TestLateRenewalDoesNotUndoARelease(t *testing.T) {
 	for _, fault := range []leasetest.Fault{{DelayBefore: ttl / 2}, {DelayAfter: ttl / 2}} {
 		withLiveHarness(t, func(t *testing.T, w *harness) {

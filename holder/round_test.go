@@ -77,14 +77,16 @@ func TestOutageDoesNotSynchroniseHolders(t *testing.T) {
 	})
 }
 
+// A holder has one full batch of leases to renew, and the store is slow, silent, or rejects the batch. The holder must
+// not make that worse by sending it over and over.
 func TestFullBatchesDoNotAmplifyAnOverload(t *testing.T) {
 	for name, c := range map[string]struct {
 		fault           leasetest.Fault
 		batches, fenced int // the most requests allowed, and the leases that end up fenced
 	}{
-		"slow":     {leasetest.Fault{DelayAfter: ttl / 4}, 1, 0},
-		"silent":   {leasetest.Fault{DelayBefore: time.Hour}, 10, lease.MaxBatchRenew},
-		"rejected": {leasetest.Fault{Err: &lease.ExhaustedError{}}, 50, lease.MaxBatchRenew},
+		"slow":     {fault: leasetest.Fault{DelayAfter: ttl / 4}, batches: 1, fenced: 0},
+		"silent":   {fault: leasetest.Fault{DelayBefore: time.Hour}, batches: 10, fenced: lease.MaxBatchRenew},
+		"rejected": {fault: leasetest.Fault{Err: &lease.ExhaustedError{}}, batches: 50, fenced: lease.MaxBatchRenew},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withLiveHarness(t, func(t *testing.T, w *harness) {
@@ -114,6 +116,8 @@ func (pausedStore) BatchRenew(_ context.Context, reqs []lease.RenewRequest) ([]l
 	return outcomes, nil
 }
 
+// A holder without a session has 40 batches of leases, and every batch hangs. It must have at most 32 in flight. All
+// leases are fenced meanwhile, and must resume when the store responds again.
 func TestLargeHolderLimitsItsRequestsAndResumes(t *testing.T) {
 	if testing.Short() {
 		t.Skip("needs many leases")
@@ -136,6 +140,7 @@ func TestLargeHolderLimitsItsRequestsAndResumes(t *testing.T) {
 	})
 }
 
+// Of 20 leases, the 16 in the middle are released. The next round must renew the other four in their original order.
 func TestRoundsKeepTheOrderOfGrants(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		var keys recorder

@@ -18,18 +18,18 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// These tests cover the holder's session. It is renewed in a "round" about every third of the TTL. The response
-// to a renewal reports the leases that the store has "detached" from the session, for example after an eviction.
+// A holder renews its session about every third of the TTL, in a "round", and that extends all attached leases. But the
+// store can detach a lease at any time, for example when it is evicted. The main risk is that the holder misses that,
+// and keeps counting on a lease that the session no longer extends.
 //
-// Gates control the order of messages. s.gates.session.next() catches the session's next renewal, apply() lets
-// it reach the store, and deliver() lets its response reach the holder. s.gates.renew does the same for a
-// lease's own renewal.
+// The tests run in virtual time, with a TTL of 10 s and a margin of 2 s, which leaves a window of 8 s. Faults are
+// injected with s.sessions for renewals of the session, and with s.faulty for all other calls. The common helpers:
 //
-// withLiveHarness runs a test in virtual time, with an in-memory store into which w.faulty injects faults.
-// fence(err) formats why a lease is not held, as "reason, cause".
-//
-// The TTL is 10 s and the margin 2 s, which leaves a window of 8 s. A lease's first renewal "attaches" it to the
-// session. wantRequests(t, h, d, n) sleeps for d, and expects that h sends at most n requests meanwhile.
+//	g := s.gates.session.next()  catches the session's next renewal; s.gates.renew catches that of a single lease
+//	g.apply()                    lets it reach the store
+//	g.deliver()                  lets its response reach the holder
+//	wantRequests(t, h, d, n)     sleeps for d, and expects that h sends at most n requests meanwhile
+//	fence(err)                   formats why a lease is not held, as "reason, cause"
 
 const (
 	oneRound          = ttl * 4 / 10 // long enough for a round
@@ -37,7 +37,11 @@ const (
 )
 
 // gate stops one request on its way to the store, and again on its way back.
-type gate struct{ sent, applied, delivered chan struct{} }
+type gate struct {
+	sent      chan struct{} // closed when the request has arrived at the gate
+	applied   chan struct{} // closed by apply
+	delivered chan struct{} // closed by deliver
+}
 
 // apply lets the store handle the request.
 func (g *gate) apply() *gate {
@@ -57,7 +61,7 @@ type gateSlot struct{ atomic.Pointer[gate] }
 
 // next waits for the next request and stops it.
 func (s *gateSlot) next() *gate {
-	g := &gate{make(chan struct{}), make(chan struct{}), make(chan struct{})}
+	g := &gate{sent: make(chan struct{}), applied: make(chan struct{}), delivered: make(chan struct{})}
 	s.Store(g)
 	<-g.sent
 	synctest.Wait()
@@ -67,8 +71,8 @@ func (s *gateSlot) next() *gate {
 // gatedStore lets a test reorder renewals. A stopped request outlives its timeout, as in a network.
 type gatedStore struct {
 	lease.Store
-	sessions       lease.Store // serves RenewSession
-	done           <-chan struct{}
+	sessions       lease.Store     // serves RenewSession
+	done           <-chan struct{} // opens all gates when the test ends
 	renew, session gateSlot
 }
 
@@ -92,7 +96,7 @@ func (s *gatedStore) pass(ctx context.Context, slot *gateSlot, call func(context
 }
 
 func (s *gatedStore) Renew(ctx context.Context, req lease.RenewRequest) (result lease.Result, err error) {
-	req.Clock = nil // the time counts from before the gate
+	req.Clock = nil // the store then reports no send time, so the holder counts from before the gate
 	s.pass(ctx, &s.renew, func(ctx context.Context) { result, err = s.Store.Renew(ctx, req) })
 	return result, err
 }
@@ -151,6 +155,7 @@ func (s *sessionTest) attach(key string, options ...holder.AcquireOption) *holde
 	return l
 }
 
+// stored returns the store's view of l, bypassing faults.
 func (s *sessionTest) stored(l *holder.Lease) lease.Result {
 	s.t.Helper()
 	result, err := s.memory.Get(s.t.Context(), lease.GetRequest{Key: l.Key()})
@@ -193,6 +198,7 @@ func (s *sessionTest) wantRunsOut(l *holder.Lease) {
 	assert.Zero(s.t, s.stored(l).Remaining, "remaining at the store after two TTLs")
 }
 
+// Attaching 1,100 leases takes two batches. From then on, each round is one request.
 func TestSessionRenewsAllLeasesInOneRequest(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		acquireMany(t, s.h, lease.MaxBatchRenew+100)
@@ -204,6 +210,7 @@ func TestSessionRenewsAllLeasesInOneRequest(t *testing.T) {
 	})
 }
 
+// A holder that releases each lease after 400 ms needs no session, and neither does one whose user renews by hand.
 func TestSessionIsNotOpenedForShortOrManualLeases(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
@@ -226,6 +233,7 @@ func TestSessionIsOpenedLongBeforeFirstRenewal(t *testing.T) {
 	})
 }
 
+// While no session can be opened, the lease must stay held through its own renewals. It is attached once that works.
 func TestSessionIsOptional(t *testing.T) {
 	for _, fault := range []leasetest.Fault{
 		{Err: &lease.ExhaustedError{Quota: lease.QuotaSessions}},
@@ -245,6 +253,8 @@ func TestSessionIsOptional(t *testing.T) {
 	}
 }
 
+// After the last release, a prompt acquire still uses the same session. An idle holder stops renewing it, and later
+// opens a new one.
 func TestSessionWithoutLeasesExpires(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		first := s.stored(s.other).Record.Session
@@ -259,6 +269,8 @@ func TestSessionWithoutLeasesExpires(t *testing.T) {
 	})
 }
 
+// The first round after an eviction fences the lease. The next round must not release the key, because the work may not
+// have stopped yet.
 func TestSessionReportsEvictionWithinARound(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		l := s.attach(testKey)
@@ -350,6 +362,8 @@ func TestSessionDetachesOnlyTheLeasesInItsPages(t *testing.T) {
 	})
 }
 
+// The holder acquires a key again before it has learned that its old lease was evicted. A detachment names only the
+// key. The old lease must end up lost, and the new one must stay held until it is evicted too.
 func TestSessionDetachesEveryLeaseOfAKey(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		old := s.attach(testKey)
@@ -362,8 +376,9 @@ func TestSessionDetachesEveryLeaseOfAKey(t *testing.T) {
 	})
 }
 
-// A forget detaches a lease, whether it bypasses the holder (l) or not (s.other). Both leases must be attached again,
-// which shows in the holder's return to one request per round.
+// Forget marks a key's data as erased. It also detaches the lease, although that stays valid. Here l is forgotten
+// directly at the store, and s.other through the holder. Both must be attached again, which shows in the holder's
+// return to one request per round.
 func TestSessionAttachesAgainAfterForget(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		l := s.attach(testKey)
@@ -390,6 +405,7 @@ func TestForgetDuringASessionRenewalDoesNotSkipARound(t *testing.T) {
 	})
 }
 
+// The store reports every session as lost. The lease must survive on its own renewals, without a flood of requests.
 func TestSessionLossFencesNothing(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		first := s.stored(s.other).Record.Session
@@ -416,6 +432,7 @@ func (s *orderedStore) BatchRenew(ctx context.Context, reqs []lease.RenewRequest
 	return s.Store.BatchRenew(ctx, reqs)
 }
 
+// After the loss of the session, all leases need a renewal at once. Their batches must be sorted by key.
 func TestSessionLossRenewsInKeyOrder(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		const keys = 100
@@ -448,6 +465,8 @@ func TestSessionSurvivesALateAttachmentToItsPredecessor(t *testing.T) {
 	})
 }
 
+// The holder has lost the permission to hold its key, and its session is gone. The lease's own renewals are then
+// rejected, so it must be fenced, and expire at the store.
 func TestSessionLossRevealsARevokedKey(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		s.loseSession()
@@ -458,6 +477,7 @@ func TestSessionLossRevealsARevokedKey(t *testing.T) {
 	})
 }
 
+// The cluster has restarted from old data. The holder must give up its leases, and use a new session from then on.
 func TestSessionIsDroppedAfterARollback(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		first := s.stored(s.other).Record.Session
@@ -468,6 +488,8 @@ func TestSessionIsDroppedAfterARollback(t *testing.T) {
 	})
 }
 
+// While the session's renewals fail, its lease is fenced exactly at the deadline. The next successful one resumes it,
+// without another renewal of the lease itself.
 func TestSessionFencesAtItsDeadlineAndResumes(t *testing.T) {
 	for cause, err := range map[string]error{"unreachable": lease.ErrUnavailable, "rejected": &lease.ForbiddenError{}} {
 		withSession(t, func(t *testing.T, s *sessionTest) {
@@ -487,6 +509,7 @@ func TestSessionFencesAtItsDeadlineAndResumes(t *testing.T) {
 	}
 }
 
+// AwaitHeld waits for a fenced lease to resume. It must fail once the store rejects the session's renewals outright.
 func TestSessionRejectionEndsAwaitHeld(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		s.sessions.FailAll(leasetest.RenewSession, leasetest.Fault{Err: lease.ErrUnavailable})
@@ -513,6 +536,8 @@ func TestSessionReportsAGapThatNobodySaw(t *testing.T) {
 	})
 }
 
+// The hard deadline calls a hook if the work is still running halfway through the margin. It must move with each round,
+// and stop moving at the eviction.
 func TestSessionMovesTheHardDeadline(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		overdue := make(chan time.Time, 1)
@@ -570,6 +595,8 @@ func TestSessionFreesAKeyWhoseReleaseFailed(t *testing.T) {
 	}
 }
 
+// An acquire is granted, but its caller gives up before the response arrives. The session must not keep that grant
+// alive.
 func TestSessionDoesNotKeepACanceledAcquire(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		s.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
@@ -598,6 +625,8 @@ func TestSessionReleaseKeepsTheMinimum(t *testing.T) {
 	})
 }
 
+// Release queues behind a Forget that takes a whole round. The session's renewal in that round must not release the
+// lease first, which would make the Forget fail.
 func TestSessionReleaseWaitsForQueuedCalls(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		l := s.attach(testKey)
@@ -610,7 +639,8 @@ func TestSessionReleaseWaitsForQueuedCalls(t *testing.T) {
 	})
 }
 
-// Hung work keeps the session alive during Shutdown, and its key must run out afterwards.
+// Shutdown waits for work that hangs, so the session is still renewed. The batch releases of the idle leases fail, so
+// that renewal must free their keys. The key of the work must stay held, and expire only after Shutdown has given up.
 func TestSessionDuringShutdownKeepsOnlyRunningWork(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
 		idle := acquireMany(t, s.h, lease.MaxBatchRelease+100)

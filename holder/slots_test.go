@@ -18,6 +18,9 @@ import (
 
 // These tests cover WithSlots(n), which acquires one of the keys testKey/0 to testKey/n-1. withLiveHarness runs
 // a test in virtual time, with an in-memory store into which w.faulty injects faults.
+//
+// Some tests add WithAtLeast(time.Hour), so that a slot that the holder fails to release stays visibly taken. Await
+// accepts that option only together with WithWaitForNextRound.
 
 // takeSlots acquires the slots of testKey for another owner, with the given TTLs.
 func (w *harness) takeSlots(durations ...time.Duration) {
@@ -76,8 +79,8 @@ func TestWaiterTakesTheFirstFreeSlot(t *testing.T) {
 	})
 }
 
-// slowGrants delays the response to a long wait. That of any slot but 0 arrives, or is replaced with
-// err, once the wait is cancelled.
+// slowGrants makes slot 0 win when several slots are granted to a waiter. It delays that slot's response by a second.
+// It holds back the response for any other slot until the holder cancels that wait, and then returns it with err.
 type slowGrants struct {
 	lease.Store
 	err error
@@ -137,6 +140,7 @@ func TestSlotAcquireWithLostResponse(t *testing.T) {
 	}
 }
 
+// While the work runs in slot 0, another owner takes that slot. Run must restart the work in slot 1.
 func TestRunReacquiresAnotherSlot(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		var slots []int
@@ -169,7 +173,8 @@ func TestSlotLimits(t *testing.T) {
 	})
 }
 
-// The winning slot can end while the call is still releasing the others.
+// Both slots are granted to the waiter. Releasing the surplus slot takes so long that the kept one, which nobody
+// renews, is fenced meanwhile. Await must not return that lease, but wait again.
 func TestSlotThatEndedMeanwhileIsNotReturned(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		w.takeSlots(time.Second, time.Second)

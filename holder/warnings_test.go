@@ -16,6 +16,9 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests check what a holder without a logger of its own writes to the default log: enough to notice a problem,
+// but no line per lease or per attempt. wantLogged(t, log, n, text) expects text n times in the log so far.
+
 // captureDefaultLog replaces the default logger, so the test must not be parallel.
 func captureDefaultLog(t *testing.T) *logtest.Buffer {
 	logger := slog.Default()
@@ -31,6 +34,8 @@ func captureDefaultLog(t *testing.T) *logtest.Buffer {
 	return &logged
 }
 
+// A healthy holder with ten leases logs nothing. An outage causes warnings at growing intervals, one warning for all
+// ten fences, and a summary at its end. Every line contains "level=".
 func TestOutageWarnsByDefault(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		logged := captureDefaultLog(t)
@@ -67,6 +72,7 @@ func TestRejectedRenewalsWarnOnceAMinute(t *testing.T) {
 	})
 }
 
+// Twice, ten leases are released behind the holder's back. Each time, it must warn once.
 func TestLeasesLostTogetherWarnOnce(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		logged := captureDefaultLog(t)

@@ -7,7 +7,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// lateGrants grants another key after each of its first two listings.
+// lateGrants is a cluster that still has two acquires in flight. One of them is applied just after each of the first
+// two listings, so those listings lack a record that the history has.
 type lateGrants struct{ history lease.HistoryPage }
 
 func (g *lateGrants) List(context.Context, lease.ListRequest) (lease.ListPage, error) {
@@ -22,6 +23,7 @@ func (g *lateGrants) History(context.Context, lease.HistoryRequest) (lease.Histo
 	return g.history, nil
 }
 
+// readSettled must keep reading until the records and the history agree, and so return both grants in each.
 func TestFinalStateIncludesRequestsInFlight(t *testing.T) {
 	records, stored, err := readSettled(t.Context(), &lateGrants{})
 	if err != nil || len(records) != 2 || len(stored) != 2 {

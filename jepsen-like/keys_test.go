@@ -19,10 +19,12 @@ func TestWorkloadChoosesItsKeys(t *testing.T) {
 	key := " tenants/Müller & Söhne "
 	key += strings.Repeat("x", lease.MaxKeyBytes-len(key))
 	script := filepath.Join(t.TempDir(), "workload.sh")
-	require.NoError(t, os.WriteFile(script, fmt.Appendf(nil, "export LEASENODE_KEY=%s; exec %s", quoted(key), quoted(binaries.Example(t))), 0o600))
-	r := chaosWith(t, t.Context(), "--workload-command", "sh "+script, "--nodes", "1", "--clients", "1", "--time", "4s", "--faults", "none")
+	runExampleWithKey := fmt.Appendf(nil, "export LEASENODE_KEY=%s; exec %s", quoted(key), quoted(binaries.Example(t)))
+	require.NoError(t, os.WriteFile(script, runExampleWithKey, 0o600))
+	r := chaosWith(t, t.Context(), "--workload-command", "sh "+script,
+		"--nodes", "1", "--clients", "1", "--time", "4s", "--faults", "none")
 	if r.code == exitFail || strings.Contains(r.stdout, "exited unexpectedly") {
 		t.Error("a correct workload failed")
 	}
-	r.expect(t, r.code, "pass     history", "pass     durability")
+	r.expect(t, r.code, "pass     history", "pass     durability") // checks only the output
 }

@@ -19,7 +19,9 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
-// Each case runs this test binary as an [application] with one bug, under the faults that expose it.
+// Each case has the chaos harness run this test binary as an [application] with one bug, under the faults that expose
+// it. The harness must give the right verdict. Its output names its checks: "takeover" fails if the workload keeps
+// writing after it has released or lost a lease, and "local-views" if it relies on a lease for longer than was granted.
 func TestApplicationVerdicts(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
@@ -122,7 +124,11 @@ func runApplication(bug, ttlText string) error {
 	if err != nil {
 		return err
 	}
-	a := &application{bug: bug, report: reporter.New(os.Stdout), resource: reporter.NewFileResource(os.Getenv("LEASENODE_RESOURCE"))}
+	a := &application{
+		bug:      bug,
+		report:   reporter.New(os.Stdout),
+		resource: reporter.NewFileResource(os.Getenv("LEASENODE_RESOURCE")),
+	}
 	work := func(held context.Context, l *holder.Lease) error {
 		if bug == "never-checks" || bug == "ignores-cancellation" {
 			held = ctx // work until the process ends, instead of until the lease does

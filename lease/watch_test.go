@@ -25,13 +25,13 @@ func TestPositionRoundTrip(t *testing.T) {
 }
 
 func TestEventKindRoundTrip(t *testing.T) {
-	for k := lease.Acquired; k <= lease.Expired; k++ {
+	for k := lease.Acquired; k <= lease.Restored; k++ {
 		if got, ok := lease.ParseEventKind(k.String()); !ok || got != k {
 			t.Errorf("ParseEventKind(%v) = %v, want the same kind", k, got)
 		}
 	}
 
-	for _, name := range []string{"", "acquire", "event(0)", "event(6)"} {
+	for _, name := range []string{"", "acquire", "event(0)", "event(9)"} {
 		if _, ok := lease.ParseEventKind(name); ok {
 			t.Errorf("ParseEventKind(%q) succeeded, want a failure", name)
 		}

@@ -20,6 +20,9 @@ func (c dialedConn) RemoteAddr() net.Addr {
 	return net.TCPAddrFromAddrPort(netip.MustParseAddrPort(c.addr))
 }
 
+// The dialer remembers the last address at which it has reached the peer "n1". It must use that address only if DNS
+// does not respond promptly, and wait for DNS after all if that address refuses the connection. The steps share one
+// dialer, so each starts with the address that the previous one has reached.
 func TestPeerDialerFallsBackOnlyWhileDNSIsDown(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var d peerDialer
@@ -46,7 +49,7 @@ func TestPeerDialerFallsBackOnlyWhileDNSIsDown(t *testing.T) {
 				switch addr {
 				case step.refuses:
 					return nil, syscall.ECONNREFUSED
-				case "n1:1":
+				case "n1:1": // dialing a name includes a lookup
 					_, err := d.lookup(ctx, "n1")
 					return dialedConn{addr: step.record}, err
 				}

@@ -15,8 +15,9 @@ import (
 	"github.com/leasenode/leasenode/node/internal/jwtauth"
 )
 
-// The policy lets a client hold a key only as the owner "a". Its first three lines alone are a valid policy
-// without that restriction. The owner "b" must be denied until that shorter file has been read twice.
+// A half-written policy file can be valid, and permit more than the whole file. Here the last line limits the client to
+// the owner name "a". So a node applies a file only once two polls in a row have read the same text. Each step writes
+// the file, polls it, and checks whether the owner name "b" is allowed.
 func TestPolicyReloadFailsClosed(t *testing.T) {
 	const (
 		anyOwner = "rules:\n- identities: [a]\n  permissions: [hold]\n  keys: [k]\n"

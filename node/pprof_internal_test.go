@@ -11,17 +11,21 @@ import (
 // mutexFraction returns the mutex profile rate, or 0 if profiling is off.
 func mutexFraction() int { return runtime.SetMutexProfileFraction(-1) }
 
+// Sampling of blocked goroutines and mutexes has a cost, so it must be on only while a profile request is active.
 func TestContentionIsSampledOnlyDuringRequests(t *testing.T) {
 	var c contention
+	// profile serves a profile request, whose handler calls during.
 	profile := func(during func()) {
 		handler := c.during(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { during() }))
 		handler.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/", nil))
 	}
 	profile(func() {
-		profile(func() {})
+		profile(func() {}) // a second request begins and ends
 		if mutexFraction() == 0 {
 			t.Error("sampling stopped while a request was still active")
 		}
+
+		// Block on a channel, so that this test appears in the block profile.
 		ping := make(chan struct{})
 		go func() { ping <- struct{}{} }()
 		for range 1000 { // only some are sampled
@@ -41,6 +45,7 @@ func TestContentionIsSampledOnlyDuringRequests(t *testing.T) {
 	}
 }
 
+// The test polls the sampling rate until a request for a profile of 1 s returns. It must have been on at some point.
 func TestContentionProfilesEnableSampling(t *testing.T) {
 	handler := profiles()
 	for _, name := range []string{"block", "mutex"} {

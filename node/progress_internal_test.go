@@ -4,9 +4,11 @@ import (
 	"testing"
 )
 
+// Once per "round", a node compares its applied index with the highest index that it knows to be committed. It is
+// "stalled" when it has been behind, and has applied nothing, for five rounds in a row.
 func TestStallDetector(t *testing.T) {
-	// One character for each round: the node's applied index, the highest index that it sees
-	// committed, and "S" if it is stalled afterwards.
+	// Each string has one character for each round: the applied index, the committed index that the peers report, and
+	// "S" if the node is stalled afterward.
 	for _, c := range []struct{ name, applied, committed, want string }{
 		{"idle", "1111111111", "1111111111", ".........."},
 		{"stuck", "1111111111", "2222222222", "....SSSSSS"},
@@ -33,7 +35,7 @@ func TestStallDetector(t *testing.T) {
 }
 
 // The cluster commits 50,000 entries per round, and the node follows a fixed number of rounds behind. It is
-// lagging only if that exceeds lagRounds, however many entries it is.
+// "lagging" only if that number exceeds lagRounds, no matter how many entries it is behind.
 func TestLagIsMeasuredInTimeAndNotInLoad(t *testing.T) {
 	const perRound = 50_000
 	for behind, want := range map[uint64]bool{0: false, lagRounds - 1: false, lagRounds + 1: true} {

@@ -22,9 +22,12 @@ import (
 //	answer?9s  stream the response for 9 s
 //	socket?9s  accept a WebSocket and, after it has closed, take 9 s to save the key
 //
-// The result "200 r1" is a response from the first replica that was started, and "failed" is a broken response.
+// s.start starts a replica a. a.get requests a URL from it, and a.begin does so in the background. The result "200 r1"
+// is a response from the first replica that was started, and "failed" is a broken response. a.handle adds an action to
+// the application, and a.store.Partition cuts the replica off from the cluster.
 
-// A client leaves before or during its response, at the owner a or through b. a.open counts the running handlers.
+// A client disconnects before or during its response, either from the owner a or from b, which forwards to a. The
+// application's handler must end immediately. a.open counts the running handlers.
 func TestDisconnectReachesTheApplication(t *testing.T) {
 	inEveryMode(t, func(s *service) {
 		a := s.start()
@@ -43,8 +46,10 @@ func TestDisconnectReachesTheApplication(t *testing.T) {
 	})
 }
 
-// Two keys become idle together. Two seconds later, the one whose response was complete can start elsewhere. The
-// one whose WebSocket has closed still has 18 s of its grace period left.
+// The grace period gives the application time to finish a request whose connection was cut, before its key moves.
+//
+// Two keys become idle together at replica a. Two seconds later, b can start the key whose response was complete. For
+// the key whose WebSocket was closed, b must wait for the remaining 18 s of the grace period.
 func TestGracePeriodDelaysOnlyAKeyThatWasCut(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.GracePeriod = 20 * time.Second
@@ -121,6 +126,7 @@ func TestOutageOfTheClusterIsInvisibleIfItIsShort(t *testing.T) {
 	})
 }
 
+// The owner's host disappears. The requests that b forwards to it must fail with 502, and b must take over the key.
 func TestLostHostIsReplacedWithinFiveSeconds(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.start()

@@ -5,10 +5,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Simulate replaces the network, the clock and the descriptor limit of the proxy. The server counts as a
-// process of the command.
+// Simulate replaces the network, the clock and the limit on file descriptors of the proxy.
 func (c *Config) Simulate(network *pipenet.Network, clock lease.Clock, descriptors int) {
-	c.system = &system{listen: network.Listen, dial: network.Dial, leaseClock: clock, clock: clock, descriptors: descriptors}
+	c.system = &system{
+		listen:      network.Listen,
+		dial:        network.Dial,
+		leaseClock:  clock,
+		clock:       clock,
+		descriptors: descriptors,
+	}
 	c.system.checkBind = func(address string) error {
 		listener, err := network.Listen("tcp", address)
 		if err != nil {
@@ -16,5 +21,8 @@ func (c *Config) Simulate(network *pipenet.Network, clock lease.Clock, descripto
 		}
 		return listener.Close()
 	}
-	c.system.findServer = func(string) (func() bool, error) { return func() bool { return true }, nil }
+	// After its command has exited, the proxy releases its keys only if the processes that listened on the
+	// application's port have exited too. A simulation has no processes, so that is always true.
+	serverHasExited := func() bool { return true }
+	c.system.findServer = func(string) (func() bool, error) { return serverHasExited, nil }
 }

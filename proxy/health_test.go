@@ -12,14 +12,19 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// These tests run whole proxies on a fake clock; see simulation_test.go. The hang timeout is 60 s, and the client
-// timeout 30 s. In a URL /t/KEY/ACTION, the action tells the application what to do:
+// These tests cover applications that hang or crash, and clients that stall. They run whole proxies on a fake clock;
+// see simulation_test.go. An application counts as hung after 60 s of silence (the hang timeout), and a client as
+// stalled after 30 s (the client timeout). A key that may have hung or crashed an application is "quarantined": all
+// replicas respond to it with 503 for a while.
+//
+// s.start() starts a replica. a.get requests a URL from replica a, a.begin does so in the background, and a.send sends
+// raw text. The result "200 r1" is a response from the first replica that was started. In a URL /t/KEY/ACTION, the
+// action tells the application what to do:
 //
 //	compute?9s  occupy a thread for 9 s, and then respond
 //	answer?9s   stream the response for 9 s
 //
-// handle adds other actions, or the callback "start". The result "200 r1" is a response from the first replica that
-// was started.
+// a.handle defines further actions. The action "start" is the callback by which the proxy announces a new key.
 
 // Health checks are queued for minutes behind the only thread. But the application sends something at least every
 // 50 s, so it has not hung.
@@ -38,8 +43,9 @@ func TestBusyApplicationKeepsItsKeys(t *testing.T) {
 	})
 }
 
-// One request hangs the only thread. Stalled uploads keep arriving, which would excuse the silence if they had come
-// first. The application must still be killed after 60 s, and only the culprit's key be quarantined.
+// A request for the key "culprit" hangs the only thread. An application may also be silent because it is waiting for a
+// stalled upload, and such uploads keep arriving here, but only after the hang has begun. So the application must still
+// be killed after 60 s, and only "culprit" be quarantined.
 func TestHungApplicationIsKilledDespiteNewUploads(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.startWithThreads(1)
@@ -52,6 +58,7 @@ func TestHungApplicationIsKilledDespiteNewUploads(t *testing.T) {
 			sleep(a.running, 20*time.Second)
 			require.NoError(s, conn.Close())
 		}
+
 		require.InDelta(s, 60, time.Since(began).Seconds(), 2)
 		require.Contains(s, <-result, "502")
 		require.ErrorIs(s, a.stop(), errKilled)
@@ -60,6 +67,7 @@ func TestHungApplicationIsKilledDespiteNewUploads(t *testing.T) {
 	})
 }
 
+// A request arrives while the application is down. It must wait, and be served by the restarted one at a new epoch.
 func TestWaitingRequestSurvivesARestartOfTheApplication(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.sidecar = true // the proxy does not run the application, and so outlives it
@@ -78,6 +86,8 @@ func TestWaitingRequestSurvivesARestartOfTheApplication(t *testing.T) {
 	})
 }
 
+// Both applications fail their health checks, so moving the key would not help, and replica a keeps it. When b
+// recovers, the key must move there.
 func TestUnhealthyApplicationGivesItsKeysOnlyToAHealthyOne(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.Health = "/health"
@@ -137,7 +147,7 @@ func TestSlowClientCannotStallADownload(t *testing.T) {
 }
 
 // The key "poison" crashes the first replica, and is quarantined for 15 s. It then crashes the second, and is
-// quarantined for 60 s. The third replica is checked every second until just before each quarantine ends.
+// quarantined for 60 s. During each quarantine, the third replica must reject that key, and serve the other one.
 func TestQuarantineConfinesAKeyWhoseStartCrashes(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.Callback = "/hook"
@@ -152,19 +162,20 @@ func TestQuarantineConfinesAKeyWhoseStartCrashes(t *testing.T) {
 			})
 		}
 		all[0].get("/t/innocent/")
-		for i, seconds := range []int{14, 59} {
-			require.NotContains(s, all[i].get("/t/poison/"), "200")
+		for i, seconds := range []int{14, 59} { // until just before the quarantine ends
+			require.NotContains(s, all[i].get("/t/poison/"), "200") // crashes replica i
 			for range seconds {
 				require.Contains(s, all[2].get("/t/poison/"), "503")
 				require.Contains(s, all[2].get("/t/innocent/"), "200")
 				time.Sleep(time.Second)
 			}
 			require.EqualValues(s, i+1, crashes.Load())
-			time.Sleep(2 * time.Second)
+			time.Sleep(2 * time.Second) // the quarantine ends
 		}
 	})
 }
 
+// The start callback's connection breaks, as if one worker process had crashed, but the application keeps running.
 func TestQuarantineAppliesIfOnlyAWorkerCrashes(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.Callback = "/hook"

@@ -14,24 +14,35 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Once the application is gone, guardedStore must block releases and renewals until two things are known: that the
-// application has exited, and that the keys that may have crashed it are in quarantine.
+// When an application fails, its keys must not move to another replica too early. So the proxy's cluster client,
+// guardedStore, blocks releases and renewals. It unblocks them only when the process has exited, and the proxy has
+// marked ("quarantined") the keys that may have crashed it.
 func TestGateClosesAsSoonAsTheApplicationIsGone(t *testing.T) {
-	ended, cancel := context.WithCancel(t.Context())
-	cancel() // a call that would wait fails
-	g := guardedStore{in: &instance{app: startApplication(&Config{}), alive: t.Context()}}
-	require.NoError(t, g.wait(ended))
-	g.in.app.markGone() // the cancellation has not reached alive yet
-	_, err := g.BatchRelease(ended, nil)
+	// With a canceled context, a call fails instead of blocking.
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
+
+	// While the application runs, calls pass.
+	inst := &instance{app: startApplication(&Config{}), alive: t.Context()}
+	store := guardedStore{in: inst}
+	require.NoError(t, store.wait(canceled))
+
+	// The application is gone. That normally cancels inst.alive a moment later, but calls must already block.
+	inst.app.markGone()
+	_, err := store.BatchRelease(canceled, nil)
 	require.ErrorIs(t, err, lease.ErrUnavailable)
-	_, err = g.RenewSession(ended, lease.RenewSessionRequest{})
+	_, err = store.RenewSession(canceled, lease.RenewSessionRequest{})
 	require.ErrorIs(t, err, lease.ErrUnavailable)
-	close(g.in.app.server.exited)
+
+	// The process has exited, but no keys are marked yet, so calls still block.
+	close(inst.app.server.exited)
 	for range 20 { // a select chooses at random between the exit and the canceled context
-		require.Error(t, g.wait(ended), "suspects are not in quarantine yet")
+		require.Error(t, store.wait(canceled), "suspects are not in quarantine yet")
 	}
 }
 
+// The proxy gives up on a request, and the application responds only afterward. That response must still count as
+// proof that the application has not hung.
 func TestResponseToAnAbandonedRequestIsASignOfLife(t *testing.T) {
 	ctx, leave := context.WithCancel(t.Context())
 	defer leave()
@@ -47,6 +58,8 @@ func TestResponseToAnAbandonedRequestIsASignOfLife(t *testing.T) {
 	require.NoError(t, app.stop())
 }
 
+// The proxy chooses the application's port above those that Linux assigns automatically, so that another process is
+// unlikely to take the port before the application has started.
 func TestUpstreamPortIsNotAnEphemeralOne(t *testing.T) {
 	c := &Config{system: newSystem()}
 	for range 2 { // the second finds its first choice taken

@@ -48,7 +48,8 @@ func TestLogNamesTheTenantOfAFailedRequest(t *testing.T) {
 	})
 }
 
-// rate() misses the first errors of a series that appears only with them.
+// Each error reason in the documentation must have a series from the start. Prometheus's rate() would miss the first
+// errors of a series that appeared only with them.
 func TestMetricsStartEveryDocumentedErrorAtZero(t *testing.T) {
 	reference, err := os.ReadFile("../docs/reference/proxy.md")
 	require.NoError(t, err)
@@ -76,6 +77,8 @@ func TestLogShowsHowLongASlowCallbackTook(t *testing.T) {
 	})
 }
 
+// A shutdown or a fence closes the connections that are still open. The log must report that once for each tenant that
+// had any, and not for the others. The names of the four tenants say what they have.
 func TestLogReportsCutStreamsOncePerTenant(t *testing.T) {
 	const line = `msg="cutting the streams of the key" key=tenants/`
 	for name, cut := range map[string]func(*replica){
@@ -87,8 +90,8 @@ func TestLogReportsCutStreamsOncePerTenant(t *testing.T) {
 				r := s.start()
 				r.openSocket("/t/sockets/socket")
 				r.openSocket("/t/sockets/socket")
-				r.begin("/t/events/answer?1h")
-				r.get("/t/complete/answer?1s")
+				r.begin("/t/events/answer?1h") // streams events for an hour
+				r.get("/t/complete/answer?1s") // has ended before the cut
 				conn, _ := r.openSocket("/t/left/socket")
 				require.NoError(s, conn.Close())
 				synctest.Wait()

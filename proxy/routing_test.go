@@ -31,8 +31,8 @@ func (r *replica) header(target, name string) string {
 	return response.Header.Get(name)
 }
 
-// A response that names a new session makes its replica the owner. Another replica that names it later does not
-// take it.
+// The key is in the header Session, and the application creates keys by setting that header in a response. The replica
+// that has created a key must own it, and keep it even if a response of another replica names the key later.
 func TestCreatedKeyStaysWithItsCreator(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.Keys = []string{"Session: {key}"}
@@ -55,7 +55,9 @@ func TestCreatedKeyStaysWithItsCreator(t *testing.T) {
 	})
 }
 
-// When the replica loses the cluster, a response that has created a key is cut, and no new key reaches a client.
+// Again the application creates keys in its responses. When the replica is partitioned from the cluster, it must cut
+// the response that is streaming, because that key's lease ends. A later response must not reveal its new key, which
+// the replica cannot acquire.
 func TestCreatedKeyIsRevealedOnlyUnderItsLease(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.Keys = []string{"Session: {key}"}
@@ -107,7 +109,8 @@ func TestProxyStatusMarksOnlyTheResponsesOfTheProxy(t *testing.T) {
 	})
 }
 
-// The second replica finds the key k in a path that the owner, with other settings, considers keyless.
+// Two replicas have different settings. The second finds the key k in /public/k/, and forwards the request to the
+// owner. The owner considers that path keyless, but must reject the request instead of serving it without a key.
 func TestForwardedRequestIsNeverServedAsKeyless(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.start()
@@ -145,6 +148,8 @@ func closeSilently(w http.ResponseWriter, _ *http.Request) {
 	panic(http.ErrAbortHandler)
 }
 
+// The proxy reuses connections at first, stops when the server begins to close them silently, and resumes when the
+// server keeps them open again.
 func TestConnectionsAreReusedOnlyWhileTheServerKeepsThemOpen(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.start()
@@ -223,8 +228,8 @@ func TestPathReachesTheApplicationUnchanged(t *testing.T) {
 	})
 }
 
-// The application passes on the trailers of a failed call of its own. The client must get the status (14 is
-// UNAVAILABLE), but not Proxy-Status, which only the proxy may send.
+// The application has made a gRPC call that failed, and copies that call's trailers into its response. The client must
+// get the status (14 is UNAVAILABLE), but not Proxy-Status, which only the proxy may send.
 func TestGRPCTrailersArriveWithoutACopiedMark(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.start()

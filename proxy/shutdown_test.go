@@ -17,9 +17,21 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// These tests run whole proxies on a fake clock; see simulation_test.go. s.start starts a replica, which takes 1 s.
-// signal begins its shutdown, and stop also waits for the result. get sends a request, and begin does so in the
-// background. Both give the status and the replica that has served it: "200 r1" is from the first that was started.
+// These tests shut down whole proxies on a fake clock. Their durations are chosen around the default timeline of a
+// shutdown, in which to "cut" a request is to close its connection:
+//
+//	0 s         The readiness check fails, but the proxy serves as before (ShutdownDelay).
+//	7 s         The drain begins: each key moves to another replica when its requests have finished.
+//	up to 22 s  When no request is left, or after DrainTimeout, the proxy cuts what is still open, and sends the
+//	            application SIGTERM.
+//
+// The helpers are in simulation_test.go:
+//
+//	a := s.start()  starts a replica, which takes 1 s
+//	a.signal()      begins its shutdown; a.stop() also waits for the result
+//	a.get(url)      returns the status and the replica that has served it; "200 r1" is from the first that was started
+//	a.begin(url)    is a.get in the background
+//	a.store         is the replica's connection to the cluster
 //
 // A URL is /t/KEY/ACTION, or /public/ACTION without a key. The action tells the application what to do:
 //
@@ -27,15 +39,8 @@ import (
 //	answer?9s  stream the response for 9 s
 //	socket?9s  accept a WebSocket and, after it has closed, take 9 s to save the key
 //
-// The durations are chosen around the default timeline of a shutdown:
-//
-//	0 s         The readiness check fails, but the proxy serves as before (ShutdownDelay).
-//	7 s         The drain begins. Keys move as their requests finish.
-//	up to 22 s  When no request is left, or after DrainTimeout, the rest is cut, and the application gets SIGTERM.
-//
-// To "cut" a request is to close its connection. inEveryMode runs a test three times: with a proxy that runs the
-// application, with one that also sends it start and stop callbacks, and with a "sidecar" that does neither. a.store is
-// replica a's connection to the cluster.
+// inEveryMode runs a test three times. The proxy runs the application as a command, or also sends it a callback when a
+// key starts and stops, or is a "sidecar" that does neither.
 
 // maxShutdownTime is what Kubernetes allows by default.
 const maxShutdownTime = 30 * time.Second
@@ -80,19 +85,21 @@ func (l *mixedLoad) mustComplete(target string) {
 	l.checked.Add(1)
 }
 
-// addTenant adds a client for each action, whose requests must succeed unless a move is allowed to cut them. It
-// also adds a client for short requests, which must always succeed, and within maxDelay.
+// addTenant adds a client for each action, whose requests must succeed unless a move is allowed to cut them. It also
+// adds a client for short requests, which must always succeed, and within maxDelay.
 func (l *mixedLoad) addTenant(ctx context.Context, key string, actions []string) {
-	maxDelay := time.Second
+	hasCallbacks := l.s.config.Callback != ""
 	// If the proxy runs the application and has no callbacks, a tenant with a WebSocket stays until the end of the
 	// drain. Whatever request it has at that moment may be cut with the WebSocket.
-	cutLast := !l.s.sidecar && l.s.config.Callback == "" && slices.Contains(actions, savingSocket)
+	staysUntilEndOfDrain := !l.s.sidecar && !hasCallbacks && slices.Contains(actions, savingSocket)
+
+	maxDelay := time.Second
 	for _, action := range actions {
 		target := "/t/" + key + "/" + action
-		mayBeCut := true
+		mayBeCut := action == savingSocket || action == outlastsDrain || action == overlapping || staysUntilEndOfDrain
 		switch {
 		case action == savingSocket:
-			if l.s.config.Callback != "" { // such an application saves in its stop callback
+			if hasCallbacks { // such an application saves in its stop callback, not when the WebSocket closes
 				target = "/t/" + key + "/socket"
 			}
 			l.repeat(ctx, func() {
@@ -100,16 +107,16 @@ func (l *mixedLoad) addTenant(ctx context.Context, key string, actions []string)
 				context.AfterFunc(ctx, func() { _ = conn.Close() })
 				<-closed
 			})
-		case action == outlastsDrain, action == overlapping, cutLast:
+		case mayBeCut:
 			l.repeat(ctx, func() { l.pick().get(target) })
 		default:
-			mayBeCut = false
 			l.repeat(ctx, func() { l.mustComplete(target) })
 		}
-		if mayBeCut && l.s.config.Callback == "" {
-			maxDelay = 3 * time.Second // after a cut, the key also waits for the grace period of 2 s
+		if mayBeCut && !hasCallbacks {
+			maxDelay = 3 * time.Second // after a cut, the proxy gives the application 2 s to finish with the key
 		}
 	}
+
 	l.repeat(ctx, func() {
 		took := timed(func() { l.mustComplete("/t/" + key + "/wait?20ms") })
 		assert.Less(l.s, took, maxDelay, "%s with %v", key, actions)
@@ -290,8 +297,11 @@ func TestStartupWaitsForASlowCluster(t *testing.T) {
 	})
 }
 
-// The tenant "report" has a request until 9 s, after which the drain would cut the WebSockets. Just before, "chat" gets
-// a request of 5 s. The shutdown must wait for that too, but not for the WebSockets, which would take until 22 s.
+// A request that begins late in the drain must not be cut:
+//
+//	8.8 s   "chat", which has only had a WebSocket so far, gets a request of 5 s.
+//	9 s     The request of "report" ends. Without the new request, the proxy would now cut the WebSockets.
+//	13.8 s  The request of "chat" succeeds. The shutdown must go on, and not wait for the WebSockets until 22 s.
 func TestShutdownWaitsForARequestThatBeginsJustBeforeTheCut(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.start()

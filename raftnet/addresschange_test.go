@@ -12,8 +12,9 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// A response from the old address arrives after the address has changed. raft must not process it,
-// so with two nodes its entry is committed only when the new address responds.
+// The leader changes the follower's address while a response from the old address is still on its way. Processing that
+// response would be a data race in raft (RW08), so it must be dropped. With two nodes, the commit index shows whether
+// it was: the entry that the response acknowledges must stay uncommitted until the new address responds.
 func TestResponseFromOldAddressIsDropped(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 2)
@@ -25,10 +26,14 @@ func TestResponseFromOldAddressIsDropped(t *testing.T) {
 		}
 		synctest.Wait()
 		r := raftnet.Raft(leader.Node)
+
+		// Append an entry, and hold back the follower's response to it.
 		release := c.net.hold(link{follower.id, leader.id})
 		committed := r.CommitIndex()
 		r.Barrier(0)
 		synctest.Wait()
+
+		// Change the address, and only then deliver the response.
 		moved := r.AddVoter(follower.id, "elsewhere", 0, 0)
 		synctest.Wait()
 		release()
@@ -36,6 +41,8 @@ func TestResponseFromOldAddressIsDropped(t *testing.T) {
 		if got := r.CommitIndex(); got != committed {
 			t.Errorf("CommitIndex() = %d, want %d", got, committed)
 		}
+
+		// Once the follower is reachable at its new address, the change commits.
 		leader.net.(*memTransport).Connect(raft.ServerAddress("elsewhere"), follower.net.(*memTransport).InmemTransport)
 		assert.NoError(t, moved.Error())
 	})

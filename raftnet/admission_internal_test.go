@@ -12,8 +12,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// These tests feed made-up entries to a renewalLoad. From a saturation of 1 on, a leader would reject new
-// leases. callOf(lane, items, size) returns a call with that many items of size bytes.
+// An overloaded leader rejects new leases, so that it can still renew the existing ones. These tests feed made-up log
+// entries to a renewalLoad, which estimates the overload as a "saturation". From 1 on, new leases would be rejected.
+//
+// An entry adds load if renewals fill it, or if its renewals are late. The load is charged to a "flow", which is a
+// client. If one flow causes most of it, saturationFor returns a lower value for the other flows.
+//
+// An "item" is a mutation, and a "lane" is a flow's queue for renewals or for other (normal) items.
+// callOf(lane, items, size) returns a request in that lane, with that many items of size bytes.
 
 // loadOf returns the load after 10 s of full entries, each with one item of each lane.
 func loadOf(lanes ...laneName) *renewalLoad {
@@ -24,7 +30,8 @@ func loadOf(lanes ...laneName) *renewalLoad {
 	return l
 }
 
-// recordEntry records an entry that took 50 ms, with one item of each lane. fill is how full it counts as.
+// recordEntry records an entry that took 50 ms, with one item of each lane. fill is how full the entry was,
+// from 0 to 1.
 func recordEntry(l *renewalLoad, fill float64, lanes ...laneName) {
 	var items []*item
 	for _, name := range lanes {
@@ -42,14 +49,19 @@ func recordEntry(l *renewalLoad, fill float64, lanes ...laneName) {
 
 func TestAdmissionAttributesLoadToFlows(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
+		// One flow fills the entries with renewals. Only that flow is rejected.
 		flood := renewalLane("flood")
 		if l := loadOf(flood); l.saturationFor("flood") < 1 || l.saturationFor("other") >= 1 {
 			t.Errorf("saturation = %.2f for the flood, %.2f for others; want >= 1 and < 1",
 				l.saturationFor("flood"), l.saturationFor("other"))
 		}
+
+		// Acquires take up most of each entry, but delay no renewal. That is no overload.
 		if s := loadOf(flood, normalLane("acquires")).saturation(); s >= 1 {
 			t.Errorf("saturation with entries filled by acquires = %.2f, want < 1", s)
 		}
+
+		// Twenty flows fill the entries together. Even a flow without any load is rejected.
 		var fleet []laneName
 		for i := range 20 {
 			fleet = append(fleet, renewalLane(fmt.Sprint(i)))
@@ -58,6 +70,8 @@ func TestAdmissionAttributesLoadToFlows(t *testing.T) {
 		if s := l.saturationFor("newcomer"); s < 1 {
 			t.Errorf("saturation for a new flow among many = %.2f, want >= 1", s)
 		}
+
+		// The load fades, and idle flows are forgotten.
 		time.Sleep(time.Minute)
 		if s := l.saturation(); s > 0.1 || len(l.recurring.flows) > 0 {
 			t.Errorf("saturation after an idle minute = %.2f with %d flows, want <= 0.1 and no flows",
@@ -66,6 +80,8 @@ func TestAdmissionAttributesLoadToFlows(t *testing.T) {
 	})
 }
 
+// Rejected callers are told to retry 500 µs apart, so the last of 20,000 waits 10 s. The delay is at least a second,
+// and at most maxRetryAfter.
 func TestRetryDelaysGrowWithTheRejectedCallers(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var s retrySchedule
@@ -86,6 +102,8 @@ func TestRetryDelaysGrowWithTheRejectedCallers(t *testing.T) {
 	})
 }
 
+// Nothing is taken from a queue of 1,000 bytes, while a client sends 100 calls of 100 bytes and cancels each. The
+// canceled calls must make room for the later ones.
 func TestAbandonedRenewalsDoNotPileUpInAStall(t *testing.T) {
 	q := newProposalQueue(1000)
 	for attempt := range 100 {
@@ -103,6 +121,8 @@ func TestAbandonedRenewalsDoNotPileUpInAStall(t *testing.T) {
 	}
 }
 
+// The flow "flood" saturates the leader and stops. The saturation follows the recent peak of the load, so it stays high
+// for a while. The flow "other" is now the heaviest, but must be rejected only when it fills the entries itself.
 func TestFlowDoesNotInheritPeakOfAnother(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := loadOf(renewalLane("flood"))
@@ -122,6 +142,8 @@ func TestFlowDoesNotInheritPeakOfAnother(t *testing.T) {
 	})
 }
 
+// Each entry has two acquires of the flow "surge", and a renewal of the flow "owner" that has waited for a second. The
+// acquires must be blamed for that delay, so only "surge" is rejected.
 func TestAcquiresThatDelayRenewalsCloseAdmission(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := newRenewalLoad(DefaultLimits())
@@ -134,7 +156,8 @@ func TestAcquiresThatDelayRenewalsCloseAdmission(t *testing.T) {
 			acquire.items[0].load = loadAcquire
 			acquire.items[1].load = loadAcquire
 			time.Sleep(50 * time.Millisecond)
-			l.record([]*item{&renewal.items[0], &acquire.items[0], &acquire.items[1]}, 1, 50*time.Millisecond)
+			const fill, commit = 1, 50 * time.Millisecond
+			l.record([]*item{&renewal.items[0], &acquire.items[0], &acquire.items[1]}, fill, commit)
 		}
 		if surge, owner := l.saturationFor("surge"), l.saturationFor("owner"); surge < 1 || owner >= 1 {
 			t.Errorf("saturation = %.2f for the surge, %.2f for the owner; want >= 1 and < 1", surge, owner)
@@ -152,7 +175,8 @@ func TestOneLateEntryDoesNotCloseAdmission(t *testing.T) {
 			renewal.ttl = 10 * time.Second
 			renewal.items[0].load = loadRecurring
 			time.Sleep(3 * time.Second) // the process is paused
-			l.record([]*item{&renewal.items[0]}, 0, time.Millisecond)
+			const fill, commit = 0, time.Millisecond
+			l.record([]*item{&renewal.items[0]}, fill, commit)
 			time.Sleep(loadInterval)
 			if s := l.saturation(); (s >= 1) != want {
 				t.Errorf("saturation after %d late entries = %.2f, want saturated = %t", i+1, s, want)
@@ -161,6 +185,8 @@ func TestOneLateEntryDoesNotCloseAdmission(t *testing.T) {
 	})
 }
 
+// With 1,000 acquires queued, an idle leader puts all of them into the next entry. At a saturation of only 0.5, it
+// takes no more than the minimum.
 func TestAcquiresSlowDownBeforeSaturation(t *testing.T) {
 	for saturation, want := range map[float64]int{0: 1000, 0.5: minNormalItems} {
 		q := newProposalQueue(1 << 20)
@@ -172,6 +198,8 @@ func TestAcquiresSlowDownBeforeSaturation(t *testing.T) {
 	}
 }
 
+// The entries are full of renewals that attach their leases to sessions. Such a renewal is never repeated, so it adds
+// no load unless it is late.
 func TestPunctualAttachmentsAreNotLoad(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := newRenewalLoad(DefaultLimits())
@@ -181,12 +209,15 @@ func TestPunctualAttachmentsAreNotLoad(t *testing.T) {
 			c.ttl = time.Second
 			c.items[0].load = loadAttachment
 			time.Sleep(50 * time.Millisecond)
-			l.record([]*item{&c.items[0]}, 1, 50*time.Millisecond)
+			const fill, commit = 1, 50 * time.Millisecond
+			l.record([]*item{&c.items[0]}, fill, commit)
 		}
 		require.Zero(t, l.saturation())
 	})
 }
 
+// A renewal is recurring load only if it will be repeated: not if it has attached its lease to a session, and not if
+// its lease or session is lost.
 func TestLoadKindFollowsTheOutcome(t *testing.T) {
 	renew := lease.Mutation{Op: lease.OpRenew, Session: 1}
 	session := lease.Mutation{Op: lease.OpRenewSession, Session: 1}

@@ -15,25 +15,28 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// A leader rejects new leases from a saturation of 1 on. Work takes no time in a bubble, so most of these tests
-// saturate the leader l with renewals that are late: they sleep between their arrival and their proposal.
+// An overloaded leader rejects new leases, so that it can still renew the existing ones. Its "saturation" is the load
+// from renewals as a multiple of the limit, and from 1 on, admission is closed.
+//
+// Work takes no time on the fake clock of these tests. So most of them saturate the leader, l, with renewals that are
+// late: they sleep between their arrival and their proposal, as they would wait in an overloaded node.
 
 func (m *member) saturation(t *testing.T) float64 {
 	t.Helper()
 	return m.metric(t, "leasenode_saturation_ratio", "").GetGauge().GetValue()
 }
 
-// renewals are batches that are sent every 100 ms, and wait for delay before they are proposed.
+// renewals is a load of one batch every 100 ms, which renews the lease of the owner "o" on the key "r".
 type renewals struct {
-	size  int
-	delay time.Duration
+	size  int           // renewals per batch
+	delay time.Duration // between the arrival of a batch and its proposal
 }
 
 func never() bool { return false }
 
 // sendUntil sends batches until done returns true, or for 8 s.
 func (r renewals) sendUntil(l *member, done func() bool) {
-	_, _ = l.do(acquire("r", "o", time.Hour)) // held since an earlier call, if any
+	_, _ = l.do(acquire("r", "o", time.Hour)) // fails if the key is already held
 	renewal := lease.Mutation{Op: lease.OpRenew, Key: "r", Owner: "o", Epoch: 1, TTL: time.Second}
 	batch := slices.Repeat([]lease.Mutation{renewal}, r.size)
 	var all sync.WaitGroup
@@ -49,6 +52,7 @@ func (r renewals) sendUntil(l *member, done func() bool) {
 	}
 }
 
+// wantRejected checks that an acquire of key is rejected because of the overload.
 func (m *member) wantRejected(t *testing.T, key string) {
 	t.Helper()
 	if _, err := m.do(acquire(key, "new", time.Hour)); lease.RetryAfter(err) < time.Second {
@@ -56,9 +60,13 @@ func (m *member) wantRejected(t *testing.T, key string) {
 	}
 }
 
-// The key "k" is held, "new" was never granted, "old" has been free for more than 10 s, and "recent" for less.
-// Mild overload rejects only "new" and "old". Severe overload also rejects "recent", but still hands "k" to its
-// waiter. Admission reopens only well after the overload has ended.
+// Whether an acquire is admitted depends on its key, and on how severe the overload is:
+//
+//	key      state                     mild overload   severe overload
+//	new      never granted             rejected        (not tried)
+//	old      free for more than 10 s   rejected        (not tried)
+//	recent   free for less than 10 s   admitted        rejected
+//	k        held                      admitted        admitted
 func TestSaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, _ *cluster, l *member, _ []*member) {
 		granted := acquire("k", "first", time.Hour)
@@ -70,7 +78,7 @@ func TestSaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
 		late := renewals{size: 1, delay: 100 * time.Millisecond}
 		late.sendUntil(l, never)
 
-		// Mild overload.
+		// Mild overload. Three acquires are rejected, and never enter the log.
 		entries := l.entries(t, "applied")
 		l.wantRejected(t, "new")
 		l.wantRejected(t, "old")
@@ -83,6 +91,8 @@ func TestSaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
 			t.Errorf("%v rejections took %d entries, want 3 rejections and at most 1 entry",
 				n, l.entries(t, "applied")-entries)
 		}
+
+		// The leader still admits the retry of a granted acquire, a takeover, and the acquire of another client.
 		if a := l.mustDo(t, granted); a.Record.Epoch != 1 {
 			t.Errorf("retried acquire = %+v, want epoch 1", a)
 		}
@@ -92,21 +102,24 @@ func TestSaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
 			t.Errorf("Propose() in another flow = %v, want nil", err)
 		}
 
-		// Severe overload.
+		// Severe overload. A takeover is now rejected too, but a release still hands k to its waiter.
 		late.delay *= 3
 		late.sendUntil(l, never)
 		l.wantRejected(t, "recent")
-		waiter := l.poll("waiter", time.Second, 0)
+		waiter := l.poll("waiter", time.Second, noPriorWait)
 		l.mustDo(t, release("first", 1))
 		waiter.granted(t, "waiter", 2)
 
-		time.Sleep(2 * time.Second) // a dip
+		// The load has ended. Admission stays closed through a brief lull, and reopens only much later.
+		time.Sleep(2 * time.Second)
 		l.wantRejected(t, "new")
 		time.Sleep(25 * time.Second)
 		l.mustDo(t, acquire("new", "o", time.Hour))
 	})
 }
 
+// Slow disks, slow links or stalled followers delay renewals too, but must not close admission while the batches of
+// renewals are small.
 func TestSlownessSaturatesOnlyUnderLoad(t *testing.T) {
 	disks := func(c *cluster) { slowDisks(500*time.Millisecond, c.members...) }
 	stall := func(c *cluster) {
@@ -136,6 +149,7 @@ func TestSlownessSaturatesOnlyUnderLoad(t *testing.T) {
 	}
 }
 
+// Opening a session counts as load in advance, so many new sessions close admission although none has been renewed.
 func TestSessionSurgeClosesAdmissionBeforeItsRenewals(t *testing.T) {
 	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
 		open := lease.OpenSessionRequest{Owner: "holder", TTL: sessionTTL}.Mutation()
@@ -149,6 +163,7 @@ func TestSessionSurgeClosesAdmissionBeforeItsRenewals(t *testing.T) {
 	})
 }
 
+// The late renewals all fail, because "r" has another owner. They say nothing about future load, and must not count.
 func TestRenewalsOfLostLeasesDoNotCloseAdmission(t *testing.T) {
 	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
 		l.mustDo(t, acquire("r", "successor", time.Hour))
@@ -170,10 +185,11 @@ func (m *member) proposeLate(t *testing.T, mutations ...lease.Mutation) {
 	}
 }
 
-// A lease attaches only to a session of its own owner. Otherwise its renewals will recur, so their load must be
-// remembered for longer.
+// Late renewals that ask to attach a lease to a session close admission. If the lease is attached, it needs no more
+// renewals, so admission reopens within 3 s. If the session has another owner, the lease is not attached. Its renewals
+// will then recur, so admission must stay closed.
 func TestAdmissionStaysClosedOnlyIfRenewalsFailToAttach(t *testing.T) {
-	for sessionOwner, closed := range map[string]bool{"holder": false, "other": true} {
+	for sessionOwner, staysClosed := range map[string]bool{"holder": false, "other": true} {
 		withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
 			open := lease.OpenSessionRequest{Owner: sessionOwner, TTL: time.Minute}.Mutation()
 			opened, err := l.Propose(t.Context(), []lease.Mutation{open})
@@ -182,11 +198,13 @@ func TestAdmissionStaysClosedOnlyIfRenewalsFailToAttach(t *testing.T) {
 			l.proposeLate(t, attach(opened[0].Session.Session.ID))
 			l.wantRejected(t, "new")
 			time.Sleep(3 * time.Second)
-			require.Equal(t, closed, l.saturation(t) >= 1, "saturated with a session of %q", sessionOwner)
+			require.Equal(t, staysClosed, l.saturation(t) >= 1, "saturated with a session of %q", sessionOwner)
 		})
 	}
 }
 
+// Each late batch has 99 renewals of a lost lease, and one valid renewal. Only the valid one's share of the batch
+// counts as load, which is too little to close admission.
 func TestAdmissionIgnoresLostLeasesBesideALateRenewal(t *testing.T) {
 	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
 		l.mustDo(t, acquire("k", "holder", sessionTTL))

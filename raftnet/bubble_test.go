@@ -42,7 +42,7 @@ type network struct {
 	// The failure detector's pings use connections of their own, not raft's transport.
 	ports    map[raft.ServerID]*pingPort
 	conns    map[link]net.Conn
-	rejected map[link]bool
+	rejected map[link]bool // such connections are refused
 }
 
 func newNetwork() *network {
@@ -153,9 +153,10 @@ type slowLog struct {
 	raft.StableStore
 	delay atomic.Int64
 	mu    sync.Mutex
-	gate  chan struct{}
+	gate  chan struct{} // if not nil, writes wait until it is closed
 }
 
+// wait holds up one write.
 func (s *slowLog) wait() {
 	s.mu.Lock()
 	gate := s.gate
@@ -309,7 +310,9 @@ func (c *cluster) restart(m *member, downtime time.Duration) {
 		m.net.(*memTransport).Connect(raft.ServerAddress(o.id), o.net.(*memTransport).InmemTransport)
 	}
 	m.registry = prometheus.NewRegistry()
-	m.config.FSM, m.config.Peers, m.config.Metrics = m.fsm, c.net.listen(m.id), raftnet.NewMetrics(m.registry)
+	m.config.FSM = m.fsm
+	m.config.Peers = c.net.listen(m.id)
+	m.config.Metrics = raftnet.NewMetrics(m.registry)
 	c.heal()
 	m.Node, err = raftnet.Open(m.config)
 	require.NoError(c.t, err)
@@ -322,7 +325,7 @@ func (c *cluster) close() {
 	}
 }
 
-// leader waits for a leader that has opened its term, other than the given nodes.
+// leader waits for a leader that is ready to serve, other than the given nodes.
 func (c *cluster) leader(except ...*member) *member {
 	c.t.Helper()
 	for began := time.Now(); time.Since(began) < time.Minute; time.Sleep(time.Millisecond) {
@@ -347,7 +350,8 @@ func (c *cluster) isolate(m *member) {
 	defer c.net.mu.Unlock()
 	for _, o := range c.members {
 		if o != m {
-			c.net.cut[link{m.id, o.id}], c.net.cut[link{o.id, m.id}] = true, true
+			c.net.cut[link{m.id, o.id}] = true
+			c.net.cut[link{o.id, m.id}] = true
 		}
 	}
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// pausingClock blocks its readers until it reaches resumeAt. raft does not read it, so a leader keeps its term.
+// pausingClock simulates a paused process: it blocks its readers until it reaches resumeAt. raft has its own timers, so
+// the leader stays the leader.
 type pausingClock struct {
 	lease.Clock
 	resumeAt atomic.Int64
@@ -23,6 +24,8 @@ func (c *pausingClock) Monotonic() time.Duration {
 	return c.Clock.Monotonic()
 }
 
+// The leader is paused for 15 s, in which nobody can renew. That time must not count against a lease of 10 s, which
+// therefore expires only after the pause.
 func TestClusterClockOmitsAPauseOfTheLeader(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const ttl, pause = 10 * time.Second, 15 * time.Second
@@ -45,6 +48,7 @@ func TestClusterClockOmitsAPauseOfTheLeader(t *testing.T) {
 	})
 }
 
+// A leader that merely appends no entries is not paused, so its reading of the cluster clock must keep advancing.
 func TestClusterClockRunsWhileIdleOrUnableToCommit(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1)
@@ -59,7 +63,8 @@ func TestClusterClockRunsWhileIdleOrUnableToCommit(t *testing.T) {
 		wantRuns("without leases")
 		_, err := l.do(acquire("k", "a", time.Hour))
 		require.NoError(t, err)
-		defer l.log.hang()()
+		resume := l.log.hang()
+		defer resume()
 		wantRuns("while the disk hangs")
 	})
 }

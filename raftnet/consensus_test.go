@@ -17,9 +17,13 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// These tests run clusters in virtual time; see bubble_test.go. c.leader() waits for a leader, and c.leader(l) for one
-// other than l. l.do proposes a mutation, and l.log.hang blocks l's log writes. testsize.Pick chooses its second value
-// in a short run. A "tick" is an entry by which an idle leader commits the cluster clock, once per second.
+// These tests run clusters in virtual time; see bubble_test.go. They use these helpers from other files:
+//
+//	c.leader()            waits for a leader; c.leader(l) waits for one other than l
+//	c.net.hold(links...)  delays the messages on those links, until the returned function is called
+//	l.do(mutation)        proposes a mutation at node l
+//	l.log.hang()          blocks l's log writes, until the returned function is called
+//	testsize.Pick         its first argument, or the second in a short test
 
 // The leader is cut off right after each grant. If the next leader lacked the grant, it would repeat the epoch.
 func TestAcknowledgedGrantsSurviveTheLeader(t *testing.T) {
@@ -194,7 +198,7 @@ func TestProposeDropsCanceledMutations(t *testing.T) {
 		resume := l.log.hang()
 		ctx, cancel := context.WithCancel(context.Background())
 		errs := make(map[string]chan error)
-		for i := range 10 { // one after the other: the first fill the entries in flight
+		for i := range 10 { // one at a time, so that the first few get log entries, and the rest must queue
 			key := fmt.Sprintf("k%d", i)
 			errs[key] = make(chan error, 1)
 			go func() {
@@ -236,14 +240,15 @@ func TestProposeDropsCanceledMutations(t *testing.T) {
 // early, and late by at most the cost of each leader change.
 //
 // The test tries to acquire the key every second, so the time between two grants shows how long a lease has lasted. A
-// change costs the time without a leader, in which the cluster clock pauses, plus the time since the last tick.
+// change costs the time without a leader, in which the cluster clock pauses. It also costs the time since the last
+// "tick": an entry by which an idle leader commits the cluster clock, once per second.
 func TestLeaseIsNeverShortenedByLeaderChanges(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const ttl = 30 * time.Second
 		c := openCluster(t, 3)
 		defer c.close()
-		var began time.Time
-		var lost time.Duration // time without a leader, and a tick, since the grant
+		var began time.Time    // when the latest successful acquire was sent
+		var lost time.Duration // the cost of the leader changes since then
 		grants := 0
 		minutes := testsize.Pick(5, 2)
 		for start := time.Now(); time.Since(start) < time.Duration(minutes)*time.Minute; {

@@ -18,7 +18,11 @@ func TransferTo(ctx context.Context, n *Node, id raft.ServerID) error {
 }
 
 // Campaign forces n to start an election.
-func Campaign(n *Node) { n.raft.Campaign(0, func() bool { return true }) }
+func Campaign(n *Node) {
+	const afterTerm = 0
+	alwaysAllowed := func() bool { return true }
+	n.raft.Campaign(afterTerm, alwaysAllowed)
+}
 
 // ClassifyChangeError maps raft's error for a configuration change.
 func ClassifyChangeError(err error) error { return classifyChangeError(err) }

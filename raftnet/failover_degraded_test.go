@@ -12,11 +12,12 @@ import (
 
 // In these tests the leader fails while a follower is degraded, or shortly afterwards.
 //
-// l is the first leader. afterExit, afterSilence and stallFailover are the usual times for replacing a leader
-// that has exited, fallen silent or stalled. Among equal followers, followers[0] campaigns first.
+// l is the first leader, and c.awaitFailover(l, limit) fails the test unless another node leads within limit. The
+// limits afterExit, afterSilence and stallFailover are the usual times for replacing a leader that has exited, has
+// stopped responding, or has a hung disk. Followers campaign one at a time, and among equals followers[0] goes first.
 
-// One node suffers a series of ever longer faults, and recovers from each. They must not raise the detector's
-// thresholds: when the leader then fails for good, it is replaced as fast as usual.
+// One node suffers a series of ever longer faults, and recovers from each. The failure detector must not get used to
+// such delays: when the leader then fails for good, it must be replaced as fast as usual.
 func TestFailoverIgnoresEarlierFaults(t *testing.T) {
 	faults := []struct {
 		name   string
@@ -72,6 +73,7 @@ func injectEverLonger(c *cluster, victim *member, inject memberFault) {
 	}
 }
 
+// Both followers need 500 ms for each write. They must still win an election, with an allowance for twelve writes.
 func TestHungLeaderIsReplacedByFollowersWithSlowDisks(t *testing.T) {
 	withIdleCluster(t, 3, func(_ *testing.T, c *cluster, l *member, followers []*member) {
 		const write = 500 * time.Millisecond
@@ -82,6 +84,7 @@ func TestHungLeaderIsReplacedByFollowersWithSlowDisks(t *testing.T) {
 	})
 }
 
+// The follower that would campaign first has a slow disk. The failover must be as fast as without it.
 func TestFailoverSkipsVoterWithSlowDisk(t *testing.T) {
 	withIdleCluster(t, 5, func(_ *testing.T, c *cluster, l *member, followers []*member) {
 		slowDisks(100*time.Millisecond, followers[0])
@@ -91,19 +94,23 @@ func TestFailoverSkipsVoterWithSlowDisk(t *testing.T) {
 	})
 }
 
+// The first candidate cannot reach the other followers, so the next one has to take over. It must not wait longer for
+// its turn just because another follower is a second away.
 func TestDistantVoterDoesNotDelayNextCandidate(t *testing.T) {
 	withIdleCluster(t, 5, func(_ *testing.T, c *cluster, l *member, followers []*member) {
 		c.setRoundTrip(time.Second, followers[3])
 		time.Sleep(4 * time.Second)
 		for _, f := range followers[1:] {
-			c.net.reject(followers[0].id, f.id) // the best candidate cannot poll
+			c.net.reject(followers[0].id, f.id) // refuses connections in that direction
 		}
 		c.kill(l)
 		c.awaitFailover(l, afterSilence)
 	})
 }
 
-// Restoring a snapshot blocks the main loop. Each election meanwhile would cost the voter two writes later.
+// The leader dies while raft's main loop at one follower is blocked for 4 s, as it is while restoring a snapshot. The
+// other follower needs that vote, and must not keep starting elections meanwhile. Each would leave a request queued at
+// the blocked follower, and cost it two disk writes before it could get to the current one.
 func TestElectionsDoNotPileUpAtABlockedVoter(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		term := l.Term()

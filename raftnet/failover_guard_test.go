@@ -15,11 +15,15 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// These tests check who campaigns when the leader l fails. Among equal followers, followers[0] is the best
-// candidate, because it has the lowest name. afterExit is the time limit for a failover without any waiting,
-// and afterSilence allows for one short timeout.
+// These tests check who campaigns when the leader l fails. A node learns from its pings whether a quorum has lost the
+// leader, and then gives better candidates 100 ms to campaign first. Among equal followers, followers[0] is the best
+// candidate, because it has the lowest name.
+//
+// afterExit is the time limit for a failover without any waiting, and afterSilence allows for one short timeout.
+// failover_test.go describes the faults. A node that "abstains" votes but never campaigns, as if its disk were full.
 
-// The best candidate is leaderless, but its outgoing pings are dropped.
+// The best candidate cannot ping the other follower, so it never learns that it could win. The other follower must
+// give it its turn, and then campaign.
 func TestFailoverFallsBackToNextCandidate(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		c.net.reject(followers[0].id, followers[1].id)
@@ -32,7 +36,7 @@ func TestFailoverFallsBackToNextCandidate(t *testing.T) {
 	})
 }
 
-// A stopped node does not respond to pings; the reports of a quorum are enough.
+// One of four followers does not respond to pings. The other three are a quorum, and must not wait for it.
 func TestFailoverDoesNotWaitForSilentNode(t *testing.T) {
 	withIdleCluster(t, 5, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		c.isolate(followers[3])
@@ -45,6 +49,8 @@ func TestFailoverDoesNotWaitForSilentNode(t *testing.T) {
 func TestNodeThatHasVotedDoesNotCampaign(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		voter, other := followers[0], followers[1]
+
+		// Request a vote in the name of other, which does not really campaign.
 		header := raft.RPCHeader{ProtocolVersion: 3, ID: []byte(other.id), Addr: []byte(other.id)}
 		last := raftnet.Raft(other.Node).LastIndex()
 		var vote raft.RequestVoteResponse
@@ -63,16 +69,18 @@ func TestNodeThatHasVotedDoesNotCampaign(t *testing.T) {
 		if voter.events("campaigned") != 0 {
 			t.Error("node campaigned after voting")
 		}
-		c.awaitFailover(l, afterSilence) // that candidate does not take over
+		c.awaitFailover(l, afterSilence) // the fake election never completes, so a real one must follow
 	})
 }
 
-// A voter whose own elections keep failing would otherwise reject every candidate for its term.
+// Failed elections can leave a voter several terms ahead, and it then rejects a campaign for a lower term. The
+// candidate must skip past the voter's term, and so win its first election.
 func TestCandidateOvertakesTermOfLeaderlessVoter(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		voter, candidate := followers[0], followers[1]
 		voter.abstains.Store(true)
 		c.kill(l)
+		// A heartbeat with a higher term moves the voter to that term.
 		ahead := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}, Term: l.Term() + 5}
 		err := candidate.net.AppendEntries(voter.id, raft.ServerAddress(voter.id), ahead, &raft.AppendEntriesResponse{})
 		require.NoError(t, err)
@@ -96,7 +104,9 @@ func (m muteTransport) RequestVote(
 	return m.Transport.RequestVote(id, addr, request, response)
 }
 
-// Only one node can win, and its elections alternate with those of a voter that cannot.
+// Only l can win an election: one follower abstains, and the vote requests of the other, mute, are lost. But mute keeps
+// campaigning, and each attempt raises the term. l must still win within 5 s, and then stay the leader. The test is
+// repeated with several disk latencies.
 func TestFailoverSurvivesVoterThatKeepsCampaigning(t *testing.T) {
 	for _, write := range []time.Duration{2 * time.Millisecond, 30 * time.Millisecond, 50 * time.Millisecond} {
 		bubble.Test(t, func(t *testing.T) {
@@ -106,10 +116,10 @@ func TestFailoverSurvivesVoterThatKeepsCampaigning(t *testing.T) {
 			})
 			defer c.close()
 			l := c.leader()
-			full, mute := c.others(l)[0], c.others(l)[1]
+			abstainer, mute := c.others(l)[0], c.others(l)[1]
 			slowDisks(write, c.members...)
 			time.Sleep(3 * time.Second)
-			full.abstains.Store(true)
+			abstainer.abstains.Store(true)
 			muted[mute.id].Store(true)
 			raftnet.Campaign(mute.Node)
 			time.Sleep(5 * time.Second) // owners with the default TTL survive that
@@ -120,8 +130,9 @@ func TestFailoverSurvivesVoterThatKeepsCampaigning(t *testing.T) {
 	}
 }
 
-// A node that was isolated for long requests pre-votes immediately. It does not get them, and that
-// does not delay the others.
+// A node that returns from a long partition immediately asks for pre-votes, raft's trial round of an election. The
+// others refuse, because they have a leader. When that leader then fails, they must not wait for this node to take
+// over.
 func TestFailoverDoesNotWaitForNodeWithoutPreVotes(t *testing.T) {
 	withIdleCluster(t, 5, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		header := raft.RPCHeader{ProtocolVersion: 3, ID: []byte(followers[3].id), Addr: []byte(followers[3].id)}
@@ -135,8 +146,7 @@ func TestFailoverDoesNotWaitForNodeWithoutPreVotes(t *testing.T) {
 	})
 }
 
-// A node that cannot write its log does not campaign. It reports that, so the others
-// do not wait for it.
+// The best candidate abstains. Its ping responses say so, and the next candidate must not wait for it.
 func TestFailoverSkipsAbstainingNode(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		followers[0].abstains.Store(true)
@@ -144,7 +154,7 @@ func TestFailoverSkipsAbstainingNode(t *testing.T) {
 		if next := c.awaitFailover(l, afterExit); next != followers[1] {
 			t.Errorf("leader = %s, want %s", next.id, followers[1].id)
 		}
-		if full := followers[0]; full.events("campaigned") != 0 {
+		if followers[0].events("campaigned") != 0 {
 			t.Error("abstaining node campaigned")
 		}
 	})
@@ -165,12 +175,14 @@ func TestNonVoterDoesNotCampaign(t *testing.T) {
 	})
 }
 
-// Like raft, the poll uses the latest configuration, committed or not.
+// The leader dies while the addition of a member is in only one follower's log. The failover must not be delayed: like
+// raft, each node counts votes by its latest list of members, whether or not that is committed.
 func TestFailoverWhileTheMembersChange(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		ahead, behind := followers[0], followers[1]
-		c.net.mu.Lock() // ahead gets the change, but cannot acknowledge it
-		c.net.cut[link{l.id, behind.id}], c.net.cut[link{ahead.id, l.id}] = true, true
+		c.net.mu.Lock()
+		c.net.cut[link{l.id, behind.id}] = true // behind does not get the change
+		c.net.cut[link{ahead.id, l.id}] = true  // ahead gets it, but cannot acknowledge it
 		c.net.mu.Unlock()
 		before := raftnet.Raft(ahead.Node).LastIndex()
 		raftnet.Raft(l.Node).AddNonvoter("n9", "n9", 0, 0)
@@ -182,7 +194,8 @@ func TestFailoverWhileTheMembersChange(t *testing.T) {
 	})
 }
 
-// Requests to a node that is elected, but has not opened its term yet, wait until it has.
+// A new leader can serve only after it has "opened" its term, by committing a first entry. A slow disk delays that
+// here. Requests that arrive in between must wait, and then succeed.
 func TestRequestsWaitUntilTermIsOpened(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		next := followers[0]

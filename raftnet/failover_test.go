@@ -11,11 +11,20 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// afterExit limits the failover after the leader's process has exited, afterSilence that after it has
-// stopped responding.
+// These tests cover the failure detector, which replaces a failed leader long before raft's own election timeout. Each
+// node pings the others. A follower "suspects" a leader that does not respond, and campaigns once a quorum agrees.
+//
+// The tests run on a fake clock, and inject these faults:
+//
+//	c.kill(m)               m's process exits, so its connections close
+//	c.isolate(m)            all messages to and from m are silently lost
+//	c.sever(from, to)       the messages of one direction are silently lost
+//	c.net.reject(from, to)  the ping connections that from dials are refused, but raft's messages still arrive
+
+// The time limits for a failover.
 const (
-	afterExit    = 50 * time.Millisecond
-	afterSilence = 400 * time.Millisecond
+	afterExit    = 50 * time.Millisecond  // if the leader's process has exited
+	afterSilence = 400 * time.Millisecond // if the leader has stopped responding
 )
 
 // events returns how often the failure detector of m has counted an event.
@@ -35,7 +44,8 @@ func (m *member) events(event string) int {
 }
 
 // withIdleCluster runs a test on a cluster of n that has been quiet for a while. l is the leader, and
-// followers are in the order of their names. One lease is held, so the leader commits a tick every second.
+// followers are in the order of their names. One lease is held, so the leader commits a "tick" of the
+// cluster clock every second.
 func withIdleCluster(t *testing.T, n int, test func(t *testing.T, c *cluster, l *member, followers []*member)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
@@ -113,7 +123,8 @@ func TestFirstLeaderIsElectedWithoutWaitingForTimeout(t *testing.T) {
 	}
 }
 
-// After the election timeout all nodes are candidates, which ignore TimeoutNow.
+// All nodes are isolated for longer than raft's election timeout, so they become candidates. A candidate ignores raft's
+// request to campaign now (TimeoutNow). A leader must still be elected promptly when the network heals.
 func TestLeaderIsElectedAsSoonAsQuorumIsBack(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		term := l.Term()
@@ -179,10 +190,11 @@ func TestConnectionResetsCauseNoElection(t *testing.T) {
 	})
 }
 
-// A leader that has stepped down, or was restarted, responds to pings and reports that itself.
+// A leader that has stepped down, or was restarted, still responds to pings. Its response says that it no longer leads,
+// so the followers must replace it without waiting for a timeout.
 func TestLeaderThatHasSteppedDownIsReplaced(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
-		l.abstains.Store(true)
+		l.abstains.Store(true) // keeps it from campaigning again
 		// A heartbeat from another node makes the leader step down, without a new term.
 		request := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}, Term: l.Term()}
 		err := followers[0].net.AppendEntries(l.id, raft.ServerAddress(l.id), request, &raft.AppendEntriesResponse{})

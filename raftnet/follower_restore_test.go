@@ -15,8 +15,8 @@ import (
 // extends the leader's log, f.replicate(log, request) sends entries, and f.install(log, index)
 // sends a snapshot.
 
-// A snapshot that is labeled 5 contains the state at 9. A later snapshot at 7 is newer to raft, but must not
-// take the state back.
+// A snapshot can contain more than its label says. Here the first is labeled with index 5, but has the state at 9. raft
+// therefore takes a second snapshot, at 7, for the newer one. Installing it must not take the state back.
 func TestSnapshotDoesNotRollBackState(t *testing.T) {
 	withFollower(t, func(t *testing.T, f *follower) {
 		log := newLeaderLog().through(9, 2)
@@ -32,6 +32,8 @@ func TestSnapshotDoesNotRollBackState(t *testing.T) {
 	})
 }
 
+// The follower stores a snapshot at 6, and deletes the entries that it covers, but then fails to load it into the state
+// machine. raft still believes in those entries, so no further request may reach it while the node stops.
 func TestRaftGetsNoRequestAfterAFailedRestore(t *testing.T) {
 	withFollower(t, func(t *testing.T, f *follower) {
 		log := newLeaderLog().through(9, 2)
@@ -40,7 +42,7 @@ func TestRaftGetsNoRequestAfterAFailedRestore(t *testing.T) {
 		require.NoError(t, f.fsm.Close()) // makes the restore fail
 		go func() { _ = f.send(request, bytes.NewReader(data)) }()
 		<-f.failures
-		raftnet.Cancel(f.Node)
+		raftnet.Cancel(f.Node) // begins to stop the node, but leaves raft running
 		synctest.Wait()
 		// Entries 3 and 4 are deleted, so raft would panic when it commits them.
 		err := f.leader.AppendEntries("n0", "n0", &raft.AppendEntriesRequest{

@@ -13,7 +13,8 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// stallingClock, once armed, blocks the next goroutine that stamps an entry until resume is closed.
+// stallingClock stalls the proposer, the leader's goroutine that turns queued mutations into log entries. Once armed,
+// it blocks the proposer's next reading of the clock until resume is closed.
 type stallingClock struct {
 	lease.Clock
 	armed  atomic.Bool
@@ -27,9 +28,8 @@ func (c *stallingClock) Wall() time.Time {
 	return c.Clock.Wall()
 }
 
-// Owner a cancels its poll just as it is granted the key, so the leader queues a release. The proposer is
-// stalled before it gets to that. Meanwhile, a retries at another leader, and receives the grant. When the
-// first leader is reelected, it must drop the queued release, because a now relies on the lease.
+// If a client has stopped waiting by the time it is granted a key, the leader queues a release of that grant. In a
+// later term, the leader must drop that release, because the client may have received the grant from another leader.
 func TestAbandonedGrantIsNotReleasedInLaterTerm(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		clock := &stallingClock{Clock: lease.NewSystemClock(), resume: make(chan struct{})}
@@ -43,10 +43,13 @@ func TestAbandonedGrantIsNotReleasedInLaterTerm(t *testing.T) {
 			}
 		}
 
+		// Owner a waits for "k", and gives up while its acquire is still being replicated.
 		deliver := c.net.hold(link{l.id, others[0].id}, link{l.id, others[1].id})
 		a := l.poll("a", longPoll, noPriorWait)
 		a.cancel()
 		<-a.result
+
+		// An unrelated acquire stalls the proposer, so the release will stay in the queue.
 		clock.armed.Store(true)
 		go func() { _, _ = l.do(acquire("x", "o", heldTTL)) }()
 		synctest.Wait()
@@ -56,8 +59,11 @@ func TestAbandonedGrantIsNotReleasedInLaterTerm(t *testing.T) {
 		deliver() // the grant is committed, and its release is queued
 		synctest.Wait()
 
+		// Owner a retries at another leader, and receives the grant at epoch 1.
 		transfer(l, others[0])
 		others[0].poll("a", longPoll, noPriorWait).granted(t, "a", 1)
+
+		// The first leader is reelected, and its proposer resumes. The key must stay with a.
 		transfer(others[0], l)
 		close(clock.resume)
 		if got, err := l.do(acquire("k", "b", heldTTL)); lease.CodeOf(err) != lease.CodeHeld {

@@ -13,8 +13,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// These tests check which poll receives a grant. In each, "holder" has the key at epoch 1, so the next grant
-// has epoch 2. l.log.hang blocks the leader's disk, which keeps the granting entry in flight.
+// A client waits for a key by sending "polls": acquires that stay open for a while. These tests check which poll
+// receives a grant. In each, "holder" has the key at epoch 1, so the next grant has epoch 2. l is the leader, and
+// l.log.hang blocks its disk, which keeps the granting entry in flight. waitqueue_harness_test.go has the helpers.
 
 // doInBackground proposes a mutation, and lets it get as far as it can. The channel receives its result.
 func (m *member) doInBackground(mutation lease.Mutation) <-chan error {
@@ -27,16 +28,16 @@ func (m *member) doInBackground(mutation lease.Mutation) <-chan error {
 	return result
 }
 
-// A grant belongs to the poll whose acquire is in the entry. A poll that arrives while that entry
-// is in flight gets an entry of its own: otherwise its holder would count the lease
-// from a later time than the stamp.
+// The entry that grants the key to a's first poll is stuck for 400 ms, and then a sends a second poll. A holder counts
+// its lease from when it sent the poll. So the second poll must not report the full TTL, as the first does, or the
+// holder would count on 400 ms more than it was granted.
 func TestGrantBelongsToPollInEntry(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		first := l.poll("a", longPoll, noPriorWait)
 		resume := l.log.hang()
 		released := l.doInBackground(release("holder", 1))
 		filled := l.doInBackground(acquire("x", "o", heldTTL))
-		// Two entries are in flight, so later mutations are packed when these are done.
+		// Two entries are now in flight, so the second poll gets into an entry only when those are done.
 		time.Sleep(400 * time.Millisecond) // too short for the leader to step down
 		second := l.poll("a", longPoll, noPriorWait)
 		first.pending(t, "the first poll")
@@ -76,7 +77,8 @@ func TestPollReplacesOlderPoll(t *testing.T) {
 	})
 }
 
-// A grant for a call that has ended is released if no other call can learn of it.
+// a cancels its poll while the entry that grants it epoch 2 is in flight. Nobody can learn of that grant, so the leader
+// releases it, and b gets epoch 3.
 func TestGrantToCanceledCallIsReleased(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		a := l.poll("a", longPoll, noPriorWait)
@@ -98,8 +100,8 @@ func TestGrantToCanceledCallIsReleased(t *testing.T) {
 	})
 }
 
-// But it is not released if another call can learn of it: a later poll, or an acquire without
-// waiting that has the same request id.
+// The grant to a canceled poll must not be released if another call with the same request ID can learn of it: a later
+// poll, or an acquire that does not wait.
 func TestGrantVisibleToAnotherCallIsNotReleased(t *testing.T) {
 	for name, secondCall := range map[string]func(l *member) waiting{
 		"a later poll": func(l *member) waiting { return l.poll("a", longPoll, noPriorWait) },
@@ -133,6 +135,7 @@ func TestGrantVisibleToAnotherCallIsNotReleased(t *testing.T) {
 	}
 }
 
+// The owner can hand its key to b, although a is first in the queue, but not to somebody who is not waiting.
 func TestReleaseToAWaiter(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		a := l.poll("a", longPoll, noPriorWait)

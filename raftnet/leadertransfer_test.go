@@ -17,7 +17,8 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// transferGate pauses the first transfer just before it sends TimeoutNow, and counts those requests.
+// transferGate pauses the first leadership transfer just before it sends TimeoutNow, the request that tells a follower
+// to start an election. It closes paused, and waits for the test to close resume. sent counts the TimeoutNow requests.
 type transferGate struct {
 	used           atomic.Bool
 	paused, resume chan struct{}
@@ -29,6 +30,8 @@ type transferGateTransport struct {
 	gate *transferGate
 }
 
+// LocalAddr is where the gate pauses, because requestCampaign calls it while it builds the TimeoutNow request. The
+// stack trace tells that call from all others.
 func (t transferGateTransport) LocalAddr() raft.ServerAddress {
 	if bytes.Contains(debug.Stack(), []byte("requestCampaign")) {
 		if used := t.gate.used.Swap(true); !used {
@@ -46,7 +49,8 @@ func (t transferGateTransport) TimeoutNow(
 	return t.Transport.TimeoutNow(id, target, args, resp)
 }
 
-// Close does not wait for the callers of ChangeMember, so it can overtake their transfers.
+// Close does not wait for the callers of ChangeMember, so it can return while their transfer is still under way. When
+// that transfer continues, it must fail without sending anything.
 func TestTransferSendsNothingAfterClose(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		gate := &transferGate{paused: make(chan struct{}), resume: make(chan struct{})}
@@ -72,8 +76,9 @@ func TestTransferSendsNothingAfterClose(t *testing.T) {
 	})
 }
 
-// The transfer at Close can overlap another one. The log must not grow until both have ended, or the voter would
-// campaign with an incomplete log.
+// The leader appends nothing during a transfer, or its successor would start the election with an incomplete log. Two
+// transfers can overlap, because Close starts its own. Here the first is paused at the gate while the second fails. An
+// acquire must stay out of the log even then.
 func TestProposerStaysPausedUntilLastTransferEnds(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		gate := &transferGate{paused: make(chan struct{}), resume: make(chan struct{})}

@@ -7,17 +7,20 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The first acquire of a new waiter "lingers" if others are ahead of it: it waits briefly to share a log entry.
-// In these tests, "holder" has the key at epoch 1. The arguments of l.poll are the owner, the length of the
-// poll, and how long the owner claims to have waited before.
-
-// While others wait, an owner that releases the key and queues again gets no entry of its own:
-// its acquire goes into the entry with the next owner's release.
+// A client that joins the queue for a key proposes an acquire, which would normally cost a log entry. If others are
+// ahead of it, that acquire is not urgent. So it "lingers" for up to 10 ms, to share an entry with other mutations.
 //
-// The timer of the lease's end can cause one extra entry at the moment of a release, so there are
-// up to three attempts.
+// In these tests, l is the leader, and "holder" has the key at epoch 1. A "poll" is one request of a waiting client:
+//
+//	p := l.poll(owner, length, waited)  sends one; the longer an owner claims to have waited, the better its position
+//	p.granted(t, owner, epoch)          expects that it returns the key at that epoch
+
+// The key passes from "holder" to a, to b, and back to "holder", who has queued again. Each handoff must take one log
+// entry. The acquire with which "holder" queues must take none, because it shares the entry of a's release.
+//
+// The timer of the lease's end can cause one extra entry at the moment of a release, so the test has three tries.
 func TestRequeuedOwnerSharesNextEntry(t *testing.T) {
-	var used [2]uint64 // the entries after two handoffs, and after three
+	var afterTwo, afterThree uint64 // the entries that two and three handoffs have taken
 	for range 3 {
 		withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 			a := l.poll("a", longPoll, noPriorWait)
@@ -29,24 +32,25 @@ func TestRequeuedOwnerSharesNextEntry(t *testing.T) {
 			requeued := l.poll("holder", longPoll, noPriorWait)
 			l.mustDo(t, release("a", 2))
 			b.granted(t, "b", 3)
-			used[0] = l.fsm.AppliedIndex() - before
+			afterTwo = l.fsm.AppliedIndex() - before
 			l.mustDo(t, release("b", 3))
 			requeued.granted(t, "holder", 4)
-			used[1] = l.fsm.AppliedIndex() - before
+			afterThree = l.fsm.AppliedIndex() - before
 		})
-		if used == [2]uint64{2, 3} {
+		if afterTwo == 2 && afterThree == 3 {
 			return
 		}
 	}
-	t.Errorf("two handoffs took %d entries, three %d; want 2 and 3", used[0], used[1])
+	t.Errorf("two handoffs took %d entries, three %d; want 2 and 3", afterTwo, afterThree)
 }
 
-// A new attempt gets an entry of its own at most maxLinger after its first poll. It gets one
-// immediately if no other waiter comes before it.
+// If no other mutation comes along, a lingering acquire gets an entry of its own 10 ms after the waiter's first poll.
+// A waiter at the front of the queue does not linger at all.
 func TestNewAttemptIsProposedInTime(t *testing.T) {
 	const linger = 10 * time.Millisecond
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		last := l.fsm.AppliedIndex()
+		// wantEntries checks how many entries were applied since its previous call.
 		wantEntries := func(label string, want uint64) {
 			t.Helper()
 			now := l.fsm.AppliedIndex()
@@ -55,8 +59,11 @@ func TestNewAttemptIsProposedInTime(t *testing.T) {
 			}
 			last = now
 		}
+
 		a := l.poll("a", longPoll, time.Minute)
 		wantEntries("the only one", 1)
+
+		// b is behind a. Its second poll, at 9 ms, makes the first return, but does not restart the 10 ms.
 		b := l.poll("b", longPoll, noPriorWait)
 		time.Sleep(linger - time.Millisecond)
 		b2 := l.poll("b", longPoll, noPriorWait)
@@ -64,6 +71,7 @@ func TestNewAttemptIsProposedInTime(t *testing.T) {
 		wantEntries("one behind another, while it lingers", 0)
 		time.Sleep(2 * time.Millisecond)
 		wantEntries("one behind another", 1)
+
 		first := l.poll("first", longPoll, 2*time.Minute)
 		wantEntries("one that has waited longest", 1)
 		l.mustDo(t, release("holder", 1))
@@ -73,8 +81,8 @@ func TestNewAttemptIsProposedInTime(t *testing.T) {
 	})
 }
 
-// A retry of a granted attempt returns that grant as quickly as a new attempt would return a
-// HeldError. After the lease has ended, it returns LEASE_LOST.
+// a gets the key while b still waits. A repetition of a's poll must return that same grant, instead of queuing behind
+// b. Once a's lease has ended, a repetition returns LEASE_LOST.
 func TestRetryAmongWaitersIsIdempotent(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		a := l.poll("a", longPoll, noPriorWait)

@@ -16,7 +16,11 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// lateTimeoutNow keeps a TimeoutNow for the test to deliver, and returns its result to the sender.
+// The error of a membership change tells the operator whether it can have had an effect. ErrUnavailable and a
+// MemberError promise that it has had none, and ErrOutcomeUnknown promises nothing.
+
+// lateTimeoutNow delays TimeoutNow, the request by which a leader tells its successor to campaign. It puts a function
+// that sends the request on deliver, and returns result to the leader. While deliver is full, requests pass normally.
 type lateTimeoutNow struct {
 	raftnet.Transport
 	result  error
@@ -46,12 +50,15 @@ func TestLeadershipTransferTimeoutHasUnknownOutcome(t *testing.T) {
 				leader := c.leader()
 				successor := c.others(leader)[0]
 
-				// The leader only begins with a transfer: however that ends, it is not removed.
+				// A leader that is asked to remove itself first transfers its leadership. However that transfer ends,
+				// the removal has not happened, so its outcome is known.
 				err := leader.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberRemove, ID: string(leader.id)})
 				assert.ErrorIs(t, err, lease.ErrUnavailable)
 				assert.NotErrorIs(t, err, lease.ErrOutcomeUnknown)
 				<-deliver // discard the TimeoutNow of that transfer
 
+				// The outcome of the transfer itself is unknown, because the late request can still elect the
+				// successor.
 				err = leader.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberTransfer, ID: string(successor.id)})
 				assert.ErrorIs(t, err, lease.ErrOutcomeUnknown)
 				assert.NotErrorIs(t, err, lease.ErrUnavailable)
@@ -65,8 +72,8 @@ func TestLeadershipTransferTimeoutHasUnknownOutcome(t *testing.T) {
 	}
 }
 
-// joining is a directory in which a node with a new data directory is waiting to join under the name of
-// each of three members.
+// joining is a fake directory of members. It reports that each of the three members has a replacement waiting to join:
+// a node with the same name, but a new data directory.
 type joining struct {
 	// reach is called when the leader looks for such a node at its address.
 	reach func() error
@@ -146,7 +153,7 @@ func TestTransferToHungVoterIsRejectedPromptly(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, _ *cluster, l *member, followers []*member) {
 		resume := followers[0].log.hang()
 		defer resume()
-		time.Sleep(4 * time.Second) // it reports this as its write latency
+		time.Sleep(4 * time.Second) // the follower reports this time as its write latency
 		began := time.Now()
 		err := l.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberTransfer, ID: string(followers[0].id)})
 		require.ErrorAs(t, err, new(*lease.MemberError))

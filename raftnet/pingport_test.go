@@ -11,14 +11,18 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// pingPort implements [failover.Peers] over the links of a network.
+// To detect a failed leader, the nodes ping each other over connections that are separate from raft's transport. This
+// file provides those connections in memory, and the faults that tests inject into them. A "link" of the test network
+// (bubble_test.go) is one direction between two nodes, and carries both pings and raft's messages.
+
+// pingPort is one node's listener and dialer for pings. It implements [failover.Peers].
 type pingPort struct {
 	net       *network
 	id        raft.ServerID
 	accepted  chan net.Conn
 	closed    chan struct{}
 	closing   sync.Once
-	receiving atomic.Bool
+	receiving atomic.Bool // a test sets it to pretend that a large raft request is arriving
 }
 
 func (n *network) listen(id raft.ServerID) *pingPort {
@@ -64,7 +68,8 @@ func (p *pingPort) Dial(_ context.Context, id string) (net.Conn, error) {
 	}
 }
 
-// pingConn is the accepting side of a connection. Like TCP, it delivers when a cut link is restored.
+// pingConn is the accepting side of a connection, and applies the faults of both directions. Like TCP, it loses nothing
+// while a link is cut, but delivers the data when the link is restored.
 type pingConn struct {
 	net.Conn
 	port   *pingPort
@@ -84,6 +89,7 @@ func (c *pingConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
+// awaitLink waits until l delivers messages, or the port is closed.
 func (c *pingConn) awaitLink(l link) {
 	for !c.port.net.pass(l) {
 		select {
@@ -94,14 +100,14 @@ func (c *pingConn) awaitLink(l link) {
 	}
 }
 
-// reset closes the connection over which from pings to.
+// reset closes the ping connection that the node from has dialed to the node to.
 func (n *network) reset(from, to raft.ServerID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	_ = n.conns[link{from, to}].Close()
 }
 
-// reject is reset, and also refuses new connections.
+// reject closes a connection as reset does, and also refuses attempts to dial it again.
 func (n *network) reject(from, to raft.ServerID) {
 	n.mu.Lock()
 	n.rejected[link{from, to}] = true
@@ -130,7 +136,8 @@ func (c *cluster) setRoundTrip(d time.Duration, members ...*member) {
 	defer c.net.mu.Unlock()
 	for _, m := range members {
 		for _, o := range c.others(m) {
-			c.net.delay[link{m.id, o.id}], c.net.delay[link{o.id, m.id}] = d/2, d/2
+			c.net.delay[link{m.id, o.id}] = d / 2
+			c.net.delay[link{o.id, m.id}] = d / 2
 		}
 	}
 }

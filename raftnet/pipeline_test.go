@@ -10,13 +10,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// While an entry is in flight, a second one is pipelined only if its batch is at least as large.
-// A smaller batch waits until the first entry is done.
+// Few large log entries are cheaper than many small ones. So while one entry is uncommitted, the leader proposes a
+// second only if it has at least as many mutations. A smaller batch waits, and grows. At most two entries are in
+// flight.
+//
+// Each case keeps an entry of 10 mutations from committing, makes more calls, and counts the entries of them all.
 func TestSmallBatchIsNotPipelined(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		const large = 10
 		var calls sync.WaitGroup
 		n := 0
+		// propose starts a call with that many mutations, and waits until the leader has queued or proposed them.
 		propose := func(mutations int) {
 			var batch []lease.Mutation
 			for range mutations {
@@ -34,10 +38,10 @@ func TestSmallBatchIsNotPipelined(t *testing.T) {
 			mutations []int // the sizes of the calls that follow
 			entries   uint64
 		}{
-			{[]int{1, 1, 1}, 2},
-			{[]int{large, 1}, 3},
-			{[]int{1, large - 1, 1}, 3},
-			{[]int{large, large, 1}, 3},
+			{mutations: []int{1, 1, 1}, entries: 2},         // of 10 and 3 mutations
+			{mutations: []int{large, 1}, entries: 3},        // 10, 10 and 1
+			{mutations: []int{1, large - 1, 1}, entries: 3}, // 10, 10 and 1
+			{mutations: []int{large, large, 1}, entries: 3}, // 10, 10 and 11
 		} {
 			before := l.fsm.AppliedIndex()
 			release := c.net.hold(link{l.id, followers[0].id}, link{l.id, followers[1].id})

@@ -13,8 +13,15 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// stallFailover limits the failover from a leader that cannot commit: its next tick, the threshold
-// and the election.
+// Most of these tests cover a "stalled" leader: one that responds to pings, but cannot commit. Its followers replace it
+// when the stall exceeds a threshold. That threshold doubles while the new leaders stall too, so that a cluster that
+// is slow everywhere does not hold one election after another.
+//
+// withIdleCluster runs a test in virtual time, and passes it the leader l. Even an idle leader commits an entry every
+// second, the "tick" that advances the cluster clock. c.awaitFailover(l, limit) requires another leader within limit.
+
+// stallFailover is the time allowed to replace a stalled leader. It covers the wait for the leader's next tick, the
+// threshold and the election.
 const stallFailover = 3 * time.Second
 
 // slowEntries delays the requests of the members that carry entries. Heartbeats and pings stay fast.
@@ -24,8 +31,9 @@ func slowEntries(d time.Duration, members ...*member) {
 	}
 }
 
-// All nodes report that a large request is arriving. The first two leaders that stall are replaced. With the
-// third, the followers conclude that all links are slow, and tolerate further stalls.
+// All nodes report that a large request is arriving, so a stall looks like a lack of bandwidth. That may be the fault
+// of the leader's own link, and the first two leaders that stall are replaced. With the third, the followers conclude
+// that all links are slow, and tolerate further stalls.
 func TestOccasionalLargeEntriesOnSlowLinksCostFewElections(t *testing.T) {
 	withIdleCluster(t, 3, func(_ *testing.T, c *cluster, l *member, _ []*member) {
 		for _, m := range c.members {
@@ -41,6 +49,8 @@ func TestOccasionalLargeEntriesOnSlowLinksCostFewElections(t *testing.T) {
 			time.Sleep(5 * time.Second)
 			l = c.leader()
 		}
+
+		// Further stalls cause no election.
 		term := l.Term()
 		for range 3 {
 			slowEntries(0, c.members...)
@@ -51,9 +61,11 @@ func TestOccasionalLargeEntriesOnSlowLinksCostFewElections(t *testing.T) {
 	})
 }
 
+// Five leaders in a row stall. Each of them has worked at first, so the threshold must not double, and every failover
+// is equally quick.
 func TestLeaderThatCannotReplicateIsReplaced(t *testing.T) {
 	withIdleCluster(t, 3, func(_ *testing.T, c *cluster, l *member, _ []*member) {
-		for range 5 { // each election helps, so the threshold stays
+		for range 5 {
 			slowEntries(4*time.Second, l)
 			next := c.awaitFailover(l, stallFailover)
 			slowEntries(0, l)
@@ -63,6 +75,8 @@ func TestLeaderThatCannotReplicateIsReplaced(t *testing.T) {
 	})
 }
 
+// One of four followers is dead, and the leader receives nothing from two others. It cannot commit with the remaining
+// follower alone, and must be replaced.
 func TestLeaderWithOnlyAMinorityIsReplaced(t *testing.T) {
 	withIdleCluster(t, 5, func(_ *testing.T, c *cluster, l *member, followers []*member) {
 		c.kill(followers[0])
@@ -85,21 +99,28 @@ func TestStallThresholdBacksOffWhenEveryLeaderIsSlow(t *testing.T) {
 		if got := raftnet.Raft(l.Node).CommitIndex(); l.Term() != term || got <= committed {
 			t.Errorf("term %d to %d, commit index %d to %d, want commits in one term", term, l.Term(), committed, got)
 		}
+
+		// The links recover, and the leader's disk hangs.
 		slowEntries(0, c.members...)
-		defer l.log.hang()()
-		for l.Health().WriteLatency == 0 {
+		resumeDisk := l.log.hang()
+		defer resumeDisk()
+		for l.Health().WriteLatency == 0 { // until a write is stuck
 			time.Sleep(10 * time.Millisecond)
 		}
 		c.awaitFailover(l, stallFailover)
 	})
 }
 
+// Three of five nodes have full disks, so no leader could commit. An acquire fails, and succeeds at the same leader
+// once the disks have space again.
 func TestQuorumOfFullDisksCausesNoElection(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		logs := map[raft.ServerID]*fullLog{}
 		c := openClusterWith(t, 5, func(cfg *raftnet.Config) {
 			log := &fullLog{LogStore: cfg.Stores.Logs}
-			logs[raft.ServerID(cfg.ID)], cfg.Stores.Logs, cfg.Abstain = log, log, log.full.Load
+			logs[raft.ServerID(cfg.ID)] = log
+			cfg.Stores.Logs = log
+			cfg.Abstain = log.full.Load // a node with a full disk does not campaign
 		})
 		defer c.close()
 		l := c.leader()
@@ -137,7 +158,9 @@ func TestTickFollowsAWriteWithinItsInterval(t *testing.T) {
 	})
 }
 
-// The configured limits are 1 byte, but the newest snapshot is as large as 100 entries, which raises both.
+// Two limits govern the log: how much it may grow before a snapshot is due, and how much of it, the "tail", is kept
+// after a snapshot. Both are configured as 1 byte here, but they rise with the size of the newest snapshot, which the
+// test reports as that of 100 entries. So of 150 entries, almost 100 must precede the snapshot, and stay in the log.
 func TestLogLimitsFollowTheSnapshotSize(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const entries, entryBytes = 100, 4000
@@ -164,14 +187,16 @@ func TestLogLimitsFollowTheSnapshotSize(t *testing.T) {
 	})
 }
 
-// A snapshot leaves four times the usual 10 entries while the lagging follower is alive, but not after it died.
+// A follower's disk hangs, so it falls 60 entries behind. To let it catch up, the leader keeps 40 entries after a
+// snapshot, instead of the usual 10. Once the follower has died, the next snapshot leaves only 10.
 func TestLogTailIsLongerWhileAFollowerCatchesUp(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openClusterWith(t, 3, func(cfg *raftnet.Config) { cfg.Tuning.TrailingBytes = 10 * 600 }) // 10 entries
 		defer c.close()
 		l := c.leader()
 		lagging := c.others(l)[0]
-		defer lagging.log.hang()()
+		resumeDisk := lagging.log.hang()
+		defer resumeDisk()
 		for i := range 60 {
 			l.mustDo(t, acquire(fmt.Sprint(i), "o", time.Hour))
 		}

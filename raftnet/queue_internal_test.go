@@ -15,12 +15,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The proposal queue has a lane for each priority and flow. A flow is one source of requests, such as a client.
-// A call has an item for each of its mutations, and takeBatch picks the items of the next log entry.
+// These tests cover the order in which a leader puts mutations into log entries.
 //
-// The wait queues (qs) hold the clients that wait for a key, and qs.plan inserts their acquires into an entry. A grant
-// is "missed" if the waiter's request has ended before it. qs.forgetIfDoneLocked then queues its release. A "plain"
-// acquire does not wait. A batcher's carryOver is the items that did not fit into the previous entry.
+// A call has an item for each of its mutations. The items wait in the proposal queue, which has a first-in, first-out
+// lane for each priority and flow. A flow is one source of requests, such as a client. takeBatch picks the items of the
+// next entry from the lanes.
+//
+// Clients that wait for a held key are in the wait queues, qs. qs.plan inserts their acquires into an entry, for
+// example after a release. A "plain" acquire is one that does not wait.
 
 func normalLane(name string) laneName  { return laneName{priority: priorityNormal, flow: name} }
 func renewalLane(name string) laneName { return laneName{priority: priorityRenewal, flow: name} }
@@ -92,9 +94,10 @@ func TestFloodLeavesSpaceInQueue(t *testing.T) {
 	}
 }
 
-// orderOf lets each flow join the queue of one key, with a longer Waited than those before it.
+// orderOf lets a waiter of each flow join the wait queue of one key. Each claims to have waited longer than the
+// previous one, and so to belong in front of it.
 //
-// It returns the resulting line as indices into flows: "10" means that the second has overtaken the first.
+// It returns the resulting order as indexes into flows: "10" means that the second has overtaken the first.
 func orderOf(t *testing.T, flows ...string) (order string) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	qs.now = func() time.Duration { return 0 }
@@ -123,8 +126,9 @@ func TestWaitedOvertakesNoOtherIdentity(t *testing.T) {
 	}
 }
 
-// The release of an undelivered grant must precede a later acquire that would find that grant,
-// although the two are of different flows.
+// A waiter has "missed" its grant if its request ended before the grant. When the leader forgets such a waiter, it
+// queues a release. That release must precede a later acquire, even one of another flow, which could otherwise return
+// the lease that is about to end.
 func TestUndeliveredGrantIsReleasedBeforeLaterAcquires(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	w := &waiter{delivery: grantDelivery{missed: &lease.Record{Key: "k", Owner: "o", Epoch: 1}}}
@@ -139,7 +143,7 @@ func TestUndeliveredGrantIsReleasedBeforeLaterAcquires(t *testing.T) {
 }
 
 // A plain acquire is queued. Then a waiter with the same request ID appears, and misses its grant. The plain acquire
-// will return that grant to the client, so the grant must not be released.
+// will return that grant to the client, so forgetting the waiter must not queue a release.
 func TestOvertakenAcquireKeepsItsWaitersGrant(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	plain := callOf(normalLane("a"), 1, 20)
@@ -158,9 +162,11 @@ func TestOvertakenAcquireKeepsItsWaitersGrant(t *testing.T) {
 	}
 }
 
-// The table maps the cost of one entry to the item limit of the next. The limit is what can be applied in 20 ms, or in
-// the time of four log writes if that is longer: 1,000 items in 40 ms give 500. Above fullBatchItems, an entry can at
-// most double: 1,000 give 2,000. The limit always stays between minEntryItems and maxEntryItems.
+// The table maps the cost of one entry to the item limit of the next. The rules are:
+//
+//   - An entry may take 20 ms to apply, or four log writes if that is longer. So 1,000 items in 40 ms give 500.
+//   - Above fullBatchItems, an entry can at most double. So 1,000 items in no time give 2,000.
+//   - The limit stays between minEntryItems and maxEntryItems.
 func TestEntriesShrinkWhenTheyAreSlowToApply(t *testing.T) {
 	const ms = time.Millisecond
 	for cost, want := range map[entryCost]int{
@@ -183,7 +189,8 @@ func TestEntriesShrinkWhenTheyAreSlowToApply(t *testing.T) {
 	}
 }
 
-// Another flow's release can overtake the queued item of a poll, and hand the key to that poll.
+// A waiter's acquire is still in the proposal queue when another flow's release overtakes it, and hands the key to that
+// waiter. Once the waiter's requests have ended, the wait queues must not count it any more.
 func TestWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	qs.now = func() time.Duration { return 0 }
@@ -191,7 +198,7 @@ func TestWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 	qs.open(1)
 	ctx, endCalls := context.WithCancel(flow.With(t.Context(), "a"))
 	m := lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Second, RequestID: "r"}.Mutation()
-	// Send two polls of one waiter. The filler after the first keeps the second's acquire out of the next entry.
+	// The waiter sends two requests. The items that follow the first keep the second out of the next entry.
 	for range 2 {
 		if _, err := qs.join(ctx, lease.Poll{Mutation: m, Wait: time.Second}); err != nil {
 			t.Fatal(err)
@@ -216,7 +223,8 @@ func TestWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 	}
 }
 
-// 4 MB of acquires are carried over. A new renewal must still come first in the next entry, and no item may be lost.
+// 4 MB of acquires did not fit into the previous entry, and are carried over. A new renewal must still come first in
+// the next entry, and no item may be lost.
 func TestRenewalsOvertakeTheAcquiresOfWaiters(t *testing.T) {
 	p := &batcher{maxBytes: DefaultTuning().BatchBytes, queue: newProposalQueue(1 << 20), waits: &waitQueues{}}
 	waiters := callOf(laneName{}, 1000, 4000)
@@ -238,7 +246,8 @@ func TestSessionRenewalOvertakesItsFlowsBacklog(t *testing.T) {
 	require.Equal(t, 1, nextEntry(t, backlog, session)[1])
 }
 
-// A detachment removes a key from its session before that is renewed, so classify puts it in the lane for sessions.
+// OpDetach removes a key from its session, and must precede that session's renewal. So classify puts it in the lane for
+// sessions, where it does not wait behind the flow's other items.
 func TestDetachmentsOvertakeTheirFlowsBacklog(t *testing.T) {
 	const keys = 1000
 	for _, p := range []priority{priorityNormal, priorityRenewal} {
@@ -249,8 +258,8 @@ func TestDetachmentsOvertakeTheirFlowsBacklog(t *testing.T) {
 	}
 }
 
-// All leases have expired: their deadline is 0, and the clock is at 1. Each check queues an item for at most
-// expiryBatch keys.
+// Many keys with waiters expire together: their deadline is 0, and the clock is at 1. Each check of the deadlines must
+// queue items for at most expiryBatch keys.
 func TestDueWaitersAreWokenInBatches(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	qs.clusterNow = func() (lease.Instant, bool) { return 1, true }
@@ -266,15 +275,16 @@ func TestDueWaitersAreWokenInBatches(t *testing.T) {
 	require.Equal(t, expiryBatch+1, qs.proposals.length())
 }
 
-// A plain acquire is left over from a full entry, and a release with the priority of renewals gets ahead of it.
-// The waiter's acquire must be inserted between the two.
+// Client "first" waits for the key. A plain acquire by "other" is carried over from a full entry, and the holder's
+// release gets ahead of it. The waiter's acquire must be inserted between the two, or "other" would get the key.
+// newQueueSim is in waitqueue_model_internal_test.go.
 func TestReleaseThatOvertakesCarryOverServesFirstWaiter(t *testing.T) {
 	w := newQueueSim(t, 2)
 	first, other := w.clients[0], w.clients[1]
 	w.deliver(w.send(first))
 	w.propose(w.acquire(other), "")
-	p := &batcher{maxBytes: 1 << 20, queue: w.queue, waits: w.queues}
-	p.carryOver = p.nextItems()[1:] // the entry ends after the attempt of the waiter
+	p := &batcher{maxBytes: 1 << 20, queue: w.proposals, waits: w.queues}
+	p.carryOver = p.nextItems()[1:] // as if only the waiter's first acquire had fit into the entry
 
 	release := callOf(laneName{priority: priorityRenewal}, 1, 1)
 	release.items[0].mutation = &lease.Mutation{Op: lease.OpRelease, Key: "k", Owner: "holder"}

@@ -10,8 +10,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Without leases, nothing advances the state machine's clock. The time that a cluster has been idle
-// must not count toward the hold-off.
+// After a restore, the cluster grants nothing until the old leases have expired. This wait, the hold-off, must count
+// from the end of the restore. A cluster without leases does not advance its state machine's clock, so the test leaves
+// it idle before each step, and checks that the idle time does not count toward the hold-off.
 func TestHoldOffStartsWhenTheRestoreEnds(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const holdOff = time.Minute
@@ -20,7 +21,7 @@ func TestHoldOffStartsWhenTheRestoreEnds(t *testing.T) {
 		l := c.leader()
 		for _, step := range []fsm.RestoreStep{
 			{ID: "r", Begin: &fsm.RestoreBegin{BaseEpoch: 9, Settings: fsm.DefaultSettings(), HoldOff: holdOff}},
-			{ID: "r"},
+			{ID: "r"}, // finishes the restore
 		} {
 			time.Sleep(2 * holdOff)
 			if _, err := l.Restore(t.Context(), fsm.EncodeRestoreStep(step)); err != nil {

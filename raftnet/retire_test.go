@@ -16,12 +16,15 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// To retire a key is to delete its record, after which its epoch reads as 0. The leader retires free keys when they are
-// old, or when more than 75% of a key limit is used. It spares a key that has been free for less than fsm.MinIdle, and
-// one whose record has a "forget", the declaration that its data was erased. Time is virtual.
+// A key's record outlives its lease, so a cluster would fill up with unused keys. The leader therefore "retires" free
+// keys: it deletes their records, after which their epoch reads as 0. It does so when a key has been free for long, or
+// when more than 75% of a key limit is used.
+//
+// The tests run in virtual time. l is the leader, and l.mustDo proposes a mutation that must succeed.
 
-// The leader retires keys that have been idle for retire-after-ms, here an hour, and no others. "used" and
-// "held" are acquired again halfway through. "floor" is exempt, because its record remembers a forget.
+// The leader retires keys that have been free for retire-after-ms, here an hour, and no others. "used" and "held" are
+// acquired again halfway through. "floor" has had a forget, which declares that the key's data was erased. Its record
+// must keep that declaration, so it is never retired.
 func TestIdleKeysAreRetired(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1) // with more nodes, an hour of heartbeats would be slow to simulate
@@ -53,11 +56,12 @@ func TestIdleKeysAreRetired(t *testing.T) {
 	})
 }
 
-// withKeyLimit runs test with capacity for limit keys under "orders/": once by max-keys, and once by a
-// quota. order returns an acquire of such a key.
-func withKeyLimit(
-	t *testing.T, limit uint64, test func(t *testing.T, l *member, order func(id int, ttl time.Duration) lease.Mutation),
-) {
+// orderFunc returns an acquire of the key "orders/..." with the given ID. The tests call such a key an order.
+type orderFunc func(id int, ttl time.Duration) lease.Mutation
+
+// withKeyLimit runs test on a cluster that has room for limit orders. It does so twice: with the setting max-keys as
+// the limit, and with a quota for the prefix "orders/".
+func withKeyLimit(t *testing.T, limit uint64, test func(t *testing.T, l *member, order orderFunc)) {
 	for name, quota := range map[string]*lease.PrefixQuota{"max-keys": nil, "quota": {Prefix: "orders/", Keys: limit}} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
@@ -80,7 +84,8 @@ func withKeyLimit(
 				}
 				test(t, l, func(id int, ttl time.Duration) lease.Mutation {
 					m := acquire(orderKey(id), "o", ttl)
-					m.Quota, m.RequestID = quota, fmt.Sprintf("request-%020d", id)
+					m.Quota = quota
+					m.RequestID = fmt.Sprintf("request-%020d", id)
 					return m
 				})
 				for _, key := range outside {
@@ -93,13 +98,13 @@ func withKeyLimit(
 	}
 }
 
-// orderKey returns names whose order is unrelated to that of the IDs.
+// orderKey returns the key of an order. The keys sort differently from the IDs.
 func orderKey(id int) string { return fmt.Sprintf("orders/%d/%d", id%7, id) }
 
 // Retirement is documented to keep up with new keys at 1% of the limit per second, here one key. If it fell behind, one
 // of the 400 acquires would hit the limit, and mustDo would fail.
 func TestRetirementSustainsSingleUseKeys(t *testing.T) {
-	withKeyLimit(t, 100, func(t *testing.T, l *member, order func(int, time.Duration) lease.Mutation) {
+	withKeyLimit(t, 100, func(t *testing.T, l *member, order orderFunc) {
 		for id := range 400 {
 			r := l.mustDo(t, order(id, time.Second)).Record
 			if id%2 == 0 { // the others expire
@@ -113,7 +118,7 @@ func TestRetirementSustainsSingleUseKeys(t *testing.T) {
 // Above 75 keys, the leader retires down to 65. Order 0 is held, and order 1 is exempt because of its forget.
 // The others expire in the order of their IDs, so the 11 to go are 2 to 12.
 func TestRetirementTakesKeysThatWereFreeLongest(t *testing.T) {
-	withKeyLimit(t, 100, func(t *testing.T, l *member, order func(int, time.Duration) lease.Mutation) {
+	withKeyLimit(t, 100, func(t *testing.T, l *member, order orderFunc) {
 		l.mustDo(t, order(0, time.Hour))
 		l.mustDo(t, order(1, time.Second))
 		l.mustDo(t, lease.ForgetRequest{Key: orderKey(1), Owner: "o", Epoch: 1}.Mutation())
@@ -132,10 +137,10 @@ func TestRetirementTakesKeysThatWereFreeLongest(t *testing.T) {
 	})
 }
 
-// 20 leases fill the limit, and expire together. Their records must stay for MinIdle, so that a retried acquire is
+// 20 leases fill the limit, and expire together. Their records must stay for fsm.MinIdle, so that a retried acquire is
 // reported as lost instead of being granted again. Then the leader retires down to 65% of the limit: 7 of 20 go.
 func TestRetirementWaitsForRetries(t *testing.T) {
-	withKeyLimit(t, 20, func(t *testing.T, l *member, order func(int, time.Duration) lease.Mutation) {
+	withKeyLimit(t, 20, func(t *testing.T, l *member, order orderFunc) {
 		var burst []lease.Mutation
 		for id := range 20 {
 			m := order(id, time.Second)
@@ -169,6 +174,7 @@ func (m *member) retiredOrders(t *testing.T, n int) (ids []int) {
 	return ids
 }
 
+// keys returns those keys of TestIdleKeysAreRetired that still have a record.
 func (m *member) keys(t *testing.T) []string {
 	t.Helper()
 	var keys []string
@@ -182,7 +188,8 @@ func (m *member) keys(t *testing.T) []string {
 	return keys
 }
 
-// A key with waiters is not retired, and an immediate eviction grants it to the first waiter.
+// A key with waiters is not retired, and an immediate eviction grants it to the first waiter. In withHeldKey, "k" is
+// held at epoch 1. l.poll starts an owner's wait for it, and granted checks that wait's owner and epoch.
 func TestWaitersAndOperators(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
 		first := l.poll("first", longPoll, noPriorWait)
@@ -205,11 +212,11 @@ func TestWaitersAndOperators(t *testing.T) {
 	})
 }
 
-// A scan for keys to retire is mostly wasted if nearly all are held. So every 5 s, the leader earns the right to
-// examine 100 keys per free key. With one free key in 3,000, a scan is due only after 150 s. The test looks at that
-// key, order 0, before and after.
+// A scan for keys to retire is mostly wasted if nearly all are held, so the leader limits its rate: it may examine 100
+// keys every 5 s for each free key. Here only order 0 of 3,000 is free, so the scan is due after 3,000 / 100 * 5 s =
+// 150 s. Order 0 must still exist before that time, and be retired after it.
 func TestRetirementRarelyScansHeldKeys(t *testing.T) {
-	withKeyLimit(t, 3000, func(t *testing.T, l *member, order func(int, time.Duration) lease.Mutation) {
+	withKeyLimit(t, 3000, func(t *testing.T, l *member, order orderFunc) {
 		orders := []lease.Mutation{order(0, time.Second)}
 		for id := 1; id < 3000; id++ {
 			orders = append(orders, order(id, time.Hour))

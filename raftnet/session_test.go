@@ -12,12 +12,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// In these tests, l is the leader. A log entry costs far more than one renewal in it, so the renewal of a session can
+// "linger": it waits up to 400 ms for other mutations with which to share an entry.
+
 const sessionTTL = 10 * time.Second
 
-// openSession opens a session of "holder", and returns its renewal.
+// openSession opens a session of "holder", and returns the mutation that renews it.
 func (m *member) openSession(t *testing.T) lease.Mutation {
 	t.Helper()
-	outcomes, err := m.Propose(t.Context(), []lease.Mutation{lease.OpenSessionRequest{Owner: "holder", TTL: sessionTTL}.Mutation()})
+	open := lease.OpenSessionRequest{Owner: "holder", TTL: sessionTTL}.Mutation()
+	outcomes, err := m.Propose(t.Context(), []lease.Mutation{open})
 	require.NoError(t, err)
 	require.NoError(t, outcomes[0].Err)
 	return lease.RenewSessionRequest{Session: outcomes[0].Session.Session.ID, Owner: "holder"}.Mutation()
@@ -28,7 +32,7 @@ func attach(session lease.SessionID) lease.Mutation {
 	return lease.RenewRequest{Key: "k", Owner: "holder", Epoch: 1, TTL: sessionTTL, Session: session}.Mutation()
 }
 
-// 100 renewals arrive within 3 s. Each may wait 400 ms to share an entry, so they need 8 entries.
+// 100 renewals arrive within 3 s. Each may linger for 400 ms, so together they need only 8 entries.
 func TestSessionRenewalsShareEntries(t *testing.T) {
 	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
 		var renewals []lease.Mutation
@@ -51,54 +55,64 @@ func TestSessionRenewalsShareEntries(t *testing.T) {
 	})
 }
 
+// A renewal that comes a third of the TTL after the previous one can afford to linger. It must not linger if the holder
+// may be short of time, or if it carries a release.
 func TestSessionRenewalLingersOnlyOnSchedule(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		time.Sleep(time.Second)
 		renewal := l.openSession(t)
-		// latency waits for after, renews the session, and returns how long the renewal took.
-		latency := func(after time.Duration, releases ...lease.Mutation) time.Duration {
-			time.Sleep(after)
+		// latencyAfter sleeps for pause, renews the session, and returns how long the renewal took.
+		latencyAfter := func(pause time.Duration, releases ...lease.Mutation) time.Duration {
+			time.Sleep(pause)
 			began := time.Now()
 			outcomes, err := l.Propose(t.Context(), append(releases, renewal))
 			require.NoError(t, err)
 			require.NoError(t, outcomes[len(releases)].Err)
 			return time.Since(began)
 		}
-		require.Equal(t, 400*time.Millisecond, latency(sessionTTL/3), "on schedule")
-		require.Zero(t, latency(time.Second/2), "retry")
-		require.Zero(t, latency(2*sessionTTL/3), "near expiry")
-		require.Zero(t, latency(sessionTTL/3, release("holder", 1)), "with a release")
+		require.Equal(t, 400*time.Millisecond, latencyAfter(sessionTTL/3), "on schedule")
+		require.Zero(t, latencyAfter(time.Second/2), "retry")
+		require.Zero(t, latencyAfter(2*sessionTTL/3), "near expiry")
+		require.Zero(t, latencyAfter(sessionTTL/3, release("holder", 1)), "with a release")
 		c.isolate(l)
-		l = c.leader(l)
-		require.Zero(t, latency(sessionTTL/3), "after an election")
+		l = c.leader(l) // the next leader
+		require.Zero(t, latencyAfter(sessionTTL/3), "after an election")
 	})
 }
 
-// While a session keeps the lease alive, its waiters cause no entries, and see the extended expiry. The first
-// gets the key one TTL after the last renewal.
+// Two clients wait for a key whose lease is kept alive by a session. The first waits for a minute, and the second for
+// only 5 s.
 func TestWaiterFollowsSession(t *testing.T) {
 	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
 		renewal := l.openSession(t)
 		l.mustDo(t, acquire("k", "holder", sessionTTL))
 		l.mustDo(t, attach(renewal.Session))
-		first := l.poll("first", time.Minute, 0)
-		second := l.poll("second", 5*time.Second, 0)
+		first := l.poll("first", time.Minute, noPriorWait)
+		second := l.poll("second", 5*time.Second, noPriorWait)
 		time.Sleep(time.Second / 10)
+
+		// For 15 s, the renewals are the only log entries: the waiters cause none.
 		before := l.fsm.AppliedIndex()
 		for range 30 {
 			time.Sleep(time.Second / 2)
 			l.mustDo(t, renewal)
 		}
 		require.EqualValues(t, 30, l.fsm.AppliedIndex()-before, "entries")
+
+		// The second waiter's poll has ended meanwhile, and reports the extended expiry.
 		held, ok := errors.AsType[*lease.HeldError]((<-second.result).err)
 		require.True(t, ok)
 		require.Greater(t, held.Remaining, sessionTTL-time.Second)
+
+		// The first waiter gets the key exactly one TTL after the last renewal.
 		renewed := time.Now()
 		first.granted(t, "first", 2)
 		require.Equal(t, sessionTTL, time.Since(renewed))
 	})
 }
 
+// Late renewals make the leader reject new leases (see admission_test.go), whether they renew a session or attach a
+// lease to one. It must still be possible to open a session.
 func TestLateSessionsAndAttachmentsSaturate(t *testing.T) {
 	for _, attaching := range []bool{false, true} {
 		withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {

@@ -12,6 +12,13 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
+// These tests make disks or links slow. Every commit waits for the leader's disk, so the leadership must move if
+// another node would do better, and must stay otherwise.
+//
+// withIdleCluster runs a test in virtual time, and passes it the leader l. Even an idle leader commits an entry every
+// second, the "tick" that advances the cluster clock. c.awaitFailover(l, limit) requires another leader within limit.
+// m.log.hang() blocks the writes of member m, and returns the function that resumes them.
+
 // write commits one entry after another at the current leader for d, and returns the last latency.
 func (c *cluster) write(d time.Duration) (latency time.Duration) {
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
@@ -62,6 +69,7 @@ func TestUniformSlownessCausesNoElection(t *testing.T) {
 	}
 }
 
+// Only the leader's disk is slow. Within 10 s, writes must be fast again, after exactly one change of the leader.
 func TestSlowLeaderTransfersLeadershipOnce(t *testing.T) {
 	for _, delay := range []time.Duration{20 * time.Millisecond, time.Second, 3 * time.Second} {
 		t.Run(delay.String(), func(t *testing.T) {
@@ -95,7 +103,8 @@ func TestSlowLeaderStaysWithoutHealthierVoter(t *testing.T) {
 
 func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
-		defer l.log.hang()()
+		resumeDisk := l.log.hang()
+		defer resumeDisk()
 		c.awaitFailover(l, 3*time.Second) // the next tick hangs
 		if stalled := l.Health().Stalled; stalled < time.Second {
 			t.Errorf("Health().Stalled = %v, want at least 1s", stalled)
@@ -112,11 +121,13 @@ func TestLeaderWithBlockedMainLoopIsDeposed(t *testing.T) {
 			<-blocked
 			return false
 		}))
-		raftnet.Raft(l.Node).AddNonvoter("n9", "n9", 0, 0)
+		raftnet.Raft(l.Node).AddNonvoter("n9", "n9", 0, 0) // makes the main loop call the observer
 		c.awaitFailover(l, 2*time.Second)
 	})
 }
 
+// All three disks hang for at least 8 s: either together, or the followers' a second before the leader's. When they
+// recover, a write must succeed within 500 ms.
 func TestWritesResumeRightAfterAllDisksHaveStalled(t *testing.T) {
 	for _, leaderFirst := range []bool{true, false} {
 		withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
@@ -130,7 +141,8 @@ func TestWritesResumeRightAfterAllDisksHaveStalled(t *testing.T) {
 				r()
 			}
 			began := time.Now()
-			for _, err := l.do(acquire("k", "o", time.Hour)); err != nil; {
+			_, err := l.do(acquire("k", "o", time.Hour))
+			for err != nil {
 				_, err = c.leader().do(acquire("retry", "o", time.Hour))
 			}
 			if took := time.Since(began); took > 500*time.Millisecond {
@@ -140,32 +152,35 @@ func TestWritesResumeRightAfterAllDisksHaveStalled(t *testing.T) {
 	}
 }
 
-// Each stall is too short for the followers to suspect the leader.
+// A disk hangs for one second in every three, which is too short for the followers to start an election. If only the
+// leader's disk does that, the leader must hand over, once. If all disks do it in turn, the leader must stay.
 func TestIntermittentStallsMoveLeadershipOnlyToABetterDisk(t *testing.T) {
-	for _, shared := range []bool{false, true} {
+	for _, allDisks := range []bool{false, true} {
 		withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 			term := l.Term()
 			var writer sync.WaitGroup
 			writer.Go(func() { c.write(20 * time.Second) })
 			for range 7 {
 				for _, m := range append(followers, l) {
-					if shared || m == l {
+					if allDisks || m == l {
 						time.AfterFunc(time.Second, m.log.hang())
 					}
 					time.Sleep(time.Second)
 				}
 			}
 			writer.Wait()
-			if shared {
+			if allDisks {
 				c.assertStillLeader(l, term)
 			} else {
-				c.assertStillLeader(c.awaitFailover(l, 0), term+1)
+				next := c.awaitFailover(l, 0) // it has already happened
+				c.assertStillLeader(next, term+1)
 			}
 		})
 	}
 }
 
-// A mutation waits for at most one write, and is then written by the leader and the followers at once.
+// Each disk write takes a second, and acquires arrive at random, about twice per second. An acquire waits for the write
+// in progress, and is then written by the leader and the followers in parallel. So it takes about two seconds at most.
 func TestMutationTakesAtMostTwoSlowWrites(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		const write = time.Second

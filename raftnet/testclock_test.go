@@ -26,7 +26,8 @@ func withTestClock(t *testing.T, test func(t *testing.T, c *cluster)) {
 	})
 }
 
-// advance moves the clock to an instant through the members that can be reached.
+// advance moves the cluster clock to an instant, and waits until all members have it. A test passes the members that it
+// has isolated as except.
 func (c *cluster) advance(to lease.Instant, except ...*member) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -50,6 +51,7 @@ func TestFrozenClockMovesOnlyWhenAdvanced(t *testing.T) {
 	withTestClock(t, func(t *testing.T, c *cluster) {
 		l := c.leader()
 		end := l.mustDo(t, acquire("k", "a", time.Second)).Record.LeaseUntil
+		// stillHeld checks that m rejects another owner, and reports the time left.
 		stillHeld := func(m *member, left time.Duration) {
 			t.Helper()
 			_, err := m.do(acquire("k", "b", time.Second))
@@ -77,11 +79,14 @@ func TestFrozenClockMovesOnlyWhenAdvanced(t *testing.T) {
 	})
 }
 
-// An advance that fails without a quorum is applied exactly once by the next leader.
+// An advance names an instant, not a duration, so a retry after a failover must not move the clock twice.
 func TestAdvanceClockSurvivesFailover(t *testing.T) {
 	withTestClock(t, func(t *testing.T, c *cluster) {
 		l := c.leader()
 		start := l.mustDo(t, acquire("k", "a", time.Minute)).Now
+
+		// The isolated leader cannot commit an advance to 1 s, but its own reading moves there. An advance to an
+		// earlier instant does not move it back.
 		c.isolate(l)
 		for _, by := range []time.Duration{time.Second, time.Millisecond} {
 			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
@@ -93,6 +98,8 @@ func TestAdvanceClockSurvivesFailover(t *testing.T) {
 				t.Errorf("reading advanced by %v, want %v", now.Sub(start), time.Second)
 			}
 		}
+
+		// The next leader gets the advance to 1 s twice, and then one to 2 s. The grant of k2 shows its clock.
 		for _, offset := range []time.Duration{time.Second, time.Second, 2 * time.Second} {
 			c.advance(start.Add(offset), l)
 			if now := c.leader(l).mustDo(t, acquire("k2", "a", lease.MinTTL)).Now; now != start.Add(offset) {
@@ -103,6 +110,7 @@ func TestAdvanceClockSurvivesFailover(t *testing.T) {
 	})
 }
 
+// epoch returns the epoch of key in m's state, or 0 if the key has no record.
 func (m *member) epoch(t *testing.T, key string) uint64 {
 	t.Helper()
 	view, err := m.fsm.Get(key)
@@ -110,7 +118,8 @@ func (m *member) epoch(t *testing.T, key string) uint64 {
 	return view.Record.Epoch
 }
 
-// Waiters and the retirement of idle keys follow the clock as soon as it has moved.
+// What the leader does at a given cluster time must happen as soon as the test clock gets there: it grants an expired
+// key to its waiter, and deletes ("retires") a key that has been unused for an hour.
 func TestWaitsFollowTheTestClock(t *testing.T) {
 	withTestClock(t, func(t *testing.T, c *cluster) {
 		l := c.leader()

@@ -19,6 +19,10 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
+// Each log entry needs a certain version of the entry format, and fsm.EntryVersion is the newest that this build can
+// apply. An entry that the nodes cannot apply would stop them all, so the leader must never put one in the log.
+
+// The leader rejects a restore from a newer version, and an unknown operation. A follower leaves that to the leader.
 func TestUnsupportedOperationIsRejected(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, _ *cluster, l *member, followers []*member) {
 		settings := fsm.DefaultSettings()
@@ -39,7 +43,8 @@ func TestUnsupportedOperationIsRejected(t *testing.T) {
 	})
 }
 
-// The opening entry carries the settings, so those of a newer version make it undecodable.
+// A new leader first commits an "opening" entry, which carries the settings. Here those are of a newer version, so the
+// entry could not be decoded. The node must win its election (Elected), but never begin to serve (IsLeader).
 func TestUndecodableEntryIsNotProposed(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openClusterWith(t, 1, func(cfg *raftnet.Config) { cfg.Settings.EntryVersion = fsm.EntryVersion + 1 })
@@ -52,8 +57,9 @@ func TestUndecodableEntryIsNotProposed(t *testing.T) {
 	})
 }
 
-// TestNextEntryVersion builds this package with a synthetic next entry version, which introduces
-// evict and the setting retire-after-ms, and runs the tests in testdata/nextversion_test.go.
+// TestNextEntryVersion tests the upgrade to an entry version that does not exist yet. It builds this package from
+// edited sources, which pretend that the next version introduces evict and the setting retire-after-ms. It then runs
+// the tests in testdata/nextversion_test.go.
 func TestNextEntryVersion(t *testing.T) {
 	if testing.Short() {
 		t.Skip("compiles another version of the package")

@@ -10,7 +10,9 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
-// An unknown candidate needs a log that is ahead, and there is still one vote in a term.
+// A node that was down while a member was added does not know that member, but may have to vote for it. It does so only
+// if the candidate's log is ahead of its own, and it still casts only one vote in a term. All requests below are for
+// the same term.
 func TestVotesForUnknownCandidates(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1)
@@ -25,11 +27,12 @@ func TestVotesForUnknownCandidates(t *testing.T) {
 			lastTerm, lastIndex uint64
 			granted             bool
 		}{
-			{"behind", term - 1, last + 1, false},
-			{"equal", term, last, false},
-			{"ahead", term + 1, last - 1, true},
-			{"second", term + 1, last + 1, false},
-			{string(voter.id), term + 1, last + 1, false},
+			{candidate: "behind", lastTerm: term - 1, lastIndex: last + 1, granted: false},
+			{candidate: "equal", lastTerm: term, lastIndex: last, granted: false},
+			{candidate: "ahead", lastTerm: term + 1, lastIndex: last - 1, granted: true},
+			// The vote has now been cast, so neither another stranger nor a known voter gets it.
+			{candidate: "second", lastTerm: term + 1, lastIndex: last + 1, granted: false},
+			{candidate: string(voter.id), lastTerm: term + 1, lastIndex: last + 1, granted: false},
 		} {
 			header := raft.RPCHeader{
 				ProtocolVersion: raft.ProtocolVersionMax,
@@ -53,7 +56,8 @@ func TestVotesForUnknownCandidates(t *testing.T) {
 	})
 }
 
-// Only a quorum that was rolled back can elect a node that lacks committed entries.
+// Every node is told that entry 2 is committed, but none has it, as if their disks were restored from old copies. Raft
+// would elect one of them, so they must not campaign.
 func TestNodeThatLacksCommittedEntriesIsNotElected(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openClusterWith(t, 3, func(cfg *raftnet.Config) { cfg.Committed = func() uint64 { return 2 } })

@@ -14,16 +14,23 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// These tests drive a queueSim (waitqueue_model_internal_test.go) through random steps. It has real wait queues
-// for one key, and simulates the clients, the network and the log. A simPoll is a poll as its client sees it.
+// These tests check the leader's queue of clients that wait for a held key. They run the real queue in a queueSim
+// (waitqueue_model_internal_test.go), which simulates the clients, the network and the log, one step at a time.
 //
-// A client waits by sending overlapping requests, its polls. Those with one request ID form an "attempt". A poll's way
-// is: send (in transit), deliver (at the leader, as call.joined), appendEntry (its acquire is in a log entry), commit
-// (applied), and finishEntry (the queues learn the outcome). leave tells the leader that a poll was canceled.
+// A client waits by sending short, overlapping acquire requests, its "polls". All polls of one wait have the same
+// request ID, and form an "attempt". A poll that gets the key goes through these steps:
+//
+//	call := w.send(c)  the poll is in transit
+//	w.deliver(call)    it has reached the leader, whose side of it is call.joined
+//	w.appendEntry()    its acquire is in a log entry
+//	w.commit()         the state machine applies that entry
+//	w.finishEntry(e)   the queue learns the outcome, and the poll returns
+//
+// At any point, call.cancel() cancels the poll. The leader handles that only at w.leave(call).
 
 func quietMetrics() *Metrics { return NewMetrics(prometheus.NewRegistry()) }
 
-// collect handles the new responses to polls, and checks that they are allowed.
+// collect gives the clients the responses that the leader has ready, and checks the invariants. Most steps end with it.
 func (w *queueSim) collect() {
 	for _, call := range w.calls {
 		if !call.atLeader() || call.joined.state != pollCompleted {
@@ -37,6 +44,7 @@ func (w *queueSim) collect() {
 		case outcome.Err == nil:
 			w.receiveGrant(call, outcome.Result)
 		case errors.As(outcome.Err, &held):
+			// A poll may say "still held" only if it has timed out, or a newer poll keeps the client's place.
 			if !call.timedOut && !call.replaced {
 				w.t.Fatalf("the poll of %s that was sent at %v returned its position, though it is the newest",
 					call.id, call.sent)
@@ -50,7 +58,7 @@ func (w *queueSim) collect() {
 	w.checkPollsAreQueued()
 }
 
-// receiveGrant gives a grant to a client, if its attempt has not ended.
+// receiveGrant makes the client of call the holder, unless it has canceled that poll or begun another attempt.
 func (w *queueSim) receiveGrant(call *simPoll, result lease.Result) {
 	epoch := result.Record.Epoch
 	w.known[epoch] = true
@@ -74,19 +82,21 @@ func (w *queueSim) checkLeases() {
 	}
 }
 
-// checkPollsAreQueued fails if a poll waits without being in a queue, or behind an older poll of its attempt.
+// checkPollsAreQueued checks every poll that still awaits its response. The leader must not have lost track of it, and
+// must not take an older poll of the same attempt for the newest.
 func (w *queueSim) checkPollsAreQueued() {
 	for _, call := range w.calls {
 		ended := call.timedOut || call.replaced || call.ctx.Err() != nil
 		if !call.atLeader() || ended {
 			continue
 		}
-		waiter := call.joined.waiter
+		waiter := call.joined.waiter // the leader's record of the attempt
 		if waiter.queue == nil && call.joined.inFlight > 0 {
 			continue // the leadership ended, and the entry's outcome will complete it
 		}
 		// An open poll needs a way to get a response: a position in the line, or an acquire in flight.
-		if waiter.queue == nil || waiter.newestPoll() == nil || (!waiter.inLine && waiter.inFlight == 0) {
+		canGetResponse := waiter.inLine || waiter.inFlight != 0
+		if waiter.queue == nil || waiter.newestPoll() == nil || !canGetResponse {
 			w.t.Fatalf("the poll of %s that was sent at %v is in no queue", call.id, call.sent)
 		}
 		if newest := waiter.newestPoll(); newest.waited < call.waited {
@@ -96,7 +106,7 @@ func (w *queueSim) checkPollsAreQueued() {
 	}
 }
 
-// finishAll runs until all queued items and entries have their outcomes.
+// finishAll appends, commits and finishes log entries until the leader has nothing more to propose.
 func (w *queueSim) finishAll() {
 	for range 1000 {
 		for range w.entries {
@@ -117,13 +127,13 @@ func (w *queueSim) finishAll() {
 var simSteps = []string{
 	"send", "send", "send", "send",
 	"deliver", "deliver", "deliver", "deliver", "deliver",
-	"pass",
-	"pack", "pack", "pack",
+	"advance",
+	"appendEntry", "appendEntry", "appendEntry",
 	"commit", "commit",
-	"settle", "settle",
+	"finishEntry", "finishEntry",
 	"release", "release", "releaseTo",
 	"leave", "cancel", "lose", "giveUp",
-	"claim", "plain", "change",
+	"acquireWithoutWait", "acquireByOther", "changeTerm",
 }
 
 // step does one random step.
@@ -138,15 +148,15 @@ func (w *queueSim) step(t *rapid.T) {
 		if call := w.pickPoll(t, (*simPoll).inTransit); call != nil {
 			w.deliver(call)
 		}
-	case "pass": // time passes
+	case "advance":
 		w.advance(time.Duration(rapid.IntRange(1, 6).Draw(t, "ms")) * time.Millisecond)
-	case "pack":
+	case "appendEntry":
 		if len(w.entries) < inFlightEntries {
 			w.appendEntry()
 		}
 	case "commit":
 		w.commit()
-	case "settle": // a committed entry delivers its outcomes
+	case "finishEntry": // committed entries can finish in any order
 		committed := slices.DeleteFunc(slices.Clone(w.entries), func(e *simEntry) bool { return !e.committed })
 		if len(committed) > 0 {
 			w.finishEntry(rapid.SampledFrom(committed).Draw(t, "entry"))
@@ -155,7 +165,7 @@ func (w *queueSim) step(t *rapid.T) {
 		if c.holding > 0 {
 			w.release(c, "")
 		}
-	case "releaseTo":
+	case "releaseTo": // the holder names its successor
 		if c.holding > 0 {
 			w.release(c, rapid.SampledFrom(w.clients).Draw(t, "to").name)
 		}
@@ -163,7 +173,7 @@ func (w *queueSim) step(t *rapid.T) {
 		if call := w.pickPoll(t, (*simPoll).atLeader); call != nil {
 			w.leave(call)
 		}
-	case "cancel": // the leader notices it later
+	case "cancel": // a poll is canceled, and the leader does not notice it yet
 		if call := w.pickPoll(t, (*simPoll).atLeader); call != nil {
 			call.cancel()
 		}
@@ -173,11 +183,11 @@ func (w *queueSim) step(t *rapid.T) {
 		}
 	case "giveUp":
 		w.giveUp(c)
-	case "claim": // an acquire that does not wait, with the request ID of a waiter
+	case "acquireWithoutWait": // with the request ID of the client's attempt
 		w.propose(w.acquire(c), "")
-	case "plain": // an acquire by an unrelated owner
+	case "acquireByOther": // an owner that is not in the queue
 		w.propose(lease.AcquireRequest{Key: "k", Owner: "plain", TTL: simTTL}.Mutation(), "")
-	case "change": // an election
+	case "changeTerm": // an election, before which some entries commit
 		w.changeTerm(rapid.IntRange(0, len(w.entries)).Draw(t, "committed"))
 	}
 }
@@ -208,15 +218,16 @@ func (w *queueSim) giveUp(c *simClient) {
 	}
 }
 
-// Whatever happens to polls, entries and leaders: no client relies on a lease that has ended, the
-// newest poll of an attempt does not return before its timeout, and a grant that no client
-// can know of is released. Afterwards every client gets the key once.
+// Three clients take 20 to 120 random steps, during which [queueSim.collect] checks the invariants. Then all clients
+// cancel their polls. The leader must release a grant that no client has received, and forget all waiters. Finally,
+// the queue must still work: every client waits again, and gets the key.
 func TestWaitQueuesWithPollsInAnyOrder(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		w := newQueueSim(rt, 3)
 		for range rapid.IntRange(20, 120).Draw(rt, "steps") {
 			w.step(rt)
 		}
+
 		for _, call := range w.calls { // all calls end
 			call.cancel()
 			if call.joined != nil {
@@ -229,6 +240,7 @@ func TestWaitQueuesWithPollsInAnyOrder(t *testing.T) {
 		require.Empty(rt, w.queues.keys, "keys with a queue")
 		require.Zero(rt, w.queues.counts.total.Load(), "waiters")
 		require.Empty(rt, w.queues.absent, "absent waiters")
+
 		w.grantToAll(rt)
 	})
 }
@@ -237,18 +249,17 @@ func TestWaitQueuesWithPollsInAnyOrder(t *testing.T) {
 func (w *queueSim) checkUnknownGrantIsReleased() {
 	record, requestID := w.state.record, w.state.id
 	heldForClient := !record.ExpiredAt(w.clusterNow()) && requestID != ""
+	// A client can have learned of the grant from a poll, or from an acquire without a wait that had its request ID.
 	mayBeKnown := w.known[record.Epoch] || w.claimed[requestID]
 	if heldForClient && !mayBeKnown {
 		w.t.Fatalf("no client knows of epoch %d of %s, and it was not released", record.Epoch, requestID)
 	}
 }
 
-// grantToAll makes all clients wait, with polls that overlap and arrive in any order. Each
-// releases the key as soon as it has it.
-//
-// First, an unrelated owner tries to take the key, and the clients begin their attempts 5 ms apart, which fixes their
-// order. In each round, every waiting client then sends two polls, and all of those arrive shuffled.
+// grantToAll makes all clients wait for the key, and fails unless each gets it. A client releases the key as soon as it
+// has it. w.grants then has the order of the grants.
 func (w *queueSim) grantToAll(t *rapid.T) {
+	// An unrelated owner tries to take the key. The clients begin their attempts 5 ms apart, which fixes their order.
 	w.propose(lease.AcquireRequest{Key: "k", Owner: "plain", TTL: simTTL}.Mutation(), "")
 	for _, c := range w.clients {
 		w.newAttempt(c)
@@ -256,6 +267,8 @@ func (w *queueSim) grantToAll(t *rapid.T) {
 		w.finishAll()
 	}
 	w.grants = nil
+
+	// In each round, every waiting client sends two polls, and all polls arrive shuffled. One round has an election.
 	electionRound := rapid.IntRange(0, 5).Draw(t, "change")
 	waiting := slices.Clone(w.clients)
 	for round := range 200 {
@@ -302,7 +315,7 @@ func TestGrantIsReleasedWhenLastPollExpires(t *testing.T) {
 	w.deliver(second)
 	first.cancel() // the leader does not notice it yet
 	w.commit()
-	w.finishEntry(w.entries[0]) // the second has an item of its own now
+	w.finishEntry(w.entries[0]) // the leader now proposes an acquire for the second poll too
 	w.appendEntry()
 	second.cancel()
 	w.commit()

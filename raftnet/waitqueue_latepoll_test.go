@@ -12,13 +12,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The polls of one client overlap, and the network can reorder them. A poll is "late" if it arrives after one
-// that was sent later. The leader tells that from the last argument of l.poll: how long the client had waited
-// when it sent the poll. In each test, "holder" has the key at epoch 1, so the next grant has epoch 2.
+// A client waits for a key by sending overlapping requests, its "polls". Normally, each poll replaces the previous one,
+// which then returns "held". But the network can reorder polls, so each says how long the client had waited when it was
+// sent. A poll is "late" if one with a longer wait, a newer one, has arrived before it.
 //
-// l is the leader, and withHeldKey takes the number of nodes. l.poll(owner, timeout, waited) starts a poll in the
-// background. pending checks that it is still open. granted blocks until it returns the key, and wantPosition until it
-// returns "held" with that position in the line, because it has timed out or was replaced. Time is virtual.
+// The tests run in virtual time, with these helpers from other files:
+//
+//	withHeldKey(t, nodes, test)        a cluster with the leader l, in which "holder" has the key at epoch 1
+//	l.poll(owner, timeout, waited)     starts a poll in the background; noPriorWait is a waited of 0
+//	p.pending(t, name)                 checks that poll p is still open
+//	p.granted(t, owner, epoch)         waits until p returns the key
+//	p.wantPosition(t, name, position)  waits until p returns "held", with that position in the wait queue
 
 // packTogether blocks the log with as many entries in flight as are allowed. Mutations that
 // arrive until resume is called are packed into one entry.
@@ -62,8 +66,8 @@ func TestLatePollDoesNotReplaceNewer(t *testing.T) {
 	})
 }
 
-// Three polls arrive late, behind newer. two replaces one, because Waited is equal and two arrives last. three replaces
-// two, because its Waited is higher. When newer is canceled, three is left to get the key.
+// Three polls arrive late, and replace each other. The second replaces the first, because their waits are equal.
+// The third replaces the second, because its wait is longer. When the newer poll is canceled, the third gets the key.
 func TestLatePollReplacesOlderPolls(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
 		newer := l.poll("a", longPoll, time.Second)
@@ -151,7 +155,7 @@ func TestLatePollFindsGrant(t *testing.T) {
 // normally releases a grant that nobody receives, but here the late poll can still deliver it. The late poll must get a
 // fresh result, with the 400 ms deducted, not that of the stuck entry.
 //
-// Each case sends the late poll before or after hang, which blocks the log and starts the release.
+// Each case sends the late poll before or after hang, which blocks the log and proposes the holder's release.
 func TestGrantIsNotReleasedWhileLatePollWaits(t *testing.T) {
 	for name, join := range map[string]func(l *member, hang func()) waiting{
 		"arrives before the entry": func(l *member, hang func()) waiting {

@@ -8,16 +8,22 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// One client (a "flow") must not take all the places in the leader's wait queues. It gets half of the places that the
+// other clients leave free, or its quota if that is lower.
 func TestWaiterLimitsPerFlow(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	qs.now = func() time.Duration { return 0 }
-	// fill checks that the flow can have exactly want waiters. Those that are already there are admitted again,
-	// and count once.
+	// fill adds want+1 waiters for the client from, and checks that only the last is rejected. It always uses the same
+	// request IDs, so in a second call for a client, the waiters that are still queued count only once.
 	fill := func(from string, quota, want int) {
 		t.Helper()
 		for i := range want + 1 {
-			m := lease.Mutation{Key: from + strconv.Itoa(i/100), RequestID: strconv.Itoa(i)}
-			if _, err := qs.waiterForLocked(from, lease.Poll{Mutation: m, WaiterQuota: quota}); (lease.RetryAfter(err) > 0) != (i == want) {
+			key := from + strconv.Itoa(i/100) // "a0", "a1" and so on, to stay below the limit for one key
+			m := lease.Mutation{Key: key, RequestID: strconv.Itoa(i)}
+			_, err := qs.waiterForLocked(from, lease.Poll{Mutation: m, WaiterQuota: quota})
+			rejected := lease.RetryAfter(err) > 0
+			beyondLimit := i == want
+			if rejected != beyondLimit {
 				t.Fatalf("waiterForLocked(waiter %d of flow %s, limit %d) = %v, want a rejection only beyond the limit",
 					i+1, from, want, err)
 			}
@@ -26,14 +32,18 @@ func TestWaiterLimitsPerFlow(t *testing.T) {
 	const noQuota = 0
 	fill("a", noQuota, lease.MaxWaiters/2)
 	fill("b", noQuota, lease.MaxWaiters/4)
-	fill("c", 3, 3)
-	fill("c", 1, 3) // a lower quota does not affect existing waiters
 
-	// A waiter that leaves frees its place, and so does the end of the leadership.
+	// "c" has a quota of 3. Lowering it to 1 does not remove the waiters that it already has.
+	fill("c", 3, 3)
+	fill("c", 1, 3)
+
+	// A waiter that leaves frees its place.
 	w := qs.keys["c0"].order[0]
 	qs.leaveLineLocked(w)
 	qs.forgetIfDoneLocked(w)
 	fill("c", 3, 3)
+
+	// The end of the leadership frees all places.
 	qs.close(lease.ErrUnavailable)
 	fill("c", 3, 3)
 }

@@ -13,9 +13,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// queueSim has real wait queues and a real proposal queue. The test simulates everything else:
-// the log, the clock, and a network that loses, delays and reorders polls. All of it runs step by
-// step on one goroutine. For example, client c gets the free key like this:
+// queueSim lets the tests in waitqueue_internal_test.go drive a leader's wait queue for one key through any order of
+// events. It has the real wait queues and the real queue of proposals. It simulates the clients, the network, the log,
+// the state machine and the clock, step by step on one goroutine.
+//
+// A client waits for the key by sending overlapping requests, its "polls". All polls of one wait have the same request
+// ID, and form an "attempt". For example, client c gets the free key like this:
 //
 //	call := w.send(c)           // its poll is in transit
 //	w.deliver(call)             // the leader queues an acquire
@@ -23,28 +26,33 @@ import (
 //	w.commit()                  // the state machine grants the key
 //	w.finishEntry(w.entries[0]) // the poll returns, and c.holding is 1
 //
-// An "attempt" is one client's wait for the key: all polls with one request ID. Most steps end with collect
-// (waitqueue_internal_test.go), which gives the clients their responses, and checks the invariants. One invariant is
-// that no client relies on a lease (w.leases) after its end (w.ended). Another is that the leader releases a grant of
-// which no client can know (w.known and w.claimed).
+// Most steps end with collect (waitqueue_internal_test.go), which gives the clients their responses, and checks them.
 type queueSim struct {
-	t       rapid.TB
-	queues  *waitQueues
-	queue   *proposalQueue
-	now     time.Duration // real time; the cluster clock is behind by lag
-	lag     time.Duration
-	number  uint64      // of the latest entry
-	entries []*simEntry // in flight, in log order
-	state   simState
-	clients []*simClient
-	calls   []*simPoll
-	names   int // counts the request IDs
+	t rapid.TB
 
-	ended   map[uint64]time.Duration // the latest time at which the lease of an epoch can have ended
-	known   map[uint64]bool          // epochs that a client knows of, or may know of
-	claimed map[string]bool          // request IDs of acquires that do not wait
-	leases  []simLease
-	grants  []string // owners, in the order of epochs
+	// The code under test.
+	queues    *waitQueues
+	proposals *proposalQueue
+
+	// The simulated world.
+	now       time.Duration // real time
+	lastEntry uint64        // the number of the latest log entry
+	entries   []*simEntry   // in flight, in log order
+	state     simState
+	clients   []*simClient
+	calls     []*simPoll // all polls that were ever sent
+	attempts  int        // how many have begun, which makes request IDs unique
+
+	// For the check that no client relies on a lease after its end.
+	leases []simLease               // what the clients rely on
+	ended  map[uint64]time.Duration // by epoch, the latest time at which that lease can have ended
+
+	// For the check that the leader releases a grant of which no client can know.
+	known   map[uint64]bool // the epochs that a client knows of, or may know of
+	claimed map[string]bool // the request IDs that were also sent in an acquire that does not wait
+
+	// For the check of the order of grants.
+	grants []string // owners, in the order of epochs
 }
 
 const (
@@ -52,11 +60,11 @@ const (
 	simWait = 10 * time.Millisecond
 )
 
-// simEntry is an entry in flight.
+// simEntry is a log entry whose outcomes the queues have not learned yet.
 type simEntry struct {
 	number    uint64
-	items     []*item
-	stamp     lease.Instant
+	items     []*item       // its mutations
+	stamp     lease.Instant // the cluster clock when it was appended
 	at        time.Duration // the real time of the stamp
 	outcomes  []lease.Outcome
 	committed bool // if so, it has its outcomes
@@ -72,23 +80,23 @@ type simState struct {
 // simClient waits for the key, holds it, releases it, and waits again.
 type simClient struct {
 	name    string
-	id      string // request ID of the current attempt
-	began   time.Duration
-	holding uint64 // the epoch of the lease that it holds in its own view, 0 if none
+	id      string        // request ID of the current attempt
+	began   time.Duration // when that attempt began
+	holding uint64        // the epoch of the lease that it holds in its own view, 0 if none
 }
 
 // simPoll is a poll of a client.
 type simPoll struct {
 	client   *simClient
-	id       string
+	id       string // the request ID of its attempt
 	sent     time.Duration
-	waited   time.Duration
-	end      time.Duration // when its wait ends; set when it joins
+	waited   time.Duration // how long its attempt had lasted when it was sent
+	end      time.Duration // when it times out; set when it arrives
 	ctx      context.Context
 	cancel   context.CancelFunc
 	joined   *poll // the leader's side; nil until it arrives
 	timedOut bool
-	replaced bool // by one that was sent later or at the same time
+	replaced bool // another poll of its attempt has arrived that was not sent earlier
 	seen     bool // collect has handled its response
 }
 
@@ -106,14 +114,14 @@ type simLease struct {
 
 func newQueueSim(t rapid.TB, clients int) *queueSim {
 	w := &queueSim{
-		t:       t,
-		queue:   newProposalQueue(DefaultLimits().QueueBytes),
-		ended:   map[uint64]time.Duration{},
-		known:   map[uint64]bool{},
-		claimed: map[string]bool{},
+		t:         t,
+		proposals: newProposalQueue(DefaultLimits().QueueBytes),
+		ended:     map[uint64]time.Duration{},
+		known:     map[uint64]bool{},
+		claimed:   map[string]bool{},
 	}
 	w.state.granted = map[string]bool{}
-	w.queues = newWaitQueues(context.Background(), w.queue, nil)
+	w.queues = newWaitQueues(context.Background(), w.proposals, nil)
 	w.queues.metrics = quietMetrics()
 	w.queues.now = func() time.Duration { return w.now }
 	w.queues.clusterNow = func() (lease.Instant, bool) { return w.clusterNow(), true }
@@ -128,12 +136,12 @@ func newQueueSim(t rapid.TB, clients int) *queueSim {
 	return w
 }
 
-func (w *queueSim) clusterNow() lease.Instant { return lease.Instant(time.Hour + w.now - w.lag) }
+func (w *queueSim) clusterNow() lease.Instant { return lease.Instant(time.Hour + w.now) }
 
 // newAttempt starts another acquire, with a new request ID.
 func (w *queueSim) newAttempt(c *simClient) {
-	w.names++
-	c.id = fmt.Sprint(c.name, w.names)
+	w.attempts++
+	c.id = fmt.Sprint(c.name, w.attempts)
 	c.began = w.now
 	c.holding = 0
 }
@@ -142,8 +150,8 @@ func (w *queueSim) acquire(c *simClient) lease.Mutation {
 	return lease.AcquireRequest{Key: "k", Owner: c.name, TTL: simTTL, RequestID: c.id}.Mutation()
 }
 
-// send creates a poll, which is in transit until deliver is called. Its waiting time is rounded, so that polls
-// can have equal ones.
+// send creates a poll, which is in transit until deliver is called. The leader orders an attempt's polls by waited, so
+// that time is rounded to 2 ms, which also produces ties.
 func (w *queueSim) send(c *simClient) *simPoll {
 	call := &simPoll{client: c, id: c.id, sent: w.now, waited: (w.now - c.began).Truncate(2 * time.Millisecond)}
 	call.ctx, call.cancel = context.WithCancel(context.Background())
@@ -160,7 +168,7 @@ func (w *queueSim) deliver(call *simPoll) {
 	}
 	call.joined = p
 	call.end = w.now + simWait
-	// Note which polls this one replaces. Only those may return "held" before their timeout.
+	// This poll replaces the earlier polls of its attempt. Only a replaced poll may return "held" before its timeout.
 	for _, o := range w.calls {
 		sameAttempt := o != call && o.id == call.id
 		if sameAttempt && o.joined != nil && o.waited <= call.waited {
@@ -170,7 +178,7 @@ func (w *queueSim) deliver(call *simPoll) {
 	w.collect()
 }
 
-// leave ends the call of a poll that has arrived.
+// leave cancels a poll that has arrived, and tells the leader so.
 func (w *queueSim) leave(call *simPoll) {
 	call.cancel()
 	w.queues.pollCanceled(call.joined, context.Canceled)
@@ -212,21 +220,22 @@ func (w *queueSim) release(c *simClient, to string) {
 	w.newAttempt(c)
 }
 
-// appendEntry batches the queued items into an entry.
+// appendEntry batches the queued mutations into a log entry, as the leader does. plan inserts the acquires of waiters,
+// for example after a release. It must not insert one for a canceled poll.
 func (w *queueSim) appendEntry() {
 	items := w.queues.takeBatch(fsm.MaxEntryBytes)
 	if w.queues.needPlan(items) {
 		items = w.queues.plan(items)
 	}
 	for _, it := range items {
-		// An item with a cause is a waiter's acquire that plan has inserted.
-		if it.cause != "" && it.poll.ctx.Err() != nil {
+		insertedByPlan := it.cause != ""
+		if insertedByPlan && it.poll.ctx.Err() != nil {
 			w.t.Fatalf("%s was proposed after its call ended", it.mutation.RequestID)
 		}
 	}
 	if len(items) > 0 {
-		w.number++
-		w.entries = append(w.entries, &simEntry{number: w.number, items: items, stamp: w.clusterNow(), at: w.now})
+		w.lastEntry++
+		w.entries = append(w.entries, &simEntry{number: w.lastEntry, items: items, stamp: w.clusterNow(), at: w.now})
 	}
 	w.collect()
 }
@@ -264,15 +273,23 @@ func (w *queueSim) apply(m *lease.Mutation, e *simEntry) lease.Outcome {
 	state := &w.state
 	expired := state.record.ExpiredAt(e.stamp)
 	result := lease.Result{Record: state.record, Now: e.stamp, Remaining: state.record.RemainingAt(e.stamp)}
-	repeatsLatestGrant := m.RequestID != "" && m.RequestID == state.id
-	switch {
-	case m.Op == lease.OpRelease && (state.record.Owner != m.Owner || state.record.Epoch != m.Epoch):
-		return lease.Outcome{Err: &lease.LostError{Record: state.record, Remaining: result.Remaining}}
-	case m.Op == lease.OpRelease && !expired:
+
+	if m.Op == lease.OpRelease {
+		switch {
+		case state.record.Owner != m.Owner || state.record.Epoch != m.Epoch:
+			return lease.Outcome{Err: &lease.LostError{Record: state.record, Remaining: result.Remaining}}
+		case expired: // nothing is left to release
+			return lease.Outcome{Result: result}
+		}
 		w.end(state.record.Epoch, e.at)
 		state.record.LeaseUntil = e.stamp
 		return lease.Outcome{Result: lease.Result{Record: state.record, Now: e.stamp, Changed: true}}
-	case m.Op == lease.OpRelease, repeatsLatestGrant && !expired: // a retry, which changes nothing
+	}
+
+	// m is an acquire.
+	repeatsLatestGrant := m.RequestID != "" && m.RequestID == state.id
+	switch {
+	case repeatsLatestGrant && !expired: // a retry, which changes nothing
 		return lease.Outcome{Result: result}
 	case state.granted[m.RequestID]: // the retry of an acquire whose lease has ended
 		return lease.Outcome{Err: &lease.LostError{Record: state.record, Remaining: result.Remaining}}
@@ -295,14 +312,14 @@ func (w *queueSim) end(epoch uint64, at time.Duration) {
 	}
 }
 
-// changeTerm makes the leader lose its leadership and gain it again in a new term. Of the entries in
-// flight, the first ones are committed, but their outcomes are unknown.
+// changeTerm makes the leader lose its leadership and regain it. Before that, the given number of entries in flight
+// commit. The leader learns none of the outcomes, so it reports all entries in flight as unknown.
 func (w *queueSim) changeTerm(committed int) {
 	for range committed {
 		w.commit()
 	}
 	w.queues.close(lease.ErrUnavailable)
-	w.queue.failAll(lease.ErrUnavailable)
+	w.proposals.failAll(lease.ErrUnavailable)
 	for _, e := range slices.Clone(w.entries) {
 		for i := range e.outcomes {
 			e.outcomes[i] = lease.Outcome{Err: lease.ErrOutcomeUnknown}

@@ -19,16 +19,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// In most of these tests, "holder" has the key k at epoch 1, and l is the leader. l.poll(owner, wait, waited)
-// starts a request that waits for k. The numbers passed to release and granted are epochs. The helpers are in
-// waitqueue_harness_test.go.
+// These tests cover the leader's queue of clients that wait for a key. A waiter sends "polls": acquires that stay in
+// the queue for a limited time. After a poll times out, its waiter keeps its position for as long again, so that it can
+// send the next. The waiter that claims to have waited longest is first.
 //
-// withHeldKey takes the number of nodes. The holder's lease lasts for heldTTL, 40 s. A poll times out after wait, which
-// is usually longPoll, 10 s. waited is how long the client claims to have waited before, and the longest-waiting client
-// is first in line. After a timeout, a waiter keeps its position for another wait.
+// The tests run in virtual time, with the helpers of waitqueue_harness_test.go:
 //
-// granted and wantPosition block, in virtual time, until the poll returns. So wantPosition runs the clock to the poll's
-// timeout, and checks the position reported then. pending checks that the poll has not returned.
+//	withHeldKey(t, nodes, ...)   "holder" has the key k at epoch 1, for heldTTL (40 s), and l is the leader
+//	l.poll(owner, wait, waited)  starts a poll for k that times out after wait, usually longPoll (10 s), and that claims
+//	                             to have waited before
+//	release(owner, epoch)        is a release of k
+//	a.granted(t, owner, epoch)   waits until the poll a is granted that epoch
+//	a.wantPosition(t, owner, n)  waits until the poll times out, and checks that it reports position n
+//	a.pending(t, owner)          checks that the poll has not returned
 
 // The first waiter gets the key first, in the same entry as the release.
 func TestWaitersAreServedInOrder(t *testing.T) {
@@ -56,8 +59,12 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 	})
 }
 
-// At 1 s, b times out behind a, and polls again. At 2 s, a times out. It sends no other poll, and so loses its position
-// at 4 s. When b times out again at 5 s, it is first.
+// A poll that times out reports the waiter's position:
+//
+//	1 s  b times out in position 2, and polls again.
+//	2 s  a times out in position 1, and sends no other poll.
+//	4 s  a loses its position.
+//	5 s  b times out in position 1.
 func TestPollTimeoutReportsPosition(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		began := time.Now()
@@ -80,8 +87,10 @@ func TestPollTimeoutReportsPosition(t *testing.T) {
 
 // When a lease expires, the key goes immediately to the first waiter that has a poll.
 //
-// "gone" polls only in the first second. "away" and b join at 35 s, where "away" is first because it claims a minute of
-// waiting. But its poll ends at 36 s, so only b has a poll when the lease expires at 40 s.
+//	0 s   "gone" polls for 1 s, and never again.
+//	35 s  "away" and b join. "away" is first, because it claims to have waited for a minute.
+//	36 s  The poll of "away" ends.
+//	40 s  The lease expires, and only b has a poll.
 func TestHandoffAtExpiry(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		end := time.Now().Add(heldTTL)
@@ -184,7 +193,8 @@ func TestPlainAcquireDoesNotOvertake(t *testing.T) {
 		}
 		// "early" (0) finds the key still with the holder, the release (1) succeeds, and "late" (2) finds it with a.
 		for i, o := range batchOutcomes {
-			if held := lease.CodeOf(o.Err) == lease.CodeHeld; held != (i%2 == 0) {
+			isAcquire := i%2 == 0
+			if held := lease.CodeOf(o.Err) == lease.CodeHeld; held != isAcquire {
 				t.Errorf("mutation %d = %v, want a HeldError for exactly the two acquires", i, o.Err)
 			}
 		}
@@ -228,7 +238,7 @@ func TestWaitQueuesEndWithTheLeadership(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
 		a := l.poll("a", longPoll, noPriorWait)
 		b := l.poll("b", longPoll, noPriorWait)
-		time.Sleep(time.Second) // so that none of them is in flight
+		time.Sleep(time.Second) // until both polls only wait
 		began := time.Now()
 		c.isolate(l)
 		for _, w := range []waiting{a, b} {
@@ -356,8 +366,8 @@ func TestEntryWithWaitersIsNotTooLarge(t *testing.T) {
 
 // A poll is "parked" once it only waits, and no longer counts toward the server's limit of concurrent requests.
 //
-// A waiter's first poll proposes an acquire, and may be parked only after that entry, at index want, is applied. The
-// second poll proposes nothing, but must be parked too: otherwise parkedAt stays 0.
+// A waiter's first poll proposes an acquire, and must not be parked before that entry is applied. Its second poll
+// proposes nothing, but must be parked too. parkedAt records the applied index at that moment, or stays 0.
 func TestPollIsParkedAfterItsAcquireIsApplied(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
 		want := l.fsm.AppliedIndex() + 1

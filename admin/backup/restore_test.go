@@ -13,12 +13,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The original cluster may have granted more leases after its backup was taken. So a restored cluster takes two
+// precautions:
+//
+//   - Its epochs start above a "base epoch". That is the time of the restore in microseconds or, if that is higher, the
+//     backup's highest epoch plus a "jump" that the operator chooses.
+//   - It grants nothing during a "hold-off", in which the leases of the original cluster expire.
+
 // A restored cluster starts above the epochs of all previous ones, whichever backup it uses.
 func TestRestoreAlwaysRaisesBaseEpoch(t *testing.T) {
 	dir := t.TempDir()
 	now := startTime
 	var highest uint64 // across all clusters
-	// restore restores the backup named from, and saves one of the new cluster a second later.
+	// restore restores the backup named from. A second later, it saves a backup of the new cluster under the name to.
 	restore := func(from, to string, jump uint64) {
 		t.Helper()
 		now = now.Add(time.Second)
@@ -37,12 +44,17 @@ func TestRestoreAlwaysRaisesBaseEpoch(t *testing.T) {
 	}
 	_, err := backup.Save(filepath.Join(dir, "first"), writeBytes(sampleBackup(t)))
 	require.NoError(t, err)
-	restore("first", "second", 0)
-	restore("second", "third", 0)
-	restore("second", "fourth", 0)
-	restore("first", "fifth", 0)
-	restore("third", "sixth", 0)
+
+	// The clock alone is enough, even if an old backup is restored again.
+	const noJump = 0
+	restore("first", "second", noJump)
+	restore("second", "third", noJump)
+	restore("second", "fourth", noJump)
+	restore("first", "fifth", noJump)
+	restore("third", "sixth", noJump)
 	restore("first", "small jump", 1000)
+
+	// A huge jump puts the epochs ahead of the clock. Every later restore then needs a jump too.
 	restore("sixth", "ahead", 1<<60)
 	restore("ahead", "further ahead", 1000)
 	for _, name := range []string{"ahead", "further ahead"} {
@@ -53,8 +65,9 @@ func TestRestoreAlwaysRaisesBaseEpoch(t *testing.T) {
 	}
 }
 
-// Each cluster in a chain of restores is saved two hours into its hold-off. The first backup has
-// a ttl of one hour.
+// The first restore has a hold-off of 6 hours. Two hours later, that cluster is backed up and restored, and so on. Each
+// restore must take over the rest of the hold-off: 4 hours, and then 2. When nothing is left, the hold-off is the
+// longest TTL in the backup, which is one hour.
 func TestRestoreInheritsHoldOff(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "backup")
 	data := sampleBackup(t)
@@ -68,6 +81,8 @@ func TestRestoreInheritsHoldOff(t *testing.T) {
 		if p, err := r.Run(t.Context(), c, func(lease.RestoreProgress) {}); err != nil || p.HoldOff != want {
 			t.Fatalf("hold-off %v, %v; want %v", p.HoldOff, err, want)
 		}
+
+		// Advance both the cluster clock and the wall clock by two hours, and take the next backup.
 		now, _ := c.state.Clock()
 		c.apply(fsm.EncodeBatch(fsm.Stamp{Term: 1, Reading: now.Add(2 * time.Hour)}, nil))
 		o = backup.Options{Now: o.Now.Add(2 * time.Hour)}
@@ -75,6 +90,8 @@ func TestRestoreInheritsHoldOff(t *testing.T) {
 	}
 }
 
+// Session IDs must not repeat either. A backup has no keys, but the sessions 1 and 2, so the jump counts from 2. The
+// sessions' TTL determines the hold-off.
 func TestRestoreJumpsAboveSessionIDs(t *testing.T) {
 	const jump = 1 << 60 // ahead of the clock
 	c := newCluster(t)

@@ -33,30 +33,37 @@ func fileNames(t *testing.T, dir string) []string {
 // backups and unrelated files.
 func TestSaveInKeepsTheLatest(t *testing.T) {
 	dir := t.TempDir()
+	// Backups are written as .part files. One that is over a day old counts as abandoned, and is deleted.
 	abandoned := filepath.Join(dir, "leasenode-1.part")
-	present := filepath.Join(dir, "leasenode-2.part")
-	for _, path := range []string{abandoned, present, filepath.Join(dir, "leasenode-mine.backup")} {
+	inProgress := filepath.Join(dir, "leasenode-2.part")
+	for _, path := range []string{abandoned, inProgress, filepath.Join(dir, "leasenode-mine.backup")} {
 		require.NoError(t, os.WriteFile(path, nil, 0o600))
 	}
 	require.NoError(t, os.Chtimes(abandoned, time.Time{}, time.Now().Add(-25*time.Hour)))
+	// save saves a backup of the cluster that was created on the given day. Day 0 is January 15.
 	save := func(cluster string, day, keep int) {
 		t.Helper()
-		path, s, err := backup.SaveIn(dir, keep, writeBytes(sampleBackupWith(t, fsm.BackupInfo{ClusterID: cluster, Created: startTime.AddDate(0, 0, day)})))
+		info := fsm.BackupInfo{ClusterID: cluster, Created: startTime.AddDate(0, 0, day)}
+		path, s, err := backup.SaveIn(dir, keep, writeBytes(sampleBackupWith(t, info)))
 		if err != nil || s.Keys != 2 {
 			t.Fatalf("SaveIn() = %+v, %v; want 2 keys", s, err)
 		}
 		_, err = backup.Read(path)
 		assert.NoError(t, err)
 	}
-	save("../0123456789", 0, 1)
+	const keepAll, keepOne, keepTwo = 0, 1, 2
+
+	save("../0123456789", 0, keepOne) // another cluster, whose ID must not escape the directory
 	for day := range 4 {
-		save("abcdef0123456789", day, 0)
+		save("abcdef0123456789", day, keepAll)
 	}
-	if _, _, err := backup.SaveIn(dir, 1, writeBytes(nil)); err == nil {
+	if _, _, err := backup.SaveIn(dir, keepOne, writeBytes(nil)); err == nil {
 		t.Error("SaveIn(empty backup) succeeded, want an error")
 	}
-	save("abcdef0123456789", 4, 2)
-	save("abcdef0123456789", -1, 2) // by a node whose clock is slow
+	save("abcdef0123456789", 4, keepTwo) // leaves days 3 and 4
+	// A node's clock is slow, so the new backup looks like the oldest. It must stay all the same, along with day 4.
+	save("abcdef0123456789", -1, keepTwo)
+
 	want := []string{
 		"leasenode-01234567-20270115T080000Z.backup",
 		"leasenode-2.part",

@@ -29,12 +29,14 @@ import (
 // waitTimeout limits each wait, and allows for a busy machine.
 const waitTimeout = 90 * time.Second
 
-// A snapshot is due after snapshotBytes. The log keeps trailingBytes, which reach back to the
-// older snapshot because the writer waits for all nodes after every pace calls.
 const (
+	// A snapshot is due when the log has grown by snapshotBytes.
 	snapshotBytes = 36 << 10
+	// After a snapshot, the log keeps trailingBytes. The tests need that to reach back to the previous snapshot.
 	trailingBytes = 60 << 10
-	pace          = 10
+	// After every pace calls, fill waits for all nodes to catch up and to take any snapshot that is due. Otherwise two
+	// snapshots could be further apart than trailingBytes.
+	pace = 10
 )
 
 // clusterFixture is the directory and final status of a stopped cluster.
@@ -66,7 +68,7 @@ func stoppedCluster(t *testing.T) clusterFixture {
 	return s
 }
 
-// fill acquires and releases keys until there are enough snapshots.
+// fill alternately acquires and releases 40 keys, until there are enough snapshots.
 func (s *clusterFixture) fill(t *testing.T, apis []string, registries []*prometheus.Registry) {
 	t.Helper()
 	client, err := nodetest.Dial(apis)
@@ -108,7 +110,8 @@ func caughtUp(t *testing.T, registries []*prometheus.Registry) bool {
 		}
 	}
 	applied := gauges["leasenode_applied_index"]
-	return slices.Max(applied)-slices.Min(applied) < pace && slices.Max(gauges["leasenode_log_replay_bytes"]) < snapshotBytes
+	sinceSnapshot := gauges["leasenode_log_replay_bytes"]
+	return slices.Max(applied)-slices.Min(applied) < pace && slices.Max(sinceSnapshot) < snapshotBytes
 }
 
 // converged reports whether all nodes have applied the same entries, and sets the status.

@@ -21,9 +21,21 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// checkComparison is the subtest of TestCheck for several directories. It works on copies of s.dir, which holds the
-// directories n1 to n3 of a stopped cluster. verdictOf returns Corrupt for divergence too, and "" if there is no
-// problem. s.tamper opens a node's log and snapshots for changes, and passes in the last log entry.
+// Given several data directories, inspect replays their logs up to a common index, and compares the "digests" (hashes)
+// of the resulting states. It must report nodes that have diverged, but not the differences that raft allows.
+//
+// s.dir holds the directories n1 to n3 of a stopped cluster, of which the tests change copies. s.tamper opens a node's
+// log and snapshots for changes, and passes in the last log entry. verdictOf returns "" if there is no problem, and
+// Corrupt for divergence too.
+
+// The terms of the entry that withEntry adds, relative to the last entry of the log.
+const (
+	inSameTerm    = 0
+	oneTermLater  = 1
+	twoTermsLater = 2
+)
+
+// checkComparison is the subtest of TestCheck for several directories.
 func (s clusterFixture) checkComparison(t *testing.T) {
 	t.Run("missing directory", func(t *testing.T) {
 		dir := copyOf(t, s.dir)
@@ -34,6 +46,7 @@ func (s clusterFixture) checkComparison(t *testing.T) {
 		expectProblem(t, result, Problem{Kind: Corrupt, Part: PartIdentity, File: "n2/identity.json", Message: "member n2 has no data"})
 		assert.Len(t, result.Comparison.Digests, 2)
 	})
+
 	// n9 has formed a cluster of its own, and has no log yet. It is valid alone, but not together with n1.
 	t.Run("different clusters", func(t *testing.T) {
 		other := t.TempDir()
@@ -50,12 +63,13 @@ func (s clusterFixture) checkComparison(t *testing.T) {
 		assert.Equal(t, Corrupt, verdictOf(result))
 		expectProblem(t, result, Problem{Kind: Diverged, Part: PartIdentity, Message: "different clusters"})
 	})
+
 	// Three logs end with an entry of the same index and term, but the first has another owner in it. With only
 	// two logs, neither state is the most common, so both are reported.
 	t.Run("diverged state", func(t *testing.T) {
-		a := s.withEntry(t, 0, acquireBy("a"))
-		b := s.withEntry(t, 0, acquireBy("b"))
-		c := s.withEntry(t, 0, acquireBy("b"))
+		a := s.withEntry(t, inSameTerm, acquireBy("a"))
+		b := s.withEntry(t, inSameTerm, acquireBy("b"))
+		c := s.withEntry(t, inSameTerm, acquireBy("b"))
 		result := mustInspect(t, a, b, c)
 		assert.Equal(t, Corrupt, verdictOf(result))
 		assert.Equal(t, fmt.Sprint([]string{a}), fmt.Sprint(result.Comparison.Diverged))
@@ -63,15 +77,18 @@ func (s clusterFixture) checkComparison(t *testing.T) {
 		result = mustInspect(t, a, b)
 		assert.Len(t, result.Comparison.Diverged, 2)
 	})
+
 	// The last entries have different terms, which raft allows. The nodes are compared one entry earlier.
 	t.Run("conflicting uncommitted entries", func(t *testing.T) {
-		a := s.withEntry(t, 1, acquireBy("a"))
-		b := s.withEntry(t, 2, acquireBy("b"))
+		a := s.withEntry(t, oneTermLater, acquireBy("a"))
+		b := s.withEntry(t, twoTermsLater, acquireBy("b"))
 		result := mustInspect(t, a, b)
 		assert.Empty(t, verdictOf(result))
 		assert.Equal(t, result.Nodes[0].Log.LastIndex-1, result.Comparison.Index)
 	})
+
 	t.Run("lagging node", func(t *testing.T) { s.checkLaggingNode(t) })
+
 	// n1 claims fewer starts than its peers have seen, as if its directory had been replaced by an older copy.
 	t.Run("rolled-back directory", func(t *testing.T) {
 		nodes := s.inspectAll(t)
@@ -94,6 +111,7 @@ func (s clusterFixture) withEntry(t *testing.T, termDelta uint64, encode func(te
 	return dir
 }
 
+// acquireBy returns a function that encodes a log entry in which owner acquires a new key.
 func acquireBy(owner string) func(term uint64) []byte {
 	return func(term uint64) []byte {
 		mutation := lease.AcquireRequest{Key: "another", Owner: owner, TTL: time.Minute}.Mutation()
@@ -101,24 +119,25 @@ func acquireBy(owner string) func(term uint64) []byte {
 	}
 }
 
-// checkLaggingNode picks the node whose newest snapshot has the lowest index, and deletes its log after that index.
-// This is lag, so there must be no problem.
-//
-// The expected comparison depends on when the nodes happened to take their snapshots, of which Snapshots[0] is the
-// newest. If both other nodes have one at or before the index, all three are compared there. Otherwise the lagging node
-// is left out.
+// checkLaggingNode makes a node lag, by deleting its log after its newest snapshot. That must not count as a problem.
+// It picks the node whose newest snapshot, Snapshots[0], has the lowest index.
 func (s clusterFixture) checkLaggingNode(t *testing.T) {
 	dir := copyOf(t, s.dir)
 	intact := mustInspect(t, dir)
 	shortest := slices.MinFunc(intact.Nodes, func(a, b NodeReport) int {
 		return cmp.Compare(a.Snapshots[0].Index, b.Snapshots[0].Index)
 	})
-	index, compared := shortest.Snapshots[0].Index, 3
+	index := shortest.Snapshots[0].Index
+
+	// Another node can rebuild its state at that index only from a snapshot at or before it. That depends on when the
+	// nodes happened to take their snapshots. If one cannot, the lagging node is left out of the comparison.
+	compared := 3
 	for _, n := range intact.Nodes {
 		if n.Snapshots[0].Index != index && n.Snapshots[1].Index > index {
 			compared = 2
 		}
 	}
+
 	s.tamper(t, shortest.Dir, func(stores *storage.Stores, last raft.Log) error {
 		return stores.Logs.DeleteRange(index+1, last.Index)
 	})
@@ -144,14 +163,15 @@ func (s clusterFixture) inspectAll(t *testing.T) []*dataDir {
 	return nodes
 }
 
-// checkSuperseded inspects a deposed leader that has installed its successor's snapshot, and stopped
-// before its own uncommitted entries after that snapshot were replaced.
+// checkSuperseded inspects a deposed leader that has installed its successor's snapshot, and stopped before its own
+// uncommitted entries after that snapshot were replaced. Its log then seems to go back in term, but is healthy. With L
+// as the last index of n1 and T as its term:
 //
-// With L as the last index of n1 and T as its term, the snapshot is at L+1 in term T+1. The only entry left in the log
-// is L+2, in the older term T.
+//	snapshot  up to L+1, in term T+1
+//	log       only L+2, in term T
 func (s clusterFixture) checkSuperseded(t *testing.T) {
 	// Make the successor's snapshot by replaying a log that ends with entry L+1 of term T+1.
-	successor, err := readDataDir(t.Context(), s.withEntry(t, 1, acquireBy("b")), t.TempDir())
+	successor, err := readDataDir(t.Context(), s.withEntry(t, oneTermLater, acquireBy("b")), t.TempDir())
 	require.NoError(t, err)
 	defer func() { require.NoError(t, successor.close()) }()
 	r, err := successor.newReplay(math.MaxUint64)
@@ -161,6 +181,7 @@ func (s clusterFixture) checkSuperseded(t *testing.T) {
 	snapshot, err := r.state.Snapshot()
 	require.NoError(t, err)
 
+	// Give n1 the entries L+1 and L+2 of term T. Then install the snapshot, and delete the log that it covers.
 	dir := copyOf(t, filepath.Join(s.dir, "n1"))
 	s.tamper(t, dir, func(stores *storage.Stores, last raft.Log) error {
 		for i := range uint64(2) {
@@ -174,7 +195,7 @@ func (s clusterFixture) checkSuperseded(t *testing.T) {
 		t.Errorf("a healthy directory has problems: %+v", result.Problems)
 	}
 	// The second node has entry L+1 in term T. It differs from the snapshot, but was never committed.
-	if result := mustInspect(t, dir, s.withEntry(t, 0, acquireBy("a"))); !result.OK {
+	if result := mustInspect(t, dir, s.withEntry(t, inSameTerm, acquireBy("a"))); !result.OK {
 		t.Errorf("an uncommitted entry contradicts another node's snapshot: %+v", result.Problems)
 	}
 	require.NoError(t, WriteBackup(t.Context(), dir, io.Discard))
@@ -198,6 +219,7 @@ func bootstrappedWith(t *testing.T, ids ...string) (dirs []string) {
 	return dirs
 }
 
+// newDir creates the directory of a node that belongs to no cluster yet.
 func newDir(t *testing.T, id string) string {
 	t.Helper()
 	dir := t.TempDir()

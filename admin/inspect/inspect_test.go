@@ -101,6 +101,8 @@ func expectProblem(t *testing.T, result Result, want Problem) {
 	t.Errorf("problems = %+v, want one matching %+v", result.Problems, want)
 }
 
+// The subtests inspect the data directories of one stopped cluster, or damaged copies of them. Each of its three nodes
+// has two snapshots and a truncated log.
 func TestCheck(t *testing.T) {
 	s := stoppedCluster(t)
 	t.Run("healthy cluster", func(t *testing.T) { s.checkHealthy(t) })
@@ -162,12 +164,14 @@ func (s clusterFixture) checkHealthy(t *testing.T) {
 	assert.Equal(t, c.Digests["n1"], c.Digests["n3"])
 }
 
-// checkDigest checks that a replay yields the digest that the cluster reported.
+// checkDigest rebuilds a node's state from a snapshot and the log. The "digest", a hash of that state, must equal the
+// digest that the running node reported.
 func (s clusterFixture) checkDigest(t *testing.T) {
 	n, err := readDataDir(t.Context(), filepath.Join(s.dir, "n1"), t.TempDir())
 	require.NoError(t, err)
 	defer func() { assert.NoError(t, n.close()) }()
-	for _, limit := range []uint64{s.status.DigestIndex, n.stored.Snapshots[1].Index} { // from the newest snapshot, and from the one before
+	// The first limit makes the replay start from the newer snapshot, and the second from the older.
+	for _, limit := range []uint64{s.status.DigestIndex, n.stored.Snapshots[1].Index} {
 		r, err := n.newReplay(limit)
 		require.NoError(t, err)
 		require.NoError(t, r.computeDigest(t.Context(), s.status.DigestIndex))
@@ -175,7 +179,9 @@ func (s clusterFixture) checkDigest(t *testing.T) {
 		assert.Equal(t, s.status.DigestIndex, n.digestIndex)
 		assert.NoError(t, r.close())
 	}
-	// raft does not pass no-ops to the state machine.
+
+	// raft does not pass no-ops to the state machine. So a no-op must advance the index, but leave the digest
+	// unchanged.
 	dir := copyOf(t, n.report.Dir)
 	s.tamper(t, dir, func(stores *storage.Stores, last raft.Log) error {
 		return stores.Logs.StoreLog(&raft.Log{Index: last.Index + 1, Term: last.Term, Type: raft.LogNoop})

@@ -9,8 +9,10 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// A restored cluster grants nothing for a hold-off of two hours. After one hour, status shows the rest, and the
-// operator ends it early.
+// After a restore, a cluster grants nothing until the leases of the old cluster have expired. Here that "hold-off" is
+// two hours. After one hour, status must show the time that is left, and the operator ends the hold-off early.
+//
+// startDev starts a real cluster, d.client runs a command against it, and d.advance moves its clock.
 func TestHoldOffIsShownAndEnded(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 1, "--test-clock")
@@ -25,7 +27,8 @@ func TestHoldOffIsShownAndEnded(t *testing.T) {
 	d.runJSON(t, &during, "status")
 	assert.True(t, during.Restoring, "restoring")
 	assert.Equal(t, time.Hour.Milliseconds(), during.HoldOffMS, "time left")
-	if text := launch(t, "status", "--endpoints", d.endpoints(), "--timeout", "30s").finish(t).stdout; !strings.Contains(text, "no leases are granted for another 1h") {
+	text := launch(t, "status", "--endpoints", d.endpoints(), "--timeout", "30s").finish(t).stdout
+	if !strings.Contains(text, "no leases are granted for another 1h") {
 		t.Errorf("status does not show the hold-off:\n%s", text)
 	}
 

@@ -152,6 +152,7 @@ func TestOutputGateHoldsEveryKindOfResponse(t *testing.T) {
 			p.proceed <- struct{}{}
 			output, _ := io.ReadAll(response.Body)
 			require.Empty(t, output)
+
 			// Even a read fails, because its response would reveal the note that is not stored. A new tenant cannot
 			// start without the store.
 			require.Regexp(t, "^502 .*could not be stored.*may have been executed", p.note(""), "a read has seen the commit")
@@ -160,6 +161,8 @@ func TestOutputGateHoldsEveryKindOfResponse(t *testing.T) {
 			p.await("the failure is counted", func() bool {
 				return !strings.Contains(p.get(p.metrics+"/metrics"), "upload_failures_total 0")
 			})
+
+			// The shutdown fails, and blames the store.
 			p.terminate(t)
 			result := p.finish(t)
 			require.Equal(t, exitFailed, result.code, "the shutdown has discarded a commit")
@@ -172,7 +175,11 @@ func TestOutputGateHoldsEveryKindOfResponse(t *testing.T) {
 func TestOutputGatePassesStoredResponsesIntact(t *testing.T) {
 	p := newNotesService(t).startProxy()
 	close(p.proceed)
-	for _, test := range []struct{ target, body, trailer string }{{"stream?a", "a", ""}, {"socket?b", "ab", ""}, {"large?c", largeBody(), "abc"}} {
+	for _, test := range []struct{ target, body, trailer string }{
+		{target: "stream?a", body: "a"},
+		{target: "socket?b", body: "ab"},
+		{target: "large?c", body: largeBody(), trailer: "abc"},
+	} {
 		response := p.begin(test.target)
 		body, err := io.ReadAll(response.Body)
 		require.NoError(t, err)
@@ -184,13 +191,15 @@ func TestOutputGatePassesStoredResponsesIntact(t *testing.T) {
 func TestProxyMetricsMatchDocumentation(t *testing.T) {
 	p := newNotesService(t).startProxy()
 	require.Equal(t, "200 a", p.note("a"))
-	require.Contains(t, p.get(p.url+"/t/%20/"), "400")
+	require.Contains(t, p.get(p.url+"/t/%20/"), "400") // so that the metrics include an error
 	reference, err := os.ReadFile("../../docs/reference/metrics.md")
 	require.NoError(t, err)
 	metrics := p.get(p.metrics + "/metrics")
 	name := regexp.MustCompile(`leasenode_proxy_\w+`)
 	types := regexp.MustCompile(`# TYPE .*`).FindAllString(metrics, -1)
-	require.ElementsMatch(t, name.FindAllString(string(reference), -1), name.FindAllString(fmt.Sprint(types), -1))
+	documented := name.FindAllString(string(reference), -1)
+	exported := name.FindAllString(fmt.Sprint(types), -1)
+	require.ElementsMatch(t, documented, exported)
 	require.Contains(t, metrics, "sqlite_databases 1\n")
 	require.Contains(t, metrics, "sqlite_restore_seconds_count 1\n")
 }
@@ -216,6 +225,8 @@ func TestProxyStoresWhatTheApplicationSavesAtItsExit(t *testing.T) {
 	command, _ := p.pids()
 	p.terminate(t)
 	p.await("the application is saving", func() bool { return strings.Contains(p.stdout.String(), "terminated") })
+
+	// The store fails. The application then commits, and exits.
 	require.NoError(t, os.Rename(s.store, s.store+".away"))
 	p.add("saved")
 	require.NoError(t, syscall.Kill(command, syscall.SIGKILL))
@@ -223,6 +234,8 @@ func TestProxyStoresWhatTheApplicationSavesAtItsExit(t *testing.T) {
 		return regexp.MustCompile(`upload_failures_total ([7-9]|\d\d)`).MatchString(p.get(p.metrics + "/metrics"))
 	})
 	require.Positive(t, p.lease("k").Remaining)
+
+	// The store returns, and the next owner has the commit.
 	require.NoError(t, os.Rename(s.store+".away", s.store))
 	require.Equal(t, "200 saved", s.startProxy().awaitNotes())
 }
@@ -235,9 +248,13 @@ func TestRestartedProxyInvalidatesTheCopiesOfItsPredecessor(t *testing.T) {
 	require.Equal(t, "200 a", p.note("a"))
 	stale := p.connect()
 	defer stale.Close()
+
+	// A proxy that starts while p is alive leaves p's database alone.
 	s.startProxy()
 	_, err := stale.Exec("SELECT * FROM notes")
 	require.NoError(t, err, "the copies of a running proxy must stay")
+
+	// A proxy that starts after p was killed does not.
 	p.signal(t, syscall.SIGKILL)
 	p.finish(t)
 	s.startProxy()
@@ -275,15 +292,17 @@ func TestProxyRejectsTheDatabasesOfAnotherCluster(t *testing.T) {
 	require.Equal(t, "200 b", p.get(p.url+"/t/other/notes?b"))
 }
 
-// The cluster records which store a service uses, in the keys under tenants/sqlite/. So a proxy rejects a copy of the
-// store that was taken before the last shutdown. Retiring those keys erases that record: the running proxy exits, and
-// the next one accepts the copy.
+// A proxy with the wrong store, or with an outdated copy of it, would serve old data. To detect that, the cluster
+// records which store a service uses, in the keys under tenants/sqlite/.
 func TestProxyExitsUnlessItHasTheStoreOfItsService(t *testing.T) {
 	s := newNotesService(t)
 	startWith := func(store string) outcome {
-		return s.run("proxy", "--service", "tenants", "--key", "/{key}/", "--listen", porttest.Addrs(t, 1)[0], "--upstream", "127.0.0.1:1", "--sqlite", store)
+		return s.run("proxy", "--service", "tenants", "--key", "/{key}/", "--listen", porttest.Addrs(t, 1)[0],
+			"--upstream", "127.0.0.1:1", "--sqlite", store)
 	}
-	require.Equal(t, exitUsage, startWith("gs://bucket").code)
+	require.Equal(t, exitUsage, startWith("gs://bucket").code) // an unsupported kind of store
+
+	// A copy of the store from before the last shutdown is rejected.
 	p := s.startProxy()
 	early := t.TempDir()
 	require.NoError(t, os.CopyFS(early, os.DirFS(s.store)))
@@ -291,6 +310,7 @@ func TestProxyExitsUnlessItHasTheStoreOfItsService(t *testing.T) {
 	require.Equal(t, exitOK, p.finish(t).code)
 	require.Contains(t, startWith(early).stderr, "an outdated copy")
 
+	// Retiring the keys erases the cluster's record. The running proxy exits, and the next proxy accepts the copy.
 	p = s.startProxy()
 	require.Equal(t, exitOK, s.run("retire", "--with-floor", "--prefix", "tenants/sqlite/").code)
 	require.Equal(t, exitFailed, p.finish(t).code)
@@ -298,20 +318,28 @@ func TestProxyExitsUnlessItHasTheStoreOfItsService(t *testing.T) {
 	require.Equal(t, "200 a", s.startProxy().note("a"))
 }
 
-// The test exports the database with the note a, adds b, and imports the export, which undoes b. Then it erases the
-// tenant. Both import and forget take the key from the proxy, so the epochs are 1 for the proxy, 2 for the import, 3
-// for the proxy again, and 4 for forget.
+// "database import" replaces a tenant's database, and "forget" erases it. Each takes the key from the running proxy,
+// which acquires it again for the next request.
 func TestDatabaseCommandsTakeATenantFromItsOwner(t *testing.T) {
 	s := newNotesService(t)
 	p := s.startProxy("--ttl", "5s")
 	file := filepath.Join(t.TempDir(), "k.db")
+
+	// The proxy has epoch 1. Export the database with the note a, and then add b.
 	require.Equal(t, "200 a", p.note("a"))
-	require.Contains(t, launch(t, "database", "export", "tenants/k", file, "--sqlite", s.store, "--at", "0s").finish(t).stdout, "exported tenants/k")
+	exported := launch(t, "database", "export", "tenants/k", file, "--sqlite", s.store, "--at", "0s").finish(t)
+	require.Contains(t, exported.stdout, "exported tenants/k")
 	require.Equal(t, "200 ab", p.note("b"))
-	require.Contains(t, s.run("database", "import", "tenants/k", file, "--sqlite", t.TempDir()).stderr, "the store is missing")
-	require.Contains(t, s.run("database", "import", "tenants/k", file, "--sqlite", s.store).stdout, "epoch 2")
+
+	// An import into the wrong store fails. The real import takes epoch 2, and undoes b. The proxy then gets epoch 3.
+	importInto := func(store string) outcome {
+		return s.run("database", "import", "tenants/k", file, "--sqlite", store)
+	}
+	require.Contains(t, importInto(t.TempDir()).stderr, "the store is missing")
+	require.Contains(t, importInto(s.store).stdout, "epoch 2")
 	require.Equal(t, "200 a", p.note(""))
 
+	// forget fails with a misspelled key, and without --evict. The third attempt takes epoch 4.
 	require.Contains(t, s.run("forget", "tenant/k", "--evict").stderr, "check its spelling")
 	require.Equal(t, exitUsage, s.run("forget", "tenants/k").code)
 	require.Contains(t, s.run("forget", "tenants/k", "--evict").stdout, "epoch 4")

@@ -216,18 +216,22 @@ func TestDevShowsMetricsAddresses(t *testing.T) {
 // Restarting one node without a quorum fails, and suggests restarting several together.
 func TestDevRestartWithoutQuorum(t *testing.T) {
 	t.Parallel()
-	ports := porttest.Row(t, 2*devcluster.MaxNodes)
+	ports := porttest.Row(t, 2*devcluster.MaxNodes) // the first of these consecutive ports
 	d := &devCluster{dir: t.TempDir(), nodes: 3, api: ports}
 	d.args = []string{
 		"dev", "--data-dir", d.dir, "--api-port", strconv.Itoa(ports),
 		"--peer-port", strconv.Itoa(ports + 3), "--metrics-port", strconv.Itoa(ports + 6), "-o", "json",
 	}
 	d.start(t)
+
+	// The third node has the third port of each range.
 	assert.Equal(t, portblock.Addr(ports+8), d.ready.Nodes[2].MetricsAddr, "metrics address")
 	result, err := http.Get("http://" + d.ready.Nodes[2].APIAddr + "/v1/status")
 	require.NoError(t, err)
 	_ = result.Body.Close()
 	assert.Equal(t, http.StatusOK, result.StatusCode, "status by HTTP")
+
+	// With all nodes down, restarting only n1 fails.
 	for _, n := range d.ready.Nodes {
 		d.kill(t, n.ID)
 	}
@@ -241,7 +245,9 @@ func TestDevRestartWithoutQuorum(t *testing.T) {
 	assert.Equal(t, exitFailed, together.code, "exit code with an unknown node")
 	assert.Equal(t, 2, strings.Count(together.stdout, "\n"), "lines")
 	assert.NotContains(t, together.stderr, "exited", "a duplicate is restarted once")
-	if !strings.HasPrefix(together.stdout, "restarted n2: process ") || !strings.Contains(together.stdout, "\nrestarted n3: process ") || !strings.Contains(together.stderr, `no node "n4": the nodes are`) {
+	bothRestarted := strings.HasPrefix(together.stdout, "restarted n2: process ") &&
+		strings.Contains(together.stdout, "\nrestarted n3: process ")
+	if !bothRestarted || !strings.Contains(together.stderr, `no node "n4": the nodes are`) {
 		t.Errorf("dev restart = %+v, want n2 and n3 restarted and n4 rejected", together)
 	}
 	// n1 has kept running since its failed restart, and becomes healthy now that there is a quorum.
@@ -333,7 +339,6 @@ func TestDevChoosesFreePorts(t *testing.T) {
 		d.start(t)
 		got := launch(t, "acquire", "k", "--owner", owner, "--ttl", "1h", "--endpoints", strings.Join(d.ready.Endpoints, ",")).finish(t)
 		assert.Equal(t, exitOK, got.code, "acquire "+got.stderr)
-
 	}
 }
 

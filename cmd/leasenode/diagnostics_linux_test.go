@@ -23,6 +23,9 @@ import (
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
+// A command must keep working, and be able to exit, even if nobody reads its logs. Most of these tests therefore run
+// real processes whose output goes to a pipe that is full or broken. d.runJSON runs a client command that must succeed.
+
 func openPipe(t *testing.T) (r, w *os.File) {
 	t.Helper()
 	r, w, err := os.Pipe()
@@ -119,6 +122,7 @@ func TestLostLogLinesAreCounted(t *testing.T) {
 	a.flushDiagnostics()
 }
 
+// The CA file of a running node is deleted. Each SIGHUP must cause a reload, which shows as an error in the log.
 func TestHangupReloadsCertificates(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -133,9 +137,9 @@ func TestHangupReloadsCertificates(t *testing.T) {
 	awaitLog := func(text string, times int) {
 		polltest.Eventually(t, waitTimeout, "the node logs "+text, func() bool { return strings.Count(p.stderr.String(), text) >= times })
 	}
-	awaitLog("ports=peer", 1) // the warning about authentication, after it has read the files
+	awaitLog("ports=peer", 1) // part of a warning that the node logs after it has read the files
 	require.NoError(t, os.Remove(ca))
-	for i := range 2 { // without a signal, it reports the change only once
+	for i := range 2 { // the node also notices the deletion by itself, but logs that only once
 		p.signal(t, syscall.SIGHUP)
 		awaitLog("cannot reload certificates", i+1)
 	}
@@ -154,6 +158,7 @@ func TestStorageFailureStopsNode(t *testing.T) {
 		d.runJSON(t, new(any), "init")
 		d.runJSON(t, new(any), "acquire", "before", "--owner", "o")
 		require.NoError(t, unix.Prlimit(p.cmd.Process.Pid, unix.RLIMIT_FSIZE, &unix.Rlimit{}, nil))
+		// This acquire makes the node write. Its own result does not matter.
 		launch(t, "acquire", "after", "--owner", "o", "--endpoints", d.endpoints(), "--timeout", "30s")
 		got := p.finish(t)
 		if got.code <= 0 {
@@ -162,6 +167,8 @@ func TestStorageFailureStopsNode(t *testing.T) {
 		return got.stderr
 	}
 	forUnreadPipes(t, func(t *testing.T, unread func(*exec.Cmd)) { failStorage(t, unread) })
+
+	// If the log is read, it must have the cause.
 	if log := failStorage(t, func(*exec.Cmd) {}); !regexp.MustCompile(`(?m)^leasenode: .*file too large`).MatchString(log) {
 		t.Error("the final message is missing")
 	}

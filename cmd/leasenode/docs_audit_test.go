@@ -27,6 +27,7 @@ func TestAuditScriptResumesAfterCrash(t *testing.T) {
 	script, _, _ = strings.Cut(script, "```")
 	d := startDev(t, 1)
 	dir := t.TempDir()
+	// start runs the script in a shell. cmd is prepared for the leasenode binary, whose directory goes on the PATH.
 	start := func() *program {
 		return launchWith(t, func(cmd *exec.Cmd) {
 			cmd.Env = append(cmd.Env, "LEASENODE_ENDPOINTS="+d.endpoints(), "PATH="+filepath.Dir(cmd.Path)+":"+os.Getenv("PATH"))
@@ -34,6 +35,7 @@ func TestAuditScriptResumesAfterCrash(t *testing.T) {
 		})
 	}
 	var granted []string
+	// grant acquires a new key. Its attribute is named like the field that the script looks for in order to resume.
 	grant := func() string {
 		key := strconv.Itoa(len(granted))
 		d.runJSON(t, new(any), "acquire", key, "--owner", "o", "--ttl", "1h", "--attr", "position=decoy")
@@ -42,6 +44,7 @@ func TestAuditScriptResumesAfterCrash(t *testing.T) {
 	}
 	const partial = `{"index":`
 	path := filepath.Join(dir, "audit.jsonl")
+	// logged returns the keys in the audit log, apart from the half line.
 	logged := func() (keys []string) {
 		text, _ := os.ReadFile(path) // may not exist yet
 		for line := range strings.Lines(string(text)) {
@@ -55,6 +58,7 @@ func TestAuditScriptResumesAfterCrash(t *testing.T) {
 		return keys
 	}
 
+	// The script logs only grants after its start, so keep granting until one appears.
 	first := start()
 	polltest.Eventually(t, waitTimeout, "the log starts", func() bool { grant(); return len(logged()) > 0 })
 	first.signal(t, syscall.SIGKILL)
@@ -63,5 +67,6 @@ func TestAuditScriptResumesAfterCrash(t *testing.T) {
 	missed := grant()
 	start()
 	polltest.Eventually(t, waitTimeout, "the log catches up", func() bool { return slices.Contains(logged(), missed) })
-	assert.Equal(t, granted[slices.Index(granted, logged()[0]):], logged())
+	firstLogged := slices.Index(granted, logged()[0])
+	assert.Equal(t, granted[firstLogged:], logged())
 }

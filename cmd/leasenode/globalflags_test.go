@@ -26,7 +26,11 @@ func runDialing(ctx context.Context, line string) outcome {
 func TestCommandsUseOrRejectConnectionFlags(t *testing.T) {
 	t.Chdir(t.TempDir())
 	blamesFlag := regexp.MustCompile(`bogus|cluster.(id|ID)|token-file is`)
-	lines := append(timedCommands(), "backup end-hold-off --no-holders-left", "supervise -- no-such-command", "proxy --service x --listen x --key x",
+	// These are complete command lines for the commands that need arguments.
+	lines := append(timedCommands(),
+		"backup end-hold-off --no-holders-left",
+		"supervise -- no-such-command",
+		"proxy --service x --listen x --key x",
 		"database import x/x x --sqlite x",
 		"serve --id n1 --data-dir d --peer-addr 127.0.0.1:1 --api-addr 127.0.0.1:2 --cluster n1=127.0.0.1:1")
 	eachCommand((&app{output: newChoice("table", "json")}).rootCommand(), func(cmd *cobra.Command) {
@@ -38,8 +42,14 @@ func TestCommandsUseOrRejectConnectionFlags(t *testing.T) {
 		if i := slices.IndexFunc(lines, func(l string) bool { return strings.HasPrefix(l, line) }); i >= 0 {
 			line = lines[i]
 		}
-		help := invocation{}.run(append(strings.Fields(cmd.CommandPath())[1:], "--help")...).stdout
-		for _, flags := range []string{"--endpoints bogus", "--cluster-id bogus\x00", "--token-file bogus", "--tls-ca bogus --tls-cert bogus --tls-key bogus"} {
+		subcommand := strings.Fields(cmd.CommandPath())[1:]
+		help := invocation{}.run(append(subcommand, "--help")...).stdout
+		for _, flags := range []string{
+			"--endpoints bogus",
+			"--cluster-id bogus\x00",
+			"--token-file bogus",
+			"--tls-ca bogus --tls-cert bogus --tls-key bogus",
+		} {
 			ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 			got := runDialing(ctx, flags+" "+line)
 			cancel()
@@ -48,6 +58,7 @@ func TestCommandsUseOrRejectConnectionFlags(t *testing.T) {
 			if got.code == exitOK || (!rejected && !blamesFlag.MatchString(got.stdout+got.stderr)) {
 				t.Errorf("%s ignores %s: %+v", line, flag, got)
 			}
+			// The help must list exactly the flags that the command uses.
 			assert.Equal(t, !rejected, strings.Contains(help, flag+" string"), line+" --help has "+flag)
 		}
 	})

@@ -26,11 +26,21 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests cover "leasenode kubernetes setup", the Helm chart's Job that creates, restores or shrinks a cluster.
+//
+// The Job must never create a cluster that repeats the epochs of a lost one. So before it creates a cluster, it notes
+// the cluster's ID in a ConfigMap, the "record". The key of that note is the cluster's origin, and each origin may
+// create only one cluster:
+//
+//	init              the first installation
+//	restore.FILE      a restore of that backup
+//	restore-empty.ID  a replacement for the lost cluster ID, without a backup
+
 // fakeRelease plays both the Kubernetes API server and the leasenode cluster. It only logs the changes that it is
 // asked for. A cluster that is created on its volumes gets the ID "new".
 type fakeRelease struct {
 	fakeCluster
-	job    string
+	job    string            // the setup Job that the StatefulSet names
 	record map[string]string // nil if there is no ConfigMap
 	fails  string            // the change that fails
 
@@ -64,6 +74,7 @@ func (f *fakeRelease) ChangeMember(_ context.Context, c lease.MemberChange) erro
 	return f.change(fmt.Sprint(c.Action, " ", c.ID))
 }
 
+// ServeHTTP plays Kubernetes. It serves the StatefulSet, deletes volumes, and patches or returns the record.
 func (f *fakeRelease) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	object := struct{ Data map[string]string }{}
 	switch {
@@ -87,6 +98,7 @@ func (f *fakeRelease) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_ = json.NewEncoder(w).Encode(object)
 }
 
+// setup returns a setup Job that talks only to f.
 func (f *fakeRelease) setup(t *testing.T) *releaseSetup {
 	t.Helper()
 	server := httptest.NewTLSServer(f)
@@ -103,12 +115,10 @@ func (f *fakeRelease) setup(t *testing.T) *releaseSetup {
 }
 
 // TestKubernetesSetupChanges runs one attempt of the Helm chart's setup Job in each situation, and compares the changes
-// that it makes.
+// that it makes. "old" and "second" are the IDs of earlier clusters, and "new" is that of the current volumes.
 //
-// The Job must never create a cluster that repeats the epochs of a lost one. So before it creates one, it notes the ID
-// in a ConfigMap, the "record", under the cluster's origin: "init", "restore.FILE", or "restore-empty.ID" to replace a
-// lost cluster without a backup. Each origin may create only one cluster. Here, "old" and "second" are earlier
-// clusters, and "new" is the one on the current volumes.
+// For example, "record map[init:new], init new restore=false" means that the Job has added init=new to the record, and
+// has then initialized the cluster "new", which does not wait for a restore.
 func TestKubernetesSetupChanges(t *testing.T) {
 	type record = map[string]string
 	running := client.Status{ClusterID: "new", Leader: "n-0", MaxKeys: 1, Members: []client.Member{{ID: "n-0", Healthy: true}}}

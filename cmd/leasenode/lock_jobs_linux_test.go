@@ -15,9 +15,10 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
-// TestLockRunsAJobOncePerRound starts a short job on three hosts, as cron would, and expects it to run once. The
-// third host starts after the TTL has passed, so only --at-least keeps it out. In the second round, the leader
-// fails between the first two hosts. Advancing the test clock by --at-least ends each round.
+// In each round, three hosts start the same short job a second apart, as cron would, and it must run only once.
+//
+// The lease's TTL has passed when the third host starts, so only --at-least keeps that host out. In the second round,
+// the leader also fails between the first two hosts. d.advance moves the cluster clock forward.
 func TestLockRunsAJobOncePerRound(t *testing.T) {
 	if testing.Short() {
 		t.Skip("each round takes 2 s")
@@ -38,7 +39,8 @@ func TestLockRunsAJobOncePerRound(t *testing.T) {
 				hosts[1].finish(t)
 				d.advance(t, "1m") // past --ttl
 			}
-			hosts = append(hosts, d.lock(t, "job", "sleep 0.01; echo ran", "--at-least", "10m", "--skip-if-held", "--quiet", "--timeout", "30s"))
+			hosts = append(hosts, d.lock(t, "job", "sleep 0.01; echo ran",
+				"--at-least", "10m", "--skip-if-held", "--quiet", "--timeout", "30s"))
 		}
 		var output strings.Builder
 		for _, host := range hosts {
@@ -46,11 +48,13 @@ func TestLockRunsAJobOncePerRound(t *testing.T) {
 			output.WriteString(got.stdout + got.stderr)
 		}
 		assert.Equal(t, "ran\n", output.String(), fmt.Sprint("output of round ", round))
-		d.advance(t, "10m")
+		d.advance(t, "10m") // past --at-least
 	}
 }
 
-// lockSlots has twelve contenders share three slots. mkdir fails if a slot is in use.
+// lockSlots has twelve contenders share three slots, which are the keys pool/0 to pool/2. Each contender's script exits
+// with 8 if its key and slot do not match, and with 9 if the directory of its slot exists, which means that the slot is
+// in use. It keeps the slot until the test creates the file "go".
 func lockSlots(t *testing.T, d *devCluster) {
 	if testing.Short() {
 		t.Skip("starts dozens of processes")

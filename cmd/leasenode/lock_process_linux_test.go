@@ -21,8 +21,11 @@ import (
 // TestLock runs commands under lock on a real cluster, and finally kills its nodes.
 //
 // Three processes take part. "lock" renews the lease. Its child, the "guard", runs the command and enforces the
-// deadlines. The command is a shell script, which writes PIDs to files, such as its own to "self". l.pid waits for such
-// a file, and so also for the script to start.
+// deadlines. The command is a shell script. In a typical subtest:
+//
+//	l := d.lock(t, key, "echo $$ >self; ...")  // starts lock with a script that writes its PID to the file "self"
+//	l.pid(t, "self")                           // waits for that file, and so for the script to start
+//	l.awaitExit(t, code, messages...)          // checks the exit code of lock, and parts of its stderr
 func TestLock(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 3)
@@ -148,13 +151,17 @@ func assertExited(t *testing.T, what string, pid int) {
 	}
 }
 
-// forkingScript records the PIDs of itself, its guard and two children, one of which leaves the
-// process group. ignoreTermScript runs until it is killed.
 const (
-	forkingScript    = "echo $PPID >guard; sleep 100 & echo $! >child; setsid sleep 100 & echo $! >daemon; echo $$ >self; wait\n"
+	// forkingScript records the PIDs of its guard, of a child, of a daemon that leaves the process group, and its own.
+	forkingScript = "echo $PPID >guard; sleep 100 & echo $! >child; " +
+		"setsid sleep 100 & echo $! >daemon; echo $$ >self; wait\n"
+	// beats touches the file "beat" in a loop, so that its modification time shows when the script last ran.
+	beats = "while :; do : >beat; sleep 0.05; done\n"
+	// ignoreTermScript only prints a SIGTERM that it receives, and beats until it is killed.
 	ignoreTermScript = "trap 'echo SIGTERM' TERM; echo $PPID >guard; echo $$ >self; " + beats
 )
 
+// forkedPIDs waits for the PIDs that forkingScript records, and returns them by name.
 func (l *lockProcess) forkedPIDs(t *testing.T) map[string]int {
 	t.Helper()
 	pids := map[string]int{}
@@ -191,7 +198,8 @@ func lockQuiet(t *testing.T, d *devCluster) {
 	third.awaitExit(t, exitOK, "acquired", "released")
 }
 
-// lockMutualExclusion has several commands write to one file when they begin and end.
+// lockMutualExclusion queues four commands behind another owner, who has epoch 1. Each logs its begin and its end to
+// one file, which must show the epochs 2 to 5 without an overlap.
 func lockMutualExclusion(t *testing.T, d *devCluster) {
 	var r recordJSON
 	d.runJSON(t, &r, "acquire", "one", "--owner", "other", "--ttl", "1h")
@@ -224,6 +232,7 @@ func lockKilled(t *testing.T, d *devCluster) {
 	}
 }
 
+// lockGuardKilled checks that lock itself kills all processes of the command, and releases the key, if the guard dies.
 func lockGuardKilled(t *testing.T, d *devCluster) {
 	l := d.lock(t, "guard-killed", forkingScript)
 	pids := l.forkedPIDs(t)
@@ -235,8 +244,8 @@ func lockGuardKilled(t *testing.T, d *devCluster) {
 	d.assertFree(t, "guard-killed")
 }
 
-// lockStopped checks that the command of a stopped lock, which cannot renew, ends before
-// the next owner begins.
+// lockStopped pauses lock with SIGSTOP, so that it cannot renew. The guard must kill the command before the next owner
+// begins, whose script prints "overlap" if the first command is still alive.
 func lockStopped(t *testing.T, d *devCluster) {
 	// The test has to wait for the lease to expire, so it wants a short TTL. Under load, a short lease can be fenced
 	// before the script starts. In that case, try again with twice the TTL.
@@ -277,6 +286,7 @@ func lockLeftovers(t *testing.T, d *devCluster) {
 	}
 }
 
+// lockLeftoversFinish checks that a background process which exits soon after the command is not cut short.
 func lockLeftoversFinish(t *testing.T, d *devCluster) {
 	l := d.lock(t, "finish", `(sleep 0.3; echo the last words) &`, "--ttl", "1m")
 	assert.Equal(t, "the last words\n", l.awaitExit(t, exitOK).stdout, "output")
@@ -329,9 +339,6 @@ func lockNotExecutable(t *testing.T, d *devCluster) {
 	d.assertFree(t, "broken")
 }
 
-// beats touches a file in a loop, so that its modification time shows when the script last ran.
-const beats = "while :; do : >beat; sleep 0.05; done\n"
-
 // lastBeat returns when a script with beats ran last.
 func (l *lockProcess) lastBeat(t *testing.T) time.Time {
 	t.Helper()
@@ -340,8 +347,8 @@ func (l *lockProcess) lastBeat(t *testing.T) time.Time {
 	return info.ModTime()
 }
 
-// lockLosesCluster kills all nodes under three commands: one that exits on SIGTERM,
-// one that does not, and one whose guard is stopped.
+// lockLosesCluster kills all nodes while three commands run: one that exits on SIGTERM, one that does not, and one
+// whose guard is paused. Each must be gone within the TTL.
 func lockLosesCluster(t *testing.T, d *devCluster) {
 	const ttl = 8 * time.Second // a command gets a tenth of it to stop, which must be enough on a busy machine
 	graceful := d.lock(t, "graceful", `trap 'echo SIGTERM; exit 0' TERM; : >beat; echo $$ >self; `+beats, "--quiet", "--ttl", ttl.String())

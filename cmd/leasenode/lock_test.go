@@ -17,6 +17,10 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// These tests cover "leasenode lock" without running a command. invocation.run runs a command line against a fake
+// cluster, and returns its outcome: the exit code, stdout and stderr. Tests in virtual time (bubble.Test) build a
+// lockCall, the state of one lock, directly. In storeWithHeldKey, another owner holds "k" for 10 s.
+
 // TestLockRejects checks the messages and exit codes when lock runs no command.
 func TestLockRejects(t *testing.T) {
 	store, _ := pausedStore()
@@ -76,10 +80,13 @@ func TestLockQuietWhenHeld(t *testing.T) {
 	for _, wait := range []string{"0s", "300ms"} {
 		assert.Equal(t, outcome{exitHeld, "", ""}, i.run("lock", "taken", "--quiet", "--wait", wait, "--", "true"), wait)
 		got := i.run("lock", "taken", "--quiet", "--wait", wait, "-o", "json", "--", "true")
-		if got.code != exitHeld || got.stderr != "" || !strings.HasPrefix(got.stdout, `{"error":{"reason":"LEASE_HELD",`) || !strings.Contains(got.stdout, `"owner":"other"`) {
+		reportsHolder := strings.HasPrefix(got.stdout, `{"error":{"reason":"LEASE_HELD",`) &&
+			strings.Contains(got.stdout, `"owner":"other"`)
+		if got.code != exitHeld || got.stderr != "" || !reportsHolder {
 			t.Errorf("lock --quiet --wait %s = %+v, want LEASE_HELD on stdout only", wait, got)
 		}
 	}
+	// Other errors are still reported.
 	for args, want := range map[string]string{"k --quiet -- no-such-command": "cannot run", "k --quiet --ttl 1ms -- true": "ttl"} {
 		got := i.run(append([]string{"lock"}, strings.Fields(args)...)...)
 		if !strings.Contains(got.stderr, want) {
@@ -88,6 +95,7 @@ func TestLockQuietWhenHeld(t *testing.T) {
 	}
 }
 
+// With --skip-if-held, a held key is a success. An outage must remain a failure, because nobody may be doing the job.
 func TestLockSkipsOnlyAHeldKey(t *testing.T) {
 	store, _ := pausedStore()
 	_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "taken", Owner: "other", TTL: defaultTTL})
@@ -101,12 +109,13 @@ func TestLockSkipsOnlyAHeldKey(t *testing.T) {
 	}
 }
 
-// Each call of nest acts as a lock that runs inside the previous one, by inheriting the environment of its command.
-// Waiting for the key of any enclosing lock would deadlock.
+// In "lock outer -- lock inner -- lock KEY -- ...", the third lock would deadlock if KEY were outer or inner. It must
+// fail instead. A lock learns of the enclosing ones from its environment.
 func TestLockRejectsTheKeyOfAnEnclosingLock(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		cluster := fakeCluster{Store: storeWithHeldKey(t)}
 		var env []string
+		// nest runs one more lock, in the environment that the previous one has prepared for its command.
 		nest := func(key string) error {
 			a := &app{process: process{env: env, stderr: &logtest.Buffer{}}, timeout: 5 * time.Second}
 			r := &lockCall{app: a, key: key, owner: "o", waitsForever: true}
@@ -154,7 +163,7 @@ func awaitLock(t *testing.T, r *lockCall, c clusterClient) (*holder.Lease, error
 func TestLockReportsWhyItGaveUp(t *testing.T) {
 	const notRun = "; the command was not run, but the key may remain held for up to --ttl"
 	for name, c := range map[string]struct {
-		first, later leasetest.Fault
+		first, later leasetest.Fault // for the first acquire, and for all later ones
 		wait         time.Duration
 		code         int
 		message      string

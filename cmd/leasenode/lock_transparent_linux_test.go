@@ -20,9 +20,11 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
-// "leasenode lock KEY -- COMMAND" runs a command while it holds a lease. A helper process of lock, the "guard", starts
-// the command. startDev starts a real cluster. startScreen runs a script in a terminal, where s.enter types keys and
-// waits for some output. The functions named lockXxx are subtests, which a table in another file runs.
+// "leasenode lock KEY -- COMMAND" runs a command while it holds a lease. These tests check that lock is transparent:
+// signals, exit statuses and job control work as if the command ran directly.
+//
+// startDev starts a real cluster. startScreen runs a script in a terminal, where s.enter types keys and waits for some
+// output. The functions named lockXxx are subtests of TestLock, in lock_process_linux_test.go.
 
 // TestLockIsTransparent runs each scenario twice: without lock, and under it. An observe function describes in a string
 // what the command and its caller saw, and the two strings must be equal.
@@ -50,7 +52,8 @@ func TestLockIsTransparent(t *testing.T) {
 	}
 }
 
-// wrapper is the start of a command line: lock, or nothing.
+// wrapper is the words that precede a command, such as "leasenode lock KEY --". With a nil wrapper, the command runs
+// directly.
 type wrapper []string
 
 func (d *devCluster) wrapper(t *testing.T, key string, flags ...string) wrapper {
@@ -76,7 +79,9 @@ func (w wrapper) start(t *testing.T, script string) *lockProcess {
 	l := &lockProcess{key: t.Name(), dir: t.TempDir()}
 	l.program = launchWith(t, func(cmd *exec.Cmd) {
 		cmd.Args = w.around("/bin/sh", "-c", script)
-		cmd.Path, cmd.Dir, cmd.SysProcAttr = cmd.Args[0], l.dir, &syscall.SysProcAttr{Setsid: true}
+		cmd.Path = cmd.Args[0]
+		cmd.Dir = l.dir
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	})
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -113,21 +118,21 @@ func processTree(root int) (tree []int) {
 	return tree
 }
 
-// observeSignals records which signals a command and its child receive. targets says where to send them, given the PID
-// of the outermost process. The list "running" is sent twice: before and after signals that ask lock to stop.
-//
-// The command prints the number of each signal to standard output, and its child to standard error. Two real-time
-// signals control the test. "marker" follows each signal, and the test waits until both processes have printed it, so
-// that a duplicate has time to show. "last" makes both exit.
-func observeSignals(targets func(pid int) []int) func(*testing.T, wrapper) string {
-	const realtime, marker, last = syscall.Signal(40), syscall.Signal(50), syscall.Signal(51)
-	running := []syscall.Signal{
-		syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGALRM, syscall.SIGABRT, syscall.SIGWINCH,
-		syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU, syscall.SIGPWR, realtime,
-	}
-	signals := slices.Concat(running, []syscall.Signal{syscall.SIGTERM, syscall.SIGTERM, syscall.SIGINT, syscall.SIGQUIT}, running)
+// Two real-time signals control the script of signalRecorder.
+const (
+	// markerSignal follows each signal under test. The test waits until both processes have printed it, so that a
+	// duplicate of the earlier signal has time to show.
+	markerSignal = syscall.Signal(50)
+	// finalSignal makes both processes exit.
+	finalSignal = syscall.Signal(51)
+)
+
+// signalRecorder returns a shell script that prints the number of each signal that it receives to standard output. It
+// also starts a child that does the same on standard error.
+func signalRecorder(signals []syscall.Signal) string {
+	numbers := strings.Trim(fmt.Sprintf("%d", signals), "[]")
 	// Each shell gets a background sleep that ignores the signals, so that its "wait" has something to block on.
-	script := fmt.Sprintf(`signals='%s %d'
+	return fmt.Sprintf(`signals='%s %d'
 		trap '' $signals; sleep 600 >&- 2>&- &
 		record() {
 			for s in $signals; do trap "echo $s" $s; done
@@ -135,7 +140,20 @@ func observeSignals(targets func(pid int) []int) func(*testing.T, wrapper) strin
 			while :; do wait; done
 		}
 		(sleep 600 >&- 2>&- & record) >&2 &
-		record`, strings.Trim(fmt.Sprintf("%d", signals), "[]"), marker, last)
+		record`, numbers, markerSignal, finalSignal)
+}
+
+// observeSignals sends a series of signals, and records which of them a command and its child receive. targets says
+// where to send them, given the PID of the outermost process.
+func observeSignals(targets func(pid int) []int) func(*testing.T, wrapper) string {
+	const realtime = syscall.Signal(40)
+	ordinary := []syscall.Signal{
+		syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGALRM, syscall.SIGABRT, syscall.SIGWINCH,
+		syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU, syscall.SIGPWR, realtime,
+	}
+	askLockToStop := []syscall.Signal{syscall.SIGTERM, syscall.SIGTERM, syscall.SIGINT, syscall.SIGQUIT}
+	signals := slices.Concat(ordinary, askLockToStop, ordinary)
+	script := signalRecorder(signals)
 	return func(t *testing.T, w wrapper) string {
 		l := w.start(t, script)
 		pid := l.cmd.Process.Pid
@@ -145,12 +163,14 @@ func observeSignals(targets func(pid int) []int) func(*testing.T, wrapper) strin
 			})
 		}
 		awaitBoth("ready", 1)
-		mark := func(count int) { // a duplicate would arrive before the marker
-			_ = syscall.Kill(-pid, marker)
-			awaitBoth(strconv.Itoa(int(marker)), count)
+		markers := 0
+		sendMarker := func() {
+			markers++
+			_ = syscall.Kill(-pid, markerSignal)
+			awaitBoth(strconv.Itoa(int(markerSignal)), markers)
 		}
-		mark(1)
-		for i, sig := range signals {
+		sendMarker()
+		for _, sig := range signals {
 			before := l.stdout.String()
 			for _, target := range targets(pid) {
 				_ = syscall.Kill(target, sig)
@@ -158,15 +178,16 @@ func observeSignals(targets func(pid int) []int) func(*testing.T, wrapper) strin
 			polltest.Eventually(t, waitTimeout, "the command gets "+sig.String(), func() bool {
 				return l.stdout.String() != before
 			})
-			mark(i + 2)
+			sendMarker()
 		}
 		sorted := func(b *logtest.Buffer) []string { return slices.Sorted(strings.FieldsSeq(b.String())) }
 		seen := fmt.Sprintln("command", sorted(&l.stdout), "child", sorted(&l.stderr))
-		_ = syscall.Kill(-pid, last)
+		_ = syscall.Kill(-pid, finalSignal)
 		return seen + l.status(t)
 	}
 }
 
+// observeExitStatus records the status and the error output of commands that exit, kill themselves, or are killed.
 func observeExitStatus(t *testing.T, w wrapper) string {
 	var seen []string
 	for _, script := range []string{"exit 0", "exit 143", "kill -INT $$", "kill -KILL $$", "kill -SEGV $$", "kill -PIPE $$"} {
@@ -185,25 +206,36 @@ func observeExitStatus(t *testing.T, w wrapper) string {
 // observeInheritance records what a command inherits: ignored signals, limits, the umask, open descriptors, and
 // the variables in which systemd names the process.
 func observeInheritance(t *testing.T, w wrapper) string {
-	return runShell(t, `trap '' HUP INT TTOU; ulimit -Sn 300; umask 027; exec "$@"`,
-		w.around("grep", "-E", "SigIgn|SigBlk|Umask|^Max", "/proc/self/status", "/proc/self/limits")...) +
-		runShell(t, `export LISTEN_PID=$$ WATCHDOG_PID=$$; exec 3</dev/null 9</dev/null; exec "$@"`,
-			w.around("sh", "-c", `echo $((LISTEN_PID - $$)) $((WATCHDOG_PID - $$)); cd /proc/$$/fd; echo *`)...)
+	const changeSettings = `trap '' HUP INT TTOU; ulimit -Sn 300; umask 027; exec "$@"`
+	printSettings := w.around("grep", "-E", "SigIgn|SigBlk|Umask|^Max", "/proc/self/status", "/proc/self/limits")
+	settings := runShell(t, changeSettings, printSettings...)
+
+	// PIDs differ between runs, so the command prints the difference between each variable and its own PID.
+	const actLikeSystemd = `export LISTEN_PID=$$ WATCHDOG_PID=$$; exec 3</dev/null 9</dev/null; exec "$@"`
+	printPIDsAndFiles := w.around("sh", "-c",
+		`echo $((LISTEN_PID - $$)) $((WATCHDOG_PID - $$)); cd /proc/$$/fd; echo *`)
+	return settings + runShell(t, actLikeSystemd, printPIDsAndFiles...)
 }
 
+// observePlainScript runs "job", a script without a #! line that prints its argument, and records the output.
 func observePlainScript(t *testing.T, w wrapper) string {
-	return runShell(t, `cd "$1"; shift; echo 'echo "$1"' >job; chmod +x job; PATH=.:$PATH; "$@"`, append([]string{t.TempDir()}, w.around("job", "a  b")...)...)
+	const createJobAndRun = `cd "$1"; shift; echo 'echo "$1"' >job; chmod +x job; PATH=.:$PATH; "$@"`
+	dirAndCommand := append([]string{t.TempDir()}, w.around("job", "a  b")...)
+	return runShell(t, createJobAndRun, dirAndCommand...)
 }
 
-// observeJobControl suspends and resumes a command, in a pipeline and on its own.
+// observeJobControl suspends and resumes a command, on its own and in a pipeline, and records its exit code. The
+// command, reader, echoes the lines that it reads.
 func observeJobControl(t *testing.T, w wrapper) string {
 	var seen []string
 	for _, line := range []string{`"$@"`, `"$@" | cat`} {
-		s := startScreen(t, `set -m; `+line+`; echo "stopped $?."; read _; fg >/dev/null; echo "code $?!"; read _`, w.around("sh", "-c", reader)...)
+		// Once the command is suspended, the script waits for a line, and then resumes the command.
+		script := `set -m; ` + line + `; echo "stopped $?."; read _; fg >/dev/null; echo "code $?!"; read _`
+		s := startScreen(t, script, w.around("sh", "-c", reader)...)
 		s.enter(t, "", "reading\r\n")
 		s.enter(t, "one\n", "got one\r\n")
-		s.enter(t, ctrlZ, "stopped 148.") // 128 + SIGTSTP
-		s.enter(t, "\ntwo\n", "got two\r\n")
+		s.enter(t, ctrlZ, "stopped 148.")    // 128 + SIGTSTP
+		s.enter(t, "\ntwo\n", "got two\r\n") // the empty line is for the script
 		s.enter(t, ctrlD, "!")
 		_, code, _ := strings.Cut(s.text.String(), "code ")
 		seen = append(seen, strings.TrimSpace(code))
@@ -222,10 +254,16 @@ func lockNotifies(t *testing.T, d *devCluster) {
 	// SO_PASSCRED makes the kernel attach the sender's PID to each message.
 	raw, _ := manager.SyscallConn()
 	_ = raw.Control(func(fd uintptr) { _ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_PASSCRED, 1) })
-	l := d.wrapper(t, "notifies", "--quiet").behind(`export NOTIFY_SOCKET=`+name+`; exec "$@"`).start(t, `echo $NOTIFY_SOCKET; exec sleep 600`)
+
+	// The command prints the name of the socket that lock has given it. Send a notification there.
+	lock := d.wrapper(t, "notifies", "--quiet").behind(`export NOTIFY_SOCKET=` + name + `; exec "$@"`)
+	l := lock.start(t, `echo $NOTIFY_SOCKET; exec sleep 600`)
 	l.awaitOutput(t, "\n")
-	_, err = manager.WriteToUnix([]byte("MAINPID=2\nREADY=1"), &net.UnixAddr{Net: "unixgram", Name: strings.TrimSpace(l.stdout.String())})
+	commandSocket := &net.UnixAddr{Net: "unixgram", Name: strings.TrimSpace(l.stdout.String())}
+	_, err = manager.WriteToUnix([]byte("MAINPID=2\nREADY=1"), commandSocket)
 	require.NoError(t, err)
+
+	// Receive it as systemd.
 	text := make([]byte, 100)
 	oob := make([]byte, 100)
 	_ = manager.SetReadDeadline(time.Now().Add(waitTimeout))
@@ -272,14 +310,16 @@ func signalWhileWaiting(t *testing.T, d *devCluster, sig syscall.Signal) {
 
 // signalWhileStarting sends sig between the grant and the start of the command. The key must be released.
 //
-// A background job reads lock's messages, and sends the signal when it sees "acquired", which is sooner
-// than the guard can start. Lock prints that only after a wait, so another owner holds the key first.
+// A background job reads lock's messages, and sends the signal when it sees "acquired", which is sooner than the
+// command can start. Lock prints that message only after a wait, so another owner holds the key first.
 func signalWhileStarting(t *testing.T, d *devCluster, sig syscall.Signal) {
 	var r recordJSON
 	d.runJSON(t, &r, "acquire", "starting", "--owner", "other", "--ttl", "1h")
-	l := d.wrapper(t, "starting").behind(`ulimit -c 0; mkfifo log
+	// The messages pass through the FIFO "log", and the job prints the second word of each. After the exec, $$ is lock.
+	signalOnAcquired := `ulimit -c 0; mkfifo log
 			(while read -r _ step _ && [ "$step" != acquired ]; do echo "$step"; done
-			kill -`+strconv.Itoa(int(sig))+` $$; cat) <log & exec "$@" 2>log`).start(t, "exec sleep 600")
+			kill -` + strconv.Itoa(int(sig)) + ` $$; cat) <log & exec "$@" 2>log`
+	l := d.wrapper(t, "starting").behind(signalOnAcquired).start(t, "exec sleep 600")
 	l.awaitOutput(t, "waiting")
 	d.runJSON(t, &r, "release", "starting", "--owner", "other", "--epoch", fmt.Sprint(r.Epoch), "--owner-has-stopped")
 	assert.Equal(t, "signal: "+sig.String(), l.status(t), "starting")
@@ -311,6 +351,7 @@ func lockDrains(t *testing.T, d *devCluster) {
 	d.assertFree(t, "drains")
 }
 
+// lockEvicted evicts the lease while the command runs. Lock must exit with the code for a lost lease.
 func lockEvicted(t *testing.T, d *devCluster) {
 	l := d.lock(t, "evicted", `echo $$ >self; exec sleep 600`, "--ttl", "12s")
 	l.pid(t, "self")

@@ -11,6 +11,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A new node is first "pending", then a "learner", which receives the log but does not vote, and finally a voter.
+// twoOfThree returns the status of the voters n1 to n3, of which n3 is down.
+
+// Both "member list" and "status" must show learners and pending nodes. "member list" also warns if there are 2 voters.
 func TestMemberList(t *testing.T) {
 	status := twoOfThree()
 	status.Members = append(status.Members, client.Member{ID: "n4", PeerAddr: "h4:2", APIAddr: "h4:1", Role: "learner", Healthy: true, AppliedIndex: 7, Version: "9.8.7"})
@@ -58,18 +62,23 @@ func TestLearnerMustStayCaughtUp(t *testing.T) {
 	assert.Contains(t, a.stderr.(*strings.Builder).String(), "n4 is catching up: 0 of 5000 log entries applied")
 }
 
+// Replacing the healthy n2 succeeds either way, but has an effect only if a new n2 is pending. Otherwise the command
+// must say that it did nothing.
 func TestMemberReplaceReportsNoOp(t *testing.T) {
 	status := twoOfThree()
 	for _, pending := range [][]client.Member{nil, {{ID: "n2"}}} {
 		status.Pending = pending
 		got := invocation{cluster: fakeCluster{status: status}}.run("member", "replace", "n2")
-		if reported := strings.Contains(got.stderr, "nothing was replaced: n2 is a healthy voter"); got.code != exitOK || reported != (pending == nil) {
+		reported := strings.Contains(got.stderr, "nothing was replaced: n2 is a healthy voter")
+		if got.code != exitOK || reported != (pending == nil) {
 			t.Errorf("member replace with %d pending = %+v, want success, reported as a no-op only with 0", len(pending), got)
 		}
 	}
 }
 
-// A node may not know of a new learner yet. One that was known and is gone never catches up.
+// "member add" waits for its learner to catch up, and observe reports whether that wait is over. A status without the
+// learner may just be outdated, so the wait continues. But if the learner was listed before, it has been removed, and
+// the wait must end.
 func TestLearnerRemovalEndsWait(t *testing.T) {
 	p := learnerProgress{app: &app{process: process{stderr: new(strings.Builder)}}, id: "n4"}
 	members := []client.Member{{ID: "n1", Role: "leader", AppliedIndex: 5000}, {ID: "n4", Role: "learner"}}

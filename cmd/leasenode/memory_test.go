@@ -16,19 +16,20 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
-// TestFitMemory checks the settings derived from a container's memory limit, and that explicit
-// settings take precedence.
+// TestFitMemory checks the two settings that derive from a container's memory limit. The Go runtime gets 90% of the
+// limit, and CallsMiB, the memory for requests in flight, gets half, up to its default. Explicit settings take
+// precedence.
 func TestFitMemory(t *testing.T) {
 	before := debug.SetMemoryLimit(-1)
 	defer debug.SetMemoryLimit(before)
 	const mib = 1 << 20
 	for _, c := range []struct {
-		limit    uint64
+		limit    uint64 // of the container
 		env      []string
-		calls    uint64 // set explicitly
-		runtime  int64
-		wantMiB  uint64
-		wantText string
+		calls    uint64 // an explicit CallsMiB
+		runtime  int64  // the expected limit of the Go runtime
+		wantMiB  uint64 // the expected CallsMiB
+		wantText string // in the log
 	}{
 		{limit: 500 * mib, runtime: 450 * mib, wantMiB: 250, wantText: "limit_mib=500 gomemlimit_mib=450 calls_mib=250"},
 		{limit: 10_000 * mib, runtime: 9_000 * mib, wantMiB: node.DefaultCallsMiB, wantText: "calls_mib=1024"},
@@ -41,7 +42,7 @@ func TestFitMemory(t *testing.T) {
 		config := node.Config{CallsMiB: c.calls}
 		fitMemory(c.env, &config, c.limit, hclog.New(&hclog.LoggerOptions{Output: &log}))
 		what := fmt.Sprintf("%d MiB, %v, %d", c.limit/mib, c.env, c.calls)
-		assert.Equal(t, c.runtime, debug.SetMemoryLimit(-1), what+": runtime")
+		assert.Equal(t, c.runtime, debug.SetMemoryLimit(-1), what+": runtime") // -1 only reads the limit
 		assert.Equal(t, c.wantMiB, config.CallsMiB, what+": calls")
 		if !strings.Contains(log.String(), c.wantText) {
 			t.Errorf("%s: no %s in %s", what, c.wantText, &log)

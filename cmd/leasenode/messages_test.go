@@ -106,16 +106,19 @@ func TestHintSuggestsDevOnlyForDefaultEndpoints(t *testing.T) {
 		env  []string
 		dev  bool
 	}{
-		{"get k", nil, true},
-		{"status", nil, true},
-		{"get k --endpoints 127.0.0.1:7101", nil, false},
-		{"status --endpoints 127.0.0.1:7101", nil, false},
-		{"get k", []string{"LEASENODE_ENDPOINTS=127.0.0.1:7101"}, false},
+		{args: "get k", dev: true},
+		{args: "status", dev: true},
+		{args: "get k --endpoints 127.0.0.1:7101", dev: false},
+		{args: "status --endpoints 127.0.0.1:7101", dev: false},
+		{args: "get k", env: []string{"LEASENODE_ENDPOINTS=127.0.0.1:7101"}, dev: false},
 	} {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
 		store.Partition()
 		got := invocation{env: c.env, cluster: fakeCluster{Store: store, statusErr: lease.ErrUnavailable}}.run(strings.Fields(c.args)...)
-		if got.code != exitUnavailable || strings.Contains(got.stderr, "leasenode dev") != c.dev || strings.Contains(got.stderr, "--peer-addr") == c.dev {
+		// The message has exactly one of two hints.
+		suggestsDev := strings.Contains(got.stderr, "leasenode dev")
+		blamesAddress := strings.Contains(got.stderr, "--peer-addr")
+		if got.code != exitUnavailable || suggestsDev != c.dev || blamesAddress == suggestsDev {
 			t.Errorf("%s with environment %v = %+v, want exitUnavailable and a hint for dev (not --peer-addr): %v",
 				c.args, c.env, got, c.dev)
 		}

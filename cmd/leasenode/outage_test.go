@@ -16,11 +16,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// TestOutageIsReportedWhileWaiting checks that a waiting command reports an outage that is
-// longer than --timeout, and its end.
+// The cluster becomes unreachable while a command waits for a key. If the outage lasts for longer than --timeout, here
+// 5 s, the command must print a notice, and another when the outage ends. A shorter outage must print nothing.
 func TestOutageIsReportedWhileWaiting(t *testing.T) {
 	const endpoints = "127.0.0.1:7201, 127.0.0.1:7202, 127.0.0.1:7203"
-	const notices = `leasenode: waiting for "k": the cluster has not responded for 5s (tried ` + endpoints + ")\nleasenode: the cluster is available again\n"
+	const notices = `leasenode: waiting for "k": the cluster has not responded for 5s (tried ` + endpoints + ")\n" +
+		"leasenode: the cluster is available again\n"
 	for lasts, want := range map[time.Duration]string{4 * time.Second: "", time.Minute: notices} {
 		bubble.Test(t, func(t *testing.T) {
 			store := storeWithHeldKey(t)
@@ -28,11 +29,14 @@ func TestOutageIsReportedWhileWaiting(t *testing.T) {
 				time.AfterFunc(2*time.Second, store.Partition)
 				time.AfterFunc(2*time.Second+lasts, store.Heal)
 			}
+
+			// "acquire" waits for the lease of "first".
 			partitionLater()
 			got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "k", "--owner", "second", "--wait", "5m", "--ttl", "10s")
 			assert.Equal(t, exitOK, got.code, "acquire")
 			assert.Equal(t, `waiting: "k" is held by "first" at epoch 1, for another 10s unless renewed; queue position 1`+"\n"+want, got.stderr, "acquire")
 
+			// "lock" waits for the lease of "second". Only its first step runs, which acquires the key.
 			partitionLater()
 			var stderr logtest.Buffer
 			a := &app{process: process{stderr: &stderr}, endpoints: strings.Split(endpoints, ", "), timeout: 5 * time.Second}
@@ -48,6 +52,8 @@ func TestOutageIsReportedWhileWaiting(t *testing.T) {
 	}
 }
 
+// One attempt finds the cluster unavailable, and the next is rejected. A rejection is a response, so the command must
+// print it, and no notice of an outage afterward.
 func TestRejectionIsNotAnOutage(t *testing.T) {
 	for _, rejection := range []error{&lease.WrongClusterError{}, &lease.RolledBackError{}} {
 		bubble.Test(t, func(t *testing.T) {
@@ -70,6 +76,7 @@ func (silentStore) Acquire(ctx context.Context, _ lease.AcquireRequest) (lease.R
 	return lease.Result{}, lease.ErrOutcomeUnknown
 }
 
+// lock gives up on a cluster that never responds. No timer may print a notice after that.
 func TestOutageIsNotReportedAfterLockHasFailed(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var stderr logtest.Buffer

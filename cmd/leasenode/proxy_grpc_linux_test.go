@@ -91,6 +91,8 @@ func nextMessage(stream grpc.ClientStream) string {
 	return message.Value
 }
 
+// Unary calls, streams and errors must pass through the owner's proxy, and through another proxy that forwards to it.
+// The first call makes owner the owner of the key "k".
 func TestProxyRoutesGRPC(t *testing.T) {
 	t.Parallel()
 	cluster := testcluster.New(t, 1)
@@ -114,6 +116,8 @@ func TestProxyRoutesGRPC(t *testing.T) {
 	owner.await("the proxy is not ready", func() bool { return strings.HasPrefix(owner.get(owner.metrics+"/readyz"), "503") })
 }
 
+// The owner stops or fails while four streams are idle: two direct and two forwarded, one of each without any response
+// so far. All must end with Unavailable.
 func TestProxyEndsIdleGRPCStreamsWithUnavailable(t *testing.T) {
 	t.Parallel()
 	for name, fault := range map[string]func(*grpcProxied){

@@ -30,15 +30,20 @@ import (
 	"github.com/leasenode/leasenode/testcluster"
 )
 
-// These tests run "leasenode proxy" as a process. A request for /t/k/get is for the key k. The application
-// responds with the key and its epoch, so "200 k2" means that k was served at epoch 2. It also logs requests and
-// callbacks in the same way, as in "start k1", "get k1" and "stop k1".
+// These tests run "leasenode proxy" as a process. A request for /t/k/get is for the key k. The application responds
+// with the key and its epoch, so "200 k2" means that k was served at epoch 2.
+//
+// With --callback, the proxy also tells the application when a key starts and stops. The application logs requests and
+// these callbacks in p.seen, as in "start k1", "get k1" and "stop k1".
+//
+// A release lets the next owner start immediately, so the proxy may release a key only if the application has certainly
+// stopped using it. Otherwise the lease must expire. p.awaitFree reports which of the two has happened.
 
 // proxied is a real proxy process. The application behind it is an HTTP server within the test.
 //
-// A proxy can also be given a command to supervise. Most commands here only sleep, so the proxy sees that they are not
-// what listens on the upstream port. To look like the application, a command runs $RELAY, which listens there and
-// passes connections on to the test's server.
+// A proxy can also run a command, and then checks whether that command is what listens on the upstream port. Most
+// commands here only sleep, so the proxy cannot tell when the application exits. A command that runs $RELAY does count
+// as the application: the relay listens on the upstream port, and passes connections on to the test's server.
 type proxied struct {
 	*program
 	t                      *testing.T
@@ -48,7 +53,7 @@ type proxied struct {
 	server                 *http.Server
 	seen                   logtest.Buffer // a line per request with a key, or callback
 	proceed                chan struct{}  // lets a request for /slow respond
-	status                 sync.Map       // by path or event; the default is 200
+	status                 sync.Map       // the HTTP status to respond with, by path or event; the default is 200
 }
 
 // hang, as a value in proxied.status, makes the application never respond.
@@ -83,7 +88,7 @@ func launchProxyIn(t *testing.T, cluster *testcluster.Cluster, tempDir string, f
 	}
 	p.http = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: waitTimeout}
 	if strings.Contains(fmt.Sprint(flags), "$RELAY") {
-		p.upstream = behindRelayAddr
+		p.upstream = behindRelayAddr // where the test's server listens; the relay takes upstreamAddr
 	}
 	setEnv := func(cmd *exec.Cmd) {
 		cmd.Env = append(cmd.Env, "TMPDIR="+tempDir, "RELAY="+os.Args[0]+" relay "+behindRelayAddr)
@@ -108,7 +113,10 @@ func supervised(flags ...string) []string {
 }
 
 func (p *proxied) pids() (command, daemon int) {
-	p.await("the command runs", func() bool { n, _ := fmt.Sscan(p.stdout.String(), &command, &daemon); return n == 2 })
+	p.await("the command runs", func() bool {
+		n, _ := fmt.Sscan(p.stdout.String(), &command, &daemon)
+		return n == 2
+	})
 	return command, daemon
 }
 
@@ -145,13 +153,18 @@ func (p *proxied) listen() {
 		}
 		w.Header()["Client"] = r.Header["X-Forwarded-For"]
 		w.WriteHeader(status.(int))
+		// The two extra headers are normally empty. They show up in the body if a forged one gets through.
 		fmt.Fprint(w, grant, r.Header.Get("Leasenode_Key"), r.Header.Get("Upgrade"))
 	}))
 }
 
 func (p *proxied) serve(application http.Handler) {
-	var listener net.Listener // a child of another test can hold the previous one between fork and exec
-	p.await("the port is free", func() bool { listener, _ = net.Listen("tcp", p.upstream); return listener != nil })
+	// Retry, because a child process of another test can hold the previous listener between its fork and its exec.
+	var listener net.Listener
+	p.await("the port is free", func() bool {
+		listener, _ = net.Listen("tcp", p.upstream)
+		return listener != nil
+	})
 	server := &http.Server{Handler: application}
 	p.server = server
 	go func() { _ = server.Serve(listener) }()
@@ -215,20 +228,31 @@ func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 		"--ttl", "1h", "--callback", "/hook", "--listen-tls-cert", cert, "--listen-tls-key", key, "--listen-tls-ca", ca,
 		"--", "sh", "-c", "setsid sleep 1000 & echo $$ $!; exec $RELAY",
 	}
+
 	// A proxy must refuse to run if its certificate does not cover the address that it advertises.
 	misnamed := launchProxy(t, cluster, append([]string{"--advertise", "other:80"}, flags...)...)
 	misnamed.listen()
 	require.Contains(t, misnamed.finish(t).stderr, "must name the host")
+
+	// Send requests with forged headers to both proxies. The first request makes a the owner.
 	a := startProxy(t, cluster, flags...)
 	b := startProxy(t, cluster, flags...)
 	for _, p := range []*proxied{a, b} {
-		p.url, p.http.Transport.(*http.Transport).TLSClientConfig = "https"+p.url[4:], &tls.Config{
+		p.url = "https" + strings.TrimPrefix(p.url, "http")
+		p.http.Transport.(*http.Transport).TLSClientConfig = &tls.Config{
 			InsecureSkipVerify: true,
 			GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 				return nil, errors.New("a proxy must not need a certificate for client authentication")
 			},
 		}
-		forged := []string{"Leasenode-Key", "x", "Leasenode_Key", "x", "Leasenode-Epoch", "9", "Leasenode-Event", "stop", "Connection", "Upgrade, Leasenode-Epoch", "Upgrade", "h2c"}
+		forged := []string{
+			"Leasenode-Key", "x",
+			"Leasenode_Key", "x",
+			"Leasenode-Epoch", "9",
+			"Leasenode-Event", "stop",
+			"Connection", "Upgrade, Leasenode-Epoch",
+			"Upgrade", "h2c",
+		}
 		require.Equal(t, "200 k1", p.get(p.url+"/t/k/get", forged...))
 		require.Equal(t, "200 ", p.get(p.url+"/other", forged...))
 		// Clients must not reach the callback's path, however they spell it.
@@ -237,13 +261,16 @@ func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 	require.Equal(t, "start k1\nget k1\nget k1\n", a.seen.String())
 	require.Contains(t, a.get(a.metrics+"/metrics"), "leasenode_holder_leases_held 1")
 
+	// Kill a's command. The proxy must kill its daemon too, release the key, and exit in the same way.
 	command, daemon := a.pids()
 	require.NoError(t, syscall.Kill(command, syscall.SIGKILL))
-	require.True(t, a.awaitFree("k"))
+	require.True(t, a.awaitFree("k"), "the lease must be released")
 	require.Error(t, syscall.Kill(daemon, 0), "the key was released while a descendant ran")
 	require.Equal(t, "200 k2", b.get(b.url+"/t/k/get"))
 	a.finish(t)
 	require.Equal(t, "signal: killed", a.cmd.ProcessState.String())
+
+	// b shuts down normally, with a stop callback.
 	b.terminate(t)
 	require.Equal(t, 0, b.finish(t).code)
 	require.Equal(t, "start k2\nget k2\nstop k2\n", b.seen.String())
@@ -258,7 +285,7 @@ func TestProxyReleasesNothingForAServerOutsideItsCommand(t *testing.T) {
 	require.Equal(t, "200 k1", p.get(p.url+"/t/k/get"))
 	require.NoError(t, p.server.Close())
 	require.NoError(t, syscall.Kill(command, syscall.SIGKILL))
-	require.False(t, p.awaitFree("k"))
+	require.False(t, p.awaitFree("k"), "the lease must expire")
 	require.Contains(t, p.stderr.String(), "cannot tell when the application exits")
 }
 
@@ -270,7 +297,7 @@ func TestProxyDoesNotAwaitAnExitThatItCannotSee(t *testing.T) {
 	go p.get(p.url + "/t/k/slow")
 	p.awaitSeen("slow k1")
 	p.terminate(t)
-	require.True(t, p.awaitFree("k"))
+	require.True(t, p.awaitFree("k"), "the lease must be released")
 }
 
 // After each fault, even the command's daemon must die. The test's server survives, so the key must be left to expire.
@@ -316,8 +343,9 @@ func TestProxyReportsAShutdownThatASecondSignalAbandons(t *testing.T) {
 	require.Contains(t, result.stderr, "abandoned")
 }
 
-// The application responds 421, which makes the proxy stop the key and tell the client 503. The stop callback fails at
-// least three times, and the proxy must keep the lease until a retry succeeds.
+// The application responds to one request with 421 (Misdirected Request), which makes the proxy stop the key and tell
+// the client 503. The stop callback then fails at least three times. The proxy must keep the lease until a retry of the
+// callback succeeds.
 func TestProxyReleasesAKeyOnlyAfterItsStopCallback(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, testcluster.New(t, 1), "--callback", "/hook", "--drain-timeout", "1s")
@@ -349,6 +377,8 @@ func TestProxyWithholdsAResponseAfterAPauseAndKeepsItsApplication(t *testing.T) 
 	require.Equal(t, "200 k2", p.get(p.url+"/t/k/get"))
 }
 
+// Without a command, the proxy cannot kill an application that hangs, or see one exit. It must let the key expire, and
+// acquire it again when the application is healthy.
 func TestProxyWithoutACommandLetsKeysExpire(t *testing.T) {
 	t.Parallel()
 	for name, fault := range map[string]func(*proxied){
@@ -360,13 +390,14 @@ func TestProxyWithoutACommandLetsKeysExpire(t *testing.T) {
 			p := startProxy(t, testcluster.New(t, 1), "--ttl", "4s", "--hang-timeout", "4s")
 			require.Equal(t, "200 k1", p.get(p.url+"/t/k/get"))
 			fault(p)
-			require.False(t, p.awaitFree("k"))
+			require.False(t, p.awaitFree("k"), "the lease must expire")
 			p.status.Store("health", 200)
 			p.await("the key has a new epoch", func() bool { return p.get(p.url+"/t/k/get") == "200 k2" })
 		})
 	}
 }
 
+// A WebSocket never ends on its own, so a shutdown must close it, instead of waiting for the drain timeout of an hour.
 func TestProxyEndsAWebSocketBeforeItsKeyStops(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, testcluster.New(t, 1), "--callback", "/hook", "--drain-timeout", "1h")

@@ -10,6 +10,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The fake cluster returns two pages: the first for the cursor 0, and the second for the cursor 4. The time left counts
+// from each page's own Now. Names with the invisible character U+202E, which reverses text, must be escaped.
 func TestSessionsListsEveryPage(t *testing.T) {
 	i := invocation{cluster: fakeCluster{sessions: map[lease.SessionID]lease.SessionsPage{
 		0: {
@@ -37,13 +39,17 @@ func TestSessionsListsEveryPage(t *testing.T) {
 9        "b\u202e"  0       5s   1s    "c\u202e"
 `, ""}, i.run("sessions"))
 	assert.Equal(t, `{"sessions":[{"session":4,"owner":"a","leases":300,"ttl_ms":10000,"until_ms":8500,"remaining_ms":7500},`+
-		`{"session":9,"owner":"b\u202e","identity":"c\u202e","leases":0,"ttl_ms":5000,"until_ms":3000,"remaining_ms":1000}]}`+"\n", i.run("sessions",
-		"-o", "json").stdout)
+		`{"session":9,"owner":"b\u202e","identity":"c\u202e","leases":0,`+
+		`"ttl_ms":5000,"until_ms":3000,"remaining_ms":1000}]}`+"\n",
+		i.run("sessions", "-o", "json").stdout)
+
 	none := invocation{cluster: fakeCluster{}}
 	assert.Equal(t, "no sessions\n", none.run("sessions").stdout)
 	assert.Equal(t, `{"sessions":[]}`+"\n", none.run("sessions", "-o", "json").stdout)
 }
 
+// The lease of "o" on "k" has epoch 1, and is attached to session 2. Every query must show that session, in tables and
+// in JSON, until the lease has expired.
 func TestQueriesShowTheSessionOfALease(t *testing.T) {
 	store, clock := pausedStore()
 	_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
@@ -61,7 +67,8 @@ func TestQueriesShowTheSessionOfALease(t *testing.T) {
 		Session: 2,
 	})
 	require.NoError(t, err)
-	// The session is renewed during the listing, which ends after the record's LeaseUntil.
+	// watch begins with a listing, which here ends after the record's LeaseUntil. The session may have been renewed
+	// meanwhile, so the lease must still be shown as held.
 	listing := lease.WatchUpdate{
 		Records: []lease.Record{attached.Record},
 		Synced:  true,
@@ -73,6 +80,7 @@ func TestQueriesShowTheSessionOfALease(t *testing.T) {
 			Watcher: fakeWatch{updates: []lease.WatchUpdate{listing}, err: lease.ErrUnavailable},
 		},
 	}
+	// The patterns match table rows, in which "o 1 2" is the owner, the epoch and the session.
 	for want, args := range map[string][]string{
 		`session +2\n`:          {"get", "k"},
 		`o +1 +2 +-`:            {"list"},

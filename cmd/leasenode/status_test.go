@@ -150,26 +150,27 @@ func TestStatusWithUnhealthyLeader(t *testing.T) {
 // n3 responds, but is unhealthy. The reason shown is "catching up" only if it is behind and there is a leader.
 func TestStatusWithLaggingNode(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
-	behind := func(leader string, healthy []string) string {
-		status := clusterStatus(leader, all, healthy)
-		status.Members[2].AppliedIndex = 0
+	printed := func(status client.Status) string {
 		return views{"h1:1": status}.run("status", "--endpoints", "h1:1").stdout
 	}
-	for got, want := range map[string]string{
-		behind("n1", all[:2]): "n3    follower  catching up  0 ",
-		behind("", nil):       "n3    follower  no leader  0 ",
-		views{"h1:1": clusterStatus("n1", all, all[:2])}.run("status", "--endpoints", "h1:1").stdout: "n3    follower  not serving  7 ",
-	} {
-		assert.Contains(t, got, want)
+	withN3Behind := func(status client.Status) client.Status {
+		status.Members[2].AppliedIndex = 0
+		return status
 	}
+	assert.Contains(t, printed(withN3Behind(clusterStatus("n1", all, all[:2]))), "n3    follower  catching up  0 ")
+	assert.Contains(t, printed(withN3Behind(clusterStatus("", all, nil))), "n3    follower  no leader  0 ")
+	assert.Contains(t, printed(clusterStatus("n1", all, all[:2])), "n3    follower  not serving  7 ")
 }
 
 func TestStatusShowsLatencyAndProblems(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
 	status := clusterStatus("n1", all, all[:2])
-	status.CommitLatency, status.SafeTTL, status.Slow = time.Second, 6300*time.Millisecond, []string{"disk of n2"}
+	status.CommitLatency = time.Second
+	status.SafeTTL = 6300 * time.Millisecond
+	status.Slow = []string{"disk of n2"}
 	status.Members[2].Problem = "disk full: details"
-	got := views{"h1:1": status}.run("status", "--endpoints", "h1:1").stdout + views{"h1:1": status}.run("status", "--endpoints", "h1:1", "-o", "json").stdout
+	v := views{"h1:1": status}
+	got := v.run("status", "--endpoints", "h1:1").stdout + v.run("status", "--endpoints", "h1:1", "-o", "json").stdout
 	for _, want := range []string{
 		"latency   a commit takes 1s; renewals need a TTL of at least 6.3s, and more to survive a failover\nslow      disk of n2\nproblem   n3: disk full: details\n",
 		"n3    follower  disk full  7 ",
@@ -202,28 +203,41 @@ func TestStatusDuringBootstrap(t *testing.T) {
 		s.MissingPeers = missing
 		return s
 	}
-	const endpoints = "h1:1,h2:1" // all running nodes
-	got := views{"h1:1": beforeInit("n1", "n2", "n3"), "h2:1": beforeInit("n2", "n1", "n3")}.run("status", "--endpoints", endpoints).stdout
+	// printed returns the output of status, if n1 and n2 are the endpoints and have these views.
+	printed := func(ofN1, ofN2 client.Status) string {
+		return views{"h1:1": ofN1, "h2:1": ofN2}.run("status", "--endpoints", "h1:1,h2:1").stdout
+	}
+
+	// n1 and n2 have not met each other, but both respond. Only n3 is really missing.
+	got := printed(beforeInit("n1", "n2", "n3"), beforeInit("n2", "n1", "n3"))
 	for _, want := range []string{"before init; waiting for n3\n", "n1    -     bootstrapping ", "n2    -     bootstrapping ", "n3    -     missing "} {
 		assert.Contains(t, got, want)
 	}
-	got = views{"h1:1": beforeInit("n1", "n2"), "h2:1": beforeInit("n2", "n1")}.run("status", "--endpoints", endpoints).stdout
+
+	// Both have met n3, so it is running, although it is not an endpoint.
+	got = printed(beforeInit("n1", "n2"), beforeInit("n2", "n1"))
 	for _, want := range []string{"all are reachable from here", "n2    -     bootstrapping ", "n3    -     bootstrapping "} {
 		if !strings.Contains(got, want) {
 			t.Errorf("connected peer that is not an endpoint: no %q in\n%s", want, got)
 		}
 	}
-	got = views{"h1:1": beforeInit("n1"), "h2:1": beforeInit("n2")}.run("status", "--endpoints", endpoints).stdout
+
+	// All nodes have met.
+	got = printed(beforeInit("n1"), beforeInit("n2"))
 	if !strings.Contains(got, `run "leasenode init"`) {
 		t.Errorf("status does not suggest init:\n%s", got)
 	}
+
+	// n1 and n2 have different settings.
 	mismatched := beforeInit("n1", "n2")
 	mismatched.Mismatches = []string{"--max-keys is 5 at n1 and 10 at n2"}
-	got = views{"h1:1": mismatched, "h2:1": beforeInit("n2", "n1")}.run("status", "--endpoints", endpoints).stdout
+	got = printed(mismatched, beforeInit("n2", "n1"))
 	if !strings.Contains(got, "--max-keys is 5 at n1 and 10 at n2; start all nodes with the same settings") {
 		t.Errorf("status does not show the mismatch:\n%s", got)
 	}
-	bootstrapped := views{"h1:1": beforeInit("n1", "n2"), "h2:1": clusterStatus("n2", []string{"n1", "n2"}, []string{"n2"})}.run("status", "--endpoints", endpoints).stdout
+
+	// n2 already belongs to the cluster.
+	bootstrapped := printed(beforeInit("n1", "n2"), clusterStatus("n2", []string{"n1", "n2"}, []string{"n2"}))
 	if strings.Contains(bootstrapped, "bootstrapping") || !strings.Contains(bootstrapped, "n2") {
 		t.Errorf("status did not prefer the bootstrapped node:\n%s", bootstrapped)
 	}

@@ -158,7 +158,8 @@ func TestWatchFlagsSetRequest(t *testing.T) {
 		"watch --key k --sync":                       {Key: "k", Sync: true, Selection: lease.HeldOnly},
 	} {
 		var request lease.WatchRequest
-		invocation{cluster: fakeCluster{Watcher: fakeWatch{err: lease.ErrUnavailable, request: &request}}}.run(strings.Fields(args)...)
+		watcher := fakeWatch{err: lease.ErrUnavailable, request: &request}
+		invocation{cluster: fakeCluster{Watcher: watcher}}.run(strings.Fields(args)...)
 		assert.Equal(t, want, request, args)
 	}
 	i := invocation{cluster: fakeCluster{Watcher: fakeWatch{}}}
@@ -167,13 +168,15 @@ func TestWatchFlagsSetRequest(t *testing.T) {
 	}
 }
 
+// A watch that the user interrupts succeeds. One that gets no first update within --timeout fails as unavailable.
 func TestWatchExitCodes(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		ctx, interrupt := context.WithCancel(context.Background())
 		watch := fakeWatch{updates: []lease.WatchUpdate{{Position: lease.Position{ClusterID: "c", Index: 1}}}}
 		i := invocation{ctx: ctx, cluster: fakeCluster{Watcher: interruptingWatch{watch, interrupt}}}
 		got := i.run("watch", "--timeout", "1ms")
-		if got.code != exitOK || got.stderr != "" || strings.Count(got.stdout, "\n") != 1 || !strings.HasPrefix(got.stdout, "TIME ") {
+		onlyHeader := strings.Count(got.stdout, "\n") == 1 && strings.HasPrefix(got.stdout, "TIME ")
+		if got.code != exitOK || got.stderr != "" || !onlyHeader {
 			t.Errorf("interrupted watch = %+v, want success with only the header", got)
 		}
 		got = invocation{cluster: fakeCluster{Watcher: fakeWatch{}}}.run("watch", "--timeout", "10ms")
@@ -232,9 +235,9 @@ func TestWatchReportsOutage(t *testing.T) {
 		end   time.Duration
 		want  string
 	}{
-		{pausingWatch{10, 5 * time.Second}, 47 * time.Second, ""},
-		{pausingWatch{3, 20 * time.Second}, 42 * time.Second, outage + recovery + outage + recovery},
-		{pausingWatch{1, 0}, time.Minute, outage},
+		{pausingWatch{updates: 10, pause: 5 * time.Second}, 47 * time.Second, ""},
+		{pausingWatch{updates: 3, pause: 20 * time.Second}, 42 * time.Second, outage + recovery + outage + recovery},
+		{pausingWatch{updates: 1}, time.Minute, outage},
 	} {
 		bubble.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(context.Background(), c.end)

@@ -15,26 +15,27 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// client drives a real holder, and is its store and its clock. Each step waits until the holder's
-// goroutines are blocked again.
+// client lets TestReplay take a real holder through the steps of the model, one at a time. It poses as the holder's
+// store and clock, so no request, response or time moves unless a step says so. An acquire takes three steps:
 //
-// For example, send makes the holder call Acquire, which blocks and leaves its mutation in request. The test applies
-// that to the cluster, and puts the outcome in response. receive then lets Acquire return it.
+//	Send     send starts Holder.Acquire. That calls client.Acquire, which leaves its mutation in c.request, and blocks.
+//	Deliver  The test applies c.request to the cluster, and puts the outcome in c.response.
+//	Receive  receive lets client.Acquire return c.response.
 type client struct {
 	lease.Store // nil: the holder calls only the methods below
 
 	t        *testing.T
 	holder   *holder.Holder
-	lease    *holder.Lease // nil while acquiring
-	elapsed  atomic.Int64
-	released map[uint64]bool // by epoch
+	lease    *holder.Lease   // nil while acquiring
+	elapsed  atomic.Int64    // the time that the model's ticks have added to the holder's clock
+	released map[uint64]bool // the epochs for which the holder has sent a release
 
-	cancel    context.CancelFunc             // of the latest call
+	cancel    context.CancelFunc             // cancels the holder's latest call
 	request   atomic.Pointer[lease.Mutation] // nil unless the holder is waiting for the store
-	sentAt    time.Duration                  // of the latest attempt
-	response  lease.Outcome                  // to that attempt
-	responses chan lease.Outcome
-	abandoned sync.Map // request IDs
+	sentAt    time.Duration                  // when request was last sent
+	response  lease.Outcome                  // the cluster's response to request
+	responses chan lease.Outcome             // passes response to the blocked call
+	abandoned sync.Map                       // the request IDs of the calls that were canceled
 }
 
 func newClient(t *testing.T) *client {
@@ -48,7 +49,8 @@ func newClient(t *testing.T) *client {
 	return c
 }
 
-// send starts another attempt of the open call, or a new call.
+// send makes the holder acquire the key, or renew its lease if it has one. If a request is already waiting for its
+// response, send stands for a retry of that request, which only changes its send time.
 func (c *client) send() {
 	c.sentAt = c.Monotonic()
 	if c.request.Load() != nil {
@@ -64,20 +66,23 @@ func (c *client) send() {
 		}
 		err := c.lease.Renew(ctx)
 		rejected := err != nil && ctx.Err() == nil
-		if rejected && !c.lease.Held() {
+		if rejected && !c.lease.Held() { // the lease is lost, so the next send acquires again
 			c.lease = nil
 		}
 	}()
 	synctest.Wait()
 }
 
+// receive gives the holder the response to its waiting request.
 func (c *client) receive() {
 	c.response.Result.SentAt = c.sentAt
 	c.responses <- c.response
-	time.Sleep(5 * time.Second) // simulated: the backoff before Acquire retries with a new request ID
+	// Acquire may back off, and retry with a new request ID. This sleep covers that, and does not move c.Monotonic.
+	time.Sleep(5 * time.Second)
 	synctest.Wait()
 }
 
+// giveUp cancels the holder's call, and releases its lease if it has one.
 func (c *client) giveUp() {
 	c.cancel()
 	synctest.Wait()
@@ -87,6 +92,7 @@ func (c *client) giveUp() {
 	}
 }
 
+// remaining returns how much longer the holder considers the key its own.
 func (c *client) remaining() time.Duration {
 	if c.lease == nil {
 		return 0
@@ -98,13 +104,14 @@ func (c *client) remaining() time.Duration {
 	return remaining
 }
 
-// Monotonic starts above 0, which as a send time means unknown.
+// Monotonic is the holder's clock. It starts at one tick, because the holder takes a SentAt of 0 as "unknown".
 func (c *client) Monotonic() time.Duration { return tick + time.Duration(c.elapsed.Load()) }
 
 func (c *client) Wall() time.Time { return time.Time{} }
 
-// Acquire rejects the repetition of an abandoned acquire, whose grant the holder would only release.
-// The model covers it as a stray request.
+// Acquire blocks like [client.call], with one exception. After a canceled acquire, the holder repeats the request in
+// order to release any grant that it has caused. Acquire rejects that repetition at once. The model's holder does not
+// send it, and its Stray step covers such requests instead.
 func (c *client) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	if _, ok := c.abandoned.Load(req.RequestID); ok {
 		return lease.Result{}, &lease.LostError{}
@@ -125,6 +132,7 @@ func (c *client) Release(_ context.Context, req lease.ReleaseRequest) (lease.Res
 	return lease.Result{}, nil
 }
 
+// call offers m to the test, and blocks until the step Receive or GiveUp.
 func (c *client) call(ctx context.Context, m lease.Mutation) (lease.Result, error) {
 	c.request.Store(&m)
 	defer c.request.Store(nil)

@@ -19,21 +19,25 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file is the cluster's side of TestReplay (replay_test.go). Its methods perform the steps of the model in
+// cluster.pml on the real state machine, and return their results in the model's words.
+
 // cluster drives a real state machine, in place of raft and the leader.
 type cluster struct {
 	t           *testing.T
 	fsm         *fsm.FSM
-	index, term uint64
-	reading     lease.Instant // of the leader's clock
-	lag         time.Duration // behind the deposed leader's clock
+	index, term uint64        // of the latest log entry
+	reading     lease.Instant // the time on the leader's clock
+	lag         time.Duration // how far that is behind the clock of the previous leader
 	highest     uint64        // the latest epoch granted
 
 	backupPath string
 	restore    *backup.Restore
-	base       uint64 // of the latest restore
-	stepsLeft  int    // before the restore is interrupted
+	base       uint64 // the epoch above which the latest restore has started all keys
+	stepsLeft  int    // how many more steps of the restore succeed before it is interrupted
 }
 
+// newCluster returns the model's initial state, in which otherKey has been granted once and is free.
 func newCluster(t *testing.T) *cluster {
 	c := &cluster{t: t, backupPath: filepath.Join(t.TempDir(), "backup")}
 	c.start()
@@ -58,7 +62,7 @@ func (c *cluster) apply(entry []byte) any {
 	return c.fsm.Apply(&raft.Log{Index: c.index, Term: c.term, Type: raft.LogCommand, Data: entry})
 }
 
-// wall gains a day with each leader, which must not affect any lease.
+// wall returns the time of day. It jumps by a day with each leader, which must not affect any lease.
 func (c *cluster) wall() time.Time { return time.Unix(int64(c.term)*24*60*60, 0) }
 
 func (c *cluster) stamp() fsm.Stamp {
@@ -77,7 +81,7 @@ func (c *cluster) elect() {
 	c.reading, c.lag = opened.Now, c.reading.Sub(opened.Now)
 }
 
-// staleEntry applies an empty batch with the term and the clock of the deposed leader.
+// staleEntry applies an empty batch with the term and the clock of the previous leader, which must be rejected.
 func (c *cluster) staleEntry() string {
 	response := c.apply(fsm.EncodeBatch(fsm.Stamp{Reading: c.reading.Add(c.lag), Term: c.term - 1}, nil))
 	if _, ok := response.(*fsm.TermError); ok {
@@ -86,7 +90,8 @@ func (c *cluster) staleEntry() string {
 	return noResult
 }
 
-// stray applies the operation that the model calls op, and returns its result as [cluster.commit] does.
+// stray applies a request whose response no holder uses, such as that of a rival or an operator. op is the model's name
+// for the operation. stray returns the result as [cluster.commit] does.
 func (c *cluster) stray(op, owner string, epoch uint64, ttl time.Duration) string {
 	if op == "Noop" {
 		c.apply(fsm.EncodeBatch(c.stamp(), nil))
@@ -122,7 +127,8 @@ func (c *cluster) commit(m lease.Mutation) (lease.Outcome, string) {
 	result, remaining := "Unchanged", o.Result.Remaining
 	switch err := o.Err.(type) {
 	case nil:
-		// A renewal that does not extend the lease reports no change, but is written.
+		// A renewal that does not extend the lease reports no change. It enters the history all the same, so the model
+		// counts it as written.
 		if o.Result.Changed || c.lastEntryInHistory() {
 			result = "Written"
 		}
@@ -149,15 +155,18 @@ func (c *cluster) lastEntryInHistory() bool {
 	return len(view.Entries) > 0 && view.Entries[len(view.Entries)-1].Index == c.index
 }
 
-// operatorTime is wallClock of cluster.pml.
+// operatorTime is the time of day for backups and restores. A restore starts the new epochs from that time in
+// microseconds, so the model assumes that it exceeds every epoch so far (wallClock in cluster.pml).
 func (c *cluster) operatorTime() time.Time { return time.UnixMicro(int64(max(c.highest, c.base) + 1)) }
 
 func (c *cluster) backup() {
 	var b bytes.Buffer
-	require.NoError(c.t, c.fsm.WriteBackup(&b, fsm.BackupInfo{ClusterID: fmt.Sprintf("%032x", c.base), Created: c.operatorTime()}))
+	info := fsm.BackupInfo{ClusterID: fmt.Sprintf("%032x", c.base), Created: c.operatorTime()}
+	require.NoError(c.t, c.fsm.WriteBackup(&b, info))
 	require.NoError(c.t, os.WriteFile(c.backupPath, b.Bytes(), 0o600))
 }
 
+// beginRestore replaces the state machine with an empty one, and runs the first step of restoring the backup.
 func (c *cluster) beginRestore() {
 	var err error
 	c.restore, err = backup.Prepare(c.backupPath, backup.Options{Now: c.operatorTime()})
@@ -175,7 +184,7 @@ func (c *cluster) runRestore(steps int) {
 	}
 }
 
-// Restore implements [backup.Cluster].
+// Restore implements [backup.Cluster]. It applies one step of a restore, or fails if stepsLeft is used up.
 func (c *cluster) Restore(_ context.Context, step []byte) (lease.RestoreProgress, error) {
 	if c.stepsLeft == 0 {
 		return lease.RestoreProgress{}, lease.ErrUnavailable

@@ -16,14 +16,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The constants of lease.pml. A tick is long enough to exceed the shortest hold-off and
-// fsm.MinIdle.
+// The proofs are about a model, lease.pml. This file checks that the code behaves like it. testdata/behaviors.gz has
+// random runs of the model, its "behaviors". Each is a list of steps, with the state after each step. The test takes
+// the real code through the same steps, and expects the same states.
+
+// The constants of lease.pml.
 const (
+	// tick is the model's unit of time. It must exceed the real minimums for the wait after a restore, and for the time
+	// after which an idle key may be deleted (fsm.MinIdle).
 	tick     = time.Hour
 	ttl      = 3 * tick
 	margin   = tick
-	history  = 2
-	ours     = "1"
+	history  = 2   // the setting history-grants
+	ours     = "1" // the owner name of both holders
 	key      = "key"
 	otherKey = "other"
 )
@@ -38,12 +43,14 @@ func TestReplay(t *testing.T) {
 	}
 }
 
-// replay runs one behavior. Each line has a step, and what the model observed after it:
+// replay runs one behavior. Each line has a step, and what the model observed after it. For example:
 //
 //	Deliver 0 Acquire 1 0 3 => Written 3 record 1 1 3 0 0 holders 0 0 0
 //
-// Before the arrow are the step's name, the client's number, and four fields that only a Stray step uses.
-// After it are the step's result, in two fields, and the [world.state].
+//	Deliver 0      the step, and the number of the client that it concerns
+//	Acquire 1 0 3  an operation, owner, epoch and TTL, which only a Stray step uses
+//	Written 3      the result of the mutation, and the ticks that remain of the lease
+//	record ...     the state: see [world.state]
 func replay(t *testing.T, behavior string) {
 	w := world{t: t, cluster: newCluster(t), clients: [2]*client{newClient(t), newClient(t)}}
 	lines := strings.Split(behavior, "\n")
@@ -68,6 +75,7 @@ func readBehaviors(t *testing.T) []string {
 	return strings.Split(strings.TrimSpace(string(text)), "\n\n")
 }
 
+// world is the real code that takes the place of the model: a cluster's state machine, and two holders.
 type world struct {
 	t       *testing.T
 	cluster *cluster
@@ -88,6 +96,7 @@ func (w world) perform(line string) string {
 	client := w.clients[slot]
 	result := noResult
 	switch step {
+	// Time passes, either on all clocks or, to simulate drift, on only one side.
 	case "Tick":
 		cluster.tick()
 		w.tickHolders()
@@ -95,10 +104,14 @@ func (w world) perform(line string) string {
 		cluster.tick()
 	case "HolderTick":
 		w.tickHolders()
+
+	// The leader changes, or an entry of the previous leader arrives late.
 	case "Elect":
 		cluster.elect()
 	case "StaleEntry":
 		result = cluster.staleEntry()
+
+	// A holder's request is sent, applied (perhaps again) and answered, or the holder stops trying.
 	case "Send":
 		client.send()
 	case "Deliver":
@@ -109,16 +122,20 @@ func (w world) perform(line string) string {
 		client.receive()
 	case "GiveUp":
 		client.giveUp()
+
+	// Requests whose responses no holder uses: those of a rival or an operator, and delayed duplicates.
 	case "Stray":
 		result = cluster.stray(op, owner, epoch, ticks*tick)
 	case "RetireOther":
 		_, result = cluster.commit(lease.Mutation{Op: lease.OpRetire, Mode: lease.RetireFree, Key: otherKey})
+
+	// An operator saves a backup, and restores it step by step.
 	case "Backup":
 		cluster.backup()
 	case "BeginRestore":
 		cluster.beginRestore()
 	case "LoadRecord", "FinishRestore":
-		cluster.runRestore(2) // a resumed restore repeats its first step
+		cluster.runRestore(2) // a resumed restore repeats its first step, so this is one new step
 	default:
 		w.t.Fatalf("unknown step %q", step)
 	}

@@ -36,28 +36,36 @@ func TestMain(m *testing.M) {
 
 var binaries proctest.Binaries
 
-// This is the scenario in README.md.
+// This is the scenario in README.md. The replica r1 owns the tenant alice, who has two notes. After r1 is killed, r3
+// must take over with both notes.
 func TestTakeoverAfterReplicaIsKilled(t *testing.T) {
 	ports, err := portblock.Claim()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer ports.Close()
-	var first [3]int
-	for i := range first {
-		first[i], err = ports.Row(3)
+	// threePorts returns the first of three consecutive free ports.
+	threePorts := func() int {
+		first, err := ports.Row(3)
 		if err != nil {
 			t.Fatal(err)
 		}
+		return first
 	}
+	apiPort := threePorts()
+	peerPort := threePorts()
+	replicaPort := threePorts()
+
+	// Start a cluster, and then the example, which prints a line for each of its three replicas.
 	dir := t.TempDir()
 	start(t, binaries.Leasenode(t), "dev", "--nodes", "1", "--data-dir", filepath.Join(dir, "cluster"),
-		"--api-port", strconv.Itoa(first[0]), "--peer-port", strconv.Itoa(first[1]))
+		"--api-port", strconv.Itoa(apiPort), "--peer-port", strconv.Itoa(peerPort))
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
-	lines := start(t, self, "--endpoints", portblock.Addr(first[0]), "--dir", dir, "--ttl", "5s", "--port", strconv.Itoa(first[2]))
+	lines := start(t, self, "--endpoints", portblock.Addr(apiPort), "--dir", dir, "--ttl", "5s",
+		"--port", strconv.Itoa(replicaPort))
 	processes := map[string]int{}
 	for len(processes) < 3 && lines.Scan() {
 		var name, url string
@@ -67,7 +75,8 @@ func TestTakeoverAfterReplicaIsKilled(t *testing.T) {
 		}
 		processes[name] = process
 	}
-	url := func(n int) string { return "http://" + portblock.Addr(first[2]+n-1) }
+
+	url := func(replica int) string { return "http://" + portblock.Addr(replicaPort+replica-1) }
 	if got := send(t, "PUT", url(1)+"/alice/milk"); got.Owner != "r1" {
 		t.Fatalf("owner = %s, want r1, which received the first request", got.Owner)
 	}

@@ -63,8 +63,8 @@ func startNode(t *testing.T, id string, store lease.Store) *backend {
 }
 
 // startInBubble runs n nodes on store, the first of which leads, and returns a client of them.
-// They are connected in memory, for a synctest bubble: there no deadline passes because the
-// machine is busy.
+// They are connected in memory, so that they work in a synctest bubble. Time is virtual there, so a
+// busy machine cannot make a deadline pass.
 func startInBubble(t *testing.T, n int, store lease.Store, options ...client.Option) ([]*backend, *client.Client) {
 	t.Helper()
 	var nodes []*backend
@@ -73,7 +73,8 @@ func startInBubble(t *testing.T, n int, store lease.Store, options ...client.Opt
 	for i := range n {
 		id := string(rune('a' + i))
 		addr := id + ".invalid:7201"
-		addrs, listeners[addr] = append(addrs, addr), bufconn.Listen(1<<16)
+		addrs = append(addrs, addr)
+		listeners[addr] = bufconn.Listen(1 << 16)
 		nodes = append(nodes, serveNode(t, listeners[addr], &backend{id: id, addr: addr, store: store}))
 		nodes[i].leader = nodes[0].leader
 	}
@@ -288,7 +289,8 @@ func dial(t *testing.T, nodes ...*backend) *client.Client {
 	return dialAddrs(t, addrs...)
 }
 
-// rarelyHedge is for clients in real time: on a busy machine, hedges would change the counts of calls.
+// rarelyHedge is for clients in real time. A client "hedges" a slow call by sending it to another node too, and on a
+// busy machine that would change the counts of calls.
 func rarelyHedge() client.Option { return client.WithHedgeDelay(5 * time.Second) }
 
 func dialAddrs(t *testing.T, addrs ...string) *client.Client {

@@ -22,10 +22,12 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// These tests cover hedging, in virtual time. The nodes are the fakes of backend_test.go, and nodes[0] is the
-// leader. A node's fault function intercepts each call: it gets the call's number, from 1, and serve, which
-// applies the call. A client that has seen fast responses hedges after 100 ms, and its budget allows a burst of
-// 10 hedges.
+// A "hedge" is an extra attempt that a call sends to another node while a slow attempt is still open. A client that has
+// seen fast responses hedges after 100 ms. To limit the load, each hedge takes a token from a budget of 10. The budget
+// refills by one token per second, and by a tenth for each attempt that is served.
+//
+// The tests run in virtual time. The nodes are the fakes of backend_test.go, and nodes[0] is the leader. A node's fault
+// function intercepts each call: it gets the call's number, from 1, and serve, which applies the call.
 
 // delayResponses makes nodes apply requests immediately, and respond after d.
 func delayResponses(d time.Duration, nodes ...*backend) {
@@ -78,11 +80,14 @@ func withWarmClient(t *testing.T, test func(*testing.T, []*backend, *client.Clie
 	})
 }
 
-// The first node responds after 4 s, and the others after tc.others. If they are as slow, the first attempt wins, and
-// the lease counts from 0. If they are faster, the hedge wins, and the lease counts from 100 ms. tc.sent is that time.
-// With tc.wait, the attempts are "polls": requests that may wait in the key's queue.
+// A lease counts from when its request was sent. With hedges, that must be the attempt whose response is used. The
+// first node responds after 4 s. If the others are as slow, the first attempt wins, and otherwise the hedge.
 func TestHedgedAcquireReportsSentAtOfWinningAttempt(t *testing.T) {
-	for name, tc := range map[string]struct{ others, wait, sent time.Duration }{
+	for name, tc := range map[string]struct {
+		others time.Duration // how long the other nodes take to respond
+		wait   time.Duration // if set, the acquire may wait in the key's queue
+		sent   time.Duration // when the winning attempt is sent
+	}{
 		"slow first attempt": {others: 4 * time.Second},
 		"overdue poll":       {others: 4 * time.Second, wait: time.Minute},
 		"hedge":              {others: time.Second, sent: 100 * time.Millisecond},
@@ -92,8 +97,10 @@ func TestHedgedAcquireReportsSentAtOfWinningAttempt(t *testing.T) {
 			delayResponses(tc.others, nodes[1:]...)
 			clock := lease.NewSystemClock()
 			start := clock.Monotonic()
-			a, err := c.Acquire(timeoutContext(t, 5*time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: tc.wait, Clock: clock})
-			if err != nil || a.SentAt-start != tc.sent || a.SentAt+a.Remaining > start+time.Minute || a.Record.Epoch != 1 {
+			req := lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: tc.wait, Clock: clock}
+			a, err := c.Acquire(timeoutContext(t, 5*time.Second), req)
+			outlastsTTL := a.SentAt+a.Remaining > start+time.Minute
+			if err != nil || a.SentAt-start != tc.sent || outlastsTTL || a.Record.Epoch != 1 {
 				t.Errorf("%s: Acquire at %v = %+v, %v, want epoch 1, sent %v later and expiring within the TTL",
 					name, start, a, err, tc.sent)
 			}
@@ -101,8 +108,8 @@ func TestHedgedAcquireReportsSentAtOfWinningAttempt(t *testing.T) {
 	}
 }
 
-// Only the leader hangs. The budget covers 10 of the 100 calls, but their hedges show that another node responds. The
-// rest may then follow for free, within a second hedge delay.
+// Only the leader hangs, with 100 calls in flight. At 100 ms, the budget lets 10 of them hedge, which shows that
+// another node responds. The other 90 must then hedge without tokens, by 200 ms.
 func TestFailoverFromSilentNodeIgnoresHedgeBudget(t *testing.T) {
 	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 		delayResponses(time.Hour, nodes[0])
@@ -140,8 +147,8 @@ func TestHedgeBudgetRefills(t *testing.T) {
 	})
 }
 
-// Served attempts refill the budget, but rejections for overload must not. The leader responds just before a second has
-// passed, which would add a token too. So only the initial 10 hedges are sent.
+// The followers reject every hedge because they are overloaded. A rejection must not refill the budget, so only the
+// initial 10 hedges are sent. The leader responds after 950 ms, before the budget gains its token for the first second.
 func TestLoadSheddingEarnsNoHedges(t *testing.T) {
 	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 		delayResponses(950*time.Millisecond, nodes[0])
@@ -182,19 +189,20 @@ func TestHedgeDelayAdapts(t *testing.T) {
 	})
 }
 
-// The first node grants the key, but responds only after tc.first. Meanwhile the hedge is rejected. After an
-// overload, the client waits for the first attempt until its deadline, and after "held" only briefly. An empty
-// code means success.
+// The first node grants the key, but its response is slow. Meanwhile the hedge is rejected. The client must still wait
+// for the first attempt: until the call's deadline if the hedge met an overload, and only briefly if it met "held".
 func TestRejectedHedgeDoesNotHideAnOpenAttempt(t *testing.T) {
-	full, held := &lease.ExhaustedError{Resource: "calls", Limit: 1}, &lease.HeldError{Record: lease.Record{Key: "k"}}
+	full := &lease.ExhaustedError{Resource: "calls", Limit: 1}
+	held := &lease.HeldError{Record: lease.Record{Key: "k"}}
+	const success lease.Code = ""
 	for _, tc := range []struct {
-		rejection error
-		first     time.Duration
+		rejection error         // of the hedge
+		first     time.Duration // how long the first node takes to respond
 		want      lease.Code
 	}{
-		{full, 3 * time.Second, ""},
+		{full, 3 * time.Second, success},
 		{full, time.Hour, lease.CodeOutcomeUnknown},
-		{held, 150 * time.Millisecond, ""},
+		{held, 150 * time.Millisecond, success},
 		{held, time.Hour, lease.CodeHeld},
 	} {
 		withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
@@ -256,6 +264,7 @@ func TestReconnectReachesAnotherNodeBehindLoadBalancer(t *testing.T) {
 	}
 }
 
+// Connecting takes 6 s. The acquire succeeds within 8 s only if the client keeps its first attempt to connect.
 func TestSlowConnectingIsNotAbandoned(t *testing.T) {
 	for _, wait := range []time.Duration{0, time.Minute} {
 		bubble.Test(t, func(t *testing.T) {
@@ -277,7 +286,7 @@ func TestSlowConnectingIsNotAbandoned(t *testing.T) {
 // stall, all work must be running again.
 func TestOwnersRecoverSoonAfterStall(t *testing.T) {
 	for _, stall := range []time.Duration{8 * time.Second, 25 * time.Second} {
-		for _, applied := range []bool{false, true} { // whether only the responses stall
+		for _, applied := range []bool{false, true} { // whether requests are applied during the stall
 			withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 				h := newHolder(t, c, holder.Config{Owner: "o", TTL: ttl, Clock: lease.NewSystemClock()})
 				var working atomic.Int32
@@ -301,8 +310,7 @@ func TestOwnersRecoverSoonAfterStall(t *testing.T) {
 							if !applied {
 								time.Sleep(time.Until(end))
 							}
-							// Hold the response back until the stall ends, unless the request has already waited for
-							// that.
+							// In either case, respond no earlier than the end of the stall.
 							defer time.Sleep(time.Until(end))
 							return serve()
 						}

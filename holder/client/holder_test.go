@@ -197,7 +197,7 @@ func TestHolderUsesSessionOverGRPC(t *testing.T) {
 		for _, l := range leases {
 			require.NoError(t, l.Check())
 		}
-		// Each of the 100 leases is acquired and renewed once. The session adds about 10 to both counts.
+		// Each lease adds 1 to both counts, by its acquire and its first renewal. The session adds about 10.
 		if stats := h.Stats(); stats.Renewed > 115 || stats.Requests > 115 {
 			t.Errorf("Stats() = %+v, want one batch, and then one renewal per second", stats)
 		}
@@ -210,15 +210,17 @@ func TestHolderUsesSessionOverGRPC(t *testing.T) {
 }
 
 // Await sends a series of requests, called polls, for a key that another owner holds in the liveStore. That owner
-// releases it at 3 s, and the grant's response takes 600 ms. The lease must count from the poll that was granted.
-// Counted from the start of the wait, it would have expired. Counted from a later poll, it would eat into the margin.
+// releases it at 3 s, and the grant's response takes 600 ms. The lease must count from the poll that was granted:
+//
+//   - Counted from the start of the wait, it would already be over.
+//   - Counted from a later poll, the holder would use it for a part of the margin.
 func TestAwaitDeadlineIsMeasuredFromSuccessfulPoll(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := liveStore(t)
 		nodes, client := startInBubble(t, 1, store, rarelyHedge())
-		const requested, late = 2 * time.Second, 600 * time.Millisecond
+		const leaseTTL, responseDelay = 2 * time.Second, 600 * time.Millisecond
 		// The first grant starts one shared timer, and all grants are held back until it fires.
-		delay := sync.OnceValue(func() context.Context { return timeoutContext(t, late) })
+		delay := sync.OnceValue(func() context.Context { return timeoutContext(t, responseDelay) })
 		nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {
 			resp, err := serve()
 			if err == nil {
@@ -226,14 +228,14 @@ func TestAwaitDeadlineIsMeasuredFromSuccessfulPoll(t *testing.T) {
 			}
 			return resp, err
 		}
-		h := newHolder(t, client, holder.Config{Owner: "o", TTL: requested, Margin: requested / 10, Clock: lease.NewSystemClock()})
+		h := newHolder(t, client, holder.Config{Owner: "o", TTL: leaseTTL, Margin: leaseTTL / 10, Clock: lease.NewSystemClock()})
 		time.AfterFunc(3*time.Second, func() { releaseFirst(t, store) })
 		l, err := h.Await(timeoutContext(t, long), "k")
 		require.NoError(t, err)
 		left := l.Remaining()
 		record, err := store.Get(t.Context(), lease.GetRequest{Key: "k"})
 		require.NoError(t, err)
-		if left <= 0 || left > record.Remaining-requested/10 {
+		if left <= 0 || left > record.Remaining-leaseTTL/10 {
 			t.Errorf("Remaining() = %v, want positive and a margin below the store's %v", left, record.Remaining)
 		}
 	})

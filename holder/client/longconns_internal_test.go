@@ -6,12 +6,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Each poll connection stays below a node's stream limit.
+// A "poll" is an acquire that waits in a key's queue. A node limits the concurrent calls on a connection, so the client
+// puts at most maxLongCalls polls on each. One poll more than two connections can take must open a third, and a poll
+// after all have ended must reuse one of the three.
 func TestPollsUseDedicatedConnections(t *testing.T) {
 	c, err := newConns([]string{"127.0.0.1:1"}, nil)
 	require.NoError(t, err)
 	defer func() { _ = c.close() }()
-	polls := map[any]int{}
+	polls := map[any]int{} // by connection
 	var done []func()
 	for range 2*maxLongCalls + 1 {
 		conn, err := c.pickForPoll()

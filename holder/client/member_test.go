@@ -15,7 +15,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The first attempt fails in one way, and all retries in another.
+// The first attempt of an administrative change fails in one way, and all retries in another. If the first attempt may
+// have been applied, the error must say so, whatever the retries report.
+//
+// A fake node's fault function intercepts each call, and gets its number, from 1.
 func TestAdminRetriesPreserveUnknownOutcome(t *testing.T) {
 	changes := map[string]func(context.Context, *client.Client) error{
 		"members": func(ctx context.Context, c *client.Client) error {

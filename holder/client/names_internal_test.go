@@ -14,7 +14,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// addressRecorder receives the first address of each update.
+// addressRecorder poses as a gRPC connection. It reports the first address of each update from its resolver.
 type addressRecorder struct {
 	resolver.ClientConn
 	addrs chan string
@@ -25,13 +25,18 @@ func (r addressRecorder) UpdateState(state resolver.State) error {
 	return nil
 }
 
+// Two connections are opened in turn, and DNS is slow to respond for each. A connection must first get the cached
+// address, and then the fresh one. The fresh address of the first is the cached address of the second.
 func TestNewConnectionUsesLastAddressUntilDNSResponds(t *testing.T) {
 	c, err := newConns([]string{"127.0.0.1:1"}, nil)
 	require.NoError(t, err)
 	defer c.close()
-	c.background.Wait()
-	for _, step := range []struct{ cached, fresh string }{{"127.0.0.1:1", "10.0.0.2:1"}, {"10.0.0.2:1", "10.0.0.3:1"}} {
-		dns := manual.NewBuilderWithScheme("dns")
+	c.background.Wait() // for the initial lookup, which fills the cache
+	for _, step := range []struct{ cached, fresh string }{
+		{cached: "127.0.0.1:1", fresh: "10.0.0.2:1"},
+		{cached: "10.0.0.2:1", fresh: "10.0.0.3:1"},
+	} {
+		dns := manual.NewBuilderWithScheme("dns") // responds only when the test calls UpdateState
 		conn := addressRecorder{addrs: make(chan string, 2)}
 		c.dialer.names.Builder = dns
 		r, err := c.dialer.names.Build(resolver.Target{URL: url.URL{Path: "/127.0.0.1:1"}}, conn, resolver.BuildOptions{})

@@ -14,10 +14,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Once an attempt may have been applied, a later failure must not make the call report that nothing was. The
-// nodes are the fakes of backend_test.go, and nodes[0] is the leader. A node's fault function intercepts each
-// call: it gets the call's number, from 1, and serve, which applies the call. In a liveStore, the key "k" is
-// held until releaseFirst is called, and all others are free. errReset simulates a lost response.
+// If the response to an attempt is lost, the attempt may have been applied. The call must then report an unknown
+// outcome, even if a retry is rejected. Several tests use an Acquire with Wait, which sends a series of "polls":
+// requests that stay in the key's queue for a limited time.
+//
+// The nodes are the fakes of backend_test.go. A node's fault function intercepts each call: it gets the call's number,
+// from 1, and serve, which applies the call. errReset simulates a lost response. In a liveStore, the key "k" is held
+// until releaseFirst is called, and all others are free.
 
 // grantAndLoseResponse makes node apply the first call, drop its response, and then be unavailable
 // for outage.
@@ -48,6 +51,7 @@ func TestWaitOutcomeStaysUnknownAfterLostGrant(t *testing.T) {
 	})
 }
 
+// The response with epoch 1 is lost, and that lease expires during the outage. The acquire must get a new grant.
 func TestWaitRetriesAfterLostGrantExpires(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))
@@ -69,7 +73,8 @@ func rejectAfterLoss(node *backend, rejection error) {
 	}
 }
 
-// A node that is too busy to respond in time is likely to shed the retry.
+// An overloaded node loses a response, and then rejects the retry. A mutation must report an unknown outcome, and a
+// read the rejection. operations has a call of each kind, by name.
 func TestLoadSheddingLeavesOutcomeUnknown(t *testing.T) {
 	full := &lease.ExhaustedError{Resource: "calls", Limit: 1}
 	for name := range operations(nil) {
@@ -98,7 +103,8 @@ func TestWaitForbiddenAfterLostResponseIsUnknown(t *testing.T) {
 	})
 }
 
-// The previous poll may be granted just as the next one is rejected.
+// The node serves the first polls, and rejects the rest. If it has served none, the rejection is final. Otherwise the
+// outcome is unknown, because a poll in the queue may be granted just as the next is rejected.
 func TestWaitForbiddenWhileQueuedIsUnknown(t *testing.T) {
 	for allowed, want := range map[int]lease.Code{0: lease.CodeForbidden, 2: lease.CodeOutcomeUnknown} {
 		bubble.Test(t, func(t *testing.T) {

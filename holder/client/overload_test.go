@@ -19,7 +19,12 @@ import (
 
 // These tests check that a client does not add to an overload. withWarmClient runs three fake nodes in virtual
 // time. rejectWith makes nodes reject every call, and delayResponses makes them serve calls with a delay.
+//
+// If a node is slow to respond, the client "hedges": it sends a copy of the request to another node. A budget limits
+// how often it may do that.
 
+// A hundred acquires are all told to retry after a second. Together they must retry about once a second, not a hundred
+// times. When the overload ends, they must all succeed soon.
 func TestRejectedAcquiresBackOffTogether(t *testing.T) {
 	for name, acquire := range map[string]func(*holder.Holder, context.Context, string) (*holder.Lease, error){
 		"acquire": func(h *holder.Holder, ctx context.Context, key string) (*holder.Lease, error) {
@@ -57,8 +62,8 @@ func TestRejectedAcquiresBackOffTogether(t *testing.T) {
 	}
 }
 
-// Slow reads and batches use up their hedge budgets. A session's renewal must still be hedged, after its own
-// delay of 500 ms.
+// Slow reads and batches use up their hedge budgets. All leases depend on the session's renewal, so that must still be
+// hedged, after its own delay of 500 ms.
 func TestRenewSessionHasItsOwnHedgeDelayAndBudget(t *testing.T) {
 	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 		opened, err := c.OpenSession(t.Context(), lease.OpenSessionRequest{Owner: "o", TTL: time.Minute})
@@ -72,6 +77,8 @@ func TestRenewSessionHasItsOwnHedgeDelayAndBudget(t *testing.T) {
 			calls.Go(func() { _, _ = c.BatchRenew(t.Context(), nil) })
 		}
 		time.Sleep(510 * time.Millisecond)
+
+		// Only the first node stays slow, so the hedge succeeds, and SentAt shows when it was sent.
 		delayResponses(0, nodes[1:]...)
 		clock := lease.NewSystemClock()
 		began := clock.Monotonic()
@@ -96,6 +103,7 @@ func (c *countingClock) Monotonic() time.Duration {
 	return c.Clock.Monotonic()
 }
 
+// A batch of the maximum size is expensive for a node. Whatever the fault, the client must send it only a few times.
 func TestFullBatchIsRarelyRepeated(t *testing.T) {
 	for name, tc := range map[string]struct {
 		fault       func([]*backend)

@@ -10,6 +10,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// An acquire that waits for a key sends a series of overlapping requests, or "polls". A fake node's fault function
+// intercepts each of them: it gets the call's number n, from 1, and serve, which applies the call.
+
 func TestWaitHonoursRetryAfter(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))
@@ -27,8 +30,9 @@ func TestWaitHonoursRetryAfter(t *testing.T) {
 	})
 }
 
-// The node rejects every call for a quota, except the second. The first wait has already sent that poll when
-// its first is rejected, so it gets the key. The second wait gets only rejections, and must fail promptly.
+// Waiting does not help against a quota of keys, so that rejection ends a wait. The node rejects every poll that way,
+// except number 2. The first wait has already sent poll 2 when poll 1 is rejected, so it must still get the key. The
+// second wait gets only rejections, and must fail promptly.
 func TestKeyQuotaEndsWaitUnlessOpenPollIsGranted(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))

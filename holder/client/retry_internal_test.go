@@ -19,26 +19,27 @@ func TestLastErrorKeepsMostInformative(t *testing.T) {
 	canceledCtx, cancel := context.WithCancel(t.Context())
 	cancel()
 	type attempt struct {
-		ctx         context.Context
-		failed, err error
+		ctx     context.Context
+		grpcErr error // what gRPC has returned
+		err     error // its translation for the caller, which lastError keeps
 	}
-	first := errors.New("first response")
-	later := errors.New("later response")
-	unreachable := errors.New("unreachable")
-	canceled := errors.New("canceled")
+	first := attempt{ctx: t.Context(), grpcErr: fromServer, err: errors.New("first response")}
+	later := attempt{ctx: t.Context(), grpcErr: fromServer, err: errors.New("later response")}
+	unreachable := attempt{ctx: t.Context(), grpcErr: connErr, err: errors.New("unreachable")}
+	canceled := attempt{ctx: canceledCtx, grpcErr: connErr, err: errors.New("canceled")}
 	for name, c := range map[string]struct {
 		attempts []attempt
 		want     error
 	}{
-		"response, then unreachable": {[]attempt{{t.Context(), fromServer, first}, {t.Context(), connErr, unreachable}}, first},
-		"unreachable, then response": {[]attempt{{t.Context(), connErr, unreachable}, {t.Context(), fromServer, first}}, first},
-		"two responses":              {[]attempt{{t.Context(), fromServer, first}, {t.Context(), fromServer, later}}, later},
-		"unreachable, then canceled": {[]attempt{{t.Context(), connErr, unreachable}, {canceledCtx, connErr, canceled}}, unreachable},
-		"only canceled":              {[]attempt{{canceledCtx, connErr, canceled}}, canceled},
+		"response, then unreachable": {attempts: []attempt{first, unreachable}, want: first.err},
+		"unreachable, then response": {attempts: []attempt{unreachable, first}, want: first.err},
+		"two responses":              {attempts: []attempt{first, later}, want: later.err},
+		"unreachable, then canceled": {attempts: []attempt{unreachable, canceled}, want: unreachable.err},
+		"only canceled":              {attempts: []attempt{canceled}, want: canceled.err},
 	} {
 		var last lastError
 		for _, attempt := range c.attempts {
-			last.add(attempt.ctx, attempt.failed, attempt.err)
+			last.add(attempt.ctx, attempt.grpcErr, attempt.err)
 		}
 		if !errors.Is(last.err, c.want) {
 			t.Errorf("%s: last error = %v, want %v", name, last.err, c.want)
@@ -46,8 +47,8 @@ func TestLastErrorKeepsMostInformative(t *testing.T) {
 	}
 }
 
-// Sixteen calls fail together, three times. The time for which the address is avoided doubles only once each
-// time.
+// The client avoids an address after a failure, for a time that doubles with each further failure. Here 16 calls fail
+// together, in three rounds. The time must double once per round, not once per call.
 func TestConcurrentFailuresIncreaseBackoffOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := &conns{endpoints: []string{"a", "b"}, leader: newLeaderSearch()}

@@ -57,7 +57,8 @@ func TestAcquireRetriesReuseRequestID(t *testing.T) {
 			t.Errorf("%s: Acquire = %+v with %d grants, want a replay of one grant at epoch 1", name, a, grants(t, c))
 		}
 		ids := nodes[0].ids
-		if len(ids) != 3 || ids[0] == "" || ids[1] != ids[0] || ids[2] != ids[0] || (id != "" && ids[0] != id) {
+		sameThreeTimes := len(ids) == 3 && ids[1] == ids[0] && ids[2] == ids[0]
+		if !sameThreeTimes || ids[0] == "" || (id != "" && ids[0] != id) {
 			t.Errorf("%s: request IDs = %q, want the same ID three times", name, ids)
 		}
 	}
@@ -108,6 +109,7 @@ func TestAcquireRetriesLossOnlyAfterUnknownOutcome(t *testing.T) {
 	}
 }
 
+// The response to the first attempt of each call is lost. The retry must still return a definite result.
 func TestRetryResolvesUnknownOutcome(t *testing.T) {
 	nodes, clock := startCluster(t, 1)
 	c := dial(t, nodes...)
@@ -190,6 +192,8 @@ func wantTimeout(t *testing.T, err error, want lease.Code) {
 	}
 }
 
+// Each operation gets no usable response until its deadline. A mutation may have been applied, so it must fail with
+// OUTCOME_UNKNOWN, even if later attempts were told "unavailable". A read fails with UNAVAILABLE.
 func TestMutationWithoutResponseHasUnknownOutcome(t *testing.T) {
 	for what, fault := range map[string]func(context.Context, int, serveCall) (any, error){
 		"reset":   func(context.Context, int, serveCall) (any, error) { return nil, errReset },
@@ -213,7 +217,11 @@ func TestMutationWithoutResponseHasUnknownOutcome(t *testing.T) {
 				want = lease.CodeUnavailable
 			}
 			t.Run(what+" "+name, func(t *testing.T) { wantTimeout(t, err, want) })
-			if what == "reset" && (err == nil || !strings.HasPrefix(err.Error(), strings.TrimSuffix(name, " stale")) || strings.Contains(err.Error(), "\n")) {
+			if what != "reset" {
+				continue
+			}
+			operation := strings.TrimSuffix(name, " stale")
+			if err == nil || !strings.HasPrefix(err.Error(), operation) || strings.Contains(err.Error(), "\n") {
 				t.Errorf("%s: got %v, want one line that starts with the operation", name, err)
 			}
 		}
@@ -381,7 +389,12 @@ func TestMalformedResponsesAreErrors(t *testing.T) {
 		}
 		return resp, err
 	}
-	for name, want := range map[string]lease.Code{"get": lease.CodeUnavailable, "acquire": lease.CodeOutcomeUnknown, "renew 1 leases": lease.CodeOutcomeUnknown, "release 1 leases": lease.CodeOutcomeUnknown} {
+	for name, want := range map[string]lease.Code{
+		"get":              lease.CodeUnavailable,
+		"acquire":          lease.CodeOutcomeUnknown,
+		"renew 1 leases":   lease.CodeOutcomeUnknown,
+		"release 1 leases": lease.CodeOutcomeUnknown,
+	} {
 		if err := operations(c)[name](timeoutContext(t, long)); lease.CodeOf(err) != want {
 			t.Errorf("%s = %v, want %s", name, err, want)
 		}

@@ -8,7 +8,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// countingClock counts its readings. The type is not comparable.
+// countingClock advances by 1 with each reading. Its count is in a slice, so == panics on its values.
 type countingClock struct{ count []time.Duration }
 
 func (c countingClock) Monotonic() time.Duration {
@@ -17,13 +17,13 @@ func (c countingClock) Monotonic() time.Duration {
 }
 func (c countingClock) Wall() time.Time { return time.Time{} }
 
-// Each reading advances a clock by 1. own cannot be compared, so it is read for each request. shared is a
-// pointer, so adjacent requests share a reading. A nil clock reads as 0.
+// readings returns the send time of each renewal in a batch, on that renewal's clock. Adjacent renewals with the same
+// clock must share one reading. A clock that cannot be compared is read each time, and a nil clock reads as 0.
 func TestRenewalsOfOneClockShareAReading(t *testing.T) {
-	own := countingClock{[]time.Duration{10}}
+	uncomparable := countingClock{[]time.Duration{10}}
 	shared := &countingClock{[]time.Duration{100}}
 	var reqs []lease.RenewRequest
-	for _, clock := range []lease.Clock{own, own, shared, shared, nil, shared} {
+	for _, clock := range []lease.Clock{uncomparable, uncomparable, shared, shared, nil, shared} {
 		reqs = append(reqs, lease.RenewRequest{Clock: clock})
 	}
 	if got := readings(reqs); !slices.Equal(got, []time.Duration{11, 12, 101, 101, 0, 102}) {

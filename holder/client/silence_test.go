@@ -49,12 +49,15 @@ func (c firewalledConn) Read(b []byte) (int, error) {
 	}
 }
 
-// An acquire is waiting when the connections are dropped. Other calls must notice within 3 s, and move the wait
-// to a new connection too. If the node is only slow, the wait must not be interrupted.
+// An acquire is waiting for its key when the firewall drops the connections. Silence is normal for that acquire, but
+// not for the reads that the test then sends. When the reads get no response, the client must replace all connections,
+// including that of the acquire, so that every call finishes within 3 s.
+//
+// If the node is only slow, the acquire must not be interrupted.
 func TestSilentConnectionsAreReplacedTogether(t *testing.T) {
 	for name, tc := range map[string]struct {
-		endpoints []string
-		calls     int
+		endpoints []string      // all lead to the same node
+		calls     int           // concurrent reads
 		slow      time.Duration // if set, the node is slow and the connections work
 	}{
 		"one call":       {calls: 1, endpoints: []string{"a"}},
@@ -70,8 +73,10 @@ func TestSilentConnectionsAreReplacedTogether(t *testing.T) {
 			c, err := client.Dial(tc.endpoints, client.WithFixedEndpoints(), client.WithDialer(wall.dial))
 			require.NoError(t, err)
 			defer func() { _ = c.Close() }()
+
+			// Open connections to several endpoints: when a read is slow, the client sends it to other endpoints too.
 			delayResponses(time.Second, node)
-			timeGet(t, c) // its hedges connect to other endpoints
+			timeGet(t, c)
 			delayResponses(0, node)
 
 			// Start an acquire that has to wait.
@@ -91,7 +96,7 @@ func TestSilentConnectionsAreReplacedTogether(t *testing.T) {
 			})
 			time.Sleep(time.Second)
 
-			// Inject the fault, and make the other calls.
+			// Inject the fault, and send the reads.
 			delayResponses(tc.slow, node)
 			dropped := tc.slow == 0
 			if dropped {
@@ -108,8 +113,9 @@ func TestSilentConnectionsAreReplacedTogether(t *testing.T) {
 	}
 }
 
-// The node sends one update immediately, and the next after 10 s. On a working connection, the watch waits for it.
-// It checks the connection after 5 s of silence. If that was dropped, a new stream delivers an update at about 6 s.
+// On each new stream, the node sends one update immediately, and the next after 10 s. A watch tests its connection
+// after 5 s of silence. If the connection works, the watch keeps waiting, and its second update arrives at 10 s. If the
+// connection was dropped, the watch opens a new stream, whose first update arrives at about 6 s.
 func TestWatchLeavesADroppedConnectionButNotASlowNode(t *testing.T) {
 	const slow = 10 * time.Second
 	for _, tc := range []struct {
@@ -122,15 +128,18 @@ func TestWatchLeavesADroppedConnectionButNotASlowNode(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			l := bufconn.Listen(1 << 16)
 			server := grpc.NewServer(grpc.WaitForHandlers(true))
-			leasepb.RegisterLeaseServiceServer(server, &watchNode{serve: func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
+			sendTwoUpdates := func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
 				send(lease.WatchUpdate{Position: positionAt(1)})
 				time.Sleep(slow)
 				send(lease.WatchUpdate{Position: positionAt(2)})
 				return nil
-			}})
+			}
+			leasepb.RegisterLeaseServiceServer(server, &watchNode{serve: sendTwoUpdates})
 			go func() { _ = server.Serve(l) }()
 			defer server.Stop()
-			defer time.Sleep(slow) // Stop holds a mutex while it waits for handlers, which stops the bubble's clock
+			// Let the handlers return before Stop. It holds a mutex while it waits for them, which stops the fake
+			// clock.
+			defer time.Sleep(slow)
 			wall := &firewall{listener: l}
 			c, err := client.Dial([]string{"a"}, client.WithFixedEndpoints(), client.WithDialer(wall.dial))
 			require.NoError(t, err)
@@ -141,7 +150,7 @@ func TestWatchLeavesADroppedConnectionButNotASlowNode(t *testing.T) {
 			}
 			for _, err := range c.Watch(t.Context(), lease.WatchRequest{}) {
 				require.NoError(t, err)
-				if time.Since(start) > time.Second {
+				if time.Since(start) > time.Second { // this is the second update
 					break
 				}
 			}

@@ -18,11 +18,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A poll that duplicates a slow one costs a token from the client's hedge budget of 10. These tests check that
-// this limits the load, but never keeps a wait from making progress. The nodes are the fakes of
-// backend_test.go, and nodes[0] is the leader. A node's fault function intercepts each call: it gets the call's
-// number, from 1, and serve, which applies the call. In a liveStore, the key "k" is held until releaseFirst is
-// called, and all others are free.
+// An acquire that waits for a key sends a series of long requests, or "polls". A poll that duplicates a slow one costs
+// a token from the client's budget of 10 for such extra attempts. These tests check that the budget limits the load,
+// but never keeps a wait from making progress.
+//
+// The nodes are the fakes of backend_test.go, and nodes[0] is the leader. A node's fault function intercepts each call,
+// and applies it by calling serve. In a liveStore, the key "k" is held, and all others are free.
 
 // manyWaits is far more than the hedge budget.
 const manyWaits = 100
@@ -47,11 +48,11 @@ func TestWaitsDoNotMultiplyABacklog(t *testing.T) {
 	for _, size := range []int{1, 3} {
 		bubble.Test(t, func(t *testing.T) {
 			nodes, c := startInBubble(t, size, liveStore(t))
-			leader := make(chan struct{}, 1)
+			busy := make(chan struct{}, 1) // admits one poll at a time
 			for _, node := range nodes {
 				node.fault = func(ctx context.Context, _ int, serve serveCall) (any, error) {
-					leader <- struct{}{}
-					defer func() { <-leader }()
+					busy <- struct{}{}
+					defer func() { <-busy }()
 					retry.Sleep(ctx, 100*time.Millisecond)
 					return serve()
 				}
@@ -69,6 +70,7 @@ func freezeLeader(nodes []*backend) {
 	next.set(func() { next.leader = wire.Leader{ID: next.id, APIAddr: next.addr} })
 }
 
+// The first node fails in one of three ways. All 100 waits must move to the second, although there are only 10 tokens.
 func TestWaitsFailOverWithAnEmptyBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 2, liveStore(t))
@@ -79,10 +81,12 @@ func TestWaitsFailOverWithAnEmptyBudget(t *testing.T) {
 	})
 }
 
+// A waiter is in the key's queue only while it has a poll there. So each of 100 waits must send its next poll before
+// the previous one ends, without needing a token, and must resume that after a failover.
 func TestWaitsStayQueuedWithAnEmptyBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 2, liveStore(t))
-		var queued atomic.Int32
+		var queued atomic.Int32 // the polls that are in the store
 		for _, node := range nodes {
 			node.fault = func(ctx context.Context, _ int, serve serveCall) (any, error) {
 				queued.Add(1)
@@ -116,8 +120,8 @@ func TestWaitsStayQueuedWithAnEmptyBudget(t *testing.T) {
 	})
 }
 
-// Each wait pays a token for the quick second poll that reveals the owner. Without a refund, only the first ten
-// would learn the owner promptly.
+// A wait sends its second poll right after the first, which then returns with the key's owner. That costs a token,
+// which the response refunds. Without the refund, only the first ten of these waits would learn the owner promptly.
 func TestWaitsThatAreQueuedReturnTheirTokens(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		_, c := startInBubble(t, 1, liveStore(t))

@@ -17,6 +17,9 @@ import (
 
 // These tests cover a waiting acquire whose node fails. They run in the virtual time of a synctest bubble. In a
 // liveStore, the key "k" is held until releaseFirst is called, and all others are free.
+//
+// A client waits by sending a series of requests, its "polls". A node's fault function intercepts each call. It gets
+// the call's number, from 1, and serve, which applies the call.
 
 // dialPastUnreachable returns a client, for a bubble, whose first endpoint never completes a
 // connection. The second one is a node on store.
@@ -50,21 +53,31 @@ func dialPastSilent(t *testing.T, store lease.Store) *client.Client {
 // As with other calls, an unresponsive node gets only part of the caller's timeout.
 func TestWaitFailsOverFromUnresponsiveNode(t *testing.T) {
 	for name, c := range map[string]struct {
-		dial                func(*testing.T, lease.Store) *client.Client
-		wait, timeout, want time.Duration
+		dial                  func(*testing.T, lease.Store) *client.Client
+		wait, timeout, within time.Duration
 	}{
-		"unreachable, a short wait":     {dialPastUnreachable, time.Second, 2 * time.Second, time.Second},
-		"unreachable, a short deadline": {dialPastUnreachable, long, 300 * time.Millisecond, 150 * time.Millisecond},
-		"silent, a short wait":          {dialPastSilent, time.Second, 2 * time.Second, time.Second},
-		"silent, a short deadline":      {dialPastSilent, long, time.Second, 700 * time.Millisecond},
-		"silent, long polls":            {dialPastSilent, long, long, 3 * time.Second},
+		"unreachable, a short wait": {
+			dial: dialPastUnreachable, wait: time.Second, timeout: 2 * time.Second, within: time.Second,
+		},
+		"unreachable, a short deadline": {
+			dial: dialPastUnreachable, wait: long, timeout: 300 * time.Millisecond, within: 150 * time.Millisecond,
+		},
+		"silent, a short wait": {
+			dial: dialPastSilent, wait: time.Second, timeout: 2 * time.Second, within: time.Second,
+		},
+		"silent, a short deadline": {
+			dial: dialPastSilent, wait: long, timeout: time.Second, within: 700 * time.Millisecond,
+		},
+		"silent, long polls": {
+			dial: dialPastSilent, wait: long, timeout: long, within: 3 * time.Second,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				began := time.Now()
 				_, err := c.dial(t, liveStore(t)).Acquire(timeoutContext(t, c.timeout), lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Minute, Wait: c.wait})
-				if took := time.Since(began); err != nil || took > c.want {
-					t.Errorf("Acquire took %v and returned %v, want a grant within %v", took, err, c.want)
+				if took := time.Since(began); err != nil || took > c.within {
+					t.Errorf("Acquire took %v and returned %v, want a grant within %v", took, err, c.within)
 				}
 			})
 		})
@@ -79,7 +92,8 @@ func TestWaitPastAnUnreachableNodeIsRejected(t *testing.T) {
 	})
 }
 
-// Nothing shows that a node hangs until a poll is overdue, so no poll takes all the caller's time.
+// The first node answers one poll, and then hangs. The client notices that only when a poll is overdue, so its polls
+// must be short enough to leave time for the second node.
 func TestWaitFailsOverFromNodeThatHangsLater(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := liveStore(t)
@@ -97,7 +111,8 @@ func TestWaitFailsOverFromNodeThatHangsLater(t *testing.T) {
 	})
 }
 
-// A rejection from before the outage is stale.
+// The node reports the key as held for a second, and then becomes unavailable. When the caller gives up, "held" is out
+// of date, so the error must be "unavailable".
 func TestWaitThatEndsInAnOutageIsUnavailable(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))

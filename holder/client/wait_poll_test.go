@@ -13,55 +13,69 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A wait begins with a short poll of 250 ms, and sends a long one 10 ms later. These tests disturb individual
-// polls. The nodes are the fakes of backend_test.go, and nodes[0] is the leader. A node's fault function
-// intercepts each call: it gets the call's number, from 1, and serve, which applies the call. In a liveStore,
-// the key "k" is held until releaseFirst is called, and all others are free.
+// An Acquire that waits for its key sends a series of "polls": requests that stay in the key's queue for a limited
+// time. Each poll replaces the previous poll that has the same request ID. These tests disturb individual polls.
+// Normally, they are sent at these times:
+//
+//	0 ms   the short poll, which lasts 250 ms
+//	10 ms  the first long poll
+//	7.5 s  the second long poll
+//
+// The nodes are the fakes of backend_test.go. A node's fault function intercepts each call: it gets the call's number,
+// from 1, and serve, which applies the call. In the store of liveNode and liveStore, the owner "first" holds the key
+// "k" until the test calls releaseFirst.
 
-// If the newest poll returns early, a reordered poll has superseded it. The client must poll again
-// soon to keep its queue position.
+// The first long poll returns "held" immediately, as it does if the short poll arrives late and replaces it. The client
+// must send the second long poll early, to keep its place in the queue.
 func TestWaitReplacesSupersededPollPromptly(t *testing.T) {
 	node, store := liveNode(t)
-	thirdPollArrived := make(chan struct{})
+	secondLongPollArrived := make(chan struct{})
 	polls := pollOrder{node: node}
 	node.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
 		switch polls.rank(n) {
-		case 1:
+		case firstLongPoll:
 			return failCall(&lease.HeldError{
 				Record:        lease.Record{Key: "k", Owner: "first", Epoch: 1},
 				QueuePosition: 1,
 			})
-		case 2:
-			close(thirdPollArrived)
+		case secondLongPoll:
+			close(secondLongPollArrived)
 		}
 		return serve()
 	}
-	wantEarlyPoll(t, dial(t, node), store, thirdPollArrived)
+	wantEarlyPoll(t, dial(t, node), store, secondLongPollArrived)
 }
 
-// pollOrder distinguishes the short first poll of a wait from later ones. They use separate
-// connections, so they may arrive out of order.
+// pollOrder identifies the polls that a node receives. The number of a call is not enough, because polls use separate
+// connections, and may arrive out of order.
 type pollOrder struct {
-	node  *backend
-	later int
+	node      *backend
+	longPolls int // how many have arrived
 }
 
-// rank returns 0 if call n is a first poll, and otherwise its rank among the later polls, from 1. All
-// calls to the node must be acquires.
-func (o *pollOrder) rank(n int) (later int) {
-	const maxFirstPollMillis = 1000
-	o.node.set(func() {
-		if o.node.waits[n-1] > maxFirstPollMillis {
-			o.later++
-			later = o.later
-		}
-	})
-	return later
+// The results of [pollOrder.rank].
+const (
+	shortPoll      = 0
+	firstLongPoll  = 1
+	secondLongPoll = 2
+)
+
+// rank returns 0 if call n is a short poll, and otherwise its rank among the long polls, from 1. All calls to the node
+// must be acquires.
+func (o *pollOrder) rank(n int) int {
+	const maxShortPollMillis = 1000
+	o.node.mu.Lock()
+	defer o.node.mu.Unlock()
+	if o.node.waits[n-1] <= maxShortPollMillis {
+		return shortPoll
+	}
+	o.longPolls++
+	return o.longPolls
 }
 
-// wantEarlyPoll waits for "k", and releases it once soon is closed. That must happen before the
-// next regular poll, which is due after 7.5 s.
-func wantEarlyPoll(t *testing.T, client *client.Client, store lease.Store, soon chan struct{}) {
+// wantEarlyPoll starts an Acquire that waits for "k", and checks that pollArrived is closed before the regular time of
+// the second long poll. It then releases "k", and expects the Acquire to succeed.
+func wantEarlyPoll(t *testing.T, client *client.Client, store lease.Store, pollArrived chan struct{}) {
 	t.Helper()
 	done := make(chan error, 1)
 	go func() {
@@ -70,7 +84,7 @@ func wantEarlyPoll(t *testing.T, client *client.Client, store lease.Store, soon 
 		done <- err
 	}()
 	select {
-	case <-soon:
+	case <-pollArrived:
 	case <-time.After(7 * time.Second):
 		t.Error("no poll was sent within 7s")
 	}
@@ -78,32 +92,36 @@ func wantEarlyPoll(t *testing.T, client *client.Client, store lease.Store, soon 
 	assert.NoError(t, <-done)
 }
 
-// When an older poll reports that an unacknowledged grant has expired, the wait switches to a new
-// request ID even though a newer poll is in flight.
+// A poll fails with LostError if its request ID has had a grant, which has ended before the client heard of it. The
+// cluster grants a key only once per ID, so the wait needs a new ID.
+//
+// Here the short poll fails that way while the first long poll hangs. The wait must poll with a new ID immediately,
+// without waiting for the long poll.
 func TestWaitSwitchesRequestIDPromptly(t *testing.T) {
 	node, store := liveNode(t)
-	secondPollArrived := make(chan struct{})
-	thirdPollArrived := make(chan struct{})
+	firstLongPollArrived := make(chan struct{})
+	secondLongPollArrived := make(chan struct{})
 	polls := pollOrder{node: node}
-	var lost atomic.Bool
+	var reportedLost atomic.Bool
 	node.fault = func(ctx context.Context, n int, serve serveCall) (any, error) {
 		switch polls.rank(n) {
-		case 0:
-			if lost.Swap(true) { // the first poll under the new id
+		case shortPoll:
+			hasNewID := reportedLost.Swap(true) // the new ID begins with a short poll too
+			if hasNewID {
 				break
 			}
-			<-secondPollArrived
+			<-firstLongPollArrived
 			return failCall(&lease.LostError{Record: lease.Record{Key: "k", Owner: "first", Epoch: 1}})
-		case 1:
-			close(secondPollArrived)
+		case firstLongPoll:
+			close(firstLongPollArrived)
 			<-ctx.Done()
 			return nil, ctx.Err()
-		case 2:
-			close(thirdPollArrived)
+		case secondLongPoll:
+			close(secondLongPollArrived)
 		}
 		return serve()
 	}
-	wantEarlyPoll(t, dial(t, node), store, thirdPollArrived)
+	wantEarlyPoll(t, dial(t, node), store, secondLongPollArrived)
 	node.set(func() {
 		if ids := node.ids; len(ids) < 3 || ids[0] != ids[1] || ids[2] == ids[0] {
 			t.Errorf("request IDs = %q, want one ID twice and then a new one", ids)
@@ -111,12 +129,12 @@ func TestWaitSwitchesRequestIDPromptly(t *testing.T) {
 	})
 }
 
-// After a failed poll, the caller considers the cluster unavailable until it learns the owner, so
-// that must not take a whole long poll.
+// One poll fails, and OnAttempt reports that to the caller. The caller considers the cluster unavailable until
+// OnAttempt reports the key's owner. That report must follow within 1 s, not at the end of a long poll.
 func TestWaitReportsOwnerSoonAfterFailure(t *testing.T) {
 	for name, fails := range map[string]struct {
-		poll  int
-		after time.Duration
+		poll  int           // the number of the poll that fails
+		after time.Duration // how long that poll takes to fail
 	}{
 		"the first endpoint is down": {poll: 1},
 		"the leader is lost":         {poll: 2, after: time.Second},
@@ -156,10 +174,12 @@ func TestWaitReportsOwnerSoonAfterFailure(t *testing.T) {
 	}
 }
 
-// The response with a grant is delayed until another poll has reported that the lease is lost.
+// A wait must not return a grant that it knows to be lost:
 //
-// Poll 1 is granted epoch 2. That lease ends just before poll 2, so the wait changes its request ID. It must
-// ignore the response to poll 1, which arrives next, and return epoch 3.
+//	0 ms     Poll 1 is granted epoch 2, but its response is delayed.
+//	10 ms    The test releases epoch 2. Poll 2 reports the grant as lost, so the wait changes its request ID.
+//	100 ms   The response to poll 1 arrives. The wait must ignore it.
+//	210 ms   A poll with the new ID is granted epoch 3.
 func TestWaitIgnoresGrantForAbandonedRequestID(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := liveStore(t)

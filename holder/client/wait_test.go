@@ -55,8 +55,8 @@ func releaseFirst(t *testing.T, store lease.Store) {
 	assert.NoError(t, err)
 }
 
-// Polls share a request ID and overlap, at least four per TTL, so that the waiter keeps its queue
-// position.
+// An Acquire with a TTL of 4 s waits for 4 s. To keep its place in the queue, it must send all polls with one request
+// ID, and each before the previous poll has returned. It must also send at least four polls per TTL.
 func TestWaitSendsOverlappingPolls(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := liveStore(t)
@@ -129,8 +129,8 @@ func TestWaitTimeoutReturnsHeldError(t *testing.T) {
 	})
 }
 
-// With a deadline, a wait ends its last poll in time to hear "held". A cancellation comes without warning, and cuts off
-// a poll that may have been granted, so the outcome is unknown.
+// The context of a wait ends in two ways. If it has a deadline, the last poll is timed to return "held" before that
+// deadline. A cancellation instead cuts off a poll that may have been granted, so the outcome is unknown.
 func TestWaitOutcomeWhenContextEnds(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		_, client := startInBubble(t, 1, liveStore(t))
@@ -193,9 +193,9 @@ func TestWaitSurvivesLeaderChange(t *testing.T) {
 	onAttempt := lease.WaitObserver(func(lease.HeldError) { queued <- struct{}{} })
 	var newID atomic.Bool
 	b.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
-		var old bool
-		b.set(func() { old = b.ids[n-1] == b.ids[0] })
-		if old { // to each poll of that id: two may be in flight
+		var hasFirstID bool
+		b.set(func() { hasFirstID = b.ids[n-1] == b.ids[0] })
+		if hasFirstID { // two polls with that ID may be in flight, and both must fail
 			return failCall(&lease.LostError{Record: lease.Record{Key: "k", Owner: "o", Epoch: 1}})
 		}
 		newID.Store(true)
@@ -277,17 +277,20 @@ func TestPollsDoNotBlockOtherCalls(t *testing.T) {
 }
 
 // The machine is suspended for 20 s while a grant is on its way: the client's clock advances, but Go's timers do not.
-// Remaining must be 20 s shorter. The grant answers either a poll, or the ordinary acquire that ends a wait whose polls
-// have failed.
+// Remaining must be 20 s shorter than the TTL. A grant can arrive in two ways:
+//
+//	poll           The key is released during a long wait, and a poll gets it.
+//	final attempt  The only poll of a 1 ms wait fails. The client then sends an ordinary acquire, which gets the key.
 func TestWaitMeasuresRemainingOnClientClock(t *testing.T) {
 	const slept = 20 * time.Second
 	for name, wait := range map[string]time.Duration{"poll": long, "final attempt": time.Millisecond} {
 		t.Run(name, func(t *testing.T) {
 			node, store := liveNode(t)
 			clock := leasetest.NewManualClock(time.Now())
+			usesFinalAttempt := wait != long
 			var granted sync.Once
 			node.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
-				if wait < time.Second && n == 1 { // the only poll fails, which forces a final attempt
+				if usesFinalAttempt && n == 1 {
 					time.Sleep(10 * time.Millisecond)
 					releaseFirst(t, store)
 					return failCall(lease.ErrUnavailable)
@@ -298,7 +301,7 @@ func TestWaitMeasuresRemainingOnClientClock(t *testing.T) {
 				}
 				return resp, err
 			}
-			if wait == long {
+			if !usesFinalAttempt {
 				time.AfterFunc(50*time.Millisecond, func() { releaseFirst(t, store) })
 			}
 			client, err := client.Dial([]string{node.addr}, rarelyHedge(), client.WithClock(clock))
@@ -313,8 +316,8 @@ func TestWaitMeasuresRemainingOnClientClock(t *testing.T) {
 	}
 }
 
-// With 300 waits, the backoff grows to 1.5 s, less up to half for jitter. So each sends at most three polls in
-// 2 s.
+// The node fails every poll of 300 waits. With that many waits, the backoff grows to 1.5 s, and jitter shortens it to
+// no less than 0.75 s. So each wait sends at most three polls in 2 s. All must succeed soon after the node recovers.
 func TestWaitBackoffGrowsWithTheNumberOfWaits(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const waits = 300

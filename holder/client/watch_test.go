@@ -21,6 +21,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A watch is a stream of updates, whose position says where a new stream can resume. With Sync, it begins with a
+// listing of the current records. A node keeps only recent events, and rejects an older position as "compacted". These
+// tests script the streams of fake nodes, and check what the client makes of them.
+
 // watchNode is a fake node that handles watches with serve. If serve returns nil, the stream stays
 // open.
 type watchNode struct {
@@ -164,7 +168,8 @@ func TestWatchHasNoGapsOrDuplicates(t *testing.T) {
 	}
 }
 
-// One node retains events that the other two have compacted.
+// A watch resumes at position 5. If one of three nodes still has those events, the client must find it. If none has
+// them, the watch fails, unless Sync allows it to start over with a listing.
 func TestWatchTriesAllNodesBeforeReportingCompaction(t *testing.T) {
 	compacted := func(req lease.WatchRequest, send func(lease.WatchUpdate)) error {
 		if req.Sync {
@@ -250,10 +255,11 @@ func (c *countdownContext) Err() error {
 	return err
 }
 
-// The node also knows the deadline and may close the stream just before it. That is not a cluster
-// failure, wherever the client then notices the deadline.
+// The node knows the watch's deadline, and may close the stream just before it. The client must then report only the
+// deadline, and not an unavailable cluster.
 //
-// To cover each such place, the context ends at the client's nth call to ctx.Err after the first update, for each n.
+// The client can notice the deadline at several places. To cover them all, the context ends at the client's nth call to
+// ctx.Err after the first update, for each n.
 func TestWatchStreamClosedAtDeadlineIsNotFailure(t *testing.T) {
 	_, client := startWatchNodes(t, func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
 		send(lease.WatchUpdate{Position: positionAt(5)})
@@ -406,6 +412,8 @@ func TestObserveReportsEachOwnerOnce(t *testing.T) {
 	}
 }
 
+// The event of a renewal has no attributes, so Observe must repeat those of the grant. The address "x" of owner a must
+// survive a's renewal, but must not pass to the next owner, b.
 func TestRenewalsKeepTheAttributesOfTheirEpoch(t *testing.T) {
 	_, c := startWatchNodes(t, func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
 		send(lease.WatchUpdate{

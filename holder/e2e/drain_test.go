@@ -79,7 +79,7 @@ func (c *cluster) awaitMany(h *holder.Holder, prefix string, n int) []*holder.Le
 			defer cancel()
 			key := fmt.Sprintf("%s%06d", prefix, i)
 			leases[i], err = h.Acquire(ctx, key)
-			if err != nil { // Await costs more, but outlasts admission control
+			if err != nil { // an overloaded node may reject it; Await costs more, but keeps trying
 				leases[i], err = h.Await(ctx, key)
 			}
 			return err

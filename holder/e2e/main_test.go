@@ -13,6 +13,8 @@ import (
 
 var binaries proctest.Binaries
 
+// TestMain also lets the test binary act as a replica process. A test starts it with endpointsVariable set, and further
+// variables select the kind of replica.
 func TestMain(m *testing.M) {
 	if endpoints := os.Getenv(endpointsVariable); endpoints != "" {
 		if addr := os.Getenv(routedVariable); addr != "" {

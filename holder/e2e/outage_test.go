@@ -100,9 +100,10 @@ func (ts *tenures) check(t *testing.T) {
 	t.Logf("%d tenures", len(ts.list))
 }
 
-// The leader is killed repeatedly while 150 holders keep their keys and 50 contend for 25 keys.
+// The leader is killed repeatedly while 150 holders keep their keys, and 25 pairs of holders contend for one key each.
+// No holder may be fenced, and no key may have two owners at once.
 func TestLeaderKillsFenceNoHolder(t *testing.T) {
-	const perClient = 10
+	const perClient = 10 // holders
 	keepers := testsize.Pick(150, 30)
 	pairs := testsize.Pick(25, 5)
 	c := startCluster(t)
@@ -240,6 +241,8 @@ func TestShutdownHandsOffKeysAndReportsUnreleased(t *testing.T) {
 	for range keys {
 		require.NoError(t, <-acquired)
 	}
+
+	// The next holder waits for some of the keys.
 	next := c.holder(c.Dial(), holder.Config{Owner: "next", TTL: time.Minute})
 	const waiting = 20
 	// Each waiter sends on granted twice: nil once it is queued, and later the result of Await.
@@ -248,18 +251,20 @@ func TestShutdownHandsOffKeysAndReportsUnreleased(t *testing.T) {
 		go func() {
 			queued := make(chan struct{})
 			var once sync.Once
-			waiting := holder.WithWaitObserver(func(lease.HeldError) { once.Do(func() { close(queued) }) })
+			observer := holder.WithWaitObserver(func(lease.HeldError) { once.Do(func() { close(queued) }) })
 			go func() {
 				<-queued
 				granted <- nil
 			}()
-			_, err := next.Await(c.timeoutContext(), fmt.Sprintf("k%d", i), waiting)
+			_, err := next.Await(c.timeoutContext(), fmt.Sprintf("k%d", i), observer)
 			granted <- err
 		}()
 	}
 	for range waiting { // until all are queued
 		require.NoError(t, <-granted)
 	}
+
+	// The first holder releases all keys in a few batches, and the waiters get theirs.
 	before := first.Stats().Requests
 	require.NoError(t, first.Shutdown(c.timeoutContext()))
 	if n := first.Stats().Requests - before; n > 10 {
@@ -268,6 +273,7 @@ func TestShutdownHandsOffKeysAndReportsUnreleased(t *testing.T) {
 	for range waiting {
 		assert.NoError(t, <-granted)
 	}
+
 	// With all nodes paused, the next holder cannot release the keys that it has just received.
 	c.signalAll(syscall.SIGSTOP)
 	defer c.signalAll(syscall.SIGCONT)

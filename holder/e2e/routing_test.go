@@ -89,14 +89,14 @@ type fleet struct {
 	addrs        [maxReplicas]string
 	processes    [maxReplicas]*exec.Cmd    // nil unless running
 	outOfService [maxReplicas]sync.RWMutex // write-locked while the replica gets no load
-	// A request enters at a random replica below this index, or at the next one that is in service.
-	entries int
-	killing atomic.Bool // allows 502
-	served  atomic.Int64
-	unknown atomic.Int64
+	// The load balancer picks one of the first entryReplicas replicas, or the next one that is in service.
+	entryReplicas int
+	killing       atomic.Bool  // the test kills replicas, so a 502 is allowed
+	served        atomic.Int64 // successful responses
+	unknown       atomic.Int64 // responses with 502, whose request may have been executed
 
 	mu     sync.Mutex
-	latest [routedTenants]int // epochs
+	latest [routedTenants]int // the highest epoch in each tenant's responses
 	grants map[grantID]grant
 }
 
@@ -115,10 +115,10 @@ func startFleet(t *testing.T) *fleet {
 		t.Skip("takes up to 45 s")
 	}
 	f := &fleet{
-		cluster: startCluster(t),
-		entries: 3,
-		grants:  map[grantID]grant{},
-		web:     &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 64}},
+		cluster:       startCluster(t),
+		entryReplicas: 3,
+		grants:        map[grantID]grant{},
+		web:           &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 64}},
 	}
 	t.Cleanup(f.web.CloseIdleConnections)
 	for i := range f.addrs {
@@ -164,7 +164,7 @@ func (f *fleet) control(i int, path string) {
 
 // send sends one request through the load balancer, which never retries.
 func (f *fleet) send(tenant int) (pid int) {
-	i := rand.N(f.entries)
+	i := rand.N(f.entryReplicas)
 	for !f.outOfService[i].TryRLock() {
 		i = (i + 1) % maxReplicas
 	}
@@ -176,7 +176,7 @@ func (f *fleet) send(tenant int) (pid int) {
 // replica had forwarded it to that owner.
 func (f *fleet) post(addr string, tenant int, forwardedTo string) (pid int) {
 	f.mu.Lock()
-	floor := f.latest[tenant] // the response must not be from an older epoch
+	minEpoch := f.latest[tenant] // the response must not be from an older epoch
 	f.mu.Unlock()
 	// The largest body exceeds the 64 KiB that a forwarding replica keeps in memory.
 	size := []int{0, 10, 1000, 70_000}[rand.N(4)]
@@ -212,7 +212,7 @@ func (f *fleet) post(addr string, tenant int, forwardedTo string) (pid int) {
 			tenant, response.Status, received, size, err)
 		return 0
 	}
-	assert.GreaterOrEqual(f.T, epoch, floor, "tenant %d: process %d served an outdated epoch", tenant, pid)
+	assert.GreaterOrEqual(f.T, epoch, minEpoch, "tenant %d: process %d served an outdated epoch", tenant, pid)
 	f.recordResponse(grantID{tenant: tenant, epoch: epoch}, pid, number)
 	return pid
 }
@@ -314,7 +314,7 @@ func (f *fleet) settle(name string, change func()) int {
 	change()
 	began := time.Now()
 	grants := before
-	var skewed, moved time.Duration // when each was last seen
+	var skewed, moved time.Duration // when, after began, the last imbalance and the last move were seen
 	// Poll until quietTime has passed without a move, an unowned tenant, or a replica 20 % off the mean.
 	for tick := time.Tick(500 * time.Millisecond); time.Since(began) < max(skewed, moved)+quietTime; <-tick {
 		previous := grants
@@ -346,7 +346,7 @@ func TestRoutingStaysBalancedAndLosesNoRequest(t *testing.T) {
 			}
 		})
 	})
-	f.entries = 1
+	f.entryReplicas = 1
 	f.underLoad(func() {
 		moves := f.settle("scaling from 3 to 5", func() {
 			f.startReplica(3)
@@ -381,7 +381,8 @@ func TestRoutingKeepsOneOwnerThroughKillsAndPartitions(t *testing.T) {
 					return
 				}
 			}
-			f.post(f.addrs[0], tenant, owner) // as a replica with a stale cache does
+			// Forward a request to the former owner, as a replica with a stale cache does.
+			f.post(f.addrs[0], tenant, owner)
 		})
 		f.control(0, "/heal")
 		f.outOfService[0].Unlock()
@@ -394,7 +395,8 @@ func TestRoutingKeepsOneOwnerThroughKillsAndPartitions(t *testing.T) {
 	f.wantTakeovers(routedTenants / 2)
 }
 
-// ownerAt returns the owner name of the replica at addr.
+// ownerAt returns the owner name of the replica at addr. Each replica holds a key under MemberPrefix, whose attribute
+// "report" has its address.
 func (f *fleet) ownerAt(addr string) (owner string) {
 	f.Eventually("the replica has joined", func(ctx context.Context) bool {
 		page, _ := f.client.List(ctx, lease.ListRequest{Prefix: ondemand.MemberPrefix})

@@ -14,6 +14,14 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
+// This file has the checks for the service of service_test.go, whose replicas own tenants on a real cluster. It
+// evaluates two kinds of records, each with the span of time in which it was taken:
+//
+//   - A "sample" is a successful Check of a lease, and shows that its tenant had an owner.
+//   - A "probe" is a successful read by the test, and shows that the cluster was available.
+//
+// So a long gap between a tenant's samples is a time without an owner, and a gap between probes is an outage.
+
 // event is a fault to inject.
 type event struct {
 	name string
@@ -35,7 +43,7 @@ const grace = 3 * time.Second
 func (s *service) runEvent(e event) {
 	s.T.Helper()
 	began := reporter.Now()
-	before := s.latest()
+	before := s.latest() // the newest sample of each tenant
 	e.inject(s)
 	s.waitAllOwned()
 	ended := reporter.Now()
@@ -135,8 +143,9 @@ func (s *service) checkKeyExclusive(key string, samples []sample) {
 	}
 }
 
-// checkWrites checks that the resource accepted writes, in token order. Each line of its files is one write:
-// a sequence number, the highest token, the token of the write, and the verdict.
+// checkWrites checks the "resource", a directory to which the owners write with their epoch as the fencing token. It
+// must have accepted writes, and only in the order of their tokens. Each line of its files is one write: a sequence
+// number, the highest token, the token of the write, and the verdict.
 func (s *service) checkWrites() {
 	s.T.Helper()
 	files, err := os.ReadDir(s.dir)

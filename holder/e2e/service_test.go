@@ -138,7 +138,8 @@ func (s *service) waitAllOwned() {
 			}
 		}
 		for _, p := range s.replicas {
-			if n := loads[p.owner]; n < tenants/len(s.replicas) || n > tenants/len(s.replicas)+1 {
+			share := tenants / len(s.replicas) // rounded down, so some replicas have one more
+			if n := loads[p.owner]; n < share || n > share+1 {
 				return false
 			}
 		}
@@ -188,9 +189,11 @@ func (s *service) sleep(d time.Duration) {
 
 // Three replicas own 20 contended and 20 listed tenants while nodes and replicas fail.
 //
-// runEvent injects a fault, and checks that tenants lack an owner for little longer than the cluster is unavailable.
-// "lost" allows that much extra time, for a failed owner's leases to expire. "kept" means that every lease must
-// survive.
+// runEvent injects each fault. It checks that no tenant lacks an owner for much longer than the cluster itself is
+// unavailable. Two fields of an event adjust that check:
+//
+//	kept  every lease must survive the fault
+//	lost  the extra time allowed, in which the leases of a failed replica expire
 func TestTenantServiceSurvivesFaults(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow; other tests cover each fault separately")

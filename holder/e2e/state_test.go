@@ -110,13 +110,19 @@ func TestTakeoverDuringUpload(t *testing.T) {
 	old.signal(syscall.SIGCONT)
 	old.send("continue")
 	old.wantLine(string(statestore.LeaseEnded) + ": lease_") // expired_locally, or lost if the cluster was faster
+	// Each of the two owners has left an object when it opened the state, and the old owner two checkpoints.
 	if names, err := objects.List(c.timeoutContext(), ""); err != nil || len(names) != 4 {
 		t.Errorf("List = %q, %v, want 4 objects including the late checkpoint", names, err)
 	}
 	require.NoError(t, l.Release(c.timeoutContext()))
 
+	// Later owners also ignore the late checkpoint, and can publish their own.
 	l, state := acquireAndOpen("acknowledged")
-	require.NoError(t, errors.Join(state.Publish(c.timeoutContext(), []byte("newer")), state.GarbageCollect(c.timeoutContext()), l.Release(c.timeoutContext())))
+	require.NoError(t, errors.Join(
+		state.Publish(c.timeoutContext(), []byte("newer")),
+		state.GarbageCollect(c.timeoutContext()),
+		l.Release(c.timeoutContext()),
+	))
 	acquireAndOpen("newer")
 	if got := c.history(stateKey); got != "old:1 next:2 next:3 next:4" {
 		t.Errorf("history = %s, want old:1 next:2 next:3 next:4", got)

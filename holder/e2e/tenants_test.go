@@ -18,15 +18,19 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
-// resourceVariable names the directory of the fenced resource. With it set, a replica owns tenants until SIGTERM.
+// This file is the program that service_test.go runs as each replica. It owns tenants until SIGTERM, and prints lines
+// that the test checks. Each owner writes to a shared "resource", which rejects writes with an outdated epoch.
+
+// resourceVariable names the directory of the resource. If it is set, the test binary runs tenantsMain.
 const resourceVariable = "LEASENODE_E2E_RESOURCE"
 
-// tenants is the number of tenants of each kind: contended and listed.
+// tenants is the number of tenants of each kind.
 const tenants = 20
 
+// The key prefixes of the two kinds of tenants.
 const (
-	contended = "contended/"
-	listed    = "listed/"
+	contended = "contended/" // every replica tries to acquire all of them
+	listed    = "listed/"    // package ondemand spreads them evenly over the replicas
 )
 
 func tenantKeys(prefix string) []string {
@@ -69,6 +73,8 @@ func tenantService(endpoints string) error {
 		return err
 	}
 	fmt.Println("ready")
+
+	// Compete for the contended tenants.
 	var wg sync.WaitGroup
 	errs := make(chan error, tenants+2)
 	for _, key := range tenantKeys(contended) {
@@ -78,6 +84,8 @@ func tenantService(endpoints string) error {
 			}
 		})
 	}
+
+	// At SIGTERM, release both kinds of tenants concurrently.
 	<-ctx.Done()
 	shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), waitTimeout)
 	defer cancel()
@@ -99,7 +107,9 @@ type tenant struct{ resource *reporter.FileResource }
 // sampleInterval is how often an owner reports that it holds its lease.
 const sampleInterval = 100 * time.Millisecond
 
-// work writes to the resource, and reports the interval around each successful Check.
+// work writes to the resource until the lease ends. After each successful Check, it prints "held KEY EPOCH FROM UNTIL",
+// with the times just before and after that Check. It prints "wrong" if the resource rejects a lease that is still
+// held.
 func (t tenant) work(ctx context.Context, l *holder.Lease) error {
 	tick := time.NewTicker(sampleInterval)
 	defer tick.Stop()

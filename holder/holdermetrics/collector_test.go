@@ -24,7 +24,8 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// scrape returns the exposition of c, which must contain the samples and only documented metrics.
+// scrape returns the metrics of c as text, which must contain the samples and only documented metrics. A sample omits
+// the prefix of its name, such as "leasenode_holder_".
 func scrape(t *testing.T, c prometheus.Collector, samples ...string) string {
 	t.Helper()
 	registry := prometheus.NewPedanticRegistry()
@@ -75,6 +76,7 @@ func TestCollectorFollowsLeases(t *testing.T) {
 			t.Error("a holder without leases reports a deadline")
 		}
 
+		// The deadline of "idle" is 8 s away. After a sleep of 2 s and a renewal that takes 1 s, 5 s are left.
 		_, err = h.Acquire(t.Context(), "idle")
 		require.NoError(t, err)
 		time.Sleep(2 * time.Second)
@@ -84,12 +86,14 @@ func TestCollectorFollowsLeases(t *testing.T) {
 		scrape(t, c, "leases_held 2", "time_to_deadline_seconds 5", "renewals_total 1", "renewal_duration_seconds_sum 1",
 			`renewal_duration_seconds_bucket{le="0.512"} 0`, `renewal_duration_seconds_bucket{le="1.024"} 1`)
 
+		// Both leases are fenced: "renewed" after a failed renewal, and "idle" without any attempt.
 		store.Partition()
 		_ = l.Renew(t.Context())
 		time.Sleep(time.Minute)
 		scrape(t, c, "leases_held 0", "failures_total 1", `fences_total{cause="unreachable"} 1`,
 			`fences_total{cause="expired"} 1`)
 
+		// The store now reports "renewed" as lost, which does not count as another fence.
 		store.Heal()
 		_ = l.Renew(t.Context())
 		scrape(t, c, "leases_lost_total 1", `fences_total{cause="expired"} 1`, "renewal_duration_seconds_count 3")

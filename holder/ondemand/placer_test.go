@@ -23,17 +23,21 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// These tests run several replicas of one service on a fake clock, with a TTL of 10 s. Most start replicas with
-// join, create keys with visit or use, and check with wantBalance where the keys end up.
+// These tests check how keys spread over the replicas of one service, on a fake clock with a TTL of 10 s. Most start
+// replicas with join, create keys with visit or use, and check with wantBalance where the keys end up. r.store is one
+// replica's connection to the lease store, which a test can break.
 //
-// Their timing follows from the defaults. Balancing begins when an imbalance has lasted for 3 s, and then moves
-// keys five times per second. A peer has 2 s to respond to the offer of a key. A move waits for callers for 15 s.
-// Replicas send each other messages by acquiring their membership leases again, so a fault in Acquire also delays
-// or loses messages.
+// A key starts when it is requested, or on its own if it is "listed" in Config.Keys. A "caller" is a request that is
+// using a key. To move a key, its owner offers it to a peer, waits for the callers, and cuts off any that remain.
 //
-// A "listed" key is in Config.Keys, and starts without a request. r.store is one replica's connection to the store,
-// which a test can break. r.wantRoute(key, "epoch 2") expects that r serves key itself at that epoch, and keeps the key
-// in use until Done is called.
+// The sleeps follow from these defaults:
+//
+//	 3 s  how long an imbalance lasts before balancing begins; it then moves keys five times per second
+//	 2 s  how long a peer has to respond to an offer
+//	15 s  how long a move waits for callers
+//
+// Replicas talk through the store: each holds a "membership" lease, and acquires it again to publish new attributes. So
+// a fault in Acquire also delays or loses their messages.
 
 // fleet is the replicas of one service. It checks that a key never has two workers.
 type fleet struct {
@@ -164,10 +168,10 @@ func TestPlacementStaysBalancedWithFewMoves(t *testing.T) {
 				}
 				f.wantBalance(n, all...)
 
-				// Scale from three to five. Two fifths of the keys have to move, and half as many again are
-				// tolerated.
+				// Scale from three to five. Two fifths of the keys have to move, and the test allows 50% more.
 				all = append(all, f.join(2, c)...)
-				require.LessOrEqual(f, f.wantBalance(n, all...), n*2/5*3/2)
+				minMoves := n * 2 / 5
+				require.LessOrEqual(f, f.wantBalance(n, all...), minMoves*3/2)
 
 				// Lose a replica.
 				all[0].store.Partition()
@@ -201,15 +205,15 @@ func TestBalancingWorksWithSlowStoreAndHooks(t *testing.T) {
 	})
 }
 
-// use starts a caller that keeps using key until a move cuts it.
+// use starts a caller that keeps using key until a move cuts it off. r must serve key itself, at epoch 1.
 func (r *replica) use(key string) *ondemand.Route[int] {
 	route := r.wantRoute(key, "epoch 1")
 	context.AfterFunc(route.Context, route.Done)
 	return route
 }
 
-// a has two idle keys, one with a stream, and one with two long requests. A second replica must get the idle keys.
-// With four replicas, one more key has to move, which must be the stream.
+// Replica a has four keys: two are idle, one has a stream, and one has two long requests. A second replica must get the
+// idle keys. With four replicas, one more key has to move, which must be the one with the stream.
 func TestBalancingMovesStreamsLateAndOverlappingCallersLast(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		a := f.joinOne(config{})
@@ -262,12 +266,15 @@ func TestReplicaThatCannotServeAttractsNoKeys(t *testing.T) {
 			}
 			return errors.New("no disk")
 		}})
-		require.Equal(f, 3, broken.visit(90)) // after three failures, it leaves new keys to its peers
+		// visit returns the number of failures. After three, the replica leaves new keys to its peers.
+		require.Equal(f, 3, broken.visit(90))
 		for range 60 {
 			time.Sleep(2 * time.Second)
 			require.Zero(f, broken.visit(90))
 		}
 		require.Less(f, broken.Metrics().Moves[ondemand.ReasonFailed], uint64(15))
+
+		// Once it is repaired, it gets its share.
 		repaired.Store(true)
 		time.Sleep(time.Minute)
 		f.wantBalance(90, all[0], all[1], broken)
@@ -305,8 +312,11 @@ func TestListedKeysSurviveIdlenessOutagesAndNewLists(t *testing.T) {
 	})
 }
 
-// Work runs three times. It returns early at epoch 1, so the key starts again at epoch 2. A fence then ends the
-// second run, and the third begins when the same lease resumes.
+// Work runs three times:
+//
+//  1. At epoch 1, it returns early, so the key stops, and starts again.
+//  2. At epoch 2, it runs until a partition fences the lease.
+//  3. It runs again when that same lease resumes.
 func TestWorkRestartsAfterFenceOrEarlyReturn(t *testing.T) {
 	withService(t, func(s service) {
 		runs := make(chan context.Context, 10)
@@ -390,8 +400,8 @@ func TestDrainSkipsAReplicaThatDrainsToo(t *testing.T) {
 	})
 }
 
-// A replica publishes its key count. The response takes a second, and is then lost. During that second, the replica
-// drains, and offers its key to the peer. The offer must arrive nevertheless.
+// A replica publishes its key count in its membership lease. The response takes a second, and is then lost. During that
+// second, the replica drains, and offers its key to the peer. The offer must arrive nevertheless.
 func TestMembershipLosesNoMessageAfterAnUnknownOutcome(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		all := f.join(2, config{})
@@ -488,14 +498,14 @@ func TestDrainDoesNotSpendItsDeadlineOnASilentPeer(t *testing.T) {
 	})
 }
 
+// Replica a offers a key to b, but is partitioned when b accepts ("claims") it. A later drain must still move that key.
 func TestDrainMovesAKeyWhoseClaimWasLost(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		a := f.joinOne(config{})
 		a.visit(2)
 		f.latency = 300 * time.Millisecond
 		b := f.joinOne(config{})
-		// Wait until b reacts to the offer of a key. Then partition a, so that it misses b's acceptance (the
-		// claim).
+		// b's next Acquire is its reaction to the offer.
 		for calls := b.store.Calls(leasetest.Acquire); b.store.Calls(leasetest.Acquire) == calls; {
 			time.Sleep(50 * time.Millisecond)
 		}
@@ -549,8 +559,9 @@ func TestBalancingMovesAKeyToAReplicaThatLostTheRaceForIt(t *testing.T) {
 	})
 }
 
-// As above, late waits for k/0 because of a's offer, and then claims it from winner. When late drains, it must
-// notify winner, or winner would cut its caller for a move that has no successor.
+// As in the previous test, winner gets k/0, and late stays in the key's wait queue. winner then tries to give the key
+// away, and late accepts. While that move waits for winner's caller, late drains. It must notify winner, or winner
+// would cut off the caller for a move that has no destination.
 func TestMoveEndsWithASuccessorThatLostTheRaceForTheKey(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		all := f.join(2, config{})
@@ -560,7 +571,7 @@ func TestMoveEndsWithASuccessorThatLostTheRaceForTheKey(t *testing.T) {
 		require.NoError(f, a.Shutdown(f.Context()))
 		late.store.FailAll(leasetest.Acquire, leasetest.Fault{})
 		winner := f.joinOne(config{})
-		route := winner.wantRoute("k/0", "epoch 2")
+		route := winner.wantRoute("k/0", "epoch 2") // the caller, which never finishes
 
 		winner.SetMode(ondemand.ModeEvacuating)
 		time.Sleep(5 * time.Second)
@@ -582,12 +593,12 @@ func TestBalancingIncludesAReplicaThatRespondsSlowly(t *testing.T) {
 	})
 }
 
-// A replica that is ahead asks its peer to start new keys. If it can tell that the peer is dead, it must not wait
-// 2 s for a response.
+// A replica that has more keys than its peer asks that peer to start new keys. If it can tell that the peer is dead, it
+// must not wait 2 s for a response.
 func TestAssignmentDoesNotWaitForADeadReplica(t *testing.T) {
 	for name, reveal := range map[string]func(*fleet, *replica){
 		"probe fails": func(f *fleet, dead *replica) { f.unreachable.Store(dead.Address(), true) },
-		// A supervisor ends the membership of a crashed replica by acquiring its lease without a report.
+		// A supervisor ends the membership of a crashed replica by acquiring its lease without attributes.
 		"membership is ended": func(f *fleet, dead *replica) {
 			page, err := f.memory.List(f.Context(), lease.ListRequest{Prefix: ondemand.MemberPrefix})
 			require.NoError(f, err)

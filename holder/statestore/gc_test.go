@@ -14,9 +14,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// In these tests, w.acquire returns a lease with the next epoch. w.open(l, want) opens the state, and checks
-// that it restores the checkpoint want. Objects are written as epoch/number: "1/0 1/3" is the open marker of
-// epoch 1 and its third checkpoint. "1.2/0" is the marker of the second Open in epoch 1.
+// An owner saves its state as numbered objects, its "checkpoints". Before those, Open stores object 0, a "marker" that
+// names the checkpoint which it has restored. These tests write objects as epoch/number, so "1/0 1/3" is the marker of
+// epoch 1 and its third checkpoint.
+//
+// w.acquire returns a lease with the next epoch. w.open(l, want) opens the state, and checks that it restores the
+// checkpoint want. w.publish saves a checkpoint.
 
 // collect runs a garbage collection, and checks which objects are left.
 func (w *harness) collect(s *statestore.State, left string) {
@@ -55,10 +58,8 @@ func TestGarbageCollectKeepsLatestCheckpoint(t *testing.T) {
 	})
 }
 
-// Wherever a collection stops, Open restores the newest checkpoint and the next collection deletes
-// the rest.
-//
-// The collection needs four deletions, so a fault after the fourth has no effect.
+// A collection needs four deletions, and a fault stops it after 0 to 3 of them, or not at all. Wherever it stops, the
+// next owner must restore the newest checkpoint, and its collection must delete the rest of the garbage.
 func TestGarbageCollectPartialFailure(t *testing.T) {
 	for deletions := range 5 {
 		for name, fail := range map[string]func(w *harness){
@@ -75,6 +76,8 @@ func TestGarbageCollectPartialFailure(t *testing.T) {
 					for _, checkpoint := range []string{"b", "c", "d"} {
 						w.publish(s, checkpoint)
 					}
+
+					// Reopen the state on a store that injects the fault after that many deletions.
 					left := deletions
 					w.objects.Heal()
 					store := &deletingStore{ObjectStore: w.objects, before: func() {
@@ -91,6 +94,7 @@ func TestGarbageCollectPartialFailure(t *testing.T) {
 					} else {
 						assert.ErrorIs(t, err, statestore.ErrUnavailable, "a fault after %d deletions", deletions)
 					}
+
 					w.release(l)
 					w.collect(w.open(w.acquire("r3"), "d"), "2/3 3/0")
 				})
@@ -110,6 +114,8 @@ func (s *deletingStore) DeletePrefix(ctx context.Context, prefix string) error {
 	return s.ObjectStore.DeletePrefix(ctx, prefix)
 }
 
+// New checkpoints appear just before a collection lists the objects: first from the same owner, then from the next one.
+// The collection must keep them, and also the checkpoint that was the newest when it began.
 func TestGarbageCollectKeepsConcurrentCheckpoints(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r1")
@@ -129,6 +135,8 @@ func TestGarbageCollectKeepsConcurrentCheckpoints(t *testing.T) {
 	})
 }
 
+// One deletion removes all objects whose names have a common prefix. Numbers in names are padded with zeros, so the
+// prefix "12x" covers 120 to 129. The garbage of 12 epochs and 1,233 checkpoints thus takes only 40 deletions.
 func TestGarbageCollectDeletesByPrefix(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		for range 12 {

@@ -18,6 +18,10 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// The owner of a key saves its state as "checkpoints" in an object store, and the next owner restores the newest.
+// Objects are named key/epoch/generation/number. The generation counts the calls of Open within an epoch. Number 0 is
+// the marker that Open writes, here called an "opening", and the checkpoints follow from 1.
+
 const (
 	testKey = "orders/7"
 	ttl     = 10 * time.Second
@@ -26,11 +30,10 @@ const (
 // noCheckpoint is what [harness.open] expects if Open restores nothing.
 const noCheckpoint = "-"
 
-// dir is the prefix of testKey's objects.
+// dir is the prefix of testKey's objects. The key's slash is escaped as _2f.
 const dir = "orders_2f7/"
 
-// These patterns select the objects that a fault affects: checkpoints, open markers, which have number 0, or
-// all.
+// These patterns select the objects that a fault affects, by the number at the end of their names.
 var (
 	checkpoints = regexp.MustCompile(`/0*[1-9][0-9]*$`)
 	openings    = regexp.MustCompile(`/0+$`)
@@ -38,7 +41,7 @@ var (
 	anything = regexp.MustCompile(`^`)
 )
 
-// harness is an in-memory lease store and object store, in a bubble.
+// harness is an in-memory lease store and object store, in virtual time.
 type harness struct {
 	t       *testing.T
 	leases  *leasetest.Memory
@@ -58,7 +61,7 @@ func withHarness(t *testing.T, test func(t *testing.T, w *harness)) {
 
 func newLeases() *leasetest.Memory { return leasetest.NewMemory(lease.NewSystemClock()) }
 
-// advance moves the bubble's clock forward.
+// advance moves the virtual time forward.
 func advance(d time.Duration) { time.Sleep(d) }
 
 // acquire acquires testKey with a new holder.

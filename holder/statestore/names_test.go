@@ -11,9 +11,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// An object's name has two parts. keyDir escapes the lease's key, and a ref gives the object's epoch, generation and
+// number, each padded to 20 digits so that names sort in the order of writing.
+
 // Names are part of the storage format and must never change.
 func TestObjectNames(t *testing.T) {
-	long := strings.Repeat("ä", lease.MaxKeyBytes/2)
+	long := strings.Repeat("ä", lease.MaxKeyBytes/2) // its name is cut off, and ends with a hash of the key
 	for key, want := range map[string]string{
 		"orders":      "orders",
 		"orders/7":    "orders_2f7",
@@ -27,13 +30,15 @@ func TestObjectNames(t *testing.T) {
 			t.Errorf("keyDir(%.20q) = %s, want %s", key, got, want)
 		}
 	}
-	r := ref{math.MaxUint64, 2, 7}
+	r := ref{epoch: math.MaxUint64, generation: 2, number: 7}
 	if got := r.String(); got != "18446744073709551615/00000000000000000002/00000000000000000007" {
 		t.Errorf("ref.String() = %s, want three numbers padded to 20 digits", got)
 	}
 }
 
+// Different keys must get different, valid directory names.
 func TestKeyDirIsUnique(t *testing.T) {
+	// The first generator uses few characters, so that it produces near collisions such as "/" and "_2f".
 	keys := rapid.OneOf(rapid.StringMatching(`[a-c_./2f]{1,12}`), rapid.StringN(1, -1, lease.MaxKeyBytes))
 	rapid.Check(t, func(t *rapid.T) {
 		a := keys.Draw(t, "a")
@@ -60,8 +65,17 @@ func TestRefRoundTripAndOrder(t *testing.T) {
 			t.Errorf("%s and %s do not sort numerically", a, b)
 		}
 	})
+
 	const one, rest = "00000000000000000001", "/00000000000000000001/00000000000000000001"
-	for _, s := range []string{"", "1/1/1", one, one + "/" + one, one + rest + "/1", one + rest + "x", "00000000000000000000" + rest, "99999999999999999999" + rest} {
+	for _, s := range []string{
+		"",
+		"1/1/1",              // not padded
+		one, one + "/" + one, // too few parts
+		one + rest + "/1",             // too many
+		one + rest + "x",              // trailing garbage
+		"00000000000000000000" + rest, // epoch 0
+		"99999999999999999999" + rest, // overflows uint64
+	} {
 		if got, ok := parseRef(s); ok {
 			t.Errorf("parseRef(%q) = %v, want a failure", s, got)
 		}

@@ -82,7 +82,9 @@ func TestOpenFailsIfLeaseEnds(t *testing.T) {
 	})
 }
 
-// A paused owner that opens the state after a takeover could restore a stale checkpoint.
+// A paused owner that opens the state after a takeover could restore a stale checkpoint. Here its lease expires and is
+// taken over during its Open. That Open must fail while it cannot reach the lease store, and so must a later one that
+// can.
 func TestOpenRejectsFormerOwner(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		old, leases := w.acquirePaused()
@@ -239,18 +241,18 @@ func TestOpenDetectsCorruption(t *testing.T) {
 				w.open(l, "a state of 1") // whose opening names the checkpoint
 				w.release(l)
 				test.corrupt(t, w.memory)
-				// From here on, checkpoint is the content that Open returns, which must be nil.
-				_, checkpoint, err := statestore.Open(t.Context(), w.objects, w.acquire("r3"))
+				_, restored, err := statestore.Open(t.Context(), w.objects, w.acquire("r3"))
 				corrupt, ok := errors.AsType[*statestore.CorruptError](err)
-				if !ok || !strings.Contains(corrupt.Error(), test.want) || checkpoint != nil {
-					t.Errorf("Open = %q, %v, want a CorruptError with %q", checkpoint, err, test.want)
+				if !ok || !strings.Contains(corrupt.Error(), test.want) || restored != nil {
+					t.Errorf("Open = %q, %v, want a CorruptError with %q", restored, err, test.want)
 				}
 			})
 		})
 	}
 }
 
-// A newly bootstrapped cluster restarts its epochs at 1.
+// A newly bootstrapped cluster restarts its epochs at 1. Its first owner must not open a state that has reached epoch
+// 3.
 func TestOpenRejectsStateOfAnotherCluster(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		for range 3 {

@@ -16,12 +16,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// In these tests, w.acquire returns a lease with the next epoch. w.open(l, want) opens the state, and checks
-// that it restores the checkpoint want. Objects are written as epoch/number: "1/0 1/3" is the open marker of
-// epoch 1 and its third checkpoint. "1.2/0" is the marker of the second Open in epoch 1.
+// An owner opens a key's State, and publishes checkpoints of it to an object store. The next Open restores the newest
+// checkpoint. The tests use these helpers from other files:
 //
-// w.objects is the object store, with fault injection, and the pattern checkpoints limits a fault to uploads of
-// checkpoints. w.collect(s, left) collects garbage, and checks which objects are left.
+//	w.acquire(owner)    a lease with the next epoch
+//	w.open(l, want)     opens the state, and checks that it restores the checkpoint want
+//	w.collect(s, left)  collects garbage, and checks which objects are left
+//	w.objects           the object store, with fault injection
+//	checkpoints         a pattern that limits a fault to the uploads of checkpoints
+//
+// Objects are listed as epoch/number. Open writes number 0, so "1/0 1/3" is the Open of epoch 1 and its third
+// checkpoint. "1.2/0" is the second Open in epoch 1.
 
 // wantOutcome checks a PublishError. cause may be nil.
 func wantOutcome(t *testing.T, err error, outcome statestore.Outcome, cause error) {
@@ -120,8 +125,8 @@ func uploadFaults() map[string]uploadFault {
 // last checkpoint that reached the store.
 func TestPublishWithStoreFaults(t *testing.T) {
 	for name, test := range uploadFaults() {
-		for _, again := range []string{"", "c"} {
-			t.Run(name+" "+again, func(t *testing.T) {
+		for _, third := range []string{"", "c"} {
+			t.Run(name+" "+third, func(t *testing.T) {
 				withHarness(t, func(t *testing.T, w *harness) {
 					l := w.acquire("r")
 					s := w.open(l, noCheckpoint)
@@ -135,9 +140,9 @@ func TestPublishWithStoreFaults(t *testing.T) {
 					}
 					w.objects.Heal()
 					want := test.after
-					if again != "" {
-						w.publish(s, again)
-						want = again
+					if third != "" {
+						w.publish(s, third)
+						want = third
 					}
 					w.release(l)
 					w.open(w.acquire("next"), want)

@@ -37,9 +37,11 @@ func seedCount() int {
 	return 200
 }
 
-// Replicas contend for a key on stores that delay and fail requests, lose responses, and apply
-// abandoned requests late. Every other run also has slow clocks, so that replicas overrun their
-// leases.
+// Three replicas contend for a key. Each owner restores the key's saved state, its "checkpoint", and publishes new
+// ones. The object store delays and fails requests, loses responses, and applies abandoned requests late. Every other
+// run also has slow clocks, so that replicas keep working after their leases have expired.
+//
+// Whatever happens, each owner must restore a continuation of the previous owner's state: see checkRestored.
 func TestRandomRuns(t *testing.T) {
 	n := seedCount()
 	var total counts
@@ -70,8 +72,14 @@ func TestRandomRuns(t *testing.T) {
 	}
 }
 
-// counts tallies outcomes.
-type counts struct{ opened, reopened, published, rejected, ended, unknown, collected int }
+// counts tallies outcomes, to show that the runs reach them all.
+type counts struct {
+	opened, reopened int // successful calls of Open, and those among them in the same epoch as the previous one
+	collected        int // successful garbage collections
+
+	// The outcomes of Publish: success, NotPublished, LeaseEnded, and any other.
+	published, rejected, ended, unknown int
+}
 
 func (c *counts) add(o counts) {
 	c.opened += o.opened
@@ -100,8 +108,8 @@ type randomRun struct {
 	counts       counts
 }
 
-// chance returns true with probability 1/n.
-func (r *randomRun) chance(n int) bool { return r.intN(n) == 0 }
+// oneIn returns true with probability 1/n.
+func (r *randomRun) oneIn(n int) bool { return r.intN(n) == 0 }
 
 func (r *randomRun) intN(n int) int {
 	r.mu.Lock()
@@ -184,9 +192,9 @@ func (r *randomRun) runOwner(
 
 // publish publishes new changes and collects garbage at random, until it is fenced or randomly stops.
 func (r *randomRun) publish(ctx context.Context, l *holder.Lease, state *statestore.State, changes []string) error {
-	for !r.chance(15) && ctx.Err() == nil {
+	for !r.oneIn(15) && ctx.Err() == nil {
 		r.sleepUpTo(2 * time.Second)
-		if r.chance(3) {
+		if r.oneIn(3) {
 			if state.GarbageCollect(ctx) == nil {
 				r.count(&r.counts.collected)
 			}
@@ -229,10 +237,13 @@ func (r *randomRun) checkRestored(epoch uint64, changes []string) {
 	if epoch == r.lastEpoch {
 		r.counts.reopened++
 	}
-	// History must not fork. The checkpoint must extend what the previous owner restored, and only by changes
-	// from that owner's epoch or later.
+
+	// History must not fork. If epoch 3 restored "0 2", the next owner may restore "0 2 5", but not "0 5". Change 5
+	// must also be from epoch 3 or later, and not a late upload of an earlier owner.
 	if epoch >= r.lastEpoch {
-		if len(changes) < len(r.lastRestored) || !slices.Equal(changes[:len(r.lastRestored)], r.lastRestored) {
+		extendsPrevious := len(changes) >= len(r.lastRestored) &&
+			slices.Equal(changes[:len(r.lastRestored)], r.lastRestored)
+		if !extendsPrevious {
 			r.t.Errorf("epoch %d restored %v, but epoch %d restored %v", r.lastEpoch, r.lastRestored, epoch, changes)
 			return
 		}
@@ -244,11 +255,13 @@ func (r *randomRun) checkRestored(epoch uint64, changes []string) {
 		r.lastEpoch = epoch
 		r.lastRestored = changes
 	}
+
 	for _, change := range changes {
 		if r.rejected[change] {
 			r.t.Errorf("epoch %d restored %s, which was reported as not published", epoch, change)
 		}
 	}
+
 	// No acknowledged change may be lost. Runs with slow clocks are exempt: there, a former owner can still acknowledge
 	// a change after its successor has opened the state.
 	for change, at := range r.acked {

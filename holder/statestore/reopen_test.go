@@ -11,10 +11,17 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// In these tests, w.acquire returns a lease with the next epoch. w.open(l, want) opens the state, and checks
-// that it restores the checkpoint want. Objects are written as epoch/number: "1/0 1/3" is the open marker of
-// epoch 1 and its third checkpoint. "1.2/0" is the marker of the second Open in epoch 1. SlowPuts runs a
-// function in the middle of an upload, of either open markers ("openings") or checkpoints.
+// An owner opens its state, which restores the latest "checkpoint", and then publishes new checkpoints. Each Open first
+// stores a marker object. An owner may open its state again in the same epoch, after which the earlier State must no
+// longer publish. These tests let an Open race with other calls.
+//
+//	w.acquire(owner)                 returns a lease with the next epoch
+//	w.open(l, want)                  opens the state, and checks that it restores the checkpoint want
+//	w.objects.SlowPuts(openings, f)  runs f in the middle of each upload of a marker; SlowPuts(nil, nil) stops that
+//	w.collect(s, left)               collects garbage, and checks which objects are left
+//
+// Objects are written as epoch/number, where number 0 is the marker. "1.2/0" is the marker of the second Open in epoch
+// 1.
 
 func wantConflict(t *testing.T, err error) {
 	t.Helper()
@@ -23,6 +30,7 @@ func wantConflict(t *testing.T, err error) {
 	}
 }
 
+// While a second Open is uploading its marker, the first State must already refuse to publish or collect garbage.
 func TestOlderStateEndsWhenOpenBegins(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
@@ -41,6 +49,7 @@ func TestOlderStateEndsWhenOpenBegins(t *testing.T) {
 	})
 }
 
+// While one Open is uploading its marker, a second Open completes and publishes. The first Open must fail.
 func TestLaterOfTwoConcurrentOpensWins(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
@@ -54,8 +63,9 @@ func TestLaterOfTwoConcurrentOpensWins(t *testing.T) {
 	})
 }
 
-// The response to a put is lost, and the checkpoint is restored and garbage-collected before
-// Publish can verify it.
+// The response to the upload of checkpoint "a" is lost, so Publish reads the object back to see whether it exists. Just
+// before that read, a second Open restores "a", replaces it, and deletes it. Publish finds nothing, but must not report
+// that "a" was never published.
 func TestRestoredCheckpointIsNotReportedAsUnpublished(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		l := w.acquire("r")
@@ -76,6 +86,8 @@ func TestRestoredCheckpointIsNotReportedAsUnpublished(t *testing.T) {
 	})
 }
 
+// A paused owner's Open is about to read checkpoint "a", when the next owner takes over and deletes it. That Open must
+// report a lost lease, and not a corrupt store.
 func TestCheckpointCollectedByNextOwnerIsNotReportedAsCorrupt(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		old, _ := w.acquirePaused()
@@ -92,7 +104,8 @@ func TestCheckpointCollectedByNextOwnerIsNotReportedAsCorrupt(t *testing.T) {
 	})
 }
 
-// Another cluster that shares the store can have the same epoch and generation.
+// Two clusters share one store, and both grant epoch 1, so their owners' markers have the same name. The other owner's
+// marker arrives first. Open must fail, and not take that marker for its own upload.
 func TestForeignObjectIsNotMistakenForOwnUpload(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		other := &harness{t: t, leases: newLeases(), objects: w.objects}

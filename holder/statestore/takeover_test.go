@@ -16,12 +16,15 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// These tests end a lease while its owner is publishing. w.open(l, want) opens the state, and checks that it
-// restores the checkpoint want. SlowPuts runs a function in the middle of an upload, of either open markers
-// ("openings") or checkpoints.
+// An owner saves its state by publishing a "checkpoint" to the object store, and the next owner restores the latest
+// checkpoint when it opens the state. These tests end a lease while its owner is publishing.
+//
+// w.open(l, want) opens the state under the lease l, and checks that it restores the checkpoint want.
+// w.objects.SlowPuts(checkpoints, f) runs f in the middle of each upload of a checkpoint, and SlowPuts(nil, nil) stops
+// that.
 
-// An upload in flight when the lease ends still completes. If the next owner has already opened the
-// state, it is never restored.
+// The key changes owners during the upload of the checkpoint "late". The upload completes, but Publish fails. If the
+// next owner has opened the state before the upload arrives, no owner may ever restore "late". Otherwise, all must.
 func TestTakeoverDuringUpload(t *testing.T) {
 	for name, test := range map[string]struct {
 		opened bool // before the upload arrives
@@ -112,8 +115,9 @@ func TestPublishDuringShutdown(t *testing.T) {
 	}
 }
 
-// The old owner's machine was paused, so it holds its lease by its own clock, and publishes at
-// the same time as the new one.
+// The old owner's machine was paused, so it still holds its lease by its own clock, and publishes at the same time as
+// the new owner. Both uploads succeed, under the object names of their own epochs. A third owner must restore the
+// checkpoint of the new owner.
 func TestPublishRacesWithFormerOwner(t *testing.T) {
 	withHarness(t, func(t *testing.T, w *harness) {
 		old, _ := w.acquirePaused()
@@ -128,7 +132,7 @@ func TestPublishRacesWithFormerOwner(t *testing.T) {
 		go func() { results <- s2.Publish(t.Context(), []byte("b")) }()
 		for range 2 {
 			if err := <-results; err != nil {
-				t.Error(err) // both succeed: only the object names protect against a frozen clock
+				t.Error(err) // the old owner cannot know that it is late
 			}
 		}
 		w.release(next)

@@ -122,12 +122,13 @@ func TestFormerOwnerDeletesNothing(t *testing.T) {
 }
 
 // The store must become small again after many moves, after enough uploads for a compaction, and after a large
-// table is dropped. The limit on objects allows for the unneeded markers, which are deleted only 16 at a time.
+// table is dropped.
 func TestSpaceFollowsTheDatabase(t *testing.T) {
 	s := newService(t)
 	r := s.replica(withoutHistory)
 	awaitSmall := func() {
 		s.await("the garbage is deleted", func() bool {
+			// Each owner leaves a small marker object. Unneeded markers are deleted only 16 at a time, so some remain.
 			paths, bytes := s.files("")
 			return len(paths) < 26 && bytes < 100<<10
 		})
@@ -148,9 +149,11 @@ func TestSpaceFollowsTheDatabase(t *testing.T) {
 	require.Equal(t, "a"+strings.Repeat("b", 33), r.start(acme).notes())
 }
 
-// The application is like a typical one for Node.js: it has one connection and no busy timeout, so it fails if a
-// checkpoint has the write lock. A checkpoint therefore waits for the requests in progress, for up to maxQuietWait.
-// Each request writes 100 kB, so the WAL would outgrow the limit below without checkpoints.
+// A checkpoint keeps SQLite's WAL small, but takes the write lock. A typical Node.js application has no busy timeout,
+// so its write would then fail. A checkpoint therefore waits for the requests in progress, for up to maxQuietWait.
+//
+// Here two clients send such requests, of 100 kB each. Only one that is slower than maxQuietWait may fail, and the WAL
+// must stay small.
 func TestCheckpointsLimitTheWALAndNeverBlockARequest(t *testing.T) {
 	r := newService(t).replica()
 	o := r.start(acme).write("")
@@ -159,7 +162,7 @@ func TestCheckpointsLimitTheWALAndNeverBlockARequest(t *testing.T) {
 	var clients sync.WaitGroup
 	for range 2 {
 		clients.Go(func() {
-			for done := 0; done < requests; o.flush() {
+			for done := 0; done < requests; {
 				began := time.Now()
 				require.NoError(t, o.BeginRequest(t.Context()))
 				_, err := o.sql.Exec("UPDATE large SET data = zeroblob(100000 + abs(random()) % 1000); INSERT INTO notes VALUES ('a')")
@@ -167,14 +170,10 @@ func TestCheckpointsLimitTheWALAndNeverBlockARequest(t *testing.T) {
 				if err == nil {
 					done++
 				} else {
-					require.Greater(
-						t,
-						time.Since(began),
-						maxQuietWait,
-						"only a slow request may meet a checkpoint: %v",
-						err,
-					)
+					took := time.Since(began)
+					require.Greater(t, took, maxQuietWait, "only a slow request may meet a checkpoint: %v", err)
 				}
+				o.flush()
 			}
 		})
 	}
@@ -235,6 +234,8 @@ func TestStaleConnectionFails(t *testing.T) {
 	}
 }
 
+// A replica takes a tenant again while the application still has the database file of the previous epoch open. Writes
+// to that file would be lost, so they must fail.
 func TestNewEpochInvalidatesACopyThatIsStillOpen(t *testing.T) {
 	r := newService(t).replica()
 	former := r.start(acme).write("a")
@@ -243,6 +244,8 @@ func TestNewEpochInvalidatesACopyThatIsStillOpen(t *testing.T) {
 	require.ErrorContains(t, err, "file is not a database")
 }
 
+// Something other than SQLite deletes or overwrites the local files. Requests must then fail, and the stored database
+// must stay intact.
 func TestChangeBehindSQLiteFailsTheResponse(t *testing.T) {
 	for name, change := range map[string]func(path string) error{
 		"deleted":           os.Remove,
@@ -277,8 +280,8 @@ func TestApplicationMayCheckpointAndDisconnect(t *testing.T) {
 	require.Equal(t, "PFRT", r.start(acme).notes())
 }
 
-// The application keeps trying to create its database file while the copy is being deleted. If it succeeded, it
-// would have an empty database that nobody uploads.
+// The application keeps trying to create its database file while the owner stops and deletes that file. If it
+// succeeded, it would have an empty database that nobody uploads.
 func TestEarlierPathNeverBecomesANewDatabase(t *testing.T) {
 	r := newService(t).replica()
 	for range 10 {

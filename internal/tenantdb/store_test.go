@@ -18,21 +18,25 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// These tests use three types from harness_test.go:
+// These tests damage, move or erase the store, which holds the uploads of the tenants' databases. They use three types
+// from harness_test.go:
 //
 //	s  a service: a cluster, and a store in the directory s.dir
-//	r  a replica of the service; it embeds s, so r.dir, r.store and r.files are s.dir, s.store and s.files
-//	o  an owner: a tenant's open database, which r.start returns
+//	r  a replica of the service; it embeds s
+//	o  an owner: a tenant's open database, which is a table of notes
 //
-// The database is a table of notes:
-//
-//	start(key)  takes the key at a new epoch, without telling its previous owner, and restores the database
-//	commit("a") adds a note
-//	flush()     waits until the commits are stored, as a response does
-//	write("a")  commits and flushes each note, so that each is one upload
-//	notes()     returns all notes, concatenated
-//	stop()      closes the database, and releases the key; an owner that is not stopped has "crashed"
+//	r.start(key)       takes the key at a new epoch, without telling its previous owner, and restores the database
+//	r.startError(key)  is a start that is expected to fail
+//	o.commit("a")      adds a note
+//	o.Barrier()        passes when the commits so far are stored; a response waits for it
+//	o.write("a")       commits and stores each note, so that each is one upload; an epoch's first is a full snapshot
+//	o.notes()          returns all notes, concatenated
+//	o.stop()           closes the database, and releases the key; an owner that is not stopped has "crashed"
+//	s.files(dir)       lists the store's files under dir
+//	s.export(time)     returns the notes that the tenant acme had at that time
 
+// Whichever part of a tenant's latest uploads is missing, the tenant must neither start nor be exported. Other tenants
+// are unaffected.
 func TestMissingObjectFailsOnlyItsTenant(t *testing.T) {
 	s := newService(t)
 	r := s.replica()
@@ -89,6 +93,7 @@ func TestCorruptObjectIsNeverRestored(t *testing.T) {
 	require.Equal(t, "a", notes, "an operator can get the last intact version")
 }
 
+// While the store's directory is unmounted, nothing may count as stored, and no tenant may start as if it were new.
 func TestMissingMountIsNotAnEmptyStore(t *testing.T) {
 	s := newService(t)
 	r := s.replica(func(c *Config) { c.Timeout = 200 * time.Millisecond })
@@ -110,19 +115,20 @@ func TestRegistrationAllowsOneStorePerService(t *testing.T) {
 		store := s.store(Location{t.TempDir(), "notes"})
 		go func() { results <- store.Register(t.Context(), s.cluster) }()
 	}
-	// Receive both results. One must be nil, and the other an error.
-	require.NotEqual(t, <-results == nil, <-results == nil, "exactly one of two directories is accepted")
+	firstErr, secondErr := <-results, <-results
+	require.NotEqual(t, firstErr == nil, secondErr == nil, "exactly one of two directories is accepted")
 
-	other := s.store(Location{s.dir, "notes"})
 	// A third directory belongs to "notes" in another cluster. Neither this cluster nor another service may use it.
+	other := s.store(Location{s.dir, "notes"})
 	require.NoError(t, other.Register(t.Context(), leasetest.NewMemory(lease.NewSystemClock())))
 	require.ErrorIs(t, other.Register(t.Context(), s.cluster), ErrWrongStore)
 	blog := s.store(Location{s.dir, "blog"})
 	require.ErrorContains(t, blog.Register(t.Context(), s.cluster), `belongs to the service "notes"`)
 }
 
-// The service moves to a copy of its store. Each registration adds a "stamp" object to the copy, which the original
-// lacks. The original must then be rejected, even by a replica that is already running.
+// An outdated copy of a store must not pass for the store. So each Register writes a growing number, the "stamp", both
+// to the store and to the cluster. Here the service moves to a copy of its store, which gets new stamps. The original
+// lacks those, and must be rejected, even by a replica that is already running.
 func TestOnlyOneCopyOfAStoreIsUsed(t *testing.T) {
 	s := newService(t)
 	r := s.replica()
@@ -155,8 +161,8 @@ func TestOnlyOneCopyOfAStoreIsUsed(t *testing.T) {
 	require.ErrorIs(t, r.startError("notes/other"), ErrWrongStore)
 }
 
-// Forgetting a tenant erases its objects. Here another cluster, whose epochs are unrelated, tries that on this store.
-// It must notice that the objects are not its own.
+// Forgetting a tenant erases its objects up to an epoch. Here another cluster, whose epochs are unrelated, tries that
+// on this store. It must notice that the objects are not its own.
 func TestForgetSparesTheHigherEpochsOfAnotherCluster(t *testing.T) {
 	r := newService(t).replica()
 	r.start(acme).write("a")
@@ -214,6 +220,7 @@ func TestCleanupExpiresTheHistoryOfIdleTenants(t *testing.T) {
 	o := r.start(acme).write("b")
 	o.stop()
 	require.NoError(t, r.config.Store.putBytes(t.Context(), o.tenant.replicaDir(1)+"/crashed.tmp", nil))
+
 	// The store has five files: two snapshots for each of two tenants, and the temporary file. Clean up twice:
 	//   - Now, only the temporary file is deleted, which leaves 4.
 	//   - Two hours later, the retention of an hour has passed. The older snapshots are deleted, which leaves 2.
@@ -250,6 +257,8 @@ func TestExportFindsEarlierVersionsAcrossMovesAndImports(t *testing.T) {
 			times[notes] = s.instant()
 		}
 	}
+
+	// Import a database that is still open, and has another page size.
 	path := filepath.Join(t.TempDir(), "in use %41.db") // the name must not be decoded as a URI
 	source := connect(t, path)
 	source.exec("PRAGMA page_size = 65536; PRAGMA journal_mode = WAL")

@@ -362,7 +362,7 @@ func repeatsEvents(w lease.Watcher) lease.Watcher {
 // expiresLast moves expiries after the other events of their entry.
 func expiresLast(_ lease.WatchRequest, u *lease.WatchUpdate) {
 	slices.SortStableFunc(u.Events, func(a, b lease.Event) int {
-		// The integer division gives 1 for an expiry, and 0 for the kinds that are numbered below it.
+		// The integer division gives 0 for an acquire, renewal, release or forget, and 1 for an expiry.
 		return cmp.Or(cmp.Compare(a.Index, b.Index), cmp.Compare(a.Kind/lease.Expired, b.Kind/lease.Expired))
 	})
 }
@@ -541,12 +541,12 @@ func currentPosition(w lease.Watcher) lease.Position {
 	panic("watch ended without an update")
 }
 
-// stallsWhenIdle advances its position only with events.
+// stallsWhenIdle repeats its previous position in updates that have no events.
 func stallsWhenIdle(w lease.Watcher) lease.Watcher {
 	var at lease.Position
 	return alterUpdates(func(_ lease.WatchRequest, u *lease.WatchUpdate) {
-		// The cluster IDs differ at the first position, while at is still empty.
-		if len(u.Events) > 0 || u.Synced || u.Position.ClusterID != at.ClusterID {
+		isFirstPosition := u.Position.ClusterID != at.ClusterID // at is still empty
+		if len(u.Events) > 0 || u.Synced || isFirstPosition {
 			at = u.Position
 		} else if u.Position != (lease.Position{}) {
 			u.Position = at

@@ -81,6 +81,7 @@ func timeoutContext(t *testing.T) context.Context {
 	return ctx
 }
 
+// position returns the current end of the store's log.
 func position(t *testing.T, w lease.Watcher) lease.Position {
 	t.Helper()
 	u, err := firstUpdate(t, w, lease.WatchRequest{})
@@ -101,21 +102,23 @@ func TestMemoryWatchOmitsEarlierExpiries(t *testing.T) {
 	}
 }
 
-// A watcher that falls behind gets a CompactedError or, with Sync, a new listing.
+// After a watch's first update, the store discards an event that the watcher has not read yet. A plain watch must then
+// fail with a CompactedError for its last position, which the test records as "gone". A watch with Sync must start a
+// new listing instead, which has the new record.
 func TestMemoryCompactDuringWatch(t *testing.T) {
 	for _, resync := range []bool{false, true} {
 		store := leasetest.NewMemory(newClock())
-		next := lease.Position{}
+		lastPosition := lease.Position{}
 		var got []string
 		for u, err := range store.Watch(timeoutContext(t), lease.WatchRequest{Sync: resync}) {
-			if compacted, ok := errors.AsType[*lease.CompactedError](err); ok && compacted.After == next && !resync {
+			compacted, ok := errors.AsType[*lease.CompactedError](err)
+			if ok && compacted.After == lastPosition && !resync {
 				got = append(got, "gone")
 				break
 			}
 			require.NoError(t, err)
-			next = u.Position
-			// After the first update, cause an event, and discard it before the watcher can read it.
-			if len(got) == 0 {
+			lastPosition = u.Position
+			if len(got) == 0 { // this is the first update
 				acquire(t, store, "k")
 				store.Compact()
 			}
@@ -162,6 +165,7 @@ func TestMemoryWatchRejectsForeignPosition(t *testing.T) {
 	}
 }
 
+// A caller that changes the attributes in an event or a listing must not change those in the store.
 func TestMemoryWatchReturnsCopies(t *testing.T) {
 	store := leasetest.NewMemory(newClock())
 	at := position(t, store)

@@ -13,6 +13,8 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// The first update of a watch has only its position, so most tests skip it. acquire takes a key for a minute.
+
 // follow runs a watch in the background until the test ends, and returns its updates.
 func follow(t *testing.T, w lease.Watcher, req lease.WatchRequest) <-chan lease.WatchUpdate {
 	updates := make(chan lease.WatchUpdate)
@@ -58,7 +60,11 @@ func TestMemoryWatchReportsExpiryOnManualClock(t *testing.T) {
 	for name, clock := range map[string]interface {
 		lease.Clock
 		Advance(time.Duration)
-	}{"manual": newClock(), "jumping": leasetest.NewJumpingClock(time.Now()), "embedded": struct{ *leasetest.ManualClock }{newClock()}} {
+	}{
+		"manual":   newClock(),
+		"jumping":  leasetest.NewJumpingClock(time.Now()),
+		"embedded": struct{ *leasetest.ManualClock }{newClock()},
+	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				store := leasetest.NewMemory(clock)
@@ -143,7 +149,11 @@ func TestMemoryWatchEndsWithContext(t *testing.T) {
 		defer cancel()
 		start := time.Now()
 		for _, err := range leasetest.NewMemory(newClock()).Watch(ctx, lease.WatchRequest{}) {
-			if passed := time.Since(start); err != nil && (passed != time.Second || !errors.Is(err, context.DeadlineExceeded) || lease.CodeOf(err) != "") {
+			if err == nil {
+				continue
+			}
+			passed := time.Since(start)
+			if passed != time.Second || !errors.Is(err, context.DeadlineExceeded) || lease.CodeOf(err) != "" {
 				t.Errorf("watch ended after %v with %v, want DeadlineExceeded after 1s", passed, err)
 			}
 		}

@@ -16,10 +16,16 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// The conformance checks of package leasetest also run against remote stores, whose clients retry. A retry can change a
+// result: a repeated release, for example, reports no change. So with Subject.Retries, a check that may have failed for
+// such a reason runs up to three times. These tests show that this excuses retries, but no real bugs.
+//
+// subject(healthy) is a correct store in memory, and leasetest.Override replaces some methods of a store.
+
 // retryingStore simulates a remote store: it loses some responses, and retries those mutations.
 type retryingStore struct {
 	lease.Store
-	lost  func(mutation int) bool // counted from 1
+	lost  func(mutation int) bool // whether the response to the nth mutation is lost, counting from 1
 	count atomic.Int64
 }
 
@@ -69,7 +75,7 @@ func runWithRetries(t *testing.T, check leasetest.Check, retries bool, lost func
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
 		s := watchSubject(func(w lease.Watcher) lease.Watcher { return w })
-		// An empty store has no position of its own to reject.
+		// Give the store a log entry. The watch checks need a position in its log, which an empty store lacks.
 		_, err = s.Store.Acquire(t.Context(), lease.AcquireRequest{Key: "before", Owner: "o", TTL: lease.MinTTL})
 		require.NoError(t, err)
 		s.Store = &retryingStore{Store: s.Store, lost: lost}
@@ -91,23 +97,26 @@ var retrySensitive = []string{
 	reportsChanges,
 }
 
+// The test retries each of a check's first mutations in turn. With Subject.Retries, the check must always pass. Without
+// it, each check in retrySensitive must fail at least once, which shows that the test's retries have an effect.
 func TestChecksTolerateRetries(t *testing.T) {
 	for _, check := range slices.Concat(leasetest.Checks(), leasetest.WatchChecks()) {
-		seen := false
+		noticedRetry := false
 		for n := 1; n <= testsize.Pick(12, 5); n++ {
 			nth := func(mutation int) bool { return mutation == n }
 			if err := runWithRetries(t, check, tolerateRetries, nth); err != nil {
 				t.Errorf("%s: got an error when mutation %d was retried: %v", check.Name, n, err)
 			}
-			seen = seen || runWithRetries(t, check, forbidRetries, nth) != nil
+			noticedRetry = noticedRetry || runWithRetries(t, check, forbidRetries, nth) != nil
 		}
-		if !seen && slices.Contains(retrySensitive, check.Name) {
+		if !noticedRetry && slices.Contains(retrySensitive, check.Name) {
 			t.Errorf("%s: passed without Subject.Retries, want a failure", check.Name)
 		}
 	}
 }
 
-// A hedge can be applied after its call has returned and the clock has advanced.
+// A client may send a slow renewal twice, and the second copy can be applied after the call has returned and the clock
+// has advanced. The test applies such a copy just before the check's first Get.
 func TestChecksTolerateLateDuplicateRenewal(t *testing.T) {
 	checks := leasetest.Checks()
 	check := checks[slices.IndexFunc(checks, func(c leasetest.Check) bool {
@@ -140,7 +149,7 @@ func TestChecksTolerateLateDuplicateRenewal(t *testing.T) {
 	}
 }
 
-// Even a remote store must not respond to every call as if it were a retry.
+// Subject.Retries excuses occasional retries. A store that responds to every call as if it were a retry must fail.
 func TestChecksFailIfEveryCallIsRetried(t *testing.T) {
 	for _, check := range slices.Concat(leasetest.Checks(), leasetest.WatchChecks()) {
 		always := func(int) bool { return true }
@@ -151,13 +160,15 @@ func TestChecksFailIfEveryCallIsRetried(t *testing.T) {
 	}
 }
 
-// One wrong result fails a check, even if another call was retried.
+// The store returns a wrong epoch from its first Get, and is correct afterward. Running the check again would hide that
+// bug, so the check must fail at once, even if another call was retried.
 func TestChecksDoNotMaskFaultsWithRetries(t *testing.T) {
 	for _, check := range leasetest.Checks() {
 		if check.Name != "a lease expires exactly at its expiry time" { // a check with several phases
 			continue
 		}
-		for _, retried := range []int{0, 2} { // mutation 2 starts the second phase
+		const none, startOfSecondPhase = 0, 2 // the number of the mutation that is retried
+		for _, retried := range []int{none, startOfSecondPhase} {
 			bubble.Test(t, func(t *testing.T) {
 				s := subject(healthy)
 				faultInjected := false
@@ -183,6 +194,7 @@ func TestChecksDoNotMaskFaultsWithRetries(t *testing.T) {
 	}
 }
 
+// Each deliberately broken store must still fail its checks if Subject.Retries is set.
 func TestBrokenStoresFailWithRetries(t *testing.T) {
 	if testing.Short() {
 		t.Skip("TestBrokenStoresFail shows nearly the same")

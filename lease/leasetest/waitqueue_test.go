@@ -28,6 +28,8 @@ func (c *countdownContext) Err() error {
 	return err
 }
 
+// A waiter's context is canceled right after the store's first check of it, then after the second, and so on. Whenever
+// that happens, the waiter must leave the queue, so the next waiter finds itself at position 1.
 func TestMemoryCanceledWaiterLeavesQueue(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		for calls := 1; calls <= 6; calls++ {

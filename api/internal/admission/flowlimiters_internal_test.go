@@ -15,8 +15,8 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// Each client exceeds one limit after another, while its earlier calls stay in progress. So the counts also
-// show that kinds and clients do not share slots. A full batch takes 126 of 1,000 slots, so 7 fit.
+// Each client, or "flow", has a number of slots for each kind of call. Here two clients exceed one limit after another,
+// while their earlier calls stay in progress. So the counts also show that kinds and clients do not share slots.
 func TestFlowLimitersLimitEachKind(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := NewFlowLimiters(NewThrottledCalls())
@@ -38,6 +38,7 @@ func TestFlowLimitersLimitEachKind(t *testing.T) {
 		}
 		batch := &leasepb.BatchRenewRequest{Renewals: make([]*leasepb.RenewRequest, 1000)}
 		for _, client := range []string{"a", "b"} {
+			// A full batch takes 126 of the 1,000 slots for renewals, so 7 fit.
 			require.Equal(t, 7, admitted(10, client, leasepb.LeaseService_BatchRenew_FullMethodName, batch))
 			require.Equal(t, 1000, admitted(1001, client, leasepb.LeaseService_RenewSession_FullMethodName, &leasepb.RenewSessionRequest{}))
 			require.Equal(t, 32, admitted(33, client, leasepb.LeaseService_List_FullMethodName, &leasepb.ListRequest{}))
@@ -46,7 +47,7 @@ func TestFlowLimitersLimitEachKind(t *testing.T) {
 	})
 }
 
-// pageSlots takes and counts the free page slots of a client.
+// pageSlots takes all of a client's slots for building pages of listings, and returns their number.
 func pageSlots(t *testing.T, c *FlowLimiters, client string) int {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()

@@ -14,12 +14,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The limiter gives each client (a "flow") its own slots and its own queue. A request takes as many slots as its
+// weight.
 const (
 	slots   = 4
-	waiting = 3
+	waiting = 3 // the length of the queue
 )
 
-// mustAcquire fails the test if the client has to wait.
+// mustAcquire takes weight slots for client, and returns a function that frees them. Its context is already canceled,
+// so it fails the test if the client has to wait.
 func mustAcquire(t *testing.T, lim *limiter, client string, weight int) (done func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -58,8 +61,10 @@ func TestLimiterQueuesPerFlow(t *testing.T) {
 		if _, err := lim.acquire(t.Context(), "flood", 1); lease.CodeOf(err) != lease.CodeExhausted {
 			t.Errorf("acquire with a full queue = %v, want EXHAUSTED", err)
 		}
+
 		mustAcquire(t, lim, "other", slots)()
-		busy[0]()
+
+		busy[0]() // frees one slot
 		synctest.Wait()
 		if order := []int{<-served, <-served, <-served}; !slices.IsSorted(order) {
 			t.Errorf("admission order = %v, want FIFO", order)

@@ -18,8 +18,9 @@ type endlessConn struct{}
 func (endlessConn) Client() string             { return "client" }
 func (endlessConn) Read(b []byte) (int, error) { return len(b), nil }
 
-// Like gRPC, each connection starts a goroutine for each call that it reads. raft and the renewals of
-// other flows would wait behind those that are runnable.
+// gRPC starts a goroutine for each call that it reads, so a burst from one client could put thousands of goroutines
+// ahead of Raft and of other clients' renewals. PacedRead prevents that by yielding the CPU after each large read. Here
+// 16 connections imitate gRPC on one CPU, and the test measures how many goroutines are runnable.
 func TestPacedReadKeepsRunQueueShort(t *testing.T) {
 	const conns, connBytes, callBytes = 16, 64 << 10, 64
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
@@ -43,7 +44,8 @@ func TestPacedReadKeepsRunQueueShort(t *testing.T) {
 	require.Less(t, int(mean), 4*pacedBytes/callBytes, "mean length of the run queue")
 }
 
-// readScenario is the state of a node when the flow "client" reads from its connection.
+// readScenario is the state of a node when it reads from a connection of the flow "client". A flow is all connections
+// and calls of one client.
 type readScenario struct {
 	calls       int           // that "client" has in progress
 	bytes       int           // that it reads
@@ -75,8 +77,9 @@ func (s readScenario) timeRead(t *testing.T, renewed string) time.Duration {
 	return time.Since(began)
 }
 
-// A busy flow yields the CPU when it reads. While another flow renews, it then pauses for four times as long as
-// the yield took, up to 100 ms. The first case pauses in full, and each of the others changes one input.
+// After a large read, a connection yields the CPU. It then also pauses if the yield was slow, its flow has many calls
+// in progress, and another flow is renewing. The pause is four times as long as the yield, up to 100 ms. The first case
+// pauses in full, and each of the others changes one input.
 func TestPacedReadPausesBusyFlowOnSaturatedNode(t *testing.T) {
 	const ms = time.Millisecond
 	const yield = 10 * ms

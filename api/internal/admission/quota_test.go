@@ -29,13 +29,15 @@ func drain(request func() error) (n int, err error) {
 	return n, err
 }
 
-// The second round shows that the retry delay refills the whole bucket, and the third that a changed quota
-// applies immediately.
+// Each round sends requests until one is rejected, and then waits for the delay that the rejection asks for. A full
+// burst must be admitted each time: in the second round, because that delay refills the whole token bucket, and in the
+// third, because a changed quota applies immediately.
 func TestQuotaLimitsRequestRate(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		q := access.IdentityQuota{RequestsPerSecond: 10}
 		l := limiter(&q)
-		for _, q.Burst = range []int{5, 5, 20} {
+		for _, burst := range []int{5, 5, 20} {
+			q.Burst = burst
 			n, err := drain(func() error { return l.Request("a") })
 			if n != q.Burst || l.Request("b") != nil {
 				t.Fatalf("admitted %d requests of %d, or none of another identity", n, q.Burst)
@@ -45,28 +47,34 @@ func TestQuotaLimitsRequestRate(t *testing.T) {
 	})
 }
 
-// The quota allows one request per second. A waiter polls as fast as a real client ever does, and ends each
-// poll after the next has begun. That is free, but a burst of polls is not, nor is a poll after a gap.
+// A client waits for a key with a series of overlapping "polls". Rejecting one would cost the client its place in the
+// queue, so they do not count toward its quota, here one request per second.
 func TestQuotaExemptsOverlappingPolls(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := limiter(&access.IdentityQuota{RequestsPerSecond: 1, Burst: 1})
-		previous := func() {}
-		poll := func() error {
+		endPrevious := func() {}
+		poll := func() error { // begins a poll, and then ends the previous poll
 			done, err := l.Poll(admission.Waiter{Identity: "a"})
 			if err == nil {
-				previous()
-				previous = done
+				endPrevious()
+				endPrevious = done
 			}
 			return err
 		}
+
+		// Polls are free at the fastest pace of a real client.
 		for range 20 {
 			require.NoError(t, poll())
 			time.Sleep(lease.MaxPollFor(lease.MinTTL) * 3 / 4)
 		}
+
+		// A burst of polls is not free.
 		if n, _ := drain(poll); n > 4 {
 			t.Errorf("admitted %d polls at once, want at most 4", n)
 		}
-		previous()
+
+		// Nor is a poll that overlaps no other.
+		endPrevious()
 		time.Sleep(100 * time.Millisecond)
 		if poll() == nil {
 			t.Error("a poll is free after the waiter has left")

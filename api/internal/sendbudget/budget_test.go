@@ -17,10 +17,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// A Budget limits the memory of messages that clients have not read. A sender reserves a message's bytes, and waits if
+// they do not fit. Meanwhile, the budget closes ("evicts") connections that have left a message unread for a second.
+
 const (
 	budgetBytes = 1 << 20
-	// largeBytes is half of the share of a connection, and a fourteenth of what large messages
-	// can use together.
+	// largeBytes is the size of the tests' messages. A connection has room for 2 of them, a client for 8, and the whole
+	// budget for 14.
 	largeBytes = budgetBytes / 16
 )
 
@@ -67,6 +70,8 @@ func fill(t *testing.T, conns []*sendbudget.Conn) []*sendbudget.Reservation {
 	return reservations
 }
 
+// Four requests wait for a full budget. A Reader, a connection that is known to read its messages, must be served
+// first. The other connections then take turns. A small message has space of its own, and does not wait at all.
 func TestBudgetServesReadersFirstThenRoundRobin(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		all := conns(t, 10)
@@ -146,13 +151,16 @@ func TestBudgetLimitsClientToHalf(t *testing.T) {
 			r.Message(make([]byte, largeBytes-sendbudget.OverheadBytes), time.Now())
 		}
 		// Connection 5, of "other", does not wait. Connection 4, of "many", waits for an eviction.
-		for i, want := range []time.Duration{0, time.Second} {
+		for _, c := range []struct {
+			conn int
+			wait time.Duration
+		}{{conn: 5, wait: 0}, {conn: 4, wait: time.Second}} {
 			began := time.Now()
-			if _, err := all[5-i].Reserve(t.Context(), large(sendbudget.Reader)); err != nil {
+			if _, err := all[c.conn].Reserve(t.Context(), large(sendbudget.Reader)); err != nil {
 				t.Fatal(err)
 			}
-			if took := time.Since(began); took < want || took > want+100*time.Millisecond {
-				t.Errorf("connection %d waited for %v, want %v", 5-i, took, want)
+			if took := time.Since(began); took < c.wait || took > c.wait+100*time.Millisecond {
+				t.Errorf("connection %d waited for %v, want %v", c.conn, took, c.wait)
 			}
 		}
 		closed := 0

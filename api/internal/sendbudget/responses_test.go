@@ -14,7 +14,8 @@ import (
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
 )
 
-// gRPC can drop a response without freeing its buffer if the client cancels the call.
+// A response counts against the memory budget until gRPC has sent it and frees its buffer. If the client cancels the
+// call, gRPC can drop the response without freeing the buffer. It must then stop counting once it is garbage-collected.
 func TestDroppedResponseStopsCounting(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	budget, err := sendbudget.NewResponseBudget(testConfig(), registry)
@@ -27,7 +28,7 @@ func TestDroppedResponseStopsCounting(t *testing.T) {
 	if unread := unreadBytes(t, registry); unread < largeBytes {
 		t.Errorf("%v bytes are unread, want at least %d", unread, largeBytes)
 	}
-	runtime.KeepAlive(m)
+	runtime.KeepAlive(m) // m is garbage from here on
 	for deadline := time.Now().Add(20 * time.Second); unreadBytes(t, registry) != 0; runtime.GC() {
 		if time.Now().After(deadline) {
 			t.Fatal("the dropped response is still counted")

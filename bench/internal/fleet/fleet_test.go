@@ -36,7 +36,8 @@ func TestTrialThatCannotStartFailsRun(t *testing.T) {
 	}
 }
 
-// resultOf returns a trial of one second, which begins with 100 bytes of resident memory and ends with last.
+// resultOf returns the result of running the named scenario on a system for one second. It has two samples. The first
+// has 100 bytes of resident memory and no other usage, and the second is last.
 func resultOf(name, system string, last sample) result {
 	last.at = time.Second
 	s := series{{memory: proc.Memory{Resident: 100}}, last}
@@ -48,6 +49,9 @@ func usageSample(cpu time.Duration, written int64) sample {
 	return sample{nodes: [nodes]proc.Usage{{CPU: cpu}, {Written: written}}}
 }
 
+// The report has a table that compares the measurements with the benchmark's targets, such as "at most half the CPU of
+// etcd". Each case makes up results, and expects a row of that table. A missed target must also fail the check.
+// small, padded, large and the like are the names of scenarios.
 func TestTargets(t *testing.T) {
 	const ttl = 10 * time.Second
 	oneCore := resultOf(small, leasenode, usageSample(time.Second, 2e6))
@@ -103,8 +107,8 @@ func TestTargets(t *testing.T) {
 	}
 }
 
-// A simulated fleet gains 100 leases per second until it reaches the cluster's capacity. exceedCapacity must
-// notice that, and lower the number of leases on offer to twice the capacity.
+// Simulated holders try to hold a million leases (the number "offered"). They gain 100 per second, until they reach the
+// cluster's capacity of 3,000. exceedCapacity must notice that, and lower the offer to twice the capacity.
 func TestCapacity(t *testing.T) {
 	const capacity, initialOffer = 3000, 1_000_000
 	for _, c := range []struct {

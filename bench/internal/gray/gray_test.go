@@ -22,12 +22,16 @@ func TestFlags(t *testing.T) {
 	}
 }
 
-// The gap is the longest time without a successful write. Recovery takes from the fault to the end of the first
-// second from which the latency stays within twice that before the fault.
+// Each case simulates ten writes per second, with a fault that begins after the first second. The latency never means
+// that the writes fail. The test checks two measurements:
+//
+//	gap        the longest time without a successful write
+//	recovered  the time from the fault to the end of the first good second that only good seconds follow; in a good
+//	           second, the latency is at most twice the latency before the fault
 func TestGapAndRecovery(t *testing.T) {
 	const interval = 100 * ms // between writes
 	for name, c := range map[string]struct {
-		latencies      []time.Duration // for each second; the fault begins after the first
+		latencies      []time.Duration // for each second
 		gap, recovered time.Duration
 	}{
 		"outage": {
@@ -66,8 +70,11 @@ func TestGapAndRecovery(t *testing.T) {
 	}
 }
 
-// Each case has a kind of fault, leasenode's result in each round, and the verdict. One bad round misses the
-// target. The poor result of etcd is only shown for comparison.
+// Each kind of fault has a target, such as a limit on the gap or on the number of elections. A case gives the kind,
+// leasenode's result in each round, and the expected verdict. One bad round misses the target. The poor result of etcd
+// is only shown for comparison, and must not affect the verdict.
+//
+// In a result, Succeeded counts writes, Stopped the owners that had to stop working, and Exits the nodes that exited.
 func TestTargets(t *testing.T) {
 	for _, c := range []struct {
 		kind    kind

@@ -10,11 +10,15 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
+// A Load first runs its clients for the time Warm, and then counts the calls that complete in its Window. These tests
+// run in virtual time, so the counts are exact.
+
 // slowCall returns a call that takes d.
 func slowCall(d time.Duration) measure.Call {
 	return func(context.Context, int) error { time.Sleep(d); return nil }
 }
 
+// Four clients with calls of 10 ms complete 400 calls in a second. Those of the warm-up do not count.
 func TestLoadCountsCallsCompletedInWindow(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		load := measure.Load{Clients: 4, Warm: 95 * time.Millisecond, Window: time.Second}
@@ -41,6 +45,7 @@ func TestLoadCountsUnits(t *testing.T) {
 	})
 }
 
+// A call takes 4 s, so none completes in the window of 1 s. The window must stay open until the first one does.
 func TestLoadExtendsWindowDuringStall(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		// As on a real clock, the window closes slightly after the call returns.

@@ -15,7 +15,13 @@ import (
 
 func TestUsageOfChildProcess(t *testing.T) {
 	dir := t.TempDir()
-	p, err := proccluster.Start(proccluster.Command{Name: "the script", Path: "/bin/sh", Dir: dir, Log: filepath.Join(dir, "log"), Args: []string{"-c", "dd if=/dev/zero of=data bs=65536 count=64 conv=fsync 2>/dev/null; i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done; touch ready; exec sleep 60"}})
+	// The script writes 4 MiB, uses CPU time in a loop, and then stays alive to be measured.
+	const script = "dd if=/dev/zero of=data bs=65536 count=64 conv=fsync 2>/dev/null; " +
+		"i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done; " +
+		"touch ready; exec sleep 60"
+	p, err := proccluster.Start(proccluster.Command{
+		Name: "the script", Path: "/bin/sh", Dir: dir, Log: filepath.Join(dir, "log"), Args: []string{"-c", script},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -39,6 +45,7 @@ func TestUsageOfChildProcess(t *testing.T) {
 	}
 }
 
+// SyncTimes writes and syncs 16 blocks of 4 KiB, which must show in the usage of this process.
 func TestUsageCountsWrites(t *testing.T) {
 	before, err := proc.UsageOf(os.Getpid())
 	if err != nil {

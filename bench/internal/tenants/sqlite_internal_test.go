@@ -10,6 +10,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
+// The benchmark reaches its local S3 server through a link, a proxy that adds latency and counts the requests.
 func TestS3LinkDelaysAndCounts(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer server.Close()
@@ -30,6 +31,7 @@ func TestS3LinkDelaysAndCounts(t *testing.T) {
 	}
 }
 
+// A proxy can serve one tenant for every 8 file descriptors of its limit. The benchmark has at most four proxies.
 func TestProxiesFor(t *testing.T) {
 	for limit, want := range map[uint64]int{65536: 1, 32768: 2, 16384: 3} {
 		if got, err := proxiesFor(5000, limit); got != want {
@@ -41,6 +43,7 @@ func TestProxiesFor(t *testing.T) {
 	}
 }
 
+// After a tenant has moved, its new owner must report all rows that the previous owner had.
 func TestSuccessorNeedsAllRows(t *testing.T) {
 	successor := owner{pid: 2, epoch: 2, rows: 4}
 	if err := successor.checkReplaces(owner{pid: 1, epoch: 1, rows: 4}); err != nil {
@@ -51,6 +54,7 @@ func TestSuccessorNeedsAllRows(t *testing.T) {
 	}
 }
 
+// Five measurements of one figure make one target in the report. Their median is 2, so a limit of 1.5 is missed.
 func TestRepeatedCheckIsOneTargetForTheMedian(t *testing.T) {
 	r := results{figures: map[string][]float64{}}
 	for _, value := range []float64{1, 2, 2, 2, 1} {

@@ -1,5 +1,13 @@
 """The workload of `make chaos HOLDER=python`; docs/guides/chaos-testing.md describes its output.
 
+It repeatedly holds a key for two seconds, and meanwhile writes to a fenced resource. It reports
+what it does in lines on stdout, from which the harness checks that no two owners overlap:
+
+    held EPOCH FROM UNTIL KEY                 it owns the key in that interval
+    released EPOCH AT KEY                     it has stopped, and will release the key
+    fenced EPOCH AT KEY                       it has found that it no longer owns the key
+    wrote EPOCH SEQ AT accepted|rejected KEY  the outcome of the key's write number SEQ
+
 An argument makes it claim each lease for that many seconds too long, which the harness must detect.
 """
 
@@ -17,27 +25,22 @@ EXCESS_NS = int(float(sys.argv[1]) * 1e9) if len(sys.argv) > 1 else 0
 
 
 def write(lease: leasenode.Lease) -> None:
-    """Writes to a fenced resource: a file with the token of every attempt."""
-    with open(
-        os.path.join(os.environ["LEASENODE_RESOURCE"], lease.key.encode().hex()), "a+"
-    ) as file:
+    """Writes to the fenced resource, a shared file that lists the epoch of every attempt.
+
+    A write counts as accepted unless the file already has a higher epoch.
+    """
+    path = os.path.join(os.environ["LEASENODE_RESOURCE"], lease.key.encode().hex())
+    with open(path, "a+") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:  # a paused instance may have the lock
             return
         file.seek(0)
-        tokens = [int(line) for line in file]
+        epochs = [int(line) for line in file]
         print(lease.epoch, file=file, flush=True)
-        decision = "accepted" if lease.epoch >= max(tokens, default=0) else "rejected"
-        print(
-            "wrote",
-            lease.epoch,
-            len(tokens) + 1,
-            time.monotonic_ns(),
-            decision,
-            lease.key,
-            flush=True,
-        )
+        decision = "accepted" if lease.epoch >= max(epochs, default=0) else "rejected"
+        sequence = len(epochs) + 1
+        print("wrote", lease.epoch, sequence, time.monotonic_ns(), decision, lease.key, flush=True)
 
 
 def work(lease: leasenode.Lease) -> None:
@@ -46,6 +49,8 @@ def work(lease: leasenode.Lease) -> None:
 
     end = time.monotonic() + 2
     while time.monotonic() < end:
+        # UNTIL counts from before the lease is read, and FROM is taken after that. So a pause
+        # between these steps can only shorten the interval that is claimed.
         before = time.monotonic_ns()
         left = int(lease.remaining * 1e9)
         if not left:
@@ -57,7 +62,7 @@ def work(lease: leasenode.Lease) -> None:
 
 
 def exit_with_harness() -> None:
-    sys.stdin.read()
+    sys.stdin.read()  # returns when the harness is gone
     os._exit(0)
 
 

@@ -16,13 +16,17 @@ from pathlib import Path
 
 
 def link_dependencies(distribution, site):
-    # Debian omits requirements from package metadata, so find the indirect ones by importing.
+    """Links the direct and indirect dependencies of distribution into the directory site."""
+    # Debian omits requirements from package metadata. So import the direct dependencies, and see
+    # which modules that has loaded.
     for requirement in distribution.requires:
         importlib.import_module(re.match(r"\w+", requirement)[0])
     for name, module in list(sys.modules.items()):
         path = Path(getattr(module, "__file__", None) or "")
         path = path.parent if path.stem == "__init__" else path
-        if path.parent.name.endswith("-packages") and path.name.split(".")[0] == name:
+        is_installed = path.parent.name.endswith("-packages")  # site-packages or dist-packages
+        is_top_level = path.name.split(".")[0] == name
+        if is_installed and is_top_level:
             (site / path.name).symlink_to(path)
 
 

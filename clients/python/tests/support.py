@@ -1,4 +1,15 @@
-"""Test fixtures. TestPython in clients/ starts the nodes and names them in the environment."""
+"""Test fixtures. TestPython in clients/ starts the nodes and names them in the environment.
+
+To inject faults, each test has a small HTTP proxy between its holder and a real node:
+
+    self.holder -> self.client -> self.proxy -> node
+    self.rival  -> self.direct ---------------> node
+
+The proxy records each request in self.proxy.seen, and passes it to self.proxy.intercept. That
+function forwards it by default. A test can replace it, for example to reject all requests:
+
+    self.proxy.intercept = lambda exchange: rejection("FORBIDDEN")
+"""
 
 import contextlib
 import faulthandler
@@ -18,7 +29,7 @@ import leasenode
 
 URL = os.environ["NODE_URL"]
 WAIT_TIMEOUT = 60
-TTL = 600  # only suspend makes a renewal due or a deadline pass
+TTL = 600  # so long that only Case.suspend makes a renewal due or a deadline pass
 
 
 def eventually(condition):
@@ -42,9 +53,10 @@ def rejection(reason, **metadata):
 
 
 class Exchange(http.server.BaseHTTPRequestHandler):
-    """A request to a proxy. The proxy's intercept function returns a Reply, or None to disconnect."""
+    """One request to the proxy. The intercept function returns its Reply, or None to disconnect."""
 
     def upstream(self):
+        """Sends the request to the node, and returns the unread response."""
         connection = http.client.HTTPConnection(
             self.server.target.removeprefix("http://"), timeout=WAIT_TIMEOUT
         )
@@ -54,10 +66,12 @@ class Exchange(http.server.BaseHTTPRequestHandler):
         return connection.getresponse()
 
     def forward(self):
+        """Sends the request to the node, and returns the node's Reply."""
         with self.upstream() as response:
             return Reply(response.status, dict(response.headers), json.load(response))
 
     def begin(self, status, headers):
+        """Sends the status and the Leasenode headers to the client. The body can follow."""
         self.send_response(status)
         for name, value in headers.items():
             if name.startswith("Leasenode"):
@@ -85,19 +99,40 @@ class Case(unittest.TestCase):
     def setUp(self):
         faulthandler.dump_traceback_later(3 * WAIT_TIMEOUT, exit=True)
         self.key = f"{self.id()}/{time.time_ns()}"
-        self.suspended = 0
-        self.warnings = []
-        real = time.clock_gettime
-        counting = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-        self.enterContext(
-            mock.patch("time.clock_gettime", lambda c: real(c) + self.suspended * (c == counting))
+        self._patch_lease_clock()
+        self._capture_warnings()
+        self.threads = self.enterContext(ThreadPoolExecutor())
+        self._start_proxy()
+        self.client = self.connect(self.proxy_url)
+        self.direct = self.connect(URL)
+        self.holder = leasenode.Holder(
+            self.client, owner="me", ttl=TTL, attributes={"addr": "here"}
         )
+        self.rival = leasenode.Holder(self.direct, owner="rival", ttl=TTL)
+        self.gate = threading.Event()  # for threads to block on; it is set when the test ends
+        self.addCleanup(self.gate.set)
+
+    def _patch_lease_clock(self):
+        """Adds self.suspended seconds to the clock on which the holder measures its leases."""
+        self.suspended = 0
+        real_gettime = time.clock_gettime
+        lease_clock = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+
+        def gettime(clock):
+            return real_gettime(clock) + (self.suspended if clock == lease_clock else 0)
+
+        self.enterContext(mock.patch("time.clock_gettime", gettime))
+
+    def _capture_warnings(self):
+        """Collects the library's log messages in self.warnings."""
+        self.warnings = []
         self.handler = logging.Handler()
         self.handler.emit = lambda record: self.warnings.append(record.getMessage())
         self.enterContext(
             mock.patch.object(logging.getLogger("leasenode"), "handlers", [self.handler])
         )
-        self.threads = self.enterContext(ThreadPoolExecutor())
+
+    def _start_proxy(self):
         self.proxy = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Exchange)
         self.proxy.intercept = Exchange.forward
         self.proxy.seen = []
@@ -106,14 +141,6 @@ class Case(unittest.TestCase):
         self.addCleanup(self.proxy.server_close)
         self.addCleanup(self.proxy.shutdown)
         self.proxy_url = f"http://127.0.0.1:{self.proxy.server_port}"
-        self.client = self.connect(self.proxy_url)
-        self.direct = self.connect(URL)
-        self.holder = leasenode.Holder(
-            self.client, owner="me", ttl=TTL, attributes={"addr": "here"}
-        )
-        self.rival = leasenode.Holder(self.direct, owner="rival", ttl=TTL)
-        self.gate = threading.Event()
-        self.addCleanup(self.gate.set)
 
     def connect(self, *urls, timeout=10 * TTL, **options):
         return self.enterContext(
@@ -125,9 +152,11 @@ class Case(unittest.TestCase):
         self.suspended += seconds
 
     def disconnect(self):
+        """Makes the proxy close every further request without a response."""
         self.proxy.intercept = lambda _: None
 
     def taken(self):
+        """Reports whether the node has a lease on self.key."""
         return self.direct.get(self.key).remaining > 0
 
     def await_free(self):

@@ -34,6 +34,8 @@ class CallerTest(Case):
             self.assertRegex(record.owner, rf":{os.getpid()}:\w+$")
             self.assertGreater(record.remaining, 10)
 
+    # Ten tasks wait for a key that the rival holds. Only one of them may send requests, and they
+    # must get the key in the order of their arrival.
     def test_waiters_share_a_lock_and_a_request_in_order(self):
         lock = self.holder.lock(self.key)
         order = []
@@ -80,9 +82,9 @@ class CallerTest(Case):
 
         old = block()
         new = block()
-        next(old).release()
+        next(old).release()  # enters the old block, and releases its lease early
         lease = next(new)
-        self.threads.submit(old.close).result()
+        self.threads.submit(old.close).result()  # leaves the old block, on another thread
         self.assertTrue(lease.held)
         new.close()
         self.assertFalse(lease.held)
@@ -121,6 +123,7 @@ class CallerTest(Case):
         with self.holder.acquire(self.key) as lease:
             nested(lease)
 
+    # The blocking "with" would stop the event loop, so the task that holds the key could never end.
     def test_blocking_lock_fails_if_it_would_stop_the_holding_task(self):
         async def contend():
             with self.fails("INVALID"), self.holder.lock(self.key):
@@ -144,6 +147,7 @@ class CallerTest(Case):
         with self.fails("FENCED"), lease:
             self.fail("entered a released lease")
 
+    # Another thread enters a lease that is already in a block. That must fail without releasing it.
     def test_second_block_does_not_release_the_lease_of_the_first(self):
         for hold in self.holder.acquire, self.holder.lock:
             with hold(self.key, wait=WAIT_TIMEOUT) as lease:
@@ -207,9 +211,8 @@ class CallerTest(Case):
                 pass
 
         async def main():
-            asyncio.get_running_loop().set_task_factory(
-                getattr(asyncio, "eager_task_factory", None)
-            )  # Python 3.12
+            eager = getattr(asyncio, "eager_task_factory", None)  # new in Python 3.12
+            asyncio.get_running_loop().set_task_factory(eager)
             async with self.holder.lock(self.key):
                 task = asyncio.create_task(follow_up())
             await task
@@ -248,10 +251,8 @@ class CallerTest(Case):
 
     def test_release_outlasts_an_overload(self):
         lease = self.holder.acquire(self.key)
-        replies = [
-            None,
-            rejection("EXHAUSTED", retry_after_ms="1"),
-        ]  # the first makes the outcome unknown
+        # The proxy disconnects, which makes the outcome unknown, and then reports an overload.
+        replies = [None, rejection("EXHAUSTED", retry_after_ms="1")]
         self.proxy.intercept = lambda x: replies.pop(0) if replies else x.forward()
         lease.release()
         self.assertFalse(self.taken())
@@ -276,14 +277,15 @@ class CallerTest(Case):
         with self.fails("LEASE_HELD"):  # the job's own error is not a skipped round
             hosts[0](lambda _: self.holder.run(self.key, print, at_least=1))(self.key + "3")
 
+    # The TTL is 600 s, but after the work, the key must stay taken only for about at_least.
     def test_at_least_below_the_ttl_frees_the_key(self):
         self.holder.run(self.key, id, at_least=100)
         eventually(lambda: 0 < self.direct.get(self.key).remaining < 102)
 
-    # pop takes from the end, so the first call of the token function hangs at the gate.
+    # The first call of the function that provides the token hangs. A later call must replace it.
     def test_hung_token_call_is_replaced(self):
-        calls = [lambda: "new", self.gate.wait]
-        token = Token(lambda: calls.pop()() if calls else "new")
+        calls = [self.gate.wait, lambda: "new"]
+        token = Token(lambda: calls.pop(0)() if calls else "new")
         self.assertEqual(self.client._runtime.call(token.header), {"Authorization": "Bearer new"})
 
     def test_discovered_member_replaces_an_endpoint(self):

@@ -12,24 +12,33 @@ from leasenode._identity import CLUSTER_ID, Identity
 from support import TTL, URL, Case, Exchange, Reply, eventually, rejection
 
 
-# A response on a fresh connection marks those that are older than its request as dead. A send time
-# of math.inf makes that all of them. The client then replaces its pool, at most once per
-# REPLACE_INTERVAL, and cuts short its long reads, which are waiting acquires and watches.
+# A firewall can drop connections silently. The client assumes that this has happened when only a
+# new ("fresh") connection gets a response. It then replaces its connection pool, at most once per
+# REPLACE_INTERVAL, and shortens the timeouts of its "long reads": waiting acquires and watches.
 class ConnectionsTest(unittest.IsolatedAsyncioTestCase):
     async def test_long_read_ends_early_even_if_the_pool_was_just_replaced(self):
         connections = Connections()
-        connections.served(math.inf, fresh=True, grace=1)
+
+        def report_all_connections_dead():
+            # The connections that are older than the fresh request count as dead.
+            connections.served(began=math.inf, fresh=True, grace=1)
+
+        report_all_connections_dead()  # replaces the pool
         async with connections.long_read(60) as timeout:
-            connections.served(math.inf, fresh=True, grace=1)
+            report_all_connections_dead()  # comes too soon for another replacement
             self.assertLessEqual(
                 timeout.when(), asyncio.get_running_loop().time() + REPLACE_INTERVAL
             )
 
 
-# self.holder and self.client reach a real node through self.proxy, which self.rival and self.direct
-# bypass. The proxy records each request in proxy.seen, and passes it to proxy.intercept, which
-# returns the reply, or None to disconnect. self.gate is an Event that is set when the test ends, at
-# the latest.
+# These tests inject faults between a client and a real node. Case provides:
+#
+#   self.holder, self.client  reach the node through self.proxy
+#   self.rival, self.direct   a holder and a client that bypass the proxy
+#   self.proxy.intercept      gets each request as an Exchange, which forward() sends to the node;
+#                             returns the reply, or None to disconnect
+#   self.proxy.seen           the exchanges so far
+#   self.gate                 an Event on which to block; it is set when the test ends
 class CallTest(Case):
     def test_lost_response_is_one_grant(self):
         def lose(exchange):
@@ -55,13 +64,18 @@ class CallTest(Case):
         self.proxy.intercept = lambda _: self.gate.wait() and None
         self.assertEqual(self.connect(self.proxy_url, URL).get(self.key).epoch, 0)
 
+    # The first attempt gets no response, and the retry is rejected. The rejection is not final,
+    # because the first attempt may have been granted.
     def test_rejection_leaves_an_earlier_attempt_unknown(self):
         self.proxy.intercept = lambda x: None if x is self.proxy.seen[0] else rejection("FORBIDDEN")
         with self.fails("OUTCOME_UNKNOWN"):
             self.holder.acquire(self.key)
 
     def test_proxy_error_is_unknown_unless_it_is_a_rejection(self):
-        """The retry is FORBIDDEN. That is final only if the first attempt had no effect."""
+        """The first attempt gets a proxy's error status, and the retry gets FORBIDDEN.
+
+        FORBIDDEN is the final result only if the status shows that the first attempt had no effect.
+        """
         for status, reason in {
             404: "FORBIDDEN",
             429: "FORBIDDEN",
@@ -70,12 +84,12 @@ class CallTest(Case):
             499: "OUTCOME_UNKNOWN",
         }.items():
             key = f"{self.key}/{status}"
-            first = {key: Reply(status, {}, {"error": "from a proxy"})}
+            first = {key: Reply(status, {}, {"error": "from a proxy"})}  # pop returns it only once
             self.proxy.intercept = lambda x: first.pop(x.body.get("key"), rejection("FORBIDDEN"))
             with (
                 self.subTest(status),
                 self.fails(reason),
-                mock.patch("leasenode._retry.Hedges.delay", TTL),
+                mock.patch("leasenode._retry.Hedges.delay", TTL),  # no concurrent attempts
             ):
                 self.holder.acquire(key)
 
@@ -102,26 +116,28 @@ class CallTest(Case):
     def check_abandoned(self, spoil):
         """Checks that a holder that has given up a grant does not use a second copy of it.
 
-        A wait sends overlapping acquires (polls) with one request ID, so two get epoch 1. spoil
-        makes the first response unusable, and the holder starts over with a new ID. Only then does
-        the second response arrive. The holder must ignore it, and use the new grant, at epoch 2.
+        A waiting acquire sends overlapping requests with one request ID, so two can get one grant:
+
+        1. Two requests are both granted epoch 1. The proxy holds back both responses.
+        2. The first response arrives, but spoil has made it unusable.
+        3. The holder starts over with a new request ID, for which the proxy fakes epoch 2.
+        4. Only now does the second response arrive. The holder must ignore it, and use epoch 2.
         """
 
         def intercept(exchange):
             first = self.proxy.seen[0]
-            if "request_id" not in exchange.body:
+            if "request_id" not in exchange.body:  # not an acquire
                 return exchange.forward()
-            if exchange.body["request_id"] != first.body["request_id"]:
-                # The holder has started over. It must use this grant, and not the shared one.
+            if exchange.body["request_id"] != first.body["request_id"]:  # step 3
                 self.gate.set()
                 return Reply(200, {}, first.grant | {"epoch": "2"})
-            reply = exchange.forward()
+            reply = exchange.forward()  # step 1
             if exchange is not first:
                 self.gate.wait()
-                return reply
+                return reply  # step 4
             first.grant = reply.body
             eventually(lambda: len(self.proxy.seen) > 1)
-            return spoil(reply)
+            return spoil(reply)  # step 2
 
         self.proxy.intercept = intercept
         self.assertEqual(self.holder.acquire(self.key, wait=math.inf).epoch, 2)
@@ -182,6 +198,8 @@ class WatchTest(Case):
 
         self.assertEqual(asyncio.run(main()).key, self.key)
 
+    # The node's backup is restored into an empty node, and the proxy switches to that node. The
+    # watch must start over with a new listing ("reset"), and the client must adopt the new cluster.
     def test_lists_again_after_a_restore(self):
         def backup(action, node, *flags):
             command = [
@@ -212,6 +230,8 @@ class WatchTest(Case):
         self.assertNotEqual(self.client.cluster_id, old)
 
 
+# An Identity binds ("pins") a client to the first cluster that responds. It also tracks the highest
+# log index in that cluster's responses, to detect a rollback, in which the cluster loses data.
 class IdentityTest(unittest.TestCase):
     def setUp(self):
         self.identity = Identity("")
@@ -223,9 +243,9 @@ class IdentityTest(unittest.TestCase):
         known at the send shows a rollback, and raises LeaseError.
         """
         pin = self.identity.pin
-        floor = self.identity.pin.index
+        index_at_send = self.identity.pin.index
         return lambda: self.identity.verify(
-            {CLUSTER_ID: cluster_id, "Leasenode-Index": str(index)}, pin, floor
+            {CLUSTER_ID: cluster_id, "Leasenode-Index": str(index)}, pin, index_at_send
         )
 
     def test_first_response_wins(self):

@@ -1,3 +1,12 @@
+"""Tests a holder against a real node. Case, in support.py, provides:
+
+self.holder, self.rival  two holders, with a TTL of 600 s
+self.proxy.intercept     maps each request of self.holder to a reply, or to None to drop it
+self.suspend(seconds)    advances the holders' clock, but neither timers nor the node's clock
+self.fails(reason)       expects a LeaseError with that reason
+self.taken()             whether self.key is held at the node; await_free waits until it is not
+"""
+
 import asyncio
 import math
 import pickle
@@ -9,6 +18,8 @@ import threading
 import leasenode
 from support import TTL, URL, WAIT_TIMEOUT, Case, Exchange, Reply, eventually, rejection
 
+# A program that forks while it holds a lease. The child must neither hold nor release that lease,
+# and must get an owner name and a session of its own.
 FORK = """
 import gc, os, sys, time, leasenode
 leasenode._timing.Timing.interval = 0.2
@@ -72,10 +83,16 @@ class HolderTest(Case):
 
     def test_renews_while_the_logger_and_the_event_loop_are_blocked(self):
         logging = threading.Event()
-        self.handler.emit = lambda _: (logging.set(), self.gate.wait())
+
+        def block_in_logger(_):
+            logging.set()
+            self.gate.wait()  # until the test ends
+
+        self.handler.emit = block_in_logger
 
         async def main():
             lease = await self.holder.acquire_async(self.key)
+            # A rejected renewal causes a warning. The waits below block the event loop.
             self.proxy.intercept = lambda _: rejection("FORBIDDEN")
             self.suspend(TTL / 2)
             self.assertTrue(logging.wait(WAIT_TIMEOUT))
@@ -104,6 +121,7 @@ class HolderTest(Case):
         async def main():
             task = asyncio.create_task(self.holder.acquire_async(self.key, at_least=TTL))
             await asyncio.sleep(0)
+            # This blocks the event loop, so the grant arrives, but the task cannot receive it.
             eventually(lambda: self.holder._core._grants)
             task.cancel()
             await asyncio.wait([task])
@@ -113,7 +131,11 @@ class HolderTest(Case):
 
     def test_run_resumes_at_the_same_epoch(self):
         epochs = queue.Queue()
-        work = lambda lease: (epochs.put(lease.epoch), lease.wait())
+
+        def work(lease):
+            epochs.put(lease.epoch)
+            lease.wait()  # until the lease is fenced, or the holder shuts down
+
         running = self.threads.submit(self.holder.run, self.key, work, reacquire=True)
         self.assertEqual(epochs.get(), 1)
         self.suspend(TTL)
@@ -125,10 +147,8 @@ class HolderTest(Case):
     def test_shutdown_does_not_release_under_running_work(self):
         with self.fails("FENCED"), self.holder.lock(self.key) as lease:
             waiter = self.threads.submit(self.holder.acquire, self.key, wait=math.inf)
-            self.assertEqual(
-                [record.key for record in self.threads.submit(self.holder.shutdown, 0.1).result()],
-                [self.key],
-            )
+            unreleased = self.threads.submit(self.holder.shutdown, 0.1).result()
+            self.assertEqual([record.key for record in unreleased], [self.key])
             self.assertIsInstance(waiter.exception(), leasenode.ClosedError)
             self.assertFalse(lease.held)
             self.assertTrue(self.taken())

@@ -1,4 +1,16 @@
-"""Manual renewal and the hard deadline."""
+"""Two defenses against work that hangs while it holds a lease.
+
+With manual renewal, only the work renews its lease, so hung work loses the key. At the "hard
+deadline", the holder calls on_hard_deadline for work that is still running, so that the program can
+kill it. As fractions of the TTL since the last renewal:
+
+    0.8  the holder's deadline, at which the lease is fenced
+    0.9  the hard deadline
+    1.0  the cluster can grant the key to another owner
+
+self.suspend(seconds) advances only the holder's clock, so the cluster still has the lease.
+self.rival is another holder.
+"""
 
 import asyncio
 import os
@@ -12,7 +24,7 @@ from support import TTL, WAIT_TIMEOUT, Case
 class HungWorkTest(Case):
     def setUp(self):
         super().setUp()
-        self.overdue = queue.Queue()
+        self.overdue = queue.Queue()  # the leases that have reached their hard deadline
         self.holder = leasenode.Holder(
             self.client, ttl=TTL, renewal="manual", on_hard_deadline=self.overdue.put
         )
@@ -23,7 +35,11 @@ class HungWorkTest(Case):
         self.assertEqual(caught.exception.fence_reason, reason)
 
     def assert_not_overdue(self):
-        """Waits for the hard deadline of another block, which has to be the first."""
+        """Checks that no lease has reached its hard deadline.
+
+        Rather than wait for nothing to happen, it lets a new lease with a short TTL reach its own
+        hard deadline. That lease must be the first in the queue.
+        """
         with self.fails("FENCED"), self.holder.lock(self.key + "/probe", ttl=2) as probe:
             self.assertIs(self.overdue.get(timeout=WAIT_TIMEOUT), probe)
 
@@ -49,7 +65,7 @@ class HungWorkTest(Case):
 
     def test_manual_lease_is_lost_only_when_the_cluster_says_so(self):
         lease = self.holder.acquire(self.key, ttl=2)
-        self.rival.acquire(self.key, wait=WAIT_TIMEOUT)
+        self.rival.acquire(self.key, wait=WAIT_TIMEOUT)  # returns when the lease has expired
         self.assert_fenced(lease.check, "lease_expired_locally")
         with self.fails("LEASE_LOST"):
             lease.renew()
@@ -60,7 +76,7 @@ class HungWorkTest(Case):
         async def work(lease):
             if lease.epoch == 1:
                 self.suspend(TTL)
-                await asyncio.Event().wait()
+                await asyncio.Event().wait()  # hangs until it is canceled
             return lease.epoch
 
         self.assertEqual(asyncio.run(self.holder.run_async(self.key, work, reacquire=True)), 2)
@@ -70,6 +86,7 @@ class HungWorkTest(Case):
             self.evict()
             with self.fails("LEASE_LOST"):
                 lease.renew()
+            # An evicted lease still lasts for its TTL, so the hard deadline stays at 0.9.
             self.suspend(0.81 * TTL)
             self.assert_not_overdue()
             self.suspend(0.09 * TTL)
@@ -77,7 +94,7 @@ class HungWorkTest(Case):
 
     def test_hard_deadline_is_immediate_once_the_key_is_free(self):
         with self.fails("FENCED"), self.holder.lock(self.key) as lease:
-            self.evict("--now")
+            self.evict("--now")  # ends the lease immediately
             with self.fails("LEASE_LOST"):
                 lease.renew()
             self.assertIs(self.overdue.get(timeout=WAIT_TIMEOUT), lease)

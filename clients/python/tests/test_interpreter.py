@@ -1,4 +1,11 @@
-"""Finalizers, interrupts and exit must not block the client."""
+"""Finalizers, interrupts and exit must not block the client.
+
+Most tests run PRELUDE and one of the scripts below in a new interpreter, which must exit with
+status 0 instead of hanging. self.taken() then tells whether the cluster still has the key's lease.
+
+An exit releases the remaining leases, but not if a thread or a child process could still be using
+them.
+"""
 
 import asyncio
 import subprocess
@@ -7,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from support import TTL, URL, WAIT_TIMEOUT, Case
 
+# Advancing the generator rows() once leaves it suspended inside a "with" block that holds the key.
 PRELUDE = f"""
 import gc, itertools, sys, leasenode
 client, key = leasenode.Client([sys.argv[1]]), sys.argv[2]
@@ -16,6 +24,8 @@ def rows():
         yield
 """
 
+# A suspended generator is left in a reference cycle, and the garbage collector finalizes it on the
+# client's own thread. Its block must release the key without waiting for that same thread.
 COLLECT = """
 gc.disable()
 cycle = [rows()]
@@ -27,7 +37,8 @@ with holder.lock(key):
     pass
 """
 
-# Like the threads of C extensions, this one is unknown to the threading module.
+# A thread is still working under the lease at exit. Like the threads of C extensions, it is unknown
+# to the threading module.
 FOREIGN_THREAD = """
 import _thread, threading
 working = threading.Event()
@@ -35,14 +46,16 @@ _thread.start_new_thread(holder.run, (key, lambda _: working.set() or threading.
 working.wait()
 """
 
-# The exit handler of multiprocessing runs last if it was imported first.
+# A daemonic child process is still running at exit. The test imports multiprocessing first, so its
+# exit handler, which stops the child, runs only after that of leasenode.
 CHILD = """
 import time
 holder.acquire(key)
 multiprocessing.get_context("spawn").Process(target=time.sleep, args=(600,), daemon=True).start()
 """
 
-# Python runs signal handlers after calls to C functions. This interrupts after each in turn.
+# Ctrl-C can raise KeyboardInterrupt after any call to a C function. A profiler hook simulates that:
+# round number "target" raises it after that many such calls in lease.wait.
 INTERRUPT = """
 def interrupt(frame, event, function):
     if event == "c_return" and next(calls) == target:
@@ -58,6 +71,8 @@ with holder.lock(key) as lease:
             pass
 """
 
+# Like INTERRUPT, but for entering and leaving a block. It continues until a round ends before its
+# target, so every call has been interrupted once. A leaked lease would block the next round.
 INTERRUPT_LOCK = """
 def interrupt(frame, event, function):
     if event in ("call", "c_return") and next(calls) == target:
@@ -75,6 +90,7 @@ for target in itertools.count():
         break
 """
 
+# A signal handler runs from 0.05 s to 0.35 s, during which a wait of 0.2 s times out.
 SLOW_HANDLER = """
 import signal, time
 signal.signal(signal.SIGALRM, lambda *_: time.sleep(0.3))
@@ -125,6 +141,8 @@ class InterpreterTest(Case):
         self.assertFalse(self.taken())
 
     def test_close_with_a_full_executor(self):
+        """The executor's only thread waits for the lease to end, so closing must not need it."""
+
         async def main():
             loop = asyncio.get_running_loop()
             loop.set_default_executor(ThreadPoolExecutor(1))

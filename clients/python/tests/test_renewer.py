@@ -1,3 +1,9 @@
+"""Limits on the load that renewals cause, with fake transports instead of a cluster.
+
+A "hedge" is a second attempt of a request whose first attempt is slow. Hedges cost tokens from a
+bucket that all calls share, so that they add little load to an overloaded cluster.
+"""
+
 import asyncio
 import json
 import unittest
@@ -22,7 +28,17 @@ RUNTIME = mock.Mock(forked=False, closed=False)
 
 
 def response(key="key"):
-    return Response([Record(key, "owner", 1, 600, 0, False, {}, 0)], now(), Pin("A"))
+    record = Record(
+        key=key,
+        owner="owner",
+        epoch=1,
+        remaining=600,
+        forgotten_at_epoch=0,
+        evicted=False,
+        attributes={},
+        session=0,
+    )
+    return Response([record], now(), Pin("A"))
 
 
 def grant(key="key", timing=Timing(ttl=600, margin=120)):
@@ -31,6 +47,7 @@ def grant(key="key", timing=Timing(ttl=600, margin=120)):
 
 class RenewerTest(unittest.TestCase):
     def test_slow_responses_do_not_multiply_renewals(self):
+        """Each response takes 1.5 intervals. There must be fewer than 3 renewals per interval."""
         timing = Timing(ttl=0.15, margin=0.03)
         began = now()
 
@@ -49,6 +66,7 @@ class RenewerTest(unittest.TestCase):
         self.assertLess(call.call_count, 3 * (now() - began) / timing.interval)
 
     def test_lingering_request_is_not_hedged_or_measured(self):
+        """The leader delays a session renewal on purpose, so its 0.3 s do not show a slow node."""
         transport = mock.Mock(
             endpoints=Endpoints(["a", "b"], print), hedges=Hedges(), connections=Connections()
         )
@@ -61,9 +79,11 @@ class RenewerTest(unittest.TestCase):
         transport.send = mock.Mock(side_effect=send)
         with mock.patch("leasenode._call.now", lambda: clock[0]):
             asyncio.run(Call(transport, Request("renew-session", lingers=True), 60).run())
-        self.assertEqual((transport.send.call_count, transport.hedges.delay), (1, Hedges().delay))
+        self.assertEqual(transport.send.call_count, 1)
+        self.assertEqual(transport.hedges.delay, Hedges().delay)  # still the initial delay
 
     def test_full_batch_is_hedged_once_and_leaves_a_token(self):
+        """No node responds for 4 s. A hedge of 1,000 renewals takes most of the tokens."""
         clock = [0]
         self.enterContext(mock.patch("time.clock_gettime", lambda _: clock[0]))
         transport = mock.Mock(
@@ -74,12 +94,14 @@ class RenewerTest(unittest.TestCase):
         transport.send = mock.Mock(side_effect=lambda *_, fresh: asyncio.Event().wait())
 
         async def completed(_, until):
+            """Replaces the wait for attempts. It skips to its end, with no attempt done."""
             clock[0] = until
             return await asyncio.sleep(0, [])
 
         with mock.patch("leasenode._call.completed", completed), self.assertRaises(LeaseError):
             asyncio.run(Call(transport, Request("renew-batch", {"renewals": [{}] * 1000}), 4).run())
-        self.assertEqual((transport.send.call_count, transport.hedges.spend(1)), (2, True))
+        self.assertEqual(transport.send.call_count, 2)
+        self.assertIs(transport.hedges.spend(1), True)
 
     def test_batches_fit_in_a_request(self):
         self.assertEqual([len(batch) for batch in batches([grant()] * 1001)], [1000, 1])
@@ -87,6 +109,11 @@ class RenewerTest(unittest.TestCase):
             self.assertLess(len(json.dumps([g.name for g in batch])), 1 << 20)
 
     def test_fence_that_only_the_application_saw_ends_its_run(self):
+        """The lease misses its deadline for a moment, which only `lease.held` notices.
+
+        A Run is one execution of work under the lease. The current one must report the gap, and a
+        later one must not.
+        """
         granted = grant()
         lease = Lease(mock.Mock(runtime=RUNTIME), mock.Mock(), granted)
         run = Run(lease)

@@ -1,12 +1,13 @@
-"""Orderings of session responses. The tests control the clock, and respond to each request.
+"""Tests that a session extends the right leases, in whatever order the responses arrive.
 
-Renewing a session extends the leases that are attached to it. The cluster can detach a lease, for
-example to evict it. Each response has the total number of detachments, and a page of the keys that
-the holder has not acknowledged yet. A detached lease needs its own renewal, in a batch.
-self.deadline is the deadline after the setup, so a lease that still has it was not extended.
+The cluster can take a lease out of a session, for example to evict it. The holder must learn of
+each such "detachment", or it would believe that the session still extends that lease. So the
+response to a session's renewal has the total number of detachments, and a page of the keys that the
+holder has not acknowledged yet. The holder then renews those leases separately, in a batch.
 
-For example, this advances to the next round, requires exactly one request, a renewal of the
-session, and responds that the lease "a" has been detached:
+The tests control the clock, and play the cluster. For example, this advances to the next round of
+renewals, requires exactly one request, a renewal of the session, and responds that the lease "a"
+has been detached:
 
     renewal = await self.expect(SESSION)
     await renewal.succeed("a")
@@ -51,12 +52,13 @@ def record(key, session=0):
 
 
 async def settle():
+    """Lets the renewer's tasks run."""
     for _ in range(10):
         await asyncio.sleep(0)
 
 
 class Pending:
-    """Replaces a Call. It stays open until the test calls respond, succeed or fail."""
+    """A request of the renewer. It stays open until the test calls respond, succeed or fail."""
 
     def __init__(self, test, request):
         self.path = request.path
@@ -69,7 +71,7 @@ class Pending:
     def run(self):
         return self._outcome
 
-    def named(self):
+    def keys_and_sessions(self):
         """Returns the key and the requested session of each renewal in a batch."""
         return sorted((item["key"], int(item["session"])) for item in self.body["renewals"])
 
@@ -81,7 +83,11 @@ class Pending:
         await settle()
 
     async def succeed(self, *detached, detachments=0, acknowledged=0, session=7):
-        """detached is a page of keys. A higher total in detachments means that more follow."""
+        """Responds with success.
+
+        A batch gets the sessions that it asked for. A renewal of the session reports the keys in
+        detached. detachments is their total, which by default means that no more keys follow.
+        """
         if self.path == BATCH:
             await self.respond(
                 [record(item["key"], int(item["session"])) for item in self.body["renewals"]]
@@ -104,7 +110,10 @@ class Pending:
 
 
 class SessionTest(unittest.IsolatedAsyncioTestCase):
-    """Begins with a and b attached to session 7, which has extended them once."""
+    """Begins with the leases a and b attached to session 7, which has extended them once.
+
+    A lease whose deadline still equals initial_deadline has not been extended since.
+    """
 
     async def asyncSetUp(self):
         self.now = 1000
@@ -127,7 +136,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await self.serve(OPEN, after=1)
         await self.serve(SESSION, BATCH, after=INTERVAL * 7 / 8)
         await self.serve(SESSION)
-        self.deadline = self.now + WINDOW
+        self.initial_deadline = self.now + WINDOW
 
     def add(self, key, at_least=0):
         grant = Grant(
@@ -137,7 +146,10 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         return grant
 
     async def expect(self, *paths, after=INTERVAL):
-        """Advances the clock, requires new requests for paths, and returns the one or the list."""
+        """Advances the clock, and requires exactly one new request for each path.
+
+        Returns the request, or a list if there are several. Without paths, nothing may be sent.
+        """
         if after:
             self.now += after
             self.renewer._wake.set()
@@ -155,6 +167,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         return requests
 
     async def test_rounds_do_not_visit_attached_leases(self):
+        """A round must not cost time per lease. Grant.fence is the check of a lease's deadline."""
         with mock.patch.object(Grant, "fence") as fence:
             for _ in range(5):
                 await self.serve(SESSION)
@@ -172,7 +185,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
     async def test_eviction_ends_only_its_lease(self):
         renewal = await self.expect(SESSION)
         await renewal.succeed("a")
-        self.assertEqual(self.a.deadline, self.deadline)
+        self.assertEqual(self.a.deadline, self.initial_deadline)
         self.assertEqual(self.b.deadline, self.now + WINDOW)
         batch = await self.expect(BATCH, after=0)
         await batch.respond([LeaseError("LEASE_LOST", "evicted")])
@@ -190,18 +203,20 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(renewal.exception().reason, "LEASE_LOST")
         renewal = await self.expect(SESSION)
         await renewal.succeed("a")
-        self.assertEqual(self.a.deadline, self.deadline)  # which determines the hard deadline
+        self.assertEqual(self.a.deadline, self.initial_deadline)
 
     async def test_detachment_is_processed_once(self):
+        """Two overlapping renewals both report a. Only the first may cause a batch for it."""
         first = await self.expect(SESSION)
         second = await self.expect(SESSION)
         await first.succeed("a")
         await self.serve(BATCH, after=0)
         await second.succeed("a", "b")
-        self.assertEqual((await self.serve(BATCH, after=0)).named(), [("b", 7)])
+        self.assertEqual((await self.serve(BATCH, after=0)).keys_and_sessions(), [("b", 7)])
         await self.serve(SESSION)
 
     async def test_older_response_does_not_undo_a_detachment(self):
+        """The second renewal reports a. Then the first returns, and reports nothing."""
         first = await self.expect(SESSION)
         second = await self.expect(SESSION)
         await second.succeed("a")
@@ -210,9 +225,10 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         renewal, _ = await self.expect(SESSION, BATCH)
         await renewal.succeed(detachments=1)
         self.assertEqual(renewal.body["acknowledged"], "1")
-        self.assertEqual(self.a.deadline, self.deadline)
+        self.assertEqual(self.a.deadline, self.initial_deadline)
 
     async def test_attachment_that_arrives_after_its_detachment_is_ignored(self):
+        """A batch attaches c, but its response is slow. c gets time only from that batch."""
         c = self.add("c")
         _, attachment = await self.expect(SESSION, BATCH)
         renewal, _ = await self.expect(SESSION, BATCH)
@@ -228,11 +244,11 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await renewal.succeed("y", detachments=3)
         last = await self.expect(SESSION, after=0)
         self.assertEqual(last.body["acknowledged"], "2")
-        self.assertEqual(self.b.deadline, self.deadline)
+        self.assertEqual(self.b.deadline, self.initial_deadline)
         await last.succeed("a")
-        self.assertEqual(self.a.deadline, self.deadline)
+        self.assertEqual(self.a.deadline, self.initial_deadline)
         self.assertEqual(self.b.deadline, last.sent + WINDOW)
-        self.assertEqual((await self.expect(BATCH, after=0)).named(), [("a", 7)])
+        self.assertEqual((await self.expect(BATCH, after=0)).keys_and_sessions(), [("a", 7)])
 
     # Every 10 s, a response delivers one key and announces two more. A renewal counts once all the
     # detachments that it announced are known, which is two responses, or 20 s, later.
@@ -257,32 +273,33 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await renewal.succeed(detachments=1)
         await self.expect(after=0)
         await self.expect(SESSION, after=TIMING.retry_delay)
-        self.assertEqual(self.a.deadline, self.deadline)
+        self.assertEqual(self.a.deadline, self.initial_deadline)
 
     async def test_foreign_acknowledgement_loses_the_session(self):
         """Someone else has acknowledged a detachment, so the holder cannot learn its key."""
         renewal = await self.expect(SESSION)
         await renewal.succeed(acknowledged=1)
         _, batch = await self.expect(OPEN, BATCH, after=0)
-        self.assertEqual(batch.named(), [("a", 0), ("b", 0)])
-        self.assertEqual(self.a.deadline, self.deadline)
+        self.assertEqual(batch.keys_and_sessions(), [("a", 0), ("b", 0)])
+        self.assertEqual(self.a.deadline, self.initial_deadline)
 
     async def test_detachment_applies_to_every_grant_of_its_key(self):
+        """A detachment has no epoch, so with two grants of the key a, it could mean either."""
         self.add("a")
         renewal, attachment = await self.expect(SESSION, BATCH)
         await attachment.succeed()
         await renewal.succeed("a")
-        self.assertEqual(self.a.deadline, self.deadline)
+        self.assertEqual(self.a.deadline, self.initial_deadline)
 
     # The fake session acts as the other thread: while its deadline is being read, it detaches a and
     # is extended. a must not get that extension.
     async def test_detachment_while_another_thread_reads_the_deadline(self):
         def preempted(_):
             self.a.session = None
-            return self.deadline + INTERVAL
+            return self.initial_deadline + INTERVAL
 
         self.a.session = type("Session", (), {"own_deadline": property(preempted)})()
-        self.assertLessEqual(self.a.deadline, self.deadline)
+        self.assertLessEqual(self.a.deadline, self.initial_deadline)
 
     async def test_renewal_only_raises_the_forgotten_epoch(self):
         renewal = await self.expect(SESSION)
@@ -294,6 +311,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(self.a.forgotten_at_epoch, 1)
 
     async def test_plain_renewal_does_not_attach(self):
+        """The cluster renews c, but its record names no session. The session must not extend c."""
         c = self.add("c")
         _, attachment = await self.expect(SESSION, BATCH)
         await attachment.respond([record("c")])
@@ -307,15 +325,21 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         late, attachment = await self.expect(SESSION, BATCH)
         late_loss, _ = await self.expect(SESSION, BATCH, after=120)
         loss, _ = await self.expect(SESSION, BATCH, after=80)
+
+        # Session 8 replaces session 7. The late response that attaches c to 7 does not count.
         await loss.fail("SESSION_LOST")
         opening, batch = await self.expect(OPEN, BATCH, after=0)
         await opening.succeed(session=8)
         await attachment.succeed()
-        self.assertEqual(self.a.deadline, self.deadline)
+        self.assertEqual(self.a.deadline, self.initial_deadline)
         self.assertIsNone(c.session)
+
+        # The next round attaches all leases to session 8.
         await batch.succeed()
         _, batch = await self.serve(SESSION, BATCH)
-        self.assertEqual(batch.named(), [("a", 8), ("b", 8), ("c", 8)])
+        self.assertEqual(batch.keys_and_sessions(), [("a", 8), ("b", 8), ("c", 8)])
+
+        # The late responses about session 7 cause neither a batch nor a new session.
         await late.succeed("a")
         await late_loss.fail("SESSION_LOST")
         await self.serve(SESSION)
@@ -334,6 +358,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.assertEqual([item["key"] for item in batch.body["renewals"]], list("abcde"))
 
     async def test_quota_ends_no_lease(self):
+        """While the cluster rejects new sessions, batches keep the leases alive."""
         renewal = await self.expect(SESSION)
         await renewal.fail("SESSION_LOST")
         for after in 0, INTERVAL, INTERVAL, INTERVAL:
@@ -354,6 +379,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.assertFalse(self.b.stop.done)
 
     async def test_rejection_applies_to_attached_leases(self):
+        """A wait for the fenced lease a to resume ends when its session's renewal is rejected."""
         renewal = await self.expect(SESSION, after=WINDOW)
         await renewal.fail("FORBIDDEN")
         self.assertFalse(await asyncio.wait_for(self.renewer.resumed(self.a), 60))
@@ -364,7 +390,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
     async def test_lapsed_session_gets_no_new_lease(self):
         self.add("c")
         _, batch = await self.expect(SESSION, BATCH, after=TTL)
-        self.assertEqual(batch.named(), [("c", 0)])
+        self.assertEqual(batch.keys_and_sessions(), [("c", 0)])
 
     # If a lease's own release never arrives, the session would keep extending it. So renewals of
     # the session include ("carry") that release.
@@ -384,7 +410,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
 
     async def test_confirmed_release_is_not_repeated(self):
         self.a.end(RELEASED, "")
-        self.a.settled = True
+        self.a.settled = True  # the cluster has confirmed the lease's own release
         self.assertEqual((await self.expect(SESSION)).released(), [])
 
     # keep_ms is at_least plus 1% for clock drift, minus the two rounds since: 1010 - 400 = 610 s.
@@ -427,16 +453,21 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.add("d")
         _, first = await self.expect(SESSION, BATCH)
         await self.serve(SESSION)
-        await first.respond([record(first.named()[0][0])])
-        self.assertNotEqual((await self.expect(BATCH, after=0)).named(), first.named())
+        await first.respond([record(first.keys_and_sessions()[0][0])])
+        self.assertNotEqual(
+            (await self.expect(BATCH, after=0)).keys_and_sessions(), first.keys_and_sessions()
+        )
 
     async def test_idle_session_is_reused_with_its_releases_until_it_expires(self):
+        # Without leases, nothing is sent. A new lease resumes the renewals of the same session.
         for grant in self.a, self.b:
             grant.end(RELEASED, "")
         await self.expect()
         c = self.add("c")
         renewal, _ = await self.serve(SESSION, BATCH)
         self.assertEqual(renewal.released(), ["a", "b"])
+
+        # After a TTL without leases, a new lease needs a new session.
         c.end(RELEASED, "")
         await self.expect()
         await self.expect(after=TTL)
@@ -452,7 +483,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(self.a.stop.fence.fence_reason, LOST)
 
     async def test_restore_drops_the_session(self):
-        self.identity.pin = Pin("B")
+        self.identity.pin = Pin("B")  # the client has moved to a cluster restored from a backup
         await self.expect(OPEN, BATCH, after=1)
 
     async def test_closed_client_stops_renewing(self):

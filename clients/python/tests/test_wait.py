@@ -1,4 +1,9 @@
-"""The budget of polls, in simulated time."""
+"""Tests that waits for a held key do not overload a slow cluster, in simulated time.
+
+A wait sends a series of "polls": acquires that the leader keeps open for a time, their "length". A
+poll that is sent while an earlier one has no response is a "hedge", and costs a token. All waits
+share a bucket of 10 tokens, which regains one per second.
+"""
 
 import asyncio
 import itertools
@@ -17,11 +22,15 @@ from leasenode._wait import Wait
 
 class WaitTest(unittest.TestCase):
     def simulate(self, respond, *, waits=100, end=math.inf):
-        """Runs waits against respond(url, length), which returns an error or None. Returns each poll's start and end."""
+        """Runs concurrent waits until end, and returns the start and the planned end of each poll.
+
+        respond(url, length) plays the node. Its result is an error, or None for a grant.
+        """
         self.now = 0
         polls = []
 
         def skip(timeout):
+            """Replaces the event loop's sleep, and advances the clock instead."""
             self.now += timeout + 1e-6
             return []
 
@@ -57,9 +66,16 @@ class WaitTest(unittest.TestCase):
         return polls
 
     def test_burst_on_a_slow_cluster_stays_within_the_hedge_budget(self):
-        self.assertLessEqual(len(self.simulate(lambda *_: asyncio.sleep(7))), 100 + 10 + 7)
+        """Each response takes 7 s."""
+        polls = self.simulate(lambda *_: asyncio.sleep(7))
+        first_polls, initial_tokens, regained_tokens = 100, 10, 7
+        self.assertLessEqual(len(polls), first_polls + initial_tokens + regained_tokens)
 
     def test_queued_wait_overlaps_its_polls_with_an_empty_budget(self):
+        """Without tokens, the second poll must wait for the end of the first.
+
+        That response shows that the leader keeps up, so later polls are free, and must overlap.
+        """
         self.enterContext(mock.patch.object(Hedges, "spend", return_value=False))
         first, *polls = self.simulate(
             lambda _, length: asyncio.sleep(length, LeaseError("LEASE_HELD", "")), waits=1, end=10
@@ -69,5 +85,6 @@ class WaitTest(unittest.TestCase):
             self.assertLess(start, end)
 
     def test_one_token_moves_all_waits_off_a_silent_node(self):
+        """Node a hangs. Once a hedge succeeds elsewhere, the other waits can leave a for free."""
         self.simulate(lambda url, _: asyncio.sleep(3600 if url == "a" else 0.01))
         self.assertLess(self.now, 5)

@@ -1,9 +1,17 @@
-// A workload for the chaos harness (see docs/guides/chaos-testing.md). It holds a key and reports its
-// local view and its writes on stdout:
+// A workload for the chaos harness (see docs/guides/chaos-testing.md). Run it with:
 //
 //     make chaos HOLDER=typescript
 //
-// The optional argument overruns each lease by that many milliseconds, a bug that the checker must catch.
+// It repeatedly acquires a key, writes under the lease, and releases it. It reports on stdout, with times in
+// nanoseconds:
+//
+//     held EPOCH FROM UNTIL KEY                  it considers the lease valid in that period
+//     fenced EPOCH AT KEY                        it has found that it no longer holds the lease
+//     released EPOCH AT KEY                      it has given the key up
+//     wrote EPOCH SEQ AT accepted|rejected KEY   the result of the key's write number SEQ
+//
+// The optional argument makes it claim each lease for that many milliseconds too long, a bug that the checker must
+// catch.
 
 import { appendFileSync, readFileSync } from 'node:fs';
 
@@ -19,7 +27,10 @@ process.stdin.on('end', () => process.exit()).resume(); // the harness is gone
 const now = () => process.hrtime.bigint();
 const print = (...words) => process.stdout.write(`${words.join(' ')}\n`);
 
-/** Writes to a fenced resource: a file of all attempts, whose order decides which are accepted. */
+/**
+ * Simulates a write to a database that checks epochs. All holders append their attempts to one file, and an attempt
+ * counts as rejected if an earlier line has a higher epoch.
+ */
 function write(epoch) {
   const path = `${process.env.LEASENODE_RESOURCE}/${encodeURIComponent(key)}`;
   const attempt = `${epoch} ${owner}`;

@@ -37,7 +37,7 @@ export class Cluster {
   nodes = [];
   links;
   #dir = mkdtempSync(join(tmpdir(), 'leasenode-'));
-  #guard;
+  #portReservation; // a listener on the first port of the cluster's block
   #flags;
 
   /** Starts three nodes with more flags, and waits until they serve. */
@@ -78,16 +78,16 @@ export class Cluster {
     for (;;) {
       // One of 150 blocks of 150 ports each.
       const port = 10_000 + 150 * Math.floor(Math.random() * 150);
-      const guard = createServer().listen(port, '127.0.0.1');
-      const taken = await once(guard, 'listening').then(
+      const reservation = createServer().listen(port, '127.0.0.1');
+      const taken = await once(reservation, 'listening').then(
         () => false,
         () => true,
       );
       if (!taken && !(await anyPortInUse(port + 3, port + 12))) {
-        this.#guard = guard;
+        this.#portReservation = reservation;
         return port;
       }
-      guard.close();
+      reservation.close();
     }
   }
 
@@ -163,7 +163,7 @@ export class Cluster {
   async stop() {
     await Promise.all(this.nodes.map((node) => this.kill(node)));
     this.links.close();
-    this.#guard.close();
+    this.#portReservation.close();
     rmSync(this.#dir, { recursive: true, force: true });
   }
 }
@@ -222,27 +222,27 @@ class Links {
   // a cut link, there is no other side, and the socket stays open without being read.
   #join(link, socket) {
     const [host, port] = link.to.peer.split(':');
-    const other = link.cut ? undefined : connect(port, host);
-    for (const [one, to] of [
-      [socket, other],
-      [other, socket],
-    ]) {
-      if (one) {
-        one.link = link;
-        this.#sockets.add(one);
-        one
-          .on('error', () => {})
-          .on('close', () => {
-            this.#sockets.delete(one);
-            to?.destroy();
-          });
-      }
-    }
-    if (other) {
-      socket.pipe(other).pipe(socket);
-    } else {
+    if (link.cut) {
+      this.#track(link, socket);
       socket.pause();
+      return;
     }
+    const target = connect(port, host);
+    this.#track(link, socket, target);
+    this.#track(link, target, socket);
+    socket.pipe(target).pipe(socket);
+  }
+
+  // Remembers a socket of a link until it closes, and then closes its other side, if it has one.
+  #track(link, socket, otherSide) {
+    socket.link = link;
+    this.#sockets.add(socket);
+    socket
+      .on('error', () => {})
+      .on('close', () => {
+        this.#sockets.delete(socket);
+        otherSide?.destroy();
+      });
   }
 }
 

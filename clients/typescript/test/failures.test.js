@@ -74,6 +74,7 @@ class Worker {
   }
 }
 
+/** Makes one process per owner acquire the key at once. Kills them, and returns their results. */
 async function race(key, owners, ttlMs) {
   const racers = owners.map((owner) => new Worker(key, owner, ttlMs));
   assert.deepEqual(
@@ -149,6 +150,7 @@ test('lost response has an unknown outcome, and a retry with its request ID is i
   });
 });
 
+// The first request is executed, but its response is lost, and no later request is sent.
 test('wait keeps an unknown outcome when all nodes become unreachable', async () => {
   const network = new Network();
   const client = cluster.client({ fetch: network.fetch, timeoutMs: 100 });
@@ -165,6 +167,7 @@ test('wait keeps an unknown outcome when all nodes become unreachable', async ()
   );
 });
 
+// The first attempt may have been granted, so a rejection of its retry proves nothing about it.
 test('rejected retry leaves the outcome unknown', async () => {
   /** Returns a client whose first response is lost, and whose retries get `later`. */
   const afterLoss = (status, later) => {
@@ -211,17 +214,20 @@ test('wait that is rejected while queued has an unknown outcome', async () => {
   const request = { key: 'queued', ttlMs: 60_000, timeoutMs: testTimeoutMs };
   await cluster.client().acquire({ ...request, owner: 'first' });
   let queued = false;
-  let hangs = false;
+  let oneRequestHangs = false;
   const client = cluster.client({
     fetch: async (url, init) => {
-      if (hangs) {
+      if (oneRequestHangs) {
         return Response.json(
           { error: { reason: 'FORBIDDEN', message: 'turned away', metadata: {} } },
           { status: 403 },
         );
       }
-      hangs = queued;
-      return hangs ? sleep(testTimeoutMs, undefined, { signal: init.signal }) : fetch(url, init);
+      if (queued) {
+        oneRequestHangs = true;
+        return sleep(testTimeoutMs, undefined, { signal: init.signal });
+      }
+      return fetch(url, init);
     },
   });
   const onWaiting = () => {
@@ -264,6 +270,8 @@ test('abort signal cancels each call, and is the cause of its error', async () =
   );
 });
 
+// a holds a key, b waits for it, and a watch records the grants. First the leader is killed, and
+// then its successor is paused. a must keep its lease throughout, and then hand it to b.
 test('leases, waits and watches survive a leader crash and a hung node', async (t) => {
   const events = [];
   const end = new AbortController();

@@ -2,6 +2,7 @@
 //
 // A ManualClock moves only when the test changes `clock.ms`, while the cluster keeps real time.
 // `network.down` refuses connections, and `network.onResponse` runs before a response is delivered.
+// `cluster.command` runs the CLI, and `eventually` polls until its function returns a truthy value.
 
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
@@ -57,6 +58,7 @@ function awaitFree(key) {
   );
 }
 
+/** Returns the history of a key, such as ['acquire 1', 'release 1']. */
 async function ops(key) {
   return (await cluster.client().history({ key })).items.map(({ op, epoch }) => `${op} ${epoch}`);
 }
@@ -87,6 +89,7 @@ test('lease is fenced exactly one margin before it expires', async (t) => {
   assert.ok((await client.get('deadline')).remainingMs > 0, 'the cluster still has the lease');
 });
 
+// Each response takes 1 s, and the first one is lost. The client's retry is thus sent 1 s later.
 test('deadline is measured from the attempt that succeeded', async () => {
   const clock = new ManualClock();
   const { client, holder, network } = replica('r1', { clock });
@@ -284,6 +287,8 @@ test('history filters by prefix and start index', async () => {
   assert.deepEqual(rest.items, items.slice(2));
 });
 
+// A forget declares that the key's data was erased. Its epoch, the "floor", stays in the record,
+// where later owners see it as forgottenAtEpoch.
 test('forget requires a held lease, and its floor persists', async () => {
   const clock = new ManualClock();
   const { holder } = replica('r1', { clock });
@@ -302,7 +307,9 @@ test('stall of the event loop counts as time: the first check after it throws', 
   const lease = await replica('r1', { ttl: 500 }).holder.waitFor('stall');
   const { signal } = lease;
   const end = performance.now() + 600;
-  while (performance.now() < end); // a long computation
+  while (performance.now() < end) {
+    // Block the event loop, as a long computation does.
+  }
   assert.equal(signal.aborted, false, 'no timer could fire');
   assert.match(fenceOf(lease), /^lease_expired_locally/);
   assert.equal(signal.aborted, true);
@@ -405,15 +412,13 @@ test('canceled wait leaves the queue', async () => {
 test('shutdown stops work and waits, and releases all leases', async () => {
   const { holder } = replica('r1');
   const lease = await holder.acquire('shutdown/lease');
-  const began = new Promise((resolve) => {
-    holder.run(
-      'shutdown/run',
-      (signal) =>
-        new Promise((end) => {
-          signal.addEventListener('abort', end);
-          resolve();
-        }),
-    );
+  const began = new Promise((reportStart) => {
+    const workUntilAborted = (signal) =>
+      new Promise((endWork) => {
+        signal.addEventListener('abort', endWork);
+        reportStart();
+      });
+    holder.run('shutdown/run', workUntilAborted);
   });
   await began;
   const wait = assert.rejects(
@@ -431,18 +436,18 @@ test('shutdown stops work and waits, and releases all leases', async () => {
 });
 
 /** A TTL that no test outlasts. */
-const ttl = 600_000;
+const longTtlMs = 600_000;
 
 for (const method of ['acquire', 'waitFor']) {
   test(`${method} releases a grant whose response is canceled`, async () => {
-    const { holder, network } = replica('r1', { ttl });
+    const { holder, network } = replica('r1', { ttl: longTtlMs });
     const cancel = new AbortController();
     network.onResponse = () => cancel.abort();
     await assert.rejects(
       holder[method](`abandoned/${method}`, {
         signal: cancel.signal,
-        atLeastMs: ttl,
-        ...(method === 'waitFor' && { waitMs: ttl }),
+        atLeastMs: longTtlMs,
+        ...(method === 'waitFor' && { waitMs: longTtlMs }),
       }),
     );
     await holder.shutdown({ timeoutMs: testTimeoutMs });
@@ -451,7 +456,7 @@ for (const method of ['acquire', 'waitFor']) {
 }
 
 test('release completes although its signal is aborted', async () => {
-  const lease = await replica('r1', { ttl }).holder.acquire('aborted');
+  const lease = await replica('r1', { ttl: longTtlMs }).holder.acquire('aborted');
   await assert.rejects(lease.release({ signal: AbortSignal.abort() }), {
     reason: 'OUTCOME_UNKNOWN',
   });
@@ -459,7 +464,7 @@ test('release completes although its signal is aborted', async () => {
 });
 
 test('shutdown releases an evicted lease', async () => {
-  const { holder, client } = replica('r1', { ttl });
+  const { holder, client } = replica('r1', { ttl: longTtlMs });
   const lease = await holder.acquire('evicted');
   await cluster.command('evict', 'evicted', '--epoch', '1');
   await assert.rejects(lease.renew(), isLost);
@@ -469,20 +474,20 @@ test('shutdown releases an evicted lease', async () => {
 });
 
 test('disposing of a lease releases it', async () => {
-  const lease = await replica('r1', { ttl }).holder.acquire('disposed');
+  const lease = await replica('r1', { ttl: longTtlMs }).holder.acquire('disposed');
   await lease[Symbol.asyncDispose]();
   await awaitFree('disposed');
 });
 
 test('local waiters run in order', async () => {
-  const { holder } = replica('r1', { ttl });
+  const { holder } = replica('r1', { ttl: longTtlMs });
   const order = [];
   await Promise.all(Array.from({ length: 20 }, (_, i) => holder.run('local', () => order.push(i))));
   assert.deepEqual(order, [...Array(20).keys()]);
 });
 
 test('run rejects options and work that would defeat the lock', async () => {
-  const { holder } = replica('r1', { ttl });
+  const { holder } = replica('r1', { ttl: longTtlMs });
   await assert.rejects(
     holder.run('misuse', async function* () {}),
     { field: 'work' },
@@ -494,7 +499,7 @@ test('run rejects options and work that would defeat the lock', async () => {
 });
 
 test('leases, results, events and errors can be logged as JSON', async () => {
-  const { holder, client } = replica('r1', { ttl });
+  const { holder, client } = replica('r1', { ttl: longTtlMs });
   const lease = await holder.acquire('json');
   const values = [
     lease,
@@ -514,20 +519,19 @@ test('leases, results, events and errors can be logged as JSON', async () => {
   );
 });
 
-// Work that waits for its own key would deadlock, even from within the work of another key. Three
-// other waits are allowed, and each gets its own epoch: one from outside while the work runs, one
-// from inside with an explicit waitMs, and one that the work schedules for after its own end.
+// Work that waits for its own key would deadlock, so the holder rejects that wait, even from within
+// the work of another key. Three similar waits are allowed, and each must get its own epoch.
 test('nested wait fails at once, but concurrent and later waits succeed', async () => {
-  const { holder } = replica('r1', { ttl });
+  const { holder } = replica('r1', { ttl: longTtlMs });
   const signal = AbortSignal.timeout(testTimeoutMs);
   const run = (options) => holder.run('nested', (_, lease) => lease.epoch, { signal, ...options });
   const error = { reason: 'INVALID', message: /not reentrant/ };
   let entered;
-  const waits = [
-    new Promise((resolve) => {
-      entered = resolve;
-    }).then(run),
-  ];
+  const workHasBegun = new Promise((resolve) => {
+    entered = resolve;
+  });
+  const fromOutside = workHasBegun.then(run);
+  const waits = [fromOutside];
   const outer = holder.run('nested', async () => {
     entered();
     await assert.rejects(run(), error);
@@ -535,18 +539,21 @@ test('nested wait fails at once, but concurrent and later waits succeed', async 
       holder.run('nested/other', () => holder.waitFor('nested', { signal })),
       error,
     );
-    waits.push(run({ waitMs: Infinity }), outer.then(run));
+    const withExplicitWait = run({ waitMs: Infinity });
+    const afterThisWork = outer.then(run);
+    waits.push(withExplicitWait, afterThisWork);
   });
   await outer;
   assert.equal(new Set(await Promise.all(waits)).size, 3);
 });
 
+// `holder.scheduled` returns a function for a scheduler to call. If another host has the key, the
+// function skips the work and returns undefined. A HeldError from within the work must be thrown.
 test('scheduled job runs on one host, and its own errors are not mistaken for a skip', async () => {
   const job = (key, work) =>
-    replica(undefined, { ttl }).holder.scheduled(key, work, { atLeastMs: ttl });
-  const results = await Promise.all(
-    [1, 2, 3].map(() => job('round', (_, __, argument) => argument)('ran')),
-  );
+    replica(undefined, { ttl: longTtlMs }).holder.scheduled(key, work, { atLeastMs: longTtlMs });
+  const returnArgument = (_signal, _lease, argument) => argument;
+  const results = await Promise.all([1, 2, 3].map(() => job('round', returnArgument)('ran')));
   assert.deepEqual(results.sort(), ['ran', undefined, undefined]);
   await assert.rejects(
     job('round/nested', () => replica('r1').holder.acquire('round'))(),
@@ -576,7 +583,7 @@ test('node-cron recipe of the README runs a job on one host', async () => {
 
 test('work keeps the process alive, and a forgotten lease does not', async () => {
   const program = `import { Holder } from 'leasenode';
-    const holder = new Holder(undefined, { ttlMs: ${ttl} });
+    const holder = new Holder(undefined, { ttlMs: ${longTtlMs} });
     await holder.acquire('exit/forgotten');
     await holder.run('exit/work', () => new Promise((resolve) => { setTimeout(resolve, 1500).unref(); }));
     console.log('done');`;
@@ -594,14 +601,16 @@ test('work keeps the process alive, and a forgotten lease does not', async () =>
 
 test('client opens, renews and lists sessions', async () => {
   const { client } = replica('r1');
-  const { session } = await client.openSession({ owner: 'raw', ttlMs: ttl });
-  const second = await client.openSession({ owner: 'raw', ttlMs: ttl });
+  const { session } = await client.openSession({ owner: 'raw', ttlMs: longTtlMs });
+  const second = await client.openSession({ owner: 'raw', ttlMs: longTtlMs });
   const [a, b] = ['raw/a', 'raw/b'].map((key) => ({ key, owner: 'raw', epoch: 1n }));
   for (const lease of [a, b]) {
-    await client.acquire({ key: lease.key, owner: 'raw', ttlMs: ttl });
-    assert.equal((await client.renew({ ...lease, ttlMs: ttl, session })).session, session);
+    await client.acquire({ key: lease.key, owner: 'raw', ttlMs: longTtlMs });
+    assert.equal((await client.renew({ ...lease, ttlMs: longTtlMs, session })).session, session);
   }
   assert.equal((await client.history({ key: a.key })).items[1].session, session);
+
+  // The listing counts the leases of each session.
   const listed = new Map();
   let pageToken = '';
   do {
@@ -611,8 +620,9 @@ test('client opens, renews and lists sessions', async () => {
   } while (pageToken);
   assert.equal(listed.get(session), 2n);
   assert.equal(listed.get(second.session), 0n);
-  // The eviction detaches a from the session, and the release detaches b. Renewals report each
-  // detachment until it is acknowledged.
+
+  // The eviction takes a out of the session, and the release takes out b. The session's renewals
+  // report these "detachments" until the client acknowledges them.
   await cluster.command('evict', a.key, '--epoch', '1');
   const renewed = await client.renewSession({ session, owner: 'raw', releases: [b] });
   assert.equal(renewed.detachments, 2n);
@@ -628,21 +638,24 @@ test('client opens, renews and lists sessions', async () => {
 
 test('session keeps its leases, except one that is evicted and those whose release fails', async () => {
   const clock = new ManualClock();
-  const { holder, client } = replica('r1', { ttl, clock });
+  const { holder, client } = replica('r1', { ttl: longTtlMs, clock });
+  // Only the last lease, `job`, has a minimum time for which its key stays taken.
   const leases = await Promise.all(
-    [0, 0, 0, 10 * ttl].map((atLeastMs, i) => holder.acquire(`session/${i}`, { atLeastMs })),
+    [0, 0, 0, 10 * longTtlMs].map((atLeastMs, i) => holder.acquire(`session/${i}`, { atLeastMs })),
   );
   const [kept, evicted, released, job] = leases;
   const records = async () => (await client.list({ prefix: 'session/' })).items;
   const nextRound = async () => {
     // A round is due after a third of the TTL, plus up to 10%. It leaves 0.8 of the TTL to work.
-    clock.ms += 0.37 * ttl;
-    await eventually('the lease is extended', () => kept.remainingMs > 0.7 * ttl);
+    clock.ms += 0.37 * longTtlMs;
+    await eventually('the lease is extended', () => kept.remainingMs > 0.7 * longTtlMs);
   };
   await eventually('the leases are attached', () =>
     nextRound().then(() => leases.every((lease) => lease.attached)),
   );
   const [before] = await records();
+
+  // Two releases fail, and an operator evicts a third lease.
   client.release = () => Promise.reject(new UnavailableError('dropped by the test'));
   await Promise.all(
     [released, job].map((lease) => assert.rejects(lease.release(), UnavailableError)),
@@ -657,18 +670,18 @@ test('session keeps its leases, except one that is evicted and those whose relea
     now.map(({ session, remainingMs }) => [session, remainingMs > 0]),
     [
       [before.session, true], // kept
-      [0n, true],
-      [0n, false],
-      [0n, true],
+      [0n, true], // evicted
+      [0n, false], // released
+      [0n, true], // job
     ],
   );
-  assert.ok(now[0].leaseUntilMs > before.leaseUntilMs && now[3].remainingMs > ttl);
+  assert.ok(now[0].leaseUntilMs > before.leaseUntilMs && now[3].remainingMs > longTtlMs);
 });
 
 // atLeastMs makes the grant itself last 10 minutes, while the session expires after 1.5 s.
 test('lease that outlasts its session resumes in a new one', async () => {
   const { holder, client, network } = replica('outlasts', { ttl: 1500 });
-  const lease = await holder.waitFor('outlasts', { atLeastMs: ttl, waitMs: Infinity });
+  const lease = await holder.waitFor('outlasts', { atLeastMs: longTtlMs, waitMs: Infinity });
   const first = await eventually(
     'the lease is attached',
     async () => (await client.get(lease.key)).session,

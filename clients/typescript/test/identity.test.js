@@ -1,4 +1,7 @@
-// Other clusters, restores and rollbacks.
+// A client must stay with one cluster, because another could grant the same epochs again. So could
+// its own cluster after a "rollback" to older data, which the client detects by a log index that
+// goes back. The client may only follow a "successor": a cluster that was restored from a backup of
+// its own.
 
 import assert from 'node:assert/strict';
 import { cpSync, renameSync, rmSync } from 'node:fs';
@@ -18,6 +21,8 @@ async function next(watch, flag) {
   }
 }
 
+// The subtests share two clusters and run in order: the second rolls `old` back, and the third
+// restores it into `other`.
 test('real clusters', async (t) => {
   const [old, other] = await Promise.all([Cluster.start(), Cluster.start()]);
   const end = new AbortController();
@@ -47,7 +52,8 @@ test('real clusters', async (t) => {
     async () => {
       let target = old;
       let reported;
-      // One endpoint, because a hedge that is still in flight would make the outcome unknown.
+      // With several endpoints, the client could send a slow request to a second node too. That
+      // attempt, if still in flight, would make the outcome unknown.
       const moved = new Client(old.endpoints.slice(0, 1), {
         timeoutMs: testTimeoutMs,
         onClusterError: (error) => {
@@ -62,6 +68,8 @@ test('real clusters', async (t) => {
         expected: oldId,
         actual: otherId,
       });
+
+      // A waiting acquire outlasts the mismatch, and succeeds when the address is right again.
       reported = undefined;
       const waiting = moved.acquire({ ...request, key: 'moved', waitMs: testTimeoutMs });
       await eventually(
@@ -81,6 +89,8 @@ test('real clusters', async (t) => {
     };
     const leases = [await holder.acquire('a'), await holder.acquire('b')];
     const signals = leases.map(({ signal }) => signal);
+
+    // Copy the data directories, add 100 grants, and then replace the directories with the copies.
     await restart((dir) => cpSync(dir, `${dir}.copy`, { recursive: true }));
     for (let i = 0; i < 100; i++) {
       await client.acquire({ ...request, key: `lost/${i}` });
@@ -97,6 +107,7 @@ test('real clusters', async (t) => {
     assert.ok(reports.includes(signals[0].reason.cause));
     await assert.rejects(holder.waitFor('k'), RolledBackError);
     await assert.rejects(client.watch({ key: 'k' }).next(), RolledBackError);
+    // The rejected wait has not acquired the key.
     assert.equal((await old.client({ timeoutMs: testTimeoutMs }).get('k')).epoch, 0n);
   });
 
@@ -104,11 +115,16 @@ test('real clusters', async (t) => {
     const watcher = new Client(both, { clusterId: oldId });
     const watch = watcher.watch({ key: 'a', sync: true, signal: end.signal });
     const { position } = await next(watch, 'synced');
+
+    // The holder has seen the rollback, so this run waits until there is a successor.
     const running = holder.run('k', (_, lease) => lease.epoch);
     const backup = `${old.dataDir(old.nodes[0])}.backup`;
     await old.command('backup', 'save', backup);
     await other.command('backup', 'restore', backup, '--no-holders-left');
+    // After a restore, epochs start at the Unix time in microseconds.
     assert.ok((await running) > 10n ** 15n);
+
+    // Once `old` is gone, the watch starts over at the successor, where its position is invalid.
     await Promise.all(old.nodes.map((node) => old.kill(node)));
     await next(watch, 'reset');
     assert.equal(client.clusterId, otherId);
@@ -145,8 +161,9 @@ const granted = (id, index) =>
     },
     { headers: { 'leasenode-cluster-id': id, 'leasenode-index': index } },
   );
-/** Returns a rejection by cluster `actual`. It is a successor if it was restored from `expected`. */
-const rejected = (expected, actual, successor) =>
+
+/** Returns the response of cluster `actual` to a request that is meant for cluster `expected`. */
+const rejected = ({ expected, actual, successor }) =>
   Response.json(
     {
       error: {
@@ -158,8 +175,14 @@ const rejected = (expected, actual, successor) =>
     { status: 412 },
   );
 
+// A new client sends two acquires at once. A grants the first, so the client stays with A. B grants
+// the second, and then rejects the client's retry.
 test('grant from a second cluster is discarded, and its outcome is unknown', async () => {
-  const client = scripted(granted('A', 1), granted('B', 1), rejected('A', 'B', false));
+  const client = scripted(
+    granted('A', 1),
+    granted('B', 1),
+    rejected({ expected: 'A', actual: 'B', successor: false }),
+  );
   await Promise.all([
     client.acquire(request),
     assert.rejects(client.acquire(request), {
@@ -169,18 +192,21 @@ test('grant from a second cluster is discarded, and its outcome is unknown', asy
   ]);
 });
 
+// The second get follows A to its successor B. In the third, A claims to be the successor of B.
 test('client never returns to a replaced cluster', async () => {
   const client = scripted(
     granted('A', 9),
-    rejected('A', 'B', true),
+    rejected({ expected: 'A', actual: 'B', successor: true }),
     granted('B', 1),
-    rejected('B', 'A', true),
+    rejected({ expected: 'B', actual: 'A', successor: true }),
   );
   await client.get('k');
   await client.get('k');
   await assert.rejects(client.get('k'), { reason: 'WRONG_CLUSTER', expected: 'B', actual: 'A' });
 });
 
+// Concurrent gets return the indexes 9 and 8, which is harmless. The next get is sent after 9 was
+// seen, so its index 8 shows a rollback. A later index of 10 must not clear the error.
 test('reordered responses are not a rollback, and catching up does not end one', async () => {
   const client = scripted(
     granted('A', 1),

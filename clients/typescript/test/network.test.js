@@ -20,7 +20,8 @@ async function startProxy(t, node, roundTripMs = 0) {
   const sockets = [];
   const later = (step) => setTimeout(step, roundTripMs / 2).unref();
   const server = createServer((front) => {
-    const back = connect(...proxy.node.api.split(':').reverse());
+    const [host, port] = proxy.node.api.split(':');
+    const back = connect(port, host);
     sockets.push(front, back);
     for (const [from, to] of [
       [front, back],
@@ -50,18 +51,22 @@ test('holder acquires and renews at a round trip of 2.2 s', async (t) => {
     { owner: 'o', ttlMs: 20_000 },
   );
   t.after(() => holder.close());
-  for (const lease of await Promise.all(
-    [holder.acquire('slow/a'), holder.waitFor('slow/b')].map(async (granted) => {
-      await (await granted).renew();
-      return granted;
-    }),
-  )) {
+  async function renewOnceGranted(granted) {
+    const lease = await granted;
+    await lease.renew();
+    return lease;
+  }
+  const leases = await Promise.all(
+    [holder.acquire('slow/a'), holder.waitFor('slow/b')].map(renewOnceGranted),
+  );
+  // The TTL minus the margin is 16 s, and counts from when the renewal was sent, over 2 s ago.
+  for (const lease of leases) {
     assert.equal(lease.epoch, 1n);
     assert.ok(lease.held && lease.remainingMs < 14_000, `${lease.remainingMs} ms remain`);
   }
 });
 
-for (const [fault, inject] of Object.entries({
+const faults = {
   frozen: (t, node) => {
     node.process.kill('SIGSTOP');
     t.after(() => node.process.kill('SIGCONT'));
@@ -74,7 +79,11 @@ for (const [fault, inject] of Object.entries({
       async () => !(await (await fetch(`http://${node.api}/v1/status`)).json()).leader,
     );
   },
-})) {
+};
+
+// The connection pool has idle connections to a follower, which then fails. The load balancer already sends new
+// connections to the leader, so the acquire succeeds only if the client opens one.
+for (const [fault, inject] of Object.entries(faults)) {
   test(`behind a load balancer, a client leaves a ${fault} follower`, async (t) => {
     const leader = await cluster.leader();
     const follower = cluster.nodes.find((node) => node !== leader);
@@ -99,6 +108,8 @@ for (const [fault, inject] of Object.entries({
   });
 }
 
+// The client knows only the made-up endpoint "seed", which the test's fetch maps to the first node. Its first call
+// makes it read the members from the status. When "seed" then dies, it must use one of those.
 test('client moves to a discovered member when its only endpoint dies', async () => {
   const status = await eventually('all members are known', async () => {
     const body = await (await fetch(`${cluster.endpoints[0]}/v1/status`)).json();
@@ -115,17 +126,13 @@ test('client moves to a discovered member when its only endpoint dies', async ()
     },
   });
   await client.get('moved', { timeoutMs: testTimeoutMs });
-  await setImmediate();
+  await setImmediate(); // lets the client finish reading the status
   dead = true;
-  assert.equal(
-    (
-      await client.acquire({
-        key: 'moved',
-        owner: 'o',
-        ttlMs: testTimeoutMs,
-        timeoutMs: testTimeoutMs,
-      })
-    ).epoch,
-    1n,
-  );
+  const granted = await client.acquire({
+    key: 'moved',
+    owner: 'o',
+    ttlMs: testTimeoutMs,
+    timeoutMs: testTimeoutMs,
+  });
+  assert.equal(granted.epoch, 1n);
 });

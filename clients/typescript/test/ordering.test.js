@@ -21,8 +21,15 @@ const record = (epoch) => ({
   changed: true,
 });
 
+// A waiting acquire sends overlapping requests. This fake cluster responds to them out of order:
+//
+//   request 1  hangs
+//   request 2  has the same request ID, and is told that the lease of that ID is already lost
+//   request 3  has a new ID. Only now does request 1 return its grant of epoch 1.
+//
+// The client must ignore that grant, and return the grant of request 3, at epoch 2.
 test('wait ignores a grant for a request ID that it has abandoned', async () => {
-  let first;
+  let first; // the ID of request 1, and the function that responds to it
   const fetch = async (_, { body }) => {
     const id = JSON.parse(body).request_id;
     if (!first) {
@@ -37,7 +44,7 @@ test('wait ignores a grant for a request ID that it has abandoned', async () => 
       );
     }
     first.respond(Response.json(record('1')));
-    await setImmediate();
+    await setImmediate(); // lets the client handle that response first
     return Response.json(record('2'));
   };
   const granted = await new Client(nodes, { fetch }).acquire({
@@ -54,6 +61,9 @@ test('call times out while it waits for its token', async () => {
   await assert.rejects(client.release({ key: 'k', owner: 'o', epoch: 1n }), UnavailableError);
 });
 
+// The test sets the holder's clock, `now`. The lease is acquired at 0 with a TTL of 300 ms. From
+// then on, the token callback hangs, so the renewal fails. onRenewalError then moves the clock past
+// the deadline, and hangs too. The lease must still be fenced.
 test(
   'holder reports failed renewals and fences while its callbacks hang',
   { timeout: 30_000 },

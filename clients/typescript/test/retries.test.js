@@ -6,12 +6,14 @@
 //   const { client, attempts, run } = simulate(t, (n) => (n === 0 ? never() : after(10)));
 //   await run(client.get('k')); // advances the time until the call ends
 //
-// `attempts` has the body of each attempt, with its `node` and its send time `at`. A hedge is an
-// extra attempt that is sent while a slow one is still open. It costs a token from a budget that
-// all calls share. A wait for a held key is a series of overlapping attempts, called polls. Its
-// second poll follows the first after 10 ms. A node is silent if it hangs while another responds.
+// `attempts` has the body of each attempt, with its `node` and its send time `at`.
 //
-// `client.openSession = never` keeps a holder without a session, so that it renews each lease.
+// A "hedge" is an extra attempt that is sent while a slow one is still open. So that hedges cannot
+// overload a slow cluster, each costs a token from a budget that all calls share. A node is
+// "silent" if it hangs while another responds.
+//
+// A wait for a held key is a series of overlapping acquires, called "polls", which the leader keeps
+// in the key's queue for `wait_ms` each. The second poll follows the first after only 10 ms.
 
 import assert from 'node:assert/strict';
 import test from 'node:test';
@@ -49,6 +51,13 @@ const after = (ms, body = { ...record, results: [{ lease: record, changed: true 
     setTimeout(() => resolve(body), ms);
   });
 
+/** Keeps the client's holders from getting a session, so that they renew each lease separately. */
+function preventSessions(client) {
+  client.openSession = never;
+}
+
+// The first attempt succeeds after 9 s, and all hedges hang. The result must be that of the first
+// attempt, and all attempts must then be canceled.
 test('slow attempt stays open, and the lease counts from its own send time', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(9000) : never()));
   assert.equal((await run(client.acquire(request))).sentAt, 0);
@@ -77,6 +86,8 @@ test('hedges have a budget, and stop once the latency is known', async (t) => {
   assert.equal(attempts.length, 100 + hedgeBurst + 1);
 });
 
+// The first call is rejected instantly. If that counted as the usual latency, the second call,
+// which takes 200 ms, would be hedged.
 test('quick EXHAUSTED responses do not shorten the hedge delay', async (t) => {
   const { client, attempts, run } = simulate(t, (n) =>
     n === 0 ? failure('EXHAUSTED') : after(200),
@@ -86,6 +97,8 @@ test('quick EXHAUSTED responses do not shorten the hedge delay', async (t) => {
   assert.equal(attempts.length, 2);
 });
 
+// 100 calls start at a node that hangs. All must succeed elsewhere, although there are only 10
+// tokens.
 test('leaving a silent node needs no budget', async (t) => {
   const { client, attempts, run } = simulate(t, (_, { node }) =>
     node === attempts[0].node ? never() : after(10),
@@ -106,19 +119,16 @@ for (const { rejection, firstMs, outcome } of [
     const { client, attempts, run } = simulate(t, (n) =>
       n === 0 ? after(firstMs) : failure(rejection),
     );
-    assert.equal(
-      await run(
-        client.acquire(request).then(
-          () => 'granted',
-          ({ reason }) => reason,
-        ),
-      ),
-      outcome,
+    const result = client.acquire(request).then(
+      () => 'granted',
+      ({ reason }) => reason,
     );
+    assert.equal(await run(result), outcome);
     assert.equal(attempts.length, 2);
   });
 }
 
+// The hedge rejects the renewal, but the first attempt, which hangs, may still have applied it.
 test('canceled attempt leaves the outcome of a batch item unknown', async (t) => {
   const { client, run } = simulate(t, (n) =>
     n === 0 ? never() : { results: [failure('EXHAUSTED')] },
@@ -129,12 +139,16 @@ test('canceled attempt leaves the outcome of a batch item unknown', async (t) =>
   );
 });
 
+// A poll is "overdue" if its response is over a second late. Here the first poll is granted after
+// 6 s, and all others hang. Meanwhile the wait must try another node.
 test('wait moves on from an overdue poll, but uses its grant', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n === 0 ? after(6000) : never()));
   assert.equal((await run(client.acquire({ ...request, waitMs: Infinity }))).sentAt, 0);
   assert.notEqual(attempts[2].node, attempts[0].node);
 });
 
+// With this TTL, the second poll may last for many seconds. But the first is short, and soon
+// overdue, which is enough to try another node.
 test('wait leaves a silent node although its newest poll is not overdue', async (t) => {
   const { client, attempts, run } = simulate(t, (_, { node }) =>
     node === attempts[0].node ? never() : record,
@@ -146,6 +160,7 @@ test('wait leaves a silent node although its newest poll is not overdue', async 
 const waitForMany = (client, waitMs) =>
   Array.from({ length: 100 }, (_, i) => client.acquire({ ...request, key: `k${i}`, waitMs }));
 
+// Every response takes 7 s. Until a wait has a response, each further poll of it costs a token.
 test('burst of waits on a slow cluster stays within the hedge budget', async (t) => {
   const { client, attempts, run } = simulate(t, () => after(7000));
   await run(Promise.all(waitForMany(client, Infinity)));
@@ -196,7 +211,7 @@ test('overlapping renewals keep a lease at a latency of half the TTL', async (t)
   const { client, run } = simulate(t, (n, { at }) =>
     after(n === 0 ? 10 : Math.min(5000, 3000 + at / 10)),
   );
-  client.openSession = never;
+  preventSessions(client);
   const holder = new Holder(client, { owner: 'o', ttlMs: 10_000 });
   const { signal } = await run(holder.acquire('k'));
   await run(after(60_000));
@@ -204,9 +219,10 @@ test('overlapping renewals keep a lease at a latency of half the TTL', async (t)
   holder.close();
 });
 
+// Renewals hang, and all other requests succeed. At 6 s, the lease is still 2 s from its deadline.
 test('stuck renewal is reported before the fence, and does not delay the release', async (t) => {
   const { client, run } = simulate(t, (_, { renewals }) => (renewals ? never() : record));
-  client.openSession = never;
+  preventSessions(client);
   const errors = [];
   const holder = new Holder(client, {
     owner: 'o',
@@ -227,6 +243,7 @@ for (const [name, start] of Object.entries({
 })) {
   test(`${name} at the wrong port warns, with growing intervals`, async (t) => {
     const { client, warnings, run } = simulate(t, () => {
+      // This is how Node.js fails if the server does not speak HTTP/1.
       throw new TypeError('fetch failed', { cause: { code: 'HPE_INVALID_CONSTANT' } });
     });
     const end = new AbortController();
@@ -239,6 +256,8 @@ for (const [name, start] of Object.entries({
 
 const overQuota = (metadata) => ({ error: { ...failure('EXHAUSTED').error, metadata } });
 
+// The first poll is rejected with a retry delay of 2 s, to which the client adds up to half as
+// jitter.
 test('wait pauses for the retry delay', async (t) => {
   const { client, attempts, run } = simulate(t, (n) =>
     n === 0 ? overQuota({ quota: 'waiters', retry_after_ms: '2000' }) : record,
@@ -247,8 +266,9 @@ test('wait pauses for the retry delay', async (t) => {
   assert.ok(attempts[1].at >= 2000 && attempts[1].at <= 3010, `retried at ${attempts[1].at}`);
 });
 
-// Only attempt 1 succeeds. It is the first wait's second poll, and is open when attempt 0 is
-// rejected. All polls of the second wait are rejected.
+// Waiting does not help against a quota of keys, so that rejection ends a wait. The first wait here
+// still succeeds: its second poll is open when the first is rejected, and is then granted. All
+// polls of the second wait are rejected.
 test('key quota ends a wait, unless an open poll is granted', async (t) => {
   const { client, run } = simulate(t, (n) =>
     n === 1 ? after(100) : after(20, overQuota({ quota: 'keys' })),
@@ -290,8 +310,9 @@ for (const { state, respond, limit } of [
   });
 }
 
-// The leader delays session renewals on purpose (they "linger"), so they are not hedged for 500 ms.
-// Nor do the 450 ms count as a latency measurement: the next call still hedges after firstHedgeMs.
+// The leader holds session renewals back on purpose (they "linger"), so the client does not hedge
+// them for 500 ms. This one takes 450 ms. That must not count as the usual latency either: the next
+// call hangs, and is still hedged after firstHedgeMs.
 test('session renewal that lingers is not hedged, and does not delay other hedges', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => {
     if (n === 0) return after(450, failure('SESSION_LOST'));
@@ -305,14 +326,15 @@ test('session renewal that lingers is not hedged, and does not delay other hedge
   assert.equal((await run(client.get('k'))).sentAt, 450 + firstHedgeMs);
 });
 
-// Attempt 0 is the acquire. Renewal 1 is rejected, 2 reports the floor 1, and later ones report 0.
+// A lease's forgottenAtEpoch, or "floor", must never decrease. Attempt 0 is the acquire. Of the
+// renewals, attempt 1 is rejected, attempt 2 reports a floor of 1, and later ones report 0.
 test('rejected renewal warns, and successful ones only raise the forgotten floor', async (t) => {
   const result = (n) =>
     n === 1
       ? failure('FORBIDDEN')
       : { lease: { ...record, forgotten_at_epoch: n === 2 ? '1' : '0' }, changed: true };
   const { client, warnings, run } = simulate(t, (n) => ({ ...record, results: [result(n)] }));
-  client.openSession = never;
+  preventSessions(client);
   const holder = new Holder(client, { owner: 'o', ttlMs: 10_000 });
   const lease = await run(holder.acquire('k'));
   await run(after(12_000));
@@ -321,8 +343,8 @@ test('rejected renewal warns, and successful ones only raise the forgotten floor
   holder.close();
 });
 
-// The poll's wait and the local deadline follow from the TTL of 1 s: a quarter of it, and all but
-// the margin of 200 ms. The release keeps the key for atLeastMs plus 1% for clock drift.
+// atLeastMs keeps other owners from the key for that long, even after a release. So the holder asks
+// the cluster for 60 s, but otherwise still goes by its TTL of 1 s.
 test('atLeastMs lengthens the grant, but neither polls nor the local deadline', async (t) => {
   const { client, attempts, run } = simulate(t, (n) =>
     n === 0 ? never() : { ...record, remaining_ms: 60_000 },
@@ -334,10 +356,10 @@ test('atLeastMs lengthens the grant, but neither polls nor the local deadline', 
     }),
   );
   assert.equal(attempts[1].ttl_ms, 60_000);
-  assert.equal(attempts[1].wait_ms, 250);
-  assert.equal(lease.remainingMs, 800);
+  assert.equal(attempts[1].wait_ms, 250); // a quarter of the TTL
+  assert.equal(lease.remainingMs, 800); // the TTL without the margin
   await run(lease.release());
-  assert.equal(attempts[2].keep_ms, 60_600);
+  assert.equal(attempts[2].keep_ms, 60_600); // with 1% for clock drift
   assert.equal(lease.held, false);
 });
 
@@ -371,6 +393,8 @@ test('waitMs also limits a wait whose grants arrive too late', async (t) => {
   }
 });
 
+// 300 callers of one client wait for the same key. They queue inside the client, and only the first
+// polls. The others must give up after their own 1 s, although the first waits for 9 s.
 test('local waiters share polls, and each keeps its own time limit', async (t) => {
   const { client, attempts, run } = simulate(t, (_, { wait_ms: ms }) =>
     after(ms, failure('LEASE_HELD')),
@@ -386,6 +410,9 @@ test('local waiters share polls, and each keeps its own time limit', async (t) =
   await run(waits[0]);
 });
 
+// Two callers of one client wait for the same key. The first gives up at 200 ms, when it learns
+// that the key is held. The second then polls, and must report that it has been waiting since the
+// start.
 test('next local waiter takes over with the time that it has waited', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => {
     if (n === 0) return after(200, failure('LEASE_HELD'));
@@ -420,6 +447,8 @@ test('burst of acquires opens a limited number of requests, and does not delay r
   assert.equal(attempts.filter(({ at }) => at === 0).length, 64 + 1);
 });
 
+// After the acquire, the cluster is unavailable until 5 s, and overloaded until 7 s. Only then can
+// the release succeed.
 test('release outlasts its caller, an outage and an overload, and shutdown waits for it', async (t) => {
   const { client, run } = simulate(t, (n, { at }) => {
     if (n === 0 || at > 7000) return record;
@@ -462,6 +491,8 @@ test('manual lease lasts only while it is renewed', async (t) => {
   assert.equal(attempts.length, 4);
 });
 
+// The three configured endpoints report the member d:1, and fail from 2 s on. The client makes no
+// call before that.
 test('idle client discovers members, and uses them only when all endpoints fail', async (t) => {
   const { client, attempts, run } = simulate(
     t,
@@ -479,6 +510,8 @@ test('idle client discovers members, and uses them only when all endpoints fail'
   assert.equal(attempts[before].node, 'd:1');
 });
 
+// The first poll is rejected at 20 ms, and the caller gives up. The second poll is already open by
+// then, and is granted, so the holder has to release that lease.
 test('wait that onWaiting ends with the HeldError releases the grant of its open poll', async (t) => {
   const { client, attempts, run } = simulate(t, (n) =>
     n === 0 ? after(20, failure('LEASE_HELD')) : after(50),
@@ -498,8 +531,9 @@ test('wait that onWaiting ends with the HeldError releases the grant of its open
   assert.equal(attempts.at(-1).epoch, '1'); // only a release names an epoch here
 });
 
-// A poll that stays open could be granted after its caller has left. The holder replaces it with
-// one of 1 ms. For that, the new poll needs the same request ID, and a waited_ms at least as high.
+// The caller gives up while its poll is open. An HTTP proxy may keep that poll open at the leader,
+// which could still grant it. So the holder sends a poll of 1 ms that replaces it. For that, the
+// new poll needs the same request ID, and a waited_ms at least as high.
 test('canceled wait displaces its poll, which a proxy may keep open', async (t) => {
   const { client, attempts, run } = simulate(t, (n) => (n < 2 ? never() : failure('LEASE_HELD')));
   const holder = new Holder(client);
@@ -527,6 +561,9 @@ test('manual renewal resumes a lease whose local end precedes the response', asy
   holder.close();
 });
 
+// A call is canceled at 50 ms, but the cluster has granted it. The holder releases that lease in
+// the background. An acquire right afterward must wait for that release, or it would get
+// LEASE_HELD.
 for (const method of ['acquire', 'waitFor']) {
   test(`acquire waits for the cleanup of a canceled ${method}`, async (t) => {
     let granted; // the request ID that holds the key
@@ -543,11 +580,8 @@ for (const method of ['acquire', 'waitFor']) {
     const holder = new Holder(client, { owner: 'o' });
     const controller = new AbortController();
     setTimeout(() => controller.abort(), 50);
-    const lease = await run(
-      holder[method]('k', { signal: controller.signal }).then(assert.fail, () =>
-        holder.acquire('k'),
-      ),
-    );
+    const canceled = holder[method]('k', { signal: controller.signal });
+    const lease = await run(canceled.then(assert.fail, () => holder.acquire('k')));
     assert.ok(lease.held);
     holder.close();
   });
@@ -561,8 +595,10 @@ const lost = (fields) => ({
   error: { ...failure('LEASE_LOST').error, record: { ...record, ...fields } },
 });
 
-// `seconds` lists when onHardDeadline is called. With a TTL of 10 s and a margin of 2 s, that is 9 s
-// after the last successful renewal, or at once if the key has another owner.
+// The holder calls onHardDeadline for work that is still running shortly before another owner could
+// start. With a TTL of 10 s and a margin of 2 s, that is 9 s after the last successful renewal, or
+// at once if the key already has another owner. `seconds` lists the expected times of the calls,
+// and `renewal` is the response to the renewal that renewAndHang sends at 1 s.
 for (const { name, work, renewal, seconds } of [
   { name: 'hangs', work: never, seconds: [9] },
   {
@@ -589,9 +625,11 @@ for (const { name, work, renewal, seconds } of [
   });
 }
 
-// A response on a fresh connection marks the older ones as dead, with `began: Infinity` all of
-// them. The pool is replaced at most every 5 s, but a long read (a poll or a watch) that starts
-// between two such responses must still be cut short.
+// If a hedge succeeds on a new ("fresh") connection, the client takes its pooled connections for
+// dead. It replaces the pool, at most every 5 s, and shortens the timeouts of long reads (polls and
+// watches). Here a read starts between two such hedges. Its timeout must be shortened too, although
+// it is too soon to replace the pool again. `began: Infinity` makes every read older than the
+// hedge.
 test('long reads end early even if the pool was just replaced', async () => {
   const connections = new Connections();
   const hedge = () => connections.served({ began: Infinity, fresh: true, graceMs: 1000 });

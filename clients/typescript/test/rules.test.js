@@ -34,6 +34,7 @@ const client = new Client(['http://127.0.0.1:7201'], {
 });
 const lease = { key: 'k', owner: 'o', epoch: 1n };
 
+/** Checks that `call` throws or rejects with an InvalidError for `field`. */
 async function invalid(call, field) {
   await assert.rejects(
     async () => call(),
@@ -126,7 +127,8 @@ test('token is read again for each attempt', async () => {
   const seen = [];
   const enough = new AbortController();
   const fetch = async (_, { headers }) => {
-    if (seen.push(headers.authorization) === 2) {
+    seen.push(headers.authorization);
+    if (seen.length === 2) {
       enough.abort();
     }
     throw new TypeError('fetch failed');
@@ -199,18 +201,22 @@ test('proxy responses are not mistaken for node responses', async () => {
   }
 });
 
-// Timing takes a TTL and a margin, whose difference is the window. At least two intervals must fit
-// into it. The lease here ends at 20 s. `left` is the time until its deadline, after that until its
-// end, and after that a full window. A retry waits an eighth of `left`, from 20 ms to 1 s.
+// Timing takes a TTL and a margin. Their difference is the "window" in which a lease may be used.
 test('renewal interval is a third of the TTL, and shrinks near the deadline', () => {
   const timing = new Timing(10_000, 2000);
   assert.equal(timing.interval, 10_000 / 3);
+  // At least two intervals must fit into the window.
   assert.equal(new Timing(10_000, 8000).interval, 1000, 'a small window has two');
+
+  // For a lease that ends at 20 s, `left` counts down to the deadline at 18 s, and then to the end.
+  // After that, it is a full window.
   assert.equal(timing.deadline(20_000), 18_000);
   assert.deepEqual(
     [10_000, 18_000, 20_000].map((now) => timing.left(20_000, now)),
     [8000, 2000, 8000],
   );
+
+  // A retry waits an eighth of `left`, but from 20 ms to 1 s.
   assert.deepEqual(
     [8000, 800, 8].map((left) => timing.retryDelay(left)),
     [1000, 100, 20],
@@ -274,7 +280,7 @@ test('browser clock counts only forward jumps of the wall clock as suspended tim
 // This thread blocks until its timeout of 50 ms has passed, and a server on another thread has
 // replied. The timer and the reply are then both ready, and the reply must win.
 test('response that arrives during an event loop stall is read before the timeout fires', async () => {
-  const replied = new Int32Array(new SharedArrayBuffer(4));
+  const replied = new Int32Array(new SharedArrayBuffer(4)); // the server sets it to 1
   const server = new Worker(
     `
     const { parentPort, workerData } = require('node:worker_threads');
@@ -288,11 +294,11 @@ test('response that arrives during an event loop stall is read before the timeou
     const socket = connect(port, '127.0.0.1');
     await once(socket, 'connect');
     socket.write('question');
-    const limit = new Limit(50);
-    for (
-      const end = performance.now() + 100;
-      performance.now() < end || Atomics.load(replied, 0) === 0;
-    ); // a long computation
+    const limit = new Limit(50); // the client's timeout
+    const end = performance.now() + 100;
+    while (performance.now() < end || Atomics.load(replied, 0) === 0) {
+      // Block the event loop, as a long computation does.
+    }
     await once(socket, 'data');
     assert.equal(limit.signal.aborted, false);
     limit.end();

@@ -2,11 +2,15 @@
 // cluster.
 //
 // About every 3.3 s, the holder sends a round of renewals. renewBatch renews standalone leases, and
-// attaches them to the session. renewSession extends all attached ones. The cluster can detach a
-// lease, which then needs a renewBatch again. Each result of renewSession has the total number of
-// `detachments`, how many the holder has `acknowledged`, and a page of the remaining keys.
+// attaches them to the session. renewSession extends all attached leases.
 //
-// renewSession also repeats ("carries") failed releases, or it would keep those leases alive.
+// The cluster can detach a lease, for example to evict it. The holder must learn of that, or it
+// would believe that the session still extends the lease. So renewSession reports the detached keys
+// until the holder acknowledges them. For example, after a, b and c were detached:
+//
+//   { detachments: 3n, acknowledged: 1n, detached: ['b'] } // a is known, and c is on the next page
+//
+// The holder then checks each detached lease with a renewBatch.
 
 import assert from 'node:assert/strict';
 import test from 'node:test';
@@ -36,8 +40,11 @@ class Script {
   #calls = [];
 
   constructor(t, options) {
+    // This adds client, warnings, run and block. run(promise) advances the time until the promise
+    // settles. The client's methods are replaced below, so it must never send a real request.
     Object.assign(this, simulate(t, assert.fail));
     let sessions = 0n;
+    // By method: a function that builds a successful result from the request and further fields.
     const results = {
       acquire: (request, fields) => ({ ...request, epoch: 1n, ...fields }),
       release: (_, fields) => fields,
@@ -92,9 +99,11 @@ class Script {
       }),
     );
   }
+  /** Leaves the later calls of a method without a response. */
   hang(method) {
     this.on[method] = () => {};
   }
+  /** Fails the later calls of a method. */
   fail(method, error) {
     this.on[method] = (call) => call.fail(error);
   }
@@ -112,7 +121,7 @@ class Script {
     return this.run(Promise.all(keys.map((key) => this.holder.acquire(key))));
   }
 
-  /** Returns leases that only the session has extended in the latest round. */
+  /** Acquires keys, and returns their leases once only the session extends them. */
   async attach(...keys) {
     const leases = await this.acquire(...keys);
     await this.sleep(7500); // two rounds: the first attaches the leases
@@ -147,7 +156,8 @@ test('holder at rest sends one request per interval, and visits no lease', async
 // A session opens once a lease is an eighth of an interval old, or 417 ms. These last 400 ms.
 test('short locks open no session, even if they overlap', async (t) => {
   const s = new Script(t);
-  for (let i = 0, previous; i < 25; i++) {
+  let previous;
+  for (let i = 0; i < 25; i++) {
     const [lease] = await s.acquire(`k${i}`);
     await previous?.release();
     previous = lease;
@@ -164,7 +174,7 @@ test('quota on sessions ends no lease, and opening is retried once per round', a
   assert.equal(signal.aborted, false);
   assert.equal(s.calls('openSession').length, 6);
   assert.equal(s.warnings.length, 1);
-  s.on = {};
+  s.on = {}; // calls succeed again
   await s.renewal();
 });
 
@@ -178,7 +188,8 @@ test('session loss renews in key order', async (t) => {
 test('session keeps a lease at a latency of half the TTL', async (t) => {
   const s = new Script(t);
   const [{ signal }] = await s.attach('a');
-  s.on.renewSession = (call) => setTimeout(call.succeed, Math.min(5000, 2000 + call.sentAt / 10));
+  const latencyMs = (call) => Math.min(5000, 2000 + call.sentAt / 10); // grows to 5 s
+  s.on.renewSession = (call) => setTimeout(call.succeed, latencyMs(call));
   await s.sleep(60_000);
   assert.equal(signal.reason, undefined);
 });
@@ -197,14 +208,20 @@ test('detached lease keeps only its earlier time, and the others are extended', 
   const [a, b] = await s.attach('a', 'b');
   const before = await s.renewal();
   s.hang('renewBatch');
+
+  // The holder learns that a is detached, and immediately asks about it in a batch.
   const report = await s.renewal(detachedA);
   const check = s.lastCall('renewBatch');
   assert.deepEqual(keysOf(check.request), ['a']);
   assert.equal(check.sentAt, report.sentAt);
+
+  // While that batch is open, the session extends only b.
   const later = await s.renewal({ detachments: 1n });
   assert.equal(later.request.acknowledged, 1n);
   assertCountsFrom(a, before);
   assertCountsFrom(b, later);
+
+  // The batch reveals an eviction.
   await check.fail(evicted);
   assert.throws(() => a.check(), { fenceCause: 'evicted' });
   assert.deepEqual((await s.renewal()).request.releases, [], 'its work may still be running');
@@ -231,11 +248,10 @@ test('reordered results neither shorten a lease nor repeat a detachment', async 
   await older.succeed();
   assertCountsFrom(b, newer);
   await s.renewal({ detachments: 2n, acknowledged: 0n, detached: ['a', 'c'] });
+  // The first batch has attached the leases. Although a was reported twice, it gets one more batch.
+  const laterBatches = s.calls('renewBatch').slice(1);
   assert.deepEqual(
-    s
-      .calls('renewBatch')
-      .slice(1)
-      .map(({ request }) => keysOf(request)),
+    laterBatches.map(({ request }) => keysOf(request)),
     [['a'], ['c']],
   );
 });
@@ -303,10 +319,6 @@ test('detachment reaches every grant of its key', async (t) => {
 
 // There are three ways to lose a session. A foreign acknowledgement is one that this holder did not
 // send, so it can no longer learn which keys were detached.
-//
-// Each test first processes one detachment, to check that the new session counts from 0 again. It
-// keeps two calls open across the loss. `late` must then extend nothing, and `attach` must extend b
-// only as an ordinary renewal.
 for (const [name, end] of Object.entries({
   'lost session': (_, call) => call.fail(sessionLost),
   'session with a foreign acknowledgement': (_, call) =>
@@ -319,14 +331,19 @@ for (const [name, end] of Object.entries({
   test(`${name} is replaced, and its late results are ignored`, async (t) => {
     const s = new Script(t);
     const [a] = await s.attach('a');
+    // Process one detachment, to see later that the new session counts from 0 again.
     await s.renewal(detachedA);
     const before = await s.renewal(detachedA);
+
+    // Lose the session while one of its renewals is open, and so is a batch that attaches b.
     const [b] = await s.acquire('b');
     s.hang('renewBatch');
     const late = await s.next('renewSession');
     const attach = s.lastCall('renewBatch');
     await end(s, await s.next('renewSession'));
     assert.deepEqual(keysOf(s.lastCall('renewBatch').request), ['a', 'b']);
+
+    // The late renewal must extend nothing, and the batch must extend b without attaching it.
     await late.succeed();
     await attach.succeed();
     const { request } = await s.renewal();
@@ -334,7 +351,8 @@ for (const [name, end] of Object.entries({
     assert.equal(request.acknowledged, 0n);
     assertCountsFrom(a, before);
     assertCountsFrom(b, attach);
-    s.on = {};
+
+    s.on = {}; // calls succeed again
     await s.sleep(2 * ttlMs);
     assert.ok(a.held && b.held);
   });
@@ -367,7 +385,7 @@ for (const { error, fenceCause } of [
     );
     s.fail('renewSession', error);
     await s.sleep(500);
-    await b.renew();
+    await b.renew(); // so that its deadline is 500 ms after that of a
     await s.sleep(windowMs);
     assert.deepEqual(fencedAfter, [windowMs, windowMs + 500]);
     assert.throws(() => a.check(), { fenceCause, cause: error });
@@ -391,12 +409,16 @@ test('run with reacquire restarts its work when the session resumes', async (t) 
   const s = new Script(t);
   let runs = 0;
   s.hang('renewSession');
-  const work = (signal) =>
-    // The first run waits until it is fenced, and the second returns at once.
-    runs++ ||
-    new Promise((resolve) => {
+  // The first run waits until it is fenced, and the second returns at once.
+  const work = (signal) => {
+    runs++;
+    if (runs > 1) {
+      return undefined;
+    }
+    return new Promise((resolve) => {
       signal.addEventListener('abort', resolve);
     });
+  };
   const done = s.holder.run('a', work, { reacquire: true });
   await s.sleep(12_000);
   await s.renewal();
@@ -418,6 +440,9 @@ test('gap behind a blocked event loop is reported, although the response precede
   assert.equal(a.held, true);
 });
 
+// After a failed release, the session would keep that lease alive. So renewSession repeats
+// ("carries") the release. Here b's release succeeds, and a's fails. Neither the success of an
+// earlier renewal nor a failed renewal confirms the release of a.
 test('failed release is carried until a renewal with it succeeds', async (t) => {
   const s = new Script(t);
   const [a, b] = await s.attach('a', 'b', 'c');

@@ -3,7 +3,25 @@
 import assert from 'node:assert/strict';
 import { Client } from 'leasenode';
 
-/** Returns a client of three nodes. `respond` gets each attempt with its number, and returns the body. */
+/** Replaces Math.random with a seeded generator (MINSTD), for the same jitter in every run. */
+function seedRandom(t) {
+  const modulus = 0x7fff_ffff;
+  let seed = 123_456_789;
+  t.mock.method(Math, 'random', () => {
+    seed = (seed * 48_271) % modulus;
+    return seed / modulus;
+  });
+}
+
+/** Lets all pending promise callbacks run. */
+const flush = () => new Promise(setImmediate);
+
+/**
+ * Returns a client of three fake nodes, on a clock that only `run` and `block` advance.
+ *
+ * `respond(n, attempt)` plays the nodes: it gets each request with its number, from 0, and returns
+ * the body of the response. `attempts` and `warnings` collect what the client has sent and logged.
+ */
 export function simulate(t, respond, options) {
   let now = 0;
   t.mock.timers.enable({ apis: ['setTimeout', 'setInterval'] });
@@ -11,8 +29,7 @@ export function simulate(t, respond, options) {
   t.after(() => {
     delete performance.now;
   });
-  let seed = 123_456_789; // the same jitter in every run
-  t.mock.method(Math, 'random', () => (seed = (seed * 48_271) % 0x7fff_ffff) / 0x7fff_ffff);
+  seedRandom(t);
   const attempts = [];
   const warnings = [];
   const client = new Client(['http://a', 'http://b', 'http://c'], {
@@ -21,7 +38,8 @@ export function simulate(t, respond, options) {
     onWarning: (message) => warnings.push(message),
     fetch: async (url, { signal, body }) => {
       const attempt = { node: new URL(url).host, at: now, signal, ...JSON.parse(body) };
-      const response = await respond(attempts.push(attempt) - 1, attempt);
+      attempts.push(attempt);
+      const response = await respond(attempts.length - 1, attempt);
       return {
         ok: !response.error,
         headers: new Headers(),
@@ -37,9 +55,12 @@ export function simulate(t, respond, options) {
       .then(() => {
         done = true;
       });
-    for (await new Promise(setImmediate); !done; await new Promise(setImmediate)) {
-      assert.ok((now += 10) < 120_000, 'it never settles');
+    await flush();
+    while (!done) {
+      now += 10;
+      assert.ok(now < 120_000, 'it never settles');
       t.mock.timers.tick(10);
+      await flush();
     }
     return promise;
   };

@@ -19,9 +19,12 @@ const acquire = () =>
   holder
     .acquire(key)
     .catch((error) => (error.reason === 'LEASE_LOST' ? acquire() : Promise.reject(error)));
-const lease = await acquire().catch(
-  (error) => print(`${error.reason} ${error.record?.owner} ${error.record?.epoch}`) && undefined,
-);
+let lease;
+try {
+  lease = await acquire();
+} catch (error) {
+  print(`${error.reason} ${error.record?.owner} ${error.record?.epoch}`);
+}
 if (lease) {
   print(`granted ${owner} ${lease.epoch}`);
 }

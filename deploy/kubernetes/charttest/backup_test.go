@@ -14,8 +14,11 @@ import (
 // TestBackupPodsAreClients checks that backup pods are not selected as nodes, and that the network
 // policy admits them only as clients.
 func TestBackupPodsAreClients(t *testing.T) {
-	v := values{"backup": values{"enabled": true}, "networkPolicy": values{"clients": []any{values{"podSelector": values{}}}}}
-	all := objects(t, "leasenode", v)
+	// Render the chart with backups, and with a list of clients. Without that list, the policy would admit anyone.
+	all := objects(t, "leasenode", values{
+		"backup":        values{"enabled": true},
+		"networkPolicy": values{"clients": []any{values{"podSelector": values{}}}},
+	})
 	pod := labels.Set(only[*batch.CronJob](t, all).Spec.JobTemplate.Spec.Template.Labels)
 	selects := func(s *meta.LabelSelector) bool {
 		selector, err := meta.LabelSelectorAsSelector(s)
@@ -30,10 +33,13 @@ func TestBackupPodsAreClients(t *testing.T) {
 		t.Error("the StatefulSet selects backup pods")
 	}
 	rules := only[*networking.NetworkPolicy](t, all).Spec.Ingress
-	if selects(rules[0].From[0].PodSelector) {
+	peers, clients := rules[0].From, rules[1].From
+	if selects(peers[0].PodSelector) {
 		t.Error("the network policy admits backup pods as peers")
 	}
-	if own := rules[1].From[len(rules[1].From)-1]; len(own.PodSelector.MatchLabels) == 0 || !selects(own.PodSelector) {
+	// The chart appends a selector for its own pods to the configured clients.
+	ownPods := clients[len(clients)-1].PodSelector
+	if len(ownPods.MatchLabels) == 0 || !selects(ownPods) {
 		t.Error("the network policy does not admit backup pods as clients")
 	}
 }

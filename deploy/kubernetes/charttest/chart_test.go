@@ -88,24 +88,31 @@ var everything = values{
 	"prometheusRule": values{"enabled": true, "labels": values{"release": "prometheus"}},
 }
 
+// TestValuesAreAllUsed checks that the values in everything reach the rendered objects.
 func TestValuesAreAllUsed(t *testing.T) {
 	all := objects(t, "orders", everything)
 	set := only[*apps.StatefulSet](t, all)
 	pod := set.Spec.Template.Spec
-	if set.Name != "orders-leasenode" || *set.Spec.Replicas != 5 || len(pod.ImagePullSecrets) != 1 ||
-		pod.PriorityClassName != "high" || pod.NodeSelector["disk"] != "ssd" || len(pod.Tolerations) != 1 ||
-		set.Spec.Template.Annotations["a"] != "b" || *set.Spec.VolumeClaimTemplates[0].Spec.StorageClassName != "fast" ||
-		len(pod.Affinity.PodAntiAffinity.PreferredDuringSchedulingIgnoredDuringExecution) != 1 ||
-		!slices.Contains(pod.Containers[0].Args, "--log-store=wal") {
+	usesSetValues := set.Name == "orders-leasenode" && *set.Spec.Replicas == 5 &&
+		*set.Spec.VolumeClaimTemplates[0].Spec.StorageClassName == "fast"
+	usesPodValues := len(pod.ImagePullSecrets) == 1 && set.Spec.Template.Annotations["a"] == "b" &&
+		slices.Contains(pod.Containers[0].Args, "--log-store=wal")
+	usesSchedulingValues := pod.PriorityClassName == "high" && pod.NodeSelector["disk"] == "ssd" &&
+		len(pod.Tolerations) == 1 &&
+		len(pod.Affinity.PodAntiAffinity.PreferredDuringSchedulingIgnoredDuringExecution) == 1
+	if !usesSetValues || !usesPodValues || !usesSchedulingValues {
 		t.Errorf("StatefulSet ignores a value: %+v", set)
 	}
-	if rules := only[*networking.NetworkPolicy](t, all).Spec.Ingress; len(rules) != 3 || len(rules[1].From) != 2 || len(rules[2].From) != 1 {
+	rules := only[*networking.NetworkPolicy](t, all).Spec.Ingress
+	if len(rules) != 3 || len(rules[1].From) != 2 || len(rules[2].From) != 1 {
 		t.Errorf("NetworkPolicy ignores a value: %+v", rules)
 	}
-	if cronJob := only[*batch.CronJob](t, all).Spec; cronJob.Schedule != "0 * * * *" || len(cronJob.JobTemplate.Spec.Template.Spec.Tolerations) != 1 {
+	cronJob := only[*batch.CronJob](t, all).Spec
+	if cronJob.Schedule != "0 * * * *" || len(cronJob.JobTemplate.Spec.Template.Spec.Tolerations) != 1 {
 		t.Errorf("CronJob ignores a value: %+v", cronJob)
 	}
-	if claim := only[*core.PersistentVolumeClaim](t, all).Spec; *claim.StorageClassName != "slow" || claim.Resources.Requests.Storage().String() != "5Gi" {
+	claim := only[*core.PersistentVolumeClaim](t, all).Spec
+	if *claim.StorageClassName != "slow" || claim.Resources.Requests.Storage().String() != "5Gi" {
 		t.Errorf("PersistentVolumeClaim ignores a value: %+v", claim)
 	}
 	if monitor := only[*monitoring.ServiceMonitor](t, all); monitor.Labels["release"] != "prometheus" {
@@ -136,14 +143,16 @@ func TestAlertsAreCurrent(t *testing.T) {
 func TestMonitorSelectsEveryPodOnce(t *testing.T) {
 	all := objects(t, "leasenode", everything)
 	monitor := only[*monitoring.ServiceMonitor](t, all)
+	selector := labels.SelectorFromSet(monitor.Spec.Selector.MatchLabels)
+	isScrapedPort := func(p core.ServicePort) bool { return p.Name == monitor.Spec.Endpoints[0].Port }
 	var found []*core.Service
 	for _, object := range all {
-		if s, ok := object.(*core.Service); ok && labels.SelectorFromSet(monitor.Spec.Selector.MatchLabels).Matches(labels.Set(s.Labels)) {
+		if s, ok := object.(*core.Service); ok && selector.Matches(labels.Set(s.Labels)) {
 			found = append(found, s)
 		}
 	}
 	if len(found) != 5 || !found[0].Spec.PublishNotReadyAddresses ||
-		!slices.ContainsFunc(found[0].Spec.Ports, func(p core.ServicePort) bool { return p.Name == monitor.Spec.Endpoints[0].Port }) {
+		!slices.ContainsFunc(found[0].Spec.Ports, isScrapedPort) {
 		t.Errorf("ServiceMonitor selects %+v, want five Services that include unready pods", found)
 	}
 }
@@ -152,7 +161,9 @@ func TestMonitorSelectsEveryPodOnce(t *testing.T) {
 func TestMonitorTLS(t *testing.T) {
 	const secret = "leasenode-metrics-tls"
 	endpoint := only[*monitoring.ServiceMonitor](t, objects(t, "leasenode", secure())).Spec.Endpoints[0]
-	if endpoint.Scheme == nil || *endpoint.Scheme != "https" || endpoint.TLSConfig.CA.Secret.Name != secret || endpoint.TLSConfig.Cert.Secret.Name != secret || endpoint.TLSConfig.KeySecret.Name != secret {
+	usesHTTPS := endpoint.Scheme != nil && *endpoint.Scheme == "https"
+	tls := endpoint.TLSConfig
+	if !usesHTTPS || tls.CA.Secret.Name != secret || tls.Cert.Secret.Name != secret || tls.KeySecret.Name != secret {
 		t.Errorf("endpoint = %+v, want HTTPS with the metrics certificate", endpoint)
 	}
 	if endpoint := only[*monitoring.ServiceMonitor](t, objects(t, "leasenode", everything)).Spec.Endpoints[0]; endpoint.Scheme != nil {

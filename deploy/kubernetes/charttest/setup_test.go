@@ -17,14 +17,20 @@ import (
 // upgrade. objects renders the chart with the given values, and only picks the single object of a type. The
 // values in everything enable the optional features, including backups.
 
-// Scaling and restoring must not restart the pods or reissue certificates, so those must render as they do with
-// the first, default values. The Job must get a new name each time, because Kubernetes runs a Job only once. The
-// StatefulSet must name that Job, which otherwise refuses to act.
+// The test renders the chart with default values, then scaled, and then with each kind of restore. It checks that:
+//
+//   - The pod template and the certificates never change, so no pod restarts and no certificate is reissued.
+//   - The Job has a new name each time, because Kubernetes runs a Job only once.
+//   - The StatefulSet's annotation names that Job. Otherwise the Job refuses to act.
 func TestScalingAndRestoreKeepPodsAndCertificates(t *testing.T) {
 	var first []any
 	jobs := map[string]bool{}
-	// restoreEmpty restores without a backup. Its value is the ID of the lost cluster.
-	for _, v := range []values{{}, {"replicas": 5}, {"backup": values{"restore": "a.backup"}}, {"backup": values{"restoreEmpty": "0a"}}} {
+	for _, v := range []values{
+		{},
+		{"replicas": 5},
+		{"backup": values{"restore": "a.backup"}},
+		{"backup": values{"restoreEmpty": "0a"}}, // restores without a backup; "0a" is the ID of the lost cluster
+	} {
 		v["tls"] = values{"enabled": true}
 		all := objects(t, "leasenode", v)
 		set := only[*apps.StatefulSet](t, all)

@@ -37,6 +37,8 @@ func fakeAPI(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+// Two replicas compete for the key "leader". Each stops itself in its first reconciliation, which then takes another
+// 500 ms to return. The second replica must not start before that.
 func TestStandbyReconcilesOnlyAfterTheLeaderHasStopped(t *testing.T) {
 	api := httptest.NewServer(http.HandlerFunc(fakeAPI))
 	defer api.Close()

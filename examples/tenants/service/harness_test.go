@@ -20,7 +20,7 @@ import (
 
 const ttl = 10 * time.Second
 
-// harness is a lease store and a bucket with a manual clock.
+// harness is what the replicas of a test share: an in-memory lease store, a bucket, and a clock that the test moves.
 type harness struct {
 	*testing.T
 	clock  *leasetest.JumpingClock
@@ -67,13 +67,14 @@ func (w *harness) start(name string) *replica {
 	return r
 }
 
-// send returns a summary of the response, or its status code if that is not 200.
+// send returns the status code of the response if that is not 200. Otherwise it returns the owner and its notes, in the
+// form "OWNER: NUMBER=NAME@EPOCH ...".
 func (r *replica) send(method, path string) string {
 	r.Helper()
 	return r.sendPrepared(func(*http.Request) {}, method, path)
 }
 
-// sendLocal sends a request that is not forwarded.
+// sendLocal is like send, but marks the request as already forwarded to r, so r does not forward it to another replica.
 func (r *replica) sendLocal(method, path string) string {
 	r.Helper()
 	to := hop.Destination{Key: "notes/" + strings.Split(path, "/")[1], Address: r.url, Owner: r.name}

@@ -155,16 +155,22 @@ func testInvalidTokenIsRejected(t *testing.T, d table) {
 // epoch 6 is never stale, but strict isolation can abort it, and it is then retried.
 func testSlowWriteIsNotOvertaken(t *testing.T, slow, others table) {
 	const overtakeTime = 50 * time.Millisecond // enough for a write that does not wait
-	// In rounds 2 and 3, the key already has a row. In odd rounds, the newer owner arrives first.
-	for round := range 4 {
+	for _, c := range []struct {
+		hasRow   bool     // the key has been written before
+		arrivals []uint64 // the epochs of the two other writes, in order
+	}{
+		{hasRow: false, arrivals: []uint64{5, 6}},
+		{hasRow: false, arrivals: []uint64{6, 5}},
+		{hasRow: true, arrivals: []uint64{5, 6}},
+		{hasRow: true, arrivals: []uint64{6, 5}},
+	} {
 		key := rand.Text()
 		results := map[uint64]chan error{5: make(chan error, 1), 6: make(chan error, 1)}
-		if round >= 2 {
+		if c.hasRow {
 			require.NoError(t, slow.stamp(t, key, 5))
 		}
 		err := slow.write(t.Context(), guard.Token{Key: key, Epoch: 5}, "5", func() {
-			for i := range 2 {
-				epoch := uint64(5 + (round+i)%2)
+			for _, epoch := range c.arrivals {
 				go func() { results[epoch] <- others.stamp(t, key, epoch) }()
 				time.Sleep(overtakeTime)
 			}
@@ -179,6 +185,7 @@ func testSlowWriteIsNotOvertaken(t *testing.T, slow, others table) {
 	}
 }
 
+// Owners with the epochs 1 to 6 write at the same time. An older write must never replace a newer one.
 func testNewestConcurrentWriterWins(t *testing.T, a, b table) {
 	const owners, writes = 6, 4
 	key := rand.Text()
@@ -196,8 +203,9 @@ func testNewestConcurrentWriterWins(t *testing.T, a, b table) {
 		}()
 	}
 	// While the writers run, and once afterward, check that the stored epoch never decreases.
-	for latest, last := uint64(0), false; !last; {
-		last = finished.Load() == owners
+	latest := uint64(0)
+	for allFinished := false; !allFinished; {
+		allFinished = finished.Load() == owners
 		epoch := a.stamped(t, key)
 		assert.GreaterOrEqual(t, epoch, latest, "an older write replaced a newer one")
 		latest = epoch
@@ -253,7 +261,7 @@ func testReadAfterCheckIsFinal(t *testing.T, d table) {
 		t.Fatal(err)
 	}
 	r := <-newer
-	if r.err != nil && d.level > sql.LevelReadCommitted {
+	if r.err != nil && d.level > sql.LevelReadCommitted { // strict isolation can abort the transaction
 		r.value, r.err = d.readFirst(t.Context(), guard.Token{Key: key, Epoch: 2})
 	}
 	if r.err != nil || r.value != "of the older owner" {

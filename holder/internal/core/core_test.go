@@ -20,12 +20,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// world simulates all that surrounds a core, without a goroutine: the network, the cluster, and the "shell". That is
-// the code, normally package holder, that sends the core's requests and tells it the time.
+// The core is the holder's state machine. It does no I/O: its caller, normally package holder, tells it the time, sends
+// the requests that it asks for, and hands it the responses. These tests play that caller, the network and the cluster.
+// Whatever the order of events, the core must never count on a lease for longer than the cluster keeps it.
+
+// world is all that surrounds a core. It embeds the model of the cluster (model_test.go), and uses no goroutine.
 //
-// A test drives it one event at a time, and step checks the safety properties after each. The cluster is the
-// model in model_test.go. A request is applied and its response delivered in separate events, so both can be
-// reordered. For example, this delays the response to an acquire by a second:
+// A test drives it one event at a time, and [world.step] checks the safety properties after each. Applying a request
+// and delivering its response are separate events. For example, this delays the response to an acquire by a second:
 //
 //	w.acquire("k") // adds call 0
 //	w.progress(0)  // the cluster grants the key
@@ -40,27 +42,27 @@ type world struct {
 	leases []*held
 	calls  []*call // without a response yet
 	sent   []*call // any of them can reach the cluster again
-	// faulty lets the cluster decline attachments, and misdirect responses.
+	// faulty makes the cluster misbehave now and then: see the callers of [world.injectFault].
 	faulty bool
 	trace  []string
 	seen   map[string]int // counts rare situations, to show that the random runs reach them
 }
 
-// held is the shell's state of a lease.
+// held is a lease that the core has accepted.
 type held struct {
 	core.Lease
-	grant    *grant
-	view     core.View // as published
-	deadline time.Duration
-	stopped  bool // it must never be held again
+	grant    *grant        // the same lease at the cluster
+	view     core.View     // the state that the core has last published
+	deadline time.Duration // as of the previous step
+	stopped  bool          // it was given up or reported as lost, and must never be held again
 }
 
-// call is a request. apply runs it at the cluster, and returns a function that delivers the response.
+// call is a request from the core to the cluster.
 type call struct {
 	name    string
-	apply   func() (deliver func())
-	fail    func(error)
-	deliver func() // nil until it is applied
+	apply   func() (deliver func()) // runs the request at the cluster
+	deliver func()                  // gives the core the response; nil until apply has returned it
+	fail    func(error)             // gives the core an error instead
 }
 
 func newWorld(t *testing.T, seed uint64) *world {
@@ -83,7 +85,7 @@ func (w *world) require(ok bool, property string, l *held) {
 	}
 }
 
-// publish receives the core's updates, as the shell does.
+// publish records an update in which the core reports the new state of a lease.
 func (w *world) publish(u core.Update) {
 	u.Lease.Handle.(*held).view = u.View
 	if u.From == core.Fenced && u.View.Phase == core.Held {
@@ -91,29 +93,40 @@ func (w *world) publish(u core.Update) {
 	}
 }
 
-// step runs an event, and checks the properties.
+// step runs an event, and then checks the safety properties of every lease.
 func (w *world) step(name string, event func()) {
 	w.trace = append(w.trace, w.now.String()+" "+name)
 	event()
 	for _, l := range w.leases {
-		if l.stopped {
-			w.require(l.view.Fence != nil && !l.view.Phase.Active(), "EndIsFinal", l)
-			continue
-		}
-		deadline := l.view.Deadline
-		if l.view.Attached {
-			deadline = max(deadline, w.core.SessionDeadline())
-		}
-		// The cluster keeps the lease for at least a margin after the holder's deadline. The holder cannot foresee a
-		// release by another client, so after one, the expiry from before it (grace) counts.
-		w.require(deadline+margin <= max(l.grant.end(), l.grant.grace), "DeadlineIsCovered", l)
-		// The deadline never moves back, and the lease does not end without a reason.
-		w.require(deadline >= l.deadline && l.view.Phase.Active(), "Undisturbed", l)
-		// The lease is fenced exactly at its deadline, and the core asks to be woken by then.
-		w.require((l.view.Fence == nil) == (w.now < deadline), "HeldUntilDeadline", l)
-		w.require(w.now >= deadline || w.core.Next() <= deadline, "WakesAtDeadline", l)
-		l.deadline = deadline
+		w.checkSafety(l)
 	}
+}
+
+// checkSafety compares the core's view of l with the cluster's.
+func (w *world) checkSafety(l *held) {
+	fenced := l.view.Fence != nil
+	if l.stopped {
+		w.require(fenced && !l.view.Phase.Active(), "EndIsFinal", l)
+		return
+	}
+	deadline := l.view.Deadline
+	if l.view.Attached {
+		deadline = max(deadline, w.core.SessionDeadline())
+	}
+
+	// The cluster keeps the lease for at least a margin after the holder's deadline. If another client has released
+	// it, which the holder cannot foresee, the expiry from before that release counts (grace).
+	expiry := max(l.grant.end(), l.grant.grace)
+	w.require(deadline+margin <= expiry, "DeadlineIsCovered", l)
+
+	// The deadline never moves back, and the lease does not end without a reason.
+	w.require(deadline >= l.deadline && l.view.Phase.Active(), "Undisturbed", l)
+	l.deadline = deadline
+
+	// The lease is fenced exactly at its deadline, and the core asks to be woken by then.
+	deadlinePassed := w.now >= deadline
+	w.require(fenced == deadlinePassed, "HeldUntilDeadline", l)
+	w.require(deadlinePassed || w.core.Next() <= deadline, "WakesAtDeadline", l)
 }
 
 // pause lets d pass without sending or delivering anything.
@@ -122,10 +135,11 @@ func (w *world) pause(d time.Duration) {
 	w.step("advance", func() { w.core.Advance(w.now) })
 }
 
-// sometimes returns true one time in ten while faults are on.
-func (w *world) sometimes() bool { return w.faulty && w.random.IntN(10) == 0 }
+// injectFault returns true one time in ten while w.faulty is set.
+func (w *world) injectFault() bool { return w.faulty && w.random.IntN(10) == 0 }
 
-// sentAt returns the send time that a store reports: the right one, none, or nonsense.
+// sentAt returns the SentAt of a response to a request that was sent at began. It is at random correct, missing (0),
+// or far in the future. The core must be safe with all three.
 func (w *world) sentAt(began time.Duration) time.Duration {
 	return []time.Duration{began, 0, core.Never / 2}[w.random.IntN(3)]
 }
@@ -137,11 +151,12 @@ func (w *world) start(c *call) {
 	w.trace = append(w.trace, "  send "+c.name)
 }
 
+// acquire starts an acquire of key. If the core accepts the grant, the lease is added to w.leases.
 func (w *world) acquire(key string) {
 	began := w.now
 	apply := func() (deliver func()) {
 		remaining := ttl
-		if w.sometimes() { // as for a retry
+		if w.injectFault() { // like the retry of an acquire that was granted earlier
 			remaining /= 2
 		}
 		g := w.cluster.acquire(key, remaining)
@@ -164,6 +179,7 @@ func (w *world) acquire(key string) {
 // send starts the requests that are due.
 func (w *world) send() {
 	due := w.core.TakeRequests()
+	// The core must now ask to be woken later, or its caller (the "shell") would loop without ever sleeping.
 	if w.core.Next() <= w.now {
 		w.t.Fatalf("seed %d: the shell would spin", w.seed)
 	}
@@ -183,19 +199,19 @@ func (w *world) send() {
 	}
 }
 
+// sendSession starts a renewal of the session.
 func (w *world) sendSession(r *core.SessionRenewal) {
 	began := w.now
 	w.seen["carried release"] += len(r.Request.Releases)
 	fail := func(err error) { _ = w.core.SessionRenewed(r, lease.SessionResult{}, err) }
 	name := fmt.Sprintf("#%d renew session %d", len(w.sent), r.Request.Session)
 	apply := func() (deliver func()) {
-		if w.sometimes() { // a response for another session
+		if w.injectFault() { // a response for another session
 			return func() { _ = w.core.SessionRenewed(r, lease.SessionResult{Remaining: ttl}, nil) }
 		}
 		result, err := w.renewSession(r.Request)
 		result.SentAt = w.sentAt(began)
-		// A "detachment" is the notice that a lease has left the session. Responses list them a page at a time.
-		if result.Detachments > result.Acknowledged+1 {
+		if result.Detachments > result.Acknowledged+1 { // the model lists only one detachment per response
 			w.seen["several pages"]++
 		}
 		return func() {
@@ -208,6 +224,7 @@ func (w *world) sendSession(r *core.SessionRenewal) {
 	w.start(&call{name: name, apply: apply, fail: fail})
 }
 
+// sendBatch starts one request that renews several leases individually.
 func (w *world) sendBatch(batch []core.Renewal) {
 	began := w.now
 	name := fmt.Sprintf("#%d renew", len(w.sent))
@@ -217,14 +234,15 @@ func (w *world) sendBatch(batch []core.Renewal) {
 	fail := func(err error) { w.core.BatchRenewed(batch, slices.Repeat([]lease.Outcome{{Err: err}}, len(batch))) }
 	apply := func() (deliver func()) {
 		outcomes := make([]lease.Outcome, len(batch))
-		lost := map[uint64]bool{}
+		lost := map[uint64]bool{} // by epoch
 		for i, r := range batch {
 			req := w.core.Request(r)
-			if w.sometimes() {
+			if w.injectFault() {
 				req.Session = 0 // the cluster declines to attach the lease
 			}
-			outcomes[i].Result.Remaining = ttl
-			if !w.sometimes() { // otherwise the record stays empty, like a response for another grant
+			if w.injectFault() { // a success without a record, like a response for another lease
+				outcomes[i].Result.Remaining = ttl
+			} else {
 				outcomes[i] = w.renew(req)
 			}
 			outcomes[i].Result.SentAt = w.sentAt(began)
@@ -268,11 +286,12 @@ func (w *world) run(d time.Duration) {
 
 // randomEvent does anything that a user, the network or another client can do.
 //
-// The numbers in the cases are cumulative percentages.
+// The numbers in the cases are cumulative percentages: 45% of the events advance a call, 3% fail one, and so on.
 func (w *world) randomEvent() {
 	switch n := w.random.IntN(100); {
 	case n < 45 && len(w.calls) > 0:
-		w.progress(max(w.random.IntN(len(w.calls)), w.random.IntN(len(w.calls)))) // old calls linger
+		// The larger of two draws favors recent calls, so that some old ones stay in flight for long.
+		w.progress(max(w.random.IntN(len(w.calls)), w.random.IntN(len(w.calls))))
 	case n < 48 && len(w.calls) > 0:
 		w.failRandomCall()
 	case n < 65:
@@ -306,25 +325,25 @@ func (w *world) failRandomCall() {
 func (w *world) disturb(l *held) {
 	g := l.grant
 	switch n := w.random.IntN(10); {
-	case n < 2: // its own release is lost
+	case n < 2: // the user gives the lease up, and no release request reaches the cluster
 		w.step("give up "+l.Key, func() {
 			w.core.GiveUp(&l.Lease)
 			l.stopped = true
 		})
-	case n < 5:
+	case n < 5: // the key stays taken for 0, half or all of a TTL
 		keep := time.Duration(w.random.IntN(3)) * ttl / 2
 		w.step(fmt.Sprint("another client releases ", l.Key, " after ", keep), func() {
 			g.grace = max(g.grace, g.end())
 			w.release(g, keep)
 		})
-	case n < 6 && g.session != nil:
+	case n < 6 && g.session != nil: // the cluster stops listing detachments that the core may not have seen
 		w.step("another client acknowledges", func() { g.session.acknowledged = uint64(len(g.session.detached)) })
 	default:
 		w.step("detach "+l.Key, g.detach)
 	}
 }
 
-// attach starts with n attached leases.
+// attach acquires the keys "0" to n-1, and runs for a TTL, in which the core attaches them to its session.
 func (w *world) attach(n int) {
 	for i := range n {
 		w.acquire(strconv.Itoa(i))
@@ -332,9 +351,9 @@ func (w *world) attach(n int) {
 	w.run(ttl)
 }
 
-// Each seed runs up to 300 random events, after each of which [world.step] checks safety. Three TTLs without faults
-// follow. By then, every lease that the holder has stopped using must have ended at the cluster, and all others must be
-// held and attached to the session again.
+// Each seed runs up to 300 random events, which must all be safe. Three TTLs without faults follow. By then, every
+// lease that the holder has stopped using must have ended at the cluster. All other leases must be held, and attached
+// to the session again.
 func TestCoreMatchesModel(t *testing.T) {
 	seen := map[string]int{}
 	for seed := range uint64(testsize.Pick(20_000, 3000)) {
@@ -362,8 +381,9 @@ func TestCoreMatchesModel(t *testing.T) {
 	}
 }
 
-// Other keys keep leaving the session, so that the holder is always 20 notices behind. It may count a renewal only once
-// it has read all notices that preceded it. It must still extend its one lease in time, for three TTLs.
+// The core may rely on a renewal of its session only after it has read all detachments that preceded that renewal.
+// Here other keys keep being detached, so that 20 detachments are always unread. The core must not wait for the stream
+// to end: its own lease has to stay held for three TTLs.
 func TestSessionIsExtendedDuringAStreamOfDetachments(t *testing.T) {
 	w := newWorld(t, 1)
 	w.attach(1)
@@ -397,6 +417,7 @@ func TestSessionIgnoresTheLossOfItsPredecessor(t *testing.T) {
 	assert.Len(t, w.sessions, 2)
 }
 
+// The simulation is complete only if the core has no hidden inputs. So its source must use no I/O, clock or goroutine.
 func TestCoreIsPure(t *testing.T) {
 	impure := regexp.MustCompile(strings.Join([]string{
 		`"(sync|context|os|io|net|log)\b`,                              // imports

@@ -12,42 +12,48 @@ const (
 	owner  = "holder"
 )
 
-// cluster is a minimal model of the store, against which the tests run the core. It follows
-// docs/spec/session.pml, and shares the holder's clock. Epochs are unique across keys. A response lists at most
-// one detached key, so that even small tests need several pages.
+// cluster is a minimal model of the lease store. The tests run the core, the holder's state machine, against it. It
+// follows docs/spec/session.pml, and shares the holder's clock. Epochs are unique across keys, so an epoch identifies
+// a grant.
 type cluster struct {
 	now      time.Duration
 	grants   []*grant   // by epoch, from 1
 	sessions []*session // by ID, from 1
 }
 
+// grant is one lease as the cluster sees it.
 type grant struct {
-	key     string
-	epoch   uint64
-	own     time.Duration // when it expires without its session
-	session *session      // nil unless it is attached
-	ended   bool          // evicted or released
-	grace   time.Duration // the end that it had when somebody else released it
+	key      string
+	epoch    uint64
+	ownUntil time.Duration // when it expires unless its session extends it
+	session  *session      // nil unless it is attached
+	ended    bool          // evicted or released, so it can no longer be renewed
+	// grace is the expiry that the grant had before another client released it. The holder cannot foresee such a
+	// release, so the tests let it rely on the lease until then.
+	grace time.Duration
 }
 
+// session extends the grants that are attached to it. A grant that leaves the session is "detached". The holder must
+// learn of that, so each renewal of the session reports the detached keys until the holder acknowledges them.
 type session struct {
 	id           lease.SessionID
 	until        time.Duration
-	detached     []string // the keys that have left it, in order
-	acknowledged uint64   // how many of those a client has confirmed
+	detached     []string // all keys that were ever detached, in order
+	acknowledged uint64   // how many of those keys a client has acknowledged
 }
 
+// end returns when g expires.
 func (g *grant) end() time.Duration {
 	if g.session != nil {
-		return max(g.own, g.session.until)
+		return max(g.ownUntil, g.session.until)
 	}
-	return g.own
+	return g.ownUntil
 }
 
 // detach takes g out of its session, if any. It keeps the time that the session has given it.
 func (g *grant) detach() {
 	if s := g.session; s != nil {
-		g.own = g.end()
+		g.ownUntil = g.end()
 		g.session = nil
 		s.detached = append(s.detached, g.key)
 	}
@@ -56,7 +62,10 @@ func (g *grant) detach() {
 func (c *cluster) live(g *grant) bool { return !g.ended && g.end() > c.now }
 
 func (c *cluster) result(g *grant) lease.Result {
-	r := lease.Result{Record: lease.Record{Key: g.key, Owner: owner, Epoch: g.epoch, Evicted: g.ended}, Remaining: max(0, g.end()-c.now)}
+	r := lease.Result{
+		Record:    lease.Record{Key: g.key, Owner: owner, Epoch: g.epoch, Evicted: g.ended},
+		Remaining: max(0, g.end()-c.now),
+	}
 	if g.session != nil {
 		r.Record.Session = g.session.id
 	}
@@ -70,17 +79,18 @@ func (c *cluster) acquire(key string, remaining time.Duration) *grant {
 			return nil
 		}
 	}
-	g := &grant{key: key, epoch: uint64(len(c.grants) + 1), own: c.now + remaining}
+	g := &grant{key: key, epoch: uint64(len(c.grants) + 1), ownUntil: c.now + remaining}
 	c.grants = append(c.grants, g)
 	return g
 }
 
+// renew extends a grant. If req names another session that has not expired, the grant moves to that session.
 func (c *cluster) renew(req lease.RenewRequest) lease.Outcome {
 	g := c.grants[req.Epoch-1]
 	if r := c.result(g); !c.live(g) {
 		return lease.Outcome{Err: &lease.LostError{Record: r.Record, Remaining: r.Remaining}}
 	}
-	g.own = max(g.own, c.now+req.TTL)
+	g.ownUntil = max(g.ownUntil, c.now+req.TTL)
 	if req.Session != 0 {
 		if s := c.sessions[req.Session-1]; s != g.session && s.until > c.now {
 			g.detach()
@@ -93,7 +103,7 @@ func (c *cluster) renew(req lease.RenewRequest) lease.Outcome {
 // release ends g, but leaves its key taken for up to keep. With a keep of a TTL, it acts like an eviction.
 func (c *cluster) release(g *grant, keep time.Duration) {
 	g.detach()
-	g.own = min(g.own, c.now+keep)
+	g.ownUntil = min(g.ownUntil, c.now+keep)
 	g.ended = true
 }
 
@@ -103,8 +113,9 @@ func (c *cluster) open() lease.SessionResult {
 	return lease.SessionResult{Session: lease.Session{ID: s.id}, Remaining: ttl}
 }
 
-// renewSession applies the releases in req, extends the session, and reports the first unacknowledged
-// detachment.
+// renewSession applies the releases in req, and extends the session. Its response lists at most one detached key, so
+// that even small tests need several pages. For example, if a, b and c are detached and req acknowledges 1, the
+// response has Detachments 3, Acknowledged 1, and the key b.
 func (c *cluster) renewSession(req lease.RenewSessionRequest) (lease.SessionResult, error) {
 	for _, r := range req.Releases {
 		c.release(c.grants[r.Epoch-1], r.Keep)

@@ -9,23 +9,30 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Each of these tests checks one rule of the core in a [world]: a core and a model of the cluster, driven step
-// by step. w.pause lets time pass without any requests, and w.renew has the cluster apply a renewal.
+// The core is the holder's logic, without I/O or a clock. Each of these tests checks one of its rules in a [world]: a
+// core and a model of the cluster, driven step by step. w.pause lets time pass without any requests. A renewal takes
+// three steps, so that a test can put other events between them:
+//
+//	r := w.core.Renew(&l.Lease)            the core starts the renewal
+//	outcome := w.renew(w.core.Request(r))  the cluster applies it
+//	w.core.Renewed(r, outcome)             the core gets the response
 
-// withAttached returns a world with one attached lease.
+// withAttached returns a world with one lease, which is attached to a session.
 func withAttached(t *testing.T) (*world, *held) {
 	w := newWorld(t, 1)
 	w.attach(1)
 	return w, w.leases[0]
 }
 
-// A session without leases is one nanosecond from its deadline. Either that nanosecond or a new grant drops it.
+// The holder has given up its only lease, and the unused session is one nanosecond from its deadline. The core must
+// drop the session when that nanosecond passes. It must also drop it at a new grant, because the session would not last
+// until its next renewal. Without a session, SessionDeadline is 0.
 func TestIdleSessionIsDropped(t *testing.T) {
 	for _, reacquire := range []bool{false, true} {
 		w, l := withAttached(t)
 		w.step("give up", func() { w.core.GiveUp(&l.Lease); l.stopped = true })
 		w.pause(w.core.SessionDeadline() - w.now - 1)
-		if reacquire { // the session would not last until the first round
+		if reacquire {
 			w.grantMany(1)
 		} else {
 			w.pause(1)
@@ -34,12 +41,14 @@ func TestIdleSessionIsDropped(t *testing.T) {
 	}
 }
 
+// A renewal normally names the session, to attach its lease. It must not do so once that session has expired.
 func TestRenewalDoesNotNameAnExpiredSession(t *testing.T) {
 	w, l := withAttached(t)
 	w.pause(ttl)
 	require.Zero(t, w.core.Request(w.core.Renew(&l.Lease)).Session)
 }
 
+// Two renewals overlap. The rejection of the first arrives after the second has succeeded, so it is out of date.
 func TestRejectionBeforeASuccessIsIgnored(t *testing.T) {
 	w := newWorld(t, 1)
 	l := w.grantMany(1)[0]
@@ -50,9 +59,11 @@ func TestRejectionBeforeASuccessIsIgnored(t *testing.T) {
 	require.NoError(t, l.Rejection())
 }
 
+// The holder would normally release an evicted lease. If it then learns that the cluster was rolled back, it must count
+// the lease as lost instead: the cluster may have granted the same epoch again, and a release could end that new lease.
 func TestRollbackLeavesNoEvictedLeaseToRelease(t *testing.T) {
 	w, l := withAttached(t)
-	w.release(l.grant, ttl)
+	w.release(l.grant, ttl) // in the model, this is an eviction: the lease ends, but its key stays taken
 	r := w.core.Renew(&l.Lease)
 	require.Error(t, w.core.Renewed(r, w.renew(w.core.Request(r))))
 	require.Equal(t, core.Evicted, w.core.View(&l.Lease).Phase)
@@ -60,23 +71,24 @@ func TestRollbackLeavesNoEvictedLeaseToRelease(t *testing.T) {
 	require.Equal(t, core.Lost, w.core.View(&l.Lease).Phase)
 }
 
-// The cluster extends the session, but the holder cannot count that yet: it has only one of two pages of
-// detachments.
+// The response to a session's renewal lists the keys that have left the session. Here that list takes two responses,
+// and the holder has only the first, so it cannot count on the renewal yet. The cluster has extended the lease all the
+// same, and ExpiresWithin, which says how long the cluster may keep the lease, must include that extension.
 func TestExpiresWithinCoversADeferredRenewal(t *testing.T) {
 	w, l := withAttached(t)
-	w.sessions[0].detached = []string{"two", "pages"}
+	w.sessions[0].detached = []string{"two", "pages"} // the model lists one key per response
 	w.pause(ttl / 2)
 	w.send()
 	w.flush()
 	require.GreaterOrEqual(t, w.core.ExpiresWithin(&l.Lease), l.grant.end()-w.now)
 }
 
-// A forget with an unknown outcome makes a renewal due immediately. The response to an older one must not undo
-// that.
+// A forget, which declares the key's data erased, takes the lease out of its session. If its outcome is unknown, a
+// renewal is due immediately, to find out. The response to a renewal from before the forget must not postpone that.
 func TestRenewalBeforeADetachmentDoesNotPostponeTheNext(t *testing.T) {
 	w, l := withAttached(t)
 	r := w.core.Renew(&l.Lease)
 	w.core.Forgotten(&l.Lease, lease.Outcome{Err: lease.ErrOutcomeUnknown})
 	require.NoError(t, w.core.Renewed(r, w.renew(w.core.Request(r))))
-	require.Equal(t, w.now, w.core.Next())
+	require.Equal(t, w.now, w.core.Next()) // the core has work to do now
 }

@@ -8,6 +8,9 @@ import (
 	"pgregory.net/rapid"
 )
 
+// A lease ends at the time of its request plus the remaining time in the response. The work must stop at the deadline,
+// a margin earlier. At the hard deadline, halfway through the margin, it is ended by force. The "window" is the TTL
+// minus the margin.
 func TestDeadlineIsSentAtPlusRemainingMinusMargin(t *testing.T) {
 	for _, c := range []struct {
 		sent, remaining, margin time.Duration
@@ -18,10 +21,12 @@ func TestDeadlineIsSentAtPlusRemainingMinusMargin(t *testing.T) {
 		{sent: 5 * time.Second, remaining: time.Second, margin: 2 * time.Second, deadline: 4 * time.Second, hard: 5 * time.Second, end: 6 * time.Second},
 		{sent: 1, remaining: 0, margin: 2, deadline: -1, hard: 0, end: 1},
 	} {
-		terms := Timing{TTL: 10 * time.Second, Margin: c.margin}
-		end := terms.end(c.sent, c.remaining)
-		if end != c.end || terms.deadline(end) != c.deadline || terms.UntilHardDeadline(Held, c.deadline) != c.hard {
-			t.Errorf("%+v: got end %v, deadline %v, hard deadline %v", c, end, terms.deadline(end), terms.UntilHardDeadline(Held, c.deadline))
+		timing := Timing{TTL: 10 * time.Second, Margin: c.margin}
+		end := timing.end(c.sent, c.remaining)
+		deadline := timing.deadline(end)
+		hard := timing.UntilHardDeadline(Held, c.deadline) // counted from time 0
+		if end != c.end || deadline != c.deadline || hard != c.hard {
+			t.Errorf("%+v: got end %v, deadline %v, hard deadline %v", c, end, deadline, hard)
 		}
 	}
 }
@@ -38,10 +43,10 @@ func TestRenewalIntervalIsThirdOfTTL(t *testing.T) {
 }
 
 func TestRetryDelayShrinksNearDeadline(t *testing.T) {
-	terms := Timing{TTL: 10 * time.Second, Margin: 2 * time.Second}
-	delay := terms.retryDelay(8 * time.Second)
+	timing := Timing{TTL: 10 * time.Second, Margin: 2 * time.Second}
+	delay := timing.retryDelay(8 * time.Second)
 	for left := 8 * time.Second; left > 0; left -= 10 * time.Millisecond {
-		next := terms.retryDelay(left)
+		next := timing.retryDelay(left)
 		if next > delay || next < MinRetryDelay {
 			t.Fatalf("retryDelay(%v) = %v, want between MinRetryDelay and %v", left, next, delay)
 		}
@@ -55,13 +60,13 @@ func TestRetryDelayShrinksNearDeadline(t *testing.T) {
 // The lease has its deadline at 8 s and its end at 10 s. The time left counts down to each in turn, and is then
 // a full window of 8 s.
 func TestTimeLeftForRenewal(t *testing.T) {
-	terms := Timing{TTL: 10 * time.Second, Margin: 2 * time.Second}
+	timing := Timing{TTL: 10 * time.Second, Margin: 2 * time.Second}
 	for now, want := range map[time.Duration]time.Duration{
 		0: 8 * time.Second, 7 * time.Second: time.Second, 8*time.Second - 1: 1,
 		8 * time.Second: 2 * time.Second, 9 * time.Second: time.Second,
 		10 * time.Second: 8 * time.Second, time.Hour: 8 * time.Second,
 	} {
-		if got := terms.timeToSave(10*time.Second, now); got != want {
+		if got := timing.timeToSave(10*time.Second, now); got != want {
 			t.Errorf("left at %v = %v, want %v", now, got, want)
 		}
 	}
@@ -76,12 +81,14 @@ func TestSpreadIsWithinTenPercent(t *testing.T) {
 	})
 }
 
+// The margin covers the clock drift of one TTL. A longer grant needs a margin in the same proportion, here a fifth. The
+// table maps the length of a grant to its deadline.
 func TestMarginGrowsWithAGrantBeyondTheTTL(t *testing.T) {
-	terms := Timing{TTL: 10 * time.Second, Margin: 2 * time.Second}
+	timing := Timing{TTL: 10 * time.Second, Margin: 2 * time.Second}
 	for remaining, want := range map[time.Duration]time.Duration{
 		5 * time.Second: 3 * time.Second, 10 * time.Second: 8 * time.Second, 20 * time.Hour: 16 * time.Hour,
 	} {
-		if got := terms.deadline(terms.countable(remaining)); got != want {
+		if got := timing.deadline(timing.countable(remaining)); got != want {
 			t.Errorf("deadline with %v remaining: got %v, want %v", remaining, got, want)
 		}
 	}

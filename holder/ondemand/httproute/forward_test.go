@@ -18,11 +18,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The test plays the owner of the key k. It never renews the lease, so it becomes a former owner after ttl. It
-// sends the header of its response after headerAfter, and the body after another bodyAfter.
+// A replica forwards a request to the owner of its key. It must wait for the response for as long as the owner's lease
+// lasts. After that, it must give up once the former owner has been silent for 5 s.
 //
-// The forwarding replica must wait for as long as the lease lasts, and after that through silences of up to 5 s.
-// want is the status and the body that the client gets.
+// The test plays the owner. It never renews the lease, so the lease ends after ttl. It sends the header of its response
+// after headerAfter, and the body after another bodyAfter.
+//
+// want is the status and the body that the client gets. "200 " is a response whose body was cut off.
 func TestForwardingGivesUpOnlyOnASilentFormerOwner(t *testing.T) {
 	for name, test := range map[string]struct {
 		ttl, headerAfter, bodyAfter time.Duration
@@ -56,8 +58,8 @@ func TestForwardingGivesUpOnlyOnASilentFormerOwner(t *testing.T) {
 				}))
 
 				r := must(ondemand.New(store, ondemand.Config[int]{Address: "http://other:80"}))
-				// This replica only keeps the owner's address a member of the service. Otherwise, the limit would
-				// be 1 s.
+				// peer serves nothing, but keeps the owner's address listed as a member of the service. A former
+				// owner that is not a member counts as lost, and may be silent for only 1 s.
 				peer := must(ondemand.New(store, ondemand.Config[int]{Address: "http://owner:80"}))
 				defer func() { require.NoError(t, peer.Shutdown(t.Context())) }()
 
@@ -69,7 +71,7 @@ func TestForwardingGivesUpOnlyOnASilentFormerOwner(t *testing.T) {
 				router := must(httproute.New(r, httproute.Config{Transport: transport}))
 				keyOf := func(*http.Request) string { return "k" }
 				handler := router.Handler(keyOf, http.NotFoundHandler())
-				r.SetProbe(nil) // it would use the connection
+				r.SetProbe(nil) // probes of the owner's address would use up the only connection
 				result := make(chan string, 1)
 				go func() {
 					response := httptest.NewRecorder()

@@ -31,8 +31,9 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// These tests run replicas with real HTTP servers, and a store in memory. Holder().Close() fences all keys of a
-// replica.
+// These tests run replicas with real HTTP servers, and a store in memory. Most use startPair, which returns the owner
+// of the key "k", and another replica that has to forward requests for it. r.do sends a request to a replica, and
+// returns the status and the body, as in "200 text". r.Holder().Close() fences all keys of a replica.
 
 func TestMain(m *testing.M) {
 	slog.SetDefault(slog.New(slog.DiscardHandler))
@@ -156,13 +157,13 @@ func TestKeyMismatchFailsImmediately(t *testing.T) {
 func TestBodySurvivesAChangeOfOwner(t *testing.T) {
 	for _, size := range []int{1, 64 << 10, 1 << 20} {
 		for _, length := range []int{size, -1} {
-			for nextOwner := range 2 {
+			for nextOwner := range 2 { // the index in others
 				store := newStore()
 				former := start(t, store, nil)
 				others := []*replica{start(t, store, echo), start(t, store, echo)}
 				former.own(t, "k")
 				former.before.Store(new(func() {
-					_ = former.Drain(t.Context())
+					_ = former.Drain(t.Context()) // gives up the key
 					if nextOwner > 0 {
 						others[nextOwner].own(t, "k")
 					}
@@ -230,7 +231,7 @@ func TestForgedHeaderNeitherServesNorForwards(t *testing.T) {
 func TestMarkerDoesNotAffectANestedCall(t *testing.T) {
 	store := newStore()
 	replicas := []*replica{newServiceReplica(t, store, "http", "s"), newServiceReplica(t, store, "http", "s")}
-	var saved atomic.Pointer[http.Header] // by middleware outside the router
+	var saved atomic.Pointer[http.Header] // the latest request's headers, as middleware outside the router sees them
 	for i, r := range replicas {
 		handler := must(httproute.New(r.Replica, httproute.Config{})).Handler(
 			func(r *http.Request) string { return r.Header.Get("Tenant") },
@@ -261,9 +262,11 @@ func TestMarkerDoesNotAffectANestedCall(t *testing.T) {
 	})
 	request := replicas[1].request("GET", "same", nil)
 	request.Header.Set("Tenant", "0")
+	// The first 200 is the outer request's status. Its body has those of the four calls.
 	require.Equal(t, "200 200 200 200 200", replicas[1].do(request))
 }
 
+// A request must get 503 if the key's owner has published an address to which the router cannot forward it.
 func TestUnusableOwnerIsUnavailable(t *testing.T) {
 	store := newStore()
 	r := newReplica(t, store, "http").handle(httproute.Config{RouteTimeout: 100 * time.Millisecond}, echo)
@@ -283,6 +286,7 @@ func TestUnusableOwnerIsUnavailable(t *testing.T) {
 	require.Equal(t, "400 Bad Request", r.do(r.request("GET", "", nil)))
 }
 
+// A replica with TLS forwards requests to an owner with TLS, but responds 503 rather than send one in plain text.
 func TestTLSRouterForwardsOnlyOverTLS(t *testing.T) {
 	store := newStore()
 	owner := newReplica(t, store, "https").handle(httproute.Config{}, echo)
@@ -301,6 +305,8 @@ func TestTLSRouterForwardsOnlyOverTLS(t *testing.T) {
 	require.Equal(t, "503 Service Unavailable", other.do(other.request("GET", "plain", nil)))
 }
 
+// A fence cancels the context of a streaming handler. The client gets what the handler still writes, and then an error,
+// so that the response does not look complete.
 func TestStreamEndsAtTheFence(t *testing.T) {
 	owner, other := startPair(t, func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintln(w, "first")

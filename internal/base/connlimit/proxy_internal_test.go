@@ -12,10 +12,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The pool is flooded twice. The client's connection must survive the first flood, which its own request's
-// handler causes, and be evicted by the second, when it is idle.
+// When a proxy's pool of connections is full, it makes room by closing ("evicting") one that has no request in
+// progress. The test fills the pool twice. The first time is during a client's request, whose connection must survive.
+// The second time, that connection is idle, and must be evicted.
 func TestProxyEvictsOnlyConnectionsWithoutRequest(t *testing.T) {
-	for name, c := range map[string]struct{ tls, http2 bool }{"http": {}, "h2c": {http2: true}, "https": {tls: true}, "h2": {tls: true, http2: true}} {
+	for name, c := range map[string]struct{ tls, http2 bool }{
+		"http":  {},
+		"h2c":   {http2: true},
+		"https": {tls: true},
+		"h2":    {tls: true, http2: true},
+	} {
 		t.Run(name, func(t *testing.T) {
 			pool := NewProxy(ProxyConfig{Descriptors: 32, TLS: c.tls, Logger: hclog.NewNullLogger()}).Clients
 			server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -27,7 +33,7 @@ func TestProxyEvictsOnlyConnectionsWithoutRequest(t *testing.T) {
 			protocols.SetHTTP1(!c.http2)
 			protocols.SetHTTP2(c.http2)
 			protocols.SetUnencryptedHTTP2(c.http2)
-			idle := make(chan *Conn, 2) // HTTP/2 is also idle before its first request
+			idle := make(chan *Conn, 2) // receives the client's connection whenever it becomes idle
 			server.Listener = pool.Limit(server.Listener)
 			server.EnableHTTP2 = c.http2
 			server.Config.Protocols = protocols
@@ -45,6 +51,7 @@ func TestProxyEvictsOnlyConnectionsWithoutRequest(t *testing.T) {
 			}
 			server.Client().Transport.(*http.Transport).Protocols = protocols
 
+			// The handler fills the pool, and must still be able to respond.
 			response, err := server.Client().Get(server.URL)
 			require.NoError(t, err)
 			defer response.Body.Close()
@@ -52,8 +59,9 @@ func TestProxyEvictsOnlyConnectionsWithoutRequest(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, "complete", string(body))
 
+			// Wait until the connection is idle, and fill the pool again.
 			if c.http2 {
-				<-idle
+				<-idle // HTTP/2 is also idle before its first request
 			}
 			conn := <-idle
 			fillPool(t, pool, server.Listener.Addr().String())

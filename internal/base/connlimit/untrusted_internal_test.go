@@ -16,12 +16,14 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// Until a connection has authenticated (Trust), it pays for handshakes, reads and writes from a budget of CPU time, and
-// waits if that is empty. A port has two budgets: one for "known" addresses, from which a caller has authenticated
-// before, and one for all others. A budget refills steadily, can save up a "burst", and can be overdrawn. Its "slots"
-// limit how many handshakes compute at once.
+// Callers without credentials must not be able to use up a node's CPU, for example with TLS handshakes. So until a
+// connection has authenticated (Trust), it pays for each "step" from a budget of CPU time. A step is a read, a write or
+// a part of a handshake, and waits while the budget is empty.
 //
-// On the fake clock, a duration of zero means that a caller has not had to wait.
+// A port has two budgets: one for "known" addresses, from which a caller has authenticated before, and one for all
+// others. A budget is a token bucket. It also has "slots", which limit how many handshakes compute at once.
+//
+// The tests run on a fake clock, so a duration of zero means that a caller has not had to wait.
 
 const (
 	// testCores pays for 100 steps of a millisecond per second. One address gets 75 of them.
@@ -78,7 +80,8 @@ func (p *testPort) accept(host string) *Conn {
 	return Of(conn)
 }
 
-// flood repeats step on each of 200 connections, and returns the number of steps so far.
+// flood opens 200 connections, number i from the address host(i), and repeats step on each until the test ends. It
+// returns a counter of the completed steps.
 func (p *testPort) flood(host func(int) string, step func(*Conn) error) *atomic.Int64 {
 	var steps atomic.Int64
 	for i := range 200 {
@@ -92,7 +95,8 @@ func (p *testPort) flood(host func(int) string, step func(*Conn) error) *atomic.
 	return &steps
 }
 
-// authenticate returns how long a new connection takes for the steps up to its first request.
+// authenticate connects as a valid caller, which makes host a known address. It returns how long the caller has
+// waited in the 20 small steps that precede its authentication.
 func (p *testPort) authenticate(host string) time.Duration {
 	c := p.accept(host)
 	began := time.Now()
@@ -106,10 +110,11 @@ func (p *testPort) authenticate(host string) time.Duration {
 func oneAddress(int) string      { return balancer }
 func manyAddresses(i int) string { return fmt.Sprint("10.0.1.", i) }
 
-// transfer, handshake and denialOnTrustedConn each cost a millisecond. A transfer costs stepCost (50 µs), and as much
-// again for every stepBytes, so 20 times stepCost here.
+// transfer is a step that costs a millisecond: stepCost (50 µs) for the step itself, and as much again for every
+// stepBytes of data.
 func transfer(c *Conn) error { return c.ChargeTransfer(19 * stepBytes) }
 
+// handshake is a step that computes for a millisecond.
 func handshake(c *Conn) error {
 	return c.Handshake(func() error {
 		time.Sleep(time.Millisecond)
@@ -117,7 +122,8 @@ func handshake(c *Conn) error {
 	})
 }
 
-// denialOnTrustedConn is a denied request on a connection that a load balancer also uses for valid callers.
+// denialOnTrustedConn is a request with invalid credentials, which costs a millisecond. Its connection is trusted,
+// because a load balancer also uses it for valid callers.
 func denialOnTrustedConn(c *Conn) error {
 	c.Trust()
 	granted := c.ChargeRequest(time.Millisecond - stepCost)
@@ -127,6 +133,7 @@ func denialOnTrustedConn(c *Conn) error {
 	return nil
 }
 
+// A flood gets 75 steps per second from one address, and 100 from many. An IPv6 network counts as one address.
 func TestBudgetLimitsAddressAndTotal(t *testing.T) {
 	for name, step := range map[string]func(*Conn) error{"transfers": transfer, "handshakes": handshake} {
 		for _, from := range []struct {
@@ -154,15 +161,19 @@ func TestBudgetLimitsDenialsOnSharedConnections(t *testing.T) {
 
 // checkRate checks that a flood makes about perSecond steps per second, over a minute.
 func (p *testPort) checkRate(steps *atomic.Int64, perSecond int) {
-	time.Sleep(2 * time.Second) // for the burst and the overdraft
+	time.Sleep(2 * time.Second) // until the flood has used up what the budget had saved
 	steps.Store(0)
 	const seconds = 60
 	time.Sleep(seconds * time.Second)
-	// New connections may overdraw the budget by startingCredit, which pays for one more step per millisecond.
-	require.LessOrEqual(p, int(steps.Load()), seconds*(perSecond+2)+int(startingCredit/time.Millisecond))
+
+	// New connections may overdraw the budget by startingCredit, which pays for some extra steps.
+	extraSteps := int(startingCredit / time.Millisecond)
+	require.LessOrEqual(p, int(steps.Load()), seconds*(perSecond+2)+extraSteps)
 	require.Greater(p, int(steps.Load()), seconds*perSecond*2/3, "a first step also pays for its connection")
 }
 
+// A flood comes from the same address as the valid callers. A new caller must still authenticate quickly, and one that
+// has already authenticated must not wait at all.
 func TestBudgetServesValidCallerAtFloodingAddress(t *testing.T) {
 	withPort(t, roomy(), func(p *testPort) {
 		established := p.accept(balancer)
@@ -176,6 +187,7 @@ func TestBudgetServesValidCallerAtFloodingAddress(t *testing.T) {
 	})
 }
 
+// A flood from strangers must not delay an address from which a caller has authenticated before.
 func TestBudgetOfKnownAddressesIsSeparate(t *testing.T) {
 	withPort(t, roomy(), func(p *testPort) {
 		p.authenticate(balancer)
@@ -185,6 +197,7 @@ func TestBudgetOfKnownAddressesIsSeparate(t *testing.T) {
 	})
 }
 
+// A member's address also becomes known when this node dials it, which the node reports with ExpectMember.
 func TestBudgetKnowsAMemberThatWasDialed(t *testing.T) {
 	withPort(t, roomy(), func(p *testPort) {
 		limiter := &Limiter{pools: map[Port]*Pool{Peer: p.pool}}
@@ -231,7 +244,8 @@ func TestHandshakeIsChargedAfterAWrite(t *testing.T) {
 	})
 }
 
-// The other tests replace this clock. If it stood still, all handshakes would be free.
+// The other tests replace the budget's reading of the CPU time. If the real one stood still, all handshakes would be
+// free.
 func TestBudgetCPUTimeAdvances(t *testing.T) {
 	cpuTime := newBudget(testCores, 1).cpuTime
 	before := cpuTime()
@@ -251,12 +265,12 @@ func TestHandshakeIsNotChargedForAPause(t *testing.T) {
 	})
 }
 
-// Slow handshakes have overdrawn the budget. The connection that has just paid for one must still continue
-// immediately.
+// Ten slow handshakes overdraw the budget, and none of them has authenticated, so nothing is refunded. The last
+// connection must still take its next step immediately. Otherwise it could time out, and so could every retry.
 func TestBudgetLetsStartedHandshakesFinish(t *testing.T) {
 	withPort(t, roomy(), func(p *testPort) {
 		var c *Conn
-		for range 10 { // the earlier callers have timed out, so nothing is refunded
+		for range 10 {
 			c = p.accept(balancer)
 			require.NoError(p, c.Handshake(slowStep))
 		}
@@ -271,9 +285,10 @@ func slowStep() error {
 	return nil
 }
 
+// A caller that authenticates gets its charges back. Without that, these 500 callers would empty the budget.
 func TestBudgetRefundsValidCallers(t *testing.T) {
 	withPort(t, roomy(), func(p *testPort) {
-		for range 500 { // more than the burst pays for
+		for range 500 {
 			require.Zero(p, p.authenticate(balancer))
 		}
 	})
@@ -303,8 +318,9 @@ func TestHandshakeHoldsSlotOnlyWhileItComputes(t *testing.T) {
 	})
 }
 
-// In each case, the fifth connection exceeds another limit. The pool must choose the address with the most untrusted
-// connections, balancer, and close the oldest of those after rejectionTime.
+// A pool makes room for a new connection by closing ("evicting") an untrusted one. In each case, the fifth connection
+// exceeds a different limit. The pool must pick the address with the most untrusted connections, which is balancer, and
+// close the oldest of those after rejectionTime.
 func TestPoolEvictsOldestUntrustedConnection(t *testing.T) {
 	for name, c := range map[string]struct {
 		limits   limits
@@ -333,6 +349,7 @@ func TestPoolEvictsOldestUntrustedConnection(t *testing.T) {
 	}
 }
 
+// A second connection evicts the first. But the first authenticates before rejectionTime has passed, and so stays open.
 func TestPoolKeepsEvictedConnectionThatAuthenticatesInTime(t *testing.T) {
 	withPort(t, limits{total: 100, perAddress: 100, maxUntrusted: 1}, func(p *testPort) {
 		evicted := p.accept(balancer)

@@ -16,13 +16,14 @@ import (
 
 // TestWatch checks that the context is canceled only when the parent's end closes.
 func TestWatch(t *testing.T) {
-	for _, gone := range []bool{true, false} {
+	for _, parentExits := range []bool{true, false} {
 		var ends [2]int
 		require.NoError(t, syscall.Pipe(ends[:]))
-		ctx, release, err := parentpipe.Watch(t.Context(), uintptr(ends[0]))
+		childEnd, parentEnd := ends[0], ends[1]
+		ctx, release, err := parentpipe.Watch(t.Context(), uintptr(childEnd))
 		require.NoError(t, err)
-		if gone {
-			require.NoError(t, syscall.Close(ends[1]))
+		if parentExits {
+			require.NoError(t, syscall.Close(parentEnd))
 			<-ctx.Done()
 			if cause := context.Cause(ctx); !errors.Is(cause, parentpipe.ErrParentGone) {
 				t.Errorf("Cause() = %v, want ErrParentGone", cause)
@@ -31,8 +32,8 @@ func TestWatch(t *testing.T) {
 			t.Errorf("Cause() = %v while the pipe is open, want nil", context.Cause(ctx))
 		}
 		release()
-		if !gone {
-			_ = syscall.Close(ends[1])
+		if !parentExits {
+			_ = syscall.Close(parentEnd)
 		}
 	}
 }

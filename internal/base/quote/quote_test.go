@@ -2,6 +2,7 @@ package quote_test
 
 import (
 	"os/exec"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -15,8 +16,19 @@ var readable = []string{"a/b:1", "tenant-ä", "заказ", "订单", "主キー
 
 func TestQuoting(t *testing.T) {
 	for in, want := range map[string]string{
-		"": `""`, "a b": `"a b"`, `a\b`: `"a\\b"`, `it's`: `"it's"`, "-": "-",
-		"a\u202eb": `"a\u202eb"`, "a\u200bb": `"a\u200bb"`, "a\u3164b": `"a\u3164b"`, "a\U000e0041": `"a\U000e0041"`, "a\xff": `"a\xff"`, "a\u00a0": `"a\u00a0"`, "\ufffd": "\ufffd",
+		"":     `""`,
+		"a b":  `"a b"`,
+		`a\b`:  `"a\\b"`,
+		`it's`: `"it's"`,
+		"-":    "-",
+
+		"a\u202eb":    `"a\u202eb"`,    // right-to-left override
+		"a\u200bb":    `"a\u200bb"`,    // zero-width space
+		"a\u3164b":    `"a\u3164b"`,    // Hangul filler
+		"a\U000e0041": `"a\U000e0041"`, // an invisible tag character
+		"a\xff":       `"a\xff"`,       // invalid UTF-8
+		"a\u00a0":     `"a\u00a0"`,     // no-break space
+		"\ufffd":      "\ufffd",        // the replacement character is visible
 	} {
 		assert.Equal(t, want, quote.Cell(in), "Cell")
 	}
@@ -25,9 +37,14 @@ func TestQuoting(t *testing.T) {
 		assert.Equal(t, s, quote.Escape(s), "Escape")
 		assert.Equal(t, s, quote.EscapeJSON(s), "EscapeJSON")
 	}
-	for in, want := range map[string]string{"a\u202eb\n\x1b\xff": "a\\u202eb\n\\x1b\\xff", `"\u202e"`: `"\u202e"`, "\x7f\u0085": `\x7f\u0085`} {
+	for in, want := range map[string]string{
+		"a\u202eb\n\x1b\xff": "a\\u202eb\n\\x1b\\xff", // the newline stays
+		`"\u202e"`:           `"\u202e"`,              // is already escaped
+		"\x7f\u0085":         `\x7f\u0085`,            // control characters
+	} {
 		assert.Equal(t, want, quote.Escape(in), "Escape")
 	}
+	// JSON writes U+E0041 as a surrogate pair.
 	assert.Equal(t, "\"\\udb40\\udc41\\u007f\"\n", quote.EscapeJSON("\"\U000e0041\x7f\"\n"), "EscapeJSON")
 	for in, want := range map[string]string{
 		"a/b:1": "a/b:1", "": "''", "a b": "'a b'", "it's": `'it'\''s'`, "$x": "'$x'", "-": "-", "ä": "'ä'",
@@ -42,8 +59,10 @@ func TestShellWords(t *testing.T) {
 	if err != nil {
 		t.Skip("bash is not installed")
 	}
-	for _, d := range append(append([]string{"it's", `a\b`, "a\xffb", "\x1b", "$x `y`"}, quotetest.Deceptive()...), readable...) {
-		for _, s := range []string{d, "a " + d + "'1\\"} {
+	specialToShell := []string{"it's", `a\b`, "a\xffb", "\x1b", "$x `y`"}
+	for _, text := range slices.Concat(specialToShell, quotetest.Deceptive(), readable) {
+		// Try the text alone, and between other characters that need quoting.
+		for _, s := range []string{text, "a " + text + "'1\\"} {
 			word := quote.ShellWord(s)
 			if r := quotetest.Raw(word); r != "" {
 				t.Errorf("ShellWord(%q) leaves %q unescaped", s, r)

@@ -22,7 +22,12 @@ func TestFirstReturnsEarliestTimer(t *testing.T) {
 			h.Remove(&all[i])
 		}
 		first, at, ok := h.First()
-		if ok != (len(want) > 0) || (ok && (at != want[first] || at != slices.Min(slices.Collect(maps.Values(want))))) {
+		correct := ok == (len(want) > 0)
+		if correct && ok {
+			earliest := slices.Min(slices.Collect(maps.Values(want)))
+			correct = at == want[first] && at == earliest
+		}
+		if !correct {
 			t.Fatalf("step %d: First() = %d, %d, %t, want the earliest of %v", step, first, at, ok, want)
 		}
 	}

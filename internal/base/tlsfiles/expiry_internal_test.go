@@ -12,8 +12,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// A process has a chain of certificates, from its own (the leaf) through any intermediates, and a bundle of root CAs.
+// expiry returns two times: when the first certificate on the path from the leaf to a root expires, and the same
+// without the leaf.
 func TestExpiryCoversTheChain(t *testing.T) {
-	// A certificate has the key numbered subject, and is signed by the key numbered issuer.
+	// These constants name key pairs.
+	const leaf, a, b, c = 0, 1, 2, 3
+	// A certificate has the key subject, is signed by the key issuer, and expires in year.
 	type spec struct{ subject, issuer, year int }
 	key := func(n int) ed25519.PrivateKey { return ed25519.NewKeyFromSeed(append(make([]byte, 31), byte(n))) }
 	issue := func(s spec) []byte {
@@ -22,15 +27,29 @@ func TestExpiryCoversTheChain(t *testing.T) {
 		require.NoError(t, err)
 		return der
 	}
-	// In each case, the certificate that must decide the result expires in the year want. Key 0 is that of the
-	// leaf.
+	// In each case, the certificate that must decide the result expires in the year want.
 	const before, want, after = 2010, 2020, 2030
 	for name, test := range map[string]struct{ chain, bundle []spec }{
-		"leaf":         {[]spec{{0, 1, want}}, []spec{{1, 1, after}}},
-		"intermediate": {[]spec{{0, 1, after}, {1, 2, want}}, []spec{{2, 2, after}}},
-		"CA":           {[]spec{{0, 1, after}}, []spec{{2, 2, before}, {1, 1, want}, {3, 3, after}}},
-		"renewed CA":   {[]spec{{0, 1, after}}, []spec{{1, 1, want}, {1, 1, before}}},
-		"separate CA":  {[]spec{{0, 1, after}}, []spec{{2, 2, want}, {3, 3, before}}},
+		"leaf": {
+			chain:  []spec{{leaf, a, want}},
+			bundle: []spec{{a, a, after}},
+		},
+		"intermediate": {
+			chain:  []spec{{leaf, a, after}, {a, b, want}},
+			bundle: []spec{{b, b, after}},
+		},
+		"CA": { // only the root that has signed the leaf counts
+			chain:  []spec{{leaf, a, after}},
+			bundle: []spec{{b, b, before}, {a, a, want}, {c, c, after}},
+		},
+		"renewed CA": { // of two versions of that root, the longer-lived counts
+			chain:  []spec{{leaf, a, after}},
+			bundle: []spec{{a, a, want}, {a, a, before}},
+		},
+		"separate CA": { // if no root has signed the leaf, the longest-lived counts
+			chain:  []spec{{leaf, a, after}},
+			bundle: []spec{{b, b, want}, {c, c, before}},
+		},
 	} {
 		var own tls.Certificate
 		var bundle []byte

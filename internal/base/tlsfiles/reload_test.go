@@ -15,7 +15,8 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// The file's size and modification time never change, so only Reload and the retry can read it.
+// A source normally reads a file again only if its size or modification time changes. After a failed read, it must keep
+// retrying, because a repair may change neither. Meanwhile it is "stale", and keeps the previous certificates.
 func TestFailedReloadIsRetried(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
@@ -32,17 +33,23 @@ func TestFailedReloadIsRetried(t *testing.T) {
 		source, err := tlsfiles.Open(tlsfiles.Files{CA: ca}, func(error) { failures++ })
 		require.NoError(t, err)
 		first := source.Client().RootCAs
+
+		// Damage the file without changing its size, and force a read.
 		write(make([]byte, len(valid)))
 		source.Reload()
 		time.Sleep(time.Second)
 		if source.Client().RootCAs != first || failures != 1 {
 			t.Errorf("an invalid file was used, or reported %d times instead of once", failures)
 		}
+
+		// Only a retry can find the repair.
 		write(valid)
 		time.Sleep(time.Second)
 		if source.Client().RootCAs == first || source.Stale() {
 			t.Error("the repaired file was not read")
 		}
+
+		// A bundle whose second certificate is half written counts as damaged too.
 		write(slices.Concat(valid, valid[:len(valid)/2]))
 		time.Sleep(time.Second)
 		if !source.Stale() {

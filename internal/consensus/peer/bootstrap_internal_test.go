@@ -8,14 +8,19 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 )
 
-// The handshake of a node no longer counts after it has restarted with other settings.
+// Before "leasenode init" creates a cluster, its nodes exchange handshakes, and must agree on the list of nodes and on
+// the settings. An "incarnation" identifies a node's data directory, so a node whose disk was wiped has a new one. The
+// init request arrives as an Approval of a cluster ID, and decideLocked creates the cluster if everything matches.
+
+// n2 agrees with n1 at first, and then restarts with other settings or another list. Its first handshake must no
+// longer count.
 func TestBootstrapDiscardsHandshakeAfterSettingsChange(t *testing.T) {
 	settings := fsm.DefaultSettings()
 	list := map[string]string{"n1": "a:1", "n2": "a:2", "n3": "a:3"}
 	incarnations := map[string]string{"n1": "i1", "n2": "i2", "n3": "i3"}
 	// decided reports whether n1 creates the cluster, if n2 sends a matching handshake and then a modified one.
 	decided := func(modify func(h *Handshake)) bool {
-		f := newBootstrapper(&Identity{ID: "n1", Incarnation: "i1"}, BootstrapConfig{
+		b := newBootstrapper(&Identity{ID: "n1", Incarnation: "i1"}, BootstrapConfig{
 			List:     list,
 			Settings: settings,
 		}, hclog.NewNullLogger())
@@ -23,19 +28,19 @@ func TestBootstrapDiscardsHandshakeAfterSettingsChange(t *testing.T) {
 			return Handshake{
 				ID:          id,
 				Incarnation: incarnations[id],
-				Bootstrap:   &BootstrapView{List: f.sortedList(), Handshaken: incarnations, Settings: settings},
+				Bootstrap:   &BootstrapView{List: b.sortedList(), Handshaken: incarnations, Settings: settings},
 			}
 		}
-		f.receive(handshake("n2"))
+		b.receive(handshake("n2"))
 		restarted := handshake("n2")
 		modify(&restarted)
-		f.receive(restarted)
-		f.receive(handshake("n3"))
-		f.decideLocked(Approval{ClusterID: f.newTable().ClusterID()})
-		if err := f.outcome().err; err != nil {
+		b.receive(restarted)
+		b.receive(handshake("n3"))
+		b.decideLocked(Approval{ClusterID: b.newTable().ClusterID()})
+		if err := b.outcome().err; err != nil {
 			t.Error(err)
 		}
-		return f.outcome().members.Exists()
+		return b.outcome().members.Exists()
 	}
 	if !decided(func(*Handshake) {}) {
 		t.Error("nodes that agree do not bootstrap a cluster")
@@ -49,6 +54,8 @@ func TestBootstrapDiscardsHandshakeAfterSettingsChange(t *testing.T) {
 	}
 }
 
+// The cluster ID depends on the incarnations. So an approval for the original data directory must not create a cluster
+// on a wiped one.
 func TestBootstrapRequiresApprovalOfSameIncarnations(t *testing.T) {
 	open := func(incarnation string) *bootstrapper {
 		return newBootstrapper(
@@ -59,9 +66,9 @@ func TestBootstrapRequiresApprovalOfSameIncarnations(t *testing.T) {
 	}
 	approval := Approval{ClusterID: open("original").newTable().ClusterID()}
 	for incarnation, want := range map[string]bool{"original": true, "wiped": false} {
-		f := open(incarnation)
-		f.decideLocked(approval)
-		if members := f.outcome().members; members.Exists() != want {
+		b := open(incarnation)
+		b.decideLocked(approval)
+		if members := b.outcome().members; members.Exists() != want {
 			t.Errorf("%s directory: membership = %+v, want exists = %t", incarnation, members, want)
 		}
 	}

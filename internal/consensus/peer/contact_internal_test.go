@@ -13,7 +13,12 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// Five reports in a row need one dial. When that connection is closed, the next five need one more.
+// Nodes tell each other how often they have started and how far they have applied the log. With that, the others can
+// detect a node that starts on an old copy of its directory: a rollback. Contact makes the first exchange, and then
+// keeps reporting progress in the background.
+
+// n1 reports its progress to n2 every contactInterval. Five reports in a row must need only one connection. When n2 has
+// closed that, the next five must need one more.
 func TestProgressReportsReuseConnection(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n1, n2 := offlinePair(t)
@@ -42,7 +47,8 @@ func TestProgressReportsReuseConnection(t *testing.T) {
 	})
 }
 
-// socketLikePipe can set its deadline after the other side has closed, as it does after a rejection.
+// socketLikePipe is a net.Pipe on which, as on a socket, SetDeadline succeeds after the other side has closed. A peer
+// closes the connection when it rejects a handshake.
 type socketLikePipe struct{ net.Conn }
 
 func (c socketLikePipe) SetDeadline(t time.Time) error {
@@ -50,9 +56,10 @@ func (c socketLikePipe) SetDeadline(t time.Time) error {
 	return nil
 }
 
-// n1 starts on an old copy of its directory. Only n3, the witness, knows that, because it has seen start 9. n2
-// completes the quorum, after which Contact waits only for the grace period. n1 is stopped whenever n3
-// responds, even if Contact has returned by then.
+// n1 starts on an old copy of its directory. Only n3, the witness, knows that, because it has seen n1's ninth start.
+//
+// Contact waits up to 3 s for a quorum, which n2 completes, and then only for a grace period of 500 ms. It fails if n3
+// has responded by then. Either way, n3's response must stop n1, through the callback Expelled.
 func TestContactWaitsBrieflyBeyondAQuorum(t *testing.T) {
 	const grace, late, never = DefaultTimeout / 10, 2 * time.Second, time.Hour
 	for name, test := range map[string]struct {

@@ -15,16 +15,15 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// FuzzHandshake sends arbitrary handshakes to a member. It reads no more than that message,
-// and accepts only members.
+// FuzzHandshake sends arbitrary handshakes to the peer port of n1, whose cluster also has the member n2. The port must
+// not read beyond the handshake, and must give a connection for Raft, calls or pings only to a member.
 func FuzzHandshake(f *testing.F) {
 	identity, err := OpenIdentity(f.TempDir(), "n1")
 	require.NoError(f, err)
-	members := InitialMembership(Table{{
-		ID:          "n1",
-		Incarnation: identity.Incarnation,
-		Addr:        "a:1",
-	}, {ID: "n2", Incarnation: "i2", Addr: "a:2"}})
+	members := InitialMembership(Table{
+		{ID: "n1", Incarnation: identity.Incarnation, Addr: "a:1"},
+		{ID: "n2", Incarnation: "i2", Addr: "a:2"},
+	})
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(f, err)
 	port := OpenPort(PortConfig{
@@ -35,6 +34,8 @@ func FuzzHandshake(f *testing.F) {
 	})
 	f.Cleanup(func() { _ = port.Close() })
 	port.Serve(members)
+
+	// The seeds are variations of a valid handshake from n2.
 	member := Handshake{
 		Cluster:      members.ClusterID(),
 		ID:           "n2",
@@ -72,6 +73,8 @@ func FuzzHandshake(f *testing.F) {
 		frame := binary.BigEndian.AppendUint32(nil, handshakeMagic)
 		frame = binary.BigEndian.AppendUint32(frame, uint32(len(body)))
 		frame = append(frame, body...)
+
+		// Parse the handshake, and check that the bytes after it stay unread.
 		rest := bytes.NewReader(append(frame, "rest"...))
 		h, err := readHandshake(rest)
 		if rest.Len() != len("rest") {
@@ -81,6 +84,7 @@ func FuzzHandshake(f *testing.F) {
 			return
 		}
 
+		// Send it to the port.
 		client, server := net.Pipe()
 		defer client.Close()
 		go func() {
@@ -94,7 +98,9 @@ func FuzzHandshake(f *testing.F) {
 			t.Errorf("readHandshake() = %+v, respond() = %+v; want them equal", h, got)
 		}
 
-		if err == nil && port.listeners[got.Purpose] != nil && !port.membership().Has(got.ID, got.Incarnation) { // it may have sent a newer one
+		// Compare with the port's current membership, because a handshake can bring a newer one.
+		onlyForMembers := port.listeners[got.Purpose] != nil
+		if err == nil && onlyForMembers && !port.membership().Has(got.ID, got.Incarnation) {
 			t.Errorf("accepted non-member %+v", got)
 		}
 	})

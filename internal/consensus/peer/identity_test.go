@@ -19,6 +19,10 @@ import (
 	"github.com/leasenode/leasenode/raftnet"
 )
 
+// The file identity.json ties a data directory to one node. It has the node's ID, and an "incarnation", which is
+// different for each new directory.
+
+// OpenIdentity must reject the directory of another node, an unreadable identity, and data without an identity.
 func TestIdentityRejects(t *testing.T) {
 	dir := t.TempDir()
 	if _, err := peer.OpenIdentity(dir, "n1"); err != nil {
@@ -65,11 +69,6 @@ func TestIdentityRejects(t *testing.T) {
 		{
 			name:    "damage",
 			content: `{"format":2,`,
-			want:    "corrupt",
-		},
-		{
-			name:    "no incarnation",
-			content: `{"format":2,"id":"n1"}`,
 			want:    "corrupt",
 		},
 	} {

@@ -13,8 +13,11 @@ import (
 	"github.com/leasenode/leasenode/internal/test/memdir"
 )
 
-// A copy of a directory from before its last start is rejected however often it is started:
-// its own starts do not make up for the one that it does not have.
+// A node that runs on an outdated copy of its data directory could vote twice, so its peers must reject it. They notice
+// that the copy lacks a start that they have seen. Here n1 sees two starts of n2 that the copy lacks. Restarting the
+// copy must not help, even when it has counted more starts than the original.
+//
+// ps.open(id, dir) starts the peer port of a node, and each call counts as a start.
 func TestStaleCopyIsRejectedAfterRestarts(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	dir := memdir.New(t)
@@ -43,7 +46,8 @@ func TestStaleCopyIsRejectedAfterRestarts(t *testing.T) {
 		if err := connect(copyDir(t, old)); !errors.As(err, &rejected) || !strings.Contains(err.Error(), "copy") {
 			t.Errorf("Dial() at start %d of the copy = %v, want a RejectedError about the copy", start+1, err)
 		}
-		ps.open("n2", old).close() // without contacting a member, which would mark it
+		// Add a start to old. Only copies of old connect, so that old itself never learns that it is outdated.
+		ps.open("n2", old).close()
 	}
 	if err := connect(dir); err != nil {
 		t.Errorf("Dial() from the original directory after its copy = %v, want nil", err)

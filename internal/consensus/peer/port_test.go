@@ -25,6 +25,10 @@ import (
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
+// A port carries all connections between nodes. Each connection begins with a handshake, in which both sides check the
+// other's identity: its cluster, its "incarnation" (an ID of its data directory), and how often that directory has been
+// started. That keeps out a node whose disk was wiped or copied, and which may therefore have forgotten a vote.
+
 // testPeer is the identity and the port of a node, on loopback, without the rest of a node.
 type testPeer struct {
 	dir      string
@@ -42,7 +46,7 @@ type testPeers struct {
 	dials atomic.Int64 // of all ports together
 	// dial, if not nil, is used by all ports.
 	dial func(ctx context.Context, addr string) (net.Conn, error)
-	// security is that of the ports by the id of their node; none for no TLS.
+	// security has the TLS settings of the ports, by node ID. A node without an entry uses no TLS.
 	security map[string]*peer.Security
 }
 
@@ -106,14 +110,16 @@ func (p *testPeer) dialRaft(t *testing.T, id string) (net.Conn, error) {
 	return p.port.Dial(timeoutContext(t, 10*time.Second), id, peer.PurposeRaft)
 }
 
-// An impostor takes the address of n3, with an identity that is wrong in one respect: its data directory (incarnation),
-// its cluster, or its start count. In the map rejections, each key is the reason to reject that identity.
+// An impostor takes the address of n3, with an identity that is wrong in one respect: its incarnation, its cluster, or
+// its start count. The handshake with n1 must fail, whichever side dials.
 func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	dirs := map[string]string{"n1": memdir.New(t), "n2": memdir.New(t), "n3": memdir.New(t)}
 	all := []*testPeer{ps.open("n1", dirs["n1"]), ps.open("n2", dirs["n2"]), ps.open("n3", dirs["n3"])}
 	ps.mustBootstrap(all...)
 	members := all[0].identity.Current()
+
+	// impostor returns a node with an identity that n1 would accept as n3, except for change.
 	impostor := func(change func(identity *peer.Identity)) *testPeer {
 		identity, err := peer.OpenIdentity(memdir.New(t), "n3")
 		require.NoError(t, err)
@@ -124,6 +130,7 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 		require.NoError(t, identity.SetJoined())
 		return &testPeer{identity: identity}
 	}
+	// Each key is a part of the reason to reject that identity.
 	rejections := map[string]func(*peer.Identity){
 		"wiped or replaced": func(i *peer.Identity) { i.Incarnation = "other" },
 		"belongs to cluster": func(i *peer.Identity) {
@@ -133,11 +140,13 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 		},
 		"a later start": func(i *peer.Identity) { i.StartCount = 0 },
 	}
-	// Make sure that n1 has seen the start count of the real n3.
+
+	// Make sure that n1 has seen the start count of the real n3, and then free its address.
 	firstConn, err := all[0].port.Dial(timeoutContext(t, 10*time.Second), "n3", peer.PurposeCall)
 	require.NoError(t, err)
 	_ = firstConn.Close()
 	all[2].close()
+
 	for want, change := range rejections {
 		nonMember := impostor(change)
 		var dialer net.Dialer
@@ -164,6 +173,7 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 	}
 }
 
+// A port closes connections that send garbage. Neither those nor a silent connection keep it from serving a member.
 func TestPortSurvivesNoise(t *testing.T) {
 	ps := newPeers(t, "n1", "n2")
 	n1 := ps.open("n1", memdir.New(t))
@@ -172,7 +182,7 @@ func TestPortSurvivesNoise(t *testing.T) {
 	silent, err := net.Dial("tcp", n1.addr) // holds its connection open and sends nothing
 	require.NoError(t, err)
 	defer silent.Close()
-	// The last two have the right magic, followed by a body that is not JSON, and by an excessive length.
+	// The last two begin like a handshake ("LNP2" and a length), but one is not JSON, and the other is too long.
 	for _, noise := range []string{
 		"GET / HTTP/1.1\r\n\r\n",
 		strings.Repeat("\xff", 100),

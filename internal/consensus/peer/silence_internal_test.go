@@ -19,6 +19,10 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
+// A firewall can drop a connection without a reset. So when a connection falls silent, the port probes the peer on a
+// new one. If the probe gets a response, the port resets the silent connections. If not, the peer is paused or
+// partitioned, and new connections would not help. These tests run in virtual time.
+
 // faultyLink connects n1 to n2 in memory.
 type faultyLink struct {
 	n1, n2 *Port
@@ -30,11 +34,19 @@ type faultyLink struct {
 // hold delays the responses on the connections that were dialed before a time.
 type hold struct{ dialedBefore, until time.Time }
 
-// fail delays all responses until d from now, on the existing connections and on those that are dialed within
-// newFor. With a newFor of 0, new connections work immediately, as after a firewall has dropped the old ones.
-func (l *faultyLink) fail(newFor, d time.Duration) {
+// outage describes a failure of a faultyLink.
+type outage struct {
+	// silentFor is how long the affected connections get no response.
+	silentFor time.Duration
+	// hitsDialsFor is how long new connections are affected too. With 0, only the existing ones are, as when a firewall
+	// has dropped them.
+	hitsDialsFor time.Duration
+}
+
+// fail starts an outage.
+func (l *faultyLink) fail(o outage) {
 	time.Sleep(time.Millisecond)
-	l.hold.Store(&hold{dialedBefore: time.Now().Add(newFor), until: time.Now().Add(d)})
+	l.hold.Store(&hold{dialedBefore: time.Now().Add(o.hitsDialsFor), until: time.Now().Add(o.silentFor)})
 }
 
 func (l *faultyLink) sleep(d time.Duration) {
@@ -78,8 +90,8 @@ func withFaultyLink(t *testing.T, test func(*testing.T, *faultyLink)) {
 	})
 }
 
-// requester prepares one request, which n2 takes that long to serve, and returns a function that waits for its
-// result. A raft request is sent immediately, and any other when that function is called.
+// requester prepares one request from n1 on a connection of its own, and returns a function that waits for its result.
+// n2 takes the time serving to respond. A raft request is sent immediately, and any other when that function is called.
 func (l *faultyLink) requester(t *testing.T, purpose Purpose, serving time.Duration) func() error {
 	if purpose == PurposeRaft {
 		from := NewTransport(l.n1, hclog.NewNullLogger())
@@ -117,22 +129,25 @@ func (l *faultyLink) requester(t *testing.T, purpose Purpose, serving time.Durat
 // ones work, both must be reset within a second. Otherwise both must survive.
 func TestSilenceReplacesConnectionsOnlyIfNewOneResponds(t *testing.T) {
 	for name, test := range map[string]struct {
-		newFor, hold time.Duration
-		want         error
+		outage outage
+		want   error
 	}{
 		"slow peer":           {},
-		"paused peer":         {newFor: 4 * time.Second, hold: 4 * time.Second},
-		"retransmission":      {hold: 600 * time.Millisecond},
-		"dropped connections": {hold: time.Hour, want: syscall.ECONNRESET},
-		"healed partition":    {newFor: 3 * time.Second, hold: time.Hour, want: syscall.ECONNRESET},
+		"paused peer":         {outage: outage{silentFor: 4 * time.Second, hitsDialsFor: 4 * time.Second}},
+		"retransmission":      {outage: outage{silentFor: 600 * time.Millisecond}},
+		"dropped connections": {outage: outage{silentFor: time.Hour}, want: syscall.ECONNRESET},
+		"healed partition": {
+			outage: outage{silentFor: time.Hour, hitsDialsFor: 3 * time.Second},
+			want:   syscall.ECONNRESET,
+		},
 	} {
 		for _, purpose := range []Purpose{PurposeRaft, PurposeCall} {
 			t.Run(name+"/"+string(purpose), func(t *testing.T) {
 				withFaultyLink(t, func(t *testing.T, l *faultyLink) {
 					idle := l.requester(t, PurposePing, 0)
 					request := l.requester(t, purpose, time.Minute)
-					l.fail(test.newFor, test.hold)
-					healed := time.Now().Add(test.newFor)
+					l.fail(test.outage)
+					healed := time.Now().Add(test.outage.hitsDialsFor)
 					err := request()
 					assert.ErrorIs(t, idle(), test.want)
 					if test.want == nil {
@@ -154,7 +169,7 @@ func TestSilenceSparesLongRequest(t *testing.T) {
 		ping := l.requester(t, PurposePing, 0)
 		snapshot := l.requester(t, PurposeRaft, time.Minute)
 		time.Sleep(10 * time.Second)
-		l.fail(0, 4*time.Second)
+		l.fail(outage{silentFor: 4 * time.Second})
 		assert.ErrorIs(t, ping(), errReplaced)
 		assert.NoError(t, snapshot())
 	})
@@ -162,21 +177,21 @@ func TestSilenceSparesLongRequest(t *testing.T) {
 
 func TestSilenceRestartsDialAfterPartition(t *testing.T) {
 	withFaultyLink(t, func(t *testing.T, l *faultyLink) {
-		l.fail(time.Second, time.Hour)
+		l.fail(outage{silentFor: time.Hour, hitsDialsFor: time.Second})
 		began := time.Now()
 		assert.NoError(t, l.requester(t, PurposePing, 0)())
 		assert.Less(t, time.Since(began), 2*time.Second)
 	})
 }
 
-// The outage ends before transferPause has passed, so there is no probe, and even the ping's connection
-// survives.
+// A long request, such as a snapshot, can saturate the link, so the port does not probe for transferPause after it has
+// made progress. This outage is shorter than that, so even the ping's connection survives.
 func TestSilenceIsNotProbedWhileLongRequestProgresses(t *testing.T) {
 	withFaultyLink(t, func(t *testing.T, l *faultyLink) {
 		ping := l.requester(t, PurposePing, 0)
 		snapshot := l.requester(t, PurposeRaft, time.Minute)
 		time.Sleep(10 * time.Second)
-		l.fail(0, 1400*time.Millisecond) // transferPause is 1500 ms
+		l.fail(outage{silentFor: 1400 * time.Millisecond}) // transferPause is 1500 ms
 		assert.NoError(t, errors.Join(ping(), snapshot()))
 	})
 }

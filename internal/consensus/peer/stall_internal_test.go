@@ -14,6 +14,12 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
+// A fixed timeout cannot tell a large raft request on a slow link from a dead peer. So while a request arrives or is
+// being handled, its receiver sends keepalive bytes, and the sender waits for as long as those keep coming. The sender
+// gives up early if the term in which it sent the request ends.
+//
+// c.sender.Conn and c.receiver.Conn are the raw ends of the connection, which bypass that logic.
+
 const requestBytes = 100
 
 // raftConns are both ends of a connection in term 1.
@@ -27,11 +33,23 @@ type raftConns struct {
 func withRaftConns(t *testing.T, test func(*testing.T, *raftConns)) {
 	bubble.Test(t, func(t *testing.T) {
 		dialed, accepted := net.Pipe()
-		c := &raftConns{receiver: &receiverConn{longTransferAt: new(atomic.Pointer[time.Time]), Conn: accepted, timeout: DefaultTimeout}}
-		c.sender = &senderConn{Conn: dialed, reader: bufio.NewReader(dialed), timeout: DefaultTimeout, currentTerm: c.term.Load, reportAge: func(time.Duration) {}}
+		c := &raftConns{}
+		c.receiver = &receiverConn{
+			Conn:           accepted,
+			timeout:        DefaultTimeout,
+			longTransferAt: new(atomic.Pointer[time.Time]),
+		}
+		c.sender = &senderConn{
+			Conn:        dialed,
+			reader:      bufio.NewReader(dialed),
+			timeout:     DefaultTimeout,
+			currentTerm: c.term.Load,
+			reportAge:   func(time.Duration) {},
+		}
 		c.term.Store(1)
 		test(t, c)
-		_, _ = c.sender.Close(), c.receiver.Close()
+		_ = c.sender.Close()
+		_ = c.receiver.Close()
 		c.wg.Wait()
 	})
 }
@@ -48,6 +66,7 @@ func (c *raftConns) serveSlowly() {
 	_, _ = c.receiver.Write([]byte{1, keepalive}) // inside a response, that byte is ordinary data
 }
 
+// call sends a request, and reads its response.
 func (c *raftConns) call() (response [2]byte, err error) {
 	_, err = c.sender.Write(make([]byte, requestBytes))
 	if err == nil {
@@ -56,6 +75,8 @@ func (c *raftConns) call() (response [2]byte, err error) {
 	return response, err
 }
 
+// Two requests take 160 s each, far longer than the timeout. Before each, the connection is idle for an hour and the
+// term changes, neither of which may affect it.
 func TestRequestWithProgressNeverTimesOut(t *testing.T) {
 	withRaftConns(t, func(t *testing.T, c *raftConns) {
 		for range 2 {
@@ -97,6 +118,8 @@ func TestRequestWithoutProgressTimesOut(t *testing.T) {
 	}
 }
 
+// The sender stops after one byte, while the receiver waits for more. The receiver must not go on sending keepalives
+// for such a request.
 func TestKeepalivesStopWithTheRequestData(t *testing.T) {
 	withRaftConns(t, func(t *testing.T, c *raftConns) {
 		c.wg.Go(func() { _, _ = io.ReadFull(c.receiver, make([]byte, 2)) })
@@ -107,9 +130,10 @@ func TestKeepalivesStopWithTheRequestData(t *testing.T) {
 	})
 }
 
+// The term ends while a slow request is still being written (at 10 s), or while it awaits its response (at 2 min).
 func TestRequestIsCanceledWithItsTerm(t *testing.T) {
-	for _, at := range []time.Duration{10 * time.Second, 2 * time.Minute} { // while writing, while waiting
-		for _, term := range []uint64{0, 2} { // the node stops, or a new term begins
+	for _, at := range []time.Duration{10 * time.Second, 2 * time.Minute} {
+		for _, term := range []uint64{termStopping, 2} { // the node stops, or a new term begins
 			withRaftConns(t, func(t *testing.T, c *raftConns) {
 				c.wg.Go(c.serveSlowly)
 				time.AfterFunc(at, func() { c.term.Store(term) })

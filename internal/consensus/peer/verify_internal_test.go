@@ -17,14 +17,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// These tests pass handshakes between ports by hand: a.acceptHandshake(b.newHandshake(…)) is a's check of b.
-// Opening another port on the same directory is a restart. checkpoint(n) stores a progress of n, and
-// checkpoint(0) only stores what the node has learned of others. A made-up LastStart with a high StartCount
-// tells a node that it was rolled back.
+// These tests cover what a node concludes from a peer's handshake. Above all, it must detect a "rollback": a node that
+// runs on an older copy of its data directory, and so has forgotten votes and entries. For that, a handshake has its
+// sender's count of process starts, and its "progress", the applied log index. A "witness" is a member that has seen
+// the newer values.
 //
-// "Progress" is a node's applied log index. A node is "rolled back" if it runs on an older copy of its directory, and a
-// "witness" is a member that has seen the newer state. A "voucher" is a member's signed statement that another node
-// was a member at a log index.
+// The tests pass handshakes by hand:
+//
+//	a.acceptHandshake(b.newHandshake(…))  a checks b, and learns from it
+//	offlinePort(t, dir, id)               starts a node; a second call with the same directory is a restart
+//	p.cfg.Identity.checkpoint(n)          stores a progress of n
 
 // offlinePort returns the port of a node in dir, which can neither accept nor dial.
 func offlinePort(t *testing.T, dir, id string) *Port {
@@ -53,6 +55,12 @@ func (p *Port) acceptProbeFrom(sender *Port) error {
 	return p.acceptHandshake(sender.newHandshake(PurposeProbe))
 }
 
+// claimLaterStart returns a value for Handshake.LastStarts by which the sender claims to have seen the given start of
+// node id. If that node has had fewer starts, it concludes that it was rolled back.
+func claimLaterStart(id string, start uint64) map[string]LastStart {
+	return map[string]LastStart{id: {StartCount: start}}
+}
+
 // restartWitness stores what the node has seen of others, and starts it again.
 func restartWitness(t *testing.T, p *Port) *Port {
 	t.Helper()
@@ -76,7 +84,8 @@ func offlinePair(t *testing.T) (n1, n2 *Port) {
 	return n1, n2
 }
 
-// sponsor adds a node to the cluster of p. No other member learns of it.
+// sponsor adds a node to the cluster of p. No other member learns of it. The new node gets a "voucher" from p: a signed
+// statement that it is a member, which it shows to members that have not heard of it.
 func sponsor(t *testing.T, p *Port, id string) *Port {
 	added := offlinePort(t, t.TempDir(), id)
 	m := p.membership()
@@ -105,7 +114,7 @@ func TestLaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
 	} {
 		h := n4.newHandshake(PurposeRaft)
 		h.Vouchers = slices.Clone(h.Vouchers)
-		h.LastStarts = map[string]LastStart{"n1": {StartCount: 99}}
+		h.LastStarts = claimLaterStart("n1", 99)
 		forge(&h)
 		require.Error(t, lagging.acceptHandshake(h), name)
 		require.EqualValues(t, 1, lagging.membership().Index, "%s: the membership was adopted", name)
@@ -169,8 +178,9 @@ func TestCopyOfRunningNodeIsDetectedAsRollback(t *testing.T) {
 	require.NoError(t, witness.acceptHandshake(n2.newHandshake(PurposeRaft)))
 }
 
-// Resumed has the progress at which each of the last maxResumed starts began, here always 10. The witness saw start 1,
-// which is too old to be listed. If it saw progress 11 then, the node has gone backward nevertheless.
+// A handshake lists the progress at which each of the last maxResumed starts began, here always 10. The witness last
+// saw start 1, which has dropped out of that list. If it saw progress 11 then, it must still conclude that the node was
+// rolled back. historyConflict returns that evidence, or "".
 func TestCrashLoopDoesNotHideRollback(t *testing.T) {
 	h := Handshake{StartCount: 2 * maxResumed, Resumed: slices.Repeat([]uint64{10}, maxResumed)}
 	if h.historyConflict(LastStart{StartCount: 1, Progress: 11}) == "" {
@@ -187,7 +197,7 @@ func TestRolledBackNodeRejectsPeersWhileItsDiskIsSlow(t *testing.T) {
 	n1, n2 := offlinePair(t)
 	plain := n1.newHandshake(PurposeRaft)
 	proof := n1.newHandshake(PurposeRaft)
-	proof.LastStarts = map[string]LastStart{"n2": {StartCount: 9}}
+	proof.LastStarts = claimLaterStart("n2", 9)
 	require.NoError(t, n2.acceptHandshake(plain))
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -205,6 +215,7 @@ func TestRolledBackNodeRejectsPeersWhileItsDiskIsSlow(t *testing.T) {
 	}
 }
 
+// A member's progress must count for Committed, even if its handshake arrives after n1 has finished Contact.
 func TestCommittedIndexOfLateMemberCounts(t *testing.T) {
 	n1, late := offlinePair(t)
 	require.NoError(t, n1.Contact(t.Context()))
@@ -227,10 +238,11 @@ func TestClientCertificateIsNotNode(t *testing.T) {
 	require.NoError(t, checkCertificate(certificate, "n2"))
 }
 
-// A peer's report stops n2, but is not stored. So after a restart, n2 accepts a handshake without that report.
+// A peer reports that n2 was rolled back, runs twice, or was removed. That stops n2, through the callback Expelled, but
+// is not stored. So after a restart, n2 accepts a handshake without that report.
 func TestPeerReportStopsOnlyTheCurrentProcess(t *testing.T) {
 	for name, report := range map[string]func(*Handshake){
-		"rollback":  func(h *Handshake) { h.LastStarts = map[string]LastStart{"n2": {StartCount: 9}} },
+		"rollback":  func(h *Handshake) { h.LastStarts = claimLaterStart("n2", 9) },
 		"duplicate": func(h *Handshake) { h.Rejection = duplicateProcess },
 		"removal":   func(h *Handshake) { h.Membership.Index, h.Membership.Members = 9, h.Membership.Members[:1] },
 	} {
@@ -267,6 +279,7 @@ func TestDiscoveryIgnoresDuplicateOfRunningMember(t *testing.T) {
 	require.NoError(t, n1.acceptProbeFrom(n2))
 }
 
+// While the identity file is being written, readers must neither be blocked nor see the change, here n2's start.
 func TestIdentityIsReadableDuringWrite(t *testing.T) {
 	n1, n2 := offlinePair(t)
 	identity, writes := n1.cfg.Identity, 0
@@ -314,7 +327,7 @@ func TestHaltedNodeAdoptsNoMembership(t *testing.T) {
 	n1, n2 := offlinePair(t)
 	h := n1.newHandshake(PurposeProbe) // as from a cluster of copies that has changed its members
 	h.Membership.Index = 9
-	for _, starts := range []map[string]LastStart{{"n2": {StartCount: 9}}, nil} {
+	for _, starts := range []map[string]LastStart{claimLaterStart("n2", 9), nil} {
 		h.LastStarts = starts
 		err := n2.acceptHandshake(h)
 		if index := n2.cfg.Identity.Current().Index; err == nil || index != bootstrapIndex {

@@ -22,17 +22,24 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
-// In raft.db, a deletion takes two transactions. The first writes a metadata record that lists the entries as
-// "pending", and the second deletes them. Many of these tests copy the directory between the two, as a crash
-// would leave it. [original.check] then opens the copy, and compares it with the expected content.
+// These tests cover raft.db, the bbolt file that holds the Raft log. Besides the entries, it has one "metadata record",
+// which describes the log. Open uses that record to detect corruption, and to recover from a crash.
 //
-// Only two transactions write no metadata record: the second of a deletion, and the empty one that raft-boltdb makes
-// when it opens the file. A valid file ends with a metadata record and at most one of these two.
+//	operation               bbolt transactions
+//	append                  1. writes the entries and the record
+//	delete                  1. writes the record, which lists the entries as "pending"
+//	                        2. deletes the pending entries, and writes no record
+//	raft-boltdb opens file  1. writes nothing
 //
-// check returns whether Open has rejected the directory as corrupt. Its error is always a test failure: wrong content,
-// or the wrong kind of rejection. newOriginal creates a directory with the entries 21 to 89. entries(first, last, term)
-// makes log entries, and takeSnapshot(s, index, term, size) stores a snapshot. crashCopy copies a directory as a
-// process crash would leave it.
+// So a valid file ends with at most one transaction that has written no record. Many tests copy the directory between
+// the two transactions of a deletion, as a crash would leave it. They use these helpers:
+//
+//	crashCopy(t, dir)                   makes such a copy
+//	original                            is the expected content of a directory; newOriginal has the entries 21 to 89
+//	o.check(t, dir)                     opens dir, and returns whether Open has rejected it as corrupt; its error means
+//	                                    wrong content or the wrong kind of rejection, and always fails the test
+//	entries(first, last, term)          makes log entries
+//	takeSnapshot(s, index, term, size)  stores a snapshot
 
 // openWithDeletionHook opens stores that call do between the two transactions of each deletion.
 func openWithDeletionHook(t *testing.T, dir string, do func()) *storage.Stores {
@@ -231,14 +238,14 @@ func TestBoltRejectsTransactionWithoutMetadata(t *testing.T) {
 	}
 }
 
-// A write that the disk has lost leaves an old version of a page. Open must detect that also in a file that ends with
-// either transaction of a deletion.
-//
-// The old versions come from states, which has the file after each transaction: the loop saves it after each random
-// operation (m.step), and the hook in the middle of each deletion.
+// A write that the disk has lost leaves an old version of a page. Open must then reject the file, unless its content is
+// still correct. That must also work if the file ends with either transaction of a deletion.
 func TestBoltDetectsLostWriteAfterCrash(t *testing.T) {
 	dir := memdir.New(t)
 	path := filepath.Join(dir, storage.LogFile)
+
+	// Collect old versions of the pages. states gets a copy of the file after each random operation (m.step), and in
+	// the middle of each deletion.
 	var states [][]byte
 	s := openWithDeletionHook(t, dir, func() { states = append(states, readBoltFile(t, dir)) })
 	m := model{log: entries(1, 60, 1)}
@@ -257,8 +264,9 @@ func TestBoltDetectsLostWriteAfterCrash(t *testing.T) {
 	closeStores(t, s)
 	deleted := readBoltFile(t, dir)
 	writeEmptyTransaction(t, path)
-	// This file has the same entries as deleted, and one more transaction. Only the last check uses it.
-	unchanged := readBoltFile(t, dir)
+	deletedThenEmpty := readBoltFile(t, dir)
+
+	// Lose writes in the file between the two transactions, and in the file after both.
 	o := original{log: m.log, vote: m.vote}
 	for name, last := range map[string][]byte{"between": states[len(states)-1], "deleted": deleted} {
 		rejections := o.checkLostWrites(t, dir, last, states)
@@ -266,9 +274,10 @@ func TestBoltDetectsLostWriteAfterCrash(t *testing.T) {
 			t.Errorf("%s: only %d lost writes were detected, want at least one per two states", name, rejections)
 		}
 	}
-	// unchanged ends with two transactions without a metadata record: the deletion and the empty one. A node never
+
+	// deletedThenEmpty has the right entries, but ends with two transactions without a metadata record. A node never
 	// leaves such a file, because it writes a record before it lets raft-boltdb open the file.
-	require.NoError(t, os.WriteFile(path, unchanged, 0o600))
+	require.NoError(t, os.WriteFile(path, deletedThenEmpty, 0o600))
 	if rejected, err := o.check(t, dir); !rejected || err != nil {
 		t.Errorf("Open(): rejected %t, %v; want rejection", rejected, err)
 	}
@@ -347,7 +356,8 @@ func TestBoltLargeDeletions(t *testing.T) {
 	}
 }
 
-// The leftover of a change is what it deletes and does not overwrite. That must be a single range.
+// A change can both delete and write entries. Its "leftover" is the entries that it deletes and does not overwrite.
+// They become the pending entries of the metadata record, so a change is rejected unless they are a single range.
 func TestLogChangeLeftover(t *testing.T) {
 	span := func(first, last uint64) storage.Range { return storage.Range{First: first, Last: last} }
 	put := func(first, last uint64) []storage.Entry {

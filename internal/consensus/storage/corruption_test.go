@@ -107,7 +107,8 @@ func (o *original) check(t *testing.T, dir string) (rejected bool, err error) {
 	return false, compareLog(s.Logs, o.log)
 }
 
-// corruptBolt changes b randomly: usually one bit, and usually in a header.
+// corruptBolt damages the bbolt file b at random, and returns the result and a description. It usually flips one bit,
+// most often near the start of a page.
 func corruptBolt(r *rand.Rand, b []byte) ([]byte, string) {
 	switch kind := r.IntN(20); {
 	case kind == 0:
@@ -183,7 +184,7 @@ func TestBoltDetectsRandomCorruption(t *testing.T) {
 func TestBoltDetectsLostWrite(t *testing.T) {
 	dir := memdir.New(t)
 	s := open(t, config(t, dir))
-	m := model{log: entries(1, 60, 1)}
+	m := model{log: entries(1, 60, 1)} // the expected content; m.step applies a random operation
 	require.NoError(t, s.Logs.StoreLogs(m.log))
 	var states [][]byte
 	r := rand.New(rand.NewPCG(5, 5))
@@ -220,6 +221,7 @@ func TestBoltRejectsEntriesOfPreviousLeader(t *testing.T) {
 		require.NoError(t, err)
 		o := original{log: entries(1, n, 2)}
 		rejections := 0
+		// at and from are the offsets of a page in the new file and in the old one.
 		for at := metaPages * pageSize; at < len(intact); at += pageSize {
 			for from := metaPages * pageSize; from < len(earlier); from += pageSize {
 				if !beginAtSameEntry(intact[at:], earlier[from:]) {
@@ -250,7 +252,8 @@ func beginAtSameEntry(a, b []byte) bool {
 
 // isLogPage reports whether a page is a leaf page with entries.
 func isLogPage(page []byte) bool {
-	return page[flagsAt] == leafFlag && page[countAt] > 1 && len(firstKey(page)) == 8
+	const indexBytes = 8 // the key of an entry is its index
+	return page[flagsAt] == leafFlag && page[countAt] > 1 && len(firstKey(page)) == indexBytes
 }
 
 // firstKey returns the first key of a leaf page.
@@ -281,16 +284,17 @@ func TestBoltDetectsBranchPageCorruption(t *testing.T) {
 			continue
 		}
 		for at := page; at < page+120; at += testsize.Pick(1, 4) {
-			intact[at] ^= 1 << (at % 3)
+			bit := at % 3
+			intact[at] ^= 1 << bit
 			require.NoError(t, os.WriteFile(path, intact, 0o600))
 			rejected, err := o.check(t, o.dir)
 			if err != nil {
-				t.Errorf("bit %d of %d, %d in its page: %v", at%3, at, at%pageSize, err)
+				t.Errorf("bit %d of %d, %d in its page: %v", bit, at, at%pageSize, err)
 			}
 			if rejected {
 				rejections++
 			}
-			intact[at] ^= 1 << (at % 3)
+			intact[at] ^= 1 << bit // undo the flip
 		}
 	}
 	if rejections < testsize.Pick(40, 10) {

@@ -30,10 +30,10 @@ import (
 
 var errInjected = errors.New("input/output error")
 
-// faulty is a backend whose write number failWrite and read number failRead fail, counted from 1.
+// faulty is a backend in which one write or one read fails.
 type faulty struct {
 	storage.Backend
-	failWrite, failRead int32
+	failWrite, failRead int32 // which call fails, counted from 1, or 0 for none
 	failMode            failMode
 
 	writes, reads, writesAfterFailure atomic.Int32
@@ -240,7 +240,8 @@ func TestFailStopAfterCorruptRead(t *testing.T) {
 }
 
 func testFailStopAfterCorruptRead(t *testing.T) {
-	var first []byte
+	// Each case changes what the backend returns for entry 5.
+	var first []byte // the stored bytes of entry 1
 	for name, change := range map[string]func(uint64, []byte) []byte{
 		"bit flip": func(_ uint64, v []byte) []byte {
 			v[len(v)-1] ^= 4
@@ -376,10 +377,12 @@ func testFailStopCallsOnFailureFirst(t *testing.T) {
 // bbolt writes a transaction's data pages, and then commits it by writing a meta page. A crash "tears" the transaction:
 // some data sectors are written, but not the meta page.
 //
-// For each random operation, states has the file before and after it. A deletion takes two transactions, so the hook
-// adds the file in between. Transaction n leads from states[n] to states[n+1].
+// The test tears the transactions of random operations, and reopens the file. It must have the content from either
+// before or after the operation.
 func TestBoltDiscardsTornTransaction(t *testing.T) {
 	dir := memdir.New(t)
+	// states has the file before and after the current operation. A deletion takes two transactions, so the hook adds
+	// the file in between. Transaction n leads from states[n] to states[n+1].
 	var states [][]byte
 	s := openWithDeletionHook(t, dir, func() { states = append(states, readBoltFile(t, dir)) })
 	before := model{log: entries(1, 30, 1)}
@@ -394,13 +397,13 @@ func TestBoltDiscardsTornTransaction(t *testing.T) {
 		crash := crashCopy(t, dir)
 		for n := range states[1:] {
 			for try := range 6 {
-				// Try 0 writes transaction n completely, and the others tear it. The change takes effect with
-				// its first transaction, so only tearing that one undoes it.
+				complete := try == 0 // the other tries tear the transaction
+				// An operation takes effect with its first transaction, so only tearing that one undoes it.
 				want := &after
-				if n == 0 && try > 0 {
+				if n == 0 && !complete {
 					want = &before
 				}
-				state := tear(r, states[n], states[n+1], try == 0)
+				state := tear(r, states[n], states[n+1], complete)
 				require.NoError(t, os.WriteFile(filepath.Join(crash, storage.LogFile), state, 0o600))
 				reopened := open(t, config(t, crash))
 				if err := want.compare(t, reopened); err != nil {
@@ -418,14 +421,14 @@ func TestBoltDiscardsTornTransaction(t *testing.T) {
 }
 
 // tear returns the file after a crash on the way from old to written: a random half of the data sectors are new, and
-// the meta pages are old. If all is set, everything is new.
-func tear(r *rand.Rand, old, written []byte, all bool) []byte {
+// the meta pages are old. If complete is set, everything is new.
+func tear(r *rand.Rand, old, written []byte, complete bool) []byte {
 	const sector = 512
-	metas := metaPages * pageSize
+	dataStart := metaPages * pageSize
 	state := make([]byte, len(written))
 	copy(state, old)
 	for at := 0; at < len(written); at += sector {
-		if all || (at >= metas && r.IntN(2) == 0) {
+		if complete || (at >= dataStart && r.IntN(2) == 0) {
 			copy(state[at:at+sector], written[at:])
 		}
 	}

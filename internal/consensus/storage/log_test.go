@@ -11,6 +11,10 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
+// forEachKind runs a test on each kind of log store. entries(first, last, term) makes log entries, and checkLog
+// compares the whole log. takeSnapshot(s, index, term, size) stores a snapshot, which allows deleting the entries up to
+// index. crashCopy copies a directory as a process crash would leave it.
+
 func TestLogRoundTrip(t *testing.T) { forEachKind(t, testLogRoundTrip) }
 
 func testLogRoundTrip(t *testing.T) {
@@ -42,15 +46,21 @@ func testLogTruncatesPrefixAndSuffix(t *testing.T) {
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 20, 1)))
 	_, err := takeSnapshot(s, 10, 1, 8)
 	require.NoError(t, err)
+
+	// Delete a prefix.
 	require.NoError(t, s.Logs.DeleteRange(0, 5))
 	checkLog(t, s.Logs, entries(6, 20, 1))
+
+	// Delete a suffix, and overwrite it in a later term.
 	require.NoError(t, s.Logs.DeleteRange(15, 99))
-	require.NoError(t, s.Logs.DeleteRange(30, 40))
-	require.NoError(t, s.Logs.DeleteRange(12, 11))
+	require.NoError(t, s.Logs.DeleteRange(30, 40)) // beyond the log
+	require.NoError(t, s.Logs.DeleteRange(12, 11)) // an empty range
 	checkLog(t, s.Logs, entries(6, 14, 1))
 	require.NoError(t, s.Logs.StoreLogs(entries(15, 17, 2)))
 	want := append(entries(6, 14, 1), entries(15, 17, 2)...)
 	checkLog(t, s.Logs, want)
+
+	// After a crash, delete everything, and start again.
 	reopened := open(t, config(t, crashCopy(t, dir)))
 	checkLog(t, reopened.Logs, want)
 	require.NoError(t, reopened.Logs.DeleteRange(6, 17))
@@ -59,6 +69,7 @@ func testLogTruncatesPrefixAndSuffix(t *testing.T) {
 	checkLog(t, reopened.Logs, entries(6, 7, 3))
 }
 
+// A snapshot at index 100 overtakes a log of entries 1 to 5. Appending entry 101 must drop those, to avoid a gap.
 func TestLogBehindASnapshotIsReplaced(t *testing.T) { forEachKind(t, testLogBehindASnapshotIsReplaced) }
 
 func testLogBehindASnapshotIsReplaced(t *testing.T) {

@@ -13,6 +13,9 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
+// A data directory has one of two kinds of log, bolt or WAL. forEachKind runs a test on both, and kindOf(t) is the one
+// under test. newOriginal creates a directory with some entries, and tree returns the content of its files.
+
 // otherKind returns the log kind that is not under test.
 func otherKind(t *testing.T) storage.LogKind {
 	if kindOf(t) == storage.LogWAL {

@@ -13,7 +13,11 @@ import (
 	"github.com/leasenode/leasenode/internal/test/memdir"
 )
 
-// The stores match an in-memory model after any sequence of operations, restarts and crashes.
+// The test applies a random sequence of operations both to the real stores, s, and to an in-memory model, m. They must
+// match after each operation, even a restart or a crash.
+//
+// m.covered is the index of the newest snapshot. Like raft, the test deletes a prefix of the log only up to that index,
+// and a suffix only after it.
 func TestStoresMatchModel(t *testing.T) { forEachKind(t, testStoresMatchModel) }
 
 func testStoresMatchModel(t *testing.T) {
@@ -26,7 +30,7 @@ func testStoresMatchModel(t *testing.T) {
 		}
 		s := reopen()
 		m := model{}
-		var last uint64
+		var last uint64 // the index of the last entry, even if only a snapshot still has it
 		defer func() { closeStores(t, s) }()
 		rt.Repeat(map[string]func(*rapid.T){
 			"append": func(rt *rapid.T) {
@@ -39,7 +43,8 @@ func testStoresMatchModel(t *testing.T) {
 			},
 			"vote": func(rt *rapid.T) {
 				m.vote.current++
-				m.vote.term, m.vote.candidate = m.vote.current, rapid.StringN(1, 9, -1).Draw(rt, "candidate")
+				m.vote.term = m.vote.current
+				m.vote.candidate = rapid.StringN(1, 9, -1).Draw(rt, "candidate")
 				require.NoError(rt, setTerm(s, m.vote.current))
 				require.NoError(rt, castVote(s, m.vote.term, m.vote.candidate))
 			},

@@ -15,8 +15,7 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
-// The stores retain the two newest intact snapshots. In Snapshots.Create(1, 20, 1, …), the numbers are raft's snapshot
-// version, the index and the term.
+// The stores retain the two newest intact snapshots.
 //
 // entries(first, last, term) makes log entries, and takeSnapshot(s, index, term, size) stores a snapshot. crashCopy
 // copies a directory as a process crash would leave it. forEachKind runs a test on both kinds of log, bolt and WAL.
@@ -38,6 +37,13 @@ func wantUsable(t *testing.T, s *storage.Stores, want ...uint64) {
 	if got := usable(t, s); !slices.Equal(got, want) {
 		t.Errorf("usable snapshots = %v, want %v", got, want)
 	}
+}
+
+// beginSnapshot starts to write a snapshot at index, in term 1.
+func beginSnapshot(s *storage.Stores, index uint64) (raft.SnapshotSink, error) {
+	const version, term, configurationIndex = 1, 1, 1
+	_, trans := raft.NewInmemTransport("n1")
+	return s.Snapshots.Create(version, index, term, raft.Configuration{}, configurationIndex, trans)
 }
 
 func TestSnapshotRoundTrip(t *testing.T) { forEachKind(t, testSnapshotRoundTrip) }
@@ -82,17 +88,19 @@ func testSnapshotIsSkippedIfIncomplete(t *testing.T) {
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 40, 1)))
 	_, err := takeSnapshot(s, 10, 1, 5000)
 	require.NoError(t, err)
-	_, trans := raft.NewInmemTransport("n1")
-	sink, err := s.Snapshots.Create(1, 20, 1, raft.Configuration{}, 1, trans)
+	sink, err := beginSnapshot(s, 20)
 	require.NoError(t, err)
 	_, err = sink.Write(make([]byte, 9000))
 	require.NoError(t, err)
 
-	copied := crashCopy(t, dir) // while it is being written
+	// Crash while the snapshot is being written.
+	copied := crashCopy(t, dir)
 	reopened := open(t, config(t, copied))
 	wantUsable(t, reopened, 10)
 	checkNoUnfinished(t, copied)
 	closeStores(t, reopened)
+
+	// Finish the snapshot. A second Close and a late Cancel have no effect.
 	require.NoError(t, sink.Close())
 	require.NoError(t, sink.Close())
 	require.NoError(t, sink.Cancel())
@@ -122,8 +130,7 @@ func testSnapshotCancelRemovesFiles(t *testing.T) {
 	cfg := config(t, t.TempDir())
 	s := open(t, cfg)
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 40, 1)))
-	_, trans := raft.NewInmemTransport("n1")
-	sink, err := s.Snapshots.Create(1, 20, 1, raft.Configuration{}, 1, trans)
+	sink, err := beginSnapshot(s, 20)
 	require.NoError(t, err)
 	require.NoError(t, sink.Cancel())
 	if err := sink.Close(); err == nil {
@@ -148,8 +155,7 @@ func testSnapshotFailuresAreCountedBySource(t *testing.T) {
 	cfg := config(t, t.TempDir())
 	s := open(t, cfg)
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 40, 1)))
-	_, trans := raft.NewInmemTransport("n1")
-	sink, err := s.Snapshots.Create(1, 90, 1, raft.Configuration{}, 1, trans)
+	sink, err := beginSnapshot(s, 90)
 	require.NoError(t, err)
 	require.NoError(t, sink.Cancel())
 	for source, want := range map[string]float64{"taken": 0, "received": 1} {
@@ -201,9 +207,13 @@ func testSnapshotOlderThanLatestIsRejected(t *testing.T) {
 	}
 }
 
-// First and Last are the range of the log. Snapshot is the index of the newest usable snapshot, and SnapshotIndex that
-// of the newest one ever finished, which is higher if that one was lost. The usable snapshot and the log must together
-// have no hole, and reach at least SnapshotIndex.
+// CheckGap detects that entries are missing from a data directory. Its input is:
+//
+//	First, Last    the range of the log
+//	Snapshot       the index of the newest usable snapshot
+//	SnapshotIndex  the index of the newest snapshot that was ever finished, which is higher if that one was lost
+//
+// The usable snapshot and the log must together have no hole, and reach at least SnapshotIndex.
 func TestCheckGap(t *testing.T) { forEachKind(t, testCheckGap) }
 
 func testCheckGap(t *testing.T) {

@@ -6,6 +6,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// raft stores a vote in two writes: first LastVoteTerm, then LastVoteCand. A crash between them would pair the new term
+// with the previous candidate. So the store must hold the first write back, and store both together.
+//
+// setTerm writes the current term, and castVote makes both writes of a vote. forEachKind runs a test on both kinds of
+// log store.
 func TestVoteIsWrittenAtomically(t *testing.T) { forEachKind(t, testVoteIsWrittenAtomically) }
 
 func testVoteIsWrittenAtomically(t *testing.T) {
@@ -23,27 +28,34 @@ func testVoteIsWrittenAtomically(t *testing.T) {
 		closeStores(t, reopened)
 	}
 	wantVote(vote{})
+
+	// A vote is complete, and outlasts the start of the next term.
 	require.NoError(t, setTerm(s, 5))
 	require.NoError(t, castVote(s, 5, "a"))
-	wantVote(vote{5, 5, "a"})
+	wantVote(vote{current: 5, term: 5, candidate: "a"})
 	require.NoError(t, setTerm(s, 6))
-	wantVote(vote{6, 5, "a"})
+	wantVote(vote{current: 6, term: 5, candidate: "a"})
+
+	// The first write of the next vote has no effect until the second follows.
 	require.NoError(t, s.Stable.SetUint64([]byte("LastVoteTerm"), 6))
-	wantVote(vote{6, 5, "a"})
+	wantVote(vote{current: 6, term: 5, candidate: "a"})
 	require.NoError(t, s.Stable.Set([]byte("LastVoteCand"), []byte("b")))
-	wantVote(vote{6, 6, "b"})
-	// Without its term, the candidate would belong to the earlier term.
+	wantVote(vote{current: 6, term: 6, candidate: "b"})
+
+	// The second write alone is rejected, because it would change the vote of term 6.
 	if err := s.Stable.Set([]byte("LastVoteCand"), []byte("c")); err == nil {
 		t.Error("Set(candidate) without a term succeeded, want an error")
 	}
-	wantVote(vote{6, 6, "b"})
-	// The term of an unfinished vote is not combined with a later candidate.
+	wantVote(vote{current: 6, term: 6, candidate: "b"})
+
+	// A vote in term 7 is left unfinished. Its term must not be paired with the candidate of term 8.
 	require.NoError(t, s.Stable.SetUint64([]byte("LastVoteTerm"), 7))
 	require.NoError(t, setTerm(s, 8))
 	require.NoError(t, castVote(s, 8, "d"))
-	wantVote(vote{8, 8, "d"})
+	wantVote(vote{current: 8, term: 8, candidate: "d"})
 }
 
+// A missing key is "not found", an empty value is not a number, and keys and values have size limits.
 func TestStableValues(t *testing.T) { forEachKind(t, testStableValues) }
 
 func testStableValues(t *testing.T) {

@@ -16,6 +16,15 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
+// These tests fill a real file system. The stores have two defenses against that:
+//
+//   - While less than cfg.Reserve bytes are free, the log rejects entries with a FullError, and the node keeps running.
+//   - A "ballast" file occupies some space. It is deleted when the disk is completely full, so that the node can still
+//     write its vote.
+//
+// Unless a test sets cfg.Free to nil, that function fakes the free space, so a write can run into a real ENOSPC.
+// entry(index, term) and entries(first, last, term) make log entries. forEachKind runs a test on both kinds of log.
+
 // smallDisk mounts a small file system. It skips the test if this process is not allowed to.
 func smallDisk(t *testing.T, options string) string {
 	t.Helper()
@@ -43,8 +52,8 @@ func fillDisk(t *testing.T, dir string) (release func()) {
 	return func() { require.NoError(t, os.Remove(path)) }
 }
 
-// refillDisk uses up the space that has become free since fillDisk, from a segment that was being
-// preallocated. It leaves some space for a vote, since the ballast file may have been deleted.
+// refillDisk uses up the space that has become free since fillDisk, as when the log gives up preallocating a segment
+// file. It leaves 1 MiB for a vote, because the free space may also be that of the deleted ballast file.
 func refillDisk(t *testing.T, dir string) {
 	t.Helper()
 	f, err := os.OpenFile(filepath.Join(dir, "hog"), os.O_APPEND|os.O_WRONLY, 0)
@@ -67,13 +76,15 @@ func testRealDiskFillsAndRecovers(t *testing.T) {
 	cfg := config(t, dir)
 	cfg.Free = nil
 	cfg.Reserve = 2 << 20
-	filler := filepath.Join(dir, "filler")
+	filler := filepath.Join(dir, "filler") // is deleted later, to make room
 	require.NoError(t, os.WriteFile(filler, make([]byte, 16<<20), 0o600))
 	s := open(t, cfg)
 	polltest.Eventually(t, time.Minute, "a ballast file", func() bool {
 		_, err := os.Stat(filepath.Join(dir, storage.BallastFile))
 		return err == nil
 	})
+
+	// Append entries until only the reserve is left.
 	written := uint64(0)
 	fill := func() error {
 		for {
@@ -88,7 +99,9 @@ func testRealDiskFillsAndRecovers(t *testing.T) {
 	if _, ok := errors.AsType[*storage.FullError](fill()); !ok || !s.Full() {
 		t.Fatalf("Full() = %t, Err() = %v; want true after a FullError", s.Full(), s.Err())
 	}
-	release := fillDisk(t, dir) // other files use up the reserve too
+
+	// Another file uses up the reserve too. The node must still be able to vote, but not to append.
+	release := fillDisk(t, dir)
 	polltest.Eventually(t, time.Minute, "the ballast file to be deleted", func() bool {
 		refillDisk(t, dir)
 		_, err := os.Stat(filepath.Join(dir, storage.BallastFile))
@@ -98,6 +111,8 @@ func testRealDiskFillsAndRecovers(t *testing.T) {
 	if _, ok := errors.AsType[*storage.FullError](s.Logs.StoreLog(entry(written+1, 1))); !ok {
 		t.Error("StoreLog on a full disk did not return a FullError")
 	}
+
+	// With free space, appends succeed again, and nothing has been lost.
 	release()
 	require.NoError(t, os.Remove(filler))
 	polltest.Eventually(t, time.Minute, "the disk to have space", func() bool { return !s.Full() })
@@ -114,13 +129,14 @@ func testRealDiskFillsAndRecovers(t *testing.T) {
 	closeStores(t, reopened)
 }
 
-// If the disk is completely full, a write fails and the node stops. When there is space again,
-// it starts with everything that it has acknowledged.
+// If a write to the bolt log runs into ENOSPC, the node stops. When there is space again, it starts with everything
+// that it has acknowledged.
 func TestRealDiskENOSPCStopsBolt(t *testing.T) {
 	dir := smallDisk(t, "size=24m")
 	var failed failures
 	cfg := config(t, dir)
-	cfg.OnFailure, cfg.Reserve = failed.onFailure, 1 // practically no reserve
+	cfg.OnFailure = failed.onFailure
+	cfg.Reserve = 1 // practically no reserve
 	s := open(t, cfg)
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 50, 1)))
 	release := fillDisk(t, dir)
@@ -135,8 +151,10 @@ func TestRealDiskENOSPCStopsBolt(t *testing.T) {
 	if !errors.Is(err, unix.ENOSPC) {
 		t.Fatal(err)
 	}
-	checkFailStop(t, s, err, &failed)
+	checkFailStop(t, s, err, &failed) // all further writes fail
 	closeStores(t, s)
+
+	// The log is intact, both in a copy on another disk and, once there is space, on this one.
 	checkLog(t, open(t, config(t, crashCopy(t, dir))).Logs, entries(1, last, 1))
 	release()
 	reopened := open(t, config(t, dir))
@@ -145,7 +163,7 @@ func TestRealDiskENOSPCStopsBolt(t *testing.T) {
 	closeStores(t, reopened)
 }
 
-// With preallocated segments, ENOSPC occurs before anything is changed. The node continues to
+// The WAL preallocates its segment files, so it runs into ENOSPC before it has changed anything. The node continues to
 // run, and can vote.
 func TestRealDiskENOSPCDoesNotStopWAL(t *testing.T) {
 	t.Run(string(storage.LogWAL), func(t *testing.T) {

@@ -27,7 +27,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// These tests run on the fake clock of a synctest bubble. A fakeServer (server_test.go) counts what it receives, and
+// A client sends its calls over one shared gRPC stream, and falls back to an ordinary "unary" call if that is rejected.
+// These tests cover a stream that is idle, or whose server is paused.
+//
+// They run on the fake clock of a synctest bubble. A fakeServer (server_test.go) counts what it receives, and
 // with replyToAll, echoes the key of each call.
 
 // server simulates a process that can be paused: it then accepts connections and buffers data, but
@@ -281,8 +284,8 @@ func TestIdleStreamIsClosed(t *testing.T) {
 	})
 }
 
-// The stream of 20 calls is rejected for its token. If the first unary retry is rejected too, no other call
-// retries. If it succeeds, all 20 do.
+// A stream that carries 20 calls is rejected for its token. The token may just have expired, so one call retries as a
+// unary call. If that is rejected too, the other 19 must fail without a retry. If it succeeds, they must all retry.
 func TestUnauthenticatedCallsShareOneRejection(t *testing.T) {
 	denied := status.Error(codes.Unauthenticated, "wrong token")
 	// want is the server's response to a unary call, and unary is how many of those it must receive.

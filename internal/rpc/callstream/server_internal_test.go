@@ -15,21 +15,34 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// newTestCalls returns the calls of a stream on which Renew returns immediately, Forget blocks until it is
-// canceled, and Release fails with invalid UTF-8.
+// A call stream carries many calls over one gRPC stream. Each call has an ID, which its reply repeats. These tests
+// drive the server's side without a network: c.receive delivers a call, which runs on a worker goroutine, and nextReply
+// takes the next reply.
+
+// handleTestCall gives three methods a fixed behavior. Renew returns immediately, Forget blocks until it is canceled,
+// and Release fails with a message that is invalid UTF-8.
+func handleTestCall(ctx context.Context, call *leasepb.Call) (proto.Message, error) {
+	switch call.GetMethod() {
+	case leasepb.Method_METHOD_RENEW:
+		return &leasepb.Result{NowMs: 1}, nil
+	case leasepb.Method_METHOD_FORGET:
+		<-ctx.Done()
+		return nil, ctx.Err()
+	default:
+		return nil, status.Error(codes.Aborted, "\xff")
+	}
+}
+
+// newTestCalls returns the server's state for a new stream, and the stream's context.
 func newTestCalls(t *testing.T) (*serverCalls, context.Context) {
 	ctx, cancel := context.WithCancel(t.Context())
-	c := NewServer(Config{ClusterID: func() string { return "" }, Handle: func(ctx context.Context, call *leasepb.Call) (proto.Message, error) {
-		switch call.GetMethod() {
-		case leasepb.Method_METHOD_RENEW:
-			return &leasepb.Result{NowMs: 1}, nil
-		case leasepb.Method_METHOD_FORGET:
-			<-ctx.Done()
-			return nil, ctx.Err()
-		default:
-			return nil, status.Error(codes.Aborted, "\xff")
-		}
-	}, MaxCalls: 100, UnreadOf: func(context.Context) Unread { return nil }}).newCalls(ctx)
+	server := NewServer(Config{
+		ClusterID: func() string { return "" },
+		Handle:    handleTestCall,
+		MaxCalls:  100,
+		UnreadOf:  func(context.Context) Unread { return nil },
+	})
+	c := server.newCalls(ctx)
 	t.Cleanup(func() { cancel(); c.stopWorkers() })
 	return c, ctx
 }
@@ -42,7 +55,7 @@ func nextReply(c *serverCalls) *leasepb.Reply {
 			defer c.replies.mu.Unlock()
 			reply := c.replies.queue[0]
 			c.replies.queue = c.replies.queue[1:]
-			<-c.replies.slots
+			<-c.replies.slots // the call no longer counts toward MaxCalls
 			return reply
 		}
 		c.replies.mu.Unlock()
@@ -51,7 +64,7 @@ func nextReply(c *serverCalls) *leasepb.Reply {
 }
 
 // Each ID is used for a call that returns immediately, and then for one that blocks until it is canceled. The
-// cleanup of the first must not lose the cancellation of the second.
+// cleanup after the first call must not remove the cancel function of the second, which has the same ID.
 func TestIDIsReusableAfterReply(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) { // virtual time, so no call times out
 		c, ctx := newTestCalls(t)
@@ -74,7 +87,8 @@ func TestIDIsReusableAfterReply(t *testing.T) {
 	})
 }
 
-// A stream that only renews a session does not keep the workers of an earlier burst.
+// A burst of 50 concurrent calls leaves 50 idle workers. When the stream then carries only one call per second, as for
+// the renewals of a session, the surplus workers must exit.
 func TestIdleWorkersExitAfterBurst(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const burst = 50
@@ -102,7 +116,8 @@ func TestIdleWorkersExitAfterBurst(t *testing.T) {
 	})
 }
 
-// An empty status would mean success.
+// Protobuf cannot encode an error message that is invalid UTF-8. The server must repair the message, because a reply
+// without a status would mean success.
 func TestFailureStatusIsNeverEmpty(t *testing.T) {
 	c, ctx := newTestCalls(t)
 	c.receive(ctx, &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RELEASE}, time.Now())

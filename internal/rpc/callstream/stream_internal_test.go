@@ -13,6 +13,9 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
+// A stream carries many calls, in batches. s.add queues a call, s.takeBatch returns the next message to send, or nil,
+// and s.abandon gives a call up. s.calls has the calls that still await a reply, whether they were sent or not.
+
 // unconnectedStream returns a stream without a connection, so calls stay queued.
 func unconnectedStream() *stream { return newStream(func(*stream, error) {}) }
 
@@ -20,6 +23,8 @@ func newPending() *pending {
 	return &pending{message: leasepb.Call{Request: make([]byte, 100)}, done: make(chan struct{})}
 }
 
+// While nothing can be sent, 10,000 calls time out behind one that is still waiting. They must not pile up in the
+// queue, and must never be sent.
 func TestAbandonedCallsLeaveTheQueue(t *testing.T) {
 	s := unconnectedStream()
 	defer s.cancel()
@@ -35,14 +40,16 @@ func TestAbandonedCallsLeaveTheQueue(t *testing.T) {
 		t.Errorf("%d calls queued and %d in flight, want at most 4 and exactly 1", len(s.queue.calls), len(s.calls))
 	}
 	if m := s.takeBatch(); len(m.GetCalls()) != 1 || m.GetCalls()[0] != &live.message {
-		t.Errorf("next() = %v, want only the live call", m)
+		t.Errorf("takeBatch() = %v, want only the live call", m)
 	}
 	if m := s.takeBatch(); m != nil || s.queue.withdrawn != 0 || len(s.queue.calls) != 0 {
-		t.Errorf("next() = %v with %d queued and %d abandoned, want nil, 0 and 0", m, len(s.queue.calls), s.queue.withdrawn)
+		t.Errorf("takeBatch() = %v with %d queued and %d abandoned, want nil, 0 and 0",
+			m, len(s.queue.calls), s.queue.withdrawn)
 	}
 }
 
-// A batch must stay within the server's limit.
+// Abandoning a call that was already sent queues a cancellation. With more of those than one batch may have, each
+// batch must stay within the server's limit, and none may be lost.
 func TestCancellationsAreSplitIntoBatches(t *testing.T) {
 	s := unconnectedStream()
 	defer s.cancel()
@@ -52,7 +59,7 @@ func TestCancellationsAreSplitIntoBatches(t *testing.T) {
 		calls = append(calls, newPending())
 		s.add(calls[len(calls)-1])
 	}
-	for s.takeBatch() != nil { // all of them are sent
+	for s.takeBatch() != nil { // send all calls
 	}
 	for _, call := range calls {
 		s.abandon(call, context.Canceled)
@@ -66,8 +73,10 @@ func TestCancellationsAreSplitIntoBatches(t *testing.T) {
 			canceled[call.GetId()] = call.GetCancel()
 		}
 	}
-	if len(canceled) != n || len(s.calls)+len(s.queue.cancels)+len(s.queue.calls) != 0 {
-		t.Errorf("sent %d of %d cancellations; %d, %d and %d entries leaked", len(canceled), n, len(s.calls), len(s.queue.cancels), len(s.queue.calls))
+	leaked := len(s.calls) + len(s.queue.cancels) + len(s.queue.calls)
+	if len(canceled) != n || leaked != 0 {
+		t.Errorf("sent %d of %d cancellations; %d, %d and %d entries leaked",
+			len(canceled), n, len(s.calls), len(s.queue.cancels), len(s.queue.calls))
 	}
 }
 
@@ -88,7 +97,7 @@ func TestStreamClosesOnlyWhenIdle(t *testing.T) {
 	}
 }
 
-// slowStream blocks in Recv until the test releases it.
+// slowStream is a gRPC stream whose Recv outlasts its context: it returns only when the test also closes end.
 type slowStream struct {
 	leasepb.CallStreamServiceClient
 	grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]

@@ -18,18 +18,27 @@ import (
 func TestReasonsAreDocumented(t *testing.T) {
 	page, err := os.ReadFile("../../../docs/reference/grpc-api.md")
 	require.NoError(t, err)
-	rows := map[string][]string{} // by reason: the gRPC code and the description
-	for _, row := range regexp.MustCompile("(?m)^\\| `([A-Z_]+)` \\| ([A-Z_]+) \\| (.*) \\|$").FindAllStringSubmatch(string(page), -1) {
-		rows[row[1]] = row[2:]
+
+	// A row of the table looks like this: | `REASON` | GRPC_CODE | description |
+	type tableRow struct{ grpcCode, description string }
+	rowPattern := regexp.MustCompile("(?m)^\\| `([A-Z_]+)` \\| ([A-Z_]+) \\| (.*) \\|$")
+	rows := map[string]*tableRow{} // by reason
+	for _, match := range rowPattern.FindAllStringSubmatch(string(page), -1) {
+		rows[match[1]] = &tableRow{grpcCode: match[2], description: match[3]}
 	}
+
+	// Every declared code needs a row, except the two that only clients produce.
 	source, err := os.ReadFile("../../../lease/errors.go")
 	require.NoError(t, err)
-	// Every declared code needs a row, except the two that only clients produce.
 	for _, declared := range regexp.MustCompile(`Code = "([A-Z_]+)"`).FindAllStringSubmatch(string(source), -1) {
-		if reason := declared[1]; rows[reason] == nil && reason != string(lease.CodeFenced) && reason != string(lease.CodeRolledBack) {
+		reason := declared[1]
+		clientOnly := reason == string(lease.CodeFenced) || reason == string(lease.CodeRolledBack)
+		if rows[reason] == nil && !clientOnly {
 			t.Errorf("%s has no row", reason)
 		}
 	}
+
+	// Each row must match the status that a node sends for such an error.
 	for _, err := range []error{
 		lease.ErrUnavailable, lease.ErrOutcomeUnknown, lease.ErrUnauthenticated, &lease.SessionLostError{},
 		&lease.HeldError{}, &lease.LostError{}, &lease.InvalidError{}, &lease.ExhaustedError{Key: "k"}, &lease.NotWaitingError{},
@@ -40,16 +49,18 @@ func TestReasonsAreDocumented(t *testing.T) {
 		info := st.Details()[0].(*errdetails.ErrorInfo)
 		row := rows[info.GetReason()]
 		delete(rows, info.GetReason())
-		if row == nil || row[0] != code.Code_name[int32(st.Code())] {
+		if row == nil || row.grpcCode != code.Code_name[int32(st.Code())] {
 			t.Errorf("%s has code %v; its row: %v", info.GetReason(), code.Code_name[int32(st.Code())], row)
 			continue
 		}
 		for name := range info.GetMetadata() {
-			if !strings.Contains(row[1], "`"+name+"`") {
+			if !strings.Contains(row.description, "`"+name+"`") {
 				t.Errorf("the row of %s does not name %s", info.GetReason(), name)
 			}
 		}
 	}
+
+	// No error has matched the remaining rows.
 	for reason := range rows {
 		t.Errorf("there is no reason %s", reason)
 	}

@@ -29,7 +29,9 @@ func walls() *rapid.Generator[time.Time] {
 }
 
 func remainings() *rapid.Generator[time.Duration] {
-	return rapid.Map(rapid.Int64Range(0, lease.MaxTTL.Milliseconds()), func(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond })
+	return rapid.Map(rapid.Int64Range(0, lease.MaxTTL.Milliseconds()), func(ms int64) time.Duration {
+		return time.Duration(ms) * time.Millisecond
+	})
 }
 
 func records() *rapid.Generator[lease.Record] {
@@ -51,7 +53,12 @@ func records() *rapid.Generator[lease.Record] {
 
 func results() *rapid.Generator[lease.Result] {
 	return rapid.Custom(func(t *rapid.T) lease.Result {
-		return lease.Result{Record: records().Draw(t, "record"), Now: instants().Draw(t, "now"), Remaining: remainings().Draw(t, "remaining"), Changed: rapid.Bool().Draw(t, "changed")}
+		return lease.Result{
+			Record:    records().Draw(t, "record"),
+			Now:       instants().Draw(t, "now"),
+			Remaining: remainings().Draw(t, "remaining"),
+			Changed:   rapid.Bool().Draw(t, "changed"),
+		}
 	})
 }
 
@@ -64,16 +71,25 @@ func typedErrors() *rapid.Generator[error] {
 		case 1:
 			return &lease.LostError{Record: records().Draw(t, "record"), Remaining: remainings().Draw(t, "remaining")}
 		case 2:
-			return &lease.InvalidError{Field: rapid.String().Draw(t, "field"), Problem: rapid.String().Draw(t, "problem"), Limit: rapid.String().Draw(t, "limit")}
+			return &lease.InvalidError{
+				Field:   rapid.String().Draw(t, "field"),
+				Problem: rapid.String().Draw(t, "problem"),
+				Limit:   rapid.String().Draw(t, "limit"),
+			}
 		case 3:
 			after := positions().Draw(t, "after")
-			return &lease.CompactedError{After: after, Oldest: lease.Position{ClusterID: after.ClusterID, Index: rapid.Uint64().Draw(t, "oldest")}}
+			oldest := lease.Position{ClusterID: after.ClusterID, Index: rapid.Uint64().Draw(t, "oldest")}
+			return &lease.CompactedError{After: after, Oldest: oldest}
 		case 4:
 			return &lease.WatchTooSlowError{Last: positions().Draw(t, "last")}
 		case 5:
 			return &lease.NotWaitingError{Key: rapid.String().Draw(t, "key"), Owner: rapid.String().Draw(t, "owner")}
 		default:
-			return &lease.ExhaustedError{Resource: rapid.String().Draw(t, "resource"), Limit: rapid.Uint64().Draw(t, "limit"), Key: rapid.String().Draw(t, "key")}
+			return &lease.ExhaustedError{
+				Resource: rapid.String().Draw(t, "resource"),
+				Limit:    rapid.Uint64().Draw(t, "limit"),
+				Key:      rapid.String().Draw(t, "key"),
+			}
 		}
 	})
 }

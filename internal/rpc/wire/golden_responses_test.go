@@ -12,9 +12,13 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file lists the responses whose encodings are stored in testdata, so that the protocol cannot change
-// unnoticed. message takes a name, a message, its decoder and the expected result. fieldsOnly is for messages
-// without a decoder. See golden_test.go. The values are arbitrary, but neither they nor the names may change.
+// This file lists the responses whose encodings are stored in testdata, so that the protocol cannot change unnoticed.
+// golden_test.go checks them. There are two forms:
+//
+//	message(name, encoded, decode, want)  the stored bytes must equal encoded, and decode must return want
+//	fieldsOnly(name, encoded)             the stored bytes must equal encoded
+//
+// The values are arbitrary, but neither they nor the names may change.
 
 var (
 	goldenRecord = lease.Record{
@@ -38,8 +42,8 @@ var (
 
 func goldenResponses() []golden {
 	mutated := wire.MutationResultToProto(goldenResult)
-	by := wire.LeaderToProto(leader)
-	mutated.Leader = by
+	leaderHint := wire.LeaderToProto(leader)
+	mutated.Leader = leaderHint
 	lost := &lease.LostError{Record: goldenRecord, Remaining: 1500 * time.Millisecond}
 	// A batch with one success and two failures. results, below, is its encoded form.
 	outcomes := []lease.Outcome{
@@ -54,12 +58,17 @@ func goldenResponses() []golden {
 		failure.Message = "for people" // keeps the wording of errors out of the stored bytes
 		results = append(results, &leasepb.BatchResult{Result: &leasepb.BatchResult_Error{Error: failure}})
 	}
+	readOutcomes := func(p *leasepb.BatchResponse) ([]lease.Outcome, error) {
+		return wire.OutcomesFromProto(p, len(outcomes))
+	}
 
 	readResult := goldenResult
 	readResult.Changed = false
 	list := lease.ListPage{Results: []lease.Result{readResult}, Now: readResult.Now, NextPageToken: "token"}
 	listed := wire.ListPageToProto(list)
-	listed.Leader = by
+	listed.Leader = leaderHint
+
+	// One entry for each operation of a holder.
 	history := lease.HistoryPage{NextPageToken: "token"}
 	for op := lease.OpAcquire; op <= lease.OpForget; op++ {
 		history.Entries = append(history.Entries, lease.HistoryEntry{
@@ -73,10 +82,10 @@ func goldenResponses() []golden {
 		})
 	}
 
-	// history has an entry for each operation of a holder, and admins for each operation of an operator.
-	admins := lease.HistoryPage{}
+	// One entry for each operation of an operator.
+	adminOps := lease.HistoryPage{}
 	for op := lease.OpEvict; op <= lease.OpRestore; op++ {
-		admins.Entries = append(admins.Entries, lease.HistoryEntry{
+		adminOps.Entries = append(adminOps.Entries, lease.HistoryEntry{
 			Index: 1 << 40,
 			Op:    op,
 			Key:   "k",
@@ -89,7 +98,7 @@ func goldenResponses() []golden {
 	}
 
 	historyProto := wire.HistoryPageToProto(history)
-	historyProto.Leader = by
+	historyProto.Leader = leaderHint
 	waiters := lease.WaitersPage{
 		Total: 300,
 		Waiters: []lease.Waiter{
@@ -99,16 +108,14 @@ func goldenResponses() []golden {
 	}
 
 	waitersProto := wire.WaitersPageToProto(waiters)
-	waitersProto.Leader = by
+	waitersProto.Leader = leaderHint
 	return []golden{
-		message("the history of operators", wire.HistoryPageToProto(admins), wire.HistoryPageFromProto, admins),
+		message("the history of operators", wire.HistoryPageToProto(adminOps), wire.HistoryPageFromProto, adminOps),
 		message("acquired", mutated, resultOf, fromLeader{goldenResult, leader}),
-		message("renewed, many", &leasepb.BatchResponse{Results: results, Leader: by}, func(p *leasepb.BatchResponse) ([]lease.Outcome, error) {
-			return wire.OutcomesFromProto(p, len(outcomes))
-		}, outcomes),
+		message("renewed, many", &leasepb.BatchResponse{Results: results, Leader: leaderHint}, readOutcomes, outcomes),
 		fieldsOnly("an HTTP error", &leasepb.ErrorResponse{
 			Error:  &leasepb.Failure{Reason: "LEASE_HELD", QueuePosition: 2},
-			Leader: by,
+			Leader: leaderHint,
 		}),
 		message("listed", listed, wire.ListPageFromProto, list),
 		message("who waits", waitersProto, wire.WaitersPageFromProto, waiters),
@@ -141,23 +148,24 @@ func goldenWatches() []golden {
 
 	timed := lease.WatchUpdate{Position: goldenPosition, Now: goldenResult.Now, Events: slices.Clone(events.Events[:1])}
 	timed.Events[0].Wall = time.UnixMilli(1_764_000_000_456).UTC()
-	by := lease.WatchUpdate{Position: goldenPosition, Now: goldenResult.Now, Events: slices.Clone(events.Events[:1])}
-	by.Events[0].Kind = lease.Evicted
-	by.Events[0].By = "ops"
+	evicted := events
+	evicted.Events = slices.Clone(events.Events[:1])
+	evicted.Events[0].Kind = lease.Evicted
+	evicted.Events[0].By = "ops"
 	part := lease.WatchUpdate{Events: events.Events[:1]}
 	listing := lease.WatchUpdate{Records: []lease.Record{goldenRecord, {Key: "k", Owner: "o", Epoch: 1}}}
 	synced := lease.WatchUpdate{Synced: true, Position: goldenPosition, Now: goldenResult.Now}
-	mark := lease.WatchUpdate{Position: goldenPosition, Now: goldenResult.Now}
-	marked := wire.UpdateToProto(mark)
-	marked.Reset_ = true // is in the stored bytes, but the decoder must ignore it
+	positionOnly := lease.WatchUpdate{Position: goldenPosition, Now: goldenResult.Now}
+	withReset := wire.UpdateToProto(positionOnly)
+	withReset.Reset_ = true // is in the stored bytes, but the decoder must ignore it
 	return []golden{
 		message("events", wire.UpdateToProto(events), wire.UpdateFromProto, events),
 		message("an event with the time of day", wire.UpdateToProto(timed), wire.UpdateFromProto, timed),
-		message("an eviction by an operator", wire.UpdateToProto(by), wire.UpdateFromProto, by),
+		message("an eviction by an operator", wire.UpdateToProto(evicted), wire.UpdateFromProto, evicted),
 		message("events, more to come", wire.UpdateToProto(part), wire.UpdateFromProto, part),
 		message("part of a listing", wire.UpdateToProto(listing), wire.UpdateFromProto, listing),
 		message("the end of a listing", wire.UpdateToProto(synced), wire.UpdateFromProto, synced),
-		message("a position", marked, wire.UpdateFromProto, mark),
+		message("a position", withReset, wire.UpdateFromProto, positionOnly),
 	}
 }
 
@@ -194,7 +202,7 @@ func goldenStatuses() []golden {
 		Members:      []*leasepb.Member{{Id: "n1", Version: "0.2.0"}},
 	})
 
-	stopped := fieldsOnly("the status of a node with a test clock", &leasepb.StatusResponse{TestClock: true})
+	testClock := fieldsOnly("the status of a node with a test clock", &leasepb.StatusResponse{TestClock: true})
 	restored := fieldsOnly("the status during a hold-off", &leasepb.StatusResponse{Restoring: true, HoldOffMs: 60_000})
 	slow := fieldsOnly("the status of a slow cluster", &leasepb.StatusResponse{
 		CommitLatencyMs: 1000,
@@ -205,7 +213,7 @@ func goldenStatuses() []golden {
 
 	sessions := fieldsOnly("the status with sessions", &leasepb.StatusResponse{Sessions: 2})
 	return []golden{
-		sessions, bootstrapping, joining, changed, settings, withPolicy, exposed, versions, stopped,
+		sessions, bootstrapping, joining, changed, settings, withPolicy, exposed, versions, testClock,
 		restored, slow, fieldsOnly("the status", &leasepb.StatusResponse{
 			ClusterId:    "0123456789abcdef",
 			Leader:       "n2",

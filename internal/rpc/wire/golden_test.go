@@ -17,6 +17,10 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 )
 
+// Clients and nodes of different versions must understand each other. So goldenFile keeps the encoded bytes of sample
+// messages, each from the version that added it. These tests check that the current version still reads and writes them
+// the same way, and that the samples, which goldens returns, use every field of the API.
+
 var update = flag.Bool("update", false, "add the messages that are missing to the file in testdata; none that is there is changed")
 
 const goldenFile = "testdata/messages.txt"
@@ -26,12 +30,12 @@ const goldenHeader = `# Messages as they were written when they were added here.
 # change nothing.
 `
 
-// golden is a message stored in testdata.
+// golden is a sample message. Its bytes are in goldenFile, under its name.
 type golden struct {
 	name    string
 	written proto.Message // as this version writes it
-	want    any           // the expected decoded value
-	// read reads a message of the type of written.
+	want    any           // what read must return for the stored bytes
+	// read converts a protobuf message of the same type as written to its Go value, with a decoder of package wire.
 	read func(proto.Message) (any, error)
 }
 
@@ -70,7 +74,7 @@ func load(t *testing.T) map[string][]byte {
 	return stored
 }
 
-// add writes the messages that are missing.
+// add appends the golden messages that stored lacks, both to stored and to goldenFile.
 func add(t *testing.T, stored map[string][]byte) {
 	t.Helper()
 	var missing strings.Builder
@@ -124,8 +128,8 @@ func TestGoldenMessages(t *testing.T) {
 	}
 }
 
-// sameMessage compares a status by its decoded details, because map encoding is not deterministic. It
-// ignores the status text, which may change.
+// sameMessage is proto.Equal, except for a gRPC status. Its text may change, and is ignored. Its details are compared
+// after decoding, because they contain maps, whose encoding is not deterministic.
 func sameMessage(a, b proto.Message) bool {
 	s, ok := a.(*spb.Status)
 	if !ok {
@@ -156,7 +160,8 @@ func TestGoldenMessagesCoverAllFields(t *testing.T) {
 	}
 }
 
-// wantFields checks that set has the names of m, its fields and its nested messages.
+// wantFields checks that set has the names of m, its fields and its nested messages. It skips the entry types that
+// protobuf generates for maps.
 func wantFields(t *testing.T, m protoreflect.MessageDescriptor, set map[protoreflect.FullName]bool) {
 	for i := range m.Fields().Len() {
 		if name := m.Fields().Get(i).FullName(); !m.IsMapEntry() && !set[name] {
@@ -185,7 +190,7 @@ func collect(m protoreflect.Message, set map[protoreflect.FullName]bool) {
 	m.Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
 		set[field.FullName()] = true
 		switch {
-		case field.Message() == nil || field.IsMap():
+		case field.Message() == nil || field.IsMap(): // nothing to descend into
 		case field.IsList():
 			for i := range value.List().Len() {
 				collect(value.List().Get(i).Message(), set)

@@ -12,14 +12,22 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A reconnecting EventSource sends only its last event ID, and stops retrying after any status but
-// 200.
+// A browser's EventSource reconnects with the original URL, and adds the last event ID, which is a position in the
+// watch. It stops for good after any status but 200. So the handler must:
+//
+//   - Resume from that position, even if the URL has sync=true, which asks for a listing of all records.
+//   - Fall back to such a listing, if the URL allows it, when the node rejects the position.
+//   - Report a transient error as an event with status 200, so that the browser tries again.
 //
 // A position such as "c:3" is a cluster ID and a log index. The node's cluster is "c", and "d" is another one.
 func TestWatchResumes(t *testing.T) {
 	position := "c:9"
+	// listing is the node's response to a request without a position. It ends with an error, to end the request.
 	listing := func(send func(*leasepb.WatchResponse) error) error {
-		for _, m := range []*leasepb.WatchResponse{{Records: []*leasepb.Record{{Key: "k"}}}, {Synced: true, Position: position}} {
+		for _, m := range []*leasepb.WatchResponse{
+			{Records: []*leasepb.Record{{Key: "k"}}},
+			{Synced: true, Position: position},
+		} {
 			if err := send(m); err != nil {
 				return err
 			}
@@ -122,12 +130,13 @@ func TestWatchResumes(t *testing.T) {
 		if text := w.Body.String(); w.Code != c.wantStatus || !strings.HasPrefix(text, c.wantPrefix) {
 			t.Errorf("%s: response = %d, %q, want %d with prefix %q", name, w.Code, text, c.wantStatus, c.wantPrefix)
 		}
-		if c.wantPrefix == listed && !strings.HasSuffix(w.Body.String(), "\"leader\":null}\n\n") {
+		const endOfFailureEvent = "\"leader\":null}\n\n"
+		if c.wantPrefix == listed && !strings.HasSuffix(w.Body.String(), endOfFailureEvent) {
 			t.Errorf("%s: no failure event: %s", name, w.Body)
 		}
-		if w.Code == http.StatusOK &&
-			(w.Header().Get("Content-Type") != "text/event-stream" || w.Header().Get("X-Accel-Buffering") != "no" ||
-				!w.Flushed) {
+		isEventStream := w.Header().Get("Content-Type") == "text/event-stream"
+		isUnbuffered := w.Header().Get("X-Accel-Buffering") == "no" && w.Flushed
+		if w.Code == http.StatusOK && (!isEventStream || !isUnbuffered) {
 			t.Errorf("%s: headers allow proxy buffering: %v", name, w.Header())
 		}
 	}

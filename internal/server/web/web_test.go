@@ -25,6 +25,9 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
+// The handler translates HTTP requests with JSON to the node's gRPC calls. In these tests, fakeCalls stands in for the
+// node.
+
 // fakeCalls returns a fixed response or error for every call, and delegates watches to watch.
 type fakeCalls struct {
 	response proto.Message
@@ -162,8 +165,9 @@ func TestRequestDecodingIsStrict(t *testing.T) {
 		{"/v1/acquire", "", "URL"},
 	} {
 		w, f := serve(handler, c.url, c.body)
-		if w.Code < 400 || w.Code > 405 || f.Error.Reason != "INVALID" || f.Error.Metadata["field"] != c.field ||
-			!strings.Contains(f.Error.Message, c.field) {
+		rejected := w.Code >= 400 && w.Code <= 405 && f.Error.Reason == "INVALID"
+		namesField := f.Error.Metadata["field"] == c.field && strings.Contains(f.Error.Message, c.field)
+		if !rejected || !namesField {
 			t.Errorf("%s %.60q: %d, %+v, want the field %s", c.url, c.body, w.Code, f, c.field)
 		}
 	}
@@ -211,8 +215,8 @@ func TestFailures(t *testing.T) {
 		{context.DeadlineExceeded, http.StatusGatewayTimeout, lease.CodeOutcomeUnknown},
 	} {
 		w, f := serve(newHandler(t, &fakeCalls{err: c.err}), "/v1/release", `{"key": "k"}`)
-		if w.Code != c.code || f.Error.Reason != string(c.reason) ||
-			(f.Leader["id"] != "n1" && c.err != context.DeadlineExceeded) {
+		wantsLeader := c.err != context.DeadlineExceeded
+		if w.Code != c.code || f.Error.Reason != string(c.reason) || (wantsLeader && f.Leader["id"] != "n1") {
 			t.Errorf("%v: response = %d, %+v, want %d %s with leader n1", c.err, w.Code, f, c.code, c.reason)
 		}
 		// The remaining 1.5 ms are rounded up.
@@ -242,63 +246,63 @@ func TestFailures(t *testing.T) {
 func TestOrigins(t *testing.T) {
 	const trusted = "https://leases.example.org"
 	handler := newHandler(t, &fakeCalls{response: &leasepb.Result{}}, trusted)
+	type changes = []func(*http.Request)
 	header := func(name, value string) func(*http.Request) {
 		return func(r *http.Request) { r.Header.Set(name, value) }
 	}
-
 	host := func(host string) func(*http.Request) {
 		return func(r *http.Request) { r.Host = host }
 	}
 	for name, c := range map[string]struct {
-		change      []func(*http.Request)
+		change      changes
 		code        int
 		allowOrigin string // Access-Control-Allow-Origin
 	}{
 		"no browser": {nil, http.StatusOK, ""},
 		"same origin": {
-			[]func(*http.Request){header("Sec-Fetch-Site", "same-origin"), header("Origin", "https://example.com")},
+			changes{header("Sec-Fetch-Site", "same-origin"), header("Origin", "https://example.com")},
 			http.StatusOK,
 			"",
 		},
 		"cross origin": {
-			[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "https://evil.example")},
+			changes{header("Sec-Fetch-Site", "cross-site"), header("Origin", "https://evil.example")},
 			http.StatusForbidden,
 			"",
 		},
 		"cross origin, old browser": {
-			[]func(*http.Request){header("Origin", "https://evil.example")},
+			changes{header("Origin", "https://evil.example")},
 			http.StatusForbidden,
 			"",
 		},
 		"origin is not UTF-8": {
-			[]func(*http.Request){header("Origin", "https://\xff")},
+			changes{header("Origin", "https://\xff")},
 			http.StatusForbidden,
 			"",
 		},
 		"null origin": {
-			[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", "null")},
+			changes{header("Sec-Fetch-Site", "cross-site"), header("Origin", "null")},
 			http.StatusForbidden,
 			"",
 		},
 		"trusted origin": {
-			[]func(*http.Request){header("Sec-Fetch-Site", "cross-site"), header("Origin", trusted)},
+			changes{header("Sec-Fetch-Site", "cross-site"), header("Origin", trusted)},
 			http.StatusOK,
 			trusted,
 		},
 		"DNS rebinding": { // the attacker's name resolves to the node, so the browser sees the same origin
-			[]func(*http.Request){host("evil.example:7201"), header("Sec-Fetch-Site", "same-origin")},
+			changes{host("evil.example:7201"), header("Sec-Fetch-Site", "same-origin")},
 			http.StatusForbidden,
 			"",
 		},
 		"a client library under any name": { // a page cannot set a header that starts with Sec-
-			[]func(*http.Request){host("leases.example:7201"), header("Sec-Leasenode-Client", "python")},
+			changes{host("leases.example:7201"), header("Sec-Leasenode-Client", "python")},
 			http.StatusOK,
 			"",
 		},
-		"a node at localhost":          {[]func(*http.Request){host("localhost:7201")}, http.StatusOK, ""},
-		"a node at 127.0.0.1":          {[]func(*http.Request){host("127.0.0.1:7201")}, http.StatusOK, ""},
-		"a node at ::1":                {[]func(*http.Request){host("[::1]:7201")}, http.StatusOK, ""},
-		"the host of a trusted origin": {[]func(*http.Request){host("leases.example.org")}, http.StatusOK, ""},
+		"a node at localhost":          {changes{host("localhost:7201")}, http.StatusOK, ""},
+		"a node at 127.0.0.1":          {changes{host("127.0.0.1:7201")}, http.StatusOK, ""},
+		"a node at ::1":                {changes{host("[::1]:7201")}, http.StatusOK, ""},
+		"the host of a trusted origin": {changes{host("leases.example.org")}, http.StatusOK, ""},
 	} {
 		w, f := serve(handler, "/v1/release", `{"key": "k"}`, c.change...)
 		if w.Code != c.code || w.Header().Get("Access-Control-Allow-Origin") != c.allowOrigin {

@@ -9,15 +9,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// BenchmarkExpiryIndex measures the memory of a million leases with keys of 44 bytes, and a
-// renewal.
+// BenchmarkExpiryIndex fills the index with a million leases whose keys have 44 bytes. It reports the memory for each
+// lease, and the time to renew one.
 func BenchmarkExpiryIndex(b *testing.B) {
 	const leases = 1_000_000
 	key := func(i int) string { return fmt.Sprintf("orgs/organization-1/tenants/tenant-%09d", i) }
 	before := heap()
 	x := newExpiryIndex()
+	// until returns the expiry of lease i in a round of renewals. Each round is later than the previous round, and
+	// within it, multiplying by a prime shuffles the leases.
 	until := func(i, round int) lease.Instant {
-		return lease.Instant(time.Duration(i*7919%leases+round*leases) * time.Microsecond)
+		const prime = 7919
+		return lease.Instant(time.Duration(i*prime%leases+round*leases) * time.Microsecond)
 	}
 	for i := range leases {
 		x.schedule(&lease.Record{Key: key(i), LeaseUntil: until(i, 1)})

@@ -25,8 +25,8 @@ func (noState) Records(keys []string) ([]lease.Record, uint64, error) {
 	return make([]lease.Record, len(keys)), 0, nil
 }
 
-// A watcher reads an entry's events and its index in one batch, because it cannot resume from a
-// batch without an index.
+// Watchers read while Raft log entries with two events each are being added. A watcher must never get only a part of
+// such a small entry. A partial batch has More set and no log index, so a client could not resume from it.
 func TestWatcherReadsSmallEntryInOneBatch(t *testing.T) {
 	const entries, watchers = 5_000, 4
 	log := eventlog.Open(noState{}, eventlog.Limits{})
@@ -62,7 +62,11 @@ func TestWatcherReadsSmallEntryInOneBatch(t *testing.T) {
 		require.NoError(t, log.Await(t.Context(), i)) // lets the readers block on the next entry
 		r := lease.Record{Key: fmt.Sprint("k", i), Owner: "o", Epoch: 1, LeaseUntil: 1 << 60}
 		before := lease.Record{Key: r.Key}
-		log.Add([]eventlog.AppliedEntry{{Index: i + 1, Now: lease.Instant(i), Changes: []eventlog.RecordChange{{Op: lease.OpAcquire, Before: &before, After: &r}, {Op: lease.OpForget, Before: &r, After: &r}}}})
+		changes := []eventlog.RecordChange{
+			{Op: lease.OpAcquire, Before: &before, After: &r},
+			{Op: lease.OpForget, Before: &r, After: &r},
+		}
+		log.Add([]eventlog.AppliedEntry{{Index: i + 1, Now: lease.Instant(i), Changes: changes}})
 	}
 	readers.Wait()
 }

@@ -17,18 +17,23 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// An attack uses a connection until the node closes it, or until a new one costs the node more.
-// It reports that it has reached the node by printing a word, such as "hellos".
+// This file has the attacks of the "flooder", a child process that tries to overload the nodes while a legitimate
+// client, the "victim", holds leases. These attacks need no credentials.
+
+// An attack uses one connection: until the node closes it, or for only as long as that is costly for the node. It
+// reports that it has reached the node by printing a word, such as "hellos".
 type attack func(net.Conn)
 
-// floodAnonymously attacks every port of every node without credentials. The mixed flood includes the
-// victim's address, as behind a load balancer, except on the peer port, to which members connect directly.
+// floodAnonymously attacks every port of every node. The kinds "chains" and "churn" use a single attack, and any other
+// kind a mix. The mix also comes from the victim's address, as it would behind a load balancer. The peer port is an
+// exception, because members connect to it directly.
 func (f *flooder) floodAnonymously() error {
 	chain, err := tangledChain()
 	if err != nil {
 		return err
 	}
 	const victimNetwork, otherNetwork = 0, 1 // the attacks come from 127.0.0.x or 127.0.1.x
+	// launch repeats an attack on that many concurrent connections.
 	launch := func(conns int, addr string, network byte, a attack) {
 		repeat(conns, func(i int) { a.run(net.IPv4(127, 0, network, byte(1+i%f.Addresses)), addr) })
 	}
@@ -68,7 +73,7 @@ func (a attack) run(from net.IP, addr string) {
 
 func keepSilent(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) }
 
-// hangUp does not wait for the node, so no delay slows it down.
+// hangUp sends one byte and disconnects. It does not wait for the node, so the node cannot slow it down.
 func hangUp(conn net.Conn) {
 	const tlsHandshakeRecord = 0x16 // the first byte of a TLS connection
 	if _, err := conn.Write([]byte{tlsHandshakeRecord}); err == nil {
@@ -125,7 +130,8 @@ func resetStreams(protocols ...string) attack {
 	return send(out.Bytes(), protocols...)
 }
 
-// replayHello makes the node compute its most expensive key exchange and a signature, at no cost to the flooder.
+// replayHello records one TLS ClientHello, and returns an attack that replays it. That makes the node compute its most
+// expensive key exchange and a signature, at no cost to the flooder.
 func replayHello() attack {
 	client, server := net.Pipe()
 	defer server.Close()

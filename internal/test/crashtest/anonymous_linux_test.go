@@ -26,7 +26,10 @@ func TestFloodWithoutCredentialsFencesNobody(t *testing.T) {
 		t.Skip("a flood starves other tests: make test-flood runs it alone")
 	}
 	for _, spec := range []floodSpec{
-		{Kind: "mixed", Addresses: 1}, {Kind: "mixed", Addresses: 200}, {Kind: "chains", Addresses: 200}, {Kind: "churn", Addresses: 200},
+		{Kind: "mixed", Addresses: 1}, // many different attacks at once
+		{Kind: "mixed", Addresses: 200},
+		{Kind: "chains", Addresses: 200}, // TLS handshakes that present a certificate chain
+		{Kind: "churn", Addresses: 200},  // connections that hang up
 	} {
 		t.Run(fmt.Sprintf("anonymous-%s-%d", spec.Kind, spec.Addresses), func(t *testing.T) { testAnonymousFlood(t, spec) })
 	}

@@ -28,6 +28,7 @@ func TestBackupsOnFullDisks(t *testing.T) {
 	const keys = 2000
 	path := saveKeys(t, keys)
 
+	// All three nodes keep their data on the small disk.
 	c := newCluster(t, 3)
 	for i := range c.Nodes {
 		t.Cleanup(func() { c.Kill(i) })
@@ -35,15 +36,19 @@ func TestBackupsOnFullDisks(t *testing.T) {
 	}
 	c.StartAll()
 	c.AwaitServing()
-	var noHoldOff time.Duration
+	var noHoldOff time.Duration // grant keys right after the restore, without waiting for old leases to expire
 	restore, err := backup.Prepare(path, backup.Options{Now: time.Now(), HoldOff: &noHoldOff})
 	require.NoError(t, err)
+
+	// Fill the disk as soon as the first keys are restored. fill writes to filler until only that many bytes are free.
 	filler := filepath.Join(small, "filler")
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	progress, err := restore.Run(ctx, c.Dial(), func(p lease.RestoreProgress) {
 		if p.Keys > 0 {
-			fill(t, filler, 20<<20) // a node exits if the disk fills completely between two checks
+			// A node exits if its disk fills completely before it has noticed that space is low. So leave 20 MiB until
+			// all nodes have logged that.
+			fill(t, filler, 20<<20)
 			for i := range c.Nodes {
 				c.awaitLog(i, "full")
 			}
@@ -63,7 +68,8 @@ func TestBackupsOnFullDisks(t *testing.T) {
 	}
 	c.AwaitAgreement()
 
-	if _, err := backup.Save("/dev/full", func(w io.Writer) error { return c.Dial().Backup(t.Context(), w) }); !errors.Is(err, syscall.ENOSPC) {
+	_, err = backup.Save("/dev/full", func(w io.Writer) error { return c.Dial().Backup(t.Context(), w) })
+	if !errors.Is(err, syscall.ENOSPC) {
 		t.Errorf("Save() to a full disk = %v, want ENOSPC", err)
 	}
 }

@@ -20,6 +20,7 @@ import (
 
 var failovers = flag.Int("failovers", 0, "how often TestFailover stops a leader; 0 for 4, and once under -short")
 
+// campaignMessage is what a node logs when it starts an election without waiting for Raft's election timeout.
 const campaignMessage = "a quorum has no working leader"
 
 // countInLogs returns how often text occurs in the nodes' logs, across restarts.
@@ -115,7 +116,8 @@ func (w *writers) end() {
 	w.done.Wait()
 }
 
-// A killed leader is replaced without an election timeout. On SIGTERM, it transfers leadership.
+// The test stops the leader repeatedly under load, and logs how long writes are interrupted. A killed leader must be
+// replaced without an election timeout. On SIGTERM, the leader transfers leadership instead.
 func TestFailover(t *testing.T) {
 	for _, tc := range []struct {
 		name   string
@@ -168,6 +170,7 @@ func (c *cluster) failover(w *writers, signal syscall.Signal) time.Duration {
 	c.Signal(leader, signal)
 	<-c.Run(leader).Done()
 	c.Eventually("writes succeed again", func(context.Context) bool {
+		// Count only the second half of the time since the signal, so that the old leader's last writes do not count.
 		return time.Since(began) > time.Second && w.successes(began.Add(time.Since(began)/2)) > 100
 	})
 	gap := w.gap(began)

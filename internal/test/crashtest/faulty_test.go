@@ -16,10 +16,11 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
-// serveFaulty runs a node on a faulty disk until it is killed. args are its name,
-// directory, peer and API address, the list of all nodes, and how its log is kept.
+// serveFaulty is the main function of a node on a faulty disk, which SIGUSR1 makes hang, and SIGUSR2 makes fail. It
+// returns the exit code.
 func serveFaulty(args []string) int {
-	peers, err := node.ParsePeers(args[4])
+	id, dataDir, peerAddr, apiAddr, peerList, logStore := args[0], args[1], args[2], args[3], args[4], args[5]
+	peers, err := node.ParsePeers(peerList)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
@@ -33,12 +34,19 @@ func serveFaulty(args []string) int {
 			_ = disk.Set(states[s]) // both states are valid
 		}
 	}()
-	deps := node.SystemDeps(hclog.New(&hclog.LoggerOptions{Name: args[0], Output: os.Stderr}))
+	deps := node.SystemDeps(hclog.New(&hclog.LoggerOptions{Name: id, Output: os.Stderr}))
 	deps.OpenStores = func(cfg storage.Config) (*storage.Stores, error) {
-		cfg.Wake = time.Tick(10 * time.Millisecond) // the watchdog's minute takes 6 s
+		cfg.Wake = time.Tick(10 * time.Millisecond) // makes the watchdog for hung writes run 10 times as fast
 		return disk.Open(cfg)
 	}
-	cfg := node.Config{ID: args[0], DataDir: args[1], PeerAddr: args[2], APIAddr: args[3], Cluster: peers, LogStore: storage.LogKind(args[5])}
+	cfg := node.Config{
+		ID:       id,
+		DataDir:  dataDir,
+		PeerAddr: peerAddr,
+		APIAddr:  apiAddr,
+		Cluster:  peers,
+		LogStore: storage.LogKind(logStore),
+	}
 	n, err := node.Open(context.Background(), cfg, deps)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)

@@ -29,7 +29,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file is the "flooder": a child process with which flood_linux_test.go overloads a cluster.
+// This file is the "flooder": a child process with which flood_linux_test.go overloads a cluster. It acquires
+// floodKeys leases, and then sends one kind of request as fast as it can. [flooder.call] has the kinds, except for
+// "connect", which floods the nodes with connections instead.
 
 const (
 	// floodEnv turns the test binary into a flooder. Its value is a floodSpec in JSON.
@@ -43,8 +45,9 @@ const (
 )
 
 type floodSpec struct {
-	Kind, CertDir string
-	Nodes         []proccluster.Node
+	Kind    string // what to flood with, such as "acquire"
+	CertDir string
+	Nodes   []proccluster.Node
 	// Addresses is the number of source addresses of a flood without credentials, and otherwise 0.
 	Addresses   int
 	ForgedToken string
@@ -54,7 +57,7 @@ type floodSpec struct {
 type flooder struct {
 	floodSpec
 	tls        *tls.Config
-	attributes map[string]string
+	attributes map[string]string // for each acquire, to make it large
 	batch      *leasepb.BatchRenewRequest
 }
 
@@ -92,18 +95,11 @@ func (f *flooder) start(spec string) (err error) {
 	if err != nil {
 		return err
 	}
-	// Encode the batch once, and keep the bytes as the "unknown fields" of an empty message. Protobuf copies those
-	// verbatim, so each call sends the same batch without the cost of encoding it.
-	f.batch = &leasepb.BatchRenewRequest{}
-	for i := range lease.MaxBatchRenew {
-		f.batch.Renewals = append(f.batch.Renewals, floodRenewal(2*i))
-	}
-	encoded, err := proto.Marshal(f.batch)
+	f.batch, err = encodedFloodBatch()
 	if err != nil {
 		return err
 	}
-	f.batch.Reset()
-	f.batch.ProtoReflect().SetUnknown(encoded)
+
 	var stubs []leasepb.LeaseServiceClient
 	for i := range floodConns * len(f.Nodes) {
 		conn, err := f.dial(f.Nodes[i%len(f.Nodes)].APIAddr)
@@ -115,6 +111,7 @@ func (f *flooder) start(spec string) (err error) {
 	if err := f.acquireKeys(len(stubs)); err != nil {
 		return err
 	}
+
 	fmt.Println("started")
 	if f.Kind == "connect" {
 		for _, n := range f.Nodes {
@@ -122,8 +119,28 @@ func (f *flooder) start(spec string) (err error) {
 		}
 		return nil
 	}
-	repeat(floodCalls*len(stubs), func(i int) { printCode(f.call(stubs[i%len(stubs)], i/len(stubs))) })
+	repeat(floodCalls*len(stubs), func(i int) {
+		stub := stubs[i%len(stubs)]
+		caller := i / len(stubs)
+		printCode(f.call(stub, caller))
+	})
 	return nil
+}
+
+// encodedFloodBatch returns a full batch of renewals that costs nothing to encode. It encodes the batch once, and keeps
+// the bytes as the "unknown fields" of an empty message, which protobuf copies verbatim.
+func encodedFloodBatch() (*leasepb.BatchRenewRequest, error) {
+	batch := &leasepb.BatchRenewRequest{}
+	for i := range lease.MaxBatchRenew {
+		batch.Renewals = append(batch.Renewals, floodRenewal(2*i)) // half of these keys were never acquired
+	}
+	encoded, err := proto.Marshal(batch)
+	if err != nil {
+		return nil, err
+	}
+	batch.Reset()
+	batch.ProtoReflect().SetUnknown(encoded)
+	return batch, nil
 }
 
 // repeat starts n goroutines that call do with their index forever.
@@ -199,7 +216,8 @@ func floodRenewal(key int) *leasepb.RenewRequest {
 	return &leasepb.RenewRequest{Key: floodKey(key), Owner: "holder", Epoch: 1, TtlMs: int32(time.Hour.Milliseconds())}
 }
 
-// call makes one call. The index of the caller on its connection selects the variant.
+// call makes one call of the flood's kind. caller numbers the goroutines of a connection, and selects among the
+// variants of that kind, such as stale and linearizable reads.
 func (f *flooder) call(stub leasepb.LeaseServiceClient, caller int) (err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -221,7 +239,7 @@ func (f *flooder) call(stub leasepb.LeaseServiceClient, caller int) (err error) 
 		// callers wait for a held key, and the others for a new one.
 		acquire.WaitMs = int32(lease.MaxPoll.Milliseconds())
 		acquire.WaitedMs = int32(caller%2) * int32(lease.MaxWait.Milliseconds())
-		acquire.TtlMs = lease.PollsPerTTL * acquire.WaitMs
+		acquire.TtlMs = lease.PollsPerTTL * acquire.WaitMs // the shortest TTL that allows so long a poll
 		if caller%4 < 2 {
 			acquire.Key = floodKey(rand.N(floodKeys))
 		}
@@ -244,7 +262,7 @@ func (f *flooder) call(stub leasepb.LeaseServiceClient, caller int) (err error) 
 	return err
 }
 
-// watch watches with or without a listing. Some callers never read.
+// watch runs a watch until it fails. Every second caller starts with a listing, and every fifth never reads.
 func (f *flooder) watch(ctx context.Context, stub leasepb.LeaseServiceClient, caller int) error {
 	stream, err := stub.Watch(ctx, &leasepb.WatchRequest{Prefix: "flooder/", Sync: caller%2 == 0})
 	if err == nil && caller%5 == 0 {
@@ -276,7 +294,8 @@ func stall(addr string) {
 		time.Sleep(10 * time.Millisecond) // out of ports or file descriptors
 		return
 	}
-	_, _ = conn.Write([]byte{0x16})
+	const tlsHandshakeRecord = 0x16
+	_, _ = conn.Write([]byte{tlsHandshakeRecord})
 	_, _ = io.Copy(io.Discard, conn)
 	_ = conn.Close()
 }

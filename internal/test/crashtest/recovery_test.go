@@ -25,7 +25,10 @@ import (
 //
 //	b.run(docX)      runs the command block of the section that docX names
 //	b.take(docX, n)  returns the section's n blocks instead
+//	b.shell(script)  runs other commands
 //	r.ownAll(n)      waits until background clients have acquired n keys again, at higher epochs than ever before
+//
+// c.checkDurable checks that the given grants have survived. Nodes are numbered from 0, so node 0 is n1.
 
 // n3 is the node that fails in the documentation's examples.
 const n3 = 2
@@ -37,8 +40,8 @@ func recoverLostDisk(c *cluster, b *runbook) {
 	c.checkDurable(acked)
 }
 
-// recoverWithEpochFloor loses the data of all nodes, and follows the runbook to set an epoch floor
-// on the empty cluster.
+// recoverWithEpochFloor loses the data of all nodes. It then follows the runbook to set an epoch floor, which makes the
+// empty cluster start its epochs above those of the lost one.
 func recoverWithEpochFloor(c *cluster, b *runbook) {
 	r := startReplicas(c)
 	r.ownAll(32)
@@ -166,7 +169,7 @@ func alterLog(dir string, replacer *strings.Replacer) (err error) {
 	defer func() { err = errors.Join(err, stores.Close()) }()
 	last, err := stores.Logs.LastIndex()
 	var entries []*raft.Log
-	for index := uint64(2); index <= last && err == nil; index++ {
+	for index := uint64(2); index <= last && err == nil; index++ { // entry 1 is the initial configuration
 		var entry raft.Log
 		err = stores.Logs.GetLog(index, &entry)
 		entry.Data = []byte(replacer.Replace(string(entry.Data)))

@@ -28,10 +28,16 @@ func TestReplaceAllNodesFiveTimes(t *testing.T) {
 	}
 	c.Init(0, 1, 2)
 	c.AwaitServing()
+
+	// The members move around the six machines: 3 replaces 0, 4 replaces 1, 5 replaces 2, 0 replaces 3, and so on. From
+	// now on, a node that starts on machine k joins through the newest member, which is on the machine before k.
 	c.Command = func(k int) proccluster.Command {
 		newest := c.Nodes[(k+len(c.Nodes)-1)%len(c.Nodes)]
-		return proccluster.Command{Path: c.Binary, Args: c.Nodes[k].JoinArgs([]proccluster.Node{newest}, "--log-store", c.LogStores[k%len(c.LogStores)])}
+		logStore := c.LogStores[k%len(c.LogStores)]
+		args := c.Nodes[k].JoinArgs([]proccluster.Node{newest}, "--log-store", logStore)
+		return proccluster.Command{Path: c.Binary, Args: args}
 	}
+
 	var writing sync.WaitGroup
 	defer writing.Wait()
 	load, stop := context.WithCancel(t.Context())
@@ -71,7 +77,8 @@ func (c *cluster) awaitPending() {
 	})
 }
 
-// countEpochs acquires and releases a key until ctx ends, and once more after that.
+// countEpochs acquires and releases a key until ctx ends, and once more after that. It fails unless the grants have the
+// epochs 1, 2, 3 and so on.
 func countEpochs(ctx context.Context, c *client.Client, key string) error {
 	pace := time.NewTicker(200 * time.Millisecond) // leave CPU time for the nodes
 	defer pace.Stop()

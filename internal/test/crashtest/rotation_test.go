@@ -141,7 +141,7 @@ func (r *renewals) await(c *cluster) {
 	c.Eventually("all clients renew their leases", func(context.Context) bool {
 		for i := range r.counts {
 			if r.counts[i].Load() < before[i]+2 {
-				return c.T.Failed()
+				return c.T.Failed() // after a failed renewal, there is no point in waiting
 			}
 		}
 		return true
@@ -174,12 +174,12 @@ func TestCARotationDoesNotInterruptRenewals(t *testing.T) {
 	c.StartAll()
 	c.AwaitServing()
 	r := c.startRenewals(testsize.Pick(32, 3))
-	for _, replace := range []func(){
-		func() { used.replace(certs.CAFile, former.path(certs.CAFile), next.path(certs.CAFile)) },
-		func() { used.copyFrom(next, former.path(certs.CAFile)) },
-		func() { used.replace(certs.CAFile, next.path(certs.CAFile)) },
-	} {
-		replace()
+
+	trustBoth := func() { used.replace(certs.CAFile, former.path(certs.CAFile), next.path(certs.CAFile)) }
+	replaceCertificates := func() { used.copyFrom(next, former.path(certs.CAFile)) }
+	trustOnlyNext := func() { used.replace(certs.CAFile, next.path(certs.CAFile)) }
+	for _, step := range []func(){trustBoth, replaceCertificates, trustOnlyNext} {
+		step()
 		time.Sleep(1100 * time.Millisecond) // exceeds the reload interval
 		c.rotateLeader()
 		r.await(c)
@@ -190,12 +190,16 @@ func TestCARotationDoesNotInterruptRenewals(t *testing.T) {
 			strings.Contains(logs, "no longer trusted: certificate=peer")
 	})
 	r.await(c)
+
+	// The nodes can also start with the new files.
 	for node := range c.Nodes {
 		c.Restart(node)
 		r.await(c)
 	}
 	r.end()
-	former.replace(certs.CAFile, next.path(certs.CAFile)) // it trusts the nodes, and they do not trust it
+
+	// A client trusts the new CA, but still has its old certificate. The nodes must reject it.
+	former.replace(certs.CAFile, next.path(certs.CAFile))
 	c.Options = former.options()
 	// The node sends a TLS alert and closes the connection. The client may see the close first.
 	c.Eventually("a client of the old CA gets a certificate error", func(ctx context.Context) bool {

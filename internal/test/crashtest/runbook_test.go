@@ -17,6 +17,9 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 )
 
+// The recovery procedures in docs/operations must work as written, so the tests run the very commands on those pages.
+// This file has the helpers that extract the commands, and run them on a test cluster.
+
 // The sections of the documentation that have recovery commands, as file#heading.
 const (
 	docSave       = "backup-restore.md#Save a backup"
@@ -36,10 +39,11 @@ const (
 	docDiverged   = "data-corruption.md#Recover a diverged node"
 )
 
-// readRecoveryCommands returns the command blocks by section: all of the pages about recovery, and
-// those of single sections elsewhere. Every fenced block counts unless it is marked as text.
+// readRecoveryCommands returns the command blocks by section. It reads three whole pages, and two sections of
+// membership.md. Every fenced code block counts as commands, unless its language is "text".
 func readRecoveryCommands(t *testing.T) map[string][]string {
 	t.Helper()
+	// Each match is either a heading (group 1), or a code block with its language and content (groups 2 and 3).
 	headingOrBlock := regexp.MustCompile("(?ms)^#+ ([^\n]*)$|^ *```([^\n]*)\n(.*?)^ *```$")
 	blocks := map[string][]string{}
 	for _, scope := range []string{"backup-restore.md", "disaster-recovery.md", "data-corruption.md", docReplace, docMove} {
@@ -80,7 +84,7 @@ func newRunbook(c *cluster, blocks map[string][]string, sections []string) *runb
 	return b
 }
 
-// pin configures the ID of the running cluster.
+// pin sets b.clusterID to the ID of the running cluster, so that later commands accept no other cluster.
 func (b *runbook) pin() {
 	b.t.Helper()
 	client := b.c.Dial()
@@ -91,7 +95,8 @@ func (b *runbook) pin() {
 	})
 }
 
-// take returns the n command blocks of a section. The caller must run them all.
+// take returns the n command blocks of a section, with the test's paths and addresses in place of the documented ones.
+// It marks the section as used, so the caller must run them all.
 func (b *runbook) take(section string, n int) []string {
 	b.t.Helper()
 	blocks := slices.Clone(b.blocks[section])
@@ -109,6 +114,7 @@ func (b *runbook) take(section string, n int) []string {
 		"7291", apiPort,
 		"7191", peerPort,
 	}
+	// The documentation's nodes are at 10.0.0.1, 10.0.0.2 and so on, or at the same numbers in 10.1.0.
 	for k, n := range b.c.Nodes {
 		for _, network := range []string{"10.0.0", "10.1.0"} {
 			host := fmt.Sprintf("%s.%d", network, k+1)
@@ -142,7 +148,8 @@ func (b *runbook) shell(script string) {
 	require.NoError(b.t, err)
 }
 
-// testBackup runs the section that restores a backup into a scratch cluster.
+// testBackup runs the section that restores a backup into a scratch cluster. Its first block starts that cluster, and
+// keeps running. The second runs once the cluster has a leader.
 func (b *runbook) testBackup() {
 	b.t.Helper()
 	blocks := b.take(docTestBackup, 2)

@@ -16,10 +16,10 @@ import (
 // queueLoad runs owners that repeatedly wait for one key and release it immediately, and a watcher of that
 // key.
 type queueLoad struct {
-	t     *testing.T
-	owner []string
-	stop  context.CancelFunc
-	done  sync.WaitGroup
+	t      *testing.T
+	owners []string
+	stop   context.CancelFunc
+	done   sync.WaitGroup
 
 	mu      sync.Mutex
 	grants  map[string]int    // acknowledged grants by owner
@@ -46,7 +46,7 @@ func (c *cluster) startQueueLoad(n int) *queueLoad {
 	}
 	for i := range n {
 		owner := fmt.Sprintf("w%d", i)
-		l.owner = append(l.owner, owner)
+		l.owners = append(l.owners, owner)
 		l.done.Go(func() { l.wait(ctx, client, owner) })
 	}
 	return l
@@ -129,11 +129,11 @@ func (l *queueLoad) count() int {
 	return len(l.acked)
 }
 
-// starved returns the owners that have had no grant since the given counts.
+// starved returns the owners that have had no grant since grantCounts returned grants, or none at all if that is nil.
 func (l *queueLoad) starved(grants map[string]int) (owners []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, owner := range l.owner {
+	for _, owner := range l.owners {
 		if l.grants[owner] <= grants[owner] {
 			owners = append(owners, owner)
 		}
@@ -155,21 +155,23 @@ func (l *queueLoad) grantCounts() map[string]int {
 // longestGaps returns the most grants that went to others while one owner waited: before its first grant, and after it.
 // With the grants a b c a, for example, c has a first gap of 2, and a has a later gap of 2.
 func (l *queueLoad) longestGaps() (first, later gap) {
-	for _, owner := range l.owner {
-		seen, last := false, -1
+	for _, owner := range l.owners {
+		hadGrant := false
+		previous := -1 // the index of the owner's previous grant
 		// The appended grant ends the owner's last gap, so that starvation at the end counts too.
 		for i, granted := range append(slices.Clone(l.granted), owner) {
 			if granted != owner {
 				continue
 			}
 			longest := &first
-			if seen {
+			if hadGrant {
 				longest = &later
 			}
-			if n := i - last - 1; n > longest.grants {
-				*longest = gap{n, i, owner}
+			if n := i - previous - 1; n > longest.grants {
+				*longest = gap{grants: n, before: i, owner: owner}
 			}
-			seen, last = true, i
+			hadGrant = true
+			previous = i
 		}
 	}
 	return first, later

@@ -15,6 +15,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// These tests enforce the rules of rules_test.go, which lists the public packages, the layers and the forbidden
+// imports.
+
 const (
 	module = "github.com/leasenode/leasenode/"
 	root   = "../../.."
@@ -57,6 +60,7 @@ func match(patterns []string, path string) int {
 	})
 }
 
+// violations describes each dependency of p that breaks a rule.
 func violations(p pkg) []string {
 	layer := match(layers(), p.path)
 	if layer < 0 {
@@ -128,15 +132,16 @@ func TestPublicPackages(t *testing.T) {
 	}
 }
 
-// Imports by tests and by nested modules count, because they also prevent a move.
+// The top-level internal directory is for shared code. A package that only one other top-level directory imports
+// belongs in that directory. Imports by tests and by nested modules count, because they also prevent such a move.
 func TestInternalPackagesAreShared(t *testing.T) {
 	users := map[string]map[string]bool{} // the top-level directories that import each package
 	require.NoError(t, fs.WalkDir(os.DirFS(root), ".", func(name string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
-		if entry.IsDir() && name != "." &&
-			(entry.Name()[0] == '.' || entry.Name() == "node_modules" || entry.Name() == "testdata") {
+		isHidden := name != "." && entry.Name()[0] == '.'
+		if entry.IsDir() && (isHidden || entry.Name() == "node_modules" || entry.Name() == "testdata") {
 			return fs.SkipDir
 		}
 		if filepath.Ext(name) != ".go" {

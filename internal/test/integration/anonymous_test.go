@@ -31,6 +31,10 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// Anyone who can reach a node's ports can send it requests, even without credentials. This file checks that such a
+// connection cannot cost the node much memory or CPU time. TestAnonymousConnectionCostIsBounded sends each "attack", a
+// kind of abusive request, to each "target", a protocol on a port, and attack.check measures the cost.
+
 // The bounds for one connection in the first second of an attack. Allocations stand in for CPU time.
 const (
 	anonymousMemory      = 1 << 20
@@ -49,11 +53,12 @@ type attack struct {
 	then func(f *http2.Framer, stream uint32) error
 }
 
-// attacks returns the attacks by name. Their bodies start with gRPC's five-byte prefix: a
-// compression flag and a big-endian length. So "large body" announces 960 KiB, but sends only 60
-// KiB.
+// attacks returns the attacks by name. Their bodies start with gRPC's five-byte prefix: a compression flag and a
+// big-endian length.
 func attacks() map[string]attack {
 	empty := make([]byte, 5) // a gRPC message
+	announce960KiB := []byte{0, 0, 15, 0, 0}
+	truncatedGzip := []byte{1, 0, 0, 0, 2, 0x1f, 0x8b} // compressed, and has only gzip's two magic bytes
 	var many [][2]string
 	for i := range 400 {
 		many = append(many, [2]string{fmt.Sprint("h", i), ""})
@@ -75,11 +80,11 @@ func attacks() map[string]attack {
 		"large body": {
 			everyRoute: true,
 			unfinished: true,
-			body:       append([]byte{0, 0, 15, 0, 0}, make([]byte, 60<<10)...),
+			body:       append(announce960KiB, make([]byte, 60<<10)...),
 		},
 		"gzip": {
 			reads:   true,
-			body:    []byte{1, 0, 0, 0, 2, 0x1f, 0x8b},
+			body:    truncatedGzip,
 			headers: [][2]string{{"grpc-encoding", "gzip"}, {"content-encoding", "gzip"}},
 		},
 		"header bomb": {
@@ -178,8 +183,10 @@ func routesIn(t *testing.T, file, pattern string) (routes []route) {
 	return routes
 }
 
+// muxPattern matches a route of an [http.ServeMux] in Go source.
 const muxPattern = `"(?<method>GET|POST) (?<path>/[^"]*)"`
 
+// webRoutes returns the routes of the HTTP API and the web UI. It reads them from the source, to include any new route.
 func webRoutes(t *testing.T) []route {
 	routes := slices.Concat(routesIn(t, "internal/server/web/handler.go", muxPattern),
 		routesIn(t, "internal/server/web/lease.openapi.json", `"(?<path>/[^"]*)": \{\s*"(?<method>\w+)"`))
@@ -198,9 +205,9 @@ func grpcRoutes() (routes []route) {
 			service := file.Services().Get(i)
 			for j := range service.Methods().Len() {
 				routes = append(routes, route{
-					"POST",
-					fmt.Sprintf("/%s/%s", service.FullName(), service.Methods().Get(j).Name()),
-					"application/grpc",
+					method:      "POST",
+					path:        fmt.Sprintf("/%s/%s", service.FullName(), service.Methods().Get(j).Name()),
+					contentType: "application/grpc",
 				})
 			}
 		}
@@ -302,16 +309,16 @@ type attackTarget struct {
 	guarded route // a route that requires credentials; zero if there is none
 }
 
-// attackTargets returns, in order: the HTTP API over HTTP/1.1 and over HTTP/2, gRPC with each of two ALPN offers, the
-// metrics port, and the peer port.
 func attackTargets(t *testing.T) []attackTarget {
 	web := webRoutes(t)
 	methods := grpcRoutes()
 	listLeases := route{method: "GET", path: "/v1/leases"}
 	both := []string{"h2", "http/1.1"}
 	return []attackTarget{
+		// The HTTP API, over HTTP/1.1 and HTTP/2.
 		{addr: pipeAPI, alpn: []string{"http/1.1"}, encode: attack.http1, routes: web, guarded: listLeases},
 		{addr: pipeAPI, alpn: both, encode: attack.http2, routes: web, guarded: listLeases},
+		// gRPC, whether or not the client also offers HTTP/1.1.
 		{addr: pipeAPI, alpn: []string{"h2"}, encode: attack.http2, routes: methods, guarded: methods[0]},
 		{addr: pipeAPI, alpn: both, encode: attack.http2, routes: methods, guarded: methods[0]},
 		{
@@ -389,7 +396,8 @@ func TestAnonymousConnectionCostIsBounded(t *testing.T) {
 	})
 }
 
-// check sends data for a second, checks the cost, and waits until the node has dropped conn.
+// check sends data on conn for a second, and checks how much memory and how many allocations that has cost the node.
+// It then closes conn, and waits until the node's goroutines for it have ended.
 func (a attack) check(t *testing.T, name string, conn net.Conn, data []byte) {
 	measure := func() (m runtime.MemStats) {
 		synctest.Wait()
@@ -417,7 +425,9 @@ func (a attack) check(t *testing.T, name string, conn net.Conn, data []byte) {
 	after := measure()
 	runtime.KeepAlive(data)     // freeing it earlier would hide some of the node's memory
 	const stackBytes = 16 << 10 // the actual size depends on the build and on earlier tests
-	memory := int(after.HeapAlloc) - int(before.HeapAlloc) + (runtime.NumGoroutine()-goroutines)*stackBytes
+	heapGrowth := int(after.HeapAlloc) - int(before.HeapAlloc)
+	newGoroutines := runtime.NumGoroutine() - goroutines
+	memory := heapGrowth + newGoroutines*stackBytes
 	allocations := after.Mallocs - before.Mallocs
 	if memory > anonymousMemory || allocations > anonymousAllocations {
 		t.Errorf("%s: %d bytes and %d allocations, want at most %d and %d",

@@ -24,12 +24,15 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
-// The methods come from the service descriptors, so new ones are covered automatically.
+// Every gRPC method must reject a caller without an identity, and one who may only read metrics. The methods come from
+// the service descriptors, so new ones are covered automatically.
 func TestAuthorizationCoversEveryMethod(t *testing.T) {
 	t.Parallel()
 	c := newPolicyCluster(t, 1)
-	// With a token in the policy, a handshake needs no certificate.
-	c.write(fmt.Sprintf("%s  - {identities: [scraper], permissions: [metrics]}\ntokens:\n  - identity: reader\n    sha256: %x\n", policy, sha256.Sum256([]byte("secret"))))
+	const scraperRule = "  - {identities: [scraper], permissions: [metrics]}\n"
+	// If the policy has a token, a caller without a certificate gets past the TLS handshake.
+	tokens := fmt.Sprintf("tokens:\n  - identity: reader\n    sha256: %x\n", sha256.Sum256([]byte("secret")))
+	c.write(policy + scraperRule + tokens)
 	c.startAll()
 	unknown := c.emptyCaller(tlsfiles.Files{CA: filepath.Join(c.authority.dir, certs.CAFile)})
 	unauthorized := c.emptyCaller(c.authority.files("scraper"))
@@ -71,7 +74,8 @@ func (c *policyCluster) emptyCaller(files tlsfiles.Files) func(method string) er
 	}
 }
 
-// The handshake must fail with the reason, before any request.
+// A client presents an expired certificate, one from another CA, or none. The TLS handshake itself must fail, with an
+// alert that gives the reason.
 func TestTLSRejectsBadCertificatesOnEveryPort(t *testing.T) {
 	t.Parallel()
 	c := newPolicyCluster(t, 1)
@@ -85,7 +89,9 @@ func TestTLSRejectsBadCertificatesOnEveryPort(t *testing.T) {
 	foreign := newAuthority(t).files("operator")
 	foreign.CA = expired.CA
 	type port struct{ addr, protocol string }
-	all := []port{{c.APIs[0], "h2"}, {c.Peers[0].Addr, "h2"}, {c.APIs[0], "http/1.1"}, {metricsAddr, "http/1.1"}}
+	h2Ports := []port{{c.APIs[0], "h2"}, {c.Peers[0].Addr, "h2"}}
+	http1Ports := []port{{c.APIs[0], "http/1.1"}, {metricsAddr, "http/1.1"}}
+	all := slices.Concat(h2Ports, http1Ports)
 	for _, bad := range []struct {
 		files tlsfiles.Files
 		ports []port
@@ -93,7 +99,7 @@ func TestTLSRejectsBadCertificatesOnEveryPort(t *testing.T) {
 	}{
 		{expired, all, "expired certificate"},
 		{foreign, all, "unknown certificate authority"},
-		{tlsfiles.Files{CA: expired.CA}, all[:2], "certificate required"}, // HTTP rejects each request instead
+		{tlsfiles.Files{CA: expired.CA}, h2Ports, "certificate required"}, // HTTP/1.1 rejects each request instead
 	} {
 		for _, p := range bad.ports {
 			config := clientTLS(t, bad.files)
@@ -110,7 +116,8 @@ func TestTLSRejectsBadCertificatesOnEveryPort(t *testing.T) {
 	}
 }
 
-// The client certificate expires within a week, and the peer certificate a little later.
+// The node's certificate for clients expires in 6 days, and the one for its peers in 8. The node must warn only about
+// the first, which is within a week, and report its expiry as a metric.
 func TestCertificateExpiryIsReported(t *testing.T) {
 	t.Parallel()
 	const day = 24 * time.Hour
@@ -121,7 +128,8 @@ func TestCertificateExpiryIsReported(t *testing.T) {
 	observed := c.configure
 	c.configure = func(cfg *node.Config, deps *node.Deps) {
 		observed(cfg, deps)
-		cfg.TLS, cfg.PeerTLS = a.filesUntil(soon, "api", "127.0.0.1"), a.filesUntil(soon.Add(2*day), "n1", "127.0.0.1")
+		cfg.TLS = a.filesUntil(soon, "api", "127.0.0.1")
+		cfg.PeerTLS = a.filesUntil(soon.Add(2*day), "n1", "127.0.0.1")
 	}
 	c.startAll()
 	const warning = "expires soon: replace its files; no restart is needed: certificate="
@@ -132,7 +140,8 @@ func TestCertificateExpiryIsReported(t *testing.T) {
 	if ca := o.count(t, "n1", "leasenode_ca_expiry_timestamp_seconds", "client"); int64(ca) <= soon.Unix() {
 		t.Errorf("the CA expires at %v, want later than the certificate", ca)
 	}
-	if want := fmt.Sprintf(`leasenode_certificate_expiry_timestamp_seconds{certificate="client"} %g`, float64(soon.Unix())); !strings.Contains(o.metrics("n1"), want) {
+	want := fmt.Sprintf(`leasenode_certificate_expiry_timestamp_seconds{certificate="client"} %g`, float64(soon.Unix()))
+	if !strings.Contains(o.metrics("n1"), want) {
 		t.Errorf("the metrics do not have %s", want)
 	}
 }

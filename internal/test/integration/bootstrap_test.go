@@ -17,6 +17,11 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// The "bootstrap" is the step in which the initial nodes form a cluster, and store its settings, such as --max-keys.
+// observe(c, maxKeys) captures the logs and metrics of the nodes. At each start of a node, it also takes the node's
+// --max-keys from the map, so a test changes the flag by changing the map.
+
+// Three nodes start with different values of --max-keys. Each must report the mismatch instead of forming a cluster.
 func TestBootstrapRejectsMaxKeysMismatch(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
@@ -45,6 +50,7 @@ func TestBootstrapRejectsMaxKeysMismatch(t *testing.T) {
 		}
 		return strings.Contains(err.Error(), "--max-keys is 5 at n1")
 	})
+
 	// The bootstrap succeeds once n1 and n2 restart with n3's value.
 	for _, i := range []int{0, 1} {
 		cancelStart[i]()
@@ -140,6 +146,7 @@ func TestMaxKeysSurvivesRestartBeforeFirstElection(t *testing.T) {
 	o.expectMaxKeys(c, 2)
 }
 
+// A new node needs 80 MiB of free space. It must refuse to initialize a cluster with 70, and succeed with 80.
 func TestBootstrapRequiresFreeDiskSpace(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)

@@ -27,8 +27,12 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
-// A client remembers the ID of its cluster, and the highest log index that it has seen. Another ID is WRONG_CLUSTER,
-// unless that cluster was restored from the client's. The same ID with a lower index is ROLLED_BACK.
+// A cluster that was replaced, or restarted from an old copy of its data, would grant the same epochs again. So a
+// client remembers the ID of its cluster, and the highest log index that it has seen, and checks what it talks to:
+//
+//	another ID                                             fails with WRONG_CLUSTER
+//	another ID, restored from a backup of its own cluster  is accepted from then on
+//	the same ID, with a lower index                        fails with ROLLED_BACK
 
 // restoreJump is how far a restore raises the epochs. A higher epoch was therefore granted after a restore.
 const restoreJump = 1000
@@ -64,6 +68,7 @@ func (s *site) snapshot() string {
 	return dir
 }
 
+// revert restarts the node from a copy that [site.snapshot] has made.
 func (s *site) revert(snapshot string) {
 	s.Stop(0)
 	require.NoError(s.t, os.RemoveAll(s.Config(0).DataDir))
@@ -103,6 +108,7 @@ func (s *site) replaceAndRestore() {
 	restore()
 }
 
+// acquire takes key through c, whichever cluster c talks to. The site provides only the context, as it does for get.
 func (s *site) acquire(c *client.Client, key string) error {
 	_, err := c.Acquire(s.ctx, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Hour})
 	return err
@@ -156,17 +162,23 @@ func TestClusterIDMismatchIsRejectedOnEveryTransport(t *testing.T) {
 	other := startSite(t)
 	want := lease.WrongClusterError{Expected: own.id(), Actual: other.id()}
 	c := other.Client(nil, client.WithClusterID(want.Expected))
-	_, unary := c.List(own.ctx, lease.ListRequest{})
-	_, admin := c.ChangeSettings(own.ctx, map[string]uint64{"max-keys": 5})
-	_, wait := c.Acquire(own.ctx, lease.AcquireRequest{
+
+	// c expects the cluster own, but talks to other. Every kind of call must fail, and name both IDs.
+	_, unaryErr := c.List(own.ctx, lease.ListRequest{})
+	_, adminErr := c.ChangeSettings(own.ctx, map[string]uint64{"max-keys": 5})
+	_, waitErr := c.Acquire(own.ctx, lease.AcquireRequest{
 		Key:   "k",
 		Owner: "o",
 		TTL:   time.Hour,
 		Wait:  20 * time.Millisecond,
 	})
 	for name, err := range map[string]error{
-		"unary": unary, "admin": admin, "wait": wait, "call stream": own.acquire(c, "k"),
-		"watch": tryWatch(own.ctx, c, lease.WatchRequest{Sync: true}), "backup": c.Backup(own.ctx, io.Discard),
+		"unary":       unaryErr,
+		"admin":       adminErr,
+		"wait":        waitErr,
+		"call stream": own.acquire(c, "k"),
+		"watch":       tryWatch(own.ctx, c, lease.WatchRequest{Sync: true}),
+		"backup":      c.Backup(own.ctx, io.Discard),
 	} {
 		if got, ok := errors.AsType[*lease.WrongClusterError](err); !ok || *got != want {
 			t.Errorf("%s: got %v, want %v", name, err, &want)
@@ -225,6 +237,7 @@ func TestClientsFollowRestoresForwardOnly(t *testing.T) {
 	h, awaitLog := s.holder(c)
 	awaitRestored := s.run(h, "k")
 
+	// The holder rejects the new cluster. After the restore, the holder and the observer both continue in it.
 	restore := s.replace()
 	awaitLog("belongs to cluster " + s.id() + ", but the client expects cluster " + first)
 	restore()
@@ -233,9 +246,11 @@ func TestClientsFollowRestoresForwardOnly(t *testing.T) {
 		t.Errorf("observed %+v, %v, want the restored record", result, err)
 	}
 
+	// A client that expects the first cluster also follows two restores in a row.
 	s.replaceAndRestore()
-	require.NoError(t, s.get(s.Client(nil, client.WithClusterID(first)))) // two restores behind
+	require.NoError(t, s.get(s.Client(nil, client.WithClusterID(first))))
 
+	// c has moved on, and never goes back.
 	s.revert(original)
 	if err := s.get(c); lease.CodeOf(err) != lease.CodeWrongCluster {
 		t.Errorf("Get() on the replaced cluster = %v, want WRONG_CLUSTER", err)

@@ -36,8 +36,17 @@ func TestConformance(t *testing.T) {
 			cluster.configure = func(_ *node.Config, deps *node.Deps) { deps.EventLog = eventlog.Limits{Events: retainedEvents} }
 			cluster.startAll()
 			store := c.dial(cluster)
-			subject := leasetest.Subject{Store: store, Retries: true, Watcher: store, Advance: cluster.advance, Compact: cluster.compactor(store)}
-			for name, run := range map[string]func(context.Context, leasetest.Subject) []leasetest.Failure{"as a store": leasetest.Run, "as a watcher": leasetest.RunWatch} {
+			subject := leasetest.Subject{
+				Store:   store,
+				Retries: true,
+				Watcher: store,
+				Advance: cluster.advance,
+				Compact: cluster.compactor(store),
+			}
+			for name, run := range map[string]func(context.Context, leasetest.Subject) []leasetest.Failure{
+				"as a store":   leasetest.Run,
+				"as a watcher": leasetest.RunWatch,
+			} {
 				t.Run(name, func(t *testing.T) {
 					if testing.Short() && name == "as a watcher" {
 						t.Skip("mostly covered by the other watch tests")
@@ -54,17 +63,19 @@ func TestConformance(t *testing.T) {
 // retainedEvents is the size of the event log, which no single check fills.
 const retainedEvents = 500
 
-// compactor returns a function that overflows the event log of every node.
+// compactor returns a function that makes every node discard the watch events so far, by overflowing its event log.
 func (c *cluster) compactor(store lease.Store) func(context.Context) error {
 	nodes := make([]*client.Client, len(c.Peers))
 	for i := range nodes {
 		nodes[i] = c.dialOnly(i)
 	}
 	return func(ctx context.Context) error {
+		const keys = 50
+		const grantsPerKey = retainedEvents/keys/2 + 1 // each makes two events
 		var fillers sync.WaitGroup
-		errs := make([]error, 50)
+		errs := make([]error, keys)
 		for i := range errs {
-			fillers.Go(func() { errs[i] = fill(ctx, store, fmt.Sprintf("filler/%d", i), retainedEvents/len(errs)/2+1) })
+			fillers.Go(func() { errs[i] = fill(ctx, store, fmt.Sprintf("filler/%d", i), grantsPerKey) })
 		}
 		fillers.Wait()
 		for _, node := range nodes { // a new watch waits for its node to catch up

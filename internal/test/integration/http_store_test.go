@@ -190,8 +190,8 @@ func (s webStore) Renew(ctx context.Context, r lease.RenewRequest) (lease.Result
 	return withSentAt(a, err, r.Clock, sentAt)
 }
 
-// batch sends the items of all as the JSON array called name, and fills in outcomes, which has one element for each
-// item. An item whose outcome already has an error could not be encoded, and is left out.
+// batch sends a request of the form {name: [all...]}, and stores the result of all[i] in outcomes[i]. If the caller
+// could not encode an item, it has already put that error in outcomes, and batch does not send the item.
 func (s webStore) batch(
 	ctx context.Context,
 	path, name string,
@@ -517,13 +517,10 @@ func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Resul
 		case p := <-results:
 			inFlight--
 			switch {
-			// The wait goes on if the key is held, or if the node is unavailable, which matches no case.
-			case errors.As(p.err, &held):
+			case errors.As(p.err, &held): // the wait goes on
 				if r.OnAttempt != nil {
 					r.OnAttempt(p.err)
 				}
-			case p.err != nil && lease.CodeOf(p.err) != lease.CodeUnavailable:
-				return p.result, p.err
 			case p.err == nil:
 				// A caller without a clock cannot interpret SentAt, so deduct the time since then for it.
 				if r.Clock == nil {
@@ -531,6 +528,9 @@ func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Resul
 					p.result.SentAt = 0
 				}
 				return p.result, nil
+			case lease.CodeOf(p.err) == lease.CodeUnavailable: // the wait goes on
+			default:
+				return p.result, p.err
 			}
 		}
 	}

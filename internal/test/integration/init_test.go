@@ -114,6 +114,7 @@ func TestInitIsRejectedAtAWipedInitialMemberOfAGrownCluster(t *testing.T) {
 	o := observe(c, nil)
 	c.Start(0)
 	c.startEmpty(1, 2)
+	// change retries a membership change at node at until it succeeds.
 	change := func(at int, action lease.MemberAction, id string) {
 		operator := c.dial(at)
 		c.eventually(string(action)+" "+id, func(ctx context.Context) bool {
@@ -124,6 +125,7 @@ func TestInitIsRejectedAtAWipedInitialMemberOfAGrownCluster(t *testing.T) {
 		change(0, action, "n2")
 		change(0, action, "n3")
 	}
+
 	c.Stop(0)
 	require.NoError(t, os.RemoveAll(c.Config(0).DataDir))
 	c.startEmpty(0)
@@ -134,12 +136,17 @@ func TestInitIsRejectedAtAWipedInitialMemberOfAGrownCluster(t *testing.T) {
 	if lease.CodeOf(err) != lease.CodeInitRejected {
 		t.Errorf("Init() = %v, want a rejection", err)
 	}
+
+	// The right way back for n1 is to replace its former self.
 	change(1, lease.MemberReplace, "n1")
 	c.eventually("n1 is a member", func(context.Context) bool { return c.Node(0) != nil })
 }
 
 // n1 is a cluster of one. An empty n2 starts without --join, and with a member list that includes n1 but is otherwise
 // wrong. It must refuse Init, and ask to join: first as a new member, and after a wipe as its own replacement.
+//
+// Each case makes that list from n1, n2 and n3. It lacks n2, has an even or a larger number of nodes, or has another
+// address for n2.
 func TestEmptyNodeJoinsWithAnyList(t *testing.T) {
 	t.Parallel()
 	for name, list := range map[string]func(peers []node.Peer) []node.Peer{
@@ -156,7 +163,10 @@ func TestEmptyNodeJoinsWithAnyList(t *testing.T) {
 			c.InitialMembers = 1
 			c.Peers[2].Addr = "127.0.0.1:2" // n3 never runs
 			c.Start(0)
-			c.configure = func(cfg *node.Config, _ *node.Deps) { cfg.Cluster, cfg.Join = list(c.Peers), nil }
+			c.configure = func(cfg *node.Config, _ *node.Deps) {
+				cfg.Cluster = list(c.Peers)
+				cfg.Join = nil
+			}
 			operator := c.dial(0)
 			for _, action := range []lease.MemberAction{lease.MemberAdd, lease.MemberReplace} {
 				require.NoError(t, os.RemoveAll(c.Config(1).DataDir))
@@ -176,8 +186,8 @@ func TestEmptyNodeJoinsWithAnyList(t *testing.T) {
 	}
 }
 
-// A restore has four steps: it begins, sends records, finishes, and ends the hold-off. Before each, all nodes
-// restart, and must still reject an acquire.
+// A cluster that was initialized for a restore must grant nothing until that restore is over. The test sends the four
+// steps of a restore. Before each, all nodes restart, and must still reject an acquire.
 func TestInitForRestoreGrantsNothingAfterAnyStep(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
@@ -189,8 +199,8 @@ func TestInitForRestoreGrantsNothingAfterAnyStep(t *testing.T) {
 			Begin: &fsm.RestoreBegin{BaseEpoch: base, Keys: 1, Settings: fsm.DefaultSettings(), HoldOff: time.Hour},
 		},
 		{ID: "r", Records: []lease.Record{{Key: "k", Owner: "o", Epoch: 7}}},
-		{ID: "r"},
-		{EndHoldOff: true},
+		{ID: "r"},          // finishes the restore
+		{EndHoldOff: true}, // skips the wait for the old cluster's leases to expire
 	} {
 		ctx := c.within(time.Minute)
 		// Init works through any node, here n3. Repeating it in later rounds changes nothing.
@@ -209,8 +219,8 @@ func TestInitForRestoreGrantsNothingAfterAnyStep(t *testing.T) {
 		if lease.CodeOf(err) != lease.CodeRestoring {
 			t.Fatalf("Acquire() before step %d = %v, want CodeRestoring", i, err)
 		}
-		// A step with only an ID finishes a restore. "awaited" is the cluster's placeholder ID until the real restore
-		// begins, and must not be usable in that way.
+		// Until the real restore begins, the cluster waits under the placeholder ID "awaited". Finishing that
+		// placeholder must fail, or it would open an empty cluster.
 		if _, err := anyNode.Restore(ctx, fsm.EncodeRestoreStep(fsm.RestoreStep{ID: "awaited"})); err == nil {
 			t.Fatal("a restore finished without beginning")
 		}

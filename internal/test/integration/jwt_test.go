@@ -21,6 +21,15 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests authenticate clients with JWTs from a fake issuer. They use these helpers from other files:
+//
+//	policy                       the initial policy: "client" may use all keys, and "worker-1" those under orders/
+//	c.write(text)                replaces the policy file, which the nodes then reload
+//	c.policies()                 the hash of each node's policy
+//	calls()                      sample requests of worker-1, by name
+//	issuer.Token(identity, d)    a token that expires after d
+//	issuer.Project(identity, d)  the path of a token file that is rotated, as Kubernetes does
+
 // startWithIssuer starts a cluster that trusts issuer. The test fails if a node logs a JWT, which
 // is recognized by "eyJ", the start of its encoded header.
 func startWithIssuer(t *testing.T, issuer *issuertest.Issuer, nodes int) *policyCluster {
@@ -57,6 +66,8 @@ func (c *policyCluster) statusWithToken(url, token string) int {
 	return response.StatusCode
 }
 
+// The issuer stops responding after the node has fetched its signing keys. The node must still tell a valid token from
+// a forbidden and an expired one, even after a reload of the policy and after a restart.
 func TestJWTAuthenticatesDuringIssuerOutage(t *testing.T) {
 	t.Parallel()
 	issuer := issuertest.Start(t)

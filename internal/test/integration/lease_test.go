@@ -18,6 +18,7 @@ func TestEpochSurvivesSnapshotsAndRestarts(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.configure = func(_ *node.Config, deps *node.Deps) {
+		// Take snapshots often, and keep little of the log after them.
 		deps.Tuning.SnapshotBytes = 16 << 10
 		deps.Tuning.TrailingBytes = 3 << 10
 		deps.Tuning.LogRatio = 0
@@ -26,6 +27,8 @@ func TestEpochSurvivesSnapshotsAndRestarts(t *testing.T) {
 	lagging := (c.leader() + 1) % 3
 	client := c.dial()
 	const key = "for/ever"
+	// cycle acquires, forgets and releases the key once for each epoch in the range. A forget declares that the
+	// key's data was erased, and records its epoch in ForgottenAtEpoch.
 	cycle := func(from, to uint64) {
 		t.Helper()
 		for epoch := from; epoch <= to; epoch++ {

@@ -63,9 +63,9 @@ func startLogCluster(t *testing.T, tailMiB uint64) *logCluster {
 		inner(cfg, deps)
 		cfg.SnapshotMiB = 1
 		cfg.LogTailMiB = tailMiB
-		inner := deps.NewTransport
+		newTransport := deps.NewTransport
 		deps.NewTransport = func(port *peer.Port, logger hclog.Logger) raftnet.Transport {
-			return &countingTransport{inner(port, logger), &c.sent}
+			return &countingTransport{newTransport(port, logger), &c.sent}
 		}
 	}
 	c.startAll()
@@ -165,12 +165,14 @@ func (c *logCluster) writeToSnapshot() {
 	leader := c.leader()
 	noneDue := func(context.Context) bool { return c.gauge(leader, replay) < 1<<20 }
 	c.eventually("no earlier snapshot is pending", noneDue)
-	for before := 0.0; ; c.write(128) {
+	before := 0.0
+	for {
 		now := c.gauge(leader, replay)
 		if now < before || now >= 1<<20 { // a snapshot has lowered the gauge, or is due
 			break
 		}
 		before = now
+		c.write(128)
 	}
 	c.eventually("the snapshot is taken", noneDue)
 }
@@ -182,6 +184,8 @@ func TestFollowerCatchesUpFromLogTail(t *testing.T) {
 	}
 	t.Parallel()
 	c := startLogCluster(t, 2)
+
+	// The follower misses about 1 MiB, which fits in the tail of 2 MiB.
 	c.write(1 << 10)
 	behind := (c.leader() + 1) % 3
 	c.awaitCatchUp(behind)
@@ -193,6 +197,8 @@ func TestFollowerCatchesUpFromLogTail(t *testing.T) {
 	if got := c.sent.Load() - before; got != 0 {
 		t.Errorf("a follower within the log tail received %d snapshots, want 0", got)
 	}
+
+	// The follower misses 5 MiB, which does not fit.
 	c.Stop(behind)
 	before = c.sent.Load()
 	c.write(5 << 10)
@@ -236,7 +242,7 @@ func TestLogStoreMismatchFailsStartup(t *testing.T) {
 		t.Run(string(kind), func(t *testing.T) {
 			t.Parallel()
 			c := newCluster(t, 1)
-			wanted := kind
+			wanted := kind // the value of --log-store at the next start
 			c.configure = func(cfg *node.Config, _ *node.Deps) { cfg.LogStore = wanted }
 			c.startAll()
 			granted, err := c.dial(0).Acquire(c.within(time.Minute), lease.AcquireRequest{
@@ -266,11 +272,14 @@ func TestLogStoreMismatchFailsStartup(t *testing.T) {
 	}
 }
 
+// The snapshot directory of a running node is deleted. The node must take a new snapshot, and keep its keys through a
+// restart.
 func TestDeletedSnapshotIsTakenAgain(t *testing.T) {
 	t.Parallel()
 	c := &logCluster{cluster: newCluster(t, 1)}
 	c.telemetry = observe(c.cluster, nil)
-	observed, snapshots := c.configure, ""
+	observed := c.configure
+	var snapshots string // the directory
 	c.configure = func(cfg *node.Config, deps *node.Deps) {
 		observed(cfg, deps)
 		cfg.SnapshotMiB = 1

@@ -28,6 +28,10 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// A policy grants permissions to identities, which come from a client's certificate or token. c.as(identity, i) is a
+// gRPC client of node i, and c.httpStore(identity, i) an HTTP client. calls() and webCalls() list a named request of
+// each kind. c.within(d) is a context with a timeout.
+
 // policy is the initial policy of a policyCluster. "client" is the identity of c.dial().
 const policy = `
 rules:
@@ -123,6 +127,8 @@ func TestHTTPRequiresAuthentication(t *testing.T) {
 			t.Errorf("%s = %d, %s, want 401", r.name, code, text)
 		}
 	}
+
+	// A token that the policy lists gives access.
 	c.write(fmt.Sprintf("%s\ntokens:\n  - identity: reader\n    sha256: %x\n", policy, sha256.Sum256([]byte("secret"))))
 	c.eventually("the token is known", func(ctx context.Context) bool {
 		request, err := http.NewRequestWithContext(ctx, http.MethodGet, anonymous.base+"/v1/leases", nil)
@@ -262,6 +268,8 @@ func TestPolicyReloadRevokesPermissions(t *testing.T) {
 	})
 	require.NoError(t, err)
 	renew := lease.RenewRequest{Key: "orders/7", Owner: "worker-1", Epoch: held.Record.Epoch, TTL: time.Hour}
+
+	// Start the watch and the wait.
 	ended := make(chan error, 2)
 	watching := make(chan struct{})
 	go func() {
@@ -284,6 +292,7 @@ func TestPolicyReloadRevokesPermissions(t *testing.T) {
 		ended <- err
 	}()
 
+	// A policy with a typo is ignored.
 	hash := c.policies()[0]
 	c.write(strings.Replace(policy, "permissions: [hold, read]", "permissions: [hodl]", 1))
 	c.eventually("all nodes log the invalid policy", func(context.Context) bool {
@@ -292,6 +301,8 @@ func TestPolicyReloadRevokesPermissions(t *testing.T) {
 	if _, err := worker.Renew(c.within(time.Minute), renew); err != nil {
 		t.Errorf("Renew() after an invalid policy: %v", err)
 	}
+
+	// worker-1 loses its permissions.
 	c.write(strings.Replace(policy, "worker-1", "worker-9", 1))
 	for range 2 {
 		if err := <-ended; !permissionRevoked(err) {
@@ -428,6 +439,8 @@ func TestTokenRotation(t *testing.T) {
 		})
 		return err == nil
 	})
+
+	// Replace the token in both the file and the policy, while the client keeps renewing.
 	second := withToken("s3cret-2")
 	parsed, err := access.Parse([]byte(second))
 	require.NoError(t, err)

@@ -16,6 +16,9 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// These tests add quotas to the access policy of a real cluster. c.as(identity, i) is a client of node i that
+// authenticates as identity.
+
 // startWithQuota returns a cluster of three, and a function that waits until any node has a metric.
 func startWithQuota(t *testing.T, quota string) (c *policyCluster, awaitMetric func(string)) {
 	c = newPolicyCluster(t, 3)
@@ -40,6 +43,8 @@ func orderRequest(n int) lease.AcquireRequest {
 	return lease.AcquireRequest{Key: fmt.Sprint("orders/", n), Owner: "worker-1", TTL: time.Minute}
 }
 
+// Twelve acquires of new keys, half of which may wait, are spread over all nodes. Exactly five must succeed. After the
+// leader restarts, twelve more must all be rejected.
 func TestKeyQuotaIsClusterWide(t *testing.T) {
 	t.Parallel()
 	c, awaitMetric := startWithQuota(t, "{prefix: orders/, keys: 5}")
@@ -72,6 +77,8 @@ func TestKeyQuotaIsClusterWide(t *testing.T) {
 	awaitMetric(`leasenode_quota_rejections_total{identity="worker-1",quota="keys"}`)
 }
 
+// The quota is two keys, and five are acquired, each an hour after the previous. That works only if the cluster makes
+// room by "retiring" (deleting) the keys whose leases have expired.
 func TestKeyQuotaRetiresFreeKeys(t *testing.T) {
 	t.Parallel()
 	c := newPolicyCluster(t, 3)
@@ -132,6 +139,8 @@ func TestWaiterAndWatchQuotas(t *testing.T) {
 	}
 }
 
+// worker-1 exceeds its request rate, so that its acquires and reads are rejected. It must still be able to renew and
+// release a lease, which another identity has acquired in its name.
 func TestRateQuotaSparesRenewalsAndReleases(t *testing.T) {
 	t.Parallel()
 	c, _ := startWithQuota(t, "{identities: [worker-1], requests_per_second: 1}")
@@ -155,6 +164,8 @@ func TestRateQuotaSparesRenewalsAndReleases(t *testing.T) {
 	assert.NoError(t, err)
 }
 
+// Only successful renewals are free. A batch has 200 renewals of leases that do not exist, followed by a valid one. The
+// invalid renewals must exceed the rate at every node, but the valid one must always succeed.
 func TestRateQuotaChargesFailedRenewals(t *testing.T) {
 	t.Parallel()
 	c, awaitMetric := startWithQuota(t, "{identities: [worker-1], requests_per_second: 1}")
@@ -162,7 +173,7 @@ func TestRateQuotaChargesFailedRenewals(t *testing.T) {
 	req := orderRequest(0)
 	_, err := c.as("client", 0).Acquire(ctx, req)
 	require.NoError(t, err)
-	var renewals []lease.RenewRequest // only the last names a lease
+	var renewals []lease.RenewRequest
 	for i := 200; i >= 0; i-- {
 		renewals = append(renewals, lease.RenewRequest{
 			Key:   orderRequest(i).Key,

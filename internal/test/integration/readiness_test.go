@@ -32,6 +32,8 @@ func (c *cluster) awaitHealth(i int, want client.Health) {
 	})
 }
 
+// A follower whose disk is full cannot store entries. It must report that it is not ready, and end its watches, which
+// would otherwise fall silent. It must recover when it has space again.
 func TestFollowerWithAFullDiskIsStalledUntilItHasSpace(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
@@ -54,6 +56,7 @@ func TestFollowerWithAFullDiskIsStalledUntilItHasSpace(t *testing.T) {
 	leases := leasepb.NewLeaseServiceClient(c.raw(follower))
 	var stream leasepb.LeaseService_WatchClient
 	var position string
+	// watch opens stream, and reads its first message. Later calls resume at the position of the first call.
 	watch := func() (err error) {
 		stream, err = leases.Watch(c.within(time.Minute), &leasepb.WatchRequest{After: position})
 		if err != nil {
@@ -98,7 +101,8 @@ func (d gatedDisk) Write(c storage.LogChange) error {
 	return d.Backend.Write(c)
 }
 
-// No peer is ahead of the leader here, as when all nodes hang at the same entry.
+// The leader's disk hangs, so it must report that it is not ready. It has no peers, so it cannot notice by falling
+// behind them. The same holds when all nodes of a cluster hang at the same entry.
 func TestBlockedLeaderIsNotReady(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)

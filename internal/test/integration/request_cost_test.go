@@ -21,14 +21,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The count covers the whole process, a client and three nodes, so the test must not be parallel.
-// Background work and small batches only add to it, so the best round counts.
+// An acquire may allocate at most 135 objects, in the client and all three nodes together. The test counts those of the
+// whole process, so it must not be parallel. Background work and small batches can only raise the count, so the best of
+// five rounds is used.
 func TestAcquireAllocationsAreBounded(t *testing.T) {
 	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
 		t.Skip("the race detector changes escape analysis and drops pooled objects")
 	}
-	// A round fills the state machine's write buffer twice.
-	const rounds, callers, callsEach, limit = 5, 512, 4, 135.0
+	const (
+		limit  = 135.0
+		rounds = 5
+		// A round has enough calls to fill the state machine's write buffer twice.
+		callers, callsEach = 512, 4
+	)
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // the size of batches depends on it
 	c := startCluster(t, 3)
 	cl := c.dialOnly(c.leader())
@@ -70,8 +75,9 @@ func (c *recordingConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// With a dynamic flow-control window, the client would receive the node's pings, or the
-// acknowledgments of its own. Unlike keepalives, they have a payload.
+// By default, gRPC tunes its HTTP/2 flow-control window by sending pings along with the calls. Both the client and the
+// node must have that turned off. The test makes five calls, and parses the frames that the client has received. A ping
+// of either side would show there, directly or as an acknowledgment. Unlike a keepalive, such a ping has a payload.
 func TestCallsCauseNoWindowPings(t *testing.T) {
 	t.Parallel()
 	const calls = 5

@@ -14,10 +14,16 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
-// Waiters beyond the memory limit are rejected, and renewals still succeed.
+// One client floods a node with acquires that wait for a held key. The node must reject those beyond its memory limit,
+// still serve the owner's renewal, and free all the memory afterward.
 func TestWaiterMemoryIsLimited(t *testing.T) {
 	t.Parallel()
-	const waiters = 60 // each uses over 16 KiB of a 307 KiB budget
+	const (
+		// The node has 1 MiB for calls, of which a quarter is reserved for renewals. One client can get 4/5 of the
+		// rest, and its new waiters only half of that: 307 KiB.
+		waiterLimit = (768 << 10) * 2 / 5
+		waiters     = 60 // each counts as over 16 KiB, so fewer than 20 fit
+	)
 	c := newCluster(t, 3)
 	o := observe(c, nil)
 	inner := c.configure
@@ -30,6 +36,7 @@ func TestWaiterMemoryIsLimited(t *testing.T) {
 	a, err := holder.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Minute})
 	require.NoError(t, err)
 	leader := c.leader()
+	// used returns the bytes that the calls at node i count as.
 	used := func(i int) float64 { return o.count(t, c.Peers[i].ID, "leasenode_call_bytes") }
 	for name, at := range map[string]int{"at the leader": leader, "at a follower": (leader + 1) % 3} {
 		t.Run(name, func(t *testing.T) {
@@ -38,14 +45,16 @@ func TestWaiterMemoryIsLimited(t *testing.T) {
 			var waiting sync.WaitGroup
 			client := c.dialOnly(at)
 			countRejection := func(err error) {
-				if exhausted, ok := errors.AsType[*lease.ExhaustedError](err); ok && exhausted.Limit == 768<<10*2/5 {
+				if exhausted, ok := errors.AsType[*lease.ExhaustedError](err); ok && exhausted.Limit == waiterLimit {
 					rejected.Add(1)
 				}
 			}
+			// The client retries a rejection, so only OnAttempt sees it.
+			wait := lease.AcquireRequest{
+				Key: "k", Owner: "other", TTL: time.Minute, Wait: time.Minute, OnAttempt: countRejection,
+			}
 			for range waiters {
-				waiting.Go(func() { // the client retries a rejection
-					_, _ = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "other", TTL: time.Minute, Wait: time.Minute, OnAttempt: countRejection})
-				})
+				waiting.Go(func() { _, _ = client.Acquire(ctx, wait) })
 			}
 			c.eventually("the budget is exhausted", func(context.Context) bool { return rejected.Load() > 0 && used(at) > 280<<10 })
 			if got := used(at); got > 1<<20 {

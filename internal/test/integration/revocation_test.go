@@ -25,6 +25,8 @@ import (
 func TestCARemovalClosesConnections(t *testing.T) {
 	t.Parallel()
 	c := newPolicyCluster(t, 3)
+
+	// n3 and one client get certificates from a second CA. At first, both CA files have both CAs.
 	revoked := newAuthority(t)
 	trusted := filepath.Join(c.authority.dir, certs.CAFile)
 	revokedCA := filepath.Join(revoked.dir, certs.CAFile)
@@ -42,8 +44,8 @@ func TestCARemovalClosesConnections(t *testing.T) {
 		}
 	}
 	c.startAll()
-	reader := c.with(revokedClient, 0)
-	throughPeer := c.as("reader", 2)
+	reader := c.with(revokedClient, 0) // a client of the second CA, at n1
+	throughPeer := c.as("reader", 2)   // a client of the first CA, at n3
 	admin := c.dial(0, 1)
 	for _, store := range []*client.Client{reader, throughPeer} {
 		c.eventually("the client is served", func(ctx context.Context) bool { return calls()["get"](ctx, store) == nil })
@@ -51,6 +53,7 @@ func TestCARemovalClosesConnections(t *testing.T) {
 	revokedWatch := c.watchByHTTP(revokedClient)
 	trustedWatch := c.watchByHTTP(c.authority.files("reader"))
 
+	// Remove the second CA.
 	write(t, trusted, kept)
 	if events, err := io.ReadAll(revokedWatch); err == nil || errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("the revoked client's watch ended with %v after %q, want a closed connection", err, events)
@@ -61,9 +64,12 @@ func TestCARemovalClosesConnections(t *testing.T) {
 		})
 	}
 	c.eventually("the others do not reach the revoked node", func(ctx context.Context) bool {
+		// A member has no Policy in the status if it has not responded.
 		status, err := admin.Status(ctx)
 		return err == nil && len(status.Members) == 3 && status.Members[0].Healthy && status.Members[2].Policy == ""
 	})
+
+	// The trusted watch must still be open, and so end cleanly when its node stops.
 	c.Stop(0)
 	if _, err := io.ReadAll(trustedWatch); err != nil {
 		t.Errorf("the trusted client was disconnected: %v", err)
@@ -100,12 +106,17 @@ func TestHolderWithoutPermissionFencesBeforeExpiry(t *testing.T) {
 	defer h.Close()
 	held, err := h.Acquire(c.within(time.Minute), "orders/7")
 	require.NoError(t, err)
+
+	// Remove the holder from the policy.
 	hash := c.policies()[0]
 	c.write(strings.Replace(policy, "worker-1", "worker-9", 1))
 	c.eventually("the node has the new policy", func(context.Context) bool { return c.policies()[0] != hash })
 	if err := held.Renew(c.within(time.Minute)); lease.CodeOf(err) != lease.CodeForbidden {
 		t.Errorf("Renew() = %v, want it denied", err)
 	}
+
+	// acquireAfter advances the clocks of both the holder and the cluster, and lets another owner try to acquire the
+	// key.
 	acquireAfter := func(d time.Duration) error {
 		clock.skipped.Add(int64(d))
 		require.NoError(t, c.advance(c.within(time.Minute), d))

@@ -20,7 +20,8 @@ import (
 // may read. c.as(identity, i) is a client of node i, c.write replaces the policy, and orderRequest(n) is worker-1's
 // request for orders/n.
 //
-// A renewal that names a session attaches the lease to it. A session no longer extends a lease that is "detached".
+// A renewal that names a session attaches the lease to it. A session no longer extends a lease that is "detached". The
+// response to the session's renewal lists the detached keys, until a later renewal acknowledges them.
 
 // openWorkerSession opens a session of worker-1, and returns the request that renews it.
 func openWorkerSession(c *policyCluster, store lease.Store) lease.RenewSessionRequest {
@@ -44,8 +45,8 @@ func TestSessionBelongsToOneIdentityThroughEveryNode(t *testing.T) {
 	attach := lease.RenewRequest{Key: req.Key, Owner: req.Owner, Epoch: 1, TTL: req.TTL, Session: session.Session}
 	for _, caller := range []struct {
 		identity string
-		attached lease.SessionID
-		code     lease.Code
+		attached lease.SessionID // the lease's session after its renewal, or 0
+		code     lease.Code      // the error of the session's renewal, if any
 	}{
 		{identity: "client", code: lease.CodeSessionLost},
 		{identity: "worker-1", attached: session.Session},
@@ -62,6 +63,8 @@ func TestSessionBelongsToOneIdentityThroughEveryNode(t *testing.T) {
 			}
 		}
 	}
+
+	// The list of sessions shows the identity, and the one lease.
 	page, err := c.as("reader", (c.leader()+1)%3).Sessions(ctx, lease.SessionsRequest{
 		After:    session.Session - 1,
 		PageSize: 1,
@@ -101,6 +104,8 @@ func TestRevocationDetachesEveryForbiddenKey(t *testing.T) {
 		})
 	}
 	require.NoError(t, attaching.Wait())
+
+	// Narrow worker-1's permission to orders/0, and wait until all nodes have that policy.
 	narrowed := strings.Replace(policy, `["orders/*"]`, `[orders/0]`, 1)
 	// "eraser" may now hold an unrelated key, so that its attempt to renew the session gets past the policy.
 	c.write(narrowed + "  - {identities: [eraser], permissions: [hold], keys: [other]}\n")
@@ -111,6 +116,8 @@ func TestRevocationDetachesEveryForbiddenKey(t *testing.T) {
 			return lease.CodeOf(err) == lease.CodeForbidden
 		})
 	}
+
+	// Another identity cannot cause the detachments.
 	last := slices.Max(keys)
 	_, err := c.as("eraser", 0).RenewSession(ctx, session)
 	require.Equal(t, lease.CodeSessionLost, lease.CodeOf(err))
@@ -118,6 +125,7 @@ func TestRevocationDetachesEveryForbiddenKey(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, session.Session, before.Record.Session, "another identity must detach nothing")
 
+	// The owner's renewal does. It also carries a release of a forbidden key, which must have no effect.
 	session.Releases = []lease.ReleaseRequest{{Key: last, Owner: "worker-1", Epoch: 1}}
 	result, err := worker.RenewSession(ctx, session)
 	require.NoError(t, err)
@@ -155,10 +163,11 @@ func TestSessionHolderLearnsOfReleaseByAnotherProcess(t *testing.T) {
 			r = result.Record
 			return err == nil && r.Session != 0
 		})
+		acknowledged := uint64(i) // no detachment in the first round, and that of the release in the second
 		_, err = other.RenewSession(ctx, lease.RenewSessionRequest{
 			Session:      r.Session,
 			Owner:        r.Owner,
-			Acknowledged: uint64(i),
+			Acknowledged: acknowledged,
 			Releases:     []lease.ReleaseRequest{{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch}},
 		})
 		require.NoError(t, err)
@@ -170,7 +179,8 @@ func TestSessionHolderLearnsOfReleaseByAnotherProcess(t *testing.T) {
 	}
 }
 
-// A holder has orders/0, orders/1 and orders/2 in one session, and loses its permission for orders/1.
+// A holder has orders/0, orders/1 and orders/2 in one session, and loses its permission for orders/1. Only that lease
+// must leave the session, and stop being extended.
 func TestRevocationEndsOneLeaseOfSession(t *testing.T) {
 	t.Parallel()
 	c := startPolicyCluster(t)
@@ -188,6 +198,7 @@ func TestRevocationEndsOneLeaseOfSession(t *testing.T) {
 		_, err := h.Acquire(ctx, orderRequest(i).Key)
 		require.NoError(t, err)
 	}
+	// await lets the holder renew until the condition holds for records, the latest listing of the three keys.
 	var records []lease.Record
 	await := func(what string, holds func() bool) {
 		t.Helper()
@@ -212,6 +223,7 @@ func TestRevocationEndsOneLeaseOfSession(t *testing.T) {
 	})
 }
 
+// worker-1 may have two sessions. It tries to open more through each node, and must end up with two in total.
 func TestSessionQuotaIsClusterWide(t *testing.T) {
 	t.Parallel()
 	c, awaitMetric := startWithQuota(t, "{identities: [worker-1], sessions: 2}")
@@ -235,8 +247,9 @@ func TestSessionQuotaIsClusterWide(t *testing.T) {
 	openWorkerSession(c, c.as("client", 0)) // another identity is not limited
 }
 
-// Failed releases count against the rate quota, and each session renewal here carries far more than it allows. The
-// session must still be renewed, and a missing one must still be reported as lost. Opening a session is not exempt.
+// A session's renewal can carry releases, and those that fail count against the rate quota. Here each renewal carries
+// far more failing releases than the quota allows. The session must be renewed all the same, and the renewal of a
+// missing session must still report it as lost. Only opening a session is rejected.
 func TestRateQuotaSparesSessionRenewals(t *testing.T) {
 	t.Parallel()
 	c, awaitMetric := startWithQuota(t, "{identities: [worker-1], requests_per_second: 1, burst: 10}")
@@ -248,7 +261,9 @@ func TestRateQuotaSparesSessionRenewals(t *testing.T) {
 		session = lease.RenewSessionRequest{Session: opened.Session.ID, Owner: "worker-1"}
 		return err == nil
 	})
-	for i := range lease.MaxBatchRelease { // they all fail, and do not fit on a call stream
+	// These keys were never acquired, so all the releases fail. They also make the request too large for a call stream,
+	// on which the client normally sends its calls.
+	for i := range lease.MaxBatchRelease {
 		session.Releases = append(session.Releases, lease.ReleaseRequest{
 			Key:   orderRequest(i).Key,
 			Owner: "worker-1",

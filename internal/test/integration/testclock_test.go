@@ -12,9 +12,17 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
+// With a "test clock", the cluster clock stands still until a test advances it. To keep that out of production, such a
+// node must refuse to start if any of its addresses is not a loopback address.
 func TestTestClockRequiresLoopback(t *testing.T) {
 	t.Parallel()
-	loopback := node.Config{ID: "n1", DataDir: t.TempDir(), PeerAddr: "127.0.0.1:1", APIAddr: "127.0.0.1:1", Cluster: []node.Peer{{ID: "n1", Addr: "127.0.0.1:1"}}}
+	loopback := node.Config{
+		ID:       "n1",
+		DataDir:  t.TempDir(),
+		PeerAddr: "127.0.0.1:1",
+		APIAddr:  "127.0.0.1:1",
+		Cluster:  []node.Peer{{ID: "n1", Addr: "127.0.0.1:1"}},
+	}
 	for flag, change := range map[string]func(*node.Config){
 		"peer-addr":   func(c *node.Config) { c.PeerAddr = "10.0.0.1:1" },
 		"api-addr":    func(c *node.Config) { c.APIAddr = "localhost.example:1" },
@@ -53,7 +61,8 @@ func (w cancelOn) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// The node logs the reason, and does not become pending.
+// n2 asks to join n1, and only one of them has a test clock. The rejection must be logged, and n1 must not list n2 as
+// waiting to join. n2 would keep trying, so the log message cancels its start.
 func TestJoinRejectsTestClockMismatch(t *testing.T) {
 	t.Parallel()
 	for _, withTestClock := range []string{"n1", "n2"} {

@@ -13,14 +13,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// This file has the helpers of the watch tests. A watch can begin with a "listing", which is the current record of
+// each key, and then delivers events. Its "position" is the log index up to which it has delivered everything.
+
 // watched accumulates the updates of a watch.
 type watched struct {
-	events   []lease.Event
-	records  map[string]lease.Record // of the latest listing
-	synced   lease.Position
-	position lease.Position
-	// positions has every position received.
-	positions []lease.Position
+	events    []lease.Event
+	records   map[string]lease.Record // of the latest listing
+	synced    lease.Position          // where that listing was complete
+	position  lease.Position          // the latest
+	positions []lease.Position        // every position received
 }
 
 // watchTo reads a watch until its position reaches index.
@@ -102,8 +104,8 @@ func (c *cluster) runLifecycles(client *client.Client, prefix string, keys int) 
 	}
 }
 
-// checkHistory checks that the events of each key match its history, plus the expiries of unreleased
-// leases.
+// checkHistory checks that the events of each key match the key's history after the log index after. A history has no
+// expiries, so each expiry event is instead compared with the lease that the earlier events describe.
 func (c *cluster) checkHistory(events []lease.Event, after uint64, keys []string) {
 	c.t.Helper()
 	client := c.dial()
@@ -122,6 +124,8 @@ func (c *cluster) checkHistory(events []lease.Event, after uint64, keys []string
 				)
 			}
 		}
+
+		// until and held describe the key's lease after the events so far.
 		until := lease.Instant(0)
 		held := false
 		for _, e := range events {
@@ -138,7 +142,8 @@ func (c *cluster) checkHistory(events []lease.Event, after uint64, keys []string
 			if held && e.Kind == lease.Acquired {
 				c.t.Errorf("grant %+v before the previous lease ended", e)
 			}
-			until, held = e.Record.LeaseUntil, e.Kind != lease.Released
+			until = e.Record.LeaseUntil
+			held = e.Kind != lease.Released
 			got = append(got, fmt.Sprintf("%d %v %s %d at %d", e.Index, e.Kind, e.Record.Owner, e.Record.Epoch, e.At))
 		}
 		if !slices.Equal(got, want) {
@@ -168,8 +173,8 @@ func count(events []lease.Event, kind lease.EventKind) (n int) {
 	return n
 }
 
-// checkListing checks that the events continue from the listing, and that together they produce the
-// final state.
+// checkListing applies the events of w to its listing. Each event must follow from the previous record of its key, and
+// the result must equal final. With the selection HeldOnly, the listing omits the keys that were free.
 func (c *cluster) checkListing(w *watched, final map[string]lease.Record, selection lease.Selection) {
 	c.t.Helper()
 	c.t.Logf("%d records at %d, %d events", len(w.records), w.synced.Index, len(w.events))
@@ -180,24 +185,36 @@ func (c *cluster) checkListing(w *watched, final map[string]lease.Record, select
 	for _, e := range w.events {
 		before := state[e.Record.Key]
 		if selection == lease.HeldOnly && before.Epoch == 0 {
-			before = e.Record // omitted from the listing
+			// The key is not listed, so assume a lease of the previous epoch that has ended.
+			before = e.Record
 			before.Epoch -= 1
 			before.LeaseUntil = 0
 		}
 		switch {
 		case e.Index <= w.synced.Index:
 			c.t.Errorf("event = %+v, want an index after the listing at %v", e, w.synced)
-		case e.Kind == lease.Acquired && e.Record.Epoch != before.Epoch+1,
-			e.Kind != lease.Acquired && e.Record.Epoch != before.Epoch,
-			e.Kind == lease.Acquired && !before.ExpiredAt(e.At),
-			e.Kind == lease.Expired && !reflect.DeepEqual(e.Record, before):
+		case !eventFollows(before, e):
 			c.t.Errorf("event %+v is inconsistent with the previous record %+v", e, before)
 		}
 		state[e.Record.Key] = e.Record
 	}
 	for key, r := range final {
-		if got, seen := state[key]; !reflect.DeepEqual(got, r) && (seen || selection == lease.AllRecords) {
+		got, seen := state[key]
+		mustMatch := seen || selection == lease.AllRecords
+		if mustMatch && !reflect.DeepEqual(got, r) {
 			c.t.Errorf("watched state of %s = %+v, want %+v", key, got, r)
 		}
+	}
+}
+
+// eventFollows reports whether e can happen to a key whose record is before.
+func eventFollows(before lease.Record, e lease.Event) bool {
+	switch e.Kind {
+	case lease.Acquired:
+		return e.Record.Epoch == before.Epoch+1 && before.ExpiredAt(e.At)
+	case lease.Expired:
+		return reflect.DeepEqual(e.Record, before)
+	default:
+		return e.Record.Epoch == before.Epoch
 	}
 }

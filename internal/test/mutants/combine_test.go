@@ -12,6 +12,9 @@ import (
 	"github.com/leasenode/leasenode/internal/test/mutants"
 )
 
+// Combine compiles several mutants (deliberate bugs) into one program, and an environment variable selects one of them.
+// The program below prints 111 without a mutant. The mutant "constant" edits code outside a function, so Combine must
+// leave it out entirely, and selecting it changes nothing.
 func TestCombineActivatesOnlySelectedMutant(t *testing.T) {
 	const source = `package main
 const base = 10
@@ -32,7 +35,11 @@ func main() { print(sum()) }
 	if err != nil || !slices.Equal(separate, []string{"constant"}) {
 		t.Fatalf("Combine() separated %q, %v, want only constant", separate, err)
 	}
-	for name, want := range map[string]string{"one": "112", "two": "-211", "constant": "111"} {
+	for name, want := range map[string]string{
+		"one":      "112",  // 10 + 2 + 100
+		"two":      "-211", // -(10 + 1 + 200)
+		"constant": "111",
+	} {
 		cmd := exec.CommandContext(t.Context(), "go", "run", "-overlay", overlay, ".")
 		cmd.Dir = root
 		cmd.Env = append(cmd.Environ(), mutants.Selector+"="+name)

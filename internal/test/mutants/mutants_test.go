@@ -34,10 +34,10 @@ var (
 type result struct {
 	mutant mutants.Mutant
 	caught bool
-	by     string // the check
-	after  int    // seeds
-	built  time.Duration
-	ran    time.Duration
+	by     string        // the simulation's check, or the test, that has failed
+	seeds  int           // how many seeds a randomized simulation has tried
+	built  time.Duration // the time to compile
+	ran    time.Duration // the time to run; 0 if the mutant did not run
 	output string
 	err    error
 }
@@ -137,7 +137,7 @@ func runMutant(t *testing.T, root string, m mutants.Mutant, build func() (string
 	for first := 1; first <= *maxSeeds && !r.caught && r.err == nil; first += step {
 		r.run(t, dir, binary, "-test.run=^"+m.Test+"$",
 			fmt.Sprintf("-first=%d", first), fmt.Sprintf("-seeds=%d", step), "-hang="+hangTime(m))
-		r.after += step
+		r.seeds += step
 	}
 	return r
 }
@@ -184,7 +184,7 @@ func (r *result) run(t *testing.T, dir, binary string, args ...string) {
 	}
 	found := reason.FindAllStringSubmatch(r.output, -1)
 	switch {
-	case err == nil:
+	case err == nil: // the test has passed, so the mutant is not caught
 	case r.mutant.Check != "":
 		r.by = r.mutant.Check
 		r.caught = slices.ContainsFunc(found, func(match []string) bool {
@@ -209,7 +209,7 @@ func formatResults(results []result) string {
 		}
 		in := r.mutant.Test
 		if in == mutants.Seeds {
-			in = fmt.Sprintf("%d seeds", r.after)
+			in = fmt.Sprintf("%d seeds", r.seeds)
 		}
 		by := r.by
 		if !r.caught {

@@ -27,6 +27,11 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
+// A process inherits the signals that its parent ignores. DefaultSignals must break that chain:
+//
+//	sh                ignores some signals, and replaces itself with
+//	this test binary  which calls DefaultSignals (see TestMain), and starts
+//	grep              which prints its own mask of ignored signals. None of them may be left in it.
 func TestDefaultSignalsAppliesToChildren(t *testing.T) {
 	for _, ignored := range []string{"HUP", "HUP INT QUIT TERM"} {
 		parent := exec.Command("sh", "-c", `trap "" $IGNORED; exec "$0"`, os.Args[0])
@@ -42,7 +47,7 @@ func TestDefaultSignalsAppliesToChildren(t *testing.T) {
 		}
 		// Check only the signals that a shell or nohup ignores. Some CI runners also ignore the pthread signals.
 		for _, s := range []syscall.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM} {
-			if signals&(1<<(s-1)) != 0 {
+			if signals&(1<<(s-1)) != 0 { // bit 0 stands for signal 1
 				t.Errorf("started with %q ignored, its child ignores %v", ignored, s)
 			}
 		}

@@ -10,17 +10,27 @@ import (
 	"testing"
 )
 
-// CI must fail if the image tests fail, but not for lack of a container engine. Shell functions stub the
-// commands that install or start one.
+// The script .ci/engine runs a command that needs a container engine, and starts an engine if none is running. CI must
+// fail if that command fails, but not for lack of an engine. So the script must either pass on the command's exit code,
+// here 7, or print why it skips the command and succeed.
+//
+// The test replaces the programs that the script calls with shell functions. By default, they behave as on a machine
+// where Docker is installed but not running. Each case overrides some of them.
 func TestEngine(t *testing.T) {
 	if _, err := exec.LookPath("bash"); err != nil || runtime.GOOS != "linux" {
 		t.Skip("this needs Linux and bash")
 	}
-	type functions map[string]string
+	type functions map[string]string // shell code, by the name of the program that it replaces
 	const (
 		failing = `echo broken; return 1`
-		// respondsOnceStarted is a docker stub that reaches only the script's own engine.
+		// These replace docker. The script runs "docker info" to see whether an engine responds, and sets DOCKER_HOST
+		// when it starts its own.
+		neverResponds       = `[ "$1" != info ]`
 		respondsOnceStarted = `[ "$1" != info ] || [ -n "${DOCKER_HOST:-}" ]`
+		cannotRun           = `[ "$1" != run ] || return 125; ` + respondsOnceStarted
+
+		// withoutTimeout replaces timeout. It drops the options and the duration, and runs the command.
+		withoutTimeout = `while [[ $1 == [-0-9]* ]]; do shift; done; "$@"`
 	)
 	for name, c := range map[string]struct {
 		functions functions
@@ -30,19 +40,22 @@ func TestEngine(t *testing.T) {
 		"started by the script": {nil, ""},
 		"not root":              {functions{"id": "echo 1000"}, "as root"},
 		"the install fails":     {functions{"docker": failing}, "exit code 1: broken"},
-		"dockerd exits":         {functions{"docker": `[ "$1" != info ]`, "unshare": failing}, "dockerd failed to start: broken"},
-		"containers cannot run": {functions{"docker": `[ "$1" != run ] || return 125; ` + respondsOnceStarted}, "exit code 125"},
+		"dockerd exits": {
+			functions{"docker": neverResponds, "unshare": failing}, // the script starts dockerd through unshare
+			"dockerd failed to start: broken",
+		},
+		"containers cannot run": {functions{"docker": cannotRun}, "exit code 125"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			all := functions{
 				"id": "echo 0", "apt-get": failing, "micromamba": failing, "docker": respondsOnceStarted,
 				"dockerd": "true", "ip": "true", "unshare": "true", "tar": "true",
-				"timeout": `while [[ $1 == [-0-9]* ]]; do shift; done; "$@"`,
+				"timeout": withoutTimeout,
 			}
 			maps.Copy(all, c.functions)
 			cmd := exec.CommandContext(t.Context(), "bash", filepath.Join(root, ".ci/engine"), "sh", "-c", "exit 7")
 			cmd.Env = []string{"CI=true", "PATH=" + os.Getenv("PATH"), "TMPDIR=" + t.TempDir()}
-			for program, body := range all {
+			for program, body := range all { // bash imports functions from variables of this form
 				cmd.Env = append(cmd.Env, "BASH_FUNC_"+program+"%%=() { "+body+"; }")
 			}
 			out, err := cmd.CombinedOutput()

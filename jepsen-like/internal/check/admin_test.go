@@ -13,12 +13,14 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// These tests edit adminRun, a valid history with admin operations, and look at the checkers' verdict.
+// The checkers must notice when a cluster gets an administrative operation wrong. Each test case takes adminRun, a
+// valid history, makes one edit that simulates such a bug, and expects a certain violation. The operations are:
 //
-// A graceful eviction forbids renewals, so that the lease expires. An immediate one ends the lease at once. A forget
-// sets the key's floor, the epoch up to which its data is erased. A retire deletes the record of a free key, but only
-// RetireWithFloor may delete one with a floor. A local view is the interval in which a holder believes that it owns the
-// key.
+//	Evict            forbids renewals, so that the lease expires (a "graceful" eviction)
+//	EvictNow         ends the lease at once (an "immediate" eviction)
+//	Forget           sets the key's "floor", the epoch up to which its data is erased
+//	Retire           deletes the record of a free key, unless it has a floor
+//	RetireWithFloor  deletes the record even then
 //
 // The helpers are in fixture_test.go and watched_test.go:
 //
@@ -42,12 +44,14 @@ func adminRun() history.Run {
 	run := goodRun()
 	run.Ops = adminOps()
 	run.Faults = nil
+	// A local view is the interval in which a holder believes that it owns the key.
 	run.LocalViews = []history.LocalView{
 		{Holder: "a", Key: "k", Epoch: 1, From: 10 * ms, Until: 800 * ms},
 		{Holder: "b", Key: "k", Epoch: 2, From: 1110 * ms, Until: 1900 * ms},
 		{Holder: "c", Key: "k", Epoch: 3, From: 1410 * ms, Until: 1500 * ms},
 		{Holder: "a", Key: "k", Epoch: 4, From: 1910 * ms, Until: 2200 * ms},
 	}
+	// The holders write to a resource that checks their epochs. It rejects the late write of the evicted "b".
 	run.Writes = []history.Write{
 		{Seq: 1, Holder: "a", Key: "k", Token: 1, At: 300 * ms, Accepted: true},
 		{Seq: 2, Holder: "c", Key: "k", Token: 3, At: 1420 * ms, Accepted: true},
@@ -200,6 +204,7 @@ func adminOps() []history.Op {
 			Now:    at(1400 * ms),
 		},
 	}
+	// Fill in the fields that follow from the others.
 	for i := range ops {
 		o := &ops[i]
 		o.ID = i + 1
@@ -275,10 +280,18 @@ func readOfTheNextGrant() historyEdit {
 	})
 }
 
+// renumberOps closes the gaps that removed operations have left in the IDs.
+func renumberOps(r *history.Run) {
+	for i := range r.Ops {
+		r.Ops[i].ID = i + 1
+	}
+}
+
+// These edits are unusual, but valid, so no checker may object.
 func TestAdminRunPasses(t *testing.T) {
 	for name, edit := range map[string]historyEdit{
 		"unchanged": func(*history.Run) {},
-		// The listing shows "k", and then takes it back with an empty record.
+		// A watch begins with a listing of all keys. This one shows "k", and then takes it back with an empty record.
 		"a listing retracts a concurrently retired key": watch(oneWatcher, func(all []history.Watched) []history.Watched {
 			i := eventIndex(all, lease.Acquired, 4)
 			return append([]history.Watched{
@@ -296,11 +309,7 @@ func TestAdminRunPasses(t *testing.T) {
 				o.Remaining = 0
 			}),
 			without(renewalAfterEviction),
-			func(r *history.Run) {
-				for i := range r.Ops {
-					r.Ops[i].ID = i + 1
-				}
-			},
+			renumberOps,
 			watch(bothWatchers, altered(lease.Evicted, 1, func(w *history.Watched) { w.At = at(1005 * ms) })),
 		),
 		"a retire returns after a read of the next grant": all(
@@ -311,9 +320,7 @@ func TestAdminRunPasses(t *testing.T) {
 		),
 		"only admin operations are recorded": func(r *history.Run) {
 			r.Ops = slices.DeleteFunc(r.Ops, func(o history.Op) bool { return !o.Kind.IsAdmin() })
-			for i := range r.Ops {
-				r.Ops[i].ID = i + 1
-			}
+			renumberOps(r)
 		},
 	} {
 		run := adminRun()
@@ -324,7 +331,7 @@ func TestAdminRunPasses(t *testing.T) {
 	}
 }
 
-// adminEdit is an invalid edit of adminRun, with the expected violation.
+// adminEdit is an invalid edit of adminRun. The checker named check must report a violation that contains text.
 type adminEdit struct {
 	edit        historyEdit
 	check, text string
@@ -350,6 +357,7 @@ func TestAdminViolations(t *testing.T) {
 func adminResponseEdits() map[string]adminEdit {
 	const notLinearizable = "not linearizable"
 	return map[string]adminEdit{
+		// Evictions.
 		"an evicted lease is renewed": {op(renewalAfterEviction, func(o *history.Op) {
 			o.Outcome = history.OK
 			o.Changed = true
@@ -369,6 +377,8 @@ func adminResponseEdits() map[string]adminEdit {
 			o.Record.LeaseUntil = at(2105 * ms)
 			o.Remaining = 800 * ms
 		}), "linearizable", notLinearizable},
+
+		// Retirements.
 		"retired while held": {op(retireRejectedAsHeld, func(o *history.Op) {
 			o.Outcome = history.OK
 			o.Changed = true
@@ -394,6 +404,8 @@ func adminResponseEdits() map[string]adminEdit {
 			"linearizable",
 			notLinearizable,
 		},
+
+		// Floors.
 		"a floor survives": {
 			op(grantAfterRetirement, func(o *history.Op) { o.Record.ForgottenAtEpoch = 3 }),
 			"linearizable",
@@ -424,6 +436,7 @@ func adminResponseEdits() map[string]adminEdit {
 			),
 			"floor", "no floor prevents it",
 		},
+
 		// The local views of "b" and "c" overlap from 1410 ms. Only an earlier, immediate eviction of epoch 2 excuses
 		// that. The next four cases each take the excuse away.
 		"overlap after a graceful eviction": {
@@ -446,6 +459,8 @@ func adminResponseEdits() map[string]adminEdit {
 			"exclusion",
 			"two holders overlap",
 		},
+
+		// What the evicted holders believe and write. LocalViews[0] is that of epoch 1, and [1] that of epoch 2.
 		"local view outlasts its lease": {
 			func(r *history.Run) { r.LocalViews[1].Until = 2400 * ms },
 			"local-views",
@@ -465,6 +480,8 @@ func adminResponseEdits() map[string]adminEdit {
 			o.Record = evicted(rec("c", 3, 2405*ms, 0))
 			o.Remaining = 1005 * ms
 		}), "stale-reads", "an eviction that was never requested"},
+
+		// Operations that do not fit their kind.
 		"evict with an owner": {
 			op(gracefulEviction, func(o *history.Op) { o.Owner = "a" }),
 			"well-formed",
@@ -594,8 +611,8 @@ func adminEventEdits() map[string]adminEdit {
 	}
 }
 
-// alsoRenewals marks all watchers as receiving renewals. By default, only w1 does. w2 then knows every change, so the
-// listing of w1 can be checked against it.
+// alsoRenewals declares that w2 receives renewals, as w1 does. Only then does the checker know that w2 has seen every
+// change, and can compare the listing of w1 with the events of w2.
 func alsoRenewals(r *history.Run) {
 	for i := range r.Watched {
 		r.Watched[i].Renewals = true

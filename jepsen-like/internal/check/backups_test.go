@@ -10,7 +10,8 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// backedUp adds a backup requested at the given time.
+// backedUp returns an edit that adds a backup to a run. A backup is recorded like a watch that only lists records.
+// saved has the log index and the cluster time of the backup, and records are its content.
 func backedUp(requested time.Duration, saved history.Watched, records ...history.Watched) historyEdit {
 	return func(r *history.Run) {
 		saved.Mark = history.WatchSaved
@@ -26,46 +27,55 @@ func backedUp(requested time.Duration, saved history.Watched, records ...history
 	}
 }
 
-// A backup equals the state at its index, and includes everything observed before the request.
+// A backup must equal the state at its log index, and include every change that was observed before it was requested.
+// Each case adds a backup to adminRun, in which the key "k" has this history:
 //
-// In adminRun, "c" acquires the key at log index 15, and forgets at index 16, which is applied at 1455 ms and
-// acknowledged at 1460. The key is retired at index 18.
+//	index 15  1405 ms  "c" acquires it at epoch 3.
+//	index 16  1455 ms  "c" forgets it, which sets its Floor to 3. The response arrives at 1460 ms.
+//	index 18  1705 ms  It is retired, which deletes its record.
 func TestBackups(t *testing.T) {
-	forgotten := history.Watched{Key: "k", Owner: "c", Epoch: 3, LeaseUntil: at(2405 * ms), Floor: 3}
-	before := forgotten
-	before.Floor = 0
-	after16 := history.Watched{Index: 16, At: at(1455 * ms)}
-	after15 := history.Watched{Index: 15, At: at(1405 * ms)}
+	acquired := history.Watched{Key: "k", Owner: "c", Epoch: 3, LeaseUntil: at(2405 * ms)}
+	forgotten := acquired
+	forgotten.Floor = 3
+	atIndex15 := history.Watched{Index: 15, At: at(1405 * ms)}
+	atIndex16 := history.Watched{Index: 16, At: at(1455 * ms)}
+	atIndex18 := history.Watched{Index: 18, At: at(1705 * ms)}
+	const beforeForget, afterForget, afterRetire = 1454 * ms, 1470 * ms, 1800 * ms // times of the request
+
 	for name, c := range map[string]struct {
 		edit historyEdit
-		text string // empty if it passes
+		want string // a part of the violation, or empty if the backup is valid
 	}{
-		"valid": {backedUp(1470*ms, after16, forgotten), ""},
-		"requested before the change was observed": {backedUp(1454*ms, after15, before), ""},
-		"of a retired key": {
-			backedUp(1800*ms, history.Watched{Index: 18, At: at(1705 * ms)}),
-			"",
+		"valid": {edit: backedUp(afterForget, atIndex16, forgotten)},
+		"requested before the change was observed": {edit: backedUp(beforeForget, atIndex15, acquired)},
+		"of a retired key":                         {edit: backedUp(afterRetire, atIndex18)},
+
+		// The backup is outdated.
+		"behind what was acknowledged": {
+			edit: backedUp(afterForget, atIndex15, acquired),
+			want: "lacks a change acknowledged",
 		},
-		"behind what was acknowledged": {backedUp(1470*ms, after15, before), "lacks a change acknowledged"},
 		"behind a watch event": {
-			all(onlyWatched, backedUp(1470*ms, after15, before)),
-			"before it was requested",
+			edit: all(onlyWatched, backedUp(afterForget, atIndex15, acquired)), // only a watcher has seen the forget
+			want: "before it was requested",
 		},
-		"without a key":    {backedUp(1470*ms, after16), `lacks "k" at index 16`},
-		"of another state": {backedUp(1470*ms, after16, before), `has "k" at index 16`},
-		"with a retired key": {
-			backedUp(1800*ms, history.Watched{Index: 18, At: at(1705 * ms)}, forgotten),
-			`has "k" at index 18`,
-		},
+
+		// The content of the backup does not match its index.
+		"without a key":      {edit: backedUp(afterForget, atIndex16), want: `lacks "k" at index 16`},
+		"of another state":   {edit: backedUp(afterForget, atIndex16, acquired), want: `has "k" at index 16`},
+		"with a retired key": {edit: backedUp(afterRetire, atIndex18, forgotten), want: `has "k" at index 18`},
 	} {
 		run := adminRun()
 		c.edit(&run)
 		found := check.Run(run, check.Options{}).Check("watch")
-		hasViolation := slices.ContainsFunc(found.Violations, func(v check.Violation) bool {
-			return strings.Contains(v.Text, c.text)
-		})
-		if (c.text == "" && found.Status != check.Pass) || (c.text != "" && !hasViolation) {
-			t.Errorf("%s: watch check = %+v, want violation %q", name, found, c.text)
+		asExpected := found.Status == check.Pass
+		if c.want != "" {
+			asExpected = slices.ContainsFunc(found.Violations, func(v check.Violation) bool {
+				return strings.Contains(v.Text, c.want)
+			})
+		}
+		if !asExpected {
+			t.Errorf("%s: watch check = %+v, want violation %q", name, found, c.want)
 		}
 	}
 }

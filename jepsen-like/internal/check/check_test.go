@@ -18,8 +18,11 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// The checkers must raise no false alarm. historytest.Generate runs random clients against a correct in-memory store.
-// Loss is the percentage of disturbed operations, and Attempts 0 means that the number of retries is unknown.
+// The checkers examine the recorded history of a chaos run. These tests check the checkers: they must accept every
+// history of a correct cluster, however unusual, and reject those of a broken one.
+
+// historytest.Generate runs random clients against a correct in-memory store, so every history must pass. Loss is the
+// percentage of disturbed operations, and Attempts 0 means that the number of retries is unknown.
 func TestCorrectStorePasses(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		run := historytest.Generate(historytest.Setup{
@@ -78,9 +81,13 @@ func TestBrokenStoresAreCaught(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			for _, seed := range seeds {
+				clients := 10
+				if seed%2 == 1 {
+					clients = 3
+				}
 				run := historytest.Generate(historytest.Setup{
 					Seed:     seed,
-					Clients:  10 - 7*int(seed%2), // 10 or 3
+					Clients:  clients,
 					Keys:     []string{"k"},
 					Length:   60 * time.Second,
 					Loss:     15,
@@ -105,18 +112,26 @@ func TestBrokenStoresAreCaught(t *testing.T) {
 	}
 }
 
-// nearMisses returns valid runs that resemble violations.
+// nearMisses returns edits that make goodRun (fixture_test.go) resemble a violation, although it stays valid. In
+// goodRun, the TTL is 1 s, and the key "k" has three owners:
 //
-// The cases edit goodRun, in which "a" holds epoch 1 from 5 ms until its release at 505, "b" holds epoch 2 from 605
-// until it expires at 1605, and "c" holds epoch 3 from 3005 until its release at 3105. op changes one operation,
-// without removes one, and all combines edits. at converts a time to the cluster clock, and rec takes an owner, an
-// epoch, an expiry and a floor.
+//	epoch 1  "a", from 5 ms until its release at 505
+//	epoch 2  "b", from 605 ms until it expires at 1605
+//	epoch 3  "c", from 3005 ms until its release at 3105
 //
-// A run reports each change several times, so an edit must keep these consistent: the responses (Ops), the cluster's
-// own history (Stored), the final Records, the intervals in which holders believed that they owned the key
-// (LocalViews), and their Writes. An "unknown" operation got no response, and may take effect at any later time.
+// The edits are made with these helpers, where id is a constant such as bAcquires:
+//
+//	op(id, change), without(id), add(op)  change, remove or add an operation
+//	all(edits...)                         combines edits
+//	at(time)                              that time on the cluster clock
+//	rec(owner, epoch, expiry, floor)      a record of "k"; the floor is its ForgottenAtEpoch
+//
+// A run has several accounts of the same events, so an edit often has to adjust them all: the responses (Ops), the
+// cluster's own history (Stored), its final Records, the intervals in which holders believed that they owned the key
+// (LocalViews), and their Writes.
 func nearMisses() map[string]historyEdit {
 	return map[string]historyEdit{
+		// Events at the very edge of a lease, and times that are rounded to milliseconds.
 		"a lease that ends in the millisecond of the next grant": grantAtExpiry(),
 		"a renewal in the last millisecond":                      renewalAtExpiry(),
 		"a read that rounds up":                                  op(bReads, func(o *history.Op) { o.Remaining += ms }),
@@ -135,17 +150,23 @@ func nearMisses() map[string]historyEdit {
 			o.Now = at(430 * ms)
 			o.Remaining = 875 * ms
 		}),
+
+		// An "unknown" operation got no response, and may take effect at any later time.
 		"an unknown renewal took effect":                           unknownRenewalApplied(),
 		"an unknown release took effect, later":                    unknownReleaseApplied(),
 		"an unknown acquire took effect after the client had gone": unknownAcquireApplied(),
 		"a retried acquire gets its grant":                         explicitRetry(),
 		"an automatic retry gets its grant":                        automaticRetry(),
 		"a renewal after the local deadline":                       renewalAfterLocalDeadline(),
+
+		// The cluster clock may fall behind real time. Here it has advanced by only 1 ms since the release by "c".
 		"the cluster loses time": op(lastRead, func(o *history.Op) {
 			o.Now = at(3106 * ms)
 		}),
 		"a leader's clock is lost with it": clockLostWithLeader(),
-		"history that was trimmed":         func(r *history.Run) { r.Stored = r.Stored[1:] },
+
+		// A missing old entry, a failed request and an outdated response are all allowed.
+		"history that was trimmed": func(r *history.Run) { r.Stored = r.Stored[1:] },
 		"unavailable operations": add(history.Op{
 			Client:  "d",
 			Kind:    history.Acquire,
@@ -165,12 +186,12 @@ func nearMisses() map[string]historyEdit {
 			o.Now = at(0)
 			o.Remaining = 0
 		}),
+
+		// The cluster clock again. A read sees it at 3420 ms, and a later release, under a new leader, at 3400 ms.
 		"a read of a leader whose clock was lost with it": readAndRelease(
 			read{call: 3400 * ms, now: 3420 * ms}, release{call: 3495 * ms, now: 3400 * ms}),
 		// The read returns at 3310 ms, so the clock is 8 ms ahead. TestNearMissesPass allows this case a drift of 1%.
-		"a clock that is fast within the rate": func(r *history.Run) {
-			op(lastRead, func(o *history.Op) { o.Now = at(3318 * ms) })(r)
-		},
+		"a clock that is fast within the rate": op(lastRead, func(o *history.Op) { o.Now = at(3318 * ms) }),
 	}
 }
 
@@ -514,9 +535,7 @@ func TestNearMissesPass(t *testing.T) {
 			t.Parallel()
 			run := goodRun()
 			edit(&run)
-			for i := range run.Ops { // close the gaps left by removed operations
-				run.Ops[i].ID = i + 1
-			}
+			renumberOps(&run)
 			o := check.Options{Skip: map[string]string{}}
 			if run.Watched == nil {
 				o.Skip["watch"] = "no watchers"
@@ -537,17 +556,15 @@ func TestNearMissesPass(t *testing.T) {
 }
 
 // Each case removes data that the named check needs. The run must then be inconclusive, unless that check is skipped.
-// "digests" loses one of the only two digests with the same index. "well-formed" and "fencing" get a gap in the
-// numbering of the operations and the writes.
 func TestMissingDataIsInconclusive(t *testing.T) {
 	for name, strip := range map[string]historyEdit{
 		"history":     func(r *history.Run) { r.Stored = nil },
 		"durability":  func(r *history.Run) { r.Records = nil },
-		"digests":     func(r *history.Run) { r.Digests = r.Digests[1:] },
+		"digests":     func(r *history.Run) { r.Digests = r.Digests[1:] }, // leaves no two with the same index
 		"liveness":    func(r *history.Run) { r.Recoveries = nil },
 		"watch":       func(r *history.Run) { r.Watched = nil },
-		"well-formed": func(r *history.Run) { r.Ops = slices.Delete(r.Ops, 6, 7) },
-		"fencing":     func(r *history.Run) { r.Writes = r.Writes[1:] },
+		"well-formed": func(r *history.Run) { r.Ops = slices.Delete(r.Ops, 6, 7) }, // a gap in the IDs
+		"fencing":     func(r *history.Run) { r.Writes = r.Writes[1:] },            // a gap in the sequence numbers
 	} {
 		t.Run(name, func(t *testing.T) {
 			run := goodRun()

@@ -17,17 +17,15 @@ import (
 //
 //	{"op": {"kind": "renew", "outcome": "ok", "epoch": 3, ...}}
 //
-// This line has the kind "op" and the variant "renew/ok", which together are its category. The mutation that changes
-// its epoch to 4 is named "op renew/ok: epoch one more".
-//
-// In the code, a variable named kind is always the line's kind. The JSON field "kind" above is just one of its fields.
+// This line has the kind "op" and the variant "renew/ok". The mutation that changes its epoch to 4 is named
+// "op renew/ok: epoch one more".
 
 // fieldKind is the type of a field's value, which determines how the field is mutated.
 type fieldKind int
 
 const (
-	harnessTimeField fieldKind = iota
-	clusterTimeField
+	harnessTimeField fieldKind = iota // the time since the run began
+	clusterTimeField                  // a reading of the cluster clock
 	durationField
 	numberField
 	stringField
@@ -142,7 +140,7 @@ func (h *historyFile) mutations() map[string][]historyMutation {
 		for kind, content := range l {
 			list, isList := content.([]any)
 			if !isList {
-				h.mutateFields(all, location{line: i, kind: kind, at: -1}, content.(map[string]any))
+				h.mutateFields(all, location{line: i, kind: kind, at: notInList}, content.(map[string]any))
 				continue
 			}
 			for at, item := range list {
@@ -157,12 +155,15 @@ func (h *historyFile) mutations() map[string][]historyMutation {
 type location struct {
 	line int
 	kind string
-	at   int // the index in the list, or -1 if the line holds a single object
+	at   int // the index in the list, or notInList
 }
+
+// notInList is the index of an object that has a line to itself.
+const notInList = -1
 
 // objectIn returns the object at p in line l.
 func (p location) objectIn(l map[string]any) map[string]any {
-	if p.at >= 0 {
+	if p.at != notInList {
 		return l[p.kind].([]any)[p.at].(map[string]any)
 	}
 	return l[p.kind].(map[string]any)
@@ -179,7 +180,7 @@ func (h *historyFile) mutateFields(all map[string][]historyMutation, p location,
 		name := category + ": " + what
 		all[name] = append(all[name], m)
 	}
-	if p.at >= 0 {
+	if p.at != notInList {
 		// The object is an element of a list. Its line must still appear once, so times is 1, and only the list
 		// changes. resize(n) returns an edit that replaces the element with n copies of it.
 		resize := func(n int) func(map[string]any) {
@@ -196,13 +197,13 @@ func (h *historyFile) mutateFields(all map[string][]historyMutation, p location,
 		add("removed", historyMutation{times: 0})
 		add("repeated", historyMutation{times: 2})
 	}
-	// Change each field to each of its alternatives. sort is the field's type, such as numberField.
-	for field, sort := range fieldsOf[p.kind] {
+	// Change each field to each of its alternatives.
+	for field, fieldType := range fieldsOf[p.kind] {
 		if strings.HasPrefix(field, "record.") && content["record"] == nil {
 			continue
 		}
 		current := get(content, field)
-		for how, value := range h.alternatives(p.kind, field, sort, current) {
+		for how, value := range h.alternatives(p.kind, field, fieldType, current) {
 			if value != current {
 				add(field+" "+how, historyMutation{times: 1, mutate: func(l map[string]any) {
 					set(p.objectIn(l), field, value)
@@ -280,8 +281,7 @@ func (h *historyFile) alternatives(kind, field string, fieldType fieldKind, curr
 	}
 	for how, step := range steps {
 		values[how] = json.Number(fmt.Sprint(max(0, number+step)))
-		// Drop an alternative that leaves the number at 0. The caller skips unchanged values too, but would take an
-		// absent field and an explicit 0 for different ones.
+		// Writing 0 into an absent field changes nothing, although the caller would see two different values.
 		if number == 0 && values[how] == json.Number("0") {
 			delete(values, how)
 		}

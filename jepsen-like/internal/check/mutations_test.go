@@ -48,6 +48,7 @@ func TestHistoryMutationsAreCaught(t *testing.T) {
 	if err != nil || len(paths) == 0 {
 		t.Fatal("no history found:", err)
 	}
+
 	// passed has the mutations that no checker noticed: for each name, the places as "file:line".
 	passed := map[string][]string{}
 	for _, path := range paths {
@@ -91,7 +92,8 @@ func (h *historyFile) tryMutations(t *testing.T, passed map[string][]string) {
 		}
 		matched++
 		// A short test tries only every 150th kind.
-		if matched%testsize.Pick(1, 150) != 0 && *mutationFilter == "" {
+		inSample := matched%testsize.Pick(1, 150) == 0
+		if !inSample && *mutationFilter == "" {
 			continue
 		}
 		for _, m := range spread(mutations[name], *placesPerMutation) {
@@ -123,13 +125,12 @@ func spread(all []historyMutation, n int) []historyMutation {
 	return sample
 }
 
-// historyFile has each line of a history in three forms: as text (raw), as generic JSON from which mutations are
-// derived (lines), and parsed (read), so that only a mutated line has to be parsed again.
+// historyFile has each line of a history in three forms.
 type historyFile struct {
 	path    string
-	raw     [][]byte
-	lines   []map[string]any
-	read    []history.Run // each line, parsed as a run
+	raw     [][]byte         // as text
+	lines   []map[string]any // as generic JSON, from which the mutations are derived
+	read    []history.Run    // parsed, so that only a mutated line has to be parsed again
 	options check.Options
 }
 
@@ -246,9 +247,13 @@ const (
 	withinTolerance = "the change is within the tolerance of event order and clock drift"
 )
 
-// exceptions lists the mutations that may pass. A mutation's name has the form "LINE VARIANT: FIELD CHANGE". For
-// example, "op get/ok: kind get-stale" takes a successful get, and changes its kind to get-stale. A * does not match a
-// slash, so variants such as "get/ok" need */*.
+// exceptions lists the mutations that may pass. A mutation's name has the form "LINE VARIANT: FIELD CHANGE":
+//
+//	op get/ok: kind get-stale     changes the kind of a successful get to get-stale
+//	op renew/ok: epoch one more   adds 1 to the epoch of a successful renewal
+//	local_view: removed           deletes a line that says when a holder considered its lease valid
+//
+// A * does not match a slash, so variants such as "get/ok" need */*.
 var exceptions = []exception{
 	{"info: *", informational},
 	{"fault: *", faultContext},

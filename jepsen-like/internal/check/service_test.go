@@ -11,6 +11,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The "data" check looks at the responses of a user's HTTP service, to find lost or invented writes. Each case has the
+// requests of one run, and the expected status and report.
 func TestServiceData(t *testing.T) {
 	type requests = []history.Request
 	const ok, unknown, rejected, second = history.OK, history.Unknown, history.Unavailable, time.Second
@@ -42,7 +44,8 @@ func TestServiceData(t *testing.T) {
 	toTarget := add(12*second, 2, unknown)
 	toTarget.Replica = "h1" // the target of the fault
 
-	// In every case, value 1 is acknowledged at 2 s, and the fault starts at 10 s.
+	// In every case, value 1 is acknowledged at 2 s. At 10 s, the fault kills replica h1, which owns the key as "a". At
+	// 14 s, "b" takes over.
 	for name, tc := range map[string]struct {
 		requests requests
 		status   check.Status
@@ -114,10 +117,13 @@ func TestServiceData(t *testing.T) {
 			status:   check.Unknown,
 			want:     "not read at the end: k",
 		},
+
+		// The report also has the longest wait of a client after the fault, from a request to the next success. It
+		// ignores requests to the killed replica, and those that the run abandons after its final read.
 		"wait ignores a target": {
 			requests: requests{toTarget, add(20*second, 3, rejected), read(30*second, 1)},
 			status:   check.Pass,
-			want:     " 11.00 s\n",
+			want:     " 11.00 s\n", // from 20 s to 31 s
 		},
 		"abandoned at the end": {
 			requests: requests{read(30*second, 1), failedRead(31*second, unknown)},

@@ -13,6 +13,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests give the checker a handwritten run, and then edit it to contain one violation. A run has what a watcher
+// received (Watched), and the intervals in which a holder considered a lease valid (LocalViews). The renewals of a
+// session produce no events, so the checker has to infer them from when its leases expire.
+
 // Indexes in the watch entries of sessionRun, whose keys are "e", "k", "l" and "m".
 const (
 	sessionWatchBegan = iota
@@ -32,8 +36,13 @@ const (
 	sessionWatchEnded
 )
 
-// sessionRun is a valid run in which session 7 keeps keys for several TTLs. "e" is evicted, and "k"
-// and "l" expire with the session. Later, a renewal attaches "m" to session 8.
+// sessionRun returns a valid run with a TTL of 1000 ms:
+//
+//	  10 ms  "a" acquires the keys "e", "k" and "l".
+//	 300 ms  Their first renewals attach them to session 7, which then keeps them for several TTLs.
+//	3000 ms  "e" is evicted, which detaches it. It expires at 3800 ms.
+//	6000 ms  The session expires, and with it "k" and "l".
+//	7000 ms  "a" acquires "m", and then attaches it to session 8.
 func sessionRun() history.Run {
 	const noSession = 0
 	// now and until are the time of the event and the lease's expiry, in milliseconds.
@@ -76,6 +85,7 @@ func checkSessionRun(edit historyEdit) check.Verdict {
 	return check.Run(run, check.Options{})
 }
 
+// The session of "m" has not been seen to expire, so its holder may count on the lease long after its last event.
 func TestSessionExtendsLeasesWithoutEvents(t *testing.T) {
 	v := checkSessionRun(func(r *history.Run) {
 		r.LocalViews = append(r.LocalViews, history.LocalView{Holder: "a", Key: "m", Epoch: 1, From: 7100 * ms, Until: time.Minute})
@@ -92,51 +102,61 @@ func TestSessionViolations(t *testing.T) {
 		edit        historyEdit
 	}{
 		{
+			// Two owners share a session.
 			check: "sessions",
 			text:  "belongs to a",
 			edit:  func(r *history.Run) { r.Watched[lAttached].Owner = "b" },
 		},
 		{
+			// A lease is attached to a session that has expired.
 			check: "sessions",
 			text:  "the session had expired",
 			edit:  func(r *history.Run) { r.Watched[mAttached].Session = 7 },
 		},
 		{
+			// An eviction leaves its lease attached.
 			check: "sessions",
 			text:  "only a renewal",
 			edit:  func(r *history.Run) { r.Watched[eEvicted].Session = 7 },
 		},
 		{
+			// A new lease is attached from the start.
 			check: "sessions",
 			text:  "only a renewal",
 			edit:  func(r *history.Run) { r.Watched[mAcquired].Session = 8 },
 		},
 		{
+			// "l" lasts longer than its session, whose end is known from "k".
 			check: "sessions",
 			text:  "was extended after",
 			edit:  func(r *history.Run) { r.Watched[lExpired].LeaseUntil = at(6050 * ms) },
 		},
 		{
+			// "l" does not expire with its session.
 			check: "sessions",
 			text:  "no expiry event",
 			edit:  func(r *history.Run) { r.Watched = slices.Delete(r.Watched, lExpired, lExpired+1) },
 		},
 		{
+			// "k" is never attached, so it should have expired at 1300 ms.
 			check: "watch",
 			text:  "no expiry event",
 			edit:  func(r *history.Run) { r.Watched[kAttached].Session = 0 },
 		},
 		{
+			// "k" expires before the 1300 ms that its renewal has granted.
 			check: "watch",
 			text:  "it was held until",
 			edit:  func(r *history.Run) { r.Watched[kExpired].LeaseUntil = at(1200 * ms) },
 		},
 		{
+			// The holder counts on "e" after it has expired.
 			check: "local-views",
 			text:  "saw the lease end",
 			edit:  func(r *history.Run) { r.LocalViews[0].Until = 5900 * ms },
 		},
 		{
+			// "e" is evicted immediately, which its holder cannot know. But nothing has promised it 7000 ms.
 			check: "local-views",
 			text:  "longer than any response",
 			edit: func(r *history.Run) {

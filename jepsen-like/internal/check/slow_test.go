@@ -7,8 +7,11 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
-// The cluster is only slow until time 10, with one fault, which allows two elections. Events at 5 are within
-// that period, and those at 12 are after it.
+// A run can begin with a period in which disks and links are slow, but nothing fails. Meanwhile a workload, the
+// "canary", holds leases and writes. The check fails if the canary is disturbed, if a node exits, or if there are more
+// than two elections per fault.
+//
+// Here that period has one fault, and ends at time 10. So events at 5 count, and those at 12 do not.
 func TestSlow(t *testing.T) {
 	type events = []history.NodeEvent
 	canary := func(what string) history.NodeEvent { return history.NodeEvent{Node: history.Canary, What: what, At: 5} }

@@ -8,6 +8,10 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
+// With the option Application, the holders are a user's program, which reports its writes and its "local views": the
+// periods in which it considered a lease valid. With RequireEvidence, a check that had nothing to examine is Unknown
+// instead of skipped. goodRun is a valid history with three owners, and all combines edits of a history.
+
 func TestEmptyRunPassesNoCheck(t *testing.T) {
 	for _, required := range []bool{false, true} {
 		for _, c := range check.Run(history.Run{}, check.Options{Application: true, RequireEvidence: required}).Checks {
@@ -20,6 +24,7 @@ func TestEmptyRunPassesNoCheck(t *testing.T) {
 	}
 }
 
+// Only the reports of the first owner are kept, so the checks that compare owners prove nothing.
 func TestSingleOwnerIsNoEvidence(t *testing.T) {
 	run := goodRun()
 	run.LocalViews = run.LocalViews[:2]
@@ -32,9 +37,17 @@ func TestSingleOwnerIsNoEvidence(t *testing.T) {
 	}
 }
 
-// "a" holds epoch 1 until 1 s, and "b" holds epoch 2 from 2 s. Each case adds writes from 3 s on. "a" fails
-// with more than 5 rounds of late writes, at least 100 ms apart. It passes only if "b" makes 10 rounds.
+// The takeover check fails a program that keeps writing after it has lost its lease. Here "a" holds epoch 1 until 1 s,
+// and "b" holds epoch 2 from 2 s, so every write of "a" from 3 s on is late.
+//
+// A correct program can have a burst of late writes in flight, so the check counts "rounds" of writes. Rounds are at
+// least 100 ms apart, and "a" starts a new round only if "b" has written since the previous one. The result is:
+//
+//	Fail     if "a" makes more than 5 rounds, or writes after it has released the lease
+//	Pass     if "a" had the chance to fail: it has lost the lease, and kept running while "b" made 10 rounds
+//	Unknown  otherwise
 func TestTakeover(t *testing.T) {
+	// writes adds n writes with the epoch token. The first is at 3 s.
 	writes := func(holder string, token uint64, n int, every time.Duration) historyEdit {
 		return func(r *history.Run) {
 			for i := range n {
@@ -52,6 +65,7 @@ func TestTakeover(t *testing.T) {
 	}
 	successor := writes("b", 2, 1000, 10*ms)
 	release := func(r *history.Run) { r.LocalViews[0].Released = true }
+	// reacquire gives epoch 2 to "a" too. Time alone then separates the rounds of its writes with epoch 1.
 	reacquire := func(r *history.Run) { r.LocalViews[1].Holder = "a" }
 	for name, c := range map[string]struct {
 		edit historyEdit
@@ -84,6 +98,8 @@ func TestTakeover(t *testing.T) {
 	}
 }
 
+// The sequence numbers of the writes have a gap, so one write was not reported. That is allowed only for a user's
+// program.
 func TestFencingAllowsUnreportedWriteOfApplication(t *testing.T) {
 	run := goodRun()
 	run.Writes[3].Seq++
@@ -94,6 +110,7 @@ func TestFencingAllowsUnreportedWriteOfApplication(t *testing.T) {
 	}
 }
 
+// The cluster misses a recovery limit of 1 ms. If the run tests a user's program, that only makes it inconclusive.
 func TestSlowClusterDoesNotFailApplication(t *testing.T) {
 	for application, want := range map[bool]check.Status{false: check.Fail, true: check.Unknown} {
 		if got := check.Run(goodRun(), check.Options{Application: application, Recovery: ms}).Check("liveness"); got.Status != want {

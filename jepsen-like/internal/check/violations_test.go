@@ -13,14 +13,24 @@ import (
 
 // These tests check that each checker finds the violations that it is meant to find.
 //
-// The cases edit goodRun, in which "a" holds epoch 1 from 5 ms until its release at 505, "b" holds epoch 2 from 605
-// until it expires at 1605, and "c" holds epoch 3 from 3005 until its release at 3105. op changes one operation,
-// without removes one, and all combines edits. at converts a time to the cluster clock, and rec takes an owner, an
-// epoch, an expiry and a floor. only keeps just the given operations, add appends one, and stored(i, entry(...))
-// inserts an entry into the history that the cluster stores.
+// Each case is an edit of goodRun, and its name says what is wrong afterward. goodRun is a valid history of the key
+// "k", with a TTL of 1 s:
 //
-// "a" also renews at 305 ms, until 1305, and forgets at 405, which sets the key's floor (its highest erased epoch) to
-// 1. The name of a case says what is wrong after the edit.
+//	   5 ms  "a" is granted epoch 1.
+//	 305 ms  "a" renews, until 1305 ms.
+//	 405 ms  "a" "forgets", which sets the key's "floor", its highest erased epoch, to 1.
+//	 505 ms  "a" releases.
+//	 605 ms  "b" is granted epoch 2, which expires at 1605 ms.
+//	3005 ms  "c" is granted epoch 3, and releases it at 3105 ms.
+//
+// Constants such as aRenews name its operations. The cases use these helpers:
+//
+//	op(id, change), add(op)           change or append an operation
+//	without(id), only(ids...)         remove operations
+//	stored(i, entry(...))             inserts an entry into the history that the cluster stores
+//	all(edits...)                     combines edits
+//	at(time)                          converts a time to the cluster clock
+//	rec(owner, epoch, expiry, floor)  is a record of "k"
 
 func TestValidRunPasses(t *testing.T) {
 	if v := check.Run(goodRun(), check.Options{}); v.Status() != check.Pass {
@@ -159,8 +169,7 @@ func editedResponses() map[string]historyEdit {
 		"too much remains":   op(aRenews, func(o *history.Op) { o.Remaining += ms }),
 		"too little remains": op(aForgets, func(o *history.Op) { o.Remaining -= 2 * ms }),
 		"grant ends too late": op(bAcquires, func(o *history.Op) {
-			o.Record.LeaseUntil++
-			o.Record.LeaseUntil = o.Record.LeaseUntil.Add(ms)
+			o.Record.LeaseUntil = o.Record.LeaseUntil.Add(ms + time.Nanosecond)
 		}),
 		"renewal shortens":     op(aRenews, func(o *history.Op) { o.Record.LeaseUntil = at(1004 * ms) }),
 		"a read calls it free": op(bReads, func(o *history.Op) { o.Remaining = 0 }),
@@ -348,6 +357,8 @@ func editedFloors() map[string]historyEdit {
 	}
 }
 
+// editedStoredHistories returns edits of the history that the cluster stores. The "holder key" cases edit the key that
+// heldOnly adds, for which the run has no operations to compare with.
 func editedStoredHistories() map[string]historyEdit {
 	drop := func(i int) historyEdit {
 		return func(r *history.Run) { r.Stored = append(r.Stored[:i:i], r.Stored[i+1:]...) }
@@ -433,6 +444,7 @@ func editedStoredHistories() map[string]historyEdit {
 	}
 }
 
+// editedRecords returns edits of the records that are read from the cluster at the end of the run.
 func editedRecords() map[string]historyEdit {
 	return map[string]historyEdit{
 		"a grant is lost":        all(withoutWatchers, func(r *history.Run) { r.Records[0] = rec("b", 2, 1605*ms, 1) }),
@@ -465,8 +477,9 @@ func editedRecords() map[string]historyEdit {
 }
 
 // editedClocks returns edits in which the cluster clock decreases, or runs faster than real time. readAndRelease adds
-// two operations that take 100 ms each, and show the clock as now. Watched[6] is the event of the grant at 605 ms.
+// two operations, each of which is sent at call, takes 100 ms, and reports that the cluster clock reads now.
 func editedClocks() map[string]historyEdit {
+	const grantToB = 6 // the index in Watched of the event at 605 ms
 	return map[string]historyEdit{
 		// The first acquire was sent at 0 and showed 5 ms. So a read that returns at 3310 can show at most 3315.
 		"too fast by 2 ms": op(lastRead, func(o *history.Op) { o.Now = at(3310*ms + 7*ms) }),
@@ -487,7 +500,7 @@ func editedClocks() map[string]historyEdit {
 			Remaining: ms,
 		}),
 		"decreases":                     op(lastRead, func(o *history.Op) { o.Now = at(3104 * ms) }),
-		"an event too early":            func(r *history.Run) { r.Watched[6].When = 516 * ms },
+		"an event too early":            func(r *history.Run) { r.Watched[grantToB].When = 516 * ms },
 		"a local view before its grant": func(r *history.Run) { r.LocalViews[viewOfC].From = 2998 * ms },
 		"a write before its grant":      func(r *history.Run) { r.Writes[writeOfC].At = 2998 * ms },
 		"decreases after an event": all(

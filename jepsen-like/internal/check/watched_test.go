@@ -10,28 +10,30 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// These tests check the checker of watch events. The watcher w1 receives renewals, and w2, the quiet one, does
-// not.
+// The watch checker must notice when a cluster loses, repeats, reorders or invents an event. Each test case takes
+// goodRun, a valid history of the key "k", and makes an edit that simulates such a bug.
 //
-// The cases edit goodRun, in which "a" holds epoch 1 from 5 ms until its release at 505, "b" holds epoch 2 from
-// 605 until it expires at 1605, and "c" holds epoch 3 from 3005 until its release at 3105. op changes one
-// operation, without removes one, and all combines edits. at converts a time to the cluster clock, and rec
-// takes an owner, an epoch, an expiry and a floor.
-
-// goodWatched returns what w1 and w2 receive in goodRun: an empty listing (WatchReset), the events, and a position
-// (WatchReached), which confirms that all events up to its log index have arrived. The cases refer to these indexes and
-// times:
+// goodRun has two watchers. w1 receives all events, and the "quiet" w2 all except renewals. They receive:
 //
 //	index  ms    entry
-//	10     0     the listing
-//	11     5     epoch 1 acquired
-//	12     305   epoch 1 renewed (w1 only)
-//	13     405   epoch 1 forgotten, which sets the floor to 1
-//	14     505   epoch 1 released
-//	15     605   epoch 2 acquired
-//	16     3005  epoch 2 expired (it ran out at 1605), and epoch 3 acquired
-//	17     3105  epoch 3 released
-//	18     3500  the position
+//	10     0     a listing of all keys (WatchReset), which is empty
+//	11     5     "a" acquires epoch 1
+//	12     305   "a" renews it (w1 only)
+//	13     405   "a" forgets it, which sets the key's "floor" to 1: its data up to epoch 1 is erased
+//	14     505   "a" releases it
+//	15     605   "b" acquires epoch 2
+//	16     3005  epoch 2 is reported as expired (it ran out at 1605), and "c" acquires epoch 3
+//	17     3105  "c" releases it
+//	18     3500  a "position" (WatchReached), which confirms that all events up to this index have arrived
+//
+// These helpers are in fixture_test.go:
+//
+//	without(id)                       removes a client's operation
+//	all(edits...)                     combines edits
+//	at(time)                          that time on the cluster clock
+//	rec(owner, epoch, expiry, floor)  a record of "k"
+
+// goodWatched returns the entries of both watchers, as in the table above.
 func goodWatched() []history.Watched {
 	event := func(index uint64, kind lease.EventKind, r lease.Record, clock time.Duration) history.Watched {
 		return history.Watched{
@@ -105,8 +107,10 @@ func watch(names []string, change entriesEdit) historyEdit {
 	}
 }
 
+// The arguments with which watch edits w1, w2, or both.
 var (
 	oneWatcher   = []string{"w1"}
+	quietWatcher = []string{"w2"}
 	bothWatchers = []string{"w1", "w2"}
 )
 
@@ -152,6 +156,7 @@ func editedWatches() map[string]historyEdit {
 			return slices.Insert(all, i+1, inserted)
 		}
 	}
+	// swapped exchanges the renewal and the forget of epoch 1.
 	swapped := func(all []history.Watched) []history.Watched {
 		i := eventIndex(all, lease.Forgotten, 1)
 		all[i-1], all[i] = all[i], all[i-1]
@@ -259,15 +264,13 @@ func watchNearMisses() map[string]historyEdit {
 	}
 }
 
-var quietWatcher = []string{"w2"}
-
-// onlyWatched removes all evidence except the watch entries.
+// onlyWatched removes the operations and the stored history, so that the checker can only compare the watchers.
 func onlyWatched(r *history.Run) {
 	r.Stored = nil
 	r.Ops = nil
 }
 
-// listedLate makes the first watcher start with a listing after the first renewal.
+// listedLate makes w1 start at index 12, with a listing of the given records in place of the events up to there.
 func listedLate(listed ...history.Watched) historyEdit {
 	return watch(oneWatcher, func(all []history.Watched) []history.Watched {
 		i := eventIndex(all, lease.Forgotten, 1)
@@ -381,7 +384,7 @@ func TestWatchViolations(t *testing.T) {
 		},
 		"the stored clock": {func(r *history.Run) { r.Stored[storedReleaseC].At++ }, "the stored history"},
 
-		// A listing at index 12 must contain exactly the record held.
+		// A listing at index 12 must contain exactly one record: the one in the variable held.
 		"not listed": {all(listedLate(), addFullWatcher), `lacks "k" at index 12`},
 		"listed with the wrong expiry": {
 			all(listedLate(heldWith(func(w *history.Watched) { w.LeaseUntil = at(1306 * ms) })), addFullWatcher),

@@ -10,10 +10,19 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The cases edit goodRun, in which "a" holds epoch 1 from 5 ms until its release at 505, "b" holds epoch 2 from
-// 605 until it expires at 1605, and "c" holds epoch 3 from 3005 until its release at 3105. op changes one
-// operation, without removes one, and all combines edits. at converts a time to the cluster clock, and rec
-// takes an owner, an epoch, an expiry and a floor.
+// This file has the cases for two checks of a recorded history:
+//
+//	well-formed  The history is complete, and each entry has the fields that its kind requires.
+//	local-views  No holder has considered its lease valid for longer than the cluster has allowed.
+//
+// Each case is an edit of goodRun, a valid history of the key "k" that lasts 4000 ms:
+//
+//	   5 ms  "a" is granted epoch 1, and releases it at 505 ms.
+//	 605 ms  "b" is granted epoch 2, which expires at 1605 ms.
+//	3005 ms  "c" is granted epoch 3, and releases it at 3105 ms.
+//
+// Constants such as bReadsStale name its operations. op changes one operation, without removes one, and all combines
+// edits. at converts a time to the cluster clock.
 
 // editedLines returns malformed histories. They are the "well-formed" cases of editedHistories, in
 // violations_test.go.
@@ -149,7 +158,8 @@ func malformedOps() map[string]historyEdit {
 	}
 }
 
-// malformedMarks adds an invalid field to, or removes a required field from, each kind of watch entry.
+// malformedMarks returns edits that make one entry of a watcher malformed. An entry's "mark" is its kind, and decides
+// which fields it must have. Each edit removes a required field, or adds a field that does not belong.
 func malformedMarks() map[string]historyEdit {
 	lines := map[string]int{"began": beganLine, "reset": resetLine, "reached": reachedLine}
 	extraFields := map[string]func(*history.Watched){
@@ -196,14 +206,14 @@ func malformedMarks() map[string]historyEdit {
 	return cases
 }
 
-// Entries of the first watcher.
+// Indexes of the first watcher's entries in goodRun.
 const (
-	beganLine = iota
-	resetLine
-	acquiredLine
-	renewedLine
+	beganLine    = iota // the watch begins
+	resetLine           // a listing of the current records begins
+	acquiredLine        // the event of the grant to "a"
+	renewedLine         // the event of its renewal
 
-	reachedLine = 10
+	reachedLine = 10 // the watcher has received all events up to a log index
 )
 
 // watchLine edits entry i of the first watcher.
@@ -211,17 +221,16 @@ func watchLine(i int, change func(*history.Watched)) historyEdit {
 	return func(r *history.Run) { change(&r.Watched[i]) }
 }
 
-// A local view is the period in which a holder considers its lease valid. These are the times by which the views
-// must have ended.
+// A "local view" is the period in which a holder considers its lease valid. It must end by the time that anyone has
+// seen the lease end.
 const (
 	releaseOfASeen = 515 * ms  // watchers see that "a" has released
 	grantToCSeen   = 3015 * ms // watchers see that "c" has replaced "b"
+	expiryOfBSeen  = 1710 * ms // with the edit lateClockReading, a response shows the clock past the expiry of "b"
 
-	// After heldAtTheEnd, the last response says that "b" has 980 ms left. The cluster clock may have paused from
-	// then until the run ends at 4000 ms.
+	// With only the edit heldAtTheEnd, nobody sees the lease of "b" end. The last response says that it has 980 ms
+	// left, and the cluster clock may have paused from then until the run ends at 4000 ms.
 	latestExpiryOfB = 4000*ms + 980*ms
-	// lateClockReading rules that out, with a response that shows the clock past the expiry.
-	expiryOfBSeen = 1710 * ms
 )
 
 // indexOfGrantToB is the log index at which "b" acquires the key in goodRun.
@@ -291,7 +300,8 @@ func heldAtTheEnd(r *history.Run) {
 	r.LocalViews = r.LocalViews[:viewOfC]
 	r.Writes = r.Writes[:writeOfC]
 	r.Stored = r.Stored[:storedGrantC]
-	r.Records[0] = rec("b", 2, 1605*ms, 1)
+	const epoch, expiry, forgottenAtEpoch = 2, 1605 * ms, 1
+	r.Records[0] = rec("b", epoch, expiry, forgottenAtEpoch)
 }
 
 // lateClockReading adds a clock reading past the expiry of "b", in a response about another key.
@@ -334,9 +344,11 @@ func TestLocalViewMayLastUntilExpiry(t *testing.T) {
 	}
 }
 
-// addSecondPhase heals faults once more. A phase is one round of faults and healing, after which the recovery of
-// each node is recorded. goodRun has one phase, healed at 1700 ms, which lacks the recovery of n3. Only the last
-// phase may lack one, because a run can be interrupted.
+// addSecondPhase begins a second "phase". In each phase, a run injects faults, heals them, and records when each node
+// recovers. goodRun has one phase, which is healed at 1700 ms, and lacks the recovery of n3.
+//
+// A run can be interrupted, so its last phase may lack a recovery. After this edit, the incomplete phase is no longer
+// the last, which makes the history incomplete.
 func addSecondPhase(r *history.Run) {
 	r.Recoveries = append(r.Recoveries, history.Recovery{Node: "n1", Healed: 3500 * ms, Served: 3500 * ms})
 }

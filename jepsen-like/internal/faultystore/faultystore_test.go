@@ -43,14 +43,16 @@ func put(ctx context.Context, proxy *faultystore.Proxy) int {
 	return response.StatusCode
 }
 
+// For each fault, the test sends one upload. It checks the client's status, and how many uploads have reached the store
+// before and after the proxy heals.
 func TestProxyFailures(t *testing.T) {
 	type outcome struct{ status, applied, appliedAfterHeal int }
 	for fault, want := range map[faultystore.Fault]outcome{
-		faultystore.None:           {200, 1, 1},
-		faultystore.Reject:         {503, 0, 0},
-		faultystore.FailAfterApply: {500, 1, 1},
-		faultystore.CutAfterApply:  {0, 1, 1},
-		faultystore.ApplyAfterFail: {500, 0, 1},
+		faultystore.None:           {status: 200, applied: 1, appliedAfterHeal: 1},
+		faultystore.Reject:         {status: 503, applied: 0, appliedAfterHeal: 0},
+		faultystore.FailAfterApply: {status: 500, applied: 1, appliedAfterHeal: 1},
+		faultystore.CutAfterApply:  {status: 0, applied: 1, appliedAfterHeal: 1},
+		faultystore.ApplyAfterFail: {status: 500, applied: 0, appliedAfterHeal: 1},
 	} {
 		proxy, applied := start(t)
 		proxy.Inject(fault)
@@ -62,6 +64,7 @@ func TestProxyFailures(t *testing.T) {
 	}
 }
 
+// The proxy holds back two uploads, and the client of one gives up. When the proxy heals, both must reach the store.
 func TestHeldWritesArriveWithOrWithoutTheirClient(t *testing.T) {
 	proxy, applied := start(t)
 	proxy.Inject(faultystore.HoldWrite)
@@ -81,6 +84,8 @@ func TestHeldWritesArriveWithOrWithoutTheirClient(t *testing.T) {
 	require.Equal(t, http.StatusOK, <-statuses)
 }
 
+// A Mount imitates a shared file system at Path. When it is broken, operations fail. When it is detached, writes go to
+// a local directory, and only when it is attached do they reach Shared.
 func TestMount(t *testing.T) {
 	mount := faultystore.Mount{Path: filepath.Join(t.TempDir(), "store"), Shared: t.TempDir()}
 	file := filepath.Join(mount.Path, "object")

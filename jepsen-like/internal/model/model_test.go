@@ -17,6 +17,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// model.Check searches for an order in which a correct lease store could have executed the recorded operations on one
+// key. The status is Ok if there is one, which makes the history linearizable, and Illegal if there is none. In that
+// case, Stuck lists the operations that could not be placed. historytest.Generate records a valid history.
+
 const (
 	anyAttempts = 0 // the model must allow for any number of retries
 	oneAttempt  = 1 // each request is known to have been sent once
@@ -129,25 +133,26 @@ func TestIndeterminateOperations(t *testing.T) {
 	)
 	gone := read(lease.Record{Key: "k"}, beforeExpiry)
 	endedEarly := read(lease.Record{Key: "k", Owner: "a", Epoch: 1, LeaseUntil: lease.InstantFromMillis(7)}, beforeExpiry)
-	withFloor := grant("b", 2, afterExpiry)
-	withFloor.Record.ForgottenAtEpoch = 1
+	afterForget := grant("b", 2, afterExpiry)
+	afterForget.Record.ForgottenAtEpoch = 1
 	third := grant("b", 3, afterExpiry)
 
-	// The retry of "c" is rejected as lost, which proves that its first attempt was granted. So the key cannot
-	// have started at epoch 3, although the base 2 would allow that.
+	// The last history needs both of its indeterminate acquires, to get epochs 1 and 2 before "b" gets epoch 3. Epoch 3
+	// could also be the key's first grant, because options allows for that. But "c" repeats its attempt with the same
+	// request ID and is told that its lease is lost, which proves that the attempt was granted.
 	attempt := history.Op{Kind: history.Acquire, Owner: "c", RequestID: "r", TTL: time.Second, Outcome: history.Unknown}
 	repeated := attempt
 	repeated.Outcome = history.Lost
 	repeated.Record = third.Record
 	repeated.Remaining = time.Second
-	options := model.Options{Bases: []uint64{2}} // a new key may also start just above a base
+	options := model.Options{Bases: []uint64{2}} // some key was retired at epoch 2, so a new key may start at 3
 
 	for name, ops := range map[string][]history.Op{
 		"released and retired":      {grant("a", 1, start), unknown(history.Release), unknown(history.Retire), gone},
 		"evicted and retired":       {grant("a", 1, start), unknown(history.EvictNow), unknown(history.Retire), gone},
 		"granted and released":      {unknown(history.Acquire), unknown(history.Release), grant("b", 2, beforeExpiry)},
 		"released and read":         {unknown(history.Acquire), unknown(history.Release), endedEarly},
-		"granted and forgotten":     {unknown(history.Acquire), unknown(history.Forget), withFloor},
+		"granted and forgotten":     {unknown(history.Acquire), unknown(history.Forget), afterForget},
 		"remembered, before a base": {unknown(history.Acquire), attempt, third, repeated},
 	} {
 		makeSequential(ops)

@@ -13,8 +13,11 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
-// allKinds returns the faults of "all" without the group Owner, for which Plan would set aside half of the
-// time.
+// Plan turns a seed into a schedule of faults for a chaos test. Each fault is a step. The schedule consists of phases:
+// each has faults from From until Heal, and then lets the cluster recover until Until.
+
+// allKinds returns the faults of "all", except those that strike the owner of a service's tenant. Plan would set aside
+// half of the time for those.
 func allKinds(t *testing.T) []nemesis.Kind {
 	t.Helper()
 	kinds, err := nemesis.Parse([]string{"all"})
@@ -74,7 +77,9 @@ func checkPhase(t *testing.T, plan nemesis.Schedule, phase nemesis.Phase) {
 		if step.Kind == nemesis.ClockJump {
 			jumps++
 		}
-		if r := step.Clock.Rate; r > 0.1 || r < -0.15 || step.Clock.Jump > 50*time.Millisecond || step.Clock.Jump < 0 {
+		badRate := step.Clock.Rate > 0.1 || step.Clock.Rate < -0.15
+		badJump := step.Clock.Jump > 50*time.Millisecond || step.Clock.Jump < 0
+		if badRate || badJump {
 			t.Errorf("clock fault %+v exceeds the guaranteed tolerance", step.Clock)
 		}
 	}
@@ -181,6 +186,8 @@ func TestDecodeRejectsInvalidSteps(t *testing.T) {
 	}
 }
 
+// The faults of the group Slow have the first phase to themselves, and occur in no other. SlowUntil is the start of the
+// first fault of another group, which must be in the second phase.
 func TestSlowFaultsComeFirstAndAlone(t *testing.T) {
 	for seed := range uint64(20) {
 		plan := nemesis.Plan(nemesis.Options{Seed: seed, Nodes: 3, Time: time.Minute, Kinds: allKinds(t)})
@@ -189,7 +196,9 @@ func TestSlowFaultsComeFirstAndAlone(t *testing.T) {
 			t.Errorf("seed %d: only slow faults until %v, want for the first phase", seed, until)
 		}
 		for _, step := range plan.Steps {
-			if slow := nemesis.GroupOf(step.Kind) == nemesis.Slow; slow != (step.End() <= until) {
+			isSlow := nemesis.GroupOf(step.Kind) == nemesis.Slow
+			endsEarly := step.End() <= until
+			if isSlow != endsEarly {
 				t.Errorf("seed %d: only slow faults until %v, but there is %+v", seed, until, step)
 			}
 		}

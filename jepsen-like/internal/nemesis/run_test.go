@@ -17,9 +17,12 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
 
-// These tests run schedules in simulated time against a fake cluster. newTarget(nodes, holders) creates it,
-// and its log has each call with its time: "1s kill 0" means that node 0 was killed after one second. To
-// "stop" a node is to pause it. Recorded faults name node 0 "n1".
+// nemesis.Run injects the faults of a schedule into a cluster. Each step begins a fault At a time, For a duration. The
+// steps are grouped in phases, and each phase ends by healing all faults and calling the Healed hook.
+//
+// These tests run schedules in simulated time against a fake cluster. newTarget(nodes, holders) creates it, and its log
+// has each call with its time: "1s kill 0" means that node 0 was killed after one second. To "stop" a node is to pause
+// it. Recorded faults name node 0 "n1".
 
 func sinceNow() func() time.Duration {
 	origin := time.Now()
@@ -34,6 +37,7 @@ func onePhase(steps ...nemesis.Step) nemesis.Schedule {
 	}
 }
 
+// Random schedules with all kinds of fault must inject each of their steps, and leave the cluster healed on time.
 func TestRunInjectsAndHealsEveryFault(t *testing.T) {
 	for seed := range uint64(20) {
 		bubble.Test(t, func(t *testing.T) {
@@ -82,9 +86,13 @@ func TestPartitionsCutExpectedLinks(t *testing.T) {
 		{nemesis.Isolate, []int{1}, "0>1 1>0 1>2 1>3 1>4 2>1 3>1 4>1"},
 		{nemesis.LoseIncoming, []int{1}, "0>1 2>1 3>1 4>1"},
 		{nemesis.LoseOutgoing, []int{1}, "1>0 1>2 1>3 1>4"},
+		// Nodes 1 and 3 form one side, and the rest the other.
 		{nemesis.Split, []int{1, 3}, "0>1 0>3 1>0 1>2 1>4 2>1 2>3 3>0 3>2 3>4 4>1 4>3"},
+		// Only node 0 connects the side of 1 and 2 with that of 3 and 4.
 		{nemesis.Bridge, []int{0, 1, 2, 3, 4}, "1>3 1>4 2>3 2>4 3>1 3>2 4>1 4>2"},
+		// Node 1 loses its links with 0 and 3.
 		{nemesis.Partial, []int{1, 0, 3}, "0>1 1>0 1>3 3>1"},
+		// Each node reaches only its two neighbors.
 		{nemesis.Ring, []int{0, 1, 2, 3, 4}, "0>2 0>3 1>3 1>4 2>0 2>4 3>0 3>1 4>1 4>2"},
 	} {
 		bubble.Test(t, func(t *testing.T) {
@@ -126,8 +134,12 @@ func TestProlongSuspendsTheSchedule(t *testing.T) {
 	})
 }
 
-// Node 1 is killed by two faults, and stays down until both have ended at 3 s. Only then does its pause
-// apply. Two delays on one link add up, and a link keeps its delay during and after a partition.
+// Faults that overlap must add up, and the end of one must not undo another:
+//
+//   - Node 1 is killed from 1 s to 3 s, and again from 2 s to 2.5 s. It restarts only at 3 s, and is then paused,
+//     because its pause lasts from 1.5 s to 4.5 s.
+//   - The link from 0 to 4 has two delays, of 1 s and of 1 min.
+//   - The link from 0 to 1 keeps its delay during and after a partition.
 func TestOverlappingFaultsCombine(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
@@ -315,6 +327,8 @@ func TestPhaseWaitsForRecovery(t *testing.T) {
 	})
 }
 
+// Canceling a run in the middle of its faults must heal them promptly, and still call Healed with a usable context. A
+// run that fails, because the cluster rejects a fault, must heal too.
 func TestCancellationAndErrorsHeal(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)

@@ -9,12 +9,18 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Epoch 1 is granted at 100 ms and released at 300. Epoch 2 is granted at 500, and renewed until 1800. The one
-// read tells the report how the cluster clock relates to harness time.
+// The report's timeline draws each lease as a bar, and storeBars computes the bars from what the cluster has reported.
+// Bars are in milliseconds since the start of the run. The cluster's clock is 5000 ms ahead of that here, which
+// storeBars learns from the one read in Ops.
+
+// Epoch 1 is granted at 100 ms and released at 300. Epoch 2 is granted at 500, and renewed until 1800.
 func TestStoreBarsUseWatchEvents(t *testing.T) {
 	at := func(ms int64) lease.Instant { return lease.InstantFromMillis(5000 + ms) }
 	event := func(kind lease.EventKind, epoch uint64, now, until int64) history.Watched {
-		return history.Watched{Mark: history.WatchEvent, Event: kind.String(), Key: "k", Owner: "h1", Epoch: epoch, At: at(now), LeaseUntil: at(until)}
+		return history.Watched{
+			Mark: history.WatchEvent, Event: kind.String(), Key: "k", Owner: "h1", Epoch: epoch,
+			At: at(now), LeaseUntil: at(until),
+		}
 	}
 	run := history.Run{
 		Ops: []history.Op{{Kind: history.Get, Outcome: history.OK, Now: at(0)}},
@@ -27,6 +33,8 @@ func TestStoreBarsUseWatchEvents(t *testing.T) {
 	if got := storeBars(run, func(string) int { return 0 })["k"]; !slices.Equal(got, want) {
 		t.Errorf("storeBars() = %+v, want %+v", got, want)
 	}
+
+	// A session extends a lease without an event, so only the final record shows the later end.
 	run.Records = []lease.Record{{Key: "k", Epoch: 2, Session: 1, LeaseUntil: at(9000)}}
 	want[1].Until = 9000
 	if got := storeBars(run, func(string) int { return 0 })["k"]; !slices.Equal(got, want) {
@@ -48,6 +56,8 @@ func TestStoreBarWithoutGrantBeginsWhenFirstSeen(t *testing.T) {
 	if got := storeBars(run, func(string) int { return 0 })["k"]; !slices.Equal(got, want) {
 		t.Errorf("storeBars() = %+v, want %+v", got, want)
 	}
+
+	// A watcher has seen an earlier renewal. The bar then begins when that event was received.
 	run.Watched = []history.Watched{{
 		Mark: history.WatchEvent, Event: lease.Renewed.String(), Key: "k", Owner: "h1", Epoch: 1,
 		At: at(400), LeaseUntil: at(1400), When: 410 * time.Millisecond,

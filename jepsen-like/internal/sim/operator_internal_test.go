@@ -42,6 +42,110 @@ const (
 	anyCluster = ""
 )
 
+// fate is what an operator does to one node.
+type fate string
+
+const (
+	untouched fate = "untouched"
+	restarted fate = "restarted"
+	absent    fate = "absent"     // intact, but down from before the first copy until the mistake
+	wiped     fate = "wiped"      // restarted with an empty directory
+	olderCopy fate = "older-copy" // rolled back to a copy that is taken early in the run
+	newerCopy fate = "newer-copy" // rolled back to a copy that is taken later
+)
+
+func (f fate) rolledBack() bool { return f == olderCopy || f == newerCopy }
+
+// current reports whether a node with fate f has up-to-date data.
+func (f fate) current() bool { return f == untouched || f == restarted }
+
+// exposes reports whether a node with fate f has evidence that a node with fate other was rolled back. A current node
+// has seen progress beyond both copies. The newer copy has seen progress beyond the older one. An absent node was down,
+// and has seen neither.
+func (f fate) exposes(other fate) bool {
+	return (f.current() && other.rolledBack()) || (f == newerCopy && other == olderCopy)
+}
+
+// operatorPlan is the operator fault of one seed.
+type operatorPlan struct {
+	fates []fate
+	// stopped says which copies are taken of stopped nodes.
+	stopped map[fate]bool
+	// currentStartLate keeps the untouched and restarted nodes, which could expose a rollback, down until the others
+	// have had time to elect a leader.
+	currentStartLate bool
+	// secondCluster initializes another cluster on the wiped nodes.
+	secondCluster bool
+}
+
+func drawOperatorPlan(seed uint64) operatorPlan {
+	random := newRandom(seed, "operator")
+	oneIn := func(n int) bool { return random.IntN(n) == 0 }
+	n := oneOf(random, 1, 3, 3, 3, 3, 3, 5, 5) // the size of the cluster
+	mistakeSets := [][]fate{{wiped}, {newerCopy}, {olderCopy, newerCopy}, {wiped, olderCopy, newerCopy}}
+	mistakes := mistakeSets[random.IntN(len(mistakeSets))]
+	p := operatorPlan{fates: make([]fate, n), stopped: map[fate]bool{olderCopy: oneIn(2), newerCopy: oneIn(2)}}
+	affected := 1 + random.IntN(1+random.IntN(n+1)) // how many nodes get a mistake; favors minorities
+	// In a random order, the first nodes get one of the mistakes, the next may be absent, and the rest keep their data.
+	for rank, i := range random.Perm(n) {
+		switch {
+		case rank < affected:
+			p.fates[i] = mistakes[random.IntN(len(mistakes))]
+		case rank == affected && oneIn(4):
+			p.fates[i] = absent
+		case oneIn(2):
+			p.fates[i] = restarted
+		default:
+			p.fates[i] = untouched
+		}
+	}
+	p.currentStartLate = slices.ContainsFunc(p.fates, fate.current) && oneIn(3)
+	p.secondCluster = len(p.nodes(wiped))%2 == 1 && oneIn(2) // the second cluster gets an odd size
+	return p
+}
+
+// nodes returns the nodes that have one of the fates.
+func (p operatorPlan) nodes(fates ...fate) (nodes []int) {
+	for i, f := range p.fates {
+		if slices.Contains(fates, f) {
+			nodes = append(nodes, i)
+		}
+	}
+	return nodes
+}
+
+// outcome is what the original cluster does after the fault.
+type outcome string
+
+const (
+	serves       outcome = "serves"       // a quorum of intact nodes grants leases
+	rejects      outcome = "rejects"      // there is no quorum, so nothing is granted
+	undetectable outcome = "undetectable" // a quorum grants leases, although it includes a rolled-back node
+)
+
+// expect returns what docs/operations/disaster-recovery.md guarantees if only the nodes in up are started: the outcome,
+// and which nodes exit as rolled back. Exposed and wiped nodes cannot vote, and the others must be a majority.
+func (p operatorPlan) expect(up []int) (result outcome, exposed []int) {
+	result, voters := serves, 0
+	for _, i := range up {
+		f := p.fates[i]
+		hasWitness := slices.ContainsFunc(up, func(j int) bool { return p.fates[j].exposes(f) })
+		switch {
+		case hasWitness:
+			exposed = append(exposed, i)
+		case f.rolledBack():
+			result = undetectable
+			voters++
+		case f != wiped:
+			voters++
+		}
+	}
+	if voters <= len(p.fates)/2 {
+		result = rejects
+	}
+	return result, exposed
+}
+
 // operatorRun executes an [operatorPlan].
 type operatorRun struct {
 	*scenario
@@ -72,6 +176,7 @@ func RunOperatorFault(t *testing.T, seed uint64) {
 // run executes the plan. The holders "old" and "rival" compete from the start, while the directories are copied. The
 // holder "new" starts after the mistake, so a grant to it shows that the cluster serves again.
 func (r *operatorRun) run() {
+	// Let the cluster work, and copy the directories that will be rolled back.
 	clusterID := r.status(r.awaitLeader()).ClusterID
 	stopOld := r.compete("old", anyCluster)
 	defer stopOld()
@@ -94,6 +199,8 @@ func (r *operatorRun) run() {
 	} else {
 		clusterID = anyCluster // a new client needs the ID only to tell two clusters apart
 	}
+
+	// Start the nodes, and check what the cluster does.
 	stopNew := r.compete("new", clusterID)
 	defer stopNew()
 	if r.currentStartLate {
@@ -193,7 +300,9 @@ func (r *operatorRun) startAndCheck(fates ...fate) {
 	r.each(r.Start, fates...)
 	r.repeatInit()
 	switch {
-	case r.undetected: // the logs have diverged, so only the exits of the copies are guaranteed
+	case r.undetected:
+		// An earlier rollback went undetected, so the logs have diverged. All that is still guaranteed is that the
+		// exposed nodes exit.
 		time.Sleep(evidenceTime)
 	case want == undetectable:
 		r.undetected = true
@@ -201,7 +310,7 @@ func (r *operatorRun) startAndCheck(fates ...fate) {
 	case want == serves:
 		r.awaitGrant("new")
 		r.awaitGrant("old")
-	default:
+	case want == rejects:
 		time.Sleep(rejectionTime)
 		if r.ledger.count("new") > 0 {
 			r.reportViolation("rejection", "a lease was granted without an intact quorum")
@@ -226,7 +335,7 @@ func (r *operatorRun) repeatInit() {
 // checkNode checks that node i has exited as rolled back exactly if it is exposed, and that a wiped node has
 // not rejoined the cluster.
 func (r *operatorRun) checkNode(i int, exposed bool) {
-	var last history.NodeEvent
+	var last history.NodeEvent // the latest event of the node, such as its start or its exit
 	for _, e := range r.options.Recorder.Run().Events {
 		if e.Node == nodeName(i) && e.What != eventDiverged { // diverging logs are expected after these mistakes
 			last = e
@@ -243,105 +352,6 @@ func (r *operatorRun) checkNode(i int, exposed bool) {
 	}
 }
 
-// fate is what an operator does to one node.
-type fate string
-
-const (
-	untouched fate = "untouched"
-	restarted fate = "restarted"
-	absent    fate = "absent" // intact, but down from before the first copy until the fault
-	wiped     fate = "wiped"
-	olderCopy fate = "older-copy"
-	newerCopy fate = "newer-copy"
-)
-
-func (f fate) rolledBack() bool { return f == olderCopy || f == newerCopy }
-func (f fate) current() bool    { return f == untouched || f == restarted }
-
-// exposes reports whether a node with fate f has evidence that one with fate other was rolled back. A current node, one
-// with up-to-date data, has seen progress beyond both copies. The newer copy has seen progress beyond the older one. An
-// absent node was down, and has seen neither.
-func (f fate) exposes(other fate) bool {
-	return (f.current() && other.rolledBack()) || (f == newerCopy && other == olderCopy)
-}
-
-// operatorPlan is the operator fault of one seed.
-type operatorPlan struct {
-	fates []fate
-	// stopped says which copies are taken of stopped nodes.
-	stopped map[fate]bool
-	// currentStartLate keeps the untouched and restarted nodes, which could expose a rollback, down until the others
-	// have had time to elect a leader.
-	currentStartLate bool
-	// secondCluster initializes another cluster on the wiped nodes.
-	secondCluster bool
-}
-
-func drawOperatorPlan(seed uint64) operatorPlan {
-	random := newRandom(seed, "operator")
-	oneIn := func(n int) bool { return random.IntN(n) == 0 }
-	n := oneOf(random, 1, 3, 3, 3, 3, 3, 5, 5) // the size of the cluster
-	mistakes := [][]fate{{wiped}, {newerCopy}, {olderCopy, newerCopy}, {wiped, olderCopy, newerCopy}}[random.IntN(4)]
-	p := operatorPlan{fates: make([]fate, n), stopped: map[fate]bool{olderCopy: oneIn(2), newerCopy: oneIn(2)}}
-	affected := 1 + random.IntN(1+random.IntN(n+1)) // favors minorities
-	// In a random order, the first nodes get one of the mistakes, the next may be absent, and the rest keep their data.
-	for rank, i := range random.Perm(n) {
-		switch {
-		case rank < affected:
-			p.fates[i] = mistakes[random.IntN(len(mistakes))]
-		case rank == affected && oneIn(4):
-			p.fates[i] = absent
-		case oneIn(2):
-			p.fates[i] = restarted
-		default:
-			p.fates[i] = untouched
-		}
-	}
-	p.currentStartLate = slices.ContainsFunc(p.fates, fate.current) && oneIn(3)
-	p.secondCluster = len(p.nodes(wiped))%2 == 1 && oneIn(2) // the second cluster gets an odd size
-	return p
-}
-
-// nodes returns the nodes that have one of the fates.
-func (p operatorPlan) nodes(fates ...fate) (nodes []int) {
-	for i, f := range p.fates {
-		if slices.Contains(fates, f) {
-			nodes = append(nodes, i)
-		}
-	}
-	return nodes
-}
-
-// outcome is what the original cluster does after the fault.
-type outcome string
-
-const (
-	serves       outcome = "serves"
-	rejects      outcome = "rejects"
-	undetectable outcome = "undetectable"
-)
-
-// expect returns what docs/operations/disaster-recovery.md guarantees if only the nodes in up are started: the outcome,
-// and which nodes exit as rolled back. Exposed and wiped nodes cannot vote, and the others must be a majority.
-func (p operatorPlan) expect(up []int) (result outcome, exposed []int) {
-	result, voters := serves, 0
-	for _, i := range up {
-		switch f := p.fates[i]; {
-		case slices.ContainsFunc(up, func(j int) bool { return p.fates[j].exposes(f) }):
-			exposed = append(exposed, i)
-		case f.rolledBack():
-			result = undetectable
-			voters++
-		case f != wiped:
-			voters++
-		}
-	}
-	if voters <= len(p.fates)/2 {
-		result = rejects
-	}
-	return result, exposed
-}
-
 // ledger checks each lease that a holder receives against all earlier ones.
 type ledger struct {
 	mu         sync.Mutex
@@ -353,14 +363,16 @@ func (g *ledger) add(l *holder.Lease) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, earlier := range g.leases {
+		if earlier.Key() != l.Key() {
+			continue
+		}
+		epochReused := l.Epoch() == earlier.Epoch() && l.Owner() != earlier.Owner()
+		epochDecreased := l.Epoch() < earlier.Epoch()
 		var problem string
 		switch {
-		case earlier.Key() != l.Key():
-			continue
 		case l.Held() && earlier.Held():
 			problem = "still holds"
-		case l.Epoch() == earlier.Epoch() && l.Owner() != earlier.Owner(), // the epoch was reused
-			l.Epoch() < earlier.Epoch() && l.Held(): // the epoch has decreased
+		case epochReused, epochDecreased && l.Held():
 			problem = "already had"
 		default:
 			continue

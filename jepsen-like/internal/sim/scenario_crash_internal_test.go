@@ -14,9 +14,10 @@ import (
 )
 
 // These scenarios crash nodes in the middle of a write. A hanging disk keeps the write unsynced, so the crash
-// loses it.
+// loses it. Nodes are identified by their index, and s.direct[i] is a client of only node i.
 
-// Acknowledged writes survive a crash of all nodes. Writes that complete after the crash are discarded.
+// "k" is granted, and then all nodes crash while they are writing a grant of "lost". After the restart, "k" must still
+// have its epoch, and "lost" must have none.
 func TestCrashOfAllNodes(t *testing.T) {
 	for _, log := range storage.LogKinds() {
 		t.Run(string(log), func(t *testing.T) { crashAll(t, log) })
@@ -58,15 +59,21 @@ type pendingGrant struct {
 	behind int // the other follower, whose disk hangs too
 }
 
-// runPendingGrant sets up a pendingGrant, and calls act. Afterward, all nodes must agree on the owner of "k",
-// and none of the simulation's checks may have failed. event names the check in durability.go at which the
-// test aims. That check must have run at least once.
+// runPendingGrant sets up a pendingGrant, and calls act. Afterward, all nodes must agree on the owner of "k", and none
+// of the simulation's checks may have failed.
+//
+// To show that the scenario has reached the risky moment, it must also have run the check named event (durability.go):
+//
+//	eventAppliedLost  A leader must not have applied an entry whose write was lost.
+//	eventEarlyTerm    A leader must not enter a later term before it has synced its entries.
 func runPendingGrant(t *testing.T, log storage.LogKind, event string, act func(pendingGrant)) {
 	recorder := history.NewRecorder(nil)
 	runScenarioWith(t, Config{Seed: 3, Nodes: 3, Log: log, Recorder: recorder}, noSetup, func(s *scenario) {
 		leader := s.awaitLeader()
-		time.Sleep(evidenceTime) // the members know each other's progress
-		p := pendingGrant{s, leader, (leader + 1) % 3, (leader + 2) % 3}
+		time.Sleep(evidenceTime) // until the members know each other's progress
+
+		// With two disks hanging, the acquire reaches only the disk of p.ahead, and must not succeed.
+		p := pendingGrant{scenario: s, old: leader, ahead: (leader + 1) % 3, behind: (leader + 2) % 3}
 		s.setDisk(p.old, faults.DiskHanging)
 		s.setDisk(p.behind, faults.DiskHanging)
 		ctx, cancel := withTimeout(time.Second)
@@ -78,12 +85,15 @@ func runPendingGrant(t *testing.T, log storage.LogKind, event string, act func(p
 
 		act(p)
 
+		// Once a node has applied a later grant, its owner of "k" is final.
 		s.StartAll()
 		epoch := s.acquireUntilGranted(s.awaitLeader(), "after", "o", time.Second).Record.Epoch
 		for i := range s.machines {
 			s.awaitEpoch(i, "after", epoch)
 			require.Equal(s.t, p.owner(n1), p.owner(i))
 		}
+
+		// A check that fails records an event.
 		for _, e := range recorder.Run().Events {
 			if e.What != "started" && e.What != "killed" {
 				s.reportViolation(e.What, "%s %s", e.Node, e.Detail)
@@ -109,8 +119,9 @@ func (p pendingGrant) losePower(nodes ...int) {
 	p.setDisk(p.behind, faults.DiskHealthy)
 }
 
-// A leader crashes, and loses an entry that it has already sent. Nodes exit if they appear to run on an older
-// copy of their data, but this must not be mistaken for that. Each subset of the followers crashes too.
+// A leader crashes, and loses an entry that it has already sent. After its restart, a follower therefore has more of
+// its entries than it has itself. That resembles a node that runs on an old copy of its data, which must exit. This
+// leader must rejoin instead, whichever of the followers have crashed too.
 func TestLeaderRejoinsAfterLosingSentEntry(t *testing.T) {
 	for _, log := range storage.LogKinds() {
 		for followers := range 4 {
@@ -135,12 +146,14 @@ func TestEntryThatLeaderLostCanBeReplaced(t *testing.T) {
 		p.isolate(p.ahead)
 		p.losePower(p.old, p.behind)
 		p.StartAll()
-		require.EqualValues(p.t, 1, p.acquireUntilGranted(p.awaitLeaderOtherThan(p.ahead), "k", "second", time.Hour).Record.Epoch)
+		leader := p.awaitLeaderOtherThan(p.ahead)
+		require.EqualValues(p.t, 1, p.acquireUntilGranted(leader, "k", "second", time.Hour).Record.Epoch)
 		p.heal(p.ahead)
 	})
 }
 
-// The next leader commits an entry that its predecessor is still writing.
+// Only the leader's disk keeps hanging. The followers elect a new leader, which commits the grant to "first" while the
+// old leader is still writing it. The old leader must step down, but not enter the new term before that write is done.
 func TestLeaderStepsDownDuringWrite(t *testing.T) {
 	runPendingGrant(t, storage.LogBolt, eventEarlyTerm, func(p pendingGrant) {
 		p.setDisk(p.behind, faults.DiskHealthy)

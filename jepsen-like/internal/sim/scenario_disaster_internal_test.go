@@ -34,7 +34,7 @@ type disaster struct {
 // a previous restore of it.
 func TestRestorePreservesExclusionAndEpochs(t *testing.T) {
 	skipIfShort(t)
-	for node := range 4 { // back up each node, then whichever responds first
+	for node := range 4 { // 0 to 2 save the backup from that node, and 3 from any node
 		t.Run(fmt.Sprint(node), func(t *testing.T) {
 			runScenario(t, threeNodes, noSetup, func(s *scenario) {
 				lost, closeClient := track(s)
@@ -54,9 +54,10 @@ func TestRestorePreservesExclusionAndEpochs(t *testing.T) {
 	}
 }
 
-// populate grants keys before and after it saves a backup from node. If node is out of range, any node may serve the
-// backup. acquireAndRelease(key, n) uses up n epochs of a key, and hold keeps its lease. Both note the key's highest
-// epoch in d.epochs.
+// populate grants some keys, saves a backup from node, and then grants more keys.
+//
+// acquireAndRelease(key, n) uses up n epochs of a key. hold acquires a key with h, and keeps the lease in d.held. Both
+// record the key's highest epoch in d.epochs.
 func (d *disaster) populate(h *holder.Holder, node int) {
 	d.t.Helper()
 	for i := range 80 { // more than one step of a restore
@@ -65,6 +66,7 @@ func (d *disaster) populate(h *holder.Holder, node int) {
 	d.acquireAndRelease("again", 3)
 	d.acquireAndRelease("retired", 2)
 	d.hold(h, "held/before")
+
 	endpoints := d.Endpoints()
 	if node < len(endpoints) {
 		endpoints = endpoints[node : node+1]
@@ -233,6 +235,7 @@ func (d *disaster) checkRestoredEvents(keys uint64) {
 			if e.Kind == lease.Restored {
 				restored[e.Record.Key]++
 			}
+			// A key's count is checked at its later events, such as the acquire by tryAcquireAll.
 			if e.Kind != lease.Restored && restored[e.Record.Key] > 1 {
 				d.t.Errorf("%s was restored %d times, want once", e.Record.Key, restored[e.Record.Key])
 			}

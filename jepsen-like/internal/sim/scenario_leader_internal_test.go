@@ -16,6 +16,10 @@ import (
 // The leader advances that clock by putting a timestamp in each entry. A new leader first commits an
 // "opening" entry, which resumes the clock where the log left it. So timestamps of different terms are not
 // comparable, and one that is applied in the wrong term could move the clock ahead and end leases early.
+//
+// A scenario s runs a simulated cluster, whose nodes are numbered from 0. s.acquire(node, key, owner, ttl) makes one
+// attempt at a node, and s.acquireUntilGranted retries. s.direct[node] is a client of that node alone. s.isolate cuts a
+// node off from the others, until s.heal.
 
 // pause suspends a leader's goroutine when it has taken the timestamp for an entry, but has not submitted the
 // entry yet.
@@ -53,8 +57,8 @@ func (s *scenario) reelect(old int, paused *pause) {
 	s.t.Helper()
 	other := s.awaitLeaderOtherThan(old)
 	s.heal(old)
-	mark := s.acquireUntilGranted(other, "mark", "o", lease.MinTTL)
-	s.awaitEpoch(old, "mark", mark.Record.Epoch) // old has caught up, so it can be elected
+	latest := s.acquireUntilGranted(other, "mark", "o", lease.MinTTL)
+	s.awaitEpoch(old, "mark", latest.Record.Epoch) // old has caught up, so it can be elected
 
 	const ttl = 1500 * time.Millisecond
 	sent := time.Now()
@@ -123,7 +127,7 @@ func TestClockIgnoresTimestampFromOlderTerm(t *testing.T) {
 			s.waitUntil("a timestamped entry", func() bool { return len(paused[old].reached) > 0 })
 			<-paused[old].reached
 
-			// Let the followers elect a successor.
+			// Reconnect the followers, so that they elect a successor.
 			s.SetLink(followerA, followerB, faults.LinkState{})
 			s.SetLink(followerB, followerA, faults.LinkState{})
 			s.reelect(old, paused[old])
@@ -184,7 +188,7 @@ func TestBatchTimestampFollowsLastMutation(t *testing.T) {
 			}
 		}
 		// The leader has at most two entries in flight. x and y take those places, so z starts the batch that waits.
-		for _, key := range []string{"x", "y", "z"} { // two in flight, one queued
+		for _, key := range []string{"x", "y", "z"} {
 			s.acquireInBackground(leader, key)
 			time.Sleep(5 * time.Millisecond)
 		}

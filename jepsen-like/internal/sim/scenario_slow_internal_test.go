@@ -64,7 +64,8 @@ func runSlowScenario(t *testing.T, act func(s *scenario, leader int)) {
 // affected.
 func TestSlowClusterKeepsItsOwners(t *testing.T) {
 	const ms, sec = time.Millisecond, time.Second
-	scopes := map[string][]int{"all": {0, 1, 2}, "leader": {0}, "follower": {1}} // offsets from the leader's index
+	// A scope lists the nodes that become slow. 0 is the leader, and 1 and 2 are the nodes after it.
+	scopes := map[string][]int{"all": {0, 1, 2}, "leader": {0}, "follower": {1}}
 	slowdowns := map[string]slowdown{"clients": slowClients, "peers": slowPeers, "disk": slowDisk, "stall": stallDisk}
 	const short = 2 // only the first two rows run under -short
 	for i, c := range []struct {
@@ -136,19 +137,20 @@ func (s *scenario) countLeaderChanges() (stop func() int) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	count := make(chan int, 1)
 	go func() {
-		led := make([]bool, len(s.machines)) // at the previous poll
-		changes := -1                        // the first poll counts the current leader, which is no change
-		for ; ctx.Err() == nil; _ = sleep(ctx, 10*time.Millisecond) {
+		led := make([]bool, len(s.machines)) // whether each node led at the previous poll
+		leaders := 0
+		for ctx.Err() == nil {
 			for i, m := range s.machines {
 				proc := m.running()
 				leads := proc != nil && proc.isLeader()
 				if leads && !led[i] {
-					changes++
+					leaders++
 				}
 				led[i] = leads
 			}
+			_ = sleep(ctx, 10*time.Millisecond)
 		}
-		count <- changes
+		count <- leaders - 1 // the first leader is no change
 	}()
 	return func() int {
 		cancel()
@@ -165,7 +167,7 @@ func (s *scenario) writeFor(c *client.Client, length time.Duration) (stats write
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	var failure error
-	last := time.Now()
+	last := time.Now() // when the latest write returned
 	count := length / interval
 	for range count {
 		wg.Go(func() {
@@ -199,6 +201,7 @@ func runWriteScenario(t *testing.T, act func(s *scenario, c *client.Client, heal
 	})
 }
 
+// The leader stops responding without closing its connections. Another node must take over within half a second.
 func TestSilentLeaderInterruptsWritesBriefly(t *testing.T) {
 	const limit = 500 * time.Millisecond // half of etcd's shortest election timeout
 	for name, silence := range map[string]func(*scenario, int){

@@ -87,7 +87,8 @@ func TestAddMemberRejectsOlderBinary(t *testing.T) {
 	})
 }
 
-// The version that a member reported before a restart does not apply to its next process.
+// n2 is upgraded, and then downgraded again. The leader must not switch to the new version because of what n2 reported
+// before its restart.
 func TestUpgradeIsCanceledByMemberDowngrade(t *testing.T) {
 	old := func(c *Cluster) {
 		initialMembers(1)(c)
@@ -100,9 +101,9 @@ func TestUpgradeIsCanceledByMemberDowngrade(t *testing.T) {
 		s.addLearners(n2)
 		s.restart(n1, newBinary)
 
-		// n2 reports the new version, goes down, and returns with the old one about when the VersionDelay of
-		// 10 s ends: restart itself takes 3 s. The downtime varies, so that one return coincides with the
-		// leader's query.
+		// n2 runs the new binary for the 3 s that restart takes, and is then down for 7 s or more. So it returns with
+		// the old binary about when the VersionDelay of 10 s ends. The downtime varies, so that one return coincides
+		// with the leader's check of the versions.
 		for down := 7 * time.Second; down < 9*time.Second; down += 400 * time.Millisecond {
 			s.restart(n2, newBinary)
 			_ = s.Kill(n2)

@@ -30,12 +30,13 @@ func (s *scenario) release(i int, key, owner string, epoch uint64) {
 	time.Sleep(20 * time.Millisecond) // it is in the leader's log
 }
 
-// The leader's disk delays a handoff by 1 s, while two more polls arrive. The lease began before those were
-// sent, so the holder must count its deadline from the poll that was granted. Counted from a later one, the
-// deadline would be up to 750 ms late, which is more than the margin.
+// Holder h1 waits for a key, and sends a poll every 375 ms. The leader grants one of them, but its disk delays the
+// commit by 1 s. Meanwhile, h1 sends two more polls.
+//
+// h1 must count its deadline from the poll that was granted. Counted from the last poll, the deadline would be 750 ms
+// late. The margin is only 400 ms, so h1 would still be working when the next holder gets the key.
 func TestHandoffDeadlineUsesGrantedPoll(t *testing.T) {
 	runScenario(t, threeNodes, noSetup, func(s *scenario) {
-		// Polls are sent 375 ms apart, and a lease of 2 s is fenced 400 ms before its end.
 		const ttl, stall = 2 * time.Second, time.Second
 		leader := s.awaitLeader()
 		h, cleanup := s.newHolder(h1, ttl)
@@ -45,6 +46,8 @@ func TestHandoffDeadlineUsesGrantedPoll(t *testing.T) {
 		if _, err := h.Acquire(ctx, "warm"); err != nil { // connects to the leader
 			s.t.Fatal(err)
 		}
+
+		// The owner "before" takes the key, and h1 waits for it.
 		before := s.acquireUntilGranted(leader, "k", "before", time.Minute)
 		got := make(chan *holder.Lease, 1)
 		s.wg.Go(func() {
@@ -55,6 +58,8 @@ func TestHandoffDeadlineUsesGrantedPoll(t *testing.T) {
 			got <- l
 		})
 		time.Sleep(time.Second)
+
+		// The release hands the key to h1, but commits only when the disk recovers.
 		s.setDisk(leader, faults.DiskHanging)
 		s.release(leader, "k", "before", before.Record.Epoch)
 		time.Sleep(stall)
@@ -67,9 +72,9 @@ func TestHandoffDeadlineUsesGrantedPoll(t *testing.T) {
 		// h1 can no longer renew. checkHandoff verifies that it stops before another holder gets the key.
 		s.setLinksToHolder(h1, faults.LinkState{Cut: true})
 		s.setLinksFromHolder(h1, faults.LinkState{Cut: true})
-		if now, ok := s.Leader(ctx); !ok || now != leader || first.Epoch() != before.Record.Epoch+1 {
+		if current, ok := s.Leader(ctx); !ok || current != leader || first.Epoch() != before.Record.Epoch+1 {
 			s.t.Fatalf("leader %d was deposed (%d, %v), or the key not handed over: epoch %d",
-				leader, now, ok, first.Epoch())
+				leader, current, ok, first.Epoch())
 		}
 		s.checkHandoff("k", first, ttl)
 	})
@@ -115,6 +120,8 @@ func cancelAndRetry(t *testing.T, retry func(context.Context, leasepb.LeaseServi
 		leader := s.awaitLeader()
 		client, cleanup := s.service(leader)
 		defer cleanup()
+
+		// The owner "before" takes the key, and the owner "waits" sends one poll for it.
 		before := s.acquireUntilGranted(leader, "k", "before", time.Minute)
 		const ttl = 2 * time.Second
 		poll := lease.Poll{
@@ -130,6 +137,8 @@ func cancelAndRetry(t *testing.T, retry func(context.Context, leasepb.LeaseServi
 		s.release(leader, "k", "before", before.Record.Epoch)
 		cancelPoll()
 		time.Sleep(20 * time.Millisecond) // the cancellation reaches the leader
+
+		// The retry arrives first. The links heal 100 ms later, and the retry receives the grant.
 		sent := time.Now()
 		heal := time.AfterFunc(100*time.Millisecond, func() { s.setPeerLinksOneWay(leader, outbound, faults.LinkState{}) })
 		defer heal.Stop()
@@ -141,6 +150,8 @@ func cancelAndRetry(t *testing.T, retry func(context.Context, leasepb.LeaseServi
 		if err != nil || result.Record.Epoch != before.Record.Epoch+1 {
 			s.t.Fatalf("retry = %+v, %v, want the next epoch", result, err)
 		}
+
+		// If the leader has released the grant after all, a third owner gets the key too early.
 		until := sent.Add(result.Remaining - ttl/20) // less an allowance for clock drift
 		for time.Now().Before(until) {
 			if thief, err := s.acquire(leader, "k", "thief", ttl); err == nil {

@@ -10,6 +10,12 @@ import (
 	"github.com/leasenode/leasenode/internal/test/mutants"
 )
 
+// A chaos test that passes means little unless it can also fail. So this file defines "controls": proxies that are
+// built from edited source, each without one safety rule. The chaos test must find that each loses data.
+//
+// The faults are described in docs/guides/chaos-testing.md. For example, store-late delays an owner's uploads until
+// the next owner has written.
+
 // control is a proxy without one safety rule, and the faults under which it must lose data.
 type control struct {
 	mutants.Mutant
@@ -33,21 +39,22 @@ func controls() []control {
 			Rule: "a response leaves only if the lease is held after the upload",
 			Edits: []mutants.Edit{
 				{File: "proxy/output.go", Old: "return e.checkOwnership()", New: "return nil"},
-				// A fence cancels the request, which is a second check.
+				// The loss of the lease also cancels e.ctx, which would stop the response even without the check.
 				{File: "proxy/output.go", Old: "barrier.Wait(e.ctx)", New: "barrier.Wait(context.Background())"},
 			},
 		}},
 		{faults: "rolling-restart,store-late", Mutant: mutants.Mutant{
 			Name: "no-epoch-prefix",
 			Rule: "each epoch writes under its own prefix",
-			Edits: []mutants.Edit{
+			Edits: []mutants.Edit{ // every owner acts as epoch 1
 				{File: "internal/tenantdb/database.go", Old: "local.Open(dir, d.lease.Epoch())", New: "local.Open(dir, 1)"},
 				{File: "internal/tenantdb/tenant.go", Old: "Marker{Epoch: held.Epoch(),", New: "Marker{Epoch: 1,"},
 				keepGarbage,
 			},
 		}},
-		// Without the prefix, ordinary moves lose data too, because each epoch numbers its uploads from 1.
-		// This control goes wrong only if an upload arrives late.
+		// The previous control loses data even without late uploads, because each epoch numbers its uploads from 1.
+		// This control fails only if an upload arrives late: it restores the epoch of the file that was uploaded last,
+		// instead of the highest epoch.
 		{faults: "store-late-paused", Mutant: mutants.Mutant{
 			Name: "last-upload-wins",
 			Rule: "a restore ignores the late uploads of former owners",

@@ -68,7 +68,7 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 	if n := testing.AllocsPerRun(1000, func() { login(p, valid) }); n > 5 {
 		t.Errorf("%v allocations: the result is not cached", n)
 	}
-	parts := strings.Split(valid, ".")
+	parts := strings.Split(valid, ".") // the header, the claims and the signature
 	other := strings.Split(issuer.Token("b", time.Hour), ".")
 	for name, token := range map[string]string{
 		"expired":   issuer.Token("a", -time.Second),
@@ -100,6 +100,8 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 	}
 }
 
+// Each issuer's identities get its prefix, and a key of the second issuer cannot sign for the first. An empty identity
+// means that the token is rejected.
 func TestIssuersHaveSeparateKeysAndPrefixes(t *testing.T) {
 	one := issuertest.Start(t)
 	two := issuertest.Start(t)
@@ -110,7 +112,10 @@ func TestIssuersHaveSeparateKeysAndPrefixes(t *testing.T) {
 	require.NoError(t, err)
 	_, first := writeJWKS(t, one.URL, one.JWKS())
 	_, second := writeJWKS(t, two.URL, jwks)
-	p, _ := policyWithIssuers(t, first+"    identity_prefix: one/"+strings.TrimPrefix(second, "issuers:")+"    identity_prefix: two/")
+	// Join the two sections into one list of issuers.
+	first += "    identity_prefix: one/"
+	second = strings.TrimPrefix(second, "issuers:") + "    identity_prefix: two/"
+	p, _ := policyWithIssuers(t, first+second)
 	for token, want := range map[string]string{
 		one.Token("a", time.Hour):                             "one/a",
 		one.Token("", time.Hour):                              "",
@@ -123,8 +128,7 @@ func TestIssuersHaveSeparateKeysAndPrefixes(t *testing.T) {
 	}
 }
 
-// An invalid key file leaves the old key in use. After a rotation, a token with the new key is "unavailable" until
-// the file has that key. A watch that was authorized with the old key then ends.
+// A node follows changes of the file with an issuer's public keys.
 func TestKeyFileIsReloaded(t *testing.T) {
 	issuer := issuertest.Start(t)
 	bubble.Test(t, func(t *testing.T) {
@@ -141,6 +145,7 @@ func TestKeyFileIsReloaded(t *testing.T) {
 		require.NoError(t, err)
 		defer release()
 
+		// An invalid file counts as a failure, and leaves the old key in use.
 		replace([]byte("{}"))
 		assert.Empty(t, login(p, old))
 		metrics, err := registry.Gather()
@@ -149,15 +154,20 @@ func TestKeyFileIsReloaded(t *testing.T) {
 			t.Errorf("%v failures, want 1", failures)
 		}
 
+		// A token with the new key is "unavailable" until the file has that key.
 		issuer.Rotate()
 		current := issuer.Token("a", time.Minute)
 		assert.Equal(t, lease.CodeUnavailable, login(p, current))
 		replace(issuer.JWKS())
 		assert.Empty(t, login(p, current))
+
+		// A watch that was authorized with the old key ends.
 		control.EndStale()
 		if watch.Err() == nil {
 			t.Error("a watch outlives its key")
 		}
+
+		// A minute later, the old key is unknown, and the current token has expired.
 		time.Sleep(time.Minute)
 		assert.Equal(t, lease.CodeUnauthenticated, login(p, old))
 		assert.Equal(t, lease.CodeUnauthenticated, login(p, current))

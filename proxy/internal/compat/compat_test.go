@@ -54,6 +54,12 @@ var applications = []application{
 	{name: "grpc-streaming", section: "gRPC", client: "grpc/streaming", usersPerKey: 1},
 }
 
+// TestCompatibility runs each application behind proxies, while simulated users send small changes, or "edits".
+// The service is scaled out, restarted and crashed. Each server appends the edits that it serves to the key's
+// "journal", a shared file that also names the replica.
+//
+// s.users.settle waits until every user makes progress again, and returns the edits that have failed since its last
+// call. In this file, a "session" is one of the application, such as a login, and not a session of leases.
 func TestCompatibility(t *testing.T) {
 	if !*enabled {
 		t.Skip("make test-compat runs it")
@@ -88,7 +94,8 @@ func (s *service) scaleOut() {
 	s.awaitServing(added)
 	s.checkNoFailure("scale-out")
 	if s.app.sessions {
-		// A new session reaches the replica before balancing would move the old ones.
+		// A session would lose its state if its key moved. The new replica gets a new session before balancing is due,
+		// so wait until it is, and check that the old sessions have stayed.
 		for range balancingRounds {
 			s.checkNoFailure("after the scale-out")
 		}

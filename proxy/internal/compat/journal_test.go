@@ -13,7 +13,10 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// A journal is what the servers have recorded for a key.
+// Each server under test appends a line "REPLICA EDIT" to a shared file, the key's journal, for every edit that it
+// serves. This file compares those journals with what the users were told, and with the leases in the cluster.
+
+// A journal is the parsed content of such a file.
 type journal struct {
 	edits []string
 	// replicas are those that served the edits, in order, without consecutive duplicates.
@@ -37,7 +40,7 @@ func (s *service) journal(key string) journal {
 }
 
 // checkJournals checks that no acknowledged edit is missing, and that each key had one replica at a
-// time. Two replicas that shared a key would alternate in its journal more often than its lease moved.
+// time. For example, a key at epoch 2 has had two owners, so its journal may show the replicas a, b, but not a, b, a.
 func (s *service) checkJournals() {
 	edits, moves := 0, 0
 	for key, acknowledged := range s.users.acknowledged {
@@ -45,7 +48,7 @@ func (s *service) checkJournals() {
 		edits += len(acknowledged)
 		moves += len(j.replicas) - 1
 		assert.Subset(s.t, j.edits, acknowledged, "acknowledged edits of %s", key)
-		if s.app.sessions {
+		if s.app.sessions { // the key is a session in one server's memory, so it must never move
 			assert.Len(s.t, j.replicas, 1, "replicas of session %s", key)
 			continue
 		}
@@ -68,8 +71,8 @@ func (s *service) epoch(key string) (epoch int) {
 	return epoch
 }
 
-// checkNoLeaseMoved checks that every lease still has its first owner. Balancing takes idle sessions
-// first, whose loss no user would report.
+// checkNoLeaseMoved checks that every lease still has its first owner. It asks the cluster, because the users would not
+// notice a move: replicas that balance their load give away idle keys first.
 func (s *service) checkNoLeaseMoved() {
 	client := s.cluster.Dial()
 	var results []lease.Result

@@ -18,10 +18,13 @@ func idle(c *core.Core, oldestBlocked time.Duration) core.Health {
 	return c.Health()
 }
 
+// An application counts as hung if it sends nothing for HangTimeout. The exceptions are that it is still starting, that
+// the proxy is exiting, or that a slow client may be occupying it. Such a client explains the silence only if its
+// request is about as old as the application's last response, here at time 0.
 func TestSilenceIsAHangOnlyWithoutAnotherExplanation(t *testing.T) {
 	c := core.New(core.Config{HangTimeout: time.Minute})
 	require.Equal(t, core.Starting, idle(&c, core.Never))
-	c.CheckPassed()
+	c.CheckPassed() // a successful health check
 	require.Equal(t, core.Healthy, idle(&c, 0), "a client has been slow since the last response")
 	require.Equal(t, core.Hung, idle(&c, 10*time.Second), "that client came later")
 	c.CheckPassed()
@@ -29,8 +32,9 @@ func TestSilenceIsAHangOnlyWithoutAnotherExplanation(t *testing.T) {
 	require.Equal(t, core.Healthy, idle(&c, core.Never))
 }
 
-// The suspects divide 15 s among them, but each gets at least 100 ms. A key that was just in quarantine gets a
-// minute.
+// When an application crashes or hangs, the keys that may have caused it are not served for a while. The arguments of
+// Quarantine are the number of those suspects, and the time since the key's previous quarantine. The suspects divide
+// 15 s among them, but each gets at least 100 ms. A key that was just in quarantine gets a minute.
 func TestQuarantineIsSharedUnlessItRepeats(t *testing.T) {
 	require.Equal(t, 15*time.Second, core.Quarantine(1, core.Never))
 	require.Equal(t, 2142*time.Millisecond, core.Quarantine(7, time.Hour))

@@ -31,18 +31,22 @@ func (held *heldTransport) RequestVote(raft.ServerID, raft.ServerAddress, *raft.
 
 func neverAbstain() bool { return false }
 
+// A node "abstains" while it must not become the leader, as with a full disk. Its vote requests must not be sent.
 func TestNodeWithFullDiskRequestsNoVotes(t *testing.T) {
-	tracker := voteRequester{&heldTransport{}, func() bool { return true }}
-	if err := tracker.RequestVote("b", "b", nil, nil); !errors.Is(err, errAbstains) {
+	requester := voteRequester{Transport: &heldTransport{}, abstain: func() bool { return true }}
+	if err := requester.RequestVote("b", "b", nil, nil); !errors.Is(err, errAbstains) {
 		t.Errorf("RequestVote() while abstaining = %v, want errAbstains", err)
 	}
-	if err := tracker.RequestPreVote("b", "b", nil, nil); !errors.Is(err, errAbstains) {
+	if err := requester.RequestPreVote("b", "b", nil, nil); !errors.Is(err, errAbstains) {
 		t.Errorf("RequestPreVote() while abstaining = %v, want errAbstains", err)
 	}
 }
 
-// A read barrier is confirmed when a quorum has responded, in its term, to requests that were sent after it.
-// Node a leads term 7. One valid response from b completes its quorum.
+// Before a leader serves a read, it must confirm that it still leads. A ReadBarrier marks the moment of the read. It is
+// confirmed when a quorum has responded, in the same term, to requests that were sent after that moment.
+//
+// Node a leads term 7, so one valid response from b completes its quorum. Even a rejection is valid, because it shows
+// that b is still in that term.
 func TestAcksConfirmOnlyLaterRequestsInTerm(t *testing.T) {
 	voters := []raft.ServerID{"a", "b", "c"}
 	held := &heldTransport{arrived: make(chan struct{}), release: make(chan raft.AppendEntriesResponse)}
@@ -107,13 +111,14 @@ func TestAcksOfOtherTermsDoNotConfirm(t *testing.T) {
 }
 
 func TestFastPathsAreDisabled(t *testing.T) {
-	tracker := noFastPaths{&heldTransport{}} // its embedded transport is nil: to reach it would panic
-	tracker.SetHeartbeatHandler(func(raft.RPC) {})
-	if _, err := tracker.AppendEntriesPipeline("b", "b"); !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
+	transport := noFastPaths{&heldTransport{}} // its embedded transport is nil: to reach it would panic
+	transport.SetHeartbeatHandler(func(raft.RPC) {})
+	if _, err := transport.AppendEntriesPipeline("b", "b"); !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
 		t.Errorf("AppendEntriesPipeline() = %v, want it to be unsupported", err)
 	}
 }
 
+// EOF means that a pooled connection was dead, so the request is sent again. Other errors are final.
 func TestVoteRequestsAreRetriedOverStaleConnections(t *testing.T) {
 	held := &heldTransport{votes: []error{io.EOF, io.EOF, nil}}
 	if err := (voteRequester{held, neverAbstain}).RequestVote("b", "b", nil, nil); err != nil || len(held.votes) != 0 {

@@ -10,11 +10,15 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestEntrySizes compares the sums with a plain list of sizes.
+// raft limits its log cache and its requests only by the number of entries. These tests cover the wrappers that also
+// limit them in bytes.
+
+// entrySizes stores the sizes of the log's entries as running totals. The test changes it at random, and compares its
+// answers with those from a plain list of sizes, the model.
 func TestEntrySizes(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var sizes entrySizes
-		var model []uint64 // of the entries from first on
+		var model []uint64 // model[i] is the size of the entry at index first+i
 		first := uint64(0)
 		last := func() uint64 { return first + uint64(len(model)) - 1 }
 		sum := func(values []uint64) (total uint64) {
@@ -25,10 +29,11 @@ func TestEntrySizes(t *testing.T) {
 		}
 		t.Repeat(map[string]func(*rapid.T){
 			"append": func(t *rapid.T) {
-				index := rapid.Uint64Range(1, 5).Draw(t, "gap")
+				gap := rapid.Uint64Range(1, 5).Draw(t, "gap") // 1 is the next index
+				index := gap
 				if len(model) > 0 {
-					index += last()
-					if index > last()+1 { // a gap discards the earlier entries
+					index = last() + gap
+					if gap > 1 { // skipping an index discards the earlier entries
 						model = nil
 					}
 				}
@@ -52,10 +57,11 @@ func TestEntrySizes(t *testing.T) {
 					return
 				}
 				n := rapid.IntRange(1, len(model)).Draw(t, "n")
-				sizes.remove(last()-uint64(n)+1, last()+7)
+				sizes.remove(last()-uint64(n)+1, last()+7) // the range may extend beyond the log
 				model = model[:len(model)-n]
 			},
 			"": func(t *rapid.T) { // rapid runs this check after every action
+				// tail is the number of the newest entries that fit into bytes.
 				bytes := rapid.Uint64Range(0, 50).Draw(t, "bytes")
 				want := 0
 				for want < len(model) && sum(model[len(model)-want-1:]) <= bytes {
@@ -64,6 +70,7 @@ func TestEntrySizes(t *testing.T) {
 				if got := sizes.tail(bytes); got != uint64(want) {
 					t.Errorf("tail(%d) of %v = %d, want %d", bytes, model, got, want)
 				}
+				// total less through(index) is the size of the entries after index.
 				for i := range model {
 					index := first + uint64(i)
 					if got := sizes.total() - sizes.through(index); got != sum(model[i+1:]) {
@@ -91,6 +98,8 @@ func TestLogCacheHasByteLimit(t *testing.T) {
 	limits := Limits{CacheEntries: cachedEntries, CacheBytes: cachedBytes}
 	log, err := newBoundedLog(store, limits)
 	require.NoError(t, err)
+
+	// Large entries reach the limit on bytes first. Those that are not cached can still be read.
 	require.NoError(t, log.StoreLogs(bigEntries(1, cachedEntries, 512<<10)))
 	if len(log.newest) == 0 || log.cached > cachedBytes {
 		t.Errorf("%d entries of %d bytes are cached, want at most %d", len(log.newest), log.cached, cachedBytes)
@@ -102,16 +111,21 @@ func TestLogCacheHasByteLimit(t *testing.T) {
 				index, err, entry.Index, len(entry.Data))
 		}
 	}
+
+	// Small entries reach the limit on their number.
 	require.NoError(t, log.StoreLogs(bigEntries(cachedEntries+1, 2*cachedEntries, 1)))
 	if len(log.newest) != cachedEntries {
 		t.Errorf("%d entries are cached, want at most %d", len(log.newest), cachedEntries)
 	}
+
+	// The cache does not return deleted entries.
 	require.NoError(t, log.DeleteRange(3*cachedEntries-1, 3*cachedEntries))
 	var entry raft.Log
 	if err := log.GetLog(3*cachedEntries, &entry); !errors.Is(err, raft.ErrLogNotFound) {
 		t.Errorf("GetLog(deleted entry) = %v, want ErrLogNotFound", err)
 	}
 
+	// A reopened log has the same size and number of entries after an index.
 	reopened, err := newBoundedLog(store, limits)
 	require.NoError(t, err)
 	bytes, entries := log.After(10)
@@ -140,14 +154,14 @@ func (r *recordingTransport) AppendEntries(
 	return nil
 }
 
-// The entries of one request are bounded, and args have those that were sent: raft continues
-// after them.
+// A request carries at most 4 MiB of entries, but always at least one entry. The limiter must also shorten the caller's
+// args.Entries to what it has sent, because raft continues after the last of those.
 func TestAppendEntriesHasByteLimit(t *testing.T) {
 	sent := &recordingTransport{}
 	w := &appendLimiter{Transport: sent, maxBytes: 4 << 20}
 	for _, c := range []struct {
-		sizes []int
-		want  int
+		sizes []int // of the entries that raft offers
+		want  int   // how many are sent
 	}{
 		{sizes: nil, want: 0},
 		{sizes: []int{1, 2, 3}, want: 3},
@@ -167,7 +181,8 @@ func TestAppendEntriesHasByteLimit(t *testing.T) {
 	}
 }
 
-// On the leader, an entry is a part of raft's future, which also has the response.
+// On the leader, the entry that raft stores is part of a larger object, its future, which also has the response. The
+// cache must copy the entry, or it would keep all that in memory.
 func TestLogCacheDoesNotRetainFutures(t *testing.T) {
 	l, err := newBoundedLog(raft.NewInmemStore(), Limits{CacheEntries: 1, CacheBytes: 1 << 10})
 	require.NoError(t, err)
@@ -177,14 +192,16 @@ func TestLogCacheDoesNotRetainFutures(t *testing.T) {
 	}
 }
 
-// raft offers two entries each time. After a rejection, only one is sent, until a request succeeds.
+// If a follower's log does not match, raft goes back by one entry per request, and would send a full batch every time.
+// So after a rejection, the limiter sends at most probeBytes, until a request succeeds. Here raft offers two entries
+// of that size each time.
 func TestAppendLimiterSendsLittleAfterMismatch(t *testing.T) {
 	peer := &heldTransport{arrived: make(chan struct{}, 1), release: make(chan raft.AppendEntriesResponse, 1)}
 	limiter := &appendLimiter{Transport: peer, maxBytes: 4 << 20}
 	entry := &raft.Log{Data: make([]byte, probeBytes)}
 	for i, step := range []struct {
-		sent    int
-		matches bool
+		sent    int  // how many entries the request must have
+		matches bool // the follower's response to it
 	}{
 		{sent: 2, matches: false},
 		{sent: 1, matches: false},

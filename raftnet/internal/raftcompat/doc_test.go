@@ -11,8 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestWorkaroundsAreDocumented checks that each ID's section links exactly the files that cite it,
-// and that the tests it names exist.
+// Each workaround for a problem of the Raft library has an ID, which consists of RW and two digits. The code cites that
+// ID, and docs/internals/raft-workarounds.md has a section whose heading starts with it. Each section must link exactly
+// the files that cite its ID, and name at least one test, which must exist.
 func TestWorkaroundsAreDocumented(t *testing.T) {
 	repo := os.DirFS("../../..")
 	page, err := fs.ReadFile(repo, "docs/internals/raft-workarounds.md")
@@ -31,7 +32,7 @@ func TestWorkaroundsAreDocumented(t *testing.T) {
 		if files := slices.Compact(cited[id]); len(files) == 0 || !slices.Equal(files, linked) {
 			t.Errorf("%s is cited in %v, but the page links %v", id, files, linked)
 		}
-		delete(cited, id)
+		delete(cited, id) // the IDs that remain at the end have no section
 		names := testName.FindAllString(section, -1)
 		if len(names) == 0 {
 			t.Errorf("%s has no test", id)

@@ -20,8 +20,9 @@ func tcpTransport(t *testing.T) Transport {
 	return plainTransport{transport}
 }
 
-// Heartbeats must be handled by raft's main loop like all other requests: the fast path can
-// change the term while a leader is about to append.
+// raft registers a handler that processes heartbeats outside its main loop. That fast path can change the term while a
+// leader is about to append. So noFastPaths must ignore the handler, and deliver heartbeats to Consumer like all other
+// requests. It must also refuse to pipeline requests.
 func TestHeartbeatsTakeNoFastPath(t *testing.T) {
 	from := tcpTransport(t)
 	to := noFastPaths{tcpTransport(t)}
@@ -35,7 +36,11 @@ func TestHeartbeatsTakeNoFastPath(t *testing.T) {
 	responded := make(chan error, 1)
 	go func() {
 		var resp raft.AppendEntriesResponse
-		responded <- from.AppendEntries("n2", to.LocalAddr(), &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte("n1"), Addr: []byte("n1")}, Term: 3}, &resp)
+		heartbeat := &raft.AppendEntriesRequest{
+			RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte("n1"), Addr: []byte("n1")},
+			Term:      3,
+		}
+		responded <- from.AppendEntries("n2", to.LocalAddr(), heartbeat, &resp)
 	}()
 	select {
 	case rpc := <-to.Consumer():

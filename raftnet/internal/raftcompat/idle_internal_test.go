@@ -10,11 +10,17 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
+// An idle leader keeps sending the same empty request to each follower. The filter may drop such a request only if that
+// follower has accepted an identical one within repeatAfter.
+//
+// Each step sends one request twice. If 1 of them reaches the network, the first was news to the filter and the second
+// was dropped. If 2 do, the request is of a kind that must never be dropped.
 func TestIdleFilterDropsOnlyRepeats(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		filter := &idleFilter{repeatAfter: time.Second}
-		request, response := raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 5}, raft.AppendEntriesResponse{Term: 1}
-		// sent returns how many of two equal requests reach the network.
+		request := raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 5}
+		response := raft.AppendEntriesResponse{Term: 1, Success: false}
+		// sent sends request to the follower id twice, and returns how often it has reached the network.
 		sent := func(id raft.ServerID) int {
 			network := &heldTransport{arrived: make(chan struct{}, 2), release: make(chan raft.AppendEntriesResponse, 2)}
 			filter.Transport = network
@@ -26,11 +32,16 @@ func TestIdleFilterDropsOnlyRepeats(t *testing.T) {
 			}
 			return len(network.arrived)
 		}
+
 		require.Equal(t, 2, sent("a"), "rejected")
 		response.Success = true
 		require.Equal(t, 1, sent("a"), "accepted")
 		require.Equal(t, 1, sent("b"), "another peer")
-		for name, field := range map[string]*uint64{"term": &request.Term, "last index": &request.PrevLogEntry, "commit index": &request.LeaderCommitIndex} {
+		for name, field := range map[string]*uint64{
+			"term":         &request.Term,
+			"last index":   &request.PrevLogEntry,
+			"commit index": &request.LeaderCommitIndex,
+		} {
 			*field++
 			require.Equal(t, 1, sent("a"), "new "+name)
 		}

@@ -41,11 +41,18 @@ func withNode(t *testing.T, test func(*testing.T, *Node)) {
 	})
 }
 
+// forceElection makes n a candidate in a new term. It cannot win, because its peer is unreachable.
+func forceElection(n *Node) {
+	const afterTerm = 0
+	alwaysAllowed := func() bool { return true }
+	n.Campaign(afterTerm, alwaysAllowed)
+}
+
 func TestCandidateCampaignsAgain(t *testing.T) {
 	withNode(t, func(t *testing.T, n *Node) {
 		for attempt := range 3 {
 			before := n.CurrentTerm()
-			n.Campaign(0, func() bool { return true })
+			forceElection(n)
 			synctest.Wait()
 			if n.State() != raft.Candidate || n.CurrentTerm() <= before {
 				t.Fatalf("attempt %d: %v in term %d, want a candidate in a new term", attempt, n.State(), n.CurrentTerm())
@@ -54,9 +61,11 @@ func TestCandidateCampaignsAgain(t *testing.T) {
 	})
 }
 
+// In raft, only followers notice missing heartbeats. A candidate that has heard from a leader must still stop naming
+// that leader once it falls silent.
 func TestDefeatedCandidateForgetsASilentLeader(t *testing.T) {
 	withNode(t, func(t *testing.T, n *Node) {
-		n.Campaign(0, func() bool { return true })
+		forceElection(n)
 		synctest.Wait()
 
 		// Node b wins the same term, sends one heartbeat, and is then partitioned away.
@@ -77,7 +86,7 @@ func TestDefeatedCandidateForgetsASilentLeader(t *testing.T) {
 func TestRequestsOfAnOldTermAreNotSent(t *testing.T) {
 	withNode(t, func(t *testing.T, n *Node) {
 		old := n.CurrentTerm()
-		n.Campaign(0, func() bool { return true })
+		forceElection(n)
 		synctest.Wait()
 		for _, err := range []error{
 			n.filter.AppendEntries("b", "b", &raft.AppendEntriesRequest{Term: old, PrevLogEntry: 1}, &raft.AppendEntriesResponse{}),
@@ -90,7 +99,8 @@ func TestRequestsOfAnOldTermAreNotSent(t *testing.T) {
 	})
 }
 
-// startTransfer sends n a snapshot, and returns when the transfer has ended or is blocked.
+// startTransfer sends n a snapshot with the content data, and returns when the transfer has ended or is blocked.
+// The channel is empty until n has responded.
 func startTransfer(n *Node, data io.Reader) <-chan raft.RPCResponse {
 	response := make(chan raft.RPCResponse, 1)
 	n.filter.forward(raft.RPC{Reader: data, RespChan: response, Command: &raft.InstallSnapshotRequest{

@@ -15,7 +15,12 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// gatedStore holds each accepted Append until it receives the result. Other writes do not wait.
+// To save time, a leader sends an entry to its followers while it is still writing that entry to its own disk. The
+// write is "overlapped", and "pending" until it is durable. raft counts the leader's copy toward the quorum too early,
+// so these tests check that a pending entry has no effect.
+
+// gatedStore is a log whose overlapped writes (Append) stay pending until the test sends their outcome to result. Other
+// writes do not wait.
 type gatedStore struct {
 	*raft.InmemStore
 	result chan error
@@ -34,13 +39,13 @@ func (s *gatedStore) Append(entries []*raft.Log, accepted func()) error {
 	return errors.Join(<-s.result, s.StoreLogs(entries)) // entries can be readable after a failed sync
 }
 
-// gatedNode is a node on a gatedStore. As the leader, its write of a command stays pending until the test sends
-// to disk.result. Its field delivered is the last index that has reached the state machine.
+// gatedNode is a node on a gatedStore. Node.delivered is the last index that has reached its state machine.
 type gatedNode struct {
 	*Node
 	disk *gatedStore
 }
 
+// durable returns the last index on the node's disk.
 func (n gatedNode) durable() uint64 {
 	last, _ := n.disk.LastIndex()
 	return last
@@ -56,7 +61,8 @@ func settle() {
 	synctest.Wait()
 }
 
-// withLeader runs a test on two nodes without log caches, the second as a voter and as a learner.
+// withLeader runs a test on two nodes without log caches. It runs it twice: with the follower as a voter, and as a
+// learner, where the leader is a quorum by itself.
 func withLeader(t *testing.T, test func(t *testing.T, leader, follower gatedNode)) {
 	for _, suffrage := range []raft.ServerSuffrage{raft.Voter, raft.Nonvoter} {
 		t.Run(suffrage.String(), func(t *testing.T) {
@@ -113,6 +119,7 @@ func requireNotApplied(t *testing.T, nodes ...gatedNode) {
 	}
 }
 
+// The follower stores the entry, and raft considers it committed. No node may apply it until the leader's write ends.
 func TestOverlappedWriteIsReplicatedButNotApplied(t *testing.T) {
 	withLeader(t, func(t *testing.T, leader, follower gatedNode) {
 		future := leader.Apply(nil, 0)
@@ -138,6 +145,8 @@ func TestOverlappedWriteThatFailsIsNeverApplied(t *testing.T) {
 	})
 }
 
+// A full disk rejects the write before it overlaps, so the entry is never sent, and the leader steps down. With free
+// space, it can lead and write again.
 func TestOverlappedWriteIsRejectedByFullDisk(t *testing.T) {
 	withLeader(t, func(t *testing.T, leader, follower gatedNode) {
 		leader.disk.full.Store(true)
@@ -156,6 +165,7 @@ func TestOverlappedWriteIsRejectedByFullDisk(t *testing.T) {
 	})
 }
 
+// Only commands overlap. A membership change and a barrier are written directly, so they do not stop at the gate.
 func TestOverlappedWriteExcludesOtherEntryTypes(t *testing.T) {
 	withLeader(t, func(t *testing.T, leader, _ gatedNode) {
 		leader.DemoteVoter("b", 0, time.Second)
@@ -171,7 +181,7 @@ func TestOverlappedWriteIsAwaited(t *testing.T) {
 		"entries":  func(n gatedNode) error { return n.stores.StoreLog(&raft.Log{Index: commandIndex + 1}) },
 		"deletion": func(n gatedNode) error { return n.Log.DeleteRange(1, 1) },
 		"vote":     func(n gatedNode) error { return n.stores.Set([]byte("LastVoteCand"), []byte("b")) },
-		// The next leader finds the pending entry already there, and would count it as stored.
+		// A new leader asks whether this node has the pending entry. A yes would count as a durable copy.
 		"acknowledgment": func(n gatedNode) error {
 			return n.filter.call(raft.RPC{Command: &raft.AppendEntriesRequest{
 				RPCHeader:    localHeader(),
@@ -184,9 +194,12 @@ func TestOverlappedWriteIsAwaited(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withLeader(t, func(t *testing.T, leader, follower gatedNode) {
-				follower.filter.stopForwarding() // so that, with two voters, the state machine waits for nothing
+				// The follower stops responding. If it is a voter, the entry then cannot commit, so the state machine
+				// is not waiting for the write. The leader also steps down, without a new term, which would be a write.
+				follower.filter.stopForwarding()
 				leader.Apply(nil, 0)
-				time.Sleep(2 * raft.DefaultConfig().LeaderLeaseTimeout) // and the leader steps down within its term
+				time.Sleep(2 * raft.DefaultConfig().LeaderLeaseTimeout)
+
 				done := make(chan error, 1)
 				go func() { done <- operation(leader) }()
 				time.Sleep(time.Second)

@@ -57,12 +57,22 @@ func configWith(statuses ...client.Status) Config {
 	}
 }
 
+// keepRunning is the script of a node that runs until it is stopped.
+const keepRunning = "exec sleep 60"
+
+// shellNode returns a node that runs a shell script, in a cluster from shellCluster.
+func shellNode(t *testing.T, id, script string) node {
+	return node{Node: proccluster.Node{ID: id, Log: filepath.Join(t.TempDir(), "log")}, args: []string{"-c", script}}
+}
+
+// shellCluster returns a cluster without nodes, which can queue the exits of maxExits processes.
+func shellCluster(cfg Config, maxExits int) *cluster {
+	return &cluster{cfg: cfg, exe: "/bin/sh", current: map[string]*nodeRun{}, exits: make(chan *nodeRun, maxExits)}
+}
+
 func TestStartReportsNodeExit(t *testing.T) {
-	script := func(id, script string) node {
-		return node{proccluster.Node{ID: id, Log: filepath.Join(t.TempDir(), "log")}, []string{"-c", script}}
-	}
-	nodes := []node{script("n1", "exec sleep 60"), script("n2", "echo leasenode: disk full; exit 1")}
-	c := &cluster{cfg: configWith(client.Status{}), exe: "/bin/sh", nodes: nodes, current: map[string]*nodeRun{}, exits: make(chan *nodeRun, 4)}
+	c := shellCluster(configWith(client.Status{}), 4)
+	c.nodes = []node{shellNode(t, "n1", keepRunning), shellNode(t, "n2", "echo leasenode: disk full; exit 1")}
 	_, err := c.startAll(t.Context())
 	assert.ErrorContains(t, err, "exited during startup: exit status 1; last logged error: leasenode: disk full")
 	assert.NoError(t, c.stopAll())
@@ -83,9 +93,9 @@ func TestQuorumText(t *testing.T) {
 		cfg := configWith(client.Status{})
 		cfg.Plan.Dir = "d"
 		cfg.CommandLine = func(words ...string) string { return "leasenode " + strings.Join(words, " ") }
-		c := &cluster{cfg: cfg, exe: "/bin/sh", current: map[string]*nodeRun{}, exits: make(chan *nodeRun, 3)}
+		c := shellCluster(cfg, 3)
 		for k := range 3 {
-			n := node{proccluster.Node{ID: proccluster.NodeID(k), Log: filepath.Join(t.TempDir(), "log")}, []string{"-c", "exec sleep 60"}}
+			n := shellNode(t, proccluster.NodeID(k), keepRunning)
 			c.nodes = append(c.nodes, n)
 			require.NoError(t, c.start(n))
 			if strings.Contains(down, n.ID) {
@@ -104,7 +114,10 @@ func TestStartWaitsForAll(t *testing.T) {
 	leaderless, degraded := healthy, healthy
 	leaderless.Leader = ""
 	degraded.Members = []client.Member{{ID: "n1", Healthy: true}, {ID: "n2"}}
-	c := &cluster{cfg: configWith(client.Status{}, leaderless, degraded, healthy), nodes: []node{{Node: proccluster.Node{ID: "n1"}}, {Node: proccluster.Node{ID: "n2"}}}}
+	c := &cluster{
+		cfg:   configWith(client.Status{}, leaderless, degraded, healthy),
+		nodes: []node{{Node: proccluster.Node{ID: "n1"}}, {Node: proccluster.Node{ID: "n2"}}},
+	}
 	status, err := c.awaitReady(t.Context())
 	if err != nil || !status.Members[1].Healthy || status.Leader != "n1" {
 		t.Errorf("awaitReady() = %+v, %v, want a leader and healthy members", status, err)
@@ -124,9 +137,9 @@ func TestReadyReportsRoles(t *testing.T) {
 		Pending: []client.Member{{ID: "n3"}, {ID: "n5"}},
 	}
 	cfg := configWith(status)
-	c := &cluster{cfg: cfg, exe: "/bin/sh", current: map[string]*nodeRun{}, exits: make(chan *nodeRun, 5)}
+	c := shellCluster(cfg, 5)
 	for k := range 5 {
-		c.nodes = append(c.nodes, node{proccluster.Node{ID: proccluster.NodeID(k), Log: filepath.Join(t.TempDir(), "log")}, []string{"-c", "exec sleep 60"}})
+		c.nodes = append(c.nodes, shellNode(t, proccluster.NodeID(k), keepRunning))
 	}
 	ready, err := c.startAll(t.Context())
 	assert.NoError(t, errors.Join(err, c.stopAll()))
@@ -137,7 +150,8 @@ func TestReadyReportsRoles(t *testing.T) {
 	assert.Equal(t, "follower leader pending learner pending", strings.Join(roles, " "), "roles")
 }
 
-// "member add" must succeed immediately after "dev add".
+// "member add" must succeed immediately after "dev add", so "dev add" has to wait until the leader lists the new node
+// as pending. Here the follower lists it at once, but the leader only from its third status on.
 func TestAddWaitsUntilLeaderListsNode(t *testing.T) {
 	before := client.Status{Leader: "n1", Members: []client.Member{{ID: "n1", APIAddr: "leader"}, {ID: "n2", APIAddr: "follower"}}}
 	after := before
@@ -149,8 +163,10 @@ func TestAddWaitsUntilLeaderListsNode(t *testing.T) {
 	}
 	cfg := configWith()
 	cfg.Dial = func(endpoints []string) (Client, error) { return clients[endpoints[0]], nil }
-	c := &cluster{cfg: cfg, exe: "/bin/sh", current: map[string]*nodeRun{}, exits: make(chan *nodeRun, 1)}
-	require.NoError(t, c.start(node{proccluster.Node{ID: "n3", APIAddr: "new", Log: filepath.Join(t.TempDir(), "log")}, []string{"-c", "exec sleep 60"}}))
+	c := shellCluster(cfg, 1)
+	added := shellNode(t, "n3", keepRunning)
+	added.APIAddr = "new"
+	require.NoError(t, c.start(added))
 	err := c.awaitReadyNode(t.Context(), startReply{run: c.current["n3"], endpoints: []string{"follower", "leader"}})
 	assert.NoError(t, errors.Join(err, c.stopAll()))
 	if status, _ := clients["leader"].Status(t.Context()); !isPending(status, "n3") {
@@ -160,16 +176,19 @@ func TestAddWaitsUntilLeaderListsNode(t *testing.T) {
 
 // TestLogsAreBounded checks that a growing log is rotated repeatedly.
 func TestLogsAreBounded(t *testing.T) {
-	log := filepath.Join(t.TempDir(), "log")
-	c := &cluster{cfg: configWith(client.Status{}), exe: "/bin/sh", current: map[string]*nodeRun{}, exits: make(chan *nodeRun, 1), logs: logLimits{bytes: 1000, interval: time.Millisecond}}
-	require.NoError(t, c.start(node{proccluster.Node{ID: "n1", Log: log}, []string{"-c", "while :; do echo a line of a log; sleep 0.001; done"}}))
+	n := shellNode(t, "n1", "while :; do echo a line of a log; sleep 0.001; done")
+	c := shellCluster(configWith(client.Status{}), 1)
+	c.logs = logLimits{bytes: 1000, interval: time.Millisecond}
+	require.NoError(t, c.start(n))
 	ctx, cancel := context.WithCancel(t.Context())
 	watched := make(chan struct{})
 	go func() { defer close(watched); c.watch(ctx) }()
+
+	// Each rotation replaces the file with the suffix ".1", which changes its modification time.
 	var last time.Time
 	rotations := 0
 	for deadline := time.Now().Add(time.Minute); rotations < 3; time.Sleep(time.Millisecond) {
-		if info, err := os.Stat(log + ".1"); err == nil && info.ModTime() != last {
+		if info, err := os.Stat(n.Log + ".1"); err == nil && info.ModTime() != last {
 			rotations, last = rotations+1, info.ModTime()
 		}
 		if time.Now().After(deadline) {

@@ -17,6 +17,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// Commands such as "leasenode dev restart" reach the running "leasenode dev" through its control server. They find that
+// server, and the token that it requires, in the control file.
+
 // TestControlRejects checks that a caller without the token cannot restart a node, and that
 // only its owner can read the file with the token.
 func TestControlRejects(t *testing.T) {
@@ -43,6 +46,8 @@ func TestControlRejects(t *testing.T) {
 			t.Errorf("response to %.40q = %+v, want error %q", request, got, want)
 		}
 	}
+
+	// A request with the token is accepted. It fails if the server closes before the node has restarted.
 	waiting := make(chan error)
 	go func() {
 		_, err := Restart(t.Context(), f.dir, "n1", RestartTimeout)
@@ -69,7 +74,8 @@ func send(t *testing.T, server *controlServer, request string) controlReply {
 	return reply
 }
 
-// A script that got a response from a node may run "dev restart" immediately.
+// A script that got a response from a node may run "dev restart" immediately, so the control file must exist before any
+// node starts. It must be gone again if the start fails.
 func TestControlFilePrecedesNodes(t *testing.T) {
 	dir := t.TempDir()
 	control := filepath.Join(dir, controlFile)
@@ -90,6 +96,8 @@ func TestControlFilePrecedesNodes(t *testing.T) {
 	}
 }
 
+// Advance reads the test clock, and then moves it forward by a second. Here it times out, because there are no nodes to
+// confirm the time. Its error must name the target time, so that the caller can retry without advancing twice.
 func TestAdvanceErrorNamesTheRequestedInstant(t *testing.T) {
 	f, err := openDir(Plan{Dir: t.TempDir(), Nodes: 1})
 	require.NoError(t, err)

@@ -14,8 +14,8 @@ import (
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
-// TestSuggestedPorts checks that the suggested ports can be used together, and that the
-// nodes of a bootstrapped cluster keep their peer ports.
+// TestSuggestedPorts occupies both ports of a one-node cluster. The error must suggest two other ports, which differ
+// from each other.
 func TestSuggestedPorts(t *testing.T) {
 	first := porttest.Row(t, 2)
 	for port := first; port < first+2; port++ {
@@ -28,12 +28,17 @@ func TestSuggestedPorts(t *testing.T) {
 	if err == nil {
 		t.Fatal("checkPorts succeeded with ports in use")
 	}
+
+	// The error contains "or choose other ports: --api-port A --peer-port P (with make: ...".
 	_, rest, _ := strings.Cut(err.Error(), "or choose other ports: ")
 	text, _, _ := strings.Cut(rest, " (with make: ")
 	flags := strings.Fields(text)
 	if len(flags) != 4 || flags[0] != "--api-port" || flags[2] != "--peer-port" || flags[1] == flags[3] {
 		t.Errorf("checkPorts = %v, want distinct suggestions for --api-port and --peer-port", err)
 	}
+
+	// The layout file shows that the cluster exists already. Its peer ports can then no longer change, so the error
+	// must suggest a new data directory.
 	require.NoError(t, os.WriteFile(filepath.Join(plan.Dir, layoutFile), []byte("{}"), 0o600))
 	if err := plan.checkPorts(t.Context()); !strings.Contains(err.Error(), "--data-dir "+quote.ShellWord(plan.Dir+"-2")) {
 		t.Errorf("checkPorts of a bootstrapped cluster = %v, want another --data-dir suggested", err)

@@ -7,6 +7,10 @@ import (
 	"pgregory.net/rapid"
 )
 
+// "leasenode lock" runs a command under a lease. Its child process, the "guard", polls it for the time that the lease
+// has left, and passes each response to d.update. d.next(now) tells the guard what to do. When the time is up, that is
+// doFence, which sends SIGTERM to the command, and a grace period later doKill.
+
 const (
 	ms    = time.Millisecond
 	grace = 100 * ms
@@ -18,14 +22,14 @@ func TestDeadlineLifecycle(t *testing.T) {
 	steps := []struct {
 		what  string
 		at    time.Duration
-		event func()
+		event func() // happens just before d.next(at); may be nil
 		want  action
 	}{
 		{"first poll", 1000 * ms, nil, doPoll},
 		{"no response", 1100 * ms, nil, doNothing},
 		{"held until 1500, counted from the poll", 1200 * ms, func() { d.update(500 * ms) }, doStart},
 		{"next poll", 1250 * ms, nil, doPoll},
-		{"timely response", 1260 * ms, func() { d.update(400 * ms) }, doNothing}, // until 1650
+		{"timely response", 1260 * ms, func() { d.update(400 * ms) }, doNothing}, // held until 1250 + 400
 		{"next poll", 1400 * ms, nil, doPoll},
 		{"silence", 1649 * ms, nil, doNothing},
 		{"the deadline", 1650 * ms, nil, doFence},
@@ -75,7 +79,7 @@ func TestDeadlineEvents(t *testing.T) {
 			atOnce: doFence, duringGrace: doNothing, afterGrace: doNothing,
 		},
 		{
-			// Kills are repeated, because killed processes may leave orphans.
+			// Kills are repeated, because killed processes may leave "orphans": processes that outlive them.
 			name:   "kill",
 			event:  (*deadline).kill,
 			atOnce: doKill, duringGrace: doKill, afterGrace: doKill,
@@ -90,7 +94,7 @@ func TestDeadlineEvents(t *testing.T) {
 			atOnce: doFence, duringGrace: doNothing, afterGrace: doNothing,
 		},
 		{
-			// For processes that outlive the command, the grace period counts from its exit.
+			// The command exits. The grace period of its orphans counts from then.
 			name: "exited",
 			event: func(d *deadline) {
 				d.limitOrphans(start)
@@ -199,10 +203,10 @@ func TestDeadlineIsNeverLate(t *testing.T) {
 	})
 }
 
-// Suspending lock must not extend the time that its guard has to stop the command.
+// If the guard hangs, the lock process kills the command itself, and backstop says when. The guard's time counts from
+// the lease's deadline, so a lock process that was suspended and notices the fence late must not wait any longer.
 func TestBackstop(t *testing.T) {
-	// The lease is held until 200 + 800 = 1000 ms, so the guard has until 1150 ms, whenever lock notices the
-	// fence.
+	// The lease is held until 200 + 800 = 1000 ms, so the guard has until 1150 ms.
 	b := backstop{wait: 150 * ms}
 	const reportedAt, remaining = 200 * ms, 800 * ms
 	b.record(reportedAt, remaining)

@@ -13,18 +13,23 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// The guard dies after starting the command, but before reporting it. A shell stands in for the
-// guard, because a real one cannot be stopped at that point.
+// "leasenode lock" runs its command through a child process, the "guard". If the guard dies, lock takes over and kills
+// the command itself. That must work even if the guard has died before it could tell lock that the command has started.
+//
+// A shell stands in for the guard, because a real one cannot be stopped at that point.
 func TestTakeOverBeforeTheStartIsReported(t *testing.T) {
 	adoptOrphans()
-	var printed strings.Builder
+	var printed strings.Builder // by lock
+	// takeOver runs a guard that executes script and kills itself, and lets lock take over from it. The lease counts as
+	// fenced. It returns the output of script.
 	takeOver := func(script string) (output string) {
 		t.Helper()
 		var out strings.Builder
 		g := &guardProcess{
 			command:         Command{Args: []string{"job"}, Print: func(format string, args ...any) { fmt.Fprintf(&printed, format, args...) }},
 			cmd:             exec.Command("sh", "-c", script+"\nkill -KILL $$"),
-			killedAsOverdue: true, fenceErr: &lease.FencedError{},
+			killedAsOverdue: true,
+			fenceErr:        &lease.FencedError{},
 		}
 		g.cmd.Stdout = &out
 		require.NoError(t, g.cmd.Start())
@@ -34,11 +39,13 @@ func TestTakeOverBeforeTheStartIsReported(t *testing.T) {
 		return out.String()
 	}
 
+	// The guard has started nothing, so lock must not claim to have killed anything.
 	takeOver("")
 	if printed.Len() != 0 {
 		t.Errorf("lock printed %q, want nothing before the command starts", &printed)
 	}
 
+	// The guard has started a process, even in another process group. lock must find it and kill it.
 	var pid int
 	_, err := fmt.Sscan(takeOver("setsid sleep 100 >/dev/null & echo $!"), &pid)
 	require.NoError(t, err)

@@ -19,8 +19,8 @@ type response struct {
 	received time.Time
 }
 
-// poll requests each URL repeatedly. The function that it returns waits for one more success from
-// each, and returns the responses by URL.
+// poll repeatedly requests the URLs that format gives for the numbers 0 to urls-1. The returned function stops that,
+// waits for one more success from each URL, and returns the responses by number.
 func (t terminal) poll(client *http.Client, format string, urls int) func() [][]response {
 	var running sync.WaitGroup
 	responses := make([][]response, urls)
@@ -62,6 +62,10 @@ func get(client *http.Client, url string) (int, string) {
 	return r.StatusCode, string(body)
 }
 
+// testDisruptions restarts all nodes five times, and replaces a lost volume. The holders must never be fenced.
+//
+// t.sh runs a script, and t.await repeats one until it prints a text. t.follow(heading, keyword) runs a code block of
+// the Kubernetes guide, and t.inline checks that the guide mentions a text.
 func testDisruptions(t terminal) {
 	t.sh(install + "--values my-values.yaml")
 	h := startHolders(t, t.serviceAccount())
@@ -82,7 +86,8 @@ func testDisruptions(t terminal) {
 	t.follow("Uninstall", "helm uninstall")
 }
 
-// restartNodes probes the nodes itself, because the kubelet does so only every few seconds.
+// restartNodes performs a rolling restart, and checks that each node is a ready voter within 5 s of its start. It
+// probes the nodes itself, because the kubelet does so only every few seconds.
 func (t terminal) restartNodes() {
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
 	probes := t.poll(&http.Client{Transport: transport, Timeout: 500 * time.Millisecond}, "https://leasenode-%d.default.svc:7301/readyz?voter", 3)

@@ -16,6 +16,10 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
+// While a scenario changes the cluster, a Go and a Python client each hold a lease. After every renewal, each reports
+// its [tenure], from which the scenario can tell whether the holder was fenced meanwhile, or has got a new epoch. The
+// holders notice a renewal by the lease's remaining time going up.
+
 const ttl = 15 * time.Second
 
 // pythonHolder prints its tenure after every renewal.
@@ -35,14 +39,14 @@ leasenode.Holder(ttl=float(sys.argv[1])).run("orders/python", work, reacquire=Tr
 
 // tenure is an uninterrupted period of holding a key.
 type tenure struct {
-	call  int // of the work function, which is called again after a fence
+	call  int // counts the calls of the work function, which is called again after each fence
 	epoch uint64
 }
 
 // observer follows the renewals of one holder.
 type observer struct {
-	checked tenure                 // at the previous check
-	latest  atomic.Pointer[tenure] // at the latest renewal
+	checked tenure                 // as of the previous call of [holders.expect]
+	latest  atomic.Pointer[tenure] // as of the latest renewal
 }
 
 // holders are a Go and a Python holder, which are never reconfigured or restarted.
@@ -56,12 +60,13 @@ type holders struct {
 // credentials are paths of files. They are empty without TLS.
 type credentials struct{ ca, token string }
 
+// serviceAccount returns the cluster's CA, and the token of a Kubernetes service account.
 func (t terminal) serviceAccount() credentials {
 	t.saveSecret("server")
 	return credentials{ca: t.path("server/ca.crt"), token: t.path("token")}
 }
 
-// startHolders returns when both hold their keys.
+// startHolders starts both holders, and returns when they have their keys.
 func startHolders(t terminal, login credentials) *holders {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -79,7 +84,8 @@ func (h *holders) stop() {
 }
 
 func (h *holders) startGo(ctx context.Context, login credentials) {
-	store, err := client.Dial([]string{h.t.endpoint()}, client.WithTLS(client.TLSFiles{CA: login.ca}), client.WithTokenFile(login.token))
+	store, err := client.Dial([]string{h.t.endpoint()},
+		client.WithTLS(client.TLSFiles{CA: login.ca}), client.WithTokenFile(login.token))
 	h.t.check(err)
 	owner, err := holder.New(store, holder.Config{Owner: holder.DefaultOwner(), TTL: ttl})
 	h.t.check(err)
@@ -90,7 +96,7 @@ func (h *holders) startGo(ctx context.Context, login credentials) {
 			before := remaining
 			remaining = l.Remaining()
 			if remaining > before {
-				h.observers["Go"].latest.Store(&tenure{calls, l.Epoch()})
+				h.observers["Go"].latest.Store(&tenure{call: calls, epoch: l.Epoch()})
 			}
 		}
 		return ctx.Err()
@@ -129,7 +135,8 @@ func (h *holders) startPython(ctx context.Context, login credentials) {
 	})
 }
 
-// expect waits for each holder's next renewal, and compares its tenure with that at the last call.
+// expect waits for each holder's next renewal. It fails unless ok accepts the change of the holder's tenure since the
+// previous expect. want describes that condition.
 func (h *holders) expect(want string, ok func(before, now tenure) bool) {
 	h.t.Helper()
 	for _, o := range h.observers {

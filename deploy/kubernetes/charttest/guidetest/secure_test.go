@@ -13,6 +13,9 @@ import (
 	"time"
 )
 
+// guide_test.go explains the helpers. The files come from two of them: t.saveSecret(NAME) writes one of the chart's
+// certificates to the directory NAME, and t.in has written a service account's token to the file "token".
+
 const acquire = "leasenode acquire --timeout=1m --tls-ca=server/ca.crt --owner=a "
 
 // testSecureInstall installs the chart with the guide's policy and every optional identity.
@@ -29,23 +32,30 @@ func testSecureInstall(t terminal) {
 	t.follow("Uninstall", "helm uninstall")
 }
 
+// testCertificates uses three of the chart's certificates as a client. None may come from the CA of the peer port, and
+// none may acquire a key. Only the one for metrics may read the metrics.
 func testCertificates(t terminal) {
-	for name, want := range map[string]struct{ acquire, metrics string }{
+	for name, want := range map[string]struct{ acquireError, metricsStatus string }{
 		"metrics": {"does not have permission", "200"},
 		"backup":  {"does not have permission", "403"},
-		"server":  {"unauthenticated", "401"}, // it has no common name
+		"server":  {"unauthenticated", "401"}, // it has no common name, and so no identity
 	} {
 		t.fails("differ", "cmp peer/ca.crt "+name+"/ca.crt")
-		t.fails(want.acquire, fmt.Sprintf(acquire+"orders/7 --tls-cert=%s/tls.crt --tls-key=%[1]s/tls.key", name))
-		t.await(want.metrics, fmt.Sprintf("cd %s; curl -sS -o /dev/null -w '%%{http_code}' --cacert ca.crt --cert tls.crt --key tls.key "+
-			"--connect-to ::leasenode-0.%s.svc: https://leasenode:7301/metrics", name, t.namespace))
+		t.fails(want.acquireError, fmt.Sprintf(acquire+"orders/7 --tls-cert=%s/tls.crt --tls-key=%[1]s/tls.key", name))
+		t.await(want.metricsStatus, fmt.Sprintf(
+			"cd %s; curl -sS -o /dev/null -w '%%{http_code}' "+
+				"--cacert ca.crt --cert tls.crt --key tls.key "+
+				"--connect-to ::leasenode-0.%s.svc: https://leasenode:7301/metrics", name, t.namespace))
 	}
 }
 
+// testTokens checks that the service account's token works only for its own keys, and that invalid tokens are rejected.
 func testTokens(t terminal) {
 	token := t.sh("cat token")
 	t.sh(acquire + "orders/1 --token-file=token")
 	t.fails("does not have permission", acquire+"billing/1 --token-file=token")
+
+	// A harmless change leaves the token valid, which shows that resign itself does not spoil the tokens below.
 	t.write("resigned", t.resign(token, "jti", "another"))
 	t.sh(acquire + "orders/2 --token-file=resigned")
 	for name, bad := range map[string]string{
@@ -59,8 +69,8 @@ func testTokens(t terminal) {
 	}
 }
 
-// resign changes a claim and signs the token with the API server's key. The server itself issues no
-// token for less than ten minutes.
+// resign changes a claim and signs the token with the API server's key. The test cannot simply request a token
+// that expires soon, because the server issues none for less than ten minutes.
 func (t terminal) resign(token, claim string, value any) string {
 	t.Helper()
 	parts := strings.Split(token, ".")

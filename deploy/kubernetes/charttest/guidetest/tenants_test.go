@@ -21,31 +21,38 @@ type disruption struct {
 	planned      bool // no request may fail
 }
 
+// testTenants deploys the guide's example service, and disrupts its pods while 20 tenants are written to. No
+// acknowledged write may be lost, and a planned disruption may fail no request.
+//
+// t.sh runs a script, and t.await(want, script) repeats one until it prints want. t.block returns the code block of
+// the guide that has a heading and a keyword, and t.follow runs it.
 func testTenants(t terminal) {
 	t.sh(t.startS3() + t.block("Deploy a service", "tenants-store"))
 	t.follow("Deploy a service", "tenants.yaml")
 	const kubectl = "kubectl -n orders "
+	// crash returns a script that kills the named process of one pod from the host, and waits for the restart.
 	crash := func(pod int, process string) string {
 		return fmt.Sprintf(`pod=$(kubectl -n orders get pods -o jsonpath={.items[%d].metadata.name})
 			for pid in $(pgrep --exact %s); do if grep -qsz "^HOSTNAME=$pod" /proc/$pid/environ; then kill -KILL $pid; break; fi; done
 			kubectl -n orders wait pod/$pod --for=jsonpath={..restartCount}=1 --timeout=2m`, pod, process)
 	}
 	t.await("tenants-", "curl -fsS tenants.orders.svc/tenants/0/owner")
-	// Go would retry a failed request on a reused connection.
+	// Go would retry a request that fails on a reused connection, and so hide the failure.
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: time.Minute}
 	tenants := make([]tenant, 20)
 	for _, d := range []disruption{
-		{"roll", kubectl + "rollout restart deployment/tenants", 3, true},
-		{"grow", kubectl + "scale deployment/tenants --replicas=5", 5, true},
-		{"shrink", kubectl + "scale deployment/tenants --replicas=2", 2, true},
-		{"application crash", crash(0, "demo"), 2, false},
-		{"proxy crash", crash(1, "leasenode"), 2, false},
+		{name: "roll", script: kubectl + "rollout restart deployment/tenants", replicas: 3, planned: true},
+		{name: "grow", script: kubectl + "scale deployment/tenants --replicas=5", replicas: 5, planned: true},
+		{name: "shrink", script: kubectl + "scale deployment/tenants --replicas=2", replicas: 2, planned: true},
+		{name: "application crash", script: crash(0, "demo"), replicas: 2},
+		{name: "proxy crash", script: crash(1, "leasenode"), replicas: 2},
 	} {
-		load := t.poll(client, "http://tenants.orders.svc/tenants/%d/", len(tenants))
+		stopLoad := t.poll(client, "http://tenants.orders.svc/tenants/%d/", len(tenants))
 		t.sh(d.script + "; " + kubectl + "rollout status deployment/tenants")
+		// Wait until exactly the expected number of pods are ready, and each of them owns a tenant.
 		t.await("["+strings.Repeat("true ", d.replicas)+"]", kubectl+"get pods -o jsonpath='[{range .items[*]}{..ready} {end}]'")
 		t.await(fmt.Sprint(d.replicas, " owners"), "echo $(curl -fs 'tenants.orders.svc/tenants/[0-19]/owner' | sort -u | wc -l) owners")
-		t.checkResponses(d, tenants, load())
+		t.checkResponses(d, tenants, stopLoad())
 	}
 	t.sh(kubectl + "delete deployment/tenants")
 }

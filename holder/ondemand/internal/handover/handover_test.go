@@ -10,6 +10,12 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 )
 
+// A handover.Key decides when a key that is in use can move to another replica. A move goes through three phases:
+//
+//  1. While a "long" request (one that has run for 500 ms) is in progress, the key keeps serving, until a deadline.
+//  2. During the "hold", new requests are held back until the short ones have finished.
+//  3. The key stops, and whatever is still open is "cut" (canceled). That includes streams, such as WebSockets.
+//
 // Some of these tests simulate the clients of one key, in steps of 10 ms. The key is ordered to move at moveAt.
 
 const (
@@ -27,8 +33,9 @@ type client struct {
 
 // act begins or ends the client's request if that is due, and reports whether it has.
 func (c *client) act(k *handover.Key, now time.Duration) bool {
+	heldBack := c.use == nil && !k.Admits()
 	switch {
-	case now < c.next, c.use == nil && !k.Admits():
+	case now < c.next, heldBack:
 		return false
 	case c.use == nil:
 		c.use = k.Begin(now)
@@ -47,7 +54,8 @@ func move(t *testing.T, clients []*client) (now, longestHold time.Duration) {
 	var k handover.Key
 	k.Stream(k.Begin(0)) // stays open throughout, and must not delay the move
 	var admittedAt time.Duration
-	for due := handover.Never; k.Phase() != handover.Stopped; now += step {
+	due := handover.Never // when k.Advance wants to be called again
+	for ; k.Phase() != handover.Stopped; now += step {
 		if now > deadline+4*time.Second { // the last hold may take 3 s
 			t.Fatal("the move has outlasted its deadline")
 		}
@@ -69,6 +77,8 @@ func move(t *testing.T, clients []*client) (now, longestHold time.Duration) {
 	return now, longestHold
 }
 
+// Whatever the traffic, a hold lasts at most 500 ms. A request may be cut only if it is long, only if several clients
+// send long ones, which then overlap, and only after the deadline.
 func TestMoveFollowsItsRulesUnderRandomTraffic(t *testing.T) {
 	cuts := 0
 	for seed := range uint64(2000) {
@@ -92,7 +102,7 @@ func TestMoveFollowsItsRulesUnderRandomTraffic(t *testing.T) {
 			require.Less(t, stopped-moveAt, time.Second, "seed %d: the move waited for a stream", seed)
 		}
 		for i, c := range clients {
-			if c.use != nil {
+			if c.use != nil { // the request was cut
 				cuts++
 				require.Less(t, i, longClients, "seed %d: a short request was cut", seed)
 				require.Greater(t, longClients, 1, "seed %d: a request was cut without an overlap", seed)
@@ -103,18 +113,25 @@ func TestMoveFollowsItsRulesUnderRandomTraffic(t *testing.T) {
 	require.Positive(t, cuts)
 }
 
+// A replica that has to give up keys picks those with the lowest Cost. This test takes one key through all the costs.
 func TestCostRanksKeysByWhatAMoveWouldCut(t *testing.T) {
 	const timeout = 15 * time.Second
 	var k handover.Key
 	require.Equal(t, handover.Free, k.Cost(0, timeout))
+
+	// One request is first short, then long, and finally older than the timeout, which makes it count as a stream.
 	first := k.Begin(0)
 	require.Equal(t, handover.Delays, k.Cost(0, timeout))
 	require.Equal(t, handover.Waits, k.Cost(time.Second, timeout))
 	require.Equal(t, handover.CutsStreams, k.Cost(timeout, timeout))
+
+	// Two long requests overlap, so there may never be a moment without one.
 	second := k.Begin(timeout)
 	require.Equal(t, handover.CutsRequests, k.Cost(20*time.Second, timeout))
 	k.End(first, 20*time.Second)
 	require.Equal(t, handover.CutsRequests, k.Cost(20*time.Second, timeout), "the overlap is likely to return")
+
+	// Only a stream is left.
 	k.Stream(second)
 	require.Equal(t, handover.CutsStreams, k.Cost(20*time.Second, timeout))
 }
@@ -133,7 +150,8 @@ func TestMoveWaitsForRequestsThatAreOnlyALittleLong(t *testing.T) {
 	}
 }
 
-// At 10 s, one long request ends just after the next has begun. That moves the deadline from 15 s to 25 s.
+// A client sends long requests back to back, so the key finds no gap in which to stop. When the first ends at 10 s, the
+// Extension gives the second 15 s too. Advance returns the new deadline: 25 s instead of 15 s.
 func TestMoveWithAnExtensionOutlastsAMissedGap(t *testing.T) {
 	var k handover.Key
 	first := k.Begin(0)

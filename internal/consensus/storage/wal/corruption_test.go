@@ -24,10 +24,15 @@ import (
 //	o := newOriginal(t)
 //	o.mustReject(t, o.changed(segment(1), flipBit(30, 0)), "a description for the failure")
 //
-// The type written lists the payloads that a log should have. create returns a log with one record, and w.add appends
-// one of a given size. w.scan compares a log with w, and returns the result of Scan as view. A record is "torn" if a
-// crash has left only some of its blocks. Scan tolerates that only for the last record, and only if the marker is
-// older.
+// A record is "torn" if a crash has left only some of its blocks. That is not corruption if it is the last record, and
+// the marker names an older one.
+//
+// harness_test.go has these helpers, where w, of type written, lists the payloads that a log should have:
+//
+//	l, w := create(t, disk)     creates a log with one record
+//	w, at = w.add(t, l, size)   appends a record, and returns its position
+//	f, err := w.scan(disk)      fails if a record differs from w; f.view is the result of Scan, and f.first and f.last
+//	                            are the numbers of the records that it has found
 
 // original is a closed log with several segments, and short and long records. last is the
 // byte range of the last record in its file.
@@ -58,12 +63,13 @@ func newOriginal(t *testing.T) *original {
 	for _, size := range []int{10, 3000, 20_000, 500, 20_000, 9000, 40_000, 30, 40, 2500} {
 		var at wal.PayloadPosition
 		w, at = w.add(t, l, size)
-		const content, header = 492, 12
 		o.last.name = fmt.Sprintf("%08d.seg", at.Segment)
-		// Convert the payload's position to the record's range in the file. A block has 492 bytes of content,
-		// and a record has a header of 12 bytes.
-		o.last.from = int(at.Offset-header) / content * sector
-		o.last.to = o.last.from + (size+header+content-1)/content*sector
+		// Convert the payload's position to the record's range in the file.
+		const contentPerBlock, recordHeader = 492, 12 // in bytes
+		firstBlock := int(at.Offset-recordHeader) / contentPerBlock
+		blocks := (size + recordHeader + contentPerBlock - 1) / contentPerBlock // rounded up
+		o.last.from = firstBlock * sector
+		o.last.to = o.last.from + blocks*sector
 		o.earlier = append(o.earlier, contents(disk))
 	}
 	require.NoError(t, l.Close())
@@ -175,14 +181,15 @@ func TestScanDetectsMissingFile(t *testing.T) {
 	o := newOriginal(t)
 	for name := range o.files {
 		m := o.with(func(files map[string][]byte) { delete(files, name) })
-		switch f, err := o.scan(m); {
-		case name == segment(1):
-			// This looks like a truncation. The caller detects that records are missing.
-			if err != nil || f.first == 1 {
-				t.Errorf("without %s: first record = %d, %v; want more than 1", name, f.first, err)
-			}
-		default:
+		f, err := o.scan(m)
+		if name != segment(1) {
 			o.mustReject(t, m, "without %s", name)
+			continue
+		}
+		// A log without its oldest segment looks as if it had been truncated on purpose. Only the caller of Scan knows
+		// which records it needs.
+		if err != nil || f.first == 1 {
+			t.Errorf("without %s: first record = %d, %v; want more than 1", name, f.first, err)
 		}
 	}
 }
@@ -232,7 +239,8 @@ func TestScanDetectsCorruptLastSegment(t *testing.T) {
 	o.mustReject(t, o.changed(o.last.name, flipBit(30, 0)), "without its first block")
 }
 
-// Any stale block is corruption. Only a rollback of the whole disk is undetectable.
+// A disk that loses a write leaves a stale block. The test takes each block that has changed since an earlier append,
+// and puts its earlier content back: once alone, and once with the rest of its file. Both are corruption.
 func TestScanDetectsLostWrites(t *testing.T) {
 	o := newOriginal(t)
 	staleBlocks := 0
@@ -322,41 +330,43 @@ func TestScanAllowsOnlyLastRecordToBeTorn(t *testing.T) {
 }
 
 // After a crash, an incomplete record is zeroed and replaced. If the disk loses those writes, blocks of the old record
-// reappear, each with a valid checksum.
+// reappear, each with a valid checksum. To produce such blocks, the test continues one log in two ways:
 //
-// The test continues one log in two ways. Block 0 is the segment's header, and blocks 1 and 2 have the common records.
-// Both versions add a short record in block 3, and a long one in blocks 4 to 6. The test then copies blocks of the
-// first version (replaced) into the second (o).
+//	block    0        1, 2             3              4 to 6        7
+//	stale    header   common records   short record   long record
+//	o        header   common records   another one    another one   "the end"
+//
+// It then copies blocks of stale into o, which Scan must detect.
 func TestScanDetectsStaleReplacedRecord(t *testing.T) {
 	disk := newMemFS()
 	l, w := create(t, disk)
 	w, _ = w.add(t, l, 100)
-	before := disk.copied()
+	secondDisk := disk.copied()
 
-	// Write the first version.
-	cut := append(slices.Clip(w), []byte("a record that is cut off"), bytes.Repeat([]byte("cut off"), 150))
-	for _, p := range cut[len(w):] {
+	// Write the stale version.
+	staleRecords := [][]byte{[]byte("a record that is cut off"), bytes.Repeat([]byte("cut off"), 150)}
+	for _, p := range staleRecords {
 		_, err := l.Append(p)
 		require.NoError(t, err)
 	}
-	replaced := contents(disk)
+	stale := contents(disk)
 	require.NoError(t, l.Close())
 
-	// Write the second version. unmarked is that log before its last append, with an old marker.
-	l, err := w.open(before)
+	// Write the version o. unmarked is the same log without "the end", and with an old marker, as after a crash.
+	l, err := w.open(secondDisk)
 	require.NoError(t, err)
 	o, unmarked := &original{}, &original{}
-	mark := contents(before)["mark"]
+	oldMarker := contents(secondDisk)["mark"]
 	o.written = append(slices.Clip(w), []byte("a record that replaces it"), bytes.Repeat([]byte("replaced"), 140),
 		[]byte("the end"))
 	for _, p := range o.written[len(w):] {
-		unmarked.files = contents(before)
+		unmarked.files = contents(secondDisk) // ends up as the files before the last append
 		_, err := l.Append(p)
 		require.NoError(t, err)
 	}
 	require.NoError(t, l.Close())
-	o.files = contents(before)
-	unmarked.files["mark"] = mark
+	o.files = contents(secondDisk)
+	unmarked.files["mark"] = oldMarker
 	intact := o.changed(segment(1), func(b []byte) []byte { return b })
 	if f, err := o.scan(intact); err != nil || f.view.Corruption != nil {
 		t.Fatalf("Scan(intact log) = %v, %v; want no corruption", f.view.Corruption, err)
@@ -366,7 +376,7 @@ func TestScanDetectsStaleReplacedRecord(t *testing.T) {
 		t.Helper()
 		from := firstBlock * sector
 		to := (lastBlock + 1) * sector
-		m := log.changed(segment(1), overwrite(from, replaced[segment(1)][from:to]))
+		m := log.changed(segment(1), overwrite(from, stale[segment(1)][from:to]))
 		view, err := wal.Scan(m, func(wal.ScannedRecord) error { return nil })
 		require.NoError(t, err)
 		assert.NotNil(t, view.Corruption, "stale blocks %d to %d were not detected", firstBlock, lastBlock)
@@ -377,7 +387,7 @@ func TestScanDetectsStaleReplacedRecord(t *testing.T) {
 			wantDetected(o, first, last) // any part of the long record
 		}
 	}
-	wantDetected(unmarked, 5, 5) // within the last record, which the marker does not have yet
+	wantDetected(unmarked, 5, 5) // within the last record, where it must not pass for a torn write
 }
 
 // A lost record at the end of a segment is corruption, even if the next segment starts with a torn

@@ -16,22 +16,26 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
-// image is the state of the disk after a crash, and its expected content.
+// These tests run a log on memFS, a simulated disk that knows which writes have been synced. disk.crash returns what a
+// power failure could leave of it, and disk.copied what a killed process would. w, of type written, lists the payloads
+// that the log should have, and w.scan compares a disk with that list.
+
+// image is a disk as a power failure could leave it, and the range of records that it must still have.
 type image struct {
 	*memFS
-	op string
-	// acknowledged is the number of acknowledged records, and needed the first one that was not
-	// truncated.
-	acknowledged, needed uint64
+	op           string // the disk operation that was about to start
+	acknowledged uint64 // the last record whose Append had returned
+	needed       uint64 // the first record that the test had not asked the log to delete
 }
 
-// crashes creates an image at every operation on a disk.
+// crashes collects images. The test keeps acknowledged and needed up to date, and take copies them into each image.
 type crashes struct {
 	r                    *rand.Rand
 	acknowledged, needed atomic.Uint64
 	images               []image
 }
 
+// take adds an image of m.
 func (c *crashes) take(m *memFS, op string) {
 	c.images = append(c.images, image{
 		memFS:        m.crash(c.r),
@@ -41,8 +45,8 @@ func (c *crashes) take(m *memFS, op string) {
 	})
 }
 
-// After a crash at any time, all acknowledged records exist, and the record that was being
-// written exists completely or not at all.
+// The test writes a log, and takes an image before every operation that changes the disk. In each image, all
+// acknowledged records must exist, and the record that was being written must exist completely or not at all.
 func TestCrashLosesNoAcknowledgedRecord(t *testing.T) {
 	images := 0
 	for seed := range testsize.Pick(5, 1) {
@@ -91,7 +95,7 @@ func runWithCrashes(t *testing.T, seed uint64) (written, *crashes) {
 		c.acknowledged.Store(uint64(len(w)))
 		segments = append(segments, at.Segment)
 		switch r.IntN(4) {
-		case 0: // perhaps long enough for the marker to be written
+		case 0: // perhaps long enough for the log to update its marker file, which names a durable record
 			time.Sleep(time.Duration(r.IntN(400)) * time.Millisecond)
 		case 1: // give up some old records
 			needed := c.needed.Load()
@@ -108,8 +112,8 @@ func runWithCrashes(t *testing.T, seed uint64) (written, *crashes) {
 	return w, c
 }
 
-// checkCrash opens an image and writes to it. If recoveryCrashes is set, it also checks crashes during that
-// recovery.
+// checkCrash returns an error unless img has the records that it must have, and can be opened and appended to. If
+// recoveryCrashes is set, it collects images of crashes during that recovery there, and checks those too.
 func (w written) checkCrash(img image, recoveryCrashes *crashes) error {
 	// The image has the acknowledged records, and perhaps the one that was being written.
 	upTo := min(img.acknowledged+1, uint64(len(w)))
@@ -165,14 +169,18 @@ func (w written) checkRecovered(disk *memFS) error {
 	return err
 }
 
-// A process that dies before a sync leaves its writes in the page cache. Its successor reads them, and
-// acknowledges them without writing again.
+// A process that dies before a sync leaves its writes in the page cache. Its successor reads those records, and
+// acknowledges them without appending them again. So Open must make them durable, or a later power failure would lose
+// them.
+//
+// Each case undoes a sync of the last record. before is the content of the segment file without that record.
 func TestOpenMakesRecoveredRecordsDurable(t *testing.T) {
 	const firstSegment = "00000001.seg"
 	for name, unsync := range map[string]func(disk *memFS, before []byte){
 		"killed before the sync": func(disk *memFS, before []byte) { disk.names[firstSegment].durable = before },
 		"failed sync": func(disk *memFS, before []byte) {
 			disk.names[firstSegment].durable = before
+			// As on Linux, the record stays readable, but no later sync writes it.
 			disk.names[firstSegment].flushable = slices.Clone(before)
 		},
 		"killed before the directory sync": func(disk *memFS, _ []byte) { delete(disk.durable, firstSegment) },

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -11,7 +12,8 @@ import (
 	"github.com/leasenode/leasenode/internal/consensus/storage/wal"
 )
 
-// payload returns the payload of a record, with size bytes or a few more.
+// payload returns the content for the record with that number: a text that names the record, and then a pattern that
+// depends on the number and the position, so that misplaced bytes are noticed. It has size bytes, or a few more.
 func payload(number uint64, size int) []byte {
 	b := fmt.Appendf(make([]byte, 0, size+64), "record %d of %d bytes ", number, size)
 	begin := len(b)
@@ -24,7 +26,7 @@ func payload(number uint64, size int) []byte {
 	return b
 }
 
-// written has the expected payloads of a log's records, from record 1 on.
+// written is what a test has written to a log, and so expects to read back. Element 0 is the payload of record 1.
 type written [][]byte
 
 // create creates a log with one record, and opens it.
@@ -37,7 +39,8 @@ func create(t *testing.T, files wal.FS) (*wal.Log, written) {
 	return l, w
 }
 
-// add appends a record of size bytes and returns the log after it.
+// add appends a record of size bytes to l, and reads it back. It returns a copy of w with that record, and the position
+// of its payload.
 func (w written) add(t *testing.T, l *wal.Log, size int) (written, wal.PayloadPosition) {
 	t.Helper()
 	p := payload(uint64(len(w)+1), size)
@@ -48,13 +51,13 @@ func (w written) add(t *testing.T, l *wal.Log, size int) (written, wal.PayloadPo
 	if !bytes.Equal(got, p) {
 		t.Errorf("Read(record %d) = %q, want the appended payload", len(w)+1, got)
 	}
-	return append(w[:len(w):len(w)], p), at
+	return append(slices.Clip(w), p), at
 }
 
 // scanResult is the result of reading a log.
 type scanResult struct {
 	view        *wal.ScannedLog
-	first, last uint64
+	first, last uint64 // the numbers of the first and the last record that was read
 }
 
 // scan reads a whole log, and returns an error if a record is not what was written.
@@ -65,7 +68,8 @@ func (w written) scan(files wal.FS) (scanResult, error) {
 		if f.first == 0 {
 			f.first = r.Number
 		}
-		if r.Number <= f.last || r.Number > uint64(len(w)) || !bytes.Equal(r.Payload, w[r.Number-1]) {
+		expectedNumber := f.last < r.Number && r.Number <= uint64(len(w))
+		if !expectedNumber || !bytes.Equal(r.Payload, w[r.Number-1]) {
 			mismatch = errors.Join(mismatch, fmt.Errorf("after record %d: unexpected record %d: %.40q", f.last, r.Number, r.Payload))
 		}
 		f.last = r.Number
@@ -75,6 +79,7 @@ func (w written) scan(files wal.FS) (scanResult, error) {
 		return f, err
 	}
 	f.view = view
+	// Newest is the log's claim that no later record can have been lost.
 	if view.Newest && f.last != uint64(len(w)) {
 		mismatch = errors.Join(mismatch, fmt.Errorf("newest record = %d, want %d", f.last, len(w)))
 	}

@@ -16,11 +16,13 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
-// A log consists of segment files, and the marker file "mark", which names a recent durable record so that its loss can
-// be detected. memFS is a simulated disk, which counts its operations and can fail them.
+// A log consists of segment files and a marker file, "mark". The marker names a recent durable record, so that the loss
+// of records at the end of the log can be detected. The tests use these helpers from other files:
 //
-// create returns a log with one record, and w, the list of its expected payloads. w.add appends a record of a given
-// size, and reads it back. w.scan compares a log with w, and returns the result of Scan as view.
+//	memFS              a simulated disk, which counts its operations and can fail them; disk.set locks it for a change
+//	create(t, disk)    a log l with one record, and w, the list of its expected payloads
+//	w.add(t, l, size)  appends a record, reads it back, and returns the longer list and the record's position
+//	w.scan(disk)       compares the log on a disk with w; the field view of its result is what wal.Scan reports
 
 var errInjected = errors.New("input/output error")
 
@@ -42,10 +44,13 @@ func TestAppendCostsOneWriteAndOneSync(t *testing.T) {
 		synctest.Wait()
 		disk.set(func(m *memFS) { clear(m.count) })
 		w.add(t, l, 5000)
-		if count := disk.counted(); count["write"] != 1 || count["sync"] != 1 || len(count) != 3 { // and one read
+		// The third kind of operation is the read by w.add.
+		if count := disk.counted(); count["write"] != 1 || count["sync"] != 1 || len(count) != 3 {
 			t.Errorf("operations = %v, want 1 write, 1 sync and a read", count)
 		}
-		time.Sleep(time.Second) // for the marker
+
+		// The marker is written and synced later, in the background.
+		time.Sleep(time.Second)
 		synctest.Wait()
 		if count := disk.counted(); count["write"] != 2 || count["sync"] != 2 {
 			t.Errorf("operations = %v, want 2 writes and 2 syncs", count)
@@ -172,10 +177,12 @@ func TestTruncatedSegmentsAreDeletedInOrder(t *testing.T) {
 			t.Errorf("Read(truncated record) = %v, want ErrNotExist", err)
 		}
 
-		// A segment that has lost its records is not mistaken for a truncated one.
+		// In a copy of the files, erase all of segment 4 but its header. That must count as corruption, and not be
+		// mistaken for a further truncation.
 		emptied := &original{written: w, files: contents(disk)}
 		clear(emptied.files[segment(4)][sector:])
-		emptied.mustReject(t, emptied.with(func(map[string][]byte) {}), "without the first records")
+		noFurtherChange := func(map[string][]byte) {}
+		emptied.mustReject(t, emptied.with(noFurtherChange), "without the first records")
 
 		// Truncating beyond the end keeps the segment in use.
 		l.TruncateBefore(99)

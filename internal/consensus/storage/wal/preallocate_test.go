@@ -11,6 +11,8 @@ import (
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
+// The helpers are described in log_test.go. The field free of a memFS is the free space of the simulated disk.
+
 // If there is no space for a new segment, Preallocate fails with nothing changed, short records
 // can still be appended, and everything works again when there is space.
 func TestPreallocateOnFullDisk(t *testing.T) {
@@ -18,6 +20,8 @@ func TestPreallocateOnFullDisk(t *testing.T) {
 		disk := newMemFS()
 		l, w := create(t, disk)
 		synctest.Wait() // a segment is ready
+
+		// Fill the disk, and append until the segments that already exist are used up.
 		disk.set(func(m *memFS) { m.free = 0 })
 		for {
 			err := l.Preallocate(1000)
@@ -30,6 +34,8 @@ func TestPreallocateOnFullDisk(t *testing.T) {
 		if len(w) < 100 || !errors.Is(l.Preallocate(1000), syscall.ENOSPC) {
 			t.Errorf("appended %d records, want at least 100 and then ENOSPC", len(w))
 		}
+
+		// The remaining space must hold 20 short records, such as votes. vote appends one without calling Preallocate.
 		vote := func() error {
 			p := payload(uint64(len(w)+1), 30)
 			_, err := l.Append(p)
@@ -41,7 +47,9 @@ func TestPreallocateOnFullDisk(t *testing.T) {
 		for range 20 {
 			require.NoError(t, vote())
 		}
-		disk.set(func(m *memFS) { m.free = 100 << 10 }) // not enough for a segment of the usual size
+
+		// Free some space, at first too little for a segment of the usual size.
+		disk.set(func(m *memFS) { m.free = 100 << 10 })
 		require.NoError(t, l.Preallocate(1000))
 		for range 200 {
 			w, _ = w.add(t, l, 30)

@@ -12,18 +12,27 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
+// Each owner of a tenant uploads its commits as files, which it numbers from 1 under its own epoch. Its first upload is
+// a snapshot of the whole database, and compaction later merges consecutive uploads. A "version" is the database after
+// some upload, and the "head" is the current version. A "chain" is the files that restore a version.
+
 // file returns the file with the uploads from first to last of an epoch.
 func file(epoch, first, last uint64) catalog.File {
 	return catalog.File{Epoch: epoch, Min: first, Max: last}
 }
 
-// marker returns the marker by which epoch says that it has had the version of f.
+// marker returns the record by which the owner of epoch declares that it has restored the version that f ends with.
 func marker(epoch uint64, f catalog.File) catalog.Marker {
 	return catalog.Marker{Epoch: epoch, Version: f.Version(), Cluster: "ours"}
 }
 
-// Epochs 2 and 3 have both restored upload 2 of epoch 1, and epoch 4 has restored upload 1 of epoch 3. Each of the
-// first three epochs has one more upload, which its successor has not seen.
+// An upload is late if it arrives after the next owner has restored the database. It must be garbage, not history.
+//
+//	epoch  has restored         uploads  of which late
+//	1      nothing              1, 2, 3  3
+//	2      upload 2 of epoch 1  1        1
+//	3      upload 2 of epoch 1  1, 2     2
+//	4      upload 1 of epoch 3  none
 func TestHistoryOmitsLateUploads(t *testing.T) {
 	late := []catalog.File{file(1, 3, 3), file(2, 1, 1), file(3, 2, 2)}
 	history := []catalog.File{file(1, 1, 1), file(1, 2, 2), file(3, 1, 1)}
@@ -43,6 +52,8 @@ func TestGarbageIsEmptyIfTheHeadIsIncomplete(t *testing.T) {
 	require.Zero(t, c.Garbage(time.Now(), 0))
 }
 
+// The space for old versions is a multiple of the database's size. If the database shrinks from 100 MB to nothing, that
+// limit must not shrink with it and discard the large version.
 func TestHistorySurvivesADatabaseThatShrinks(t *testing.T) {
 	large := file(1, 1, 1)
 	large.Size = 100 << 20
@@ -50,6 +61,8 @@ func TestHistorySurvivesADatabaseThatShrinks(t *testing.T) {
 	require.Empty(t, c.Garbage(time.Time{}, time.Hour).Files)
 }
 
+// The database was last owned at epoch 7 of the cluster "ours". Any higher epoch of that cluster may continue it.
+// Another cluster may be using the store by mistake, so its epoch must be higher by more than ClusterGap.
 func TestCatalogAdmitsAnotherClusterOnlyFarAbove(t *testing.T) {
 	c := catalog.Catalog{Markers: []catalog.Marker{marker(7, catalog.File{})}}
 	require.False(t, c.Admits("ours", 7))
@@ -73,23 +86,26 @@ func TestCompactionWorksOffABacklogInSteps(t *testing.T) {
 
 const databaseBytes = 10 << 20
 
-// writer uses a catalog as the owners of a tenant do. Its writes change distinct pages, which compacts worst.
+// writer simulates the successive owners of a tenant. It assumes the worst case for compaction: each write changes
+// other pages, so a merged file is as large as all its inputs.
 type writer struct {
 	catalog.Catalog
 	retention time.Duration
 	now       time.Time
 	epoch     uint64
-	chain     []catalog.File
+	chain     []catalog.File // restores the latest upload of the current epoch
 	uploads   []catalog.File // all that were ever made
 }
 
-// move begins the next epoch, whose owner marks the version that it restores.
+// move gives the tenant to a new owner, which records in a marker that it has restored the head.
 func (w *writer) move() {
 	w.epoch++
 	w.chain = nil
 	w.Markers = append(w.Markers, catalog.Marker{Epoch: w.epoch, Version: w.Head()})
 }
 
+// store adds f to the catalog and the chain, with the current time and the given size. A snapshot always has the
+// size of the database.
 func (w *writer) store(f catalog.File, size int64) catalog.File {
 	f.Size = size
 	f.Time = w.now
@@ -134,9 +150,11 @@ func versionAt(files []catalog.File, at time.Time) (v catalog.Version) {
 	return v
 }
 
-// A tenant is written at random times over about three days. The store must never exceed maxCopies times the size
-// of the database. Afterward, an export for any time within the retention may be too old by at most a quarter of
-// that time's age, plus a minute. These bounds are those of docs/guides/sqlite.md.
+// A tenant is written at random times over about three days. The test checks two bounds of docs/guides/sqlite.md:
+//
+//   - The stored files never exceed maxCopies times the size of the database.
+//   - Old versions are thinned out, but only by a quarter of their age plus a minute. For example, an export of the
+//     database as of 8 hours ago gets a version that was current at most 10 hours and a minute ago.
 func TestSpaceIsBoundedAndHistoryIsPrecise(t *testing.T) {
 	writes := testsize.Pick(10_000, 1000)
 	for name, test := range map[string]struct {
@@ -151,11 +169,12 @@ func TestSpaceIsBoundedAndHistoryIsPrecise(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			random := rand.New(rand.NewPCG(1, 2))
 			w := &writer{retention: test.retention, now: time.Unix(1e9, 0)}
+			maxGap := int64(144*time.Hour) / int64(writes) // the gaps average half of this, which adds up to 72 h
 			for i := range writes {
 				if i%test.writesPerMove == 0 {
 					w.move()
 				}
-				w.now = w.now.Add(time.Duration(random.Int64N(int64(144*time.Hour) / int64(writes))))
+				w.now = w.now.Add(time.Duration(random.Int64N(maxGap)))
 				w.write()
 				require.LessOrEqual(t, len(w.chain), 48) // 32 recent uploads, and a few merged files
 				require.LessOrEqual(t, size(w.Files), test.maxCopies*databaseBytes+1<<20)

@@ -18,12 +18,19 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
+// A Copy is a tenant's local SQLite database. To "capture" is to copy its new commits into files, from which another
+// replica can restore it. These tests check that the captured files restore exactly what SQLite sees.
+//
+// SQLite commits in two steps. It appends "frames", each a header and a page, to the write-ahead log (WAL). Then it
+// updates the header of the WAL index, which says how many frames are committed. Some tests edit these two files to
+// imitate a crash.
+
 // recording is a copy, an application's connection to it, and what has been captured.
 type recording struct {
 	t     *testing.T
 	copy  *Copy
 	app   *sql.DB
-	chain []catalog.File
+	chain []catalog.File // the captured files, in order
 }
 
 func newRecording(t *testing.T) *recording {
@@ -58,7 +65,7 @@ func (r *recording) capture() {
 	r.chain = append(r.chain, files...)
 }
 
-// compare requires the captured files to restore what the application sees.
+// compare captures, restores a database from all captured files, and requires it to match what the application sees.
 func (r *recording) compare() {
 	r.capture()
 	dir := Dir(r.t.TempDir())
@@ -74,15 +81,16 @@ func (r *recording) compare() {
 	require.Equal(r.t, want, got)
 }
 
-// A process that is killed in its commit leaves valid frames in the WAL, and an index that lacks them in one or
-// both copies of its header.
+// A process that is killed in its commit leaves valid frames in the WAL, but has not finished updating the index. The
+// index has two copies of its header, so the commit may be missing from both, or from only one. Either way, Capture
+// must agree with SQLite on whether the commit has happened.
 func TestCaptureAgreesWithSQLiteAfterAKilledCommit(t *testing.T) {
 	for _, unwritten := range []int{headerBytes, headerBytes / 2} {
 		t.Run(fmt.Sprint(unwritten), func(t *testing.T) {
 			r := newRecording(t)
 			r.capture()
 			r.exec("INSERT INTO t VALUES ('before')")
-			before, err := r.copy.State()
+			before, err := r.copy.State() // both copies of the index's header
 			require.NoError(t, err)
 			r.exec("INSERT INTO t VALUES (randomblob(100000))")
 			r.overwrite(r.copy.indexPath(), 0, before[:unwritten]) // undoes the commit's update of the index
@@ -93,7 +101,9 @@ func TestCaptureAgreesWithSQLiteAfterAKilledCommit(t *testing.T) {
 	}
 }
 
-// After a large ROLLBACK TO, SQLite 3.40 commits frames without salts and checksums. A recovery discards those.
+// A frame's header has salts and a checksum, by which SQLite validates the frame when it rebuilds the index after a
+// crash. After a large ROLLBACK TO, SQLite 3.40 commits frames without them. Capture must take such a frame. If a
+// rebuild later discards the frame, Capture must fail, because the database has lost a commit that was captured.
 func TestCaptureTakesFramesWithoutChecksumsAndNoticesTheirLoss(t *testing.T) {
 	for commits := range 3 {
 		t.Run(fmt.Sprint(commits), func(t *testing.T) {
@@ -105,7 +115,8 @@ func TestCaptureTakesFramesWithoutChecksumsAndNoticesTheirLoss(t *testing.T) {
 			const pageBytes, clearedBytes = 4096, 16
 			r.overwrite(r.copy.walPath(), wal.Size()-pageBytes-clearedBytes, make([]byte, clearedBytes))
 			r.compare()
-			// Erase the index, which makes SQLite recover it. With 0, 1 or 2 more commits, the WAL is then shorter
+
+			// Erase the index, which makes SQLite rebuild it. With 0, 1 or 2 more commits, the WAL is then shorter
 			// than at the last capture, as long, or longer.
 			r.overwrite(r.copy.indexPath(), 0, make([]byte, headerBytes))
 			for range commits {
@@ -150,7 +161,8 @@ func TestCaptureFollowsRandomWritesAndCheckpoints(t *testing.T) {
 	}
 }
 
-// SQLite never uses the page that begins at 1 GiB. A database grows by three pages, of which that is the second.
+// SQLite never uses the "lock page", which begins at 1 GiB, and so has the number pagesPerGiB+1. A database grows by
+// three pages, of which the lock page is the second. Only the other two must be captured.
 func TestCaptureSkipsTheLockPage(t *testing.T) {
 	withPages := func(pages uint32) (s State) {
 		binary.NativeEndian.PutUint16(s[pageSizeOffset:], 4096)

@@ -9,8 +9,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// openWithLongWAL returns a copy whose WAL index has three blocks, of about 4,096 frames each. The last commit is
-// small, so a new connection finds the schema without mapping the middle block.
+// A Copy is a tenant's local SQLite database. When the tenant leaves, the application may still have connections to it.
+// Close erases the headers of the database's files, so that those connections fail instead of accepting writes that
+// nobody stores. These tests check that the erasure lasts, and that it does not crash SQLite. In each, app is the
+// application's connection.
+
+// openWithLongWAL returns a copy in which a rollback is at risk of crashing SQLite.
+//
+// SQLite indexes the write-ahead log (WAL) in blocks of about 4,096 frames, and a connection maps only the blocks that
+// it needs. A rollback crashes if a damaged index leads it to an unmapped block. This WAL has three blocks. Its last
+// commit is small, so a new connection finds the schema without mapping the middle block.
 func openWithLongWAL(t *testing.T) *Copy {
 	c, err := Open(Dir(t.TempDir()), 1)
 	require.NoError(t, err)
@@ -21,13 +29,15 @@ func openWithLongWAL(t *testing.T) *Copy {
 	return c
 }
 
+// BlockWriters opens a transaction, which Close rolls back after the erasure. That rollback must not crash.
 func TestCopyClosesWithALongWAL(t *testing.T) {
 	c := openWithLongWAL(t)
 	require.NoError(t, c.BlockWriters(t.Context()))
 	require.NoError(t, c.Close())
 }
 
-// If SQLite crashed in the rollback, one fenced tenant would take down the whole application.
+// The copy is closed during a transaction of the application. The commit and later writes must fail, but the rollback
+// must not crash, because one tenant would then take down the whole application.
 func TestApplicationSurvivesItsTransactionInAClosedCopy(t *testing.T) {
 	c := openWithLongWAL(t)
 	app := connect(c.Path())
@@ -44,7 +54,9 @@ func TestApplicationSurvivesItsTransactionInAClosedCopy(t *testing.T) {
 	require.NoError(t, app.Close())
 }
 
-// If the checkpoint could copy the whole WAL, the commit would restart it, and write new headers.
+// The application runs a checkpoint, which copies the WAL into the database, and then begins a transaction. If the
+// checkpoint could copy the whole WAL, the commit would restart the WAL. It would write new headers, and so undo the
+// erasure. The copy must prevent that, so that the commit fails.
 func TestCheckpointDoesNotLetApplicationReviveAClosedCopy(t *testing.T) {
 	c, err := Open(Dir(t.TempDir()), 1)
 	require.NoError(t, err)
@@ -59,8 +71,9 @@ func TestCheckpointDoesNotLetApplicationReviveAClosedCopy(t *testing.T) {
 	require.Error(t, err)
 }
 
-// A checkpoint that waits for the copy's reader continues after Close. In SQLite 3.40, it would restore the database's
-// header from the WAL. The version that this test uses does not, so the test looks at the file.
+// Close must also empty the WAL. An application's checkpoint may be waiting for the copy's own read transaction, and
+// then continues after Close. In SQLite 3.40, it would restore the database's header from the WAL. The version that
+// this test uses does not do that, so the test checks the size of the file instead.
 func TestClosedCopyLeavesNothingToCheckpoint(t *testing.T) {
 	c, err := Open(Dir(t.TempDir()), 1)
 	require.NoError(t, err)

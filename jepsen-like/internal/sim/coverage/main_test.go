@@ -7,9 +7,14 @@ import (
 	"testing"
 )
 
+// run must fail if a package such as fsm has less than 85% coverage, or one of its files less than 60%. Some files and
+// packages have no minimum.
 func TestMinimums(t *testing.T) {
+	// file returns a file's lines in a coverage profile. Each has a range, its number of statements, and how often it
+	// ran.
 	file := func(name string, covered, missed int) string {
-		return fmt.Sprintf("%[1]s:1.1,2.1 %[2]d 7\n%[1]s:3.1,4.1 %[3]d 0\n", module+name, covered, missed)
+		return fmt.Sprintf("%s:1.1,2.1 %d 7\n", module+name, covered) +
+			fmt.Sprintf("%s:3.1,4.1 %d 0\n", module+name, missed)
 	}
 	for name, c := range map[string]struct{ profile, want string }{
 		"enough":      {file("fsm/a.go", 85, 15), "<nil>"},

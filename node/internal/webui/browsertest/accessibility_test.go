@@ -17,6 +17,9 @@ func TestAccessibility(t *testing.T) {
 	if err != nil {
 		t.Skipf("run npm ci here first: %v", err)
 	}
+
+	// Give every view something to show: a held key with a waiter, a key that has changed owners and is in a session,
+	// and a service with a tenant.
 	c := start(t)
 	c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour, Attributes: map[string]string{"zone": "a"}})
 	released := c.acquire(lease.AcquireRequest{Key: "orders/8", Owner: "worker-1", TTL: time.Hour})
@@ -24,10 +27,11 @@ func TestAccessibility(t *testing.T) {
 	attach(t, c.c, c.acquire(lease.AcquireRequest{Key: "orders/8", Owner: "worker-2", TTL: time.Hour}), time.Hour)
 	c.waits("orders/7", "worker-2", time.Hour)
 	c.startReplica("notes", "web-1", "acme")
+
 	for _, s := range []screen{desktop(), phone().dark()} {
 		p := open(t, c.urls[0], s)
 		p.awaitText(".by-key", "orders/7")
-		read[string](p, string(rules)+"; ''")
+		read[string](p, string(rules)+"; ''") // loads axe into the page; read needs a string as the result
 		for _, view := range []struct{ address, ready string }{
 			{"#/leases", "orders/7"},
 			{"#/leases?by=owners", "worker-2"},

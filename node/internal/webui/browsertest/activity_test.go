@@ -2,7 +2,9 @@ package browsertest
 
 import "testing"
 
-// The events from before the page was opened can arrive after newer ones.
+// The activity view shows a release and the next grant of the key as a "handoff", with the gap between the two. The
+// page loads the events from before it was opened (addEarlier) while live events are already arriving (add). The
+// handoffs must be the same as if all had arrived in order. The first argument of at is the time of the event.
 func TestEarlierEventsDoNotDistortHandoffs(t *testing.T) {
 	c := start(t)
 	p := open(t, c.urls[0], desktop())

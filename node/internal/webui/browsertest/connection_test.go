@@ -40,8 +40,9 @@ func proxyTo(t *testing.T, node string, buffers *atomic.Bool) string {
 	return server.URL
 }
 
-// A one-hour suspend moves only the wall clock. Data on the old connection is then stale, and a new
-// connection delivers nothing until the proxy stops buffering.
+// The page must not present stale data as current. The test simulates a suspend of an hour by moving the browser's wall
+// clock. The page then reconnects, through a proxy that now buffers the stream of updates. It must show both the age of
+// its data and the likely cause, and recover when the proxy stops buffering.
 func TestPageDetectsSuspendAndBufferingProxy(t *testing.T) {
 	c := start(t)
 	held := c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
@@ -49,17 +50,21 @@ func TestPageDetectsSuspendAndBufferingProxy(t *testing.T) {
 	p := open(t, proxyTo(t, c.urls[0], &buffers), desktop())
 	p.awaitText(".by-key", "worker-1")
 	p.await("it is fresh", isFresh)
+
 	buffers.Store(true)
+	// Run a script in the page, which adds an hour to Date.now.
 	read[string](p, "{ const now = Date.now; Date.now = () => now() + 3600_000; } ''")
 	c.release(held)
 	c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-2", TTL: time.Hour})
 	p.awaitText("#trouble", "a proxy buffers")
 	p.awaitText("#trouble", "This data is 1 h")
+
 	buffers.Store(false)
 	p.awaitText(".by-key", "worker-2")
 	p.await("it is fresh again", isFresh)
 }
 
+// The page is reloaded while the cluster has no quorum. It must say so, and show its data when a leader is back.
 func TestPageReloadsWithoutLeader(t *testing.T) {
 	c := start(t)
 	c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})

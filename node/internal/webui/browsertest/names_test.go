@@ -11,6 +11,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// The table shows 2,000 leases with long keys that differ only at the end, so that end must stay visible, even on a
+// phone. One lease is renewed every second, and must be labeled "renewing". The bars of the others must shrink.
 func TestLongNamesAndRenewalsAreReadable(t *testing.T) {
 	const keys, workers, ttl = 2000, 50, 5 * time.Minute
 	c := start(t)
@@ -39,9 +41,14 @@ func TestLongNamesAndRenewalsAreReadable(t *testing.T) {
 			p.goTo("#/leases")
 			p.awaitText(".count", "2,000 leases")
 			p.awaitText(".rows", "renewing")
-			p.await("the ends of all names are visible", `(cells => cells.length > 0 && cells.every(cell =>
-				cell.lastChild.getBoundingClientRect().right <= cell.getBoundingClientRect().right))([...document.querySelectorAll('.rows .name')])`)
-			p.await("a lease without renewals runs down", `[...document.querySelectorAll('.left .bar i')].some(i => i.style.transform.includes('(0.'))`)
+			p.await("the ends of all names are visible", `(() => {
+				const cells = [...document.querySelectorAll('.rows .name')];
+				const rightEdge = (element) => element.getBoundingClientRect().right;
+				return cells.length > 0 && cells.every((cell) => rightEdge(cell.lastChild) <= rightEdge(cell));
+			})()`)
+			// A bar that is no longer full has a transform such as "scaleX(0.98)".
+			p.await("a lease without renewals runs down",
+				`[...document.querySelectorAll('.left .bar i')].some(i => i.style.transform.includes('(0.'))`)
 			if *screenshots != "" {
 				p.screenshot(filepath.Join(*screenshots, "long-names-"+s.name+".png"))
 			}

@@ -10,6 +10,12 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// These tests open the web UI of a real cluster, c, in a browser. For a page p:
+//
+//	p.awaitText(selector, text)   waits until a visible element contains the text
+//	p.await(what, expression)     waits until a JavaScript expression is true
+//	read[T](p, expression)        evaluates a JavaScript expression
+
 const (
 	enterKey       = "\r"
 	escapeKey      = "\x1b"
@@ -44,7 +50,9 @@ func TestPageFollowsKeyAcrossFailover(t *testing.T) {
 		p.await("the details are closed", "document.querySelector('#details').hidden")
 		p.awaitText(".by-key", "worker-2")
 	}
-	// Starting the browsers can cause an election. The pages must know the leader, and outlive it.
+
+	// The test is about to kill the leader, which must not be the node that serves the pages. Starting the browsers can
+	// have caused an election, so move the leadership away if necessary, and wait until the pages show the leader.
 	var leader int
 	c.Eventually("the pages show another node as the leader", func(ctx context.Context) bool {
 		leader = c.Leader()
@@ -72,7 +80,8 @@ func TestPageFollowsKeyAcrossFailover(t *testing.T) {
 	}
 }
 
-// The node that serves the page stops and restarts.
+// The node that serves the page stops, and the key changes owners meanwhile. The page must mark its data as stale, and
+// link to another node. When its node has restarted, it must show the new owner.
 func TestPageMarksStaleData(t *testing.T) {
 	c := start(t)
 	held := c.acquire(lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
@@ -140,6 +149,7 @@ func TestPageEvictsAndTransfersLeadership(t *testing.T) {
 	p.press(clusterViewKey)
 	change := fmt.Sprintf("button[aria-label='Change %s']", next)
 	p.click(change, "Change…")
+	// Remember the button, to check below that updating the table has not replaced it.
 	read[bool](p, fmt.Sprintf("Boolean(window.clicked = document.querySelector(%s))", quote(change)))
 	p.click("dialog button", "Make "+next+" the leader")
 	p.awaitText(".tiles", next)
