@@ -67,9 +67,10 @@ func (m *machine) step(s fsm.RestoreStep) any {
 
 func (m *machine) mustStep(s fsm.RestoreStep) lease.RestoreProgress {
 	m.t.Helper()
-	p, ok := m.step(s).(lease.RestoreProgress)
+	result := m.step(s)
+	p, ok := result.(lease.RestoreProgress)
 	if !ok {
-		m.t.Fatalf("step(%+v) = %v, want progress", s, m.step(s))
+		m.t.Fatalf("step(%+v) = %v, want progress", s, result)
 	}
 	return p
 }

@@ -163,13 +163,23 @@ func TestRenewalsAreBatchedWithoutASession(t *testing.T) {
 	})
 }
 
+// batchOnlyStore sends even a single renewal as a batch.
+type batchOnlyStore struct{ lease.Store }
+
+func (s batchOnlyStore) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
+	outcomes, err := s.BatchRenew(ctx, []lease.RenewRequest{req})
+	if err != nil {
+		return lease.Result{}, err
+	}
+	return outcomes[0].Result, outcomes[0].Err
+}
+
 // In every batch, shard/7 is reported as lost to a newer epoch, and the outcome of shard/8 as unknown. The first must
-// be lost. The second must run into its deadline, unless a renewal outside a batch saves it. The other 48 must stay
-// held.
+// be lost, and the second must run into its deadline. The other 48 must stay held.
 func TestBatchLossAffectsOnlyOneLease(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		store := &batchRecorder{Store: w.faulty, perKey: map[string]int{}}
-		h := newHolder(t, store, holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()})
+		h := newHolder(t, batchOnlyStore{store}, holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()})
 		leases := acquireMany(t, h, 50)
 		lost := &lease.LostError{Record: lease.Record{Key: "shard/7", Epoch: 2}}
 		store.mu.Lock()
@@ -190,9 +200,6 @@ func TestBatchLossAffectsOnlyOneLease(t *testing.T) {
 			case 7:
 				want = "lease_lost, superseded"
 			case 8:
-				if l.Held() || l.Remaining() != 0 {
-					continue // it may have been renewed outside a batch
-				}
 				want = "lease_expired_locally, unreachable"
 			}
 			assert.Equal(t, want, fence(l.Check()), l.Key())

@@ -215,8 +215,11 @@ func TestInvalidErrorIsShort(t *testing.T) {
 		"value": attributes(map[string]string{"a": strings.Repeat("\x00", 1<<20)}),
 		"key":   key(strings.Repeat("\x01", 512)),
 	} {
-		if err := m.Validate(); err == nil || len(err.Error()) > 600 {
-			t.Errorf("%s: error has %d bytes, want at most 600", name, len(err.Error()))
+		err := m.Validate()
+		if err == nil {
+			t.Errorf("%s: Validate() succeeded, want an error", name)
+		} else if size := len(err.Error()); size > 600 {
+			t.Errorf("%s: error has %d bytes, want at most 600", name, size)
 		}
 	}
 }
