@@ -105,8 +105,8 @@ func (a *app) databaseImportCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "import SERVICE/KEY FILE",
 		Short: "Replace a tenant's database with a SQLite file",
-		Long: `Make FILE the database of a new or existing tenant. The previous database can still be
-exported with --at, like any earlier version.
+		Long: `Make FILE the database of a new or existing tenant. To be able to undo that, export the
+tenant first: the replaced database becomes an earlier version, but may not be retained.
 
 The command checks FILE, evicts the tenant's owner if it has one, and holds the key during
 the upload. Requests in progress are cut, and new ones wait. It is safe to retry.`,
