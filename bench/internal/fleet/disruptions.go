@@ -39,7 +39,7 @@ func (t *trial) disturb(ctx context.Context) error {
 	if err := t.checkLive(ctx, t.fleet.prefix, t.fleet.offered.Load()); err != nil {
 		return err
 	}
-	t.note("listed all in %.1f s", time.Since(listing).Seconds())
+	t.note("Listing all leases took %.1f s.", time.Since(listing).Seconds())
 	killed, err := t.killLeader(ctx)
 	if err != nil {
 		return err
@@ -53,7 +53,7 @@ func (t *trial) disturb(ctx context.Context) error {
 		return err
 	}
 	err = t.hold(ctx, max(t.ttl, window-time.Since(began)))
-	t.note("disturbed for %.0f s after the window", time.Since(began).Seconds())
+	t.note("The trial ended %.0f s after its window.", time.Since(began).Seconds())
 	return err
 }
 
@@ -93,7 +93,7 @@ func (t *trial) snapshot(ctx context.Context) error {
 			return fmt.Errorf("n%d took no snapshot", i+1)
 		}
 	}
-	t.note("every node took a snapshot of %.1f MiB", size/mib)
+	t.note("Every node took a snapshot of %.1f MiB.", size/mib)
 	return nil
 }
 
@@ -155,7 +155,7 @@ func (t *trial) killHolder(ctx context.Context, afterward time.Duration) error {
 	}
 
 	t.recovery = time.Since(stoppedAt)
-	t.note("the %s keys of another holder were available %.1f s after it stopped",
+	t.note("The %s keys of the dead holder were available %.1f s after it stopped.",
 		count(victim.offered.Load()), t.recovery.Seconds())
 	return t.hold(ctx, afterward)
 }
@@ -198,7 +198,7 @@ func (t *trial) killLeader(ctx context.Context) (int, error) {
 	}
 	next, err := t.leader(ctx)
 	if err == nil {
-		t.note("killed leader n%d, n%d took over", old+1, next+1)
+		t.note("The leader, n%d, was killed, and n%d took over.", old+1, next+1)
 	}
 	return old, err
 }
@@ -228,7 +228,7 @@ func (t *trial) suspendQuorum(ctx context.Context, stable time.Duration) error {
 	}
 
 	sut.Sleep(ctx, t.ttl*3/2)
-	t.note("%s held after %v without a quorum", count(t.fleet.held.Load()), t.ttl*3/2)
+	t.note("%s leases were held after %v without a quorum.", count(t.fleet.held.Load()), t.ttl*3/2)
 	if err := signal(syscall.SIGCONT); err != nil {
 		return err
 	}
@@ -246,7 +246,7 @@ func (t *trial) suspendQuorum(ctx context.Context, stable time.Duration) error {
 		fencedAgain := await(ctx, stable, func() bool { return t.fleet.fences.Load() > fences })
 		if !fencedAgain {
 			t.recovery = took
-			t.note("all held again %.1f s later", took.Seconds())
+			t.note("All were held again %.1f s later.", took.Seconds())
 			return ctx.Err()
 		}
 	}

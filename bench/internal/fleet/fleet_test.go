@@ -177,3 +177,15 @@ func TestTrials(t *testing.T) {
 		})
 	}
 }
+
+// A failed trial shows its error in the notes. If it has started, its rows in the tables are marked too.
+func TestFailedTrialsAreVisible(t *testing.T) {
+	collapsed := resultOf(small, etcdPerKey, sample{})
+	collapsed.err = errCollapsed
+	text := measurements(results{collapsed, {scenario: scenario{name: large}, system: leasenode, err: io.EOF}})
+	for _, want := range []string{"| etcd-per-key (**failed**) |", "**Failed: collapsed", "**Failed: EOF**"} {
+		if !strings.Contains(text, want) {
+			t.Errorf("want %q in\n%s", want, text)
+		}
+	}
+}

@@ -163,14 +163,14 @@ func (t *trial) fill(ctx context.Context) error {
 
 	if !await(ctx, timeout, done) {
 		if err := t.fleet.failure.Load(); err != nil {
-			t.note("last error: %v", *err)
+			t.note("The last error was: %v.", *err)
 		}
 		return fmt.Errorf("not all leases were acquired in %.0f s", time.Since(began).Seconds())
 	}
 	if t.fleet.collapsed() {
 		return errCollapsed
 	}
-	t.note("acquired in %.1f s", time.Since(began).Seconds())
+	t.fillTime = time.Since(began)
 	return t.hold(ctx, t.scaled(warmUp))
 }
 
@@ -195,7 +195,7 @@ func (t *trial) exceedCapacity(ctx context.Context) error {
 		held := t.fleet.held.Load()
 		stoppedGrowing := held < heldBefore+heldBefore/50
 		if stoppedGrowing && t.fleet.rejections.Load() > rejectionsBefore {
-			t.note("capacity %s, found in %.0f s", count(held), time.Since(began).Seconds())
+			t.note("The capacity was %s leases, found in %.0f s.", count(held), time.Since(began).Seconds())
 			t.fleet.offered.Store(2 * held)
 			return nil
 		}

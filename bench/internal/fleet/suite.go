@@ -60,7 +60,8 @@ func measureAll(ctx context.Context, c *Suite) results {
 			}
 			t := trial{Suite: c, result: result{scenario: s, system: system}}
 			t.err = t.run(ctx)
-			fmt.Fprint(c.Progress, header(), t.row())
+			one := results{t.result}
+			fmt.Fprintln(c.Progress, resourceTable(one)+leaseTable(one)+notes(one))
 			all = append(all, t.result)
 		}
 	}

@@ -10,54 +10,63 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
-// This file renders the results as Markdown, with one row for each trial. The legend, which is printed in the
-// report, explains the columns.
+// This file renders the results as Markdown. The targets come first, and then two tables with one row for each trial.
 
-const legend = `
-## Measurements
+const intro = `# Keeping many leases alive
 
-Each row is a trial of one scenario:
+This benchmark measures the CPU, memory and disk writes that it takes to hold leases, and what happens under overload.
+
+Three nodes share one machine with %d holders, which use a TTL of %v.
+Up to %d acquires are in progress or waiting to retry.
+
+A holder normally renews all its leases at once, through a **session**. A lease is **lost** (fenced) when its holder
+has to stop using it because it could not renew in time. With etcd, that is when its KeepAlive channel closes.
+
+Each trial runs one of these scenarios on a new cluster:
 
 - **10k**, **100k** and **1m** hold that many leases. In **10k-4kb**, each lease also has 4 kB of attributes.
-- In **dead-holder**, a holder stops, and its leases have to expire.
+  At the end of 1m, the nodes take a snapshot, a client lists all leases, and the leader is killed and restarted.
+- In **dead-holder**, an additional holder stops, and its leases have to expire.
 - In **5k-holders** and **surge**, each key has its own holder and session, and the holders share connections.
   In surge, new holders keep arriving.
 - In **standalone** and **overload**, the holders are denied sessions, so they renew each lease separately.
   In overload, they request twice as many leases as the cluster can sustain.
 - In **outage**, the leader and a follower are suspended, so the cluster has no quorum.
 
+The **window** is the measured part of a trial. It starts when all leases are acquired, or in overload and surge,
+when the cluster has reached its limit. If that never happens, it is the time spent trying.`
+
+var (
+	resourceSection = report.Section{Title: "Resources", Text: `
 etcd runs with one lease per holder, or one per key. Unlike leasenode, it does not write renewals to disk.
 
-The columns are:
+- **Cores** is the mean CPU use in the window: of the three nodes together, and of the holders.
+- **MB/s** is the mean rate of disk writes in the window, on the node that writes most.
+- **RSS** is the resident memory of the node that has most, sampled every second. It is shown at the end of the window,
+  and at its peak in the whole trial. Its anonymous and file-backed parts peak at different times, so they need not
+  add up.`}
 
-- **Held / offered**: how many leases were held, and how many the holders wanted.
-- **Window**: the period over which cores and disk writes (MB/s) are averaged. It starts when all leases are
-  acquired. If that never happens, it is the time spent trying. The other figures cover the whole trial.
-- **Cores**: the CPU use of the three nodes together, and of the load generator.
-- **MB/s** and **RSS**: the disk writes and resident memory of the node that has the most. Memory is sampled every
-  second. Its anonymous and file-backed parts peak at different times, so they need not add up.
-- **Fences**: how often a holder had to stop using a key. With etcd, that is when its KeepAlive channel closes.
-- **Rejections**: acquires that the cluster rejected because it was overloaded.
-- **Saturation**: the load from renewals, sampled every 5 s. At 1, the leader starts to reject new leases.
+	leaseSection = report.Section{Title: "Leases and overload", Text: `
+These figures cover the whole trial, except for the last column.
 
-`
+- **Held / wanted** is how many leases the holders had at the end, and how many they tried to hold.
+- **Rejections** are acquires that the cluster refused because it was overloaded.
+- **Saturation** is the load from renewals, divided by what the leader can sustain. It is sampled every 5 s.
+  At 1, the leader starts to reject new leases, to protect the existing ones.`}
 
-func header() string {
-	return report.Header("scenario", "system", "held / offered", "window", "cores, 3 nodes", "cores, load",
-		"MB/s per node",
-		"peak RSS, MiB (anonymous, file)", "fences", "rejections", "peak saturation", "notes")
-}
+	timelineSection = report.Section{Title: "Overload over time", Text: `
+The overload trial first finds the cluster's capacity. It is reached when, for two TTLs, acquires are rejected and the
+held leases grow by under 2 %. Then the window starts. Lost leases and rejections are totals since the trial began.`}
+)
 
 // report renders the results. The error lists the trials that could not start.
 func (c *Suite) report(all results) (_ *report.Report, err error) {
 	text, evaluated := targetTable(all, c.ttl)
-	intro := fmt.Sprintf(
-		"# Keeping many leases alive\n\n"+
-			"This benchmark measures the CPU, memory and disk writes that it takes to hold leases.\n"+
-			"[Measurements](#measurements) explains the scenarios and the terms.\n\n"+
-			"Three nodes share one machine with %d holders, which use a TTL of %v.\n"+
-			"Up to %d acquires are in progress or waiting to retry.", c.holders, c.ttl, c.callers)
-	out := &report.Report{Intro: intro, Body: text + measurements(all), Targets: evaluated}
+	out := &report.Report{
+		Intro:   fmt.Sprintf(intro, c.holders, c.ttl, c.callers),
+		Body:    text + measurements(all),
+		Targets: evaluated,
+	}
 	if c.leaseScale != 1 || c.timeScale != 1 {
 		out.Intro += fmt.Sprintf("\n\n**Scaled run:** leases × %v, durations × %v. The targets are not scaled.",
 			c.leaseScale, c.timeScale)
@@ -71,63 +80,101 @@ func (c *Suite) report(all results) (_ *report.Report, err error) {
 	return out, err
 }
 
-// measurements renders the table of all trials and, if the overload scenario was run, its timeline.
+// measurements renders the tables of all trials, their notes and, if the overload scenario was run, its timeline.
 func measurements(all results) string {
-	var b strings.Builder
-	b.WriteString(legend + header())
-	for _, r := range all {
-		b.WriteString(r.row())
+	text := resourceSection.Markdown(2) + resourceTable(all) + leaseSection.Markdown(2) + leaseTable(all)
+	if list := notes(all); list != "" {
+		text += report.Section{Title: "Notes on the trials"}.Markdown(2) + list
 	}
 	if r := all.find(overload, leasenode); r != nil {
-		b.WriteString("\n## Overload over time\n\n" +
-			"The cluster is at capacity when, for two TTLs, it rejects acquires and the held leases grow by under 2 %.\n\n")
-		b.WriteString(report.Header("time", "held", "fences", "rejections", "saturation", "RSS, MiB", "anonymous",
-			"file"))
-		const step = 10 * time.Second
-		for i, s := range r.samples {
-			// Show the first sample of every 10 s, and the last one of all.
-			beginsStep := i == 0 || s.at/step > r.samples[i-1].at/step
-			if beginsStep || i == len(r.samples)-1 {
-				b.WriteString(report.Line(fmt.Sprintf("%.0f s", s.at.Seconds()), count(s.held), count(s.fences),
-					count(s.rejections),
-					formatSaturation(s.saturation), s.memory.Resident/mib, s.memory.Anonymous/mib, s.memory.File/mib))
-			}
-		}
+		text += timelineSection.Markdown(2) + timeline(r.samples)
 	}
-	return b.String()
+	return text
 }
 
-// row renders a trial. One that could not start has no samples, so its row has only the notes.
-func (r result) row() string {
-	notes := slices.Clone(r.notes)
+func resourceTable(all results) string {
+	table := report.Table{Columns: []string{"scenario", "system", "window", "cores, 3 nodes", "cores, holders", "MB/s",
+		"RSS at the end, MiB", "peak RSS, MiB (anonymous, file)"}}
+	for _, r := range all.started() {
+		window := r.window.summary()
+		peak := r.samples.summary().memory
+		table.Add(
+			r.scenario.name,
+			r.systemCell(),
+			fmt.Sprintf("%.0f s", window.duration.Seconds()),
+			fmt.Sprintf("%.3f", window.cores),
+			fmt.Sprintf("%.3f", window.loadCores),
+			fmt.Sprintf("%.2f", window.written),
+			r.restingMemory()/mib,
+			fmt.Sprintf("%d (%d, %d)", peak.Peak/mib, peak.Anonymous/mib, peak.File/mib),
+		)
+	}
+	return table.Markdown()
+}
+
+func leaseTable(all results) string {
+	table := report.Table{Columns: []string{"scenario", "system", "held / wanted", "time to acquire all", "lost",
+		"rejections", "peak saturation", "peak saturation in the window"}}
+	for _, r := range all.started() {
+		s := r.samples.summary()
+		fillTime := ""
+		if r.fillTime > 0 {
+			fillTime = fmt.Sprintf("%.1f s", r.fillTime.Seconds())
+		}
+		table.Add(
+			r.scenario.name,
+			r.systemCell(),
+			count(s.held)+" / "+count(s.offered),
+			fillTime,
+			count(s.fences),
+			count(s.rejections),
+			formatSaturation(s.saturation),
+			formatSaturation(r.window.summary().saturation),
+		)
+	}
+	return table.Markdown()
+}
+
+// notes lists the remarks and the error of each trial that has any.
+func notes(all results) (list string) {
+	for _, r := range all {
+		remarks := slices.Clone(r.notes)
+		if r.err != nil {
+			remarks = append(remarks, "**Failed: "+strings.ReplaceAll(r.err.Error(), "\n", "; ")+"**")
+		}
+		if len(remarks) > 0 {
+			list += fmt.Sprintf("- **%s, %s.** %s\n", r.scenario.name, r.system, strings.Join(remarks, " "))
+		}
+	}
+	return list
+}
+
+// timeline shows the first sample of every 10 s, and the last one of all.
+func timeline(samples series) string {
+	const step = 10 * time.Second
+	table := report.Table{Columns: []string{"time", "held", "lost", "rejections", "saturation", "RSS, MiB",
+		"anonymous, MiB", "file, MiB"}}
+	for i, s := range samples {
+		beginsStep := i == 0 || s.at/step > samples[i-1].at/step
+		if beginsStep || i == len(samples)-1 {
+			table.Add(fmt.Sprintf("%.0f s", s.at.Seconds()), count(s.held), count(s.fences), count(s.rejections),
+				formatSaturation(s.saturation), s.memory.Resident/mib, s.memory.Anonymous/mib, s.memory.File/mib)
+		}
+	}
+	return table.Markdown()
+}
+
+// started leaves out the trials that could not start. They have no samples, and so appear only in the notes.
+func (all results) started() results {
+	return slices.DeleteFunc(slices.Clone(all), func(r result) bool { return len(r.samples) == 0 })
+}
+
+// systemCell names the system, and marks a trial that did not complete its scenario.
+func (r result) systemCell() string {
 	if r.err != nil {
-		notes = append(notes, "**"+r.err.Error()+"**")
+		return r.system + " (**failed**)"
 	}
-	if len(r.samples) == 0 {
-		return report.Line(r.scenario.name, r.system, "", "", "", "", "", "", "", "", "", strings.Join(notes, "; "))
-	}
-
-	window := r.window.summary() // the measured part of the trial
-	s := r.samples.summary()     // the whole trial
-	notes = append(notes, fmt.Sprintf("RSS at the end of the window %d MiB", r.restingMemory()/mib))
-	if window.saturation >= 0 {
-		notes = append(notes, "peak saturation in the window "+formatSaturation(window.saturation))
-	}
-
-	return report.Line(
-		r.scenario.name,
-		r.system,
-		count(s.held)+" / "+count(s.offered),
-		fmt.Sprintf("%.0f s", window.duration.Seconds()),
-		fmt.Sprintf("%.3f", window.cores),
-		fmt.Sprintf("%.3f", window.loadCores),
-		fmt.Sprintf("%.2f", window.written),
-		fmt.Sprintf("%d (%d, %d)", s.memory.Peak/mib, s.memory.Anonymous/mib, s.memory.File/mib),
-		count(s.fences),
-		count(s.rejections),
-		formatSaturation(s.saturation),
-		strings.Join(notes, "; "),
-	)
+	return r.system
 }
 
 // restingMemory returns the resident bytes at the end of the window. The peak is reached earlier, while the leases

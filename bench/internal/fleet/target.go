@@ -42,6 +42,7 @@ func targets(all results, ttl time.Duration) []target {
 	}
 	written := func(r *result) float64 { return r.window.summary().written }
 	memory := func(r *result) float64 { return float64(r.samples.summary().memory.Peak) / mib }
+	restingMemory := func(r *result) float64 { return float64(r.restingMemory()) / mib }
 	fences := func(r *result) float64 { return float64(r.samples.summary().fences) }
 	// The counter of rejections is cumulative, so subtract its value at the start of the window.
 	rejections := func(r *result) float64 { return float64(r.window.summary().rejections - r.window[0].rejections) }
@@ -58,25 +59,26 @@ func targets(all results, ttl time.Duration) []target {
 		{padded, "CPU, relative to leases without attributes", cpuRatio(all.find(small, leasenode)), 0, 1.3},
 		{large, "CPU, relative to etcd with a lease per holder", cpuRatio(all.find(large, etcdPerHolder)), 0, 1},
 		{large, "MB/s written per node", written, 0, 0.5},
-		{large, "RSS per node at rest, MiB", func(r *result) float64 { return float64(r.restingMemory()) / mib }, 0, 150},
-		{large, "peak RSS per node, MiB", memory, 0, 150},
+		{large, "memory (RSS) per node at the end of the window, MiB", restingMemory, 0, 150},
+		{large, "peak memory per node, MiB", memory, 0, 150},
 		{million, "CPU, relative to 100,000 leases", cpuRatio(all.find(large, leasenode)), 0, 1.5},
-		{million, "peak RSS per node, MiB", memory, 0, 600},
-		{million, "fences through a snapshot, a full list and a killed leader", fences, 0, 0},
-		{deadHolder, "seconds until its keys are available", recovery, 0, ttl.Seconds() + 2},
-		{deadHolder, "fences of other holders", fences, 0, 0},
-		{manyHolders, "fences", fences, 0, 0},
-		{overload, "acquires rejected with twice the capacity offered", rejections, 1, math.Inf(1)},
-		{overload, "fences", fences, 0, 0},
-		{overload, "peak RSS in the second half of the window, relative to the first", memoryGrowth, 0, 1.1},
-		{surge, "fences while new holders arrive without limit", fences, 0, 0},
+		{million, "peak memory per node, MiB", memory, 0, 600},
+		{million, "leases lost, even during the snapshot, the listing and the failover", fences, 0, 0},
+		{deadHolder, "seconds until the dead holder's keys are available", recovery, 0, ttl.Seconds() + 2},
+		{deadHolder, "leases lost by other holders", fences, 0, 0},
+		{manyHolders, "leases lost", fences, 0, 0},
+		{overload, "acquires rejected in the window (not the whole trial)", rejections, 1, math.Inf(1)},
+		{overload, "leases lost", fences, 0, 0},
+		{overload, "peak memory in the second half of the window, relative to the first", memoryGrowth, 0, 1.1},
+		{surge, "leases lost", fences, 0, 0},
 		{outage, "seconds until all leases are held again", recovery, 0, 2 * ttl.Seconds()},
 	}
 }
 
 // targetTable evaluates the targets of the scenarios that were run.
 func targetTable(all results, ttl time.Duration) (text string, evaluated report.Targets) {
-	text = "## Targets\n\n" + report.Header("scenario", "figure", "measured", "target", "result")
+	text = report.Section{Title: "Targets"}.Markdown(2) +
+		report.Header("scenario", "figure", "measured", "target", "result")
 	for _, t := range targets(all, ttl) {
 		r := all.find(t.scenario, leasenode)
 		if r == nil {
@@ -97,7 +99,7 @@ func targetTable(all results, ttl time.Duration) (text string, evaluated report.
 			verdict = report.MetIf(t.min <= v && v <= t.max)
 		}
 		evaluated = append(evaluated, report.Target{
-			Name:    fmt.Sprintf("%s: %s %s", t.scenario, t.text, goal),
+			Name:    fmt.Sprintf("%s: %s (target %s)", t.scenario, t.text, goal),
 			Verdict: verdict,
 		})
 		text += report.Line(t.scenario, t.text, measured, goal, verdict)

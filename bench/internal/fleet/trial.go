@@ -20,7 +20,9 @@ type result struct {
 	system, version string
 	// err is why the trial did not complete its scenario.
 	err   error
-	notes []string
+	notes []string // whole sentences
+	// fillTime is how long it took to acquire all leases, or 0 if that never happened.
+	fillTime time.Duration
 	// samples cover the whole trial; window is the measured part of them.
 	samples, window series
 	// recovery is the time from the end of an outage until all leases were held, or from the death of a
@@ -43,7 +45,7 @@ type trial struct {
 
 func (t *trial) name() string { return t.scenario.name + "." + t.system }
 
-// note adds a remark to the trial's row of the report, and prints it.
+// note adds a remark to the report, and prints it.
 func (t *trial) note(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	t.notes = append(t.notes, text)

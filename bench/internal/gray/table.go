@@ -3,7 +3,6 @@ package gray
 import (
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/measure"
@@ -54,69 +53,71 @@ This benchmark injects such faults into leasenode and etcd, and measures what th
 Each trial has three nodes with default settings, and %d owners with a TTL of %v. Meanwhile, clients keep
 writing: each write acquires a new key in leasenode, or puts one in etcd. A write fails if it takes over %v.
 
-The results have these columns:
+The faults are grouped by the target that leasenode must meet. etcd has no targets. The tables have these columns:
 
 - **System** is etcd, or leasenode with one of its two log stores, bolt and wal.
 - **Owners stopped** counts the owners that had to stop working, because they could not renew in time.
+- **Node exits** counts the nodes whose process ended by itself.
 - **Elections** is how much the Raft term has increased.
+- **Median latency** is that of the writes. A failed write counts as infinitely slow, so ∞ means that at least half
+  of them failed.
 - **Gap** is the longest time without a successful write, up to the end of the trial.
-- **Target** is the project's goal for leasenode, and **result** says whether it was met.
 
-If a row has several trials, it shows the median gap, the writes of all trials, and the worst of each other figure.
+If a row has several trials, it shows the median gap, the writes of all trials, and the worst of each other figure.`
 
-Some results include the figure that was compared with the target. For example:
-
-- **met: 0.343 (worst 0.227)** gives leasenode's gap as a fraction of etcd's, so lower is better. The first number
-  compares their median gaps: 0.398 s / 1.16 s. The second compares their worst gaps: 0.419 s / 1.85 s. It is the
-  smaller one here because etcd's gaps vary more. Both must meet the target.
-- **met: 4.00 s (healthy: 3.3 ms)** is a recovery time. The median latency was 3.3 ms before the fault, and was back
-  within twice that 4 s after the fault began.
-- **met: 333.6 ms**, for the target "owners back", is the time from the end of the stall until all owners worked again.
-
-etcd has no targets, so its result is at most a figure for comparison.
-
-**∞** means "never". In the result column, the system did not recover during the trial. As a median latency, it means
-that at least half of the writes failed, because a failed write counts as infinitely slow.`
-
-// report renders the rows. The error lists the failed trials.
+// report renders a table for each target. The error lists the failed trials.
 func (c *Suite) report(rows []*row) (*report.Report, error) {
-	out := &report.Report{
-		Intro: fmt.Sprintf(intro, ownerCount, c.ttl, writeTimeout(c.ttl)),
-		Body: "## Results\n\n" + report.Header("condition", "system", "owners stopped", "node exits", "elections",
-			"writes succeeded", "median latency", "gap", "target", "result"),
-	}
+	out := &report.Report{Intro: fmt.Sprintf(intro, ownerCount, c.ttl, writeTimeout(c.ttl))}
 	var failures []error
-	for i, r := range rows {
-		target := r.fault.spec().target
-		title := r.fault.String()
-		goal := target.text
-		if i > 0 && rows[i-1].fault == r.fault {
-			title, goal = "", "" // only the first row of a fault shows them
-		}
+	for _, r := range rows {
 		if r.err != nil {
-			out.Body += report.Line(title, r.system, "", "", "", "", "", "", goal, "**trial failed**")
 			failures = append(failures, fmt.Errorf("%v, %s: %w", r.fault, r.system, r.err))
 			continue
 		}
 		out.AddVersion(r.results[0].Version)
+	}
+
+	for _, group := range report.GroupBy(rows, func(r *row) string { return r.fault.spec().target.text }) {
+		text, evaluated := targetTable(group)
+		out.Body += text
+		out.Targets = append(out.Targets, evaluated...)
+	}
+	return out, errors.Join(failures...)
+}
+
+// targetTable renders and evaluates rows that have the same target.
+func targetTable(rows []*row) (text string, evaluated report.Targets) {
+	target := rows[0].fault.spec().target
+	table := report.Table{Columns: []string{"condition", "system", "owners stopped", "node exits", "elections",
+		"writes succeeded", "median latency", "gap", target.column, "result"}}
+	for i, r := range rows {
+		condition := r.fault.String()
+		if i > 0 && rows[i-1].fault == r.fault {
+			condition = "" // only the first row of a fault shows it
+		}
+		name := fmt.Sprintf("%v, %s (target: %s)", r.fault, r.system, target.text)
+		if r.err != nil {
+			evaluated = append(evaluated, report.Target{Name: name, Verdict: report.Unmeasured})
+			table.Add(condition, r.system, "", "", "", "", "", "", "", "**trial failed**")
+			continue
+		}
+
 		s := summarize(r.results)
-		verdict, outcome := target.check(s, reference(rows, r))
-		// Targets apply only to leasenode. The cell is the verdict, followed by the deciding figure if any.
-		if r.system != etcd {
-			outcome = strings.TrimSuffix(string(verdict)+": "+outcome, ": ")
-			out.Targets = append(out.Targets, report.Target{
-				Name:    fmt.Sprintf("%v, %s: %s", r.fault, r.system, target.text),
-				Verdict: verdict,
-			})
+		verdict, figure := target.check(s, reference(rows, r))
+		if r.system == etcd {
+			verdict = "" // targets apply only to leasenode
+		} else {
+			evaluated = append(evaluated, report.Target{Name: name, Verdict: verdict})
 		}
 		gap := format(s.medianGap)
 		if len(r.results) > 1 {
 			gap += fmt.Sprintf(" (worst of %d: %s)", len(r.results), format(s.Gap))
 		}
-		out.Body += report.Line(title, r.system, s.Stopped, s.Exits, s.Elections,
-			fmt.Sprint(100*s.Succeeded/max(s.Sent, 1), " %"), format(s.Latency), gap, goal, outcome)
+		table.Add(condition, r.system, s.Stopped, s.Exits, s.Elections,
+			fmt.Sprint(100*s.Succeeded/max(s.Sent, 1), " %"), format(s.Latency), gap, figure, verdict)
 	}
-	return out, errors.Join(failures...)
+	section := report.Section{Title: "Target: " + target.text, Text: target.legend}
+	return section.Markdown(2) + table.Markdown(), evaluated
 }
 
 // reference returns the summary of etcd with which to compare a row, or nil.

@@ -13,6 +13,8 @@ import (
 // target is what leasenode must achieve under a fault.
 type target struct {
 	text string
+	// column is the heading of the figure that check returns, and legend explains it. Both are empty without one.
+	column, legend string
 	// check evaluates s, the combined trials of one system. reference is the same for etcd, or nil. The string is
 	// the figure that decided the verdict. It is empty if the report already has a column for that figure.
 	check func(s summary, reference *summary) (report.Verdict, string)
@@ -31,7 +33,10 @@ func undisturbed(elections uint64) target {
 // gapRatio limits the gap relative to etcd's. The limit applies both to the median of the trials and to the worst.
 func gapRatio(limit float64) target {
 	return target{
-		text: fmt.Sprintf("gap ≤ %v of etcd's", limit),
+		text:   fmt.Sprintf("gap ≤ %v of etcd's", limit),
+		column: "relative gap",
+		legend: "The **relative gap** is leasenode's median gap divided by etcd's, so lower is better. The figure in\n" +
+			"parentheses divides their worst gaps. Both must meet the target.",
 		check: func(s summary, reference *summary) (report.Verdict, string) {
 			if reference == nil {
 				return report.Unmeasured, ""
@@ -45,7 +50,10 @@ func gapRatio(limit float64) target {
 
 func latencyRecovers(limit time.Duration) target {
 	return target{
-		text: fmt.Sprintf("latency ≤ 2 × healthy within %v", limit),
+		text:   fmt.Sprintf("latency ≤ 2 × healthy within %v", limit),
+		column: "recovery time",
+		legend: "The **recovery time** lasts from the start of the fault until the median latency is back within twice\n" +
+			"its healthy value, which was measured before the fault. ∞ means that it did not recover during the trial.",
 		check: func(s summary, _ *summary) (report.Verdict, string) {
 			return report.MetIf(s.Recovered <= limit), fmt.Sprintf("%s (healthy: %s)",
 				format(s.Recovered), format(s.Baseline))
@@ -64,7 +72,9 @@ func ownersSurvive(gap time.Duration) target {
 
 func ownersReturn(limit time.Duration) target {
 	return target{
-		text: fmt.Sprintf("no node exits, owners back within %v", limit),
+		text:   fmt.Sprintf("no node exits, owners back within %v", limit),
+		column: "owners back",
+		legend: "**Owners back** is the time from the end of the stall until all owners work again.",
 		check: func(s summary, _ *summary) (report.Verdict, string) {
 			return report.MetIf(s.Exits == 0 && s.OwnersBack <= limit), format(s.OwnersBack)
 		},

@@ -11,7 +11,7 @@ import (
 
 // Report is the result of a run.
 type Report struct {
-	// Intro and Body are the Markdown before and after the facts.
+	// Intro and Body are the Markdown before and after the facts. Body begins with an empty line, as a [Section] does.
 	Intro, Body string
 	Facts       []Fact
 	Targets     Targets
@@ -27,13 +27,13 @@ func (r *Report) AddVersion(version string) {
 	}
 }
 
-// Markdown renders the report.
+// Markdown renders the report. Missed targets are listed directly after the introduction.
 func (r *Report) Markdown() string {
-	text := r.Intro + "\n\n## Setup\n\n" + Header("", "")
+	text := r.Intro + "\n\n" + r.Targets.summary() + "\n## Setup\n\n" + Header("", "")
 	for _, f := range r.Facts {
 		text += Line(f.Name, f.Text)
 	}
-	return text + "\n" + r.Body
+	return text + r.Body
 }
 
 // Verdict is the outcome of a performance target.
@@ -75,6 +75,23 @@ func (all Targets) Check() (err error) {
 		}
 	}
 	return err
+}
+
+// summary lists the targets that were missed or not measured.
+func (all Targets) summary() string {
+	if len(all) == 0 {
+		return "No target was measured.\n"
+	}
+	list := ""
+	for _, t := range all {
+		if t.Verdict != Met {
+			list += fmt.Sprintf("- %s: %s\n", t.Name, t.Verdict)
+		}
+	}
+	if list == "" {
+		return "All targets were met.\n"
+	}
+	return "All targets were met, except these:\n\n" + list
 }
 
 // Header returns the first two lines of a table.

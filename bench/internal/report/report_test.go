@@ -14,26 +14,28 @@ var update = flag.Bool("update", false, "update the golden file")
 
 // rows covers rates, latencies, a worst case and a missing peer.
 func rows() []report.Row {
+	acquire := report.Section{Title: "Acquire", Text: "Each client acquires new keys."}
+	failover := report.Section{Title: "Failover"}
 	return []report.Row{
 		{
-			Work: "acquire, 128 clients", Unit: report.PerSecond,
+			Section: acquire, Work: "rate of 128 clients", Unit: report.PerSecond,
 			Figures: map[report.System][]float64{
 				report.Etcd: {2000, 2500, 2100}, report.ZooKeeper: {11600, 11000, 12000}, report.Leasenode: {12000, 12500, 11000},
 			},
 			Goals: []report.Goal{{report.Etcd, report.AtLeast, 5}, {report.ZooKeeper, report.AtLeast, 1.2}},
 		},
 		{
-			Work: "acquire, 1 client, p50", Unit: report.Milliseconds,
+			Section: acquire, Work: "p50 of 1 client", WAL: true, Unit: report.Milliseconds,
 			Figures: map[report.System][]float64{report.Etcd: {2.7, 2.8, 3}, report.Leasenode: {1.35, 1.4, 1.2}},
 			Notes:   map[report.System]string{report.ZooKeeper: "not installed"},
 			Goals:   []report.Goal{{report.Etcd, report.AtMost, 0.5}, {report.ZooKeeper, report.AtMost, 1}},
 		},
 		{
-			Work: "no write after a kill, worst", Unit: report.Seconds, Aggregate: report.Max,
+			Section: failover, Work: "worst outage", Unit: report.Seconds, Aggregate: report.Max,
 			Figures: map[report.System][]float64{report.Etcd: {1.2, 1.6, 1.3}, report.Leasenode: {0.05, 0.2}},
 			Goals:   []report.Goal{{report.Etcd, report.AtMost, 0.1}},
 		},
-		{Work: "a line | in a cell", Notes: map[report.System]string{report.Leasenode: "timed out"}},
+		{Section: acquire, Work: "a line | in a cell", Notes: map[report.System]string{report.Leasenode: "timed out"}},
 	}
 }
 
@@ -85,7 +87,7 @@ func TestDocument(t *testing.T) {
 		Facts: []report.Fact{{"CPU", "an example"}, {"command", "`make bench-peers`"}},
 		Goals: rows(),
 		Costs: []report.Row{{
-			Work: "leader CPU, acquire, 128 clients", Unit: report.Microseconds,
+			Section: report.Section{Title: "Acquire, 128 clients"}, Work: "leader CPU", Unit: report.Microseconds,
 			Figures: map[report.System][]float64{report.Etcd: {172}, report.Leasenode: {67}},
 		}},
 		Faults: []string{"etcd, get: 2 calls failed,\nthe first: timeout"},

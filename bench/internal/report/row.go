@@ -15,7 +15,7 @@ const (
 	Etcd      System = "etcd"
 	ZooKeeper System = "ZooKeeper"
 	Leasenode System = "leasenode"
-	// PlainLeasenode is what leasenode with TLS is compared with. It has a ratio, and no column.
+	// PlainLeasenode is what leasenode with TLS is compared with. It has a ratio, but its figures are not shown.
 	PlainLeasenode System = "leasenode without TLS"
 )
 
@@ -59,7 +59,9 @@ type Goal struct {
 // Row is one line of a table. It compares leasenode with the other systems, its peers, on one workload. The
 // systems are measured in turn for several rounds, and each round gives one figure per system.
 type Row struct {
-	Work      string // describes the workload
+	Section   Section // rows with the same section share a table
+	Work      string  // distinguishes the row from the others of its section
+	WAL       bool    // whether leasenode ran with the wal log store
 	Unit      Unit
 	Aggregate Aggregate
 	// Figures are what was measured, by system, in the order of the rounds.

@@ -13,9 +13,6 @@ import (
 // This file formats the cells of a [Row], which has one figure per round for each system. A peer is a system with
 // which leasenode is compared.
 
-// none marks an empty cell.
-const none = "-"
-
 // figure formats a system's aggregate, range and note, as in "1,200/s (1,100 to 1,350); failed".
 func (r Row) figure(s System) string {
 	var parts []string
@@ -29,63 +26,46 @@ func (r Row) figure(s System) string {
 	if note := r.Notes[s]; note != "" {
 		parts = append(parts, note)
 	}
-	if len(parts) == 0 {
-		return none
+	return strings.Join(parts, "; ")
+}
+
+// ratio formats the ratio to a peer, as in "2.50 (2.10 to 2.80)". It is empty if there is none.
+func (r Row) ratio(peer System) string {
+	ratio, ok := r.Ratio(peer)
+	if !ok {
+		return ""
+	}
+	text := number(ratio.Value)
+	if !math.IsNaN(ratio.Low) && len(r.Figures[peer]) > 1 {
+		text += fmt.Sprintf(" (%s to %s)", number(ratio.Low), number(ratio.High))
+	}
+	return text
+}
+
+func (r Row) logStore() string {
+	if r.WAL {
+		return "wal"
+	}
+	return "bolt"
+}
+
+// String formats a goal, as in "≥ 2 × etcd".
+func (g Goal) String() string { return fmt.Sprintf("%s %v × %s", g.Comparison, g.Bound, g.Versus) }
+
+// verdicts formats the row's goals with their verdicts, as in "≥ 2 × etcd: met".
+func (r Row) verdicts() string {
+	var parts []string
+	for _, g := range r.Goals {
+		parts = append(parts, fmt.Sprintf("%s: %s", g, r.Check(g)))
 	}
 	return strings.Join(parts, "; ")
 }
 
-// ratios formats the ratio to each peer that has figures, as in "2.50 x etcd (2.10 to 2.80)".
-func (r Row) ratios() string {
-	var parts []string
-	for _, peer := range []System{Etcd, ZooKeeper, PlainLeasenode} {
-		ratio, ok := r.Ratio(peer)
-		if !ok {
-			continue
-		}
-		text := fmt.Sprintf("%s x %s", number(ratio.Value), peer)
-		if !math.IsNaN(ratio.Low) && len(r.Figures[peer]) > 1 {
-			text += fmt.Sprintf(" (%s to %s)", number(ratio.Low), number(ratio.High))
-		}
-		parts = append(parts, text)
-	}
-	return orNone(parts)
-}
-
-// goals formats the row's goals, as in ">= 2 x etcd".
-func (r Row) goals() string {
-	var parts []string
-	for _, g := range r.Goals {
-		parts = append(parts,
-			fmt.Sprintf("%s %s x %s", g.Comparison, strconv.FormatFloat(g.Bound, 'g', -1, 64), g.Versus))
-	}
-	return orNone(parts)
-}
-
-func (r Row) verdicts() string {
-	var parts []string
-	for _, g := range r.Goals {
-		text := string(r.Check(g))
-		if len(r.Goals) > 1 {
-			text += " (" + string(g.Versus) + ")"
-		}
-		parts = append(parts, text)
-	}
-	return orNone(parts)
-}
-
-func orNone(parts []string) string {
-	if len(parts) == 0 {
-		return none
-	}
-	return strings.Join(parts, ", ")
-}
-
 func (s Comparison) String() string {
 	if s == AtMost {
-		return "<="
+		return "≤"
 	}
-	return ">="
+	return "≥"
 }
 
 func (u Unit) format(v float64) string {

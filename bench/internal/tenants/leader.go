@@ -99,8 +99,7 @@ func (t leaderTrial) repeat(ctx context.Context, fault leaderFault) error {
 			replaced++
 		}
 	}
-	name := "leader faults, " + fault.name + ", leaders replaced"
-	t.results.check(name, float64(replaced), atLeast(faultRounds))
+	t.results.sanityCheck(fault.name+", leaders replaced", float64(replaced), atLeast(faultRounds))
 	return nil
 }
 
@@ -129,12 +128,11 @@ func (t leaderTrial) hangDisk(ctx context.Context, member int) error {
 
 // check reports the targets of a load: for each kind of request, some have completed and none has failed.
 func (t leaderTrial) check(l *load) {
-	prefix := fmt.Sprintf("leader faults, %s, ", l.service.mode)
 	for _, k := range l.kinds {
-		name := prefix + string(k)
+		name := l.figure(string(k))
 		requests := l.history.of(k)
-		t.results.check(name+" completed", requests.count(outcome.completed), atLeast(tenantsPerKind))
+		t.results.recordCompleted(name, requests)
 		t.results.check(name+" failed", requests.count(outcome.failed), atMost(0))
 	}
-	t.results.record(prefix+"longest short request, seconds", l.history.of(short).longestSeconds())
+	t.results.record(l.figure("longest short request, seconds"), l.history.of(short).longestSeconds())
 }

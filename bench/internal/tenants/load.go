@@ -94,6 +94,14 @@ func underLoad(ctx context.Context, loads []*load, disturb func() error) error {
 	return err
 }
 
+// figure returns the name of a figure in this service's column of the report.
+func (l *load) figure(row string) string {
+	if l.service.mode == withCallbacks {
+		return "with callbacks, " + row
+	}
+	return "without callbacks, " + row
+}
+
 func (l *load) tenants() int { return len(l.kinds) * tenantsPerKind }
 
 // startClients starts a tenant's clients: one for short requests, and one for the tenant's kind. For overlapping

@@ -2,7 +2,6 @@ package tenants
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
@@ -51,8 +50,8 @@ func (t *trial) mixed(ctx context.Context) error {
 
 	for _, d := range deployments {
 		d.checkCuts(&t.results)
-		d.checkDelays(&t.results)
 		d.checkReplicas(&t.results)
+		d.checkDelays(&t.results)
 	}
 	return nil
 }
@@ -117,18 +116,13 @@ func (d *deployment) settle(ctx context.Context) (float64, error) {
 	return 100 * deviation / mean, nil
 }
 
-// figure returns the full name of one of this service's figures.
-func (d *deployment) figure(name string) string {
-	return fmt.Sprintf("mixed load, %s, %s", d.service.mode, name)
-}
-
 // checkCuts reports the failed requests of each kind. Long polls, WebSockets and overlapping requests can keep a
 // tenant busy for longer than a proxy waits, so their cuts have no target.
 func (d *deployment) checkCuts(r *results) {
 	for _, k := range d.kinds {
 		name := d.figure(string(k))
 		requests := d.history.of(k)
-		r.check(name+" completed", requests.count(outcome.completed), atLeast(tenantsPerKind))
+		r.recordCompleted(name, requests)
 		switch k {
 		case short:
 			r.check(name+" failed", requests.count(outcome.failed), atMost(0))
@@ -139,7 +133,14 @@ func (d *deployment) checkCuts(r *results) {
 		}
 	}
 	truncated := d.history.count(outcome.truncated)
-	r.check(d.figure("truncated responses that ended cleanly"), truncated, atMost(0))
+	r.check(d.figure("incomplete responses that looked like a success"), truncated, atMost(0))
+}
+
+// recordCompleted reports how many of the requests have completed. Too few mean that the load has not really run.
+func (r *results) recordCompleted(name string, requests history) {
+	completed := requests.count(outcome.completed)
+	r.record(name+" completed", completed)
+	r.sanityCheck(name+" completed", completed, atLeast(tenantsPerKind))
 }
 
 // checkDelays reports the slowest short request. Without callbacks, a cut makes the tenant's other requests wait for
@@ -150,7 +151,7 @@ func (d *deployment) checkDelays(r *results) {
 		cuts := d.history.where(outcome.cut)
 		atCut := requests.where(func(o outcome) bool { return o.atCut(cuts) })
 		requests = requests.where(func(o outcome) bool { return !o.atCut(cuts) })
-		r.checkLongest(d.figure("longest short request at a cut, seconds"), atCut, delayAtCutMax)
+		r.checkLongest(d.figure("longest short request near a cut, seconds"), atCut, delayAtCutMax)
 	}
 	r.checkLongest(d.figure("longest short request, seconds"), requests, delayMax)
 }
@@ -167,8 +168,8 @@ func (r *results) checkLongest(name string, requests history, bound time.Duratio
 func (d *deployment) checkReplicas(r *results) {
 	balanced := atMost(imbalanceMax)
 	inTime := below(shutdownMax.Seconds())
-	r.check(d.figure("% from the mean 60 s after the restart"), d.restartImbalance, balanced)
-	r.check(d.figure("% from the mean 60 s after the scale-out"), d.scaleOutImbalance, balanced)
+	r.check(d.figure("imbalance 60 s after the restart, %"), d.restartImbalance, balanced)
+	r.check(d.figure("imbalance 60 s after the scale-out, %"), d.scaleOutImbalance, balanced)
 	r.check(d.figure("shutdowns with exit code 0"), float64(d.cleanExits), atLeast(replicas))
 	r.check(d.figure("longest shutdown, seconds"), d.longestShutdown.Seconds(), inTime)
 }

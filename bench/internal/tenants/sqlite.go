@@ -26,30 +26,43 @@ The databases are stored in a directory, or in S3. Here, S3 is a local SeaweedFS
 The application is written in Go, and has one connection per tenant with synchronous=NORMAL. A row is 1,000 random
 bytes. All processes share one machine.
 
-If a measurement was repeated, the tables show its median and its range.
+If a measurement was repeated, the tables show its median and its range. A target applies to the figure on its left.
 
-A figure with "relative to" in its name is a ratio. For example, if the "time of a write at 100 MB relative to 1 MB" is
-1.5, a write takes 50% longer in a 100 MB database than in a 1 MB one. The two cases are measured alternately, and each
-pair gives one ratio.
+A figure with "relative to" in its name is a ratio: a relative time of 1.5 means 50% longer. The two cases are
+measured alternately, and each pair gives one ratio.`
 
-**Writes.** One caller inserts a row into a small and a large database in turn. The mean number of requests to the
-store includes those that merge earlier uploads in the background (compaction).
+// sqliteSections describes each phase in the report.
+var sqliteSections = map[string]report.Section{
+	"writes": {Title: "Writes", Text: `
+Does a write cost more in a large database? One caller inserts a row into a small and a large database in turn.
+The mean number of requests to the store includes those that merge earlier uploads in the background (compaction).`},
 
-**Writers.** One caller, and then 32, insert rows for one tenant. The target applies only at the latency of S3.
+	"writers": {Title: "Concurrent writers", Text: `
+One caller, and then 32, insert rows for one tenant. Concurrent writers share an upload. That matters only if uploads
+are slow, so only S3 has a target.`},
 
-**Reads.** 32 callers read one tenant each. Without --sqlite, the application runs the same query on its own files.
+	"reads": {Title: "Reads", Text: `
+32 callers read one tenant each. In each store's **baseline**, the proxy runs without --sqlite, and the application
+runs the same query on its own files.`},
 
-**Move.** A proxy shuts down and another replaces it. The first read includes acquiring the lease, and the first write
-uploads the whole database. For comparison, the litestream command restores the same database from the store. Its
-time includes starting the process. Both restored copies must have all rows.
+	"move": {Title: "Moving a tenant", Text: `
+A proxy shuts down and another replaces it. The first read then acquires the lease and restores the database, and the
+first write uploads the whole database.
 
-**Idle.** Each tenant writes a row and stays open. Memory is the growth of the proxies' resident set. All proxies then
-get SIGTERM together, with --shutdown-delay 0. The shutdown time includes a fixed wait of 2 s: a proxy that has given up
-its tenants keeps listening for that long, because other proxies may still forward requests to its cached address.
+For comparison, the litestream command restores the same database from the store. Its time includes starting the
+process. Both restored copies must have all rows.`},
 
-**Crash.** One of three replicas has all tenants, with one row each, when its application is killed. 32 callers read
-them through the survivors, until each is served with its row. The case "without state" is the baseline, in which
-the application opens no database.`
+	"crash": {Title: "Crash", Text: `
+One of three replicas has all tenants, with one row each, when its application is killed. 32 callers read them
+through the survivors, until each is served with its row. In each store's **baseline**, the application opens no
+database, so there is nothing to restore.`},
+
+	"idle": {Title: "Idle tenants", Text: `
+Each tenant writes a row and stays open. Memory is the growth of the proxies' resident set.
+
+All proxies then get SIGTERM together, with --shutdown-delay 0. The shutdown time includes a fixed wait of 2 s: a proxy
+that has given up its tenants keeps listening, because other proxies may still forward requests to it.`},
+}
 
 // sqliteScale is the size of a run.
 type sqliteScale struct {
@@ -86,7 +99,6 @@ func (s *SQLiteSuite) Validate() error {
 // Run implements [suite.Suite].
 func (s *SQLiteSuite) Run(ctx context.Context, o suite.Options) (_ *report.Report, err error) {
 	s.Options = o
-	s.results = results{figures: map[string][]float64{}}
 	s.Dir, err = filepath.Abs(o.Dir) // for file URLs
 	if err != nil {
 		return nil, err
@@ -129,6 +141,7 @@ func (s *SQLiteSuite) runPhases(ctx context.Context, stores []store) (failures e
 		"idle":    (*sqliteTrial).idlePhase,
 	}
 	for _, phase := range s.only {
+		s.results.begin(sqliteSections[phase])
 		for _, store := range stores {
 			name := store.name + ", phase " + phase
 			s.logf("%s", name)
@@ -140,7 +153,7 @@ func (s *SQLiteSuite) runPhases(ctx context.Context, stores []store) (failures e
 				return err
 			}
 			if err != nil {
-				s.results.check(name+", failures", 1, atMost(0))
+				s.results.check(store.name+", failed trials", 1, atMost(0))
 				failures = errors.Join(failures, fmt.Errorf("%s: %w", name, err))
 			}
 		}

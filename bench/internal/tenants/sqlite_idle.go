@@ -26,7 +26,6 @@ const (
 // to the report, and results.check adds one with a target.
 func (t *sqliteTrial) idlePhase(ctx context.Context) error {
 	tenants := t.scale.openTenants
-	name := t.figure("%s open tenants", report.Count(tenants))
 	s, err := t.startServiceFor(ctx, tenants)
 	if err != nil {
 		return err
@@ -40,7 +39,7 @@ func (t *sqliteTrial) idlePhase(ctx context.Context) error {
 	if _, err := s.createTenants(ctx, tenants); err != nil {
 		return err
 	}
-	t.results.record(name+", seconds to create", time.Since(began).Seconds())
+	t.results.record(t.figure("seconds to create %s tenants", report.Count(tenants)), time.Since(began).Seconds())
 
 	sut.Sleep(ctx, backgroundTime)
 	requestsBefore := t.store.requests()
@@ -54,17 +53,16 @@ func (t *sqliteTrial) idlePhase(ctx context.Context) error {
 	if err := s.checkOpen(ctx, tenants); err != nil {
 		return err
 	}
-	t.results.check(name+", KiB each", (memory-memoryBefore)/float64(tenants), atMost(512))
+	t.results.check(t.figure("memory per tenant, KiB"), (memory-memoryBefore)/float64(tenants), atMost(512))
 	if t.store.isS3() {
-		t.results.check(fmt.Sprintf("%s, requests to the store while idle for %v", name, t.scale.idle), requests,
-			exactly(0))
+		t.results.check(t.figure("requests to the store while idle for %v", t.scale.idle), requests, exactly(0))
 	}
 
 	began = time.Now()
 	if err := s.shutDown(); err != nil {
 		return err
 	}
-	t.results.record(name+", seconds to shut down", time.Since(began).Seconds())
+	t.results.record(t.figure("seconds to shut down"), time.Since(began).Seconds())
 	return nil
 }
 
@@ -78,8 +76,7 @@ func (t *sqliteTrial) startServiceFor(ctx context.Context, tenants int) (*servic
 	if err != nil {
 		return nil, err
 	}
-	name := t.figure("proxies that share the open tenants, at a limit of %s file descriptors",
-		report.Count(int(limit.Max)))
+	name := t.figure("proxies needed, at %s file descriptors each", report.Count(int(limit.Max)))
 	t.results.record(name, float64(proxies))
 	s, err := t.startService(ctx, withSQLite)
 	if err != nil {

@@ -3,6 +3,7 @@ package tenants
 import (
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 	"time"
 
@@ -56,12 +57,46 @@ func TestSuccessorNeedsAllRows(t *testing.T) {
 
 // Five measurements of one figure make one target in the report. Their median is 2, so a limit of 1.5 is missed.
 func TestRepeatedCheckIsOneTargetForTheMedian(t *testing.T) {
-	r := results{figures: map[string][]float64{}}
+	var r results
+	r.begin(report.Section{Title: "Writes"})
 	for _, value := range []float64{1, 2, 2, 2, 1} {
-		r.check("ratio", value, atMost(1.5))
+		r.check("S3, ratio", value, atMost(1.5))
 	}
 	targets := r.report("").Targets
 	if len(targets) != 1 || targets[0].Verdict != report.Missed {
 		t.Errorf("targets = %v, want one that is missed", targets)
+	}
+}
+
+// A figure's name gives its column and its row. Only a column that has targets is followed by a column for them.
+func TestFiguresFormATable(t *testing.T) {
+	var r results
+	r.begin(report.Section{Title: "Writes"})
+	r.record("directory, write, ms", 4)
+	r.check("S3, write, ms", 28, atMost(20))
+	r.require("S3, requests", exactly(1))
+	const want = `| figure | directory | S3 | target |
+| --- | --- | --- | --- |
+| write, ms | 4 | 28 | ≤ 20: **missed** |
+| requests |  | nothing | = 1: **missed** |
+`
+	if got := r.report("").Body; !strings.HasSuffix(got, want) {
+		t.Errorf("got %s\nwant\n%s", got, want)
+	}
+}
+
+// A sanity check counts as a target, but the report names it only if it fails.
+func TestSanityCheckIsShownOnlyIfItFails(t *testing.T) {
+	for replaced, wantFailure := range map[float64]bool{3: false, 2: true} {
+		var r results
+		r.begin(report.Section{Title: "Leader faults"})
+		r.sanityCheck("leaders replaced", replaced, atLeast(3))
+		out := r.report("")
+		if err := out.Targets.Check(); (err != nil) != wantFailure {
+			t.Errorf("%v replaced: Check() = %v, want an error: %v", replaced, err, wantFailure)
+		}
+		if text := out.Markdown(); strings.Contains(text, "leaders replaced") != wantFailure {
+			t.Errorf("%v replaced: want the check to be named: %v\n%s", replaced, wantFailure, text)
+		}
 	}
 }

@@ -48,7 +48,7 @@ func (t *sqliteTrial) movePhase(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			t.results.record(t.figure("first write after a move at %d MB, ms", size), millisecondsSince(began))
+			t.results.record(t.figure("first write at %d MB, ms", size), millisecondsSince(began))
 		}
 	}
 	return nil
@@ -77,10 +77,10 @@ func (t *sqliteTrial) firstRead(ctx context.Context, s *service, tenant movedTen
 	if err != nil {
 		return err
 	}
-	name := t.figure("first read after a move at %d MB", tenant.size)
-	t.results.record(name+", ms", readMS)
+	t.results.record(t.figure("first read at %d MB, ms", tenant.size), readMS)
 	t.results.record(t.figure("litestream restore at %d MB, ms", tenant.size), restoreMS)
-	t.results.check(name+", time relative to litestream restore", readMS/restoreMS, atMost(1.5))
+	ratioName := t.figure("time of the first read at %d MB relative to litestream", tenant.size)
+	t.results.check(ratioName, readMS/restoreMS, atMost(1.5))
 	return nil
 }
 
@@ -112,10 +112,10 @@ func (t *sqliteTrial) stockRestore(ctx context.Context, tenant movedTenant) (mil
 // crashPhase measures how soon tenants are served again after their application is killed. It runs without
 // databases first, to show how much of that time they add.
 func (t *sqliteTrial) crashPhase(ctx context.Context) error {
-	if err := t.crashReplica(ctx, withoutState, t.figure("crash without state")); err != nil {
+	if err := t.crashReplica(ctx, withoutState, t.baseline()); err != nil {
 		return err
 	}
-	return t.crashReplica(ctx, withSQLite, t.figure("crash"))
+	return t.crashReplica(ctx, withSQLite, t.store.name)
 }
 
 // crashReplica measures the takeover from a replica that has all tenants of a new service.

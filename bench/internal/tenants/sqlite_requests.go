@@ -78,7 +78,7 @@ func (t *sqliteTrial) writersPhase(ctx context.Context) error {
 		return err
 	}
 
-	names := map[int]string{1: t.figure("one writer, writes/s"), callers: t.figure("%d writers, writes/s", callers)}
+	names := map[int]string{1: t.figure("writes/s of one writer"), callers: t.figure("writes/s of %d writers", callers)}
 	ratioName := t.figure("rate of %d writers relative to one", callers)
 	for range t.scale.rounds {
 		for _, writers := range []int{1, callers} {
@@ -120,7 +120,7 @@ func (t *sqliteTrial) readsPhase(ctx context.Context) error {
 		}
 	}
 
-	names := map[mode]string{withSQLite: t.figure("reads"), withLocalFiles: t.figure("reads without --sqlite")}
+	names := map[mode]string{withSQLite: t.store.name, withLocalFiles: t.baseline()}
 	for range t.scale.readRounds {
 		for _, s := range t.services {
 			// This loads the service's only proxy, and records the rate under the name plus rateSuffix.
@@ -129,7 +129,7 @@ func (t *sqliteTrial) readsPhase(ctx context.Context) error {
 			}
 		}
 		ratio := t.results.last(names[withSQLite]+rateSuffix) / t.results.last(names[withLocalFiles]+rateSuffix)
-		t.results.check(t.figure("rate of reads relative to that without --sqlite"), ratio, atLeast(0.8))
+		t.results.check(t.figure("rate relative to the baseline"), ratio, atLeast(0.8))
 	}
 	return nil
 }

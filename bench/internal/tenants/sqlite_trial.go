@@ -80,6 +80,9 @@ func (t *sqliteTrial) figure(format string, args ...any) string {
 	return t.store.name + ", " + fmt.Sprintf(format, args...)
 }
 
+// baseline returns the report's column for a run without --sqlite, with which this trial's store is compared.
+func (t *sqliteTrial) baseline() string { return t.store.name + " baseline" }
+
 // startService starts a service with one replica.
 func (t *sqliteTrial) startService(ctx context.Context, m mode) (*service, error) {
 	s, err := t.newService(m)

@@ -24,28 +24,55 @@ const intro = `# Tenants behind leasenode proxy
 
 This benchmark measures how fast the proxy is, and what clients see during a deployment or a failure.
 
-Three proxies with default flags each run a Node.js application. If a measurement was repeated, the tables show
-its median and its range. There are four experiments.
+A replica is a proxy with default flags and its Node.js application, and a service has three replicas. If a
+measurement was repeated, the tables show its median and its range. A target applies to the figure on its left.`
 
-**Takeover.** One replica fails. Then 32 callers request its tenants through the other replicas, and retry until
-each tenant has a new owner. To imitate a lost host, all processes of the replica are suspended, so its leases must
-expire. In that case, the callers time out and retry every 250 ms. The application has no start or stop callbacks.
+// sections describes each phase in the report.
+var sections = map[string]report.Section{
+	"takeover": {Title: "Takeover", Text: `
+One replica fails. Then 32 callers request its tenants through the other replicas, and retry until each tenant has a
+new owner. The replica fails in one of two ways:
 
-**Mixed load.** Tenants with different kinds of traffic, 15 of each kind, are served while the replicas change.
-Every tenant also gets four short requests a second. A rolling restart stops each replica with SIGTERM, and a
-scale-out adds a fourth replica. The load balancer, HAProxy, checks /readyz with its default timing, and does not
-retry on another replica.
+- **Application killed:** its proxy survives, and releases the leases.
+- **Host lost:** all its processes are suspended, so its leases must expire. The callers time out and retry
+  every 250 ms.
 
-A long request or a WebSocket that fails counts as "cut". A short request is "at a cut" if a connection of its
-tenant was cut during the request, or in the 3 s before it.
+The application has no start or stop callbacks.`},
 
-**Leader faults.** The cluster's leader is killed, is frozen, or has its disk hung, three times each for 8 s. The load
-is short requests, 10 s requests, WebSockets and one new tenant a second, through HAProxy.
+	"mixed": {Title: "Deployment under mixed load", Text: `
+A rolling restart stops each replica with SIGTERM, and then a scale-out adds a fourth. Both make tenants move. The
+load balancer, HAProxy, checks /readyz with its default timing, and does not retry on another replica.
 
-**Throughput.** Each kind of proxy in turn forwards 32 connections to an nginx that has a fixed response.
-The "bare proxy" is the baseline: Go's httputil.ReverseProxy with connection and buffer pools, and default garbage
-collection. nginx has one worker. A figure "relative to the bare proxy" is a ratio: 0.9 means 90% of the bare proxy's
-requests per second.`
+Each of these kinds of traffic has 15 tenants:
+
+- **Short requests** are answered at once. The tenants of the other kinds get them too, four a second.
+- **10 s requests** are answered after 10 s, and sent one after another.
+- **Long polls** are answered after 25 s.
+- **Streamed answers** are server-sent events that last 6 s.
+- **WebSockets** echo messages, and complete if they are still open when the experiment ends.
+- **Overlapping 10 s requests** come from two clients, 5 s apart, so the tenant is never idle.
+
+Before a tenant moves, its proxy waits a limited time for the requests in progress. The rest are **cut**: they fail.
+Long polls, WebSockets and overlapping requests can outlast that wait, so their cuts have no target. But a client
+must be able to tell: an incomplete response must never look like a success.
+
+Two services run side by side. **With callbacks**, the proxy tells the application when a tenant starts and stops.
+**Without callbacks**, it waits for a grace period after a cut, which delays the tenant's short requests. So those
+**near a cut**, which overlap it or begin up to 3 s after it, have a row of their own.
+
+**Imbalance** is the largest difference between a replica's number of tenants and the mean of all replicas, as a
+percentage of that mean.`},
+
+	"leader": {Title: "Leader faults", Text: `
+The cluster's leader is killed, is frozen, or has its disk hung, three times each for 8 s. Every fault must lead
+to a new leader. Meanwhile, clients send short requests, 10 s requests and WebSocket messages through HAProxy, and
+add one new tenant a second. One service has start and stop callbacks, and the other has none.`},
+
+	"throughput": {Title: "Throughput", Text: `
+Three kinds of proxy take turns to forward 32 connections to a server with a fixed response. The **bare proxy** is
+the baseline: Go's httputil.ReverseProxy with connection and buffer pools, and default garbage collection. **nginx**
+has one worker. A relative rate of 0.9 means 90% of the bare proxy's requests per second.`},
+}
 
 // Suite is "bench tenants".
 type Suite struct {
@@ -66,7 +93,6 @@ func (s *Suite) Validate() error { return nil }
 // Run implements [suite.Suite].
 func (s *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error) {
 	s.Options = o
-	s.results = results{figures: map[string][]float64{}}
 	phases := map[string]func(context.Context) error{
 		"takeover":   s.takeoverPhase,
 		"mixed":      s.mixedPhase,
@@ -75,6 +101,7 @@ func (s *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error
 	}
 	for _, name := range s.only {
 		s.logf("phase %s", name)
+		s.results.begin(sections[name])
 		if err := phases[name](ctx); err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}

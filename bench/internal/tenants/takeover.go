@@ -31,8 +31,8 @@ const (
 	// The name of a figure is a fault followed by a suffix.
 	crashed     = "application killed"
 	lost        = "host lost"
-	firstServed = ", seconds to the first tenant"
-	allServed   = ", seconds to all tenants"
+	firstServed = ", seconds until the first tenant is served"
+	allServed   = ", seconds until all tenants are served"
 )
 
 // takeoverPhase measures how soon the tenants of a failed replica are served again.
@@ -167,7 +167,7 @@ func (v *victim) takeOver(ctx context.Context, name string, fault func() error) 
 
 	t := v.service.trial
 	t.logf("%s: served after %v to %v", name, slices.Min(served), slices.Max(served))
-	t.results.record(name+", tenants", float64(len(v.tenants)))
+	t.results.record(name+", tenants to take over", float64(len(v.tenants)))
 	t.results.record(name+firstServed, slices.Min(served).Seconds())
 	t.results.record(name+allServed, slices.Max(served).Seconds())
 	t.results.record(name+", failed requests", float64(failed.Load()))

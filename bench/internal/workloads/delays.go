@@ -7,6 +7,12 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/slow"
 )
 
+var syncDelaySection = report.Section{
+	Title: "Actual delay per sync",
+	Text: "This is the mean time for which a sync was really held back in the experiments with added delays.\n" +
+		"The closer a ratio is to 1, the fairer the comparison was.",
+}
+
 // NewDelayedLoad is [NewLoad] for clusters with artificial delays. What it measures depends on the delays:
 //
 //   - With only slow disk syncs, it measures the latency of one client's acquires. The report checks that latency
@@ -28,43 +34,39 @@ func NewDelayedLoad(clusters Clusters, delays slow.Delays, progress Progress) *L
 // Each row compares the systems by one value. etcd runs in two variants, and a row's columns select one: ownLease has
 // an etcd lease for each key, and sharedLease has one etcd lease for many keys.
 func (l *Load) delayedWorkload(delays slow.Delays, callers int) workload {
-	label := fmt.Sprintf("+%v ms per sync", milliseconds(delays.Sync))
+	added := fmt.Sprintf("+%v ms per sync", milliseconds(delays.Sync))
+	text := "Every disk sync is delayed, to imitate a slower disk."
 	if delays.RoundTrip > 0 {
-		label += fmt.Sprintf(", +%v ms round trip", milliseconds(delays.RoundTrip))
+		added += fmt.Sprintf(" and +%v ms per round trip", milliseconds(delays.RoundTrip))
+		text = "Every disk sync and every network round trip is delayed."
 	}
-	label += ": "
+	ownSection := report.Section{Title: acquireOwn.Title + " (" + added + ")", Text: text}
+	sharedSection := report.Section{Title: acquireShared.Title + " (" + added + ")"}
 
 	// Each system gets a client connection, which is opened on first use and closed through l.opened.
 	connections := &sessions{clusters: l.clusters, callers: callers, opened: l.opened}
-	w := workload{work: label + "acquire", clients: callers, delays: delays, systems: connections.acquirers()}
+	w := workload{work: added + ": acquire", clients: callers, delays: delays, systems: connections.acquirers()}
 
 	// The report has two tables: w.resourceRows go to that of resource usage, and w.rows to that of results and goals.
-	w.resourceRows = []rowPlan{
-		{work: label + "measured delay per sync, mean", unit: report.Milliseconds, value: syncDelay, columns: ownLease},
-	}
+	w.resourceRows = []rowPlan{{
+		section: syncDelaySection,
+		work:    clientCount(callers) + " with " + added,
+		unit:    report.Milliseconds,
+		value:   syncDelay,
+		columns: ownLease,
+	}}
 	if callers > 1 {
 		w.rows = []rowPlan{
-			{work: label + acquireOwn, unit: report.PerSecond, value: rate, columns: ownLease},
-			{work: label + acquireOwn, statistic: "p99", unit: report.Milliseconds, value: p99, columns: ownLease},
-			{work: label + acquireShared, unit: report.PerSecond, value: rate, columns: sharedLease},
+			{section: ownSection, work: label("rate", callers), unit: report.PerSecond, value: rate, columns: ownLease},
+			{section: ownSection, work: label("p99", callers), unit: report.Milliseconds, value: p99, columns: ownLease},
+			{section: sharedSection, work: label("rate", callers), unit: report.PerSecond, value: rate, columns: sharedLease},
 		}
 		return w
 	}
 
-	own := rowPlan{
-		work:      label + acquireOwn,
-		statistic: "p50",
-		unit:      report.Milliseconds,
-		value:     p50,
-		columns:   ownLease,
-	}
-	shared := rowPlan{
-		work:      label + acquireShared,
-		statistic: "p50",
-		unit:      report.Milliseconds,
-		value:     p50,
-		columns:   sharedLease,
-	}
+	work := label("p50", callers)
+	own := rowPlan{section: ownSection, work: work, unit: report.Milliseconds, value: p50, columns: ownLease}
+	shared := rowPlan{section: sharedSection, work: work, unit: report.Milliseconds, value: p50, columns: sharedLease}
 	if delays.RoundTrip == 0 {
 		own.goals = []report.Goal{atMost(report.Etcd, 0.75)}
 		// walGoals apply only if leasenode runs with the wal log store.

@@ -101,11 +101,11 @@ func reuse(call measure.Call) callFactory { return func() measure.Call { return 
 
 // rowPlan is a row of the report that is made from a workload.
 type rowPlan struct {
-	work string // the row's label
-	// statistic is appended to the label, as in "p99". It is empty for a rate.
-	statistic string
-	unit      report.Unit
-	value     func(sample) float64 // extracts the row's figure
+	section report.Section // the table that the row belongs to
+	work    string         // the row's label
+	wal     bool           // whether the leasenode column shows the wal log store
+	unit    report.Unit
+	value   func(sample) float64 // extracts the row's figure
 	// columns says whose samples fill each column. For example, the etcd column can show etcd or etcdShared.
 	columns map[report.System]systemName
 	goals   []report.Goal

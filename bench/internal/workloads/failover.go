@@ -92,17 +92,23 @@ func joinNotes(a, b string) string {
 }
 
 func failoverRows(gaps map[report.System][]float64, notes map[report.System]string) []report.Row {
-	work := fmt.Sprintf("write outage after SIGKILL of the leader, default settings, %d writers", writers)
+	section := report.Section{
+		Title: "Failover",
+		Text: fmt.Sprintf("The leader is killed with SIGKILL while %d clients write. The outage is the longest time without\n"+
+			"a successful write. Both systems have their default settings.", writers),
+	}
 	return []report.Row{
 		{
-			Work:    work + ", median",
+			Section: section,
+			Work:    "median outage",
 			Unit:    report.Seconds,
 			Figures: gaps,
 			Notes:   notes,
 			Goals:   []report.Goal{atMost(report.Etcd, 0.05)},
 		},
 		{
-			Work:      work + ", worst",
+			Section:   section,
+			Work:      "worst outage",
 			Unit:      report.Seconds,
 			Aggregate: report.Max,
 			Figures:   gaps,

@@ -251,7 +251,9 @@ func (o *outcome) results(clusters Clusters) Results {
 // row builds a row with one figure for each round in each column.
 func (o *outcome) row(plan rowPlan, clusters Clusters) report.Row {
 	row := report.Row{
-		Work:    joinNotes(plan.work+", "+clientCount(o.workload.clients), plan.statistic),
+		Section: plan.section,
+		Work:    plan.work,
+		WAL:     plan.wal,
 		Unit:    plan.unit,
 		Goals:   plan.goals,
 		Figures: map[report.System][]float64{},

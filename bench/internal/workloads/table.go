@@ -51,7 +51,7 @@ func (w *workload) addWAL() {
 			if row.columns[report.Leasenode] == leasenode {
 				row.columns = maps.Clone(row.columns)
 				row.columns[report.Leasenode] = leasenodeWAL
-				row.work = "(wal) " + row.work
+				row.wal = true
 				row.goals = slices.Concat(row.goals, row.walGoals)
 				*rows = append(*rows, row)
 			}
@@ -84,11 +84,34 @@ func atMost(peer report.System, bound float64) report.Goal {
 	return report.Goal{Versus: peer, Comparison: report.AtMost, Bound: bound}
 }
 
-// The two ways to acquire a key in etcd.
-const (
-	acquireOwn    = "acquire, lease per key (etcd: Grant + Txn)"
-	acquireShared = "acquire (etcd: one Txn on a shared lease)"
+// The sections of the report.
+var (
+	acquireOwn = report.Section{
+		Title: "Acquire",
+		Text:  "Each client acquires new keys, one after another. etcd has a lease per key, which takes a Grant and a Txn.",
+	}
+	acquireShared = report.Section{
+		Title: "Acquire against a shared etcd lease",
+		Text:  "Here, etcd attaches many keys to one lease, so an acquire takes only a Txn. leasenode's workload is the same.",
+	}
+	handoffSection = report.Section{
+		Title: "Handoff",
+		Text: "All clients wait for one key, and each releases it when its turn comes. etcd uses concurrency.Mutex, and\n" +
+			"leasenode uses Acquire with a wait.",
+	}
+	renewSection = report.Section{
+		Title: "Durable renewal",
+		Text:  "Each call renews one lease, and is written to disk. In etcd, that takes a Txn.",
+	}
+	batchRenewSection = report.Section{
+		Title: "Renewal of many leases",
+		Text: fmt.Sprintf("The rate counts leases. etcd's clients call KeepAliveOnce, which is not written to disk.\n"+
+			"In their place, leasenode has %d concurrent calls of BatchRenew.", batchCallers),
+	}
 )
+
+// label returns the label of a row, such as "p99 of 128 clients".
+func label(statistic string, clients int) string { return statistic + " of " + clientCount(clients) }
 
 // acquireWorkload acquires new keys. Its rows and goals depend on whether there is one caller or many.
 func acquireWorkload(s *sessions) workload {
@@ -96,18 +119,19 @@ func acquireWorkload(s *sessions) workload {
 		work:         "acquire",
 		clients:      s.callers,
 		systems:      s.acquirers(),
-		resourceRows: costs("acquire, lease per key", ownLease),
+		resourceRows: costs(acquireOwn, s.callers, ownLease),
 	}
 	if s.callers == 1 {
 		w.rows = []rowPlan{{
-			work:      acquireOwn,
-			statistic: "p50",
-			unit:      report.Milliseconds,
-			value:     p50,
-			columns:   ownLease,
-			goals:     []report.Goal{atMost(report.Etcd, 0.5)},
+			section: acquireOwn,
+			work:    label("p50", s.callers),
+			unit:    report.Milliseconds,
+			value:   p50,
+			columns: ownLease,
+			goals:   []report.Goal{atMost(report.Etcd, 0.5)},
 		}, {
-			work:    acquireShared,
+			section: acquireShared,
+			work:    label("rate", s.callers),
 			unit:    report.PerSecond,
 			value:   rate,
 			columns: sharedLease,
@@ -117,26 +141,28 @@ func acquireWorkload(s *sessions) workload {
 	}
 
 	w.rows = []rowPlan{{
-		work:    acquireOwn,
+		section: acquireOwn,
+		work:    label("rate", s.callers),
 		unit:    report.PerSecond,
 		value:   rate,
 		columns: ownLease,
 		goals:   []report.Goal{atLeast(report.Etcd, 6), atLeast(report.ZooKeeper, 1.2)},
 	}, {
-		work:      acquireOwn,
-		statistic: "p99",
-		unit:      report.Milliseconds,
-		value:     p99,
-		columns:   ownLease,
-		goals:     []report.Goal{atMost(report.Etcd, 0.4), atMost(report.ZooKeeper, 0.4)},
+		section: acquireOwn,
+		work:    label("p99", s.callers),
+		unit:    report.Milliseconds,
+		value:   p99,
+		columns: ownLease,
+		goals:   []report.Goal{atMost(report.Etcd, 0.4), atMost(report.ZooKeeper, 0.4)},
 	}, {
-		work:    acquireShared,
+		section: acquireShared,
+		work:    label("rate", s.callers),
 		unit:    report.PerSecond,
 		value:   rate,
 		columns: sharedLease,
 		goals:   []report.Goal{atLeast(report.Etcd, 2.2)},
 	}}
-	w.resourceRows = append(w.resourceRows, costs("acquire (etcd: shared lease)", sharedLease)...)
+	w.resourceRows = append(w.resourceRows, costs(acquireShared, s.callers, sharedLease)...)
 	return w
 }
 
@@ -146,13 +172,14 @@ func renewWorkload(s *sessions) workload {
 		clients: s.callers,
 		systems: s.renewers(),
 		rows: []rowPlan{{
-			work:    "durable renewal, unbatched (etcd: Txn)",
+			section: renewSection,
+			work:    label("rate", s.callers),
 			unit:    report.PerSecond,
 			value:   rate,
 			columns: onlyEtcd,
 			goals:   []report.Goal{atLeast(report.Etcd, 3)},
 		}},
-		resourceRows: costs("durable renewal", onlyEtcd),
+		resourceRows: costs(renewSection, s.callers, onlyEtcd),
 	}
 }
 
@@ -162,8 +189,8 @@ func batchRenewWorkload(s *sessions) workload {
 		clients: s.callers,
 		systems: s.batchRenewers(),
 		rows: []rowPlan{{
-			work: fmt.Sprintf("leases renewed by BatchRenew, %d concurrent batches (etcd: KeepAliveOnce, not durable)",
-				batchCallers),
+			section: batchRenewSection,
+			work:    label("rate", s.callers),
 			unit:    report.PerSecond,
 			value:   rate,
 			columns: onlyEtcd,
@@ -179,7 +206,8 @@ func handoffWorkload(clusters Clusters, opened *closers, callers int) workload {
 		end:     measure.Cancel,
 		systems: waiters(clusters, opened, callers),
 		rows: []rowPlan{{
-			work:    "handoff of one key (etcd: concurrency.Mutex; leasenode: Acquire with a wait)",
+			section: handoffSection,
+			work:    label("rate", callers),
 			unit:    report.PerSecond,
 			value:   rate,
 			columns: onlyEtcd,
@@ -188,12 +216,16 @@ func handoffWorkload(clusters Clusters, opened *closers, callers int) workload {
 }
 
 // costs returns the rows for each process's resource usage.
-func costs(work string, columns map[report.System]systemName) []rowPlan {
+func costs(of report.Section, clients int, columns map[report.System]systemName) []rowPlan {
+	section := report.Section{Title: of.Title + ", " + clientCount(clients)}
+	row := func(work string, unit report.Unit, value func(sample) float64) rowPlan {
+		return rowPlan{section: section, work: work, unit: unit, value: value, columns: columns}
+	}
 	return []rowPlan{
-		{work: "leader CPU, " + work, unit: report.Microseconds, value: leaderCPU, columns: columns},
-		{work: "follower CPU, " + work, unit: report.Microseconds, value: followerCPU, columns: columns},
-		{work: "load generator CPU, " + work, unit: report.Microseconds, value: generatorCPU, columns: columns},
-		{work: "bytes written by the leader, " + work, unit: report.Bytes, value: leaderBytes, columns: columns},
-		{work: "bytes written by a follower, " + work, unit: report.Bytes, value: followerBytes, columns: columns},
+		row("leader CPU", report.Microseconds, leaderCPU),
+		row("follower CPU", report.Microseconds, followerCPU),
+		row("load generator CPU", report.Microseconds, generatorCPU),
+		row("bytes written by the leader", report.Bytes, leaderBytes),
+		row("bytes written by a follower", report.Bytes, followerBytes),
 	}
 }

@@ -5,6 +5,12 @@ import "github.com/leasenode/leasenode/bench/internal/report"
 // tlsShareMin is the goal for throughput with TLS, relative to plaintext.
 const tlsShareMin = 0.85
 
+var tlsSection = report.Section{
+	Title: "Acquire with TLS",
+	Text: "Both systems use mutual TLS, with clients and between members. The rows that say \"without TLS\" are the\n" +
+		"baseline, measured in the same rounds.",
+}
+
 // NewTLSLoad is [NewLoad] for the cost of TLS: etcd and leasenode acquire with it and without it.
 func NewTLSLoad(clusters Clusters, progress Progress) *Load {
 	l := &Load{clusters: clusters, opened: &closers{}, progress: progress}
@@ -20,23 +26,29 @@ func (l *Load) tlsWorkload(callers int) workload {
 		s := &sessions{clusters: l.clusters, callers: callers, opened: l.opened}
 		w.systems = append(w.systems, s.etcdAcquirer(pair.etcd), s.leasenodeAcquirer(pair.leasenode))
 	}
-	const work = "acquire with TLS"
 	secured := map[report.System]systemName{
 		report.Etcd:           etcdTLS,
 		report.Leasenode:      leasenodeTLS,
 		report.PlainLeasenode: leasenode,
 	}
 	w.rows = []rowPlan{
-		{work: "acquire without TLS", unit: report.PerSecond, value: rate, columns: onlyEtcd},
 		{
-			work:    work,
+			section: tlsSection,
+			work:    label("rate", callers) + " without TLS",
+			unit:    report.PerSecond,
+			value:   rate,
+			columns: onlyEtcd,
+		},
+		{
+			section: tlsSection,
+			work:    label("rate", callers),
 			unit:    report.PerSecond,
 			value:   rate,
 			columns: secured,
 			goals:   []report.Goal{atLeast(report.PlainLeasenode, tlsShareMin)},
 		},
-		{work: work, statistic: "p99", unit: report.Milliseconds, value: p99, columns: secured},
+		{section: tlsSection, work: label("p99", callers), unit: report.Milliseconds, value: p99, columns: secured},
 	}
-	w.resourceRows = costs(work, secured)
+	w.resourceRows = costs(tlsSection, callers, secured)
 	return w
 }
