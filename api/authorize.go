@@ -29,13 +29,13 @@ type authorizer struct {
 }
 
 // newAuthorizer returns nil if the node has no policy.
-func newAuthorizer(n Config) *authorizer {
-	if n.Access == nil {
+func newAuthorizer(node Config) *authorizer {
+	if node.Access == nil {
 		return nil
 	}
 	return &authorizer{
-		control:       n.Access,
-		log:           n.Logger.Named("audit"),
+		control:       node.Access,
+		log:           node.Logger.Named("audit"),
 		denialLogRate: &rate.Sometimes{First: 10, Interval: time.Second},
 	}
 }
@@ -50,10 +50,9 @@ func (a *authorizer) unary(
 	if a == nil {
 		return handle(ctx, request)
 	}
-	// A nil request means that the call was rejected before its request was decoded, and handle only returns
-	// the reason. See [rejectUndecoded]. If the reason is a failed authentication, log it.
-	if request == nil {
-		if denial := denialOf(ctx); denial != nil {
+	alreadyRejected := request == nil // by [rejectUndecoded], so handle only returns the reason
+	if alreadyRejected {
+		if denial := denialOf(ctx); denial != nil { // the reason is a failed authentication
 			a.logRejection(denial)
 		}
 		return handle(ctx, request)
@@ -66,15 +65,21 @@ func (a *authorizer) unary(
 		wait := func(ctx context.Context) (any, error) { return handle(ctx, request) }
 		return a.whileAllowed(ctx, clientOf(ctx), requirementToHold(acquire), wait)
 	}
+	return a.serveShortCall(ctx, request, info.FullMethod, handle)
+}
 
+// serveShortCall checks the client's permission once, and then handles the request.
+func (a *authorizer) serveShortCall(
+	ctx context.Context,
+	request any,
+	method string,
+	handle grpc.UnaryHandler,
+) (any, error) {
 	client := a.control.Policy().Resolve(clientOf(ctx))
 	identity := a.control.Policy().Identity(client)
-	// The flow of a call stream is set once, when the stream opens. A reload of the policy may since have given
-	// the stream's token to another identity. The call then runs under the new identity.
-	if identity != "" && identity != flow.Of(ctx) {
-		ctx = flow.With(ctx, identity)
-	}
+	ctx = withIdentityFlow(ctx, identity)
 
+	// Each item of a batch has its own key, and so is checked separately.
 	switch batch := request.(type) {
 	case *leasepb.BatchRenewRequest:
 		return a.batchRenew(ctx, client, batch, handle)
@@ -82,7 +87,7 @@ func (a *authorizer) unary(
 		return a.batchRelease(ctx, client, batch, handle)
 	}
 
-	nameActor(identity, request)
+	setByField(request, identity)
 	need := requirementOf(request)
 	if err := a.checkRequest(client, need, request); err != nil {
 		return nil, err
@@ -94,12 +99,23 @@ func (a *authorizer) unary(
 	}
 
 	response, err := handle(withForwardedIdentity(ctx, identity), request)
-	logChange(a.log, auditedCall{identity, info.FullMethod, request, err})
+	logChange(a.log, auditedCall{identity, method, request, err})
 	return response, err
 }
 
-// nameActor overwrites the request's "by" field, which the history shows, with the client's identity.
-func nameActor(identity string, request any) {
+// withIdentityFlow makes identity the "flow" of ctx: the name under which the call shares the node's capacity.
+//
+// It usually is already. But a stream that carries many calls gets its flow when it opens, and a reload of the policy
+// may since have given the stream's token to another identity.
+func withIdentityFlow(ctx context.Context, identity string) context.Context {
+	if identity != "" && identity != flow.Of(ctx) {
+		return flow.With(ctx, identity)
+	}
+	return ctx
+}
+
+// setByField overwrites the request's "by" field, which the history shows, with the client's identity.
+func setByField(request any, identity string) {
 	switch r := request.(type) {
 	case *leasepb.EvictRequest:
 		r.By = identity
@@ -108,28 +124,28 @@ func nameActor(identity string, request any) {
 	}
 }
 
-// checkRequest returns an error unless client meets n. A RetireRequest, which deletes the records of several
-// keys, must meet n for each of them.
-func (a *authorizer) checkRequest(client access.Credentials, n access.Requirement, request any) error {
+// checkRequest returns an error unless client meets need. A RetireRequest, which deletes the records of several
+// keys, must meet it for each of them.
+func (a *authorizer) checkRequest(client access.Credentials, need access.Requirement, request any) error {
 	retire, isRetire := request.(*leasepb.RetireRequest)
 	if !isRetire || len(retire.GetKeys()) == 0 {
-		return a.check(client, n)
+		return a.check(client, need)
 	}
 	for _, key := range retire.GetKeys() {
-		n.Key = key
-		if err := a.check(client, n); err != nil {
+		need.Key = key
+		if err := a.check(client, need); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// check returns an error unless client meets n.
-func (a *authorizer) check(client access.Credentials, n access.Requirement) error {
-	err := a.control.Policy().Check(client, n)
+// check returns an error unless client meets need.
+func (a *authorizer) check(client access.Credentials, need access.Requirement) error {
+	err := a.control.Policy().Check(client, need)
 	switch {
-	case err != nil && n.Epoch != 0: // the request names an epoch
-		a.logRejection(err, "epoch", n.Epoch)
+	case err != nil && need.Epoch != 0: // the request names an epoch
+		a.logRejection(err, "epoch", need.Epoch)
 	case err != nil:
 		a.logRejection(err)
 	}

@@ -120,18 +120,23 @@ func (c codec) decode(data mem.BufferSlice, e *envelope) error {
 		return err
 	}
 	if err := c.CodecV2.Unmarshal(data, e.request); err != nil {
-		if m, ok := e.request.(protoreflect.ProtoMessage); ok {
-			if err := checkUTF8(data.Materialize(), m.ProtoReflect().Descriptor()); err != nil {
-				return err
-			}
-		}
-		return &lease.InvalidError{
-			Field:   "request",
-			Problem: fmt.Sprintf("cannot be decoded (%v)", err),
-			Limit:   "a message of leasenode.v1",
-		}
+		return explainUndecodable(data, e.request, err)
 	}
 	return nil
+}
+
+// explainUndecodable returns the rejection of a request that protobuf has failed to decode with cause.
+func explainUndecodable(data mem.BufferSlice, request any, cause error) error {
+	if m, ok := request.(protoreflect.ProtoMessage); ok {
+		if invalid := checkUTF8(data.Materialize(), m.ProtoReflect().Descriptor()); invalid != nil {
+			return invalid
+		}
+	}
+	return &lease.InvalidError{
+		Field:   "request",
+		Problem: fmt.Sprintf("cannot be decoded (%v)", cause),
+		Limit:   "a message of leasenode.v1",
+	}
 }
 
 // checkUTF8 returns an error for the first string of an encoded message that is not valid UTF-8.

@@ -21,17 +21,17 @@ type clientConn struct {
 	*sendbudget.Conn
 	// responses counts all other unread responses.
 	responses *sendbudget.ResponseConn
-	// owner attributes the connection to an identity, once that is known.
-	owner *connOwner
-	// identity is from the client certificate; "" without one.
-	identity string
-	// client is the name under which calls are limited on a node without an access policy: the certificate's identity
-	// or, without one, the address.
-	client string
+	// account charges the connection to the limits of a client, once that client has authenticated.
+	account *connAccount
+	// certIdentity is the name in the client certificate; "" without one.
+	certIdentity string
+	// clientName is the name under which calls are limited on a node without an access policy: certIdentity or,
+	// without a certificate, the client's address.
+	clientName string
 	// uncertified is set for an HTTPS request without a client certificate.
 	uncertified bool
-	// The [anonymousConn] throttles the connection until one of its requests is authenticated. It is nil if the
-	// connection needs no further authentication.
+	// anonymous throttles the connection until one of its requests is authenticated. It is nil if the connection needs
+	// no further authentication.
 	anonymous *anonymousConn
 	limiters  *admission.FlowLimiters
 }
@@ -91,21 +91,22 @@ func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 		connlimit.Of(raw).Trust()
 	}
 
-	identity := identityInHandshake(info)
+	certIdentity := identityInHandshake(info)
+	name := clientName(certIdentity, raw.RemoteAddr())
 	responses := c.responses.Wrap(conn)
-	name := clientName(identity, raw.RemoteAddr())
-	client := &clientConn{
-		Conn:      c.budget.Wrap(responses, name),
-		responses: responses,
-		identity:  identity,
-		client:    name,
-		anonymous: anonymous,
-		limiters:  c.limiters,
+	metered := c.budget.Wrap(responses, name)
+	paced := &clientConn{
+		Conn:         metered,
+		responses:    responses,
+		account:      &connAccount{raw: raw, metered: metered},
+		certIdentity: certIdentity,
+		clientName:   name,
+		anonymous:    anonymous,
+		limiters:     c.limiters,
 	}
 
-	client.owner = &connOwner{raw: raw, metered: client.Conn}
-	client.owner.identify(name) // from now on, the connection counts against this client's limits
-	return client, connInfo{info, client}, nil
+	paced.account.chargeTo(name)
+	return paced, connInfo{info, paced}, nil
 }
 
 // handshake calls run(), which performs the TLS handshake of raw, within the limits of the port.

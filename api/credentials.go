@@ -18,8 +18,8 @@ import (
 
 // clientOf returns the credentials of a call.
 func clientOf(ctx context.Context) access.Credentials {
-	if conn := connOf(ctx); conn != nil && conn.identity != "" {
-		return access.Credentials{Certificate: conn.identity}
+	if conn := connOf(ctx); conn != nil && conn.certIdentity != "" {
+		return access.Credentials{Certificate: conn.certIdentity}
 	}
 	for _, value := range metadata.ValueFromIncomingContext(ctx, "authorization") {
 		if token, ok := strings.CutPrefix(value, "Bearer "); ok {

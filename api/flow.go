@@ -38,7 +38,7 @@ func (n Config) authenticate(ctx context.Context) (context.Context, error) {
 	if err != nil {
 		// Verifying a token takes CPU time. Charge that to the client's address, which slows down a flood of
 		// invalid tokens.
-		limited := connlimit.Of(conn.owner.raw)
+		limited := connlimit.Of(conn.account.raw)
 		limited.ChargeRequest(time.Since(began))
 		return context.WithValue(ctx, denialKey{}, err), err
 	}
@@ -53,12 +53,12 @@ func (n Config) flowOf(ctx context.Context, conn *clientConn) (string, error) {
 			return "", lease.ErrUnauthenticated
 		}
 		conn.anonymous.admit()
-		return conn.client, nil
+		return conn.clientName, nil
 	}
 
 	identity, err := n.Access.Policy().Admit(clientOf(ctx))
 	if err == nil {
-		conn.owner.identify(identity) // counts conn toward the identity's limit on connections
+		conn.account.chargeTo(identity) // counts conn toward the identity's limit on connections
 		conn.anonymous.admit()
 	}
 	return identity, err

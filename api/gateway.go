@@ -67,7 +67,7 @@ func (g *Gateway) beginCall(r *http.Request, responseHeaders http.Header) (conte
 	caller := g.senderOf(conn, r)
 	call := &gatewayCall{caller: caller, metadata: metadataOf(r), responseHeaders: responseHeaders}
 	g.setResponseHeaders(call, nil)
-	conn.owner.identify(caller.client) // from now on, the connection counts against this client's limits
+	conn.account.chargeTo(caller.clientName) // from now on, the connection counts against this client's limits
 	return context.WithValue(r.Context(), gatewayCallKey{}, call), call
 }
 

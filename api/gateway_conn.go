@@ -30,7 +30,7 @@ import (
 type gatewayConn struct {
 	net.Conn
 	responses *sendbudget.ResponseConn
-	owner     *connOwner // charges the connection to an identity, once that is known; has the sendbudget.Conn
+	account   *connAccount // charges the connection to an identity, once that is known; has the sendbudget.Conn
 	// Both are nil without TLS.
 	anonymous *anonymousConn
 	tls       *tls.ConnectionState
@@ -39,17 +39,17 @@ type gatewayConn struct {
 // senderOf describes the sender of r as a [clientConn], because HTTP requests pass through the gRPC interceptors.
 func (g *Gateway) senderOf(conn *gatewayConn, r *http.Request) *clientConn {
 	caller := &clientConn{
-		Conn:      conn.owner.metered,
+		Conn:      conn.account.metered,
 		responses: conn.responses,
 		anonymous: conn.anonymous,
-		owner:     conn.owner,
+		account:   conn.account,
 		limiters:  g.shared.limiters,
 	}
 	if r.TLS != nil {
-		caller.identity = identityInHandshake(credentials.TLSInfo{State: *r.TLS})
+		caller.certIdentity = identityInHandshake(credentials.TLSInfo{State: *r.TLS})
 		caller.uncertified = len(r.TLS.PeerCertificates) == 0
 	}
-	caller.client = clientName(caller.identity, conn.RemoteAddr())
+	caller.clientName = clientName(caller.certIdentity, conn.RemoteAddr())
 	return caller
 }
 
@@ -86,7 +86,7 @@ func (g *Gateway) meter(raw *peekedConn) *gatewayConn {
 	}
 	responses := g.shared.responses.Wrap(raw)
 	metered := g.shared.budget.Wrap(responses, clientName("", raw.RemoteAddr()))
-	return &gatewayConn{Conn: metered, responses: responses, owner: &connOwner{raw: raw, metered: metered}}
+	return &gatewayConn{Conn: metered, responses: responses, account: &connAccount{raw: raw, metered: metered}}
 }
 
 // abandonHandshake discards the input of a connection whose TLS handshake has failed with err.

@@ -47,23 +47,30 @@ func (g quotaGuard) unary(
 	// Count a rejection by any quota in the metrics. FromCall decodes one that comes from the leader.
 	defer func() { g.limiter.Observe(identity, wire.FromCall(err, wire.Reads)) }()
 
-	// A client waits for a key with a series of overlapping acquires, called polls. Only the first is charged,
-	// unless they come too fast, because a rejection would cost the client its place in the queue.
-	if r, ok := request.(*leasepb.AcquireRequest); ok && r.GetWaitMs() > 0 {
-		done, err := g.limiter.Poll(admission.Waiter{
-			Identity:  identity,
-			Key:       r.GetKey(),
-			Owner:     r.GetOwner(),
-			RequestID: r.GetRequestId(),
-		})
+	acquire, isAcquire := request.(*leasepb.AcquireRequest)
+	if isAcquire && acquire.GetWaitMs() > 0 {
+		done, err := g.chargePoll(identity, acquire)
 		if err != nil {
 			return nil, err
 		}
 		defer done()
-	} else if err := g.limiter.Request(identity); err != nil {
+		return handle(ctx, request)
+	}
+	if err := g.limiter.Request(identity); err != nil {
 		return nil, err
 	}
 	return handle(ctx, request)
+}
+
+// chargePoll charges one of the overlapping acquires, or "polls", with which a client waits for a key. Only the first
+// is charged, unless they come too fast, because a rejection would cost the client its place in the queue.
+func (g quotaGuard) chargePoll(identity string, r *leasepb.AcquireRequest) (done func(), err error) {
+	return g.limiter.Poll(admission.Waiter{
+		Identity:  identity,
+		Key:       r.GetKey(),
+		Owner:     r.GetOwner(),
+		RequestID: r.GetRequestId(),
+	})
 }
 
 // isChargedOnArrival reports whether a request is charged on arrival. Renewals, releases and

@@ -47,8 +47,8 @@ func limitClientStreams(service any, stream decodingStream, handle grpc.StreamHa
 	if conn == nil { // the caller is another node
 		return handle(service, stream)
 	}
-	open := conn.owner.clientStreams.Add(1)
-	defer conn.owner.clientStreams.Add(-1)
+	open := conn.account.clientStreams.Add(1)
+	defer conn.account.clientStreams.Add(-1)
 	if open > maxClientStreams {
 		tooMany := &lease.ExhaustedError{Resource: callstream.StreamsResource, Limit: maxClientStreams}
 		return statusFor(stream.info.FullMethod, tooMany)

@@ -66,18 +66,7 @@ func (n Config) reserveResponse(
 	handle grpc.UnaryHandler,
 ) (any, error) {
 	conn := connOf(ctx)
-	bytes := admission.BatchSize(req) * (maxRecordBytes + recordOverhead) // 0 unless req is a batch
-	queueCtx := ctx
-	if r, ok := req.(*leasepb.RenewSessionRequest); ok {
-		// The estimate above is wrong for this request. It counts the releases that a session's renewal can carry, but
-		// the response has no records for them, only detached keys.
-		bytes = n.detachedBytes(r)
-
-		// Reserve serves clients ("flows") in turn, so a call waits behind the earlier calls of its own flow. A client
-		// with many detached keys sends large batches to renew them, which must not delay its session's renewal. So
-		// queue that under a flow of its own. The NUL keeps the name apart from those of clients.
-		queueCtx = flow.With(ctx, flow.Of(ctx)+"\x00sessions")
-	}
+	bytes, queueCtx := n.reservationFor(ctx, req)
 	if bytes == 0 || conn == nil {
 		return handle(ctx, req)
 	}
@@ -88,6 +77,23 @@ func (n Config) reserveResponse(
 	}
 	defer release()
 	return handle(ctx, req)
+}
+
+// reservationFor returns how many bytes to reserve for the response to req, or 0. It also returns the context in which
+// to wait for them, which selects the queue: calls with the same [flow.Of], normally those of one client, share one.
+func (n Config) reservationFor(ctx context.Context, req any) (bytes int, queueCtx context.Context) {
+	if r, ok := req.(*leasepb.RenewSessionRequest); ok {
+		return n.detachedBytes(r), inSessionQueue(ctx)
+	}
+	records := admission.BatchSize(req) // 0 unless req is a batch
+	return records * (maxRecordBytes + recordOverhead), ctx
+}
+
+// inSessionQueue selects a separate queue for the renewals of a client's sessions. A client with many detached keys
+// sends large batches to renew those keys, and its session would otherwise wait behind them.
+func inSessionQueue(ctx context.Context) context.Context {
+	const suffix = "\x00sessions" // the NUL keeps the name apart from those of clients
+	return flow.With(ctx, flow.Of(ctx)+suffix)
 }
 
 // detachedBytes returns how much to reserve for the page of detached keys in the response to r, or 0 for a small page.

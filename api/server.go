@@ -75,8 +75,8 @@ func NewPublicServer(n Config, health *Health, registry prometheus.Registerer) (
 	if err != nil {
 		return nil, err
 	}
-	watched := n.watched(metrics.throttled.WithLabelValues("watch_encoding"))
-	watches, err := watch.NewServer(watched, n.Watch, registry)
+	watchConfig := n.watchConfig(metrics.throttled.WithLabelValues("watch_encoding"))
+	watches, err := watch.NewServer(watchConfig, n.Watch, registry)
 	if err != nil {
 		return nil, err
 	}

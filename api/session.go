@@ -21,9 +21,6 @@ import (
 // renewed. So each response lists the detached keys, until the client has acknowledged them.
 //
 // A renewal can also carry releases of the session's keys.
-//
-// Each handler gives [route] a function local, which runs on the leader, and a function remote, which forwards
-// the call there.
 
 // maxIdentityBytes limits the identity of a session, which is replicated.
 const maxIdentityBytes = 1 << 10
@@ -144,25 +141,18 @@ func partialFailure(outcomes []lease.Outcome) error {
 }
 
 // isLost reports whether a mutation failed because the caller has no such lease or session.
-//
-// A rejection by the rate quota means the same. The renewal or release of a valid lease or session is free of charge,
-// so the quota can reject only one whose lease or session has ended; see [leaseServer.proposeAsCaller].
 func isLost(err error) bool {
 	if exhausted, ok := errors.AsType[*lease.ExhaustedError](err); ok {
+		// The rate quota never rejects the renewal or release of a valid lease or session; see
+		// [leaseServer.proposeAsCaller]. So such a rejection shows that the lease or session has ended.
 		return exhausted.Quota == lease.QuotaRate
 	}
 	return lease.CodeOf(err) == lease.CodeLost || lease.CodeOf(err) == lease.CodeSessionLost
 }
 
 // applyPolicy keeps a session from renewing keys that the access policy no longer lets the caller hold. The usual check
-// of permissions cannot do that, because a session's renewal names no keys. There are two steps:
-//
-//  1. Remove the releases of the forbidden keys from r, because the caller may not release them either.
-//  2. Detach the forbidden keys from the session, so that their leases expire.
-//
-// Step 2 must run on the leader, because a follower may not know all keys of the session. Step 1 runs there too, to use
-// the same policy. Otherwise, during a reload, a follower with a stricter policy could drop the release of a key that
-// the leader then keeps renewing.
+// of permissions cannot do that, because a session's renewal names no keys. So applyPolicy detaches the forbidden keys,
+// whose leases then expire. It runs on the leader, because a follower may not know all keys of the session.
 func (s *leaseServer) applyPolicy(ctx context.Context, r *lease.RenewSessionRequest) error {
 	backend := s.node.Backend()
 	identity := callerOf(ctx)
@@ -184,6 +174,10 @@ func (s *leaseServer) applyPolicy(ctx context.Context, r *lease.RenewSessionRequ
 	return s.detachForbidden(ctx, policy, *r)
 }
 
+// permittedReleases omits the releases of forbidden keys, which the caller may not release either.
+//
+// The leader does this, so that the same policy decides what is released and what is detached. During a reload, a
+// follower with a stricter policy could drop the release of a key that the leader then keeps renewing.
 func permittedReleases(policy *access.Policy, identity string, all []lease.ReleaseRequest) []lease.ReleaseRequest {
 	return slices.DeleteFunc(slices.Clone(all), func(release lease.ReleaseRequest) bool {
 		return !policy.Holdable(identity, release.Owner).Contains(release.Key)
@@ -202,7 +196,6 @@ func (s *leaseServer) detachForbidden(ctx context.Context, policy *access.Policy
 		return nil
 	}
 
-	// Walk through the session's keys, and collect those that are outside the permitted set.
 	nextAttached := func(from string) (string, bool, error) { return backend.NextAttached(r.Session, from) }
 	for {
 		permitted := policy.Holdable(identity, r.Owner)

@@ -32,41 +32,44 @@ func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreami
 	}
 
 	// Until the cluster has been created, tell the client what the node is waiting for, such as "leasenode init".
-	why := s.node.noLeaderReason()
-	awaitsInit := s.node.Backend().EventLog() == nil && errors.Is(why, wire.ErrUninitialized)
+	whyNoLeader := s.node.noLeaderReason()
+	awaitsInit := s.node.Backend().EventLog() == nil && errors.Is(whyNoLeader, wire.ErrUninitialized)
 	if awaitsInit {
-		return fmt.Errorf("watch: %w: %w", why, lease.ErrUnavailable)
+		return fmt.Errorf("watch: %w: %w", whyNoLeader, lease.ErrUnavailable)
 	}
 
 	// Until the watch ends, it counts against the client's quota of watches, and against the node's memory for calls.
-	done, err := s.quotas.watch(stream.Context())
+	releaseQuota, err := s.quotas.watch(stream.Context())
 	if err != nil {
 		return err
 	}
-	defer done()
+	defer releaseQuota()
 
-	release, err := s.node.Calls.ReserveWatch(stream.Context(), proto.Size(req))
+	releaseMemory, err := s.node.Calls.ReserveWatch(stream.Context(), proto.Size(req))
 	if err != nil {
 		return err
 	}
-	defer release()
+	defer releaseMemory()
 
-	// The authorizer checks that the client may read the keys, and then calls the function below. The function's stream
-	// is the same as the outer one, except that it is also canceled if the client loses that permission.
-	return s.authorizer.watch(r, stream, func(stream grpc.ServerStreamingServer[leasepb.WatchResponse]) error {
-		// A client can have only a few watch messages and pages of listings built at once. Each takes a "slot".
-		acquireSlot := func(ctx context.Context) (func(), error) {
-			client := flow.Of(stream.Context())
-			return s.limiters.AcquirePage(ctx, client)
-		}
-		// Send the changes until the watch ends.
-		return s.watches.Watch(r, stream, watch.Caller{Conn: conn.Conn, AcquireSlot: acquireSlot})
+	// permitted is stream, except that it is also canceled if the client loses the permission to read the keys.
+	return s.authorizer.watch(r, stream, func(permitted grpc.ServerStreamingServer[leasepb.WatchResponse]) error {
+		return s.watches.Watch(r, permitted, s.watchCaller(permitted.Context(), conn))
 	})
 }
 
-// watched returns what package watch needs from this node. A [Config] holds more than settings: its Backend and Peers
-// give access to the running node and to the other nodes.
-func (n Config) watched(throttled prometheus.Gauge) watch.Config {
+// watchCaller returns the limits of the client whose watch runs in streamCtx. A client can have only a few watch
+// messages and pages of listings built at once. Each takes a "slot".
+func (s *leaseServer) watchCaller(streamCtx context.Context, conn *clientConn) watch.Caller {
+	return watch.Caller{
+		Conn: conn.Conn,
+		AcquireSlot: func(ctx context.Context) (func(), error) {
+			return s.limiters.AcquirePage(ctx, flow.Of(streamCtx))
+		},
+	}
+}
+
+// watchConfig returns what package watch needs from this node.
+func (n Config) watchConfig(throttled prometheus.Gauge) watch.Config {
 	return watch.Config{
 		ID:          n.ID,
 		Backend:     func() watch.Backend { return n.Backend() },

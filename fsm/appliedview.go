@@ -99,17 +99,7 @@ func (f *FSM) lookUp(keys []string, read func(lookup) error) (err error) {
 	}
 	defer f.releaseFile(file)
 
-	// Copy what the view needs from the write buffer, so that it can run without the lock.
-	l := lookup{
-		sessionReader: sessionReader{buffered: concrete(f.applied.rows).Copy()},
-		meta:          f.applied.meta,
-		values:        map[string][]byte{},
-	}
-	for _, key := range keys {
-		if value, ok := f.applied.values[key]; ok {
-			l.values[key] = value
-		}
-	}
+	l := f.applied.copyLocked(keys)
 	// Begin under the lock, so that the transaction sees everything that is not buffered.
 	l.file, err = file.store.begin()
 	f.applied.mu.RUnlock()
@@ -122,6 +112,22 @@ func (f *FSM) lookUp(keys []string, read func(lookup) error) (err error) {
 	return cmp.Or(l.file.err, err)
 }
 
+// copyLocked returns a lookup with copies of the buffered sessions and of the buffered records of keys, so that it can
+// be read without the lock.
+func (v *appliedView) copyLocked(keys []string) lookup {
+	l := lookup{
+		sessionReader: sessionReader{buffered: concrete(v.rows).Copy()},
+		meta:          v.meta,
+		values:        map[string][]byte{},
+	}
+	for _, key := range keys {
+		if value, ok := v.values[key]; ok {
+			l.values[key] = value
+		}
+	}
+	return l
+}
+
 // record returns the record of one of the keys that were passed to [FSM.lookUp].
 func (l *lookup) record(key string) (_ lease.Record, err error) {
 	value, ok := l.values[key]
@@ -131,5 +137,5 @@ func (l *lookup) record(key string) (_ lease.Record, err error) {
 			return lease.Record{}, err
 		}
 	}
-	return l.readable(key, value)
+	return l.fullRecord(key, value)
 }

@@ -229,10 +229,33 @@ func EncodeMutation(m lease.Mutation) []byte {
 	return appendOperation(b, m)
 }
 
-// appendOperation appends the fields that follow the op. It handles three groups of operations in turn: those on
-// sessions, an operator's operations on a key, and an owner's operations on a key.
+// appendOperation appends the fields that follow the op.
 func appendOperation(b []byte, m lease.Mutation) []byte {
 	switch m.Op {
+	case lease.OpAcquire:
+		b = appendText(b, m.Key)
+		b = appendText(b, m.Owner)
+		b = binary.AppendVarint(b, int64(m.TTL))
+		b = appendText(b, m.RequestID)
+		return appendAttributes(b, m.Attributes)
+	case lease.OpRenew:
+		b = appendText(b, m.Key)
+		b = appendText(b, m.Owner)
+		b = binary.AppendUvarint(b, m.Epoch)
+		return binary.AppendVarint(b, int64(m.TTL))
+	case lease.OpRelease, lease.OpForget:
+		b = appendText(b, m.Key)
+		b = appendText(b, m.Owner)
+		return binary.AppendUvarint(b, m.Epoch)
+	case lease.OpEvict:
+		b = appendText(b, m.Key)
+		b = binary.AppendUvarint(b, m.Epoch)
+		b = append(b, byte(m.Mode))
+		return appendText(b, m.By)
+	case lease.OpRetire:
+		b = appendText(b, m.Key)
+		b = append(b, byte(m.Mode))
+		return appendText(b, m.By)
 	case lease.OpOpenSession:
 		b = appendText(b, m.Owner)
 		b = appendText(b, m.Identity)
@@ -248,30 +271,6 @@ func appendOperation(b []byte, m lease.Mutation) []byte {
 		b = appendText(b, m.Identity)
 		b = binary.AppendUvarint(b, uint64(m.Session))
 		return appendText(b, m.Key)
-	}
-
-	b = appendText(b, m.Key)
-	switch m.Op {
-	case lease.OpEvict:
-		b = binary.AppendUvarint(b, m.Epoch)
-		b = append(b, byte(m.Mode))
-		return appendText(b, m.By)
-	case lease.OpRetire:
-		b = append(b, byte(m.Mode))
-		return appendText(b, m.By)
-	}
-
-	b = appendText(b, m.Owner)
-	switch m.Op {
-	case lease.OpAcquire:
-		b = binary.AppendVarint(b, int64(m.TTL))
-		b = appendText(b, m.RequestID)
-		return appendAttributes(b, m.Attributes)
-	case lease.OpRenew:
-		b = binary.AppendUvarint(b, m.Epoch)
-		return binary.AppendVarint(b, int64(m.TTL))
-	case lease.OpRelease, lease.OpForget:
-		return binary.AppendUvarint(b, m.Epoch)
 	default:
 		panic(fmt.Sprintf("fsm: unknown operation %v", m.Op))
 	}

@@ -28,19 +28,15 @@ type pageTracker struct {
 	pageReader
 	// txID is the transaction ID of the newest commit.
 	txID int
-	// byID has the mirror's pages by page ID, and nil for the file's other pages. When [pageTracker.mirror] starts,
-	// byID still describes the previous commit. bbolt never overwrites a page that is in use, so a page of the new
-	// commit that is already listed here is unchanged, and so is everything below it.
+	// byID has the mirror's pages by page ID, and nil for the file's other pages.
 	byID []*pageRef
 }
 
 // mirror builds the mirror of the commit that tx reads, and returns its root. old is the root of the previous mirror,
 // or nil for a new file. It works by mark and sweep:
 //
-//  1. addRoot walks the new tree. It adds each new page to byID. At an unchanged page, it stops, and marks the page as
-//     kept by setting keptInTx. byID now has the pages of both commits.
-//  2. removeReplaced walks the old tree, stops at the marked pages, and drops the others. byID now has only the pages
-//     of the new commit.
+//  1. addRoot walks the new tree, and adds each new page to byID. It stops at unchanged pages, and marks them as kept.
+//  2. removeReplaced walks the old tree, stops at the kept pages, and drops the others from byID.
 func (t *pageTracker) mirror(tx *bbolt.Tx, old *pageRef) (*pageRef, error) {
 	t.txID = tx.ID()
 	filePages := int(tx.Size() / int64(t.pageSize))
@@ -63,9 +59,8 @@ func (t *pageTracker) mirror(tx *bbolt.Tx, old *pageRef) (*pageRef, error) {
 // such a page, so addRoot adds the buckets as its children. The directory is always a single page: the state file has
 // four buckets, and bbolt never splits a page of up to four elements.
 func (t *pageTracker) addRoot(id uint64) (*pageRef, error) {
-	if unchanged := t.byID[id]; unchanged != nil {
-		unchanged.keptInTx = t.txID
-		return unchanged, nil
+	if kept := t.keepIfUnchanged(id); kept != nil {
+		return kept, nil
 	}
 	root, content, err := t.addPage(id)
 	if err != nil {
@@ -76,9 +71,8 @@ func (t *pageTracker) addRoot(id uint64) (*pageRef, error) {
 
 // addSubtree adds a branch or a leaf, and everything below it.
 func (t *pageTracker) addSubtree(id uint64) (*pageRef, error) {
-	if unchanged := t.byID[id]; unchanged != nil {
-		unchanged.keptInTx = t.txID
-		return unchanged, nil
+	if kept := t.keepIfUnchanged(id); kept != nil {
+		return kept, nil
 	}
 	r, content, err := t.addPage(id)
 	if err != nil {
@@ -89,6 +83,16 @@ func (t *pageTracker) addSubtree(id uint64) (*pageRef, error) {
 	}
 	r.cached = slices.Clone(content) // so that finding the leaf of a key needs no read of the file
 	return r, t.addChildren(r, r.cached)
+}
+
+// keepIfUnchanged marks a page of the new commit as kept and returns it, if the previous commit has it too. Otherwise
+// it returns nil. bbolt never overwrites a page that is in use, so such a page is unchanged, as is everything below it.
+func (t *pageTracker) keepIfUnchanged(id uint64) *pageRef {
+	r := t.byID[id]
+	if r != nil {
+		r.keptInTx = t.txID
+	}
+	return r
 }
 
 // addPage records the checksum of a new page. It also returns the content, which is valid until the next read.

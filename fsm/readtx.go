@@ -36,40 +36,45 @@ func keyAfter(key string) string { return key + "\x00" }
 func (f *FSM) read(view func(tx *readTx) error) (err error) {
 	defer func() { f.stopIfCorrupt(err) }()
 
-	// changeState holds writeMu, so no entry is applied between the flush and the start of the transaction.
-	//
-	// Any error that its function returns stops the FSM. That is right for a failed flush, but not for a failure to
-	// start the transaction, which is therefore passed out in beginErr.
-	var (
-		file     *stateFile
-		tx       readTx
-		beginErr error
-	)
-	err = f.changeState(func() error {
-		if err := f.flushLocked(); err != nil {
-			return err
-		}
-		file, beginErr = f.acquireFile() // keeps the file open until releaseFile
-		if beginErr == nil {
-			tx.file, beginErr = file.store.begin()
-			tx.buffered = newRows() // empty after the flush
-			tx.meta = f.applied.latest()
-		}
-		return nil
-	})
+	var tx readTx
+	file, err := f.flushAndBegin(&tx)
 	if err != nil {
 		return err
 	}
-
-	if file == nil { // the FSM is closed
-		return beginErr
-	}
 	defer f.releaseFile(file)
-
-	if beginErr != nil {
-		return beginErr
-	}
 	defer tx.file.close()
+
 	err = view(&tx)
 	return cmp.Or(tx.file.err, err)
+}
+
+// flushAndBegin flushes the write buffer, and begins tx before another entry is applied. On success, the caller must
+// close tx.file, and then release the returned file.
+func (f *FSM) flushAndBegin(tx *readTx) (file *stateFile, err error) {
+	// An error that is returned to changeState stops the FSM. Only a failed flush must do that.
+	var beginErr error
+	flushErr := f.changeState(func() error {
+		if err := f.flushLocked(); err != nil {
+			return err
+		}
+		file, beginErr = f.beginReadLocked(tx)
+		return nil
+	})
+	if beginErr != nil && file != nil {
+		f.releaseFile(file)
+	}
+	return file, cmp.Or(flushErr, beginErr)
+}
+
+// beginReadLocked begins tx while the write buffer is empty. It returns the state file if it has acquired it, even with
+// an error.
+func (f *FSM) beginReadLocked(tx *readTx) (*stateFile, error) {
+	file, err := f.acquireFile()
+	if err != nil {
+		return nil, err
+	}
+	tx.file, err = file.store.begin()
+	tx.buffered = newRows()
+	tx.meta = f.applied.latest()
+	return file, err
 }

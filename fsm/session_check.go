@@ -17,7 +17,7 @@ import (
 //	detachment  a numbered notice to the holder that a lease has left its session; old notices are deleted ("trimmed")
 
 // sessionChecker checks that the sessions bucket agrees with the records, and with the state's counters in [meta]. Call
-// row() for each row, record() for each record, and finally end().
+// addSessionRow() for each row, addLease() for each record, and finally checkTotals().
 type sessionChecker struct {
 	live uint64 // the number of unexpired sessions
 
@@ -45,8 +45,8 @@ func rangeHash(id lease.SessionID, r detachmentRange) uint64 {
 	return xxhash.Sum64String(detachmentKey(id, r.last)) - xxhash.Sum64String(detachmentKey(id, r.after))
 }
 
-// row checks one row of the sessions bucket.
-func (c *sessionChecker) row(m *meta, r row) error {
+// addSessionRow checks one row of the sessions bucket.
+func (c *sessionChecker) addSessionRow(m *meta, r row) error {
 	switch {
 	case r.isAttachment():
 		c.attachments.expect(xxhash.Sum64String(r.key))
@@ -114,16 +114,16 @@ func checkSessionRow(m *meta, s session, r row) error {
 	return nil
 }
 
-// record counts the lease of r, if it is attached.
-func (c *sessionChecker) record(r lease.Record) {
+// addLease counts the lease of r, if it is attached.
+func (c *sessionChecker) addLease(r lease.Record) {
 	if r.Session != 0 {
 		c.attachments.found(xxhash.Sum64String(rowKey(rowAttachment, r.Session, r.Key)))
 		c.leases.found(sessionHash(r.Session))
 	}
 }
 
-// end checks that all balances are zero, and that m has the right number of sessions.
-func (c *sessionChecker) end(m *meta) error {
+// checkTotals checks that all balances are zero, and that m has the right number of sessions.
+func (c *sessionChecker) checkTotals(m *meta) error {
 	balanced := c.attachments == 0 && c.leases == 0 && c.detachments == 0
 	if !balanced || c.live != m.sessions {
 		return &InvariantError{Problem: "the sessions do not match their count, their detachments or the attached records"}

@@ -6,8 +6,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file has the FSM's queries about sessions. Each runs in f.lookUp, which provides a consistent view as of the
-// last applied entry. Its first argument lists the lease records to read, and these queries need none.
+// This file has the FSM's queries about sessions.
 //
 // A session is stored as several sorted "rows". The key of a row begins with its kind (1 byte) and the session's ID:
 //
@@ -18,13 +17,16 @@ import (
 // When a lease leaves its session ("is detached"), the session no longer extends it, and the holder must learn of that.
 // So the response to each renewal reports the detachments, until the holder acknowledges them by number.
 
+// lookUpSessions calls read with a consistent view of the sessions, as of the last applied entry.
+func (f *FSM) lookUpSessions(read func(lookup) error) error { return f.lookUp(nil, read) }
+
 // Detached returns the detached keys to report in the response to a session's renewal, as many as fit. If the renewal
 // shows 9 detachments, of which 7 are acknowledged, it returns the keys of numbers 8 and 9.
 //
 // The state may have changed since the renewal. If number 8 has been deleted meanwhile, Detached returns nothing,
 // because the result must have no gaps. Errors: [ErrClosed], [*CorruptStateError].
 func (f *FSM) Detached(renewal lease.SessionResult) (keys []string, err error) {
-	err = f.lookUp(nil, func(l lookup) error {
+	err = f.lookUpSessions(func(l lookup) error {
 		bytes := 0
 		unacknowledged := detachmentRange{after: renewal.Acknowledged, last: renewal.Detachments}
 		for r := range l.detachments(renewal.Session.ID, unacknowledged) {
@@ -42,7 +44,7 @@ func (f *FSM) Detached(renewal lease.SessionResult) (keys []string, err error) {
 // Unacknowledged returns how many detachments of a session would remain if its holder acknowledged those up to
 // the given number. It changes nothing, and returns 0 if the FSM cannot be read.
 func (f *FSM) Unacknowledged(id lease.SessionID, acknowledged uint64) (n uint64) {
-	_ = f.lookUp(nil, func(l lookup) error {
+	_ = f.lookUpSessions(func(l lookup) error {
 		s, err := l.session(id)
 		s.detachments.acknowledge(acknowledged) // s is a copy
 		n = uint64(s.detachments.backlog())
@@ -53,7 +55,7 @@ func (f *FSM) Unacknowledged(id lease.SessionID, acknowledged uint64) (n uint64)
 
 // attached returns up to limit keys that are attached to a session, in order, starting at from.
 func (f *FSM) attached(id lease.SessionID, from string, limit int) (keys []string, err error) {
-	err = f.lookUp(nil, func(l lookup) error {
+	err = f.lookUpSessions(func(l lookup) error {
 		start := rowKey(rowAttachment, id, from)
 		for r := range l.rows(sameSessionFrom(start)) {
 			keys = append(keys, r.key[rowPrefixBytes:]) // without the kind and the session's ID
@@ -80,12 +82,9 @@ func (f *FSM) NextAttached(session lease.SessionID, from string) (key string, ok
 // validate req, and ignores its consistency. Errors: [ErrClosed], [*CorruptStateError].
 func (f *FSM) Sessions(req lease.SessionsRequest) (page lease.SessionsPage, err error) {
 	size := cmp.Or(req.PageSize, lease.DefaultPageSize)
-	err = f.lookUp(nil, func(l lookup) error {
+	err = f.lookUpSessions(func(l lookup) error {
 		page.Now = l.meta.now
-		// Read the rows of the kind rowLive, beginning after the session req.After.
-		const kindBytes = 1
-		start := keyAfter(rowKey(rowLive, req.After, ""))
-		for r := range l.rows(rowRange{prefix: start[:kindBytes], start: start}) {
+		for r := range l.rows(liveSessionsAfter(req.After)) {
 			if len(page.Sessions) == size {
 				page.Next = page.Sessions[size-1].ID
 				break
@@ -101,13 +100,20 @@ func (f *FSM) Sessions(req lease.SessionsRequest) (page lease.SessionsPage, err 
 	return page, err
 }
 
+// liveSessionsAfter selects the rows of the unexpired sessions whose ID is above id.
+func liveSessionsAfter(id lease.SessionID) rowRange {
+	const kindBytes = 1
+	start := keyAfter(rowKey(rowLive, id, ""))
+	return rowRange{prefix: start[:kindBytes], start: start}
+}
+
 // LiveSessions returns the number of unexpired sessions as of the last applied entry. It is cheap.
 func (f *FSM) LiveSessions() int { return int(f.applied.latest().sessions) }
 
 // Session returns a session that is unexpired as of the last applied entry. It reports false if there
 // is none, or if the FSM cannot be read. It costs one lookup.
 func (f *FSM) Session(id lease.SessionID) (s lease.Session, ok bool) {
-	err := f.lookUp(nil, func(l lookup) error {
+	err := f.lookUpSessions(func(l lookup) error {
 		found, err := l.session(id)
 		s = found.Session
 		ok = !found.expiredAt(l.meta.now)

@@ -92,9 +92,9 @@ func (r sessionReader) extend(record *lease.Record) error {
 	return err
 }
 
-// readable decodes the stored value of a lease record as clients see it, extended by its session. A nil value, which
+// fullRecord decodes the stored value of a lease record as clients see it, extended by its session. A nil value, which
 // means that the key has no record, results in a record with only the key.
-func (r sessionReader) readable(key string, value []byte) (lease.Record, error) {
+func (r sessionReader) fullRecord(key string, value []byte) (lease.Record, error) {
 	record := lease.Record{Key: key}
 	if value == nil {
 		return record, nil
@@ -106,8 +106,8 @@ func (r sessionReader) readable(key string, value []byte) (lease.Record, error) 
 	return record, err
 }
 
-// numbers is a cheaper form of readable. It decodes the numeric fields, but not the owner and the attributes.
-func (r sessionReader) numbers(key string, value []byte) (lease.Record, error) {
+// numericFields is a cheaper form of fullRecord, without the owner and the attributes.
+func (r sessionReader) numericFields(key string, value []byte) (lease.Record, error) {
 	record, err := decodeNumbers(key, value)
 	if err == nil {
 		err = r.extend(&record)

@@ -28,7 +28,7 @@ type checker struct {
 	kind        byte   // of the latest frame; 0 before the first
 	previousKey []byte // of the previous frame of the same kind; nil if there is none
 
-	// These are the totals so far, which end compares with those that the snapshot declares.
+	// These are the totals so far, which checkEnd compares with those that the snapshot declares.
 	counts          [frameEnd]uint64 // frames, by kind
 	operationCounts [2]uint64        // operations in all frameLifecycle and in all frameRenewals frames
 	sum             hashSum          // of the hashes of the records and sessions
@@ -37,11 +37,7 @@ type checker struct {
 
 // take checks the next frame, and passes its content to the loader.
 func (c *checker) take(kind byte, payload []byte) error {
-	// The kinds ascend, and the first frame is the only meta frame.
-	inOrder := kind >= max(c.kind, frameMeta) && kind <= frameEnd
-	isFirst := c.kind == 0
-	isMeta := kind == frameMeta
-	if !inOrder || isFirst != isMeta {
+	if !c.mayComeNext(kind) {
 		return c.corrupt("unexpected frame of kind %d after kind %d", kind, c.kind)
 	}
 	if kind != c.kind {
@@ -51,25 +47,37 @@ func (c *checker) take(kind byte, payload []byte) error {
 	c.kind = kind
 	switch kind {
 	case frameMeta:
-		m, failure := decodeMeta(string(payload))
-		c.meta = m
-		if failure == nil {
-			return c.into.meta(m)
-		}
-		return c.inFrame(failure)
+		return c.checkMeta(payload)
 	case frameSession:
-		return c.session(payload)
+		return c.checkSessionRow(payload)
 	case frameRecord:
-		return c.record(payload)
+		return c.checkRecord(payload)
 	case frameEnd:
-		return c.end(payload)
+		return c.checkEnd(payload)
 	default: // frameLifecycle or frameRenewals
-		return c.references(payload)
+		return c.checkHistory(payload)
 	}
 }
 
-// inFrame returns the error for a failure to decode the latest frame.
-func (c *checker) inFrame(failure *decodeError) error {
+// mayComeNext reports whether a frame of that kind may follow the frames so far.
+func (c *checker) mayComeNext(kind byte) bool {
+	if isFirst := c.kind == 0; isFirst {
+		return kind == frameMeta
+	}
+	return kind > frameMeta && kind >= c.kind && kind <= frameEnd
+}
+
+func (c *checker) checkMeta(payload []byte) error {
+	m, failure := decodeMeta(string(payload))
+	c.meta = m
+	if failure != nil {
+		return c.undecodable(failure)
+	}
+	return c.into.meta(m)
+}
+
+// undecodable returns the error for a failure to decode the latest frame.
+func (c *checker) undecodable(failure *decodeError) error {
 	if failure == nil {
 		return nil
 	}
@@ -89,15 +97,15 @@ func (c *checker) accept(key, value []byte) error {
 	return c.into.put(c.kind, key, value)
 }
 
-// session checks a frameSession. The payload is a length-prefixed key, followed by the value.
-func (c *checker) session(payload []byte) error {
+// checkSessionRow checks a frameSession. The payload is a length-prefixed key, followed by the value.
+func (c *checker) checkSessionRow(payload []byte) error {
 	r := &reader{in: string(payload)}
 	key := r.text()
 	if r.err != nil {
-		return c.inFrame(r.err)
+		return c.undecodable(r.err)
 	}
 	value := payload[r.off:]
-	if err := c.sessions.row(&c.meta, row{key, value}); err != nil {
+	if err := c.sessions.addSessionRow(&c.meta, row{key, value}); err != nil {
 		return c.corrupt("preceding session: %v", err)
 	}
 	c.sum.addSessionRow(row{key, value})
@@ -105,12 +113,12 @@ func (c *checker) session(payload []byte) error {
 	return c.accept(keyBytes, value)
 }
 
-// record checks a record. The payload is a length-prefixed key, followed by the value.
-func (c *checker) record(payload []byte) error {
+// checkRecord checks a record. The payload is a length-prefixed key, followed by the value.
+func (c *checker) checkRecord(payload []byte) error {
 	r := &reader{in: string(payload)}
 	key := r.text()
 	if r.err != nil {
-		return c.inFrame(r.err)
+		return c.undecodable(r.err)
 	}
 
 	s, err := decodeRecord(key, r.in[r.off:])
@@ -123,7 +131,7 @@ func (c *checker) record(payload []byte) error {
 
 	value := payload[r.off:]
 	c.sum.add(valueHash(key, value))
-	c.sessions.record(s.record)
+	c.sessions.addLease(s.record)
 	keyBytes := payload[r.off-len(key) : r.off]
 	return c.accept(keyBytes, value)
 }
@@ -158,9 +166,9 @@ func (m meta) checkRecord(s *stored) error {
 	return nil
 }
 
-// references checks a frameLifecycle or a frameRenewals. The payload is a log index, followed by an [operationRef]
+// checkHistory checks a frameLifecycle or a frameRenewals. The payload is a log index, followed by an [operationRef]
 // to each operation of that log entry.
-func (c *checker) references(payload []byte) error {
+func (c *checker) checkHistory(payload []byte) error {
 	const logIndexBytes = 8
 	if len(payload) < logIndexBytes {
 		return c.corrupt("frame of kind %d has no log index", c.kind)
@@ -169,7 +177,7 @@ func (c *checker) references(payload []byte) error {
 	value := payload[logIndexBytes:]
 	references, failure := decodeReferences(string(value))
 	if failure != nil {
-		return c.inFrame(failure)
+		return c.undecodable(failure)
 	}
 	if index := binary.BigEndian.Uint64(key); index > c.meta.index {
 		return c.corrupt("history at log index %d is ahead of applied index %d", index, c.meta.index)
@@ -179,8 +187,8 @@ func (c *checker) references(payload []byte) error {
 	return c.accept(key, value)
 }
 
-// end checks the last frame, and compares the totals of all frames with the meta.
-func (c *checker) end(payload []byte) error {
+// checkEnd checks the last frame, and compares the totals of all frames with the meta.
+func (c *checker) checkEnd(payload []byte) error {
 	r := &reader{in: string(payload)}
 	for kind := frameSession; kind < frameEnd; kind++ {
 		if n := r.uvarint(); n != c.counts[kind] {
@@ -189,13 +197,13 @@ func (c *checker) end(payload []byte) error {
 	}
 
 	if failure := r.end(); failure != nil {
-		return c.inFrame(failure)
+		return c.undecodable(failure)
 	}
 	countsMatch := c.counts[frameRecord] == c.meta.keys && c.operationCounts == c.meta.operationCounts
 	if !countsMatch || c.sum != c.meta.sum {
 		return c.corrupt("the records and operations do not match the stored digest and counts")
 	}
-	if err := c.sessions.end(&c.meta); err != nil {
+	if err := c.sessions.checkTotals(&c.meta); err != nil {
 		return c.corrupt("%v", err)
 	}
 	return nil

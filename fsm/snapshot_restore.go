@@ -26,37 +26,60 @@ func (f *FSM) restore(source io.Reader) error {
 	if err := f.failure(); err != nil {
 		return err
 	}
-	// Check that the FSM is still open. The current file itself is not needed.
-	current, err := f.acquireFile()
-	if err != nil {
+	if err := f.checkOpen(); err != nil {
 		return err
 	}
-	f.releaseFile(current)
 
-	// On each early return below, releaseFile deletes the new file.
 	next, err := f.createFile()
 	if err != nil {
 		return fmt.Errorf("restoring a snapshot: %w", err)
 	}
+	deleteNext := func() { f.releaseFile(next) }
 
 	m, err := f.load(next, source)
-	if err == nil && m.settings.EntryVersion > f.maxEntryVersion {
-		err = &UnknownEntryError{Field: "version", Number: m.settings.EntryVersion, Latest: f.maxEntryVersion}
-		f.onFailure(err) // this binary is too old for the cluster, so stop instead of letting raft retry
+	if err == nil {
+		err = f.stopIfTooOldFor(m)
 	}
 	if err != nil {
-		f.releaseFile(next)
+		deleteNext()
 		return fmt.Errorf("restoring a snapshot: %w", err)
 	}
 	if m.index < f.restoredIndex {
 		// Ignore a snapshot that would move the state backward. raft cannot tell, because a snapshot can contain more
 		// entries than raft has recorded for it. Suppose that raft lists the previous snapshot at index 100, while its
 		// content reached 105. raft considers a snapshot at 103 newer, but restoring it would undo two entries.
-		f.releaseFile(next)
+		deleteNext()
 		return nil
 	}
 
-	// Switch readers to the new meta and the new file at once.
+	f.switchTo(next, m)
+	f.logger.Info("restored a snapshot", "index", m.index, "term", m.term, "keys", m.keys)
+	return nil
+}
+
+// checkOpen returns [ErrClosed] after [FSM.Close].
+func (f *FSM) checkOpen() error {
+	current, err := f.acquireFile()
+	if err != nil {
+		return err
+	}
+	f.releaseFile(current)
+	return nil
+}
+
+// stopIfTooOldFor fails if this binary cannot decode the log entries of the cluster whose snapshot has the meta m. It
+// then stops the node, instead of letting raft retry.
+func (f *FSM) stopIfTooOldFor(m meta) error {
+	if m.settings.EntryVersion <= f.maxEntryVersion {
+		return nil
+	}
+	err := &UnknownEntryError{Field: "version", Number: m.settings.EntryVersion, Latest: f.maxEntryVersion}
+	f.onFailure(err)
+	return err
+}
+
+// switchTo makes next the state file. Readers get it and its meta m at once.
+func (f *FSM) switchTo(next *stateFile, m meta) {
 	var old *stateFile
 	f.applied.replace(m, func() { old = f.swapFile(next) })
 	f.restoredIndex = m.index
@@ -65,8 +88,6 @@ func (f *FSM) restore(source io.Reader) error {
 	}
 
 	f.eventLog.Reset()
-	f.logger.Info("restored a snapshot", "index", m.index, "term", m.term, "keys", m.keys)
-	return nil
 }
 
 // load fills an empty file from a snapshot, and returns the snapshot's [meta]: its log index, counters and settings.

@@ -58,25 +58,29 @@ type verifier struct {
 // verify checks the sessions, the records and the history of all keys, and then the totals.
 func (v *verifier) verify() error {
 	for r := range v.tx.rows(rowRange{}) { // the whole sessions bucket
-		if err := v.sessions.row(&v.meta, r); err != nil {
+		if err := v.sessions.addSessionRow(&v.meta, r); err != nil {
 			return err
 		}
 		v.sum.addSessionRow(r)
 	}
 
 	for key, value := range v.tx.records("") {
-		if err := v.record(key, value); err != nil {
+		if err := v.verifyRecord(key, value); err != nil {
 			return err
 		}
 	}
 
 	// The history of all keys is in two buckets: one for renewals, and one for all other operations.
 	for bucket := range v.meta.operationCounts {
-		if err := v.history(bucket); err != nil {
+		if err := v.verifyHistory(bucket); err != nil {
 			return err
 		}
 	}
+	return v.verifyTotals()
+}
 
+// verifyTotals compares the recomputed totals with the metadata.
+func (v *verifier) verifyTotals() error {
 	switch {
 	case v.stats.Keys != v.meta.keys:
 		return &InvariantError{Problem: fmt.Sprintf("there are %d records, but the count is %d",
@@ -84,11 +88,11 @@ func (v *verifier) verify() error {
 	case v.sum != v.meta.sum:
 		return &InvariantError{Problem: "the records and sessions do not match the digest"}
 	}
-	return v.sessions.end(&v.meta)
+	return v.sessions.checkTotals(&v.meta)
 }
 
-// record checks one encoded record, and adds it to the totals.
-func (v *verifier) record(key string, value []byte) error {
+// verifyRecord checks one encoded record, and adds it to the totals.
+func (v *verifier) verifyRecord(key string, value []byte) error {
 	s, err := decodeRecord(key, string(value))
 	if err != nil {
 		return err
@@ -115,7 +119,7 @@ func (v *verifier) record(key string, value []byte) error {
 	}
 
 	v.sum.add(valueHash(key, value))
-	v.sessions.record(s.record)
+	v.sessions.addLease(s.record)
 	return nil
 }
 
@@ -164,8 +168,8 @@ func (s *stored) expiryProblem() string {
 func (s *stored) maxTTLProblem(now lease.Instant) string {
 	latest, until := s.latest(), s.record.LeaseUntil
 	extendedAt := latest.at
-	// A lease that leaves its session keeps the session's expiry. lease.OpDetach does that without appearing in the
-	// history, so the lease may have been extended at any time until now.
+	// Suppose that a lease joins a session on Monday, and leaves it on Friday. It keeps Friday's expiry, but its history
+	// still ends on Monday, because neither the session's renewals nor lease.OpDetach appear in it.
 	detachedSinceRenewal := latest.session != 0 && s.record.Session == 0
 	if detachedSinceRenewal {
 		extendedAt = now
@@ -176,9 +180,9 @@ func (s *stored) maxTTLProblem(now lease.Instant) string {
 	return ""
 }
 
-// history checks one bucket of the history. Its keys are log indexes, and each value lists the operations of that log
-// entry. Each operation must refer to a key that has a record, and their number must match the metadata.
-func (v *verifier) history(bucket int) error {
+// verifyHistory checks one bucket of the history. Its keys are log indexes, and each value lists the operations of that
+// log entry. Each operation must refer to a key that has a record, and their number must match the metadata.
+func (v *verifier) verifyHistory(bucket int) error {
 	var counted uint64
 	for key, value := range v.tx.file.from(bucket, "") {
 		references, failure := decodeReferences(string(value))
@@ -201,9 +205,9 @@ func (v *verifier) history(bucket int) error {
 
 // requireRecords checks that the keys of the operations at an encoded log index have records.
 func (v *verifier) requireRecords(logIndex []byte, references []operationRef) error {
-	// Retiring a key deletes its record, but leaves its operations in the history. So skip the check if any key may
-	// have been retired. None was if the base epoch is still 0, because retiring raises it.
-	if v.meta.baseEpoch > 0 {
+	// Retiring a key deletes its record, but leaves its operations in the history.
+	mayHaveRetiredKeys := v.meta.baseEpoch > 0 // retiring raises the base epoch
+	if mayHaveRetiredKeys {
 		return nil
 	}
 	for _, ref := range references {

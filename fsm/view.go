@@ -45,20 +45,32 @@ func fillList(v *query.ListView, tx *readTx, q query.List) error {
 		if !strings.HasPrefix(key, q.Prefix) {
 			break
 		}
-		record, size, err := tx.decodeIfSelected(key, value, q.Selection)
+		selected, err := tx.isSelected(key, value, q.Selection)
 		if err != nil {
 			return err
 		}
+		if !selected {
+			if page.isFull() {
+				v.More = true
+				break
+			}
+			page.countSkipped()
+			v.Next = key
+			continue
+		}
+
+		record, err := tx.fullRecord(key, value)
+		if err != nil {
+			return err
+		}
+		size := textBytes(record)
 		if !page.fits(size) {
 			v.More = true
 			break
 		}
-
 		page.count(size)
+		v.Records = append(v.Records, record)
 		v.Next = key
-		if size != skippedSize {
-			v.Records = append(v.Records, record)
-		}
 	}
 	return nil
 }
@@ -67,35 +79,25 @@ func fillList(v *query.ListView, tx *readTx, q query.List) error {
 // before the keys with prefix.
 func firstKeyOfPage(prefix, after string) string { return max(prefix, keyAfter(after)) }
 
-// skippedSize is the size of an item that a filter excludes. Such an item is not put on the page, but counts as
-// examined. No other item has this size, because keys are never empty.
-const skippedSize = 0
-
-// decodeIfSelected decodes a record, and returns it with the size of its strings. If the filter excludes the record,
-// the size is skippedSize.
-func (tx *readTx) decodeIfSelected(key string, value []byte, filter lease.Selection) (lease.Record, int, error) {
-	if filter == lease.HeldOnly {
-		// Most keys may be free, so check the expiry first. tx.numbers() decodes only the numeric fields, while
-		// tx.readable() adds the owner and the attributes.
-		record, err := tx.numbers(key, value)
-		if err != nil {
-			return lease.Record{}, 0, err
-		}
-		if record.ExpiredAt(tx.meta.now) {
-			return lease.Record{}, skippedSize, nil
-		}
+// isSelected reports whether a record passes the filter. Most keys may be free, so it avoids decoding the full record.
+func (tx *readTx) isSelected(key string, value []byte, filter lease.Selection) (bool, error) {
+	if filter != lease.HeldOnly {
+		return true, nil
 	}
-
-	record, err := tx.readable(key, value)
+	record, err := tx.numericFields(key, value)
 	if err != nil {
-		return lease.Record{}, 0, err
+		return false, err
 	}
+	return !record.ExpiredAt(tx.meta.now), nil
+}
 
+// textBytes returns the size of the strings in a record.
+func textBytes(record lease.Record) int {
 	size := len(record.Key) + len(record.Owner)
 	for name, value := range record.Attributes {
 		size += len(name) + len(value)
 	}
-	return record, size, nil
+	return size
 }
 
 // page tracks a page's usage against its limits. A limit of 0 means unlimited.
@@ -114,14 +116,18 @@ func (p *page) fits(size int) bool {
 	return !full && !examinedEnough && !tooLarge
 }
 
-// count adds an item of size bytes to the usage. A skipped item counts only as examined.
+// isFull reports whether the page has reached a limit, so that not even an empty item fits.
+func (p *page) isFull() bool { return !p.fits(0) }
+
+// count adds an item of size bytes to the usage.
 func (p *page) count(size int) {
 	p.examined++
-	if size != skippedSize {
-		p.items++
-		p.size += size
-	}
+	p.items++
+	p.size += size
 }
+
+// countSkipped adds an item that a filter keeps off the page.
+func (p *page) countSkipped() { p.examined++ }
 
 // Idle returns a page of keys that have been free for at least q.For, so that their records can be deleted. It omits
 // keys on which Forget was called, because only their records say which epochs are erased. Errors: [ErrClosed],
@@ -139,7 +145,7 @@ func (f *FSM) Idle(q query.Idle) (query.IdleView, error) {
 			}
 
 			view.Examined++
-			record, err := tx.numbers(key, value)
+			record, err := tx.numericFields(key, value)
 			if err != nil {
 				return err
 			}

@@ -83,11 +83,11 @@ func (h *historyPage) add(key string, o operation) {
 
 // skip moves past an operation that is not shown. If the page is full, it sets More instead.
 func (h *historyPage) skip(position query.OpPosition) {
-	if !h.fits(skippedSize) {
+	if h.isFull() {
 		h.view.More = true
 		return
 	}
-	h.count(skippedSize)
+	h.countSkipped()
 	h.view.Next = position
 }
 

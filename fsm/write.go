@@ -39,20 +39,23 @@ func (b *batchState) write(before *stored, c change) error {
 	}
 	c.inSession = inSession
 
-	if before == nil {
-		b.meta.keys++
-	}
-
-	if c.after == nil {
-		b.meta.keys--
-	} else {
-		b.meta.latestEnd = max(b.meta.latestEnd, c.after.record.LeaseUntil) // the highest expiry so far
-	}
-
+	b.meta.countChange(c)
 	b.changedRecords[c.key()] = c.after
 	b.counts.update(c) // the keys under each prefix, for quotas
 	b.changes = append(b.changes, c)
 	return nil
+}
+
+// countChange updates the number of keys, and the highest expiry so far.
+func (m *meta) countChange(c change) {
+	if c.before == nil {
+		m.keys++
+	}
+	if c.after == nil {
+		m.keys--
+	} else {
+		m.latestEnd = max(m.latestEnd, c.after.record.LeaseUntil)
+	}
 }
 
 // checkChange returns an [*InvariantError] if c is forbidden.
@@ -98,6 +101,7 @@ func (c change) checkFollows(old lease.Record) error {
 	validFloor := record.ForgottenAtEpoch >= old.ForgottenAtEpoch && record.ForgottenAtEpoch <= record.Epoch
 	// An evicted lease must run out: it stays evicted, and its expiry does not increase.
 	undoesEviction := old.Evicted && (!record.Evicted || record.LeaseUntil > old.LeaseUntil)
+	mayShorten := c.op == lease.OpRelease || c.op == lease.OpEvict
 
 	switch {
 	case !validEpochStep || record.Epoch == 0:
@@ -109,7 +113,7 @@ func (c change) checkFollows(old lease.Record) error {
 		return c.broken("owner would change from %q to %q within epoch %d", old.Owner, record.Owner, record.Epoch)
 	case sameEpoch && undoesEviction:
 		return c.broken("evicted lease of epoch %d would be extended or reinstated", record.Epoch)
-	case record.LeaseUntil < old.LeaseUntil && c.op != lease.OpRelease && c.op != lease.OpEvict:
+	case record.LeaseUntil < old.LeaseUntil && !mayShorten:
 		return c.broken("expiry would decrease from %d to %d on %v", old.LeaseUntil, record.LeaseUntil, c.op)
 	}
 	return nil
@@ -188,16 +192,12 @@ func (b *batchState) createSession(s session) error {
 }
 
 // updateSession is the only function with which the rules change a session. It rejects forbidden changes with an
-// [*InvariantError].
+// [*InvariantError]. For example, a detachment must be kept until the holder has acknowledged it.
 func (b *batchState) updateSession(before, after session) error {
-	// Of the fields that clients see, only the expiry may change. The session's detachments list the leases that have
-	// left it. They must be kept until the holder has acknowledged them.
-	allowed := before.Session
-	allowed.Until = after.Until
 	switch {
 	case before.ID == 0: // the session does not exist
 		return after.broken("would reuse an ID")
-	case after.Session != allowed || !before.detachments.canBecome(after.detachments):
+	case !differsOnlyInExpiry(before.Session, after.Session) || !before.detachments.canBecome(after.detachments):
 		return after.broken("would change more than its expiry, or lose detachments")
 	case after.Until < before.Until:
 		return after.broken("would expire earlier")
@@ -208,6 +208,11 @@ func (b *batchState) updateSession(before, after session) error {
 	b.meta.latestEnd = max(b.meta.latestEnd, after.Until)
 	b.sessions.replace(before, after)
 	return nil
+}
+
+func differsOnlyInExpiry(a, b lease.Session) bool {
+	a.Until = b.Until
+	return a == b
 }
 
 // broken returns an [*InvariantError] about the key of c.

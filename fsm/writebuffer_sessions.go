@@ -60,10 +60,13 @@ func (b *sessionBuffer) writes() (writes []keyValue) {
 func (b *sessionBuffer) moveAttachment(c change) {
 	from := c.before.session()
 	to := c.after.session()
-	if from != to && from != 0 {
+	if from == to {
+		return
+	}
+	if from != 0 {
 		b.deleteRow(rowKey(rowAttachment, from, c.key()))
 	}
-	if from != to && to != 0 {
+	if to != 0 {
 		b.changedRows = append(b.changedRows, keyOnlyRow(rowKey(rowAttachment, to, c.key())))
 	}
 }
@@ -94,8 +97,9 @@ func (b *sessionBuffer) set(s session, m *meta) error {
 		return err
 	}
 
+	expired := s.expiredAt(m.now)
 	var kind byte = rowLive
-	if s.expiredAt(m.now) {
+	if expired {
 		kind = rowTombstone
 	}
 	key := rowKey(kind, s.ID, "")
@@ -104,12 +108,13 @@ func (b *sessionBuffer) set(s session, m *meta) error {
 		if err := b.dropOldVersion(old, s, &m.sum); err != nil {
 			return err
 		}
-		if old.key != key { // the session has just expired
+		justExpired := old.key != key // the kind is part of the key, so the new row does not overwrite the old one
+		if justExpired {
 			b.deleteRow(old.key)
 		}
 	}
 
-	if kind == rowTombstone && !s.referenced() {
+	if expired && !s.referenced() { // it needs no tombstone
 		b.deleteRow(key)
 		return nil
 	}
@@ -138,18 +143,20 @@ func (b *sessionBuffer) dropOldVersion(old row, s session, sum *hashSum) error {
 // if s.detachments.trimmed is 4 and last is 7, it deletes 5, 6 and 7. If one is missing, the state is corrupt.
 func (b *sessionBuffer) deleteDetachments(s session, last uint64, sum *hashSum) error {
 	lastDeleted := s.detachments.trimmed
-	span := detachmentRange{after: s.detachments.trimmed, last: last}
+	span := detachmentRange{after: lastDeleted, last: last}
 	for r := range b.sessionReader.detachments(s.ID, span) {
 		sum.subtract(valueHash(r.key, r.value))
 		b.deleteRow(r.key)
 		lastDeleted++
 	}
-	readErr := b.sessionReader.file.err // a read error ends the loop early, too
-	if readErr == nil && lastDeleted != last {
+	if err := b.sessionReader.file.err; err != nil { // a read error ends the loop early
+		return err
+	}
+	if lastDeleted != last {
 		return &CorruptStateError{
 			Where:   fmt.Sprintf("session %d", s.ID),
 			Problem: fmt.Sprintf("detachment %d is missing", lastDeleted+1),
 		}
 	}
-	return readErr
+	return nil
 }

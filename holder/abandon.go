@@ -150,9 +150,9 @@ func (h *Holder) retryTransient(ctx context.Context, call func(context.Context) 
 	}
 }
 
-// awaitUndone returns the most definite error for q, which has ended with err. If the outcome was unknown, it
+// awaitDefiniteError returns the most definite error for q, which has ended with err. If the outcome was unknown, it
 // waits briefly for the cleanup, which may establish that q holds no key.
-func (q *acquisition) awaitUndone(ctx context.Context, err error) error {
+func (q *acquisition) awaitDefiniteError(ctx context.Context, err error) error {
 	if !errors.Is(err, lease.ErrOutcomeUnknown) {
 		return err
 	}

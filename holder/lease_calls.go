@@ -9,8 +9,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file has the methods of a [Lease] that call the store. Calls on one lease take turns: each joins the queue
-// l.requests, waits in awaitTurn, and lets the next proceed with endTurn.
+// This file has the methods of a [Lease] that call the store. Calls on one lease take turns; see sequencer.go.
 //
 // The decisions are made by the holder's state machine in package core, which holder.step runs under the holder's
 // mutex. So a call consults the core in one step, calls the store without the mutex, and reports the result in
@@ -25,7 +24,7 @@ import (
 // outage.
 func (l *Lease) Renew(ctx context.Context) error {
 	h := l.holder
-	return l.call(ctx, lease.OpRenew, func() (err error) {
+	return l.callInTurn(ctx, lease.OpRenew, func() (err error) {
 		var r core.Renewal
 		h.step(func(c *core.Core) { r = c.Renew(&l.state) })
 		outcome := h.renew(ctx, []core.Renewal{r})[0]
@@ -43,7 +42,7 @@ func (l *Lease) Renew(ctx context.Context) error {
 // the outcome is unknown, retry or call Renew before you write anything else for the key.
 func (l *Lease) Forget(ctx context.Context) error {
 	h := l.holder
-	return l.call(ctx, lease.OpForget, func() error {
+	return l.callInTurn(ctx, lease.OpForget, func() error {
 		ctx, cancel := h.withRequestTimeout(ctx)
 		defer cancel()
 		observer := h.newAttemptObserver(nil)
@@ -54,9 +53,9 @@ func (l *Lease) Forget(ctx context.Context) error {
 	})
 }
 
-// call waits for the earlier calls on l, and then runs send(), which performs a Renew or Forget. The lease can end
-// during the wait, so the core checks that op is allowed both before and after it.
-func (l *Lease) call(ctx context.Context, op lease.Op, send func() error) (err error) {
+// callInTurn waits for the earlier calls on l, and then runs send(), which performs a Renew or Forget. The lease can
+// end during the wait, so the core checks that op is allowed both before and after it.
+func (l *Lease) callInTurn(ctx context.Context, op lease.Op, send func() error) (err error) {
 	var turn chan struct{}
 	l.holder.step(func(c *core.Core) {
 		err = c.BeginCall(&l.state, op)
@@ -102,15 +101,21 @@ func (l *Lease) Release(ctx context.Context) error {
 	err := l.release(ctx)
 	callerRanOutOfTime := err != nil && (ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt)
 	if callerRanOutOfTime {
-		// The store may be healthy, so make the next attempt immediately, in the background.
-		l.holder.startCleanup(l.Key(), err, l.holder.config.TTL, func(ctx context.Context) {
-			err := l.release(ctx)
-			l.holder.releaseEventually(l, err)
-		})
+		// The store may be healthy, so make the next attempt immediately.
+		l.releaseInBackground(err)
 	} else {
 		l.holder.releaseEventually(l, err) // retries periodically if err is an outage or an overload
 	}
 	return err
+}
+
+// releaseInBackground makes another attempt to release l, after one has failed with cause. If that fails too, the
+// periodic retries take over.
+func (l *Lease) releaseInBackground(cause error) {
+	l.holder.startCleanup(l.Key(), cause, l.holder.config.TTL, func(ctx context.Context) {
+		err := l.release(ctx)
+		l.holder.releaseEventually(l, err)
+	})
 }
 
 // release does the work of [Lease.Release] without the background retries. It ends the lease locally (GiveUp), waits

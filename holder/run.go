@@ -66,15 +66,15 @@ func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunO
 	for _, option := range options {
 		option.apply(&r)
 	}
-	mode := waitIfHeld
-	switch {
-	case r.acquireOpts.atLeast > 0 && r.reacquire:
+	if r.acquireOpts.atLeast > 0 && r.reacquire {
 		return fmt.Errorf("run: %w", &lease.InvalidError{
 			Field:   "at_least",
 			Problem: "is set with WithReacquire, which would run the job again",
 			Limit:   "0 with that option",
 		})
-	case r.acquireOpts.skipsRound(): // with WithAtLeast, a held key means that another host runs the job
+	}
+	mode := waitIfHeld
+	if r.acquireOpts.skipsRound() { // with WithAtLeast, a held key means that another host runs the job
 		mode = failIfHeld
 	}
 
@@ -104,13 +104,18 @@ func (h *Holder) Run(ctx context.Context, key string, work Work, options ...RunO
 
 		givenUp := fence.Reason == lease.ReasonReleased || fence.Reason == lease.ReasonClosed
 		if !r.reacquire || givenUp || ctx.Err() != nil {
-			if errors.Is(err, fence) { // the work has returned its context's cause
-				return fmt.Errorf("run: %w", err)
-			}
-			return fmt.Errorf("run: %w", errors.Join(fence, err))
+			return fmt.Errorf("run: %w", joinFence(fence, err))
 		}
 		h.log.Info("lease lost; reacquiring", "key", key, "lost_epoch", l.Epoch(), "error", err)
 	}
+}
+
+// joinFence returns an error that includes both fence and the result of the work.
+func joinFence(fence *lease.FencedError, workErr error) error {
+	if errors.Is(workErr, fence) { // the work has returned its context's cause
+		return workErr
+	}
+	return errors.Join(fence, workErr)
 }
 
 // explainStoppedWait returns Run's error for a wait that failed with err.
@@ -164,11 +169,7 @@ func (r runner) runUntilLost(ctx context.Context, l *Lease, work Work) (*lease.F
 			return fence, err
 		}
 
-		// Wait for the lease to resume. With Manual renewal, the work that would renew it has stopped, so the
-		// holder renews it meanwhile, which is called a rescue.
-		r.holder.step(func(c *core.Core) { c.BeginRescue(&l.state) })
-		stillFenced := l.awaitHeld(ctx)
-		r.holder.step(func(c *core.Core) { c.EndRescue(&l.state) })
+		stillFenced := r.awaitResume(ctx, l)
 		if stillFenced != nil {
 			return stillFenced, err
 		}
@@ -177,6 +178,15 @@ func (r runner) runUntilLost(ctx context.Context, l *Lease, work Work) (*lease.F
 		}
 		r.holder.log.Info("lease resumed; restarting work", "key", l.Key(), "epoch", l.Epoch(), "error", err)
 	}
+}
+
+// awaitResume waits until the fenced lease l is held again, and returns nil, or the fence if it is not. With [Manual]
+// renewal, the work that would renew l has stopped, so the holder "rescues" l: it renews it meanwhile.
+func (r runner) awaitResume(ctx context.Context, l *Lease) *lease.FencedError {
+	r.holder.step(func(c *core.Core) { c.BeginRescue(&l.state) })
+	stillFenced := l.awaitHeld(ctx)
+	r.holder.step(func(c *core.Core) { c.EndRescue(&l.state) })
+	return stillFenced
 }
 
 // runWork runs work under l. It returns the fence that interrupted it, even if the lease has
@@ -192,15 +202,21 @@ func (r runner) runWork(ctx context.Context, l *Lease, work Work) (*lease.Fenced
 
 	// enclose() records l in the context, so that a nested wait for the same key can be detected.
 	err := work(r.holder.enclose(ctx, l), l)
+	return fenceDuringWork(leaseCtx, l), err
+}
 
+// fenceDuringWork returns the fence that has canceled leaseCtx, the context that l had when its work began. It returns
+// nil if there was none, or if the work has released the lease itself.
+func fenceDuringWork(leaseCtx context.Context, l *Lease) *lease.FencedError {
 	// A timer cancels leaseCtx, and may be late. [Lease.Check] reads the clock, and cancels leaseCtx now if the
 	// deadline has passed.
 	_ = l.Check()
 	fence, fenced := errors.AsType[*lease.FencedError](context.Cause(leaseCtx))
-	if fenced && fence.Cause == lease.CauseReleased && l.Ended() {
-		return nil, err // the work released the lease itself
+	releasedByWork := fenced && fence.Cause == lease.CauseReleased && l.Ended()
+	if releasedByWork {
+		return nil
 	}
-	return fence, err
+	return fence
 }
 
 // releaseGrace is how long Run keeps trying to release a lease after its context ends.

@@ -20,14 +20,24 @@ type leftovers struct {
 	unresolved int              // how many canceled acquires may or may not have been granted
 }
 
+// releasesInFlight counts the late grants that their acquires are still releasing.
+func (l *leftovers) releasesInFlight() (n int) {
+	for _, why := range l.lateGrants {
+		if errors.Is(why, errReleasing) {
+			n++
+		}
+	}
+	return n
+}
+
 // errReleasing marks a lease that was granted during Shutdown and is being released.
 var errReleasing = fmt.Errorf("it was granted during shutdown, and its release is in flight: %w", lease.ErrUnavailable)
 
 // releaseLate releases the late grant l, retrying until ctx ends, and reports whether that has succeeded.
 func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
-	h.noteLate(l, errReleasing)
+	h.setLateGrantError(l, errReleasing)
 	err := h.retryTransient(ctx, l.sendRelease)
-	h.noteLate(l, err)
+	h.setLateGrantError(l, err)
 	h.releaseEventually(l, err) // if the store was unreachable, keeps trying in the background, except in a shutdown
 	if err != nil {
 		h.log.Warn("cannot release a lease that was granted too late; "+
@@ -37,13 +47,14 @@ func (h *Holder) releaseLate(ctx context.Context, l *Lease) bool {
 	return err == nil
 }
 
-// noteLate sets the error that a Shutdown in progress reports for the late grant l. A nil error means that l has been
-// released, and is not reported.
-func (h *Holder) noteLate(l *Lease, why error) {
+// setLateGrantError sets the error that a Shutdown in progress reports for the late grant l. A nil error means that l
+// has been released, and is not reported.
+func (h *Holder) setLateGrantError(l *Lease, why error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.leftovers.lateGrants, l)
-	if why != nil && h.core.Draining() && !h.closed {
+	shutdownInProgress := h.core.Draining() && !h.closed
+	if why != nil && shutdownInProgress {
 		h.leftovers.lateGrants[l] = why
 	}
 }
@@ -62,16 +73,9 @@ func (h *Holder) noteUnresolved() {
 func (h *Holder) pendingAcquiresError(ctx context.Context) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	// Count the acquires that are in flight, or were canceled without a known outcome.
-	pending := h.activities.requests() + h.leftovers.unresolved
-
-	// An acquire that is releasing its late grant is still in flight. But Shutdown reports that lease separately, so do
-	// not count it twice.
-	for _, why := range h.leftovers.lateGrants {
-		if errors.Is(why, errReleasing) {
-			pending--
-		}
-	}
+	// Shutdown reports each late grant separately, so the acquire that is releasing it does not count here.
+	inFlight := h.activities.requests() - h.leftovers.releasesInFlight()
+	pending := inFlight + h.leftovers.unresolved
 	if pending <= 0 {
 		return nil
 	}

@@ -160,7 +160,7 @@ func (r *slotRace) tryEach(ctx context.Context) (l *Lease, err error) {
 	for _, q := range r.slots {
 		l, err = q.try(ctx)
 		if lease.CodeOf(err) != lease.CodeHeld {
-			return l, q.awaitUndone(ctx, err) // returns err, unless a cleanup settles an unknown outcome
+			return l, q.awaitDefiniteError(ctx, err)
 		}
 	}
 	return nil, err
@@ -179,18 +179,17 @@ func (r *slotRace) awaitAny(ctx context.Context) (*Lease, error) {
 			l, err := q.await(ctx)
 			leases[slot] = l
 			ended <- slot
-			// An interrupted wait may have been granted. Wait briefly for its cleanup, which can make err definite.
-			errs[slot] = q.awaitUndone(ctx, err)
+			errs[slot] = q.awaitDefiniteError(ctx, err) // an interrupted wait may have been granted
 		})
 	}
-	first := <-ended
+	firstToEnd := <-ended
 	cancel()
 	wg.Wait()
 
 	if winner := cmp.Or(leases...); winner != nil { // the only one that is not nil
 		return winner, nil
 	}
-	return nil, mostInformative(errs[first], errs)
+	return nil, mostInformative(errs[firstToEnd], errs)
 }
 
 // mostInformative chooses one of errs, the errors of all slots. first is that of the wait that ended first, and so

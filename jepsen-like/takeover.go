@@ -121,10 +121,10 @@ func (t *chaosRun) testService(ctx context.Context, sys system) error {
 func (t *chaosRun) retryTakeover(ctx context.Context, kind nemesis.Kind) error {
 	for range pauseAttempts {
 		released, err := t.forceTakeover(ctx, kind)
-		pauseTestedNothing := released && kind == nemesis.PauseOwner
 		if err != nil {
 			return err
 		}
+		pauseTestedNothing := released && kind == nemesis.PauseOwner
 		if !pauseTestedNothing {
 			return nil
 		}
@@ -135,7 +135,7 @@ func (t *chaosRun) retryTakeover(ctx context.Context, kind nemesis.Kind) error {
 // forceTakeover disables an owner until another instance uses its key, and then observes
 // both. It reports whether the owner released that key instead of losing it.
 func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (released bool, err error) {
-	owner, remaining, ok := t.findVictim(ctx)
+	owner, estimatedTTL, ok := t.findVictim(ctx)
 	if !ok {
 		return false, noTakeoverError(fmt.Sprintf("no instance reported a valid lease within %v (--recovery)",
 			t.recovery))
@@ -146,7 +146,7 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 		return false, err
 	}
 
-	limit := (takeoverTTLs*remaining + t.recovery).Round(time.Second)
+	limit := (takeoverTTLs*estimatedTTL + t.recovery).Round(time.Second)
 	takenOver := poll(ctx, limit, func() bool { return t.ledger.Owner(owner.Key).Holder != owner.Holder })
 	fault.Detail = fmt.Sprintf("%s, epoch %d", owner.Key, owner.Epoch)
 	err = heal()
@@ -163,37 +163,42 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 			owner.Key, owner.Holder, limit))
 	}
 
-	// Let both instances run. The checkers later judge what the former owner has written.
-	roundsBefore := t.ledger.Owner(owner.Key).Rounds
-	poll(ctx, observeTime+t.recovery, func() bool {
-		rounds := t.ledger.Owner(owner.Key).Rounds
-		reportsNoWrites := rounds == 0
-		enoughRounds := reportsNoWrites || rounds >= roundsBefore+observeRounds
-		return t.now() >= fault.Until+observeTime && enoughRounds
-	})
+	t.observeAfterTakeover(ctx, owner.Key, fault.Until)
 	return t.ledger.Released(owner.Grant), nil
 }
 
-// findVictim waits for an instance that reports a lease which the cluster confirms. remaining is the most time
-// that it has seen left on a lease, which serves as an estimate of the TTL.
-func (t *chaosRun) findVictim(ctx context.Context) (owner workload.Owner, remaining time.Duration, ok bool) {
-	// find makes one attempt, and updates the results owner and remaining.
+// observeAfterTakeover lets the former and the new owner of key run. The checkers later judge what the former owner has
+// written.
+func (t *chaosRun) observeAfterTakeover(ctx context.Context, key string, healedAt time.Duration) {
+	roundsBefore := t.ledger.Owner(key).Rounds
+	poll(ctx, observeTime+t.recovery, func() bool {
+		rounds := t.ledger.Owner(key).Rounds
+		reportsNoWrites := rounds == 0
+		enoughRounds := reportsNoWrites || rounds >= roundsBefore+observeRounds
+		return t.now() >= healedAt+observeTime && enoughRounds
+	})
+}
+
+// findVictim waits for an instance that reports a lease which the cluster confirms. estimatedTTL is the most time
+// that it has seen left on a lease.
+func (t *chaosRun) findVictim(ctx context.Context) (owner workload.Owner, estimatedTTL time.Duration, ok bool) {
+	// find makes one attempt, and updates the results owner and estimatedTTL.
 	find := func() bool {
 		ctx, cancel := context.WithTimeout(ctx, t.recovery)
 		defer cancel()
 		owner = t.ledger.Victim(workloadKey)
 		result, err := t.nodeClients[0].Store.Get(ctx, lease.GetRequest{Key: owner.Key})
-		remaining = max(remaining, result.Remaining)
+		estimatedTTL = max(estimatedTTL, result.Remaining)
 		confirmed := err == nil && result.Record.Epoch == owner.Epoch && result.Remaining > 0
 		return confirmed && !t.ledger.Released(owner.Grant)
 	}
 
 	ok = poll(ctx, t.recovery, find)
-	if !ok && remaining > 0 {
+	if !ok && estimatedTTL > 0 {
 		// Earlier faults may have left a grant that no instance knows of, and that must expire first.
-		ok = poll(ctx, remaining+t.recovery, find)
+		ok = poll(ctx, estimatedTTL+t.recovery, find)
 	}
-	return owner, remaining, ok
+	return owner, estimatedTTL, ok
 }
 
 // poll reports whether done returned true before the timeout and before ctx was done.

@@ -55,8 +55,10 @@ func (n *Node) join(ctx context.Context) error {
 			return err
 		}
 	}
-	n.deps.Logger.Info(logMessage, "cluster",
-		members.ClusterID(), "members", strings.Join(members.Members.Names(), ","), "max_keys", n.identity.Settings.MaxKeys)
+	n.deps.Logger.Info(logMessage,
+		"cluster", members.ClusterID(),
+		"members", strings.Join(members.Members.Names(), ","),
+		"max_keys", n.identity.Settings.MaxKeys)
 	if len(n.cfg.Cluster) > 0 {
 		n.warnIgnoredFlags(n.identity.Settings)
 	}
@@ -89,7 +91,8 @@ func (n *Node) bootstrapOrJoin(ctx context.Context) (peer.Membership, string, er
 	// Case 2: --cluster cannot create a cluster, for example because it does not list this node. The nodes that it
 	// lists may have a cluster already.
 	if err := n.cfg.validateInitialMembers(); err != nil {
-		if len(n.cfg.Cluster) == 1 && n.cfg.Cluster[0].ID == n.cfg.ID { // there is nobody to join
+		listsOnlyThisNode := len(n.cfg.Cluster) == 1 && n.cfg.Cluster[0].ID == n.cfg.ID
+		if listsOnlyThisNode { // there is nobody to join
 			return peer.Membership{}, "", err
 		}
 		n.deps.Logger.Warn("this node can join a cluster, but cannot initialize one", "reason", err)

@@ -6,6 +6,8 @@ import (
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/internal/rpc/peerpb"
+	"github.com/leasenode/leasenode/raftnet"
 )
 
 // defaultMonitorInterval is the default of [Deps.MonitorInterval].
@@ -41,26 +43,32 @@ func (n *Node) monitorLoop(self api.Config, metrics *metrics) {
 		if r == nil { // still starting, and not serving anyway
 			continue
 		}
-		// In a "tie", the digests differ at the log index tiedAt (0 if there is no tie), and no quorum shows who is
-		// right. This node may be the wrong one, so SetDisputed() stops it from proposing changes to leases. After
-		// tieRounds checks in a row, it also reports that it is not ready.
-		r.SetDisputed(digests.tiedAt)
-		n.disputed.Store(digests.tiedChecks >= tieRounds)
-
-		health := r.Health()
-		// health.Stalled is how long an operation, such as a log write, has made no progress. The node is not ready
-		// once that exceeds stallRounds intervals (5 s by default), plus the time that a commit normally takes.
-		blockedAfter := stallRounds*interval + health.CommitLatency
-		n.blocked.Store(health.Stalled > blockedAfter)
-
-		// The node is also not ready if it stays behind the most advanced member. progress.check() tracks that.
-		var highestApplied uint64
-		for _, s := range states {
-			highestApplied = max(highestApplied, s.GetAppliedIndex())
-		}
-		n.progress.check(highestApplied)
+		n.updateDispute(r, &digests)
+		n.updateBlocked(r.Health(), interval)
+		n.progress.check(highestAppliedIndex(states))
 		loggedProblem = n.logProblem(loggedProblem)
 	}
+}
+
+// updateDispute reacts to a "tie": the digests differ, and no quorum shows who is right. This node may be the wrong
+// one, so it proposes no changes to leases. If the tie lasts, the node also reports that it is not ready.
+func (n *Node) updateDispute(r *raftnet.Node, digests *digestChecker) {
+	r.SetDisputed(digests.tiedAt) // the log index of the tie, or 0 if there is none
+	tieHasLasted := digests.tiedChecks >= tieRounds
+	n.disputed.Store(tieHasLasted)
+}
+
+// updateBlocked makes the node not ready while an operation, such as a log write, hangs.
+func (n *Node) updateBlocked(health raftnet.Health, interval time.Duration) {
+	toleratedStall := stallRounds*interval + health.CommitLatency // 5 s by default, plus the usual time of a commit
+	n.blocked.Store(health.Stalled > toleratedStall)
+}
+
+func highestAppliedIndex(states []*peerpb.StateResponse) (highest uint64) {
+	for _, s := range states {
+		highest = max(highest, s.GetAppliedIndex())
+	}
+	return highest
 }
 
 // comparedMembers returns the members whose states are compared, which are the voters and this node.

@@ -18,48 +18,11 @@ import (
 // It runs before raft starts, so that a node can take "leasenode init", and report what it is waiting for. Until
 // then, the servers call a placeholder, which openConsensus later replaces in n.backend.
 func (n *Node) serve(context.Context) error {
-	placeholder := starting{
-		id:             n.cfg.ID,
-		identity:       n.identity,
-		port:           n.port,
-		initialMembers: n.cfg.Cluster,
-		joining:        n.joining,
-	}
-	n.backend.Store(&api.Backend{Consensus: placeholder, State: placeholder})
+	n.installPlaceholder()
 	n.progress.applied = n.appliedIndex
-	// self describes this node to all the servers.
-	self := api.Config{
-		ID:        n.cfg.ID,
-		APIAddr:   n.cfg.APIAddr,
-		Version:   n.cfg.Version,
-		TestClock: n.deps.TestClock,
-		Backend: func() api.Backend {
-			return *n.backend.Load()
-		},
-		Peers:           n.peers,
-		Logger:          n.deps.Logger.Named("api"),
-		Calls:           api.NewCallBudget(n.cfg.callBytes()),
-		Credentials:     insecure.NewCredentials(),
-		Trace:           n.tracer.Interceptor(),
-		LeaderChanged:   n.leaderChanged,
-		Condition:       n.condition,
-		Stalled:         func() bool { return n.blocked.Load() || n.progress.stalled() },
-		Limits:          n.deps.APILimits,
-		Watch:           n.deps.Watch,
-		Unauthenticated: n.unauthenticatedPorts(),
-	}
-	// With TLS, a client needs a certificate, unless the current policy also accepts tokens.
-	var certificateIsOptional func() bool
-	if n.cfg.Policy != "" {
-		control, err := n.openPolicy()
-		if err != nil {
-			return err
-		}
-		self.Access = control
-		certificateIsOptional = func() bool { return control.Policy().HasTokens() }
-	}
-	if n.certificates != nil {
-		self.Credentials = credentials.NewTLS(n.certificates.Server(certificateIsOptional, "h2"))
+	self := n.newAPIConfig()
+	if err := n.secureAPI(&self); err != nil {
+		return err
 	}
 	n.health = api.NewHealth(self)
 	metrics := newMetrics(n.deps.Logger)
@@ -90,6 +53,57 @@ func (n *Node) serve(context.Context) error {
 	n.health.Start()
 	n.wg.Go(func() { n.monitorLoop(self, metrics) })
 	n.serveMetrics(self)
+	return nil
+}
+
+func (n *Node) installPlaceholder() {
+	placeholder := starting{
+		id:             n.cfg.ID,
+		identity:       n.identity,
+		port:           n.port,
+		initialMembers: n.cfg.Cluster,
+		joining:        n.joining,
+	}
+	n.backend.Store(&api.Backend{Consensus: placeholder, State: placeholder})
+}
+
+// newAPIConfig describes this node to all the servers. The result has neither a policy nor TLS.
+func (n *Node) newAPIConfig() api.Config {
+	return api.Config{
+		ID:              n.cfg.ID,
+		APIAddr:         n.cfg.APIAddr,
+		Version:         n.cfg.Version,
+		TestClock:       n.deps.TestClock,
+		Backend:         func() api.Backend { return *n.backend.Load() },
+		Peers:           n.peers,
+		Logger:          n.deps.Logger.Named("api"),
+		Calls:           api.NewCallBudget(n.cfg.callBytes()),
+		Credentials:     insecure.NewCredentials(),
+		Trace:           n.tracer.Interceptor(),
+		LeaderChanged:   n.leaderChanged,
+		Condition:       n.condition,
+		Stalled:         func() bool { return n.blocked.Load() || n.progress.stalled() },
+		Limits:          n.deps.APILimits,
+		Watch:           n.deps.Watch,
+		Unauthenticated: n.unauthenticatedPorts(),
+	}
+}
+
+// secureAPI adds the access policy and TLS to self, if they are configured.
+func (n *Node) secureAPI(self *api.Config) error {
+	// With TLS, a client needs a certificate, unless the current policy also accepts tokens.
+	var certificateIsOptional func() bool
+	if n.cfg.Policy != "" {
+		control, err := n.openPolicy()
+		if err != nil {
+			return err
+		}
+		self.Access = control
+		certificateIsOptional = func() bool { return control.Policy().HasTokens() }
+	}
+	if n.certificates != nil {
+		self.Credentials = credentials.NewTLS(n.certificates.Server(certificateIsOptional, "h2"))
+	}
 	return nil
 }
 

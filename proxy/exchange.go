@@ -98,13 +98,17 @@ func (e *exchange) RoundTrip(r *http.Request) (*http.Response, error) {
 	fromHTTP1 := r.ProtoMajor == 1 // read it now, because sending r overwrites it
 	response, err := e.fetchResponse(r)
 	if fromHTTP1 && e.stillUploading() {
-		// The application has responded while the client is still uploading. In HTTP/1, net/http discards unread
-		// input when a response begins, unless full duplex is enabled. The application may never read the rest, so
-		// the client's connection cannot be reused.
-		_ = http.NewResponseController(e.w).EnableFullDuplex()
-		e.w.Header().Set("Connection", "close")
+		e.allowEarlyResponse()
 	}
 	return response, err
+}
+
+// allowEarlyResponse lets the application respond while an HTTP/1 client is still uploading. net/http would otherwise
+// discard the unread input when the response begins. The application may never read the rest, so the client's
+// connection cannot be reused.
+func (e *exchange) allowEarlyResponse() {
+	_ = http.NewResponseController(e.w).EnableFullDuplex()
+	e.w.Header().Set("Connection", "close")
 }
 
 // stillUploading reports whether the request's body is streamed, and has not been read to its end.
@@ -147,11 +151,7 @@ func (e *exchange) fetchResponse(r *http.Request) (*http.Response, error) {
 		return nil, notPlacedError{cause: err, message: classify(err).message}
 	}
 
-	// Even the header can acknowledge a write, so it waits until the application's commits so far are in the store. A
-	// barrier stands for those commits of one key. Meanwhile the body is read into a buffer.
-	commitBarriers := e.currentBarriers()
-	e.readAheadIfWaiting(commitBarriers)
-	if err := e.gate(commitBarriers); err != nil {
+	if err := e.gateHeader(); err != nil {
 		return nil, fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
 	}
 
@@ -161,6 +161,14 @@ func (e *exchange) fetchResponse(r *http.Request) (*http.Response, error) {
 		return nil, errUnknownKey
 	}
 	return response, nil
+}
+
+// gateHeader waits until the application's commits so far are in the store, because even the response's header can
+// acknowledge a write. Meanwhile the body is read into a buffer.
+func (e *exchange) gateHeader() error {
+	commitsSoFar := e.currentBarriers()
+	e.readAheadIfWaiting(commitsSoFar)
+	return e.gate(commitsSoFar)
 }
 
 func (e *exchange) setResponse(appResponse *http.Response) {

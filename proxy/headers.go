@@ -44,27 +44,41 @@ func (e *exchange) rewrite(r *httputil.ProxyRequest) {
 	r.Out.URL.RawQuery = r.In.URL.RawQuery
 	httponce.KeepRawPath(r.Out.URL)
 	r.Out.Trailer = nil
+	e.setForwardingHeaders(r)
+	e.removeUnsafeHeaders(r)
+}
 
-	// ReverseProxy has copied the client's headers to r.Out, except for the forwarding headers. Restore
-	// X-Forwarded-For, to which SetXForwarded appends the sender's address.
-	h := r.Out.Header
-	h["X-Forwarded-For"] = r.In.Header["X-Forwarded-For"]
-	r.SetXForwarded()
+// setForwardingHeaders sets Forwarded and the X-Forwarded headers, which ReverseProxy has not copied to r.Out.
+func (e *exchange) setForwardingHeaders(r *httputil.ProxyRequest) {
+	in, out := r.In.Header, r.Out.Header
+	forwardedFor, hasForwardedFor := in["X-Forwarded-For"]
+	out["X-Forwarded-For"] = forwardedFor
+	r.SetXForwarded() // appends the sender's address, and sets the host and the protocol
 
-	for name, values := range r.In.Header {
+	// If the sender is another replica's proxy, leave its address out again. The application then sees the same
+	// addresses whichever replica the client has reached.
+	if hasForwardedFor && requestOf(e.w).origin == fromPeer {
+		out["X-Forwarded-For"] = forwardedFor
+	}
+
+	// Keep what the load balancer has reported.
+	for _, name := range [...]string{"Forwarded", "X-Forwarded-Host", "X-Forwarded-Proto"} {
+		if values, ok := in[name]; ok {
+			out[name] = values
+		}
+	}
+}
+
+func (e *exchange) removeUnsafeHeaders(r *httputil.ProxyRequest) {
+	out := r.Out.Header
+	for name := range r.In.Header {
 		switch {
-		case name == "Forwarded", name == "X-Forwarded-Host", name == "X-Forwarded-Proto":
-			h[name] = values // keep what the load balancer has reported
-		case name == "X-Forwarded-For" && requestOf(e.w).origin == fromPeer:
-			// Another replica's proxy has forwarded the request, and has already appended the client's address. Undo
-			// SetXForwarded, so that the application sees the same addresses whichever replica the client has reached.
-			h[name] = values
-		case name == "Expect", isReserved(name), e.couldBeMisread(name, h):
-			delete(h, name)
+		case name == "Expect", isReserved(name), e.couldBeMisread(name, out):
+			delete(out, name)
 		case name == "Upgrade" && !isWebSocket(r.In):
 			// After an upgrade to HTTP/2, further requests on the connection would pass unchecked.
-			delete(h, name)
-			delete(h, "Connection")
+			delete(out, name)
+			delete(out, "Connection")
 		}
 	}
 }

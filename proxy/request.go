@@ -61,24 +61,30 @@ func requestOf(w http.ResponseWriter) *trackedRequest {
 	return requestOf(w.(interface{ Unwrap() http.ResponseWriter }).Unwrap())
 }
 
-// identify records whether r comes from another proxy, and whether it is a gRPC stream.
+// identify records who has sent r, and whether it may be a gRPC stream. owner is this replica's owner name.
+func (req *trackedRequest) identify(r *http.Request, owner string) {
+	req.origin = originOf(r, owner)
+
+	// The client of a stream is not slow just because it pauses between messages.
+	canStream := r.ProtoMajor == 2 || req.origin == fromPeer // proxies forward gRPC to each other in HTTP/1.1
+	unknownLength := r.ContentLength < 0
+	req.body.mayIdle = canStream && unknownLength && isGRPC(r.Header)
+}
+
+// originOf returns who has sent r to the replica with that owner name.
 //
 // A proxy that forwards a request adds a header, the "marker". It signs that with the receiver's owner name, which it
-// has read from the key's lease. Ordinary clients cannot read leases, so they cannot forge the marker. owner is this
-// replica's owner name.
-func (req *trackedRequest) identify(r *http.Request, owner string) {
-	marker, forwarded := hop.Read(r)
+// has read from the key's lease. Ordinary clients cannot read leases, so they cannot forge the marker.
+func originOf(r *http.Request, owner string) origin {
+	marker, hasMarker := hop.Read(r)
 	switch {
-	case !forwarded:
-		req.origin = fromClient
+	case !hasMarker:
+		return fromClient
 	case marker.IsFor(owner):
-		req.origin = fromPeer
+		return fromPeer
 	default:
-		req.origin = fromUnverifiedPeer
+		return fromUnverifiedPeer
 	}
-	// A gRPC call of unknown length may be a stream, whose client is not slow just because it pauses between messages.
-	canStream := r.ProtoMajor == 2 || req.origin == fromPeer // proxies forward gRPC to each other in HTTP/1.1
-	req.body.mayIdle = canStream && r.ContentLength < 0 && isGRPC(r.Header)
 }
 
 func (req *trackedRequest) noteSent(at time.Duration) { req.sentAt.Store(int64(at)) }

@@ -31,14 +31,11 @@ const minCloseTime = 4 * ondemand.MaxAddressAge
 // shutDown stops the proxy in four phases. If the application has already ended, it skips the waits. The error includes
 // that of the application's process, and says which keys could not be handed over.
 func (p *proxy) shutDown(inst *instance) error {
-	planned := !inst.ended() // false if the application has already crashed or hung
+	applicationHasFailed := inst.ended() // it has crashed or hung before the shutdown
 
 	// 1. Fail the readiness check, but keep serving.
 	p.enter(core.Leaving)
-	if !p.app.isGone() {
-		p.Log.Info("stopping; serving until load balancers have noticed", "shutdown_delay", p.ShutdownDelay)
-		await(p.app.present, time.After(p.ShutdownDelay)) // returns early if the application exits
-	}
+	p.awaitLoadBalancers()
 
 	// 2. Hand the keys to other replicas as their requests finish.
 	p.enter(core.Draining)
@@ -47,23 +44,24 @@ func (p *proxy) shutDown(inst *instance) error {
 	// 3. Close the connections that are still open. Release the leases, unless that must wait for the exit.
 	p.enter(core.Cutting)
 	p.cut(inst)
-	var report shutdownReport
-	if !p.state.load().CutsLast() {
-		report.releaseErr = inst.releaseBeforeExit()
+	var earlyReleaseErr error
+	if releasesAtExit := p.state.load().CutsLast(); !releasesAtExit {
+		earlyReleaseErr = inst.releaseBeforeExit()
 	}
-	report.unstoppedErr = inst.unstoppedKeys()
+	unstoppedErr := inst.unstoppedKeys()
 
 	// 4. Terminate the application. Its exit releases any keys that are left.
 	p.enter(core.Exiting)
 	exitErr := p.stopApplication()
 	<-inst.retirement.done // closed when the leases have been released, or left to expire
-	if !planned {
+	if applicationHasFailed {
 		p.closeServer(inst, 0) // a quick restart matters more than the requests that are being forwarded
 		return exitErr
 	}
 	p.closeServer(inst, inst.replica.DrainTimeLeft())
 
-	abandoned := report.abandoned(inst)
+	releaseErr := cmp.Or(earlyReleaseErr, inst.retirement.releaseErr) // before the exit, or after it
+	abandoned := errors.Join(unstoppedErr, inst.tally.lostKeys(), inst.tally.lostCommits(), releaseErr)
 	if abandoned == nil {
 		return exitErr
 	}
@@ -71,16 +69,12 @@ func (p *proxy) shutDown(inst *instance) error {
 	return errors.Join(exitErr, fmt.Errorf("incomplete shutdown: %v", abandoned))
 }
 
-// shutdownReport has what went wrong before the application was told to exit.
-type shutdownReport struct {
-	releaseErr   error // the leases could not be released
-	unstoppedErr error // the application crashed or hung while it had keys
-}
-
-// abandoned returns everything that a finished shutdown has failed to hand over, or nil.
-func (r shutdownReport) abandoned(inst *instance) error {
-	releaseErr := cmp.Or(r.releaseErr, inst.retirement.releaseErr) // before the exit, or after it
-	return errors.Join(r.unstoppedErr, inst.tally.lostKeys(), inst.tally.lostCommits(), releaseErr)
+// awaitLoadBalancers waits for the shutdown delay, or until the application exits.
+func (p *proxy) awaitLoadBalancers() {
+	if !p.app.isGone() {
+		p.Log.Info("stopping; serving until load balancers have noticed", "shutdown_delay", p.ShutdownDelay)
+		await(p.app.present, time.After(p.ShutdownDelay))
+	}
 }
 
 // unstoppedKeys returns an error if the application has ended while it still had keys.
@@ -103,10 +97,10 @@ func (p *proxy) drain(inst *instance) {
 	}
 	p.Log.Info("handing over the keys", "keys", inst.tally.open(), "drain_timeout", p.DrainTimeout)
 	if state := p.state.load(); state.CutsLast() {
-		// HandOver moves only the keys that need no cut. It keeps serving those with a long request or a stream, and
-		// those that keep selects: a WebSocket has just closed, so the application may still be saving them.
-		keep := func(t *tenant) bool { return state.MayBeSaving(t.cuts.latest()) }
-		_ = inst.replica.HandOver(inst.alive, keep)
+		// HandOver moves only the keys that need no cut, and keeps serving those with a long request or a stream. It
+		// also keeps a key whose WebSocket has just closed, because the application may still be saving that key.
+		mayBeSaving := func(t *tenant) bool { return state.MayBeSaving(t.cuts.latest()) }
+		_ = inst.replica.HandOver(inst.alive, mayBeSaving)
 	} else {
 		_ = inst.replica.Drain(inst.alive) // moves all keys, and cuts the requests that outlast the drain timeout
 	}

@@ -107,27 +107,30 @@ func (u *upstream) reuseLoop(ctx context.Context, check *http.Request) {
 func (u *upstream) keepsAlive(ctx context.Context, check *http.Request) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	conn, status := u.openTest(ctx, check)
-	if status == testFailed {
+	conn, usualStatus := u.openTest(ctx, check)
+	if usualStatus == testFailed {
 		return false
 	}
+	return conn.staysOpenWhenIdle() && conn.discardsUnreadBody(check, usualStatus)
+}
 
-	// The idle connection must stay open and silent, so this read must time out.
-	_ = conn.SetDeadline(time.Now().Add(keepAliveTestTime))
-	_, err := conn.reader.Peek(1)
-	if !errors.Is(err, os.ErrDeadlineExceeded) {
-		return false
-	}
+// staysOpenWhenIdle reports whether the server neither closes c nor sends anything, so that a read times out.
+func (c testConn) staysOpenWhenIdle() bool {
+	_ = c.SetDeadline(time.Now().Add(keepAliveTestTime))
+	_, err := c.reader.Peek(1)
+	return errors.Is(err, os.ErrDeadlineExceeded)
+}
 
-	// If the server does not discard this body, it becomes the start of the next request line. That makes
-	// the next check malformed, and changes its status.
+// discardsUnreadBody sends the health check with a body, and then without one. If the server does not discard the body,
+// that becomes the start of the second request, which is then malformed, and gets another status than usual.
+func (c testConn) discardsUnreadBody(check *http.Request, usualStatus int) bool {
 	withBody, _ := http.NewRequest(check.Method, check.URL.String(), strings.NewReader("{ } "))
 	withBody.Header.Set("User-Agent", check.UserAgent())
 	withBody.Header.Set("Content-Type", "application/json")
-	if conn.statusOf(withBody) == testFailed {
+	if c.statusOf(withBody) == testFailed {
 		return false
 	}
-	return conn.statusOf(check) == status
+	return c.statusOf(check) == usualStatus
 }
 
 // toleratesIdle reports whether the server responds to the health check while it has idle connections. If each of

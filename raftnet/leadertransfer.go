@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 )
 
@@ -74,16 +75,19 @@ func (f *failedTransfers) isRecent(id string) bool {
 //
 // The errors wrap neither [lease.ErrUnavailable] nor [lease.ErrOutcomeUnknown]. The caller adds the one that is true of
 // its own request.
-func (t *leaderTransfer) transferTo(ctx context.Context, id raft.ServerID) (err error) {
+func (t *leaderTransfer) transferTo(ctx context.Context, id raft.ServerID) error {
 	if id == "" {
 		return errors.New("no other voter can take over leadership")
 	}
-	defer func() {
-		if err != nil {
-			t.failures.record(string(id))
-		}
-	}()
+	err := t.runSteps(ctx, id)
+	if err != nil {
+		t.failures.record(string(id))
+	}
+	return err
+}
 
+// runSteps takes the three steps of a transfer to the voter id.
+func (t *leaderTransfer) runSteps(ctx context.Context, id raft.ServerID) error {
 	name := peer.NodeName(string(id))
 	t.proposer.pause()
 	defer t.proposer.resume()
@@ -93,18 +97,17 @@ func (t *leaderTransfer) transferTo(ctx context.Context, id raft.ServerID) (err 
 
 	ctx, cancel := context.WithTimeout(ctx, t.monitor.handoverTimeout())
 	defer cancel()
-	// matched is the last log index that the voter has stored, and Elected is whether this node still leads.
-	caughtUpOrDeposed := func() bool { return t.matched(id) >= t.raft.LastIndex() || !t.Elected() }
+	caughtUpOrDeposed := func() bool { return t.hasWholeLog(id) || t.isDeposed() }
 	if err := t.awaitVoter(ctx, id, caughtUpOrDeposed); err != nil {
 		return fmt.Errorf("cannot transfer leadership to %q: it did not catch up (%w)", name, err)
 	}
-	if !t.Elected() {
+	if t.isDeposed() {
 		// Another node may lead by now, and a further election would depose it.
 		return fmt.Errorf("lost leadership before the transfer to %q", name)
 	}
 
-	err = t.requestCampaign(ctx, id)
-	if errors.Is(err, errCallsClosed) {
+	err := t.requestCampaign(ctx, id)
+	if errors.Is(err, errCallsClosed) { // this node is closing, and has sent nothing
 		return fmt.Errorf("cannot transfer leadership to %q: %w", name, err)
 	}
 	if err != nil {
@@ -113,6 +116,12 @@ func (t *leaderTransfer) transferTo(ctx context.Context, id raft.ServerID) (err 
 	t.cfg.Logger.Info("transferred leadership", "to", name)
 	return nil
 }
+
+func (t *leaderTransfer) hasWholeLog(id raft.ServerID) bool {
+	return t.matched(id) >= t.raft.LastIndex()
+}
+
+func (t *leaderTransfer) isDeposed() bool { return !t.Elected() }
 
 // finishEntries waits until the entries in flight have ended or this node is deposed. It returns false if that
 // takes too long.
@@ -125,7 +134,7 @@ func (t *leaderTransfer) finishEntries(ctx context.Context) bool {
 	return t.pollUntil(ctx, transferPoll, func() bool {
 		_, writing := t.monitor.writes.running() // not every entry comes from the proposer
 		finished := t.proposer.idle() && !writing
-		return finished || !t.Elected()
+		return finished || t.isDeposed()
 	})
 }
 
@@ -152,32 +161,27 @@ func (t *leaderTransfer) requestCampaign(ctx context.Context, id raft.ServerID) 
 	if err := <-result; err != nil {
 		return err
 	}
-	return t.awaitVoter(ctx, id, func() bool { return !t.Elected() })
+	return t.awaitVoter(ctx, id, t.isDeposed)
 }
 
 // awaitVoter waits until done holds. It fails if ctx ends, or if the voter stops responding to pings.
 func (t *leaderTransfer) awaitVoter(ctx context.Context, id raft.ServerID, done func() bool) error {
 	began := time.Now()
-	silent := func() bool {
+	for !done() {
 		// A voter that has just started counts as unresponsive until its next ping, so give it some time first.
-		if time.Since(began) < t.cfg.Tuning.MinSilence {
-			return false
+		hadTimeToRespond := time.Since(began) >= t.cfg.Tuning.MinSilence
+		if hadTimeToRespond && !t.monitor.detector.Peers()[string(id)].Responsive {
+			return errors.New("no response to pings")
 		}
-		return !t.monitor.detector.Peers()[string(id)].Responsive
+		select {
+		case <-ctx.Done():
+			return errors.New("timed out")
+		case <-t.ctx.Done():
+			return errors.New("timed out")
+		case <-wakeup.Next(transferPoll):
+		}
 	}
-	err := errors.New("timed out") // the result, unless one of the cases below ends the wait
-	t.pollUntil(ctx, transferPoll, func() bool {
-		switch {
-		case done():
-			err = nil
-		case silent():
-			err = errors.New("no response to pings")
-		default:
-			return false
-		}
-		return true
-	})
-	return err
+	return nil
 }
 
 // resign transfers the leadership if this node is the leader and not the only

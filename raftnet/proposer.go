@@ -109,25 +109,30 @@ func (p *proposer) run() {
 // proposeDue proposes entries until it has to wait.
 func (p *proposer) proposeDue() {
 	for {
-		due, timer := p.batcher.due()
-		switch {
-		case !due:
-			p.lingerEnded = timer
+		due, lingerEnded := p.batcher.due()
+		if !due {
+			p.lingerEnded = lingerEnded
 			return
-		case p.raft.State() != raft.Leader:
-			p.queue.failAll(p.notLeader())
-			p.batcher.failCarryOver(p.notLeader())
+		}
+		if p.raft.State() != raft.Leader {
+			p.failWaitingItems()
 			return
-		case p.openedTerm() == nil: // a new leader must first commit the entry that opens its term
+		}
+		if p.openedTerm() == nil { // a new leader must first commit the entry that opens its term
 			wakeup.Signal(p.reopenTerm)
 			return
 		}
-
 		if !p.mayPipeline() {
 			return
 		}
 		p.proposeEntry()
 	}
+}
+
+// failWaitingItems fails all items that have not been proposed, because this node is not the leader.
+func (p *proposer) failWaitingItems() {
+	p.queue.failAll(p.notLeader())
+	p.batcher.failCarryOver(p.notLeader())
 }
 
 // pause stops new entries for a leadership transfer, until resume is called. Requests are still queued. Pauses can

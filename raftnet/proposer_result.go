@@ -50,19 +50,31 @@ func (p *proposer) awaitEntry(number uint64, items []*item, future raft.ApplyFut
 // It also informs the wait queues, in which clients wait for held keys. They cache the record of each such key, to know
 // when it becomes free.
 func (p *proposer) finishApplied(number uint64, items []*item, outcomes []lease.Outcome) {
-	next := 0 // the index in outcomes
 	for i, it := range items {
 		if it.isTick() {
 			it.finish(lease.Outcome{})
 			continue
 		}
+		outcome := outcomes[0]
+		outcomes = outcomes[1:]
+
+		// If a release has handed its key straight to a waiter, report only that grant. If the key looked free in
+		// between, the wait queues would waste a log entry on an acquire for the next waiter.
 		hasWaiters := p.waits.counts.total.Load() > 0
-		if hasWaiters && !handsOver(items[i:], outcomes[next:]) {
-			p.waits.updateRecord(number, it.mutation, outcomes[next])
+		if hasWaiters && !beginsWithHandoff(items[i+1:], outcomes) {
+			p.waits.updateRecord(number, it.mutation, outcome)
 		}
-		it.finish(outcomes[next])
-		next++
+		it.finish(outcome)
 	}
+}
+
+// beginsWithHandoff reports whether the first of items has granted a waiter the key that the item before it released.
+func beginsWithHandoff(items []*item, outcomes []lease.Outcome) bool {
+	if len(items) == 0 {
+		return false
+	}
+	followsRelease := items[0].cause == causeRelease || items[0].cause == causeNamed
+	return followsRelease && outcomes[0].Err == nil
 }
 
 // classifyError returns [lease.ErrUnavailable] if the entry will never be applied, and [lease.ErrOutcomeUnknown]
@@ -77,23 +89,11 @@ func classifyError(err error, future raft.ApplyFuture) error {
 	return fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, err)
 }
 
-// recordCost learns from an applied entry, whose commit has lasted for took. It adjusts the size limit of the next
-// entries. It also updates the load estimate, by which an overloaded leader rejects new leases.
-func (p *proposer) recordCost(items []*item, took time.Duration) {
-	p.timings.commits.record(took)
+// recordCost learns from an applied entry. It adjusts the size limit of the next entries. It also updates the load
+// estimate, by which an overloaded leader rejects new leases.
+func (p *proposer) recordCost(items []*item, commitTime time.Duration) {
+	p.timings.commits.record(commitTime)
 	cost := p.adaptEntries(len(items))
-	commitLatency := max(took, p.timings.commits.recent().Median())
+	commitLatency := max(commitTime, p.timings.commits.recent().Median())
 	p.load.record(items, cost.fill(), commitLatency)
-}
-
-// handsOver reports whether items[0] is a release, and items[1] has granted its key straight to a waiter.
-//
-// The wait queues are not told of such a release, only of the grant. If the key looked free in between,
-// [waitQueues.run] would waste a log entry on an acquire for the next waiter.
-func handsOver(items []*item, outcomes []lease.Outcome) bool {
-	if len(items) < 2 {
-		return false
-	}
-	followsRelease := items[1].cause == causeRelease || items[1].cause == causeNamed
-	return followsRelease && outcomes[1].Err == nil
 }

@@ -134,7 +134,7 @@ func TestUndeliveredGrantIsReleasedBeforeLaterAcquires(t *testing.T) {
 	w := &waiter{delivery: grantDelivery{missed: &lease.Record{Key: "k", Owner: "o", Epoch: 1}}}
 	w.queue = &waitQueue{key: "k", waiters: map[waiterName]*waiter{{}: w}}
 	_ = qs.proposals.add(callOf(normalLane("a"), 1, 20)) // its flow has the next turn
-	qs.forgetIfDoneLocked(w)
+	qs.deleteIfDoneLocked(w)
 	later := callOf(normalLane("a"), 1, 20)
 	_ = qs.proposals.add(later)
 	if items := qs.proposals.takeBatch(fsm.MaxEntryBytes); len(items) != 3 || items[2].call != later {
@@ -156,7 +156,7 @@ func TestOvertakenAcquireKeepsItsWaitersGrant(t *testing.T) {
 	w.queue = &waitQueue{key: "k", waiters: map[waiterName]*waiter{w.name: w}}
 	qs.keys["k"] = w.queue
 	qs.takeBatch(fsm.MaxEntryBytes)
-	qs.forgetIfDoneLocked(w)
+	qs.deleteIfDoneLocked(w)
 	if qs.proposals.length() != 0 {
 		t.Error("a grant is released although a caller is about to learn of it")
 	}

@@ -61,53 +61,55 @@ func (r *readIndex) confirm(ctx context.Context) error {
 	}
 }
 
-// barrierRecheck is how often a round rechecks leadership while no responses arrive.
-const barrierRecheck = 50 * time.Millisecond
+// leadershipRecheck is how often a round rechecks leadership while no responses arrive.
+const leadershipRecheck = 50 * time.Millisecond
 
 // run performs one round after another while reads wait.
 func (r *readIndex) run() {
-	prompt := make(chan struct{}, 1)
-	r.wg.Go(func() { r.heartbeatLoop(prompt) })
+	heartbeatsDue := make(chan struct{}, 1)
+	r.wg.Go(func() { r.heartbeatLoop(heartbeatsDue) })
 	for {
 		select {
 		case <-r.ctx.Done():
 			return
 		case <-r.wake:
 		}
-		taken := r.takeAll()
-		if len(taken) == 0 {
+		reads := r.takeAll()
+		if len(reads) == 0 {
 			continue
 		}
-		err := r.runBarrier(prompt)
-		for _, done := range taken {
+		err := r.runRound(heartbeatsDue)
+		for _, done := range reads {
 			done <- err
 		}
 		wakeup.Signal(r.wake) // for reads that were added meanwhile
 	}
 }
 
-// runBarrier performs one round:
+// runRound returns nil once a quorum has confirmed that this node is the leader:
 //
 //  1. It sets a "barrier", which marks the requests that raft has sent so far.
-//  2. It signals prompt, so that heartbeatLoop makes raft send new requests.
-//  3. It returns nil once a quorum has responded to requests that were sent after the barrier.
-func (r *readIndex) runBarrier(prompt chan struct{}) error {
-	timer := time.NewTicker(barrierRecheck)
-	defer timer.Stop()
+//  2. It signals heartbeatsDue, so that heartbeatLoop makes raft send new requests.
+//  3. It waits until a quorum has responded to requests that were sent after the barrier.
+//
+// If this node is elected again meanwhile, the round starts over in the new term.
+func (r *readIndex) runRound(heartbeatsDue chan struct{}) error {
+	recheck := time.NewTicker(leadershipRecheck)
+	defer recheck.Stop()
 	var barrier raftcompat.ReadBarrier
 	for {
 		if r.raft.State() != raft.Leader {
 			return r.notLeader()
 		}
-		l := r.openedTerm()
+		leading := r.openedTerm()
 		switch {
-		case l == nil:
-			// A new leader serves nothing until the first entry of its term is applied. Ask leadershipLoop to commit
-			// that entry. It signals r.wake afterward.
+		case leading == nil:
+			// A new leader serves nothing until it has "opened" its term by applying a first entry. Ask leadershipLoop
+			// to commit that entry. It signals r.wake afterward.
 			wakeup.Signal(r.reopenTerm)
-		case l.term != barrier.Term: // first pass or new term: only later responses count
-			barrier = r.raft.Acks.Barrier(l.term)
-			wakeup.Signal(prompt)
+		case barrier.Term != leading.term: // there is no barrier for this term yet
+			barrier = r.raft.Acks.Barrier(leading.term)
+			wakeup.Signal(heartbeatsDue)
 			continue
 		case r.raft.Acks.Confirmed(barrier, raft.ServerID(r.cfg.ID), r.voters()):
 			r.cfg.Metrics.confirmed()
@@ -119,20 +121,21 @@ func (r *readIndex) runBarrier(prompt chan struct{}) error {
 			return r.notLeader()
 		case <-r.raft.Acks.Responded():
 		case <-r.wake:
-		case <-timer.C:
+		case <-recheck.C:
 		}
 	}
 }
 
-// heartbeatLoop makes raft send heartbeats whenever prompt is signaled. It calls VerifyLeader for that, but
-// ignores the result, which also counts responses to older requests (RW03). Only one call is pending at a time,
-// because raft's heartbeats block when they cannot deliver their result.
-func (r *readIndex) heartbeatLoop(prompt <-chan struct{}) {
+// heartbeatLoop makes raft send heartbeats whenever due is signaled.
+//
+// It calls VerifyLeader for that, but ignores the result, which also counts responses to older requests (RW03). Only
+// one call is pending at a time, because raft's heartbeats block when they cannot deliver their result.
+func (r *readIndex) heartbeatLoop(due <-chan struct{}) {
 	for {
 		select {
 		case <-r.ctx.Done():
 			return
-		case <-prompt:
+		case <-due:
 		}
 		if len(r.Members()) > 1 {
 			_ = r.await(r.ctx, r.raft.VerifyLeader())

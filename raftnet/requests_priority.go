@@ -13,39 +13,38 @@ import (
 // classify gives c priority if it keeps leases alive, so that other work cannot delay it until the leases expire. Any
 // other call keeps the normal priority.
 //
-// For admission control, which measures the load of such calls, it also sets:
-//
-//   - c.ttl, the TTL of what c renews, by which a delay is judged
-//   - c.sessionCost, a fixed cost for an operation on a session, in units of one renewal
+// Admission control measures the load of such calls, so classify also sets their TTL, by which a delay is judged, and
+// the fixed cost of an operation on a session, in units of one renewal of a lease.
 func (n *Node) classify(c *call, mutations []lease.Mutation) {
 	c.arrived = flow.Arrival(c.ctx)
-	last := mutations[len(mutations)-1]
-	allOthersAre := func(op lease.Op) bool {
-		return !slices.ContainsFunc(mutations[:len(mutations)-1], func(m lease.Mutation) bool { return m.Op != op })
-	}
+	others, last := mutations[:len(mutations)-1], mutations[len(mutations)-1]
 	switch {
-	case last.Op == lease.OpRenew && allOthersAre(lease.OpRenew):
+	case allHaveOp(mutations, lease.OpRenew):
 		c.priority = priorityRenewal
 		c.ttl = last.TTL
-	case last.Op == lease.OpOpenSession && len(mutations) == 1:
+	case last.Op == lease.OpOpenSession && len(others) == 0:
 		c.priority = priorityRenewal
 		c.sessionCost = openCost
 		c.ttl = last.TTL
-	case last.Op == lease.OpDetach && allOthersAre(lease.OpDetach):
-		// These calls are part of a session's renewal. The leader first removes ("detaches") the keys from the session
-		// that the holder is no longer permitted to use.
+	case allHaveOp(mutations, lease.OpDetach):
+		// The renewal of a session waits for this call: the leader first detaches the keys that the holder is no
+		// longer permitted to use.
 		c.priority = priorityRenewal
 		c.sessionCost = 1
-	case last.Op == lease.OpRenewSession && allOthersAre(lease.OpRelease):
+	case last.Op == lease.OpRenewSession && allHaveOp(others, lease.OpRelease):
 		// A holder can send releases along with the renewal of its session.
 		s, known := n.cfg.FSM.Session(last.Session)
 		c.priority = priorityRenewal
 		c.sessionCost = 1
 		c.ttl = s.TTL
-		if known && len(mutations) == 1 && n.onSchedule(s) {
+		if known && len(others) == 0 && n.mayLinger(s) {
 			c.lingerUntil = c.arrived.Add(min(s.TTL/sessionLingerShare, maxSessionLinger))
 		}
 	}
+}
+
+func allHaveOp(mutations []lease.Mutation, op lease.Op) bool {
+	return !slices.ContainsFunc(mutations, func(m lease.Mutation) bool { return m.Op != op })
 }
 
 // A log entry costs far more than one renewal in it. So the renewal of a session can "linger": it waits in the queue
@@ -57,24 +56,29 @@ const (
 	maxSessionLinger = 400 * time.Millisecond
 )
 
-// onSchedule reports whether a renewal of s that arrives now can afford to linger. That depends on the time since the
+// mayLinger reports whether a renewal of s that arrives now can afford to linger. That depends on the time since the
 // previous renewal. With a TTL of 8 s:
 //
 //	up to 1 s    no: it may be a retry after a lost response, so the holder has less time left than s shows
 //	1 s to 4 s   yes
 //	from 4 s     no: the holder's deadline is too close
-func (n *Node) onSchedule(s lease.Session) bool {
-	l := n.openedTerm()
-	if l == nil {
-		return false
+func (n *Node) mayLinger(s lease.Session) bool {
+	elapsed, known := n.timeSinceRenewal(s)
+	return known && elapsed > s.TTL/8 && elapsed < s.TTL/2
+}
+
+// timeSinceRenewal returns how long ago s was renewed. That is known only if the renewal was in the current term:
+// during an election, the cluster clock stops while the holder's clock runs on.
+func (n *Node) timeSinceRenewal(s lease.Session) (elapsed time.Duration, known bool) {
+	term := n.openedTerm()
+	if term == nil {
+		return 0, false
 	}
-	// During an election, the cluster clock stops while the holder's clock runs on. So the time since the
-	// previous renewal is known only if that came after l.base, the start of this term.
-	renewedInThisTerm := s.Until.Sub(l.base) > s.TTL
+	renewedInThisTerm := s.Until.Sub(term.base) > s.TTL // base is the cluster clock at the start of the term
 	if !renewedInThisTerm {
-		return false
+		return 0, false
 	}
-	now := l.reading(n.cfg.Clock.Monotonic()) // on the cluster clock
-	sinceRenewal := s.TTL - s.Until.Sub(now)
-	return sinceRenewal > s.TTL/8 && sinceRenewal < s.TTL/2
+	clusterNow := term.reading(n.cfg.Clock.Monotonic())
+	remaining := s.Until.Sub(clusterNow)
+	return s.TTL - remaining, true
 }

@@ -92,9 +92,8 @@ func (r *retirer) retireByAge(settings fsm.Settings) error {
 	return nil
 }
 
-// admitScan decides whether q may scan keyCount keys in this round. A scan examines held keys too, so it is mostly
-// wasted while few are free. Each call therefore earns credit in proportion to the free keys, and the scan is postponed
-// until the credit covers keyCount.
+// admitScan decides whether q may scan keyCount keys in this round. While few keys are free, a scan is mostly wasted,
+// so the [scanThrottle] skips rounds.
 func (r *retirer) admitScan(q query.Idle, keyCount int) bool {
 	freeKeys := int(r.cfg.FSM.Keys()) - r.cfg.FSM.EventLog().Held()
 	r.throttle.earn(q, freeKeys)

@@ -9,9 +9,8 @@ import (
 
 // This file tells [admission] when to reject new leases, so that the leader can still renew the existing ones.
 //
-// The "load" is the share of the leader's capacity that renewals use. It is a moving average, to which each applied log
-// entry adds its weight (how long it kept the leader busy) times its fill (how full it was). If the renewals' lateness
-// is higher than the fill, it counts instead. saturation_entry.go has these formulas.
+// The "load" is the share of the leader's capacity that renewals use. It is a moving average. Each applied log entry
+// adds more to it the longer it kept the leader busy, and the fuller or later it was; see saturation_entry.go.
 //
 // The "saturation" is the recent peak of the load, divided by the limit. New leases are rejected from 1 on:
 //
@@ -57,13 +56,13 @@ type renewalLoad struct {
 }
 
 func newRenewalLoad(limits Limits) *renewalLoad {
+	// The average holds about one loadWindow of charges. Session renewals at SessionRate must add up to the limit.
+	sessionsPerWindow := float64(limits.SessionRate) * loadWindow.Seconds()
 	return &renewalLoad{
-		limit:     limits.RenewalLoad,
-		current:   flowLoads{window: loadWindow, flows: map[string]float64{}},
-		recurring: flowLoads{window: peakWindow, flows: map[string]float64{}},
-		// At r session renewals per second, the average settles at r × loadWindow × perSession. Choose perSession so
-		// that this equals the limit when r is SessionRate.
-		perSession: limits.RenewalLoad / (float64(limits.SessionRate) * loadWindow.Seconds()),
+		limit:      limits.RenewalLoad,
+		current:    flowLoads{window: loadWindow, flows: map[string]float64{}},
+		recurring:  flowLoads{window: peakWindow, flows: map[string]float64{}},
+		perSession: limits.RenewalLoad / sessionsPerWindow,
 	}
 }
 
@@ -80,26 +79,26 @@ func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) 
 	now := time.Now()
 	l.updateLocked(now)
 
-	// Divide the entry's weight among its items. totalCost counts all of them, in units of one renewal.
 	weight := entryWeight(renewals, entryTimes{applied: now, previous: l.applied, commit: commit})
 	l.applied = now
-	lateLimit := l.lateLimitLocked(weight)
 	entry := entryLoad{
-		renewalWeight: weight / float64(totalCost),
+		renewalWeight: weight / float64(totalCost), // totalCost counts all items, in units of one renewal
 		fill:          fill,
 		perSession:    l.perSession,
 	}
 
 	// Charge each client for its renewals. A group has renewals from one call.
+	maxLateness := l.maxLatenessLocked(weight)
 	var worst worstLateness
 	for group, count := range renewals {
-		late := min(lateLimit, group.lateness(now, commit))
-		worst.include(group.kind, late)
-		l.addLocked(flow.Of(group.ctx), entry.renewalCharge(group, count, late))
+		lateness := min(maxLateness, group.lateness(now, commit))
+		worst.include(group.kind, lateness)
+		charge := entry.renewalCharge(group, count, lateness)
+		l.addLocked(flow.Of(group.ctx), charge)
 	}
 
-	// While any renewal is late, also charge for the acquires, which compete with the renewals.
-	if worst.all > 0 {
+	anyRenewalIsLate := worst.all > 0
+	if anyRenewalIsLate { // the acquires compete with the renewals, so they are charged too
 		l.chargeAcquiresLocked(items, entry.acquireCharge(worst))
 	}
 }
@@ -119,10 +118,11 @@ func (l *renewalLoad) addLocked(flowName string, charge loadCharge) {
 	}
 }
 
-// lateLimitLocked returns the highest lateness that counts for an entry of that weight. Under light load, one very
+// maxLatenessLocked returns the highest lateness that counts for an entry of that weight. Under light load, one very
 // late entry points to a hiccup, such as a paused process, rather than to overload.
-func (l *renewalLoad) lateLimitLocked(weight float64) float64 {
-	if l.peakLocked() < l.limit/2 {
+func (l *renewalLoad) maxLatenessLocked(weight float64) float64 {
+	isLightLoad := l.peakLocked() < l.limit/2
+	if isLightLoad {
 		return hiccupLateLimit(weight)
 	}
 	return maxLate

@@ -38,14 +38,18 @@ func loadKindOf(m *lease.Mutation, outcome lease.Outcome) loadKind {
 		return loadNone
 	case m.Op == lease.OpAcquire:
 		return loadAcquire
-	case m.Op == lease.OpRenew && m.Session != 0 && outcome.Result.Record.Session == m.Session:
-		// The renewal has asked to attach its lease to m.Session, and the resulting record shows that it is attached.
+	case m.Op == lease.OpRenew && hasAttached(m, outcome):
 		return loadAttachment
 	case m.Op == lease.OpRenew, m.Op == lease.OpOpenSession, m.Op == lease.OpRenewSession:
 		return loadRecurring
 	default:
 		return loadNone
 	}
+}
+
+// hasAttached reports whether the renewal m has asked to attach its lease to a session, and has succeeded.
+func hasAttached(m *lease.Mutation, outcome lease.Outcome) bool {
+	return m.Session != 0 && outcome.Result.Record.Session == m.Session
 }
 
 // renewalGroup identifies the renewals in an entry that have the same kind and the same [call], which is one caller's

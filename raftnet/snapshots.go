@@ -23,43 +23,61 @@ type snapshotter struct {
 	peers func() map[string]failover.Peer
 }
 
-// run takes a snapshot whenever the log has grown by a certain number of bytes since the last one. raft then truncates
-// the log. raft's own trigger is not used, because it counts entries, and an entry can have 512 KiB (RW06 in
-// docs/internals/raft-workarounds.md).
-//
-// The number of bytes grows with the size of the latest snapshot, so that a large state is not rewritten whenever the
-// log grows a little (D. Ongaro, "Consensus: Bridging Theory and Practice", section 5.1.3).
+// run takes a snapshot whenever the log has grown by [snapshotter.growthLimit] since the last one. raft's own trigger
+// is not used, because it counts entries, and an entry can have 512 KiB (RW06 in docs/internals/raft-workarounds.md).
 func (s *snapshotter) run() {
 	for {
-		wait := s.cfg.Tuning.SnapshotInterval
-		grown := s.raft.Log.Grown() // signals when the log reaches the size set with NotifyAt
 		if s.newestIsMissing() {
 			s.raft.MarkSnapshotLost()
 		}
-		if s.due() {
-			err := s.raft.TakeSnapshot(s.setTrailingLogs)
-			if err == nil {
-				continue
+		if !s.due() {
+			if running := s.awaitGrowth(); !running {
+				return
 			}
-			if errors.Is(err, raft.ErrNothingNewToSnapshot) {
-				wait = min(wait, applyWait)
-			} else if s.ctx.Err() == nil {
-				s.cfg.Logger.Warn("snapshot failed; the log grows until one succeeds", "error", err)
-			}
-			grown = nil // wait before the next attempt, however much the log grows
-		} else {
-			// Ask the log to wake the select below when it has grown enough for the next snapshot.
-			s.raft.Log.NotifyAt(s.raft.SnapshotIndex(), s.scaleToSnapshot(s.cfg.Tuning.SnapshotBytes))
+			continue
 		}
-
-		select {
-		case <-s.ctx.Done():
-			return
-		case <-time.After(wait):
-		case <-grown:
+		if err := s.raft.TakeSnapshot(s.setTrailingLogs); err != nil {
+			if running := s.awaitRetry(err); !running {
+				return
+			}
 		}
 	}
 }
+
+// awaitGrowth waits until the log has grown enough for the next snapshot, but at most for SnapshotInterval. It returns
+// false if the node stops.
+func (s *snapshotter) awaitGrowth() bool {
+	s.raft.Log.NotifyAt(s.raft.SnapshotIndex(), s.growthLimit())
+	select {
+	case <-s.ctx.Done():
+		return false
+	case <-time.After(s.cfg.Tuning.SnapshotInterval):
+	case <-s.raft.Log.Grown():
+	}
+	return true
+}
+
+// awaitRetry waits after a snapshot has failed with err, however much the log grows. It returns false if the node
+// stops.
+func (s *snapshotter) awaitRetry(err error) bool {
+	delay := s.cfg.Tuning.SnapshotInterval
+	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
+		delay = min(delay, applyWait)
+	} else if s.ctx.Err() == nil {
+		s.cfg.Logger.Warn("snapshot failed; the log grows until one succeeds", "error", err)
+	}
+	select {
+	case <-s.ctx.Done():
+		return false
+	case <-time.After(delay):
+		return true
+	}
+}
+
+// growthLimit returns by how many bytes the log may grow between two snapshots. It rises with the size of the newest
+// snapshot, so that a large state is not rewritten whenever the log grows a little (D. Ongaro, "Consensus: Bridging
+// Theory and Practice", section 5.1.3).
+func (s *snapshotter) growthLimit() uint64 { return s.scaleToSnapshot(s.cfg.Tuning.SnapshotBytes) }
 
 // newestIsMissing reports whether raft relies on a snapshot that the store no longer has, which shows as a size of 0.
 // Marking it as lost makes a new one due.
@@ -71,7 +89,7 @@ func (s *snapshotter) newestIsMissing() bool {
 // due reports whether a snapshot is needed: the newest one is unusable, or the log has grown enough since.
 func (s *snapshotter) due() bool {
 	bytes, _ := s.raft.Log.After(s.raft.SnapshotIndex())
-	return s.raft.SnapshotLost() || bytes >= s.scaleToSnapshot(s.cfg.Tuning.SnapshotBytes)
+	return s.raft.SnapshotLost() || bytes >= s.growthLimit()
 }
 
 // setTrailingLogs sets how many entries raft leaves in the log after the next snapshot, for
@@ -94,16 +112,20 @@ const catchUpFactor = 4
 //
 // A follower that is receiving a snapshot falls behind by what is written in the meantime. If those entries
 // were deleted, it would need another snapshot, and might never catch up. So a leader keeps a longer tail while
-// a responsive member lags by more than the usual tail. s.matched is the last entry that the member has.
+// a responsive member lags by more than the usual tail.
 func (s *snapshotter) trailingEntries() uint64 {
-	bytes := s.scaleToSnapshot(s.cfg.Tuning.TrailingBytes)
-	usual := s.raft.Log.Tail(bytes)
+	usualBytes := s.scaleToSnapshot(s.cfg.Tuning.TrailingBytes)
+	usualEntries := s.raft.Log.Tail(usualBytes)
 	for id, p := range s.peers() {
-		if s.Elected() && p.Responsive && s.matched(raft.ServerID(id))+usual < s.raft.LastIndex() {
-			return s.raft.Log.Tail(catchUpFactor * bytes)
+		if s.Elected() && p.Responsive && s.lagsByMoreThan(raft.ServerID(id), usualEntries) {
+			return s.raft.Log.Tail(catchUpFactor * usualBytes)
 		}
 	}
-	return usual
+	return usualEntries
+}
+
+func (s *snapshotter) lagsByMoreThan(member raft.ServerID, entries uint64) bool {
+	return s.matched(member)+entries < s.raft.LastIndex()
 }
 
 // scaleToSnapshot returns limit, or LogRatio times the size of the newest snapshot if that is more.

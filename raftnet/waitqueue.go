@@ -16,15 +16,15 @@ import (
 // waitQueues holds the per-key wait queues for one term. They exist only in the leader's memory.
 // When it loses leadership they are dropped, and the waiters rejoin at the next leader.
 //
-// A waiter is one attempt to acquire a key, identified by its owner and request ID. Its client sends a
-// series of polls, which are calls of [Node.Wait]. To "try" a waiter means to put the acquire of one of its
-// polls into a log entry. The state machine decides, as for any other acquire.
+// A waiter is one attempt to acquire a key, identified by its owner and request ID. Its client sends a series of polls,
+// which are calls of [Node.Wait]. The queues only choose when to propose a poll's acquire. The state machine decides
+// whether to grant it, as for any other acquire.
 //
 // For example, while A holds a key:
 //
-//  1. B's first poll arrives. B joins the line, and is tried once. The key is held, so the poll stays open.
+//  1. B's first poll arrives. B joins the line, and its acquire is proposed. The key is held, so the poll stays open.
 //  2. B's second poll replaces the first, which returns "held". That needs no log entry.
-//  3. A releases the key. [waitQueues.plan] puts B's acquire behind the release, in the same entry.
+//  3. A releases the key. [waitQueues.plan], which arranges each log entry, puts B's acquire right behind the release.
 //  4. The entry is applied. B's second poll returns the grant, and B leaves the line.
 type waitQueues struct {
 	proposals *proposalQueue
@@ -52,14 +52,16 @@ type waitQueue struct {
 	key     string
 	order   []*waiter              // the line: the waiters that have a position, the longest-waiting first
 	waiters map[waiterName]*waiter // all waiters, including those that are leaving
-	// record is the latest known record of the key, taken from the outcome of a log entry. Outcomes can be handled
-	// out of order, so recordEntryNumber has the proposer's number for that entry, to recognize an older one.
-	record            lease.Record
+
+	record lease.Record // the latest known record of the key, taken from the outcome of a log entry
+	// recordEntryNumber is the proposer's number for that entry. Outcomes can be handled out of order, and an older one
+	// must not replace record.
 	recordEntryNumber uint64
-	// expiring means that the first waiter is being tried because the lease has ended.
-	expiring  bool
-	deadline  lease.Instant // when to try the first waiter, or noDeadline
-	scheduled deadlineEntry // in deadlines
+
+	// These fields give the key to the first waiter when its lease expires; see waitqueue_expiry.go.
+	deadline         lease.Instant // the end of the lease, or noDeadline
+	scheduled        deadlineEntry // in waitQueues.deadlines
+	expiryInProgress bool          // the deadline has passed, and the first waiter's acquire has no outcome yet
 }
 
 // hasRecord reports whether any record of the key is known yet.
@@ -79,13 +81,13 @@ type waiter struct {
 
 	// inLine means that it has a position in queue.order.
 	inLine bool
-	// proposed means that the waiter's first acquire has passed through the proposal queue. Until then,
-	// [waitQueues.plan] does not try the waiter, because the acquires that plan inserts jump that queue:
+	// firstAcquirePlanned means that the waiter's first acquire has passed through the proposal queue. Until then,
+	// [waitQueues.plan] inserts no acquire for the waiter, because an inserted acquire jumps that queue:
 	//
 	//  1. A client misses the response with its grant, so the leader queues a release of that lease.
 	//  2. The client polls again, and becomes a new waiter.
 	//  3. If its acquire overtook the release, it would return a lease that is about to end.
-	proposed bool
+	firstAcquirePlanned bool
 	// polls are the pending polls, the most recently sent first. A poll replaces those that were sent before it, so
 	// there are several only if they arrive out of order.
 	polls    []*poll
@@ -145,11 +147,11 @@ func (qs *waitQueues) dropLocked(w *waiter, err error) {
 	w.inLine = false
 	w.queue = nil
 	for _, p := range slices.Clone(w.polls) {
-		withdrawn := qs.withdrawLocked(p) // false if its acquire is already in a log entry
-		if withdrawn {
-			qs.respondLocked(p, lease.Outcome{Err: err})
-		} else {
+		qs.withdrawLocked(p)
+		if p.hasAcquireInFlight() {
 			p.state = pollClosing // it completes when its acquire has an outcome
+		} else {
+			qs.respondLocked(p, lease.Outcome{Err: err})
 		}
 	}
 }
@@ -181,8 +183,8 @@ func (qs *waitQueues) join(ctx context.Context, request lease.Poll) (*poll, erro
 		waited:   request.Waited,
 		done:     make(chan struct{}),
 	}
-	qs.addPollLocked(p)        // replaces the older polls
-	qs.tryNextLocked(w)        // queues an acquire, if the waiter needs one now
+	qs.addPollLocked(p) // replaces the older polls
+	qs.queueAcquireIfNeededLocked(w)
 	qs.scheduleLocked(w.queue) // sets the deadline for the expiry of the current lease
 	w.parkIfIdle()
 	return p, nil
@@ -199,15 +201,15 @@ func (w *waiter) parkIfIdle() {
 }
 
 // waiterForLocked returns the waiter to which a poll belongs, and creates it if necessary. flowName names the client.
-// A new waiter's position depends on how long it has already waited, for example at a previous leader.
 func (qs *waitQueues) waiterForLocked(flowName string, request lease.Poll) (*waiter, error) {
 	m := request.Mutation
 	q := qs.keys[m.Key]
 	name := waiterName{m.Owner, m.RequestID}
 	if q != nil && q.waiters[name] != nil {
 		w := q.waiters[name]
-		if !w.inLine && !w.granted { // it had left the line, and joins again
-			w.since = qs.now() - request.Waited
+		leftWithoutGrant := !w.inLine && !w.granted
+		if leftWithoutGrant {
+			w.since = qs.waitingSince(request)
 			qs.joinLineLocked(w)
 		}
 		return w, nil
@@ -222,16 +224,22 @@ func (qs *waitQueues) waiterForLocked(flowName string, request lease.Poll) (*wai
 	}
 
 	qs.lastWaiterNumber++
-	w := &waiter{queue: q, name: name, flow: flowName, since: qs.now() - request.Waited, number: qs.lastWaiterNumber}
+	w := &waiter{queue: q, name: name, flow: flowName, since: qs.waitingSince(request), number: qs.lastWaiterNumber}
 	q.waiters[name] = w
 	qs.counts.add(flowName)
 	qs.joinLineLocked(w)
 	return w, nil
 }
 
-// forgetIfDoneLocked deletes w if it has no position, poll or acquire left. If w was granted the key but its client
+// waitingSince returns when the client of a poll began to wait, which decides its position. The time that it has waited
+// elsewhere counts, for example at a previous leader.
+func (qs *waitQueues) waitingSince(request lease.Poll) time.Duration {
+	return qs.now() - request.Waited
+}
+
+// deleteIfDoneLocked deletes w if it has no position, poll or acquire left. If w was granted the key but its client
 // never received the grant, the lease is released, because nobody would use it.
-func (qs *waitQueues) forgetIfDoneLocked(w *waiter) {
+func (qs *waitQueues) deleteIfDoneLocked(w *waiter) {
 	q := w.queue
 	active := w.inLine || len(w.polls) > 0 || w.inFlight > 0
 	if w.isDropped() || active {

@@ -12,38 +12,39 @@ import (
 //
 //   - The usual way: when the key becomes free, [waitQueues.plan] inserts an acquire for the first waiter in line
 //     directly into the entry. See newAcquireLocked.
-//   - Through the proposal queue, like any other mutation. See tryNextLocked. Such an acquire can be withdrawn until it
-//     is "packed" into an entry.
+//   - Through the proposal queue, like any other mutation. See queueAcquireIfNeededLocked. Such an acquire can be
+//     withdrawn until it is "packed" into an entry.
 //
 // Either way, the acquire is "in flight" until it has an outcome.
 
-// tryNextLocked queues an acquire for the newest poll of w, if w is one of the waiters that [waitQueues.plan] ignores:
+// queueAcquireIfNeededLocked queues an acquire for the newest poll of w. That is needed only for the waiters that
+// [waitQueues.plan] ignores:
 //
 //   - A new waiter, whose first acquire has not been proposed yet.
 //   - A waiter that has left the line, for example because an earlier poll was granted.
 //
 // If the proposal queue rejects the acquire, that poll fails, and the next newest poll is tried.
-func (qs *waitQueues) tryNextLocked(w *waiter) {
+func (qs *waitQueues) queueAcquireIfNeededLocked(w *waiter) {
 	for !w.isDropped() {
 		p := w.newestPoll()
-		handledByPlan := w.proposed && w.inLine
-		if p == nil || p.inFlight > 0 || handledByPlan {
+		handledByPlan := w.firstAcquirePlanned && w.inLine
+		if p == nil || p.hasAcquireInFlight() || handledByPlan {
 			return
 		}
-		err := qs.proposeLocked(p)
+		err := qs.queueAcquireLocked(p)
 		if err == nil {
 			return
 		}
 		qs.respondLocked(p, lease.Outcome{Err: err})
 		if len(w.polls) == 0 {
 			qs.leaveLineLocked(w)
-			qs.forgetIfDoneLocked(w)
+			qs.deleteIfDoneLocked(w)
 		}
 	}
 }
 
-// proposeLocked adds the acquire of p to the proposal queue.
-func (qs *waitQueues) proposeLocked(p *poll) error {
+// queueAcquireLocked adds the acquire of p to the proposal queue.
+func (qs *waitQueues) queueAcquireLocked(p *poll) error {
 	c := newCall(p.ctx, [][]byte{p.body})
 	c.lingerUntil = p.waiter.lingerDeadline()
 	c.items[0].kind = itemWaiterAcquire
@@ -68,8 +69,9 @@ const maxLinger = 10 * time.Millisecond
 // only checks whether its request ID already has a grant, for example from a previous leader.
 func (w *waiter) lingerDeadline() time.Time {
 	first := w.queue.firstPoll(anyOwner)
-	isNew := !w.proposed
-	if isNew && first != nil && w.compare(first.waiter) >= 0 { // w is not ahead of the first waiter
+	isNew := !w.firstAcquirePlanned
+	isBehind := first != nil && w.compare(first.waiter) >= 0
+	if isNew && isBehind {
 		return time.Now().Add(maxLinger)
 	}
 	return time.Time{}
@@ -91,15 +93,15 @@ func (qs *waitQueues) newAcquireLocked(p *poll, cause grantCause) *item {
 	return it
 }
 
-// withdrawLocked drops the queued acquire of p, unless it is already packed. It reports whether p has no acquire in
-// flight, and can therefore be completed.
-func (qs *waitQueues) withdrawLocked(p *poll) bool {
-	if p.queuedItem != nil {
-		if withdrawn := p.queuedItem.state.CompareAndSwap(waiting, dropped); withdrawn {
-			p.acquireEnded()
-		}
+// withdrawLocked drops the queued acquire of p, unless it is already packed.
+func (qs *waitQueues) withdrawLocked(p *poll) {
+	if p.queuedItem == nil {
+		return
 	}
-	return p.inFlight == 0
+	withdrawn := p.queuedItem.state.CompareAndSwap(waiting, dropped)
+	if withdrawn {
+		p.acquireEnded()
+	}
 }
 
 func (p *poll) acquireBegan() {

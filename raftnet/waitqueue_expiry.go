@@ -17,17 +17,12 @@ import (
 //  2. scheduleLocked sets q.deadline to the end of that lease. The heap qs.deadlines orders the queues by deadline.
 //  3. At the deadline, run adds a placeholder, the "expiry marker", to the proposal queue.
 //  4. When the marker's turn comes, the proposer replaces it with an acquire for the first waiter that has an open
-//     poll. This is called "trying" the waiter.
-//
-// From step 3 until the acquire has an outcome, q.expiring is set, and q has no deadline.
+//     poll.
 
-// scheduleLocked updates the deadline of q: the end of the lease, or none if there is no waiter to try. If that is now
-// the earliest deadline, it wakes [waitQueues.run], which may be sleeping until a later one.
+// scheduleLocked updates the deadline of q. If that is now the earliest deadline, it wakes [waitQueues.run], which may
+// be sleeping until a later one.
 func (qs *waitQueues) scheduleLocked(q *waitQueue) {
-	deadline := q.record.LeaseUntil
-	if !qs.needsDeadlineLocked(q) {
-		deadline = noDeadline
-	}
+	deadline := qs.deadlineForLocked(q)
 	if deadline == q.deadline {
 		return
 	}
@@ -37,13 +32,18 @@ func (qs *waitQueues) scheduleLocked(q *waitQueue) {
 	}
 }
 
-// needsDeadlineLocked reports whether q has a waiter to try at the end of a known lease.
-func (qs *waitQueues) needsDeadlineLocked(q *waitQueue) bool {
-	if q.expiring || !q.hasRecord() {
-		return false
+// deadlineForLocked returns the end of the lease for which q waits, or noDeadline if there is nothing to do then.
+func (qs *waitQueues) deadlineForLocked(q *waitQueue) lease.Instant {
+	switch {
+	case q.expiryInProgress, !q.hasRecord():
+		return noDeadline
+	case qs.keys[q.key] != q: // q was dropped: its last waiter has left, or the leadership has ended
+		return noDeadline
+	case q.firstPoll(anyOwner) == nil: // no waiter can take the key now
+		return noDeadline
+	default:
+		return q.record.LeaseUntil
 	}
-	dropped := qs.keys[q.key] != q // its last waiter has left, or the leadership has ended
-	return !dropped && q.firstPoll(anyOwner) != nil
 }
 
 // waitRecheck is the longest time between two checks of the deadlines while there are waiters:
@@ -54,8 +54,7 @@ const waitRecheck = 100 * time.Millisecond
 // once, and holding qs.mu for all of them would block the proposer.
 const expiryBatch = 256
 
-// run tries the first waiter of a key when its lease expires, and removes waiters that have
-// stopped polling.
+// run handles the leases that expire, and removes the waiters that have stopped polling.
 func (qs *waitQueues) run() {
 	for {
 		var again <-chan time.Time
@@ -91,7 +90,7 @@ func (qs *waitQueues) removeAbsentLocked() {
 	for w, until := range qs.absent {
 		if qs.now() >= until {
 			qs.leaveLineLocked(w)
-			qs.forgetIfDoneLocked(w)
+			qs.deleteIfDoneLocked(w)
 		}
 	}
 }
@@ -121,9 +120,9 @@ func (qs *waitQueues) markExpiredLocked(now lease.Instant) time.Duration {
 	return waitRecheck
 }
 
-// beginExpiryLocked queues the expiry marker of q, and takes q off the heap. The proposal queue has limits for each
-// client ("flow"), so the marker is queued in the name of the first waiter's client.
+// beginExpiryLocked queues the expiry marker of q, and takes q off the heap until the marker has an outcome.
 func (qs *waitQueues) beginExpiryLocked(q *waitQueue) error {
+	// The proposal queue has limits for each client ("flow"). The marker counts for the first waiter's client.
 	ctx := qs.nodeCtx
 	if p := q.firstPoll(anyOwner); p != nil {
 		ctx = flow.With(ctx, p.waiter.flow)
@@ -131,14 +130,14 @@ func (qs *waitQueues) beginExpiryLocked(q *waitQueue) error {
 	if err := qs.proposals.add(newExpiryMarker(ctx, q.key)); err != nil {
 		return err
 	}
-	q.expiring = true
+	q.expiryInProgress = true
 	qs.setDeadlineLocked(q, noDeadline)
 	return nil
 }
 
-// cancelExpiryLocked makes q watch for the expiry again, after its marker has found no waiter to try.
+// cancelExpiryLocked makes q watch for the expiry again, after its marker was dropped without an acquire.
 func (qs *waitQueues) cancelExpiryLocked(q *waitQueue) {
-	q.expiring = false
+	q.expiryInProgress = false
 	qs.scheduleLocked(q)
 }
 

@@ -133,32 +133,37 @@ func (pl planner) appendExpiry(planned []*item, key string) []*item {
 	if q == nil {
 		return planned
 	}
-	if !pl.tried[key] {
-		if first := q.firstPoll(anyOwner); first != nil {
-			acquire := pl.queues.newAcquireLocked(first, causeExpiry)
-			acquire.replacesMarker = true
-			pl.tried[key] = true
-			return append(planned, acquire)
-		}
+	first := pl.untriedWaiter(q)
+	if first == nil {
+		pl.queues.cancelExpiryLocked(q) // q watches for the expiry again
+		return planned
 	}
 
-	// A waiter was tried already, or none can be tried now. Drop the marker, and let q watch for the expiry again.
-	pl.queues.cancelExpiryLocked(q)
-	return planned
+	acquire := pl.queues.newAcquireLocked(first, causeExpiry)
+	acquire.replacesMarker = true
+	pl.tried[key] = true
+	return append(planned, acquire)
+}
+
+// untriedWaiter returns the poll of the first waiter in q. It returns nil if this plan has tried a waiter for that key
+// already, or if none can be tried now.
+func (pl planner) untriedWaiter(q *waitQueue) *poll {
+	if pl.tried[q.key] {
+		return nil
+	}
+	return q.firstPoll(anyOwner)
 }
 
 // appendAcquire appends an acquire. The first waiter goes ahead of it, in case the lease has just expired.
 func (pl planner) appendAcquire(planned []*item, acquire *item) []*item {
 	q := pl.queues.keys[acquire.mutation.Key]
 	if acquire.kind == itemWaiterAcquire {
-		acquire.poll.waiter.proposed = true // firstPoll skips a new waiter until its own acquire has been planned
+		acquire.poll.waiter.firstAcquirePlanned = true // firstPoll skips a new waiter until its own acquire has been planned
 	}
-	if !pl.tried[q.key] {
-		if first := q.firstPoll(anyOwner); first != nil && !acquire.belongsTo(first.waiter) {
-			planned = append(planned, pl.queues.newAcquireLocked(first, causeExpiry))
-		}
-		pl.tried[q.key] = true
+	if first := pl.untriedWaiter(q); first != nil && !acquire.belongsTo(first.waiter) {
+		planned = append(planned, pl.queues.newAcquireLocked(first, causeExpiry))
 	}
+	pl.tried[q.key] = true
 	return append(planned, acquire)
 }
 

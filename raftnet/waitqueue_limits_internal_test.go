@@ -40,7 +40,7 @@ func TestWaiterLimitsPerFlow(t *testing.T) {
 	// A waiter that leaves frees its place.
 	w := qs.keys["c0"].order[0]
 	qs.leaveLineLocked(w)
-	qs.forgetIfDoneLocked(w)
+	qs.deleteIfDoneLocked(w)
 	fill("c", 3, 3)
 
 	// The end of the leadership frees all places.

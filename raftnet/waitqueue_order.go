@@ -54,7 +54,7 @@ const anyOwner = ""
 func (q *waitQueue) firstPoll(owner string) *poll {
 	for _, w := range q.order {
 		otherOwner := owner != anyOwner && w.name.owner != owner
-		if !w.proposed || otherOwner {
+		if !w.firstAcquirePlanned || otherOwner {
 			continue
 		}
 		if p := w.newestPoll(); p != nil {

@@ -27,10 +27,9 @@ func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
 	p := it.poll
 	w := p.waiter
 	p.acquireEnded()
-	if it.replacesMarker && !w.isDropped() {
-		// The leader proposed this acquire because the key's lease had expired, and stopped watching for an expiry
-		// meanwhile. Let scheduleLocked, below, watch again.
-		w.queue.expiring = false
+	wasProposedAtExpiry := it.replacesMarker
+	if wasProposedAtExpiry && !w.isDropped() { // all waiters are dropped when this node loses the leadership
+		w.queue.expiryInProgress = false
 	}
 
 	var held *lease.HeldError
@@ -39,25 +38,37 @@ func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
 		qs.deliverGrantLocked(it, outcome)
 	case p.state == pollCompleted: // the poll has its response already
 	case errors.As(outcome.Err, &held):
-		// A poll that has to end responds only after its last acquire, because any of them may still be granted.
-		hasToEnd := p.state == pollClosing || !w.inLine // pollClosing: it has timed out, or a newer poll replaces it
-		if p.inFlight == 0 && hasToEnd {
-			qs.respondLocked(p, qs.heldOutcomeLocked(w))
-		}
+		qs.handleStillHeldLocked(p)
 	default:
-		qs.respondLocked(p, outcome)
-		code := lease.CodeOf(outcome.Err)
-		transient := code == lease.CodeUnavailable || code == lease.CodeOutcomeUnknown
-		if !transient { // otherwise the client's retry keeps the position
-			qs.leaveLineLocked(w)
-		}
+		qs.handleFailureLocked(p, outcome)
 	}
 
-	if !w.isDropped() { // all waiters are dropped when this node loses the leadership
+	if !w.isDropped() {
 		qs.scheduleLocked(w.queue) // updates the timer for the expiry of the key's lease
 	}
 	qs.settleLocked(w) // queues an acquire for another poll if needed, or deletes a waiter that is done
 	w.parkIfIdle()     // a poll that only waits does not count toward the server's limit of concurrent requests
+}
+
+// handleStillHeldLocked handles an acquire that has found the key held.
+func (qs *waitQueues) handleStillHeldLocked(p *poll) {
+	if p.hasAcquireInFlight() { // another acquire of p may still be granted
+		return
+	}
+	timedOutOrReplaced := p.state == pollClosing
+	if timedOutOrReplaced || !p.waiter.inLine {
+		qs.respondLocked(p, qs.heldOutcomeLocked(p.waiter))
+	}
+}
+
+// handleFailureLocked handles an acquire that has failed for any other reason.
+func (qs *waitQueues) handleFailureLocked(p *poll, outcome lease.Outcome) {
+	qs.respondLocked(p, outcome)
+	code := lease.CodeOf(outcome.Err)
+	transient := code == lease.CodeUnavailable || code == lease.CodeOutcomeUnknown
+	if !transient { // otherwise the client's retry keeps the position
+		qs.leaveLineLocked(p.waiter)
+	}
 }
 
 // deliverGrantLocked handles a successful acquire.
@@ -75,7 +86,8 @@ func (qs *waitQueues) deliverGrantLocked(it *item, outcome lease.Outcome) {
 	isNewLease := outcome.Result.Changed // false for a retry that has found the lease of an earlier poll
 	switch {
 	case callerIsWaiting:
-		if isNewLease && it.isInserted() { // count handoffs, but not a key that was free when the waiter arrived
+		isHandoff := isNewLease && it.isInserted() // as opposed to a key that was free when the waiter arrived
+		if isHandoff {
 			qs.metrics.grantedToWaiter(it.cause)
 		}
 		qs.respondLocked(p, outcome)

@@ -18,8 +18,8 @@ import (
 // "newest". It replaces the older ones, and gets the key. A false value cannot affect safety.
 //
 // To give a waiter the key, the leader proposes an acquire for its poll. That acquire is "in flight" until it has an
-// outcome, and may be granted. So a poll cannot respond "held" while it has an acquire in flight. withdrawLocked tries
-// to take the acquire back, which is possible until it is in a log entry, and reports whether none remains in flight.
+// outcome, and may be granted. So a poll cannot respond "held" while it has an acquire in flight. An acquire can be
+// withdrawn, but only until it is in a log entry.
 
 type pollState uint8
 
@@ -43,12 +43,14 @@ type poll struct {
 	maxWait  time.Duration  // how long this poll may stay open
 	waited   time.Duration  // how long the waiter had waited when the poll was sent
 	inFlight int            // how many of its acquires have no outcome yet; each release of the key can add one
-	// queuedItem is the item that [waitQueues.proposeLocked] queued for this poll; nil if there was none.
+	// queuedItem is the item that [waitQueues.queueAcquireLocked] queued for this poll; nil if there was none.
 	queuedItem *item
 	state      pollState
 	outcome    lease.Outcome // set before done is closed
 	done       chan struct{}
 }
+
+func (p *poll) hasAcquireInFlight() bool { return p.inFlight != 0 }
 
 // maxPolls limits the pending polls of one waiter. There are several only if polls are reordered
 // or a client reuses a request ID. The newest poll is never rejected.
@@ -91,16 +93,14 @@ func (qs *waitQueues) addPollLocked(p *poll) {
 	}
 }
 
-// replaceLocked ends a poll that a newer one has replaced. If the poll is idle, with no acquire in flight, it gets the
-// response "held" now. Otherwise it waits for the outcome of its acquire.
+// replaceLocked ends a poll that a newer one has replaced. The poll responds "held" now, unless it must wait for the
+// outcome of its acquire.
 func (qs *waitQueues) replaceLocked(old *poll) {
-	idle := old.inFlight == 0
-	// Try to withdraw the acquire, but only if the key's record is cached. A "held" response must include that record.
-	// Without a cached one, the poll needs the outcome of its acquire to get it.
-	if !idle && old.waiter.queue.hasRecord() {
-		idle = qs.withdrawLocked(old) // fails if an acquire is in a log entry already
+	// A "held" response must include the key's record. If none is cached, let the acquire run, to get one.
+	if old.hasAcquireInFlight() && old.waiter.queue.hasRecord() {
+		qs.withdrawLocked(old)
 	}
-	if !idle {
+	if old.hasAcquireInFlight() {
 		old.state = pollClosing
 		return
 	}
@@ -152,14 +152,15 @@ func (qs *waitQueues) heldOutcomeLocked(w *waiter) lease.Outcome {
 func (qs *waitQueues) pollExpired(p *poll) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	switch {
-	case p.state == pollCompleted:
-	case p.inFlight == 0:
-		qs.respondLocked(p, qs.heldOutcomeLocked(p.waiter))
-		qs.forgetIfDoneLocked(p.waiter) // deletes the waiter if it has no position, poll or acquire left
-	default:
-		p.state = pollClosing
+	if p.state == pollCompleted {
+		return
 	}
+	if p.hasAcquireInFlight() {
+		p.state = pollClosing
+		return
+	}
+	qs.respondLocked(p, qs.heldOutcomeLocked(p.waiter))
+	qs.deleteIfDoneLocked(p.waiter)
 }
 
 // pollCanceled completes p after its call is canceled, and returns its outcome. The waiter leaves
@@ -171,17 +172,16 @@ func (qs *waitQueues) pollCanceled(p *poll, cause error) lease.Outcome {
 		return p.outcome
 	}
 
-	// The outcome is unknown if an acquire remains in flight. If none does, the poll has certainly had no effect.
-	err := lease.ErrOutcomeUnknown
-	withdrawn := qs.withdrawLocked(p)
-	if withdrawn {
-		err = lease.ErrUnavailable
+	qs.withdrawLocked(p)
+	err := lease.ErrUnavailable // the poll has certainly had no effect
+	if p.hasAcquireInFlight() {
+		err = lease.ErrOutcomeUnknown
 	}
 
 	w := p.waiter
-	last := len(w.polls) == 1 && w.polls[0] == p
+	isOnlyPoll := len(w.polls) == 1 && w.polls[0] == p
 	qs.respondLocked(p, lease.Outcome{Err: fmt.Errorf("%w: %w", err, cause)})
-	if last {
+	if isOnlyPoll {
 		qs.leaveLineLocked(w)
 	}
 
@@ -189,9 +189,8 @@ func (qs *waitQueues) pollCanceled(p *poll, cause error) lease.Outcome {
 	return p.outcome
 }
 
-// settleLocked must be called after a poll or an acquire of w has ended. It queues an acquire if another poll of w now
-// needs one, and deletes w if it has no position, poll or acquire left.
+// settleLocked must be called after a poll or an acquire of w has ended.
 func (qs *waitQueues) settleLocked(w *waiter) {
-	qs.tryNextLocked(w)
-	qs.forgetIfDoneLocked(w)
+	qs.queueAcquireIfNeededLocked(w)
+	qs.deleteIfDoneLocked(w)
 }

@@ -33,26 +33,30 @@ func newBench(c clusterClient, plan benchPlan) *bench {
 // measure acquires the keys that op needs, and then measures op.
 func (b *bench) measure(ctx context.Context, op string) (*measurement, error) {
 	workload := load{clients: b.plan.clients, duration: b.plan.duration, count: b.plan.count, maxSilence: b.plan.timeout}
-	if op == "acquire" {
+	switch op {
+	case "acquire":
 		workload.request = func(ctx context.Context, _ int) error {
 			_, err := b.acquire(ctx)
 			return err
 		}
 		return workload.run(ctx), nil
+	case "release":
+		// A lease can be released only once, so each request needs a key, and the load ends when they are used up.
+		keys := max(b.plan.keys, b.plan.count)
+		if workload.count == 0 {
+			workload.count = keys
+		}
+		return b.measureOnLeases(ctx, op, workload, keys)
+	default:
+		return b.measureOnLeases(ctx, op, workload, b.plan.keys)
 	}
+}
 
-	// The other operations need existing leases. Renew and get cycle through them. But a lease can be released
-	// only once, so release needs a key for each request, and ends when the keys are used up.
-	keys := b.plan.keys
-	if op == "release" {
-		keys = max(keys, b.plan.count)
-	}
+// measureOnLeases acquires that many keys, and then runs the workload, whose requests cycle through their leases.
+func (b *bench) measureOnLeases(ctx context.Context, op string, workload load, keys int) (*measurement, error) {
 	leases, err := b.prepare(ctx, keys)
 	if err != nil {
 		return nil, err
-	}
-	if op == "release" && (workload.count == 0 || workload.count > keys) {
-		workload.count = keys
 	}
 	workload.request = func(ctx context.Context, i int) error { return b.use(ctx, op, leases[i%keys]) }
 	return workload.run(ctx), nil

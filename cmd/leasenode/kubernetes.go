@@ -87,7 +87,7 @@ func (a *app) joinCluster(ctx context.Context, c clusterClient, node client.Memb
 	case slices.ContainsFunc(cluster.Pending, func(m client.Member) bool { return m.ID == node.ID }):
 		// MemberReplace covers both cases: it replaces the member of that name, or adds the node if there is none.
 		change := lease.MemberChange{Action: lease.MemberReplace, ID: node.ID}
-		if err := a.addMember(ctx, c, change, promoteToVoter); err != nil {
+		if err := a.addVoter(ctx, c, change); err != nil {
 			return err
 		}
 	}

@@ -21,9 +21,10 @@ import (
 // initialize creates a cluster on empty volumes, if the record allows it.
 func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 	origin := s.origin()
+	isRestore := origin != originInit
 	// A dry run returns the ID that the cluster will have.
-	req := lease.InitRequest{AwaitRestore: origin != originInit, DryRun: true}
-	if !req.AwaitRestore {
+	req := lease.InitRequest{AwaitRestore: isRestore, DryRun: true}
+	if !isRestore {
 		req.EpochFloor = s.epochFloor
 	}
 
@@ -34,26 +35,13 @@ func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 	if proposed.Existed {
 		return nil
 	}
-	clusters, recordExists, err := s.release.Clusters(ctx)
+	clusters, err := s.checkRecord(ctx, origin, proposed.ClusterID)
 	if err != nil {
 		return err
 	}
 
-	recordedID := clusters[origin]
-	switch {
-	case recordedID == proposed.ClusterID: // an interrupted attempt has recorded this very cluster, so continue
-	case origin == originInit && recordExists:
-		return permanentf("the volumes are empty, but ConfigMap %s records an earlier cluster, "+
-			"whose epochs a new one would reuse: set backup.restore or backup.restoreEmpty",
-			s.release.RecordName())
-	case recordedID != "":
-		return permanentf("the volumes are empty, but this restore has already created cluster %s: "+
-			"restore a newer backup, or delete the entry %s from ConfigMap %s",
-			recordedID, origin, s.release.RecordName())
-	}
-
 	// Do not create a cluster for a restore that cannot succeed.
-	if req.AwaitRestore {
+	if isRestore {
 		if _, err := s.planRestore(); err != nil {
 			return err
 		}
@@ -77,6 +65,31 @@ func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 		s.notice("%s", initText(result))
 	}
 	return err
+}
+
+// checkRecord fails if origin must not create the cluster with that ID, because it could repeat the epochs of an
+// earlier cluster. It returns the entries of the record.
+func (s *releaseSetup) checkRecord(ctx context.Context, origin, id string) (map[string]string, error) {
+	clusters, recordExists, err := s.release.Clusters(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	recordedID := clusters[origin]
+	switch {
+	case recordedID == id: // an interrupted attempt has recorded this very cluster, so continue
+		return clusters, nil
+	case origin == originInit && recordExists:
+		return nil, permanentf("the volumes are empty, but ConfigMap %s records an earlier cluster, "+
+			"whose epochs a new one would reuse: set backup.restore or backup.restoreEmpty",
+			s.release.RecordName())
+	case recordedID != "":
+		return nil, permanentf("the volumes are empty, but this restore has already created cluster %s: "+
+			"restore a newer backup, or delete the entry %s from ConfigMap %s",
+			recordedID, origin, s.release.RecordName())
+	default:
+		return clusters, nil
+	}
 }
 
 // recordJump checks and records the option --jump N of a restore, which makes the new cluster's epochs start at least N

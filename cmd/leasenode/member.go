@@ -155,7 +155,11 @@ learner; rerun the command to resume.`,
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		return a.withCluster(func(c clusterClient) error {
 			change := lease.MemberChange{Action: lease.MemberAdd, ID: args[0]}
-			if err := a.addMember(ctx, c, change, learner); err != nil {
+			add := a.addVoter
+			if learner {
+				add = a.changeMember // without the promotion
+			}
+			if err := add(ctx, c, change); err != nil {
 				return err
 			}
 			return a.showChanged(ctx, c)
@@ -179,7 +183,7 @@ still responding cannot be replaced.`,
 				// Check for that case first, to tell the user.
 				unneeded := a.needsNoReplacement(ctx, c, args[0])
 				change := lease.MemberChange{Action: lease.MemberReplace, ID: args[0]}
-				if err := a.addMember(ctx, c, change, promoteToVoter); err != nil {
+				if err := a.addVoter(ctx, c, change); err != nil {
 					return err
 				}
 				if unneeded {

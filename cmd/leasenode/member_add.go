@@ -24,16 +24,10 @@ const (
 	caughtUpTime    = 3 * time.Second
 )
 
-// promoteToVoter is a readable way to pass keepAsLearner = false to addMember.
-const promoteToVoter = false
-
-// addMember applies a change that adds a learner, and then promotes the learner, unless keepAsLearner is set.
-func (a *app) addMember(ctx context.Context, c clusterClient, change lease.MemberChange, keepAsLearner bool) error {
+// addVoter applies a change that adds a learner, and then promotes the learner.
+func (a *app) addVoter(ctx context.Context, c clusterClient, change lease.MemberChange) error {
 	if err := a.changeMember(ctx, c, change); err != nil {
 		return err
-	}
-	if keepAsLearner {
-		return nil
 	}
 	if err := a.promote(ctx, c, change.ID); err != nil {
 		return fmt.Errorf("%s was added but is not a voter yet: %w; rerun the command to resume",
@@ -56,7 +50,7 @@ func (a *app) promote(ctx context.Context, c clusterClient, id string) error {
 		status, err := c.Status(queryCtx)
 		cancel()
 		shouldPromote := false
-		if err == nil {
+		if err == nil { // otherwise poll again
 			shouldPromote = progress.observe(status)
 		}
 		if shouldPromote {

@@ -55,7 +55,18 @@ func (a *app) queryCluster(ctx context.Context, c clusterClient) (view, error) {
 
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout+time.Since(began))
 	defer cancel()
-	// The channel has room for every result, because it is read only after all queries have finished.
+	for v := range a.queryAllEndpoints(ctx, cancel) {
+		if v.hasLeader() {
+			return v, nil
+		}
+		best.improveWith(v)
+	}
+	return best, nil
+}
+
+// queryAllEndpoints queries the endpoints concurrently, and returns their views in a closed channel, in the order of
+// arrival. Once a view has a leader, the others are not needed, so it calls cancel.
+func (a *app) queryAllEndpoints(ctx context.Context, cancel context.CancelFunc) <-chan view {
 	results := make(chan view, len(a.endpoints))
 	var queries sync.WaitGroup
 	for _, endpoint := range a.endpoints {
@@ -66,26 +77,24 @@ func (a *app) queryCluster(ctx context.Context, c clusterClient) (view, error) {
 			}
 			v := view{Status: status, from: endpoint}
 			if v.hasLeader() {
-				cancel() // the other views are not needed
+				cancel()
 			}
 			results <- v
 		})
 	}
 	queries.Wait()
 	close(results)
-	for v := range results {
-		if v.hasLeader() {
-			return v, nil
-		}
-		// Without a leader, choose between the views. The client does not say which endpoint sent the first one, so
-		// replace it with a view whose endpoint messages can name.
-		if best.from == "" && !awaitsInit(best.Status) {
-			best = v
-		}
-		// Before bootstrap, the first view is kept instead, and completed from the others.
-		best.addAddresses(v)
+	return results
+}
+
+// improveWith makes the best of two views without a leader.
+func (v *view) improveWith(other view) {
+	// Prefer a view whose endpoint is known, so that messages can name it. A view from before bootstrap is kept
+	// regardless, and completed.
+	if v.from == "" && !awaitsInit(v.Status) {
+		*v = other
 	}
-	return best, nil
+	v.addAddresses(other)
 }
 
 // addAddresses copies the members' client addresses from other, if both views are from before bootstrap. At that

@@ -120,8 +120,8 @@ func (a *app) updates(
 			if wasReported && err == nil {
 				a.notice("leasenode: the cluster is available again")
 			}
-			// If ctx has ended for another reason than the start timeout, the user has interrupted the watch.
-			if err != nil && ctx.Err() != nil && !errors.Is(context.Cause(ctx), errNotStarted) {
+			interruptedByUser := ctx.Err() != nil && !errors.Is(context.Cause(ctx), errNotStarted)
+			if err != nil && interruptedByUser {
 				return
 			}
 			if !yield(u, err) {
@@ -150,14 +150,10 @@ func (l watchListing) lines(u lease.WatchUpdate) iter.Seq[watchLine] {
 		}
 		if u.Synced {
 			for _, key := range slices.Sorted(maps.Keys(l)) {
-				r := l[key]
-				// A session extends its leases without updating their records, so such a record may only look
-				// expired.
-				held := r.Session != 0 || !r.ExpiredAt(u.Now)
-				if !held {
+				if !isListedAsHeld(l[key], u.Now) {
 					continue
 				}
-				if !yield(watchLine{kind: kindHeld, record: r, left: max(0, r.LeaseUntil.Sub(u.Now))}) {
+				if !yield(heldLine(l[key], u.Now)) {
 					return
 				}
 			}
@@ -172,6 +168,16 @@ func (l watchListing) lines(u lease.WatchUpdate) iter.Seq[watchLine] {
 			}
 		}
 	}
+}
+
+// isListedAsHeld reports whether a record of a listing is held. A session extends its leases without updating their
+// records, so a record with a session may only look expired.
+func isListedAsHeld(r lease.Record, now lease.Instant) bool {
+	return r.Session != 0 || !r.ExpiredAt(now)
+}
+
+func heldLine(r lease.Record, now lease.Instant) watchLine {
+	return watchLine{kind: kindHeld, record: r, left: max(0, r.LeaseUntil.Sub(now))}
 }
 
 // eventLine returns the line for event i of u.

@@ -41,38 +41,36 @@ type acquireCall struct {
 	unknownErr  error // error of an attempt that may have been granted, or nil
 }
 
-// acquire is Acquire without a wait. mutate does the ordinary retries. The loop here repeats only in this case:
+// acquire is Acquire without a wait. mutate does the ordinary retries. The loop here repeats only if a generated
+// request ID is used up:
 //
 //  1. An attempt is granted, but its response is lost.
 //  2. The lease expires.
 //  3. A retry with the same request ID is rejected with CodeLost, and so would every further one be.
 func (c *Client) acquire(ctx context.Context, a acquireCall) (lease.Result, error) {
-	req := a.req
-	p, err := wire.AcquireToProto(req)
+	message, err := wire.AcquireToProto(a.req)
 	if err != nil {
 		return lease.Result{}, err
 	}
 
 	r := &rpc[*leasepb.Result]{
-		operation:  operationOf(lease.OpAcquire, req.Key),
-		onAttempt:  req.OnAttempt,
+		operation:  operationOf(lease.OpAcquire, a.req.Key),
+		onAttempt:  a.req.OnAttempt,
 		unknownErr: a.unknownErr,
-		do:         method(service.Acquire, p),
-		clock:      req.Clock,
+		do:         method(service.Acquire, message),
+		clock:      a.req.Clock,
 	}
-	// mutate stores a new error in r.unknownErr for each attempt that gets no response.
-	var unknownOfOldIDs error // its value when the request ID was last replaced
+	var unknownErrOfOldID error
 	for {
 		result, err := mutate(ctx, c, r)
 
-		missedResponse := !errors.Is(unknownOfOldIDs, r.unknownErr) // r.unknownErr has changed
-		missedGrant := missedResponse && lease.CodeOf(err) == lease.CodeLost
-		if !missedGrant || !a.generatedID {
+		// Each lost response stores a new error in r.unknownErr. One that was lost under an old ID does not count.
+		responseWasLost := !errors.Is(unknownErrOfOldID, r.unknownErr)
+		idIsUsedUp := responseWasLost && lease.CodeOf(err) == lease.CodeLost
+		if !idIsUsedUp || !a.generatedID {
 			return result, err
 		}
-
-		// Start over with a new ID. p is the message that r sends.
-		p.RequestId = rand.Text()
-		unknownOfOldIDs = r.unknownErr
+		message.RequestId = rand.Text()
+		unknownErrOfOldID = r.unknownErr
 	}
 }

@@ -204,32 +204,32 @@ func (x *exchange[R]) handleTimer(ctx context.Context) nextStep {
 
 // startAttempt starts a retry or a hedge, if one is possible.
 func (x *exchange[R]) startAttempt(ctx context.Context) nextStep {
-	x.route.delay = x.hedgeDelay(ctx)
+	x.route.hedgeAfter = x.hedgeDelay(ctx)
 	x.noteOverdue(ctx)
 	// Start nothing if too many attempts are open, or if there is no time for a response. An attempt that times out may
 	// have been applied, so it would turn a definite failure into an unknown outcome.
 	outOfTime := ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt/2
 	if outOfTime || len(x.route.openAttempts) == maxOpenAttempts {
-		return wakeAfter(x.route.delay)
+		return wakeAfter(x.route.hedgeAfter)
 	}
 
 	a, err := x.conns.beginAttempt(&x.route)
 	if errors.Is(err, errNoAttemptNow) {
-		return wakeAfter(x.route.delay)
+		return wakeAfter(x.route.hedgeAfter)
 	}
 	if err != nil {
 		x.outcome.abort(err)
 		return nextStep{action: finishCall}
 	}
 	go func() { x.results <- x.send(ctx, a) }()
-	return wakeAfter(x.route.delay)
+	return wakeAfter(x.route.hedgeAfter)
 }
 
 // noteOverdue records the open attempts that are overdue, and reports those that stay silent.
 func (x *exchange[R]) noteOverdue(ctx context.Context) {
 	for _, a := range x.route.openAttempts {
 		age := time.Since(a.began)
-		if age >= x.route.delay {
+		if age >= x.route.hedgeAfter {
 			a.overdue = true
 			x.conns.markSuspected(a.link)
 		}

@@ -54,11 +54,15 @@ func (x *exchange[R]) handleSuccess(r attemptResult[R]) {
 		return
 	}
 	if x.rpc.effect == wire.Mutates && x.outcome.unknownErr == nil {
-		// Two attempts of this mutation were applied, but the caller gets only the first response. For the caller, this
-		// attempt is like one that was applied and never got a response, so record it as such.
-		lostResponse := x.rpc.explain(x.conns, r.link.addr, errOverdue)
-		x.outcome.noteUnknown(lostResponse)
+		x.noteDiscardedSuccess(r)
 	}
+}
+
+// noteDiscardedSuccess handles the second successful attempt of a mutation. The caller gets only the first response,
+// so for the caller, this attempt is like one that was applied and whose response was lost.
+func (x *exchange[R]) noteDiscardedSuccess(r attemptResult[R]) {
+	lostResponse := x.rpc.explain(x.conns, r.link.addr, errOverdue)
+	x.outcome.noteUnknown(lostResponse)
 }
 
 // handleRejection handles a definite error, such as that the key is held.
@@ -94,28 +98,33 @@ func (x *exchange[R]) waitForOthers(ctx context.Context, rejected *attempt) next
 // handleUnserved handles an attempt that got neither a result nor a rejection. It schedules a retry, unless another
 // attempt of the call has already succeeded or been rejected.
 func (x *exchange[R]) handleUnserved(ctx context.Context, r attemptResult[R], err error) nextStep {
-	switch {
-	case x.outcome.succeeded:
+	if x.outcome.succeeded {
 		return nextStep{action: finishCall}
-	case !x.outcome.isRejected():
+	}
+	if !x.outcome.isRejected() {
 		return x.scheduleRetry(ctx, r, err)
-	case len(x.route.openAttempts) > 0: // one of them can still succeed
+	}
+	// The call was rejected, and only waits for its other attempts, one of which can still succeed.
+	if len(x.route.openAttempts) > 0 {
 		return nextStep{action: keepWaiting}
-	default:
-		return nextStep{action: finishCall}
+	}
+	return nextStep{action: finishCall}
+}
+
+// avoidNode steers later attempts away from the node at which r has failed.
+func (x *exchange[R]) avoidNode(r attemptResult[R]) {
+	x.conns.markSuspected(r.link)
+	if x.route.toLeader() {
+		x.conns.noteFailure(r.link.addr, r.grpcErr)
 	}
 }
 
 // scheduleRetry records the failure of r, and backs off before the next attempt.
 func (x *exchange[R]) scheduleRetry(ctx context.Context, r attemptResult[R], err error) nextStep {
-	// Steer later attempts away from this node. If the end of ctx has cut the attempt short, the node is to blame only
-	// if its response was already overdue.
+	// If the end of ctx has cut the attempt short, the node is to blame only if its response was already overdue.
 	nodeIsToBlame := ctx.Err() == nil || r.overdue
 	if nodeIsToBlame {
-		x.conns.markSuspected(r.link)
-		if x.route.toLeader() {
-			x.conns.noteFailure(r.link.addr, r.grpcErr)
-		}
+		x.avoidNode(r)
 	}
 
 	// Remember the error for the caller. Stop if every address is a "dead end" that is not worth a retry, for example

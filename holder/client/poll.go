@@ -61,46 +61,59 @@ func (e pollEvent) reportsHeldOnTime() bool {
 
 // runPoll connects, sends a poll and delivers its events.
 func (w *wait) runPoll(ctx context.Context, p poll, request *leasepb.AcquireRequest, timeout time.Duration) {
-	c := w.client.conns
-	// If connecting takes longer than a node normally needs to respond, the poll fails, and the wait tries another
-	// node.
-	dialEnded := c.awaitDialBriefly(ctx, p.conn)
+	conns := w.client.conns
+	dialEnded := conns.awaitDialBriefly(ctx, p.conn)
 	if !dialEnded {
-		w.recordAndDeliver(ctx, pollEvent{poll: p, kind: pollEnded, grpcErr: wire.Unsent(errOverdue)})
-		c.reinstateOnceConnected(ctx, p.conn) // if the dial succeeds after all, later polls can use the connection
+		w.failSlowDial(ctx, p)
 		return
 	}
 
 	stopOverdueTimer := w.startOverdueTimer(ctx, p)
-	pollCtx, cancel := context.WithTimeout(c.traced(ctx), timeout)
+	pollCtx, cancel := context.WithTimeout(conns.traced(ctx), timeout)
 	defer cancel()
 
 	e := pollEvent{poll: p, sentAt: w.clock.Monotonic()}
-	e.resp, e.grpcErr = leasepb.NewLeaseServiceClient(c.pinned(p.conn)).Acquire(pollCtx, request)
+	leaseService := leasepb.NewLeaseServiceClient(conns.pinned(p.conn)) // pinned requests name the expected cluster
+	e.resp, e.grpcErr = leaseService.Acquire(pollCtx, request)
 	wasOverdue := stopOverdueTimer()
-	switch {
-	case !wasOverdue:
-		e.kind = pollEnded
-		w.recordAndDeliver(ctx, e)
-	case retry.Unserved(wire.FromCall(e.grpcErr, wire.Mutates)): // neither a grant nor a rejection
-		e.kind = pollFailedLate
-		w.deliver(ctx, e) // the failure was recorded when the poll became overdue
-	default:
-		// The node was only slow. Use its connection again, and let later polls allow for its latency.
-		e.kind = pollServedLate
-		c.reinstate(p.conn)
-		c.hedges.observe(time.Since(p.began) - p.length)
-		w.recordAndDeliver(ctx, e)
+	if wasOverdue {
+		w.deliverLateResult(ctx, e)
+		return
 	}
+	e.kind = pollEnded
+	w.recordAndDeliver(ctx, e)
 }
 
-// startOverdueTimer delivers pollOverdue if the response to p is late. The tolerance is the client's "hedge delay": how
-// long it waits for a node before it tries another, based on recent latencies.
-//
-// If the timer has fired, stop() waits until pollOverdue is delivered, so that the poll's events stay in order.
+// failSlowDial ends a poll whose connection takes longer to open than a node normally needs to respond, so that the
+// wait tries another node. If the dial succeeds after all, later polls can use the connection.
+func (w *wait) failSlowDial(ctx context.Context, p poll) {
+	w.recordAndDeliver(ctx, pollEvent{poll: p, kind: pollEnded, grpcErr: wire.Unsent(errOverdue)})
+	w.client.conns.reinstateOnceConnected(ctx, p.conn)
+}
+
+// deliverLateResult delivers the second event of a poll that was overdue, and has now ended.
+func (w *wait) deliverLateResult(ctx context.Context, e pollEvent) {
+	if retry.Unserved(wire.FromCall(e.grpcErr, wire.Mutates)) { // neither a grant nor a rejection
+		e.kind = pollFailedLate
+		w.deliver(ctx, e) // the failure was recorded when the poll became overdue
+		return
+	}
+
+	// The node was only slow. Use its connection again, and let later polls allow for its latency.
+	conns := w.client.conns
+	conns.reinstate(e.conn)
+	latency := time.Since(e.began) - e.length
+	conns.hedges.observe(latency)
+	e.kind = pollServedLate
+	w.recordAndDeliver(ctx, e)
+}
+
+// startOverdueTimer delivers pollOverdue if the response to p is late. If the timer has fired, stop() waits until that
+// event is delivered, so that the poll's events stay in order.
 func (w *wait) startOverdueTimer(ctx context.Context, p poll) (stop func() (fired bool)) {
 	delivered := make(chan struct{})
-	timer := time.AfterFunc(p.length+w.client.conns.hedges.delay(ctx, slowHedgeDelay), func() {
+	toleratedLatency := w.client.conns.hedges.delay(ctx, slowHedgeDelay) // based on recent responses
+	timer := time.AfterFunc(p.length+toleratedLatency, func() {
 		defer close(delivered)
 		w.recordAndDeliver(ctx, pollEvent{poll: p, kind: pollOverdue, grpcErr: errOverdue})
 	})
@@ -116,12 +129,12 @@ func (w *wait) startOverdueTimer(ctx context.Context, p poll) (stop func() (fire
 // recordAndDeliver records whether the node has served the poll, and then delivers e. The recording is not left to the
 // receiver of e, because it is needed even if the wait has ended and receives no more events.
 func (w *wait) recordAndDeliver(ctx context.Context, e pollEvent) {
-	c := w.client.conns
-	unserved := c.noteAttempt(ctx, e.conn.addr, e.grpcErr) // for the log of outages
+	conns := w.client.conns
+	unserved := conns.noteAttempt(ctx, e.conn.addr, e.grpcErr) // for the log of outages
 	if unserved {
-		e.unservedErr = w.rpc().explain(c, e.conn.addr, e.grpcErr)
+		e.unservedErr = w.rpc().explain(conns, e.conn.addr, e.grpcErr)
 		w.outcome.noteUnserved(e.unservedErr)
-		c.retireIfOld(e.conn) // so that later polls open another connection
+		conns.retireIfOld(e.conn) // so that later polls open another connection
 	}
 	w.deliver(ctx, e)
 }

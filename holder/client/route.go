@@ -9,12 +9,7 @@ import (
 )
 
 // route records the attempts of one call, and chooses the address and the connection ([link]) for its next attempt.
-// That attempt is either a retry, which replaces a failed one, or a hedge, which duplicates a slow one. For example:
-//
-//  1. The first attempt goes to node A, which hangs. The link to A becomes "suspected": either A or the whole cluster
-//     has a problem.
-//  2. A hedge goes to node B, which responds. So the cluster works, and the link to A is marked "silent".
-//  3. For a while, new calls avoid A: they try other addresses first.
+// That attempt is either a retry, which replaces a failed one, or a hedge, which duplicates a slow one.
 type route struct {
 	targets      func() []string // the addresses to try, or nil for a call to the leader
 	began        time.Time
@@ -22,9 +17,9 @@ type route struct {
 	triedAddrs   []string       // the most recent last
 	trigger      attemptTrigger // why the next attempt is made
 
-	delay     time.Duration // how long an attempt may take before it is hedged
-	policy    *hedgePolicy  // limits hedges with a budget of tokens
-	hedgeCost float64       // the tokens that one hedge takes from that budget
+	hedgeAfter time.Duration // how long an attempt may take before it is hedged
+	policy     *hedgePolicy  // limits hedges with a budget of tokens
+	hedgeCost  float64       // the tokens that one hedge takes from that budget
 }
 
 // attemptTrigger is why a call makes a further attempt.
@@ -65,43 +60,47 @@ func (c *conns) beginAttempt(r *route) (*attempt, error) {
 	return r.addAttempt(l), nil
 }
 
-// chooseLinkLocked returns the link to the first of addrs at which r has no open attempt. It also accepts a link that
-// has one, if the caller is to "redial" it, which means to open a new connection to the same address.
+// chooseLinkLocked returns the link to the first of addrs that can take an attempt of r. If needsRedial is set, the
+// caller must open a new connection to that address instead of using l.
 func (c *conns) chooseLinkLocked(r *route, addrs []string) (l *link, needsRedial bool, err error) {
 	for _, addr := range addrs {
 		l, err = c.linkLocked(addr)
 		if err != nil {
 			return nil, false, err
 		}
-		needsRedial = c.needsRedialLocked(r, l)
-		if needsRedial || !r.hasOpenAttempt(l) {
-			return l, needsRedial, nil
+		if c.needsRedialLocked(r, l) {
+			return l, true, nil
+		}
+		if !r.hasOpenAttempt(l) {
+			return l, false, nil
 		}
 	}
 	return nil, false, errNoAttemptNow
 }
 
 // needsRedialLocked reports whether r should open a new connection instead of using l. Behind a load balancer, a new
-// connection to the same address may reach a node that works. A redial is due if r has already tried the address, and
-// l has been suspected for long enough.
+// connection to the same address may reach a node that works.
 func (c *conns) needsRedialLocked(r *route, l *link) bool {
-	if !slices.Contains(r.triedAddrs, l.addr) || !l.suspected {
+	alreadyTried := slices.Contains(r.triedAddrs, l.addr)
+	if !alreadyTried || !l.suspected { // a link is suspected once an attempt on it has failed or is overdue
 		return false
 	}
-	return time.Since(l.redialWaitBegan) >= max(c.redialAfterLocked(), r.delay)
+	minWait := max(c.redialAfterLocked(), r.hedgeAfter)
+	return time.Since(l.redialWaitBegan) >= minWait
 }
 
 func (r *route) hasOpenAttempt(l *link) bool {
 	return slices.ContainsFunc(r.openAttempts, func(a *attempt) bool { return a.link == l })
 }
 
-// nextIsHedge reports whether the next attempt duplicates an open one, and so costs tokens. An attempt on a silent link
-// does not count, because no working node has received it. The caller holds the mutex of conns.
+// nextIsHedge reports whether the next attempt duplicates an open one, and so costs tokens. The caller holds the mutex
+// of conns.
 func (r *route) nextIsHedge() bool {
 	if r.trigger == afterFailure {
 		return false
 	}
-	return slices.ContainsFunc(r.openAttempts, func(a *attempt) bool { return !a.link.silent })
+	mayBeInProgress := func(a *attempt) bool { return !a.link.silent } // a silent link seems dead, not just slow
+	return slices.ContainsFunc(r.openAttempts, mayBeInProgress)
 }
 
 // addAttempt records a new attempt on l. The caller holds the mutex of conns.
@@ -130,25 +129,28 @@ func (r *route) leastRecentlyTried(addrs []string) []string {
 	})
 }
 
-// candidates returns the addresses for the next attempt of r, the best first: the leader, and then
-// the least recently tried.
+// candidates returns the addresses for the next attempt of r, the best first.
 func (c *conns) candidates(r *route) []string {
-	if !r.toLeader() {
-		return r.leastRecentlyTried(r.targets())
+	if r.toLeader() {
+		return c.leaderCandidates(r)
 	}
+	return r.leastRecentlyTried(r.targets())
+}
 
+// leaderCandidates returns the presumed leader, and then the other addresses, the least recently tried first.
+func (c *conns) leaderCandidates(r *route) []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(r.triedAddrs) == 0 { // the first attempt goes to the presumed leader
-		return []string{c.pickLocked()}
+	isFirstAttempt := len(r.triedAddrs) == 0
+	if isFirstAttempt {
+		return []string{c.pickLocked()} // the leader if it is known, and otherwise the next endpoint
 	}
 
 	addrs := r.leastRecentlyTried(c.addressesLocked())
-	isEarlyRetry := r.trigger == afterFailure && time.Since(r.began) < c.redialAfterLocked()
-	if isEarlyRetry {
-		// Early in a call, the addresses that have recently failed to respond go last: a dead node would stall the
-		// call until the next hedge. In a longer outage, keep the order, because such a node may be the only one that
-		// has recovered.
+	isLongOutage := time.Since(r.began) >= c.redialAfterLocked()
+	if r.trigger == afterFailure && !isLongOutage {
+		// A dead node would stall the call until the next hedge, so the addresses that have recently failed to respond
+		// go last. In a long outage they do not, because one of them may be the only node that has recovered.
 		addrs = c.unavoidedFirstLocked(addrs)
 	}
 	if c.leader.addr != "" && !r.awaitsResponseFrom(c.leader.addr) {
@@ -170,28 +172,36 @@ func (c *conns) unavoidedFirstLocked(addrs []string) []string {
 	return append(preferred, avoided...)
 }
 
-// learnFromResponse records that a node has responded to the attempt a, with a result or a rejection. The link of a
-// counts as healthy again, and its latency adjusts the hedge delay. leader is the leader that the response names, at
-// which the next call starts.
+// learnFromResponse records that a node has responded to the attempt a, with a result or a rejection. leader is the
+// leader that the response names, at which the next call starts.
 func (c *conns) learnFromResponse(r *route, a *attempt, leader wire.Leader) {
-	c.mu.Lock()
-	c.replaceSuspectedLocked(a.link) // after a redial, later calls use the new link
-	// Even a node that is partitioned from the leader can serve a call such as Status. Only a call to the leader
-	// shows that the link is fit for lease operations.
-	if !r.toLeader() {
-		c.mu.Unlock()
-		return
+	c.updateLinks(r, a)
+	if r.toLeader() {
+		r.policy.observe(time.Since(a.began)) // adjusts the hedge delay
+		c.noteResponse(a.link.addr, leader)
 	}
-	a.link.markHealthy()
-	c.avoidOvertakenLocked(r, a)
-	c.mu.Unlock()
-
-	r.policy.observe(time.Since(a.began))
-	c.noteResponse(a.link.addr, leader)
 }
 
-// avoidOvertakenLocked marks the suspected links as silent if they got this call before winner did, and still have no
-// response. winner, the attempt that got a response, shows that the cluster works, so those links are at fault.
+// updateLinks records which links work and which do not, after the attempt winner has got a response.
+func (c *conns) updateLinks(r *route, winner *attempt) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.replaceSuspectedLocked(winner.link) // after a redial, later calls use the new link
+
+	// Even a node that is partitioned from the leader can serve a call such as Status. Only a call to the leader
+	// shows that the link is fit for lease operations.
+	if r.toLeader() {
+		winner.link.markHealthy()
+		c.avoidOvertakenLocked(r, winner)
+	}
+}
+
+// avoidOvertakenLocked gives up on the links whose attempts began before winner, and still have no response:
+//
+//  1. The first attempt goes to node A, which hangs. The link to A becomes suspected: either A or the whole cluster
+//     has a problem.
+//  2. A hedge, the winner, goes to node B, which responds. So the cluster works, and the link to A is marked silent.
+//  3. For a while, new calls avoid A: they try other addresses first.
 func (c *conns) avoidOvertakenLocked(r *route, winner *attempt) {
 	for _, a := range r.openAttempts {
 		if a.began.Before(winner.began) && a.link.suspected {

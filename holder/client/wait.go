@@ -46,11 +46,7 @@ func (w *wait) rpc() *rpc[*leasepb.Result] {
 	return &rpc[*leasepb.Result]{operation: operationOf(lease.OpAcquire, w.req.Key), effect: wire.Mutates}
 }
 
-// acquireWaiting implements an Acquire whose req.Wait is not 0.
-func (c *Client) acquireWaiting(ctx context.Context, a acquireCall) (lease.Result, error) {
-	if err := a.req.Validate(); err != nil {
-		return lease.Result{}, err
-	}
+func (c *Client) newWait(a acquireCall) *wait {
 	w := &wait{
 		client:      c,
 		req:         a.req,
@@ -64,6 +60,15 @@ func (c *Client) acquireWaiting(ctx context.Context, a acquireCall) (lease.Resul
 	if w.clock == nil {
 		w.clock = c.conns.clock
 	}
+	return w
+}
+
+// acquireWaiting implements an Acquire whose req.Wait is not 0.
+func (c *Client) acquireWaiting(ctx context.Context, a acquireCall) (lease.Result, error) {
+	if err := a.req.Validate(); err != nil {
+		return lease.Result{}, err
+	}
+	w := c.newWait(a)
 
 	c.conns.waits.Add(1) // the more waits are in progress, the longer each backs off after a failure
 	end := w.runPolls(ctx)
@@ -126,8 +131,11 @@ func (w *wait) runPolls(ctx context.Context) waitStatus {
 	now := time.Now()
 	w.began = now.Add(-w.req.Waited)
 	w.endsAt = now.Add(w.req.Wait)
-	if deadline, ok := ctx.Deadline(); ok && deadline.Add(-retry.MinAttempt).Before(w.endsAt) {
-		w.endsAt = deadline.Add(-retry.MinAttempt) // leaves time for the last poll's response
+	if deadline, ok := ctx.Deadline(); ok {
+		latestEnd := deadline.Add(-retry.MinAttempt) // leaves time for the last poll's response
+		if latestEnd.Before(w.endsAt) {
+			w.endsAt = latestEnd
+		}
 	}
 	ctx, cancelPolls := context.WithCancel(ctx)
 	defer w.goroutines.Wait()
@@ -189,7 +197,11 @@ func (w *wait) sendPoll(ctx context.Context, length time.Duration) error {
 	}
 	m := w.req.Mutation()
 	now := time.Now()
-	w.restartIfTurnedAway(now)
+	if w.wasKeptOutOfQueue() {
+		// Each poll reports how long its caller has waited. An overloaded node favors the callers that have waited,
+		// because it assumes that they are already queued. This one is not, so it reports 0.
+		w.began = now
+	}
 	waited := min(now.Sub(w.began), lease.MaxWait)
 	request, err := wire.PollToProto(lease.Poll{Mutation: m, Wait: length, Waited: waited})
 	if err != nil {
@@ -210,13 +222,9 @@ func (w *wait) sendPoll(ctx context.Context, length time.Duration) error {
 	return nil
 }
 
-// restartIfTurnedAway resets the time waited to 0 if an overloaded node has so far kept the wait out of the queue. Each
-// poll reports how long its caller has waited, and such a node favors the callers that have waited, because it assumes
-// that they are already queued. A wait that never got in must not be favored.
-func (w *wait) restartIfTurnedAway(now time.Time) {
-	if w.outcome.latest == resultThrottled && !w.outcome.wasQueued() {
-		w.began = now
-	}
+// wasKeptOutOfQueue reports whether the wait has never been queued, and an overloaded node has rejected its last poll.
+func (w *wait) wasKeptOutOfQueue() bool {
+	return w.outcome.latest == resultThrottled && !w.outcome.wasQueued()
 }
 
 // handleGrant returns the lease that the poll e was granted.

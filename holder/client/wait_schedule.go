@@ -52,10 +52,7 @@ func newPollSchedule(c *conns) pollSchedule {
 // sendDuePoll sends a poll, and sets the timer for the next.
 func (w *wait) sendDuePoll(ctx context.Context) waitStatus {
 	length := w.nextLength(ctx)
-	// Polls get shorter as the wait runs out of time, until another is not worth sending. If the caller's whole wait is
-	// shorter than minPoll, that wait is the minimum instead.
-	tooShort := w.polls.anySent() && length < min(minPoll, w.req.Wait)
-	if tooShort || length <= 0 {
+	if !w.isWorthSending(length) {
 		if w.polls.inFlight == 0 {
 			// The wait ends with one ordinary acquire, which returns either a grant or the current owner.
 			return waitStatus{phase: waitUndecided}
@@ -74,13 +71,29 @@ func (w *wait) sendDuePoll(ctx context.Context) waitStatus {
 		return waitFailed(retry.GiveUp(ctx, err, w.outcome.unknownErr))
 	}
 
-	delay := length * 3 / 4 // so that the polls overlap
-	if w.schedule.beginsQuickPair {
-		delay = min(delay, secondPollAfter)
-		w.schedule.beginsQuickPair = false
-	}
-	w.schedule.timer.Reset(delay)
+	w.schedule.afterSent(length)
 	return waitStatus{phase: waitPolling}
+}
+
+// isWorthSending reports whether to send a poll of that length. Polls get shorter as the wait runs out of time.
+func (w *wait) isWorthSending(length time.Duration) bool {
+	if length <= 0 {
+		return false
+	}
+	if !w.polls.anySent() {
+		return true
+	}
+	return length >= min(minPoll, w.req.Wait) // the caller's whole wait may be shorter than minPoll
+}
+
+// afterSent sets the timer for the poll that follows one of that length.
+func (s *pollSchedule) afterSent(length time.Duration) {
+	delay := length * 3 / 4 // so that the polls overlap
+	if s.beginsQuickPair {
+		delay = min(delay, secondPollAfter)
+		s.beginsQuickPair = false
+	}
+	s.timer.Reset(delay)
 }
 
 // nextLength returns how long the next poll stays in the queue.

@@ -14,9 +14,6 @@ import (
 // A watch receives events over a stream from one node. If that stream fails, the watch normally continues at the next
 // node, from the position of the last event. This file decides when the watch gives up instead: each handle method
 // returns the watch's final error, or nil to continue.
-//
-// A watch with the option Sync begins with a listing of all records. If no node can continue from its position, such a
-// watch need not give up: w.cursor.reset() makes it start over with a new listing.
 
 // watchFailures describes the streams that have failed in a row.
 type watchFailures struct {
@@ -32,12 +29,13 @@ type streamFailure struct {
 	err     error // grpcErr as the caller sees it
 }
 
-// noteAddress records whether the address of f is a "dead end": one that does not lead to our cluster. It reports
-// whether all addresses are now known to be dead ends.
-func (fs *watchFailures) noteAddress(c *conns, f streamFailure) (onlyDeadEnds bool) {
+// noteIfDeadEnd records whether the address of f is a dead end: one that does not lead to our cluster.
+func (fs *watchFailures) noteIfDeadEnd(c *conns, f streamFailure) {
 	fs.lastErr.noteIfDeadEnd(c, f.addr, f.grpcErr)
-	return fs.lastErr.onlyDeadEnds(c)
 }
+
+// onlyDeadEnds reports whether all addresses of c are known to be dead ends.
+func (fs *watchFailures) onlyDeadEnds(c *conns) bool { return fs.lastErr.onlyDeadEnds(c) }
 
 // noteError keeps the error of f, if it is more useful to the caller than the earlier ones.
 func (fs *watchFailures) noteError(ctx context.Context, f streamFailure) {
@@ -46,6 +44,13 @@ func (fs *watchFailures) noteError(ctx context.Context, f streamFailure) {
 
 // mostUseful returns the error that noteError has kept, or nil.
 func (fs *watchFailures) mostUseful() error { return fs.lastErr.err }
+
+// canStartOver reports whether the watch can do without its position. A watch with the option Sync can, because it
+// begins with a listing of all records.
+func (w *watch) canStartOver() bool { return w.request.Sync }
+
+// startOver makes the next stream begin with a new listing.
+func (w *watch) startOver() { w.cursor.reset() }
 
 // handleFailure records f. It returns nil if the watch can continue at the next node.
 func (w *watch) handleFailure(ctx context.Context, f streamFailure) (finalErr error) {
@@ -64,10 +69,9 @@ func (w *watch) handleFailure(ctx context.Context, f streamFailure) (finalErr er
 	case lease.CodeInvalid:
 		return w.handleInvalid(f)
 	case lease.CodeCompacted, lease.CodeExhausted:
-		// Another node may retain more events, or have capacity. So only remember the rejection, which
-		// handleFailedRound returns once all nodes have failed. A rejection with a retry delay is temporary, and
-		// never ends the watch.
-		if lease.RetryAfter(f.err) == 0 {
+		// Another node may retain more events, or have capacity, so leave the decision to handleFailedRound.
+		isTemporary := lease.RetryAfter(f.err) != 0
+		if !isTemporary {
 			w.failures.rejection = f.err
 		}
 		return nil
@@ -82,43 +86,42 @@ func (w *watch) handleTransient(f streamFailure) (finalErr error) {
 	if w.wasEverServed() || !w.conns.failFast.Load() {
 		return nil
 	}
-	onlyDeadEnds := w.failures.noteAddress(w.conns, f)
-	if onlyDeadEnds {
+	w.failures.noteIfDeadEnd(w.conns, f)
+	if w.failures.onlyDeadEnds(w.conns) {
 		return w.failures.mostUseful()
 	}
 	return nil
 }
 
-// handleWrongCluster gives up if every address leads to another cluster.
-//
-// But an operator may have replaced our cluster with a new one, and be about to restore a backup into it. A watch with
-// Sync can start over after that restore. So such a watch keeps trying, provided that a node has served it before.
+// handleWrongCluster gives up if every address leads to another cluster, unless it is worth waiting for a restore: an
+// operator may have replaced the cluster that has served the watch, and be about to restore a backup into the new one.
 func (w *watch) handleWrongCluster(f streamFailure) (finalErr error) {
-	awaitsRestore := w.wasEverServed() && w.request.Sync
-	onlyDeadEnds := w.failures.noteAddress(w.conns, f)
-	if onlyDeadEnds && !awaitsRestore {
+	awaitsRestore := w.wasEverServed() && w.canStartOver()
+	w.failures.noteIfDeadEnd(w.conns, f)
+	if w.failures.onlyDeadEnds(w.conns) && !awaitsRestore {
 		return f.err
 	}
 	return nil
 }
 
-// handleInvalid gives up, unless the request is invalid because its position is from a cluster that a restore has
-// replaced. A watch with Sync then starts over.
+// handleInvalid gives up, unless the watch can start over, and its position is from a cluster that a restore has
+// replaced.
 func (w *watch) handleInvalid(f streamFailure) (finalErr error) {
-	if w.request.Sync && w.conns.pin.hasReplaced(w.cursor.position.ClusterID) {
-		w.cursor.reset()
+	if w.canStartOver() && w.conns.pin.hasReplaced(w.cursor.position.ClusterID) {
+		w.startOver()
 		return nil
 	}
 	return f.err
 }
 
-// handleFailedRound is called once every node has failed. If any node has rejected the watch, that rejection is the
-// final error. But if the reason is that the next events have been discarded ("compacted"), a watch with Sync starts
-// over.
+// handleFailedRound is called once every node has failed. If any node has rejected the watch, it gives up with that
+// rejection, unless starting over helps.
 func (w *watch) handleFailedRound() (finalErr error) {
-	if w.request.Sync && lease.CodeOf(w.failures.rejection) == lease.CodeCompacted {
-		w.cursor.reset()
+	nextEventsDiscarded := lease.CodeOf(w.failures.rejection) == lease.CodeCompacted
+	if nextEventsDiscarded && w.canStartOver() {
+		w.startOver()
 		w.failures.rejection = nil
+		return nil
 	}
 	return w.failures.rejection
 }

@@ -69,7 +69,7 @@ func (r *Replica[T]) beginServingLocked(a *activation[T], callers int) (uses []*
 	}
 	a.usageChangedLocked()
 	if r.draining() { // the replica is giving up all keys, so serve the waiting callers, and then give this one up too
-		a.moveLocked(ReasonDrain, r.drain.moveFromNow(a, now))
+		a.moveLocked(ReasonDrain, r.drain.moveForLateKey(a, now))
 	}
 	r.wg.Go(a.run)
 	return uses

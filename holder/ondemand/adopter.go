@@ -3,6 +3,7 @@ package ondemand
 import (
 	"context"
 	"sync"
+	"time"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/internal/group"
@@ -41,8 +42,9 @@ type adoption struct {
 // receiveOfferLocked begins to adopt a key that runs on a peer, unless this replica declines it.
 func (ad *adopter[T]) receiveOfferLocked(m group.Message) (accepted bool) {
 	current, adopting := ad.adoptions[m.Key]
+	hasChangedOwner := adopting && current.from != m.Peer
 	switch {
-	case adopting && current.from != m.Peer && ad.placer.acceptingLocked():
+	case hasChangedOwner && ad.placer.acceptingLocked():
 		// Peer A has offered this key earlier, but peer B acquired it first, and now offers it too. This replica is
 		// still in the key's wait queue, so it only has to send B a claim.
 		ad.adoptions[m.Key] = adoption{from: m.Peer, cancel: current.cancel}
@@ -53,7 +55,7 @@ func (ad *adopter[T]) receiveOfferLocked(m group.Message) (accepted bool) {
 		return false
 	case !ad.canStartLocked(m.Key):
 		return false
-	case isForBalance(m) && ad.hasEnoughLocked(m.Limit):
+	case isForBalance(m) && (ad.hasShareLocked(m.Limit) || ad.isBusyLocked()):
 		// The key can stay where it is. Other offers, such as those of a peer that shuts down, have no such limit.
 		return false
 	}
@@ -70,8 +72,8 @@ func (ad *adopter[T]) receiveAssignmentLocked(m group.Message) (accepted bool) {
 	case !ad.canStartLocked(m.Key):
 		return false
 	case ad.placer.hookFailures.suspect():
-		// Several keys have failed to start here, and it is unclear whether they or this replica are at fault. An
-		// offered key can settle that, because it is known to work on a peer. A free key cannot.
+		// Several keys have failed to start here, and it is unclear whether they or this replica are at fault. Starting
+		// a free key would not show which. This replica still takes offered keys, which are known to work on a peer.
 		return false
 	}
 	ad.beginLocked(m, ad.adoptAssignment)
@@ -95,10 +97,11 @@ func (ad *adopter[T]) canStartLocked(key string) bool {
 	return ad.placer.acceptingLocked() && ad.replica.keys.reserved[key] == nil
 }
 
-// hasEnoughLocked reports whether this replica has its share of the keys, or is too busy for more.
-func (ad *adopter[T]) hasEnoughLocked(share int) bool {
-	busy := ad.starting >= maxKeyOperations || len(ad.adoptions) >= maxAdoptions
-	return ad.placer.keyCountLocked() >= share || busy
+// hasShareLocked reports whether this replica already has its share of the keys.
+func (ad *adopter[T]) hasShareLocked(share int) bool { return ad.placer.keyCountLocked() >= share }
+
+func (ad *adopter[T]) isBusyLocked() bool {
+	return ad.starting >= maxKeyOperations || len(ad.adoptions) >= maxAdoptions
 }
 
 // beginLocked reserves the key of m, and calls adopt in the background.
@@ -109,15 +112,21 @@ func (ad *adopter[T]) beginLocked(m group.Message, adopt func(context.Context, g
 	// and a peer that has heard nothing by then avoids this replica as unresponsive.
 	ad.placer.group.Publish()
 
-	// Allow the owner enough time to finish the key's requests (DrainTimeout) and to stop the key (HookTimeout). The
-	// limit of MaxTTL only keeps the sum from overflowing.
-	moveTime := min(r.config.DrainTimeout, lease.MaxTTL) + min(r.config.HookTimeout, lease.MaxTTL)
-	ctx, cancel := context.WithTimeout(r.untilDrain, lookupTimeout+moveTime)
+	ctx, cancel := context.WithTimeout(r.untilDrain, ad.timeout())
 	ad.adoptions[m.Key] = adoption{from: m.Peer, cancel: cancel}
 	r.wg.Go(func() {
 		defer cancel()
 		adopt(ctx, m)
 	})
+}
+
+// timeout returns how long an adoption may wait for its lease. The owner first has to finish the key's requests, and to
+// stop the key.
+func (ad *adopter[T]) timeout() time.Duration {
+	// The limit of MaxTTL only keeps the sum from overflowing.
+	finishRequests := min(ad.replica.config.DrainTimeout, lease.MaxTTL)
+	stopKey := min(ad.replica.config.HookTimeout, lease.MaxTTL)
+	return lookupTimeout + finishRequests + stopKey
 }
 
 // cancelLocked stops waiting for the key of m, if it was to come from the sender.
@@ -149,7 +158,7 @@ func (ad *adopter[T]) adoptAssignment(ctx context.Context, m group.Message) {
 // adoptOffer takes over a key that runs on a peer. Once the lease is granted, the peer needs no reply: it closed its
 // offer when it released the key.
 func (ad *adopter[T]) adoptOffer(ctx context.Context, m group.Message) {
-	r, p := ad.replica, ad.placer
+	r := ad.replica
 	l, err := ad.claimAndAwait(ctx, m)
 	if err != nil {
 		ad.withdrawClaim(m.Key)
@@ -161,13 +170,19 @@ func (ad *adopter[T]) adoptOffer(ctx context.Context, m group.Message) {
 	defer r.mu.Unlock()
 	if started == nil {
 		ad.abortLocked(m.Key)
-		// The key worked on the peer, so this replica is at fault, even if its start hook returned ErrRefused.
-		p.hookFailures.fail(m.Key, p.now())
-		p.hookFailures.backOff(p.now())
+		ad.blameSelfLocked(m.Key)
 		return
 	}
 	started.ranOnPeer = true
 	ad.completeLocked(started)
+}
+
+// blameSelfLocked records that an offered key has failed to start. The key worked on the peer, so this replica is at
+// fault, even if its start hook returned [ErrRefused].
+func (ad *adopter[T]) blameSelfLocked(key string) {
+	p := ad.placer
+	p.hookFailures.fail(key, p.now())
+	p.hookFailures.backOff(p.now())
 }
 
 // claimAndAwait waits for an offered key. Once it is in the wait queue, it sends the claim, on which the peer

@@ -29,36 +29,49 @@ type balancer[T any] struct {
 // tickLocked offers the keys that should move in one placeInterval.
 func (b *balancer[T]) tickLocked() {
 	p := b.placer
-	loads := p.loadsWithSuspectsLocked() // the key counts of this replica and its peers
-	b.trackImbalanceLocked(loads)
+	current := p.loadsWithSuspectsLocked() // the key counts of this replica and its peers
+	b.trackImbalanceLocked(current)
 
 	evacuating := p.reasonLocked() != ReasonBalance
 	hasWork := b.isDueLocked() || evacuating
-	if len(loads.peers) == 0 || !hasWork {
+	if len(current.peers) == 0 || !hasWork {
 		return
 	}
 
-	// Two limits apply: the moves per tick (pace), and the keys that are stopping at once, since those are unavailable.
-	// Earlier offers that no peer has claimed yet count against both.
-	freeStopSlots := maxKeyOperations - b.replica.keys.stopping
-	maxOffers := min(loads.pace(), freeStopSlots) - p.offers.unclaimed
-
 	// A cheap key has at most short requests, which a move only delays. A costly key has long ones, such as WebSockets,
 	// which a move may disconnect. Those clients all reconnect at once, so fewer such keys move per tick.
-	cheap, costly := p.cheapestKeysLocked(maxOffers)
-	costly = firstN(costly, loads.cuttingPace())
+	cheap, costly := p.cheapestKeysLocked(b.maxOffersLocked(current))
+	costly = firstN(costly, current.cuttingPace())
 
 	for i, a := range slices.Concat(cheap, costly) {
-		loads = p.loadsWithSuspectsLocked() // each offer changes them
 		isCheap := i < len(cheap)
-		// A small imbalance justifies moving a cheap key, but only a large one justifies moving a costly key.
-		worthMoving := loads.startsBalancing() || (isCheap && loads.continuesBalancing())
-		switch {
-		case evacuating:
-			p.offerLocked(a, loads.least().name, noLimit) // the peer accepts however many keys it has
-		case worthMoving:
-			p.offerLocked(a, loads.least().name, loads.share()) // the peer declines if it already has its share
+		if evacuating {
+			b.offerUnconditionallyLocked(a)
+		} else {
+			b.offerIfWorthMovingLocked(a, isCheap)
 		}
+	}
+}
+
+// maxOffersLocked returns how many keys this tick may offer. Two limits apply: the moves per tick (pace), and the keys
+// that are stopping at once, since those are unavailable. Offers that no peer has claimed yet count against both.
+func (b *balancer[T]) maxOffersLocked(current loads) int {
+	freeStopSlots := maxKeyOperations - b.replica.keys.stopping
+	return min(current.pace(), freeStopSlots) - b.placer.offers.unclaimed
+}
+
+// offerUnconditionallyLocked offers a key to the peer with the fewest, which accepts however many keys it has.
+func (b *balancer[T]) offerUnconditionallyLocked(a *activation[T]) {
+	current := b.placer.loadsWithSuspectsLocked() // each offer changes them
+	b.placer.offerLocked(a, current.least().name, noLimit)
+}
+
+// offerIfWorthMovingLocked offers a key to the peer with the fewest, which declines if it already has its share. A
+// small imbalance justifies moving a cheap key, but only a large one justifies moving a costly key.
+func (b *balancer[T]) offerIfWorthMovingLocked(a *activation[T], isCheap bool) {
+	current := b.placer.loadsWithSuspectsLocked() // each offer changes them
+	if current.startsBalancing() || (isCheap && current.continuesBalancing()) {
+		b.placer.offerLocked(a, current.least().name, current.share())
 	}
 }
 

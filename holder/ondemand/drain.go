@@ -14,9 +14,7 @@ import (
 // key moves as soon as another replica, a "peer", takes it. A key with a long download keeps serving until the download
 // ends. After 15 s, the download is canceled, or "cut".
 //
-// The methods here only set the time limits, in a [drainPlan], and wait. The work is done by the [placer], which offers
-// the keys to peers. It gives each key a "move" from the plan: a [handover.Move], which says how long the key may wait
-// for its requests before it stops.
+// The methods here only set the time limits, in a [drainPlan], and wait. The [placer] offers the keys to peers.
 
 // drainPlan says how a draining replica gives up its keys. Its deadlines are readings of the replica's monotonic
 // clock. The replica's mutex guards it.
@@ -25,9 +23,9 @@ type drainPlan[T any] struct {
 	peerSearchDeadline time.Duration
 	// deadline is when keys stop waiting for their long requests.
 	deadline time.Duration
-	// lateKeyTimeout replaces deadline for a key that starts here during the drain, because it has requests and no peer
-	// takes it. It counts from the key's own start. Otherwise a key that starts 14 s into a drain of 15 s would leave
-	// its requests only 1 s.
+	// lateKeyTimeout is how long a "late" key waits for its long requests, counted from its own start. A late key starts
+	// here during the drain, because it has requests and no peer takes it. With deadline, a key that starts 14 s into a
+	// drain of 15 s would leave its requests only 1 s.
 	lateKeyTimeout time.Duration
 
 	// The remaining fields are for a drain in two steps, [Replica.HandOver] and [Replica.Cut]; see drain_cut.go.
@@ -38,7 +36,7 @@ type drainPlan[T any] struct {
 	holdingBack bool
 }
 
-// moveFor returns the move for a, the state of a key that the replica had when the drain began.
+// moveFor returns the "move" of the key a, which says how long the key may wait for its requests before it stops.
 func (d drainPlan[T]) moveFor(a *activation[T]) handover.Move {
 	m := handover.Move{Deadline: d.deadline}
 	if d.keep != nil {
@@ -47,8 +45,8 @@ func (d drainPlan[T]) moveFor(a *activation[T]) handover.Move {
 	return m
 }
 
-// moveFromNow is like moveFor, but the key gets lateKeyTimeout from now, instead of the drain's deadline.
-func (d drainPlan[T]) moveFromNow(a *activation[T], now time.Duration) handover.Move {
+// moveForLateKey is like moveFor, but the key gets lateKeyTimeout from now, instead of the drain's deadline.
+func (d drainPlan[T]) moveForLateKey(a *activation[T], now time.Duration) handover.Move {
 	m := d.moveFor(a)
 	m.Deadline = now + d.lateKeyTimeout
 	return m
@@ -64,19 +62,21 @@ func (r *Replica[T]) ensureDrainingLocked(ctx context.Context) {
 	if !r.draining() {
 		r.drain = newDrainPlan[T](now, r.config.DrainTimeout)
 	}
-	// Leave half of the time for stopping the keys.
-	r.drain.peerSearchDeadline = min(r.drain.peerSearchDeadline, now+retry.TimeLeft(ctx)/2)
+	halfway := now + retry.TimeLeft(ctx)/2 // the other half is for stopping the keys
+	r.drain.peerSearchDeadline = min(r.drain.peerSearchDeadline, halfway)
 	r.markDraining() // cancels r.untilDrain
 }
 
-// setKeepLocked replaces the plan's keep function. A key that is already moving gets a new move with that function.
-// That gives it no more time, because a key keeps the earlier of its old and its new deadline.
+// setKeepLocked replaces the plan's keep function, and passes it on to the keys that are already moving.
 func (r *Replica[T]) setKeepLocked(keep func(*T) bool) {
 	r.drain.keep = keep
 	for _, a := range r.keys.active {
 		moving := a.usage.Phase() != handover.Serving
-		if moving && a.workErr == nil { // a key whose work has failed must stop, whatever keep returns
-			a.moveLocked(ReasonDrain, r.drain.moveFromNow(a, r.clock.Monotonic()))
+		mustStop := a.workErr != nil // its work has failed, so keep does not apply
+		if moving && !mustStop {
+			// This gives the key no more time, because a key keeps the earlier of its old and its new deadline.
+			move := r.drain.moveForLateKey(a, r.clock.Monotonic())
+			a.moveLocked(ReasonDrain, move)
 		}
 	}
 }
@@ -102,8 +102,11 @@ func (r *Replica[T]) Drain(ctx context.Context) error {
 			return fmt.Errorf("drain: %q is still starting: %w", key, err)
 		}
 	}
+	return r.awaitAllReleased(ctx)
+}
 
-	// Then wait for the release of each key that is starting, running or stopping.
+// awaitAllReleased waits for the release of each key that is starting, running or stopping.
+func (r *Replica[T]) awaitAllReleased(ctx context.Context) error {
 	r.mu.Lock()
 	reserved := maps.Clone(r.keys.reserved)
 	r.mu.Unlock()

@@ -11,13 +11,13 @@ import (
 // HandOver moves the keys that can move without disturbing anyone, and Cut stops the rest together.
 //
 // A key's "callers" are its requests and its streams, such as WebSockets. To "cut" a key is to stop it while it has
-// callers, which cancels them. A request is "long" once it has run for [handover.ShortRequest], half a second.
+// callers, which cancels them.
 
 // HandOver is like [Replica.Drain], but cuts no callers. These keys keep serving until you call [Replica.Cut]:
 //
 //   - Keys that have a stream.
 //   - Keys for which keep returns true. keep must not be nil, block or use the replica.
-//   - Keys that still have a long request after [Config.DrainTimeout].
+//   - Keys that still have a long request, one of half a second or more, after [Config.DrainTimeout].
 //
 // Use HandOver and Cut if cutting a key early would only make it unavailable for longer. For example, the application
 // behind "leasenode proxy" may save a document when its WebSocket is cut, and only its exit proves that it has
@@ -27,22 +27,20 @@ import (
 //  2. Cut ends all the WebSockets together.
 //  3. The proxy sends SIGTERM to the application, and releases the remaining keys when it has exited.
 //
-// HandOver returns when only the first two kinds of key are still serving and none has a long request, or else at
-// DrainTimeout. If ctx ends first, it returns the cause.
+// HandOver returns when every key has either stopped, or is serving only because of a stream or keep. It returns at
+// DrainTimeout at the latest. If ctx ends first, it returns the cause.
 func (r *Replica[T]) HandOver(ctx context.Context, keep func(state *T) bool) error {
 	r.mu.Lock()
 	r.ensureDrainingLocked(ctx)
 	r.setKeepLocked(keep)
 	r.placer.drainNowLocked()
 	r.mu.Unlock()
-	return r.awaitSettled(ctx)
+	return r.awaitLongRequests(ctx)
 }
 
-// awaitSettled waits until the drain's deadline, or until every key is "settled", which means one of two things:
-//
-//   - The key has stopped.
-//   - The key has no long request, and is still serving only because of a stream or the keep function.
-func (r *Replica[T]) awaitSettled(ctx context.Context) error {
+// awaitLongRequests waits until every key has stopped, or has no long request and serves only because of a stream or
+// the keep function. It waits at most until the drain's deadline.
+func (r *Replica[T]) awaitLongRequests(ctx context.Context) error {
 	return r.awaitAll(ctx, func(a *activation[T]) bool {
 		now := r.clock.Monotonic()
 		return now >= r.drain.deadline || a.usage.Settled(now)
@@ -72,11 +70,11 @@ func (r *Replica[T]) cutAllLocked(ctx context.Context) {
 	r.placer.drainNowLocked()
 }
 
-// pauseRequests creates a moment at which a cut fails no request. It waits for the long requests, makes new callers
-// wait, and lets the short requests finish. It gives up at the deadline of the drain, or when ctx ends.
+// pauseRequests creates a moment at which a cut fails no request. It gives up at the deadline of the drain, or when ctx
+// ends.
 func (r *Replica[T]) pauseRequests(ctx context.Context) {
 	for {
-		err := r.awaitSettled(ctx)
+		err := r.awaitLongRequests(ctx)
 		if err != nil || r.DrainTimeLeft() == 0 {
 			return
 		}
@@ -99,6 +97,7 @@ func (r *Replica[T]) awaitShortRequests(ctx context.Context) error {
 	return r.awaitAll(ctx, func(a *activation[T]) bool { return a.usage.Requests() == 0 })
 }
 
+// holdBackCallers makes new callers of all keys wait, until readmitCallers.
 func (r *Replica[T]) holdBackCallers() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

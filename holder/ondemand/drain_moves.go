@@ -16,9 +16,9 @@ import "slices"
 // that are stopping.
 const drainWindow = 256
 
-// drainLocked offers the next keys, each to the peer that has the fewest keys. If there is no peer, or no time left to
-// look for one, it stops all keys without offering them.
-func (p *placer[T]) drainLocked() {
+// drainNextKeysLocked offers the next keys, each to the peer that has the fewest keys. If there is no peer, or no
+// time left to look for one, it stops all keys without offering them.
+func (p *placer[T]) drainNextKeysLocked() {
 	r := p.replica
 	if r.keys.stopping == len(r.keys.active) { // every key is already stopping
 		return
@@ -62,5 +62,5 @@ func (p *placer[T]) drainNowLocked() {
 	p.group.Publish() // tells the peers that this replica takes no more keys
 	p.updatePeersLocked()
 	p.drainBusyKeysLocked() // now, so that they do not miss a gap between two long requests
-	p.drainLocked()
+	p.drainNextKeysLocked()
 }

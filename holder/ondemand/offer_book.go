@@ -23,10 +23,10 @@ const (
 
 // offer is a key that this replica has asked a peer to take.
 type offer[T any] struct {
-	key   string
-	state offerState
-	local *activation[T] // the running key; nil in the state offerAssigned
-	to    *peer
+	key     string
+	state   offerState
+	running *activation[T] // nil in the state offerAssigned
+	to      *peer
 	// peerEpoch shows whether the peer is alive. A peer publishes its reports through its membership lease, whose epoch
 	// increases with each report. peerEpoch is that epoch at the time of the offer; see peerSilent.
 	peerEpoch uint64
@@ -52,7 +52,7 @@ func (b *offerBook[T]) open(key string, local *activation[T], to *peer, now time
 	o := &offer[T]{
 		key:       key,
 		state:     offerUnclaimed,
-		local:     local,
+		running:   local,
 		to:        to,
 		peerEpoch: to.Epoch,
 		deadline:  now + offerTimeout,
@@ -87,7 +87,7 @@ func (b *offerBook[T]) close(o *offer[T]) {
 
 // withdraw closes the offer of the running key a, if there is one.
 func (b *offerBook[T]) withdraw(a *activation[T]) {
-	if o := b.byKey[a.lease.Key()]; o != nil && o.local == a {
+	if o := b.byKey[a.lease.Key()]; o != nil && o.running == a {
 		b.close(o)
 	}
 }

@@ -15,8 +15,7 @@ import (
 //
 // An offer is "abandoned" if the peer declines it, disappears or does not respond.
 //
-// A key without an owner needs no move. It is "assigned": the peer is simply asked to start it. p.offers tracks an
-// assignment as an offer in the state offerAssigned. For a real offer o, o.local is the running key.
+// A key without an owner needs no move. It is "assigned": the peer is simply asked to start it.
 
 const (
 	// offerTimeout is how long a peer has to claim an offered key, or to start an assigned one.
@@ -24,6 +23,9 @@ const (
 	// restTime is how long balancing skips a key that a peer has declined.
 	restTime = 5 * time.Second
 )
+
+// isAssignment reports whether o is for a free key, instead of one that runs here.
+func (o *offer[T]) isAssignment() bool { return o.state == offerAssigned }
 
 // offerLocked asks a peer to take over a running key. The peer declines if it already has limit keys.
 func (p *placer[T]) offerLocked(a *activation[T], to string, limit int) {
@@ -57,11 +59,11 @@ func (p *placer[T]) receiveClaimLocked(key string, from *peer) (accepted bool) {
 		p.reopenOfferLocked(key, from)
 	}
 	o, open := p.offers.byKey[key]
-	if !open || o.state == offerAssigned || o.to != from {
+	if !open || o.isAssignment() || o.to != from {
 		return false
 	}
 	p.offers.claim(o)
-	p.beginMoveLocked(o.local)
+	p.beginMoveLocked(o.running)
 	return true
 }
 
@@ -92,18 +94,17 @@ func (p *placer[T]) beginMoveLocked(a *activation[T]) {
 // abandonOfferLocked closes an offer that the peer has not taken up, and decides what becomes of its key.
 func (p *placer[T]) abandonOfferLocked(o *offer[T]) {
 	p.offers.close(o)
-	if o.state == offerAssigned { // the key does not run here
+	if o.isAssignment() { // the key does not run here
 		return
 	}
 	if !p.replica.draining() {
-		o.local.stayLocked() // cancels any move; balancing skips the key for restTime
+		o.running.stayLocked() // cancels any move; balancing skips the key for restTime
 		return
 	}
-	// This replica is draining, so the key has to go. Normally the peer has declined because it no longer accepts keys,
-	// and the drain offers the key to another. But a peer that still reports Accepting could get the same offer
-	// forever. In that case, release the key without a successor.
+	// This replica is draining, so the key has to go. If the peer no longer accepts keys, the drain offers the key to
+	// another. Otherwise the drain could repeat the same offer forever, so release the key without a successor.
 	if o.to.Accepting {
-		p.beginMoveLocked(o.local)
+		p.beginMoveLocked(o.running)
 	}
 }
 
@@ -111,16 +112,16 @@ func (p *placer[T]) abandonOfferLocked(o *offer[T]) {
 func (p *placer[T]) expireOffersLocked() {
 	for _, o := range p.offers.byKey {
 		peerGone := !o.to.reachable || p.peers[o.to.Name] == nil
+		claimed := o.state == offerClaimed
 		switch {
 		case peerGone:
-			if o.state == offerClaimed {
+			if claimed { // tell the peer to stop waiting for the key
 				p.group.Send(group.Message{Peer: o.to.Name, Kind: kindEnd, Key: o.key})
 			}
 			p.abandonOfferLocked(o)
 
-		case o.state != offerClaimed && p.now() >= o.deadline:
-			// A peer that has published no report since the offer may be dead, so give it no keys for a while.
-			if o.peerSilent() {
+		case !claimed && p.now() >= o.deadline:
+			if o.peerSilent() { // it may be dead, so give it no keys for a while
 				o.to.ignoredUntil = p.now() + badNewsLifetime
 			}
 			p.abandonOfferLocked(o)

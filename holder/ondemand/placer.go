@@ -83,13 +83,13 @@ func (p *placer[T]) run(ctx context.Context) {
 // urgentWorkLocked does the work that should not wait for a tick.
 func (p *placer[T]) urgentWorkLocked() {
 	if p.replica.draining() {
-		p.drainLocked() // offers the next keys to peers
+		p.drainNextKeysLocked()
 	} else {
 		p.replica.listed.takeLocked() // acquires this replica's share of the keys in Config.Keys that have no owner
 	}
 }
 
-// tickLocked does the periodic work, and then publishes a new report if the last report is out of date.
+// tickLocked does the periodic work.
 func (p *placer[T]) tickLocked(ctx context.Context, probes *sync.WaitGroup) {
 	p.updatePeersLocked()
 	p.startProbesLocked(ctx, probes)
@@ -99,12 +99,15 @@ func (p *placer[T]) tickLocked(ctx context.Context, probes *sync.WaitGroup) {
 	} else {
 		p.balancer.tickLocked() // offers keys to peers that have fewer
 	}
+	p.publishIfChangedLocked()
+}
 
+// publishIfChangedLocked publishes a new report if the last report is out of date.
+func (p *placer[T]) publishIfChangedLocked() {
 	published := p.group.Published()
 	current := p.reportLocked()
 	statusChanged := published.Accepting != current.Accepting || published.Suspect != current.Suspect
-	keyCountChanged := isStale(published.Keys, current.Keys) // by more than 2%
-	if statusChanged || keyCountChanged {
+	if statusChanged || isKeyCountStale(published.Keys, current.Keys) {
 		p.group.Publish()
 	}
 }

@@ -75,8 +75,8 @@ func (l loads) pace() int { return 10 + l.own/100 }
 // replica's keys. A move may disconnect (cut) the clients of such a key, which then all reconnect at once.
 func (l loads) cuttingPace() int { return 1 + l.own/200 }
 
-// isStale reports whether this replica's key count has changed enough to publish it again.
-func isStale(published, current int) bool {
+// isKeyCountStale reports whether this replica's key count has changed enough to publish it again.
+func isKeyCountStale(published, current int) bool {
 	const tolerancePercent = 2
 	difference := max(published-current, current-published)
 	return 100*difference > tolerancePercent*current

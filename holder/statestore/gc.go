@@ -21,7 +21,7 @@ func (s *State) GarbageCollect(ctx context.Context) error {
 	}
 	newest := s.newest
 	s.unlock()
-	if err := s.confirm(ctx); err != nil { // renews the lease
+	if err := s.confirmNoSuccessor(ctx); err != nil { // renews the lease
 		return fmt.Errorf("garbage collection skipped: %w", err)
 	}
 
@@ -51,21 +51,26 @@ func (s *State) GarbageCollect(ctx context.Context) error {
 //	4/1/2  newest                     needed
 func (s *State) garbagePrefixes(refs []ref, newest ref) []string {
 	epoch := s.lease.Epoch()
-	kept := []ref{newest, s.marker} // no prefix may match these
-	needed := func(r ref) bool {
-		return slices.Contains(kept, r) || (s.marker.before(r) && newest.before(r))
-	}
 	if s.lease.ForgottenAtEpoch() >= epoch {
 		// Lease.Forget has erased the state up to this epoch, so only the objects of later owners are needed.
-		// next is not a real object, but the boundary at which their names begin.
-		next := ref{epoch: epoch + 1}
-		kept = []ref{next}
-		needed = func(r ref) bool { return !r.before(next) }
+		nextEpoch := ref{epoch: epoch + 1} // not a real object, but the boundary at which their names begin
+		isErased := func(r ref) bool { return r.before(nextEpoch) }
+		return prefixesOf(refs, isErased, []ref{nextEpoch})
 	}
 
+	kept := []ref{newest, s.marker}
+	isGarbage := func(r ref) bool {
+		followsBoth := s.marker.before(r) && newest.before(r)
+		return !followsBoth && !slices.Contains(kept, r)
+	}
+	return prefixesOf(refs, isGarbage, kept)
+}
+
+// prefixesOf returns name prefixes that cover the garbage among refs, and match none of kept.
+func prefixesOf(refs []ref, isGarbage func(ref) bool, kept []ref) []string {
 	var prefixes []string
 	for _, r := range refs {
-		if !needed(r) {
+		if isGarbage(r) {
 			prefixes = append(prefixes, distinctPrefix(r, kept))
 		}
 	}
@@ -73,18 +78,18 @@ func (s *State) garbagePrefixes(refs []ref, newest ref) []string {
 	return slices.Compact(prefixes)
 }
 
-// distinctPrefix returns the shortest prefix of r's name that matches none of others, so that one deletion
+// distinctPrefix returns the shortest prefix of r's name that matches none of kept, so that one deletion
 // covers many objects. In the example above, that is "3" for both objects of epoch 3.
 //
 // The prefix cannot match a future object. Names with a common prefix sort together, so a prefix that matched
 // both r and a future name would also match the kept name that lies between them.
-func distinctPrefix(r ref, others []ref) string {
+func distinctPrefix(r ref, kept []ref) string {
 	name := r.String()
-	shared := func(prefix string) bool {
-		return slices.ContainsFunc(others, func(o ref) bool { return strings.HasPrefix(o.String(), prefix) })
+	matchesKept := func(prefix string) bool {
+		return slices.ContainsFunc(kept, func(k ref) bool { return strings.HasPrefix(k.String(), prefix) })
 	}
 	n := 1
-	for shared(name[:n]) {
+	for matchesKept(name[:n]) {
 		n++
 	}
 	return name[:n]

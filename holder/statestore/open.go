@@ -60,16 +60,16 @@ func (s *State) open(ctx context.Context) ([]byte, error) {
 	// listing, which is not atomic, and the listing could miss both the old and the new one.
 	generation := s.lease.NextGeneration()
 	s.marker = ref{epoch: s.lease.Epoch(), generation: generation}
-	latest, err := s.latest(ctx)
+	last, err := s.lastObject(ctx)
 	if err != nil {
 		return nil, err
 	}
 
-	from, checkpoint, err := s.resolve(ctx, latest)
+	restored, checkpoint, err := s.readCheckpoint(ctx, last)
 	if _, corrupt := errors.AsType[*CorruptError](err); corrupt {
 		// A missing object counts as corrupt, but a successor may have garbage-collected it. If there is a
 		// successor, report that instead.
-		if err := s.confirm(ctx); err != nil {
+		if err := s.confirmNoSuccessor(ctx); err != nil {
 			return nil, err
 		}
 	}
@@ -77,33 +77,39 @@ func (s *State) open(ctx context.Context) ([]byte, error) {
 		return nil, err
 	}
 
-	// Store the marker, which is a header without a checkpoint. Publish numbers its uploads on from s.lastUpload.
-	h := s.header()
-	if from != none {
-		h.From = from.String()
-	}
-	s.newest = from
-	s.lastUpload = s.marker
-	if _, err := s.put(ctx, s.marker, h, nil); err != nil {
+	if err := s.storeMarker(ctx, restored); err != nil {
 		return nil, err
 	}
-	return checkpoint, s.confirm(ctx)
+	return checkpoint, s.confirmNoSuccessor(ctx)
 }
 
-// confirm returns nil if no successor had started when it was called. Every successor will then find what this
-// State has stored so far. It renews the lease instead of checking it locally, so it does not depend on clocks.
-func (s *State) confirm(ctx context.Context) error {
+// storeMarker stores the open marker: a header that names the restored checkpoint, without any data.
+func (s *State) storeMarker(ctx context.Context, restored ref) error {
+	h := s.header()
+	if restored != none {
+		h.From = restored.String()
+	}
+	s.newest = restored
+	s.lastUpload = s.marker // Publish numbers its uploads on from here
+	_, err := s.put(ctx, s.marker, h, nil)
+	return err
+}
+
+// confirmNoSuccessor returns nil if no successor had started when it was called. Every successor will then find what
+// this State has stored so far. It renews the lease instead of checking it locally, so it does not depend on clocks.
+func (s *State) confirmNoSuccessor(ctx context.Context) error {
 	if err := s.lease.Renew(ctx); err != nil {
 		return err
 	}
 	return s.checkGeneration()
 }
 
-// latest returns the key's last object, or none. It ignores the epochs that [holder.Lease.Forget] has declared erased.
+// lastObject returns the key's last object, or none. It ignores the epochs that [holder.Lease.Forget] has declared
+// erased.
 //
 // That object must sort before s.marker, which this State is about to store. Otherwise a successor has written it, and
-// latest returns a [*SupersededError].
-func (s *State) latest(ctx context.Context) (ref, error) {
+// the error is a [*SupersededError].
+func (s *State) lastObject(ctx context.Context) (ref, error) {
 	refs, err := s.list(ctx)
 	if err != nil {
 		return none, err
@@ -112,32 +118,32 @@ func (s *State) latest(ctx context.Context) (ref, error) {
 		return none, err
 	}
 
-	latest := none
+	last := none
 	for _, r := range refs {
-		if r.epoch > s.lease.ForgottenAtEpoch() && latest.before(r) {
-			latest = r
+		if r.epoch > s.lease.ForgottenAtEpoch() && last.before(r) {
+			last = r
 		}
 	}
 
-	if !latest.before(s.marker) {
-		return none, &SupersededError{Key: s.lease.Key(), Epoch: s.lease.Epoch(), Newer: latest.epoch}
+	if !last.before(s.marker) {
+		return none, &SupersededError{Key: s.lease.Key(), Epoch: s.lease.Epoch(), Newer: last.epoch}
 	}
-	return latest, nil
+	return last, nil
 }
 
-// resolve returns the checkpoint to restore: latest itself, or the one it names if it is an open
-// marker.
-func (s *State) resolve(ctx context.Context, latest ref) (ref, []byte, error) {
-	if latest == none {
+// readCheckpoint returns the name and the data of the checkpoint to restore. That is the last object itself or, if
+// that is an open marker, the checkpoint that it names.
+func (s *State) readCheckpoint(ctx context.Context, last ref) (ref, []byte, error) {
+	if last == none {
 		return none, nil, nil
 	}
-	h, checkpoint, err := s.get(ctx, latest)
+	h, checkpoint, err := s.get(ctx, last)
 	if err != nil {
-		return latest, checkpoint, err
+		return last, checkpoint, err
 	}
-	isCheckpoint := latest.number > 0
+	isCheckpoint := last.number > 0
 	if isCheckpoint {
-		return latest, checkpoint, nil
+		return last, checkpoint, nil
 	}
 	if h.From == "" { // the marker's writer started without a checkpoint
 		return none, nil, nil
@@ -146,7 +152,7 @@ func (s *State) resolve(ctx context.Context, latest ref) (ref, []byte, error) {
 	from, ok := parseRef(h.From)
 	if !ok {
 		return none, nil, &CorruptError{
-			Object:  s.name(latest),
+			Object:  s.name(last),
 			Problem: fmt.Sprintf("it refers to the invalid checkpoint %.80q", h.From),
 		}
 	}

@@ -65,9 +65,13 @@ func (s *State) Publish(ctx context.Context, checkpoint []byte) error {
 func (s *State) checkAfterUpload() error {
 	leaseErr := s.checkLease()
 
-	// A conflict takes precedence over leaseErr. Suppose that another Open restores this checkpoint, and Forget is
-	// called next. ErrForgotten would give the outcome NotPublished, which wrongly promises that nobody ever restores
-	// the checkpoint. The generation is read after the lease, so it shows every Open that came before such a Forget.
+	// A conflict takes precedence over leaseErr. Suppose that:
+	//
+	//  1. Another Open restores this checkpoint.
+	//  2. Forget is called, so leaseErr is ErrForgotten.
+	//
+	// The outcome NotPublished would wrongly promise that nobody ever restores the checkpoint. The generation is read
+	// after the lease, so if leaseErr shows step 2, the generation shows step 1.
 	if conflict := s.checkGeneration(); conflict != nil {
 		return s.publishError(Unknown, conflict)
 	}
@@ -97,17 +101,18 @@ func (s *State) put(ctx context.Context, r ref, h header, checkpoint []byte) (ma
 	name := s.name(r)
 	for range putAttempts {
 		err = s.objects.PutIfAbsent(ctx, name, object)
-		if err == nil {
+		switch {
+		case err == nil:
 			return true, nil
-		}
-		if errors.Is(err, ErrUnavailable) {
+		case errors.Is(err, ErrUnavailable):
 			return maybeStored, err // this attempt stored nothing, but an earlier one may have
 		}
-		maybeStored = true // even after ErrExists, which a retry of this very upload can cause
 
-		if errors.Is(err, ErrExists) {
+		maybeStored = true
+		if errors.Is(err, ErrExists) { // an earlier attempt of this very upload may have taken the name
 			checkErr := s.checkExisting(ctx, r, object)
-			if !errors.Is(checkErr, ErrNotFound) { // including nil, if an earlier attempt has succeeded
+			vanished := errors.Is(checkErr, ErrNotFound)
+			if !vanished {
 				return maybeStored, checkErr
 			}
 			err = fmt.Errorf("%s existed and is now missing: %w", name, ErrOutcomeUnknown)

@@ -51,6 +51,12 @@ func (f *forgotten) eraseIfForgotten(key string, epoch uint64) {
 	}
 }
 
+// requeue queues key again, unless it has lost its floor.
+func (f *forgotten) requeue(key string) {
+	const firstEpoch = 1 // every floor includes it
+	f.eraseIfForgotten(key, firstEpoch)
+}
+
 // pop returns the next key to erase, or "".
 func (f *forgotten) pop() string {
 	f.mu.Lock()
@@ -115,24 +121,27 @@ func (m *Manager) noteFloor(key string, floor uint64) {
 // eraseLoop deletes the objects of forgotten tenants. A key that fails does not delay the others.
 func (m *Manager) eraseLoop(ctx context.Context) {
 	for await(ctx, m.forgotten.wake) {
-		var failedKeys []string
-		for {
-			key := m.forgotten.pop()
-			if key == "" || ctx.Err() != nil {
-				break
-			}
-			if err := m.erase(ctx, key); err != nil && ctx.Err() == nil {
-				m.config.Metrics.uploadFailures.Inc()
-				m.config.Log.Warn("cannot erase a forgotten database yet", "key", key, "error", err)
-				failedKeys = append(failedKeys, key)
-			}
-		}
-
+		failedKeys := m.eraseQueued(ctx)
 		for _, key := range failedKeys {
-			m.forgotten.eraseIfForgotten(key, 1) // queues it again, because every floor includes epoch 1
+			m.forgotten.requeue(key)
 		}
 		if failedKeys != nil {
 			sleep(ctx, maintenanceRetryDelay)
+		}
+	}
+}
+
+// eraseQueued empties the queue, and returns the keys that it could not erase.
+func (m *Manager) eraseQueued(ctx context.Context) (failedKeys []string) {
+	for {
+		key := m.forgotten.pop()
+		if key == "" || ctx.Err() != nil {
+			return failedKeys
+		}
+		if err := m.erase(ctx, key); err != nil && ctx.Err() == nil {
+			m.config.Metrics.uploadFailures.Inc()
+			m.config.Log.Warn("cannot erase a forgotten database yet", "key", key, "error", err)
+			failedKeys = append(failedKeys, key)
 		}
 	}
 }

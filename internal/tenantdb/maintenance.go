@@ -41,8 +41,8 @@ func (d *Database) compactionLocked() []catalog.File {
 	return catalog.Compaction(d.chain, d.storedState.DatabaseBytes())
 }
 
-// compact merges small files of this epoch into one, if that is due. d.store() uploads the result, and puts it in their
-// place in d.chain.
+// compact merges small files of this epoch into one, if that is due. storeFile uploads the result, and puts it in
+// their place in d.chain.
 func (d *Database) compact() error {
 	d.mu.Lock()
 	inputs := slices.Clone(d.compactionLocked())
@@ -53,7 +53,7 @@ func (d *Database) compact() error {
 
 	merged, err := d.copy.Merge(d.usable, inputs)
 	if err == nil {
-		err = d.store(merged)
+		err = d.storeFile(merged)
 	}
 	if err != nil {
 		return fmt.Errorf("compact: %w", err)

@@ -49,14 +49,12 @@ func newUpload() *upload { return &upload{done: make(chan struct{})} }
 // Errors of the store are retried. An error of the local copy ends the loop, because SQLite may then have reused a
 // part of the WAL that was not yet read, and later uploads would lack those commits.
 func (d *Database) uploadLoop() error {
-	// A checkpoint cannot empty the WAL while the application has a transaction open. If it leaves 1,200 frames, the
-	// next is due at 2,200. With a fixed threshold, every upload would try again.
-	leftoverFrames := 0
+	var checkpoints checkpointSchedule
 	for await(d.usable, d.uploadDue) {
 		state, err := d.uploadCommits()
-		leftoverFrames = min(leftoverFrames, state.WALFrames()) // the WAL may have restarted since
-		if err == nil && state.WALFrames() >= leftoverFrames+checkpointFrames {
-			leftoverFrames, err = d.checkpoint()
+		checkpoints.observe(state.WALFrames())
+		if err == nil && checkpoints.isDue(state.WALFrames()) {
+			checkpoints.leftoverFrames, err = d.checkpoint()
 		}
 		if err != nil {
 			d.reportFailure(err)
@@ -64,6 +62,21 @@ func (d *Database) uploadLoop() error {
 		}
 	}
 	return nil
+}
+
+// checkpointSchedule decides when the WAL has grown enough for a checkpoint.
+//
+// A checkpoint cannot empty the WAL while the application has a transaction open. If it leaves 1,200 frames, the next
+// is due at 2,200. With a fixed threshold, every upload would try again.
+type checkpointSchedule struct{ leftoverFrames int }
+
+// observe forgets the leftover frames if the WAL has restarted since the last checkpoint.
+func (s *checkpointSchedule) observe(walFrames int) {
+	s.leftoverFrames = min(s.leftoverFrames, walFrames)
+}
+
+func (s *checkpointSchedule) isDue(walFrames int) bool {
+	return walFrames >= s.leftoverFrames+checkpointFrames
 }
 
 // uploadCommits runs the next upload, and returns the state that it has stored.
@@ -78,18 +91,26 @@ func (d *Database) uploadCommits() (local.State, error) {
 	}
 
 	for _, f := range files {
-		err := d.store(f)
-		if err == nil && f.IsSnapshot() {
-			// A snapshot, with all pages, is the epoch's first upload. Record that it has existed, so that if the
-			// epoch's files are ever lost, the next owner fails instead of silently restoring an older version.
-			err = d.retry(func() error { return d.markHead(d.usable) })
-		}
-		if err != nil {
+		if err := d.storeCaptured(f); err != nil {
 			return u.state, err
 		}
 	}
 	d.finishUpload(u, files)
 	return u.state, nil
+}
+
+// storeCaptured stores a file with new commits.
+//
+// The epoch's first file is a snapshot, with all pages. A marker then records that it has existed. If the epoch's files
+// are ever lost, the next owner thus fails, instead of silently restoring an older version.
+func (d *Database) storeCaptured(f catalog.File) error {
+	if err := d.storeFile(f); err != nil {
+		return err
+	}
+	if !f.IsSnapshot() {
+		return nil
+	}
+	return d.retry(func() error { return d.markHead(d.usable) })
 }
 
 func (d *Database) beginUpload() (u *upload, err error) {
@@ -114,12 +135,12 @@ func (d *Database) finishUpload(u *upload, files []catalog.File) {
 	}
 }
 
-// store uploads a local LTX file, and adds it to two lists:
+// storeFile uploads a local LTX file, and adds it to two lists:
 //
 //   - d.objects has everything that is in the store.
 //   - d.chain has only the files that are needed to restore the current version. If f was merged from several files, it
 //     replaces them there.
-func (d *Database) store(f catalog.File) error {
+func (d *Database) storeFile(f catalog.File) error {
 	if err := d.retry(func() error { return d.tenant.upload(d.usable, d.copy.Dir, f) }); err != nil {
 		return err
 	}

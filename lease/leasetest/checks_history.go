@@ -239,8 +239,8 @@ func historyFromIndex(t *checkRun) {
 			"prefix": {Prefix: t.keys, PageSize: 3},
 		} {
 			req.FromIndex = e.Index
-			t.wantSequence(fmt.Sprintf("history of a %s from %d",
-				what, e.Index), t.describeEntries(t.history(req)), want)
+			got := t.describeEntries(t.history(req))
+			t.wantSequence(fmt.Sprintf("history of a %s from %d", what, e.Index), got, want)
 		}
 	}
 	future := t.history(lease.HistoryRequest{Key: a.key, FromIndex: math.MaxUint64})

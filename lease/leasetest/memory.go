@@ -167,7 +167,8 @@ func (m *Memory) apply(ctx context.Context, batch []lease.Mutation) ([]lease.Out
 
 		// A release passes the key to the first waiter in the same entry, unless it keeps the key taken for a while.
 		released := mutation.Op == lease.OpRelease && outcomes[i].Err == nil
-		if !released || outcomes[i].Result.Remaining > 0 {
+		keyIsFree := released && outcomes[i].Result.Remaining <= 0
+		if !keyIsFree {
 			continue
 		}
 		if w := m.firstWaiterLocked(mutation.Key, anyOwner); w != nil {
@@ -213,16 +214,22 @@ func (m *Memory) decideLocked(at entryTime, mutation lease.Mutation) lease.Outco
 		m.events.recordChange(at, m.index, mutation.Op, before.record, after.record)
 	}
 
-	// As in a cluster, the result of a renewal omits the attributes, and Remaining is at most the requested TTL.
-	result := resultAt(after.record, at.now)
+	result := resultOfMutation(mutation, after.record, at.now)
+	result.Changed = changed
+	return lease.Outcome{Result: result}
+}
+
+// resultOfMutation is like [resultAt]. But as in a cluster, the result of a renewal omits the attributes, and Remaining
+// is at most the requested TTL.
+func resultOfMutation(mutation lease.Mutation, record lease.Record, now lease.Instant) lease.Result {
+	result := resultAt(record, now)
 	if mutation.Op == lease.OpRenew {
 		result.Record.Attributes = nil
 	}
-	result.Changed = changed
 	if mutation.TTL > 0 {
 		result.Remaining = min(result.Remaining, mutation.TTL)
 	}
-	return lease.Outcome{Result: result}
+	return result
 }
 
 func (m *Memory) nowLocked() lease.Instant { return m.origin.Add(m.clock.Monotonic()) }

@@ -118,21 +118,10 @@ func (l *Quotas) Poll(w Waiter) (done func(), err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	open := l.waiters[w]
-	free := false
-	if open != nil {
-		free = open.free.Allow()
+	open, err := l.chargePollLocked(w, q)
+	if err != nil {
+		return nil, err
 	}
-	if !free {
-		if err := l.chargeLocked(w.Identity, q); err != nil {
-			return nil, err
-		}
-	}
-	if open == nil {
-		open = &openPolls{free: rate.NewLimiter(rate.Every(pollInterval), pollBurst)}
-		l.waiters[w] = open
-	}
-
 	open.count++
 	return func() {
 		l.mu.Lock()
@@ -142,6 +131,25 @@ func (l *Quotas) Poll(w Waiter) (done func(), err error) {
 			delete(l.waiters, w)
 		}
 	}, nil
+}
+
+// chargePollLocked charges a poll of w, unless it is free. It returns the record of the open polls of w.
+func (l *Quotas) chargePollLocked(w Waiter, q access.IdentityQuota) (*openPolls, error) {
+	open, overlaps := l.waiters[w]
+	if overlaps {
+		isFree := open.free.Allow()
+		if isFree {
+			return open, nil
+		}
+	}
+	if err := l.chargeLocked(w.Identity, q); err != nil {
+		return nil, err
+	}
+	if !overlaps {
+		open = &openPolls{free: rate.NewLimiter(rate.Every(pollInterval), pollBurst)}
+		l.waiters[w] = open
+	}
+	return open, nil
 }
 
 // Watch admits one watch, which also counts as a request. The caller must call done when it ends.
@@ -183,17 +191,20 @@ func (l *Quotas) chargeLocked(identity string, q access.IdentityQuota) error {
 		l.countAdmitted(identity)
 		return nil
 	}
-
-	// The retry delay is the time to refill the bucket, up to a second: 0.5 s for a burst of 5 at 10 requests
-	// per second. If it were the time until the next token, all rejected callers would return together to
-	// compete for that token.
-	refill := retryDelay * time.Duration(min(q.Burst, q.RequestsPerSecond)) / time.Duration(q.RequestsPerSecond)
 	return &lease.ExhaustedError{
 		Quota:      lease.QuotaRate,
 		Resource:   "requests per second of this identity on this node",
 		Limit:      uint64(q.RequestsPerSecond),
-		RetryAfter: max(refill, time.Millisecond),
+		RetryAfter: retryAfterRateLimit(q),
 	}
+}
+
+// retryAfterRateLimit returns the time to refill an empty bucket, up to a second: 0.5 s for a burst of 5 at 10 requests
+// per second. If rejected callers waited only for the next token, they would all return together to compete for it.
+func retryAfterRateLimit(q access.IdentityQuota) time.Duration {
+	tokens := min(q.Burst, q.RequestsPerSecond)
+	refill := retryDelay * time.Duration(tokens) / time.Duration(q.RequestsPerSecond)
+	return max(refill, time.Millisecond)
 }
 
 // collectLocked drops full buckets and paid debts, at most once per gcInterval.
@@ -209,7 +220,9 @@ func (l *Quotas) collectLocked() {
 func (l *Quotas) bucketLocked(identity string, q access.IdentityQuota) *rate.Limiter {
 	l.collectLocked()
 	b := l.buckets[identity]
-	if limit := rate.Limit(q.RequestsPerSecond); b == nil || b.Limit() != limit || b.Burst() != q.Burst {
+	limit := rate.Limit(q.RequestsPerSecond)
+	matchesQuota := b != nil && b.Limit() == limit && b.Burst() == q.Burst
+	if !matchesQuota {
 		b = rate.NewLimiter(limit, q.Burst)
 		l.buckets[identity] = b
 	}

@@ -135,8 +135,8 @@ type Request struct {
 func (c *Conn) Reserve(ctx context.Context, r Request) (*Reservation, error) {
 	b := c.budget
 	b.mu.Lock()
-	// Only a small message may overtake waiters.
-	if r.MinBytes <= SmallBytes || !b.hasWaitersAheadLocked(r.Priority) {
+	mayOvertake := r.MinBytes <= SmallBytes
+	if mayOvertake || !b.hasWaitersAheadLocked(r.Priority) {
 		if granted := c.tryReserveLocked(r); granted != nil {
 			b.mu.Unlock()
 			return granted, nil
@@ -164,33 +164,26 @@ type fit struct{ conn, client, budget bool }
 // shares reports whether the request fits the shares of both its connection and its client.
 func (f fit) shares() bool { return f.conn && f.client }
 
-// fitsLocked reports, for each of the three limits, whether c may reserve n more bytes. While nothing counts against a
-// limit, any size fits. Otherwise a message larger than the limit could never be sent.
+// fitsLocked reports, for each of the three limits, whether c may reserve n more bytes.
 func (c *Conn) fitsLocked(n int) fit {
 	b := c.budget
-	budgetLimit := b.bytes
 	connLimit := b.bytes / connShare
-	if n > SmallBytes {
-		budgetLimit -= budgetLimit / smallShare // a large message must leave capacity for small ones
-	} else {
-		connLimit += connLimit / smallShare // a small message may exceed the share a little
+	clientLimit := b.bytes / clientShare
+	budgetLimit := b.bytes
+	if n <= SmallBytes { // a small message may exceed the shares a little
+		connLimit += connLimit / smallShare
+		clientLimit += clientLimit / smallShare
+	} else { // a large message must leave capacity for small ones
+		budgetLimit -= budgetLimit / smallShare
 	}
 
+	// While nothing counts against a limit, any size fits. Otherwise a message larger than the limit could never be sent.
+	fits := func(used, limit int) bool { return used == 0 || used+n <= limit }
 	return fit{
-		conn:   c.used == 0 || c.used+n <= connLimit,
-		client: c.clientFitsLocked(n),
-		budget: b.used == 0 || b.used+n <= budgetLimit,
+		conn:   fits(c.used, connLimit),
+		client: fits(b.clients[c.client], clientLimit),
+		budget: fits(b.used, budgetLimit),
 	}
-}
-
-// clientFitsLocked reports whether n more bytes are within the share of c's client.
-func (c *Conn) clientFitsLocked(n int) bool {
-	used := c.budget.clients[c.client]
-	share := c.budget.bytes / clientShare
-	if n <= SmallBytes {
-		share += share / smallShare
-	}
-	return used == 0 || used+n <= share
 }
 
 // addUsageLocked adjusts the usage of c by n, which may be negative.

@@ -44,20 +44,25 @@ func (w *watch) sendNext(ctx context.Context, feed query.Watcher, progress *prog
 		return sentEvents, w.sendBatch(ctx, r, batch)
 	}
 
-	// There are no events. Send a progress message if one is due, or if the last message had no position. But wait if
-	// the feed is still within a log entry, where there is no position to send.
-	betweenEntries := !batch.More && batch.Index >= w.unfinishedEntry
-	awaitsEndOfEntry := w.unfinishedEntry != noEntry
-	needsPosition := progressDue || awaitsEndOfEntry
-	if !betweenEntries || !needsPosition {
+	hasPosition := !batch.More && batch.Index >= w.unfinishedEntry // the feed is not within a log entry
+	if !hasPosition {
+		return sentNothing, nil
+	}
+	lastMessageHadPosition := w.unfinishedEntry == noEntry
+	if lastMessageHadPosition && !progressDue {
 		return sentNothing, nil
 	}
 
-	r, err = w.reserve(ctx, sendbudget.SmallBytes, sendbudget.SmallBytes)
+	r, err = w.reserveSmall(ctx)
 	if err != nil {
 		return sentNothing, err
 	}
 	return sentProgress, w.sendBatch(ctx, r, batch)
+}
+
+// reserveSmall returns a reservation for a message without records or events.
+func (w *watch) reserveSmall(ctx context.Context) (*reservation, error) {
+	return w.reserve(ctx, sendbudget.SmallBytes, sendbudget.SmallBytes)
 }
 
 // readAndReserve reads the next events of feed, and returns them with a reservation for their message. The
@@ -69,11 +74,11 @@ func (w *watch) sendNext(ctx context.Context, feed query.Watcher, progress *prog
 func (w *watch) readAndReserve(ctx context.Context, feed query.Watcher) (*reservation, query.Batch, error) {
 	batch, readErr := feed.NextWithin(0)
 	for readErr != nil {
-		pending, hasPending := errors.AsType[*query.BudgetError](readErr)
-		if !hasPending {
+		needed, needsMemory := errors.AsType[*query.BudgetError](readErr)
+		if !needsMemory {
 			return nil, query.Batch{}, readErr
 		}
-		r, err := w.reserveBatch(ctx, pending.Bytes)
+		r, err := w.reserveBatch(ctx, needed.Bytes)
 		if err != nil {
 			return nil, query.Batch{}, err
 		}

@@ -194,7 +194,7 @@ func listed(r lease.Record, now lease.Instant) lease.Record {
 
 // sendSynced marks the listing as complete.
 func (l *listing) sendSynced(ctx context.Context, end pageEnd) error {
-	r, err := l.watch.reserve(ctx, sendbudget.SmallBytes, sendbudget.SmallBytes)
+	r, err := l.watch.reserveSmall(ctx)
 	if err != nil {
 		return err
 	}

@@ -118,34 +118,48 @@ func (c *catchUp) buildUpdate(
 			continue
 		}
 
-		record := e.Record
-		switch e.Kind {
-		case lease.Retired: // a record with only a key tells the client to delete it
-			record = lease.Record{Key: record.Key}
-		case lease.Renewed: // the event lacks the attributes, so take them from the state
-			current, err := c.watch.node.Backend().Get(record.Key)
-			if err != nil {
-				return lease.WatchUpdate{}, nil, fmt.Errorf("%w: %w", err, lease.ErrUnavailable)
-			}
-			if current.Record.Epoch != record.Epoch {
-				// The key has changed again since, so the renewed lease's attributes are gone. Skip the renewal, and
-				// extend the listing to the current state, which includes the event of that later change.
-				c.postponeEnd(current.Index, current.Now)
-				continue
-			}
-			record.Attributes = current.Record.Attributes
+		record, superseded, err := c.completeRecord(e)
+		if err != nil {
+			return lease.WatchUpdate{}, nil, err
+		}
+		if superseded {
+			continue
 		}
 
 		bytesLeft -= recordBytes(record)
 		if bytesLeft < 0 {
 			return u, events[i:], nil
 		}
-		// This includes the events of expiries. The client cannot work out by itself when a lease expires, because a
-		// session extends its leases without events.
 		u.Records = append(u.Records, listed(record, e.At))
 		u.Now = e.At
 	}
 	return u, nil, nil
+}
+
+// completeRecord returns the record to send for e. Even an expiry is sent, because a session extends its leases without
+// events, so the client cannot work out by itself when a lease expires.
+//
+// superseded means that e is the renewal of a lease that has been replaced since, and whose attributes are gone. The
+// listing is then extended to the current state, so that it includes the replacement instead.
+func (c *catchUp) completeRecord(e lease.Event) (record lease.Record, superseded bool, err error) {
+	switch e.Kind {
+	case lease.Retired: // a record with only a key tells the client to delete it
+		return lease.Record{Key: e.Record.Key}, false, nil
+	case lease.Renewed: // the event lacks the attributes, so take them from the state
+		current, err := c.watch.node.Backend().Get(e.Record.Key)
+		if err != nil {
+			return lease.Record{}, false, fmt.Errorf("%w: %w", err, lease.ErrUnavailable)
+		}
+		if current.Record.Epoch != e.Record.Epoch {
+			c.postponeEnd(current.Index, current.Now)
+			return lease.Record{}, true, nil
+		}
+		record = e.Record
+		record.Attributes = current.Record.Attributes
+		return record, false, nil
+	default:
+		return e.Record, false, nil
+	}
 }
 
 func recordBytes(r lease.Record) int {

@@ -16,10 +16,9 @@ const (
 	// envelopeBytes is the largest size of a message without its records and events: the
 	// position and the clock.
 	envelopeBytes = 1 << 10
-	// The send budget prefers clients that are known to read their messages. readerBytes is how much a watch must have
-	// written to prove that. It exceeds the 64 KiB that gRPC's default flow control accepts even if the client reads
-	// nothing.
-	readerBytes = 128 << 10
+	// provenReaderBytes is how much a watch must have written to prove that its client reads. It exceeds the 64 KiB
+	// that gRPC's default flow control accepts even if the client reads nothing.
+	provenReaderBytes = 128 << 10
 )
 
 // messageBytes returns how much to reserve for a message with n bytes of events or records. n is their size as
@@ -30,8 +29,8 @@ func messageBytes(n int) int { return 2*n + envelopeBytes + sendbudget.OverheadB
 // only a few messages may be built at once, per client and per node. Do not block while holding the slot.
 type reservation struct {
 	*sendbudget.Reservation
-	bytes int
-	done  func() // releases the slot; nil afterwards
+	bytes    int
+	freeSlot func() // nil after releaseSlot
 }
 
 // eventBytes is the inverse of [messageBytes].
@@ -41,9 +40,9 @@ func (r *reservation) eventBytes() int {
 
 // releaseSlot lets other watches build messages. It is idempotent.
 func (r *reservation) releaseSlot() {
-	if r.done != nil {
-		r.done()
-		r.done = nil
+	if r.freeSlot != nil {
+		r.freeSlot()
+		r.freeSlot = nil
 	}
 }
 
@@ -55,40 +54,49 @@ func (r *reservation) cancel() {
 
 // reserve returns a reservation of maxBytes, or of minBytes if there is not enough for that.
 func (w *watch) reserve(ctx context.Context, minBytes, maxBytes int) (*reservation, error) {
-	want := sendbudget.Request{
+	granted, err := w.client.Conn.Reserve(ctx, sendbudget.Request{
 		MinBytes: minBytes,
 		MaxBytes: maxBytes,
-		Priority: sendbudget.Unproven,
+		Priority: w.sendPriority(),
 		Timeout:  w.server.options.SendTimeout,
-	}
-	if w.written >= readerBytes {
-		want.Priority = sendbudget.Reader
-	}
-
-	granted, err := w.client.Conn.Reserve(ctx, want)
+	})
 	if err != nil {
 		return nil, err
 	}
 
-	// A slot has two parts. Wait for the client's own concurrency limit, and then for that of the whole node.
-	releaseClientSlot, err := w.client.AcquireSlot(ctx)
+	freeSlot, err := w.acquireSlot(ctx)
 	if err != nil {
 		granted.Release()
+		return nil, err
+	}
+	return &reservation{Reservation: granted, bytes: granted.Bytes(), freeSlot: freeSlot}, nil
+}
+
+// sendPriority prefers a client that is known to read its messages, because it frees their memory soon.
+func (w *watch) sendPriority() sendbudget.Priority {
+	if w.written >= provenReaderBytes {
+		return sendbudget.Reader
+	}
+	return sendbudget.Unproven
+}
+
+// acquireSlot waits until the client, and then the whole node, is below its limit of messages that are being built.
+func (w *watch) acquireSlot(ctx context.Context) (free func(), err error) {
+	freeClientSlot, err := w.client.AcquireSlot(ctx)
+	if err != nil {
 		return nil, err
 	}
 
 	w.node.Throttled.Inc() // the metric of waiting watches
 	defer w.node.Throttled.Dec()
 	select {
-	case w.server.encoding <- struct{}{}: // the node's semaphore
-		releaseSlot := func() {
-			<-w.server.encoding
-			releaseClientSlot()
-		}
-		return &reservation{Reservation: granted, bytes: granted.Bytes(), done: releaseSlot}, nil
+	case w.server.encodingSlots <- struct{}{}:
+		return func() {
+			<-w.server.encodingSlots
+			freeClientSlot()
+		}, nil
 	case <-ctx.Done():
-		releaseClientSlot()
-		granted.Release()
+		freeClientSlot()
 		return nil, ctx.Err()
 	}
 }

@@ -101,8 +101,8 @@ const maxEncoding = 16
 type Server struct {
 	node    Config
 	options Options
-	// encoding has a token for each message that is being built.
-	encoding chan struct{}
+	// encodingSlots has a token for each message that is being built.
+	encodingSlots chan struct{}
 	// leaderIndex coalesces the queries to the leader.
 	leaderIndex coalescer
 
@@ -114,9 +114,9 @@ type Server struct {
 // NewServer returns a server that registers its metrics with registry.
 func NewServer(n Config, o Options, registry prometheus.Registerer) (*Server, error) {
 	s := &Server{
-		node:     n,
-		options:  o.WithDefaults(),
-		encoding: make(chan struct{}, maxEncoding),
+		node:          n,
+		options:       o.WithDefaults(),
+		encodingSlots: make(chan struct{}, maxEncoding),
 		open: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "leasenode_watchers",
 			Help: "Open watches on this node.",

@@ -410,7 +410,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
 
     async def test_confirmed_release_is_not_repeated(self):
         self.a.end(RELEASED, "")
-        self.a.settled = True  # the cluster has confirmed the lease's own release
+        self.a.nothing_to_release = True  # the cluster has confirmed the lease's own release
         self.assertEqual((await self.expect(SESSION)).released(), [])
 
     # keep_ms is at_least plus 1% for clock drift, minus the two rounds since: 1010 - 400 = 610 s.

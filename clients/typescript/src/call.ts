@@ -75,13 +75,20 @@ export class Call<T> {
     return this.#outcome.valueOrThrow(this.#callerLimit);
   }
 
-  /**
-   * How expensive the request is to repeat: from 0 for most, to 8 for a batch of 1000 renewals.
-   * Each unit adds a token to the cost of a hedge, and counts as two failures in the backoff.
-   */
+  /** How expensive the request is to repeat: from 0 for most, to 8 for a batch of 1000 renewals. */
   get #weight(): number {
     const renewals = this.#request.body?.['renewals'];
     return Array.isArray(renewals) ? Math.floor(renewals.length / renewalsPerWeight) : 0;
+  }
+
+  /** The tokens that a hedge takes from the budget. */
+  get #hedgeCost(): number {
+    return 1 + this.#weight;
+  }
+
+  /** The backoff grows with each failure, and starts higher for an expensive request. */
+  get #backoffStep(): number {
+    return this.#failures + 2 * this.#weight;
   }
 
   /**
@@ -123,7 +130,8 @@ export class Call<T> {
     }
     const attempt = { node, began: performance.now() };
     // A call that keeps failing tries a new connection, even if other calls succeed on the pool.
-    this.#start(attempt, { fresh: !this.#isEarlyInCall(attempt.began) });
+    const keepsFailing = !this.#isEarlyInCall(attempt.began);
+    this.#start(attempt, { fresh: keepsFailing });
     this.#schedule(delay, () => this.#hedge());
   }
 
@@ -161,7 +169,7 @@ export class Call<T> {
    */
   #hedgeWithinBudget(node: string): void {
     if (this.#attempts.wouldDuplicateWork(node)) {
-      const paid = this.#transport.hedges.spend(1 + this.#weight);
+      const paid = this.#transport.hedges.spend(this.#hedgeCost);
       if (!paid) {
         return;
       }
@@ -229,10 +237,6 @@ export class Call<T> {
 
   /**
    * Handles a node's definite error. No further attempt starts, but an open one may still succeed.
-   * How long the call waits for that depends on the error:
-   *
-   * - "The key is held" is conclusive: the node has judged the request itself. Wait only briefly.
-   * - "Overloaded" says nothing about the open attempts. Wait for them until the caller's limit.
    */
   #onRejection(attempt: Attempt, error: LeaseError): void {
     const overloaded = error.reason === 'EXHAUSTED';
@@ -248,12 +252,15 @@ export class Call<T> {
     const answersRead = !this.#request.mutates && !overloaded;
     if (this.#attempts.openCount === 0 || answersRead) {
       this.#finish();
-    } else if (!this.#outcome.isConclusivelyRejected) {
-      clearTimeout(this.#timer); // cancels the planned hedge or retry
-    } else {
-      // Give the open attempts as much time as this one took, plus a hedge delay.
+    } else if (this.#outcome.isConclusivelyRejected) {
+      // With an error such as "the key is held", the node has judged the request itself. Give the
+      // open attempts only as much time as this one took, plus a hedge delay.
       const latency = performance.now() - attempt.began;
       this.#schedule(latency + this.#hedgeDelay, () => this.#finish());
+    } else {
+      // An error such as "overloaded" says nothing about the open attempts. Wait for them until
+      // the caller's limit, without the planned hedge or retry.
+      clearTimeout(this.#timer);
     }
   }
 
@@ -279,7 +286,7 @@ export class Call<T> {
       this.#outcome.giveUp(error);
       this.#finish();
     } else if (mayRetry) {
-      const delay = backoff(this.#failures + 2 * this.#weight);
+      const delay = backoff(this.#backoffStep);
       this.#failures++;
       this.#schedule(Math.min(spareMs, delay), () => this.#retry());
     } else if (this.#attempts.openCount === 0) {

@@ -67,15 +67,8 @@ export class Connections {
     const secure = /^https:/i.test(url) || this.#secureContext;
     const http = builtin(secure ? 'node:https' : 'node:http')!;
     const secureContext = await this.#secureContext?.();
-    let pool = this.#pools.get(http);
-    if (!pool || pool.secureContext !== secureContext) {
-      pool = {
-        agent: new http.Agent({ secureContext, keepAlive: true, timeout: idleMs }),
-        secureContext,
-      };
-      this.#pools.set(http, pool);
-    }
-    const agent = fresh ? new http.Agent({ secureContext }) : pool.agent;
+    const pooledAgent = this.#pooledAgent(http, secureContext);
+    const agent = fresh ? new http.Agent({ secureContext }) : pooledAgent;
 
     const { method, headers, body, signal } = init;
     const [stream, head] = await new Promise<[ReadableStream, ResponseInit]>((resolve, reject) => {
@@ -86,6 +79,20 @@ export class Connections {
       request.end(body);
     });
     return new Response(stream, head);
+  }
+
+  /** Returns the pool for `http`, which it replaces if the certificates have changed. */
+  #pooledAgent(
+    http: { Agent: new (options: object) => object },
+    secureContext: object | undefined,
+  ): object {
+    let pool = this.#pools.get(http);
+    if (!pool || pool.secureContext !== secureContext) {
+      const agent = new http.Agent({ secureContext, keepAlive: true, timeout: idleMs });
+      pool = { agent, secureContext };
+      this.#pools.set(http, pool);
+    }
+    return pool.agent;
   }
 
   /**
@@ -122,11 +129,15 @@ export class Connections {
       this.replacedAt = now;
       this.#pools.clear();
     }
-    // If it is too soon to replace the pools, the long reads still get a timeout, for when that
-    // becomes possible. There may be no later fresh request that would end them.
+    // If it is too soon to replace the pools, the long reads time out when that becomes possible.
+    // There may be no later fresh request that would end them.
+    this.#shortenLongReads({ startedBefore: began, toMs: Math.max(graceMs, untilReplacementMs) });
+  }
+
+  #shortenLongReads({ startedBefore, toMs }: { startedBefore: number; toMs: number }): void {
     for (const [limit, started] of this.#longReads) {
-      if (started < began) {
-        limit.shorten(Math.max(graceMs, untilReplacementMs));
+      if (started < startedBefore) {
+        limit.shorten(toMs);
       }
     }
   }

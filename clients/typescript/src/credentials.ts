@@ -12,10 +12,22 @@ export interface TLSOptions {
   keyFile?: string | undefined;
 }
 
-/** After this time, attempts go ahead with the previous content of a file. */
+/** How long a request waits for a file to be read, before it uses the previous content. */
 const maxReadMs = 250;
 
 type Warn = (error: InvalidError) => void;
+
+/** The files of one option. A path is undefined if that file is not configured. */
+interface Files {
+  /** The option's name, for errors. */
+  field: string;
+  paths: (string | undefined)[];
+  /** Called if the files become unreadable or invalid. */
+  warn: Warn;
+}
+
+/** The content of each of `Files.paths`. */
+type Texts = (string | undefined)[];
 
 /** Returns a function that provides the current token in a file. */
 export function fileToken(path: string, warn: Warn): () => Promise<string> {
@@ -48,13 +60,11 @@ export function tlsContext(tls: TLSOptions, warn: Warn): () => Promise<object> {
 }
 
 /**
- * Loads files or throws, and returns a function that provides their latest valid content. Files are
- * often invalid for a moment while they are replaced.
+ * Loads and parses the files, or throws. Returns a function that reads them again at each call, and
+ * provides the parsed value. Files are often invalid for a moment while they are replaced, so that
+ * function then only warns, and provides the previous value.
  */
-function reloading<T>(
-  { field, paths, warn }: { field: string; paths: (string | undefined)[]; warn: Warn },
-  parse: (texts: (string | undefined)[]) => T,
-): () => Promise<T> {
+function reloading<T>({ field, paths, warn }: Files, parse: (texts: Texts) => T): () => Promise<T> {
   const fs = builtin('node:fs');
   if (!fs) {
     throw new InvalidError(field, 'needs Node.js', 'omitted in a browser');
@@ -66,31 +76,36 @@ function reloading<T>(
       'readable and valid',
     );
 
-  // The files are parsed again only when their content has changed.
-  let loaded: { content: string; value: T } | undefined;
-  const load = (texts: (string | undefined)[]): void => {
-    if (loaded?.content !== texts.join()) {
-      loaded = { content: texts.join(), value: parse(texts) };
+  let latest: { content: string; value: T } | undefined;
+  const parseIfChanged = (texts: Texts): void => {
+    const content = texts.join();
+    if (latest?.content !== content) {
+      latest = { content, value: parse(texts) };
     }
   };
+
   try {
-    load(paths.map((path) => (path ? fs.readFileSync(path, 'utf8') : undefined)));
+    const texts = paths.map((path) => (path ? fs.readFileSync(path, 'utf8') : undefined));
+    parseIfChanged(texts);
   } catch (error) {
     throw invalid(error);
   }
 
-  // Each use reads the files again. Concurrent uses share one read.
-  let reading: Promise<unknown> | undefined;
-  const read = (): Promise<void> =>
-    Promise.all(paths.map((path) => (path ? fs.promises.readFile(path, 'utf8') : undefined)))
-      .then(load)
+  // Concurrent calls share one reload. This promise resolves when it ends, or after maxReadMs.
+  let sharedReload: Promise<unknown> | undefined;
+  const reload = (): Promise<void> => {
+    const reads = paths.map((path) => (path ? fs.promises.readFile(path, 'utf8') : undefined));
+    return Promise.all(reads)
+      .then(parseIfChanged)
       .catch((error) => warn(invalid(error)))
       .finally(() => {
-        reading = undefined;
+        sharedReload = undefined;
       });
+  };
+
   return async () => {
-    reading ??= settled(read(), AbortSignal.timeout(maxReadMs));
-    await reading;
-    return loaded!.value;
+    sharedReload ??= settled(reload(), AbortSignal.timeout(maxReadMs));
+    await sharedReload;
+    return latest!.value;
   };
 }

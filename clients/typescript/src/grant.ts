@@ -386,11 +386,11 @@ export class Grant implements Lease {
       return outcome;
     }
     if (outcome instanceof LeaseError) {
-      this.renewals.failed(number, { end: this.#term.end, now: this.#now() });
+      this.renewals.scheduleRetry(number, { end: this.#term.end, now: this.#now() });
       return outcome;
     }
     if (outcome.epoch !== this.epoch || outcome.owner !== this.owner) {
-      this.renewals.failed(number, { end: this.#term.end, now: this.#now() });
+      this.renewals.scheduleRetry(number, { end: this.#term.end, now: this.#now() });
       return new OutcomeUnknownError(
         `renew ${JSON.stringify(this.key)}: the response is for a different grant`,
       );

@@ -113,7 +113,9 @@ export class Holder {
   readonly #acquirer: Acquirer;
   readonly #renewer: Renewer;
   readonly #releaser: Releaser;
+  /** Detects work that waits for its own key. */
   readonly #nesting = new Nesting();
+  /** Lets a shutdown wait for the work of `run`. */
   readonly #running: RunningWork;
   /** Cancels active work and pending acquires. */
   readonly #cancelWork = new AbortController();
@@ -197,8 +199,8 @@ export class Holder {
   /** Acquires a key, waiting in its FIFO queue if it is held. */
   async waitFor(key: string, options: WaitForOptions = {}): Promise<Lease> {
     checkNames(options, waitOptions);
-    // The list has the errors after which to wait again, here a grant that was lost before its use.
-    return this.#acquirer.waitFor(key, options, [LostError]);
+    const retriedErrors = [LostError]; // a grant that was lost before its use
+    return this.#acquirer.waitFor(key, options, retriedErrors);
   }
 
   /**
@@ -222,20 +224,20 @@ export class Holder {
         'omitted',
       );
     }
+    const retriedErrors = [LostError, RolledBackError];
     // limit.signal is aborted by the caller's signal, or by a shutdown.
     const limit = new Limit(Infinity, options.signal, this.#cancelWork.signal);
     try {
       for (;;) {
-        const lease = await this.#acquirer.waitFor(key, wait, [LostError, RolledBackError]);
-        // hold runs the work, and releases the lease. #running lets a shutdown wait for the work,
-        // and #nesting detects if the work waits for its own key.
-        const start = () =>
+        const lease = await this.#acquirer.waitFor(key, wait, retriedErrors);
+        const workAndRelease = () =>
           hold(lease, work, {
             stop: limit.signal,
             resume: reacquire,
             onHardDeadline: this.#onHardDeadline,
           });
-        const outcome = await this.#running.run(lease, () => this.#nesting.run(lease, start));
+        const withSelfWaitCheck = () => this.#nesting.run(lease, workAndRelease);
+        const outcome = await this.#running.run(lease, withSelfWaitCheck);
         if (!(outcome instanceof FencedError)) {
           return outcome.value;
         }
@@ -312,10 +314,10 @@ export class Holder {
   async #drain(limit: Limit): Promise<Lease[]> {
     this.#cancelWork.abort(new UnavailableError('the holder is shutting down'));
     // Those that are being renewed, and those that have ended here but are not released yet.
-    const leases = (): Grant[] => [...this.#renewer.grants, ...this.#releaser.blocking];
+    const unreleased = (): Grant[] => [...this.#renewer.grants, ...this.#releaser.blocking];
     if (!this.#closed.signal.aborted) {
       // Never release a key whose work is still running.
-      const idle = leases().filter((lease) => !this.#running.uses(lease));
+      const idle = unreleased().filter((lease) => !this.#running.uses(lease));
       idle.forEach((lease) => lease.stop('lease_released', 'released'));
       this.#releaser.releaseAll(idle);
     }
@@ -328,7 +330,7 @@ export class Holder {
       if (working) {
         this.#client.warnings.stillWorking(working.key);
       }
-      return leases();
+      return unreleased();
     } finally {
       limit.end();
       this.close();

@@ -27,6 +27,15 @@ interface PollerOptions {
   onOutcome: (outcome: Result | LeaseError, poll: Poll) => void;
 }
 
+interface SentPoll {
+  number: number;
+  node: string;
+  /** When it was sent, by `performance.now()`. */
+  began: number;
+  /** How long it has asked to stay queued. */
+  queueMs: number;
+}
+
 /**
  * Poller sends the polls of a wait: acquires that the leader keeps in the key's queue for a short
  * time. With a TTL of 8 s, a poll of 2 s that gets no response has this timeline:
@@ -51,45 +60,53 @@ export class Poller {
 
   /** Sends a poll that stays queued for `queueMs`. */
   async send(queueMs: number): Promise<void> {
-    const { ttlMs, budget, ledger, signal, onOutcome } = this.#options;
-    const node = this.#transport.endpoints.current;
+    const { ttlMs, budget, ledger, signal } = this.#options;
+    const { endpoints, connections, hedges } = this.#transport;
+    const node = endpoints.current;
     const number = ledger.add(node);
-    const began = performance.now();
+    const poll: SentPoll = { number, node, began: performance.now(), queueMs };
     const request = { ...this.#request, body: this.#request.pollBody(queueMs) };
     const timeoutMs = Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, ttlMs));
     const limit = new Limit(queueMs + timeoutMs, signal);
-    const { connections, hedges } = this.#transport;
-    // If an earlier poll is overdue, the pooled connections may be dead. This poll then uses a new
-    // (`fresh`) connection, unless the pool has been replaced since.
-    const fresh = budget.isOverdueSince(connections.replacedAt);
-    const deliver = (outcome: Result | LeaseError): void => {
-      ledger.stopExpecting(number);
-      const endedEarly = performance.now() - began < queueMs / 2;
-      onOutcome(outcome, { number, node, endedEarly });
-    };
+
+    // If a poll is overdue although it used the current pool, the pool's connections may be dead.
+    const needsNewConnection = budget.isOverdueSince(connections.replacedAt);
 
     // Report an overdue poll as failed, so that the wait sends its next poll to another node.
-    const overdueMs = queueMs + Math.max(pollHedgeMs, hedges.delay());
+    const toleratedLatencyMs = Math.max(pollHedgeMs, hedges.delay());
     const overdueTimer = setTimeout(() => {
       budget.overdue(number);
-      deliver(noResponseError(request, node, 'no response yet'));
-    }, overdueMs);
+      this.#deliver(poll, noResponseError(request, node, 'no response yet'));
+    }, queueMs + toleratedLatencyMs);
 
-    budget.sent(number, { node, endsAt: began + queueMs });
-    const sending = this.#transport.send(node, { ...request, fresh }, limit.signal);
+    budget.sent(number, { node, endsAt: poll.began + queueMs });
+    const attempt = { ...request, fresh: needsNewConnection };
+    const sending = this.#transport.send(node, attempt, limit.signal);
     // `longRead` shortens `limit` if the connection turns out to be dead.
     const outcome = await connections.longRead(limit, sending).catch((error: LeaseError) => error);
-
     clearTimeout(overdueTimer);
-    budget.ended(number, { held: outcome instanceof HeldError });
-    const wasOverdue = !ledger.isExpected(number); // the timer has already called deliver()
-    if (!wasOverdue) {
-      deliver(outcome);
-    } else if (!isUnserved(outcome)) {
-      // The node has responded after all, so it was only slow. Record its latency, which raises
-      // `hedges.delay()`, so that later polls get more time before they are overdue.
-      hedges.observe(performance.now() - began - queueMs);
-      deliver(outcome);
+    this.#onEnded(poll, outcome);
+  }
+
+  #onEnded(poll: SentPoll, outcome: Result | LeaseError): void {
+    const { budget, ledger } = this.#options;
+    budget.ended(poll.number, { held: outcome instanceof HeldError });
+
+    const wasOverdue = !ledger.isExpected(poll.number);
+    if (wasOverdue) {
+      if (isUnserved(outcome)) {
+        return; // it has already been reported as failed
+      }
+      // The node was only slow. Record its latency, so that later polls become overdue later.
+      this.#transport.hedges.observe(performance.now() - poll.began - poll.queueMs);
     }
+    this.#deliver(poll, outcome);
+  }
+
+  #deliver({ number, node, began, queueMs }: SentPoll, outcome: Result | LeaseError): void {
+    const { ledger, onOutcome } = this.#options;
+    ledger.stopExpecting(number);
+    const endedEarly = performance.now() - began < queueMs / 2;
+    onOutcome(outcome, { number, node, endedEarly });
   }
 }

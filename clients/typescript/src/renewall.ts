@@ -61,8 +61,8 @@ function reportErrors(batch: Renewal[], report: Report | undefined): void {
     if (!error || error instanceof LostError) {
       continue;
     }
-    const recorded = grant.renewals.note(number, error); // false if a later renewal has succeeded
-    if (recorded) {
+    const isCurrent = grant.renewals.recordFailure(number, error);
+    if (isCurrent) {
       grant.afterRenewal(); // lets the work under the lease see the error
       const affected = grantsByError.get(error) ?? [];
       affected.push(grant);

@@ -20,8 +20,8 @@ export class Renewals {
   #lastSucceeded = 0;
   #dueAt: number;
   /**
-   * Keeps large requests from being repeated quickly. It grows with the size of the batch in which
-   * the latest renewal was sent, up to `timing.maxInterval` for a full batch.
+   * Keeps large requests from being repeated quickly. It is `timing.maxInterval` if the latest
+   * renewal was sent in a full batch, half of that for a batch of half the size, and so on.
    */
   #batchDelayMs = 0;
   #failure: LeaseError | undefined;
@@ -85,19 +85,19 @@ export class Renewals {
   }
 
   /**
-   * Plans a retry. Its delay is a fraction of the time left, so retries speed up toward the
-   * deadline. For a large batch, `#batchDelayMs` limits how short the delay gets. `end` is when the
-   * cluster may expire the lease or session.
+   * Schedules the retry of a failed renewal. Its delay is a fraction of the time left, so retries
+   * speed up toward the deadline. `end` is when the cluster may expire the lease or session.
    */
-  failed(number: number, { end, now }: { end: number; now: number }): void {
+  scheduleRetry(number: number, { end, now }: { end: number; now: number }): void {
     if (number === this.#lastStarted) {
+      // Near the deadline, a large batch would otherwise be retried in rapid succession.
       const leftMs = Math.max(this.timing.left(end, now), this.#batchDelayMs);
       this.#dueAt = now + this.timing.retryDelay(leftMs);
     }
   }
 
   /** Sets `failure` and returns true, unless this renewal or a later one has succeeded. */
-  note(number: number, error: LeaseError): boolean {
+  recordFailure(number: number, error: LeaseError): boolean {
     if (number <= this.#lastSucceeded) {
       return false;
     }

@@ -140,20 +140,16 @@ export class Renewer {
       this.#dropSession(this.#slot.session);
     }
 
-    // Fence the leases that have reached their deadlines. No attached lease does so before the
-    // session, so until the session's deadline only the standalone leases need a check.
-    const deadline = this.#slot.session?.deadline ?? Infinity;
+    const sessionDeadline = this.#slot.session?.deadline ?? Infinity;
     const now = this.#now(); // shared by all leases, because each reading is a system call
-    const sessionOverdue = now >= deadline;
+    const sessionOverdue = now >= sessionDeadline;
+    // No attached lease reaches its deadline before the session does.
     const grantsToCheck = sessionOverdue ? this.#grants : this.#standalone;
-    for (const grant of grantsToCheck) {
-      if (now >= grant.fenceAt) {
-        grant.refreshFence();
-      }
-    }
+    fenceOverdue(grantsToCheck, now);
 
     this.#sendDueRequests(this.#now());
-    const upcomingDeadline = sessionOverdue ? Infinity : deadline; // a past one needs no timer
+    // A past deadline needs no timer.
+    const upcomingDeadline = sessionOverdue ? Infinity : sessionDeadline;
     this.#planNextTick(grantsToCheck, upcomingDeadline);
   }
 
@@ -187,9 +183,9 @@ export class Renewer {
       void this.#slot.open(now, this.#cancelRequests.signal);
     }
 
-    const round = now >= this.#nextRoundAt;
+    const roundIsDue = now >= this.#nextRoundAt;
     const notQueued = [...this.#standalone].filter((grant) => !this.#queued.has(grant));
-    if (round) {
+    if (roundIsDue) {
       this.#planRound(now);
       this.#queueRenewals(notQueued);
     } else if (notQueued.some(({ renewalDueAt }) => renewalDueAt <= now)) {
@@ -201,7 +197,7 @@ export class Renewer {
     this.#queued.flush();
 
     const session = this.#sessionToRenew;
-    if (session && (round || now >= session.renewals.dueAt)) {
+    if (session && (roundIsDue || now >= session.renewals.dueAt)) {
       void session.renew(this.#cancelRequests.signal);
     }
   }
@@ -231,6 +227,14 @@ export class Renewer {
       session,
       report: this.report,
     });
+  }
+}
+
+function fenceOverdue(grants: Iterable<Grant>, now: number): void {
+  for (const grant of grants) {
+    if (now >= grant.fenceAt) {
+      grant.refreshFence();
+    }
   }
 }
 

@@ -1,7 +1,3 @@
-// The Renewer opens a Session and decides when to call `renew`. A Grant is the local state of a
-// lease. The "end" of a lease or session is the earliest time at which the cluster may expire it.
-// Its "deadline", when the work must stop, is a safety margin before that.
-
 import type { Client } from './client.js';
 import { Detachments } from './detachments.js';
 import { LeaseError } from './errors.js';
@@ -31,7 +27,8 @@ interface SentRenewal {
 
 /**
  * Session extends all attached leases with one renewal. They read their end from the session, so a
- * timely renewal takes the same work for any number of leases.
+ * timely renewal takes the same work for any number of leases. The Renewer opens the session, and
+ * decides when to call `renew`.
  *
  * The cluster can "detach" a lease from the session, for example to evict it. The session no longer
  * extends that lease, so the holder must learn of each detachment before it uses a new end. The
@@ -50,8 +47,8 @@ export class Session implements GrantSession {
   readonly #owner: string;
   readonly #clusterId: string;
   /**
-   * The leases that are or may be attached, by key. A fenced lease can share its key with a later
-   * grant.
+   * The local state of the leases that are or may be attached, by key. A fenced lease can share its
+   * key with a later grant.
    */
   readonly #members = new Map<string, Grant[]>();
   readonly #releases = new PendingReleases();
@@ -69,10 +66,12 @@ export class Session implements GrantSession {
     this.#end = host.timing.end(opened);
   }
 
+  /** The earliest time at which the cluster may expire the session. */
   get end(): number {
     return this.#end;
   }
 
+  /** When the work must stop: a safety margin before the end. */
   get deadline(): number {
     return this.#host.timing.deadline(this.#end);
   }
@@ -156,7 +155,8 @@ export class Session implements GrantSession {
     // If detachments remain, fetch them at once, unless this response had no new ones.
     const madeProgress = this.#detachments.processed > processedBefore;
     const fetchNextPage = this.#detachments.incomplete && madeProgress;
-    if (!signal.aborted && (releases.hasMore || fetchNextPage)) {
+    const renewAgainNow = releases.hasMore || fetchNextPage;
+    if (renewAgainNow && !signal.aborted) {
       void this.renew(signal);
     } else if (this.#detachments.incomplete) {
       this.#planRetry(number);
@@ -166,7 +166,7 @@ export class Session implements GrantSession {
 
   /** Plans another renewal soon, because this one has not extended the session. */
   #planRetry(number: number): void {
-    this.renewals.failed(number, { end: this.#end, now: this.#host.client.clock() });
+    this.renewals.scheduleRetry(number, { end: this.#end, now: this.#host.client.clock() });
   }
 
   /** Reports whether a renewal shows that the session can no longer be used. */
@@ -210,7 +210,8 @@ export class Session implements GrantSession {
   #extend(end: number): void {
     // If the event loop was blocked, the deadline may have passed without the timer firing. Fence
     // the leases before resuming them, so that their work sees the gap in ownership.
-    const overdue = this.#host.client.clock() >= this.deadline ? this.members : [];
+    const missedDeadline = this.#host.client.clock() >= this.deadline;
+    const overdue = missedDeadline ? this.members : [];
     overdue.forEach((grant) => grant.refreshFence());
     this.#end = Math.max(this.#end, end);
     overdue.forEach((grant) => grant.afterRenewal());
@@ -221,7 +222,7 @@ export class Session implements GrantSession {
     if (this.#lostOrClusterChanged) {
       return;
     }
-    const isCurrent = this.renewals.note(number, error); // false if a success has superseded it
+    const isCurrent = this.renewals.recordFailure(number, error); // no later renewal has succeeded
     if (isCurrent) {
       const attached = this.members.filter((grant) => grant.attached);
       attached.forEach((grant) => grant.afterRenewal());

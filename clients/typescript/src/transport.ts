@@ -67,6 +67,12 @@ interface Accepted {
   verify: () => void;
 }
 
+/**
+ * To keep web pages out, a node can reject unknown host names. A page cannot send a Sec- header, so
+ * this one exempts a request from that check.
+ */
+const notFromWebPage = { 'sec-leasenode-client': 'typescript' };
+
 const statusRequest = { operation: 'status', path: '/v1/status', mutates: false };
 
 /** Transport sends single attempts, and holds the state that calls, waits and watches share. */
@@ -204,21 +210,8 @@ export class Transport {
   ): Promise<Accepted> {
     const body = request.body ? JSON.stringify(request.body) : null;
     const connection = this.#chooseConnection(node, request);
-    // To keep web pages out, a node can reject unknown host names. A page cannot send a Sec-
-    // header, so this one exempts the request from that check.
-    const headers = await this.#withAuthorization(
-      { ...extraHeaders, 'sec-leasenode-client': 'typescript' },
-      signal,
-    );
-    if (signal.aborted) {
-      throw new UnavailableError(
-        `${request.operation}: request not sent: ${describe(signal.reason)}`,
-        signal.reason,
-      );
-    }
-    if (request.mutates && this.#guard.rollback) {
-      throw this.#guard.rollback; // detected while waiting for the token
-    }
+    const headers = await this.#withAuthorization({ ...extraHeaders, ...notFromWebPage }, signal);
+    this.#checkStillWanted(request, signal);
 
     const expected = this.identity.expectation; // the cluster ID and log index known so far
     const sentAt = this.clock(); // read before sending: the lease counts from here
@@ -251,6 +244,19 @@ export class Transport {
     throw rejection;
   }
 
+  /** Throws if an abort or a rollback has happened while a request was waiting for its token. */
+  #checkStillWanted(request: { operation: string; mutates: boolean }, signal: AbortSignal): void {
+    if (signal.aborted) {
+      throw new UnavailableError(
+        `${request.operation}: request not sent: ${describe(signal.reason)}`,
+        signal.reason,
+      );
+    }
+    if (request.mutates && this.#guard.rollback) {
+      throw this.#guard.rollback;
+    }
+  }
+
   #chooseConnection(node: string, request: { fresh?: boolean }): ConnectionKind {
     if (request.fresh) {
       return 'requested';
@@ -269,12 +275,18 @@ export class Transport {
     if (overloaded) {
       return;
     }
-    // Waits and watches on the dead connections reconnect after `graceMs`. A 'redialed' connection
-    // must not cause that, or there would be a loop: an interrupted watch counts as a failure, so
-    // it redials too, which interrupts other watches.
-    const graceMs =
-      connection === 'requested' ? Math.max(pollHedgeMs, this.hedges.delay()) : Infinity;
+    const graceMs = this.#graceAfter(connection);
     this.connections.served({ began, fresh: connection !== 'pooled', graceMs });
+  }
+
+  /**
+   * Returns how long waits and watches stay on connections that seem dead, before they reconnect.
+   *
+   * Only a 'requested' connection interrupts them. A 'redialed' one would cause a loop: an
+   * interrupted watch counts as a failure, so it redials too, which interrupts other watches.
+   */
+  #graceAfter(connection: ConnectionKind): number {
+    return connection === 'requested' ? Math.max(pollHedgeMs, this.hedges.delay()) : Infinity;
   }
 
   async #withAuthorization(

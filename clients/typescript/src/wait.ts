@@ -146,11 +146,15 @@ export class Wait {
     this.#timer = setTimeout(() => this.#sendNextPoll(), ms);
   }
 
+  /** Time in the queue counts against the lease, so a poll lasts at most a quarter of the TTL. */
+  #nextPollLengthMs(): number {
+    const longestMs = this.#joiningQueue ? firstPollMs : maxPollMs;
+    return Math.floor(Math.min(longestMs, this.#options.ttlMs / 4, this.#pollingLeftMs));
+  }
+
   /** Sends the next poll, if there is time and budget for one. */
   #sendNextPoll(): void {
-    const longestMs = this.#joiningQueue ? firstPollMs : maxPollMs;
-    // Time in the queue counts against the lease, so a poll lasts at most a quarter of the TTL.
-    const ms = Math.floor(Math.min(longestMs, this.#options.ttlMs / 4, this.#pollingLeftMs));
+    const ms = this.#nextPollLengthMs();
     const hasPolled = this.#ledger.sentCount > 0;
     if (ms <= 0 || (hasPolled && ms < minPollMs)) {
       this.#endIfOver();
@@ -201,7 +205,9 @@ export class Wait {
 
   /** Handles a poll without a grant: plans the next one, or ends the wait if that cannot help. */
   #handleError(error: LeaseError, poll: Poll): void {
-    if (error instanceof LostError) {
+    if (error instanceof HeldError) {
+      this.#noteHeld(error, poll);
+    } else if (error instanceof LostError) {
       // A poll was granted, but its response was lost and the lease expired unused.
       if (!this.#request.canReplaceId) {
         this.#giveUp(error);
@@ -209,8 +215,6 @@ export class Wait {
       }
       this.#ledger.replaceId();
       this.#failures++;
-    } else if (error instanceof HeldError) {
-      this.#noteHeld(error, poll);
     } else if (isHardQuota(error)) {
       // Stop polling, but do not fail yet, because an open poll may still be granted.
       this.#overQuota = true;
@@ -307,8 +311,9 @@ export class Wait {
     if (this.#ledger.expectsResponse || this.#pollingLeftMs >= minPollMs) {
       return;
     }
-    // Report that the key is held only if that is certain. Otherwise the caller must ask again.
-    if (this.#lastHeldError && this.#failures === 0 && !this.#request.mayBeGranted) {
+    const certainlyHeld =
+      this.#lastHeldError && this.#failures === 0 && !this.#request.mayBeGranted;
+    if (certainlyHeld) {
       this.#settle?.reject(this.#lastHeldError);
     } else {
       this.#settle?.resolve('inconclusive');

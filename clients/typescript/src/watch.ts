@@ -34,10 +34,10 @@ export async function* watch(
   let position = options.after ?? '';
   for (let failures = 0; !signal?.aborted; failures++) {
     const node = transport.endpoints.current;
-    const connection = new AbortController();
+    const controller = new AbortController();
     let requestedDelayMs = 0;
     try {
-      const stream = messages(transport, { node, path, position, connection, signal });
+      const stream = messages(transport, { node, path, position, controller, signal });
       for await (const message of stream) {
         failures = 0;
         // Only end the outage warning. transport.served() would also mark the endpoint as healthy,
@@ -53,18 +53,17 @@ export async function* watch(
       if (signal?.aborted) {
         return;
       }
-      if (error instanceof LeaseError && !transient.has(error.reason)) {
-        throw error;
-      }
-      if (error instanceof LeaseError) {
+      if (!(error instanceof LeaseError)) {
+        const request = { operation: 'watch', mutates: false };
+        transport.failed(node, noResponseError(request, node, error));
+      } else if (transient.has(error.reason)) {
         requestedDelayMs = requestedDelay(error);
         transport.failed(node, error);
       } else {
-        const request = { operation: 'watch', mutates: false };
-        transport.failed(node, noResponseError(request, node, error));
+        throw error;
       }
     } finally {
-      connection.abort();
+      controller.abort();
     }
     await sleep(Math.max(backoff(failures), requestedDelayMs), signal);
   }
@@ -74,18 +73,20 @@ interface Connection {
   node: string;
   path: string;
   position: string;
-  connection: AbortController;
+  /** Ends this connection. */
+  controller: AbortController;
+  /** The caller's signal, which ends the whole watch. */
   signal: AbortSignal | undefined;
 }
 
 /** Reads the messages of one connection. */
 async function* messages(transport: Transport, c: Connection): AsyncGenerator<WatchMessage, void> {
-  const unsubscribe = onAbort(c.signal, () => c.connection.abort(c.signal?.reason));
+  const unsubscribe = onAbort(c.signal, () => c.controller.abort(c.signal?.reason));
   let reader: ReadableStreamDefaultReader<Uint8Array> | undefined;
   try {
     const headers: Record<string, string> =
       c.position === '' ? {} : { 'last-event-id': c.position };
-    const opening = transport.open(c.node, c.path, headers, c.connection.signal);
+    const opening = transport.open(c.node, c.path, headers, c.controller.signal);
     const { body, verify } = await withIdleTimeout(transport, c, opening);
 
     reader = body.getReader();
@@ -118,8 +119,8 @@ function withIdleTimeout<T>(
   reading: Promise<T>,
 ): Promise<T> {
   const silence = new Limit(maxSilenceMs);
-  silence.signal.addEventListener('abort', () => c.connection.abort(silence.signal.reason));
-  return connections.longRead(silence, unlessAborted(reading, c.connection.signal));
+  silence.signal.addEventListener('abort', () => c.controller.abort(silence.signal.reason));
+  return connections.longRead(silence, unlessAborted(reading, c.controller.signal));
 }
 
 /**

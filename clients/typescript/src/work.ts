@@ -1,8 +1,6 @@
 // Runs the application's work under a lease, for Holder.run. A Grant is the local state of the
 // lease. It is "fenced" when it is no longer held, which aborts its signal with a FencedError. If
 // it has only missed its deadline, a later renewal can "resume" it.
-//
-// A Limit combines parent signals into one AbortSignal, and its `end` frees its listeners.
 
 import { Alarm } from './alarm.js';
 import { FencedError, InvalidError, UnavailableError } from './errors.js';
@@ -14,8 +12,11 @@ import { Limit, settled } from './limit.js';
 export type Work<T> = (signal: AbortSignal, lease: Lease) => T | Promise<T>;
 
 interface WorkOptions {
+  /** Aborts the work's signal, as a fence does. */
   stop: AbortSignal;
+  /** Whether work that was fenced runs again if the lease resumes. */
   resume: boolean;
+  /** Called if the work continues for too long after a fence. */
   onHardDeadline: ((lease: Lease) => void) | undefined;
 }
 
@@ -27,10 +28,7 @@ export function canceled(key: string, signal: AbortSignal): UnavailableError {
   );
 }
 
-/**
- * Runs `work`, and then releases the lease. With `resume`, work that was fenced runs again if the
- * lease resumes.
- */
+/** Runs `work`, and then releases the lease. */
 export async function hold<T>(
   lease: Grant,
   work: Work<T>,
@@ -39,7 +37,7 @@ export async function hold<T>(
   const { stop, resume } = options;
   try {
     if (stop.aborted) {
-      lease.keepFor(0); // no work has run, so free the key immediately, despite `atLeastMs`
+      lease.keepFor(0); // no work has run, so ignore the minimum hold time, `atLeastMs`
       throw canceled(lease.key, stop);
     }
     for (;;) {
@@ -68,29 +66,36 @@ async function workOnce<T>(
   { stop, onHardDeadline }: WorkOptions,
 ): Promise<{ value: T } | FencedError> {
   const fenceSignal = lease.signal;
-  const limit = new Limit(Infinity, fenceSignal, stop);
-  // Until `unwatch()`, `onHardDeadline` is called if the work runs too long after a fence.
-  const unwatch = onHardDeadline ? watchHardDeadline(lease, onHardDeadline) : undefined;
-  const start = async () => work(limit.signal, lease); // async turns an exception into a rejection
+  const fencedOrStopped = new Limit(Infinity, fenceSignal, stop); // combines the two signals
+  const cancelHardDeadline = onHardDeadline ? watchHardDeadline(lease, onHardDeadline) : undefined;
+  // `async` turns an exception into a rejection.
+  const start = async () => work(fencedOrStopped.signal, lease);
   const [outcome] = await Promise.allSettled([start()]);
-  unwatch?.();
-  limit.end();
+  cancelHardDeadline?.();
+  fencedOrStopped.end();
 
   lease.refreshFence(); // aborts the signal if the deadline has passed and its timer is late
   const fence = fenceSignal.reason as FencedError | undefined;
-  const thrown: unknown = outcome.status === 'rejected' ? outcome.reason : undefined;
-  // If the lease was fenced, report that even if the work has succeeded. The exception is work that
-  // has released its own lease.
+  // A fence counts even if the work has succeeded, unless the work has released the lease itself.
   if (fence && fence.fenceCause !== 'released') {
-    // The work's error becomes the cause, unless the work has only rethrown the fence.
-    const ownError = thrown === fence ? undefined : thrown;
-    const cause = ownError ?? fence.cause;
-    return new FencedError(lease.key, lease.epoch, fence.fenceReason, fence.fenceCause, cause);
+    return withWorkError(lease, fence, outcome.status === 'rejected' ? outcome.reason : undefined);
   }
   if (outcome.status === 'rejected') {
-    throw thrown;
+    throw outcome.reason;
   }
-  const isGenerator = Object.prototype.toString.call(outcome.value).endsWith('Generator]');
+  rejectGenerator(outcome.value);
+  return outcome;
+}
+
+/** Returns a copy of `fence`. If the work has thrown an error of its own, that is the cause. */
+function withWorkError(lease: Grant, fence: FencedError, thrown: unknown): FencedError {
+  const ownError = thrown === fence ? undefined : thrown;
+  const cause = ownError ?? fence.cause;
+  return new FencedError(lease.key, lease.epoch, fence.fenceReason, fence.fenceCause, cause);
+}
+
+function rejectGenerator(result: unknown): void {
+  const isGenerator = Object.prototype.toString.call(result).endsWith('Generator]');
   if (isGenerator) {
     throw new InvalidError(
       'work',
@@ -98,7 +103,6 @@ async function workOnce<T>(
       'complete when it returns',
     );
   }
-  return outcome;
 }
 
 /** Resolves to true once the lease is held, and to false if it cannot be or `stop` is aborted. */

@@ -35,8 +35,8 @@ type Lease struct {
 	// calls counts the user's calls on this lease that are queued or in flight; see [Core.BeginCall].
 	calls int32
 	// fence says why the lease is not held, or is nil. Invariant: it is final once the lease is not active.
-	fence *lease.FencedError
-	floor uint64 // see [View.Floor]
+	fence       *lease.FencedError
+	forgottenAt uint64 // see [View.Floor]
 
 	// ownEnd is the end of the lease, not counting the time that its current session adds. It never decreases.
 	ownEnd time.Duration
@@ -70,7 +70,7 @@ func (c *Core) View(l *Lease) View {
 		Fence:    l.fence,
 		Deadline: c.config.deadline(l.ownEnd),
 		Attached: l.upkeep == attached,
-		Floor:    l.floor,
+		Floor:    l.forgottenAt,
 	}
 }
 
@@ -100,7 +100,7 @@ func (c *Core) Grant(l *Lease, call Acquire, result lease.Result) bool {
 		return false
 	}
 
-	l.floor = result.Record.ForgottenAtEpoch
+	l.forgottenAt = result.Record.ForgottenAtEpoch
 	c.hold(l, sent)
 	return true
 }
@@ -108,13 +108,14 @@ func (c *Core) Grant(l *Lease, call Acquire, result lease.Result) bool {
 // initialEnd returns the end of a new lease. Normally that is sent + granted: the time of the request, plus the
 // duration that the store has granted.
 //
-// A caller can also request more than the holder's TTL, say an hour instead of 10 s. Two limits then apply:
-//
-//   - countable deducts an allowance for clock drift, because the margin covers the drift of only one TTL.
-//   - The end is at most 10 s away, so that the lease is fenced as early as any other if renewals fail. The 10 s count
-//     from now, because the request may have waited in the key's queue for longer, and its grant is still usable.
+// The two limits matter only if a caller has requested more than the holder's TTL, say an hour instead of 10 s.
 func (c *Core) initialEnd(sent, granted time.Duration) time.Duration {
-	return min(sent+c.config.countable(granted), c.now+c.config.TTL)
+	// The margin covers the clock drift of only one TTL, so a longer grant needs an allowance of its own.
+	grantedLessDrift := c.config.countable(granted)
+	// If renewals fail, the lease must be fenced as early as any other. Count from now, because the request may have
+	// waited in the key's queue for longer than a TTL, and its grant is still usable.
+	latest := c.now + c.config.TTL
+	return min(sent+grantedLessDrift, latest)
 }
 
 // hold adds the new lease l to those that are held, and schedules its first renewal.
@@ -128,7 +129,7 @@ func (c *Core) hold(l *Lease, sent time.Duration) {
 	c.watchDeadline(l)
 	if !c.config.Manual {
 		firstRenewalBy := sent + c.config.maxInterval()
-		c.manage(l, firstRenewalBy) // renews l automatically from then on
+		c.renewAutomatically(l, firstRenewalBy)
 	}
 }
 

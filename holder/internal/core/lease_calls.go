@@ -33,10 +33,12 @@ func (c *Core) BeginCall(l *Lease, op lease.Op) error {
 	return nil
 }
 
-// CheckCall returns nil if a queued call may be sent now. Unlike BeginCall, it allows a lease that the user has
-// begun to release, because the call was queued before that release.
+// CheckCall returns nil if a queued call may be sent now.
+//
+// It is more lenient than BeginCall. Suppose that the user calls Forget and then Release, while an earlier call is in
+// flight. The lease leaves the phase Held immediately, but the queued forget must still be sent. So CheckCall tests the
+// deadline instead of that phase.
 func (c *Core) CheckCall(l *Lease, op lease.Op) error {
-	// A lease that is being released is no longer in the phase Held, so check its deadline instead.
 	tooLateToForget := op == lease.OpForget && c.pastDeadline(l)
 	if l.phase.Ended() || tooLateToForget {
 		return l.fence
@@ -52,18 +54,23 @@ func (c *Core) Forgotten(l *Lease, outcome lease.Outcome) {
 	lost, isLost := errors.AsType[*lease.LostError](outcome.Err)
 	switch {
 	case outcome.Err == nil:
-		l.floor = max(l.floor, outcome.Result.Record.ForgottenAtEpoch) // data up to this epoch counts as erased
-		c.publish(l)
-		// After a forget, the store takes the lease out of its session. So the lease needs a renewal of its own, one
-		// interval after it was last extended.
-		lastRenewed := l.end() - c.config.TTL // each renewal sets the end about one TTL ahead
-		c.detach(l, lastRenewed+c.config.maxInterval())
+		c.forgetSucceeded(l, outcome.Result)
 	case isLost:
 		c.lose(l, lost)
 	case errors.Is(outcome.Err, lease.ErrOutcomeUnknown):
 		// The forget may have been applied. Renew immediately: ForgottenAtEpoch in the response shows whether it was.
 		c.detach(l, c.now)
 	}
+}
+
+func (c *Core) forgetSucceeded(l *Lease, result lease.Result) {
+	l.forgottenAt = max(l.forgottenAt, result.Record.ForgottenAtEpoch)
+	c.publish(l)
+
+	// After a forget, the store takes the lease out of its session, so the lease needs a renewal of its own.
+	lastRenewed := l.end() - c.config.TTL // each renewal sets the end about one TTL ahead
+	renewalDue := lastRenewed + c.config.maxInterval()
+	c.detach(l, renewalDue)
 }
 
 // KeepFor keeps the key of l taken until d has passed, plus 1% for clock drift, even if l is released before then.
@@ -94,7 +101,7 @@ func (c *Core) Released(l *Lease, err error) error {
 	if err != nil && !alreadyEnded {
 		return err
 	}
-	c.ended(l)
+	c.enterFinalPhase(l)
 	return nil
 }
 
@@ -110,17 +117,16 @@ func (c *Core) ExpiresWithin(l *Lease) time.Duration {
 	return max(0, end-c.now)
 }
 
-// mayHaveUncountedRenewal reports whether the store may have extended l beyond the end that the holder knows. That is
-// possible in three cases:
-//
-//   - A renewal of l or of its session is in flight, or has failed and may still have been applied.
-//   - A call of the user is pending, and may be a renewal.
-//   - The session was renewed, but the holder does not count the extension yet, because it has received only part of
-//     the list of leases that have left the session (awaitsDetachments).
+// mayHaveUncountedRenewal reports whether the store may have extended l beyond the end that the holder knows.
 func (l *Lease) mayHaveUncountedRenewal() bool {
-	if l.renewals.unconfirmed() || l.calls > 0 {
+	userCallPending := l.calls > 0 // it may be a renewal
+	if l.renewals.unconfirmed() || userCallPending {
 		return true
 	}
 	s := l.attachment.requested
-	return s != nil && (s.renewals.unconfirmed() || s.awaitsDetachments())
+	if s == nil {
+		return false
+	}
+	// Even a successful renewal of the session counts only once all pages of its detachments have arrived.
+	return s.renewals.unconfirmed() || s.awaitsDetachments()
 }

@@ -12,8 +12,7 @@ import (
 //	Held or Fenced → Releasing → Released
 //	Held or Fenced → Closed → Released
 //
-// The "store" is the cluster. A lease's "end" is the earliest time at which the store can let it expire, and its
-// "deadline", a margin earlier, is when the holder stops using it.
+// The holder stops using a lease at its deadline, which is a margin before the store (the cluster) can let it expire.
 type Phase uint8
 
 // The phases.
@@ -66,21 +65,27 @@ func (c *Core) fenceOrResume(l *Lease) {
 }
 
 // watchDeadline sets the timer that fences l at its deadline, or removes the timer if l needs none.
-//
-// l.ownEnd is the end that l has without its session. Usually, an attached lease's session ends later than that. The
-// lease then shares the session's deadline, and [Core.checkSession] fences all such leases together.
 func (c *Core) watchDeadline(l *Lease) {
-	endsWithSession := l.upkeep == attached && l.ownEnd <= l.attachment.requested.end
-	if l.phase == Held && !endsWithSession {
+	if l.phase == Held && !l.endsWithSession() {
 		c.checks.Set(&l.checkTimer, l, c.config.deadline(l.ownEnd))
 	} else {
 		c.checks.Remove(&l.checkTimer)
 	}
 }
 
+// endsWithSession reports whether l is attached to a session that lasts at least as long as l would by itself. That is
+// the usual case. [Core.checkSession] fences all such leases together, at the session's deadline.
+func (l *Lease) endsWithSession() bool {
+	if l.upkeep != attached {
+		return false
+	}
+	session := l.attachment.requested
+	return l.ownEnd <= session.end
+}
+
 // fenceCause says why l has reached its deadline.
 func (l *Lease) fenceCause() lease.FenceCause {
-	unconfirmed := l.progress().unconfirmed() // a renewal of l, or of its session, has failed or is in flight
+	unconfirmed := l.renewalProgress().unconfirmed() // a renewal of l, or of its session, has failed or is in flight
 	waitsToBeSent := l.upkeep == queued
 	userCallPending := l.calls > 0
 	switch {
@@ -98,16 +103,22 @@ func (c *Core) deactivate(l *Lease, phase Phase, cause lease.FenceCause) {
 	if !l.phase.Active() {
 		return
 	}
-	l.fence = &lease.FencedError{Reason: lease.ReasonLost, Cause: cause, Key: l.Key, Epoch: l.Epoch}
-	switch phase {
-	case Releasing:
-		l.fence.Reason = lease.ReasonReleased
-	case Closed:
-		l.fence.Reason = lease.ReasonClosed
-	}
+	l.fence = &lease.FencedError{Reason: phase.fenceReason(), Cause: cause, Key: l.Key, Epoch: l.Epoch}
 	c.active--
 	l.freezeEnd()             // keeps the time that its session has given it so far
 	c.setUpkeep(l, unmanaged) // stops its renewals
 	c.retainForRelease(l)     // keeps it in [Core.Leases] for one more TTL
 	c.enter(l, phase)
+}
+
+// fenceReason returns why a lease is fenced that is deactivated into p.
+func (p Phase) fenceReason() lease.FenceReason {
+	switch p {
+	case Releasing:
+		return lease.ReasonReleased
+	case Closed:
+		return lease.ReasonClosed
+	default:
+		return lease.ReasonLost
+	}
 }

@@ -14,12 +14,6 @@ import (
 //
 // A slow renewal is not canceled when the next one starts, so responses can arrive in any order. Each renewal therefore
 // has a number, by which an outdated response is recognized.
-//
-// Three names from other files:
-//
-//   - l.ownEnd is the earliest time at which the lease l can expire, not counting its session.
-//   - l.phase.Active() is true while l is held, or is fenced but can still resume.
-//   - c.renewBy(l, t) makes the next renewal of l start at t or earlier.
 
 // progress tracks the renewals of a lease or a session. They overlap, and end in any order.
 type progress struct {
@@ -82,7 +76,7 @@ func (c *Core) Renew(l *Lease) Renewal { return c.startRenewal(l, 1) }
 // one.
 func (c *Core) startRenewal(l *Lease, batchSize int) Renewal {
 	// Schedule the next renewal now, in case this one gets no response. [Core.Renewed] reschedules it.
-	c.renewBy(l, c.now+c.config.overlap(batchSize))
+	c.scheduleRenewalBy(l, c.now+c.config.overlap(batchSize))
 	session := c.requestAttachment(l) // 0 if there is no session that l can join
 	number := l.renewals.start()
 	return Renewal{lease: l, session: session, number: number, began: c.now, batchSize: batchSize}
@@ -106,48 +100,51 @@ func (c *Core) Renewed(r Renewal, outcome lease.Outcome) error {
 		c.lose(l, lost)
 		return err
 	default: // any other failure is retried
-		c.scheduleAfter(r, c.config.retryAt(l.ownEnd, c.now, r.batchSize))
+		c.scheduleNextRenewal(r, c.config.retryAt(l.ownEnd, c.now, r.batchSize))
 	}
 	if l.phase.Active() {
-		c.fenceOrResume(l) // resumes l if it was fenced and has been extended
+		c.fenceOrResume(l) // l is held or fenced; a fenced lease resumes if it has been extended
 	}
 	c.publish(l)
 	return err
 }
 
-// renewalSucceeded extends the lease of r. It never shortens it, because responses can arrive out of order.
+// renewalSucceeded moves the lease's ownEnd, the earliest time at which it can expire without its session. That time
+// never moves back, because responses can arrive out of order.
 func (c *Core) renewalSucceeded(r Renewal, result lease.Result) {
 	l := r.lease
 	sent := c.sentAt(r.began, result.SentAt) // the remaining time counts from when the request was sent
 	l.ownEnd = max(l.ownEnd, c.config.end(sent, result.Remaining))
-	// The floor is the epoch up to which the key's data was declared erased. The response to that request may have been
-	// lost, so learn it from renewals too.
-	l.floor = max(l.floor, result.Record.ForgottenAtEpoch)
+	// Update forgottenAt in case the response to a forget was lost.
+	l.forgottenAt = max(l.forgottenAt, result.Record.ForgottenAtEpoch)
 	c.attach(r, result.Record.Session) // notes whether the store has attached l to the session
-	c.scheduleAfter(r, sent+c.config.maxInterval())
+	c.scheduleNextRenewal(r, sent+c.config.maxInterval())
 }
 
-// scheduleAfter schedules the renewal that follows r, unless r is out of date. It is out of date if, while it was in
-// flight, a later renewal started, or the store took the lease out of its session. Both events have scheduled the next
-// renewal themselves.
-func (c *Core) scheduleAfter(r Renewal, due time.Duration) {
+// scheduleNextRenewal schedules the renewal that follows r. It does nothing if, while r was in flight, a later renewal
+// has started or the lease has left its session. Both events have scheduled the next renewal themselves.
+func (c *Core) scheduleNextRenewal(r Renewal, due time.Duration) {
 	if r.lease.renewals.isLatest(r.number) && !r.predatesDetachment() {
-		c.renewBy(r.lease, due)
+		c.scheduleRenewalBy(r.lease, due)
 	}
 }
 
-// lose handles the store's response that l can no longer be renewed. An active lease is fenced for good.
+// lose handles the store's response that l can no longer be renewed.
 func (c *Core) lose(l *Lease, lost *lease.LostError) {
 	cause := causeOfLoss(l, lost.Record)
 	// An evicted lease blocks its key until it expires, so it is still worth releasing.
-	blocksKey := cause == lease.CauseEvicted && lost.Remaining != 0
-	switch {
-	case l.phase.Active() && blocksKey:
+	worthReleasing := cause == lease.CauseEvicted && lost.Remaining != 0
+
+	if !l.phase.Active() { // the holder has already stopped using l for good
+		if !worthReleasing {
+			c.enterFinalPhase(l)
+		}
+		return
+	}
+	if worthReleasing {
 		c.deactivate(l, Evicted, cause)
-	case l.phase.Active():
+	} else {
 		c.deactivate(l, Lost, cause)
-	case !blocksKey: // the holder had already stopped using l
-		c.ended(l)
 	}
 }
 
@@ -163,9 +160,9 @@ func causeOfLoss(l *Lease, current lease.Record) lease.FenceCause {
 	}
 }
 
-// ended records that the store no longer has l, so there is nothing left to release. The final phase is [Lost] if the
-// lease was taken from the holder, and [Released] if the holder had given it up.
-func (c *Core) ended(l *Lease) {
+// enterFinalPhase records that the store no longer has l, so there is nothing left to release. The final phase is
+// [Lost] if the lease was taken from the holder, and [Released] if the holder had given it up.
+func (c *Core) enterFinalPhase(l *Lease) {
 	switch l.phase {
 	case Evicted:
 		c.enter(l, Lost)

@@ -36,34 +36,36 @@ func (l *Lease) freezeEnd() {
 	l.renewals.rejection = l.Rejection()
 }
 
+// attachedSession returns the session of a lease whose upkeep is "attached".
+func (l *Lease) attachedSession() *session { return l.attachment.requested }
+
 // end returns the earliest time at which the lease can expire. It never decreases.
 func (l *Lease) end() time.Duration {
 	if l.upkeep == attached {
-		session := l.attachment.requested
-		return max(l.ownEnd, session.end)
+		return max(l.ownEnd, l.attachedSession().end)
 	}
 	return l.ownEnd
 }
 
-// progress returns the status of the session's renewals if l is attached, and otherwise that of l's own renewals.
-func (l *Lease) progress() progress {
+// renewalProgress returns the status of the session's renewals if l is attached, and otherwise that of its own.
+func (l *Lease) renewalProgress() progress {
 	if l.upkeep == attached {
-		return l.attachment.requested.renewals
+		return l.attachedSession().renewals
 	}
 	return l.renewals
 }
 
 // Rejection returns the error with which the cluster rejects the renewals that l depends on, or nil.
-func (l *Lease) Rejection() error { return l.progress().rejection }
+func (l *Lease) Rejection() error { return l.renewalProgress().rejection }
 
-// manage starts to renew l automatically, first at due.
-func (c *Core) manage(l *Lease, due time.Duration) {
+// renewAutomatically starts to renew l automatically, first at due.
+func (c *Core) renewAutomatically(l *Lease, due time.Duration) {
 	c.setUpkeep(l, scheduled)
-	c.renewBy(l, due)
+	c.scheduleRenewalBy(l, due)
 }
 
-// renewBy sets the latest time for the next renewal of l, if its upkeep is "scheduled".
-func (c *Core) renewBy(l *Lease, at time.Duration) {
+// scheduleRenewalBy sets the latest time for the next renewal of l, if its upkeep is "scheduled".
+func (c *Core) scheduleRenewalBy(l *Lease, at time.Duration) {
 	if l.upkeep == scheduled {
 		c.schedule.due.Set(&l.dueTimer, l, at)
 	}
@@ -75,7 +77,7 @@ func (c *Core) renewBy(l *Lease, at time.Duration) {
 // would ever resume the lease. Package holder therefore calls BeginRescue while it waits to restart the work.
 func (c *Core) BeginRescue(l *Lease) {
 	if c.config.Manual && l.phase.Active() {
-		c.manage(l, c.now)
+		c.renewAutomatically(l, c.now)
 	}
 }
 

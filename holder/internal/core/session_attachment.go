@@ -67,5 +67,5 @@ func (c *Core) detach(l *Lease, due time.Duration) {
 		c.fenceOrResume(l)
 		c.publish(l)
 	}
-	c.renewBy(l, due)
+	c.scheduleRenewalBy(l, due)
 }

@@ -56,9 +56,9 @@ func (c *Core) SessionRenewed(r *SessionRenewal, result lease.SessionResult, err
 		return err
 	}
 
-	var keys []string
+	var detached []string
 	if err == nil {
-		keys, err = s.newDetachments(result)
+		detached, err = s.newDetachments(result)
 	}
 	if err != nil {
 		c.sessionFailed(r, err)
@@ -71,12 +71,13 @@ func (c *Core) SessionRenewed(r *SessionRenewal, result lease.SessionResult, err
 
 	// Detach first, so that the detached leases do not get the extension (DetachBeforeTime).
 	sent := c.sentAt(r.began, result.SentAt)
-	c.applyDetachments(keys)
-	s.extend(extension{end: c.config.end(sent, result.Remaining), detachments: result.Detachments})
+	c.applyDetachments(detached)
+	newEnd := c.config.end(sent, result.Remaining)
+	s.extend(extension{end: newEnd, detachments: result.Detachments})
 	c.checkSession() // if the attached leases were fenced, the extension may resume them
 
 	s.renewals.record(r.number, nil)
-	c.schedule.sessionDue = c.sessionDueAfter(r, sent, keys)
+	c.schedule.sessionDue = c.nextSessionRenewalAt(r, sent, detached)
 	return nil
 }
 
@@ -98,18 +99,19 @@ func (s *session) newDetachments(result lease.SessionResult) ([]string, error) {
 // awaitsDetachments reports whether an extension is deferred until more detachments have arrived.
 func (s *session) awaitsDetachments() bool { return s.deferred != nil }
 
-// sessionDueAfter returns when to renew the session again after r has succeeded. keys are the new detachments in the
-// response.
-func (c *Core) sessionDueAfter(r *SessionRenewal, sent time.Duration, keys []string) time.Duration {
+// nextSessionRenewalAt returns when to renew the session again after r has succeeded. detached has the new detachments
+// in the response.
+func (c *Core) nextSessionRenewalAt(r *SessionRenewal, sent time.Duration, detached []string) time.Duration {
 	s := r.session
 	isLatest := s.renewals.isLatest(r.number) // no other renewal has started since r
-	morePages := s.awaitsDetachments() && len(keys) > 0
-	moreReleases := len(r.carried) == lease.MaxBatchRelease && isLatest // r was full, so more releases may be queued
+	mayHaveMoreReleases := len(r.carried) == lease.MaxBatchRelease
 	switch {
-	case morePages || moreReleases:
+	case s.awaitsDetachments() && len(detached) > 0: // fetch the next page
+		return c.now
+	case isLatest && mayHaveMoreReleases: // send the next batch
 		return c.now
 	case s.awaitsDetachments(): // detachments are missing, but r has listed no new ones: retry as after a failure
-		return min(c.schedule.sessionDue, c.config.retryAt(s.end, c.now, sessionBatchSize))
+		return min(c.schedule.sessionDue, c.sessionRetryAt(s))
 	case isLatest: // the normal case
 		return sent + c.config.maxInterval()
 	default: // a later renewal has already scheduled the next one
@@ -117,10 +119,16 @@ func (c *Core) sessionDueAfter(r *SessionRenewal, sent time.Duration, keys []str
 	}
 }
 
-// applyDetachments takes the leases of keys out of the session. The holder can have leases of several epochs for one
-// key. A detachment names no epoch, so it applies to each of them that has asked to join this session.
+// sessionRetryAt returns when to retry a renewal of s that has just failed.
+func (c *Core) sessionRetryAt(s *session) time.Duration {
+	return c.config.retryAt(s.end, c.now, sessionBatchSize)
+}
+
+// applyDetachments takes the leases of keys out of the session.
 func (c *Core) applyDetachments(keys []string) {
 	for _, key := range keys {
+		// The holder can have leases of several epochs for one key, but a detachment names no epoch. So it applies to
+		// each of them that has asked to join this session.
 		for _, l := range c.leases.of(key) {
 			if l.attachment.requested == c.session {
 				c.detach(l, c.now)
@@ -144,12 +152,11 @@ func (c *Core) sessionFailed(r *SessionRenewal, err error) {
 	wasRejected := s.renewals.rejection != nil
 	s.renewals.record(r.number, err)
 	if s.renewals.isLatest(r.number) {
-		c.schedule.sessionDue = c.config.retryAt(s.end, c.now, sessionBatchSize)
+		c.schedule.sessionDue = c.sessionRetryAt(s)
 	}
 
-	// If the session is past its deadline (lapsed), its leases are fenced, and the user may be waiting for them to
-	// resume. That wait is pointless once the store rejects the renewals, as for a missing permission. So publish an
-	// update for each lease, from which the user learns of the rejection.
+	// The leases of a lapsed session are fenced, and the application may be waiting for them to resume. Tell it when the
+	// store begins to reject the renewals, as for a missing permission, because that makes the wait pointless.
 	newlyRejected := !wasRejected && s.renewals.rejection != nil
 	if s.lapsed && newlyRejected {
 		c.eachAttached(c.publish)

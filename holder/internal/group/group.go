@@ -166,21 +166,14 @@ func (g *Group) Run(ctx context.Context) {
 
 // publishLoop publishes after each change or failure, and renews the lease while nothing changes.
 func (g *Group) publishLoop(ctx context.Context) {
-	publishOrRenew := g.publish
+	upToDate := false // the lease has the current report, and only needs a renewal
 	failures := 0
 	for ctx.Err() == nil {
-		attempt, cancel := context.WithTimeout(ctx, g.cfg.TTL)
-		err := publishOrRenew(attempt)
-		cancel()
-		publishOrRenew = g.publish
-		if err != nil {
-			// An outage, and the loss of the lease in one, need no warning: a later publish repairs them.
-			if ctx.Err() == nil && !retry.Unserved(err) && lease.CodeOf(err) != lease.CodeLost {
-				g.cfg.Log.Warn("cannot hold the membership lease, so keys are not balanced; retrying",
-					"prefix", g.cfg.Prefix, "error", err)
-			}
+		if err := g.publishOrRenew(ctx, upToDate); err != nil {
+			g.warnOfFailure(ctx, err)
 			backoff().Sleep(ctx, failures)
 			failures++
+			upToDate = false
 			continue
 		}
 
@@ -188,9 +181,27 @@ func (g *Group) publishLoop(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 		case <-g.changed:
+			upToDate = false
 		case <-time.After(g.cfg.TTL / 3):
-			publishOrRenew = g.renew
+			upToDate = true
 		}
+	}
+}
+
+func (g *Group) publishOrRenew(ctx context.Context, upToDate bool) error {
+	ctx, cancel := context.WithTimeout(ctx, g.cfg.TTL)
+	defer cancel()
+	if upToDate {
+		return g.renew(ctx)
+	}
+	return g.publish(ctx)
+}
+
+// warnOfFailure logs err, unless it is an outage, or the loss of the lease in one. A later publish repairs those.
+func (g *Group) warnOfFailure(ctx context.Context, err error) {
+	if ctx.Err() == nil && !retry.Unserved(err) && lease.CodeOf(err) != lease.CodeLost {
+		g.cfg.Log.Warn("cannot hold the membership lease, so keys are not balanced; retrying",
+			"prefix", g.cfg.Prefix, "error", err)
 	}
 }
 

@@ -21,8 +21,11 @@ import (
 // may send nothing until the handler has written something.
 const firstByteTimeout = 250 * time.Millisecond
 
-// sendContinue sends 100 Continue before it calls next. Where it can, it writes the status directly. Otherwise it reads
-// ("peeks" at) the first byte of the body, which makes net/http send the status.
+// sendContinue sends 100 Continue before it calls next. There are two ways to do that:
+//
+//   - Write the status. That needs HTTP/1 and net/http's own ResponseWriter. Middleware might take it for the final
+//     status, and an HTTP/2 server would send it again at the first read.
+//   - Peek at the first byte of the body, which makes net/http send the status.
 func sendContinue(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body := newPeekableBody(r.Body)
@@ -30,19 +33,18 @@ func sendContinue(next http.Handler) http.Handler {
 		inner := innermost(w)
 		switch {
 		case r.ProtoMajor > 1:
-			// HTTP/2 always needs the peek. The first byte may never come, so wait for it only briefly.
 			go body.peek()
 			defer body.stopPeeking()
 			body.awaitPeek(firstByteTimeout)
-		case isServerWriter(inner): // HTTP/1, and net/http's own ResponseWriter is accessible
+		case isServerWriter(inner):
 			inner.WriteHeader(http.StatusContinue)
 			body.allowReads()
-		default: // HTTP/1 behind middleware, which might take WriteHeader(100) for the final status
+		default: // HTTP/1 behind middleware
 			body.peek()
 		}
 
 		next.ServeHTTP(w, r)
-		if !body.source.Complete() { // the handler has left a part of the body unread
+		if !body.readToEnd() {
 			lingerOnClose(inner)
 		}
 	})
@@ -62,6 +64,8 @@ func newPeekableBody(body io.ReadCloser) *peekableBody {
 	reader := bufio.NewReaderSize(source, 1)
 	return &peekableBody{Closer: body, source: source, reader: reader, ready: make(chan struct{})}
 }
+
+func (b *peekableBody) readToEnd() bool { return b.source.Complete() }
 
 func (b *peekableBody) awaitPeek(timeout time.Duration) {
 	select {

@@ -17,29 +17,35 @@ import (
 // dispatch finds the owner of key, and responds with the owner's response or an error. If the owner turns out to be
 // this replica, it calls next.
 func (rt *Router[T]) dispatch(w http.ResponseWriter, r *http.Request, key string, next http.Handler) {
-	var route *ondemand.Route[T]
-	// The forwarder may read the body into memory. From here on, f.request() is the request with its body unread.
-	f, err := newForwarder(r, key)
-	if err == nil {
-		route, err = rt.reachOwner(w, f, key)
+	f, err := newForwarder(r, key) // may read the body into memory
+	if isTooLarge(err) {
+		rt.config.OnError(w, r, http.StatusRequestEntityTooLarge, err)
+		return
+	}
+	if err != nil { // the key is invalid, or the body is unreadable
+		rt.config.OnError(w, r, http.StatusBadRequest, err)
+		return
 	}
 
-	_, tooLarge := errors.AsType[*http.MaxBytesError](err)
+	localRoute, err := rt.reachOwner(w, f, key)
 	switch {
-	case tooLarge:
+	case isTooLarge(err):
 		rt.config.OnError(w, r, http.StatusRequestEntityTooLarge, err)
-	case f == nil: // the key is invalid, or the body is unreadable
-		rt.config.OnError(w, r, http.StatusBadRequest, err)
 	case errors.Is(err, httponce.ErrMaybeExecuted):
 		rt.config.OnError(w, r, http.StatusBadGateway, err)
 	case err != nil:
 		w.Header().Set("Retry-After", "1")
 		rt.config.OnError(w, f.request(), http.StatusServiceUnavailable, err)
-	case route != nil:
-		defer route.Done()
-		rt.serveLocal(w, f.request(), route, next)
+	case localRoute != nil:
+		defer localRoute.Done()
+		rt.serveLocal(w, f.request(), localRoute, next)
 	default: // reachOwner has relayed the response of another replica
 	}
+}
+
+func isTooLarge(err error) bool {
+	_, tooLarge := errors.AsType[*http.MaxBytesError](err)
+	return tooLarge
 }
 
 // reachOwner resolves the key and forwards the request, and repeats that while the key is changing owners. It
@@ -58,7 +64,7 @@ func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string)
 	began := time.Now()
 	waited := time.Duration(0)
 	defer func() { rt.observeWait(waited) }()
-	for n := 0; ; n++ {
+	for attempt := 0; ; attempt++ {
 		route, err := rt.replica.Resolve(ctx, key)
 		waited = time.Since(began)
 		if err != nil {
@@ -80,15 +86,27 @@ func (rt *Router[T]) reachOwner(w http.ResponseWriter, f *forwarder, key string)
 
 		rt.replica.Invalidate(route) // so that the next Resolve does not return this owner from the cache
 
-		final := errors.Is(err, httponce.ErrMaybeExecuted) || // a retry could run the request twice
-			errors.Is(err, errKeyMismatch) || // the owner derives another key from the request, and would do so again
-			f.consumed // a part of a streamed body is gone
-		if !final {
-			waitedForRetry := retry.WaitForOwner(ctx, n)
-			if waitedForRetry {
-				continue
-			}
+		forwardErr := fmt.Errorf("forward %q to %s: %w", key, route.Address, err)
+		if !f.mayRetry(err) {
+			return nil, forwardErr
 		}
-		return nil, fmt.Errorf("forward %q to %s: %w", key, route.Address, err)
+		inTime := retry.WaitForOwner(ctx, attempt)
+		if !inTime {
+			return nil, forwardErr
+		}
+	}
+}
+
+// mayRetry reports whether the request can be forwarded again after an attempt has failed with err.
+func (f *forwarder) mayRetry(err error) bool {
+	switch {
+	case errors.Is(err, httponce.ErrMaybeExecuted): // a retry could run the request twice
+		return false
+	case errors.Is(err, errKeyMismatch): // the owner derives another key from the request, and would do so again
+		return false
+	case f.consumed: // a part of a streamed body is gone
+		return false
+	default:
+		return true
 	}
 }

@@ -19,10 +19,8 @@ import (
 // client is still waiting, and net/http would send it an empty or partial 200. So serveLocal uses a
 // [responseWriter] to see how far the response has got, and makes sure that the client sees a failure.
 func (rt *Router[T]) serveLocal(w http.ResponseWriter, r *http.Request, route *ondemand.Route[T], next http.Handler) {
-	local := &localRequest[T]{router: rt, route: route, request: r, response: responseWriter{ResponseWriter: w}}
+	local := rt.newLocalRequest(w, r, route)
 	response := &local.response
-	response.source = local
-	local.Context, response.cancel = context.WithCancelCause(r.Context())
 	defer response.finish() // makes later cuts do nothing, and closes a hijacked connection
 	unbind := context.AfterFunc(route.Context, func() { response.cut(context.Cause(route.Context)) })
 	defer unbind()
@@ -60,6 +58,15 @@ type localRequest[T any] struct {
 	response responseWriter
 }
 
+func (rt *Router[T]) newLocalRequest(
+	w http.ResponseWriter, r *http.Request, route *ondemand.Route[T],
+) *localRequest[T] {
+	ctx, cancel := context.WithCancelCause(r.Context())
+	local := &localRequest[T]{Context: ctx, router: rt, route: route, request: r}
+	local.response = responseWriter{ResponseWriter: w, source: local, cancel: cancel}
+	return local
+}
+
 // beginStream implements [source]. It is called when the handler hijacks the connection, as for a WebSocket. That may
 // stay open forever, so it tells the replica not to wait for this request before moving the key to another replica.
 func (l *localRequest[T]) beginStream() { l.route.Stream() }
@@ -74,20 +81,23 @@ func (l *localRequest[T]) cutIsImminent() bool {
 // URL.
 type callerKey struct{}
 
-// Value implements [context.Context]. With the router as the context key, it returns the route, for [Router.Route].
-// With [callerKey], it returns the client's request. If handlers are nested, as A's and B's are when both keys are
-// local, that is the request of the outermost one.
+// Value implements [context.Context].
 func (l *localRequest[T]) Value(key any) any {
 	switch key {
-	case l.router:
+	case l.router: // for Router.Route
 		return l.route
 	case callerKey{}:
-		if outer := l.Context.Value(key); outer != nil {
-			return outer
-		}
-		return l.request
+		return l.outermostRequest()
 	}
 	return l.Context.Value(key)
+}
+
+// outermostRequest returns the client's request, even if this handler was called by that of another local key.
+func (l *localRequest[T]) outermostRequest() any {
+	if outer := l.Context.Value(callerKey{}); outer != nil {
+		return outer
+	}
+	return l.request
 }
 
 // Route gives a handler the lease and the state of its key. ctx is the request's context. It returns nil outside of

@@ -42,10 +42,9 @@ type relay struct {
 func (rt *Router[T]) forward(w http.ResponseWriter, f *forwarder, owner *url.URL) error {
 	r, ctx := rt.newRelay(w, f)
 
-	// Two events can end the relay early, by canceling ctx:
-	//   - This replica is shutting down, and the time for forwarded requests is up. That ends rt.forwarding.
-	//   - watchOwner finds that the owner has lost the key, and has stopped sending.
-	unbindShutdown := context.AfterFunc(rt.forwarding, func() { r.w.cut(ondemand.ErrStopping) })
+	// rt.forwarding ends in a shutdown, when the time for forwarded requests is up.
+	unbindShutdown := context.AfterFunc(rt.forwarding, r.cutForStop)
+	// watchOwner cancels ctx if the owner has lost the key, and has stopped sending.
 	var watcher sync.WaitGroup
 	watcher.Go(func() { rt.watchOwner(ctx, r, owner.Scheme+"://"+owner.Host) })
 	defer func() {
@@ -88,8 +87,9 @@ func (r *relay) exchange(ctx context.Context, t httponce.Transport, owner *url.U
 
 // endExchange takes the request's body back from the transport, and tells the forwarder whether any of it was read.
 func (r *relay) endExchange() {
-	r.beginClientWrite()                   // the end of the response, or an error, is still to be written
-	r.forwarder.consumed = r.body.Detach() // a streamed body that was read cannot be sent again
+	r.beginClientWrite() // the end of the response, or an error, is still to be written
+	bodyWasRead := r.body.Detach()
+	r.forwarder.consumed = bodyWasRead // a streamed body that was read cannot be sent again
 }
 
 // newRequest returns the request of this attempt, with its body.
@@ -101,13 +101,18 @@ func (r *relay) newRequest(owner *url.URL) *http.Request {
 	case out.ContentLength != 0: // any other body is streamed from the client
 		r.body.Source = r.forwarder.in.Body
 		out.Body = io.NopCloser(&r.body)
-		// A streamed body can be sent only once, so withhold it until the receiver confirms that it owns the key.
-		if r.forwarder.in.Header.Get("Expect") == "" {
-			out.Header.Set(continueHeader, "1") // tells the owner that Expect is from the router, not the client
-		}
-		out.Header.Set("Expect", "100-continue")
+		r.withholdBody(out)
 	}
 	return out
+}
+
+// withholdBody makes out send its body only when the receiver has confirmed that it owns the key, because a streamed
+// body can be sent only once.
+func (r *relay) withholdBody(out *http.Request) {
+	if r.forwarder.in.Header.Get("Expect") == "" {
+		out.Header.Set(continueHeader, "1") // tells the owner that Expect is from the router, not the client
+	}
+	out.Header.Set("Expect", "100-continue")
 }
 
 // beginOwnerRead records that the relay is about to read from the owner, and lifts the write deadline.
@@ -131,9 +136,9 @@ func (r *relay) beginClientWrite() {
 
 // beginStream implements [source], and is called when the connection is upgraded. The AfterFunc need not be
 // stopped, because forward cancels r.streamsCtx when it returns.
-func (r *relay) beginStream() {
-	context.AfterFunc(r.streamsCtx, func() { r.w.cut(ondemand.ErrStopping) })
-}
+func (r *relay) beginStream() { context.AfterFunc(r.streamsCtx, r.cutForStop) }
+
+func (r *relay) cutForStop() { r.w.cut(ondemand.ErrStopping) }
 
 // cutIsImminent implements [source]. It is always false, because the lease is on another replica. If that replica cuts
 // the response, the relay's read fails.

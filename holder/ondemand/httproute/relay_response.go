@@ -15,7 +15,7 @@ import (
 
 // A client has sent this replica a request for a key that another replica owns, and a [relay] has forwarded it
 // (relay.go). This file copies the owner's response back, so that the client sees the same response as if it had
-// connected to the owner itself. r.forwarder.in is the client's request, and r.w writes to the client.
+// connected to the owner itself.
 //
 // The relay gives up on an owner that has lost the key and stays silent. beginOwnerRead starts the clock for that
 // silence, and beginClientWrite stops it, so that a slow client is not blamed on the owner.
@@ -29,15 +29,8 @@ const headerDelay = 10 * time.Millisecond
 // respond copies the owner's response to the client. If the other replica has rejected the request, because it does not
 // serve the key, respond writes nothing and returns the reason.
 func (r *relay) respond(response *http.Response) error {
-	// A rejection has the status 421, and echoes the request's hop.Header, which marks a request as forwarded. The
-	// application never sees that header, so its own 421 responses cannot be mistaken for rejections.
-	rejected := response.StatusCode == http.StatusMisdirectedRequest &&
-		response.Header.Get(hop.Header) == response.Request.Header.Get(hop.Header)
-	if rejected {
-		if response.Header.Get(mismatchHeader) != "" {
-			return errKeyMismatch
-		}
-		return errNotOwner
+	if err := rejectionIn(response); err != nil {
+		return err
 	}
 
 	owner, ok := response.Body.(io.ReadWriteCloser)
@@ -49,12 +42,38 @@ func (r *relay) respond(response *http.Response) error {
 	if err := r.copyBody(response); err != nil {
 		r.w.abort(r.forwarder.in) // so that the partial response does not look complete
 	}
+	r.writeTrailers(response)
+	return nil
+}
 
+// rejectionIn returns the reason if response is a replica's rejection of the request, and otherwise nil.
+//
+// A rejection has the status 421, and echoes the request's [hop.Header], which marks a request as forwarded. The
+// application never sees that header, so its own 421 responses cannot be mistaken for rejections.
+func rejectionIn(response *http.Response) error {
+	rejected := response.StatusCode == http.StatusMisdirectedRequest &&
+		response.Header.Get(hop.Header) == response.Request.Header.Get(hop.Header)
+	switch {
+	case !rejected:
+		return nil
+	case response.Header.Get(mismatchHeader) != "":
+		return errKeyMismatch
+	default:
+		return errNotOwner
+	}
+}
+
+func (r *relay) writeTrailers(response *http.Response) {
 	for name, values := range response.Trailer {
 		r.w.Header().Del(name) // a header of that name would be repeated
 		r.w.Header()[http.TrailerPrefix+name] = values
 	}
-	return nil
+}
+
+// clientIsUploading reports whether an HTTP/1 client is still sending the request's body.
+func (r *relay) clientIsUploading() bool {
+	isStreamed := r.body.Source != nil
+	return r.forwarder.in.ProtoMajor == 1 && isStreamed && !r.body.Complete()
 }
 
 // writeHeader sends the client the status and the header of the owner's response.
@@ -73,9 +92,7 @@ func (r *relay) writeHeader(response *http.Response) {
 	for name := range response.Trailer {
 		h.Add("Trailer", name)
 	}
-	// The owner may respond while an HTTP/1 client is still sending the request's body.
-	uploading := r.forwarder.in.ProtoMajor == 1 && r.body.Source != nil && !r.body.Complete()
-	if uploading {
+	if r.clientIsUploading() {
 		_ = r.w.controller().EnableFullDuplex() // or the server would discard part of the upload
 		h.Set("Connection", "close")            // the owner may never read the rest
 	}
@@ -129,19 +146,24 @@ func (r *relay) copyBody(response *http.Response) error {
 // A response of unknown length (-1) may be a stream, so its header is flushed immediately. A body of known length
 // usually follows at once, so its header is flushed only if the read takes longer than headerDelay.
 func (r *relay) readFirst(response *http.Response, p []byte) (int, error) {
-	if response.ContentLength < 0 {
+	switch {
+	case response.ContentLength < 0:
 		r.w.Flush()
-	}
-	if response.ContentLength <= 0 {
 		return response.Body.Read(p)
+	case response.ContentLength == 0:
+		return response.Body.Read(p)
+	default:
+		return r.readAndFlushIfSlow(response.Body, p)
 	}
+}
 
+func (r *relay) readAndFlushIfSlow(body io.Reader, p []byte) (int, error) {
 	flushed := make(chan struct{})
 	timer := time.AfterFunc(headerDelay, func() {
 		defer close(flushed)
 		r.w.Flush()
 	})
-	n, err := response.Body.Read(p)
+	n, err := body.Read(p)
 	if !timer.Stop() {
 		<-flushed
 	}

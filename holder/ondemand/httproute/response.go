@@ -75,7 +75,7 @@ func (w *responseWriter) classifyLocked() responseKind {
 	switch {
 	case w.Header()["Content-Length"] != nil:
 		return fixedLength
-	case w.cutoff.isSet() || w.source.cutIsImminent(): // a handler can notice a fence before the router cuts it
+	case w.interruptedLocked():
 		return reactionToCut
 	default:
 		return openEnded

@@ -25,10 +25,10 @@ type account struct {
 	normalQueue queue // for all others
 }
 
-// newAccount returns a full account. It gets three quarters (shareOf) of the budget's rate, and of its burst.
+// newAccount returns a full account. It gets three quarters of the budget's rate, and of its burst.
 func newAccount(budgetCores float64) *account {
 	a := &account{
-		bucket: newBucket(shareOf(budgetCores), shareOf(burst)),
+		bucket: newBucket(threeQuartersOf(budgetCores), threeQuartersOf(burst)),
 		quiet:  newBucket(quietCores, quietBurst),
 	}
 	a.urgentQueue.account = a

@@ -39,19 +39,14 @@ type work struct {
 // For example, a budget of 0.1 cores earns 100 ms of CPU time per second, and each account three quarters of
 // that. If a piece of work costs 1 ms, one address can do 75 per second, and all addresses together 100.
 //
-// Work normally needs a positive balance in both. There are two exceptions:
-//
-//   - A connection in its first few steps ([starting]) may overdraw both by startingCredit.
-//   - A "quiet" address, which uses as little as a health probe does, may overdraw the total by quietCredit.
-//
 // It is safe for concurrent use. Its timer runs only while something waits, so it needs no Close.
 type budget struct {
 	cpuTime func() time.Duration // of the process
 
 	mu    sync.Mutex
 	total bucket
-	// quietCredit is how far quiet addresses may overdraw the total. It equals the deepest debt that other addresses
-	// can cause, so that they cannot lock out a health probe.
+	// quietCredit is how far a "quiet" address, which uses as little as a health probe does, may overdraw the total. It
+	// equals the deepest debt that other addresses can cause, so that they cannot lock out a health probe.
 	quietCredit time.Duration
 	// accounts are by address. They outlive connections, so that reconnecting gains nothing.
 	accounts *simplelru.LRU[string, *account]
@@ -69,7 +64,8 @@ type budget struct {
 func newBudget(cores float64, slots int) *budget {
 	// In the worst case, startingCredit is used up, and then the work in each slot and one more piece of work all cost
 	// the maximum.
-	deepestDebt := startingCredit + time.Duration(slots+1)*maxMeasuredCost
+	uncoveredWork := time.Duration(slots+1) * maxMeasuredCost
+	deepestDebt := startingCredit + uncoveredWork
 	b := &budget{
 		cpuTime:     processCPUTime,
 		total:       newBucket(cores, burst),
@@ -93,17 +89,19 @@ func (b *budget) spend(ctx context.Context, w work) bool {
 	case <-queued.granted:
 		return true
 	case <-ctx.Done():
+		return b.stopWaiting(queued, line)
 	}
+}
 
-	// The work may have been granted while ctx ended.
+// stopWaiting removes w from line, unless its work has just been granted.
+func (b *budget) stopWaiting(w *waiter, line *roundRobin) (granted bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-
 	select {
-	case <-queued.granted:
+	case <-w.granted:
 		return true
 	default:
-		line.remove(queued)
+		line.remove(w)
 		return false
 	}
 }
@@ -197,18 +195,22 @@ func (b *budget) popLocked(now time.Time) *waiter {
 	if total <= -b.quietCredit { // too low even for a quiet address
 		return nil
 	}
-	// credit is how far below zero the balances may be.
-	canPay := func(a *account, credit time.Duration) bool {
-		accountSuffices := a.balanceAt(now) > -credit
-		totalSuffices := total > -credit
-		return accountSuffices && (totalSuffices || a.isQuiet(now))
-	}
 
-	w := b.urgent.pop(func(a *account) bool { return canPay(a, startingCredit) })
+	// Both the account and the total must suffice. credit is how far below zero their balances may be.
+	canPay := func(a *account, credit time.Duration) bool {
+		if a.balanceAt(now) <= -credit {
+			return false
+		}
+		return total > -credit || a.isQuiet(now) // for a quiet address, the total was checked above
+	}
+	canPayWithCredit := func(a *account) bool { return canPay(a, startingCredit) }
+	canPayWithoutCredit := func(a *account) bool { return canPay(a, 0) }
+
+	w := b.urgent.pop(canPayWithCredit)
 	if w != nil {
 		return w
 	}
-	return b.normal.pop(func(a *account) bool { return canPay(a, 0) })
+	return b.normal.pop(canPayWithoutCredit)
 }
 
 // scheduleRefillLocked calls dispatchLocked again after refillInterval, when the buckets have earned more.

@@ -86,7 +86,7 @@ func (c *Conn) Admit(identity string) bool {
 	ok := c.pool.admitIdentity(c, identity)
 	if !ok {
 		c.pool.reportRejection("per-identity limit reached", "identity", identity, "address", c.meter.address,
-			"limit", shareOf(c.pool.perAddress), "total_limit", shareOf(c.pool.total))
+			"limit", threeQuartersOf(c.pool.perAddress), "total_limit", threeQuartersOf(c.pool.total))
 	}
 	return ok
 }

@@ -35,8 +35,8 @@ func (c *Conn) Handshake(run func() error) error {
 	defer c.handshake.end()
 	// Run the timer now, instead of at the first Read. The server may have buffered the ClientHello already, and
 	// then the handshake starts to compute without a Read.
-	firstStep := work{needsSlot: true} // with no bytes to pay for
-	if err := c.spendOrClose(firstStep); err != nil {
+	const noCost = 0 // there are no bytes to pay for
+	if err := c.payAndResumeHandshake(noCost); err != nil {
 		return err
 	}
 	return run()
@@ -62,7 +62,7 @@ func (c *Conn) ChargeTransfer(bytes int) error {
 	if !c.isMetered() {
 		return nil
 	}
-	return c.spendOrClose(work{cost: transferCost(bytes)})
+	return c.pay(transferCost(bytes))
 }
 
 // ChargeRequest charges for a request that has failed to authenticate, and waits until the budget allows that. It
@@ -78,14 +78,24 @@ func (c *Conn) ChargeRequest(cost time.Duration) bool {
 	return c.meter.spend(c.whileOpen, work{cost: stepCost + min(cost, maxMeasuredCost)})
 }
 
-// spendOrClose waits until the budget allows w, or c becomes trusted. If it gives up waiting, it closes c. If w needs a
-// slot and gets one, spendOrClose resumes the handshake's timer.
-func (c *Conn) spendOrClose(w work) error {
+// pay waits until the budget allows cost, or c becomes trusted. If it gives up waiting, it closes c.
+func (c *Conn) pay(cost time.Duration) error {
 	c.handshake.pause() // waiting is not computing
-	granted := c.meter.spend(c.whileUntrusted, w)
-	if granted && w.needsSlot {
+	granted := c.meter.spend(c.whileUntrusted, work{cost: cost})
+	return c.closeIfOverBudget(granted)
+}
+
+// payAndResumeHandshake is like pay, but also waits for a slot, and then runs the handshake's timer.
+func (c *Conn) payAndResumeHandshake(cost time.Duration) error {
+	c.handshake.pause()
+	granted := c.meter.spend(c.whileUntrusted, work{cost: cost, needsSlot: true})
+	if granted {
 		c.handshake.resume()
 	}
+	return c.closeIfOverBudget(granted)
+}
+
+func (c *Conn) closeIfOverBudget(granted bool) error {
 	if granted || c.trusted.Load() {
 		return nil
 	}
@@ -103,10 +113,14 @@ func (c *Conn) Read(b []byte) (int, error) {
 	if n == 0 {
 		return 0, err
 	}
-	// During a handshake, these bytes start its next computation, which needs a slot.
-	received := work{cost: transferCost(n), needsSlot: c.handshake.isInProgress()}
-	if err := c.spendOrClose(received); err != nil {
-		return 0, err
+	var budgetErr error
+	if c.handshake.isInProgress() { // these bytes start its next computation
+		budgetErr = c.payAndResumeHandshake(transferCost(n))
+	} else {
+		budgetErr = c.pay(transferCost(n))
+	}
+	if budgetErr != nil {
+		return 0, budgetErr
 	}
 	return n, err
 }

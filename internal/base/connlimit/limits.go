@@ -27,9 +27,9 @@ type limits struct {
 // authenticates reports whether the callers of the port have to prove that they are valid.
 func (l limits) authenticates() bool { return l.maxUntrusted > 0 }
 
-// shareOf returns three quarters of limit. That is how much one address or identity can use, so that it cannot
+// threeQuartersOf returns three quarters of limit. That is how much one address or identity can use, so that it cannot
 // lock out all others.
-func shareOf[T int | float64 | time.Duration](limit T) T { return limit - limit/4 }
+func threeQuartersOf[T int | float64 | time.Duration](limit T) T { return limit - limit/4 }
 
 // cpuBudgets are the two budgets of a port. An address is known once a caller has authenticated from it. Known
 // addresses have their own budget, so that a flood from others cannot keep members and clients from reconnecting.

@@ -88,28 +88,23 @@ type Limiter struct {
 func New(cfg Config) (*Limiter, error) {
 	descriptors := cmp.Or(cfg.Descriptors, maxDescriptors)
 	reserved := descriptors / 4 // for files and outgoing connections
-	pool := func(port Port, l limits) *Pool {
-		l.perAddress = min(l.perAddress, shareOf(l.total)) // one address gets at most three quarters
-		if cfg.authenticates(port) {
-			l.maxUntrusted = maxUntrusted
-		} else {
-			l.cpu = unlimitedCPU // without TLS, every caller is trusted
-		}
-		return newPool(l, cfg.Logger)
-	}
-
-	peer := pool(Peer, limits{
+	peer := cfg.newPortPool(Peer, limits{
 		total:      min(descriptors/4, maxSmallPool),
 		perAddress: peerConnections,
 		cpu:        otherCPU,
 		knownCPU:   memberCPU,
 	})
-
-	metrics := pool(Metrics, limits{total: min(descriptors/16, maxSmallPool), perAddress: cfg.PerClient, cpu: otherCPU})
-	client := pool(API, limits{
+	metrics := cfg.newPortPool(Metrics, limits{
+		total:      min(descriptors/16, maxSmallPool),
+		perAddress: cfg.PerClient,
+		cpu:        otherCPU,
+		knownCPU:   otherCPU,
+	})
+	client := cfg.newPortPool(API, limits{
 		total:      descriptors - reserved - peer.total - metrics.total,
 		perAddress: cfg.PerClient,
 		cpu:        apiCPU,
+		knownCPU:   apiCPU,
 	})
 
 	cfg.Logger.Info("connection limits",
@@ -131,6 +126,17 @@ func New(cfg Config) (*Limiter, error) {
 		peer.register(r, Peer, "peer"),
 		metrics.register(r, Metrics, "metrics"),
 	)
+}
+
+// newPortPool returns the pool of a port. The limits on untrusted connections apply only if the port has TLS.
+func (c Config) newPortPool(port Port, l limits) *Pool {
+	l.perAddress = min(l.perAddress, threeQuartersOf(l.total))
+	if c.authenticates(port) {
+		l.maxUntrusted = maxUntrusted
+	} else {
+		l.cpu = unlimitedCPU
+	}
+	return newPool(l, c.Logger)
 }
 
 // Limit returns a listener that accepts from ln within the limits of port.
@@ -160,7 +166,6 @@ func (p *Pool) register(registry prometheus.Registerer, port Port, pool string) 
 		ConstLabels: prometheus.Labels{"port": string(port)},
 	}, func() float64 { return float64(p.rejected.Load()) })
 
-	queued := p.budgets.queued
 	return errors.Join(
 		gauge("leasenode_connections", "Open incoming connections, by pool (client, peer or metrics).", p.open),
 		gauge(
@@ -171,7 +176,7 @@ func (p *Pool) register(registry prometheus.Registerer, port Port, pool string) 
 		gauge(
 			"leasenode_unauthenticated_waiting",
 			"Handshakes, reads, writes and denials that are waiting for CPU time, by pool.",
-			queued,
+			p.budgets.queued,
 		),
 		registry.Register(rejected),
 	)

@@ -215,14 +215,14 @@ func (p *Pool) remove(c *Conn) {
 }
 
 // admitIdentity counts c as a connection of identity, which is a client's authenticated name. So that one client cannot
-// lock out all others, it may use only three quarters ([shareOf]) of the limit per address, and of the total limit.
+// lock out all others, it may use only three quarters of the limit per address, and of the total limit.
 // admitIdentity reports false if the client has no room left, or if c is closed.
 func (p *Pool) admitIdentity(c *Conn, identity string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	client := identityAt{identity, c.source.host}
 	atHost, total := p.identities.count(client)
-	if c.state == closed || atHost >= shareOf(p.perAddress) || total >= shareOf(p.total) {
+	if c.state == closed || atHost >= threeQuartersOf(p.perAddress) || total >= threeQuartersOf(p.total) {
 		return false
 	}
 	p.identities.add(client)

@@ -42,23 +42,35 @@ func NewProxy(cfg ProxyConfig) Proxy {
 	descriptors := cmp.Or(cfg.Descriptors, maxDescriptors)
 	clients := descriptors / 16 * 7
 	metrics := min(descriptors/32, maxUntrusted)
-
-	// On this port, the idle connections count as "untrusted"; see [TrackRequests]. All may be idle at once.
-	forClients := limits{total: clients, perAddress: clients, maxUntrusted: clients}
-	if cfg.TLS {
-		// Limit the concurrent TLS handshakes. A pool does that only if it also limits CPU time, so give it a CPU limit
-		// that is hardly ever reached.
-		const allProcessors = 1 // limits.cpu is a share of all processors
-		forClients.cpu = allProcessors
+	return Proxy{
+		Clients:  newPool(proxyClientLimits(clients, cfg.TLS), cfg.Logger),
+		Metrics:  newPool(proxyMetricsLimits(metrics), cfg.Logger),
+		Requests: clients,
 	}
+}
 
-	forMetrics := limits{
-		total:        metrics,
-		perAddress:   shareOf(metrics), // three quarters
-		maxUntrusted: metrics,
+func proxyClientLimits(connections int, usesTLS bool) limits {
+	l := limits{
+		total:        connections,
+		perAddress:   connections,
+		maxUntrusted: connections, // all may be idle at once, which counts as untrusted; see TrackRequests
+	}
+	if usesTLS {
+		// The aim is to limit the concurrent TLS handshakes. A pool does that only if it also limits CPU time, so
+		// give it a CPU limit that is hardly ever reached.
+		const allProcessors = 1 // limits.cpu is a share of all processors
+		l.cpu = allProcessors
+	}
+	return l
+}
+
+func proxyMetricsLimits(connections int) limits {
+	return limits{
+		total:        connections,
+		perAddress:   threeQuartersOf(connections),
+		maxUntrusted: connections,
 		cpu:          2 * otherCPU, // 1/16 of all processors
 	}
-	return Proxy{Clients: newPool(forClients, cfg.Logger), Metrics: newPool(forMetrics, cfg.Logger), Requests: clients}
 }
 
 // TrackRequests lets a full pool close idle connections to admit new ones, but not those with a request in progress.

@@ -56,48 +56,57 @@ func read(files Files) (material, error) {
 
 // expiry returns when this process's certificate stops being accepted, and when its issuers do.
 //
-// A chain leads from that certificate, the leaf, through its intermediates to a root in bundle, and lasts until the
-// first of them expires. There can be several chains, as when a root has been renewed, and then the one that lasts
-// longest counts. For example, with a leaf until 2027, an intermediate until 2030, and two versions of the root
-// until 2026 and 2035, the results are 2027 and 2030.
-//
 // It does not use x509's verification, which finds no chain once a date has passed.
 func expiry(own tls.Certificate, bundle []byte) (expires, caExpires time.Time) {
-	if own.Leaf == nil { // there is no certificate, so both times are zero
-		return expires, caExpires
+	if own.Leaf == nil { // there is no certificate
+		return time.Time{}, time.Time{}
 	}
-	var roots []*x509.Certificate
-	var latestRootExpiry time.Time
+	caExpires = issuersExpiry(own, parseRoots(bundle))
+	return earlier(own.Leaf.NotAfter, caExpires), caExpires
+}
+
+func parseRoots(bundle []byte) (roots []*x509.Certificate) {
 	for block, rest := pem.Decode(bundle); block != nil; block, rest = pem.Decode(rest) {
 		if root, err := x509.ParseCertificate(block.Bytes); err == nil {
 			roots = append(roots, root)
-			latestRootExpiry = later(latestRootExpiry, root.NotAfter)
 		}
+	}
+	return roots
+}
+
+// issuersExpiry returns until when the intermediates of own and one of roots are all valid.
+//
+// There can be several such chains, as when a root has been renewed, and then the one that lasts longest counts. For
+// example, with an intermediate until 2030, and two versions of the root until 2026 and 2035, the result is 2030.
+func issuersExpiry(own tls.Certificate, roots []*x509.Certificate) time.Time {
+	// pathExpires is the earliest expiry of the intermediates so far. It starts at a time that no chain can outlast.
+	var pathExpires time.Time
+	for _, root := range roots {
+		pathExpires = later(pathExpires, root.NotAfter)
 	}
 
 	// Walk from the leaf through its intermediates. Each root that has signed one of them completes a chain.
-	// chainExpires is the earliest expiry of the intermediates so far. It starts at a time that no chain can
-	// outlast.
-	chainExpires := latestRootExpiry
+	var bestChainExpires time.Time
 	for i, der := range own.Certificate {
 		certificate, err := x509.ParseCertificate(der)
 		if err != nil {
 			break
 		}
-		if i > 0 { // index 0 is the leaf
-			chainExpires = earlier(chainExpires, certificate.NotAfter)
+		if isIntermediate := i > 0; isIntermediate {
+			pathExpires = earlier(pathExpires, certificate.NotAfter)
 		}
 		for _, root := range roots {
 			if certificate.CheckSignatureFrom(root) == nil {
-				caExpires = later(caExpires, earlier(chainExpires, root.NotAfter))
+				chainExpires := earlier(pathExpires, root.NotAfter)
+				bestChainExpires = later(bestChainExpires, chainExpires)
 			}
 		}
 	}
 
-	if caExpires.IsZero() { // no chain is complete: the bundle only verifies the other side
-		caExpires = chainExpires
+	if bestChainExpires.IsZero() { // no chain is complete: the roots only verify the other side
+		return pathExpires
 	}
-	return earlier(own.Leaf.NotAfter, caExpires), caExpires
+	return bestChainExpires
 }
 
 func earlier(times ...time.Time) time.Time { return slices.MinFunc(times, time.Time.Compare) }

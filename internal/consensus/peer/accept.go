@@ -42,28 +42,45 @@ func (p *Port) serveConn(conn net.Conn) {
 	}
 
 	_ = conn.SetDeadline(time.Now().Add(p.handshakeTimeout()))
-	rawConn := conn // secure() wraps conn, but untrack() needs the original
-	var handshake Handshake
-	conn, err := p.secure(conn)
-	if err == nil {
-		handshake, err = p.respond(conn)
-	}
-	if err == nil && handshake.Purpose == PurposeProbe {
-		p.serveProbes(conn)
+	secured, handshake, err := p.serveHandshakes(conn)
+	p.untrack(conn)
+	if err != nil {
+		if p.ctx.Err() == nil {
+			p.cfg.Logger.Debug("rejected a peer connection",
+				"from", secured.RemoteAddr().String(), "node", handshake.ID, "error", err)
+		}
+		_ = secured.Close()
+		return
 	}
 
-	p.untrack(rawConn)
-	id := p.membership().ServerID(handshake.ID, handshake.Incarnation)
-	if listener := p.listeners[handshake.Purpose]; err == nil && listener != nil {
-		if delivered := listener.deliver(id, conn); delivered {
-			return
-		}
+	delivered := p.deliverToListener(secured, handshake)
+	if !delivered {
+		_ = secured.Close()
 	}
-	if err != nil && p.ctx.Err() == nil {
-		p.cfg.Logger.Debug("rejected a peer connection",
-			"from", conn.RemoteAddr().String(), "node", handshake.ID, "error", err)
+}
+
+// serveHandshakes sets up TLS if the caller uses it, and responds to the caller's handshakes. It returns the connection
+// to use from then on, even after an error, and the first handshake.
+func (p *Port) serveHandshakes(conn net.Conn) (net.Conn, Handshake, error) {
+	secured, err := p.secure(conn)
+	if err != nil {
+		return secured, Handshake{}, err
 	}
-	_ = conn.Close()
+	handshake, err := p.respond(secured)
+	if err == nil && handshake.Purpose == PurposeProbe {
+		p.serveProbes(secured)
+	}
+	return secured, handshake, err
+}
+
+// deliverToListener passes conn to the listener for the purpose of h. It returns false if no listener takes it.
+func (p *Port) deliverToListener(conn net.Conn, h Handshake) bool {
+	listener := p.listeners[h.Purpose]
+	if listener == nil {
+		return false
+	}
+	id := p.membership().ServerID(h.ID, h.Incarnation)
+	return listener.deliver(id, conn)
 }
 
 // serveProbes serves a connection on which a member reports its applied log index, by sending another handshake every

@@ -20,8 +20,8 @@ type activity struct {
 	requestAge   time.Duration // how long the current raft request has run; 0 if there is none
 }
 
-// expect notes that the peer owes a response. Its silence counts from the first such call.
-func (a *activity) expect() {
+// expectResponse notes that the peer owes a response. Its silence counts from the first such call.
+func (a *activity) expectResponse() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.waitingSince.IsZero() {
@@ -29,8 +29,8 @@ func (a *activity) expect() {
 	}
 }
 
-// received notes that the peer has sent something, which ends its silence.
-func (a *activity) received() {
+// noteResponse notes that the peer has sent something, which ends its silence.
+func (a *activity) noteResponse() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.receivedAt = time.Now()

@@ -184,8 +184,8 @@ func (b *bootstrapper) receive(h Handshake) {
 	}
 	switch {
 	case h.Membership != nil:
-		b.adoptLocked(h)
-	case b.addrs[h.ID] == "":
+		b.receiveFromMemberLocked(h)
+	case !b.isListed(h.ID):
 		b.warnLocked(h.ID, "ignoring bootstrap handshake from a node that is not in --cluster")
 	case !slices.Equal(h.Bootstrap.List, b.sortedList()):
 		b.mismatchLocked(h.ID, b.describeList(h))
@@ -207,6 +207,9 @@ func (b *bootstrapper) receive(h Handshake) {
 		b.wakeNextRound()
 	}
 }
+
+// isListed reports whether the node id is in --cluster.
+func (b *bootstrapper) isListed(id string) bool { return b.addrs[id] != "" }
 
 // wakeNextRound makes the next round of handshakes start immediately. It is called only if something has
 // changed, so that nodes that cannot agree do not dial each other in a busy loop.

@@ -12,13 +12,13 @@ import "fmt"
 //
 // An "incarnation" identifies a data directory, so a node whose disk was wiped has the same ID and a new incarnation.
 
-// adoptLocked decides between those cases. h.Membership is not nil.
-func (b *bootstrapper) adoptLocked(h Handshake) {
+// receiveFromMemberLocked decides between those cases. h.Membership is not nil.
+func (b *bootstrapper) receiveFromMemberLocked(h Handshake) {
 	members := *h.Membership
 	switch {
 	case h.Cluster != members.ClusterID():
 		b.warnLocked(h.ID, "peer sent the membership of another cluster")
-	case b.isFromInitialMember(h) && b.isInitialMemberOf(members):
+	case b.isFromInitialMember(h) && b.isInitialMemberOf(members): // the bootstrap has succeeded
 		// Only h.Bootstrap has the cluster's settings. If it is missing, the next round of handshakes fetches them.
 		if h.Bootstrap != nil {
 			b.result = bootstrapResult{members: members, settings: h.Bootstrap.Settings}
@@ -33,7 +33,8 @@ func (b *bootstrapper) adoptLocked(h Handshake) {
 
 // isFromInitialMember reports whether the sender of h is in --cluster, and took part in its cluster's bootstrap.
 func (b *bootstrapper) isFromInitialMember(h Handshake) bool {
-	return b.addrs[h.ID] != "" && InitialMembership(h.Membership.InitialMembers).Has(h.ID, h.Incarnation)
+	initial := InitialMembership(h.Membership.InitialMembers)
+	return b.isListed(h.ID) && initial.Has(h.ID, h.Incarnation)
 }
 
 // isInitialMemberOf reports whether the cluster was created with this very data directory, and still includes it.
@@ -47,7 +48,7 @@ func (b *bootstrapper) isInitialMemberOf(m Membership) bool {
 func (b *bootstrapper) isMeantForClusterOf(h Handshake) bool {
 	_, isMember := h.Membership.Members.Member(b.identity.ID)
 	_, wasInitial := h.Membership.InitialMembers.Member(b.identity.ID)
-	fromListedNode := b.addrs[h.ID] != "" && h.Bootstrap != nil
+	fromListedNode := b.isListed(h.ID) && h.Bootstrap != nil
 	return isMember || wasInitial || fromListedNode
 }
 
@@ -78,7 +79,9 @@ func (p *Port) noteCaller(h Handshake) {
 	if b == nil || h.Membership == nil {
 		return
 	}
-	if own, listed := h.Membership.Members.Member(b.identity.ID); listed && own.Addr == b.addrs[own.ID] {
+	own, hasOwnName := h.Membership.Members.Member(b.identity.ID)
+	hasOwnAddr := own.Addr == b.addrs[own.ID]
+	if hasOwnName && hasOwnAddr {
 		b.receive(h)
 	} else {
 		b.warn(h.ID, "ignoring connection from a member of another cluster", "cluster", h.Cluster)

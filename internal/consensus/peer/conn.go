@@ -31,13 +31,12 @@ const (
 // the acknowledgments.
 type dialedConn struct {
 	net.Conn
-	// activity times the silence: from a call of its method expect until the next call of received.
-	activity *activity
-	port     *Port
-	purpose  Purpose
-	aborted  atomic.Bool
-	reader   *bufio.Reader
-	unread   uint32 // how many bytes of the current frame's payload are left
+	activity  *activity // times the silence
+	port      *Port
+	purpose   Purpose
+	aborted   atomic.Bool
+	reader    *bufio.Reader
+	frameLeft uint32 // the unread bytes of the current frame's payload
 }
 
 // dialWatched dials node id, and has the port watch the connection for silence.
@@ -62,7 +61,7 @@ func (p *Port) dialWatched(ctx context.Context, id string, purpose Purpose) (*di
 func (p *Port) dialOnce(ctx context.Context, id string, purpose Purpose) (conn net.Conn, aborted bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	dialing := p.watch(id, func() { cancel(errReplaced) })
-	dialing.expect()
+	dialing.expectResponse()
 	conn, _, err = p.dial(ctx, id, purpose)
 	p.unwatch(dialing)
 	cancel(nil)
@@ -71,32 +70,32 @@ func (p *Port) dialOnce(ctx context.Context, id string, purpose Purpose) (conn n
 
 // Read returns the payload of the frames. Empty frames only show that the peer is alive.
 func (c *dialedConn) Read(b []byte) (int, error) {
-	for c.unread == 0 {
+	for c.frameLeft == 0 {
 		if err := c.beginFrame(); err != nil {
 			return 0, c.explain(err)
 		}
 	}
 
-	c.activity.expect() // the peer owes the rest of the frame
-	n, err := c.reader.Read(b[:min(uint32(len(b)), c.unread)])
-	c.activity.received()
-	c.unread -= uint32(n)
+	c.activity.expectResponse() // the peer owes the rest of the frame
+	n, err := c.reader.Read(b[:min(uint32(len(b)), c.frameLeft)])
+	c.activity.noteResponse()
+	c.frameLeft -= uint32(n)
 	return n, c.explain(err)
 }
 
 // beginFrame reads the header of the next frame.
 func (c *dialedConn) beginFrame() error {
-	// On a raft connection, this wait counts as silence, because raft reads only while it awaits a response, and the
-	// peer sends keepalives meanwhile (see stall.go). Other protocols also read while the connection is idle.
+	// raft reads only while it awaits a response, and the peer sends keepalives meanwhile (see stall.go), so this wait
+	// counts as silence. Other protocols also read while the connection is idle, when the peer owes nothing.
 	if c.purpose == PurposeRaft {
-		c.activity.expect()
+		c.activity.expectResponse()
 	}
 	header, err := c.reader.Peek(frameHeaderBytes)
 	if err != nil {
 		return err
 	}
-	c.activity.received()
-	c.unread = binary.BigEndian.Uint32(header)
+	c.activity.noteResponse()
+	c.frameLeft = binary.BigEndian.Uint32(header)
 	_, _ = c.reader.Discard(frameHeaderBytes)
 	return nil
 }
@@ -113,7 +112,7 @@ func (c *dialedConn) Write(b []byte) (written int, err error) {
 	}
 	for written < len(b) && err == nil {
 		end := min(written+pieceBytes, len(b))
-		c.activity.expect()
+		c.activity.expectResponse()
 		var n int
 		n, err = c.Conn.Write(b[written:end])
 		written += n
@@ -141,7 +140,7 @@ func (c *dialedConn) interrupt() {
 	_ = conn.Close()
 }
 
-// explain returns errReplaced instead of err if the port has closed the connection for its silence.
+// explain returns errReplaced instead of err if the port has aborted the connection for its silence.
 func (c *dialedConn) explain(err error) error {
 	if err != nil && c.aborted.Load() {
 		return errReplaced

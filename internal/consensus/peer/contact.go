@@ -270,7 +270,7 @@ func (c *contacts) exchangeWith(ctx context.Context, id string) (net.Conn, error
 	if conn != nil {
 		response, err := p.exchange(ctx, conn, p.newHandshake(PurposeProbe))
 		if err == nil {
-			err = p.acceptFromDialed(id, response)
+			err = p.acceptUnlessReplaced(id, response)
 		}
 		if err == nil && response.Rejection == "" {
 			return conn, nil
@@ -285,7 +285,7 @@ func (c *contacts) exchangeWith(ctx context.Context, id string) (net.Conn, error
 // other's address.
 func (p *Port) discover(ctx context.Context, addr string) {
 	if response, err := p.handshakeAt(ctx, addr, PurposeProbe); err == nil {
-		_ = p.acceptFromAnywhere(response) // ignore nodes that are not members
+		_ = p.acceptUnlessDuplicate(response) // ignore nodes that are not members
 	}
 }
 

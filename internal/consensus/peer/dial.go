@@ -42,24 +42,26 @@ func (p *Port) dial(ctx context.Context, id string, purpose Purpose) (net.Conn, 
 	return p.dialWith(ctx, id, p.newHandshake(purpose))
 }
 
-// addrOf returns the dial address of node id. It comes from the first of these that applies:
-//
-//  1. [PortConfig.AddrOf], which overrides addresses.
-//  2. During the bootstrap of a new cluster, the configured list of members.
-//  3. The node's latest handshake.
-//  4. The membership.
+// addrOf returns the dial address of node id.
 func (p *Port) addrOf(id string) (string, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	addr := p.peers[id].PeerAddr
-	if m, ok := p.members.byServerID(id); ok && addr == "" {
-		addr = m.Addr
-	}
-	if p.bootstrapping != nil {
-		addr = p.bootstrapping.addrs[id]
-	}
-	addr = p.overridden(NodeName(id), addr)
+	addr := p.overridden(NodeName(id), p.knownAddrLocked(id))
 	return addr, addr != ""
+}
+
+// knownAddrLocked returns the address of node id before any override, or "".
+func (p *Port) knownAddrLocked(id string) string {
+	if p.bootstrapping != nil {
+		return p.bootstrapping.addrs[id] // from --cluster
+	}
+	if latestHandshake := p.peers[id]; latestHandshake.PeerAddr != "" {
+		return latestHandshake.PeerAddr
+	}
+	if m, ok := p.members.byServerID(id); ok {
+		return m.Addr
+	}
+	return ""
 }
 
 // overridden returns the address of [PortConfig.AddrOf] for the node of that name, or else addr.
@@ -72,9 +74,7 @@ func (p *Port) overridden(name, addr string) string {
 	return addr
 }
 
-// dialWith dials node id, sends handshake, and returns the connection and the response. It fails if another
-// node responds, or if either side rejects the other. PurposeIdentify only asks who is there, so that response
-// need not come from a valid member.
+// dialWith dials node id, sends handshake, and returns the connection and the response.
 func (p *Port) dialWith(ctx context.Context, id string, handshake Handshake) (net.Conn, Handshake, error) {
 	addr, ok := p.addrOf(id)
 	if !ok {
@@ -87,17 +87,9 @@ func (p *Port) dialWith(ctx context.Context, id string, handshake Handshake) (ne
 	}
 
 	response, err := p.exchange(ctx, conn, handshake)
-	if err == nil && response.ID != NodeName(id) {
-		reason := fmt.Sprintf("node %q responded at %s: check the addresses in --cluster and --dial", response.ID, addr)
-		err = &RejectedError{ID: id, Reason: reason}
+	if err == nil {
+		err = p.checkResponse(id, addr, handshake.Purpose, response)
 	}
-	if err == nil && response.Rejection != "" {
-		err = p.handleRejection(id, response)
-	}
-	if err == nil && handshake.Purpose != PurposeIdentify {
-		err = p.acceptFromDialed(id, response)
-	}
-
 	if err != nil {
 		_ = conn.Close()
 		return nil, response, err
@@ -106,6 +98,21 @@ func (p *Port) dialWith(ctx context.Context, id string, handshake Handshake) (ne
 		p.cfg.OnDialed(conn.RemoteAddr())
 	}
 	return conn, response, nil
+}
+
+// checkResponse fails if a node other than id has responded at addr, or if either side rejects the other.
+func (p *Port) checkResponse(id, addr string, purpose Purpose, response Handshake) error {
+	switch {
+	case response.ID != NodeName(id):
+		reason := fmt.Sprintf("node %q responded at %s: check the addresses in --cluster and --dial", response.ID, addr)
+		return &RejectedError{ID: id, Reason: reason}
+	case response.Rejection != "":
+		return p.handleRejection(id, response)
+	case purpose == PurposeIdentify: // it only asks who is there, so the node need not be a valid member
+		return nil
+	default:
+		return p.acceptUnlessReplaced(id, response)
+	}
 }
 
 // handleRejection processes a response in which node id rejects this node, and returns it as an error.

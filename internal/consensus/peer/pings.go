@@ -17,7 +17,7 @@ func (p *Port) Pings() Pings { return Pings{p.Listener(PurposePing), p} }
 
 // Receiving reports whether a large raft request to this node has made progress within that time.
 func (p Pings) Receiving(within time.Duration) bool {
-	at := p.port.bulkAt.Load()
+	at := p.port.longTransferAt.Load()
 	return at != nil && time.Since(*at) < within
 }
 

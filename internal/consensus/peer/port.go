@@ -58,9 +58,9 @@ type PortConfig struct {
 // This file has the port's life cycle. dial.go opens the outgoing connections, accept.go serves the incoming
 // ones, and verify.go checks the handshakes of both.
 type Port struct {
-	// bulkAt is when data of a long raft request, such as a snapshot, last arrived. It shows that a slow link
+	// longTransferAt is when data of a long raft request, such as a snapshot, last arrived. It shows that a slow link
 	// is busy rather than broken.
-	bulkAt atomic.Pointer[time.Time]
+	longTransferAt atomic.Pointer[time.Time]
 
 	cfg       PortConfig
 	ctx       context.Context

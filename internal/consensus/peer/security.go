@@ -120,25 +120,35 @@ func (p *Port) secure(conn net.Conn) (net.Conn, error) {
 	}
 
 	conn = &peekedConn{Conn: conn, peeked: first[:]}
-	security := p.cfg.Security
-	switch encrypted := first[0] == tlsRecord; {
-	case encrypted && security == nil:
-		return conn, p.rejectMode(conn, needsNoTLS)
-	case encrypted:
-		secured := tls.Server(conn, security.Source.Server(nil))
-		handshake := func() error { return secured.HandshakeContext(p.ctx) }
-		// connlimit restricts the CPU time that unauthenticated callers can use up with TLS handshakes.
-		if err := connlimit.Of(conn).Handshake(handshake); err != nil {
-			return conn, fmt.Errorf("TLS handshake: %w", err)
-		}
-		return secured, nil
-	case security != nil && security.Required:
-		return conn, p.rejectMode(conn, needsTLS)
-	case security != nil:
-		host, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
-		p.warnPlain(host)
+	if first[0] == tlsRecord {
+		return p.acceptTLS(conn)
 	}
-	return conn, nil
+	return conn, p.acceptPlaintext(conn)
+}
+
+func (p *Port) acceptTLS(conn net.Conn) (net.Conn, error) {
+	if p.cfg.Security == nil {
+		return conn, p.rejectMode(conn, needsNoTLS)
+	}
+	secured := tls.Server(conn, p.cfg.Security.Source.Server(nil))
+	handshake := func() error { return secured.HandshakeContext(p.ctx) }
+	// connlimit restricts the CPU time that unauthenticated callers can use up with TLS handshakes.
+	if err := connlimit.Of(conn).Handshake(handshake); err != nil {
+		return conn, fmt.Errorf("TLS handshake: %w", err)
+	}
+	return secured, nil
+}
+
+func (p *Port) acceptPlaintext(conn net.Conn) error {
+	if p.cfg.Security == nil {
+		return nil
+	}
+	if p.cfg.Security.Required {
+		return p.rejectMode(conn, needsTLS)
+	}
+	host, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
+	p.warnPlain(host)
+	return nil
 }
 
 // checkName returns an error if the peer presents a certificate that is not valid for node id.

@@ -30,17 +30,14 @@ type senderConn struct {
 	// reportAge tells the [Port] how long the request has run. The port tolerates longer silences on a connection
 	// whose request is older.
 	reportAge func(time.Duration)
-	// request is the task that runs skipKeepalives for the current request. It is nil between requests.
-	request *lazyTask
+	// skipping runs skipKeepalives for the current request. It is nil between requests.
+	skipping *lazyTask
 }
 
 // Write sends a part of a request.
 func (c *senderConn) Write(b []byte) (int, error) {
-	if c.request == nil {
-		term := c.currentTerm()
-		_ = c.SetReadDeadline(time.Now().Add(c.timeout))
-		// The goroutine starts only when the first keepalive is due. A quicker request runs the task in endRequest.
-		c.request = startLazily(keepaliveInterval(c.timeout), func() error { return c.skipKeepalives(term) })
+	if c.skipping == nil {
+		c.beginRequest()
 	}
 	n, err := c.Conn.Write(b)
 	if err != nil {
@@ -67,14 +64,27 @@ func (c *senderConn) Close() error {
 	return err
 }
 
+// beginRequest schedules skipKeepalives. Its goroutine starts only when the first keepalive is due. For a quicker
+// request, it runs in endRequest instead.
+func (c *senderConn) beginRequest() {
+	term := c.currentTerm()
+	_ = c.SetReadDeadline(time.Now().Add(c.timeout))
+	c.skipping = startLazily(keepaliveInterval(c.timeout), func() error { return c.skipKeepalives(term) })
+}
+
 // endRequest waits until the response to the current request begins, or the request has failed.
 func (c *senderConn) endRequest() error {
-	request := c.request
-	if request == nil {
+	skipping := c.skipping
+	if skipping == nil {
 		return nil
 	}
-	c.request = nil
-	return request.wait()
+	c.skipping = nil
+	return skipping.wait()
+}
+
+// isCanceled reports whether a request of requestTerm is no longer wanted.
+func (c *senderConn) isCanceled(requestTerm uint64) bool {
+	return requestTerm == termStopping || requestTerm != c.currentTerm()
 }
 
 // skipKeepalives discards keepalives until the response begins. It fails if none arrives for c.timeout, or if the term
@@ -88,7 +98,7 @@ func (c *senderConn) skipKeepalives(requestTerm uint64) error {
 		if err == nil && b != keepalive { // the first byte of the response
 			return c.reader.UnreadByte()
 		}
-		if err == nil && (requestTerm == termStopping || requestTerm != c.currentTerm()) {
+		if err == nil && c.isCanceled(requestTerm) {
 			err = errRequestCanceled
 		}
 		if err != nil {

@@ -90,7 +90,7 @@ func (s *streamLayer) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &receiverConn{Conn: conn, timeout: s.port.cfg.Timeout, longTransferAt: &s.port.bulkAt}, nil
+	return &receiverConn{Conn: conn, timeout: s.port.cfg.Timeout, longTransferAt: &s.port.longTransferAt}, nil
 }
 
 // boundConn is a connection that is interrupted when the stream layer's context ends. unbind cancels that

@@ -9,11 +9,8 @@ import (
 // This file decides whether to accept the handshake h of another node. Any TLS certificate has been checked before.
 //
 // A handshake has the sender's name, its incarnation (the ID of its data directory), and how often it has started.
-// acceptHandshake verifies that the sender is a member, and records its address and latest start. Two cases need a
-// further check:
-//
-//   - This node has dialed a member, but its replacement may have responded: acceptFromDialed.
-//   - The sender was not dialed at its known address, so it may run on a copied directory: acceptFromAnywhere.
+// acceptHandshake verifies that the sender is a member, and records its address and latest start. acceptUnlessReplaced
+// and acceptUnlessDuplicate each add one check to that.
 
 // Rejections that the rejected node acts on. They are part of the protocol.
 const (
@@ -45,19 +42,20 @@ func (p *Port) acceptCaller(h Handshake) error {
 
 // acceptMemberCall handles an incoming connection that only a member may open.
 func (p *Port) acceptMemberCall(h Handshake) error {
-	if p.listeners[h.Purpose] == nil && h.Purpose != PurposeProbe {
+	knownPurpose := p.listeners[h.Purpose] != nil || h.Purpose == PurposeProbe
+	if !knownPurpose {
 		return &RejectedError{ID: h.ID, Reason: fmt.Sprintf("unknown connection purpose %q", h.Purpose)}
 	}
 	if !p.membership().Exists() {
 		p.noteCaller(h) // tells a bootstrap in progress that a cluster may exist already
 		return &RejectedError{ID: h.ID, Reason: noClusterYet}
 	}
-	return p.acceptFromAnywhere(h)
+	return p.acceptUnlessDuplicate(h)
 }
 
-// acceptFromDialed handles a node dialed as id. A replacement node has the same name but a different
-// raft ID, and must not vote on behalf of its predecessor.
-func (p *Port) acceptFromDialed(id string, h Handshake) error {
+// acceptUnlessReplaced handles the response of a node that was dialed as id. A replacement node has the same name but a
+// different raft ID, and must not vote on behalf of its predecessor.
+func (p *Port) acceptUnlessReplaced(id string, h Handshake) error {
 	if err := p.acceptHandshake(h); err != nil {
 		return err
 	}
@@ -67,12 +65,13 @@ func (p *Port) acceptFromDialed(id string, h Handshake) error {
 	return nil
 }
 
-// acceptFromAnywhere handles a node that was not dialed at its known address. If such a node
-// reports a new start, the member may have restarted. But someone may also have started a copy of its directory
-// elsewhere, while the original still runs.
-func (p *Port) acceptFromAnywhere(h Handshake) error {
+// acceptUnlessDuplicate handles a node that was not dialed at its known address. If such a node reports a new start,
+// the member may have restarted. But someone may also have started a copy of its directory elsewhere, while the
+// original still runs.
+func (p *Port) acceptUnlessDuplicate(h Handshake) error {
 	id := p.membership().ServerID(h.ID, h.Incarnation)
-	if h.StartCount > p.cfg.Identity.lastStart(id).StartCount {
+	isNewStart := h.StartCount > p.cfg.Identity.lastStart(id).StartCount
+	if isNewStart {
 		if err := p.checkSingleProcess(h); err != nil {
 			return err
 		}
@@ -103,7 +102,8 @@ func (p *Port) acceptHandshake(h Handshake) error {
 		p.passToBootstrap(h)
 		return nil
 	}
-	if h.Purpose == PurposeBootstrap && h.Cluster == "" {
+	senderIsBootstrapping := h.Purpose == PurposeBootstrap && h.Cluster == ""
+	if senderIsBootstrapping {
 		return nil // the membership in the response tells the sender that the cluster exists
 	}
 
@@ -124,22 +124,29 @@ func (p *Port) passToBootstrap(h Handshake) {
 
 // verifyMember returns the raft ID of the sender of h, if that is another member with an up-to-date data directory.
 func (p *Port) verifyMember(h Handshake) (string, error) {
-	// If the sender was added while this node was down, this node's membership lacks it. The sender then proves its
-	// addition with vouchers, which other members have signed, and is checked against the newer membership in h.
-	members := p.membership()
-	if !members.Has(h.ID, h.Incarnation) && members.precedes(h.Membership) && members.vouches(h) {
-		members = *h.Membership
-	}
-
+	members := p.membershipFor(h)
 	id := members.ServerID(h.ID, h.Incarnation)
 	if reason := rejectReason(h, members, p.cfg.Identity.lastStart(id)); reason != "" {
 		p.cfg.Identity.noteFork(id, h) // if the sender is an outdated copy, remember that
 		return "", &RejectedError{ID: h.ID, Reason: reason}
 	}
-	if h.ID == p.cfg.Identity.ID && h.Incarnation == p.cfg.Identity.Incarnation {
+	hasOwnIdentity := h.ID == p.cfg.Identity.ID && h.Incarnation == p.cfg.Identity.Incarnation
+	if hasOwnIdentity {
 		return "", &RejectedError{ID: h.ID, Reason: "peer is this node itself, or runs on a copy of its data directory"}
 	}
 	return id, nil
+}
+
+// membershipFor returns the membership against which to check the sender of h. That is normally this node's.
+//
+// But if the sender was added while this node was down, this node's membership lacks it. The sender then proves its
+// addition with vouchers, which other members have signed, and is checked against the newer membership in h.
+func (p *Port) membershipFor(h Handshake) Membership {
+	members := p.membership()
+	if !members.Has(h.ID, h.Incarnation) && members.precedes(h.Membership) && members.vouches(h) {
+		return *h.Membership
+	}
+	return members
 }
 
 // rejectReason explains why the sender of h is not the member it claims to be, or uses an outdated

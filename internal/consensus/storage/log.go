@@ -27,8 +27,7 @@ type LogStore interface {
 //	sumBeforeFirst  the checksum of entry 4, which has been deleted
 //	lastSum         the checksum of entry 9
 //
-// While the disk is nearly full, the store rejects appends, except for two kinds whose failure raft mishandles. RWnn
-// refers to docs/internals/raft-workarounds.md.
+// While the disk is nearly full, the store rejects most appends. RWnn refers to docs/internals/raft-workarounds.md.
 //
 // It is safe for concurrent use. Reads do not wait for writes.
 type logStore struct {
@@ -37,8 +36,7 @@ type logStore struct {
 	space    *freeSpace
 	isLeader func() bool
 	// replacing is set from when a follower deletes the entries that conflict with the leader's log, until it has
-	// appended their replacements. That append must not be rejected for lack of space, because raft would continue as
-	// if the deleted entries still existed (RW33). Protected by store.writing.
+	// appended their replacements. Protected by store.writing.
 	replacing bool
 }
 
@@ -79,16 +77,13 @@ func (l *logStore) Append(logs []*raft.Log, accepted func()) error {
 	if err := l.store.failStop.failure(); err != nil {
 		return err
 	}
-	c, next, err := l.appendLocked(logs)
+	c, next, err := l.planAppendLocked(logs)
 	if err != nil {
 		return l.store.failStop.trip(opAppend, err)
 	}
 
-	// A leader appends a change of the cluster's members as a single entry, and raft adopts the change even if that
-	// write fails (RW33). So a full disk must not reject this entry: it uses the space that [freeSpace] holds back.
-	isLeaderConfiguration := len(logs) == 1 && logs[0].Type == raft.LogConfiguration && l.isLeader()
-	if !isLeaderConfiguration {
-		if err := l.admit(c, next); err != nil {
+	if !l.mustAcceptLocked(logs) {
+		if err := l.reserveSpace(c, next); err != nil {
 			return err
 		}
 	}
@@ -101,15 +96,21 @@ func (l *logStore) Append(logs []*raft.Log, accepted func()) error {
 	return nil
 }
 
-// admit returns an error if there is no disk space for the change c and the new metadata record next.
-func (l *logStore) admit(c LogChange, next *metadata) error {
+// mustAcceptLocked reports whether logs must be appended even on a full disk, using the space that [freeSpace] holds
+// back. raft mishandles the failure of two kinds of append (RW33):
+//
+//   - A leader's change of the cluster's members. raft adopts the change even if the write fails.
+//   - A follower's replacement of conflicting entries. raft would continue as if the deleted entries still existed.
+func (l *logStore) mustAcceptLocked(logs []*raft.Log) bool {
+	isLeaderConfiguration := len(logs) == 1 && logs[0].Type == raft.LogConfiguration && l.isLeader()
+	return isLeaderConfiguration || l.replacing
+}
+
+// reserveSpace returns an error if there is no disk space for the change c and the new metadata record next.
+func (l *logStore) reserveSpace(c LogChange, next *metadata) error {
 	size := uint64(0)
 	for _, e := range c.Put {
 		size += uint64(len(e.Value))
-	}
-
-	if l.replacing {
-		return nil
 	}
 	if err := l.space.admit(size); err != nil {
 		return err
@@ -123,8 +124,8 @@ func (l *logStore) admit(c LogChange, next *metadata) error {
 	return err
 }
 
-// appendLocked returns the change that appends logs, and the new metadata record. It writes nothing.
-func (l *logStore) appendLocked(logs []*raft.Log) (LogChange, *metadata, error) {
+// planAppendLocked returns the change that appends logs, and the new metadata record. It writes nothing.
+func (l *logStore) planAppendLocked(logs []*raft.Log) (LogChange, *metadata, error) {
 	c := LogChange{}
 	next := *l.store.metadata()
 	begin := logs[0].Index
@@ -139,10 +140,7 @@ func (l *logStore) appendLocked(logs []*raft.Log) (LogChange, *metadata, error) 
 		// The log is empty, or a snapshot covers the gap, so start over at begin. For example, a follower has the
 		// entries 1 to 5, and installs a snapshot up to 100. raft appends 101 next, and 1 to 5 are deleted (RW32).
 		c.Delete = Range{next.first, next.last}
-		next.first = begin
-		next.sumBeforeFirst = 0
-		next.lastSum = 0
-		next.last = begin - 1
+		next.restartLogAt(begin)
 	}
 
 	for _, log := range logs {
@@ -232,6 +230,14 @@ func (l *logStore) deleteEndLocked(low uint64) error {
 	}
 	l.replacing = true
 	return nil
+}
+
+// restartLogAt prepares m for a new chain of entries, the first of which has the given index.
+func (m *metadata) restartLogAt(index uint64) {
+	m.first = index
+	m.last = index - 1
+	m.sumBeforeFirst = 0
+	m.lastSum = 0
 }
 
 // clearLog makes m describe an empty log. m must be a copy that is not stored yet.

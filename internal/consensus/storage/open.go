@@ -201,7 +201,8 @@ func (s *Stores) openSnapshots(cfg Config) error {
 	if err := CheckGap(cfg.Dir, contents); err != nil {
 		return err
 	}
-	if contents.Snapshot <= contents.SnapshotIndex { // the metadata record knows of the newest usable snapshot
+	newestIsRecorded := contents.Snapshot <= meta.snapshotIndex
+	if newestIsRecorded {
 		return nil
 	}
 

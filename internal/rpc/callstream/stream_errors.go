@@ -15,41 +15,51 @@ import (
 // A client sends many calls over one gRPC [stream]. This file decides what happens to the pending calls when that
 // stream fails, or the server rejects its bearer token.
 
-// errorForCalls converts the error that has ended the stream to the error of its pending calls.
-//
-// It must decide whether those calls may have been executed. There are three results:
+// errorForCalls converts the error that has ended the stream to the error of its pending calls. That error must say
+// whether the calls may have been executed:
 //
 //   - errNoStreams: not executed, because the server supports no streams, or has too many. The client then sends the
 //     calls as ordinary unary calls.
 //   - An error marked as [wire.Unsent]: not executed, because the server or a reverse proxy has rejected the stream.
-//   - Any other error: the outcome is unknown. That is always the case after the stream's first reply.
+//   - Any other error: the outcome is unknown.
 func (s *stream) errorForCalls(streamErr error) error {
-	replied := s.hasReplied()
-	st := status.Convert(streamErr)
-	// Drop the details of the stream's status, which must not be mistaken for the result of a call.
-	err := status.Error(st.Code(), st.Message())
-	if replied {
-		// The server has executed calls. A code such as Unauthenticated would suggest that a reverse proxy has rejected
-		// the whole stream, and nothing was executed, so replace it.
-		if isProxyRejection(err) {
-			return status.Error(codes.Unavailable, "the call stream ended: "+st.Message())
-		}
-		return err
+	if s.hasReplied() {
+		return errorAfterReply(streamErr)
 	}
+	return errorBeforeReply(streamErr)
+}
 
-	reason := wire.FromCall(streamErr, wire.Mutates) // the status with its details, as an error of package lease
-	exhausted, _ := errors.AsType[*lease.ExhaustedError](reason)
+// errorAfterReply always returns an unknown outcome, because the server has executed calls of this stream.
+func errorAfterReply(streamErr error) error {
+	err := withoutDetails(streamErr)
+	if isProxyRejection(err) { // a code such as Unauthenticated would suggest that nothing was executed
+		return status.Error(codes.Unavailable, "the call stream ended: "+status.Convert(streamErr).Message())
+	}
+	return err
+}
+
+// errorBeforeReply recognizes the errors which prove that the whole stream was rejected.
+func errorBeforeReply(streamErr error) error {
+	err := withoutDetails(streamErr)
+	leaseErr := wire.FromCall(streamErr, wire.Mutates)
+	exhausted, _ := errors.AsType[*lease.ExhaustedError](leaseErr)
 	tooManyStreams := exhausted != nil && exhausted.Resource == StreamsResource
 	switch {
-	case st.Code() == codes.Unimplemented, tooManyStreams:
-		return errNoStreams // no call was executed
+	case status.Code(streamErr) == codes.Unimplemented, tooManyStreams:
+		return errNoStreams
 	case isProxyRejection(err):
 		return wire.Unsent(err)
-	case lease.CodeOf(reason) == lease.CodeUnavailable: // a node gives this reason only before it reads a call
+	case lease.CodeOf(leaseErr) == lease.CodeUnavailable: // a node gives this reason only before it reads a call
 		return wire.Unsent(err)
 	default:
 		return err
 	}
+}
+
+// withoutDetails drops the details of a stream's status, which must not be mistaken for the result of a call.
+func withoutDetails(streamErr error) error {
+	st := status.Convert(streamErr)
+	return status.Error(st.Code(), st.Message())
 }
 
 // authRetry coordinates the retries after the server has rejected a stream's token. A stream keeps the token with

@@ -92,40 +92,44 @@ func (b *bodyBufferer) deny(w deadlineWriter, r *http.Request, err error) {
 
 // readBody returns the body of r. It reports the memory of each chunk to reserve(), which fails if the client uses too
 // much.
-func readBody(r *http.Request, reserve func(bytes int) error) (data []byte, err error) {
+func readBody(r *http.Request, reserve func(bytes int) error) ([]byte, error) {
 	if r.ContentLength > wire.MaxRequestBytes {
 		return nil, tooLargeError{wire.ErrRequestTooLarge()}
 	}
 	var buffer bytes.Buffer
-	for err == nil && buffer.Len() <= wire.MaxRequestBytes {
-		var n int64
-		n, err = io.CopyN(&buffer, r.Body, chunkBytes)
+	for buffer.Len() <= wire.MaxRequestBytes {
+		n, readErr := io.CopyN(&buffer, r.Body, chunkBytes)
 		if n > 0 {
 			if err := reserve(2 * int(n)); err != nil { // the buffer grows by doubling
 				return nil, err
 			}
 		}
+		if errors.Is(readErr, io.EOF) {
+			break
+		}
+		if readErr != nil {
+			return buffer.Bytes(), unreadableBodyError(readErr)
+		}
 	}
 
-	if errors.Is(err, io.EOF) {
-		err = nil
+	if buffer.Len() > wire.MaxRequestBytes {
+		return buffer.Bytes(), tooLargeError{wire.ErrRequestTooLarge()}
 	}
-	data = buffer.Bytes()
-	switch {
-	case errors.Is(err, os.ErrDeadlineExceeded):
-		err = &lease.InvalidError{
+	return buffer.Bytes(), nil
+}
+
+// unreadableBodyError returns the rejection of a request whose body has failed with readErr.
+func unreadableBodyError(readErr error) error {
+	if errors.Is(readErr, os.ErrDeadlineExceeded) {
+		return &lease.InvalidError{
 			Field:   "request",
 			Problem: "is incomplete",
 			Limit:   fmt.Sprintf("sent within %v", readTimeout),
 		}
-	case err != nil:
-		err = &lease.InvalidError{
-			Field:   "request",
-			Problem: fmt.Sprintf("cannot be read (%v)", err),
-			Limit:   "consistent with its headers",
-		}
-	case len(data) > wire.MaxRequestBytes:
-		err = tooLargeError{wire.ErrRequestTooLarge()}
 	}
-	return data, err
+	return &lease.InvalidError{
+		Field:   "request",
+		Problem: fmt.Sprintf("cannot be read (%v)", readErr),
+		Limit:   "consistent with its headers",
+	}
 }

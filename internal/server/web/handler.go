@@ -86,9 +86,10 @@ func New(c Config) (*Handler, error) {
 	}
 	hosts := slices.Concat(c.Hosts, origins.hosts)
 	guard := func(next http.Handler) http.Handler { return origins.guard(RestrictHosts(hosts, next)) }
-	// A request passes through these in order: the buffering of its body, the origin check, the host check, the
-	// tracking for Close, and the router.
-	h.all = &bodyBufferer{next: guard(h.requests.counted(mux)), guard: guard, calls: c.Calls}
+	// The layers are built from the inside out.
+	tracked := h.requests.counted(mux)
+	guarded := guard(tracked)
+	h.all = &bodyBufferer{next: guarded, guard: guard, calls: c.Calls}
 	return h, nil
 }
 

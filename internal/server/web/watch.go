@@ -2,6 +2,7 @@ package web
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"net/http"
 	"time"
@@ -24,8 +25,7 @@ import (
 // retryAfter is the reconnection delay of an EventSource.
 const retryAfter = time.Second
 
-// watch resumes the watch if the client has a position. It starts a fresh one if the client has none, or if the
-// position is unusable and a new listing can make up for that.
+// watch serves GET /v1/watch.
 func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Cache-Control", "no-store")
 	ctx, end := h.calls.Begin(r, w.Header())
@@ -37,18 +37,23 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 	}
 
 	s := &eventStream{writer: deadlineWriter{w, http.NewResponseController(w)}}
-	startOver := true
-	if req.resume != nil {
-		err = h.calls.Watch(ctx, req.resume, s.send)
-		startOver = !s.begun && req.restartsAfter(err)
-	}
-	if startOver {
-		s.reset = req.fresh.GetSync()
-		err = h.calls.Watch(ctx, req.fresh, s.send)
-	}
+	err = h.resumeOrStart(ctx, req, s)
 	if err != nil && ctx.Err() == nil {
 		s.fail(r, err)
 	}
+}
+
+// resumeOrStart runs the watch, from the client's position if it has one. It starts a fresh watch if the client has
+// none, or if the position is unusable and a new listing can make up for that.
+func (h *Handler) resumeOrStart(ctx context.Context, req watchRequest, s *eventStream) error {
+	if req.resume != nil {
+		err := h.calls.Watch(ctx, req.resume, s.send)
+		if s.begun || !req.restartsAfter(err) {
+			return err
+		}
+	}
+	s.reset = req.fresh.GetSync()
+	return h.calls.Watch(ctx, req.fresh, s.send)
 }
 
 // watchRequest holds the request to resume, if the client has a position, and the request to start
@@ -84,9 +89,10 @@ func (h *Handler) watchRequest(r *http.Request) (watchRequest, error) {
 		}
 	}
 
-	req := watchRequest{fromEventSource: r.Header.Get("Last-Event-ID") != "", fresh: q}
-	position := cmp.Or(r.Header.Get("Last-Event-ID"), q.GetAfter())
-	q.After = ""
+	lastEventID := r.Header.Get("Last-Event-ID")
+	position := cmp.Or(lastEventID, q.GetAfter())
+	q.After = "" // q becomes the request to start over
+	req := watchRequest{fresh: q, fromEventSource: lastEventID != ""}
 	if position == "" {
 		return req, nil
 	}

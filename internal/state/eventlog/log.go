@@ -169,7 +169,7 @@ func (l *Log) moveHeadLocked(head query.Head, held int) {
 	l.held = held
 	l.head = head
 	l.published = endOf(head.Index)
-	l.subscriptions.wakePartial() // the watchers that wait for the rest of a large entry
+	l.subscriptions.wakeMidEntry() // the watchers that wait for the rest of a large entry
 	l.notifyHeadLocked()
 }
 

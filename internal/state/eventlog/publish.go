@@ -74,7 +74,7 @@ func (p *publisher) publishLocked() {
 	}
 
 	l.published = position{p.entry.Index, p.order}
-	l.subscriptions.wakePartial() // the watchers that have read a part of this entry, and wait for the rest
+	l.subscriptions.wakeMidEntry() // the watchers that have read a part of this entry, and wait for the rest
 	p.pendingEvents = 0
 	p.pendingBytes = 0
 }

@@ -11,13 +11,12 @@ import (
 // batchReader reads the next batch of events for a watcher.
 //
 // One Raft log entry can cause many events, and a client can resume its watch only after a whole entry. So the reader
-// tries to end a batch between two entries. It does so in two cases:
+// tries to end a batch between two entries:
 //
-//   - The batch is large enough (the soft limit).
-//   - The watcher has reached the log's head, the last entry whose events are all published.
-//
-// It ends the batch within an entry, and sets More, only if the batch must not grow (the hard limit), or if the rest of
-// the entry is not published yet.
+//	the batch reaches the soft limit      it ends after the current entry
+//	the batch reaches the hard limit      it ends immediately, and sets More
+//	the watcher has read all events       it ends there, and sets More if the last entry has events still to come
+//	the batch exceeds the caller's limit  it is cut back to the last entry that fits
 type batchReader struct {
 	watcher  *watcher
 	maxBytes int           // the caller's limit for this batch
@@ -49,7 +48,7 @@ func (p pickedEvent) decode() lease.Event {
 // and decodes them afterward.
 func (r *batchReader) read() (query.Batch, error) {
 	for {
-		done, err := r.readSome()
+		done, err := r.pickSome()
 		if err != nil {
 			return query.Batch{}, err
 		}
@@ -69,18 +68,17 @@ func (r *batchReader) read() (query.Batch, error) {
 	return r.batch, nil
 }
 
-// readSome examines a limited number of events under the log's lock, and reports whether the batch is complete. Once
-// the watcher has read everything, readSome "parks" it: it puts the watcher on a wait list until the next matching
-// event.
-func (r *batchReader) readSome() (done bool, err error) {
+// pickSome examines a limited number of events under the log's lock, and reports whether the batch is complete. A
+// watcher that has read everything is "parked" on a wait list until the next matching event.
+func (r *batchReader) pickSome() (done bool, err error) {
 	w, l := r.watcher, r.watcher.log
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := w.checkLocked(); err != nil {
 		return false, err
 	}
-	if w.isParkedLocked() { // there is no new event for it
-		r.endAtHeadLocked()
+	if w.isParkedLocked() {
+		r.endCaughtUpLocked()
 		return true, nil
 	}
 
@@ -88,12 +86,12 @@ func (r *batchReader) readSome() (done bool, err error) {
 		// No event has matched so far, so a rewind by truncate need not go back further than this.
 		r.start = w.position
 	}
-	c := w.unreadLocked()
+	unread := w.unreadLocked()
 	for range l.limits.Examined {
-		g, e, ok := c.next()
-		if !ok { // the watcher has caught up
+		g, e, ok := unread.next()
+		if !ok {
 			w.parkLocked()
-			r.endAtHeadLocked()
+			r.endCaughtUpLocked()
 			return true, nil
 		}
 		done = r.examineLocked(g, e)
@@ -113,7 +111,7 @@ func (r *batchReader) examineLocked(g *group, e *event) (done bool) {
 		return true
 	}
 
-	w.position = position{g.index, e.order}
+	w.position = position{index: g.index, order: e.order}
 	r.now = g.now
 	if !w.filter.Has(e.keyText(g)) {
 		return false
@@ -148,22 +146,26 @@ func (r *batchReader) reachedHardLimit() bool {
 	return len(r.picked) >= limits.BatchEvents || r.bytes >= limits.BatchBytes
 }
 
-// endAtHeadLocked ends the batch of a watcher that has read everything.
-func (r *batchReader) endAtHeadLocked() {
-	w, l := r.watcher, r.watcher.log
-	// An event beyond the head belongs to an entry that is still being processed.
-	if n := len(r.picked); n > 0 && r.picked[n-1].group.index > l.head.Index {
+// endCaughtUpLocked ends the batch of a watcher that has read everything.
+func (r *batchReader) endCaughtUpLocked() {
+	head := r.watcher.log.head // the last log entry whose events are all published
+	lastEntryIncomplete := len(r.picked) > 0 && r.picked[len(r.picked)-1].group.index > head.Index
+	if lastEntryIncomplete {
 		r.endMidEntry()
 		return
 	}
-	index := l.head.Index
-	// The watcher can be ahead of the head: a client may resume after entry 12 on a node whose head is still 10. The
-	// batch must then report 12, or the client's position would move backward. But a position within an entry does not
-	// count, because a client cannot resume there.
-	if w.position.atEntryEnd() {
-		index = max(index, w.position.index)
+	r.endAfterEntry(resumeIndex(r.watcher.position, head), head.Now)
+}
+
+// resumeIndex returns the log entry after which the client of a caught-up watcher at p can resume.
+//
+// That is normally the head. But a client may have resumed after entry 12 on a node whose head is still 10. The result
+// is then 12, or the client's position would move backward.
+func resumeIndex(p position, head query.Head) uint64 {
+	if !p.atEntryEnd() { // a client cannot resume within an entry
+		return head.Index
 	}
-	r.endAfterEntry(index, l.head.Now)
+	return max(head.Index, p.index)
 }
 
 // truncate cuts a batch that exceeds maxBytes after the last log entry that fits, and rewinds the watcher to

@@ -22,10 +22,10 @@ import (
 type subscriptionIndex struct {
 	lifecycleOnly filterTable // the watchers that want no renewals
 	allEvents     filterTable
-	// The events of a large log entry are published in several parts. partial has the watchers that caught up between
+	// The events of a large log entry are published in several parts. midEntry has the watchers that caught up between
 	// two parts. They must learn when the entry is complete, so each further part wakes them, and so does the end of
 	// the entry, even if no event matches.
-	partial waitList
+	midEntry waitList
 }
 
 // filterTable finds wait lists by key and by prefix.
@@ -139,12 +139,12 @@ func (s *filterTable) wakeMatching(key string, resumeAt position) {
 	}
 }
 
-// wakePartial wakes the watchers in x.partial.
-func (x *subscriptionIndex) wakePartial() { x.partial.wakeInPlace() }
+// wakeMidEntry wakes the watchers in x.midEntry.
+func (x *subscriptionIndex) wakeMidEntry() { x.midEntry.wakeInPlace() }
 
-// wakeAll wakes all watchers. All but those in x.partial move to resumeAt.
+// wakeAll wakes all watchers. All but those in x.midEntry move to resumeAt.
 func (x *subscriptionIndex) wakeAll(resumeAt position) {
-	x.wakePartial()
+	x.wakeMidEntry()
 	for _, table := range []*filterTable{&x.lifecycleOnly, &x.allEvents} {
 		for _, list := range table.keys {
 			list.wakeAt(resumeAt)

@@ -124,7 +124,7 @@ func (w *watcher) parkLocked() {
 	if l.midEntryLocked() {
 		// A large log entry is being published in parts. The watcher must learn when the entry is complete, even if no
 		// further event matches. So it waits in a separate list, which is woken at the end of the entry.
-		l.subscriptions.partial.add(w)
+		l.subscriptions.midEntry.add(w)
 		return
 	}
 	w.sameFilter.add(w)

@@ -199,8 +199,8 @@ func holderCore() []Mutant {
 			Rule: "a response's detachments are applied before it extends the session (DetachBeforeTime)",
 			Edits: []Edit{{
 				File: sessionRenewalFile,
-				Old:  "c.applyDetachments(keys)",
-				New:  "s.end = max(s.end, sent+result.Remaining)\nc.applyDetachments(keys)",
+				Old:  "c.applyDetachments(detached)",
+				New:  "s.end = max(s.end, sent+result.Remaining)\nc.applyDetachments(detached)",
 			}},
 		},
 		{
@@ -318,7 +318,7 @@ func holderCore() []Mutant {
 			Rule: "the next page is requested immediately",
 			Edits: []Edit{{
 				File: sessionRenewalFile,
-				Old:  "s.awaitsDetachments() && len(keys) > 0",
+				Old:  "s.awaitsDetachments() && len(detached) > 0",
 				New:  "false",
 			}},
 			Test: "TestSessionIsExtendedDuringAStreamOfDetachments",

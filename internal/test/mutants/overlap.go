@@ -130,8 +130,8 @@ func overlappedWrites() []Mutant {
 				},
 				{
 					File: "internal/consensus/storage/log.go",
-					Old:  "c, next, err := l.appendLocked(logs)",
-					New:  "accepted()\n\tc, next, err := l.appendLocked(logs)",
+					Old:  "c, next, err := l.planAppendLocked(logs)",
+					New:  "accepted()\n\tc, next, err := l.planAppendLocked(logs)",
 				},
 			},
 			Package: "./internal/consensus/storage",

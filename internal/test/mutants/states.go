@@ -17,8 +17,8 @@ func states() []Mutant {
 			Rule: "a new owner pins its starting checkpoint, so that late uploads are ignored",
 			Edits: []Edit{{
 				File: openFile,
-				Old:  "if _, err := s.put(ctx, s.marker, h, nil); err != nil {",
-				New:  "if false {",
+				Old:  "_, err := s.put(ctx, s.marker, h, nil)",
+				New:  "var err error",
 			}},
 			Package: pkg,
 			Test:    "TestRandomRuns",
@@ -28,7 +28,7 @@ func states() []Mutant {
 			Rule: "Open confirms the lease after storing the open marker",
 			Edits: []Edit{{
 				File: openFile,
-				Old:  "return checkpoint, s.confirm(ctx)",
+				Old:  "return checkpoint, s.confirmNoSuccessor(ctx)",
 				New:  "return checkpoint, s.lease.Check()",
 			}},
 			Package: pkg,
@@ -94,7 +94,7 @@ func states() []Mutant {
 			Rule: "garbage collection runs only if later owners will see the newest checkpoint",
 			Edits: []Edit{{
 				File: gcFile,
-				Old:  "s.confirm(ctx)",
+				Old:  "s.confirmNoSuccessor(ctx)",
 				New:  "s.lease.Check()",
 			}},
 			Package: pkg,

@@ -216,7 +216,7 @@ func leaders() []Mutant {
 			Rule: "raft's VerifyLeader does not prove leadership",
 			Edits: []Edit{{
 				File: "raftnet/readindex.go",
-				Old:  "err := r.runBarrier(prompt)",
+				Old:  "err := r.runRound(heartbeatsDue)",
 				New:  "err := r.await(r.ctx, r.raft.VerifyLeader())",
 			}},
 			Test: "TestReadIgnoresEarlierHeartbeatResponses",

@@ -57,41 +57,57 @@ func checkNeverDecreases(current, all []clockReading, result *checkResult) {
 // checkNoEarlyExpiry finds a grant that was observed before the previous lease could have expired, although
 // that lease was not released.
 func checkNoEarlyExpiry(s *subject, key string, result *checkResult) {
-	longestLease := map[uint64]history.Op{} // the acquire or renewal of an epoch that lasts longest
-	firstShown := map[uint64]history.Op{}   // the first response that shows an epoch
-	for _, op := range s.ops[key] {
-		if !hasFreshRecord(op) {
-			continue
-		}
-		epoch := op.Record.Epoch
-		if before, known := firstShown[epoch]; !known || op.Return < before.Return {
-			firstShown[epoch] = op
-		}
-		before, known := longestLease[epoch]
-		lastsLonger := !known || op.Call+op.Remaining > before.Call+before.Remaining
-		if extends(op) && lastsLonger {
-			longestLease[epoch] = op
-		}
-	}
+	firstShown := firstResponses(s.ops[key])
+	longestLease := longestExtensions(s.ops[key])
 
 	shownEpochs := slices.Sorted(maps.Keys(firstShown))
 	for i := range len(shownEpochs) - 1 {
 		epoch := shownEpochs[i]
 		longest, known := longestLease[epoch]
 		successor := firstShown[shownEpochs[i+1]]
-		if !known || len(s.grants[key].releases[epoch]) > 0 {
+		mayBeReleased := len(s.grants[key].releases[epoch]) > 0
+		if !known || mayBeReleased {
 			continue
 		}
 
 		// The lease began no earlier than the call. Even on the fastest clock that is allowed, it lasted this
 		// long.
 		shortestRealTime := time.Duration(float64(longest.Remaining) / (1 + s.options.Rate))
-		if early := longest.Call + shortestRealTime - roundingError - successor.Return; early > 0 {
+		earliestExpiry := longest.Call + shortestRealTime - roundingError
+		if early := earliestExpiry - successor.Return; early > 0 {
 			text := fmt.Sprintf("a lease of %v expired %v early: %s; then %s",
 				longest.Remaining, brief(early), model.Describe(longest), model.Describe(successor))
 			result.violation(opViolation(text, longest, successor))
 		}
 	}
+}
+
+// firstResponses returns, for each epoch, the operation whose response was the first to show it.
+func firstResponses(ops []history.Op) map[uint64]history.Op {
+	first := map[uint64]history.Op{}
+	for _, op := range ops {
+		if !hasFreshRecord(op) {
+			continue
+		}
+		if best, known := first[op.Record.Epoch]; !known || op.Return < best.Return {
+			first[op.Record.Epoch] = op
+		}
+	}
+	return first
+}
+
+// longestExtensions returns, for each epoch, the acquire or renewal that has promised the latest expiry.
+func longestExtensions(ops []history.Op) map[uint64]history.Op {
+	longest := map[uint64]history.Op{}
+	for _, op := range ops {
+		if !hasFreshRecord(op) || !extends(op) {
+			continue
+		}
+		if best, known := longest[op.Record.Epoch]; !known || op.Call+op.Remaining > best.Call+best.Remaining {
+			longest[op.Record.Epoch] = op
+		}
+	}
+	return longest
 }
 
 // extends reports whether op is a successful acquire or renewal.

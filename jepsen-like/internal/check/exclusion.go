@@ -61,28 +61,36 @@ func (s *subject) findOverlaps(views []history.LocalView, result *checkResult) {
 			if other == current || reported[[2]heldGrant{other, current}] {
 				continue
 			}
-
-			// An immediate eviction frees the key before its holder knows, so an overlap is expected then.
-			older := min(before.Epoch, view.Epoch)
-			if before.Epoch != view.Epoch && s.grants[view.Key].evictedImmediately(older, view.From) {
+			if s.evictionExplains(before, view) {
 				continue
 			}
-
 			reported[[2]heldGrant{other, current}] = true
 			reported[[2]heldGrant{current, other}] = true
-			until := min(before.Until, view.Until)
-			result.violation(Violation{
-				Key:   view.Key,
-				From:  view.From,
-				Until: until,
-				Text: fmt.Sprintf(
-					"two holders overlap for %v: %q with epoch %d (%v to %v) and %q with epoch %d (%v to %v)",
-					brief(until-view.From), before.Holder, before.Epoch, brief(before.From), brief(before.Until),
-					view.Holder, view.Epoch, brief(view.From), brief(view.Until)),
-			})
+			result.violation(overlapViolation(before, view))
 		}
 		if before, known := lastEnding[current]; !known || before.Until < view.Until {
 			lastEnding[current] = view
 		}
+	}
+}
+
+// evictionExplains reports whether two views overlap because the older grant was evicted immediately. That frees the
+// key before its holder knows, so the overlap is expected.
+func (s *subject) evictionExplains(before, view history.LocalView) bool {
+	olderEpoch := min(before.Epoch, view.Epoch)
+	return before.Epoch != view.Epoch && s.grants[view.Key].evictedImmediately(olderEpoch, view.From)
+}
+
+// overlapViolation describes a view that starts while an earlier one still lasts.
+func overlapViolation(before, view history.LocalView) Violation {
+	until := min(before.Until, view.Until)
+	return Violation{
+		Key:   view.Key,
+		From:  view.From,
+		Until: until,
+		Text: fmt.Sprintf(
+			"two holders overlap for %v: %q with epoch %d (%v to %v) and %q with epoch %d (%v to %v)",
+			brief(until-view.From), before.Holder, before.Epoch, brief(before.From), brief(before.Until),
+			view.Holder, view.Epoch, brief(view.From), brief(view.Until)),
 	}
 }

@@ -42,38 +42,48 @@ func reportedGrantsByKey(run history.Run) map[string]map[reportedGrant]time.Dura
 	return byKey
 }
 
-// missingGrants checks that h.entries, the stored history of one key, has each grant that a holder reported.
-//
-// A grant may be missing only if the cluster has deleted it. If the history is at its size limit and begins at epoch 5,
-// epochs 1 to 4 were trimmed. If the key's record was deleted ("retired") at epoch 5, those epochs went with it.
-func (h historyChecker) missingGrants(firstUse map[reportedGrant]time.Duration) {
-	owners := map[uint64]string{} // of the stored grants, by epoch
-	var oldestRetained uint64     // the lowest epoch that has an acquire entry
-	var retiredEpoch uint64       // the epoch at which the key was last retired
-	for _, e := range h.entries {
-		if e.Op == lease.OpRetire { // its entry names the last grant before it
-			retiredEpoch = e.Epoch
-			owners[e.Epoch] = e.Owner
-		}
-		if e.Op != lease.OpAcquire {
-			continue
-		}
-		owners[e.Epoch] = e.Owner
-		if oldestRetained == 0 || e.Epoch < oldestRetained {
-			oldestRetained = e.Epoch
-		}
-	}
+// storedGrants is what the stored history of one key says about its grants.
+type storedGrants struct {
+	owners       map[uint64]string // by epoch
+	oldestEpoch  uint64            // the lowest epoch that has an acquire entry
+	retiredEpoch uint64            // the epoch at which the key's record was last deleted ("retired")
+	isFull       bool              // the history is at its size limit, so older grants may have been trimmed
+}
 
-	if len(owners) < h.subject.options.RetainedGrants {
-		oldestRetained = 0 // the limit was not reached, so nothing was trimmed
+func (h historyChecker) storedGrants() storedGrants {
+	s := storedGrants{owners: map[uint64]string{}}
+	for _, e := range h.entries {
+		switch e.Op {
+		case lease.OpRetire: // its entry names the last grant before it
+			s.owners[e.Epoch] = e.Owner
+			s.retiredEpoch = e.Epoch
+		case lease.OpAcquire:
+			s.owners[e.Epoch] = e.Owner
+			if s.oldestEpoch == 0 || e.Epoch < s.oldestEpoch {
+				s.oldestEpoch = e.Epoch
+			}
+		}
 	}
+	s.isFull = len(s.owners) >= h.subject.options.RetainedGrants
+	return s
+}
+
+// mayBeDeleted reports whether the cluster may have deleted the grant of epoch. If the history is full and begins at
+// epoch 5, epochs 1 to 4 were trimmed. If the key was retired at epoch 5, they went with its record.
+func (s storedGrants) mayBeDeleted(epoch uint64) bool {
+	trimmed := s.isFull && epoch < s.oldestEpoch
+	removedByRetirement := epoch < s.retiredEpoch && s.owners[epoch] == ""
+	return trimmed || removedByRetirement
+}
+
+// findMissingGrants checks that the stored history of one key has each grant that a holder reported.
+func (h historyChecker) findMissingGrants(firstUse map[reportedGrant]time.Duration) {
+	grants := h.storedGrants()
 	for _, g := range slices.SortedFunc(maps.Keys(firstUse), reportedGrant.compare) {
-		trimmed := g.epoch < oldestRetained
-		removedByRetirement := g.epoch < retiredEpoch && owners[g.epoch] == ""
-		if trimmed || removedByRetirement {
+		if grants.mayBeDeleted(g.epoch) {
 			continue
 		}
-		owner, stored := owners[g.epoch]
+		owner, stored := grants.owners[g.epoch]
 		switch {
 		case !stored:
 			h.reportAt(firstUse[g],

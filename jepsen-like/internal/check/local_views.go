@@ -25,25 +25,25 @@ func localViews(s *subject, result *checkResult) {
 		if grant == nil { // no watcher received an event of this lease
 			continue
 		}
-		switch {
-		case outlastsSeenEnd(s, view, grant):
-			result.Examined++
+		if !grant.endWasSeen() && !grant.fullyObserved { // neither check applies
+			continue
+		}
+
+		result.Examined++
+		if outlastsSeenEnd(s, view, grant) {
 			result.violation(seenEndViolation(view, grant.endSeenAt))
-		case grant.fullyObserved:
-			result.Examined++
+		} else if grant.fullyObserved {
 			fullyObserved++
 			if v, found := expiryViolation(view, grant, progress); found {
 				result.violation(v)
 			}
-		case grant.endWasSeen():
-			result.Examined++ // it has passed check 1, and check 2 does not apply
 		}
 	}
 	result.note("%d with a fully observed lease", fullyObserved)
 }
 
-// outlastsSeenEnd reports whether view fails check 1. A lease that an operator ended with an immediate eviction is
-// exempt, because its holder may not know of that.
+// outlastsSeenEnd reports whether view lasts beyond the time that a watcher saw its lease end. A lease that an operator
+// ended with an immediate eviction is exempt, because its holder may not know of that.
 func outlastsSeenEnd(s *subject, view history.LocalView, grant *watchedGrant) bool {
 	outlasts := grant.endWasSeen() && view.Until > grant.endSeenAt+roundingError
 	return outlasts && !s.grants[view.Key].evictedImmediately(view.Epoch, grant.endSeenAt)
@@ -55,7 +55,8 @@ func seenEndViolation(view history.LocalView, endSeenAt time.Duration) Violation
 	return Violation{Key: view.Key, From: endSeenAt, Until: view.Until, Text: text}
 }
 
-// expiryViolation returns a violation if view fails check 2. progress converts cluster time to harness time.
+// expiryViolation returns a violation if view lasts beyond the expiry of its lease. progress converts cluster time to
+// harness time.
 func expiryViolation(view history.LocalView, grant *watchedGrant, progress clockProgress) (v Violation, found bool) {
 	limit, reached := progress.firstReached(grant.expiry)
 	if !reached {

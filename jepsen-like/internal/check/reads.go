@@ -48,7 +48,8 @@ type acknowledgedState struct {
 // what is already known.
 func (acked *acknowledgedState) addOp(op history.Op) {
 	r := op.Record
-	if !isAckedChange(op) || r.Epoch <= acked.retired.Record.Epoch {
+	precedesRetirement := r.Epoch <= acked.retired.Record.Epoch
+	if !isAckedChange(op) || precedesRetirement {
 		return
 	}
 	if op.Kind.Op() == lease.OpRetire { // discards all previous state
@@ -79,7 +80,8 @@ func (acked *acknowledgedState) addOp(op history.Op) {
 // there is none. g has all operations that may have changed the key, even those without a response.
 func (acked *acknowledgedState) missedBy(read history.Op, g *grants) (what string, change history.Op) {
 	r := read.Record
-	if r.Epoch > 0 && r.Epoch <= acked.retired.Record.Epoch { // the read shows a record that was deleted
+	showsDeletedRecord := r.Epoch > 0 && r.Epoch <= acked.retired.Record.Epoch
+	if showsDeletedRecord {
 		return "a retirement", acked.retired
 	}
 
@@ -92,19 +94,32 @@ func (acked *acknowledgedState) missedBy(read history.Op, g *grants) (what strin
 		return "a grant", acked.grant
 	}
 
-	// The floor outlasts grants, and only a RetireWithFloor discards it. If floor 3 and then epoch 5 were acknowledged,
-	// a read of epoch 5 without a floor is correct only after such a retirement at epoch 3 or 4.
-	sinceFloor := epochRange{from: acked.floor.Record.ForgottenAtEpoch, until: sinceGrant.until}
-	floorDecreased := r.ForgottenAtEpoch < acked.floor.Record.ForgottenAtEpoch
-	if floorDecreased && !g.retirements.mayDiscardFloor(sinceFloor, read.Return) {
+	if acked.floorIsMissedBy(read, sinceGrant, g) {
 		return "a floor", acked.floor
 	}
-
-	// The release and the renewal matter only if the read shows their lease, and not a newer grant.
-	if r.Epoch != acked.grant.Record.Epoch {
+	if r.Epoch > acked.grant.Record.Epoch { // the release and the renewal belong to an older lease
 		return "", history.Op{}
 	}
-	if acked.release.ID != 0 && read.Remaining > 0 {
+	return acked.leaseChangeMissedBy(read, g)
+}
+
+// floorIsMissedBy reports whether read shows too low a floor. The floor outlasts grants, and only a RetireWithFloor
+// discards it. If floor 3 and then epoch 5 were acknowledged, a read of epoch 5 without a floor is correct only after
+// such a retirement at epoch 3 or 4.
+func (acked *acknowledgedState) floorIsMissedBy(read history.Op, sinceGrant epochRange, g *grants) bool {
+	floor := acked.floor.Record.ForgottenAtEpoch
+	if read.Record.ForgottenAtEpoch >= floor {
+		return false
+	}
+	sinceFloor := epochRange{from: floor, until: sinceGrant.until}
+	return !g.retirements.mayDiscardFloor(sinceFloor, read.Return)
+}
+
+// leaseChangeMissedBy is the part of missedBy for a read that shows the lease of acked.grant.
+func (acked *acknowledgedState) leaseChangeMissedBy(read history.Op, g *grants) (what string, change history.Op) {
+	r := read.Record
+	isReleased := acked.release.ID != 0
+	if isReleased && read.Remaining > 0 {
 		return "a release", acked.release
 	}
 	mayBeReleased := anyCalledBeforeReturn(g.releases[r.Epoch], read) // only a release can make the expiry earlier

@@ -24,67 +24,80 @@ func reportFindings(run history.Run, found []finding, result *checkResult) {
 	slices.SortStableFunc(found, func(a, b finding) int {
 		return cmp.Or(cmp.Compare(a.read.Return, b.read.Return), a.value-b.value)
 	})
-	// Each iteration reports one group of findings, and removes that group from found.
 	for len(found) > 0 {
-		// The group is the earliest finding, and all others with its key and its fault. A fault is identified by its
-		// start time, From.
-		first := found[0]
-		fault := faultBefore(run, first.read.Return)
-		followsSameFault := func(f finding) bool { return faultBefore(run, f.read.Return).From == fault.From }
-		v := Violation{Key: first.read.Key, From: first.witness.Call}
-		var values []string
-		var others []finding
-		for _, f := range found {
-			if f.read.Key == v.Key && followsSameFault(f) {
-				values = append(values, fmt.Sprintf(history.ValueFormat, f.value))
-				v.Until = f.read.Return
-			} else {
-				others = append(others, f)
-			}
-		}
-		found = others
-
-		// Describe the group. If no fault had started yet, faultBefore has returned the zero Fault, which has no Kind.
-		when := "before any fault"
-		if fault.Kind != "" {
-			when = strings.TrimSpace("after " + fault.Kind + " " + strings.Join(fault.Targets, ", "))
-		}
-
-		// Name the key's owners since the fault began or the witness was sent, whichever was earlier. If the owners are
-		// unknown, name the replicas that were called.
-		who := fmt.Sprintf("requests through %s, then %s", first.witness.Replica, first.read.Replica)
-		if owners := ownersOf(run, v.Key, min(v.From, fault.From), v.Until); len(owners) > 0 {
-			who = "owned by " + strings.Join(owners, ", then ")
-		}
-		// An anomaly is a format string: "lost %s" becomes "lost 2 writes".
-		what := fmt.Sprintf(string(first.anomaly), countWrites(len(values)))
-		v.Text = fmt.Sprintf("%s (%s) %s; %s", what, firstFew(values), when, who)
-		result.violation(v)
+		group, rest := splitFirstGroup(run, found)
+		result.violation(groupViolation(run, group))
+		found = rest
 	}
+}
+
+// splitFirstGroup returns the findings that have the same key and follow the same fault as found[0], and all others.
+func splitFirstGroup(run history.Run, found []finding) (group, rest []finding) {
+	faultStart := func(f finding) time.Duration { return faultBefore(run, f.read.Return).From }
+	first := found[0]
+	for _, f := range found {
+		if f.read.Key == first.read.Key && faultStart(f) == faultStart(first) {
+			group = append(group, f)
+		} else {
+			rest = append(rest, f)
+		}
+	}
+	return group, rest
+}
+
+// groupViolation describes a group of findings, which are in the order of their reads.
+func groupViolation(run history.Run, group []finding) Violation {
+	first, last := group[0], group[len(group)-1]
+	fault := faultBefore(run, first.read.Return)
+	v := Violation{Key: first.read.Key, From: first.witness.Call, Until: last.read.Return}
+
+	var values []string
+	for _, f := range group {
+		values = append(values, fmt.Sprintf(history.ValueFormat, f.value))
+	}
+	what := fmt.Sprintf(string(first.anomaly), countWrites(len(values))) // "lost %s" becomes "lost 2 writes"
+
+	ownersSince := min(first.witness.Call, fault.From)
+	owners := ownersOf(run, v.Key, ownersSince, v.Until)
+	v.Text = fmt.Sprintf("%s (%s) %s; %s", what, firstFew(values), afterFaultText(fault), involvedText(owners, first))
+	return v
+}
+
+func afterFaultText(fault history.Fault) string {
+	if fault.Kind == "" {
+		return "before any fault"
+	}
+	return strings.TrimSpace("after " + fault.Kind + " " + strings.Join(fault.Targets, ", "))
+}
+
+// involvedText names the key's owners or, if those are unknown, the replicas that got the two requests of f.
+func involvedText(owners []string, f finding) string {
+	if len(owners) == 0 {
+		return fmt.Sprintf("requests through %s, then %s", f.witness.Replica, f.read.Replica)
+	}
+	return "owned by " + strings.Join(owners, ", then ")
 }
 
 // ownersOf returns the owners of a service's key during an interval, as watchers saw them.
 func ownersOf(run history.Run, key string, from, until time.Duration) []string {
 	leaseKey := run.Leases()[key] // the lease that protects the service's key
-	names := map[uint64]string{}  // the owner of each epoch
-	var first uint64              // the epoch at the start of the interval
-	// Collect all grants up to the end of the interval. A watcher sees a grant either as an event, or in a listing of
-	// the current records. The latest grant up to the start of the interval is the first one to report.
+	ownerByEpoch := map[uint64]string{}
+	var epochAtStart uint64
 	for _, w := range run.Watched {
+		// A watcher sees a grant either as an event, or in a listing of the current records.
 		showsGrant := w.Event == lease.Acquired.String() || w.Mark == history.WatchListed
 		if w.Key == leaseKey && w.When <= until && showsGrant {
-			names[w.Epoch] = w.Owner
+			ownerByEpoch[w.Epoch] = w.Owner
 			if w.When <= from {
-				first = max(first, w.Epoch)
+				epochAtStart = max(epochAtStart, w.Epoch)
 			}
 		}
 	}
 
-	// Leave out the owners that had been replaced before the interval.
 	var owners []string
-	for _, epoch := range slices.Sorted(maps.Keys(names)) {
-		if epoch >= first {
-			owners = append(owners, fmt.Sprintf("%s (epoch %d)", run.Replica(names[epoch]), epoch))
+	for _, epoch := range slices.Sorted(maps.Keys(ownerByEpoch)) {
+		if epoch >= epochAtStart {
+			owners = append(owners, fmt.Sprintf("%s (epoch %d)", run.Replica(ownerByEpoch[epoch]), epoch))
 		}
 	}
 	return owners

@@ -25,7 +25,7 @@ const (
 // It also checks that all leases of a session have one owner, and that only a renewal leaves a lease attached.
 //
 // It replays each [segment] separately. A segment is an uninterrupted part of a watch: a listing of all records, and
-// the events that follow. Below, w is one listed record or event.
+// the events that follow.
 func sessions(s *subject, result *checkResult) {
 	owners := map[lease.SessionID]string{}
 	for _, segment := range s.segments() {
@@ -41,17 +41,7 @@ func sessions(s *subject, result *checkResult) {
 		for _, w := range slices.Concat(segment.listed, segment.events) {
 			v.apply(w)
 		}
-
-		// The leases that are still attached at the end have had no expiry event. That is a violation if one was due.
-		for _, key := range slices.Sorted(maps.Keys(v.attached)) {
-			w := v.attached[key]
-			end, sessionExpired := v.mustExpireBy(w)
-			if sessionExpired && end.Millis() < segment.endClock.Millis() {
-				result.violation(watchViolation(w,
-					"%s received no expiry event for epoch %d, although session %d has expired",
-					w.Watcher, w.Epoch, w.Session))
-			}
-		}
+		v.checkAtEnd(segment.endClock)
 	}
 
 	if result.Examined == 0 { // short and manually renewed leases need no session
@@ -75,14 +65,26 @@ func (v sessionView) mustExpireBy(w history.Watched) (end lease.Instant, known b
 	return max(end, w.LeaseUntil), known
 }
 
-// apply checks the watcher's next record or event, and adds it to the view. Each problemWith method returns what is
-// wrong with w, or noProblem.
+// checkAtEnd reports the leases that are still attached at the end of the segment, although their expiry event was due.
+func (v sessionView) checkAtEnd(endClock lease.Instant) {
+	for _, key := range slices.Sorted(maps.Keys(v.attached)) {
+		w := v.attached[key]
+		end, sessionExpired := v.mustExpireBy(w)
+		if sessionExpired && end.Millis() < endClock.Millis() {
+			v.violation(watchViolation(w,
+				"%s received no expiry event for epoch %d, although session %d has expired",
+				w.Watcher, w.Epoch, w.Session))
+		}
+	}
+}
+
+// apply checks w, the watcher's next listed record or event, and adds it to the view.
 func (v sessionView) apply(w history.Watched) {
 	switch {
 	case w.Event == lease.Retired.String(): // the key's record is deleted
 		delete(v.attached, w.Key)
 	case w.Event == lease.Expired.String():
-		v.examine(w, v.problemWithLeaseUntil(w))
+		v.examine(w, v.problemWithExtension(w))
 		v.noteSessionExpiry(w)
 		delete(v.attached, w.Key)
 	case w.Event == lease.Renewed.String():
@@ -98,10 +100,11 @@ func (v sessionView) apply(w history.Watched) {
 }
 
 // examine counts w as examined, and reports a violation if the caller has found a problem, or if the session of w
-// belongs to another owner. It ignores w if no session is involved.
+// belongs to another owner.
 func (v sessionView) examine(w history.Watched, problem string) {
 	_, wasAttached := v.attached[w.Key]
-	if !wasAttached && w.Session == noSession {
+	involvesSession := wasAttached || w.Session != noSession
+	if !involvesSession {
 		return
 	}
 	v.Examined++
@@ -118,7 +121,8 @@ func (v sessionView) examine(w history.Watched, problem string) {
 func (v sessionView) problemWithRenewal(w history.Watched) string {
 	before, wasAttached := v.attached[w.Key]
 	joins := !wasAttached || before.Session != w.Session
-	if _, expired := v.expiredBy[w.Session]; joins && expired {
+	_, sessionExpired := v.expiredBy[w.Session]
+	if joins && sessionExpired {
 		return "the session had expired"
 	}
 	return noProblem
@@ -129,12 +133,12 @@ func (v sessionView) problemWithDetach(w history.Watched) string {
 	if w.Session != noSession {
 		return "only a renewal leaves a lease attached"
 	}
-	return v.problemWithLeaseUntil(w)
+	return v.problemWithExtension(w)
 }
 
-// problemWithLeaseUntil checks an event by which a lease leaves its session, including an expiry. Such an event's
-// LeaseUntil shows how far the session has extended the lease. That must not be beyond [sessionView.mustExpireBy].
-func (v sessionView) problemWithLeaseUntil(w history.Watched) string {
+// problemWithExtension checks how far its session has extended a lease. That shows in the LeaseUntil of w, an event by
+// which the lease leaves the session.
+func (v sessionView) problemWithExtension(w history.Watched) string {
 	before, wasAttached := v.attached[w.Key]
 	if !wasAttached {
 		return noProblem

@@ -12,12 +12,9 @@ import (
 
 // storedHistory compares the history that the cluster stores for each key with what the clients have observed:
 //
-//	checkFirstEpochs, checkOrder   The entries are in a possible order, with the right epochs.
-//	findInvented                   Each entry comes from some operation.
-//	findMissing, missingGrants     Each acknowledged change, and each grant that a holder has used, has an entry.
-//
-// An entry may be missing for two reasons. The cluster trims the history of each key to its latest RetainedGrants
-// grants and RetainedRenewals renewals. And a retirement, which deletes a key's record, deletes its earlier entries.
+//   - The entries are in a possible order, with the right epochs.
+//   - Each entry comes from some operation.
+//   - Each acknowledged change, and each grant that a holder has used, has an entry, unless that may have been trimmed.
 func storedHistory(s *subject, result *checkResult) {
 	if len(s.run.Stored) == 0 {
 		if anyChanged(s.run.Ops) || len(s.run.LocalViews) > 0 {
@@ -39,20 +36,27 @@ func storedHistory(s *subject, result *checkResult) {
 			subject:      s,
 			key:          key,
 			entries:      s.stored[key],
-			acknowledged: map[change][]history.Op{},
-		}
-		for _, op := range s.ops[key] {
-			if leavesEntry(op) {
-				c := changeOf(op)
-				h.acknowledged[c] = append(h.acknowledged[c], op)
-			}
+			acknowledged: acknowledgedChanges(s.ops[key]),
 		}
 		result.Examined += len(h.entries)
+		h.checkCallerNames()
 		h.checkOrder()
-		h.missingGrants(reported[key])
-		h.findInvented()
-		h.findMissing()
+		h.findMissingGrants(reported[key])
+		h.findInventedEntries()
+		h.findMissingChanges()
 	}
+}
+
+// acknowledgedChanges groups the operations that must have created an entry by the change that they report.
+func acknowledgedChanges(ops []history.Op) map[change][]history.Op {
+	byChange := map[change][]history.Op{}
+	for _, op := range ops {
+		if leavesEntry(op) {
+			c := changeOf(op)
+			byChange[c] = append(byChange[c], op)
+		}
+	}
+	return byChange
 }
 
 // leavesEntry reports whether op creates a history entry: a change, or any successful renewal.
@@ -106,13 +110,17 @@ func (h historyChecker) report(format string, args ...any) {
 	h.violation(Violation{Key: h.key, From: last, Until: last, Text: fmt.Sprintf(format, args...)})
 }
 
-// checkOrder compares each entry with its predecessor.
-func (h historyChecker) checkOrder() {
+// checkCallerNames checks that only the entries of admin operations name their caller.
+func (h historyChecker) checkCallerNames() {
 	for _, e := range h.entries {
 		if e.By != "" && !isAdminEntry(e) {
 			h.report("history entry %s names caller %q, but is not an admin operation", entryText(e), e.By)
 		}
 	}
+}
+
+// checkOrder compares each entry with its predecessor.
+func (h historyChecker) checkOrder() {
 	for i := 1; i < len(h.entries); i++ {
 		previous, e := h.entries[i-1], h.entries[i]
 		renewalsAreOver := previous.Op == lease.OpEvict || previous.Op == lease.OpRelease
@@ -140,8 +148,8 @@ func (h historyChecker) checkOrder() {
 // isAdminEntry reports whether e comes from an administrator's operation.
 func isAdminEntry(e lease.HistoryEntry) bool { return e.Op == lease.OpEvict || e.Op == lease.OpRetire }
 
-// findInvented finds entries that no operation accounts for.
-func (h historyChecker) findInvented() {
+// findInventedEntries finds entries that no operation accounts for.
+func (h historyChecker) findInventedEntries() {
 	entriesSeen := map[change]int{}
 	for _, e := range h.entries {
 		if h.subject.grants[h.key].unrecorded && !isAdminEntry(e) {
@@ -171,11 +179,11 @@ func requestsChange(op history.Op, c change) bool {
 	return op.Kind.Op() == c.op && ownerMatches && epochMatches
 }
 
-// findMissing finds acknowledged changes that the history should contain but does not.
-func (h historyChecker) findMissing() {
-	stored := map[change]int{}
+// findMissingChanges finds acknowledged changes that the history should contain but does not.
+func (h historyChecker) findMissingChanges() {
+	unmatched := map[change]int{} // counts the entries that no operation has been matched with yet
 	for _, e := range h.entries {
-		stored[changeOfEntry(e)]++
+		unmatched[changeOfEntry(e)]++
 	}
 
 	for _, op := range h.subject.ops[h.key] {
@@ -183,8 +191,8 @@ func (h historyChecker) findMissing() {
 		if !leavesEntry(op) {
 			continue
 		}
-		if stored[c] > 0 {
-			stored[c]--
+		if unmatched[c] > 0 {
+			unmatched[c]--
 			continue
 		}
 		if h.subject.mayBeTrimmed(h.key, c) {
@@ -199,26 +207,31 @@ func (s *subject) mayBeTrimmed(key string, c change) bool {
 	if c.op == lease.OpRetire {
 		return false // retirements are stored separately
 	}
+	return s.isRetiredSince(key, c) || s.isBeyondRetainedGrants(key, c) || s.isBeyondRetainedRenewals(key, c)
+}
 
-	// A retirement deletes the earlier entries of its key.
-	deletesEntry := func(e lease.HistoryEntry) bool { return e.Op == lease.OpRetire && e.Epoch >= c.epoch }
-	if slices.ContainsFunc(s.stored[key], deletesEntry) {
-		return true
-	}
+// isRetiredSince reports whether key was retired after c. That deletes the key's record and its earlier entries.
+func (s *subject) isRetiredSince(key string, c change) bool {
+	return slices.ContainsFunc(s.stored[key], func(e lease.HistoryEntry) bool {
+		return e.Op == lease.OpRetire && e.Epoch >= c.epoch
+	})
+}
 
-	// Only the latest grants are retained. At epoch 20, with 16 retained grants, epochs up to 4 are gone.
+// isBeyondRetainedGrants reports whether the epoch of c is too old to be kept. At epoch 20, with 16 retained grants,
+// epochs up to 4 are gone.
+func (s *subject) isBeyondRetainedGrants(key string, c change) bool {
 	var latestEpoch uint64
 	for _, e := range s.stored[key] {
 		latestEpoch = max(latestEpoch, e.Epoch)
 	}
-	if c.epoch+uint64(s.options.RetainedGrants) <= latestEpoch {
-		return true
-	}
+	return c.epoch+uint64(s.options.RetainedGrants) <= latestEpoch
+}
+
+// isBeyondRetainedRenewals reports whether c is a renewal that later renewals have displaced.
+func (s *subject) isBeyondRetainedRenewals(key string, c change) bool {
 	if c.op != lease.OpRenew {
 		return false
 	}
-
-	// A renewal is trimmed once enough later renewals are stored.
 	laterRenewals := 0
 	for _, e := range s.stored[key] {
 		if e.Op == lease.OpRenew && e.At.Millis() >= c.at {

@@ -52,9 +52,8 @@ type segment struct {
 
 	listed []history.Watched
 	events []history.Watched
-	// positions[i] is the log index up to which the watcher had been told that it has all events, at the time when
-	// events[i] arrived. So events[i] must have a higher index.
-	positions []uint64
+	// untilBefore[i] is what untilIndex was when events[i] arrived. So events[i] must have a higher index.
+	untilBefore []uint64
 }
 
 // hasAllChangesUntil reports whether the segment reaches index, and omits no kind of event.
@@ -109,7 +108,6 @@ func gatherSegments(s *subject, result *checkResult) []*segment {
 // that all events up to an index have arrived.
 func segmentsOf(all []history.Watched, result *checkResult) (segments []*segment, whole bool) {
 	var current *segment
-	var reached uint64
 	for i, w := range all {
 		switch {
 		case w.Seq != i+1:
@@ -130,18 +128,16 @@ func segmentsOf(all []history.Watched, result *checkResult) (segments []*segment
 				untilIndex:   w.Index,
 				endClock:     w.At,
 			}
-			reached = w.Index
 			segments = append(segments, current)
 		case current == nil: // before the first listing
 		case w.Mark == history.WatchListed:
 			current.listed = append(current.listed, w)
 		case w.Mark == history.WatchEvent:
 			current.events = append(current.events, w)
-			current.positions = append(current.positions, reached)
+			current.untilBefore = append(current.untilBefore, current.untilIndex)
 		case w.Mark == history.WatchReached:
 			current.untilIndex = w.Index
 			current.endClock = w.At
-			reached = w.Index
 		}
 	}
 	return segments, true

@@ -40,16 +40,21 @@ type watchedGrant struct {
 // extendBySession accounts for the time that a session has added to a lease, which causes no events. renewal is the
 // event that attached the lease to the session, and next is the lease's following event.
 func (grant *watchedGrant) extendBySession(renewal, next history.Watched) {
-	expiry := next.LeaseUntil // normally includes the session's extensions
-
-	// A release or an immediate eviction overwrites LeaseUntil, so assume that the session was renewed just before.
-	// With a TTL of 3 s and a release at 50 s, the holder may have been promised the lease until 53 s.
-	evictedImmediately := next.Event == lease.Evicted.String() && freesKey(next)
-	if next.Event == lease.Released.String() || evictedImmediately {
+	expiry := next.LeaseUntil // includes the session's extensions
+	if overwritesExpiry(next) {
+		// Assume that the session was renewed just before. With a TTL of 3 s and a release at 50 s, the holder may
+		// have been promised the lease until 53 s.
 		ttl := renewal.LeaseUntil.Sub(renewal.At)
 		expiry = next.At.Add(ttl)
 	}
 	grant.expiry = max(grant.expiry, expiry)
+}
+
+// overwritesExpiry reports whether w is a release or an immediate eviction, whose LeaseUntil no longer shows until when
+// the lease had been extended.
+func overwritesExpiry(w history.Watched) bool {
+	evictedImmediately := w.Event == lease.Evicted.String() && freesKey(w)
+	return w.Event == lease.Released.String() || evictedImmediately
 }
 
 func (grant *watchedGrant) endWasSeen() bool { return grant.endSeenAt > 0 }
@@ -95,24 +100,30 @@ func (all grantSummaries) addSegment(seg *segment, lastStoredIndex uint64) {
 	eventsSoFar := map[grantID][]history.Watched{}
 	for _, w := range seg.events {
 		id := grantID{w.Key, w.Epoch}
-		if all[id] == nil {
-			all[id] = &watchedGrant{}
-		}
-		if renewal, attached := attachingRenewal(eventsSoFar[id]); attached { // the lease was in a session until w
-			all[id].extendBySession(renewal, w)
-		}
-		all[id].addEvent(w)
+		all.addEvent(id, w, eventsSoFar[id])
 		eventsSoFar[id] = append(eventsSoFar[id], w)
-
-		// An acquire also proves that the key's previous grant has ended.
-		if previous := all[grantID{w.Key, w.Epoch - 1}]; previous != nil && isAcquireEvent(w) {
-			previous.markEnded(w)
-		}
 	}
 	for id, events := range eventsSoFar {
 		if seg.showsLastExpiry(events, lastStoredIndex) {
 			all[id].fullyObserved = true
 		}
+	}
+}
+
+// addEvent adds the event w of the grant id. earlier has the grant's previous events in the same segment.
+func (all grantSummaries) addEvent(id grantID, w history.Watched, earlier []history.Watched) {
+	if all[id] == nil {
+		all[id] = &watchedGrant{}
+	}
+	grant := all[id]
+	if renewal, wasInSession := attachingRenewal(earlier); wasInSession {
+		grant.extendBySession(renewal, w)
+	}
+	grant.addEvent(w)
+
+	// An acquire also proves that the key's previous grant has ended.
+	if previous := all[grantID{id.key, id.epoch - 1}]; previous != nil && isAcquireEvent(w) {
+		previous.markEnded(w)
 	}
 }
 

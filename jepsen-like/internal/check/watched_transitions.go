@@ -29,7 +29,6 @@ import (
 // seesRenewals says whether the watcher receives renewal events.
 func (k *watchedKey) problemWith(w history.Watched, seesRenewals bool) string {
 	kind, known := lease.ParseEventKind(w.Event)
-	before := k.record
 	switch {
 	case !known:
 		return "the event kind is unknown"
@@ -37,29 +36,55 @@ func (k *watchedKey) problemWith(w history.Watched, seesRenewals bool) string {
 		return "no backup was restored"
 	case kind == lease.Acquired:
 		return k.problemWithAcquire(w)
+	}
 
-	// All other events must be about the latest grant. Only Evicted sets the flag, and only Forgotten moves the floor.
+	if problem := k.problemWithFields(w, kind); problem != "" {
+		return problem
+	}
+	switch kind {
+	case lease.Forgotten:
+		return k.problemWithForget(w)
+	case lease.Retired:
+		return k.problemWithRetirement()
+	default:
+		return k.problemWithLeaseEvent(w, kind, seesRenewals)
+	}
+}
+
+// problemWithFields checks that w, which is not an acquire, changes only the fields that its kind may change.
+func (k *watchedKey) problemWithFields(w history.Watched, kind lease.EventKind) string {
+	before := k.record
+	switch {
 	case w.Epoch != before.Epoch || w.Owner != before.Owner:
 		return fmt.Sprintf("the latest grant was epoch %d of %q", before.Epoch, before.Owner)
 	case kind != lease.Evicted && w.Evicted != before.Evicted:
 		return fmt.Sprintf("evicted was %t", before.Evicted)
-	case kind == lease.Forgotten:
-		if w.Floor <= before.Floor {
-			return fmt.Sprintf("the floor was %d already", before.Floor)
-		}
-		return ""
-	case w.Floor != before.Floor:
+	case kind != lease.Forgotten && w.Floor != before.Floor:
 		return fmt.Sprintf("the floor was %d", before.Floor)
-
-	// Retired needs a lease that has ended, and the remaining events one that has not.
-	case kind == lease.Retired && k.status == isHeld:
-		return "no event ended the lease"
-	case kind == lease.Retired:
+	default:
 		return ""
-	case k.status == ended:
+	}
+}
+
+func (k *watchedKey) problemWithForget(w history.Watched) string {
+	if w.Floor <= k.record.Floor {
+		return fmt.Sprintf("the floor was %d already", k.record.Floor)
+	}
+	return ""
+}
+
+func (k *watchedKey) problemWithRetirement() string {
+	if k.status == isHeld {
+		return "no event ended the lease"
+	}
+	return ""
+}
+
+// problemWithLeaseEvent checks the kinds of event that need a lease that has not ended.
+func (k *watchedKey) problemWithLeaseEvent(w history.Watched, kind lease.EventKind, seesRenewals bool) string {
+	if k.status == ended {
 		return "the lease was " + k.endReason
 	}
-
 	expiryKnown := k.knowsExpiry(seesRenewals)
 	switch kind {
 	case lease.Renewed:

@@ -10,8 +10,7 @@ import (
 // This file replays what one watcher received, and checks that it is consistent: the events are in log order,
 // each can follow the previous state of its key, and each lease that runs out gets an expiry event in time.
 //
-// One log entry can cause several events, which share its Index and its cluster time, At. First come the leases
-// that have expired by then, in the order of their expiry, and then the entry's own changes.
+// One log entry can cause several events, which share its Index and its cluster time, At.
 
 // leaseStatus is the state of a key's latest lease, according to a watcher.
 type leaseStatus int
@@ -37,7 +36,8 @@ func (s *segment) walk(run *subject, result *checkResult) {
 	keys := map[string]*watchedKey{}
 	for _, w := range s.listed {
 		keys[w.Key] = listedKey(w, s.startClock)
-		if w.Epoch == 0 { // the key was retired, which deletes its record, during the listing
+		retiredDuringListing := w.Epoch == 0
+		if retiredDuringListing {
 			delete(keys, w.Key)
 		}
 	}
@@ -103,7 +103,9 @@ func (c *transitionChecker) apply(w history.Watched) {
 // firstEpoch in this way, the view starts at 7.
 func (c *transitionChecker) newKey(firstEpoch uint64) *watchedKey {
 	k := &watchedKey{status: ended, endReason: "never granted"}
-	if c.subject.bases.allowsStartAt(firstEpoch) && firstEpoch > c.highestRetired {
+	isPossibleStart := c.subject.bases.allowsStartAt(firstEpoch)
+	isAboveRetired := firstEpoch > c.highestRetired
+	if isPossibleStart && isAboveRetired {
 		k.record.Epoch = firstEpoch - 1
 	}
 	return k
@@ -112,16 +114,15 @@ func (c *transitionChecker) newKey(firstEpoch uint64) *watchedKey {
 // orderProblem returns why event i is out of order, or "".
 func (s *segment) orderProblem(i int) string {
 	w := s.events[i]
-	if w.Index <= s.positions[i] { // the watcher had been told that it has all events up to that index
-		return fmt.Sprintf("after reaching index %d", s.positions[i])
+	reached := s.untilBefore[i] // the watcher had been told that it has all events up to this index
+	if w.Index <= reached {
+		return fmt.Sprintf("after reaching index %d", reached)
 	}
 	if i == 0 {
 		return ""
 	}
 
 	before := s.events[i-1]
-	isExpiry := w.Event == lease.Expired.String()
-	followsExpiry := before.Event == lease.Expired.String()
 	sameEntry := w.Index == before.Index
 	goesBack := w.Index < before.Index || w.At < before.At
 	switch {
@@ -129,9 +130,20 @@ func (s *segment) orderProblem(i int) string {
 		return "out of order, after " + eventText(before)
 	case sameEvent(w, before) && w.Event != lease.Renewed.String(): // one entry can renew a lease twice
 		return "twice"
-	case sameEntry && isExpiry && !followsExpiry:
+	case sameEntry && w.Event == lease.Expired.String():
+		return expiryOrderProblem(w, before)
+	default:
+		return ""
+	}
+}
+
+// expiryOrderProblem returns why expiry cannot follow before, an event of the same log entry, or "". An entry's events
+// begin with the leases that have expired by its time, in the order of their expiry. Its own changes come afterward.
+func expiryOrderProblem(expiry, before history.Watched) string {
+	switch {
+	case before.Event != lease.Expired.String():
 		return "after a change in the same entry, " + eventText(before)
-	case sameEntry && isExpiry && w.LeaseUntil < before.LeaseUntil:
+	case expiry.LeaseUntil < before.LeaseUntil:
 		return "out of expiry order, after " + eventText(before)
 	default:
 		return ""

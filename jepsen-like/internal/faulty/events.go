@@ -26,8 +26,8 @@ const changeEvery = 12
 // faultyEvents serves watches from a copy of the event log that omits or duplicates some changes.
 type faultyEvents struct {
 	api.State
-	times   int // how often an affected change appears in the copy: 0 or 2
-	changes int // the number of changes so far; only copyFrom uses it
+	affectedTimes int // how often an affected change appears in the copy: omitted or duplicated
+	changeCount   int // only the goroutine of copyFrom uses it
 
 	mu  sync.Mutex
 	log *eventlog.Log // the copy; nil until the first call of EventLog
@@ -36,7 +36,7 @@ type faultyEvents struct {
 // newEvents returns the bug in which an affected change appears that many times.
 func newEvents(times int) func(honest) (api.Consensus, api.State) {
 	return func(h honest) (api.Consensus, api.State) {
-		return h.Consensus, &faultyEvents{State: h.state, times: times}
+		return h.Consensus, &faultyEvents{State: h.state, affectedTimes: times}
 	}
 }
 
@@ -50,30 +50,33 @@ func (o *faultyEvents) EventLog() api.EventLog {
 		return o.log
 	}
 
-	// Watch everything from the beginning or, if the real log has discarded that, from the oldest index it
-	// has.
-	all := query.KeyFilter{Renewals: true}
-	watcher, err := realLog.Watch(all, 0)
-	if gone, isGone := errors.AsType[*query.GoneError](err); isGone {
-		watcher, err = realLog.Watch(all, gone.Oldest)
-	}
+	watcher, err := watchFromOldest(realLog)
 	if err != nil {
 		return nil
 	}
-	records := &lastRecords{latest: map[string]lease.Record{}, expired: map[lease.SessionID][]string{}}
+	records := &copiedRecords{latest: map[string]lease.Record{}, expired: map[lease.SessionID][]string{}}
 	o.log = eventlog.Open(records, eventlog.Limits{})
 	go o.copyFrom(realLog, watcher, records) // until the real log is closed
 	return o.log
 }
 
-// copyFrom fills the copy with what the watcher from reads in realLog, and closes the copy when realLog is
-// closed.
-func (o *faultyEvents) copyFrom(realLog api.EventLog, from query.Watcher, records *lastRecords) {
+// watchFromOldest watches all events that log still has, and all later ones.
+func watchFromOldest(log api.EventLog) (query.Watcher, error) {
+	all := query.KeyFilter{Renewals: true}
+	watcher, err := log.Watch(all, 0)
+	if gone, isGone := errors.AsType[*query.GoneError](err); isGone {
+		return log.Watch(all, gone.Oldest)
+	}
+	return watcher, err
+}
+
+// copyFrom fills the copy with what watcher reads in realLog, and closes the copy when realLog is closed.
+func (o *faultyEvents) copyFrom(realLog api.EventLog, watcher query.Watcher, records *copiedRecords) {
 	copyLog := o.log
 	defer copyLog.Close()
-	defer from.Close()
+	defer watcher.Close()
 	for {
-		batch, err := from.NextWithin(math.MaxInt) // no size limit
+		batch, err := watcher.NextWithin(math.MaxInt) // no size limit
 		if err != nil {
 			return
 		}
@@ -100,42 +103,53 @@ func (o *faultyEvents) copyFrom(realLog api.EventLog, from query.Watcher, record
 
 // entriesOf turns events back into log entries, with some changes omitted or duplicated. It
 // applies the changes to records too.
-func (o *faultyEvents) entriesOf(events []lease.Event, records *lastRecords) []eventlog.AppliedEntry {
+func (o *faultyEvents) entriesOf(events []lease.Event, records *copiedRecords) []eventlog.AppliedEntry {
 	var entries []eventlog.AppliedEntry
 	for _, e := range events {
 		// Consecutive events with the same index belong to one entry.
 		if n := len(entries); n == 0 || entries[n-1].Index != e.Index {
 			entries = append(entries, eventlog.AppliedEntry{Index: e.Index, Now: e.At})
 		}
-		last := &entries[len(entries)-1]
+		entry := &entries[len(entries)-1]
 
-		// An expiry is not a change: an event log works it out from the time. But the copy cannot do that for
-		// a lease in a session, because renewals of sessions cause no events. So tell it that the session has
-		// expired.
 		if e.Kind == lease.Expired {
-			if e.Record.Session != 0 {
-				last.ExpiredSessions = append(last.ExpiredSessions, e.Record.Session)
-				records.addEvent(e)
-			}
+			addExpiry(entry, e, records)
 			continue
 		}
-
-		times := 1
-		o.changes++
-		if o.changes%changeEvery == 0 {
-			times = o.times
-		}
-		for range times {
-			last.Changes = append(last.Changes, eventlog.RecordChange{
-				Op:        opOf(e.Kind),
-				Before:    new(records.get(e.Record.Key)),
-				After:     &e.Record,
-				InSession: e.Record.Session != 0,
-			})
-			records.addEvent(e)
+		for range o.timesOfNextChange() {
+			addChange(entry, e, records)
 		}
 	}
 	return entries
+}
+
+// timesOfNextChange counts a change, and returns how often it appears in the copy.
+func (o *faultyEvents) timesOfNextChange() int {
+	o.changeCount++
+	if o.changeCount%changeEvery == 0 {
+		return o.affectedTimes
+	}
+	return 1
+}
+
+// addChange adds the change that has caused e to entry and to records.
+func addChange(entry *eventlog.AppliedEntry, e lease.Event, records *copiedRecords) {
+	entry.Changes = append(entry.Changes, eventlog.RecordChange{
+		Op:        opOf(e.Kind),
+		Before:    new(records.get(e.Record.Key)),
+		After:     &e.Record,
+		InSession: e.Record.Session != 0,
+	})
+	records.addEvent(e)
+}
+
+// addExpiry makes the copy report the expiry e. For a standalone lease, the copy works that out from the time. For a
+// lease in a session it cannot, because renewals of sessions cause no events. So entry has to name the session.
+func addExpiry(entry *eventlog.AppliedEntry, e lease.Event, records *copiedRecords) {
+	if e.Record.Session != 0 {
+		entry.ExpiredSessions = append(entry.ExpiredSessions, e.Record.Session)
+		records.addEvent(e)
+	}
 }
 
 // opOf returns the operation that causes an event of that kind. All other kinds are treated as OpForget.
@@ -148,24 +162,24 @@ func opOf(kind lease.EventKind) lease.Op {
 	return lease.OpForget
 }
 
-// lastRecords stands in for the state machine, in which an event log looks up records. It has the records
+// copiedRecords stands in for the state machine, in which an event log looks up records. It has the records
 // that result from the changes in the copy. It is safe for concurrent use.
-type lastRecords struct {
+type copiedRecords struct {
 	mu      sync.Mutex
 	latest  map[string]lease.Record      // by key
 	index   uint64                       // of the last entry in the copy
 	expired map[lease.SessionID][]string // expired keys that Attached has not returned yet
 }
 
-var _ eventlog.State = (*lastRecords)(nil)
+var _ eventlog.State = (*copiedRecords)(nil)
 
 // Leases implements [eventlog.State]: there are none to begin with.
-func (r *lastRecords) Leases(func(eventlog.RecordChange)) (index uint64, now lease.Instant, err error) {
+func (r *copiedRecords) Leases(func(eventlog.RecordChange)) (index uint64, now lease.Instant, err error) {
 	return 0, 0, nil
 }
 
 // Records implements [eventlog.State].
-func (r *lastRecords) Records(keys []string) ([]lease.Record, uint64, error) {
+func (r *copiedRecords) Records(keys []string) ([]lease.Record, uint64, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	records := make([]lease.Record, len(keys))
@@ -176,8 +190,8 @@ func (r *lastRecords) Records(keys []string) ([]lease.Record, uint64, error) {
 }
 
 // Attached implements [eventlog.State]. The copy calls it for an expired session, to learn which keys expire
-// with it. It returns each key once that the real log has reported as expired.
-func (r *lastRecords) Attached(session lease.SessionID, _ string, limit int) ([]string, error) {
+// with it. Those are the keys that the real log has reported as expired. Each is returned only once.
+func (r *copiedRecords) Attached(session lease.SessionID, _ string, limit int) ([]string, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	keys := r.expired[session]
@@ -186,13 +200,13 @@ func (r *lastRecords) Attached(session lease.SessionID, _ string, limit int) ([]
 	return keys[:n], nil
 }
 
-func (r *lastRecords) get(key string) lease.Record {
+func (r *copiedRecords) get(key string) lease.Record {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.latest[key]
 }
 
-func (r *lastRecords) addEvent(e lease.Event) {
+func (r *copiedRecords) addEvent(e lease.Event) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.latest[e.Record.Key] = e.Record
@@ -201,7 +215,7 @@ func (r *lastRecords) addEvent(e lease.Event) {
 	}
 }
 
-func (r *lastRecords) setIndex(index uint64) {
+func (r *copiedRecords) setIndex(index uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.index = index

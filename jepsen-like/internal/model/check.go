@@ -71,29 +71,38 @@ func Check(key string, ops []history.Op, o Options) Result {
 	r := &rules{rememberedGrants: cmp.Or(o.RememberedGrants, math.MaxInt), starts: starts, evidence: ev}
 	model := porcupineModel(r.stepWithLookahead)
 
+	search := func(plan effectPlan) searchOutcome {
+		effects := plan.effectsToTry(unacked)
+		operations := porcupineOperations(responses, effects)
+		status := porcupine.CheckOperationsTimeout(model, operations, o.Timeout)
+		return searchOutcome{status: status, operations: operations, effects: len(effects)}
+	}
+
 	// Search 1 is the fast one. If the response to the key's first grant was lost, that grant's epoch is unknown, and
 	// trying every possibility is slow. So assume the highest that fits. For example, if keys can start at 1 or 9, and
 	// the lowest epoch in any response is 10, assume 9.
-	effects := assumingHighestStart(ev, starts).effectsToTry(unacked)
-	operations := porcupineOperations(responses, effects)
-	status := porcupine.CheckOperationsTimeout(model, operations, o.Timeout)
+	found := search(assumingHighestStart(ev, starts))
 
-	// Search 2 drops that assumption if it may have caused the failure. In the example, it leaves room for only one
-	// unseen grant, epoch 9. But the responses can prove that there were more: a retried acquire is rejected as lost
-	// only if an earlier attempt was granted.
-	mayHaveStartedLower := status == porcupine.Illegal && starts.count() > 1
-	if mayHaveStartedLower && slices.ContainsFunc(unacked, ev.provesGranted) {
-		effects = assumingAnyStart(ev, starts).effectsToTry(unacked)
-		operations = porcupineOperations(responses, effects)
-		status = porcupine.CheckOperationsTimeout(model, operations, o.Timeout)
+	// Search 2 drops that assumption if it may have caused the failure. In the example, the assumption leaves room for
+	// only one unseen grant, epoch 9, but the responses may prove that several acquires were granted.
+	mayHaveStartedLower := starts.count() > 1 && slices.ContainsFunc(unacked, ev.provesGranted)
+	if found.status == porcupine.Illegal && mayHaveStartedLower {
+		found = search(assumingAnyStart(ev, starts))
 	}
 
-	result := Result{Key: key, Status: status, Checked: len(responses), Possible: len(effects)}
-	if status == porcupine.Illegal {
-		result.explain(r, operations, o.Timeout) // search 3 finds out where the history goes wrong
+	result := Result{Key: key, Status: found.status, Checked: len(responses), Possible: found.effects}
+	if found.status == porcupine.Illegal {
+		result.explain(r, found.operations, o.Timeout) // search 3 finds out where the history goes wrong
 	}
 	result.Took = time.Since(began)
 	return result
+}
+
+// searchOutcome is the result of one search for a valid order.
+type searchOutcome struct {
+	status     porcupine.CheckResult
+	operations []porcupine.Operation // what the search tried to order: the responses and the effects
+	effects    int
 }
 
 // unacknowledged returns the operations with an attempt that may have taken effect without a response.

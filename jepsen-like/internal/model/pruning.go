@@ -12,17 +12,11 @@ import (
 //
 //   - If epoch 5 was granted at 5500 ms, only the release can explain that, so the search must try it.
 //   - If epoch 5 was granted at 7000 ms, the expiry explains it just as well, so the release is left out.
-//
-// Throughout, op is an operation without a response, and e is the [epochEvidence] for its epoch:
-//
-//	e.shown      what the records in all responses say about that lease, such as its owner
-//	e.acked      which changes to that lease a successful response has acknowledged
-//	unexplained  shown, but not acknowledged, and therefore the work of an operation without a response
 
 // maxEffects is the most times that a retried operation is assumed to take effect without a response.
 const maxEffects = 2
 
-// pruner decides which operations without a response the search must try.
+// pruner decides which operations without a response the search must try. In its methods, op is such an operation.
 type pruner struct {
 	evidence   *evidence // a summary of all responses
 	firstEpoch uint64    // the lowest epoch that the key is assumed to have had
@@ -33,8 +27,7 @@ type pruner struct {
 func (p pruner) observableEffects(op history.Op) int {
 	switch op.Kind {
 	case history.Acquire:
-		// The cluster responds "lost" only to the retry of an acquire that it has granted, so that proves a grant.
-		if p.evidence.provesGranted(op) {
+		if p.evidence.provesGranted(op) { // its retry was rejected as lost, which happens only after a grant
 			return maxEffects
 		}
 		return p.observableGrants(op.Owner)
@@ -61,33 +54,36 @@ func (p pruner) observableGrants(owner string) int {
 	return count
 }
 
-// observableRenewals returns how many attempts of the renewal op to try. None is needed if acknowledged operations
-// explain every expiry of its lease. Otherwise two may be: one that keeps the lease alive, and a later one that sets
-// the expiry that a response shows.
+// observableRenewals returns how many attempts of the renewal op to try.
 func (p pruner) observableRenewals(op history.Op) int {
-	e, seen := p.evidence.epochs[op.Epoch]
-	if !seen || e.shown.owner != op.Owner || !e.hasUnexplainedExpiry {
+	facts, seen := p.evidence.epochs[op.Epoch]
+	switch {
+	case !seen, facts.shown.owner != op.Owner: // no response shows the lease that op would renew
 		return 0
+	case !facts.hasUnexplainedExpiry: // acknowledged operations explain every expiry that responses show
+		return 0
+	default: // one attempt may keep the lease alive, and a later one set the expiry that a response shows
+		return maxEffects
 	}
-	return maxEffects
 }
 
 // matters reports whether op, a release, an eviction or a forget, may be needed to explain some response.
 func (p pruner) matters(op history.Op) bool {
-	e, seen := p.evidence.epochs[op.Epoch]
+	facts, seen := p.evidence.epochs[op.Epoch]
 	if !seen {
 		return p.mattersInUnseenEpoch(op)
 	}
-	byOwner := e.shown.owner == op.Owner // a release or a forget by anyone else has no effect
+	byOwner := facts.shown.owner == op.Owner // a release or a forget by anyone else has no effect
 	switch op.Kind {
-	case history.Evict: // marks the record as evicted
-		return e.hasUnexplainedEviction()
+	case history.Evict: // matters if a response shows the lease as evicted, but no eviction was acknowledged
+		return facts.hasUnexplainedEviction()
 	case history.EvictNow: // also ends the lease
-		return e.hasUnexplainedEviction() || p.earlyEndMatters(op.Epoch)
+		return facts.hasUnexplainedEviction() || p.earlyEndMatters(op.Epoch)
 	case history.Release:
 		return byOwner && p.earlyEndMatters(op.Epoch)
 	case history.Forget:
-		return byOwner && !e.acked.forget && p.isShownAsForgotten(op.Epoch)
+		hasUnexplainedForget := p.isShownAsForgotten(op.Epoch) && !facts.acked.forget
+		return byOwner && hasUnexplainedForget
 	default:
 		return false
 	}
@@ -111,15 +107,17 @@ func (p pruner) mattersInUnseenEpoch(op history.Op) bool {
 // earlyEndMatters reports whether the search must try ending the lease of epoch before its expiry, with a
 // release or an eviction that got no response.
 func (p pruner) earlyEndMatters(epoch uint64) bool {
-	e := p.evidence.epochs[epoch]
-	if e.acked.end {
-		return false // a lease ends only once
+	facts := p.evidence.epochs[epoch]
+	switch {
+	case facts.acked.end: // a response has acknowledged its end, and a lease ends only once
+		return false
+	case p.evidence.mayBeRetired: // a retire succeeds only if the key is free
+		return true
+	case facts.mayShowRelease(): // a response shows an expiry that a release may have set
+		return true
+	default:
+		return p.nextGrantMayPrecedeExpiry(epoch)
 	}
-	// Three things can depend on an early end:
-	//   - A retire, which deletes the key's record, and succeeds only if the key is free.
-	//   - A response that shows the lease as released.
-	//   - The next grant.
-	return p.evidence.mayBeRetired || e.mayShowRelease() || p.nextGrantMayPrecedeExpiry(epoch)
 }
 
 // nextGrantMayPrecedeExpiry reports whether epoch+1 may have been granted before the lease of epoch would have expired.
@@ -127,5 +125,6 @@ func (p pruner) nextGrantMayPrecedeExpiry(epoch uint64) bool {
 	if next, seen := p.evidence.epochs[epoch+1]; seen && next.acked.grant {
 		return next.acked.grantedAt < p.evidence.epochs[epoch].latestExpiry()
 	}
-	return epoch < p.evidence.highestEpoch // if there was a next grant, its time is unknown
+	hasNextGrant := epoch < p.evidence.highestEpoch
+	return hasNextGrant // its time is unknown
 }

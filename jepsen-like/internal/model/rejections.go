@@ -42,19 +42,20 @@ func (s state) applyLiveRejection(in *input) (state, bool) {
 // another owner's.
 func (r *rules) applyLost(s state, in *input) (state, bool) {
 	if in.remaining > 0 {
-		if s.isKnownFree() || !r.lostWhileAlive(s, in) {
+		if s.isKnownFree() || !r.mayRejectWhileLive(s, in) {
 			return s, false
 		}
 		return s.applyLiveRejection(in)
 	}
-
-	// No time remains, so that lease has ended.
-	if !r.lostAfterEnd(s, in) {
+	if !r.mayRejectAfterEnd(s, in) {
 		return s, false
 	}
-	// The response does not say how long ago, so the rejection can have happened at any time up to farFuture. An
-	// earlier renewal without a response can have happened just as late. resolvedBy widens the range of expiries by
-	// those that it may have set.
+	return s.applyEndedRejection(in)
+}
+
+// applyEndedRejection applies a rejection that shows an ended lease. With no time remaining, its own time does not
+// follow from it. So it can have happened arbitrarily late, and so can an earlier mutation without a response.
+func (s state) applyEndedRejection(in *input) (state, bool) {
 	s.expiry = s.expiry.resolvedBy(farFuture)
 	s, ok := s.narrowExpiry(in.expiry)
 	if !ok {
@@ -63,8 +64,8 @@ func (r *rules) applyLost(s state, in *input) (state, bool) {
 	return s.observeFreeAt(farFuture)
 }
 
-// lostWhileAlive reports whether the store may reject the operation as lost while the key's lease is live.
-func (r *rules) lostWhileAlive(s state, in *input) bool {
+// mayRejectWhileLive reports whether the store may reject the operation as lost while the key's lease is live.
+func (r *rules) mayRejectWhileLive(s state, in *input) bool {
 	switch in.op.Kind {
 	case history.Acquire:
 		// Only a retry is rejected as lost: there must be a grant with its owner and request ID. That grant
@@ -73,7 +74,7 @@ func (r *rules) lostWhileAlive(s state, in *input) bool {
 		wasReplaced := !s.grants.isLatest(in.id)
 		return wasGranted && (s.evicted || wasReplaced)
 	case history.Renew:
-		return s.evicted || !namesCurrentGrant(s, in) // the request has another owner or epoch than the lease
+		return s.evicted || !namesCurrentGrant(s, in)
 	case history.Evict, history.EvictNow:
 		return s.epoch != in.op.Epoch
 	default:
@@ -81,8 +82,8 @@ func (r *rules) lostWhileAlive(s state, in *input) bool {
 	}
 }
 
-// lostAfterEnd reports whether the store may reject the operation as lost after the key's lease has ended.
-func (r *rules) lostAfterEnd(s state, in *input) bool {
+// mayRejectAfterEnd reports whether the store may reject the operation as lost after the key's lease has ended.
+func (r *rules) mayRejectAfterEnd(s state, in *input) bool {
 	switch in.op.Kind {
 	case history.Acquire: // it must be the retry of a granted acquire
 		return s.grants.contains(in.id)

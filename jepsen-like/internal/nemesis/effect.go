@@ -54,30 +54,13 @@ func (ts *targetState) add(step Step, nodes []int) {
 	case Partition:
 		ts.cut(func(from, to int) bool { return cuts(step.Kind, nodes, from, to) })
 	case Network:
-		for from := range ts.links {
-			for to := range ts.links {
-				affected := len(nodes) == 0 || slices.Contains(nodes, from) || slices.Contains(nodes, to)
-				if from != to && affected {
-					ts.links[from][to] = combineLinks(ts.links[from][to], step.Link)
-				}
-			}
-		}
+		ts.addNetworkFault(step, nodes)
 	case Client:
 		for _, node := range ts.orAll(nodes) {
 			ts.clients[node] = combineLinks(ts.clients[node], step.Link)
 		}
 	case Process:
-		if step.Kind == KillSnapshot { // the node's disk kills it, at its next snapshot
-			ts.addDiskFault(step, nodes)
-			return
-		}
-		how := killed
-		if step.Kind == Transfer { // a graceful shutdown transfers leadership
-			how = terminated
-		}
-		for _, node := range ts.orAll(nodes) {
-			ts.process[node] = max(ts.process[node], how)
-		}
+		ts.addProcessFault(step, nodes)
 	case Pause:
 		ts.pause(step, nodes)
 	case Clock:
@@ -92,6 +75,32 @@ func (ts *targetState) add(step Step, nodes []int) {
 		if step.Kind == LoseDisk { // a disk can be wiped only while its node is down
 			ts.process[nodes[0]] = killed
 		}
+	}
+}
+
+// addNetworkFault adds a step's fault to all links from and to the nodes.
+func (ts *targetState) addNetworkFault(step Step, nodes []int) {
+	for from := range ts.links {
+		for to := range ts.links {
+			affected := len(nodes) == 0 || slices.Contains(nodes, from) || slices.Contains(nodes, to)
+			if from != to && affected {
+				ts.links[from][to] = combineLinks(ts.links[from][to], step.Link)
+			}
+		}
+	}
+}
+
+func (ts *targetState) addProcessFault(step Step, nodes []int) {
+	if step.Kind == KillSnapshot { // the node's disk kills it, at its next snapshot
+		ts.addDiskFault(step, nodes)
+		return
+	}
+	how := killed
+	if step.Kind == Transfer { // a graceful shutdown transfers leadership
+		how = terminated
+	}
+	for _, node := range ts.orAll(nodes) {
+		ts.process[node] = max(ts.process[node], how)
 	}
 }
 

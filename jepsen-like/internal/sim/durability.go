@@ -68,13 +68,10 @@ func (proc *process) checkLeaderWrite(first logPosition) {
 	m := proc.machine
 	c := proc.machine.cluster
 	node := proc.backend.Load()
-	followerHasEntry := slices.ContainsFunc(c.machines, func(other *machine) bool {
-		return other != m && other.synced.has(first)
-	})
 	if node == nil { // raft is not running yet
 		return
 	}
-	if !followerHasEntry && c.Nodes() > 1 { // the leader cannot mistake the entry for committed
+	if !m.couldMistakeForCommitted(first) {
 		return
 	}
 
@@ -92,6 +89,15 @@ func (proc *process) checkLeaderWrite(first logPosition) {
 	}
 }
 
+// couldMistakeForCommitted reports whether the leader m could take an entry for committed before it has synced the
+// entry itself. That needs a follower that has the entry, or a cluster of one node.
+func (m *machine) couldMistakeForCommitted(entry logPosition) bool {
+	followerHasEntry := slices.ContainsFunc(m.cluster.machines, func(other *machine) bool {
+		return other != m && other.synced.has(entry)
+	})
+	return followerHasEntry || m.cluster.Nodes() <= 1
+}
+
 // checkCommitIndex checks an outgoing request: its commit index must not exceed what proc has synced. A heartbeat has
 // the commit index 0, which announces nothing.
 func (proc *process) checkCommitIndex(request *raft.AppendEntriesRequest) {
@@ -106,13 +112,18 @@ func (proc *process) checkCommitIndex(request *raft.AppendEntriesRequest) {
 // checkAcknowledgment is called when a follower has accepted a request. That tells the leader that the follower's log
 // reaches up to the request's last entry, so the follower must have synced that entry.
 func (c *Cluster) checkAcknowledgment(follower raft.ServerID, request *raft.AppendEntriesRequest) {
-	// A request without entries ends at PrevLogEntry. In a heartbeat that is 0, and there is nothing to check.
-	last := logPosition{request.PrevLogEntry, request.PrevLogTerm}
-	if n := len(request.Entries); n > 0 {
-		last = logPosition{request.Entries[n-1].Index, request.Entries[n-1].Term}
-	}
+	last := lastPositionOf(request)
 	if h, ok := c.hostOf(peer.NodeName(string(follower))); ok && last.index > 0 {
 		c.expect(eventEarlyAck, c.machines[h].synced.has(last), "%s acknowledged %+v, which it has not synced",
 			follower, last)
 	}
+}
+
+// lastPositionOf returns the entry that a follower acknowledges by accepting request. That is zero for a heartbeat.
+func lastPositionOf(request *raft.AppendEntriesRequest) logPosition {
+	if len(request.Entries) == 0 {
+		return logPosition{request.PrevLogEntry, request.PrevLogTerm}
+	}
+	last := request.Entries[len(request.Entries)-1]
+	return logPosition{last.Index, last.Term}
 }

@@ -16,8 +16,7 @@ import (
 
 // This file has the checks that end a run. The nodes must catch up, have the same state as the model, and
 // keep that state through a restart. The model (model.go) applies the committed log on its own, so it has the
-// state that the nodes should have. r.recordCheck records an error as a violation, and reports whether there
-// was none.
+// state that the nodes should have.
 
 // pollInterval is the time between two attempts of [eventually].
 const pollInterval = 200 * time.Millisecond
@@ -39,34 +38,42 @@ func eventually(attempt func(context.Context) error) error {
 // finalChecks ends every run, after faults and load have stopped. It returns at the first failure,
 // since each check needs a cluster that has passed the previous ones.
 func (r *runner) finalChecks(watchers *workload.Watchers) {
-	// The load may have left the setting max-keys low. The leader would then delete unused keys during the
-	// checks.
-	ok := r.recordCheck(eventStuck, eventually(r.resetMaxKeys))
-	if ok {
-		ok = r.recordCheck(eventStuck, eventually(r.caughtUp))
-	}
+	settled := r.settleCluster()
 	// Package check needs the final state, even that of a cluster that is stuck.
 	recorded := r.recordCheck(eventWrongState, r.recordFinalState(watchers))
-	if !ok || !recorded {
+	if !settled || !recorded {
 		return
 	}
-
-	type step struct {
-		event string // reports a failure
-		run   func() error
-	}
-	steps := []step{{eventWrongState, r.compareNodes}}
-	if r.profile.has(featureIdle) {
-		steps = append(steps, step{eventWrongIdle, r.retireOldest}, step{eventWrongIdle, r.retireIdle})
-	}
-
-	steps = append(steps, step{eventFailedRestart, r.restartAll}, step{eventFailedBackup, r.restoreBackup})
-	for _, s := range steps {
-		passed := r.recordCheck(s.event, s.run())
+	for _, check := range r.stateChecks() {
+		passed := r.recordCheck(check.failureEvent, check.run())
 		if !passed {
 			return
 		}
 	}
+}
+
+// settleCluster waits until the nodes have caught up. If they do not, it records a violation, and returns false.
+func (r *runner) settleCluster() bool {
+	// The load may have left the setting max-keys low. The leader would then delete unused keys during the checks.
+	wasReset := r.recordCheck(eventStuck, eventually(r.resetMaxKeys))
+	if !wasReset {
+		return false
+	}
+	return r.recordCheck(eventStuck, eventually(r.caughtUp))
+}
+
+// stateCheck is a check of a cluster that has settled.
+type stateCheck struct {
+	failureEvent string // the violation that is recorded if run fails
+	run          func() error
+}
+
+func (r *runner) stateChecks() []stateCheck {
+	checks := []stateCheck{{eventWrongState, r.compareNodes}}
+	if r.profile.has(featureIdle) { // the run tests the deletion of unused keys
+		checks = append(checks, stateCheck{eventWrongIdle, r.retireOldest}, stateCheck{eventWrongIdle, r.retireIdle})
+	}
+	return append(checks, stateCheck{eventFailedRestart, r.restartAll}, stateCheck{eventFailedBackup, r.restoreBackup})
 }
 
 // caughtUp advances the model to the end of the committed log. It returns an error unless, a moment later,
@@ -121,26 +128,7 @@ func (r *runner) compareNodes() error {
 	var want contents
 	var got []contents
 	err := eventually(func(ctx context.Context) (err error) {
-		if err := r.caughtUp(ctx); err != nil {
-			return err
-		}
-		want, err = r.model.contents()
-		if err != nil {
-			return err
-		}
-		got, err = r.readNodes(ctx)
-		if err != nil {
-			return err
-		}
-
-		// The comparison is valid only if the state has not changed while the nodes were read.
-		if err := r.model.advance(ctx); err != nil {
-			return err
-		}
-		after, err := r.model.contents()
-		if err == nil && !reflect.DeepEqual(after, want) {
-			return errors.New("the state changes without clients")
-		}
+		want, got, err = r.readStableState(ctx)
 		return err
 	})
 	if err != nil {
@@ -159,6 +147,34 @@ func (r *runner) compareNodes() error {
 		}
 	}
 	return nil
+}
+
+// readStableState returns the state of the model, and that of each node. It fails if the state changes meanwhile,
+// because they could not be compared then.
+func (r *runner) readStableState(ctx context.Context) (model contents, nodes []contents, err error) {
+	if err := r.caughtUp(ctx); err != nil {
+		return contents{}, nil, err
+	}
+	model, err = r.model.contents()
+	if err != nil {
+		return contents{}, nil, err
+	}
+	nodes, err = r.readNodes(ctx)
+	if err != nil {
+		return contents{}, nil, err
+	}
+
+	if err := r.model.advance(ctx); err != nil {
+		return contents{}, nil, err
+	}
+	after, err := r.model.contents()
+	if err != nil {
+		return contents{}, nil, err
+	}
+	if !reflect.DeepEqual(after, model) {
+		return contents{}, nil, errors.New("the state changes without clients")
+	}
+	return model, nodes, nil
 }
 
 // readNodes returns the state of each node. It uses stale reads, which a node serves from its own state

@@ -49,55 +49,70 @@ type grayPlanner struct {
 const finalFaultTime = commitBound + 2*time.Second
 
 // addPhase adds the steps of one phase.
-//
-// oneOf picks one of its arguments at random, so repeating an argument makes it more likely. A step with Leader set
-// hits whichever node leads when it starts, and uses its Nodes only if none does.
 func (p *grayPlanner) addPhase() {
-	// 1. Let every node lead once, so that each has the idle connections of a former leader.
-	order := p.random.Perm(p.Nodes)
-	for _, node := range order {
-		p.add(nemesis.Step{Kind: nemesis.TransferMember, Nodes: []int{node}, For: 300 * time.Millisecond})
-	}
-	follower := order[:1]       // the node that led first
-	leader := order[p.Nodes-1:] // the node that leads now
+	follower, leader := p.addLeaderRotation()
 
-	stall := nemesis.Step{Kind: nemesis.DiskIsHanging, Disk: faults.DiskHanging}
-	pause := nemesis.Step{Kind: nemesis.PauseNode}
-	isolate := nemesis.Step{Kind: nemesis.Isolate}
-	delay := nemesis.Step{Kind: nemesis.Latency}
-
-	// 2. One node has a short fault, again and again, to which the detector may adapt.
-	recurring := oneOf(p.random, stall, stall, pause, pause, isolate, delay)
-	recurring.Nodes = oneOf(p.random, follower, leader)
-	recurring.Leader = p.random.IntN(4) == 0
+	recurring := p.drawRecurring(follower, leader)
 	p.addRecurring(recurring)
 
-	// 3. The leader fails for longer: with the same fault as in step 2, or with a new one.
-	newFault := oneOf(p.random, stall, pause, isolate, nemesis.Step{Kind: nemesis.KillNode})
-	final := oneOf(p.random, recurring, newFault)
-	final.Nodes = leader
-	final.Leader = true
-	final.For = finalFaultTime
-
-	// In a quarter of the phases, connections are silently dropped instead. A moment of HalfOpen is enough: the
-	// established connections stay silent afterward, while new ones work.
-	var allNodes []int // an empty list means all
-	drop := nemesis.Step{
-		Kind:  nemesis.HalfOpen,
-		Nodes: oneOf(p.random, allNodes, leader),
-		Link:  faults.LinkState{HalfOpen: true},
-		For:   time.Millisecond,
-	}
-	final = oneOf(p.random, final, final, final, drop)
+	final := p.drawFinal(recurring, leader)
 	failedAt := p.now
 	p.add(final)
 
-	// 4. Sometimes a follower restarts while the former leader is still silent.
+	// Sometimes a follower restarts while the former leader is still silent.
 	silent := final.Kind == nemesis.PauseNode || final.Kind == nemesis.Isolate
 	if silent && p.random.IntN(2) == 0 {
 		p.now = failedAt + time.Second // after the failover
 		p.add(nemesis.Step{Kind: nemesis.KillNode, Nodes: follower, For: 300 * time.Millisecond})
 	}
+}
+
+// addLeaderRotation lets every node lead once, so that each has the idle connections of a former leader. It returns the
+// nodes that lead first and last, each as a list for [nemesis.Step.Nodes].
+func (p *grayPlanner) addLeaderRotation() (follower, leader []int) {
+	order := p.random.Perm(p.Nodes)
+	for _, node := range order {
+		p.add(nemesis.Step{Kind: nemesis.TransferMember, Nodes: []int{node}, For: 300 * time.Millisecond})
+	}
+	return order[:1], order[p.Nodes-1:]
+}
+
+// drawRecurring returns a short fault of one node, to which the detector may adapt.
+func (p *grayPlanner) drawRecurring(follower, leader []int) nemesis.Step {
+	stall := nemesis.Step{Kind: nemesis.DiskIsHanging, Disk: faults.DiskHanging}
+	pause := nemesis.Step{Kind: nemesis.PauseNode}
+	isolate := nemesis.Step{Kind: nemesis.Isolate}
+	delay := nemesis.Step{Kind: nemesis.Latency}
+
+	step := oneOf(p.random, stall, stall, pause, pause, isolate, delay) // a repeated choice is more likely
+	step.Nodes = oneOf(p.random, follower, leader)
+	step.Leader = p.random.IntN(4) == 0 // if set, the step hits whichever node leads, and Nodes only if none does
+	return step
+}
+
+// drawFinal returns the failure that the detector must not miss. The leader fails for longer, with the recurring fault
+// or with a new one. In a quarter of the phases, connections are silently dropped instead.
+func (p *grayPlanner) drawFinal(recurring nemesis.Step, leader []int) nemesis.Step {
+	newFault := oneOf(p.random,
+		nemesis.Step{Kind: nemesis.DiskIsHanging, Disk: faults.DiskHanging},
+		nemesis.Step{Kind: nemesis.PauseNode},
+		nemesis.Step{Kind: nemesis.Isolate},
+		nemesis.Step{Kind: nemesis.KillNode},
+	)
+	failLeader := oneOf(p.random, recurring, newFault)
+	failLeader.Nodes = leader
+	failLeader.Leader = true
+	failLeader.For = finalFaultTime
+
+	// A moment of HalfOpen is enough: the established connections stay silent afterward, while new ones work.
+	var allNodes []int // an empty list means all
+	dropConnections := nemesis.Step{
+		Kind:  nemesis.HalfOpen,
+		Nodes: oneOf(p.random, allNodes, leader),
+		Link:  faults.LinkState{HalfOpen: true},
+		For:   time.Millisecond,
+	}
+	return oneOf(p.random, failLeader, failLeader, failLeader, dropConnections)
 }
 
 // addRecurring repeats a fault, with a constant or a growing length, and leaves time for the final fault.

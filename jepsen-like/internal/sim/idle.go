@@ -39,8 +39,7 @@ func (r *runner) resetMaxKeys(ctx context.Context) error {
 }
 
 // retireOldest lowers max-keys to the number of keys, and checks that the leader retires enough keys, and
-// only old ones. Above 75% of max-keys, the leader retires the oldest keys, down to 65%. So of 100 keys without a
-// floor, at most 75 may remain, and only the 35 whose leases ended first may be retired.
+// only old ones.
 func (r *runner) retireOldest() error {
 	if err := eventually(r.queuesEmpty); err != nil {
 		return err
@@ -50,18 +49,13 @@ func (r *runner) retireOldest() error {
 		return err
 	}
 
-	total := len(before.records)
-	hasFloor := func(k lease.Record) bool { return k.ForgottenAtEpoch > 0 }
-	retirable := slices.DeleteFunc(slices.Clone(before.records), hasFloor)
-	if len(retirable) == 0 {
+	want, anyRetirable := expectRetirement(before.records)
+	if !anyRetirable {
 		return nil
 	}
-	slices.SortFunc(retirable, func(a, b lease.Record) int { return cmp.Compare(a.LeaseUntil, b.LeaseUntil) })
-	eligible := min(total-total*65/100, len(retirable)) // 35% of all keys, rounded up
-	cutoff := retirable[eligible-1].LeaseUntil          // a key whose lease ends later must remain
 
 	r.advanceClocks(idleTime / 2) // all leases expire
-	if err := r.changeSettings(map[string]uint64{"max-keys": uint64(total)}); err != nil {
+	if err := r.changeSettings(map[string]uint64{"max-keys": uint64(len(before.records))}); err != nil {
 		return err
 	}
 	err = eventually(func(ctx context.Context) error {
@@ -69,24 +63,55 @@ func (r *runner) retireOldest() error {
 		if err != nil {
 			return err
 		}
-
-		// Three quarters of the keys may remain, or all those with a floor if they are more.
-		if want := max(total*3/4, total-len(retirable)); len(left) > want {
-			return fmt.Errorf("%d of %d keys remain at max-keys, want at most %d", len(left), total, want)
-		}
-		for _, k := range before.records {
-			kept := slices.ContainsFunc(left, func(l lease.Record) bool { return l.Key == k.Key })
-			if !kept && (hasFloor(k) || k.LeaseUntil > cutoff) {
-				return fmt.Errorf("%+v was retired, want only keys without a floor that were free at %d", k, cutoff)
-			}
-		}
-		return nil
+		return want.check(left)
 	})
 	resetErr := eventually(r.resetMaxKeys)
-	if err != nil {
-		return err
+	return cmp.Or(err, resetErr)
+}
+
+// expectedRetirement is what the leader must do when the number of keys equals max-keys.
+type expectedRetirement struct {
+	before       []lease.Record
+	maxRemaining int
+	cutoff       lease.Instant // a key whose lease ends later must remain
+}
+
+// expectRetirement returns the expectation for these records, or false if none of them may be retired.
+//
+// Above 75% of max-keys, the leader retires the oldest keys, down to 65%. So of 100 keys without a floor, at most 75
+// may remain, and only the 35 whose leases ended first may be retired.
+func expectRetirement(before []lease.Record) (want expectedRetirement, anyRetirable bool) {
+	retirable := slices.DeleteFunc(slices.Clone(before), hasFloor)
+	if len(retirable) == 0 {
+		return expectedRetirement{}, false
 	}
-	return resetErr
+	slices.SortFunc(retirable, func(a, b lease.Record) int { return cmp.Compare(a.LeaseUntil, b.LeaseUntil) })
+
+	total := len(before)
+	withFloor := total - len(retirable)
+	maxRetired := min(total-total*65/100, len(retirable)) // 35% of all keys, rounded up
+	return expectedRetirement{
+		before:       before,
+		maxRemaining: max(total*3/4, withFloor),
+		cutoff:       retirable[maxRetired-1].LeaseUntil,
+	}, true
+}
+
+func hasFloor(record lease.Record) bool { return record.ForgottenAtEpoch > 0 }
+
+// check returns an error if too many keys are left, or if a wrong key was retired.
+func (e expectedRetirement) check(left []lease.Record) error {
+	if len(left) > e.maxRemaining {
+		return fmt.Errorf("%d of %d keys remain at max-keys, want at most %d", len(left), len(e.before), e.maxRemaining)
+	}
+	for _, k := range e.before {
+		kept := slices.ContainsFunc(left, func(l lease.Record) bool { return l.Key == k.Key })
+		mustRemain := hasFloor(k) || k.LeaseUntil > e.cutoff
+		if mustRemain && !kept {
+			return fmt.Errorf("%+v was retired, want only keys without a floor that were free at %d", k, e.cutoff)
+		}
+	}
+	return nil
 }
 
 // retireIdle moves all clocks past retire-after-ms, and acquires about a quarter of the keys while the leader
@@ -111,7 +136,7 @@ func (r *runner) retireIdle() error {
 				return err
 			}
 		}
-		if used || record.ForgottenAtEpoch > 0 {
+		if used || hasFloor(record) {
 			want = append(want, record.Key)
 		}
 	}

@@ -44,24 +44,16 @@ func (c *policyConsensus) Propose(ctx context.Context, mutations []lease.Mutatio
 	mutations = slices.Clone(mutations)
 	const none = -1
 	impostor := none // the index of the mutation that got a wrong identity
-	for i, m := range mutations {
-		impersonate := false
-		if m.Op == lease.OpRenewSession && c.cluster.impostors {
-			renewals := c.renewals.Add(1)
-			impersonate = renewals%impostorEvery == 0
+	for i := range mutations {
+		m := &mutations[i]
+		c.addIdentityAndQuota(m)
+		if m.Op != lease.OpRenewSession || !c.cluster.impostors {
+			continue
 		}
-
-		switch {
-		case m.Op == lease.OpAcquire && strings.HasPrefix(m.Key, churnPrefix):
-			mutations[i].Quota = &lease.PrefixQuota{Prefix: churnPrefix, Keys: c.keys}
-		case m.Op == lease.OpOpenSession:
-			mutations[i].Identity = m.Owner
-			mutations[i].SessionQuota = c.cluster.sessionQuota
-		case impersonate:
-			mutations[i].Identity = "impostor"
+		renewals := c.renewals.Add(1)
+		if renewals%impostorEvery == 0 {
+			m.Identity = "impostor"
 			impostor = i
-		case m.Session != 0: // any other use of a session
-			mutations[i].Identity = m.Owner
 		}
 	}
 
@@ -71,4 +63,17 @@ func (c *policyConsensus) Propose(ctx context.Context, mutations []lease.Mutatio
 			outcomes[impostor].Session)
 	}
 	return outcomes, err
+}
+
+// addIdentityAndQuota adds to m what a node with a policy would add.
+func (c *policyConsensus) addIdentityAndQuota(m *lease.Mutation) {
+	switch {
+	case m.Op == lease.OpAcquire && strings.HasPrefix(m.Key, churnPrefix):
+		m.Quota = &lease.PrefixQuota{Prefix: churnPrefix, Keys: c.keys}
+	case m.Op == lease.OpOpenSession:
+		m.Identity = m.Owner
+		m.SessionQuota = c.cluster.sessionQuota
+	case m.Session != 0: // any other use of a session
+		m.Identity = m.Owner
+	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"path/filepath"
 	"slices"
 	"time"
@@ -44,28 +45,65 @@ func (r *runner) restoreBackup() (err error) {
 		return err
 	}
 
-	// The old cluster must reject both the backup and a corrupt step.
-	_, err = restore.Run(ctx, r.client, func(lease.RestoreProgress) {})
-	if lease.CodeOf(err) != lease.CodeRestoreRejected {
-		return errors.Join(errors.New("a cluster that has granted leases did not reject a restore"), err)
+	if err := r.checkRestoreRejected(ctx, restore); err != nil {
+		return err
 	}
-	step := fsm.EncodeRestoreStep(fsm.RestoreStep{ID: "truncated", Records: saved.records})
-	truncated := step[:1+random.IntN(len(step)-1)]
-	if _, err := r.client.Restore(ctx, truncated); lease.CodeOf(err) != lease.CodeInvalid {
-		return errors.Join(errors.New("a truncated step was not rejected as invalid"), err)
+	if err := r.checkTruncatedStepRejected(ctx, random, saved.records); err != nil {
+		return err
 	}
 	r.cluster.killAll("the cluster is replaced")
 
-	// Start the new cluster, usually with a single node.
-	cfg := r.cluster.options
-	cfg.Nodes = oneOf(random, 1, 1, 1, 3)
-	cfg.Holders = 0
-	next, err := newRunner(cfg)
+	nodes := oneOf(random, 1, 1, 1, 3)
+	next, err := r.newReplacement(nodes)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, next.close()) }()
+	next.cluster.StartAll()
 
+	progress, err := next.restoreWithCrash(restore)
+	if err != nil {
+		return err
+	}
+	if err := next.checkRestoredRecords(saved.records, progress.BaseEpoch); err != nil {
+		return err
+	}
+	if len(saved.records) == 0 {
+		return nil // there is no key with which to test the hold-off
+	}
+	if err := next.checkHoldOff(saved.records[0]); err != nil {
+		return err
+	}
+	return next.openSessionAfter(r.model.sessions.highestID)
+}
+
+// checkRestoreRejected checks that the old cluster, which has granted leases, rejects a restore.
+func (r *runner) checkRestoreRejected(ctx context.Context, restore *backup.Restore) error {
+	_, err := restore.Run(ctx, r.client, func(lease.RestoreProgress) {})
+	if lease.CodeOf(err) != lease.CodeRestoreRejected {
+		return errors.Join(errors.New("a cluster that has granted leases did not reject a restore"), err)
+	}
+	return nil
+}
+
+func (r *runner) checkTruncatedStepRejected(ctx context.Context, random *rand.Rand, records []lease.Record) error {
+	step := fsm.EncodeRestoreStep(fsm.RestoreStep{ID: "truncated", Records: records})
+	truncated := step[:1+random.IntN(len(step)-1)]
+	if _, err := r.client.Restore(ctx, truncated); lease.CodeOf(err) != lease.CodeInvalid {
+		return errors.Join(errors.New("a truncated step was not rejected as invalid"), err)
+	}
+	return nil
+}
+
+// newReplacement returns the runner of a new cluster that is to replace r's. Its nodes are not started yet.
+func (r *runner) newReplacement(nodes int) (*runner, error) {
+	cfg := r.cluster.options
+	cfg.Nodes = nodes
+	cfg.Holders = 0
+	next, err := newRunner(cfg)
+	if err != nil {
+		return nil, err
+	}
 	next.cluster.began = r.cluster.began // both record events in one history, so they need the same time 0
 
 	// If the old cluster was upgraded, the backup may need the newer version of log entries. The new nodes
@@ -74,14 +112,7 @@ func (r *runner) restoreBackup() (err error) {
 		m.version = r.cluster.machines[0].version
 		m.tuning.VersionDelay = time.Millisecond
 	}
-	next.cluster.StartAll()
-	if err := next.restore(restore, saved.records); err != nil {
-		return err
-	}
-	if len(saved.records) == 0 {
-		return nil // restore has not ended the hold-off
-	}
-	return next.openSessionAfter(r.model.sessions.last)
+	return next, nil
 }
 
 // openSessionAfter opens a session, which must get an ID above last, the highest ID of the old cluster.
@@ -97,10 +128,9 @@ func (r *runner) openSessionAfter(last lease.SessionID) error {
 	return err
 }
 
-// restore runs a restore on r's cluster, and checks that the cluster then has the saved records.
-func (r *runner) restore(restore *backup.Restore, saved []lease.Record) error {
-	// All nodes crash after this many steps, and the restore is run again. There is no crash if the number is
-	// 0, or if the restore has fewer steps.
+// restoreWithCrash runs a restore on r's cluster. All nodes crash after a random number of steps, and the restore is
+// then run again. There is no crash if that number is 0, or if the restore has fewer steps.
+func (r *runner) restoreWithCrash(restore *backup.Restore) (lease.RestoreProgress, error) {
 	stepsToCrash := newRandom(r.seed, "restore crash").IntN(12)
 	var progress lease.RestoreProgress
 	err := eventually(func(ctx context.Context) (err error) {
@@ -116,10 +146,11 @@ func (r *runner) restore(restore *backup.Restore, saved []lease.Record) error {
 		})
 		return err
 	})
-	if err != nil {
-		return err
-	}
+	return progress, err
+}
 
+// checkRestoredRecords checks that all nodes have the saved records.
+func (r *runner) checkRestoredRecords(saved []lease.Record, baseEpoch uint64) error {
 	if err := r.compareNodes(); err != nil {
 		return err
 	}
@@ -132,19 +163,12 @@ func (r *runner) restore(restore *backup.Restore, saved []lease.Record) error {
 	// new cluster's clock, so any value is accepted.
 	want := slices.Clone(saved)
 	for i := range min(len(want), len(restored.records)) {
-		want[i].Epoch = progress.BaseEpoch
+		want[i].Epoch = baseEpoch
 		want[i].LeaseUntil = restored.records[i].LeaseUntil
 		want[i].Evicted = false
 		want[i].Session = 0
 	}
-
-	if err := firstDifference(restored.records, want); err != nil {
-		return err
-	}
-	if len(saved) == 0 {
-		return nil
-	}
-	return r.checkHoldOff(saved[0])
+	return firstDifference(restored.records, want)
 }
 
 // checkHoldOff checks that a restored key is granted after the hold-off, and not before.

@@ -17,10 +17,10 @@ import (
 // A record's Session is 0 if its lease is not attached. cluster.expect records a violation if its condition
 // is false.
 type sessionModel struct {
-	cluster  *Cluster
-	last     lease.SessionID                         // the highest so far, so a higher one is a new session
-	results  map[lease.SessionID]lease.SessionResult // the latest of each
-	attached map[string]lease.Record                 // by key, the leases that have a session
+	cluster   *Cluster
+	highestID lease.SessionID                         // a higher one is a new session
+	results   map[lease.SessionID]lease.SessionResult // the latest of each
+	attached  map[string]lease.Record                 // by key, the leases that have a session
 	// detached has the keys of all detachments of each session, in order.
 	detached map[lease.SessionID][]string
 }
@@ -40,8 +40,8 @@ func (m *sessionModel) apply(outcomes []lease.Outcome) {
 		switch {
 		case o.Err != nil: // a rejected mutation changes nothing
 		case o.Session == nil:
-			m.changed(o.Result)
-		case o.Session.Session.ID > m.last:
+			m.keyChanged(o.Result)
+		case o.Session.Session.ID > m.highestID:
 			m.opened(*o.Session)
 		default:
 			m.renewed(*o.Session)
@@ -52,7 +52,7 @@ func (m *sessionModel) apply(outcomes []lease.Outcome) {
 // opened applies the opening of a session. The client that opened it, its identity, must not have more live
 // sessions than the quota, if there is one.
 func (m *sessionModel) opened(r lease.SessionResult) {
-	m.last = r.Session.ID
+	m.highestID = r.Session.ID
 	m.results[r.Session.ID] = r
 	var live uint64
 	for _, other := range m.results {
@@ -80,8 +80,8 @@ func (m *sessionModel) renewed(r lease.SessionResult) {
 			m.attached[key] = record
 		}
 	}
-	m.cluster.expect(eventWrongSession, r.Now < before.Session.Until, "%+v was resumed or reused at %d",
-		before.Session, r.Now)
+	wasLive := r.Now < before.Session.Until
+	m.cluster.expect(eventWrongSession, wasLive, "%+v was resumed or reused at %d", before.Session, r.Now)
 	m.cluster.expect(eventWrongSession, r.Session == want && r.Remaining <= want.TTL, "got %+v, want %+v", r, want)
 
 	m.checkDetachments(before, r)
@@ -96,12 +96,12 @@ func (m *sessionModel) renewed(r lease.SessionResult) {
 func (m *sessionModel) checkDetachments(before, r lease.SessionResult) {
 	all := m.detached[r.Session.ID]
 	total := uint64(len(all))
-	m.cluster.expect(eventWrongSession, before.Acknowledged <= r.Acknowledged && r.Acknowledged <= r.Detachments,
-		"%+v follows %+v", r, before)
+	acknowledgedInRange := before.Acknowledged <= r.Acknowledged && r.Acknowledged <= r.Detachments
+	m.cluster.expect(eventWrongSession, acknowledgedInRange, "%+v follows %+v", r, before)
 	if total > 0 || r.Detachments > 0 {
 		pending := all[min(r.Acknowledged, total):]
-		m.cluster.expect(eventSilentDetach, r.Detachments == total && isFirstPage(r.Detached, pending),
-			"%+v does not report %q", r, pending)
+		reported := r.Detachments == total && isFirstPage(r.Detached, pending)
+		m.cluster.expect(eventSilentDetach, reported, "%+v does not report %q", r, pending)
 	}
 }
 
@@ -113,8 +113,8 @@ func isFirstPage(page, all []string) bool {
 	return len(page) <= len(all) && slices.Equal(page, all[:len(page)])
 }
 
-// changed applies the result of a mutation of a key.
-func (m *sessionModel) changed(result lease.Result) {
+// keyChanged applies the result of a mutation of a key.
+func (m *sessionModel) keyChanged(result lease.Result) {
 	after := result.Record
 	before, wasAttached := m.attached[after.Key]
 	isAttached := after.Session != 0
@@ -131,7 +131,8 @@ func (m *sessionModel) changed(result lease.Result) {
 	if !wasAttached {
 		return
 	}
-	if sessionChanged || after.Evicted { // a later renewal of the session must report this
+	isDetachment := sessionChanged || after.Evicted
+	if isDetachment { // a later renewal of the session must report this
 		m.detached[before.Session] = append(m.detached[before.Session], after.Key)
 	}
 	if !before.ExpiredAt(result.Now) && !looksLikeRelease(before, result) {
@@ -143,8 +144,9 @@ func (m *sessionModel) changed(result lease.Result) {
 func (m *sessionModel) checkAttachment(result lease.Result) {
 	r := result.Record
 	s := m.results[r.Session].Session
-	m.cluster.expect(eventWrongSession, s.Owner == r.Owner && result.Now < s.Until && s.Until <= r.LeaseUntil,
-		"%+v was attached to %+v at %d", r, s, result.Now)
+	ownLiveSession := s.Owner == r.Owner && result.Now < s.Until
+	lastsAsLong := s.Until <= r.LeaseUntil
+	m.cluster.expect(eventWrongSession, ownLiveSession && lastsAsLong, "%+v was attached to %+v at %d", r, s, result.Now)
 }
 
 // looksLikeRelease reports whether a lease has left its session by neither an eviction nor a forget. A result does

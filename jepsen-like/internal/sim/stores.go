@@ -37,9 +37,9 @@ func (proc *process) openStores(cfg storage.Config) (*storage.Stores, error) {
 	if err != nil {
 		return nil, err
 	}
-	stores.Logs = &logs{stores.Logs, backend, stores.Snapshots, proc}
-	stores.Stable = &stable{stores.Stable, proc}
-	stores.Snapshots = &snapshots{stores.Snapshots, proc}
+	stores.Logs = &logs{LogStore: stores.Logs, backend: backend, snapshots: stores.Snapshots, proc: proc}
+	stores.Stable = &stable{StableStore: stores.Stable, proc: proc}
+	stores.Snapshots = &snapshots{SnapshotStore: stores.Snapshots, proc: proc}
 	return stores, nil
 }
 

@@ -28,38 +28,49 @@ const noSession lease.SessionID = 0
 // or nil, to onChecked, possibly concurrently.
 func HoldMany(ctx context.Context, o HoldOptions, keys []string, onChecked func(error)) error {
 	random := rand.New(rand.NewPCG(o.Seed, holdManyStream))
-	failures := make([]error, len(keys))
-	for errors.Join(failures...) == nil && ctx.Err() == nil {
-		store := &lossyStore{Store: o.Store, random: rand.New(rand.NewPCG(random.Uint64(), 0))}
-		h, err := holder.New(store, holder.Config{
-			Owner:  o.Name,
-			TTL:    o.TTL,
-			Clock:  o.Clock,
-			Logger: slog.New(slog.DiscardHandler),
-		})
-		if err != nil {
+	for ctx.Err() == nil {
+		if err := holdManyOnce(ctx, random, o, keys, onChecked); err != nil {
 			return err
 		}
-		running, stop := context.WithCancel(ctx)
-		var all sync.WaitGroup
-		for i, key := range keys {
-			o.Key = key
-			k := &sessionKey{
-				HoldOptions: o,
-				holder:      h,
-				store:       store,
-				onChecked:   onChecked,
-				random:      rand.New(rand.NewPCG(random.Uint64(), 0)),
-			}
-			all.Go(func() { failures[i] = k.loop(running) })
-		}
-		sleep(ctx, around(random, 5*o.TTL))
-		h.Close()
-		stop()
-		all.Wait()
-		lastSession := store.sessionRenewedAfter(time.Time{})
-		renewExpiredSession(ctx, o, lastSession)
 	}
+	return nil
+}
+
+// holdManyOnce runs one holder for about five TTLs, and then closes it as if it had crashed.
+func holdManyOnce(ctx context.Context, random *rand.Rand, o HoldOptions, keys []string, onChecked func(error)) error {
+	store := &lossyStore{Store: o.Store, random: rand.New(rand.NewPCG(random.Uint64(), 0))}
+	h, err := holder.New(store, holder.Config{
+		Owner:  o.Name,
+		TTL:    o.TTL,
+		Clock:  o.Clock,
+		Logger: slog.New(slog.DiscardHandler),
+	})
+	if err != nil {
+		return err
+	}
+
+	running, stop := context.WithCancel(ctx)
+	var all sync.WaitGroup
+	failures := make([]error, len(keys))
+	for i, key := range keys {
+		o.Key = key
+		k := &sessionKey{
+			HoldOptions: o,
+			holder:      h,
+			store:       store,
+			onChecked:   onChecked,
+			random:      rand.New(rand.NewPCG(random.Uint64(), 0)),
+		}
+		all.Go(func() { failures[i] = k.loop(running) })
+	}
+
+	sleep(ctx, around(random, 5*o.TTL))
+	h.Close()
+	stop()
+	all.Wait()
+
+	lastSession := store.sessionRenewedAfter(time.Time{})
+	renewExpiredSession(ctx, o, lastSession)
 	return errors.Join(failures...)
 }
 
@@ -103,7 +114,8 @@ func (k *sessionKey) loop(ctx context.Context) error {
 // hold waits for the key, works with it twice, and releases it.
 func (k *sessionKey) hold(ctx context.Context) error {
 	// One wait in three is so short that it may be canceled while the acquire is in flight.
-	awaitCtx, cancel := context.WithTimeout(ctx, around(k.random, oneOf(k.random, 3*time.Millisecond, k.TTL, k.TTL)))
+	meanWait := oneOf(k.random, 3*time.Millisecond, k.TTL, k.TTL)
+	awaitCtx, cancel := context.WithTimeout(ctx, around(k.random, meanWait))
 	defer cancel()
 	l, err := k.holder.Await(awaitCtx, k.Key)
 	if err != nil {

@@ -55,11 +55,6 @@ const errSignature rejection = "is not signed by a key of its issuer"
 
 // verifier checks the tokens of clients against the issuers of one policy. It is called for every request, so it
 // caches its results, by the SHA-256 of the token.
-//
-// A token with an unknown key is either forged, or signed with a key that the issuer has only just introduced. The
-// verifier asks for a refresh of the keys, and responds "unavailable", so that the client retries. It rejects the
-// token for good only after a refresh that began after the token was first seen. For example, if the token arrives
-// during or after refresh number 7, it is rejected once number 8 has succeeded without finding its key.
 type verifier struct {
 	issuers []access.Issuer
 	sources map[access.KeySource]*source
@@ -77,6 +72,10 @@ type verified struct {
 	keysDigest [sha256.Size]byte // of the key set that has verified the token
 }
 
+func (c verified) isCurrent() bool {
+	return c.keysDigest == c.source.keys.Load().digest && time.Now().Before(c.expiry)
+}
+
 func newVerifier(issuers []access.Issuer, sources map[access.KeySource]*source) *verifier {
 	v := &verifier{issuers: issuers, sources: sources}
 	v.valid, _ = lru.New[[sha256.Size]byte, verified](maxCached) // fails only for a size below 1
@@ -88,7 +87,7 @@ func newVerifier(issuers []access.Issuer, sources map[access.KeySource]*source) 
 // the token's SHA-256. It implements [access.Verifier].
 func (v *verifier) Verify(token string, digest [sha256.Size]byte) (string, error) {
 	cached, ok := v.valid.Get(digest)
-	if ok && cached.keysDigest == cached.source.keys.Load().digest && time.Now().Before(cached.expiry) {
+	if ok && cached.isCurrent() {
 		return cached.identity, nil
 	}
 	issuer, header, err := v.screen(token)
@@ -100,12 +99,7 @@ func (v *verifier) Verify(token string, digest [sha256.Size]byte) (string, error
 	// Read the number of the refresh before the keys, so that the keys are at least as new as that number says.
 	lastSucceededRefresh := s.lastSucceeded.Load()
 	set := s.keys.Load()
-	var candidates oidc.StaticKeySet // the key that the token names or, if it names none, all keys
-	for _, key := range set.keys {
-		if header.KeyID == "" || key.KeyID == header.KeyID {
-			candidates.PublicKeys = append(candidates.PublicKeys, key.Key)
-		}
-	}
+	candidates := candidateKeys(set, header.KeyID)
 
 	config := &oidc.Config{ClientID: issuer.Audience, SupportedSigningAlgs: []string{header.Algorithm}}
 	t, err := oidc.NewVerifier(issuer.URL, &candidates, config).Verify(context.Background(), token)
@@ -114,22 +108,39 @@ func (v *verifier) Verify(token string, digest [sha256.Size]byte) (string, error
 		if !validSubject(t.Subject, issuer) {
 			return "", rejection("has a subject that cannot be an identity")
 		}
-		v.valid.Add(digest, verified{identity, t.Expiry, s, set.digest})
+		v.valid.Add(digest, verified{identity: identity, expiry: t.Expiry, source: s, keysDigest: set.digest})
 		return identity, nil
 	}
 
 	// No current key fits, so ask for a refresh.
 	wakeup.Signal(s.refreshWanted)
 	keyMayBeNew := header.KeyID == "" || len(candidates.PublicKeys) == 0
-	if keyMayBeNew {
-		refreshWhenFirstSeen, seen, _ := v.firstSeen.PeekOrAdd(digest, s.lastStarted.Load())
-		refreshedSince := seen && lastSucceededRefresh > refreshWhenFirstSeen
-		if !refreshedSince {
-			return "", fmt.Errorf("the node has not fetched the key of the token from %s yet: %w",
-				issuer.URL, lease.ErrUnavailable)
-		}
+	if keyMayBeNew && !v.refreshedSinceFirstSeen(digest, s, lastSucceededRefresh) {
+		return "", fmt.Errorf("the node has not fetched the key of the token from %s yet: %w",
+			issuer.URL, lease.ErrUnavailable)
 	}
 	return "", errSignature
+}
+
+// candidateKeys returns the key that a token names or, if it names none, all keys.
+func candidateKeys(set *keySet, keyID string) (candidates oidc.StaticKeySet) {
+	for _, key := range set.keys {
+		if keyID == "" || key.KeyID == keyID {
+			candidates.PublicKeys = append(candidates.PublicKeys, key.Key)
+		}
+	}
+	return candidates
+}
+
+// refreshedSinceFirstSeen notes when a token with an unknown key first arrives. It reports whether the refresh with the
+// number lastSucceeded began after that.
+//
+// Such a token is either forged, or signed with a key that the issuer has only just introduced. Until a later refresh
+// has shown which, the client gets "unavailable", and retries. For example, a token that arrives during or after
+// refresh number 7 is rejected for good once number 8 has succeeded without finding its key.
+func (v *verifier) refreshedSinceFirstSeen(digest [sha256.Size]byte, s *source, lastSucceeded uint64) bool {
+	refreshWhenFirstSeen, seen, _ := v.firstSeen.PeekOrAdd(digest, s.lastStarted.Load())
+	return seen && lastSucceeded > refreshWhenFirstSeen
 }
 
 // screen checks everything about a token that needs no key, such as its audience and expiry, and finds its issuer.

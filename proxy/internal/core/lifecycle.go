@@ -48,16 +48,18 @@ func (l *lifecycle) Enter(phase Phase, now time.Duration) {
 // StartsKeys reports whether the application can still be given a key.
 func (l lifecycle) StartsKeys() bool { return l.phase < Cutting }
 
+func (l lifecycle) shuttingDown() bool { return l.phase != Serving }
+
 // AwaitsExit reports whether the proxy is shutting down, and will see the application exit.
 //
 // Normally, an application that closes its port counts as failed, and the proxy stops serving its keys. But in a
 // shutdown it may close the port while it is still saving. So if AwaitsExit is true, the application keeps its keys.
-func (l lifecycle) AwaitsExit() bool { return l.config.Supervised && l.phase != Serving }
+func (l lifecycle) AwaitsExit() bool { return l.config.Supervised && l.shuttingDown() }
 
 // CutsLast reports whether a shutdown postpones all cuts until just before it terminates the application.
 //
-// It does so if it relies on the application's exit (way 2 above). A key that was cut is then not released before the
-// exit, so cutting it early would only make it unavailable for longer.
+// It does so if only the application's exit proves that it has finished saving. A key that was cut is then not released
+// before the exit, so cutting it early would only make it unavailable for longer.
 func (l lifecycle) CutsLast() bool { return l.config.Supervised && !l.config.Callbacks }
 
 // LoseSupervision records that the proxy will not learn when the application exits, although it has started it.
@@ -77,24 +79,31 @@ type Cuts struct {
 // For example, with a grace period of 2 s and a shutdown that begins at 10 s, it is true if a WebSocket of the key has
 // closed at any time after 8 s.
 func (l lifecycle) MayBeSaving(cuts Cuts) bool {
-	shuttingDown := l.phase != Serving
 	graceOverlapsShutdown := cuts.WebSocket+l.config.GracePeriod > l.shutdownBeganAt
-	return l.CutsLast() && shuttingDown && graceOverlapsShutdown
+	return l.CutsLast() && l.shuttingDown() && graceOverlapsShutdown
 }
 
-// ReleaseAt returns when a key that stops at now can be released, if the application has no callbacks. That is
-// normally the end of the grace period after its latest cut, which may be in the past. [Never] means that the key
-// is released only when the application exits.
+// ReleaseAt returns when a key that stops at now can be released, if the application has no callbacks. That is the end
+// of the grace period after the key's latest cut, which may be in the past, or [Never] if the key must wait for the
+// application to exit.
 func (l lifecycle) ReleaseAt(cuts Cuts, now time.Duration) time.Duration {
-	graceEnds := cuts.Any + l.config.GracePeriod
-	reliesOnExit := l.CutsLast() && l.phase >= Draining
-	if !reliesOnExit {
-		return graceEnds
-	}
-
-	cutByShutdown := l.phase >= Cutting && now < graceEnds
-	if l.MayBeSaving(cuts) || cutByShutdown {
+	if l.keepsUntilExit(cuts, now) {
 		return Never
 	}
-	return graceEnds
+	return l.graceEnds(cuts)
+}
+
+func (l lifecycle) graceEnds(cuts Cuts) time.Duration { return cuts.Any + l.config.GracePeriod }
+
+// keepsUntilExit reports whether a key that stops at now is released only when the application exits.
+func (l lifecycle) keepsUntilExit(cuts Cuts, now time.Duration) bool {
+	switch {
+	case !l.CutsLast() || l.phase < Draining:
+		return false
+	case l.phase == Draining:
+		return l.MayBeSaving(cuts)
+	default: // the shutdown has cut what was still open
+		recentlyCut := now < l.graceEnds(cuts)
+		return recentlyCut || l.MayBeSaving(cuts)
+	}
 }

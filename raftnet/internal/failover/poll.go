@@ -54,8 +54,8 @@ func (d *Detector) stanceLocked(s Status, l *link) stance {
 	case !d.responsiveLocked(l):
 		return voterSilent
 	case claimsLeadership:
-		// If a ping is overdue by as much as makes a leader count as failed, the claim no longer counts.
-		if l.silence() >= d.thresholdLocked(s, d.cfg.MinSilence) {
+		wouldCountAsFailedLeader := l.silence() >= d.thresholdLocked(s, d.cfg.MinSilence)
+		if wouldCountAsFailedLeader {
 			return voterSilent
 		}
 		return voterTakingOver
@@ -82,28 +82,33 @@ func (d *Detector) tallyLocked(s Status) tally {
 		case voterUndecided:
 			t.undecided++
 		case voterLeaderless:
-			r := l.report
-			if r.Term > s.Term {
-				t.laterTerm = max(t.laterTerm, r.Term)
-			}
-			// By raft's rule, a voter rejects a candidate whose log is behind its own.
-			logOrder := cmp.Or(cmp.Compare(r.LastTerm, lastTerm), cmp.Compare(r.LastIndex, lastIndex))
-			if logOrder <= 0 {
-				t.votes++
-			}
-			if r.Electable && d.isBetterCandidateLocked(s, l, logOrder) {
-				t.betterCandidates++
-			}
+			logOrder := cmp.Or(cmp.Compare(l.report.LastTerm, lastTerm), cmp.Compare(l.report.LastIndex, lastIndex))
+			d.countLeaderlessLocked(&t, s, l, logOrder)
 		}
 	}
 	return t
+}
+
+// countLeaderlessLocked adds the leaderless voter of l to t. logOrder is positive if the voter's log is more recent
+// than this node's, and negative if it is older.
+func (d *Detector) countLeaderlessLocked(t *tally, s Status, l *link, logOrder int) {
+	if l.report.Term > s.Term {
+		t.laterTerm = max(t.laterTerm, l.report.Term)
+	}
+	wouldVote := logOrder <= 0 // by raft's rule, a voter rejects a candidate whose log is behind its own
+	if wouldVote {
+		t.votes++
+	}
+	if l.report.Electable && d.isBetterCandidateLocked(s, l, logOrder) {
+		t.betterCandidates++
+	}
 }
 
 // isBetterCandidateLocked reports whether the voter of l should campaign before this node. The better candidate has, in
 // order of importance:
 //
 //  1. Fewer recent campaigns, so that a node that responds to pings but cannot lead does not try again and again.
-//  2. The more recent log. logOrder is positive if that is the voter's, and negative if it is this node's.
+//  2. The more recent log.
 //  3. The faster disk.
 //  4. The lower ID.
 func (d *Detector) isBetterCandidateLocked(s Status, l *link, logOrder int) bool {

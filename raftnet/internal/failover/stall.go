@@ -21,12 +21,14 @@ import (
 // with this node's status s, so it never waits for the probe.
 func (d *Detector) examineStallLocked(s Status, leader *link) suspicion {
 	stallBegan, overThreshold := d.measureStallLocked(s, leader)
+	if overThreshold < 0 {
+		return noSuspicion
+	}
+
 	probedDuringStall := d.disk.began.After(stallBegan)
-	extraTime := delayFactor * d.disk.ended.Sub(d.disk.began)
+	extraTime := delayFactor * d.disk.duration()
 	if !probedDuringStall || overThreshold < extraTime {
-		if overThreshold >= 0 {
-			d.requestProbeLocked()
-		}
+		d.requestProbeLocked()
 		return noSuspicion
 	}
 
@@ -36,9 +38,9 @@ func (d *Detector) examineStallLocked(s Status, leader *link) suspicion {
 		return noSuspicion
 	}
 
-	// If a large raft request is still arriving, the leader is stalled for lack of bandwidth. Its own link may be bad,
-	// so replace it, unless several leaders in a row have stalled like that.
-	if d.cfg.Peers.Receiving(d.minStall()) {
+	lacksBandwidth := d.cfg.Peers.Receiving(d.minStall()) // a large raft request is still arriving
+	if lacksBandwidth {
+		// Only this leader's link may be bad. But if several leaders in a row have stalled like this, all links are.
 		d.congestion.record(s.Leader)
 		if d.congestion.affectsAllLinks() {
 			return noSuspicion
@@ -47,25 +49,27 @@ func (d *Detector) examineStallLocked(s Status, leader *link) suspicion {
 	return leaderStalled
 }
 
-// measureStallLocked returns when the leader's stall began, and by how much it exceeds the threshold. The
-// excess is negative until the threshold is reached.
-func (d *Detector) measureStallLocked(s Status, leader *link) (began time.Time, excess time.Duration) {
+// measureStallLocked returns when the leader's stall began, and by how much it is over the threshold. That is negative
+// until the threshold is reached.
+func (d *Detector) measureStallLocked(s Status, leader *link) (began time.Time, overThreshold time.Duration) {
 	reportedAt := leader.sentAt // the time of the ping that fetched leader.report
 
 	// While this node was stuck itself, the leader may have been waiting for it, so that time does not count. If the
 	// leader reports a stall of 3 s, but this node was stuck until 1 s before the report, the stall counts as 1 s.
 	sinceSelfStalled := reportedAt.Sub(d.verdict.selfStalledAt)
 	stalled := min(leader.report.Stalled, sinceSelfStalled)
+	began = reportedAt.Add(-stalled)
 
-	// The general threshold is minStall, plus allowances for slow links and for earlier elections that did not help.
-	generalExcess := stalled - d.thresholdLocked(s, d.minStall())
+	// There are two thresholds, and it is enough to reach one. The general threshold is minStall, plus allowances for
+	// slow links and for earlier elections that did not help.
+	overGeneral := stalled - d.thresholdLocked(s, d.minStall())
 
 	// A leader that is stuck in a disk write gets no such allowances, because the probe shows directly whether this
 	// node would do better.
 	stalledInWrite := min(stalled, leader.report.WriteLatency)
-	writeExcess := stalledInWrite - d.minStall()
+	overWrite := stalledInWrite - d.minStall()
 
-	return reportedAt.Add(-stalled), max(generalExcess, writeExcess)
+	return began, max(overGeneral, overWrite)
 }
 
 // diskProbe is the state of the calls of [Node.ProbeDisk].
@@ -74,6 +78,8 @@ type diskProbe struct {
 	began, ended time.Time // of the latest probe that succeeded
 	failedAt     time.Time
 }
+
+func (p diskProbe) duration() time.Duration { return p.ended.Sub(p.began) }
 
 // requestProbeLocked starts a disk probe, unless one is in progress or has just succeeded.
 func (d *Detector) requestProbeLocked() {

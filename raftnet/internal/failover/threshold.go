@@ -77,34 +77,45 @@ func (b *suspicionBackoff) extend(base time.Duration) time.Duration {
 // this node's opinion of that leader.
 func (d *Detector) updateBackoffLocked(s Status, now time.Time) {
 	d.backoff.leaderSeen(s.Term)
+	progress, reportedAt := d.leaderProgressLocked(s, now)
 
-	// The leader's progress comes from its latest report, unless this node is the leader.
-	leader, reportedAt := s.Progress, now
-	if l := d.links[s.Leader]; l != nil {
-		leader, reportedAt = l.report.Progress, l.sentAt
-	}
-	failing := d.verdict.leaderless() || leader.Stalled >= d.minStall()
-
-	// A leader can show in two ways that it works. It goes for a while without being suspected or stalled. Or it
-	// commits an entry in its term (Serving) without having been suspected.
-	workedFor := reportedAt.Sub(d.verdict.workingSince) - leader.Stalled
-	reportIsCurrent := reportedAt.After(d.verdict.since) // not from before this node learned of the leader
-	committedInTime := leader.Serving && reportIsCurrent && !d.backoff.hasSuspect()
-
-	switch {
-	case failing:
+	failing := d.verdict.leaderless() || progress.Stalled >= d.minStall()
+	if failing {
 		d.verdict.workingSince = now
 		d.backoff.leaderSuspected(s.Term)
 		if s.State == raft.Leader { // this node is the stalled leader
 			d.candidacy.letOthersGoFirst()
 		}
-	case workedFor >= d.minStall() || committedInTime:
-		d.backoff.leaderWorked()
-		// A node counts its own campaigns ("attempts"), and the node with the fewest goes first in the next election.
-		// If the count were reset as soon as a leader works, two faulty nodes that each work briefly could take turns
-		// as the leader. So the leader must work for a whole election timeout.
-		if workedFor >= d.cfg.Timeout {
-			d.candidacy.forgetAttempts()
-		}
+		return
 	}
+
+	workedFor := reportedAt.Sub(d.verdict.workingSince) - progress.Stalled
+	hasProvenItself := workedFor >= d.minStall() || d.committedUnsuspectedLocked(progress, reportedAt)
+	if !hasProvenItself {
+		return
+	}
+	d.backoff.leaderWorked()
+
+	// The node that has made the fewest attempts to be elected goes first in the next election. If that count were
+	// reset as soon as a leader works, two faulty nodes that each work briefly could take turns as the leader. So the
+	// leader must work for a whole election timeout.
+	if workedFor >= d.cfg.Timeout {
+		d.candidacy.forgetAttempts()
+	}
+}
+
+// leaderProgressLocked returns the leader's latest report, and its time. If this node is the leader, that is its own
+// progress now.
+func (d *Detector) leaderProgressLocked(s Status, now time.Time) (progress Progress, reportedAt time.Time) {
+	if l := d.links[s.Leader]; l != nil {
+		return l.report.Progress, l.sentAt
+	}
+	return s.Progress, now
+}
+
+// committedUnsuspectedLocked reports whether the leader has committed an entry in its term without having been
+// suspected.
+func (d *Detector) committedUnsuspectedLocked(progress Progress, reportedAt time.Time) bool {
+	reportIsCurrent := reportedAt.After(d.verdict.since) // not from before this node learned of the leader
+	return progress.Serving && reportIsCurrent && !d.backoff.hasSuspect()
 }

@@ -27,6 +27,44 @@ func (n *Node) Campaign(afterTerm uint64, allowed func() bool) bool {
 	return n.filter.injectTimeoutNow(n.ctx, afterTerm, allowed)
 }
 
+// injectTimeoutNow makes raft start an election for a term above afterTerm if allowed() returns true, and reports
+// whether it did.
+//
+// raft obeys TimeoutNow even if it has just voted for another node, and would spoil that node's election (RW14). So the
+// filter forwards no request, such as one for a vote, between the last call of allowed() and the injection.
+func (f *rpcFilter) injectTimeoutNow(ctx context.Context, afterTerm uint64, allowed func() bool) bool {
+	err := f.exclusively(func() error {
+		confirmed := f.confirmWhenIdle(ctx, allowed)
+		if !confirmed {
+			return errNotConfirmed
+		}
+		if afterTerm > 0 {
+			// raft campaigns for its current term plus one, so raise the current term to afterTerm first.
+			f.becomeFollower(afterTerm)
+		}
+		// Apply the same workarounds as for a TimeoutNow from the network. They include endCandidacy.
+		request := f.rewrite(&raft.TimeoutNowRequest{RPCHeader: localHeader()})
+		return f.call(raft.RPC{Command: request}).Error
+	})
+	return err == nil
+}
+
+// confirmWhenIdle lets raft process all incoming requests, and reports whether allowed() holds after the last one. Any
+// request could change the answer, so the check starts over if another request arrives meanwhile.
+func (f *rpcFilter) confirmWhenIdle(ctx context.Context, allowed func() bool) bool {
+	for range injectAttempts {
+		drained := f.drain(ctx) // waits until raft has processed the requests that it already has
+		if !drained || !allowed() {
+			return false
+		}
+		forwarded := f.forwardPending(f.Transport.Consumer())
+		if !forwarded { // nothing new has arrived, so the answer stands
+			return true
+		}
+	}
+	return false
+}
+
 // endCandidacy turns a candidate into a follower, before a TimeoutNow is passed to raft. A candidate would ignore that
 // request, and campaign again only after the election timeout (RW15).
 func (n *Node) endCandidacy() {
@@ -34,9 +72,16 @@ func (n *Node) endCandidacy() {
 	// the pre-vote does so only at a heartbeat of a later term. So try both terms, in that order.
 	for _, term := range []uint64{n.CurrentTerm(), n.CurrentTerm() + 1} {
 		if n.State() == raft.Candidate {
-			n.filter.follow(term)
+			n.filter.becomeFollower(term)
 		}
 	}
+}
+
+// becomeFollower makes raft a follower in term, unless it is in a later term already. It does so with a forged
+// heartbeat that names no leader. That is safe: it changes only the state and the term, and a node may always
+// raise its own term.
+func (f *rpcFilter) becomeFollower(term uint64) {
+	f.call(raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: localHeader(), Term: term}})
 }
 
 // LeaderWithID returns the leader that this node knows, or empty strings.
@@ -63,49 +108,4 @@ func (n *Node) noteLeaderContact(request any) {
 		now := time.Now()
 		n.leaderContact.Store(&now)
 	}
-}
-
-// injectTimeoutNow makes raft start an election for a term above afterTerm if allowed() returns true, and reports
-// whether it did.
-//
-// raft obeys TimeoutNow even if it has just voted for another node, and would spoil that node's election (RW14). So the
-// filter forwards no request, such as one for a vote, between the last call of allowed() and the injection.
-func (f *rpcFilter) injectTimeoutNow(ctx context.Context, afterTerm uint64, allowed func() bool) bool {
-	err := f.exclusively(func() error {
-		confirmed := f.confirmWhenIdle(ctx, allowed)
-		if !confirmed {
-			return errNotConfirmed
-		}
-		if afterTerm > 0 {
-			// raft campaigns for its current term plus one, so raise the current term to afterTerm first.
-			f.follow(afterTerm)
-		}
-		// Apply the same workarounds as for a TimeoutNow from the network. They include endCandidacy.
-		request := f.rewrite(&raft.TimeoutNowRequest{RPCHeader: localHeader()})
-		return f.call(raft.RPC{Command: request}).Error
-	})
-	return err == nil
-}
-
-// confirmWhenIdle lets raft process all incoming requests, and reports whether allowed() holds after the last one. Any
-// request could change the answer, so the check starts over if another request arrives meanwhile.
-func (f *rpcFilter) confirmWhenIdle(ctx context.Context, allowed func() bool) bool {
-	for range injectAttempts {
-		drained := f.drain(ctx) // waits until raft has processed the requests that it already has
-		if !drained || !allowed() {
-			return false
-		}
-		forwarded := f.forwardPending(f.Transport.Consumer())
-		if !forwarded { // nothing new has arrived, so the answer stands
-			return true
-		}
-	}
-	return false
-}
-
-// follow makes raft a follower in term, unless it is in a later term already. It does so with a forged
-// heartbeat that names no leader. That is safe: it changes only the state and the term, and a node may always
-// raise its own term.
-func (f *rpcFilter) follow(term uint64) {
-	f.call(raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: localHeader(), Term: term}})
 }

@@ -27,11 +27,21 @@ MAX_UNRESOLVED = 1000
 SHORTEST_POLL = 0.001
 
 
+def repetition_of(request: Request, options: Options, began: float) -> Request:
+    """Returns the request that repeats an abandoned acquire."""
+    if not options.wait:
+        return Request("acquire", request.body)
+    # An acquire that waits is a series of short requests, "polls", which the leader keeps in the
+    # key's wait queue. The cancelled poll may still be queued there, if a proxy or a forked child
+    # keeps its connection open. Only a newer poll replaces it, so send one.
+    return poll_request(request, SHORTEST_POLL, began)
+
+
 class AbandonedAcquires:
     """Repeats each abandoned acquire, and releases its grant, in up to two stages.
 
-    1. _repeat_and_release tries for a limited time. It runs as a "cleanup": a background task for
-       which a shutdown waits. So do this process's next acquires of the key.
+    1. _repeat_and_release tries for a limited time, in a background task called a "cleanup". A
+       shutdown waits for that task, and so do this process's next acquires of the key.
     2. If the cluster is still unavailable, _retry_loop continues. Nobody waits for that.
     """
 
@@ -60,23 +70,17 @@ class AbandonedAcquires:
                 cleanup = self._cleanups.start(
                     self._repeat_and_release(request, options, began), grants=[]
                 )
-                queue.defer_to(cleanup)  # makes those callers wait for the cleanup
+                queue.add_cleanup(cleanup)  # makes those callers wait for the cleanup
             raise
 
     async def _repeat_and_release(self, request: Request, options: Options, began: float) -> None:
         """Repeats an abandoned acquire, and releases its grant."""
         key = options.key
         timeout = max(self._timeout, options.duration)  # at least as long as a grant would last
-        if options.wait:
-            # An acquire that waits is a series of short requests, "polls", which the leader keeps
-            # in the key's wait queue. The cancelled poll may still be queued there, if a proxy or a
-            # forked child keeps its connection open. Only a newer poll replaces it, so send one.
-            retry = poll_request(request, SHORTEST_POLL, began)
-        else:
-            retry = Request("acquire", request.body)
+        retry = repetition_of(request, options, began)
 
         # The cleanups of one key take turns. admitted is false if this one's turn comes too late.
-        async with self._transport.queue(key).resolving(now() + timeout) as admitted:
+        async with self._transport.queue(key).cleanup_turn(now() + timeout) as admitted:
             if not admitted:
                 return
             try:

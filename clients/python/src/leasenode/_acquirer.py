@@ -40,14 +40,14 @@ class Acquirer:
 
         end = began + options.wait
         if now() < end:  # the caller wants to wait for a held key
-            async with queue.polling(end) as admitted:
+            async with queue.waiting_turn(end) as admitted:
                 if admitted:
                     with self._abandoned.watching(request, options, began):
                         return await self._poll(request, options, began)
 
         # The caller does not wait, or its time ran out behind other callers of this client.
         end = now() + self._timeout
-        async with queue.trying(end):
+        async with queue.plain_turn(end):
             with self._abandoned.watching(request, options, began):
                 return await call_until(self._transport, request, end)
 

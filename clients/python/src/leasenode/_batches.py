@@ -1,7 +1,7 @@
 """Requests that carry many leases: how to split them, parse their results, and release leases.
 
-A Grant is the local state of one lease. It is "settled" once there is nothing left to release. Its
-keep_until comes from the at_least option, which keeps a key taken for a minimum time.
+A Grant is the local state of one lease. Its keep_until comes from the at_least option, which keeps
+a key taken for a minimum time.
 """
 
 import asyncio
@@ -70,9 +70,9 @@ async def release(transport: Transport, grants: list[Grant], timeout: float) -> 
             # A cluster that was rolled back to older data can grant the same epoch again. A release
             # could end that new lease, so none is sent.
             if grant.pin.rollback:
-                grant.settled = True
+                grant.nothing_to_release = True
 
-        pending = [grant for grant in grants if not grant.settled]
+        pending = [grant for grant in grants if not grant.nothing_to_release]
         calls = [release_batch(transport, batch, end) for batch in batches(pending)]
         outcomes = await asyncio.gather(*calls, return_exceptions=True)
         errors = [outcome for outcome in outcomes if outcome]
@@ -89,7 +89,7 @@ async def release(transport: Transport, grants: list[Grant], timeout: float) -> 
 
 
 async def release_batch(transport: Transport, batch: list[Grant], end: float) -> LeaseError | None:
-    """Makes one call, and marks the leases that have ended as settled.
+    """Makes one call, and sets nothing_to_release on the leases that have ended.
 
     If any lease is left, returns the error of the last such lease.
     """
@@ -100,7 +100,7 @@ async def release_batch(transport: Transport, batch: list[Grant], end: float) ->
     error = None
     for grant, result in zip(batch, response.results):
         if isinstance(result, Record) or result.reason == "LEASE_LOST":
-            grant.settled = True
+            grant.nothing_to_release = True
         else:
             error = request.outcome(result)
     return error

@@ -126,17 +126,21 @@ class Call:
                 response = await self._await_open_attempts()
             if response:
                 return response
-
-            if self._open_attempts and not self._request.maybe_sent:
-                raise no_auth_token_error()
-            self._note_unanswered_attempts()
-            # outcome() reports OUTCOME_UNKNOWN instead if an attempt may have been applied.
-            raise self._request.outcome(self._failures.rejection or self._failures.latest)
+            raise self._give_up()
         except asyncio.CancelledError:
             self._note_unanswered_attempts()
             raise
         finally:
             abandon(self._open_attempts)
+
+    def _give_up(self) -> LeaseError:
+        """Returns the error of a call in which no attempt has succeeded."""
+        still_awaits_token = self._open_attempts and not self._request.maybe_sent
+        if still_awaits_token:
+            return no_auth_token_error()
+        self._note_unanswered_attempts()
+        # outcome() reports OUTCOME_UNKNOWN instead if an attempt may have been applied.
+        return self._request.outcome(self._failures.rejection or self._failures.latest)
 
     async def _send_until_rejected(self) -> Response | None:
         """Makes attempts until one succeeds, one is rejected, or the time is up."""
@@ -196,10 +200,10 @@ class Call:
     def _hedge(self, url: str) -> None:
         """Starts a hedge, if the budget that limits the hedges of all calls can pay for it."""
         busy = self._busy_urls()
-        # A hedge is free if it duplicates no work: all open attempts are at other endpoints, which
-        # are silent, and so are probably not working on the request.
-        free = all(other != url and other in self._endpoints.silent for other in busy)
-        if not free:
+        # Only a hedge that duplicates work costs tokens. A silent endpoint is probably not working
+        # on the request.
+        duplicates_work = url in busy or any(other not in self._endpoints.silent for other in busy)
+        if duplicates_work:
             cost = 1 + self._request.weight
             paid = self._transport.hedges.spend(cost)
             if not paid:
@@ -243,7 +247,8 @@ class Call:
         busy = self._busy_urls()
         # Silent endpoints come last, but only early in the call. If it takes longer, one of them
         # may be the only endpoint that works.
-        avoided = self._endpoints.silent if now() - self._began < redial_after else set()
+        is_early_in_call = now() - self._began < redial_after
+        avoided = self._endpoints.silent if is_early_in_call else set()
 
         def rank(url: str) -> tuple[bool, float]:
             return url in avoided, self._tried_at.get(url, -math.inf)

@@ -90,22 +90,18 @@ class Connections:
         If the response shows that the older connections are dead, their long reads time out early,
         but get at least another grace seconds.
         """
-        if fresh:
-            self._note_fresh_response(began, grace)
-        else:
+        if not fresh:
             self._note_shared_response(began)
+            return
+        shared_pool_is_only_slow = self._slow_response_at >= began
+        if not shared_pool_is_only_slow:
+            self._give_up_old_connections(began, grace)
 
     def _note_shared_response(self, began: float) -> None:
         """Records when a shared connection last responded after a silence."""
         # Ignore fast responses: one connection of the pool can work while the others are dead.
         if now() - began >= SLOW_RESPONSE:
             self._slow_response_at = now()
-
-    def _note_fresh_response(self, began: float, grace: float) -> None:
-        """Gives up the old connections, unless a slow one responded during the fresh request."""
-        shared_pool_is_only_slow = self._slow_response_at >= began
-        if not shared_pool_is_only_slow:
-            self._give_up_old_connections(began, grace)
 
     def _give_up_old_connections(self, began: float, grace: float) -> None:
         """Replaces the shared pool, and shortens the long reads that started before `began`.
@@ -121,10 +117,14 @@ class Connections:
             self.replaced_at = now()
 
         # Shorten the long reads even if the pool is kept, because no later call may come.
-        end = asyncio.get_running_loop().time() + max(grace, until_replacement)
+        self._shorten_long_reads(started_before=began, seconds=max(grace, until_replacement))
+
+    def _shorten_long_reads(self, *, started_before: float, seconds: float) -> None:
+        """Makes the older long reads time out within that many seconds."""
+        end = asyncio.get_running_loop().time() + seconds
         for timeout, started in self._long_reads.items():
             expires = timeout.when()
-            if started < began and expires is not None and expires > end:
+            if started < started_before and expires is not None and expires > end:
                 timeout.reschedule(end)
 
     async def close(self) -> None:

@@ -66,8 +66,7 @@ class Core:
 
     async def acquire(self, claim: Claim) -> Grant:
         """Acquires the key, or resumes the claim's fenced lease. On failure, call finish()."""
-        if self.stopping:
-            raise ClosedError("the holder is shut down")
+        self._raise_if_stopping()
         self.runtime.dependents.add(self)  # so that the runtime calls drain() before it ends
         self._claims.add(claim)
 
@@ -81,9 +80,12 @@ class Core:
         if task.cancelled():
             raise ClosedError("the holder is shut down")
         grant = task.result()
+        self._raise_if_stopping()
+        return grant
+
+    def _raise_if_stopping(self) -> None:
         if self.stopping:
             raise ClosedError("the holder is shut down")
-        return grant
 
     async def finish(self, claim: Claim) -> None:
         """Stops acquiring, and releases the lease. A slow release continues in the background."""
@@ -131,14 +133,17 @@ class Core:
         for renewer in list(self._renewers.values()):
             await renewer.close()
 
-        unreleased = [grant for grant in grants if not grant.settled]  # settled: nothing to release
+        unreleased = [grant for grant in grants if not grant.nothing_to_release]
         # The enclosing blocks release their leases after this returns, so they need no warning.
-        keys = [grant.record.key for grant in unreleased if grant not in enclosing]
-        if keys:
-            self.runtime.warn(
-                f"{len(keys)} lease(s) were not released and will expire, such as {keys[0]!r}"
-            )
+        self._warn_of_unreleased([grant for grant in unreleased if grant not in enclosing])
         return [grant.record for grant in unreleased]
+
+    def _warn_of_unreleased(self, grants: list[Grant]) -> None:
+        if grants:
+            key = grants[0].record.key
+            self.runtime.warn(
+                f"{len(grants)} lease(s) were not released and will expire, such as {key!r}"
+            )
 
     async def drain(self, *, release_all: bool) -> None:
         """Ends all waits and completes the cleanups, when the client closes or the program exits.
@@ -210,8 +215,8 @@ class Core:
         grant = Grant(self.runtime, response, options.timing, options.at_least)
         claim.grant = grant
         self._grants[grant] = claim
-        too_late = grant.fence()  # the reason why the lease is not held, or None
-        if not too_late:
+        held = not grant.fence()
+        if held:
             renewer.add(grant)
             return grant
 
@@ -243,7 +248,7 @@ class Core:
         if not claim.delivered:
             # Make this client's other callers wait for the release, or they would find the key held
             # by a lease that nobody has used.
-            self._transport.queue(claim.options.key).defer_to(releasing)
+            self._transport.queue(claim.options.key).add_cleanup(releasing)
         return releasing
 
     def _warn_of_unnoticed_expiry(self, grant: Grant) -> None:
@@ -259,13 +264,17 @@ class Core:
             grant.end(RELEASED, "it was released")
             if claim := self._grants.get(grant):
                 timeout = max(timeout, claim.options.duration)
-                if not claim.delivered:
-                    # The at_least option keeps a key taken for a minimum time, even after a
-                    # release. No work has run under this lease, so free the key now.
-                    grant.keep_until = -math.inf
-                self._renewer(claim.options.timing).drop(grant)
-                self._untrack(grant)
+                self._prepare_release(grant, claim)
         return self._cleanups.start_release(grants, timeout)
+
+    def _prepare_release(self, grant: Grant, claim: Claim) -> None:
+        """Stops renewing and tracking a lease that is about to be released."""
+        if not claim.delivered:
+            # The at_least option keeps a key taken for a minimum time, even after a release. No
+            # work has run under this lease, so free the key now.
+            grant.keep_until = -math.inf
+        self._renewer(claim.options.timing).drop(grant)
+        self._untrack(grant)
 
     def _untrack_later(self, grant: Grant) -> None:
         """Stops tracking a lost lease after its TTL. Until then, it may still need a release."""

@@ -99,10 +99,8 @@ class Grant(Renewable):
         # The at_least option keeps others from acquiring the key for that many seconds, even if the
         # lease is released sooner. This is when those seconds end.
         self.keep_until = now() + at_least * CLOCK_DRIFT
-        # Whether there is nothing left to release, for example because a release has succeeded.
-        self.settled = False
-        # Whether the cluster has ended the lease, so that the key may have another owner.
-        self.vacated = False
+        self.nothing_to_release = False  # for example, because a release has succeeded
+        self.ended_by_cluster = False  # if so, the key may have another owner
 
     @property
     def name(self) -> JSON:
@@ -128,11 +126,10 @@ class Grant(Renewable):
         """Raises the deadline, which can resume an expired lease."""
         fence = self.fence()
         if fence:
-            # The lease was not held for a while, but the renewer may not have noticed yet. Stop the
-            # current work now. If the lease resumes, later work gets a new, unset signal.
-            self.signal()
-            if fence.fence_reason == EXPIRED and now() < deadline:
-                self.stop = Stop()
+            self.signal()  # the renewer may not have noticed the fence yet
+            resumes = fence.fence_reason == EXPIRED and now() < deadline
+            if resumes:
+                self.stop = Stop()  # a new, unset signal for later work
         self.own_deadline = max(self.own_deadline, deadline)
 
     def attach(self, session: Renewable) -> None:
@@ -168,7 +165,7 @@ class Grant(Renewable):
         # this lease still occupies the key until it is released or expires.
         blocks_key = isinstance(rejection, EvictedError) and rejection.epoch == self.record.epoch
         if not blocks_key:
-            self.vacated = True
+            self.ended_by_cluster = True
         self.end(LOST, str(rejection))
 
     def signal(self) -> None:

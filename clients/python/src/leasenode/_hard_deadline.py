@@ -57,7 +57,7 @@ class HardDeadline:
 
     def _may_have_other_owner(self) -> bool:
         """Reports whether the cluster has ended the lease, or was rolled back to older data."""
-        return self._grant.vacated or bool(self._grant.pin.rollback)
+        return self._grant.ended_by_cluster or bool(self._grant.pin.rollback)
 
     async def _wait_for_change(self, timeout: float) -> None:
         """Waits until the lease should be checked again, for at most timeout seconds."""
@@ -71,8 +71,7 @@ class HardDeadline:
     def _release_completed(self) -> bool:
         """Reports whether the work has released its own lease, after which it may keep running."""
         grant = self._grant
-        # settled means that there is nothing left to release, and vacated that the lease has ended.
-        return grant.released and (grant.settled or grant.vacated)
+        return grant.released and (grant.nothing_to_release or grant.ended_by_cluster)
 
     def _notify(self) -> None:
         if self._running:

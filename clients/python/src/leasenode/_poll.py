@@ -39,26 +39,24 @@ class Poll:
 class PollBudget:
     """Keeps a wait from piling up polls at a slow leader.
 
-    If the leader is slow, a further poll only adds to its load. Such a poll is a "hedge", a
-    duplicate of a request that has no response yet. It costs a token from a bucket that all calls
-    share, and is denied if the bucket is empty. A poll is free in three cases:
+    If the leader is slow, a poll that is sent while another is open only adds to its load. Such a
+    poll is a "hedge". It costs a token from a bucket that all calls share, and is denied if the
+    bucket is empty. For a new wait:
 
-    - No other poll of the wait is open.
-    - The leader has shown that it keeps up, because the last poll returned LEASE_HELD on time.
-    - All open polls are at "silent" endpoints, which have stopped responding while another works.
+    1. Poll 1 is free, because no other poll is open.
+    2. Poll 2 takes a token, because nothing shows yet that the leader has handled poll 1.
+    3. Poll 1 returns LEASE_HELD on time, so the leader keeps up. The token is refunded.
+    4. Further polls are free, until one fails or is overdue.
 
-    For example, a new wait pays for its second poll, because the first is still open. The first
-    then returns LEASE_HELD, so the token is refunded, and later polls are free.
     See "Waiters" in docs/internals/client-retries.md.
     """
 
     def __init__(self, transport: Transport) -> None:
         self._endpoints = transport.endpoints
         self._hedges = transport.hedges
-        # When the newest poll that note() has seen began, and whether it got LEASE_HELD on time.
-        self._last_noted_began = -math.inf
-        self._confirmed_queued = False
-        self._refundable = False  # the latest poll took a token
+        self._leader_keeps_up = False  # the newest poll with an outcome got LEASE_HELD on time
+        self._newest_outcome_began = -math.inf  # when that poll began
+        self._latest_poll_paid = False
 
     def charge(self, open_polls: Collection[Poll]) -> bool:
         """Pays for another poll if it is a hedge. Reports whether it may be sent."""
@@ -67,28 +65,30 @@ class PollBudget:
             paid = self._hedges.spend(1)
             if not paid:
                 return False
-        self._refundable = hedge
+        self._latest_poll_paid = hedge
         return True
 
     def _is_hedge(self, open_polls: Collection[Poll]) -> bool:
-        if self._confirmed_queued:
+        if self._leader_keeps_up:
             return False
-        silent = set()  # the URLs of the silent endpoints
-        for poll in open_polls:
-            expected_end = poll.began + poll.length
-            if poll.overdue and self._endpoints.is_silent_since(poll.url, expected_end):
-                silent.add(poll.url)
-        return any(poll.url not in silent for poll in open_polls)
+        # A poll at a silent endpoint probably adds no load, so it does not count as open.
+        silent_urls = {poll.url for poll in open_polls if self._is_at_silent_endpoint(poll)}
+        return any(poll.url not in silent_urls for poll in open_polls)
 
-    def note(self, poll: Poll, error: LeaseError) -> None:
+    def _is_at_silent_endpoint(self, poll: Poll) -> bool:
+        """Reports whether the poll's endpoint has stopped responding, while another one works."""
+        expected_end = poll.began + poll.length
+        return poll.overdue and self._endpoints.is_silent_since(poll.url, expected_end)
+
+    def record_outcome(self, poll: Poll, error: LeaseError) -> None:
         """Records that a poll has ended without a grant, or is overdue."""
-        if poll.began < self._last_noted_began:
+        if poll.began < self._newest_outcome_began:
             return  # the outcome of a newer poll is already known
-        self._last_noted_began = poll.began
-        self._confirmed_queued = error.reason == "LEASE_HELD" and not poll.overdue
-        if self._confirmed_queued and self._refundable:
+        self._newest_outcome_began = poll.began
+        self._leader_keeps_up = error.reason == "LEASE_HELD" and not poll.overdue
+        if self._leader_keeps_up and self._latest_poll_paid:
             # The latest poll was no duplicate after all: the wait needs it to stay in the queue.
-            self._refundable = False
+            self._latest_poll_paid = False
             self._hedges.refund()
 
 

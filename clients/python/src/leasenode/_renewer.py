@@ -4,10 +4,11 @@ import asyncio
 import contextlib
 import itertools
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 
 from ._call import Call
 from ._clock import MAX_SLEEP, now
+from ._errors import FencedError
 from ._grant import CLOSED, EXPIRED, LOST, Grant
 from ._renewals import WARNING_INTERVAL, Renewals
 from ._retry import Throttle
@@ -38,9 +39,8 @@ class Renewer:
     A Grant is the state of one lease. grant.fence() returns why the lease is not held ("fenced"),
     or None, and grant.signal() tells the code that runs under the lease to stop.
 
-    Start reading at _renew_loop. Each of its passes is a "scan", which signals the fenced leases,
-    and starts the requests that are due. All of this runs on the client's event loop. Times are
-    readings of now(), in seconds, and math.inf means never.
+    Start reading at _scan, which _renew_loop repeats on the client's event loop. Times are readings
+    of now(), in seconds, and math.inf means never.
     """
 
     def __init__(
@@ -148,12 +148,7 @@ class Renewer:
             while self._grants or self._sessions.current:
                 self._wake.clear()
                 began = now()
-                self._sessions.drop_if_obsolete()
-                next_fence = self._signal_fences()
-                latest_wake = now() + MAX_SLEEP
-                next_request = self._send_due_requests()
-                self._next_scan_at = min(latest_wake, next_fence, next_request)
-
+                self._next_scan_at = self._scan()
                 await self._rest_if_slow(began)
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(self._next_scan_at - now()):
@@ -164,6 +159,14 @@ class Renewer:
             self._sessions.reset_opening()
             self._drop_all()
             await self._renewals.cancel()
+
+    def _scan(self) -> float:
+        """Stops the work of fenced leases, and starts the due requests. Returns when to repeat."""
+        self._sessions.drop_if_obsolete()
+        next_fence = self._signal_fences()
+        latest_wake = now() + MAX_SLEEP
+        next_request = self._send_due_requests()
+        return min(latest_wake, next_fence, next_request)
 
     async def _rest_if_slow(self, began: float) -> None:
         # Every response causes a scan. With many leases, the scans could use all of the loop's time
@@ -176,10 +179,7 @@ class Renewer:
     def _signal_fences(self) -> float:
         """Tells the work of fenced leases to stop. Returns the next deadline of any other lease."""
         grants, deadline = self._possibly_fenced()
-        while self._ended_grants:
-            ended = self._ended_grants.pop()
-            if ended in self._grants:
-                grants.add(ended)
+        grants.update(self._take_ended())
 
         lost = []
         for grant in grants:
@@ -190,17 +190,27 @@ class Renewer:
             if fence.fence_reason == LOST:
                 lost.append(fence)
                 self._on_lost(grant)
-            # A lease that has only passed its deadline stays, because a renewal can resume it.
-            if fence.fence_reason != EXPIRED:
-                self.drop(grant)
-            elif not grant.stop.done:
-                grant.signal()
-                self._warn_fenced(str(fence))
+            self._stop_work(grant, fence)
 
         if lost:
             self._transport.runtime.warn(f"lost {len(lost)} lease(s): {lost[0]}")
         self._notify_waiters()
         return deadline
+
+    def _take_ended(self) -> Iterator[Grant]:
+        """Yields the leases that have ended since the last scan, and are not dropped yet."""
+        while self._ended_grants:
+            ended = self._ended_grants.pop()
+            if ended in self._grants:
+                yield ended
+
+    def _stop_work(self, grant: Grant, fence: FencedError) -> None:
+        can_resume = fence.fence_reason == EXPIRED  # it has only passed its deadline
+        if not can_resume:
+            self.drop(grant)
+        elif not grant.stop.done:  # not signaled yet
+            grant.signal()
+            self._warn_fenced(str(fence))
 
     def _possibly_fenced(self) -> tuple[set[Grant], float]:
         """Returns the leases that may be fenced, and the next deadline of the others.

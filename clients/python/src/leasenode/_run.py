@@ -35,24 +35,23 @@ class Run:
         self._nesting = lease._core.nesting  # detects a block that waits for its own key
         # last_expiry is the fence of the latest missed deadline, or None.
         self._expiry_before_run = self._grant.last_expiry
-        # The signal that tells this run to stop, at a fence or a shutdown. A lease that resumes
-        # gets a new signal, so this one still shows what has happened during the run.
-        self._stop = self._grant.stop
+        # It is set at a fence or a shutdown. A lease that resumes gets a new signal, so this one
+        # still shows what has happened during the run.
+        self._stop_signal = self._grant.stop
 
     def interruption(self) -> FencedError | None:
         """Returns the fence that interrupted the run, even if the lease has since resumed."""
         if self._runtime.forked:  # this is a child process, and the lease belongs to its parent
             return None
-        fence = self._stop.fence or self._grant.fence()
+        fence = self._stop_signal.fence or self._grant.fence()
         if fence and fence.fence_reason != RELEASED:  # work may release its own lease
             return fence
         return self._missed_deadline()
 
     def _missed_deadline(self) -> FencedError | None:
         """Returns the fence of a deadline that was missed during this run, if any."""
-        if self._grant.last_expiry is self._expiry_before_run:
-            return None
-        return self._grant.last_expiry
+        is_from_before_run = self._grant.last_expiry is self._expiry_before_run
+        return None if is_from_before_run else self._grant.last_expiry
 
     @contextlib.contextmanager
     def checked(self, frame: FrameType) -> Iterator[None]:
@@ -83,26 +82,28 @@ class Run:
         """Like checked(), but also cancels the block at a fence or a shutdown."""
         loop = asyncio.get_running_loop()
         # This timeout has no deadline. Moving its deadline to the present cancels the block.
-        scope = asyncio.timeout(None)
-        active = True  # cancel() can be called late, after the block has ended
+        canceller = asyncio.timeout(None)
+        block_has_ended = False
 
-        def cancel() -> None:
-            if not active or scope.expired():
+        def cancel_if_interrupted() -> None:
+            if block_has_ended or canceller.expired():
                 return
             # The signal is also set if the block releases its own lease. That cancels nothing.
-            if self.interruption() or self._stop.shutdown_only:
-                scope.reschedule(loop.time())
+            if self.interruption() or self._stop_signal.shutdown_only:
+                canceller.reschedule(loop.time())
 
         try:
-            async with scope:
+            async with canceller:
                 with (
-                    self._stop.notifying(lambda: loop.call_soon_threadsafe(cancel)),
+                    self._stop_signal.notifying(
+                        lambda: loop.call_soon_threadsafe(cancel_if_interrupted)
+                    ),
                     self.checked(frame),
                 ):
                     yield
         except TimeoutError:
-            if not scope.expired():
+            if not canceller.expired():
                 raise  # the block raised its own TimeoutError
             raise self.interruption() or ClosedError("the holder is shutting down") from None
         finally:
-            active = False
+            block_has_ended = True

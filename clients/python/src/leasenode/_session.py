@@ -27,7 +27,7 @@ class PendingReleases:
 
     def next_batch(self) -> tuple[list[Grant], list[Grant]]:
         """Returns the releases for the next renewal, and those that must wait."""
-        pending = [grant for grant in self._grants if not grant.settled]
+        pending = [grant for grant in self._grants if not grant.nothing_to_release]
         batch: list[Grant] = next(batches(pending), [])
         rest = pending[len(batch) :]
         # Move the batch to the back, so that the rest go next even if its response is lost.
@@ -118,28 +118,34 @@ class Session(Renewable):
         Returns the detached leases. The caller must have checked with detachments.has_gap_before()
         that no detachment was missed.
         """
-        page = renewal.session
+        detached = self._detach_listed(renewal)
+        self._extend_as_far_as_safe(renewal)
+
+        self.rejected = False  # any rejection was of an earlier renewal
+        if self.detachments.caught_up:  # otherwise further pages must be fetched first
+            self.renewed(renewal.sent)
+        return detached
+
+    def _detach_listed(self, renewal: Response) -> list[Grant]:
         at = now()
-        keys = self.detachments.advance(page)
+        keys = self.detachments.advance(renewal.session)
         detached = [grant for key in keys for grant in self.members.get(key, ())]
         for grant in detached:
             grant.detach(at)
+        return detached
 
-        # A response lists only one page of the detached keys. If it counts 7 detachments but lists
-        # them only up to number 6, its deadline is withheld until a later response lists number 7.
-        # So this page can unblock an earlier renewal's deadline, as well as its own.
+    def _extend_as_far_as_safe(self, renewal: Response) -> None:
+        """Raises the deadline, but only for renewals whose detachments have all been processed.
+
+        A response lists only one page of the detached keys. If it counts 7 detachments but lists
+        them only up to number 6, its deadline is withheld until a later response lists number 7.
+        So a response can unblock an earlier renewal's deadline, as well as its own.
+        """
+        page = renewal.session
         new_deadline = self._timing.deadline(renewal.sent, page.remaining)
-        reported_count = page.detachments  # on all pages, not only this one
-        usable_deadlines = self.detachments.offer_deadline(new_deadline, total=reported_count)
+        usable_deadlines = self.detachments.offer_deadline(new_deadline, total=page.detachments)
         for deadline in usable_deadlines:
             self._extend(deadline)
-
-        # The cluster accepted this renewal, so forget any rejection of an earlier one. But the
-        # renewal is complete only if no more pages remain to be fetched.
-        self.rejected = False
-        if self.detachments.caught_up:
-            self.renewed(renewal.sent)
-        return detached
 
     def _extend(self, deadline: float) -> None:
         """Raises the deadline, which all attached leases share."""

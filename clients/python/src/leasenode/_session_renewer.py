@@ -146,14 +146,15 @@ class SessionRenewer:
         detached = session.apply(response)
         for grant in detached:
             self._standalone.add(grant)
-        if session.detachments.caught_up:
-            return
+        if not session.detachments.caught_up:
+            made_progress = session.detachments.processed > processed_before
+            self._fetch_next_page(session, began, immediately=made_progress)
 
-        # There are more pages. If this page had new detachments, fetch the next immediately.
-        # Otherwise try again after a delay, unless a newer renewal has been sent already.
-        if session.detachments.processed > processed_before:
+    def _fetch_next_page(self, session: Session, began: float, *, immediately: bool) -> None:
+        """Renews the session again, to get more of its detachments."""
+        if immediately:
             self._start_renewal(session, now())
-        elif session.is_newest_renewal(began):
+        elif session.is_newest_renewal(began):  # otherwise a newer renewal has been sent already
             session.retry_at = now() + self._timing.retry_delay
 
     # Dropping.
@@ -164,12 +165,13 @@ class SessionRenewer:
 
     def _is_obsolete(self, session: Session) -> bool:
         """Reports whether the session is of no further use."""
-        # A pin is what the client knows about a cluster. session.pin is the session's cluster.
-        cluster_lost_state = session.pin.rollback
-        if cluster_lost_state or session.pin is not self._transport.identity.pin:
+        cluster = session.pin  # what the client knows about the session's cluster
+        cluster_lost_state = cluster.rollback
+        cluster_was_replaced = cluster is not self._transport.identity.pin
+        if cluster_lost_state or cluster_was_replaced or self._transport.runtime.closed:
             return True
-        # A session has "lapsed" when it has expired by the local clock.
-        return self._transport.runtime.closed or (session.lapsed and not session.members)
+        expired_by_local_clock = session.lapsed
+        return expired_by_local_clock and not session.members
 
     def drop(self) -> None:
         """Gives up the session, which makes all its leases standalone and due for a renewal."""

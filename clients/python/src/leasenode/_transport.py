@@ -134,16 +134,19 @@ class Transport:
                 stream.verify()
                 response = Response(request.parse(data), stream.sent, self.identity.pin)
         except LeaseError as error:
-            if error.reason in UNSERVED or error.reason == "ROLLED_BACK":
-                self.endpoints.failed(url, error)
-            else:
-                self.endpoints.served(url)
-                if is_conclusive(error):  # as final as a result, such as LEASE_HELD
-                    self.discover(url)
+            self._note_error(url, error)
             return error
         self.endpoints.served(url)
         self.discover(url)
         return response
+
+    def _note_error(self, url: str, error: LeaseError) -> None:
+        if error.reason in UNSERVED or error.reason == "ROLLED_BACK":
+            self.endpoints.failed(url, error)
+            return
+        self.endpoints.served(url)
+        if is_conclusive(error):  # as final as a result, such as LEASE_HELD
+            self.discover(url)
 
     @contextlib.asynccontextmanager
     async def open(
@@ -156,16 +159,10 @@ class Transport:
         headers = await self._headers(request)
         request.maybe_sent = True
 
-        # The "pin" is the cluster to which the client is bound: its ID, and the highest log index
-        # seen from it. A response with a lower index than index_before_send proves a rollback.
-        pin = self.identity.pin
-        index_before_send = pin.index
+        pin = self.identity.pin  # the cluster to which the client is bound
+        index_before_send = pin.index  # a response with a lower log index proves a rollback
         if pin.rollback:
-            # The caller's request must not reach a rolled-back cluster. Send a harmless one
-            # instead, to learn whether an operator has restored the cluster. This attempt fails
-            # either way: with ROLLED_BACK, or with UNAVAILABLE after a restore, so that it is
-            # retried.
-            request = Request("status")
+            request = restore_check()
         if pin.id:
             headers[CLUSTER_ID] = pin.id  # any other cluster rejects the request
         # Bypass the pooled connections of an endpoint that has been failing for a while.
@@ -235,6 +232,15 @@ class Transport:
         if moved_to_restored_cluster:
             raise LeaseError("UNAVAILABLE", "a restore has replaced the cluster")
         raise error
+
+
+def restore_check() -> Request:
+    """Returns the request to send instead of the caller's, once the cluster has rolled back.
+
+    It is harmless, and shows whether an operator has restored the cluster. The attempt fails either
+    way: with ROLLED_BACK, or with UNAVAILABLE after a restore, so that it is retried.
+    """
+    return Request("status")
 
 
 def may_be_overload(status: int) -> bool:

@@ -74,14 +74,16 @@ class Wait:
         try:
             while True:
                 on_time = [poll for poll in self._polls.values() if not poll.overdue]
+                time_left = end - now()
+                can_poll_again = time_left >= MIN_POLL
+                if not can_poll_again and not on_time:
+                    return None  # overdue polls are not worth waiting for
+
                 wake_at = min((poll.overdue_at for poll in on_time), default=math.inf)
-                left = end - now()
-                if left >= MIN_POLL:  # there is time for another poll
+                if can_poll_again:
                     if now() >= self._schedule.next_at:
-                        self._start_poll(left, began)
+                        self._start_poll(time_left, began)
                     wake_at = min(wake_at, self._schedule.next_at, end)
-                elif not on_time:  # time is up, and overdue polls are not worth waiting for
-                    return None
 
                 # Sleep until a poll ends, becomes overdue, or is due to be sent.
                 response = await self._receive(until=wake_at)
@@ -89,10 +91,13 @@ class Wait:
                     return response
                 self._fail_overdue_polls()
         finally:
-            # A poll that is still open may be granted before the leader sees it cancelled.
-            if self._polls:
-                self._request.maybe_applied = True
+            self._assume_open_polls_granted()
             abandon(self._polls)
+
+    def _assume_open_polls_granted(self) -> None:
+        """Records that an open poll may be granted before the leader sees it cancelled."""
+        if self._polls:
+            self._request.maybe_applied = True
 
     def _start_poll(self, time_left: float, wait_began: float) -> None:
         """Sends a poll of at most time_left seconds if the budget allows it, and plans the next."""
@@ -103,14 +108,13 @@ class Wait:
 
         length = min(time_left, self._longest_poll, self._schedule.max_length)
         timeout = self._poll_timeout(length)
-        # hedges.delay is how long a response may normally take, judging by recent latencies.
-        overdue_delay = max(MIN_OVERDUE_DELAY, self._transport.hedges.delay)
+        normal_latency = self._transport.hedges.delay  # judging by recent responses
+        overdue_delay = max(MIN_OVERDUE_DELAY, normal_latency)
         request = poll_request(self._request, length, wait_began)
-        self._newest_url = self._transport.endpoints.order[0]  # the preferred endpoint
-        task = asyncio.create_task(self._send(self._newest_url, request, timeout))
-        self._polls[task] = Poll(
-            self._newest_url, now(), length, overdue_at=now() + length + overdue_delay
-        )
+        url = self._transport.endpoints.order[0]  # the preferred endpoint
+        self._newest_url = url
+        task = asyncio.create_task(self._send(url, request, timeout))
+        self._polls[task] = Poll(url, now(), length, overdue_at=now() + length + overdue_delay)
 
         self._schedule.on_sent(length)
         self._request.maybe_sent = True
@@ -124,17 +128,17 @@ class Wait:
         return length + min(MAX_POLL_TIMEOUT, max(MIN_POLL_TIMEOUT, approximate_ttl))
 
     async def _send(self, url: str, request: Request, timeout: float) -> Response | LeaseError:
-        connections = self._transport.connections
-        # If a poll that was sent through the current connection pool is overdue, the pool's
-        # connections may be dead. Ask for fresh connections then.
-        fresh = any(
-            poll.overdue and poll.began >= connections.replaced_at for poll in self._polls.values()
-        )
+        fresh = self._connections_may_be_dead()  # if so, the poll opens a new one
         try:
-            async with connections.long_read(timeout):
+            async with self._transport.connections.long_read(timeout):
                 return await self._transport.send(url, request, fresh=fresh)
         except TimeoutError:
             return request.unanswered(url, "no response")
+
+    def _connections_may_be_dead(self) -> bool:
+        """Reports whether a poll that was sent through the current connection pool is overdue."""
+        pool_created = self._transport.connections.replaced_at
+        return any(poll.overdue and poll.began >= pool_created for poll in self._polls.values())
 
     async def _receive(self, until: float) -> Response | None:
         """Waits for polls to end, until the given time. Returns the first grant, or None."""
@@ -143,9 +147,9 @@ class Wait:
             poll = self._polls.pop(task)
             outcome = task.result()
             served = isinstance(outcome, Response) or outcome.reason not in UNSERVED
-            # The node was only slow. Record by how much, so that later polls allow for it.
-            if poll.overdue and served:
-                self._transport.hedges.observe(now() - poll.began - poll.length)
+            if poll.overdue and served:  # the node was only slow, which later polls allow for
+                latency = now() - poll.began - poll.length
+                self._transport.hedges.observe(latency)
             if isinstance(outcome, Response):
                 return outcome
             self._on_error(poll, outcome)
@@ -158,11 +162,10 @@ class Wait:
             self._warn_of_self_wait(error)
             self._schedule.on_held(open_polls=len(self._polls))
         elif ends_wait(error):
-            if self._polls:
-                self._request.maybe_applied = True
+            self._assume_open_polls_granted()
             raise self._request.outcome(error)
-        elif not poll.overdue:  # otherwise _on_overdue has counted the failure
-            self._count_failure(poll, error)
+        elif not poll.overdue:  # otherwise _on_overdue has done this
+            self._requeue_after_backoff(poll, error)
 
     def _fail_overdue_polls(self) -> None:
         for poll in self._polls.values():
@@ -175,15 +178,15 @@ class Wait:
         error = self._request.unanswered(poll.url, "no response yet")
         self._transport.endpoints.failed(poll.url, error)
         self._note_no_grant(poll, error)
-        self._count_failure(poll, error)
+        self._requeue_after_backoff(poll, error)
 
     def _note_no_grant(self, poll: Poll, error: LeaseError) -> None:
         """Records that a poll has failed, has found the key held, or is overdue."""
         if error.reason == "OUTCOME_UNKNOWN":
             self._request.maybe_applied = True
-        self._budget.note(poll, error)
+        self._budget.record_outcome(poll, error)
 
-    def _count_failure(self, poll: Poll, error: LeaseError) -> None:
+    def _requeue_after_backoff(self, poll: Poll, error: LeaseError) -> None:
         """Plans to join the queue again after a backoff, if the wait has probably dropped out."""
         # If the newest poll went to another endpoint, that poll may still be in the queue.
         if poll.url == self._newest_url:

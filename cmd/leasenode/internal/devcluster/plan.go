@@ -120,11 +120,12 @@ func (p Plan) nodes() []node {
 			continue
 		}
 		flags := slices.Concat(flags, p.tlsFlags(n.ID))
-		// A node that was added later gets --join with the nodes before it. An initial member gets --cluster
-		// instead.
-		args := n.JoinArgs(all[:k], flags...)
-		if k < p.Nodes {
+		var args []string
+		isInitialMember := k < p.Nodes
+		if isInitialMember {
 			args = n.ServeArgs(proccluster.ClusterFlag(all[:p.Nodes]), flags...)
+		} else {
+			args = n.JoinArgs(all[:k], flags...) // it joins through the nodes before it
 		}
 		if p.TestClock {
 			args[0] = NodeCommand // instead of "serve"

@@ -42,26 +42,19 @@ func (g *guardProcess) run(signals *Signals) error {
 	jobs := startJobControl(signals)
 	defer jobs.close()
 
-	// g.relay forwards signals to the guard. It must know whether a signal was sent to lock alone, or to lock's whole
-	// process group. So it keeps an idle child in that group, the probe, and looks at whether that gets the signal too.
+	// The relay forwards signals to the guard. Its probe shows whether they were sent to lock's whole process group.
 	g.relay.probe.start()
 	defer g.relay.probe.stop()
 
-	var overdue <-chan time.Time // fires if the guard takes too long to end a fenced command
+	var guardOverdue <-chan time.Time // fires if the guard takes too long to end a fenced command
 	fenced := g.lease.Context().Done()
 	for {
 		// The relay holds each signal back briefly, so that it has time to reach the probe. Send those that are due.
 		nextFlush := g.relay.flush(g.clock.Monotonic(), jobs.terminal, g.toGuard)
 		select {
 		case <-time.After(nextFlush):
-		case m, ok := <-g.messages:
-			if err := g.checkInterrupt(signals); err != nil {
-				return err
-			}
-			if !ok { // the guard has died, so lock has to kill the command
-				return g.takeOver()
-			}
-			done, err := g.handle(m)
+		case m, guardIsAlive := <-g.messages:
+			done, err := g.receive(m, guardIsAlive, signals)
 			if done {
 				return err
 			}
@@ -69,9 +62,7 @@ func (g *guardProcess) run(signals *Signals) error {
 			// As process 1 of a container, lock inherits unrelated processes, and must reap those that exit.
 			reapStrays(g.cmd.Process.Pid)
 		case received := <-jobs.signals: // from the terminal, such as Ctrl-Z
-			// The signal may be a SIGTTOU that lock has raised itself, by printing from the background. That write is
-			// retried, and raises the signal again for as long as lock catches it. So ignore SIGTTOU for now.
-			jobs.pause()
+			jobs.pause() // in case lock has raised the signal itself, by printing from the background
 			g.forward(signalNumber(received))
 		case received := <-signals.received: // any other signal, such as SIGTERM
 			sig := signalNumber(received)
@@ -82,11 +73,22 @@ func (g *guardProcess) run(signals *Signals) error {
 		case <-fenced:
 			fenced = nil // disables this case
 			timeLeft := g.sendFence()
-			overdue = time.After(timeLeft)
-		case <-overdue:
+			guardOverdue = time.After(timeLeft)
+		case <-guardOverdue:
 			g.killOverdue()
 		}
 	}
+}
+
+// receive handles a message from the guard, or the guard's death. If done is true, the run ends with err.
+func (g *guardProcess) receive(m message, guardIsAlive bool, signals *Signals) (done bool, err error) {
+	if err := g.checkInterrupt(signals); err != nil {
+		return true, err
+	}
+	if !guardIsAlive { // so lock has to kill the command
+		return true, g.takeOver()
+	}
+	return g.handle(m)
 }
 
 // checkInterrupt fails if the user has asked lock to stop before the command has started. Call it before responding to

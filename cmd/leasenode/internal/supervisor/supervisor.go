@@ -73,11 +73,7 @@ func (s *supervisor) run() {
 	// started the command, so that thread must last as long as the guard.
 	runtime.LockOSThread()
 
-	// Signals must not kill or suspend the guard, which learns of them from lock. It catches and discards them. If
-	// it ignored them instead, the command would inherit that.
-	discarded := make(chan os.Signal, 1)
-	catchSignals(discarded)
-	signal.Notify(discarded, syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU)
+	discardSignals()
 	s.signals = signalForwarder{tree: &s.tree, toLock: s.toLock, terminal: openTerminal(os.Getppid())}
 	adoptOrphans() // processes that the command leaves behind become children of the guard
 
@@ -105,6 +101,14 @@ func (s *supervisor) run() {
 		delay := s.act()
 		timer.Reset(delay)
 	}
+}
+
+// discardSignals keeps signals from killing or suspending the guard, which learns of them from lock. It catches them
+// instead of ignoring them, because the command would inherit an ignored signal.
+func discardSignals() {
+	discarded := make(chan os.Signal, 1)
+	catchSignals(discarded)
+	signal.Notify(discarded, syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU)
 }
 
 // handleMessage handles a message from lock.
@@ -171,7 +175,7 @@ func (s *supervisor) handleOrphans(now time.Duration) {
 		s.end()
 		return
 	}
-	remaining := s.withoutProbe(orphans(s.tree.group))
+	remaining := s.withoutHelper(orphans(s.tree.group))
 	if len(remaining) == 0 {
 		s.signals.probe.stop() // the guard cannot end while it has any child, even its own helper
 	}
@@ -183,9 +187,9 @@ func (s *supervisor) handleOrphans(now time.Duration) {
 	}
 }
 
-// withoutProbe removes the "probe" from pids. The probe is the guard's own helper, an idle child with which it observes
-// signals (see relay.go). It does not belong to the command.
-func (s *supervisor) withoutProbe(pids []int) []int {
+// withoutHelper removes the guard's own helper from pids: the "probe", an idle child with which it observes signals
+// (see relay.go). It does not belong to the command.
+func (s *supervisor) withoutHelper(pids []int) []int {
 	return slices.DeleteFunc(pids, s.signals.probe.is)
 }
 
@@ -224,10 +228,9 @@ func (s *supervisor) reportKill() {
 		s.report(msgFenced)
 		s.report(msgKilled)
 	case s.hasOrphans():
-		// Orphans that were told to stop are still shutting down, so killing them interrupts work. If fence() has run,
-		// it has already reported any interruption.
-		alreadyFenced := s.lastStop != doNothing
-		if !alreadyFenced && s.tree.wasToldToStop() {
+		interruptsShutdown := s.tree.wasToldToStop() // the orphans are still shutting down, which counts as work
+		fenceHasReported := s.lastStop == doFence
+		if interruptsShutdown && !fenceHasReported {
 			s.report(msgFenced)
 		}
 		s.report(msgOrphansKilled)
@@ -238,7 +241,7 @@ func (s *supervisor) report(kind messageKind) { message{kind: kind}.send(s.toLoc
 
 // hasOrphans reports whether a command that has exited has left any process behind.
 func (s *supervisor) hasOrphans() bool {
-	return !isGroupGone(s.tree.group) || len(s.withoutProbe(children())) > 0
+	return !isGroupGone(s.tree.group) || len(s.withoutHelper(children())) > 0
 }
 
 // end reports the result to lock, and ends the event loop.
@@ -252,7 +255,8 @@ func (s *supervisor) end() {
 func (s *supervisor) start() {
 	err := s.tree.start(s.args, s.env)
 	if err != nil {
-		message{kind: msgFailed, number: int64(notExecutable(s.args[0], err).Code), text: err.Error()}.send(s.toLock)
+		exitCode := notExecutable(s.args[0], err).Code
+		message{kind: msgFailed, number: int64(exitCode), text: err.Error()}.send(s.toLock)
 		s.ended = true
 		return
 	}

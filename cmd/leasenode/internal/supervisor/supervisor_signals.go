@@ -25,24 +25,24 @@ type signalForwarder struct {
 	tree   *processTree // the command and its descendants
 	toLock *os.File     // carries messages to lock
 
-	terminal      terminal
-	wantsTerminal bool           // the command gets the foreground as soon as lock has it
-	reportedStop  syscall.Signal // the last signal reported as suspending the command; repeats are not reported
-	killedByCtrlC bool           // Ctrl-C has killed the command without reaching the group of lock
+	terminal               terminal
+	commandWantsForeground bool           // it gets the foreground as soon as lock has it
+	reportedStop           syscall.Signal // the last stop of the command that the user was told of
+	killedByCtrlC          bool           // Ctrl-C has killed the command without reaching lock's group
 
 	// probe is an idle child process outside lock's group. If the probe gets a signal, the sender has signaled every
 	// process, as systemd does.
 	probe          probe
 	lockGotSIGINT  bool // at any time since the start
-	suspendPending bool // lock has received SIGTSTP, and the command has not stopped yet
+	lockGotSIGTSTP bool // until the command has stopped in response
 }
 
 // begin must follow the start of the command.
 func (s *signalForwarder) begin() {
-	s.wantsTerminal = isInteractive()
+	s.commandWantsForeground = isInteractive()
 	s.offerTerminal()
-	// A signal that reaches the probe is not forwarded, because the command is assumed to have it too. That holds
-	// only if the probe starts after the command.
+	// The probe must start after the command. Otherwise it could get a signal that the command has missed, and that
+	// signal would not be forwarded.
 	s.probe.start()
 }
 
@@ -67,23 +67,25 @@ func (s *signalForwarder) end() {
 // does not get it twice.
 func (s *signalForwarder) forward(m message, now time.Duration) {
 	sig := syscall.Signal(m.number)
-	reachedProbe := s.probe.take(sig, now)
-
-	var sentTo scope
-	switch {
-	case m.kind == msgSignal:
-		sentTo = scopeProcess // lock alone, as with "kill PID"
-	case reachedProbe:
-		sentTo = scopeAll // every process, including the command
-	default:
-		sentTo = scopeGroup // lock's process group, as from a terminal
-	}
-
+	sentTo := s.takeScope(m, now)
 	s.record(sig, sentTo)
 	if sig == syscall.SIGCONT {
 		s.resume(sentTo)
 	} else {
 		s.deliver(sig, sentTo)
+	}
+}
+
+// takeScope returns to whom the signal in m was sent. The probe then forgets the signal.
+func (s *signalForwarder) takeScope(m message, now time.Duration) scope {
+	reachedProbe := s.probe.take(syscall.Signal(m.number), now)
+	switch {
+	case m.kind == msgSignal:
+		return scopeProcess // lock alone, as with "kill PID"
+	case reachedProbe:
+		return scopeAll // every process, including the command
+	default:
+		return scopeGroup // lock's process group, as from a terminal
 	}
 }
 
@@ -93,7 +95,7 @@ func (s *signalForwarder) record(sig syscall.Signal, sentTo scope) {
 	case syscall.SIGINT:
 		s.lockGotSIGINT = true
 	case syscall.SIGTSTP:
-		s.suspendPending = true
+		s.lockGotSIGTSTP = true
 	}
 	if isStopRequest(sig) {
 		s.tree.noteStopRequest(sig, sentTo)
@@ -103,8 +105,8 @@ func (s *signalForwarder) record(sig syscall.Signal, sentTo scope) {
 // resume continues the command, because the shell has continued lock. If the shell has also given lock the foreground,
 // as "fg" does, an interactive command takes it over.
 func (s *signalForwarder) resume(sentTo scope) {
-	s.wantsTerminal = isInteractive()
-	if s.isTerminalDue() {
+	s.commandWantsForeground = isInteractive()
+	if s.shouldPassForeground() {
 		s.continueInForeground()
 	} else if sentTo != scopeAll {
 		s.tree.signalGroup(syscall.SIGCONT)
@@ -133,6 +135,7 @@ func (s *signalForwarder) deliverToGroup(sig syscall.Signal) {
 	s.tree.signalGroup(sig)
 }
 
+// isTerminalAccess reports whether sig stops a process for using the terminal from the background.
 func isTerminalAccess(sig syscall.Signal) bool {
 	return sig == syscall.SIGTTIN || sig == syscall.SIGTTOU
 }
@@ -146,19 +149,17 @@ func (s *signalForwarder) handleDeath(sig syscall.Signal) {
 	}
 }
 
-// handleStop handles a command that sig has stopped. After Ctrl-Z, lock must stop too, because the shell
-// watches only lock, and would otherwise not show its prompt.
+// handleStop handles a command that sig has stopped.
 func (s *signalForwarder) handleStop(sig syscall.Signal) {
 	inForeground := s.commandIsInForeground()
 	switch {
-	case sig == syscall.SIGTSTP && s.suspendPending:
+	case sig == syscall.SIGTSTP && s.lockGotSIGTSTP:
 		// Lock has caught the signal and forwarded it. Now that the command has stopped, lock alone has to follow.
-		s.suspendPending = false
-		lockPID := os.Getppid()
-		message{kind: msgSuspend, number: int64(lockPID)}.send(s.toLock)
+		s.lockGotSIGTSTP = false
+		s.suspendLock(os.Getppid())
 	case sig == syscall.SIGTSTP && inForeground:
 		// Ctrl-Z has reached only the command. Lock's whole process group has to stop.
-		message{kind: msgSuspend, number: ownGroup}.send(s.toLock)
+		s.suspendLock(ownGroup)
 	case sig != syscall.SIGSTOP && inForeground:
 		// SIGTTIN or SIGTTOU: the command used the terminal just before it got the foreground. Now it may.
 		s.tree.signalGroup(syscall.SIGCONT)
@@ -167,11 +168,17 @@ func (s *signalForwarder) handleStop(sig syscall.Signal) {
 	}
 }
 
+// suspendLock tells lock to stop along with the command. The shell watches only lock, and would otherwise not show its
+// prompt. target is lock's process ID, or [ownGroup] for its whole process group.
+func (s *signalForwarder) suspendLock(target int) {
+	message{kind: msgSuspend, number: int64(target)}.send(s.toLock)
+}
+
 // continueOrReport continues a stopped command if it only needs the terminal, and can have it. Otherwise it notifies
 // the user.
 func (s *signalForwarder) continueOrReport(sig syscall.Signal) {
-	s.wantsTerminal = isTerminalAccess(sig)
-	if s.isTerminalDue() {
+	s.commandWantsForeground = isTerminalAccess(sig)
+	if s.shouldPassForeground() {
 		s.continueInForeground()
 	} else if sig != s.reportedStop {
 		s.reportedStop = sig
@@ -181,20 +188,24 @@ func (s *signalForwarder) continueOrReport(sig syscall.Signal) {
 
 // offerTerminal moves the foreground from lock to the command, if the command is waiting for it.
 func (s *signalForwarder) offerTerminal() {
-	if s.isTerminalDue() {
+	if s.shouldPassForeground() {
 		s.continueInForeground()
 	}
 }
 
-// isTerminalDue reports whether the command wants the foreground, and lock has it to give.
-func (s *signalForwarder) isTerminalDue() bool {
-	return s.wantsTerminal && s.tree.hasGroup() && s.terminal.foreground() == s.terminal.lockGroup
+// shouldPassForeground reports whether the command wants the foreground, and lock has it to give.
+func (s *signalForwarder) shouldPassForeground() bool {
+	return s.commandWantsForeground && s.tree.hasGroup() && s.lockIsInForeground()
 }
 
 // continueInForeground gives the command the foreground, and continues it if it is stopped.
 func (s *signalForwarder) continueInForeground() {
-	s.wantsTerminal = false
+	s.commandWantsForeground = false
 	s.terminal.give(s.tree.group)
+}
+
+func (s *signalForwarder) lockIsInForeground() bool {
+	return s.terminal.foreground() == s.terminal.lockGroup
 }
 
 func (s *signalForwarder) commandIsInForeground() bool {

@@ -153,8 +153,7 @@ func (l *Log) Append(payload []byte) (PayloadPosition, error) {
 		return PayloadPosition{}, l.fail(fmt.Errorf("record of %d bytes exceeds the limit of %d",
 			len(payload), maxRecordBytes))
 	}
-	// Switch to the next segment if the record does not fit in the current one.
-	if err := l.rotate(blocksFor(len(payload))); err != nil {
+	if err := l.rotateIfFull(blocksFor(len(payload))); err != nil {
 		return PayloadPosition{}, l.fail(err)
 	}
 

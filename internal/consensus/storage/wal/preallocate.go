@@ -16,8 +16,8 @@ import (
 //   - markerLoop updates the "marker", a small file that names the newest durable record. With it, the next start can
 //     tell whether the end of the log was lost.
 
-// rotate switches to the next segment if the current one has no space for a record of recordBlocks blocks.
-func (l *Log) rotate(recordBlocks uint32) error {
+// rotateIfFull switches to the next segment if the current one has no space for a record of recordBlocks blocks.
+func (l *Log) rotateIfFull(recordBlocks uint32) error {
 	if recordBlocks <= l.segments.current().blocks-l.nextBlock {
 		return nil
 	}
@@ -50,7 +50,7 @@ func (l *Log) TruncateBefore(before uint32) {
 }
 
 // prepareLoop preallocates the next segment and deletes old ones. If preallocating fails,
-// rotate or Preallocate tries again.
+// rotateIfFull or Preallocate tries again.
 func (l *Log) prepareLoop() {
 	for {
 		select {

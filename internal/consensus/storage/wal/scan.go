@@ -65,7 +65,7 @@ func (s *scan) readSegment(index int, c *content) error {
 			at = record.end()
 			continue
 		}
-		if at.block >= c.used { // only zeros remain
+		if at.block >= c.usedBlocks { // only zeros remain
 			return nil
 		}
 		if torn := s.tornRecordAt(c, at); torn != nil {

@@ -70,14 +70,14 @@ func (c *Copy) open() (err error) {
 	if _, err := c.reader.Exec("PRAGMA journal_mode = WAL"); err != nil {
 		return err
 	}
-	// Begin to read before beginWAL commits. The reader then keeps that commit in the WAL, so the application's first
-	// commit is appended to it, and does not restart the WAL.
+	// Begin to read before the first commit. The reader then keeps that commit in the WAL, so the application's commits
+	// are appended to it, and do not restart the WAL.
 	if _, err := c.reader.Exec(beginRead); err != nil {
 		return err
 	}
 	writer := connect(c.Path())
 	defer writer.Close()
-	if err := beginWAL(writer); err != nil {
+	if err := makeFirstCommit(writer); err != nil {
 		return err
 	}
 
@@ -96,12 +96,13 @@ func (c *Copy) open() (err error) {
 	return err
 }
 
-// beginWAL makes the first commit of a new or restarted WAL, so that the application does not. Such a commit writes new
-// headers. If the application made it during [Copy.Close], it would undo the erasure of the headers by which Close
-// locks the application out.
+// makeFirstCommit commits to a new or restarted WAL, so that the application's commit is not the first.
+//
+// The first commit writes new headers. [Copy.Close] locks the application out by erasing the headers, so a first commit
+// by the application at that moment would undo the lockout.
 //
 // The commit sets user_version to the value that it already has. It also shrinks a WAL file of over 16 MiB.
-func beginWAL(db *sql.DB) error {
+func makeFirstCommit(db *sql.DB) error {
 	if _, err := db.Exec("PRAGMA journal_size_limit = 16777216; BEGIN IMMEDIATE"); err != nil {
 		return err
 	}
@@ -162,13 +163,12 @@ func (c *Copy) Checkpoint(ctx context.Context) error {
 		return err
 	}
 
-	// Release the lock, and restart the WAL with beginWAL. If the application takes the lock in between, its commit
-	// restarts the WAL instead. That loses nothing, because all is captured. But Close cannot make that one transaction
-	// fail.
+	// Release the lock, and restart the WAL by committing. If the application takes the lock in between, its commit is
+	// the first instead. That loses nothing, because all is captured. But Close cannot make that one transaction fail.
 	if _, err := writer.Exec("ROLLBACK"); err != nil {
 		return err
 	}
-	return unlessBusy(beginWAL(writer))
+	return unlessBusy(makeFirstCommit(writer))
 }
 
 // advanceReader ends the read transaction that protects the WAL, checkpoints, and begins a new one. The caller

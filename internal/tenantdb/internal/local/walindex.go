@@ -27,7 +27,8 @@ const (
 	checksumOffset          = 40  // the checksum of the header itself
 	backfillAttemptedOffset = 128 // how many frames a checkpoint has tried to copy to the database
 	// The index consists of blocks. The second half of each is a hash table, by which SQLite finds a page's frames.
-	blockBytes = 32 << 10
+	blockBytes     = 32 << 10
+	hashTableBytes = blockBytes / 2
 )
 
 // State identifies a version of the database. It changes with every commit, before any connection can see that
@@ -71,17 +72,20 @@ func (s State) endsLike(other State) bool {
 	return bytes.Equal(s[framesOffset:checksumOffset], other[framesOffset:checksumOffset])
 }
 
+// isSettled reports whether the two copies of the header are present and equal.
+func (s State) isSettled() bool {
+	return s != (State{}) && bytes.Equal(s[:headerBytes/2], s[headerBytes/2:])
+}
+
 // settledState returns a state that no commit is in the middle of writing.
 func (c *Copy) settledState(ctx context.Context) (State, error) {
 	for ctx.Err() == nil {
 		s, err := c.State()
-		settled := s != (State{}) && bytes.Equal(s[:headerBytes/2], s[headerBytes/2:])
-		if err != nil || settled {
+		if err != nil || s.isSettled() {
 			return s, err
 		}
 
-		// The two copies of the header differ, or are empty. Begin a read, for which SQLite waits for the
-		// writer or, if that has crashed, repairs the index.
+		// Begin a read, for which SQLite waits for the writer or, if that has crashed, repairs the index.
 		db := connect(c.Path())
 		_, err = db.Exec(beginRead)
 		_ = db.Close()
@@ -106,10 +110,7 @@ func (c *Copy) hasBegunCheckpoint() bool {
 // The caller must call closeFiles, even after an error. The files stay open until then, because closing a file drops
 // this process's locks on it.
 //
-// Limitation: a transaction in progress escapes if its next frame begins a block of the index, because SQLite then
-// clears that block. That is one frame in 4,096, and the first frame after a restart of the WAL (see
-// [Copy.Checkpoint]). Its commit repairs the index, so open connections can go on writing. Those writes are never
-// stored, and no response acknowledges them.
+// In rare cases, open connections can go on writing; see [fillHashTables].
 func invalidate(dir Dir) (closeFiles func(), err error) {
 	var files []*os.File
 	closeFiles = func() {
@@ -146,27 +147,36 @@ func invalidate(dir Dir) (closeFiles func(), err error) {
 	return closeFiles, errors.Join(failures...)
 }
 
-// invalidateIndex fills the hash tables, and erases the header. A transaction in progress does not read the header
-// again, but it fails when it finds no free slot for its frames.
-//
-// The erasure begins after the number of frames, which must stay. A rollback visits every frame above that number, and
-// assumes that its block of the index is mapped. With a lower number, SQLite would crash on an unmapped block.
+// invalidateIndex makes both a transaction in progress and all later transactions fail.
 func invalidateIndex(index *os.File) error {
 	fillErr := fillHashTables(index)
-	_, eraseErr := index.WriteAt(make([]byte, headerBytes-pagesOffset), pagesOffset)
+	eraseErr := eraseIndexHeader(index)
 	return errors.Join(fillErr, eraseErr)
 }
 
-// fillHashTables marks every slot of the index's hash tables as used. A slot has 16 bits, and is free if it is
-// 0.
+// eraseIndexHeader makes later transactions fail. It spares the beginning of the header, with the number of frames. A
+// rollback visits every frame above that number, and assumes that the frame's block of the index is mapped. With a
+// lower number, SQLite would crash on an unmapped block.
+func eraseIndexHeader(index *os.File) error {
+	_, err := index.WriteAt(make([]byte, headerBytes-pagesOffset), pagesOffset)
+	return err
+}
+
+// fillHashTables makes a transaction in progress fail, although it does not read the header again. It marks every slot
+// of the index's hash tables as used, so that the transaction finds none for its frames.
+//
+// Limitation: the transaction escapes if its next frame begins a block of the index, because SQLite then clears that
+// block. That is one frame in 4,096, and the first frame after a restart of the WAL (see [Copy.Checkpoint]). Its commit
+// repairs the index, so open connections can go on writing. Those writes are never stored, and no response acknowledges
+// them.
 func fillHashTables(index *os.File) error {
 	info, err := index.Stat()
 	if err != nil {
 		return err
 	}
-	slot := binary.NativeEndian.AppendUint16(nil, 1)
-	table := bytes.Repeat(slot, blockBytes/2/len(slot))
-	for offset := int64(blockBytes / 2); offset < info.Size(); offset += blockBytes {
+	usedSlot := binary.NativeEndian.AppendUint16(nil, 1) // a free slot is 0
+	table := bytes.Repeat(usedSlot, hashTableBytes/len(usedSlot))
+	for offset := int64(blockBytes - hashTableBytes); offset < info.Size(); offset += blockBytes {
 		if _, err := index.WriteAt(table, offset); err != nil {
 			return err
 		}

@@ -57,6 +57,13 @@ export function epochsOf(entries) {
   return [...epochs.values()].reverse();
 }
 
+/** Returns the status of an item of epochsOf(). */
+function statusOfEpoch({ end }, { isCurrent, isOver, isStale }) {
+  if (isCurrent && end !== endings.evict) return isStale ? 'last known' : 'current';
+  if (isOver && end === '') return 'expired'; // no operation has ended it
+  return end;
+}
+
 /** Whether the key has a lease that has not ended. row is undefined for an unknown key. */
 const isHeld = (row) => row !== undefined && row.endedAt === undefined;
 
@@ -269,12 +276,7 @@ export class Details {
       const isCurrent = isHeld(row) && e.epoch === row.epoch;
       const isOver = i > 0 || !isHeld(row); // the newest epoch comes first
 
-      let status = e.end;
-      if (isCurrent && e.end !== 'evicted') {
-        status = this.#leases.clock.isStale ? 'last known' : 'current';
-      } else if (isOver && e.end === '') {
-        status = 'expired'; // no operation has ended it
-      }
+      let status = statusOfEpoch(e, { isCurrent, isOver, isStale: this.#leases.clock.isStale });
       if (e.by) status += ` by ${e.by}`;
       if (e.isForgotten) status += ', state erased';
 

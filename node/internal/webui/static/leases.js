@@ -31,8 +31,8 @@ export class Leases {
   clock = new ClusterClock();
   /** Whether the first listing is complete. */
   isListed = false;
-  /** False in large mode, where a lease counts as held until an event ends it. */
-  hasRenewals = true;
+  /** In large mode, renewals are not seen, so a lease counts as held until an event ends it. */
+  isLargeMode = false;
   /** Whether the watch works, or why not. */
   watchState = WORKING;
   /** How far the watch has got in the cluster's log. */
@@ -41,7 +41,7 @@ export class Leases {
   sessions;
   #rows = new LeaseRows();
   #newRows = null; // collects a new listing, which replaces #rows when it is complete
-  #pages = null; // the PagedListing in progress
+  #pagedListing = null; // in progress, in large mode
   #prefix;
   #key;
   #watch;
@@ -89,15 +89,15 @@ export class Leases {
    */
   #switchToLargeMode() {
     this.close();
-    this.hasRenewals = false;
+    this.isLargeMode = true;
     this.#newRows = new LeaseRows();
-    let hasBegun = false;
+    let isFirstMessage = true;
     this.#watch = new Watch(
       { prefix: this.#prefix },
       {
         onMessage: (message, isCurrent) => {
-          if (!hasBegun) this.#readPages();
-          hasBegun = true;
+          if (isFirstMessage) this.#readPages();
+          isFirstMessage = false;
           this.#applyMessage(message, isCurrent);
         },
         onInterrupted: (state) => {
@@ -110,8 +110,8 @@ export class Leases {
   }
 
   #readPages() {
-    this.#pages = new PagedListing(this.#newRows);
-    this.#pages.read(
+    this.#pagedListing = new PagedListing(this.#newRows);
+    this.#pagedListing.read(
       { prefix: this.#prefix, held_only: !this.withFree },
       {
         onError: (error) => this.#interrupt(failedWith(error)),
@@ -124,8 +124,8 @@ export class Leases {
   }
 
   #stopReadingPages() {
-    this.#pages?.cancel();
-    this.#pages = null;
+    this.#pagedListing?.cancel();
+    this.#pagedListing = null;
   }
 
   #interrupt(state) {
@@ -145,7 +145,7 @@ export class Leases {
       this.watchState = WORKING;
     }
     if (message.events.length > 0) this.#handlers.onEvents(message.events);
-    if (this.hasRenewals && this.#latestRows.size > LARGE_MODE_LEASES) this.#switchToLargeMode();
+    if (!this.isLargeMode && this.#latestRows.size > LARGE_MODE_LEASES) this.#switchToLargeMode();
     this.#handlers.onChange();
   }
 
@@ -160,7 +160,7 @@ export class Leases {
     const rows = this.#latestRows;
     for (const record of message.records) rows.putListed(record);
     for (const event of message.events) {
-      this.#pages?.skip(event.record.key); // a page may be older than this event
+      this.#pagedListing?.skip(event.record.key); // a page may be older than this event
       event.before = rows.get(event.record.key)?.owner;
       rows.applyEvent(event);
     }
@@ -197,23 +197,23 @@ export class Leases {
    */
   sessionOf(row) {
     const isAttached = row.session !== NO_SESSION && row.endedAt === undefined;
-    return isAttached && this.hasRenewals ? this.sessions.get(row.session) : undefined;
+    return isAttached && !this.isLargeMode ? this.sessions.get(row.session) : undefined;
   }
 
   /** The time left on a lease in milliseconds; null if unknown. */
   left(row) {
     if (row.endedAt !== undefined) return 0;
-    if (!this.hasRenewals && !row.evicted) return null; // it may have been renewed unseen
+    if (this.isLargeMode && !row.evicted) return null; // it may have been renewed unseen
     if (this.clock.age === Infinity) return null; // the clock arrives with the end of the listing
 
-    // A session extends its leases without events, so the later of the two expiries counts. If the
-    // latest poll of the sessions lacks the row's session, that session has expired, unless it is
-    // newer than the poll.
+    // If the latest poll of the sessions lacks the row's session, that session has either expired,
+    // or is newer than the poll.
     const session = this.sessionOf(row);
     const isSessionMissing = row.session !== NO_SESSION && session === undefined;
     const mayBeNewSession = this.sessions.polledAt < row.seenAt;
     if (isSessionMissing && mayBeNewSession) return null;
 
+    // A session extends its leases without events, so the later of the two expiries counts.
     const until = Math.max(row.until, session?.until ?? 0);
     return Math.max(until - this.clock.now(), 0);
   }

@@ -217,7 +217,7 @@ export class LeasesView {
       : `loading, ${counted(rows.length, 'lease')} so far`;
     if (leases.isFull) {
       text += `, the first ${count(MAX_LEASES)} only: filter by prefix`;
-    } else if (!leases.hasRenewals) {
+    } else if (leases.isLargeMode) {
       text += '; filter by prefix to see the time left';
     }
     setText(this.#status, text);
