@@ -32,6 +32,13 @@ import (
 // and position(n) is the place in the stream after entry n. A watch with Sync first lists the current records,
 // in pages. The hook afterList lets a test change the state between two pages.
 
+// Times on the cluster clock.
+var (
+	initialClock    = at(1_000_000)     // of a new fake node; it stands still unless a test moves it
+	grantExpiry     = at(1_000_000_000) // of each lease from grantChange
+	pastGrantExpiry = at(2_000_000_000)
+)
+
 type watchStream = grpc.ServerStreamingClient[leasepb.WatchResponse]
 
 // eventLogState exposes a fake node's records to its event log.
@@ -94,14 +101,14 @@ func (f *fakeNode) applyEntry(changes ...eventlog.RecordChange) uint64 {
 	return f.applied
 }
 
-// grantChange returns a grant of key at epoch 1. It lasts until at(1_000_000_000), so it expires only if a test
-// moves the clock.
+// grantChange returns a grant of key at epoch 1. It lasts until grantExpiry, so it expires only if a test moves the
+// clock.
 func grantChange(key string, attributes map[string]string) eventlog.RecordChange {
 	return eventlog.RecordChange{Op: lease.OpAcquire, After: &lease.Record{
 		Key:        key,
 		Owner:      "o",
 		Epoch:      1,
-		LeaseUntil: at(1_000_000_000),
+		LeaseUntil: grantExpiry,
 		Attributes: attributes,
 	}}
 }
@@ -157,7 +164,7 @@ func testWatchSendsPositionAtStartAndWhenIdle(t *testing.T) {
 	// A new watch starts at the current position, without the earlier event.
 	n.applyEntry(grantChange("before", nil))
 	stream := n.watch(t, &leasepb.WatchRequest{})
-	if u := recvUpdate(t, stream); u.Position != position(1) || len(u.Events) > 0 || u.Now != at(1_000_000) {
+	if u := recvUpdate(t, stream); u.Position != position(1) || len(u.Events) > 0 || u.Now != initialClock {
 		t.Errorf("first update = %+v, want position 1 at time 1000000 without events", u)
 	}
 
@@ -201,23 +208,28 @@ func TestWatchSplitsLargeEntryWithOnePosition(t *testing.T) {
 		changes[i] = grantChange(fmt.Sprintf("%05d", i), nil)
 	}
 	n.applyEntry(changes...)
+
+	// Read up to the first message with a new position. A periodic update from before the entry may come first.
 	var events []lease.Event
-	for messages := 1; ; messages++ {
-		u := recvUpdate(t, stream)
+	var u lease.WatchUpdate
+	messages := 0
+	for {
+		u = recvUpdate(t, stream)
+		messages++
 		events = append(events, u.Events...)
 		if len(u.Events) > 0 {
 			require.Equal(t, u.Events[0].At, u.Now, "clock of a part of the entry")
 		}
-		isEarlierPart := u.Position == (lease.Position{})
+		hasPosition := u.Position != (lease.Position{})
 		isFromBeforeEntry := u.Position == position(0) && len(u.Events) == 0
-		if isEarlierPart || isFromBeforeEntry {
-			continue
+		if hasPosition && !isFromBeforeEntry {
+			break
 		}
-		if u.Position != position(1) || messages < 3 || len(events) != len(changes) {
-			t.Errorf("%d messages with %d events up to %v, want at least 3 with all events up to position 1",
-				messages, len(events), u.Position)
-		}
-		break
+	}
+
+	if u.Position != position(1) || messages < 3 || len(events) != len(changes) {
+		t.Errorf("%d messages with %d events up to %v, want at least 3 with all events up to position 1",
+			messages, len(events), u.Position)
 	}
 	for i, e := range events {
 		if e.Record.Key != changes[i].After.Key {
@@ -248,15 +260,19 @@ func TestWatchCancelsSlowClient(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := startWatched(t, c.limits, c.opts)
+
+			// Open the watches. Their clients run in this process, so fixed flow-control windows keep their buffers
+			// from distorting the heap measurement.
+			addr := strings.TrimPrefix(n.public.Target(), "passthrough:///")
+			conn := connect(t, addr, grpc.WithInitialWindowSize(64<<10), grpc.WithInitialConnWindowSize(64<<10))
+			n.leases = leasepb.NewLeaseServiceClient(conn)
 			var streams []watchStream
-			// The clients run in this process. Fixed windows keep their buffers from distorting the heap
-			// measurement.
-			n.leases = leasepb.NewLeaseServiceClient(connect(t, strings.TrimPrefix(n.public.Target(), "passthrough:///"),
-				grpc.WithInitialWindowSize(64<<10), grpc.WithInitialConnWindowSize(64<<10)))
 			for range 20 {
 				streams = append(streams, n.watch(t, &leasepb.WatchRequest{}))
 				recvUpdate(t, streams[len(streams)-1])
 			}
+
+			// Add events of 4 kB each, which nobody reads.
 			before := liveHeap()
 			for i := range c.entries {
 				n.applyEntry(grantChange(fmt.Sprint(i%100), large))
@@ -267,20 +283,23 @@ func TestWatchCancelsSlowClient(t *testing.T) {
 					return gauge(t, n, "leasenode_slow_watchers_total") == 20
 				})
 			}
+
+			// The node's memory stays bounded. Its event log and its limit on unread messages, the send budget, take
+			// about 90 MB, plus the clients. A queue per watcher would take 20 times the size of the events.
 			grown := int64(liveHeap()) - int64(before)
 			t.Logf("after %d MB of events that 20 watchers have not read, the heap has %d MB more",
 				c.entries*4/1000, grown>>20)
-			// The event log and the send budget take about 90 MB, plus the clients. A queue per watcher would take
-			// 20 times the size of the events.
 			if grown > 200<<20 {
 				t.Error("the heap grew by more than the event log and the send budget")
 			}
+
+			// Each watch ends with an error whose Last is the last position that the client has received.
 			for _, stream := range streams {
 				last, err := drain(stream)
 				var slow *lease.WatchTooSlowError
 				require.ErrorAs(t, err, &slow)
 				require.Equal(t, "c-1", slow.Last.ClusterID)
-				// A message that timed out may still have been delivered.
+				// A message that timed out may still have been delivered, so the positions can differ in that case.
 				if c.opts.SendTimeout == 0 && last.Index > 0 {
 					require.Equal(t, last, slow.Last)
 				}
@@ -313,13 +332,17 @@ func gauge(t *testing.T, n *testNode, name string) float64 {
 	return 0
 }
 
-// changesAfterPage returns the changes that follow a page of a listing of "k/". Pages count from 1. Three keys get
-// the epoch page+1, and two are added, of which one has another prefix. The first page also retires a key.
+// changesAfterPage returns the changes that follow a page of a listing of "k/". Pages count from 1.
+//
+//	k/0000, k/1500, k/2499  get the epoch page+1; they are at the start, middle and end of the listing
+//	k/0000/PAGE             is added, in the part that has been listed already
+//	z/PAGE                  is added, outside the prefix
+//	k/0001                  is retired, only after the first page
 func changesAfterPage(page int) []eventlog.RecordChange {
 	var changes []eventlog.RecordChange
 	for _, key := range []string{"k/0000", "k/1500", "k/2499"} {
 		regrant := grantChange(key, nil)
-		regrant.Before = new(*regrant.After)
+		regrant.Before = new(*regrant.After) // a copy, which keeps epoch 1
 		regrant.After.Epoch = uint64(page + 1)
 		changes = append(changes, regrant)
 	}
@@ -359,7 +382,7 @@ func TestWatchListingIsConsistent(t *testing.T) {
 		for _, r := range u.Records {
 			records[r.Key] = r
 		}
-		require.Equal(t, at(1_000_000), u.Now, "clock of a part of the listing")
+		require.Equal(t, initialClock, u.Now, "clock of a part of the listing")
 		if len(u.Events) > 0 || (!u.Synced && u.Position != (lease.Position{})) {
 			t.Fatalf("update within the listing: %+v, want no events, and no position until synced", u)
 		}
@@ -367,20 +390,25 @@ func TestWatchListingIsConsistent(t *testing.T) {
 	if pages < 3 || u.Position.Index <= 1 {
 		t.Fatalf("listed %d pages up to %v, want at least 3 and a position above 1", pages, u.Position)
 	}
-	// Entry 1 created the keys, and entry p+1 follows page p. So the last page was read at the index pages, and the
-	// listing must include the changes after all pages but the last.
+
+	// The listing must be the state at which its last page was read. With three pages, the order is:
+	//
+	//	entry 1 (creates the keys), page 1, entry 2, page 2, entry 3, page 3, entry 4
+	//
+	// So the listing is at position 3, and includes the changes after pages 1 and 2, but not those after page 3.
 	want := map[string]lease.Record{}
 	for _, c := range changes {
 		want[c.After.Key] = *c.After
 	}
-	want["k/0001"] = lease.Record{Key: "k/0001"} // retired since it was listed
-	for i := 1; i < pages; i++ {
+	want["k/0001"] = lease.Record{Key: "k/0001"} // a record without an epoch: retired since it was listed
+	for page := 1; page < pages; page++ {
 		for _, key := range []string{"k/0000", "k/1500", "k/2499"} {
 			r := want[key]
-			r.Epoch = uint64(i + 1)
+			r.Epoch = uint64(page + 1)
 			want[key] = r
 		}
-		want[fmt.Sprintf("k/0000/%d", i)] = *grantChange(fmt.Sprintf("k/0000/%d", i), nil).After
+		added := fmt.Sprintf("k/0000/%d", page)
+		want[added] = *grantChange(added, nil).After
 	}
 	assert.Equal(t, position(uint64(pages)), u.Position)
 	assert.Equal(t, want, records)
@@ -406,7 +434,7 @@ func TestWatchListingCompletesRenewedRecords(t *testing.T) {
 	for i := range keys {
 		renewal := grantChange(fmt.Sprint(i), nil)
 		renewal.Op = lease.OpRenew
-		renewal.After.LeaseUntil = at(2_000_000_000)
+		renewal.After.LeaseUntil = pastGrantExpiry
 		renewals = append(renewals, renewal)
 		grants = append(grants, grantChange(fmt.Sprint(i), attributes))
 	}
@@ -470,7 +498,7 @@ func TestWatchListingHasSessionsOnlyOfHeldLeases(t *testing.T) {
 	n.applyEntry(changes...)
 	n.locked(func() {
 		n.afterList = func() {
-			n.locked(func() { n.now = at(2_000_000_000) })
+			n.locked(func() { n.now = pastGrantExpiry })
 			n.applyEntry()
 		}
 	})
@@ -483,15 +511,15 @@ func TestWatchListingHasSessionsOnlyOfHeldLeases(t *testing.T) {
 func TestWatchListingEndsLeaseThatIsDetachedMeanwhile(t *testing.T) {
 	n := startWatched(t, eventlog.Limits{}, watch.Options{ListRecords: 1})
 	attached := grantChange("a", nil)
-	withoutSession := *attached.After
-	detached := eventlog.RecordChange{Op: lease.OpDetach, Before: attached.After, After: &withoutSession}
 	attached.After.Session = 1
 	attached.InSession = true
+	withoutSession := grantChange("a", nil).After
+	detached := eventlog.RecordChange{Op: lease.OpDetach, Before: attached.After, After: withoutSession}
 	n.applyEntry(attached, grantChange("b", nil))
 	n.locked(func() {
 		n.afterList = func() {
 			n.applyEntry(detached)
-			n.locked(func() { n.now, n.afterList = at(2_000_000_000), nil })
+			n.locked(func() { n.now, n.afterList = pastGrantExpiry, nil })
 			n.applyEntry()
 		}
 	})

@@ -13,15 +13,15 @@ import (
 // request, and hand it to one of the node's components.
 
 // Propose commits mutations, which the caller has validated, and returns their outcomes in order.
-// They may be split across entries. An error means that none was applied: this node is not the
-// leader ([lease.ErrUnavailable]), it is saturated or its queue is full ([*lease.ExhaustedError]),
+// They may be split across log entries. An error means that none was applied: this node is not the
+// leader ([lease.ErrUnavailable]), it is overloaded or its queue is full ([*lease.ExhaustedError]),
 // or a member does not support them ([*lease.NotSupportedError]).
 //
-// Renewals and session operations have priority. So do releases that are sent with a session's renewal. Clients, as
-// identified by [flow.With], take turns.
+// Renewals and session operations have priority. So do releases that are sent with a session's renewal. Clients take
+// turns; [flow.With] puts the client's name into ctx.
 //
-// When ctx is done, mutations that are not yet in an entry are dropped. Other unfinished mutations
-// get [lease.ErrOutcomeUnknown].
+// When ctx is done, mutations that are not yet in an entry are dropped. Those that are in an entry may still be
+// committed, so their outcome is [lease.ErrOutcomeUnknown].
 func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
 	bodies := make([][]byte, len(mutations))
 	for i, m := range mutations {
@@ -30,7 +30,7 @@ func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease
 				return nil, err
 			}
 		}
-		if m.Op == lease.OpAcquire {
+		if m.Op == lease.OpAcquire { // an overloaded cluster accepts no additional leases
 			if err := n.admission.admit(ctx, m.Key); err != nil {
 				return nil, err
 			}
@@ -38,7 +38,7 @@ func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease
 		bodies[i] = fsm.EncodeMutation(m)
 	}
 
-	c := newCall(ctx, bodies)
+	c := newCall(ctx, bodies) // the unit that the proposer queues, with one item per mutation
 	for i := range mutations {
 		c.items[i].mutation = &mutations[i]
 	}
@@ -94,17 +94,17 @@ func (n *Node) ChangeSettings(ctx context.Context, changes map[string]uint64) (f
 	}
 	current, _ := n.cfg.FSM.Settings()
 	changed, err := current.With(changes)
-	if err == nil && changed.EntryVersion != current.EntryVersion {
-		err = &lease.InvalidError{
+	if err != nil {
+		return fsm.Settings{}, err
+	}
+	if changed.EntryVersion != current.EntryVersion { // the version of the log's format
+		return fsm.Settings{}, &lease.InvalidError{
 			Field:   "entry-version",
 			Problem: "cannot be set",
 			Limit:   "raised automatically once all members support a newer version",
 		}
 	}
 
-	if err != nil {
-		return fsm.Settings{}, err
-	}
 	for name := range changes {
 		if err := n.supports("the setting "+name, fsm.SettingVersion(name)); err != nil {
 			return fsm.Settings{}, err
@@ -122,7 +122,7 @@ func (n *Node) Restore(ctx context.Context, step []byte) (lease.RestoreProgress,
 		return lease.RestoreProgress{}, err
 	}
 
-	l := n.openedTerm()
+	l := n.openedTerm() // nil unless this node is the leader, and ready to serve in its term
 	if l == nil {
 		return lease.RestoreProgress{}, n.notLeader()
 	}
@@ -132,6 +132,7 @@ func (n *Node) Restore(ctx context.Context, step []byte) (lease.RestoreProgress,
 		}
 	}
 
+	// The entry is "stamped" with the leader's reading of the cluster clock, and with the term of that reading.
 	stamp := fsm.Stamp{Reading: l.reading(n.cfg.Clock.Monotonic()), Term: l.term, Wall: n.cfg.Clock.Wall()}
 	future, err := n.applyEntry(fsm.EncodeRestore(stamp, step))
 	if err != nil {
@@ -147,7 +148,7 @@ func (n *Node) Restore(ctx context.Context, step []byte) (lease.RestoreProgress,
 	case *lease.RestoreError:
 		return lease.RestoreProgress{}, response
 	case *fsm.TermError: // the term changed after the entry was stamped, so nothing was done
-		wakeup.Signal(n.reopenTerm)
+		wakeup.Signal(n.reopenTerm) // makes leadershipLoop check whether it must prepare a new term
 		return lease.RestoreProgress{}, fmt.Errorf("%w: %w", lease.ErrUnavailable, response)
 	default:
 		return lease.RestoreProgress{}, fmt.Errorf("%w: the state machine returned %v",

@@ -35,6 +35,10 @@ import (
 //	init              the first installation
 //	restore.FILE      a restore of that backup
 //	restore-empty.ID  a replacement for the lost cluster ID, without a backup
+//
+// A restore without a backup starts its epochs above the current time in microseconds, or above --jump N if that is
+// higher. That must exceed --epoch-floor, above which the lost cluster's epochs started. The record also notes each
+// jump, under the key jump.N, because a second cluster with the same jump could repeat epochs.
 
 // fakeRelease plays both the Kubernetes API server and the leasenode cluster. It only logs the changes that it is
 // asked for. A cluster that is created on its volumes gets the ID "new".
@@ -76,17 +80,23 @@ func (f *fakeRelease) ChangeMember(_ context.Context, c lease.MemberChange) erro
 
 // ServeHTTP plays Kubernetes. It serves the StatefulSet, deletes volumes, and patches or returns the record.
 func (f *fakeRelease) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	object := struct{ Data map[string]string }{}
+	object := struct{ Data map[string]string }{} // the body of the response, unless a case returns
 	switch {
 	case strings.Contains(r.URL.Path, "statefulsets"):
 		fmt.Fprintf(w, `{"metadata": {"annotations": {"leasenode/setup-job": %q}}}`, f.job)
 		return
-	case r.Method == http.MethodDelete:
+	case r.Method == http.MethodDelete: // of a volume
 		_ = f.change("delete " + path.Base(r.URL.Path))
-	case r.Method == http.MethodPatch:
-		if json.NewDecoder(r.Body).Decode(&object) != nil || f.change(fmt.Sprint("record ", object.Data)) != nil {
+	case r.Method == http.MethodPatch: // adds an entry to the record
+		err := json.NewDecoder(r.Body).Decode(&object)
+		if err == nil {
+			err = f.change(fmt.Sprint("record ", object.Data))
+		}
+		if err != nil {
 			w.WriteHeader(http.StatusConflict)
 		}
+
+	// Any other request reads the record, which is unreadable, missing or present.
 	case f.fails == "read":
 		w.WriteHeader(http.StatusForbidden)
 	case f.record == nil:
@@ -119,21 +129,30 @@ func (f *fakeRelease) setup(t *testing.T) *releaseSetup {
 //
 // For example, "record map[init:new], init new restore=false" means that the Job has added init=new to the record, and
 // has then initialized the cluster "new", which does not wait for a restore.
+//
+// A case sets only what differs from a first installation: empty volumes, no record, and no flags. An attempt can
+// succeed, fail with an error after which the Job tries again, or fail permanently. The test does not distinguish the
+// first two: it checks only the changes, and whether the failure is permanent.
 func TestKubernetesSetupChanges(t *testing.T) {
 	type record = map[string]string
 	running := client.Status{ClusterID: "new", Leader: "n-0", MaxKeys: 1, Members: []client.Member{{ID: "n-0", Healthy: true}}}
 	restoring := running
 	restoring.Restoring = true
 	for name, c := range map[string]struct {
-		status      client.Status // zero if the volumes are empty
-		record      record        // the ConfigMap: cluster IDs, by how each was created
-		job         string        // set if the StatefulSet names another Job
-		fails       string        // the change that fails, or "read" for reading the record
-		file, lost  string        // --restore and --restore-empty
-		want        string        // the changes, in order
-		surplus     int           // how many pods a scale-down has removed
-		floor, jump uint64        // --epoch-floor and --jump; 1<<59 is far ahead of the clock
-		permanent   bool          // the Job must fail without a retry
+		// The situation.
+		status client.Status // zero if the volumes are empty
+		record record        // the ConfigMap: cluster IDs, by how each was created
+		job    string        // set if the StatefulSet names another Job
+		fails  string        // the change that fails, or "read" for reading the record
+
+		// The Job's flags.
+		file, lost  string // --restore and --restore-empty
+		surplus     int    // how many pods a scale-down has removed
+		floor, jump uint64 // --epoch-floor and --jump; 1<<59 is far ahead of the clock
+
+		// The expected result.
+		want      string // the changes, in order
+		permanent bool   // the Job must fail without a retry
 	}{
 		"first install":         {want: "record map[init:new], init new restore=false"},
 		"record is unreadable":  {fails: "read"},
@@ -142,11 +161,13 @@ func TestKubernetesSetupChanges(t *testing.T) {
 			record: record{"init": "new"},
 			want:   "record map[init:new], init new restore=false",
 		},
+		// If the ConfigMap exists at all, there has been a cluster, so empty volumes are no first installation.
 		"volumes lost":           {record: record{"init": "old"}, permanent: true},
 		"record without entries": {record: record{}, permanent: true},
-		"record lost":            {status: running, want: "record map[init:new]"},
-		"upgrade":                {status: running, record: record{"init": "new"}},
-		"outdated Job":           {job: "other"},
+
+		"record lost":  {status: running, want: "record map[init:new]"},
+		"upgrade":      {status: running, record: record{"init": "new"}},
+		"outdated Job": {job: "other"},
 		"restore": {
 			lost:   "old",
 			record: record{"init": "old"},
@@ -168,7 +189,7 @@ func TestKubernetesSetupChanges(t *testing.T) {
 			record:    record{"restore-empty.old": "second", "restore.newer": "new"},
 			permanent: true,
 		},
-		// Without a backup, epochs start at the clock or at --jump, and must exceed the lost cluster's floor.
+		// The clock is below the floor, so only a jump can put the new epochs above it.
 		"restore below the floor": {lost: "old", floor: 1 << 59, permanent: true},
 		"jump above the floor": {
 			lost:  "old",
@@ -176,10 +197,12 @@ func TestKubernetesSetupChanges(t *testing.T) {
 			jump:  1 << 60,
 			want:  "record map[jump.1152921504606846976:new], record map[restore-empty.old:new], init new restore=true",
 		},
-		// The record also notes each --jump, and a later restore needs a higher one.
-		"reused jump":           {lost: "second", jump: 7, record: record{"jump.7": "second"}, permanent: true},
-		"lower jump":            {lost: "second", jump: 6, record: record{"jump.7": "second"}, permanent: true},
-		"sync after restore":    {status: running, file: "gone", record: record{"restore.gone": "new"}},
+		// The lost cluster had a jump of 7, so its replacement needs a higher one.
+		"reused jump": {lost: "second", jump: 7, record: record{"jump.7": "second"}, permanent: true},
+		"lower jump":  {lost: "second", jump: 6, record: record{"jump.7": "second"}, permanent: true},
+		// The restore is done, so the Job does not need its file, and changes nothing.
+		"sync after restore": {status: running, file: "gone", record: record{"restore.gone": "new"}},
+		// This origin has already created the cluster "second".
 		"restored volumes lost": {lost: "old", record: record{"restore-empty.old": "second"}, permanent: true},
 		"shrink": {
 			status:  running,
@@ -215,11 +238,15 @@ func TestKubernetesSetupChanges(t *testing.T) {
 // The first log entry sets MaxKeys, and says whether the cluster waits for a restore. Here a follower has applied it,
 // but the leader has not. The Job must reject the leader's status, which wrongly shows no restore.
 func TestKubernetesSetupWaitsForTheLeadersFirstEntry(t *testing.T) {
-	status := client.Status{ClusterID: "new", Leader: "n-0", Members: []client.Member{{ID: "n-0", Healthy: true}}}
-	leader := &fakeRelease{fakeCluster: fakeCluster{status: status}}
-	status.MaxKeys = 1
-	status.Restoring = true
-	if got, err := leader.setup(t).leaderStatus(t.Context(), fakeCluster{status: status}); err == nil {
+	beforeEntry := client.Status{ClusterID: "new", Leader: "n-0", Members: []client.Member{{ID: "n-0", Healthy: true}}}
+	afterEntry := beforeEntry
+	afterEntry.MaxKeys = 1
+	afterEntry.Restoring = true
+	leader := &fakeRelease{fakeCluster: fakeCluster{status: beforeEntry}}
+	follower := fakeCluster{status: afterEntry}
+
+	// The Job asks the follower who the leader is, and then dials the leader.
+	if got, err := leader.setup(t).leaderStatus(t.Context(), follower); err == nil {
 		t.Errorf("accepted a status with Restoring = %t", got.Restoring)
 	}
 }

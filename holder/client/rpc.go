@@ -37,7 +37,11 @@ type rpc[R any] struct {
 	// Where and when attempts are sent.
 	targets func() []string // the addresses to try, in order, instead of the leader
 	class   callClass       // decides when an attempt counts as slow
-	weight  int             // how expensive the call is to repeat: 0 normally, 8 for a full batch of renewals
+
+	// weight is how expensive the call is to repeat. It is 0 except for a batch of renewals, where it is the batch's
+	// size divided by renewalsPerWeight (125). So a batch of 1,000 has a weight of 8: a hedge costs 9 tokens instead
+	// of 1, and its retries skip the 16 shortest delays.
+	weight int
 
 	// The clocks to read when an attempt is sent. A holder computes its deadline from that time, [lease.Result.SentAt].
 	clock    lease.Clock
@@ -47,8 +51,9 @@ type rpc[R any] struct {
 	onAttempt func(error) // optional
 	quiet     bool        // do not report them, even to the client's log
 
-	// unknownErr is the error of the latest attempt that may have been applied, or nil. [call] updates it. If the rpc
-	// is run again and fails, it thus still reports an unknown outcome, instead of claiming that nothing was applied.
+	// unknownErr is the error of the latest attempt that may have been applied, or nil. [call] starts from it, and
+	// updates it. That matters to [Client.acquire], which can run one rpc again with a new request ID, or continue a
+	// wait that has lost a response. A failure then still reports an unknown outcome, not that nothing was applied.
 	unknownErr error
 }
 
@@ -64,11 +69,11 @@ func (r *rpc[R]) toLeader() bool { return r.targets == nil }
 func (r *rpc[R]) hedgeFloor() time.Duration {
 	switch {
 	case !r.toLeader():
-		return slowHedgeDelay
+		return slowHedgeDelay // the latency of such a call is unrelated to that of lease operations
 	case r.class == ordinaryCall:
-		return minHedgeDelay
-	default:
-		return batchHedgeDelay
+		return minHedgeDelay // short, so that a hung node delays the call only briefly
+	default: // a session or a batch of renewals
+		return batchHedgeDelay // the leader may delay a session's renewal by 400 ms, to commit many together
 	}
 }
 
@@ -94,18 +99,21 @@ func (r *rpc[R]) malformed(err error) error {
 func (r *rpc[R]) explain(c *conns, addr string, grpcErr error) error {
 	err := wire.FromCall(grpcErr, r.effect)
 	addr = c.dialer.describe(addr)
-	fromNode := wire.IsServerStatus(grpcErr)
-	fromThisClient := lease.CodeOf(grpcErr) != "" // it was an error of package lease already
-	switch {
-	case fromNode: // its message already names the operation
+	if wire.IsServerStatus(grpcErr) { // a node has responded, and its message already names the operation
 		return err
-	case !r.toLeader():
-		return r.explainNoResponse(c, addr, err)
-	case fromThisClient: // for example, the client has noticed that the cluster has lost data
-		return err
-	default: // from the transport
-		return fmt.Errorf("%s at %s: %w", r.operation, addr, err)
 	}
+
+	// No node has responded. If the call has its own targets, say which of them were tried.
+	if !r.toLeader() {
+		return r.explainNoResponse(c, addr, err)
+	}
+
+	// An error of package lease comes from this client, which may have noticed that the cluster has lost data, for
+	// example. Any other error comes from the transport, and lacks the operation and the address.
+	if fromThisClient := lease.CodeOf(grpcErr) != ""; fromThisClient {
+		return err
+	}
+	return fmt.Errorf("%s at %s: %w", r.operation, addr, err)
 }
 
 // explainNoResponse adds to err which of r's targets have not responded. It returns a rejection unchanged.

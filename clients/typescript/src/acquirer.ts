@@ -57,7 +57,7 @@ export class Acquirer {
   }
 
   /** The open acquires. Each releases a grant that arrives during a shutdown. */
-  get open(): Iterable<Promise<unknown>> {
+  get pendingAcquires(): Iterable<Promise<unknown>> {
     return this.#openAcquires;
   }
 

@@ -160,19 +160,7 @@ export class Holder {
     this.#onHardDeadline = options.onHardDeadline;
     const timing = new Timing(ttlMs, marginMs);
     this.#releaser = new Releaser(client, timing, this.#closed.signal);
-    const grantHost: GrantHost = {
-      client,
-      owner: this.owner,
-      timing,
-      manual: renewal === 'manual',
-      renew: (grants, limits) => renewAll(grantHost, grants, limits),
-      update: (grant) => this.#renewer.update(grant),
-      release: (grant) => this.#releaser.release(grant),
-      stopped: (grant) => {
-        this.#renewer.remove(grant);
-        this.#releaser.add(grant);
-      },
-    };
+    const grantHost = this.#newGrantHost(timing, renewal);
     this.#renewer = new Renewer(grantHost, (error, failed) =>
       this.#reportRenewalError(error, failed),
     );
@@ -185,6 +173,28 @@ export class Holder {
       stopping: this.#cancelWork.signal,
       acquired: (grant) => this.#renewer.add(grant),
     });
+  }
+
+  /** Returns what each Grant knows of this holder: its settings, and callbacks into its parts. */
+  #newGrantHost(timing: Timing, renewal: 'automatic' | 'manual'): GrantHost {
+    const host: GrantHost = {
+      client: this.#client,
+      owner: this.owner,
+      timing,
+      manual: renewal === 'manual',
+      // The lease is to be renewed now, as for `lease.renew()`.
+      renew: (grants, limits) => renewAll(host, grants, limits),
+      // A renewal of the lease has ended, which changes when the next one is due.
+      update: (grant) => this.#renewer.update(grant),
+      // The lease is fenced permanently, so it passes from the Renewer to the Releaser.
+      stopped: (grant) => {
+        this.#renewer.remove(grant);
+        this.#releaser.add(grant);
+      },
+      // The key of a stopped lease is to be freed.
+      release: (grant) => this.#releaser.release(grant),
+    };
+    return host;
   }
 
   /**
@@ -209,9 +219,10 @@ export class Holder {
    * stop within the margin.
    *
    * Returns the result of `work` if the lease was held throughout. Otherwise, unless `reacquire` is
-   * set, throws a FencedError whose cause is any error from `work`. If the cluster has lost
-   * acknowledged state (a RolledBackError), it keeps waiting until an operator has restored a
-   * backup into a new one.
+   * set, throws a FencedError whose cause is any error from `work`.
+   *
+   * A RolledBackError, which means that the cluster has lost acknowledged state, does not end the
+   * wait for the key. It continues until an operator has restored a backup into a new cluster.
    */
   async run<T>(key: string, work: Work<T>, options: RunOptions = {}): Promise<T> {
     checkWork(work);
@@ -230,14 +241,18 @@ export class Holder {
     try {
       for (;;) {
         const lease = await this.#acquirer.waitFor(key, wait, retriedErrors);
-        const workAndRelease = () =>
-          hold(lease, work, {
-            stop: limit.signal,
-            resume: reacquire,
-            onHardDeadline: this.#onHardDeadline,
-          });
-        const withSelfWaitCheck = () => this.#nesting.run(lease, workAndRelease);
-        const outcome = await this.#running.run(lease, withSelfWaitCheck);
+        // #running lets a shutdown wait for the work, and #nesting detects work that waits for its
+        // own key. `hold` runs the work and releases the lease. It returns a FencedError instead of
+        // throwing it, so that a fence is distinct from an error that the work throws.
+        const outcome = await this.#running.run(lease, () =>
+          this.#nesting.run(lease, () =>
+            hold(lease, work, {
+              stop: limit.signal,
+              resume: reacquire,
+              onHardDeadline: this.#onHardDeadline,
+            }),
+          ),
+        );
         if (!(outcome instanceof FencedError)) {
           return outcome.value;
         }
@@ -306,7 +321,7 @@ export class Holder {
     this.#cancelWork.abort(new UnavailableError('the holder is closed'));
     this.#closed.abort(new UnavailableError('the holder is closed'));
     for (const grant of this.#renewer.grants) {
-      grant.stop('holder_closed', 'closed');
+      grant.stop('holder_closed', 'closed'); // the fenceReason and fenceCause of its FencedError
     }
   }
 
@@ -314,16 +329,22 @@ export class Holder {
   async #drain(limit: Limit): Promise<Lease[]> {
     this.#cancelWork.abort(new UnavailableError('the holder is shutting down'));
     // Those that are being renewed, and those that have ended here but are not released yet.
-    const unreleased = (): Grant[] => [...this.#renewer.grants, ...this.#releaser.blocking];
+    const unreleased = (): Grant[] => [...this.#renewer.grants, ...this.#releaser.unreleased];
     if (!this.#closed.signal.aborted) {
       // Never release a key whose work is still running.
-      const idle = unreleased().filter((lease) => !this.#running.uses(lease));
-      idle.forEach((lease) => lease.stop('lease_released', 'released'));
-      this.#releaser.releaseAll(idle);
+      const unused = unreleased().filter((lease) => !this.#running.uses(lease));
+      for (const lease of unused) {
+        lease.stop('lease_released', 'released'); // the fenceReason and fenceCause, as in `close`
+      }
+      this.#releaser.releaseAll(unused);
     }
     try {
-      const workEnded = Promise.allSettled([...this.#running.outcomes, ...this.#acquirer.open]);
-      const released = workEnded.then(() => this.#releaser.idle());
+      // Runs and acquires release their own leases as they end, so wait for them first.
+      const workEnded = Promise.allSettled([
+        ...this.#running.pendingRuns,
+        ...this.#acquirer.pendingAcquires,
+      ]);
+      const released = workEnded.then(() => this.#releaser.whenReleasesEnd());
       await settled(released, limit.signal);
 
       const working = this.#running.leases.find((lease) => lease.held);

@@ -46,7 +46,7 @@ export class Releaser {
   }
 
   /** The leases that the holder has given up, but that may still block their keys. */
-  get blocking(): Grant[] {
+  get unreleased(): Grant[] {
     const all = new Set([...this.#stopped, ...this.#overdueReleases]);
     return [...all].filter((grant) => this.#mayBlockKey(grant));
   }
@@ -76,7 +76,7 @@ export class Releaser {
   }
 
   /** Resolves when everything that has been started is complete. */
-  idle(): Promise<unknown> {
+  whenReleasesEnd(): Promise<unknown> {
     return Promise.allSettled([...this.#runningReleases.values(), ...this.abandoned.running]);
   }
 

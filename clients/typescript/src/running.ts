@@ -13,7 +13,7 @@ export class RunningWork {
     return [...this.#runs.keys()];
   }
 
-  get outcomes(): Iterable<Promise<unknown>> {
+  get pendingRuns(): Iterable<Promise<unknown>> {
     return this.#runs.values();
   }
 

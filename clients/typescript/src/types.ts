@@ -8,14 +8,20 @@ export interface LeaseRecord {
   epoch: bigint;
   /** The maximum time left on the lease; 0 if the key is free. */
   remainingMs: number;
-  /** The expiry on the cluster clock. Do not compare it with a local clock. */
+  /**
+   * The expiry on the cluster clock, which pauses while there is no leader. Do not compare it with
+   * a local clock.
+   */
   leaseUntilMs: number;
   /**
-   * The session to which the lease is attached; 0n for none. It extends the lease without events or
-   * history entries.
+   * The session to which the lease is attached; 0n for none. Renewing the session extends the
+   * lease, but causes no watch event or history entry.
    */
   session: bigint;
-  /** State written at or below this epoch counts as erased; 0n for none. */
+  /**
+   * The epoch at which the key was last forgotten; 0n if never. Ignore the data that your
+   * application wrote at or below this epoch: it counts as erased.
+   */
   forgottenAtEpoch: bigint;
   /** The owner was evicted and cannot renew the lease. */
   evicted: boolean;
@@ -61,7 +67,7 @@ export interface RenewRequest extends LeaseName {
 
 /** A release of a lease. */
 export interface ReleaseRequest extends LeaseName {
-  /** The lease ends after this time, or at its expiry if that is earlier. Default: 0. */
+  /** Keeps the key taken for this long, but not beyond the lease's expiry. Default: 0. */
   keepMs?: number;
 }
 
@@ -70,7 +76,10 @@ export interface SessionRecord {
   /** The ID. It is never reused, and is not secret. */
   session: bigint;
   owner: string;
-  /** The only client that can use the session; empty without an access policy. */
+  /**
+   * The authenticated name of the client that opened the session. No other client can use it. Empty
+   * without an access policy.
+   */
   identity: string;
   ttlMs: number;
   /** The expiry on the cluster clock. An expired session never resumes. */
@@ -85,6 +94,9 @@ export interface SessionRecord {
  * A lease can leave its session, for example when it is evicted. Renewing the session then no
  * longer extends it. The cluster numbers these "detachments" from 1, and reports each until you
  * acknowledge it. See "Process detachments" in docs/reference/write-a-client.md.
+ *
+ * For example, `acknowledged` is 3n, `detached` is ["a", "b"] and `detachments` is 6n. Then "a" is
+ * number 4, "b" is number 5, and number 6 needs another renewal.
  */
 export interface SessionResult extends SessionRecord, Pick<Result, 'sentAt'> {
   /** The time left on the session and the leases that are still attached. */
@@ -95,8 +107,8 @@ export interface SessionResult extends SessionRecord, Pick<Result, 'sentAt'> {
    */
   detachments: bigint;
   /**
-   * The number of detachments that precede `detached`. If you have processed fewer, treat the
-   * session as lost.
+   * The number of detachments that precede `detached`. If you have processed fewer, you have
+   * missed some keys, so treat the session as lost.
    */
   acknowledged: bigint;
   /**
@@ -113,7 +125,7 @@ export interface Page<T> {
   nextPageToken: string;
 }
 
-/** One granted operation. */
+/** One successful operation in the history. */
 export interface HistoryEntry {
   /** Position in the log. */
   index: bigint;
@@ -143,8 +155,8 @@ export interface Waiter {
 }
 
 /**
- * A record in a watch. A lease with a session is held until an event ends it. Any other has
- * `leaseUntilMs - nowMs` left.
+ * A record in a watch. A lease with a session is held until an event ends it. A lease without one
+ * has `leaseUntilMs - nowMs` left, where `nowMs` is that of the {@link WatchMessage}.
  */
 export type WatchRecord = Omit<LeaseRecord, 'remainingMs'>;
 
@@ -161,11 +173,19 @@ export interface WatchEvent {
   wallTime: string;
 }
 
-/** One message of a watch. Even an idle watch receives one at least every 5 seconds. */
+/**
+ * One message of a watch. Even an idle watch receives one at least every 5 seconds.
+ *
+ * With the option `sync`, a watch first sends a "listing" of the current records, which can take
+ * several messages. Events follow it.
+ */
 export interface WatchMessage {
   /** A listing begins: discard all previously received state. */
   reset: boolean;
-  /** Part of the listing. A key's last record wins, and epoch 0n removes the key. */
+  /**
+   * Part of the listing. A key that changes meanwhile is listed again, and its last record counts.
+   * A record with epoch 0n means that the key no longer exists.
+   */
   records: WatchRecord[];
   /** The listing is complete. */
   synced: boolean;
@@ -173,7 +193,7 @@ export interface WatchMessage {
   events: WatchEvent[];
   /** Pass it as `after` to resume the watch. Empty if the watch cannot resume here. */
   position: string;
-  /** The cluster clock at the position, or else as of the last record or event. */
+  /** The cluster clock at `position`. If that is empty, the clock at the last record or event. */
   nowMs: number;
 }
 

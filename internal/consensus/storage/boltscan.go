@@ -25,8 +25,9 @@ const (
 	boltConf = "conf"
 )
 
-// boltScan reads and verifies a raft.db, one entry at a time. The embedded scanResult checks the entries against the
-// metadata record. boltScan itself checks the seal.
+// boltScan reads and verifies a raft.db, one entry at a time. boltScan itself checks the seal. The embedded scanResult,
+// in scan.go, checks the entries: its method begin takes the metadata record, addEntry takes each entry in order, and
+// finish checks that none is missing at the end.
 type boltScan struct {
 	*scanResult
 	pages  *pages // reads the file without bbolt
@@ -49,7 +50,14 @@ const (
 )
 
 // endingOf compares the file's newest transaction with the one that wrote the seal. A node never makes two transactions
-// in a row without writing a seal, so at most one can follow it.
+// in a row without writing a seal, so at most one can follow it. If transaction 7 wrote the seal, the file can end in
+// these ways:
+//
+//	Transaction 7                Transaction 8         Ending
+//	seal                         none                  endsSealed
+//	seal                         empty, from an open   endsAfterOpen
+//	seal with pending entries    none                  endsBeforeDeletion
+//	seal with pending entries    deletes the entries   endsAfterDeletion
 func endingOf(p *pages, sealed seal) boltEnding {
 	transactionsSince := p.meta.transaction - sealed.transaction
 	hasPending := sealed.pending != Range{}
@@ -123,20 +131,20 @@ func newestTransaction(path string) (uint64, error) {
 	return p.meta.transaction, nil
 }
 
-// visit verifies one key of the file.
+// visit verifies one key of the file. Both of scan's walks call it, so it sees the seal twice.
 func (s *boltScan) visit(bucket string, key, value []byte) error {
 	if bucket != boltLogs || len(key) != 8 {
 		return s.corrupt("bucket list", fmt.Sprintf("unexpected key in bucket %q", bucket))
 	}
 	index := binary.BigEndian.Uint64(key)
-	switch {
-	case index != metadataIndex:
+	if index != metadataIndex {
 		return s.visitEntry(index, value)
-	case s.metadata == nil:
-		return s.visitSeal(value)
-	default: // the seal again, in the second walk
+	}
+	sealIsVerified := s.metadata != nil // visitSeal has set it in the first walk, through s.begin
+	if sealIsVerified {
 		return nil
 	}
+	return s.visitSeal(value)
 }
 
 // visitSeal verifies that the seal is the newest one, and decodes its metadata record.

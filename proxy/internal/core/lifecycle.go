@@ -10,10 +10,11 @@ import (
 // WebSocket. The application may react by saving the key's state, and the next owner must not start before it has
 // finished. The proxy has three ways to tell that it has:
 //
-//  1. With Config.Callbacks, the application confirms that it has stopped the key.
-//  2. Otherwise, in a shutdown, the proxy waits for the application to exit. That needs Config.Supervised: the proxy
-//     runs the application as its child process.
-//  3. In all other cases, the proxy assumes so after Config.GracePeriod.
+//  1. A callback. With Config.Callbacks, the application confirms that it has stopped the key. Package proxy waits for
+//     that, so this file does not.
+//  2. The exit. Without callbacks, a shutdown can wait for the application to exit. That needs Config.Supervised: the
+//     proxy runs the application as its child process. See exitIsOnlyProof and keepsUntilExit.
+//  3. The grace period. In all other cases, the proxy assumes that Config.GracePeriod is enough. See graceEnds.
 
 // Phase is a stage in the life of a proxy. It passes through them in order.
 type Phase uint8
@@ -56,11 +57,12 @@ func (l lifecycle) shuttingDown() bool { return l.phase != Serving }
 // shutdown it may close the port while it is still saving. So if AwaitsExit is true, the application keeps its keys.
 func (l lifecycle) AwaitsExit() bool { return l.config.Supervised && l.shuttingDown() }
 
-// CutsLast reports whether a shutdown postpones all cuts until just before it terminates the application.
-//
-// It does so if only the application's exit proves that it has finished saving. A key that was cut is then not released
-// before the exit, so cutting it early would only make it unavailable for longer.
-func (l lifecycle) CutsLast() bool { return l.config.Supervised && !l.config.Callbacks }
+// exitIsOnlyProof reports whether the application's exit, and nothing else, can prove that it has finished saving.
+func (l lifecycle) exitIsOnlyProof() bool { return l.config.Supervised && !l.config.Callbacks }
+
+// CutsLast reports whether a shutdown postpones all cuts until just before it terminates the application. If a key that
+// was cut must wait for the exit, cutting it early would only make it unavailable for longer.
+func (l lifecycle) CutsLast() bool { return l.exitIsOnlyProof() }
 
 // LoseSupervision records that the proxy will not learn when the application exits, although it has started it.
 // That happens with a command such as "docker run", whose server is not one of its child processes.
@@ -69,7 +71,7 @@ func (l *lifecycle) LoseSupervision() { l.config.Supervised = false }
 // Cuts says when a key's connections were last cut. A time is [LongAgo] if that has never happened.
 type Cuts struct {
 	Any       time.Duration // the latest cut of any connection
-	WebSocket time.Duration // the latest end of a WebSocket
+	WebSocket time.Duration // the latest end of a WebSocket; even an ordinary close by either side counts as a cut
 }
 
 // MayBeSaving reports whether a shutdown must keep a key until the application exits, because one of the key's
@@ -80,12 +82,24 @@ type Cuts struct {
 // closed at any time after 8 s.
 func (l lifecycle) MayBeSaving(cuts Cuts) bool {
 	graceOverlapsShutdown := cuts.WebSocket+l.config.GracePeriod > l.shutdownBeganAt
-	return l.CutsLast() && l.shuttingDown() && graceOverlapsShutdown
+	return l.exitIsOnlyProof() && l.shuttingDown() && graceOverlapsShutdown
 }
 
-// ReleaseAt returns when a key that stops at now can be released, if the application has no callbacks. That is the end
-// of the grace period after the key's latest cut, which may be in the past, or [Never] if the key must wait for the
-// application to exit.
+// ReleaseAt returns when a key that stops at now can be released, if the application has no callbacks. That is either
+// the end of the grace period after the key's latest cut, which may be in the past, or [Never], which means at the
+// application's exit. Without Config.Supervised, it is always the former. With it:
+//
+//	Phase             The key's cuts                         Released
+//	Serving, Leaving  any                                    after the grace period
+//	Draining          a recent WebSocket (MayBeSaving)       at the exit
+//	Draining          any other                              after the grace period
+//	Cutting, Exiting  a recent WebSocket (MayBeSaving)       at the exit
+//	Cutting, Exiting  any other, within its grace period     at the exit
+//	Cutting, Exiting  any other, with its grace period over  at once
+//
+// The grace period is too short when the application has many keys to save at once. In Draining, the shutdown has cut
+// nothing yet, and only WebSockets close in such numbers. In Cutting, it cuts all open connections together, so a
+// recent cut of any kind counts.
 func (l lifecycle) ReleaseAt(cuts Cuts, now time.Duration) time.Duration {
 	if l.keepsUntilExit(cuts, now) {
 		return Never
@@ -98,7 +112,7 @@ func (l lifecycle) graceEnds(cuts Cuts) time.Duration { return cuts.Any + l.conf
 // keepsUntilExit reports whether a key that stops at now is released only when the application exits.
 func (l lifecycle) keepsUntilExit(cuts Cuts, now time.Duration) bool {
 	switch {
-	case !l.CutsLast() || l.phase < Draining:
+	case !l.exitIsOnlyProof() || l.phase < Draining:
 		return false
 	case l.phase == Draining:
 		return l.MayBeSaving(cuts)

@@ -102,5 +102,5 @@ async def release_batch(transport: Transport, batch: list[Grant], end: float) ->
         if isinstance(result, Record) or result.reason == "LEASE_LOST":
             grant.nothing_to_release = True
         else:
-            error = request.outcome(result)
+            error = request.final_error(result)
     return error

@@ -139,8 +139,8 @@ class Call:
         if still_awaits_token:
             return no_auth_token_error()
         self._note_unanswered_attempts()
-        # outcome() reports OUTCOME_UNKNOWN instead if an attempt may have been applied.
-        return self._request.outcome(self._failures.rejection or self._failures.latest)
+        # final_error() reports OUTCOME_UNKNOWN instead if an attempt may have been applied.
+        return self._request.final_error(self._failures.rejection or self._failures.latest)
 
     async def _send_until_rejected(self) -> Response | None:
         """Makes attempts until one succeeds, one is rejected, or the time is up."""

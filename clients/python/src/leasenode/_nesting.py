@@ -1,7 +1,16 @@
-"""Detects deadlocks such as this one, by looking for the outer block on the call stack:
+"""Detects two deadlocks. In the first, a block waits for its own key:
 
-with holder.lock("a"):
-    with holder.lock("a"):  # would wait forever
+    with holder.lock("a"):
+        with holder.lock("a"):  # would wait forever
+
+In the second, a task blocks the event loop that another task needs in order to release the key:
+
+    async def first():
+        async with holder.lock("a"):
+            await asyncio.sleep(1)
+
+    async def second():  # runs during that sleep
+        with holder.lock("a"):  # would block the loop, so first() would never wake up
 """
 
 import asyncio
@@ -28,9 +37,11 @@ class Scope:
 
     def encloses_caller(self) -> bool:
         """Reports whether the code that calls this method runs inside the block."""
-        if self.loop is asyncio._get_running_loop() and self.task is not current_task():
-            # The caller is another task, whose wait does not stop the block. The stack could be
-            # misleading here: an eager task (asyncio.eager_task_factory) starts on its creator's.
+        same_loop = self.loop is asyncio._get_running_loop()
+        caller_is_sibling_task = same_loop and self.task is not current_task()
+        if caller_is_sibling_task:
+            # Such a task is outside the block, even if the stack says otherwise: an eager task
+            # (asyncio.eager_task_factory) starts on the stack of the task that creates it.
             return False
         return any(frame is self.frame for frame, _ in traceback.walk_stack(sys._getframe()))
 
@@ -46,7 +57,8 @@ class Nesting:
     """Detects a wait that would keep the key's current block or work from ever ending."""
 
     def __init__(self) -> None:
-        # The newest scope of each key. An entry disappears when nothing refers to its scope.
+        # The newest scope of each key. A block does not delete its entry, which a newer block may
+        # have replaced. Instead the references are weak, so an entry disappears with its scope.
         self._newest: weakref.WeakValueDictionary[str, Scope] = weakref.WeakValueDictionary()
 
     @contextlib.contextmanager
@@ -75,17 +87,14 @@ class Nesting:
         blocked_loop is the event loop that the wait would block, if any.
         """
         outer = self._newest.get(key)
-        # Only a block whose lease is still held (has no fence) is sure to keep the key taken.
-        if outer and not outer.grant.fence():
-            require(
-                not outer.encloses_caller(),
-                "key",
-                "different from that of the enclosing block: locks are not reentrant",
-            )
-            # A plain `with` in a coroutine would block the event loop that the key's current block
-            # needs in order to finish.
-            require(
-                not blocked_loop or blocked_loop is not outer.loop,
-                "lock",
-                "entered with `async with` in a coroutine",
-            )
+        if not outer or outer.grant.fence():
+            return  # only a block whose lease is still held is sure to keep the key taken
+
+        waits_for_own_key = outer.encloses_caller()
+        require(
+            not waits_for_own_key,
+            "key",
+            "different from that of the enclosing block: locks are not reentrant",
+        )
+        blocks_loop_of_outer = blocked_loop and blocked_loop is outer.loop
+        require(not blocks_loop_of_outer, "lock", "entered with `async with` in a coroutine")

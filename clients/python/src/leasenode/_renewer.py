@@ -37,7 +37,13 @@ class Renewer:
                 perhaps to evict it. So b is standalone again, and gets a renewal of its own.
 
     A Grant is the state of one lease. grant.fence() returns why the lease is not held ("fenced"),
-    or None, and grant.signal() tells the code that runs under the lease to stop.
+    or None, and grant.signal() tells the code that runs under the lease to stop. A lease is
+    fenced at its deadline:
+
+        grant.own_deadline     what the lease has without the session, such as from its own renewal
+        session.own_deadline   what the session's renewals give to every attached lease
+        grant.deadline         the one that counts: the later of the two while the lease is
+                               attached, and otherwise grant.own_deadline
 
     Start reading at _scan, which _renew_loop repeats on the client's event loop. Times are readings
     of now(), in seconds, and math.inf means never.
@@ -93,13 +99,19 @@ class Renewer:
     async def resumed(self, grant: Grant) -> bool:
         """Returns True once a fenced lease is held again, or False if no renewal will resume it."""
         while grant in self._grants and grant.fence():
-            # An attached lease depends on its session's renewals, and a standalone one on its own.
-            # Give up if nobody sends those in the background, or if the cluster rejects them.
-            renewed_through = grant.session or grant
-            if self._timing.manual or renewed_through.rejected:
+            if not self._can_resume_in_background(grant):
                 return False
             await self._scanned.wait()
-        return grant in self._grants
+        was_dropped = grant not in self._grants  # otherwise the loop ended because it is held again
+        return not was_dropped
+
+    def _can_resume_in_background(self, grant: Grant) -> bool:
+        """Reports whether the lease is renewed automatically, and the cluster accepts that."""
+        if self._timing.manual:
+            return False
+        # An attached lease depends on its session's renewals, and a standalone one on its own.
+        renewed_through = grant.session or grant
+        return not renewed_through.rejected
 
     async def renew(self, grant: Grant) -> None:
         """Renews a lease for the application, or raises."""
@@ -110,7 +122,7 @@ class Renewer:
         if error or grant.deadline < self._next_scan_at:
             self._wake.set()
         if error:
-            raise request.outcome(error)
+            raise request.final_error(error)  # OUTCOME_UNKNOWN if an attempt may have been applied
 
     async def close(self) -> None:
         """Fences all leases permanently, and stops renewing."""
@@ -178,14 +190,14 @@ class Renewer:
 
     def _signal_fences(self) -> float:
         """Tells the work of fenced leases to stop. Returns the next deadline of any other lease."""
-        grants, deadline = self._possibly_fenced()
+        grants, earliest_deadline = self._possibly_fenced()
         grants.update(self._take_ended())
 
         lost = []
         for grant in grants:
             fence = grant.fence()
             if not fence:
-                deadline = min(deadline, grant.deadline)
+                earliest_deadline = min(earliest_deadline, grant.deadline)
                 continue
             if fence.fence_reason == LOST:
                 lost.append(fence)
@@ -195,7 +207,7 @@ class Renewer:
         if lost:
             self._transport.runtime.warn(f"lost {len(lost)} lease(s): {lost[0]}")
         self._notify_waiters()
-        return deadline
+        return earliest_deadline
 
     def _take_ended(self) -> Iterator[Grant]:
         """Yields the leases that have ended since the last scan, and are not dropped yet."""
@@ -223,15 +235,13 @@ class Renewer:
             return set(self._grants), math.inf
 
         # No attached lease expires before the session does, so check only the standalone ones.
-        grants = set()
-        deadline = session.own_deadline
-        for grant in self._standalone.grants:
-            # pin.rollback is set if the cluster that granted the lease has since lost state.
-            if at >= grant.own_deadline or grant.pin.rollback:
-                grants.add(grant)
-            if at < grant.own_deadline < deadline:
-                deadline = grant.own_deadline
-        return grants, deadline
+        # pin.rollback is set if the cluster that granted the lease has since lost state.
+        standalone = self._standalone.grants
+        suspects = {grant for grant in standalone if at >= grant.own_deadline or grant.pin.rollback}
+
+        future_deadlines = (grant.own_deadline for grant in standalone if at < grant.own_deadline)
+        earliest_standalone = min(future_deadlines, default=math.inf)
+        return suspects, min(session.own_deadline, earliest_standalone)
 
     def _send_due_requests(self) -> float:
         """Starts the requests that are due. Returns when the next one is."""
@@ -241,6 +251,8 @@ class Renewer:
         if at >= self._open_session_at():
             self._sessions.start_opening(at)
 
+        # Enroll the due leases first. The session is renewed only if it has enrolled leases, and it
+        # must know a lease before the request that attaches it is sent.
         due = self._standalone.take_due_batches(at)
         attach_to = self._enroll(itertools.chain(*due))
         self._sessions.renew_if_due(at)

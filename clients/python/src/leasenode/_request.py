@@ -44,7 +44,7 @@ class Request:
         reason = "OUTCOME_UNKNOWN" if self.body else "UNAVAILABLE"
         return LeaseError(reason, f"{self.path} at {url}: {problem}")
 
-    def outcome(self, error: LeaseError) -> LeaseError:
+    def final_error(self, error: LeaseError) -> LeaseError:
         """Returns the error for the caller, given the error of the last attempt.
 
         The outcome is unknown if an earlier attempt may have been applied, unless error settles it.

@@ -1,4 +1,8 @@
-"""The holder's view of a session. It does no I/O, and only the client's loop changes it."""
+"""The holder's view of a session. It does no I/O, and only the client's event loop changes it.
+
+A Grant is the local state of one lease. A "detachment" is the cluster's notice that a lease has
+left the session. Times are readings of now().
+"""
 
 import itertools
 from collections.abc import Iterator
@@ -72,7 +76,7 @@ class Session(Renewable):
 
     @property
     def lapsed(self) -> bool:
-        """Whether the session has expired by the local clock.
+        """Whether the session has expired by the local clock, which is a margin after its deadline.
 
         The session may still be active in the cluster, whose clock pauses while there is no leader.
         """
@@ -90,8 +94,9 @@ class Session(Renewable):
     def attach(self, grant: Grant, renewal_number: int) -> bool:
         """Records that the renewal with this number has attached a lease.
 
-        Does nothing and returns False if the lease is no longer a member, or was detached after
-        that renewal was sent.
+        A lease numbers its renewals, because a response can be outdated. This does nothing and
+        returns False if the lease is no longer a member, or was detached after that renewal was
+        sent.
         """
         if grant not in self.members.get(grant.record.key, ()):
             return False
@@ -101,6 +106,7 @@ class Session(Renewable):
         return True
 
     def remove(self, grant: Grant) -> None:
+        """Ends a lease's membership. If it was released, later renewals repeat the release."""
         grants = self.members.get(grant.record.key, [])
         if grant not in grants:
             return
@@ -121,8 +127,9 @@ class Session(Renewable):
         detached = self._detach_listed(renewal)
         self._extend_as_far_as_safe(renewal)
 
-        self.rejected = False  # any rejection was of an earlier renewal
-        if self.detachments.caught_up:  # otherwise further pages must be fetched first
+        self.rejected = False  # the cluster accepts the session's renewals
+        # The renewal counts as complete only when no page of detached keys is left to fetch.
+        if self.detachments.caught_up:
             self.renewed(renewal.sent)
         return detached
 
@@ -158,8 +165,9 @@ class Session(Renewable):
     def _resume_attached(self, deadline: float) -> None:
         """Resumes the attached leases, which were fenced when the session missed its deadline.
 
-        Work that was running must still learn that its lease had a gap, which raising the shared
-        deadline alone could hide. Grant.extend tells that work to stop, then lets new work start.
+        Suppose that the deadline was at 8 s, and a renewal succeeds at 9 s. Work that has run since
+        before 8 s must learn that its lease was not held for a second, and just raising the shared
+        deadline could hide that. Grant.extend tells that work to stop, then lets new work start.
         """
         for grant in self.grants():
             if grant.session:

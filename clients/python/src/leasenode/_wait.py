@@ -163,7 +163,7 @@ class Wait:
             self._schedule.on_held(open_polls=len(self._polls))
         elif ends_wait(error):
             self._assume_open_polls_granted()
-            raise self._request.outcome(error)
+            raise self._request.final_error(error)
         elif not poll.overdue:  # otherwise _on_overdue has done this
             self._requeue_after_backoff(poll, error)
 

@@ -17,6 +17,8 @@ import (
 //	t.unchanged(script, f)  requires the script to print the same before and after f
 //	startHolders            starts two clients that hold a lease each; "undisturbed" means never fenced
 //
+// t.in also writes my-values.yaml, with the chart values from the guide's section "Authentication and permissions".
+//
 // Two scripts are used with t.unchanged. record prints the ConfigMap that identifies the initialized cluster. The
 // output of existingPods changes if one of the first three pods is replaced or restarted.
 
@@ -74,12 +76,14 @@ func TestGuide(test *testing.T) {
 // testHelm installs, scales and restores a cluster. It then reinstalls on the same volumes, which must keep the epochs,
 // and finally loses the volumes.
 func testHelm(t terminal) {
+	// Install. An upgrade must not initialize the cluster again.
 	t.follow("Deploy on Kubernetes", "helm install")
 	t.await("leasenode-2", t.block("Deploy on Kubernetes", "kubectl logs"))
 	t.expectVoters(3)
 	t.unchanged(record, func() { t.sh(upgrade + "--values my-values.yaml") })
 	h := startHolders(t, t.serviceAccount())
 
+	// Scale up, restore a backup, and scale down. Only the restore may interrupt the holders.
 	scale := func(n int) {
 		t.unchanged(existingPods, func() { t.follow("Scale the cluster", fmt.Sprint("replicas=", n)) })
 		t.expectVoters(n)
@@ -92,15 +96,18 @@ func testHelm(t terminal) {
 	h.expectHigherEpochs()
 	scale(3)
 
+	// The guide's status command works.
 	t.sh(t.inline("kubectl exec leasenode-0 -- /leasenode status"))
 	h.expectUndisturbed()
 
 	t.unchanged(record, func() {
+		// Reinstall on the same volumes.
 		t.follow("Uninstall", "helm uninstall")
 		t.sh(install + "--values my-values.yaml")
 		h.expect("no lower epoch", func(before, now tenure) bool { return now.epoch >= before.epoch })
 		h.stop()
 
+		// Lose the volumes. The next upgrade must not create an empty cluster.
 		t.sh(loseVolumes)
 		t.sh("helm upgrade leasenode deploy/kubernetes/chart --reuse-values")
 		t.expectNoInitialization()
@@ -109,7 +116,8 @@ func testHelm(t terminal) {
 	t.startOver()
 }
 
-// testRenderedManifests syncs as a GitOps tool does, with the user's own issuer.
+// testRenderedManifests checks that scaling and restoring also work without a Helm release. It "syncs" as a GitOps tool
+// does: it renders the chart, and applies the result with kubectl. The certificates come from the user's own issuer.
 func testRenderedManifests(t terminal) {
 	t.write("issuer.yaml", `# A CA that is not part of the release.
 {apiVersion: cert-manager.io/v1, kind: Issuer, metadata: {name: root}, spec: {selfSigned: {}}}
@@ -127,6 +135,8 @@ func testRenderedManifests(t terminal) {
 		t.sh(awaitSetup + "complete")
 		t.expectVoters(replicas)
 	}
+
+	// Install, sync without a change, and scale up and down. Nothing may disturb the holders.
 	sync(3, "")
 	h := startHolders(t, t.serviceAccount())
 	t.unchanged(record+"; "+existingPods, func() {
@@ -136,12 +146,15 @@ func testRenderedManifests(t terminal) {
 		}
 	})
 
+	// Lose the volumes. A sync must not create an empty cluster.
 	backup := t.backUp()
 	t.unchanged(record, func() {
 		t.sh(loseVolumes + "; kubectl delete job" + setupJob)
 		apply("")
 		t.expectNoInitialization()
 	})
+
+	// A sync that names the backup restores it.
 	t.sh(loseVolumes)
 	sync(3, "backup.restore="+backup)
 	h.expectHigherEpochs()
@@ -165,6 +178,8 @@ func testPlainManifests(t terminal) {
 		t.sh("kubectl delete configmap leasenode-cluster; kubectl delete job" + setupJob)
 		apply()
 	})
+
+	// The same command installs the manifest for backups.
 	t.sh(strings.ReplaceAll(t.block("Deploy on Kubernetes", "kubectl apply"), "leasenode.yaml", t.inline("backup.yaml")))
 	t.backUp()
 	h.expectUndisturbed()
@@ -173,6 +188,8 @@ func testPlainManifests(t terminal) {
 	t.startOver()
 }
 
+// testGrowingAgain checks that removed members can return after a scale-down, and that a member whose volume is
+// replaced becomes a voter again. Neither may restart the first three pods.
 func testGrowingAgain(t terminal) {
 	t.sh(install + "--atomic --values my-values.yaml --set replicas=5,backup.enabled=true")
 	t.unchanged(record+"; "+existingPods, func() {
@@ -186,7 +203,8 @@ func testGrowingAgain(t terminal) {
 	t.startOver()
 }
 
-// testEnablingTLS holds a lease without a holder, because clients must be reconfigured midway.
+// testEnablingTLS checks that a lease survives the two upgrades that enable TLS on a running cluster. It acquires the
+// lease with the CLI, for an hour, because a holder would have to be reconfigured midway.
 func testEnablingTLS(t terminal) {
 	t.sh(install + "--set allowUnauthenticated=true")
 	t.sh(cli + "acquire orders/7 --owner worker-1 --ttl 1h")
@@ -197,11 +215,14 @@ func testEnablingTLS(t terminal) {
 	t.startOver()
 }
 
+// testRecoveryWithoutBackup deletes a cluster's volumes, and replaces it with an empty cluster. The holders must get
+// higher epochs than before.
 func testRecoveryWithoutBackup(t terminal) {
 	t.sh(install + "--values my-values.yaml --set replicas=1")
 	h := startHolders(t, t.serviceAccount())
-	lost := t.sh("kubectl get configmap leasenode-cluster -o jsonpath={.data.init}")
-	t.sh(strings.ReplaceAll(t.block("Restore a backup", "backup.restore"), "restore=NAME.backup", "restoreEmpty="+lost))
+	lostID := t.sh("kubectl get configmap leasenode-cluster -o jsonpath={.data.init}") // the cluster ID
+	// This block of the guide also deletes the volumes.
+	t.sh(strings.ReplaceAll(t.block("Restore a backup", "backup.restore"), "restore=NAME.backup", "restoreEmpty="+lostID))
 	h.expectHigherEpochs()
 	h.stop()
 	t.follow("Uninstall", "helm uninstall")
@@ -219,6 +240,7 @@ func (t terminal) backUp() string {
 	return name
 }
 
+// startOver deletes the volumes, and waits until no pod, volume or job is left.
 func (t terminal) startOver() {
 	t.Helper()
 	t.follow("Uninstall", "kubectl delete pvc")
