@@ -94,6 +94,9 @@ func (w *model) decideSession(m lease.Mutation) *lease.SessionResult {
 // The cluster must remember each detached key until the holder acknowledges it. To limit that memory, the backlogs of
 // an identity's live sessions share room for MaxKeys keys. A session takes no more leases once its own backlog is as
 // large as the room that is left. So a session that never acknowledges leaves room for the others.
+//
+// For example, MaxKeys is 3. If s has a backlog of 2, the room is 1. So s takes no more leases (2 >= 1), but a session
+// with no backlog still does (0 < 1).
 func (w *model) hasCapacity(s *modelSession) bool {
 	room := int(modelSettings.MaxKeys)
 	for _, other := range w.sessions { // including s
@@ -167,6 +170,7 @@ func checkSessions(t *rapid.T, m *machine, w *model) {
 				Acknowledged: uint64(s.acknowledged),
 				Detachments:  uint64(len(s.detached)),
 			})
+			// The append turns an empty backlog into nil, as in an empty page. require.Equal tells the two apart.
 			require.Equal(t, append([]string(nil), s.backlog()...), page)
 			require.EqualValues(t, len(page), m.Unacknowledged(s.ID, 0))
 		}

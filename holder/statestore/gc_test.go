@@ -16,7 +16,7 @@ import (
 
 // An owner saves its state as numbered objects, its "checkpoints". Before those, Open stores object 0, a "marker" that
 // names the checkpoint which it has restored. These tests write objects as epoch/number, so "1/0 1/3" is the marker of
-// epoch 1 and its third checkpoint.
+// epoch 1 and its third checkpoint. The test code also calls a marker an "opening".
 //
 // w.acquire returns a lease with the next epoch. w.open(l, want) opens the state, and checks that it restores the
 // checkpoint want. w.publish saves a checkpoint.
@@ -60,6 +60,13 @@ func TestGarbageCollectKeepsLatestCheckpoint(t *testing.T) {
 
 // A collection needs four deletions, and a fault stops it after 0 to 3 of them, or not at all. Wherever it stops, the
 // next owner must restore the newest checkpoint, and its collection must delete the rest of the garbage.
+//
+// The four deletions are:
+//
+//  1. All of epoch 1, which has one prefix: its marker and checkpoint a.
+//  2. 2/0, the first marker of epoch 2. Reopening the state has stored a newer one.
+//  3. 2/1, checkpoint b.
+//  4. 2/2, checkpoint c. Checkpoint d, 2/3, is the newest and stays.
 func TestGarbageCollectPartialFailure(t *testing.T) {
 	for deletions := range 5 {
 		for name, fail := range map[string]func(w *harness){

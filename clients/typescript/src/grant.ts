@@ -59,6 +59,15 @@ export interface GrantSession extends SessionTerm {
  * - 'renewable': a renewal may succeed.
  * - 'evicted': renewals are rejected, but the lease blocks its key until it expires or is released.
  * - 'gone': the cluster does not have the lease any more, so there is nothing to release.
+ *
+ * The fence (see {@link Grant}) says whether the work may run. Only these combinations occur:
+ *
+ *     ClusterState   Fence       Situation
+ *     'renewable'    none        The lease is held.
+ *     'renewable'    temporary   The deadline has passed, but a renewal can resume the lease.
+ *     'renewable'    final       It was released or its holder closed; the release is unconfirmed.
+ *     'evicted'      final       It was evicted, and still has to be released.
+ *     'gone'         final       It was lost, or its release is confirmed.
  */
 type ClusterState = 'renewable' | 'evicted' | 'gone';
 
@@ -90,11 +99,17 @@ export class Grant implements Lease {
   readonly epoch: bigint;
   /** When the acquire was sent. */
   readonly sentAt: number;
-  /** The lease's own renewals. */
+  /**
+   * The lease's own renewals. `#term.renewals` is the same object, except while the lease is
+   * attached to a session: then it is the session's renewals.
+   */
   readonly renewals: Renewals;
   readonly #host: GrantHost;
 
-  /** `#term.end` is when the cluster may expire the lease, given all renewals so far. */
+  /**
+   * How long the lease lasts; unrelated to a Raft term. `#term.end` is when the cluster may expire
+   * the lease, given all renewals so far.
+   */
   readonly #term: Term;
   /** Has the FencedError while the lease is not held, and the signal that stops the work. */
   readonly #fence = new Fence();
@@ -287,7 +302,11 @@ export class Grant implements Lease {
     this.#keepKeyUntil = this.#now() + ms * (1 + maxDrift);
   }
 
-  /** Whether the lease is fenced, but an automatic renewal may still resume it. */
+  /**
+   * Whether the lease is fenced, but it is worth waiting for an automatic renewal to resume it. It
+   * is not if a node has rejected the latest renewal, for example for a missing permission. Unlike
+   * an outage, that is unlikely to end by itself, so the wait could last forever.
+   */
   get mayResume(): boolean {
     if (this.#host.manual) {
       return false;

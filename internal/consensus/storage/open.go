@@ -30,8 +30,9 @@ type Config struct {
 
 	// OnFailure is called once, with an [*Error], when a write, an fsync or a read has failed.
 	// The goroutine that got the error calls it, before the error is returned to any caller.
-	// All later writes fail with the same error. raft panics when it cannot write its term (RW33), so
-	// OnFailure should terminate the process. It must not call a store or wait for one.
+	// All later writes fail with the same error. OnFailure should terminate the process, because raft
+	// panics when it cannot write its term (RW33 in docs/internals/raft-workarounds.md). OnFailure must
+	// not call a store or wait for one.
 	OnFailure func(error)
 	// OnHang is called once, with a [*HangError], when the disk hangs. It must terminate the process
 	// immediately. It must not block or use the disk, not even to log: the error was already
@@ -47,8 +48,8 @@ type Config struct {
 
 	// Free returns the free bytes on the disk of dir. If it is nil, the system's value is used.
 	Free func(dir string) (uint64, error)
-	// Reserve is the free space in bytes that writes to the log need, unless twice the largest
-	// batch of entries is more. 0 means 64 MiB.
+	// Reserve is the free space to keep, in bytes; 0 means 64 MiB. The disk counts as full when less
+	// than max(Reserve, 2 * the largest write so far) is free.
 	Reserve uint64
 	// Wake wakes the watchdog, every 100 ms. If it is nil, a timer does.
 	Wake <-chan time.Time
@@ -148,8 +149,15 @@ func (s *Stores) checkFilesLoop() {
 	}
 }
 
-// openLog opens the backend, and builds s.Logs and s.Stable on it. Both go through one [store], which holds the
-// metadata record, and one [guardedBackend], which applies the watchdog and the fail-stop.
+// openLog opens the log on disk, and builds these layers on it. Each calls the one below:
+//
+//	s.Logs, s.Stable  raft's interfaces for the entries, and for the term and vote
+//	s.store           serializes the writes of both, and adds the metadata record to each write
+//	s.guard           stops the node if a call fails or hangs
+//	o.backend         the file raft.db or the directory wal
+//
+// The [metadata] record holds the term and vote, the range of the log, and the index of the newest snapshot. It says
+// what the disk must have, so that lost data is detected.
 func (s *Stores) openLog(cfg Config) error {
 	path, kind, err := findOrCreateLog(cfg)
 	if err != nil {
@@ -193,6 +201,8 @@ func (s *Stores) openSnapshots(cfg Config) error {
 		return err
 	}
 
+	// contents.SnapshotIndex is the newest snapshot according to the metadata record, and contents.Snapshot is the
+	// newest usable one on disk. Snapshot is lower if a snapshot was lost, and higher if one was not recorded.
 	meta := s.store.metadata()
 	contents := Contents{First: meta.first, Last: meta.last, SnapshotIndex: meta.snapshotIndex}
 	if len(usable) > 0 {

@@ -19,8 +19,9 @@ type Options struct {
 	// RememberedGrants is how many request IDs the store remembers per key, to recognize a retried acquire. They are
 	// those of the latest grants. 0 means all.
 	RememberedGrants int
-	// Bases holds the epochs at which any key was retired, which deletes its record. So that no epoch repeats, the
-	// cluster then starts new keys above that epoch. With Bases of [8], a key's first grant can have epoch 1 or 9.
+	// Bases holds the retirement epochs: the last epoch of each key that was retired (deleted) during the run. So that
+	// no epoch repeats, keys that are created later start above it. With Bases of [8], a key's first grant has epoch 1
+	// if it precedes that retirement, and 9 if it follows it.
 	Bases []uint64
 }
 
@@ -29,8 +30,7 @@ type Result struct {
 	Key string
 	// Status is Ok, Illegal, or Unknown after a timeout.
 	Status porcupine.CheckResult
-	// Checked counts the responses. Possible counts the attempts that got no response, but that the search considered
-	// because they may have taken effect.
+	// Checked counts the responses. Possible counts the effects that the search considered (see [Check]).
 	Checked, Possible int
 	// If the key is Illegal, the search could order only some of its operations. Stuck holds the others, sorted
 	// by return time.
@@ -60,8 +60,8 @@ func Split(ops []history.Op) map[string][]history.Op {
 // Check tests whether ops, which must all be on key, are linearizable. It runs up to three searches for a valid order,
 // so it takes at most about three times Timeout.
 //
-// An attempt that got no response may or may not have taken effect. Each such attempt enters the search as a possible
-// "effect", which the search can use or leave out.
+// A request that was sent and got no response is "unacknowledged": the store may or may not have applied it. It enters
+// the search as an optional step, an "effect", which the search can use or leave out.
 func Check(key string, ops []history.Op, o Options) Result {
 	began := time.Now()
 	responses := responsesOf(ops)
@@ -78,13 +78,15 @@ func Check(key string, ops []history.Op, o Options) Result {
 		return searchOutcome{status: status, operations: operations, effects: len(effects)}
 	}
 
-	// Search 1 is the fast one. If the response to the key's first grant was lost, that grant's epoch is unknown, and
-	// trying every possibility is slow. So assume the highest that fits. For example, if keys can start at 1 or 9, and
-	// the lowest epoch in any response is 10, assume 9.
+	// Search 1 is the fast one. If the key's first grant is unacknowledged, its epoch is unknown, and trying every
+	// possibility is slow. So assume the highest that fits. For example, keys can start at 1 or 3, and the first
+	// response grants epoch 3 to C. Assume that the key started at 3, which leaves no epoch for earlier acquires.
 	found := search(assumingHighestStart(ev, starts))
 
-	// Search 2 drops that assumption if it may have caused the failure. In the example, the assumption leaves room for
-	// only one unseen grant, epoch 9, but the responses may prove that several acquires were granted.
+	// Search 2 drops that assumption if it may have caused the failure. Suppose that A and B sent unacknowledged
+	// acquires before C's, and that B's retry is rejected as "lost". The store says that only of a request ID that it
+	// has granted, so B had an epoch below 3. The key thus started at 1, and A and B got the epochs 1 and 2. Search 1
+	// fails, because it tries B's acquire, which is proven, but leaves out A's.
 	mayHaveStartedLower := starts.count() > 1 && slices.ContainsFunc(unacked, ev.provesGranted)
 	if found.status == porcupine.Illegal && mayHaveStartedLower {
 		found = search(assumingAnyStart(ev, starts))
@@ -105,7 +107,7 @@ type searchOutcome struct {
 	effects    int
 }
 
-// unacknowledged returns the operations with an attempt that may have taken effect without a response.
+// unacknowledged returns the operations with an unacknowledged request, even if a retry got a response.
 func unacknowledged(ops []history.Op) []history.Op {
 	return slices.DeleteFunc(slices.Clone(ops), func(op history.Op) bool { return maxUnackedEffects(op) == 0 })
 }

@@ -36,9 +36,12 @@ func (r *rules) assumeAcquire(s state, in *input) (state, bool) {
 	if !ok {
 		return s, false
 	}
-	// The grant may be arbitrarily late, so the key only has to become free eventually.
+	// The grant may be arbitrarily late, so the key only has to become free eventually. neverFree is only a safeguard:
+	// it takes a lease that outlasts farFuture, which is later than any time in a history.
 	neverFree := s.isHeldAt(farFuture)
-	// The responses to other operations may rule the grant out, and a request ID is granted only once.
+	// Two more things rule the grant out:
+	//   - The evidence, a summary of all responses. For example, a response shows this epoch with another owner.
+	//   - An earlier grant with this request ID. The store treats the acquire as a retry, and grants no new epoch.
 	if neverFree || !r.evidence.allowsGrant(epoch, in.op.Owner) || r.isRetry(s, in) {
 		return s, false
 	}
@@ -48,9 +51,10 @@ func (r *rules) assumeAcquire(s state, in *input) (state, bool) {
 
 // assumedEpoch returns the epoch to grant to an acquire without a response.
 //
-// A key without a record starts above the highest epoch of any key that has been retired (deleted) by then. That can
-// leave several possibilities, such as 9, 4 and 1. The search then gets a copy of the acquire for each, with
-// in.epochChoice 0, 1 and 2. The result is false if there is no epoch for this copy.
+// A key without a record starts one above the highest epoch of any key that has been retired (deleted) by then. Suppose
+// that a run retires other keys at the epochs 3 and 8. This key then starts at 9 after both retirements, at 4 after
+// only the first, and at 1 before either. The search gets a copy of the acquire for each case, with in.epochChoice 0, 1
+// and 2. The result is false if there is no epoch for this copy.
 func (r *rules) assumedEpoch(s state, in *input) (uint64, bool) {
 	if !s.hasRecord() {
 		return r.starts.nthHighest(in.epochChoice, s.retiredEpoch)
@@ -80,6 +84,8 @@ func (r *rules) assumeEnded(s state) (state, bool) {
 		return s, false
 	}
 	s.expiry = s.expiry.releasedSince(s.clock)
+	// The new range, such as 5400..6000, would still let a later operation find the lease live at 5700. But that
+	// operation follows the release, so the lease has ended whatever its time is.
 	s.markedEnded = true
 	return s, true
 }

@@ -28,7 +28,11 @@ SHORTEST_POLL = 0.001
 
 
 def repetition_of(request: Request, options: Options, began: float) -> Request:
-    """Returns the request that repeats an abandoned acquire."""
+    """Returns the request that repeats an abandoned acquire.
+
+    It has the same request ID, but is a new Request. The old one has maybe_applied set, which would
+    turn a permanent error, such as a missing permission, into OUTCOME_UNKNOWN.
+    """
     if not options.wait:
         return Request("acquire", request.body)
     # An acquire that waits is a series of short requests, "polls", which the leader keeps in the
@@ -67,6 +71,7 @@ class AbandonedAcquires:
             rejected = isinstance(error, LeaseError) and is_conclusive(error)
             if request.maybe_applied and not rejected:
                 queue = self._transport.queue(options.key)  # this process's callers for the key
+                # No grant is known yet. Once one is, _release starts a cleanup that lists it.
                 cleanup = self._cleanups.start(
                     self._repeat_and_release(request, options, began), grants=[]
                 )
@@ -80,6 +85,7 @@ class AbandonedAcquires:
         retry = repetition_of(request, options, began)
 
         # The cleanups of one key take turns. admitted is false if this one's turn comes too late.
+        # It then gives up, and its grant, if there is one, keeps the key until the lease expires.
         async with self._transport.queue(key).cleanup_turn(now() + timeout) as admitted:
             if not admitted:
                 return
@@ -104,6 +110,7 @@ class AbandonedAcquires:
         while True:
             await asyncio.sleep(RELEASE_RETRY_DELAY)
             try:
+                # Use a new Request each time, for the reason given in repetition_of.
                 response = await call_until(
                     self._transport, Request("acquire", retry.body), now() + self._timeout
                 )
@@ -116,6 +123,7 @@ class AbandonedAcquires:
 
     def _release(self, response: Response, options: Options) -> asyncio.Task[None]:
         """Starts to release the grant in response. The task runs even if it is not awaited."""
+        # Nobody uses this Grant. It exists because start_release takes Grants that have ended.
         grant = Grant(self._transport.runtime, response, options.timing, at_least=0)
         grant.end(RELEASED, "it was released")
         return self._cleanups.start_release([grant], self._timeout)

@@ -152,9 +152,17 @@ func versionAt(files []catalog.File, at time.Time) (v catalog.Version) {
 
 // A tenant is written at random times over about three days. The test checks two bounds of docs/guides/sqlite.md:
 //
-//   - The stored files never exceed maxCopies times the size of the database.
-//   - Old versions are thinned out, but only by a quarter of their age plus a minute. For example, an export of the
-//     database as of 8 hours ago gets a version that was current at most 10 hours and a minute ago.
+//   - The stored files never exceed maxCopies times the size of the database, plus the 1 MiB (1<<20) that compaction
+//     ignores as negligible.
+//   - Old versions are thinned out, but the gap between them is at most a quarter of their age, plus a minute. For
+//     example, an export as of 8 hours ago gets a version that was current at most 8 h + 2 h + 1 min ago.
+//
+// The values of maxCopies are:
+//
+//   - 2 without history, because compaction merges a chain that exceeds twice the database into one snapshot.
+//   - 70 if every write follows a move, which makes each version a full copy. Thinning keeps about 4 versions for each
+//     doubling of age, and 48 h is about 12 doublings of a minute. That makes about 48, and the guide promises 70.
+//   - 35 for rare moves, where versions share pages. This is only the test's allowance, and not a documented limit.
 func TestSpaceIsBoundedAndHistoryIsPrecise(t *testing.T) {
 	writes := testsize.Pick(10_000, 1000)
 	for name, test := range map[string]struct {
@@ -176,7 +184,8 @@ func TestSpaceIsBoundedAndHistoryIsPrecise(t *testing.T) {
 				}
 				w.now = w.now.Add(time.Duration(random.Int64N(maxGap)))
 				w.write()
-				require.LessOrEqual(t, len(w.chain), 48) // 32 recent uploads, and a few merged files
+				// Compaction merges uploads once there are 32. The other 16 allow for the snapshot and merged files.
+				require.LessOrEqual(t, len(w.chain), 48)
 				require.LessOrEqual(t, size(w.Files), test.maxCopies*databaseBytes+1<<20)
 				require.Less(t, len(w.Files)+len(w.Markers), 1000, "one page of a listing")
 			}
