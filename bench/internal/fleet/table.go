@@ -93,8 +93,10 @@ func measurements(all results) string {
 }
 
 func resourceTable(all results) string {
-	table := report.Table{Columns: []string{"scenario", "system", "window", "cores, 3 nodes", "cores, holders", "MB/s",
-		"RSS at the end, MiB", "peak RSS, MiB (anonymous, file)"}}
+	table := report.Table{Columns: []string{
+		"scenario", "system", "window", "cores, 3 nodes", "cores, holders", "MB/s",
+		"RSS at the end, MiB", "peak RSS, MiB (anonymous, file)",
+	}}
 	for _, r := range all.started() {
 		window := r.window.summary()
 		peak := r.samples.summary().memory
@@ -113,8 +115,10 @@ func resourceTable(all results) string {
 }
 
 func leaseTable(all results) string {
-	table := report.Table{Columns: []string{"scenario", "system", "held / wanted", "time to acquire all", "lost",
-		"rejections", "peak saturation", "peak saturation in the window"}}
+	table := report.Table{Columns: []string{
+		"scenario", "system", "held / wanted", "time to acquire all", "lost",
+		"rejections", "peak saturation", "peak saturation in the window",
+	}}
 	for _, r := range all.started() {
 		s := r.samples.summary()
 		fillTime := ""
@@ -152,8 +156,10 @@ func notes(all results) (list string) {
 // timeline shows the first sample of every 10 s, and the last one of all.
 func timeline(samples series) string {
 	const step = 10 * time.Second
-	table := report.Table{Columns: []string{"time", "held", "lost", "rejections", "saturation", "RSS, MiB",
-		"anonymous, MiB", "file, MiB"}}
+	table := report.Table{Columns: []string{
+		"time", "held", "lost", "rejections", "saturation", "RSS, MiB",
+		"anonymous, MiB", "file, MiB",
+	}}
 	for i, s := range samples {
 		beginsStep := i == 0 || s.at/step > samples[i-1].at/step
 		if beginsStep || i == len(samples)-1 {

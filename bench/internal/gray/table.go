@@ -88,8 +88,10 @@ func (c *Suite) report(rows []*row) (*report.Report, error) {
 // targetTable renders and evaluates rows that have the same target.
 func targetTable(rows []*row) (text string, evaluated report.Targets) {
 	target := rows[0].fault.spec().target
-	table := report.Table{Columns: []string{"condition", "system", "owners stopped", "node exits", "elections",
-		"writes succeeded", "median latency", "gap", target.column, "result"}}
+	table := report.Table{Columns: []string{
+		"condition", "system", "owners stopped", "node exits", "elections",
+		"writes succeeded", "median latency", "gap", target.column, "result",
+	}}
 	for i, r := range rows {
 		condition := r.fault.String()
 		if i > 0 && rows[i-1].fault == r.fault {

@@ -66,8 +66,10 @@ func tables(part Section, rows []Row) string {
 	}
 	text := strings.TrimSuffix(part.Markdown(2), "\n") // the next heading brings its own empty line
 	for _, group := range GroupBy(rows, func(r Row) Section { return r.Section }) {
-		table := Table{Columns: []string{"figure", "log store", "etcd", "ZooKeeper", "leasenode",
-			"ratio to etcd", "ratio to ZooKeeper", "ratio to leasenode without TLS", "target"}}
+		table := Table{Columns: []string{
+			"figure", "log store", "etcd", "ZooKeeper", "leasenode",
+			"ratio to etcd", "ratio to ZooKeeper", "ratio to leasenode without TLS", "target",
+		}}
 		for _, r := range group {
 			table.Add(r.Work, r.logStore(), r.figure(Etcd), r.figure(ZooKeeper), r.figure(Leasenode),
 				r.ratio(Etcd), r.ratio(ZooKeeper), r.ratio(PlainLeasenode), r.verdicts())
