@@ -92,7 +92,7 @@ func TestDocument(t *testing.T) {
 		}},
 		Faults: []string{"etcd, get: 2 calls failed,\nthe first: timeout"},
 	}
-	const golden = "testdata/document.md"
+	const golden = "testdata/document.golden"
 	got := document.Report().Markdown()
 	if *update {
 		if err := os.WriteFile(golden, []byte(got), 0o644); err != nil {
