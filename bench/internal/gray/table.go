@@ -57,7 +57,7 @@ The faults are grouped by the target that leasenode must meet. etcd has no targe
 
 - **System** is etcd, or leasenode with one of its two log stores, bolt and wal.
 - **Owners stopped** counts the owners that had to stop working, because they could not renew in time.
-- **Node exits** counts the nodes whose process ended by itself.
+- **Node exits** counts the nodes whose process exited without being killed.
 - **Elections** is how much the Raft term has increased.
 - **Median latency** is that of the writes. A failed write counts as infinitely slow, so ∞ means that at least half
   of them failed.
