@@ -113,5 +113,5 @@ func (w worker) release(l *holder.Lease) {
 	w.report.Released(reporter.Grant{Key: l.Key(), Epoch: l.Epoch()}, reporter.Now()+w.overrun)
 	ctx, cancel := context.WithTimeout(context.Background(), ttl)
 	defer cancel()
-	_ = l.Release(ctx) // on failure, the lease expires
+	_ = l.Release(ctx) // on failure, the holder retries
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -52,6 +53,7 @@ func TestHolderDeadlinesOnRealNodes(t *testing.T) {
 		"holder with a frozen clock is rejected":     frozenHolderIsRejected,
 		"release frees the key immediately":          releaseHandsOver,
 		"failed release still fences the holder":     failedReleaseStops,
+		"failed release is retried after the outage": failedReleaseIsRetried,
 		"late grant is released":                     lateGrantIsReleased,
 		"requests for one lease are serialized":      oneRequestAtATime,
 		"forget requires the lease":                  onlyTheOwnerForgets,
@@ -242,17 +244,30 @@ func releaseHandsOver(s *holderFixture) {
 	s.checkRecord(2, holderTTL)
 }
 
-// failedReleaseStops checks that a failed release fences the lease, and leaves the key to expire.
+// failedReleaseStops checks that a failed release fences the lease, and leaves the key to expire. The holder retries
+// the release in real time, in batches, so those must fail too for the whole test.
 func failedReleaseStops(s *holderFixture) {
 	former := s.mustAcquire("a", 1)
-	s.store.Partition()
+	s.store.FailAll(leasetest.Release, leasetest.Fault{Err: lease.ErrUnavailable})
+	s.store.FailAll(leasetest.BatchRelease, leasetest.Fault{Err: lease.ErrUnavailable})
 	s.checkCode(former.Release(s.Context()), lease.CodeUnavailable)
 	s.checkFence(former, lease.ReasonReleased)
-	s.store.Heal()
 	s.advance(holderTTL - time.Millisecond)
 	_, err := s.acquire("b", s.clock())
 	s.checkCode(err, lease.CodeHeld)
 	s.advance(time.Millisecond)
+	s.mustAcquire("b", 2)
+}
+
+// failedReleaseIsRetried never advances the clocks, so only the holder's retry can free the key.
+func failedReleaseIsRetried(s *holderFixture) {
+	former := s.mustAcquire("a", 1)
+	s.store.Partition()
+	s.checkCode(former.Release(s.Context()), lease.CodeUnavailable)
+	s.checkRecord(1, holderTTL)
+	s.store.Heal()
+	polltest.Eventually(s, time.Minute, "the holder releases the lease", former.Ended)
+	s.checkFence(former, lease.ReasonReleased)
 	s.mustAcquire("b", 2)
 }
 
