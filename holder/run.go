@@ -222,8 +222,8 @@ func fenceDuringWork(leaseCtx context.Context, l *Lease) *lease.FencedError {
 // releaseGrace is how long Run keeps trying to release a lease after its context ends.
 const releaseGrace = 3 * time.Second
 
-// release releases l after its work has returned. A failure is only logged, since the lease
-// expires.
+// release releases l after its work has returned. A failure is only logged, since the holder
+// retries it, or else the lease expires.
 func (r runner) release(ctx context.Context, l *Lease) {
 	mustRelease := r.holder.unregisterWork(l)
 	if !mustRelease {
