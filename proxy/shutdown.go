@@ -25,7 +25,7 @@ import (
 
 // minCloseTime is the least time that closeServer waits before it disconnects the remaining clients. Other replicas
 // keep forwarding to this one for MaxAddressAge (1 s), because they cache its address. So the router keeps serving for
-// 2 s, and its last requests get another 2 s to finish.
+// 2 s, and its last requests get another 2 s to finish or fail.
 const minCloseTime = 4 * ondemand.MaxAddressAge
 
 // shutDown stops the proxy in four phases. If the application has already ended, it skips the waits. The error includes
@@ -145,7 +145,9 @@ func (p *proxy) stopApplication() error {
 // closeServer shuts down the proxy's server. Requests that it is forwarding to other replicas get at
 // least forwardingTime to finish.
 func (p *proxy) closeServer(inst *instance, forwardingTime time.Duration) {
-	closing := time.AfterFunc(max(minCloseTime, forwardingTime+time.Second), func() { _ = p.server.Close() })
-	defer closing.Stop()
-	_ = inst.router.Shutdown(context.Background(), p.server) // its error would repeat inst.retirement.releaseErr
+	ctx, cancel := context.WithTimeout(context.Background(), max(minCloseTime, forwardingTime+time.Second))
+	defer cancel()
+	// The errors would only report that timeout, or repeat inst.retirement.releaseErr.
+	_ = inst.router.Shutdown(ctx, p.server)
+	_ = inst.replica.Shutdown(context.Background()) // the timeout is for clients; keys may need longer to stop
 }

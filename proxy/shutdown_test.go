@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -200,6 +201,23 @@ func TestShutdownTreatsOwnedForwardedAndKeylessRequestsAlike(t *testing.T) {
 			})
 		}
 	}
+}
+
+// After a crash of its application, the proxy exits soon, so that it can be restarted. A request that it is forwarding
+// to a healthy owner must still get a response.
+func TestShutdownAfterACrashRespondsToForwardedRequests(t *testing.T) {
+	simulate(t, func(s *service) {
+		a := s.start()
+		b := s.start()
+		b.get("/t/k/") // makes b the owner
+		short := a.begin("/t/k/wait?3s")
+		long := a.begin("/t/k/wait?1h")
+		synctest.Wait()
+		a.crash(errKilled)
+		require.Less(s, timed(func() { <-a.exited }), 5*time.Second)
+		require.Equal(s, "200 r2", <-short)
+		require.Contains(s, <-long, "502")
+	})
 }
 
 // One tenant's request keeps the application running for 20 s. Another tenant, whose WebSocket is cut, must not be

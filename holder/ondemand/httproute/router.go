@@ -241,8 +241,8 @@ func (rt *Router[T]) Serve(ctx context.Context, server *http.Server, listener ne
 
 // Shutdown drains the replica, keeps serving for 2 s until the other replicas have stopped forwarding to it, and
 // shuts down server and the replica. Requests that this replica is forwarding to others have until the drain
-// timeout to finish, and forwarded streams are cut. If ctx ends first, Shutdown closes the server, fences the
-// remaining leases, and returns an error.
+// timeout to finish, or until just before the deadline of ctx, and then get 502. Forwarded streams are cut. If ctx ends
+// before Shutdown has finished, it closes the server, fences the remaining leases, and returns an error.
 //
 // Use it instead of [http.Server.Shutdown], which closes connections that other replicas are about to use. They
 // cannot tell whether those requests were executed.
@@ -253,7 +253,7 @@ func (rt *Router[T]) Shutdown(ctx context.Context, server *http.Server) error {
 	// Other replicas may forward to this one until its address has expired from their caches.
 	retry.Sleep(ctx, 2*ondemand.MaxAddressAge)
 
-	endLimits := rt.limitRequests() // because server.Shutdown waits for all of them
+	endLimits := rt.limitRequests(ctx) // because server.Shutdown waits for all of them
 	defer endLimits()
 	err := server.Shutdown(ctx)
 	if err != nil {
@@ -265,9 +265,11 @@ func (rt *Router[T]) Shutdown(ctx context.Context, server *http.Server) error {
 // limitRequests bounds the requests that remain at a shutdown. Those that are still looking for an owner get half a
 // second (handover.ShortRequest). Those that are being forwarded get the rest of the drain timeout, but at least as
 // long. The caller must call end when the server has shut down.
-func (rt *Router[T]) limitRequests() (end func()) {
+func (rt *Router[T]) limitRequests(ctx context.Context) (end func()) {
+	// At the deadline of ctx, the server closes its connections. Cut earlier, so that the clients still get their 502.
+	forwardingTime := min(rt.replica.DrainTimeLeft(), retry.TimeLeft(ctx)-handover.ShortRequest)
 	routingTimer := time.AfterFunc(handover.ShortRequest, rt.stopRouting)
-	forwardingTimer := time.AfterFunc(max(rt.replica.DrainTimeLeft(), handover.ShortRequest), rt.stopForwarding)
+	forwardingTimer := time.AfterFunc(max(forwardingTime, handover.ShortRequest), rt.stopForwarding)
 	return func() {
 		forwardingTimer.Stop()
 		routingTimer.Stop()
