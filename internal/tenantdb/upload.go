@@ -34,6 +34,9 @@ const (
 	// The limits of the delay before a request to the store is retried.
 	minRetryDelay = 50 * time.Millisecond
 	maxRetryDelay = time.Second
+	// failuresPerWarning keeps an outage of the store from flooding the log: a request that is retried every second is
+	// logged once a minute.
+	failuresPerWarning = 60
 )
 
 // upload is one pass through those steps. It stores all commits that were made before it began.
@@ -174,15 +177,25 @@ func (d *Database) markHead(ctx context.Context) error {
 // retry repeats a request to the store for as long as the database is usable. Every attempt writes the same
 // content to the same name, so an earlier attempt that arrives late changes nothing.
 func (d *Database) retry(put func() error) error {
-	for delay := minRetryDelay; ; delay = min(2*delay, maxRetryDelay) {
+	delay := minRetryDelay
+	for failures := 0; ; failures++ {
 		err := put()
 		if err == nil {
+			if failures > 0 {
+				d.log.Info("uploads of the database have resumed", "failed_attempts", failures)
+			}
 			return nil
 		}
-		d.reportFailure(err)
+
+		if failures%failuresPerWarning == 0 {
+			d.reportFailure(err)
+		} else {
+			d.manager.config.Metrics.uploadFailures.Inc()
+		}
 		if !sleep(d.usable, delay) {
 			return err
 		}
+		delay = min(2*delay, maxRetryDelay)
 	}
 }
 
