@@ -13,6 +13,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/logtest"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -49,7 +50,7 @@ func TestLockRejects(t *testing.T) {
 		{"k -- FILE", supervisor.ExitNotExecutable, "cannot run"},
 		{"taken --wait 0s -- true", exitHeld, `held by "other" at epoch 1`},
 		{"-- -taken -- no-such-command", supervisor.ExitNotFound, `cannot run "no-such-command"`},
-		{"taken --wait 600ms -- true", exitHeld, `waiting for "taken", held by "other" at epoch 1, for another 10s unless renewed`},
+		{"taken --wait 600ms -- true", exitHeld, `held by "other" at epoch 1`},
 	}
 	for _, c := range cases {
 		t.Run(c.args, func(t *testing.T) {
@@ -159,6 +160,16 @@ func awaitLock(t *testing.T, r *lockCall, c clusterClient) (*holder.Lease, error
 	return r.acquireUntilSignal(t.Context(), h, waiter)
 }
 
+func TestLockSaysWhomItWaitsFor(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		var stderr logtest.Buffer
+		a := &app{process: process{stderr: &stderr}, timeout: 5 * time.Second}
+		_, err := awaitLock(t, &lockCall{app: a, key: "k", wait: time.Second}, fakeCluster{Store: storeWithHeldKey(t)})
+		assert.Equal(t, exitHeld, exitCode(err), "exit code")
+		assert.Contains(t, stderr.String(), `waiting for "k", held by "first" at epoch 1, for another 10s unless renewed`)
+	})
+}
+
 // When lock gives up, its message names the flag that timed out, and no request ID.
 func TestLockReportsWhyItGaveUp(t *testing.T) {
 	const notRun = "; the command was not run, but the key may remain held for up to --ttl"
@@ -210,7 +221,12 @@ func TestLockReportsWhyItGaveUp(t *testing.T) {
 func TestLockWithoutCluster(t *testing.T) {
 	got := launch(t, "lock", "k", "--endpoints", "127.0.0.1:1", "--timeout", "200ms", "--wait", "1s", "--", "true").finish(t)
 	assert.Equal(t, exitUnavailable, got.code, "exit code")
-	assert.Contains(t, got.stderr, "the cluster has not responded for 200ms")
+
+	// On a busy machine, --wait can expire before the warning is printed, so this lock has no limit.
+	waiting := launch(t, "lock", "k", "--endpoints", "127.0.0.1:1", "--timeout", "200ms", "--", "true")
+	polltest.Eventually(t, waitTimeout, "lock warns of the outage", func() bool {
+		return strings.Contains(waiting.stderr.String(), "the cluster has not responded for 200ms")
+	})
 }
 
 // Leases do not expire while the cluster is down, so the message after a failed release says "of cluster uptime".

@@ -304,9 +304,10 @@ test('forget requires a held lease, and its floor persists', async () => {
 });
 
 test('stall of the event loop counts as time: the first check after it throws', async () => {
-  const lease = await replica('r1', { ttl: 500 }).holder.waitFor('stall');
+  const ttl = 3000; // so that a busy machine does not fence the lease before the stall begins
+  const lease = await replica('r1', { ttl }).holder.waitFor('stall');
   const { signal } = lease;
-  const end = performance.now() + 600;
+  const end = performance.now() + ttl;
   while (performance.now() < end) {
     // Block the event loop, as a long computation does.
   }

@@ -131,8 +131,11 @@ func (s *holderFixture) checkFence(l *holder.Lease, reason lease.FenceReason) {
 
 func (s *holderFixture) checkFenceError(err error, reason lease.FenceReason) {
 	s.Helper()
-	fence, _ := errors.AsType[*lease.FencedError](err)
-	if (reason == "") != (err == nil) || (fence != nil && fence.Reason != reason) {
+	if reason == notFenced {
+		s.checkCode(err, noErrorCode)
+		return
+	}
+	if fence, ok := errors.AsType[*lease.FencedError](err); !ok || fence.Reason != reason {
 		s.Errorf("want the fence %q, got %v", reason, err)
 	}
 }
@@ -252,6 +255,7 @@ func failedReleaseStops(s *holderFixture) {
 	s.store.FailAll(leasetest.BatchRelease, leasetest.Fault{Err: lease.ErrUnavailable})
 	s.checkCode(former.Release(s.Context()), lease.CodeUnavailable)
 	s.checkFence(former, lease.ReasonReleased)
+	polltest.Eventually(s, time.Minute, "the holder retries", func() bool { return s.store.Calls(leasetest.BatchRelease) > 0 })
 	s.advance(holderTTL - time.Millisecond)
 	_, err := s.acquire("b", s.clock())
 	s.checkCode(err, lease.CodeHeld)
@@ -288,11 +292,15 @@ func oneRequestAtATime(s *holderFixture) {
 	l := s.mustAcquire("a", 1)
 	const renewals = 8
 	errs := make([]error, renewals)
+	s.store.Hang() // keeps the first renewal in flight until the release has begun
 	var wg sync.WaitGroup
 	for i := range errs {
 		wg.Go(func() { errs[i] = l.Renew(s.Context()) })
 	}
+	polltest.Eventually(s, time.Minute, "a renewal is sent", func() bool { return s.store.Calls(leasetest.Renew) > 0 })
 	wg.Go(func() { s.checkCode(l.Release(s.Context()), noErrorCode) })
+	polltest.Eventually(s, time.Minute, "the release begins", func() bool { return !l.Held() })
+	s.store.Heal()
 	wg.Wait()
 	succeeded := 0
 	for _, err := range errs {
