@@ -241,19 +241,29 @@ func (rt *Router[T]) Serve(ctx context.Context, server *http.Server, listener ne
 
 // Shutdown drains the replica, keeps serving for 2 s until the other replicas have stopped forwarding to it, and
 // shuts down server and the replica. Requests that this replica is forwarding to others have until the drain
-// timeout to finish, or until just before the deadline of ctx, and then get 502. Forwarded streams are cut. If ctx ends
-// before Shutdown has finished, it closes the server, fences the remaining leases, and returns an error.
+// timeout to finish, and forwarded streams are cut.
+//
+// Half a second before the deadline of ctx, requests that are being forwarded get 502, and those that wait for an owner
+// get 503. If ctx ends, Shutdown closes the server, and leaves the remaining keys to [ondemand.Replica.Shutdown]. It
+// returns an error if it had to close an active connection, or could not release a key.
 //
 // Use it instead of [http.Server.Shutdown], which closes connections that other replicas are about to use. They
 // cannot tell whether those requests were executed.
 func (rt *Router[T]) Shutdown(ctx context.Context, server *http.Server) error {
 	defer rt.transport.CloseIdleConnections()
 	rt.stopServing()
+	// At the deadline, the server closes its connections. Give up earlier, so that the clients still get a response.
+	giveUp := time.AfterFunc(retry.TimeLeft(ctx)-handover.ShortRequest, func() {
+		rt.stopRouting()
+		rt.stopForwarding()
+	})
+	defer giveUp.Stop()
+
 	_ = rt.replica.Drain(ctx) // the replica's Shutdown reports what is left
 	// Other replicas may forward to this one until its address has expired from their caches.
 	retry.Sleep(ctx, 2*ondemand.MaxAddressAge)
 
-	endLimits := rt.limitRequests(ctx) // because server.Shutdown waits for all of them
+	endLimits := rt.limitRequests() // because server.Shutdown waits for all of them
 	defer endLimits()
 	err := server.Shutdown(ctx)
 	if err != nil {
@@ -265,11 +275,9 @@ func (rt *Router[T]) Shutdown(ctx context.Context, server *http.Server) error {
 // limitRequests bounds the requests that remain at a shutdown. Those that are still looking for an owner get half a
 // second (handover.ShortRequest). Those that are being forwarded get the rest of the drain timeout, but at least as
 // long. The caller must call end when the server has shut down.
-func (rt *Router[T]) limitRequests(ctx context.Context) (end func()) {
-	// At the deadline of ctx, the server closes its connections. Cut earlier, so that the clients still get their 502.
-	forwardingTime := min(rt.replica.DrainTimeLeft(), retry.TimeLeft(ctx)-handover.ShortRequest)
+func (rt *Router[T]) limitRequests() (end func()) {
 	routingTimer := time.AfterFunc(handover.ShortRequest, rt.stopRouting)
-	forwardingTimer := time.AfterFunc(max(forwardingTime, handover.ShortRequest), rt.stopForwarding)
+	forwardingTimer := time.AfterFunc(max(rt.replica.DrainTimeLeft(), handover.ShortRequest), rt.stopForwarding)
 	return func() {
 		forwardingTimer.Stop()
 		routingTimer.Stop()

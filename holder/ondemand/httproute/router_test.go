@@ -455,6 +455,33 @@ func TestShutdownOutlastsTheCachesOfOtherReplicas(t *testing.T) {
 	require.True(t, time.Since(released) > ondemand.MaxAddressAge)
 }
 
+// nearDeadline reports a deadline, but does not end at it, so that a test need not race with it.
+type nearDeadline struct{ context.Context }
+
+func (nearDeadline) Deadline() (time.Time, bool) { return time.Now().Add(time.Second), true }
+
+// The route busy blocks the drain. A forwarded request must still get its 502 when the deadline is near.
+func TestShutdownRespondsToForwardedRequestsDuringASlowDrain(t *testing.T) {
+	entered := make(chan struct{})
+	_, other := startPair(t, func(_ http.ResponseWriter, r *http.Request) {
+		close(entered)
+		select {
+		case <-r.Context().Done():
+		case <-time.After(30 * time.Second):
+		}
+	})
+	busy := must(other.Resolve(t.Context(), "busy"))
+	result := make(chan error, 1)
+	go func() {
+		<-entered
+		result <- other.router.Shutdown(nearDeadline{t.Context()}, other.server.Config)
+	}()
+	response := other.do(other.request("POST", "k", nil))
+	busy.Done()
+	require.NoError(t, <-result)
+	require.Equal(t, "502 Bad Gateway", response)
+}
+
 func TestNewRejectsUnreachableAddresses(t *testing.T) {
 	for _, address := range []string{
 		"host:80",
