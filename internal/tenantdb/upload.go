@@ -34,9 +34,8 @@ const (
 	// The limits of the delay before a request to the store is retried.
 	minRetryDelay = 50 * time.Millisecond
 	maxRetryDelay = time.Second
-	// failuresPerWarning keeps an outage of the store from flooding the log: a request that is retried every second is
-	// logged once a minute.
-	failuresPerWarning = 60
+	// warningInterval is how often a request that keeps failing is logged, so that an outage does not flood the log.
+	warningInterval = time.Minute
 )
 
 // upload is one pass through those steps. It stores all commits that were made before it began.
@@ -177,6 +176,8 @@ func (d *Database) markHead(ctx context.Context) error {
 // retry repeats a request to the store for as long as the database is usable. Every attempt writes the same
 // content to the same name, so an earlier attempt that arrives late changes nothing.
 func (d *Database) retry(put func() error) error {
+	clock := d.manager.config.Clock
+	nextWarning := clock.Monotonic()
 	delay := minRetryDelay
 	for failures := 0; ; failures++ {
 		err := put()
@@ -187,9 +188,10 @@ func (d *Database) retry(put func() error) error {
 			return nil
 		}
 
-		if failures%failuresPerWarning == 0 {
+		if now := clock.Monotonic(); now >= nextWarning {
 			d.reportFailure(err)
-		} else {
+			nextWarning = now + warningInterval
+		} else if d.usable.Err() == nil {
 			d.manager.config.Metrics.uploadFailures.Inc()
 		}
 		if !sleep(d.usable, delay) {

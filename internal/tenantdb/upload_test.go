@@ -11,13 +11,14 @@ import (
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/logtest"
+	"github.com/leasenode/leasenode/lease"
 )
 
 func TestUploadLogsAnOutageOnceAMinuteAndItsEnd(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var log logtest.Buffer
 		d := &Database{
-			manager: &Manager{config: Config{Metrics: NewMetrics(nil)}},
+			manager: &Manager{config: Config{Metrics: NewMetrics(nil), Clock: lease.NewSystemClock()}},
 			usable:  t.Context(),
 			log:     slog.New(slog.NewTextHandler(&log, nil)),
 		}
