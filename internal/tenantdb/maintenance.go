@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
 )
@@ -21,6 +23,7 @@ const maintenanceRetryDelay = 10 * time.Second
 // It runs whenever d.maintenanceDue is signaled, until the database closes or fails. It has its own goroutine, so
 // that it does not delay uploads.
 func (d *Database) maintenanceLoop() {
+	warnings := rate.Sometimes{Interval: warningInterval}
 	for await(d.usable, d.maintenanceDue) {
 		compactErr := d.compact()
 		collectErr := d.collectGarbage()
@@ -29,7 +32,7 @@ func (d *Database) maintenanceLoop() {
 			continue
 		}
 		if d.lease.Held() { // deleting needs the lease, so without it a failure is expected
-			d.reportFailure(err)
+			d.reportFailure(err, &warnings)
 		}
 		sleep(d.usable, maintenanceRetryDelay)
 		wakeup.Signal(d.maintenanceDue)

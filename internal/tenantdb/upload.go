@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
 	"github.com/leasenode/leasenode/internal/tenantdb/internal/local"
@@ -34,7 +36,7 @@ const (
 	// The limits of the delay before a request to the store is retried.
 	minRetryDelay = 50 * time.Millisecond
 	maxRetryDelay = time.Second
-	// warningInterval is how often a request that keeps failing is logged, so that an outage does not flood the log.
+	// warningInterval is how often a recurring failure is logged, so that an outage does not flood the log.
 	warningInterval = time.Minute
 )
 
@@ -59,7 +61,7 @@ func (d *Database) uploadLoop() error {
 			checkpoints.leftoverFrames, err = d.checkpoint()
 		}
 		if err != nil {
-			d.reportFailure(err)
+			d.reportFailure(err, &rate.Sometimes{First: 1})
 			return err
 		}
 	}
@@ -176,8 +178,7 @@ func (d *Database) markHead(ctx context.Context) error {
 // retry repeats a request to the store for as long as the database is usable. Every attempt writes the same
 // content to the same name, so an earlier attempt that arrives late changes nothing.
 func (d *Database) retry(put func() error) error {
-	clock := d.manager.config.Clock
-	nextWarning := clock.Monotonic()
+	warnings := rate.Sometimes{Interval: warningInterval}
 	delay := minRetryDelay
 	for failures := 0; ; failures++ {
 		err := put()
@@ -187,13 +188,7 @@ func (d *Database) retry(put func() error) error {
 			}
 			return nil
 		}
-
-		if now := clock.Monotonic(); now >= nextWarning {
-			d.reportFailure(err)
-			nextWarning = now + warningInterval
-		} else if d.usable.Err() == nil {
-			d.manager.config.Metrics.uploadFailures.Inc()
-		}
+		d.reportFailure(err, &warnings)
 		if !sleep(d.usable, delay) {
 			return err
 		}
@@ -201,10 +196,11 @@ func (d *Database) retry(put func() error) error {
 	}
 }
 
-func (d *Database) reportFailure(err error) {
+// reportFailure counts err, and logs it if the caller's limit on warnings allows.
+func (d *Database) reportFailure(err error, warnings *rate.Sometimes) {
 	if d.usable.Err() == nil {
 		d.manager.config.Metrics.uploadFailures.Inc()
-		d.log.Warn("cannot store the database", "error", err)
+		warnings.Do(func() { d.log.Warn("cannot store the database", "error", err) })
 	}
 }
 
