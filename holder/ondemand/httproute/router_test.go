@@ -482,6 +482,24 @@ func TestShutdownRespondsToForwardedRequestsDuringASlowDrain(t *testing.T) {
 	require.Equal(t, "502 Bad Gateway", response)
 }
 
+// Likewise, a request that is still waiting for an owner must get its 503.
+func TestShutdownRespondsToWaitingRequestsDuringASlowDrain(t *testing.T) {
+	store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
+	r := newReplica(t, store, "http").handle(httproute.Config{RouteTimeout: time.Hour}, echo)
+	r.server.Start()
+	busy := must(r.Resolve(t.Context(), "busy"))
+	store.Hang()
+	heal := time.AfterFunc(30*time.Second, store.Heal) // so that a failing test ends
+	defer heal.Stop()
+	result := make(chan error, 1)
+	go func() { result <- r.router.Shutdown(nearDeadline{t.Context()}, r.server.Config) }()
+	response := r.do(r.request("POST", "k", nil))
+	store.Heal()
+	busy.Done()
+	require.NoError(t, <-result)
+	require.Equal(t, "503 Service Unavailable", response)
+}
+
 func TestNewRejectsUnreachableAddresses(t *testing.T) {
 	for _, address := range []string{
 		"host:80",

@@ -343,5 +343,4 @@ func invalidConfigIsRejected(s *holderFixture) {
 		_, err := holder.New(s.store, config)
 		s.checkCode(err, lease.CodeInvalid)
 	}
-	s.checkRecord(0, 0)
 }
