@@ -6,9 +6,9 @@ import (
 	"slices"
 
 	"github.com/leasenode/leasenode/internal/base/httponce"
-	"github.com/leasenode/leasenode/internal/tenantdb"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/keys"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
 const seeLog = "; the proxy's log says why"

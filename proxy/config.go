@@ -16,9 +16,9 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
-	"github.com/leasenode/leasenode/internal/tenantdb"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/core"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
 // Config holds the flags of "leasenode proxy", and its dependencies. Start from [DefaultConfig].

@@ -9,9 +9,9 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/internal/tenantdb"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/core"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
 // This file connects the proxy to package tenantdb, which implements --sqlite. It opens the store when the proxy

@@ -14,7 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
-	"github.com/leasenode/leasenode/internal/tenantdb"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
 // maxBufferedBytes limits the bodies that are read before the application sees their request.

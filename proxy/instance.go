@@ -14,8 +14,8 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/holder/ondemand/httproute"
-	"github.com/leasenode/leasenode/internal/tenantdb"
 	"github.com/leasenode/leasenode/proxy/internal/keys"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
 const (

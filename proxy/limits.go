@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/connlimit"
-	"github.com/leasenode/leasenode/internal/tenantdb"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
 var errTooManyRequests = errors.New("the replica has too many requests in progress for its file descriptor limit")

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/internal/tenantdb"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
 // This file has the output gate, which every part of a response passes on its way to the client. The gate ensures

@@ -11,8 +11,8 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/internal/tenantdb"
 	"github.com/leasenode/leasenode/proxy/internal/core"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
 // Package ondemand calls three hooks for each key: startKey after it has acquired the lease, watchKey while it holds

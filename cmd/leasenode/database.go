@@ -10,7 +10,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/base/quote"
-	"github.com/leasenode/leasenode/internal/tenantdb"
+	"github.com/leasenode/leasenode/proxy"
 )
 
 func (a *app) databaseCommand() *cobra.Command {
@@ -32,7 +32,7 @@ See docs/guides/sqlite.md.`,
 
 // transfer is an export or an import.
 type transfer struct {
-	store *tenantdb.Store
+	store *proxy.Store
 	key   string // the tenant, as SERVICE/KEY
 	path  string // the local SQLite file
 }
@@ -44,11 +44,7 @@ func (a *app) defineTransfer(cmd *cobra.Command, run func(context.Context, trans
 	markRequired(cmd, "sqlite")
 	cmd.Args = arguments{what: "SERVICE/KEY and a FILE", min: 2, max: 2}.check
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
-		service, err := tenantdb.ServiceOf(args[0])
-		if err != nil {
-			return err
-		}
-		store, err := tenantdb.OpenStore(ctx, tenantdb.Location{URL: *url, Service: service}, tenantdb.DefaultTimeout)
+		store, err := proxy.OpenStore(ctx, *url, args[0])
 		if err != nil {
 			return err
 		}
@@ -76,7 +72,7 @@ output says when that version was written.`,
 		if err != nil {
 			return err
 		}
-		result, err := t.store.Export(ctx, tenantdb.ExportRequest{Key: t.key, Path: t.path, At: when})
+		result, err := t.store.Export(ctx, proxy.ExportRequest{Key: t.key, Path: t.path, At: when})
 		if err != nil {
 			return err
 		}
@@ -120,7 +116,7 @@ the upload. Requests in progress are cut, and new ones wait. It is safe to retry
 
 // importDatabase checks the file, takes the tenant from its owner, and uploads the file under the new lease.
 func (a *app) importDatabase(ctx context.Context, c clusterClient, t transfer) error {
-	snapshot, err := tenantdb.NewSnapshot(ctx, t.path)
+	snapshot, err := proxy.NewSnapshot(ctx, t.path)
 	if err != nil {
 		return err
 	}

@@ -25,7 +25,7 @@ type control struct {
 func controls() []control {
 	// A proxy that restores the wrong version may find that garbage collection has deleted its files. The
 	// tenant then fails, and no read shows the loss. So some controls also disable garbage collection.
-	keepGarbage := mutants.Edit{File: "internal/tenantdb/database.go", Old: "d.tasks.Go(d.maintenanceLoop)", New: ""}
+	keepGarbage := mutants.Edit{File: "proxy/internal/tenantdb/database.go", Old: "d.tasks.Go(d.maintenanceLoop)", New: ""}
 	return []control{
 		{faults: "store-slow,store-late", Mutant: mutants.Mutant{
 			Name: "no-gate",
@@ -47,8 +47,8 @@ func controls() []control {
 			Name: "no-epoch-prefix",
 			Rule: "each epoch writes under its own prefix",
 			Edits: []mutants.Edit{ // every owner acts as epoch 1
-				{File: "internal/tenantdb/database.go", Old: "local.Open(dir, d.lease.Epoch())", New: "local.Open(dir, 1)"},
-				{File: "internal/tenantdb/tenant.go", Old: "Marker{Epoch: held.Epoch(),", New: "Marker{Epoch: 1,"},
+				{File: "proxy/internal/tenantdb/database.go", Old: "local.Open(dir, d.lease.Epoch())", New: "local.Open(dir, 1)"},
+				{File: "proxy/internal/tenantdb/tenant.go", Old: "Marker{Epoch: held.Epoch(),", New: "Marker{Epoch: 1,"},
 				keepGarbage,
 			},
 		}},
@@ -59,7 +59,7 @@ func controls() []control {
 			Name: "last-upload-wins",
 			Rule: "a restore ignores the late uploads of former owners",
 			Edits: []mutants.Edit{keepGarbage, {
-				File: "internal/tenantdb/internal/catalog/catalog.go",
+				File: "proxy/internal/tenantdb/internal/catalog/catalog.go",
 				Old:  "Head() (head Version) {",
 				New: `Head() (head Version) {
 					if len(c.Files) > 0 {

@@ -17,7 +17,7 @@ import (
 	"github.com/superfly/ltx"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 )
 
 // This file restores and merges LTX files, Litestream's format for a set of database pages. Each file covers a

@@ -8,8 +8,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
 	"github.com/leasenode/leasenode/internal/test/testsize"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 )
 
 // Each owner of a tenant uploads its commits as files, which it numbers from 1 under its own epoch. Its first upload is

@@ -14,8 +14,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
 	"github.com/leasenode/leasenode/internal/test/testsize"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 )
 
 // A Copy is a tenant's local SQLite database. To "capture" is to copy its new commits into files, from which another

@@ -6,9 +6,9 @@ import (
 	"os"
 
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
-	"github.com/leasenode/leasenode/internal/tenantdb/internal/local"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
 
 // This file implements "leasenode database import", which copies an ordinary SQLite file into the store.

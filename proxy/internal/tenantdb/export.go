@@ -12,9 +12,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
-	"github.com/leasenode/leasenode/internal/tenantdb/internal/local"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
 
 // This file implements "leasenode database export", which copies a tenant's database from the store

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/leasenode/leasenode/internal/base/wakeup"
-	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
-	"github.com/leasenode/leasenode/internal/tenantdb/internal/local"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
 
 // This file has the goroutine that copies the commits of an open database to the store.

@@ -15,8 +15,8 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/base/connlimit"
-	"github.com/leasenode/leasenode/internal/tenantdb/internal/local"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
 
 const (

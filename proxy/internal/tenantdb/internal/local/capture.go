@@ -15,7 +15,7 @@ import (
 	"github.com/benbjohnson/litestream"
 	"github.com/superfly/ltx"
 
-	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 )
 
 // SQLite commits by appending frames to its write-ahead log (WAL). A frame is a header and one changed page.

@@ -20,8 +20,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/tenantdb/internal/objects"
 	"github.com/leasenode/leasenode/internal/test/seaweed"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/objects"
 )
 
 type store struct {

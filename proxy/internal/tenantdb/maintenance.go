@@ -10,7 +10,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/leasenode/leasenode/internal/base/wakeup"
-	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 )
 
 // maintenanceRetryDelay is the wait before background work is retried. It can be long, because no client is

@@ -10,8 +10,8 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
-	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
-	"github.com/leasenode/leasenode/internal/tenantdb/internal/local"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
 
 // allRequests is the capacity of Database.requests.

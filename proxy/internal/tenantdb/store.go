@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/tenantdb/internal/objects"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/objects"
 )
 
 const (

@@ -25,7 +25,7 @@ import (
 	"path/filepath"
 	"sync"
 
-	"github.com/leasenode/leasenode/internal/tenantdb/internal/catalog"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 )
 
 // Descriptors is how many file descriptors an open copy keeps at most.
