@@ -289,6 +289,47 @@ func TestProxyReleasesNothingForAServerOutsideItsCommand(t *testing.T) {
 	require.Contains(t, p.stderr.String(), "cannot tell when the application exits")
 }
 
+// The command leaves its server behind, in another session and ignoring SIGTERM. The proxy must kill that daemon before
+// it releases the key, and must leave the keys of other replicas alone.
+func TestProxyReleasesOnlyItsOwnKeysAfterItsLastProcess(t *testing.T) {
+	t.Parallel()
+	cluster := testcluster.New(t, 1)
+	const script = `trap 'exit 7' USR1; (setsid sh -c 'trap "" TERM; $RELAY; exec sleep 1000' & echo $$ $!)
+		sleep 1000 & wait`
+	p := startProxy(t, cluster, "--ttl", "1h", "--", "sh", "-c", script)
+	command, daemon := p.pids()
+	require.Equal(t, "200 k1", p.get(p.url+"/t/k/get"))
+	_, err := p.store.Acquire(t.Context(), lease.AcquireRequest{Key: "tenants/other", Owner: "other", TTL: time.Hour})
+	require.NoError(t, err)
+
+	require.NoError(t, syscall.Kill(command, syscall.SIGUSR1))
+	p.await("k is released", func() bool { return p.lease("k").Remaining == 0 })
+	require.Error(t, syscall.Kill(daemon, 0), "the key was released while the daemon ran")
+	require.Equal(t, 7, p.finish(t).code)
+	require.Positive(t, p.lease("other").Remaining)
+}
+
+// The server descends from the command, but in another PID namespace. When the command exits, the init of that
+// namespace adopts the server, which keeps running out of the proxy's reach.
+func TestProxyReleasesNothingForAServerThatOutlivesItsCommand(t *testing.T) {
+	t.Parallel()
+	sandbox := exec.CommandContext(t.Context(), "sleep", "1000")
+	sandbox.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID}
+	if err := sandbox.Start(); err != nil {
+		t.Skipf("cannot create a PID namespace: %v", err)
+	}
+	t.Cleanup(func() { _ = sandbox.Wait() })
+	exit := path.Join(t.TempDir(), "exit")
+	p := startProxy(t, testcluster.New(t, 1), "--ttl", "1h", "--",
+		"nsenter", "--pid", "--target", fmt.Sprint(sandbox.Process.Pid),
+		"sh", "-c", `setsid $RELAY >/dev/null 2>&1 & until [ -e "$0" ]; do sleep 0.05; done`, exit)
+	require.Equal(t, "200 k1", p.get(p.url+"/t/k/get"))
+
+	require.NoError(t, os.WriteFile(exit, nil, 0o600))
+	require.Contains(t, p.finish(t).stderr, "its server has not")
+	require.Positive(t, p.lease("k").Remaining, "the lease must be left to expire")
+}
+
 // A request is still running at shutdown, in a server outside the command. The proxy cannot see that server exit, so it
 // releases the key once the drain timeout and the grace period are over.
 func TestProxyDoesNotAwaitAnExitThatItCannotSee(t *testing.T) {
