@@ -138,7 +138,6 @@ test-compat: test-binaries ## install third-party servers and test them behind t
 
 .PHONY: test-systemd
 test-systemd: build ## execute the systemd guide on three containers (Debian); needs root; ARGS=tls|plain
-	$(GO) build -o $(TEST_BIN)/ ./examples/counter
 	deploy/systemd/test/run $(ARGS)
 
 HOST_TARGET = linux_$(shell $(GO) env GOHOSTARCH)

@@ -29,7 +29,6 @@ func TestCommandsUseOrRejectConnectionFlags(t *testing.T) {
 	// These are complete command lines for the commands that need arguments.
 	lines := append(timedCommands(),
 		"backup end-hold-off --no-holders-left",
-		"supervise -- no-such-command",
 		"proxy --service x --listen x --key x",
 		"database import x/x x --sqlite x",
 		"serve --id n1 --data-dir d --peer-addr 127.0.0.1:1 --api-addr 127.0.0.1:2 --cluster n1=127.0.0.1:1")

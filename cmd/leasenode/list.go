@@ -59,7 +59,7 @@ type listJSON struct {
 	More bool `json:"more,omitempty"`
 }
 
-// keySelection says which keys to list. The evict, retire and supervise commands use it too.
+// keySelection says which keys to list. The evict and retire commands use it too.
 type keySelection struct {
 	lease.ListRequest
 	owner string // if set, listPages drops the keys of other owners, since nodes cannot select by owner

@@ -55,8 +55,8 @@ import (
 )
 
 func main() {
-	// The commands "lock" and "supervise" pass signals on to the program that they run. Record signals from the start,
-	// so that they do not miss one that arrives while the command line is being parsed.
+	// "lock" passes signals on to the program that it runs. Record signals from the start, so that it does not miss
+	// one that arrives while the command line is being parsed.
 	signals, stopRecording := supervisor.NewSignals()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	// The first signal stops the command cleanly. It also restores the default action, so that

@@ -105,7 +105,6 @@ func commandsEchoing(t *testing.T, char, key, owner string) [][]string {
 		{"sessions"},
 		{"proxy", "--service", char, "--listen", char, "--key", char},
 		{"database", "export", key, char, "--sqlite", char},
-		{"supervise", "--", "no-such-" + char},
 		{"init"},
 		{"kubernetes", "setup", char, "--replicas", char},
 		{"status"},

@@ -15,7 +15,6 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
-	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/proxy"
 )
 
@@ -62,12 +61,6 @@ SIGHUP reloads the certificates.`,
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		if len(args) > 0 && cmd.ArgsLenAtDash() != 0 {
 			return usagef(`proxy requires "--" before the command`)
-		}
-		// If this proxy runs under "leasenode supervise", that would release its keys as soon as the proxy exits.
-		// But the application could still be working on them. Without this variable, the proxy does not register
-		// with supervise.
-		if err := os.Unsetenv(ondemand.SupervisorVariable); err != nil {
-			return err
 		}
 		a.queueDiagnostics(a.printDropped)
 		reload := make(chan os.Signal, 1)

@@ -27,7 +27,7 @@ type process struct {
 	dial           dialFunc
 	// redirect sends the global logs of libraries to a writer. It is nil in tests, which share their process.
 	redirect func(io.Writer)
-	// signals are those that lock and supervise pass on to the program that they run.
+	// signals are those that lock passes on to the program that it runs.
 	signals supervisor.Signals
 	// exitBy makes the process die from a signal once run has returned. It is nil in tests.
 	exitBy func(syscall.Signal)
@@ -142,7 +142,6 @@ func (a *app) addCommands(root *cobra.Command) {
 		a.lockCommand(),
 		a.proxyCommand(),
 		a.databaseCommand(),
-		a.superviseCommand(),
 		a.evictCommand(),
 		a.retireCommand(),
 	)

@@ -91,7 +91,6 @@ func TestTimeout(t *testing.T) {
 		case "serve", "dev-node", "proxy": // run until they are stopped
 		case "guard", "check", "cert", "policy", "version": // send no requests
 		case "kubernetes": // retries until it succeeds
-		case "supervise": // runs its command even without a cluster
 		default:
 			if !known {
 				t.Errorf("%s is missing from timedCommands", command.Name())

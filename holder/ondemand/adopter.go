@@ -140,7 +140,7 @@ func (ad *adopter[T]) cancelLocked(m group.Message) {
 func (ad *adopter[T]) adoptAssignment(ctx context.Context, m group.Message) {
 	r := ad.replica
 	var started *activation[T]
-	l, err := r.holder.Acquire(ctx, m.Key, r.keyAttributes)
+	l, err := r.holder.Acquire(ctx, m.Key)
 	if err == nil {
 		started = ad.start(l)
 	}
@@ -190,7 +190,7 @@ func (ad *adopter[T]) blameSelfLocked(key string) {
 func (ad *adopter[T]) claimAndAwait(ctx context.Context, m group.Message) (*holder.Lease, error) {
 	claim := sync.OnceFunc(func() { ad.placer.reply(m, kindClaim) })
 	claimWhenQueued := holder.WithWaitObserver(func(lease.HeldError) { claim() })
-	return ad.replica.holder.Await(ctx, m.Key, ad.replica.keyAttributes, claimWhenQueued)
+	return ad.replica.holder.Await(ctx, m.Key, claimWhenQueued)
 }
 
 // withdrawClaim ends the adoption of an offered key that was not granted.

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/internal/base/lifeline"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -22,14 +21,6 @@ const (
 	// AddressAttribute is the reserved lease attribute that holds [Config.Address]. Every client with
 	// permission to acquire a key can set it, and so attract the requests for that key.
 	AddressAttribute = "address"
-	// SupervisorVariable is the environment variable with the address of "leasenode supervise". That command runs a
-	// replica, and releases its leases as soon as the process has exited, so that they need not expire.
-	//
-	// To let the supervisor find those leases, the replica gets a token from it, and puts the token in the
-	// SupervisorAttribute of its keys and its membership lease. Other leases of [Replica.Holder] expire as usual.
-	SupervisorVariable = "LEASENODE_SUPERVISOR"
-	// SupervisorAttribute is the reserved lease attribute that holds the token; see [SupervisorVariable].
-	SupervisorAttribute = "supervisor"
 	// MemberPrefix begins the keys of membership leases, by which replicas announce themselves to each other. See
 	// [Config.Service].
 	MemberPrefix = "replicas/"
@@ -100,11 +91,9 @@ type Config[T any] struct {
 	NoBalance bool
 }
 
-// validate returns all problems of c. The token counts toward the size limit of the attributes.
-func (c Config[T]) validate(token supervisorToken) error {
-	holderConfig := c.withDefaults().Holder
-	holderConfig.Attributes = token.mark(holderConfig.Attributes)
-	faults := []error{holderConfig.Validate(), lease.ValidatePrefix(c.Service)}
+// validate returns all problems of c.
+func (c Config[T]) validate() error {
+	faults := []error{c.withDefaults().Holder.Validate(), lease.ValidatePrefix(c.Service)}
 	invalid := func(field, problem, limit string) {
 		faults = append(faults, &lease.InvalidError{Field: field, Problem: problem, Limit: limit})
 	}
@@ -120,10 +109,8 @@ func (c Config[T]) validate(token supervisorToken) error {
 		invalid("keys", fmt.Sprintf("has %d keys", len(c.Keys)), fmt.Sprintf("at most %d keys", maxListedKeys))
 	}
 
-	for _, reserved := range []string{AddressAttribute, SupervisorAttribute} {
-		if _, ok := c.Holder.Attributes[reserved]; ok {
-			invalid("attributes", fmt.Sprintf("has %q", reserved), "free of that reserved name")
-		}
+	if _, ok := c.Holder.Attributes[AddressAttribute]; ok {
+		invalid("attributes", fmt.Sprintf("has %q", AddressAttribute), "free of that reserved name")
 	}
 	if c.Holder.Renewal == holder.Manual {
 		invalid("renewal", "is manual", "automatic, because the replica manages its leases")
@@ -173,28 +160,6 @@ func (c Config[T]) withDefaults() Config[T] {
 		c.Holder.Attributes = attributes
 	}
 	return c
-}
-
-// supervisorToken identifies this process to its supervisor; see [SupervisorVariable]. It is empty without one.
-type supervisorToken string
-
-func connectSupervisor() (supervisorToken, error) {
-	address := os.Getenv(SupervisorVariable)
-	if address == "" {
-		return "", nil
-	}
-	token, err := lifeline.Connect(address)
-	return supervisorToken(token), err
-}
-
-// mark returns attributes plus the token.
-func (token supervisorToken) mark(attributes map[string]string) map[string]string {
-	if token == "" {
-		return attributes
-	}
-	marked := map[string]string{SupervisorAttribute: string(token)}
-	maps.Copy(marked, attributes)
-	return marked
 }
 
 // programName returns a name that differs between programs, but not between versions of one.

@@ -218,7 +218,7 @@ func (q *lookup[T]) mayAssignLocked() bool {
 func (q *lookup[T]) activate() lookupResult[T] {
 	ctx, cancel := context.WithTimeout(q.replica.untilShutdown, lookupTimeout)
 	defer cancel()
-	l, err := q.replica.holder.Acquire(ctx, q.key, q.replica.keyAttributes)
+	l, err := q.replica.holder.Acquire(ctx, q.key)
 	if held, ok := errors.AsType[*lease.HeldError](err); ok && q.canRouteTo(held.Record) { // a peer was faster
 		return lookupResult[T]{entry: q.ownerEntry(held.Record, held.Remaining)}
 	}

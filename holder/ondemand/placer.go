@@ -42,14 +42,13 @@ func newPlacer[T any](r *Replica[T]) *placer[T] {
 	p.adopter = adopter[T]{replica: r, placer: p, adoptions: map[string]adoption{}}
 	p.balancer = balancer[T]{replica: r, placer: p}
 	p.group = group.New(group.Config{
-		Store:      r.store,
-		Prefix:     MemberPrefix + r.config.Service + "/",
-		Owner:      r.holder.Owner(),
-		TTL:        r.config.Holder.TTL,
-		Attributes: r.token.mark(nil), // lets a supervising process remove this replica from the group if it crashes
-		Report:     p.report,
-		Receive:    p.receive,
-		Log:        r.log,
+		Store:   r.store,
+		Prefix:  MemberPrefix + r.config.Service + "/",
+		Owner:   r.holder.Owner(),
+		TTL:     r.config.Holder.TTL,
+		Report:  p.report,
+		Receive: p.receive,
+		Log:     r.log,
 	})
 	return p
 }

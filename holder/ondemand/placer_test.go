@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -18,7 +17,6 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/internal/base/lifeline"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -598,7 +596,7 @@ func TestBalancingIncludesAReplicaThatRespondsSlowly(t *testing.T) {
 func TestAssignmentDoesNotWaitForADeadReplica(t *testing.T) {
 	for name, reveal := range map[string]func(*fleet, *replica){
 		"probe fails": func(f *fleet, dead *replica) { f.unreachable.Store(dead.Address(), true) },
-		// A supervisor ends the membership of a crashed replica by acquiring its lease without attributes.
+		// A membership lease without a report is not a member.
 		"membership is ended": func(f *fleet, dead *replica) {
 			page, err := f.memory.List(f.Context(), lease.ListRequest{Prefix: ondemand.MemberPrefix})
 			require.NoError(f, err)
@@ -621,40 +619,6 @@ func TestAssignmentDoesNotWaitForADeadReplica(t *testing.T) {
 			})
 		})
 	}
-}
-
-// A supervisor cleans up after a crashed replica, and recognizes its leases by a token in their attributes. A lease
-// that the application acquires itself ("job") must not have the token. In the second fleet, the supervisor no longer
-// listens, so no lease may have it.
-func TestSupervisorTokenMarksOnlyKeysAndMemberships(t *testing.T) {
-	supervisor, err := lifeline.Listen()
-	require.NoError(t, err)
-	t.Setenv(ondemand.SupervisorVariable, supervisor.Address)
-	withFleet(t, func(f *fleet) {
-		a := f.join(2, config{})[0]
-		a.visit(30) // some are assigned, and some move
-		_, err := a.Holder().Acquire(f.Context(), "job", holder.WithAtLeast(time.Hour))
-		require.NoError(f, err)
-		time.Sleep(ttl)
-		page, err := f.memory.List(f.Context(), lease.ListRequest{Selection: lease.HeldOnly})
-		require.NoError(f, err)
-		require.Len(f, page.Results, 33) // 30 keys, 2 memberships and the job
-		for _, r := range page.Results {
-			marked := r.Record.Attributes[ondemand.SupervisorAttribute] == supervisor.Token
-			assert.Equal(f, r.Record.Key != "job", marked, r.Record.Key)
-		}
-	})
-	runtime.GC() // must not close the connection by which the supervisor sees that this process lives
-	require.False(t, supervisor.Close(50*time.Millisecond), "this process has not exited")
-	withFleet(t, func(f *fleet) {
-		f.joinOne(config{}).visit(1)
-		page, err := f.memory.List(f.Context(), lease.ListRequest{})
-		require.NoError(f, err)
-		require.NotEmpty(f, page.Results)
-		for _, r := range page.Results {
-			assert.NotContains(f, r.Record.Attributes, ondemand.SupervisorAttribute, "the variable alone is not enough")
-		}
-	})
 }
 
 // Balancing begins to move a key to b, and waits for its caller. b drains before the move's deadline, which must

@@ -37,13 +37,11 @@ const (
 // Replica owns keys on demand, and keeps an [activation] for each: the key's state, a T, and a goroutine. A
 // "caller" is a user of the key, such as a request in progress. A Replica is safe for concurrent use.
 type Replica[T any] struct {
-	config        Config[T]
-	store         Store
-	holder        *holder.Holder
-	token         supervisorToken      // see [SupervisorVariable]
-	keyAttributes holder.AcquireOption // sets the attributes of the replica's keys
-	log           logqueue.Logger
-	clock         lease.Clock // for idle keys, placement and the cache; exclusion does not depend on it
+	config Config[T]
+	store  Store
+	holder *holder.Holder
+	log    logqueue.Logger
+	clock  lease.Clock // for idle keys, placement and the cache; exclusion does not depend on it
 
 	lifecycle
 	releaseSlots chan struct{} // a semaphore that limits concurrent releases
@@ -63,8 +61,7 @@ type Replica[T any] struct {
 // needs permission to read and hold the keys, and the prefix of [Config.Service]. If config is invalid,
 // the error joins a [*lease.InvalidError] for each problem. Call [Replica.Shutdown] when you are done.
 func New[T any](store Store, config Config[T]) (*Replica[T], error) {
-	token, supervisorErr := connectSupervisor()
-	if err := config.validate(token); err != nil {
+	if err := config.validate(); err != nil {
 		return nil, fmt.Errorf("new replica: %w", err)
 	}
 	config = config.withDefaults()
@@ -75,22 +72,17 @@ func New[T any](store Store, config Config[T]) (*Replica[T], error) {
 		return nil, fmt.Errorf("new replica: %w", err)
 	}
 
-	if supervisorErr != nil {
-		log.Warn("cannot reach the supervisor; after a crash, the keys must expire", "error", supervisorErr)
-	}
 	r := &Replica[T]{
-		config:        config,
-		store:         store,
-		holder:        h,
-		token:         token,
-		log:           log,
-		clock:         lease.NewSystemClock(),
-		keyAttributes: holder.WithAttributes(token.mark(config.Holder.Attributes)),
-		releaseSlots:  make(chan struct{}, maxKeyOperations),
-		keys:          newKeyTable[T](),
-		moves:         newMoves(),
-		lookups:       map[string]*lookup[T]{},
-		cache:         newCache(),
+		config:       config,
+		store:        store,
+		holder:       h,
+		log:          log,
+		clock:        lease.NewSystemClock(),
+		releaseSlots: make(chan struct{}, maxKeyOperations),
+		keys:         newKeyTable[T](),
+		moves:        newMoves(),
+		lookups:      map[string]*lookup[T]{},
+		cache:        newCache(),
 	}
 	r.lifecycle.begin()
 	r.placer = newPlacer(r)

@@ -79,8 +79,6 @@ type Config struct {
 	}
 	Prefix, Owner string
 	TTL           time.Duration
-	// Attributes are added to those of the membership lease.
-	Attributes map[string]string
 	// Report returns this member's current report. Receive handles a message for this member, after the
 	// sender's report is updated. Both may call the group's methods.
 	Report  func() Report
@@ -269,14 +267,9 @@ func (g *Group) takeAttributes() map[string]string {
 
 	// The size limit covers the names and values of all attributes. The messages get what is left.
 	capacity := lease.MaxAttributeBytes - len(reportAttribute+messagesAttribute) - len(report)
-	for name, value := range g.cfg.Attributes {
-		capacity -= len(name) + len(value)
-	}
 	messages := g.takeMessagesLocked(capacity)
 
-	attributes := map[string]string{reportAttribute: string(report), messagesAttribute: string(messages)}
-	maps.Copy(attributes, g.cfg.Attributes)
-	return attributes
+	return map[string]string{reportAttribute: string(report), messagesAttribute: string(messages)}
 }
 
 // takeMessagesLocked removes up to capacity bytes of messages from the outbox, and returns them as a

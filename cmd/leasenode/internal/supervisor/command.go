@@ -32,9 +32,9 @@ type Lease interface {
 	Ended() bool
 }
 
-// Supervise is like [Command.Run], but without a lease. It is for "leasenode proxy" and "leasenode supervise", whose
-// commands work on many keys. The command is killed when ctx ends, and stopped if this process does not respond to the
-// guard for maxPause. Supervise does not use c.Print.
+// Supervise is like [Command.Run], but without a lease. It is for "leasenode proxy", whose command works on many keys.
+// The command is killed when ctx ends, and stopped if this process does not respond to the guard for maxPause.
+// Supervise does not use c.Print.
 func (c Command) Supervise(ctx context.Context, maxPause time.Duration, signals *Signals) error {
 	c.Print = func(string, ...any) {} // its messages are about a lease
 	_, err := c.Run(watchdog{ctx: ctx, name: c.Args[0], maxPause: maxPause}, signals)

@@ -1,5 +1,5 @@
 // Package supervisor implements process supervision for "leasenode lock". It runs a command while a
-// lease is held, and stops it before the lease expires. The proxy and supervise commands take the role
+// lease is held, and stops it before the lease expires. The proxy command takes the role
 // of lock through [Command.Supervise].
 //
 // Three processes take part. In this package, "lock" always means the first of them, not a mutex:
