@@ -455,6 +455,18 @@ func TestProxyEndsAWebSocketBeforeItsKeyStops(t *testing.T) {
 	require.Equal(t, "start k1\necho k1\nstop k1\n", p.seen.String())
 }
 
+func TestProxyWarnsAndWaitsWithoutACluster(t *testing.T) {
+	t.Parallel()
+	addrs := porttest.Addrs(t, 2)
+	p := launch(t, "proxy", "--endpoints", addrs[0], "--listen", addrs[1], "--service", "s", "--key", "/{key}/",
+		"--", "sleep", "1000")
+	polltest.Eventually(t, waitTimeout, "the proxy warns", func() bool {
+		return strings.Contains(p.stderr.String(), "waiting for the cluster")
+	})
+	p.terminate(t)
+	require.Equal(t, 0, p.finish(t).code)
+}
+
 func TestProxyRequiresAService(t *testing.T) {
 	t.Parallel()
 	result := launch(t, "proxy", "--listen", ":8080", "--key", "/{key}/", "--", "true").finish(t)
