@@ -16,6 +16,7 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/conformance"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -28,12 +29,12 @@ import (
 func TestConformanceOverGRPC(t *testing.T) {
 	t.Parallel()
 	nodes, clock := startCluster(t, 1)
-	subject := leasetest.Subject{
+	subject := conformance.Subject{
 		Store:   dial(t, nodes...),
 		Retries: true,
 		Advance: func(_ context.Context, d time.Duration) error { clock.Advance(d); return nil },
 	}
-	for _, failure := range leasetest.Run(timeoutContext(t, 5*time.Minute), subject) {
+	for _, failure := range conformance.Run(timeoutContext(t, 5*time.Minute), subject) {
 		t.Errorf("%s: %v", failure.Check, failure.Err)
 	}
 }

@@ -1,30 +1,9 @@
-// Package leasetest provides test doubles and a conformance suite for [lease.Store].
-//
-// To test an application:
+// Package leasetest provides test doubles for [lease.Store]:
 //
 //   - [Memory] is an in-memory store, and the reference implementation.
 //   - [ManualClock] and [JumpingClock] let a test control time.
 //   - [Faulty] injects outages, delays, errors and lost responses.
-//   - [Override] replaces individual methods, and [BrokenStores] each violate one guarantee.
+//   - [Override] replaces individual methods.
 //
-// To test a store, describe it with a [Subject] and call [Run] and [RunWatch]. The suite does not
-// test durability, consensus or performance.
-//
-// # Reading a check
-//
-// Each check of the suite is a short script in one of the checks_*.go files:
-//
-//	a := t.claimant("a")       // sends requests as owner "a", for the key "k", with a TTL of 10 s
-//	a.granted(1)               // acquires the key, and expects epoch 1
-//	t.wantSuccess(a.renew(1))  // the argument of renew, release and forget is the epoch
-//	t.advance(ttl)             // moves the store's clock, which otherwise stands still, by 10 s
-//	t.wantLost(a.renew(1))     // expects a LostError; wantHeld expects a HeldError
-//
-// Keys have a random prefix, t.keys, which t.key adds to a name. After the first failure, which is
-// kept in t.err, the remaining steps do nothing.
-//
-// # Dependencies
-//
-// The package imports only package lease and the standard library, and not package testing. Checks
-// create their own keys and do not remove them.
+// The package imports only package lease and the standard library, and not package testing.
 package leasetest

@@ -10,22 +10,6 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-func ExampleRun() {
-	clock := leasetest.NewManualClock(time.Now())
-	failures := leasetest.Run(context.Background(), leasetest.Subject{
-		Store: leasetest.NewMemory(clock), // the store to check
-		Advance: func(_ context.Context, d time.Duration) error {
-			clock.Advance(d)
-			return nil
-		},
-	})
-	for _, failure := range failures {
-		fmt.Println(failure.Check, failure.Err)
-	}
-	fmt.Println(len(failures), "failures")
-	// Output: 0 failures
-}
-
 // Code that takes a [lease.Watcher] can use a Memory in its tests.
 func ExampleMemory_Watch() {
 	clock := leasetest.NewManualClock(time.Now())

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -54,7 +55,7 @@ func NewMemory(clock lease.Clock) *Memory {
 	return &Memory{
 		clock:      clock,
 		origin:     start.Add(-clock.Monotonic()),
-		cluster:    "memory-" + unique(),
+		cluster:    "memory-" + fmt.Sprintf("%016x", rand.Uint64()),
 		keys:       map[string]*keyState{},
 		waitQueues: map[string][]*waiter{},
 		sessions:   sessions{byID: map[lease.SessionID]*session{}},

@@ -14,6 +14,11 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
+// newClock returns a clock whose wall time is not a whole number of milliseconds.
+func newClock() *leasetest.ManualClock {
+	return leasetest.NewManualClock(time.Unix(1_764_000_000, 123_456_789))
+}
+
 // The store's clock takes only its start from the wall time, so setting that back by a day does not move it.
 func TestMemoryClockStartsAtWallTime(t *testing.T) {
 	clock := newClock()

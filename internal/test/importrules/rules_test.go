@@ -146,7 +146,7 @@ func bans() []ban {
 		{
 			packages:  list{"lease/leasetest"},
 			forbidden: list{"testing"},
-			reason:    "programs can run the suite against a live store",
+			reason:    "examples and other programs can use the in-memory store",
 		},
 		{
 			packages:  list{"jepsen-like/internal/workload", "jepsen-like/reporter"},

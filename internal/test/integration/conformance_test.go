@@ -10,8 +10,8 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
+	"github.com/leasenode/leasenode/internal/test/conformance"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/node"
 )
 
@@ -36,16 +36,16 @@ func TestConformance(t *testing.T) {
 			cluster.configure = func(_ *node.Config, deps *node.Deps) { deps.EventLog = eventlog.Limits{Events: retainedEvents} }
 			cluster.startAll()
 			store := c.dial(cluster)
-			subject := leasetest.Subject{
+			subject := conformance.Subject{
 				Store:   store,
 				Retries: true,
 				Watcher: store,
 				Advance: cluster.advance,
 				Compact: cluster.compactor(store),
 			}
-			for name, run := range map[string]func(context.Context, leasetest.Subject) []leasetest.Failure{
-				"as a store":   leasetest.Run,
-				"as a watcher": leasetest.RunWatch,
+			for name, run := range map[string]func(context.Context, conformance.Subject) []conformance.Failure{
+				"as a store":   conformance.Run,
+				"as a watcher": conformance.RunWatch,
 			} {
 				t.Run(name, func(t *testing.T) {
 					if testing.Short() && name == "as a watcher" {

@@ -15,9 +15,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/state/eventlog"
+	"github.com/leasenode/leasenode/internal/test/conformance"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/node"
 )
 
@@ -73,7 +73,7 @@ func httpStore(t testing.TB, addr string) webStore {
 	return webStore{"http://" + addr, &http.Client{Transport: transport}}
 }
 
-// The conformance suites of package leasetest run against a follower's HTTP API. They move the paused cluster clock
+// The conformance suites run against a follower's HTTP API. They move the paused cluster clock
 // with Advance, and use Compact to push old watch events out of the nodes' small event logs.
 func TestConformanceOverHTTP(t *testing.T) {
 	if testing.Short() {
@@ -86,10 +86,10 @@ func TestConformanceOverHTTP(t *testing.T) {
 	addrs := c.APIs
 	c.startAll()
 	store := httpStore(t, addrs[(c.leader()+1)%3])
-	subject := leasetest.Subject{Store: store, Watcher: store, Advance: c.advance, Compact: c.compactor(store)}
-	for name, run := range map[string]func(context.Context, leasetest.Subject) []leasetest.Failure{
-		"as a store":   leasetest.Run,
-		"as a watcher": leasetest.RunWatch,
+	subject := conformance.Subject{Store: store, Watcher: store, Advance: c.advance, Compact: c.compactor(store)}
+	for name, run := range map[string]func(context.Context, conformance.Subject) []conformance.Failure{
+		"as a store":   conformance.Run,
+		"as a watcher": conformance.RunWatch,
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, failure := range run(c.within(10*time.Minute), subject) { // three times slower than gRPC

@@ -11,11 +11,11 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/leasenode/leasenode/internal/test/conformance"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/historytest"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
 // The checkers examine the recorded history of a chaos run. These tests check the checkers: they must accept every
@@ -60,7 +60,7 @@ func onlyLinearizabilityOpen(v check.Verdict) bool {
 // brokenStores returns wrappers that each put one bug into a store. It leaves out the bugs listed here, which the
 // clients of historytest cannot trigger.
 func brokenStores() map[string]func(lease.Store) lease.Store {
-	stores := leasetest.BrokenStores()
+	stores := conformance.BrokenStores()
 	for _, other := range []string{
 		"ClampsTTL", "KeepsAttributes", "ReversesBatch", "ListsExpired", "FeignsAttachment",
 		"ResumesSession", "HidesDetached", "SkipsSessionReleases",

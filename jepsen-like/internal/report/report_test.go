@@ -12,12 +12,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/test/conformance"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/historytest"
 	"github.com/leasenode/leasenode/jepsen-like/internal/report"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
 // reportDir returns a report directory. Set REPORT_DIR to keep it.
@@ -120,7 +120,7 @@ func TestReportOfPassingRun(t *testing.T) {
 
 func TestReportOfFailingRun(t *testing.T) {
 	dir := reportDir(t, "fail")
-	run := exampleRun(time.Minute, 16, keys(6), leasetest.BrokenStores()["RenewsAfterExpiry"])
+	run := exampleRun(time.Minute, 16, keys(6), conformance.BrokenStores()["RenewsAfterExpiry"])
 	verdict, page := writeReport(t, dir, run, check.Options{PerKey: 5 * time.Second})
 	if verdict.Status() != check.Fail {
 		t.Fatalf("want FAIL, got %s", verdict.Summary())
@@ -145,7 +145,7 @@ func TestReportSizeIsLimited(t *testing.T) {
 		ops = 20_000
 		perKey = 100 * time.Millisecond
 	}
-	run := exampleRun(length, 40, keys(20), leasetest.BrokenStores()["ForgetsForAnyone"])
+	run := exampleRun(length, 40, keys(20), conformance.BrokenStores()["ForgetsForAnyone"])
 	// Pad the run with failed reads, which are cheap to check.
 	for n := len(run.Ops); len(run.Ops) < ops; n++ {
 		op := run.Ops[n%1000]
@@ -163,7 +163,7 @@ func TestReportSizeIsLimited(t *testing.T) {
 // The test puts markup into the texts of a run. Its store has a bug, so that visualizations are written too.
 func TestHTMLIsEscaped(t *testing.T) {
 	const injection = `</script><img src=x onerror="boom()">'"` + "\u2028" + `{{.}}`
-	run := exampleRun(20*time.Second, 4, []string{injection}, leasetest.BrokenStores()["RenewsAfterExpiry"])
+	run := exampleRun(20*time.Second, 4, []string{injection}, conformance.BrokenStores()["RenewsAfterExpiry"])
 	for i := range run.Ops {
 		if run.Ops[i].Record.Owner != "" {
 			run.Ops[i].Record.Owner += injection

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/conformance"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
@@ -90,7 +91,7 @@ func TestHoldersDoNotOverlapOnCorrectStore(t *testing.T) {
 
 func TestHoldersOverlapOnBrokenStore(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		run := runHolders(t, leasetest.BrokenStores()["EvictsHolder"], 1)
+		run := runHolders(t, conformance.BrokenStores()["EvictsHolder"], 1)
 		if overlap(run.LocalViews) < 50*time.Millisecond {
 			t.Errorf("overlap = %v, want at least 50ms", overlap(run.LocalViews))
 		}

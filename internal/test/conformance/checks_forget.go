@@ -1,4 +1,4 @@
-package leasetest
+package conformance
 
 // With Forget, an owner declares that the application state written so far counts as erased. The store records the
 // owner's epoch as the key's "floor", [lease.Record.ForgottenAtEpoch].

@@ -1,4 +1,4 @@
-package leasetest_test
+package conformance_test
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/conformance"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -20,9 +21,9 @@ func newClock() *leasetest.ManualClock {
 }
 
 // subject returns a Subject for a new Memory store wrapped by wrap.
-func subject(wrap func(lease.Store) lease.Store) leasetest.Subject {
+func subject(wrap func(lease.Store) lease.Store) conformance.Subject {
 	clock := newClock()
-	return leasetest.Subject{
+	return conformance.Subject{
 		Store: wrap(leasetest.NewMemory(clock)),
 		Advance: func(_ context.Context, d time.Duration) error {
 			clock.Advance(d)
@@ -37,7 +38,7 @@ func TestMemoryConforms(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := subject(healthy)
 		for range 2 { // the second run starts with a non-empty store
-			for _, failure := range leasetest.Run(t.Context(), s) {
+			for _, failure := range conformance.Run(t.Context(), s) {
 				t.Errorf("%s: %v", failure.Check, failure.Err)
 			}
 		}
@@ -48,7 +49,7 @@ func TestMemoryConforms(t *testing.T) {
 func conforms(t *testing.T, wrap func(lease.Store) lease.Store) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
-		for _, failure := range leasetest.Run(t.Context(), subject(wrap)) {
+		for _, failure := range conformance.Run(t.Context(), subject(wrap)) {
 			t.Errorf("%s: %v", failure.Check, failure.Err)
 		}
 	})
@@ -69,12 +70,12 @@ func TestFaultyWithoutAFaultConforms(t *testing.T) {
 func TestRunFailsEveryCheckOnUnavailableStore(t *testing.T) {
 	faulty := leasetest.NewFaulty(leasetest.NewMemory(newClock()))
 	faulty.Partition()
-	failures := leasetest.Run(t.Context(), leasetest.Subject{
+	failures := conformance.Run(t.Context(), conformance.Subject{
 		Store:   faulty,
 		Advance: func(context.Context, time.Duration) error { return nil },
 	})
-	if len(failures) != len(leasetest.Checks()) {
-		t.Errorf("%d checks failed, want %d", len(failures), len(leasetest.Checks()))
+	if len(failures) != len(conformance.Checks()) {
+		t.Errorf("%d checks failed, want %d", len(failures), len(conformance.Checks()))
 	}
 	for _, failure := range failures {
 		if failure.Err == nil || lease.CodeOf(failure.Err) == "" {
@@ -85,7 +86,7 @@ func TestRunFailsEveryCheckOnUnavailableStore(t *testing.T) {
 
 func TestCheckNamesAreUnique(t *testing.T) {
 	seen := map[string]bool{}
-	for _, check := range slices.Concat(leasetest.Checks(), leasetest.WatchChecks()) {
+	for _, check := range slices.Concat(conformance.Checks(), conformance.WatchChecks()) {
 		if seen[check.Name] {
 			t.Errorf("duplicate check name %q", check.Name)
 		}
@@ -98,37 +99,37 @@ func TestBrokenStoresFail(t *testing.T) {
 	caught := map[string]bool{}
 	for name, c := range brokenStores(t) {
 		t.Run(name, func(t *testing.T) {
-			failed := failuresIn(t, func(t *testing.T) []leasetest.Failure {
+			failed := failuresIn(t, func(t *testing.T) []conformance.Failure {
 				defer time.Sleep(lease.MaxWait) // let leaked waiters time out
 				if testing.Short() {
 					return runOnly(t, subject(c.wrap), slices.Concat(c.mustFail, c.mustPass))
 				}
-				return leasetest.Run(t.Context(), subject(c.wrap))
+				return conformance.Run(t.Context(), subject(c.wrap))
 			})
 			checkFailed(t, failed, c.mustFail, c.mustPass)
 			maps.Copy(caught, failed)
 		})
 	}
 	if !testing.Short() {
-		checkAllCaught(t, caught, leasetest.Checks())
+		checkAllCaught(t, caught, conformance.Checks())
 	}
 }
 
 // runOnly runs the named checks.
-func runOnly(t *testing.T, s leasetest.Subject, names []string) (failures []leasetest.Failure) {
-	for _, check := range leasetest.Checks() {
+func runOnly(t *testing.T, s conformance.Subject, names []string) (failures []conformance.Failure) {
+	for _, check := range conformance.Checks() {
 		if !slices.Contains(names, check.Name) {
 			continue
 		}
 		if err := check.Run(t.Context(), s); err != nil {
-			failures = append(failures, leasetest.Failure{Check: check.Name, Err: err})
+			failures = append(failures, conformance.Failure{Check: check.Name, Err: err})
 		}
 	}
 	return failures
 }
 
 // failuresIn calls run in a bubble, and returns the checks that failed.
-func failuresIn(t *testing.T, run func(*testing.T) []leasetest.Failure) map[string]bool {
+func failuresIn(t *testing.T, run func(*testing.T) []conformance.Failure) map[string]bool {
 	failed := map[string]bool{}
 	bubble.Test(t, func(t *testing.T) {
 		for _, failure := range run(t) {
@@ -152,7 +153,7 @@ func checkFailed(t *testing.T, failed map[string]bool, mustFail, mustPass []stri
 	}
 }
 
-func checkAllCaught(t *testing.T, caught map[string]bool, checks []leasetest.Check) {
+func checkAllCaught(t *testing.T, caught map[string]bool, checks []conformance.Check) {
 	t.Helper()
 	for _, check := range checks {
 		if !caught[check.Name] {
@@ -162,17 +163,17 @@ func checkAllCaught(t *testing.T, caught map[string]bool, checks []leasetest.Che
 }
 
 func TestRunFailsWithoutAdvance(t *testing.T) {
-	s := leasetest.Subject{Store: leasetest.NewMemory(newClock())}
-	if failures := leasetest.Run(t.Context(), s); len(failures) != len(leasetest.Checks()) {
-		t.Errorf("%d checks failed, want %d", len(failures), len(leasetest.Checks()))
+	s := conformance.Subject{Store: leasetest.NewMemory(newClock())}
+	if failures := conformance.Run(t.Context(), s); len(failures) != len(conformance.Checks()) {
+		t.Errorf("%d checks failed, want %d", len(failures), len(conformance.Checks()))
 	}
 }
 
 func TestRunFailsWithCanceledContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if failures := leasetest.Run(ctx, subject(healthy)); len(failures) != len(leasetest.Checks()) {
-		t.Errorf("%d checks failed, want %d", len(failures), len(leasetest.Checks()))
+	if failures := conformance.Run(ctx, subject(healthy)); len(failures) != len(conformance.Checks()) {
+		t.Errorf("%d checks failed, want %d", len(failures), len(conformance.Checks()))
 	}
 }
 
@@ -228,10 +229,10 @@ func (s *addsRequestIDs) Acquire(ctx context.Context, req lease.AcquireRequest) 
 }
 
 // watchSubject returns a Subject for a new Memory store whose watcher is wrapped by wrap.
-func watchSubject(wrap func(lease.Watcher) lease.Watcher) leasetest.Subject {
+func watchSubject(wrap func(lease.Watcher) lease.Watcher) conformance.Subject {
 	clock := newClock()
 	store := leasetest.NewMemory(clock)
-	return leasetest.Subject{
+	return conformance.Subject{
 		Store:   store,
 		Watcher: wrap(store),
 		Advance: func(_ context.Context, d time.Duration) error {
@@ -249,7 +250,7 @@ func TestMemoryConformsAsAWatcher(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := watchSubject(func(w lease.Watcher) lease.Watcher { return w })
 		for range 2 { // the second run starts with a non-empty store
-			for _, failure := range leasetest.RunWatch(t.Context(), s) {
+			for _, failure := range conformance.RunWatch(t.Context(), s) {
 				t.Errorf("%s: %v", failure.Check, failure.Err)
 			}
 		}
@@ -257,8 +258,8 @@ func TestMemoryConformsAsAWatcher(t *testing.T) {
 }
 
 func TestRunWatchFailsWithoutAWatcher(t *testing.T) {
-	if failures := leasetest.RunWatch(t.Context(), subject(healthy)); len(failures) != len(leasetest.WatchChecks()) {
-		t.Errorf("%d checks failed, want %d", len(failures), len(leasetest.WatchChecks()))
+	if failures := conformance.RunWatch(t.Context(), subject(healthy)); len(failures) != len(conformance.WatchChecks()) {
+		t.Errorf("%d checks failed, want %d", len(failures), len(conformance.WatchChecks()))
 	}
 }
 
@@ -267,12 +268,12 @@ func TestBrokenWatchersFail(t *testing.T) {
 	caught := map[string]bool{}
 	for name, c := range brokenWatchers() {
 		t.Run(name, func(t *testing.T) {
-			failed := failuresIn(t, func(t *testing.T) []leasetest.Failure {
-				return leasetest.RunWatch(t.Context(), watchSubject(c.wrap))
+			failed := failuresIn(t, func(t *testing.T) []conformance.Failure {
+				return conformance.RunWatch(t.Context(), watchSubject(c.wrap))
 			})
 			checkFailed(t, failed, c.mustFail, c.mustPass)
 			maps.Copy(caught, failed)
 		})
 	}
-	checkAllCaught(t, caught, leasetest.WatchChecks())
+	checkAllCaught(t, caught, conformance.WatchChecks())
 }

@@ -1,4 +1,4 @@
-package leasetest
+package conformance
 
 import (
 	"fmt"
@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
 // Each check below is listed with the rule that it verifies. A claimant sends requests as one owner, by default for the
@@ -266,7 +267,7 @@ func historyPages(t *checkRun) {
 // forgets and releases.
 func keptGrants(t *checkRun) {
 	a := t.claimant("a")
-	kept := RetainedGrants
+	kept := leasetest.RetainedGrants
 	dropped := 3
 	var want []string
 	for epoch := 1; epoch <= kept+dropped; epoch++ {
@@ -286,8 +287,8 @@ func keptGrants(t *checkRun) {
 // grants and releases must remain, but only the renewals of the last grant.
 func keptRenewals(t *checkRun) {
 	a := t.claimant("a")
-	kept := RetainedRenewals
-	grants := RetainedGrants
+	kept := leasetest.RetainedRenewals
+	grants := leasetest.RetainedGrants
 	var want []string
 	elapsedMS := 0
 	for epoch := 1; epoch <= grants; epoch++ {

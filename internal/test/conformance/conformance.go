@@ -1,4 +1,4 @@
-package leasetest
+package conformance
 
 import (
 	"context"
@@ -15,8 +15,8 @@ import (
 type Subject struct {
 	// Store may be local or remote, and need not be empty. It may round timestamps to milliseconds
 	// and generate missing request IDs. New keys must start at epoch 1, so it must not have retired
-	// a key or been restored from a backup. Its history must retain [RetainedGrants] and
-	// [RetainedRenewals] per key.
+	// a key or been restored from a backup. Its history must retain [leasetest.RetainedGrants] and
+	// [leasetest.RetainedRenewals] per key.
 	Store lease.Store
 	// Advance moves the cluster clock by exactly d, a positive whole number of milliseconds.
 	// Requests sent after it returns must see the new time. The clock must not move between calls.

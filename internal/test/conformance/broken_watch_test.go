@@ -1,4 +1,4 @@
-package leasetest_test
+package conformance_test
 
 import (
 	"cmp"

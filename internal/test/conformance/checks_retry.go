@@ -1,4 +1,4 @@
-package leasetest
+package conformance
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
 // Each check below is listed with the rule that it verifies. The package comment explains how to read one.
@@ -103,7 +104,7 @@ func retryIsRemembered(t *checkRun) {
 	a := t.claimant("a").withRequestID("one")
 	b := t.claimant("b")
 	a.granted(1)
-	for epoch := uint64(2); epoch <= RetainedGrants; epoch++ {
+	for epoch := uint64(2); epoch <= leasetest.RetainedGrants; epoch++ {
 		t.advance(ttl)
 		t.wantLost(a.acquire())
 		b.withRequestID(fmt.Sprint("b", epoch)).granted(epoch)

@@ -1,4 +1,4 @@
-package leasetest_test
+package conformance_test
 
 import (
 	"context"
@@ -8,13 +8,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/leasenode/leasenode/internal/test/conformance"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
 // This file tests the conformance checks themselves. Each case wraps a correct store to give it one bug, and
 // TestBrokenStoresFail runs the checks against it. The cases with CamelCase names get their wrappers from
-// [leasetest.BrokenStores]. Those of flawedStores are below: each replaces one method with a [leasetest.Override].
+// [conformance.BrokenStores]. Those of flawedStores are below: each replaces one method with a [leasetest.Override].
 
 type brokenCase struct {
 	wrap func(lease.Store) lease.Store
@@ -23,7 +24,7 @@ type brokenCase struct {
 	mustPass []string
 }
 
-// brokenStores returns a case for each of [leasetest.BrokenStores] and flawedStores.
+// brokenStores returns a case for each of [conformance.BrokenStores] and flawedStores.
 func brokenStores(t *testing.T) map[string]brokenCase {
 	t.Helper()
 	cases := map[string]brokenCase{}
@@ -31,7 +32,7 @@ func brokenStores(t *testing.T) map[string]brokenCase {
 		maps.Copy(cases, part)
 	}
 
-	wraps := leasetest.BrokenStores()
+	wraps := conformance.BrokenStores()
 	for name, c := range cases {
 		c.wrap = wraps[name]
 		if c.wrap == nil {
@@ -273,7 +274,7 @@ func brokenWaiting() map[string]brokenCase {
 	}
 }
 
-// flawedStores returns a broken store for each check that [leasetest.BrokenStores] does not cover.
+// flawedStores returns a broken store for each check that [conformance.BrokenStores] does not cover.
 func flawedStores() map[string]brokenCase {
 	return map[string]brokenCase{
 		"ignores contexts": {wrap: ignoresContexts, mustFail: []string{"a call with a canceled context has no effect"}},

@@ -1,4 +1,4 @@
-package leasetest
+package conformance
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
 // This file has the stores that break the rules of waiting. Most functions replace one method of the
@@ -47,7 +48,7 @@ func pollsWithoutQueue(s lease.Store) lease.Store {
 			}
 		}
 	}
-	return Override{Store: s, OnAcquire: acquire}
+	return leasetest.Override{Store: s, OnAcquire: acquire}
 }
 
 // grantsCanceledWaiter returns when the caller cancels, but stays in the queue.

@@ -1,4 +1,4 @@
-package leasetest
+package conformance
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
 // BrokenStores returns named wrappers that each violate one guarantee of [lease.Store]. Use them to
@@ -67,25 +68,34 @@ type wrapper = func(lease.Store) lease.Store
 // releases and renewsSession do the same for their methods.
 func acquires(acquire func(context.Context, lease.Store, lease.AcquireRequest) (lease.Result, error)) wrapper {
 	return func(s lease.Store) lease.Store {
-		return Override{Store: s, OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
-			return acquire(ctx, s, req)
-		}}
+		return leasetest.Override{
+			Store: s,
+			OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+				return acquire(ctx, s, req)
+			},
+		}
 	}
 }
 
 func renews(renew func(context.Context, lease.Store, lease.RenewRequest) (lease.Result, error)) wrapper {
 	return func(s lease.Store) lease.Store {
-		return Override{Store: s, OnRenew: func(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
-			return renew(ctx, s, req)
-		}}
+		return leasetest.Override{
+			Store: s,
+			OnRenew: func(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
+				return renew(ctx, s, req)
+			},
+		}
 	}
 }
 
 func releases(release func(context.Context, lease.Store, lease.ReleaseRequest) (lease.Result, error)) wrapper {
 	return func(s lease.Store) lease.Store {
-		return Override{Store: s, OnRelease: func(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
-			return release(ctx, s, req)
-		}}
+		return leasetest.Override{
+			Store: s,
+			OnRelease: func(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
+				return release(ctx, s, req)
+			},
+		}
 	}
 }
 
@@ -224,7 +234,7 @@ func dropsFloor(s lease.Store) lease.Store {
 		}
 		return result, err
 	}
-	return Override{
+	return leasetest.Override{
 		Store: s,
 		OnAcquire: func(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 			return drop(s.Acquire(ctx, req))
@@ -234,15 +244,18 @@ func dropsFloor(s lease.Store) lease.Store {
 }
 
 func forgetsForAnyone(s lease.Store) lease.Store {
-	return Override{Store: s, OnForget: func(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
-		result, err := s.Forget(ctx, req)
-		if lost, ok := errors.AsType[*lease.LostError](err); ok && lost.Remaining > 0 {
-			req.Owner = lost.Record.Owner
-			req.Epoch = lost.Record.Epoch
-			return s.Forget(ctx, req)
-		}
-		return result, err
-	}}
+	return leasetest.Override{
+		Store: s,
+		OnForget: func(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
+			result, err := s.Forget(ctx, req)
+			if lost, ok := errors.AsType[*lease.LostError](err); ok && lost.Remaining > 0 {
+				req.Owner = lost.Record.Owner
+				req.Epoch = lost.Record.Epoch
+				return s.Forget(ctx, req)
+			}
+			return result, err
+		},
+	}
 }
 
 func reversesBatch(s lease.Store) lease.Store {
@@ -250,7 +263,7 @@ func reversesBatch(s lease.Store) lease.Store {
 		slices.Reverse(outcomes)
 		return outcomes, err
 	}
-	return Override{
+	return leasetest.Override{
 		Store: s,
 		OnBatchRenew: func(ctx context.Context, reqs []lease.RenewRequest) ([]lease.Outcome, error) {
 			return reverse(s.BatchRenew(ctx, reqs))
@@ -262,7 +275,7 @@ func reversesBatch(s lease.Store) lease.Store {
 }
 
 func reversesHistory(s lease.Store) lease.Store {
-	return Override{
+	return leasetest.Override{
 		Store: s,
 		OnHistory: func(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
 			page, err := s.History(ctx, req)
@@ -273,8 +286,11 @@ func reversesHistory(s lease.Store) lease.Store {
 }
 
 func listsExpired(s lease.Store) lease.Store {
-	return Override{Store: s, OnList: func(ctx context.Context, req lease.ListRequest) (lease.ListPage, error) {
-		req.Selection = lease.AllRecords
-		return s.List(ctx, req)
-	}}
+	return leasetest.Override{
+		Store: s,
+		OnList: func(ctx context.Context, req lease.ListRequest) (lease.ListPage, error) {
+			req.Selection = lease.AllRecords
+			return s.List(ctx, req)
+		},
+	}
 }

@@ -1,9 +1,10 @@
-package leasetest
+package conformance
 
 import (
 	"context"
 
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
 // This file has the stores that break the rules of sessions. Each function replaces one method of the
@@ -20,7 +21,7 @@ func renewsSession(
 		onRenew := func(ctx context.Context, req lease.RenewSessionRequest) (lease.SessionResult, error) {
 			return renew(ctx, s, req)
 		}
-		return Override{Store: s, OnRenewSession: onRenew}
+		return leasetest.Override{Store: s, OnRenewSession: onRenew}
 	}
 }
 

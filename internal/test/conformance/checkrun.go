@@ -1,4 +1,4 @@
-package leasetest
+package conformance
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package leasetest_test
+package conformance_test
 
 import (
 	"context"
@@ -11,12 +11,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/conformance"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// The conformance checks of package leasetest also run against remote stores, whose clients retry. A retry can change a
+// The conformance checks also run against remote stores, whose clients retry. A retry can change a
 // result: a repeated release, for example, reports no change. So with Subject.Retries, a check that may have failed for
 // such a reason runs up to three times. These tests show that this excuses retries, but no real bugs.
 //
@@ -71,7 +72,7 @@ func (s *retryingStore) Forget(ctx context.Context, req lease.ForgetRequest) (le
 const tolerateRetries, forbidRetries = true, false
 
 // runWithRetries runs a check against a store that retries the mutations selected by lost.
-func runWithRetries(t *testing.T, check leasetest.Check, retries bool, lost func(mutation int) bool) (err error) {
+func runWithRetries(t *testing.T, check conformance.Check, retries bool, lost func(mutation int) bool) (err error) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
 		s := watchSubject(func(w lease.Watcher) lease.Watcher { return w })
@@ -100,7 +101,7 @@ var retrySensitive = []string{
 // The test retries each of a check's first mutations in turn. With Subject.Retries, the check must always pass. Without
 // it, each check in retrySensitive must fail at least once, which shows that the test's retries have an effect.
 func TestChecksTolerateRetries(t *testing.T) {
-	for _, check := range slices.Concat(leasetest.Checks(), leasetest.WatchChecks()) {
+	for _, check := range slices.Concat(conformance.Checks(), conformance.WatchChecks()) {
 		noticedRetry := false
 		for n := 1; n <= testsize.Pick(12, 5); n++ {
 			nth := func(mutation int) bool { return mutation == n }
@@ -118,8 +119,8 @@ func TestChecksTolerateRetries(t *testing.T) {
 // A client may send a slow renewal twice, and the second copy can be applied after the call has returned and the clock
 // has advanced. The test applies such a copy just before the check's first Get.
 func TestChecksTolerateLateDuplicateRenewal(t *testing.T) {
-	checks := leasetest.Checks()
-	check := checks[slices.IndexFunc(checks, func(c leasetest.Check) bool {
+	checks := conformance.Checks()
+	check := checks[slices.IndexFunc(checks, func(c conformance.Check) bool {
 		return c.Name == "a batch has at most 1000 renewals"
 	})]
 	for _, retries := range []bool{true, false} {
@@ -151,7 +152,7 @@ func TestChecksTolerateLateDuplicateRenewal(t *testing.T) {
 
 // Subject.Retries excuses occasional retries. A store that responds to every call as if it were a retry must fail.
 func TestChecksFailIfEveryCallIsRetried(t *testing.T) {
-	for _, check := range slices.Concat(leasetest.Checks(), leasetest.WatchChecks()) {
+	for _, check := range slices.Concat(conformance.Checks(), conformance.WatchChecks()) {
 		always := func(int) bool { return true }
 		err := runWithRetries(t, check, tolerateRetries, always)
 		if err == nil && slices.Contains(retrySensitive, check.Name) {
@@ -163,7 +164,7 @@ func TestChecksFailIfEveryCallIsRetried(t *testing.T) {
 // The store returns a wrong epoch from its first Get, and is correct afterward. Running the check again would hide that
 // bug, so the check must fail at once, even if another call was retried.
 func TestChecksDoNotMaskFaultsWithRetries(t *testing.T) {
-	for _, check := range leasetest.Checks() {
+	for _, check := range conformance.Checks() {
 		if check.Name != "a lease expires exactly at its expiry time" { // a check with several phases
 			continue
 		}
@@ -205,7 +206,7 @@ func TestBrokenStoresFailWithRetries(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				s := subject(c.wrap)
 				s.Retries = true
-				for _, failure := range leasetest.Run(t.Context(), s) {
+				for _, failure := range conformance.Run(t.Context(), s) {
 					failed = append(failed, failure.Check)
 				}
 				time.Sleep(lease.MaxWait) // let leaked waiters time out
