@@ -132,6 +132,8 @@ type system struct {
 	checkBind func(address string) error
 	// findServer finds the command's processes that listen on port. exited reports whether they are all gone.
 	findServer func(port string) (exited func() bool, err error)
+	// openStore opens the store of --sqlite.
+	openStore func(context.Context, tenantdb.Location, time.Duration) (*tenantdb.Store, error)
 	// leaseClock keeps counting while the host is suspended, which makes each reading a system call.
 	leaseClock lease.Clock
 	// clock is cheaper, and is used for everything but leases.
@@ -149,6 +151,7 @@ func newSystem() *system {
 		dial:        new(net.Dialer).DialContext,
 		descriptors: connlimit.Descriptors(),
 		findServer:  findServer,
+		openStore:   tenantdb.OpenStore,
 		leaseClock:  holder.NewClock(),
 		clock:       lease.NewSystemClock(),
 	}

@@ -33,7 +33,8 @@ var errNoDatabase = errors.New("the database is unavailable")
 // runWithDatabases wraps [proxy.run] for --sqlite. It opens the store, which is the directory or
 // bucket that holds every key's database, and closes it when the application has stopped.
 func (p *proxy) runWithDatabases() error {
-	store, err := tenantdb.OpenStore(p.serving, tenantdb.Location{URL: p.SQLite, Service: p.Service}, p.SQLiteTimeout)
+	at := tenantdb.Location{URL: p.SQLite, Service: p.Service}
+	store, err := p.system.openStore(p.serving, at, p.SQLiteTimeout)
 	if err != nil {
 		return err
 	}

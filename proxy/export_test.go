@@ -1,8 +1,13 @@
 package proxy
 
 import (
+	"context"
+	"time"
+
 	"github.com/leasenode/leasenode/internal/test/pipenet"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
 // Simulate replaces the network, the clock and the limit on file descriptors of the proxy.
@@ -25,4 +30,11 @@ func (c *Config) Simulate(network *pipenet.Network, clock lease.Clock, descripto
 	// application's port have exited too. A simulation has no processes, so that is always true.
 	serverHasExited := func() bool { return true }
 	c.system.findServer = func(string) (func() bool, error) { return serverHasExited, nil }
+}
+
+// SimulateStore replaces the store of --sqlite. Call it after Simulate.
+func (c *Config) SimulateStore(store objects.Store) {
+	c.system.openStore = func(_ context.Context, at tenantdb.Location, _ time.Duration) (*tenantdb.Store, error) {
+		return tenantdb.NewStore(store, at), nil
+	}
 }

@@ -28,6 +28,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
 // This file runs whole proxies with their default settings on a fake clock, so a sleep takes no real time and is
@@ -56,6 +57,9 @@ type service struct {
 	// config is for the replicas that start next. sidecar makes their proxies run no command.
 	config  proxy.Config
 	sidecar bool
+	// application replaces [replica.ServeHTTP], unless it is nil. databaseStore is the store of config.SQLite.
+	application   http.Handler
+	databaseStore objects.Store
 	// descriptors is the file descriptor limit of a proxy, or 0.
 	descriptors int
 	// workers limits the connections that an application accepts, unless it is 0.
@@ -136,6 +140,7 @@ type replica struct {
 	exited chan struct{}      // closed when the proxy has returned
 	err    error              // of the proxy
 
+	app      http.Handler
 	running  context.Context // until the application has exited
 	crash    context.CancelCauseFunc
 	threads  chan struct{} // a semaphore, of which each request takes a slot
@@ -165,12 +170,14 @@ func (s *service) launch(threads int, store *leasetest.Faulty) *replica {
 	}
 	r.store.FailAll(leasetest.Acquire, leasetest.Fault{DelayBefore: 2 * time.Millisecond})
 	r.running, r.crash = context.WithCancelCause(s.Context())
+	r.app = cmp.Or[http.Handler](s.application, r)
 	c := s.config
 	c.Listen = r.name + ":80"
 	c.MetricsAddr = r.name + ":81"
 	c.Upstream = r.name + ":82"
 	c.Log = slog.New(slog.NewTextHandler(&r.log, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	c.Simulate(&s.Network, s.clock, s.descriptors)
+	c.SimulateStore(s.databaseStore)
 	if s.sidecar {
 		s.tasks.Go(func() {
 			_ = r.runApplication(proxy.Process{Terminate: context.Background(), Kill: context.Background()})
@@ -200,7 +207,7 @@ func (r *replica) runApplication(p proxy.Process) error {
 	if r.s.workers > 0 {
 		listener = netutil.LimitListener(listener, r.s.workers)
 	}
-	server := &http.Server{Handler: r, Protocols: new(http.Protocols)}
+	server := &http.Server{Handler: r.app, Protocols: new(http.Protocols)}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
 	r.s.tasks.Go(func() { _ = server.Serve(listener) })

@@ -28,6 +28,7 @@ func layers() []string {
 		"internal/base/...",
 		"internal/rpc/...",
 		"holder/...",
+		"proxy/internal/objects",
 		"proxy/internal/tenantdb/internal/...",
 		"proxy/internal/tenantdb",
 		"proxy/internal/...",

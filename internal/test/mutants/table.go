@@ -20,6 +20,7 @@ func Table() []Mutant {
 		versions(),
 		holders(),
 		states(),
+		databases(),
 		waits(),
 		failovers(),
 		rarePaths(),

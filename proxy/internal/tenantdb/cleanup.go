@@ -10,7 +10,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/objects"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
 // Garbage is the stored objects that no retained version needs. An open database deletes its own when it is written to;

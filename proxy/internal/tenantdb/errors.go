@@ -4,8 +4,8 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
-	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/objects"
 )
 
 // The messages of these errors name the remedy, and contain no path or address.

@@ -23,7 +23,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
-	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/objects"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
 // This file has the helpers of the package's tests. A [service] has replicas, and a [replica] starts a tenant,

@@ -12,7 +12,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/objects"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
 // This file makes sure that all replicas of a service use the same store. It detects two mistakes:

@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
-	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/objects"
 )
 
 // Proxies "stamp" the store when they start and stop, so that an older copy cannot pass for it. For example, a proxy

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/objects"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
 const (
@@ -55,7 +55,12 @@ func OpenStore(ctx context.Context, at Location, timeout time.Duration) (*Store,
 	if err != nil {
 		return nil, err
 	}
-	return &Store{objects: o, url: strings.TrimSuffix(at.URL, "/"), service: at.Service}, nil
+	return NewStore(o, at), nil
+}
+
+// NewStore returns the store whose objects are in o.
+func NewStore(o objects.Store, at Location) *Store {
+	return &Store{objects: o, url: strings.TrimSuffix(at.URL, "/"), service: at.Service}
 }
 
 // Close closes idle connections.

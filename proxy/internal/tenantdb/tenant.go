@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
-	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/objects"
 )
 
 // This file reads and writes the objects of one tenant in the store. Package catalog decides which objects are needed,

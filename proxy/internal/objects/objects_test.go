@@ -21,7 +21,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/seaweed"
-	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/objects"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
 type store struct {

@@ -1,0 +1,288 @@
+//go:build unix
+
+package proxy_test
+
+import (
+	"cmp"
+	"context"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/test/testsize"
+	"github.com/leasenode/leasenode/lease"
+)
+
+var (
+	firstSeed = flag.Uint64("first", 1, "the first seed of TestDatabaseSeeds")
+	seedCount = flag.Uint64("seeds", 0, "how many seeds TestDatabaseSeeds runs; 0 means 10, or 2 with -short")
+)
+
+// TestDatabaseSeeds runs clients against three replicas, with two faults at a time, until every fault has had an
+// effect. The seed does not determine the order of goroutines, so replay a failure with -count.
+func TestDatabaseSeeds(t *testing.T) {
+	for i := range cmp.Or(*seedCount, testsize.Pick[uint64](10, 2)) {
+		seed := *firstSeed + i
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			simulateNotes(t, func(s *notesService) {
+				run := &seededRun{notesService: s, seed: seed}
+				run.run()
+			})
+		})
+	}
+}
+
+// seededRun is the simulation of one seed.
+type seededRun struct {
+	*notesService
+	seed uint64
+	live [3]atomic.Pointer[notesReplica]
+	// readOnly counts the faults that want the clients to stop writing.
+	readOnly atomic.Int64
+}
+
+func seededKeys() []string { return []string{"k1", "k2", "k3"} }
+
+func pick[T any](random *rand.Rand, from []T) T { return from[random.IntN(len(from))] }
+
+func upTo(random *rand.Rand, limit time.Duration) time.Duration {
+	return time.Duration(random.Int64N(int64(limit)))
+}
+
+func (s *seededRun) run() {
+	random := rand.New(rand.NewPCG(s.seed, 0))
+	fork := func() *rand.Rand { return rand.New(rand.NewPCG(s.seed, random.Uint64())) }
+	if s.seed%2 == 0 {
+		s.config.Callback = "/hook"
+	}
+	s.config.SQLiteTimeout = pick(random, []time.Duration{2 * time.Second, s.config.SQLiteTimeout})
+	s.config.ShutdownDelay = time.Second
+	for i := range s.live {
+		s.live[i].Store(s.start())
+	}
+
+	var clients, nemeses sync.WaitGroup
+	running, stop := context.WithCancel(s.Context())
+	for id := range 6 {
+		random := fork()
+		clients.Go(func() { s.clientLoop(running, random, id) })
+	}
+	faults := seededFaults()
+	random.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
+	for half := range slices.Chunk(faults, (len(faults)+1)/2) {
+		n := nemesis{s, fork()}
+		nemeses.Go(func() { n.injectAll(half) })
+	}
+	nemeses.Wait()
+	defer clients.Wait()
+	defer stop()
+
+	for _, key := range seededKeys() { // the service recovers without a restart
+		s.anyReplica(random).read(key)
+	}
+	for _, style := range styles() {
+		s.await("a write is acknowledged: "+string(style), func() bool { return s.acknowledged(style) > 0 })
+		s.Logf("%d %s writes are acknowledged", s.acknowledged(style), style)
+	}
+}
+
+func (s *seededRun) acknowledged(style style) (writes int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, results := range s.history {
+		for _, r := range results {
+			if r.succeeded && r.note != "" && r.style == style {
+				writes++
+			}
+		}
+	}
+	return writes
+}
+
+func (s *seededRun) anyReplica(random *rand.Rand) *notesReplica {
+	return s.live[random.IntN(len(s.live))].Load()
+}
+
+// clientLoop keeps to one key, so that a key that is stuck does not stop the load on the others.
+func (s *seededRun) clientLoop(running context.Context, random *rand.Rand, id int) {
+	keys := seededKeys()
+	for n := 0; sleep(running, upTo(random, time.Second)); n++ {
+		request := noteRequest{key: keys[id%len(keys)], style: pick(random, styles())}
+		if random.IntN(3) > 0 && s.readOnly.Load() == 0 {
+			request.note = fmt.Sprint(id, ".", n)
+		}
+		ctx, cancel := context.WithTimeout(running, upTo(random, 3*s.config.TTL))
+		s.anyReplica(random).do(ctx, request)
+		cancel()
+	}
+}
+
+// nemesis injects one fault at a time.
+type nemesis struct {
+	*seededRun
+	random *rand.Rand
+}
+
+// seededFault injects a fault at the owner of a key, heals it, and reports whether it has had an effect.
+type seededFault struct {
+	name   string
+	inject func(n nemesis, owner *notesReplica, key string) bool
+}
+
+func seededFaults() []seededFault {
+	return []seededFault{
+		{"store down", func(n nemesis, _ *notesReplica, _ string) bool { return n.endure(n.everywhere("", reject)) }},
+		{"store unreachable", atOwner("", reject)},
+		{"put rejected", atOwner("put", reject)},
+		{"put without a response", atOwner("put", loseResponse)},
+		{"put delayed", func(n nemesis, r *notesReplica, _ string) bool { return n.endure(r.objects.hold("put").release) }},
+		{"upload inside a restore", nemesis.landUploadInRestore},
+		{"delete rejected", nemesis.rejectDeletes},
+		{"partition", nemesis.partition},
+		{"pause during an upload", nemesis.pause},
+		{"host lost", replacing((*notesReplica).loseHost)},
+		{"application crashed", replacing(func(r *notesReplica) { r.crash(errKilled) })},
+		{"shutdown", replacing(func(r *notesReplica) { r.signal() })},
+	}
+}
+
+// injectAll repeats each fault until it has an effect.
+func (n nemesis) injectAll(faults []seededFault) {
+	const maxAttempts = 200
+	for _, fault := range faults {
+		effective := false
+		for attempt := 0; attempt < maxAttempts && !effective; attempt++ {
+			time.Sleep(upTo(n.random, 2*time.Second))
+			key := pick(n.random, seededKeys())
+			if owner := n.owner(key); owner != nil {
+				n.Logf("%s %s: %s, the owner of %s", time.Now().Format("04:05.000"), fault.name, owner.name, key)
+				effective = fault.inject(n, owner, key)
+			}
+		}
+		assert.True(n, effective, "%q has had no effect", fault.name)
+	}
+}
+
+func (n nemesis) record(key string) lease.Record {
+	result, err := n.memory.Get(n.Context(), lease.GetRequest{Key: n.config.Service + "/" + key})
+	assert.NoError(n, err)
+	return result.Record
+}
+
+// owner returns the latest owner of key, or nil if that has been replaced.
+func (n nemesis) owner(key string) *notesReplica {
+	address := n.record(key).Attributes[ondemand.AddressAttribute]
+	for i := range n.live {
+		if r := n.live[i].Load(); address == "http://"+r.name+":80" {
+			return r
+		}
+	}
+	return nil
+}
+
+// endure heals a fault of the store after a while, and reports whether it has affected a call.
+func (n nemesis) endure(heal func() int) bool {
+	time.Sleep(upTo(n.random, 2*n.config.TTL))
+	return heal() > 0
+}
+
+// everywhere is [faultyStore.inject] for all replicas.
+func (n nemesis) everywhere(prefix string, fault storeFault) (heal func() int) {
+	var heals []func() int
+	for i := range n.live {
+		heals = append(heals, n.live[i].Load().objects.inject(prefix, fault))
+	}
+	return func() (calls int) {
+		for _, heal := range heals {
+			calls += heal()
+		}
+		return calls
+	}
+}
+
+func atOwner(prefix string, fault storeFault) func(nemesis, *notesReplica, string) bool {
+	return func(n nemesis, r *notesReplica, _ string) bool { return n.endure(r.objects.inject(prefix, fault)) }
+}
+
+// replacing ends a replica, and starts another in its place.
+func replacing(end func(*notesReplica)) func(nemesis, *notesReplica, string) bool {
+	return func(n nemesis, r *notesReplica, _ string) bool {
+		wasRunning := r.running.Err() == nil
+		end(r)
+		time.Sleep(upTo(n.random, n.config.TTL))
+		for i := range n.live {
+			if n.live[i].Load() == r {
+				n.live[i].Store(n.launch())
+			}
+		}
+		return wasRunning
+	}
+}
+
+// partition cuts r off from the cluster, and reports whether key has moved. It may also end in time for a renewal.
+func (n nemesis) partition(r *notesReplica, key string) bool {
+	before := n.record(key).Epoch
+	pick(n.random, []func(){r.store.Partition, r.store.Hang})()
+	defer r.store.Heal()
+	time.Sleep(n.config.TTL/2 + upTo(n.random, 2*n.config.TTL))
+	return n.record(key).Epoch > before
+}
+
+// rejectDeletes moves the key, because a new epoch turns the files of the last one into garbage.
+func (n nemesis) rejectDeletes(r *notesReplica, key string) bool {
+	heal := n.everywhere("delete data", reject)
+	n.partition(r, key)
+	return heal() > 0
+}
+
+// holdUpload holds r's uploads of key, and reports whether one has begun.
+func (n nemesis) holdUpload(r *notesReplica, key string) (*heldCalls, bool) {
+	uploads := r.objects.hold("put data/" + key)
+	select {
+	case <-uploads.first:
+		return uploads, true
+	case <-time.After(2 * time.Second):
+		return uploads, false
+	}
+}
+
+// landUploadInRestore moves the key twice. The owner in between only reads, so it depends on the earlier files.
+func (n nemesis) landUploadInRestore(r *notesReplica, key string) bool {
+	uploads, begun := n.holdUpload(r, key)
+	defer uploads.release()
+	if !begun {
+		return false
+	}
+	n.readOnly.Add(1)
+	defer n.readOnly.Add(-1)
+	heal := n.everywhere(pick(n.random, restoreSteps())+"/"+key, uploads.landFirst)
+	moved := n.partition(r, key)
+	landed := heal() > 0
+	if next := n.owner(key); moved && next != nil {
+		n.partition(next, key)
+	}
+	return moved && landed
+}
+
+// pause lets another replica take the key before r's timers fire, and then completes r's upload.
+func (n nemesis) pause(r *notesReplica, key string) bool {
+	uploads, begun := n.holdUpload(r, key)
+	defer uploads.release()
+	if !begun {
+		return false
+	}
+	r.store.Hang()
+	defer r.store.Heal()
+	n.expireLeases()
+	ctx, cancel := context.WithTimeout(n.Context(), time.Second)
+	defer cancel()
+	return n.anyReplica(n.random).do(ctx, noteRequest{key: key, style: plain}).succeeded
+}

@@ -1,0 +1,228 @@
+//go:build unix
+
+package proxy_test
+
+import (
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// These scenarios use one key. Apart from their own assertions, simulateNotes checks their histories.
+const acme = "acme"
+
+// beginWrite returns when the application has had the time to commit. An empty note makes it a read.
+func (r *notesReplica) beginWrite(style style, note string) <-chan noteResult {
+	result := make(chan noteResult, 1)
+	r.s.tasks.Go(func() { result <- r.do(r.s.Context(), noteRequest{acme, style, note}) })
+	time.Sleep(100 * time.Millisecond)
+	return result
+}
+
+func (r *notesReplica) write(note string) {
+	r.s.Helper()
+	result := <-r.beginWrite(plain, note)
+	require.True(r.s, result.succeeded, "%+v", result)
+}
+
+// inheritor returns the only replica. It has restored the note "a", and has uploaded nothing yet.
+func (s *notesService) inheritor() *notesReplica {
+	first := s.start()
+	first.write("a")
+	require.NoError(s, first.stop())
+	r := s.start()
+	r.read(acme)
+	return r
+}
+
+// inEveryStyle gives test the owner of the note "a", and the replica to send requests to: the owner, or another one.
+func inEveryStyle(t *testing.T, test func(s *notesService, style style, owner, entry *notesReplica)) {
+	for _, style := range styles() {
+		for _, route := range []string{"direct", "forwarded"} {
+			t.Run(string(style)+"/"+route, func(t *testing.T) {
+				simulateNotes(t, func(s *notesService) {
+					owner := s.start()
+					owner.write("a")
+					entry := owner
+					if route == "forwarded" {
+						entry = s.start()
+					}
+					test(s, style, owner, entry)
+				})
+			})
+		}
+	}
+}
+
+// restoreSteps returns the calls of a restore, in order.
+func restoreSteps() []string { return []string{"list markers", "list data", "get data", "put markers"} }
+
+func TestGateHoldsWritesAndReadsUntilTheUpload(t *testing.T) {
+	inEveryStyle(t, func(s *notesService, style style, owner, entry *notesReplica) {
+		uploads := owner.objects.hold("put data")
+		write := entry.beginWrite(style, "b")
+		read := entry.beginWrite(style, "")
+		time.Sleep(2 * s.config.TTL) // a slow store does not cost the lease
+		require.Empty(s, write)
+		require.Empty(s, read)
+		require.Equal(s, 1, uploads.release())
+		require.Equal(s, []string{"a", "b"}, (<-write).list)
+		require.Equal(s, []string{"a", "b"}, (<-read).list)
+	})
+}
+
+// No timer tells the owner that its lease has ended during the upload. Only reading the clock afterward does.
+func TestGateChecksTheLeaseAfterTheUpload(t *testing.T) {
+	inEveryStyle(t, func(s *notesService, style style, owner, entry *notesReplica) {
+		uploads := owner.objects.hold("put data")
+		write := entry.beginWrite(style, "b")
+		owner.store.Partition()
+		s.expireLeases()
+		require.Equal(s, 1, uploads.release())
+		result := <-write
+		require.False(s, result.succeeded)
+		if style == plain || style == bodiless {
+			require.Equal(s, http.StatusBadGateway, result.status)
+		}
+	})
+}
+
+func TestGateFailsResponsesWhileTheStoreIsDown(t *testing.T) {
+	inEveryStyle(t, func(s *notesService, style style, owner, entry *notesReplica) {
+		owner.objects.inject("", reject)
+		write := entry.beginWrite(style, "b")
+		read := entry.beginWrite(style, "")
+		require.False(s, (<-write).succeeded)
+		require.False(s, (<-read).succeeded)
+	})
+}
+
+// An epoch's first upload is a file and a marker.
+func TestUploadIsRetried(t *testing.T) {
+	for name, fault := range map[string]storeFault{"rejected": reject, "response lost": loseResponse} {
+		for _, step := range []string{"put data", "put markers"} {
+			t.Run(name+"/"+step, func(t *testing.T) {
+				simulateNotes(t, func(s *notesService) {
+					owner := s.inheritor()
+					heal := owner.objects.inject(step, fault)
+					write := owner.beginWrite(plain, "b")
+					require.Empty(s, write)
+					require.Positive(s, heal())
+					require.True(s, (<-write).succeeded)
+				})
+			})
+		}
+	}
+}
+
+// The former owner's upload lands just before a step of the next owner's restore. Whether or not that owner sees it,
+// the one after must agree.
+func TestRestoreDecidesTheFateOfALateUpload(t *testing.T) {
+	for step, want := range map[string][]string{
+		"list markers": {"a", "late"},
+		"list data":    {"a", "late"},
+		"get data":     {"a"},
+		"put markers":  {"a"},
+	} {
+		t.Run(step, func(t *testing.T) {
+			simulateNotes(t, func(s *notesService) {
+				former := s.start()
+				former.write("a")
+				next := s.start()
+				uploads := former.objects.hold("put data")
+				write := former.beginWrite(plain, "late")
+				former.store.Partition()
+				require.False(s, (<-write).succeeded)
+
+				heal := next.objects.inject(step, uploads.landFirst)
+				require.Equal(s, want, next.read(acme))
+				next.loseHost()
+				require.Equal(s, want, s.start().read(acme))
+				require.Positive(s, heal())
+			})
+		})
+	}
+}
+
+func TestRestoreThatFailsServesNothing(t *testing.T) {
+	for _, step := range restoreSteps() {
+		t.Run(step, func(t *testing.T) {
+			simulateNotes(t, func(s *notesService) {
+				require.NoError(s, s.inheritor().stop())
+				r := s.start()
+				heal := r.objects.inject(step, reject)
+				require.Equal(s, http.StatusServiceUnavailable, (<-r.beginWrite(plain, "b")).status)
+				require.Positive(s, heal())
+				require.Equal(s, []string{"a"}, r.read(acme))
+			})
+		})
+	}
+}
+
+// A restore stalls until a later owner has written, and has deleted the files that the restore needs.
+func TestRestoreThatIsOvertakenChangesNothing(t *testing.T) {
+	for _, step := range restoreSteps() {
+		t.Run(step, func(t *testing.T) {
+			simulateNotes(t, func(s *notesService) {
+				require.NoError(s, s.inheritor().stop())
+				slow := s.start()
+				calls := slow.objects.hold(step)
+				write := slow.beginWrite(plain, "stale")
+				slow.store.Partition()
+				next := s.start()
+				next.read(acme)
+				next.write("b")
+				require.Equal(s, 1, calls.release())
+				require.False(s, (<-write).succeeded)
+			})
+		})
+	}
+}
+
+// To the former owner, its late snapshot has replaced the file with "a". But the next owner depends on that file.
+func TestDeletionNeedsTheLease(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		former := s.inheritor()
+		next := s.start()
+		uploads := former.objects.hold("put data")
+		write := former.beginWrite(streamed, "late")
+		former.store.Partition()
+		require.False(s, (<-write).succeeded)
+		require.Equal(s, []string{"a"}, next.read(acme))
+		require.Equal(s, 1, uploads.release())
+		time.Sleep(time.Minute)
+		require.Len(s, s.objects.list("data"), 2)
+	})
+}
+
+func TestDeletionThatFailsDelaysNoResponseAndIsRetried(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		owner := s.inheritor()
+		heal := owner.objects.inject("delete", reject)
+		owner.write("b")
+		owner.write("c")
+		require.Positive(s, heal())
+		require.Len(s, s.objects.list("data"), 3)
+		s.await("the first epoch is deleted", func() bool { return len(s.objects.list("data")) == 2 })
+	})
+}
+
+func TestDeletionThatLandsInsideARestoreIsHarmless(t *testing.T) {
+	for _, step := range restoreSteps() {
+		t.Run(step, func(t *testing.T) {
+			simulateNotes(t, func(s *notesService) {
+				former := s.inheritor()
+				deletions := former.objects.hold("delete data")
+				former.write("b")
+				require.Len(s, deletions.first, 1)
+				former.loseHost()
+				next := s.start()
+				heal := next.objects.inject(step, deletions.landFirst)
+				require.Equal(s, []string{"a", "b"}, next.read(acme))
+				require.Positive(s, heal())
+			})
+		})
+	}
+}
