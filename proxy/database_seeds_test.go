@@ -145,6 +145,7 @@ func seededFaults() []seededFault {
 		{"put without a response", atOwner("put", loseResponse)},
 		{"put delayed", func(n nemesis, r *notesReplica, _ string) bool { return n.endure(r.objects.hold("put").release) }},
 		{"upload inside a restore", nemesis.landUploadInRestore},
+		{"first upload inside a restore", nemesis.landFirstUploadInRestore},
 		{"delete rejected", nemesis.rejectDeletes},
 		{"partition", nemesis.partition},
 		{"pause during an upload", nemesis.pause},
@@ -264,12 +265,39 @@ func (n nemesis) landUploadInRestore(r *notesReplica, key string) bool {
 	n.readOnly.Add(1)
 	defer n.readOnly.Add(-1)
 	heal := n.everywhere(pick(n.random, restoreSteps())+"/"+key, uploads.landFirst)
-	moved := n.partition(r, key)
+	next := n.move(r, key)
 	landed := heal() > 0
-	if next := n.owner(key); moved && next != nil {
-		n.partition(next, key)
+	if next == nil {
+		return false
 	}
-	return moved && landed
+	uploads.release()
+	n.move(next, key)
+	return landed
+}
+
+// landFirstUploadInRestore delays a snapshot, which its owner takes for a replacement of all earlier files.
+func (n nemesis) landFirstUploadInRestore(r *notesReplica, key string) bool {
+	n.readOnly.Add(1)
+	next := n.move(r, key)
+	n.readOnly.Add(-1)
+	return next != nil && n.landUploadInRestore(next, key)
+}
+
+// move partitions r until another replica has served key, and returns that one, or nil.
+func (n nemesis) move(r *notesReplica, key string) *notesReplica {
+	r.store.Partition()
+	defer r.store.Heal()
+	ctx, cancel := context.WithTimeout(n.Context(), 3*n.config.TTL)
+	defer cancel()
+	for sleep(ctx, 500*time.Millisecond) {
+		if entry := n.anyReplica(n.random); entry != r {
+			result := entry.do(ctx, noteRequest{key: key, style: plain})
+			if next := n.owner(key); result.succeeded && next != r {
+				return next
+			}
+		}
+	}
+	return nil
 }
 
 // pause lets another replica take the key before r's timers fire, and then completes r's upload.

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"path"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -31,6 +32,7 @@ import (
 //   - no acknowledged write is lost
 //   - no response has shown a write that is later lost
 //   - no response lacks a write that was shown before its request began
+//   - no write appears after a later epoch has shown the list without it
 //   - no write is applied twice, or after a 503
 
 // style is the part of a response that acknowledges a write. Each passes the output gate in another way.
@@ -46,7 +48,10 @@ const (
 func styles() []style { return []style{plain, bodiless, streamed, upgraded} }
 
 // notesApp is the application of one replica.
-type notesApp struct{ mu sync.Mutex }
+type notesApp struct {
+	service *notesService
+	mu      sync.Mutex
+}
 
 func (a *notesApp) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	const headerLead = 50 * time.Millisecond
@@ -75,7 +80,7 @@ func (a *notesApp) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// execute returns "notes:" and the list, or an error message.
+// execute returns "notes:", the epoch and the list, or an error message.
 func (a *notesApp) execute(r *http.Request) string {
 	a.mu.Lock() // SQLite would wait for its own lock in real time
 	defer a.mu.Unlock()
@@ -84,7 +89,9 @@ func (a *notesApp) execute(r *http.Request) string {
 		return err.Error()
 	}
 	defer db.Close()
+	epoch, _ := strconv.Atoi(r.Header.Get("Leasenode-Epoch"))
 	if note := r.URL.RawQuery; note != "" {
+		a.service.writtenAt.Store(note, epoch)
 		_, err := db.Exec("BEGIN; CREATE TABLE IF NOT EXISTS notes (body); INSERT INTO notes VALUES (?); COMMIT", note)
 		if err != nil {
 			return err.Error()
@@ -99,14 +106,15 @@ func (a *notesApp) execute(r *http.Request) string {
 	if err != nil {
 		return err.Error()
 	}
-	return "notes: " + list
+	return fmt.Sprintf("notes: %d %s", epoch, list)
 }
 
 // notesService is a service with databases, and the history of its clients.
 type notesService struct {
 	*service
-	objects *memoryStore
-	clocks  *pausedClock // of the cluster and all replicas
+	objects   *memoryStore
+	clocks    *pausedClock // of the cluster and all replicas
+	writtenAt sync.Map     // the epoch of each note
 
 	mu       sync.Mutex
 	replicas []*notesReplica
@@ -146,7 +154,7 @@ func (s *notesService) launch() *notesReplica {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r := &notesReplica{service: s, objects: &faultyStore{memoryStore: s.objects}}
-	s.application = new(notesApp)
+	s.application = &notesApp{service: s}
 	s.databaseStore = r.objects
 	r.replica = s.service.launch(1, leasetest.NewFaulty(s.memory))
 	s.replicas = append(s.replicas, r)
@@ -190,6 +198,7 @@ type noteResult struct {
 	noteRequest
 	status    int  // 0 without a response
 	succeeded bool // the client has received the list
+	epoch     int
 	list      []string
 }
 
@@ -204,7 +213,10 @@ func (r *notesReplica) do(ctx context.Context, request noteRequest) noteResult {
 	list, succeeded := strings.CutPrefix(line, "notes:")
 	result := noteResult{noteRequest: request, status: status, succeeded: succeeded}
 	if succeeded {
-		result.list = strings.Fields(list)
+		fields := strings.Fields(list)
+		result.epoch, _ = strconv.Atoi(fields[0])
+		result.list = fields[1:]
+		assert.Positive(s, result.epoch)
 		assert.GreaterOrEqual(s, len(result.list), shownBefore, "a response lacks an earlier write: %+v", result)
 	}
 
@@ -270,6 +282,11 @@ func (s *notesService) checkHistory() {
 			}
 			kept := slices.Equal(r.list, final[:min(len(r.list), len(final))])
 			require.True(s, kept, "a response has shown a write that is lost: %+v, finally %v", r, final)
+			if r.succeeded && len(r.list) < len(final) {
+				next := final[len(r.list)]
+				epoch, _ := s.writtenAt.Load(next)
+				require.GreaterOrEqual(s, epoch, r.epoch, "the discarded write %s has appeared after %+v", next, r)
+			}
 		}
 	}
 }
