@@ -109,7 +109,7 @@ func (d Dir) Restore(ctx context.Context, chain []catalog.File, fetch Fetcher) e
 	return fmt.Errorf("%w in epoch %d: %v", ErrCorrupt, last.Epoch, err)
 }
 
-// download copies a stored file into dir, and checks its beginning and its end.
+// download copies a stored file into dir, and checks its structure.
 func (fetch Fetcher) download(ctx context.Context, f catalog.File, dir string) error {
 	content, err := fetch(ctx, f)
 	if err != nil {
@@ -127,7 +127,7 @@ func (fetch Fetcher) download(ctx context.Context, f catalog.File, dir string) e
 	if err != nil {
 		return err
 	}
-	if !hasHeaderOf(file, f) || !hasTrailer(file, size) {
+	if !hasHeaderOf(file, f) || !hasPageLengths(file, size) || !hasTrailer(file, size) {
 		return fmt.Errorf("%w in epoch %d: %s", ErrCorrupt, f.Epoch, FileName(f))
 	}
 	return nil
@@ -138,6 +138,33 @@ func (fetch Fetcher) download(ctx context.Context, f catalog.File, dir string) e
 func hasHeaderOf(file io.ReaderAt, f catalog.File) bool {
 	header, _, err := ltx.DecodeHeader(io.NewSectionReader(file, 0, ltx.HeaderSize))
 	return err == nil && uint64(header.MinTXID) == f.Min && uint64(header.MaxTXID) == f.Max
+}
+
+// hasPageLengths reports whether every page has a possible length, and the pages end before the trailer. Litestream
+// allocates that length before it verifies the checksum, so one corrupt byte could cost 4 GiB.
+func hasPageLengths(file io.ReaderAt, size int64) bool {
+	const maxLength = 2 * ltx.MaxPageSize // compression can enlarge a page slightly
+	pages := bufio.NewReaderSize(io.NewSectionReader(file, 0, size-ltx.TrailerSize), 32<<10)
+	skip := ltx.HeaderSize
+	for {
+		if _, err := pages.Discard(skip); err != nil {
+			return false
+		}
+		var page struct {
+			ltx.PageHeader
+			Length uint32
+		}
+		if err := binary.Read(pages, binary.BigEndian, &page); err != nil {
+			return false
+		}
+		if page.IsZero() { // the page index follows
+			return true
+		}
+		if page.Flags != ltx.PageHeaderFlagSize || page.Length > maxLength {
+			return false
+		}
+		skip = int(page.Length)
+	}
 }
 
 // hasTrailer reports whether the file ends as a complete LTX file does. On a truncated file, Litestream can panic
