@@ -3,11 +3,15 @@
 package proxy_test
 
 import (
+	"context"
+	"fmt"
 	"net/http"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
 // These scenarios use one key. Apart from their own assertions, simulateNotes checks their histories.
@@ -115,6 +119,46 @@ func TestUploadIsRetried(t *testing.T) {
 			})
 		}
 	}
+}
+
+// The owner is fenced during an upload, but renews its lease before the cluster lets it expire.
+func TestUploadsContinueWhenTheLeaseResumes(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		owner := s.inheritor()
+		before := <-owner.beginWrite(plain, "")
+		uploads := owner.objects.hold("put data")
+		write := owner.beginWrite(plain, "b")
+		owner.store.FailAll(leasetest.Renew, leasetest.Fault{LoseResponse: true})
+		require.False(s, (<-write).succeeded)
+		require.Equal(s, 1, uploads.release())
+		owner.store.FailAll(leasetest.Renew, leasetest.Fault{})
+		owner.read(acme)
+		after := <-owner.beginWrite(plain, "c")
+		require.Equal(s, []string{"a", "b", "c"}, after.list)
+		require.Equal(s, before.epoch, after.epoch)
+	})
+}
+
+// An attempt that has failed lands after its retry has been merged with later uploads, and deleted.
+func TestUploadThatWasAbandonedChangesNothing(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		owner := s.start()
+		owner.write("a")
+		attempts := make(chan storeCall, 100)
+		heal := owner.objects.inject("put data", func(ctx context.Context, call storeCall) error {
+			attempts <- call
+			return reject(ctx, call)
+		})
+		write := owner.beginWrite(plain, "b")
+		require.Positive(s, heal())
+		require.True(s, (<-write).succeeded)
+		for i := range 40 {
+			owner.write(fmt.Sprint(i))
+		}
+		files := len(s.objects.list("data"))
+		(<-attempts).apply()
+		require.Len(s, s.objects.list("data"), files+1)
+	})
 }
 
 // The former owner's upload lands just before a step of the next owner's restore. Whether or not that owner sees it,

@@ -1,7 +1,7 @@
 package mutants
 
 // databases are mutants of the rules by which a tenant's database passes from one owner to the next. Package tenantdb
-// states those rules. They span several layers, so the tests run whole proxies.
+// states those rules. Those that span several layers are tested with whole proxies.
 func databases() []Mutant {
 	const pkg = "./proxy"
 	return []Mutant{
@@ -40,6 +40,17 @@ func databases() []Mutant {
 			}},
 			Package: pkg,
 			Test:    "TestDeletionNeedsTheLease",
+		},
+		{
+			Name: "database-forgotten-and-restored",
+			Rule: "an epoch that was declared erased is not restored",
+			Edits: []Edit{{
+				File: "proxy/internal/tenantdb/tenant.go",
+				Old:  "t.list(ctx, held.ForgottenAtEpoch())",
+				New:  "t.list(ctx, 0)",
+			}},
+			Package: "./proxy/internal/tenantdb",
+			Test:    "TestForgetDuringAnUploadLeavesAnEmptyDatabase",
 		},
 	}
 }

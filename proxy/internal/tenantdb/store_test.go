@@ -13,9 +13,13 @@ import (
 	"github.com/benbjohnson/litestream"
 	"github.com/benbjohnson/litestream/file"
 	"github.com/stretchr/testify/require"
+	"github.com/superfly/ltx"
 
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 )
 
 // These tests damage, move or erase the store, which holds the uploads of the tenants' databases. They use three types
@@ -339,4 +343,71 @@ func TestServiceOfRejectsKeysThatNoTenantHas(t *testing.T) {
 		_, err := ServiceOf(key)
 		require.Equal(t, lease.CodeInvalid, lease.CodeOf(err), key)
 	}
+}
+
+// Names are part of the store's format, so later versions must keep them.
+func TestObjectNamesAreStable(t *testing.T) {
+	store := newService(t).store(Location{t.TempDir(), "notes"})
+	tenant := store.tenant("notes/acme")
+	for name, f := range map[string]catalog.File{
+		"9/0000000000000001-0000000000000020.ltx": {Epoch: 12, Min: 1, Max: 32},
+		"1/0000000000000002-0000000000000020.ltx": {Epoch: 12, Min: 2, Max: 32},
+		"0/0000000000000021-0000000000000021.ltx": {Epoch: 12, Min: 33, Max: 33},
+	} {
+		parsed, ok := tenant.parseFile(objects.Object{Name: "data/acme/00000000000000000012/ltx/" + name})
+		require.True(t, ok, name)
+		require.Equal(t, f, parsed)
+	}
+	marker, ok := tenant.parseMarker(objects.Object{Name: "markers/acme/00000000000000000013-12-33-id"})
+	require.True(t, ok)
+	require.Equal(t, catalog.Marker{Epoch: 13, Version: catalog.Version{Epoch: 12, TXID: 33}, Cluster: "id"}, marker)
+	require.Equal(t, "Acme!37036cd8f9746d335038eca92f8a73ae", store.tenant(acme).dir)
+	require.Equal(t, acme, store.tenant(acme).key())
+}
+
+// After a downgrade, the advice for a corrupt database would discard intact data.
+func TestStoreOfANewerFormatIsNotCorrupt(t *testing.T) {
+	s := newService(t)
+	store := s.store(Location{s.dir, "notes"})
+	require.NoError(t, store.putBytes(t.Context(), objects.Manifest, []byte(`{"format":2,"service":"notes"}`)))
+	err := store.Register(t.Context(), s.cluster)
+	require.ErrorContains(t, err, "upgrade leasenode")
+	require.NotErrorIs(t, err, ErrCorrupt)
+}
+
+// The checksum covers the pages after decompression, so a change that leaves them as they were may pass.
+func TestChangedByteNeverRestoresOtherData(t *testing.T) {
+	r := newService(t).replica()
+	r.start(acme).write("a", "b").stop()
+	paths, _ := r.files(dataDir)
+	require.Len(t, paths, 2)
+	for _, path := range paths {
+		intact, err := os.ReadFile(path)
+		require.NoError(t, err)
+		for i := 0; i < len(intact); i += testsize.Pick(1, 7) {
+			changed := slices.Clone(intact)
+			changed[i] ^= 0xff
+			require.NoError(t, os.WriteFile(path, changed, 0o600))
+			if notes, err := r.export(time.Time{}); err == nil {
+				require.Equal(t, "ab", notes, "byte %d of %s", i, path)
+			} else {
+				require.ErrorIs(t, err, ErrCorrupt, "byte %d of %s", i, path)
+			}
+		}
+		require.NoError(t, os.WriteFile(path, intact, 0o600))
+	}
+}
+
+// The file must be rejected by name after its download, before Litestream allocates 4 GiB for the page.
+func TestCorruptPageLengthIsNotAllocated(t *testing.T) {
+	r := newService(t).replica()
+	r.start(acme).write("a").stop()
+	paths, _ := r.files(dataDir)
+	content, err := os.ReadFile(paths[0])
+	require.NoError(t, err)
+	content[ltx.HeaderSize+ltx.PageHeaderSize] = 0xff
+	require.NoError(t, os.WriteFile(paths[0], content, 0o600))
+	err = r.startError(acme)
+	require.ErrorIs(t, err, ErrCorrupt)
+	require.ErrorContains(t, err, filepath.Base(paths[0]))
 }

@@ -1,0 +1,150 @@
+//go:build unix
+
+package tenantdb
+
+import (
+	"context"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
+)
+
+// interruptedStore calls a hook before each download of a file, and instead of each deletion.
+type interruptedStore struct {
+	objects.Store
+	beforeGet func()
+	delete    func(names []string) error
+}
+
+func (s *interruptedStore) install(c *Config) {
+	s.Store = c.Store.objects
+	c.Store.objects = s
+}
+
+func (s *interruptedStore) Get(ctx context.Context, name string) (io.ReadCloser, error) {
+	if s.beforeGet != nil && name != objects.Manifest {
+		s.beforeGet()
+	}
+	return s.Store.Get(ctx, name)
+}
+
+func (s *interruptedStore) Delete(ctx context.Context, names []string) error {
+	if s.delete != nil {
+		return s.delete(names)
+	}
+	return s.Store.Delete(ctx, names)
+}
+
+func TestFormerOwnerCannotOverwriteItsSuccessor(t *testing.T) {
+	s := newService(t)
+	former := s.replica().start(acme).write("a")
+	next := s.replica().start(acme)
+	former.write("x")
+	next.write("b")
+	former.write("y", "z")
+	require.NoError(t, former.Close(t.Context()))
+	require.Equal(t, "ab", s.replica().start(acme).notes())
+}
+
+// The former owner's clock has stopped, so only the store shows that it has a successor.
+func TestOpenRejectsAFormerOwner(t *testing.T) {
+	r := newService(t).replica()
+	former := r.acquire(acme)
+	r.replica().start(acme)
+	_, err := r.Open(t.Context(), former)
+	require.Error(t, err)
+}
+
+// A second copy would number its uploads from 1 again, and overwrite those of the first.
+func TestOpenSucceedsOncePerEpoch(t *testing.T) {
+	r := newService(t).replica()
+	o := r.start(acme).write("a")
+	_, err := r.Open(t.Context(), o.lease)
+	require.Error(t, err)
+	o.write("b")
+	require.NoError(t, o.Close(t.Context()))
+	_, err = r.Open(t.Context(), o.lease)
+	require.Error(t, err)
+	require.Equal(t, "ab", r.start(acme).notes())
+}
+
+// The lease ends just before a download. If the next owner has deleted that file, the store is still not corrupt.
+func TestOpenReportsALeaseThatEndsDuringTheRestore(t *testing.T) {
+	for name, notes := range map[string][]string{"file kept": nil, "file deleted": {"b"}} {
+		t.Run(name, func(t *testing.T) {
+			s := newService(t)
+			next := s.replica(withoutHistory)
+			next.start(acme).write("a").stop()
+			held := s.acquire(acme)
+			store := &interruptedStore{beforeGet: sync.OnceFunc(func() {
+				require.NoError(t, held.Release(t.Context()))
+				next.start(acme).write(notes...)
+				s.await("the garbage is deleted", func() bool {
+					paths, _ := s.files(dataDir)
+					return len(paths) == 1
+				})
+			})}
+			_, err := s.replica(store.install).Open(t.Context(), held)
+			require.ErrorAs(t, err, new(*lease.FencedError))
+			require.NotErrorIs(t, err, ErrCorrupt)
+		})
+	}
+}
+
+// No deletion succeeds, so only the forgotten floor keeps the old objects from being restored.
+func TestForgetDuringAnUploadLeavesAnEmptyDatabase(t *testing.T) {
+	store := &interruptedStore{delete: func([]string) error { return ErrUnavailable }}
+	r := newService(t).replica(store.install)
+	o := r.start(acme).write("a")
+	release := r.objects.hold(t)
+	r.objects.requests.Store(0)
+	o.commit("late")
+	r.await("the upload has begun", func() bool { return r.objects.requests.Load() > 0 })
+	require.NoError(t, o.lease.Forget(t.Context()))
+	release()
+	require.ErrorIs(t, o.Barrier().Wait(t.Context()), ErrNotStored)
+	o.stop()
+
+	require.Empty(t, r.start(acme).notes())
+	r.start(acme).write("b")
+	require.Equal(t, "b", r.start(acme).notes())
+}
+
+// A deletion can stop after any object, in any order, and while its owner keeps writing.
+func TestDeletionOfPartOfTheGarbageKeepsTheHead(t *testing.T) {
+	for name, reorder := range map[string]func([]string){
+		"forward":  slices.Sort[[]string],
+		"backward": slices.Reverse[[]string],
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newService(t)
+			s.replica().start(acme).write("a", "b", "c").stop()
+			garbage := make(chan []string, 1)
+			store := &interruptedStore{delete: func(names []string) error {
+				garbage <- names
+				<-t.Context().Done()
+				return nil
+			}}
+			o := s.replica(withoutHistory, store.install).start(acme).write("d")
+			names := <-garbage
+			require.Greater(t, len(names), 3)
+			o.write("e")
+			reorder(names)
+			for _, name := range names {
+				require.NoError(t, os.Remove(filepath.Join(s.dir, name)))
+				notes, err := s.export(time.Time{})
+				require.NoError(t, err, name)
+				require.Equal(t, "abcde", notes, name)
+			}
+		})
+	}
+}
