@@ -17,7 +17,6 @@ ALL_MODULES = $(sort $(patsubst ./%,%,$(patsubst %/go.mod,%,$(shell find . \
 # "make nightly", or when you select them, as in MODULES="bench tools".
 NIGHTLY_MODULES = bench deploy/prometheus/rulestest examples/recipes
 MODULES = $(filter-out $(NIGHTLY_MODULES),$(ALL_MODULES))
-PUBLISHED_MODULES = . holder/statestore/bucket
 
 # $(call in-each,DIRECTORIES,COMMAND) runs the command in each directory, and fails if any run failed.
 in-each = failed=; for dir in $(1); do echo "$@: $$dir"; (cd $$dir && $(2)) || failed="$$failed $$dir"; done; \
@@ -84,7 +83,7 @@ test-slow: test-binaries $(NPM_TARGETS) ## run the tests that the last "make tes
 MODULE_FLAGS = -timeout 20m $$([ $$dir != bench ] || echo -p 1)
 BROWSER_TESTS = node/internal/webui/browsertest
 .PHONY: test-modules
-test-modules: test-binaries ## test the other Go modules; MODULES=examples/tenants selects one
+test-modules: test-binaries ## test the other Go modules; MODULES=examples/recipes selects one
 	$(if $(filter $(BROWSER_TESTS),$(MODULES)),cd $(BROWSER_TESTS) && npm ci --no-audit --no-fund)
 	@$(call in-each,$(filter-out .,$(MODULES)),$(GO_TEST) $(MODULE_FLAGS) ./... $(ARGS))
 
@@ -144,7 +143,7 @@ HOST_TARGET = linux_$(shell $(GO) env GOHOSTARCH)
 .PHONY: test-release
 test-release: ## build the last commit's release for this host and install it in isolation; needs root
 	tools/release/build $(TEST_BIN)/release $(HOST_TARGET)
-	tools/release/test $(TEST_BIN)/release/$(VERSION) $(PUBLISHED_MODULES)
+	tools/release/test $(TEST_BIN)/release/$(VERSION)
 
 .PHONY: test-reproducible
 test-reproducible: ## check that building the release twice produces identical files
@@ -251,7 +250,7 @@ verify: generate ## check formatting, generated code, lint and cross-compilation
 
 # staticcheck analyzes every dependency, which takes minutes for Helm or Prometheus. "make nightly"
 # lints all modules.
-LINT_MODULES = $(PUBLISHED_MODULES)
+LINT_MODULES = .
 .PHONY: lint
 lint: ## check that every go.mod is tidy, and run vet and staticcheck
 	@$(call in-each,$(ALL_MODULES),$(GO) mod tidy -diff)
@@ -268,16 +267,16 @@ verify-api: ## check the protobuf and public Go APIs for breaking changes; needs
 	@mkdir -p bin
 	$(BUF_BUILD) -o bin/proto.binpb
 	buf breaking bin/proto.binpb --against $(BASELINE)/proto.binpb --exclude-imports
-	$(APICHECK) $(abspath $(PUBLISHED_MODULES))
+	$(APICHECK) $(CURDIR)
 
 .PHONY: api-baseline
 api-baseline: ## record the current APIs as the baseline for verify-api
 	$(BUF_BUILD) --exclude-source-info -o $(BASELINE)/proto.binpb
-	$(APICHECK) -write $(abspath $(PUBLISHED_MODULES))
+	$(APICHECK) -write $(CURDIR)
 
 .PHONY: vulncheck
-vulncheck: ## check the public modules for known vulnerabilities; needs internet access
-	@$(call in-each,$(PUBLISHED_MODULES),$(GO) run golang.org/x/vuln/cmd/govulncheck@latest ./...)
+vulncheck: ## check the public module for known vulnerabilities; needs internet access
+	$(GO) run golang.org/x/vuln/cmd/govulncheck@latest ./...
 
 # Z3 prints two lines for each check: the expected result with a name, then the actual result.
 .PHONY: spec
@@ -313,12 +312,6 @@ chaos: $(filter typescript,$(HOLDER)) ## inject faults into a real cluster and c
 	@echo "building the harness; the first time, this takes about a minute" >&2
 	$(GO) run ./jepsen-like $(CHAOS_$(HOLDER)) $(ARGS)
 
-.PHONY: chaos-tenants
-chaos-tenants: build ## run the chaos test against examples/tenants; ARGS="--time 5m"
-	cd examples/tenants && $(GO) build -o ../../bin/ .
-	$(GO) run ./jepsen-like --append 'PUT /{key}/{value}' --read 'GET /{key}' $(ARGS) -- \
-		$(CURDIR)/bin/tenants --endpoints {endpoints} --dir {dir} --name {name} --listen {listen} --advertise {advertise}
-
 # The runs mostly wait, so two CPUs can run three at once. With eight, replicas have starved.
 .PHONY: chaos-sqlite
 chaos-sqlite: SEEDS = 5
@@ -326,7 +319,7 @@ chaos-sqlite: test-binaries node-example ## run the chaos test against proxy --s
 	@$(GO_TEST) ./jepsen-like/internal/sqlitetest -count=1 -v -parallel 3 -timeout 60m $(ARGS) -first $(FIRST) -seeds $(SEEDS)
 
 .PHONY: chaos-all
-chaos-all: chaos chaos-tenants chaos-sqlite ## run the chaos test with every kind of holder
+chaos-all: chaos chaos-sqlite ## run the chaos test with every kind of holder
 	$(MAKE) chaos HOLDER=typescript
 	$(MAKE) chaos HOLDER=python
 

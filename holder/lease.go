@@ -29,9 +29,8 @@ import (
 // the same epoch, and no other owner has held the key in between. Once the store reports that the
 // lease has ended, it is permanently lost, and you must acquire the key again.
 type Lease struct {
-	holder     *Holder
-	slot       int           // see WithSlots
-	generation atomic.Uint64 // see NextGeneration
+	holder *Holder
+	slot   int // see WithSlots
 	// view is the latest snapshot that the core has published.
 	view atomic.Pointer[core.View]
 	// updated is closed after the next update of view. It is nil if nobody waits for that.
@@ -65,14 +64,6 @@ func (l *Lease) Owner() string { return l.holder.config.Owner }
 // Epoch returns the fencing token. Pass it with every write, and have the resource reject tokens
 // lower than the highest it has seen; package guard implements this.
 func (l *Lease) Epoch() uint64 { return l.state.Epoch }
-
-// NextGeneration increments the generation of the lease and returns it. Generations order the
-// successive users of one lease within this process, as epochs order owners. Each Open of package
-// statestore starts one, and its State is valid only until the next.
-func (l *Lease) NextGeneration() uint64 { return l.generation.Add(1) }
-
-// Generation returns the latest result of [Lease.NextGeneration], or 0 before the first call.
-func (l *Lease) Generation() uint64 { return l.generation.Load() }
 
 // ForgottenAtEpoch returns the forgotten floor: state written for the key at or below this epoch
 // counts as erased. It is updated by renewals and by [Lease.Forget].

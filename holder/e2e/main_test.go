@@ -28,12 +28,6 @@ func TestMain(m *testing.M) {
 			tenantsMain(endpoints)
 			return
 		}
-		if os.Getenv(stateVariable) != "" {
-			if err := stateReplica(endpoints); err != nil {
-				fmt.Println("failed", err)
-			}
-			return
-		}
 		replica(endpoints)
 		return
 	}

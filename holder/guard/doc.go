@@ -13,8 +13,8 @@
 //   - sqlguard: PostgreSQL, MySQL and SQLite, with one statement in the write's transaction.
 //   - httpguard: services whose clients send the token.
 //
-// For an object store or a shared directory, use package statestore. For any other resource, apply
-// the rule directly, as the package example does. See also docs/guides/fencing.md.
+// For any other resource, apply the rule directly, as the package example does.
+// See also docs/guides/fencing.md.
 //
 // # Limitations
 //

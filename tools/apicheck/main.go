@@ -2,7 +2,7 @@
 // incompatible changes. Unlike the apidiff command, it can omit unstable and internal packages
 // from the baseline, and reports the result in its exit code.
 //
-//	apicheck -baseline FILE [-write] MODULE_DIRECTORY...
+//	apicheck -baseline FILE [-write] MODULE_DIRECTORY
 package main
 
 import (
@@ -29,7 +29,7 @@ func main() {
 		action = writeBaseline
 	}
 
-	current, err := load(flag.Args())
+	current, err := load(flag.Arg(0))
 	if err == nil {
 		err = action(*baseline, current)
 	}
@@ -50,25 +50,23 @@ func isPublic(p *packages.Package) bool {
 	return isLibrary && !isInternal && !slices.Contains(unstable, p.PkgPath)
 }
 
-// load type-checks the modules in dirs and returns their public packages.
-func load(dirs []string) ([]*types.Package, error) {
+// load type-checks the module in dir and returns its public packages.
+func load(dir string) ([]*types.Package, error) {
 	// NeedDeps loads everything from source, which is much faster than compiling it.
 	const mode = packages.NeedName | packages.NeedFiles | packages.NeedTypes | packages.NeedSyntax |
 		packages.NeedImports | packages.NeedDeps
 	env := append(os.Environ(), "GOOS=linux", "CGO_ENABLED=0")
+	loaded, err := packages.Load(&packages.Config{Mode: mode, Dir: dir, Env: env}, "./...")
+	if err != nil {
+		return nil, err
+	}
+	if packages.PrintErrors(loaded) > 0 {
+		return nil, fmt.Errorf("%s does not compile", dir)
+	}
 	var public []*types.Package
-	for _, dir := range dirs {
-		loaded, err := packages.Load(&packages.Config{Mode: mode, Dir: dir, Env: env}, "./...")
-		if err != nil {
-			return nil, err
-		}
-		if packages.PrintErrors(loaded) > 0 {
-			return nil, fmt.Errorf("%s does not compile", dir)
-		}
-		for _, p := range loaded {
-			if isPublic(p) {
-				public = append(public, p.Types)
-			}
+	for _, p := range loaded {
+		if isPublic(p) {
+			public = append(public, p.Types)
 		}
 	}
 	return public, nil

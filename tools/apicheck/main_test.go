@@ -25,7 +25,7 @@ func loadWith(t *testing.T, changes map[string]string) []*types.Package {
 	if err := os.CopyFS(root, files); err != nil {
 		t.Fatal(err)
 	}
-	pkgs, err := load([]string{root})
+	pkgs, err := load(root)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,7 +12,6 @@ func public() []string {
 	return []string{
 		"lease", "lease/leasetest", "lease/tenant", "api/leasepb", "testcluster", "jepsen-like/reporter",
 		"holder", "holder/client", "holder/holdermetrics", "holder/ondemand", "holder/ondemand/httproute",
-		"holder/statestore", "holder/statestore/statestoretest",
 		"holder/guard", "holder/guard/httpguard", "holder/guard/sqlguard",
 		"api", "fsm", "raftnet", "node", "proxy", "admin/backup", "admin/inspect", // documented as unstable
 	}
@@ -104,13 +103,13 @@ func bans() []ban {
 		},
 		{
 			packages: list{
-				"holder", "holder/client", "holder/ondemand/...", "holder/guard/...", "holder/statestore/...",
+				"holder", "holder/client", "holder/ondemand/...", "holder/guard/...",
 			},
 			forbidden: list{"github.com/prometheus/..."},
 			reason:    "metrics are optional",
 		},
 		{
-			packages:  list{"holder", "holder/ondemand/...", "holder/guard", "holder/statestore"},
+			packages:  list{"holder", "holder/ondemand/...", "holder/guard"},
 			forbidden: list{grpc},
 			reason:    "it works with any lease.Store",
 		},

@@ -51,10 +51,7 @@ func TestMetricsMatchDocumentation(t *testing.T) {
 		for _, name := range slices.Sorted(maps.Keys(metricsIn(t, path))) {
 			// A histogram's series have suffixes.
 			base := regexp.MustCompile(`_(bucket|count|sum)$`).ReplaceAllString(name, "")
-			isOther := slices.Contains([]string{
-				"leasenode_guard", // a table of sqlguard
-				"leasenode_state", // a field of statestore
-			}, name)
+			isOther := name == "leasenode_guard"                             // a table of sqlguard
 			isOther = isOther || strings.HasPrefix(name, "leasenode_proxy_") // see TestProxyMetricsMatchDocumentation
 			isOther = isOther || holderMetrics[name]
 			if !registered[name] && !registered[base] && !isOther {

@@ -19,7 +19,6 @@ func Table() []Mutant {
 		members(),
 		versions(),
 		holders(),
-		states(),
 		databases(),
 		waits(),
 		failovers(),

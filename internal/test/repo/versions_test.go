@@ -27,7 +27,6 @@ func TestVersionsAgree(t *testing.T) {
 		{"deploy/kubernetes/manifests/leasenode.yaml", `(?m)^ *image: .*:(.*)$`},
 		{"deploy/kubernetes/README.md", `(?m)^make image .*:(.*)$`},
 		{"cmd/leasenode/version.go", `(?m)^const release = "(.*)"$`},
-		{"holder/statestore/bucket/go.mod", `(?m)leasenode/leasenode v(.*)$`},
 		{"clients/typescript/package.json", `"version": "(.*)"`},
 		{"clients/typescript/package-lock.json", `"version": "(.*)"`},
 		{"clients/python/pyproject.toml", `(?m)^version = "(.*)"$`},
