@@ -143,7 +143,9 @@ func seededFaults() []seededFault {
 		{"store unreachable", atOwner("", reject)},
 		{"put rejected", atOwner("put", reject)},
 		{"put without a response", atOwner("put", loseResponse)},
-		{"put delayed", func(n nemesis, r *notesReplica, _ string) bool { return n.endure(r.objects.hold("put").release) }},
+		{"put delayed", func(n nemesis, r *notesReplica, _ string) bool {
+			return n.endure(r.objects.hold("put").release)
+		}},
 		{"upload inside a restore", nemesis.landUploadInRestore},
 		{"first upload inside a restore", nemesis.landFirstUploadInRestore},
 		{"delete rejected", nemesis.rejectDeletes},
