@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -12,6 +13,8 @@ import (
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
+var errExited = errors.New("the application has exited")
+
 // protocol is what health checks and callbacks use.
 type protocol int32
 
@@ -21,18 +24,18 @@ const (
 	speaksGRPC
 )
 
-// application is the user's program behind the proxy. It sends the proxy's own requests to that program: health checks,
-// and the callbacks that start and stop keys. It is safe for concurrent use.
-//
-// If the proxy was given a "command", as in "leasenode proxy -- python app.py", it also runs the program. Otherwise
-// someone else does, and may restart it. A proxy has one application, and a new [instance] after each restart.
+// application runs the command, if there is one, and sends the health checks and callbacks. It is safe for concurrent
+// use.
 type application struct {
 	*Config
 
 	// present is canceled when the command exits. Without a command, stop cancels it. Nothing is sent to the
 	// application after that.
 	present  context.Context
-	markGone context.CancelFunc // cancels present
+	markGone context.CancelFunc // cancels instances, and then present
+	// instances is the parent of each instance's context. It ends first, so that whoever sees the exit also finds the
+	// instance ended.
+	instances context.Context
 
 	// upstream sends requests to whichever process listens at [Config.Upstream]. Each instance has its own
 	// upstream too, which refuses to connect after a restart.
@@ -59,9 +62,15 @@ type runningCommand struct {
 // startApplication runs the command, if there is one. The caller must call stop.
 func startApplication(c *Config) *application {
 	a := &application{Config: c, vitals: newVitals(), abandonedSlots: make(semaphore, maxAbandoned)}
-	a.server = &serverWatch{Config: c, dial: a.dial, exited: make(chan struct{})}
+	a.server = &serverWatch{Config: c, dial: a.dial}
 	a.upstream = newUpstream(a.dial)
-	a.present, a.markGone = context.WithCancel(context.Background())
+	present, endPresent := context.WithCancel(context.Background())
+	instances, endInstances := context.WithCancelCause(context.Background())
+	a.present, a.instances = present, instances
+	a.markGone = func() {
+		endInstances(errExited)
+		endPresent()
+	}
 	if c.Command != nil {
 		a.running = a.startCommand()
 	}

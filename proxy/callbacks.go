@@ -14,17 +14,6 @@ import (
 	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
-// With --callback, the proxy tells the application by a POST request, called a callback, that a key starts or stops.
-//
-// The application can fail meanwhile. An [instance] is one healthy run of it. If the application hangs, for example,
-// these things happen:
-//
-//	The instance has ended     It serves no more requests for its keys.
-//	The instance has retired   A little later, its leases are released, or left to expire.
-//	The application is gone    Its process has exited, and the context app.present is done.
-//
-// Until the application is gone, it may wake up and use its keys, so it still needs its stop callbacks.
-
 const (
 	// maxCallbacks limits the concurrent start callbacks, and separately the stop callbacks.
 	maxCallbacks = 256
@@ -44,7 +33,7 @@ func (inst *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant)
 		defer inst.startSlots.release()
 	case <-ctx.Done():
 	}
-	if err := cmp.Or(context.Cause(ctx), l.Check()); err != nil {
+	if err := cmp.Or(context.Cause(ctx), context.Cause(inst.alive), l.Check()); err != nil {
 		return err
 	}
 
@@ -69,21 +58,16 @@ func (inst *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant)
 // replica too.
 func (inst *instance) ensureQuarantined(ctx context.Context, t *tenant) {
 	if inst.ended() {
-		// [instance.prepareRelease] quarantines all the keys in inst.starting. Wait for it.
-		<-inst.retirement.prepared
+		// [instance.retireWhenEnded] quarantines all the keys in inst.starting. Wait for it.
+		<-inst.retirement.quarantined
 	} else {
 		// The application is still running, so only one of its workers has crashed.
 		inst.quarantine.impose(ctx, []string{t.key})
 	}
 }
 
-// callStop sends the stop callback until it succeeds, or the application is gone. Only the first call for a tenant
-// does anything.
+// callStop sends the stop callback until it succeeds, or the application is gone.
 func (inst *instance) callStop(t *tenant) {
-	alreadyStopped := t.stopped.Swap(true)
-	if alreadyStopped {
-		return
-	}
 	backoff := minStopBackoff
 	for !inst.ended() {
 		settled := inst.attemptStop(t, inst.upstream) // reaches only the process that has started the key
@@ -100,7 +84,7 @@ func (inst *instance) callStop(t *tenant) {
 // and still have the key. It stops retrying when the instance has retired, which leaves the lease to expire.
 //
 // The callback reaches whichever process now listens on the port, so a restarted application may acknowledge it while
-// the old process still uses the key. That is safe: [guardedStore] blocks the release until the old process has exited.
+// the old process still uses the key. That is safe, because the key is abandoned, so no release follows.
 func (inst *instance) callStopAfterEnd(t *tenant, backoff time.Duration) {
 	// Before each attempt, wait until the application is healthy again. Give up if it is gone.
 	for inst.app.vitals.awaitHealthy(inst.app.present) {

@@ -7,18 +7,12 @@ import (
 	"os"
 	"time"
 
-	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/proxy/internal/core"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
-// This file connects the proxy to package tenantdb, which implements --sqlite. It opens the store when the proxy
-// starts, and opens and closes each key's database when that key starts and stops.
-//
-// A response waits until its commits are uploaded; see output.go. An application can also commit without
-// responding, as a background job does. To "flush" is to wait until those commits are uploaded too.
+// A response waits until its commits are stored; see output.go. An application can also commit without responding,
+// as a background job does. To flush is to wait until those commits are stored too.
 
 // maxCrashFlushTime is how long the keys of a crashed application wait for its unacknowledged commits to be stored.
 const maxCrashFlushTime = time.Second
@@ -118,56 +112,11 @@ func (p *proxy) flushingAtExit(command func(Process) error) func(Process) error 
 }
 
 // flushAfterCrash stores what the application has committed last, before its keys are released.
-func (inst *instance) flushAfterCrash(ctx context.Context) {
+func (inst *instance) flushAfterCrash() {
 	if inst.databases == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, maxCrashFlushTime)
+	ctx, cancel := context.WithTimeout(context.Background(), maxCrashFlushTime)
 	defer cancel()
 	_ = inst.databases.Flush(ctx) // each database logs what it discards
-}
-
-// openDatabase opens the tenant's database, if there are databases, and adds its path to the tenant's
-// headers.
-func (inst *instance) openDatabase(ctx context.Context, l *holder.Lease, t *tenant) (err error) {
-	if inst.databases == nil {
-		return nil
-	}
-	t.database, err = inst.databases.Open(ctx, l)
-	switch {
-	case errors.Is(err, tenantdb.ErrCorrupt), errors.Is(err, tenantdb.ErrForeign):
-		return tenantError{err}
-	case err != nil:
-		return fmt.Errorf("%w: %w", errNoDatabase, err)
-	}
-	t.header.Set(databaseHeader, t.database.Path())
-	return nil
-}
-
-// tenantError is a failure to start a key that any other replica would have too. Package ondemand stops giving keys
-// to a replica whose starts keep failing, unless the errors wrap [ondemand.ErrRefused], as this one does.
-type tenantError struct{ error }
-
-func (e tenantError) Unwrap() []error { return []error{e.error, ondemand.ErrRefused} }
-
-// closeDatabase closes the tenant's database, if it has one. An open transaction gets the drain
-// timeout to finish, as a request does. ctx ends that wait early if the key is fenced.
-func (inst *instance) closeDatabase(ctx context.Context, t *tenant) {
-	if t.database == nil {
-		return
-	}
-	ctx, cancel := context.WithTimeout(ctx, inst.DrainTimeout)
-	defer cancel()
-	err := t.database.Close(ctx)
-	if err != nil && inst.state.load().Phase() >= core.Draining {
-		inst.tally.commitsDiscarded() // the shutdown reports this in its error
-	}
-}
-
-// databaseFailure returns a context that ends if the tenant's database fails.
-func (t *tenant) databaseFailure() context.Context {
-	if t.database == nil {
-		return context.Background()
-	}
-	return t.database.Context()
 }

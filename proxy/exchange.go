@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"net/http/httputil"
 	"sync/atomic"
 
+	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
@@ -256,4 +258,35 @@ func (e *exchange) finish() {
 		e.noteCut(e.keys.created)
 	}
 	e.keys.doneWithCreated()
+}
+
+// noteCut records that a connection for the route's key has just ended without a complete response. The application
+// may react by saving the tenant's state, so the key is kept for [Config.GracePeriod].
+func (e *exchange) noteCut(route *ondemand.Route[tenant]) {
+	if route == nil {
+		return
+	}
+	route.State.cuts.noteAny(e.instance.now())
+	if e.upgraded() {
+		route.State.cuts.noteWebSocket(e.instance.now())
+	}
+	if e.isStream() {
+		e.logCutStream(route)
+	}
+}
+
+// isStream reports whether the response is a WebSocket, or has a body of unknown length.
+func (e *exchange) isStream() bool {
+	return e.upgraded() || (e.appResponse != nil && e.appResponse.ContentLength < 0)
+}
+
+// logCutStream logs the first of a tenant's streams that ends because its key stops or is fenced.
+func (e *exchange) logCutStream(route *ondemand.Route[tenant]) {
+	reason := cmp.Or(context.Cause(route.Context), route.Lease.Check())
+	if reason == nil || e.instance.ended() { // the client or the application has ended the stream
+		return
+	}
+	route.State.cuts.logOnce.Do(func() {
+		e.instance.Log.Warn("cutting the streams of the key", "key", route.Lease.Key(), "reason", reason)
+	})
 }

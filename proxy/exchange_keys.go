@@ -73,17 +73,9 @@ func (e *exchange) checkOwnership() error {
 	return cmp.Or(e.checkRoute(e.keys.requested), e.checkRoute(e.keys.created))
 }
 
-// checkRoute fails if the application was told to stop the key, if the lease is not held, or if the application has
-// crashed or hung.
 func (e *exchange) checkRoute(route *ondemand.Route[tenant]) error {
-	switch {
-	case route == nil:
+	if route == nil {
 		return nil
-	// Checking the lease alone is not enough. If it misses its deadline, the application is told to stop the key. A
-	// late renewal can then make the lease valid again, but the key stays stopped.
-	case route.State.stopped.Load():
-		return ondemand.ErrStopping
-	default:
-		return cmp.Or(route.Lease.Check(), context.Cause(e.instance.alive))
 	}
+	return route.Check()
 }

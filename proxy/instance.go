@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/http"
 	"sync"
@@ -29,11 +30,8 @@ const (
 	minRouteTimeout = 30 * time.Second
 )
 
-// instance is one life of the application: from a passed health check until the application exits,
-// restarts or hangs.
-//
-// A restarted application has forgotten its keys, so it must not inherit their leases. Each instance
-// therefore has its own [ondemand.Replica], which holds leases only for that life.
+// instance has its own [ondemand.Replica], because a restarted application has forgotten its keys, and must not
+// inherit their leases.
 type instance struct {
 	// These belong to the proxy, and outlive the instance.
 	*Config
@@ -43,8 +41,7 @@ type instance struct {
 	rules      *keys.Rules
 	databases  *tenantdb.Manager // nil without --sqlite
 
-	// alive is canceled when the application may have lost its state, or has hung. The instance then stops serving its
-	// keys, and releases their leases or leaves them to expire. retirement tracks that cleanup.
+	// alive ends when the application may have lost its state, or has hung. It is the replica's Lifetime.
 	alive      context.Context
 	end        context.CancelCauseFunc // cancels alive
 	retirement retirement
@@ -80,11 +77,11 @@ func (p *proxy) newInstance() (*instance, error) {
 		quarantine: p.quarantine,
 		rules:      p.rules,
 		databases:  p.databases,
-		retirement: retirement{prepared: make(chan struct{}), done: make(chan struct{})},
+		retirement: retirement{quarantined: make(chan struct{}), done: make(chan struct{})},
 		startSlots: make(semaphore, maxCallbacks),
 		stopSlots:  make(semaphore, maxCallbacks),
 	}
-	inst.alive, inst.end = context.WithCancelCause(p.app.present) // the application's exit ends it too
+	inst.alive, inst.end = context.WithCancelCause(p.app.instances)
 	inst.upstream = newUpstream(inst.dial)
 
 	if err := p.startRouting(inst, address); err != nil {
@@ -102,8 +99,7 @@ func (p *proxy) newInstance() (*instance, error) {
 
 // startRouting gives inst its replica, router and handler. Other replicas reach it at address.
 func (p *proxy) startRouting(inst *instance, address string) (err error) {
-	// guardedStore blocks the release of a key that a failed application may still be using.
-	inst.replica, err = ondemand.New(guardedStore{p.cluster, inst}, inst.replicaConfig(address))
+	inst.replica, err = ondemand.New(p.cluster, inst.replicaConfig(address))
 	if err != nil {
 		return err
 	}
@@ -138,6 +134,9 @@ func (inst *instance) replicaConfig(address string) ondemand.Config[tenant] {
 		DrainTimeout: inst.DrainTimeout,
 		MaxKeys:      inst.MaxKeys,
 		NoBalance:    inst.NoBalance,
+		Lifetime:     inst.alive,
+		// Only the stop callback can tell the application about a fence.
+		StopWhenFenced: inst.Callback != "",
 	}
 	if inst.Callback != "" || inst.databases != nil {
 		config.Work = inst.watchKey
@@ -147,11 +146,7 @@ func (inst *instance) replicaConfig(address string) ondemand.Config[tenant] {
 
 func (inst *instance) routeTimeout() time.Duration { return max(minRouteTimeout, 2*inst.TTL) }
 
-// ended reports whether the instance is over.
-//
-// The application's exit also cancels alive, but a moment later, because alive is a child of the context app.present.
-// So ended checks both. Otherwise a caller that has just seen the exit could find the instance still alive.
-func (inst *instance) ended() bool { return inst.app.isGone() || inst.alive.Err() != nil }
+func (inst *instance) ended() bool { return inst.alive.Err() != nil }
 
 // dial connects to the application, and verifies that it is still the same instance. It ends the
 // instance if the port is unexpectedly closed, or if another socket now listens on it.
@@ -173,4 +168,63 @@ func (inst *instance) dial(ctx context.Context, network, address string) (net.Co
 		return nil, errors.Join(cause, conn.Close())
 	}
 	return conn, nil
+}
+
+// maxRetireTime limits each step of a retirement, during which a restarted application gets no keys.
+const maxRetireTime = 5 * time.Second
+
+// retirement is the progress of an instance that has ended.
+type retirement struct {
+	quarantined chan struct{} // closed when the keys that may have ended it are in quarantine
+	done        chan struct{} // closed when the keys are released or left to expire, and another instance may begin
+	releaseErr  error         // why the release failed; set before done is closed
+}
+
+// retireWhenEnded disposes of the leases that the replica keeps when it abandons its keys, at the end of the instance.
+func (inst *instance) retireWhenEnded() {
+	defer close(inst.retirement.done)
+	defer inst.upstream.closeIdleConnections()
+	<-inst.alive.Done()
+	if cause := context.Cause(inst.alive); !errors.Is(cause, errExited) {
+		inst.Log.Warn("giving up all keys; they expire unless the application is known to have exited", "reason", cause)
+	}
+
+	ctx, cancel := context.WithTimeout(context.Background(), inst.TTL)
+	defer cancel()
+	quarantining, cancelQuarantine := inst.withRetireTimeout(ctx)
+	defer cancelQuarantine()
+	inst.quarantine.impose(quarantining, inst.suspects())
+	close(inst.retirement.quarantined)
+	if inst.Command != nil {
+		inst.retirement.releaseErr = inst.releaseAfterExit()
+	}
+	inst.replica.Holder().Close() // leaves the rest to expire
+
+	// Wait for the stop callbacks. One that arrives after the timeout carries its old epoch, so the application can
+	// tell it from those of the next instance.
+	_ = inst.replica.Drain(ctx)
+}
+
+// withRetireTimeout limits a step of the retirement. After a TTL, letting the leases expire would have been faster.
+func (inst *instance) withRetireTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, min(inst.TTL, maxRetireTime))
+}
+
+// releaseAfterExit releases the leases if the application is known to have exited. One that has only hung or closed
+// its port can still write.
+func (inst *instance) releaseAfterExit() error {
+	untilExit, cancel := inst.withRetireTimeout(inst.app.present)
+	defer cancel()
+	inst.app.vitals.awaitHealthy(untilExit) // a command that has restarted its server is not about to exit
+	if !inst.app.server.exited.Load() {
+		if n := inst.replica.Holder().Stats().Leases; n > 0 {
+			return fmt.Errorf("%d leases must expire, because the application is not known to have exited", n)
+		}
+		return nil
+	}
+
+	inst.flushAfterCrash()
+	ctx, cancel := inst.withRetireTimeout(context.Background())
+	defer cancel()
+	return inst.replica.Holder().Shutdown(ctx)
 }

@@ -11,35 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/polltest"
-	"github.com/leasenode/leasenode/lease"
 )
-
-// When an application fails, its keys must not move to another replica too early. So the proxy's cluster client,
-// guardedStore, blocks releases and renewals. It unblocks them only when the process has exited, and the proxy has
-// marked ("quarantined") the keys that may have crashed it.
-func TestGateClosesAsSoonAsTheApplicationIsGone(t *testing.T) {
-	// With a canceled context, a call fails instead of blocking.
-	canceled, cancel := context.WithCancel(t.Context())
-	cancel()
-
-	// While the application runs, calls pass.
-	inst := &instance{app: startApplication(&Config{}), alive: t.Context()}
-	store := guardedStore{in: inst}
-	require.NoError(t, store.wait(canceled))
-
-	// The application is gone. That normally cancels inst.alive a moment later, but calls must already block.
-	inst.app.markGone()
-	_, err := store.BatchRelease(canceled, nil)
-	require.ErrorIs(t, err, lease.ErrUnavailable)
-	_, err = store.RenewSession(canceled, lease.RenewSessionRequest{})
-	require.ErrorIs(t, err, lease.ErrUnavailable)
-
-	// The process has exited, but no keys are marked yet, so calls still block.
-	close(inst.app.server.exited)
-	for range 20 { // a select chooses at random between the exit and the canceled context
-		require.Error(t, store.wait(canceled), "suspects are not in quarantine yet")
-	}
-}
 
 // The proxy gives up on a request, and the application responds only afterward. That response must still count as
 // proof that the application has not hung.

@@ -18,8 +18,8 @@ type serverWatch struct {
 	*Config
 	dial      dialFunc
 	processes atomic.Pointer[serverProcesses] // nil unless identify has found them
-	// exited is closed when both the command and the server are known to have exited. Without a command, it never is.
-	exited chan struct{}
+	// exited is set when both the command and the server are known to have exited. Without a command, it never is.
+	exited atomic.Bool
 }
 
 // serverProcesses stands for the processes that identify has found.
@@ -41,14 +41,14 @@ func (w *serverWatch) identify() error {
 	return nil
 }
 
-// confirmExit closes w.exited if the server has provably exited. Call it once, when the command has exited.
+// confirmExit sets w.exited if the server has provably exited. Call it once, when the command has exited.
 func (w *serverWatch) confirmExit() {
 	processes := w.processes.Load()
 	if processes == nil {
 		return
 	}
 	if processes.haveExited() && w.refusesConnections() {
-		close(w.exited)
+		w.exited.Store(true)
 	} else {
 		w.Log.Warn("the command has exited, but its server has not; its keys must expire")
 	}

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -15,19 +17,16 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
-// Package ondemand calls three hooks for each key: startKey after it has acquired the lease, watchKey while it holds
-// the lease, and stopKey before it releases the lease. The application can crash, restart or hang during any of them,
-// which ends the [instance].
+// A tenant's state is that of its key in package ondemand, which calls the three hooks below.
 
 var errShuttingDown = errors.New("the replica is shutting down, and no other has taken the key")
 
-// tenant is the proxy's state for a key that it owns. Each new epoch of the key gets a new tenant.
+// tenant is what the proxy keeps for one epoch of a key.
 type tenant struct {
 	key          string             // without the service's prefix
 	header       http.Header        // added to each of its requests and callbacks
 	database     *tenantdb.Database // nil without --sqlite
 	unknownToApp chan struct{}      // a request signals it if the application does not know the key (421)
-	stopped      atomic.Bool        // the stop callback has begun, so requests must fail
 	cuts         cutRecord          // when a connection last closed in the middle of a response
 }
 
@@ -42,7 +41,6 @@ func (inst *instance) startKey(ctx context.Context, l *holder.Lease, t *tenant) 
 	if !inst.state.load().StartsKeys() {
 		return errShuttingDown
 	}
-	// A key is in quarantine while it is suspected of crashing or hanging the application.
 	if err := cmp.Or(context.Cause(inst.alive), inst.quarantine.check(t.key)); err != nil {
 		return err
 	}
@@ -71,8 +69,6 @@ func (inst *instance) openTenant(ctx context.Context, l *holder.Lease, t *tenant
 
 // stopKey returns when the application has finished with a key, so that the key can be released. It is
 // the replica's Stop hook.
-//
-// stopAtFence may have stopped the key already. That is harmless, because callStop and closeDatabase are idempotent.
 func (inst *instance) stopKey(_ context.Context, l *holder.Lease, t *tenant) error {
 	unbind := context.AfterFunc(l.Context(), inst.noteFenceDuringStop)
 	defer unbind()
@@ -110,26 +106,79 @@ func (inst *instance) noteFenceDuringStop() {
 
 // watchKey is the replica's Work hook, whose ctx ends when the key is stopping or fenced. It fails earlier if the
 // application has forgotten the key or the database has failed. The key must then start again, at a new epoch.
-func (inst *instance) watchKey(ctx context.Context, l *holder.Lease, t *tenant) error {
+func (inst *instance) watchKey(ctx context.Context, _ *holder.Lease, t *tenant) error {
 	select {
 	case <-t.unknownToApp:
 		return errUnknownKey
 	case <-t.databaseFailure().Done():
 		return context.Cause(t.databaseFailure())
 	case <-ctx.Done():
+		return nil
 	}
-	fenced := !errors.Is(context.Cause(ctx), ondemand.ErrStopping)
-	if fenced && inst.Callback != "" {
-		return inst.stopAtFence(ctx, l, t)
-	}
-	return nil // stopKey does the rest
 }
 
-// stopAtFence sends the stop callback for a fenced key, because the application cannot see the fence for itself. A
-// fenced lease becomes valid again if a late renewal succeeds, but the application has dropped the key by then. So
-// stopAtFence also releases the lease, and the key's next request starts a new epoch.
-func (inst *instance) stopAtFence(fenced context.Context, l *holder.Lease, t *tenant) error {
-	inst.callStop(t)
-	inst.closeDatabase(fenced, t)
-	return l.Release(inst.alive)
+// openDatabase opens the tenant's database, if there are databases, and adds its path to the tenant's
+// headers.
+func (inst *instance) openDatabase(ctx context.Context, l *holder.Lease, t *tenant) (err error) {
+	if inst.databases == nil {
+		return nil
+	}
+	t.database, err = inst.databases.Open(ctx, l)
+	switch {
+	case errors.Is(err, tenantdb.ErrCorrupt), errors.Is(err, tenantdb.ErrForeign):
+		return tenantError{err}
+	case err != nil:
+		return fmt.Errorf("%w: %w", errNoDatabase, err)
+	}
+	t.header.Set(databaseHeader, t.database.Path())
+	return nil
+}
+
+// tenantError is a failure to start a key that any other replica would have too. Package ondemand stops giving keys
+// to a replica whose starts keep failing, unless the errors wrap [ondemand.ErrRefused], as this one does.
+type tenantError struct{ error }
+
+func (e tenantError) Unwrap() []error { return []error{e.error, ondemand.ErrRefused} }
+
+// closeDatabase closes the tenant's database, if it has one. An open transaction gets the drain
+// timeout to finish, as a request does. ctx ends that wait early if the key is fenced.
+func (inst *instance) closeDatabase(ctx context.Context, t *tenant) {
+	if t.database == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, inst.DrainTimeout)
+	defer cancel()
+	err := t.database.Close(ctx)
+	if err != nil && inst.state.load().Phase() >= core.Draining {
+		inst.tally.commitsDiscarded() // the shutdown reports this in its error
+	}
+}
+
+// databaseFailure returns a context that ends if the tenant's database fails.
+func (t *tenant) databaseFailure() context.Context {
+	if t.database == nil {
+		return context.Background()
+	}
+	return t.database.Context()
+}
+
+// cutRecord says when a tenant's connections to the application were last cut.
+// Its times are monotonic. It is safe for concurrent use.
+type cutRecord struct {
+	anyAt       atomic.Int64
+	webSocketAt atomic.Int64
+	logOnce     sync.Once // a tenant can have thousands of streams, so only the first cut is logged
+}
+
+func (c *cutRecord) reset() {
+	c.noteAny(core.LongAgo)
+	c.noteWebSocket(core.LongAgo)
+}
+
+func (c *cutRecord) noteAny(at time.Duration) { c.anyAt.Store(int64(at)) }
+
+func (c *cutRecord) noteWebSocket(at time.Duration) { c.webSocketAt.Store(int64(at)) }
+
+func (c *cutRecord) latest() core.Cuts {
+	return core.Cuts{Any: time.Duration(c.anyAt.Load()), WebSocket: time.Duration(c.webSocketAt.Load())}
 }

@@ -1,8 +1,5 @@
 package ondemand
 
-// This file decides whether a replica takes more keys, and why it gives keys away. The [placer] is the part of a
-// replica that moves keys to and from the other replicas of the service, its peers.
-
 // Mode says whether a replica takes keys from its peers, or gives keys to them. In every mode, it serves the keys that
 // it has, and starts a key without an owner if no other replica does.
 type Mode uint8

@@ -1,125 +1,251 @@
 package ondemand
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/keystate"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// This file has the life of a key on this replica. The application supplies three "hooks": Config.Start, Config.Work
-// and Config.Stop. A key goes through four steps:
-//
-//  1. Config.Start has succeeded, and beginServingLocked admits the "callers": the requests and streams of the key.
-//  2. The key is served, while Config.Work runs in the background.
-//  3. The key must stop, because it moves to another replica, is idle, or has lost its lease.
-//  4. The remaining callers are canceled ("cut"), Config.Stop runs, and the lease is released.
-
-// activation is one epoch of a key on this replica, from its start hook to the release of its lease. Its goroutine,
-// [activation.run], performs steps 2 to 4.
+// activation is one epoch of a key on this replica, from before its acquire until after its release. It is the shell
+// around a [keystate.Key]: every event goes through stepLocked, and run does what takes time.
 type activation[T any] struct {
 	replica *Replica[T]
-	lease   *holder.Lease
+	key     string
+	lease   *holder.Lease // set before the start hook
 	state   T
-	period  atomic.Pointer[period]
 
-	untilStop      context.Context // stopLocked cancels it; the key then admits no more callers
-	markStopping   context.CancelCauseFunc
-	lastCallerLeft chan struct{} // signaled when the last caller leaves a stopping key
+	untilStop    context.Context // ends when the key begins to stop
+	markStopping context.CancelFunc
+	unused       chan struct{} // signaled when the key has no callers
+	stopped      chan struct{} // closed in the state Stopped
 
 	// The replica's mutex guards the rest.
-	usage     handover.Key // the callers, and the phase of any move
-	move      moveState
+	life keystate.Key
+	// serving is the context of the callers and the work hook. It is a child of the lease's context, and is replaced
+	// when the lease resumes. It is nil until the key has started.
+	serving   context.Context
+	cut       context.CancelCauseFunc // cancels serving
+	reason    Reason                  // why the key has to move or stop, if it was told to
+	timer     *time.Timer             // for the next step of a move, or nil
+	restUntil time.Duration           // balancing skips the key until then, because a peer has declined it
 	idle      idleState
 	ranOnPeer bool  // the key has moved here, so if it fails now, this replica is probably at fault
 	workErr   error // set if the work hook has ended the activation
 }
 
-// period is a span of time in which the lease is held without interruption. The callers and the work hook get its
-// context.
-//
-// There is usually only one. But suppose that renewals fail until the lease is fenced, which ends the period. If a
-// renewal then succeeds before the lease has expired, the lease "resumes" at the same epoch, and a new period begins.
-type period struct {
-	ctx    context.Context
-	cancel context.CancelCauseFunc
+// Check returns nil if the caller of a local route may act and respond for its key. It reads the lease's clock, as
+// [holder.Lease.Check] does, so call it after anything that can block. Otherwise it returns a [*lease.FencedError],
+// [ErrStopping] or the cause of [Config.Lifetime], and never returns nil again. It also fails after [Route.Done], and
+// for a remote route. It is safe for concurrent use.
+func (r *Route[T]) Check() error {
+	a := r.local
+	if a == nil {
+		return errRouteNotOpen
+	}
+	if err := a.lease.Check(); err != nil {
+		return err
+	}
+	a.replica.mu.Lock()
+	defer a.replica.mu.Unlock()
+	a.stepLocked(noEvent)
+	if r.use == nil || !a.life.MayRespond(r.use) {
+		return cmp.Or(context.Cause(r.Context), errRouteNotOpen)
+	}
+	return nil
 }
 
-func (a *activation[T]) beginPeriod() {
-	ctx, cancel := context.WithCancelCause(a.lease.Context())
-	a.period.Store(&period{ctx, cancel})
+func noEvent(*keystate.Key) {}
+
+// stepLocked is the only way to change the key's state. It applies event, a fence, the end of [Config.Lifetime] and
+// the time, and acts on the result.
+func (a *activation[T]) stepLocked(event func(*keystate.Key)) {
+	r := a.replica
+	from := a.life.State()
+	if from == keystate.Stopped {
+		return
+	}
+	event(&a.life)
+	if r.config.Lifetime.Err() != nil {
+		a.life.Abandon()
+	}
+	if a.serving != nil && a.serving.Err() != nil {
+		a.life.Fence()
+	}
+	a.advanceMoveLocked()
+
+	to := a.life.State()
+	r.keys.update(a, from)
+	if from.Running() && !to.Running() {
+		a.noteStoppingLocked()
+	}
+	if a.serving != nil && !to.Responds() {
+		a.cut(cmp.Or(context.Cause(r.config.Lifetime), ErrStopping))
+		if !a.life.InUse() {
+			wakeup.Signal(a.unused)
+		}
+	}
 }
 
-// beginServingLocked serves a key whose start hook has succeeded. It returns a [handover.Use] for each of the callers
-// that have been waiting, which marks the key as in use until that caller is done.
-func (r *Replica[T]) beginServingLocked(a *activation[T], callers int) (uses []*handover.Use) {
-	r.keys.active[a.lease.Key()] = a
-	// A replica on which keys keep failing is given fewer keys, until one succeeds. Without a work hook, this key has
-	// succeeded now. With a work hook, servePeriod records the success once the work has run for workTrial.
-	if r.config.Work == nil {
+// step is stepLocked for a caller without the mutex. It returns the new state.
+func (a *activation[T]) step(event func(*keystate.Key)) keystate.State {
+	a.replica.mu.Lock()
+	defer a.replica.mu.Unlock()
+	a.stepLocked(event)
+	return a.life.State()
+}
+
+// advanceMoveLocked takes the steps of a move that are due, and sets a timer for the next.
+func (a *activation[T]) advanceMoveLocked() {
+	if a.timer != nil {
+		a.timer.Stop()
+	}
+	if !a.life.Moving() {
+		return
+	}
+	now := a.replica.clock.Monotonic()
+	next := a.life.Advance(now)
+	if next != keystate.Never {
+		a.timer = time.AfterFunc(next-now, func() { a.step(noEvent) })
+	}
+}
+
+func (a *activation[T]) noteStoppingLocked() {
+	r := a.replica
+	planned := a.life.State() == keystate.Stopping && a.serving.Err() == nil
+	if n := a.life.Requests(); n > 0 && planned {
+		r.log.Warn("cutting requests that did not finish before their key had to move",
+			"key", a.key, "requests", n, "reason", a.reason)
+	}
+	r.moves[cmp.Or(a.reason, ReasonLost)]++
+	r.placer.offers.withdraw(a)
+	a.markStopping()
+}
+
+// start runs the start hook for the lease that was just acquired, and releases the lease if that fails. The caller must
+// then call beginServingLocked, or finishLocked after an error.
+func (a *activation[T]) start(l *holder.Lease) error {
+	r := a.replica
+	a.lease = l
+	ctx, cancel := context.WithCancelCause(l.Context())
+	defer cancel(nil)
+	unbind := context.AfterFunc(r.untilShutdown, func() { cancel(ErrClosed) })
+	defer unbind()
+	err := a.callWithTimeout(ctx, "start", r.config.Start)
+	if err != nil {
+		a.release()
+		a.recordStartFailure(err)
+	}
+	return err
+}
+
+// beginServingLocked serves a key that has started, and returns a route for each of the callers that are waiting.
+func (a *activation[T]) beginServingLocked(callers int) (routes []*Route[T]) {
+	r := a.replica
+	a.serveLocked()
+	if r.config.Work == nil { // otherwise, the work has to run for workTrial first
 		a.recordSuccessLocked()
 	}
-	r.cache.forget(a.lease.Key()) // the cached owner or error is out of date
-	now := r.clock.Monotonic()
+	r.cache.forget(a.key)
 	for range callers {
-		uses = append(uses, a.usage.Begin(now))
+		routes = append(routes, a.enterLocked())
 	}
-	a.usageChangedLocked()
-	if r.draining() { // the replica is giving up all keys, so serve the waiting callers, and then give this one up too
-		a.moveLocked(ReasonDrain, r.drain.moveForLateKey(a, now))
+	if r.draining() {
+		a.moveLocked(ReasonDrain, r.drain.moveForLateKey(a, r.clock.Monotonic()))
 	}
 	r.wg.Go(a.run)
-	return uses
+	return routes
 }
 
-// fenced reports whether the lease is known to be fenced.
-func (a *activation[T]) fenced() bool { return a.period.Load().ctx.Err() != nil }
+func (a *activation[T]) serveLocked() {
+	a.serving, a.cut = context.WithCancelCause(a.lease.Context())
+	a.stepLocked((*keystate.Key).Serve)
+}
 
-// run serves the key until it must stop, and then stops and releases it.
+// admitLocked adds a caller to key, if the key admits callers on this replica, and otherwise returns nil. The caller
+// must pass the route to [confirm].
+func (r *Replica[T]) admitLocked(key string) *Route[T] {
+	a := r.keys.byKey[key]
+	if a == nil || !a.life.State().Admits() || r.drain.holdingBack {
+		return nil
+	}
+	return a.enterLocked()
+}
+
+func (a *activation[T]) enterLocked() *Route[T] {
+	route := &Route[T]{Lease: a.lease, State: &a.state, Context: a.serving, local: a}
+	a.stepLocked(func(k *keystate.Key) { route.use = k.Begin(a.replica.clock.Monotonic()) })
+	return route
+}
+
+// confirm returns a new route if it passes its check. Otherwise it ends the route, and returns errPending.
+func confirm[T any](route *Route[T]) (*Route[T], error) {
+	if err := route.Check(); err != nil {
+		route.Done()
+		return nil, fmt.Errorf("%w: %v", errPending, err)
+	}
+	return route, nil
+}
+
+// movableLocked reports whether the key can be offered to a peer.
+func (a *activation[T]) movableLocked() bool { return a.life.State() == keystate.Serving }
+
+// moveLocked stops a running key when its callers and m allow.
+func (a *activation[T]) moveLocked(reason Reason, m keystate.Move) {
+	if a.life.State().Running() {
+		a.reason = reason
+		a.stepLocked(func(k *keystate.Key) { k.Move(m) })
+	}
+}
+
+// stayLocked cancels any move, because a peer has declined the key.
+func (a *activation[T]) stayLocked() {
+	a.reason = ""
+	a.restUntil = a.replica.clock.Monotonic() + restTime
+	a.stepLocked((*keystate.Key).Stay)
+}
+
+// stopLocked stops the key without waiting for its callers.
+func (a *activation[T]) stopLocked(reason Reason) {
+	a.reason = reason
+	a.stepLocked((*keystate.Key).Stop)
+}
+
+// run takes a key that has started through the rest of its life.
 func (a *activation[T]) run() {
 	r := a.replica
-	a.serveLoop()
-	a.cutCallers()
+	for state := a.step(noEvent); state.Running(); state = a.step(noEvent) {
+		if state == keystate.Fenced {
+			a.awaitResumption()
+		} else {
+			a.serve()
+		}
+	}
+
+	a.awaitCallers()
 	_ = a.callWithTimeout(a.lease.Context(), "stop", r.config.Stop) // logs its error
 	a.release()
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.removeLocked(a)
+	a.finishLocked()
 	if a.workErr != nil { // callers must not restart a failing key immediately
-		r.cache.putEntry(a.lease.Key(), r.errorEntry(a.workErr, failureInterval))
+		r.cache.putEntry(a.key, r.errorEntry(a.workErr, failureInterval))
 	}
 }
 
-// serveLoop serves one period after another, until the key must stop or its lease does not resume.
-func (a *activation[T]) serveLoop() {
-	a.servePeriod()
-	for !a.stopping() {
-		resumed := a.awaitResumption()
-		if !resumed {
-			break
-		}
-		a.beginPeriod()
-		a.servePeriod()
-	}
-
-	a.replica.mu.Lock()
-	defer a.replica.mu.Unlock()
-	a.stopLocked(ReasonLost) // has no effect if the key is already stopping for another reason
-}
-
-// servePeriod returns when the key is fenced or must stop, and its work has returned.
-func (a *activation[T]) servePeriod() {
-	ctx, cancel := context.WithCancelCause(a.period.Load().ctx)
+// serve runs the work hook and enforces the idle timeout, until the key is fenced or stops.
+func (a *activation[T]) serve() {
+	ctx := a.serving // only this goroutine replaces it
 	var working sync.WaitGroup
 	defer working.Wait()
-	defer cancel(ErrStopping)
-
-	var workSucceeded <-chan time.Time // fires when the work has run long enough to count as a success
-	if a.replica.config.Work != nil && !a.stopping() {
+	var workSucceeded <-chan time.Time
+	if a.replica.config.Work != nil {
 		working.Go(func() { a.work(ctx) })
 		workSucceeded = time.After(workTrial)
 	}
@@ -128,9 +254,8 @@ func (a *activation[T]) servePeriod() {
 	defer idle.Stop()
 	for {
 		select {
-		case <-a.untilStop.Done():
-			return
 		case <-ctx.Done():
+			a.step(noEvent) // records a fence, without waiting for the work
 			return
 		case <-workSucceeded:
 			a.replica.mu.Lock()
@@ -143,23 +268,55 @@ func (a *activation[T]) servePeriod() {
 	}
 }
 
-// awaitResumption waits for a fenced lease to resume, and reports whether it has.
+// awaitResumption serves a fenced key again if its lease resumes, and otherwise stops it.
 //
-// A replica that cannot reach the cluster never learns that it has lost the key, so the wait ends after one TTL. The
-// keys that are listed in [Config.Keys] must always run, so they have no such limit: if one were stopped, this replica
-// would only try to start it again.
-func (a *activation[T]) awaitResumption() bool {
-	if a.replica.listed.has(a.lease.Key()) {
-		return a.lease.AwaitHeld(a.untilStop) == nil
+// A replica that cannot reach the cluster never learns that it has lost the key, so the wait ends after one TTL. A
+// listed key has no such limit, because this replica would only try to start it again.
+func (a *activation[T]) awaitResumption() {
+	r := a.replica
+	ctx := a.untilStop
+	if !r.listed.has(a.key) {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, r.config.Holder.TTL)
+		defer cancel()
 	}
-	ctx, cancel := context.WithTimeout(a.untilStop, a.replica.config.Holder.TTL)
-	defer cancel()
-	return a.lease.AwaitHeld(ctx) == nil
+	err := a.lease.AwaitHeld(ctx)
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err != nil {
+		a.stopLocked(ReasonLost)
+	} else {
+		a.serveLocked()
+	}
 }
 
-// release releases the lease. A semaphore keeps a drain of many keys from flooding the store.
+// awaitCallers waits until the callers, which have been cut, are done.
+func (a *activation[T]) awaitCallers() {
+	overdue := time.After(slowCaller)
+	for a.inUse() {
+		select {
+		case <-a.unused:
+		case <-overdue:
+			a.replica.log.Warn("key is unavailable until its canceled callers return",
+				"key", a.key, "epoch", a.lease.Epoch())
+		}
+	}
+}
+
+func (a *activation[T]) inUse() bool {
+	a.replica.mu.Lock()
+	defer a.replica.mu.Unlock()
+	return a.life.InUse()
+}
+
+// release releases the lease, unless the key is abandoned. A semaphore keeps a drain from flooding the cluster.
 func (a *activation[T]) release() {
 	r := a.replica
+	state := a.step(noEvent)
+	if state == keystate.Abandoned {
+		return
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), releaseTimeout)
 	defer cancel()
 	select {
@@ -168,6 +325,16 @@ func (a *activation[T]) release() {
 	case <-ctx.Done():
 	}
 	if err := a.lease.Release(ctx); err != nil { // the holder keeps trying, and reports it at shutdown
-		r.log.Debug("cannot release the lease", "key", a.lease.Key(), "epoch", a.lease.Epoch(), "error", err)
+		r.log.Debug("cannot release the lease", "key", a.key, "epoch", a.lease.Epoch(), "error", err)
 	}
+}
+
+// finishLocked removes the key from the replica.
+func (a *activation[T]) finishLocked() {
+	r := a.replica
+	a.stepLocked((*keystate.Key).Finish)
+	delete(r.keys.byKey, a.key)
+	r.listed.keyUnreservedLocked(a.key)
+	close(a.stopped)
+	wakeup.Signal(r.placer.wake) // the placer may now move or take another key
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// To adopt a key is to acquire and start it because a peer, another replica of the service, has asked for that. If the
-// key is running on the peer, the peer offers it:
+// To adopt a key is to acquire and start it because a peer has asked for that. If the key is running on the peer,
+// the peer offers it:
 //
 //	peer                               this replica
 //	sends kindOffer              ->    joins the key's wait queue at the cluster
@@ -91,10 +91,9 @@ func (ad *adopter[T]) sendUnlisted(peer string) {
 	ad.placer.group.Send(group.Message{Peer: peer, Kind: kindUnlisted})
 }
 
-// canStartLocked reports whether this replica takes keys, and has not reserved key. A key is reserved while this
-// replica acquires or runs it, so that it never does so twice at once.
+// canStartLocked reports whether this replica takes keys, and does not have key in any state.
 func (ad *adopter[T]) canStartLocked(key string) bool {
-	return ad.placer.acceptingLocked() && ad.replica.keys.reserved[key] == nil
+	return ad.placer.acceptingLocked() && !ad.replica.keys.has(key)
 }
 
 // hasShareLocked reports whether this replica already has its share of the keys.
@@ -105,9 +104,9 @@ func (ad *adopter[T]) isBusyLocked() bool {
 }
 
 // beginLocked reserves the key of m, and calls adopt in the background.
-func (ad *adopter[T]) beginLocked(m group.Message, adopt func(context.Context, group.Message)) {
+func (ad *adopter[T]) beginLocked(m group.Message, adopt func(context.Context, group.Message, *activation[T])) {
 	r := ad.replica
-	r.reserveLocked(m.Key)
+	a := r.reserveLocked(m.Key)
 	// Publish this replica's key count now, as a sign of life. Starting the key may take longer than offerTimeout,
 	// and a peer that has heard nothing by then avoids this replica as unresponsive.
 	ad.placer.group.Publish()
@@ -116,7 +115,7 @@ func (ad *adopter[T]) beginLocked(m group.Message, adopt func(context.Context, g
 	ad.adoptions[m.Key] = adoption{from: m.Peer, cancel: cancel}
 	r.wg.Go(func() {
 		defer cancel()
-		adopt(ctx, m)
+		adopt(ctx, m, a)
 	})
 }
 
@@ -137,44 +136,43 @@ func (ad *adopter[T]) cancelLocked(m group.Message) {
 }
 
 // adoptAssignment acquires and starts a free key, and then tells the peer to stop waiting, whatever the result.
-func (ad *adopter[T]) adoptAssignment(ctx context.Context, m group.Message) {
+func (ad *adopter[T]) adoptAssignment(ctx context.Context, m group.Message, a *activation[T]) {
 	r := ad.replica
-	var started *activation[T]
 	l, err := r.holder.Acquire(ctx, m.Key)
 	if err == nil {
-		started = ad.start(l)
+		err = ad.start(a, l)
 	}
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if started != nil {
-		ad.completeLocked(started)
+	if err == nil {
+		ad.completeLocked(a)
 	} else {
-		ad.abortLocked(m.Key)
+		ad.abortLocked(a)
 	}
 	ad.placer.reply(m, kindEnd)
 }
 
 // adoptOffer takes over a key that runs on a peer. Once the lease is granted, the peer needs no reply: it closed its
 // offer when it released the key.
-func (ad *adopter[T]) adoptOffer(ctx context.Context, m group.Message) {
+func (ad *adopter[T]) adoptOffer(ctx context.Context, m group.Message, a *activation[T]) {
 	r := ad.replica
 	l, err := ad.claimAndAwait(ctx, m)
 	if err != nil {
-		ad.withdrawClaim(m.Key)
+		ad.withdrawClaim(a)
 		return
 	}
-	started := ad.start(l)
+	err = ad.start(a, l)
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if started == nil {
-		ad.abortLocked(m.Key)
+	if err != nil {
+		ad.abortLocked(a)
 		ad.blameSelfLocked(m.Key)
 		return
 	}
-	started.ranOnPeer = true
-	ad.completeLocked(started)
+	a.ranOnPeer = true
+	ad.completeLocked(a)
 }
 
 // blameSelfLocked records that an offered key has failed to start. The key worked on the peer, so this replica is at
@@ -194,30 +192,28 @@ func (ad *adopter[T]) claimAndAwait(ctx context.Context, m group.Message) (*hold
 }
 
 // withdrawClaim ends the adoption of an offered key that was not granted.
-func (ad *adopter[T]) withdrawClaim(key string) {
+func (ad *adopter[T]) withdrawClaim(a *activation[T]) {
 	ad.replica.mu.Lock()
 	defer ad.replica.mu.Unlock()
-	owner := ad.adoptions[key].from // may have changed since the first offer
-	ad.abortLocked(key)
-	ad.placer.group.Send(group.Message{Peer: owner, Kind: kindEnd, Key: key})
+	owner := ad.adoptions[a.key].from // may have changed since the first offer
+	ad.abortLocked(a)
+	ad.placer.group.Send(group.Message{Peer: owner, Kind: kindEnd, Key: a.key})
 }
 
 func (ad *adopter[T]) completeLocked(a *activation[T]) {
-	delete(ad.adoptions, a.lease.Key())
-	ad.replica.beginServingLocked(a, 0) // no callers are waiting for it
+	delete(ad.adoptions, a.key)
+	a.beginServingLocked(0) // no callers are waiting for it
 }
 
-func (ad *adopter[T]) abortLocked(key string) {
-	delete(ad.adoptions, key)
-	ad.replica.unreserveLocked(key)
+func (ad *adopter[T]) abortLocked(a *activation[T]) {
+	delete(ad.adoptions, a.key)
+	a.finishLocked()
 }
 
-// start runs the start hook, and returns nil if that fails.
-func (ad *adopter[T]) start(l *holder.Lease) *activation[T] {
+func (ad *adopter[T]) start(a *activation[T], l *holder.Lease) error {
 	ad.addStarting(1)
-	started, _ := ad.replica.activate(l) // logs its error
-	ad.addStarting(-1)
-	return started
+	defer ad.addStarting(-1)
+	return a.start(l)
 }
 
 func (ad *adopter[T]) addStarting(n int) {

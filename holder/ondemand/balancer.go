@@ -56,7 +56,7 @@ func (b *balancer[T]) tickLocked() {
 // maxOffersLocked returns how many keys this tick may offer. Two limits apply: the moves per tick (pace), and the keys
 // that are stopping at once, since those are unavailable. Offers that no peer has claimed yet count against both.
 func (b *balancer[T]) maxOffersLocked(current loads) int {
-	freeStopSlots := maxKeyOperations - b.replica.keys.stopping
+	freeStopSlots := maxKeyOperations - b.replica.keys.stopping()
 	return min(current.pace(), freeStopSlots) - b.placer.offers.unclaimed
 }
 

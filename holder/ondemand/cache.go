@@ -5,7 +5,7 @@ import "time"
 // maxCached limits the entries of a cache. Keys and addresses have bounded lengths.
 const maxCached = 1 << 16
 
-// cacheEntry is the result of asking the store who owns a key: the address, name and epoch of a peer, or an error.
+// cacheEntry is the result of asking the cluster who owns a key: the address, name and epoch of a peer, or an error.
 type cacheEntry struct {
 	address string
 	owner   string
@@ -14,7 +14,7 @@ type cacheEntry struct {
 	expires time.Duration // 0 if it must not be cached
 }
 
-// cache remembers the results of lookups, so that most requests for a peer's key need no call to the store. Times
+// cache remembers the results of lookups, so that most requests for a peer's key need no call to the cluster. Times
 // are readings of the replica's monotonic clock. It is not safe for concurrent use.
 //
 // An owner is cached until its lease could expire. But a peer that shuts down releases its keys before that, and

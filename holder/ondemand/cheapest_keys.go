@@ -3,30 +3,30 @@ package ondemand
 import (
 	"slices"
 
-	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/keystate"
 )
 
 // When a replica has too many keys, it offers some to other replicas. This file chooses the keys whose move disturbs
-// their users least. The [handover.Cost] of a move is one of these, from lowest to highest:
+// their users least. The [keystate.Cost] of a move is one of these, from lowest to highest:
 //
 //	Free, Delays                      "cheap": the move at most delays requests
-//	Waits, CutsStreams, CutsRequests  "costly": the move may have to cancel ("cut") long requests or streams
+//	Waits, CutsStreams, CutsRequests  "costly": the move may have to cut long requests or streams
 
 // cheapestKeysLocked chooses up to n keys to offer, the lowest cost first. It chooses none if n is 0 or less.
 func (p *placer[T]) cheapestKeysLocked(n int) (cheap, costly []*activation[T]) {
 	r := p.replica
 	now := p.now()
-	found := candidates[T]{maxCost: handover.CutsRequests}
-	for key, a := range r.keys.active {
-		if free := found.byCost[handover.Free]; len(free) >= n { // no other key could be cheaper
+	found := candidates[T]{maxCost: keystate.CutsRequests}
+	for key, a := range r.keys.byKey {
+		if free := found.byCost[keystate.Free]; len(free) >= n { // no other key could be cheaper
 			return free, nil
 		}
 		if !a.movableLocked() || p.offers.has(key) {
 			continue
 		}
 
-		cost := a.usage.Cost(now, r.config.DrainTimeout)
-		recentlyDeclined := now < a.move.restUntil && !r.draining()
+		cost := a.life.Cost(now, r.config.DrainTimeout)
+		recentlyDeclined := now < a.restUntil && !r.draining()
 		if recentlyDeclined {
 			// Another replica has just declined this key, so it cannot be offered for a while. Waiting for it is
 			// better than cutting the requests of a costlier key in its place.
@@ -40,17 +40,17 @@ func (p *placer[T]) cheapestKeysLocked(n int) (cheap, costly []*activation[T]) {
 
 // candidates groups keys by the cost of moving them.
 type candidates[T any] struct {
-	byCost  [handover.Costs][]*activation[T] // an activation is a key that runs on this replica
-	maxCost handover.Cost                    // keys that cost more are not chosen
+	byCost  [keystate.Costs][]*activation[T]
+	maxCost keystate.Cost // keys that cost more are not chosen
 }
 
-func (c *candidates[T]) add(a *activation[T], cost handover.Cost) {
+func (c *candidates[T]) add(a *activation[T], cost keystate.Cost) {
 	c.byCost[cost] = append(c.byCost[cost], a)
 }
 
 // excludeAbove excludes the keys that cost more than limit, but never the cheap ones.
-func (c *candidates[T]) excludeAbove(limit handover.Cost) {
-	limit = max(limit, handover.Delays)
+func (c *candidates[T]) excludeAbove(limit keystate.Cost) {
+	limit = max(limit, keystate.Delays)
 	c.maxCost = min(c.maxCost, limit)
 }
 
@@ -58,7 +58,7 @@ func (c *candidates[T]) excludeAbove(limit handover.Cost) {
 func (c *candidates[T]) cheapest(n int) (cheap, costly []*activation[T]) {
 	allowed := slices.Concat(c.byCost[:c.maxCost+1]...) // sorted by cost, so the cheap keys come first
 	chosen := firstN(allowed, n)
-	cheapCount := len(c.byCost[handover.Free]) + len(c.byCost[handover.Delays])
+	cheapCount := len(c.byCost[keystate.Free]) + len(c.byCost[keystate.Delays])
 	cheap = firstN(chosen, cheapCount)
 	costly = chosen[len(cheap):]
 	return cheap, costly

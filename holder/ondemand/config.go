@@ -89,6 +89,14 @@ type Config[T any] struct {
 	// NoBalance keeps the replica from moving its keys for balance, for state that exists only in its
 	// memory. Free keys still start where there are few. Set it on all replicas.
 	NoBalance bool
+	// StopWhenFenced stops a key as soon as it is fenced, instead of waiting for its lease to resume. Set it if Stop is
+	// the only way to halt the work on a key, as when another process does that work.
+	StopWhenFenced bool
+	// Lifetime, if not nil, ends when the hooks lose control of the work on the keys, as when the process that does it
+	// hangs. The replica then abandons all keys: it cuts their callers and calls Stop, but keeps their leases, and from
+	// then on only resolves the keys of its peers. If you learn that the work has ended, release the leases with
+	// [Replica.Shutdown]. Otherwise, first close [Replica.Holder], so that they expire.
+	Lifetime context.Context
 }
 
 // validate returns all problems of c.
@@ -144,6 +152,9 @@ func notNegative[N int | time.Duration](field string, n N) error {
 }
 
 func (c Config[T]) withDefaults() Config[T] {
+	if c.Lifetime == nil {
+		c.Lifetime = context.Background()
+	}
 	c.HookTimeout = cmp.Or(c.HookTimeout, 30*time.Second)
 	if c.NoBalance && c.IdleTimeout == 0 {
 		c.IdleTimeout = math.MaxInt64 // no limit

@@ -1,13 +1,14 @@
 // Package ondemand places keys on the replicas of a service, keeps them balanced, and tells each
 // replica where a key is. A key is activated by a request, or is listed as always active. Start with
-// [Config] and [Replica.Resolve]. Package httproute builds net/http middleware on it.
+// [Config] and [Replica.Resolve]. To route HTTP requests, use "leasenode proxy", which is built on it.
 //
 // # Terms
 //
-//   - The store is the lease cluster, or a substitute for it in tests.
 //   - A peer is another replica of the same service.
 //   - A key is free if it has no owner, and listed if it is in [Config.Keys].
 //   - A caller is code that is using a key on its owner, from [Replica.Resolve] until [Route.Done].
+//     It is a request, which is long once it has run for 500 ms, or a stream, which never ends; see [Route.Stream].
+//   - To cut a caller is to end its [Route.Context]. [Route.Check] fails from then on.
 //   - A hook is one of your functions [Config.Start], [Config.Work] and [Config.Stop].
 //   - To drain a replica is to give up all its keys, usually before a shutdown.
 //
@@ -22,22 +23,23 @@
 //
 // If a lease is not renewed in time, it is fenced: the contexts of the current callers end, and new callers wait. If
 // a later renewal succeeds, no other replica has owned the key, so the state is kept and only [Config.Work] restarts.
-// A lease that stays fenced for a TTL counts as lost, unless its key is listed.
+// A lease that stays fenced for a TTL counts as lost, unless its key is listed. See also
+// [Config.StopWhenFenced] and [Config.Lifetime].
 //
 // # Moves
 //
-// A move tries to stop a key at a moment when that interrupts no caller, without making new callers wait for long. A
-// caller is "long" once it has run for 500 ms. There are three steps:
+// A move tries to stop a key at a moment when that interrupts no caller, without making new callers wait for long.
+// There are three steps:
 //
 //  1. The key keeps serving until it has no long caller, for up to [Config.DrainTimeout].
 //  2. New callers wait for up to 500 ms, while the current ones finish. If a current caller becomes long, and
 //     DrainTimeout has not passed, the move returns to step 1.
-//  3. The key stops. The remaining callers are "cut": their [Route.Context] ends.
+//  3. The key stops. The remaining callers are cut.
 //
 // Suppose that a busy key's callers each take 1.2 s. It may then always have a long caller, so step 1 times out. To
 // let such callers finish, step 2 lasts longer, up to 3 s. That does not apply if callers take more than 3 s.
 //
-// A move does not wait for a stream, which is a caller that has called [Route.Stream].
+// A move does not wait for a stream.
 //
 // # Placement
 //
@@ -60,12 +62,12 @@
 //
 // At most one replica owns a key, because each key is an ordinary lease; see package holder.
 // A wrong member list only delays or misplaces keys.
-// Exclusive work must still check the lease and pass its epoch to the resource. The address of a
+// Exclusive work must still call [Route.Check] and pass the epoch to the resource. The address of a
 // remote owner is only a hint: the receiver must call [Replica.Local] before it serves the key.
 //
 // # Limitations
 //
 // Keys are balanced by count, not by load. A key is never released under
 // running code, so a hook or caller that ignores its context keeps the key unavailable. Every key
-// leaves a record in the store: authenticate requests before you resolve their keys.
+// leaves a record in the cluster: authenticate requests before you resolve their keys.
 package ondemand

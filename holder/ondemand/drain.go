@@ -4,17 +4,14 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
-	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/keystate"
 )
 
-// A drain gives up all keys of a replica, usually before a shutdown. For example, with a DrainTimeout of 15 s, an idle
-// key moves as soon as another replica, a "peer", takes it. A key with a long download keeps serving until the download
-// ends. After 15 s, the download is canceled, or "cut".
-//
-// The methods here only set the time limits, in a [drainPlan], and wait. The [placer] offers the keys to peers.
+// The methods here set the time limits of a drain, in a [drainPlan], and wait. The [placer] offers the keys to peers.
 
 // drainPlan says how a draining replica gives up its keys. Its deadlines are readings of the replica's monotonic
 // clock. The replica's mutex guards it.
@@ -37,8 +34,8 @@ type drainPlan[T any] struct {
 }
 
 // moveFor returns the "move" of the key a, which says how long the key may wait for its requests before it stops.
-func (d drainPlan[T]) moveFor(a *activation[T]) handover.Move {
-	m := handover.Move{Deadline: d.deadline}
+func (d drainPlan[T]) moveFor(a *activation[T]) keystate.Move {
+	m := keystate.Move{Deadline: d.deadline}
 	if d.keep != nil {
 		m.Keep = func() bool { return d.keep(&a.state) }
 	}
@@ -46,7 +43,7 @@ func (d drainPlan[T]) moveFor(a *activation[T]) handover.Move {
 }
 
 // moveForLateKey is like moveFor, but the key gets lateKeyTimeout from now, instead of the drain's deadline.
-func (d drainPlan[T]) moveForLateKey(a *activation[T], now time.Duration) handover.Move {
+func (d drainPlan[T]) moveForLateKey(a *activation[T], now time.Duration) keystate.Move {
 	m := d.moveFor(a)
 	m.Deadline = now + d.lateKeyTimeout
 	return m
@@ -70,10 +67,9 @@ func (r *Replica[T]) ensureDrainingLocked(ctx context.Context) {
 // setKeepLocked replaces the plan's keep function, and passes it on to the keys that are already moving.
 func (r *Replica[T]) setKeepLocked(keep func(*T) bool) {
 	r.drain.keep = keep
-	for _, a := range r.keys.active {
-		moving := a.usage.Phase() != handover.Serving
+	for _, a := range r.keys.byKey {
 		mustStop := a.workErr != nil // its work has failed, so keep does not apply
-		if moving && !mustStop {
+		if a.life.Moving() && !mustStop {
 			// This gives the key no more time, because a key keeps the earlier of its old and its new deadline.
 			move := r.drain.moveForLateKey(a, r.clock.Monotonic())
 			a.moveLocked(ReasonDrain, move)
@@ -108,10 +104,10 @@ func (r *Replica[T]) Drain(ctx context.Context) error {
 // awaitAllReleased waits for the release of each key that is starting, running or stopping.
 func (r *Replica[T]) awaitAllReleased(ctx context.Context) error {
 	r.mu.Lock()
-	reserved := maps.Clone(r.keys.reserved)
+	keys := maps.Clone(r.keys.byKey)
 	r.mu.Unlock()
-	for key, released := range reserved {
-		if err := await(ctx, released); err != nil {
+	for key, a := range keys {
+		if err := await(ctx, a.stopped); err != nil {
 			return fmt.Errorf("drain: %q is still stopping: %w", key, err)
 		}
 	}
@@ -127,4 +123,57 @@ func (r *Replica[T]) DrainTimeLeft() time.Duration {
 		return r.config.DrainTimeout
 	}
 	return max(0, r.drain.deadline-r.clock.Monotonic())
+}
+
+// drainWindow limits the keys that a draining replica has in transit: those whose offer is not claimed yet, and those
+// that are stopping.
+const drainWindow = 256
+
+// drainNextKeysLocked offers the next keys, each to the peer that has the fewest keys. If there is no peer, or no
+// time left to look for one, it stops all keys without offering them.
+func (p *placer[T]) drainNextKeysLocked() {
+	r := p.replica
+	if r.keys.running() == 0 {
+		return
+	}
+	if p.now() >= r.drain.peerSearchDeadline || len(p.loadsLocked().peers) == 0 {
+		for _, a := range r.keys.byKey {
+			p.beginMoveLocked(a)
+		}
+		return
+	}
+
+	// Offer keys in batches, when half of the window is free.
+	inTransit := p.offers.unclaimed + r.keys.stopping()
+	if inTransit > drainWindow/2 {
+		return
+	}
+
+	// Moving a cheap key only delays its requests, whereas moving a costly one may cut them.
+	cheap, costly := p.cheapestKeysLocked(drainWindow - inTransit)
+	for _, a := range slices.Concat(cheap, costly) {
+		emptiestPeer := p.loadsLocked().least().name
+		p.offerLocked(a, emptiestPeer, noLimit) // the peer accepts however many keys it has
+	}
+}
+
+// drainBusyKeysLocked begins to move the keys that cannot stop yet, usually because of a long request.
+//
+// Suppose that a client sends one long poll after another. Its key can stop without a cut only in the gap between two
+// polls, and could miss that gap while it waited for its turn to be offered. So the key skips the offer. The client's
+// next request starts it on a peer anyway.
+func (p *placer[T]) drainBusyKeysLocked() {
+	for _, a := range p.replica.keys.byKey {
+		if a.movableLocked() && a.life.WouldWait(p.replica.drain.moveFor(a), p.now()) {
+			p.beginMoveLocked(a)
+		}
+	}
+}
+
+// drainNowLocked acts on a new or changed [drainPlan], without waiting for the next tick.
+func (p *placer[T]) drainNowLocked() {
+	p.group.Publish() // tells the peers that this replica takes no more keys
+	p.updatePeersLocked()
+	p.drainBusyKeysLocked() // now, so that they do not miss a gap between two long requests
+	p.drainNextKeysLocked()
 }

@@ -4,14 +4,8 @@ import (
 	"context"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
-	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/keystate"
 )
-
-// A "drain" moves all keys to other replicas before a shutdown. This file lets the application split it in two steps:
-// HandOver moves the keys that can move without disturbing anyone, and Cut stops the rest together.
-//
-// A key's "callers" are its requests and its streams, such as WebSockets. To "cut" a key is to stop it while it has
-// callers, which cancels them.
 
 // HandOver is like [Replica.Drain], but cuts no callers. These keys keep serving until you call [Replica.Cut]:
 //
@@ -43,7 +37,7 @@ func (r *Replica[T]) HandOver(ctx context.Context, keep func(state *T) bool) err
 func (r *Replica[T]) awaitLongRequests(ctx context.Context) error {
 	return r.awaitAll(ctx, func(a *activation[T]) bool {
 		now := r.clock.Monotonic()
-		return now >= r.drain.deadline || a.usage.Settled(now)
+		return now >= r.drain.deadline || a.life.Settled(now)
 	})
 }
 
@@ -56,15 +50,15 @@ func (r *Replica[T]) Cut(ctx context.Context) error {
 	r.mu.Lock()
 	r.cutAllLocked(ctx)
 	r.mu.Unlock()
-	return r.awaitAll(ctx, func(a *activation[T]) bool { return !a.usage.InUse() })
+	return r.awaitAll(ctx, func(a *activation[T]) bool { return !a.life.InUse() })
 }
 
 // cutAllLocked makes all keys stop without waiting for their long requests.
 func (r *Replica[T]) cutAllLocked(ctx context.Context) {
 	r.ensureDrainingLocked(ctx)
 	r.drain.lateKeyTimeout = 0 // for the keys that start later
-	for _, a := range r.keys.active {
-		a.moveLocked(ReasonDrain, handover.Immediately())
+	for _, a := range r.keys.byKey {
+		a.moveLocked(ReasonDrain, keystate.Immediately())
 	}
 	r.setKeepLocked(nil) // ends the exemptions of HandOver
 	r.placer.drainNowLocked()
@@ -86,15 +80,15 @@ func (r *Replica[T]) pauseRequests(ctx context.Context) {
 
 		// A request has turned out to be long. Serve the waiting callers before the next attempt.
 		r.readmitCallers()
-		retry.Sleep(ctx, handover.ShortRequest)
+		retry.Sleep(ctx, keystate.ShortRequest)
 	}
 }
 
-// awaitShortRequests waits until no key has a request. It fails after [handover.ShortRequest].
+// awaitShortRequests waits until no key has a request. It fails after [keystate.ShortRequest].
 func (r *Replica[T]) awaitShortRequests(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, handover.ShortRequest)
+	ctx, cancel := context.WithTimeout(ctx, keystate.ShortRequest)
 	defer cancel()
-	return r.awaitAll(ctx, func(a *activation[T]) bool { return a.usage.Requests() == 0 })
+	return r.awaitAll(ctx, func(a *activation[T]) bool { return a.life.Requests() == 0 })
 }
 
 // holdBackCallers makes new callers of all keys wait, until readmitCallers.
@@ -110,7 +104,7 @@ func (r *Replica[T]) readmitCallers() {
 	r.drain.holdingBack = false
 }
 
-// awaitAll waits until condition, which runs under the mutex, is true for all active keys.
+// awaitAll waits until condition, which runs under the mutex, is true for all keys.
 func (r *Replica[T]) awaitAll(ctx context.Context, condition func(*activation[T]) bool) error {
 	for !r.allKeysMeet(condition) {
 		if !retry.Sleep(ctx, pollInterval) {
@@ -123,7 +117,7 @@ func (r *Replica[T]) awaitAll(ctx context.Context, condition func(*activation[T]
 func (r *Replica[T]) allKeysMeet(condition func(*activation[T]) bool) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, a := range r.keys.active {
+	for _, a := range r.keys.byKey {
 		if !condition(a) {
 			return false
 		}

@@ -8,36 +8,15 @@ import (
 	"runtime/debug"
 
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/keystate"
 )
 
-// This file calls the user's hooks for an [activation], which is one epoch of a key on this replica.
-//
 // When a hook fails, the cause may be the replica, as with a full disk, or the key. So a failure is blamed on both:
 //
 //   - The replica (placer.hookFailures). After several different keys have failed in a row, the replica pauses before
 //     it takes another key.
 //   - The key (replica.listed). This matters only for the keys in [Config.Keys], which replicas start without being
 //     asked. The replica delays its next attempt to start the key.
-
-// activate runs the start hook of a key that has just been acquired, and releases the lease if the hook fails. A
-// fence or a shutdown cancels the hook.
-func (r *Replica[T]) activate(l *holder.Lease) (*activation[T], error) {
-	a := &activation[T]{replica: r, lease: l, lastCallerLeft: make(chan struct{}, 1)}
-	ctx, cancel := context.WithCancelCause(l.Context())
-	defer cancel(nil)
-	unbind := context.AfterFunc(r.untilShutdown, func() { cancel(ErrClosed) })
-	defer unbind()
-
-	if err := a.callWithTimeout(ctx, "start", r.config.Start); err != nil {
-		a.release()
-		a.recordStartFailure(err)
-		return nil, err
-	}
-	a.untilStop, a.markStopping = context.WithCancelCause(context.Background())
-	a.beginPeriod() // creates the callers' context, which lasts until the key is fenced or stops
-	return a, nil
-}
 
 func (a *activation[T]) callWithTimeout(ctx context.Context, name string, hook Hook[T]) error {
 	ctx, cancel := context.WithTimeout(ctx, a.replica.config.HookTimeout)
@@ -51,7 +30,7 @@ func (a *activation[T]) call(ctx context.Context, name string, hook Hook[T]) (er
 		return nil
 	}
 	defer func() {
-		attrs := []any{"key", a.lease.Key(), "epoch", a.lease.Epoch(), "during", name}
+		attrs := []any{"key", a.key, "epoch", a.lease.Epoch(), "during", name}
 		if p := recover(); p != nil {
 			err = fmt.Errorf("panic: %v", p)
 			attrs = append(attrs, "stack", string(debug.Stack()))
@@ -70,7 +49,7 @@ var errWorkReturned = errors.New("returned while the key was held")
 func (a *activation[T]) work(ctx context.Context) {
 	err := a.call(ctx, "work", a.replica.runWork)
 	if err != nil {
-		a.abandon(err)
+		a.failWork(err)
 	}
 }
 
@@ -85,8 +64,8 @@ func (r *Replica[T]) runWork(ctx context.Context, l *holder.Lease, state *T) err
 	return nil
 }
 
-// abandon gives up a key whose work has failed.
-func (a *activation[T]) abandon(err error) {
+// failWork gives up a key whose work has failed.
+func (a *activation[T]) failWork(err error) {
 	r := a.replica
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -96,7 +75,7 @@ func (a *activation[T]) abandon(err error) {
 	// Stop the key. If it is being offered to another replica, withdraw the offer first. A declined offer would cancel
 	// the stop, and the key would keep serving without its work.
 	r.placer.offers.withdraw(a)
-	a.moveLocked(ReasonFailed, handover.Immediately())
+	a.moveLocked(ReasonFailed, keystate.Immediately())
 
 	a.recordFailureLocked()
 	if a.ranOnPeer { // the key has worked elsewhere, so this replica is probably at fault
@@ -107,7 +86,7 @@ func (a *activation[T]) abandon(err error) {
 // recordSuccessLocked forgets earlier failures, because the key has proved to run on this replica.
 func (a *activation[T]) recordSuccessLocked() {
 	a.replica.placer.hookFailures = failureRecord{}
-	a.replica.listed.succeedLocked(a.lease.Key())
+	a.replica.listed.succeedLocked(a.key)
 }
 
 func (a *activation[T]) recordStartFailure(err error) {
@@ -123,9 +102,9 @@ func (a *activation[T]) recordStartFailure(err error) {
 
 // recordFailureLocked blames both this replica and the key for a failed hook.
 func (a *activation[T]) recordFailureLocked() {
-	a.replica.placer.hookFailures.fail(a.lease.Key(), a.replica.clock.Monotonic())
+	a.replica.placer.hookFailures.fail(a.key, a.replica.clock.Monotonic())
 	a.blameKeyLocked()
 }
 
 // blameKeyLocked delays this replica's next attempt at the key, if it is one of [Config.Keys].
-func (a *activation[T]) blameKeyLocked() { a.replica.listed.failLocked(a.lease.Key()) }
+func (a *activation[T]) blameKeyLocked() { a.replica.listed.failLocked(a.key) }

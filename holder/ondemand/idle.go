@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// idleKeys has the keys that run on this replica, its "activations", but currently have no callers. Such a key stops
-// after IdleTimeout, or earlier if the replica is full and needs room for another. The replica's mutex guards it.
+// idleKeys has the keys without callers. Such a key stops after IdleTimeout, or earlier if the replica is full. The
+// replica's mutex guards it.
 type idleKeys[T any] struct {
 	order list.List // of *activation[T], longest idle first
 }

@@ -4,59 +4,53 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/keystate"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// keyTable has the keys on a replica. The replica's mutex guards it. A key passes through these stages:
-//
-//	being acquired or started   in reserved
-//	running                     in reserved and active
-//	stopping                    in reserved and active, and counted in stopping
-//	released                    in neither
+// keyTable has the keys on a replica, which count toward MaxKeys. The replica's mutex guards it.
 type keyTable[T any] struct {
-	// reserved has the keys that count toward MaxKeys. A key's channel is closed when it is removed.
-	// Invariant: a key has at most one acquire or activation at a time.
-	reserved map[string]chan struct{}
-	active   map[string]*activation[T]
-	stopping int // how many active keys admit no more callers
-	idle     idleKeys[T]
+	// Invariant: a key has at most one acquire or epoch at a time.
+	byKey  map[string]*activation[T]
+	counts [keystate.States]int
+	idle   idleKeys[T]
 }
 
-func newKeyTable[T any]() keyTable[T] {
-	return keyTable[T]{reserved: map[string]chan struct{}{}, active: map[string]*activation[T]{}}
+// update keeps the counts and the idle keys current, after a step of a key that was in the state from.
+func (t *keyTable[T]) update(a *activation[T], from keystate.State) {
+	state := a.life.State()
+	t.counts[from]--
+	t.counts[state]++
+	switch {
+	case a.life.InUse() || state == keystate.Starting || state == keystate.Stopped:
+		t.idle.remove(a)
+	case a.idle.entry == nil && !a.replica.listed.has(a.key):
+		t.idle.add(a, a.replica.clock.Monotonic())
+	}
 }
 
-// staying counts the keys that are starting or running, and not stopping.
-func (t *keyTable[T]) staying() int { return len(t.reserved) - t.stopping }
+func (t *keyTable[T]) has(key string) bool { return t.byKey[key] != nil }
 
-func (r *Replica[T]) hasCapacityLocked() bool { return len(r.keys.reserved) < r.config.MaxKeys }
-
-func (r *Replica[T]) reserveLocked(key string) {
-	r.keys.reserved[key] = make(chan struct{})
-	r.listed.keyReservedLocked(key) // counts the key if it is in Config.Keys
+func (t *keyTable[T]) stopping() int {
+	return t.counts[keystate.Stopping] + t.counts[keystate.Abandoned]
 }
 
-func (r *Replica[T]) unreserveLocked(key string) {
-	close(r.keys.reserved[key])
-	delete(r.keys.reserved, key)
-	r.listed.keyUnreservedLocked(key)
-	wakeup.Signal(r.placer.wake) // the placer may now move or take another key
-}
+// staying counts the keys that are starting or running.
+func (t *keyTable[T]) staying() int { return len(t.byKey) - t.stopping() }
 
-// noteStoppingLocked records that a key admits no more callers, and withdraws any offer of it to a peer.
-func (r *Replica[T]) noteStoppingLocked(a *activation[T], reason Reason) {
-	r.keys.stopping++
-	r.moves[reason]++
-	r.placer.offers.withdraw(a)
-}
+func (t *keyTable[T]) running() int { return t.staying() - t.counts[keystate.Starting] }
 
-// removeLocked removes a key that has stopped and was released.
-func (r *Replica[T]) removeLocked(a *activation[T]) {
-	delete(r.keys.active, a.lease.Key())
-	r.keys.idle.remove(a)
-	r.keys.stopping--
-	r.unreserveLocked(a.lease.Key())
+func (r *Replica[T]) hasCapacityLocked() bool { return len(r.keys.byKey) < r.config.MaxKeys }
+
+// reserveLocked adds key in the state Starting.
+func (r *Replica[T]) reserveLocked(key string) *activation[T] {
+	a := &activation[T]{replica: r, key: key, unused: make(chan struct{}, 1), stopped: make(chan struct{})}
+	a.untilStop, a.markStopping = context.WithCancel(context.Background())
+	a.life.StopWhenFenced = r.config.StopWhenFenced
+	r.keys.byKey[key] = a
+	r.keys.counts[keystate.Starting]++
+	r.listed.keyReservedLocked(key)
+	return a
 }
 
 // reserve counts key toward MaxKeys. If the replica is full, it makes room: it stops ("displaces") the key that has
@@ -64,30 +58,30 @@ func (r *Replica[T]) removeLocked(a *activation[T]) {
 //
 // The wait is long enough for the application's stop hook to finish. If reserve gave up sooner, the caller's retry
 // would find the replica still full, and displace a second key.
-func (r *Replica[T]) reserve(key string) error {
+func (r *Replica[T]) reserve(key string) (*activation[T], error) {
 	ctx, cancel := context.WithTimeout(r.untilShutdown, max(r.config.HookTimeout, lookupTimeout))
 	defer cancel()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for {
 		switch {
-		case r.keys.reserved[key] != nil:
-			return fmt.Errorf("%w: this replica is still stopping or adopting it", errPending)
+		case r.config.Lifetime.Err() != nil:
+			return nil, fmt.Errorf("%w: %v", errPending, context.Cause(r.config.Lifetime))
+		case r.keys.has(key):
+			return nil, fmt.Errorf("%w: this replica is still stopping or adopting it", errPending)
 		case r.hasCapacityLocked():
-			r.reserveLocked(key)
-			return nil
+			return r.reserveLocked(key), nil
 		case r.keys.idle.empty():
-			return &lease.ExhaustedError{Resource: "keys in use on this replica", Limit: uint64(r.config.MaxKeys)}
+			return nil, &lease.ExhaustedError{Resource: "keys in use on this replica", Limit: uint64(r.config.MaxKeys)}
 		}
 
 		displaced := r.keys.idle.takeOldest()
 		displaced.stopLocked(ReasonDisplaced)
-		released := r.keys.reserved[displaced.lease.Key()]
 		r.mu.Unlock()
-		err := await(ctx, released)
+		err := await(ctx, displaced.stopped)
 		r.mu.Lock()
 		if err != nil {
-			return fmt.Errorf("%w: the key that it displaces is still stopping", errPending)
+			return nil, fmt.Errorf("%w: the key that it displaces is still stopping", errPending)
 		}
 	}
 }

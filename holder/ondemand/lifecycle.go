@@ -34,6 +34,21 @@ func (r *Replica[T]) startPlacing() {
 	r.placing.Go(func() { r.placer.group.Run(ctx) })      // exchanges reports and messages with the other replicas
 	r.placing.Go(func() { r.placer.run(ctx) })            // balances the keys among the replicas
 	r.placing.Go(func() { r.listed.watch(r.untilDrain) }) // keeps Config.Keys active
+	r.placing.Go(func() { r.watchLifetime(ctx) })
+}
+
+// watchLifetime abandons all keys when [Config.Lifetime] ends, unless ctx ends first.
+func (r *Replica[T]) watchLifetime(ctx context.Context) {
+	if err := await(ctx, r.config.Lifetime.Done()); err != nil {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.ensureDrainingLocked(ctx)
+	r.placer.group.Publish()
+	for _, a := range r.keys.byKey {
+		a.stepLocked(noEvent)
+	}
 }
 
 // Shutdown rejects new callers, cancels acquires and start hooks, drains the replica, and shuts down

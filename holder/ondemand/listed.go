@@ -20,11 +20,11 @@ const (
 )
 
 // listedKeys keeps the keys of [Config.Keys], the "listed" keys, running even if they get no requests. It watches the
-// store for listed keys that are free (have no owner), and takes this replica's share of them. To take a key, it starts
+// cluster for listed keys that are free (have no owner), and takes this replica's share of them. To take a key, it starts
 // a [lookup], which acquires the key as it would for a request.
 //
 // For example, with 10 keys and 3 replicas, the share is 4. A replica that has fewer than 4 takes a free key
-// immediately. A replica that already has 4 leaves the key to the other replicas, its peers, and takes it only if it is
+// immediately. A replica that already has 4 leaves the key to the its peers, and takes it only if it is
 // still free after orphanDelay. Start reading at [listedKeys.takeLocked].
 //
 // The replica's mutex guards all fields but keys, which is constant.
@@ -91,7 +91,7 @@ func (l *listedKeys[T]) lookupEndedLocked(key string) {
 	}
 }
 
-// watch keeps l.free up to date until ctx ends. If the replica has no permission to watch the store, all listed
+// watch keeps l.free up to date until ctx ends. If the replica has no permission to watch the cluster, all listed
 // keys count as free, so takeLocked polls them.
 func (l *listedKeys[T]) watch(ctx context.Context) {
 	keys := l.replica.config.Keys
@@ -219,5 +219,5 @@ func (l *listedKeys[T]) isBackingOffLocked(key string, now time.Duration) bool {
 
 // isInProgressLocked reports whether this replica already has key, or is looking it up.
 func (l *listedKeys[T]) isInProgressLocked(key string) bool {
-	return l.replica.keys.reserved[key] != nil || l.replica.lookups[key] != nil
+	return l.replica.keys.has(key) || l.replica.lookups[key] != nil
 }

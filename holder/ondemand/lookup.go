@@ -8,13 +8,11 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
-	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file finds out where to serve a key that is neither running on this replica nor in its cache of owners. A
-// "lookup" asks the store (the cluster) for the owner. If there is none, it starts the key here or on another replica,
-// a "peer". To start a key is to acquire its lease and to run [Config.Start], which creates an [activation].
+// A lookup asks the cluster for the owner of a key that is neither running here nor cached. If the key is free, the
+// lookup starts it here or on a peer.
 //
 // All callers that ask for the key meanwhile share that one lookup:
 //
@@ -23,7 +21,7 @@ import (
 
 const (
 	// A lookup continues even if all its callers give up. maxLookups and lookupTimeout keep such lookups from
-	// piling up while the store is unreachable.
+	// piling up while the cluster is unreachable.
 	maxLookups    = 10_000
 	lookupTimeout = 5 * time.Second
 	// pollInterval is the minimum time between lookups of a key that callers are waiting for.
@@ -56,10 +54,8 @@ type lookup[T any] struct {
 	waiters int
 	where   placement
 	result  lookupResult[T]
-	// uses is set if the key has started here. A "use" registers one caller with a running key, which stays until its
-	// callers are done. finish creates a use for each waiter, so that the key cannot stop before the waiters have woken
-	// up. Each waiter takes its use in leave.
-	uses []*handover.Use
+	// routes has one for each waiter if the key has started here, so that it cannot stop before they have woken up.
+	routes []*Route[T]
 }
 
 // lookupResult says where a key is served.
@@ -106,28 +102,28 @@ func (r *Replica[T]) startLookupLocked(key string) *lookup[T] {
 // has ended: the waiter's use of the key already exists, and only [Route.Done] ends it.
 func (q *lookup[T]) await(ctx context.Context) (*Route[T], error) {
 	err := await(ctx, q.done)
-	local, use := q.leave()
+	local := q.leave()
 	switch {
 	case local != nil:
-		return local.route(use)
+		return confirm(local)
 	case err != nil:
-		return nil, fmt.Errorf("%w: waiting for the store or the start hook", errPending)
+		return nil, fmt.Errorf("%w: waiting for the cluster or the start hook", errPending)
 	}
 	return remoteRoute[T](q.key, q.result.entry)
 }
 
-// leave removes a waiter. If the key has started here, it returns the activation and that waiter's use of it.
-func (q *lookup[T]) leave() (*activation[T], *handover.Use) {
+// leave removes a waiter. If the key has started here, it returns that waiter's route.
+func (q *lookup[T]) leave() *Route[T] {
 	q.replica.mu.Lock()
 	defer q.replica.mu.Unlock()
 	q.waiters--
 	if q.result.local == nil {
-		return nil, nil
+		return nil
 	}
-	last := len(q.uses) - 1
-	use := q.uses[last]
-	q.uses = q.uses[:last]
-	return q.result.local, use
+	last := len(q.routes) - 1
+	route := q.routes[last]
+	q.routes = q.routes[:last]
+	return route
 }
 
 // run takes these steps until the key has an owner, or an error occurs:
@@ -155,32 +151,33 @@ func (q *lookup[T]) run() lookupResult[T] {
 // startHere starts the key on this replica, if there is capacity.
 func (q *lookup[T]) startHere() lookupResult[T] {
 	r := q.replica
-	if err := r.reserve(q.key); err != nil { // counts the key toward Config.MaxKeys
+	a, err := r.reserve(q.key)
+	if err != nil {
 		return lookupResult[T]{entry: r.errorEntry(err, pollInterval)}
 	}
-	result := q.activate()
+	result := q.activate(a)
 	if result.local == nil {
 		r.mu.Lock()
-		r.unreserveLocked(q.key)
+		a.finishLocked()
 		r.mu.Unlock()
 	}
 	return result
 }
 
-// readKey reads the key from the store. Unless the key is free, the entry has its owner or an error.
+// readKey reads the key from the cluster. Unless the key is free, the entry has its owner or an error.
 func (q *lookup[T]) readKey() (entry cacheEntry, free bool) {
 	ctx, cancel := context.WithTimeout(q.replica.untilShutdown, lookupTimeout)
 	defer cancel()
 	current, err := q.replica.store.Get(ctx, lease.GetRequest{Key: q.key})
 	switch {
 	case err != nil:
-		return q.storeErrorEntry(err), false
+		return q.clusterErrorEntry(err), false
 	case current.Remaining <= 0:
 		return cacheEntry{}, true
 	case q.canRouteTo(current.Record):
 		return q.ownerEntry(current.Record, current.Remaining), false
 	default: // the key is held, but its owner cannot serve requests, so callers have to wait for the next owner
-		return q.storeErrorEntry(&lease.HeldError{Record: current.Record, Remaining: current.Remaining}), false
+		return q.clusterErrorEntry(&lease.HeldError{Record: current.Record, Remaining: current.Remaining}), false
 	}
 }
 
@@ -215,7 +212,7 @@ func (q *lookup[T]) mayAssignLocked() bool {
 }
 
 // activate acquires and starts the reserved key.
-func (q *lookup[T]) activate() lookupResult[T] {
+func (q *lookup[T]) activate(a *activation[T]) lookupResult[T] {
 	ctx, cancel := context.WithTimeout(q.replica.untilShutdown, lookupTimeout)
 	defer cancel()
 	l, err := q.replica.holder.Acquire(ctx, q.key)
@@ -223,10 +220,9 @@ func (q *lookup[T]) activate() lookupResult[T] {
 		return lookupResult[T]{entry: q.ownerEntry(held.Record, held.Remaining)}
 	}
 	if err != nil {
-		return lookupResult[T]{entry: q.storeErrorEntry(err)}
+		return lookupResult[T]{entry: q.clusterErrorEntry(err)}
 	}
-	a, err := q.replica.activate(l)
-	if err != nil {
+	if err := a.start(l); err != nil {
 		return lookupResult[T]{entry: q.replica.errorEntry(err, failureInterval)}
 	}
 	return lookupResult[T]{local: a}
@@ -249,11 +245,11 @@ func (q *lookup[T]) ownerEntry(record lease.Record, remaining time.Duration) cac
 	}
 }
 
-// storeErrorEntry returns the cache entry for an error of the store. A temporary error becomes errPending, on which
+// clusterErrorEntry returns the cache entry for an error of the cluster. A temporary error becomes errPending, on which
 // callers wait and retry. Any other error is returned to the callers.
-func (q *lookup[T]) storeErrorEntry(err error) cacheEntry {
+func (q *lookup[T]) clusterErrorEntry(err error) cacheEntry {
 	code := lease.CodeOf(err)
-	temporary := retry.Unserved(err) || // the store was unreachable
+	temporary := retry.Unserved(err) || // the cluster was unreachable
 		code == lease.CodeHeld || // the owner has no usable address
 		code == lease.CodeLost || // the new lease has already ended
 		code == lease.CodeRestoring // the cluster is being restored from a backup
@@ -276,8 +272,7 @@ func (q *lookup[T]) finish(result lookupResult[T]) {
 	q.result = result
 	delete(r.lookups, q.key)
 	if result.local != nil {
-		r.cache.forget(q.key)
-		q.uses = r.beginServingLocked(result.local, q.waiters)
+		q.routes = result.local.beginServingLocked(q.waiters)
 	} else {
 		r.cache.put(q.key, result.entry, q.began)
 	}

@@ -3,19 +3,19 @@ package ondemand
 import "github.com/leasenode/leasenode/holder/internal/group"
 
 // The kinds of messages that replicas exchange in order to move keys. Package group delivers them through the
-// store. Any message can be late or lost.
+// cluster. Any message can be late or lost.
 //
 // A key moves in three steps:
 //
 //  1. Its owner sends an offer to a peer.
-//  2. The peer joins the key's wait queue at the store, and sends a claim.
-//  3. The owner stops the key when its callers allow (see package handover), and releases the lease.
-//     The store grants the key to the waiting peer in the same step.
+//  2. The peer joins the key's wait queue at the cluster, and sends a claim.
+//  3. The owner stops the key when its callers allow (see package keystate), and releases the lease.
+//     The cluster grants the key to the waiting peer in the same step.
 const (
 	// kindOffer asks the peer to take over a key of the sender. If the message has a Limit, a peer that
 	// already has that many keys declines.
 	kindOffer = "offer"
-	// kindClaim accepts an offer: the sender is now waiting for the key at the store.
+	// kindClaim accepts an offer: the sender is now waiting for the key at the cluster.
 	kindClaim = "claim"
 	// kindAssign asks the peer to start a free key.
 	kindAssign = "assign"

@@ -42,12 +42,12 @@ type Metrics struct {
 	Moves map[Reason]uint64
 }
 
-// Metrics returns a snapshot. It does not contact the store.
+// Metrics returns a snapshot. It does not contact the cluster.
 func (r *Replica[T]) Metrics() Metrics {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return Metrics{
-		Keys:      len(r.keys.active) - r.keys.stopping,
+		Keys:      r.keys.running(),
 		Peers:     len(r.placer.loadsLocked().peers),
 		Accepting: r.placer.wantsFreeKeysLocked(),
 		Moves:     maps.Clone(r.moves),

@@ -2,7 +2,7 @@ package ondemand
 
 import "time"
 
-// This file keeps track of the keys that this replica has asked other replicas, its peers, to take. Each such request
+// This file keeps track of the keys that this replica has asked its peers, to take. Each such request
 // is an "offer". offers.go sends them. There are two kinds:
 //
 //   - The key is free. It is "assigned": the peer only has to start it.
@@ -18,7 +18,7 @@ type offerState uint8
 const (
 	offerAssigned  offerState = iota // the key is free, and the peer was asked to start it
 	offerUnclaimed                   // the key is this replica's, and the peer has not responded
-	offerClaimed                     // the key is this replica's, and the peer is waiting for it at the store
+	offerClaimed                     // the key is this replica's, and the peer is waiting for it at the cluster
 )
 
 // offer is a key that this replica has asked a peer to take.
@@ -87,7 +87,7 @@ func (b *offerBook[T]) close(o *offer[T]) {
 
 // withdraw closes the offer of the running key a, if there is one.
 func (b *offerBook[T]) withdraw(a *activation[T]) {
-	if o := b.byKey[a.lease.Key()]; o != nil && o.running == a {
+	if o := b.byKey[a.key]; o != nil && o.running == a {
 		b.close(o)
 	}
 }

@@ -4,13 +4,13 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/group"
-	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/keystate"
 )
 
 // This file is the side of a move that gives a key away. adopter.go is the side that takes it.
 //
 //	offerLocked         This replica offers a running key, an [activation], to a peer.
-//	receiveClaimLocked  The peer "claims" the key: it is now in the key's wait queue at the store.
+//	receiveClaimLocked  The peer "claims" the key: it is now in the key's wait queue at the cluster.
 //	beginMoveLocked     The key stops when its callers allow. Its release grants the lease to the peer.
 //
 // An offer is "abandoned" if the peer declines it, disappears or does not respond.
@@ -29,8 +29,8 @@ func (o *offer[T]) isAssignment() bool { return o.state == offerAssigned }
 
 // offerLocked asks a peer to take over a running key. The peer declines if it already has limit keys.
 func (p *placer[T]) offerLocked(a *activation[T], to string, limit int) {
-	p.offers.open(a.lease.Key(), a, p.peers[to], p.now())
-	p.group.Send(group.Message{Peer: to, Kind: kindOffer, Key: a.lease.Key(), Limit: limit})
+	p.offers.open(a.key, a, p.peers[to], p.now())
+	p.group.Send(group.Message{Peer: to, Kind: kindOffer, Key: a.key, Limit: limit})
 }
 
 // assignLocked asks a peer to start a free key, and returns a channel that is closed when the peer has responded or
@@ -67,10 +67,10 @@ func (p *placer[T]) receiveClaimLocked(key string, from *peer) (accepted bool) {
 	return true
 }
 
-// reopenOfferLocked handles a claim that arrives after its offer has expired, as when the store is slow. It opens the
+// reopenOfferLocked handles a claim that arrives after its offer has expired, as when the cluster is slow. It opens the
 // offer again if the key can still move.
 func (p *placer[T]) reopenOfferLocked(key string, to *peer) {
-	if a, running := p.replica.keys.active[key]; running && a.movableLocked() {
+	if a := p.replica.keys.byKey[key]; a != nil && a.movableLocked() {
 		p.offers.open(key, a, to, p.now())
 	}
 }
@@ -78,7 +78,7 @@ func (p *placer[T]) reopenOfferLocked(key string, to *peer) {
 // beginMoveLocked makes a key stop as soon as its callers allow, unless it is already moving.
 func (p *placer[T]) beginMoveLocked(a *activation[T]) {
 	r := p.replica
-	if a.usage.Phase() != handover.Serving {
+	if a.life.Moving() {
 		return
 	}
 	if r.draining() {
@@ -88,7 +88,7 @@ func (p *placer[T]) beginMoveLocked(a *activation[T]) {
 	// The key waits for its long requests until the deadline, and then cancels them. Unlike a drain, this move is not
 	// urgent, so Extension restarts the timeout whenever the key's only long request ends.
 	timeout := r.config.DrainTimeout
-	a.moveLocked(p.reasonLocked(), handover.Move{Deadline: p.now() + timeout, Extension: timeout})
+	a.moveLocked(p.reasonLocked(), keystate.Move{Deadline: p.now() + timeout, Extension: timeout})
 }
 
 // abandonOfferLocked closes an offer that the peer has not taken up, and decides what becomes of its key.

@@ -9,7 +9,7 @@ import (
 )
 
 // This file has the loop that spreads a service's keys evenly over its replicas. There is no coordinator. Each replica
-// publishes a report with its key count, reads the reports of the other replicas, its "peers", and decides which of its
+// publishes a report with its key count, reads the reports of the its peers, and decides which of its
 // own keys to give away. For example, replica A has 10 keys, and B has 2:
 //
 //  1. A "offers" a key to B.

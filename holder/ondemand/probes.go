@@ -8,11 +8,11 @@ import (
 	"github.com/leasenode/leasenode/holder/internal/group"
 )
 
-// A probe checks that this replica can reach a peer; see [Replica.SetProbe]. A peer can be connected to the store
+// A probe checks that this replica can reach a peer; see [Replica.SetProbe]. A peer can be connected to the cluster
 // and still be unreachable for other replicas, and a key that moved there would be unavailable.
 //
 // The peer cannot notice that itself. So after several failed probes, this replica sends it a "complaint" through
-// the store. A replica that has complaints from all its peers gives its keys away.
+// the cluster. A replica that has complaints from all its peers gives its keys away.
 
 const (
 	// probeInterval is the time from the end of a probe to the next.

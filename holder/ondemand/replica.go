@@ -34,8 +34,7 @@ const (
 	slowCaller = 5 * time.Second
 )
 
-// Replica owns keys on demand, and keeps an [activation] for each: the key's state, a T, and a goroutine. A
-// "caller" is a user of the key, such as a request in progress. A Replica is safe for concurrent use.
+// Replica owns keys on demand, and keeps a T and a goroutine for each. It is safe for concurrent use.
 type Replica[T any] struct {
 	config Config[T]
 	store  Store
@@ -79,7 +78,7 @@ func New[T any](store Store, config Config[T]) (*Replica[T], error) {
 		log:          log,
 		clock:        lease.NewSystemClock(),
 		releaseSlots: make(chan struct{}, maxKeyOperations),
-		keys:         newKeyTable[T](),
+		keys:         keyTable[T]{byKey: map[string]*activation[T]{}},
 		moves:        newMoves(),
 		lookups:      map[string]*lookup[T]{},
 		cache:        newCache(),
@@ -91,8 +90,8 @@ func New[T any](store Store, config Config[T]) (*Replica[T], error) {
 	return r, nil
 }
 
-// SetProbe sets a function that checks whether this replica can reach another. Package httproute calls
-// it. Each replica is probed at least every second, concurrently, with a timeout of 7 s, and gets keys from this
+// SetProbe sets a function that checks whether this replica can reach another.
+// Each replica is probed at least every second, concurrently, with a timeout of 7 s, and gets keys from this
 // one only after a success. A replica that no other can reach gives its keys away.
 func (r *Replica[T]) SetProbe(probe func(ctx context.Context, address string) error) {
 	r.mu.Lock()
@@ -101,7 +100,7 @@ func (r *Replica[T]) SetProbe(probe func(ctx context.Context, address string) er
 }
 
 // IsPeer reports whether another replica of the service is at address. One that has lost its host
-// remains a peer for up to a TTL. It does not contact the store.
+// remains a peer for up to a TTL. It does not contact the cluster.
 func (r *Replica[T]) IsPeer(address string) bool {
 	return slices.ContainsFunc(r.placer.group.Members(), func(m group.Member) bool { return m.Address == address })
 }

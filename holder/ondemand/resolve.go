@@ -7,14 +7,11 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/internal/retry"
-	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/keystate"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// This file tells a caller where a key is served: on this replica, or at the address of another.
-//
-// A key that runs on this replica has an [activation]. Each caller of such a key is registered there as a
-// [handover.Use] until it calls [Route.Done], so that the key is not released in the middle of a request.
+var errRouteNotOpen = errors.New("the route is remote or done")
 
 // Route says where a key is served: locally if Lease is not nil, and otherwise at Address.
 type Route[T any] struct {
@@ -22,8 +19,8 @@ type Route[T any] struct {
 	Lease *holder.Lease
 	// State belongs to the epoch of Lease. Concurrent callers share it, and must synchronize.
 	State *T
-	// Context ends when the caller must stop using Lease and State. Its cause is a
-	// [*lease.FencedError] or [ErrStopping]. It is nil for a remote owner.
+	// Context ends when the caller must stop using Lease and State. It relies on a timer, so also call
+	// [Route.Check], whose error is its cause. It is nil for a remote owner.
 	Context context.Context
 	// Address is that of the remote owner. It is never the replica's own.
 	Address string
@@ -36,7 +33,7 @@ type Route[T any] struct {
 
 	// local and use are set only for a local route.
 	local *activation[T]
-	use   *handover.Use // nil after Done; the replica's mutex guards it
+	use   *keystate.Use // nil after Done; the replica's mutex guards it
 }
 
 // Done ends the use of a local key. The replica does not stop or release a key until all its routes are done. Done has
@@ -49,9 +46,8 @@ func (r *Route[T]) Done() {
 	a.replica.mu.Lock()
 	defer a.replica.mu.Unlock()
 	if r.use != nil {
-		a.usage.End(r.use, a.replica.clock.Monotonic())
+		a.stepLocked(func(k *keystate.Key) { k.End(r.use, a.replica.clock.Monotonic()) })
 		r.use = nil
-		a.usageChangedLocked()
 	}
 }
 
@@ -65,22 +61,21 @@ func (r *Route[T]) Stream() {
 	a.replica.mu.Lock()
 	defer a.replica.mu.Unlock()
 	if r.use != nil {
-		a.usage.Stream(r.use)
-		a.usageChangedLocked()
+		a.stepLocked(func(k *keystate.Key) { k.Stream(r.use) })
 	}
 }
 
 // Resolve returns the local lease of key or the address of its owner, after starting the key on some replica if it is
-// free. Call [Route.Done] afterward. A local key or a cached owner costs no request to the store. Concurrent callers
+// free. Call [Route.Done] afterward. A local key or a cached owner costs no request to the cluster. Concurrent callers
 // share one acquire and start, which continue even if ctx ends.
 //
-// Resolve waits while the store is unreachable, the local lease is fenced or stopping, or the owner
+// Resolve waits while the cluster is unreachable, the local lease is fenced or stopping, or the owner
 // has no usable address. It also waits if the owner is a previous process at this replica's address.
 // That process may still be running, so its leases must expire first. If ctx ends, the error is
 // [lease.ErrUnavailable] and the cause of ctx.
 //
 // Other errors are [*lease.InvalidError], [*lease.ExhaustedError] if [Config.MaxKeys] keys are in
-// use or 10,000 are being resolved, [ErrClosed], rejections by the store, and those of [Config.Start].
+// use or 10,000 are being resolved, [ErrClosed], rejections by the cluster, and those of [Config.Start].
 func (r *Replica[T]) Resolve(ctx context.Context, key string) (*Route[T], error) {
 	return r.resolve(ctx, key, onAnyReplica)
 }
@@ -92,7 +87,7 @@ func (r *Replica[T]) Claim(ctx context.Context, key string) (*Route[T], error) {
 }
 
 // resolve calls attempt() until it returns anything but errPending, which marks a temporary condition such as an
-// unreachable store.
+// unreachable cluster.
 func (r *Replica[T]) resolve(ctx context.Context, key string, where placement) (*Route[T], error) {
 	if err := lease.ValidateKey(key); err != nil {
 		return nil, fmt.Errorf("resolve: %w", err)
@@ -116,14 +111,13 @@ func (r *Replica[T]) resolve(ctx context.Context, key string, where placement) (
 }
 
 // attempt tries once to find a route. It uses the key if it runs here, or else a cached result, or else waits for a
-// lookup at the store.
+// lookup at the cluster.
 func (r *Replica[T]) attempt(ctx context.Context, key string, where placement) (*Route[T], error) {
 	r.mu.Lock()
-	// If the key runs here and admits callers, enterLocked registers this caller, and a.route then checks the lease.
-	a, use, entered := r.enterLocked(key)
-	if entered {
+	route := r.admitLocked(key)
+	if route != nil {
 		r.mu.Unlock()
-		return a.route(use)
+		return confirm(route)
 	}
 	// After a shutdown, skip the cache, so that joinLookupLocked() rejects the caller.
 	if cached, ok := r.cache.get(key, r.clock.Monotonic()); ok && r.untilShutdown.Err() == nil {
@@ -153,12 +147,12 @@ func remoteRoute[T any](key string, cached cacheEntry) (*Route[T], error) {
 // cannot loop.
 func (r *Replica[T]) Local(key string) (*Route[T], bool) {
 	r.mu.Lock()
-	a, use, entered := r.enterLocked(key)
+	route := r.admitLocked(key)
 	r.mu.Unlock()
-	if !entered {
+	if route == nil {
 		return nil, false
 	}
-	route, err := a.route(use)
+	route, err := confirm(route)
 	return route, err == nil
 }
 

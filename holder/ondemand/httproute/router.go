@@ -44,7 +44,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/keystate"
 	"github.com/leasenode/leasenode/internal/base/hop"
 	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/lease"
@@ -253,7 +253,7 @@ func (rt *Router[T]) Shutdown(ctx context.Context, server *http.Server) error {
 	defer rt.transport.CloseIdleConnections()
 	rt.stopServing()
 	// At the deadline, the server closes its connections. Give up earlier, so that the clients still get a response.
-	giveUp := time.AfterFunc(retry.TimeLeft(ctx)-handover.ShortRequest, func() {
+	giveUp := time.AfterFunc(retry.TimeLeft(ctx)-keystate.ShortRequest, func() {
 		rt.stopRouting()
 		rt.stopForwarding()
 	})
@@ -273,11 +273,11 @@ func (rt *Router[T]) Shutdown(ctx context.Context, server *http.Server) error {
 }
 
 // limitRequests bounds the requests that remain at a shutdown. Those that are still looking for an owner get half a
-// second (handover.ShortRequest). Those that are being forwarded get the rest of the drain timeout, but at least as
+// second (keystate.ShortRequest). Those that are being forwarded get the rest of the drain timeout, but at least as
 // long. The caller must call end when the server has shut down.
 func (rt *Router[T]) limitRequests() (end func()) {
-	routingTimer := time.AfterFunc(handover.ShortRequest, rt.stopRouting)
-	forwardingTimer := time.AfterFunc(max(rt.replica.DrainTimeLeft(), handover.ShortRequest), rt.stopForwarding)
+	routingTimer := time.AfterFunc(keystate.ShortRequest, rt.stopRouting)
+	forwardingTimer := time.AfterFunc(max(rt.replica.DrainTimeLeft(), keystate.ShortRequest), rt.stopForwarding)
 	return func() {
 		forwardingTimer.Stop()
 		routingTimer.Stop()

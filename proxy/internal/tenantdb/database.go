@@ -98,9 +98,6 @@ func (d *Database) Context() context.Context { return d.usable }
 // write lock. An application with a single connection does not expect to find its database locked, and may fail
 // with SQLITE_BUSY. These two methods let checkpoints run in the gaps between requests.
 func (d *Database) BeginRequest(ctx context.Context) error {
-	if err := context.Cause(d.usable); err != nil {
-		return err
-	}
 	return d.requests.Acquire(ctx, 1)
 }
 

@@ -259,7 +259,7 @@ func TestChangeBehindSQLiteFailsTheResponse(t *testing.T) {
 			o := r.start(acme)
 			require.NoError(t, change(o.Path()))
 			require.ErrorIs(t, o.Barrier().Wait(t.Context()), ErrNotStored)
-			require.Error(t, o.BeginRequest(t.Context()))
+			require.Error(t, o.Context().Err())
 			o.stop()
 			require.Equal(t, "a", r.start(acme).notes())
 		})

@@ -1,12 +1,8 @@
-package handover
+package keystate
 
 import (
 	"time"
 )
-
-// When a replica has to give up some of its keys, it picks those whose move disturbs their users least. A move waits
-// for a key's requests to finish, up to a timeout, and then cancels ("cuts") what is still open. A request is "long"
-// once it has run for [ShortRequest]. A "stream", such as a WebSocket, never finishes on its own.
 
 // overlapMemory is how long [Key.Cost] remembers that two long requests of a key have overlapped, and expects
 // that to happen again. It spans two long polls of the usual 30 s.

@@ -1,4 +1,4 @@
-package handover_test
+package keystate_test
 
 import (
 	"math/rand/v2"
@@ -7,15 +7,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/holder/ondemand/internal/handover"
+	"github.com/leasenode/leasenode/holder/ondemand/internal/keystate"
 )
 
-// A handover.Key decides when a key that is in use can move to another replica. A move goes through three phases:
-//
-//  1. While a "long" request (one that has run for 500 ms) is in progress, the key keeps serving, until a deadline.
-//  2. During the "hold", new requests are held back until the short ones have finished.
-//  3. The key stops, and whatever is still open is "cut" (canceled). That includes streams, such as WebSockets.
-//
 // Some of these tests simulate the clients of one key, in steps of 10 ms. The key is ordered to move at moveAt.
 
 const (
@@ -28,12 +22,12 @@ const (
 type client struct {
 	duration, pause time.Duration
 	next            time.Duration // when its request begins or ends
-	use             *handover.Use // its request in progress, or nil; after a move, the request that was cut
+	use             *keystate.Use // its request in progress, or nil; after a move, the request that was cut
 }
 
 // act begins or ends the client's request if that is due, and reports whether it has.
-func (c *client) act(k *handover.Key, now time.Duration) bool {
-	heldBack := c.use == nil && !k.Admits()
+func (c *client) act(k *keystate.Key, now time.Duration) bool {
+	heldBack := c.use == nil && !k.State().Admits()
 	switch {
 	case now < c.next, heldBack:
 		return false
@@ -51,19 +45,20 @@ func (c *client) act(k *handover.Key, now time.Duration) bool {
 // move runs the simulation. It returns the time at which the key has stopped, and the longest time for which it
 // held requests back.
 func move(t *testing.T, clients []*client) (now, longestHold time.Duration) {
-	var k handover.Key
+	var k keystate.Key
+	k.Serve()
 	k.Stream(k.Begin(0)) // stays open throughout, and must not delay the move
 	var admittedAt time.Duration
-	due := handover.Never // when k.Advance wants to be called again
-	for ; k.Phase() != handover.Stopped; now += step {
+	due := keystate.Never // when k.Advance wants to be called again
+	for ; k.State().Running(); now += step {
 		if now > deadline+4*time.Second { // the last hold may take 3 s
 			t.Fatal("the move has outlasted its deadline")
 		}
 		if now == moveAt {
-			k.Move(handover.Move{Deadline: deadline})
+			k.Move(keystate.Move{Deadline: deadline})
 			due = now
 		}
-		if k.Admits() {
+		if k.State().Admits() {
 			admittedAt = now
 		}
 		longestHold = max(longestHold, now-admittedAt)
@@ -116,24 +111,25 @@ func TestMoveFollowsItsRulesUnderRandomTraffic(t *testing.T) {
 // A replica that has to give up keys picks those with the lowest Cost. This test takes one key through all the costs.
 func TestCostRanksKeysByWhatAMoveWouldCut(t *testing.T) {
 	const timeout = 15 * time.Second
-	var k handover.Key
-	require.Equal(t, handover.Free, k.Cost(0, timeout))
+	var k keystate.Key
+	k.Serve()
+	require.Equal(t, keystate.Free, k.Cost(0, timeout))
 
 	// One request is first short, then long, and finally older than the timeout, which makes it count as a stream.
 	first := k.Begin(0)
-	require.Equal(t, handover.Delays, k.Cost(0, timeout))
-	require.Equal(t, handover.Waits, k.Cost(time.Second, timeout))
-	require.Equal(t, handover.CutsStreams, k.Cost(timeout, timeout))
+	require.Equal(t, keystate.Delays, k.Cost(0, timeout))
+	require.Equal(t, keystate.Waits, k.Cost(time.Second, timeout))
+	require.Equal(t, keystate.CutsStreams, k.Cost(timeout, timeout))
 
 	// Two long requests overlap, so there may never be a moment without one.
 	second := k.Begin(timeout)
-	require.Equal(t, handover.CutsRequests, k.Cost(20*time.Second, timeout))
+	require.Equal(t, keystate.CutsRequests, k.Cost(20*time.Second, timeout))
 	k.End(first, 20*time.Second)
-	require.Equal(t, handover.CutsRequests, k.Cost(20*time.Second, timeout), "the overlap is likely to return")
+	require.Equal(t, keystate.CutsRequests, k.Cost(20*time.Second, timeout), "the overlap is likely to return")
 
 	// Only a stream is left.
 	k.Stream(second)
-	require.Equal(t, handover.CutsStreams, k.Cost(20*time.Second, timeout))
+	require.Equal(t, keystate.CutsStreams, k.Cost(20*time.Second, timeout))
 }
 
 // Eight staggered clients send requests of 1.6 s, so a long one is always in progress. At the deadline, the key
@@ -153,9 +149,10 @@ func TestMoveWaitsForRequestsThatAreOnlyALittleLong(t *testing.T) {
 // A client sends long requests back to back, so the key finds no gap in which to stop. When the first ends at 10 s, the
 // Extension gives the second 15 s too. Advance returns the new deadline: 25 s instead of 15 s.
 func TestMoveWithAnExtensionOutlastsAMissedGap(t *testing.T) {
-	var k handover.Key
+	var k keystate.Key
+	k.Serve()
 	first := k.Begin(0)
-	k.Move(handover.Move{Deadline: 15 * time.Second, Extension: 15 * time.Second})
+	k.Move(keystate.Move{Deadline: 15 * time.Second, Extension: 15 * time.Second})
 	k.Begin(10 * time.Second)
 	k.End(first, 10*time.Second)
 	require.Equal(t, 25*time.Second, k.Advance(19*time.Second))

@@ -1,16 +1,14 @@
-package handover
+package keystate
 
 import (
 	"container/list"
 	"time"
 )
 
-// This file tracks what is using a key, so that a move can choose a moment at which it interrupts little. A request is
-// "long" once it has run for [ShortRequest]. A stream, such as a WebSocket, begins as a request, and may never end.
-
-// Use is a request or a stream.
+// Use is a caller: a request or a stream.
 type Use struct {
 	began   time.Duration
+	fences  int           // those of the key when it began
 	request *list.Element // its place in Key.requests; nil for a stream
 }
 
@@ -29,9 +27,9 @@ func (k *Key) Requests() int { return k.requests.Len() }
 // InUse reports whether a request or a stream is open.
 func (k *Key) InUse() bool { return k.requests.Len()+k.streams > 0 }
 
-// Begin adds a request. The key must admit it.
+// Begin adds a request.
 func (k *Key) Begin(now time.Duration) *Use {
-	u := &Use{began: now}
+	u := &Use{began: now, fences: k.fences}
 	u.request = k.requests.PushBack(u)
 	return u
 }
@@ -59,11 +57,13 @@ func (k *Key) End(u *Use, now time.Duration) {
 
 // longRequestEnded updates what the key knows of its long requests, after u has ended.
 func (k *Key) longRequestEnded(u *Use, now time.Duration) {
-	k.slowestRequest = max(k.slowestRequest, now-u.began)
+	if k.move != nil {
+		k.move.slowestRequest = max(k.move.slowestRequest, now-u.began)
+	}
 	if k.hasLongRequest(now) {
 		// Another long request is still running, so this key's long requests overlap. That makes it costly to move.
 		k.overlapsUntil = now + overlapMemory
-	} else if k.move.Extension > 0 {
+	} else if k.move != nil && k.move.Extension > 0 {
 		// It was the only one. If the client sends another right away, give that request time to finish too.
 		k.move.Deadline = now + k.move.Extension
 	}

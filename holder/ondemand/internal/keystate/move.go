@@ -1,30 +1,18 @@
-// Package handover decides when a key that is in use can leave its replica. It has no locks, clocks
-// or I/O: package ondemand tells a [Key] what happens, and acts on its [Phase].
-//
-// The aim is to move the key without failing a request, and without making new requests wait for long. A key has two
-// kinds of "use": requests, which end on their own, and streams such as WebSockets, which do not. A request is "short"
-// until it has run for [ShortRequest], and "long" after that. A move has three phases:
-//
-//  1. [Waiting]: while a long request is in progress, the key keeps serving, until the move's deadline.
-//  2. [Holding]: new requests are held back until the short ones have finished. Without this "hold", a key with steady
-//     traffic would never be unused. If a short request turns out to be long, the move returns to phase 1.
-//  3. [Stopped]: whatever is still open is "cut", which means canceled.
-//
-// For example:
+package keystate
+
+import (
+	"math"
+	"time"
+)
+
+// A move aims to stop a key without failing a request, and without making new requests wait for long. The key is
+// Draining while it has a long request, until the move's deadline. It then holds new requests back, because with
+// steady traffic it would never be unused. If a short request turns out to be long, the key drains again.
 //
 //	0.0 s  The move begins. Request A is long, so the key keeps serving.
 //	2.9 s  Request B begins.
 //	3.0 s  A ends. Only the short request B remains, so the hold begins.
 //	3.2 s  B ends, and the key stops.
-//
-// All times are readings of one monotonic clock.
-package handover
-
-import (
-	"container/list"
-	"math"
-	"time"
-)
 
 const (
 	// ShortRequest is the age at which a request becomes long, and so the usual limit on a hold. A move should delay a
@@ -37,42 +25,18 @@ const (
 	Never = time.Duration(math.MaxInt64)
 )
 
-// Phase is a stage in the life of a key:
-//
-//	Serving → Waiting ⇄ Holding → Stopped
-type Phase uint8
-
-// The phases.
-const (
-	Serving Phase = iota
-	Waiting       // it has to move, and serves until it can
-	Holding       // it admits nothing, while its short requests finish
-	Stopped       // it admits nothing, and its remaining uses must be cut
-)
-
-// Key tracks the requests and streams of one key, and any move of it. The zero value is serving and
-// unused. It must not be copied.
-type Key struct {
-	phase    Phase
-	requests list.List // of *Use, oldest first
-	streams  int
-	// overlapsUntil is in the future if the key has recently had several long requests at once. Only [Key.Cost] reads
-	// it.
-	overlapsUntil time.Duration
-
-	move Move
+// moving is a move in progress.
+type moving struct {
+	Move
 	// slowestRequest is the duration of the longest long request that has ended during the move, or 0 if none has.
 	slowestRequest time.Duration
-	// cooldownEnds is the earliest time for a second hold, after the first has returned to Waiting. Requests that were
+	// cooldownEnds is the earliest time for a second hold, after the first has returned to Draining. Requests that were
 	// held back retry only at intervals, so without this pause they could miss the gap, and wait through both holds.
 	cooldownEnds time.Duration
 }
 
-// Phase returns the phase as of the latest [Key.Advance].
-func (k *Key) Phase() Phase { return k.phase }
-
-// Admits reports whether the key takes new requests.
-func (k *Key) Admits() bool { return k.phase == Serving || k.phase == Waiting }
+// Moving reports whether the key has to move, and has not begun to stop.
+func (k *Key) Moving() bool { return k.move != nil && k.state.Running() }
 
 // Move says how long a key that has to leave waits for its uses.
 type Move struct {
@@ -92,44 +56,49 @@ func Immediately() Move { return Move{} }
 
 // Move begins a move, or replaces the current one without extending its deadline.
 func (k *Key) Move(m Move) {
-	if k.phase == Serving {
-		k.phase = Waiting
-		k.slowestRequest = 0
-	} else {
+	switch {
+	case !k.state.Running():
+	case k.move == nil:
+		k.move = &moving{Move: m}
+	default:
 		m.Deadline = min(m.Deadline, k.move.Deadline)
+		k.move.Move = m
 	}
-	k.move = m
+	if k.state == Serving {
+		k.state = Draining
+	}
 }
 
-// Stay cancels the move, unless the key has stopped.
+// Stay cancels the move.
 func (k *Key) Stay() {
-	if k.phase != Stopped {
-		k.phase = Serving
+	k.move = nil
+	if k.state.Responds() {
+		k.state = Serving
 	}
 }
-
-// Stop stops the key regardless of its uses.
-func (k *Key) Stop() { k.phase = Stopped }
 
 // Advance takes the steps that are due. Call it after each change to k, and again at the time next.
 func (k *Key) Advance(now time.Duration) (next time.Duration) {
-	if k.phase == Waiting && !k.WouldWait(k.move, now) && k.mayHold(now) {
-		k.phase = Holding
+	if k.state == Draining && !k.WouldWait(k.move.Move, now) && k.mayHold(now) {
+		k.state = Holding
 	}
-	if k.phase == Holding && k.isHoldOver(now) {
+	if k.state == Holding && k.isHoldOver(now) {
 		k.endHold(now)
+	}
+	if k.state == Fenced && k.move != nil && !k.WouldWait(k.move.Move, now) {
+		k.state = Stopping
 	}
 	return k.nextStepAt(now)
 }
 
-// nextStepAt returns when the phase can next change if no use begins or ends.
+// nextStepAt returns when the state can next change if no use begins or ends.
 func (k *Key) nextStepAt(now time.Duration) time.Duration {
 	switch {
-	case k.phase == Holding:
+	case k.state == Holding:
 		return k.holdEndsAt(now)
-	case k.phase == Waiting && now < k.cooldownEnds:
-		return k.cooldownEnds
-	case k.phase == Waiting && now < k.move.Deadline:
+	case k.state == Draining && now < k.move.cooldownEnds:
+		return k.move.cooldownEnds
+	case k.state == Draining && now < k.move.Deadline:
 		return k.move.Deadline
 	default:
 		return Never
@@ -138,7 +107,7 @@ func (k *Key) nextStepAt(now time.Duration) time.Duration {
 
 // mayHold reports whether the cooldown allows a hold to begin.
 func (k *Key) mayHold(now time.Duration) bool {
-	if now < k.cooldownEnds {
+	if now < k.move.cooldownEnds {
 		return k.isHoldOver(now) // a hold that ends immediately delays nobody
 	}
 	return true
@@ -165,20 +134,20 @@ func (k *Key) holdEndsAt(now time.Duration) time.Duration {
 // deadline, and a hold of 0.5 s would then cut several. So if requests are only a little long, they get twice the
 // duration of the slowest so far, here 2.4 s.
 func (k *Key) cutAge() time.Duration {
-	onlyALittleLong := ShortRequest <= k.slowestRequest && k.slowestRequest <= maxHold
+	onlyALittleLong := ShortRequest <= k.move.slowestRequest && k.move.slowestRequest <= maxHold
 	if onlyALittleLong {
-		return min(2*k.slowestRequest, maxHold)
+		return min(2*k.move.slowestRequest, maxHold)
 	}
 	return ShortRequest
 }
 
 // endHold stops the key, or lets it serve again if the move has to wait after all.
 func (k *Key) endHold(now time.Duration) {
-	if k.WouldWait(k.move, now) {
-		k.phase = Waiting
-		k.cooldownEnds = now + ShortRequest
+	if k.WouldWait(k.move.Move, now) {
+		k.state = Draining
+		k.move.cooldownEnds = now + ShortRequest
 	} else {
-		k.phase = Stopped
+		k.state = Stopping
 	}
 }
 
@@ -207,11 +176,11 @@ func (k *Key) blockerOf(m Move, now time.Duration) blocker {
 // WouldWait reports whether the key would keep serving during the move m.
 func (k *Key) WouldWait(m Move, now time.Duration) bool { return k.blockerOf(m, now) != notBlocked }
 
-// Settled reports whether a move has no request left to wait for. Either the key has stopped, or it is still
+// Settled reports whether a move has no request left to wait for. Either the key is not running, or it is still
 // serving only because [Move.Keep] postpones the cut.
 func (k *Key) Settled(now time.Duration) bool {
-	if k.phase != Waiting {
-		return k.phase == Stopped
+	if !k.Moving() {
+		return !k.state.Running()
 	}
-	return k.blockerOf(k.move, now) == blockedByKeep
+	return k.state != Holding && k.blockerOf(k.move.Move, now) == blockedByKeep
 }
