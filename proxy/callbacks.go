@@ -108,7 +108,7 @@ func (inst *instance) attemptStop(t *tenant, via *upstream) (settled bool) {
 	if err == nil || inst.app.isGone() {
 		return true
 	}
-	inst.Log.Warn("key is not released until its stop callback succeeds", "key", inst.Service+"/"+t.key, "error", err)
+	inst.Log.Warn("key is not released until its stop callback succeeds", "key", inst.leaseKey(t.key), "error", err)
 	return false
 }
 
@@ -133,7 +133,7 @@ func (inst *instance) sendCallback(event string, t *tenant, via *upstream) error
 	r.Header.Set(eventHeader, event)
 
 	slow := time.AfterFunc(slowCallback, func() {
-		inst.Log.Warn("key is unavailable until its callback responds", "key", inst.Service+"/"+t.key, "event", event)
+		inst.Log.Warn("key is unavailable until its callback responds", "key", inst.leaseKey(t.key), "event", event)
 	})
 	defer slow.Stop()
 
@@ -141,7 +141,7 @@ func (inst *instance) sendCallback(event string, t *tenant, via *upstream) error
 	status, err := inst.app.send(inst.app.present, via, r)
 	if duration := inst.now() - began; duration >= slowCallback {
 		inst.Log.Warn("slow callback has ended",
-			"key", inst.Service+"/"+t.key, "event", event, "duration", duration.Round(time.Millisecond))
+			"key", inst.leaseKey(t.key), "event", event, "duration", duration.Round(time.Millisecond))
 	}
 
 	switch {

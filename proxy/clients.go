@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,24 +13,21 @@ import (
 // for concurrent use.
 type requestTracker struct {
 	mu   sync.Mutex
-	open map[*trackedRequest]struct{}
+	open map[*request]struct{}
 }
 
-// add begins to track a request. The caller must use the results instead of w and r, and call remove
-// before its handler returns.
-func (t *requestTracker) add(w http.ResponseWriter, r *http.Request) (*trackedRequest, *http.Request) {
-	req, r := newTrackedRequest(w, r)
+// add begins to track a request. The caller must call remove before its handler returns.
+func (t *requestTracker) add(req *request) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.open == nil {
-		t.open = map[*trackedRequest]struct{}{}
+		t.open = map[*request]struct{}{}
 	}
 	req.requestsAhead = len(t.open)
 	t.open[req] = struct{}{}
-	return req, r
 }
 
-func (t *requestTracker) remove(req *trackedRequest) {
+func (t *requestTracker) remove(req *request) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.open, req)
@@ -57,27 +53,6 @@ func (t *requestTracker) tick(timeout time.Duration) (oldestBlocked time.Duratio
 		}
 	}
 	return oldestBlocked
-}
-
-// limitRemainder runs at the end of the handler. Afterward, net/http sends the buffered end of the response, and
-// discards the unread part of the request. By then the tracker no longer watches the request, so a deadline on the
-// connection has to stop a slow client.
-func (p *proxy) limitRemainder(req *trackedRequest, r *http.Request) {
-	if req.needsOnlyFlush(r) {
-		// Send the rest now, while the tracker still watches the request. That is cheaper than setting a deadline.
-		_ = req.FlushError()
-		return
-	}
-	now := time.Now()
-	switch {
-	case req.timedOut.Load():
-		p.Log.Warn("disconnected a client that has exceeded --client-timeout", "client", r.RemoteAddr)
-		req.setDeadline(now)
-	case req.responseComplete:
-		req.setDeadline(now.Add(p.ClientTimeout))
-	default: // the response was aborted
-		req.setDeadline(now)
-	}
 }
 
 // clientMeter measures how fast the client of one request sends and receives.

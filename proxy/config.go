@@ -270,8 +270,12 @@ func (c *Config) address(ctx context.Context) string {
 			_ = conn.Close()
 		}
 	}
+	return c.scheme() + "://" + net.JoinHostPort(host, port)
+}
+
+func (c *Config) scheme() string {
 	if c.TLS.Set() {
-		return "https://" + net.JoinHostPort(host, port)
+		return "https"
 	}
-	return "http://" + net.JoinHostPort(host, port)
+	return "http"
 }

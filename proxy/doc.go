@@ -1,27 +1,19 @@
 // Package proxy implements "leasenode proxy", which owns keys for an HTTP application in another
 // process. Its Go API exists for that command, and may change in any release.
 //
-// Packages ondemand and httproute place, move and route the keys. This package connects them to the
-// application.
+// Package ondemand places and moves the keys. This package routes their requests, and connects them to the application.
 //
-// # The path of a request
+// # Terms
 //
-// The application is the user's server. The proxy usually starts it, by running a command.
-//
-// The router (package httproute) forwards each request to the replica that owns its key. There, an exchange sends the
-// request to the application, whose address is called the upstream. Each part of the response then passes a gate,
-// which waits until the key's commits are stored, and checks the lease.
-//
-// If the key has to move and a request takes too long, the proxy cuts the request: it closes the connection before
-// the response is complete.
-//
-// # The life of a key
-//
-// An instance is one life of the application: from a passed health check until it exits, restarts or hangs. Keys
-// belong to an instance, because the application loses their state with it.
-//
-// In the code, a tenant is one key, for as long as this replica holds its lease at one epoch. With --callback, the
-// proxy sends the application a request, called a callback, when a tenant starts or stops.
+//   - The application is the user's server, and the upstream is its address. The command, if there is one, runs it.
+//   - A replica is a proxy with its application. A peer is another replica of the same service.
+//   - An instance is one life of the application: from a passed health check until it exits, restarts or hangs. It
+//     then retires, which disposes of its leases.
+//   - A tenant is one key, for as long as an instance holds its lease at one epoch.
+//   - A callback is a request that tells the application that a tenant starts or stops.
+//   - The cluster grants the leases. The store is the bucket or directory with the tenants' databases.
+//   - The gate holds each part of a response until the commits before it are stored, and then checks the tenant.
+//   - To cut a request is to close its connection before the response is complete.
 //
 // # Rules
 //
@@ -36,14 +28,15 @@
 // The decisions are in internal/core, which has no locks, clocks or I/O. Start with [Run], and then
 // look for the subject:
 //
-//	handler.go      where each request enters
+//	route.go        where each request enters, and how it finds the owner
+//	forward.go      the forwarder, and its hop to a peer
+//	exchange.go     its hop to the application
+//	output.go       the gate
+//	request.go      the client's side of a request
 //	internal/keys   where a request has its key
 //	headers.go      what the application is told, and what it must not see
-//	exchange.go     one request to the application
-//	output.go       the gate that its response must pass
-//	database.go     when the database of a key is opened and closed
+//	database.go     when the store is opened and closed
 //	upstream.go     when connections to the application are reused
-//	pool.go         the pool of those connections
 //	grpc.go         what differs for gRPC
 //	errors.go       the proxy's own responses
 //	clients.go      clients that are too slow
@@ -54,9 +47,7 @@
 //	health.go       hangs and readiness
 //	abandoned.go    signs of life from requests whose clients have left
 //	application.go  running the command
-//	instance.go     one life of the application
-//	retirement.go   what happens to the keys when the application exits or restarts
-//	store.go        why keys are not released while the application may be running
+//	instance.go     an instance, and what happens to its leases when it ends
 //	shutdown.go     the shutdown sequence
 //
 // docs/reference/proxy.md specifies what applications and clients see.

@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -30,7 +29,7 @@ var (
 )
 
 // notPlacedError means that a response has created a key, such as a session ID, which this replica
-// cannot acquire. See [exchange.claimCreatedKey].
+// cannot acquire. See [exchange.claimCreatedKeyLocked].
 type notPlacedError struct {
 	cause   error
 	message string // the cause, as the client may see it
@@ -75,29 +74,27 @@ func (f failure) text() string {
 }
 
 // respond records err, and sends the client the [failure] for it.
-func (p *proxy) respond(w http.ResponseWriter, r *http.Request, err error) {
+func (p *proxy) respond(req *request, err error) {
 	f := classify(err)
-	p.record(requestOf(w).key, r, f, err)
-	// The router may have set Retry-After for the status that it suggested, but f can have another status.
-	w.Header().Del("Retry-After")
-	if isGRPC(r.Header) {
-		w.Header().Set("Content-Type", grpcContentType)
-		w.Header().Set("Content-Length", "0")
-		maps.Copy(w.Header(), grpcStatus(f))
-		w.WriteHeader(http.StatusOK) // gRPC reports errors in its own headers
+	p.record(req, f, err)
+	if isGRPC(req.in.Header) {
+		req.Header().Set("Content-Type", grpcContentType)
+		req.Header().Set("Content-Length", "0")
+		maps.Copy(req.Header(), grpcStatus(f))
+		req.WriteHeader(http.StatusOK) // gRPC reports errors in its own headers
 		return
 	}
 	if f.status == http.StatusServiceUnavailable {
-		w.Header().Set("Retry-After", "1")
+		req.Header().Set("Retry-After", "1")
 	}
-	w.Header().Set(proxyStatusHeader, f.proxyStatus())
-	http.Error(w, f.text(), f.status)
+	req.Header().Set(proxyStatusHeader, f.proxyStatus())
+	http.Error(req, f.text(), f.status)
 }
 
 // record counts and logs a failure, unless the client has left. For a client's mistake it does not log
 // the error, which can quote a session ID.
-func (p *proxy) record(key string, r *http.Request, f failure, err error) {
-	if clientLeft := errors.Is(context.Cause(r.Context()), context.Canceled); clientLeft {
+func (p *proxy) record(req *request, f failure, err error) {
+	if req.in.Context().Err() != nil {
 		return
 	}
 	p.metrics.failures.WithLabelValues(f.reason).Inc()
@@ -106,33 +103,18 @@ func (p *proxy) record(key string, r *http.Request, f failure, err error) {
 		p.Log.Warn("rejected a request; the response says why", fields...)
 		return
 	}
-	if key != "" {
-		fields = append(fields, "key", p.Service+"/"+key)
+	if req.key != "" {
+		fields = append(fields, "key", p.leaseKey(req.key))
 	}
 	p.Log.Warn("cannot serve the request", append(fields, "error", err)...)
 }
 
-// respondForRouter is the error handler of the router (package httproute), which takes each request to the owner of its
-// key. status is the response that the router suggests.
-func (p *proxy) respondForRouter(w http.ResponseWriter, r *http.Request, status int, err error) {
-	switch {
-	case errors.Is(err, ondemand.ErrClosed) && p.serving.Err() == nil:
-		// The application restarted while the request waited for its key. Retry with the new instance.
-		w.Header().Del("Retry-After")
-		p.route(w, r)
-	case status == http.StatusBadRequest:
-		// The proxy has already validated the key, so the router can only have objected to the body.
-		p.respond(w, r, fmt.Errorf("%w: %w", errBadBody, err))
-	default:
-		p.respond(w, r, err)
-	}
-}
-
-// removeProxyStatus removes the proxy's Proxy-Status from a response of the application.
+// removeProxyHeaders keeps a response of the application from passing for one of the proxy's own.
 //
 // Suppose that a handler calls another tenant through the proxy, gets a 503, and passes that response on with its
 // headers. The client would conclude that its own request was not executed, although the handler has run.
-func removeProxyStatus(h http.Header) {
+func removeProxyHeaders(h http.Header) {
+	delete(h, forwardedHeader)
 	if values := h[proxyStatusHeader]; values != nil {
 		h[proxyStatusHeader] = slices.DeleteFunc(values, func(value string) bool {
 			return strings.Contains(value, proxyName)

@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
 	"google.golang.org/grpc/codes"
@@ -27,8 +26,6 @@ const (
 	emptyMessage   = "\x00\x00\x00\x00\x00"
 	servingMessage = "\x00\x00\x00\x00\x02\x08\x01" // a HealthCheckResponse with the status SERVING
 
-	// trailerTime is how long the proxy tries to send the status of a call that it has interrupted.
-	trailerTime = 200 * time.Millisecond
 )
 
 // isGRPC reports whether h belongs to a gRPC request or response. gRPC-Web counts as ordinary HTTP.
@@ -117,43 +114,20 @@ func encodeGRPCMessage(text string) string {
 	return encoded.String()
 }
 
-// routeGRPC is [proxy.route] for a gRPC call.
-//
-// A handler interrupts a response by panicking with [http.ErrAbortHandler], which resets the stream.
-// gRPC clients would report that as INTERNAL. So routeGRPC recovers, and ends the call with
-// UNAVAILABLE, after which clients reconnect.
-func (p *proxy) routeGRPC(c *trackedRequest, r *http.Request) {
-	defer func() {
-		cause := recover()
-		if cause == nil {
-			return
-		}
-		if err, _ := cause.(error); !errors.Is(err, http.ErrAbortHandler) {
-			panic(cause)
-		}
-		if c.Header()[http.TrailerPrefix+"Grpc-Status"] != nil { // the application has already ended the call
-			return
-		}
-		f := classify(httponce.ErrMaybeExecuted)
-		p.record(c.key, r, f, httponce.ErrMaybeExecuted)
-		for name, values := range grpcStatus(f) {
-			c.Header()[http.TrailerPrefix+name] = values
-		}
-	}()
-	p.route(trailerWriter{c}, r)
-}
-
-// trailerWriter postpones write deadlines to at least trailerTime from now.
-//
-// When a key is fenced or moves, package httproute interrupts its responses by setting a write deadline. An expired
-// deadline resets the HTTP/2 stream, after which routeGRPC could no longer send the status.
-type trailerWriter struct{ http.ResponseWriter }
-
-func (w trailerWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
-
-func (w trailerWriter) SetWriteDeadline(t time.Time) error {
-	if earliest := time.Now().Add(trailerTime); !t.IsZero() && t.Before(earliest) {
-		t = earliest
+// endCutCall must be deferred. It ends a gRPC call whose response was aborted with UNAVAILABLE, after which clients
+// reconnect. The panic would reset the stream, which they report as INTERNAL.
+func (p *proxy) endCutCall(req *request) {
+	cause := recover()
+	if cause == nil {
+		return
 	}
-	return http.NewResponseController(w.ResponseWriter).SetWriteDeadline(t)
+	if err, _ := cause.(error); !errors.Is(err, http.ErrAbortHandler) {
+		panic(cause)
+	}
+	f := classify(httponce.ErrMaybeExecuted)
+	p.record(req, f, httponce.ErrMaybeExecuted)
+	for name, values := range grpcStatus(f) {
+		req.Header()[http.TrailerPrefix+name] = values
+	}
+	req.complete = true
 }

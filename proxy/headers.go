@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"maps"
 	"net/http"
 	"net/http/httputil"
 	"strconv"
@@ -8,7 +9,6 @@ import (
 	"unicode"
 
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/internal/base/httponce"
 )
 
 // The headers that the proxy adds. The application can trust them, because the proxy removes every header that
@@ -41,45 +41,22 @@ func isWebSocket(r *http.Request) bool {
 func (e *exchange) rewrite(r *httputil.ProxyRequest) {
 	r.Out.URL.Scheme = "http"
 	r.Out.URL.Host = e.instance.Upstream
-	r.Out.URL.RawQuery = r.In.URL.RawQuery
-	httponce.KeepRawPath(r.Out.URL)
-	r.Out.Trailer = nil
-	e.setForwardingHeaders(r)
-	e.removeUnsafeHeaders(r)
-}
-
-// setForwardingHeaders sets Forwarded and the X-Forwarded headers, which ReverseProxy has not copied to r.Out.
-func (e *exchange) setForwardingHeaders(r *httputil.ProxyRequest) {
-	in, out := r.In.Header, r.Out.Header
-	forwardedFor, hasForwardedFor := in["X-Forwarded-For"]
-	out["X-Forwarded-For"] = forwardedFor
-	r.SetXForwarded() // appends the sender's address, and sets the host and the protocol
-
-	// If the sender is another replica's proxy, leave its address out again. The application then sees the same
-	// addresses whichever replica the client has reached.
-	if hasForwardedFor && requestOf(e.w).origin == fromPeer {
-		out["X-Forwarded-For"] = forwardedFor
-	}
-
-	// Keep what the load balancer has reported.
-	for _, name := range [...]string{"Forwarded", "X-Forwarded-Host", "X-Forwarded-Proto"} {
-		if values, ok := in[name]; ok {
-			out[name] = values
+	h := r.Out.Header
+	for name := range h {
+		if isReserved(name) || e.couldBeMisread(name, h) {
+			delete(h, name)
 		}
 	}
-}
+	if e.hasKey() {
+		maps.Copy(h, e.tenant().header)
+	}
 
-func (e *exchange) removeUnsafeHeaders(r *httputil.ProxyRequest) {
-	out := r.Out.Header
-	for name := range r.In.Header {
-		switch {
-		case name == "Expect", isReserved(name), e.couldBeMisread(name, out):
-			delete(out, name)
-		case name == "Upgrade" && !isWebSocket(r.In):
-			// After an upgrade to HTTP/2, further requests on the connection would pass unchecked.
-			delete(out, name)
-			delete(out, "Connection")
-		}
+	// Keep what a load balancer has reported.
+	if h["X-Forwarded-Host"] == nil {
+		h.Set("X-Forwarded-Host", r.In.Host)
+	}
+	if h["X-Forwarded-Proto"] == nil {
+		h.Set("X-Forwarded-Proto", e.instance.scheme())
 	}
 }
 

@@ -96,8 +96,8 @@ func (p *proxy) checkHealth(ctx context.Context) error {
 	return nil
 }
 
-// upstreamForCheck returns the connections on which to send a check. It prefers those of the current [instance], which
-// is one life of the application, because dialing through them detects that the application has restarted.
+// upstreamForCheck returns the connections on which to send a check. It prefers those of the current [instance],
+// because dialing through them detects that the application has restarted.
 func (p *proxy) upstreamForCheck() *upstream {
 	if inst := p.current.Load(); inst != nil && inst.alive.Err() == nil {
 		return inst.upstream

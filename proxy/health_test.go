@@ -132,14 +132,16 @@ func TestSlowClientKeepsAThreadOnlyWhileItMakesProgress(t *testing.T) {
 	}
 }
 
+func download(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Content-Length", fmt.Sprint(1<<20))
+	_, _ = w.Write(make([]byte, 1<<20))
+}
+
 // A client never reads its response. The next request gets the only thread after the client timeout.
 func TestSlowClientCannotStallADownload(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.startWithThreads(1)
-		a.handle("download", func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Content-Length", fmt.Sprint(1<<20))
-			_, _ = w.Write(make([]byte, 1<<20))
-		})
+		a.handle("download", download)
 		a.send("GET /t/k/download HTTP/1.1\nHost: a\n\n")
 		time.Sleep(time.Second)
 		require.InDelta(s, 30, timed(func() { require.Equal(s, "200 r1", a.get("/t/k/")) }).Seconds(), 3)
@@ -197,4 +199,22 @@ func TestSlowCallbackIsLoggedWithItsLease(t *testing.T) {
 		a.get("/t/k/")
 		require.Contains(s, a.log.String(), "key="+s.config.Service+"/k event=start")
 	})
+}
+
+// The command keeps running, but its port closes. The key must expire, sooner if a new server shows that no exit is due.
+func TestClosedPortLetsKeysExpire(t *testing.T) {
+	for restarts, limit := range map[bool]time.Duration{true: 5 * time.Second, false: 8 * time.Second} {
+		simulate(t, func(s *service) {
+			a, b := s.startPair()
+			closed, _ := s.Listen("tcp", "r1:82")
+			require.NoError(s, closed.Close())
+			require.Regexp(s, "^503", s.do(a.post("/t/k/", "\n")))
+			if restarts {
+				s.impersonate("r1:82", a.ServeHTTP)
+			}
+			took := timed(func() { require.Regexp(s, "^200", b.get("/t/k/")) })
+			require.Greater(s, took, 3*time.Second, "the key was released")
+			require.Less(s, took, limit)
+		})
+	}
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/http"
 	"sync"
 	"syscall"
 	"time"
@@ -14,7 +13,6 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/holder/ondemand/httproute"
 	"github.com/leasenode/leasenode/proxy/internal/keys"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
@@ -26,8 +24,6 @@ const (
 	// With the default TTL of 3.5 s, a key is fenced about 2.8 s after its last renewal. That renewal is at most
 	// 0.35 s old when an outage begins, which leaves 2.4 s: enough for the cluster to replace its leader.
 	renewalsPerTTL = 10
-	// minRouteTimeout is how long a request waits for its key to have an owner.
-	minRouteTimeout = 30 * time.Second
 )
 
 // instance has its own [ondemand.Replica], because a restarted application has forgotten its keys, and must not
@@ -58,15 +54,17 @@ type instance struct {
 	tally tally // counts the keys, so that a shutdown can report those that it has lost
 
 	replica *ondemand.Replica[tenant] // acquires, moves and releases the keys
-	router  *httproute.Router[tenant] // takes each request to the owner of its key
-	handler http.Handler              // for the requests that the router serves locally
 	metrics *prometheus.Registry
 }
 
 // newInstance begins an instance for an application that has just passed a health check.
 func (p *proxy) newInstance() (*instance, error) {
 	address := p.address(p.serving)
-	if err := p.checkCertificate(address); err != nil {
+	advertised, err := p.parseAddress(address)
+	if err != nil {
+		return nil, err
+	}
+	if err := p.checkCertificate(advertised); err != nil {
 		return nil, err
 	}
 
@@ -84,9 +82,11 @@ func (p *proxy) newInstance() (*instance, error) {
 	inst.alive, inst.end = context.WithCancelCause(p.app.instances)
 	inst.upstream = newUpstream(inst.dial)
 
-	if err := p.startRouting(inst, address); err != nil {
+	inst.replica, err = ondemand.New(p.cluster, inst.replicaConfig(address))
+	if err != nil {
 		return nil, err
 	}
+	inst.replica.SetProbe(p.probe)
 	inst.metrics = newInstanceMetrics(inst)
 
 	p.tasks.Go(inst.retireWhenEnded)
@@ -95,27 +95,6 @@ func (p *proxy) newInstance() (*instance, error) {
 		p.tasks.Go(func() { inst.upstream.reuseLoop(inst.alive, p.app.httpCheck()) })
 	}
 	return inst, nil
-}
-
-// startRouting gives inst its replica, router and handler. Other replicas reach it at address.
-func (p *proxy) startRouting(inst *instance, address string) (err error) {
-	inst.replica, err = ondemand.New(p.cluster, inst.replicaConfig(address))
-	if err != nil {
-		return err
-	}
-	inst.router, err = httproute.New(inst.replica, httproute.Config{
-		RouteTimeout: inst.routeTimeout(),
-		Transport:    p.peerTransport(),
-		OnError:      p.respondForRouter,
-	})
-	if err != nil {
-		return errors.Join(err, inst.replica.Shutdown(p.serving))
-	}
-	inst.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		route := inst.router.Route(r.Context()) // has the lease of the request's key
-		p.pass(w, r, &exchange{instance: inst, keys: heldKeys{requested: route}})
-	})
-	return nil
 }
 
 func (inst *instance) replicaConfig(address string) ondemand.Config[tenant] {
@@ -143,8 +122,6 @@ func (inst *instance) replicaConfig(address string) ondemand.Config[tenant] {
 	}
 	return config
 }
-
-func (inst *instance) routeTimeout() time.Duration { return max(minRouteTimeout, 2*inst.TTL) }
 
 func (inst *instance) ended() bool { return inst.alive.Err() != nil }
 

@@ -2,8 +2,9 @@ package proxy
 
 import (
 	"context"
-	"net/http"
 	"sync/atomic"
+
+	"github.com/leasenode/leasenode/holder/ondemand"
 )
 
 // keylessRequests tracks the requests that name no tenant, such as /login. A shutdown waits for them, and then cancels
@@ -24,18 +25,16 @@ func newKeylessRequests() *keylessRequests {
 func (k *keylessRequests) inProgress() int64 { return k.count.Load() }
 
 // passKeyless passes a request without a key to the application.
-func (p *proxy) passKeyless(w http.ResponseWriter, r *http.Request, inst *instance) {
+func (p *proxy) passKeyless(req *request, inst *instance) error {
 	if p.keyless.allowed.Err() != nil {
-		p.respond(w, r, errUnreachable)
-		return
+		return errUnreachable
 	}
-	ctx, cancel := context.WithCancel(r.Context())
-	defer cancel()
-	unbind := context.AfterFunc(p.keyless.allowed, cancel)
+	e := newExchange(inst, req, nil)
+	unbind := context.AfterFunc(p.keyless.allowed, func() { e.end(ondemand.ErrStopping) })
 	defer unbind()
-	if !isWebSocket(r) { // a shutdown does not wait for those
+	if !isWebSocket(req.in) { // a shutdown does not wait for those
 		p.keyless.count.Add(1)
 		defer p.keyless.count.Add(-1)
 	}
-	p.pass(w, r.WithContext(ctx), &exchange{instance: inst})
+	return p.pass(e)
 }

@@ -30,8 +30,9 @@ func (p *proxy) metricsHandler() http.Handler {
 // processMetrics are the metrics that outlive a restart of the application.
 type processMetrics struct {
 	*prometheus.Registry
-	requests prometheus.Counter
-	failures *prometheus.CounterVec
+	requests  prometheus.Counter
+	failures  *prometheus.CounterVec
+	ownerWait prometheus.Histogram
 }
 
 func newProcessMetrics(checkReadiness func() error) processMetrics {
@@ -61,6 +62,11 @@ func newProcessMetrics(checkReadiness func() error) processMetrics {
 			Name: "leasenode_proxy_errors_total",
 			Help: "Responses that the proxy has sent instead of the application, by reason.",
 		}, []string{"reason"}),
+		ownerWait: factory.NewHistogram(prometheus.HistogramOpts{
+			Name:    "leasenode_proxy_owner_wait_seconds",
+			Help:    "Time that requests waited for an owner, unless their key was being served locally.",
+			Buckets: prometheus.ExponentialBuckets(0.001, 2, 16),
+		}),
 	}
 	// Every series starts at 0, or rate() would miss its first errors.
 	for _, rule := range failureRules {
@@ -74,7 +80,6 @@ func newInstanceMetrics(inst *instance) *prometheus.Registry {
 	registry.MustRegister(
 		holdermetrics.NewCollector(inst.replica.Holder()),
 		holdermetrics.NewReplicaCollector(inst.replica),
-		holdermetrics.NewRouterCollector(inst.router),
 	)
 	return registry
 }

@@ -8,6 +8,8 @@ import (
 	"net/http"
 	"net/url"
 	"time"
+
+	"github.com/leasenode/leasenode/lease"
 )
 
 const (
@@ -32,11 +34,39 @@ func (p *proxy) peerTransport() *http.Transport {
 	}
 }
 
-// checkCertificate fails if other proxies would reject the certificate for the advertised address.
-func (p *proxy) checkCertificate(address string) error {
-	advertised, err := url.Parse(address)
-	if err != nil || p.certificates == nil {
+// parseAddress parses the address of a replica. Requests go there with their credentials, so a proxy with TLS accepts
+// no address without.
+func (c *Config) parseAddress(address string) (*url.URL, error) {
+	u, err := url.Parse(address)
+	onlySchemeAndHost := err == nil && address == c.scheme()+"://"+u.Host
+	if !onlySchemeAndHost || u.Hostname() == "" || net.ParseIP(u.Hostname()).IsUnspecified() {
+		return nil, &lease.InvalidError{
+			Field:   "address",
+			Problem: fmt.Sprintf("is %q", address),
+			Limit:   c.scheme() + "://HOST:PORT, with a host that other replicas can reach",
+		}
+	}
+	return u, nil
+}
+
+// probe checks that a peer is reachable, before keys move there. net/http responds to "OPTIONS *" without a handler.
+func (p *proxy) probe(ctx context.Context, address string) error {
+	peer, err := p.parseAddress(address)
+	if err != nil {
 		return err
+	}
+	peer.Opaque = "*"
+	response, err := p.peers.Send(ctx, &http.Request{Method: http.MethodOptions, URL: peer, Header: http.Header{}})
+	if err != nil {
+		return err
+	}
+	return response.Body.Close()
+}
+
+// checkCertificate fails if other proxies would reject the certificate for the advertised address.
+func (p *proxy) checkCertificate(advertised *url.URL) error {
+	if p.certificates == nil {
+		return nil
 	}
 	if err := p.certificates.Client().Certificates[0].Leaf.VerifyHostname(advertised.Hostname()); err != nil {
 		return fmt.Errorf("--listen-tls-cert must name the host in --advertise: %w", err)

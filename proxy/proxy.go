@@ -6,7 +6,6 @@ import (
 	"errors"
 	"log/slog"
 	"net/http"
-	"net/http/httputil"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/connlimit"
+	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/keys"
@@ -39,8 +39,9 @@ type proxy struct {
 	metrics      processMetrics
 	databases    *tenantdb.Manager // nil without --sqlite
 	app          *application
-	certificates *tlsfiles.Source      // nil without TLS
-	reverseProxy httputil.ReverseProxy // a template, which each exchange copies
+	certificates *tlsfiles.Source   // nil without TLS
+	peers        httponce.Transport // to other proxies
+	buffers      buffers
 	server       *http.Server
 	state        *state      // the application's health, and the phase of a shutdown
 	quarantine   *quarantine // the keys that are rejected because they have crashed an application
@@ -52,6 +53,9 @@ type proxy struct {
 	serving context.Context
 	// stopServing cancels serving. A cause other than nil becomes the error of Run.
 	stopServing context.CancelCauseFunc
+	// At the end of a shutdown, routing ends the waits for an owner, and then relaying the forwarded requests.
+	routing, relaying         context.Context
+	stopRouting, stopRelaying context.CancelFunc
 
 	current    atomic.Pointer[instance] // the latest instance; not nil once the server runs
 	listening  atomic.Bool              // the server runs
@@ -64,8 +68,8 @@ type proxy struct {
 //
 // If c is invalid, the error has a [*lease.InvalidError] for each invalid setting. After a shutdown, it includes
 // the error of [Config.Command], and reports any keys that could not be handed over.
-func Run(ctx context.Context, store ondemand.Store, c Config) error {
-	p, err := newProxy(store, &c)
+func Run(ctx context.Context, cluster ondemand.Store, c Config) error {
+	p, err := newProxy(cluster, &c)
 	if err != nil {
 		return err
 	}
@@ -100,17 +104,17 @@ func Run(ctx context.Context, store ondemand.Store, c Config) error {
 	return err
 }
 
-func newProxy(store ondemand.Store, c *Config) (*proxy, error) {
+func newProxy(cluster ondemand.Store, c *Config) (*proxy, error) {
 	rules, err := keys.Parse(keys.Config{Keys: c.Keys, Keyless: c.Keyless, Callback: c.Callback})
 	if err := errors.Join(err, c.validate()); err != nil {
 		return nil, err
 	}
 
 	c.system = cmp.Or(c.system, newSystem())
-	p := &proxy{Config: c, cluster: store, rules: rules, state: newState(c)}
+	p := &proxy{Config: c, cluster: cluster, rules: rules, state: newState(c)}
 	p.metrics = newProcessMetrics(p.checkReadiness)
 	p.keyless = newKeylessRequests()
-	p.quarantine = &quarantine{Config: c, cluster: store, until: map[string]time.Duration{}}
+	p.quarantine = &quarantine{Config: c, cluster: cluster, until: map[string]time.Duration{}}
 	p.limits = newLimits(c)
 
 	p.server = p.newServer(c.Listen, p)
@@ -120,10 +124,9 @@ func newProxy(store ondemand.Store, c *Config) (*proxy, error) {
 	p.server.Protocols.SetHTTP1(true)
 	p.server.Protocols.SetHTTP2(true)
 	p.server.Protocols.SetUnencryptedHTTP2(true) // for gRPC
-	p.reverseProxy = httputil.ReverseProxy{
-		ErrorLog:   p.server.ErrorLog,
-		BufferPool: &buffers{sync.Pool{New: func() any { return new(buffer) }}},
-	}
+	p.peers = httponce.NewTransport(p.peerTransport())
+	p.routing, p.stopRouting = context.WithCancel(context.Background())
+	p.relaying, p.stopRelaying = context.WithCancel(context.Background())
 
 	if c.TLS.Set() {
 		p.certificates, err = tlsfiles.Open(c.TLS, func(err error) {

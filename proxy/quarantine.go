@@ -27,10 +27,10 @@ var errQuarantined = errors.New("the key is in quarantine, because an applicatio
 // quarantine keeps a key that crashes or hangs the application from doing so to all replicas in turn.
 //
 // Suppose that the application crashes while it starts the key "acme" of the service "notes", which makes that key a
-// suspect. Before the owner releases it, the owner acquires the lease replicas/notes/quarantine/acme as a marker. All
-// replicas watch the markers, and reject the requests for "acme" until its marker has expired.
+// suspect. Before the owner releases it, the owner acquires the lease replicas/notes/quarantine/acme. All
+// replicas watch such leases, and reject the requests for "acme" until this one has expired.
 //
-// This only protects availability: a key has one owner even if a marker is missed.
+// This only protects availability: a key has one owner even if a quarantine is missed.
 //
 // It is safe for concurrent use.
 type quarantine struct {
@@ -41,8 +41,8 @@ type quarantine struct {
 	until map[string]time.Duration // when the quarantine of each key ends
 }
 
-// prefix returns the prefix of the markers. Replicas already hold leases under replicas/SERVICE/ to announce
-// themselves to each other, so markers there need no additional permission.
+// prefix returns the prefix of the quarantines. Replicas already hold leases under replicas/SERVICE/ to announce
+// themselves to each other, so these need no additional permission.
 func (q *quarantine) prefix() string { return ondemand.MemberPrefix + q.Service + "/quarantine/" }
 
 // check returns errQuarantined if key is in quarantine.
@@ -55,7 +55,7 @@ func (q *quarantine) check(key string) error {
 	return nil
 }
 
-// watchLoop follows the markers until ctx ends, and restarts a failed watch after a second. It does not log errors,
+// watchLoop follows the quarantines until ctx ends, and restarts a failed watch after a second. It does not log errors,
 // because package ondemand watches the enclosing prefix, and logs the same ones.
 func (q *quarantine) watchLoop(ctx context.Context) {
 	for ctx.Err() == nil {
@@ -72,7 +72,7 @@ func (q *quarantine) watchLoop(ctx context.Context) {
 	}
 }
 
-// record notes when a marker expires, and forgets those that have expired. r is the marker's lease as of
+// record notes when a quarantine expires, and forgets those that have expired. r is its lease as of
 // clusterTime. Its remaining time is converted to this process's monotonic clock.
 func (q *quarantine) record(r lease.Record, clusterTime lease.Instant) {
 	q.mu.Lock()
@@ -93,7 +93,7 @@ func (q *quarantine) impose(ctx context.Context, suspects []string) {
 		calls.Go(func() {
 			err := q.acquire(ctx, key, len(suspects))
 			if err != nil && lease.CodeOf(err) != lease.CodeHeld {
-				q.Log.Warn("cannot quarantine the key", "key", q.Service+"/"+key, "error", err)
+				q.Log.Warn("cannot quarantine the key", "key", q.leaseKey(key), "error", err)
 			}
 		})
 	}
@@ -101,7 +101,7 @@ func (q *quarantine) impose(ctx context.Context, suspects []string) {
 	await(ctx, time.After(quarantineNotice))
 }
 
-// acquire acquires the marker for key, unless it is already held. suspects is the number of keys that
+// acquire puts key in quarantine, unless it already is. suspects is the number of keys that
 // are being quarantined together.
 func (q *quarantine) acquire(ctx context.Context, key string, suspects int) error {
 	previous, err := q.cluster.Get(ctx, lease.GetRequest{Key: q.prefix() + key})
@@ -112,14 +112,14 @@ func (q *quarantine) acquire(ctx context.Context, key string, suspects int) erro
 		return nil
 	}
 
-	// A key that was in quarantine recently gets a longer one. Epoch 0 means that it has never had a marker.
+	// A key that was in quarantine recently gets a longer one. Epoch 0 means that it has never had one.
 	sincePrevious := core.Never
 	if previous.Record.Epoch > 0 {
 		sincePrevious = previous.Now.Sub(previous.Record.LeaseUntil)
 	}
 	duration := core.Quarantine(suspects, sincePrevious)
 	q.Log.Warn("the application may have crashed or hung on this key, so no replica serves it for a while",
-		"key", q.Service+"/"+key, "quarantine", duration)
+		"key", q.leaseKey(key), "quarantine", duration)
 	_, err = q.cluster.Acquire(ctx, lease.AcquireRequest{
 		Key:       q.prefix() + key,
 		Owner:     "quarantine",

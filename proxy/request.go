@@ -1,126 +1,119 @@
 package proxy
 
 import (
+	"bufio"
+	"context"
 	"errors"
+	"fmt"
 	"io"
+	"net"
 	"net/http"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/base/hop"
+	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
-// trackedRequest wraps the response and the body of a request, and records when they wait for the client. Once per
-// second, [requestTracker] uses that to disconnect the clients that are too slow, such as one that has stopped reading.
-type trackedRequest struct {
+// maxBufferedBytes limits the bodies that are read before their request is routed.
+const maxBufferedBytes = 64 << 10
+
+// request is an incoming request, and the only wrapper of its ResponseWriter. It measures how long the client makes it
+// wait, for the [requestTracker], and ensures that a response that was cut never looks complete.
+type request struct {
 	http.ResponseWriter
-	body  clientBody
+	in    *http.Request
 	meter clientMeter
 
-	key           string // for the log; empty if the request has none
-	origin        origin
-	requestsAhead int // how many were in progress when this one arrived; [proxy.route] limits that
+	key           string // empty if the request has none
+	fromPeer      bool   // its forwardedHeader is verified
+	requestsAhead int    // how many were in progress when this one arrived
+
+	body         clientBody
+	buffered     []byte // the whole body, unless it is streamed
+	bodyConsumed bool   // a hop has read from a streamed body, so no other can be tried
+
+	forwarding context.Context // of the current hop; its end closes a hijacked connection
+	started    bool            // the response has a final status
+	hijacked   bool
+	complete   bool // the whole response has been written
 
 	// sentAt is when the request was sent to this proxy's application, or [core.Never] before that. From then on, the
 	// application may be waiting for a slow client, which must not be mistaken for a hang.
-	sentAt           atomic.Int64
-	responseComplete bool        // the whole response has been written
-	timedOut         atomic.Bool // it has exceeded --client-timeout
+	sentAt   atomic.Int64
+	timedOut atomic.Bool // it has exceeded --client-timeout
 }
 
-// origin says who has sent a request.
-type origin uint8
-
-const (
-	fromClient         origin = iota
-	fromUnverifiedPeer        // it claims to be another proxy
-	fromPeer                  // it has proved that claim
-)
-
-func (req *trackedRequest) forwarded() bool { return req.origin != fromClient }
-
-// newTrackedRequest returns the replacements for w and r.
-func newTrackedRequest(w http.ResponseWriter, r *http.Request) (*trackedRequest, *http.Request) {
-	req := &trackedRequest{ResponseWriter: w}
+// newRequest returns the wrapper of w. The caller must call [proxy.finishRequest].
+func newRequest(w http.ResponseWriter, r *http.Request) *request {
+	req := &request{ResponseWriter: w, in: r}
 	req.noteSent(core.Never)
-	if r.ContentLength != 0 {
-		req.body.source = r.Body
-		req.body.meter = &req.meter
-		r = new(*r) // a copy, because net/http inspects the body of the original
-		r.Body = &req.body
+	req.body.source = r.Body
+	req.body.meter = &req.meter
+	req.body.fullyRead.Store(r.ContentLength == 0)
+	if isWebSocket(r) {
+		r.Header.Set("Upgrade", "websocket")
+	} else {
+		r.Header.Del("Upgrade") // after an upgrade to HTTP/2, further requests would pass unchecked
 	}
-	return req, r
-}
-
-// requestOf returns the request that w wraps.
-func requestOf(w http.ResponseWriter) *trackedRequest {
-	if req, ok := w.(*trackedRequest); ok {
-		return req
+	if conn := req.unframedConn(); conn != nil {
+		_ = conn.SetLinger(resetOnClose) // now, so that it applies even if this process is killed
 	}
-	return requestOf(w.(interface{ Unwrap() http.ResponseWriter }).Unwrap())
+	return req
 }
 
-// identify records who has sent r, and whether it may be a gRPC stream. owner is this replica's owner name.
-func (req *trackedRequest) identify(r *http.Request, owner string) {
-	req.origin = originOf(r, owner)
+func (req *request) noteSent(at time.Duration) { req.sentAt.Store(int64(at)) }
 
-	// The client of a stream is not slow just because it pauses between messages.
-	canStream := r.ProtoMajor == 2 || req.origin == fromPeer // proxies forward gRPC to each other in HTTP/1.1
-	unknownLength := r.ContentLength < 0
-	req.body.mayIdle = canStream && unknownLength && isGRPC(r.Header)
+func (req *request) isStreamed() bool {
+	return req.in.ContentLength < 0 || req.in.ContentLength > maxBufferedBytes
 }
 
-// originOf returns who has sent r to the replica with that owner name.
-//
-// A proxy that forwards a request adds a header, the "marker". It signs that with the receiver's owner name, which it
-// has read from the key's lease. Ordinary clients cannot read leases, so they cannot forge the marker.
-func originOf(r *http.Request, owner string) origin {
-	marker, hasMarker := hop.Read(r)
-	switch {
-	case !hasMarker:
-		return fromClient
-	case marker.IsFor(owner):
-		return fromPeer
-	default:
-		return fromUnverifiedPeer
+// prepareBody reads a small body into memory, so that it can be sent again, and a slow client occupies no tenant.
+func (req *request) prepareBody() error {
+	r := req.in
+	canStream := r.ProtoMajor == 2 || req.fromPeer // proxies forward gRPC to each other in HTTP/1.1
+	req.body.mayIdle = canStream && r.ContentLength < 0 && isGRPC(r.Header)
+	if r.ContentLength == 0 || req.isStreamed() {
+		return nil
 	}
+	req.buffered = make([]byte, r.ContentLength)
+	if _, err := io.ReadFull(&req.body, req.buffered); err != nil {
+		return fmt.Errorf("%w: %w", errBadBody, err)
+	}
+	return nil
 }
 
-func (req *trackedRequest) noteSent(at time.Duration) { req.sentAt.Store(int64(at)) }
-
-// timeOut makes the blocked read or write fail.
-func (req *trackedRequest) timeOut() {
-	req.timedOut.Store(true)
-	// The deadline is slightly in the future. With one in the past, net/http's HTTP/2 server would abort the stream
-	// synchronously, which could block the caller.
-	req.setDeadline(time.Now().Add(time.Millisecond))
-}
-
-// needsOnlyFlush reports whether a flush would finish the request.
-//
-// Otherwise, net/http has more to do after the handler returns: it ends the response, and discards the unread part of
-// the request. The tracker no longer watches the request then, so the caller must set a deadline against slow clients.
-func (req *trackedRequest) needsOnlyFlush(r *http.Request) bool {
-	// An HTTP/1 response with a Content-Length needs no final chunk or frame after its body.
-	endsWithBody := r.ProtoMajor == 1 && r.Header["Upgrade"] == nil && req.Header()["Content-Length"] != nil
-	return req.responseComplete && endsWithBody && !req.hasUnreadBody()
-}
-
-func (req *trackedRequest) hasUnreadBody() bool {
-	return req.body.source != nil && !req.body.fullyRead.Load()
-}
-
-// setDeadline limits the writes of the response, and the reads of what remains of the request.
-func (req *trackedRequest) setDeadline(t time.Time) {
-	controller := http.NewResponseController(req.ResponseWriter)
-	_ = controller.SetWriteDeadline(t) // it fails only if the connection is closed
-	if req.hasUnreadBody() {
-		_ = controller.SetReadDeadline(t)
+// inviteBody sends 100 Continue if an HTTP/1.1 sender withholds its body. net/http would do so at the first read, but
+// not if the application has already responded by then, as it may in a bidirectional stream.
+func (req *request) inviteBody() {
+	if req.isUploading() && req.in.ProtoMinor > 0 && req.in.Header.Get("Expect") != "" {
+		req.in.Header.Del("Expect") // once is enough
+		req.meter.beginWait()
+		defer req.meter.endWait()
+		req.ResponseWriter.WriteHeader(http.StatusContinue)
 	}
 }
 
-func (req *trackedRequest) Write(p []byte) (int, error) {
+// isUploading reports whether the rest of a streamed body is still to come, on an HTTP/1 connection.
+func (req *request) isUploading() bool {
+	return req.in.ProtoMajor == 1 && req.isStreamed() && !req.body.fullyRead.Load()
+}
+
+func (req *request) WriteHeader(status int) {
+	req.started = true
+	if req.isUploading() {
+		// net/http would discard the upload when the response begins. Nobody may ever read it, so the connection must
+		// be closed afterward, but not so soon that a reset loses the response. net/http has no API for that, but does
+		// it once a body has exceeded an [http.MaxBytesReader].
+		_ = req.controller().EnableFullDuplex()
+		_, _ = io.ReadAll(http.MaxBytesReader(req.ResponseWriter, io.NopCloser(strings.NewReader("x")), 0))
+	}
+	req.ResponseWriter.WriteHeader(status)
+}
+
+func (req *request) Write(p []byte) (int, error) {
 	req.meter.beginWait()
 	defer req.meter.endWait()
 	n, err := req.ResponseWriter.Write(p)
@@ -128,23 +121,146 @@ func (req *trackedRequest) Write(p []byte) (int, error) {
 	return n, err
 }
 
-func (req *trackedRequest) FlushError() error {
+func (req *request) FlushError() error {
 	req.meter.beginWait()
 	defer req.meter.endWait()
-	return http.NewResponseController(req.ResponseWriter).Flush()
+	return req.controller().Flush()
 }
 
-func (req *trackedRequest) Unwrap() http.ResponseWriter { return req.ResponseWriter }
+// Hijack takes over the connection for a WebSocket, until the current hop ends.
+func (req *request) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+	conn, buffer, err := req.controller().Hijack()
+	if err != nil {
+		return nil, nil, err
+	}
+	req.hijacked = true
+	context.AfterFunc(req.forwarding, func() { _ = conn.Close() })
+	return hijackedConn{conn, buffer.Reader}, buffer, nil
+}
+
+// hijackedConn keeps what the client has sent ahead of the upgrade. It has no CloseWrite, so the end of either
+// direction ends both.
+type hijackedConn struct {
+	net.Conn
+	reader io.Reader
+}
+
+func (c hijackedConn) Read(p []byte) (int, error) { return c.reader.Read(p) }
+
+func (req *request) controller() *http.ResponseController {
+	return http.NewResponseController(req.ResponseWriter)
+}
+
+// timeOut makes the blocked read or write fail.
+func (req *request) timeOut() {
+	req.timedOut.Store(true)
+	// The deadline is slightly in the future. With one in the past, net/http's HTTP/2 server would abort the stream
+	// synchronously, which could block the caller.
+	req.setDeadline(time.Now().Add(time.Millisecond))
+}
+
+// setDeadline limits the writes of the response, and the reads of what remains of the request.
+func (req *request) setDeadline(t time.Time) {
+	_ = req.controller().SetWriteDeadline(t) // it fails only if the connection is closed
+	if !req.body.fullyRead.Load() {
+		_ = req.controller().SetReadDeadline(t)
+	}
+}
+
+// finishRequest runs at the end of the handler. Afterward, net/http sends the buffered end of the response, and
+// discards the unread part of the request. The tracker no longer watches then, so a deadline has to stop a slow client.
+func (p *proxy) finishRequest(req *request) {
+	if req.hijacked {
+		return
+	}
+	if req.isUploading() {
+		// A hop may have left a read behind. net/http would interrupt it too, but then clear the deadline.
+		_ = req.controller().SetReadDeadline(time.Now())
+		req.body.close()
+	}
+	switch {
+	case req.timedOut.Load():
+		p.Log.Warn("disconnected a client that has exceeded --client-timeout", "client", req.in.RemoteAddr)
+		req.abort()
+		return
+	case !req.complete:
+		req.abort()
+		return
+	case req.needsOnlyFlush():
+		_ = req.FlushError() // cheaper than a deadline
+	default:
+		req.setDeadline(time.Now().Add(p.ClientTimeout))
+	}
+	if conn := req.unframedConn(); conn != nil {
+		_ = conn.SetLinger(deliverOnClose)
+	}
+}
+
+// needsOnlyFlush reports whether net/http has nothing to read, and no final chunk or frame to write.
+func (req *request) needsOnlyFlush() bool {
+	return req.in.ProtoMajor == 1 && req.Header()["Content-Length"] != nil && req.body.fullyRead.Load()
+}
+
+// abort makes the client's read of the response fail.
+func (req *request) abort() {
+	if req.started {
+		_ = req.FlushError() // a client that has received nothing may repeat the request
+	}
+	req.setDeadline(time.Now())
+	if conn := req.unframedConn(); conn != nil {
+		_ = conn.Close() // before TLS can announce an orderly end
+	}
+}
+
+// The arguments of [net.TCPConn.SetLinger].
+const (
+	resetOnClose   = 0
+	deliverOnClose = -1
+)
+
+// unframedConn returns the connection of an HTTP/1.0 request, and otherwise nil. In that version, which nginx sends by
+// default, an ordinary close can mark the end of a response. Only a reset shows that the response is incomplete.
+func (req *request) unframedConn() *net.TCPConn {
+	if req.in.ProtoAtLeast(1, 1) {
+		return nil
+	}
+	conn, _ := req.in.Context().Value(connKey{}).(*net.TCPConn)
+	return conn
+}
+
+// connKey is the context key of a client's *net.TCPConn.
+type connKey struct{}
+
+// acceptClient configures a new connection, and stores it in the context for [request.unframedConn]. It
+// implements [http.Server.ConnContext].
+func acceptClient(ctx context.Context, conn net.Conn) context.Context {
+	if limited := connlimit.Of(conn); limited != nil {
+		conn = limited.Conn // unwrap it, to reach the TCP socket
+	}
+	tcp, ok := conn.(*net.TCPConn)
+	if !ok {
+		return ctx
+	}
+	limitUnsentBytes(tcp)
+	return context.WithValue(ctx, connKey{}, tcp)
+}
 
 // clientBody wraps the body of a request, and records the progress of the upload.
 type clientBody struct {
-	source    io.Reader
 	meter     *clientMeter
-	mayIdle   bool        // it is a gRPC stream, whose pauses are for the application to limit
-	fullyRead atomic.Bool // it has been read to its end
+	mayIdle   bool // it is a gRPC stream, whose pauses are for the application to limit
+	fullyRead atomic.Bool
+
+	mu     sync.Mutex // held during Read
+	source io.Reader  // nil after close
 }
 
 func (b *clientBody) Read(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.source == nil {
+		return 0, http.ErrBodyReadAfterClose
+	}
 	if !b.mayIdle {
 		b.meter.beginWait()
 		defer b.meter.endWait()
@@ -157,6 +273,9 @@ func (b *clientBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Close does nothing, and net/http closes the source after the handler has returned. Closing it here would wait for
-// the rest of the upload, and the request's key could not move meanwhile.
-func (b *clientBody) Close() error { return nil }
+// close waits for a read in progress, and makes later ones fail.
+func (b *clientBody) close() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.source = nil
+}

@@ -2,13 +2,9 @@ package proxy
 
 import (
 	"context"
-	"net/http"
 
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
-
-// This file has the proxy's main loop. An "instance" is one life of the application: from a passed health check until
-// it exits, restarts or hangs. A restarted application has forgotten its keys, so each instance has its own leases.
 
 // run starts the application, serves until the proxy must stop, and then shuts down.
 func (p *proxy) run() error {
@@ -87,9 +83,6 @@ func (p *proxy) switchTo(inst *instance) error {
 	if old == nil {
 		return p.listen(p.server, p.limits.Clients)
 	}
-	// Shut down the old instance's router. Shutdown also closes the server that it is given, so pass a dummy: p.server
-	// must stay open for the new instance.
-	unusedServer := &http.Server{}
-	p.tasks.Go(func() { _ = old.router.Shutdown(context.Background(), unusedServer) })
+	p.tasks.Go(func() { _ = old.replica.Shutdown(context.Background()) }) // its leases are already disposed of
 	return nil
 }

@@ -11,9 +11,6 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
-// This file shuts the proxy down without losing what the application has not saved yet. An [instance] is one life of
-// the application, with its keys. To "cut" is to close a connection that is still in use, such as a WebSocket.
-//
 // The application may react to a cut by saving the tenant's state, so the key must not be released until it has
 // finished. How the proxy knows that depends on its configuration:
 //
@@ -23,10 +20,15 @@ import (
 //     before SIGTERM, and releases them at the exit. The code calls this case CutsLast.
 //   - Otherwise there is no proof, and the proxy releases the key after a grace period.
 
-// minCloseTime is the least time that closeServer waits before it disconnects the remaining clients. Other replicas
-// keep forwarding to this one for MaxAddressAge (1 s), because they cache its address. So the router keeps serving for
-// 2 s, and its last requests get another 2 s to finish or fail.
-const minCloseTime = 4 * ondemand.MaxAddressAge
+const (
+	// lingerTime is how long the server stays open after the last key has left. Peers cache its address, and could not
+	// tell whether a request on a closing connection was executed.
+	lingerTime = 2 * ondemand.MaxAddressAge
+	// lastResponseTime is for the last requests to find an owner, and later for their errors to reach the clients.
+	lastResponseTime = 500 * time.Millisecond
+	// crashRelayTime limits forwarded requests after the application has failed, when a quick restart matters more.
+	crashRelayTime = 3500 * time.Millisecond
+)
 
 // shutDown stops the proxy in four phases. If the application has already ended, it skips the waits. The error includes
 // that of the application's process, and says which keys could not be handed over.
@@ -55,7 +57,7 @@ func (p *proxy) shutDown(inst *instance) error {
 	exitErr := p.stopApplication()
 	<-inst.retirement.done // closed when the leases have been released, or left to expire
 	if applicationHasFailed {
-		p.closeServer(inst, 0) // a quick restart matters more than the requests that are being forwarded
+		p.closeServer(inst, crashRelayTime)
 		return exitErr
 	}
 	p.closeServer(inst, inst.replica.DrainTimeLeft())
@@ -142,12 +144,22 @@ func (p *proxy) stopApplication() error {
 	return p.app.stop()
 }
 
-// closeServer shuts down the proxy's server. Requests that it is forwarding to other replicas get at
-// least forwardingTime to finish.
-func (p *proxy) closeServer(inst *instance, forwardingTime time.Duration) {
-	ctx, cancel := context.WithTimeout(context.Background(), max(minCloseTime, forwardingTime+time.Second))
+// closeServer shuts down the proxy's server. Requests that it is forwarding to peers get at least relayTime to finish.
+func (p *proxy) closeServer(inst *instance, relayTime time.Duration) {
+	const routeTime = lingerTime + lastResponseTime
+	relayTime = max(relayTime, routeTime)
+	routing := time.AfterFunc(routeTime, p.stopRouting)
+	defer routing.Stop()
+	relaying := time.AfterFunc(relayTime, p.stopRelaying)
+	defer relaying.Stop()
+	ctx, cancel := context.WithTimeout(context.Background(), relayTime+lastResponseTime)
 	defer cancel()
-	// The errors would only report that timeout, or repeat inst.retirement.releaseErr.
-	_ = inst.router.Shutdown(ctx, p.server)
-	_ = inst.replica.Shutdown(context.Background()) // the timeout is for clients; keys may need longer to stop
+
+	time.Sleep(lingerTime)
+	if err := p.server.Shutdown(ctx); err != nil {
+		_ = p.server.Close()
+	}
+	p.stopRouting()                                 // the server does not wait for WebSockets
+	_ = inst.replica.Shutdown(context.Background()) // would only repeat inst.retirement.releaseErr
+	p.peers.CloseIdleConnections()
 }

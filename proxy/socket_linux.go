@@ -2,16 +2,12 @@ package proxy
 
 import (
 	"encoding/binary"
-	"errors"
 	"math"
 	"net"
 	"net/netip"
 
 	"golang.org/x/sys/unix"
 )
-
-// This file has three independent uses of Linux sockets: identifying the application's listening socket, limiting a
-// client's send queue, and polling an idle connection.
 
 // listenerID returns the kernel's unique ID, or "cookie", of the socket that listens on a local address. It returns
 // unknownListener if there is none, or if the query fails. See sock_diag(7).
@@ -97,20 +93,4 @@ func limitUnsentBytes(conn *net.TCPConn) {
 	_ = raw.Control(func(fd uintptr) {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsentBytes)
 	})
-}
-
-// pollQuiet reports, without waiting, whether conn is open and has no input. It may consume a byte
-// otherwise. known is false if conn is not a real socket.
-func pollQuiet(conn net.Conn) (quiet, known bool) {
-	upstream, ok := conn.(*upstreamConn)
-	if !ok {
-		return false, false
-	}
-	if raw, err := upstream.Conn.(*net.TCPConn).SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) {
-			_, err := unix.Read(int(fd), make([]byte, 1))
-			quiet = errors.Is(err, unix.EAGAIN)
-		})
-	}
-	return quiet, true
 }

@@ -11,5 +11,3 @@ import (
 func listenerID(netip.AddrPort) uint64 { return unknownListener }
 
 func limitUnsentBytes(*net.TCPConn) {}
-
-func pollQuiet(net.Conn) (quiet, known bool) { return false, false }

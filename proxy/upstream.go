@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"net"
 	"net/http"
 	"os"
@@ -17,6 +18,8 @@ import (
 )
 
 const (
+	// maxIdleTime closes idle connections before servers do: Gunicorn waits 2 s, and Node.js 5 s.
+	maxIdleTime = 500 * time.Millisecond
 	// keepAliveTestTime is how long a server must leave an idle connection open before any is reused. It is safely
 	// above maxIdleTime (500 ms), after which the pool stops using an idle connection.
 	keepAliveTestTime = maxIdleTime * 3 / 2
@@ -41,7 +44,7 @@ const testFailed = 0
 type upstream struct {
 	dial   dialFunc
 	single httponce.Transport // HTTP/1, with a new connection for each request
-	pool   *pool              // HTTP/1, with reused connections
+	pool   httponce.Transport // HTTP/1, with reused connections
 	grpc   httponce.Transport // HTTP/2
 
 	reuses       atomic.Bool   // requests may use the pool
@@ -54,27 +57,31 @@ func newUpstream(dial dialFunc) *upstream {
 	var h2c http.Protocols
 	h2c.SetUnencryptedHTTP2(true)
 	u.single = httponce.NewTransport(&http.Transport{DialContext: dial, DisableKeepAlives: true})
-	u.pool = &pool{dial: dial, onUnsafeReuse: u.stopReuse}
+	u.pool = httponce.NewTransport(&http.Transport{
+		DialContext:         dial,
+		IdleConnTimeout:     maxIdleTime,
+		MaxIdleConnsPerHost: math.MaxInt, // there are no more than recent requests
+	})
+	u.pool.OnIdleClose = u.stopReuse
 	u.grpc = httponce.NewTransport(&http.Transport{DialContext: dial, Protocols: &h2c})
 	return u
 }
 
 // send sends r at most once, and changes it to suit the protocol. Unless the error is [httponce.ErrMaybeExecuted],
-// nothing was sent. The pool cannot stream a body, so a request whose body is not in memory must have Close set.
+// nothing was sent.
 func (u *upstream) send(ctx context.Context, r *http.Request) (*http.Response, error) {
 	if isGRPC(r.Header) {
-		r.ProtoMajor = 2
 		r.Close = false // in HTTP/2, an unread body cannot be mistaken for the next request
 		return u.grpc.Send(ctx, r)
 	}
-	r.ProtoMajor = 1
 	if !u.reuses.Load() || r.Close || isWebSocket(r) {
 		return u.single.Send(ctx, r)
 	}
-	return u.pool.send(ctx, r)
+	return u.pool.Send(ctx, r)
 }
 
 func (u *upstream) closeIdleConnections() {
+	u.pool.CloseIdleConnections()
 	u.grpc.CloseIdleConnections()
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"log"
@@ -44,9 +45,23 @@ func redirectProcess(w io.Writer) {
 	// By default, SIGPIPE kills the process. It is caught instead of ignored, because child processes would
 	// inherit an ignored signal.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
-	log.SetOutput(w)
+	log.SetOutput(withoutBodies{w})
 	otel.SetLogger(stdr.New(log.Default()))
 	grpclog.SetLoggerV2(grpcLogger(w))
+}
+
+// withoutBodies shortens net/http's log line about stray data on an idle connection. It quotes that data, which is
+// usually the body of an application's response.
+type withoutBodies struct{ io.Writer }
+
+func (w withoutBodies) Write(line []byte) (int, error) {
+	const message = "Unsolicited response received on idle HTTP channel"
+	prefix, _, found := bytes.Cut(line, []byte(message))
+	if !found {
+		return w.Writer.Write(line)
+	}
+	_, err := fmt.Fprintf(w.Writer, "%s%s\n", prefix, message)
+	return len(line), err
 }
 
 // grpcLogger takes its level from the same environment variables as gRPC's default logger.

@@ -22,7 +22,6 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/certs"
-	"github.com/leasenode/leasenode/internal/base/hop"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
@@ -121,8 +120,7 @@ func (p *proxied) pids() (command, daemon int) {
 }
 
 // listen starts the application. The callback's event, or else the last element of the path, selects the status in
-// p.status. Three paths are special: echo is a WebSocket, reset breaks off its response, and slow waits for
-// p.proceed.
+// p.status. Two paths are special: echo is a WebSocket, and slow waits for p.proceed.
 func (p *proxied) listen() {
 	p.serve(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		what := cmp.Or(r.Header.Get("Leasenode-Event"), path.Base(r.URL.Path))
@@ -142,9 +140,6 @@ func (p *proxied) listen() {
 			fmt.Fprint(conn, "HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
 			_, _ = io.Copy(conn, buffer)
 			return
-		case "reset":
-			w.(http.Flusher).Flush()
-			panic(http.ErrAbortHandler)
 		case "slow":
 			select {
 			case <-p.proceed:
@@ -361,18 +356,6 @@ func TestProxyKillsTheApplication(t *testing.T) {
 	}
 }
 
-// In HTTP/1.0, closing the connection marks the end of the body. Only a reset shows that a response was broken off.
-func TestProxyResetsACutHTTP10Response(t *testing.T) {
-	t.Parallel()
-	p := startProxy(t, testcluster.New(t, 1))
-	conn, err := net.Dial("tcp", strings.TrimPrefix(p.url, "http://"))
-	require.NoError(t, err)
-	defer conn.Close()
-	fmt.Fprint(conn, "GET /t/k/reset HTTP/1.0\r\n\r\n")
-	_, err = io.ReadAll(conn)
-	require.ErrorIs(t, err, syscall.ECONNRESET, "the response could pass for a complete one")
-}
-
 func TestProxyReportsAShutdownThatASecondSignalAbandons(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, testcluster.New(t, 1), supervised("--shutdown-delay", "1h")...)
@@ -480,21 +463,15 @@ func TestProxyReportsTheClientAlikeThroughOneHopOrTwo(t *testing.T) {
 	cluster := testcluster.New(t, 1)
 	owner := startProxy(t, cluster)
 	other := startProxy(t, cluster)
-	client := func(via *proxied, prepare func(*http.Request)) string {
+	client := func(via *proxied) string {
 		r, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, via.url+"/t/k/get", nil)
 		r.Header.Set("X-Forwarded-For", "192.0.2.1")
-		prepare(r)
 		response, err := via.http.Do(r)
 		require.NoError(t, err)
 		require.NoError(t, response.Body.Close())
 		return response.Header.Get("Client")
 	}
 	for _, via := range []*proxied{owner, other} {
-		require.Equal(t, "192.0.2.1, 127.0.0.1", client(via, func(*http.Request) {}))
+		require.Equal(t, "192.0.2.1, 127.0.0.1", client(via))
 	}
-	// A client pretends to be a forwarding proxy, but does not know the owner's name.
-	forge := func(r *http.Request) {
-		hop.Mark(r, hop.Destination{Key: "tenants/k", Address: owner.url, Owner: "guess"})
-	}
-	require.Empty(t, client(owner, forge), "the request is rejected")
 }

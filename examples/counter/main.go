@@ -1,15 +1,19 @@
-// Command counter counts each tenant's requests on the replica that owns the tenant.
+// Command counter counts each tenant's requests on the replica that owns the tenant, with package ondemand.
 //
 // Start a cluster with "leasenode dev", and then several replicas, each with its own --addr. A request for
-// /TENANT can go to any of them. The counts are in memory, so a tenant that moves starts again at 1.
+// /TENANT can go to any of them, which redirects it to the owner:
+//
+//	curl --location 127.0.0.1:8081/acme
+//
+// The counts are in memory, so a tenant that moves starts again at 1.
 package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"log"
-	"net"
 	"net/http"
 	"os/signal"
 	"strings"
@@ -19,11 +23,10 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/holder/ondemand/httproute"
 )
 
 func main() {
-	addr := flag.String("addr", "127.0.0.1:8081", "where clients and other replicas reach this one")
+	addr := flag.String("addr", "127.0.0.1:8081", "where clients reach this replica")
 	endpoints := flag.String("endpoints", "127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203", "leasenode endpoints")
 	flag.Parse()
 
@@ -45,34 +48,48 @@ func main() {
 		log.Fatal(err)
 	}
 
-	// The router forwards each request to the replica that owns its tenant.
-	router, err := httproute.New(replica, httproute.Config{})
-	if err != nil {
-		log.Fatal(err)
-	}
-
-	// This handler runs only on the owner. Its request is canceled if the lease is no longer held.
-	count := func(w http.ResponseWriter, r *http.Request) {
-		tenant := router.Route(r.Context())
-		requests := tenant.State.Add(1)
-		fmt.Fprintln(w, *addr, "epoch", tenant.Lease.Epoch(), "request", requests)
-	}
 	mux := http.NewServeMux()
-	mux.Handle("/{tenant}", router.Handler(tenantKey, http.HandlerFunc(count)))
+	mux.HandleFunc("/{tenant}", func(w http.ResponseWriter, r *http.Request) {
+		if err := count(replica, w, r); err != nil {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		}
+	})
+	server := &http.Server{Addr: *addr, Handler: mux, ReadTimeout: time.Minute, WriteTimeout: time.Minute}
+	go func() {
+		if err := server.ListenAndServe(); !errors.Is(err, http.ErrServerClosed) {
+			log.Fatal(err)
+		}
+	}()
+	<-ctx.Done()
 
-	listener, err := net.Listen("tcp", *addr)
-	if err != nil {
-		log.Fatal(err)
-	}
-
-	// Serve runs until a signal arrives, and then hands the tenants to the other replicas.
-	server := &http.Server{Handler: mux, ReadTimeout: time.Minute}
-	if err := router.Serve(ctx, server, listener); err != nil {
+	// Hand the tenants over, and keep redirecting until the other replicas have forgotten this address.
+	ctx, cancel := context.WithTimeout(context.Background(), 25*time.Second)
+	defer cancel()
+	err = replica.Drain(ctx)
+	time.Sleep(2 * ondemand.MaxAddressAge)
+	if err := errors.Join(err, server.Shutdown(ctx), replica.Shutdown(ctx)); err != nil {
 		log.Fatal(err)
 	}
 }
 
-// tenantKey returns the lease key of a request's tenant.
-func tenantKey(r *http.Request) string {
-	return "tenants/" + r.PathValue("tenant")
+func count(replica *ondemand.Replica[atomic.Int64], w http.ResponseWriter, r *http.Request) error {
+	ctx, cancel := context.WithTimeout(r.Context(), 30*time.Second)
+	defer cancel()
+	route, err := replica.Resolve(ctx, "counter/"+r.PathValue("tenant"))
+	if err != nil {
+		return err
+	}
+	defer route.Done()
+	if route.Lease == nil {
+		replica.Invalidate(route) // a client would not report an outdated address, so do not cache it
+		http.Redirect(w, r, route.Address+r.URL.RequestURI(), http.StatusTemporaryRedirect)
+		return nil
+	}
+
+	requests := route.State.Add(1)
+	if err := route.Check(); err != nil { // the process may have been paused, and the tenant have a new owner
+		return err
+	}
+	fmt.Fprintln(w, replica.Address(), "epoch", route.Lease.Epoch(), "request", requests)
+	return nil
 }

@@ -28,7 +28,7 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-func TestCounterForwardsAndTakesOver(t *testing.T) {
+func TestCounterRedirectsAndTakesOver(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts processes")
 	}
@@ -61,9 +61,9 @@ func TestCounterForwardsAndTakesOver(t *testing.T) {
 	b := c.FreeAddr()
 	first := start(a)
 	start(b)
-	want(a, a+" epoch 1 request 1\n")
-	want(b, a+" epoch 1 request 2\n")
+	want(a, "http://"+a+" epoch 1 request 1\n")
+	want(b, "http://"+a+" epoch 1 request 2\n")
 	_ = first.Process.Signal(syscall.SIGTERM)
 	assert.NoError(t, first.Wait())
-	want(b, b+" epoch 2 request 1\n")
+	want(b, "http://"+b+" epoch 2 request 1\n")
 }

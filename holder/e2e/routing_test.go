@@ -5,9 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"math/rand/v2"
-	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -22,13 +23,11 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/holder/ondemand/httproute"
-	"github.com/leasenode/leasenode/internal/base/hop"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
+	"github.com/leasenode/leasenode/proxy"
 )
 
 // These tests run replicas of a small HTTP service as processes, on a real cluster. Any replica accepts a request, and
@@ -40,8 +39,8 @@ const (
 	maxReplicas    = 5
 )
 
-// routedReplica is the main function of a replica. Its handler counts the requests of each tenant and epoch. It never
-// checks a lease, so only the router keeps a former owner from responding.
+// routedReplica is the main function of a replica. Its application counts the requests of each tenant and epoch. It
+// never checks a lease, so only the proxy keeps a former owner from responding.
 //
 // The response "4711 2 7 1000" means that process 4711 owns the tenant at epoch 2, and that this was the seventh
 // request in that epoch, with a body of 1000 bytes. /partition cuts the replica off from the cluster until /heal.
@@ -54,32 +53,28 @@ func routedReplica(endpoints, addr string) error {
 	}
 	defer c.Close()
 	store := leasetest.NewFaulty(c)
-	r, err := ondemand.New(store, ondemand.Config[atomic.Int64]{
-		Address: "http://" + addr,
-		Holder:  holder.Config{TTL: 3 * time.Second},
-	})
-	if err != nil {
-		return err
-	}
-	router, err := httproute.New(r, httproute.Config{RouteTimeout: waitTimeout, ShutdownTimeout: waitTimeout})
-	if err != nil {
-		return err
-	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("/partition", func(http.ResponseWriter, *http.Request) { store.Hang() })
 	mux.HandleFunc("/heal", func(http.ResponseWriter, *http.Request) { store.Heal() })
-	keyOf := func(r *http.Request) string { return r.URL.Path[1:] }
-	count := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	var counts sync.Map
+	mux.HandleFunc("/tenants/", func(w http.ResponseWriter, r *http.Request) {
 		size, _ := io.Copy(io.Discard, r.Body)
-		route := router.Route(r.Context())
-		fmt.Fprintln(w, os.Getpid(), route.Lease.Epoch(), route.State.Add(1), size)
+		epoch := r.Header.Get("Leasenode-Epoch")
+		count, _ := counts.LoadOrStore([2]string{r.URL.Path, epoch}, new(atomic.Int64))
+		fmt.Fprintln(w, os.Getpid(), epoch, count.(*atomic.Int64).Add(1), size)
 	})
-	mux.Handle("/tenants/", router.Handler(keyOf, count))
-	listener, err := net.Listen("tcp", addr)
-	if err != nil {
-		return err
-	}
-	return router.Serve(ctx, &http.Server{Handler: mux, ReadTimeout: waitTimeout}, listener)
+	application := httptest.NewServer(mux)
+	defer application.Close()
+
+	config := proxy.DefaultConfig()
+	config.Service = "tenants"
+	config.Listen = addr
+	config.Upstream = application.Listener.Addr().String()
+	config.Keys = []string{"/tenants/{key}/"}
+	config.Keyless = []string{"/partition", "/heal"}
+	config.ShutdownDelay = 0
+	config.Log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	return proxy.Run(ctx, store, config)
 }
 
 // fleet is routed replicas behind a load balancer, with a check of every response.
@@ -169,30 +164,19 @@ func (f *fleet) send(tenant int) (pid int) {
 		i = (i + 1) % maxReplicas
 	}
 	defer f.outOfService[i].RUnlock()
-	return f.post(f.addrs[i], tenant, "")
+	return f.post(f.addrs[i], tenant)
 }
 
-// post returns the process that served the request, or 0. If forwardedTo is set, the request looks as if another
-// replica had forwarded it to that owner.
-func (f *fleet) post(addr string, tenant int, forwardedTo string) (pid int) {
+// post returns the process that served the request, or 0.
+func (f *fleet) post(addr string, tenant int) (pid int) {
 	f.mu.Lock()
 	minEpoch := f.latest[tenant] // the response must not be from an older epoch
 	f.mu.Unlock()
 	// The largest body exceeds the 64 KiB that a forwarding replica keeps in memory.
 	size := []int{0, 10, 1000, 70_000}[rand.N(4)]
-	if forwardedTo != "" {
-		size = 0
-	}
 	url := fmt.Sprintf("http://%s/tenants/%d", addr, tenant)
 	body := strings.NewReader(strings.Repeat("x", size))
 	request, _ := http.NewRequestWithContext(f.T.Context(), http.MethodPost, url, body)
-	if forwardedTo != "" {
-		hop.Mark(request, hop.Destination{
-			Key:     fmt.Sprint("tenants/", tenant),
-			Address: "http://" + addr,
-			Owner:   forwardedTo,
-		})
-	}
 	response, err := f.web.Do(request)
 	if err != nil {
 		f.T.Error(err)
@@ -202,8 +186,6 @@ func (f *fleet) post(addr string, tenant int, forwardedTo string) (pid int) {
 	var epoch, number, received int
 	_, err = fmt.Fscanln(response.Body, &pid, &epoch, &number, &received)
 	switch {
-	case response.StatusCode == http.StatusMisdirectedRequest && forwardedTo != "":
-		return 0
 	case response.StatusCode == http.StatusBadGateway && f.killing.Load():
 		f.unknown.Add(1)
 		return 0
@@ -369,7 +351,6 @@ func TestRoutingStaysBalancedAndLosesNoRequest(t *testing.T) {
 // post checks throughout that epochs never go back, and that each has one owner.
 func TestRoutingKeepsOneOwnerThroughKillsAndPartitions(t *testing.T) {
 	f := startFleet(t)
-	owner := f.ownerAt(f.addrs[0])
 	f.underLoad(func() {
 		f.outOfService[0].Lock()
 		f.control(0, "/partition")
@@ -381,8 +362,6 @@ func TestRoutingKeepsOneOwnerThroughKillsAndPartitions(t *testing.T) {
 					return
 				}
 			}
-			// Forward a request to the former owner, as a replica with a stale cache does.
-			f.post(f.addrs[0], tenant, owner)
 		})
 		f.control(0, "/heal")
 		f.outOfService[0].Unlock()
@@ -393,19 +372,4 @@ func TestRoutingKeepsOneOwnerThroughKillsAndPartitions(t *testing.T) {
 		}
 	})
 	f.wantTakeovers(routedTenants / 2)
-}
-
-// ownerAt returns the owner name of the replica at addr. Each replica holds a key under MemberPrefix, whose attribute
-// "report" has its address.
-func (f *fleet) ownerAt(addr string) (owner string) {
-	f.Eventually("the replica has joined", func(ctx context.Context) bool {
-		page, _ := f.client.List(ctx, lease.ListRequest{Prefix: ondemand.MemberPrefix})
-		for _, result := range page.Results {
-			if strings.Contains(result.Record.Attributes["report"], addr) {
-				owner = result.Record.Owner
-			}
-		}
-		return owner != ""
-	})
-	return owner
 }

@@ -1,4 +1,4 @@
-// Package holdermetrics exports the metrics of a [holder.Holder], a replica or a router to Prometheus:
+// Package holdermetrics exports the metrics of a [holder.Holder] or a replica to Prometheus:
 //
 //	prometheus.MustRegister(holdermetrics.NewCollector(h))
 //

@@ -3,7 +3,6 @@ package holdermetrics_test
 import (
 	"context"
 	"log/slog"
-	"net/http"
 	"net/http/httptest"
 	"os"
 	"regexp"
@@ -18,7 +17,6 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/holdermetrics"
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/holder/ondemand/httproute"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -100,25 +98,15 @@ func TestCollectorFollowsLeases(t *testing.T) {
 	})
 }
 
-func TestCollectorsFollowAReplicaAndItsRouter(t *testing.T) {
+func TestCollectorFollowsAReplica(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		start := func(context.Context, *holder.Lease, *int) error {
-			time.Sleep(time.Second)
-			return nil
-		}
 		replica, err := ondemand.New(leasetest.NewMemory(lease.NewSystemClock()), ondemand.Config[int]{
 			Address: "http://host:80",
-			Start:   start,
 		})
 		require.NoError(t, err)
-		router, err := httproute.New(replica, httproute.Config{})
+		route, err := replica.Resolve(t.Context(), "k")
 		require.NoError(t, err)
-		router.Handler(func(*http.Request) string {
-			return "k"
-		}, http.NotFoundHandler()).ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("GET", "/", nil))
-
-		scrape(t, holdermetrics.NewRouterCollector(router), `owner_wait_seconds_bucket{le="0.512"} 0`,
-			`owner_wait_seconds_bucket{le="1.024"} 1`)
+		route.Done()
 		c := holdermetrics.NewReplicaCollector(replica)
 		scrape(t, c, "keys 1", "peers 0", "accepting 1", `moves_total{reason="drain"} 0`)
 		require.NoError(t, replica.Shutdown(t.Context()))

@@ -4,7 +4,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/holder/ondemand/httproute"
 )
 
 // NewReplicaCollector is like [NewCollector] for the keys of r. It does not include [ondemand.Replica.Holder].
@@ -27,11 +26,4 @@ func NewReplicaCollector[T any](r *ondemand.Replica[T]) prometheus.Collector {
 			ch <- prometheus.MustNewConstMetric(moves, prometheus.CounterValue, float64(n), string(reason))
 		}
 	})
-}
-
-// NewRouterCollector is like [NewCollector] for the requests of rt. It does not include the replica.
-func NewRouterCollector[T any](rt *httproute.Router[T]) prometheus.Collector {
-	wait := prometheus.NewDesc("leasenode_router_owner_wait_seconds",
-		"Time that requests waited for an owner, unless their key was being served locally.", nil, nil)
-	return prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) { ch <- histogram(wait, rt.Metrics().OwnerWait) })
 }

@@ -184,7 +184,63 @@ func TestResumedLeaseKeepsItsStateAndRunsNoHook(t *testing.T) {
 		after := a.wantRoute("k", "epoch 1")
 		require.Same(s, before.State, after.State)
 		require.NoError(s, after.Context.Err())
+		require.NoError(s, after.Check())
+		require.Equal(s, lease.CodeFenced, lease.CodeOf(before.Check()), "a caller that was cut stays cut")
+		after.Done()
+		require.Error(s, after.Check())
 		a.wantHooks("+k1")
+	})
+}
+
+func TestStopWhenFencedDoesNotResume(t *testing.T) {
+	withService(t, func(s service) {
+		a := s.start(config{Address: "a", StopWhenFenced: true})
+		route := a.wantRoute("k", "epoch 1")
+		route.Done()
+		a.store.Partition()
+		<-route.Context.Done()
+		a.wantHooks("+k1 -k1(fenced)")
+		a.store.Heal()
+		a.wantRoute("k", "epoch 2")
+	})
+}
+
+// One key is serving, one starting and one stopping. Their hooks return as soon as they see the end of the lifetime.
+func TestLifetimeAbandonsKeysInEveryState(t *testing.T) {
+	withService(t, func(s service) {
+		lifetime, end := context.WithCancelCause(s.Context())
+		blockOn := func(key string) ondemand.Hook[int] {
+			return func(_ context.Context, l *holder.Lease, _ *int) error {
+				if l.Key() == key {
+					<-lifetime.Done()
+				}
+				return lifetime.Err()
+			}
+		}
+		a := s.start(config{
+			Address: "a", Lifetime: lifetime, IdleTimeout: time.Second, Start: blockOn("starting"), Stop: blockOn("stopping"),
+		})
+		b := s.start(config{Address: "b"})
+		route := a.wantRoute("serving", "epoch 1")
+		a.wantRoute("stopping", "epoch 1").Done()
+		a.wantCode("starting", lease.CodeUnavailable)
+		time.Sleep(time.Second)
+		a.wantHooks("+serving1 +stopping1 +starting1 -stopping1")
+
+		hung := errors.New("hung")
+		end(hung)
+		require.Same(s, hung, route.Check())
+		route.Done()
+		a.wantCode("free", lease.CodeUnavailable)
+		a.wantHooks("-serving1")
+		keys := []string{"serving", "starting", "stopping"}
+		for _, key := range keys {
+			b.Invalidate(b.wantRoute(key, "a"))
+		}
+		require.NoError(s, a.Shutdown(s.Context()))
+		for _, key := range keys {
+			b.wantRoute(key, "epoch 2")
+		}
 	})
 }
 
@@ -353,6 +409,7 @@ func TestShutdownWaitsForCallers(t *testing.T) {
 		require.ErrorIs(s, err, ondemand.ErrClosed)
 		time.Sleep(2 * ttl) // beyond the drain timeout: the caller is canceled, but a keeps x until it is done
 		require.Same(s, ondemand.ErrStopping, context.Cause(busy.Context))
+		require.Same(s, ondemand.ErrStopping, busy.Check())
 		b.Invalidate(b.wantRoute("x", "a"))
 		busy.Done()
 		require.NoError(s, <-result)

@@ -1,7 +1,6 @@
 package httponce
 
 import (
-	"errors"
 	"io"
 	"net/http"
 	"sync/atomic"
@@ -13,9 +12,7 @@ import (
 type Body struct {
 	Source io.Reader
 
-	state    atomic.Int32                       // bodyUnread, bodyRead, bodyDetachedUnread or bodyDetachedRead
-	complete atomic.Bool                        // Source has returned EOF
-	tooLarge atomic.Pointer[http.MaxBytesError] // kept here, because the error of RoundTrip may omit it
+	state atomic.Int32 // bodyUnread, bodyRead, bodyDetachedUnread or bodyDetachedRead
 }
 
 const (
@@ -27,25 +24,14 @@ const (
 
 func (b *Body) Read(p []byte) (int, error) {
 	b.state.CompareAndSwap(bodyUnread, bodyRead)
-	switch {
-	case b.complete.Load(): // do not touch Source again: the HTTP server may have closed it
-		return 0, io.EOF
-	case b.state.Load() != bodyRead: // it is detached
+	if b.state.Load() != bodyRead {
 		return 0, http.ErrBodyReadAfterClose
 	}
-	n, err := b.Source.Read(p)
-	b.complete.Store(errors.Is(err, io.EOF))
-	if limit, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		b.tooLarge.Store(limit)
-	}
-	return n, err
+	return b.Source.Read(p)
 }
 
-// Complete reports whether the source has been read to its end.
-func (b *Body) Complete() bool { return b.complete.Load() }
-
-// TooLarge returns the error of an [http.MaxBytesReader] in the source, or nil.
-func (b *Body) TooLarge() *http.MaxBytesError { return b.tooLarge.Load() }
+// Close does nothing. Closing the source would wait for the rest of the upload.
+func (b *Body) Close() error { return nil }
 
 // Detach makes further reads fail, and reports whether there has been one.
 func (b *Body) Detach() bool {

@@ -2,19 +2,16 @@ package httponce
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
-	"io"
 	"net"
-	"net/http"
+	"sync"
 	"sync/atomic"
 	"syscall"
 )
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
-// dialPeer wraps the connections of dial in a [peerConn]. A TLS connection that has negotiated HTTP/2 stays
-// unwrapped, because http.Transport uses HTTP/2 only if it gets a *tls.Conn.
+// dialPeer wraps the connections of dial in a [peerConn].
 func dialPeer(dial dialFunc) dialFunc {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := dial(ctx, network, address)
@@ -22,15 +19,6 @@ func dialPeer(dial dialFunc) dialFunc {
 			return nil, err
 		}
 
-		if secure, ok := conn.(*tls.Conn); ok {
-			if err := secure.HandshakeContext(ctx); err != nil {
-				_ = conn.Close()
-				return nil, err
-			}
-			if secure.ConnectionState().NegotiatedProtocol == "h2" {
-				return conn, nil
-			}
-		}
 		return &peerConn{Conn: conn}, nil
 	}
 }
@@ -42,14 +30,18 @@ func dialPeer(dial dialFunc) dialFunc {
 // hidden, it reads the response, or finds the connection closed if there is none.
 type peerConn struct {
 	net.Conn
-	closed atomic.Bool                  // for attach, which may run after Close
-	stream atomic.Pointer[streamedBody] // the latest streamed request body, which Close interrupts
+	// turn is held by a request until it has examined its response's header. http.Transport passes the connection on
+	// before that if the response has no body.
+	turn        sync.Mutex
+	onIdleClose atomic.Pointer[func()] // set until the first read after a response
+	closed      atomic.Bool
+	stream      atomic.Pointer[streamedBody] // the latest streamed request body, which Close interrupts
 }
 
-// attach makes stream end with the connection.
+// attach makes stream, which may be nil, end with the connection.
 func (c *peerConn) attach(stream *streamedBody) {
 	c.stream.Store(stream)
-	if c.closed.Load() {
+	if stream != nil && c.closed.Load() {
 		_ = stream.Close()
 	}
 }
@@ -63,6 +55,9 @@ func (c *peerConn) Close() error {
 }
 
 func (c *peerConn) Write(p []byte) (int, error) {
+	if c.closed.Load() { // Close may still be in progress
+		return 0, net.ErrClosed
+	}
 	n, err := c.Conn.Write(p)
 	if errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
 		return len(p), nil
@@ -70,12 +65,12 @@ func (c *peerConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-func (c *peerConn) CloseWrite() error { return CloseWrite(c.Conn) }
-
-// CloseWrite half-closes conn, or returns [http.ErrNotSupported].
-func CloseWrite(conn io.Writer) error {
-	if half, ok := conn.(interface{ CloseWrite() error }); ok {
-		return half.CloseWrite()
+func (c *peerConn) Read(p []byte) (int, error) {
+	onIdleClose := c.onIdleClose.Swap(nil)
+	n, err := c.Conn.Read(p)
+	closedByServer := n == 0 && err != nil && !c.closed.Load()
+	if closedByServer && onIdleClose != nil {
+		(*onIdleClose)()
 	}
-	return http.ErrNotSupported
+	return n, err
 }

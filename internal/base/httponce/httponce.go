@@ -9,13 +9,13 @@ package httponce
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
 	"net/http/httptrace"
 	"net/url"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -26,38 +26,57 @@ var ErrMaybeExecuted = errors.New("the request may have been executed")
 
 // Transport sends each request at most once. It is safe for concurrent use.
 type Transport struct {
-	// http1 is for requests that arrived over HTTP/1, whose handlers may hijack the connection.
-	http1 *http.Transport
-	// negotiating is for all other requests, and may use HTTP/2.
-	negotiating *http.Transport
+	// OnIdleClose, if not nil, is called when the server has closed an HTTP/1 connection that was kept for reuse,
+	// without responding on it again. A request that is sent at such a moment fails. It must not block.
+	OnIdleClose func()
+
+	base *http.Transport
 }
 
-// delivery is the state of one call of [Transport.Send], which the hooks of http.Transport share.
+// errStaleConn means that a reused connection was already closed when the request got it.
+var errStaleConn = errors.New("the connection was closed before the request was sent")
+
+// delivery is the state of one attempt, which the hooks of http.Transport share.
 type delivery struct {
+	Transport
 	connected atomic.Bool   // the request has had a connection
-	stream    *streamedBody // nil unless the body has an unknown length
+	stream    *streamedBody // nil unless the body is a [Body]
+	conn      *peerConn     // nil in HTTP/2
+	stale     bool          // see errStaleConn
 }
 
 // deliveryKey is the context key of a request's *delivery.
 type deliveryKey struct{}
 
-// gotConn is called when the request has a connection. From then on, it may have been executed, and a failure of that
-// connection must end the wait for a streamed body.
+// gotConn is called before the request is written to a connection.
 func (d *delivery) gotConn(info httptrace.GotConnInfo) {
 	d.connected.Store(true)
-	if d.stream != nil {
-		d.stream.endWith(info.Conn)
+	if !d.base.Protocols.HTTP1() {
+		return
+	}
+	conn := info.Conn
+	if secure, ok := conn.(*tls.Conn); ok {
+		conn = secure.NetConn()
+	}
+	d.conn = conn.(*peerConn)
+	d.conn.turn.Lock()
+	d.stale = info.Reused && d.conn.closed.Load()
+	d.conn.attach(d.stream)
+}
+
+func (d *delivery) putIdleConn(err error) {
+	if err == nil && d.OnIdleClose != nil {
+		d.conn.onIdleClose.Store(&d.OnIdleClose)
 	}
 }
 
-// NewTransport returns a Transport with the settings of base, which may be nil. Timeouts that base leaves at
-// zero get defaults.
+// NewTransport returns a Transport that takes over base, which may be nil. Timeouts that base leaves at zero get
+// defaults. It speaks HTTP/1, unless base.Protocols has only unencrypted HTTP/2.
 func NewTransport(base *http.Transport) Transport {
-	t := cmp.Or(base, &http.Transport{}).Clone()
-	if t.TLSClientConfig != nil && slices.Contains(t.TLSClientConfig.NextProtos, "h2") {
-		// Clone can add "h2" to the protocols that TLS offers. But a transport with its own TLS configuration
-		// or dialer speaks HTTP/2 only if it is forced to.
-		t.ForceAttemptHTTP2 = true
+	t := cmp.Or(base, &http.Transport{})
+	if t.Protocols == nil {
+		t.Protocols = new(http.Protocols)
+		t.Protocols.SetHTTP1(true)
 	}
 	if t.DialContext == nil {
 		t.DialContext = (&net.Dialer{Timeout: 2 * time.Second}).DialContext
@@ -75,19 +94,7 @@ func NewTransport(base *http.Transport) Transport {
 	t.IdleConnTimeout = cmp.Or(t.IdleConnTimeout, 2*time.Second)
 	t.MaxIdleConnsPerHost = cmp.Or(t.MaxIdleConnsPerHost, 128)
 	t.DisableCompression = true // compression is between the original client and the application
-	return Transport{http1: http1Only(t), negotiating: t}
-}
-
-// http1Only returns a copy of t that neither offers nor speaks HTTP/2.
-func http1Only(t *http.Transport) *http.Transport {
-	http1 := t.Clone()
-	http1.Protocols = new(http.Protocols)
-	http1.TLSNextProto = nil
-	http1.Protocols.SetHTTP1(true)
-	if http1.TLSClientConfig != nil {
-		http1.TLSClientConfig.NextProtos = nil
-	}
-	return http1
+	return Transport{base: t}
 }
 
 // preventReplay fails every attempt to send r after one that has had a connection. When a reused
@@ -101,37 +108,66 @@ func preventReplay(r *http.Request) (*url.URL, error) {
 	return nil, nil // no proxy: connect directly
 }
 
-// Send returns the response to r. Unless the error is ErrMaybeExecuted, nothing was sent.
+// Send returns the response to r. Unless the error is ErrMaybeExecuted, nothing was sent. A body that may block must be
+// a [Body]. Any other should have r.GetBody, so that Send can skip connections that are already closed.
 func (t Transport) Send(ctx context.Context, r *http.Request) (*http.Response, error) {
-	d := &delivery{}
-	ctx = context.WithValue(ctx, deliveryKey{}, d)
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: d.gotConn})
-
-	r = r.WithContext(ctx)
-	// A body of unknown length may be a stream on which the client sends nothing for a long time. A
-	// [streamedBody] interrupts the wait for it if the connection fails.
-	if r.ContentLength < 0 && r.Body != nil {
-		d.stream = newStreamedBody(ctx, r.Body)
-		r.Body = d.stream
-	}
-
-	via := t.negotiating
-	if r.ProtoMajor == 1 {
-		via = t.http1
-	}
-
-	response, err := via.RoundTrip(r)
-	if err != nil && d.connected.Load() {
-		return nil, fmt.Errorf("%w: %w", ErrMaybeExecuted, err)
+	response, err := t.attempt(ctx, r)
+	for errors.Is(err, errStaleConn) && (r.Body == nil || r.GetBody != nil) {
+		again := *r
+		if r.Body != nil {
+			again.Body, err = r.GetBody()
+			if err != nil {
+				return nil, err
+			}
+		}
+		response, err = t.attempt(ctx, &again)
 	}
 	return response, err
 }
 
-// CloseIdleConnections closes the connections that carry no request.
-func (t Transport) CloseIdleConnections() {
-	t.http1.CloseIdleConnections()
-	t.negotiating.CloseIdleConnections()
+func (t Transport) attempt(ctx context.Context, r *http.Request) (*http.Response, error) {
+	d := &delivery{Transport: t}
+	ctx = context.WithValue(ctx, deliveryKey{}, d)
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: d.gotConn, PutIdleConn: d.putIdleConn})
+	r = r.WithContext(ctx)
+	r.GetBody = nil // the retries of HTTP/2 bypass preventReplay
+	if body, ok := r.Body.(*Body); ok {
+		d.stream = newStreamedBody(ctx, body)
+		r.Body = d.stream
+	}
+
+	response, err := t.base.RoundTrip(r)
+	if d.conn != nil {
+		defer d.conn.turn.Unlock()
+	}
+	switch {
+	case d.stale:
+		if err == nil { // left over from the previous request
+			_ = response.Body.Close()
+		}
+		return nil, errStaleConn
+	case err != nil && d.connected.Load():
+		return nil, fmt.Errorf("%w: %w", ErrMaybeExecuted, err)
+	case err == nil && d.conn != nil && mayHaveStrayBody(response):
+		_ = d.conn.Close()
+	}
+	return response, err
 }
+
+// mayHaveStrayBody reports whether a careless server could send a body where HTTP forbids one. If that
+// arrived late, it would be mistaken for the next response.
+func mayHaveStrayBody(response *http.Response) bool {
+	if response.Request.Method == http.MethodHead {
+		return true
+	}
+	length := response.Header.Get("Content-Length")
+	declaresLength := length != "" && length != "0"
+	declaresBody := declaresLength || response.TransferEncoding != nil
+	return response.Body == http.NoBody && declaresBody
+}
+
+// CloseIdleConnections closes the connections that carry no request.
+func (t Transport) CloseIdleConnections() { t.base.CloseIdleConnections() }
 
 // KeepRawPath makes the URL of an incoming request go out as it has arrived. If a path has a character that
 // should have been escaped, net/url encodes the whole path anew. That turns "/a%2Fb|c" into "/a/b%7Cc", which

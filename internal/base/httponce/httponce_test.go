@@ -2,16 +2,19 @@ package httponce_test
 
 import (
 	"context"
-	"crypto/tls"
+	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"net/url"
+	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/httponce"
@@ -45,16 +48,41 @@ func TestSendPrefersResponseToFailedWrite(t *testing.T) {
 	}
 }
 
-func TestSendUsesHTTP2WithTLSDialer(t *testing.T) {
-	server := httptest.NewUnstartedServer(http.NotFoundHandler())
-	server.EnableHTTP2 = true
-	server.StartTLS()
+// A careless server sends a body after a 204, which looks like a response. It must never reach another request, and
+// closing that connection must fail none. With one connection at most, a request is always waiting for it.
+func TestSendGivesEachRequestItsOwnResponse(t *testing.T) {
+	const stray = "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nstray"
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		if len(body) > 0 {
+			_, _ = w.Write(body)
+			return
+		}
+		conn, _, _ := http.NewResponseController(w).Hijack()
+		defer conn.Close()
+		fmt.Fprintf(conn, "HTTP/1.1 204 No Content\r\nContent-Length: %d\r\n\r\n", len(stray))
+		_, _ = conn.Read(make([]byte, 1)) // until the next request
+		fmt.Fprint(conn, stray)
+	}))
 	defer server.Close()
-	dialer := tls.Dialer{Config: server.Client().Transport.(*http.Transport).Clone().TLSClientConfig}
-	transport := httponce.NewTransport(&http.Transport{DialTLSContext: dialer.DialContext, ForceAttemptHTTP2: true})
+	transport := httponce.NewTransport(&http.Transport{MaxConnsPerHost: 1})
+	transport.OnIdleClose = func() { t.Error("the server has closed no idle connection") }
 	defer transport.CloseIdleConnections()
-	response, err := transport.Send(t.Context(), &http.Request{URL: &url.URL{Scheme: "https", Host: server.Listener.Addr().String()}, Header: http.Header{}, ProtoMajor: 2})
-	require.NoError(t, err)
-	defer response.Body.Close()
-	require.Equal(t, "HTTP/2.0", response.Proto)
+	var clients sync.WaitGroup
+	for client := range 8 {
+		clients.Go(func() {
+			for i := range 100 {
+				sent := strings.Repeat(fmt.Sprint(client, i), i%2)
+				r, _ := http.NewRequest(http.MethodPost, server.URL, strings.NewReader(sent))
+				response, err := transport.Send(t.Context(), r)
+				if !assert.NoError(t, err) {
+					return
+				}
+				received, err := io.ReadAll(response.Body)
+				assert.NoError(t, errors.Join(err, response.Body.Close()))
+				assert.Equal(t, sent, string(received))
+			}
+		})
+	}
+	clients.Wait()
 }

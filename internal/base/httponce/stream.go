@@ -2,9 +2,7 @@ package httponce
 
 import (
 	"context"
-	"crypto/tls"
 	"io"
-	"net"
 	"sync"
 )
 
@@ -37,13 +35,3 @@ func (b *streamedBody) Read(p []byte) (int, error) {
 }
 
 func (b *streamedBody) Close() error { return b.reader.Close() }
-
-// endWith closes b when an HTTP/1 connection is closed. For HTTP/2, the transport does that.
-func (b *streamedBody) endWith(conn net.Conn) {
-	if secure, ok := conn.(*tls.Conn); ok {
-		conn = secure.NetConn()
-	}
-	if peer, ok := conn.(*peerConn); ok {
-		peer.attach(b)
-	}
-}

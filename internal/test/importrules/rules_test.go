@@ -11,7 +11,7 @@ import (
 func public() []string {
 	return []string{
 		"lease", "lease/leasetest", "lease/tenant", "api/leasepb", "testcluster", "jepsen-like/reporter",
-		"holder", "holder/client", "holder/holdermetrics", "holder/ondemand", "holder/ondemand/httproute",
+		"holder", "holder/client", "holder/holdermetrics", "holder/ondemand",
 		"holder/guard", "holder/guard/httpguard", "holder/guard/sqlguard",
 		"api", "fsm", "raftnet", "node", "proxy", "admin/backup", "admin/inspect", // documented as unstable
 	}

@@ -1,9 +1,6 @@
 // Package core has the decisions of package proxy, without locks, clocks or I/O: when the proxy is
 // ready, when its application has hung, and when a key can be released after a cut. Start with [Core].
-// When a key can move at all is decided in holder/ondemand/internal/keystate.
-//
-// A cut is the end of a connection to the application before its response is complete. An application
-// may react to a cut by saving the key's state, so the key must not be released immediately.
+// When a key can move at all is decided in holder/ondemand/internal/keystate. Package proxy defines the terms.
 //
 // All times are readings of one monotonic clock. Nothing here is safe for concurrent use.
 package core

@@ -6,8 +6,7 @@ import (
 
 // This file tracks the proxy's shutdown, and decides when the lease of a stopped key can be released.
 //
-// The difficulty is a "cut": the proxy closes a connection to the application that is still in use, such as a
-// WebSocket. The application may react by saving the key's state, and the next owner must not start before it has
+// The application may react to a cut by saving the key's state, and the next owner must not start before it has
 // finished. The proxy has three ways to tell that it has:
 //
 //  1. A callback. With Config.Callbacks, the application confirms that it has stopped the key. Package proxy waits for

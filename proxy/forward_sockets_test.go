@@ -1,47 +1,51 @@
-package httproute_test
+package proxy_test
 
 import (
 	"bytes"
-	"compress/gzip"
 	"context"
-	"crypto/tls"
 	"fmt"
 	"io"
+	"log/slog"
 	"maps"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"net/http/httptrace"
 	"net/textproto"
-	"net/url"
 	"strings"
+	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/holder/ondemand/httproute"
+	"github.com/leasenode/leasenode/internal/test/logtest"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/porttest"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
+	"github.com/leasenode/leasenode/proxy"
 )
 
-// This file has one test, TestForwardingIsInvisible. It sends each scenario's request twice: directly to the owner
-// of the key k, and through another replica. Everything that the client can observe must be equal.
+// These tests run proxies on real sockets, whose buffers and resets the simulation lacks.
 
 // scenario is a request whose result must not depend on the replica that gets it.
 type scenario struct {
 	handler http.HandlerFunc
-	outer   func(http.Handler) http.Handler // middleware around the router, on both replicas
-	size    int                             // of the request body; -N sends N bytes without a Content-Length
-	prepare func(*http.Request)             // changes the request before it is sent
+	size    int                 // of the request body; -N sends N bytes without a Content-Length
+	prepare func(*http.Request) // changes the request before it is sent
 	// converse runs after the response header, and writes the request body.
 	converse func(request io.WriteCloser, response io.ReadCloser)
 	want     string // part of the result
 }
 
-// describe responds with all that a handler can observe, except for X-Forwarded-For, which forwarding extends.
+// describe responds with all that a handler can observe.
 func describe(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
-	r.Header.Del("X-Forwarded-For")
+	r.Header.Del("Connection") // changes when the server has passed the test for reuse
 	fmt.Fprintln(w, r.Proto, r.Method, r.Host, r.RequestURI, r.URL, r.Header, r.ContentLength, r.TransferEncoding,
 		r.Trailer, "read", len(body), err)
 }
@@ -63,48 +67,7 @@ func limited(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-type gzipWriter struct {
-	http.ResponseWriter
-	to *gzip.Writer
-}
-
-func (w gzipWriter) Write(p []byte) (int, error) { return w.to.Write(p) }
-
-func compress(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Header.Get("Accept-Encoding") == "gzip" {
-			w.Header().Set("Content-Encoding", "gzip")
-			to := gzip.NewWriter(w)
-			defer to.Close()
-			w = gzipWriter{w, to}
-		}
-		next.ServeHTTP(w, r)
-	})
-}
-
-func cors(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Add("Access-Control-Allow-Origin", "*")
-		w.Header().Add("Vary", "Origin")
-		next.ServeHTTP(w, r)
-	})
-}
-
-// callTenant returns a handler for two tenants. For k, it readdresses the request to the tenant "far", which the other
-// replica owns, and has call send it through the local server. For "far", it reports the size of the body.
-func callTenant(call func(http.ResponseWriter, *http.Request, *http.Server)) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "far" {
-			fmt.Fprintf(w, "far read %d", len(must(io.ReadAll(r.Body))))
-			return
-		}
-		r = r.Clone(r.Context())
-		r.URL.Path = "/api/far"
-		call(w, r, r.Context().Value(http.ServerContextKey).(*http.Server))
-	}
-}
-
-func scenarios(client *http.Client) map[string]scenario {
+func scenarios() map[string]scenario {
 	type (
 		writer  = http.ResponseWriter
 		request = *http.Request
@@ -125,14 +88,14 @@ func scenarios(client *http.Client) map[string]scenario {
 		"raw target": {
 			handler: describe,
 			prepare: func(r request) {
-				r.URL.Opaque = "/api/k/%2f|//../%61"
+				r.URL.Opaque = "/t/k/%2f|//%61"
 				r.URL.RawQuery = "a;b=%zz"
 			},
-			want: "%2f|//../%61?a;b=%zz",
+			want: "%2f|//%61?a;b=%zz",
 		},
 		"request headers": {
 			handler: describe,
-			want:    "Proxy-Authorization",
+			want:    "Forwarded:[b c]",
 			prepare: func(r request) {
 				r.Header = http.Header{
 					"User-Agent":          {""},
@@ -144,53 +107,19 @@ func scenarios(client *http.Client) map[string]scenario {
 			},
 		},
 		"response headers": {
-			outer: cors,
-			want:  "Origin:[*]",
+			want: "map[Content-Length:[6] Set-Cookie:[a b]]",
 			handler: func(w writer, _ request) {
-				// nil suppresses a header: the Content-Type that net/http would detect, and the Vary of cors.
-				maps.Copy(w.Header(), http.Header{"Content-Type": nil, "Vary": nil, "Proxy-Authenticate": {"a"}})
+				maps.Copy(w.Header(), http.Header{"Content-Type": nil, "Set-Cookie": {"a", "b"}})
 				fmt.Fprint(w, "<html>")
 			},
-		},
-		"request trailers": {
-			handler: describe,
-			size:    -10,
-			prepare: func(r request) { r.Trailer = http.Header{"Sum": {"1"}} },
-			want:    "Sum:[1]",
 		},
 		"response trailers": {want: "Late:[2] Sum:[1]", handler: func(w writer, _ request) {
 			w.Header().Set("Trailer", "Sum")
 			flush(w)
 			maps.Copy(w.Header(), http.Header{"Sum": {"1"}, http.TrailerPrefix + "Late": {"2"}})
 		}},
-		"early hints": {
-			outer:   cors,
-			handler: func(w writer, _ request) { w.WriteHeader(http.StatusEarlyHints) },
-			want:    "103",
-		},
 		"expect":         {handler: describe, size: 1e5, prepare: expect, want: "100 map[]"},
 		"early response": {handler: limited, size: 4e6, want: "413"},
-		"outer limit": {
-			handler: limited,
-			size:    -4e6,
-			outer:   func(h http.Handler) http.Handler { return http.MaxBytesHandler(h, 1e5) },
-			want:    "413",
-		},
-		"outer timeout": {
-			handler: http.NotFound,
-			size:    1e5,
-			outer:   func(h http.Handler) http.Handler { return http.TimeoutHandler(h, time.Hour, "") },
-			want:    "404",
-		},
-		"outer gzip": {
-			handler: func(w writer, _ request) {
-				w.Header().Set("Content-Type", "a/b")
-				fmt.Fprint(w, "text")
-			},
-			outer: compress,
-			want:  `"text"`,
-		},
-		"inner middleware": {handler: cors(compress(http.HandlerFunc(describe))).ServeHTTP, want: "read 0"},
 		"full duplex": {
 			handler: duplex,
 			want:    "read 2000000 <nil>",
@@ -204,7 +133,6 @@ func scenarios(client *http.Client) map[string]scenario {
 			want: `"b"`,
 			handler: func(w writer, r request) {
 				_ = http.NewResponseController(w).EnableFullDuplex()
-				w.Header().Set("Content-Length", "2")
 				for _, part := range []string{"a", "b"} {
 					flush(w)
 					<-step
@@ -241,37 +169,20 @@ func scenarios(client *http.Client) map[string]scenario {
 		},
 		"truncated": {
 			handler: func(w writer, _ request) {
-				w.Header().Set("Content-Length", "2")
+				w.Header().Set("Content-Length", "10000")
 				fmt.Fprint(w, "a")
 			},
 			want: `"a" failed=true`,
 		},
-		"call in process": {
-			size:    1e5,
-			want:    "far read 100000",
-			handler: callTenant(func(w writer, r request, s *http.Server) { s.Handler.ServeHTTP(w, r) }),
-		},
-		"call over HTTP": {
-			size: 1e5,
-			want: "far read 100000",
-			handler: callTenant(func(w writer, r request, s *http.Server) {
-				r.URL = must(url.Parse(s.Addr + r.URL.Path))
-				r.RequestURI = ""
-				response := must(client.Do(r))
-				defer response.Body.Close()
-				must(w.Write(must(io.ReadAll(response.Body))))
-			}),
-		},
-		"HTTP/1 expect rejected": {handler: http.NotFound, size: 10, prepare: expect, want: "404"},
 		"HTTP/1 upgrade": {
 			want: "hello",
 			prepare: func(r request) {
-				r.Header = http.Header{"Connection": {"keep-alive, Upgrade"}, "Upgrade": {"x"}}
+				r.Header = http.Header{"Connection": {"keep-alive, Upgrade"}, "Upgrade": {"websocket"}}
 			},
 			handler: func(w writer, r request) {
 				conn, _, _ := http.NewResponseController(w).Hijack()
 				defer conn.Close()
-				fmt.Fprint(conn, "HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: x\r\n\r\nhello",
+				fmt.Fprint(conn, "HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nhello",
 					r.Header["Connection"])
 			},
 		},
@@ -280,9 +191,9 @@ func scenarios(client *http.Client) map[string]scenario {
 
 // result sends the scenario's request for k to via, and returns all that a client can observe: 1xx responses, status,
 // header, body, whether the body has failed, and trailers.
-func (s scenario) result(client *http.Client, via *replica) string {
+func (s scenario) result(client *http.Client, via string) string {
 	var result strings.Builder
-	request := via.request("POST", "k", bytes.NewReader(make([]byte, max(s.size, -s.size))))
+	request := must(http.NewRequest("POST", "http://"+via+"/t/k/", bytes.NewReader(make([]byte, max(s.size, -s.size)))))
 	request.Host = "example.com"
 	request.ContentLength = int64(max(s.size, -1)) // -1 means unknown
 	reader, writer := io.Pipe()
@@ -312,34 +223,6 @@ func (s scenario) result(client *http.Client, via *replica) string {
 		&result, response.Status, response.Header, body, err != nil, response.Trailer)
 }
 
-// start returns a replica that owns key.
-func (s scenario) start(t *testing.T, store ondemand.Store, scheme, key string) *replica {
-	r := newReplica(t, store, scheme)
-	// The router needs the transport of the started server, so the handler can only be set afterward.
-	var handler atomic.Pointer[http.Handler]
-	r.server.Config.Addr = r.Address()
-	r.server.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		(*handler.Load()).ServeHTTP(w, r)
-	})
-	r.server.EnableHTTP2 = scheme == "https"
-	if scheme == "https" {
-		r.server.StartTLS()
-	} else {
-		r.server.Start()
-	}
-
-	router := must(httproute.New(r.Replica, httproute.Config{Transport: r.server.Client().Transport.(*http.Transport)}))
-	routed := http.StripPrefix("/api/", router.Handler(func(r *http.Request) string {
-		return strings.Split(r.URL.Path, "/")[0]
-	}, s.handler))
-	if s.outer != nil {
-		routed = s.outer(routed)
-	}
-	handler.Store(&routed)
-	must(r.Resolve(t.Context(), key)).Done()
-	return r
-}
-
 // patientConn makes a client read an early response even if its upload fails, as curl does.
 type patientConn struct{ net.Conn }
 
@@ -348,33 +231,78 @@ func (c patientConn) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
+func must[V any](value V, err error) V {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+// listenPair returns the addresses of two proxies. The one that gets the first request owns its key.
+func listenPair(t *testing.T, handler http.HandlerFunc) []string {
+	app := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method != http.MethodOptions {
+			handler(w, r)
+		}
+	}))
+	t.Cleanup(app.Close)
+	var proxies sync.WaitGroup
+	t.Cleanup(proxies.Wait)
+	cluster := leasetest.NewMemory(lease.NewSystemClock())
+	addresses := porttest.Addrs(t, 2)
+	for _, address := range addresses {
+		var log logtest.Buffer
+		c := proxy.DefaultConfig()
+		c.Service, c.Keys = "tenants", []string{"/t/{key}/"}
+		c.Listen, c.Upstream = address, app.Listener.Addr().String()
+		c.TTL, c.ShutdownDelay, c.GracePeriod = time.Hour, 0, 0
+		c.Log = slog.New(slog.NewTextHandler(&log, nil))
+		proxies.Go(func() { assert.NoError(t, proxy.Run(t.Context(), cluster, c)) })
+		polltest.Eventually(t, time.Minute, "the proxy serves", func() bool { return strings.Contains(log.String(), "serving") })
+	}
+	return addresses
+}
+
+// Each request goes to the owner, and then through its peer. Both clients must observe the same.
 func TestForwardingIsInvisible(t *testing.T) {
-	for protocol, scheme := range map[string]string{"HTTP1": "http", "TLS": "https", "HTTP2": "https"} {
+	t.Parallel()
+	var handler atomic.Pointer[http.HandlerFunc]
+	proxies := listenPair(t, func(w http.ResponseWriter, r *http.Request) { (*handler.Load())(w, r) })
+	for _, protocol := range []string{"HTTP1", "HTTP2"} {
 		transport := &http.Transport{
-			ForceAttemptHTTP2:     protocol == "HTTP2",
+			Protocols:             new(http.Protocols),
 			ExpectContinueTimeout: time.Hour,
-			TLSClientConfig:       &tls.Config{InsecureSkipVerify: true},
 			DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
 				conn, err := new(net.Dialer).DialContext(ctx, network, address)
 				return patientConn{conn}, err
 			},
 		}
+		defer transport.CloseIdleConnections()
+		transport.Protocols.SetHTTP1(protocol == "HTTP1")
+		transport.Protocols.SetUnencryptedHTTP2(protocol == "HTTP2")
 		client := &http.Client{Transport: transport}
-		t.Run(protocol, func(t *testing.T) {
-			t.Parallel()
-			for name, s := range scenarios(client) {
-				if protocol == "HTTP2" && strings.HasPrefix(name, "HTTP/1") {
-					continue
-				}
-				t.Run(name, func(t *testing.T) {
-					store := newStore()
-					owner := s.start(t, store, scheme, "k")
-					other := s.start(t, store, scheme, "far")
-					direct := s.result(client, owner)
-					require.Contains(t, direct, s.want)
-					require.Equal(t, direct, s.result(client, other))
-				})
+		for name, s := range scenarios() {
+			if protocol == "HTTP2" && strings.HasPrefix(name, "HTTP/1") {
+				continue
 			}
-		})
+			t.Run(protocol+"/"+name, func(t *testing.T) {
+				handler.Store(&s.handler)
+				direct := s.result(client, proxies[0])
+				require.Contains(t, direct, s.want)
+				require.Equal(t, direct, s.result(client, proxies[1]))
+			})
+		}
+	}
+}
+
+// HTTP/1.0 has no chunks, so closing the connection normally would make the body look complete.
+func TestCutResponseFailsForAnHTTP10Client(t *testing.T) {
+	t.Parallel()
+	for _, address := range listenPair(t, scenarios()["aborted"].handler) {
+		conn := must(net.Dial("tcp", address))
+		defer conn.Close()
+		fmt.Fprint(conn, "GET /t/k/ HTTP/1.0\r\n\r\n")
+		_, err := io.ReadAll(conn)
+		require.ErrorIs(t, err, syscall.ECONNRESET)
 	}
 }

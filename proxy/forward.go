@@ -1,0 +1,230 @@
+package proxy
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/httponce"
+	"github.com/leasenode/leasenode/proxy/internal/core"
+)
+
+// hop is where the forwarder sends a request: a [relay] leads to the owner's proxy, and an [exchange] to the
+// application.
+type hop interface {
+	// rewrite addresses the outgoing request.
+	rewrite(*httputil.ProxyRequest)
+	// RoundTrip sends it at most once, and may change it. It uses the hop's own context, because that of the request
+	// would pass informational (1xx) responses to the client, around the gate.
+	http.RoundTripper
+}
+
+// forward sends req over a hop, and copies the response to the client until ctx ends. If the response fails after it
+// has begun, forward panics with [http.ErrAbortHandler]. Any error other than [httponce.ErrMaybeExecuted] means that
+// the request was not executed.
+func (p *proxy) forward(ctx context.Context, req *request, to hop) (err error) {
+	req.inviteBody()
+	upload := &httponce.Body{Source: &req.body}
+	defer func() { req.bodyConsumed = upload.Detach() }()
+	var response *http.Response
+	reverse := httputil.ReverseProxy{
+		Rewrite: func(r *httputil.ProxyRequest) {
+			restoreRequest(r.Out, req, upload)
+			to.rewrite(r)
+		},
+		Transport: to,
+		ModifyResponse: func(r *http.Response) error {
+			response = r
+			return nil
+		},
+		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, cause error) { err = cause },
+		ErrorLog:     p.server.ErrorLog,
+		BufferPool:   &p.buffers,
+	}
+	req.forwarding = ctx
+	req.Header()["Content-Type"] = nil // keeps net/http from guessing one
+	reverse.ServeHTTP(req, req.in.WithContext(ctx))
+
+	switch {
+	case req.hijacked:
+		return nil
+	case err != nil && response != nil: // an upgrade has failed
+		_ = response.Body.Close()
+		return fmt.Errorf("%w: %w", httponce.ErrMaybeExecuted, err)
+	default:
+		return err
+	}
+}
+
+// restoreRequest undoes what ReverseProxy has changed in out, so that the application sees the client's request, and
+// the same one through any replica.
+func restoreRequest(out *http.Request, req *request, upload *httponce.Body) {
+	in := req.in
+	out.URL.RawQuery = in.URL.RawQuery
+	httponce.KeepRawPath(out.URL)
+	for _, name := range [...]string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto"} {
+		if values, ok := in.Header[name]; ok {
+			out.Header[name] = values
+		}
+	}
+	if client, _, err := net.SplitHostPort(in.RemoteAddr); err == nil && !req.fromPeer {
+		clients := append(slices.Clip(in.Header["X-Forwarded-For"]), client)
+		out.Header.Set("X-Forwarded-For", strings.Join(clients, ", "))
+	}
+
+	out.Header.Del("Expect")
+	out.Trailer = nil
+	switch {
+	case req.isStreamed():
+		out.Body = upload
+	case req.buffered != nil:
+		out.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(req.buffered)), nil }
+		out.Body, _ = out.GetBody()
+	}
+}
+
+// buffers implements [httputil.BufferPool].
+type buffers struct{ pool sync.Pool }
+
+type buffer = [32 << 10]byte
+
+func (b *buffers) Get() []byte {
+	if pooled, ok := b.pool.Get().(*buffer); ok {
+		return pooled[:]
+	}
+	return new(buffer)[:]
+}
+
+func (b *buffers) Put(p []byte) { b.pool.Put((*buffer)(p)) }
+
+const (
+	// peerSilence is how long a former owner may be silent if it is still a peer. It has then handed the key over, and
+	// its response may be on the way.
+	peerSilence = 5 * time.Second
+	// lostHostSilence applies if it is no longer a peer.
+	lostHostSilence = time.Second
+	// minOwnerCheck is the shortest time between two checks of a relay's owner. They use the replica's cache.
+	minOwnerCheck = 200 * time.Millisecond
+)
+
+var errOwnerReplaced = errors.New("the owner lost the key without responding")
+
+// relay is the hop to the proxy that owns a request's key, for one attempt.
+type relay struct {
+	proxy     *proxy
+	request   *request
+	owner     *url.URL
+	ownerName string
+	ctx       context.Context
+	cancel    context.CancelCauseFunc
+
+	upgraded atomic.Bool
+	// waitingSince is when the current read from the owner began, or [core.Never] while a write to the client runs.
+	waitingSince atomic.Int64
+}
+
+// relay forwards req to owner.
+func (p *proxy) relay(req *request, owner *url.URL, ownerName string) error {
+	r := &relay{proxy: p, request: req, owner: owner, ownerName: ownerName}
+	r.ctx, r.cancel = context.WithCancelCause(req.in.Context())
+	r.waitingSince.Store(int64(p.now()))
+	allowed := p.relaying
+	if isWebSocket(req.in) { // it never ends, so a shutdown does not wait for it
+		allowed = p.routing
+	}
+	unbind := context.AfterFunc(allowed, func() { r.cancel(ondemand.ErrStopping) })
+	defer unbind()
+
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	defer r.cancel(nil)
+	watching.Go(r.watchOwner)
+	return p.forward(r.ctx, req, r)
+}
+
+func (r *relay) rewrite(pr *httputil.ProxyRequest) {
+	out := pr.Out
+	out.URL.Scheme = r.owner.Scheme
+	out.URL.Host = r.owner.Host
+	out.Header.Set(forwardedHeader, sign(r.request.key, r.ownerName)+" "+r.request.key)
+	if r.request.isStreamed() {
+		// The body can be sent only once, so withhold it until the receiver has accepted the request.
+		out.Header.Set("Expect", "100-continue")
+		out.ProtoMajor, out.ProtoMinor = 1, 1 // the transport ignores Expect in HTTP/1.0
+	}
+	if out.ContentLength < 0 {
+		out.TransferEncoding = []string{"chunked"} // or the transport may read ahead, to see if there is a body
+	}
+}
+
+func (r *relay) RoundTrip(out *http.Request) (*http.Response, error) {
+	response, err := r.proxy.peers.Send(r.ctx, out)
+	r.waitingSince.Store(int64(core.Never))
+	switch {
+	case err != nil:
+		return nil, err
+	case isRejection(response):
+		_ = response.Body.Close()
+		return nil, errNotOwner
+	case response.StatusCode == http.StatusSwitchingProtocols:
+		r.upgraded.Store(true)
+	default:
+		response.Body = relayedBody{response.Body, r}
+	}
+	return response, nil
+}
+
+// relayedBody records how long a relay waits for the owner.
+type relayedBody struct {
+	io.ReadCloser
+	relay *relay
+}
+
+func (b relayedBody) Read(p []byte) (int, error) {
+	b.relay.waitingSince.Store(int64(b.relay.proxy.now()))
+	defer b.relay.waitingSince.Store(int64(core.Never))
+	return b.ReadCloser.Read(p)
+}
+
+// watchOwner cuts the relay if the owner loses the key and falls silent. A fixed timeout could not tell a slow
+// application from a lost host, but the lease can.
+func (r *relay) watchOwner() {
+	p := r.proxy
+	r.awaitReplacement()
+	replacedAt := p.now()
+	for r.ctx.Err() == nil && await(r.ctx, time.After(minOwnerCheck)) {
+		silence := p.now() - time.Duration(r.waitingSince.Load())
+		peerIsSilent := min(silence, p.now()-replacedAt) >= peerSilence
+		hostIsLost := silence >= lostHostSilence && !p.current.Load().replica.IsPeer(r.owner.String())
+		if r.upgraded.Load() || peerIsSilent || hostIsLost {
+			r.cancel(errOwnerReplaced)
+		}
+	}
+}
+
+// awaitReplacement returns when the key has another owner, or the relay has ended.
+func (r *relay) awaitReplacement() {
+	p := r.proxy
+	for delay := minOwnerCheck; await(r.ctx, time.After(delay)); delay = min(delay+delay/20, ondemand.MaxAddressAge) {
+		route, err := p.current.Load().replica.Resolve(r.ctx, p.leaseKey(r.request.key))
+		if err != nil {
+			continue
+		}
+		route.Done()
+		if route.Address != r.owner.String() {
+			return
+		}
+	}
+}

@@ -1,0 +1,181 @@
+package proxy
+
+import (
+	"context"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/httponce"
+)
+
+// A request travels at most one hop between replicas. A replica that gets a forwarded request for a key that it is not
+// serving rejects it, and the sender finds the owner again. A request is sent again only after a rejection or a failure
+// to connect, so it is executed at most once.
+
+// forwardedHeader has a signature and the key, in a forwarded request. In a response, it means a rejection. The
+// application can neither see nor set it.
+const forwardedHeader = "Leasenode-Forwarded"
+
+const (
+	// minRouteTimeout is how long a request waits for its key to have an owner.
+	minRouteTimeout = 30 * time.Second
+	// The delay before a request is forwarded again grows slowly within this range, because most moves are short.
+	minForwardDelay = 5 * time.Millisecond
+	maxForwardDelay = 200 * time.Millisecond
+)
+
+var errNotOwner = errors.New("the replica is not serving the key")
+
+// ServeHTTP handles every request, whether it comes from a client or from a peer.
+func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	req := newRequest(w, r)
+	p.requests.add(req)
+	defer p.requests.remove(req)
+	defer p.finishRequest(req)
+	if isGRPC(r.Header) && r.ProtoMajor == 2 {
+		defer p.endCutCall(req)
+	}
+
+	route := p.routeFromClient
+	if r.Header[forwardedHeader] != nil {
+		route = p.routeFromPeer
+	}
+	if err := route(req); err != nil {
+		p.respond(req, err)
+	}
+	req.complete = true // not reached if the response is aborted, which is done by a panic
+}
+
+// routeFromClient sends a request to the owner of its key, which may be this replica. Like the functions that it calls,
+// it has either responded, or returns an error.
+func (p *proxy) routeFromClient(req *request) (err error) {
+	p.metrics.requests.Inc()
+	if p.serving.Err() != nil && !isWebSocket(req.in) {
+		req.Header().Set("Connection", "close") // so that the client's next request goes through its load balancer
+	}
+	req.key, err = p.rules.Find(req.in)
+	if err != nil {
+		return err
+	}
+	if err := p.admit(req); err != nil {
+		return err
+	}
+
+	inst := p.current.Load()
+	if req.key == "" {
+		return p.passKeyless(req, inst)
+	}
+	route, local := inst.replica.Local(p.leaseKey(req.key))
+	if !local {
+		return p.reachOwner(req)
+	}
+	return p.pass(newExchange(inst, req, route))
+}
+
+// routeFromPeer serves a forwarded request, or rejects it. It never forwards, waits for an owner or starts a key.
+func (p *proxy) routeFromPeer(req *request) error {
+	inst := p.current.Load()
+	signature, key, _ := strings.Cut(req.in.Header.Get(forwardedHeader), " ")
+	if !hmac.Equal([]byte(signature), []byte(sign(key, inst.replica.Holder().Owner()))) {
+		reject(req) // it is forged, or for a previous instance at this address
+		return nil
+	}
+	req.fromPeer = true
+	req.key = key
+	if found, err := p.rules.Find(req.in); err != nil || found != key {
+		return errOtherKeys
+	}
+	if err := p.admit(req); err != nil {
+		return err
+	}
+
+	route, local := inst.replica.Local(p.leaseKey(key))
+	if !local {
+		reject(req)
+		return nil
+	}
+	return p.pass(newExchange(inst, req, route))
+}
+
+// sign proves that the sender has read the lease of key. The name of its owner is random, and clients cannot read it.
+func sign(key, owner string) string {
+	mac := hmac.New(sha256.New, []byte(owner))
+	mac.Write([]byte(key))
+	return hex.EncodeToString(mac.Sum(nil))
+}
+
+func reject(req *request) {
+	req.Header().Set(forwardedHeader, "rejected")
+	req.WriteHeader(http.StatusMisdirectedRequest)
+}
+
+func isRejection(response *http.Response) bool {
+	return response.StatusCode == http.StatusMisdirectedRequest && response.Header[forwardedHeader] != nil
+}
+
+// admit applies the proxy's limits to a request, and then prepares its body.
+func (p *proxy) admit(req *request) error {
+	if err := p.quarantine.check(req.key); err != nil {
+		return err
+	}
+	if req.requestsAhead >= p.limits.Requests {
+		return errTooManyRequests
+	}
+	return req.prepareBody()
+}
+
+// reachOwner finds or starts the owner of the request's key, and sends the request there. It repeats that while the key
+// is changing owners.
+func (p *proxy) reachOwner(req *request) error {
+	waiting, giveUp := context.WithTimeout(req.in.Context(), p.routeTimeout())
+	defer giveUp()
+	unbind := context.AfterFunc(p.routing, giveUp)
+	defer unbind()
+	began := p.now()
+	var waited time.Duration
+	defer func() { p.metrics.ownerWait.Observe(waited.Seconds()) }()
+
+	for delay := minForwardDelay; ; delay = min(delay+delay/5, maxForwardDelay) {
+		inst := p.current.Load()
+		route, err := inst.replica.Resolve(waiting, p.leaseKey(req.key))
+		waited = p.now() - began
+		switch {
+		case errors.Is(err, ondemand.ErrClosed) && inst != p.current.Load(): // the application has restarted
+			continue
+		case err != nil:
+			return err
+		case route.Lease != nil:
+			return p.pass(newExchange(inst, req, route))
+		}
+
+		owner, err := p.parseAddress(route.Address)
+		if err != nil {
+			return err
+		}
+		err = p.relay(req, owner, route.Owner)
+		if err == nil {
+			return nil
+		}
+		inst.replica.Invalidate(route)
+		err = fmt.Errorf("forward to %s: %w", route.Address, err)
+		if errors.Is(err, httponce.ErrMaybeExecuted) || req.bodyConsumed {
+			return err
+		}
+		inTime := await(waiting, time.After(delay))
+		if !inTime {
+			return err
+		}
+	}
+}
+
+func (c *Config) routeTimeout() time.Duration { return max(minRouteTimeout, 2*c.TTL) }
+
+// leaseKey returns the name of key in the cluster.
+func (c *Config) leaseKey(key string) string { return c.Service + "/" + key }
