@@ -106,7 +106,7 @@ func (r shutdownReport) conclude(log logqueue.Logger) error {
 		log.Warn("shut down with acquires in flight", "released", r.released, "error", r.pendingErr)
 		return fmt.Errorf("shut down: %w", r.pendingErr)
 	default:
-		log.Info("shut down", "released", r.released)
+		log.Info("shut down; no lease is left") // a count would omit those that were released before
 		return nil
 	}
 }

@@ -378,3 +378,15 @@ func TestShutdownKeepsTheKeysOfAnApplicationThatWasSignaledToo(t *testing.T) {
 		require.Error(s, a.running.Err()) // that request has waited for the exit of a's application
 	})
 }
+
+// The port closes long before the replica leaves the service, because it is still forwarding a request.
+func TestShutdownMakesNoPeerWarn(t *testing.T) {
+	simulate(t, func(s *service) {
+		owner, leaving := s.startPair()
+		result := leaving.begin("/t/k/wait?20s")
+		require.NoError(s, leaving.stop())
+		require.Equal(s, "200 r1", <-result)
+		time.Sleep(10 * time.Second)
+		require.Empty(s, owner.log.String())
+	})
+}

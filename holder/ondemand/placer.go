@@ -133,6 +133,7 @@ func (p *placer[T]) reportLocked() group.Report {
 		Address:   p.replica.config.Address,
 		Keys:      p.keyCountLocked(),
 		Accepting: p.acceptingLocked(),
+		Draining:  p.replica.draining(),
 		Suspect:   p.hookFailures.suspect(), // keys keep failing on this replica
 	}
 }

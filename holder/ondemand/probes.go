@@ -58,7 +58,7 @@ func (p *placer[T]) recordProbe(to *peer, err error) int {
 	to.probing = false
 	to.reachable = err == nil
 	to.probeAt = p.now() + probeInterval
-	if err == nil {
+	if err == nil || to.Draining {
 		to.failedProbes = 0
 	} else {
 		to.failedProbes++

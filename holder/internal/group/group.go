@@ -50,6 +50,8 @@ type Report struct {
 	Accepting bool `json:"accepting"`
 	// Suspect means that the member's latest tenants have failed, so the others send it more only as a trial.
 	Suspect bool `json:"suspect,omitempty"`
+	// Draining means that the member is about to leave, so its address may stop responding.
+	Draining bool `json:"draining,omitempty"`
 }
 
 // Member is another member.
