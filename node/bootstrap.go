@@ -84,7 +84,7 @@ func (n *Node) bootstrapOrJoin(ctx context.Context) (peer.Membership, string, er
 	// Case 1: the node was started with --join.
 	if len(n.cfg.Join) > 0 {
 		n.cannotInit.Store(&lease.InitError{Problem: joinAdvice})
-		members, err := peer.Join(ctx, n.port, n.cfg.Join)
+		members, err := peer.Join(ctx, n.port, peer.Membership{})
 		return members, addedMessage, err
 	}
 
@@ -97,7 +97,7 @@ func (n *Node) bootstrapOrJoin(ctx context.Context) (peer.Membership, string, er
 		}
 		n.deps.Logger.Warn("this node can join a cluster, but cannot initialize one", "reason", err)
 		n.cannotInit.Store(&lease.InitError{Problem: fmt.Sprintf("%v; %s", err, joinAdvice)})
-		members, err := peer.JoinMembers(ctx, n.port, n.seeds())
+		members, err := peer.Join(ctx, n.port, peer.Membership{})
 		return members, addedMessage, err
 	}
 
@@ -111,7 +111,7 @@ func (n *Node) bootstrapOrJoin(ctx context.Context) (peer.Membership, string, er
 	n.cannotInit.Store(&lease.InitError{
 		Problem: existsErr.Error() + "; to create a new cluster instead, stop that one and restart this node",
 	})
-	members, err = peer.JoinMembers(ctx, n.port, existsErr.Members.Members)
+	members, err = peer.Join(ctx, n.port, existsErr.Members)
 	return members, addedMessage, err
 }
 

@@ -53,7 +53,7 @@ func (b *bootstrapper) isMeantForClusterOf(h Handshake) bool {
 }
 
 // ClusterExistsError means that a bootstrap has found an existing cluster, and no initial member has confirmed that it
-// was created with this data directory. The node must call [JoinMembers].
+// was created with this data directory. The node must call [Join].
 type ClusterExistsError struct {
 	ID      string
 	Members Membership

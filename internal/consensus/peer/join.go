@@ -43,10 +43,11 @@ type joiner struct {
 	stop     context.CancelFunc // ends the requests once a member has accepted this node
 
 	mu sync.Mutex
-	// addrs are the addresses to contact: the configured ones and those learned from responses.
+	// addrs are the addresses to contact: the configured ones and those learned from responses. None is ever
+	// dropped, because either kind can be stale.
 	addrs   []string
 	busy    map[string]bool // the addresses with a request in progress
-	cluster string          // the cluster ID in the first response, which all others must match
+	cluster string          // the ID of the first cluster found, which all responses must match
 	// accepted is the newest membership that includes this node, or nil. vouchers and settings came with it.
 	accepted *Membership
 	vouchers []Voucher
@@ -54,31 +55,24 @@ type joiner struct {
 	logged   map[string]string // the last message that was logged, by address
 }
 
-// JoinMembers is [Join] at the addresses of members, except one with this node's name.
-func JoinMembers(ctx context.Context, port *Port, members Table) (Membership, error) {
-	var addrs []string
-	for _, m := range members {
-		if m.ID != port.cfg.Identity.ID {
-			addrs = append(addrs, port.overridden(m.ID, m.Addr))
-		}
-	}
-	return Join(ctx, port, addrs)
-}
-
-// Join sends join requests to addrs, and to all members that it learns of, until this node has been
-// added. It stores the membership in the identity and returns it. While waiting, it logs the
-// command that the operator must run.
-func Join(ctx context.Context, port *Port, addrs []string) (Membership, error) {
+// Join sends join requests until this node has been added. It stores the membership in the identity and returns it.
+// While waiting, it logs the command that the operator must run.
+//
+// It asks the port's seeds, and all members that it learns of. If the node has already found its cluster, found is
+// that cluster's membership, and Join ignores any other cluster. Otherwise found is the zero value.
+func Join(ctx context.Context, port *Port, found Membership) (Membership, error) {
 	requesting, stop := context.WithCancel(ctx)
 	defer stop()
 	j := &joiner{
-		port:   port,
-		logger: port.cfg.Logger,
-		stop:   stop,
-		addrs:  slices.Clone(addrs),
-		busy:   map[string]bool{},
-		logged: map[string]string{},
+		port:    port,
+		logger:  port.cfg.Logger,
+		stop:    stop,
+		cluster: found.ClusterID(),
+		busy:    map[string]bool{},
+		logged:  map[string]string{},
 	}
+	j.addAddressesLocked(port.cfg.Seeds) // j is not shared yet
+	j.addAddressesLocked(found.Members)
 	for requesting.Err() == nil {
 		j.requestAll(requesting)
 		select {
@@ -90,7 +84,7 @@ func Join(ctx context.Context, port *Port, addrs []string) (Membership, error) {
 	j.requests.Wait()
 	if j.accepted == nil {
 		return Membership{}, fmt.Errorf("join the cluster of %s: no member has added this node: %w",
-			strings.Join(addrs, ", "), context.Cause(ctx))
+			strings.Join(j.addrs, ", "), context.Cause(ctx))
 	}
 
 	identity := port.cfg.Identity
@@ -146,7 +140,7 @@ func (j *joiner) receive(addr string, h Handshake) {
 	otherCluster := j.cluster != h.Cluster || h.Membership.ClusterID() != h.Cluster
 	if !otherCluster {
 		j.acceptIfAddedLocked(h)
-		j.learnAddressesLocked(h)
+		j.addAddressesLocked(h.Membership.Members)
 	}
 	accepted, cluster := j.accepted != nil, j.cluster
 	j.mu.Unlock()
@@ -183,10 +177,10 @@ func (j *joiner) acceptIfAddedLocked(h Handshake) {
 	}
 }
 
-// learnAddressesLocked adds the other members in h to the addresses to contact.
-func (j *joiner) learnAddressesLocked(h Handshake) {
+// addAddressesLocked adds the nodes other than this one to the addresses to contact.
+func (j *joiner) addAddressesLocked(nodes []Member) {
 	own := j.port.cfg.Identity
-	for _, m := range h.Membership.Members {
+	for _, m := range nodes {
 		memberAddr := j.port.overridden(m.ID, m.Addr)
 		if m.ID != own.ID && !slices.Contains(j.addrs, memberAddr) {
 			j.addrs = append(j.addrs, memberAddr)

@@ -36,8 +36,8 @@ type PortConfig struct {
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 	// AddrOf overrides the address at which a named node is dialed. May be nil.
 	AddrOf func(name string) (string, bool)
-	// Seeds are addresses at which to look for members that cannot be reached at their known
-	// ones. Only ID, which may be empty, and Addr are used.
+	// Seeds are the configured addresses. The node sends join requests there, and looks there for members that it
+	// cannot reach at their known ones. Only ID, which may be empty, and Addr are used.
 	Seeds []Member
 	// Applied returns the applied index of this node. It must not block. May be nil.
 	Applied func() uint64
