@@ -33,7 +33,7 @@ type Deps struct {
 	Descriptors int
 	// Listen opens a listener on host:port.
 	Listen func(addr string) (net.Listener, error)
-	// Dial connects to a peer at host:port.
+	// Dial connects to a peer at host:port. If nil, the node uses TCP, and remembers addresses in case DNS fails.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 	// Exit terminates the process immediately, without disk I/O. It is called when a store fails or
 	// hangs, after which nothing may be acknowledged, and when an HTTP handler panics. See [ExitCode].
@@ -75,7 +75,6 @@ type Deps struct {
 
 // SystemDeps returns the production dependencies: the system clock, network and disk.
 func SystemDeps(logger hclog.Logger) Deps {
-	dialer := newPeerDialer()
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(
 		collectors.NewGoCollector(),
@@ -86,7 +85,6 @@ func SystemDeps(logger hclog.Logger) Deps {
 		Logger:      logger,
 		Descriptors: connlimit.Descriptors(),
 		Listen:      func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) },
-		Dial:        dialer.dial,
 		OpenStores:  storage.Open,
 		Exit:        exit,
 		NewTransport: func(port *peer.Port, logger hclog.Logger) raftnet.Transport {

@@ -4,9 +4,12 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
@@ -60,4 +63,50 @@ func TestPeerDialerFallsBackOnlyWhileDNSIsDown(t *testing.T) {
 			}
 		}
 	})
+}
+
+// DNS is always too slow for a dial, and the remembered address accepts connections. The dialer must give that
+// address up if DNS lists another, and only then.
+func TestPeerDialerFollowsSlowDNS(t *testing.T) {
+	const remembered, resolved, delay = "10.0.0.1:1", "10.0.0.2:1", 2 * lookupTimeout
+	for name, test := range map[string]struct {
+		ips  []string
+		err  error
+		want string
+	}{
+		"moved":        {ips: []string{"10.0.0.2"}, want: resolved},
+		"still listed": {ips: []string{"10.0.0.2", "10.0.0.1"}, want: remembered},
+		"DNS down":     {err: &net.DNSError{IsTimeout: true}, want: remembered},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				d := newPeerDialer()
+				d.last.Store("n1:1", remembered)
+				d.lookup = func(ctx context.Context, _ string) ([]string, error) {
+					select {
+					case <-ctx.Done():
+						return nil, ctx.Err()
+					case <-time.After(delay):
+						return test.ips, test.err
+					}
+				}
+				d.connect = func(_ context.Context, _, addr string) (net.Conn, error) {
+					if addr == "n1:1" {
+						addr = resolved
+					}
+					return dialedConn{addr: addr}, nil
+				}
+				var loop sync.WaitGroup
+				t.Cleanup(loop.Wait)
+				loop.Go(func() { d.recheckLoop(t.Context()) })
+
+				for _, want := range []string{remembered, test.want} {
+					conn, err := d.dial(t.Context(), "n1:1")
+					require.NoError(t, err)
+					require.Equal(t, want, conn.RemoteAddr().String())
+					time.Sleep(2 * delay)
+				}
+			})
+		})
+	}
 }

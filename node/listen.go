@@ -65,6 +65,11 @@ func (n *Node) openPort(context.Context) error {
 		return withRemedy(err)
 	}
 	n.identity = identity
+	if n.deps.Dial == nil {
+		dialer := newPeerDialer()
+		n.deps.Dial = dialer.dial
+		n.wg.Go(func() { dialer.recheckLoop(n.ctx) })
+	}
 	n.peers = newPeerConns()
 	n.port = peer.OpenPort(peer.PortConfig{
 		Identity:     identity,
