@@ -99,13 +99,13 @@ func (c *conns) setMembers(members []*leasepb.Member) {
 	}
 }
 
-// forgetMember drops the address of a member that was removed from the cluster, unless no other is known. A
-// removed node briefly keeps responding, but its status is misleading: the other nodes reject it, so it reports
-// them as down.
-func (c *conns) forgetMember(id string) {
+// noteRemoved makes the address of a removed member the last choice. A removed node briefly keeps responding, but its
+// status is misleading: the other nodes reject it, so it reports them as down. The address stays in the list, because
+// it may be an endpoint, and the only one that this client can reach once another node has taken it over.
+func (c *conns) noteRemoved(id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.members.forget(id)
+	c.members.moveToBack(id)
 }
 
 // addresses returns the endpoints and the addresses of the other members. The caller must not

@@ -33,7 +33,7 @@ func (c *Client) ChangeMember(ctx context.Context, change lease.MemberChange) er
 	case retry.Unserved(err):
 		return fmt.Errorf("%s: %w", change, err)
 	case err == nil && change.Action == lease.MemberRemove:
-		c.conns.forgetMember(change.ID)
+		c.conns.noteRemoved(change.ID)
 	}
 	return err
 }

@@ -66,7 +66,8 @@ func TestAdminRetriesPreserveUnknownOutcome(t *testing.T) {
 	}
 }
 
-func TestClientStopsUsingRemovedNode(t *testing.T) {
+// The address of a removed node is still a configured endpoint, at which another node may start.
+func TestClientTriesRemovedNodeLast(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 2, nil)
 		nodes[0].set(func() {
@@ -77,5 +78,10 @@ func TestClientStopsUsingRemovedNode(t *testing.T) {
 		if err != nil || status.Members[0].ID != "b" {
 			t.Errorf("Status = %+v, %v, want a response from b", status, err)
 		}
+
+		nodes[1].server.Stop()
+		status, err = c.Status(timeoutContext(t, long))
+		require.NoError(t, err)
+		require.Equal(t, "a", status.Members[0].ID)
 	})
 }

@@ -45,10 +45,9 @@ func (l *memberList) replace(endpoints []string, members []*leasepb.Member) {
 	l.addrs = known
 }
 
-// forget drops the address of a member, unless no other is known.
-func (l *memberList) forget(id string) {
-	left := slices.DeleteFunc(slices.Clone(l.addrs), func(addr string) bool { return addr == l.addrByID[id] })
-	if len(left) > 0 {
-		l.addrs = left
+// moveToBack makes the address of a member the last choice.
+func (l *memberList) moveToBack(id string) {
+	if i := slices.Index(l.addrs, l.addrByID[id]); i >= 0 {
+		l.addrs = slices.Concat(l.addrs[:i], l.addrs[i+1:], l.addrs[i:i+1])
 	}
 }
