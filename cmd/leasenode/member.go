@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -82,13 +83,16 @@ type pendingJSON struct {
 func (a *app) showMembers(ctx context.Context, c clusterClient) error {
 	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
+	began := time.Now()
 	view, err := a.queryCluster(ctx, c)
 	if err != nil {
 		return &readError{err}
 	}
 
-	// Prefer the leader: followers may not have seen a recent change.
+	// Prefer the leader: followers may not have seen a recent change. Its address may be unreachable from here.
 	if leader := view.leader().APIAddr; leader != "" {
+		ctx, cancel := context.WithTimeout(ctx, statusTimeout+time.Since(began))
+		defer cancel()
 		if status, err := a.queryEndpoint(ctx, leader); err == nil {
 			view.Status = status
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -36,6 +37,19 @@ func TestMemberList(t *testing.T) {
 	if got := (invocation{cluster: fakeCluster{status: status}}).run("member", "list"); !strings.Contains(got.stderr, "2 voters tolerate no more failures than 1") {
 		t.Errorf("member list = %+v, want a warning about 2 voters", got)
 	}
+}
+
+// Only the endpoint is reachable, as through a tunnel. The address that the leader advertises hangs.
+func TestMemberListWaitsBrieflyForAdvertisedAddress(t *testing.T) {
+	all := []string{"n1", "n2", "n3"}
+	v := views{"tunnel:1": clusterStatus("n2", all, all)}
+	bubble.Test(t, func(t *testing.T) {
+		began := time.Now()
+		got := v.run("member", "list", "--endpoints", "tunnel:1", "--timeout", "1h")
+		assert.Equal(t, exitOK, got.code)
+		assert.Contains(t, got.stdout, "n2")
+		assert.Equal(t, statusTimeout, time.Since(began))
+	})
 }
 
 // A learner is promoted only after it has stayed caught up for caughtUpTime.

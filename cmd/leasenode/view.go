@@ -16,7 +16,7 @@ import (
 //
 // awaitsInit(status) means that the node belongs to no cluster yet: "leasenode init" has not bootstrapped it.
 
-// statusTimeout limits the queries to other endpoints when the first node knows no healthy leader.
+// statusTimeout limits the queries to further nodes, once one has responded.
 // The first node's response time is added, for slow networks.
 const statusTimeout = 2 * time.Second
 
