@@ -41,7 +41,12 @@ func (p *Port) Contact(ctx context.Context) error {
 	c.startExchanges(p.ctx)
 	c.await(ctx)
 	p.wg.Go(c.loop)
-	return p.cfg.Identity.Usable()
+
+	p.mayVoteMu.Lock()
+	defer p.mayVoteMu.Unlock()
+	err := p.cfg.Identity.Usable()
+	p.mayVote = err == nil
+	return err
 }
 
 // contactGrace is how long a starting node waits for the remaining members once a quorum has responded.

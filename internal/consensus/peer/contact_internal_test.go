@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -59,7 +60,8 @@ func (c socketLikePipe) SetDeadline(t time.Time) error {
 // n1 starts on an old copy of its directory. Only n3, the witness, knows that, because it has seen n1's ninth start.
 //
 // Contact waits up to 3 s for a quorum, which n2 completes, and then only for a grace period of 500 ms. It fails if n3
-// has responded by then. Either way, n3's response must stop n1, through the callback Expelled.
+// has responded by then. Either way, n3's response must stop n1, through the callback Expelled. If it was late, the
+// operator must learn that replacing n1 may not be enough.
 func TestContactWaitsBrieflyBeyondAQuorum(t *testing.T) {
 	const grace, late, never = DefaultTimeout / 10, 2 * time.Second, time.Hour
 	for name, test := range map[string]struct {
@@ -102,7 +104,9 @@ func TestContactWaitsBrieflyBeyondAQuorum(t *testing.T) {
 				require.Equal(t, test.want, time.Since(began))
 				witnessWasInTime := test.n3 <= test.want
 				require.Equal(t, witnessWasInTime, err != nil, "Contact() = %v", err)
-				require.ErrorAs(t, <-expelled, new(*RolledBackError))
+				cause := <-expelled
+				require.ErrorAs(t, cause, new(*RolledBackError))
+				require.Equal(t, !witnessWasInTime, strings.Contains(cause.Error(), "may have voted"), cause)
 				require.Equal(t, max(test.want, test.n3), time.Since(began))
 			})
 		})

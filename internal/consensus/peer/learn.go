@@ -56,7 +56,9 @@ func (p *Port) checkRollback(h Handshake) error {
 	if evidence == "" {
 		return nil
 	}
-	return p.halt(&RolledBackError{ID: identity.ID, Witness: h.ID, Evidence: evidence})
+	p.mayVoteMu.Lock()
+	defer p.mayVoteMu.Unlock()
+	return p.halt(&RolledBackError{ID: identity.ID, Witness: h.ID, Evidence: evidence, MayHaveVoted: p.mayVote})
 }
 
 // storeStart remembers the sender's current start, so that this node can notice if the sender is rolled back later.

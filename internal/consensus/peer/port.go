@@ -69,6 +69,9 @@ type Port struct {
 	listeners map[Purpose]*muxListener
 	// contacted wakes [Port.Contact] when a member is authenticated or an exchange of handshakes ends.
 	contacted chan struct{}
+	// mayVote is set when [Port.Contact] succeeds. mayVoteMu orders that with a halt for a rollback.
+	mayVoteMu sync.Mutex
+	mayVote   bool
 
 	mu            sync.Mutex
 	peers         map[string]Handshake   // the latest handshake of each peer, by raft ID

@@ -30,13 +30,22 @@ type RolledBackError struct {
 	// Witness is the name of the member, Evidence what it has seen.
 	Witness  string
 	Evidence string
+	// MayHaveVoted means that the node had stopped waiting for the witness, and was free to take part in raft.
+	MayHaveVoted bool
 }
 
 func (e *RolledBackError) Error() string {
-	return fmt.Sprintf("the data directory of node %q was rolled back or copied, according to member %q: %s. It could reissue epochs. "+
-		"If nodes are running on copies, stop them and restart the originals. Do not restart an outdated directory. "+
-		"If a quorum of the members is intact, start this node with an empty directory and run \"leasenode member replace %s\". "+
-		"Otherwise restore a backup into a new cluster (leasenode init --restore); see docs/operations/disaster-recovery.md", e.ID, e.Witness, e.Evidence, e.ID)
+	condition := "If a quorum of the members is intact"
+	if e.MayHaveVoted {
+		condition = "This node may have voted before it found out, so the cluster may have lost grants. " +
+			"Only if a quorum of intact members has stayed connected since this node started"
+	}
+	return fmt.Sprintf("the data directory of node %q was rolled back or copied, according to member %q: %s. "+
+		"It could reissue epochs. If nodes are running on copies, stop them and restart the originals. "+
+		"Do not restart an outdated directory. "+
+		"%s, start this node with an empty directory and run \"leasenode member replace %s\". "+
+		"Otherwise restore a backup into a new cluster (leasenode init --restore); "+
+		"see docs/operations/disaster-recovery.md", e.ID, e.Witness, e.Evidence, condition, e.ID)
 }
 
 // historyConflict explains why the history in h contradicts seen, or returns "" if it does not.
