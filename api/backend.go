@@ -116,6 +116,8 @@ type State interface {
 	Get(key string) (query.View, error)
 	List(q query.List) (query.ListView, error)
 	History(q query.History) (query.HistoryView, error)
+	// DryRun returns the outcome that a renewal, release, eviction or retirement would have, and changes nothing.
+	DryRun(m lease.Mutation) (lease.Outcome, error)
 	// Session reports false for an unknown or expired session.
 	Session(id lease.SessionID) (lease.Session, bool)
 	Sessions(req lease.SessionsRequest) (lease.SessionsPage, error)

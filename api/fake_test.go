@@ -203,6 +203,15 @@ func (f *fakeNode) Get(key string) (query.View, error) {
 	return query.View{Record: lease.Record{Key: key}, Now: f.now, Index: f.applied}, nil
 }
 
+// DryRun lets a mutation succeed if it names an unexpired lease.
+func (f *fakeNode) DryRun(m lease.Mutation) (lease.Outcome, error) {
+	view, err := f.Get(m.Key)
+	if view.Record.Owner != m.Owner || view.Record.Epoch != m.Epoch {
+		return lease.Outcome{Err: &lease.LostError{}}, err
+	}
+	return lease.Outcome{Result: lease.Result{Changed: !view.Record.ExpiredAt(view.Now)}}, err
+}
+
 func (f *fakeNode) List(q query.List) (query.ListView, error) {
 	f.mu.Lock()
 	if f.afterList != nil {

@@ -132,24 +132,13 @@ func (f failureMeter) proposeInDebt(
 	return outcomes, nil
 }
 
-// canSucceed reports whether m names a lease or a session that is still valid in state. To retire a key, it is
-// enough that the key has a record.
+// canSucceed reports whether m would be of use in state: see [isWasted].
 func canSucceed(m lease.Mutation, state State) bool {
 	if m.Op == lease.OpRenewSession {
 		s, ok := state.Session(m.Session)
 		return ok && s.Owner == m.Owner && s.Identity == m.Identity
 	}
 
-	view, err := state.Get(m.Key)
-	r := view.Record
-	switch {
-	case err != nil:
-		return true // in doubt, do not charge
-	case m.Op == lease.OpRetire:
-		return r.Epoch != 0 // a key without a record has epoch 0
-	case r.ExpiredAt(view.Now) || r.Epoch != m.Epoch:
-		return false
-	default:
-		return m.Op == lease.OpEvict || r.Owner == m.Owner // an eviction names no owner
-	}
+	outcome, err := state.DryRun(m)
+	return err != nil || !isWasted(m, outcome) // in doubt, do not charge
 }

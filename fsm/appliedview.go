@@ -129,13 +129,33 @@ func (v *appliedView) copyLocked(keys []string) lookup {
 }
 
 // record returns the record of one of the keys that were passed to [FSM.lookUp].
-func (l *lookup) record(key string) (_ lease.Record, err error) {
-	value, ok := l.values[key]
-	if !ok {
-		value, err = l.file.get(recordsBucket, key)
-		if err != nil {
-			return lease.Record{}, err
-		}
+func (l *lookup) record(key string) (lease.Record, error) {
+	value, err := l.value(key)
+	if err != nil {
+		return lease.Record{}, err
 	}
 	return l.fullRecord(key, value)
+}
+
+// value returns the encoded record of such a key, or nil if it has none.
+func (l *lookup) value(key string) ([]byte, error) {
+	if value, ok := l.values[key]; ok {
+		return value, nil
+	}
+	return l.file.get(recordsBucket, key)
+}
+
+// withoutSession returns the stored record of such a key as if its lease had just left its session, or nil.
+func (l *lookup) withoutSession(key string) (*stored, error) {
+	value, err := l.value(key)
+	if err != nil || value == nil {
+		return nil, err
+	}
+	s, err := decodeRecord(key, string(value))
+	if err != nil {
+		return nil, err
+	}
+	err = l.extend(&s.record)
+	s.record.Session = 0
+	return s, err
 }

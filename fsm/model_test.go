@@ -1,6 +1,7 @@
 package fsm_test
 
 import (
+	"errors"
 	"reflect"
 	"slices"
 	"testing"
@@ -362,6 +363,36 @@ func TestApplyMatchesModel(t *testing.T) {
 		checkHistories(rt, m, w)
 		_, err := m.Verify()
 		require.NoError(rt, err)
+		require.NoError(rt, m.Close())
+	})
+}
+
+// Each mutation of a random log gets its own entry, and a dry run just before that.
+func TestDryRunPredictsOutcome(t *testing.T) {
+	supported := []lease.Op{lease.OpRenew, lease.OpRelease, lease.OpEvict, lease.OpRetire}
+	rapid.Check(t, func(rt *rapid.T) {
+		logs, batches := drawLog(rt)
+		m := openMachine(t, modelSettings)
+		for _, log := range logs {
+			for _, mutation := range batches[log.Index] {
+				stamp, _, err := fsm.DecodeBatch(log.Data)
+				require.NoError(rt, err)
+				stamp.Term = m.stamp().Term
+				m.log(batch(stamp)) // advances the clock
+
+				predicted, err := m.DryRun(mutation)
+				actual := m.log(batch(stamp, mutation)).([]lease.Outcome)[0]
+				if !slices.Contains(supported, mutation.Op) {
+					require.ErrorIs(rt, err, errors.ErrUnsupported)
+					continue
+				}
+				require.NoError(rt, err)
+				require.Equal(rt, lease.CodeOf(actual.Err), lease.CodeOf(predicted.Err), "%+v", mutation)
+				if mutation.Session == 0 { // joining a session is a change that a dry run omits
+					require.Equal(rt, actual.Result.Changed, predicted.Result.Changed, "%+v", mutation)
+				}
+			}
+		}
 		require.NoError(rt, m.Close())
 	})
 }

@@ -1,6 +1,9 @@
 package fsm
 
 import (
+	"errors"
+	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/leasenode/leasenode/internal/state/eventlog"
@@ -25,6 +28,28 @@ func (f *FSM) Get(key string) (query.View, error) {
 		return err
 	})
 	return view, err
+}
+
+// DryRun returns the outcome that a renewal, release, eviction or retirement would have as of the last applied entry,
+// and changes nothing. The outcome omits the lease's session, which decides only when the lease expires. It fails for
+// any other mutation. Further errors: [ErrClosed], [*CorruptStateError], [*InvariantError].
+func (f *FSM) DryRun(m lease.Mutation) (outcome lease.Outcome, err error) {
+	if !slices.Contains([]lease.Op{lease.OpRenew, lease.OpRelease, lease.OpEvict, lease.OpRetire}, m.Op) {
+		return lease.Outcome{}, fmt.Errorf("dry run of %v: %w", m.Op, errors.ErrUnsupported)
+	}
+	m.Session = 0
+	err = f.lookUp([]string{m.Key}, func(l lookup) error {
+		current, err := l.withoutSession(m.Key)
+		if err != nil {
+			return err
+		}
+		// Without sessions, these rules read only the key's record and the metadata.
+		b := newBatchState(priorState{}, l.meta, entry{})
+		b.changedRecords[m.Key] = current
+		outcome, err = b.mutate(m, 0)
+		return err
+	})
+	return outcome, err
 }
 
 // List returns a page of records. Errors: [ErrClosed], [*CorruptStateError].

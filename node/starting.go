@@ -125,6 +125,10 @@ func (s starting) History(query.History) (query.HistoryView, error) {
 	return query.HistoryView{}, s.unavailable()
 }
 
+func (s starting) DryRun(lease.Mutation) (lease.Outcome, error) {
+	return lease.Outcome{}, s.unavailable()
+}
+
 func (s starting) Session(lease.SessionID) (lease.Session, bool) { return lease.Session{}, false }
 
 func (s starting) Sessions(lease.SessionsRequest) (lease.SessionsPage, error) {

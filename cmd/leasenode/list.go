@@ -7,6 +7,7 @@ import (
 	"iter"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -71,9 +72,7 @@ func (a *app) listPages(ctx context.Context, c clusterClient, keys keySelection)
 		req := keys.ListRequest
 		req.PageSize = lease.MaxPageSize
 		for {
-			callCtx, cancel := a.withTimeout(ctx)
-			page, err := c.List(callCtx, req)
-			cancel()
+			page, err := a.listPage(ctx, c, req)
 			if err != nil {
 				yield(nil, &readError{err})
 				return
@@ -85,6 +84,24 @@ func (a *app) listPages(ctx context.Context, c clusterClient, keys keySelection)
 				return
 			}
 			req.PageToken = page.NextPageToken
+		}
+	}
+}
+
+// listPage reads one page. After the first, it waits out a rate limit: the work on the previous page may have used up
+// the quota, and would do so again in a rerun.
+func (a *app) listPage(ctx context.Context, c clusterClient, req lease.ListRequest) (lease.ListPage, error) {
+	ctx, cancel := a.withTimeout(ctx)
+	defer cancel()
+	for {
+		page, err := c.List(ctx, req)
+		if req.PageToken == "" || lease.RetryAfter(err) == 0 {
+			return page, err
+		}
+		select {
+		case <-ctx.Done():
+			return page, err
+		case <-time.After(lease.RetryAfter(err)):
 		}
 	}
 }

@@ -195,3 +195,36 @@ func TestRateQuotaChargesFailedRenewals(t *testing.T) {
 	}
 	awaitMetric(`leasenode_quota_rejections_total{identity="worker-1",quota="` + string(lease.QuotaRate))
 }
+
+// Each request names an unexpired lease correctly, and yet fails or changes nothing when it is repeated.
+func TestRateQuotaChargesUselessRequestsForHeldKeys(t *testing.T) {
+	t.Parallel()
+	c, _ := startWithQuota(t, "{identities: [client, evictor], requests_per_second: 1}")
+	limited := c.as("client", 0)
+	evictor := c.as("evictor", 0)
+	ctx := c.within(time.Minute)
+	const evicted, released, owner = "orders/evicted", "orders/released", "worker-1"
+	for _, key := range []string{evicted, released} {
+		_, err := c.as(owner, 0).Acquire(ctx, lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Hour})
+		require.NoError(t, err)
+	}
+
+	c.eventually("repeated evictions are limited", func(ctx context.Context) bool {
+		_, err := evictor.Evict(ctx, lease.EvictRequest{Key: evicted, Epoch: 1, Mode: lease.EvictAtEnd})
+		return lease.RetryAfter(err) > 0
+	})
+	c.eventually("repeated delayed releases are limited", func(ctx context.Context) bool {
+		_, err := limited.Release(ctx, lease.ReleaseRequest{Key: released, Owner: owner, Epoch: 1, Keep: time.Hour})
+		return lease.RetryAfter(err) > 0
+	})
+	for _, key := range []string{evicted, released} {
+		c.eventually("renewals of "+key+" are limited", func(ctx context.Context) bool {
+			_, err := limited.Renew(ctx, lease.RenewRequest{Key: key, Owner: owner, Epoch: 1, TTL: time.Hour})
+			return lease.RetryAfter(err) > 0
+		})
+	}
+	c.eventually("retirements of a held key are limited", func(ctx context.Context) bool {
+		outcomes, err := evictor.Retire(ctx, lease.RetireRequest{Keys: []string{evicted}, Mode: lease.RetireFree})
+		return err == nil && lease.RetryAfter(outcomes[0].Err) > 0
+	})
+}
