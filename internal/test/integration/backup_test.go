@@ -87,7 +87,7 @@ func TestBackupAndRestore(t *testing.T) {
 		result, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{
 			Key:   key,
 			Owner: "o",
-			TTL:   time.Second,
+			TTL:   time.Hour, // if the lease expired before a retry, that would get the next epoch
 		})
 		if want := uint64(now.UnixMicro()) + 1; err != nil || result.Record.Epoch != want {
 			t.Errorf("Acquire(%q) = epoch %d, %v, want %d", key, result.Record.Epoch, err, want)

@@ -118,10 +118,12 @@ func TestWaitersAreListedWithoutRequestIDs(t *testing.T) {
 	c.enqueue(ctx, client, "a")
 	for i := range c.Peers {
 		service := leasepb.NewLeaseServiceClient(c.raw(i))
-		response, err := service.Waiters(ctx, &leasepb.WaitersRequest{Key: "k"})
-		if err != nil || len(response.GetWaiters()) != 1 || response.GetLeader().GetId() == "" {
-			t.Fatalf("Waiters() on %s = %v, %v, want one waiter and the leader", c.Peers[i].ID, response, err)
-		}
+		// A plain connection does not retry during an election, and a new leader's queue is empty until the next poll.
+		var response *leasepb.WaitersResponse
+		c.eventually(c.Peers[i].ID+" reports one waiter and the leader", func(ctx context.Context) bool {
+			response, err = service.Waiters(ctx, &leasepb.WaitersRequest{Key: "k"})
+			return err == nil && len(response.GetWaiters()) == 1 && response.GetLeader().GetId() != ""
+		})
 		encoded, err := proto.Marshal(response)
 		if err != nil || bytes.Contains(encoded, []byte("secret")) {
 			t.Errorf("%s leaks the request ID: %q, %v", c.Peers[i].ID, encoded, err)

@@ -100,7 +100,11 @@ func (c *cluster) runLifecycles(client *client.Client, prefix string, keys int) 
 		check(client.Renew(ctx, lease.RenewRequest{Key: key, Owner: "o", Epoch: epoch, TTL: time.Minute}))
 		check(client.Forget(ctx, lease.ForgetRequest{Key: key, Owner: "o", Epoch: epoch}))
 		check(client.Release(ctx, lease.ReleaseRequest{Key: key, Owner: "o", Epoch: epoch}))
-		check(client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "p", TTL: lease.MinTTL}))
+		// This lease can expire before a retry. With a request ID, the retry then fails instead of acquiring it again.
+		a, err = client.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "p", TTL: lease.MinTTL, RequestID: "last"})
+		if lease.CodeOf(err) != lease.CodeLost {
+			check(a, err)
+		}
 	}
 }
 
