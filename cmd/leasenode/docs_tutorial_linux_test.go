@@ -1,10 +1,12 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -12,6 +14,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
@@ -37,11 +41,75 @@ func TestTutorialPrintsWhatItShows(t *testing.T) {
 		cmd.Args = []string{"sh", "-c", page.script}
 		cmd.Dir = dir
 	})
+	page.check(t, shell)
+}
+
+// The README runs in two terminals: one for its first command, and one for the rest.
+func TestReadmePrintsWhatItShows(t *testing.T) {
+	if testing.Short() {
+		t.Skip("needs make and curl, and runs a chaos test")
+	}
+	t.Parallel()
+	ports := porttest.Row(t, 2*devcluster.MaxNodes)
+	nodes := strings.NewReplacer(":7201", fmt.Sprint(":", ports), ":7202", fmt.Sprint(":", ports+1),
+		":7203", fmt.Sprint(":", ports+2))
+	page := parseTutorial(nodes.Replace(withFreePorts(t, readText(t, "../../README.md"))))
+	for _, use := range []string{"make run", "--endpoints", "--faults partition", "go run main.go", "--sqlite"} {
+		require.Contains(t, page.script, use)
+	}
+	dir := cloneWorkTree(t)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(page.application), 0o600))
+
+	terminal := func(script string, env ...string) *program {
+		shell := launchWith(t, func(cmd *exec.Cmd) {
+			cmd.Env = append(cmd.Env, "TMPDIR="+t.TempDir(), "MAKEFLAGS=", "ARGS=") // not those of "make test"
+			cmd.Env = append(cmd.Env, env...)
+			cmd.Path = "/bin/bash"
+			cmd.Args = []string{"bash", "-c", script}
+			cmd.Dir = dir
+			cmd.Stderr = cmd.Stdout
+		})
+		t.Cleanup(func() { _ = syscall.Kill(-shell.cmd.Process.Pid, syscall.SIGKILL) })
+		return shell
+	}
+	first, rest, _ := strings.Cut(page.script, "\n")
+	cluster := terminal(first,
+		fmt.Sprint("LEASENODE_API_PORT=", ports), fmt.Sprint("LEASENODE_PEER_PORT=", ports+devcluster.MaxNodes))
+	polltest.Eventually(t, scriptTimeout, "the cluster runs", func() bool {
+		return strings.Contains(cluster.stdout.String(), "Ctrl-C")
+	})
+	page.check(t, terminal(rest, "LEASENODE_TTL=10s"))
+	require.NoError(t, syscall.Kill(-cluster.cmd.Process.Pid, syscall.SIGINT))
+	cluster.finish(t)
+}
+
+// cloneWorkTree returns a directory with links to the repository's sources, but without what the README creates.
+func cloneWorkTree(t *testing.T) string {
+	t.Helper()
+	root, err := filepath.Abs("../..")
+	require.NoError(t, err)
+	entries, err := os.ReadDir(root)
+	require.NoError(t, err)
+	dir := t.TempDir()
+	for _, entry := range entries {
+		if name := entry.Name(); !slices.Contains([]string{".git", "bin", "leasenode-data", "main.go"}, name) {
+			require.NoError(t, os.Symlink(filepath.Join(root, name), filepath.Join(dir, name)))
+		}
+	}
+	return dir
+}
+
+// scriptTimeout allows for building binaries on a busy machine.
+const scriptTimeout = 8 * time.Minute
+
+// check waits for the shell that runs the page's script, and compares its output with the page.
+func (page tutorial) check(t *testing.T, shell *program) {
+	t.Helper()
 	select {
 	case <-shell.ended:
-	case <-time.After(3 * time.Minute):
+	case <-time.After(scriptTimeout):
 		_ = syscall.Kill(-shell.cmd.Process.Pid, syscall.SIGKILL) // the group includes the replicas
-		t.Fatal("the tutorial did not finish")
+		t.Fatal("the script did not finish")
 	}
 
 	want := strings.ReplaceAll(regexp.QuoteMeta(page.output), `\.\.\.`, `(?s:.*?)`)
@@ -59,7 +127,7 @@ func parseTutorial(markdown string) tutorial {
 		switch {
 		case strings.HasPrefix(line, "```"):
 			language = strings.Trim(line, "`\n")
-		case language == "python":
+		case language == "python", language == "go":
 			page.application += line
 		case language == "sh":
 			page.script += line
