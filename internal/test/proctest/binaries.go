@@ -33,6 +33,9 @@ func (p *Binaries) Chaosnode(t testing.TB) string { return p.path(t, "jepsen-lik
 // Example returns the path of the chaos harness's example workload.
 func (p *Binaries) Example(t testing.TB) string { return p.path(t, "jepsen-like/example") }
 
+// Demo returns the path of an application for "leasenode proxy --sqlite".
+func (p *Binaries) Demo(t testing.TB) string { return p.path(t, "deploy/compose/demo") }
+
 // Remove deletes the binaries that p built.
 func (p *Binaries) Remove() error {
 	p.mu.Lock()
