@@ -1,12 +1,13 @@
 // Command testrun runs "go test" and fails if a test is skipped without a listed reason.
 //
-//	testrun -rules FILE -target NAME [-defer FILE | -resume FILE] go test [arguments]
+//	testrun -rules FILE -target NAME [-defer FILE | -resume FILE...] go test [arguments]
 //
 // It prints one line per package and the full output of each failure. The rules are in .ci/skips,
 // which describes their format.
 //
 // With -defer, skipped tests are written to a file instead of failing the run. With -resume, only the
-// tests in that file run. CI uses the pair to run what -short skips without repeating the rest.
+// tests in such files run, and each of them must. CI uses the pair to run what -short skips without
+// repeating the rest.
 package main
 
 import (
@@ -20,11 +21,11 @@ import (
 )
 
 type config struct {
-	rulesFile  string
-	target     string
-	deferFile  string
-	resumeFile string
-	command    []string
+	rulesFile   string
+	target      string
+	deferFile   string
+	resumeFiles []string
+	command     []string
 }
 
 func main() {
@@ -32,7 +33,10 @@ func main() {
 	flag.StringVar(&c.rulesFile, "rules", "", "`file` that lists the permitted skips")
 	flag.StringVar(&c.target, "target", "", "make target whose rules apply")
 	flag.StringVar(&c.deferFile, "defer", "", "write skipped tests to this `file` instead of failing")
-	flag.StringVar(&c.resumeFile, "resume", "", "run only the tests in this `file`, written by -defer")
+	flag.Func("resume", "run only the tests in this `file`, written by -defer; repeatable", func(path string) error {
+		c.resumeFiles = append(c.resumeFiles, path)
+		return nil
+	})
 	flag.Parse()
 	c.command = flag.Args()
 	if err := run(c, os.Stdout); err != nil {
@@ -50,7 +54,11 @@ func run(c config, out io.Writer) error {
 	}
 
 	rules = slices.DeleteFunc(rules, func(r rule) bool { return r.target != c.target })
-	command, err := c.commandLine(rules)
+	deferred, err := readDeferred(c.resumeFiles, rules)
+	if err != nil {
+		return err
+	}
+	command, err := c.commandLine(rules, deferred)
 	if err != nil {
 		return err
 	}
@@ -71,6 +79,11 @@ func run(c config, out io.Writer) error {
 		return errors.Join(err, writeDeferred(c.deferFile, results.skipped))
 	}
 
+	for _, id := range deferred {
+		if !results.started[id] {
+			err = errors.Join(err, fmt.Errorf("%s in %s was deferred but did not run", id.Test, id.Package))
+		}
+	}
 	for _, id := range results.skipped {
 		if !slices.ContainsFunc(rules, func(r rule) bool { return r.allows(id) }) {
 			err = errors.Join(err, fmt.Errorf("%s in %s was skipped but is not listed in %s:\n%s",
@@ -81,7 +94,7 @@ func run(c config, out io.Writer) error {
 }
 
 // commandLine returns c.command with the arguments that select the tests and the output format.
-func (c config) commandLine(rules []rule) ([]string, error) {
+func (c config) commandLine(rules []rule, deferred []testID) ([]string, error) {
 	if len(c.command) < 2 || c.command[1] != "test" {
 		return nil, errors.New(`the command must begin with "go test"`)
 	}
@@ -96,12 +109,8 @@ func (c config) commandLine(rules []rule) ([]string, error) {
 	if len(excluded) > 0 {
 		args = append(args, "-skip", pattern(excluded))
 	}
-	if c.resumeFile != "" {
-		deferred, err := deferredArgs(c.resumeFile)
-		if err != nil {
-			return nil, err
-		}
-		args = append(args, deferred...)
+	if len(deferred) > 0 {
+		args = append(args, selection(deferred)...)
 	}
 	return slices.Concat(c.command[:2], args, c.command[2:]), nil
 }

@@ -47,7 +47,7 @@ func TestRun(t *testing.T) {
 		"excluded": {
 			rules: "ci exclude TestFail why\nci exclude TestSlow/a+b why",
 			args:  "-run Fail|Slow",
-			want:  "1 passed, 0 failed",
+			want:  "2 passed, 0 failed",
 			ok:    true,
 		},
 		"missing reason": {rules: "ci allow TestSlow", want: "skips:1"},
@@ -71,16 +71,33 @@ func TestRun(t *testing.T) {
 }
 
 func TestResumeRunsOnlyDeferredTests(t *testing.T) {
-	first := newConfig(t, "", "-short -run Pass|Slow ./testdata/sample")
-	second := newConfig(t, "", "")
-	first.deferFile = filepath.Join(t.TempDir(), "deferred")
-	second.resumeFile = first.deferFile
-	if err := run(first, t.Output()); err != nil {
-		t.Fatal(err)
+	rest := newConfig(t, "", "")
+	for _, test := range []string{"Slow", "Pass"} {
+		short := newConfig(t, "", "-short ./testdata/sample -run "+test)
+		short.deferFile = filepath.Join(t.TempDir(), "deferred")
+		rest.resumeFiles = append(rest.resumeFiles, short.deferFile)
+		if err := run(short, t.Output()); err != nil {
+			t.Fatal(err)
+		}
 	}
 	var out strings.Builder
-	if err := run(second, &out); err != nil || !strings.Contains(out.String(), "2 passed, 0 failed, 0 skipped") {
+	if err := run(rest, &out); err != nil || !strings.Contains(out.String(), "2 passed, 0 failed, 0 skipped") {
 		t.Errorf("%v\n%s", err, &out)
+	}
+}
+
+func TestResumeFailsUnlessEachDeferredTestRuns(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "deferred")
+	const sample = "github.com/leasenode/leasenode/tools/testrun/testdata/sample"
+	if err := writeDeferred(file, []testID{{sample, "TestPass"}, {sample, "TestSlow/gone"}}); err != nil {
+		t.Fatal(err)
+	}
+	for rules, want := range map[string]string{"": "did not run", "ci exclude TestSlow why": "<nil>"} {
+		c := newConfig(t, rules, "")
+		c.resumeFiles = []string{file}
+		if got := fmt.Sprint(run(c, t.Output())); !strings.Contains(got, want) {
+			t.Errorf("with the rules %q: got %s, want %s", rules, got, want)
+		}
 	}
 }
 
@@ -90,7 +107,9 @@ func TestRulesNameExistingTests(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	declared, err := exec.Command("grep", "-rh", "--include=*_test.go", "^func Test", "../..").Output()
+	// Another CI step may be reinstalling node_modules.
+	declared, err := exec.Command("grep", "-rh", "--include=*_test.go", "--exclude-dir=node_modules",
+		"^func Test", "../..").Output()
 	if err != nil {
 		t.Fatal(err)
 	}

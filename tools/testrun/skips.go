@@ -1,7 +1,9 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 	"os"
 	"regexp"
 	"slices"
@@ -18,6 +20,10 @@ const (
 type rule struct{ target, action, test, reason string }
 
 func (r rule) allows(id testID) bool { return r.action == allow && r.test == id.Test }
+
+func (r rule) excludes(id testID) bool {
+	return r.action == exclude && strings.HasPrefix(id.Test+"/", r.test+"/")
+}
 
 func readRules(path string) ([]rule, error) {
 	text, err := os.ReadFile(path)
@@ -49,30 +55,41 @@ func writeDeferred(path string, skipped []testID) error {
 	return os.WriteFile(path, text, 0o644)
 }
 
-// deferredArgs implements -resume. It returns the arguments of "go test" that run the tests in a file from
-// [writeDeferred]. A subtest selects its whole top-level test, because it may depend on its siblings.
-func deferredArgs(path string) ([]string, error) {
-	text, err := os.ReadFile(path)
-	if err != nil {
-		return nil, err
-	}
-
-	var packages, tests []string
-	for line := range strings.Lines(string(text)) {
-		pkg, test, _ := strings.Cut(strings.TrimSpace(line), " ")
-		test, _, _ = strings.Cut(test, "/")
-		if !slices.Contains(packages, pkg) {
-			packages = append(packages, pkg)
+// readDeferred returns the tests in files from [writeDeferred] that no rule excludes.
+func readDeferred(paths []string, rules []rule) ([]testID, error) {
+	var deferred []testID
+	for _, path := range paths {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			return nil, err
 		}
-		if !slices.Contains(tests, test) {
-			tests = append(tests, test)
+		for line := range strings.Lines(string(text)) {
+			pkg, test, _ := strings.Cut(strings.TrimSpace(line), " ")
+			id := testID{Package: pkg, Test: test}
+			if !slices.ContainsFunc(rules, func(r rule) bool { return r.excludes(id) }) {
+				deferred = append(deferred, id)
+			}
 		}
 	}
-
-	if len(tests) == 0 {
-		return nil, fmt.Errorf("%s lists no tests", path)
+	if len(paths) > 0 && len(deferred) == 0 {
+		return nil, fmt.Errorf("%s list no tests", paths)
 	}
-	return append([]string{"-run", pattern(tests)}, packages...), nil
+	return deferred, nil
+}
+
+// selection returns the arguments of "go test" that run the tests, without the siblings of a subtest. The packages
+// with the most tests start first, so that none runs alone at the end.
+func selection(ids []testID) []string {
+	var tests []string
+	count := map[string]int{}
+	for _, id := range ids {
+		tests = append(tests, id.Test)
+		count[id.Package]++
+	}
+	packages := slices.SortedFunc(maps.Keys(count), func(a, b string) int {
+		return cmp.Or(count[b]-count[a], cmp.Compare(a, b))
+	})
+	return append([]string{"-run", pattern(tests)}, packages...)
 }
 
 // pattern returns a value for -run or -skip that matches exactly the named tests.

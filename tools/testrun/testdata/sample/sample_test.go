@@ -14,6 +14,7 @@ func TestPass(t *testing.T) {
 func TestFail(t *testing.T) { t.Error("wrong result") }
 
 func TestSlow(t *testing.T) {
+	t.Run("quick", func(*testing.T) {})
 	t.Run("a+b", func(t *testing.T) {
 		if testing.Short() {
 			t.Skip("too slow")
