@@ -49,7 +49,7 @@ TOOLEXEC = -toolexec='env GOGC=400'
 TEST_BIN = $(CURDIR)/bin/test
 .PHONY: test-binaries
 test-binaries:
-	@$(GO) build $(TOOLEXEC) -ldflags=-w -o $(TEST_BIN)/ ./cmd/leasenode ./jepsen-like ./jepsen-like/example
+	@$(GO) build $(TOOLEXEC) -ldflags=-w -o $(TEST_BIN)/ ./cmd/leasenode ./jepsen-like ./jepsen-like/example ./deploy/compose/demo
 	@$(if $(STRICT),$(GO) build -C tools -o $(TEST_BIN)/ ./testrun)
 
 # STRICT=1, which CI sets, bypasses the test cache and fails on any skip that .ci/skips does not list.
@@ -59,25 +59,56 @@ GO_TEST = LEASENODE_TEST_BIN=$(TEST_BIN) $(if $(STRICT),$(TESTRUN)) $(GO) test $
 # Many tests mostly wait, so run more of them than there are CPUs.
 CPUS = $(shell getconf _NPROCESSORS_ONLN)
 PARALLEL_PACKAGES = -p $$(($(CPUS) + 2))
-SHORT_FLAGS = -short $(PARALLEL_PACKAGES) -parallel $$((2 * $(CPUS))) -timeout 15m
+PARALLEL = $(PARALLEL_PACKAGES) -parallel $$((2 * $(CPUS)))
 
 # The slowest packages start first, so that none runs alone at the end.
-SLOW_PACKAGES = ./raftnet ./internal/consensus/storage ./jepsen-like/internal/sim ./internal/test/integration
+SLOW_PACKAGES = ./internal/test/integration ./cmd/leasenode ./proxy ./raftnet ./jepsen-like/internal/sim \
+	./internal/test/crashtest ./internal/test/smoke ./internal/consensus/storage
 LONG_PACKAGES = ./internal/test/crashtest ./internal/test/mutants ./clients $(SLOW_PACKAGES)
 
+# These start many clusters, and take over half of the time. In "make test", internal/test/smoke stands in for them.
+CLUSTER_PACKAGES = ./clients ./cmd/leasenode ./deploy/containertest ./holder/e2e ./internal/test/crashtest \
+	./internal/test/integration ./jepsen-like ./jepsen-like/internal/cluster ./jepsen-like/internal/sim
+
+# The race detector would only slow these packages down: they process files or histories, or test other
+# programs. The simulation takes six times as long with it, so only "make nightly" combines the two.
+PLAIN_PACKAGES = $(addprefix ./jepsen-like/internal/,sim sim/coverage model report) \
+	$(addprefix ./internal/test/,smoke importrules mutants proctest repo) \
+	./docs/spec ./admin/inspect ./deploy/containertest ./clients ./holder/internal/core
+
+# $(call all-except,PACKAGES) lists the other packages of the root module.
+all-except = $(filter-out $(shell $(GO) list $(1)),$(shell $(GO) list $(SLOW_PACKAGES) ./...))
+
+# CI runs each test of the root module once. Under STRICT=1, test and test-race divide all packages between
+# them, and record what -short skips. test-slow then runs exactly that.
+test test-race: TESTRUN_FLAGS = -defer $(TEST_BIN)/skipped-by-$@
+SHORT_TEST = $(GO_TEST) -short $(PARALLEL) -timeout 15m
+
 .PHONY: test
-test: TESTRUN_FLAGS = -defer $(TEST_BIN)/skipped
-test: test-binaries ## run the short tests of the root module; needs only Go; ARGS="-run X"
-	@$(GO_TEST) $(SHORT_FLAGS) $(ARGS) $(SLOW_PACKAGES) ./...
+test: PACKAGES = $(if $(STRICT),$(PLAIN_PACKAGES),$(call all-except,$(CLUSTER_PACKAGES)))
+test: test-binaries ## run the quick tests; needs only Go; PACKAGES=./... adds the cluster suites; ARGS="-run X"
+	@$(SHORT_TEST) $(ARGS) $(PACKAGES)
+
+# Omit debug information, and check pointers only in our code. Do not instrument bbolt, whose mutexes the
+# detector still sees, or SQLite's translated C, whose memory it does not track. The last matching pattern applies.
+RACE_FLAGS = -race -gcflags='all=-dwarf=false -d=checkptr=0' -gcflags='./...=-dwarf=false' \
+	-gcflags='go.etcd.io/bbolt/...=-race=false' -gcflags='modernc.org/sqlite/lib=-race=false -dwarf=false'
+
+# By default, the detector sleeps for a second at exit and remaps its shadow memory for every large allocation.
+.PHONY: test-race
+test-race: export GORACE ?= atexit_sleep_ms=0 clear_shadow_mmap_threshold=67108864
+test-race: PACKAGES = $(call all-except,$(PLAIN_PACKAGES))
+test-race: test-binaries ## run the short tests and cluster suites with the race detector; needs a C compiler; PACKAGES=./fsm
+	@$(SHORT_TEST) $(RACE_FLAGS) $(ARGS) $(PACKAGES)
 
 # Without npm, the tests of the TypeScript client and examples/node skip themselves, which fails under STRICT=1.
 NPM_TARGETS = $(if $(shell command -v npm),typescript node-example)
 
 .PHONY: test-slow
 test-slow: STRICT = 1
-test-slow: TESTRUN_FLAGS = -resume $(TEST_BIN)/skipped
-test-slow: test-binaries $(NPM_TARGETS) ## run the tests that the last "make test STRICT=1" skipped
-	@$(GO_TEST) $(PARALLEL_PACKAGES) -timeout 20m $(ARGS)
+test-slow: TESTRUN_FLAGS = -resume $(TEST_BIN)/skipped-by-test -resume $(TEST_BIN)/skipped-by-test-race
+test-slow: test-binaries $(NPM_TARGETS) ## run the tests that the last "make test test-race STRICT=1" skipped
+	@$(GO_TEST) $(PARALLEL) -timeout 20m $(ARGS)
 
 # The packages in bench put clusters under load, so they run one at a time.
 MODULE_FLAGS = -timeout 20m $$([ $$dir != bench ] || echo -p 1)
@@ -91,30 +122,10 @@ test-modules: test-binaries ## test the other Go modules; MODULES=examples/recip
 test-clients: test-binaries $(NPM_TARGETS) ## test the TypeScript and Python clients; ARGS="-run TypeScript"
 	@$(GO_TEST) ./clients -count=1 -v -timeout 20m $(ARGS)
 
-# The race detector would only slow these packages down: they process files or histories, or test
-# other programs. The simulation runs the checker's concurrent search under the detector.
-PLAIN_PACKAGES = ./clients ./deploy/containertest ./docs/spec ./admin/inspect \
-	$(addprefix ./internal/test/,importrules mutants proctest repo) \
-	$(addprefix ./jepsen-like/internal/,check model report sim/coverage)
-RACE_PACKAGES = $(filter-out $(shell $(GO) list $(PLAIN_PACKAGES)),$(shell $(GO) list $(SLOW_PACKAGES) ./...))
-
-# Omit debug information, check pointers only in our code, and do not instrument bbolt, whose mutexes
-# the detector still sees. The last matching pattern applies.
-RACE_FLAGS = -race -gcflags='all=-dwarf=false -d=checkptr=0' -gcflags='./...=-dwarf=false' \
-	-gcflags='go.etcd.io/bbolt/...=-race=false'
-
-# By default, the detector sleeps for a second at exit and remaps its shadow memory for every large
-# allocation. Skips are not checked here, because they are those of "make test".
-.PHONY: test-race
-test-race: export GORACE ?= atexit_sleep_ms=0 clear_shadow_mmap_threshold=67108864
-test-race: TESTRUN =
-test-race: test-binaries ## run the short tests with the race detector; needs a C compiler
-	@$(GO_TEST) $(SHORT_FLAGS) $(RACE_FLAGS) $(ARGS) $(RACE_PACKAGES)
-
-FLOOD_TEST = $(GO_TEST) ./internal/test/crashtest -run 'TestFlood/$(FLOOD)' -count=1 -v -timeout 10m
 .PHONY: test-flood
-test-flood: test-binaries ## check that leases survive request floods (Linux); FLOOD=watch selects one
-	@$(FLOOD_TEST) -flood 5s
+test-flood: TIME = 5s
+test-flood: test-binaries ## check that leases survive request floods (Linux); FLOOD=watch TIME=1m ARGS="-flood-baseline 3s"
+	@$(GO_TEST) ./internal/test/crashtest -run 'TestFlood/$(FLOOD)' -count=1 -v -timeout 20m -flood $(TIME) $(ARGS)
 
 .PHONY: test-images
 test-images: test-binaries ## test the container images and deploy/compose; needs Docker
@@ -140,14 +151,15 @@ test-systemd: build ## execute the systemd guide on three containers (Debian); n
 	deploy/systemd/test/run $(ARGS)
 
 HOST_TARGET = linux_$(shell $(GO) env GOHOSTARCH)
+
+# No tests run on macOS and Windows, so this at least compiles for them.
 .PHONY: test-release
-test-release: ## build the last commit's release for this host and install it in isolation; needs root
+test-release: ## cross-compile, install the last commit's release in isolation, and check that it is reproducible; needs root
+	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 $(GO) build ./...
+	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 $(GO) build ./...
+	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 $(GO) vet ./cmd/leasenode ./holder/...
 	tools/release/build $(TEST_BIN)/release $(HOST_TARGET)
 	tools/release/test $(TEST_BIN)/release/$(VERSION)
-
-.PHONY: test-reproducible
-test-reproducible: ## check that building the release twice produces identical files
-	tools/release/build $(TEST_BIN)/release $(HOST_TARGET)
 	cache=$$(mktemp -d) && trap 'rm -rf "$$cache"' EXIT && \
 		GOCACHE=$$cache tools/release/build $(TEST_BIN)/rebuild $(HOST_TARGET)
 	diff $(TEST_BIN)/release/$(VERSION)/SHA256SUMS $(TEST_BIN)/rebuild/$(VERSION)/SHA256SUMS
@@ -234,9 +246,8 @@ manifests: ## regenerate the Kubernetes manifests from the Helm chart
 
 ##@ Check
 
-# No tests run on macOS and Windows, so this at least compiles for them.
 .PHONY: verify
-verify: generate ## check formatting, generated code, lint and cross-compilation; needs .ci/install
+verify: generate ## check formatting, generated code and lint; needs .ci/install
 	.ci/subjects
 	@out=$$($(TOOL) gofumpt -l ..) && [ -z "$$out" ] || { echo 'run "make format" to fix:'; echo "$$out"; exit 1; }
 	@$(PRETTIER) --check $(JAVASCRIPT_FILES)
@@ -244,9 +255,6 @@ verify: generate ## check formatting, generated code, lint and cross-compilation
 	actionlint .github/workflows/*.yml
 	git diff --exit-code -- '*.pb.go' '*.pb.gw.go' '*.openapi.json'
 	@$(MAKE) --no-print-directory lint
-	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 $(GO) build ./...
-	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 $(GO) build ./...
-	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 $(GO) vet ./cmd/leasenode ./holder/...
 
 # staticcheck analyzes every dependency, which takes minutes for Helm or Prometheus. "make nightly"
 # lints all modules.
@@ -293,7 +301,8 @@ spec: ## check the specification in docs/spec; needs z3, spin and gcc
 .PHONY: nightly
 nightly: ## run everything that takes too long for CI; takes hours
 	$(MAKE) --keep-going STRICT= GOFLAGS="$(GOFLAGS) -count=1" MODULES="$(ALL_MODULES)" LINT_MODULES="$(ALL_MODULES)" \
-		lint typescript test-long test-modules test-compat test-kubernetes test-systemd simulate simulate-coverage fuzz chaos-all test-reproducible
+		COVERAGE=1 PACKAGES=./jepsen-like/internal/sim \
+		lint typescript test-long test-modules test-compat test-kubernetes test-systemd test-race simulate fuzz chaos-all test-release
 
 # Without the race detector, these tests explore more cases in the same time.
 .PHONY: test-long
@@ -334,7 +343,7 @@ fuzz: ## fuzz every decoder for a minute each
 
 # "make simulate" runs SEEDS seeds, starting at FIRST, each for TIME of simulated time. NODES=0 means
 # three nodes, or five for every fourth seed. LOG is bolt, wal, or empty to choose by seed. OUT is a
-# directory for failed runs.
+# directory for failed runs. COVERAGE=1 then checks how much code the first 200 seeds reach.
 SEEDS ?= 1000
 FIRST ?= 1
 NODES ?= 0
@@ -343,15 +352,13 @@ LOG ?=
 OUT ?=
 
 .PHONY: simulate
-simulate: ## simulate clusters under faults; SEEDS=1000 FIRST=1 NODES=0 TIME=20s LOG= OUT=
+simulate: ## simulate clusters under faults; SEEDS=1000 FIRST=1 NODES=0 TIME=20s LOG= OUT= COVERAGE=
 	$(GO) test ./jepsen-like/internal/sim -run 'TestSeeds$$|TestOperatorFaults' -timeout 0 -first $(FIRST) -seeds $(SEEDS) -nodes $(NODES) -length $(TIME) $(if $(LOG),-log-store $(LOG)) $(if $(OUT),-out $(abspath $(OUT)))
-
-.PHONY: simulate-coverage
-simulate-coverage: SEEDS = 200
-simulate-coverage: ## check the simulation's code coverage; SEEDS=200 FIRST=1
+ifdef COVERAGE
 	mkdir -p bin
-	$(GO) test ./jepsen-like/internal/sim -run 'TestSeeds$$' -timeout 0 -coverpkg ./fsm/...,./raftnet/...,./internal/state/...,./internal/consensus/...,./holder,./holder/internal/core,./holder/client -coverprofile bin/simulate.cover -first $(FIRST) -seeds $(SEEDS)
+	$(GO) test ./jepsen-like/internal/sim -run 'TestSeeds$$' -timeout 0 -coverpkg ./fsm/...,./raftnet/...,./internal/state/...,./internal/consensus/...,./holder,./holder/internal/core,./holder/client -coverprofile bin/simulate.cover -first $(FIRST) -seeds 200
 	$(GO) run ./jepsen-like/internal/sim/coverage < bin/simulate.cover
+endif
 
 .PHONY: mutants
 mutants: ## run the mutation tests: removing any safety rule must fail a test
@@ -362,11 +369,6 @@ mutants: ## run the mutation tests: removing any safety rule must fail a test
 .PHONY: bench
 bench: ## run the Go benchmarks
 	$(GO) test -run '^$$' -bench . -benchmem ./...
-
-.PHONY: bench-flood
-bench-flood: TIME = 10s
-bench-flood: test-binaries ## measure renewal latency with and without each request flood (Linux); FLOOD=anonymous TIME=1m
-	@$(FLOOD_TEST) -flood $(TIME) -flood-baseline 3s
 
 # $(call run-bench,SUITE) builds and runs the bench command. ARGS=--help lists its options.
 run-bench = cd bench && $(GO) build -o ../bin/bench . && ../bin/bench $(1) --leasenode ../bin/leasenode

@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
@@ -19,11 +20,21 @@ import (
 	"github.com/leasenode/leasenode/internal/test/clustertest"
 )
 
+func findPython(modules ...string) ([]byte, error) {
+	return exec.Command("python/tests/find-python", modules...).CombinedOutput()
+}
+
+// defaultPython searches once for all scenarios, because a search starts up to two interpreters.
+var defaultPython = sync.OnceValues(func() ([]byte, error) { return findPython() })
+
 // python returns a command of the first interpreter that has aiohttp and the modules, with the
 // package's source on its import path.
 func python(t *testing.T, modules []string, args ...string) *exec.Cmd {
 	t.Helper()
-	path, err := exec.CommandContext(t.Context(), "python/tests/find-python", modules...).CombinedOutput()
+	path, err := defaultPython()
+	if len(modules) > 0 {
+		path, err = findPython(modules...)
+	}
 	if err != nil {
 		t.Skipf("%v: %s", err, path)
 	}

@@ -21,10 +21,8 @@ jobs:
         # The steps of .ci/run, split into parallel jobs.
         targets:
           - verify verify-api spec
-          - test test-slow test-flood
-          - test-modules
-          - test-race
-          - test-release
+          - test test-race test-slow
+          - test-modules test-flood
     runs-on: ubuntu-latest
     timeout-minutes: 45
     container:

@@ -14,14 +14,17 @@ jobs:
   build:
     runs-on: ubuntu-latest
     timeout-minutes: 60
-    container: golang:1.26-bookworm
+    container:
+      image: golang:1.26-bookworm
+      # The release tests install packages in their own namespaces.
+      options: --privileged --init
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/setup
-      - run: .ci/run vulncheck release
+      - run: .ci/run vulncheck test-release release
       - uses: actions/upload-artifact@v4
         with:
           name: dist

@@ -14,7 +14,7 @@ import (
 // The leader "retires" a key that has been unused for an hour, by deleting its record. That must work across
 // leader changes, and a retired key must not reuse an epoch. Three kinds of key must remain: those that are
 // held, those that were used recently, and those with a floor, which records that the key's data was erased.
-func TestIdleKeysAreRetired(t *testing.T) {
+func TestIdleKeysAreRetiredInSimulation(t *testing.T) {
 	skipIfShort(t)
 	runScenario(t, threeNodes, noSetup, func(s *scenario) {
 		k, closeClient := track(s)

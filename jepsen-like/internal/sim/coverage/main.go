@@ -1,6 +1,6 @@
 // Command coverage prints the statement coverage of the simulation per file and per package, and
 // fails if it is too low. It reads a profile of "go test -coverprofile" from standard input; see
-// "make simulate-coverage" and docs/internals/simulation.md.
+// "make simulate COVERAGE=1" and docs/internals/simulation.md.
 package main
 
 import (
