@@ -58,7 +58,7 @@ func TestLock(t *testing.T) {
 			})
 		}
 	})
-	t.Run("down", func(t *testing.T) { lockLosesCluster(t, d, 8*time.Second) })
+	t.Run("down", func(t *testing.T) { lockLosesCluster(t, d) })
 }
 
 // lockProcess is a running lock whose command is a shell script.
@@ -349,7 +349,8 @@ func (l *lockProcess) lastBeat(t *testing.T) time.Time {
 
 // lockLosesCluster kills all nodes while three commands run: one that exits on SIGTERM, one that does not, and one
 // whose guard is paused. Each must be gone within the TTL.
-func lockLosesCluster(t *testing.T, d *devCluster, ttl time.Duration) {
+func lockLosesCluster(t *testing.T, d *devCluster) {
+	const ttl = 20 * time.Second // a command gets a tenth of it to stop, which must outlast a stall of the machine
 	graceful := d.lock(t, "graceful", `trap 'echo SIGTERM; exit 0' TERM; : >beat; echo $$ >self; `+beats, "--quiet", "--ttl", ttl.String())
 	stubborn := d.lock(t, "stubborn", ignoreTermScript, "--ttl", ttl.String())
 	unguarded := d.lock(t, "unguarded", ignoreTermScript, "--ttl", ttl.String())
@@ -369,13 +370,6 @@ func lockLosesCluster(t *testing.T, d *devCluster, ttl time.Duration) {
 		if took := l.lastBeat(t).Sub(down); took > ttl {
 			t.Errorf("%s has outlived its lease by %v", l.key, took-ttl)
 		}
-	}
-	// A command gets a tenth of the TTL to stop. If the machine stalls for that long, lock is right to kill it.
-	const maxTTL = 32 * time.Second
-	if strings.Contains(graceful.finish(t).stderr, "killed") && ttl < maxTTL {
-		t.Logf("the graceful command was killed with a TTL of %v; trying twice that", ttl)
-		lockLosesCluster(t, startDev(t, 1), 2*ttl)
-		return
 	}
 	messages := []string{"fenced from", "(lease_expired_locally, unreachable)", "sh was terminated"}
 	assert.Equal(t, "SIGTERM\n", graceful.awaitExit(t, exitLost, messages...).stdout, "output of the graceful command")
