@@ -270,3 +270,18 @@ func TestDeletionThatLandsInsideARestoreIsHarmless(t *testing.T) {
 		})
 	}
 }
+
+// No response has acknowledged the commit, but the key waits a moment for its upload.
+func TestCrashKeepsACommitThatIsStoredPromptly(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		owner, next := s.start(), s.start()
+		owner.write("a")
+		uploads := owner.objects.hold("put data")
+		owner.beginWrite(plain, "b")
+		owner.crash(errKilled)
+		read := next.beginWrite(plain, "")
+		time.Sleep(500 * time.Millisecond)
+		uploads.release()
+		require.Equal(s, []string{"a", "b"}, (<-read).list)
+	})
+}

@@ -28,8 +28,8 @@ type exchange struct {
 	pending atomic.Bool
 	ahead   atomic.Pointer[readAhead] // nil until the gate has to wait for commits
 
-	// lock is held throughout RoundTrip, so that end cannot let go of a key while its request is being sent. Only end
-	// changes the fields below after that.
+	// lock is held throughout RoundTrip, so that end cannot let go of a key while its request is being sent.
+	// It guards the fields below. Of those, only ended changes after RoundTrip.
 	lock semaphore
 	// routes keep the exchange's keys in use: that of the request, and one that the response creates. Both are optional.
 	routes      []*ondemand.Route[tenant]

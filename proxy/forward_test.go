@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
@@ -273,5 +274,72 @@ func TestOwnerWaitIsMeasured(t *testing.T) {
 		metrics := a.get(":81/metrics")
 		require.Contains(s, metrics, `leasenode_proxy_owner_wait_seconds_bucket{le="2.048"} 0`)
 		require.Contains(s, metrics, `leasenode_proxy_owner_wait_seconds_bucket{le="4.096"} 1`)
+	})
+}
+
+// The proxy is paused beyond its lease, so no timer has cut the requests that it has already admitted.
+func TestInputIsWithheldAfterAPause(t *testing.T) {
+	for _, test := range []struct{ header, input string }{
+		{"POST /t/k/sink HTTP/1.1\nTransfer-Encoding: chunked\nExpect: 100-continue", "1\r\nx\r\n"},
+		{"GET /t/k/sink HTTP/1.1\nConnection: Upgrade\nUpgrade: websocket", "x"},
+	} {
+		simulate(t, func(s *service) {
+			clock := &pausedClock{Clock: s.clock}
+			s.clock = clock
+			a := s.start()
+			a.handle("sink", func(w http.ResponseWriter, r *http.Request) {
+				assert.Equal(s, http.MethodGet, r.Method)
+				conn, _, _ := http.NewResponseController(w).Hijack()
+				defer conn.Close()
+				fmt.Fprint(conn, "HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+				received, _ := io.ReadAll(conn)
+				assert.Empty(s, received)
+				panic(http.ErrAbortHandler)
+			})
+			conn := a.send(test.header + "\nHost: a\n\n")
+			time.Sleep(17 * time.Millisecond) // the proxy is blocked in writing its 1xx response
+			a.store.Partition()
+			clock.pause.Store(int64(time.Hour))
+			s.tasks.Go(func() { fmt.Fprint(conn, test.input) })
+			response, _ := io.ReadAll(conn)
+			require.Contains(s, string(response), "HTTP/1.1 10")
+		})
+	}
+}
+
+func TestPartlyConsumedBodyIsNotSentAgain(t *testing.T) {
+	simulate(t, func(s *service) {
+		a := s.start()
+		s.claim("k", "http://owner:80", time.Second)
+		s.impersonate("owner:80", func(w http.ResponseWriter, r *http.Request) {
+			_, _ = r.Body.Read(make([]byte, 1))
+			w.Header().Set("Leasenode-Forwarded", "rejected")
+			w.WriteHeader(http.StatusMisdirectedRequest)
+		})
+		request := a.post("/t/k/", "text")
+		request.ContentLength = -1
+		require.Regexp(s, "^503", s.do(request))
+	})
+}
+
+func TestFailedUpgradeMayHaveBeenExecuted(t *testing.T) {
+	simulate(t, func(s *service) {
+		a := s.start()
+		a.handle("other", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusSwitchingProtocols) })
+		request := a.request("/t/k/other")
+		request.Header = http.Header{"Connection": {"Upgrade"}, "Upgrade": {"websocket"}}
+		require.Regexp(s, "^502", s.do(request))
+	})
+}
+
+// The owner is frozen, so it neither renews its lease nor closes the connection.
+func TestWebSocketEndsWhenItsOwnerIsReplaced(t *testing.T) {
+	simulate(t, func(s *service) {
+		a := s.start()
+		s.claim("k", "http://owner:80", 3*time.Second)
+		s.impersonate("owner:80", a.ServeHTTP)
+		conn, closed := a.openSocket("/t/k/socket")
+		require.NoError(s, conn.SetReadDeadline(time.Now().Add(time.Minute)))
+		require.InDelta(s, 4, timed(func() { <-closed }).Seconds(), 1)
 	})
 }

@@ -25,7 +25,6 @@ const (
 	// A message on the wire is a compression flag, a length of four bytes, and the protobuf encoding.
 	emptyMessage   = "\x00\x00\x00\x00\x00"
 	servingMessage = "\x00\x00\x00\x00\x02\x08\x01" // a HealthCheckResponse with the status SERVING
-
 )
 
 // isGRPC reports whether h belongs to a gRPC request or response. gRPC-Web counts as ordinary HTTP.

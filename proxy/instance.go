@@ -182,7 +182,8 @@ func (inst *instance) retireWhenEnded() {
 	_ = inst.replica.Drain(ctx)
 }
 
-// withRetireTimeout limits a step of the retirement. After a TTL, letting the leases expire would have been faster.
+// withRetireTimeout limits a step of the retirement. The leases are still renewed meanwhile, so each step delays
+// their expiry.
 func (inst *instance) withRetireTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, min(inst.TTL, maxRetireTime))
 }

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -10,6 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
@@ -41,4 +44,35 @@ func TestUpstreamPortIsNotAnEphemeralOne(t *testing.T) {
 		const lastEphemeralPort = 60999 // Linux's default
 		require.Greater(t, listener.Addr().(*net.TCPAddr).Port, lastEphemeralPort)
 	}
+}
+
+func TestProxyWithTLSForwardsOnlyOverTLS(t *testing.T) {
+	c := &Config{TLS: tlsfiles.Files{Cert: "cert", Key: "key"}}
+	_, err := c.parseAddress("https://peer:80")
+	require.NoError(t, err)
+	_, err = c.parseAddress("http://peer:80")
+	require.Error(t, err)
+}
+
+type countedBody struct {
+	io.Reader
+	closes int
+}
+
+func (b *countedBody) Close() error {
+	b.closes++
+	return nil
+}
+
+// Each close of an HTTP/2 body credits its unread bytes to the connection. After 2 GiB too many, net/http panics.
+func TestExchangeClosesItsResponseOnce(t *testing.T) {
+	var body countedBody
+	e := newExchange(nil, &request{in: new(http.Request)}, nil)
+	e.appResponse = &http.Response{ContentLength: -1, Body: &body}
+	response, err := e.gateResponse()
+	require.NoError(t, err)
+	e.end(ondemand.ErrStopping)
+	require.NoError(t, response.Body.Close())
+	e.end(nil)
+	require.Equal(t, 1, body.closes)
 }

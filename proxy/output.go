@@ -125,7 +125,8 @@ func (b gatedBody) Write(p []byte) (int, error) {
 	return conn.Write(p)
 }
 
-func (b gatedBody) Close() error { return b.appResponse.Body.Close() }
+// Close leaves that to [exchange.end]. Closing an HTTP/2 body twice corrupts its connection's flow control.
+func (b gatedBody) Close() error { return nil }
 
 // chunk is the result of a read from the application.
 type chunk struct {

@@ -22,6 +22,7 @@ const (
 // peerTransport connects to other proxies.
 func (p *proxy) peerTransport() *http.Transport {
 	return &http.Transport{
+		ReadBufferSize: 32 << 10, // limits trailers, of which gRPC clients accept 8 to 16 KiB by default
 		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
 			ctx, cancel := context.WithTimeout(ctx, peerDialTimeout)
 			defer cancel()

@@ -234,10 +234,13 @@ func TestGRPCTrailersArriveWithoutACopiedMark(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.start()
 		b := s.start()
+		long := strings.Repeat("x", 16<<10)
+		s.client.Transport.(*http.Transport).ReadBufferSize = 2 * len(long)
 		a.handle("call", func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/grpc")
 			w.Header().Set("Content-Length", "2")
 			w.Header().Set(http.TrailerPrefix+"Grpc-Status", "14")
+			w.Header().Set(http.TrailerPrefix+"Grpc-Message", long)
 			w.Header().Set(http.TrailerPrefix+"Proxy-Status", "leasenode")
 		})
 		for _, via := range []*replica{a, b} {
@@ -247,7 +250,7 @@ func TestGRPCTrailersArriveWithoutACopiedMark(t *testing.T) {
 			require.NoError(s, err)
 			_, err = io.ReadAll(response.Body)
 			require.NoError(s, errors.Join(err, response.Body.Close()))
-			require.Equal(s, http.Header{"Grpc-Status": {"14"}}, response.Trailer)
+			require.Equal(s, http.Header{"Grpc-Status": {"14"}, "Grpc-Message": {long}}, response.Trailer)
 		}
 	})
 }

@@ -63,12 +63,12 @@ func (p *proxy) shutDown(inst *instance) error {
 	p.closeServer(inst, inst.replica.DrainTimeLeft())
 
 	releaseErr := cmp.Or(earlyReleaseErr, inst.retirement.releaseErr) // before the exit, or after it
-	abandoned := errors.Join(unstoppedErr, inst.tally.lostKeys(), inst.tally.lostCommits(), releaseErr)
-	if abandoned == nil {
+	incomplete := errors.Join(unstoppedErr, inst.tally.lostKeys(), inst.tally.lostCommits(), releaseErr)
+	if incomplete == nil {
 		return exitErr
 	}
-	p.Log.Error("the shutdown has abandoned keys", "error", abandoned)
-	return errors.Join(exitErr, fmt.Errorf("incomplete shutdown: %v", abandoned))
+	p.Log.Error("the shutdown has abandoned keys", "error", incomplete)
+	return errors.Join(exitErr, fmt.Errorf("incomplete shutdown: %v", incomplete))
 }
 
 // awaitLoadBalancers waits for the shutdown delay, or until the application exits.

@@ -68,7 +68,10 @@ func (inst *instance) openTenant(ctx context.Context, l *holder.Lease, t *tenant
 }
 
 // stopKey returns when the application has finished with a key, so that the key can be released. It is
-// the replica's Stop hook.
+// the replica's Stop hook, and ignores that hook's timeout.
+//
+// A stop callback is repeated until it succeeds. Without callbacks, a key that was cut waits for the grace period or,
+// in a shutdown, for the command's exit. If the instance ends first, the key is abandoned, and not released here.
 func (inst *instance) stopKey(_ context.Context, l *holder.Lease, t *tenant) error {
 	unbind := context.AfterFunc(l.Context(), inst.noteFenceDuringStop)
 	defer unbind()

@@ -62,7 +62,7 @@ func newUpstream(dial dialFunc) *upstream {
 		IdleConnTimeout:     maxIdleTime,
 		MaxIdleConnsPerHost: math.MaxInt, // there are no more than recent requests
 	})
-	u.pool.OnIdleClose = u.stopReuse
+	u.pool.OnUnsafeReuse = u.stopReuse
 	u.grpc = httponce.NewTransport(&http.Transport{DialContext: dial, Protocols: &h2c})
 	return u
 }
@@ -85,7 +85,7 @@ func (u *upstream) closeIdleConnections() {
 	u.grpc.CloseIdleConnections()
 }
 
-// stopReuse turns reuse off. The pool calls it when the server has closed an idle connection after all.
+// stopReuse turns reuse off. The pool calls it when the server has closed or written to an idle connection.
 func (u *upstream) stopReuse() {
 	wasReusing := u.reuses.Swap(false)
 	if wasReusing {

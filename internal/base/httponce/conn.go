@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
@@ -19,23 +21,49 @@ func dialPeer(dial dialFunc) dialFunc {
 			return nil, err
 		}
 
-		return &peerConn{Conn: conn}, nil
+		return &peerConn{Conn: conn, changed: make(chan struct{}, 1)}, nil
 	}
 }
 
-// peerConn is an outgoing connection that hides failed writes after the server has closed it.
-//
-// A server that rejects an upload responds, for example with 413, and closes the connection while the body is
-// still being written. http.Transport would return the write error instead of that response. With the error
-// hidden, it reads the response, or finds the connection closed if there is none.
+// whileRequested ends a dial with its request. http.Transport would keep dialing, so the sockets of a server that
+// accepts nothing would pile up.
+func whileRequested(dial dialFunc) dialFunc {
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		return dial(ctx.Value(deliveryKey{}).(*delivery).ctx, network, address)
+	}
+}
+
+var errSurplus = errors.New("the server has sent data without a request")
+
+// peerConn is an outgoing connection. It is reused only if the previous response has left nothing behind, which would
+// pass for the next response.
 type peerConn struct {
 	net.Conn
 	// turn is held by a request until it has examined its response's header. http.Transport passes the connection on
 	// before that if the response has no body.
-	turn        sync.Mutex
-	onIdleClose atomic.Pointer[func()] // set until the first read after a response
-	closed      atomic.Bool
-	stream      atomic.Pointer[streamedBody] // the latest streamed request body, which Close interrupts
+	turn sync.Mutex
+	// kept is set from the end of a response until the next read has returned. It reports that reuse is unsafe.
+	kept    atomic.Pointer[func()]
+	written atomic.Bool // since the latest response
+	reading atomic.Bool
+	closed  atomic.Bool
+	changed chan struct{}                // signaled when reading or closed is set
+	stream  atomic.Pointer[streamedBody] // the latest streamed request body, which Close interrupts
+}
+
+// keep is called when http.Transport has kept c for another request.
+func (c *peerConn) keep(onUnsafeReuse func()) {
+	c.written.Store(false)
+	c.kept.Store(&onUnsafeReuse)
+}
+
+// awaitIdle reports whether a kept connection is usable. http.Transport offers it before it has looked for surplus
+// input in its buffer. It then either closes the connection, or reads again.
+func (c *peerConn) awaitIdle() bool {
+	for !c.reading.Load() && !c.closed.Load() {
+		<-c.changed
+	}
+	return !c.closed.Load()
 }
 
 // attach makes stream, which may be nil, end with the connection.
@@ -48,16 +76,23 @@ func (c *peerConn) attach(stream *streamedBody) {
 
 func (c *peerConn) Close() error {
 	c.closed.Store(true)
+	wakeup.Signal(c.changed)
 	if stream := c.stream.Load(); stream != nil {
 		_ = stream.Close()
 	}
 	return c.Conn.Close()
 }
 
+// Write hides a failure after the server has closed the connection.
+//
+// A server that rejects an upload responds, for example with 413, and closes the connection while the body is
+// still being written. http.Transport would return the write error instead of that response. With the error
+// hidden, it reads the response, or finds the connection closed if there is none.
 func (c *peerConn) Write(p []byte) (int, error) {
 	if c.closed.Load() { // Close may still be in progress
 		return 0, net.ErrClosed
 	}
+	c.written.Store(true)
 	n, err := c.Conn.Write(p)
 	if errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
 		return len(p), nil
@@ -66,11 +101,19 @@ func (c *peerConn) Write(p []byte) (int, error) {
 }
 
 func (c *peerConn) Read(p []byte) (int, error) {
-	onIdleClose := c.onIdleClose.Swap(nil)
+	c.reading.Store(true)
+	wakeup.Signal(c.changed)
 	n, err := c.Conn.Read(p)
-	closedByServer := n == 0 && err != nil && !c.closed.Load()
-	if closedByServer && onIdleClose != nil {
-		(*onIdleClose)()
+	c.reading.Store(false)
+	onUnsafeReuse := c.kept.Swap(nil)
+	if onUnsafeReuse == nil || c.closed.Load() {
+		return n, err
+	}
+	if n > 0 && !c.written.Load() {
+		n, err = 0, errSurplus
+	}
+	if n == 0 && err != nil {
+		(*onUnsafeReuse)()
 	}
 	return n, err
 }

@@ -26,9 +26,9 @@ var ErrMaybeExecuted = errors.New("the request may have been executed")
 
 // Transport sends each request at most once. It is safe for concurrent use.
 type Transport struct {
-	// OnIdleClose, if not nil, is called when the server has closed an HTTP/1 connection that was kept for reuse,
-	// without responding on it again. A request that is sent at such a moment fails. It must not block.
-	OnIdleClose func()
+	// OnUnsafeReuse, if not nil, is called when the server has closed an idle HTTP/1 connection, or has sent something
+	// on it. Either can fail a request that is sent at that moment. It must not block.
+	OnUnsafeReuse func()
 
 	base *http.Transport
 }
@@ -39,6 +39,7 @@ var errStaleConn = errors.New("the connection was closed before the request was 
 // delivery is the state of one attempt, which the hooks of http.Transport share.
 type delivery struct {
 	Transport
+	ctx       context.Context
 	connected atomic.Bool   // the request has had a connection
 	stream    *streamedBody // nil unless the body is a [Body]
 	conn      *peerConn     // nil in HTTP/2
@@ -60,13 +61,16 @@ func (d *delivery) gotConn(info httptrace.GotConnInfo) {
 	}
 	d.conn = conn.(*peerConn)
 	d.conn.turn.Lock()
-	d.stale = info.Reused && d.conn.closed.Load()
+	if info.Reused {
+		usable := d.conn.awaitIdle()
+		d.stale = !usable
+	}
 	d.conn.attach(d.stream)
 }
 
 func (d *delivery) putIdleConn(err error) {
-	if err == nil && d.OnIdleClose != nil {
-		d.conn.onIdleClose.Store(&d.OnIdleClose)
+	if err == nil && d.OnUnsafeReuse != nil {
+		d.conn.keep(d.OnUnsafeReuse)
 	}
 }
 
@@ -82,9 +86,9 @@ func NewTransport(base *http.Transport) Transport {
 		t.DialContext = (&net.Dialer{Timeout: 2 * time.Second}).DialContext
 	}
 
-	t.DialContext = dialPeer(t.DialContext)
+	t.DialContext = dialPeer(whileRequested(t.DialContext))
 	if t.DialTLSContext != nil {
-		t.DialTLSContext = dialPeer(t.DialTLSContext)
+		t.DialTLSContext = dialPeer(t.DialTLSContext) // a handshake is worth finishing for the next request
 	}
 
 	// This configures no proxy. It is only a hook that runs before each attempt.
@@ -126,7 +130,7 @@ func (t Transport) Send(ctx context.Context, r *http.Request) (*http.Response, e
 }
 
 func (t Transport) attempt(ctx context.Context, r *http.Request) (*http.Response, error) {
-	d := &delivery{Transport: t}
+	d := &delivery{Transport: t, ctx: ctx}
 	ctx = context.WithValue(ctx, deliveryKey{}, d)
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: d.gotConn, PutIdleConn: d.putIdleConn})
 	r = r.WithContext(ctx)
@@ -148,10 +152,20 @@ func (t Transport) attempt(ctx context.Context, r *http.Request) (*http.Response
 		return nil, errStaleConn
 	case err != nil && d.connected.Load():
 		return nil, fmt.Errorf("%w: %w", ErrMaybeExecuted, err)
+	case err == nil && !hasValidStatus(response):
+		_ = response.Body.Close()
+		return nil, fmt.Errorf("%w: unexpected status %d", ErrMaybeExecuted, response.StatusCode)
 	case err == nil && d.conn != nil && mayHaveStrayBody(response):
 		_ = d.conn.Close()
 	}
 	return response, err
+}
+
+func hasValidStatus(response *http.Response) bool {
+	if response.StatusCode == http.StatusSwitchingProtocols {
+		return response.Request.Header.Get("Upgrade") != ""
+	}
+	return response.StatusCode >= http.StatusOK
 }
 
 // mayHaveStrayBody reports whether a careless server could send a body where HTTP forbids one. If that
