@@ -17,6 +17,7 @@ var programs proctest.Binaries
 
 func TestMain(m *testing.M) {
 	proctest.DefaultSignals()
+	_ = os.Unsetenv("NODE_EXTRA_CA_CERTS") // the tests need none, and parsing them doubles the startup time of Node.js
 	code := m.Run()
 	_ = programs.Remove()
 	os.Exit(code)

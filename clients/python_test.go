@@ -68,7 +68,10 @@ func TestPython(t *testing.T) {
 
 func TestPythonTypes(t *testing.T) {
 	longParallel(t)
-	outputIn(t, ".", python(t, []string{"mypy"}, "-m", "mypy", "--strict", "--cache-dir", os.DevNull,
+	cache, err := os.UserCacheDir() // most of the time goes to aiohttp and the standard library
+	require.NoError(t, err)
+	cache = filepath.Join(cache, "leasenode", "mypy")
+	outputIn(t, ".", python(t, []string{"mypy"}, "-m", "mypy", "--strict", "--cache-dir", cache,
 		"python/src/leasenode", "python/tests/driver.py", "python/tests/chaos.py"))
 }
 
