@@ -5,6 +5,7 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -52,6 +53,11 @@ func (c *upstreamConn) Read(p []byte) (int, error) {
 		c.app.vitals.noteResponse()
 	}
 	return n, err
+}
+
+// SyscallConn lets package httponce poll the socket.
+func (c *upstreamConn) SyscallConn() (syscall.RawConn, error) {
+	return c.Conn.(*net.TCPConn).SyscallConn()
 }
 
 // Close closes the connection, or leaves that to awaitResponse if a response is outstanding.

@@ -85,7 +85,7 @@ func (u *upstream) closeIdleConnections() {
 	u.grpc.CloseIdleConnections()
 }
 
-// stopReuse turns reuse off. The pool calls it when the server has closed or written to an idle connection.
+// stopReuse turns reuse off. The pool calls it when the server has dropped or misused a kept connection.
 func (u *upstream) stopReuse() {
 	wasReusing := u.reuses.Swap(false)
 	if wasReusing {

@@ -33,7 +33,7 @@ func whileRequested(dial dialFunc) dialFunc {
 	}
 }
 
-var errSurplus = errors.New("the server has sent data without a request")
+var errUnsafeReuse = errors.New("the server has closed a reused connection, or has sent data without a request")
 
 // peerConn is an outgoing connection. It is reused only if the previous response has left nothing behind, which would
 // pass for the next response.
@@ -42,7 +42,7 @@ type peerConn struct {
 	// turn is held by a request until it has examined its response's header. http.Transport passes the connection on
 	// before that if the response has no body.
 	turn sync.Mutex
-	// kept is set from the end of a response until the next read has returned. It reports that reuse is unsafe.
+	// kept is set from the end of a response until the next read. It reports that reuse is unsafe.
 	kept    atomic.Pointer[func()]
 	written atomic.Bool // since the latest response
 	reading atomic.Bool
@@ -101,19 +101,26 @@ func (c *peerConn) Write(p []byte) (int, error) {
 }
 
 func (c *peerConn) Read(p []byte) (int, error) {
+	onUnsafeReuse := c.kept.Swap(nil)
+	if onUnsafeReuse != nil && hasInput(c.Conn) { // before awaitIdle lets the next request go
+		return 0, c.distrust(*onUnsafeReuse)
+	}
 	c.reading.Store(true)
 	wakeup.Signal(c.changed)
 	n, err := c.Conn.Read(p)
 	c.reading.Store(false)
-	onUnsafeReuse := c.kept.Swap(nil)
-	if onUnsafeReuse == nil || c.closed.Load() {
-		return n, err
-	}
-	if n > 0 && !c.written.Load() {
-		n, err = 0, errSurplus
-	}
-	if n == 0 && err != nil {
-		(*onUnsafeReuse)()
+	isResponse := n > 0 && c.written.Load()
+	if onUnsafeReuse != nil && !isResponse {
+		return 0, c.distrust(*onUnsafeReuse)
 	}
 	return n, err
+}
+
+// distrust reports a kept connection that has had anything but a response, unless this side has closed it.
+func (c *peerConn) distrust(onUnsafeReuse func()) error {
+	if c.closed.Load() {
+		return net.ErrClosed
+	}
+	onUnsafeReuse()
+	return errUnsafeReuse
 }

@@ -26,8 +26,8 @@ var ErrMaybeExecuted = errors.New("the request may have been executed")
 
 // Transport sends each request at most once. It is safe for concurrent use.
 type Transport struct {
-	// OnUnsafeReuse, if not nil, is called when the server has closed an idle HTTP/1 connection, or has sent something
-	// on it. Either can fail a request that is sent at that moment. It must not block.
+	// OnUnsafeReuse, if not nil, turns on a check of the HTTP/1 connections that are kept for reuse. It is called if the
+	// next read from one finds its end, or data that no request has asked for. It must not block.
 	OnUnsafeReuse func()
 
 	base *http.Transport
