@@ -1,6 +1,7 @@
 // Package ondemand places keys on the replicas of a service, keeps them balanced, and tells each
 // replica where a key is. A key is activated by a request, or is listed as always active. Start with
-// [Config] and [Replica.Resolve]. To route HTTP requests, use "leasenode proxy", which is built on it.
+// [Config] and [Replica.Resolve], or with the program in examples/counter.
+// To route HTTP requests, use "leasenode proxy", which is built on it.
 //
 // # Terms
 //
