@@ -129,7 +129,7 @@ func (q *quarantine) acquire(ctx context.Context, key string, suspects int) erro
 	return err
 }
 
-// suspects returns the keys that may have crashed or hung this run of the application: those that it was starting in a
+// suspects returns the keys that may have crashed or hung the instance: those that it was starting in a
 // --callback request and, after a hang, those with an unanswered request.
 //
 // After a crash, unanswered requests do not count. Every crash interrupts the requests of innocent keys, which must

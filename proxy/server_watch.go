@@ -11,8 +11,8 @@ import (
 
 // serverWatch proves that the application has exited, so that its keys can be released instead of left to expire.
 //
-// The "command" is what the proxy runs, and the "server" is the processes that listen on the application's port. They
-// can differ: the command "docker run" may exit while its server keeps running. A closed port is no proof either,
+// The server is the processes that listen on the application's port. It can differ from the command:
+// the command "docker run" may exit while its server keeps running. A closed port is no proof either,
 // because the server may still be saving its state.
 type serverWatch struct {
 	*Config

@@ -32,8 +32,7 @@ func (p *placer[T]) acceptingLocked() bool {
 
 // mayStartKeyLocked reports whether recent failures of the start hook allow this replica to take another key.
 //
-// If several different keys have failed in a row, the fault is probably the replica's, as with a full disk. The replica
-// is then "suspect": it takes one key at a time from its peers, and waits until retryAt after each failure.
+// A suspect replica takes one key at a time from its peers, and waits until retryAt after each failure.
 func (p *placer[T]) mayStartKeyLocked() bool {
 	takingKey := len(p.adopter.adoptions) > 0 // it is acquiring or starting a key for a peer
 	if p.hookFailures.suspect() && takingKey {

@@ -8,8 +8,8 @@ import (
 // settleTime is how long an imbalance must last, so that replicas that start together cause one rebalance.
 const settleTime = 3 * time.Second
 
-// balancer moves keys away while this replica has more than its share. It does so by "offering" them to other
-// replicas, its peers, which may decline. The [placer] calls it at every tick. The replica's mutex guards it.
+// balancer offers keys to peers while this replica has more than its share.
+// The [placer] calls it at every tick. The replica's mutex guards it.
 //
 // It compares this replica with the peer that has the fewest keys. There are two thresholds, so that a few new keys do
 // not start it again. With a mean of 100 keys per replica:
@@ -93,8 +93,7 @@ func (b *balancer[T]) isDueLocked() bool {
 	return lasted && b.replica.mode == ModeNormal && !b.replica.config.NoBalance
 }
 
-// loadsLocked returns the key counts as they will be if all open offers succeed. It leaves out the "suspect" peers:
-// those on which several keys in a row have failed to start.
+// loadsLocked returns the key counts as they will be if all open offers succeed. It leaves out the suspect peers.
 func (p *placer[T]) loadsLocked() loads {
 	trusted, _ := p.peers.available(p.now())
 	return loads{own: p.keyCountLocked() - p.offers.unclaimed, peers: trusted}

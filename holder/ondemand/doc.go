@@ -11,6 +11,8 @@
 //     It is a request, which is long once it has run for 500 ms, or a stream, which never ends; see [Route.Stream].
 //   - To cut a caller is to end its [Route.Context]. [Route.Check] fails from then on.
 //   - A hook is one of your functions [Config.Start], [Config.Work] and [Config.Stop].
+//   - A replica offers a running key to a peer, which accepts with a claim. It assigns a free key.
+//   - A replica is suspect if several different keys in a row have failed on it.
 //   - To drain a replica is to give up all its keys, usually before a shutdown.
 //
 // # Life cycle

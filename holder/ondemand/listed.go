@@ -19,12 +19,11 @@ const (
 	maxExamined = 1000
 )
 
-// listedKeys keeps the keys of [Config.Keys], the "listed" keys, running even if they get no requests. It watches the
-// cluster for listed keys that are free (have no owner), and takes this replica's share of them. To take a key, it starts
-// a [lookup], which acquires the key as it would for a request.
+// listedKeys keeps the listed keys running. It watches the cluster for those that are free, and takes this replica's
+// share of them with a [lookup], as for a request.
 //
 // For example, with 10 keys and 3 replicas, the share is 4. A replica that has fewer than 4 takes a free key
-// immediately. A replica that already has 4 leaves the key to the its peers, and takes it only if it is
+// immediately. A replica that already has 4 leaves the key to its peers, and takes it only if it is
 // still free after orphanDelay. Start reading at [listedKeys.takeLocked].
 //
 // The replica's mutex guards all fields but keys, which is constant.

@@ -68,7 +68,7 @@ func (p *placer[T]) receive(m group.Message) {
 // offer. Otherwise the key was to come from the sender, and this replica stops waiting for it.
 func (p *placer[T]) receiveEndLocked(m group.Message) {
 	if o := p.offers.byKey[m.Key]; o != nil && o.to.Name == m.Peer {
-		p.abandonOfferLocked(o)
+		p.dropOfferLocked(o)
 		return
 	}
 	p.adopter.cancelLocked(m)

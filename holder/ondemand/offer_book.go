@@ -2,12 +2,6 @@ package ondemand
 
 import "time"
 
-// This file keeps track of the keys that this replica has asked its peers, to take. Each such request
-// is an "offer". offers.go sends them. There are two kinds:
-//
-//   - The key is free. It is "assigned": the peer only has to start it.
-//   - The key is running here. The peer accepts with a "claim", which says that it is waiting for the key's lease.
-//
 // New offers go to the peers that report the fewest keys, but a report does not include an offer that the peer has yet
 // to accept. So this replica counts those offers itself, in peer.offered. Otherwise it would send all its keys to the
 // same peer.

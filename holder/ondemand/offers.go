@@ -9,13 +9,9 @@ import (
 
 // This file is the side of a move that gives a key away. adopter.go is the side that takes it.
 //
-//	offerLocked         This replica offers a running key, an [activation], to a peer.
-//	receiveClaimLocked  The peer "claims" the key: it is now in the key's wait queue at the cluster.
+//	offerLocked         This replica offers a running key to a peer.
+//	receiveClaimLocked  The peer claims the key: it is now in the key's wait queue at the cluster.
 //	beginMoveLocked     The key stops when its callers allow. Its release grants the lease to the peer.
-//
-// An offer is "abandoned" if the peer declines it, disappears or does not respond.
-//
-// A key without an owner needs no move. It is "assigned": the peer is simply asked to start it.
 
 const (
 	// offerTimeout is how long a peer has to claim an offered key, or to start an assigned one.
@@ -91,8 +87,8 @@ func (p *placer[T]) beginMoveLocked(a *activation[T]) {
 	a.moveLocked(p.reasonLocked(), keystate.Move{Deadline: p.now() + timeout, Extension: timeout})
 }
 
-// abandonOfferLocked closes an offer that the peer has not taken up, and decides what becomes of its key.
-func (p *placer[T]) abandonOfferLocked(o *offer[T]) {
+// dropOfferLocked closes an offer that the peer has not taken up, and decides what becomes of its key.
+func (p *placer[T]) dropOfferLocked(o *offer[T]) {
 	p.offers.close(o)
 	if o.isAssignment() { // the key does not run here
 		return
@@ -108,7 +104,7 @@ func (p *placer[T]) abandonOfferLocked(o *offer[T]) {
 	}
 }
 
-// expireOffersLocked abandons the offers whose peer is gone, or has not responded in time.
+// expireOffersLocked drops the offers whose peer is gone, or has not responded in time.
 func (p *placer[T]) expireOffersLocked() {
 	for _, o := range p.offers.byKey {
 		peerGone := !o.to.reachable || p.peers[o.to.Name] == nil
@@ -118,13 +114,13 @@ func (p *placer[T]) expireOffersLocked() {
 			if claimed { // tell the peer to stop waiting for the key
 				p.group.Send(group.Message{Peer: o.to.Name, Kind: kindEnd, Key: o.key})
 			}
-			p.abandonOfferLocked(o)
+			p.dropOfferLocked(o)
 
 		case !claimed && p.now() >= o.deadline:
 			if o.peerSilent() { // it may be dead, so give it no keys for a while
 				o.to.ignoredUntil = p.now() + badNewsLifetime
 			}
-			p.abandonOfferLocked(o)
+			p.dropOfferLocked(o)
 		}
 	}
 }

@@ -9,14 +9,12 @@ import (
 )
 
 // This file has the loop that spreads a service's keys evenly over its replicas. There is no coordinator. Each replica
-// publishes a report with its key count, reads the reports of the its peers, and decides which of its
+// publishes a report with its key count, reads the reports of its peers, and decides which of its
 // own keys to give away. For example, replica A has 10 keys, and B has 2:
 //
-//  1. A "offers" a key to B.
-//  2. B agrees, which "claims" the key. From now on, the key counts in B's report instead of A's.
+//  1. A offers a key to B.
+//  2. B claims the key. From now on, the key counts in B's report instead of A's.
 //  3. A stops the key and releases its lease. B "adopts" the key by acquiring the lease.
-//
-// A replica that is "draining", as before a shutdown, gives away all its keys.
 
 // placeInterval is the time between two ticks of the placer.
 const placeInterval = 200 * time.Millisecond

@@ -72,7 +72,7 @@ func (l loads) assignsNewKeys() bool { return l.leadExceeds(leadLimits{keys: 8, 
 func (l loads) pace() int { return 10 + l.own/100 }
 
 // cuttingPace is how many of the keys that move in one tick may have long requests or streams: 1, plus 0.5 % of this
-// replica's keys. A move may disconnect (cut) the clients of such a key, which then all reconnect at once.
+// replica's keys. A move may cut the clients of such a key, which then all reconnect at once.
 func (l loads) cuttingPace() int { return 1 + l.own/200 }
 
 // isKeyCountStale reports whether this replica's key count has changed enough to publish it again.
@@ -95,7 +95,7 @@ const (
 // failureRecord distinguishes a replica that cannot start any key, as with a full disk, from a key that no replica
 // can start.
 //
-// When suspectKeys different keys have failed in a row, the replica is "suspect". It then takes only keys that are
+// A suspect replica takes only keys that are
 // known to work because they run on a peer, one at a time, and with a growing delay after each failure. Any
 // successful start resets the record to its zero value.
 type failureRecord struct {
