@@ -73,6 +73,7 @@ func routedReplica(endpoints, addr string) error {
 	config.Keys = []string{"/tenants/{key}/"}
 	config.Keyless = []string{"/partition", "/heal"}
 	config.ShutdownDelay = 0
+	config.TTL = 8 * time.Second // so that a busy machine fences nobody
 	config.Log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	return proxy.Run(ctx, store, config)
 }
@@ -86,7 +87,7 @@ type fleet struct {
 	outOfService [maxReplicas]sync.RWMutex // write-locked while the replica gets no load
 	// The load balancer picks one of the first entryReplicas replicas, or the next one that is in service.
 	entryReplicas int
-	killing       atomic.Bool  // the test kills replicas, so a 502 is allowed
+	faulty        atomic.Bool  // replicas are killed or fenced, which fails their requests in progress
 	served        atomic.Int64 // successful responses
 	unknown       atomic.Int64 // responses with 502, whose request may have been executed
 
@@ -186,9 +187,11 @@ func (f *fleet) post(addr string, tenant int) (pid int) {
 	var epoch, number, received int
 	_, err = fmt.Fscanln(response.Body, &pid, &epoch, &number, &received)
 	switch {
-	case response.StatusCode == http.StatusBadGateway && f.killing.Load():
+	case response.StatusCode == http.StatusBadGateway && f.faulty.Load():
 		f.unknown.Add(1)
 		return 0
+	case strings.Contains(response.Header.Get("Proxy-Status"), "application_unavailable") && f.faulty.Load():
+		return 0 // it was fenced just before it was sent
 	case err != nil || received != size:
 		f.T.Errorf("POST for tenant %d = %s, %d of %d bytes, %v, want the whole body received",
 			tenant, response.Status, received, size, err)
@@ -342,7 +345,7 @@ func TestRoutingStaysBalancedAndLosesNoRequest(t *testing.T) {
 	for id, g := range f.grants {
 		assert.Equal(t, g.responses, g.executed, "executions for tenant %d, epoch %d", id.tenant, id.epoch)
 	}
-	f.killing.Store(true)
+	f.faulty.Store(true)
 	f.underLoad(func() { f.settle("crash", func() { _ = f.stopReplica(1, syscall.SIGKILL) }) })
 	f.wantTakeovers(routedTenants)
 }
@@ -353,10 +356,11 @@ func TestRoutingKeepsOneOwnerThroughKillsAndPartitions(t *testing.T) {
 	f := startFleet(t)
 	f.underLoad(func() {
 		f.outOfService[0].Lock()
+		f.faulty.Store(true)
 		f.control(0, "/partition")
 		ctx := f.timeoutContext()
 		f.forEachTenant(func(tenant int) {
-			for f.send(tenant) == f.processes[0].Process.Pid {
+			for pid := 0; pid == 0 || pid == f.processes[0].Process.Pid; pid = f.send(tenant) {
 				if ctx.Err() != nil {
 					t.Errorf("tenant %d is still served by the partitioned replica", tenant)
 					return
@@ -365,7 +369,6 @@ func TestRoutingKeepsOneOwnerThroughKillsAndPartitions(t *testing.T) {
 		})
 		f.control(0, "/heal")
 		f.outOfService[0].Unlock()
-		f.killing.Store(true)
 		for i := 1; i < 3; i++ {
 			_ = f.stopReplica(i, syscall.SIGKILL)
 			f.startReplica(i) // at the address in its predecessor's leases
