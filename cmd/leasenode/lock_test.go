@@ -222,8 +222,8 @@ func TestLockWithoutCluster(t *testing.T) {
 	got := launch(t, "lock", "k", "--endpoints", "127.0.0.1:1", "--timeout", "200ms", "--wait", "1s", "--", "true").finish(t)
 	assert.Equal(t, exitUnavailable, got.code, "exit code")
 
-	// On a busy machine, --wait can expire before the warning is printed, so this lock has no limit.
-	waiting := launch(t, "lock", "k", "--endpoints", "127.0.0.1:1", "--timeout", "200ms", "--", "true")
+	// On a busy machine, --wait can expire before the warning is printed, so this lock waits much longer.
+	waiting := launch(t, "lock", "k", "--endpoints", "127.0.0.1:1", "--timeout", "200ms", "--wait", "1h", "--", "true")
 	polltest.Eventually(t, waitTimeout, "lock warns of the outage", func() bool {
 		return strings.Contains(waiting.stderr.String(), "the cluster has not responded for 200ms")
 	})
