@@ -58,7 +58,7 @@ func (inst *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant)
 // replica too.
 func (inst *instance) ensureQuarantined(ctx context.Context, t *tenant) {
 	if inst.ended() {
-		// [instance.retireWhenEnded] quarantines all the keys in inst.starting. Wait for it.
+		// [instance.retireWhenEnded] quarantines the suspects. Wait for it.
 		<-inst.retirement.quarantined
 	} else {
 		// The application is still running, so only one of its workers has crashed.

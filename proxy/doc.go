@@ -42,7 +42,7 @@
 //	clients.go      clients that are too slow
 //	tenant.go       starting and stopping a key
 //	callbacks.go    telling the application that a key starts or stops
-//	quarantine.go   keys that crash or hang the application
+//	quarantine.go   keys whose start crashes the application
 //	health_check.go health checks
 //	health.go       hangs and readiness
 //	abandoned.go    signs of life from requests whose clients have left

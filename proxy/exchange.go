@@ -139,11 +139,11 @@ func (e *exchange) sendToApp(r *http.Request) (err error) {
 	// does not read it, some servers parse it as the next request. That takes a line break.
 	r.Close = e.request.isStreamed() || bytes.ContainsAny(e.request.buffered, "\r\n")
 
-	e.noteSent()
+	e.request.noteSent(e.instance.now())
 	e.appResponse, err = e.upstream().send(e.ctx, r)
 	e.pending.Store(err == nil || errors.Is(err, httponce.ErrMaybeExecuted))
 	if err == nil {
-		e.noteAnswered()
+		e.instance.app.vitals.noteResponse()
 	}
 	return err
 }
@@ -169,22 +169,6 @@ func (e *exchange) claimCreatedKeyLocked() error {
 // that meaning only with --callback, through which the proxy tells the application which keys it has.
 func (e *exchange) appHasForgottenKey(response *http.Response) bool {
 	return response.StatusCode == http.StatusMisdirectedRequest && e.hasKey() && e.instance.Callback != ""
-}
-
-// noteSent records the request for the detection of hangs, and of the keys that may have caused one.
-func (e *exchange) noteSent() {
-	now := e.instance.now()
-	if e.hasKey() {
-		e.instance.unanswered.add(e, sentRequest{key: e.tenant().key, at: now})
-	}
-	e.request.noteSent(now)
-}
-
-// noteAnswered records that the application has responded, so this request has not made it hang. A request that fails
-// stays in the unanswered set until [unanswered.prune] removes it, because a hang may be why its client gave up.
-func (e *exchange) noteAnswered() {
-	e.instance.unanswered.remove(e)
-	e.instance.app.vitals.noteResponse()
 }
 
 // upstream returns the connections on which to send the request. Those of the instance reach only the process that has

@@ -23,12 +23,7 @@ func (p *proxy) tickLoop(ctx context.Context) {
 		var activity core.Activity
 		activity.OldestBlocked = p.requests.tick(p.ClientTimeout)
 		activity.Responded = p.app.vitals.takeResponded()
-		p.updateState(func(c *core.Core) {
-			c.Tick(p.now(), activity)
-			if inst := p.current.Load(); inst != nil {
-				inst.unanswered.prune(*c) // keeps only the requests that could have caused a hang
-			}
-		})
+		p.updateState(func(c *core.Core) { c.Tick(p.now(), activity) })
 	}
 }
 

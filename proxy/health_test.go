@@ -14,7 +14,7 @@ import (
 
 // These tests cover applications that hang or crash, and clients that stall. They run whole proxies on a fake clock;
 // see simulation_test.go. An application counts as hung after 60 s of silence (the hang timeout), and a client as
-// stalled after 30 s (the client timeout). A key that may have hung or crashed an application is "quarantined": all
+// stalled after 30 s (the client timeout). A key whose start has crashed an application is "quarantined": all
 // replicas respond to it with 503 for a while.
 //
 // s.start() starts a replica. a.get requests a URL from replica a, a.begin does so in the background, and a.send sends
@@ -45,7 +45,7 @@ func TestBusyApplicationKeepsItsKeys(t *testing.T) {
 
 // A request for the key "culprit" hangs the only thread. An application may also be silent because it is waiting for a
 // stalled upload, and such uploads keep arriving here, but only after the hang has begun. So the application must still
-// be killed after 60 s, and only "culprit" be quarantined.
+// be killed after 60 s, and no key be blamed.
 func TestHungApplicationIsKilledDespiteNewUploads(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.startWithThreads(1)
@@ -62,7 +62,7 @@ func TestHungApplicationIsKilledDespiteNewUploads(t *testing.T) {
 		require.InDelta(s, 60, time.Since(began).Seconds(), 2)
 		require.Contains(s, <-result, "502")
 		require.ErrorIs(s, a.stop(), errKilled)
-		require.Contains(s, b.get("/t/culprit/compute?1h"), "503", "a retry would hang the next replica")
+		require.Equal(s, "200 r2", b.get("/t/culprit/"))
 		require.Equal(s, "200 r2", b.get("/t/k/"))
 	})
 }
@@ -149,7 +149,7 @@ func TestSlowClientCannotStallADownload(t *testing.T) {
 }
 
 // The key "poison" crashes the first replica, and is quarantined for 15 s. It then crashes the second, and is
-// quarantined for 60 s. During each quarantine, the third replica must reject that key, and serve the other one.
+// quarantined again. During each quarantine, the third replica must reject that key, and serve the other one.
 func TestQuarantineConfinesAKeyWhoseStartCrashes(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.Callback = "/hook"
@@ -164,9 +164,9 @@ func TestQuarantineConfinesAKeyWhoseStartCrashes(t *testing.T) {
 			})
 		}
 		all[0].get("/t/innocent/")
-		for i, seconds := range []int{14, 59} { // until just before the quarantine ends
+		for i := range 2 {
 			require.NotContains(s, all[i].get("/t/poison/"), "200") // crashes replica i
-			for range seconds {
+			for range 14 { // until just before the quarantine ends
 				require.Contains(s, all[2].get("/t/poison/"), "503")
 				require.Contains(s, all[2].get("/t/innocent/"), "200")
 				time.Sleep(time.Second)
@@ -174,6 +174,20 @@ func TestQuarantineConfinesAKeyWhoseStartCrashes(t *testing.T) {
 			require.EqualValues(s, i+1, crashes.Load())
 			time.Sleep(2 * time.Second) // the quarantine ends
 		}
+	})
+}
+
+func TestQuarantineSparesAKeyThatStartsDuringAHang(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Callback = "/hook"
+		a := s.startWithThreads(1)
+		b := s.start()
+		a.begin("/t/culprit/compute?1h")
+		time.Sleep(10 * time.Second)
+		a.begin("/t/innocent/")
+		<-a.running.Done()
+		require.ErrorIs(s, a.stop(), errKilled)
+		require.Equal(s, "200 r2", b.get("/t/innocent/"))
 	})
 }
 

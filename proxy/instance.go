@@ -47,9 +47,7 @@ type instance struct {
 	startSlots semaphore      // limits the concurrent requests that tell the application to start a key
 	stopSlots  semaphore      // the same, for requests to stop a key
 
-	// These show which keys may have caused a crash or a hang; see [instance.suspects].
-	starting   sync.Map   // the set of *tenant whose start callback is in progress
-	unanswered unanswered // the requests to which the application has not responded
+	starting sync.Map // the set of *tenant whose start callback is in progress; see [instance.suspects]
 
 	tally tally // counts the keys, so that a shutdown can report those that it has lost
 

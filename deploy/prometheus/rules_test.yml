@@ -978,7 +978,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: notes}
             exp_annotations:
-              summary: 'A tenant of notes keeps crashing or hanging the application'
+              summary: 'A tenant of notes keeps crashing the application'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeservicequarantine
 
   - name: LeasenodeProxyNotReady includes a proxy that is down, but not a deployment

@@ -337,7 +337,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'A tenant of {{ $labels.job }} keeps crashing or hanging the application'
+          summary: 'A tenant of {{ $labels.job }} keeps crashing the application'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeservicequarantine
 
       - alert: LeasenodeProxyNotReady

@@ -32,12 +32,8 @@ func TestSilenceIsAHangOnlyWithoutAnotherExplanation(t *testing.T) {
 	require.Equal(t, core.Healthy, idle(&c, core.Never))
 }
 
-// When an application crashes or hangs, the keys that may have caused it are not served for a while. The arguments of
-// Quarantine are the number of those suspects, and the time since the key's previous quarantine. The suspects divide
-// 15 s among them, but each gets at least 100 ms. A key that was just in quarantine gets a minute.
-func TestQuarantineIsSharedUnlessItRepeats(t *testing.T) {
-	require.Equal(t, 15*time.Second, core.Quarantine(1, core.Never))
-	require.Equal(t, 2142*time.Millisecond, core.Quarantine(7, time.Hour))
-	require.Equal(t, 100*time.Millisecond, core.Quarantine(256, core.Never))
-	require.Equal(t, time.Minute, core.Quarantine(256, time.Second))
+func TestQuarantineIsDividedAmongTheSuspects(t *testing.T) {
+	require.Equal(t, 15*time.Second, core.Quarantine(1))
+	require.Equal(t, 2142*time.Millisecond, core.Quarantine(7))
+	require.Equal(t, 100*time.Millisecond, core.Quarantine(256))
 }

@@ -93,10 +93,3 @@ func (m *monitor) tick(now time.Duration, a Activity) {
 func (m monitor) waitsForClient(a Activity) bool {
 	return a.OldestBlocked <= m.respondedAt+silenceOnset
 }
-
-// PrecedesSilence reports whether a request was sent at about the time of the application's latest response. The
-// proxy uses it to find the requests that may have caused a hang. The application kept responding after the earlier
-// requests, and was already silent before the later ones.
-func (m monitor) PrecedesSilence(sentAt time.Duration) bool {
-	return (sentAt - m.respondedAt).Abs() <= silenceOnset
-}
