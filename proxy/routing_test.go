@@ -137,7 +137,7 @@ func TestHeadersThatCouldPassForVariablesAreDropped(t *testing.T) {
 }
 
 // The proxy tests, with health checks, whether it is safe to reuse connections to the application's
-// server. If not, it sends each request with "Connection: close". The next three tests imitate such servers.
+// server. If not, it sends each request with "Connection: close". The next tests imitate such servers.
 
 // closeSilently responds like uWSGI: it closes the connection 10 ms after the response, without announcing that.
 func closeSilently(w http.ResponseWriter, _ *http.Request) {
@@ -178,8 +178,21 @@ func TestConnectionsAreReusedOnlyWhileTheServerKeepsThemOpen(t *testing.T) {
 			require.False(s, reuses("{}"))
 		}
 		a.handlers.Delete("/")
-		time.Sleep(5 * time.Minute) // until the next test, which the server passes
+		time.Sleep(2 * time.Second) // until the next test, which the server passes
 		require.True(s, reuses("{}"))
+	})
+}
+
+func TestConnectionsAreReusedAlthoughAClientHasThemDropped(t *testing.T) {
+	simulate(t, func(s *service) {
+		a := s.start()
+		a.handle("drop", func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+		a.handle("last", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Close, " ") })
+		for range 50 {
+			require.Equal(s, "200 false r1", a.get("/t/k/last")) // false: the request had no "Connection: close"
+			require.Regexp(s, "^502", a.get("/t/stranger/drop"))
+			time.Sleep(100 * time.Millisecond)
+		}
 	})
 }
 

@@ -26,10 +26,12 @@ const (
 	// idleTestConns is how many idle connections a server must tolerate before any is reused. It exceeds the usual
 	// number of workers, so a server that ties up one for each connection fails the test.
 	idleTestConns = 64
-	// The delay before the server is tested again doubles within this range, because each period of reuse
-	// may end with a failed request.
-	minRetestDelay = time.Minute
-	maxRetestDelay = time.Hour
+	// Until a server has passed its first test, the delay between tests doubles within this range, because a test can
+	// occupy all workers of a server that fails it.
+	minTestDelay = time.Minute
+	maxTestDelay = time.Hour
+	// retestInterval limits the later tests to the rate of the health checks.
+	retestInterval = time.Second
 )
 
 // testFailed takes the place of an HTTP status if a test request has got no usable response.
@@ -47,13 +49,13 @@ type upstream struct {
 	pool   httponce.Transport // HTTP/1, with reused connections
 	grpc   httponce.Transport // HTTP/2
 
-	reuses       atomic.Bool   // requests may use the pool
-	reuseStopped chan struct{} // tells reuseLoop that u.reuses has become false
+	reuses atomic.Bool   // requests may use the pool
+	retest chan struct{} // tells reuseLoop that the server has dropped or misused a kept connection
 }
 
 // newUpstream returns an upstream that reuses no HTTP/1 connection until reuseLoop runs.
 func newUpstream(dial dialFunc) *upstream {
-	u := &upstream{dial: dial, reuseStopped: make(chan struct{}, 1)}
+	u := &upstream{dial: dial, retest: make(chan struct{}, 1)}
 	var h2c http.Protocols
 	h2c.SetUnencryptedHTTP2(true)
 	u.single = httponce.NewTransport(&http.Transport{DialContext: dial, DisableKeepAlives: true})
@@ -62,7 +64,7 @@ func newUpstream(dial dialFunc) *upstream {
 		IdleConnTimeout:     maxIdleTime,
 		MaxIdleConnsPerHost: math.MaxInt, // there are no more than recent requests
 	})
-	u.pool.OnUnsafeReuse = u.stopReuse
+	u.pool.OnUnsafeReuse = func() { wakeup.Signal(u.retest) }
 	u.grpc = httponce.NewTransport(&http.Transport{DialContext: dial, Protocols: &h2c})
 	return u
 }
@@ -85,27 +87,25 @@ func (u *upstream) closeIdleConnections() {
 	u.grpc.CloseIdleConnections()
 }
 
-// stopReuse turns reuse off. The pool calls it when the server has dropped or misused a kept connection.
-func (u *upstream) stopReuse() {
-	wasReusing := u.reuses.Swap(false)
-	if wasReusing {
-		wakeup.Signal(u.reuseStopped)
-	}
-}
-
-// reuseLoop tests the server with the health check request, and turns reuse on if it passes. It tests
-// again some time after a failure, or after the pool has turned reuse off. It runs until ctx ends.
+// reuseLoop tests the server with the health check request, and allows reuse while the latest test has passed. It runs
+// until ctx ends.
+//
+// A dropped connection only prompts another test, because any client can cause one: Node.js drops it after a CONNECT.
 func (u *upstream) reuseLoop(ctx context.Context, check *http.Request) {
-	for delay := minRetestDelay; ctx.Err() == nil; delay = min(2*delay, maxRetestDelay) {
-		if u.keepsAlive(ctx, check) && u.toleratesIdle(ctx, check) {
-			u.reuses.Store(true)
-			began := time.Now()
-			await(ctx, u.reuseStopped)
-			if time.Since(began) > maxRetestDelay { // reuse has worked for a long time, so reset the backoff
-				delay = minRetestDelay
-			}
+	for delay := minTestDelay; !u.keepsAlive(ctx, check) || !u.toleratesIdle(ctx, check); {
+		if !await(ctx, time.After(delay)) {
+			return
 		}
-		await(ctx, time.After(delay))
+		delay = min(2*delay, maxTestDelay)
+	}
+	u.reuses.Store(true)
+	for await(ctx, u.retest) {
+		passed := u.keepsAlive(ctx, check)
+		u.reuses.Store(passed)
+		if !passed {
+			wakeup.Signal(u.retest)
+		}
+		await(ctx, time.After(retestInterval))
 	}
 }
 
