@@ -55,6 +55,11 @@ func (p *proxy) pass(e *exchange) error {
 	e.buffers = &p.buffers
 	defer e.awaitReadAhead()
 	defer e.end(nil)
+	if e.hasKey() {
+		if err := e.instance.awaitStart(e.ctx, e.tenant(), e.request.originalKey); err != nil {
+			return err
+		}
+	}
 	err := p.forward(e.ctx, e.request, e)
 	if err == nil || errors.Is(err, tenantdb.ErrNotStored) { // the application is not at fault
 		return err
@@ -153,16 +158,17 @@ func (e *exchange) sendToApp(r *http.Request) (err error) {
 func (e *exchange) claimCreatedKeyLocked() error {
 	inst := e.instance
 	key, err := inst.rules.Named(e.appResponse)
-	if err != nil || key == "" || key == e.request.key {
+	if err != nil || key == "" || key == e.request.originalKey {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(e.ctx, inst.routeTimeout())
 	defer cancel()
-	route, err := inst.replica.Claim(ctx, inst.leaseKey(key))
-	if err == nil && route.Lease != nil {
-		e.holdLocked(route)
+	route, err := inst.replica.Claim(ctx, inst.leaseKey(inst.rules.Name(key)))
+	if err != nil || route.Lease == nil {
+		return err
 	}
-	return err
+	e.holdLocked(route)
+	return inst.awaitStart(ctx, route.State, key)
 }
 
 // appHasForgottenKey reports whether response says that the application does not know the request's key. Status 421 has

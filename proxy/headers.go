@@ -49,6 +49,7 @@ func (e *exchange) rewrite(r *httputil.ProxyRequest) {
 	}
 	if e.hasKey() {
 		maps.Copy(h, e.tenant().header)
+		h.Set(keyHeader, e.request.originalKey)
 	}
 
 	// Keep what a load balancer has reported.

@@ -166,7 +166,7 @@ func TestQuarantineConfinesAKeyWhoseStartCrashes(t *testing.T) {
 		all[0].get("/t/innocent/")
 		for i := range 2 {
 			require.NotContains(s, all[i].get("/t/poison/"), "200") // crashes replica i
-			for range 14 { // until just before the quarantine ends
+			for range 14 {                                          // until just before the quarantine ends
 				require.Contains(s, all[2].get("/t/poison/"), "503")
 				require.Contains(s, all[2].get("/t/innocent/"), "200")
 				time.Sleep(time.Second)

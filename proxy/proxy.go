@@ -96,6 +96,7 @@ func Run(ctx context.Context, cluster ondemand.Store, c Config) error {
 	}
 	reachable := p.awaitCluster()
 	if reachable {
+		p.tasks.Go(p.namingLoop)
 		err = run()
 	}
 	if cause := context.Cause(p.serving); cause != nil && !errors.Is(cause, context.Canceled) {
@@ -170,19 +171,25 @@ func (p *proxy) listen(server *http.Server, connections *connlimit.Pool) error {
 	return nil
 }
 
-// awaitCluster waits until the cluster serves a read, and reports whether it has. It retries during an
+// clusterTimeout limits one request. It is generous: a cluster that needs over half a TTL to respond could not renew
+// leases in time.
+func (c *Config) clusterTimeout() time.Duration { return max(5*time.Second, c.TTL/2) }
+
+// awaitCluster waits until the cluster confirms the [naming], and reports whether it has. It retries during an
 // outage. Any other error, such as a missing permission, ends the proxy.
 func (p *proxy) awaitCluster() bool {
 	for p.serving.Err() == nil {
-		// The timeout is generous: a cluster that needs over half a TTL to respond could not renew leases in time.
-		// The key need not exist.
-		ctx, cancel := context.WithTimeout(p.serving, max(5*time.Second, p.TTL/2))
-		_, err := p.cluster.Get(ctx, lease.GetRequest{Key: p.Service + "/"})
+		ctx, cancel := context.WithTimeout(p.serving, p.clusterTimeout())
+		_, err := p.cluster.Get(ctx, lease.GetRequest{Key: p.Service + "/"}) // the key need not exist
 		cancel()
-		switch code := lease.CodeOf(err); {
-		case err == nil:
+		if err == nil {
+			err = p.checkNaming()
+		}
+		if err == nil {
 			return true
-		case code == lease.CodeUnavailable, code == lease.CodeExhausted, code == lease.CodeRestoring:
+		}
+		switch lease.CodeOf(err) {
+		case lease.CodeUnavailable, lease.CodeExhausted, lease.CodeRestoring, lease.CodeOutcomeUnknown, lease.CodeLost:
 			p.Log.Warn("waiting for the cluster", "error", err)
 			await(p.serving, time.After(time.Second))
 		default:

@@ -27,7 +27,8 @@ type request struct {
 	in    *http.Request
 	meter clientMeter
 
-	key           string // empty if the request has none
+	key           string // as the cluster and the log name it, which may be a hash; empty if the request has none
+	originalKey   string // as the client has sent it; it may be a secret, so it is only for the application
 	fromPeer      bool   // its forwardedHeader is verified
 	requestsAhead int    // how many were in progress when this one arrived
 

@@ -55,13 +55,12 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // routeFromClient sends a request to the owner of its key, which may be this replica. Like the functions that it calls,
 // it has either responded, or returns an error.
-func (p *proxy) routeFromClient(req *request) (err error) {
+func (p *proxy) routeFromClient(req *request) error {
 	p.metrics.requests.Inc()
 	if p.serving.Err() != nil && !isWebSocket(req.in) {
 		req.Header().Set("Connection", "close") // so that the client's next request goes through its load balancer
 	}
-	req.key, err = p.rules.Find(req.in)
-	if err != nil {
+	if err := p.findKey(req); err != nil {
 		return err
 	}
 	if err := p.admit(req); err != nil {
@@ -88,8 +87,7 @@ func (p *proxy) routeFromPeer(req *request) error {
 		return nil
 	}
 	req.fromPeer = true
-	req.key = key
-	if found, err := p.rules.Find(req.in); err != nil || found != key {
+	if err := p.findKey(req); err != nil || req.key != key {
 		return errOtherKeys
 	}
 	if err := p.admit(req); err != nil {
@@ -102,6 +100,13 @@ func (p *proxy) routeFromPeer(req *request) error {
 		return nil
 	}
 	return p.pass(newExchange(inst, req, route))
+}
+
+// findKey sets the key of req.
+func (p *proxy) findKey(req *request) (err error) {
+	req.originalKey, err = p.rules.Find(req.in)
+	req.key = p.rules.Name(req.originalKey)
+	return err
 }
 
 // sign proves that the sender has read the lease of key. The name of its owner is random, and clients cannot read it.

@@ -23,7 +23,8 @@ var errShuttingDown = errors.New("the replica is shutting down, and no other has
 
 // tenant is what the proxy keeps for one epoch of a key.
 type tenant struct {
-	key          string             // without the service's prefix
+	key          string             // without the service's prefix; it may be a hash
+	late         *lateStart         // nil unless the key is a hash, and there are callbacks
 	header       http.Header        // added to each of its requests and callbacks
 	database     *tenantdb.Database // nil without --sqlite
 	unknownToApp chan struct{}      // a request signals it if the application does not know the key (421)
@@ -57,7 +58,9 @@ func (inst *instance) openTenant(ctx context.Context, l *holder.Lease, t *tenant
 	if err := inst.openDatabase(ctx, l, t); err != nil {
 		return err
 	}
-	if inst.Callback != "" {
+	if inst.Callback != "" && inst.rules.Hashed() {
+		t.late = newLateStart()
+	} else if inst.Callback != "" {
 		if err := inst.callStart(ctx, l, t); err != nil {
 			inst.closeDatabase(ctx, t)
 			return err
@@ -76,7 +79,7 @@ func (inst *instance) stopKey(_ context.Context, l *holder.Lease, t *tenant) err
 	unbind := context.AfterFunc(l.Context(), inst.noteFenceDuringStop)
 	defer unbind()
 
-	if inst.Callback != "" {
+	if inst.Callback != "" && t.startedInApp() {
 		inst.callStop(t) // the response confirms that the application has finished
 	} else {
 		inst.awaitGracePeriod(t)
@@ -109,7 +112,10 @@ func (inst *instance) noteFenceDuringStop() {
 
 // watchKey is the replica's Work hook, whose ctx ends when the key is stopping or fenced. It fails earlier if the
 // application has forgotten the key or the database has failed. The key must then start again, at a new epoch.
-func (inst *instance) watchKey(ctx context.Context, _ *holder.Lease, t *tenant) error {
+func (inst *instance) watchKey(ctx context.Context, l *holder.Lease, t *tenant) error {
+	if err := inst.startLate(ctx, l, t); err != nil {
+		return err
+	}
 	select {
 	case <-t.unknownToApp:
 		return errUnknownKey

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"errors"
 
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
@@ -23,6 +24,18 @@ func OpenStore(ctx context.Context, url, key string) (*Store, error) {
 		return nil, err
 	}
 	return tenantdb.OpenStore(ctx, tenantdb.Location{URL: url, Service: service}, tenantdb.DefaultTimeout)
+}
+
+// Export is Store.Export for a tenant whose key may be hashed. It tries both names, because the cluster, which knows
+// the right one, may be down.
+func Export(ctx context.Context, store *Store, req ExportRequest) (tenantdb.Exported, error) {
+	hashed := req
+	hashed.Key = HashedKey(req.Key)
+	result, err := store.Export(ctx, hashed)
+	if errors.Is(err, tenantdb.ErrNoData) {
+		return store.Export(ctx, req)
+	}
+	return result, err
 }
 
 // NewSnapshot checks and copies the SQLite file at path. The caller must close the snapshot.

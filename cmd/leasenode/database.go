@@ -72,7 +72,7 @@ output says when that version was written.`,
 		if err != nil {
 			return err
 		}
-		result, err := t.store.Export(ctx, proxy.ExportRequest{Key: t.key, Path: t.path, At: when})
+		result, err := proxy.Export(ctx, t.store, proxy.ExportRequest{Key: t.key, Path: t.path, At: when})
 		if err != nil {
 			return err
 		}
@@ -125,6 +125,10 @@ func (a *app) importDatabase(ctx context.Context, c clusterClient, t transfer) e
 	registering, cancel := a.withTimeout(ctx)
 	defer cancel()
 	if err := t.store.Register(registering, c); err != nil {
+		return err
+	}
+	t.key, err = proxy.ImportKey(registering, c, t.key)
+	if err != nil {
 		return err
 	}
 	return a.takeOver(ctx, c, t.key, func(l *holder.Lease) error {

@@ -389,3 +389,24 @@ func TestSlowRestoreOutlastsItsRequest(t *testing.T) {
 	require.NoError(t, os.WriteFile(snapshots[0], content, 0o600))
 	require.Equal(t, "200 a", p.note(""))
 }
+
+func TestDatabaseOfAHashedKeyIsFoundByTheOriginal(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy("--key", "Cookie: sid={key}")
+	const name = "sha256-8254c329a92850f6d539dd376f4816ee" // of "k"
+	require.Equal(t, "200 a", p.note("a"))
+	require.DirExists(t, filepath.Join(s.store, "data", name))
+
+	succeed := func(result outcome) string {
+		require.Zero(t, result.code, result.stderr)
+		return result.stdout
+	}
+	file := filepath.Join(t.TempDir(), "export")
+	succeed(launch(t, "database", "export", "tenants/k", file, "--sqlite", s.store).finish(t))
+	succeed(launch(t, "database", "export", "tenants/"+name, file+"2", "--sqlite", s.store).finish(t))
+	succeed(s.run("database", "import", "tenants/secret", file, "--sqlite", s.store))
+	require.Equal(t, "200 a", p.get(p.url+"/t/secret/notes"))
+	require.NotContains(t, p.database.Load(), "secret")
+	succeed(s.run("database", "import", "tenants/inactive", file, "--sqlite", s.store))
+	require.Contains(t, succeed(s.run("forget", "tenants/inactive", "--evict")), "forgot tenants/sha256-")
+}

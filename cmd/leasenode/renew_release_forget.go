@@ -12,6 +12,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy"
 )
 
 // This file has the three commands that act on an existing lease, which --owner and --epoch identify. Each builds
@@ -211,13 +212,16 @@ func (a *app) evictAndForget(ctx context.Context, c clusterClient, key string) e
 	if err != nil {
 		return err
 	}
-	if current.Record.Epoch == 0 {
-		return fmt.Errorf("%q is not in the cluster: check its spelling, which is percent-encoded for a tenant; "+
+	if current.Record.Epoch == 0 { // it may be a tenant whose service hashes keys
+		current, err = c.Get(reading, lease.GetRequest{Key: proxy.HashedKey(key)})
+	}
+	if err != nil || current.Record.Epoch == 0 {
+		return fmt.Errorf("%q is not in the cluster: check its spelling, which is percent-encoded or hashed for a tenant; "+
 			"if it was retired, first run %s",
 			key, a.suggestFor("acquire", key, "--owner", "operator", "--ttl", "1s"))
 	}
-	return a.takeOver(ctx, c, key, func(l *holder.Lease) error {
-		return a.forget(ctx, key, ownership{l.Owner(), l.Epoch()})
+	return a.takeOver(ctx, c, current.Record.Key, func(l *holder.Lease) error {
+		return a.forget(ctx, l.Key(), ownership{l.Owner(), l.Epoch()})
 	})
 }
 

@@ -117,7 +117,7 @@ func (a *activation[T]) advanceMoveLocked() {
 
 func (a *activation[T]) noteStoppingLocked() {
 	r := a.replica
-	planned := a.life.State() == keystate.Stopping && a.serving.Err() == nil
+	planned := a.life.State() == keystate.Stopping && a.serving.Err() == nil && a.reason != ReasonRejected
 	if n := a.life.Requests(); n > 0 && planned {
 		r.log.Warn("cutting requests that did not finish before their key had to move",
 			"key", a.key, "requests", n, "reason", a.reason)

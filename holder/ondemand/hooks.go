@@ -69,6 +69,12 @@ func (a *activation[T]) failWork(err error) {
 	r := a.replica
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if errors.Is(err, ErrRefused) { // as in a start, that is no fault of the replica
+		a.workErr = err
+		a.stopLocked(ReasonRejected)
+		a.blameKeyLocked()
+		return
+	}
 	// errPending marks an error as temporary, so the key's callers wait for the key to start again.
 	a.workErr = fmt.Errorf("%w: %v", errPending, err)
 

@@ -11,6 +11,7 @@ const (
 	ReasonDrain       Reason = "drain"       // see [Replica.Drain]
 	ReasonUnreachable Reason = "unreachable" // see [Replica.SetProbe]
 	ReasonEvacuation  Reason = "evacuation"  // see [ModeEvacuating]
+	ReasonRejected    Reason = "rejected"    // [Config.Work] returned [ErrRefused]
 	ReasonIdle        Reason = "idle"        // see [Config.IdleTimeout]
 	ReasonDisplaced   Reason = "displaced"   // see [Config.MaxKeys]
 	ReasonLost        Reason = "lost"        // the lease was lost, or fenced for a TTL
@@ -23,6 +24,7 @@ func newMoves() map[Reason]uint64 {
 		ReasonDrain:       0,
 		ReasonUnreachable: 0,
 		ReasonEvacuation:  0,
+		ReasonRejected:    0,
 		ReasonIdle:        0,
 		ReasonDisplaced:   0,
 		ReasonLost:        0,

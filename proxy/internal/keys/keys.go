@@ -168,7 +168,7 @@ func (a *agreement) add(key string, err error) {
 	case a.key == "":
 		a.key = key
 	case key != "" && key != a.key:
-		a.err = invalidf("it is both %.50q and %.50q; send only one", a.key, key)
+		a.err = invalidf("it has two different values; send only one") // either may be a secret
 	}
 }
 

@@ -141,7 +141,7 @@ func TestFieldKeyHasOneReading(t *testing.T) {
 		"//hook?room=a":          rejected(anyError),
 
 		"/?room=a|X-Id:a|Cookie: sid=a": "a",
-		"/?room=a|X-Id:b":               rejected(`both "b" and "a"`),
+		"/?room=a|X-Id:b":               rejected(`two different values`),
 	})
 }
 

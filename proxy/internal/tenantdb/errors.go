@@ -36,3 +36,6 @@ func corruptError(cause error) error { return fmt.Errorf("%v: %w", cause, ErrCor
 func foreignError(c catalog.Catalog) error {
 	return fmt.Errorf("%w (they must exceed %d)", ErrForeign, c.Epoch()+catalog.ClusterGap)
 }
+
+// ErrNoData means that the store has nothing to export for a key.
+var ErrNoData = errors.New("no data")

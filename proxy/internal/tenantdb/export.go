@@ -98,7 +98,7 @@ func (t tenant) restoreAt(ctx context.Context, cutoff time.Time, dir local.Dir) 
 		return Exported{}, err
 	}
 	if l.Head() == (catalog.Version{}) {
-		return Exported{}, fmt.Errorf("%s has no data of %s", t.store.url, t.key())
+		return Exported{}, fmt.Errorf("%s has %w of %s", t.store.url, ErrNoData, t.key())
 	}
 
 	if cutoff.IsZero() {

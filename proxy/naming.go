@@ -1,0 +1,99 @@
+package proxy
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/keys"
+)
+
+// naming says whether a service names its tenants by their keys, or by hashes of those; see [keys.Rules.Hashed].
+//
+// Replicas that disagreed would give a tenant two leases and two databases. So the first records its naming in the
+// cluster, as the owner of the key replicas/SERVICE/naming. That record outlives its lease.
+type naming string
+
+const (
+	plainNames  naming = "plain"
+	hashedNames naming = "hashed"
+
+	// namingTTL makes replicas that start together meet the first one's lease.
+	namingTTL = time.Second
+	// namingInterval is how soon a running proxy restores a record that was retired, or notices that it was replaced.
+	namingInterval = 10 * time.Second
+)
+
+var errOtherNaming = errors.New("--key would rename the tenants")
+
+func namingKey(service string) string { return ondemand.MemberPrefix + service + "/naming" }
+
+// propose returns the naming of a service, which becomes n if it has none.
+func (n naming) propose(ctx context.Context, cluster lease.Store, service string) (naming, error) {
+	key := namingKey(service)
+	current, err := cluster.Get(ctx, lease.GetRequest{Key: key})
+	if err != nil || current.Record.Epoch > 0 {
+		return naming(current.Record.Owner), err
+	}
+	_, err = cluster.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: string(n), TTL: namingTTL, RequestID: rand.Text()})
+	if held, ok := errors.AsType[*lease.HeldError](err); ok {
+		return naming(held.Record.Owner), nil
+	}
+	return n, err
+}
+
+// checkNaming returns errOtherNaming unless this proxy names tenants as its service does.
+func (p *proxy) checkNaming() error {
+	ctx, cancel := context.WithTimeout(p.serving, 2*p.clusterTimeout()) // for a read and a write
+	defer cancel()
+	own := plainNames
+	if p.rules.Hashed() {
+		own = hashedNames
+	}
+	recorded, err := own.propose(ctx, p.cluster, p.Service)
+	if err != nil || recorded == own {
+		return err
+	}
+	return fmt.Errorf(`%w: their names are %s, and would be %s, because a key in a header or a cookie is hashed. `+
+		`Use another --service or, if this one has no replicas and no data, run "leasenode retire %s"`,
+		errOtherNaming, recorded, own, namingKey(p.Service))
+}
+
+// namingLoop repeats checkNaming until the proxy shuts down.
+func (p *proxy) namingLoop() {
+	for await(p.serving, time.After(namingInterval)) {
+		if err := p.checkNaming(); errors.Is(err, errOtherNaming) {
+			p.stopServing(err)
+		}
+	}
+}
+
+// HashedKey returns the key of the lease that the tenant SERVICE/KEY has if its service hashes keys. KEY may be the hash
+// already.
+func HashedKey(tenant string) string {
+	service, key, _ := strings.Cut(tenant, "/")
+	if keys.IsHash(key) {
+		return tenant
+	}
+	return service + "/" + keys.Hash(key)
+}
+
+// ImportKey returns the key of the lease under which to import the tenant SERVICE/KEY. If the service has never run,
+// ImportKey records that its tenants are named like this one, so that a proxy that would not find it cannot start.
+func ImportKey(ctx context.Context, cluster lease.Store, tenant string) (string, error) {
+	service, key, _ := strings.Cut(tenant, "/")
+	given := plainNames
+	if keys.IsHash(key) {
+		given = hashedNames
+	}
+	recorded, err := given.propose(ctx, cluster, service)
+	if recorded == hashedNames {
+		return HashedKey(tenant), err
+	}
+	return tenant, err
+}
