@@ -175,15 +175,35 @@ func (f *FSM) Idle(q query.Idle) (query.IdleView, error) {
 				return err
 			}
 
+			established, err := isEstablished(q, record, value)
+			if err != nil {
+				return err
+			}
+			if established {
+				view.Established++
+			}
+
 			view.Next = record.Key
 			freeLongEnough := record.ExpiredAt(q.Now) && q.Now.Sub(record.LeaseUntil) >= q.For
 			if freeLongEnough && record.ForgottenAtEpoch == 0 {
-				view.Keys = append(view.Keys, query.IdleKey{Key: key, Since: record.LeaseUntil})
+				view.Keys = append(view.Keys, query.IdleKey{Key: key, Since: record.LeaseUntil, Established: established})
 			}
 		}
 		return nil
 	})
 	return view, err
+}
+
+// isEstablished applies q.EstablishedAfter to a record, whose encoding is value.
+func isEstablished(q query.Idle, record lease.Record, value []byte) (bool, error) {
+	if q.EstablishedAfter == 0 {
+		return true, nil
+	}
+	s, err := decodeRecord(record.Key, string(value))
+	if err != nil {
+		return false, err
+	}
+	return min(q.Now, record.LeaseUntil).Sub(s.history[0].at) >= q.EstablishedAfter, nil
 }
 
 // eventLogState implements [eventlog.State], through which the event log finds the leases whose expiry it has

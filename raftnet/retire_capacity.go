@@ -3,6 +3,7 @@ package raftnet
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/state/query"
@@ -11,12 +12,19 @@ import (
 
 // This file retires keys, which deletes their records, when their number nears a limit. For example, with 800 keys and
 // a limit of 1,000, the leader retires the 150 that have been free (without a lease) longest, which leaves 65%.
+//
+// Keys that were used only briefly go before established ones, as in a scan-resistant cache. Otherwise a flood of new
+// keys would push out the keys in regular use, and then leave no room for their return.
 
 const (
 	// When keys exceed retireAbove of a limit, the leader retires the oldest, down to retireTo. The
 	// rest of the limit is room for the keys that arrive meanwhile.
 	retireAbove = 0.75
 	retireTo    = 0.65
+	// A key is established if it has been used over a span of establishedAfter. Such keys are not retired below
+	// establishedShare of a limit, even if all others are too recent to go.
+	establishedAfter = time.Minute
+	establishedShare = 0.5
 )
 
 // keyCounts is the last known number of keys under each prefix. A prefix that was never counted is absent.
@@ -45,22 +53,29 @@ func (r *retirer) makeRoomUnderLimits(settings fsm.Settings) error {
 // It scans twice, so that it need not keep all names in memory. The first scan collects only the times since
 // which the keys are free. That gives a cutoff, and the second scan retires the keys up to it.
 func (r *retirer) makeRoom(prefix string, limit uint64) error {
-	q := query.Idle{Prefix: prefix, For: fsm.MinIdle}
+	q := query.Idle{Prefix: prefix, For: fsm.MinIdle, EstablishedAfter: establishedAfter}
 	admitted := r.admitCount(q, limit)
 	if !admitted {
 		return nil
 	}
-	keyCount, freeSince, err := r.countKeys(q)
+	c, err := r.countKeys(q)
 	if err != nil {
 		return err
 	}
-	r.keyCounts[prefix] = keyCount
+	r.keyCounts[prefix] = c.keys
 
-	count := min(excessKeys(keyCount, limit), len(freeSince))
-	if count == 0 {
+	briefCount, establishedCount := c.toRetire(limit)
+	if briefCount+establishedCount == 0 {
 		return nil
 	}
-	return r.retire(q, newOldestKeys(freeSince, count).choose)
+	brief := newOldestKeys(c.briefSince, briefCount)
+	established := newOldestKeys(c.establishedSince, establishedCount)
+	return r.retire(q, func(k query.IdleKey) bool {
+		if k.Established {
+			return established.choose(k)
+		}
+		return brief.choose(k)
+	})
 }
 
 // excessKeys returns how many of keyCount keys should be retired. That is 0 unless they are near the limit.
@@ -84,17 +99,36 @@ func (r *retirer) admitCount(q query.Idle, limit uint64) bool {
 	return r.admitScan(q, keyCount)
 }
 
-// countKeys counts all keys under the prefix of q. For each key that has been free for at least q.For, it also returns
-// the time at which the key became free.
-func (r *retirer) countKeys(q query.Idle) (keyCount int, freeSince []lease.Instant, err error) {
+// census describes the keys under a prefix.
+type census struct {
+	keys, established int
+	// These have the time at which each key became free, if it can be retired.
+	briefSince, establishedSince []lease.Instant
+}
+
+// toRetire returns how many keys of each kind should be retired.
+func (c census) toRetire(limit uint64) (brief, established int) {
+	excess := excessKeys(c.keys, limit)
+	brief = min(excess, len(c.briefSince))
+	unprotected := max(0, c.established-int(establishedShare*float64(limit)))
+	return brief, min(excess-brief, unprotected, len(c.establishedSince))
+}
+
+// countKeys scans the prefix of q.
+func (r *retirer) countKeys(q query.Idle) (c census, err error) {
 	err = r.scan(q, func(page query.IdleView) error {
-		keyCount += page.Examined
+		c.keys += page.Examined
+		c.established += page.Established
 		for _, k := range page.Keys {
-			freeSince = append(freeSince, k.Since)
+			if k.Established {
+				c.establishedSince = append(c.establishedSince, k.Since)
+			} else {
+				c.briefSince = append(c.briefSince, k.Since)
+			}
 		}
 		return nil
 	})
-	return keyCount, freeSince, err
+	return c, err
 }
 
 // oldestKeys chooses, during one scan, a number of keys that have been free longest.
@@ -107,6 +141,9 @@ type oldestKeys struct {
 }
 
 func newOldestKeys(freeSince []lease.Instant, count int) *oldestKeys {
+	if count == 0 {
+		return &oldestKeys{}
+	}
 	slices.Sort(freeSince)
 	cutoff := freeSince[count-1]
 	return &oldestKeys{cutoff: cutoff, tiesLeft: count - slices.Index(freeSince, cutoff)}

@@ -137,6 +137,27 @@ func TestRetirementTakesKeysThatWereFreeLongest(t *testing.T) {
 	})
 }
 
+// 60 keys were in use for minutes. Then a flood of single-use keys keeps the limit full. Only the 10 established keys
+// beyond half of the limit go, although all have been free for longer than any key of the flood.
+func TestRetirementKeepsEstablishedKeysInAFlood(t *testing.T) {
+	withKeyLimit(t, 100, func(t *testing.T, l *member, order orderFunc) {
+		for id := range 60 {
+			l.mustDo(t, order(id, time.Minute+time.Duration(id)*time.Second))
+		}
+		time.Sleep(4 * time.Minute)
+		granted := 0
+		for id := range 300 {
+			if _, err := l.do(order(1000+id, 5*time.Second)); err == nil {
+				granted++
+			}
+			time.Sleep(time.Second / 2)
+		}
+		require.Less(t, granted, 300, "the flood reaches the limit")
+		require.Greater(t, granted, 50, "its keys replace each other")
+		require.Equal(t, []int{0, 1, 2, 3, 4, 5, 6, 7, 8, 9}, l.retiredOrders(t, 60))
+	})
+}
+
 // 20 leases fill the limit, and expire together. Their records must stay for fsm.MinIdle, so that a retried acquire is
 // reported as lost instead of being granted again. Then the leader retires down to 65% of the limit: 7 of 20 go.
 func TestRetirementWaitsForRetries(t *testing.T) {

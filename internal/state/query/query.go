@@ -93,7 +93,10 @@ type Idle struct {
 	Prefix string
 	// For is the minimum time between a lease's expiry and Now.
 	For time.Duration
-	Now lease.Instant
+	// EstablishedAfter is the time from a key's oldest retained grant to its latest use that makes it established. With
+	// zero, all keys are.
+	EstablishedAfter time.Duration
+	Now              lease.Instant
 	// After is [IdleView.Next] of the previous page; empty for the first.
 	After string
 	// MaxExamined is the maximum number of keys scanned.
@@ -104,13 +107,15 @@ type Idle struct {
 type IdleKey struct {
 	Key   string
 	Since lease.Instant
+	// Established is set if the key's retained history spans at least [Idle.EstablishedAfter].
+	Established bool
 }
 
 // IdleView is a page of keys.
 type IdleView struct {
 	Keys []IdleKey
-	// Examined is the number of keys scanned, idle or not.
-	Examined int
+	// Examined is the number of keys scanned, idle or not, and Established how many of those are established.
+	Examined, Established int
 	// Next is the last examined key, and More whether there are any after it.
 	Next string
 	More bool
