@@ -159,6 +159,10 @@ func newSystem() *system {
 
 func (c *Config) now() time.Duration { return c.system.clock.Monotonic() }
 
+// spareKeys returns how many keys a full replica may start before it knows whether the application accepts them: a
+// tenth of its capacity, rounded up.
+func spareKeys(capacity int) int { return (capacity-1)/10 + 1 }
+
 // validate returns a [*lease.InvalidError] for each invalid setting.
 func (c *Config) validate() error {
 	faults := []error{c.TLS.Validate("listen-tls-")}

@@ -50,7 +50,8 @@ func (p *proxy) runWithDatabases() error {
 	if err != nil {
 		return err
 	}
-	if limit := tenantdb.MaxOpen(); limit < p.MaxKeys {
+	maxOpen := tenantdb.MaxOpen()
+	if limit := max(1, maxOpen-spareKeys(maxOpen)); limit < p.MaxKeys {
 		p.Log.Warn("lowering --capacity, because each database needs open files; "+
 			"raise their hard limit (ulimit -Hn) for more",
 			"capacity", limit)

@@ -110,6 +110,7 @@ func (inst *instance) replicaConfig(address string) ondemand.Config[tenant] {
 		IdleTimeout:  inst.IdleTimeout,
 		DrainTimeout: inst.DrainTimeout,
 		MaxKeys:      inst.MaxKeys,
+		SpareKeys:    spareKeys(inst.MaxKeys),
 		NoBalance:    inst.NoBalance,
 		Lifetime:     inst.alive,
 		// Only the stop callback can tell the application about a fence.

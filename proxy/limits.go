@@ -18,7 +18,7 @@ var errTooManyRequests = errors.New("the replica has too many requests in progre
 func newLimits(c *Config) connlimit.Proxy {
 	descriptors := c.system.descriptors
 	if c.SQLite != "" && descriptors > 0 {
-		descriptors -= tenantdb.DescriptorsFor(c.MaxKeys)
+		descriptors -= tenantdb.DescriptorsFor(c.MaxKeys + spareKeys(c.MaxKeys))
 	}
 	return connlimit.NewProxy(connlimit.ProxyConfig{Descriptors: descriptors, TLS: c.TLS.Set(), Logger: c.Log})
 }

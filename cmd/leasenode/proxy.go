@@ -127,7 +127,8 @@ func defineProxyFlags(flags *pflag.FlagSet, c *proxy.Config) {
 		"how long the application may respond to nothing before it loses its keys")
 	flags.DurationVar(&c.ClientTimeout, "client-timeout", c.ClientTimeout,
 		"how long a client may stall its upload or download")
-	flags.IntVar(&c.MaxKeys, "capacity", c.MaxKeys, "limit on the keys of this replica")
+	flags.IntVar(&c.MaxKeys, "capacity", c.MaxKeys,
+		"limit on the keys of this replica; it can have a tenth more until the application accepts them")
 
 	flags.StringVar(&c.TLS.Cert, "listen-tls-cert", "",
 		"path to the certificate (PEM) for --listen, which must name the advertised host")

@@ -136,7 +136,9 @@ func (a *activation[T]) start(l *holder.Lease) error {
 	defer cancel(nil)
 	unbind := context.AfterFunc(r.untilShutdown, func() { cancel(ErrClosed) })
 	defer unbind()
+	began := r.clock.Monotonic()
 	err := a.callWithTimeout(ctx, "start", r.config.Start)
+	a.idle.startTook = r.clock.Monotonic() - began
 	if err != nil {
 		a.release()
 		a.recordStartFailure(err)
@@ -250,7 +252,7 @@ func (a *activation[T]) serve() {
 		workSucceeded = time.After(workTrial)
 	}
 
-	idle := time.NewTimer(a.replica.config.IdleTimeout)
+	idle := time.NewTimer(min(a.replica.config.IdleTimeout, provisionalIdle))
 	defer idle.Stop()
 	for {
 		select {

@@ -107,6 +107,9 @@ func (ad *adopter[T]) isBusyLocked() bool {
 func (ad *adopter[T]) beginLocked(m group.Message, adopt func(context.Context, group.Message, *activation[T])) {
 	r := ad.replica
 	a := r.reserveLocked(m.Key)
+	if m.Kind == kindOffer && !m.Provisional {
+		r.keys.approve(a)
+	}
 	// Publish this replica's key count now, as a sign of life. Starting the key may take longer than offerTimeout,
 	// and a peer that has heard nothing by then avoids this replica as unresponsive.
 	ad.placer.group.Publish()

@@ -86,6 +86,11 @@ type Config[T any] struct {
 	// At the limit, a new key displaces the key that has been idle longest. Zero means 10,000 plus
 	// the length of Keys.
 	MaxKeys int
+	// SpareKeys, if positive, keeps keys that strangers invent from displacing real ones. A key that is not in Keys is
+	// then provisional until [Route.Approve]. It stops after 5 s without a caller, plus the time that Start took. On a
+	// full replica, it takes one of this many places beyond MaxKeys, or that of another provisional key. It displaces an
+	// approved key only when it is approved itself. Approval lasts through moves, until the key stops.
+	SpareKeys int
 	// NoBalance keeps the replica from moving its keys for balance, for state that exists only in its
 	// memory. Free keys still start where there are few. Set it on all replicas.
 	NoBalance bool
@@ -130,6 +135,7 @@ func (c Config[T]) validate() error {
 		notNegative("idle_timeout", c.IdleTimeout),
 		notNegative("drain_timeout", c.DrainTimeout),
 		notNegative("max_keys", c.MaxKeys),
+		notNegative("spare_keys", c.SpareKeys),
 	)
 	return errors.Join(faults...)
 }

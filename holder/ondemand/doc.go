@@ -72,5 +72,5 @@
 //
 // Keys are balanced by count, not by load. A key is never released under
 // running code, so a hook or caller that ignores its context keeps the key unavailable. Every key
-// leaves a record in the cluster: authenticate requests before you resolve their keys.
+// leaves a record in the cluster: authenticate requests before you resolve their keys, or see [Config.SpareKeys].
 package ondemand

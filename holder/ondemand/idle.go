@@ -15,12 +15,16 @@ type idleKeys[T any] struct {
 type idleState struct {
 	entry *list.Element // nil if the key is not idle
 	since time.Duration
+
+	provisional bool          // see [Config.SpareKeys]
+	startTook   time.Duration // set before the key is served
 }
 
 func (k *idleKeys[T]) empty() bool { return k.order.Len() == 0 }
 
 func (k *idleKeys[T]) add(a *activation[T], now time.Duration) {
-	a.idle = idleState{entry: k.order.PushBack(a), since: now}
+	a.idle.entry = k.order.PushBack(a)
+	a.idle.since = now
 }
 
 // remove marks a as not idle. It is idempotent.
@@ -42,12 +46,16 @@ func (a *activation[T]) stopIfIdle() time.Duration {
 	r := a.replica
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	left := r.config.IdleTimeout
+	left, reason := r.config.IdleTimeout, ReasonIdle
+	if a.idle.provisional {
+		// The caller may have given up on a slow start. Its retry must not have to wait for another.
+		left, reason = min(left, provisionalIdle+a.idle.startTook), ReasonRejected
+	}
 	if a.idle.entry != nil {
 		left -= r.clock.Monotonic() - a.idle.since
 	}
 	if left <= 0 {
-		a.stopLocked(ReasonIdle)
+		a.stopLocked(reason)
 	}
 	return left
 }

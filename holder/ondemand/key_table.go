@@ -13,7 +13,10 @@ type keyTable[T any] struct {
 	// Invariant: a key has at most one acquire or epoch at a time.
 	byKey  map[string]*activation[T]
 	counts [keystate.States]int
-	idle   idleKeys[T]
+
+	provisional     map[*activation[T]]struct{} // the provisional keys that are starting or running
+	idle            idleKeys[T]                 // the approved keys without callers
+	idleProvisional idleKeys[T]
 }
 
 // update keeps the counts and the idle keys current, after a step of a key that was in the state from.
@@ -21,11 +24,18 @@ func (t *keyTable[T]) update(a *activation[T], from keystate.State) {
 	state := a.life.State()
 	t.counts[from]--
 	t.counts[state]++
+	if state != keystate.Starting && !state.Running() {
+		delete(t.provisional, a)
+	}
+	idle := &t.idle
+	if a.idle.provisional {
+		idle = &t.idleProvisional
+	}
 	switch {
 	case a.life.InUse() || state == keystate.Starting || state == keystate.Stopped:
-		t.idle.remove(a)
+		idle.remove(a)
 	case a.idle.entry == nil && !a.replica.listed.has(a.key):
-		t.idle.add(a, a.replica.clock.Monotonic())
+		idle.add(a, a.replica.clock.Monotonic())
 	}
 }
 
@@ -48,6 +58,10 @@ func (r *Replica[T]) reserveLocked(key string) *activation[T] {
 	a.untilStop, a.markStopping = context.WithCancel(context.Background())
 	a.life.StopWhenFenced = r.config.StopWhenFenced
 	r.keys.byKey[key] = a
+	if r.config.SpareKeys > 0 && !r.listed.has(key) {
+		a.idle.provisional = true
+		r.keys.provisional[a] = struct{}{}
+	}
 	r.keys.counts[keystate.Starting]++
 	r.listed.keyReservedLocked(key)
 	return a
@@ -55,6 +69,7 @@ func (r *Replica[T]) reserveLocked(key string) *activation[T] {
 
 // reserve counts key toward MaxKeys. If the replica is full, it makes room: it stops ("displaces") the key that has
 // been idle the longest, and waits for that key's release. errPending means that the caller should try again.
+// A provisional key takes a spare place, or displaces another provisional key.
 //
 // The wait is long enough for the application's stop hook to finish. If reserve gave up sooner, the caller's retry
 // would find the replica still full, and displace a second key.
@@ -63,6 +78,10 @@ func (r *Replica[T]) reserve(key string) (*activation[T], error) {
 	defer cancel()
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	displaceable := &r.keys.idle
+	if r.config.SpareKeys > 0 {
+		displaceable = &r.keys.idleProvisional
+	}
 	for {
 		switch {
 		case r.config.Lifetime.Err() != nil:
@@ -71,11 +90,16 @@ func (r *Replica[T]) reserve(key string) (*activation[T], error) {
 			return nil, fmt.Errorf("%w: this replica is still stopping or adopting it", errPending)
 		case r.hasCapacityLocked():
 			return r.reserveLocked(key), nil
-		case r.keys.idle.empty():
+		case r.keys.idle.empty() && r.keys.idleProvisional.empty():
 			return nil, &lease.ExhaustedError{Resource: "keys in use on this replica", Limit: uint64(r.config.MaxKeys)}
+		case len(r.keys.byKey)-r.config.MaxKeys < r.config.SpareKeys:
+			return r.reserveLocked(key), nil
+		case displaceable.empty():
+			r.displaceExcessLocked() // all keys may have been in use when the last one was approved
+			return nil, fmt.Errorf("%w: the spare places for new keys are in use", errPending)
 		}
 
-		displaced := r.keys.idle.takeOldest()
+		displaced := displaceable.takeOldest()
 		displaced.stopLocked(ReasonDisplaced)
 		r.mu.Unlock()
 		err := await(ctx, displaced.stopped)

@@ -11,7 +11,7 @@ const (
 	ReasonDrain       Reason = "drain"       // see [Replica.Drain]
 	ReasonUnreachable Reason = "unreachable" // see [Replica.SetProbe]
 	ReasonEvacuation  Reason = "evacuation"  // see [ModeEvacuating]
-	ReasonRejected    Reason = "rejected"    // [Config.Work] returned [ErrRefused]
+	ReasonRejected    Reason = "rejected"    // the key stayed provisional, or [Config.Work] returned [ErrRefused]
 	ReasonIdle        Reason = "idle"        // see [Config.IdleTimeout]
 	ReasonDisplaced   Reason = "displaced"   // see [Config.MaxKeys]
 	ReasonLost        Reason = "lost"        // the lease was lost, or fenced for a TTL

@@ -26,7 +26,7 @@ func (o *offer[T]) isAssignment() bool { return o.state == offerAssigned }
 // offerLocked asks a peer to take over a running key. The peer declines if it already has limit keys.
 func (p *placer[T]) offerLocked(a *activation[T], to string, limit int) {
 	p.offers.open(a.key, a, p.peers[to], p.now())
-	p.group.Send(group.Message{Peer: to, Kind: kindOffer, Key: a.key, Limit: limit})
+	p.group.Send(group.Message{Peer: to, Kind: kindOffer, Key: a.key, Limit: limit, Provisional: a.idle.provisional})
 }
 
 // assignLocked asks a peer to start a free key, and returns a channel that is closed when the peer has responded or

@@ -78,7 +78,7 @@ func New[T any](store Store, config Config[T]) (*Replica[T], error) {
 		log:          log,
 		clock:        lease.NewSystemClock(),
 		releaseSlots: make(chan struct{}, maxKeyOperations),
-		keys:         keyTable[T]{byKey: map[string]*activation[T]{}},
+		keys:         keyTable[T]{byKey: map[string]*activation[T]{}, provisional: map[*activation[T]]struct{}{}},
 		moves:        newMoves(),
 		lookups:      map[string]*lookup[T]{},
 		cache:        newCache(),

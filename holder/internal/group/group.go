@@ -64,13 +64,14 @@ type Member struct {
 	releasedAt time.Time // zero while its lease is held
 }
 
-// Message is a message between two members. The user defines Kind, Key and Limit.
+// Message is a message between two members. The user defines all fields but Peer.
 type Message struct {
 	// Peer names the recipient when the message is sent, and the sender when it is received.
-	Peer  string `json:"to"`
-	Kind  string `json:"kind"`
-	Key   string `json:"key,omitempty"`
-	Limit int    `json:"limit,omitempty"`
+	Peer        string `json:"to"`
+	Kind        string `json:"kind"`
+	Key         string `json:"key,omitempty"`
+	Limit       int    `json:"limit,omitempty"`
+	Provisional bool   `json:"provisional,omitempty"`
 }
 
 // Config holds the settings and the dependencies of a [Group].
