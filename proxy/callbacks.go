@@ -26,6 +26,8 @@ const (
 	maxStopBackoff = 5 * time.Second
 )
 
+var errCallbackStatus = errors.New("status")
+
 // callStart waits for one of the maxCallbacks slots, and sends the start callback. It does not retry.
 func (inst *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant) error {
 	select {
@@ -67,11 +69,21 @@ func (inst *instance) ensureQuarantined(ctx context.Context, t *tenant) {
 }
 
 // callStop sends the stop callback until it succeeds, or the application is gone.
+//
+// A fault that keeps the tenant from being served can fail its stop callback too. The application then gets as much time
+// as after a fence, and the key moves.
 func (inst *instance) callStop(t *tenant) {
 	backoff := minStopBackoff
+	giveUpAt := inst.now() + inst.TTL/5*4
 	for !inst.ended() {
-		settled := inst.attemptStop(t, inst.upstream) // reaches only the process that has started the key
-		if settled {
+		err := inst.attemptStop(t, inst.upstream) // reaches only the process that has started the key
+		if err == nil {
+			return
+		}
+		cannotServe := inst.health.current.Load().Evacuates || t.databaseFailure().Err() != nil
+		if cannotServe && errors.Is(err, errCallbackStatus) && inst.now() >= giveUpAt {
+			inst.Log.Error("releasing a key whose stop callback fails, because this replica cannot serve it",
+				"key", inst.leaseKey(t.key))
 			return
 		}
 		_ = inst.awaitRetry(backoff) // if the instance has retired, it has also ended, which stops the loop
@@ -88,8 +100,7 @@ func (inst *instance) callStop(t *tenant) {
 func (inst *instance) callStopAfterEnd(t *tenant, backoff time.Duration) {
 	// Before each attempt, wait until the application is healthy again. Give up if it is gone.
 	for inst.app.vitals.awaitHealthy(inst.app.present) {
-		settled := inst.attemptStop(t, inst.app.upstream)
-		if settled {
+		if err := inst.attemptStop(t, inst.app.upstream); err == nil {
 			return
 		}
 		retired := inst.awaitRetry(backoff)
@@ -100,16 +111,16 @@ func (inst *instance) callStopAfterEnd(t *tenant, backoff time.Duration) {
 	}
 }
 
-// attemptStop sends one stop callback. The stop is settled if that succeeds, or if the application is gone.
-func (inst *instance) attemptStop(t *tenant, via *upstream) (settled bool) {
+// attemptStop sends one stop callback. It returns nil if that succeeds, or if the application is gone.
+func (inst *instance) attemptStop(t *tenant, via *upstream) error {
 	inst.stopSlots.acquire()
 	err := inst.sendCallback("stop", t, via)
 	inst.stopSlots.release()
 	if err == nil || inst.app.isGone() {
-		return true
+		return nil
 	}
 	inst.Log.Warn("key is not released until its stop callback succeeds", "key", inst.leaseKey(t.key), "error", err)
-	return false
+	return err
 }
 
 // awaitRetry waits for backoff, unless the application exits or the instance retires first.
@@ -152,6 +163,6 @@ func (inst *instance) sendCallback(event string, t *tenant, via *upstream) error
 	case event == "start" && status/100 == 4:
 		return refusedError{status}
 	default:
-		return fmt.Errorf("POST %s: status %d", inst.Callback, status)
+		return fmt.Errorf("POST %s: %w %d", inst.Callback, errCallbackStatus, status)
 	}
 }

@@ -31,9 +31,9 @@ type Config struct {
 	Listen string
 	// Advertise is the host:port at which other proxies reach this one. The default is Listen.
 	Advertise string
-	// Endpoints are the addresses of the cluster. If the advertised address names no specific host, the
-	// proxy uses the local address that faces them.
-	Endpoints []string
+	// Nodes returns the host:port addresses of the cluster's nodes. If the advertised address names no specific host, the
+	// proxy uses the local address that faces them. It is optional.
+	Nodes func(context.Context) []string
 	// TLS has the certificate for Listen, and the CA that verifies other proxies. It is optional.
 	TLS tlsfiles.Files
 	// Upstream is the host:port of the application. With a Command, the default is a free local port.
@@ -134,6 +134,8 @@ type system struct {
 	findServer func(port string) (exited func() bool, err error)
 	// openStore opens the store of --sqlite.
 	openStore func(context.Context, tenantdb.Location, time.Duration) (*tenantdb.Store, error)
+	// disk has the local copies of databases. Nil means the real one.
+	disk tenantdb.Disk
 	// leaseClock keeps counting while the host is suspended, which makes each reading a system call.
 	leaseClock lease.Clock
 	// clock is cheaper, and is used for everything but leases.
@@ -263,18 +265,27 @@ func (c *Config) listenUpstream() (net.Listener, error) {
 // address from which this host reaches the cluster.
 func (c *Config) address(ctx context.Context) string {
 	host, port, _ := net.SplitHostPort(cmp.Or(c.Advertise, c.Listen))
-	for _, endpoint := range c.Endpoints {
-		hostIsKnown := host != "" && !net.ParseIP(host).IsUnspecified()
-		if hostIsKnown {
-			break
-		}
-		// Dialing UDP sends nothing, but reveals the local address that faces the cluster.
-		if conn, err := new(net.Dialer).DialContext(ctx, "udp", endpoint); err == nil {
-			host, _, _ = net.SplitHostPort(conn.LocalAddr().String())
-			_ = conn.Close()
-		}
+	if (host == "" || net.ParseIP(host).IsUnspecified()) && c.Nodes != nil {
+		host = hostFacing(ctx, c.Nodes(ctx))
 	}
 	return c.scheme() + "://" + net.JoinHostPort(host, port)
+}
+
+// hostFacing returns the local IP address that leads to one of the nodes. That is a loopback address only if there is no
+// other: a proxy often uses the node on its own machine, while its peers are elsewhere.
+func hostFacing(ctx context.Context, nodes []string) (host string) {
+	for _, node := range nodes {
+		conn, err := new(net.Dialer).DialContext(ctx, "udp", node) // sends nothing
+		if err != nil {
+			continue
+		}
+		host, _, _ = net.SplitHostPort(conn.LocalAddr().String())
+		_ = conn.Close()
+		if !net.ParseIP(host).IsLoopback() {
+			break
+		}
+	}
+	return host
 }
 
 func (c *Config) scheme() string {

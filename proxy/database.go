@@ -41,6 +41,7 @@ func (p *proxy) runWithDatabases() error {
 		Store:     store,
 		Cluster:   p.cluster,
 		TempDir:   os.TempDir(),
+		Disk:      p.system.disk,
 		Retention: p.SQLiteRetention,
 		Timeout:   p.SQLiteTimeout,
 		Metrics:   tenantdb.NewMetrics(p.metrics),

@@ -22,8 +22,8 @@ import (
 )
 
 var (
-	firstSeed = flag.Uint64("first", 1, "the first seed of TestDatabaseSeeds")
-	seedCount = flag.Uint64("seeds", 0, "how many seeds TestDatabaseSeeds runs; 0 means 10, or 2 with -short")
+	firstSeed = flag.Uint64("first", 1, "the first seed of TestDatabaseSeeds and TestHealthSeeds")
+	seedCount = flag.Uint64("seeds", 0, "how many seeds they run; 0 means a few, or fewer with -short")
 )
 
 // TestDatabaseSeeds runs clients against three replicas, with two faults at a time, until every fault has had an
@@ -241,7 +241,7 @@ func (n nemesis) partition(r *notesReplica, key string) bool {
 
 // rejectDeletes moves the key, because a new epoch turns the files of the last one into garbage.
 func (n nemesis) rejectDeletes(r *notesReplica, key string) bool {
-	heal := n.everywhere("delete data", reject)
+	heal := n.everywhere("delete data/k", reject)
 	n.partition(r, key)
 	return heal() > 0
 }

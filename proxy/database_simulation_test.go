@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"path"
 	"slices"
 	"strconv"
@@ -50,12 +51,19 @@ func styles() []style { return []style{plain, bodiless, streamed, upgraded} }
 // notesApp is the application of one replica.
 type notesApp struct {
 	service *notesService
+	replica *notesReplica
 	mu      sync.Mutex
 }
 
 func (a *notesApp) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	const headerLead = 50 * time.Millisecond
+	if err := a.replica.appFault.pass(r.Context()); err != nil {
+		w.WriteHeader(http.StatusInternalServerError)
+		return
+	}
 	switch style(path.Base(r.URL.Path)) {
+	case "grow": // like a journal of a transaction that never ends
+		_ = os.WriteFile(r.Header.Get("Leasenode-Database")+"-spill", make([]byte, 8<<20), 0o600)
 	case plain:
 		fmt.Fprintln(w, a.execute(r))
 	case bodiless:
@@ -82,6 +90,11 @@ func (a *notesApp) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // execute returns "notes:", the epoch and the list, or an error message.
 func (a *notesApp) execute(r *http.Request) string {
+	if r.URL.RawQuery != "" {
+		if err := a.replica.disk.check(r.Context()); err != nil {
+			return err.Error()
+		}
+	}
 	a.mu.Lock() // SQLite would wait for its own lock in real time
 	defer a.mu.Unlock()
 	db, err := sql.Open("sqlite", r.Header.Get("Leasenode-Database")+"?_pragma=synchronous(OFF)")
@@ -125,8 +138,9 @@ type notesService struct {
 // notesReplica is a replica, and its connection to the store.
 type notesReplica struct {
 	*replica
-	service *notesService
-	objects *faultyStore
+	service  *notesService
+	objects  *faultyStore
+	appFault outage
 }
 
 // simulateNotes runs test with a service that has no replicas yet, and then checks the history.
@@ -154,7 +168,7 @@ func (s *notesService) launch() *notesReplica {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r := &notesReplica{service: s, objects: &faultyStore{memoryStore: s.objects}}
-	s.application = &notesApp{service: s}
+	s.application = &notesApp{service: s, replica: r}
 	s.databaseStore = r.objects
 	r.replica = s.service.launch(1, leasetest.NewFaulty(s.memory))
 	s.replicas = append(s.replicas, r)

@@ -65,7 +65,7 @@ func restoreSteps() []string { return []string{"list markers", "list data", "get
 
 func TestGateHoldsWritesAndReadsUntilTheUpload(t *testing.T) {
 	inEveryStyle(t, func(s *notesService, style style, owner, entry *notesReplica) {
-		uploads := owner.objects.hold("put data")
+		uploads := owner.objects.hold("put data/" + acme)
 		write := entry.beginWrite(style, "b")
 		read := entry.beginWrite(style, "")
 		time.Sleep(2 * s.config.TTL) // a slow store does not cost the lease
@@ -80,7 +80,7 @@ func TestGateHoldsWritesAndReadsUntilTheUpload(t *testing.T) {
 // No timer tells the owner that its lease has ended during the upload. Only reading the clock afterward does.
 func TestGateChecksTheLeaseAfterTheUpload(t *testing.T) {
 	inEveryStyle(t, func(s *notesService, style style, owner, entry *notesReplica) {
-		uploads := owner.objects.hold("put data")
+		uploads := owner.objects.hold("put data/" + acme)
 		write := entry.beginWrite(style, "b")
 		owner.store.Partition()
 		s.expireLeases()
@@ -126,7 +126,7 @@ func TestUploadsContinueWhenTheLeaseResumes(t *testing.T) {
 	simulateNotes(t, func(s *notesService) {
 		owner := s.inheritor()
 		before := <-owner.beginWrite(plain, "")
-		uploads := owner.objects.hold("put data")
+		uploads := owner.objects.hold("put data/" + acme)
 		write := owner.beginWrite(plain, "b")
 		owner.store.FailAll(leasetest.Renew, leasetest.Fault{LoseResponse: true})
 		require.False(s, (<-write).succeeded)
@@ -145,7 +145,7 @@ func TestUploadThatWasAbandonedChangesNothing(t *testing.T) {
 		owner := s.start()
 		owner.write("a")
 		attempts := make(chan storeCall, 100)
-		heal := owner.objects.inject("put data", func(ctx context.Context, call storeCall) error {
+		heal := owner.objects.inject("put data/"+acme, func(ctx context.Context, call storeCall) error {
 			attempts <- call
 			return reject(ctx, call)
 		})
@@ -175,7 +175,7 @@ func TestRestoreDecidesTheFateOfALateUpload(t *testing.T) {
 				former := s.start()
 				former.write("a")
 				next := s.start()
-				uploads := former.objects.hold("put data")
+				uploads := former.objects.hold("put data/" + acme)
 				write := former.beginWrite(plain, "late")
 				former.store.Partition()
 				require.False(s, (<-write).succeeded)
@@ -212,7 +212,7 @@ func TestRestoreThatIsOvertakenChangesNothing(t *testing.T) {
 			simulateNotes(t, func(s *notesService) {
 				require.NoError(s, s.inheritor().stop())
 				slow := s.start()
-				calls := slow.objects.hold(step)
+				calls := slow.objects.hold(step + "/" + acme)
 				write := slow.beginWrite(plain, "stale")
 				slow.store.Partition()
 				next := s.start()
@@ -230,7 +230,7 @@ func TestDeletionNeedsTheLease(t *testing.T) {
 	simulateNotes(t, func(s *notesService) {
 		former := s.inheritor()
 		next := s.start()
-		uploads := former.objects.hold("put data")
+		uploads := former.objects.hold("put data/" + acme)
 		write := former.beginWrite(streamed, "late")
 		former.store.Partition()
 		require.False(s, (<-write).succeeded)
@@ -258,7 +258,7 @@ func TestDeletionThatLandsInsideARestoreIsHarmless(t *testing.T) {
 		t.Run(step, func(t *testing.T) {
 			simulateNotes(t, func(s *notesService) {
 				former := s.inheritor()
-				deletions := former.objects.hold("delete data")
+				deletions := former.objects.hold("delete data/" + acme)
 				former.write("b")
 				require.Len(s, deletions.first, 1)
 				former.loseHost()
@@ -276,7 +276,7 @@ func TestCrashKeepsACommitThatIsStoredPromptly(t *testing.T) {
 	simulateNotes(t, func(s *notesService) {
 		owner, next := s.start(), s.start()
 		owner.write("a")
-		uploads := owner.objects.hold("put data")
+		uploads := owner.objects.hold("put data/" + acme)
 		owner.beginWrite(plain, "b")
 		owner.crash(errKilled)
 		read := next.beginWrite(plain, "")

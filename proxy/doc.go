@@ -43,8 +43,8 @@
 //	tenant.go       starting and stopping a key
 //	callbacks.go    telling the application that a key starts or stops
 //	quarantine.go   keys whose start crashes the application
-//	health_check.go health checks
-//	health.go       hangs and readiness
+//	health_check.go the application's health checks, and hangs
+//	health.go       whether the replica can serve; internal/health decides
 //	abandoned.go    signs of life from requests whose clients have left
 //	application.go  running the command
 //	instance.go     an instance, and what happens to its leases when it ends

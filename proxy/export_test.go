@@ -38,3 +38,12 @@ func (c *Config) SimulateStore(store objects.Store) {
 		return tenantdb.NewStore(store, at), nil
 	}
 }
+
+// SimulateFaults replaces what can fail for one proxy alone. Call it after Simulate.
+func (c *Config) SimulateFaults(dial dialFunc, disk tenantdb.Disk) {
+	c.system.dial = dial
+	c.system.disk = disk
+}
+
+// HostFacing is hostFacing.
+func HostFacing(ctx context.Context, nodes ...string) string { return hostFacing(ctx, nodes) }

@@ -113,13 +113,13 @@ const (
 	// peerSilence is how long a former owner may be silent if it is still a peer. It has then handed the key over, and
 	// its response may be on the way.
 	peerSilence = 5 * time.Second
-	// lostHostSilence applies if it is no longer a peer.
+	// lostHostSilence applies if it is no longer a peer, or is unreachable.
 	lostHostSilence = time.Second
 	// minOwnerCheck is the shortest time between two checks of a relay's owner. They use the replica's cache.
 	minOwnerCheck = 200 * time.Millisecond
 )
 
-var errOwnerReplaced = errors.New("the owner lost the key without responding")
+var errOwnerLost = errors.New("the owner lost the key or became unreachable without responding")
 
 // relay is the hop to the proxy that owns a request's key, for one attempt.
 type relay struct {
@@ -198,33 +198,50 @@ func (b relayedBody) Read(p []byte) (int, error) {
 	return b.ReadCloser.Read(p)
 }
 
-// watchOwner cuts the relay if the owner loses the key and falls silent. A fixed timeout could not tell a slow
-// application from a lost host, but the lease can.
+// watchOwner cuts the relay if the owner falls silent, and has lost the key or is unreachable. A fixed timeout could not
+// tell a slow application from a lost host, but the lease and the probes can.
 func (r *relay) watchOwner() {
 	p := r.proxy
-	r.awaitReplacement()
-	replacedAt := p.now()
+	r.awaitLossOfOwner()
+	lostAt := p.now()
 	for r.ctx.Err() == nil && await(r.ctx, time.After(minOwnerCheck)) {
 		silence := p.now() - time.Duration(r.waitingSince.Load())
-		peerIsSilent := min(silence, p.now()-replacedAt) >= peerSilence
-		hostIsLost := silence >= lostHostSilence && !p.current.Load().replica.IsPeer(r.owner.String())
+		peerIsSilent := min(silence, p.now()-lostAt) >= peerSilence
+		unreachableFor, isPeer := p.health.probes.unreachableFor(r.ownerName, p.now())
+		hostIsLost := silence >= lostHostSilence && (!isPeer || unreachableFor >= peerSilence)
 		if r.upgraded.Load() || peerIsSilent || hostIsLost {
-			r.cancel(errOwnerReplaced)
+			r.cancel(errOwnerLost)
 		}
 	}
 }
 
-// awaitReplacement returns when the key has another owner, or the relay has ended.
-func (r *relay) awaitReplacement() {
-	p := r.proxy
+// awaitLossOfOwner returns when the key has another owner, the owner is out of reach, or the relay has ended.
+func (r *relay) awaitLossOfOwner() {
 	for delay := minOwnerCheck; await(r.ctx, time.After(delay)); delay = min(delay+delay/20, ondemand.MaxAddressAge) {
-		route, err := p.current.Load().replica.Resolve(r.ctx, p.leaseKey(r.request.key))
-		if err != nil {
-			continue
-		}
-		route.Done()
-		if route.Address != r.owner.String() {
+		if r.isOwnerOutOfReach() || r.isOwnerReplaced() {
 			return
 		}
 	}
+}
+
+// isOwnerOutOfReach waits for an unreachable owner as long as a new request would.
+func (r *relay) isOwnerOutOfReach() bool {
+	p := r.proxy
+	unreachableFor, _ := p.health.probes.unreachableFor(r.ownerName, p.now())
+	if p.health.current.Load().connected.Err() != nil {
+		return unreachableFor >= peerSilence
+	}
+	return unreachableFor >= p.routeTimeout()
+}
+
+func (r *relay) isOwnerReplaced() bool {
+	p := r.proxy
+	ctx, cancel := context.WithTimeout(r.ctx, time.Second) // the lookup continues
+	defer cancel()
+	route, err := p.current.Load().replica.Resolve(ctx, p.leaseKey(r.request.key))
+	if err != nil {
+		return false
+	}
+	route.Done()
+	return route.Address != r.owner.String()
 }

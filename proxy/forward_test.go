@@ -34,9 +34,13 @@ func (r *replica) post(target, body string) *http.Request {
 
 // claim gives key to an owner that publishes address, and never renews its lease.
 func (s *service) claim(key, address string, ttl time.Duration) {
+	s.claimAs("stranger", key, address, ttl)
+}
+
+func (s *service) claimAs(owner, key, address string, ttl time.Duration) {
 	_, err := s.memory.Acquire(s.Context(), lease.AcquireRequest{
 		Key:        "tenants/" + key,
-		Owner:      "stranger",
+		Owner:      owner,
 		TTL:        ttl,
 		Attributes: map[string]string{ondemand.AddressAttribute: address},
 	})
@@ -46,7 +50,7 @@ func (s *service) claim(key, address string, ttl time.Duration) {
 // impersonate serves the new connections to address.
 func (s *service) impersonate(address string, h http.HandlerFunc) {
 	listener, _ := s.Listen("tcp", address)
-	server := &http.Server{Handler: h}
+	server := &http.Server{Handler: h, DisableGeneralOptionsHandler: true}
 	s.tasks.Go(func() { _ = server.Serve(listener) })
 	context.AfterFunc(s.Context(), func() { _ = server.Close() })
 }
@@ -180,13 +184,19 @@ func TestForwardingGivesUpOnlyOnASilentFormerOwner(t *testing.T) {
 		simulate(t, func(s *service) {
 			s.start()
 			s.impersonate("r1:80", func(w http.ResponseWriter, r *http.Request) {
+				if r.Method == http.MethodOptions {
+					fmt.Fprint(w, `{"serial": 1}`)
+					return
+				}
 				sleep(r.Context(), test.headerAfter)
 				w.(http.Flusher).Flush()
 				sleep(r.Context(), test.bodyAfter)
 				fmt.Fprint(w, "ok")
 			})
+			members, err := s.memory.List(s.Context(), lease.ListRequest{Prefix: ondemand.MemberPrefix, Selection: lease.HeldOnly})
+			require.NoError(s, err)
 			b := s.start()
-			s.claim("k", "http://r1:80", test.ttl)
+			s.claimAs(members.Results[0].Record.Owner, "k", "http://r1:80", test.ttl)
 			require.Regexp(s, test.want, b.get("/t/k/"), name)
 		})
 	}

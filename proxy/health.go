@@ -2,86 +2,177 @@ package proxy
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/proxy/internal/core"
+	"github.com/leasenode/leasenode/proxy/internal/health"
 )
 
-var errHung = errors.New("the application has not responded to anything")
+// This file gathers the input of [health.Decide], and acts on its verdict.
 
-// tickLoop enforces the timeouts of the application and of the clients, until ctx ends. It also tells the core of
-// the oldest request that a slow client blocks, because an application that waits for such a client is silent
-// without having hung.
-func (p *proxy) tickLoop(ctx context.Context) {
-	ticker := time.NewTicker(core.TickInterval)
+var errSilent = errors.New("the application responds to nothing, and keeps its keys until --hang-timeout")
+
+// replicaHealth is the state of that. It outlives restarts of the application.
+type replicaHealth struct {
+	store, disk dependency
+	probes      probeResults
+	current     atomic.Pointer[healthSnapshot]
+
+	mu       sync.Mutex // is held throughout a decision, and guards the rest
+	instance *instance  // of the latest decision
+	expiries int        // of that instance's membership
+}
+
+// healthSnapshot is the latest decision, for readers that take no lock.
+type healthSnapshot struct {
+	health.Decision
+	report string // as JSON
+	// connected ends when the replica steps aside because it cannot reach the cluster or its peers.
+	connected  context.Context
+	disconnect context.CancelFunc
+}
+
+func newReplicaHealth() *replicaHealth {
+	var first healthSnapshot
+	first.connected, first.disconnect = context.WithCancel(context.Background())
+	h := &replicaHealth{probes: probeResults{byOwner: map[string]probeResult{}}}
+	h.current.Store(first.followedBy(health.Decide(health.Decision{}, health.Input{})))
+	return h
+}
+
+// healthLoop checks the dependencies and decides, until ctx ends.
+func (p *proxy) healthLoop(ctx context.Context) {
+	var checks sync.WaitGroup
+	defer checks.Wait()
+	ticker := time.NewTicker(health.Interval)
 	defer ticker.Stop()
 	for await(ctx, ticker.C) {
-		var activity core.Activity
-		activity.OldestBlocked = p.requests.tick(p.ClientTimeout)
-		activity.Responded = p.app.vitals.takeResponded()
-		p.updateState(func(c *core.Core) { c.Tick(p.now(), activity) })
+		in := p.decideHealth(health.Interval)
+		if p.databases != nil {
+			p.checkStorage(ctx, &checks, in.Peers)
+		}
 	}
 }
 
-// updateState changes the proxy's state, and acts on the result: it tells the replica whether to take keys,
-// and kills an application that has hung.
-func (p *proxy) updateState(change func(*core.Core)) {
-	p.state.update(func(c *core.Core) {
-		change(c)
-		inst := p.current.Load()
-		if inst == nil { // no health check has passed yet
-			return
-		}
-		inst.replica.SetMode(modeOf(*c))
-		if c.Health() == core.Hung {
-			err := fmt.Errorf("%w for %v (--hang-timeout)", errHung, p.HangTimeout)
-			inst.end(err)
-			p.app.kill(err)
-		}
-	})
+// verdict returns the health at this moment.
+func (p *proxy) verdict() health.Verdict {
+	p.decideHealth(0)
+	return p.health.current.Load().Verdict
 }
 
-// modeOf returns whether the replica takes new keys (normal), only keeps those that it has (cordoned),
-// or moves them to other replicas (evacuating).
-//
-// An application that keeps failing its check is evacuated instead of killed. All replicas may fail
-// together, as when their database is down, and killing them would not help. In that case no replica
-// takes keys, so the keys stay where they are.
-func modeOf(c core.Core) ondemand.Mode {
+// decideHealth makes a decision, and returns its input. It waits for no dependency.
+func (p *proxy) decideHealth(elapsed time.Duration) health.Input {
+	h := p.health
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !p.listening.Load() {
+		return health.Input{}
+	}
+	inst := p.current.Load()
+	in, cause := p.observeLocked(inst)
+	in.Elapsed = elapsed
+
+	last := h.current.Load()
+	next := last.followedBy(health.Decide(last.Decision, in))
+	h.current.Store(next)
+	if next.String() != last.String() {
+		p.logHealth(next.Verdict, cause)
+	}
+	inst.replica.SetMode(modeOf(next.Verdict))
+	_ = inst.replica.SetStatus(next.report) // a report is always short enough
+	if next.Evacuates && in.Faults.Has(health.Store|health.Disk) {
+		p.databases.Abandon() // or each key would wait for commits that cannot be stored
+	}
+	return in
+}
+
+// observeLocked returns the input of a decision, and the errors behind its faults.
+func (p *proxy) observeLocked(inst *instance) (in health.Input, cause error) {
+	h, state, membership := p.health, p.state.load(), inst.replica.Membership()
+	in = health.Input{Name: membership.Name, Serving: !inst.ended(), Stopping: p.serving.Err() != nil}
+	in.Peers, cause = h.probes.describe(membership.Peers, p.now())
+	note := func(dependency health.Faults, err error) {
+		if err != nil {
+			in.Faults |= dependency
+			cause = errors.Join(err, cause)
+		}
+	}
+	if state.Silent() {
+		note(health.Silence, errSilent)
+	}
+	if state.Health() == core.Failing {
+		note(health.Application, errUnhealthy)
+	}
+	note(health.Disk, h.disk.fault(p.now()))
+	note(health.Store, h.store.fault(p.now()))
+	note(health.Cluster, membership.Err)
+
 	switch {
-	case c.Ready():
-		return ondemand.ModeNormal
-	case c.Health() == core.Failed:
+	case inst != h.instance && h.instance != nil:
+		in.Lost = health.Application
+	case membership.Expiries > h.expiries:
+		in.Lost = health.Cluster
+	}
+	h.instance = inst
+	h.expiries = membership.Expiries
+	return in, cause
+}
+
+func (s healthSnapshot) followedBy(d health.Decision) *healthSnapshot {
+	s.Decision = d
+	report, _ := json.Marshal(d.Report) // strings and numbers cannot fail
+	s.report = string(report)
+	if d.State == health.Unhealthy && d.Reason.Has(health.Cluster|health.Forwarding) {
+		s.disconnect()
+	} else if s.connected.Err() != nil {
+		s.connected, s.disconnect = context.WithCancel(context.Background())
+	}
+	return &s
+}
+
+func modeOf(v health.Verdict) ondemand.Mode {
+	switch {
+	case v.Evacuates:
 		return ondemand.ModeEvacuating
+	case v.TakesKeys:
+		return ondemand.ModeNormal
 	default:
 		return ondemand.ModeCordoned
 	}
 }
 
-// checkReadiness returns why load balancers should avoid this proxy, or nil. It disregards the cluster,
-// whose outage would take all replicas out of service together.
-func (p *proxy) checkReadiness() error {
-	inst := p.current.Load()
-	switch {
-	case p.serving.Err() != nil:
-		return errors.New("shutting down")
-	case !p.listening.Load() || inst == nil || inst.alive.Err() != nil:
-		return errors.New("the application is not serving")
-	case !p.state.load().Ready():
-		return errUnhealthy
-	default:
-		return nil
+func (p *proxy) logHealth(v health.Verdict, cause error) {
+	level := slog.LevelInfo
+	fields := []any{"state", string(v.State), "ready", v.Ready()}
+	if v.Reason != 0 {
+		fields = append(fields, "reason", v.Reason.String())
 	}
+	if v.State == health.Unhealthy || v.State == health.Degraded {
+		level = slog.LevelWarn
+		if cause != nil {
+			fields = append(fields, "error", strings.ReplaceAll(cause.Error(), "\n", "; "))
+		}
+	}
+	p.Log.Log(context.Background(), level, "health has changed", fields...)
 }
 
 func (p *proxy) serveReadiness(w http.ResponseWriter, _ *http.Request) {
-	if err := p.checkReadiness(); err != nil {
-		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+	v := p.verdict()
+	if v.State == health.Healthy {
+		fmt.Fprintln(w, "ok") // as a node does
 		return
 	}
-	fmt.Fprintln(w, "ok")
+	if !v.Ready() {
+		w.WriteHeader(http.StatusServiceUnavailable)
+	}
+	fmt.Fprintln(w, v)
 }

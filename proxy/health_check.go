@@ -35,7 +35,8 @@ func (p *proxy) checkLoop(ctx context.Context) {
 		checks.Go(func() { result <- p.checkHealth(ctx) })
 		select {
 		case err := <-result:
-			if err != nil && ctx.Err() == nil && p.now() >= nextWarningAt {
+			starting := p.current.Load() == nil // later failures are logged as changes of health
+			if err != nil && starting && ctx.Err() == nil && p.now() >= nextWarningAt {
 				p.logFailedCheck(err)
 				nextWarningAt = p.now() + warnInterval
 			}
@@ -66,7 +67,7 @@ func (p *proxy) awaitNextCheck(ctx context.Context, interval time.Duration) {
 
 func (p *proxy) logFailedCheck(err error) {
 	if errors.Is(err, errUnhealthy) {
-		p.Log.Warn("not ready; check --health, or omit it if the application has no such check", "error", err)
+		p.Log.Warn("the health check fails; correct --health, or omit it if the application has no such check", "error", err)
 		return
 	}
 	p.Log.Warn("the application fails its health check; it must listen on --upstream, or else on $PORT",
@@ -153,4 +154,36 @@ func (a *application) httpCheck() *http.Request {
 		return a.newRequest(http.MethodOptions, "/")
 	}
 	return a.newRequest(http.MethodGet, a.Health)
+}
+
+var errHung = errors.New("the application has not responded to anything")
+
+// tickLoop enforces the timeouts of the application and of the clients, until ctx ends. It also tells the core of
+// the oldest request that a slow client blocks, because an application that waits for such a client is silent
+// without having hung.
+func (p *proxy) tickLoop(ctx context.Context) {
+	ticker := time.NewTicker(core.TickInterval)
+	defer ticker.Stop()
+	for await(ctx, ticker.C) {
+		var activity core.Activity
+		activity.OldestBlocked = p.requests.tick(p.ClientTimeout)
+		activity.Responded = p.app.vitals.takeResponded()
+		p.updateState(func(c *core.Core) { c.Tick(p.now(), activity) })
+	}
+}
+
+// updateState changes the proxy's state, and kills an application that has hung.
+func (p *proxy) updateState(change func(*core.Core)) {
+	p.state.update(func(c *core.Core) {
+		change(c)
+		inst := p.current.Load()
+		if inst == nil { // no health check has passed yet
+			return
+		}
+		if c.Health() == core.Hung {
+			err := fmt.Errorf("%w for %v (--hang-timeout)", errHung, p.HangTimeout)
+			inst.end(err)
+			p.app.kill(err)
+		}
+	})
 }

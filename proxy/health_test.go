@@ -100,10 +100,10 @@ func TestUnhealthyApplicationGivesItsKeysOnlyToAHealthyOne(t *testing.T) {
 			})
 		}
 		time.Sleep(3 * time.Minute) // both have failed for longer than the hang timeout
-		require.False(s, a.ready())
+		require.Equal(s, "200 degraded: application", a.health())
 		require.Equal(s, "200 r1", b.get("/t/k/"))
 		b.handlers.Clear() // b is healthy again
-		time.Sleep(5 * time.Second)
+		time.Sleep(10 * time.Second)
 		require.Equal(s, "200 r2", a.get("/t/k/"))
 	})
 }

@@ -33,6 +33,7 @@ type instance struct {
 	*Config
 	app        *application
 	state      *state
+	health     *replicaHealth
 	quarantine *quarantine
 	rules      *keys.Rules
 	databases  *tenantdb.Manager // nil without --sqlite
@@ -70,6 +71,7 @@ func (p *proxy) newInstance() (*instance, error) {
 		Config:     p.Config,
 		app:        p.app,
 		state:      p.state,
+		health:     p.health,
 		quarantine: p.quarantine,
 		rules:      p.rules,
 		databases:  p.databases,

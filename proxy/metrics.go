@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/leasenode/leasenode/holder/holdermetrics"
+	"github.com/leasenode/leasenode/proxy/internal/health"
 )
 
 // metricsHandler serves --metrics-addr.
@@ -35,23 +36,15 @@ type processMetrics struct {
 	ownerWait prometheus.Histogram
 }
 
-func newProcessMetrics(checkReadiness func() error) processMetrics {
+func newProcessMetrics(verdict func() health.Verdict) processMetrics {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(
 		collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
+		newHealthCollector(verdict),
 	)
 
 	factory := promauto.With(registry)
-	factory.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "leasenode_proxy_ready",
-		Help: "Whether /readyz succeeds.",
-	}, func() float64 {
-		if checkReadiness() != nil {
-			return 0
-		}
-		return 1
-	})
 	metrics := processMetrics{
 		Registry: registry,
 		requests: factory.NewCounter(prometheus.CounterOpts{
@@ -73,6 +66,21 @@ func newProcessMetrics(checkReadiness func() error) processMetrics {
 		metrics.failures.WithLabelValues(rule.reason)
 	}
 	return metrics
+}
+
+func newHealthCollector(verdict func() health.Verdict) prometheus.Collector {
+	state := prometheus.NewDesc("leasenode_proxy_health",
+		"Always 1. The labels say whether the replica can serve its tenants, and why not.", []string{"state", "reason"}, nil)
+	ready := prometheus.NewDesc("leasenode_proxy_ready", "Whether /readyz succeeds.", nil, nil)
+	return prometheus.CollectorFunc(func(metrics chan<- prometheus.Metric) {
+		v := verdict()
+		isReady := 0.0
+		if v.Ready() {
+			isReady = 1
+		}
+		metrics <- prometheus.MustNewConstMetric(state, prometheus.GaugeValue, 1, string(v.State), v.Reason.String())
+		metrics <- prometheus.MustNewConstMetric(ready, prometheus.GaugeValue, isReady)
+	})
 }
 
 func newInstanceMetrics(inst *instance) *prometheus.Registry {

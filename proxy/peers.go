@@ -50,20 +50,6 @@ func (c *Config) parseAddress(address string) (*url.URL, error) {
 	return u, nil
 }
 
-// probe checks that a peer is reachable, before keys move there. net/http responds to "OPTIONS *" without a handler.
-func (p *proxy) probe(ctx context.Context, address string) error {
-	peer, err := p.parseAddress(address)
-	if err != nil {
-		return err
-	}
-	peer.Opaque = "*"
-	response, err := p.peers.Send(ctx, &http.Request{Method: http.MethodOptions, URL: peer, Header: http.Header{}})
-	if err != nil {
-		return err
-	}
-	return response.Body.Close()
-}
-
 // checkCertificate fails if other proxies would reject the certificate for the advertised address.
 func (p *proxy) checkCertificate(advertised *url.URL) error {
 	if p.certificates == nil {

@@ -45,6 +45,7 @@ type proxy struct {
 	server       *http.Server
 	state        *state      // the application's health, and the phase of a shutdown
 	quarantine   *quarantine // the keys that are rejected because they have crashed an application
+	health       *replicaHealth
 	requests     requestTracker
 	keyless      *keylessRequests
 	limits       connlimit.Proxy
@@ -113,13 +114,15 @@ func newProxy(cluster ondemand.Store, c *Config) (*proxy, error) {
 
 	c.system = cmp.Or(c.system, newSystem())
 	p := &proxy{Config: c, cluster: cluster, rules: rules, state: newState(c)}
-	p.metrics = newProcessMetrics(p.checkReadiness)
+	p.health = newReplicaHealth()
+	p.metrics = newProcessMetrics(p.verdict)
 	p.keyless = newKeylessRequests()
 	p.quarantine = &quarantine{Config: c, cluster: cluster, until: map[string]time.Duration{}}
 	p.limits = newLimits(c)
 
 	p.server = p.newServer(c.Listen, p)
 	p.server.ConnContext = acceptClient
+	p.server.DisableGeneralOptionsHandler = true // see isProbe
 	p.server.ConnState = connlimit.TrackRequests
 	p.server.Protocols = new(http.Protocols)
 	p.server.Protocols.SetHTTP1(true)

@@ -26,6 +26,8 @@ const forwardedHeader = "Leasenode-Forwarded"
 const (
 	// minRouteTimeout is how long a request waits for its key to have an owner.
 	minRouteTimeout = 30 * time.Second
+	// cutOffRouteTimeout applies when the replica has stepped aside, so that the client can try another.
+	cutOffRouteTimeout = 2 * time.Second
 	// The delay before a request is forwarded again grows slowly within this range, because most moves are short.
 	minForwardDelay = 5 * time.Millisecond
 	maxForwardDelay = 200 * time.Millisecond
@@ -44,7 +46,9 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 
 	route := p.routeFromClient
-	if r.Header[forwardedHeader] != nil {
+	if isProbe(r) {
+		route = p.serveProbe
+	} else if r.Header[forwardedHeader] != nil {
 		route = p.routeFromPeer
 	}
 	if err := route(req); err != nil {
@@ -57,7 +61,7 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // it has either responded, or returns an error.
 func (p *proxy) routeFromClient(req *request) error {
 	p.metrics.requests.Inc()
-	if p.serving.Err() != nil && !isWebSocket(req.in) {
+	if !p.health.current.Load().Ready() && !isWebSocket(req.in) {
 		req.Header().Set("Connection", "close") // so that the client's next request goes through its load balancer
 	}
 	if err := p.findKey(req); err != nil {
@@ -81,8 +85,8 @@ func (p *proxy) routeFromClient(req *request) error {
 // routeFromPeer serves a forwarded request, or rejects it. It never forwards, waits for an owner or starts a key.
 func (p *proxy) routeFromPeer(req *request) error {
 	inst := p.current.Load()
-	signature, key, _ := strings.Cut(req.in.Header.Get(forwardedHeader), " ")
-	if !hmac.Equal([]byte(signature), []byte(sign(key, inst.replica.Holder().Owner()))) {
+	key, signed := inst.verify(req.in)
+	if !signed {
 		reject(req) // it is forged, or for a previous instance at this address
 		return nil
 	}
@@ -116,6 +120,12 @@ func sign(key, owner string) string {
 	return hex.EncodeToString(mac.Sum(nil))
 }
 
+// verify returns the key in the forwardedHeader of r, and whether a peer has signed it for this instance.
+func (inst *instance) verify(r *http.Request) (key string, signed bool) {
+	signature, key, _ := strings.Cut(r.Header.Get(forwardedHeader), " ")
+	return key, hmac.Equal([]byte(signature), []byte(sign(key, inst.replica.Holder().Owner())))
+}
+
 func reject(req *request) {
 	req.Header().Set(forwardedHeader, "rejected")
 	req.WriteHeader(http.StatusMisdirectedRequest)
@@ -143,6 +153,11 @@ func (p *proxy) reachOwner(req *request) error {
 	defer giveUp()
 	unbind := context.AfterFunc(p.routing, giveUp)
 	defer unbind()
+	unbindHealth := context.AfterFunc(p.health.current.Load().connected, func() {
+		await(waiting, time.After(cutOffRouteTimeout))
+		giveUp()
+	})
+	defer unbindHealth()
 	began := p.now()
 	var waited time.Duration
 	defer func() { p.metrics.ownerWait.Observe(waited.Seconds()) }()

@@ -16,6 +16,7 @@ func (p *proxy) run() error {
 	p.stopChecks = stopChecks
 	p.tasks.Go(func() { p.checkLoop(checking) })           // checks the application's health
 	p.tasks.Go(func() { p.tickLoop(running) })             // enforces timeouts
+	p.tasks.Go(func() { p.healthLoop(running) })           // decides whether the replica can serve
 	p.tasks.Go(func() { p.reloadLoop(running) })           // reloads certificates
 	p.tasks.Go(func() { p.quarantine.watchLoop(running) }) // learns which keys have crashed other replicas
 
@@ -66,6 +67,7 @@ func (p *proxy) beginInstance() (*instance, error) {
 		return nil, err
 	}
 	p.listening.Store(true)
+	p.decideHealth(0)
 	p.Log.Info("serving",
 		"address", inst.replica.Address(), "upstream", p.Upstream, "service", p.Service,
 		"max_requests", p.limits.Requests)

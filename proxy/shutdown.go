@@ -89,6 +89,7 @@ func (inst *instance) unstoppedKeys() error {
 
 func (p *proxy) enter(phase core.Phase) {
 	p.updateState(func(c *core.Core) { c.Enter(phase, p.now()) })
+	p.decideHealth(0)
 }
 
 // drain hands over the keys, and returns when no request is left to wait for, or at the drain timeout.

@@ -135,6 +135,8 @@ type replica struct {
 	s      *service
 	name   string
 	store  *leasetest.Faulty // its connection to the cluster
+	disk   faultyDisk
+	links  sync.Map // see link
 	log    logtest.Buffer
 	signal context.CancelFunc // begins the proxy's shutdown, as SIGTERM does
 	exited chan struct{}      // closed when the proxy has returned
@@ -178,6 +180,7 @@ func (s *service) launch(threads int, store *leasetest.Faulty) *replica {
 	c.Log = slog.New(slog.NewTextHandler(&r.log, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	c.Simulate(&s.Network, s.clock, s.descriptors)
 	c.SimulateStore(s.databaseStore)
+	c.SimulateFaults(r.dial, &r.disk)
 	if s.sidecar {
 		s.tasks.Go(func() {
 			_ = r.runApplication(proxy.Process{Terminate: context.Background(), Kill: context.Background()})
@@ -338,7 +341,9 @@ func (r *replica) openSocket(target string) (net.Conn, <-chan struct{}) {
 	return conn, closed
 }
 
-func (r *replica) ready() bool { return r.get(":81/readyz") == "200 ok" }
+func (r *replica) ready() bool { return strings.HasPrefix(r.health(), "200 ") }
+
+func (r *replica) health() string { return r.get(":81/readyz") }
 
 // keys returns how many keys the replica owns.
 func (r *replica) keys() (n int) {

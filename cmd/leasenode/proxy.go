@@ -71,17 +71,29 @@ SIGHUP reloads the certificates.`,
 		logger := logOptions.logger(a.diagnostics).Named("proxy")
 		c.Log = slog.New(logHandler{logger})
 		c.Reload = reload
-		c.Endpoints = a.endpoints
 		if len(args) > 0 {
 			c.Command = a.proxiedCommand(args, c.HangTimeout)
 		}
 
 		err := a.withCluster(func(store clusterClient) error {
+			c.Nodes = func(ctx context.Context) []string { return a.nodeAddresses(ctx, store) }
 			return untilSecondSignal(func() error { return proxy.Run(ctx, store, c) })
 		})
 		return a.commandExit(err)
 	})
 	return cmd
+}
+
+// nodeAddresses returns the endpoints, followed by the addresses at which the nodes reach each other, if they say.
+func (a *app) nodeAddresses(ctx context.Context, cluster clusterClient) []string {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	addresses := slices.Clone(a.endpoints)
+	status, _ := cluster.Status(ctx)
+	for _, member := range status.Members {
+		addresses = append(addresses, member.PeerAddr)
+	}
+	return addresses
 }
 
 // defineProxyFlags defines the flags that set the fields of c.
@@ -110,7 +122,7 @@ func defineProxyFlags(flags *pflag.FlagSet, c *proxy.Config) {
 	flags.BoolVar(&c.NoBalance, "no-balance", false, "keep keys where they are, for state that is only in memory")
 	flags.StringVar(&c.Callback, "callback", "", "application path that gets a POST when a key starts or stops")
 	flags.StringVar(&c.Health, "health", "",
-		"application path that must respond to GET below 400 for the replica to be ready (default: "+
+		"application path that must respond to GET below 400 for the replica to be healthy (default: "+
 			"any response to OPTIONS /)")
 
 	flags.DurationVar(&c.TTL, "ttl", c.TTL,

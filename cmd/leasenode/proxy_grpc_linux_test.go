@@ -113,7 +113,7 @@ func TestProxyRoutesGRPC(t *testing.T) {
 		require.Equal(t, "InvalidArgument", nextMessage(via.open("..", "a")))
 	}
 	owner.health.Shutdown()
-	owner.await("the proxy is not ready", func() bool { return strings.HasPrefix(owner.get(owner.metrics+"/readyz"), "503") })
+	owner.await("the proxy has a fault", func() bool { return strings.Contains(owner.get(owner.metrics+"/readyz"), ": application") })
 }
 
 // The owner stops or fails while four streams are idle: two direct and two forwarded, one of each without any response

@@ -1054,15 +1054,34 @@ tests:
               summary: 'Proxy a of notes had to stop tenants, because it could not renew their leases'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyfenced
 
-  - name: LeasenodeProxyTakesNoTenants leaves an unready proxy to its own alert
+  - name: LeasenodeServiceDegraded ignores a replica that has stepped aside
     interval: 1m
     input_series:
-      - series: 'leasenode_proxy_ready{job="notes",instance="a"}'
+      - series: 'leasenode_proxy_health{job="notes",instance="a",state="degraded",reason="store"}'
+        values: '1x5'
+      - series: 'leasenode_proxy_health{job="rooms",instance="a",state="unhealthy",reason="store"}'
+        values: '1x5'
+    alert_rule_test:
+      - eval_time: 0m
+        alertname: LeasenodeServiceDegraded
+        exp_alerts: []
+      - eval_time: 2m
+        alertname: LeasenodeServiceDegraded
+        exp_alerts:
+          - exp_labels: {severity: critical, job: notes, reason: store}
+            exp_annotations:
+              summary: 'No replica of notes is free of faults: store'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeservicedegraded
+
+  - name: LeasenodeProxyTakesNoTenants leaves an unhealthy proxy to its own alert
+    interval: 1m
+    input_series:
+      - series: 'leasenode_proxy_health{job="notes",instance="a",state="healthy"}'
         values: '1x20'
       - series: 'leasenode_replica_accepting{job="notes",instance="a"}'
         values: '0x20'
-      - series: 'leasenode_proxy_ready{job="notes",instance="b"}'
-        values: '0x20'
+      - series: 'leasenode_proxy_health{job="notes",instance="b",state="unhealthy",reason="store"}'
+        values: '1x20'
       - series: 'leasenode_replica_accepting{job="notes",instance="b"}'
         values: '0x20'
     alert_rule_test:

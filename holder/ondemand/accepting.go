@@ -1,7 +1,13 @@
 package ondemand
 
+import (
+	"time"
+
+	"github.com/leasenode/leasenode/holder/ondemand/internal/keystate"
+)
+
 // Mode says whether a replica takes keys from its peers, or gives keys to them. In every mode, it serves the keys that
-// it has, and starts a key without an owner if no other replica does.
+// it has, and starts a requested key if no other replica does.
 type Mode uint8
 
 // The modes.
@@ -10,7 +16,8 @@ const (
 	ModeNormal Mode = iota
 	// ModeCordoned takes no keys from peers, and gives none away for balance.
 	ModeCordoned
-	// ModeEvacuating takes no keys from peers, and moves its own to replicas in normal mode, at the pace of balancing.
+	// ModeEvacuating takes no keys from peers, and gives up its own as a drain does, even if no peer has room for them.
+	// It is for a replica that cannot serve, so a key waits for its callers for at most 2 s.
 	ModeEvacuating
 )
 
@@ -19,15 +26,33 @@ const (
 func (r *Replica[T]) SetMode(mode Mode) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	switch mode {
+	case r.mode:
+	case ModeNormal: // the fault that has ended may explain the failures
+		r.placer.hookFailures = failureRecord{}
+	case ModeEvacuating:
+		for _, a := range r.keys.byKey {
+			if a.life.Moving() && !r.draining() {
+				a.moveLocked(a.reason, r.evacuationMove())
+			}
+		}
+	case ModeCordoned:
+	}
 	r.mode = mode
+}
+
+// evacuationTimeout limits [Config.DrainTimeout] in [ModeEvacuating].
+const evacuationTimeout = 2 * time.Second
+
+func (r *Replica[T]) evacuationMove() keystate.Move {
+	return keystate.Move{Deadline: r.clock.Monotonic() + min(r.config.DrainTimeout, evacuationTimeout)}
 }
 
 // acceptingLocked reports whether this replica takes more keys from its peers.
 func (p *placer[T]) acceptingLocked() bool {
 	r := p.replica
 	willing := !r.draining() && r.mode == ModeNormal && r.hasCapacityLocked()
-	able := p.mayStartKeyLocked() && !p.unreachableLocked()
-	return willing && able
+	return willing && p.mayStartKeyLocked()
 }
 
 // mayStartKeyLocked reports whether recent failures of the start hook allow this replica to take another key.
@@ -41,25 +66,8 @@ func (p *placer[T]) mayStartKeyLocked() bool {
 	return p.now() >= p.hookFailures.retryAt
 }
 
-// unreachableLocked reports whether all peers say that they cannot reach this replica.
-func (p *placer[T]) unreachableLocked() bool { return p.peers.allComplain(p.now()) }
-
 // wantsFreeKeysLocked reports whether this replica is a good place for a key without an owner. A suspect replica is
 // not: it takes only keys that run on a peer, and so are known to work.
 func (p *placer[T]) wantsFreeKeysLocked() bool {
 	return p.acceptingLocked() && !p.hookFailures.suspect()
-}
-
-// reasonLocked returns why this replica would move a key now.
-func (p *placer[T]) reasonLocked() Reason {
-	switch {
-	case p.replica.draining():
-		return ReasonDrain
-	case p.unreachableLocked():
-		return ReasonUnreachable
-	case p.replica.mode == ModeEvacuating:
-		return ReasonEvacuation
-	default:
-		return ReasonBalance
-	}
 }

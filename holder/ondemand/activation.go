@@ -231,6 +231,10 @@ func (a *activation[T]) run() {
 
 	a.awaitCallers()
 	_ = a.callWithTimeout(a.lease.Context(), "stop", r.config.Stop) // logs its error
+	interrupted := a.wasInterrupted()
+	if interrupted { // keep the lease through the outage, so that no peer takes the key
+		_ = a.lease.AwaitHeld(r.untilDrain)
+	}
 	a.release()
 
 	r.mu.Lock()
@@ -238,6 +242,13 @@ func (a *activation[T]) run() {
 	a.finishLocked()
 	if a.workErr != nil { // callers must not restart a failing key immediately
 		r.cache.putEntry(a.key, r.errorEntry(a.workErr, failureInterval))
+	}
+	if interrupted && !r.draining() && r.mode != ModeEvacuating {
+		next := r.reserveLocked(a.key)
+		if !a.idle.provisional {
+			r.keys.approve(next)
+		}
+		r.wg.Go(func() { next.reclaim(a.lease.Epoch()) })
 	}
 }
 
@@ -271,18 +282,9 @@ func (a *activation[T]) serve() {
 }
 
 // awaitResumption serves a fenced key again if its lease resumes, and otherwise stops it.
-//
-// A replica that cannot reach the cluster never learns that it has lost the key, so the wait ends after one TTL. A
-// listed key has no such limit, because this replica would only try to start it again.
 func (a *activation[T]) awaitResumption() {
 	r := a.replica
-	ctx := a.untilStop
-	if !r.listed.has(a.key) {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, r.config.Holder.TTL)
-		defer cancel()
-	}
-	err := a.lease.AwaitHeld(ctx)
+	err := a.lease.AwaitHeld(a.untilStop)
 
 	r.mu.Lock()
 	defer r.mu.Unlock()

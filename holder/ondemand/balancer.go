@@ -16,9 +16,6 @@ const settleTime = 3 * time.Second
 //
 //   - Balancing starts when this replica has had over 15 more keys than that peer for settleTime (startsBalancing).
 //   - It continues until the difference is down to 5 (continuesBalancing).
-//
-// The balancer also "evacuates" a replica that is unreachable or in [ModeEvacuating]: it then offers all keys, at
-// the same pace.
 type balancer[T any] struct {
 	replica *Replica[T]
 	placer  *placer[T]
@@ -32,9 +29,7 @@ func (b *balancer[T]) tickLocked() {
 	current := p.loadsWithSuspectsLocked() // the key counts of this replica and its peers
 	b.trackImbalanceLocked(current)
 
-	evacuating := p.reasonLocked() != ReasonBalance
-	hasWork := b.isDueLocked() || evacuating
-	if len(current.peers) == 0 || !hasWork {
+	if len(current.peers) == 0 || !b.isDueLocked() {
 		return
 	}
 
@@ -45,11 +40,7 @@ func (b *balancer[T]) tickLocked() {
 
 	for i, a := range slices.Concat(cheap, costly) {
 		isCheap := i < len(cheap)
-		if evacuating {
-			b.offerUnconditionallyLocked(a)
-		} else {
-			b.offerIfWorthMovingLocked(a, isCheap)
-		}
+		b.offerIfWorthMovingLocked(a, isCheap)
 	}
 }
 
@@ -58,12 +49,6 @@ func (b *balancer[T]) tickLocked() {
 func (b *balancer[T]) maxOffersLocked(current loads) int {
 	freeStopSlots := maxKeyOperations - b.replica.keys.stopping()
 	return min(current.pace(), freeStopSlots) - b.placer.offers.unclaimed
-}
-
-// offerUnconditionallyLocked offers a key to the peer with the fewest, which accepts however many keys it has.
-func (b *balancer[T]) offerUnconditionallyLocked(a *activation[T]) {
-	current := b.placer.loadsWithSuspectsLocked() // each offer changes them
-	b.placer.offerLocked(a, current.least().name, noLimit)
 }
 
 // offerIfWorthMovingLocked offers a key to the peer with the fewest, which declines if it already has its share. A
@@ -95,13 +80,13 @@ func (b *balancer[T]) isDueLocked() bool {
 
 // loadsLocked returns the key counts as they will be if all open offers succeed. It leaves out the suspect peers.
 func (p *placer[T]) loadsLocked() loads {
-	trusted, _ := p.peers.available(p.now())
+	trusted, _ := p.peers.available(p.now(), p.replica.mode)
 	return loads{own: p.keyCountLocked() - p.offers.unclaimed, peers: trusted}
 }
 
 // loadsWithSuspectsLocked is like loadsLocked, but includes the suspect peers. A peer stays suspect until a key
 // succeeds on it, so balancing uses these loads to give it that chance.
 func (p *placer[T]) loadsWithSuspectsLocked() loads {
-	trusted, suspect := p.peers.available(p.now())
+	trusted, suspect := p.peers.available(p.now(), p.replica.mode)
 	return loads{own: p.keyCountLocked() - p.offers.unclaimed, peers: append(trusted, suspect...)}
 }

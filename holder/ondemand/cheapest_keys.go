@@ -26,7 +26,7 @@ func (p *placer[T]) cheapestKeysLocked(n int) (cheap, costly []*activation[T]) {
 		}
 
 		cost := a.life.Cost(now, r.config.DrainTimeout)
-		recentlyDeclined := now < a.restUntil && !r.draining()
+		recentlyDeclined := now < a.restUntil && !r.draining() && r.mode != ModeEvacuating
 		if recentlyDeclined {
 			// Another replica has just declined this key, so it cannot be offered for a while. Waiting for it is
 			// better than cutting the requests of a costlier key in its place.

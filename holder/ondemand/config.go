@@ -65,7 +65,8 @@ type Config[T any] struct {
 	Holder holder.Config
 	// Start initializes state, a zero T, once per epoch and before any caller uses it. If it fails,
 	// the lease is released without a call to Stop, and callers get its error for the next second.
-	// If the key is at fault rather than the replica, wrap [ErrRefused].
+	// If the key is at fault rather than the replica, wrap [ErrRefused]. If this replica has no room for the key, wrap a
+	// [*lease.ExhaustedError], and a peer is asked to start it.
 	Start Hook[T]
 	// Work runs in the background after Start, without a timeout. It must return when ctx ends: when the lease
 	// is no longer held, or with [ErrStopping]. If a late renewal resumes the lease, Work runs again. If it
@@ -95,7 +96,8 @@ type Config[T any] struct {
 	// memory. Free keys still start where there are few. Set it on all replicas.
 	NoBalance bool
 	// StopWhenFenced stops a key as soon as it is fenced, instead of waiting for its lease to resume. Set it if Stop is
-	// the only way to halt the work on a key, as when another process does that work.
+	// the only way to halt the work on a key, as when another process does that work. The key starts here again
+	// when the cluster is back, unless another replica has taken it.
 	StopWhenFenced bool
 	// Lifetime, if not nil, ends when the hooks lose control of the work on the keys, as when the process that does it
 	// hangs. The replica then abandons all keys: it cuts their callers and calls Stop, but keeps their leases, and from

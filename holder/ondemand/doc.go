@@ -26,7 +26,8 @@
 //
 // If a lease is not renewed in time, it is fenced: the contexts of the current callers end, and new callers wait. If
 // a later renewal succeeds, no other replica has owned the key, so the state is kept and only [Config.Work] restarts.
-// A lease that stays fenced for a TTL counts as lost, unless its key is listed. See also
+// There is no time limit. If the lease has expired, but nobody has taken the key, it stops and starts again on the same
+// replica. Peers that have shared the outage leave it 3 s for that. See also
 // [Config.StopWhenFenced] and [Config.Lifetime].
 //
 // # Moves

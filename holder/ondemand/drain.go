@@ -125,8 +125,8 @@ func (r *Replica[T]) DrainTimeLeft() time.Duration {
 	return max(0, r.drain.deadline-r.clock.Monotonic())
 }
 
-// drainWindow limits the keys that a draining replica has in transit: those whose offer is not claimed yet, and those
-// that are stopping.
+// drainWindow limits the keys that a drain or an evacuation has in transit: those whose offer is not claimed yet, and
+// those that are stopping.
 const drainWindow = 256
 
 // drainNextKeysLocked offers the next keys, each to the peer that has the fewest keys. If there is no peer, or no
@@ -136,7 +136,8 @@ func (p *placer[T]) drainNextKeysLocked() {
 	if r.keys.running() == 0 {
 		return
 	}
-	if p.now() >= r.drain.peerSearchDeadline || len(p.loadsLocked().peers) == 0 {
+	outOfTime := r.draining() && p.now() >= r.drain.peerSearchDeadline
+	if outOfTime || len(p.loadsLocked().peers) == 0 {
 		for _, a := range r.keys.byKey {
 			p.beginMoveLocked(a)
 		}

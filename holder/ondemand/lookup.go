@@ -49,6 +49,8 @@ type lookup[T any] struct {
 	key     string
 	began   time.Duration // on the replica's monotonic clock
 	done    chan struct{} // closed when the result is set
+	// lacksRoom means that the start hook has returned a [*lease.ExhaustedError]. Only the lookup's goroutine uses it.
+	lacksRoom bool
 
 	// The replica's mutex guards the rest.
 	waiters int
@@ -133,19 +135,32 @@ func (q *lookup[T]) leave() *Route[T] {
 //  2. If it is better for balance, ask a peer to start the key. The peer does not report the result, so read the key
 //     again.
 //  3. Start the key on this replica. If the start hook fails, the callers get its error.
+//  4. If the start hook has found no room for the key, try step 2 regardless of balance.
 func (q *lookup[T]) run() lookupResult[T] {
 	entry, free := q.readKey()
 	if !free {
 		return lookupResult[T]{entry: entry}
 	}
-	assigned := q.assignToPeer()
-	if assigned {
-		entry, free = q.readKey()
-		if !free {
+	entry, free = q.tryPeer()
+	if !free {
+		return lookupResult[T]{entry: entry}
+	}
+	result := q.startHere()
+	if q.lacksRoom {
+		if entry, free = q.tryPeer(); !free {
 			return lookupResult[T]{entry: entry}
 		}
 	}
-	return q.startHere()
+	return result
+}
+
+// tryPeer is step 2 of [lookup.run].
+func (q *lookup[T]) tryPeer() (entry cacheEntry, free bool) {
+	assigned := q.assignToPeer()
+	if !assigned {
+		return cacheEntry{}, true
+	}
+	return q.readKey()
 }
 
 // startHere starts the key on this replica, if there is capacity.
@@ -172,6 +187,8 @@ func (q *lookup[T]) readKey() (entry cacheEntry, free bool) {
 	switch {
 	case err != nil:
 		return q.clusterErrorEntry(err), false
+	case current.Remaining <= 0 && q.replica.ownerMayReturn(current.Record):
+		return q.replica.errorEntry(errOwnerMayReturn, pollInterval), false
 	case current.Remaining <= 0:
 		return cacheEntry{}, true
 	case q.canRouteTo(current.Record):
@@ -199,7 +216,7 @@ func (q *lookup[T]) sendAssignment() (ended <-chan struct{}, sent bool) {
 	if !q.mayAssignLocked() {
 		return nil, false
 	}
-	return q.replica.placer.assignLocked(q.key)
+	return q.replica.placer.assignLocked(q.key, !q.lacksRoom)
 }
 
 // mayAssignLocked reports whether a peer may be asked to start the key.
@@ -223,6 +240,7 @@ func (q *lookup[T]) activate(a *activation[T]) lookupResult[T] {
 		return lookupResult[T]{entry: q.clusterErrorEntry(err)}
 	}
 	if err := a.start(l); err != nil {
+		q.lacksRoom = lease.CodeOf(err) == lease.CodeExhausted
 		return lookupResult[T]{entry: q.replica.errorEntry(err, failureInterval)}
 	}
 	return lookupResult[T]{local: a}

@@ -23,8 +23,6 @@ const (
 	kindEnd = "end"
 	// kindUnlisted says that the sender takes only the keys of its [Config.Keys], and was offered another.
 	kindUnlisted = "unlisted"
-	// kindUnreachable is a complaint: the sender's probes of the peer fail.
-	kindUnreachable = "unreachable"
 )
 
 // noLimit is the Limit of an offer that the peer should accept however many keys it has.
@@ -56,8 +54,6 @@ func (p *placer[T]) receive(m group.Message) {
 		p.receiveEndLocked(m)
 	case kindUnlisted: // offer the sender no keys for a while
 		from.unlistedUntil = p.now() + badNewsLifetime
-	case kindUnreachable: // while all peers complain, this replica gives its keys away
-		from.complainsUntil = p.now() + badNewsLifetime
 	}
 	if !accepted {
 		p.reply(m, kindEnd)

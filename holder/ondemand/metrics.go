@@ -7,28 +7,26 @@ type Reason string
 
 // The reasons.
 const (
-	ReasonBalance     Reason = "balance"     // the replica had more than its share
-	ReasonDrain       Reason = "drain"       // see [Replica.Drain]
-	ReasonUnreachable Reason = "unreachable" // see [Replica.SetProbe]
-	ReasonEvacuation  Reason = "evacuation"  // see [ModeEvacuating]
-	ReasonRejected    Reason = "rejected"    // the key stayed provisional, or [Config.Work] returned [ErrRefused]
-	ReasonIdle        Reason = "idle"        // see [Config.IdleTimeout]
-	ReasonDisplaced   Reason = "displaced"   // see [Config.MaxKeys]
-	ReasonLost        Reason = "lost"        // the lease was lost, or fenced for a TTL
-	ReasonFailed      Reason = "failed"      // [Config.Start] failed, or [Config.Work] returned
+	ReasonBalance    Reason = "balance"    // the replica had more than its share
+	ReasonDrain      Reason = "drain"      // see [Replica.Drain]
+	ReasonEvacuation Reason = "evacuation" // see [ModeEvacuating]
+	ReasonRejected   Reason = "rejected"   // the key stayed provisional, or [Config.Work] returned [ErrRefused]
+	ReasonIdle       Reason = "idle"       // see [Config.IdleTimeout]
+	ReasonDisplaced  Reason = "displaced"  // see [Config.MaxKeys]
+	ReasonLost       Reason = "lost"       // the lease was lost; see also [Config.StopWhenFenced]
+	ReasonFailed     Reason = "failed"     // [Config.Start] failed, or [Config.Work] returned
 )
 
 func newMoves() map[Reason]uint64 {
 	return map[Reason]uint64{
-		ReasonBalance:     0,
-		ReasonDrain:       0,
-		ReasonUnreachable: 0,
-		ReasonEvacuation:  0,
-		ReasonRejected:    0,
-		ReasonIdle:        0,
-		ReasonDisplaced:   0,
-		ReasonLost:        0,
-		ReasonFailed:      0,
+		ReasonBalance:    0,
+		ReasonDrain:      0,
+		ReasonEvacuation: 0,
+		ReasonRejected:   0,
+		ReasonIdle:       0,
+		ReasonDisplaced:  0,
+		ReasonLost:       0,
+		ReasonFailed:     0,
 	}
 }
 
@@ -38,7 +36,7 @@ type Metrics struct {
 	Keys int
 	// Peers counts the other replicas to which this one can move keys.
 	Peers int
-	// Accepting is false while the replica is draining, cordoned, full or unreachable, or its starts keep failing.
+	// Accepting is false while the replica is draining, full or not in normal mode, or its starts keep failing.
 	Accepting bool
 	// Moves counts the keys that the replica has given up. It has an entry for every reason.
 	Moves map[Reason]uint64

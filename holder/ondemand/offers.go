@@ -31,14 +31,14 @@ func (p *placer[T]) offerLocked(a *activation[T], to string, limit int) {
 
 // assignLocked asks a peer to start a free key, and returns a channel that is closed when the peer has responded or
 // offerTimeout has passed. It sends nothing if the key should start on this replica instead.
-func (p *placer[T]) assignLocked(key string) (ended <-chan struct{}, sent bool) {
+func (p *placer[T]) assignLocked(key string, fitsHere bool) (ended <-chan struct{}, sent bool) {
 	p.updatePeersLocked()
 	loads := p.loadsLocked()
 	if len(loads.peers) == 0 || p.offers.has(key) {
 		return nil, false
 	}
 	// Start the key here if this replica is healthy, and does not have many more keys than its peers.
-	if p.wantsFreeKeysLocked() && !loads.assignsNewKeys() {
+	if fitsHere && p.wantsFreeKeysLocked() && !loads.assignsNewKeys() {
 		return nil, false
 	}
 
@@ -81,10 +81,14 @@ func (p *placer[T]) beginMoveLocked(a *activation[T]) {
 		a.moveLocked(ReasonDrain, r.drain.moveFor(a))
 		return
 	}
+	if r.mode == ModeEvacuating {
+		a.moveLocked(ReasonEvacuation, r.evacuationMove())
+		return
+	}
 	// The key waits for its long requests until the deadline, and then cancels them. Unlike a drain, this move is not
 	// urgent, so Extension restarts the timeout whenever the key's only long request ends.
 	timeout := r.config.DrainTimeout
-	a.moveLocked(p.reasonLocked(), keystate.Move{Deadline: p.now() + timeout, Extension: timeout})
+	a.moveLocked(ReasonBalance, keystate.Move{Deadline: p.now() + timeout, Extension: timeout})
 }
 
 // dropOfferLocked closes an offer that the peer has not taken up, and decides what becomes of its key.
@@ -107,7 +111,7 @@ func (p *placer[T]) dropOfferLocked(o *offer[T]) {
 // expireOffersLocked drops the offers whose peer is gone, or has not responded in time.
 func (p *placer[T]) expireOffersLocked() {
 	for _, o := range p.offers.byKey {
-		peerGone := !o.to.reachable || p.peers[o.to.Name] == nil
+		peerGone := !o.to.isUsable(p.replica.mode) || p.peers[o.to.Name] == nil
 		claimed := o.state == offerClaimed
 		switch {
 		case peerGone:

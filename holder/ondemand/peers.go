@@ -12,8 +12,8 @@ import (
 //
 // Times are readings of the replica's monotonic clock.
 
-// badNewsLifetime is how long a replica remembers a problem with a peer: the peer cannot reach this replica, has
-// ignored an offer, or was offered a key that it does not run.
+// badNewsLifetime is how long a replica remembers a problem with a peer: it has ignored an offer, or was
+// offered a key that it does not run.
 const badNewsLifetime = 10 * time.Second
 
 // peer is what this replica knows about another.
@@ -32,8 +32,8 @@ type peer struct {
 	ignoredUntil time.Duration
 	// The peer gets no keys before unlistedUntil, because it runs only its [Config.Keys], and was offered another key.
 	unlistedUntil time.Duration
-	// complainsUntil is the end of the peer's latest complaint that it cannot reach this replica.
-	complainsUntil time.Duration
+	// sameAddress marks a previous process whose membership has not expired yet, or a misconfiguration.
+	sameAddress bool
 }
 
 // needsProbe reports whether a probe is due. A peer with unanswered offers is probed continually, so that those keys
@@ -43,20 +43,21 @@ func (p *peer) needsProbe(now time.Duration) bool {
 	return due && p.Address != "" && !p.probing
 }
 
+// isUsable reports whether keys would be within reach on p, as far as a replica in that mode can tell.
+func (p *peer) isUsable(mode Mode) bool {
+	return mode == ModeEvacuating || (p.reachable && !p.sameAddress)
+}
+
 // peers holds the other replicas by name. It is not safe for concurrent use.
 type peers map[string]*peer
 
-// updated returns the peers for a new member list, and keeps what is known about each. It omits a member with this
-// replica's address, which is a previous process whose membership has not expired yet.
+// updated returns the peers for a new member list, and keeps what is known about each.
 func (ps peers) updated(members []group.Member, ownAddress string) peers {
 	next := make(peers, len(members))
 	for _, m := range members {
-		if m.Address != "" && m.Address == ownAddress {
-			continue
-		}
 		p := ps[m.Name]
 		if p == nil {
-			p = &peer{}
+			p = &peer{sameAddress: m.Address != "" && m.Address == ownAddress}
 		}
 		if p.Epoch != m.Epoch { // the peer has published a new report
 			p.Member = m
@@ -69,10 +70,10 @@ func (ps peers) updated(members []group.Member, ownAddress string) peers {
 
 // available returns the key counts of the peers that can take keys. A peer is suspect if it reports that its latest
 // keys have failed to start, and trusted otherwise.
-func (ps peers) available(now time.Duration) (trusted, suspect []load) {
+func (ps peers) available(now time.Duration, mode Mode) (trusted, suspect []load) {
 	for _, p := range ps {
 		avoided := now < p.ignoredUntil || now < p.unlistedUntil
-		if !p.Accepting || !p.reachable || avoided {
+		if !p.Accepting || !p.isUsable(mode) || avoided {
 			continue
 		}
 		l := load{name: p.Name, keys: p.Keys + p.offered}
@@ -83,14 +84,4 @@ func (ps peers) available(now time.Duration) (trusted, suspect []load) {
 		}
 	}
 	return trusted, suspect
-}
-
-// allComplain reports whether there are peers, and none can reach this replica.
-func (ps peers) allComplain(now time.Duration) bool {
-	for _, p := range ps {
-		if now >= p.complainsUntil {
-			return false
-		}
-	}
-	return len(ps) > 0
 }

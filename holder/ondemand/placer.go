@@ -25,7 +25,7 @@ type placer[T any] struct {
 	group   *group.Group  // lists the peers, and carries the reports and the offers
 	wake    chan struct{} // signaled when there may be work before the next tick
 	// probe tests whether a peer is reachable at its address. It is nil unless [Replica.SetProbe] was called.
-	probe func(ctx context.Context, address string) error
+	probe func(ctx context.Context, to Peer) error
 
 	peers        peers
 	hookFailures failureRecord // says whether keys keep failing on this replica
@@ -79,7 +79,7 @@ func (p *placer[T]) run(ctx context.Context) {
 
 // urgentWorkLocked does the work that should not wait for a tick.
 func (p *placer[T]) urgentWorkLocked() {
-	if p.replica.draining() {
+	if p.replica.draining() || p.replica.mode == ModeEvacuating {
 		p.drainNextKeysLocked()
 	} else {
 		p.replica.listed.takeLocked() // acquires this replica's share of the keys in Config.Keys that have no owner
@@ -132,6 +132,7 @@ func (p *placer[T]) reportLocked() group.Report {
 		Keys:      p.keyCountLocked(),
 		Accepting: p.acceptingLocked(),
 		Draining:  p.replica.draining(),
+		Status:    p.replica.status,
 		Suspect:   p.hookFailures.suspect(), // keys keep failing on this replica
 	}
 }

@@ -83,8 +83,8 @@ func (f *fleet) join(n int, c config) (replicas []*replica) {
 		var err error
 		r.Replica, err = ondemand.New(r.store, c)
 		require.NoError(f, err)
-		r.SetProbe(func(_ context.Context, address string) error {
-			if _, down := f.unreachable.Load(address); down {
+		r.SetProbe(func(_ context.Context, to ondemand.Peer) error {
+			if _, down := f.unreachable.Load(to.Address); down {
 				return errors.New("no route")
 			}
 			return nil
@@ -277,10 +277,10 @@ func TestReplicaThatCannotServeAttractsNoKeys(t *testing.T) {
 		time.Sleep(time.Minute)
 		f.wantBalance(90, all[0], all[1], broken)
 
-		// Now it becomes unreachable instead. It must give its keys away, and take none of 30 new ones.
-		f.unreachable.Store(broken.Address(), true)
+		// Now it is evacuated. It must give its keys away, and take none of 30 new ones.
+		broken.SetMode(ondemand.ModeEvacuating)
 		f.wantBalance(90, all...)
-		require.NotZero(f, broken.Metrics().Moves[ondemand.ReasonUnreachable])
+		require.NotZero(f, broken.Metrics().Moves[ondemand.ReasonEvacuation])
 		require.Zero(f, broken.visit(120))
 		require.Equal(f, 30, f.wantBalance(120, all...))
 	})
@@ -572,7 +572,8 @@ func TestMoveEndsWithASuccessorThatLostTheRaceForTheKey(t *testing.T) {
 		route := winner.wantRoute("k/0", "epoch 2") // the caller, which never finishes
 
 		winner.SetMode(ondemand.ModeEvacuating)
-		time.Sleep(5 * time.Second)
+		time.Sleep(1500 * time.Millisecond)
+		winner.SetMode(ondemand.ModeCordoned)
 		require.NoError(f, late.Drain(f.Context()))
 		time.Sleep(30 * time.Second)
 		require.NoError(f, context.Cause(route.Context))
@@ -582,7 +583,7 @@ func TestMoveEndsWithASuccessorThatLostTheRaceForTheKey(t *testing.T) {
 func TestBalancingIncludesAReplicaThatRespondsSlowly(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		a := f.joinOne(config{})
-		a.SetProbe(func(ctx context.Context, _ string) error {
+		a.SetProbe(func(ctx context.Context, _ ondemand.Peer) error {
 			time.Sleep(4 * time.Second)
 			return ctx.Err()
 		})
@@ -636,5 +637,30 @@ func TestMoveKeepsServingAndEndsWithItsSuccessor(t *testing.T) {
 			time.Sleep(50 * time.Millisecond)
 		}
 		require.NoError(f, cmp.Or(routes[0].Context.Err(), routes[1].Context.Err()))
+	})
+}
+
+func TestEvacuationMovesManyBusyKeysWithinSeconds(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		a := f.joinOne(config{NoBalance: true})
+		for _, key := range keys(1000) {
+			a.use(key)
+		}
+		b := f.joinOne(config{})
+		f.unreachable.Store(b.Address(), true) // a may be the one at fault
+		a.SetMode(ondemand.ModeEvacuating)
+		time.Sleep(4 * time.Second)
+		require.Equal(f, 1000, b.Metrics().Keys)
+	})
+}
+
+func TestEvacuationReleasesKeysForAFullPeer(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		a, full := f.joinOne(config{}), f.joinOne(config{MaxKeys: 1})
+		a.wantRoute("k", "epoch 1").Done()
+		full.wantRoute("idle", "epoch 1").Done()
+		a.SetMode(ondemand.ModeEvacuating)
+		time.Sleep(time.Second)
+		full.wantRoute("k", "epoch 2").Done()
 	})
 }

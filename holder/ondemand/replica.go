@@ -4,12 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/holder/internal/group"
 	"github.com/leasenode/leasenode/internal/base/logqueue"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -44,11 +42,13 @@ type Replica[T any] struct {
 
 	lifecycle
 	releaseSlots chan struct{} // a semaphore that limits concurrent releases
+	reclaimSlots chan struct{} // the same, for the acquires of reclaim.go
 
 	mu      sync.Mutex
 	lookups map[string]*lookup[T] // the keys whose owner is being found, or that are being acquired
 	keys    keyTable[T]           // the keys on this replica
 	mode    Mode
+	status  string // see [Replica.SetStatus]
 	drain   drainPlan[T]
 	moves   map[Reason]uint64 // see [Metrics.Moves]
 	placer  *placer[T]        // exchanges keys with peers
@@ -78,6 +78,7 @@ func New[T any](store Store, config Config[T]) (*Replica[T], error) {
 		log:          log,
 		clock:        lease.NewSystemClock(),
 		releaseSlots: make(chan struct{}, maxKeyOperations),
+		reclaimSlots: make(chan struct{}, maxKeyOperations),
 		keys:         keyTable[T]{byKey: map[string]*activation[T]{}, provisional: map[*activation[T]]struct{}{}},
 		moves:        newMoves(),
 		lookups:      map[string]*lookup[T]{},
@@ -92,17 +93,11 @@ func New[T any](store Store, config Config[T]) (*Replica[T], error) {
 
 // SetProbe sets a function that checks whether this replica can reach another.
 // Each replica is probed at least every second, concurrently, with a timeout of 7 s, and gets keys from this
-// one only after a success. A replica that no other can reach gives its keys away.
-func (r *Replica[T]) SetProbe(probe func(ctx context.Context, address string) error) {
+// one only after a success. [ModeEvacuating] disregards the result, because the fault may be this replica's.
+func (r *Replica[T]) SetProbe(probe func(ctx context.Context, to Peer) error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.placer.probe = probe
-}
-
-// IsPeer reports whether another replica of the service is at address. One that has lost its host
-// remains a peer for up to a TTL. It does not contact the cluster.
-func (r *Replica[T]) IsPeer(address string) bool {
-	return slices.ContainsFunc(r.placer.group.Members(), func(m group.Member) bool { return m.Address == address })
 }
 
 // Address returns [Config.Address].

@@ -244,14 +244,37 @@ func TestLifetimeAbandonsKeysInEveryState(t *testing.T) {
 	})
 }
 
-func TestPartitionedReplicaStopsItsKeys(t *testing.T) {
-	withService(t, func(s service) {
-		a := s.start(config{Address: "a"})
-		a.wantRoute("k", "epoch 1").Done()
-		a.store.Partition()
-		time.Sleep(2 * ttl)
-		a.wantHooks("+k1 -k1(fenced)")
-		a.store.Heal()
+func TestPartitionedReplicaReclaimsOnlyKeysThatNobodyHasTaken(t *testing.T) {
+	for taken, hooks := range map[bool]string{false: "-k1(fenced) +k2", true: "-k1(fenced)"} {
+		withService(t, func(s service) {
+			a := s.start(config{Address: "a", SpareKeys: 1})
+			b := s.start(config{Address: "b", IdleTimeout: time.Second})
+			route := a.wantRoute("k", "epoch 1")
+			route.Approve()
+			route.Done()
+			a.store.Partition()
+			time.Sleep(2 * ttl)
+			if taken {
+				b.wantRoute("k", "epoch 2").Done()
+			}
+			time.Sleep(10 * time.Minute)
+			a.wantHooks("+k1")
+			a.store.Heal()
+			time.Sleep(2 * ttl)
+			a.wantHooks(hooks)
+		})
+	}
+}
+
+func TestStatusReachesPeersWithinItsLimit(t *testing.T) {
+	withFleet(t, func(s *fleet) {
+		a, b := s.joinOne(config{}), s.joinOne(config{})
+		longest := strings.Repeat(`"`, 1024)
+		require.NoError(s, a.SetStatus(longest))
+		require.Equal(s, lease.CodeInvalid, lease.CodeOf(a.SetStatus(longest+"x")))
+		time.Sleep(time.Second)
+		want := ondemand.Peer{Name: a.Membership().Name, Owner: a.Holder().Owner(), Address: "r1", Status: longest}
+		require.Equal(s, []ondemand.Peer{want}, b.Membership().Peers)
 	})
 }
 

@@ -340,6 +340,14 @@ groups:
           summary: 'A tenant of {{ $labels.job }} keeps crashing the application'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeservicequarantine
 
+      - alert: LeasenodeServiceDegraded
+        expr: count by (job, reason) (leasenode_proxy_health{state="degraded"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'No replica of {{ $labels.job }} is free of faults: {{ $labels.reason }}'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeservicedegraded
+
       - alert: LeasenodeProxyNotReady
         expr: (leasenode_proxy_ready or (0 * up and on (job) last_over_time(leasenode_proxy_ready[1d]))) == 0
         for: 5m
@@ -366,7 +374,7 @@ groups:
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyfenced
 
       - alert: LeasenodeProxyTakesNoTenants
-        expr: leasenode_replica_accepting == 0 and leasenode_proxy_ready == 1
+        expr: leasenode_replica_accepting == 0 and on (job, instance) leasenode_proxy_health{state="healthy"}
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -26,7 +26,9 @@ func (f Follower) Run(ctx context.Context, store lease.Watcher) {
 	for failures := 0; ctx.Err() == nil; failures++ {
 		listed := map[string]lease.Record{}
 		req := lease.WatchRequest{Prefix: f.Prefix, Sync: true, Selection: lease.HeldOnly}
+		var lastErr error
 		for u, err := range store.Watch(ctx, req) {
+			lastErr = err
 			if err == nil {
 				failures = 0
 				f.apply(u, listed)
@@ -35,7 +37,7 @@ func (f Follower) Run(ctx context.Context, store lease.Watcher) {
 				f.Reset(nil)
 			}
 		}
-		backoff().Sleep(ctx, failures)
+		backoffAfter(lastErr).Sleep(ctx, failures)
 	}
 }
 

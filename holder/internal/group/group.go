@@ -12,6 +12,7 @@
 package group
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -39,6 +40,9 @@ const (
 	// republishGrace is how long a member that has released its lease has to acquire it again.
 	republishGrace = 2 * time.Second
 	leaveTimeout   = time.Second
+	// contactInterval limits the time between two calls to the store during an outage, and always for a member with a
+	// status. Members thus see an outage begin and end at about the same time.
+	contactInterval = time.Second
 )
 
 // Report is what a member says about itself.
@@ -52,11 +56,14 @@ type Report struct {
 	Suspect bool `json:"suspect,omitempty"`
 	// Draining means that the member is about to leave, so its address may stop responding.
 	Draining bool `json:"draining,omitempty"`
+	// Status is defined by the member's program.
+	Status string `json:"status,omitempty"`
 }
 
 // Member is another member.
 type Member struct {
-	Name string
+	Name  string
+	Owner string
 	Report
 	// Epoch increases whenever the member publishes.
 	Epoch uint64
@@ -101,6 +108,7 @@ type Group struct {
 	members   map[string]Member // by key
 	published Report
 	outbox    []Message
+	contact   Contact
 }
 
 // New returns a group that has not been joined yet.
@@ -110,15 +118,34 @@ func New(cfg Config) *Group {
 		name:    rand.Text()[:nameBytes],
 		changed: make(chan struct{}, 1),
 		members: map[string]Member{},
+		contact: Contact{ttl: cfg.TTL},
 	}
+}
+
+// Name returns this member's name.
+func (g *Group) Name() string { return g.name }
+
+// Contact returns how this member's calls to the store have fared.
+func (g *Group) Contact() Contact {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.contact
+}
+
+func (g *Group) updateContact(update func(c *Contact, now time.Time)) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	update(&g.contact, time.Now())
 }
 
 // Members returns the other members, in any order.
 func (g *Group) Members() []Member {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	// While this member cannot reach the store, it would not see another acquire its lease again.
+	knownUntil := cmp.Or(g.contact.tryingSince, time.Now())
 	maps.DeleteFunc(g.members, func(_ string, m Member) bool {
-		return !m.releasedAt.IsZero() && time.Since(m.releasedAt) > republishGrace
+		return !m.releasedAt.IsZero() && knownUntil.Sub(m.releasedAt) > republishGrace
 	})
 	return slices.Collect(maps.Values(g.members))
 }
@@ -170,9 +197,11 @@ func (g *Group) publishLoop(ctx context.Context) {
 	upToDate := false // the lease has the current report, and only needs a renewal
 	failures := 0
 	for ctx.Err() == nil {
+		g.updateContact((*Contact).begin)
 		if err := g.publishOrRenew(ctx, upToDate); err != nil {
+			g.updateContact(func(c *Contact, _ time.Time) { c.err = err })
 			g.warnOfFailure(ctx, err)
-			backoff().Sleep(ctx, failures)
+			backoffAfter(err).Sleep(ctx, failures)
 			failures++
 			upToDate = false
 			continue
@@ -183,10 +212,17 @@ func (g *Group) publishLoop(ctx context.Context) {
 		case <-ctx.Done():
 		case <-g.changed:
 			upToDate = false
-		case <-time.After(g.cfg.TTL / 3):
+		case <-time.After(g.renewInterval()):
 			upToDate = true
 		}
 	}
+}
+
+func (g *Group) renewInterval() time.Duration {
+	if g.Published().Status == "" {
+		return g.cfg.TTL / 3
+	}
+	return min(g.cfg.TTL/3, contactInterval)
 }
 
 func (g *Group) publishOrRenew(ctx context.Context, upToDate bool) error {
@@ -198,15 +234,22 @@ func (g *Group) publishOrRenew(ctx context.Context, upToDate bool) error {
 	return g.publish(ctx)
 }
 
-// warnOfFailure logs err, unless it is an outage, or the loss of the lease in one. A later publish repairs those.
+// isOutage reports whether err is an outage, or the loss of the lease in one. A later publish repairs those.
+func isOutage(err error) bool { return retry.Unserved(err) || lease.CodeOf(err) == lease.CodeLost }
+
 func (g *Group) warnOfFailure(ctx context.Context, err error) {
-	if ctx.Err() == nil && !retry.Unserved(err) && lease.CodeOf(err) != lease.CodeLost {
+	if ctx.Err() == nil && !isOutage(err) {
 		g.cfg.Log.Warn("cannot hold the membership lease, so keys are not balanced; retrying",
 			"prefix", g.cfg.Prefix, "error", err)
 	}
 }
 
-func backoff() retry.Backoff { return retry.Doubling(100*time.Millisecond, 10*time.Second) }
+func backoffAfter(err error) retry.Backoff {
+	if isOutage(err) {
+		return retry.Doubling(100*time.Millisecond, contactInterval)
+	}
+	return retry.Doubling(100*time.Millisecond, 10*time.Second)
+}
 
 func (g *Group) key() string { return g.cfg.Prefix + g.name }
 
@@ -234,16 +277,26 @@ func (g *Group) publish(ctx context.Context) error {
 		result, err = g.cfg.Store.Acquire(ctx, req)
 	}
 	g.epoch = result.Record.Epoch // 0 after an error
+	if err == nil {
+		g.noteExtension(result)
+	}
 	return err
 }
 
+func (g *Group) noteExtension(result lease.Result) {
+	g.updateContact(func(c *Contact, now time.Time) { c.succeed(now, result.Now) })
+}
+
 func (g *Group) renew(ctx context.Context) error {
-	_, err := g.cfg.Store.Renew(ctx, lease.RenewRequest{
+	result, err := g.cfg.Store.Renew(ctx, lease.RenewRequest{
 		Key:   g.key(),
 		Owner: g.cfg.Owner,
 		Epoch: g.epoch,
 		TTL:   g.cfg.TTL,
 	})
+	if err == nil {
+		g.noteExtension(result)
+	}
 	return err
 }
 
@@ -309,7 +362,7 @@ func (g *Group) resetMembers(held map[string]lease.Record) {
 
 // addLocked adds or updates the member that holds the lease r. If r has no valid report, it removes the member.
 func (g *Group) addLocked(r lease.Record) {
-	m := Member{Name: r.Key[len(g.cfg.Prefix):], Epoch: r.Epoch}
+	m := Member{Name: r.Key[len(g.cfg.Prefix):], Owner: r.Owner, Epoch: r.Epoch}
 	if err := json.Unmarshal([]byte(r.Attributes[reportAttribute]), &m.Report); err == nil {
 		g.members[r.Key] = m
 	} else {

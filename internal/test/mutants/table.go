@@ -20,6 +20,7 @@ func Table() []Mutant {
 		versions(),
 		holders(),
 		databases(),
+		health(),
 		waits(),
 		failovers(),
 		rarePaths(),

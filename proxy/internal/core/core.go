@@ -1,5 +1,5 @@
-// Package core has the decisions of package proxy, without locks, clocks or I/O: when the proxy is
-// ready, when its application has hung, and when a key can be released after a cut. Start with [Core].
+// Package core has the decisions of package proxy, without locks, clocks or I/O: when the
+// application has hung, and when a key can be released after a cut. Start with [Core].
 // When a key can move at all is decided in holder/ondemand/internal/keystate. Package proxy defines the terms.
 //
 // All times are readings of one monotonic clock. Nothing here is safe for concurrent use.
@@ -22,7 +22,7 @@ const (
 
 // Config holds the settings on which the decisions depend.
 type Config struct {
-	// HangTimeout is how long the application may be silent, or fail its health check.
+	// HangTimeout is how long the application may be silent.
 	HangTimeout time.Duration
 	// GracePeriod is how long an application without callbacks has to save a key after a cut.
 	GracePeriod time.Duration
@@ -44,12 +44,9 @@ func New(config Config) Core {
 	return Core{monitor{hangTimeout: config.HangTimeout}, lifecycle{config: config}}
 }
 
-// Tick records that [TickInterval] has passed, and decides whether the application has hung or failed.
+// Tick records that [TickInterval] has passed, and decides whether the application has hung.
 func (c *Core) Tick(now time.Duration, a Activity) {
 	if c.phase != Exiting {
 		c.monitor.tick(now, a)
 	}
 }
-
-// Ready reports whether the proxy wants requests from load balancers, and keys from its peers.
-func (c Core) Ready() bool { return c.phase == Serving && c.health == Healthy }

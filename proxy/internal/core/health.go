@@ -20,7 +20,6 @@ const (
 	Starting Health = iota // it has never passed a check, which may take any time
 	Healthy
 	Failing // it has responded to its latest check with an error status
-	Failed  // it has done so for the hang timeout
 	Hung    // it has not responded to anything for the hang timeout
 )
 
@@ -31,17 +30,18 @@ type monitor struct {
 	health      Health
 	respondedAt time.Duration // the latest tick that saw a response
 	silentFor   time.Duration // how long the application has sent nothing
-	failingFor  time.Duration // how long it has been failing its check
 }
 
 // Health returns the state of the application.
 func (m monitor) Health() Health { return m.health }
 
+// Silent reports whether the application has missed a health check, and has sent nothing else.
+func (m monitor) Silent() bool { return m.silentFor >= silenceOnset }
+
 // CheckPassed records a successful health check.
 func (m *monitor) CheckPassed() {
 	m.health = Healthy
 	m.silentFor = 0
-	m.failingFor = 0
 }
 
 // CheckFailed records that the application has responded to a health check with an error status. A
@@ -74,14 +74,8 @@ func (m *monitor) tick(now time.Duration, a Activity) {
 		m.silentFor += TickInterval
 	}
 
-	if m.health == Failing {
-		m.failingFor += TickInterval
-	}
-	switch {
-	case m.silentFor >= m.hangTimeout:
+	if m.silentFor >= m.hangTimeout {
 		m.health = Hung
-	case m.failingFor >= m.hangTimeout:
-		m.health = Failed
 	}
 }
 

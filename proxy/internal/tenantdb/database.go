@@ -27,6 +27,7 @@ type Database struct {
 	copy    *local.Copy
 	log     *slog.Logger
 
+	wanted context.Context // ends at [Manager.Abandon]
 	// The context d.usable ends when no more commits will be stored. d.fail(cause) ends it.
 	usable context.Context
 	fail   context.CancelCauseFunc
@@ -52,6 +53,7 @@ func newDatabase(m *Manager, held *holder.Lease) *Database {
 		manager:        m,
 		tenant:         m.config.Store.tenant(held.Key()),
 		lease:          held,
+		wanted:         m.untilNextAbandon(),
 		log:            m.config.Log.With("key", held.Key(), "epoch", held.Epoch()),
 		requests:       semaphore.NewWeighted(allRequests),
 		nextUpload:     newUpload(),
@@ -75,11 +77,11 @@ func (d *Database) openCopy(dir local.Dir) (err error) {
 }
 
 func (d *Database) start() {
-	d.usable, d.fail = context.WithCancelCause(d.manager.running)
+	d.usable, d.fail = context.WithCancelCause(d.wanted)
 	wakeup.Signal(d.maintenanceDue)
 	d.tasks.Go(func() {
 		err := d.uploadLoop()
-		d.fail(err)
+		d.failLocally(err)
 	})
 	d.tasks.Go(d.maintenanceLoop)
 }
@@ -109,7 +111,9 @@ func (d *Database) EndRequest() { d.requests.Release(1) }
 //
 // It logs and returns [ErrNotStored] if it has discarded commits. No [Barrier] has passed for those.
 func (d *Database) Close(ctx context.Context) error {
-	d.closeOnce.Do(func() { d.closeErr = d.close(ctx) })
+	d.closeOnce.Do(func() {
+		d.closeErr = d.manager.unlessAbandoned(d.wanted, func() error { return d.close(ctx) })
+	})
 	return d.closeErr
 }
 
@@ -129,7 +133,7 @@ func (d *Database) close(ctx context.Context) error {
 		return err
 	}
 
-	ctx, cancel := context.WithTimeout(context.Background(), m.config.Timeout)
+	ctx, cancel := context.WithTimeout(d.wanted, m.config.Timeout)
 	defer cancel()
 	// Mark the final version, so that the next owner notices if its files are missing.
 	if err := d.markHead(ctx); err != nil {

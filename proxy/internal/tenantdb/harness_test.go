@@ -93,8 +93,8 @@ type replica struct {
 func (s *service) replica(changes ...func(*Config)) *replica {
 	store := s.store(Location{s.dir, "notes"})
 	require.NoError(s.t, store.Register(s.t.Context(), s.cluster))
-	observed := &observedStore{Store: store.objects}
-	store.objects = observed
+	observed := &observedStore{Store: store.objects.Store}
+	store.objects.Store = observed
 	config := Config{
 		Store: store, Cluster: s.cluster, TempDir: s.t.TempDir(), Retention: time.Hour, Timeout: waitTimeout,
 		Metrics: NewMetrics(nil), Clock: lease.NewSystemClock(), Log: slog.New(slog.NewTextHandler(s.t.Output(), nil)),

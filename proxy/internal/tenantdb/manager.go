@@ -1,7 +1,9 @@
 package tenantdb
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -35,6 +37,8 @@ type Config struct {
 	Cluster Cluster
 	// TempDir is where the local copies are.
 	TempDir string
+	// Disk is the file system of TempDir. Nil means the real one.
+	Disk Disk
 	// Retention is how long a version can be exported after it was replaced.
 	Retention time.Duration
 	// Timeout limits the wait for an upload. The upload itself continues.
@@ -57,8 +61,15 @@ type Manager struct {
 	stop             context.CancelCauseFunc
 	tasks            sync.WaitGroup
 
-	mu   sync.Mutex
-	open map[string]*Database // by key
+	misfits   misfits
+	scratch   []byte        // what CheckDisk writes
+	checkName string        // the object that CheckStore stores
+	checked   chan struct{} // signaled when it has
+
+	mu           sync.Mutex
+	open         map[string]*Database // by key
+	untilAbandon context.Context      // the parent of all work on databases; see [Manager.Abandon]
+	abandon      context.CancelCauseFunc
 }
 
 // MaxOpen returns how many open databases leave a quarter of the process's file descriptors for other uses.
@@ -80,6 +91,7 @@ func NewManager(c Config) (*Manager, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create the directory for local copies, which TMPDIR selects: %w", err)
 	}
+	c.Disk = cmp.Or[Disk](c.Disk, realDisk{})
 	ctx, stop := context.WithCancelCause(context.Background())
 	m := &Manager{
 		config:       c,
@@ -91,7 +103,14 @@ func NewManager(c Config) (*Manager, error) {
 		opening:      semaphore.NewWeighted(maxTransitions),
 		closing:      semaphore.NewWeighted(maxTransitions),
 		forgotten:    forgotten{floors: map[string]uint64{}, wake: make(chan struct{}, 1)},
+		misfits:      misfits{byKey: map[string]misfit{}},
+		scratch:      make([]byte, diskCheckBytes),
+		checkName:    dataDir + "/!check-" + rand.Text(),
+		checked:      make(chan struct{}, 1),
 	}
+	m.untilAbandon, m.abandon = context.WithCancelCause(ctx)
+	m.tasks.Go(func() { m.heartbeatLoop(ctx) })
+	m.tasks.Go(func() { m.removeCheckLoop(ctx) })
 	m.tasks.Go(func() { m.pollLoop(ctx) })       // uploads the commits that no response waits for
 	m.tasks.Go(func() { m.watchLoop(ctx) })      // learns from the cluster which tenants must be erased
 	m.tasks.Go(func() { m.checkStoreLoop(ctx) }) // stops the manager if the service changes to another store
@@ -105,8 +124,21 @@ func (m *Manager) Context() context.Context { return m.running }
 
 // Open restores or creates the database of a lease. It may be called only once for each epoch, and has no time limit
 // while the download makes progress. [ErrCorrupt] and [ErrForeign] are faults of the stored data, so trying another
-// replica does not help.
+// replica does not help. A [*lease.ExhaustedError] means that the local disk has no room for it.
 func (m *Manager) Open(ctx context.Context, held *holder.Lease) (*Database, error) {
+	d := newDatabase(m, held)
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	unbind := context.AfterFunc(d.wanted, func() { cancel(context.Cause(d.wanted)) })
+	defer unbind()
+	if err := m.unlessAbandoned(d.wanted, func() error { return m.restoreAndStart(ctx, d) }); err != nil {
+		return nil, fmt.Errorf("restore %s: %w", held.Key(), err)
+	}
+	return d, nil
+}
+
+func (m *Manager) restoreAndStart(ctx context.Context, d *Database) error {
+	held := d.lease
 	began := m.config.Clock.Monotonic()
 	if former := m.database(held.Key()); former != nil && former.lease.Epoch() < held.Epoch() {
 		// This process still has the database open from an earlier epoch. Close it, which breaks the application's
@@ -115,12 +147,11 @@ func (m *Manager) Open(ctx context.Context, held *holder.Lease) (*Database, erro
 		_ = former.Close(ctx)
 	}
 
-	d, err := m.restore(ctx, held)
-	if err != nil {
+	if err := m.restore(ctx, d); err != nil {
 		if ctx.Err() == nil {
 			m.config.Metrics.restoreFailures.Inc()
 		}
-		return nil, fmt.Errorf("restore %s: %w", held.Key(), err)
+		return m.explainFullDisk(held.Key(), err)
 	}
 
 	duration := m.config.Clock.Monotonic() - began
@@ -132,12 +163,11 @@ func (m *Manager) Open(ctx context.Context, held *holder.Lease) (*Database, erro
 
 	d.log.Log(ctx, level, "restored the database", "bytes", d.storedState.DatabaseBytes(), "duration", duration)
 	d.start()
-	added := m.add(d)
-	if !added {
+	if err := m.add(d); err != nil {
 		d.discard()
-		return nil, fmt.Errorf("restore %s: another epoch has opened it meanwhile", held.Key())
+		return err
 	}
-	return d, nil
+	return nil
 }
 
 // restore opens a database in three steps:
@@ -146,20 +176,20 @@ func (m *Manager) Open(ctx context.Context, held *holder.Lease) (*Database, erro
 //  2. It stores a "marker", which names that version as the one from which this epoch starts. Later owners then ignore
 //     any upload that the previous owner completes too late.
 //  3. It opens the local copy.
-func (m *Manager) restore(ctx context.Context, held *holder.Lease) (*Database, error) {
-	if err := context.Cause(m.running); err != nil {
-		return nil, err
+func (m *Manager) restore(ctx context.Context, d *Database) error {
+	held := d.lease
+	if err := cmp.Or(context.Cause(m.running), m.checkRoom(held.Key())); err != nil {
+		return err
 	}
 	if err := m.opening.Acquire(ctx, 1); err != nil {
-		return nil, err
+		return err
 	}
 	defer m.opening.Release(1)
 
 	dir, err := m.workspace.NewDir()
 	if err != nil {
-		return nil, err
+		return err
 	}
-	d := newDatabase(m, held)
 	err = withRelisting(func() (err error) {
 		d.objects, err = d.tenant.listForNewOwner(ctx, held)
 		if err != nil {
@@ -177,22 +207,24 @@ func (m *Manager) restore(ctx context.Context, held *holder.Lease) (*Database, e
 		err = leaseErr
 	}
 	if err != nil {
-		return nil, errors.Join(err, dir.Remove())
+		return errors.Join(err, dir.Remove())
 	}
-	err = d.openCopy(dir)
-	return d, err
+	return d.openCopy(dir)
 }
 
-// add records d as the open database of its key. It returns false if the key already has one.
-func (m *Manager) add(d *Database) bool {
+// add records d as the open database of its key.
+func (m *Manager) add(d *Database) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if err := context.Cause(d.wanted); err != nil { // Open may have returned
+		return err
+	}
 	if m.open[d.lease.Key()] != nil {
-		return false
+		return errors.New("another epoch has opened it meanwhile")
 	}
 	m.open[d.lease.Key()] = d
 	m.config.Metrics.databases.Inc()
-	return true
+	return nil
 }
 
 // database returns the open database of a key, or nil.
@@ -250,7 +282,9 @@ func (m *Manager) Close() error {
 		closing.Go(func() { _ = d.Close(canceled) }) // logs its error
 	}
 	closing.Wait()
+	m.mu.Lock()
 	m.stop(errClosed)
+	m.mu.Unlock()
 	m.tasks.Wait()
 	return m.workspace.Close()
 }

@@ -37,7 +37,7 @@ type Location struct {
 
 // Store holds the databases of one service. After [Store.Register], it is safe for concurrent use.
 type Store struct {
-	objects objects.Store
+	objects *watchedStore
 	url     string
 	service string
 	// Register sets these. id is the random ID in the store's manifest. clusterID identifies the cluster that first
@@ -60,7 +60,8 @@ func OpenStore(ctx context.Context, at Location, timeout time.Duration) (*Store,
 
 // NewStore returns the store whose objects are in o.
 func NewStore(o objects.Store, at Location) *Store {
-	return &Store{objects: o, url: strings.TrimSuffix(at.URL, "/"), service: at.Service}
+	watched := &watchedStore{Store: o, pending: map[*time.Time]struct{}{}}
+	return &Store{objects: watched, url: strings.TrimSuffix(at.URL, "/"), service: at.Service}
 }
 
 // Close closes idle connections.

@@ -26,8 +26,8 @@ type interruptedStore struct {
 }
 
 func (s *interruptedStore) install(c *Config) {
-	s.Store = c.Store.objects
-	c.Store.objects = s
+	s.Store = c.Store.objects.Store
+	c.Store.objects.Store = s
 }
 
 func (s *interruptedStore) Get(ctx context.Context, name string) (io.ReadCloser, error) {

@@ -53,6 +53,10 @@ func TestServicesViewLeadsToRecentOwners(t *testing.T) {
 
 	leaving.SetMode(ondemand.ModeCordoned)
 	p.awaitText(rows, "web-1\n2\ntaking no tenants")
+	if err := leaving.SetStatus(`{"health": "unhealthy: store"}`); err != nil {
+		t.Fatal(err)
+	}
+	p.awaitText(rows, "web-1\n2\nunhealthy: store")
 	if err := leaving.Shutdown(t.Context()); err != nil {
 		t.Fatal(err)
 	}

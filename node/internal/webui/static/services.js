@@ -60,10 +60,21 @@ function reportOf(member) {
   }
 }
 
+/** Returns what /readyz of a proxy says. Other programs have no status, or one of their own. */
+function healthOf(report) {
+  try {
+    return String(JSON.parse(report.status).health ?? 'healthy');
+  } catch {
+    return 'healthy';
+  }
+}
+
 /** Describes a replica. member.endedAt is when its lease ended, or undefined while it is held. */
 function stateOf(member, report) {
   const hasLeft = member.endedAt !== undefined && performance.now() - member.endedAt > REPUBLISH_MS;
   if (hasLeft) return 'gone';
+  const health = healthOf(report);
+  if (health !== 'healthy') return health;
   if (report.suspect) return 'failing to start tenants';
   if (!report.accepting) return 'taking no tenants';
   return 'serving';

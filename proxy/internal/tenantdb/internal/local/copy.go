@@ -228,6 +228,17 @@ func (d Dir) indexPath() string { return d.Path() + "-shm" }
 // FilePath returns the path of a file from [Copy.Capture] or [Dir.Merge].
 func (d Dir) FilePath(f catalog.File) string { return filepath.Join(string(d), FileName(f)) }
 
+// Bytes returns the size of the files in the directory, as far as it can be read.
+func (d Dir) Bytes() (total int64) {
+	entries, _ := os.ReadDir(string(d))
+	for _, entry := range entries {
+		if info, err := entry.Info(); err == nil {
+			total += info.Size()
+		}
+	}
+	return total
+}
+
 // Remove deletes the directory. It renames it first, so that the application cannot create a new database there.
 func (d Dir) Remove() error {
 	removed := string(d) + ".removed"

@@ -8,3 +8,6 @@ import (
 
 // isOwnDirectory trusts no directory, because these systems have no Unix owner to check.
 func isOwnDirectory(fs.DirEntry) bool { return false }
+
+// Space returns zeros.
+func Space(string) (free, total int64) { return 0, 0 }

@@ -18,3 +18,11 @@ func isOwnDirectory(entry fs.DirEntry) bool {
 	owner := info.Sys().(*syscall.Stat_t).Uid
 	return int(owner) == os.Geteuid()
 }
+
+// Space returns the free and the total bytes of the file system of dir, or zeros.
+func Space(dir string) (free, total int64) {
+	var s syscall.Statfs_t
+	_ = syscall.Statfs(dir, &s)
+	blockBytes := uint64(s.Bsize)
+	return int64(uint64(s.Bavail) * blockBytes), int64(s.Blocks * blockBytes)
+}

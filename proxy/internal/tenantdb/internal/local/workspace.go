@@ -21,8 +21,9 @@ type Workspace struct {
 	mu   sync.Mutex
 	path string
 	// lock tells other processes, and systemd-tmpfiles, that the directory is in use.
-	lock *flock.Flock
-	dirs int // how many NewDir has created
+	lock   *flock.Flock
+	closed bool
+	dirs   int // how many NewDir has created
 }
 
 // NewWorkspace creates a workspace in parent.
@@ -89,6 +90,9 @@ func removeAbandoned(parent string) error {
 func (w *Workspace) NewDir() (Dir, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if w.closed {
+		return "", os.ErrClosed
+	}
 	if _, err := os.Stat(w.path); errors.Is(err, os.ErrNotExist) { // something has cleaned up temporary files
 		_ = w.lock.Close()
 		if err := w.create(filepath.Dir(w.path)); err != nil {
@@ -105,6 +109,7 @@ func (w *Workspace) Close() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	defer w.lock.Close()
+	w.closed = true
 	entries, _ := os.ReadDir(w.path)
 	for _, entry := range entries {
 		closeFiles, err := invalidate(Dir(filepath.Join(w.path, entry.Name())))

@@ -1,0 +1,29 @@
+package mutants
+
+// health are mutants that each remove one input of a replica's health.
+func health() []Mutant {
+	without := func(input, old, replacement, test string) Mutant {
+		return Mutant{
+			Name:    "health-without-" + input,
+			Rule:    "a fault in one replica stays there, and a shared fault moves nothing",
+			Edits:   []Edit{{File: "proxy/health.go", Old: old, New: replacement}},
+			Package: "./proxy",
+			Test:    test,
+		}
+	}
+	const seeds = "TestHealthSeeds"
+	return []Mutant{
+		without("application", "note(health.Application, errUnhealthy)", "", seeds+"/.*application-error-on-1"),
+		without("silence", "note(health.Silence, errSilent)", "", seeds+"/.*application-hang-on-1"),
+		without("disk", "h.disk.fault(p.now())", "nil", seeds+"/.*disk-error-on-1"),
+		without("store", "h.store.fault(p.now())", "nil", seeds+"/.*store-error-on-1"),
+		without("cluster", "membership.Err", "nil", seeds+"/.*cluster-error-on-1"),
+		without("probes", "in.Elapsed = elapsed",
+			"in.Elapsed = elapsed\nfor i := range in.Peers { in.Peers[i].Reachable = true }", seeds+"/.*outbound-error-on-1"),
+		without("probes-of-peers", "in.Elapsed = elapsed",
+			"in.Elapsed = elapsed\nfor i := range in.Peers { in.Peers[i].Unreachable = nil }", seeds+"/.*inbound-error-on-1"),
+		without("faults-of-peers", "in.Elapsed = elapsed",
+			"in.Elapsed = elapsed\nfor i := range in.Peers { in.Peers[i].Faults = 0 }", seeds+"/.*disk-error-on-3"),
+		without("lost-leases", "in.Lost = health.Cluster", "", "TestRecurringFaultStopsAttractingTenants"),
+	}
+}

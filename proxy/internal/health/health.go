@@ -1,0 +1,196 @@
+// Package health decides whether a replica can serve its tenants, and what follows if it cannot. It has no locks, clocks
+// or I/O. Start with [Decide].
+//
+// A replica has a "fault" in a dependency while its work with that dependency fails or is overdue. That alone changes
+// little, because the fault may be brief, or shared by all replicas. A replica steps aside only when a peer has been
+// better off for [Patience] without interruption.
+package health
+
+import (
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	// Interval is the time between two decisions.
+	Interval = 500 * time.Millisecond
+	// Overdue is how long work may wait without a success before that is a fault.
+	Overdue = time.Second
+	// Patience exceeds the time that all replicas take to notice and report a fault that they share. It leaves half
+	// of the 15 s in which tenants must be served again, for moving them and for the load balancer.
+	Patience = 5 * time.Second
+
+	// A replica that has lost its tenants to a fault is on probation: it must work for a while before it takes any from
+	// a healthy peer. The time doubles with each relapse, until the replica has worked for maxProbation.
+	minProbation = 30 * time.Second
+	maxProbation = 16 * time.Minute
+	// readyDivisor is how much sooner such a replica is ready. Unlike tenants, requests cost nothing to move.
+	readyDivisor = 10
+)
+
+// Faults is a set of dependencies. A replica with a greater value can serve less.
+type Faults uint8
+
+// The dependencies.
+const (
+	// Silence means that the application responds to nothing. It may only be busy, and the limit on that is the user's,
+	// so this fault moves no tenant.
+	Silence Faults = 1 << iota
+	// Forwarding is derived from the probes of all replicas; see [view.judgeLinks].
+	Forwarding
+	Disk
+	Store
+	Application
+	Cluster
+
+	dependencies = iota
+)
+
+// Has reports whether f has any of the given faults.
+func (f Faults) Has(faults Faults) bool { return f&faults != 0 }
+
+// String lists the dependencies, the worst fault first.
+func (f Faults) String() string {
+	var names []string
+	all := []string{"application_silent", "forwarding", "disk", "store", "application", "cluster"}
+	for i, name := range slices.Backward(all) {
+		if f.Has(1 << i) {
+			names = append(names, name)
+		}
+	}
+	return strings.Join(names, ",")
+}
+
+// State is the health of a replica.
+type State string
+
+// The states.
+const (
+	Starting   State = "starting" // its application is not listening
+	Healthy    State = "healthy"
+	Degraded   State = "degraded"   // it has a lasting fault, but no peer is better off
+	Unhealthy  State = "unhealthy"  // it has stepped aside
+	Recovering State = "recovering" // it works again, and is on probation
+	Stopping   State = "stopping"
+)
+
+// Verdict is the result of a decision.
+type Verdict struct {
+	State  State
+	Reason Faults
+	// TakesKeys and Evacuates say what happens to tenants. If neither is true, they stay.
+	TakesKeys, Evacuates bool
+}
+
+// Ready reports whether load balancers should use the replica.
+func (v Verdict) Ready() bool {
+	return v.State == Healthy || v.State == Degraded || v.State == Recovering
+}
+
+// String returns the state and any reason, as in "unhealthy: store".
+func (v Verdict) String() string {
+	if v.Reason == 0 {
+		return string(v.State)
+	}
+	return string(v.State) + ": " + v.Reason.String()
+}
+
+// Input is what a replica observes.
+type Input struct {
+	// Elapsed is the time since the previous decision, without any pause of the process.
+	Elapsed  time.Duration
+	Name     string
+	Serving  bool // the application has started, and has not ended
+	Stopping bool
+	Faults   Faults
+	// Lost names a dependency whose failure has cost the replica its leases since the previous decision.
+	Lost  Faults
+	Peers []Peer
+}
+
+// Decision is a verdict, with what the next decision must remember. The zero value precedes the first.
+type Decision struct {
+	Verdict
+	// Report is for the peers.
+	Report Report
+
+	// These say how long each condition has held without interruption.
+	faultFor       [dependencies]time.Duration
+	worseFor       time.Duration
+	replaceableFor time.Duration
+	probation      probation
+}
+
+// probation keeps a fault that comes and goes from moving tenants back and forth.
+type probation struct {
+	reason    Faults
+	length    time.Duration
+	workedFor time.Duration
+}
+
+func (p probation) active() bool { return p.workedFor < p.length }
+
+// next returns the probation after elapsed. offense is what has cost the replica its tenants in that time, if anything.
+func (p probation) next(elapsed time.Duration, works bool, offense Faults) probation {
+	switch {
+	case offense != 0 && (p.length == 0 || p.workedFor >= maxProbation):
+		return probation{reason: offense, length: minProbation}
+	case offense != 0 && p.workedFor > Interval:
+		return probation{reason: offense, length: min(2*p.length, maxProbation)}
+	case works && offense == 0:
+		p.workedFor += elapsed
+	}
+	return p
+}
+
+// Decide returns the decision that follows last.
+func Decide(last Decision, in Input) Decision {
+	v := newView(in, last.probation.active())
+	heldFor := func(condition bool, before time.Duration) time.Duration {
+		if !condition {
+			return 0
+		}
+		return before + in.Elapsed
+	}
+
+	var d Decision
+	faults := v.faults()
+	var lasting Faults
+	for i := range d.faultFor {
+		d.faultFor[i] = heldFor(faults.Has(1<<i), last.faultFor[i])
+		if d.faultFor[i] >= Patience {
+			lasting |= 1 << i
+		}
+	}
+	d.worseFor = heldFor(v.isWorseOff(), last.worseFor)
+	d.replaceableFor = heldFor(v.isReplaceable(), last.replaceableFor)
+
+	evacuates := d.replaceableFor >= Patience
+	offense := in.Lost
+	if evacuates {
+		offense |= faults
+	}
+	d.probation = last.probation.next(in.Elapsed, in.Serving && faults == 0, offense)
+	onProbation := d.probation.active() && v.hasHealthyPeer()
+	unproven := last.State == Unhealthy && d.probation.workedFor < d.probation.length/readyDivisor
+
+	switch {
+	case in.Stopping:
+		d.Verdict = Verdict{State: Stopping, Evacuates: evacuates}
+	case !in.Serving:
+		d.Verdict = Verdict{State: Starting}
+	case d.worseFor >= Patience:
+		d.Verdict = Verdict{State: Unhealthy, Reason: faults, Evacuates: evacuates}
+	case onProbation && unproven:
+		d.Verdict = Verdict{State: Unhealthy, Reason: d.probation.reason}
+	case onProbation:
+		d.Verdict = Verdict{State: Recovering, Reason: d.probation.reason}
+	case lasting != 0:
+		d.Verdict = Verdict{State: Degraded, Reason: lasting}
+	default:
+		d.Verdict = Verdict{State: Healthy, TakesKeys: !faults.Has(Application | Store | Disk)}
+	}
+	d.Report = v.report(last.Report, d)
+	return d
+}

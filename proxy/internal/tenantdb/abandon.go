@@ -1,0 +1,52 @@
+package tenantdb
+
+import (
+	"context"
+	"errors"
+	"time"
+)
+
+// abandonedCallTime is how long Open and Close wait for work that was abandoned. It ends at once unless a mount hangs.
+const abandonedCallTime = time.Second
+
+var errAbandoned = errors.New("the replica cannot use its disk or the store, and leaves its databases to the others")
+
+// Abandon fails the databases that are opening, open or closing, so that their keys can move without the store. As in
+// a crash, that may discard commits for which no [Barrier] has passed. It does not block, and the manager stays usable.
+func (m *Manager) Abandon() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.abandon(errAbandoned)
+	m.untilAbandon, m.abandon = context.WithCancelCause(m.running)
+}
+
+func (m *Manager) untilNextAbandon() context.Context {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.untilAbandon
+}
+
+// unlessAbandoned returns the result of work, or leaves it running if wanted has ended: a call to a file system cannot
+// be canceled.
+func (m *Manager) unlessAbandoned(wanted context.Context, work func() error) error {
+	result := make(chan error, 1)
+	m.mu.Lock()
+	if m.running.Err() != nil { // [Manager.Close] may already be waiting for m.tasks
+		m.mu.Unlock()
+		return work()
+	}
+	m.tasks.Go(func() { result <- work() })
+	m.mu.Unlock()
+
+	select {
+	case err := <-result:
+		return err
+	case <-wanted.Done():
+	}
+	select {
+	case err := <-result:
+		return err
+	case <-time.After(abandonedCallTime):
+		return context.Cause(wanted)
+	}
+}
