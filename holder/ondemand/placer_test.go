@@ -570,10 +570,12 @@ func TestMoveEndsWithASuccessorThatLostTheRaceForTheKey(t *testing.T) {
 		late.store.FailAll(leasetest.Acquire, leasetest.Fault{})
 		winner := f.joinOne(config{})
 		route := winner.wantRoute("k/0", "epoch 2") // the caller, which never finishes
+		time.Sleep(4 * time.Second)                 // until late's delayed requests have arrived
+		require.Equal(f, 1, winner.Metrics().Peers)
 
 		winner.SetMode(ondemand.ModeEvacuating)
-		time.Sleep(1500 * time.Millisecond)
-		winner.SetMode(ondemand.ModeCordoned)
+		time.Sleep(time.Second)
+		winner.SetMode(ondemand.ModeCordoned) // or it would release the key without a successor
 		require.NoError(f, late.Drain(f.Context()))
 		time.Sleep(30 * time.Second)
 		require.NoError(f, context.Cause(route.Context))
