@@ -72,7 +72,8 @@ func isPause(kind nemesis.Kind) bool { return nemesis.GroupOf(kind) == nemesis.P
 // needsService reports whether a fault applies only to the replicas of a service.
 func needsService(k nemesis.Kind) bool {
 	switch k {
-	case nemesis.RollingRestart, nemesis.Scale, nemesis.PartitionReplicas, nemesis.KillReplicas:
+	case nemesis.RollingRestart, nemesis.Scale, nemesis.PartitionReplicas, nemesis.KillReplicas,
+		nemesis.LoseCluster, nemesis.LosePeer, nemesis.LoseStore:
 		return true
 	default:
 		return false

@@ -53,6 +53,7 @@ type Proxy struct {
 	mu       sync.Mutex
 	listener *net.TCPListener // nil while dials must fail
 	conns    map[*connection]struct{}
+	silencer *silencer // nil unless [Proxy.Silence] is in effect
 	// targetUp is set while the target is believed to be listening.
 	targetUp bool
 	// generation increases when targetUp changes or Down is called. The result of a dial that began in an
@@ -224,6 +225,9 @@ func (p *Proxy) serve(conn *net.TCPConn) {
 	_, silent := p.linkFaults() // under the lock, so that linkChanged cannot miss the connection
 	cn.silent.Store(silent)
 	p.conns[cn] = struct{}{}
+	if p.silencer != nil {
+		p.silencer.admit(cn, p.conns)
+	}
 	p.wg.Go(func() {
 		cn.run()
 		p.mu.Lock()

@@ -221,6 +221,28 @@ func TestHalfOpen(t *testing.T) {
 	s.expectData(server, "on")
 }
 
+func TestSilenceAffectsOnlyOneClient(t *testing.T) {
+	s := newFixture(t)
+	client, server := s.pair()
+	ports := make(chan map[int]bool, 1)
+	portOf := func(conn net.Conn) map[int]bool { return map[int]bool{conn.LocalAddr().(*net.TCPAddr).Port: true} }
+	ports <- portOf(client)
+	heal := s.proxy.Silence(func() map[int]bool { return <-ports })
+	late := s.dial()
+	ports <- portOf(late)
+	close(ports)
+	other, otherServer := s.pair()
+	s.send(client, "dropped")
+	s.expectNoData(server)
+	if n := heal(); n != 2 {
+		t.Errorf("%d connections were silenced, want 2", n)
+	}
+	s.expectReset(client)
+	s.expectReset(late)
+	s.send(other, "on")
+	s.expectData(otherServer, "on")
+}
+
 // Dials fail immediately after Down, and after a dial to the target has failed.
 func TestProxyRefusesConnectionsWhileTargetIsDown(t *testing.T) {
 	s := newFixture(t)

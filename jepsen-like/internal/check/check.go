@@ -202,7 +202,7 @@ func Run(run history.Run, o Options) Verdict {
 		}}
 		v.Data = serviceData(s, result)
 		result.requireEvidence(true)
-		v.Checks = append(v.Checks, result.Check)
+		v.Checks = append(v.Checks, result.Check, containment(run))
 	}
 
 	for _, c := range checkers(&v) {

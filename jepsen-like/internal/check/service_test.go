@@ -197,3 +197,15 @@ func TestHeadline(t *testing.T) {
 		assert.Equal(t, tc.want, check.Verdict{Checks: checks, Data: tc.data}.Headline())
 	}
 }
+
+func TestContainmentDecidesTheVerdict(t *testing.T) {
+	for what, want := range map[string]check.Status{
+		history.Contained: check.Pass, history.NotContained: check.Fail, history.OwnsAs: check.Skipped,
+	} {
+		v := check.Run(history.Run{Events: []history.NodeEvent{{Node: "h1", What: what}}}, check.Options{Service: true})
+		assert.Equal(t, want, v.Check("containment").Status, what)
+		if want == check.Fail {
+			assert.Regexp(t, "^FAIL: .*did not recover", v.Conclusion())
+		}
+	}
+}

@@ -151,6 +151,9 @@ func (v Verdict) Headline() string {
 	if v.Data != "" && application.Status() != Unknown {
 		text = "the application " + v.Data
 	}
+	if v.Check(containmentCheck).Status == Fail {
+		text += ", and did not recover from a fault of one replica"
+	}
 	ofCluster := "the cluster " + cluster.result()
 	switch {
 	case len(application.Checks) == 0:

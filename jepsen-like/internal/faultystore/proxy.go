@@ -30,6 +30,7 @@ const (
 	CutAfterApply        // the store applies the request, and the connection closes before the response is complete
 	ApplyAfterFail       // the client gets a 500, and the store applies the request at [Proxy.Heal]
 	HoldWrite            // a request other than GET and HEAD waits for [Proxy.Heal]
+	Hold                 // any request waits for [Proxy.Heal]
 )
 
 const (
@@ -205,7 +206,7 @@ func (p *Proxy) forwardWithFault(r *http.Request) response {
 			p.forward(r)
 		})
 		return response{status: http.StatusInternalServerError}
-	case HoldWrite:
+	case HoldWrite, Hold:
 		<-outage.healed
 	}
 	return p.forward(r)

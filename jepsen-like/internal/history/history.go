@@ -267,6 +267,9 @@ const (
 	OwnsAs     = "owns as"     // Detail is an owner name of the replica
 	Untested   = "untested"    // Detail says which fault had no effect
 	NoEffect   = "no effect"   // like Untested, but the run is inconclusive
+
+	Contained    = "contained"     // the service has recovered during a fault of this replica; Detail says how soon
+	NotContained = "not contained" // it has not, or the replica has not returned; Detail has the failure
 )
 
 // Canary is the [NodeEvent.Node] of the canary, a workload that holds leases while the cluster is merely slow,

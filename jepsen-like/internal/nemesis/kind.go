@@ -102,6 +102,10 @@ const (
 	StoreUnmounted  Kind = "store-unmounted"
 	StoreLate       Kind = "store-late"
 	StoreLatePaused Kind = "store-late-paused"
+
+	LoseCluster Kind = "lose-cluster"
+	LosePeer    Kind = "lose-peer"
+	LoseStore   Kind = "lose-store"
 )
 
 // About describes a fault for the help text.
@@ -111,7 +115,7 @@ type About struct {
 	// Text is a short description.
 	Text string
 	// Explicit is set for a fault that must be selected by its own name, because it violates leasenode's
-	// assumptions. Its group and "all" exclude it.
+	// assumptions, or needs a service with /readyz. Its group and "all" exclude it.
 	Explicit bool
 }
 
@@ -197,6 +201,9 @@ func Kinds() []About {
 		},
 		{Kind: StoreLate, Group: Owner, Text: "deliver a partitioned owner's uploads after a takeover (--store URL)"},
 		{Kind: StoreLatePaused, Group: Owner, Text: "complete a paused owner's uploads after a takeover (--store)"},
+		{Kind: LoseCluster, Group: Owner, Text: "require recovery while a replica lacks the cluster", Explicit: true},
+		{Kind: LosePeer, Group: Owner, Text: "require recovery while a replica lacks one peer", Explicit: true},
+		{Kind: LoseStore, Group: Owner, Text: "require recovery while a replica lacks the --store", Explicit: true},
 	}
 }
 

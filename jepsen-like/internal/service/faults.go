@@ -75,6 +75,12 @@ func (s *Service) Inject(ctx context.Context, kind nemesis.Kind) (err error) {
 		err = s.lateUploads(ctx, victim, keys, timeline)
 	case nemesis.StoreLatePaused:
 		err = s.lateUploadsWhilePaused(ctx, victim, keys, timeline)
+	case nemesis.LoseCluster:
+		s.loseCluster(ctx, victim)
+	case nemesis.LosePeer:
+		s.losePeer(ctx, victim)
+	case nemesis.LoseStore:
+		err = s.loseStore(ctx, victim, timeline)
 	}
 	if err != nil {
 		return err

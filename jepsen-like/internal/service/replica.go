@@ -35,6 +35,7 @@ const (
 type replica struct {
 	*Config
 	name, listen string // listen is the address at which it serves clients
+	metrics      string // the address of its /readyz
 	args, env    []string
 	route        *cluster.Route     // carries its connections to the cluster
 	peerLink     *faultynet.Link    // sets the faults of peerProxy
@@ -51,12 +52,13 @@ type replica struct {
 
 // registerReplica prepares a replica's addresses, network and command, and adds it to s.all. It does not start it.
 func (s *Service) registerReplica(name string, command []string) (*replica, error) {
-	addrs, err := s.ports.Addrs(2)
+	addrs, err := s.ports.Addrs(3)
 	if err != nil {
 		return nil, err
 	}
 	listen, advertise := addrs[0], addrs[1]
 	r := &replica{Config: s.Config, name: name, listen: listen, args: slices.Clone(command), peerLink: faultynet.NewLink()}
+	r.metrics = addrs[2]
 	r.route, err = s.Cluster.OpenRoute()
 	if err != nil {
 		return nil, err
@@ -86,6 +88,7 @@ func (s *Service) registerReplica(name string, command []string) (*replica, erro
 		{"{listen}", "LEASENODE_LISTEN", r.listen},
 		{"{port}", "PORT", port},
 		{"{advertise}", "LEASENODE_ADVERTISE", advertise},
+		{"{metrics}", "LEASENODE_METRICS_ADDR", r.metrics},
 		{"{dir}", "LEASENODE_RESOURCE", dir},
 		{"{name}", "LEASENODE_HOLDER", name},
 	} {

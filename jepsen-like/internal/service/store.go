@@ -48,7 +48,7 @@ func (d DataStore) endpoint() *url.URL {
 // Allows reports whether a fault is possible with this store.
 func (d DataStore) Allows(kind nemesis.Kind) bool {
 	switch kind {
-	case nemesis.StoreFailing, nemesis.StoreLatePaused:
+	case nemesis.StoreFailing, nemesis.StoreLatePaused, nemesis.LoseStore:
 		return d != ""
 	case nemesis.StoreSlow, nemesis.StoreLate:
 		return d.endpoint() != nil

@@ -56,6 +56,14 @@ func TestSQLiteChaos(t *testing.T) {
 			require.Regexp(t, `application lost \d+ of \d+ acknowledged writes`, output)
 		})
 	}
+	for store, faults := range map[string]string{"dir": "lose-peer,lose-store", "s3": "lose-cluster,lose-store"} {
+		t.Run("containment-"+store, func(t *testing.T) {
+			t.Parallel()
+			code, output := h.run(t, trial{proxy: h.leasenode, application: examples["node"], store: store, faults: faults, seed: *first})
+			require.Equal(t, exitPass, code, "exit code of the harness")
+			require.Regexp(t, `pass +containment +2 faults`, output)
+		})
+	}
 	for seed := *first; seed < *first+*seeds; seed++ {
 		for name, application := range examples {
 			for _, store := range []string{"dir", "s3"} {
