@@ -45,7 +45,7 @@ func (p *Port) serveConn(conn net.Conn) {
 	secured, handshake, err := p.serveHandshakes(conn)
 	p.untrack(conn)
 	if err != nil {
-		if p.ctx.Err() == nil {
+		if p.ctx.Err() == nil && !errors.Is(err, errKnock) {
 			p.cfg.Logger.Debug("rejected a peer connection",
 				"from", secured.RemoteAddr().String(), "node", handshake.ID, "error", err)
 		}

@@ -61,6 +61,8 @@ type Port struct {
 	// longTransferAt is when data of a long raft request, such as a snapshot, last arrived. It shows that a slow link
 	// is busy rather than broken.
 	longTransferAt atomic.Pointer[time.Time]
+	// probing is the set of raft IDs that have a probe, or its grace period, in progress.
+	probing sync.Map
 
 	cfg       PortConfig
 	ctx       context.Context

@@ -120,10 +120,15 @@ func (p *Port) secure(conn net.Conn) (net.Conn, error) {
 	}
 
 	conn = &peekedConn{Conn: conn, peeked: first[:]}
-	if first[0] == tlsRecord {
+	switch first[0] {
+	case knockByte:
+		_, _ = conn.Write(first[:]) // if it fails, the caller knocks again
+		return conn, errKnock
+	case tlsRecord:
 		return p.acceptTLS(conn)
+	default:
+		return conn, p.acceptPlaintext(conn)
 	}
-	return conn, p.acceptPlaintext(conn)
 }
 
 func (p *Port) acceptTLS(conn net.Conn) (net.Conn, error) {

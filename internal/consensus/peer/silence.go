@@ -2,7 +2,9 @@ package peer
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"syscall"
 	"time"
 
@@ -15,22 +17,33 @@ import (
 // A peer acknowledges whatever it reads within ackDelay, which is 100 ms (see conn.go), even if it is slow to
 // respond. A connection or a dial is "silent" when nothing has come back for silenceTimeout. Then:
 //
-//  1. The port probes the peer, by exchanging handshakes on a new connection.
-//  2. If the probe fails, the peer is paused or partitioned, and new connections would not help.
-//  3. If the probe succeeds and the silence lasts, the port aborts all connections and dials to the peer,
+//  1. The port knocks: it sends one byte on a new connection, which the peer echoes.
+//  2. Without an echo, the peer is paused or partitioned, and new connections would not help.
+//  3. The port probes the peer, by exchanging handshakes on a new connection.
+//  4. If the probe succeeds and the silence lasts, the port aborts all connections and dials to the peer,
 //     except those that have received something since the probe began. Their users dial again.
+//
+// Nodes that are short of CPU time are silent too, and a probe costs both a TLS handshake. Frequent probes would make
+// the other dials time out, and so keep the silence going. Only knocks are frequent, because they cost almost nothing.
 
 const (
 	silenceTimeout = 4 * ackDelay
-	// probeInterval is the time between the starts of two probes. They overlap, so that one that is
+	// probeInterval is the time between the starts of two knocks. They overlap, so that one that is
 	// lost in a partition does not delay the next.
 	probeInterval = 500 * time.Millisecond
-	// After a successful probe, a silent connection still has probeGrace, plus twice the probe's duration, to respond.
+	// After a probe, a silent connection still has probeGrace, plus twice the probe's duration, to respond. The next
+	// probe waits as long, so a slow peer is probed for at most a third of the time.
 	probeGrace = 3 * ackDelay
 	// transferPause is how long probes are suspended after a long request, such as a snapshot, has made progress. If
 	// the request saturates the link, silence is normal, and TLS handshakes would take most of the bandwidth.
 	transferPause = 1500 * time.Millisecond
 )
+
+// knockByte is all that either side sends in a knock. No other connection begins with it.
+const knockByte = '?'
+
+// errKnock ends an incoming connection that was only a knock.
+var errKnock = errors.New("the caller has only knocked")
 
 // errReplaced takes the place of the reset that the network did not send.
 var errReplaced = fmt.Errorf("peer responds only on new connections: %w", syscall.ECONNRESET)
@@ -101,23 +114,62 @@ func (p *Port) transferring(id string) bool {
 	return len(sending) > 0
 }
 
+// knock returns nil if something at the address of node id responds on a new connection. It authenticates nobody.
+func (p *Port) knock(id string) error {
+	addr, ok := p.addrOf(id)
+	if !ok {
+		return fmt.Errorf("node %q has no known address", id)
+	}
+	ctx, cancel := context.WithTimeout(p.ctx, p.handshakeTimeout())
+	defer cancel()
+	conn, err := p.cfg.Dial(ctx, addr)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close() }()
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	defer stop()
+
+	message := []byte{knockByte}
+	if _, err := conn.Write(message); err != nil {
+		return err
+	}
+	_, err = io.ReadFull(conn, message)
+	return err
+}
+
 // probeSilent aborts the connections to node id if only a new one responds.
 func (p *Port) probeSilent(id string) {
+	if _, busy := p.probing.Load(id); busy {
+		return
+	}
+	if err := p.knock(id); err != nil {
+		return
+	}
+	if _, busy := p.probing.LoadOrStore(id, nil); busy {
+		return
+	}
+	defer p.probing.Delete(id)
+
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(p.ctx, p.handshakeTimeout())
 	defer cancel()
 	conn, _, err := p.dial(ctx, id, PurposeProbe)
-	if err != nil {
-		return
+	if err == nil {
+		_ = conn.Close()
 	}
-
-	_ = conn.Close()
 	select {
 	case <-p.ctx.Done():
 		return
 	case <-time.After(probeGrace + 2*time.Since(began)):
 	}
+	if err == nil {
+		p.replaceSilent(id, began)
+	}
+}
 
+// replaceSilent aborts the connections to node id if one has been silent since a successful probe began.
+func (p *Port) replaceSilent(id string, began time.Time) {
 	stillSilent := p.outgoingWhere(func(a *activity) bool { return a.peer == id && a.silentSince(began) })
 	if len(stillSilent) == 0 {
 		return

@@ -195,3 +195,39 @@ func TestSilenceIsNotProbedWhileLongRequestProgresses(t *testing.T) {
 		assert.NoError(t, errors.Join(ping(), snapshot()))
 	})
 }
+
+// starvedConn is the accepting side of a connection to a node that takes a second of its only CPU for each handshake,
+// even if the caller has given up.
+type starvedConn struct {
+	net.Conn
+	link *faultyLink
+	cpu  chan struct{}
+	paid bool
+}
+
+func (c *starvedConn) Write(b []byte) (int, error) {
+	if isKnock := len(b) == 1; !isKnock && !c.paid {
+		c.paid = true
+		c.cpu <- struct{}{}
+		c.link.sleep(time.Second)
+		<-c.cpu
+	}
+	return c.Conn.Write(b)
+}
+
+// Every dial is slow enough to count as silent. The probes must leave the peer enough time to serve the dials.
+func TestSilenceProbesDoNotOverwhelmSlowPeer(t *testing.T) {
+	withFaultyLink(t, func(t *testing.T, l *faultyLink) {
+		cpu := make(chan struct{}, 1)
+		l.n1.cfg.Dial = func(context.Context, string) (net.Conn, error) {
+			dialed, accepted := net.Pipe()
+			l.wg.Go(func() { l.n2.serveConn(&starvedConn{Conn: accepted, link: l, cpu: cpu}) })
+			return dialed, nil
+		}
+		began := time.Now()
+		for range 60 {
+			require.NoError(t, l.requester(t, PurposePing, 0)())
+		}
+		assert.Less(t, time.Since(began), 80*time.Second)
+	})
+}
