@@ -90,9 +90,11 @@ test: test-binaries ## run the quick tests; needs only Go; PACKAGES=./... adds t
 	@$(SHORT_TEST) $(ARGS) $(PACKAGES)
 
 # Omit debug information, and check pointers only in our code. Do not instrument bbolt, whose mutexes the
-# detector still sees, or SQLite's translated C, whose memory it does not track. The last matching pattern applies.
+# detector still sees, or SQLite's translated C, whose memory it does not track. Nor the arithmetic of TLS key
+# exchanges, which shares no memory, and would be most of the cost of a cluster. The last matching pattern applies.
 RACE_FLAGS = -race -gcflags='all=-dwarf=false -d=checkptr=0' -gcflags='./...=-dwarf=false' \
-	-gcflags='go.etcd.io/bbolt/...=-race=false' -gcflags='modernc.org/sqlite/lib=-race=false -dwarf=false'
+	-gcflags='go.etcd.io/bbolt/...=-race=false' -gcflags='modernc.org/sqlite/lib=-race=false -dwarf=false' \
+	$(foreach p,edwards25519/field mlkem sha3,-gcflags='crypto/internal/fips140/$(p)=-race=false -dwarf=false')
 
 # By default, the detector sleeps for a second at exit and remaps its shadow memory for every large allocation.
 .PHONY: test-race

@@ -3,6 +3,9 @@ package integration_test
 import (
 	"context"
 	"errors"
+	"flag"
+	"runtime"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -17,7 +20,16 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	// With the race detector, even an idle cluster is expensive. With more than one for each CPU, their pings and
+	// heartbeats crowd out the tests on a busy machine, and the suite takes longer.
+	flag.Parse()
+	parallel := flag.Lookup("test.parallel").Value.(flag.Getter)
+	if cpus := runtime.GOMAXPROCS(0); raceDetector && parallel.Get().(int) > cpus {
+		_ = parallel.Set(strconv.Itoa(cpus)) // a valid number
+	}
+	goleak.VerifyTestMain(m)
+}
 
 // cluster runs nodes in this process, with real sockets, bbolt and gRPC.
 type cluster struct {

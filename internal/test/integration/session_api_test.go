@@ -75,35 +75,45 @@ func TestSessionBelongsToOneIdentityThroughEveryNode(t *testing.T) {
 	require.EqualValues(t, 1, page.Sessions[0].Leases)
 }
 
+// attachOrders acquires n keys for worker-1, attaches them to its session, and returns them.
+func attachOrders(ctx context.Context, c *policyCluster, session lease.SessionID, n int) (keys []string) {
+	c.t.Helper()
+	worker := c.as("worker-1", c.leader())
+	var renewals []lease.RenewRequest
+	var acquiring errgroup.Group
+	acquiring.SetLimit(200)
+	for i := range n {
+		req := lease.AcquireRequest{Key: orderRequest(i).Key, Owner: "worker-1", TTL: time.Hour}
+		keys = append(keys, req.Key)
+		renewals = append(renewals, lease.RenewRequest{Key: req.Key, Owner: req.Owner, Epoch: 1, TTL: req.TTL, Session: session})
+		acquiring.Go(func() error {
+			_, err := worker.Acquire(ctx, req)
+			return err
+		})
+	}
+	require.NoError(c.t, acquiring.Wait())
+	for batch := range slices.Chunk(renewals, 500) {
+		outcomes, err := worker.BatchRenew(ctx, batch)
+		require.NoError(c.t, err)
+		for _, o := range outcomes {
+			require.NoError(c.t, o.Err)
+		}
+	}
+	return keys
+}
+
 // TestRevocationDetachesEveryForbiddenKey attaches many leases to a session, and then narrows the
 // policy to the first key. The owner's next renewal must detach all the others.
+//
+// It is not parallel, because its load would starve the other clusters in this process.
 func TestRevocationDetachesEveryForbiddenKey(t *testing.T) {
-	t.Parallel()
 	const n = 4100 // more than the leader detaches at a time
 	c := startPolicyCluster(t)
 	worker := c.as("worker-1", (c.leader()+1)%3)
 	reader := c.as("reader", 0)
 	ctx := c.within(2 * time.Minute)
 	session := openWorkerSession(c, worker)
-	var keys []string
-	var attaching errgroup.Group
-	attaching.SetLimit(200)
-	for i := range n {
-		key := orderRequest(i).Key
-		keys = append(keys, key)
-		attaching.Go(func() error {
-			_, acquireErr := worker.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: "worker-1", TTL: time.Hour})
-			_, err := worker.Renew(ctx, lease.RenewRequest{
-				Key:     key,
-				Owner:   "worker-1",
-				Epoch:   1,
-				TTL:     time.Hour,
-				Session: session.Session,
-			})
-			return errors.Join(acquireErr, err)
-		})
-	}
-	require.NoError(t, attaching.Wait())
+	keys := attachOrders(ctx, c, session.Session, n)
 
 	// Narrow worker-1's permission to orders/0, and wait until all nodes have that policy.
 	narrowed := strings.Replace(policy, `["orders/*"]`, `[orders/0]`, 1)
