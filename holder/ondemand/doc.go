@@ -40,8 +40,7 @@
 //     DrainTimeout has not passed, the move returns to step 1.
 //  3. The key stops. The remaining callers are cut.
 //
-// Suppose that a busy key's callers each take 1.2 s. It may then always have a long caller, so step 1 times out. To
-// let such callers finish, step 2 lasts longer, up to 3 s. That does not apply if callers take more than 3 s.
+// If a key's long callers always overlap, step 1 times out, and those in progress are cut.
 //
 // A move does not wait for a stream.
 //

@@ -85,10 +85,7 @@ func (p *placer[T]) beginMoveLocked(a *activation[T]) {
 		a.moveLocked(ReasonEvacuation, r.evacuationMove())
 		return
 	}
-	// The key waits for its long requests until the deadline, and then cancels them. Unlike a drain, this move is not
-	// urgent, so Extension restarts the timeout whenever the key's only long request ends.
-	timeout := r.config.DrainTimeout
-	a.moveLocked(ReasonBalance, keystate.Move{Deadline: p.now() + timeout, Extension: timeout})
+	a.moveLocked(ReasonBalance, keystate.Move{Deadline: p.now() + r.config.DrainTimeout})
 }
 
 // dropOfferLocked closes an offer that the peer has not taken up, and decides what becomes of its key.

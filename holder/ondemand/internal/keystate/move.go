@@ -15,12 +15,9 @@ import (
 //	3.2 s  B ends, and the key stops.
 
 const (
-	// ShortRequest is the age at which a request becomes long, and so the usual limit on a hold. A move should delay a
+	// ShortRequest is the age at which a request becomes long, and so the limit on a hold. A move should delay a
 	// request by at most a second: half for the hold, and half for passing the lease to the next owner.
 	ShortRequest = 500 * time.Millisecond
-	// maxHold limits the longer hold that is possible after a move's deadline (see [Key.cutAge]), so that a shutdown
-	// still fits in the 30 s that Kubernetes allows.
-	maxHold = 3 * time.Second
 	// Never is a time in the infinite future.
 	Never = time.Duration(math.MaxInt64)
 )
@@ -28,8 +25,6 @@ const (
 // moving is a move in progress.
 type moving struct {
 	Move
-	// slowestRequest is the duration of the longest long request that has ended during the move, or 0 if none has.
-	slowestRequest time.Duration
 	// cooldownEnds is the earliest time for a second hold, after the first has returned to Draining. Requests that were
 	// held back retry only at intervals, so without this pause they could miss the gap, and wait through both holds.
 	cooldownEnds time.Duration
@@ -42,10 +37,6 @@ func (k *Key) Moving() bool { return k.move != nil && k.state.Running() }
 type Move struct {
 	// Deadline is when the key stops waiting for long requests.
 	Deadline time.Duration
-	// Extension, if not 0, postpones the deadline: whenever the key's only long request ends, Deadline becomes now +
-	// Extension. This suits a client that sends long requests one after another. If the key fails to stop between two
-	// of them, the second has time to finish too.
-	Extension time.Duration
 	// Keep, if not nil, forbids cutting any use, until another move replaces this one. Even past Deadline, the key then
 	// serves while it has a long request or a stream, or while Keep() returns true.
 	Keep func() bool
@@ -118,27 +109,10 @@ func (k *Key) isHoldOver(now time.Duration) bool { return now >= k.holdEndsAt(no
 // holdEndsAt returns when a hold stops waiting for the requests in progress.
 func (k *Key) holdEndsAt(now time.Duration) time.Duration {
 	youngest := k.requests.Back()
-	switch {
-	case youngest == nil: // no request is in progress
+	if youngest == nil {
 		return now
-	case now < k.move.Deadline:
-		return useOf(youngest).becomesLongAt() // no short request is left then
-	default:
-		return useOf(youngest).began + k.cutAge()
 	}
-}
-
-// cutAge returns the age at which a request is cut once the deadline has passed. Normally that is ShortRequest.
-//
-// But suppose that a busy key's requests each take 1.2 s. One of them is always long, so the key waits until the
-// deadline, and a hold of 0.5 s would then cut several. So if requests are only a little long, they get twice the
-// duration of the slowest so far, here 2.4 s.
-func (k *Key) cutAge() time.Duration {
-	onlyALittleLong := ShortRequest <= k.move.slowestRequest && k.move.slowestRequest <= maxHold
-	if onlyALittleLong {
-		return min(2*k.move.slowestRequest, maxHold)
-	}
-	return ShortRequest
+	return useOf(youngest).becomesLongAt() // no short request is left then
 }
 
 // endHold stops the key, or lets it serve again if the move has to wait after all.

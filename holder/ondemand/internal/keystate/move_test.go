@@ -51,7 +51,7 @@ func move(t *testing.T, clients []*client) (now, longestHold time.Duration) {
 	var admittedAt time.Duration
 	due := keystate.Never // when k.Advance wants to be called again
 	for ; k.State().Running(); now += step {
-		if now > deadline+4*time.Second { // the last hold may take 3 s
+		if now > deadline+time.Second {
 			t.Fatal("the move has outlasted its deadline")
 		}
 		if now == moveAt {
@@ -130,30 +130,4 @@ func TestCostRanksKeysByWhatAMoveWouldCut(t *testing.T) {
 	// Only a stream is left.
 	k.Stream(second)
 	require.Equal(t, keystate.CutsStreams, k.Cost(20*time.Second, timeout))
-}
-
-// Eight staggered clients send requests of 1.6 s, so a long one is always in progress. At the deadline, the key
-// must hold new requests back until those have finished.
-func TestMoveWaitsForRequestsThatAreOnlyALittleLong(t *testing.T) {
-	var clients []*client
-	for i := range 8 {
-		clients = append(clients, &client{duration: 1600 * time.Millisecond, next: time.Duration(i) * 200 * time.Millisecond})
-	}
-	_, longestHold := move(t, clients)
-	require.Less(t, longestHold, 2*time.Second)
-	for _, c := range clients {
-		require.Nil(t, c.use, "a request was cut")
-	}
-}
-
-// A client sends long requests back to back, so the key finds no gap in which to stop. When the first ends at 10 s, the
-// Extension gives the second 15 s too. Advance returns the new deadline: 25 s instead of 15 s.
-func TestMoveWithAnExtensionOutlastsAMissedGap(t *testing.T) {
-	var k keystate.Key
-	k.Serve()
-	first := k.Begin(0)
-	k.Move(keystate.Move{Deadline: 15 * time.Second, Extension: 15 * time.Second})
-	k.Begin(10 * time.Second)
-	k.End(first, 10*time.Second)
-	require.Equal(t, 25*time.Second, k.Advance(19*time.Second))
 }

@@ -50,22 +50,9 @@ func (k *Key) End(u *Use, now time.Duration) {
 		return
 	}
 	k.requests.Remove(u.request)
-	if now >= u.becomesLongAt() {
-		k.longRequestEnded(u, now)
-	}
-}
-
-// longRequestEnded updates what the key knows of its long requests, after u has ended.
-func (k *Key) longRequestEnded(u *Use, now time.Duration) {
-	if k.move != nil {
-		k.move.slowestRequest = max(k.move.slowestRequest, now-u.began)
-	}
-	if k.hasLongRequest(now) {
+	if now >= u.becomesLongAt() && k.hasLongRequest(now) {
 		// Another long request is still running, so this key's long requests overlap. That makes it costly to move.
 		k.overlapsUntil = now + overlapMemory
-	} else if k.move != nil && k.move.Extension > 0 {
-		// It was the only one. If the client sends another right away, give that request time to finish too.
-		k.move.Deadline = now + k.move.Extension
 	}
 }
 
