@@ -9,13 +9,8 @@ import (
 	"time"
 )
 
-const (
-	// maxAbandoned limits the connections that are kept open for abandoned requests. It is the longest
-	// accept queue that Linux allows by default.
-	maxAbandoned = 4096
-	// abandonedTimeoutFactor is how long such a connection is kept, as a multiple of --hang-timeout.
-	abandonedTimeoutFactor = 10
-)
+// abandonedTimeoutFactor is how long the connection of an abandoned request is kept, as a multiple of --hang-timeout.
+const abandonedTimeoutFactor = 10
 
 // upstreamConn wraps each TCP connection to the application, in order to notice the response to an "abandoned"
 // request: one whose client has given up.
@@ -70,7 +65,7 @@ func (c *upstreamConn) Close() error {
 		return c.Conn.Close()
 	}
 
-	// Take one of the maxAbandoned slots. awaitResponse gives it back.
+	// Take a slot. awaitResponse gives it back.
 	select {
 	case c.app.abandonedSlots <- struct{}{}:
 	default: // too many are open already

@@ -60,7 +60,7 @@ type runningCommand struct {
 }
 
 // startApplication runs the command, if there is one. The caller must call stop.
-func startApplication(c *Config) *application {
+func startApplication(c *Config, maxAbandoned int) *application {
 	a := &application{Config: c, vitals: newVitals(), abandonedSlots: make(semaphore, maxAbandoned)}
 	a.server = &serverWatch{Config: c, dial: a.dial}
 	a.upstream = newUpstream(a.dial)

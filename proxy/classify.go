@@ -48,7 +48,8 @@ var failureRules = []failureRule{
 	{"quarantined", is(errQuarantined), unavailable(errQuarantined.Error())},
 	{"no_owner", is(errOtherKeys), unavailable(errOtherKeys.Error())},
 	{"application_unavailable", is(errUnreachable), unavailable(errUnreachable.Error())},
-	{"capacity", is(errTooManyRequests), unavailable(errTooManyRequests.Error())},
+	{"overloaded", is(errTooManyRequests), unavailable(errTooManyRequests.Error())},
+	{"overloaded", is(errOverloaded), unavailable(errOverloaded.Error())},
 	{"capacity", isExhausted, unavailable("the replica or the cluster has no capacity for another key")},
 	{"no_owner", isAny, unavailable("no replica that owns the key can be reached" + seeLog)},
 }

@@ -23,7 +23,6 @@ func (t *requestTracker) add(req *request) {
 	if t.open == nil {
 		t.open = map[*request]struct{}{}
 	}
-	req.requestsAhead = len(t.open)
 	t.open[req] = struct{}{}
 }
 

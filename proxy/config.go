@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/url"
 	"os"
+	"runtime"
 	"strconv"
 	"time"
 
@@ -18,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/core"
+	"github.com/leasenode/leasenode/proxy/internal/pace"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
@@ -142,20 +144,29 @@ type system struct {
 	clock lease.Clock
 	// descriptors is the limit of open files, or 0 if none is known.
 	descriptors int
+	// memory is the limit in bytes, or 0 if none is known.
+	memory int64
+	// processors is how many goroutines can run at once.
+	processors int
+	// openScheduler returns what tells the proxy that it has CPU time for more requests.
+	openScheduler func() (scheduler, error)
 }
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
 func newSystem() *system {
 	return &system{
-		listen:      net.Listen,
-		checkBind:   checkBind,
-		dial:        new(net.Dialer).DialContext,
-		descriptors: connlimit.Descriptors(),
-		findServer:  findServer,
-		openStore:   tenantdb.OpenStore,
-		leaseClock:  holder.NewClock(),
-		clock:       lease.NewSystemClock(),
+		listen:        net.Listen,
+		checkBind:     checkBind,
+		dial:          new(net.Dialer).DialContext,
+		descriptors:   connlimit.Descriptors(),
+		memory:        memoryLimit(),
+		processors:    runtime.GOMAXPROCS(0),
+		openScheduler: func() (scheduler, error) { return pace.OpenRuntime() },
+		findServer:    findServer,
+		openStore:     tenantdb.OpenStore,
+		leaseClock:    holder.NewClock(),
+		clock:         lease.NewSystemClock(),
 	}
 }
 

@@ -29,6 +29,7 @@
 // look for the subject:
 //
 //	route.go        where each request enters, and how it finds the owner
+//	admission.go    how requests share the proxy, and which are shed
 //	forward.go      the forwarder, and its hop to a peer
 //	exchange.go     its hop to the application
 //	output.go       the gate

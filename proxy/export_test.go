@@ -18,7 +18,9 @@ func (c *Config) Simulate(network *pipenet.Network, clock lease.Clock, descripto
 		leaseClock:  clock,
 		clock:       clock,
 		descriptors: descriptors,
+		processors:  1,
 	}
+	c.SimulateMachine(Machine{})
 	c.system.checkBind = func(address string) error {
 		listener, err := network.Listen("tcp", address)
 		if err != nil {
@@ -30,6 +32,23 @@ func (c *Config) Simulate(network *pipenet.Network, clock lease.Clock, descripto
 	// application's port have exited too. A simulation has no processes, so that is always true.
 	serverHasExited := func() bool { return true }
 	c.system.findServer = func(string) (func() bool, error) { return serverHasExited, nil }
+}
+
+// Machine is the memory and the speed of a simulated proxy. The zero value has no limits.
+type Machine struct {
+	Memory int64
+	// Round is how long the proxy takes for one round of package pace.
+	Round time.Duration
+}
+
+func (m Machine) CatchUp() { time.Sleep(m.Round) }
+
+func (Machine) Close() error { return nil }
+
+// SimulateMachine replaces the machine. Call it after Simulate.
+func (c *Config) SimulateMachine(m Machine) {
+	c.system.memory = m.Memory
+	c.system.openScheduler = func() (scheduler, error) { return m, nil }
 }
 
 // SimulateStore replaces the store of --sqlite. Call it after Simulate.

@@ -180,13 +180,16 @@ func (r *relay) RoundTrip(out *http.Request) (*http.Response, error) {
 		return nil, errNotOwner
 	case response.StatusCode == http.StatusSwitchingProtocols:
 		r.upgraded.Store(true)
+		if socket, ok := response.Body.(io.ReadWriteCloser); ok {
+			response.Body = relayedSocket{relayedBody{socket, r}, socket}
+		}
 	default:
 		response.Body = relayedBody{response.Body, r}
 	}
 	return response, nil
 }
 
-// relayedBody records how long a relay waits for the owner.
+// relayedBody records how long a relay waits for the owner, and paces the response.
 type relayedBody struct {
 	io.ReadCloser
 	relay *relay
@@ -194,8 +197,16 @@ type relayedBody struct {
 
 func (b relayedBody) Read(p []byte) (int, error) {
 	b.relay.waitingSince.Store(int64(b.relay.proxy.now()))
-	defer b.relay.waitingSince.Store(int64(core.Never))
-	return b.ReadCloser.Read(p)
+	n, err := b.ReadCloser.Read(p)
+	b.relay.waitingSince.Store(int64(core.Never))
+	b.relay.request.pacing.awaitCopy(n)
+	return n, err
+}
+
+// relayedSocket is the relayedBody of a WebSocket, which carries both directions.
+type relayedSocket struct {
+	relayedBody
+	io.Writer
 }
 
 // watchOwner cuts the relay if the owner falls silent, and has lost the key or is unreachable. A fixed timeout could not

@@ -25,6 +25,7 @@ var errSilent = errors.New("the application responds to nothing, and keeps its k
 type replicaHealth struct {
 	store, disk dependency
 	probes      probeResults
+	backlogged  atomic.Bool // see [health.Input.Backlogged]
 	current     atomic.Pointer[healthSnapshot]
 
 	mu       sync.Mutex // is held throughout a decision, and guards the rest
@@ -56,6 +57,7 @@ func (p *proxy) healthLoop(ctx context.Context) {
 	ticker := time.NewTicker(health.Interval)
 	defer ticker.Stop()
 	for await(ctx, ticker.C) {
+		p.health.backlogged.Store(p.measureBacklog(health.Interval))
 		in := p.decideHealth(health.Interval)
 		if p.databases != nil {
 			p.checkStorage(ctx, &checks, in.Peers)
@@ -99,6 +101,7 @@ func (p *proxy) decideHealth(elapsed time.Duration) health.Input {
 func (p *proxy) observeLocked(inst *instance) (in health.Input, cause error) {
 	h, state, membership := p.health, p.state.load(), inst.replica.Membership()
 	in = health.Input{Name: membership.Name, Serving: !inst.ended(), Stopping: p.serving.Err() != nil}
+	in.Backlogged = h.backlogged.Load()
 	in.Peers, cause = h.probes.describe(membership.Peers, p.now())
 	note := func(dependency health.Faults, err error) {
 		if err != nil {

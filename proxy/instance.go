@@ -34,6 +34,7 @@ type instance struct {
 	app        *application
 	state      *state
 	health     *replicaHealth
+	admission  *admission
 	quarantine *quarantine
 	rules      *keys.Rules
 	databases  *tenantdb.Manager // nil without --sqlite
@@ -72,6 +73,7 @@ func (p *proxy) newInstance() (*instance, error) {
 		app:        p.app,
 		state:      p.state,
 		health:     p.health,
+		admission:  p.admission,
 		quarantine: p.quarantine,
 		rules:      p.rules,
 		databases:  p.databases,

@@ -26,7 +26,7 @@ func TestResponseToAnAbandonedRequestIsASignOfLife(t *testing.T) {
 		<-r.Context().Done() // the application learns that the client has left
 	}))
 	defer server.Close()
-	app := startApplication(&Config{Upstream: server.Listener.Addr().String(), HangTimeout: time.Minute, system: newSystem()})
+	app := startApplication(&Config{Upstream: server.Listener.Addr().String(), HangTimeout: time.Minute, system: newSystem()}, 1)
 	_, err := app.send(ctx, app.upstream, app.newRequest(http.MethodGet, "/"))
 	require.ErrorIs(t, err, context.Canceled)
 	polltest.Eventually(t, time.Minute, "the response is noticed", app.vitals.responded.Load)

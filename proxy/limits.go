@@ -2,25 +2,52 @@ package proxy
 
 import (
 	"context"
-	"errors"
+	"math"
 	"net"
 	"net/http"
 	"time"
+
+	"github.com/KimMachineGun/automemlimit/memlimit"
 
 	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
-var errTooManyRequests = errors.New("the replica has too many requests in progress for its file descriptor limit")
+// memoryLimit returns the bytes of memory of the container, or else of the machine, or 0 if neither is known.
+func memoryLimit() int64 {
+	limit, err := memlimit.ApplyFallback(memlimit.FromCgroup, memlimit.FromSystem)()
+	if err != nil {
+		return 0
+	}
+	return int64(min(limit, math.MaxInt64))
+}
 
-// newLimits derives the limits on connections and requests from the limit on file descriptors, so that
-// clients cannot take the descriptors that databases and renewals need.
+// newLimits derives the limits on connections and requests from those on file descriptors and memory, so that
+// clients cannot take what databases and renewals need.
 func newLimits(c *Config) connlimit.Proxy {
 	descriptors := c.system.descriptors
 	if c.SQLite != "" && descriptors > 0 {
 		descriptors -= tenantdb.DescriptorsFor(c.MaxKeys + spareKeys(c.MaxKeys))
 	}
-	return connlimit.NewProxy(connlimit.ProxyConfig{Descriptors: descriptors, TLS: c.TLS.Set(), Logger: c.Log})
+	return connlimit.NewProxy(connlimit.ProxyConfig{
+		Descriptors: descriptors,
+		Memory:      c.system.memory,
+		TLS:         c.TLS.Set(),
+		Logger:      c.Log,
+	})
+}
+
+// limitClients applies the limits of --listen. Pacing is the inner layer, so that a TLS handshake does not hold one of
+// the pool's slots while it waits.
+func (p *proxy) limitClients(l net.Listener) net.Listener {
+	return p.limits.Clients.Limit(p.admission.paceListener(l))
+}
+
+// measureBacklog reports whether new connections are piling up. interval is the time since the previous call.
+func (p *proxy) measureBacklog(interval time.Duration) bool {
+	const manyHandshakes = 64 // more than an ordinary burst, and under a second of work on a quarter of a core
+	waited := p.admission.accepts.TakeWaited()
+	return waited > interval/2 || p.limits.Handshakes() >= manyHandshakes
 }
 
 // newMetricsServer returns the server of --metrics-addr.

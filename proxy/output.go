@@ -103,6 +103,7 @@ type gatedBody struct {
 // Read returns the next part of the body, or its end, once that has passed the gate.
 func (b gatedBody) Read(p []byte) (int, error) {
 	part := b.nextChunk(p)
+	b.request.pacing.awaitCopy(len(part.data))
 	if err := b.gate(part.waitsFor); err != nil {
 		return 0, err
 	}

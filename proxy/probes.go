@@ -26,6 +26,7 @@ func isProbe(r *http.Request) bool { return r.Method == http.MethodOptions && r.
 // serveProbe responds without a body unless a peer is asking.
 func (p *proxy) serveProbe(req *request) error {
 	if _, signed := p.current.Load().verify(req.in); signed {
+		req.refundReads() // so that the next probe goes ahead of a flood
 		_, _ = io.WriteString(req, p.health.current.Load().report)
 	}
 	return nil
@@ -57,7 +58,7 @@ func (p *proxy) fetchReport(ctx context.Context, from ondemand.Peer) (report hea
 	}
 	target.Opaque = "*"
 	header := http.Header{forwardedHeader: {sign("", from.Owner)}}
-	response, err := p.peers.Send(ctx, &http.Request{Method: http.MethodOptions, URL: target, Header: header})
+	response, err := p.probes.Send(ctx, &http.Request{Method: http.MethodOptions, URL: target, Header: header})
 	if err != nil {
 		return report, err
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"net"
 	"net/http"
 	"runtime"
 	"sync"
@@ -16,6 +17,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/core"
 	"github.com/leasenode/leasenode/proxy/internal/keys"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
@@ -41,6 +43,7 @@ type proxy struct {
 	app          *application
 	certificates *tlsfiles.Source   // nil without TLS
 	peers        httponce.Transport // to other proxies
+	probes       httponce.Transport // has its own connections, because a new one would wait behind a flood
 	buffers      buffers
 	server       *http.Server
 	state        *state      // the application's health, and the phase of a shutdown
@@ -49,6 +52,7 @@ type proxy struct {
 	requests     requestTracker
 	keyless      *keylessRequests
 	limits       connlimit.Proxy
+	admission    *admission
 
 	// serving is canceled when the proxy must shut down.
 	serving context.Context
@@ -83,10 +87,18 @@ func Run(ctx context.Context, cluster ondemand.Store, c Config) error {
 	unbind := context.AfterFunc(ctx, func() { p.stopServing(nil) })
 	defer unbind()
 
+	scheduler, err := c.system.openScheduler()
+	if err != nil {
+		return err
+	}
+	pacing, stopPacing := context.WithCancel(context.Background())
+	defer stopPacing()
+	p.tasks.Go(func() { p.admission.paceLoop(pacing, scheduler) })
+
 	if c.MetricsAddr != "" {
 		server := p.newMetricsServer()
 		defer server.Close()
-		if err := p.listen(server, p.limits.Metrics); err != nil {
+		if err := p.listen(server, p.limits.Metrics.Limit); err != nil {
 			return err
 		}
 	}
@@ -119,6 +131,7 @@ func newProxy(cluster ondemand.Store, c *Config) (*proxy, error) {
 	p.keyless = newKeylessRequests()
 	p.quarantine = &quarantine{Config: c, cluster: cluster, until: map[string]time.Duration{}}
 	p.limits = newLimits(c)
+	p.admission = newAdmission(core.NewPlaces(p.limits.Requests, p.limits.RequestBytes), c.system.processors)
 
 	p.server = p.newServer(c.Listen, p)
 	p.server.ConnContext = acceptClient
@@ -129,6 +142,7 @@ func newProxy(cluster ondemand.Store, c *Config) (*proxy, error) {
 	p.server.Protocols.SetHTTP2(true)
 	p.server.Protocols.SetUnencryptedHTTP2(true) // for gRPC
 	p.peers = httponce.NewTransport(p.peerTransport())
+	p.probes = httponce.NewTransport(p.peerTransport())
 	p.routing, p.stopRouting = context.WithCancel(context.Background())
 	p.relaying, p.stopRelaying = context.WithCancel(context.Background())
 
@@ -152,18 +166,21 @@ func (p *proxy) newServer(address string, h http.Handler) *http.Server {
 		ReadHeaderTimeout: p.ClientTimeout,
 		IdleTimeout:       keepAliveTimeout,
 		MaxHeaderBytes:    64 << 10,
-		HTTP2:             &http.HTTP2Config{WriteByteTimeout: 10 * time.Second},
+		HTTP2: &http.HTTP2Config{
+			WriteByteTimeout: 10 * time.Second,
+			MaxReadFrameSize: 16 << 10, // a connection keeps a buffer for its largest frame
+		},
 	}
 }
 
 // listen opens the server's port, and serves it in the background. If that fails, the proxy shuts
 // down.
-func (p *proxy) listen(server *http.Server, connections *connlimit.Pool) error {
+func (p *proxy) listen(server *http.Server, limit func(net.Listener) net.Listener) error {
 	listener, err := p.system.listen("tcp", server.Addr)
 	if err != nil {
 		return err
 	}
-	listener = connections.Limit(listener)
+	listener = limit(listener)
 	p.tasks.Go(func() {
 		if server.TLSConfig != nil {
 			p.stopServing(server.ServeTLS(listener, "", ""))

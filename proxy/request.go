@@ -15,22 +15,32 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/proxy/internal/core"
+	"github.com/leasenode/leasenode/proxy/internal/pace"
 )
 
 // maxBufferedBytes limits the bodies that are read before their request is routed.
 const maxBufferedBytes = 64 << 10
+
+// dismissTimeout is how long the proxy waits for the body of a request that it has not admitted, in order to keep the
+// connection open. It allows for a lost packet.
+const dismissTimeout = 2 * time.Second
 
 // request is an incoming request, and the only wrapper of its ResponseWriter. It measures how long the client makes it
 // wait, for the [requestTracker], and ensures that a response that was cut never looks complete.
 type request struct {
 	http.ResponseWriter
 	in    *http.Request
+	conn  *clientConn
 	meter clientMeter
 
-	key           string // as the cluster and the log name it, which may be a hash; empty if the request has none
-	originalKey   string // as the client has sent it; it may be a secret, so it is only for the application
-	fromPeer      bool   // its forwardedHeader is verified
-	requestsAhead int    // how many were in progress when this one arrived
+	key         string // as the cluster and the log name it, which may be a hash; empty if the request has none
+	originalKey string // as the client has sent it; it may be a secret, so it is only for the application
+	fromPeer    bool   // its forwardedHeader is verified
+
+	headerBytes int
+	place       core.Place // zero if it has none
+	pacing      pacing
+	admitted    bool // it is valid, and was not shed
 
 	body         clientBody
 	buffered     []byte // the whole body, unless it is streamed
@@ -49,7 +59,8 @@ type request struct {
 
 // newRequest returns the wrapper of w. The caller must call [proxy.finishRequest].
 func newRequest(w http.ResponseWriter, r *http.Request) *request {
-	req := &request{ResponseWriter: w, in: r}
+	req := &request{ResponseWriter: w, in: r, conn: r.Context().Value(connKey{}).(*clientConn)}
+	req.headerBytes = headerBytes(r)
 	req.noteSent(core.Never)
 	req.body.source = r.Body
 	req.body.meter = &req.meter
@@ -187,6 +198,8 @@ func (p *proxy) finishRequest(req *request) {
 	case !req.complete:
 		req.abort()
 		return
+	case !req.admitted:
+		req.dismiss()
 	case req.needsOnlyFlush():
 		_ = req.FlushError() // cheaper than a deadline
 	default:
@@ -194,6 +207,18 @@ func (p *proxy) finishRequest(req *request) {
 	}
 	if conn := req.unframedConn(); conn != nil {
 		_ = conn.SetLinger(deliverOnClose)
+	}
+}
+
+// dismiss keeps a request that was not admitted from occupying its connection or stream. It has no place, so nothing
+// else would limit how many such requests a client can stall.
+func (req *request) dismiss() {
+	if !req.body.fullyRead.Load() {
+		_ = req.controller().SetReadDeadline(time.Now().Add(dismissTimeout))
+	}
+	_ = req.controller().SetWriteDeadline(time.Now().Add(2 * dismissTimeout)) // net/http reads first
+	if req.in.ProtoMajor == 1 {
+		req.conn.limited.AllowEviction()
 	}
 }
 
@@ -225,25 +250,33 @@ func (req *request) unframedConn() *net.TCPConn {
 	if req.in.ProtoAtLeast(1, 1) {
 		return nil
 	}
-	conn, _ := req.in.Context().Value(connKey{}).(*net.TCPConn)
-	return conn
+	return req.conn.tcp
 }
 
-// connKey is the context key of a client's *net.TCPConn.
+// clientConn is what the requests of one connection have in common.
+type clientConn struct {
+	// These are nil unless it is a TCP connection.
+	limited *connlimit.Conn
+	tcp     *net.TCPConn
+
+	paced  *pace.Conn
+	places core.Share // guarded by admission.mu
+}
+
+// connKey is the context key of a *clientConn.
 type connKey struct{}
 
-// acceptClient configures a new connection, and stores it in the context for [request.unframedConn]. It
-// implements [http.Server.ConnContext].
+// acceptClient configures a new connection, and stores it in the context. It implements [http.Server.ConnContext].
 func acceptClient(ctx context.Context, conn net.Conn) context.Context {
-	if limited := connlimit.Of(conn); limited != nil {
-		conn = limited.Conn // unwrap it, to reach the TCP socket
+	client := &clientConn{limited: connlimit.Of(conn), tcp: connlimit.TCP(conn)}
+	if client.limited != nil {
+		conn = client.limited.Conn
 	}
-	tcp, ok := conn.(*net.TCPConn)
-	if !ok {
-		return ctx
+	client.paced = conn.(*pace.Conn) // see [proxy.limitClients]
+	if client.tcp != nil {
+		limitUnsentBytes(client.tcp)
 	}
-	limitUnsentBytes(tcp)
-	return context.WithValue(ctx, connKey{}, tcp)
+	return context.WithValue(ctx, connKey{}, client)
 }
 
 // clientBody wraps the body of a request, and records the progress of the upload.

@@ -38,8 +38,10 @@ var errNotOwner = errors.New("the replica is not serving the key")
 // ServeHTTP handles every request, whether it comes from a client or from a peer.
 func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	req := newRequest(w, r)
+	req.conn.paced.Wait(req.parseCost()) // one read can hold hundreds of requests
 	p.requests.add(req)
 	defer p.requests.remove(req)
+	defer p.admission.leave(req)
 	defer p.finishRequest(req)
 	if isGRPC(r.Header) && r.ProtoMajor == 2 {
 		defer p.endCutCall(req)
@@ -65,6 +67,7 @@ func (p *proxy) routeFromClient(req *request) error {
 		req.Header().Set("Connection", "close") // so that the client's next request goes through its load balancer
 	}
 	if err := p.findKey(req); err != nil {
+		p.admission.delayInvalid(req)
 		return err
 	}
 	if err := p.admit(req); err != nil {
@@ -87,6 +90,7 @@ func (p *proxy) routeFromPeer(req *request) error {
 	inst := p.current.Load()
 	key, signed := inst.verify(req.in)
 	if !signed {
+		p.admission.delayInvalid(req)
 		reject(req) // it is forged, or for a previous instance at this address
 		return nil
 	}
@@ -137,12 +141,13 @@ func isRejection(response *http.Response) bool {
 
 // admit applies the proxy's limits to a request, and then prepares its body.
 func (p *proxy) admit(req *request) error {
+	if err := p.admission.enter(req); err != nil {
+		return err
+	}
 	if err := p.quarantine.check(req.key); err != nil {
 		return err
 	}
-	if req.requestsAhead >= p.limits.Requests {
-		return errTooManyRequests
-	}
+	req.admitted = true
 	return req.prepareBody()
 }
 
@@ -192,6 +197,7 @@ func (p *proxy) reachOwner(req *request) error {
 		if !inTime {
 			return err
 		}
+		req.pacing.awaitRetry()
 	}
 }
 

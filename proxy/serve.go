@@ -8,7 +8,7 @@ import (
 
 // run starts the application, serves until the proxy must stop, and then shuts down.
 func (p *proxy) run() error {
-	p.app = startApplication(p.Config)
+	p.app = startApplication(p.Config, p.limits.Abandoned)
 	running, stop := context.WithCancel(context.Background())
 	defer stop()
 	// The context p.app.present ends when the application is gone for good.
@@ -70,7 +70,7 @@ func (p *proxy) beginInstance() (*instance, error) {
 	p.decideHealth(0)
 	p.Log.Info("serving",
 		"address", inst.replica.Address(), "upstream", p.Upstream, "service", p.Service,
-		"max_requests", p.limits.Requests)
+		"max_requests", min(int64(p.limits.Requests), p.limits.RequestBytes/requestBytes))
 	if p.app.isExposed() {
 		p.Log.Warn("the application listens on all addresses, " +
 			"so callers can bypass the proxy and forge its headers; bind it to 127.0.0.1")
@@ -83,7 +83,7 @@ func (p *proxy) beginInstance() (*instance, error) {
 func (p *proxy) switchTo(inst *instance) error {
 	old := p.current.Swap(inst)
 	if old == nil {
-		return p.listen(p.server, p.limits.Clients)
+		return p.listen(p.server, p.limitClients)
 	}
 	p.tasks.Go(func() { _ = old.replica.Shutdown(context.Background()) }) // its leases are already disposed of
 	return nil

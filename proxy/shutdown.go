@@ -163,4 +163,5 @@ func (p *proxy) closeServer(inst *instance, relayTime time.Duration) {
 	p.stopRouting()                                 // the server does not wait for WebSockets
 	_ = inst.replica.Shutdown(context.Background()) // would only repeat inst.retirement.releaseErr
 	p.peers.CloseIdleConnections()
+	p.probes.CloseIdleConnections()
 }

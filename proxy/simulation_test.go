@@ -62,6 +62,7 @@ type service struct {
 	databaseStore objects.Store
 	// descriptors is the file descriptor limit of a proxy, or 0.
 	descriptors int
+	machine     proxy.Machine
 	// workers limits the connections that an application accepts, unless it is 0.
 	workers int
 	clock   lease.Clock
@@ -179,6 +180,7 @@ func (s *service) launch(threads int, store *leasetest.Faulty) *replica {
 	c.Upstream = r.name + ":82"
 	c.Log = slog.New(slog.NewTextHandler(&r.log, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	c.Simulate(&s.Network, s.clock, s.descriptors)
+	c.SimulateMachine(s.machine)
 	c.SimulateStore(s.databaseStore)
 	c.SimulateFaults(r.dial, &r.disk)
 	if s.sidecar {

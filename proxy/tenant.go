@@ -39,6 +39,7 @@ func (inst *instance) startKey(ctx context.Context, l *holder.Lease, t *tenant) 
 	t.unknownToApp = make(chan struct{}, 1)
 	t.cuts.reset()
 
+	inst.admission.awaitStart()
 	if !inst.state.load().StartsKeys() {
 		return errShuttingDown
 	}

@@ -11,12 +11,23 @@ import (
 // ScrapeCost estimates the CPU time of a request for a proxy's metrics.
 const ScrapeCost = 2 * time.Millisecond
 
+const (
+	// maxAbandoned is the longest accept queue that Linux allows an application by default.
+	maxAbandoned = 4096
+	// memoryPerConnection is twice the largest header that a client can leave unfinished.
+	memoryPerConnection = 128 << 10
+	// maxMemory takes the place of a limit that is unknown or higher.
+	maxMemory = 1 << 40
+)
+
 // ProxyConfig configures a [Proxy].
 type ProxyConfig struct {
 	// Descriptors is how many file descriptors the proxy may use besides those of its databases; 0 for no limit.
 	Descriptors int
-	TLS         bool
-	Logger      Logger
+	// Memory is how many bytes the proxy may use; 0 for no limit.
+	Memory int64
+	TLS    bool
+	Logger Logger
 }
 
 // Proxy has the limits of "leasenode proxy": one [Pool] of connections for the port of the application's clients, and
@@ -30,22 +41,32 @@ type Proxy struct {
 	// Requests limits the requests in progress. A limit on connections is not enough: each request needs an outgoing
 	// connection, and one incoming HTTP/2 connection can carry hundreds of requests.
 	Requests int
+	// RequestBytes limits the memory of those requests.
+	RequestBytes int64
+	// Abandoned limits the outgoing connections that stay open after their request has ended.
+	Abandoned int
 }
 
 // NewProxy divides the descriptors. The shares are:
 //
 //	7/16      connections from clients
 //	7/16      outgoing connections, one for each request in progress
+//	1/16      outgoing connections of abandoned requests, but at most maxAbandoned (4,096)
 //	1/32      connections to the metrics port, but at most maxUntrusted (4,096)
 //	the rest  files, the cluster, callbacks and health checks
+//
+// Connections and requests also get at most half of the memory each.
 func NewProxy(cfg ProxyConfig) Proxy {
 	descriptors := cmp.Or(cfg.Descriptors, maxDescriptors)
-	clients := descriptors / 16 * 7
+	memory := min(cmp.Or(cfg.Memory, maxMemory), maxMemory)
+	clients := min(descriptors/16*7, int(memory/memoryPerConnection))
 	metrics := min(descriptors/32, maxUntrusted)
 	return Proxy{
-		Clients:  newPool(proxyClientLimits(clients, cfg.TLS), cfg.Logger),
-		Metrics:  newPool(proxyMetricsLimits(metrics), cfg.Logger),
-		Requests: clients,
+		Clients:      newPool(proxyClientLimits(clients, cfg.TLS), cfg.Logger),
+		Metrics:      newPool(proxyMetricsLimits(metrics), cfg.Logger),
+		Requests:     clients,
+		RequestBytes: memory / 2,
+		Abandoned:    min(descriptors/16, maxAbandoned),
 	}
 }
 
@@ -89,12 +110,19 @@ func TrackRequests(conn net.Conn, state http.ConnState) {
 		c.endCharges() // a connection counts toward the pool's CPU limit only until its first request
 		c.protect()    // from eviction
 	case http.StateIdle:
-		c.pool.unprotect(c)
+		c.AllowEviction()
 	}
 }
 
-// unprotect lets the pool evict c again.
-func (p *Pool) unprotect(c *Conn) {
+// Handshakes returns the number of clients that are waiting for CPU time to complete their TLS handshake.
+func (p Proxy) Handshakes() int { return p.Clients.budgets.queued() }
+
+// AllowEviction lets the pool evict c until its next request. c may be nil.
+func (c *Conn) AllowEviction() {
+	if c == nil {
+		return
+	}
+	p := c.pool
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if c.state == protected {
@@ -102,9 +130,23 @@ func (p *Pool) unprotect(c *Conn) {
 	}
 }
 
+// TCP returns the TCP connection that conn is or wraps, or nil. As with [Of], a wrapper needs a NetConn method.
+func TCP(conn net.Conn) *net.TCPConn {
+	switch c := conn.(type) {
+	case *net.TCPConn:
+		return c
+	case *Conn:
+		return TCP(c.Conn)
+	case interface{ NetConn() net.Conn }:
+		return TCP(c.NetConn())
+	default:
+		return nil
+	}
+}
+
 // CloseWrite is [net.TCPConn.CloseWrite].
 func (c *Conn) CloseWrite() error {
-	if tcp, ok := c.Conn.(*net.TCPConn); ok {
+	if tcp := TCP(c); tcp != nil {
 		return tcp.CloseWrite()
 	}
 	return errors.ErrUnsupported
@@ -112,7 +154,7 @@ func (c *Conn) CloseWrite() error {
 
 // SetLinger is [net.TCPConn.SetLinger].
 func (c *Conn) SetLinger(seconds int) error {
-	if tcp, ok := c.Conn.(*net.TCPConn); ok {
+	if tcp := TCP(c); tcp != nil {
 		return tcp.SetLinger(seconds)
 	}
 	return errors.ErrUnsupported

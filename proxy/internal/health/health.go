@@ -104,6 +104,9 @@ type Input struct {
 	Serving  bool // the application has started, and has not ended
 	Stopping bool
 	Faults   Faults
+	// Backlogged means that new connections wait behind a flood. That explains why a peer cannot connect, and is no
+	// fault: the flood would follow the tenants to the next replica.
+	Backlogged bool
 	// Lost names a dependency whose failure has cost the replica its leases since the previous decision.
 	Lost  Faults
 	Peers []Peer

@@ -63,7 +63,7 @@ func newView(in Input, onProbation bool) view {
 		if !p.Reachable {
 			v.self.Unreachable = append(v.self.Unreachable, p.Name)
 		}
-		if slices.Contains(p.Unreachable, in.Name) {
+		if slices.Contains(p.Unreachable, in.Name) && !in.Backlogged {
 			v.self.UnreachableFor = append(v.self.UnreachableFor, p.Name)
 		}
 		if p.Reachable || (hasCluster && v.self.cannotReach(p)) {

@@ -1,0 +1,108 @@
+// Package pace gives the work that clients cause a lower priority than the rest of the process, such as renewals.
+//
+// Go has no priorities: a renewal waits behind every runnable goroutine and every readable socket, several times over.
+// So a [Pacer] keeps those few. It lets work begin in rounds of a few milliseconds, and begins the next round as soon
+// as the process has caught up. That needs no estimate of the CPU's speed, and leaves no CPU time unused. Work that
+// waits for something else, such as a long poll, does not count.
+//
+// Each kind of work has a [Queue], with its own part of every round. Within a queue, each source of work is a [Flow],
+// and the flow that has used the least goes first.
+package pace
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+)
+
+// Cost estimates CPU time, in units of a small read and its parsing. An error makes rounds longer or shorter, and
+// shares less fair, but does not let work pile up.
+type Cost int
+
+const (
+	// roundCost is what each queue may begin in a round, for each processor.
+	roundCost Cost = 64
+	// maxRoundTime is the most that one round counts toward a timeout. So work times out only behind many rounds of
+	// other work, and not because the process was paused, or its machine is busy.
+	maxRoundTime = 50 * time.Millisecond
+)
+
+// Pacer begins the rounds of its queues.
+type Pacer struct {
+	perRound Cost
+	queues   []*Queue
+	wanted   chan struct{} // a queue needs another round
+}
+
+// New returns a pacer for that many processors.
+func New(processors int) *Pacer {
+	return &Pacer{perRound: roundCost * Cost(processors), wanted: make(chan struct{}, 1)}
+}
+
+// NewQueue adds a queue in which work waits for at most timeout, or without a limit if that is 0. Call it before Run.
+func (p *Pacer) NewQueue(timeout time.Duration) *Queue {
+	q := &Queue{pacer: p, schedule: newSchedule(p.perRound, timeout)}
+	p.queues = append(p.queues, q)
+	return q
+}
+
+// Run begins rounds until ctx ends. From then on, nothing waits. catchUp must return when the process has done the
+// work that is ready, as [Runtime.CatchUp] does.
+func (p *Pacer) Run(ctx context.Context, catchUp func()) {
+	for {
+		select {
+		case <-p.wanted:
+		case <-ctx.Done():
+			for _, q := range p.queues {
+				q.update((*schedule).open)
+			}
+			return
+		}
+		began := time.Now()
+		catchUp()
+		elapsed := min(time.Since(began), maxRoundTime)
+		for _, q := range p.queues {
+			q.update(func(s *schedule) { s.beginRound(elapsed) })
+		}
+	}
+}
+
+// Queue paces one kind of work. It is safe for concurrent use.
+type Queue struct {
+	pacer  *Pacer
+	waited atomic.Int64
+
+	mu       sync.Mutex
+	schedule schedule
+}
+
+// Wait returns true when work of f may begin, or false after the queue's timeout. It takes no context, because a client
+// that could cancel its wait could also send more work sooner.
+func (q *Queue) Wait(f *Flow, cost Cost) bool {
+	var result <-chan bool
+	q.update(func(s *schedule) { result = s.add(f, cost) })
+	if result == nil {
+		return true
+	}
+	began := time.Now()
+	mayBegin := <-result
+	q.waited.Add(int64(time.Since(began)))
+	return mayBegin
+}
+
+// TakeWaited returns the total duration of the waits that have ended since the previous call.
+func (q *Queue) TakeWaited() time.Duration { return time.Duration(q.waited.Swap(0)) }
+
+func (q *Queue) update(change func(*schedule)) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	hadEnough, round := q.schedule.hasEnough(), q.schedule.round
+	change(&q.schedule)
+	firstInRound := hadEnough || round != q.schedule.round
+	if firstInRound && !q.schedule.hasEnough() {
+		wakeup.Signal(q.pacer.wanted)
+	}
+}
