@@ -3,7 +3,6 @@ package proxy
 import (
 	"context"
 	"errors"
-	"net"
 	"net/http"
 	"strings"
 	"sync"
@@ -81,7 +80,7 @@ func newAdmission(places core.Places, processors int) *admission {
 
 // scheduler is the part of [pace.Runtime] that a simulation replaces.
 type scheduler interface {
-	CatchUp()
+	CatchUp() (size float64)
 	Close() error
 }
 
@@ -89,10 +88,6 @@ type scheduler interface {
 func (a *admission) paceLoop(ctx context.Context, s scheduler) {
 	defer s.Close()
 	a.pacer.Run(ctx, s.CatchUp)
-}
-
-func (a *admission) paceListener(l net.Listener) net.Listener {
-	return &pace.Listener{Listener: l, Accepts: a.accepts, Reads: a.reads}
 }
 
 // enter gives req a place, and waits for its turn. The caller must call leave, even after an error.

@@ -41,7 +41,10 @@ type Machine struct {
 	Round time.Duration
 }
 
-func (m Machine) CatchUp() { time.Sleep(m.Round) }
+func (m Machine) CatchUp() float64 {
+	time.Sleep(m.Round)
+	return 1
+}
 
 func (Machine) Close() error { return nil }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 
 	"github.com/leasenode/leasenode/internal/base/connlimit"
+	"github.com/leasenode/leasenode/proxy/internal/pace"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
@@ -32,22 +33,19 @@ func newLimits(c *Config) connlimit.Proxy {
 	return connlimit.NewProxy(connlimit.ProxyConfig{
 		Descriptors: descriptors,
 		Memory:      c.system.memory,
-		TLS:         c.TLS.Set(),
 		Logger:      c.Log,
 	})
 }
 
-// limitClients applies the limits of --listen. Pacing is the inner layer, so that a TLS handshake does not hold one of
-// the pool's slots while it waits.
+// limitClients applies the limits of --listen.
 func (p *proxy) limitClients(l net.Listener) net.Listener {
-	return p.limits.Clients.Limit(p.admission.paceListener(l))
+	paced := &pace.Listener{Listener: l, Accepts: p.admission.accepts, Reads: p.admission.reads, TLS: p.TLS.Set()}
+	return p.limits.Clients.Limit(paced)
 }
 
 // measureBacklog reports whether new connections are piling up. interval is the time since the previous call.
 func (p *proxy) measureBacklog(interval time.Duration) bool {
-	const manyHandshakes = 64 // more than an ordinary burst, and under a second of work on a quarter of a core
-	waited := p.admission.accepts.TakeWaited()
-	return waited > interval/2 || p.limits.Handshakes() >= manyHandshakes
+	return p.admission.accepts.TakeWaited() > interval/2
 }
 
 // newMetricsServer returns the server of --metrics-addr.

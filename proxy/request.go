@@ -90,10 +90,11 @@ func (req *request) prepareBody() error {
 	if r.ContentLength == 0 || req.isStreamed() {
 		return nil
 	}
-	req.buffered = make([]byte, r.ContentLength)
-	if _, err := io.ReadFull(&req.body, req.buffered); err != nil {
+	body, err := io.ReadAll(&req.body) // allocates only for what the client really sends
+	if err != nil {
 		return fmt.Errorf("%w: %w", errBadBody, err)
 	}
+	req.buffered = body
 	return nil
 }
 

@@ -26,7 +26,6 @@ type ProxyConfig struct {
 	Descriptors int
 	// Memory is how many bytes the proxy may use; 0 for no limit.
 	Memory int64
-	TLS    bool
 	Logger Logger
 }
 
@@ -34,7 +33,7 @@ type ProxyConfig struct {
 // one for the metrics port.
 //
 // Unlike a node, a proxy authenticates nobody, and all its traffic may come from one load balancer. So the pool
-// [Proxy.Clients] limits neither the connections of an address nor the rate of requests.
+// [Proxy.Clients] limits neither the connections of an address nor CPU time, which the proxy shares by key.
 type Proxy struct {
 	// The HTTP server on the Clients pool must use [TrackRequests].
 	Clients, Metrics *Pool
@@ -62,7 +61,7 @@ func NewProxy(cfg ProxyConfig) Proxy {
 	clients := min(descriptors/16*7, int(memory/memoryPerConnection))
 	metrics := min(descriptors/32, maxUntrusted)
 	return Proxy{
-		Clients:      newPool(proxyClientLimits(clients, cfg.TLS), cfg.Logger),
+		Clients:      newPool(proxyClientLimits(clients), cfg.Logger),
 		Metrics:      newPool(proxyMetricsLimits(metrics), cfg.Logger),
 		Requests:     clients,
 		RequestBytes: memory / 2,
@@ -70,19 +69,12 @@ func NewProxy(cfg ProxyConfig) Proxy {
 	}
 }
 
-func proxyClientLimits(connections int, usesTLS bool) limits {
-	l := limits{
+func proxyClientLimits(connections int) limits {
+	return limits{
 		total:        connections,
 		perAddress:   connections,
 		maxUntrusted: connections, // all may be idle at once, which counts as untrusted; see TrackRequests
 	}
-	if usesTLS {
-		// The aim is to limit the concurrent TLS handshakes. A pool does that only if it also limits CPU time, so
-		// give it a CPU limit that is hardly ever reached.
-		const allProcessors = 1 // limits.cpu is a share of all processors
-		l.cpu = allProcessors
-	}
-	return l
 }
 
 func proxyMetricsLimits(connections int) limits {
@@ -100,22 +92,17 @@ func proxyMetricsLimits(connections int) limits {
 // A pool may close, or "evict", its untrusted connections. At a node, a connection is untrusted until its caller has
 // authenticated. A proxy authenticates nobody, so TrackRequests uses the connection's activity instead.
 func TrackRequests(conn net.Conn, state http.ConnState) {
-	TrackHandshake(conn, state)
 	c := Of(conn)
 	if c == nil {
 		return
 	}
 	switch state {
 	case http.StateActive:
-		c.endCharges() // a connection counts toward the pool's CPU limit only until its first request
-		c.protect()    // from eviction
+		c.protect() // from eviction
 	case http.StateIdle:
 		c.AllowEviction()
 	}
 }
-
-// Handshakes returns the number of clients that are waiting for CPU time to complete their TLS handshake.
-func (p Proxy) Handshakes() int { return p.Clients.budgets.queued() }
 
 // AllowEviction lets the pool evict c until its next request. c may be nil.
 func (c *Conn) AllowEviction() {

@@ -23,7 +23,7 @@ func TestProxyEvictsOnlyConnectionsWithoutRequest(t *testing.T) {
 		"h2":    {tls: true, http2: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			pool := NewProxy(ProxyConfig{Descriptors: 32, TLS: c.tls, Logger: hclog.NewNullLogger()}).Clients
+			pool := NewProxy(ProxyConfig{Descriptors: 32, Logger: hclog.NewNullLogger()}).Clients
 			server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				fillPool(t, pool, r.Host)
 				_, _ = io.WriteString(w, "complete")

@@ -23,9 +23,9 @@ import (
 type Cost int
 
 const (
-	// roundCost is what each queue may begin in a round, for each processor.
+	// roundCost is what each queue may begin in a full round, for each processor.
 	roundCost Cost = 64
-	// maxRoundTime is the most that one round counts toward a timeout. So work times out only behind many rounds of
+	// maxRoundTime is the most that a full round counts toward a timeout. So work times out only behind many rounds of
 	// other work, and not because the process was paused, or its machine is busy.
 	maxRoundTime = 50 * time.Millisecond
 )
@@ -51,7 +51,7 @@ func (p *Pacer) NewQueue(timeout time.Duration) *Queue {
 
 // Run begins rounds until ctx ends. From then on, nothing waits. catchUp must return when the process has done the
 // work that is ready, as [Runtime.CatchUp] does.
-func (p *Pacer) Run(ctx context.Context, catchUp func()) {
+func (p *Pacer) Run(ctx context.Context, catchUp func() (size float64)) {
 	for {
 		select {
 		case <-p.wanted:
@@ -62,10 +62,10 @@ func (p *Pacer) Run(ctx context.Context, catchUp func()) {
 			return
 		}
 		began := time.Now()
-		catchUp()
-		elapsed := min(time.Since(began), maxRoundTime)
+		size := catchUp()
+		elapsed := time.Since(began)
 		for _, q := range p.queues {
-			q.update(func(s *schedule) { s.beginRound(elapsed) })
+			q.beginRound(size, elapsed)
 		}
 	}
 }
@@ -84,17 +84,20 @@ type Queue struct {
 func (q *Queue) Wait(f *Flow, cost Cost) bool {
 	var result <-chan bool
 	q.update(func(s *schedule) { result = s.add(f, cost) })
-	if result == nil {
-		return true
-	}
-	began := time.Now()
-	mayBegin := <-result
-	q.waited.Add(int64(time.Since(began)))
-	return mayBegin
+	return result == nil || <-result
 }
 
-// TakeWaited returns the total duration of the waits that have ended since the previous call.
+// TakeWaited returns for how long any work has been waiting, since the previous call.
 func (q *Queue) TakeWaited() time.Duration { return time.Duration(q.waited.Swap(0)) }
+
+func (q *Queue) beginRound(size float64, elapsed time.Duration) {
+	q.update(func(s *schedule) {
+		if len(s.waiting) > 0 {
+			q.waited.Add(int64(elapsed))
+		}
+		s.beginRound(Cost(size*float64(q.pacer.perRound)), min(elapsed, time.Duration(size*float64(maxRoundTime))))
+	})
+}
 
 func (q *Queue) update(change func(*schedule)) {
 	q.mu.Lock()

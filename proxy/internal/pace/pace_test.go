@@ -2,6 +2,7 @@ package pace_test
 
 import (
 	"context"
+	"io"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -12,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/pipenet"
 	"github.com/leasenode/leasenode/proxy/internal/pace"
 )
 
@@ -33,7 +35,12 @@ func simulate(t *testing.T, timing timing, test func(*testing.T, *machine)) {
 	bubble.Test(t, func(t *testing.T) {
 		pacer := pace.New(1)
 		m := &machine{Queue: pacer.NewQueue(timing.timeout), ctx: t.Context()}
-		m.tasks.Go(func() { pacer.Run(m.ctx, func() { time.Sleep(timing.round) }) })
+		m.tasks.Go(func() {
+			pacer.Run(m.ctx, func() float64 {
+				time.Sleep(timing.round)
+				return 1
+			})
+		})
 		t.Cleanup(m.tasks.Wait)
 		test(t, m)
 	})
@@ -138,6 +145,28 @@ func TestCatchUpWaitsForRunnableGoroutinesButNotForever(t *testing.T) {
 		})
 	}
 	began := time.Now()
-	r.CatchUp()
+	require.Less(t, r.CatchUp(), 1.0, "the next round must be smaller")
 	require.GreaterOrEqual(t, time.Since(began), 250*time.Millisecond)
+}
+
+func TestHandshakesWaitWithNewConnections(t *testing.T) {
+	simulate(t, timing{round: round}, func(t *testing.T, m *machine) {
+		var network pipenet.Network
+		inner, err := network.Listen("tcp", "a:1")
+		require.NoError(t, err)
+		defer inner.Close()
+		m.tasks.Go(func() {
+			client, _ := network.Dial(m.ctx, "tcp", "a:1")
+			defer client.Close()
+			for range 10 {
+				_, _ = client.Write([]byte{22, 3, 3, 0, 0}) // an empty handshake record
+			}
+		})
+		listener := pace.Listener{Listener: inner, Accepts: m.Queue, Reads: pace.New(1).NewQueue(0), TLS: true}
+		conn, err := listener.Accept()
+		require.NoError(t, err)
+		_, err = io.ReadAll(conn)
+		require.NoError(t, err)
+		require.Equal(t, 4*round, m.TakeWaited())
+	})
 }

@@ -24,6 +24,9 @@ type waiter struct {
 	result chan bool
 }
 
+// usedAfterNext orders the flows that have waiters. Among equal flows, it puts cheap work first.
+func (f *Flow) usedAfterNext() float64 { return f.used + float64(f.waiters[0].cost) }
+
 func (f *Flow) wakeOldest(result bool) {
 	f.waiters[0].result <- result
 	f.waiters = f.waiters[1:]
@@ -32,7 +35,7 @@ func (f *Flow) wakeOldest(result bool) {
 	}
 }
 
-// schedule decides which work of a queue begins in which round, by start-time fair queuing. It never blocks.
+// schedule decides which work of a queue begins in which round, by fair queuing. It never blocks.
 type schedule struct {
 	perRound Cost
 	timeout  time.Duration
@@ -55,14 +58,15 @@ func (s *schedule) hasEnough() bool { return s.left > s.perRound/4 }
 func (s *schedule) add(f *Flow, cost Cost) <-chan bool {
 	if s.left > 0 {
 		s.left -= cost
+		f.refund.Store(0) // nothing counts while there is enough for all
 		return nil
-	}
-	if len(f.waiters) == 0 {
-		s.settle(f)
-		heap.Push(&s.waiting, f)
 	}
 	result := make(chan bool, 1)
 	f.waiters = append(f.waiters, waiter{cost: cost, since: s.clock, result: result})
+	if len(f.waiters) == 1 {
+		s.settle(f)
+		heap.Push(&s.waiting, f)
+	}
 	return result
 }
 
@@ -72,10 +76,12 @@ func (s *schedule) settle(f *Flow) {
 	f.used = max(f.used-float64(refund), s.fairUse-burst)
 }
 
-func (s *schedule) beginRound(elapsed time.Duration) {
+func (s *schedule) beginRound(perRound Cost, elapsed time.Duration) {
 	s.round++
 	s.clock += elapsed
-	s.left = s.perRound
+	s.perRound = perRound
+	// Expensive work takes several rounds.
+	s.left = min(s.left, 0) + perRound
 	s.serve()
 	if s.timeout > 0 {
 		s.expire()
@@ -118,11 +124,11 @@ func (s *schedule) expire() {
 	heap.Init(&s.waiting)
 }
 
-// flowHeap implements [heap.Interface], with the flow that has used the least on top.
+// flowHeap implements [heap.Interface], with the flow to serve next on top.
 type flowHeap []*Flow
 
 func (h *flowHeap) Len() int           { return len(*h) }
-func (h *flowHeap) Less(i, j int) bool { return (*h)[i].used < (*h)[j].used }
+func (h *flowHeap) Less(i, j int) bool { return (*h)[i].usedAfterNext() < (*h)[j].usedAfterNext() }
 func (h *flowHeap) Swap(i, j int)      { (*h)[i], (*h)[j] = (*h)[j], (*h)[i] }
 func (h *flowHeap) Push(f any)         { *h = append(*h, f.(*Flow)) }
 
