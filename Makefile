@@ -394,6 +394,11 @@ bench-fleet: build ## compare with etcd when renewing many leases (Linux); write
 bench-tenants: build ## measure leasenode proxy (Linux, node, haproxy, nginx); writes bench/TENANTS.md
 	$(call run-bench,tenants) --out TENANTS.md $(ARGS)
 
+# Takes 3 minutes. ARGS="--only keys,resets" runs single floods instead of all together.
+.PHONY: bench-overload
+bench-overload: build ## flood a proxy that has a quarter of a core (Linux, root, node); writes bench/OVERLOAD.md
+	$(call run-bench,overload) --only all --out OVERLOAD.md $(ARGS)
+
 # The comparison is the stock litestream command, of the version that leasenode links.
 LITESTREAM = github.com/benbjohnson/litestream
 

@@ -34,6 +34,7 @@ const usage = `usage: bench SUITE [flags]
   gray     slow disks, slow links and silent leaders
   tenants  takeover, deployments, leader faults and throughput of leasenode proxy
   sqlite   writes, reads, moves and idle tenants with leasenode proxy --sqlite
+  overload floods of a leasenode proxy that has a quarter of a core
 
 "bench SUITE --help" lists the flags.
 `
@@ -50,12 +51,15 @@ func start(args []string, stdout, stderr io.Writer) int {
 		return code
 	}
 	// The suites start this binary again for their helper processes: an etcd member, a plain reverse proxy, a test
-	// application and a gray trial. Each has a first argument that usage does not list.
+	// application, a flooder and a gray trial. Each has a first argument that usage does not list.
 	if etcdmember.IsMember(args) {
 		return exit(1, etcdmember.Run(args))
 	}
 	if len(args) == 3 && args[0] == tenants.BareCommand {
 		return exit(1, tenants.ServeBare(args[1], args[2]))
+	}
+	if len(args) == 3 && args[0] == tenants.FloodCommand {
+		return exit(1, tenants.Flood(args[1], args[2]))
 	}
 	if len(args) == 2 && args[0] == sqliteapp.Command {
 		return exit(1, sqliteapp.Serve(args[1]))
@@ -67,11 +71,12 @@ func start(args []string, stdout, stderr io.Writer) int {
 		return exit(1, gray.ServeTrial(ctx, args[1]))
 	}
 	suites := map[string]suite.Suite{
-		"peers":   &peers.Suite{},
-		"fleet":   &fleet.Suite{},
-		"gray":    &gray.Suite{},
-		"tenants": &tenants.Suite{},
-		"sqlite":  &tenants.SQLiteSuite{},
+		"peers":    &peers.Suite{},
+		"fleet":    &fleet.Suite{},
+		"gray":     &gray.Suite{},
+		"tenants":  &tenants.Suite{},
+		"sqlite":   &tenants.SQLiteSuite{},
+		"overload": &tenants.OverloadSuite{},
 	}
 	if len(args) == 0 || suites[args[0]] == nil {
 		fmt.Fprint(stderr, usage)

@@ -48,6 +48,7 @@ type service struct {
 	proxies      proccluster.Cluster
 	addrs        []string
 	metricsAddrs []string
+	prefixes     map[int][]string // optional words before the command of a proxy
 
 	balancer     *proccluster.Process
 	balancerAddr string
@@ -107,7 +108,7 @@ func (s *service) startProxy(ctx context.Context, i int, args ...string) error {
 		"--metrics-addr", s.metricsAddrs[i],
 		"--key", "/tenants/{key}/",
 	}
-	proxy, err := s.startProcess(fmt.Sprint("proxy", i), append(command, args...))
+	proxy, err := s.startProcess(fmt.Sprint("proxy", i), slices.Concat(s.prefixes[i], command, args))
 	if err != nil {
 		return err
 	}

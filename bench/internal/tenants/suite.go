@@ -8,6 +8,8 @@
 //
 // [SQLiteSuite] measures --sqlite, in the files that begin with "sqlite". It needs only weed
 // (SeaweedFS) and litestream.
+//
+// [OverloadSuite] floods a proxy, in the files that begin with "overload". It needs only node, and root.
 package tenants
 
 import (
