@@ -360,7 +360,7 @@ func TestProxyReportsAShutdownThatASecondSignalAbandons(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, testcluster.New(t, 1), supervised("--shutdown-delay", "1h")...)
 	p.terminate(t)
-	p.await("the shutdown begins", func() bool { return p.get(p.metrics+"/readyz") == "503 shutting down\n" })
+	p.await("the shutdown begins", func() bool { return p.get(p.metrics+"/readyz") == "503 stopping\n" })
 	p.terminate(t)
 	result := p.finish(t)
 	require.Equal(t, exitFailed, result.code)

@@ -147,7 +147,8 @@ func (q *lookup[T]) run() lookupResult[T] {
 	}
 	result := q.startHere()
 	if q.lacksRoom {
-		if entry, free = q.tryPeer(); !free {
+		entry, free = q.tryPeer()
+		if !free {
 			return lookupResult[T]{entry: entry}
 		}
 	}
