@@ -196,6 +196,26 @@ func TestConnectionsAreReusedAlthoughAClientHasThemDropped(t *testing.T) {
 	})
 }
 
+func TestConnectionsAreNotReusedAfterSurplusData(t *testing.T) {
+	simulate(t, func(s *service) {
+		a := s.startWithKeys()
+		a.handle("surplus", func(w http.ResponseWriter, _ *http.Request) {
+			conn, buffer, _ := http.NewResponseController(w).Hijack()
+			defer conn.Close()
+			s.tasks.Go(func() { _, _ = io.Copy(io.Discard, buffer) })
+			fmt.Fprint(conn, "HTTP/1.1 204 No Content\r\n\r\n")
+			time.Sleep(20 * time.Millisecond)
+			fmt.Fprint(conn, "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nfrom a")
+			panic(http.ErrAbortHandler)
+		})
+		a.get("/t/a/surplus")
+		time.Sleep(5 * time.Second) // the server passes another test
+		a.get("/t/a/surplus")
+		require.Equal(s, "200 r1", a.get("/t/b/"))
+		time.Sleep(time.Second)
+	})
+}
+
 func TestConnectionsAreNotReusedIfTheServerLeavesBodiesUnread(t *testing.T) {
 	simulate(t, func(s *service) {
 		store := leasetest.NewFaulty(s.memory)

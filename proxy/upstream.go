@@ -32,6 +32,8 @@ const (
 	maxTestDelay = time.Hour
 	// retestInterval limits the later tests to the rate of the health checks.
 	retestInterval = time.Second
+	// surplusPause is how long no connection is reused after the server has sent data beyond a response.
+	surplusPause = time.Hour
 )
 
 // testFailed takes the place of an HTTP status if a test request has got no usable response.
@@ -49,8 +51,10 @@ type upstream struct {
 	pool   httponce.Transport // HTTP/1, with reused connections
 	grpc   httponce.Transport // HTTP/2
 
-	reuses atomic.Bool   // requests may use the pool
+	reuses atomic.Bool   // the server has passed its latest test
 	retest chan struct{} // tells reuseLoop that the server has dropped or misused a kept connection
+
+	surplusAt atomic.Pointer[time.Time] // when the server last sent data beyond a response, or nil
 }
 
 // newUpstream returns an upstream that reuses no HTTP/1 connection until reuseLoop runs.
@@ -64,7 +68,7 @@ func newUpstream(dial dialFunc) *upstream {
 		IdleConnTimeout:     maxIdleTime,
 		MaxIdleConnsPerHost: math.MaxInt, // there are no more than recent requests
 	})
-	u.pool.OnUnsafeReuse = func() { wakeup.Signal(u.retest) }
+	u.pool.OnUnsafeReuse = u.noteUnsafeReuse
 	u.grpc = httponce.NewTransport(&http.Transport{DialContext: dial, Protocols: &h2c})
 	return u
 }
@@ -76,10 +80,24 @@ func (u *upstream) send(ctx context.Context, r *http.Request) (*http.Response, e
 		r.Close = false // in HTTP/2, an unread body cannot be mistaken for the next request
 		return u.grpc.Send(ctx, r)
 	}
-	if !u.reuses.Load() || r.Close || isWebSocket(r) {
+	if !u.mayReuse() || r.Close || isWebSocket(r) {
 		return u.single.Send(ctx, r)
 	}
 	return u.pool.Send(ctx, r)
+}
+
+func (u *upstream) mayReuse() bool {
+	surplusAt := u.surplusAt.Load()
+	return u.reuses.Load() && (surplusAt == nil || time.Since(*surplusAt) >= surplusPause)
+}
+
+// noteUnsafeReuse prompts another test. No test can rule out surplus data, because it may follow only some responses.
+// The next time, it could pass for the response to another client.
+func (u *upstream) noteUnsafeReuse(surplus bool) {
+	if surplus {
+		u.surplusAt.Store(new(time.Now()))
+	}
+	wakeup.Signal(u.retest)
 }
 
 func (u *upstream) closeIdleConnections() {

@@ -43,7 +43,7 @@ type peerConn struct {
 	// before that if the response has no body.
 	turn sync.Mutex
 	// kept is set from the end of a response until the next read. It reports that reuse is unsafe.
-	kept    atomic.Pointer[func()]
+	kept    atomic.Pointer[func(surplus bool)]
 	written atomic.Bool // since the latest response
 	reading atomic.Bool
 	closed  atomic.Bool
@@ -52,7 +52,7 @@ type peerConn struct {
 }
 
 // keep is called when http.Transport has kept c for another request.
-func (c *peerConn) keep(onUnsafeReuse func()) {
+func (c *peerConn) keep(onUnsafeReuse func(surplus bool)) {
 	c.written.Store(false)
 	c.kept.Store(&onUnsafeReuse)
 }
@@ -102,8 +102,10 @@ func (c *peerConn) Write(p []byte) (int, error) {
 
 func (c *peerConn) Read(p []byte) (int, error) {
 	onUnsafeReuse := c.kept.Swap(nil)
-	if onUnsafeReuse != nil && hasInput(c.Conn) { // before awaitIdle lets the next request go
-		return 0, c.distrust(*onUnsafeReuse)
+	if onUnsafeReuse != nil { // before awaitIdle lets the next request go
+		if found, isData := hasInput(c.Conn); found {
+			return 0, c.distrust(*onUnsafeReuse, isData)
+		}
 	}
 	c.reading.Store(true)
 	wakeup.Signal(c.changed)
@@ -111,16 +113,16 @@ func (c *peerConn) Read(p []byte) (int, error) {
 	c.reading.Store(false)
 	isResponse := n > 0 && c.written.Load()
 	if onUnsafeReuse != nil && !isResponse {
-		return 0, c.distrust(*onUnsafeReuse)
+		return 0, c.distrust(*onUnsafeReuse, n > 0)
 	}
 	return n, err
 }
 
 // distrust reports a kept connection that has had anything but a response, unless this side has closed it.
-func (c *peerConn) distrust(onUnsafeReuse func()) error {
+func (c *peerConn) distrust(onUnsafeReuse func(surplus bool), surplus bool) error {
 	if c.closed.Load() {
 		return net.ErrClosed
 	}
-	onUnsafeReuse()
+	onUnsafeReuse(surplus)
 	return errUnsafeReuse
 }

@@ -27,8 +27,8 @@ var ErrMaybeExecuted = errors.New("the request may have been executed")
 // Transport sends each request at most once. It is safe for concurrent use.
 type Transport struct {
 	// OnUnsafeReuse, if not nil, turns on a check of the HTTP/1 connections that are kept for reuse. It is called if the
-	// next read from one finds its end, or data that no request has asked for. It must not block.
-	OnUnsafeReuse func()
+	// next read from one finds its end, or surplus data that no request has asked for. It must not block.
+	OnUnsafeReuse func(surplus bool)
 
 	base *http.Transport
 }

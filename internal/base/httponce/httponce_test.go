@@ -76,7 +76,7 @@ func TestSendGivesEachRequestItsOwnResponse(t *testing.T) {
 	}))
 	defer server.Close()
 	transport := httponce.NewTransport(&http.Transport{MaxConnsPerHost: 1}) // so that a request is always waiting
-	transport.OnUnsafeReuse = func() { t.Error("the server has closed no idle connection") }
+	transport.OnUnsafeReuse = func(bool) { t.Error("the server has closed no idle connection") }
 	defer transport.CloseIdleConnections()
 	var clients sync.WaitGroup
 	for client := range 8 {
@@ -105,7 +105,7 @@ func respondWith(t *testing.T, parts ...string) (unsafeReuse bool, err error) {
 		transport := httponce.NewTransport(&http.Transport{
 			DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil },
 		})
-		transport.OnUnsafeReuse = func() { unsafeReuse = true }
+		transport.OnUnsafeReuse = func(bool) { unsafeReuse = true }
 		defer transport.CloseIdleConnections()
 		go func() {
 			r, _ := http.NewRequest(http.MethodGet, "http://server", nil)

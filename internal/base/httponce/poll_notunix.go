@@ -5,4 +5,4 @@ package httponce
 import "net"
 
 // hasInput cannot poll a socket on this platform, so only the next read finds its input.
-func hasInput(net.Conn) bool { return false }
+func hasInput(net.Conn) (found, isData bool) { return false, false }

@@ -50,7 +50,7 @@ func TestSendFindsSurplusInputInTheSocket(t *testing.T) {
 			return lateReader{tcp, make(chan struct{}, 1)}, err
 		},
 	})
-	transport.OnUnsafeReuse = func() {}
+	transport.OnUnsafeReuse = func(bool) {}
 	for range 2 {
 		r, _ := http.NewRequest(http.MethodGet, server.URL, nil)
 		response, err := transport.Send(t.Context(), r)
