@@ -39,12 +39,32 @@ func (inst *instance) startLate(ctx context.Context, l *holder.Lease, t *tenant)
 	}
 	select {
 	case original := <-t.late.original:
+		started := inst.keepForStart(ctx, l)
+		defer started()
 		t.header.Set(keyHeader, original)
 		t.late.err = inst.callStart(ctx, l, t)
 		close(t.late.done)
 		return t.late.err
 	case <-ctx.Done():
 		return nil
+	}
+}
+
+// keepForStart keeps a key in use until started is called, and then for as long again, unless ctx ends. Otherwise a
+// provisional key would stop when its client gives up on a slow start, and each retry would have to wait for another.
+func (inst *instance) keepForStart(ctx context.Context, l *holder.Lease) (started func()) {
+	route, local := inst.replica.Local(l.Key())
+	if !local {
+		return func() {}
+	}
+	route.Stream() // so that a move does not wait for it
+	began := inst.now()
+	return func() {
+		kept, cancel := context.WithTimeout(ctx, inst.now()-began)
+		context.AfterFunc(kept, func() {
+			cancel()
+			route.Done()
+		})
 	}
 }
 
