@@ -27,13 +27,16 @@ func OpenStore(ctx context.Context, url, key string) (*Store, error) {
 }
 
 // Export is Store.Export for a tenant whose key may be hashed. It tries both names, because the cluster, which knows
-// the right one, may be down.
+// the right one, may be down. The plain name goes first: without hashing, a client can choose the hash as its own key.
 func Export(ctx context.Context, store *Store, req ExportRequest) (tenantdb.Exported, error) {
-	hashed := req
-	hashed.Key = HashedKey(req.Key)
-	result, err := store.Export(ctx, hashed)
+	result, plainErr := store.Export(ctx, req)
+	if !errors.Is(plainErr, tenantdb.ErrNoData) {
+		return result, plainErr
+	}
+	req.Key = HashedKey(req.Key)
+	result, err := store.Export(ctx, req)
 	if errors.Is(err, tenantdb.ErrNoData) {
-		return store.Export(ctx, req)
+		return result, plainErr
 	}
 	return result, err
 }

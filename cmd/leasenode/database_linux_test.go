@@ -410,3 +410,17 @@ func TestDatabaseOfAHashedKeyIsFoundByTheOriginal(t *testing.T) {
 	succeed(s.run("database", "import", "tenants/inactive", file, "--sqlite", s.store))
 	require.Contains(t, succeed(s.run("forget", "tenants/inactive", "--evict")), "forgot tenants/sha256-")
 }
+
+func TestExportIgnoresATenantThatIsNamedLikeTheHash(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy()
+	require.Equal(t, "200 genuine", p.note("genuine"))
+	require.Contains(t, p.get(p.url+"/t/sha256-8254c329a92850f6d539dd376f4816ee/notes"), "200") // the hash of "k"
+
+	file := filepath.Join(t.TempDir(), "export")
+	result := launch(t, "database", "export", "tenants/k", file, "--sqlite", s.store).finish(t)
+	require.Zero(t, result.code, result.stderr)
+	content, err := os.ReadFile(file)
+	require.NoError(t, err)
+	require.Contains(t, string(content), "genuine")
+}
