@@ -23,8 +23,9 @@ const (
 	plainNames  naming = "plain"
 	hashedNames naming = "hashed"
 
-	// namingTTL makes replicas that start together meet the first one's lease.
-	namingTTL = time.Second
+	// namingTTL makes replicas that start together meet the first one's lease. It also makes the record one of the last
+	// that a quota retires.
+	namingTTL = time.Minute
 	// namingInterval is how soon a running proxy restores a record that was retired, or notices that it was replaced.
 	namingInterval = 10 * time.Second
 )
@@ -40,7 +41,12 @@ func (n naming) propose(ctx context.Context, cluster lease.Store, service string
 	if err != nil || current.Record.Epoch > 0 {
 		return naming(current.Record.Owner), err
 	}
-	_, err = cluster.Acquire(ctx, lease.AcquireRequest{Key: key, Owner: string(n), TTL: namingTTL, RequestID: rand.Text()})
+	request := lease.AcquireRequest{Key: key, Owner: string(n), TTL: namingTTL, RequestID: rand.Text()}
+	_, err = cluster.Acquire(ctx, request)
+	for lease.CodeOf(err) == lease.CodeInvalid && request.TTL > time.Second { // the cluster limits TTLs
+		request.TTL = (request.TTL / 2).Truncate(time.Second)
+		_, err = cluster.Acquire(ctx, request)
+	}
 	if held, ok := errors.AsType[*lease.HeldError](err); ok {
 		return naming(held.Record.Owner), nil
 	}
@@ -60,7 +66,7 @@ func (p *proxy) checkNaming() error {
 		return err
 	}
 	return fmt.Errorf(`%w: their names are %s, and would be %s, because a key in a header or a cookie is hashed. `+
-		`Use another --service or, if this one has no replicas and no data, run "leasenode retire %s"`,
+		`Use another --service or, if this one has no data, and has had no replicas for a minute, run "leasenode retire %s"`,
 		errOtherNaming, recorded, own, namingKey(p.Service))
 }
 

@@ -134,11 +134,27 @@ func TestNamingOfAServiceCannotChange(t *testing.T) {
 func TestNamingThatIsReplacedStopsTheProxy(t *testing.T) {
 	simulate(t, func(s *service) {
 		a := s.start()
-		time.Sleep(time.Second)
+		time.Sleep(time.Minute)
 		_, err := s.memory.Acquire(s.Context(),
 			lease.AcquireRequest{Key: "replicas/tenants/naming", Owner: "hashed", TTL: time.Second})
 		require.NoError(s, err)
 		time.Sleep(10 * time.Second)
 		require.ErrorContains(s, a.stop(), "--key would rename the tenants")
+	})
+}
+
+func TestNamingIsDecidedOnceOnASlowCluster(t *testing.T) {
+	simulate(t, func(s *service) {
+		cluster := leasetest.NewFaulty(s.memory)
+		cluster.FailAll(leasetest.Get, leasetest.Fault{DelayAfter: 4 * time.Second})
+		plain := s.config.Keys
+		s.config.Keys = []string{"Session: {key}"}
+		slow := s.launch(1, cluster)
+		time.Sleep(4100 * time.Millisecond) // it has read that there is no record
+		s.config.Keys = plain
+		first := s.start()
+		time.Sleep(15 * time.Second)
+		require.ErrorContains(s, slow.stop(), "rename")
+		require.True(s, first.ready())
 	})
 }
