@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"maps"
 	"math"
+	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -55,9 +56,10 @@ type Manager struct {
 	config           Config
 	workspace        *local.Workspace    // the directory with the local copies
 	opening, closing *semaphore.Weighted // see maxTransitions
-	forgotten        forgotten           // the tenants whose data must be erased
-	recheckStore     chan struct{}       // signaled when the service may have changed to another store
-	running          context.Context     // see [Manager.Context]
+	processors       local.Processors
+	forgotten        forgotten       // the tenants whose data must be erased
+	recheckStore     chan struct{}   // signaled when the service may have changed to another store
+	running          context.Context // see [Manager.Context]
 	stop             context.CancelCauseFunc
 	tasks            sync.WaitGroup
 
@@ -92,8 +94,10 @@ func NewManager(c Config) (*Manager, error) {
 		return nil, fmt.Errorf("create the directory for local copies, which TMPDIR selects: %w", err)
 	}
 	c.Disk = cmp.Or[Disk](c.Disk, realDisk{})
-	ctx, stop := context.WithCancelCause(context.Background())
+	processors := make(local.Processors, max(1, runtime.GOMAXPROCS(0)-1))
+	ctx, stop := context.WithCancelCause(processors.Limit(context.Background()))
 	m := &Manager{
+		processors:   processors,
 		config:       c,
 		workspace:    workspace,
 		running:      ctx,
@@ -127,7 +131,7 @@ func (m *Manager) Context() context.Context { return m.running }
 // replica does not help. A [*lease.ExhaustedError] means that the local disk has no room for it.
 func (m *Manager) Open(ctx context.Context, held *holder.Lease) (*Database, error) {
 	d := newDatabase(m, held)
-	ctx, cancel := context.WithCancelCause(ctx)
+	ctx, cancel := context.WithCancelCause(m.processors.Limit(ctx))
 	defer cancel(nil)
 	unbind := context.AfterFunc(d.wanted, func() { cancel(context.Cause(d.wanted)) })
 	defer unbind()

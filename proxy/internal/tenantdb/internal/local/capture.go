@@ -245,7 +245,10 @@ func (c *Copy) writeFile(ctx context.Context, source pageSource) (catalog.File, 
 // encode writes the pages that have changed since a state, and closes the encoder.
 func (s *pageSource) encode(ctx context.Context, encoder *ltx.Encoder, since State) error {
 	page := make([]byte, s.state.pageSize())
+	turns := beginTurns(ctx)
+	defer turns.end()
 	for _, number := range s.pagesSince(since) {
+		turns.use(len(page))
 		if err := context.Cause(ctx); err != nil {
 			return err
 		}

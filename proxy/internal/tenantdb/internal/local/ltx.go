@@ -96,9 +96,11 @@ func (d Dir) Restore(ctx context.Context, chain []catalog.File, fetch Fetcher) e
 	}
 
 	// Litestream restores from the downloaded files, as if they were a replica on the local disk.
+	turns := beginTurns(ctx)
+	defer turns.end()
 	last := chain[len(chain)-1]
 	options := litestream.RestoreOptions{OutputPath: d.Path(), TXID: ltx.TXID(last.Max)}
-	err := litestream.NewReplicaWithClient(nil, bufferedClient{downloads}).Restore(ctx, options)
+	err := litestream.NewReplicaWithClient(nil, bufferedClient{downloads, turns}).Restore(ctx, options)
 
 	// A failure that comes neither from the operating system nor from ctx must be due to the files' content.
 	_, fromSystem := errors.AsType[syscall.Errno](err)
@@ -181,7 +183,10 @@ func hasTrailer(file io.ReaderAt, size int64) bool {
 }
 
 // bufferedClient adds buffering to the files that Litestream reads. Without it, each page takes three system calls.
-type bufferedClient struct{ litestream.ReplicaClient }
+type bufferedClient struct {
+	litestream.ReplicaClient
+	turns *turns
+}
 
 func (c bufferedClient) OpenLTXFile(
 	ctx context.Context, level int, first, last ltx.TXID, offset, size int64,
@@ -193,12 +198,14 @@ func (c bufferedClient) OpenLTXFile(
 	return struct {
 		io.Reader
 		io.Closer
-	}{bufio.NewReaderSize(file, 32<<10), file}, nil
+	}{bufio.NewReaderSize(turnReader{file, c.turns}, 32<<10), file}, nil
 }
 
 // Merge compacts consecutive files at [Dir.FilePath] into a new one there.
 func (d Dir) Merge(ctx context.Context, files []catalog.File) (catalog.File, error) {
 	merged := catalog.File{Epoch: files[0].Epoch, Min: files[0].Min, Max: files[len(files)-1].Max}
+	turns := beginTurns(ctx)
+	defer turns.end()
 	var inputs []io.Reader
 	for _, f := range files {
 		input, err := os.Open(d.FilePath(f))
@@ -206,7 +213,7 @@ func (d Dir) Merge(ctx context.Context, files []catalog.File) (catalog.File, err
 			return merged, err
 		}
 		defer input.Close()
-		inputs = append(inputs, bufio.NewReader(input))
+		inputs = append(inputs, bufio.NewReader(turnReader{input, turns}))
 	}
 
 	output, err := os.Create(d.FilePath(merged))
