@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/golang-lru/v2/simplelru"
@@ -46,6 +47,7 @@ var (
 type account struct {
 	places              core.Share // guarded by admission.mu
 	requests, responses pace.Flow
+	accepted            atomic.Bool // a request has had a status below 400
 }
 
 // admission shares the proxy's resources between its clients. It is safe for concurrent use.
@@ -53,8 +55,8 @@ type admission struct {
 	pacer                                       *pace.Pacer
 	accepts, reads, requests, starts, responses *pace.Queue
 
-	// A client can invent any number of keys, so the first request for each counts toward one account, newKeys.
-	// Requests that the proxy rejects anyway count toward invalid.
+	// A client can invent any number of keys, so the first request for each counts toward one account, newKeys. So do a
+	// key's places, until it is accepted. Requests that the proxy rejects anyway count toward invalid.
 	newKeys, invalid account
 	starting         pace.Flow
 
@@ -94,11 +96,15 @@ func (a *admission) paceLoop(ctx context.Context, s scheduler) {
 func (a *admission) enter(req *request) error {
 	own, known := a.accountOf(req.key)
 	req.pacing = pacing{a.responses, &own.responses}
-	payer, cost := own, forwardCost
+	req.account = own
+	places, flow, cost := &own.places, &own.requests, forwardCost
 	if !known {
-		payer, cost = &a.newKeys, startCost
+		flow, cost = &a.newKeys.requests, startCost
 	}
-	if err := a.enterAs(req, payer, cost); err != nil {
+	if !own.accepted.Load() {
+		places = &a.newKeys.places
+	}
+	if err := a.enterAs(req, places, flow, cost); err != nil {
 		return err
 	}
 	req.refundReads() // its key has paid
@@ -106,7 +112,9 @@ func (a *admission) enter(req *request) error {
 }
 
 // delayInvalid is enter for a request that fails in any case. Otherwise a flood of those would never wait.
-func (a *admission) delayInvalid(req *request) { _ = a.enterAs(req, &a.invalid, forwardCost) }
+func (a *admission) delayInvalid(req *request) {
+	_ = a.enterAs(req, &a.invalid.places, &a.invalid.requests, forwardCost)
+}
 
 func (a *admission) accountOf(key string) (_ *account, known bool) {
 	a.mu.Lock()
@@ -119,8 +127,8 @@ func (a *admission) accountOf(key string) (_ *account, known bool) {
 	return found, known
 }
 
-func (a *admission) enterAs(req *request, payer *account, cost pace.Cost) error {
-	place := core.Place{Key: &payer.places, Connection: &req.conn.places, Bytes: requestBytes + int64(req.headerBytes)}
+func (a *admission) enterAs(req *request, places *core.Share, flow *pace.Flow, cost pace.Cost) error {
+	place := core.Place{Key: places, Connection: &req.conn.places, Bytes: requestBytes + int64(req.headerBytes)}
 	if !req.isStreamed() {
 		place.Bytes += req.in.ContentLength
 	}
@@ -132,7 +140,7 @@ func (a *admission) enterAs(req *request, payer *account, cost pace.Cost) error 
 	}
 	req.place = place
 
-	inTime := a.requests.Wait(&payer.requests, cost*req.parseCost())
+	inTime := a.requests.Wait(flow, cost*req.parseCost())
 	if !inTime {
 		return errOverloaded
 	}

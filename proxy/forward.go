@@ -47,6 +47,9 @@ func (p *proxy) forward(ctx context.Context, req *request, to hop) (err error) {
 		Transport: to,
 		ModifyResponse: func(r *http.Response) error {
 			response = r
+			if r.StatusCode < http.StatusBadRequest && req.in.Method != http.MethodOptions {
+				req.account.accepted.Store(true)
+			}
 			return nil
 		},
 		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, cause error) { err = cause },

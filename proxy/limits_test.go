@@ -334,3 +334,14 @@ func TestBacklogOfConnectionsIsNoFault(t *testing.T) {
 		require.Equal(s, 3, slow.keys())
 	})
 }
+
+func TestInventedKeysShareTheirPlacesEvenIfRepeated(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.descriptors = 64
+		r := s.startWithKeys()
+		for i := range 60 {
+			r.begin(inventedKey(i/2) + "wait?1m")
+		}
+		require.Equal(s, "200 r1", r.get("/t/a/"))
+	})
+}

@@ -29,9 +29,10 @@ const dismissTimeout = 2 * time.Second
 // wait, for the [requestTracker], and ensures that a response that was cut never looks complete.
 type request struct {
 	http.ResponseWriter
-	in    *http.Request
-	conn  *clientConn
-	meter clientMeter
+	in      *http.Request
+	conn    *clientConn
+	meter   clientMeter
+	account *account // of its key; set by [admission.enter]
 
 	key         string // as the cluster and the log name it, which may be a hash; empty if the request has none
 	originalKey string // as the client has sent it; it may be a secret, so it is only for the application
