@@ -12,6 +12,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/httponce"
+	"github.com/leasenode/leasenode/proxy/internal/health"
 )
 
 const (
@@ -80,8 +81,10 @@ func (inst *instance) callStop(t *tenant) {
 		if err == nil {
 			return
 		}
-		cannotServe := inst.health.current.Load().Evacuates || t.databaseFailure().Err() != nil
-		if cannotServe && errors.Is(err, errCallbackStatus) && inst.now() >= giveUpAt {
+		verdict := inst.health.current.Load().Verdict
+		explained := (verdict.Evacuates && verdict.Reason.Has(health.Work)) || t.databaseFailure().Err() != nil
+		received := errors.Is(err, errCallbackStatus) || errors.Is(err, httponce.ErrMaybeExecuted)
+		if explained && received && inst.now() >= giveUpAt {
 			inst.Log.Error("releasing a key whose stop callback fails, because this replica cannot serve it",
 				"key", inst.leaseKey(t.key))
 			return

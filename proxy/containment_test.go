@@ -10,6 +10,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/memdir"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy"
@@ -26,7 +28,7 @@ import (
 
 // The cluster's clock pauses during its outage. Requests wait at a replica that reconnects before the owner.
 func TestClusterOutageKeepsTenantsWhereTheyAre(t *testing.T) {
-	for _, length := range []time.Duration{7 * time.Second, 10 * time.Minute} {
+	for _, length := range []time.Duration{7 * time.Second, testsize.Pick(10*time.Minute, time.Minute)} {
 		for callback, epoch := range map[string]int{"": 1, "/hook": 2} {
 			simulateNotes(t, func(s *notesService) {
 				clusterClock := &stoppableClock{Clock: s.clock}
@@ -265,4 +267,113 @@ func TestRecurringFaultStopsAttractingTenants(t *testing.T) {
 			require.Equal(s, 1, returns, name)
 		})
 	}
+}
+
+func respond500(w http.ResponseWriter, _ *http.Request) {
+	w.WriteHeader(http.StatusInternalServerError)
+}
+
+func dropConnection(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
+
+// failChecks fails the first n of every period requests, starting after skip of them.
+func failChecks(n, period, skip int64) http.HandlerFunc {
+	var count atomic.Int64
+	return func(w http.ResponseWriter, r *http.Request) {
+		if (count.Add(1)+skip)%period < n {
+			respond500(w, r)
+		}
+	}
+}
+
+// The busy replica's overlapping checks succeed every second, while the other waits for its first.
+func TestSharedSlowStoreMovesNothing(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		quiet, busy := s.start(), s.start()
+		quiet.write("a")
+		quiet.objects.inject("put", delay(8*time.Second))
+		busy.objects.inject("put", delay(8*time.Second))
+		ctx, stop := context.WithCancel(s.Context())
+		var writing sync.WaitGroup
+		defer writing.Wait()
+		defer stop()
+		writing.Go(func() {
+			for i := 0; sleep(ctx, time.Millisecond); i++ {
+				busy.do(ctx, noteRequest{"busy", plain, fmt.Sprint(i)})
+			}
+		})
+		time.Sleep(40 * time.Second)
+		quiet.write("b")
+		require.NotContains(s, quiet.log.String()+busy.log.String(), "unhealthy")
+	})
+}
+
+func TestSharedFaultOfTheApplicationMovesNothing(t *testing.T) {
+	for name, inject := range map[string]func(a, b *replica){
+		"one is also silent": func(a, b *replica) {
+			b.begin("/public/compute?40s")
+			a.handle("health", respond500)
+		},
+		"they fail in turn": func(a, b *replica) {
+			a.handle("health", failChecks(7, 14, 11))
+			b.handle("health", failChecks(7, 14, 4))
+		},
+	} {
+		simulate(t, func(s *service) {
+			s.config.Health = "/health"
+			a, b := s.start(), s.startWithThreads(1)
+			inject(a, b)
+			time.Sleep(30 * time.Second)
+			require.NotContains(s, a.log.String()+b.log.String(), "unhealthy", name)
+		})
+	}
+}
+
+func TestFailingApplicationLosesItsKeys(t *testing.T) {
+	for name, test := range map[string]struct {
+		check   http.HandlerFunc
+		seconds int
+	}{
+		"mostly fails": {failChecks(4, 5, 0), 15},
+		"drops":        {dropConnection, 15},
+		"hangs":        {func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }, 60 + 15},
+	} {
+		simulate(t, func(s *service) {
+			s.config.Health = "/health"
+			s.config.Callback = "/hook"
+			a, b := s.startPair()
+			a.handle("health", test.check)
+			a.handle("stop", dropConnection)
+			for range test.seconds {
+				a.get("/public/")
+				time.Sleep(time.Second)
+			}
+			require.Equal(s, 1, b.keys(), name)
+		})
+	}
+}
+
+func TestBrokenLinkDoesNotExcuseAFailingStopCallback(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Callback = "/hook"
+		a, b := s.startPair()
+		a.handle("stop", respond500)
+		b.link("r1:80").begin(s.Context(), false)
+		time.Sleep(30 * time.Second)
+		require.False(s, a.ready())
+		require.Zero(s, b.keys())
+	})
+}
+
+func TestDiskThatManyTenantsFillShedsOnlyTheLargest(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		s.config.NoBalance = true
+		r := s.startWithDisk(24 << 20)
+		r.write("a")
+		for _, key := range seededKeys() {
+			r.get("/t/" + key + "/grow")
+		}
+		time.Sleep(2 * time.Second)
+		r.write("b")
+		require.Equal(s, 3, r.keys())
+	})
 }

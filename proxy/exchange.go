@@ -152,6 +152,7 @@ func (e *exchange) sendToApp(r *http.Request) (err error) {
 	e.pending.Store(err == nil || errors.Is(err, httponce.ErrMaybeExecuted))
 	if err == nil {
 		e.instance.app.vitals.noteResponse()
+		e.instance.app.vitals.answeredSentAt.Store(e.request.sentAt.Load())
 	}
 	return err
 }

@@ -118,6 +118,9 @@ func (p *proxy) observeLocked(inst *instance) (in health.Input, cause error) {
 	note(health.Disk, h.disk.fault(p.now()))
 	note(health.Store, h.store.fault(p.now()))
 	note(health.Cluster, membership.Err)
+	if h.store.wasSlow(p.now()) {
+		in.Slow = health.Store
+	}
 
 	switch {
 	case inst != h.instance && h.instance != nil:
@@ -134,7 +137,8 @@ func (s healthSnapshot) followedBy(d health.Decision) *healthSnapshot {
 	s.Decision = d
 	report, _ := json.Marshal(d.Report) // strings and numbers cannot fail
 	s.report = string(report)
-	if d.State == health.Unhealthy && d.Reason.Has(health.Cluster|health.Forwarding) {
+	cannotForward := d.Reason.Has(health.Forwarding) && len(d.Report.Unreachable) > 0
+	if d.State == health.Unhealthy && (d.Report.Faults.Has(health.Cluster) || cannotForward) {
 		s.disconnect()
 	} else if s.connected.Err() != nil {
 		s.connected, s.disconnect = context.WithCancel(context.Background())

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
@@ -22,8 +23,8 @@ const (
 	warnInterval = 10 * time.Second
 )
 
-// errUnhealthy means that the application has responded to its health check with an error status.
-var errUnhealthy = errors.New("the application reports that it is unhealthy")
+// errUnhealthy means that the application has failed the check of --health.
+var errUnhealthy = errors.New("the application fails --health")
 
 // checkLoop checks the application's health until ctx ends.
 func (p *proxy) checkLoop(ctx context.Context) {
@@ -78,7 +79,11 @@ func (p *proxy) logFailedCheck(err error) {
 func (p *proxy) checkHealth(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, p.HangTimeout)
 	defer cancel()
+	nextPass, began := p.app.vitals.nextPass.Load(), p.now()
 	status, err := p.app.sendCheck(ctx, p.upstreamForCheck())
+	dropped := ctx.Err() == nil && errors.Is(err, httponce.ErrMaybeExecuted)
+	overtaken := time.Duration(p.app.vitals.answeredSentAt.Load()) > began+core.TickInterval
+	stuck := errors.Is(ctx.Err(), context.DeadlineExceeded) && overtaken && nextPass == p.app.vitals.nextPass.Load()
 	switch {
 	case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.EADDRNOTAVAIL):
 		// The proxy has run out of file descriptors or ports, and could not send the check. Count that as a
@@ -86,6 +91,9 @@ func (p *proxy) checkHealth(ctx context.Context) error {
 		p.app.vitals.noteResponse()
 		return err
 	case err != nil:
+		if p.Health != "" && (dropped || stuck) {
+			p.updateState((*core.Core).CheckFailed)
+		}
 		return err
 	case p.Health != "" && status >= http.StatusBadRequest: // without --health, any response passes
 		p.updateState((*core.Core).CheckFailed)

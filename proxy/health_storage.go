@@ -33,6 +33,7 @@ type dependency struct {
 	began, newest int
 	err           error         // of newest
 	waitingSince  time.Duration // for a check after newest
+	slowUntil     time.Duration // see wasSlow
 }
 
 // fault returns nil unless the latest check has failed, or the next is overdue.
@@ -43,6 +44,13 @@ func (d *dependency) fault(now time.Duration) error {
 		return errOverdue
 	}
 	return d.err
+}
+
+// wasSlow reports whether a check has just ended that took most of [health.Patience].
+func (d *dependency) wasSlow(now time.Duration) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return now < d.slowUntil
 }
 
 func (d *dependency) begin(now time.Duration) (number int, due bool) {
@@ -60,7 +68,7 @@ func (d *dependency) begin(now time.Duration) (number int, due bool) {
 	return d.began, true
 }
 
-func (d *dependency) end(number int, err error, now time.Duration) {
+func (d *dependency) end(number int, err error, began, now time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.running--
@@ -68,6 +76,9 @@ func (d *dependency) end(number int, err error, now time.Duration) {
 		d.newest = number
 		d.err = err
 		d.waitingSince = now
+		if now-began > health.Patience-2*health.Overdue {
+			d.slowUntil = now + checkInterval
+		}
 	}
 }
 
@@ -75,7 +86,8 @@ func (d *dependency) end(number int, err error, now time.Duration) {
 // replica has trouble with it. That shows whether the fault is shared.
 func (p *proxy) checkStorage(ctx context.Context, checks *sync.WaitGroup, peers []health.Peer) {
 	start := func(d *dependency, check func(context.Context) error) {
-		number, due := d.begin(p.now())
+		began := p.now()
+		number, due := d.begin(began)
 		if !due {
 			return
 		}
@@ -83,7 +95,7 @@ func (p *proxy) checkStorage(ctx context.Context, checks *sync.WaitGroup, peers 
 			ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 			defer cancel()
 			err := check(ctx)
-			d.end(number, err, p.now())
+			d.end(number, err, began, p.now())
 		})
 	}
 	start(&p.health.disk, p.databases.CheckDisk)

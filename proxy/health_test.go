@@ -103,7 +103,7 @@ func TestUnhealthyApplicationGivesItsKeysOnlyToAHealthyOne(t *testing.T) {
 		require.Equal(s, "200 degraded: application", a.health())
 		require.Equal(s, "200 r1", b.get("/t/k/"))
 		b.handlers.Clear() // b is healthy again
-		time.Sleep(10 * time.Second)
+		time.Sleep(20 * time.Second)
 		require.Equal(s, "200 r2", a.get("/t/k/"))
 	})
 }

@@ -9,9 +9,10 @@ import (
 
 // vitals collects the application's signs of life. It is safe for concurrent use.
 type vitals struct {
-	responded   atomic.Bool                   // the application has sent something since takeResponded
-	checkWanted chan struct{}                 // requests a health check ahead of its time
-	nextPass    atomic.Pointer[chan struct{}] // is closed and replaced whenever a health check passes
+	responded      atomic.Bool                   // the application has sent something since takeResponded
+	answeredSentAt atomic.Int64                  // when the request was sent that it has answered last
+	checkWanted    chan struct{}                 // requests a health check ahead of its time
+	nextPass       atomic.Pointer[chan struct{}] // is closed and replaced whenever a health check passes
 }
 
 func newVitals() *vitals {

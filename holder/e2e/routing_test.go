@@ -190,8 +190,8 @@ func (f *fleet) post(addr string, tenant int) (pid int) {
 	case response.StatusCode == http.StatusBadGateway && f.faulty.Load():
 		f.unknown.Add(1)
 		return 0
-	case strings.Contains(response.Header.Get("Proxy-Status"), "application_unavailable") && f.faulty.Load():
-		return 0 // it was fenced just before it was sent
+	case response.StatusCode == http.StatusServiceUnavailable && f.faulty.Load():
+		return 0 // it was fenced just before it was sent, or its replica has stepped aside
 	case err != nil || received != size:
 		f.T.Errorf("POST for tenant %d = %s, %d of %d bytes, %v, want the whole body received",
 			tenant, response.Status, received, size, err)

@@ -19,7 +19,7 @@ type Health uint8
 const (
 	Starting Health = iota // it has never passed a check, which may take any time
 	Healthy
-	Failing // it has responded to its latest check with an error status
+	Failing // one of its latest two checks has failed
 	Hung    // it has not responded to anything for the hang timeout
 )
 
@@ -28,6 +28,7 @@ type monitor struct {
 	hangTimeout time.Duration
 
 	health      Health
+	lastFailed  bool          // the latest check
 	respondedAt time.Duration // the latest tick that saw a response
 	silentFor   time.Duration // how long the application has sent nothing
 }
@@ -40,13 +41,16 @@ func (m monitor) Silent() bool { return m.silentFor >= silenceOnset }
 
 // CheckPassed records a successful health check.
 func (m *monitor) CheckPassed() {
-	m.health = Healthy
+	if m.health != Failing || !m.lastFailed {
+		m.health = Healthy
+	}
+	m.lastFailed = false
 	m.silentFor = 0
 }
 
-// CheckFailed records that the application has responded to a health check with an error status. A
-// check without a response shows nothing, because it may be queued behind other requests.
+// CheckFailed records a failed health check. One that is only queued behind other requests has not failed.
 func (m *monitor) CheckFailed() {
+	m.lastFailed = true
 	if m.health == Healthy {
 		m.health = Failing
 	}

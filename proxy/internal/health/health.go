@@ -20,6 +20,9 @@ const (
 	// Patience exceeds the time that all replicas take to notice and report a fault that they share. It leaves half
 	// of the 15 s in which tenants must be served again, for moving them and for the load balancer.
 	Patience = 5 * time.Second
+	// memory is how long after a fault a replica is no better than one that still has it. If a fault strikes all replicas
+	// at random, one would otherwise step aside by chance.
+	memory = 10 * time.Second
 
 	// A replica that has lost its tenants to a fault is on probation: it must work for a while before it takes any from
 	// a healthy peer. The time doubles with each relapse, until the replica has worked for maxProbation.
@@ -45,6 +48,9 @@ const (
 	Cluster
 
 	dependencies = iota
+
+	// Work is what the application needs for a request that has reached it.
+	Work = Application | Store | Disk
 )
 
 // Has reports whether f has any of the given faults.
@@ -104,6 +110,8 @@ type Input struct {
 	Serving  bool // the application has started, and has not ended
 	Stopping bool
 	Faults   Faults
+	// Slow names the dependencies that work, but take most of Patience to do so.
+	Slow Faults
 	// Backlogged means that new connections wait behind a flood. That explains why a peer cannot connect, and is no
 	// fault: the flood would follow the tenants to the next replica.
 	Backlogged bool
@@ -122,7 +130,9 @@ type Decision struct {
 	faultFor       [dependencies]time.Duration
 	worseFor       time.Duration
 	replaceableFor time.Duration
-	probation      probation
+
+	doubtLeft [dependencies]time.Duration // see memory
+	probation probation
 }
 
 // probation keeps a fault that comes and goes from moving tenants back and forth.
@@ -165,6 +175,10 @@ func Decide(last Decision, in Input) Decision {
 		if d.faultFor[i] >= Patience {
 			lasting |= 1 << i
 		}
+		d.doubtLeft[i] = max(0, last.doubtLeft[i]-in.Elapsed)
+		if ((faults | in.Slow) & Work).Has(1 << i) {
+			d.doubtLeft[i] = memory
+		}
 	}
 	d.worseFor = heldFor(v.isWorseOff(), last.worseFor)
 	d.replaceableFor = heldFor(v.isReplaceable(), last.replaceableFor)
@@ -180,7 +194,7 @@ func Decide(last Decision, in Input) Decision {
 
 	switch {
 	case in.Stopping:
-		d.Verdict = Verdict{State: Stopping, Evacuates: evacuates}
+		d.Verdict = Verdict{State: Stopping, Reason: lasting, Evacuates: evacuates}
 	case !in.Serving:
 		d.Verdict = Verdict{State: Starting}
 	case d.worseFor >= Patience:
@@ -192,7 +206,7 @@ func Decide(last Decision, in Input) Decision {
 	case lasting != 0:
 		d.Verdict = Verdict{State: Degraded, Reason: lasting}
 	default:
-		d.Verdict = Verdict{State: Healthy, TakesKeys: !faults.Has(Application | Store | Disk)}
+		d.Verdict = Verdict{State: Healthy, TakesKeys: !faults.Has(Work)}
 	}
 	d.Report = v.report(last.Report, d)
 	return d

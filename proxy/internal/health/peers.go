@@ -19,6 +19,8 @@ type Report struct {
 	Probation bool   `json:"probation,omitempty"`
 	// Faults are those of this moment, however brief, except for Forwarding.
 	Faults Faults `json:"faults,omitempty"`
+	// Doubtful names the dependencies that are not known to work well.
+	Doubtful Faults `json:"doubtful,omitempty"`
 	// Unreachable names the peers whose probes fail.
 	Unreachable []string `json:"unreachable,omitempty"`
 	// UnreachableFor names the peers that report this replica as unreachable. It shows them that it has not died.
@@ -67,6 +69,7 @@ func newView(in Input, onProbation bool) view {
 			v.self.UnreachableFor = append(v.self.UnreachableFor, p.Name)
 		}
 		if p.Reachable || (hasCluster && v.self.cannotReach(p)) {
+			p.Faults |= p.Doubtful & in.Faults
 			v.peers = append(v.peers, p)
 		}
 	}
@@ -166,6 +169,14 @@ func (v view) report(last Report, d Decision) Report {
 	r := v.self.Report
 	r.Health = d.String()
 	r.Probation = d.probation.active()
+	for i, left := range d.doubtLeft {
+		if left > 0 {
+			r.Doubtful |= 1 << i
+		}
+	}
+	if r.Faults.Has(Silence) {
+		r.Doubtful |= Application
+	}
 	r.Serial = last.Serial
 	if !reflect.DeepEqual(r, last) {
 		r.Serial++

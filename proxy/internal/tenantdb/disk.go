@@ -68,7 +68,8 @@ func (m *Manager) writeScratchFile() error {
 	return m.config.Disk.WriteFile(string(dir)+"/check", m.scratch)
 }
 
-// findCulprit returns the largest database, if it takes more space than all others, or a tenth of the disk.
+// findCulprit returns the largest database, if it takes more space than all others, or if databases take most of the
+// disk. Otherwise something else has filled it.
 func (m *Manager) findCulprit() (largest *Database) {
 	var largestBytes, allBytes int64
 	for _, d := range m.databases() {
@@ -79,7 +80,8 @@ func (m *Manager) findCulprit() (largest *Database) {
 		}
 	}
 	_, diskBytes := m.config.Disk.Space(m.config.TempDir)
-	if largestBytes <= max(minCulpritBytes, min(allBytes/2, diskBytes/10)) {
+	isCause := largestBytes > allBytes/2 || allBytes > diskBytes/2
+	if !isCause || largestBytes <= minCulpritBytes {
 		return nil
 	}
 	return largest
