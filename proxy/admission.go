@@ -47,7 +47,7 @@ var (
 type account struct {
 	places              core.Share // guarded by admission.mu
 	requests, responses pace.Flow
-	accepted            atomic.Bool // a request has had a status below 400
+	accepted            atomic.Bool // see acceptsKey
 }
 
 // admission shares the proxy's resources between its clients. It is safe for concurrent use.
@@ -97,14 +97,15 @@ func (a *admission) enter(req *request) error {
 	own, known := a.accountOf(req.key)
 	req.pacing = pacing{a.responses, &own.responses}
 	req.account = own
-	places, flow, cost := &own.places, &own.requests, forwardCost
+	place := core.Place{Key: &own.places}
+	flow, cost := &own.requests, forwardCost
 	if !known {
 		flow, cost = &a.newKeys.requests, startCost
 	}
 	if !own.accepted.Load() {
-		places = &a.newKeys.places
+		place.Group = &a.newKeys.places
 	}
-	if err := a.enterAs(req, places, flow, cost); err != nil {
+	if err := a.enterAs(req, place, flow, cost); err != nil {
 		return err
 	}
 	req.refundReads() // its key has paid
@@ -113,7 +114,7 @@ func (a *admission) enter(req *request) error {
 
 // delayInvalid is enter for a request that fails in any case. Otherwise a flood of those would never wait.
 func (a *admission) delayInvalid(req *request) {
-	_ = a.enterAs(req, &a.invalid.places, &a.invalid.requests, forwardCost)
+	_ = a.enterAs(req, core.Place{Key: &a.invalid.places}, &a.invalid.requests, forwardCost)
 }
 
 func (a *admission) accountOf(key string) (_ *account, known bool) {
@@ -127,8 +128,9 @@ func (a *admission) accountOf(key string) (_ *account, known bool) {
 	return found, known
 }
 
-func (a *admission) enterAs(req *request, places *core.Share, flow *pace.Flow, cost pace.Cost) error {
-	place := core.Place{Key: places, Connection: &req.conn.places, Bytes: requestBytes + int64(req.headerBytes)}
+func (a *admission) enterAs(req *request, place core.Place, flow *pace.Flow, cost pace.Cost) error {
+	place.Connection = &req.conn.places
+	place.Bytes = requestBytes + int64(req.headerBytes)
 	if !req.isStreamed() {
 		place.Bytes += req.in.ContentLength
 	}

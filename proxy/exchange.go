@@ -108,7 +108,7 @@ func (e *exchange) RoundTrip(r *http.Request) (*http.Response, error) {
 	if err := e.sendToApp(r); err != nil {
 		return nil, err
 	}
-	if e.hasKey() && e.appAcceptsKey() {
+	if e.hasKey() && acceptsKey(e.request.in, e.appResponse) {
 		e.routes[0].Approve()
 	}
 	if err := e.claimCreatedKeyLocked(); err != nil {
@@ -176,12 +176,12 @@ func (e *exchange) claimCreatedKeyLocked() error {
 	return inst.awaitStart(ctx, route.State, key)
 }
 
-// appAcceptsKey reports whether the response shows that the request's key was not invented. A response to OPTIONS does
+// acceptsKey reports whether the response shows that the request's key was not invented. A response to OPTIONS does
 // not, because servers answer CORS preflights before they authenticate.
-func (e *exchange) appAcceptsKey() bool {
-	code := e.appResponse.Header.Get("Grpc-Status") // a call that fails before its first message has it in the header
-	failed := e.appResponse.StatusCode >= http.StatusBadRequest || (code != "" && code != "0")
-	return !failed && e.request.in.Method != http.MethodOptions
+func acceptsKey(r *http.Request, response *http.Response) bool {
+	code := response.Header.Get("Grpc-Status") // a call that fails before its first message has it in the header
+	failed := response.StatusCode >= http.StatusBadRequest || (code != "" && code != "0")
+	return !failed && r.Method != http.MethodOptions
 }
 
 // appHasForgottenKey reports whether response says that the application does not know the request's key. Status 421 has

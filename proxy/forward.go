@@ -47,7 +47,7 @@ func (p *proxy) forward(ctx context.Context, req *request, to hop) (err error) {
 		Transport: to,
 		ModifyResponse: func(r *http.Response) error {
 			response = r
-			if r.StatusCode < http.StatusBadRequest && req.in.Method != http.MethodOptions {
+			if acceptsKey(req.in, r) {
 				req.account.accepted.Store(true)
 			}
 			return nil

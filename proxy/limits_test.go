@@ -103,7 +103,7 @@ func TestNewKeysTakeOneShareOfThePlacesTogether(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.descriptors = 64
 		r := s.startWithKeys()
-		require.Equal(s, 21, r.fill(inventedKey))
+		require.Equal(s, 24, r.fill(inventedKey)) // 5/6 of 28
 		require.Equal(s, "200 r1", r.get("/t/a/"))
 	})
 }
@@ -343,5 +343,15 @@ func TestInventedKeysShareTheirPlacesEvenIfRepeated(t *testing.T) {
 			r.begin(inventedKey(i/2) + "wait?1m")
 		}
 		require.Equal(s, "200 r1", r.get("/t/a/"))
+	})
+}
+
+func TestBusyNewKeyLeavesPlacesForOtherNewKeys(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.descriptors = 256
+		r := s.start()
+		for len(r.begin("/t/busy/wait?1m")) == 0 { // until it is shed
+		}
+		require.Equal(s, "200 r1", r.get("/t/other/"))
 	})
 }

@@ -1,9 +1,11 @@
 package core
 
 // A key may hold three times what remains free, which is 3/4 of what the others leave. A connection may hold 7/8. That
-// is more, so that a load balancer's connection still has places when one of its keys has none.
+// is more, so that a load balancer's connection still has places when one of its keys has none. A group of keys
+// is in between, for the same reason.
 const (
 	keyFactor        = 3
+	groupFactor      = 5
 	connectionFactor = 7
 )
 
@@ -19,6 +21,7 @@ type Share struct{ bytes int64 }
 // Place is what one request holds.
 type Place struct {
 	Key, Connection *Share
+	Group           *Share // optional
 	Bytes           int64
 }
 
@@ -34,6 +37,9 @@ func (p *Places) Take(place Place) bool {
 	if bytes > p.free || place.Key.bytes >= keyFactor*p.free || place.Connection.bytes >= connectionFactor*p.free {
 		return false
 	}
+	if place.Group != nil && place.Group.bytes >= groupFactor*p.free {
+		return false
+	}
 	p.add(place, bytes)
 	return true
 }
@@ -45,4 +51,7 @@ func (p *Places) add(place Place, bytes int64) {
 	p.free -= bytes
 	place.Key.bytes += bytes
 	place.Connection.bytes += bytes
+	if place.Group != nil {
+		place.Group.bytes += bytes
+	}
 }
