@@ -233,8 +233,11 @@ func TestDefaultAddressIsLoopbackOnlyIfAllNodesAre(t *testing.T) {
 
 func TestBusyApplicationKeepsItsKeysBesideAnIdleOne(t *testing.T) {
 	simulate(t, func(s *service) {
+		s.config.Health = "/health"
 		a, b := s.startWithThreads(1), s.start()
 		a.get("/t/k/")
+		a.handle("health", failChecks(1, 1000, 999)) // only the last before it is busy
+		time.Sleep(time.Second)
 		require.Equal(s, "200 r1", b.get("/t/k/compute?50s"))
 		time.Sleep(2 * time.Second)
 		require.Equal(s, "200 ok", a.health())
@@ -335,7 +338,7 @@ func TestFailingApplicationLosesItsKeys(t *testing.T) {
 	}{
 		"mostly fails": {failChecks(4, 5, 0), 15},
 		"drops":        {dropConnection, 15},
-		"hangs":        {func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }, 60 + 15},
+		"hangs":        {func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }, 60 + 30},
 	} {
 		simulate(t, func(s *service) {
 			s.config.Health = "/health"

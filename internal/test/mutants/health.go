@@ -23,7 +23,10 @@ func health() []Mutant {
 		without("probes-of-peers", "in.Elapsed = elapsed",
 			"in.Elapsed = elapsed\nfor i := range in.Peers { in.Peers[i].Unreachable = nil }", seeds+"/.*inbound-error-on-1"),
 		without("faults-of-peers", "in.Elapsed = elapsed",
-			"in.Elapsed = elapsed\nfor i := range in.Peers { in.Peers[i].Faults = 0 }", seeds+"/.*disk-error-on-3"),
+			"in.Elapsed = elapsed\nfor i := range in.Peers { in.Peers[i].Faults = 0 }", seeds+"/.*cluster-error-on-3"),
+		without("doubts-of-peers", "in.Elapsed = elapsed",
+			"in.Elapsed = elapsed\nfor i := range in.Peers { in.Peers[i].Doubtful = 0 }", "TestSharedFaultOfTheApplicationMovesNothing"),
+		without("slowness", "in.Slow = health.Store", "", "TestSharedSlowStoreMovesNothing"),
 		without("lost-leases", "in.Lost = health.Cluster", "", "TestRecurringFaultStopsAttractingTenants"),
 	}
 }

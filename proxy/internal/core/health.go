@@ -19,7 +19,7 @@ type Health uint8
 const (
 	Starting Health = iota // it has never passed a check, which may take any time
 	Healthy
-	Failing // one of its latest two checks has failed
+	Failing // two checks in a row have failed, and no two have passed since
 	Hung    // it has not responded to anything for the hang timeout
 )
 
@@ -50,10 +50,10 @@ func (m *monitor) CheckPassed() {
 
 // CheckFailed records a failed health check. One that is only queued behind other requests has not failed.
 func (m *monitor) CheckFailed() {
-	m.lastFailed = true
-	if m.health == Healthy {
+	if m.health == Healthy && m.lastFailed {
 		m.health = Failing
 	}
+	m.lastFailed = true
 }
 
 // Activity is what the application has done since the previous tick.

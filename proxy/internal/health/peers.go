@@ -69,7 +69,6 @@ func newView(in Input, onProbation bool) view {
 			v.self.UnreachableFor = append(v.self.UnreachableFor, p.Name)
 		}
 		if p.Reachable || (hasCluster && v.self.cannotReach(p)) {
-			p.Faults |= p.Doubtful & in.Faults
 			v.peers = append(v.peers, p)
 		}
 	}
@@ -141,10 +140,17 @@ func (v view) faults() Faults {
 	return v.self.Faults
 }
 
+// doubt returns p with those faults of this replica that it may share.
+func (v view) doubt(p Peer) Peer {
+	p.Faults |= p.Doubtful & v.self.Faults
+	return p
+}
+
 // isWorseOff reports whether requests would fare better on a peer. A peer that may be cut off is no better than a
 // silent application, or both could step aside.
 func (v view) isWorseOff() bool {
 	isBetter := func(p Peer) bool {
+		p = v.doubt(p)
 		return p.failures() < v.self.failures() || (p.Faults < v.self.Faults && p.hasAllLinks())
 	}
 	return v.isolated || v.cutOff || slices.ContainsFunc(v.peers, isBetter)
@@ -156,7 +162,7 @@ func (p Peer) hasAllLinks() bool { return p.Reachable && len(p.Unreachable)+len(
 // over, and their leases expire instead.
 func (v view) isReplaceable() bool {
 	fails := v.cutOff || v.self.failures() != 0
-	works := func(p Peer) bool { return p.failures() == 0 }
+	works := func(p Peer) bool { return v.doubt(p).failures() == 0 }
 	return fails && !v.self.Faults.Has(Cluster) && slices.ContainsFunc(v.peers, works)
 }
 

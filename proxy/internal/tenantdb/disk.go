@@ -140,6 +140,13 @@ func (m *Manager) explainFullDisk(key string, err error) error {
 	return noRoomError(free)
 }
 
-func noRoomError(free int64) error {
-	return fmt.Errorf("the database does not fit: %w", &lease.ExhaustedError{Resource: "free bytes in TMPDIR", Limit: uint64(free)})
+// noRoomError has the free bytes of a disk on which a database does not fit.
+type noRoomError int64
+
+func (free noRoomError) Error() string {
+	return fmt.Sprintf("the database does not fit in TMPDIR, which has %d MiB free; allow five times its size", int64(free)>>20)
+}
+
+func (free noRoomError) Unwrap() error {
+	return &lease.ExhaustedError{Resource: "bytes in TMPDIR", Limit: uint64(free)}
 }
