@@ -293,19 +293,26 @@ func TestSharedSlowStoreMovesNothing(t *testing.T) {
 	simulateNotes(t, func(s *notesService) {
 		quiet, busy := s.start(), s.start()
 		quiet.write("a")
+		busy.read("k1")
+		busy.read("k2")
 		quiet.objects.inject("put", delay(8*time.Second))
 		busy.objects.inject("put", delay(8*time.Second))
 		ctx, stop := context.WithCancel(s.Context())
 		var writing sync.WaitGroup
 		defer writing.Wait()
 		defer stop()
-		writing.Go(func() {
-			for i := 0; sleep(ctx, time.Millisecond); i++ {
-				busy.do(ctx, noteRequest{"busy", plain, fmt.Sprint(i)})
-			}
-		})
-		time.Sleep(40 * time.Second)
-		quiet.write("b")
+		for _, key := range []string{"k1", "k2"} { // so that an upload is always overdue
+			writing.Go(func() {
+				for i := 0; sleep(ctx, time.Millisecond); i++ {
+					busy.do(ctx, noteRequest{key, plain, fmt.Sprint(key, ".", i)})
+				}
+			})
+			time.Sleep(4 * time.Second)
+		}
+		for i := range 2 {
+			time.Sleep(31 * time.Second)
+			quiet.write(fmt.Sprint("b", i))
+		}
 		require.NotContains(s, quiet.log.String()+busy.log.String(), "unhealthy")
 	})
 }
