@@ -387,3 +387,18 @@ func TestDiskThatManyTenantsFillShedsOnlyTheLargest(t *testing.T) {
 		require.Equal(s, 3, r.keys())
 	})
 }
+
+func TestEmptyReplicaNoticesARelapseOfItsUploads(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		r, _ := s.start(), s.start()
+		r.write("a")
+		heal := r.objects.inject("put", reject)
+		<-r.beginWrite(plain, "b")
+		heal()
+		time.Sleep(10 * time.Second)
+		require.Equal(s, "200 recovering: store", r.health())
+		r.objects.inject("put", reject)
+		time.Sleep(10 * time.Second)
+		require.Equal(s, "503 unhealthy: store", r.health())
+	})
+}

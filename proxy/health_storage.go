@@ -101,7 +101,8 @@ func (p *proxy) checkStorage(ctx context.Context, checks *sync.WaitGroup, peers 
 	start(&p.health.disk, p.databases.CheckDisk)
 
 	failsOnPeer := slices.ContainsFunc(peers, func(peer health.Peer) bool { return peer.Faults.Has(health.Store) })
-	if failsOnPeer || p.health.store.fault(p.now()) != nil || p.databases.DoubtsStore(health.Overdue) {
+	onProbation := p.health.current.Load().Report.Probation // it may have no tenant whose uploads would fail
+	if failsOnPeer || onProbation || p.health.store.fault(p.now()) != nil || p.databases.DoubtsStore(health.Overdue) {
 		start(&p.health.store, p.databases.CheckStore)
 	}
 }
