@@ -45,8 +45,8 @@ func (s step) evict() (lease.Outcome, error) {
 // retire removes the record and raises the base epoch to the record's epoch, so that the key never reuses an epoch. The
 // leader only proposes candidates; eligibility is decided here.
 //
-// A record can have a "forgotten floor": the epoch up to which an owner has declared the key's data erased. The floor
-// is lost with the record, so retiring such a key takes the mode RetireWithFloor.
+// A permanent record has information that must not be lost, such as a "forgotten floor": the epoch up to which an owner
+// has declared the key's data erased. Retiring it takes the mode RetireWithFloor.
 func (s step) retire() (lease.Outcome, error) {
 	m, now := &s.batch.meta, s.batch.meta.now
 	if s.before == nil {
@@ -64,9 +64,8 @@ func (s step) retire() (lease.Outcome, error) {
 		return reject("the cluster is being restored from a backup; retry when it grants leases again")
 	case s.mutation.Mode == lease.RetireIdle && now.Sub(s.record.LeaseUntil) < MinIdle:
 		return reject("it has been idle for less than %v", MinIdle)
-	case s.mutation.Mode != lease.RetireWithFloor && s.record.ForgottenAtEpoch > 0:
-		return reject("it has a forgotten floor at epoch %d; removing the floor makes forgotten state valid again, so retire it with its floor only after deleting that state",
-			s.record.ForgottenAtEpoch)
+	case s.mutation.Mode != lease.RetireWithFloor && s.record.Permanent():
+		return reject("%s", whyPermanent(s.record))
 	case s.record.Epoch > MaxBase:
 		return lease.Outcome{Err: &lease.ExhaustedError{
 			Resource: "epochs of retired keys",
@@ -82,4 +81,13 @@ func (s step) retire() (lease.Outcome, error) {
 		return lease.Outcome{}, err
 	}
 	return lease.Outcome{Result: lease.Result{Record: s.record, Now: now, Changed: true}}, nil
+}
+
+func whyPermanent(r lease.Record) string {
+	if r.ForgottenAtEpoch == 0 {
+		return "it has the attribute " + lease.PermanentAttribute +
+			"; retire it with its floor only if its owner no longer needs the record"
+	}
+	return fmt.Sprintf("it has a forgotten floor at epoch %d; removing the floor makes forgotten state valid again, "+
+		"so retire it with its floor only after deleting that state", r.ForgottenAtEpoch)
 }

@@ -66,6 +66,9 @@ func (m *eventModel) apply(index uint64, stamp fsm.Stamp, ops []lease.Mutation, 
 				Wall:   stamp.Wall,
 			})
 		}
+		if ops[i].Op == lease.OpRenew { // its result omits the attributes, but the lease keeps them
+			r.Attributes = m.live[r.Key].Attributes
+		}
 		delete(m.live, r.Key)
 		if !r.ExpiredAt(m.now) {
 			m.live[r.Key] = r

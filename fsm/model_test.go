@@ -104,6 +104,7 @@ func (w *model) decideAcquire(k *modelKey, m lease.Mutation) (verdict string, re
 			Epoch:            k.first + uint64(len(k.attempts)),
 			LeaseUntil:       w.now.Add(m.TTL),
 			ForgottenAtEpoch: k.ForgottenAtEpoch,
+			Attributes:       m.Attributes,
 		}
 		w.keys[m.Key] = k
 		return "done", m.TTL
@@ -187,16 +188,16 @@ func (w *model) decideEvict(k *modelKey, m lease.Mutation) (verdict string, rema
 }
 
 // decideRetire deletes the record of a free key. That would also lose its ForgottenAtEpoch, or "floor", so a key that
-// has one needs the mode RetireWithFloor.
+// has one needs the mode RetireWithFloor. So does a key with the permanent attribute.
 func (w *model) decideRetire(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
 	usedRecently := m.Mode == lease.RetireIdle && w.now.Sub(k.LeaseUntil) < time.Minute
-	wouldLoseFloor := m.Mode != lease.RetireWithFloor && k.ForgottenAtEpoch > 0
+	permanent := k.ForgottenAtEpoch > 0 || k.Attributes[lease.PermanentAttribute] != ""
 	switch {
 	case k.Epoch == 0:
 		return "found", 0
 	case w.held(k):
 		return "held", w.left(k)
-	case usedRecently || wouldLoseFloor:
+	case usedRecently || (permanent && m.Mode != lease.RetireWithFloor):
 		return "in use", 0
 	default:
 		w.detach(k)
@@ -267,6 +268,9 @@ func drawMutation(t *rapid.T) lease.Mutation {
 	}
 	if m.Op == lease.OpAcquire {
 		m.RequestID = rapid.SampledFrom([]string{"", "r1", "r2", "r3"}).Draw(t, "request id")
+		m.Attributes = rapid.SampledFrom([]map[string]string{
+			nil, nil, {lease.PermanentAttribute: "1"}, {lease.PermanentAttribute: ""},
+		}).Draw(t, "attributes")
 	} else {
 		m.Epoch = rapid.Uint64Range(0, 4).Draw(t, "epoch")
 	}
@@ -414,8 +418,12 @@ func compareWithModel(t *rapid.T, w *model, mutations []lease.Mutation, outcomes
 		if w.keys[mutation.Key] == nil { // retired, or never granted
 			continue
 		}
-		if a := outcomes[i].Result; !reflect.DeepEqual(a.Record, w.keys[mutation.Key].Record) || a.Now != w.now {
-			t.Fatalf("%+v: got %+v, want %+v at %d", mutation, a, w.keys[mutation.Key].Record, w.now)
+		record := w.keys[mutation.Key].Record
+		if mutation.Op == lease.OpRenew {
+			record.Attributes = nil // the result of a renewal omits them
+		}
+		if a := outcomes[i].Result; !reflect.DeepEqual(a.Record, record) || a.Now != w.now {
+			t.Fatalf("%+v: got %+v, want %+v at %d", mutation, a, record, w.now)
 		}
 	}
 }

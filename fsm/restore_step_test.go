@@ -314,3 +314,27 @@ func TestRestoreNeverReusesEpochs(t *testing.T) {
 		require.NoError(rt, errors.Join(m.Close(), old.Close()))
 	})
 }
+
+func TestPermanentRecordIsRetiredOnlyByForceAfterARestore(t *testing.T) {
+	steps := restoreSteps()
+	steps[recordsStep].Records[0] = lease.Record{
+		Key: "a", Owner: "x", Epoch: 3, Attributes: map[string]string{lease.PermanentAttribute: "true"},
+	}
+	m := openMachine(t, fsm.Settings{})
+	for _, s := range steps {
+		m.mustStep(s)
+	}
+	m = m.restored()
+	m.since = time.Hour
+
+	idle, err := m.Idle(query.Idle{Now: instant(m.since), MaxExamined: 10})
+	require.NoError(t, err)
+	require.Len(t, idle.Keys, 1)
+	assert.Equal(t, "b", idle.Keys[0].Key)
+	for _, mode := range []lease.Mode{lease.RetireIdle, lease.RetireFree} {
+		err := m.do(retire("a", mode, ""))[0].Err
+		assert.ErrorAs(t, err, new(*lease.InUseError))
+		assert.ErrorContains(t, err, lease.PermanentAttribute)
+	}
+	assert.True(t, m.mustApply(retire("a", lease.RetireWithFloor, "")).Changed)
+}

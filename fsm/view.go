@@ -155,8 +155,7 @@ func (p *page) count(size int) {
 func (p *page) countSkipped() { p.examined++ }
 
 // Idle returns a page of keys that have been free for at least q.For, so that their records can be deleted. It omits
-// keys on which Forget was called, because only their records say which epochs are erased. Errors: [ErrClosed],
-// [*CorruptStateError].
+// those that are [lease.Record.Permanent]. Errors: [ErrClosed], [*CorruptStateError].
 func (f *FSM) Idle(q query.Idle) (query.IdleView, error) {
 	view := query.IdleView{Next: q.After}
 	err := f.read(func(tx *readTx) error {
@@ -185,7 +184,14 @@ func (f *FSM) Idle(q query.Idle) (query.IdleView, error) {
 
 			view.Next = record.Key
 			freeLongEnough := record.ExpiredAt(q.Now) && q.Now.Sub(record.LeaseUntil) >= q.For
-			if freeLongEnough && record.ForgottenAtEpoch == 0 {
+			if !freeLongEnough {
+				continue
+			}
+			record, err = tx.fullRecord(key, value) // with its attributes
+			if err != nil {
+				return err
+			}
+			if !record.Permanent() {
 				view.Keys = append(view.Keys, query.IdleKey{Key: key, Since: record.LeaseUntil, Established: established})
 			}
 		}

@@ -27,8 +27,7 @@ func (r EvictRequest) Mutation() Mutation {
 type RetireRequest struct {
 	// Keys lists at most [MaxBatchRetire] keys.
 	Keys []string
-	// Mode is [RetireFree] or [RetireWithFloor]. Only the latter retires a key on which [Store.Forget] was called,
-	// whose record says which of the key's data is erased.
+	// Mode is [RetireFree] or [RetireWithFloor]. Only the latter retires a [Record.Permanent] key.
 	Mode Mode
 	// By names the operator; see [EvictRequest.By].
 	By string

@@ -55,6 +55,16 @@ type Record struct {
 	Attributes map[string]string
 }
 
+// PermanentAttribute is the name of an attribute that makes a record permanent, if its value is not
+// empty. Like all attributes, it outlasts the lease, until the next grant replaces it.
+const PermanentAttribute = "leasenode.permanent"
+
+// Permanent reports whether only [RetireWithFloor] retires the record, because it has a forgotten
+// floor or [PermanentAttribute].
+func (r Record) Permanent() bool {
+	return r.ForgottenAtEpoch > 0 || r.Attributes[PermanentAttribute] != ""
+}
+
 // ExpiredAt reports whether the key is free at now: either now is at or after LeaseUntil, or the
 // key was never granted.
 func (r Record) ExpiredAt(now Instant) bool { return r.Epoch == 0 || now >= r.LeaseUntil }
@@ -167,9 +177,9 @@ const (
 	// RetireIdle retires a key that has been free for at least a minute. The leader uses it for
 	// automatic cleanup.
 	RetireIdle Mode = 3
-	// RetireFree retires a free key. Like RetireIdle, it rejects a key that has a forgotten floor.
+	// RetireFree retires a free key. Like RetireIdle, it rejects a [Record.Permanent] one.
 	RetireFree Mode = 4
-	// RetireWithFloor retires a free key and discards its forgotten floor.
+	// RetireWithFloor retires a free key even if it is permanent, and discards its forgotten floor.
 	RetireWithFloor Mode = 5
 )
 

@@ -24,7 +24,7 @@ import (
 
 // The leader retires keys that have been free for retire-after-ms, here an hour, and no others. "used" and "held" are
 // acquired again halfway through. "floor" has had a forget, which declares that the key's data was erased. Its record
-// must keep that declaration, so it is never retired.
+// must keep that declaration, so it is never retired. Neither is "permanent".
 func TestIdleKeysAreRetired(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1) // with more nodes, an hour of heartbeats would be slow to simulate
@@ -34,6 +34,9 @@ func TestIdleKeysAreRetired(t *testing.T) {
 			l.mustDo(t, acquire(key, "o", time.Minute))
 		}
 		l.mustDo(t, lease.ForgetRequest{Key: "floor", Owner: "o", Epoch: 1}.Mutation())
+		permanent := acquire("permanent", "o", time.Minute)
+		permanent.Attributes = map[string]string{lease.PermanentAttribute: "true"}
+		l.mustDo(t, permanent)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		if _, err := l.ChangeSettings(ctx, map[string]uint64{"retire-after-ms": 3_600_000}); err != nil {
@@ -43,12 +46,12 @@ func TestIdleKeysAreRetired(t *testing.T) {
 		l.mustDo(t, acquire("used", "o", time.Minute))
 		l.mustDo(t, acquire("held", "o", time.Hour))
 		time.Sleep(29 * time.Minute)
-		if keys := l.keys(t); len(keys) != 4 {
-			t.Errorf("keys before retire-after-ms = %v, want all 4", keys)
+		if keys := l.keys(t); len(keys) != 5 {
+			t.Errorf("keys before retire-after-ms = %v, want all 5", keys)
 		}
 		time.Sleep(10 * time.Minute)
-		if keys := l.keys(t); !slices.Equal(keys, []string{"floor", "held", "used"}) {
-			t.Errorf("keys after retire-after-ms = %v, want [floor held used]", keys)
+		if keys := l.keys(t); !slices.Equal(keys, []string{"floor", "held", "permanent", "used"}) {
+			t.Errorf("keys after retire-after-ms = %v, want [floor held permanent used]", keys)
 		}
 		if result := l.mustDo(t, acquire("idle", "o", time.Minute)); result.Record.Epoch != 2 {
 			t.Errorf("acquire of a retired key = epoch %d, want 2", result.Record.Epoch)
@@ -199,7 +202,7 @@ func (m *member) retiredOrders(t *testing.T, n int) (ids []int) {
 func (m *member) keys(t *testing.T) []string {
 	t.Helper()
 	var keys []string
-	for _, key := range []string{"floor", "held", "idle", "used"} {
+	for _, key := range []string{"floor", "held", "idle", "permanent", "used"} {
 		view, err := m.fsm.Get(key)
 		require.NoError(t, err)
 		if view.Record.Epoch > 0 {

@@ -2216,8 +2216,8 @@ type RetireRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 1000.
 	Keys []string `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
-	// Also retire keys with a forgotten floor. State that was declared erased
-	// becomes valid again.
+	// Also retire keys with a forgotten floor or the attribute
+	// "leasenode.permanent". State that was declared erased becomes valid again.
 	WithFloor bool `protobuf:"varint,2,opt,name=with_floor,proto3" json:"with_floor,omitempty"`
 	// As in EvictRequest.
 	By            string `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`

@@ -189,9 +189,8 @@ type LeaseServiceClient interface {
 	// Retire deletes the records and histories of unused keys. The next grant of
 	// a retired key has a higher epoch than all previous ones. Each key has its
 	// own result: LEASE_HELD if it is held, and KEY_IN_USE if it has waiters, or
-	// has a forgotten floor and with_floor is not set. Retiring a key without a
-	// record succeeds with changed set to false. Otherwise the result has the
-	// deleted record.
+	// needs with_floor. Retiring a key without a record succeeds with changed set
+	// to false. Otherwise the result has the deleted record.
 	//
 	// Request IDs are deleted with the record, so a retry of an old acquire is
 	// granted again.
@@ -486,9 +485,8 @@ type LeaseServiceServer interface {
 	// Retire deletes the records and histories of unused keys. The next grant of
 	// a retired key has a higher epoch than all previous ones. Each key has its
 	// own result: LEASE_HELD if it is held, and KEY_IN_USE if it has waiters, or
-	// has a forgotten floor and with_floor is not set. Retiring a key without a
-	// record succeeds with changed set to false. Otherwise the result has the
-	// deleted record.
+	// needs with_floor. Retiring a key without a record succeeds with changed set
+	// to false. Otherwise the result has the deleted record.
 	//
 	// Request IDs are deleted with the record, so a retry of an old acquire is
 	// granted again.

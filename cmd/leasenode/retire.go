@@ -26,9 +26,10 @@ func (a *app) retireCommand() *cobra.Command {
 higher than before, so old fencing tokens remain invalid. Request IDs are removed too, so
 a retry of an old acquire becomes a new grant.
 
-Keys that are held or have waiters are rejected. So are keys with a forgotten floor, unless
-you set --with-floor: removing the floor makes erased state valid again. If any key is
-rejected, the others are still retired and the exit code is 1.
+Keys that are held or have waiters are rejected. So are keys with a forgotten floor or the
+attribute leasenode.permanent, unless you set --with-floor: removing a floor makes erased
+state valid again. If any key is rejected, the others are still retired and the exit code
+is 1.
 
 Free keys are retired automatically near max-keys or a key quota, and after
 retire-after-ms: see "leasenode settings".`,
@@ -38,7 +39,7 @@ retire-after-ms: see "leasenode settings".`,
 	}
 
 	cmd.Flags().StringVar(&prefix, "prefix", "", "retire all keys with this prefix")
-	cmd.Flags().BoolVar(&withFloor, "with-floor", false, "also retire keys with a forgotten floor")
+	cmd.Flags().BoolVar(&withFloor, "with-floor", false, "also retire keys that are permanent or have a forgotten floor")
 	defineBy(cmd, &by)
 
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {

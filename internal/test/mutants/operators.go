@@ -108,10 +108,10 @@ func operators() []Mutant {
 		},
 		{
 			Name: "floor-is-retired",
-			Rule: "a key whose data was declared erased is retired only with RetireWithFloor",
+			Rule: "a permanent record is retired only with RetireWithFloor",
 			Edits: []Edit{{
 				File: adminFile,
-				Old:  "case s.mutation.Mode != lease.RetireWithFloor && s.record.ForgottenAtEpoch > 0:",
+				Old:  "case s.mutation.Mode != lease.RetireWithFloor && s.record.Permanent():",
 				New:  "case false:",
 			}},
 			Package: fsmPackage,
