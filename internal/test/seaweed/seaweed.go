@@ -68,7 +68,9 @@ func Start(ctx context.Context, dir string) (*Server, error) {
 		Name: "weed",
 		Path: weed,
 		Args: args,
-		Log:  filepath.Join(dir, "log"),
+		// By default, it creates seven volumes at a time, which delays uploads.
+		Env: append(os.Environ(), "WEED_MASTER_VOLUME_GROWTH_COPY_1=1"),
+		Log: filepath.Join(dir, "log"),
 	})
 	if err != nil {
 		return nil, errors.Join(err, ports.Close())
@@ -112,7 +114,7 @@ func (s *Server) configure(dir string) ([]string, error) {
 		"-ip", "127.0.0.1",
 		"-s3",
 		"-volume.max", "50",
-		"-master.volumeSizeLimitMB", "64",
+		"-master.volumeSizeLimitMB", "25000", // not preallocated; the benchmark stores several GB
 	}
 
 	for i, addr := range addrs {
@@ -133,11 +135,14 @@ func (s *Server) prepareBucket(ctx context.Context) error {
 	_, createErr := client.CreateBucket(ctx, &s3.CreateBucketInput{Bucket: &s.Bucket})
 	// Unlike a bucket, an object needs the volume server, which starts independently.
 	key := aws.String("ready")
-	_, err := client.PutObject(ctx, &s3.PutObjectInput{Bucket: &s.Bucket, Key: key, Body: strings.NewReader("ready")})
-	if err != nil {
-		return errors.Join(createErr, err)
+	// Once the first upload has created a volume, the next one stalls until the master has warmed up, for up to 20 s.
+	for range 2 {
+		input := &s3.PutObjectInput{Bucket: &s.Bucket, Key: key, Body: strings.NewReader("ready")}
+		if _, err := client.PutObject(ctx, input); err != nil {
+			return errors.Join(createErr, err)
+		}
 	}
-	_, err = client.DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: &s.Bucket, Key: key})
+	_, err := client.DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: &s.Bucket, Key: key})
 	return err
 }
 
