@@ -399,10 +399,7 @@ bench-tenants: build ## measure leasenode proxy (Linux, node, haproxy, nginx); w
 bench-overload: build ## flood a proxy that has a quarter of a core (Linux, root, node); writes bench/OVERLOAD.md
 	$(call run-bench,overload) --only all --out OVERLOAD.md $(ARGS)
 
-# The comparison is the stock litestream command, of the version that leasenode links.
-LITESTREAM = github.com/benbjohnson/litestream
-
+# ARGS="--only trips,wakes" selects phases, and ARGS=--quick makes them small.
 .PHONY: bench-sqlite
 bench-sqlite: build ## measure leasenode proxy --sqlite (Linux, SeaweedFS); writes bench/SQLITE.md
-	CGO_ENABLED=0 GOBIN="$(CURDIR)/bin" $(GO) install $(LITESTREAM)/cmd/litestream@$$($(GO) list -m -f '{{.Version}}' $(LITESTREAM))
-	$(call run-bench,sqlite) --litestream ../bin/litestream --out SQLITE.md $(ARGS)
+	$(call run-bench,sqlite) --out SQLITE.md $(ARGS)

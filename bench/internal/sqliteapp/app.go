@@ -2,11 +2,11 @@
 // in Go because a slower application would hide the cost of the proxy.
 //
 // POST ?rows=N inserts N rows in one transaction, and GET reads the last row's ID. Both respond
-// with the process ID and the epoch, and with that row's ID in [RowsHeader].
+// with the process ID and the epoch, and with that row's ID in [RowsHeader]. GET ?scan
+// responds with the number of complete rows instead, for which it reads the whole database.
 package sqliteapp
 
 import (
-	"context"
 	"database/sql"
 	"errors"
 	"fmt"
@@ -24,8 +24,13 @@ const (
 	Command = "sqlite-app"
 	// RowsHeader is the response header with the tenant's number of rows.
 	RowsHeader = "Rows"
-	// RowBytes is the size of a row. Its content is random, so that it cannot be compressed.
-	RowBytes = 1000
+	// CallbackPath is the value for --callback. The start callback opens the database, and creates its table.
+	CallbackPath = "/leasenode"
+	// StoredRowBytes is the space that a row takes in the database: a quarter of a page.
+	StoredRowBytes = 1024
+
+	// rowBytes is the size of a row. Its content is random, so that it cannot be compressed.
+	rowBytes = 1000
 
 	pragmas = "?_pragma=busy_timeout(30000)&_pragma=journal_mode(wal)&_pragma=synchronous(normal)"
 	schema  = `CREATE TABLE IF NOT EXISTS notes (id INTEGER PRIMARY KEY, body BLOB)`
@@ -72,7 +77,13 @@ func (a *app) execute(r *http.Request, path string) (rows int64, _ error) {
 	if err != nil {
 		return 0, err
 	}
-	if r.Method == http.MethodGet {
+	switch {
+	case r.URL.Path == CallbackPath:
+		return 0, nil
+	case r.URL.Query().Has("scan"):
+		err := db.QueryRow(`SELECT count(*) FROM notes WHERE length(body) = ?`, rowBytes).Scan(&rows)
+		return rows, err
+	case r.Method == http.MethodGet:
 		err := db.QueryRow(`SELECT coalesce(max(id), 0) FROM notes`).Scan(&rows)
 		return rows, err
 	}
@@ -80,7 +91,7 @@ func (a *app) execute(r *http.Request, path string) (rows int64, _ error) {
 	if err != nil {
 		return 0, err
 	}
-	result, err := db.Exec(insert, count, RowBytes)
+	result, err := db.Exec(insert, count, rowBytes)
 	if err != nil {
 		return 0, err
 	}
@@ -107,20 +118,15 @@ func open(path string) (*sql.DB, error) {
 	return db, nil
 }
 
-// CheckRows scans the database at path, and returns an error unless it has that many complete rows.
-func CheckRows(ctx context.Context, path string, want int) error {
-	db, err := sql.Open("sqlite", path)
+// Create writes a new database with that many rows.
+func Create(path string, rows int) error {
+	db, err := sql.Open("sqlite", path+"?_pragma=journal_mode(off)&_pragma=synchronous(off)")
 	if err != nil {
 		return err
 	}
-	defer func() { _ = db.Close() }()
-	var rows int
-	err = db.QueryRowContext(ctx, `SELECT count(*) FROM notes WHERE length(body) = ?`, RowBytes).Scan(&rows)
-	if err != nil {
-		return fmt.Errorf("read %s: %w", path, err)
+	_, err = db.Exec(schema)
+	if err == nil {
+		_, err = db.Exec(insert, rows, rowBytes)
 	}
-	if rows != want {
-		return fmt.Errorf("%s has %d rows, want %d", path, rows, want)
-	}
-	return nil
+	return errors.Join(err, db.Close())
 }

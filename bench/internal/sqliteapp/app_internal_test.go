@@ -7,17 +7,19 @@ import (
 	"testing"
 )
 
-func TestReportedRowsAreInTheFile(t *testing.T) {
+func TestAppReportsItsRows(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "tenant.db")
-	if err := CheckRows(t.Context(), path, 0); err == nil {
-		t.Error("CheckRows() accepts a missing database")
+	if err := Create(path, 5); err != nil {
+		t.Fatal(err)
 	}
 	var a app
 	for _, step := range []struct{ method, target, rows string }{
-		{http.MethodGet, "/", "0"},
-		{http.MethodPost, "/?rows=10", "10"},
-		{http.MethodPost, "/?rows=1", "11"},
-		{http.MethodGet, "/", "11"},
+		{http.MethodPost, CallbackPath, "0"},
+		{http.MethodGet, "/", "5"},
+		{http.MethodPost, "/?rows=10", "15"},
+		{http.MethodPost, "/?rows=1", "16"},
+		{http.MethodGet, "/", "16"},
+		{http.MethodGet, "/?scan", "16"},
 	} {
 		request := httptest.NewRequest(step.method, step.target, nil)
 		request.Header.Set("Leasenode-Database", path)
@@ -26,11 +28,5 @@ func TestReportedRowsAreInTheFile(t *testing.T) {
 		if got := response.Header().Get(RowsHeader); got != step.rows {
 			t.Fatalf("%s %s: %q rows, want %s: %s", step.method, step.target, got, step.rows, response.Body)
 		}
-	}
-	if err := CheckRows(t.Context(), path, 11); err != nil {
-		t.Error(err)
-	}
-	if err := CheckRows(t.Context(), path, 12); err == nil {
-		t.Error("CheckRows() accepts a database that lacks a row")
 	}
 }

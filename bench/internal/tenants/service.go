@@ -31,9 +31,10 @@ const (
 	withoutCallbacks mode = "no-callbacks"
 
 	// These run sqliteapp instead of app.js.
-	withSQLite     mode = "sqlite"      // the proxy provides the databases, with --sqlite
-	withLocalFiles mode = "local-files" // the application opens its own databases
-	withoutState   mode = "no-state"    // there are no databases
+	withSQLite          mode = "sqlite"           // the proxy provides the databases, with --sqlite
+	withSQLiteCallbacks mode = "sqlite-callbacks" // the same, with start and stop callbacks
+	withLocalFiles      mode = "local-files"      // the application opens its own databases
+	withoutState        mode = "no-state"         // there are no databases
 )
 
 // service is a set of proxies and, optionally, their load balancer.
@@ -43,6 +44,10 @@ type service struct {
 	ports  *portblock.Block
 	client *http.Client
 	env    []string // of its processes; nil for the environment of this process
+
+	// These are only for sqliteapp.
+	flags        []string // additional flags of its proxies
+	acknowledged ledger
 
 	// These are indexed by replica. A proxy that has not been started is nil.
 	proxies      proccluster.Cluster

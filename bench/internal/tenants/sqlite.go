@@ -5,9 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"os/exec"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/report"
@@ -21,15 +19,20 @@ With --sqlite, leasenode proxy gives each tenant a database, and copies its chan
 next owner restores it. This benchmark measures what that costs in time, memory and requests to the store.
 
 The databases are stored in a directory, or in S3. Here, S3 is a local SeaweedFS server, behind a relay that adds
-20 ms to each request. The relay also counts the requests, so there are no such counts for the directory.
+20 ms to each request, and allows 50 MB/s per connection and 200 MB/s in total, in each direction. The relay also counts
+requests and bytes, so there are no such counts for the directory.
+
+Each proxy reads the store's leasenode.json every 3 s, however many tenants it has. Counts of requests leave that out,
+and it adds no round trip unless a response waits for it. The counts for a response also leave out background requests:
+they include only those that begin after the client's request, and end before its response.
 
 The application is written in Go, and has one connection per tenant with synchronous=NORMAL. A row is 1,000 random
-bytes. All processes share one machine.
+bytes, and every response is checked for all acknowledged rows. All processes share one machine.
 
 If a measurement was repeated, the tables show its median and its range. A target applies to the figure on its left.
 
-A figure with "relative to" in its name is a ratio: a relative time of 1.5 means 50% longer. The two cases are
-measured alternately, and each pair gives one ratio.`
+A figure with "relative to" in its name is a ratio: a relative time of 1.5 means 50% longer. If it compares two
+measurements, they alternate, and each pair gives one ratio.`
 
 // sqliteSections describes each phase in the report.
 var sqliteSections = map[string]report.Section{
@@ -45,12 +48,36 @@ are slow, so only S3 has a target.`},
 32 callers read one tenant each. In each store's **baseline**, the proxy runs without --sqlite, and the application
 runs the same query on its own files.`},
 
-	"move": {Title: "Moving a tenant", Text: `
-A proxy shuts down and another replaces it. The first read then acquires the lease and restores the database, and the
-first write uploads the whole database.
+	"trips": {Title: "Round trips", Text: `
+How many requests to S3, one after another, does a tenant's first response wait for? A tenant of a few rows is created,
+and then wakes twice on the same proxy, after it was stopped for being idle. The relay adds 100 ms here, to tell the
+round trips apart.
 
-For comparison, the litestream command restores the same database from the store. Its time includes starting the
-process. Both restored copies must have all rows.`},
+**With start**, the application has callbacks. Its start callback opens the database, and creates the table in a new
+one.`},
+
+	"wakes": {Title: "Waking a tenant", Text: `
+An imported tenant gets one row at a time through one proxy, and is stopped for being idle after each. The traffic
+includes the first download, listings and background work.`},
+
+	"move": {Title: "Moving a tenant", Text: `
+A tenant is imported. Its **cold read** goes to a new proxy, which has nothing cached, and must acquire the lease and
+restore the database. Size / bandwidth is the time that the bytes alone need at 200 MB/s.
+
+In the **planned move**, that proxy gets SIGTERM, while a caller writes a row about every 100 ms through another new
+proxy. The longest write, including any retries, shows how long the tenant stalled. The proxies have --ttl 10s.`},
+
+	"deploy": {Title: "Deployment", Text: `
+Three replicas with S3 are replaced in turn. A new one starts, and an old one gets SIGTERM a second later. Each tenant
+writes a row about once a second, through a random replica that is not leaving. The longest write, including any
+retries, is the longest stall of any tenant. The proxies have --ttl 10s.`},
+
+	"herd": {Title: "Memory for transfers", Text: `
+Imported tenants **start** at the same time on one proxy with S3, as after a crash, and write one row each. On another
+proxy, new tenants then **upload** the same amount at the same time, in one transaction each.
+
+Memory is the peak resident set of the proxy, without its application. The proxies have --ttl 10s and
+--sqlite-timeout 2m.`},
 
 	"crash": {Title: "Crash", Text: `
 One of three replicas has all tenants, with one row each, when its application is killed. 32 callers read them
@@ -69,29 +96,37 @@ type sqliteScale struct {
 	rounds, readRounds        int           // repetitions in most phases, and in the reads phase
 	openTenants, crashTenants int           // tenants in the idle phase, and in the crash phase
 	idle                      time.Duration // how long the idle phase watches the store
+	wakes, deploy, herd       batch
 }
+
+// batch is a number of tenants or wakes, and the size of each database.
+type batch struct{ count, sizeMB int }
 
 // SQLiteSuite is "bench sqlite".
 type SQLiteSuite struct {
 	Suite
-	quick      bool
-	litestream string
-	scale      sqliteScale
+	quick bool
+	scale sqliteScale
 }
 
 // Flags implements [suite.Suite].
 func (s *SQLiteSuite) Flags(flags *flag.FlagSet) {
-	s.only = []string{"writes", "writers", "reads", "move", "crash", "idle"}
+	s.only = []string{"writes", "writers", "reads", "trips", "wakes", "move", "deploy", "herd", "crash", "idle"}
 	suite.SubsetFlag(flags, "only", &s.only)
-	flags.BoolVar(&s.quick, "quick", false, "use fewer rounds and tenants")
-	flags.StringVar(&s.litestream, "litestream", "litestream", "path of the litestream binary")
+	flags.BoolVar(&s.quick, "quick", false, "use fewer rounds, and fewer and smaller tenants")
 }
 
 // Validate implements [suite.Suite].
 func (s *SQLiteSuite) Validate() error {
-	s.scale = sqliteScale{rounds: 3, readRounds: 9, openTenants: 5000, crashTenants: perReplica, idle: 10 * time.Second}
+	s.scale = sqliteScale{
+		rounds: 3, readRounds: 9, openTenants: 5000, crashTenants: perReplica, idle: 10 * time.Second,
+		wakes: batch{count: 20, sizeMB: 50}, deploy: batch{count: 30, sizeMB: 20}, herd: batch{count: 12, sizeMB: 70},
+	}
 	if s.quick {
-		s.scale = sqliteScale{rounds: 1, readRounds: 3, openTenants: 500, crashTenants: 100, idle: 2 * time.Second}
+		s.scale = sqliteScale{
+			rounds: 1, readRounds: 3, openTenants: 500, crashTenants: 100, idle: 2 * time.Second,
+			wakes: batch{count: 5, sizeMB: 5}, deploy: batch{count: 6, sizeMB: 2}, herd: batch{count: 4, sizeMB: 5},
+		}
 	}
 	return nil
 }
@@ -99,22 +134,17 @@ func (s *SQLiteSuite) Validate() error {
 // Run implements [suite.Suite].
 func (s *SQLiteSuite) Run(ctx context.Context, o suite.Options) (_ *report.Report, err error) {
 	s.Options = o
-	s.Dir, err = filepath.Abs(o.Dir) // for file URLs
+	s.Dir, err = filepath.Abs(o.Dir) // for --sqlite
 	if err != nil {
 		return nil, err
 	}
 
-	version, err := exec.CommandContext(ctx, s.litestream, "version").Output()
-	if err != nil {
-		return nil, fmt.Errorf("run litestream: %w", err)
-	}
 	server, err := seaweed.Start(ctx, filepath.Join(s.Dir, "seaweed"))
 	if err != nil {
 		return nil, err
 	}
 	defer server.Stop()
 
-	// link is the proxy that delays and counts the requests to S3.
 	link, err := startS3Link(server.URL)
 	if err != nil {
 		return nil, err
@@ -122,32 +152,40 @@ func (s *SQLiteSuite) Run(ctx context.Context, o suite.Options) (_ *report.Repor
 	defer link.Close()
 
 	err = s.runPhases(ctx, []store{
-		{name: "directory", url: "file://" + filepath.Join(s.Dir, "store")},
+		{name: "directory", url: filepath.Join(s.Dir, "store")},
 		{name: "S3", url: "s3://" + server.Bucket, env: server.Env(link.URL), link: link},
 	})
-	out := s.results.report(sqliteIntro)
-	out.AddVersion("litestream " + strings.TrimSpace(string(version)))
-	return out, err
+	return s.results.report(sqliteIntro), err
 }
 
 // runPhases runs each phase on each store. A trial that fails is reported as a missed target.
 func (s *SQLiteSuite) runPhases(ctx context.Context, stores []store) (failures error) {
-	phases := map[string]func(*sqliteTrial, context.Context) error{
-		"writes":  (*sqliteTrial).writesPhase,
-		"writers": (*sqliteTrial).writersPhase,
-		"reads":   (*sqliteTrial).readsPhase,
-		"move":    (*sqliteTrial).movePhase,
-		"crash":   (*sqliteTrial).crashPhase,
-		"idle":    (*sqliteTrial).idlePhase,
+	phases := map[string]struct {
+		run    func(*sqliteTrial, context.Context) error
+		onlyS3 bool // because it measures the traffic on the link
+	}{
+		"writes":  {run: (*sqliteTrial).writesPhase},
+		"writers": {run: (*sqliteTrial).writersPhase},
+		"reads":   {run: (*sqliteTrial).readsPhase},
+		"trips":   {run: (*sqliteTrial).tripsPhase, onlyS3: true},
+		"wakes":   {run: (*sqliteTrial).wakesPhase, onlyS3: true},
+		"move":    {run: (*sqliteTrial).movePhase},
+		"deploy":  {run: (*sqliteTrial).deployPhase, onlyS3: true},
+		"herd":    {run: (*sqliteTrial).herdPhase, onlyS3: true},
+		"crash":   {run: (*sqliteTrial).crashPhase},
+		"idle":    {run: (*sqliteTrial).idlePhase},
 	}
 	for _, phase := range s.only {
 		s.results.begin(sqliteSections[phase])
 		for _, store := range stores {
+			if phases[phase].onlyS3 && !store.isS3() {
+				continue
+			}
 			name := store.name + ", phase " + phase
 			s.logf("%s", name)
 			store.url += "/" + phase // each trial has a new cluster, and clusters cannot share a store
 			err := s.runTrial(ctx, nil, func(t *trial, ctx context.Context) error {
-				return phases[phase](&sqliteTrial{trial: t, store: store, scale: s.scale, litestream: s.litestream}, ctx)
+				return phases[phase].run(&sqliteTrial{trial: t, store: store, scale: s.scale}, ctx)
 			})
 			if ctx.Err() != nil {
 				return err

@@ -42,9 +42,7 @@ func (t *sqliteTrial) idlePhase(ctx context.Context) error {
 	t.results.record(t.figure("seconds to create %s tenants", report.Count(tenants)), time.Since(began).Seconds())
 
 	sut.Sleep(ctx, backgroundTime)
-	requestsBefore := t.store.requests()
-	sut.Sleep(ctx, t.scale.idle)
-	requests := t.store.requests() - requestsBefore
+	t.watchStore(ctx)
 	memory, err := s.residentKiB()
 	if err != nil {
 		return err
@@ -54,9 +52,6 @@ func (t *sqliteTrial) idlePhase(ctx context.Context) error {
 		return err
 	}
 	t.results.check(t.figure("memory per tenant, KiB"), (memory-memoryBefore)/float64(tenants), atMost(512))
-	if t.store.isS3() {
-		t.results.check(t.figure("requests to the store while idle for %v", t.scale.idle), requests, exactly(0))
-	}
 
 	began = time.Now()
 	if err := s.shutDown(); err != nil {
@@ -64,6 +59,20 @@ func (t *sqliteTrial) idlePhase(ctx context.Context) error {
 	}
 	t.results.record(t.figure("seconds to shut down"), time.Since(began).Seconds())
 	return nil
+}
+
+// watchStore leaves the tenants alone for a while, and records the requests that S3 receives meanwhile.
+func (t *sqliteTrial) watchStore(ctx context.Context) {
+	link, idle := t.store.link, t.scale.idle
+	if !t.store.isS3() {
+		sut.Sleep(ctx, idle)
+		return
+	}
+	requests, reads := link.requests.Load(), link.manifestReads.Load()
+	sut.Sleep(ctx, idle)
+	requests, reads = link.requests.Load()-requests, link.manifestReads.Load()-reads
+	t.results.record(t.figure("reads of leasenode.json while idle for %v", idle), float64(reads))
+	t.results.check(t.figure("other requests to the store while idle for %v", idle), float64(requests), exactly(0))
 }
 
 // startServiceFor starts as few proxies as can keep the tenants open.
@@ -107,7 +116,7 @@ func (s *service) residentKiB() (total float64, _ error) {
 	return total, nil
 }
 
-// checkOpen returns an error if the proxies have closed any tenant, which would lower their cost.
+// checkOpen returns an error unless the proxies have that many databases open.
 func (s *service) checkOpen(ctx context.Context, tenants int) error {
 	counts, err := s.metric(ctx, "leasenode_proxy_sqlite_databases")
 	if err != nil {

@@ -1,34 +1,131 @@
 package tenants
 
 import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/sqliteapp"
 	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
-// The benchmark reaches its local S3 server through a link, a proxy that adds latency and counts the requests.
-func TestS3LinkDelaysAndCounts(t *testing.T) {
-	server := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
-	defer server.Close()
+func startTestLink(t *testing.T, handler http.HandlerFunc) *s3Link {
+	t.Helper()
+	server := httptest.NewServer(handler)
+	t.Cleanup(server.Close)
 	link, err := startS3Link(server.URL)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer link.Close()
-	began := time.Now()
-	if _, err := sut.Fetch(t.Context(), link.URL); err != nil {
+	t.Cleanup(link.Close)
+	return link
+}
+
+func TestS3LinkDelaysAndCountsBytes(t *testing.T) {
+	link := startTestLink(t, func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		_, _ = w.Write(body[:len(body)/2])
+	})
+	moved, err := link.trafficOf(t.Context(), func() error {
+		began := time.Now()
+		response, err := link.Client().Post(link.URL, "", bytes.NewReader(make([]byte, bytesPerMB)))
+		if err != nil {
+			return err
+		}
+		if took := time.Since(began); took < s3Delay {
+			t.Errorf("the request took %v, want at least %v", took, s3Delay)
+		}
+		_, err = io.Copy(io.Discard, response.Body)
+		return errors.Join(err, response.Body.Close())
+	})
+	if want := (traffic{up: 1, down: 0.5}); moved != want || err != nil {
+		t.Errorf("trafficOf() = %+v, %v, want %+v", moved, err, want)
+	}
+}
+
+func TestS3LinkLeavesOutManifestAndBackground(t *testing.T) {
+	arrived, release := make(chan struct{}), make(chan struct{})
+	link := startTestLink(t, func(_ http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/background" {
+			close(arrived)
+			<-release
+		}
+	})
+	fetch := func(path string) error {
+		_, err := sut.Fetch(t.Context(), link.URL+path)
+		return err
+	}
+	if err := fetch("/earlier"); err != nil {
 		t.Fatal(err)
 	}
-	if took := time.Since(began); took < s3Delay {
-		t.Errorf("the request took %v, want at least %v", took, s3Delay)
+	background := make(chan error)
+	calls, err := link.callsDuring(t.Context(), func() error {
+		go func() { background <- fetch("/background") }()
+		<-arrived
+		return errors.Join(fetch("/first"), fetch("/prefix"+manifest), fetch("/second"))
+	})
+	close(release)
+	if err := errors.Join(err, <-background); err != nil {
+		t.Fatal(err)
 	}
-	if got := link.requests.Load(); got != 1 {
-		t.Errorf("counted %d requests, want 1", got)
+	// The read of the manifest is a round trip here, because the next request has waited for it.
+	if requests, trips := requestsAmong(calls), roundTrips(calls); requests != 2 || trips != 3 {
+		t.Errorf("%d requests in %d round trips, want 2 in 3", requests, trips)
+	}
+	if requests, reads := link.requests.Load(), link.manifestReads.Load(); requests != 4 || reads != 1 {
+		t.Errorf("counted %d requests and %d reads of the manifest, want 4 and 1", requests, reads)
+	}
+}
+
+func TestRoundTripsCountConcurrentCallsOnce(t *testing.T) {
+	var calls []call
+	for _, seconds := range [][2]int64{{0, 10}, {1, 11}, {12, 22}, {2, 23}, {23, 33}} {
+		calls = append(calls, call{began: time.Unix(seconds[0], 0), ended: time.Unix(seconds[1], 0)})
+	}
+	if got := roundTrips(calls); got != 3 {
+		t.Errorf("roundTrips() = %d, want 3", got)
+	}
+}
+
+// Each connection carries 10 MB. Up to four are limited by their own rate, and more by the total.
+func TestPaceLimitsEachConnectionAndTheTotal(t *testing.T) {
+	body := make([]byte, 10*bytesPerMB)
+	for connections, want := range map[int]time.Duration{1: 200, 4: 200, 8: 400} {
+		synctest.Test(t, func(t *testing.T) {
+			shared, began := pace{rate: totalRate}, time.Now()
+			err := each(connections, func(int) error {
+				_, err := io.Copy(io.Discard, shared.limit(bytes.NewReader(body)))
+				return err
+			})
+			want *= time.Millisecond
+			if took := time.Since(began); took < want-2*burst || took > want || err != nil {
+				t.Errorf("%d connections took %v, %v, want about %v", connections, took, err, want)
+			}
+		})
+	}
+}
+
+// The application responds to every write with two rows, so the second response lacks a row. That is not retried.
+func TestWritersDetectLostRows(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set(sqliteapp.RowsHeader, "2")
+		fmt.Fprint(w, "1 1")
+	}))
+	defer server.Close()
+	w := newWriters(&service{client: server.Client(), addrs: []string{server.Listener.Addr().String()}}, 0)
+	if err := w.write(t.Context(), 0, 2); err != nil {
+		t.Fatal(err)
+	}
+	if err := w.write(t.Context(), 0, 1); !errors.Is(err, errLostRows) {
+		t.Errorf("write() = %v, want %v", err, errLostRows)
 	}
 }
 

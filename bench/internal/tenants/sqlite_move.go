@@ -3,110 +3,162 @@ package tenants
 import (
 	"context"
 	"fmt"
-	"net/url"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/internal/sqliteapp"
 	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
-// This file has the two phases of "bench sqlite" in which tenants change owners: move, after a clean shutdown, and
-// crash. An [owner] value is the application's response to a request: its process ID, the epoch and the number of
-// rows.
+// This file has the phases of "bench sqlite" in which tenants change owners: move, deploy and crash. An [owner] value
+// is the application's response to a request: its process ID, the epoch and the number of rows.
 
-// movePhase measures the first read and write of a tenant after it has moved to a new proxy.
-//
-// There are two tenants. The number that identifies each is also the size of its database: smallMB or largeMB. The
-// service has a single replica, number 0, which is replaced in each round.
+const (
+	// balancing restores the default, which startReplica turns off.
+	balancing = "--no-balance=false"
+	// longTTL keeps leases from expiring while transfers occupy all cores.
+	longTTL = "--ttl=10s"
+	// discoveryTime is enough for the proxies to learn of a new one.
+	discoveryTime = 500 * time.Millisecond
+
+	// The targets for the longest write, in milliseconds, are 5% and 15% of what it took on two cores to transfer the
+	// databases while the tenants were stopped: 4.8 s and 5.4 s.
+	moveStallMax, deployStallMax = 240, 810
+)
+
+// movePhase measures the first requests of a tenant on a proxy that has never had it, and then a planned move.
 func (t *sqliteTrial) movePhase(ctx context.Context) error {
-	s, err := t.startService(ctx, withSQLite)
+	s, err := t.newService(withSQLite, balancing, longTTL)
 	if err != nil {
 		return err
 	}
-	owners, err := s.createSmallAndLarge(ctx)
-	if err != nil {
-		return err
-	}
-
+	tenant := 0
 	for range t.scale.rounds {
-		// The successor starts afterwards, so that it cannot restore anything before the first read.
-		if err := s.shutDown(); err != nil {
-			return err
-		}
-		if err := t.startReplica(ctx, s, 0); err != nil {
-			return err
-		}
 		for _, size := range []int{smallMB, largeMB} {
-			if err := t.firstRead(ctx, s, movedTenant{size: size, former: owners[size]}); err != nil {
+			tenant++
+			if err := t.moveRound(ctx, s, movedTenant{number: tenant, sizeMB: size}); err != nil {
 				return err
 			}
-			began := time.Now()
-			owners[size], err = s.insert(ctx, size, 1)
-			if err != nil {
-				return err
-			}
-			t.results.record(t.figure("first write at %d MB, ms", size), millisecondsSince(began))
 		}
+	}
+	if t.store.isS3() {
+		t.results.require(t.figure(coldReadRatio, largeMB), atMost(1.5))
+		t.results.require(t.figure(moveStall, largeMB), atMost(moveStallMax))
 	}
 	return nil
 }
 
-// movedTenant is a tenant that has just lost its owner.
-type movedTenant struct {
-	size   int   // in MB, and also the tenant's number
-	former owner // the response to its last write before the move
-}
+// These are the names of figures, for a size.
+const (
+	coldReadRatio = "time of the cold read at %d MB relative to size / bandwidth"
+	moveStall     = "longest write during a planned move at %d MB, ms"
+)
 
-// firstRead times a tenant's first read, for which the proxy has to restore the database from the store. The
-// baseline is the stock Litestream tool, which can restore the same objects. The read comes first, so that only
-// Litestream can gain from a cache in the store.
-func (t *sqliteTrial) firstRead(ctx context.Context, s *service, tenant movedTenant) error {
+type movedTenant struct{ number, sizeMB int }
+
+// moveRound uses a new tenant and two new proxies, so that nothing is cached.
+func (t *sqliteTrial) moveRound(ctx context.Context, s *service, tenant movedTenant) error {
+	if err := t.startReplica(ctx, s, 0); err != nil {
+		return err
+	}
+	if err := t.importTenants(ctx, s, []int{tenant.number}, tenant.sizeMB); err != nil {
+		return err
+	}
+
 	began := time.Now()
-	o, err := s.get(ctx, 0, path(tenant.size))
-	if err != nil {
+	if _, err := s.query(ctx, query{tenant: tenant.number}); err != nil {
 		return err
 	}
 	readMS := millisecondsSince(began)
-	if err := o.checkReplaces(tenant.former); err != nil {
+	t.results.record(t.figure("cold read at %d MB, ms", tenant.sizeMB), readMS)
+	if t.store.isS3() && tenant.sizeMB == largeMB {
+		const transferMS = 1000 * largeMB / totalRate
+		t.results.record(t.figure(coldReadRatio, largeMB), readMS/transferMS)
+	}
+
+	began = time.Now()
+	if _, err := s.query(ctx, query{tenant: tenant.number, insert: 1}); err != nil {
 		return err
 	}
-	restoreMS, err := t.stockRestore(ctx, tenant)
-	if err != nil {
-		return err
-	}
-	t.results.record(t.figure("first read at %d MB, ms", tenant.size), readMS)
-	t.results.record(t.figure("litestream restore at %d MB, ms", tenant.size), restoreMS)
-	ratioName := t.figure("time of the first read at %d MB relative to litestream", tenant.size)
-	t.results.check(ratioName, readMS/restoreMS, atMost(1.5))
-	return nil
+	t.results.record(t.figure("first write at %d MB, ms", tenant.sizeMB), millisecondsSince(began))
+	return t.plannedMove(ctx, s, tenant)
 }
 
-// stockRestore runs "litestream restore" on the former owner's epoch, and checks the result.
-func (t *sqliteTrial) stockRestore(ctx context.Context, tenant movedTenant) (milliseconds float64, _ error) {
-	// The store has a directory for each epoch of each tenant.
-	epochURL := fmt.Sprintf("%s/data/%d/%020d", t.store.url, tenant.size, tenant.former.epoch)
-	if t.store.isS3() {
-		// Without a region, litestream would spend a request on looking it up.
-		epochURL += "?region=us-east-1&endpoint=" + url.QueryEscape(t.store.link.URL)
+// plannedMove shuts down proxy 0, which has the tenant, while a client writes through a new proxy 1. It leaves no
+// proxy running.
+func (t *sqliteTrial) plannedMove(ctx context.Context, s *service, tenant movedTenant) error {
+	if err := t.startReplica(ctx, s, 1); err != nil {
+		return err
 	}
-	file := filepath.Join(t.dir, "restored.db")
-	command := exec.CommandContext(ctx, t.litestream, "restore", "-o", file, epochURL)
-	command.Env = append(os.Environ(), t.store.env...)
-	command.Env = append(command.Env, "AWS_CA_BUNDLE=") // litestream fails if it is set
-	began := time.Now()
-	output, err := command.CombinedOutput()
+	sut.Sleep(ctx, discoveryTime)
+	w, tenants := newWriters(s, 1), []int{tenant.number}
+	if err := w.during(ctx, tenants, 100*time.Millisecond, func() error { return s.stopProxy(0) }); err != nil {
+		return err
+	}
+	t.results.record(t.figure(moveStall, tenant.sizeMB), w.longest.Seconds()*1000)
+	failed := t.figure("failed requests during a planned move at %d MB", tenant.sizeMB)
+	t.results.check(failed, float64(w.failed), exactly(0))
+	if err := s.scan(ctx, 1, tenants); err != nil {
+		return err
+	}
+	return s.stopProxy(1)
+}
+
+// deployPhase measures a rolling deployment of a service whose tenants all write.
+func (t *sqliteTrial) deployPhase(ctx context.Context) error {
+	s, err := t.startService(ctx, withSQLite, balancing, longTTL)
 	if err != nil {
-		return 0, fmt.Errorf("litestream restore: %w: %s", err, output)
+		return err
+	}
+	if err := t.growTo(ctx, s, replicas); err != nil {
+		return err
+	}
+	deploy := t.scale.deploy
+	tenants := numbers(0, deploy.count)
+	err = each(replicas, func(proxy int) error {
+		for tenant := proxy; tenant < deploy.count; tenant += replicas {
+			if _, err := s.insert(ctx, tenant, rowsIn(deploy.sizeMB)); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
 	}
 
-	milliseconds = millisecondsSince(began)
-	if err := sqliteapp.CheckRows(ctx, file, tenant.former.rows); err != nil {
-		return 0, err
+	w := newWriters(s, numbers(0, replicas)...)
+	began := time.Now()
+	moved, err := t.store.link.trafficOf(ctx, func() error {
+		return w.during(ctx, tenants, time.Second, func() error { return t.replaceAll(ctx, s, w) })
+	})
+	if err != nil {
+		return err
 	}
-	return milliseconds, os.Remove(file)
+	column := fmt.Sprintf("%d tenants of %d MB", deploy.count, deploy.sizeMB)
+	t.results.check(column+", longest write, ms", w.longest.Seconds()*1000, atMost(deployStallMax))
+	t.results.check(column+", MB uploaded", moved.up, atMost(5))
+	t.results.record(column+", MB downloaded", moved.down)
+	t.results.check(column+", failed requests", float64(w.failed), exactly(0))
+	t.results.record(column+", seconds in total", time.Since(began).Seconds())
+	return s.scan(ctx, 0, tenants)
+}
+
+// replaceAll replaces the replicas in turn. Each new one starts before an old one stops, in the slot that is free.
+func (t *sqliteTrial) replaceAll(ctx context.Context, s *service, w *writers) error {
+	live, free := numbers(0, replicas), replicas
+	for range replicas {
+		if err := t.startReplica(ctx, s, free); err != nil {
+			return err
+		}
+		old := live[0]
+		live = append(live[1:], free)
+		w.routeTo(live...)
+		sut.Sleep(ctx, time.Second) // stands for --shutdown-delay
+		if err := s.stopProxy(old); err != nil {
+			return err
+		}
+		free = old
+	}
+	return nil
 }
 
 // crashPhase measures how soon tenants are served again after their application is killed. It runs without

@@ -18,13 +18,16 @@ import (
 // uploaded commits, so that a round includes that cost.
 const writesPerRound = 40
 
+// countedPerRound is the number of further writes to each tenant, whose requests to the store are counted.
+const countedPerRound = 10
+
 // writesPhase measures whether the cost of a write depends on the size of the database.
 func (t *sqliteTrial) writesPhase(ctx context.Context) error {
 	s, err := t.startService(ctx, withSQLite)
 	if err != nil {
 		return err
 	}
-	if _, err := s.createSmallAndLarge(ctx); err != nil {
+	if err := s.createSmallAndLarge(ctx); err != nil {
 		return err
 	}
 
@@ -35,10 +38,28 @@ func (t *sqliteTrial) writesPhase(ctx context.Context) error {
 		}
 	}
 
-	if t.store.isS3() {
-		writes := float64(2 * writesPerRound * t.scale.rounds) // two tenants
-		requests := t.store.requests() - requestsBefore
-		t.results.record(t.figure("mean requests to the store per write"), requests/writes)
+	if !t.store.isS3() {
+		return nil
+	}
+	writes := float64(2 * writesPerRound * t.scale.rounds) // two tenants
+	requests := t.store.requests() - requestsBefore
+	t.results.record(t.figure("mean requests to the store per write"), requests/writes)
+	return t.countRequests(ctx, s)
+}
+
+// countRequests counts the requests to the store for which a write waits. It needs writes of its own, which do not
+// overlap the background work of earlier ones.
+func (t *sqliteTrial) countRequests(ctx context.Context, s *service) error {
+	for _, size := range slices.Repeat([]int{smallMB, largeMB}, countedPerRound*t.scale.rounds) {
+		calls, err := t.store.link.callsDuring(ctx, func() error {
+			_, err := s.insert(ctx, size, 1)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		name := t.figure("requests to the store during a write at %d MB", size)
+		t.results.check(name, float64(requestsAmong(calls)), exactly(1))
 	}
 	return nil
 }
@@ -50,7 +71,6 @@ func (t *sqliteTrial) writesRound(ctx context.Context, s *service) error {
 	sizes := []int{smallMB, largeMB}
 	took := map[int][]float64{}
 	for _, size := range slices.Repeat(sizes, writesPerRound) {
-		requestsBefore := t.store.requests()
 		began := time.Now()
 		if _, err := s.insert(ctx, size, 1); err != nil {
 			return err
@@ -58,10 +78,6 @@ func (t *sqliteTrial) writesRound(ctx context.Context, s *service) error {
 		milliseconds := millisecondsSince(began)
 		took[size] = append(took[size], milliseconds)
 		t.results.record(t.figure("write at %d MB, ms", size), milliseconds)
-		if t.store.isS3() {
-			requests := t.store.requests() - requestsBefore
-			t.results.check(t.figure("requests to the store during a write at %d MB", size), requests, exactly(1))
-		}
 	}
 	ratio := measure.Median(took[largeMB]) / measure.Median(took[smallMB])
 	t.results.check(t.figure("time of a write at %d MB relative to %d MB", largeMB, smallMB), ratio, atMost(1.5))

@@ -3,27 +3,19 @@ package tenants
 import (
 	"context"
 	"fmt"
-	"net/http"
-	"net/http/httptest"
-	"net/url"
 	"os"
-	"strings"
-	"sync/atomic"
+	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/sqliteapp"
 )
 
-// This file has what the phases of "bench sqlite" share: the store, and helpers that start a service and fill its
-// tenants' databases. Tenants are identified by numbers. An [owner] value is the application's response to a
-// request.
+// This file has what the phases of "bench sqlite" share: the store, and helpers that start and stop proxies. Tenants
+// are identified by numbers.
 
 const (
-	s3Delay = 20 * time.Millisecond
-	// The writes and move phases use two tenants, whose numbers are also their sizes: tenant 1 has a database of 1
-	// MB, and tenant 100 has one of 100 MB.
+	// The writes and move phases compare databases of these sizes.
 	smallMB, largeMB = 1, 100
-	rowsPerMB        = 1_000_000 / sqliteapp.RowBytes
 	// shutdownTimeout is far above the 30 s of a service manager, so that a slow shutdown is measured.
 	shutdownTimeout = 2 * time.Minute
 )
@@ -31,14 +23,14 @@ const (
 // store is where the proxies store their databases.
 type store struct {
 	name string
-	url  string   // file:// or s3://
+	url  string   // a directory, or s3://
 	env  []string // the variables with which a process reaches S3
 	link *s3Link  // nil for a directory
 }
 
 func (s store) isS3() bool { return s.link != nil }
 
-// requests returns how many requests S3 has received, or 0 for a directory.
+// requests returns how many requests S3 has received, except for reads of the manifest, or 0 for a directory.
 func (s store) requests() float64 {
 	if !s.isS3() {
 		return 0
@@ -46,33 +38,11 @@ func (s store) requests() float64 {
 	return float64(s.link.requests.Load())
 }
 
-// s3Link is a reverse proxy that counts requests, and delays each by s3Delay.
-type s3Link struct {
-	*httptest.Server
-	requests atomic.Int64
-}
-
-func startS3Link(serverURL string) (*s3Link, error) {
-	target, err := url.Parse(serverURL)
-	if err != nil {
-		return nil, err
-	}
-	proxy := newBareProxy(target.Host)
-	link := &s3Link{}
-	link.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		link.requests.Add(1)
-		time.Sleep(s3Delay)
-		proxy.ServeHTTP(w, r)
-	}))
-	return link, nil
-}
-
 // sqliteTrial runs one phase on an empty store.
 type sqliteTrial struct {
 	*trial
-	store      store
-	scale      sqliteScale
-	litestream string
+	store store
+	scale sqliteScale
 }
 
 // figure returns the name of a figure of this trial's store.
@@ -83,35 +53,49 @@ func (t *sqliteTrial) figure(format string, args ...any) string {
 // baseline returns the report's column for a run without --sqlite, with which this trial's store is compared.
 func (t *sqliteTrial) baseline() string { return t.store.name + " baseline" }
 
-// startService starts a service with one replica.
-func (t *sqliteTrial) startService(ctx context.Context, m mode) (*service, error) {
-	s, err := t.newService(m)
+// location returns the value of --sqlite. Services cannot share a store.
+func (t *sqliteTrial) location(s *service) string { return t.store.url + "/" + string(s.mode) }
+
+// newService allocates a service whose proxies get additional flags.
+func (t *sqliteTrial) newService(m mode, flags ...string) (*service, error) {
+	s, err := t.trial.newService(m)
 	if err != nil {
 		return nil, err
 	}
+	s.flags = flags
 	// TMPDIR puts the local copies on the storage to measure, and they are deleted with the run.
 	s.env = append(os.Environ(), "TMPDIR="+t.dir)
 	s.env = append(s.env, t.store.env...)
+	return s, nil
+}
+
+// startService starts a service with one replica.
+func (t *sqliteTrial) startService(ctx context.Context, m mode, flags ...string) (*service, error) {
+	s, err := t.newService(m, flags...)
+	if err != nil {
+		return nil, err
+	}
 	return s, t.startReplica(ctx, s, 0)
 }
 
-// startReplica starts proxy i. Its application is this binary, which runs package sqliteapp. Balancing is off, so
-// that tenants move only when a phase moves them.
+// startReplica starts proxy i. Its application is this binary, which runs package sqliteapp. Balancing is off by
+// default, so that tenants move only when a phase moves them.
 func (t *sqliteTrial) startReplica(ctx context.Context, s *service, i int) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
 	args := []string{"--no-balance", "--shutdown-delay", "0"}
-	if s.mode == withSQLite {
-		args = append(args, "--sqlite", strings.TrimPrefix(t.store.url, "file://"))
-	}
 	localDir := ""
-	if s.mode == withLocalFiles {
+	switch s.mode {
+	case withSQLite:
+		args = append(args, "--sqlite", t.location(s))
+	case withSQLiteCallbacks:
+		args = append(args, "--sqlite", t.location(s), "--callback", sqliteapp.CallbackPath)
+	case withLocalFiles:
 		localDir = t.dir
 	}
-	args = append(args, "--", self, sqliteapp.Command, localDir)
-	return s.startProxy(ctx, i, args...)
+	return s.startProxy(ctx, i, slices.Concat(args, s.flags, []string{"--", self, sqliteapp.Command, localDir})...)
 }
 
 // growTo adds replicas to a service that has one.
@@ -124,51 +108,22 @@ func (t *sqliteTrial) growTo(ctx context.Context, s *service, count int) error {
 	return nil
 }
 
-// insert adds rows to a tenant. It spreads tenants over the proxies, because a new tenant stays
-// where its first request arrives.
-func (s *service) insert(ctx context.Context, tenant, rows int) (owner, error) {
-	addr := s.addrs[tenant%len(s.started())]
-	return s.send(ctx, http.MethodPost, fmt.Sprintf("http://%s%s?rows=%d", addr, path(tenant), rows))
-}
-
-// createTenants writes one row for each of count new tenants, and returns their owners.
-func (s *service) createTenants(ctx context.Context, count int) ([]owner, error) {
-	owners := make([]owner, count)
-	err := each(count, func(tenant int) (err error) {
-		owners[tenant], err = s.insert(ctx, tenant, 1)
-		return err
-	})
-	return owners, err
-}
-
-// createSmallAndLarge creates the tenants smallMB and largeMB in ten transactions each, and
-// returns their owners.
-func (s *service) createSmallAndLarge(ctx context.Context) (map[int]owner, error) {
-	const transactions = 10
-	owners := map[int]owner{}
-	for _, size := range []int{smallMB, largeMB} {
-		for range transactions {
-			o, err := s.insert(ctx, size, size*rowsPerMB/transactions)
-			if err != nil {
-				return nil, err
-			}
-			owners[size] = o
-		}
-	}
-	return owners, nil
-}
-
-// shutDown sends SIGTERM to all proxies, and waits until they have exited without an error.
+// shutDown stops all proxies at the same time.
 func (s *service) shutDown() error {
-	if err := s.proxies.Stop(shutdownTimeout); err != nil {
+	defer s.client.CloseIdleConnections()
+	return each(len(s.started()), s.stopProxy)
+}
+
+// stopProxy sends SIGTERM to proxy i, waits until it has exited without an error, and frees its slot.
+func (s *service) stopProxy(i int) error {
+	proxy := s.proxies[i]
+	if err := proxy.Stop(shutdownTimeout); err != nil {
 		return err
 	}
-	for _, proxy := range s.started() {
-		if proxy.ExitCode() != 0 {
-			return fmt.Errorf("shut down %s: %s", proxy, proxy.ExitReason())
-		}
+	if proxy.ExitCode() != 0 {
+		return fmt.Errorf("shut down %s: %s", proxy, proxy.ExitReason())
 	}
-	s.client.CloseIdleConnections()
+	s.proxies[i] = nil
 	return nil
 }
 

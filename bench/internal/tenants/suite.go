@@ -7,7 +7,7 @@
 // Start reading at [Suite.Run]. Each phase has a file of its name.
 //
 // [SQLiteSuite] measures --sqlite, in the files that begin with "sqlite". It needs only weed
-// (SeaweedFS) and litestream.
+// (SeaweedFS).
 //
 // [OverloadSuite] floods a proxy, in the files that begin with "overload". It needs only node, and root.
 package tenants

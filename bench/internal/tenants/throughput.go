@@ -172,7 +172,10 @@ func (s *service) measureRate(ctx context.Context, proxy int, name string) error
 		if err == nil && name == ours && o.epoch == 0 {
 			return errors.New("the request was served without a lease")
 		}
-		return err
+		if err != nil {
+			return err
+		}
+		return o.checkRows(s.acknowledged.of(i))
 	})
 	err = errors.Join(err, usageErr, result.FirstFailure)
 	if err != nil {
