@@ -26,8 +26,10 @@ const (
 func (r *Replica[T]) SetMode(mode Mode) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	previous := r.mode
+	r.mode = mode
 	switch mode {
-	case r.mode:
+	case previous:
 	case ModeNormal: // the fault that has ended may explain the failures
 		r.placer.hookFailures = failureRecord{}
 	case ModeEvacuating:
@@ -35,10 +37,12 @@ func (r *Replica[T]) SetMode(mode Mode) {
 			if a.life.Moving() && !r.draining() {
 				a.moveLocked(a.reason, r.evacuationMove())
 			}
+			if r.placer.offers.has(a.key) { // do not wait for the claim of a peer that may be preparing
+				r.placer.beginMoveLocked(a)
+			}
 		}
 	case ModeCordoned:
 	}
-	r.mode = mode
 }
 
 // evacuationTimeout limits [Config.DrainTimeout] in [ModeEvacuating].

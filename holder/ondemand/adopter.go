@@ -2,11 +2,13 @@ package ondemand
 
 import (
 	"context"
+	"runtime/debug"
 	"sync"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/internal/group"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -15,14 +17,21 @@ import (
 //
 //	peer                               this replica
 //	sends kindOffer              ->    joins the key's wait queue at the cluster
+//	keeps serving the key        <-    repeats kindPreparing while [Config.Prepare] runs, if that is slow
 //	stops and releases the key   <-    sends kindClaim
 //	                                   is granted the lease, and starts the key
+//
+// Because this replica is in the wait queue while it prepares, the peer can release the key at any time, without
+// another message. The grant then cancels Prepare.
 //
 // If the key is free, the peer assigns it (kindAssign), and this replica simply acquires it. Either side can send
 // kindEnd, which tells the other to stop waiting.
 
 // maxAdoptions is the number of adoptions in progress at which a replica is too busy to help balance the load.
 const maxAdoptions = 512
+
+// preparingInterval is the time before each kindPreparing. An offer thus survives the loss of one.
+const preparingInterval = offerTimeout / 4
 
 // adopter tracks the adoptions of a replica. The replica's mutex guards it.
 type adopter[T any] struct {
@@ -31,6 +40,8 @@ type adopter[T any] struct {
 
 	adoptions map[string]adoption // in progress, by key
 	starting  int                 // adoptions that have their lease, and are running the start hook
+	// preparing has the keys for which [Config.Prepare] is running, and when to send the next kindPreparing.
+	preparing map[string]time.Duration
 }
 
 // adoption is a key that this replica is acquiring or starting for a peer.
@@ -122,13 +133,20 @@ func (ad *adopter[T]) beginLocked(m group.Message, adopt func(context.Context, g
 	})
 }
 
-// timeout returns how long an adoption may wait for its lease. The owner first has to finish the key's requests, and to
-// stop the key.
+// timeout returns how long an adoption may wait for its lease. After any preparation, the owner has to finish the key's
+// requests, and to stop the key.
 func (ad *adopter[T]) timeout() time.Duration {
 	// The limit of MaxTTL only keeps the sum from overflowing.
 	finishRequests := min(ad.replica.config.DrainTimeout, lease.MaxTTL)
 	stopKey := min(ad.replica.config.HookTimeout, lease.MaxTTL)
-	return lookupTimeout + finishRequests + stopKey
+	return lookupTimeout + ad.prepareTimeout() + finishRequests + stopKey
+}
+
+func (ad *adopter[T]) prepareTimeout() time.Duration {
+	if ad.replica.config.Prepare == nil {
+		return 0
+	}
+	return min(ad.replica.config.DrainTimeout, lease.MaxTTL)
 }
 
 // cancelLocked stops waiting for the key of m, if it was to come from the sender.
@@ -186,12 +204,70 @@ func (ad *adopter[T]) blameSelfLocked(key string) {
 	p.hookFailures.backOff(p.now())
 }
 
-// claimAndAwait waits for an offered key. Once it is in the wait queue, it sends the claim, on which the peer
-// releases the key.
+// claimAndAwait waits for an offered key. Once it is in the wait queue and has prepared the key, it sends the claim, on
+// which the peer releases the key. It returns only after [Config.Prepare] has.
 func (ad *adopter[T]) claimAndAwait(ctx context.Context, m group.Message) (*holder.Lease, error) {
-	claim := sync.OnceFunc(func() { ad.placer.reply(m, kindClaim) })
-	claimWhenQueued := holder.WithWaitObserver(func(lease.HeldError) { claim() })
-	return ad.replica.holder.Await(ctx, m.Key, claimWhenQueued)
+	var claiming sync.WaitGroup
+	defer claiming.Wait()
+	waiting, stopWaiting := context.WithCancel(ctx)
+	defer stopWaiting()
+	preparing, stopPreparing := context.WithTimeout(waiting, ad.prepareTimeout())
+	defer stopPreparing()
+
+	queued := make(chan struct{}, 1)
+	claiming.Go(func() {
+		ad.prepare(preparing, m)
+		if await(waiting, queued) == nil && waiting.Err() == nil {
+			ad.placer.reply(m, kindClaim)
+		}
+	})
+	return ad.replica.holder.Await(ctx, m.Key, holder.WithWaitObserver(func(held lease.HeldError) {
+		wakeup.Signal(queued)
+		if !ad.isOwner(m.Peer, held.Record) { // another replica was granted the key
+			stopPreparing()
+		}
+	}))
+}
+
+func (ad *adopter[T]) isOwner(peer string, record lease.Record) bool {
+	ad.replica.mu.Lock()
+	defer ad.replica.mu.Unlock()
+	p := ad.placer.peers[peer]
+	return p != nil && p.Owner == record.Owner
+}
+
+// prepare runs [Config.Prepare] for the offer m, and confines a panic.
+func (ad *adopter[T]) prepare(ctx context.Context, m group.Message) {
+	r := ad.replica
+	if r.config.Prepare == nil || m.Urgent {
+		return
+	}
+	r.mu.Lock()
+	ad.preparing[m.Key] = ad.placer.now() + preparingInterval
+	r.mu.Unlock()
+	defer func() {
+		if p := recover(); p != nil {
+			r.log.Warn("cannot prepare a key", "key", m.Key, "panic", p, "stack", string(debug.Stack()))
+		}
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		delete(ad.preparing, m.Key)
+	}()
+	r.config.Prepare(ctx, m.Key)
+}
+
+// tickLocked keeps the offers open whose keys are being prepared, or declines them if this replica's mode has changed.
+func (ad *adopter[T]) tickLocked() {
+	now := ad.placer.now()
+	for key, due := range ad.preparing {
+		switch current := ad.adoptions[key]; {
+		case ad.replica.mode != ModeNormal:
+			current.cancel()
+		case now >= due:
+			ad.preparing[key] = now + preparingInterval
+			ad.placer.group.Send(group.Message{Peer: current.from, Kind: kindPreparing, Key: key})
+		}
+	}
 }
 
 // withdrawClaim ends the adoption of an offered key that was not granted.

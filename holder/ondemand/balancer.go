@@ -48,7 +48,7 @@ func (b *balancer[T]) tickLocked() {
 // that are stopping at once, since those are unavailable. Offers that no peer has claimed yet count against both.
 func (b *balancer[T]) maxOffersLocked(current loads) int {
 	freeStopSlots := maxKeyOperations - b.replica.keys.stopping()
-	return min(current.pace(), freeStopSlots) - b.placer.offers.unclaimed
+	return min(current.pace(), freeStopSlots) - b.placer.offers.awaitingClaim()
 }
 
 // offerIfWorthMovingLocked offers a key to the peer with the fewest, which declines if it already has its share. A

@@ -63,6 +63,12 @@ type Config[T any] struct {
 	Keys []string
 	// Holder configures the leases. Renewal must be automatic.
 	Holder holder.Config
+	// Prepare does slow work for a key that a peer has offered, such as filling a cache, while that peer still serves
+	// it. It has no lease, and is only an optimization: a key can start without it, and need not start after it. It
+	// runs concurrently for up to hundreds of keys. It must return promptly when ctx ends, because Start waits for it.
+	// That happens after DrainTimeout, or earlier if the move is canceled or cannot wait; see the package comment.
+	// A panic is logged, and the move continues.
+	Prepare func(ctx context.Context, key string)
 	// Start initializes state, a zero T, once per epoch and before any caller uses it. If it fails,
 	// the lease is released without a call to Stop, and callers get its error for the next second.
 	// If the key is at fault rather than the replica, wrap [ErrRefused]. If this replica has no room for the key, wrap a

@@ -44,6 +44,15 @@
 //
 // A move does not wait for a stream.
 //
+// # Preparation
+//
+// A peer calls [Config.Prepare] before it claims a key, and the move begins only then. The owner does not wait for
+// that if it stops the key for another reason, is in [ModeEvacuating], or has used up three quarters of the time for
+// its drain. The key then goes to the same peer, whose Prepare is canceled.
+//
+// A drain also moves a key without waiting if it has a long caller, or if [Replica.HandOver] keeps it, so as not to
+// miss a moment without callers. Unless such a key was offered before, no peer prepares it.
+//
 // # Placement
 //
 // Each replica publishes how many keys it has. A free key starts on the replica that needs it, unless that replica

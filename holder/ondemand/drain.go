@@ -18,6 +18,9 @@ import (
 type drainPlan[T any] struct {
 	// peerSearchDeadline is when the placer stops offering keys to peers, and gives up the rest without a successor.
 	peerSearchDeadline time.Duration
+	// prepareDeadline is when keys stop waiting for [Config.Prepare]. The time from then until peerSearchDeadline is
+	// for the keys that drainWindow has held back.
+	prepareDeadline time.Duration
 	// deadline is when keys stop waiting for their long requests.
 	deadline time.Duration
 	// lateKeyTimeout is how long a "late" key waits for its long requests, counted from its own start. A late key starts
@@ -50,7 +53,8 @@ func (d drainPlan[T]) moveForLateKey(a *activation[T], now time.Duration) keysta
 }
 
 func newDrainPlan[T any](now, timeout time.Duration) drainPlan[T] {
-	return drainPlan[T]{peerSearchDeadline: now + timeout, deadline: now + timeout, lateKeyTimeout: timeout}
+	end := now + timeout
+	return drainPlan[T]{peerSearchDeadline: end, prepareDeadline: end, deadline: end, lateKeyTimeout: timeout}
 }
 
 // ensureDrainingLocked marks the replica as draining, and gives it a plan that fits into the time that ctx has left.
@@ -61,6 +65,7 @@ func (r *Replica[T]) ensureDrainingLocked(ctx context.Context) {
 	}
 	halfway := now + retry.TimeLeft(ctx)/2 // the other half is for stopping the keys
 	r.drain.peerSearchDeadline = min(r.drain.peerSearchDeadline, halfway)
+	r.drain.prepareDeadline = min(r.drain.prepareDeadline, now+(r.drain.peerSearchDeadline-now)/4*3)
 	r.markDraining() // cancels r.untilDrain
 }
 
@@ -130,7 +135,7 @@ func (r *Replica[T]) DrainTimeLeft() time.Duration {
 const drainWindow = 256
 
 // drainNextKeysLocked offers the next keys, each to the peer that has the fewest keys. If there is no peer, or no
-// time left to look for one, it stops all keys without offering them.
+// time left to look for one, it stops the keys without offering them.
 func (p *placer[T]) drainNextKeysLocked() {
 	r := p.replica
 	if r.keys.running() == 0 {
@@ -139,13 +144,16 @@ func (p *placer[T]) drainNextKeysLocked() {
 	outOfTime := r.draining() && p.now() >= r.drain.peerSearchDeadline
 	if outOfTime || len(p.loadsLocked().peers) == 0 {
 		for _, a := range r.keys.byKey {
-			p.beginMoveLocked(a)
+			// A peer that is preparing a key may accept no more, for example because that key has filled it.
+			if !p.offers.has(a.key) || p.isUrgentLocked() {
+				p.beginMoveLocked(a)
+			}
 		}
 		return
 	}
 
 	// Offer keys in batches, when half of the window is free.
-	inTransit := p.offers.unclaimed + r.keys.stopping()
+	inTransit := p.offers.awaitingClaim() + r.keys.stopping()
 	if inTransit > drainWindow/2 {
 		return
 	}
@@ -162,7 +170,8 @@ func (p *placer[T]) drainNextKeysLocked() {
 //
 // Suppose that a client sends one long poll after another. Its key can stop without a cut only in the gap between two
 // polls, and could miss that gap while it waited for its turn to be offered. So the key skips the offer. The client's
-// next request starts it on a peer anyway.
+// next request starts it on a peer anyway. A key that is on offer stops waiting for [Config.Prepare] for the same
+// reason.
 func (p *placer[T]) drainBusyKeysLocked() {
 	for _, a := range p.replica.keys.byKey {
 		if a.movableLocked() && a.life.WouldWait(p.replica.drain.moveFor(a), p.now()) {

@@ -8,13 +8,15 @@ import "github.com/leasenode/leasenode/holder/internal/group"
 // A key moves in three steps:
 //
 //  1. Its owner sends an offer to a peer.
-//  2. The peer joins the key's wait queue at the cluster, and sends a claim.
+//  2. The peer joins the key's wait queue at the cluster, runs [Config.Prepare], and sends a claim.
 //  3. The owner stops the key when its callers allow (see package keystate), and releases the lease.
 //     The cluster grants the key to the waiting peer in the same step.
 const (
 	// kindOffer asks the peer to take over a key of the sender. If the message has a Limit, a peer that
-	// already has that many keys declines.
+	// already has that many keys declines. If it is Urgent, the peer skips [Config.Prepare].
 	kindOffer = "offer"
+	// kindPreparing accepts an offer, but asks the owner to keep serving until the claim. The sender repeats it.
+	kindPreparing = "preparing"
 	// kindClaim accepts an offer: the sender is now waiting for the key at the cluster.
 	kindClaim = "claim"
 	// kindAssign asks the peer to start a free key.
@@ -48,6 +50,8 @@ func (p *placer[T]) receive(m group.Message) {
 		accepted = p.adopter.receiveOfferLocked(m)
 	case kindAssign:
 		accepted = p.adopter.receiveAssignmentLocked(m)
+	case kindPreparing:
+		accepted = p.receivePreparingLocked(m.Key, from)
 	case kindClaim:
 		accepted = p.receiveClaimLocked(m.Key, from)
 	case kindEnd:

@@ -6,12 +6,13 @@ import "time"
 // to accept. So this replica counts those offers itself, in peer.offered. Otherwise it would send all its keys to the
 // same peer.
 
-// offerState is the state of an open offer. The only transition is from offerUnclaimed to offerClaimed.
+// offerState is the state of an open offer. It can only advance from offerUnclaimed, in this order.
 type offerState uint8
 
 const (
 	offerAssigned  offerState = iota // the key is free, and the peer was asked to start it
 	offerUnclaimed                   // the key is this replica's, and the peer has not responded
+	offerPreparing                   // the key is this replica's, and the peer is running [Config.Prepare]
 	offerClaimed                     // the key is this replica's, and the peer is waiting for it at the cluster
 )
 
@@ -22,13 +23,13 @@ type offer[T any] struct {
 	running *activation[T] // nil in the state offerAssigned
 	to      *peer
 	// peerEpoch shows whether the peer is alive. A peer publishes its reports through its membership lease, whose epoch
-	// increases with each report. peerEpoch is that epoch at the time of the offer; see peerSilent.
+	// increases with each report. peerEpoch is that epoch at the offer or the latest kindPreparing.
 	peerEpoch uint64
 	deadline  time.Duration // when the offer expires, unless it is claimed
 	ended     chan struct{} // closed when the offer ends, whatever the result
 }
 
-// peerSilent reports whether the peer has published nothing since the offer.
+// peerSilent reports whether the peer has published nothing since the offer, or its latest kindPreparing.
 func (o *offer[T]) peerSilent() bool { return o.to.Epoch == o.peerEpoch }
 
 // offerBook holds the open offers of a replica, and counts them, so that placement can allow for
@@ -36,8 +37,12 @@ func (o *offer[T]) peerSilent() bool { return o.to.Epoch == o.peerEpoch }
 type offerBook[T any] struct {
 	byKey     map[string]*offer[T]
 	unclaimed int // offers in the state offerUnclaimed
+	preparing int // offers in the state offerPreparing
 	claimed   int // offers in the state offerClaimed
 }
+
+// awaitingClaim counts the running keys that are on offer, and not claimed yet.
+func (b *offerBook[T]) awaitingClaim() int { return b.unclaimed + b.preparing }
 
 func (b *offerBook[T]) has(key string) bool { return b.byKey[key] != nil }
 
@@ -65,10 +70,10 @@ func (b *offerBook[T]) openAssignment(key string, to *peer, now time.Duration) *
 	return b.open(key, nil, to, now)
 }
 
-// claim records that the peer has claimed o.
-func (b *offerBook[T]) claim(o *offer[T]) {
+// advance records the peer's response to o.
+func (b *offerBook[T]) advance(o *offer[T], to offerState) {
 	b.addToCounts(o, -1)
-	o.state = offerClaimed
+	o.state = max(o.state, to)
 	b.addToCounts(o, 1)
 }
 
@@ -94,7 +99,9 @@ func (b *offerBook[T]) addToCounts(o *offer[T], n int) {
 	case offerUnclaimed:
 		o.to.offered += n
 		b.unclaimed += n
-	case offerClaimed: // the peer's own report now includes the key, so o.to.offered must not
+	case offerPreparing: // from here on, the peer's own report includes the key, so o.to.offered must not
+		b.preparing += n
+	case offerClaimed:
 		b.claimed += n
 	}
 }

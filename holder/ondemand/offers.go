@@ -14,7 +14,7 @@ import (
 //	beginMoveLocked     The key stops when its callers allow. Its release grants the lease to the peer.
 
 const (
-	// offerTimeout is how long a peer has to claim an offered key, or to start an assigned one.
+	// offerTimeout is how long a peer has to respond to an offer, to repeat kindPreparing, or to start an assigned key.
 	offerTimeout = 2 * time.Second
 	// restTime is how long balancing skips a key that a peer has declined.
 	restTime = 5 * time.Second
@@ -26,7 +26,20 @@ func (o *offer[T]) isAssignment() bool { return o.state == offerAssigned }
 // offerLocked asks a peer to take over a running key. The peer declines if it already has limit keys.
 func (p *placer[T]) offerLocked(a *activation[T], to string, limit int) {
 	p.offers.open(a.key, a, p.peers[to], p.now())
-	p.group.Send(group.Message{Peer: to, Kind: kindOffer, Key: a.key, Limit: limit, Provisional: a.idle.provisional})
+	p.group.Send(group.Message{
+		Peer:        to,
+		Kind:        kindOffer,
+		Key:         a.key,
+		Limit:       limit,
+		Provisional: a.idle.provisional,
+		Urgent:      p.isUrgentLocked(),
+	})
+}
+
+// isUrgentLocked reports whether this replica's keys cannot wait for [Config.Prepare].
+func (p *placer[T]) isUrgentLocked() bool {
+	r := p.replica
+	return r.mode == ModeEvacuating || (r.draining() && p.now() >= r.drain.prepareDeadline)
 }
 
 // assignLocked asks a peer to start a free key, and returns a channel that is closed when the peer has responded or
@@ -48,27 +61,54 @@ func (p *placer[T]) assignLocked(key string, fitsHere bool) (ended <-chan struct
 	return o.ended, true
 }
 
-// receiveClaimLocked begins to move a key that a peer has claimed, and reports whether it did. It does not if the key
-// is not running here, or is on offer to another peer.
-func (p *placer[T]) receiveClaimLocked(key string, from *peer) (accepted bool) {
-	if !p.offers.has(key) {
-		p.reopenOfferLocked(key, from)
+// receivePreparingLocked keeps an offer open for another offerTimeout, and reports whether the peer should continue.
+func (p *placer[T]) receivePreparingLocked(key string, from *peer) (accepted bool) {
+	o := p.ensureOfferLocked(key, from)
+	if o == nil {
+		// If the key has left, the peer learns that from the wait queue. A kindEnd could overtake its grant.
+		return !p.replica.keys.has(key) || p.isLeavingForLocked(key, from)
 	}
-	o, open := p.offers.byKey[key]
-	if !open || o.isAssignment() || o.to != from {
-		return false
-	}
-	p.offers.claim(o)
-	p.beginMoveLocked(o.running)
+	p.offers.advance(o, offerPreparing)
+	o.peerEpoch = from.Epoch
+	o.deadline = p.now() + offerTimeout
 	return true
 }
 
-// reopenOfferLocked handles a claim that arrives after its offer has expired, as when the cluster is slow. It opens the
-// offer again if the key can still move.
-func (p *placer[T]) reopenOfferLocked(key string, to *peer) {
-	if a := p.replica.keys.byKey[key]; a != nil && a.movableLocked() {
-		p.offers.open(key, a, to, p.now())
+// receiveClaimLocked begins to move a key that a peer has claimed, and reports whether the peer should wait for it. It
+// should not if the key has left, or is on offer to another peer.
+func (p *placer[T]) receiveClaimLocked(key string, from *peer) (accepted bool) {
+	o := p.ensureOfferLocked(key, from)
+	if o == nil {
+		return p.isLeavingForLocked(key, from)
 	}
+	p.claimLocked(o)
+	return true
+}
+
+func (p *placer[T]) claimLocked(o *offer[T]) {
+	p.offers.advance(o, offerClaimed)
+	p.beginMoveLocked(o.running)
+}
+
+// ensureOfferLocked returns the offer of a running key to a peer that has responded, or nil. If the offer has expired,
+// as when the cluster is slow, it opens it again if the key can still move.
+func (p *placer[T]) ensureOfferLocked(key string, to *peer) *offer[T] {
+	o, a := p.offers.byKey[key], p.replica.keys.byKey[key]
+	switch {
+	case o != nil && o.to == to && !o.isAssignment():
+		return o
+	case o == nil && a != nil && a.movableLocked():
+		return p.offers.open(key, a, to, p.now())
+	default:
+		return nil
+	}
+}
+
+// isLeavingForLocked reports whether key is about to be released without an offer, and the peer may have it.
+func (p *placer[T]) isLeavingForLocked(key string, to *peer) bool {
+	a := p.replica.keys.byKey[key]
+	leaving := a != nil && (a.life.Moving() || a.life.State() == keystate.Stopping)
+	return leaving && !p.offers.has(key) && to.isUsable(p.replica.mode)
 }
 
 // beginMoveLocked makes a key stop as soon as its callers allow, unless it is already moving.
@@ -105,14 +145,15 @@ func (p *placer[T]) dropOfferLocked(o *offer[T]) {
 	}
 }
 
-// expireOffersLocked drops the offers whose peer is gone, or has not responded in time.
+// expireOffersLocked drops the offers whose peer is gone, or has not responded in time. It also ends the wait for a
+// preparing peer, if the keys can wait no longer.
 func (p *placer[T]) expireOffersLocked() {
 	for _, o := range p.offers.byKey {
 		peerGone := !o.to.isUsable(p.replica.mode) || p.peers[o.to.Name] == nil
 		claimed := o.state == offerClaimed
 		switch {
 		case peerGone:
-			if claimed { // tell the peer to stop waiting for the key
+			if claimed || o.state == offerPreparing { // tell the peer to stop waiting for the key
 				p.group.Send(group.Message{Peer: o.to.Name, Kind: kindEnd, Key: o.key})
 			}
 			p.dropOfferLocked(o)
@@ -122,6 +163,9 @@ func (p *placer[T]) expireOffersLocked() {
 				o.to.ignoredUntil = p.now() + badNewsLifetime
 			}
 			p.dropOfferLocked(o)
+
+		case o.state == offerPreparing && p.isUrgentLocked():
+			p.claimLocked(o) // the peer is in the wait queue already
 		}
 	}
 }

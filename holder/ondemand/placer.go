@@ -38,6 +38,7 @@ func newPlacer[T any](r *Replica[T]) *placer[T] {
 	p := &placer[T]{replica: r, wake: make(chan struct{}, 1)}
 	p.offers = offerBook[T]{byKey: map[string]*offer[T]{}}
 	p.adopter = adopter[T]{replica: r, placer: p, adoptions: map[string]adoption{}}
+	p.adopter.preparing = map[string]time.Duration{}
 	p.balancer = balancer[T]{replica: r, placer: p}
 	p.group = group.New(group.Config{
 		Store:   r.store,
@@ -91,6 +92,7 @@ func (p *placer[T]) tickLocked(ctx context.Context, probes *sync.WaitGroup) {
 	p.updatePeersLocked()
 	p.startProbesLocked(ctx, probes)
 	p.expireOffersLocked()
+	p.adopter.tickLocked()
 	if p.replica.draining() {
 		p.drainBusyKeysLocked() // begins to move the keys that have long requests
 	} else {
@@ -138,5 +140,7 @@ func (p *placer[T]) reportLocked() group.Report {
 }
 
 // keyCountLocked returns the key count for this replica's report: the keys that are starting or running here, less
-// those that a peer has claimed, and therefore already counts.
-func (p *placer[T]) keyCountLocked() int { return p.replica.keys.staying() - p.offers.claimed }
+// those that a peer is preparing or has claimed, and therefore already counts.
+func (p *placer[T]) keyCountLocked() int {
+	return p.replica.keys.staying() - p.offers.preparing - p.offers.claimed
+}

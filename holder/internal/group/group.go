@@ -79,6 +79,7 @@ type Message struct {
 	Key         string `json:"key,omitempty"`
 	Limit       int    `json:"limit,omitempty"`
 	Provisional bool   `json:"provisional,omitempty"`
+	Urgent      bool   `json:"urgent,omitempty"`
 }
 
 // Config holds the settings and the dependencies of a [Group].
