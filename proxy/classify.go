@@ -41,7 +41,7 @@ var failureRules = []failureRule{
 	{"key_refused", hasType[refusedError], describeRefused},
 
 	{"database_corrupt", is(tenantdb.ErrCorrupt), unavailable(tenantdb.ErrCorrupt.Error())},
-	{"database_unavailable", is(tenantdb.ErrForeign), unavailable(tenantdb.ErrForeign.Error())},
+	{"database_unavailable", is(tenantdb.ErrLaterEpoch), unavailable(tenantdb.ErrLaterEpoch.Error())},
 	{"database_unavailable", is(tenantdb.ErrMissingStore), unavailable(tenantdb.ErrMissingStore.Error())},
 	{"database_unavailable", is(errNoDatabase), unavailable(errNoDatabase.Error() + seeLog)},
 	{"start_failed", is(errStartFailed), unavailable(errStartFailed.Error())},

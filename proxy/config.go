@@ -135,7 +135,7 @@ type system struct {
 	// findServer finds the command's processes that listen on port. exited reports whether they are all gone.
 	findServer func(port string) (exited func() bool, err error)
 	// openStore opens the store of --sqlite.
-	openStore func(context.Context, tenantdb.Location, time.Duration) (*tenantdb.Store, error)
+	openStore func(context.Context, tenantdb.Location) (*tenantdb.Store, error)
 	// disk has the local copies of databases. Nil means the real one.
 	disk tenantdb.Disk
 	// leaseClock keeps counting while the host is suspended, which makes each reading a system call.

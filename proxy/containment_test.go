@@ -117,7 +117,7 @@ func TestLoneReplicaServesWhatItCan(t *testing.T) {
 
 		heal()
 		time.Sleep(5 * time.Second)
-		require.Len(s, s.objects.list("data"), len(s.objects.list("data/"+acme)), "a check has left its object")
+		require.NotContains(s, fmt.Sprint(s.objects.list("tenants")), "check-", "a check has left its object")
 		puts := r.objects.inject("put", delay(0))
 		time.Sleep(time.Minute)
 		require.Zero(s, puts(), "a healthy store is still being checked")

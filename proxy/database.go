@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
@@ -17,18 +18,13 @@ import (
 // maxCrashFlushTime is how long the keys of a crashed application wait for its unacknowledged commits to be stored.
 const maxCrashFlushTime = time.Second
 
-// maxStampTime limits the wait for [tenantdb.Store.Stamp] at the end of a shutdown. A "stamp" is a serial number
-// that is written to both the store and the cluster. If a proxy is later started with an older copy of the store,
-// that copy lacks the latest stamp, and is rejected.
-const maxStampTime = 2 * time.Second
-
 var errNoDatabase = errors.New("the database is unavailable")
 
 // runWithDatabases wraps [proxy.run] for --sqlite. It opens the store, which is the directory or
 // bucket that holds every key's database, and closes it when the application has stopped.
 func (p *proxy) runWithDatabases() error {
 	at := tenantdb.Location{URL: p.SQLite, Service: p.Service}
-	store, err := p.system.openStore(p.serving, at, p.SQLiteTimeout)
+	store, err := p.system.openStore(p.serving, at)
 	if err != nil {
 		return err
 	}
@@ -39,7 +35,6 @@ func (p *proxy) runWithDatabases() error {
 
 	p.databases, err = tenantdb.NewManager(tenantdb.Config{
 		Store:     store,
-		Cluster:   p.cluster,
 		TempDir:   os.TempDir(),
 		Disk:      p.system.disk,
 		Retention: p.SQLiteRetention,
@@ -63,41 +58,33 @@ func (p *proxy) runWithDatabases() error {
 	}
 
 	p.Log.Info("storing the databases", "store", p.SQLite)
-	// The manager's context ends if the service changes to another store. This proxy must then shut down.
+	// The manager's context ends if the store or the cluster gets another binding. This proxy must then shut down.
 	unbind := context.AfterFunc(p.databases.Context(), func() { p.stopServing(context.Cause(p.databases.Context())) })
 	err = p.run()
 	unbind()
-	if err := errors.Join(err, p.databases.Close()); err != nil {
-		return err
-	}
-
-	ctx, cancel := context.WithTimeout(context.Background(), maxStampTime)
-	defer cancel()
-	if err := store.Stamp(ctx, p.cluster); err != nil {
-		p.Log.Warn("cannot stamp the store, so a copy from before this shutdown could pass for it", "error", err)
-	}
-	return nil
+	return errors.Join(err, p.databases.Close())
 }
 
-// awaitStore verifies with the cluster that store is the one that this service uses, and reports
-// whether it is. It retries while either is unavailable. Any other error ends the proxy.
+// awaitStore verifies that store and the cluster belong together, and reports whether they do. It retries while either
+// is unavailable. Any other error ends the proxy.
 func (p *proxy) awaitStore(store *tenantdb.Store) bool {
-	for p.serving.Err() == nil {
-		err := store.Register(p.serving, p.cluster)
-		// Register holds a lease while it works, which an outage of the cluster can fence.
+	warn := func(err error) { p.Log.Warn("waiting for the store", "error", err) }
+	ctx := objects.WithRetryObserver(p.serving, warn)
+	for {
+		err := store.Bind(ctx, p.cluster, p.system.leaseClock)
+		// A first use holds a lease, which an outage of the cluster can fence.
 		_, fenced := errors.AsType[*lease.FencedError](err)
-		clusterFailed := fenced || errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown)
 		switch {
-		case err == nil:
-			return true
-		case clusterFailed, errors.Is(err, tenantdb.ErrUnavailable):
-			p.Log.Warn("waiting for the store", "error", err)
-			await(p.serving, time.After(time.Second))
+		case err == nil || ctx.Err() != nil:
+			return err == nil
+		case fenced, errors.Is(err, lease.ErrUnavailable), errors.Is(err, lease.ErrOutcomeUnknown):
+			warn(err)
+			await(ctx, time.After(time.Second))
 		default:
 			p.stopServing(fmt.Errorf("--sqlite: %w", err))
+			return false
 		}
 	}
-	return false
 }
 
 // flushingAtExit wraps command so that it flushes the databases when the application has exited after SIGTERM. An

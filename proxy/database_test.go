@@ -61,7 +61,7 @@ func inEveryStyle(t *testing.T, test func(s *notesService, style style, owner, e
 }
 
 // restoreSteps returns the calls of a restore, in order.
-func restoreSteps() []string { return []string{"list markers", "list data", "get data", "put markers"} }
+func restoreSteps() []string { return []string{"list data", "get data", "put markers"} }
 
 func TestGateHoldsWritesAndReadsUntilTheUpload(t *testing.T) {
 	inEveryStyle(t, func(s *notesService, style style, owner, entry *notesReplica) {
@@ -103,13 +103,13 @@ func TestGateFailsResponsesWhileTheStoreIsDown(t *testing.T) {
 	})
 }
 
-// An epoch's first upload is a file and a marker.
+// A new tenant's first upload is a marker, a file and an index entry.
 func TestUploadIsRetried(t *testing.T) {
 	for name, fault := range map[string]storeFault{"rejected": reject, "response lost": loseResponse} {
-		for _, step := range []string{"put data", "put markers"} {
+		for _, step := range []string{"put markers", "put data", "put index"} {
 			t.Run(name+"/"+step, func(t *testing.T) {
 				simulateNotes(t, func(s *notesService) {
-					owner := s.inheritor()
+					owner := s.start()
 					heal := owner.objects.inject(step, fault)
 					write := owner.beginWrite(plain, "b")
 					require.Empty(s, write)
@@ -155,9 +155,9 @@ func TestUploadThatWasAbandonedChangesNothing(t *testing.T) {
 		for i := range 40 {
 			owner.write(fmt.Sprint(i))
 		}
-		files := len(s.objects.list("data"))
+		files := s.objects.files()
 		(<-attempts).apply()
-		require.Len(s, s.objects.list("data"), files+1)
+		require.Equal(s, files+1, s.objects.files())
 	})
 }
 
@@ -165,10 +165,9 @@ func TestUploadThatWasAbandonedChangesNothing(t *testing.T) {
 // the one after must agree.
 func TestRestoreDecidesTheFateOfALateUpload(t *testing.T) {
 	for step, want := range map[string][]string{
-		"list markers": {"a", "late"},
-		"list data":    {"a", "late"},
-		"get data":     {"a"},
-		"put markers":  {"a"},
+		"list data":   {"a", "late"},
+		"get data":    {"a"},
+		"put markers": {"a"},
 	} {
 		t.Run(step, func(t *testing.T) {
 			simulateNotes(t, func(s *notesService) {
@@ -188,6 +187,64 @@ func TestRestoreDecidesTheFateOfALateUpload(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A tenant without objects gets no marker from an owner that only reads. So once such an owner has responded, an earlier
+// one must not upload its first file.
+func TestFirstUploadOfANewTenantIsNeverLate(t *testing.T) {
+	for _, step := range []string{"put markers", "put data"} {
+		t.Run(step, func(t *testing.T) {
+			simulateNotes(t, func(s *notesService) {
+				former := s.start()
+				former.read(acme)
+				next := s.start()
+				calls := former.objects.hold(step)
+				write := former.beginWrite(plain, "late")
+				former.store.Partition()
+				require.False(s, (<-write).succeeded)
+				require.Empty(s, next.read(acme))
+				require.Equal(s, 1, calls.release())
+				time.Sleep(time.Second)
+			})
+		})
+	}
+}
+
+func TestRestoreOutlastsABriefFailureOfTheStore(t *testing.T) {
+	for _, step := range append(restoreSteps(), "get index") {
+		for name, fault := range map[string]storeFault{"rejected": reject, "ignored": delay(time.Hour)} {
+			t.Run(step+"/"+name, func(t *testing.T) {
+				simulateNotes(t, func(s *notesService) {
+					require.NoError(s, s.inheritor().stop())
+					r := s.start()
+					heal := r.objects.inject(step, fault)
+					began := time.Now()
+					write := r.beginWrite(plain, "b")
+					time.Sleep(time.Second)
+					require.Positive(s, heal())
+					require.Equal(s, []string{"a", "b"}, (<-write).list)
+					require.Less(s, time.Since(began), 3*time.Second)
+				})
+			})
+		}
+	}
+}
+
+// Two requests give up, but the download continues, and serves the third.
+func TestSlowRestoreOutlastsItsRequest(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		require.NoError(s, s.inheritor().stop())
+		s.config.SQLiteTimeout = 5 * time.Minute
+		r := s.start()
+		downloads := r.objects.hold("get data")
+		for range 2 {
+			require.Equal(s, http.StatusServiceUnavailable, (<-r.beginWrite(plain, "")).status)
+		}
+		downloads.release()
+		result := <-r.beginWrite(plain, "")
+		require.Equal(s, []string{"a"}, result.list)
+		require.Equal(s, 3, result.epoch)
+	})
 }
 
 func TestRestoreThatFailsServesNothing(t *testing.T) {
@@ -237,7 +294,7 @@ func TestDeletionNeedsTheLease(t *testing.T) {
 		require.Equal(s, []string{"a"}, next.read(acme))
 		require.Equal(s, 1, uploads.release())
 		time.Sleep(time.Minute)
-		require.Len(s, s.objects.list("data"), 2)
+		require.Equal(s, 2, s.objects.files())
 	})
 }
 
@@ -248,8 +305,8 @@ func TestDeletionThatFailsDelaysNoResponseAndIsRetried(t *testing.T) {
 		owner.write("b")
 		owner.write("c")
 		require.Positive(s, heal())
-		require.Len(s, s.objects.list("data"), 3)
-		s.await("the first epoch is deleted", func() bool { return len(s.objects.list("data")) == 2 })
+		require.Equal(s, 3, s.objects.files())
+		s.await("the first epoch is deleted", func() bool { return s.objects.files() == 2 })
 	})
 }
 

@@ -110,6 +110,9 @@ func (e *exchange) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	if e.hasKey() && acceptsKey(e.request.in, e.appResponse) {
 		e.routes[0].Approve()
+		if d := e.tenant().database; d != nil {
+			d.NoteSuccess()
+		}
 	}
 	if err := e.claimCreatedKeyLocked(); err != nil {
 		return nil, notPlacedError{cause: err, message: classify(err).message}
@@ -134,7 +137,7 @@ func (e *exchange) RoundTrip(r *http.Request) (*http.Response, error) {
 // sendToApp sends the request, and waits for the response's header.
 func (e *exchange) sendToApp(r *http.Request) (err error) {
 	if e.hasKey() && e.tenant().database != nil {
-		// This keeps the proxy's own SQLite checkpoints, which lock the database, out of the request's way.
+		// A checkpoint may need a gap between requests.
 		if err := e.tenant().database.BeginRequest(e.ctx); err != nil {
 			return err
 		}

@@ -56,8 +56,8 @@ func (c *Config) SimulateMachine(m Machine) {
 
 // SimulateStore replaces the store of --sqlite. Call it after Simulate.
 func (c *Config) SimulateStore(store objects.Store) {
-	c.system.openStore = func(_ context.Context, at tenantdb.Location, _ time.Duration) (*tenantdb.Store, error) {
-		return tenantdb.NewStore(store, at), nil
+	c.system.openStore = func(_ context.Context, at tenantdb.Location) (*tenantdb.Store, error) {
+		return tenantdb.NewStore(store, at.Service), nil
 	}
 }
 

@@ -5,12 +5,12 @@ package proxy_test
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"io"
 	"maps"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasenode/leasenode/proxy/internal/objects"
@@ -40,6 +40,26 @@ func (m *memoryStore) list(dir string) (found []objects.Object) {
 		}
 	}
 	return found
+}
+
+// abbreviate shortens a name to KIND/KEY/..., where KIND is data or markers.
+func abbreviate(name string) string {
+	parts := strings.Split(name, "/")
+	if len(parts) < 2 || !strings.HasPrefix(parts[1], "t-") {
+		return name
+	}
+	kind := "data"
+	if strings.Contains(name, "/epoch-") {
+		kind = "markers"
+	}
+	parts[0], parts[1] = kind, parts[1][len("t-"):strings.LastIndexByte(parts[1], '-')]
+	return strings.Join(parts, "/")
+}
+
+// files returns the number of LTX files.
+func (m *memoryStore) files() int {
+	isOther := func(o objects.Object) bool { return !strings.HasSuffix(o.Name, ".ltx") }
+	return len(slices.DeleteFunc(m.list("tenants"), isOther))
 }
 
 // storeCall is a call that has not yet reached the store.
@@ -97,16 +117,20 @@ func (f *faultyStore) takeFault(call storeCall) storeFault {
 	return nil
 }
 
-func (f *faultyStore) call(ctx context.Context, text string, apply func()) error {
-	if !sleep(ctx, storeLatency) {
-		return context.Cause(ctx)
-	}
-	call := storeCall{text, apply}
-	if fault := f.takeFault(call); fault != nil {
-		return fault(ctx, call)
-	}
-	apply()
-	return nil
+// call follows the retry policy, as a real store does.
+func (f *faultyStore) call(ctx context.Context, operation, name string, apply func()) error {
+	call := storeCall{operation + " " + abbreviate(name), apply}
+	_, err := objects.Retry(ctx, func(ctx context.Context, _ func()) (any, error) {
+		if !sleep(ctx, storeLatency) {
+			return nil, context.Cause(ctx)
+		}
+		if fault := f.takeFault(call); fault != nil {
+			return nil, fault(ctx, call)
+		}
+		apply()
+		return nil, nil
+	})
+	return err
 }
 
 func (f *faultyStore) Put(ctx context.Context, name string, source *io.SectionReader) error {
@@ -114,28 +138,33 @@ func (f *faultyStore) Put(ctx context.Context, name string, source *io.SectionRe
 	if err != nil {
 		return err
 	}
-	return f.call(ctx, "put "+name, func() {
+	return f.call(ctx, "put", name, func() {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		f.objects[name] = storedObject{content, time.Now()}
 	})
 }
 
-func (f *faultyStore) Get(ctx context.Context, name string) (io.ReadCloser, error) {
-	var (
-		o     storedObject
-		found bool
-	)
-	err := f.call(ctx, "get "+name, func() {
+// read returns what the latest attempt has seen. Attempts can overlap, and take effect after the call.
+func read[T any](ctx context.Context, f *faultyStore, operation, name string, look func() T) (seen T, err error) {
+	var latest atomic.Pointer[T]
+	if err := f.call(ctx, operation, name, func() { latest.Store(new(look())) }); err != nil {
+		return seen, err
+	}
+	return *latest.Load(), nil
+}
+
+func (f *faultyStore) Get(ctx context.Context, name string, part objects.Range) ([]byte, error) {
+	o, err := read(ctx, f, "get", name, func() storedObject {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		o, found = f.objects[name]
+		return f.objects[name]
 	})
 	switch {
 	case err != nil:
 		return nil, err
-	case found:
-		return io.NopCloser(bytes.NewReader(o.content)), nil
+	case !o.time.IsZero():
+		return io.ReadAll(io.NewSectionReader(bytes.NewReader(o.content), part.Offset, part.Length))
 	case name == objects.Manifest:
 		return nil, objects.ErrMissingStore
 	default:
@@ -144,20 +173,17 @@ func (f *faultyStore) Get(ctx context.Context, name string) (io.ReadCloser, erro
 }
 
 func (f *faultyStore) List(ctx context.Context, dir string, visit func(objects.Object)) error {
-	var found []objects.Object
-	if err := f.call(ctx, "list "+dir, func() { found = f.list(dir) }); err != nil {
-		return err
-	}
+	found, err := read(ctx, f, "list", dir, func() []objects.Object { return f.list(dir) })
 	for _, o := range found {
 		visit(o)
 	}
-	return nil
+	return err
 }
 
 // Delete makes a call for each object, so that a fault can leave some of them.
 func (f *faultyStore) Delete(ctx context.Context, names []string) error {
 	for _, name := range names {
-		err := f.call(ctx, "delete "+name, func() {
+		err := f.call(ctx, "delete", name, func() {
 			f.mu.Lock()
 			defer f.mu.Unlock()
 			delete(f.objects, name)
@@ -169,7 +195,7 @@ func (f *faultyStore) Delete(ctx context.Context, names []string) error {
 	return nil
 }
 
-func (*faultyStore) LevelDir(level int) string { return fmt.Sprint(level) }
+func (*faultyStore) Location() string { return "memory" }
 
 func (*faultyStore) Close() {}
 
@@ -212,8 +238,8 @@ func (h *heldCalls) add(call storeCall) {
 	}
 }
 
-// release makes the calls take effect, even if their callers have given up. It returns their number, or 0 if they were
-// already released.
+// release makes the calls take effect, even if their callers have given up. It returns their number without retries, or 0 if
+// they were already released.
 func (h *heldCalls) release() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -223,11 +249,13 @@ func (h *heldCalls) release() int {
 	default:
 	}
 	h.heal()
+	distinct := map[string]bool{}
 	for _, call := range h.pending {
 		call.apply()
+		distinct[call.text] = true
 	}
 	close(h.released)
-	return len(h.pending)
+	return len(distinct)
 }
 
 // landFirst is a fault for another replica, whose call is overtaken by the held ones.

@@ -123,6 +123,9 @@ func (inst *instance) replicaConfig(address string) ondemand.Config[tenant] {
 	if inst.Callback != "" || inst.databases != nil {
 		config.Work = inst.watchKey
 	}
+	if inst.databases != nil {
+		config.Prepare = inst.databases.Prefetch
+	}
 	return config
 }
 

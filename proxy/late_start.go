@@ -42,7 +42,7 @@ func (inst *instance) startLate(ctx context.Context, l *holder.Lease, t *tenant)
 		started := inst.keepForStart(ctx, l)
 		defer started()
 		t.header.Set(keyHeader, original)
-		t.late.err = inst.callStart(ctx, l, t)
+		t.late.err = inst.startInApp(ctx, l, t)
 		close(t.late.done)
 		return t.late.err
 	case <-ctx.Done():

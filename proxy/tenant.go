@@ -62,12 +62,24 @@ func (inst *instance) openTenant(ctx context.Context, l *holder.Lease, t *tenant
 	if inst.Callback != "" && inst.rules.Hashed() {
 		t.late = newLateStart()
 	} else if inst.Callback != "" {
-		if err := inst.callStart(ctx, l, t); err != nil {
+		if err := inst.startInApp(ctx, l, t); err != nil {
 			inst.closeDatabase(ctx, t)
 			return err
 		}
 	}
 	inst.tally.keyStarted()
+	return nil
+}
+
+// startInApp sends the start callback. Nothing of the tenant is stored unless that succeeds.
+func (inst *instance) startInApp(ctx context.Context, l *holder.Lease, t *tenant) error {
+	if err := inst.callStart(ctx, l, t); err != nil || t.database == nil {
+		return err
+	}
+	if err := t.database.Accept(l.Context()); err != nil {
+		inst.callStop(t)
+		return fmt.Errorf("%w: %w", errNoDatabase, err)
+	}
 	return nil
 }
 
@@ -133,9 +145,13 @@ func (inst *instance) openDatabase(ctx context.Context, l *holder.Lease, t *tena
 	if inst.databases == nil {
 		return nil
 	}
-	t.database, err = inst.databases.Open(ctx, l)
+	if inst.Callback != "" {
+		t.database, err = inst.databases.OpenTentatively(ctx, l)
+	} else {
+		t.database, err = inst.databases.Open(ctx, l)
+	}
 	switch {
-	case errors.Is(err, tenantdb.ErrCorrupt), errors.Is(err, tenantdb.ErrForeign):
+	case errors.Is(err, tenantdb.ErrCorrupt), errors.Is(err, tenantdb.ErrLaterEpoch):
 		return tenantError{err}
 	case err != nil:
 		return fmt.Errorf("%w: %w", errNoDatabase, err)

@@ -13,17 +13,21 @@ type (
 	Store = tenantdb.Store
 	// ExportRequest selects the version of a database that Store.Export writes.
 	ExportRequest = tenantdb.ExportRequest
-	// Snapshot is a checked copy of a SQLite file, for Store.Import.
+	// Snapshot is a copy of a SQLite file, for Store.Import.
 	Snapshot = tenantdb.Snapshot
+	// Adoption says what Store.Adopt changes.
+	Adoption = tenantdb.Adoption
 )
 
-// OpenStore opens the store at url for the service of key, which has the form SERVICE/KEY. The caller must close it.
-func OpenStore(ctx context.Context, url, key string) (*Store, error) {
-	service, err := tenantdb.ServiceOf(key)
-	if err != nil {
-		return nil, err
-	}
-	return tenantdb.OpenStore(ctx, tenantdb.Location{URL: url, Service: service}, tenantdb.DefaultTimeout)
+// ServiceOf returns the service in a key of the form SERVICE/KEY, or a [*lease.InvalidError].
+func ServiceOf(key string) (string, error) { return tenantdb.ServiceOf(key) }
+
+// ParseVersion parses the name of a database's version, such as "1.7.42".
+func ParseVersion(text string) (v tenantdb.Version, ok bool) { return tenantdb.ParseVersion(text) }
+
+// OpenStore opens the store of a service at url. The caller must close it.
+func OpenStore(ctx context.Context, url, service string) (*Store, error) {
+	return tenantdb.OpenStore(ctx, tenantdb.Location{URL: url, Service: service})
 }
 
 // Export is Store.Export for a tenant whose key may be hashed. It tries both names, because the cluster, which knows
@@ -41,7 +45,7 @@ func Export(ctx context.Context, store *Store, req ExportRequest) (tenantdb.Expo
 	return result, err
 }
 
-// NewSnapshot checks and copies the SQLite file at path. The caller must close the snapshot.
+// NewSnapshot copies the SQLite file at path. The caller must close the snapshot.
 func NewSnapshot(ctx context.Context, path string) (*Snapshot, error) {
 	return tenantdb.NewSnapshot(ctx, path)
 }

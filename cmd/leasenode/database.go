@@ -16,8 +16,8 @@ import (
 func (a *app) databaseCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "database",
-		Short: "Export and import the SQLite database of a tenant",
-		Long: `Export and import the databases that "leasenode proxy --sqlite" keeps. To erase one, use
+		Short: "Manage the SQLite databases of a service's tenants",
+		Long: `Manage the databases that "leasenode proxy --sqlite" keeps. To erase one, use
 "leasenode forget --evict".
 
 See docs/guides/sqlite.md.`,
@@ -26,8 +26,14 @@ See docs/guides/sqlite.md.`,
 		Args: noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(a.databaseExportCommand(), a.databaseImportCommand())
+	cmd.AddCommand(a.databaseExportCommand(), a.databaseImportCommand(), a.databaseAdoptCommand())
 	return cmd
+}
+
+func storeFlag(cmd *cobra.Command) (url *string) {
+	url = cmd.Flags().String("sqlite", "", "the service's store: a directory, or s3://BUCKET/PREFIX")
+	markRequired(cmd, "sqlite")
+	return url
 }
 
 // transfer is an export or an import.
@@ -40,11 +46,14 @@ type transfer struct {
 // defineTransfer completes cmd with what export and import share: the two arguments, --sqlite, and a RunE that
 // opens the store and calls run.
 func (a *app) defineTransfer(cmd *cobra.Command, run func(context.Context, transfer) error) {
-	url := cmd.Flags().String("sqlite", "", "the service's store: a directory, or s3://BUCKET/PREFIX")
-	markRequired(cmd, "sqlite")
+	url := storeFlag(cmd)
 	cmd.Args = arguments{what: "SERVICE/KEY and a FILE", min: 2, max: 2}.check
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
-		store, err := proxy.OpenStore(ctx, *url, args[0])
+		service, err := proxy.ServiceOf(args[0])
+		if err != nil {
+			return err
+		}
+		store, err := proxy.OpenStore(ctx, *url, service)
 		if err != nil {
 			return err
 		}
@@ -61,40 +70,53 @@ func (a *app) databaseExportCommand() *cobra.Command {
 acknowledged before the command began. The command reads only the store, so the tenant
 can be in use, and the cluster can be down.
 
-With --at, FILE is the newest retained version that is not later than that time. The
-output says when that version was written.`,
+With --at and a time, FILE is the newest intact version that is not later than that. The
+output says when that version was written.
+
+The output also names any stray versions: those that reached the store late, or were absent
+when the tenant started. They are not part of the history, and --at takes their names.`,
 		Example: `  leasenode database export notes/acme acme.db --sqlite s3://bucket/notes
   leasenode database export notes/acme acme.db --sqlite /mnt/notes --at 2027-01-15T09:30:00Z`,
 	}
-	at := cmd.Flags().String("at", "", "an earlier time: RFC 3339, or a duration before now such as 24h")
+	at := cmd.Flags().String("at", "", "an earlier time (RFC 3339, or a duration before now such as 24h), or a version")
 	a.defineTransfer(cmd, func(ctx context.Context, t transfer) error {
-		when, err := parsePastTime(*at)
+		request, err := parseAt(*at)
 		if err != nil {
 			return err
 		}
-		result, err := proxy.Export(ctx, t.store, proxy.ExportRequest{Key: t.key, Path: t.path, At: when})
+		request.Key = t.key
+		request.Path = t.path
+		result, err := proxy.Export(ctx, t.store, request)
 		if err != nil {
 			return err
 		}
 		return a.show(result, func(w io.Writer) {
-			fmt.Fprintf(w, "exported %s to %s: written at %s, from %s\n",
-				quote.Cell(t.key), quote.Cell(t.path), result.Time.Format(time.RFC3339Nano), quote.Cell(result.Replica))
+			fmt.Fprintf(w, "exported %s to %s: version %v, written at %s\n",
+				quote.Cell(t.key), quote.Cell(t.path), result.Version, result.Time.Format(time.RFC3339Nano))
+			for _, stray := range result.Strays {
+				if stray != result.Version {
+					fmt.Fprintf(w, "the store also has a stray version; to recover it, add --at %v\n", stray)
+				}
+			}
 		})
 	})
 	return cmd
 }
 
-// parsePastTime parses the value of --at. It returns the zero time for "".
-func parsePastTime(text string) (time.Time, error) {
+// parseAt returns the request for the version that --at selects.
+func parseAt(text string) (proxy.ExportRequest, error) {
 	if ago, err := time.ParseDuration(text); err == nil && ago >= 0 {
-		return time.Now().Add(-ago), nil
+		return proxy.ExportRequest{At: time.Now().Add(-ago)}, nil
+	}
+	if version, ok := proxy.ParseVersion(text); ok && !version.IsZero() {
+		return proxy.ExportRequest{Version: version}, nil
 	}
 	at, err := time.Parse(time.RFC3339, text)
 	if err != nil && text != "" {
-		return at, usagef("invalid --at %q: must be a time such as 2027-01-15T09:30:00Z, or a duration such as 24h",
-			text)
+		return proxy.ExportRequest{}, usagef("invalid --at %q: must be a time such as 2027-01-15T09:30:00Z, "+
+			"a duration such as 24h, or a version such as 1.7.42", text)
 	}
-	return at, nil
+	return proxy.ExportRequest{At: at}, nil
 }
 
 func (a *app) databaseImportCommand() *cobra.Command {
@@ -108,26 +130,32 @@ The command checks FILE, evicts the tenant's owner if it has one, and holds the 
 the upload. Requests in progress are cut, and new ones wait. It is safe to retry.`,
 		Example: `  leasenode database import notes/acme acme.db --sqlite s3://bucket/notes`,
 	}
+	skipCheck := cmd.Flags().Bool("skip-check", false,
+		"import FILE even if it seems corrupt, as some extensions of SQLite make it")
 	a.defineTransfer(cmd, func(ctx context.Context, t transfer) error {
-		return a.withCluster(func(c clusterClient) error { return a.importDatabase(ctx, c, t) })
+		snapshot, err := proxy.NewSnapshot(ctx, t.path)
+		if err != nil {
+			return err
+		}
+		defer snapshot.Close()
+		if !*skipCheck {
+			if err := snapshot.Check(ctx); err != nil {
+				return fmt.Errorf("check %s: %w; if your application's SQLite finds it intact, add --skip-check", t.path, err)
+			}
+		}
+		return a.withCluster(func(c clusterClient) error { return a.importDatabase(ctx, c, t, snapshot) })
 	})
 	return cmd
 }
 
-// importDatabase checks the file, takes the tenant from its owner, and uploads the file under the new lease.
-func (a *app) importDatabase(ctx context.Context, c clusterClient, t transfer) error {
-	snapshot, err := proxy.NewSnapshot(ctx, t.path)
-	if err != nil {
-		return err
-	}
-	defer snapshot.Close()
-	// The cluster records which store each service uses. Register fails if --sqlite names another.
-	registering, cancel := a.withTimeout(ctx)
+// importDatabase takes the tenant from its owner, and uploads the snapshot under the new lease.
+func (a *app) importDatabase(ctx context.Context, c clusterClient, t transfer, snapshot *proxy.Snapshot) (err error) {
+	binding, cancel := a.withTimeout(ctx)
 	defer cancel()
-	if err := t.store.Register(registering, c); err != nil {
+	if err := t.store.Bind(binding, c, holder.NewClock()); err != nil {
 		return err
 	}
-	t.key, err = proxy.ImportKey(registering, c, t.key)
+	t.key, err = proxy.ImportKey(binding, c, t.key)
 	if err != nil {
 		return err
 	}

@@ -17,7 +17,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
-	"github.com/leasenode/leasenode/internal/test/porttest"
 	"github.com/leasenode/leasenode/testcluster"
 )
 
@@ -44,7 +43,8 @@ func (s *notesService) run(args ...string) outcome {
 // notesProxy is a real proxy. Its application stores the query of each request as a note, and returns all notes.
 type notesProxy struct {
 	*proxied
-	database atomic.Value // the path in the latest request
+	database    atomic.Value // the path in the latest request
+	startStatus atomic.Int64 // of the start callback, unless it is 0
 }
 
 func (s *notesService) startProxy(flags ...string) *notesProxy {
@@ -90,6 +90,9 @@ func (p *notesProxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch path.Base(r.URL.Path) {
 	case "hook":
 		p.add("(" + r.Header.Get("Leasenode-Event") + ")")
+		if status := p.startStatus.Load(); status != 0 && r.Header.Get("Leasenode-Event") == "start" {
+			w.WriteHeader(int(status))
+		}
 	case "sized":
 		w.Header().Set("Content-Length", "1")
 		w.Header().Set("Content-Type", "text/event-stream") // so that the proxy flushes the header
@@ -204,6 +207,19 @@ func TestProxyMetricsMatchDocumentation(t *testing.T) {
 	require.Contains(t, metrics, "sqlite_restore_seconds_count 1\n")
 }
 
+// The first start commits, and then fails. A key that is refused commits too.
+func TestProxyStoresNothingOfAStartThatFails(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy("--callback", "/hook")
+	p.startStatus.Store(http.StatusNotFound)
+	require.Regexp(t, "^404 ", p.get(p.url+"/t/refused/notes"))
+	p.startStatus.Store(http.StatusInternalServerError)
+	require.Regexp(t, "^503 ", p.note("a"))
+	require.NoDirExists(t, filepath.Join(s.store, "tenants"))
+	p.startStatus.Store(http.StatusOK)
+	require.Equal(t, "200 (start)", p.awaitNotes())
+}
+
 func TestProxyStoresTheCommitsOfCallbacks(t *testing.T) {
 	s := newNotesService(t)
 	p := s.startProxy("--callback", "/hook")
@@ -214,7 +230,7 @@ func TestProxyStoresTheCommitsOfCallbacks(t *testing.T) {
 }
 
 // The application commits during its shutdown, while the store is down. The proxy must keep the key and retry the
-// upload, at least seven times here, until the store is back.
+// upload, at least four times here, until the store is back.
 func TestProxyStoresWhatTheApplicationSavesAtItsExit(t *testing.T) {
 	s := newNotesService(t)
 	// The script stands in for the application's process, and $RELAY passes its requests to p.ServeHTTP. On SIGTERM, it
@@ -231,7 +247,7 @@ func TestProxyStoresWhatTheApplicationSavesAtItsExit(t *testing.T) {
 	p.add("saved")
 	require.NoError(t, syscall.Kill(command, syscall.SIGKILL))
 	p.await("the store has failed for longer than a crash would wait", func() bool {
-		return regexp.MustCompile(`upload_failures_total ([7-9]|\d\d)`).MatchString(p.get(p.metrics + "/metrics"))
+		return regexp.MustCompile(`upload_failures_total ([4-9]|\d\d)`).MatchString(p.get(p.metrics + "/metrics"))
 	})
 	require.Positive(t, p.lease("k").Remaining)
 
@@ -278,46 +294,6 @@ func TestProxyLosesNothingWhenItsDiskIsFull(t *testing.T) {
 	require.Equal(t, "200 a", p.awaitNotes())
 }
 
-// The store is reused with a new cluster, whose epochs start at 1 again. The existing tenant must stay rejected,
-// even when its new epoch exceeds the stored one. A new tenant works.
-func TestProxyRejectsTheDatabasesOfAnotherCluster(t *testing.T) {
-	s := newNotesService(t)
-	require.Equal(t, "200 a", s.startProxy().note("a"))
-	s.cluster = testcluster.New(t, 1)
-	p := s.startProxy()
-	p.await("failed starts have passed the stored epoch", func() bool {
-		require.Regexp(t, "^503 .*another cluster.*raise the epochs", p.note(""))
-		return p.lease("k").Record.Epoch > 1
-	})
-	require.Equal(t, "200 b", p.get(p.url+"/t/other/notes?b"))
-}
-
-// A proxy with the wrong store, or with an outdated copy of it, would serve old data. To detect that, the cluster
-// records which store a service uses, in the keys under tenants/sqlite/.
-func TestProxyExitsUnlessItHasTheStoreOfItsService(t *testing.T) {
-	s := newNotesService(t)
-	startWith := func(store string) outcome {
-		return s.run("proxy", "--service", "tenants", "--key", "/{key}/", "--listen", porttest.Addrs(t, 1)[0],
-			"--upstream", "127.0.0.1:1", "--sqlite", store)
-	}
-	require.Equal(t, exitUsage, startWith("gs://bucket").code) // an unsupported kind of store
-
-	// A copy of the store from before the last shutdown is rejected.
-	p := s.startProxy()
-	early := t.TempDir()
-	require.NoError(t, os.CopyFS(early, os.DirFS(s.store)))
-	p.terminate(t)
-	require.Equal(t, exitOK, p.finish(t).code)
-	require.Contains(t, startWith(early).stderr, "an outdated copy")
-
-	// Retiring the keys erases the cluster's record. The running proxy exits, and the next proxy accepts the copy.
-	p = s.startProxy()
-	require.Equal(t, exitOK, s.run("retire", "--with-floor", "--prefix", "tenants/sqlite/").code)
-	require.Equal(t, exitFailed, p.finish(t).code)
-	s.store = early
-	require.Equal(t, "200 a", s.startProxy().note("a"))
-}
-
 // "database import" replaces a tenant's database, and "forget" erases it. Each takes the key from the running proxy,
 // which acquires it again for the next request.
 func TestDatabaseCommandsTakeATenantFromItsOwner(t *testing.T) {
@@ -335,7 +311,7 @@ func TestDatabaseCommandsTakeATenantFromItsOwner(t *testing.T) {
 	importInto := func(store string) outcome {
 		return s.run("database", "import", "tenants/k", file, "--sqlite", store)
 	}
-	require.Contains(t, importInto(t.TempDir()).stderr, "the store is missing")
+	require.Contains(t, importInto(t.TempDir()).stderr, "it is empty")
 	require.Contains(t, importInto(s.store).stdout, "epoch 2")
 	require.Equal(t, "200 a", p.note(""))
 
@@ -343,7 +319,7 @@ func TestDatabaseCommandsTakeATenantFromItsOwner(t *testing.T) {
 	require.Contains(t, s.run("forget", "tenant/k", "--evict").stderr, "check its spelling")
 	require.Equal(t, exitUsage, s.run("forget", "tenants/k").code)
 	require.Contains(t, s.run("forget", "tenants/k", "--evict").stdout, "epoch 4")
-	p.await("the data is erased", func() bool { return !isDir(filepath.Join(s.store, "data", "k")) })
+	p.await("the data is erased", func() bool { return !isDir(filepath.Join(s.store, "tenants")) })
 	require.Equal(t, "200 ", p.note(""))
 }
 
@@ -364,38 +340,13 @@ func TestProxyBalancesTenantsWithTheirDatabases(t *testing.T) {
 	}
 }
 
-// The stored snapshot is replaced by a FIFO, so that its download hangs. Two requests give up, but the download
-// continues, and serves the third.
-func TestSlowRestoreOutlastsItsRequest(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for a request to time out")
-	}
-	s := newNotesService(t)
-	p := s.startProxy()
-	require.Equal(t, "200 a", p.note("a"))
-	p.terminate(t)
-	p.finish(t)
-	snapshots, _ := filepath.Glob(s.store + "/data/k/*/ltx/9/*")
-	content, err := os.ReadFile(snapshots[0])
-	require.NoError(t, err)
-	require.NoError(t, os.Remove(snapshots[0]))
-	require.NoError(t, unix.Mkfifo(snapshots[0], 0o600)) // its download lasts until it is written
-
-	p = s.startProxy()
-	p.http.Timeout = 0
-	for range 2 {
-		require.Regexp(t, "^503 ", p.note(""))
-	}
-	require.NoError(t, os.WriteFile(snapshots[0], content, 0o600))
-	require.Equal(t, "200 a", p.note(""))
-}
-
 func TestDatabaseOfAHashedKeyIsFoundByTheOriginal(t *testing.T) {
 	s := newNotesService(t)
 	p := s.startProxy("--key", "Cookie: sid={key}")
 	const name = "sha256-8254c329a92850f6d539dd376f4816ee" // of "k"
 	require.Equal(t, "200 a", p.note("a"))
-	require.DirExists(t, filepath.Join(s.store, "data", name))
+	dirs, _ := filepath.Glob(filepath.Join(s.store, "tenants", "t-"+name+"-*"))
+	require.Len(t, dirs, 1)
 
 	succeed := func(result outcome) string {
 		require.Zero(t, result.code, result.stderr)

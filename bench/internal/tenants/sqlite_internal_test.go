@@ -99,7 +99,7 @@ func TestRoundTripsCountConcurrentCallsOnce(t *testing.T) {
 func TestPaceLimitsEachConnectionAndTheTotal(t *testing.T) {
 	body := make([]byte, 10*bytesPerMB)
 	for connections, want := range map[int]time.Duration{1: 200, 4: 200, 8: 400} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			shared, began := pace{rate: totalRate}, time.Now()
 			err := each(connections, func(int) error {
 				_, err := io.Copy(io.Discard, shared.limit(bytes.NewReader(body)))

@@ -3,7 +3,10 @@ package mutants
 // databases are mutants of the rules by which a tenant's database passes from one owner to the next. Package tenantdb
 // states those rules. Those that span several layers are tested with whole proxies.
 func databases() []Mutant {
-	const pkg = "./proxy"
+	const (
+		pkg      = "./proxy"
+		tenantdb = "proxy/internal/tenantdb"
+	)
 	return []Mutant{
 		{
 			Name: "database-lease-checked-before-upload",
@@ -23,9 +26,9 @@ func databases() []Mutant {
 			Name: "database-without-a-marker",
 			Rule: "a new owner marks the version that it has restored, so that late uploads are ignored",
 			Edits: []Edit{{
-				File: "proxy/internal/tenantdb/manager.go",
-				Old:  "err = d.markHead(ctx)",
-				New:  "err = nil",
+				File: "proxy/internal/tenantdb/upload.go",
+				Old:  "if marked {",
+				New:  "if marked || len(d.chain) > 0 {",
 			}},
 			Package: pkg,
 			Test:    "TestRestoreDecidesTheFateOfALateUpload",
@@ -46,11 +49,77 @@ func databases() []Mutant {
 			Rule: "an epoch that was declared erased is not restored",
 			Edits: []Edit{{
 				File: "proxy/internal/tenantdb/tenant.go",
-				Old:  "t.list(ctx, held.ForgottenAtEpoch())",
-				New:  "t.list(ctx, 0)",
+				Old:  "t.list(ctx, t.store.epoch(held.ForgottenAtEpoch()))",
+				New:  "t.list(ctx, catalog.Epoch{})",
 			}},
 			Package: "./proxy/internal/tenantdb",
 			Test:    "TestForgetDuringAnUploadLeavesAnEmptyDatabase",
+		},
+		{
+			Name: "database-first-upload-without-the-lease",
+			Rule: "a new tenant's first file follows only if the lease is held after its marker",
+			Edits: []Edit{{
+				File: tenantdb + "/upload.go",
+				Old:  "d.lease.AwaitHeld(d.usable)",
+				New:  "d.usable.Err()",
+			}},
+			Package: pkg,
+			Test:    "TestFirstUploadOfANewTenantIsNeverLate",
+		},
+		{
+			Name: "database-merged-across-epochs",
+			Rule: "a merge stays within its epoch, unless it gives a snapshot",
+			Edits: []Edit{{
+				File: tenantdb + "/internal/catalog/compaction.go",
+				Old:  "for first > own && chain",
+				New:  "for first > 0 && chain",
+			}},
+			Package: "./" + tenantdb + "/internal/catalog",
+			Test:    "TestCompactionStaysInItsEpochUnlessItGivesASnapshot",
+		},
+		{
+			Name: "database-strays-deleted",
+			Rule: "only known ancestors of the head are deleted",
+			Edits: []Edit{{
+				File: tenantdb + "/internal/catalog/garbage.go",
+				Old:  "if !ancestors.includes(f.Version) {",
+				New:  "if false {",
+			}},
+			Package: "./" + tenantdb,
+			Test:    "TestObjectsThatWereAbsentAreKeptAndCanBeExported",
+		},
+		{
+			Name: "database-manifest-trusted-forever",
+			Rule: "an upload counts only after a recent read of the manifest",
+			Edits: []Edit{{
+				File: tenantdb + "/binding.go",
+				Old:  "b.clock.Monotonic() - manifestTrust",
+				New:  "-time.Hour",
+			}},
+			Package: "./" + tenantdb,
+			Test:    "TestAdoptionKeepsEveryWriteThatTheFormerClusterAcknowledges",
+		},
+		{
+			Name: "database-adopted-without-waiting",
+			Rule: "an adoption waits until no former proxy trusts the manifest",
+			Edits: []Edit{{
+				File: tenantdb + "/adopt.go",
+				Old:  "time.After(adoptionWait)",
+				New:  "time.After(0)",
+			}},
+			Package: "./" + tenantdb,
+			Test:    "TestAdoptionKeepsEveryWriteThatTheFormerClusterAcknowledges",
+		},
+		{
+			Name: "database-record-not-reread",
+			Rule: "an owner reads the binding after it has acquired its lease",
+			Edits: []Edit{{
+				File: tenantdb + "/tenant.go",
+				Old:  "return t.store.checkBinding(ctx)",
+				New:  "return nil",
+			}},
+			Package: "./" + tenantdb,
+			Test:    "TestAdoptionOfACopyDeposesTheOwnersOnTheOriginal",
 		},
 	}
 }

@@ -3,11 +3,11 @@ package objects
 import (
 	"context"
 	"crypto/md5"
+	"crypto/tls"
 	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/url"
 	"slices"
@@ -15,23 +15,31 @@ import (
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
-	"github.com/aws/aws-sdk-go-v2/aws/ratelimit"
-	"github.com/aws/aws-sdk-go-v2/aws/retry"
 	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
 	"github.com/aws/aws-sdk-go-v2/config"
-	"github.com/aws/aws-sdk-go-v2/feature/s3/transfermanager"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
+	"github.com/aws/smithy-go"
 	"github.com/aws/smithy-go/logging"
+	"github.com/aws/smithy-go/middleware"
+	smithyhttp "github.com/aws/smithy-go/transport/http"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/leasenode/leasenode/lease"
 )
 
 const (
+	// maxConnections also limits the memory of uploads, which send their content from where it is.
 	maxConnections = 256
-	// maxPutBytes is the size above which an object is uploaded in parts, which are retried separately.
-	maxPutBytes = 64 << 20
-	// maxDeletes is S3's limit for one request.
+	// partBytes is the size above which an object is uploaded in parts, and the usual size of a part.
+	partBytes = 16 << 20
+	// maxPartUploads limits the parts of one object that are in transit.
+	maxPartUploads = 4
+	// abortTimeout limits the attempt to delete the parts of a failed upload.
+	abortTimeout = time.Second
+
+	// S3's limits for one object, and for one request.
+	maxParts   = 10_000
 	maxDeletes = 1000
 )
 
@@ -43,7 +51,7 @@ type bucket struct {
 	prefix    string // empty, or ends with a slash
 }
 
-func openBucket(ctx context.Context, location string, stallTimeout time.Duration) (Store, error) {
+func openBucket(ctx context.Context, location string) (Store, error) {
 	u, err := url.Parse(location)
 	isBucket := err == nil && u.Scheme == "s3" && u.Host != ""
 	if !isBucket || hasExtras(u, location) {
@@ -70,7 +78,7 @@ func openBucket(ctx context.Context, location string, stallTimeout time.Duration
 		b.prefix += "/"
 	}
 	b.transport = settings.HTTPClient.(*awshttp.BuildableClient).GetTransport() // it trusts AWS_CA_BUNDLE
-	limitTransport(b.transport, stallTimeout)
+	configureTransport(b.transport)
 	b.client = s3.NewFromConfig(settings, b.configure)
 	return b, nil
 }
@@ -88,132 +96,302 @@ func (b *bucket) configure(o *s3.Options) {
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 	o.UsePathStyle = o.BaseEndpoint != nil // servers other than Amazon's rarely have a host name per bucket
-	// Many compatible servers lack the newer checksums. Put sends an MD5, and LTX files have their own.
+	o.Retryer = aws.NopRetryer{}
+	o.Credentials = retriedCredentials{o.Credentials}
+	// Many compatible servers lack the newer checksums. Requests have an MD5, and LTX files have their own.
 	o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
 	o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired
-	o.Retryer = retry.NewStandard(func(o *retry.StandardOptions) {
-		o.MaxBackoff = 200 * time.Millisecond // a client is waiting
-		o.RateLimiter = ratelimit.None
-	})
+	o.ContinueHeaderThresholdBytes = -1
+	o.APIOptions = append(o.APIOptions, sendPlainRequests)
 }
 
-// limitTransport limits the connections of t, and makes a request fail if it transfers nothing for stallTimeout.
-func limitTransport(t *http.Transport, stallTimeout time.Duration) {
+// sendPlainRequests removes what the SDK adds, but some compatible servers reject, or change before they verify the
+// signature.
+func sendPlainRequests(stack *middleware.Stack) error {
+	_, _ = stack.Finalize.Remove("DisableAcceptEncodingGzip")
+	if stack.ID() == "DeleteObjects" { // it requires a checksum, for which the SDK would choose CRC32
+		_, _ = stack.Initialize.Remove("AWSChecksum:SetupInputContext")
+		_, _ = stack.Finalize.Remove("AWSChecksum:ComputeInputPayloadChecksum")
+		_, _ = stack.Finalize.Remove("addInputChecksumTrailer")
+		if err := smithyhttp.AddContentChecksumMiddleware(stack); err != nil {
+			return err
+		}
+	}
+	return stack.Finalize.Insert(middleware.FinalizeMiddlewareFunc("RemoveExtras", removeExtras), "Signing", middleware.Before)
+}
+
+func removeExtras(
+	ctx context.Context, in middleware.FinalizeInput, next middleware.FinalizeHandler,
+) (middleware.FinalizeOutput, middleware.Metadata, error) {
+	request := in.Request.(*smithyhttp.Request)
+	request.Header.Del("Amz-Sdk-Invocation-Id")
+	request.Header.Del("Amz-Sdk-Request")
+	parameters := strings.Split(request.URL.RawQuery, "&")
+	parameters = slices.DeleteFunc(parameters, func(p string) bool { return strings.HasPrefix(p, "x-id=") })
+	request.URL.RawQuery = strings.Join(parameters, "&")
+	return next.HandleFinalize(ctx, in)
+}
+
+// retriedCredentials makes missing credentials a permanent error. Their providers have retried already.
+type retriedCredentials struct{ provider aws.CredentialsProvider }
+
+func (c retriedCredentials) Retrieve(ctx context.Context) (aws.Credentials, error) {
+	credentials, err := c.provider.Retrieve(ctx)
+	if err != nil && ctx.Err() == nil {
+		err = Permanent(err)
+	}
+	return credentials, err
+}
+
+func configureTransport(t *http.Transport) {
 	t.MaxConnsPerHost = maxConnections
 	t.MaxIdleConns = maxConnections
 	t.MaxIdleConnsPerHost = maxConnections
-	t.IdleConnTimeout = stallTimeout / 2 // closes an idle connection before it would count as stalled
-	// Stalls are detected per connection, so use HTTP/1. In HTTP/2, requests share a connection, and the traffic of
-	// the others would hide that one has stalled.
+	t.IdleConnTimeout = 15 * time.Second // S3 closes a connection after about 20 s
+	t.DisableCompression = true
+	// In HTTP/2, requests share a connection, so a retry would use the one that has stalled.
 	t.Protocols = new(http.Protocols)
 	t.Protocols.SetHTTP1(true)
 	t.TLSClientConfig.NextProtos = nil
-	dial := t.DialContext
-	t.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-		conn, err := dial(ctx, network, address)
-		if err != nil {
-			return nil, err
+}
+
+// send applies [Retry] to a request to S3.
+func send[T any](ctx context.Context, attempt Attempt[T]) (T, error) {
+	return Retry(ctx, func(ctx context.Context, progress func()) (T, error) {
+		value, err := attempt(ctx, progress)
+		if isPermanent(err) {
+			err = Permanent(err)
 		}
-		return watchedConn{conn, stallTimeout}, nil
+		return value, err
+	})
+}
+
+// isPermanent reports whether err is due to the request or the configuration.
+func isPermanent(err error) bool {
+	if _, untrusted := errors.AsType[*tls.CertificateVerificationError](err); untrusted {
+		return true
 	}
-}
-
-// watchedConn fails when it has neither sent nor received for stallTimeout. Unlike a timeout for the whole request,
-// that lets a transfer of any size succeed.
-type watchedConn struct {
-	net.Conn
-	stallTimeout time.Duration
-}
-
-func (c watchedConn) Read(p []byte) (int, error) {
-	_ = c.SetDeadline(time.Now().Add(c.stallTimeout))
-	return c.Conn.Read(p)
-}
-
-func (c watchedConn) Write(p []byte) (int, error) {
-	_ = c.SetDeadline(time.Now().Add(c.stallTimeout))
-	return c.Conn.Write(p)
-}
-
-// classify wraps err in [ErrUnavailable] if the SDK has used up its retries, which it spends only on temporary
-// errors.
-func classify(err error) error {
-	if _, retried := errors.AsType[*retry.MaxAttemptsError](err); retried {
-		return fmt.Errorf("%w: %w", ErrUnavailable, err)
+	switch statusOf(err) {
+	case http.StatusBadRequest: // S3 also responds so to a transfer that was interrupted or damaged
+		return !hasCode(err, "RequestTimeout", "IncompleteBody", "BadDigest", "XAmzContentSHA256Mismatch")
+	case http.StatusMovedPermanently, http.StatusFound, http.StatusPermanentRedirect,
+		http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound, http.StatusMethodNotAllowed,
+		http.StatusLengthRequired, http.StatusRequestEntityTooLarge, http.StatusRequestedRangeNotSatisfiable,
+		http.StatusNotImplemented:
+		return true
 	}
-	return err
+	return false
+}
+
+// statusOf returns the HTTP status in err, or 0.
+func statusOf(err error) int {
+	if response, responded := errors.AsType[*awshttp.ResponseError](err); responded {
+		return response.HTTPStatusCode()
+	}
+	return 0
+}
+
+func hasCode(err error, codes ...string) bool {
+	failure, ok := errors.AsType[smithy.APIError](err)
+	return ok && slices.Contains(codes, failure.ErrorCode())
+}
+
+// progressReader reports each read.
+type progressReader struct {
+	io.Reader
+	progress func()
+}
+
+func (r progressReader) Read(p []byte) (int, error) {
+	defer r.progress()
+	return r.Reader.Read(p)
+}
+
+// newBody returns content for one attempt, which the SDK may read more than once.
+func newBody(content *io.SectionReader, progress func()) io.ReadSeeker {
+	own := io.NewSectionReader(content, 0, content.Size())
+	return struct {
+		io.Reader
+		io.Seeker
+	}{progressReader{own, progress}, own}
+}
+
+func contentMD5(content *io.SectionReader) (*string, error) {
+	hash := md5.New()
+	_, err := io.Copy(hash, io.NewSectionReader(content, 0, content.Size()))
+	return new(base64.StdEncoding.EncodeToString(hash.Sum(nil))), err
 }
 
 func (b *bucket) key(name string) *string { return new(b.prefix + name) }
 
 func (b *bucket) Put(ctx context.Context, name string, content *io.SectionReader) error {
-	if content.Size() > maxPutBytes {
-		return b.putInParts(ctx, name, content)
+	if content.Size() > partBytes {
+		return b.putInParts(ctx, b.key(name), content)
 	}
-	hash := md5.New()
-	if _, err := io.Copy(hash, io.NewSectionReader(content, 0, content.Size())); err != nil {
+	sum, err := contentMD5(content)
+	if err != nil {
 		return err
 	}
-	sum := base64.StdEncoding.EncodeToString(hash.Sum(nil))
-	_, err := b.client.PutObject(ctx, &s3.PutObjectInput{
-		Bucket:     &b.name,
-		Key:        b.key(name),
-		Body:       content,
-		ContentMD5: &sum,
+	_, err = send(ctx, func(ctx context.Context, progress func()) (any, error) {
+		return b.client.PutObject(ctx, &s3.PutObjectInput{
+			Bucket: &b.name, Key: b.key(name), Body: newBody(content, progress), ContentMD5: sum,
+		})
 	})
-	return classify(err)
+	return err
 }
 
-func (b *bucket) putInParts(ctx context.Context, name string, content *io.SectionReader) error {
-	uploader := transfermanager.New(b.client, func(o *transfermanager.Options) {
-		o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
-		o.FailTimeout = 5 * time.Second // to delete the parts, even if ctx has ended
+// putInParts does not use the SDK's transfer manager, which copies each part to memory.
+func (b *bucket) putInParts(ctx context.Context, key *string, content *io.SectionReader) error {
+	upload, err := send(ctx, func(ctx context.Context, _ func()) (*s3.CreateMultipartUploadOutput, error) {
+		return b.client.CreateMultipartUpload(ctx, &s3.CreateMultipartUploadInput{Bucket: &b.name, Key: key})
 	})
-	_, err := uploader.UploadObject(ctx, &transfermanager.UploadObjectInput{
-		Bucket: &b.name,
-		Key:    b.key(name),
-		Body:   content,
-	})
-	return classify(err)
-}
-
-func (b *bucket) Get(ctx context.Context, name string) (io.ReadCloser, error) {
-	object, err := b.client.GetObject(ctx, &s3.GetObjectInput{Bucket: &b.name, Key: b.key(name)})
-	if _, absent := errors.AsType[*types.NoSuchKey](err); absent {
-		if name == Manifest {
-			return nil, fmt.Errorf("s3://%s/%s: %w", b.name, b.prefix, ErrMissingStore)
-		}
-		return nil, fmt.Errorf("%s: %w", name, ErrNotFound)
+	if err != nil {
+		return err
+	}
+	parts, err := b.putParts(ctx, s3.UploadPartInput{Bucket: &b.name, Key: key, UploadId: upload.UploadId}, content)
+	if err == nil {
+		err = b.complete(ctx, s3.CompleteMultipartUploadInput{
+			Bucket: &b.name, Key: key, UploadId: upload.UploadId,
+			MultipartUpload: &types.CompletedMultipartUpload{Parts: parts},
+		})
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read s3://%s/%s (check the bucket, the credentials, "+
-			"AWS_REGION and AWS_ENDPOINT_URL): %w",
-			b.name, *b.key(name), classify(err))
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
+		defer cancel()
+		_, _ = b.client.AbortMultipartUpload(ctx, &s3.AbortMultipartUploadInput{
+			Bucket: &b.name, Key: key, UploadId: upload.UploadId,
+		})
 	}
-	return object.Body, nil
+	return err
+}
+
+func (b *bucket) putParts(
+	ctx context.Context, upload s3.UploadPartInput, content *io.SectionReader,
+) ([]types.CompletedPart, error) {
+	size := max(partBytes, content.Size()/maxParts+1)
+	parts := make([]types.CompletedPart, (content.Size()+size-1)/size)
+	uploads, ctx := errgroup.WithContext(ctx)
+	uploads.SetLimit(maxPartUploads)
+	for i := 0; i < len(parts) && ctx.Err() == nil; i++ {
+		uploads.Go(func() (err error) {
+			offset := int64(i) * size
+			part := &parts[i]
+			part.PartNumber = new(int32(i + 1))
+			input := upload
+			input.PartNumber = part.PartNumber
+			part.ETag, err = b.putPart(ctx, input, io.NewSectionReader(content, offset, min(size, content.Size()-offset)))
+			return err
+		})
+	}
+	uploads.Go(ctx.Err) // the loop may have ended early
+	return parts, uploads.Wait()
+}
+
+func (b *bucket) putPart(
+	ctx context.Context, part s3.UploadPartInput, content *io.SectionReader,
+) (etag *string, err error) {
+	part.ContentMD5, err = contentMD5(content)
+	if err != nil {
+		return nil, err
+	}
+	return send(ctx, func(ctx context.Context, progress func()) (*string, error) {
+		attempt := part
+		attempt.Body = newBody(content, progress)
+		result, err := b.client.UploadPart(ctx, &attempt)
+		if err != nil {
+			return nil, err
+		}
+		return result.ETag, nil
+	})
+}
+
+func (b *bucket) complete(ctx context.Context, upload s3.CompleteMultipartUploadInput) error {
+	_, err := send(ctx, func(ctx context.Context, _ func()) (any, error) {
+		_, err := b.client.CompleteMultipartUpload(ctx, new(upload))
+		if hasCode(err, "NoSuchUpload") { // an earlier attempt may have completed it
+			return b.client.HeadObject(ctx, &s3.HeadObjectInput{Bucket: upload.Bucket, Key: upload.Key})
+		}
+		return nil, err
+	})
+	return err
+}
+
+func (b *bucket) Get(ctx context.Context, name string, part Range) ([]byte, error) {
+	content, err := send(ctx, func(ctx context.Context, progress func()) ([]byte, error) {
+		object, err := b.client.GetObject(ctx, &s3.GetObjectInput{
+			Bucket: &b.name,
+			Key:    b.key(name),
+			Range:  new(fmt.Sprintf("bytes=%d-%d", part.Offset, part.Offset+part.Length-1)),
+		})
+		if err != nil {
+			return nil, err
+		}
+		defer object.Body.Close()
+		if object.ContentRange == nil { // a server may ignore the range
+			return readPart(progressReader{object.Body, progress}, part)
+		}
+		return readPart(progressReader{object.Body, progress}, Range{Length: part.Length})
+	})
+	switch {
+	case err == nil, statusOf(err) == http.StatusRequestedRangeNotSatisfiable:
+		return content, nil
+	case hasCode(err, "NoSuchKey") && name == Manifest:
+		return nil, fmt.Errorf("%s: %w", b.Location(), ErrMissingStore)
+	case hasCode(err, "NoSuchKey"):
+		return nil, fmt.Errorf("%s: %w", name, ErrNotFound)
+	}
+	return nil, fmt.Errorf("read %s/%s (check the bucket, the credentials, AWS_REGION and AWS_ENDPOINT_URL): %w",
+		b.Location(), name, err)
+}
+
+// readPart tells a body that ends from one that breaks off, which [io.ReadFull] does not.
+func readPart(body io.Reader, part Range) ([]byte, error) {
+	_, err := io.CopyN(io.Discard, body, part.Offset)
+	content := make([]byte, 0, part.Length)
+	for err == nil && len(content) < cap(content) {
+		var n int
+		n, err = body.Read(content[len(content):cap(content)])
+		content = content[:len(content)+n]
+	}
+	if err == io.EOF {
+		err = nil
+	}
+	return content, err
 }
 
 func (b *bucket) List(ctx context.Context, dir string, visit func(Object)) error {
-	pages := s3.NewListObjectsV2Paginator(b.client, &s3.ListObjectsV2Input{Bucket: &b.name, Prefix: b.key(dir + "/")})
-	for pages.HasMorePages() {
-		page, err := pages.NextPage(ctx)
+	request := s3.ListObjectsV2Input{Bucket: &b.name, Prefix: b.key(dir + "/")}
+	for {
+		page, err := b.listPage(ctx, request)
 		if err != nil {
-			return classify(err)
-		}
-		// Every real listing has this field. The SDK also accepts a 200 with an empty body, as from a broken
-		// gateway, which would make a tenant seem to have no data.
-		if page.IsTruncated == nil {
-			return fmt.Errorf("%w: the listing of %s is incomplete", ErrUnavailable, dir)
+			return err
 		}
 		for _, o := range page.Contents {
-			visit(Object{
-				Name: strings.TrimPrefix(aws.ToString(o.Key), b.prefix),
-				Size: aws.ToInt64(o.Size),
-				Time: aws.ToTime(o.LastModified),
-			})
+			name := strings.TrimPrefix(aws.ToString(o.Key), b.prefix)
+			if !strings.HasSuffix(name, "/") { // some tools store such an object for each directory
+				visit(Object{Name: name, Size: aws.ToInt64(o.Size), Time: aws.ToTime(o.LastModified)})
+			}
 		}
+		if !*page.IsTruncated {
+			return nil
+		}
+		request.ContinuationToken = page.NextContinuationToken
 	}
-	return nil
+}
+
+func (b *bucket) listPage(ctx context.Context, request s3.ListObjectsV2Input) (*s3.ListObjectsV2Output, error) {
+	return send(ctx, func(ctx context.Context, _ func()) (*s3.ListObjectsV2Output, error) {
+		page, err := b.client.ListObjectsV2(ctx, new(request))
+		if err != nil {
+			return nil, err
+		}
+		// The SDK also accepts a 200 with an empty body, as from a broken gateway, which would make a tenant seem to
+		// have no data.
+		if page.IsTruncated == nil || (*page.IsTruncated && aws.ToString(page.NextContinuationToken) == "") {
+			return nil, fmt.Errorf("the listing of %s is incomplete", *request.Prefix)
+		}
+		return page, nil
+	})
 }
 
 func (b *bucket) Delete(ctx context.Context, names []string) error {
@@ -222,8 +400,11 @@ func (b *bucket) Delete(ctx context.Context, names []string) error {
 		for _, name := range batch {
 			request.Objects = append(request.Objects, types.ObjectIdentifier{Key: b.key(name)})
 		}
-		result, err := b.client.DeleteObjects(ctx, &s3.DeleteObjectsInput{Bucket: &b.name, Delete: request})
-		if err != nil || len(result.Errors) > 0 { // not every compatible server accepts this request
+		deleted, err := send(ctx, func(ctx context.Context, _ func()) (bool, error) {
+			result, err := b.client.DeleteObjects(ctx, &s3.DeleteObjectsInput{Bucket: &b.name, Delete: request})
+			return err == nil && len(result.Errors) == 0, err
+		})
+		if !deleted && !errors.Is(err, ErrUnavailable) { // not every compatible server accepts this request
 			err = b.deleteEach(ctx, batch)
 		}
 		if err != nil {
@@ -235,16 +416,16 @@ func (b *bucket) Delete(ctx context.Context, names []string) error {
 
 func (b *bucket) deleteEach(ctx context.Context, names []string) error {
 	for _, name := range names {
-		_, err := b.client.DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: &b.name, Key: b.key(name)})
-		response, responded := errors.AsType[*awshttp.ResponseError](err)
-		absent := responded && response.HTTPStatusCode() == http.StatusNotFound
-		if err != nil && !absent {
-			return classify(err)
+		_, err := send(ctx, func(ctx context.Context, _ func()) (any, error) {
+			return b.client.DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: &b.name, Key: b.key(name)})
+		})
+		if err != nil && statusOf(err) != http.StatusNotFound {
+			return err
 		}
 	}
 	return nil
 }
 
-func (*bucket) LevelDir(level int) string { return fmt.Sprintf("%04x", level) }
+func (b *bucket) Location() string { return strings.TrimSuffix("s3://"+b.name+"/"+b.prefix, "/") }
 
 func (b *bucket) Close() { b.transport.CloseIdleConnections() }

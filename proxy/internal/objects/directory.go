@@ -8,19 +8,28 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"os"
 	"path"
 	"path/filepath"
+	"strings"
 	"syscall"
 
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
 
-// TempSuffix ends the name of a file that is being written, or that a crash has left. Listings include such files,
-// so that they are deleted with the rest of a tenant's data.
-const TempSuffix = ".tmp"
+const tempSuffix = ".tmp"
 
-// directory implements [Store] with a file for each object. A call cannot be canceled while the file system hangs.
+// FinalName returns the name that a temporary file was to get, and any other name unchanged. A crash can leave such a
+// file. Listings include it, so that it is deleted with the rest of a tenant's data.
+func FinalName(name string) string {
+	if random, isTemp := strings.CutSuffix(name, tempSuffix); isTemp {
+		return strings.TrimSuffix(random, path.Ext(random))
+	}
+	return name
+}
+
+// directory implements [Store] with a file for each object.
 //
 // The root is usually a network mount. If that is unmounted, an empty local directory takes its place: tenants
 // would seem to have no data, and uploads would go where no other replica sees them. So the methods check that the
@@ -51,7 +60,32 @@ func (d directory) explain(err error) error {
 	return err
 }
 
+// retryCall applies [Retry] to calls to the file system. One that hangs is not repeated, because it cannot be canceled,
+// and the mount retries by itself.
+func retryCall[T any](ctx context.Context, call func() (T, error)) (T, error) {
+	const neverStalls = math.MaxInt64
+	return retry(ctx, neverStalls, func(context.Context, func()) (T, error) {
+		value, err := call()
+		for _, permanent := range []error{
+			ErrMissingStore, ErrNotFound, fs.ErrPermission,
+			syscall.EROFS, syscall.ENOSPC, syscall.EDQUOT, syscall.ENAMETOOLONG, syscall.ENOTDIR, syscall.EISDIR,
+		} {
+			if errors.Is(err, permanent) {
+				return value, Permanent(err)
+			}
+		}
+		return value, err
+	})
+}
+
 func (d directory) Put(ctx context.Context, name string, content *io.SectionReader) error {
+	_, err := retryCall(ctx, func() (any, error) {
+		return nil, d.put(ctx, name, io.NewSectionReader(content, 0, content.Size()))
+	})
+	return err
+}
+
+func (d directory) put(ctx context.Context, name string, content io.Reader) error {
 	temp, err := d.createTemp(ctx, name)
 	if err != nil {
 		return err
@@ -65,26 +99,24 @@ func (d directory) Put(ctx context.Context, name string, content *io.SectionRead
 	return d.checkMounted()
 }
 
-// createTemp creates the temporary file for an object, and its directory if that is missing. It tries several
-// times, because a concurrent Delete can remove the new directory while it is still empty.
-func (d directory) createTemp(ctx context.Context, name string) (temp *os.File, err error) {
-	file := d.path(name) + "." + rand.Text() + TempSuffix
-	const attempts = 10
-	for range attempts {
-		if name != Manifest { // writing the manifest is what creates the store
-			if err := cmp.Or(context.Cause(ctx), d.checkMounted()); err != nil {
-				return nil, err
-			}
-		}
-		temp, err = os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o660)
-		if !errors.Is(err, fs.ErrNotExist) { // a success, or an error other than a missing directory
-			break
-		}
-		if err := mkdirDurably(filepath.Dir(file)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+// createTemp creates the temporary file for an object, and its directory if that is missing. A concurrent Delete can
+// remove the new directory while it is still empty, which is a temporary error.
+func (d directory) createTemp(ctx context.Context, name string) (*os.File, error) {
+	if name != Manifest { // writing the manifest is what creates the store
+		if err := cmp.Or(context.Cause(ctx), d.checkMounted()); err != nil {
 			return nil, err
 		}
 	}
-	return temp, err
+	file := d.path(name) + "." + rand.Text() + tempSuffix
+	const flags = os.O_WRONLY | os.O_CREATE | os.O_EXCL
+	temp, err := os.OpenFile(file, flags, 0o660)
+	if !errors.Is(err, fs.ErrNotExist) {
+		return temp, err
+	}
+	if err := mkdirDurably(filepath.Dir(file)); err != nil {
+		return nil, err
+	}
+	return os.OpenFile(file, flags, 0o660)
 }
 
 // mkdirDurably is like [os.MkdirAll], but syncs each parent, so that the new directories survive a power failure.
@@ -101,60 +133,113 @@ func mkdirDurably(dir string) error {
 	return atomicfile.SyncDir(parent)
 }
 
-func (d directory) Get(_ context.Context, name string) (io.ReadCloser, error) {
-	file, err := os.Open(d.path(name))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, d.explain(fmt.Errorf("%s: %w", name, ErrNotFound))
-	}
-	if err != nil {
-		return nil, err
-	}
-	// Get must return only durable objects. The writer may have crashed after it renamed the file, but before it
-	// synced the directory, so sync it now. That is not possible on a read-only mount (EROFS).
-	err = atomicfile.SyncDir(filepath.Dir(file.Name()))
-	if err != nil && !errors.Is(err, syscall.EROFS) {
-		return nil, errors.Join(err, file.Close())
-	}
-	return file, nil
-}
-
-// List holds the root open, so that an unmount during the walk cannot make the rest of the store look empty.
-func (d directory) List(ctx context.Context, dir string, visit func(Object)) error {
-	root, err := os.OpenRoot(d.root)
-	if err != nil {
-		return d.explain(err)
-	}
-	defer root.Close()
-
-	if _, err := root.Stat(Manifest); err != nil {
-		return d.explain(err)
-	}
-	return fs.WalkDir(root.FS(), dir, func(name string, entry fs.DirEntry, err error) error {
-		var info fs.FileInfo
-		if err == nil && !entry.IsDir() {
-			info, err = entry.Info()
+func (d directory) Get(ctx context.Context, name string, part Range) ([]byte, error) {
+	return retryCall(ctx, func() ([]byte, error) {
+		file, err := os.Open(d.path(name))
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil, d.explain(fmt.Errorf("%s: %w", name, ErrNotFound))
 		}
-		if info != nil {
-			visit(Object{Name: name, Size: info.Size(), Time: info.ModTime()})
+		if err != nil {
+			return nil, err
 		}
-		if errors.Is(err, fs.ErrNotExist) { // dir has no objects, or this entry has just been deleted
-			return nil
+		defer file.Close()
+		content := make([]byte, part.Length)
+		n, err := file.ReadAt(content, part.Offset)
+		if err == io.EOF {
+			err = nil
 		}
-		return cmp.Or(err, context.Cause(ctx))
+		return content[:n], err
 	})
 }
 
-func (d directory) Delete(ctx context.Context, names []string) error {
-	for _, name := range names {
-		if err := context.Cause(ctx); err != nil {
-			return err
-		}
-		if err := os.Remove(d.path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		d.removeEmptyParents(name)
+func (d directory) List(ctx context.Context, dir string, visit func(Object)) error {
+	if err := d.walk(ctx, dir, visit); err != nil {
+		return err
 	}
-	return d.checkMounted()
+	// A writer may have crashed after it renamed a file, but before it synced the directory.
+	_, err := retryCall(ctx, func() (any, error) {
+		err := atomicfile.SyncDir(d.path(dir))
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil, d.checkMounted()
+		}
+		if errors.Is(err, syscall.EROFS) {
+			return nil, nil
+		}
+		return nil, err
+	})
+	return err
+}
+
+func (d directory) walk(ctx context.Context, dir string, visit func(Object)) error {
+	type entries struct {
+		files   []Object
+		subdirs []string
+	}
+	found, err := retryCall(ctx, func() (found entries, err error) {
+		found.files, found.subdirs, err = d.readDir(dir)
+		return found, err
+	})
+	for _, o := range found.files {
+		visit(o)
+	}
+	for _, subdir := range found.subdirs {
+		if err = d.walk(ctx, subdir, visit); err != nil {
+			break
+		}
+	}
+	return err
+}
+
+// readDir returns the entries of one directory. What is missing was deleted, unless the store was unmounted.
+func (d directory) readDir(dir string) (files []Object, subdirs []string, err error) {
+	root, err := os.OpenRoot(d.path(dir)) // held open, so that an unmount cannot hide some of its files
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil, d.checkMounted()
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	defer root.Close()
+
+	entries, err := fs.ReadDir(root.FS(), ".")
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, entry := range entries {
+		name := dir + "/" + entry.Name()
+		if entry.IsDir() {
+			subdirs = append(subdirs, name)
+			continue
+		}
+		info, err := entry.Info()
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			return nil, nil, err
+		}
+		files = append(files, Object{Name: name, Size: info.Size(), Time: info.ModTime()})
+	}
+	return files, subdirs, nil
+}
+
+func (d directory) Delete(ctx context.Context, names []string) error {
+	if len(names) == 0 {
+		return nil
+	}
+	_, err := retryCall(ctx, func() (any, error) {
+		for _, name := range names {
+			if err := context.Cause(ctx); err != nil {
+				return nil, err
+			}
+			if err := os.Remove(d.path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+				return nil, err
+			}
+			d.removeEmptyParents(name)
+		}
+		return nil, d.checkMounted()
+	})
+	return err
 }
 
 func (d directory) removeEmptyParents(name string) {
@@ -165,6 +250,6 @@ func (d directory) removeEmptyParents(name string) {
 	}
 }
 
-func (directory) LevelDir(level int) string { return fmt.Sprint("ltx/", level) }
+func (d directory) Location() string { return d.root }
 
 func (directory) Close() {}

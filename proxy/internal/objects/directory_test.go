@@ -5,7 +5,6 @@ import (
 	"io"
 	"os"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
@@ -15,7 +14,7 @@ import (
 
 func newDirectory(t *testing.T) (s store, root string) {
 	root = t.TempDir()
-	s = open(t, root, time.Minute)
+	s = open(t, root)
 	require.NoError(t, s.put(objects.Manifest, nil))
 	return s, root
 }
@@ -34,7 +33,7 @@ func (b brokenSource) ReadAt(p []byte, offset int64) (int, error) {
 // What another client sees in the middle of a put is also what a crash would leave.
 func TestDirectoryNeverShowsAPartialObject(t *testing.T) {
 	s, root := newDirectory(t)
-	other := open(t, root, time.Minute)
+	other := open(t, root)
 	require.NoError(t, s.put("data/old", []byte("content")))
 	checkUnchanged := func() {
 		_, err := other.get("data/new")
@@ -44,7 +43,7 @@ func TestDirectoryNeverShowsAPartialObject(t *testing.T) {
 		require.Equal(t, "content", string(content))
 	}
 	for _, name := range []string{"data/new", "data/old"} {
-		err := s.Put(t.Context(), name, io.NewSectionReader(brokenSource{checkUnchanged}, 0, 1<<20))
+		err := s.Put(objects.WithoutRetries(t.Context()), name, io.NewSectionReader(brokenSource{checkUnchanged}, 0, 1<<20))
 		require.ErrorIs(t, err, io.ErrClosedPipe)
 		checkUnchanged()
 	}

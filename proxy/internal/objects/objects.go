@@ -1,4 +1,4 @@
-// Package objects stores named objects in a directory or in S3.
+// Package objects stores named objects in a directory or in S3, with the same names in both.
 //
 // Litestream's own clients cannot list across prefixes, and each has a connection pool and credentials of
 // its own. A proxy has thousands of prefixes, so it shares one of these instead.
@@ -20,7 +20,7 @@ var (
 	ErrNotFound = errors.New("no such object")
 	// ErrMissingStore means that the store has no [Manifest].
 	ErrMissingStore = errors.New("the store is missing; correct --sqlite or, for a directory, mount it")
-	// ErrUnavailable means that the store has not responded, or is overloaded.
+	// ErrUnavailable means that [Retry] has given up.
 	ErrUnavailable = errors.New("the store is unavailable")
 )
 
@@ -31,29 +31,32 @@ type Object struct {
 	Time time.Time
 }
 
+// Range is a part of an object. Length must be positive.
+type Range struct{ Offset, Length int64 }
+
 // Store holds objects whose names are slash-separated paths. It is safe for concurrent use, also by several
-// processes. After an error, a Put or a Delete may still take effect at any later time.
+// processes. Every request follows [Retry], so any attempt of a Put or a Delete may take effect at any later time.
 type Store interface {
 	// Put stores an object atomically. When it returns nil, the object is durable, and every client sees it.
 	Put(ctx context.Context, name string, content *io.SectionReader) error
-	// Get opens a durable object. If there is none, it returns [ErrNotFound], or [ErrMissingStore] for the [Manifest].
-	Get(ctx context.Context, name string) (io.ReadCloser, error)
+	// Get reads a part of an object, or less if the object ends sooner. If there is no such object, it returns
+	// [ErrNotFound], or [ErrMissingStore] for the [Manifest].
+	Get(ctx context.Context, name string, part Range) ([]byte, error)
 	// List visits the objects under a directory, those of one subdirectory after another. It includes every
-	// object that exists throughout the call.
+	// object that exists throughout the call. Those that are directly in the directory are durable when it returns.
 	List(ctx context.Context, dir string, visit func(Object)) error
 	// Delete deletes objects in any order. They need not exist.
 	Delete(ctx context.Context, names []string) error
-	// LevelDir returns the directory in which Litestream expects the files of a compaction level.
-	LevelDir(level int) string
+	// Location returns the canonical form of the location that was opened.
+	Location() string
 	// Close closes idle connections.
 	Close()
 }
 
-// Open returns the store at a location, which is s3://BUCKET/PREFIX or a directory. It sends no request. A
-// request to S3 is repeated or fails if it makes no progress for stallTimeout.
-func Open(ctx context.Context, location string, stallTimeout time.Duration) (Store, error) {
+// Open returns the store at a location, which is s3://BUCKET/PREFIX or a directory. It sends no request.
+func Open(ctx context.Context, location string) (Store, error) {
 	if scheme, _, found := strings.Cut(location, ":/"); found && len(scheme) > 1 { // a single letter is a drive
-		return openBucket(ctx, location, stallTimeout)
+		return openBucket(ctx, location)
 	}
 	return openDirectory(location)
 }

@@ -12,12 +12,13 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/seaweed"
@@ -29,8 +30,8 @@ type store struct {
 	t *testing.T
 }
 
-func open(t *testing.T, location string, stallTimeout time.Duration) store {
-	s, err := objects.Open(t.Context(), location, stallTimeout)
+func open(t *testing.T, location string) store {
+	s, err := objects.Open(t.Context(), location)
 	require.NoError(t, err)
 	t.Cleanup(s.Close)
 	return store{s, t}
@@ -41,12 +42,7 @@ func (s store) put(name string, content []byte) error {
 }
 
 func (s store) get(name string) ([]byte, error) {
-	content, err := s.Get(s.t.Context(), name)
-	if err != nil {
-		return nil, err
-	}
-	defer content.Close()
-	return io.ReadAll(content)
+	return s.Get(s.t.Context(), name, objects.Range{Length: 64 << 20})
 }
 
 func (s store) list(dir string) (names []string) {
@@ -64,6 +60,11 @@ func (s store) checkContract(count int, content []byte) {
 	stored, err := s.get(objects.Manifest)
 	require.NoError(t, err)
 	require.True(t, bytes.Equal(content, stored))
+	for offset, want := range map[int][]byte{1: content[1:4], len(content) - 1: content[len(content)-1:], len(content): nil} {
+		part, err := s.Get(t.Context(), objects.Manifest, objects.Range{Offset: int64(offset), Length: 3})
+		require.NoError(t, err)
+		require.Equal(t, string(want), string(part))
+	}
 
 	const dir = "data/a%2Fb+c@d&e=f:$~!0" // every character that a key can have
 	var names []string
@@ -81,7 +82,7 @@ func (s store) checkContract(count int, content []byte) {
 }
 
 func TestDirectoryMeetsTheContract(t *testing.T) {
-	open(t, filepath.Join(t.TempDir(), "new", "store"), time.Minute).checkContract(5, []byte("content"))
+	open(t, filepath.Join(t.TempDir(), "new", "store")).checkContract(5, []byte("content"))
 }
 
 // serveS3 makes handler the endpoint, with a certificate from a private CA.
@@ -113,6 +114,14 @@ func TestBucketMeetsTheContract(t *testing.T) {
 	var rejectBatches atomic.Bool
 	var parts atomic.Int64
 	serveS3(t, func(w http.ResponseWriter, r *http.Request) {
+		// Some compatible servers reject each of these.
+		assert.NotRegexp(t, `(?i)checksum|trailer|accept-encoding|amz-sdk|expect|x-id`, fmt.Sprint(r.URL, r.Header))
+		if r.Method == http.MethodPut || r.URL.Query().Has("delete") {
+			assert.NotEmpty(t, r.Header.Get("Content-MD5"))
+		}
+		if r.Method == http.MethodDelete {
+			assert.True(t, rejectBatches.Load(), "the server has not accepted a batch")
+		}
 		if r.URL.Query().Has("partNumber") {
 			parts.Add(1)
 		}
@@ -122,12 +131,12 @@ func TestBucketMeetsTheContract(t *testing.T) {
 		}
 		httputil.NewSingleHostReverseProxy(target).ServeHTTP(w, r)
 	})
-	// 1,100 objects need two requests to list or to delete, and 70 MiB are uploaded in parts.
-	open(t, "s3://"+server.Bucket+"/large/", time.Minute).checkContract(1100, bytes.Repeat([]byte("content"), 10<<20))
+	// 1,100 objects need two requests to list or to delete, and 35 MiB are uploaded in parts.
+	open(t, "s3://"+server.Bucket+"/large/").checkContract(1100, bytes.Repeat([]byte("content"), 5<<20))
 	require.Greater(t, parts.Load(), int64(1))
 	// Some compatible servers can only delete one object at a time.
 	rejectBatches.Store(true)
-	open(t, "s3://"+server.Bucket, time.Minute).checkContract(5, []byte("content"))
+	open(t, "s3://"+server.Bucket).checkContract(5, []byte("content"))
 }
 
 func TestBucketDistrustsOddResponses(t *testing.T) {
@@ -137,21 +146,62 @@ func TestBucketDistrustsOddResponses(t *testing.T) {
 			http.Redirect(w, r, "/login", http.StatusFound)
 		case "/bucket/denied":
 			w.WriteHeader(http.StatusForbidden)
-		case "/bucket/stalled":
-			<-r.Context().Done()
+		case "/bucket/unranged":
+			fmt.Fprint(w, "content")
 		}
 	})
-	s := open(t, "s3://bucket", time.Minute)
+	s := open(t, "s3://bucket")
 	require.NoError(t, s.put("accepted", nil))
 	require.ErrorContains(t, s.put("redirected", nil), "302")
 	require.NotErrorIs(t, s.put("denied", nil), objects.ErrUnavailable)
-	require.Error(t, s.List(t.Context(), "data", nil), "an empty body is not an empty listing")
-	require.ErrorIs(t, open(t, "s3://bucket", 50*time.Millisecond).put("stalled", nil), objects.ErrUnavailable)
+	once := objects.WithRetryLimit(t.Context(), 0)
+	require.ErrorIs(t, s.List(once, "data", nil), objects.ErrUnavailable, "an empty body is not an empty listing")
+	part, err := s.Get(once, "unranged", objects.Range{Offset: 1, Length: 2})
+	require.NoError(t, err)
+	require.Equal(t, "on", string(part))
+}
+
+// Every request fails once before it succeeds.
+func TestBucketRetriesWhatIsNotKnownToBePermanent(t *testing.T) {
+	status := func(code int) http.HandlerFunc {
+		return func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(code) }
+	}
+	failures := map[string]http.HandlerFunc{
+		"408": status(408), "409": status(409), "429": status(429), "503": status(503), "522": status(522),
+		"cut": func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Length", "7")
+			fmt.Fprint(w, "con")
+		},
+	}
+	var requests atomic.Int64
+	serveS3(t, func(w http.ResponseWriter, r *http.Request) {
+		if requests.Add(1)%2 == 1 {
+			failures[path.Base(r.URL.Path)](w, r)
+			return
+		}
+		fmt.Fprint(w, "content")
+	})
+	s := open(t, "s3://bucket")
+	for name := range failures {
+		content, err := s.Get(t.Context(), name, objects.Range{Length: 7})
+		require.NoError(t, err, name)
+		require.Equal(t, "content", string(content), name)
+	}
+}
+
+func TestBucketWithoutCredentialsFailsAtOnce(t *testing.T) {
+	serveS3(t, func(http.ResponseWriter, *http.Request) {})
+	t.Setenv("AWS_ACCESS_KEY_ID", "")
+	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
+	t.Setenv("HOME", t.TempDir())
+	_, err := open(t, "s3://bucket").get(objects.Manifest)
+	require.ErrorContains(t, err, "credentials")
+	require.NotErrorIs(t, err, objects.ErrUnavailable)
 }
 
 func TestOpenRejectsOtherURLs(t *testing.T) {
 	for _, location := range []string{"gs://bucket", "s3://", "s3:/bucket", "s3://id:secret@bucket", "s3://host:9000/bucket", "s3://bucket?endpoint=x"} {
-		_, err := objects.Open(t.Context(), location, time.Minute)
+		_, err := objects.Open(t.Context(), location)
 		require.ErrorContains(t, err, "AWS_ENDPOINT_URL")
 		require.NotContains(t, err.Error(), "secret")
 	}

@@ -30,13 +30,9 @@ func (m *Manager) untilNextAbandon() context.Context {
 // be canceled.
 func (m *Manager) unlessAbandoned(wanted context.Context, work func() error) error {
 	result := make(chan error, 1)
-	m.mu.Lock()
-	if m.running.Err() != nil { // [Manager.Close] may already be waiting for m.tasks
-		m.mu.Unlock()
+	if !m.goUnlessClosed(func() { result <- work() }) {
 		return work()
 	}
-	m.tasks.Go(func() { result <- work() })
-	m.mu.Unlock()
 
 	select {
 	case err := <-result:
@@ -49,4 +45,15 @@ func (m *Manager) unlessAbandoned(wanted context.Context, work func() error) err
 	case <-time.After(abandonedCallTime):
 		return context.Cause(wanted)
 	}
+}
+
+// goUnlessClosed starts a task, unless [Manager.Close] may already be waiting for the tasks.
+func (m *Manager) goUnlessClosed(task func()) (started bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.running.Err() != nil {
+		return false
+	}
+	m.tasks.Go(task)
+	return true
 }

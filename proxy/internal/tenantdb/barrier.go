@@ -15,15 +15,32 @@ type Barrier struct {
 	upload   *upload // nil if the commits were already stored
 }
 
-// Barrier returns the barrier for all commits so far, and has them uploaded. It does not wait.
+// Barrier returns the barrier for all commits so far, and has them uploaded. It does not wait. [Database.Accept] must
+// have succeeded.
 func (d *Database) Barrier() Barrier {
 	// If something has replaced the database's files, commits would go unnoticed. d.fail cancels the context
 	// d.usable, so that requestUpload returns an upload that never completes.
-	if err := d.copy.Verify(); err != nil {
+	err := d.copy.Verify()
+	if err == nil && !d.copy.Used() {
+		err = d.copy.RejectSiblings()
+	}
+	if err != nil {
 		d.fail(err)
 	}
 	pending := d.requestUpload()
 	return Barrier{database: d, upload: pending}
+}
+
+// poll starts the upload of commits that no response waits for, and the checkpoint that the application waits for.
+func (d *Database) poll() {
+	if !d.isStoring() {
+		return
+	}
+	d.requestUpload()
+	if d.copy.ApplicationCheckpoints() {
+		d.checkpointDue.Store(true)
+		wakeup.Signal(d.uploadDue)
+	}
 }
 
 // requestUpload returns the upload that will store all commits so far, or nil if they are already stored.

@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"context"
 	"math/rand/v2"
-	"strings"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
 // Garbage is the stored objects that no retained version needs. An open database deletes its own when it is written to;
@@ -39,66 +37,32 @@ func (m *Manager) cleanUp(ctx context.Context) error {
 	for _, d := range m.databases() {
 		wakeup.Signal(d.maintenanceDue)
 	}
-	h, err := newHolder(m.config.Cluster)
+	h, err := newHolder(m.cluster(), nil)
 	if err != nil {
 		return err
 	}
 	defer h.Close()
 
 	var firstErr error
-	err = m.config.Store.listTenants(ctx, func(t tenant, files listing, oldestEpoch uint64) {
-		// Queue the tenant for erasure if it still has objects of an epoch that was declared erased ("forgotten").
-		m.forgotten.eraseIfForgotten(t.key(), oldestEpoch)
-		if _, due := files.garbage(m.config.Clock.Wall(), m.config.Retention); due {
-			err := m.collectIfFree(ctx, h, t)
-			if firstErr == nil {
-				firstErr = err
-			}
+	ctx = m.withRetryLimit(ctx)
+	err = m.config.Store.listTenants(ctx, func(t tenant, l listing) {
+		if !l.oldest.After(m.floor(t.key)) && len(l.Files)+len(l.Markers)+len(l.tempFiles) > 0 {
+			m.forgotten.requeue(t.key)
+			return
+		}
+		l.report(m.config.Log.With("key", t.key), t)
+		if _, due := l.garbage(m.config.Clock.Wall(), m.config.Retention); due {
+			firstErr = cmp.Or(firstErr, m.collectIfFree(ctx, h, t))
 		}
 	})
 	return cmp.Or(err, firstErr)
-}
-
-// listTenants visits each tenant with its files, and the oldest epoch among them.
-//
-// It makes one listing of the whole store, whose names are ordered by tenant and then by epoch. So a tenant's first
-// object has its oldest epoch, and the tenant is complete when the next one begins.
-func (s *Store) listTenants(ctx context.Context, visit func(t tenant, files listing, oldestEpoch uint64)) error {
-	var (
-		current     tenant
-		files       listing
-		oldestEpoch uint64
-	)
-
-	visitCurrent := func() {
-		if oldestEpoch > 0 { // it is 0 before the first tenant
-			visit(current, files, oldestEpoch)
-		}
-	}
-	err := s.objects.List(ctx, dataDir, func(o objects.Object) {
-		dir, epoch := parseName(o.Name)
-		if epoch == 0 { // no proxy has stored this object
-			return
-		}
-		if dir != current.dir {
-			visitCurrent()
-			current = tenant{s, strings.Clone(dir)}
-			files = listing{}
-			oldestEpoch = epoch
-		}
-		files.add(current, o)
-	})
-	if err == nil {
-		visitCurrent()
-	}
-	return err
 }
 
 // collectIfFree deletes the garbage of a tenant that has no owner. It acquires the key for a moment, and follows the
 // same rules as any owner: before it deletes anything, it stores a "marker" that names the current version. Later
 // owners then continue from that version, even if an upload of an earlier owner arrives late.
 func (m *Manager) collectIfFree(ctx context.Context, h *holder.Holder, t tenant) error {
-	held, err := h.Acquire(ctx, t.key())
+	held, err := h.Acquire(ctx, t.key)
 	if lease.CodeOf(err) == lease.CodeHeld {
 		return nil
 	}
@@ -111,7 +75,7 @@ func (m *Manager) collectIfFree(ctx context.Context, h *holder.Holder, t tenant)
 	if err != nil {
 		return err
 	}
-	if l.Epoch() == 0 { // the tenant has no objects, apart from forgotten ones
+	if l.IsEmpty() { // the tenant has no objects, apart from forgotten ones
 		return nil
 	}
 	// If the current version cannot be restored, delete nothing.
@@ -125,5 +89,9 @@ func (m *Manager) collectIfFree(ctx context.Context, h *holder.Holder, t tenant)
 	}
 	l.Markers = append(l.Markers, marker)
 	garbage, _ := l.garbage(m.config.Clock.Wall(), m.config.Retention)
-	return t.deleteGarbage(ctx, held, garbage)
+	if err := t.deleteGarbage(ctx, held, garbage); err != nil {
+		return err
+	}
+	m.config.Log.Debug("cleaned up the database", "key", t.key, "files", len(garbage.Files))
+	return nil
 }

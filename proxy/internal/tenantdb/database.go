@@ -5,11 +5,11 @@ import (
 	"log/slog"
 	"math"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sync/semaphore"
 
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
@@ -31,9 +31,13 @@ type Database struct {
 	// The context d.usable ends when no more commits will be stored. d.fail(cause) ends it.
 	usable context.Context
 	fail   context.CancelCauseFunc
+	// accepted is signaled by [Database.Accept], and storing is closed when that has taken effect.
+	accepted, storing chan struct{}
 	// requests works like a read-write lock whose waits can time out. Each request to the application takes one
 	// unit, and a checkpoint takes all of them; see [Database.BeginRequest].
 	requests       *semaphore.Weighted
+	successes      atomic.Int64   // see [Database.NoteSuccess]
+	checkpointDue  atomic.Bool    // the application is waiting for one
 	uploadDue      chan struct{}  // wakes uploadLoop
 	maintenanceDue chan struct{}  // wakes maintenanceLoop
 	tasks          sync.WaitGroup // those two loops
@@ -41,11 +45,12 @@ type Database struct {
 	closeErr       error
 
 	mu            sync.Mutex
-	storedState   local.State    // the state of the copy up to which every commit is in the store
-	currentUpload *upload        // in progress, or the last
-	nextUpload    *upload        // has not begun; barriers for newer commits wait for it
-	objects       listing        // the tenant's files and markers that are known to be in the store
-	chain         []catalog.File // the files needed to restore this epoch's last upload; also on disk, for compaction
+	storedState   local.State // the state of the copy up to which every commit is in the store
+	currentUpload *upload     // the latest that has begun, or nil
+	nextUpload    *upload
+	objects       listing        // the tenant's objects that are known to be in the store
+	chain         []catalog.File // the files that restore the last upload, or the origin; also on disk, for merges
+	needsSpare    bool           // as of the last maintenance
 }
 
 func newDatabase(m *Manager, held *holder.Lease) *Database {
@@ -55,6 +60,8 @@ func newDatabase(m *Manager, held *holder.Lease) *Database {
 		lease:          held,
 		wanted:         m.untilNextAbandon(),
 		log:            m.config.Log.With("key", held.Key(), "epoch", held.Epoch()),
+		accepted:       make(chan struct{}, 1),
+		storing:        make(chan struct{}),
 		requests:       semaphore.NewWeighted(allRequests),
 		nextUpload:     newUpload(),
 		uploadDue:      make(chan struct{}, 1),
@@ -62,29 +69,7 @@ func newDatabase(m *Manager, held *holder.Lease) *Database {
 	}
 }
 
-// openCopy opens the database that has been restored to dir. All its content came from the store, so its first
-// state counts as stored.
-func (d *Database) openCopy(dir local.Dir) (err error) {
-	d.copy, err = local.Open(dir, d.lease.Epoch())
-	if err != nil {
-		return err
-	}
-	d.storedState, err = d.copy.State()
-	if err != nil {
-		_ = d.copy.Close()
-	}
-	return err
-}
-
-func (d *Database) start() {
-	d.usable, d.fail = context.WithCancelCause(d.wanted)
-	wakeup.Signal(d.maintenanceDue)
-	d.tasks.Go(func() {
-		err := d.uploadLoop()
-		d.failLocally(err)
-	})
-	d.tasks.Go(d.maintenanceLoop)
-}
+func (d *Database) epoch() catalog.Epoch { return d.tenant.store.epoch(d.lease.Epoch()) }
 
 // Path returns the file that the application opens. No other epoch has the same.
 func (d *Database) Path() string { return d.copy.Path() }
@@ -96,9 +81,8 @@ func (d *Database) Context() context.Context { return d.usable }
 // BeginRequest waits for a checkpoint in progress. If it returns nil, the caller must call EndRequest when the
 // application has responded.
 //
-// A checkpoint moves commits from SQLite's write-ahead log into the database file, for which this process takes the
-// write lock. An application with a single connection does not expect to find its database locked, and may fail
-// with SQLITE_BUSY. These two methods let checkpoints run in the gaps between requests.
+// A checkpoint moves commits from SQLite's write-ahead log into the database file. The log can be reused only if no
+// transaction overlaps that, so these two methods let a checkpoint make a gap between requests.
 func (d *Database) BeginRequest(ctx context.Context) error {
 	return d.requests.Acquire(ctx, 1)
 }
@@ -106,10 +90,24 @@ func (d *Database) BeginRequest(ctx context.Context) error {
 // EndRequest ends what [Database.BeginRequest] began.
 func (d *Database) EndRequest() { d.requests.Release(1) }
 
+// unusedSuccesses is how many successful responses suggest that the application should have opened its database.
+const unusedSuccesses = 5
+
+// NoteSuccess records that the application has served a request successfully. If it does that repeatedly without ever
+// reading the database, its commits may be going to another file, as in a container that does not share TMPDIR.
+func (d *Database) NoteSuccess() {
+	if !d.copy.Used() && d.successes.Add(1) == unusedSuccesses {
+		d.manager.config.Metrics.unused.Inc()
+		d.log.Warn("the application responds without opening the database; if it writes to any other file, "+
+			"or sees another file system at this path, its commits are not stored", "path", d.Path())
+	}
+}
+
 // Close waits for a write transaction in progress until ctx ends, and stores the remaining commits. It then makes
 // the application's connections fail, and deletes the local copy. It is idempotent.
 //
-// It logs and returns [ErrNotStored] if it has discarded commits. No [Barrier] has passed for those.
+// Before [Database.Accept], it stores nothing. Otherwise it logs and returns [ErrNotStored] if it has discarded
+// commits. No [Barrier] has passed for those.
 func (d *Database) Close(ctx context.Context) error {
 	d.closeOnce.Do(func() {
 		d.closeErr = d.manager.unlessAbandoned(d.wanted, func() error { return d.close(ctx) })
@@ -123,7 +121,7 @@ func (d *Database) close(ctx context.Context) error {
 	// Forgetting a key erases its objects, but an upload in progress can arrive afterward. So erase them again.
 	defer m.forgotten.eraseIfForgotten(d.lease.Key(), d.lease.Epoch())
 
-	if d.usable.Err() != nil { // the database has already failed, and can store nothing more
+	if d.usable.Err() != nil || !d.isStoring() {
 		d.discard()
 		return nil
 	}
@@ -133,6 +131,9 @@ func (d *Database) close(ctx context.Context) error {
 		return err
 	}
 
+	if len(d.chain) == 0 {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(d.wanted, m.config.Timeout)
 	defer cancel()
 	// Mark the final version, so that the next owner notices if its files are missing.
@@ -164,6 +165,9 @@ func (d *Database) storeAndDiscard(ctx context.Context) error {
 func (d *Database) discard() {
 	d.fail(errClosed)
 	d.tasks.Wait()
+	if context.Cause(d.usable) == errClosed { // after a failure, the files may be damaged or erased
+		d.manager.keepFiles(d.lease.Key(), d.copy.Dir, d.chain)
+	}
 	if err := d.copy.Close(); err != nil {
 		d.log.Error("cannot discard the local copy", "error", err)
 	}

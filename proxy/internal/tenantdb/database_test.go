@@ -3,6 +3,7 @@
 package tenantdb
 
 import (
+	"bytes"
 	"context"
 	"os"
 	"path/filepath"
@@ -11,8 +12,10 @@ import (
 	"testing"
 	"time"
 
+	dto "github.com/prometheus/client_model/go"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
@@ -31,11 +34,11 @@ func TestDatabaseFollowsItsLease(t *testing.T) {
 	b := s.replica()
 	a.start(acme).write("a", "b")                            // and crashes
 	require.Empty(t, a.start(strings.ToLower(acme)).notes()) // a key that differs in case is another tenant
-	before, _ := s.files(dataDir)
+	before, _ := s.files(pages)
 	reader := b.start(acme)
 	require.Equal(t, "ab", reader.notes())
 	reader.stop()
-	after, _ := s.files(dataDir)
+	after, _ := s.files(pages)
 	require.Equal(t, before, after, "an epoch that only reads uploads no data")
 
 	writer := a.start(acme)
@@ -98,14 +101,27 @@ func TestLateUploadIsNeverRestored(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := newService(t)
 			a := s.replica()
-			b := s.replica()
+			b := s.replica(withoutHistory)
 			former := a.start(acme).write(acknowledged...)
 			release := a.objects.hold(t) // blocks uploads
+			uploaded := a.objects.up.Load()
 			former.commit("late")
+			s.await("the upload has begun", func() bool { return a.objects.up.Load() > uploaded })
 			b.start(acme)
 			release()
 			former.flush()
 			require.Equal(t, strings.Join(acknowledged, ""), b.start(acme).notes())
+
+			// It is kept and reported, and an operator can recover it.
+			require.Contains(t, s.log.String(), "keeping stray versions")
+			b.start(acme).write("b").stop()
+			require.NoError(t, b.cleanUp(t.Context()))
+			_, current, err := s.exportAs(ExportRequest{})
+			require.NoError(t, err)
+			require.Len(t, current.Strays, 1)
+			notes, _, err := s.exportAs(ExportRequest{Version: current.Strays[0]})
+			require.NoError(t, err)
+			require.Equal(t, strings.Join(acknowledged, "")+"late", notes)
 		})
 	}
 }
@@ -123,8 +139,10 @@ func TestFormerOwnerDeletesNothing(t *testing.T) {
 
 // The store must become small again after many moves, after enough uploads for a compaction, and after a large
 // table is dropped.
-func TestSpaceFollowsTheDatabase(t *testing.T) {
-	s := newService(t)
+func TestSpaceFollowsTheDatabase(t *testing.T) { bubble.Test(t, testSpaceFollowsTheDatabase) }
+
+func testSpaceFollowsTheDatabase(t *testing.T) {
+	s := newSerialService(t)
 	r := s.replica(withoutHistory)
 	awaitSmall := func() {
 		s.await("the garbage is deleted", func() bool {
@@ -149,11 +167,8 @@ func TestSpaceFollowsTheDatabase(t *testing.T) {
 	require.Equal(t, "a"+strings.Repeat("b", 33), r.start(acme).notes())
 }
 
-// A checkpoint keeps SQLite's WAL small, but takes the write lock. A typical Node.js application has no busy timeout,
-// so its write would then fail. A checkpoint therefore waits for the requests in progress, for up to maxQuietWait.
-//
-// Here two clients send such requests, of 100 kB each. Only one that is slower than maxQuietWait may fail, and the WAL
-// must stay small.
+// Two clients send requests of 100 kB each, to an application without a busy timeout. None may fail, and the WAL must
+// stay small.
 func TestCheckpointsLimitTheWALAndNeverBlockARequest(t *testing.T) {
 	r := newService(t).replica()
 	o := r.start(acme).write("")
@@ -162,17 +177,11 @@ func TestCheckpointsLimitTheWALAndNeverBlockARequest(t *testing.T) {
 	var clients sync.WaitGroup
 	for range 2 {
 		clients.Go(func() {
-			for done := 0; done < requests; {
-				began := time.Now()
+			for range requests {
 				require.NoError(t, o.BeginRequest(t.Context()))
 				_, err := o.sql.Exec("UPDATE large SET data = zeroblob(100000 + abs(random()) % 1000); INSERT INTO notes VALUES ('a')")
 				o.EndRequest()
-				if err == nil {
-					done++
-				} else {
-					took := time.Since(began)
-					require.Greater(t, took, maxQuietWait, "only a slow request may meet a checkpoint: %v", err)
-				}
+				require.NoError(t, err)
 				o.flush()
 			}
 		})
@@ -250,8 +259,12 @@ func TestChangeBehindSQLiteFailsTheResponse(t *testing.T) {
 	for name, change := range map[string]func(path string) error{
 		"deleted":           os.Remove,
 		"index deleted":     func(path string) error { return os.Remove(path + "-shm") },
-		"workspace deleted": func(path string) error { return os.RemoveAll(filepath.Dir(filepath.Dir(path))) },
-		"overwritten":       func(path string) error { return os.WriteFile(path, []byte("other"), 0o600) },
+		"log deleted":       func(path string) error { return os.Remove(path + "-wal") },
+		"workspace deleted": func(path string) error { return os.RemoveAll(filepath.Join(path, "../../..")) },
+		"log written without the index": func(path string) error {
+			return os.Truncate(path+"-wal", 1<<20)
+		},
+		"overwritten": func(path string) error { return os.WriteFile(path, []byte("other"), 0o600) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newService(t).replica()
@@ -300,4 +313,140 @@ func TestEarlierPathNeverBecomesANewDatabase(t *testing.T) {
 		application.Wait()
 		require.NoFileExists(t, o.Path())
 	}
+}
+
+// Some frameworks create the directory of a database. One that has kept an earlier path would write there unnoticed.
+func TestEarlierPathThatIsCreatedAgainFailsTheResponse(t *testing.T) {
+	r := newService(t).replica()
+	former := r.start(acme).write("a")
+	former.stop()
+	o := r.start(acme)
+	require.NoError(t, os.MkdirAll(filepath.Dir(former.Path()), 0o700))
+	connect(t, former.Path()).commit("lost")
+	require.ErrorContains(t, o.Barrier().Wait(t.Context()), "was created again")
+	require.Equal(t, "ab", r.start(acme).write("b").notes())
+}
+
+func TestApplicationThatNeverOpensItsDatabaseIsReported(t *testing.T) {
+	r := newService(t).replica()
+	r.start(acme).write("a").stop()
+	reader, other := r.start(acme), r.start("notes/other")
+	reader.notes()
+	for range 20 {
+		reader.NoteSuccess()
+		other.NoteSuccess()
+	}
+	require.Equal(t, 1, strings.Count(r.log.String(), "without opening the database"))
+	require.Regexp(t, "without opening the database.*key=notes/other", r.log.String())
+	var counted dto.Metric
+	require.NoError(t, r.config.Metrics.unused.Write(&counted))
+	require.EqualValues(t, 1, counted.GetCounter().GetValue())
+}
+
+func TestApplicationCompletesABlockingCheckpoint(t *testing.T) {
+	r := newService(t).replica()
+	o := r.start(acme).write("a")
+	var busy, frames, copied int
+	require.NoError(t, o.sql.QueryRow("PRAGMA wal_checkpoint(TRUNCATE)").Scan(&busy, &frames, &copied))
+	require.Zero(t, busy+frames)
+	o.write("b")
+	require.Equal(t, "ab", r.start(acme).notes())
+}
+
+// No SQLite here can parse this schema, as with syntax that only the application's has.
+func TestSchemaIsNeverNeeded(t *testing.T) {
+	r := newService(t).replica()
+	o := r.start(acme).write("a")
+	o.exec(`BEGIN; CREATE TABLE t AS SELECT randomblob(5000000) AS x; PRAGMA writable_schema = ON;
+		UPDATE sqlite_schema SET sql = 'CREATE TABLE t (x) RANDOM ROWID' WHERE name = 't'; COMMIT`)
+	o.flush() // that is enough for a checkpoint
+	o.stop()
+	r.start(acme).stop()
+
+	request := ExportRequest{Key: acme, Path: filepath.Join(t.TempDir(), "export.db")}
+	_, err := r.config.Store.Export(t.Context(), request)
+	require.NoError(t, err)
+	snapshot, err := NewSnapshot(t.Context(), request.Path)
+	require.NoError(t, err)
+	defer snapshot.Close()
+	require.NoError(t, snapshot.Check(t.Context()))
+	require.NoError(t, r.config.Store.Import(t.Context(), r.acquire(acme), snapshot))
+	content, err := os.ReadFile(r.start(acme).Path())
+	require.NoError(t, err)
+	require.True(t, bytes.Contains(content, []byte("RANDOM ROWID")))
+}
+
+func TestMissingLocalFileRestartsTheDatabase(t *testing.T) {
+	r := newService(t).replica()
+	o := r.start(acme).write(strings.Split(strings.Repeat("a", 32), "")...)
+	require.NoError(t, os.Remove(o.copy.FilePath(o.chain[1])))
+	o.commit("b")
+	r.await("the merge has failed the database", func() bool { return o.Context().Err() != nil })
+	require.Len(t, r.start(acme).notes(), 33)
+}
+
+func TestPathOfANeighborCannotBeGuessed(t *testing.T) {
+	r := newService(t).replica()
+	require.Regexp(t, `/[A-Z2-7]{16}/db.sqlite$`, r.start(acme).Path())
+}
+
+func TestTenantThatNeverCommitsLeavesNoObject(t *testing.T) {
+	r := newService(t).replica()
+	o := r.start(acme)
+	require.Empty(t, o.notes())
+	o.exec("PRAGMA wal_checkpoint(TRUNCATE)")
+	o.flush()
+	o.stop()
+	entries, err := os.ReadDir(r.dir)
+	require.NoError(t, err)
+	require.Len(t, entries, 1, "the manifest")
+}
+
+func (r *replica) startTentatively(key string) owner {
+	d, err := r.OpenTentatively(r.t.Context(), r.acquire(key))
+	require.NoError(r.t, err)
+	return owner{d, connect(r.t, d.Path())}
+}
+
+func TestCommitsBeforeTheAcceptanceAreStoredTogetherOrNever(t *testing.T) {
+	for name, before := range map[string]string{"new": "", "existing": "a"} {
+		t.Run(name, func(t *testing.T) {
+			r := newService(t).replica()
+			r.start(acme).write(strings.Fields(before)...).stop()
+			stored, _ := r.files("")
+			migrate := func() owner {
+				o := r.startTentatively(acme)
+				o.commit("b")
+				o.poll()
+				require.NoError(t, r.Flush(t.Context()))
+				o.exec("CREATE TABLE large AS SELECT randomblob(5000000)") // enough for a checkpoint
+				o.commit("c")
+				return o
+			}
+
+			migrate().stop()
+			after, _ := r.files("")
+			require.Equal(t, stored, after)
+
+			o := migrate()
+			require.NoError(t, o.Accept(t.Context()))
+			o.flush()
+			added, _ := r.files(pages + o.epoch().String())
+			require.Len(t, added, 1)
+			require.Equal(t, before+"bc", r.start(acme).notes())
+		})
+	}
+}
+
+func TestNewDatabaseIsAnEmptyFileUntilItsAcceptance(t *testing.T) {
+	r := newService(t).replica()
+	o := r.startTentatively(acme)
+	o.exec("PRAGMA page_size = 8192; PRAGMA auto_vacuum = FULL")
+	o.commit("a")
+	require.NoError(t, o.Accept(t.Context()))
+	o.write("b").stop()
+	o = r.start(acme)
+	require.Equal(t, "ab", o.notes())
+	require.Equal(t, "8192", o.query("PRAGMA page_size"))
+	require.Equal(t, "1", o.query("PRAGMA auto_vacuum"))
 }

@@ -46,7 +46,11 @@ func isDiskFull(err error) bool {
 
 // CheckDisk writes to the local disk. If one database has filled that, the database fails instead of the check.
 func (m *Manager) CheckDisk(ctx context.Context) error {
+	m.trimCache(0)
 	err := m.writeScratchFile()
+	if isDiskFull(err) && m.emptyCache() {
+		err = m.writeScratchFile()
+	}
 	if !isDiskFull(err) {
 		return err
 	}
@@ -60,7 +64,7 @@ func (m *Manager) CheckDisk(ctx context.Context) error {
 }
 
 func (m *Manager) writeScratchFile() error {
-	dir, err := m.workspace.NewDir()
+	dir, err := m.workspace.NewDir("check")
 	if err != nil {
 		return err
 	}

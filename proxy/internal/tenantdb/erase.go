@@ -7,6 +7,8 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 )
 
 // This file erases the databases of "forgotten" tenants. An owner forgets a key to declare its data erased. The cluster
@@ -38,6 +40,13 @@ func (f *forgotten) setFloor(key string, floor uint64) (raised bool) {
 		f.floors[key] = floor
 	}
 	return raised
+}
+
+// floor returns the highest epoch of key that is known to be forgotten, or zero.
+func (m *Manager) floor(key string) catalog.Epoch {
+	m.forgotten.mu.Lock()
+	defer m.forgotten.mu.Unlock()
+	return m.config.Store.epoch(m.forgotten.floors[key])
 }
 
 // eraseIfForgotten queues key for erasure if epoch is at or below its floor. Call it when the store may have objects
@@ -75,7 +84,7 @@ func (f *forgotten) pop() string {
 func (m *Manager) watchLoop(ctx context.Context) {
 	request := lease.WatchRequest{Prefix: m.config.Store.service + "/", Sync: true}
 	for ctx.Err() == nil {
-		for update, err := range m.config.Cluster.Watch(ctx, request) {
+		for update, err := range m.cluster().Watch(ctx, request) {
 			if err != nil && ctx.Err() == nil {
 				m.config.Log.Warn("cannot watch for forgotten keys", "error", err)
 			}
@@ -84,11 +93,6 @@ func (m *Manager) watchLoop(ctx context.Context) {
 			}
 			for _, e := range update.Events {
 				m.noteEvent(e)
-			}
-			// This watch has a second use. One of the service's keys, its registration, records which store the service
-			// uses. Wake checkStoreLoop if that key has changed, or may have changed before this watch began.
-			if update.Synced || slices.ContainsFunc(update.Events, m.changesRegistration) {
-				wakeup.Signal(m.recheckStore)
 			}
 		}
 		sleep(ctx, maintenanceRetryDelay)
@@ -146,16 +150,61 @@ func (m *Manager) eraseQueued(ctx context.Context) (failedKeys []string) {
 	}
 }
 
-// erase deletes the forgotten objects of key. It reads the floor from the cluster again, because the watch may be
-// out of date: retiring the key, or restoring the cluster from a backup, can have removed the floor.
+// erase deletes the forgotten objects of key. It needs no lease, because no owner reads them.
 func (m *Manager) erase(ctx context.Context, key string) error {
-	current, err := m.config.Cluster.Get(ctx, lease.GetRequest{Key: key})
-	if err != nil {
+	ctx = m.withRetryLimit(ctx)
+	m.cache.take(key).remove()
+	t := m.config.Store.tenant(key)
+	floor, err := t.readFloor(ctx)
+	if err != nil || floor == (catalog.Epoch{}) {
 		return err
 	}
-	erased, err := m.config.Store.tenant(key).eraseForgotten(ctx, current.Record.ForgottenAtEpoch)
-	if err == nil && erased > 0 {
-		m.config.Log.Info("erased a forgotten database", "key", key, "objects", erased)
+	index, names, err := t.listForgotten(ctx, floor)
+	if err != nil || len(index)+len(names) == 0 {
+		return err
 	}
-	return err
+
+	// The deletions can take effect after the floor is gone, as after an adoption. The marker covers that case.
+	marker := catalog.Marker{Epoch: floor, Erasure: true}
+	if err := t.putMarker(ctx, marker); err != nil {
+		return err
+	}
+	if current, err := t.readFloor(ctx); err != nil || floor.After(current) {
+		return err
+	}
+	names = slices.DeleteFunc(names, func(name string) bool { return name == t.markerName(marker) })
+	for _, batch := range [][]string{index, names, {t.markerName(marker)}} {
+		if err := t.store.objects.Delete(ctx, batch); err != nil {
+			return err
+		}
+	}
+	m.config.Log.Info("erased a forgotten database", "key", key, "objects", len(names))
+	return nil
+}
+
+// readFloor reads the tenant's floor, and then confirms that it concerns this store. The watch may be out of date:
+// retiring the key, or restoring the cluster from a backup, can have removed the floor.
+func (t tenant) readFloor(ctx context.Context) (catalog.Epoch, error) {
+	current, err := t.store.bound.cluster.Get(ctx, lease.GetRequest{Key: t.key})
+	if err != nil {
+		return catalog.Epoch{}, err
+	}
+	return t.store.epoch(current.Record.ForgottenAtEpoch), t.store.checkBinding(ctx)
+}
+
+// listForgotten returns the names of the tenant's objects up to floor: its index entry, if any, and the rest.
+func (t tenant) listForgotten(ctx context.Context, floor catalog.Epoch) (index, names []string, err error) {
+	indexedAt, err := t.readIndex(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	if indexedAt != (catalog.Epoch{}) && !indexedAt.After(floor) {
+		index = append(index, t.indexName())
+	}
+	err = t.store.objects.List(ctx, t.dir, func(o objects.Object) {
+		if epoch, known := t.epochOf(o.Name); known && !epoch.After(floor) {
+			names = append(names, o.Name)
+		}
+	})
+	return index, names, err
 }

@@ -13,16 +13,13 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
 
 // This file implements "leasenode database export", which copies a tenant's database from the store
 // to an ordinary SQLite file.
-//
-// Each upload creates a version of the database. The current version is the "head". Restoring a version takes a "chain"
-// of files: a snapshot, and the changes since. The tenant's "history" lists the versions that can still be restored,
-// oldest first, by the last file of each chain.
 
 // ServiceOf returns the service in the key of a tenant's lease, or a [*lease.InvalidError] for another key.
 func ServiceOf(key string) (string, error) {
@@ -39,23 +36,31 @@ func ServiceOf(key string) (string, error) {
 	return service, nil
 }
 
-// ExportRequest is the argument of [Store.Export].
+// Version names the state of a database after an upload.
+type Version = catalog.Version
+
+// ParseVersion is the inverse of [Version.String].
+func ParseVersion(text string) (v Version, ok bool) { return catalog.ParseVersion(text) }
+
+// ExportRequest is the argument of [Store.Export]. It selects the current version, unless At or Version is set.
 type ExportRequest struct {
 	// Key is SERVICE/KEY.
 	Key string
 	// Path must not exist.
 	Path string
-	// At selects the newest intact version up to that time. The zero value selects the current one.
+	// At selects the newest intact version in the history up to that time.
 	At time.Time
+	// Version selects exactly that version, which may be a stray.
+	Version Version
 }
 
 // Exported describes the version that was exported.
 type Exported struct {
-	Epoch uint64 `json:"epoch"`
+	Version Version `json:"version"`
 	// Time is when its last commit was uploaded, on the clock of the proxy.
 	Time time.Time `json:"time"`
-	// Replica is the "replica URL" from which Litestream can restore that epoch. It is not a replica of the service.
-	Replica string `json:"replica"`
+	// Strays has the last version of each series that is not part of the history.
+	Strays []Version `json:"strays,omitempty"`
 }
 
 // Export writes a database to an ordinary SQLite file. It only reads the store, so it needs no cluster, and the
@@ -67,7 +72,8 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 		}
 	}
 
-	if err := s.checkManifest(ctx); err != nil {
+	ctx = objects.WithRetryLimit(ctx, DefaultTimeout)
+	if _, err := s.readManifest(ctx); err != nil {
 		return result, err
 	}
 	temp, err := os.MkdirTemp(filepath.Dir(req.Path), ".leasenode-export-")
@@ -76,79 +82,65 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 	}
 	defer os.RemoveAll(temp)
 
-	// A listing can miss a file while the owner uploads or compacts. That causes a [gapError], after which
-	// withRelisting() tries again.
-	err = withRelisting(func() (err error) {
-		result, err = s.tenant(req.Key).restoreAt(ctx, req.At, local.Dir(temp))
+	r := restorer{tenant: s.tenant(req.Key), dir: local.Dir(temp)}
+	var chain []catalog.File
+	err = withRelisting(func() error {
+		l, err := r.list(ctx, catalog.Epoch{}) // only the cluster knows a floor
+		if err != nil {
+			return err
+		}
+		result.Strays = l.Strays()
+		chain, err = r.restoreRequested(ctx, l.Catalog, req)
 		return err
 	})
 	if err != nil {
+		if len(result.Strays) > 0 {
+			err = fmt.Errorf("%w; --at also takes the stray versions %v", err, result.Strays)
+		}
 		return result, err
 	}
-	return result, local.Dir(temp).Save(ctx, req.Path)
-}
 
-// restoreAt restores the newest intact version that is not later than cutoff, or the current one if cutoff is zero.
-func (t tenant) restoreAt(ctx context.Context, cutoff time.Time, dir local.Dir) (Exported, error) {
-	// An owner skips the epochs up to the key's "floor", whose data was declared erased. Only the cluster knows the
-	// floor, and an export does not contact it.
-	const noFloor = 0
-	l, err := t.list(ctx, noFloor)
+	last := chain[len(chain)-1]
+	captured, err := local.CaptureTime(ctx, last, r.dir.Read)
 	if err != nil {
-		return Exported{}, err
+		return result, err
 	}
-	if l.Head() == (catalog.Version{}) {
-		return Exported{}, fmt.Errorf("%s has %w of %s", t.store.url, ErrNoData, t.key())
-	}
-
-	if cutoff.IsZero() {
-		return t.restoreCurrent(ctx, l.Catalog, dir)
-	}
-	return t.restoreUntil(ctx, l.Catalog, cutoff, dir)
+	result.Version = last.Version
+	result.Time = captured.UTC()
+	return result, r.dir.Save(req.Path)
 }
 
-func (t tenant) restoreCurrent(ctx context.Context, c catalog.Catalog, dir local.Dir) (Exported, error) {
-	if _, err := c.Chain(c.Head()); err != nil {
-		return Exported{}, gapError{err}
+// restoreRequested returns a chain that is not empty, or an error.
+func (r *restorer) restoreRequested(ctx context.Context, c catalog.Catalog, req ExportRequest) ([]catalog.File, error) {
+	isRequested := func(f catalog.File) bool { return f.Version == req.Version }
+	switch {
+	case slices.ContainsFunc(c.Files, isRequested):
+		return r.restore(ctx, c, req.Version)
+	case !req.Version.IsZero() && !c.IsEmpty():
+		return nil, fmt.Errorf("%s has no version %v", r.key, req.Version)
+	case c.Head().IsZero():
+		return nil, fmt.Errorf("%s has %w of %s", r.store.location(), ErrNoData, r.key)
+	case req.At.IsZero():
+		return r.restore(ctx, c, c.Head())
+	default:
+		return r.restoreUntil(ctx, c, req.At)
 	}
-	history := c.History()
-	return t.restoreThrough(ctx, c, history[len(history)-1], dir)
 }
 
-func (t tenant) restoreUntil(
-	ctx context.Context, c catalog.Catalog, cutoff time.Time, dir local.Dir,
-) (Exported, error) {
+// restoreUntil restores the newest intact version that is not later than cutoff.
+func (r *restorer) restoreUntil(ctx context.Context, c catalog.Catalog, cutoff time.Time) (chain []catalog.File, err error) {
 	history := c.History()
 	if len(history) == 0 { // no chain is complete, so report which file the head lacks
-		if _, err := c.Chain(c.Head()); err != nil {
-			return Exported{}, gapError{err}
-		}
+		return r.restore(ctx, c, c.Head())
 	}
-	candidates, err := t.historyUntil(ctx, history, cutoff)
-	if err != nil {
-		return Exported{}, err
-	}
-	// Try the newest candidate first, and fall back to an older one only if it is corrupt.
-	var result Exported
+	candidates, err := r.historyUntil(ctx, history, cutoff)
 	for _, last := range slices.Backward(candidates) {
-		result, err = t.restoreThrough(ctx, c, last, dir)
+		chain, err = r.restore(ctx, c, last.Version)
 		if !errors.Is(err, ErrCorrupt) {
 			break
 		}
 	}
-	return result, err
-}
-
-// restoreThrough restores the version whose chain ends with the given file. After an error, dir has no database.
-func (t tenant) restoreThrough(
-	ctx context.Context, c catalog.Catalog, last catalog.File, dir local.Dir,
-) (Exported, error) {
-	captured, err := t.captureTime(ctx, last)
-	if err != nil {
-		return Exported{}, err
-	}
-	result := Exported{Epoch: last.Epoch, Time: captured.UTC(), Replica: t.store.url + "/" + t.replicaDir(last.Epoch)}
-	return result, t.restore(ctx, c, last.Version(), dir)
+	return chain, err
 }
 
 // historyUntil returns the part of a history that is not later than cutoff, or an error if that part is empty.
@@ -161,9 +153,11 @@ func (t tenant) historyUntil(ctx context.Context, history []catalog.File, cutoff
 	low, high := 0, len(history)
 	for low < high {
 		middle := (low + high) / 2
-		captured, err := t.captureTime(ctx, history[middle])
+		// The times of a listing are rounded, and change when a store is copied.
+		captured, err := local.CaptureTime(ctx, history[middle], t.fetch)
+		_, corrupt := errors.AsType[*local.CorruptError](err)
 		switch {
-		case errors.Is(err, ErrCorrupt): // its time is unknown, so continue without it
+		case corrupt: // its time is unknown, so continue without it
 			history = slices.Delete(history, middle, middle+1)
 			high--
 		case err != nil:
@@ -182,17 +176,5 @@ func (t tenant) historyUntil(ctx context.Context, history []catalog.File, cutoff
 }
 
 func (t tenant) tooEarlyError(oldest time.Time) error {
-	return fmt.Errorf("the oldest retained version of %s is from %s", t.key(), oldest.UTC().Format(time.RFC3339Nano))
-}
-
-// captureTime reads from the header of a stored file when the owner wrote it. The times of a listing are rounded, and
-// change when a store is copied.
-func (t tenant) captureTime(ctx context.Context, f catalog.File) (time.Time, error) {
-	content, err := t.fetch(ctx, f)
-	if err != nil {
-		return time.Time{}, err
-	}
-	defer content.Close()
-	captured, err := local.CaptureTime(content)
-	return captured, explainCorruption(err)
+	return fmt.Errorf("the oldest retained version of %s is from %s", t.key, oldest.UTC().Format(time.RFC3339Nano))
 }

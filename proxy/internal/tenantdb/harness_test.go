@@ -20,6 +20,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -34,6 +35,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 const (
 	acme        = "notes/Acme" // the key of the usual tenant
 	waitTimeout = 30 * time.Second
+	pages       = "pages-" // begins the name of each LTX file
 )
 
 // service is a cluster and a store in a directory.
@@ -41,16 +43,23 @@ type service struct {
 	t       *testing.T
 	cluster *leasetest.Memory
 	dir     string
+	clock   lease.Clock    // of the binding
+	log     logtest.Buffer // of all replicas
 }
 
 // newService also marks the test as parallel.
 func newService(t *testing.T) *service {
 	t.Parallel()
-	return &service{t, leasetest.NewMemory(lease.NewSystemClock()), filepath.Join(t.TempDir(), "store")}
+	return newSerialService(t)
+}
+
+func newSerialService(t *testing.T) *service {
+	clock := lease.NewSystemClock()
+	return &service{t: t, cluster: leasetest.NewMemory(clock), dir: filepath.Join(t.TempDir(), "store"), clock: clock}
 }
 
 func (s *service) store(at Location) *Store {
-	store, err := OpenStore(s.t.Context(), at, 0)
+	store, err := OpenStore(s.t.Context(), at)
 	require.NoError(s.t, err)
 	return store
 }
@@ -60,10 +69,10 @@ func (s *service) await(what string, holds func() bool) {
 	polltest.Eventually(s.t, waitTimeout, what, holds)
 }
 
-// files returns the paths of the objects under a directory of the store, and their size.
-func (s *service) files(dir string) (paths []string, bytes int64) {
-	_ = filepath.Walk(filepath.Join(s.dir, dir), func(path string, info fs.FileInfo, err error) error {
-		if err == nil && !info.IsDir() {
+// files returns the paths of the tenants' objects whose last element begins with prefix, and their size.
+func (s *service) files(prefix string) (paths []string, bytes int64) {
+	_ = filepath.Walk(filepath.Join(s.dir, tenantsDir), func(path string, info fs.FileInfo, err error) error {
+		if err == nil && !info.IsDir() && strings.HasPrefix(info.Name(), prefix) {
 			paths = append(paths, path)
 			bytes += info.Size()
 		}
@@ -74,13 +83,21 @@ func (s *service) files(dir string) (paths []string, bytes int64) {
 
 // export returns the notes that acme had at a time, or the current ones for the zero time.
 func (s *service) export(at time.Time) (string, error) {
-	path := filepath.Join(s.t.TempDir(), "export.db")
-	_, err := s.store(Location{s.dir, "notes"}).Export(s.t.Context(), ExportRequest{Key: acme, Path: path, At: at})
-	if err != nil {
-		return "", err
-	}
-	return connect(s.t, path).notes(), nil
+	notes, _, err := s.exportAs(ExportRequest{At: at})
+	return notes, err
 }
+
+func (s *service) exportAs(req ExportRequest) (notes string, result Exported, err error) {
+	req.Key = acme
+	req.Path = filepath.Join(s.t.TempDir(), "export.db")
+	result, err = s.store(Location{s.dir, "notes"}).Export(s.t.Context(), req)
+	if err != nil {
+		return "", result, err
+	}
+	return connect(s.t, req.Path).notes(), result, nil
+}
+
+func (s *service) bind(store *Store) error { return store.Bind(s.t.Context(), s.cluster, s.clock) }
 
 // replica is the manager of one proxy.
 type replica struct {
@@ -92,12 +109,13 @@ type replica struct {
 // replica starts a replica of the service. Each of changes, such as withoutHistory, adjusts its configuration.
 func (s *service) replica(changes ...func(*Config)) *replica {
 	store := s.store(Location{s.dir, "notes"})
-	require.NoError(s.t, store.Register(s.t.Context(), s.cluster))
+	require.NoError(s.t, s.bind(store))
 	observed := &observedStore{Store: store.objects.Store}
 	store.objects.Store = observed
 	config := Config{
-		Store: store, Cluster: s.cluster, TempDir: s.t.TempDir(), Retention: time.Hour, Timeout: waitTimeout,
-		Metrics: NewMetrics(nil), Clock: lease.NewSystemClock(), Log: slog.New(slog.NewTextHandler(s.t.Output(), nil)),
+		Store: store, TempDir: s.t.TempDir(), Retention: time.Hour, Timeout: waitTimeout,
+		Metrics: NewMetrics(nil), Clock: lease.NewSystemClock(),
+		Log: slog.New(slog.NewTextHandler(io.MultiWriter(s.t.Output(), &s.log), nil)),
 	}
 	for _, change := range changes {
 		change(&config)
@@ -196,6 +214,13 @@ func (c connection) commit(note string) {
 	c.exec("BEGIN IMMEDIATE; CREATE TABLE IF NOT EXISTS notes (body); INSERT INTO notes VALUES (?); COMMIT", note)
 }
 
+// grow adds a table of that size, which does not compress.
+func (o owner) grow(bytes int) owner {
+	o.exec("CREATE TABLE IF NOT EXISTS large (data); INSERT INTO large VALUES (randomblob(?))", bytes)
+	o.flush()
+	return o
+}
+
 // notes concatenates the notes, without writing.
 func (c connection) notes() string {
 	c.t.Helper()
@@ -210,6 +235,7 @@ func (c connection) notes() string {
 type observedStore struct {
 	objects.Store
 	requests atomic.Int64
+	up, down atomic.Int64 // bytes of files
 	held     sync.RWMutex
 }
 
@@ -223,7 +249,8 @@ func (s *observedStore) hold(t *testing.T) (release func()) {
 
 func (s *observedStore) Put(ctx context.Context, name string, content *io.SectionReader) error {
 	s.requests.Add(1)
-	if strings.HasPrefix(name, dataDir) {
+	if strings.Contains(name, pages) {
+		s.up.Add(content.Size())
 		// This blocks while hold has the write lock.
 		s.held.RLock()
 		defer s.held.RUnlock()
@@ -232,15 +259,18 @@ func (s *observedStore) Put(ctx context.Context, name string, content *io.Sectio
 }
 
 func (s *observedStore) List(ctx context.Context, dir string, visit func(objects.Object)) error {
-	if dir != stampsDir { // a background check lists that directory, which would disturb the count
-		s.requests.Add(1)
-	}
+	s.requests.Add(1)
 	return s.Store.List(ctx, dir, visit)
 }
 
-func (s *observedStore) Get(ctx context.Context, name string) (io.ReadCloser, error) {
-	s.requests.Add(1)
-	return s.Store.Get(ctx, name)
+func (s *observedStore) Get(ctx context.Context, name string, part objects.Range) ([]byte, error) {
+	if name != objects.Manifest { // it is read in the background
+		s.requests.Add(1)
+	}
+	if strings.Contains(name, pages) {
+		s.down.Add(part.Length)
+	}
+	return s.Store.Get(ctx, name, part)
 }
 
 // unmount replaces the store with an empty directory.

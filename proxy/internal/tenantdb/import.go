@@ -2,11 +2,13 @@ package tenantdb
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
@@ -16,11 +18,11 @@ import (
 // Snapshot is a database that is ready to be imported.
 type Snapshot struct {
 	workspace *local.Workspace
-	copy      *local.Copy
+	dir       local.Dir
 	file      catalog.File
 }
 
-// NewSnapshot reads and checks a SQLite database, which may be in use. The caller must call Close.
+// NewSnapshot reads a SQLite database, which may be in use. The caller must call Close.
 func NewSnapshot(ctx context.Context, path string) (*Snapshot, error) {
 	workspace, err := local.NewWorkspace(os.TempDir())
 	if err != nil {
@@ -34,64 +36,67 @@ func NewSnapshot(ctx context.Context, path string) (*Snapshot, error) {
 	return s, nil
 }
 
-// load copies the database at path, and converts the copy to one file in the store's format, Litestream's LTX.
-func (s *Snapshot) load(ctx context.Context, path string) error {
-	dir, err := s.workspace.NewDir()
-	if err != nil {
+func (s *Snapshot) load(ctx context.Context, path string) (err error) {
+	if s.dir, err = s.workspace.NewDir("import"); err != nil {
 		return err
 	}
-	if err := dir.Load(ctx, path); err != nil {
+	if err := s.dir.Load(ctx, path); err != nil {
 		return err
 	}
-
-	s.copy, err = local.Open(dir, 0) // the epoch is not known yet; Import sets it
-	if err != nil {
-		return err
+	if s.file, err = s.dir.Snapshot(ctx); err != nil {
+		return fmt.Errorf("read %s: %w", path, err)
 	}
-	files, err := s.copy.Capture(ctx)
-	if err != nil {
-		return err
-	}
-	s.file = files[0] // the first capture of a copy has every page
 	return nil
 }
 
+// Check returns an error if SQLite finds the database corrupt.
+func (s *Snapshot) Check(ctx context.Context) error { return s.dir.Check(ctx) }
+
 // Close deletes the temporary files.
-func (s *Snapshot) Close() {
-	if s.copy != nil {
-		_ = s.copy.Close()
-	}
-	_ = s.workspace.Close()
-}
+func (s *Snapshot) Close() { _ = s.workspace.Close() }
 
 // Import replaces a tenant's database with a snapshot. It does not read the previous database, so it also works if that
-// is corrupt. The previous database becomes part of the tenant's history.
+// is corrupt or absent. The previous database becomes part of the tenant's history.
 //
-// Call [Store.Register] first. held must be a newly acquired lease, so that its epoch has no uploads yet.
+// Call [Store.Bind] first. held must be a newly acquired lease, so that its epoch has no uploads yet.
 //
 // After [lease.ErrOutcomeUnknown], the tenant may have the old or the new database. It is safe to retry with a new
 // lease.
 func (s *Store) Import(ctx context.Context, held *holder.Lease, snapshot *Snapshot) error {
+	ctx = objects.WithRetryLimit(ctx, DefaultTimeout)
 	t := s.tenant(held.Key())
-	// Check that the lease's epoch is above all those in the store.
-	if _, err := t.listForNewOwner(ctx, held); err != nil {
+	content, err := os.Open(snapshot.dir.FilePath(snapshot.file))
+	if err != nil {
 		return err
 	}
-	f := snapshot.file
-	f.Epoch = held.Epoch()
-	err := t.upload(ctx, snapshot.copy.Dir, f)
-	if err == nil {
-		// Also store a marker: an empty object whose name says that this version exists. It lets later owners notice if
-		// the uploaded file is missing.
-		err = t.putMarker(ctx, t.marker(held, f.Version()))
+	defer content.Close()
+	l, err := t.listForNewOwner(ctx, held)
+	_, absent := errors.AsType[gapError](err)
+	if err != nil && !absent {
+		return err
+	}
+	// The first marker links the import to the history. For an absent tenant, it would pass for an empty database.
+	if !absent {
+		if err := t.putMarker(ctx, t.marker(held, l.Head())); err != nil {
+			return err
+		}
+	}
+	if err := held.Renew(ctx); err != nil {
+		return err
 	}
 
-	if err == nil {
+	f := snapshot.file
+	f.Version.Epoch = s.epoch(held.Epoch())
+	for _, step := range []func() error{
+		func() error { return t.putFile(ctx, f, content) },
+		func() error { return t.putMarker(ctx, t.marker(held, f.Version)) },
+		func() error { return t.putIndex(ctx, held) },
 		// The renewal proves that the key has had no later owner yet, so every later owner will find the import.
-		err = held.Renew(ctx)
-	}
-	if err != nil {
-		return fmt.Errorf("%v: %w", err, lease.ErrOutcomeUnknown)
+		func() error { return held.Renew(ctx) },
+	} {
+		if err := step(); err != nil {
+			return fmt.Errorf("%v: %w", err, lease.ErrOutcomeUnknown)
+		}
 	}
 	return nil
 }

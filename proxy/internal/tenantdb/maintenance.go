@@ -1,21 +1,27 @@
 package tenantdb
 
 import (
+	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"time"
 
 	"golang.org/x/time/rate"
 
 	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 )
 
-// maintenanceRetryDelay is the wait before background work is retried. It can be long, because no client is
-// waiting.
-const maintenanceRetryDelay = 10 * time.Second
+const (
+	// maintenanceRetryDelay is the wait before background work is retried. It can be long, because no client is
+	// waiting.
+	maintenanceRetryDelay = 10 * time.Second
+	// deletionInterval is the least time between two deletions of an owner. An export or a prefetch of a busy tenant
+	// needs a moment in which the files that it has listed stay.
+	deletionInterval = 10 * time.Second
+)
 
 // maintenanceLoop keeps the objects of an open database few and small. Every upload adds a file to d.chain, the files
 // that a restore has to download. So the loop merges them, and deletes the objects that are no longer needed.
@@ -24,15 +30,30 @@ const maintenanceRetryDelay = 10 * time.Second
 // that it does not delay uploads.
 func (d *Database) maintenanceLoop() {
 	warnings := rate.Sometimes{Interval: warningInterval}
-	for await(d.usable, d.maintenanceDue) {
-		compactErr := d.compact()
-		collectErr := d.collectGarbage()
-		err := errors.Join(compactErr, collectErr)
+	report := func(err error) { d.reportFailure(err, &warnings) }
+	ctx := objects.WithRetryObserver(d.manager.withRetryLimit(d.usable), report)
+	var paused <-chan time.Time // until the next deletion
+	for {
+		select {
+		case <-d.maintenanceDue:
+		case <-paused:
+			paused = nil
+		case <-d.usable.Done():
+			return
+		}
+		err := d.compact()
+		if paused == nil {
+			deleted, collectErr := d.collectGarbage(ctx)
+			err = errors.Join(err, collectErr)
+			if deleted {
+				paused = time.After(deletionInterval)
+			}
+		}
 		if err == nil {
 			continue
 		}
 		if d.lease.Held() { // deleting needs the lease, so without it a failure is expected
-			d.reportFailure(err, &warnings)
+			report(err)
 		}
 		sleep(d.usable, maintenanceRetryDelay)
 		wakeup.Signal(d.maintenanceDue)
@@ -41,50 +62,61 @@ func (d *Database) maintenanceLoop() {
 
 // compactionLocked returns the files that should be merged now, or nil.
 func (d *Database) compactionLocked() []catalog.File {
-	return catalog.Compaction(d.chain, d.storedState.DatabaseBytes())
+	return catalog.Compaction(d.chain, catalog.Owner{
+		Epoch:         d.epoch(),
+		DatabaseBytes: d.storedState.DatabaseBytes(),
+		NeedsSpare:    d.needsSpare,
+		Now:           d.manager.config.Clock.Wall(),
+	})
 }
 
-// compact merges small files of this epoch into one, if that is due. storeFile uploads the result, and puts it in
-// their place in d.chain.
+// compact merges files of the chain into one, if that is due. If local files are missing or corrupt, the database fails,
+// and starts again from the store.
 func (d *Database) compact() error {
 	d.mu.Lock()
+	d.needsSpare = d.manager.config.Retention > 0 && len(d.chain) > 0 && d.objects.Spare(d.chain[0]) == nil
 	inputs := slices.Clone(d.compactionLocked())
 	d.mu.Unlock()
 	if inputs == nil {
 		return nil
 	}
 
-	merged, err := d.copy.Merge(d.usable, inputs)
-	if err == nil {
-		err = d.storeFile(merged)
+	err := d.mergeAndStore(inputs)
+	switch {
+	case err == nil:
+		d.log.Debug("merged files of the database", "files", len(inputs), "snapshot", inputs[0].IsSnapshot())
+		wakeup.Signal(d.maintenanceDue) // uploads during the merge may have made another one due
+	case isDiskFull(err):
+		d.manager.emptyCache()
+	default:
+		d.fail(err)
 	}
-	if err != nil {
-		return fmt.Errorf("compact: %w", err)
-	}
-
-	for _, f := range inputs {
-		_ = os.Remove(d.copy.FilePath(f)) // on failure, it stays until the local copy is deleted
-	}
-	wakeup.Signal(d.maintenanceDue) // uploads during the merge may have made another one due
-	return nil
+	return err
 }
 
 // collectGarbage deletes the objects that neither the current version nor the retained history needs.
 // It does nothing while they are not worth a request; see [listing.garbage].
-func (d *Database) collectGarbage() error {
+func (d *Database) collectGarbage(ctx context.Context) (deleted bool, err error) {
 	config := &d.manager.config
 	d.mu.Lock()
-	objects := d.objects // a shallow copy is enough, because other goroutines only append
+	known := d.objects // a shallow copy is enough, because other goroutines only append
 	d.mu.Unlock()
-	garbage, due := objects.garbage(config.Clock.Wall(), config.Retention)
+	garbage, due := known.garbage(config.Clock.Wall(), config.Retention)
 	if !due {
-		return nil
+		return false, nil
 	}
-	if err := d.tenant.deleteGarbage(d.usable, d.lease, garbage); err != nil {
-		return fmt.Errorf("delete garbage: %w", err)
+	if err := d.tenant.deleteGarbage(ctx, d.lease, garbage); err != nil {
+		return false, fmt.Errorf("delete garbage: %w", err)
 	}
 	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.objects = listing{Catalog: d.objects.Without(garbage.Catalog)}
-	return nil
+	d.objects.Catalog = d.objects.Without(garbage.Catalog)
+	d.objects.tempFiles = nil
+	d.mu.Unlock()
+
+	for _, shortcut := range known.Without(garbage.Catalog).Shortcuts() {
+		if err := d.mark(ctx, shortcut); err != nil {
+			return true, err
+		}
+	}
+	return true, nil
 }

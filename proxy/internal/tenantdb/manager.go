@@ -16,9 +16,9 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
 
@@ -33,9 +33,8 @@ const (
 
 // Config configures a [Manager].
 type Config struct {
-	// Store holds the databases. [Store.Register] must have succeeded.
-	Store   *Store
-	Cluster Cluster
+	// Store holds the databases. [Store.Bind] must have succeeded.
+	Store *Store
 	// TempDir is where the local copies are.
 	TempDir string
 	// Disk is the file system of TempDir. Nil means the real one.
@@ -57,8 +56,8 @@ type Manager struct {
 	workspace        *local.Workspace    // the directory with the local copies
 	opening, closing *semaphore.Weighted // see maxTransitions
 	processors       local.Processors
-	forgotten        forgotten       // the tenants whose data must be erased
-	recheckStore     chan struct{}   // signaled when the service may have changed to another store
+	forgotten        forgotten // the tenants whose data must be erased
+	cache            *cache
 	running          context.Context // see [Manager.Context]
 	stop             context.CancelCauseFunc
 	tasks            sync.WaitGroup
@@ -95,125 +94,43 @@ func NewManager(c Config) (*Manager, error) {
 	}
 	c.Disk = cmp.Or[Disk](c.Disk, realDisk{})
 	processors := make(local.Processors, max(1, runtime.GOMAXPROCS(0)-1))
-	ctx, stop := context.WithCancelCause(processors.Limit(context.Background()))
+	ctx, stop := context.WithCancelCause(processors.Limit(c.Store.bound.valid))
 	m := &Manager{
-		processors:   processors,
-		config:       c,
-		workspace:    workspace,
-		running:      ctx,
-		recheckStore: make(chan struct{}, 1),
-		stop:         stop,
-		open:         map[string]*Database{},
-		opening:      semaphore.NewWeighted(maxTransitions),
-		closing:      semaphore.NewWeighted(maxTransitions),
-		forgotten:    forgotten{floors: map[string]uint64{}, wake: make(chan struct{}, 1)},
-		misfits:      misfits{byKey: map[string]misfit{}},
-		scratch:      make([]byte, diskCheckBytes),
-		checkName:    dataDir + "/!check-" + rand.Text(),
-		checked:      make(chan struct{}, 1),
+		processors: processors,
+		config:     c,
+		workspace:  workspace,
+		running:    ctx,
+		cache:      newCache(),
+		stop:       stop,
+		open:       map[string]*Database{},
+		opening:    semaphore.NewWeighted(maxTransitions),
+		closing:    semaphore.NewWeighted(maxTransitions),
+		forgotten:  forgotten{floors: map[string]uint64{}, wake: make(chan struct{}, 1)},
+		misfits:    misfits{byKey: map[string]misfit{}},
+		scratch:    make([]byte, diskCheckBytes),
+		checkName:  tenantsDir + "/check-" + rand.Text(),
+		checked:    make(chan struct{}, 1),
 	}
 	m.untilAbandon, m.abandon = context.WithCancelCause(ctx)
-	m.tasks.Go(func() { m.heartbeatLoop(ctx) })
+	m.tasks.Go(func() { repeatCheck(ctx, c.Store.checkManifest) })
+	m.tasks.Go(func() { repeatCheck(ctx, c.Store.checkRecord) })
 	m.tasks.Go(func() { m.removeCheckLoop(ctx) })
-	m.tasks.Go(func() { m.pollLoop(ctx) })       // uploads the commits that no response waits for
-	m.tasks.Go(func() { m.watchLoop(ctx) })      // learns from the cluster which tenants must be erased
-	m.tasks.Go(func() { m.checkStoreLoop(ctx) }) // stops the manager if the service changes to another store
-	m.tasks.Go(func() { m.eraseLoop(ctx) })      // deletes the objects of the tenants that must be erased
-	m.tasks.Go(func() { m.cleanupLoop(ctx) })    // deletes old versions, once a day
+	m.tasks.Go(func() { m.pollLoop(ctx) })    // uploads the commits that no response waits for
+	m.tasks.Go(func() { m.watchLoop(ctx) })   // learns from the cluster which tenants must be erased
+	m.tasks.Go(func() { m.eraseLoop(ctx) })   // deletes the objects of the tenants that must be erased
+	m.tasks.Go(func() { m.cleanupLoop(ctx) }) // deletes old versions, once a day
 	return m, nil
 }
 
-// Context ends with [ErrWrongStore] if the service changes to another store. All databases then fail.
+// Context ends with [ErrWrongStore] if the store or the cluster gets another binding. All databases then fail.
 func (m *Manager) Context() context.Context { return m.running }
 
-// Open restores or creates the database of a lease. It may be called only once for each epoch, and has no time limit
-// while the download makes progress. [ErrCorrupt] and [ErrForeign] are faults of the stored data, so trying another
-// replica does not help. A [*lease.ExhaustedError] means that the local disk has no room for it.
-func (m *Manager) Open(ctx context.Context, held *holder.Lease) (*Database, error) {
-	d := newDatabase(m, held)
-	ctx, cancel := context.WithCancelCause(m.processors.Limit(ctx))
-	defer cancel(nil)
-	unbind := context.AfterFunc(d.wanted, func() { cancel(context.Cause(d.wanted)) })
-	defer unbind()
-	if err := m.unlessAbandoned(d.wanted, func() error { return m.restoreAndStart(ctx, d) }); err != nil {
-		return nil, fmt.Errorf("restore %s: %w", held.Key(), err)
-	}
-	return d, nil
-}
+func (m *Manager) cluster() Cluster { return m.config.Store.bound.cluster }
 
-func (m *Manager) restoreAndStart(ctx context.Context, d *Database) error {
-	held := d.lease
-	began := m.config.Clock.Monotonic()
-	if former := m.database(held.Key()); former != nil && former.lease.Epoch() < held.Epoch() {
-		// This process still has the database open from an earlier epoch. Close it, which breaks the application's
-		// connections to it. The application could otherwise serve the new epoch from the outdated file.
-		former.fail(errClosed)
-		_ = former.Close(ctx)
-	}
-
-	if err := m.restore(ctx, d); err != nil {
-		if ctx.Err() == nil {
-			m.config.Metrics.restoreFailures.Inc()
-		}
-		return m.explainFullDisk(held.Key(), err)
-	}
-
-	duration := m.config.Clock.Monotonic() - began
-	m.config.Metrics.restores.Observe(duration.Seconds())
-	level := slog.LevelDebug
-	if duration >= time.Second {
-		level = slog.LevelInfo
-	}
-
-	d.log.Log(ctx, level, "restored the database", "bytes", d.storedState.DatabaseBytes(), "duration", duration)
-	d.start()
-	if err := m.add(d); err != nil {
-		d.discard()
-		return err
-	}
-	return nil
-}
-
-// restore opens a database in three steps:
-//
-//  1. It downloads the current version. If an object is missing, withRelisting lists the store and downloads again.
-//  2. It stores a "marker", which names that version as the one from which this epoch starts. Later owners then ignore
-//     any upload that the previous owner completes too late.
-//  3. It opens the local copy.
-func (m *Manager) restore(ctx context.Context, d *Database) error {
-	held := d.lease
-	if err := cmp.Or(context.Cause(m.running), m.checkRoom(held.Key())); err != nil {
-		return err
-	}
-	if err := m.opening.Acquire(ctx, 1); err != nil {
-		return err
-	}
-	defer m.opening.Release(1)
-
-	dir, err := m.workspace.NewDir()
-	if err != nil {
-		return err
-	}
-	err = withRelisting(func() (err error) {
-		d.objects, err = d.tenant.listForNewOwner(ctx, held)
-		if err != nil {
-			return err
-		}
-		return d.tenant.restore(ctx, d.objects.Catalog, d.objects.Head(), dir)
-	})
-	if err == nil {
-		err = d.markHead(ctx)
-	}
-
-	// If the lease was lost, the next owner may have deleted files that this restore needed. That looks like
-	// corruption, so report the lost lease instead.
-	if leaseErr := held.Check(); leaseErr != nil {
-		err = leaseErr
-	}
-	if err != nil {
-		return errors.Join(err, dir.Remove())
-	}
-	return d.openCopy(dir)
+// withRetryLimit limits the retries of each request to the store. A user may choose a short timeout so that responses
+// fail quickly, but a slow store must still be usable.
+func (m *Manager) withRetryLimit(ctx context.Context) context.Context {
+	return objects.WithRetryLimit(ctx, max(m.config.Timeout, DefaultTimeout))
 }
 
 // add records d as the open database of its key.
@@ -255,7 +172,7 @@ func (m *Manager) databases() []*Database {
 func (m *Manager) pollLoop(ctx context.Context) {
 	for sleep(ctx, pollInterval) {
 		for _, d := range m.databases() {
-			d.requestUpload()
+			d.poll()
 		}
 	}
 }
@@ -266,7 +183,9 @@ func (m *Manager) Flush(ctx context.Context) error {
 	defer cancel()
 	var barriers []Barrier
 	for _, d := range m.databases() {
-		barriers = append(barriers, d.Barrier())
+		if d.isStoring() {
+			barriers = append(barriers, d.Barrier())
+		}
 	}
 	for _, b := range barriers {
 		// Skip a database that has closed or failed, because it can store nothing more.

@@ -10,6 +10,7 @@ type Metrics struct {
 	databases                       prometheus.Gauge
 	waits, restores                 prometheus.Histogram
 	uploadFailures, restoreFailures prometheus.Counter
+	unused                          prometheus.Counter
 }
 
 // NewMetrics registers the metrics with r, unless r is nil.
@@ -38,6 +39,10 @@ func NewMetrics(r prometheus.Registerer) *Metrics {
 		restoreFailures: factory.NewCounter(prometheus.CounterOpts{
 			Name: "leasenode_proxy_sqlite_restore_failures_total",
 			Help: "Starts of a key that have failed because its database could not be restored.",
+		}),
+		unused: factory.NewCounter(prometheus.CounterOpts{
+			Name: "leasenode_proxy_sqlite_unused_total",
+			Help: "Starts of a key after which the application has responded several times without opening the database.",
 		}),
 	}
 }

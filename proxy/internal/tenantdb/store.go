@@ -6,19 +6,26 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"strings"
+	"net/url"
 	"time"
+
+	"golang.org/x/sync/semaphore"
 
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
 const (
-	// DefaultTimeout is the default of [Config.Timeout].
+	// DefaultTimeout is the default of [Config.Timeout], and how long a command retries a request to the store.
 	DefaultTimeout = 30 * time.Second
 
-	format           = 1 // the version of the store's layout
-	maxManifestBytes = 4 << 10
+	format           = 2 // the version of the store's layout
+	maxManifestBytes = 8 << 10
+
+	// maxDownloadBytes limits the memory of a process's downloads. With minDownloadWeight, it also leaves half of the
+	// connections to uploads.
+	maxDownloadBytes  = 32 << 20
+	minDownloadWeight = maxDownloadBytes / 128
 )
 
 // Cluster grants the leases.
@@ -35,37 +42,39 @@ type Location struct {
 	Service string
 }
 
-// Store holds the databases of one service. After [Store.Register], it is safe for concurrent use.
+// Store holds the databases of one service. Apart from [Store.Bind], it is safe for concurrent use.
 type Store struct {
-	objects *watchedStore
-	url     string
-	service string
-	// Register sets these. id is the random ID in the store's manifest. clusterID identifies the cluster that first
-	// registered the store. It stays the same if that cluster is restored from a backup.
-	id, clusterID string
+	objects   *watchedStore
+	service   string
+	downloads *semaphore.Weighted
+	bound     *bound // set by Bind
 }
 
-// OpenStore returns the store at a location, without sending a request. An unsupported URL is a
+// OpenStore returns the store at a location, without sending a request. An unsupported URL or service is a
 // [*lease.InvalidError].
-//
-// A request to S3 fails if it makes no progress for timeout, or for [DefaultTimeout] if that is longer. A user may
-// choose a short timeout so that responses fail quickly, but a slow upload must still be able to finish.
-func OpenStore(ctx context.Context, at Location, timeout time.Duration) (*Store, error) {
-	o, err := objects.Open(ctx, at.URL, max(timeout, DefaultTimeout))
+func OpenStore(ctx context.Context, at Location) (*Store, error) {
+	if at.Service == "" || at.Service != url.PathEscape(at.Service) {
+		return nil, &lease.InvalidError{
+			Field: "service", Problem: fmt.Sprintf("is %.300q", at.Service), Limit: "one path segment",
+		}
+	}
+	o, err := objects.Open(ctx, at.URL)
 	if err != nil {
 		return nil, err
 	}
-	return NewStore(o, at), nil
+	return NewStore(o, at.Service), nil
 }
 
 // NewStore returns the store whose objects are in o.
-func NewStore(o objects.Store, at Location) *Store {
+func NewStore(o objects.Store, service string) *Store {
 	watched := &watchedStore{Store: o, pending: map[*time.Time]struct{}{}}
-	return &Store{objects: watched, url: strings.TrimSuffix(at.URL, "/"), service: at.Service}
+	return &Store{objects: watched, service: service, downloads: semaphore.NewWeighted(maxDownloadBytes)}
 }
 
 // Close closes idle connections.
 func (s *Store) Close() { s.objects.Close() }
+
+func (s *Store) location() string { return s.objects.Location() }
 
 func (s *Store) putBytes(ctx context.Context, name string, content []byte) error {
 	return s.objects.Put(ctx, name, io.NewSectionReader(bytes.NewReader(content), 0, int64(len(content))))
@@ -73,41 +82,37 @@ func (s *Store) putBytes(ctx context.Context, name string, content []byte) error
 
 // manifest is the content of [objects.Manifest].
 type manifest struct {
-	Format  int    `json:"format"`
-	Service string `json:"service"`
-	ID      string `json:"id"`
+	Format  int     `json:"format"`
+	Service string  `json:"service"`
+	Binding binding `json:"binding"`
 }
 
-func (s *Store) readManifest(ctx context.Context) (m manifest, err error) {
-	content, err := s.objects.Get(ctx, objects.Manifest)
+// readManifest returns the store's side of the binding.
+func (s *Store) readManifest(ctx context.Context) (binding, error) {
+	text, err := s.objects.Get(ctx, objects.Manifest, objects.Range{Length: maxManifestBytes})
 	if err != nil {
-		return m, err
+		return binding{}, err
 	}
-	defer content.Close()
-
-	text, err := io.ReadAll(io.LimitReader(content, maxManifestBytes))
-	if err != nil {
-		return m, fmt.Errorf("%w: %w", ErrUnavailable, err)
-	}
+	var m manifest
 	err = json.Unmarshal(text, &m)
 	switch {
-	case err != nil:
-		return m, fmt.Errorf("read %s/%s: %w", s.url, objects.Manifest, err)
-	case m.Format != format:
-		return m, fmt.Errorf("%s has format %d, and this version reads only %d; upgrade leasenode",
-			s.url, m.Format, format)
+	case m.Format > format:
+		return binding{}, fmt.Errorf("%s has format %d, and this version reads only %d; upgrade leasenode",
+			s.location(), m.Format, format)
+	case m.Format == 1:
+		return binding{}, fmt.Errorf("%s has format 1, which only development versions read; "+
+			"export each tenant with such a version, and import it into a new store", s.location())
+	case err != nil || m.Format != format:
+		return binding{}, fmt.Errorf(`%s/%s is damaged; put it back, or delete it and run "%s"`,
+			s.location(), objects.Manifest, s.adoptCommand())
 	case m.Service != s.service:
-		return m, fmt.Errorf("%s belongs to the service %q, not %q; give each service its own directory or prefix",
-			s.url, m.Service, s.service)
+		return binding{}, fmt.Errorf("%s belongs to the service %q, not %q; give each service its own directory or prefix",
+			s.location(), m.Service, s.service)
 	}
-	return m, nil
+	return m.Binding, nil
 }
 
-// checkManifest fails unless the store exists and, after Register, is the registered one.
-func (s *Store) checkManifest(ctx context.Context) error {
-	m, err := s.readManifest(ctx)
-	if err == nil && s.id != "" && m.ID != s.id {
-		return fmt.Errorf("%s has the ID %s instead of %s: %w", s.url, m.ID, s.id, ErrWrongStore)
-	}
-	return err
+func (s *Store) writeManifest(ctx context.Context, b binding) error {
+	text, _ := json.Marshal(manifest{Format: format, Service: s.service, Binding: b})
+	return s.putBytes(ctx, objects.Manifest, append(text, '\n'))
 }

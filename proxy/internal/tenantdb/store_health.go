@@ -14,13 +14,8 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
-const (
-	// checkBytes is the size of the object that [Manager.CheckStore] stores. It takes several packets.
-	checkBytes = 4 << 10
-	// heartbeatInterval is how long a manager may send the store nothing. It then reads the manifest, which is the
-	// cheapest kind of request, so that an idle replica notices a fault.
-	heartbeatInterval = 3 * time.Second
-)
+// checkBytes is the size of the object that [Manager.CheckStore] stores. It takes several packets.
+const checkBytes = 4 << 10
 
 // watchedStore records how the calls to a store fare.
 type watchedStore struct {
@@ -28,48 +23,46 @@ type watchedStore struct {
 
 	mu       sync.Mutex
 	pending  map[*time.Time]struct{} // when each call in progress began
-	latestAt time.Time
 	failedAt time.Time
 }
 
-func (w *watchedStore) watch(ctx context.Context, call func() error) error {
+func (w *watchedStore) watch(ctx context.Context, call func(context.Context) error) error {
 	began := time.Now()
 	w.mu.Lock()
 	w.pending[&began] = struct{}{}
-	w.latestAt = began
 	w.mu.Unlock()
 
-	err := call()
+	err := call(objects.WithRetryObserver(ctx, w.noteFailure))
+	if err != nil && ctx.Err() == nil && !errors.Is(err, objects.ErrNotFound) {
+		w.noteFailure(err)
+	}
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	delete(w.pending, &began)
-	if err != nil && ctx.Err() == nil && !errors.Is(err, objects.ErrNotFound) {
-		w.failedAt = time.Now()
-	}
 	return err
 }
 
-func (w *watchedStore) Put(ctx context.Context, name string, content *io.SectionReader) error {
-	return w.watch(ctx, func() error { return w.Store.Put(ctx, name, content) })
+func (w *watchedStore) noteFailure(error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.failedAt = time.Now()
 }
 
-func (w *watchedStore) Get(ctx context.Context, name string) (content io.ReadCloser, err error) {
-	err = w.watch(ctx, func() (err error) {
-		content, err = w.Store.Get(ctx, name)
+func (w *watchedStore) Put(ctx context.Context, name string, content *io.SectionReader) error {
+	return w.watch(ctx, func(ctx context.Context) error { return w.Store.Put(ctx, name, content) })
+}
+
+func (w *watchedStore) Get(ctx context.Context, name string, part objects.Range) (content []byte, err error) {
+	err = w.watch(ctx, func(ctx context.Context) (err error) {
+		content, err = w.Store.Get(ctx, name, part)
 		return err
 	})
 	return content, err
 }
 
 func (w *watchedStore) List(ctx context.Context, dir string, visit func(objects.Object)) error {
-	return w.watch(ctx, func() error { return w.Store.List(ctx, dir, visit) })
-}
-
-func (w *watchedStore) idleFor() time.Duration {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return time.Since(w.latestAt)
+	return w.watch(ctx, func(ctx context.Context) error { return w.Store.List(ctx, dir, visit) })
 }
 
 // DoubtsStore reports whether a call to the store has failed within the last period, or has been running for all of it.
@@ -85,27 +78,14 @@ func (m *Manager) DoubtsStore(period time.Duration) bool {
 	return time.Since(w.failedAt) <= period
 }
 
-func (m *Manager) heartbeatLoop(ctx context.Context) {
-	s := m.config.Store
-	for sleep(ctx, heartbeatInterval-s.objects.idleFor()) {
-		if s.objects.idleFor() >= heartbeatInterval {
-			_ = s.checkManifest(ctx) // DoubtsStore reports a failure
-		}
-	}
-}
-
-// CheckStore makes each kind of request that a tenant needs.
+// CheckStore makes each kind of request that a tenant needs. The next check takes the place of a retry.
 func (m *Manager) CheckStore(ctx context.Context) error {
+	ctx = objects.WithoutRetries(ctx)
 	store := m.config.Store.objects.Store // unwatched, or slow checks would be a reason for more
 	var calls errgroup.Group
 	calls.Go(func() error { return store.List(ctx, m.checkName+".none", func(objects.Object) {}) })
 	calls.Go(func() error {
-		content, err := store.Get(ctx, objects.Manifest)
-		if err != nil {
-			return err
-		}
-		defer content.Close()
-		_, err = io.Copy(io.Discard, io.LimitReader(content, maxManifestBytes))
+		_, err := store.Get(ctx, objects.Manifest, objects.Range{Length: maxManifestBytes})
 		return err
 	})
 	calls.Go(func() error {

@@ -3,18 +3,19 @@
 package tenantdb
 
 import (
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
-	"github.com/benbjohnson/litestream"
-	"github.com/benbjohnson/litestream/file"
 	"github.com/stretchr/testify/require"
 	"github.com/superfly/ltx"
 
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -22,22 +23,7 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 )
 
-// These tests damage, move or erase the store, which holds the uploads of the tenants' databases. They use three types
-// from harness_test.go:
-//
-//	s  a service: a cluster, and a store in the directory s.dir
-//	r  a replica of the service; it embeds s
-//	o  an owner: a tenant's open database, which is a table of notes
-//
-//	r.start(key)       takes the key at a new epoch, without telling its previous owner, and restores the database
-//	r.startError(key)  is a start that is expected to fail
-//	o.commit("a")      adds a note
-//	o.Barrier()        passes when the commits so far are stored; a response waits for it
-//	o.write("a")       commits and stores each note, so that each is one upload; an epoch's first is a full snapshot
-//	o.notes()          returns all notes, concatenated
-//	o.stop()           closes the database, and releases the key; an owner that is not stopped has "crashed"
-//	s.files(dir)       lists the store's files under dir
-//	s.export(time)     returns the notes that the tenant acme had at that time
+// These tests damage or erase the store. harness_test.go has their helpers.
 
 // Whichever part of a tenant's latest uploads is missing, the tenant must neither start nor be exported. Other tenants
 // are unaffected.
@@ -47,12 +33,10 @@ func TestMissingObjectFailsOnlyItsTenant(t *testing.T) {
 	r.start(acme).write("a").stop()
 	o := r.start(acme).write("b", "c", "d")
 	o.stop()
-	epoch := o.tenant.replicaDir(2) // the directory with the second owner's uploads
-	paths, _ := s.files(epoch)
+	paths, _ := s.files(pages + "1.2.") // those of the second owner
 	require.Len(t, paths, 3)
-	// Remove in turn each file of epoch 2, the epoch's directory, and the tenant's directory.
 	away := filepath.Join(t.TempDir(), "away")
-	for _, path := range append(paths, filepath.Join(s.dir, epoch), filepath.Join(s.dir, epoch, "..")) {
+	for _, path := range append(paths, filepath.Join(s.dir, o.tenant.dir)) {
 		require.NoError(t, os.Rename(path, away))
 		require.ErrorIs(t, r.startError(acme), ErrCorrupt, path)
 		_, err := s.export(time.Time{})
@@ -63,19 +47,122 @@ func TestMissingObjectFailsOnlyItsTenant(t *testing.T) {
 	require.Equal(t, "abcd", r.start(acme).notes())
 }
 
-// All uploads disappear after the owner has crashed. The next owner must not take that for a new, empty tenant.
-func TestMissingEpochIsNoticedAfterACrash(t *testing.T) {
+// The tenant's directory disappears after its first owner has crashed, perhaps before it stored the index entry.
+func TestAbsentTenantIsNotServedEmpty(t *testing.T) {
+	r := newService(t).replica(withoutHistory)
+	o := r.start(acme).write("a")
+	dir := filepath.Join(r.dir, o.tenant.dir)
+	for range 2 {
+		require.NoError(t, os.Rename(dir, dir+"x"))
+		require.ErrorIs(t, r.startError(acme), ErrCorrupt)
+		require.NoError(t, os.Rename(dir+"x", dir))
+		require.NoError(t, os.RemoveAll(filepath.Join(r.dir, indexDir)))
+		require.Equal(t, "a", r.start(acme).notes())
+	}
+
+	require.NoError(t, os.RemoveAll(dir))
+	require.NoError(t, r.acquire(acme).Forget(t.Context()))
+	require.Empty(t, r.start(acme).notes(), "an operator can accept the loss")
+}
+
+// Nothing shows that the tenant has had objects, so it begins a new database. They return afterward.
+func TestObjectsThatWereAbsentAreKeptAndCanBeExported(t *testing.T) {
+	r := newService(t).replica(withoutHistory)
+	r.start(acme).grow(2 << 20).write("a").stop()
+	r.start(acme).write("b").stop()
+	require.NoError(t, r.Close())
+	complete := t.TempDir()
+	require.NoError(t, os.CopyFS(complete, os.DirFS(filepath.Join(r.dir, tenantsDir))))
+	for _, dir := range []string{tenantsDir, indexDir} {
+		require.NoError(t, os.RemoveAll(filepath.Join(r.dir, dir)))
+	}
+	r = r.replica(withoutHistory)
+	o := r.start(acme).write("new")
+	o.stop()
+	require.NoError(t, os.CopyFS(filepath.Join(r.dir, tenantsDir), os.DirFS(complete)))
+	unknown := filepath.Join(r.dir, o.tenant.dir, "notes.tmp")
+	require.NoError(t, os.WriteFile(unknown, nil, 0o600))
+
+	r.start(acme).write("er").stop()
+	require.NoError(t, r.cleanUp(t.Context()))
+	require.Regexp(t, `keeping stray versions.*\[1.2.3\]`, r.log.String())
+	require.Contains(t, r.log.String(), "notes.tmp")
+	require.FileExists(t, unknown)
+	notes, current, err := r.exportAs(ExportRequest{})
+	require.NoError(t, err)
+	require.Equal(t, "newer", notes)
+	notes, _, err = r.exportAs(ExportRequest{Version: current.Strays[0]})
+	require.NoError(t, err)
+	require.Equal(t, "ab", notes)
+}
+
+// Of the first chain, only the spare outlasts the retention of an hour.
+func TestSpareReplacesADamagedSnapshot(t *testing.T) {
+	s := newService(t)
+	clock := leasetest.NewManualClock(time.Now())
+	r := s.replica(func(c *Config) { c.Clock = clock })
+	r.start(acme).grow(1 << 20).stop()
+	clock.Advance(2 * time.Hour)
+	o := r.start(acme).write("a")
+	var snapshots []string
+	s.await("there is a second snapshot", func() bool {
+		snapshots, _ = filepath.Glob(filepath.Join(s.dir, o.tenant.dir, "*-from-0.0.0.ltx"))
+		return len(snapshots) == 2
+	})
+	o.write("b").stop()
+	clock.Advance(24 * time.Hour)
+	require.NoError(t, r.cleanUp(t.Context()))
+
+	for _, damage := range []func(string) error{func(path string) error { return os.Truncate(path, 1000) }, os.Remove} {
+		require.NoError(t, damage(snapshots[1]))
+		notes, err := s.export(time.Time{})
+		require.NoError(t, err)
+		require.Equal(t, "ab", notes)
+		require.Equal(t, "ab", s.replica().start(acme).notes())
+	}
+	require.Contains(t, s.log.String(), "without a corrupt file")
+}
+
+func TestTenantThatCannotStartGetsFewMarkers(t *testing.T) {
 	r := newService(t).replica()
-	r.start(acme).write("a")
-	require.NoError(t, os.RemoveAll(filepath.Join(r.dir, dataDir)))
-	require.ErrorIs(t, r.startError(acme), ErrCorrupt)
+	r.start(acme).write("a").stop()
+	paths, _ := r.files(pages)
+	require.NoError(t, os.Truncate(paths[0], 200))
+	for range maxEarlyMarkers + 10 {
+		require.ErrorIs(t, r.startError(acme), ErrCorrupt)
+	}
+	markers, _ := r.files("epoch-")
+	require.LessOrEqual(t, len(markers), maxEarlyMarkers+1)
+}
+
+// Each listing takes a second, in which the owner merges its uploads three times.
+func TestExportSucceedsForABusyTenantOnASlowStore(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		r := newSerialService(t).replica(withoutHistory)
+		o := r.start(acme).grow(1 << 20).write("a")
+		listings := 0
+		slow := r.store(Location{r.dir, "notes"})
+		slow.objects.Store = &interruptedStore{Store: slow.objects.Store, afterList: func() {
+			listings++
+			for range 100 {
+				o.write("a")
+				time.Sleep(10 * time.Millisecond)
+			}
+		}}
+		request := ExportRequest{Key: acme, Path: filepath.Join(t.TempDir(), "export.db")}
+		_, err := slow.Export(t.Context(), request)
+		require.NoError(t, err)
+		require.Equal(t, 2, listings)
+		require.Len(t, connect(t, request.Path).notes(), 101)
+	})
 }
 
 func TestCorruptObjectIsNeverRestored(t *testing.T) {
 	s := newService(t)
 	r := s.replica()
 	r.start(acme).write("a", "b").stop()
-	paths, _ := s.files(dataDir)
+	paths, _ := s.files(pages)
+	slices.Reverse(paths)
 	// paths[0] is the upload of "b", and paths[1] the snapshot with "a". Replace the former with nothing, with the
 	// snapshot, and with versions of itself that are truncated or changed in one of the last 40 bytes.
 	intact, err := os.ReadFile(paths[0])
@@ -106,76 +193,9 @@ func TestMissingMountIsNotAnEmptyStore(t *testing.T) {
 	o.commit("a")
 	require.ErrorIs(t, o.Barrier().Wait(t.Context()), ErrNotStored)
 	require.ErrorIs(t, r.startError("notes/other"), ErrMissingStore)
-	require.ErrorIs(t, s.store(Location{s.dir, "notes"}).Register(t.Context(), s.cluster), ErrMissingStore)
+	require.ErrorIs(t, s.bind(s.store(Location{s.dir, "notes"})), ErrWrongStore)
 	mount()
 	s.await("the commit is stored", o.Barrier().Passed)
-}
-
-// Register ties a store and a service to each other. Two empty directories race to become the store of "notes".
-func TestRegistrationAllowsOneStorePerService(t *testing.T) {
-	s := newService(t)
-	results := make(chan error)
-	for range 2 {
-		store := s.store(Location{t.TempDir(), "notes"})
-		go func() { results <- store.Register(t.Context(), s.cluster) }()
-	}
-	firstErr, secondErr := <-results, <-results
-	require.NotEqual(t, firstErr == nil, secondErr == nil, "exactly one of two directories is accepted")
-
-	// A third directory belongs to "notes" in another cluster. Neither this cluster nor another service may use it.
-	other := s.store(Location{s.dir, "notes"})
-	require.NoError(t, other.Register(t.Context(), leasetest.NewMemory(lease.NewSystemClock())))
-	require.ErrorIs(t, other.Register(t.Context(), s.cluster), ErrWrongStore)
-	blog := s.store(Location{s.dir, "blog"})
-	require.ErrorContains(t, blog.Register(t.Context(), s.cluster), `belongs to the service "notes"`)
-}
-
-// An outdated copy of a store must not pass for the store. So each Register writes a growing number, the "stamp", both
-// to the store and to the cluster. Here the service moves to a copy of its store, which gets new stamps. The original
-// lacks those, and must be rejected, even by a replica that is already running.
-func TestOnlyOneCopyOfAStoreIsUsed(t *testing.T) {
-	s := newService(t)
-	r := s.replica()
-	o := r.start(acme).write("a")
-	moved := s.store(Location{t.TempDir(), "notes"})
-	require.NoError(t, os.CopyFS(moved.url, os.DirFS(s.dir)))
-	// Neither a stray file nor the far higher stamp of another cluster may make the original look current.
-	for _, stray := range []string{stampsDir + "/Thumbs.db", stampName(1e15)} {
-		require.NoError(t, r.config.Store.putBytes(t.Context(), stray, nil))
-	}
-
-	// The original is unmounted during the move, so the running replica's check of its store fails, and must be
-	// retried.
-	mount := s.unmount()
-	// Register often enough for the copy's oldest stamps to be deleted.
-	for range 2 * keptStamps {
-		require.NoError(t, moved.Register(t.Context(), s.cluster))
-	}
-	mount()
-
-	// The copy has the latest stamp, and keptStamps older ones. An empty registration demands no particular stamp, so
-	// checkStamps only lists them.
-	stamps, err := moved.checkStamps(t.Context(), registration{})
-	require.NoError(t, err)
-	require.Len(t, stamps, keptStamps+1)
-
-	// The original is back, but lacks the latest stamp. Both a new replica and the running one must reject it.
-	require.ErrorIs(t, s.store(Location{s.dir, "notes"}).Register(t.Context(), s.cluster), ErrWrongStore)
-	s.await("the running replica has noticed", func() bool { return o.Context().Err() != nil })
-	require.ErrorIs(t, r.startError("notes/other"), ErrWrongStore)
-}
-
-// Forgetting a tenant erases its objects up to an epoch. Here another cluster, whose epochs are unrelated, tries that
-// on this store. It must notice that the objects are not its own.
-func TestForgetSparesTheHigherEpochsOfAnotherCluster(t *testing.T) {
-	r := newService(t).replica()
-	r.start(acme).write("a")
-	r.start(acme)
-	other := r.store(Location{r.dir, "notes"})
-	other.clusterID = "other"
-	_, err := other.tenant(acme).eraseForgotten(t.Context(), 1) // up to epoch 1, whose data epoch 2 still needs
-	require.ErrorIs(t, err, ErrForeign)
-	require.Equal(t, "a", r.start(acme).notes())
 }
 
 // Forgetting a tenant must erase all its objects. The test goes through three cases, each of which ends with none left.
@@ -183,9 +203,8 @@ func TestForgetErasesOpenAndIdleTenants(t *testing.T) {
 	s := newService(t)
 	awaitEmpty := func() {
 		s.await("the tenant has no object", func() bool {
-			files, _ := s.files(dataDir)
-			markers, _ := s.files(markersDir)
-			return len(files)+len(markers) == 0
+			entries, _ := os.ReadDir(s.dir)
+			return len(entries) == 1 // the manifest
 		})
 	}
 
@@ -209,34 +228,59 @@ func TestForgetErasesOpenAndIdleTenants(t *testing.T) {
 	awaitEmpty()
 
 	// 3. An upload arrives after the erasure. The daily cleanup deletes it.
-	require.NoError(t, r.config.Store.putBytes(t.Context(), o.tenant.replicaDir(1)+"/late.tmp", nil))
+	require.NoError(t, r.config.Store.putBytes(t.Context(), o.tenant.dir+"/pages-1.1.2-from-1.1.1.ltx.RANDOM.tmp", nil))
 	require.NoError(t, r.cleanUp(t.Context()))
 	awaitEmpty()
+}
+
+// The floor is dropped while the deletions are on their way. A new owner must not build on what they will delete.
+func TestErasureThatOutlastsItsFloorBreaksNoLaterWrite(t *testing.T) {
+	deletions := make(chan []string, 1)
+	store := &interruptedStore{delete: func(names []string) error {
+		if strings.HasPrefix(names[0], indexDir) {
+			return nil
+		}
+		deletions <- names
+		<-t.Context().Done()
+		return objects.ErrUnavailable
+	}}
+	r := newService(t).replica(store.install)
+	o := r.start(acme).grow(2 << 20)
+	require.NoError(t, o.lease.Forget(t.Context()))
+	names := <-deletions
+
+	l, err := o.tenant.list(t.Context(), catalog.Epoch{})
+	require.NoError(t, err)
+	require.Zero(t, l.Head())
+	require.Len(t, l.Files, 1)
+	require.NotContains(t, fmt.Sprint(names), erasureSuffix, "that marker goes last")
 }
 
 func TestCleanupExpiresTheHistoryOfIdleTenants(t *testing.T) {
 	s := newService(t)
 	clock := leasetest.NewManualClock(time.Now())
 	r := s.replica(func(c *Config) { c.Clock = clock })
-	r.start("notes/open").write("a").stop()
-	r.start("notes/open").write("b")
-	r.start(acme).write("a").stop()
-	o := r.start(acme).write("b")
+	for _, note := range []string{"a", "b"} {
+		r.start("notes/open").write(note).stop()
+		r.start(acme).write(note).stop()
+	}
+	r.start("notes/open").write("c")
+	o := r.start(acme).write("c")
 	o.stop()
-	require.NoError(t, r.config.Store.putBytes(t.Context(), o.tenant.replicaDir(1)+"/crashed.tmp", nil))
+	require.NoError(t, r.config.Store.putBytes(t.Context(), o.tenant.dir+"/pages-1.1.2-from-1.1.1.ltx.RANDOM.tmp", nil))
 
-	// The store has five files: two snapshots for each of two tenants, and the temporary file. Clean up twice:
-	//   - Now, only the temporary file is deleted, which leaves 4.
-	//   - Two hours later, the retention of an hour has passed. The older snapshots are deleted, which leaves 2.
-	for _, want := range []int{4, 2} {
+	// The store has three snapshots for each of two tenants, and the temporary file. Clean up twice:
+	//   - Now, only the temporary file is deleted, which leaves 6.
+	//   - Two hours later, the retention of an hour has passed. Each tenant keeps a spare, which leaves 4.
+	for _, want := range []int{6, 4} {
 		require.NoError(t, r.cleanUp(t.Context()))
 		s.await("the garbage is deleted", func() bool {
-			paths, _ := s.files(dataDir)
+			paths, _ := s.files(pages)
 			return len(paths) == want
 		})
 		clock.Advance(2 * time.Hour)
 	}
-	require.Equal(t, "ab", r.start(acme).notes())
+	require.Equal(t, "abc", r.start(acme).notes())
 }
 
 // instant returns a time that separates the uploads so far from all later ones. Their timestamps are in milliseconds,
@@ -286,9 +330,9 @@ func TestExportFindsEarlierVersionsAcrossMovesAndImports(t *testing.T) {
 
 func TestExportIgnoresCorruptionOfOtherVersions(t *testing.T) {
 	r := newService(t).replica()
-	o := r.start(acme).write("a", "b")
+	r.start(acme).write("a", "b")
 	r.start(acme).write("c")
-	paths, _ := r.files(o.tenant.replicaDir(1))
+	paths, _ := r.files(pages)
 	require.NoError(t, os.Truncate(paths[0], 0)) // a file of epoch 1; epoch 2 has its own snapshot
 	notes, err := r.export(time.Now())
 	require.NoError(t, err)
@@ -304,36 +348,36 @@ func TestImportRejectsWhatIsNotADatabase(t *testing.T) {
 	clear(corrupt[4096:]) // all but the first page
 	for _, content := range [][]byte{nil, []byte("CREATE TABLE notes (body)"), corrupt} {
 		require.NoError(t, os.WriteFile(path, content, 0o600))
-		_, err := NewSnapshot(t.Context(), path)
-		require.ErrorContains(t, err, path)
+		snapshot, err := NewSnapshot(t.Context(), path)
+		if err == nil {
+			err = snapshot.Check(t.Context())
+			snapshot.Close()
+		}
+		require.Error(t, err)
 	}
 }
 
-// An export has only the application's tables, needs no WAL, and never overwrites a file. Litestream can restore the
-// same data from the store, even after most of the 40 uploads have been merged.
-func TestExportIsOrdinaryAndLitestreamReadsTheStore(t *testing.T) {
+// An export has only the application's tables, needs no WAL, and never overwrites a file. Most of the 40 uploads
+// have been merged by then.
+func TestExportIsAnOrdinaryFile(t *testing.T) {
 	r := newService(t).replica(withoutHistory)
 	o := r.start(acme)
 	o.exec("CREATE TABLE large AS SELECT randomblob(100000)")
 	o.write(slices.Repeat([]string{"a"}, 40)...)
 	r.await("the uploads are compacted", func() bool {
-		paths, _ := r.files(dataDir)
+		paths, _ := r.files(pages)
 		return len(paths) < 12
 	})
 	o.stop()
 	request := ExportRequest{Key: acme, Path: filepath.Join(t.TempDir(), "export.db")}
-	result, err := r.config.Store.Export(t.Context(), request)
+	_, err := r.config.Store.Export(t.Context(), request)
 	require.NoError(t, err)
 	exported := connect(t, request.Path)
 	require.Equal(t, "large,notes", exported.query("SELECT group_concat(name) FROM sqlite_schema"))
 	require.Equal(t, "delete", exported.query("PRAGMA journal_mode"))
 	_, err = r.config.Store.Export(t.Context(), request)
 	require.ErrorIs(t, err, fs.ErrExist)
-
-	options := litestream.RestoreOptions{OutputPath: request.Path + "2"}
-	reader := litestream.NewReplicaWithClient(nil, file.NewReplicaClient(result.Replica))
-	require.NoError(t, reader.Restore(t.Context(), options))
-	require.Len(t, connect(t, options.OutputPath).notes(), 40)
+	require.Len(t, exported.notes(), 40)
 }
 
 func TestServiceOfRejectsKeysThatNoTenantHas(t *testing.T) {
@@ -349,37 +393,56 @@ func TestServiceOfRejectsKeysThatNoTenantHas(t *testing.T) {
 func TestObjectNamesAreStable(t *testing.T) {
 	store := newService(t).store(Location{t.TempDir(), "notes"})
 	tenant := store.tenant("notes/acme")
-	for name, f := range map[string]catalog.File{
-		"9/0000000000000001-0000000000000020.ltx": {Epoch: 12, Min: 1, Max: 32},
-		"1/0000000000000002-0000000000000020.ltx": {Epoch: 12, Min: 2, Max: 32},
-		"0/0000000000000021-0000000000000021.ltx": {Epoch: 12, Min: 33, Max: 33},
-	} {
-		parsed, ok := tenant.parseFile(objects.Object{Name: "data/acme/00000000000000000012/ltx/" + name})
-		require.True(t, ok, name)
-		require.Equal(t, f, parsed)
+	const dir = "tenants/t-acme-822b33ad87c148a0/"
+	version := func(granted, txid uint64) catalog.Version {
+		return catalog.Version{Epoch: catalog.Epoch{Generation: 2, Lease: granted}, TXID: txid}
 	}
-	marker, ok := tenant.parseMarker(objects.Object{Name: "markers/acme/00000000000000000013-12-33-id"})
-	require.True(t, ok)
-	require.Equal(t, catalog.Marker{Epoch: 13, Version: catalog.Version{Epoch: 12, TXID: 33}, Cluster: "id"}, marker)
-	require.Equal(t, "Acme!37036cd8f9746d335038eca92f8a73ae", store.tenant(acme).dir)
-	require.Equal(t, acme, store.tenant(acme).key())
+	var l listing
+	for _, name := range []string{
+		"pages-2.12.32-from-0.0.0.ltx", "pages-2.13.40-from-2.12.32.ltx", "epoch-2.13-at-2.12.33", "epoch-2.3-erased",
+		"epoch-2.14-at-0.0.0.RANDOM.tmp",
+		"pages-2.13.40-from-2.13.40.ltx", "pages-2.13.040-from-2.12.32.ltx", "epoch-2.1-at-2.12.33", "Thumbs.db",
+	} {
+		l.add(tenant, objects.Object{Name: dir + name}, catalog.Epoch{})
+	}
+	require.Equal(t, []catalog.File{{Version: version(12, 32)}, {Base: version(12, 32), Version: version(13, 40)}}, l.Files)
+	require.Equal(t, []catalog.Marker{
+		{Epoch: version(13, 0).Epoch, Version: version(12, 33)}, {Epoch: version(3, 0).Epoch, Erasure: true},
+	}, l.Markers)
+	require.Len(t, l.tempFiles, 1)
+	require.Len(t, l.unknown, 4)
+	require.Equal(t, "index/822b33ad87c148a0a20a5ba7cd5ebcaa68d36a18e7aad165554903f52ca82757", tenant.indexName())
+
+	for _, key := range []string{acme, "notes/.uploads", "notes/x.versions", "notes/a-b"} {
+		dir := store.tenant(key).dir
+		require.Regexp(t, "^tenants/t-.*-[0-9a-f]{16}$", dir)
+		parsed, ok := store.tenantOf(dir + "/object")
+		require.True(t, ok)
+		require.Equal(t, key, parsed.key)
+	}
 }
 
 // After a downgrade, the advice for a corrupt database would discard intact data.
-func TestStoreOfANewerFormatIsNotCorrupt(t *testing.T) {
+func TestStoreOfAnotherFormatIsRejectedWithTheRemedy(t *testing.T) {
 	s := newService(t)
 	store := s.store(Location{s.dir, "notes"})
-	require.NoError(t, store.putBytes(t.Context(), objects.Manifest, []byte(`{"format":2,"service":"notes"}`)))
-	err := store.Register(t.Context(), s.cluster)
-	require.ErrorContains(t, err, "upgrade leasenode")
-	require.NotErrorIs(t, err, ErrCorrupt)
+	for manifest, remedy := range map[string]string{
+		`{"format":1,"service":"notes","id":"A"}`:     "export each tenant",
+		`{"format":3,"service":"notes","binding":[]}`: "upgrade leasenode",
+		`{"format":2,"serv`:                           "is damaged",
+	} {
+		require.NoError(t, store.putBytes(t.Context(), objects.Manifest, []byte(manifest)))
+		require.ErrorContains(t, s.bind(store), remedy)
+		_, err := s.export(time.Time{})
+		require.ErrorContains(t, err, remedy)
+	}
 }
 
 // The checksum covers the pages after decompression, so a change that leaves them as they were may pass.
 func TestChangedByteNeverRestoresOtherData(t *testing.T) {
 	r := newService(t).replica()
 	r.start(acme).write("a", "b").stop()
-	paths, _ := r.files(dataDir)
+	paths, _ := r.files(pages)
 	require.Len(t, paths, 2)
 	for _, path := range paths {
 		intact, err := os.ReadFile(path)
@@ -398,11 +461,11 @@ func TestChangedByteNeverRestoresOtherData(t *testing.T) {
 	}
 }
 
-// The file must be rejected by name after its download, before Litestream allocates 4 GiB for the page.
+// The file must be rejected by name, before the decoder allocates 4 GiB for the page.
 func TestCorruptPageLengthIsNotAllocated(t *testing.T) {
 	r := newService(t).replica()
 	r.start(acme).write("a").stop()
-	paths, _ := r.files(dataDir)
+	paths, _ := r.files(pages)
 	content, err := os.ReadFile(paths[0])
 	require.NoError(t, err)
 	content[ltx.HeaderSize+ltx.PageHeaderSize] = 0xff

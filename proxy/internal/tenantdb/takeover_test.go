@@ -4,10 +4,10 @@ package tenantdb
 
 import (
 	"context"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -18,10 +18,11 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
-// interruptedStore calls a hook before each download of a file, and instead of each deletion.
+// interruptedStore calls a hook after each listing, before each download of a file, and instead of each deletion.
 type interruptedStore struct {
 	objects.Store
 	beforeGet func()
+	afterList func()
 	delete    func(names []string) error
 }
 
@@ -30,15 +31,22 @@ func (s *interruptedStore) install(c *Config) {
 	c.Store.objects.Store = s
 }
 
-func (s *interruptedStore) Get(ctx context.Context, name string) (io.ReadCloser, error) {
-	if s.beforeGet != nil && name != objects.Manifest {
+func (s *interruptedStore) Get(ctx context.Context, name string, part objects.Range) ([]byte, error) {
+	if s.beforeGet != nil && strings.Contains(name, pages) {
 		s.beforeGet()
 	}
-	return s.Store.Get(ctx, name)
+	return s.Store.Get(ctx, name, part)
+}
+
+func (s *interruptedStore) List(ctx context.Context, dir string, visit func(objects.Object)) error {
+	if s.afterList != nil {
+		defer s.afterList()
+	}
+	return s.Store.List(ctx, dir, visit)
 }
 
 func (s *interruptedStore) Delete(ctx context.Context, names []string) error {
-	if s.delete != nil {
+	if s.delete != nil && len(names) > 0 {
 		return s.delete(names)
 	}
 	return s.Store.Delete(ctx, names)
@@ -59,7 +67,7 @@ func TestFormerOwnerCannotOverwriteItsSuccessor(t *testing.T) {
 func TestOpenRejectsAFormerOwner(t *testing.T) {
 	r := newService(t).replica()
 	former := r.acquire(acme)
-	r.replica().start(acme)
+	r.replica().start(acme).write("a")
 	_, err := r.Open(t.Context(), former)
 	require.Error(t, err)
 }
@@ -89,7 +97,7 @@ func TestOpenReportsALeaseThatEndsDuringTheRestore(t *testing.T) {
 				require.NoError(t, held.Release(t.Context()))
 				next.start(acme).write(notes...)
 				s.await("the garbage is deleted", func() bool {
-					paths, _ := s.files(dataDir)
+					paths, _ := s.files(pages)
 					return len(paths) == 1
 				})
 			})}
@@ -102,7 +110,7 @@ func TestOpenReportsALeaseThatEndsDuringTheRestore(t *testing.T) {
 
 // No deletion succeeds, so only the forgotten floor keeps the old objects from being restored.
 func TestForgetDuringAnUploadLeavesAnEmptyDatabase(t *testing.T) {
-	store := &interruptedStore{delete: func([]string) error { return ErrUnavailable }}
+	store := &interruptedStore{delete: func([]string) error { return objects.ErrUnavailable }}
 	r := newService(t).replica(store.install)
 	o := r.start(acme).write("a")
 	release := r.objects.hold(t)
@@ -136,7 +144,7 @@ func TestDeletionOfPartOfTheGarbageKeepsTheHead(t *testing.T) {
 			}}
 			o := s.replica(withoutHistory, store.install).start(acme).write("d")
 			names := <-garbage
-			require.Greater(t, len(names), 3)
+			require.Greater(t, len(names), 2)
 			o.write("e")
 			reorder(names)
 			for _, name := range names {

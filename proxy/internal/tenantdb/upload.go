@@ -3,12 +3,16 @@ package tenantdb
 import (
 	"context"
 	"fmt"
+	"os"
 	"slices"
+	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
 
 	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
@@ -33,9 +37,8 @@ const (
 	// maxQuietWait is how long a checkpoint holds new requests back while it waits for those in progress.
 	maxQuietWait = 250 * time.Millisecond
 
-	// The limits of the delay before a request to the store is retried.
-	minRetryDelay = 50 * time.Millisecond
-	maxRetryDelay = time.Second
+	// rejectedDelay is the wait before an upload is repeated after a permanent error.
+	rejectedDelay = time.Second
 	// warningInterval is how often a recurring failure is logged, so that an outage does not flood the log.
 	warningInterval = time.Minute
 )
@@ -53,12 +56,17 @@ func newUpload() *upload { return &upload{done: make(chan struct{})} }
 // Errors of the store are retried. An error of the local copy ends the loop, because SQLite may then have reused a
 // part of the WAL that was not yet read, and later uploads would lack those commits.
 func (d *Database) uploadLoop() error {
-	var checkpoints checkpointSchedule
+	// A checkpoint cannot empty the WAL while the application has a transaction open. If it leaves 1,200 frames, the
+	// next is due at 2,200. With a fixed threshold, every upload would try again.
+	var checkpointed local.State
 	for await(d.usable, d.uploadDue) {
 		state, err := d.uploadCommits()
-		checkpoints.observe(state.WALFrames())
-		if err == nil && checkpoints.isDue(state.WALFrames()) {
-			checkpoints.leftoverFrames, err = d.checkpoint()
+		switch {
+		case err != nil:
+		case state.FramesSince(checkpointed) >= checkpointFrames:
+			checkpointed, err = d.checkpoint()
+		case d.checkpointDue.Swap(false):
+			_, err = d.copy.Checkpoint(d.usable)
 		}
 		if err != nil {
 			d.reportFailure(err, &rate.Sometimes{First: 1})
@@ -66,21 +74,6 @@ func (d *Database) uploadLoop() error {
 		}
 	}
 	return nil
-}
-
-// checkpointSchedule decides when the WAL has grown enough for a checkpoint.
-//
-// A checkpoint cannot empty the WAL while the application has a transaction open. If it leaves 1,200 frames, the next
-// is due at 2,200. With a fixed threshold, every upload would try again.
-type checkpointSchedule struct{ leftoverFrames int }
-
-// observe forgets the leftover frames if the WAL has restarted since the last checkpoint.
-func (s *checkpointSchedule) observe(walFrames int) {
-	s.leftoverFrames = min(s.leftoverFrames, walFrames)
-}
-
-func (s *checkpointSchedule) isDue(walFrames int) bool {
-	return walFrames >= s.leftoverFrames+checkpointFrames
 }
 
 // uploadCommits runs the next upload, and returns the state that it has stored.
@@ -104,17 +97,37 @@ func (d *Database) uploadCommits() (local.State, error) {
 }
 
 // storeCaptured stores a file with new commits.
-//
-// The epoch's first file is a snapshot, with all pages. A marker then records that it has existed. If the epoch's files
-// are ever lost, the next owner thus fails, instead of silently restoring an older version.
 func (d *Database) storeCaptured(f catalog.File) error {
-	if err := d.storeFile(f); err != nil {
+	if f.IsSnapshot() {
+		return d.storeFirstSnapshot(f)
+	}
+	d.mu.Lock()
+	absorbed := catalog.Absorbed(d.chain, f)
+	d.mu.Unlock()
+	if len(absorbed) > 0 {
+		return d.mergeAndStore(append(absorbed, f))
+	}
+	return d.storeFile(f)
+}
+
+// storeFirstSnapshot stores the first file of a new database, and its index entry.
+//
+// An owner that finds no object stores no marker, so it could not exclude this upload if that is late. Therefore the
+// marker comes first, and the upload follows only if the lease is still held: every later owner then finds an object.
+// That applies even if this owner has found a marker, which may itself have been late.
+func (d *Database) storeFirstSnapshot(f catalog.File) error {
+	if err := d.retry(d.markHead); err != nil {
 		return err
 	}
-	if !f.IsSnapshot() {
-		return nil
+	if err := d.lease.AwaitHeld(d.usable); err != nil {
+		return err
 	}
-	return d.retry(func() error { return d.markHead(d.usable) })
+	var requests errgroup.Group
+	requests.Go(func() error {
+		return d.retry(func(ctx context.Context) error { return d.tenant.putIndex(ctx, d.lease) })
+	})
+	requests.Go(func() error { return d.storeFile(f) })
+	return requests.Wait()
 }
 
 func (d *Database) beginUpload() (u *upload, err error) {
@@ -127,16 +140,31 @@ func (d *Database) beginUpload() (u *upload, err error) {
 }
 
 // finishUpload wakes those who wait for u. It also wakes the maintenance goroutine if there are enough files to
-// merge, or if a snapshot may have made the files of earlier epochs unnecessary.
+// merge, or if the epoch's first upload may have made earlier files unnecessary.
 func (d *Database) finishUpload(u *upload, files []catalog.File) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.storedState = u.state
 	close(u.done)
-	hasSnapshot := slices.ContainsFunc(files, catalog.File.IsSnapshot)
-	if hasSnapshot || d.compactionLocked() != nil {
+	hasFirst := len(files) > 0 && files[0].Base.Epoch != d.epoch()
+	if hasFirst || d.compactionLocked() != nil {
 		wakeup.Signal(d.maintenanceDue)
 	}
+}
+
+// mergeAndStore replaces consecutive local files with one that is stored.
+func (d *Database) mergeAndStore(inputs []catalog.File) error {
+	merged, err := d.copy.Merge(d.usable, inputs)
+	if err != nil {
+		return fmt.Errorf("merge local files: %w", err)
+	}
+	if err := d.storeFile(merged); err != nil {
+		return err
+	}
+	for _, f := range inputs {
+		_ = os.Remove(d.copy.FilePath(f)) // on failure, it stays until the local copy is deleted
+	}
+	return nil
 }
 
 // storeFile uploads a local LTX file, and adds it to two lists:
@@ -145,7 +173,12 @@ func (d *Database) finishUpload(u *upload, files []catalog.File) {
 //   - d.chain has only the files that are needed to restore the current version. If f was merged from several files, it
 //     replaces them there.
 func (d *Database) storeFile(f catalog.File) error {
-	if err := d.retry(func() error { return d.tenant.upload(d.usable, d.copy.Dir, f) }); err != nil {
+	content, err := os.Open(d.copy.FilePath(f))
+	if err != nil {
+		return err
+	}
+	defer content.Close()
+	if err := d.retry(func(ctx context.Context) error { return d.tenant.putFile(ctx, f, content) }); err != nil {
 		return err
 	}
 	f.Time = d.manager.config.Clock.Wall()
@@ -166,6 +199,10 @@ func (d *Database) markHead(ctx context.Context) error {
 	if marked {
 		return nil
 	}
+	return d.mark(ctx, marker)
+}
+
+func (d *Database) mark(ctx context.Context, marker catalog.Marker) error {
 	if err := d.tenant.putMarker(ctx, marker); err != nil {
 		return err
 	}
@@ -175,25 +212,27 @@ func (d *Database) markHead(ctx context.Context) error {
 	return nil
 }
 
-// retry repeats a request to the store for as long as the database is usable. Every attempt writes the same
-// content to the same name, so an earlier attempt that arrives late changes nothing.
-func (d *Database) retry(put func() error) error {
+// retry sends a request to the store for as long as the database is usable. It repeats it even after a permanent error,
+// because an operator may repair the credentials or the mount, and the commits exist only here. Every attempt writes
+// the same content to the same name, so an earlier attempt that arrives late changes nothing.
+func (d *Database) retry(put func(context.Context) error) error {
 	warnings := rate.Sometimes{Interval: warningInterval}
-	delay := minRetryDelay
-	for failures := 0; ; failures++ {
-		err := put()
-		if err == nil {
-			if failures > 0 {
-				d.log.Info("uploads of the database have resumed", "failed_attempts", failures)
-			}
-			return nil
-		}
+	var failures atomic.Int64
+	report := func(err error) {
+		failures.Add(1)
 		d.reportFailure(err, &warnings)
-		if !sleep(d.usable, delay) {
+	}
+	ctx := objects.WithRetryObserver(d.usable, report)
+	for err := put(ctx); err != nil; err = put(ctx) {
+		report(err)
+		if !sleep(ctx, rejectedDelay) {
 			return err
 		}
-		delay = min(2*delay, maxRetryDelay)
 	}
+	if failures.Load() > 0 {
+		d.log.Info("uploads of the database have resumed", "failed_attempts", failures.Load())
+	}
+	return nil
 }
 
 // reportFailure counts err, and logs it if the caller's limit on warnings allows.
@@ -204,19 +243,20 @@ func (d *Database) reportFailure(err error, warnings *rate.Sometimes) {
 	}
 }
 
-// checkpoint lets SQLite reuse the WAL, and returns the number of frames that remain in it.
-func (d *Database) checkpoint() (frames int, err error) {
-	ctx, cancel := context.WithTimeout(d.usable, maxQuietWait)
-	defer cancel()
-	// A checkpoint takes the write lock, which could fail a request with SQLITE_BUSY. So wait until the application
-	// has no request, and hold new ones back. After maxQuietWait, proceed anyway, or the WAL would grow without
-	// limit.
-	if err := d.requests.Acquire(ctx, allRequests); err == nil {
-		defer d.requests.Release(allRequests)
+// checkpoint lets SQLite reuse the WAL, and returns the state afterward. If requests keep that from succeeding, it waits
+// for those in progress, holds new ones back, and tries again.
+func (d *Database) checkpoint() (local.State, error) {
+	complete, err := d.copy.Checkpoint(d.usable)
+	if err == nil && !complete {
+		ctx, cancel := context.WithTimeout(d.usable, maxQuietWait)
+		defer cancel()
+		if d.requests.Acquire(ctx, allRequests) == nil {
+			defer d.requests.Release(allRequests)
+			_, err = d.copy.Checkpoint(d.usable)
+		}
 	}
-	if err := d.copy.Checkpoint(d.usable); err != nil {
-		return 0, fmt.Errorf("checkpoint the local copy: %w", err)
+	if err != nil {
+		return local.State{}, fmt.Errorf("checkpoint the local copy: %w", err)
 	}
-	state, err := d.copy.State()
-	return state.WALFrames(), err
+	return d.copy.State()
 }

@@ -1,6 +1,7 @@
 package tenantdb
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"strings"
@@ -24,7 +25,7 @@ func TestUploadLogsAnOutageOnceAMinuteAndItsEnd(t *testing.T) {
 		}
 		outageEnds := time.Now().Add(150 * time.Second)
 		failures := 0
-		put := func() error {
+		put := func(context.Context) error {
 			if time.Now().Before(outageEnds) {
 				failures++
 				return errors.New("the store is down")

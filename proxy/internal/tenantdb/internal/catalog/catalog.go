@@ -1,69 +1,101 @@
 // Package catalog decides what to do with the stored objects of one tenant: which to restore, which to
-// compact, and which to delete. It has no locks, clocks or I/O. docs/spec/database.pml models its rules.
+// merge, and which to delete. It has no locks, clocks or I/O. docs/spec/database.pml models its rules.
 //
-// Each owner of the tenant uploads its commits as numbered files under its own epoch. Its first upload is a
-// "snapshot", with all pages of the database, and later ones have only the changed pages. A "version" is the
-// database after some upload, and the "head" is the current version. A "chain" is the files that restore a version,
-// such as a snapshot of uploads 1-40, followed by 41-50 and 51-51.
+// Each owner uploads its commits as files with the changed pages. A "version" is the database after some upload, and
+// the "head" is the current version. A "snapshot" is a file with all pages. A "chain" is the files that restore a
+// version, such as a snapshot of uploads 1-40, followed by 41-50 and 51-51. They can come from different epochs.
 //
-// An upload is "late" if it arrives after the next owner has restored the database. No client was told that it
-// succeeded, and it must never be restored. A [Marker] ensures that.
+// A "stray" is a file that is not known to be an ancestor of the head. Either it has arrived after the next owner had
+// restored the database, or it was absent at that time. No owner restores or deletes it.
 package catalog
 
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 )
 
-// Version is the state of a database after an upload. Each epoch numbers its uploads from 1, with what
-// Litestream calls a transaction ID. The zero value is the empty database.
-type Version struct{ Epoch, TXID uint64 }
+// Epoch identifies an owner. The generation rises when the store passes to a cluster whose epochs may be lower.
+type Epoch struct{ Generation, Lease uint64 }
+
+// Compare orders epochs from old to new.
+func (e Epoch) Compare(f Epoch) int {
+	return cmp.Or(cmp.Compare(e.Generation, f.Generation), cmp.Compare(e.Lease, f.Lease))
+}
+
+// After reports whether e is newer than f.
+func (e Epoch) After(f Epoch) bool { return e.Compare(f) > 0 }
+
+func (e Epoch) String() string { return fmt.Sprintf("%d.%d", e.Generation, e.Lease) }
+
+// ParseEpoch is the inverse of [Epoch.String].
+func ParseEpoch(text string) (e Epoch, ok bool) {
+	generation, granted, _ := strings.Cut(text, ".")
+	e.Generation, _ = strconv.ParseUint(generation, 10, 64)
+	e.Lease, _ = strconv.ParseUint(granted, 10, 64)
+	return e, e.String() == text
+}
+
+// Version is the state of a database after an upload. The zero value is the empty database.
+type Version struct {
+	Epoch Epoch
+	// TXID numbers the uploads. It continues across epochs, and begins at 1 for a new or imported database.
+	TXID uint64
+}
 
 // Compare orders versions from old to new.
 func (v Version) Compare(w Version) int {
-	return cmp.Or(cmp.Compare(v.Epoch, w.Epoch), cmp.Compare(v.TXID, w.TXID))
+	return cmp.Or(v.Epoch.Compare(w.Epoch), cmp.Compare(v.TXID, w.TXID))
 }
 
-func (v Version) String() string { return fmt.Sprintf("upload %d of epoch %d", v.TXID, v.Epoch) }
+// IsZero reports whether v is the empty database.
+func (v Version) IsZero() bool { return v == Version{} }
 
-// File is a stored file, in Litestream's LTX format, with the pages that the uploads from Min to Max have changed.
-// Min equals Max, unless compaction has merged several uploads.
+func (v Version) String() string { return fmt.Sprintf("%v.%d", v.Epoch, v.TXID) }
+
+// ParseVersion is the inverse of [Version.String].
+func ParseVersion(text string) (v Version, ok bool) {
+	dot := strings.LastIndexByte(text, '.')
+	v.Epoch, _ = ParseEpoch(text[:max(0, dot)])
+	v.TXID, _ = strconv.ParseUint(text[dot+1:], 10, 64)
+	return v, v.String() == text
+}
+
+// MarshalText returns [Version.String].
+func (v Version) MarshalText() ([]byte, error) { return []byte(v.String()), nil }
+
+// File is a stored file with the pages that lead from Base to Version. The owner of Version has stored it.
 //
-// Invariant: the ranges of two files of an epoch are disjoint, or one includes the other.
+// Invariant: the uploads of two files of an epoch are disjoint, or those of one include those of the other.
 type File struct {
-	Epoch, Min, Max uint64
-	Size            int64
-	// Time is when the file was stored. Only the retention of history depends on it.
+	Base, Version Version
+	Size          int64
+	// Time is when the file was stored. The head does not depend on it.
 	Time time.Time
 }
 
-// Version returns the version that the file results in.
-func (f File) Version() Version { return Version{f.Epoch, f.Max} }
-
 // IsSnapshot reports whether the file has all pages of the database.
-func (f File) IsSnapshot() bool { return f.Min == 1 }
+func (f File) IsSnapshot() bool { return f.Base.IsZero() }
 
-// base returns the version that the file applies to.
-func (f File) base() Version {
-	if f.IsSnapshot() {
-		return Version{}
-	}
-	return Version{f.Epoch, f.Min - 1}
-}
+// Same reports whether f and g are the same object.
+func (f File) Same(g File) bool { return f.Base == g.Base && f.Version == g.Version }
 
 // Marker records that the owner of Epoch has had a version of the database.
 //
-// An owner marks the version that it has restored. Suppose that epoch 8 restores upload 5 of epoch 7 and only
-// reads, and upload 6 then arrives late. The marker tells epoch 9 that the head is still upload 5.
+// An owner marks the version that it has restored, its "origin". Suppose that epoch 8 restores upload 5 of epoch 7 and
+// only reads, and upload 6 then arrives late. The marker tells epoch 9 that the head is still upload 5.
 //
-// An owner also marks its own first and last upload, so that its successors notice if those files are missing.
+// An owner also marks its last upload, so that its successors notice if that file is missing.
 type Marker struct {
-	Epoch   uint64
+	Epoch   Epoch
 	Version Version
-	// Cluster is the ID of the cluster that has granted Epoch.
-	Cluster string
+	// Erasure says that the objects up to Epoch are being deleted. It outranks the rest of that epoch, and its version
+	// is the empty database. So even an owner that does not know of the erasure continues no chain that it will break.
+	Erasure bool
 }
 
 // Catalog lists objects of a tenant, in any order.
@@ -72,87 +104,96 @@ type Catalog struct {
 	Markers []Marker
 }
 
-// Epoch returns the highest epoch that has stored an object, or 0.
-func (c Catalog) Epoch() (epoch uint64) {
+// IsEmpty reports whether c has no object.
+func (c Catalog) IsEmpty() bool { return len(c.Files)+len(c.Markers) == 0 }
+
+// newest returns the highest epoch, and the newest version that it has stored or marked.
+func (c Catalog) newest() (newest Marker) {
+	consider := func(m Marker) {
+		isNewerInEpoch := m.Erasure || (!newest.Erasure && m.Version.Compare(newest.Version) > 0)
+		if m.Epoch.After(newest.Epoch) || (m.Epoch == newest.Epoch && isNewerInEpoch) {
+			newest = m
+		}
+	}
 	for _, f := range c.Files {
-		epoch = max(epoch, f.Epoch)
+		consider(Marker{Epoch: f.Version.Epoch, Version: f.Version})
 	}
 	for _, m := range c.Markers {
-		epoch = max(epoch, m.Epoch)
+		consider(m)
 	}
-	return epoch
+	return newest
 }
+
+// Epoch returns the highest epoch that has stored an object, or zero.
+func (c Catalog) Epoch() Epoch { return c.newest().Epoch }
 
 // Head returns the current version: the newest that the highest epoch has stored or marked. It does so
 // even if files of that version are missing, because an older one must not take its place.
-func (c Catalog) Head() (head Version) {
-	epoch := c.Epoch()
-	for _, f := range c.Files {
-		if f.Epoch == epoch && f.Version().Compare(head) > 0 {
-			head = f.Version()
+func (c Catalog) Head() Version { return c.newest().Version }
+
+// MissingError is the version that a chain needs, and that no file leads to.
+type MissingError Version
+
+func (v MissingError) Error() string { return fmt.Sprintf("version %v is missing", Version(v)) }
+
+// Chain returns the fewest files that restore a version: a snapshot, and then the changes in order. The error is a
+// [MissingError].
+func (c Catalog) Chain(v Version) ([]File, error) { return c.steps().chain(v) }
+
+// steps has, for each version, the file with which its chain ends.
+type steps map[Version]step
+
+type step struct {
+	File
+	restorable bool
+}
+
+// steps chooses the restorable file that covers the most uploads: 41-50 instead of 50-50.
+func (c Catalog) steps() steps {
+	oldestAndWidestFirst := func(f, g File) int { return cmp.Or(f.Version.Compare(g.Version), f.Base.Compare(g.Base)) }
+	all := make(steps, len(c.Files))
+	for _, f := range slices.SortedFunc(slices.Values(c.Files), oldestAndWidestFirst) {
+		restorable := f.IsSnapshot() || all[f.Base].restorable
+		if wider, found := all[f.Version]; !found || (restorable && !wider.restorable) {
+			all[f.Version] = step{f, restorable}
 		}
 	}
-	for _, m := range c.Markers {
-		if m.Epoch == epoch && m.Version.Compare(head) > 0 {
-			head = m.Version
-		}
-	}
-	return head
+	return all
 }
 
-// ClusterGap is how far a cluster's epochs must be above those of another cluster, before it may continue that
-// cluster's databases.
-//
-// Two clusters that use one store by mistake could each give a tenant an owner. Requiring merely a higher epoch
-// would not stop the second cluster, because each of its failed starts raises its epoch by one. A jump of this size
-// takes an operator, who restores the cluster from a backup. That sets the epochs to the current time in
-// microseconds, so even two such restores that are 10 s apart have this gap.
-const ClusterGap = 10_000_000
-
-// Admits reports whether the owner of an epoch may continue the database.
-func (c Catalog) Admits(cluster string, epoch uint64) bool {
-	stored := c.Epoch()
-	return epoch > stored && (!c.IsForeign(cluster) || epoch-stored > ClusterGap)
-}
-
-// IsForeign reports whether another cluster has granted the highest epoch.
-func (c Catalog) IsForeign(cluster string) bool {
-	stored := c.Epoch()
-	return slices.ContainsFunc(c.Markers, func(m Marker) bool { return m.Epoch == stored && m.Cluster != cluster })
-}
-
-// Chain returns the fewest files that restore a version: a snapshot, and then the changes in order. If
-// there are no such files, the error names an upload that is missing.
-func (c Catalog) Chain(v Version) ([]File, error) {
-	widest := c.widest()
-	var chain []File
-	// Walk backward until a snapshot, whose base is the empty database.
-	for v != (Version{}) {
-		f, found := widest[v]
+// chain also returns the end of a chain whose beginning is missing.
+func (s steps) chain(v Version) (chain []File, err error) {
+	for !v.IsZero() {
+		last, found := s[v]
 		if !found {
-			return nil, fmt.Errorf("%v is missing", v)
+			err = MissingError(v)
+			break
 		}
-		chain = append(chain, f)
-		v = f.base()
+		chain = append(chain, last.File)
+		v = last.Base
 	}
 	slices.Reverse(chain)
-	return chain, nil
+	return chain, err
 }
 
-// widest returns, for each version, the file that ends at it and covers the most uploads: 41-50 instead of 50-50.
-func (c Catalog) widest() map[Version]File {
-	widest := make(map[Version]File, len(c.Files))
-	for _, f := range c.Files {
-		if other, found := widest[f.Version()]; !found || f.Min < other.Min {
-			widest[f.Version()] = f
+// restorable returns the last file of each complete chain, oldest first.
+func (s steps) restorable() (files []File) {
+	for _, v := range slices.SortedFunc(maps.Keys(s), Version.Compare) {
+		if s[v].restorable {
+			files = append(files, s[v].File)
 		}
 	}
-	return widest
+	return files
 }
 
 // Without returns the objects of c that are not in other.
 func (c Catalog) Without(other Catalog) Catalog {
 	return Catalog{Files: without(c.Files, other.Files), Markers: without(c.Markers, other.Markers)}
+}
+
+// WithoutFile returns the objects of c other than f.
+func (c Catalog) WithoutFile(f File) Catalog {
+	return Catalog{Files: slices.DeleteFunc(slices.Clone(c.Files), f.Same), Markers: c.Markers}
 }
 
 func without[T comparable](all, removed []T) []T {
@@ -163,7 +204,8 @@ func without[T comparable](all, removed []T) []T {
 	return slices.DeleteFunc(slices.Clone(all), func(element T) bool { return isRemoved[element] })
 }
 
-func totalSize(files []File) (bytes int64) {
+// Bytes returns the total size of files.
+func Bytes(files []File) (bytes int64) {
 	for _, f := range files {
 		bytes += f.Size
 	}

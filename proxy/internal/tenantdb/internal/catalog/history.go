@@ -1,74 +1,96 @@
 package catalog
 
 import (
-	"maps"
 	"slices"
 )
 
-// History returns the versions of the database that an operator can export, oldest first: the current version and its
-// ancestors, as far as their files still exist. Each version is represented by the file that ends with it.
-//
-// Not every older version is an ancestor. Each owner numbers its uploads from 1, under its own epoch:
+// Not every older version is an ancestor of the head:
 //
 //	epoch 7   1 - 2 - 3 - 4
 //	                  |
-//	epoch 8           1 - 2   (the current version)
+//	epoch 8           4 - 5   (the head)
 //
-// Here, epoch 8 has started from upload 3 of epoch 7. So upload 4 arrived after its owner had lost the lease, no client
-// has seen it, and History leaves it out.
-func (c Catalog) History() []File {
-	origins := c.origins()
-	var history []File
-	// Walk from the newest version to the oldest. At the beginning of an epoch, continue with the version from which
-	// that epoch has started, and skip any that are newer.
-	newestAncestor := c.Head()
-	for _, f := range slices.Backward(c.restorable()) {
-		if f.Version().Compare(newestAncestor) > 0 {
-			continue
-		}
-		history = append(history, f)
-		origin, known := origins[f.Epoch]
-		if known && c.isOldestOfEpoch(f) {
-			newestAncestor = origin
-		}
-	}
-	slices.Reverse(history)
-	return history
+// Epoch 8 has started from upload 3 of epoch 7, so upload 4 of epoch 7 is a stray.
+
+// link is an object that proves that an epoch descends from a version of an earlier one: a marker, such as that of its
+// origin, or a file with such a base.
+type link struct {
+	Marker
+	file *File // nil for a marker
 }
 
-// origins returns the version from which each epoch has started, by epoch. An owner records that version in a [Marker].
-// It also writes markers for its own uploads, which are skipped here.
-func (c Catalog) origins() map[uint64]Version {
-	origins := map[uint64]Version{}
+// lineage has the known ancestors of a version, and that version. For each epoch, it has the last such upload.
+type lineage map[Epoch]uint64
+
+func (l lineage) includes(v Version) bool { return v.TXID <= l[v.Epoch] }
+
+// ancestors returns the lineage of v, and the links that prove it, newest first.
+func (c Catalog) ancestors(v Version) (lineage, []link) {
+	var links []link
 	for _, m := range c.Markers {
-		if m.Version.Epoch < m.Epoch {
-			origins[m.Epoch] = m.Version
+		links = append(links, link{Marker: m})
+	}
+	for i, f := range c.Files {
+		links = append(links, link{Marker{Epoch: f.Version.Epoch, Version: f.Base}, &c.Files[i]})
+	}
+	slices.SortStableFunc(links, func(a, b link) int { return b.Epoch.Compare(a.Epoch) })
+
+	l := lineage{v.Epoch: v.TXID}
+	var proof []link
+	for _, next := range links {
+		leadsBack := !next.Version.IsZero() && next.Epoch.After(next.Version.Epoch)
+		inLineage := l[next.Epoch] > 0 && (next.file == nil || l.includes(next.file.Version))
+		if leadsBack && inLineage {
+			l[next.Version.Epoch] = max(l[next.Version.Epoch], next.Version.TXID)
+			proof = append(proof, next)
 		}
 	}
-	return origins
+	return l, proof
 }
 
-// isOldestOfEpoch reports whether f is the oldest version of its epoch that can be restored. A restore begins with a
-// snapshot, a file with all pages of the database, so that version is the epoch's oldest snapshot.
-func (c Catalog) isOldestOfEpoch(f File) bool {
-	isOlder := func(g File) bool { return g.IsSnapshot() && g.Epoch == f.Epoch && g.Max < f.Max }
-	return f.IsSnapshot() && !slices.ContainsFunc(c.Files, isOlder)
+// History returns the head and its ancestors, as far as they can be restored, oldest first. Each version is represented
+// by the last file of its chain.
+func (c Catalog) History() []File {
+	l, _ := c.ancestors(c.Head())
+	return l.filter(c.steps().restorable())
 }
 
-// restorable returns a file for each version that can be restored, oldest first.
-//
-// A file has the changes since another version, its base. So the file of uploads 41-50 makes version 50 restorable if
-// version 40 is. The base of a snapshot is the empty database.
-func (c Catalog) restorable() []File {
-	lastFiles := c.widest() // for each version, the file that ends with it and covers the most uploads
-	emptyDatabase := Version{}
-	isRestorable := map[Version]bool{emptyDatabase: true}
-	var files []File
-	for _, v := range slices.SortedFunc(maps.Keys(lastFiles), Version.Compare) {
-		if f := lastFiles[v]; isRestorable[f.base()] {
-			isRestorable[v] = true
-			files = append(files, f)
-		}
+func (l lineage) filter(files []File) []File {
+	return slices.DeleteFunc(files, func(f File) bool { return !l.includes(f.Version) })
+}
+
+// ofFiles returns the part of l for which there are files.
+func (l lineage) ofFiles(files []File) lineage {
+	part := lineage{}
+	for _, f := range l.filter(slices.Clone(files)) {
+		part[f.Version.Epoch] = max(part[f.Version.Epoch], f.Version.TXID)
 	}
-	return files
+	return part
+}
+
+// Strays returns the last version of each series of strays, newest first.
+func (c Catalog) Strays() (last []Version) {
+	rest := slices.Clone(c.Files)
+	for v := c.Head(); ; {
+		l, _ := c.ancestors(v)
+		rest = slices.DeleteFunc(rest, func(f File) bool { return l.includes(f.Version) })
+		if len(rest) == 0 {
+			return last
+		}
+		v = Catalog{Files: rest}.Head()
+		last = append(last, v)
+	}
+}
+
+// Spare returns the chain of the newest version in the history that does not need a snapshot, or nil. If that snapshot
+// was merged from an earlier chain, the spare restores the head itself.
+func (c Catalog) Spare(snapshot File) []File {
+	l, _ := c.ancestors(c.Head())
+	others := c.WithoutFile(snapshot).steps()
+	history := l.filter(others.restorable())
+	if len(history) == 0 {
+		return nil
+	}
+	chain, _ := others.chain(history[len(history)-1].Version)
+	return chain
 }

@@ -34,7 +34,7 @@ func (c Catalog) retainedFiles(headChain []File, now time.Time, retention time.D
 	history := c.History()
 	// Allow for the largest size that the database has had. If somebody deletes all its data by mistake, the limit
 	// must not shrink with it, and discard the versions from before the mistake.
-	databaseBytes := totalSize(headChain)
+	databaseBytes := Bytes(headChain)
 	for _, f := range history {
 		databaseBytes = max(databaseBytes, f.Size)
 	}
@@ -43,7 +43,7 @@ func (c Catalog) retainedFiles(headChain []File, now time.Time, retention time.D
 	for _, d := range []density{everyVersion, 1024, 256, 64, 16, 4} {
 		t := thinning{now: now, retention: retention, density: d}
 		files = t.files(history)
-		if len(files) <= maxFiles && totalSize(files) <= maxBytes {
+		if len(files) <= maxFiles && Bytes(files) <= maxBytes {
 			break
 		}
 	}
@@ -65,9 +65,9 @@ func (t thinning) files(history []File) []File {
 	lifetimes := t.lifetimes(history)
 	for i, f := range slices.Backward(history) {
 		isHead := i == len(history)-1
-		if isHead || isBase[f.Version()] || t.retains(lifetimes[i]) {
+		if isHead || isBase[f.Version] || t.retains(lifetimes[i]) {
 			files = append(files, f)
-			isBase[f.base()] = true
+			isBase[f.Base] = true
 		}
 	}
 	return files

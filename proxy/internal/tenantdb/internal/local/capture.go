@@ -12,7 +12,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/benbjohnson/litestream"
 	"github.com/superfly/ltx"
 
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
@@ -30,11 +29,16 @@ import (
 // The next LTX file gets page 9 from frame 4, and the latest version of page 7, from frame 5.
 //
 // A [State] is the header of the WAL index at some moment. It has the number of committed frames, the salts, and
-// the size of the database. c.captured is the state at the previous capture, and is zero before the first.
+// the size of the database.
+
+const (
+	walHeaderBytes   = 32
+	frameHeaderBytes = 24
+)
 
 // Capture writes every commit that preceded the call to LTX files at [Dir.FilePath], and returns the new files in
-// order. There can be several, because [Copy.Checkpoint] captures too. The first file of a copy is a snapshot, with
-// every page. After an error, the copy can only be closed.
+// order. There can be several, because [Copy.Checkpoint] captures too. The first file of a new database is a snapshot,
+// with every page. After an error, the copy can only be closed.
 //
 // Like a SQLite connection, it relies on the WAL index to say which frames are committed. Their checksums do not
 // show that: a process that is killed in a commit can leave valid frames that SQLite ignores. See
@@ -65,7 +69,11 @@ func (c *Copy) capture(ctx context.Context) error {
 	defer wal.Close()
 
 	source := pageSource{state: current, database: c.database, wal: wal, pageOffsets: map[uint32]int64{}}
-	lastFrame, err := source.indexFrames(c.cursorIn(current))
+	cursor := c.cursorIn(current)
+	if c.version.IsZero() {
+		cursor = walCursor{}
+	}
+	lastFrame, err := source.indexFrames(cursor)
 	if err != nil {
 		return fmt.Errorf("read %s: %w", wal.Name(), err)
 	}
@@ -76,7 +84,7 @@ func (c *Copy) capture(ctx context.Context) error {
 
 	c.captured = current
 	c.lastFrame = lastFrame
-	c.lastID = f.Max
+	c.version = f.Version
 	c.pending = append(c.pending, f)
 	return c.verify(c.Path(), c.walPath()) // fails if something has replaced the files that were just read
 }
@@ -132,7 +140,7 @@ func (s *pageSource) indexFrames(cursor walCursor) (frameHeader, error) {
 		if err != nil {
 			return frameHeader{}, err
 		}
-		s.pageOffsets[header.Page] = s.frameOffset(frame) + litestream.WALFrameHeaderSize
+		s.pageOffsets[header.Page] = s.frameOffset(frame) + frameHeaderBytes
 	}
 	return header, nil
 }
@@ -157,12 +165,12 @@ func (s *pageSource) checkGrowth(cursor walCursor) error {
 
 // frameOffset returns where a frame, counted from 0, begins in the WAL.
 func (s *pageSource) frameOffset(frame int) int64 {
-	return litestream.WALHeaderSize + int64(frame)*(litestream.WALFrameHeaderSize+s.state.pageSize())
+	return walHeaderBytes + int64(frame)*(frameHeaderBytes+s.state.pageSize())
 }
 
 func (s *pageSource) readHeader(frame int) (frameHeader, error) {
 	var header frameHeader
-	section := io.NewSectionReader(s.wal, s.frameOffset(frame), litestream.WALFrameHeaderSize)
+	section := io.NewSectionReader(s.wal, s.frameOffset(frame), frameHeaderBytes)
 	if err := binary.Read(section, binary.BigEndian, &header); err != nil {
 		return frameHeader{}, err
 	}
@@ -177,7 +185,7 @@ func (s *pageSource) readHeader(frame int) (frameHeader, error) {
 // pagesSince returns the numbers of the pages that have changed or were added, in order.
 func (s *pageSource) pagesSince(before State) []uint32 {
 	// Of the pages that exist in both states, take those that have changed. Then add all pages by which the
-	// database has grown. In the first capture, that is every page, which makes it a snapshot.
+	// database has grown. Since the zero state, that is every page.
 	numbers := slices.Sorted(maps.Keys(s.pageOffsets))
 	lastCommonPage := min(before.pages(), s.state.pages())
 	numbers = slices.DeleteFunc(numbers, func(n uint32) bool { return n > lastCommonPage })
@@ -205,8 +213,12 @@ func (s *pageSource) readPage(number uint32, page []byte) error {
 
 // writeFile writes the next LTX file, with the pages of source that have changed since c.captured.
 func (c *Copy) writeFile(ctx context.Context, source pageSource) (catalog.File, error) {
-	// A file covers the transaction IDs from Min to Max. A capture takes one ID, however many commits it has.
-	f := catalog.File{Epoch: c.epoch, Min: c.lastID + 1, Max: c.lastID + 1}
+	// A capture takes one transaction ID, however many commits it has.
+	f := catalog.File{Base: c.version, Version: catalog.Version{Epoch: c.epoch, TXID: c.version.TXID + 1}}
+	since := c.captured
+	if f.IsSnapshot() {
+		since = State{}
+	}
 	output, err := os.Create(c.FilePath(f))
 	if err != nil {
 		return f, err
@@ -222,8 +234,8 @@ func (c *Copy) writeFile(ctx context.Context, source pageSource) (catalog.File, 
 	err = encoder.EncodeHeader(ltx.Header{
 		Version:   ltx.Version,
 		Flags:     headerFlags,
-		MinTXID:   ltx.TXID(f.Min),
-		MaxTXID:   ltx.TXID(f.Max),
+		MinTXID:   ltx.TXID(f.Version.TXID),
+		MaxTXID:   ltx.TXID(f.Version.TXID),
 		PageSize:  uint32(source.state.pageSize()),
 		Commit:    source.state.pages(), // LTX's name for the size of the database
 		Timestamp: time.Now().UnixMilli(),
@@ -232,7 +244,7 @@ func (c *Copy) writeFile(ctx context.Context, source pageSource) (catalog.File, 
 		return f, err
 	}
 
-	if err := source.encode(ctx, encoder, c.captured); err != nil {
+	if err := source.encode(ctx, encoder, since); err != nil {
 		return f, err
 	}
 	if err := buffer.Flush(); err != nil {

@@ -3,11 +3,9 @@
 package local
 
 import (
-	"context"
 	"database/sql"
 	"encoding/binary"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"os"
 	"testing"
@@ -35,8 +33,7 @@ type recording struct {
 
 func newRecording(t *testing.T) *recording {
 	t.Parallel()
-	c, err := Open(Dir(t.TempDir()), 1)
-	require.NoError(t, err)
+	c := openNew(t)
 	r := &recording{t: t, copy: c, app: connect(c.Path())}
 	t.Cleanup(func() {
 		require.NoError(t, r.app.Close())
@@ -65,13 +62,18 @@ func (r *recording) capture() {
 	r.chain = append(r.chain, files...)
 }
 
+func (r *recording) checkpoint() (complete bool) {
+	complete, err := r.copy.Checkpoint(r.t.Context())
+	require.NoError(r.t, err)
+	return complete
+}
+
 // compare captures, restores a database from all captured files, and requires it to match what the application sees.
 func (r *recording) compare() {
 	r.capture()
 	dir := Dir(r.t.TempDir())
-	fetch := func(_ context.Context, f catalog.File) (io.ReadCloser, error) { return os.Open(r.copy.FilePath(f)) }
-	require.NoError(r.t, dir.Restore(r.t.Context(), r.chain, fetch))
-	require.NoError(r.t, dir.check(r.t.Context()))
+	require.NoError(r.t, dir.Restore(r.t.Context(), Restoration{Chain: r.chain, Fetch: r.copy.Read}))
+	require.NoError(r.t, dir.Check(r.t.Context()))
 	restored := connect(dir.Path())
 	defer restored.Close()
 	const query = "SELECT json_group_array(hex(substr(data, -8))) FROM t"
@@ -151,7 +153,7 @@ func TestCaptureFollowsRandomWritesAndCheckpoints(t *testing.T) {
 				case 0:
 					r.compare()
 				case 1, 2:
-					require.NoError(t, r.copy.Checkpoint(t.Context()))
+					r.checkpoint()
 				case 3, 4, 5:
 					r.capture()
 				}

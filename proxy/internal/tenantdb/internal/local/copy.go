@@ -1,5 +1,5 @@
 // Package local manages the copy of a database that an application opens. It is the only package that uses
-// SQLite and Litestream, and knows nothing about leases or stores.
+// SQLite and LTX, and knows nothing about leases.
 //
 // A database consists of three files:
 //
@@ -23,7 +23,11 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
 
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 )
@@ -34,41 +38,64 @@ const Descriptors = 6
 // beginRead starts a read transaction. BEGIN alone takes no lock until something is read.
 const beginRead = "BEGIN; PRAGMA schema_version"
 
-// Copy is the database of one epoch. One goroutine may call Capture and Checkpoint, and another BlockWriters.
-// The other methods are safe for concurrent use until Close.
+// Copy is the database of one epoch. After [Copy.Attach], one goroutine may call Capture and Checkpoint, and another
+// BlockWriters. The other methods are then safe for concurrent use until Close.
 type Copy struct {
 	Dir
-	epoch           uint64
+	epoch           catalog.Epoch
 	database, index *os.File // db.sqlite and db.sqlite-shm, for reading them without SQLite
+	maxWALBytes     int64
 
-	// reader keeps commits in the WAL until they are captured, whatever the application does. It always has a read
-	// transaction open, which began before those commits. SQLite does not checkpoint beyond a reader, and restarts the
-	// WAL only if all of it is checkpointed. The technique is Litestream's.
-	reader *sql.DB
+	reader *sql.DB // always has a read transaction open, which began before the uncaptured commits; see checkpoint.go
 	writer *sql.DB // never writes, but holds the write lock from BlockWriters to Close; nil before then
 
 	// These record how far [Copy.Capture] has got.
-	captured  State          // the state up to which LTX files have been written
-	lastFrame frameHeader    // the last frame of the WAL in that state
-	lastID    uint64         // the transaction ID of the last LTX file
-	pending   []catalog.File // the files that Capture has not returned yet
+	captured  State           // the state that version has
+	lastFrame frameHeader     // the last frame of the WAL in that state
+	version   catalog.Version // of the last LTX file, or else the one that was restored
+	pending   []catalog.File  // the files that Capture has not returned yet
+
+	unused activity // before the application has read anything
+	used   atomic.Bool
 
 	mu    sync.RWMutex           // is held during a checkpoint
 	files map[string]os.FileInfo // what verify() expects of the three files, by path
 }
 
-// Open opens the database in dir, or creates it. The copy takes over dir, even if Open fails.
-func Open(dir Dir, epoch uint64) (*Copy, error) {
-	c := &Copy{Dir: dir, epoch: epoch, files: map[string]os.FileInfo{}, reader: connect(dir.Path())}
-	if err := c.open(); err != nil {
-		return nil, errors.Join(fmt.Errorf("open %s: %w", dir.Path(), err), c.Close())
+// NewCopy returns the copy that an epoch has restored to dir, with the version origin. It takes over dir.
+func NewCopy(dir Dir, epoch catalog.Epoch, origin catalog.Version) *Copy {
+	return &Copy{
+		Dir: dir, epoch: epoch, version: origin, maxWALBytes: maxWALBytes,
+		files: map[string]os.FileInfo{}, reader: connect(dir.Path()),
 	}
-	return c, nil
 }
 
-func (c *Copy) open() (err error) {
-	if _, err := c.reader.Exec("PRAGMA journal_mode = WAL"); err != nil {
+// Attach turns WAL mode on, and begins to follow the commits. It returns the state that needs no upload.
+//
+// A restored database must not be used before. A new one may be: it is an empty file until then, whose page size and
+// auto_vacuum mode are still open. Attach waits for the application's transactions until ctx ends.
+func (c *Copy) Attach(ctx context.Context) (stored State, err error) {
+	for {
+		err = c.attach()
+		if !isBusy(err) || ctx.Err() != nil {
+			break
+		}
+		_, _ = c.reader.Exec("ROLLBACK")
+		time.Sleep(10 * time.Millisecond) // SQLite does not wait for every lock
+	}
+	if err != nil {
+		return State{}, fmt.Errorf("open %s: %w", c.Path(), err)
+	}
+	return c.captured, nil
+}
+
+func (c *Copy) attach() (err error) {
+	var mode string
+	if err := c.reader.QueryRow("PRAGMA journal_mode = WAL").Scan(&mode); err != nil {
 		return err
+	}
+	if mode != "wal" {
+		return fmt.Errorf("its journal mode remains %q", mode)
 	}
 	// Begin to read before the first commit. The reader then keeps that commit in the WAL, so the application's commits
 	// are appended to it, and do not restart the WAL.
@@ -77,7 +104,8 @@ func (c *Copy) open() (err error) {
 	}
 	writer := connect(c.Path())
 	defer writer.Close()
-	if err := makeFirstCommit(writer); err != nil {
+	userVersion, err := makeFirstCommit(writer)
+	if err != nil {
 		return err
 	}
 
@@ -87,36 +115,90 @@ func (c *Copy) open() (err error) {
 			return err
 		}
 	}
+	if c.database, err = os.Open(c.Path()); err != nil {
+		return err
+	}
+	if c.index, err = os.Open(c.indexPath()); err != nil {
+		return err
+	}
+	c.unused = c.readActivity()
 
-	c.database, err = os.Open(c.Path())
+	state, err := c.State()
+	isBlank := state.isSettled() && state.WALFrames() == 1 && state.pages() == 1 && userVersion == 0
+	if err != nil || (c.version.IsZero() && !isBlank) {
+		return err
+	}
+	return c.skipTo(state)
+}
+
+// skipTo treats the commits up to a state as captured.
+func (c *Copy) skipTo(state State) error {
+	wal, err := os.Open(c.walPath())
 	if err != nil {
 		return err
 	}
-	c.index, err = os.Open(c.indexPath())
+	defer wal.Close()
+	source := pageSource{state: state, wal: wal}
+	c.captured = state
+	c.lastFrame, err = source.readHeader(state.WALFrames() - 1)
 	return err
 }
 
-// makeFirstCommit commits to a new or restarted WAL, so that the application's commit is not the first.
+// makeFirstCommit sets user_version to the value that it already has, so that the application's commit is not the first.
 //
 // The first commit writes new headers. [Copy.Close] locks the application out by erasing the headers, so a first commit
 // by the application at that moment would undo the lockout.
-//
-// The commit sets user_version to the value that it already has. It also shrinks a WAL file of over 16 MiB.
-func makeFirstCommit(db *sql.DB) error {
-	if _, err := db.Exec("PRAGMA journal_size_limit = 16777216; BEGIN IMMEDIATE"); err != nil {
-		return err
+func makeFirstCommit(db *sql.DB) (userVersion int, err error) {
+	if _, err := db.Exec("BEGIN IMMEDIATE"); err != nil {
+		return 0, err
 	}
-	var version int
-	if err := db.QueryRow("PRAGMA user_version").Scan(&version); err != nil {
-		return err
+	if err := db.QueryRow("PRAGMA user_version").Scan(&userVersion); err != nil {
+		return 0, err
 	}
-	_, err := db.Exec(fmt.Sprintf("PRAGMA user_version = %d; COMMIT", version))
-	return err
+	_, err = db.Exec(fmt.Sprintf("PRAGMA user_version = %d; COMMIT", userVersion))
+	return userVersion, err
 }
 
-// Verify fails if something other than SQLite has changed the files. Such a change bypasses the WAL, so it would
-// never be captured.
-func (c *Copy) Verify() error { return c.verify(c.Path(), c.indexPath()) }
+// ErrBypassed means that the application has written to a place from which no commit is captured.
+var ErrBypassed = errors.New("the application must change only the file in the latest Leasenode-Database header, " +
+	"and only through SQLite, in WAL mode with shared memory")
+
+// Verify fails if the application's commits are certain to be missed.
+func (c *Copy) Verify() error {
+	if !c.used.Load() {
+		if err := c.verifyUnused(); err != nil {
+			return err
+		}
+	}
+	return c.verify(c.Path(), c.walPath(), c.indexPath())
+}
+
+// Used reports whether the application has ever read the database through the WAL index. If not, it either needs no
+// database, or uses another file.
+func (c *Copy) Used() bool {
+	if !c.used.Load() && c.readActivity() != c.unused {
+		c.used.Store(true)
+	}
+	return c.used.Load()
+}
+
+// verifyUnused looks for the commits of an application that does not use the WAL index.
+func (c *Copy) verifyUnused() error {
+	wal, err := os.Stat(c.walPath()) // first, because an ordinary connection reads before it writes
+	if err != nil || c.Used() {
+		return err
+	}
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	if hasChanged(c.files[c.walPath()], wal) {
+		return fmt.Errorf("%s was written without its index; %w", c.walPath(), ErrBypassed)
+	}
+	return nil
+}
+
+func hasChanged(before, now os.FileInfo) bool {
+	return now.Size() != before.Size() || !now.ModTime().Equal(before.ModTime())
+}
 
 func (c *Copy) verify(paths ...string) error {
 	c.mu.RLock()
@@ -129,9 +211,7 @@ func (c *Copy) verify(paths ...string) error {
 		replaced := !os.SameFile(current, c.files[path])
 		overwritten := path == c.Path() && c.isOverwrittenLocked(current)
 		if replaced || overwritten {
-			return fmt.Errorf("%s was replaced, overwritten or touched; "+
-				"the application must change it only through SQLite, in WAL mode",
-				path)
+			return fmt.Errorf("%s was replaced, overwritten or touched; %w", path, ErrBypassed)
 		}
 	}
 	return nil
@@ -141,49 +221,7 @@ func (c *Copy) verify(paths ...string) error {
 // SQLite writes to that file only in checkpoints, and this package updates c.files after its own. So unless the
 // application has begun a checkpoint, the file must be unchanged.
 func (c *Copy) isOverwrittenLocked(current os.FileInfo) bool {
-	before := c.files[c.Path()]
-	changed := current.Size() != before.Size() || !current.ModTime().Equal(before.ModTime())
-	return changed && !c.hasBegunCheckpoint()
-}
-
-// Checkpoint lets SQLite reuse the WAL, unless the application has a transaction open. It briefly takes the write
-// lock, and commits. After an error, the copy can only be closed.
-func (c *Copy) Checkpoint(ctx context.Context) error {
-	writer := connect(c.Path())
-	defer writer.Close()
-	if err := lockEagerly(writer); err != nil {
-		return unlessBusy(err) // if the application has the write lock, skip this checkpoint
-	}
-
-	// With the write lock, no commit can arrive between this capture and the checkpoint.
-	if err := c.capture(ctx); err != nil {
-		return err
-	}
-	if err := c.advanceReader(); err != nil {
-		return err
-	}
-
-	// Release the lock, and restart the WAL by committing. If the application takes the lock in between, its commit is
-	// the first instead. That loses nothing, because all is captured. But Close cannot make that one transaction fail.
-	if _, err := writer.Exec("ROLLBACK"); err != nil {
-		return err
-	}
-	return unlessBusy(makeFirstCommit(writer))
-}
-
-// advanceReader ends the read transaction that protects the WAL, checkpoints, and begins a new one. The caller
-// must have the write lock, and must have captured all commits.
-func (c *Copy) advanceReader() error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if _, err := c.reader.Exec("ROLLBACK; PRAGMA wal_checkpoint(PASSIVE); " + beginRead); err != nil {
-		return err
-	}
-	info, err := c.database.Stat()
-	if err == nil {
-		c.files[c.Path()] = info
-	}
-	return err
+	return hasChanged(c.files[c.Path()], current) && !c.hasBegunCheckpoint()
 }
 
 // BlockWriters waits for a write transaction in progress, and prevents others until Close.
@@ -210,10 +248,14 @@ func (c *Copy) Close() error {
 	}
 	// 3. Close the descriptors that step 1 has opened, which drops the POSIX locks, and then everything else.
 	closeFiles()
+	c.disconnect()
+	return errors.Join(err, c.Remove())
+}
+
+func (c *Copy) disconnect() {
 	_ = c.reader.Close()
 	_ = c.database.Close()
 	_ = c.index.Close()
-	return errors.Join(err, c.Remove())
 }
 
 // Dir is a directory for one database and its LTX files.
@@ -224,9 +266,6 @@ func (d Dir) Path() string { return string(d) + "/db.sqlite" }
 
 func (d Dir) walPath() string   { return d.Path() + "-wal" }
 func (d Dir) indexPath() string { return d.Path() + "-shm" }
-
-// FilePath returns the path of a file from [Copy.Capture] or [Dir.Merge].
-func (d Dir) FilePath(f catalog.File) string { return filepath.Join(string(d), FileName(f)) }
 
 // Bytes returns the size of the files in the directory, as far as it can be read.
 func (d Dir) Bytes() (total int64) {
@@ -239,11 +278,38 @@ func (d Dir) Bytes() (total int64) {
 	return total
 }
 
-// Remove deletes the directory. It renames it first, so that the application cannot create a new database there.
+const removedSuffix = ".removed"
+
+// Remove deletes the directory, and then that of its group if that is empty; see [Workspace.NewDir].
 func (d Dir) Remove() error {
-	removed := string(d) + ".removed"
+	err := d.removeTree()
+	_ = syscall.Rmdir(filepath.Dir(string(d)))
+	return err
+}
+
+// removeTree renames the directory first, so that the application cannot create a new database there.
+func (d Dir) removeTree() error {
+	removed := string(d) + removedSuffix
 	if err := os.Rename(string(d), removed); err != nil { // as on a full disk
 		removed = string(d)
 	}
 	return os.RemoveAll(removed)
+}
+
+// RejectSiblings fails if the application has created an earlier directory of the same group again, as some frameworks
+// do for a path that does not exist. It discards what is there.
+func (d Dir) RejectSiblings() (err error) {
+	parent := filepath.Dir(string(d))
+	entries, _ := os.ReadDir(parent)
+	for _, entry := range entries {
+		sibling := Dir(filepath.Join(parent, entry.Name()))
+		if sibling == d || strings.HasSuffix(entry.Name(), removedSuffix) {
+			continue
+		}
+		closeFiles, _ := invalidate(sibling)
+		closeFiles()
+		_ = sibling.Remove()
+		err = fmt.Errorf("%s was created again after the tenant had left it; %w", sibling.Path(), ErrBypassed)
+	}
+	return err
 }

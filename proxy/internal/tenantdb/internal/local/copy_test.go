@@ -4,9 +4,12 @@ package local
 
 import (
 	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 )
 
 // A Copy is a tenant's local SQLite database. When the tenant leaves, the application may still have connections to it.
@@ -14,17 +17,30 @@ import (
 // nobody stores. These tests check that the erasure lasts, and that it does not crash SQLite. In each, app is the
 // application's connection.
 
+// newDir returns a directory that has a parent of its own, as in a workspace.
+func newDir(t *testing.T) Dir {
+	dir := filepath.Join(t.TempDir(), "group", "copy")
+	require.NoError(t, os.MkdirAll(dir, 0o700))
+	return Dir(dir)
+}
+
+func openNew(t *testing.T) *Copy {
+	c := NewCopy(newDir(t), catalog.Epoch{Generation: 1, Lease: 1}, catalog.Version{})
+	_, err := c.Attach(t.Context())
+	require.NoError(t, err)
+	return c
+}
+
 // openWithLongWAL returns a copy in which a rollback is at risk of crashing SQLite.
 //
 // SQLite indexes the write-ahead log (WAL) in blocks of about 4,096 frames, and a connection maps only the blocks that
 // it needs. A rollback crashes if a damaged index leads it to an unmapped block. This WAL has three blocks. Its last
 // commit is small, so a new connection finds the schema without mapping the middle block.
 func openWithLongWAL(t *testing.T) *Copy {
-	c, err := Open(Dir(t.TempDir()), 1)
-	require.NoError(t, err)
+	c := openNew(t)
 	app := connect(c.Path())
 	defer app.Close()
-	_, err = app.Exec("CREATE TABLE large AS SELECT zeroblob(9000 * 4096); CREATE TABLE t (data)")
+	_, err := app.Exec("CREATE TABLE large AS SELECT zeroblob(9000 * 4096); CREATE TABLE t (data)")
 	require.NoError(t, err)
 	return c
 }
@@ -58,11 +74,10 @@ func TestApplicationSurvivesItsTransactionInAClosedCopy(t *testing.T) {
 // checkpoint could copy the whole WAL, the commit would restart the WAL. It would write new headers, and so undo the
 // erasure. The copy must prevent that, so that the commit fails.
 func TestCheckpointDoesNotLetApplicationReviveAClosedCopy(t *testing.T) {
-	c, err := Open(Dir(t.TempDir()), 1)
-	require.NoError(t, err)
+	c := openNew(t)
 	app := connect(c.Path())
 	defer app.Close()
-	_, err = app.Exec("PRAGMA wal_checkpoint; BEGIN; CREATE TABLE t (data)")
+	_, err := app.Exec("PRAGMA wal_checkpoint; BEGIN; CREATE TABLE t (data)")
 	require.NoError(t, err)
 
 	require.NoError(t, c.Close())
@@ -75,8 +90,7 @@ func TestCheckpointDoesNotLetApplicationReviveAClosedCopy(t *testing.T) {
 // then continues after Close. In SQLite 3.40, it would restore the database's header from the WAL. The version that
 // this test uses does not do that, so the test checks the size of the file instead.
 func TestClosedCopyLeavesNothingToCheckpoint(t *testing.T) {
-	c, err := Open(Dir(t.TempDir()), 1)
-	require.NoError(t, err)
+	c := openNew(t)
 	wal, err := os.Open(c.walPath())
 	require.NoError(t, err)
 	defer wal.Close()

@@ -14,6 +14,7 @@ import (
 	sqlite3 "modernc.org/sqlite/lib"
 
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 )
 
 // This file has the helpers for this package's own SQLite connections. It also has [Dir.Load] and [Dir.Save], which
@@ -24,8 +25,11 @@ const busyTimeout = 250 * time.Millisecond
 
 // connect returns a pool of one connection, so that a transaction can span several calls of Exec. It never
 // calls fsync, because no copy is used after a crash.
+//
+// The application's SQLite may accept a schema that this one does not. With writable_schema, which must come first,
+// SQLite skips what it cannot parse.
 func connect(path string) *sql.DB {
-	return connectWith(path, "_pragma=synchronous(OFF)")
+	return connectWith(path, "_pragma="+url.QueryEscape("writable_schema(ON); PRAGMA synchronous(OFF)"))
 }
 
 func connectWith(path, options string) *sql.DB {
@@ -72,7 +76,7 @@ func lockEagerly(db *sql.DB) error {
 	}
 }
 
-// Load copies a database into the directory, including the commits in its WAL, and checks it.
+// Load copies a database into the directory, including the commits in its WAL.
 func (d Dir) Load(ctx context.Context, path string) error {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -81,11 +85,7 @@ func (d Dir) Load(ctx context.Context, path string) error {
 	if info.Size() == 0 { // SQLite would accept it, but it is probably a failed download
 		return fmt.Errorf("%s is empty", path)
 	}
-	err = d.backUp(ctx, path)
-	if err == nil {
-		err = d.check(ctx)
-	}
-	if err != nil {
+	if err := d.backUp(ctx, path); err != nil {
 		return fmt.Errorf("read %s: %w", path, err)
 	}
 	return nil
@@ -123,15 +123,24 @@ func (d Dir) backUp(ctx context.Context, path string) error {
 	})
 }
 
-// check returns an error if SQLite finds the database corrupt.
-func (d Dir) check(ctx context.Context) error {
-	db := connect(d.Path())
+// Check returns an error if SQLite finds the database corrupt.
+func (d Dir) Check(ctx context.Context) error {
+	tolerant := connect(d.Path())
+	defer tolerant.Close()
+	if _, err := tolerant.ExecContext(ctx, "SELECT max(sql) FROM sqlite_schema"); err != nil {
+		return err
+	}
+
+	// The check cannot run if the schema, although intact, uses syntax or extensions that only the application has.
+	db := connectWith(d.Path(), "")
 	defer db.Close()
+	if _, err := db.ExecContext(ctx, "SELECT 1 FROM sqlite_schema"); hasCode(err, sqlite3.SQLITE_CORRUPT) {
+		return nil
+	}
 	var result string
 	err := db.QueryRowContext(ctx, "PRAGMA quick_check(1)").Scan(&result)
 	switch {
 	case hasCode(err, sqlite3.SQLITE_ERROR):
-		// The check cannot run, because the schema uses an extension that only the application has.
 		return nil
 	case err == nil && result != "ok":
 		return fmt.Errorf("the database is corrupt: %q", result)
@@ -140,19 +149,32 @@ func (d Dir) check(ctx context.Context) error {
 	}
 }
 
-// Save moves the database to path, which must be on the same file system. It first turns WAL mode off, so that the
-// result is a single file.
-func (d Dir) Save(ctx context.Context, path string) error {
-	db := connect(d.Path())
-	_, err := db.ExecContext(ctx, "PRAGMA journal_mode = DELETE")
-	closeErr := db.Close()
-	chmodErr := os.Chmod(d.Path(), 0o600)
-	if err := errors.Join(err, closeErr, chmodErr); err != nil {
-		return err
+// Snapshot converts the database that was loaded to one file, whose epoch is zero.
+func (d Dir) Snapshot(ctx context.Context) (catalog.File, error) {
+	c := NewCopy(d, catalog.Epoch{}, catalog.Version{})
+	defer c.disconnect()
+	if _, err := c.Attach(ctx); err != nil {
+		return catalog.File{}, err
 	}
+	c.captured = State{} // even if the database is blank
+	files, err := c.Capture(ctx)
+	if err != nil {
+		return catalog.File{}, err
+	}
+	return files[0], nil
+}
+
+// Save moves a restored database to path, which must be on the same file system. It first turns WAL mode off, so that
+// the result is a single file.
+func (d Dir) Save(path string) error {
 	file, err := os.OpenFile(d.Path(), os.O_WRONLY, 0)
 	if err != nil {
 		return err
+	}
+	const formatVersionsOffset, rollbackJournal = 18, 1 // https://sqlite.org/fileformat2.html#the_database_header
+	_, err = file.WriteAt([]byte{rollbackJournal, rollbackJournal}, formatVersionsOffset)
+	if err := errors.Join(err, file.Chmod(0o600)); err != nil {
+		return errors.Join(err, file.Close())
 	}
 	return atomicfile.Commit(file, path)
 }

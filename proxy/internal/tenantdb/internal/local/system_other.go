@@ -4,6 +4,7 @@ package local
 
 import (
 	"io/fs"
+	"os"
 )
 
 // isOwnDirectory trusts no directory, because these systems have no Unix owner to check.
@@ -11,3 +12,5 @@ func isOwnDirectory(fs.DirEntry) bool { return false }
 
 // Space returns zeros.
 func Space(string) (free, total int64) { return 0, 0 }
+
+func isLocked(*os.File, int64) bool { return false }

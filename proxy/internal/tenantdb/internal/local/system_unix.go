@@ -26,3 +26,14 @@ func Space(dir string) (free, total int64) {
 	blockBytes := uint64(s.Bsize)
 	return int64(uint64(s.Bavail) * blockBytes), int64(s.Blocks * blockBytes)
 }
+
+// isLocked reports whether a byte of a file has a POSIX lock.
+func isLocked(file *os.File, offset int64) bool {
+	conn, err := file.SyscallConn()
+	if err != nil {
+		return false
+	}
+	lock := syscall.Flock_t{Type: syscall.F_WRLCK, Start: offset, Len: 1}
+	closedErr := conn.Control(func(fd uintptr) { err = syscall.FcntlFlock(fd, testLock, &lock) })
+	return closedErr == nil && err == nil && lock.Type != syscall.F_UNLCK
+}

@@ -60,6 +60,13 @@ func (t *turns) releaseLocked() {
 	}
 }
 
+// yield ends the turn of a task that is about to wait for something else.
+func (t *turns) yield() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.releaseLocked()
+}
+
 func (t *turns) end() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -25,6 +25,9 @@ const (
 	pagesOffset             = 20 // the size of the database in pages; the last frame's checksum follows
 	saltsOffset             = 32
 	checksumOffset          = 40  // the checksum of the header itself
+	backfillOffset          = 96  // how many frames a checkpoint has copied to the database
+	readMarksEnd            = 120 // the read marks say how many frames each group of readers uses
+	checkpointLockOffset    = 121
 	backfillAttemptedOffset = 128 // how many frames a checkpoint has tried to copy to the database
 	// The index consists of blocks. The second half of each is a hash table, by which SQLite finds a page's frames.
 	blockBytes     = 32 << 10
@@ -46,6 +49,16 @@ func (c *Copy) State() (s State, err error) {
 
 // WALFrames returns the number of pages that the WAL holds.
 func (s State) WALFrames() int { return int(binary.NativeEndian.Uint32(s[framesOffset:])) }
+
+// FramesSince returns how many frames the WAL has gained since an earlier state, or since it has restarted.
+func (s State) FramesSince(earlier State) int {
+	if s.salts() != earlier.salts() {
+		return s.WALFrames()
+	}
+	return s.WALFrames() - earlier.WALFrames()
+}
+
+func (s State) walBytes() int64 { return s.pageSize() * int64(s.WALFrames()) }
 
 // DatabaseBytes returns the size of the database.
 func (s State) DatabaseBytes() int64 { return s.pageSize() * int64(s.pages()) }
@@ -97,10 +110,22 @@ func (c *Copy) settledState(ctx context.Context) (State, error) {
 }
 
 // hasBegunCheckpoint reports whether any connection has tried to copy the current WAL to the database.
-func (c *Copy) hasBegunCheckpoint() bool {
-	var frames [4]byte
-	_, _ = c.index.ReadAt(frames[:], backfillAttemptedOffset)
-	return frames != [4]byte{}
+func (c *Copy) hasBegunCheckpoint() bool { return c.indexField(backfillAttemptedOffset) != 0 }
+
+func (c *Copy) checkpointedFrames() int { return c.indexField(backfillOffset) }
+
+func (c *Copy) indexField(offset int64) int {
+	var field [4]byte
+	_, _ = c.index.ReadAt(field[:], offset)
+	return int(binary.NativeEndian.Uint32(field[:]))
+}
+
+// activity is the header with the read marks. It changes at the first read or commit of any connection after a commit.
+type activity [readMarksEnd]byte
+
+func (c *Copy) readActivity() (a activity) {
+	_, _ = c.index.ReadAt(a[:], 0)
+	return a
 }
 
 // invalidate makes every connection to a database fail, so that an application cannot continue to write to a copy
@@ -166,7 +191,7 @@ func eraseIndexHeader(index *os.File) error {
 // of the index's hash tables as used, so that the transaction finds none for its frames.
 //
 // Limitation: the transaction escapes if its next frame begins a block of the index, because SQLite then clears that
-// block. That is one frame in 4,096, and the first frame after a restart of the WAL (see [Copy.Checkpoint]). Its commit
+// block. That is one frame in 4,096, and the first frame after a restart of the WAL. Its commit
 // repairs the index, so open connections can go on writing. Those writes are never stored, and no response acknowledges
 // them.
 func fillHashTables(index *os.File) error {

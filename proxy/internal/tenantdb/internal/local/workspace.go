@@ -4,6 +4,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -23,7 +24,6 @@ type Workspace struct {
 	// lock tells other processes, and systemd-tmpfiles, that the directory is in use.
 	lock   *flock.Flock
 	closed bool
-	dirs   int // how many NewDir has created
 }
 
 // NewWorkspace creates a workspace in parent.
@@ -86,8 +86,9 @@ func removeAbandoned(parent string) error {
 	return err
 }
 
-// NewDir creates the directory for one copy, at a path that no earlier copy has had.
-func (w *Workspace) NewDir() (Dir, error) {
+// NewDir creates a directory with a random name, so that SQL injection in one tenant cannot attach the database of
+// another. The directories of one group have a parent of their own.
+func (w *Workspace) NewDir(group string) (Dir, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.closed {
@@ -99,9 +100,16 @@ func (w *Workspace) NewDir() (Dir, error) {
 			return "", err
 		}
 	}
-	w.dirs++
-	path := filepath.Join(w.path, fmt.Sprint(w.dirs))
-	return Dir(path), os.Mkdir(path, 0o700)
+	path := filepath.Join(w.path, group, rand.Text()[:16])
+	for {
+		if err := os.Mkdir(filepath.Dir(path), 0o700); err != nil && !errors.Is(err, os.ErrExist) {
+			return "", err
+		}
+		// [Dir.Remove] may remove the parent in between.
+		if err := os.Mkdir(path, 0o700); !errors.Is(err, os.ErrNotExist) {
+			return Dir(path), err
+		}
+	}
 }
 
 // Close invalidates the remaining copies, and deletes the workspace.
@@ -110,13 +118,13 @@ func (w *Workspace) Close() error {
 	defer w.mu.Unlock()
 	defer w.lock.Close()
 	w.closed = true
-	entries, _ := os.ReadDir(w.path)
-	for _, entry := range entries {
-		closeFiles, err := invalidate(Dir(filepath.Join(w.path, entry.Name())))
+	databases, _ := fs.Glob(os.DirFS(w.path), "*/*/db.sqlite")
+	for _, database := range databases {
+		closeFiles, err := invalidate(Dir(filepath.Join(w.path, filepath.Dir(database))))
 		closeFiles()
 		if err != nil {
 			return err
 		}
 	}
-	return Dir(w.path).Remove()
+	return Dir(w.path).removeTree()
 }

@@ -1,0 +1,307 @@
+package tenantdb
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
+)
+
+// This file implements "leasenode database adopt". binding.go has the rules on which it relies.
+
+const (
+	// adoptionWait allows for clocks that run at different rates.
+	adoptionWait = manifestTrust + time.Second
+	// formerStoreTimeout limits the retries at a former store, which may be gone.
+	formerStoreTimeout = 3 * time.Second
+	maxEvictions       = 32 // at a time
+	leasePollInterval  = 200 * time.Millisecond
+)
+
+// Administrator is a cluster on which the caller may evict and retire the service's keys.
+type Administrator interface {
+	Cluster
+	Evict(context.Context, lease.EvictRequest) (lease.Result, error)
+	Retire(context.Context, lease.RetireRequest) ([]lease.Outcome, error)
+}
+
+// Adoption says what [Store.Adopt] changes.
+type Adoption struct {
+	Store   string `json:"store"`
+	Cluster string `json:"cluster"`
+	// AlreadyBound means that nothing changes. The remaining fields are then not set.
+	AlreadyBound bool `json:"already_bound"`
+	// Tenants is how many the store has.
+	Tenants int `json:"tenants"`
+	// Owners is how many tenants have an owner in the cluster, which is evicted.
+	Owners int `json:"owners"`
+	// FormerCluster is another cluster that the store is bound to.
+	FormerCluster string `json:"former_cluster,omitempty"`
+	// FormerStore is another location that the cluster or the store is bound to. If FormerStoreRead is set, Behind
+	// has the tenants that are newer there, or only there.
+	FormerStore     string   `json:"former_store,omitempty"`
+	FormerStoreRead bool     `json:"former_store_read"`
+	Behind          []string `json:"behind,omitempty"`
+	// Forgotten has the stored tenants whose data the cluster has declared erased. If KeepsEpochs is set, proxies then
+	// delete it. Otherwise the declarations concern other data, and are dropped.
+	Forgotten []string `json:"forgotten,omitempty"`
+	// KeepsEpochs says that the cluster has granted the store's epochs, or is a later restore of the one that has.
+	// Otherwise the store begins a new generation.
+	KeepsEpochs bool `json:"keeps_epochs"`
+}
+
+// Adopt binds the store and the cluster to each other, in place of their former bindings. It writes nothing unless
+// confirm returns nil. When it returns nil, no proxy of a former binding acknowledges another write. After an error,
+// neither binding may be valid, and it is safe to retry.
+func (s *Store) Adopt(ctx context.Context, cluster Administrator, confirm func(Adoption) error) (Adoption, error) {
+	ctx = objects.WithRetryLimit(ctx, DefaultTimeout)
+	planned, err := s.readPairing(ctx, cluster)
+	if err != nil {
+		return Adoption{}, err
+	}
+	if planned.record.exists() && planned.mismatch() == "" {
+		return Adoption{Store: planned.location, Cluster: planned.cluster, AlreadyBound: true}, nil
+	}
+	adoption, err := s.planAdoption(ctx, cluster, planned)
+	if err != nil {
+		return adoption, err
+	}
+	if err := confirm(adoption); err != nil {
+		return adoption, err
+	}
+	return adoption, s.withLock(ctx, cluster, func(ctx context.Context, lock *holder.Lease) error {
+		p, err := s.readPairing(ctx, cluster)
+		if err != nil {
+			return err
+		}
+		if p != planned {
+			return errors.New("the binding has changed meanwhile; run the command again")
+		}
+		if err := s.depose(ctx, cluster, p); err != nil {
+			return err
+		}
+		return s.rebind(ctx, cluster, p, lock)
+	})
+}
+
+// stored summarizes the objects of a tenant.
+type stored struct {
+	head           catalog.Version
+	oldest, newest catalog.Epoch
+}
+
+// survey returns the store's tenants by key. It needs no manifest.
+func (s *Store) survey(ctx context.Context) (map[string]stored, error) {
+	tenants := map[string]stored{}
+	err := s.listTenants(ctx, func(t tenant, l listing) {
+		if !l.IsEmpty() {
+			tenants[t.key] = stored{head: l.Head(), oldest: l.oldest, newest: l.Epoch()}
+		}
+	})
+	if errors.Is(err, ErrMissingStore) && len(tenants) == 0 {
+		err = nil
+	}
+	return tenants, err
+}
+
+// nextGeneration returns the generation after an adoption. It stays the same only if the cluster has granted the store's
+// epochs, or is a restore of that cluster that has used no store since. Its epochs then exceed even those of uploads
+// that are still on their way, and its forgotten floors concern this store.
+func (p pairing) nextGeneration(tenants map[string]stored) uint64 {
+	m := p.manifest
+	highest := m.Generation
+	for _, t := range tenants {
+		highest = max(highest, t.newest.Generation)
+	}
+	knowsStore := m.exists() && p.record.Store == m.Store && highest == m.Generation
+	isLaterRestore := p.record.Cluster == m.Cluster && p.recordEpoch > m.Serial
+	if knowsStore && (m.Cluster == p.cluster || isLaterRestore) {
+		return highest
+	}
+	return highest + 1
+}
+
+func (s *Store) planAdoption(ctx context.Context, cluster Cluster, p pairing) (Adoption, error) {
+	tenants, err := s.survey(ctx)
+	if err != nil {
+		return Adoption{}, err
+	}
+	a := Adoption{Store: p.location, Cluster: p.cluster, Tenants: len(tenants)}
+	a.KeepsEpochs = p.nextGeneration(tenants) == p.manifest.Generation
+	if p.manifest.Cluster != p.cluster {
+		a.FormerCluster = p.manifest.Cluster
+	}
+	for _, former := range []string{p.manifest.Location, p.record.Location} {
+		if former != "" && former != p.location {
+			a.FormerStore = former
+		}
+	}
+	if a.FormerStore != "" {
+		a.Behind, a.FormerStoreRead = s.findBehind(ctx, a.FormerStore, tenants)
+	}
+
+	err = s.listRecords(ctx, cluster, func(r lease.Result) {
+		if r.Remaining > 0 {
+			a.Owners++
+		}
+		t, isStored := tenants[r.Record.Key]
+		covered := !a.KeepsEpochs || !t.oldest.After(p.manifest.epoch(r.Record.ForgottenAtEpoch))
+		if isStored && r.Record.ForgottenAtEpoch > 0 && covered {
+			a.Forgotten = append(a.Forgotten, r.Record.Key)
+		}
+	})
+	return a, err
+}
+
+// findBehind returns the tenants of which the store at another location has a newer version.
+func (s *Store) findBehind(ctx context.Context, location string, tenants map[string]stored) (behind []string, ok bool) {
+	former, err := OpenStore(ctx, Location{URL: location, Service: s.service})
+	if err != nil {
+		return nil, false
+	}
+	defer former.Close()
+	ctx = objects.WithRetryLimit(ctx, formerStoreTimeout)
+	if _, err := former.readManifest(ctx); err != nil {
+		return nil, false
+	}
+	err = former.listTenants(ctx, func(t tenant, l listing) {
+		if l.Head().Compare(tenants[t.key].head) > 0 {
+			behind = append(behind, t.key)
+		}
+	})
+	return behind, err == nil
+}
+
+// listRecords visits the cluster's record of each tenant.
+func (s *Store) listRecords(ctx context.Context, cluster Cluster, visit func(lease.Result)) error {
+	request := lease.ListRequest{Prefix: s.service + "/", PageSize: lease.MaxPageSize}
+	for {
+		page, err := cluster.List(ctx, request)
+		if err != nil {
+			return err
+		}
+		for _, r := range page.Results {
+			if _, err := ServiceOf(r.Record.Key); err == nil {
+				visit(r)
+			}
+		}
+		if page.NextPageToken == "" {
+			return nil
+		}
+		request.PageToken = page.NextPageToken
+	}
+}
+
+// depose invalidates both former bindings, and returns when their proxies acknowledge no more writes.
+func (s *Store) depose(ctx context.Context, cluster Administrator, p pairing) error {
+	if p.manifest.exists() {
+		p.manifest.Adopting = true
+		if err := s.writeManifest(ctx, p.manifest); err != nil {
+			return err
+		}
+	}
+	distrusted := time.After(adoptionWait)
+	if p.record.exists() {
+		p.record.Adopting = true
+		if err := s.writeRecord(ctx, cluster, p.record); err != nil {
+			return err
+		}
+	}
+
+	evictions, evicting := errgroup.WithContext(ctx)
+	evictions.SetLimit(maxEvictions)
+	var owners []lease.Record
+	err := s.listRecords(ctx, cluster, func(r lease.Result) {
+		if r.Remaining > 0 {
+			owners = append(owners, r.Record)
+			evictions.Go(func() error { return evict(evicting, cluster, r.Record) })
+		}
+	})
+	if err := errors.Join(err, evictions.Wait()); err != nil {
+		return err
+	}
+	for _, owner := range owners {
+		if err := awaitEnd(ctx, cluster, owner); err != nil {
+			return err
+		}
+	}
+	await(ctx, distrusted)
+	return context.Cause(ctx)
+}
+
+func evict(ctx context.Context, cluster Administrator, r lease.Record) error {
+	_, err := cluster.Evict(ctx, lease.EvictRequest{Key: r.Key, Epoch: r.Epoch, Mode: lease.EvictAtEnd, By: adopter})
+	if lease.CodeOf(err) == lease.CodeLost {
+		return nil
+	}
+	return err
+}
+
+// adopter names the command in the cluster's history.
+const adopter = "database-adopt"
+
+// awaitEnd waits until the lease of a record has ended.
+func awaitEnd(ctx context.Context, cluster Cluster, r lease.Record) error {
+	for {
+		current, err := cluster.Get(ctx, lease.GetRequest{Key: r.Key})
+		if err != nil || current.Record.Epoch != r.Epoch || current.Remaining == 0 {
+			return err
+		}
+		sleep(ctx, leasePollInterval)
+	}
+}
+
+// rebind writes the new binding.
+func (s *Store) rebind(ctx context.Context, cluster Administrator, p pairing, lock *holder.Lease) error {
+	tenants, err := s.survey(ctx)
+	if err != nil {
+		return err
+	}
+	next := binding{
+		Store: p.manifest.Store, Location: p.location, Cluster: p.cluster,
+		Generation: p.nextGeneration(tenants), Serial: lock.Epoch(),
+	}
+	if next.Generation != p.manifest.Generation {
+		next.Store = rand.Text()
+		if err := s.dropFloors(ctx, cluster); err != nil {
+			return err
+		}
+	}
+	if err := s.writeManifest(ctx, next); err != nil {
+		return err
+	}
+	return s.writeRecord(ctx, cluster, next)
+}
+
+// dropFloors retires the records that have a forgotten floor. In a new generation, such a floor would erase all the
+// tenant's data.
+func (s *Store) dropFloors(ctx context.Context, cluster Administrator) error {
+	var keys []string
+	err := s.listRecords(ctx, cluster, func(r lease.Result) {
+		if r.Record.ForgottenAtEpoch > 0 {
+			keys = append(keys, r.Record.Key)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	for batch := range slices.Chunk(keys, lease.MaxBatchRetire) {
+		outcomes, err := cluster.Retire(ctx, lease.RetireRequest{Keys: batch, Mode: lease.RetireWithFloor, By: adopter})
+		for _, o := range outcomes {
+			err = errors.Join(err, o.Err)
+		}
+		if err != nil {
+			return fmt.Errorf("drop the forgotten floors, and run the command again: %w", err)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,290 @@
+package tenantdb
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/semaphore"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
+)
+
+// A store and a cluster belong together if they have the same binding: the store in its manifest, and the cluster in
+// the attributes of a record. Only the first use of an empty store and [Store.Adopt] write them.
+//
+// Two rules let Adopt depose the proxies of the former binding, without a request for each write:
+//
+//   - An owner reads the record after it has acquired its lease. Adopt changes the record, and ends all leases.
+//   - An upload counts only if a read of the manifest has begun at most manifestTrust before its end. Adopt changes the
+//     manifest, and waits for longer than that.
+
+const (
+	// bindingInterval is how often a proxy reads both sides. That also lets an idle one notice a fault of the store.
+	bindingInterval = 3 * time.Second
+	manifestTrust   = 2 * bindingInterval
+
+	bindingAttribute = "binding"
+)
+
+// binding is zero for a store or a cluster that has none.
+type binding struct {
+	// Store is random, and changes with Generation.
+	Store    string `json:"store"`
+	Location string `json:"location"`
+	Cluster  string `json:"cluster"`
+	// Generation is that of a [catalog.Epoch].
+	Generation uint64 `json:"generation"`
+	// Serial is the epoch of the lock under which the binding was written.
+	Serial uint64 `json:"serial"`
+	// Adopting says that the binding is being replaced, and is no longer valid.
+	Adopting bool `json:"adopting,omitempty"`
+}
+
+func (b binding) exists() bool { return b != binding{} }
+
+// pairing is what a store and a cluster say about each other.
+type pairing struct {
+	manifest, record binding
+	recordEpoch      uint64 // changes when the record is written, and when the cluster is restored
+	location         string
+	cluster          string
+}
+
+func (s *Store) bindingKey() string { return s.service + "/sqlite/binding" }
+
+// readPairing reads the record before the manifest, which is written first.
+func (s *Store) readPairing(ctx context.Context, cluster Cluster) (pairing, error) {
+	current, err := cluster.Get(ctx, lease.GetRequest{Key: s.bindingKey()})
+	if err != nil {
+		return pairing{}, err
+	}
+	p := pairing{recordEpoch: current.Record.Epoch, location: s.location()}
+	if p.recordEpoch > 0 && json.Unmarshal([]byte(current.Record.Attributes[bindingAttribute]), &p.record) != nil {
+		p.record = binding{Adopting: true} // somebody else has acquired the key
+	}
+	if p.cluster, err = s.readClusterID(ctx, cluster); err != nil {
+		return pairing{}, err
+	}
+	p.manifest, err = s.readManifest(ctx)
+	if errors.Is(err, ErrMissingStore) {
+		err = nil
+	}
+	return p, err
+}
+
+// readClusterID reads the cluster's ID from the first update of a watch.
+func (s *Store) readClusterID(ctx context.Context, cluster Cluster) (string, error) {
+	for update, err := range cluster.Watch(ctx, lease.WatchRequest{Key: s.bindingKey()}) {
+		return update.Position.ClusterID, err
+	}
+	return "", cmp.Or(context.Cause(ctx), lease.ErrUnavailable)
+}
+
+// mismatch says why the store and the cluster do not belong together, or returns "". A cluster without a record matches
+// an empty store, and one that names it.
+func (p pairing) mismatch() string {
+	m, r := p.manifest, p.record
+	switch {
+	case m.Adopting || r.Adopting:
+		return "an adoption is in progress, or has not finished"
+	case !m.exists() && !r.exists():
+		return ""
+	case !m.exists() && r.Location == p.location:
+		return "it is empty or not mounted, but the cluster has used it before"
+	case !m.exists():
+		return fmt.Sprintf("it is empty, and the cluster is bound to %s", r.Location)
+	case m.Cluster != p.cluster && m == r:
+		return fmt.Sprintf("it is bound to cluster %s, and cluster %s is a restored backup of that", m.Cluster, p.cluster)
+	case m.Cluster != p.cluster:
+		return fmt.Sprintf("it is bound to cluster %s, not %s", m.Cluster, p.cluster)
+	case m.Location != p.location:
+		return fmt.Sprintf("it is a copy of %s, or was moved from there", m.Location)
+	case r.exists() && r.Location != p.location:
+		return fmt.Sprintf("the cluster is bound to %s", r.Location)
+	case r.exists() && r != m:
+		return "it was replaced by another store, or by a copy from before the last adoption"
+	}
+	return ""
+}
+
+func (s *Store) adoptCommand() string {
+	return fmt.Sprintf("leasenode database adopt %s --sqlite %s", s.service, s.location())
+}
+
+type bindingError string
+
+func (e bindingError) Error() string { return string(e) }
+func (bindingError) Unwrap() error   { return ErrWrongStore }
+
+func (s *Store) wrongStore(reason string) error {
+	return bindingError(fmt.Sprintf(`cannot use the store %s: %s. Correct --sqlite or --endpoints or, `+
+		`if the change is intended, run "%s"`, s.location(), reason, s.adoptCommand()))
+}
+
+// bound is the binding that a process uses.
+type bound struct {
+	binding
+	recordEpoch uint64
+	cluster     Cluster
+	clock       lease.Clock
+
+	valid  context.Context // ends when either side is found to have changed
+	depose context.CancelCauseFunc
+
+	confirmedAt atomic.Int64        // when the latest successful read of the manifest began
+	confirming  *semaphore.Weighted // lets uploads share a read
+}
+
+// Bind verifies that the store and the cluster belong together, and binds them if both are unused. After
+// [ErrWrongStore], it has changed neither. It is safe to retry.
+func (s *Store) Bind(ctx context.Context, cluster Cluster, clock lease.Clock) error {
+	began := clock.Monotonic()
+	p, err := s.readMatchingPairing(ctx, cluster)
+	if err == nil && !p.record.exists() {
+		err = s.withLock(ctx, cluster, func(ctx context.Context, lock *holder.Lease) error {
+			return s.bindUnused(ctx, cluster, lock)
+		})
+		if err == nil {
+			return s.Bind(ctx, cluster, clock)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	s.bound = &bound{
+		binding: p.manifest, recordEpoch: p.recordEpoch, cluster: cluster, clock: clock,
+		confirming: semaphore.NewWeighted(1),
+	}
+	s.bound.valid, s.bound.depose = context.WithCancelCause(context.Background())
+	s.bound.confirmedAt.Store(int64(began))
+	return nil
+}
+
+func (s *Store) readMatchingPairing(ctx context.Context, cluster Cluster) (pairing, error) {
+	p, err := s.readPairing(ctx, cluster)
+	if err == nil && p.mismatch() != "" {
+		err = s.wrongStore(p.mismatch())
+	}
+	return p, err
+}
+
+// bindUnused writes whichever sides of a first binding are missing.
+func (s *Store) bindUnused(ctx context.Context, cluster Cluster, lock *holder.Lease) error {
+	p, err := s.readMatchingPairing(ctx, cluster)
+	if err != nil || p.record.exists() {
+		return err
+	}
+	if !p.manifest.exists() {
+		tenants, err := s.survey(ctx)
+		if err != nil {
+			return err
+		}
+		if len(tenants) > 0 {
+			return s.wrongStore("it has tenants but no manifest, as an unfinished copy may")
+		}
+		p.manifest = binding{
+			Store: rand.Text(), Location: p.location, Cluster: p.cluster, Generation: 1, Serial: lock.Epoch(),
+		}
+		if err := s.writeManifest(ctx, p.manifest); err != nil {
+			return err
+		}
+	}
+	return s.writeRecord(ctx, cluster, p.manifest)
+}
+
+// withLock calls f while no other process of the cluster changes the binding.
+func (s *Store) withLock(ctx context.Context, cluster Cluster, f func(context.Context, *holder.Lease) error) error {
+	h, err := newHolder(cluster, nil)
+	if err != nil {
+		return err
+	}
+	defer h.Close()
+	return h.Run(ctx, s.service+"/sqlite/lock", f)
+}
+
+func (s *Store) writeRecord(ctx context.Context, cluster Cluster, b binding) error {
+	text, _ := json.Marshal(b)
+	h, err := newHolder(cluster, map[string]string{bindingAttribute: string(text), lease.PermanentAttribute: "true"})
+	if err != nil {
+		return err
+	}
+	defer h.Close()
+	return h.Run(ctx, s.bindingKey(), func(context.Context, *holder.Lease) error { return nil })
+}
+
+func newHolder(cluster Cluster, attributes map[string]string) (*holder.Holder, error) {
+	return holder.New(cluster, holder.Config{Attributes: attributes, Logger: slog.New(slog.DiscardHandler)})
+}
+
+// epoch returns the store's name for an epoch of the bound cluster, or zero for 0.
+func (s *Store) epoch(granted uint64) catalog.Epoch { return s.bound.epoch(granted) }
+
+func (b binding) epoch(granted uint64) catalog.Epoch {
+	if granted == 0 {
+		return catalog.Epoch{}
+	}
+	return catalog.Epoch{Generation: b.Generation, Lease: granted}
+}
+
+// checkBinding reads the record, and confirms the manifest.
+func (s *Store) checkBinding(ctx context.Context) error {
+	if err := s.checkRecord(ctx); err != nil {
+		return err
+	}
+	return s.confirmManifest(ctx)
+}
+
+func (s *Store) checkRecord(ctx context.Context) error {
+	current, err := s.bound.cluster.Get(ctx, lease.GetRequest{Key: s.bindingKey()})
+	if err == nil && current.Record.Epoch != s.bound.recordEpoch {
+		s.bound.depose(s.wrongStore("the cluster has adopted a store, or was restored from a backup"))
+	}
+	return cmp.Or(context.Cause(s.bound.valid), err)
+}
+
+func (s *Store) checkManifest(ctx context.Context) error {
+	b := s.bound
+	began := b.clock.Monotonic()
+	current, err := s.readManifest(ctx)
+	if err == nil && current != b.binding {
+		b.depose(s.wrongStore("a cluster has adopted it, or it was replaced"))
+	}
+	if err = cmp.Or(context.Cause(b.valid), err); err == nil {
+		b.confirmedAt.Store(int64(began))
+	}
+	return err
+}
+
+// confirmManifest returns nil only if every later binding of the store begins after the call did. It usually needs no
+// request.
+func (s *Store) confirmManifest(ctx context.Context) error {
+	b := s.bound
+	oldestTrusted := int64(b.clock.Monotonic() - manifestTrust)
+	if b.confirmedAt.Load() < oldestTrusted {
+		if err := b.confirming.Acquire(ctx, 1); err != nil {
+			return context.Cause(ctx)
+		}
+		defer b.confirming.Release(1)
+		if b.confirmedAt.Load() < oldestTrusted {
+			return s.checkManifest(ctx)
+		}
+	}
+	return context.Cause(b.valid)
+}
+
+// repeatCheck runs one of the checks above until ctx ends. A failure other than a mismatch is for the health checks to
+// report.
+func repeatCheck(ctx context.Context, check func(context.Context) error) {
+	for sleep(ctx, bindingInterval) {
+		_ = check(ctx)
+	}
+}

@@ -1,0 +1,82 @@
+package local
+
+import (
+	"context"
+	"database/sql"
+)
+
+// SQLite does not checkpoint beyond a reader, and restarts the WAL only if all of it is checkpointed, and no reader
+// uses it. So the copy's read transaction keeps commits in the WAL until they are captured, whatever the application
+// does. The technique is Litestream's.
+//
+// To let the WAL restart, the copy replaces its reader, and keeps the old one until it has captured all that the new
+// one sees. That takes no write lock and no commit, so the application's transactions are not disturbed.
+
+const (
+	// checkpointSteps is enough for a reader to catch up, and to retry twice if commits have come in between.
+	checkpointSteps = 4
+	// maxWALBytes is the size at which a checkpoint takes the write lock, if the application commits without a pause.
+	maxWALBytes = 256 << 20
+)
+
+// Checkpoint copies the WAL to the database, and reports whether the next commit can restart it. That needs a moment
+// in which the application has no transaction open. After an error, the copy can only be closed.
+func (c *Copy) Checkpoint(ctx context.Context) (complete bool, err error) {
+	began := c.captured
+	complete, err = c.catchUp(ctx)
+	overgrown := c.captured.walBytes() > c.maxWALBytes
+	heldBackByReader := c.checkpointedFrames() < began.WALFrames()
+	if err != nil || complete || !overgrown || heldBackByReader {
+		return complete, err
+	}
+
+	writer := connect(c.Path())
+	defer writer.Close()
+	if err := lockEagerly(writer); err != nil {
+		return false, unlessBusy(err)
+	}
+	return c.catchUp(ctx)
+}
+
+// catchUp replaces the reader until it needs nothing in the WAL.
+func (c *Copy) catchUp(ctx context.Context) (complete bool, err error) {
+	idle := connect(c.Path())
+	defer func() { _ = idle.Close() }()
+	for step := 0; step < checkpointSteps && !complete; step++ {
+		checkpointed, err := c.checkpointAndRead(idle)
+		if err != nil {
+			return false, unlessBusy(err)
+		}
+		if err := c.capture(ctx); err != nil {
+			return false, err
+		}
+		complete = checkpointed == c.captured.WALFrames()
+		c.reader, idle = idle, c.reader
+		if _, err := idle.Exec("ROLLBACK"); err != nil {
+			return false, err
+		}
+	}
+	return complete, nil
+}
+
+// checkpointAndRead returns how many frames were checkpointed before the read transaction of db began.
+func (c *Copy) checkpointAndRead(db *sql.DB) (frames int, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if _, err := db.Exec("PRAGMA wal_checkpoint(PASSIVE)"); err != nil {
+		return 0, err
+	}
+	frames = c.checkpointedFrames()
+	if _, err := db.Exec(beginRead); err != nil {
+		return 0, err
+	}
+	info, err := c.database.Stat()
+	if err == nil {
+		c.files[c.Path()] = info
+	}
+	return frames, err
+}
+
+// ApplicationCheckpoints reports whether the application is in a checkpoint. In any mode but PASSIVE, that waits for a
+// call of [Copy.Checkpoint].
+func (c *Copy) ApplicationCheckpoints() bool { return isLocked(c.index, checkpointLockOffset) }

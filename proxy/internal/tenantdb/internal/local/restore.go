@@ -1,0 +1,311 @@
+package local
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"sync"
+
+	"github.com/superfly/ltx"
+	"golang.org/x/sync/semaphore"
+
+	"github.com/leasenode/leasenode/proxy/internal/objects"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
+)
+
+const (
+	// partBytes is the size of the ranges in which a file is downloaded.
+	partBytes = 2 << 20
+	// One restore has up to 12 such parts in transit, or 48 small files.
+	maxTransitBytes = 12 * partBytes
+	minPartWeight   = maxTransitBytes / 48
+)
+
+// A Fetcher reads a part of a stored file, and passes it to save.
+type Fetcher func(ctx context.Context, f catalog.File, part objects.Range, save func([]byte) error) error
+
+// Restoration is the argument of [Dir.Restore].
+type Restoration struct {
+	Chain []catalog.File
+	Fetch Fetcher
+	// Present is the version that the directory's database has from an earlier restore, or zero.
+	Present catalog.Version
+}
+
+// Restore writes the database of a chain to the directory, and leaves the chain's files at [Dir.FilePath]. It downloads
+// only the files that are not there yet, and decodes them as they arrive.
+//
+// The error is a [*CorruptError], or comes from Fetch or from the local disk. The directory then has no database, but
+// keeps the files that were found intact.
+func (d Dir) Restore(ctx context.Context, r Restoration) error {
+	for {
+		var missing []catalog.File
+		for _, f := range r.Chain {
+			if info, err := os.Stat(d.FilePath(f)); err != nil || info.Size() != f.Size {
+				missing = append(missing, f)
+			}
+		}
+		err := d.restore(ctx, r, missing)
+		if err == nil {
+			return d.keepOnly(r.Chain)
+		}
+		_ = os.Remove(d.Path())
+
+		corrupt, isCorrupt := errors.AsType[*CorruptError](err)
+		if !isCorrupt || slices.Contains(missing, corrupt.File) {
+			return err
+		}
+		if err := os.Remove(d.FilePath(corrupt.File)); err != nil { // the stored file may be intact
+			return err
+		}
+		r.Present = catalog.Version{}
+	}
+}
+
+// applied returns how many files of the chain the database already has.
+//
+// A file has the latest content of each page that its uploads have changed, so it also applies to a version in the
+// middle of those. The chain's first file of an epoch has all earlier uploads of that epoch.
+func (r Restoration) applied(missing []catalog.File) int {
+	n := slices.IndexFunc(r.Chain, func(f catalog.File) bool {
+		return f.Version.Epoch == r.Present.Epoch && f.Version.TXID >= r.Present.TXID
+	})
+	if n >= 0 && r.Chain[n].Version == r.Present {
+		n++
+	}
+	if len(missing) > 0 {
+		n = min(n, slices.Index(r.Chain, missing[0]))
+	}
+	return max(0, n)
+}
+
+func (d Dir) restore(ctx context.Context, r Restoration, missing []catalog.File) error {
+	unapplied := r.Chain[r.applied(missing):]
+	flags := os.O_WRONLY
+	if len(unapplied) == len(r.Chain) {
+		flags |= os.O_CREATE | os.O_TRUNC
+	}
+	database, err := os.OpenFile(d.Path(), flags, 0o644)
+	if err != nil {
+		return err
+	}
+	defer database.Close()
+
+	downloads := d.download(ctx, missing, r.Fetch)
+	defer downloads.stop()
+	turns := beginTurns(ctx)
+	defer turns.end()
+	for _, f := range unapplied {
+		content := &arrivingFile{ctx: ctx, path: d.FilePath(f), parts: downloads.parts[f], turns: turns}
+		err := apply(database, f, content)
+		content.close()
+		if err != nil {
+			return err
+		}
+		downloads.verified[f] = true
+	}
+	return database.Close()
+}
+
+// downloads are the files that a restore is downloading.
+type downloads struct {
+	dir      Dir
+	parts    map[catalog.File][]*part
+	verified map[catalog.File]bool
+	cancel   context.CancelFunc
+	tasks    sync.WaitGroup
+}
+
+type part struct {
+	objects.Range
+	done chan struct{} // closed when the part is in its file, or err is set
+	err  error
+}
+
+// download begins to download files, in order. The caller must call stop.
+func (d Dir) download(ctx context.Context, files []catalog.File, fetch Fetcher) *downloads {
+	all := &downloads{dir: d, parts: map[catalog.File][]*part{}, verified: map[catalog.File]bool{}}
+	ctx, all.cancel = context.WithCancel(ctx)
+	for _, f := range files {
+		for offset := int64(0); offset < f.Size; offset += partBytes {
+			section := objects.Range{Offset: offset, Length: min(partBytes, f.Size-offset)}
+			all.parts[f] = append(all.parts[f], &part{Range: section, done: make(chan struct{})})
+		}
+	}
+
+	inTransit := semaphore.NewWeighted(maxTransitBytes)
+	all.tasks.Go(func() {
+		for _, f := range files {
+			for _, p := range all.parts[f] {
+				weight := max(p.Length, minPartWeight)
+				if inTransit.Acquire(ctx, weight) != nil {
+					return
+				}
+				all.tasks.Go(func() {
+					defer inTransit.Release(weight)
+					defer close(p.done)
+					p.err = fetch(ctx, f, p.Range, func(data []byte) error { return writeAt(d.FilePath(f), data, p.Offset) })
+				})
+			}
+		}
+	})
+	return all
+}
+
+// stop ends the downloads, and deletes the files that may be incomplete.
+func (all *downloads) stop() {
+	all.cancel()
+	all.tasks.Wait()
+	for f := range all.parts {
+		if !all.verified[f] {
+			_ = os.Remove(all.dir.FilePath(f))
+		}
+	}
+}
+
+func writeAt(path string, data []byte, offset int64) error {
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = file.WriteAt(data, offset)
+	return errors.Join(err, file.Close())
+}
+
+// arrivingFile reads a local file whose parts may still be in transit.
+type arrivingFile struct {
+	ctx   context.Context
+	path  string
+	parts []*part // those that have not been read to their end
+	turns *turns
+
+	file   *os.File
+	offset int64
+	err    error // of the store or the disk, which must not pass for corruption
+}
+
+func (a *arrivingFile) Read(p []byte) (int, error) {
+	n, err := a.read(p)
+	if err != nil && err != io.EOF {
+		a.err = err
+	}
+	a.offset += int64(n)
+	a.turns.use(n)
+	return n, err
+}
+
+func (a *arrivingFile) read(p []byte) (n int, err error) {
+	if len(a.parts) > 0 && a.offset == a.parts[0].Offset+a.parts[0].Length {
+		a.parts = a.parts[1:]
+	}
+	if len(a.parts) > 0 {
+		current := a.parts[0]
+		if err := a.await(current); err != nil {
+			return 0, err
+		}
+		p = p[:min(int64(len(p)), current.Offset+current.Length-a.offset)]
+	}
+	if a.file == nil {
+		if a.file, err = os.Open(a.path); err != nil {
+			return 0, err
+		}
+	}
+	if err := context.Cause(a.ctx); err != nil {
+		return 0, err
+	}
+	return a.file.Read(p)
+}
+
+func (a *arrivingFile) await(p *part) error {
+	select {
+	case <-p.done:
+		return p.err
+	default:
+	}
+	a.turns.yield()
+	select {
+	case <-p.done:
+		return p.err
+	case <-a.ctx.Done():
+		return context.Cause(a.ctx)
+	}
+}
+
+func (a *arrivingFile) close() { _ = a.file.Close() }
+
+// apply writes the pages of a file to the database, and verifies its checksum.
+func apply(database *os.File, f catalog.File, content *arrivingFile) error {
+	corrupt := func(cause error) error { return cmp.Or[error](content.err, &CorruptError{f, cause}) }
+	if f.Size < ltx.HeaderSize {
+		return corrupt(io.ErrUnexpectedEOF)
+	}
+	bufferBytes := int(min(f.Size, 256<<10))
+	input := bufio.NewReaderSize(content, bufferBytes)
+	decoder := ltx.NewDecoder(input)
+	if err := decoder.DecodeHeader(); err != nil {
+		return corrupt(err)
+	}
+	header := decoder.Header()
+	// A file that was stored under the wrong name passes its checksum, but would restore another version.
+	if uint64(header.MinTXID) != f.Base.TXID+1 || uint64(header.MaxTXID) != f.Version.TXID {
+		return corrupt(errors.New("it has other uploads than its name says"))
+	}
+
+	page := make([]byte, header.PageSize)
+	output := bufio.NewWriterSize(nil, bufferBytes)
+	for next := uint32(0); ; {
+		number, err := decodePage(decoder, input, page)
+		if err != nil {
+			return corrupt(err)
+		}
+		if number == 0 {
+			break
+		}
+		if number != next {
+			if err := output.Flush(); err != nil {
+				return err
+			}
+			output.Reset(io.NewOffsetWriter(database, int64(number-1)*int64(len(page))))
+		}
+		if _, err := output.Write(page); err != nil {
+			return err
+		}
+		next = number + 1
+	}
+	if err := decoder.Close(); err != nil {
+		return corrupt(err)
+	}
+	if err := output.Flush(); err != nil {
+		return err
+	}
+	return database.Truncate(int64(header.Commit) * int64(len(page)))
+}
+
+// decodePage returns the number of the next page, or 0 after the last. It first checks what the decoder trusts: a
+// corrupt length could make it allocate 4 GiB, and a missing trailer would make it panic.
+func decodePage(decoder *ltx.Decoder, input *bufio.Reader, page []byte) (uint32, error) {
+	ahead, err := input.Peek(ltx.PageHeaderSize + ltx.TrailerSize)
+	if err != nil {
+		return 0, err
+	}
+	var header ltx.PageHeader
+	if err := header.UnmarshalBinary(ahead); err != nil {
+		return 0, err
+	}
+	length := binary.BigEndian.Uint32(ahead[ltx.PageHeaderSize:])
+	const maxLength = 2 * ltx.MaxPageSize // compression can enlarge a page slightly
+	possible := header.Flags == ltx.PageHeaderFlagSize && length <= maxLength && header.Pgno <= decoder.Header().Commit
+	if !possible && !header.IsZero() {
+		return 0, fmt.Errorf("page %d is malformed", header.Pgno)
+	}
+	if err := decoder.DecodePage(&header, page); err != nil && !header.IsZero() {
+		return 0, err
+	}
+	return header.Pgno, nil
+}
