@@ -3,10 +3,6 @@ rules:
   - identities: [replica]
     permissions: [hold, read]
     keys: ["demo/*", "replicas/demo/*"]
-  # With --sqlite, the first proxy records the store in the cluster.
-  - identities: [replica]
-    permissions: [forget]
-    keys: ["demo/sqlite/*"]
   - identities: [admin]
     permissions: [read, hold, forget, evict, admin]
     keys: ["*"]

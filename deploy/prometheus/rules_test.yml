@@ -881,6 +881,23 @@ tests:
               summary: 'Proxy a of notes cannot restore a database: that tenant is unavailable'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyrestoresfailing
 
+  - name: LeasenodeProxyDatabasesUnused fires for a single tenant
+    interval: 1m
+    input_series:
+      - series: 'leasenode_proxy_sqlite_unused_total{job="notes",instance="a"}'
+        values: '0x4 1x30'
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: LeasenodeProxyDatabasesUnused
+        exp_alerts:
+          - exp_labels: {severity: warning, job: notes, instance: a}
+            exp_annotations:
+              summary: 'The application behind proxy a of notes responds without opening its database: its writes may not be stored'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxydatabasesunused
+      - eval_time: 30m
+        alertname: LeasenodeProxyDatabasesUnused
+        exp_alerts: []
+
   - name: LeasenodeProxyRestoresSlow ignores an occasional delay
     interval: 1m
     input_series:

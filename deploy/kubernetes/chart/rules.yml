@@ -415,3 +415,10 @@ groups:
         annotations:
           summary: 'Proxy {{ $labels.instance }} of {{ $labels.job }} takes over 10 s for a tenth of its restores: requests fail after 30 s'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyrestoresslow
+
+      - alert: LeasenodeProxyDatabasesUnused
+        expr: increase(leasenode_proxy_sqlite_unused_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'The application behind proxy {{ $labels.instance }} of {{ $labels.job }} responds without opening its database: its writes may not be stored'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxydatabasesunused
