@@ -66,9 +66,12 @@ func retryCall[T any](ctx context.Context, call func() (T, error)) (T, error) {
 	const neverStalls = math.MaxInt64
 	return retry(ctx, neverStalls, func(context.Context, func()) (T, error) {
 		value, err := call()
+		if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+			return value, Permanent(fmt.Errorf("the store is full: %v", err)) // which must not pass for a full local disk
+		}
 		for _, permanent := range []error{
 			ErrMissingStore, ErrNotFound, fs.ErrPermission,
-			syscall.EROFS, syscall.ENOSPC, syscall.EDQUOT, syscall.ENAMETOOLONG, syscall.ENOTDIR, syscall.EISDIR,
+			syscall.EROFS, syscall.ENAMETOOLONG, syscall.ENOTDIR, syscall.EISDIR,
 		} {
 			if errors.Is(err, permanent) {
 				return value, Permanent(err)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -72,4 +73,15 @@ func TestDirectoryThatIsRemovedDoesNotLookEmpty(t *testing.T) {
 	require.ErrorIs(t, s.List(t.Context(), "data", nil), objects.ErrMissingStore)
 	require.ErrorIs(t, s.Delete(t.Context(), []string{"data/a"}), objects.ErrMissingStore)
 	require.NoDirExists(t, root)
+}
+
+type fullDisk struct{}
+
+func (fullDisk) ReadAt([]byte, int64) (int, error) { return 0, syscall.ENOSPC }
+
+func TestDirectoryThatIsFullDoesNotPassForTheLocalDisk(t *testing.T) {
+	s, _ := newDirectory(t)
+	err := s.Put(t.Context(), "data/a", io.NewSectionReader(fullDisk{}, 0, 1))
+	require.ErrorContains(t, err, "the store is full")
+	require.NotErrorIs(t, err, syscall.ENOSPC)
 }

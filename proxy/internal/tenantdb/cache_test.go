@@ -45,6 +45,20 @@ func TestWakesCostOnlyTheirChanges(t *testing.T) {
 	require.Len(t, s.replica().start(acme).notes(), 20)
 }
 
+// The upload of the growth includes more than its state says, as if a commit had come just after it began.
+func TestGrowthCausesNoSnapshot(t *testing.T) {
+	r := newService(t).replica()
+	o := r.start(acme).write("a")
+	small, err := o.copy.State()
+	require.NoError(t, err)
+	o.grow(largeBytes)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.storedState = small
+	require.Nil(t, o.compactionLocked())
+	require.Len(t, o.chain, 2)
+}
+
 // Whatever the owner does after the prefetch, the successor must have exactly its last version.
 func TestPrefetchLeavesOnlyTheLatestChanges(t *testing.T) {
 	for name, test := range map[string]struct {

@@ -83,11 +83,20 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 	defer os.RemoveAll(temp)
 
 	r := restorer{tenant: s.tenant(req.Key), dir: local.Dir(temp)}
+	// A listing that overlaps a deletion can miss both the deleted files and their replacement, and so have an older
+	// head. Two listings in a row cannot; see deletionInterval.
+	earlier, err := r.listDir(ctx, catalog.Epoch{})
+	if err != nil {
+		return result, err
+	}
 	var chain []catalog.File
 	err = withRelisting(func() error {
 		l, err := r.list(ctx, catalog.Epoch{}) // only the cluster knows a floor
 		if err != nil {
 			return err
+		}
+		if head := earlier.Head(); head.Compare(l.Head()) > 0 && !l.Head().IsZero() {
+			return gapError{catalog.MissingError(head)}
 		}
 		result.Strays = l.Strays()
 		chain, err = r.restoreRequested(ctx, l.Catalog, req)

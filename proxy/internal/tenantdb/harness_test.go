@@ -216,7 +216,7 @@ func (c connection) commit(note string) {
 
 // grow adds a table of that size, which does not compress.
 func (o owner) grow(bytes int) owner {
-	o.exec("CREATE TABLE IF NOT EXISTS large (data); INSERT INTO large VALUES (randomblob(?))", bytes)
+	o.exec("CREATE TABLE large AS SELECT randomblob(?)", bytes)
 	o.flush()
 	return o
 }

@@ -62,9 +62,14 @@ func (d *Database) maintenanceLoop() {
 
 // compactionLocked returns the files that should be merged now, or nil.
 func (d *Database) compactionLocked() []catalog.File {
+	// d.storedState can be older than the chain, which would then seem too large for a database that has grown.
+	state, err := d.copy.State()
+	if err != nil {
+		return nil
+	}
 	return catalog.Compaction(d.chain, catalog.Owner{
 		Epoch:         d.epoch(),
-		DatabaseBytes: d.storedState.DatabaseBytes(),
+		DatabaseBytes: state.DatabaseBytes(),
 		NeedsSpare:    d.needsSpare,
 		Now:           d.manager.config.Clock.Wall(),
 	})
@@ -74,7 +79,7 @@ func (d *Database) compactionLocked() []catalog.File {
 // and starts again from the store.
 func (d *Database) compact() error {
 	d.mu.Lock()
-	d.needsSpare = d.manager.config.Retention > 0 && len(d.chain) > 0 && d.objects.Spare(d.chain[0]) == nil
+	d.needsSpare = d.manager.config.Retention > 0 && len(d.chain) > 0 && !d.objects.HasExactSpare(d.chain[0])
 	inputs := slices.Clone(d.compactionLocked())
 	d.mu.Unlock()
 	if inputs == nil {

@@ -185,7 +185,7 @@ func (d *Database) download(ctx context.Context, r *restorer, a acceptance) (err
 	return cmp.Or(marking.Wait(), err)
 }
 
-// Accept lets the commits be stored. Those so far go into one upload. If it fails, nothing is ever stored.
+// Accept lets the commits be stored. Those so far go into one upload. After an error, the database has failed.
 func (d *Database) Accept(ctx context.Context) error {
 	wakeup.Signal(d.accepted)
 	select {

@@ -251,6 +251,17 @@ func TestSpareRestoresTheHeadWithoutItsSnapshot(t *testing.T) {
 	require.Less(t, catalog.Bytes(w.Files), int64(2*databaseBytes+1<<20))
 }
 
+func TestSpareOfAFirstUploadIsOnlyAnEarlierVersion(t *testing.T) {
+	absorbing := merge(first(1), after(first(1), 2))
+	c := catalog.Catalog{Files: []catalog.File{first(1), absorbing}, Markers: []catalog.Marker{marker(2, first(1))}}
+	require.Equal(t, []catalog.File{first(1)}, c.Spare(absorbing))
+	require.False(t, c.HasExactSpare(absorbing))
+
+	imported := first(2)
+	c.Files[1] = imported
+	require.Empty(t, c.Spare(imported))
+}
+
 // losesHead runs 12 owners, whose last upload, last merge and deletions can arrive at any later time. With
 // acrossEpochs, they break the rule of Compaction.
 func losesHead(t *testing.T, seed uint64, acrossEpochs bool) bool {

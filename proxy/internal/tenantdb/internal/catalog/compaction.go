@@ -28,7 +28,7 @@ const (
 	// maxSnapshotAge limits how long a database that is written to depends on one snapshot, which also keeps the
 	// rows that were deleted since.
 	maxSnapshotAge = 7 * 24 * time.Hour
-	// maxAgeWithoutSpare replaces it while there is no [Catalog.Spare].
+	// maxAgeWithoutSpare replaces it unless [Catalog.HasExactSpare].
 	maxAgeWithoutSpare = time.Hour
 )
 

@@ -83,8 +83,11 @@ func (c Catalog) Strays() (last []Version) {
 }
 
 // Spare returns the chain of the newest version in the history that does not need a snapshot, or nil. If that snapshot
-// was merged from an earlier chain, the spare restores the head itself.
+// was merged from stored files, the spare restores the head itself.
 func (c Catalog) Spare(snapshot File) []File {
+	if snapshot.Version.TXID == 1 { // earlier versions are those of a database that an import has replaced
+		return nil
+	}
 	l, _ := c.ancestors(c.Head())
 	others := c.WithoutFile(snapshot).steps()
 	history := l.filter(others.restorable())
@@ -93,4 +96,10 @@ func (c Catalog) Spare(snapshot File) []File {
 	}
 	chain, _ := others.chain(history[len(history)-1].Version)
 	return chain
+}
+
+// HasExactSpare reports whether the head can be restored without a snapshot.
+func (c Catalog) HasExactSpare(snapshot File) bool {
+	_, err := c.WithoutFile(snapshot).Chain(c.Head())
+	return err == nil
 }

@@ -139,6 +139,7 @@ func (d Dir) download(ctx context.Context, files []catalog.File, fetch Fetcher) 
 		}
 	}
 
+	var writing sync.Mutex // concurrent writes to one file would spin on a lock in the kernel
 	inTransit := semaphore.NewWeighted(maxTransitBytes)
 	all.tasks.Go(func() {
 		for _, f := range files {
@@ -150,7 +151,11 @@ func (d Dir) download(ctx context.Context, files []catalog.File, fetch Fetcher) 
 				all.tasks.Go(func() {
 					defer inTransit.Release(weight)
 					defer close(p.done)
-					p.err = fetch(ctx, f, p.Range, func(data []byte) error { return writeAt(d.FilePath(f), data, p.Offset) })
+					p.err = fetch(ctx, f, p.Range, func(data []byte) error {
+						writing.Lock()
+						defer writing.Unlock()
+						return writeAt(d.FilePath(f), data, p.Offset)
+					})
 				})
 			}
 		}
