@@ -99,16 +99,22 @@ func (d directory) put(ctx context.Context, name string, content io.Reader) erro
 	if err := atomicfile.Commit(temp, d.path(name)); err != nil {
 		return err
 	}
+	return d.checkWritable(name)
+}
+
+// checkWritable is checkMounted, except for the objects that create the store.
+func (d directory) checkWritable(name string) error {
+	if name == Manifest || path.Dir(name) == ClaimsDir {
+		return nil
+	}
 	return d.checkMounted()
 }
 
 // createTemp creates the temporary file for an object, and its directory if that is missing. A concurrent Delete can
 // remove the new directory while it is still empty, which is a temporary error.
 func (d directory) createTemp(ctx context.Context, name string) (*os.File, error) {
-	if name != Manifest { // writing the manifest is what creates the store
-		if err := cmp.Or(context.Cause(ctx), d.checkMounted()); err != nil {
-			return nil, err
-		}
+	if err := cmp.Or(context.Cause(ctx), d.checkWritable(name)); err != nil {
+		return nil, err
 	}
 	file := d.path(name) + "." + rand.Text() + tempSuffix
 	const flags = os.O_WRONLY | os.O_CREATE | os.O_EXCL

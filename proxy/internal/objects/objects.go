@@ -15,6 +15,9 @@ import (
 // Manifest is the object that every store has. Its absence distinguishes a missing store from an empty one.
 const Manifest = "leasenode.json"
 
+// ClaimsDir has the only objects that may be stored before the manifest.
+const ClaimsDir = "claims"
+
 var (
 	// ErrNotFound means that an object does not exist.
 	ErrNotFound = errors.New("no such object")

@@ -67,7 +67,13 @@ func Retry[T any](ctx context.Context, attempt Attempt[T]) (T, error) {
 	return retry(ctx, firstStall, attempt)
 }
 
+// running is an attempt that has not ended.
+type running struct {
+	progressAt atomic.Int64 // as the time since the first attempt began; 0 before any progress
+}
+
 type outcome[T any] struct {
+	of    *running
 	value T
 	err   error
 }
@@ -76,24 +82,28 @@ func retry[T any](ctx context.Context, stall time.Duration, attempt Attempt[T]) 
 	if ctx.Value(onceKey{}) != nil {
 		return unlessSilent(ctx, attempt, func() {})
 	}
-	var attempts sync.WaitGroup
-	defer attempts.Wait()
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	limit, limited := ctx.Value(limitKey{}).(time.Duration)
 	began := time.Now()
 
-	var progressAt atomic.Int64 // of any attempt, as the time since began
+	attempts := map[*running]bool{}
 	outcomes := make(chan outcome[T])
 	send := func() {
-		value, err := unlessSilent(ctx, attempt, func() { progressAt.Store(int64(time.Since(began))) })
-		select {
-		case outcomes <- outcome[T]{value, err}:
-		case <-ctx.Done():
-		}
+		r := new(running)
+		attempts[r] = true
+		tasks.Go(func() {
+			value, err := unlessSilent(ctx, attempt, func() { r.progressAt.Store(int64(time.Since(began))) })
+			select {
+			case outcomes <- outcome[T]{r, value, err}:
+			case <-ctx.Done():
+			}
+		})
 	}
 
-	attempts.Go(send)
+	send()
 	next := time.NewTimer(stall)
 	defer next.Stop()
 	backoff := minBackoff
@@ -111,6 +121,7 @@ func retry[T any](ctx context.Context, stall time.Duration, attempt Attempt[T]) 
 			if ctx.Err() != nil { // the attempt only says so
 				continue
 			}
+			delete(attempts, o.of)
 			failure = o.err
 			observe(ctx, failure)
 			backingOff = true
@@ -119,11 +130,12 @@ func retry[T any](ctx context.Context, stall time.Duration, attempt Attempt[T]) 
 
 		case <-next.C:
 			elapsed := time.Since(began)
+			if at := latestProgress(attempts); at > 0 && elapsed-at < stall {
+				backingOff = false
+				next.Reset(stall - (elapsed - at))
+				continue
+			}
 			if !backingOff {
-				if silence := elapsed - time.Duration(progressAt.Load()); silence < stall {
-					next.Reset(stall - silence)
-					continue
-				}
 				observe(ctx, errStalled)
 				stall = min(2*stall, maxStall)
 			}
@@ -131,10 +143,17 @@ func retry[T any](ctx context.Context, stall time.Duration, attempt Attempt[T]) 
 				return none, fmt.Errorf("%w: %w", ErrUnavailable, failure)
 			}
 			backingOff = false
-			attempts.Go(send)
+			send()
 			next.Reset(stall)
 		}
 	}
+}
+
+func latestProgress(attempts map[*running]bool) (at time.Duration) {
+	for r := range attempts {
+		at = max(at, time.Duration(r.progressAt.Load()))
+	}
+	return at
 }
 
 // unlessSilent runs an attempt, and cancels it after maxSilence without progress.

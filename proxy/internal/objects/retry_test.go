@@ -57,6 +57,20 @@ func TestRetryFollowsOnePolicy(t *testing.T) {
 			},
 			attempts: []float64{0}, end: 1000,
 		},
+		"long transfer that begins late, and whose repetition fails": {
+			store: func(ctx context.Context, number int, progress func()) error {
+				if number > 0 {
+					time.Sleep(1500 * time.Millisecond)
+					return errFailed
+				}
+				for range 100 {
+					time.Sleep(3 * time.Second)
+					progress()
+				}
+				return ctx.Err()
+			},
+			attempts: []float64{0, 2}, end: 300,
+		},
 		"temporary errors": {
 			store: func(_ context.Context, number int, _ func()) error {
 				return map[bool]error{true: errFailed}[number < 7]

@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 )
 
@@ -101,7 +102,7 @@ func (p pairing) mismatch() string {
 	case !m.exists() && r.Location == p.location:
 		return "it is empty or not mounted, but the cluster has used it before"
 	case !m.exists():
-		return fmt.Sprintf("it is empty, and the cluster is bound to %s", r.Location)
+		return fmt.Sprintf("it is empty or is no store, and the cluster is bound to %s", r.Location)
 	case m.Cluster != p.cluster && m == r:
 		return fmt.Sprintf("it is bound to cluster %s, and cluster %s is a restored backup of that", m.Cluster, p.cluster)
 	case m.Cluster != p.cluster:
@@ -184,21 +185,53 @@ func (s *Store) bindUnused(ctx context.Context, cluster Cluster, lock *holder.Le
 		return err
 	}
 	if !p.manifest.exists() {
-		tenants, err := s.survey(ctx)
-		if err != nil {
-			return err
-		}
-		if len(tenants) > 0 {
-			return s.wrongStore("it has tenants but no manifest, as an unfinished copy may")
-		}
 		p.manifest = binding{
 			Store: rand.Text(), Location: p.location, Cluster: p.cluster, Generation: 1, Serial: lock.Epoch(),
 		}
-		if err := s.writeManifest(ctx, p.manifest); err != nil {
+		if err := s.createManifest(ctx, p.manifest); err != nil {
 			return err
 		}
 	}
 	return s.writeRecord(ctx, cluster, p.manifest)
+}
+
+// createManifest writes the first manifest of an empty store.
+//
+// The lock does not exclude another cluster. So each stores a claim, and then looks for others: of two that overlap,
+// at least one finds the other's claim, or the manifest that has replaced it.
+func (s *Store) createManifest(ctx context.Context, b binding) error {
+	tenants, err := s.survey(ctx)
+	if err != nil {
+		return err
+	}
+	if len(tenants) > 0 {
+		return s.wrongStore("it has tenants but no manifest, as an unfinished copy may")
+	}
+
+	claim := objects.ClaimsDir + "/" + b.Cluster
+	if err := s.putBytes(ctx, claim, nil); err != nil {
+		return err
+	}
+	contested := false
+	err = s.objects.List(ctx, objects.ClaimsDir, func(o objects.Object) {
+		contested = contested || objects.FinalName(o.Name) != claim
+	})
+	if err != nil {
+		return err
+	}
+	_, err = s.readManifest(ctx)
+	switch {
+	case contested || err == nil:
+		_ = s.objects.Delete(ctx, []string{claim})
+		return s.wrongStore("another cluster has begun to use it")
+	case !errors.Is(err, ErrMissingStore):
+		return err
+	}
+	if err := s.writeManifest(ctx, b); err != nil {
+		return err // the claim stays, because the manifest may still arrive
+	}
+	_ = s.objects.Delete(ctx, []string{claim}) // it no longer matters
+	return nil
 }
 
 // withLock calls f while no other process of the cluster changes the binding.

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -35,10 +36,38 @@ func TestBindAllowsOneStorePerService(t *testing.T) {
 	require.ErrorContains(t, s.bind(s.store(Location{s.dir, "notes"})), `belongs to the service "blog"`)
 }
 
+// hookedStore calls a hook before each Put.
+type hookedStore struct {
+	objects.Store
+	beforePut func(name string)
+}
+
+func (s hookedStore) Put(ctx context.Context, name string, content *io.SectionReader) error {
+	s.beforePut(name)
+	return s.Store.Put(ctx, name, content)
+}
+
+// One cluster is paused before it stores its claim or its manifest, and the other binds meanwhile.
+func TestBindAllowsOneClusterPerStore(t *testing.T) {
+	for _, pausedAt := range []string{objects.ClaimsDir, objects.Manifest} {
+		s := newSerialService(t)
+		var otherErr error
+		store := s.store(Location{s.dir, "notes"})
+		store.objects.Store = hookedStore{store.objects.Store, func(name string) {
+			if strings.HasPrefix(name, pausedAt) {
+				otherErr = s.store(Location{s.dir, "notes"}).Bind(t.Context(), leasetest.NewMemory(s.clock), s.clock)
+			}
+		}}
+		err := s.bind(store)
+		require.NotEqual(t, err == nil, otherErr == nil, pausedAt)
+		require.ErrorIs(t, errors.Join(err, otherErr), ErrWrongStore)
+	}
+}
+
 func TestBindFinishesAFirstUseThatHasCrashed(t *testing.T) {
 	s := newService(t)
 	store := s.store(Location{s.dir, "notes"})
-	crashing := &crashingStore{Store: store.objects.Store}
+	crashing := &crashingStore{Store: store.objects.Store, successes: 1} // the claim
 	store.objects.Store = crashing
 	require.ErrorIs(t, s.bind(store), errCrashed)
 	require.FileExists(t, filepath.Join(s.dir, objects.Manifest))

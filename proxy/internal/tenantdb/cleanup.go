@@ -9,6 +9,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
 // Garbage is the stored objects that no retained version needs. An open database deletes its own when it is written to;
@@ -55,7 +56,23 @@ func (m *Manager) cleanUp(ctx context.Context) error {
 			firstErr = cmp.Or(firstErr, m.collectIfFree(ctx, h, t))
 		}
 	})
-	return cmp.Or(err, firstErr)
+	return cmp.Or(err, m.requeueIndexed(ctx), firstErr)
+}
+
+// requeueIndexed queues the forgotten tenants that have an index entry, which may have arrived after their erasure.
+func (m *Manager) requeueIndexed(ctx context.Context) error {
+	keys := map[string]string{} // by the name of their entry
+	for _, key := range m.forgotten.keys() {
+		keys[m.config.Store.tenant(key).indexName()] = key
+	}
+	if len(keys) == 0 {
+		return nil
+	}
+	return m.config.Store.objects.List(ctx, indexDir, func(o objects.Object) {
+		if key, found := keys[o.Name]; found {
+			m.forgotten.requeue(key)
+		}
+	})
 }
 
 // collectIfFree deletes the garbage of a tenant that has no owner. It acquires the key for a moment, and follows the

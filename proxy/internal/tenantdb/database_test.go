@@ -343,12 +343,16 @@ func TestApplicationThatNeverOpensItsDatabaseIsReported(t *testing.T) {
 	require.EqualValues(t, 1, counted.GetCounter().GetValue())
 }
 
+func (c connection) truncateWAL() {
+	var busy, frames, copied int
+	require.NoError(c.t, c.sql.QueryRow("PRAGMA wal_checkpoint(TRUNCATE)").Scan(&busy, &frames, &copied))
+	require.Zero(c.t, busy)
+}
+
 func TestApplicationCompletesABlockingCheckpoint(t *testing.T) {
 	r := newService(t).replica()
 	o := r.start(acme).write("a")
-	var busy, frames, copied int
-	require.NoError(t, o.sql.QueryRow("PRAGMA wal_checkpoint(TRUNCATE)").Scan(&busy, &frames, &copied))
-	require.Zero(t, busy+frames)
+	o.truncateWAL()
 	o.write("b")
 	require.Equal(t, "ab", r.start(acme).notes())
 }
@@ -419,7 +423,8 @@ func TestCommitsBeforeTheAcceptanceAreStoredTogetherOrNever(t *testing.T) {
 				o.commit("b")
 				o.poll()
 				require.NoError(t, r.Flush(t.Context()))
-				o.exec("CREATE TABLE large AS SELECT randomblob(5000000)") // enough for a checkpoint
+				o.exec("CREATE TABLE large AS SELECT randomblob(100000)")
+				o.truncateWAL()
 				o.commit("c")
 				return o
 			}

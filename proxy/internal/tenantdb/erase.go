@@ -2,6 +2,7 @@ package tenantdb
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 
@@ -40,6 +41,13 @@ func (f *forgotten) setFloor(key string, floor uint64) (raised bool) {
 		f.floors[key] = floor
 	}
 	return raised
+}
+
+// keys returns those that have a floor.
+func (f *forgotten) keys() []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Collect(maps.Keys(f.floors))
 }
 
 // floor returns the highest epoch of key that is known to be forgotten, or zero.

@@ -209,7 +209,12 @@ func (d *Database) isStoring() bool {
 
 // run stores the database from its acceptance until it closes or fails.
 func (d *Database) run() {
-	if !await(d.usable, d.accepted) {
+	if len(d.chain) == 0 {
+		await(d.usable, d.accepted)
+	} else if err := d.copy.AssistCheckpoints(d.usable, d.accepted); err != nil {
+		d.failLocally(err)
+	}
+	if d.usable.Err() != nil {
 		return
 	}
 	if err := d.prepareToStore(); err != nil {

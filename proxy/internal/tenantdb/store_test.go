@@ -227,7 +227,7 @@ func TestMissingMountIsNotAnEmptyStore(t *testing.T) {
 	s.await("the commit is stored", o.Barrier().Passed)
 }
 
-// Forgetting a tenant must erase all its objects. The test goes through three cases, each of which ends with none left.
+// Forgetting a tenant must erase all its objects. The test goes through four cases, each of which ends with none left.
 func TestForgetErasesOpenAndIdleTenants(t *testing.T) {
 	s := newService(t)
 	awaitEmpty := func() {
@@ -258,6 +258,11 @@ func TestForgetErasesOpenAndIdleTenants(t *testing.T) {
 
 	// 3. An upload arrives after the erasure. The daily cleanup deletes it.
 	require.NoError(t, r.config.Store.putBytes(t.Context(), o.tenant.dir+"/pages-1.1.2-from-1.1.1.ltx.RANDOM.tmp", nil))
+	require.NoError(t, r.cleanUp(t.Context()))
+	awaitEmpty()
+
+	// 4. So does the index entry.
+	require.NoError(t, o.tenant.putIndex(t.Context(), o.lease))
 	require.NoError(t, r.cleanUp(t.Context()))
 	awaitEmpty()
 }

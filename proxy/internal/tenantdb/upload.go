@@ -23,7 +23,7 @@ import (
 // then:
 //
 //  1. Makes d.nextUpload the current upload. Responses with later commits wait for a new d.nextUpload.
-//  2. Writes the new commits to LTX files, Litestream's format for changed pages, and stores those files.
+//  2. Writes the new commits to an LTX file, Litestream's format for changed pages, and stores that.
 //  3. Wakes the responses that wait for the current upload.
 //
 // It runs until the context d.usable ends, when the database is closed or has failed.
@@ -82,17 +82,20 @@ func (d *Database) uploadCommits() (local.State, error) {
 	if err != nil {
 		return u.state, err
 	}
-	files, err := d.copy.Capture(d.usable)
+	f, found, err := d.copy.Capture(d.usable)
 	if err != nil {
 		return u.state, fmt.Errorf("read the commits from the local copy: %w", err)
 	}
 
-	for _, f := range files {
+	if found {
 		if err := d.storeCaptured(f); err != nil {
 			return u.state, err
 		}
 	}
-	d.finishUpload(u, files)
+	d.finishUpload(u)
+	if found && f.Base.Epoch != d.epoch() { // an epoch's first upload can make earlier files unnecessary
+		wakeup.Signal(d.maintenanceDue)
+	}
 	return u.state, nil
 }
 
@@ -139,15 +142,13 @@ func (d *Database) beginUpload() (u *upload, err error) {
 	return d.currentUpload, err
 }
 
-// finishUpload wakes those who wait for u. It also wakes the maintenance goroutine if there are enough files to
-// merge, or if the epoch's first upload may have made earlier files unnecessary.
-func (d *Database) finishUpload(u *upload, files []catalog.File) {
+// finishUpload wakes those who wait for u. It also wakes the maintenance goroutine if there are enough files to merge.
+func (d *Database) finishUpload(u *upload) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.storedState = u.state
 	close(u.done)
-	hasFirst := len(files) > 0 && files[0].Base.Epoch != d.epoch()
-	if hasFirst || d.compactionLocked() != nil {
+	if d.compactionLocked() != nil {
 		wakeup.Signal(d.maintenanceDue)
 	}
 }
@@ -161,9 +162,7 @@ func (d *Database) mergeAndStore(inputs []catalog.File) error {
 	if err := d.storeFile(merged); err != nil {
 		return err
 	}
-	for _, f := range inputs {
-		_ = os.Remove(d.copy.FilePath(f)) // on failure, it stays until the local copy is deleted
-	}
+	d.copy.RemoveFiles(inputs)
 	return nil
 }
 

@@ -36,20 +36,38 @@ const (
 	frameHeaderBytes = 24
 )
 
-// Capture writes every commit that preceded the call to LTX files at [Dir.FilePath], and returns the new files in
-// order. There can be several, because [Copy.Checkpoint] captures too. The first file of a new database is a snapshot,
-// with every page. After an error, the copy can only be closed.
+// Capture writes the commits since the previous call to one LTX file at [Dir.FilePath], if there are any. The first file
+// of a new database is a snapshot, with every page. After an error, the copy can only be closed.
 //
 // Like a SQLite connection, it relies on the WAL index to say which frames are committed. Their checksums do not
 // show that: a process that is killed in a commit can leave valid frames that SQLite ignores. See
 // docs/internals/decisions/16-databases.md.
-func (c *Copy) Capture(ctx context.Context) ([]catalog.File, error) {
-	if err := c.capture(ctx); err != nil {
-		return nil, err
+func (c *Copy) Capture(ctx context.Context) (f catalog.File, found bool, err error) {
+	if err := c.capture(ctx); err != nil || len(c.pending) == 0 {
+		return f, false, err
 	}
-	files := c.pending
+	if err := c.mergePending(ctx); err != nil { // [Copy.Checkpoint] captures too
+		return f, false, err
+	}
+	f = c.pending[0]
 	c.pending = nil
-	return files, nil
+	return f, true, nil
+}
+
+// maxPending limits the files that mergePending opens.
+const maxPending = 64
+
+func (c *Copy) mergePending(ctx context.Context) error {
+	if len(c.pending) == 1 {
+		return nil
+	}
+	merged, err := c.Merge(ctx, c.pending)
+	if err != nil {
+		return err
+	}
+	c.RemoveFiles(c.pending)
+	c.pending = []catalog.File{merged}
+	return nil
 }
 
 // capture writes the commits since c.captured to one file, if there are any, and adds it to c.pending.
@@ -86,7 +104,11 @@ func (c *Copy) capture(ctx context.Context) error {
 	c.lastFrame = lastFrame
 	c.version = f.Version
 	c.pending = append(c.pending, f)
-	return c.verify(c.Path(), c.walPath()) // fails if something has replaced the files that were just read
+	// This fails if something has replaced the files that were just read.
+	if err := c.verify(c.Path(), c.walPath()); err != nil || len(c.pending) < maxPending {
+		return err
+	}
+	return c.mergePending(ctx)
 }
 
 // hasNewCommits reports whether the WAL has changed since c.captured, other than by merely restarting. If captured

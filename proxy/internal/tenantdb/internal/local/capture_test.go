@@ -57,9 +57,11 @@ func (r *recording) overwrite(path string, offset int64, content []byte) {
 }
 
 func (r *recording) capture() {
-	files, err := r.copy.Capture(r.t.Context())
+	f, found, err := r.copy.Capture(r.t.Context())
 	require.NoError(r.t, err)
-	r.chain = append(r.chain, files...)
+	if found {
+		r.chain = append(r.chain, f)
+	}
 }
 
 func (r *recording) checkpoint() (complete bool) {
@@ -124,7 +126,7 @@ func TestCaptureTakesFramesWithoutChecksumsAndNoticesTheirLoss(t *testing.T) {
 			for range commits {
 				r.exec("INSERT INTO t VALUES ('after the recovery')")
 			}
-			_, err = r.copy.Capture(t.Context())
+			_, _, err = r.copy.Capture(t.Context())
 			require.ErrorContains(t, err, "commits have disappeared")
 		})
 	}

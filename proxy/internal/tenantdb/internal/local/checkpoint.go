@@ -3,6 +3,7 @@ package local
 import (
 	"context"
 	"database/sql"
+	"time"
 )
 
 // SQLite does not checkpoint beyond a reader, and restarts the WAL only if all of it is checkpointed, and no reader
@@ -80,3 +81,24 @@ func (c *Copy) checkpointAndRead(db *sql.DB) (frames int, err error) {
 // ApplicationCheckpoints reports whether the application is in a checkpoint. In any mode but PASSIVE, that waits for a
 // call of [Copy.Checkpoint].
 func (c *Copy) ApplicationCheckpoints() bool { return isLocked(c.index, checkpointLockOffset) }
+
+// AssistCheckpoints lets the application's checkpoints complete, until done is ready or ctx ends. It is for a copy whose
+// commits are not being uploaded yet. After an error, the copy can only be closed.
+func (c *Copy) AssistCheckpoints(ctx context.Context, done <-chan struct{}) error {
+	ticker := time.NewTicker(100 * time.Millisecond)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-done:
+			return nil
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-ticker.C:
+		}
+		if c.ApplicationCheckpoints() {
+			if _, err := c.Checkpoint(ctx); err != nil {
+				return err
+			}
+		}
+	}
+}

@@ -52,6 +52,17 @@ func TestCheckpointNeverLocksOutAWriterAndLosesNoCommit(t *testing.T) {
 	r.compare()
 }
 
+func TestCaptureGivesOneFileAfterManyCheckpoints(t *testing.T) {
+	r := newRecording(t)
+	for range maxPending + 10 {
+		r.exec("INSERT INTO t VALUES (randomblob(3000))")
+		r.checkpoint()
+		require.Less(t, len(r.copy.pending), maxPending)
+	}
+	r.compare()
+	require.Len(t, r.chain, 1)
+}
+
 // committingContext commits whenever a capture checks it, so that a checkpoint finds no pause.
 type committingContext struct {
 	context.Context

@@ -43,6 +43,13 @@ func FileName(f catalog.File) string {
 // FilePath returns where a file is after [Dir.Restore], [Copy.Capture] or [Dir.Merge].
 func (d Dir) FilePath(f catalog.File) string { return filepath.Join(string(d), FileName(f)) }
 
+// RemoveFiles deletes local files. One that cannot be deleted stays until the directory is.
+func (d Dir) RemoveFiles(files []catalog.File) {
+	for _, f := range files {
+		_ = os.Remove(d.FilePath(f))
+	}
+}
+
 // keepOnly deletes the directory's other LTX files.
 func (d Dir) keepOnly(files []catalog.File) error {
 	entries, err := os.ReadDir(string(d))

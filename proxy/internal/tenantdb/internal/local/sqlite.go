@@ -157,11 +157,8 @@ func (d Dir) Snapshot(ctx context.Context) (catalog.File, error) {
 		return catalog.File{}, err
 	}
 	c.captured = State{} // even if the database is blank
-	files, err := c.Capture(ctx)
-	if err != nil {
-		return catalog.File{}, err
-	}
-	return files[0], nil
+	f, _, err := c.Capture(ctx)
+	return f, err
 }
 
 // Save moves a restored database to path, which must be on the same file system. It first turns WAL mode off, so that
