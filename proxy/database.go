@@ -65,6 +65,19 @@ func (p *proxy) runWithDatabases() error {
 	return errors.Join(err, p.databases.Close())
 }
 
+// checkNoStore keeps a proxy without --sqlite from taking the tenants of a service that has databases.
+func (p *proxy) checkNoStore() error {
+	ctx, cancel := context.WithTimeout(p.serving, p.clusterTimeout())
+	defer cancel()
+	key := tenantdb.BindingKey(p.Service)
+	current, err := p.cluster.Get(ctx, lease.GetRequest{Key: key})
+	if err != nil || current.Record.Epoch == 0 {
+		return err
+	}
+	return fmt.Errorf(`the service %s has a store of databases; add --sqlite or, if it no longer needs them, `+
+		`run "leasenode retire --with-floor %s"`, p.Service, key)
+}
+
 // awaitStore verifies that store and the cluster belong together, and reports whether they do. It retries while either
 // is unavailable. Any other error ends the proxy.
 func (p *proxy) awaitStore(store *tenantdb.Store) bool {

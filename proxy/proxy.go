@@ -202,6 +202,9 @@ func (p *proxy) awaitCluster() bool {
 		ctx, cancel := context.WithTimeout(p.serving, p.clusterTimeout())
 		_, err := p.cluster.Get(ctx, lease.GetRequest{Key: p.Service + "/"}) // the key need not exist
 		cancel()
+		if err == nil && p.SQLite == "" {
+			err = p.checkNoStore()
+		}
 		if err == nil {
 			err = p.checkNaming()
 		}

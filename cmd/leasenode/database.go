@@ -90,6 +90,9 @@ when the tenant started. They are not part of the history, and --at takes their 
 		if err != nil {
 			return err
 		}
+		for _, name := range result.Corrupt {
+			a.notice("warning: %s is corrupt", name)
+		}
 		return a.show(result, func(w io.Writer) {
 			fmt.Fprintf(w, "exported %s to %s: version %v, written at %s\n",
 				quote.Cell(t.key), quote.Cell(t.path), result.Version, result.Time.Format(time.RFC3339Nano))

@@ -73,11 +73,12 @@ func describeAdoption(a proxy.Adoption) string {
 	}
 	add(a.Tenants > 0, "Tenants in the store: %d.", a.Tenants)
 	add(a.Tenants == 0, "The store has no tenants, so EVERY TENANT STARTS EMPTY.")
+	add(len(a.Incomplete) > 0, "OBJECTS ARE MISSING for %s, which will not start.", someOf(a.Incomplete))
 	add(a.FormerCluster != "", "It deposes cluster %s: its proxies on this store exit.", a.FormerCluster)
 	add(a.FormerStore != "", "It replaces the store %s: this cluster's proxies on it exit.", a.FormerStore)
-	add(a.FormerStore != "" && !a.FormerStoreRead, "That store cannot be read, so it may have newer data.")
-	add(a.FormerStoreRead && len(a.Behind) == 0, "That store has no newer data.")
-	add(len(a.Behind) > 0, "That store has NEWER DATA, which is left behind, for %s.", someOf(a.Behind))
+	add(a.FormerStore != "" && !a.FormerStoreRead, "That store cannot be read, so it may have more data.")
+	add(a.FormerStoreRead && len(a.Behind) == 0, "That store has no other data.")
+	add(len(a.Behind) > 0, "That store has MORE DATA, which is left behind, for %s.", someOf(a.Behind))
 	add(a.Owners > 0, "Tenants that are in use, and whose owners are evicted: %d.", a.Owners)
 	if a.KeepsEpochs {
 		add(len(a.Forgotten) > 0, "The cluster has forgotten data that the store has. It will be ERASED for %s.",

@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -92,10 +93,13 @@ func TestWrongPairingsExitWithTheRemedyAndChangeNothing(t *testing.T) {
 		}
 	})
 
+	proxyCommand := []string{
+		"proxy", "--service", "tenants", "--key", "/{key}/", "--listen", porttest.Addrs(t, 1)[0], "--upstream", "127.0.0.1:1",
+	}
 	for reason, wrong := range pairings {
 		before := wrong.contents()
 		for _, command := range [][]string{
-			{"proxy", "--service", "tenants", "--key", "/{key}/", "--listen", porttest.Addrs(t, 1)[0], "--upstream", "127.0.0.1:1"},
+			slices.Clone(proxyCommand),
 			{"database", "import", "tenants/k", file},
 		} {
 			result := wrong.run(append(command, "--sqlite", wrong.store)...)
@@ -118,6 +122,10 @@ func TestWrongPairingsExitWithTheRemedyAndChangeNothing(t *testing.T) {
 		}
 		require.Equal(t, before, wrong.contents())
 	}
+	result := live.run(proxyCommand...)
+	require.Equal(t, exitFailed, result.code)
+	require.Contains(t, result.stderr, "add --sqlite")
+
 	stopClient()
 	require.Equal(t, liveBefore, live.contents())
 	require.Equal(t, "200 a", p.note(""))
@@ -145,7 +153,7 @@ func TestAdoptRebindsAndDeposesTheFormerProxies(t *testing.T) {
 		change func(*notesService) *notesService
 		plan   string
 	}{
-		"moved store":      {(*notesService).withCopyOfStore, "has no newer data"},
+		"moved store":      {(*notesService).withCopyOfStore, "has no other data"},
 		"restored cluster": {(*notesService).withRestoredCluster, "It deposes cluster"},
 		"new cluster": {func(s *notesService) *notesService {
 			next := s.withNewCluster()
@@ -180,7 +188,7 @@ func TestAdoptRebindsAndDeposesTheFormerProxies(t *testing.T) {
 
 			// Retiring unused keys keeps the binding, and a forget reaches the data from before the adoption.
 			next.run("retire", "--prefix", "tenants/sqlite/")
-			require.Contains(t, next.run("database", "adopt", "tenants", "--sqlite", t.TempDir()).stderr, "NEWER DATA")
+			require.Contains(t, next.run("database", "adopt", "tenants", "--sqlite", t.TempDir()).stderr, "MORE DATA")
 			next.succeed("forget", "tenants/k", "--evict")
 			p.await("the data is erased", func() bool {
 				dirs, _ := filepath.Glob(next.store + "/tenants/t-k-*")

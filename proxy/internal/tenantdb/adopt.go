@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -42,12 +43,14 @@ type Adoption struct {
 	AlreadyBound bool `json:"already_bound"`
 	// Tenants is how many the store has.
 	Tenants int `json:"tenants"`
+	// Incomplete has those whose current version lacks a file.
+	Incomplete []string `json:"incomplete,omitempty"`
 	// Owners is how many tenants have an owner in the cluster, which is evicted.
 	Owners int `json:"owners"`
 	// FormerCluster is another cluster that the store is bound to.
 	FormerCluster string `json:"former_cluster,omitempty"`
 	// FormerStore is another location that the cluster or the store is bound to. If FormerStoreRead is set, Behind
-	// has the tenants that are newer there, or only there.
+	// has the tenants that are newer or larger there, or only there.
 	FormerStore     string   `json:"former_store,omitempty"`
 	FormerStoreRead bool     `json:"former_store_read"`
 	Behind          []string `json:"behind,omitempty"`
@@ -97,6 +100,23 @@ func (s *Store) Adopt(ctx context.Context, cluster Administrator, confirm func(A
 type stored struct {
 	head           catalog.Version
 	oldest, newest catalog.Epoch
+	complete       bool // the head has a chain
+	files          int  // of that chain
+	bytes          int64
+}
+
+func summarize(l listing) stored {
+	chain, err := l.Chain(l.Head())
+	return stored{
+		head: l.Head(), oldest: l.oldest, newest: l.Epoch(),
+		complete: err == nil, files: len(chain), bytes: catalog.Bytes(chain),
+	}
+}
+
+// isBehind reports whether s lacks data of another copy of the tenant.
+func (s stored) isBehind(other stored) bool {
+	isTruncated := s.head == other.head && s.files == other.files && s.bytes < other.bytes
+	return other.head.Compare(s.head) > 0 || isTruncated || (other.complete && !s.complete && !s.head.IsZero())
 }
 
 // survey returns the store's tenants by key. It needs no manifest.
@@ -104,7 +124,7 @@ func (s *Store) survey(ctx context.Context) (map[string]stored, error) {
 	tenants := map[string]stored{}
 	err := s.listTenants(ctx, func(t tenant, l listing) {
 		if !l.IsEmpty() {
-			tenants[t.key] = stored{head: l.Head(), oldest: l.oldest, newest: l.Epoch()}
+			tenants[t.key] = summarize(l)
 		}
 	})
 	if errors.Is(err, ErrMissingStore) && len(tenants) == 0 {
@@ -136,6 +156,11 @@ func (s *Store) planAdoption(ctx context.Context, cluster Cluster, p pairing) (A
 		return Adoption{}, err
 	}
 	a := Adoption{Store: p.location, Cluster: p.cluster, Tenants: len(tenants)}
+	for _, key := range slices.Sorted(maps.Keys(tenants)) {
+		if !tenants[key].complete {
+			a.Incomplete = append(a.Incomplete, key)
+		}
+	}
 	a.KeepsEpochs = p.nextGeneration(tenants) == p.manifest.Generation
 	if p.manifest.Cluster != p.cluster {
 		a.FormerCluster = p.manifest.Cluster
@@ -162,7 +187,7 @@ func (s *Store) planAdoption(ctx context.Context, cluster Cluster, p pairing) (A
 	return a, err
 }
 
-// findBehind returns the tenants of which the store at another location has a newer version.
+// findBehind returns the tenants of which the store at another location has more data.
 func (s *Store) findBehind(ctx context.Context, location string, tenants map[string]stored) (behind []string, ok bool) {
 	former, err := OpenStore(ctx, Location{URL: location, Service: s.service})
 	if err != nil {
@@ -174,7 +199,7 @@ func (s *Store) findBehind(ctx context.Context, location string, tenants map[str
 		return nil, false
 	}
 	err = former.listTenants(ctx, func(t tenant, l listing) {
-		if l.Head().Compare(tenants[t.key].head) > 0 {
+		if tenants[t.key].isBehind(summarize(l)) {
 			behind = append(behind, t.key)
 		}
 	})
@@ -204,14 +229,14 @@ func (s *Store) listRecords(ctx context.Context, cluster Cluster, visit func(lea
 // depose invalidates both former bindings, and returns when their proxies acknowledge no more writes.
 func (s *Store) depose(ctx context.Context, cluster Administrator, p pairing) error {
 	if p.manifest.exists() {
-		p.manifest.Adopting = true
+		p.manifest.Adopting = p.location
 		if err := s.writeManifest(ctx, p.manifest); err != nil {
 			return err
 		}
 	}
 	distrusted := time.After(adoptionWait)
 	if p.record.exists() {
-		p.record.Adopting = true
+		p.record.Adopting = p.location
 		if err := s.writeRecord(ctx, cluster, p.record); err != nil {
 			return err
 		}

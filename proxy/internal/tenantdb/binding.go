@@ -46,8 +46,8 @@ type binding struct {
 	Generation uint64 `json:"generation"`
 	// Serial is the epoch of the lock under which the binding was written.
 	Serial uint64 `json:"serial"`
-	// Adopting says that the binding is being replaced, and is no longer valid.
-	Adopting bool `json:"adopting,omitempty"`
+	// Adopting is set while the binding is being replaced, which makes it invalid. It is the location to be adopted.
+	Adopting string `json:"adopting,omitempty"`
 }
 
 func (b binding) exists() bool { return b != binding{} }
@@ -60,17 +60,18 @@ type pairing struct {
 	cluster          string
 }
 
-func (s *Store) bindingKey() string { return s.service + "/sqlite/binding" }
+// BindingKey returns the key of the record that binds a service to its store.
+func BindingKey(service string) string { return service + "/sqlite/binding" }
 
 // readPairing reads the record before the manifest, which is written first.
 func (s *Store) readPairing(ctx context.Context, cluster Cluster) (pairing, error) {
-	current, err := cluster.Get(ctx, lease.GetRequest{Key: s.bindingKey()})
+	current, err := cluster.Get(ctx, lease.GetRequest{Key: BindingKey(s.service)})
 	if err != nil {
 		return pairing{}, err
 	}
 	p := pairing{recordEpoch: current.Record.Epoch, location: s.location()}
 	if p.recordEpoch > 0 && json.Unmarshal([]byte(current.Record.Attributes[bindingAttribute]), &p.record) != nil {
-		p.record = binding{Adopting: true} // somebody else has acquired the key
+		p.record = binding{Location: "an unknown store"} // somebody else has acquired the key
 	}
 	if p.cluster, err = s.readClusterID(ctx, cluster); err != nil {
 		return pairing{}, err
@@ -84,7 +85,7 @@ func (s *Store) readPairing(ctx context.Context, cluster Cluster) (pairing, erro
 
 // readClusterID reads the cluster's ID from the first update of a watch.
 func (s *Store) readClusterID(ctx context.Context, cluster Cluster) (string, error) {
-	for update, err := range cluster.Watch(ctx, lease.WatchRequest{Key: s.bindingKey()}) {
+	for update, err := range cluster.Watch(ctx, lease.WatchRequest{Key: BindingKey(s.service)}) {
 		return update.Position.ClusterID, err
 	}
 	return "", cmp.Or(context.Cause(ctx), lease.ErrUnavailable)
@@ -95,8 +96,9 @@ func (s *Store) readClusterID(ctx context.Context, cluster Cluster) (string, err
 func (p pairing) mismatch() string {
 	m, r := p.manifest, p.record
 	switch {
-	case m.Adopting || r.Adopting:
-		return "an adoption is in progress, or has not finished"
+	case m.Adopting != "" || r.Adopting != "":
+		return fmt.Sprintf("the adoption of %s is in progress, or has not finished and must be repeated",
+			cmp.Or(r.Adopting, m.Adopting))
 	case !m.exists() && !r.exists():
 		return ""
 	case !m.exists() && r.Location == p.location:
@@ -129,6 +131,12 @@ func (bindingError) Unwrap() error   { return ErrWrongStore }
 func (s *Store) wrongStore(reason string) error {
 	return bindingError(fmt.Sprintf(`cannot use the store %s: %s. Correct --sqlite or --endpoints or, `+
 		`if the change is intended, run "%s"`, s.location(), reason, s.adoptCommand()))
+}
+
+// deposedError does not suggest an adoption, which could undo the one that has deposed this process.
+func (s *Store) deposedError(reason string) error {
+	return bindingError(fmt.Sprintf(`cannot use the store %s any longer: %s. `+
+		`Restart with the --sqlite and --endpoints of the latest "leasenode database adopt"`, s.location(), reason))
 }
 
 // bound is the binding that a process uses.
@@ -251,7 +259,7 @@ func (s *Store) writeRecord(ctx context.Context, cluster Cluster, b binding) err
 		return err
 	}
 	defer h.Close()
-	return h.Run(ctx, s.bindingKey(), func(context.Context, *holder.Lease) error { return nil })
+	return h.Run(ctx, BindingKey(s.service), func(context.Context, *holder.Lease) error { return nil })
 }
 
 func newHolder(cluster Cluster, attributes map[string]string) (*holder.Holder, error) {
@@ -277,9 +285,9 @@ func (s *Store) checkBinding(ctx context.Context) error {
 }
 
 func (s *Store) checkRecord(ctx context.Context) error {
-	current, err := s.bound.cluster.Get(ctx, lease.GetRequest{Key: s.bindingKey()})
+	current, err := s.bound.cluster.Get(ctx, lease.GetRequest{Key: BindingKey(s.service)})
 	if err == nil && current.Record.Epoch != s.bound.recordEpoch {
-		s.bound.depose(s.wrongStore("the cluster has adopted a store, or was restored from a backup"))
+		s.bound.depose(s.deposedError("the cluster has adopted a store, or was restored from a backup"))
 	}
 	return cmp.Or(context.Cause(s.bound.valid), err)
 }
@@ -289,7 +297,7 @@ func (s *Store) checkManifest(ctx context.Context) error {
 	began := b.clock.Monotonic()
 	current, err := s.readManifest(ctx)
 	if err == nil && current != b.binding {
-		b.depose(s.wrongStore("a cluster has adopted it, or it was replaced"))
+		b.depose(s.deposedError("a cluster has adopted it, or it was replaced"))
 	}
 	if err = cmp.Or(context.Cause(b.valid), err); err == nil {
 		b.confirmedAt.Store(int64(began))

@@ -192,6 +192,26 @@ func TestAdoptionOfACopyDeposesTheOwnersOnTheOriginal(t *testing.T) {
 	})
 }
 
+func TestAdoptionNamesTheTenantsOfAnUnfinishedCopy(t *testing.T) {
+	s := newService(t)
+	r := s.replica()
+	for _, name := range []string{"absent", "complete", "markers", "truncated"} {
+		r.start("notes/" + name).write("a").stop()
+	}
+	copied := s.store(Location{t.TempDir(), "notes"})
+	require.NoError(t, os.CopyFS(copied.location(), os.DirFS(s.dir)))
+	dirOf := func(name string) string { return filepath.Join(copied.location(), copied.tenant("notes/"+name).dir) }
+	const snapshot = "/pages-1.1.1-from-0.0.0.ltx"
+	require.NoError(t, os.RemoveAll(dirOf("absent")))
+	require.NoError(t, os.Remove(dirOf("markers")+snapshot))
+	require.NoError(t, os.Truncate(dirOf("truncated")+snapshot, 100))
+
+	adoption, err := copied.Adopt(t.Context(), administrator{Memory: s.cluster}, func(Adoption) error { return errCrashed })
+	require.ErrorIs(t, err, errCrashed)
+	require.Equal(t, []string{"notes/absent", "notes/markers", "notes/truncated"}, adoption.Behind)
+	require.Equal(t, []string{"notes/markers"}, adoption.Incomplete)
+}
+
 // The adoption crashes after each of its two writes to the store, and is repeated.
 func TestAdoptionCanBeRepeatedAfterACrash(t *testing.T) {
 	for successes := range 2 {

@@ -97,7 +97,7 @@ func (m *Manager) collectIfFree(ctx context.Context, h *holder.Holder, t tenant)
 	}
 	// If the current version cannot be restored, delete nothing.
 	if _, err := l.Chain(l.Head()); err != nil {
-		return corruptError(err)
+		return corruptError{err}
 	}
 
 	marker := t.marker(held, l.Head())

@@ -28,7 +28,11 @@ var (
 	errClosed    = errors.New("the database is closed")
 )
 
-func corruptError(cause error) error { return fmt.Errorf("%v: %w", cause, ErrCorrupt) }
+// corruptError is [ErrCorrupt] with its cause.
+type corruptError struct{ cause error }
+
+func (e corruptError) Error() string { return fmt.Sprintf("%v: %v", e.cause, ErrCorrupt) }
+func (corruptError) Unwrap() error   { return ErrCorrupt }
 
 // ErrNoData means that the store has nothing to export for a key.
 var ErrNoData = errors.New("no data")

@@ -1,6 +1,7 @@
 package tenantdb
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -61,6 +62,8 @@ type Exported struct {
 	Time time.Time `json:"time"`
 	// Strays has the last version of each series that is not part of the history.
 	Strays []Version `json:"strays,omitempty"`
+	// Corrupt names the objects that the export had to do without.
+	Corrupt []string `json:"corrupt,omitempty"`
 }
 
 // Export writes a database to an ordinary SQLite file. It only reads the store, so it needs no cluster, and the
@@ -102,6 +105,10 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 		chain, err = r.restoreRequested(ctx, l.Catalog, req)
 		return err
 	})
+	if corrupt, ok := errors.AsType[corruptError](err); ok && !req.At.IsZero() {
+		err = fmt.Errorf("%v, and no version up to that time is intact; "+
+			`put the objects back, import a backup, or erase the tenant with "leasenode forget --evict"`, corrupt.cause)
+	}
 	if err != nil {
 		if len(result.Strays) > 0 {
 			err = fmt.Errorf("%w; --at also takes the stray versions %v", err, result.Strays)
@@ -113,6 +120,9 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 	captured, err := local.CaptureTime(ctx, last, r.dir.Read)
 	if err != nil {
 		return result, err
+	}
+	for _, corrupt := range r.corrupt {
+		result.Corrupt = append(result.Corrupt, r.fileName(corrupt.File))
 	}
 	result.Version = last.Version
 	result.Time = captured.UTC()
@@ -156,7 +166,7 @@ func (r *restorer) restoreUntil(ctx context.Context, c catalog.Catalog, cutoff t
 func (t tenant) historyUntil(ctx context.Context, history []catalog.File, cutoff time.Time) ([]catalog.File, error) {
 	history = slices.Clone(history)
 	// The result can be empty because all files are corrupt, or because all readable ones are too new.
-	whyEmpty := ErrCorrupt
+	var whyEmpty error
 
 	// This is a binary search. Invariant: history[:low] is at or before cutoff, and history[high:] is after it.
 	low, high := 0, len(history)
@@ -167,6 +177,7 @@ func (t tenant) historyUntil(ctx context.Context, history []catalog.File, cutoff
 		_, corrupt := errors.AsType[*local.CorruptError](err)
 		switch {
 		case corrupt: // its time is unknown, so continue without it
+			whyEmpty = cmp.Or[error](whyEmpty, corruptError{err})
 			history = slices.Delete(history, middle, middle+1)
 			high--
 		case err != nil:

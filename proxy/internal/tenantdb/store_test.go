@@ -116,9 +116,11 @@ func TestSpareReplacesADamagedSnapshot(t *testing.T) {
 
 	for _, damage := range []func(string) error{func(path string) error { return os.Truncate(path, 1000) }, os.Remove} {
 		require.NoError(t, damage(snapshots[1]))
-		notes, err := s.export(time.Time{})
+		notes, result, err := s.exportAs(ExportRequest{})
 		require.NoError(t, err)
 		require.Equal(t, "ab", notes)
+		_, err = os.Stat(snapshots[1])
+		require.Equal(t, err == nil, len(result.Corrupt) == 1)
 		require.Equal(t, "ab", s.replica().start(acme).notes())
 	}
 	require.Contains(t, s.log.String(), "without a corrupt file")
@@ -132,6 +134,8 @@ func TestTenantThatCannotStartGetsFewMarkers(t *testing.T) {
 	for range maxEarlyMarkers + 10 {
 		require.ErrorIs(t, r.startError(acme), ErrCorrupt)
 	}
+	_, err := r.export(time.Now())
+	require.ErrorContains(t, err, "no version up to that time is intact")
 	markers, _ := r.files("epoch-")
 	require.LessOrEqual(t, len(markers), maxEarlyMarkers+1)
 }

@@ -144,7 +144,7 @@ func withRelisting(listAndRestore func() error) error {
 		}
 		misses[gap.Error()]++
 		if misses[gap.Error()] == maxMisses {
-			return corruptError(err)
+			return corruptError{err}
 		}
 	}
 }
@@ -190,7 +190,7 @@ func (r *restorer) restore(ctx context.Context, c catalog.Catalog, v catalog.Ver
 	for {
 		chain, err := r.intact(c).Chain(v)
 		if err != nil {
-			return nil, corruptError(r.corrupt[0])
+			return nil, corruptError{r.corrupt[0]}
 		}
 		restoration := local.Restoration{Chain: chain, Fetch: r.fetch, Present: r.present}
 		r.present = catalog.Version{}
