@@ -16,6 +16,8 @@ import (
 // The faults are described in docs/guides/chaos-testing.md. For example, store-late delays an owner's uploads until
 // the next owner has written.
 
+const tenantdb = "proxy/internal/tenantdb/"
+
 // control is a proxy without one safety rule, and the faults under which it must lose data.
 type control struct {
 	mutants.Mutant
@@ -23,9 +25,12 @@ type control struct {
 }
 
 func controls() []control {
-	// A proxy that restores the wrong version may find that garbage collection has deleted its files. The
-	// tenant then fails, and no read shows the loss. So some controls also disable garbage collection.
-	keepGarbage := mutants.Edit{File: "proxy/internal/tenantdb/database.go", Old: "d.tasks.Go(d.maintenanceLoop)", New: ""}
+	// A proxy that restores the wrong version may find that garbage collection has deleted its files. The tenant then
+	// fails, and no read shows the loss. A merge can also hide it. So some controls neither merge nor delete.
+	keepFiles := []mutants.Edit{
+		{File: tenantdb + "open.go", Old: "d.tasks.Go(d.maintenanceLoop)", New: ""},
+		{File: tenantdb + "manager.go", Old: "m.cleanupLoop(ctx)", New: ""},
+	}
 	return []control{
 		{faults: "store-slow,store-late", Mutant: mutants.Mutant{
 			Name: "no-gate",
@@ -43,32 +48,28 @@ func controls() []control {
 				{File: "proxy/output.go", Old: "barrier.Wait(e.ctx)", New: "barrier.Wait(context.Background())"},
 			},
 		}},
-		{faults: "rolling-restart,store-late", Mutant: mutants.Mutant{
-			Name: "no-epoch-prefix",
-			Rule: "each epoch writes under its own prefix",
-			Edits: []mutants.Edit{ // every owner acts as epoch 1
-				{File: "proxy/internal/tenantdb/database.go", Old: "local.Open(dir, d.lease.Epoch())", New: "local.Open(dir, 1)"},
-				{File: "proxy/internal/tenantdb/tenant.go", Old: "Marker{Epoch: held.Epoch(),", New: "Marker{Epoch: 1,"},
-				keepGarbage,
-			},
+		{faults: "store-late,store-late-paused", Mutant: mutants.Mutant{
+			Name: "no-epoch-in-names",
+			Rule: "a late upload cannot overwrite a file of another epoch",
+			Edits: append([]mutants.Edit{ // every owner acts as epoch 1
+				{File: tenantdb + "binding.go", Old: "Lease: granted}", New: "Lease: 1}"},
+				{File: tenantdb + "tenant.go", Old: "!t.store.epoch(held.Epoch()).After(l.Epoch())", New: "false"},
+			}, keepFiles...),
 		}},
-		// The previous control loses data even without late uploads, because each epoch numbers its uploads from 1.
-		// This control fails only if an upload arrives late: it restores the epoch of the file that was uploaded last,
-		// instead of the highest epoch.
 		{faults: "store-late-paused", Mutant: mutants.Mutant{
 			Name: "last-upload-wins",
 			Rule: "a restore ignores the late uploads of former owners",
-			Edits: []mutants.Edit{keepGarbage, {
-				File: "proxy/internal/tenantdb/internal/catalog/catalog.go",
-				Old:  "Head() (head Version) {",
-				New: `Head() (head Version) {
+			Edits: append([]mutants.Edit{{
+				File: tenantdb + "internal/catalog/catalog.go",
+				Old:  "Head() Version {",
+				New: `Head() Version {
 					if len(c.Files) > 0 {
-						last := slices.MaxFunc(c.Files, func(f, g File) int {
-							return cmp.Or(f.Time.Compare(g.Time), f.Version().Compare(g.Version()))
-						})
-						c = Catalog{Files: slices.DeleteFunc(slices.Clone(c.Files), func(f File) bool { return f.Epoch != last.Epoch })}
-					}`,
-			}},
+						return slices.MaxFunc(c.Files, func(f, g File) int {
+							return cmp.Or(f.Time.Compare(g.Time), f.Version.Compare(g.Version))
+						}).Version
+					}
+				`,
+			}}, keepFiles...),
 		}},
 	}
 }
