@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"sync/atomic"
 	"time"
 
@@ -80,7 +81,20 @@ func (s *Store) readPairing(ctx context.Context, cluster Cluster) (pairing, erro
 	if errors.Is(err, ErrMissingStore) {
 		err = nil
 	}
+	if p.location != p.manifest.Location && isSameDirectory(p.location, p.manifest.Location) {
+		p.location = p.manifest.Location
+	}
 	return p, err
+}
+
+// isSameDirectory reports whether two locations are paths to one directory, as through a symbolic link.
+func isSameDirectory(a, b string) bool {
+	first, err := os.Stat(a)
+	if err != nil {
+		return false
+	}
+	second, err := os.Stat(b)
+	return err == nil && os.SameFile(first, second)
 }
 
 // readClusterID reads the cluster's ID from the first update of a watch.

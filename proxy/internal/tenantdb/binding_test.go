@@ -64,6 +64,21 @@ func TestBindAllowsOneClusterPerStore(t *testing.T) {
 	}
 }
 
+func TestBindAcceptsALinkToTheDirectoryButNotToACopy(t *testing.T) {
+	s := newService(t)
+	require.NoError(t, s.bind(s.store(Location{s.dir, "notes"})))
+	linkTo := func(dir string) *Store {
+		link := filepath.Join(t.TempDir(), "link")
+		require.NoError(t, os.Symlink(dir, link))
+		return s.store(Location{link, "notes"})
+	}
+	require.NoError(t, s.bind(linkTo(s.dir)))
+
+	copied := t.TempDir()
+	require.NoError(t, os.CopyFS(copied, os.DirFS(s.dir)))
+	require.ErrorContains(t, s.bind(linkTo(copied)), "it is a copy of "+s.dir)
+}
+
 func TestBindFinishesAFirstUseThatHasCrashed(t *testing.T) {
 	s := newService(t)
 	store := s.store(Location{s.dir, "notes"})
