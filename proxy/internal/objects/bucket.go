@@ -117,7 +117,8 @@ func sendPlainRequests(stack *middleware.Stack) error {
 			return err
 		}
 	}
-	return stack.Finalize.Insert(middleware.FinalizeMiddlewareFunc("RemoveExtras", removeExtras), "Signing", middleware.Before)
+	remover := middleware.FinalizeMiddlewareFunc("RemoveExtras", removeExtras)
+	return stack.Finalize.Insert(remover, "Signing", middleware.Before)
 }
 
 func removeExtras(
@@ -306,12 +307,16 @@ func (b *bucket) putPart(
 }
 
 func (b *bucket) complete(ctx context.Context, upload s3.CompleteMultipartUploadInput) error {
-	_, err := send(ctx, func(ctx context.Context, _ func()) (any, error) {
+	_, err := send(WithRetryLimit(ctx, maxSilence), func(ctx context.Context, _ func()) (any, error) {
 		_, err := b.client.CompleteMultipartUpload(ctx, new(upload))
-		if hasCode(err, "NoSuchUpload") { // an earlier attempt may have completed it
-			return b.client.HeadObject(ctx, &s3.HeadObjectInput{Bucket: upload.Bucket, Key: upload.Key})
+		if !hasCode(err, "NoSuchUpload") {
+			return nil, err
 		}
-		return nil, err
+		// An earlier attempt has completed it, or still may. So the error is not permanent.
+		if _, err := b.client.HeadObject(ctx, &s3.HeadObjectInput{Bucket: upload.Bucket, Key: upload.Key}); err != nil {
+			return nil, fmt.Errorf("the upload has gone, and the object has not appeared: %v", err)
+		}
+		return nil, nil
 	})
 	return err
 }

@@ -189,6 +189,27 @@ func TestBucketRetriesWhatIsNotKnownToBePermanent(t *testing.T) {
 	}
 }
 
+// The response to the first completion is lost, and its object appears only after the second.
+func TestBucketCompletesAnUploadOnlyOnce(t *testing.T) {
+	var completions, parts atomic.Int64
+	serveS3(t, func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		switch {
+		case r.URL.Query().Has("uploads"):
+			fmt.Fprint(w, "<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>")
+		case r.Method == http.MethodPut:
+			parts.Add(1)
+		case r.Method == http.MethodPost && completions.Add(1) == 1:
+			w.WriteHeader(http.StatusBadGateway)
+		case r.Method == http.MethodPost, completions.Load() < 3:
+			http.Error(w, "<Error><Code>NoSuchUpload</Code></Error>", http.StatusNotFound)
+		}
+	})
+	require.NoError(t, open(t, "s3://bucket").put("large", make([]byte, 17<<20)))
+	require.GreaterOrEqual(t, parts.Load(), int64(2))
+	require.EqualValues(t, 3, completions.Load())
+}
+
 func TestBucketWithoutCredentialsFailsAtOnce(t *testing.T) {
 	serveS3(t, func(http.ResponseWriter, *http.Request) {})
 	t.Setenv("AWS_ACCESS_KEY_ID", "")

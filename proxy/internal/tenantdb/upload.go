@@ -66,7 +66,7 @@ func (d *Database) uploadLoop() error {
 		case state.FramesSince(checkpointed) >= checkpointFrames:
 			checkpointed, err = d.checkpoint()
 		case d.checkpointDue.Swap(false):
-			_, err = d.copy.Checkpoint(d.usable)
+			err = d.copy.AssistCheckpoint(d.usable)
 		}
 		if err != nil {
 			d.reportFailure(err, &rate.Sometimes{First: 1})

@@ -18,6 +18,8 @@ const (
 	checkpointSteps = 4
 	// maxWALBytes is the size at which a checkpoint takes the write lock, if the application commits without a pause.
 	maxWALBytes = 256 << 20
+	// longestBusySleep is the most that SQLite sleeps between two attempts at a lock.
+	longestBusySleep = 100 * time.Millisecond
 )
 
 // Checkpoint copies the WAL to the database, and reports whether the next commit can restart it. That needs a moment
@@ -71,34 +73,77 @@ func (c *Copy) checkpointAndRead(db *sql.DB) (frames int, err error) {
 	if _, err := db.Exec(beginRead); err != nil {
 		return 0, err
 	}
+	return frames, c.noteCheckpointLocked()
+}
+
+// noteCheckpointLocked accepts the changes to the database file so far; see isOverwrittenLocked.
+func (c *Copy) noteCheckpointLocked() error {
 	info, err := c.database.Stat()
 	if err == nil {
 		c.files[c.Path()] = info
 	}
-	return frames, err
+	return err
 }
 
 // ApplicationCheckpoints reports whether the application is in a checkpoint. In any mode but PASSIVE, that waits for a
-// call of [Copy.Checkpoint].
+// call of [Copy.AssistCheckpoint].
 func (c *Copy) ApplicationCheckpoints() bool { return isLocked(c.index, checkpointLockOffset) }
 
-// AssistCheckpoints lets the application's checkpoints complete, until done is ready or ctx ends. It is for a copy whose
-// commits are not being uploaded yet. After an error, the copy can only be closed.
+// AssistCheckpoint gets out of the way of the application's checkpoint, if it is in one. That can take a few calls,
+// between which the checkpoint must have longestBusySleep to continue. After an error, the copy can only be closed.
+func (c *Copy) AssistCheckpoint(ctx context.Context) error {
+	if !c.ApplicationCheckpoints() {
+		return nil
+	}
+	if _, err := c.catchUp(ctx); err != nil || !c.ApplicationCheckpoints() {
+		return err
+	}
+	return c.pauseReader(ctx)
+}
+
+// pauseReader ends the read transaction for longestBusySleep.
+//
+// A checkpoint waits for the lock of one group of readers, and does not notice if that group has caught up. Every new
+// reader can join the same group. Meanwhile, the lock of the database protects the WAL: nothing more can be
+// checkpointed, and all that has been is captured.
+func (c *Copy) pauseReader(ctx context.Context) error {
+	unlock, locked := lockShared(c.index, databaseLockOffset)
+	if !locked {
+		return nil
+	}
+	defer unlock()
+	c.mu.Lock()
+	err := c.noteCheckpointLocked()
+	c.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	if _, err := c.reader.Exec("ROLLBACK"); err != nil {
+		return err
+	}
+	const step = 5 * time.Millisecond
+	for paused := time.Duration(0); paused <= longestBusySleep+2*step && c.ApplicationCheckpoints(); paused += step {
+		time.Sleep(step)
+	}
+	if _, err := c.reader.Exec(beginRead); err != nil {
+		return err
+	}
+	return c.capture(ctx)
+}
+
+// AssistCheckpoints calls [Copy.AssistCheckpoint] until done is ready or ctx ends. It is for a copy whose
+// commits are not being uploaded yet.
 func (c *Copy) AssistCheckpoints(ctx context.Context, done <-chan struct{}) error {
-	ticker := time.NewTicker(100 * time.Millisecond)
-	defer ticker.Stop()
 	for {
 		select {
 		case <-done:
 			return nil
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case <-ticker.C:
+		case <-time.After(2 * longestBusySleep):
 		}
-		if c.ApplicationCheckpoints() {
-			if _, err := c.Checkpoint(ctx); err != nil {
-				return err
-			}
+		if err := c.AssistCheckpoint(ctx); err != nil {
+			return err
 		}
 	}
 }

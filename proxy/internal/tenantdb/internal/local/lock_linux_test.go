@@ -1,0 +1,39 @@
+package local
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/polltest"
+)
+
+// The checkpoint waits for an old reader. When that ends, the copy's next reader takes over its lock.
+func TestAssistCheckpointDoesNotStarveIt(t *testing.T) {
+	r := newRecording(t)
+	other := connect(r.copy.Path())
+	defer other.Close()
+	_, err := other.Exec(beginRead)
+	require.NoError(t, err)
+	r.exec("INSERT INTO t VALUES ('a'); PRAGMA busy_timeout = 10000")
+
+	busy := make(chan int, 1)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		result, frames := 1, 0
+		_ = r.app.QueryRow("PRAGMA wal_checkpoint(TRUNCATE)").Scan(&result, &frames, &frames)
+		busy <- result
+	}()
+	polltest.Eventually(t, time.Minute, "the checkpoint has begun", r.copy.ApplicationCheckpoints)
+	time.Sleep(300 * time.Millisecond) // SQLite's sleeps have then grown to 100 ms, so the copy gets the lock first
+	_, err = other.Exec("ROLLBACK")
+	require.NoError(t, err)
+	require.NoError(t, r.copy.AssistCheckpoint(t.Context()))
+	require.NoError(t, r.copy.AssistCheckpoints(t.Context(), done))
+	require.Zero(t, <-busy)
+	r.exec("INSERT INTO t VALUES ('b')")
+	require.NoError(t, r.copy.Verify())
+	r.compare()
+}
