@@ -147,6 +147,7 @@ func invalidate(dir Dir) (closeFiles func(), err error) {
 
 	// Erase the headers of all three files. The next transaction then finds that the file is not a database.
 	var failures []error
+	var database *os.File
 	for _, path := range []string{dir.walPath(), dir.Path(), dir.indexPath()} {
 		file, err := os.OpenFile(path, os.O_WRONLY, 0)
 		if errors.Is(err, fs.ErrNotExist) {
@@ -156,6 +157,9 @@ func invalidate(dir Dir) (closeFiles func(), err error) {
 			return closeFiles, err
 		}
 		files = append(files, file)
+		if path == dir.Path() {
+			database = file
+		}
 
 		if path == dir.indexPath() {
 			err = invalidateIndex(file)
@@ -169,6 +173,9 @@ func invalidate(dir Dir) (closeFiles func(), err error) {
 	// from it. This comes last, when queries can no longer look up frames.
 	if err := os.Truncate(dir.walPath(), 0); !errors.Is(err, fs.ErrNotExist) {
 		failures = append(failures, err)
+	}
+	if database != nil { // a connection that the application keeps would otherwise keep the deleted file's space
+		freeBlocks(database)
 	}
 	return closeFiles, errors.Join(failures...)
 }
